@@ -1,6 +1,8 @@
 import { expect, test } from 'vitest'
+import { brokenPools } from './etcd/mutants.ts'
 import { loadLibrary, source } from './library.ts'
 import { MODELS } from './models.ts'
+import { withMutant } from './mutant.ts'
 import type { Plan } from './plan.ts'
 import { run } from './run.ts'
 
@@ -80,4 +82,16 @@ test.each([
   for (const kind of wanted) expect(kinds.get(kind), kind).toBeGreaterThan(5)
   // Faults that never break mutual exclusion prove nothing.
   expect(overlaps > 0).toBe(goesBeyond)
+})
+
+test('etcd: a lease or a key that is pooled twice can delay a lock, but never frees one', async () => {
+  const checkers = new Set<string>()
+  await withMutant(brokenPools, source, async (mutated) => {
+    for (let seed = 1; seed <= brokenPools.seedsMax; seed += 1) {
+      const { violations } = await run(MODELS.etcd.planOf(seed), mutated)
+      for (const { checker } of violations) checkers.add(checker)
+    }
+  })
+  checkers.delete('liveness')
+  expect([...checkers]).toEqual(['lease-sharing'])
 })

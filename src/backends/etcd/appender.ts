@@ -36,8 +36,8 @@ import {
 } from './records.ts'
 
 /**
- * The maximum number of holders that are appended together. Inside a full batch, etcd's default
- * `--max-txn-ops` leaves 64 operations for a transaction, and each holder needs one.
+ * The maximum number of holders that are appended together. etcd's default `--max-txn-ops` allows
+ * 128 conditions in a transaction, and each holder needs up to two.
  */
 const MAX_GROUP_SIZE = 60
 /**
@@ -167,13 +167,13 @@ export class QueueAppender {
   /** Makes at most one attempt to append the first pending request, and others along with it. */
   #step(first: PendingAcquire): Promise<void> | void {
     const { local, request } = first
+    if (local.keyToUndo) return this.#undoAppends()
     if (local.isEnded) return this.#settle(first, CANCELLED_RESULT)
     // Idempotent retry: the request is already queued.
     if (local.createRevision !== 0) return this.#settle(first, this.#claim(request))
-    if (local.lease) return this.#undoUnreportedWrites()
 
     const { queue, source } = this.#predictQueue(first)
-    // Idempotent retry of a request of which this backend has no state, such as a detached holder.
+    // Idempotent retry of a detached request, or of a write whose reply was lost.
     if (findOwnedRequest(local, queue.requests)) {
       if (source !== 'read') return this.#readQueue()
       this.#lifecycle.discard(local)
@@ -225,23 +225,19 @@ export class QueueAppender {
     this.#sequenceAtRead = sequence
   }
 
-  /**
-   * Revokes the leases of pending requests whose earlier write was or may yet be applied. This
-   * deletes the key, or makes etcd reject the write. It is safe, because the caller never learned
-   * its position.
-   */
-  async #undoUnreportedWrites(): Promise<void> {
-    const revocations = [...this.#pending].map(async (acquire) => {
+  /** Deletes the keys whose callers have not learned their position, and must not keep it. */
+  async #undoAppends(): Promise<void> {
+    const deletions = [...this.#pending].map(async (acquire) => {
       const { local } = acquire
-      if (!local.lease || local.createRevision !== 0 || local.isEnded) return
+      if (!local.keyToUndo) return
       try {
-        await this.#dependencies.leases.revoke(local.lease)
-        local.lease = undefined
+        await this.#dependencies.queues.deleteRequest(local.keyToUndo)
+        local.keyToUndo = undefined
       } catch (error) {
         this.#fail(acquire, error)
       }
     })
-    await Promise.all(revocations)
+    await Promise.all(deletions)
     this.#sequenceAtRead = 0
   }
 
@@ -278,9 +274,10 @@ export class QueueAppender {
       totalWeight += request.weight
       const isNew =
         !local.lease &&
+        !local.keyToUndo &&
         !local.isEnded &&
         group.every((member) => member.local !== local) &&
-        !(local.isDetached && findOwnedRequest(local, requests))
+        !(local.keyId === undefined && findOwnedRequest(local, requests))
       if (!isNew || !canJoin(request) || totalWeight > request.capacity) break
       if (group.push(acquire) === this.#maxGroupSize) break
     }
@@ -294,6 +291,8 @@ export class QueueAppender {
     const sequence = this.#lastSequence
     const revision = queue.requests.length === 0 ? 0 : queue.revision
     const conditions = [hasNoKeyAfter(layout.getQueueRange(this.#name), revision)]
+    // Overwriting the key of a known holder would grant its permit twice.
+    if (revision > 0) conditions.push(...prepared.map(({ key }) => isAbsent(key)))
     const outcome = await queues.tryAppend(this.#name, prepared, conditions)
     if (outcome.type !== 'appended') return this.#handleFailure(prepared, outcome, sequence)
     // etcd has verified that the queue has no other keys, so the known state is complete again.
@@ -328,6 +327,7 @@ export class QueueAppender {
         isInOrder = false
         this.#handleFailure([reader], outcome.value, sequence)
       } else if (isInOrder) this.#grant(reader, outcome.value.requests[0]!)
+      else reader.acquire.local.keyToUndo = outcome.value.requests[0]
     }
   }
 
@@ -346,7 +346,7 @@ export class QueueAppender {
     if (outcome.type !== 'appended') return this.#handleFailure([waiter], outcome, sequence)
     const { ahead } = outcome
     const stored = outcome.requests[0]!
-    if (!this.#recordAppended(local, stored)) return
+    if (!this.#recordAppended(waiter, stored)) return
     notifications.watch(local)
     // If the queue is shorter than predicted, the request may hold the lock already.
     if (ahead === 0) local.snapshotAtQueueFront = stored
@@ -401,8 +401,6 @@ export class QueueAppender {
       const { local, request } = acquire
       const { weight, capacity, detached, metadata } = request
       const lease = taken[index]!
-      // From here on, cancelling the request revokes this lease.
-      local.lease = lease
       const record = {
         label: this.#name.startsWith('election:') ? parseLabel(metadata) : undefined,
         ownerId: local.ownerId,
@@ -428,12 +426,10 @@ export class QueueAppender {
     if (outcome.type === 'conflict') this.#recordRead(outcome.queue, sequence)
     for (const [index, { acquire, key, lease }] of prepared.entries()) {
       const { local, request } = acquire
-      // The cancellation revokes the lease.
-      if (local.isEnded) continue
-      local.lease = undefined
       // One of the leases has expired. The next attempt takes new ones.
       if (outcome.type === 'lease-expired') continue
       this.#dependencies.leases.returnToPool(lease)
+      if (local.isEnded) continue
       if ((acquire.conflictCount += 1) >= MAX_CONFLICTS) this.#lastStarvedSequence = sequence
       const tombstone = outcome.tombstones[index]
       if (tombstone) {
@@ -452,17 +448,21 @@ export class QueueAppender {
 
   #grant(holder: PreparedAcquire, stored: StoredRequest): void {
     const { local } = holder.acquire
-    if (!this.#recordAppended(local, stored)) return
+    if (!this.#recordAppended(holder, stored)) return
     local.isHolder = true
     this.#dependencies.notifications.scheduleHolderWatch(local)
     this.#settle(holder.acquire, toHeldResult(local, getTtlMs(holder)))
   }
 
-  /** @returns `false` if the request was cancelled, which deletes its key again. */
-  #recordAppended(local: LocalRequest, stored: StoredRequest): boolean {
+  /** @returns `false` if the request was cancelled. The next step deletes its key again. */
+  #recordAppended({ acquire: { local }, lease }: PreparedAcquire, stored: StoredRequest): boolean {
     this.#knownRequests.set(stored.fencingToken, stored)
     this.#sequenceAtRead = 0
-    if (local.isEnded) return false
+    if (local.isEnded) {
+      local.keyToUndo = stored
+      return false
+    }
+    local.lease = lease
     local.createRevision = stored.createRevision
     local.fencingToken = stored.fencingToken
     return true
@@ -474,6 +474,8 @@ export class QueueAppender {
   }
 
   #fail(acquire: PendingAcquire, error: unknown): void {
+    // The write may still create the key, so no other request may use it.
+    acquire.local.keyId = undefined
     this.#pending.delete(acquire)
     acquire.reject(error)
   }

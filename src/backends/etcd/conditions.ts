@@ -1,6 +1,8 @@
 /** The conditions of etcd transactions. A condition on a range must hold for each of its keys. */
 import type { KeyRange } from './keys.ts'
+import { getPrefixRange } from './keys.ts'
 import type { StoredRequest } from './records.ts'
+import { getRecordPrefix } from './records.ts'
 import type { MessageInit } from './rpc.ts'
 import { COMPARE_RESULT, COMPARE_TARGET } from './rpc.ts'
 
@@ -17,6 +19,16 @@ export function stillExists({
   createRevision,
 }: Pick<StoredRequest, 'key' | 'createRevision'>): Condition {
   return { key, target: COMPARE_TARGET.create, result: COMPARE_RESULT.equal, createRevision }
+}
+
+/** The key exists, and its record belongs to this owner. etcd compares values bytewise. */
+export function isOwnedBy(key: Buffer, ownerId: string): Condition[] {
+  const { value: target } = COMPARE_TARGET
+  const values = getPrefixRange(getRecordPrefix(ownerId))
+  return [
+    { key, target, result: COMPARE_RESULT.greater, value: values.key },
+    { key, target, result: COMPARE_RESULT.less, value: values.rangeEnd },
+  ]
 }
 
 /** The key has not been written since it was read. */

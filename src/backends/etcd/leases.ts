@@ -2,7 +2,10 @@
  * A pool of etcd leases. Each request has its own lease, so it expires exactly when the lease does.
  *
  * After a release, the lease is reused if no call that refers to it is in flight. Otherwise it is
- * revoked, so that etcd rejects any delayed write.
+ * left to expire.
+ *
+ * A lease that can enter the pool is never revoked. If a bug gave it to two requests, a keep-alive
+ * for one would only delay the expiry of the other, whereas a revocation would free its lock.
  */
 import type { LeaseClock } from '../../runtime/lease-clock.ts'
 import type { EtcdClient } from './client.ts'
@@ -91,16 +94,19 @@ export class EtcdLeases {
   }
 
   /**
-   * Creates a lease for a detached holder. If it turns out to be unused, it is revoked instead of
-   * pooled, because its TTL may be months and later detached holders do not take from the pool.
+   * Creates a lease for a detached holder. When it is no longer used, it is revoked instead of
+   * pooled, because its TTL may be months.
    */
   async grantUnpooled(ttlMs: number): Promise<EtcdLease> {
     return { ...(await this.grant(ttlMs)), isUnpooled: true }
   }
 
-  /** Frees a lease that has no key. A failure is harmless, because the lease expires by itself. */
-  async revokeUnused(id: bigint): Promise<void> {
-    await this.revoke({ id }).catch(() => {})
+  /**
+   * Frees the lease of a detached holder whose key has been deleted or moved. Such a lease always
+   * comes from `grantUnpooled`. Does nothing for any other request.
+   */
+  async revokeIfDetached({ lease, record }: StoredRequest): Promise<void> {
+    if (record.detached && record.heldAt !== undefined) await this.#revoke(lease)
   }
 
   /**
@@ -136,7 +142,7 @@ export class EtcdLeases {
 
   /** Pools a lease for reuse. It must have no key, and no in-flight write may attach one. */
   returnToPool(lease: EtcdLease): void {
-    if (lease.isUnpooled) return void this.revokeUnused(lease.id)
+    if (lease.isUnpooled) return void this.#revoke(lease.id)
     if (lease.requestedTtlSeconds === 0) return
     const pooled = this.#pool.get(lease.requestedTtlSeconds) ?? []
     this.#pool.set(lease.requestedTtlSeconds, pooled)
@@ -144,20 +150,9 @@ export class EtcdLeases {
     pooled.push(lease)
   }
 
-  /**
-   * Revokes a lease, which deletes its key and makes etcd reject a delayed write that uses it.
-   *
-   * @returns Whether the lease existed.
-   * @throws EtcdError
-   */
-  async revoke({ id }: Pick<EtcdLease, 'id'>): Promise<boolean> {
-    try {
-      await this.#client.call('LeaseRevoke', { id })
-      return true
-    } catch (error) {
-      if (error instanceof EtcdError && error.grpcCode === GRPC_STATUS.notFound) return false
-      throw error
-    }
+  /** A failure is harmless, because the lease expires by itself. */
+  async #revoke(id: bigint): Promise<void> {
+    await this.#client.call('LeaseRevoke', { id }).catch(() => {})
   }
 
   /**

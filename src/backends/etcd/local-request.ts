@@ -9,10 +9,15 @@ export interface LocalRequest extends WatchedRequest {
   readonly ownerToken: string
   readonly ownerId: string
   key: Buffer
-  /** The pooled ID in `key`. Not set if another backend chose the key, or its owner ID names it. */
+  /**
+   * The ID in `key`, while this request may return it to the pool. Not set if the key may have been
+   * written without this backend's knowledge: by another backend, or by a write without a reply.
+   */
   keyId?: string | undefined
-  /** The etcd lease of the request's key. Set when the acquire transaction is sent. */
+  /** The etcd lease of the request's key. Set when the acquire transaction is acknowledged. */
   lease?: EtcdLease | undefined
+  /** A key that was appended out of order, or after a cancellation, and has to be deleted again. */
+  keyToUndo?: StoredRequest | undefined
   /** 0 until the acquire transaction has been acknowledged. */
   createRevision: number
   fencingToken: number

@@ -10,7 +10,7 @@ import { nextTick } from '../../runtime/next-tick.ts'
 import { MAX_LABEL_LENGTH, stripControlChars } from '../../util/format.ts'
 import type { EtcdClient } from './client.ts'
 import type { Condition } from './conditions.ts'
-import { isAbsent, isUnchanged, stillExists } from './conditions.ts'
+import { isAbsent, isOwnedBy, isUnchanged, stillExists } from './conditions.ts'
 import { toFencingToken } from './key-space.ts'
 import type { KeyLayout, KeyRange } from './keys.ts'
 import { getTombstoneKey } from './keys.ts'
@@ -201,10 +201,19 @@ export class Queues {
   }
 
   /** Deletes a request, and returns whether it existed. A later request with its key is kept. */
-  async deleteRequest(request: Pick<StoredRequest, 'key' | 'createRevision'>): Promise<boolean> {
+  deleteRequest(request: Pick<StoredRequest, 'key' | 'createRevision'>): Promise<boolean> {
+    return this.#deleteIf(request.key, [stillExists(request)])
+  }
+
+  /** Like `deleteRequest`, for a request whose create revision is not known. */
+  deleteIfOwned(key: Buffer, ownerId: string): Promise<boolean> {
+    return this.#deleteIf(key, isOwnedBy(key, ownerId))
+  }
+
+  async #deleteIf(key: Buffer, compare: readonly Condition[]): Promise<boolean> {
     const response = await this.#writeBatcher.send({
-      compare: [stillExists(request)],
-      success: [{ requestDeleteRange: { key: request.key } }],
+      compare,
+      success: [{ requestDeleteRange: { key } }],
     })
     // All conditions of a batch are evaluated first, so rely on what the deletion itself reports.
     return (response?.responses[0]?.responseDeleteRange?.deleted ?? 0) > 0
@@ -240,9 +249,7 @@ export class Queues {
       success,
     })
     if (!response?.succeeded) return this.forceRelease(name, fencingToken)
-    // The lease of a detached holder belongs to no client's pool, and may last for months.
-    if (record.detached && record.heldAt !== undefined)
-      await this.#leases.revokeUnused(stored.lease)
+    await this.#leases.revokeIfDetached(stored)
     return true
   }
 
@@ -323,7 +330,7 @@ export class Queues {
     ownerId: string,
     reason: string,
   ): Promise<{ readonly requestPut: MessageInit<'PutRequest'> }> {
-    const lease = await this.#leases.takePooledOrGrant(TOMBSTONE_TTL_MS)
+    const lease = await this.#leases.grant(TOMBSTONE_TTL_MS)
     return {
       requestPut: { key: getTombstoneKey(ownerId), value: Buffer.from(reason), lease: lease.id },
     }

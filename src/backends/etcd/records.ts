@@ -62,8 +62,13 @@ export function toOwnerId(ownerToken: string): string {
   return createHash('sha256').update(ownerToken).digest('hex').slice(0, 32)
 }
 
-export function encodeRecord(record: RequestRecord): Buffer {
-  return Buffer.from(JSON.stringify({ holdfast: RECORD_FORMAT_VERSION, ...record }))
+export function encodeRecord({ ownerId, ...rest }: RequestRecord): Buffer {
+  return Buffer.from(JSON.stringify({ holdfast: RECORD_FORMAT_VERSION, ownerId, ...rest }))
+}
+
+/** Returns the text with which every encoded record of this owner starts. */
+export function getRecordPrefix(ownerId: string): string {
+  return JSON.stringify({ holdfast: RECORD_FORMAT_VERSION, ownerId }).slice(0, -1)
 }
 
 /**

@@ -7,8 +7,8 @@
  * 2. `renew` keeps the lease alive and reads the key. A promoted waiter first moves to a lease with
  *    the full TTL. Behind `etcd grpc-proxy`, every renewal moves the key to a new lease (see
  *    `KeepAliveResult`).
- * 3. `release` deletes the key. If the acquire got no reply, it revokes the lease instead, so that
- *    etcd rejects the delayed write. A tombstone key marks a cancelled owner token.
+ * 3. `release` deletes the key. If the acquire may still be in flight, a tombstone key makes etcd
+ *    reject it.
  * 4. If the process crashes, the lease expires and etcd deletes the key.
  *
  * A detached holder has no local state, because other backends renew and release it. Its lease is
@@ -140,7 +140,7 @@ export class LocalRequests {
       if (stored && selectHolders(requests).includes(stored)) {
         // The lock stays retained until `retainedUntil`, which readers of the queue enforce. The
         // lease only garbage-collects the key afterwards, so its TTL can exceed `retainMs`.
-        const lease = await leases.takePooledOrGrant(2 * retainMs)
+        const lease = await leases.grant(2 * retainMs)
         const retainedUntil = runtime.wallMs() + retainMs
         if (
           !(await queues.updateRequestIfUnchanged(
@@ -156,7 +156,7 @@ export class LocalRequests {
     }
     const existed = await queues.deleteRequest(local)
     this.#forgetDeleted(local, existed ? local.lease : undefined)
-    if (existed && local.detachedHolder) await leases.revokeUnused(local.detachedHolder.lease)
+    if (existed && local.detachedHolder) await leases.revokeIfDetached(local.detachedHolder)
     return existed
   }
 
@@ -166,8 +166,7 @@ export class LocalRequests {
     const local = await this.#findOrLoadRequest(ref)
     // Without a reply to its acquire, the caller has no position that a renewal could keep.
     if (local?.createRevision === 0) await this.#cancelUnacknowledgedAcquire(local)
-    if (!local?.lease || local.createRevision === 0)
-      return this.#forgetAndReadNotFoundResult(ref, local)
+    if (!local?.lease) return this.#forgetAndReadNotFoundResult(ref, local)
     if (local.detachedHolder) {
       const remainingMs = local.lease.validUntil - startedAt
       const isRenewed = await this.#renewDetachedHolder(local.detachedHolder, ttlMs, remainingMs)
@@ -290,7 +289,7 @@ export class LocalRequests {
     const changes = { leaseTtlMs: Math.max(ttlMs, promisedMs), renewedAt: runtime.wallMs() }
     const lease = await leases.grantUnpooled(changes.leaseTtlMs)
     if (!(await queues.updateRequestIfUnchanged(stored, changes, lease))) return false
-    await leases.revokeUnused(stored.lease)
+    await leases.revokeIfDetached(stored)
     return true
   }
 
@@ -355,11 +354,11 @@ export class LocalRequests {
     const { leases, runtime } = this.#dependencies
     const isPromotion = stored.record.heldAt === undefined
     // A renewal must never shorten a holder's lease, so it cannot use a pooled or a shorter one.
-    // Neither can a detached holder, which needs its full TTL.
     const leaseTtlMs = isPromotion ? ttlMs : Math.max(ttlMs, stored.record.leaseTtlMs)
-    const lease = await (isPromotion && !local.isDetached
-      ? leases.takePooledOrGrant(leaseTtlMs)
-      : leases.grant(leaseTtlMs))
+    let lease: EtcdLease
+    if (local.isDetached) lease = await leases.grantUnpooled(leaseTtlMs)
+    else if (isPromotion) lease = await leases.takePooledOrGrant(leaseTtlMs)
+    else lease = await leases.grant(leaseTtlMs)
     const heldAt = stored.record.heldAt ?? runtime.wallMs()
     return this.#attachKeyToLease(local, stored, lease, { heldAt, leaseTtlMs }, conditions)
   }
@@ -390,13 +389,12 @@ export class LocalRequests {
   }
 
   /**
-   * Cancels a request whose acquire got no reply. Revoking the lease deletes the key if it exists,
-   * and makes etcd reject the write if it is still in flight.
+   * Cancels a request whose acquire got no reply. If that write is applied later, the appender
+   * deletes the key when it receives the reply. Without a reply, the client sends a tombstone.
    */
   async #cancelUnacknowledgedAcquire(local: LocalRequest): Promise<boolean> {
     local.isEnded = true
-    const existed =
-      local.lease !== undefined && (await this.#dependencies.leases.revoke(local.lease))
+    const existed = await this.#dependencies.queues.deleteIfOwned(local.key, local.ownerId)
     this.#forget(local)
     return existed
   }
@@ -435,11 +433,11 @@ export class LocalRequests {
   #forget(local: LocalRequest, lease?: EtcdLease): void {
     local.isEnded = true
     this.#dependencies.notifications.unwatch(local)
-    if (lease) this.#dependencies.leases.returnToPool(lease)
     const id = getRequestId(local)
-    // Concurrent commands may both find that the request has ended.
+    // Concurrent commands may both find that the request has ended. Only the first owns its lease.
     if (this.#requests.get(id) !== local) return
     this.#requests.delete(id)
+    if (lease) this.#dependencies.leases.returnToPool(lease)
     const appender = this.#appenders.get(local.name)!
     appender.requestCount -= 1
     if (appender.requestCount === 0) this.#appenders.delete(local.name)

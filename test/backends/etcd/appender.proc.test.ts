@@ -1,7 +1,8 @@
 /** How many transactions and keys it takes to append requests, on a real server. */
-import { expect, test, vi } from 'vitest'
+import { expect, onTestFinished, test, vi } from 'vitest'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { getPrefixRange } from '../../../src/backends/etcd/keys.ts'
+import { EtcdLeases } from '../../../src/backends/etcd/leases.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
@@ -210,4 +211,61 @@ test('a key that a restore has brought back is not overwritten', async () => {
   await admin.call('Put', { key, value })
   expect(await acquire(second)).toMatchObject({ status: 'waiting', ahead: 1 })
   expect((await admin.call('Range', getPrefixRange('holdfast/lock/restored/'))).count).toBe(2)
+})
+
+test('two concurrent releases of one request do not give its lease to two others', async () => {
+  let proceed = (): void => {}
+  const mayProceed = new Promise<void>((resolve) => (proceed = resolve))
+  const { acquire, release, acquireAll } = open((_, index) => index === 1 && mayProceed)
+  const first = createRequest('lock:released twice')
+  await acquire(first)
+  const plain = release(first)
+  expect(await release(first, 1000)).toBe(true)
+  proceed()
+  expect(await plain).toBe(true)
+  const next = [createRequest('lock:next a'), createRequest('lock:next b')]
+  await acquireAll(next)
+  const [a, b] = await Promise.all(next.map((request) => readRequestKeyValue(admin, request)))
+  expect(a!.lease).not.toBe(b!.lease)
+})
+
+test('a cancellation does not free another lock, even if both requests share a lease', async () => {
+  const returnToPool = EtcdLeases.prototype.returnToPool
+  const poolTwice = vi.spyOn(EtcdLeases.prototype, 'returnToPool')
+  poolTwice.mockImplementation(function (this: EtcdLeases, lease) {
+    for (const each of [lease, lease]) returnToPool.call(this, each)
+  })
+  onTestFinished(() => poolTwice.mockRestore())
+  let proceed = (): void => {}
+  const mayProceed = new Promise<void>((resolve) => (proceed = resolve))
+  const { acquire, release, renew, inspect, counts } = open((_, index) => index === 3 && mayProceed)
+  const [earlier, held, cancelled] = ['earlier', 'held', 'cancelled'].map((name) =>
+    createRequest(`lock:shared ${name}`),
+  ) as [LockRequest, LockRequest, LockRequest]
+  await acquire(earlier)
+  await release(earlier)
+  await acquire(held)
+  const acquisition = acquire(cancelled)
+  await expect.poll(() => counts.transactions).toBe(4)
+  await release(cancelled)
+  proceed()
+  expect(await acquisition).toMatchObject({ status: 'rejected' })
+  expect(await inspect(cancelled.name)).toBeNull()
+  expect(await renew(held, 60_000)).toMatchObject({ status: 'held' })
+})
+
+test('a cancellation deletes the key of an acquire whose reply is still in flight', async () => {
+  const client = new EtcdClient({ endpoints })
+  const { acquire, release, inspect } = bindCommands(forTest(new EtcdBackend(client)))
+  const request = createRequest('lock:unacknowledged')
+  const call = client.call.bind(client)
+  let wasReleased: boolean | undefined
+  vi.spyOn(client, 'call').mockImplementation(async (method, message) => {
+    const response = await call(method, message)
+    if (toJson(message).includes('requestPut')) wasReleased = await release(request)
+    return response
+  })
+  expect(await acquire(request)).toMatchObject({ status: 'rejected' })
+  expect(wasReleased).toBe(true)
+  expect(await inspect(request.name)).toBeNull()
 })

@@ -16,7 +16,7 @@ import type { Message, MessageInit } from '../../../src/backends/etcd/rpc.ts'
 import { EVENT_TYPE } from '../../../src/backends/etcd/rpc.ts'
 import type { Timer } from '../../../src/runtime/runtime.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
-import type { Recorder } from '../../../verify/history.ts'
+import type { Recorder, Violation } from '../../../verify/history.ts'
 import type { Look, Seen } from '../observer.ts'
 import { Observer, labelOf } from '../observer.ts'
 import type { Library } from '../library.ts'
@@ -31,6 +31,7 @@ import { SimulatedConnection } from './connection.ts'
 import { ForeignClients } from './foreign-clients.ts'
 import type { Change, KeyRange } from './keys.ts'
 import { Keys, Refusal, within } from './keys.ts'
+import { LeaseOwnershipChecker } from './lease-ownership.ts'
 import { Leases } from './leases.ts'
 import { Member } from './member.ts'
 import type { EtcdPlan } from './plan.ts'
@@ -71,7 +72,6 @@ const LAYOUT = new KeyLayout()
 
 export class Cluster implements Site {
   readonly subscriptions: Subscriptions = new Subscriptions()
-  readonly violations: [] = []
   readonly excuses: Excuse[] = []
   readonly fencingTokensUntil: number = Infinity
 
@@ -83,6 +83,7 @@ export class Cluster implements Site {
   readonly #observer: Observer
   readonly #members: readonly Member[]
   readonly #leases: Leases
+  readonly #leaseOwnership = new LeaseOwnershipChecker()
   readonly #keys: Keys
   readonly #foreignClients: ForeignClients
   readonly #watchers = new Set<Watcher>()
@@ -129,6 +130,10 @@ export class Cluster implements Site {
     )
     this.#foreignClients = new ForeignClients(this.#keys, recorder)
     this.#leader = this.#members[0]
+  }
+
+  get violations(): readonly Violation[] {
+    return this.#leaseOwnership.violations
   }
 
   connect({ inbox, runtime, random, faults }: Caller): Ways {
@@ -298,10 +303,13 @@ export class Cluster implements Site {
         if (ttl === 0) this.#revoke(id)
         return { id, ttl, header: this.#header() }
       }
-      case 'LeaseRevoke':
-        if (!this.#revoke((message as MessageInit<'LeaseKeepAliveRequest'>).id ?? 0n))
+      case 'LeaseRevoke': {
+        const { id = 0n } = message as MessageInit<'LeaseKeepAliveRequest'>
+        this.#leaseOwnership.recordRevocation(id)
+        if (!this.#revoke(id))
           throw new Refusal(GRPC_STATUS.notFound, 'etcdserver: requested lease not found')
         return { header: this.#header() }
+      }
       case 'LeaseTimeToLive': {
         const { id = 0n } = message as MessageInit<'LeaseKeepAliveRequest'>
         return { id, ttl: this.#leases.secondsLeft(id, leader), header: this.#header() }
@@ -323,7 +331,11 @@ export class Cluster implements Site {
     if (!this.#forgets)
       for (const name of this.#namesOf(events.map(({ kv }) => kv!))) this.#look(name)
     this.#foreignClients.recordGrants()
-    for (const { type, kv } of events) if (type === EVENT_TYPE.put) this.#raceWithReader(kv!)
+    for (const { type, kv } of events) {
+      if (type !== EVENT_TYPE.put) continue
+      this.#leaseOwnership.recordPut(kv!, this.#keys)
+      this.#raceWithReader(kv!)
+    }
   }
 
   /** Puts a writer between the concurrent transactions of a group of readers. */

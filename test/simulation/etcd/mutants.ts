@@ -7,6 +7,21 @@ const queues = 'backends/etcd/queues.ts'
 const appender = 'backends/etcd/appender.ts'
 const leases = 'backends/etcd/leases.ts'
 
+/** Pools every lease and every key ID twice. That may delay a lock, but must never free one. */
+export const brokenPools: Mutant = {
+  name: 'broken-pools',
+  mistake: 'two requests share each pooled lease and each pooled key ID',
+  patches: [
+    { file: leases, find: 'pooled.push(lease)', replace: 'pooled.push(lease, lease)' },
+    {
+      file: 'backends/etcd/keys.ts',
+      find: 'this.#freeIds.push(id)',
+      replace: 'this.#freeIds.push(id, id)',
+    },
+  ],
+  seedsMax: 100,
+}
+
 export const etcdMutants: readonly Mutant[] = [
   {
     name: 'kept-from-the-answer',
@@ -21,13 +36,33 @@ export const etcdMutants: readonly Mutant[] = [
     seedsMax: 5000,
   },
   {
-    name: 'late-join-not-refused',
-    mistake: 'a caller that gives up on its join does not revoke the lease',
+    name: 'late-append-not-undone',
+    mistake: 'a key that is appended after its cancellation stays in the queue',
+    patches: [{ file: appender, find: 'local.keyToUndo = stored', replace: '' }],
+    seedsMax: 600,
+  },
+  {
+    name: 'lease-pooled-twice',
+    mistake: 'two concurrent releases of one request both return its lease to the pool',
     patches: [
       {
         file: entries,
-        find: 'await this.#dependencies.leases.revoke(local.lease))\n    this.#forget(local)',
-        replace: 'false)\n    this.#forget(local)',
+        find: 'if (this.#requests.get(id) !== local) return\n',
+        replace:
+          'if (this.#requests.get(id) !== local) return lease && this.#dependencies.leases.returnToPool(lease)\n',
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'pooled-lease-revoked',
+    mistake: 'a release revokes a lease that came from the pool',
+    patches: [
+      {
+        file: entries,
+        find: 'this.#forgetDeleted(local, existed ? local.lease : undefined)',
+        replace:
+          'this.#forgetDeleted(local)\n    if (local.lease) leases.returnToPool({ ...local.lease, isUnpooled: true })',
       },
     ],
     seedsMax: 600,
@@ -50,9 +85,9 @@ export const etcdMutants: readonly Mutant[] = [
     patches: [
       {
         file: entries,
-        find: 'await (isPromotion && !local.isDetached\n      ? leases.takePooledOrGrant(leaseTtlMs)\n      : leases.grant(leaseTtlMs))',
+        find: 'lease = await leases.takePooledOrGrant(leaseTtlMs)',
         replace:
-          'await leases.takePooledOrGrant(1)\n    lease.validUntil = this.#dependencies.clock.now() + leaseTtlMs',
+          'lease = { ...(await leases.grant(1)), validUntil: this.#dependencies.clock.now() + leaseTtlMs }',
       },
     ],
     seedsMax: 600,

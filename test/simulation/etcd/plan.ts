@@ -106,7 +106,10 @@ export function etcdPlanOf(seed: number): Plan {
         const marginMs = Math.min(task.marginMs, claimTimeoutMs / 3)
         return { ...(weather === 'cut' ? hasty(own, varied) : varied), marginMs }
       }
-      const lanes = plan.lanes.map((lane) => lane.map(fit))
+      const overrun = new Random(seed, FAMILY, 5, index)
+      const lanes = plan.lanes.map((lane) =>
+        lane.map((task) => overrunMaxHold(overrun, fit(task), network)),
+      )
       return {
         ...plan,
         lanes,
@@ -215,6 +218,18 @@ function resting(random: Random, task: TaskPlan): TaskPlan {
   if (!random.chance(0.1)) return task
   const leaseMs = Math.ceil(task.ttlMs / 1000) * 1000
   return { ...task, gapMs: leaseMs * random.between(0.6, 1.05) }
+}
+
+/**
+ * Makes some tasks return shortly after the margin that follows their `maxHold`. The link is slow
+ * compared with that margin, so their own release races with the one that `maxHold` has started.
+ */
+function overrunMaxHold(random: Random, task: TaskPlan, network: Network): TaskPlan {
+  if (!random.chance(0.1)) return task
+  const roundTripMs = 2 * (network.delayMs + network.jitterMs)
+  const maxHoldMs = task.ttlMs * random.between(0.05, 0.3)
+  const holdMs = maxHoldMs + task.marginMs + random.between(0, 2 * roundTripMs)
+  return { ...task, maxHoldMs, holdMs, accesses: 0, renewsFor: 0 }
 }
 
 /** Makes some tasks cancel while their `acquire` is in flight. */
