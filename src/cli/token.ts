@@ -5,7 +5,7 @@ import { EXIT_CODE, ExitError, usageError } from './exit.ts'
 import { isDefaultBackend } from './open-client.ts'
 
 /** The format of `DetachedLease.token`, which starts with the fencing token. */
-const TOKEN_PATTERN = /^([1-9]\d{0,15})\.[\w-]{22}(?:\.t)?$/
+const TOKEN_PATTERN = /^([1-9]\d{0,15})\.[\w-]{22}$/
 
 export const TOKEN_OPTION = {
   value: 'TOKEN',

@@ -34,6 +34,7 @@ import type { LeaseDeps } from './lease.ts'
 import { LeaseHandle } from './lease.ts'
 import type { LeaseRenewer, Renewable, RenewalEntry } from './lease-renewer.ts'
 import { decodeOwnerInfo, formatExpiryHint, formatOwner, readTraceparent } from './owner-info.ts'
+import { deriveOwnerToken } from './owner-token.ts'
 import type { Releaser } from './releaser.ts'
 
 /** A waiter polls this often per claim timeout, so that it claims a lock even without an event. */
@@ -57,7 +58,7 @@ export interface AttemptDeps {
  * - `granted`: the lock is held.
  * - `expired`: the request or its grant expired, for example while this process was paused.
  * - `not-found`: the server lost the request before its expiry, which suggests a data loss.
- * - `no-reply`: the `acquire` failed or timed out. `cancelled` resolves when the server has
+ * - `no-reply`: a copy of the `acquire` failed or timed out. `cancelled` resolves when the server has
  *   confirmed the cancellation, or the request must have expired.
  */
 export type AttemptOutcome =
@@ -77,6 +78,8 @@ export class AcquireAttempt implements Renewable {
 
   readonly #deps: AttemptDeps
   readonly #acquisition: Acquisition
+  /** See `Grant.secret`. */
+  readonly #secret: string
   readonly #request: LockRequest
   readonly #call: Call
   readonly #unroutedEventsAtStart: number
@@ -97,10 +100,12 @@ export class AcquireAttempt implements Renewable {
    * @param withinMs - How soon the caller needs a reply.
    */
   constructor(deps: AttemptDeps, acquisition: Acquisition, metadata: string, withinMs: number) {
-    const { queueName, ttlMs } = acquisition.options
+    const { queueName, ttlMs, isDetached } = acquisition.options
     this.#deps = deps
     this.#acquisition = acquisition
-    this.ref = { name: queueName, ownerToken: deps.timing.runtime.token() }
+    this.#secret = deps.timing.runtime.token()
+    const ownerToken = isDetached ? deriveOwnerToken(queueName, this.#secret) : this.#secret
+    this.ref = { name: queueName, ownerToken }
     this.ttlMs = ttlMs
     this.intervalMs = Math.min(deps.claimTimeoutMs, ttlMs) / POLLS_PER_CLAIM_TIMEOUT
     this.outcome = new Promise((resolve, reject) => {
@@ -108,7 +113,7 @@ export class AcquireAttempt implements Renewable {
       this.#reject = reject
     })
     const request = this.#createRequest(metadata)
-    this.#request = acquisition.options.isDetached ? { ...request, detached: true } : request
+    this.#request = isDetached ? { ...request, detached: true } : request
     this.#unroutedEventsAtStart = deps.renewer.unroutedEventCount
     acquisition.onCancel = (error) => this.#fail(error)
     if (acquisition.deadline < Infinity)
@@ -178,11 +183,14 @@ export class AcquireAttempt implements Renewable {
       if (result.status === 'held' || result.status === 'waiting') this.#cancelRequest()
       return
     }
+    if (this.#request.detached && this.#call.wasInterrupted) return this.#replaceResentRequest()
     const wasInOutage = this.#acquisition.isInOutage
     this.#acquisition.recordReply()
     if (result.status === 'held') return this.#handleGranted(result, sentAt)
     if (result.status === 'waiting') return this.#handleQueued(result, sentAt)
     this.#end('ended')
+    // The first copy of a resent `acquire` may still arrive, and would become an orphaned holder.
+    if (this.#call.wasInterrupted) this.#cancelRequest()
     const { name, capacity, trace } = this.#acquisition.options
     if (result.status === 'not-found') {
       if (result.forceReleased) return this.#reject(new ForceReleasedError(name))
@@ -256,16 +264,14 @@ export class AcquireAttempt implements Renewable {
     const { timing, leaseDeps } = this.#deps
     const { options } = this.#acquisition
     const now = timing.clock.now()
-    // Renew before returning the lease if the `acquire` has used up most of it. Also do so if a
-    // resent `acquire` may have found a promoted waiter, whose short lease nothing else would extend.
-    const needsRenewal =
-      now - sentAt > this.ttlMs / 2 || (options.isDetached && this.#call.wasInterrupted)
-    if (this.#state === 'sending' && options.waitMs > 0 && needsRenewal) {
+    // Renew before returning the lease if the `acquire` has used up most of it.
+    if (this.#state === 'sending' && options.waitMs > 0 && now - sentAt > this.ttlMs / 2) {
       this.#handleQueued({ ...result, status: 'waiting', ahead: 0, retryAfterMs: 0 }, sentAt)
       return this.handleEvent('request-changed')
     }
     const grant = {
       ref: this.ref,
+      secret: this.#secret,
       result,
       sentAt,
       receivedAt: now,
@@ -301,10 +307,24 @@ export class AcquireAttempt implements Renewable {
     if (!this.#isActive) return
     if (isPermanentError(error)) return this.#fail(error)
     const progressAt = this.#deps.dispatcher.getProgressAt(this.#call)
+    this.#cancelAndRetry()
+    this.#acquisition.recordFailure(error, progressAt)
+  }
+
+  /**
+   * Gives up a detached request whose `acquire` was resent. The first copy may arrive after the
+   * lease has ended, which only a tombstone prevents. A release by token must not write one, because
+   * its token is untrusted. If the next attempt is interrupted too, that counts as an outage.
+   */
+  #replaceResentRequest(): void {
+    if (this.#acquisition.isRetrying) this.#handleNoReply(undefined)
+    else this.#cancelAndRetry()
+  }
+
+  #cancelAndRetry(): void {
     this.#end('ended')
     const cancelled = new Promise<void>((resolve) => this.#cancelRequest(resolve))
     this.#resolve({ type: 'no-reply', cancelled })
-    this.#acquisition.recordFailure(error, progressAt)
   }
 
   #fail(error: unknown): void {

@@ -171,6 +171,11 @@ export class Acquisition implements Waiter, Closable {
     return this.#outage !== undefined
   }
 
+  /** Whether the previous attempt ended without a reply. */
+  get isRetrying(): boolean {
+    return this.#retryCount > 0
+  }
+
   /** Whether the `acquire` command is waiting in the dispatcher's queue. */
   get isThrottled(): boolean {
     return this.#call?.isQueued === true

@@ -87,6 +87,8 @@ export interface HeldLockObserver {
 /** A successful acquisition. */
 export interface Grant {
   readonly ref: RequestRef
+  /** The random value from which the owner token of a detached request is derived. */
+  readonly secret: string
   readonly result: HeldResult
   /** When the command that produced `result` was sent. */
   readonly sentAt: number
@@ -159,9 +161,9 @@ export class HeldLock implements Renewable {
     return this.#renewedAt
   }
 
-  /** See {@link Grant.needsTombstone}. */
-  get needsTombstone(): boolean {
-    return this.#grant.needsTombstone
+  /** See {@link Grant.secret}. */
+  get secret(): string {
+    return this.#grant.secret
   }
 
   /** Whether `release` was called, possibly after a loss. */
@@ -395,7 +397,7 @@ export class HeldLock implements Renewable {
   }
 
   #sendRelease(retainMs: number, now: number): Promise<ReleaseReply> {
-    const tombstone = this.needsTombstone
+    const tombstone = this.#grant.needsTombstone
     const command: ReleaseCommand = { op: 'release', ref: this.ref, retainMs, tombstone }
     return this.#deps.releaser.release(command, now + this.#maxTtlMs)
   }

@@ -8,6 +8,7 @@
 import type { RequestRef } from '../contract.ts'
 import type { WaitOptions } from '../core/options.ts'
 import { EXCLUSIVE_LOCK_TYPE, formatQueueName, resolveOptions } from '../core/options.ts'
+import { deriveOwnerToken } from '../core/owner-token.ts'
 import { ArgumentRangeError, ArgumentTypeError, LeaseLostError } from '../errors.ts'
 import type { Duration } from '../util/duration.ts'
 import { describeValue } from '../util/format.ts'
@@ -78,12 +79,10 @@ const MIN_TTL_MS = 100
 const OPTION_NAMES: ReadonlySet<string> = new Set(['detached', 'ttl', 'label', 'wait', 'signal'])
 
 /**
- * The format of a token: the fencing token, the owner token, and an optional flag. The fencing token
- * comes first, because an owner token can start with `-` and would look like a command-line option.
+ * The format of a token: the fencing token and a secret. The fencing token comes first, because a
+ * secret can start with `-` and would look like a command-line option.
  */
-const TOKEN_PATTERN = /^([1-9]\d{0,15})\.([\w-]{22})(\.t)?$/
-/** Tells the releasing process that it has to leave a tombstone. See `Grant.needsTombstone`. */
-const TOMBSTONE_FLAG = '.t'
+const TOKEN_PATTERN = /^([1-9]\d{0,15})\.([\w-]{22})$/
 
 /** Whether the options of `acquire` or `tryAcquire` ask for a detached lease. */
 export function isDetachedRequest(options: unknown): options is DetachedOptions {
@@ -118,10 +117,9 @@ export async function acquireDetached(
     isDetached: true,
   })
   const { clock, runtime } = client.timing
-  const flag = heldLock.needsTombstone ? TOMBSTONE_FLAG : ''
   return withToJson({
     name,
-    token: `${fencingToken}.${heldLock.ref.ownerToken}${flag}`,
+    token: `${fencingToken}.${heldLock.secret}`,
     fencingToken,
     expiresAt: new Date(runtime.wallMs() + (heldLock.deadline - clock.now())),
   })
@@ -135,7 +133,7 @@ export async function renewDetached(
   ttl: Duration,
 ): Promise<DetachedLease> {
   const { dispatcher, shutdown, timing } = scope.client
-  const { ref } = parseToken(scope, name, token)
+  const ref = parseToken(scope, name, token)
   if (ttl === token) throw new ArgumentTypeError("ttl is the token; pass a duration, such as '5m'")
   const ttlMs = parseTtl(ttl)
   if (shutdown.isDisconnected) return shutdown.rejectClosed(name)
@@ -145,7 +143,7 @@ export async function renewDetached(
     { priority: 'renewal', lockName: name },
   )
   const fencingToken = BigInt(ref.fencingToken)
-  // A late duplicate of the `acquire` has the same owner token, but another fencing token.
+  // The caller may have changed the fencing token, which a guard would then record.
   if (result.status === 'held' && result.fencingToken === ref.fencingToken) {
     const expiresAt = new Date(sentAt + Math.min(ttlMs, result.ttlMs))
     return withToJson({ name, token, fencingToken, expiresAt })
@@ -163,23 +161,9 @@ export async function releaseDetached(
   token: string,
 ): Promise<boolean> {
   const { releaser, shutdown } = scope.client
-  const { ref, tombstone } = parseToken(scope, name, token)
+  const ref = parseToken(scope, name, token)
   if (shutdown.isDisconnected) return shutdown.rejectClosed(name)
-  // A late duplicate of the `acquire` may have replaced an expired lease. The release removes that
-  // request too, but must not report that the lease was still held.
-  const hasEnded = tombstone && !(await isHolder(scope, name, ref))
-  const command = { op: 'release', ref, retainMs: 0, tombstone } as const
-  return (await releaser.releaseOrThrow(command, name)) && !hasEnded
-}
-
-async function isHolder(
-  { client }: LockClientDependencies,
-  lockName: string,
-  { name, fencingToken }: RequestRef,
-): Promise<boolean> {
-  const command = { op: 'inspect', name, maxWaiters: 0 } as const
-  const snapshot = await client.dispatcher.send(command, { priority: 'urgent', lockName })
-  return snapshot?.holders.some((holder) => holder.fencingToken === fencingToken) ?? false
+  return releaser.releaseOrThrow({ op: 'release', ref, retainMs: 0 }, name)
 }
 
 function parseTtl(ttl: Duration | undefined): number {
@@ -198,16 +182,16 @@ function parseToken(
   { defaults }: LockClientDependencies,
   name: string,
   token: unknown,
-): { readonly ref: Required<RequestRef>; readonly tombstone: boolean } {
+): Required<RequestRef> {
   checkName(name)
   const advice = 'pass the token of a detached lease, after the lock name'
   if (typeof token !== 'string')
     throw new ArgumentTypeError(`the token is ${describeValue(token)}; ${advice}`)
-  const [, digits, ownerToken, flag] = TOKEN_PATTERN.exec(token) ?? []
+  const [, digits, secret] = TOKEN_PATTERN.exec(token) ?? []
   const fencingToken = Number(digits)
-  if (ownerToken === undefined || !Number.isSafeInteger(fencingToken))
+  if (secret === undefined || !Number.isSafeInteger(fencingToken))
     throw new ArgumentTypeError(`the token is ${token === '' ? 'empty' : 'malformed'}; ${advice}`)
   if (name === token) throw new ArgumentTypeError(`the lock name is the token; ${advice}`)
   const queueName = formatQueueName('lock', defaults.prefix, name)
-  return { ref: { name: queueName, ownerToken, fencingToken }, tombstone: flag !== undefined }
+  return { name: queueName, ownerToken: deriveOwnerToken(queueName, secret), fencingToken }
 }

@@ -1,5 +1,7 @@
 import { expect, test } from 'vitest'
+import { connect } from '../../src/index.ts'
 import type { Plan } from '../helpers/faults.ts'
+import { faulty } from '../helpers/faults.ts'
 import { outcomeOf, world } from './helpers.ts'
 
 const acquire: (fault: ReturnType<Plan>) => Plan = (fault) => (op, _, n) =>
@@ -126,4 +128,18 @@ test('a waiter whose time is over is not told that the server is silent because 
   await expect(time.runUntilSettled(locks.acquire('a', { wait: 250 }))).rejects.toMatchObject({
     code: 'WAIT_TIMEOUT',
   })
+})
+
+test('a resent try that is refused blocks its first copy, which would hold the lock', async () => {
+  const { coordinator, runtime, other, time, isFree } = world()
+  const holder = await other.locks.acquire('a')
+  const plan: Plan = (op, _, n) =>
+    op === 'acquire' && n === 1 ? { lose: 'reply', againMs: 2000 } : undefined
+  const backend = Object.assign(faulty(coordinator, plan, runtime), {
+    resetConnections: () => true,
+  })
+  expect(await time.runUntilSettled(connect(backend, { runtime }).tryAcquire('a'))).toBeUndefined()
+  await holder.release()
+  await time.advance(3000)
+  expect(await isFree('a')).toBe(true)
 })

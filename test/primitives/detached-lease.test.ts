@@ -3,6 +3,7 @@ import { inspect } from 'node:util'
 import { Registry } from 'prom-client'
 import { expect, expectTypeOf, onTestFinished, test } from 'vitest'
 import { instrument } from '../../src/adapters/prometheus.ts'
+import type { Command } from '../../src/contract.ts'
 import { channels } from '../../src/core/events.ts'
 import type { DetachedLease, HoldfastEvents, Lease } from '../../src/index.ts'
 import { BackendError, connect } from '../../src/index.ts'
@@ -131,7 +132,7 @@ test('a release by another client blocks a late duplicate of the acquire', async
   expect(await isFree('a')).toBe(true)
 })
 
-test('the token of an expired lease removes a late duplicate of the acquire, and reports the expiry', async () => {
+test('a late duplicate of the acquire is refused, also after the lease has expired', async () => {
   const { coordinator, runtime, other, time, isFree } = world()
   const plan: Plan = (op, _, n) =>
     op === 'acquire' && n === 1 ? { lose: 'reply', againMs: 70_000 } : undefined
@@ -141,7 +142,7 @@ test('the token of an expired lease removes a late duplicate of the acquire, and
   const locks = connect(backend, { runtime })
   const { token } = await time.runUntilSettled(locks.acquire('a', MINUTE))
   await time.advance(71_000)
-  expect(await isFree('a')).toBe(false)
+  expect(await isFree('a')).toBe(true)
   await expect(other.locks.renew('a', token, '1m')).rejects.toMatchObject({ code: 'LEASE_LOST' })
   expect(await other.locks.release('a', token)).toBe(false)
   expect(await isFree('a')).toBe(true)
@@ -159,6 +160,7 @@ test('a resent acquire that finds its request promoted still gets the full TTL',
         await holder.release()
         throw new BackendError('UNAVAILABLE', 'the connection was reset')
       }
+      if (acquireCount > 2) return executeSingle(coordinator, command)
       // Redis and PostgreSQL ignore `detached`, and report the request as it is.
       const { fencingToken, remainingMs } = (await other.locks.inspect('a'))!.holders[0]!
       return { status: 'held', fencingToken: Number(fencingToken), ttlMs: remainingMs }
@@ -166,8 +168,62 @@ test('a resent acquire that finds its request promoted still gets the full TTL',
   })
   const locks = connect({ ...backend, resetConnections: () => true }, { runtime })
   const { expiresAt } = await time.runUntilSettled(locks.acquire('a', MINUTE))
-  expect(acquireCount).toBe(2)
+  expect(acquireCount).toBe(3)
   expect(expiresAt).toEqual(new Date(runtime.wallMs() + 60_000))
+})
+
+test.each([
+  { interruptedCount: 1, outcome: { value: { name: 'a' } } },
+  { interruptedCount: Infinity, outcome: { error: { code: 'UNAVAILABLE' } } },
+])(
+  'a try outlasts one interrupted connection, but not a series ($interruptedCount)',
+  async ({ interruptedCount, outcome }) => {
+    const { coordinator, runtime, time } = world()
+    const plan: Plan = (op, _, n) =>
+      op === 'acquire' && n % 2 === 1 && n < 2 * interruptedCount ? { lose: 'reply' } : undefined
+    const backend = Object.assign(faulty(coordinator, plan, runtime), {
+      resetConnections: () => true,
+    })
+    const attempt = outcomeOf(connect(backend, { runtime }).tryAcquire('a', MINUTE))
+    await time.advance(5000)
+    expect(attempt).toMatchObject(outcome)
+  },
+)
+
+test('nothing that the server receives can be used as a token', async () => {
+  const { coordinator, other, runtime, isFree } = world()
+  const commands: Command[] = []
+  const backend = handling(coordinator, {
+    acquire: (command) => (commands.push(command), executeSingle(coordinator, command)),
+    renew: (command) => (commands.push(command), executeSingle(coordinator, command)),
+  })
+  const locks = connect(backend, { runtime })
+  const detached = await locks.acquire('a', MINUTE)
+  await locks.renew('a', detached.token, '1m')
+  const ordinary = await locks.acquire('b')
+  const sent = JSON.stringify(commands)
+  expect(sent).not.toContain(detached.token.split('.')[1])
+  const ownerTokens = [...sent.matchAll(/"ownerToken":"([^"]+)"/g)].map(([, token]) => token)
+  expect(ownerTokens).toHaveLength(3)
+  for (const { name, fencingToken } of [detached, ordinary]) {
+    for (const ownerToken of ownerTokens)
+      expect(await other.locks.release(name, `${fencingToken}.${ownerToken}`)).toBe(false)
+    expect(await isFree(name)).toBe(false)
+  }
+})
+
+test('a token with a changed fencing token is not renewed', async () => {
+  const { locks } = world()
+  const { token } = await locks.acquire('a', MINUTE)
+  const forged = token.replace(/^\d+/, String(Number.MAX_SAFE_INTEGER))
+  await expect(locks.renew('a', forged, '1m')).rejects.toMatchObject({ code: 'LEASE_LOST' })
+})
+
+test('the token of one lock reveals nothing about it under another name', async () => {
+  const { locks } = world()
+  const { token, fencingToken } = await locks.acquire('a', MINUTE)
+  await locks.forceRelease('a', fencingToken)
+  await expect(locks.renew('b', token, '1m')).rejects.toMatchObject({ reason: 'not-found' })
 })
 
 test('renew and release reject if the server is unavailable, or the client is closed', async () => {

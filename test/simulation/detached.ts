@@ -16,13 +16,20 @@ const GENERATORS = [memoryPlanOf, registerPlanOf, etcdPlanOf]
 
 export function detachedPlanOf(seed: number): Plan {
   const plan = GENERATORS[seed % GENERATORS.length]!(Math.ceil(seed / GENERATORS.length))
+  // After a jump of the server's clock, the clients' wall clocks decide when a lease expires. Drift
+  // would soon separate them by more than the margin, and only one clock may be wrong at a time.
+  const hasClockJump = plan.faults.some(({ kind }) => kind === 'clock')
   const processes = plan.processes.map((process): ProcessPlan => {
     const random = new Random(seed, FAMILY, process.stream)
     const mix = (task: TaskPlan): TaskPlan => (random.chance(0.4) ? toDetached(random, task) : task)
-    return { ...process, lanes: process.lanes.map((lane) => lane.map(mix)) }
+    const drift = hasClockJump ? 0 : process.drift
+    return { ...process, drift, lanes: process.lanes.map((lane) => lane.map(mix)) }
   })
   const random = new Random(seed, FAMILY, 0)
-  const shortLived = [1, 2].map((index) => createShortLivedProcess(random, plan, index))
+  const shortLived = [1, 2].map((index) => ({
+    ...createShortLivedProcess(random, plan, index),
+    ...(hasClockJump && { drift: 0 }),
+  }))
   return {
     ...plan,
     seed,
@@ -96,26 +103,16 @@ export const detachedMutants: readonly Mutant[] = [
     seedsMax: 50,
   },
   {
-    name: 'token-without-tombstone',
-    mistake: 'a release by token leaves no tombstone, so a late duplicate of the acquire is queued',
+    name: 'resent-request-kept',
+    mistake: 'a resent acquire is granted, so its first copy is queued again after the lease',
     patches: [
-      { file: primitive, find: 'tombstone: flag !== undefined', replace: 'tombstone: false' },
+      {
+        file: attempt,
+        find: 'this.#request.detached && this.#call.wasInterrupted',
+        replace: 'false',
+      },
     ],
     seedsMax: 200,
-  },
-  {
-    name: 'renews-duplicate',
-    mistake: 'a renewal by token accepts the request that a late duplicate of the acquire created',
-    patches: [
-      { file: primitive, find: ' && result.fencingToken === ref.fencingToken', replace: '' },
-    ],
-    seedsMax: 3000,
-  },
-  {
-    name: 'releases-duplicate',
-    mistake: 'a release by token returns true for the request that a late duplicate created',
-    patches: [{ file: primitive, find: ' && !hasEnded', replace: '' }],
-    seedsMax: 600,
   },
   {
     name: 'expiry-from-reply',
@@ -169,7 +166,7 @@ export const detachedMutants: readonly Mutant[] = [
     name: 'detached-pooled-lease',
     mistake: 'the etcd backend grants a detached lease on a pooled lease that is partly used up',
     patches: [
-      { file: requests, find: 'isPromotion && !local.isDetached', replace: 'isPromotion' },
+      { file: requests, find: 'if (local.isDetached) lease =', replace: 'if (false) lease =' },
       {
         file: 'backends/etcd/appender.ts',
         find: "request.detached && role === 'holder'",

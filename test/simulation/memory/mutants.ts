@@ -157,8 +157,8 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: attempt,
-        find: 'ownerToken: deps.timing.runtime.token() }',
-        replace: 'ownerToken: (deps.tokenOfAllAttempts ??= deps.timing.runtime.token()) }',
+        find: 'this.#secret = deps.timing.runtime.token()',
+        replace: 'this.#secret = deps.tokenOfAllAttempts ??= deps.timing.runtime.token()',
       },
     ],
     seedsMax: 400,

@@ -1,0 +1,74 @@
+/** The token of a detached lease often comes from an HTTP request, so it is untrusted input. */
+import { createHash } from 'node:crypto'
+import { Redis } from 'ioredis'
+import { MongoClient } from 'mongodb'
+import { createConnection } from 'mysql2/promise'
+import pg from 'pg'
+import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { EtcdClient } from '../../src/backends/etcd/index.ts'
+import { getPrefixRange } from '../../src/backends/etcd/keys.ts'
+import { connect } from '../../src/index.ts'
+import type { BackendServer } from '../cli/helpers/servers.ts'
+import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import { forTest } from '../helpers/for-test.ts'
+import { DAILY } from '../helpers/jobs.ts'
+
+/** Returns the names of everything that a server stores. The file store has a log instead. */
+const LIST_STORED: Readonly<Record<string, (url: string) => Promise<unknown>>> = {
+  async redis(url) {
+    const client = new Redis(url)
+    return (await client.keys('*').finally(() => client.disconnect())).sort()
+  },
+  async etcd(url) {
+    const client = forTest(new EtcdClient({ endpoints: [url.replace('etcd:', 'http:')] }))
+    const { kvs } = await client.call('Range', getPrefixRange('holdfast/'))
+    return kvs.map(({ key }) => key.toString())
+  },
+  async postgres(url) {
+    const client = forTest(new pg.Client(url.replace('//', '//test@')))
+    await client.connect()
+    const sql = 'SELECT name FROM holdfast.names UNION SELECT owner_token FROM holdfast.tombstones'
+    return (await client.query(`${sql} ORDER BY 1`)).rows
+  },
+  async mysql(url) {
+    const connection = forTest(await createConnection(url))
+    return (await connection.query('SELECT name, value FROM holdfast ORDER BY 1'))[0]
+  },
+  async mongodb(url) {
+    return forTest(new MongoClient(url)).db().collection('holdfast').find().toArray()
+  },
+}
+
+describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
+  let server: BackendServer
+  beforeAll(async () => void (server = await start()))
+  afterAll(() => server.end())
+
+  test.runIf(kind in LIST_STORED)('a token that matches no request stores nothing', async () => {
+    const locks = forTest(connect(server.url))
+    await locks.acquire('taken', { detached: true, ttl: '10m' })
+    const before = await LIST_STORED[kind]!(server.url)
+    const token = `1.${'A'.repeat(22)}`
+    for (const name of ['taken', 'unused']) {
+      expect(await locks.release(name, token)).toBe(false)
+      await expect(locks.renew(name, token, '1m')).rejects.toMatchObject({ code: 'LEASE_LOST' })
+      await expect(locks.release(name, `${token}.t`)).rejects.toMatchObject({
+        code: 'INVALID_ARGUMENT',
+      })
+    }
+    expect(await LIST_STORED[kind]!(server.url)).toEqual(before)
+  })
+
+  test("a token that imitates a job's record does not repeat the job", async () => {
+    const locks = forTest(connect(server.url))
+    const { start: from, end } = (await locks.job('other', DAILY, () => {}).run()).period
+    const hash = createHash('sha256').update(`${from.getTime()} ${end.getTime()} job:billing`)
+    const token = `1.${hash.digest().toString('base64url', 0, 16)}`
+    const job = locks.job('billing', DAILY, () => {})
+    for (const status of ['ran', 'done']) {
+      for (const name of ['seat', 'billing'])
+        await Promise.allSettled([locks.release(name, token), locks.release(name, `${token}.t`)])
+      expect(await job.run()).toMatchObject({ status })
+    }
+  })
+})
