@@ -372,6 +372,12 @@ for (const [kind, { isMissing, start }] of Object.entries(KINDS))
       await expect(patient(ways.untrusted).acquire('a')).rejects.toMatchObject(error)
     })
 
+    test('NODE_TLS_REJECT_UNAUTHORIZED=0 does not override a URL that asks for verification', async () => {
+      vi.stubEnv('NODE_TLS_REJECT_UNAUTHORIZED', '0')
+      onTestFinished(() => void vi.unstubAllEnvs())
+      await expect(patient(ways.untrusted).acquire('unverified')).rejects.toThrow('not trusted')
+    })
+
     test('the certificate of another host ends the wait, and the error does not blame the authority', async () => {
       // An address of Redis cannot name the authority. `test/backends/redis/tls-auth.proc.test.ts` has this test for it.
       if (ways.trusted.includes('sslmode=require')) return

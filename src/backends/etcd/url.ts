@@ -9,6 +9,7 @@ import { readFileSync } from 'node:fs'
 import { resolve } from 'node:path'
 import type { UrlErrorFactory } from '../shared/parse-url.ts'
 import {
+  checkCertificatePath,
   parseHostList,
   parseQueryParameters,
   splitServerUrl,
@@ -34,6 +35,7 @@ const PARAMETER_EXAMPLES = {
   lockPrefix: '/locks/',
   electionPrefix: '/elections/',
 }
+const TLS_EXAMPLE = 'etcds://host:2379?ca=ca.crt'
 const TLS_FILE_PARAMETERS: ReadonlySet<string> = new Set(['ca', 'cert', 'key'])
 
 /** @throws BackendError `INVALID_CONFIG`. The message never contains the password. */
@@ -51,7 +53,7 @@ export function parseEtcdUrl(url: string): EtcdOptions {
   const endpoints = parseHostList(hosts, DEFAULT_PORT, createUrlError).map(({ host, port }) => {
     return `${isTls ? 'https' : 'http'}://${host.includes(':') ? `[${host}]` : host}:${port}`
   })
-  const parameters = parseQueryParameters(query, PARAMETER_EXAMPLES, createUrlError)
+  const parameters = parseQueryParameters(query, PARAMETER_EXAMPLES, TLS_EXAMPLE, createUrlError)
   if (!isTls && [...TLS_FILE_PARAMETERS].some((file) => parameters.has(file)))
     throw createUrlError('certificates require TLS; use etcds://')
   if (parameters.has('cert') !== parameters.has('key'))
@@ -106,8 +108,13 @@ function createTlsOptionsReader(
   const files = [...TLS_FILE_PARAMETERS].flatMap((name) =>
     parameters.has(name) ? [[name, resolve(parameters.get(name)!)] as const] : [],
   )
+  for (const [, path] of files) checkCertificatePath(path, createUrlError)
+  // Without `rejectUnauthorized`, NODE_TLS_REJECT_UNAUTHORIZED=0 would turn verification off.
   const read = (): TlsOptions =>
-    Object.fromEntries(files.map(([name, path]) => [name, readFileSync(path)]))
+    Object.fromEntries([
+      ['rejectUnauthorized', true],
+      ...files.map(([name, path]) => [name, readFileSync(path)]),
+    ]) as TlsOptions
   try {
     read()
   } catch (cause) {

@@ -41,6 +41,7 @@ import {
   toMongoError,
 } from './errors.ts'
 import { PoolGrowth } from './pool-growth.ts'
+import { getVerificationOptions } from './url.ts'
 
 /** A `MongoClient`, a Mongoose instance, or a Mongoose connection. */
 export interface MongoLike {
@@ -198,7 +199,7 @@ function assertDriverVersion(client: Partial<MongoClient>): void {
 export function createMongoBackend(url: string, timeoutMs: number, log?: Log): Backend {
   const createClient = async (): Promise<MongoClient> => {
     const { MongoClient: Client } = await loadMongoDriver()
-    const client = new Client(url, { ...REQUIRED_OPTIONS })
+    const client = new Client(url, { ...REQUIRED_OPTIONS, ...getVerificationOptions(url) })
     assertDriverVersion(client)
     return client
   }

@@ -1,5 +1,17 @@
 /** Validates a MongoDB URL before the driver parses it. */
-import { parseHostList, splitServerUrl, createUrlErrorFactory } from '../shared/parse-url.ts'
+import type { UrlErrorFactory } from '../shared/parse-url.ts'
+import {
+  checkCertificatePath,
+  createUrlErrorFactory,
+  getOnlyValue,
+  isSecurityParameter,
+  parseHostList,
+  splitQuery,
+  splitServerUrl,
+} from '../shared/parse-url.ts'
+
+/** The driver rejects the names that it does not know. They depend on its version. */
+const SECURITY_SYNTAX = { names: /^\w+$/, example: '?tls=true' }
 
 /**
  * Returns the URL to pass to the driver. Rejects unescaped passwords: in
@@ -10,7 +22,7 @@ import { parseHostList, splitServerUrl, createUrlErrorFactory } from '../shared/
  */
 export function normalizeMongoUrl(url: string): string {
   const invalid = createUrlErrorFactory(url)
-  const [base = '', query = ''] = url.split('?', 2)
+  const [base = '', query = ''] = url.split(/\?(.*)/s, 2)
   // Cosmos DB URLs legitimately contain `@` in their query string.
   if (!base.includes('@') && query.includes('@'))
     throw invalid('there is an @ after the question mark; write @ and ? as %40 and %3F')
@@ -19,7 +31,34 @@ export function normalizeMongoUrl(url: string): string {
     throw invalid('this is not a MongoDB URL; write mongodb://user:password@host:27017/database')
   // The driver would report an invalid port as an unavailable server.
   parseHostList(parts.hosts, 27_017, invalid)
+  checkTlsParameters(parts.scheme, query, invalid)
+  if (`${parts.path}${query}`.includes('#'))
+    throw invalid('the driver would ignore everything after the #; write # as %23')
   // `maxStalenessSeconds` applies to secondaries. The driver rejects it in combination with the
   // `primary` read preference, which locks use.
   return url.replace(/(?<=[?&])maxStalenessSeconds=[^&]*/i, '')
+}
+
+/** Rejects the TLS parameters that the driver would accept and then ignore. */
+function checkTlsParameters(scheme: string, query: string, invalid: UrlErrorFactory): void {
+  const parameters = splitQuery(query, SECURITY_SYNTAX, invalid)
+  const isTlsChosen =
+    getOnlyValue(parameters, /^(?:tls|ssl)$/i, invalid) !== undefined || scheme === 'mongodb+srv'
+  for (const [name, value] of parameters.filter(([each]) => isSecurityParameter(each))) {
+    // In the drivers of other languages, an option such as `tlsCAFile` turns TLS on.
+    if (!isTlsChosen) throw invalid(`${name} has no effect without TLS; add tls=true`)
+    // Of two names that differ only in case, the driver would use the first.
+    getOnlyValue(parameters, new RegExp(`^${name}$`, 'i'), invalid)
+    if (/file$/i.test(name)) checkCertificatePath(value, invalid)
+  }
+}
+
+/**
+ * Returns the driver option that keeps NODE_TLS_REJECT_UNAUTHORIZED=0 from turning certificate
+ * verification off, unless the URL has its own setting.
+ */
+export function getVerificationOptions(url: string): { readonly rejectUnauthorized?: true } {
+  const settings =
+    /[?&](?:tlsInsecure|tlsAllowInvalidCertificates|sslValidate|rejectUnauthorized)=/i
+  return settings.test(url) ? {} : { rejectUnauthorized: true }
 }

@@ -1,7 +1,11 @@
 /** Parses MySQL and MariaDB URLs, and declares the pool type without importing mysql2. */
 import { readFileSync } from 'node:fs'
+import type { UrlErrorFactory } from '../shared/parse-url.ts'
 import {
+  checkCertificatePath,
+  getOnlyValue,
   parseHostList,
+  splitQuery,
   decodeUrlPart,
   splitServerUrl,
   createUrlErrorFactory,
@@ -23,16 +27,46 @@ export interface MysqlLocation {
 }
 
 /** The spellings of TLS modes in MySQL, Prisma, mysql2 and the drivers of other languages. */
-const PLAINTEXT_MODES = /^(?:false|0|disabled?|preferred|prefer)$/i
-const UNVERIFIED_MODES = /^(?:required?|accept_invalid_certs|skip-verify)$/i
+const PLAINTEXT_MODES = /^(?:false|0|disabled?)$/i
+/** Includes `preferred`, because mysql2 cannot fall back to plaintext. */
+const UNVERIFIED_MODES = /^(?:required?|prefer(?:red)?|accept_invalid_certs|skip-verify)$/i
 const VERIFY_CA_MODES = /^verify[-_]ca$/i
 const VERIFY_IDENTITY_MODES = /^(?:true|1|strict|verify[-_](?:identity|full))$/i
 const TLS_MODES = [PLAINTEXT_MODES, UNVERIFIED_MODES, VERIFY_CA_MODES, VERIFY_IDENTITY_MODES]
 /** The name of mysql2's built-in profile with Amazon's CA certificates. */
 const AMAZON_PROFILE = 'Amazon RDS'
+/** The keys of `ssl={…}` that mysql2 applies, and Sequelize's `require`. It ignores any other. */
+const DRIVER_TLS_OPTIONS = [
+  'ca',
+  'cert',
+  'key',
+  'passphrase',
+  'ciphers',
+  'minVersion',
+  'maxVersion',
+  'rejectUnauthorized',
+  'verifyIdentity',
+  'require',
+]
+
+const MODE_PARAMETERS = /^(?:ssl|tls|useSSL|ssl[-_]?mode|sslaccept)$/i
+/** Prisma's `sslcert` is the CA certificate, whereas MySQL's `ssl-cert` is the client's. */
+const FILE_PARAMETERS = {
+  ca: /^(?:sslcert|ssl[-_]?ca)$/i,
+  cert: /^ssl[-_]cert$/i,
+  key: /^ssl[-_]?key$/i,
+}
+const SECURITY_SYNTAX = {
+  names: new RegExp(
+    [MODE_PARAMETERS, ...Object.values(FILE_PARAMETERS)].map(({ source }) => source).join('|'),
+    'i',
+  ),
+  example: '?ssl=true, or ?ssl-ca=ca.pem for a custom CA',
+}
 
 /**
- * Parses a `mysql:` URL. Unknown parameters are ignored, because an ORM may share the URL.
+ * Parses a `mysql:` URL. Unknown parameters are ignored, because an ORM may share the URL, unless
+ * they may concern transport security.
  *
  * @throws BackendError `INVALID_CONFIG`. The message never contains the password.
  */
@@ -50,26 +84,21 @@ export function parseMysqlUrl(url: string): MysqlLocation {
   if (secondAddress) throw invalid('there is more than one host; use the URL of the primary')
   if (path.length < 2)
     throw invalid('the database name is missing; write mysql://user:password@host/database')
-  const getParameters = (names: string): string[] =>
-    [...query.matchAll(new RegExp(`(?:^|&)(?:${names})=([^&]*)`, 'gi'))].map(([, value = '']) =>
-      decodeUrlPart(value, invalid),
-    )
-  const getParameter = (names: string): string => getParameters(names)[0] ?? ''
+  const parameters = splitQuery(query, SECURITY_SYNTAX, invalid)
   // Prisma, mysql2 and other drivers use different parameter names for the Unix socket path.
-  const socketPath = getParameter('(?:unix_?)?socket(?:Path)?')
-  // Prisma's `sslcert` is the CA certificate, whereas MySQL's `ssl-cert` is the client's.
-  const paths = {
-    ca: getParameter('sslcert|ssl[-_]?ca'),
-    cert: getParameter('ssl[-_]cert'),
-    key: getParameter('ssl[-_]?key'),
-  }
-  const files = Object.entries(paths).filter(([, path]) => path !== '')
-  const modes = getParameters('ssl|tls|useSSL|ssl[-_]?mode|sslaccept')
+  const socketPath = getOnlyValue(parameters, /^(?:unix_?)?socket(?:Path)?$/i, invalid)
+  const files = Object.entries(FILE_PARAMETERS).flatMap(([option, names]) => {
+    const file = getOnlyValue(parameters, names, invalid)
+    return file === undefined ? [] : [[option, file] as const]
+  })
+  const modes = parameters.filter(([name]) => MODE_PARAMETERS.test(name)).map(([, mode]) => mode)
   if (modes.length === 0 && files.length > 0) modes.push('true')
   const ssl = parseTlsOptions(modes, invalid)
+  if (ssl === AMAZON_PROFILE && files.length > 0)
+    throw invalid(`ssl=${AMAZON_PROFILE} cannot be combined with certificate files; remove it`)
   if (typeof ssl === 'object')
     for (const [option, path] of files)
-      Object.defineProperty(ssl, option, createFileContentProperty(path))
+      Object.defineProperty(ssl, option, createFileContentProperty(path, invalid))
   return {
     ...address!,
     user,
@@ -118,19 +147,24 @@ function parseTlsOptions(
 /** Parses a value in mysql2's own format: the name of a profile, or TLS options as JSON. */
 function parseDriverTlsOptions(value: string, invalid: (reason: string) => Error): object | string {
   if (value === AMAZON_PROFILE) return value
+  let options: unknown
   try {
-    const options: unknown = JSON.parse(value)
-    if (typeof options === 'object' && options !== null) return options
+    options = JSON.parse(value)
   } catch {
     // Reported below. The parser's own message could quote a private key.
   }
-  throw invalid(
-    'ssl must be true, required (the certificate is not checked), false, or options in JSON',
-  )
+  if (typeof options !== 'object' || options === null)
+    throw invalid(
+      'ssl must be true, required (the certificate is not checked), false, or options in JSON',
+    )
+  if (!Object.keys(options).every((key) => DRIVER_TLS_OPTIONS.includes(key)))
+    throw invalid(`ssl has an unknown option; use only ${DRIVER_TLS_OPTIONS.join(', ')}`)
+  return options
 }
 
 /** Returns a getter that rereads a file for each connection, because certificates are rotated. */
-function createFileContentProperty(path: string): PropertyDescriptor {
+function createFileContentProperty(path: string, invalid: UrlErrorFactory): PropertyDescriptor {
+  checkCertificatePath(path, invalid)
   let content = readFileSync(path, 'utf8')
   const get = (): string => {
     try {

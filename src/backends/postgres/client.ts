@@ -26,6 +26,7 @@ export interface PostgresJs {
     readonly ssl: unknown
     readonly sslnegotiation?: unknown
     readonly channel_binding?: unknown
+    readonly require_auth?: unknown
     readonly connection?: unknown
     readonly socket?: unknown
   }

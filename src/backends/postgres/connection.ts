@@ -31,7 +31,7 @@ import { openPostgresJs } from './postgres-js.ts'
 import { assertWritable } from './primary.ts'
 import { createSerialExecutor } from './serialize.ts'
 import type { PgSettings, PostgresLocation } from './url.ts'
-import { getTlsAttempts } from './url.ts'
+import { VERIFY_FULL, getTlsAttempts } from './url.ts'
 
 /** Opens a connection. Aborting `closing` closes it, even while it is still connecting. */
 export type ConnectionOpener = (
@@ -308,6 +308,11 @@ async function openFromPostgresJsOptions(
       'INVALID_CONFIG',
       'postgres: holdfast cannot use the socket option of postgres.js; pass a URL, or a pg Pool with the stream option',
     )
+  if (options.require_auth)
+    throw new BackendError(
+      'INVALID_CONFIG',
+      'postgres: require_auth is not supported; pass a URL with sslmode=verify-full instead',
+    )
   const [database, user, password] = await Promise.all(
     [options.database, options.user, options.pass].map(resolveOption),
   )
@@ -330,9 +335,9 @@ async function openFromPostgresJsOptions(
         ? [{ host: socketDirectory, port: Number(port) }]
         : hosts.map((host: string, index: number) => ({ host, port: ports[index]! })),
       tlsAttempts:
-        typeof ssl === 'string'
-          ? (getTlsAttempts(ssl, channel_binding) ?? [{}])
-          : [ssl as object | false],
+        ssl && typeof ssl === 'object'
+          ? [channel_binding === 'require' ? { ...ssl, ...VERIFY_FULL } : ssl]
+          : getTlsAttempts(String((ssl as string | boolean) || 'disable'), channel_binding),
       tlsFiles: [],
       settings: {
         database,

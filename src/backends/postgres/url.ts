@@ -1,11 +1,15 @@
 /**
  * Parses a PostgreSQL URL as `psql` does, including its environment variables (`PGHOST`,
- * `PGSSLMODE`, …). Unknown parameters are ignored, because an ORM may share the URL.
+ * `PGSSLMODE`, …). Unknown parameters are ignored, because an ORM may share the URL, unless they
+ * may concern transport security.
  */
 import { resolve } from 'node:path'
-import type { Address } from '../shared/parse-url.ts'
+import type { Address, QueryParameter, UrlErrorFactory } from '../shared/parse-url.ts'
 import {
+  checkCertificatePath,
+  getOnlyValue,
   parseHostList,
+  splitQuery,
   decodeUrlPart,
   splitServerUrl,
   createUrlErrorFactory,
@@ -32,16 +36,21 @@ export interface PgSettings {
 }
 
 const NO_VERIFY = { rejectUnauthorized: false }
-const VERIFY_CA = { checkServerIdentity: () => undefined }
-/** The TLS attempts for each `sslmode`. `no-verify` exists only in Node.js drivers. */
-const SSL_MODES = new Map<unknown, PostgresLocation['tlsAttempts']>([
+/** Explicit, because NODE_TLS_REJECT_UNAUTHORIZED=0 changes the default. */
+export const VERIFY_FULL: object = { rejectUnauthorized: true }
+const VERIFY_CA = { ...VERIFY_FULL, checkServerIdentity: () => undefined }
+/**
+ * The TLS attempts for each `sslmode`, from the weakest mode to the strictest. `no-verify` exists
+ * only in Node.js drivers.
+ */
+const SSL_MODES = new Map<string, PostgresLocation['tlsAttempts']>([
   ['disable', [false]],
   ['allow', [false, NO_VERIFY]],
   ['prefer', [NO_VERIFY, false]],
   ['require', [NO_VERIFY]],
   ['no-verify', [NO_VERIFY]],
   ['verify-ca', [VERIFY_CA]],
-  ['verify-full', [{}]],
+  ['verify-full', [VERIFY_FULL]],
 ])
 /**
  * Parameters that holdfast does not implement, and rejects in the URL and in the environment.
@@ -54,27 +63,41 @@ const UNSUPPORTED_PARAMETERS = [
   'requirepeer',
   'sslcrl',
   'sslcrldir',
+  'requiressl',
+  'sslcertmode',
+  'ssl_min_protocol_version',
 ]
+/** The security parameters that have a fixed set of supported values. */
+const SUPPORTED_VALUES = {
+  channel_binding: ['disable', 'prefer', 'require'],
+  gssencmode: ['disable', 'prefer'],
+  sslnegotiation: ['postgres', 'direct'],
+}
+const SECURITY_SYNTAX = {
+  // The last two names have no effect, and cannot ask for more security.
+  names:
+    /^(?:ssl|sslmode|sslrootcert|sslcert|sslkey|sslnegotiation|channel_binding|gssencmode|sslsni|sslcompression)$/,
+  example: '?sslmode=verify-full, and add &sslrootcert=ca.pem for a custom CA',
+}
 
 /**
- * Returns the TLS options to try, or `undefined` if the mode is invalid.
+ * Returns the TLS options to try.
  *
- * @param mode - The value of `sslmode`.
+ * @param mode - The value of `sslmode`. As in postgres.js, an unknown mode means `verify-full`.
  * @param binding - The value of `channel_binding`.
  * @param rootCert - The value of `sslrootcert`.
  */
 export function getTlsAttempts(
-  mode: unknown,
+  mode: string,
   binding: unknown,
   rootCert?: string,
-): PostgresLocation['tlsAttempts'] | undefined {
+): PostgresLocation['tlsAttempts'] {
+  const attempts = SSL_MODES.get(mode)
   // Substitute `verify-full` for `channel_binding=require`: both authenticate the server, but only
   // certificate verification works with every driver.
-  if (binding === 'require' || rootCert === 'system') return SSL_MODES.get('verify-full')
+  if (!attempts || binding === 'require' || rootCert === 'system') return [VERIFY_FULL]
   // As in libpq, a root certificate turns on verification of the certificate chain.
-  return SSL_MODES.get(mode)?.map((tls) =>
-    tls === NO_VERIFY && rootCert !== undefined ? VERIFY_CA : tls,
-  )
+  return attempts.map((tls) => (tls === NO_VERIFY && rootCert !== undefined ? VERIFY_CA : tls))
 }
 
 /**
@@ -92,12 +115,15 @@ export function parsePostgresUrl(url: string): PostgresLocation {
   // would be parsed as the port and leak into a connection error.
   if (query.includes('@'))
     throw invalid('there is an @ after the question mark; write @ and ? as %40 and %3F')
-  const pairs = query.split('&').map((pair) => /^([^=]*)=?(.*)$/s.exec(pair)!)
-  const parameters = new Map(pairs.map(([, key, value]) => [key!, decodeUrlPart(value!, invalid)]))
+  const pairs = splitQuery(query, SECURITY_SYNTAX, invalid)
+  const parameters = new Map(pairs)
   for (const name of UNSUPPORTED_PARAMETERS) {
     if (parameters.has(name)) throw invalid(`${name} is not supported; remove it from the URL`)
     const variable = getVariableName(name)
-    if (process.env[variable]) throw invalid(`${variable} is not supported; unset this variable`)
+    if (process.env[variable])
+      throw invalid(
+        `${variable} is not supported; unset this variable. For verified TLS, set PGSSLMODE=verify-full`,
+      )
   }
   const getSetting = (key: string): string | undefined =>
     parameters.get(key) || process.env[getVariableName(key)] || undefined
@@ -114,32 +140,17 @@ export function parsePostgresUrl(url: string): PostgresLocation {
         port,
       }))
 
-  const rootCert = getSetting('sslrootcert')
-  const tlsFiles = Object.entries({
-    ca: rootCert,
-    cert: getSetting('sslcert'),
-    key: getSetting('sslkey'),
-  })
-  const mode =
-    parameters.get('sslmode') ||
-    toSslMode(parameters.get('ssl')) ||
-    getSetting('sslmode') ||
-    'prefer'
-  const tlsAttempts = getTlsAttempts(mode, getSetting('channel_binding'), rootCert)
-  if (!tlsAttempts) throw invalid(`sslmode must be one of ${[...SSL_MODES.keys()].join(', ')}`)
+  const { sslnegotiation, ...tls } = parseTlsSettings(pairs, invalid)
 
   return {
     addresses,
-    tlsAttempts,
-    tlsFiles: tlsFiles.flatMap(([option, file]) =>
-      file && file !== 'system' ? [[option, resolve(file)] as const] : [],
-    ),
+    ...tls,
     settings: {
       user: parameters.get('user') || user,
       password: parameters.get('password') || password,
       database: parameters.get('dbname') || decodeUrlPart(path.slice(1), invalid),
       options: parameters.get('options'),
-      sslnegotiation: parameters.get('sslnegotiation'),
+      sslnegotiation,
       application_name: parameters.get('application_name'),
     },
   }
@@ -147,14 +158,77 @@ export function parsePostgresUrl(url: string): PostgresLocation {
 
 /** Returns the environment variable for a URL parameter, such as `PGSSLMODE` for `sslmode`. */
 function getVariableName(parameter: string): string {
-  return `PG${parameter.replace('_', '').toUpperCase()}`
+  return `PG${parameter.replaceAll('_', '').toUpperCase()}`
+}
+
+/** Reads the TLS settings. Each one comes from the URL, or else from its environment variable. */
+function parseTlsSettings(
+  parameters: readonly QueryParameter[],
+  invalid: UrlErrorFactory,
+): Pick<PostgresLocation, 'tlsAttempts' | 'tlsFiles'> & Pick<PgSettings, 'sslnegotiation'> {
+  const getSetting = (name: string): string | undefined =>
+    getOnlyValue(parameters, new RegExp(`^${name}$`), invalid) ??
+    (process.env[getVariableName(name)] || undefined)
+  for (const [name, values] of Object.entries(SUPPORTED_VALUES)) {
+    const value = getSetting(name)
+    if (value !== undefined && !values.includes(value))
+      throw invalid(
+        `${name} (or ${getVariableName(name)}) must be one of ${values.join(', ')}. For verified TLS, write ?sslmode=verify-full`,
+      )
+  }
+
+  const paths = {
+    ca: getSetting('sslrootcert'),
+    cert: getSetting('sslcert'),
+    key: getSetting('sslkey'),
+  }
+  // In a URL for Prisma, `sslcert` is the CA certificate.
+  if (paths.cert !== undefined && paths.key === undefined)
+    throw invalid('sslcert needs sslkey; for the certificate of a CA, write sslrootcert')
+  const tlsFiles = Object.entries(paths).flatMap(([option, path]) => {
+    if (path === undefined || path === 'system') return []
+    checkCertificatePath(path, invalid)
+    return [[option, resolve(path)] as const]
+  })
+
+  // As in `pg`, a URL that has TLS settings but no mode asks for verified TLS.
+  const isTlsImplied = parameters.some((pair) =>
+    /^ssl(?:rootcert=|cert=|key=|negotiation=direct)/.test(pair.join('=')),
+  )
+  const environment = ['sslmode', 'ssl']
+    .map((name) => [name, process.env[getVariableName(name)] ?? ''] as const)
+    .filter(([, value]) => value !== '')
+  const mode =
+    getStrictestMode(parameters, invalid) ??
+    (isTlsImplied ? 'verify-full' : getStrictestMode(environment, invalid)) ??
+    'prefer'
+  const tlsAttempts = getTlsAttempts(mode, getSetting('channel_binding'), paths.ca)
+  const sslnegotiation = getSetting('sslnegotiation')
+  if (sslnegotiation === 'direct' && tlsAttempts.includes(false))
+    throw invalid('sslnegotiation=direct needs TLS; write sslmode=verify-full')
+  return { tlsAttempts, tlsFiles, sslnegotiation }
 }
 
 /**
- * Translates the parameter `ssl` of the Node.js drivers. Unlike `psql`, they verify the certificate
- * with `ssl=true`, and holdfast must not be less secure than the application that shares its URL.
+ * Returns the strictest mode that `sslmode` and `ssl` name. A URL that several drivers share can
+ * have both.
+ *
+ * Unlike `psql`, the Node.js drivers verify the certificate with `ssl=true`, and holdfast must not
+ * be less secure than the application that shares its URL.
  */
-function toSslMode(ssl: string | undefined): string | undefined {
-  if (ssl === 'true' || ssl === '1') return 'verify-full'
-  return SSL_MODES.has(ssl) ? ssl : undefined
+function getStrictestMode(
+  parameters: readonly QueryParameter[],
+  invalid: UrlErrorFactory,
+): string | undefined {
+  const knownModes = [...SSL_MODES.keys()]
+  const modes = parameters.flatMap(([name, value]) => {
+    if (name !== 'sslmode' && name !== 'ssl') return []
+    if (name === 'ssl' && /^(?:false|0)$/.test(value)) return []
+    if (name === 'ssl' && /^(?:true|1)$/.test(value)) return ['verify-full']
+    if (SSL_MODES.has(value)) return [value]
+    throw invalid(
+      `${name} (or ${getVariableName(name)}) has an unknown value; sslmode must be one of ${knownModes.join(', ')}`,
+    )
+  })
+  return knownModes.findLast((mode) => modes.includes(mode))
 }

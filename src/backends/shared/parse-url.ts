@@ -40,6 +40,29 @@ export function redactUrlPasswords(url: string): string {
   return url.replace(/\/\/[^@]*:.*@/s, '//…@').replaceAll(/([?&][^=&]*pass[^=&]*=)[^&]*/gi, '$1…')
 }
 
+/**
+ * Matches the words by which the drivers of any language name a setting of transport security. It
+ * errs on the side of matching: a false match is an error message, but a miss is a plaintext
+ * connection.
+ */
+const SECURITY_NAME_PATTERN =
+  /ssl|tls|cert|crl|x509|cipher|crypt|secur|verif|trust|unauthorized|fingerprint|key.?store|gss.?enc|channel.?binding|require.?(?:auth|peer)|server.?(?:rsa|pub)|^(?:ca|key)(?:.?(?:file|path))?$/i
+
+/** Whether a parameter with this name may concern transport security. */
+export function isSecurityParameter(name: string): boolean {
+  return SECURITY_NAME_PATTERN.test(name)
+}
+
+/**
+ * Rejects a security parameter that follows the wrong separator, as in `/db;ssl=true` or
+ * `?a=b?ssl=true`. It would become part of a host, a path or another value, and have no effect.
+ */
+function rejectMisplacedParameter(text: string, createUrlError: UrlErrorFactory): void {
+  for (const [, name = ''] of text.matchAll(/[\s#&,;?]([\w.-]+)=/g))
+    if (isSecurityParameter(name))
+      throw createUrlError(`${name} is misplaced; write ? before the first parameter, and then &`)
+}
+
 /** Splits `scheme://credentials@hosts/path?query`. Returns `undefined` for any other form. */
 export function splitServerUrl(url: string, createUrlError: UrlErrorFactory): UrlParts | undefined {
   if (url.split('@').length > 2)
@@ -47,6 +70,7 @@ export function splitServerUrl(url: string, createUrlError: UrlErrorFactory): Ur
   const match = /^([a-z+]+):\/\/(?:([^@?]*)@)?([^/?]*)(\/[^?]*)?(?:\?(.*))?$/s.exec(url)
   if (!match) return undefined
   const [, scheme = '', credentials, hosts = '', path = '', query] = match
+  rejectMisplacedParameter(hosts + path, createUrlError)
   const [user, password] = /^([^:]*):?(.*)$/s
     .exec(credentials ?? '')!
     .slice(1)
@@ -81,27 +105,93 @@ export function parseHostList(
   })
 }
 
+/** The decoded name and value of a query parameter. */
+export type QueryParameter = readonly [name: string, value: string]
+
+/** How a backend's URL configures transport security. */
+export interface SecuritySyntax {
+  /** Matches the names of the security parameters that the backend applies. */
+  readonly names: RegExp
+  /** What to write for verified TLS, such as `?sslmode=verify-full`. */
+  readonly example: string
+}
+
 /**
- * Parses and decodes a query string. Rejects unknown and duplicate parameters.
+ * Splits and decodes a query string. Every backend reads its parameters through this function, so
+ * that none connects less securely than its URL asks: a parameter that may concern transport
+ * security is either one that the backend applies, or an error.
+ */
+export function splitQuery(
+  query: string | undefined,
+  { names, example }: SecuritySyntax,
+  createUrlError: UrlErrorFactory,
+): QueryParameter[] {
+  return (query?.split('&') ?? []).map((pair) => {
+    rejectMisplacedParameter(pair, createUrlError)
+    const [name = '', value = ''] = pair
+      .split(/=(.*)/s, 2)
+      .map((text) => decodeUrlPart(text, createUrlError))
+    if (!isSecurityParameter(name)) return [name, value]
+    // Quote only a word of the name. If the `=` is missing, the rest may be a private key.
+    const word = name.match(/[\w.-]+/g)?.find(isSecurityParameter) ?? 'a parameter'
+    if (!names.test(name))
+      throw createUrlError(
+        `${word}${word === name ? '' : '…'} is not supported, and ignoring it could be insecure; remove it. For verified TLS, write ${example}`,
+      )
+    if (value === '') throw createUrlError(`${word} is empty; give it a value, or remove it`)
+    return [name, value]
+  })
+}
+
+/**
+ * Returns the value of a setting whose parameter names match `names`.
+ *
+ * @throws BackendError `INVALID_CONFIG` if the setting has several different values.
+ */
+export function getOnlyValue(
+  parameters: readonly QueryParameter[],
+  names: RegExp,
+  createUrlError: UrlErrorFactory,
+): string | undefined {
+  const [first, ...others] = parameters.filter(([name]) => names.test(name))
+  const conflict = others.find(([, value]) => value !== first?.[1])
+  if (conflict) throw createUrlError(`${conflict[0]} is given twice; remove one`)
+  return first?.[1]
+}
+
+/**
+ * Parses the query string of a URL that only holdfast reads. Rejects unknown and duplicate
+ * parameters.
  *
  * @param examples - The supported parameters, each with an example value for the error message.
+ * @param tlsExample - What to write for verified TLS.
  */
 export function parseQueryParameters(
   query: string | undefined,
   examples: Readonly<Record<string, string>>,
+  tlsExample: string,
   createUrlError: UrlErrorFactory,
 ): ReadonlyMap<string, string> {
+  const names = new RegExp(`^(?:${Object.keys(examples).join('|')})$`)
   const parameters = new Map<string, string>()
-  for (const pair of query?.split('&') ?? []) {
-    const [key = '', value = ''] = pair.split('=', 2)
-    if (!Object.hasOwn(examples, key)) {
+  for (const [name, value] of splitQuery(query, { names, example: tlsExample }, createUrlError)) {
+    if (!names.test(name)) {
       const pairs = Object.entries(examples).map((example) => example.join('='))
       throw createUrlError(
         `unknown parameter; it takes only ?${pairs.join('&')}. In a password, write ? as %3F`,
       )
     }
-    if (parameters.has(key)) throw createUrlError(`${key} is given twice; remove one`)
-    parameters.set(key, decodeUrlPart(value, createUrlError))
+    if (parameters.has(name)) throw createUrlError(`${name} is given twice; remove one`)
+    parameters.set(name, value)
   }
   return parameters
+}
+
+/**
+ * Rejects a certificate or a key in place of its path. The error for the missing file would quote
+ * the key.
+ */
+export function checkCertificatePath(path: string, createUrlError: UrlErrorFactory): void {
+  if (path.includes('-----BEGIN'))
+    throw createUrlError('a certificate or a key is given as text; give the path of its file')
 }

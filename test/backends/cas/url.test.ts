@@ -14,7 +14,7 @@ test.each([
   ['Go', 'tls=skip-verify', UNCHECKED],
   ['Java', 'useSSL=true&allowPublicKeyRetrieval=true', { verifyIdentity: true }],
   ['Java without encryption', 'useSSL=false', undefined],
-  ['an ORM', 'charset=utf8mb4&connection_limit=5&sslmode=prefer', undefined],
+  ['an ORM', 'charset=utf8mb4&connection_limit=5&sslmode=prefer', UNCHECKED],
 ])('an address of %s: %s', (_, query, ssl) => {
   expect(parseMysqlUrl(`mysql://app:secret@host/shop?${query}`).ssl).toEqual(ssl)
 })

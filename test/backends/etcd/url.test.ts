@@ -24,7 +24,12 @@ test('users and files', () => {
   const client = parseEtcdUrl(`etcds://us%40er:p%3Ass@a?${files}`)
   expect(client).toMatchObject({ endpoints: ['https://a:2379'], user: 'us@er', password: 'p:ss' })
   const security = client.readTlsOptions as () => unknown
-  const read = { ca: Buffer.from('ca'), cert: Buffer.from('cert'), key: Buffer.from('key') }
+  const read = {
+    rejectUnauthorized: true,
+    ca: Buffer.from('ca'),
+    cert: Buffer.from('cert'),
+    key: Buffer.from('key'),
+  }
   expect(security()).toEqual(read)
   // A certificate is replaced before it expires.
   writeFileSync(join(directory, 'cert'), 'new')

@@ -346,6 +346,14 @@ describe.skipIf(isMissing)('a client of', () => {
     expect(await ours(createOpener(sql))).toBe('refused')
   })
 
+  test.each(['channel_binding=require', 'require_auth=scram-sha-256'])(
+    'postgres.js: with %s, a server that cannot authenticate itself is refused',
+    async (query) => {
+      const sql = postgresJs(addressOf(`postgres://test@127.0.0.1:PLAIN/postgres?${query}`))
+      expect(await ours(createOpener(sql))).toBe('refused')
+    },
+  )
+
   test('postgres.js: the role that it sets is ours, too', async () => {
     const connection = { role: 'app', options: '-c work_mem=8MB' }
     const open = createOpener(
