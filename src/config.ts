@@ -6,6 +6,7 @@ import { parseDuration } from './util/duration.ts'
 import {
   checkOptionNames,
   checkName,
+  checkOptionalBoolean,
   checkOptionalString,
   parseFiniteDuration,
 } from './util/validate.ts'
@@ -237,13 +238,10 @@ export function isConnectOptions(value: unknown): value is ConnectOptions {
 
 export function checkConnectOptions(options: ConnectOptions): void {
   checkOptionNames(options, CONNECT_OPTION_NAMES)
-  const { prefix, label, logger, runtime, handleSignals = false } = options
+  const { prefix, label, logger, runtime, handleSignals } = options
   if (prefix !== undefined && prefix !== '') checkName(prefix, 'prefix')
   checkOptionalString(label, 'label')
-  if (typeof handleSignals !== 'boolean')
-    throw new ArgumentTypeError(
-      `handleSignals is ${describeValue(handleSignals)}; pass true or false`,
-    )
+  checkOptionalBoolean(handleSignals, 'handleSignals')
   const isLogger = typeof logger?.warn === 'function' && typeof logger.debug === 'function'
   if (logger !== undefined && !isLogger)
     throw new ArgumentTypeError(

@@ -6,11 +6,12 @@
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Http2ServerRequest, Http2ServerResponse } from 'node:http2'
 import { redactUrlPasswords } from '../backends/shared/parse-url.ts'
-import { checkOptionNames, checkOptionalString } from '../util/validate.ts'
-import type { QueueKind } from '../core/options.ts'
+import { checkOptionNames, checkOptionalBoolean } from '../util/validate.ts'
+import { QUEUE_KINDS } from '../core/options.ts'
 import type { Locks } from '../locks.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import { getErrorMessage } from '../util/error-info.ts'
+import { describeValue } from '../util/format.ts'
 import { ASSETS } from './assets.ts'
 import { LockPoller } from './poller.ts'
 import { LOGO_DATA_URL } from './icon.ts'
@@ -62,17 +63,20 @@ export interface Dashboard {
   (request: Request): Promise<Response>
 }
 
-/** @param base - The URL of the static files, relative to the page. */
-const renderPage = (base: string): string => `<!doctype html>
+/**
+ * The page is a constant, so that no link can change what it loads. Its assets have the page's own
+ * path and differ only in the query, so they reach this handler wherever it is mounted.
+ */
+const PAGE = `<!doctype html>
 <html lang="en">
 <head>
 <meta charset="utf-8">
 <meta name="viewport" content="width=device-width, initial-scale=1">
 <title>Locks</title>
 <link rel="icon" href="${LOGO_DATA_URL}">
-<link rel="stylesheet" href="${base}style.css">
+<link rel="stylesheet" href="?asset=style.css">
 </head>
-<body><div id="app"><noscript>This page needs JavaScript. <code>holdfast ls</code> shows the same.</noscript></div><script src="${base}app.js"></script></body>
+<body><div id="app"><noscript>This page needs JavaScript. <code>holdfast ls</code> shows the same.</noscript></div><script src="?asset=app.js"></script></body>
 </html>`
 
 const HEADERS = {
@@ -107,8 +111,16 @@ export function ui(locks: Locks, options: UiOptions = {}): Dashboard {
   checkOptionNames(options, new Set(['allowRelease', 'url', 'history']))
   if (typeof (locks as Partial<Locks> | undefined)?.list !== 'function')
     throw new ArgumentTypeError('ui needs a lock client: ui(connect(url))')
-  const { allowRelease = false, url, history } = options
-  checkOptionalString(url, 'url')
+  const { allowRelease = false, url, history = false } = options
+  checkOptionalBoolean(allowRelease, 'allowRelease')
+  if (url !== undefined && typeof url !== 'string')
+    throw new ArgumentTypeError(`url is ${describeValue(url)}; pass a string`)
+  // A boolean from an environment variable is a string, and would become the name of a file.
+  const isHistoryFile = typeof history === 'string' && !/^(?:true|false|)$/.test(history)
+  if (typeof history !== 'boolean' && !isHistoryFile)
+    throw new ArgumentTypeError(
+      `history is ${describeValue(history)}; pass a boolean, or the path of a file`,
+    )
   const poller = new LockPoller(
     locks,
     url === undefined ? undefined : redactUrlPasswords(url),
@@ -125,14 +137,13 @@ export function ui(locks: Locks, options: UiOptions = {}): Dashboard {
         : createResponse(403, 'This dashboard is read-only.')
     if (request.method !== 'GET' && request.method !== 'HEAD')
       return createResponse(405, 'Only GET is allowed.')
-    const [type, read] = ASSETS.get(file) ?? []
+    const [type, read] = ASSETS.get(searchParams.get('asset') ?? '') ?? []
     if (read) return createResponse(200, read(), type)
     if (file === 'data')
       return createJsonResponse(
         await poller.snapshot(Object.fromEntries(searchParams), allowRelease),
       )
-    // The page uses relative links, so it works at any path, with or without a trailing slash.
-    return createResponse(200, renderPage(file === '' ? '' : `./${file}/`), 'text/html')
+    return createResponse(200, PAGE, 'text/html')
   }
   const serve = async (
     request: Request | NodeRequest,
@@ -141,12 +152,11 @@ export function ui(locks: Locks, options: UiOptions = {}): Dashboard {
     // Recognize a Fetch API request by its `Headers` object. The argument count cannot distinguish
     // it from a Node.js request, because Next.js also passes a second argument.
     if (typeof request.headers.get === 'function') return handle(request as Request)
-    try {
-      const result = await handle(toFetchRequest(request as NodeRequest))
-      response.writeHead(result.status, Object.fromEntries(result.headers)).end(await result.text())
-    } catch (error) {
-      response.writeHead(500).end(getErrorMessage(error))
-    }
+    const fetchRequest = toFetchRequest(request as NodeRequest)
+    const result = fetchRequest
+      ? await handle(fetchRequest).catch((error) => createResponse(500, getErrorMessage(error)))
+      : createResponse(400, 'The request is malformed.')
+    response.writeHead(result.status, Object.fromEntries(result.headers)).end(await result.text())
   }
   return serve as Dashboard
 }
@@ -154,21 +164,27 @@ export function ui(locks: Locks, options: UiOptions = {}): Dashboard {
 /** Express strips the mount path from `url`, and keeps the full path in `originalUrl`. */
 type NodeRequest = IncomingMessage & { readonly originalUrl?: string }
 
+/** Returns `undefined` if the Fetch API does not accept the request's URL, method or headers. */
 function toFetchRequest({
   method = 'GET',
   headers,
   url = '/',
   originalUrl = url,
-}: NodeRequest): Request {
+}: NodeRequest): Request | undefined {
   // HTTP/2 sends the host as `:authority`. A `Request` does not accept such pseudo-headers.
   const { ':authority': host, ...all } = headers
   const sent = Object.entries({ host, ...all }).filter(
     ([name, value]) => value !== undefined && !name.startsWith(':'),
   )
-  return new Request(new URL(originalUrl, 'http://localhost'), {
-    method,
-    headers: sent.map(([name, value]) => [name, String(value)]),
-  })
+  try {
+    return new Request(new URL(originalUrl, 'http://localhost'), {
+      method,
+      headers: sent.map(([name, value]) => [name, String(value)]),
+    })
+  } catch {
+    // The error is dropped, because its message quotes the request.
+    return undefined
+  }
 }
 
 function createResponse(status: number, text: string, type = 'text/plain'): Response {
@@ -203,13 +219,20 @@ async function handleReleaseRequest(
     : !origin || (URL.canParse(origin) && new URL(origin).host === host)
   if (method !== 'POST' || !isSameOrigin || !headers.has('x-holdfast'))
     return createResponse(403, 'Only the dashboard itself can release a lock.')
+  const { name = '', fencingToken = '', request, ...rest } = Object.fromEntries(searchParams)
+  const kind = QUEUE_KINDS.find((each) => each === rest['kind'])
+  // Only an explicit `request=false` forces the release.
+  if (!kind || !/^\d+$/.test(fencingToken) || (request !== 'true' && request !== 'false'))
+    return createResponse(
+      400,
+      'A release needs name, kind, fencingToken, and request=true or false.',
+    )
   try {
-    const { name, kind, fencingToken, request } = Object.fromEntries(searchParams)
     return createJsonResponse({
       released: await poller.requestOrForceRelease(
-        name!,
-        BigInt(fencingToken!),
-        kind as QueueKind,
+        name,
+        BigInt(fencingToken),
+        kind,
         request === 'true',
       ),
     })

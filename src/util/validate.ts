@@ -72,6 +72,12 @@ export function checkOptionalString(text: unknown, argumentName: string): void {
     )
 }
 
+/** Throws unless `value` is `undefined` or a boolean. The string `'false'` would count as true. */
+export function checkOptionalBoolean(value: unknown, argumentName: string): void {
+  if (value !== undefined && typeof value !== 'boolean')
+    throw new ArgumentTypeError(`${argumentName} is ${describeValue(value)}; pass true or false`)
+}
+
 /** Throws unless `fn` is a function. */
 export function checkFunction(fn: unknown, methodName: string): void {
   if (typeof fn !== 'function')

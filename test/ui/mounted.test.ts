@@ -80,9 +80,9 @@ test.each<[string, typeof overHttp1, (dashboard: Dashboard) => Server | Promise<
 ])('%s', async (_, ask, serve) => {
   const locks = connect('memory:')
   const server = await serve(ui(locks, { allowRelease: true }))
-  expect((await ask(server, 'GET', PATH)).text).toContain('<script src="./locks/app.js">')
-  expect((await ask(server, 'GET', `${PATH}/style.css`)).text).toContain('{')
-  expect((await ask(server, 'HEAD', `${PATH}/style.css`)).status).toBe(200)
+  expect((await ask(server, 'GET', PATH)).text).toContain('<script src="?asset=app.js">')
+  expect((await ask(server, 'GET', `${PATH}?asset=style.css`)).text).toContain('{')
+  expect((await ask(server, 'HEAD', `${PATH}?asset=style.css`)).status).toBe(200)
   expect((await ask(server, 'PUT', PATH)).status).toBe(405)
   const lease = await locks.acquire('a b')
   lease.on('release-requested', () => void lease.release())
@@ -100,6 +100,50 @@ test.each<[string, typeof overHttp1, (dashboard: Dashboard) => Server | Promise<
   expect(await release(fencingToken, false)).toEqual({ status: 200, text: '{"released":true}' })
   expect(await release(fencingToken, false)).toEqual({ status: 200, text: '{"released":false}' })
   await locks.close()
+})
+
+test('no part of a request changes the page, or appears in an error', async () => {
+  const dashboard = ui(connect('memory:'))
+  const server = createServer((...both) => void dashboard(...both))
+  const page = await overHttp1(server, 'GET', '/')
+  for (const path of [
+    `${PATH}/..&sol;..&sol;uploads&sol;notes.txt&quest;`,
+    `${PATH}/..%2f..%2fuploads%2fnotes.txt%3f`,
+    '/https:evil.example',
+    '//evil.example/',
+    `${PATH}?asset=../notes.txt&text="><script>`,
+  ])
+    expect(await overHttp1(server, 'GET', path)).toEqual(page)
+  const malformed = { status: 400, text: 'The request is malformed.' }
+  expect(await overHttp1(server, 'GET', '//call:us@evil.example/')).toEqual(malformed)
+  expect(await overHttp1(server, 'TRACE', PATH)).toEqual(malformed)
+})
+
+test.each(['', '&request=True', '&request=1', '&request=false&kind=evil'])(
+  'a release with "%s" is rejected, and not forced',
+  async (rest) => {
+    const locks = connect('memory:')
+    onTestFinished(() => locks.close())
+    const { fencingToken } = await locks.acquire('a')
+    const url = `http://host/release?name=a&kind=lock&fencingToken=${fencingToken}${rest}`
+    const dashboard = ui(locks, { allowRelease: true })
+    const response = await dashboard(new Request(url, { method: 'POST', headers: HEADERS }))
+    expect(response.status).toBe(400)
+    expect(await response.text()).not.toContain('evil')
+    expect((await locks.inspect('a'))?.holders).toHaveLength(1)
+  },
+)
+
+test.each([
+  { allowRelease: 'false' },
+  { allowRelease: 1 },
+  { allowRelease: null },
+  { history: 'false' },
+  { history: 0 },
+  { history: null },
+  { url: new URL('redis://host') },
+])('the options %j are rejected', (options) => {
+  expect(() => ui(connect('memory:'), options as object)).toThrow(TypeError)
 })
 
 test('Next.js takes it for a route', async () => {

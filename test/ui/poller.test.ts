@@ -814,12 +814,8 @@ test('the handler works below any path', async () => {
   const handle = ui(connect('memory:'))
   const get = (path: string, init?: RequestInit): Promise<Response> =>
     handle(new Request(`http://host${path}`, init))
-  expect(await (await get('/admin/locks')).text()).toContain('<script src="./locks/app.js">')
-  // The path must not become a link to another host.
-  expect(await (await get('/https:evil.example')).text()).toContain(
-    '<script src="./https:evil.example/app.js">',
-  )
-  expect(await (await get('/admin/locks/')).text()).toContain('<script src="app.js">')
+  for (const path of ['/admin/locks', '/admin/locks/', '/https:evil.example'])
+    expect(await (await get(path)).text()).toContain('<script src="?asset=app.js">')
   expect(await (await get('/admin/locks/data')).json()).toMatchObject({
     server: 'memory',
     title: 'Nothing is locked',

@@ -6,7 +6,7 @@ import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { warnIfDefaultBackend, withLockClient } from '../open-client.ts'
-import { EXIT_CODE, ExitError } from '../exit.ts'
+import { EXIT_CODE, ExitError, usageError } from '../exit.ts'
 import { printResult } from '../output.ts'
 
 /**
@@ -50,6 +50,8 @@ export const ui: CliCommand = defineCommand({
     const { randomBytes } = process.getBuiltinModule('node:crypto')
     // The password is not a flag, because other users can read the arguments of a process.
     const password = process.env['HOLDFAST_UI_PASSWORD']
+    if (password === '')
+      throw usageError('HOLDFAST_UI_PASSWORD is empty; set a password, or unset the variable')
     // Other local users and other sites in the browser can reach the port. Without a password, a
     // random path keeps them out.
     const basePath = password ? '/' : `/${randomBytes(16).toString('base64url')}/`

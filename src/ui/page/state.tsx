@@ -3,8 +3,6 @@ import type { JSX } from 'preact'
 import type { LockDisplayState } from '../api-types.ts'
 import { parseLockName } from '../api-types.ts'
 
-const scriptUrl = (document.currentScript as HTMLScriptElement).src
-
 export const page = {
   /** The server's clock minus the browser's clock. */
   clockOffsetMs: 0,
@@ -21,12 +19,12 @@ export const page = {
   feedback: { to: '', text: (): string => '' },
   /** Re-renders the page, and fetches a new snapshot if `shouldRefetch` is set. */
   changed: (_shouldRefetch: boolean): void => {},
-  /** Resolves a URL relative to this script. Strips credentials, which `fetch` would reject. */
-  resolveUrl: (file: string): string => {
-    const url = new URL(file, scriptUrl)
-    url.username = url.password = ''
-    return url.href
-  },
+  /**
+   * Returns the URL of an endpoint below the page's path, with or without a trailing slash. It has no
+   * credentials, which `fetch` would reject.
+   */
+  resolveUrl: (endpoint: string): string =>
+    `${location.origin}${location.pathname.replace(/\/?$/, '/')}${endpoint}`,
 }
 
 /** Returns the current time on the server's clock. */
