@@ -1,6 +1,6 @@
 /** Formats holders and waiters for operators, with suggested `holdfast release` commands. */
 import { isatty } from 'node:tty'
-import { redactUrlPasswords } from '../backends/shared/parse-url.ts'
+import { formatUrl } from '../backends/shared/format-url.ts'
 import { OPEN_TRANSACTION_RECHECK_MS } from '../contract.ts'
 import type { Participant } from '../core/owner-info.ts'
 import { formatOrdinal, formatElapsed } from '../util/format.ts'
@@ -30,12 +30,12 @@ interface LockIdentity {
   readonly kind: string
 }
 
-/** Returns the `--url` for a suggested command, without its password. */
+/** Returns the `--url` for a suggested command, without its secrets. */
 export function getSuggestedUrl(): string | undefined {
   // Include HOLDFAST_URL in the suggested command only if stderr is not a terminal. A user at the
   // terminal already has the variable set, but the reader of a cron mail or a log may not.
   const url = getUrlOption() ?? (isatty(2) ? undefined : process.env['HOLDFAST_URL'])
-  return url === undefined ? undefined : redactUrlPasswords(url)
+  return url === undefined ? undefined : formatUrl(url)
 }
 
 /** Builds the `holdfast release` command for a holder, targeting the backend that is in use. */

@@ -5,7 +5,7 @@
  */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Http2ServerRequest, Http2ServerResponse } from 'node:http2'
-import { redactUrlPasswords } from '../backends/shared/parse-url.ts'
+import { formatUrl } from '../backends/shared/format-url.ts'
 import { checkOptionNames, checkOptionalBoolean } from '../util/validate.ts'
 import { QUEUE_KINDS } from '../core/options.ts'
 import type { Locks } from '../locks.ts'
@@ -25,8 +25,8 @@ export interface UiOptions {
    */
   readonly allowRelease?: boolean | undefined
   /**
-   * The lock server's URL. The page shows it, without the password, in its header and in suggested
-   * CLI commands.
+   * The lock server's URL. The page shows it in its header and in suggested CLI commands, with `…`
+   * in place of the password and of any parameter that may be secret.
    *
    * @defaultValue None: the page suggests no `holdfast` commands.
    */
@@ -123,7 +123,7 @@ export function ui(locks: Locks, options: UiOptions = {}): Dashboard {
     )
   const poller = new LockPoller(
     locks,
-    url === undefined ? undefined : redactUrlPasswords(url),
+    url === undefined ? undefined : formatUrl(url),
     undefined,
     history,
   )

@@ -91,9 +91,13 @@ function computeEditDistance(a: string, b: string): number {
   return previousRow[b.length]!
 }
 
-/** Describes any value for an error message. For a long string, only the length is shown. */
+/**
+ * Describes any value for an error message. For a long string, only the length is shown. A URL is
+ * not quoted, because it may contain a password.
+ */
 export function describeValue(value: unknown): string {
   if (value === null) return 'null'
+  if (typeof value === 'string' && /:\/\/|:.*@/s.test(value)) return 'a URL'
   if (typeof value === 'string')
     return value.length > 40 ? `a string of ${value.length} characters` : `'${value}'`
   if (typeof value === 'number' || typeof value === 'boolean' || value === undefined)

@@ -830,7 +830,7 @@ test('the handler works below any path', async () => {
   const shows = async (path: string, init?: RequestInit): Promise<Response> =>
     secret(new Request(`http://host${path}`, init))
   expect(await (await shows('/data')).json()).toMatchObject({
-    server: 'postgres://u@h/db?password=…&sslmode=require',
+    server: 'postgres://u@h/db?…&sslmode=require',
   })
   expect(() => ui(undefined as never)).toThrow('ui needs a lock client')
   expect(() => ui(connect('memory:'), { allowRelase: true } as object)).toThrow(

@@ -35,9 +35,12 @@ export function createUrlErrorFactory(url: string): UrlErrorFactory {
   return (text) => new BackendError('INVALID_CONFIG', `${scheme}…: ${text}`)
 }
 
-/** Redacts the passwords in a valid URL, both in the credentials and in query parameters. */
-export function redactUrlPasswords(url: string): string {
-  return url.replace(/\/\/[^@]*:.*@/s, '//…@').replaceAll(/([?&][^=&]*pass[^=&]*=)[^&]*/gi, '$1…')
+/** Removes surrounding whitespace and quotes from a configured URL, and lowercases its scheme. */
+export function normalizeUrl(url: string): string {
+  // `docker --env-file` keeps the quotes around a value, and a secret that was read from a file
+  // often ends with a newline.
+  const unquoted = url.trim().replace(/^(["'])(.*)\1$/s, '$2')
+  return unquoted.replace(/^[a-z][a-z0-9+.-]*:/i, (scheme) => scheme.toLowerCase())
 }
 
 /**
@@ -131,6 +134,8 @@ export function splitQuery(
     const [name = '', value = ''] = pair
       .split(/=(.*)/s, 2)
       .map((text) => decodeUrlPart(text, createUrlError))
+    // The URL comes from a suggested command, and the hidden parameter may have asked for TLS.
+    if (name === '…') throw createUrlError('a parameter is hidden as …; use the full URL')
     if (!isSecurityParameter(name)) return [name, value]
     // Quote only a word of the name. If the `=` is missing, the rest may be a private key.
     const word = name.match(/[\w.-]+/g)?.find(isSecurityParameter) ?? 'a parameter'
