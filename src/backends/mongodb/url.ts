@@ -34,6 +34,9 @@ export function normalizeMongoUrl(url: string): string {
   checkTlsParameters(parts.scheme, query, invalid)
   if (`${parts.path}${query}`.includes('#'))
     throw invalid('the driver would ignore everything after the #; write # as %23')
+  // The driver's error would quote the text, which may be the rest of a password.
+  if (/(?:^|&)[^=&]+(?:&|$)/.test(query))
+    throw invalid('a parameter has no value; in a value, write & as %26')
   // `maxStalenessSeconds` applies to secondaries. The driver rejects it in combination with the
   // `primary` read preference, which locks use.
   return url.replace(/(?<=[?&])maxStalenessSeconds=[^&]*/i, '')

@@ -83,6 +83,7 @@ test.each([
   ['mongodb://host/shop?tlsCAFile=ca.pem', 'tls=true'],
   ['mongodb://host/shop?tls=false&TLS=true', 'twice'],
   ['mongodb://host/shop?tls=true&tlsInsecure=true&tlsinsecure=false', 'twice'],
+  ['mongodb://host/shop?proxyPassword=a&b', '%26'],
   ['mongodb://host/shop?appName=a#b&tls=true', '%23'],
 ])('%s is rejected', expectRejected)
 
