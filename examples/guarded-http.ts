@@ -28,8 +28,8 @@ const server = createServer((request, response) => {
   request.on('end', () => {
     database.exec('BEGIN IMMEDIATE')
     try {
-      // The name of the lock belongs to the resource. The client must not choose it.
-      guard.check({ name: 'account:7', fencingToken: BigInt(fencingToken) }, (sql, params) =>
+      // The lock's prefix and name belong to the resource. The client must not choose them.
+      guard.check({ prefix: 'bank:', name: 'account:7', fencingToken }, (sql, params) =>
         database.prepare(sql).all(...params),
       )
       if (request.method === 'PUT')
@@ -60,7 +60,7 @@ async function send(lease: Lease, init: RequestInit = {}): Promise<number> {
 const write = (lease: Lease, value: number): Promise<number> =>
   send(lease, { method: 'PUT', body: String(value) })
 
-const locks = connect()
+const locks = connect({ prefix: 'bank:' })
 const first = await locks.acquire('account:7')
 const stale = await send(first)
 console.log(`the first holder reads ${stale}`)

@@ -117,6 +117,8 @@ export const SHARED_LOCK_TYPE: LockType = {
 export interface ResolvedOptions extends LockType {
   /** The lock name, as passed by the application. */
   readonly name: string
+  /** The client's `prefix`. */
+  readonly prefix: string
   /** The backend's name for the queue, which includes the kind and the prefix. */
   readonly queueName: string
   readonly ttlMs: number
@@ -196,6 +198,7 @@ export function resolveOptions(
     weight: lockType.weight,
     capacity: lockType.capacity,
     name,
+    prefix: defaults.prefix,
     queueName: formatQueueName(lockType.kind, defaults.prefix, name),
     ttlMs,
     // The client treats a lease as lost `marginMs` before it expires. Add a custom margin to the

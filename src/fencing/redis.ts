@@ -34,7 +34,7 @@ export interface RedisGuardOptions {
 /** The keys and arguments for one call of a {@link GuardedScript}. */
 export interface GuardedScriptInput {
   /**
-   * The script's `KEYS`. In a cluster, they must be in the hash slot of the lock's name.
+   * The script's `KEYS`. In a cluster, they must be in the hash slot of the lock's full name.
    *
    * @defaultValue `[]`
    */
@@ -51,7 +51,7 @@ export interface GuardedScriptInput {
 /**
  * Checks a fencing token and runs a Lua script, atomically. Created by `RedisGuard.script()`.
  *
- * @param holder - The lease, or its name and fencing token.
+ * @param holder - The lease, or its prefix, name and fencing token.
  * @param input - The script's keys and arguments.
  * @returns The script's reply.
  * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
@@ -67,8 +67,9 @@ export type GuardedScript<Reply = unknown> = (
  * Creates a guard that runs Redis commands on behalf of a lock holder, and rejects both reads and
  * writes if the holder's fencing token is stale. The lock itself may be on any backend.
  *
- * In a cluster, the data must be in the hash slot of the lock's name. For the lock `account:7`, use
- * the key `account:7`, or any key that contains `{account:7}`.
+ * In a cluster, the data must be in the hash slot of the lock's full name. For the lock `account:7`
+ * of a client with the prefix `shop:`, use the key `shop:account:7`, or any key that contains
+ * `{shop:account:7}`.
  *
  * @param client - A connected ioredis or node-redis client or cluster. It is not modified.
  * @param options - See {@link RedisGuardOptions}.
@@ -161,7 +162,7 @@ export class RedisGuard {
    * Checks and records the fencing token without running a command. Commands that you send
    * afterwards are not atomic with this check.
    *
-   * @param holder - The lease, or its name and fencing token.
+   * @param holder - The lease, or its prefix, name and fencing token.
    * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
    * @throws Any error of the Redis client.
@@ -187,7 +188,7 @@ export class RedisGuard {
   /**
    * Checks the fencing token and runs `GET`, atomically.
    *
-   * @param holder - The lease, or its name and fencing token.
+   * @param holder - The lease, or its prefix, name and fencing token.
    * @param key - The key to read.
    * @returns The value, or `null` if the key does not exist.
    * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
@@ -215,7 +216,7 @@ export class RedisGuard {
   /**
    * Checks the fencing token and runs `SET`, atomically.
    *
-   * @param holder - The lease, or its name and fencing token.
+   * @param holder - The lease, or its prefix, name and fencing token.
    * @param key - The key to write.
    * @param value - The new value.
    * @param options - Further arguments of `SET`, such as `'PX', 5000`.
@@ -252,7 +253,7 @@ export class RedisGuard {
    * commands, use {@link RedisGuard.script}.
    *
    * @typeParam Reply - The type of the reply. Not checked at run time.
-   * @param holder - The lease, or its name and fencing token.
+   * @param holder - The lease, or its prefix, name and fencing token.
    * @param command - A command whose first argument is its only key.
    * @param key - The key.
    * @param args - The remaining arguments.
@@ -338,7 +339,7 @@ export class RedisGuard {
     keys: readonly string[],
     args: readonly RedisValue[],
   ): Promise<unknown> {
-    const { name, fencingToken, mode } = validateHolder(holder)
+    const { name, fullName, fencingToken, mode } = validateHolder(holder)
     if (!Array.isArray(keys) || !Array.isArray(args))
       throw new ArgumentTypeError('keys and args must be arrays')
     for (const key of keys) checkNonEmptyString(key, 'a key')
@@ -349,7 +350,7 @@ export class RedisGuard {
       ...args.map(encodeValue),
     ]
     try {
-      return await this.#runScript(script, [...keys, getFencingTokenKey(name)], scriptArgs)
+      return await this.#runScript(script, [...keys, getFencingTokenKey(fullName)], scriptArgs)
     } catch (error) {
       const latestToken = /^STALETOKEN (\d+)/.exec(getErrorMessage(error))?.[1]
       throw latestToken
@@ -360,12 +361,12 @@ export class RedisGuard {
 }
 
 /**
- * Returns the key that stores the tokens of a lock. It shares a hash slot with the key `name`, and
- * with every key whose hash tag is `name`. A name that contains braces keeps its own hash tag, and
- * gets a different prefix so that `a` and `{a}` do not collide.
+ * Returns the key that stores the tokens of a lock. It shares a hash slot with the key `fullName`,
+ * and with every key whose hash tag is `fullName`. A name that contains braces keeps its own hash
+ * tag, and gets a different key so that `a` and `{a}` do not collide.
  */
-function getFencingTokenKey(name: string): string {
-  return /[{}]/.test(name) ? `holdfast:fencing::${name}` : `holdfast:fencing:{${name}}`
+function getFencingTokenKey(fullName: string): string {
+  return /[{}]/.test(fullName) ? `holdfast:fencing::${fullName}` : `holdfast:fencing:{${fullName}}`
 }
 
 const SCRIPT_INPUT_FIELDS: ReadonlySet<string> = new Set(['keys', 'args'])

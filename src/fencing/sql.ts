@@ -142,10 +142,13 @@ END $$`,
   },
   mysql: {
     ...DEFAULT_TABLE_SYNTAX,
+    // The default row format of old servers limits index keys to 767 bytes.
+    formatCreateTable: (columns) =>
+      `${DEFAULT_TABLE_SYNTAX.formatCreateTable(columns)} ROW_FORMAT = DYNAMIC`,
     placeholder: () => '?',
     // `VARBINARY` compares lock names byte by byte. With a text type, many collations would treat
-    // `a` and `A` as the same lock.
-    nameColumnType: 'VARBINARY(512)',
+    // `a` and `A` as the same lock. A prefix and a name have up to 512 bytes each.
+    nameColumnType: 'VARBINARY(1024)',
     // `TIMESTAMP` ends in 2038.
     timeColumnType: 'DATETIME',
     currentTime: 'UTC_TIMESTAMP()',
@@ -225,7 +228,7 @@ export class SqlGuard {
    * Checks and records the fencing token, using a synchronous driver. Call it first in the
    * transaction that reads and writes your data, and roll back if it throws.
    *
-   * @param holder - The lease, or its name and fencing token.
+   * @param holder - The lease, or its prefix, name and fencing token.
    * @param query - Runs a statement in that transaction, and returns its rows.
    * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
@@ -260,7 +263,7 @@ export class SqlGuard {
    * On PostgreSQL, it also sets the transaction's idle timeout, by default to the lease's TTL. See
    * {@link PostgresFencingOptions.idleTimeout}.
    *
-   * @param holder - The lease, or its name and fencing token.
+   * @param holder - The lease, or its prefix, name and fencing token.
    * @param query - Runs a statement in that transaction, and returns a promise of its rows.
    * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
@@ -297,10 +300,8 @@ export class SqlGuard {
   check(holder: Holder, query: SqlQuery<SqlRows | PromiseLike<SqlRows>>): void | PromiseLike<void> {
     const validated = validateHolder(holder)
     checkFunction(query, 'check')
-    const { fencingToken, mode } = validated
-    const name = this.#isNameHexEncoded
-      ? Buffer.from(validated.name).toString('hex')
-      : validated.name
+    const { fullName, fencingToken, mode } = validated
+    const name = this.#isNameHexEncoded ? Buffer.from(fullName).toString('hex') : fullName
     const params = [name, mode === 'exclusive' ? fencingToken : 0n, fencingToken]
     if (this.#idleTimeoutMs !== Infinity)
       params.push(BigInt(resolveIdleTimeoutMs(holder, this.#idleTimeoutMs)))

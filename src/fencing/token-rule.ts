@@ -1,7 +1,7 @@
 /**
  * The rule by which a resource accepts or rejects a fencing token.
  *
- * For each lock name, the resource stores two tokens: `x`, the greatest exclusive token that it has
+ * For each full lock name, the resource stores two tokens: `x`, the greatest exclusive token that it has
  * accepted, and `s`, the greatest token of any mode.
  * - An exclusive access needs a token of at least `s`. It sets both `x` and `s` to that token.
  * - A shared access needs a token of at least `x`. It raises `s` to that token.
@@ -17,27 +17,34 @@ import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
 import { describeValue } from '../util/format.ts'
 
 /**
- * The lock holder on whose behalf a guard accesses a resource. Every `Lease` is a `Holder`.
+ * The lock holder on whose behalf a guard accesses a resource. Every `Lease` and `DetachedLease` is
+ * a `Holder`, also after a round trip through JSON.
  *
  * Build one by hand for one lock of a `MultiLease`, or for a token that was received from another
- * process.
+ * process. A guard tracks tokens by the lock's full name, which is `prefix + name`.
  *
  * @example
  * ```ts
  * import { connect } from 'holdfast'
  * import type { Holder } from 'holdfast/fencing'
  *
- * await connect().run(['a', 'b'], (lease) => {
- *   const holder: Holder = { name: 'a', fencingToken: lease.fencingTokens.get('a')! }
+ * await connect({ prefix: 'shop:' }).run(['a', 'b'], ({ prefix, fencingTokens }) => {
+ *   const holder: Holder = { prefix, name: 'a', fencingToken: fencingTokens.get('a')! }
  *   console.log(holder)
  * })
  * ```
  */
 export interface Holder {
-  /** The name of the lock that protects the resource. Tokens are tracked per name. */
+  /**
+   * The `prefix` of the client that acquired the lock, as in `lease.prefix`. Pass `''` if it has
+   * none, or if `name` is already the full name, as `HOLDFAST_NAME` is. It has no default, because
+   * a holder with the wrong prefix is checked against another lock, and passes although it is stale.
+   */
+  readonly prefix: string
+  /** The name of the lock that protects the resource, as in `lease.name`. */
   readonly name: string
-  /** The lease's fencing token, from 1 to 2^53 - 1. */
-  readonly fencingToken: bigint
+  /** The lease's fencing token, from 1 to 2^53 - 1. A string must consist of decimal digits. */
+  readonly fencingToken: bigint | string
   /**
    * How the lock is held. `'leader'` counts as exclusive. `'semaphore'` is rejected, because its
    * concurrent holders have different tokens that are all valid.
@@ -49,7 +56,10 @@ export interface Holder {
 
 /** A valid {@link Holder}, with its mode reduced to the two that the rule distinguishes. */
 export interface ValidatedHolder {
+  /** The name without the prefix, for errors. */
   readonly name: string
+  /** The name with the prefix, which identifies the stored tokens. */
+  readonly fullName: string
   readonly fencingToken: bigint
   readonly mode: 'exclusive' | 'shared'
 }
@@ -68,25 +78,29 @@ const FENCING_TOKEN_LIMIT = 2n ** 53n
 export function validateHolder(holder: Holder): ValidatedHolder {
   if (typeof holder !== 'object' || holder === null)
     throw new ArgumentTypeError(
-      `the holder is ${describeValue(holder)}; pass a lease, or { name, fencingToken, mode }`,
+      `the holder is ${describeValue(holder)}; pass a lease, or { prefix, name, fencingToken }`,
     )
-  const { name, fencingToken, mode = 'exclusive' } = holder
-  checkName(name)
-  if (typeof fencingToken !== 'bigint')
+  const { prefix, name, mode = 'exclusive' } = holder
+  if ((holder as { readonly fencingTokens?: unknown }).fencingTokens && name === undefined)
     throw new ArgumentTypeError(
-      `fencingToken is ${describeValue(fencingToken)}; ` +
-        'pass the bigint of a lease, such as lease.fencingToken',
+      'the lease has several names; check each one, with ' +
+        '{ prefix: lease.prefix, name, fencingToken: lease.fencingTokens.get(name) }',
     )
-  if (fencingToken < 1n || fencingToken >= FENCING_TOKEN_LIMIT)
-    throw new ArgumentRangeError(
-      `fencingToken is ${fencingToken}; it must be above 0 and below 2^53`,
+  checkName(name)
+  if (typeof prefix !== 'string')
+    throw new ArgumentTypeError(
+      `the holder's prefix is ${describeValue(prefix)}; ` +
+        "pass the prefix of the client that acquired the lock, or '' if it has none",
     )
+  if (prefix !== '') checkName(prefix, 'prefix')
+  const fullName = prefix + name
+  const fencingToken = parseFencingToken(holder.fencingToken)
   switch (mode) {
     case 'exclusive':
     case 'leader':
-      return { name, fencingToken, mode: 'exclusive' }
+      return { name, fullName, fencingToken, mode: 'exclusive' }
     case 'shared':
-      return { name, fencingToken, mode }
+      return { name, fullName, fencingToken, mode }
     case 'semaphore':
       throw new ArgumentTypeError(
         `"${name}": ` +
@@ -98,4 +112,20 @@ export function validateHolder(holder: Holder): ValidatedHolder {
         `mode is ${describeValue(mode)}; pass exclusive, shared or leader`,
       )
   }
+}
+
+/** The error does not quote a string, which may be the secret token of a detached lease. */
+function parseFencingToken(value: unknown): bigint {
+  const isDecimal = typeof value === 'string' && /^\d{1,16}$/.test(value)
+  const fencingToken = isDecimal ? BigInt(value) : value
+  if (typeof fencingToken !== 'bigint')
+    throw new ArgumentTypeError(
+      `fencingToken is ${typeof value === 'string' ? 'malformed' : describeValue(value)}; ` +
+        'pass the bigint of a lease, such as lease.fencingToken, or its decimal string',
+    )
+  if (fencingToken < 1n || fencingToken >= FENCING_TOKEN_LIMIT)
+    throw new ArgumentRangeError(
+      `fencingToken is ${fencingToken}; it must be above 0 and below 2^53`,
+    )
+  return fencingToken
 }

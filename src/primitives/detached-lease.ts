@@ -57,6 +57,8 @@ export interface DetachedOptions extends WaitOptions {
 export interface DetachedLease {
   /** The lock name, without the client's prefix. */
   readonly name: string
+  /** The `prefix` of the client, or `''`. A guard needs it to identify the lock. */
+  readonly prefix: string
   /**
    * The secret that proves ownership: keep it out of logs. It is an opaque string of at most 64
    * characters that needs no escaping in a URL, a cookie or a shell. A renewal does not change it.
@@ -119,6 +121,7 @@ export async function acquireDetached(
   const { clock, runtime } = client.timing
   return withToJson({
     name,
+    prefix: defaults.prefix,
     token: `${fencingToken}.${heldLock.secret}`,
     fencingToken,
     expiresAt: new Date(runtime.wallMs() + (heldLock.deadline - clock.now())),
@@ -146,7 +149,7 @@ export async function renewDetached(
   // The caller may have changed the fencing token, which a guard would then record.
   if (result.status === 'held' && result.fencingToken === ref.fencingToken) {
     const expiresAt = new Date(sentAt + Math.min(ttlMs, result.ttlMs))
-    return withToJson({ name, token, fencingToken, expiresAt })
+    return withToJson({ name, prefix: scope.defaults.prefix, token, fencingToken, expiresAt })
   }
   if (result.status === 'not-found' && result.forceReleased)
     throw new LeaseLostError(name, 'force-released', fencingToken, 'was force-released.')

@@ -4,7 +4,6 @@ import type { LeaseLostError } from '../errors.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import type { BaseLease, LeaseHandle, InternalLease } from '../core/lease.ts'
 import { BaseLeaseHandle } from '../core/lease.ts'
-import type { Client } from '../core/client.ts'
 import type { LockTrace } from '../core/lock-trace.ts'
 import { traceChannel } from '../core/lock-trace.ts'
 import type { AcquireOptions, ResolvedOptions } from '../core/options.ts'
@@ -45,29 +44,30 @@ async function acquireAll(
     resolveOptions(name, EXCLUSIVE_LOCK_TYPE, options, scope.defaults),
   )
   requests.sort((a, b) => (a.name < b.name ? -1 : 1))
-  if (!traceChannel.hasSubscribers) return acquireSorted(scope.client, requests)
+  if (!traceChannel.hasSubscribers) return acquireSorted(scope, requests)
   return traceAcquisition(scope.client.log, requests, (trace) =>
     acquireSorted(
-      scope.client,
+      scope,
       requests.map((request) => ({ ...request, trace })),
     ),
   )
 }
 
 async function acquireSorted(
-  client: Client,
+  { client, defaults: { prefix } }: LockClientDependencies,
   requests: readonly ResolvedOptions[],
 ): Promise<MultiLeaseHandle> {
   const { timeouts } = client.timing
   const startedAt = timeouts.now()
   for (;;) {
     const leases = await new MultiAcquisition(client, requests, startedAt).run()
-    if (leases) return new MultiLeaseHandle(leases, timeouts.now() - startedAt)
+    if (leases) return new MultiLeaseHandle(leases, prefix, timeouts.now() - startedAt)
   }
 }
 
 class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLease {
   readonly names: readonly string[]
+  readonly prefix: string
   readonly fencingTokens: ReadonlyMap<string, bigint>
   readonly waitedMs: number
   /**
@@ -78,8 +78,9 @@ class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLe
   readonly #leases: readonly LeaseHandle[]
   #signal: AbortSignal | undefined
 
-  constructor(parts: readonly LeaseHandle[], waitedMs: number) {
+  constructor(parts: readonly LeaseHandle[], prefix: string, waitedMs: number) {
     super()
+    this.prefix = prefix
     this.#leases = parts
     this.waitedMs = waitedMs
     // With several names, always report `waited`: another client may have held and released a later

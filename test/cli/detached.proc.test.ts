@@ -2,8 +2,12 @@
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { resolve } from 'node:path'
+import { Redis } from 'ioredis'
 import { afterAll, describe, expect, onTestFinished, test } from 'vitest'
+import type { Holder } from '../../src/fencing/index.ts'
+import { redisGuard } from '../../src/fencing/index.ts'
 import { connect } from '../../src/index.ts'
+import { forTest } from '../helpers/for-test.ts'
 import { RedisServer } from '../helpers/redis.ts'
 import type { Ended } from './helpers/holdfast.ts'
 import { BIN, CliSandbox, until } from './helpers/holdfast.ts'
@@ -67,6 +71,7 @@ describe('acquire', () => {
     const lease = JSON.parse(ended.stdout) as { token: string }
     expect(lease).toEqual({
       name: 'queue',
+      prefix: '',
       token: expect.any(String),
       fencingToken: String(await getHolder('queue')),
       expiresAt: expect.stringMatching(/Z$/),
@@ -165,4 +170,26 @@ test.each([
   const ended = await createCli(server.url)(line.replace('TOKEN', token)).ended
   expect([64, 78]).toContain(ended.code)
   expectNoToken(ended, token)
+})
+
+test("the CLI's output and environment reach the guard's record of a client with a prefix", async () => {
+  const cli = createCli(server.url)
+  const guard = redisGuard(forTest(new Redis(server.port)))
+  const environment = await new CliSandbox(server.url).sh(
+    'shop:import',
+    'printf "%s %s" "$HOLDFAST_NAME" "$HOLDFAST_FENCING_TOKEN"',
+  ).ended
+  const [name, fencingToken] = environment.stdout.split(' ') as [string, string]
+  const readJson = async (line: string) =>
+    JSON.parse((await cli(`${line} --ttl 1h --json`).ended).stdout) as Holder & { token: string }
+  const acquired = await readJson('acquire shop:import')
+  const renewed = await readJson(`renew shop:import --token ${acquired.token}`)
+  const holders = [{ prefix: '', name, fencingToken }, acquired, renewed]
+  for (const holder of holders) await guard.check(holder)
+
+  const shop = forTest(connect(server.url, { prefix: 'shop:' }))
+  await shop.release('import', acquired.token)
+  await shop.run('import', (lease) => guard.check(lease))
+  for (const holder of holders)
+    await expect(guard.check(holder)).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN' })
 })

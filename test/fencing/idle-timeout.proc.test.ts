@@ -41,7 +41,7 @@ test('PGlite gets no timeout, because it would hang when the timeout elapses', a
   const guard = sqlGuard('postgres')
   await database.exec(guard.schema)
   await database.transaction(async (tx) => {
-    const holder = { name: 'a', fencingToken: 1n }
+    const holder = { prefix: '', name: 'a', fencingToken: 1n }
     await guard.check(holder, async (text, params) => (await tx.query<object>(text, params)).rows)
     expect((await tx.query(`SHOW ${SETTING}`)).rows).toEqual([{ [SETTING]: '0' }])
   })
@@ -138,7 +138,7 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
   test('a holder without a TTL gets 30 seconds, and a second check does not extend them', async () => {
     const client = await openClient()
     const detached = await forTest(connect(url)).acquire('seat', { detached: true, ttl: '1h' })
-    for (const holder of [detached, { name: 'header', fencingToken: 1n }]) {
+    for (const holder of [detached, { prefix: '', name: 'header', fencingToken: 1n }]) {
       await client.query('BEGIN')
       await checkGuard(client, holder)
       await checkGuard(client, holder, { idleTimeout: '1h' })

@@ -87,29 +87,48 @@ describe.skipIf(DatabaseServer.missing(MARIADB))('MariaDB', () => {
 
   test('a transaction that began to read before the new holder came does not take an old look for the present', async () => {
     await transaction((connection) =>
-      guard.check({ name: 'old', fencingToken: 1n }, through(connection)),
+      guard.check({ prefix: '', name: 'old', fencingToken: 1n }, through(connection)),
     )
     const late = transaction(async (connection) => {
       await connection.query('SELECT * FROM holdfast_fencing_tokens')
-      await transaction((other) => guard.check({ name: 'old', fencingToken: 2n }, through(other)))
-      await guard.check({ name: 'old', fencingToken: 1n }, through(connection))
+      await transaction((other) =>
+        guard.check({ prefix: '', name: 'old', fencingToken: 2n }, through(other)),
+      )
+      await guard.check({ prefix: '', name: 'old', fencingToken: 1n }, through(connection))
     })
     await expect(late).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN', latestToken: 2n })
   })
 
   test('prepared statements will do, and names that differ in their case are two', async () => {
     await transaction(async (connection) => {
-      await guard.check({ name: 'Name', fencingToken: 2n ** 53n - 1n }, prepared(connection))
-      await guard.check({ name: 'name', fencingToken: 1n }, prepared(connection))
-      await guard.check({ name: 'name ', fencingToken: 1n }, prepared(connection))
+      await guard.check(
+        { prefix: '', name: 'Name', fencingToken: 2n ** 53n - 1n },
+        prepared(connection),
+      )
+      await guard.check({ prefix: '', name: 'name', fencingToken: 1n }, prepared(connection))
+      await guard.check({ prefix: '', name: 'name ', fencingToken: 1n }, prepared(connection))
     })
     const late = transaction((connection) =>
-      guard.check({ name: 'Name', fencingToken: 2n ** 53n - 2n }, prepared(connection)),
+      guard.check({ prefix: '', name: 'Name', fencingToken: 2n ** 53n - 2n }, prepared(connection)),
     )
     await expect(late).rejects.toMatchObject({
       code: 'STALE_FENCING_TOKEN',
       latestToken: 2n ** 53n - 1n,
     })
+  })
+
+  test('the longest full names are not truncated, even without a strict sql_mode', async () => {
+    const connection = await pool.getConnection()
+    onTestFinished(() => connection.destroy())
+    await connection.query("SET SESSION sql_mode = ''")
+    const check = (lastCharacter: string, fencingToken: bigint): Promise<void> =>
+      guard.check(
+        { prefix: 'p'.repeat(512), name: 'n'.repeat(511) + lastCharacter, fencingToken },
+        through(connection),
+      )
+    await check('a', 2n)
+    await check('b', 1n)
+    await expect(check('a', 1n)).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN' })
   })
 
   testPruning('mysql', (sql, params) =>
@@ -127,11 +146,13 @@ describe.skipIf(DatabaseServer.missing(MARIADB))('MariaDB', () => {
       const idle = await pool.getConnection()
       onTestFinished(() => idle.destroy())
       await idle.beginTransaction()
-      await guard.check({ name: product, fencingToken: 2n }, through(idle))
+      await guard.check({ prefix: '', name: product, fencingToken: 2n }, through(idle))
       // Set last, so that the timeout cannot elapse before the check on a busy machine.
       await idle.query(statement!.replace('30', '1'))
       // The lower token passes only if the idle transaction was rolled back.
-      await transaction((next) => guard.check({ name: product, fencingToken: 1n }, through(next)))
+      await transaction((next) =>
+        guard.check({ prefix: '', name: product, fencingToken: 1n }, through(next)),
+      )
       await expect(idle.commit()).rejects.toBeInstanceOf(Error)
     },
   )
@@ -141,9 +162,12 @@ describe.skipIf(DatabaseServer.missing(MARIADB))('MariaDB', () => {
     const old = createPool({ ...login, charset: 'latin1' })
     onTestFinished(() => old.end())
     await transaction((connection) =>
-      guard.check({ name: 'José', fencingToken: 2n }, through(connection)),
+      guard.check({ prefix: '', name: 'José', fencingToken: 2n }, through(connection)),
     )
-    const late = guard.check({ name: 'José', fencingToken: 1n }, through(await old.getConnection()))
+    const late = guard.check(
+      { prefix: '', name: 'José', fencingToken: 1n },
+      through(await old.getConnection()),
+    )
     await expect(late).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN', latestToken: 2n })
   })
 })

@@ -180,7 +180,7 @@ test.skipIf(isMissing).for(titled)(
     await pool2.end()
     ${findFencedTransaction(name, orm)}
     const access = (fencingToken, end) =>
-      fencedTransaction({ name: '${name}', fencingToken }, async () => end?.())
+      fencedTransaction({ prefix: '', name: '${name}', fencingToken }, async () => end?.())
     await access(2n)
     await access(1n).catch(({ code }) => console.log(code))
     // A transaction that fails also takes back what the check remembered.

@@ -73,7 +73,7 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
         const access = (holder: Holder, version?: number): Promise<Found> =>
           withRetries(() =>
             transaction(async (client) => {
-              await guard.check({ ...holder, name }, through(client))
+              await guard.check({ ...holder, name: `${holder.name} ${isolation}` }, through(client))
               const found = await touch(client, name)
               if (version !== undefined)
                 await client.query('UPDATE cell SET version = $1 WHERE name = $2', [version, name])
@@ -95,13 +95,13 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
   })
 
   test('between check and commit nobody else gets in', async () => {
-    const late = { name: 'gap', fencingToken: 1n }
+    const late = { prefix: '', name: 'gap', fencingToken: 1n }
     let waiting: Promise<void> | undefined
     const done: string[] = []
     await transaction(async (client) => {
       await guard.check(late, through(client))
       waiting = transaction(async (other) => {
-        await guard.check({ name: 'gap', fencingToken: 2n }, through(other))
+        await guard.check({ prefix: '', name: 'gap', fencingToken: 2n }, through(other))
         done.push('the new holder is let in')
       })
       await expect
@@ -124,7 +124,7 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
     await pool.query(`INSERT INTO holdfast.fencing_tokens VALUES ('revived', 1, 1, '2001-01-01')`)
     let pruning: Promise<unknown> | undefined
     await transaction(async (client) => {
-      await guard.check({ name: 'revived', fencingToken: 2n }, through(client))
+      await guard.check({ prefix: '', name: 'revived', fencingToken: 2n }, through(client))
       pruning = pool.query(readPruneStatement('postgres'))
       await expect
         .poll(async () => (await pool.query(`SELECT 1 FROM pg_locks WHERE NOT granted`)).rowCount)
@@ -132,7 +132,9 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
     })
     await pruning
     await expect(
-      transaction((client) => guard.check({ name: 'revived', fencingToken: 1n }, through(client))),
+      transaction((client) =>
+        guard.check({ prefix: '', name: 'revived', fencingToken: 1n }, through(client)),
+      ),
     ).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN' })
   })
 
@@ -156,7 +158,7 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
     await transaction(async (client) => {
       await client.query('SET LOCAL ROLE few')
       await client.query(guard.schema)
-      await guard.check({ name: 'few', fencingToken: 1n }, through(client))
+      await guard.check({ prefix: '', name: 'few', fencingToken: 1n }, through(client))
     })
   })
 })

@@ -60,7 +60,10 @@ describe.each(clients)('%s', (title, open) => {
   test('GET, SET and DEL, and any other command', async () => {
     const name = `plain:${own}`
     const key = `{${name}}`
-    const [old, now] = [1n, 2n].map((fencingToken) => ({ name, fencingToken })) as [Holder, Holder]
+    const [old, now] = [1n, 2n].map((fencingToken) => ({ prefix: '', name, fencingToken })) as [
+      Holder,
+      Holder,
+    ]
     expect(await guard.get(old, key)).toBe(null)
     expect(await guard.set(old, key, 5, 'PX', 60_000)).toBe('OK')
     expect(await guard.get(now, key)).toBe('5')
@@ -82,21 +85,35 @@ describe.each(clients)('%s', (title, open) => {
   })
 
   test('keys in braces lie with the fence of their name, and names may have braces', async () => {
-    expect(await guard.set({ name: 'acct:7', fencingToken: 1n }, '{acct:7}:balance', 'a')).toBe(
-      'OK',
-    )
-    expect(await guard.set({ name: 'u:{7}', fencingToken: 1n }, 'profile:{7}', 'b')).toBe('OK')
-    expect(await guard.get({ name: '{acct:7}', fencingToken: 1n }, 'acct:7')).toBe(null)
-    await expect(guard.get({ name: 'u:{7}', fencingToken: 1n }, 'profile:{7}')).resolves.toBe('b')
+    expect(
+      await guard.set({ prefix: '', name: 'acct:7', fencingToken: 1n }, '{acct:7}:balance', 'a'),
+    ).toBe('OK')
+    expect(
+      await guard.set({ prefix: '', name: 'u:{7}', fencingToken: 1n }, 'profile:{7}', 'b'),
+    ).toBe('OK')
+    expect(await guard.get({ prefix: '', name: '{acct:7}', fencingToken: 1n }, 'acct:7')).toBe(null)
+    await expect(
+      guard.get({ prefix: '', name: 'u:{7}', fencingToken: 1n }, 'profile:{7}'),
+    ).resolves.toBe('b')
+  })
+
+  test('one name under two prefixes has two records, each in the slot of its full name', async () => {
+    const name = `import:${own}`
+    await guard.set({ prefix: 'blog:', name, fencingToken: 2n }, `blog:${name}`, 'a')
+    await guard.set({ prefix: 'shop:', name, fencingToken: 1n }, `{shop:${name}}:state`, 'b')
+    await expect(guard.check({ prefix: 'blog:', name, fencingToken: 1n })).rejects.toMatchObject({
+      code: 'STALE_FENCING_TOKEN',
+      lockName: name,
+    })
   })
 
   test('what the server says of the command passes through, and the fence has been seen', async () => {
     const name = `w:${own}`
-    await guard.set({ name, fencingToken: 1n }, name, 'text')
-    await expect(guard.call({ name, fencingToken: 4n }, 'INCR', name)).rejects.toThrow(
+    await guard.set({ prefix: '', name, fencingToken: 1n }, name, 'text')
+    await expect(guard.call({ prefix: '', name, fencingToken: 4n }, 'INCR', name)).rejects.toThrow(
       'not an integer',
     )
-    await expect(guard.get({ name, fencingToken: 3n }, name)).rejects.toMatchObject({
+    await expect(guard.get({ prefix: '', name, fencingToken: 3n }, name)).rejects.toMatchObject({
       code: 'STALE_FENCING_TOKEN',
       latestToken: 4n,
     })
@@ -122,19 +139,23 @@ function inRedis(guard: RedisGuard, key: string): Cell {
 
 test('the fence does not expire unless that is asked for', async () => {
   const guard = redisGuard(admin)
-  await guard.set({ name: 'kept', fencingToken: 3n }, 'kept', 'x', 'PX', 1)
+  await guard.set({ prefix: '', name: 'kept', fencingToken: 3n }, 'kept', 'x', 'PX', 1)
   expect(await admin.ttl('holdfast:fencing:{kept}')).toBe(-1)
   expect(await admin.hgetall('holdfast:fencing:{kept}')).toEqual({ x: '3', s: '3' })
-  await redisGuard(admin, { tokenTtl: '10m' }).check({ name: 'passing', fencingToken: 3n })
+  await redisGuard(admin, { tokenTtl: '10m' }).check({
+    prefix: '',
+    name: 'passing',
+    fencingToken: 3n,
+  })
   expect(await admin.pttl('holdfast:fencing:{passing}')).toBeGreaterThan(0)
-  await redisGuard(admin, { tokenTtl: 1 }).check({ name: 'gone', fencingToken: 3n })
+  await redisGuard(admin, { tokenTtl: 1 }).check({ prefix: '', name: 'gone', fencingToken: 3n })
   await expect.poll(() => admin.exists('holdfast:fencing:{gone}')).toBe(0)
-  await expect(guard.check({ name: 'gone', fencingToken: 1n })).resolves.toBeUndefined()
+  await expect(guard.check({ prefix: '', name: 'gone', fencingToken: 1n })).resolves.toBeUndefined()
 })
 
 test('a guard that remembers forever does so, even if the last one did not', async () => {
-  await redisGuard(admin, { tokenTtl: '10m' }).check({ name: 'both', fencingToken: 1n })
-  await redisGuard(admin).check({ name: 'both', fencingToken: 2n })
+  await redisGuard(admin, { tokenTtl: '10m' }).check({ prefix: '', name: 'both', fencingToken: 1n })
+  await redisGuard(admin).check({ prefix: '', name: 'both', fencingToken: 2n })
   expect(await admin.ttl('holdfast:fencing:{both}')).toBe(-1)
 })
 
@@ -157,26 +178,28 @@ test('the rights that the page names are enough', async () => {
     new Redis(server.port, { username: 'app', password: 'secret', enableReadyCheck: false }),
   )
   const guard = redisGuard(client, { tokenTtl: '1m' })
-  await guard.set({ name: 'own', fencingToken: 1n }, 'own', 'x')
-  expect(await redisGuard(client).get({ name: 'own', fencingToken: 1n }, 'own')).toBe('x')
+  await guard.set({ prefix: '', name: 'own', fencingToken: 1n }, 'own', 'x')
+  expect(await redisGuard(client).get({ prefix: '', name: 'own', fencingToken: 1n }, 'own')).toBe(
+    'x',
+  )
 })
 
 test('a server that has forgotten the scripts is told them again', async () => {
   const guard = redisGuard(admin)
-  await guard.check({ name: 'flushed', fencingToken: 1n })
+  await guard.check({ prefix: '', name: 'flushed', fencingToken: 1n })
   await admin.script('FLUSH')
-  await guard.check({ name: 'flushed', fencingToken: 2n })
+  await guard.check({ prefix: '', name: 'flushed', fencingToken: 2n })
 })
 
 test('a fence that something else has overwritten lets nobody in', async () => {
   await admin.set('holdfast:fencing:{spoilt}', 'x')
   await expect(
-    redisGuard(admin).get({ name: 'spoilt', fencingToken: 1n }, 'spoilt'),
+    redisGuard(admin).get({ prefix: '', name: 'spoilt', fencingToken: 1n }, 'spoilt'),
   ).rejects.toThrow('WRONGTYPE')
   await admin.hset('holdfast:fencing:{odd}', 'x', 'y', 's', 'z')
-  await expect(redisGuard(admin).get({ name: 'odd', fencingToken: 1n }, 'odd')).rejects.toThrow(
-    'compare',
-  )
+  await expect(
+    redisGuard(admin).get({ prefix: '', name: 'odd', fencingToken: 1n }, 'odd'),
+  ).rejects.toThrow('compare')
 })
 
 test('a lock on the same server: the lease ends, the next one writes, and the first can neither read nor write', async () => {
@@ -220,7 +243,7 @@ test('wrong arguments are errors that say what to give, and nothing is sent', as
   const guard = redisGuard(admin)
   expect(() => guard.script('#!lua flags=no-writes\nreturn 1')).toThrow('leave that line out')
   expect(() => guard.script('')).toThrow('a script is')
-  const holder = { name: 'args', fencingToken: 1n }
+  const holder = { prefix: '', name: 'args', fencingToken: 1n }
   const wrong: readonly (readonly [promise: Promise<unknown>, message: string])[] = [
     [guard.get(undefined as never, 'a'), 'the holder is undefined'],
     [guard.get(holder, undefined as never), 'a key is undefined'],

@@ -2,6 +2,9 @@ import { DatabaseSync } from 'node:sqlite'
 import { describe, expect, test } from 'vitest'
 import type { Holder } from '../../src/fencing/index.ts'
 import { sqlGuard } from '../../src/fencing/index.ts'
+import type { Locks } from '../../src/index.ts'
+import { connect } from '../../src/index.ts'
+import { forTest } from '../helpers/for-test.ts'
 import type { Cell } from './helpers/cell.ts'
 import { everyGuard } from './helpers/cell.ts'
 import { testPruning } from './helpers/pruning.ts'
@@ -43,6 +46,61 @@ function inSqlite(database: DatabaseSync, name: string): Cell {
   }
 }
 
+describe('a client with a prefix', () => {
+  function createCheck(): (holder: Holder) => void {
+    const database = new DatabaseSync(':memory:')
+    database.exec(guard.schema)
+    return (holder) => guard.check(holder, (sql, params) => database.prepare(sql).all(...params))
+  }
+  const throughJson = (holder: Holder): Holder => JSON.parse(JSON.stringify(holder)) as Holder
+  const detach = (locks: Locks) => locks.acquire('a', { detached: true, ttl: '1m' })
+
+  test.each<[string, (locks: Locks) => Promise<Holder>]>([
+    ['a lease', (locks) => locks.acquire('a')],
+    ['a copy of a lease', async (locks) => ({ ...(await locks.acquire('a')) })],
+    ['a lease in JSON', async (locks) => throughJson(await locks.acquire('a'))],
+    ['a write lock', (locks) => locks.readWriteLock('a').writeLock().acquire()],
+    ['a detached lease', detach],
+    ['a detached lease in JSON', async (locks) => throughJson(await detach(locks))],
+    ['a renewed lease', async (locks) => locks.renew('a', (await detach(locks)).token, '1m')],
+    ['the term of an election', (locks) => locks.election('a').acquire()],
+    [
+      'the lease of a job',
+      async (locks) => {
+        const result = await locks.job('a', { every: '1d' }, ({ lease }) => lease).run()
+        return (result as { value: Holder }).value
+      },
+    ],
+    [
+      'a lease on several names',
+      async (locks) => {
+        const { prefix, fencingTokens } = await locks.acquire(['a', 'b'])
+        return { prefix, name: 'a', fencingToken: fencingTokens.get('a')! }
+      },
+    ],
+  ])('%s shares its record with a hand-built holder, and no other prefix', async (_, acquire) => {
+    const check = createCheck()
+    const locks = forTest(connect('memory:', { prefix: 'shop:' }))
+    const stale = await locks.run('a', ({ fencingToken }) => fencingToken)
+    check(await acquire(locks))
+    for (const [prefix, name] of [
+      ['shop:', 'a'],
+      ['', 'shop:a'],
+    ] as const)
+      expect(() => check({ prefix, name, fencingToken: stale })).toThrow(
+        expect.objectContaining({ code: 'STALE_FENCING_TOKEN', lockName: name }),
+      )
+    for (const prefix of ['', 'blog:']) check({ prefix, name: 'a', fencingToken: stale })
+  })
+
+  test('a holder without a prefix is neither compiled nor accepted', () => {
+    // @ts-expect-error -- the prefix is required
+    expect(() => createCheck()({ name: 'a', fencingToken: 1n })).toThrow(
+      expect.objectContaining({ code: 'INVALID_ARGUMENT' }),
+    )
+  })
+})
+
 test('a driver that gives bigints, text or promises will do', async () => {
   const database = new DatabaseSync(':memory:')
   database.exec(guard.schema)
@@ -51,11 +109,15 @@ test('a driver that gives bigints, text or promises will do', async () => {
     statement.setReadBigInts(true)
     return statement.all(...params) as { x: bigint; s: bigint }[]
   }
-  expect(guard.check({ name: 'a', fencingToken: 7n }, rows)).toBeUndefined()
+  expect(guard.check({ prefix: '', name: 'a', fencingToken: 7n }, rows)).toBeUndefined()
   const text = async (sql: string, params: (string | bigint)[]): Promise<object[]> =>
     rows(sql, params).map(({ x, s }) => ({ x: String(x), s: String(s) }))
-  await expect(guard.check({ name: 'a', fencingToken: 8n }, text)).resolves.toBeUndefined()
-  await expect(guard.check({ name: 'a', fencingToken: 7n }, text)).rejects.toMatchObject({
+  await expect(
+    guard.check({ prefix: '', name: 'a', fencingToken: 8n }, text),
+  ).resolves.toBeUndefined()
+  await expect(
+    guard.check({ prefix: '', name: 'a', fencingToken: 7n }, text),
+  ).rejects.toMatchObject({
     code: 'STALE_FENCING_TOKEN',
     latestToken: 8n,
   })
@@ -74,9 +136,9 @@ test.each([
     ],
   ],
 ])('an answer that is not the rows lets nobody in: %j', (answer) => {
-  expect(() => guard.check({ name: 'a', fencingToken: 1n }, () => answer as never)).toThrow(
-    'query must return the rows of its statement',
-  )
+  expect(() =>
+    guard.check({ prefix: '', name: 'a', fencingToken: 1n }, () => answer as never),
+  ).toThrow('query must return the rows of its statement')
 })
 
 test('wrong arguments are errors that say what to give', () => {
@@ -87,8 +149,8 @@ test('wrong arguments are errors that say what to give', () => {
   expect(() => sqlGuard('postgres', { idleTimeout: 0 })).toThrow('idleTimeout is 0')
   expect(() => sqlGuard('postgres', { timeout: 1 } as never)).toThrow("unknown option 'timeout'")
   expect(() => sqlGuard('toString' as never)).toThrow('unknown dialect')
-  expect(() => guard.check({ name: 'a', fencingToken: 1n }, undefined as never)).toThrow(
-    'check needs a function',
-  )
+  expect(() =>
+    guard.check({ prefix: '', name: 'a', fencingToken: 1n }, undefined as never),
+  ).toThrow('check needs a function')
   expect(() => guard.check({} as never, () => [])).toThrow('a name is undefined')
 })

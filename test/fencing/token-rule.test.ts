@@ -7,6 +7,7 @@ test('every kind of lease is a holder, but permits are none', async () => {
   await locks.run('a', async (lease) =>
     expect(validateHolder(lease)).toEqual({
       name: 'a',
+      fullName: 'a',
       fencingToken: lease.fencingToken,
       mode: 'exclusive',
     }),
@@ -18,9 +19,10 @@ test('every kind of lease is a holder, but permits are none', async () => {
   expect(validateHolder(writing).mode).toBe('exclusive')
   await locks.election('e').run((term) => expect(validateHolder(term).mode).toBe('exclusive'))
   await locks.run(['b', 'c'], (set) => {
-    expect(validateHolder({ name: 'b', fencingToken: set.fencingTokens.get('b')! }).mode).toBe(
-      'exclusive',
-    )
+    expect(
+      validateHolder({ prefix: '', name: 'b', fencingToken: set.fencingTokens.get('b')! }).mode,
+    ).toBe('exclusive')
+    expect(() => validateHolder(set as never)).toThrow('the lease has several names; check each')
   })
   const permit = await locks.semaphore('s', 2).acquire()
   expect(() => validateHolder(permit)).toThrow(
@@ -33,14 +35,21 @@ test('every kind of lease is a holder, but permits are none', async () => {
 test.each([
   [undefined, 'the holder is undefined'],
   ['a', "the holder is 'a'"],
-  [{ name: '', fencingToken: 1n }, 'a name is empty'],
-  [{ name: 'a' }, 'fencingToken is undefined; pass the bigint of a lease'],
-  [{ name: 'a', fencingToken: 1 }, 'fencingToken is 1; pass the bigint of a lease'],
-  [{ name: 'a', fencingToken: '1' }, "fencingToken is '1'"],
-  [{ name: 'a', fencingToken: 0n }, 'fencingToken is 0; it must be above 0'],
-  [{ name: 'a', fencingToken: -1n }, 'fencingToken is -1'],
-  [{ name: 'a', fencingToken: 2n ** 53n }, 'below 2^53'],
-  [{ name: 'a', fencingToken: 1n, mode: 'write' }, "mode is 'write'"],
+  [{ prefix: '', name: '', fencingToken: 1n }, 'a name is empty'],
+  [{ prefix: '', name: 'a' }, 'fencingToken is undefined; pass the bigint of a lease'],
+  [{ prefix: '', name: 'a', fencingToken: 1 }, 'fencingToken is 1; pass the bigint of a lease'],
+  [{ prefix: '', name: 'a', fencingToken: '' }, 'fencingToken is malformed'],
+  [{ prefix: '', name: 'a', fencingToken: '0x10' }, 'fencingToken is malformed'],
+  [{ prefix: '', name: 'a', fencingToken: '1.secret' }, 'fencingToken is malformed'],
+  [{ prefix: '', name: 'a', fencingToken: '0' }, 'fencingToken is 0; it must be above 0'],
+  [{ prefix: '', name: 'a', fencingToken: String(2n ** 53n) }, 'below 2^53'],
+  [{ name: 'a', fencingToken: 1n }, "the holder's prefix is undefined; pass the prefix"],
+  [{ prefix: null, name: 'a', fencingToken: 1n }, "the holder's prefix is null"],
+  [{ prefix: 'x'.repeat(513), name: 'a', fencingToken: 1n }, 'prefix has 513 bytes'],
+  [{ prefix: '', name: 'a', fencingToken: 0n }, 'fencingToken is 0; it must be above 0'],
+  [{ prefix: '', name: 'a', fencingToken: -1n }, 'fencingToken is -1'],
+  [{ prefix: '', name: 'a', fencingToken: 2n ** 53n }, 'below 2^53'],
+  [{ prefix: '', name: 'a', fencingToken: 1n, mode: 'write' }, "mode is 'write'"],
 ])('%o is no holder', (holder, message) => {
   expect(() => validateHolder(holder as never)).toThrow(message)
   expect(() => validateHolder(holder as never)).toThrow(

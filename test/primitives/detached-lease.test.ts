@@ -20,6 +20,7 @@ test('a detached lease is plain data, and ends after its TTL without a renewal',
   const lease = await locks.acquire('a', MINUTE)
   expect(structuredClone(lease)).toEqual({
     name: 'a',
+    prefix: '',
     token: expect.stringMatching(/^\d[\w.-]{1,63}$/),
     fencingToken: expect.any(BigInt),
     expiresAt: new Date(runtime.wallMs() + 60_000),

@@ -229,7 +229,7 @@ test('one request at a time for each user, in several web servers', async () => 
   const each = ports.flatMap((_, at) => [1, 2, 3, 4].map((more) => 4 * at + more))
   expect(given.sort((a, b) => a - b)).toEqual(each.flatMap((number) => [number, number]))
   // A later holder has written meanwhile, as if this server had been frozen.
-  const later = { name: 'user:eve', fencingToken: BigInt(Number.MAX_SAFE_INTEGER) }
+  const later = { prefix: '', name: 'user:eve', fencingToken: BigInt(Number.MAX_SAFE_INTEGER) }
   await redisGuard(database).set(later, 'points:eve', 7)
   expect(await points(ports[0], 'eve')).toBeNaN()
   expect(await database.get('points:eve')).toBe('7')

@@ -20,7 +20,7 @@ export const acquire: CliCommand = defineCommand({
   description: [
     'Acquire NAME as a detached lease, print its token and exit. The lock stays held until holdfast release receives that token, or --ttl elapses.',
     'Nothing renews the lease, and nothing stops your commands when it expires. If the work is a single command, prefer holdfast run. Locks are not reentrant: holdfast run with the same name waits until this lease ends.',
-    'The token is a secret, and the only output on stdout. With --json, the output has name, token, fencingToken and expiresAt. If holdfast cannot write it, or is interrupted first, it releases the lock. If you discard the output, the lock stays held until it expires.',
+    'The token is a secret, and the only output on stdout. With --json, the output has name, prefix, token, fencingToken and expiresAt. If holdfast cannot write it, or is interrupted first, it releases the lock. If you discard the output, the lock stays held until it expires.',
     DURATION_HELP,
   ],
   options: {

@@ -13,7 +13,7 @@ export const renew: CliCommand = defineCommand({
   summary: 'extend a lease by its token',
   description: [
     'Extend the detached lease on NAME, so that it lasts at least --ttl from now. A renewal never shortens a lease, and the token stays the same.',
-    'If the token no longer holds the lock, holdfast exits with 79. Renew before a critical step, to check that the lock is still held. With --json, the output has name, fencingToken and expiresAt.',
+    'If the token no longer holds the lock, holdfast exits with 79. Renew before a critical step, to check that the lock is still held. With --json, the output has name, prefix, fencingToken and expiresAt.',
     DURATION_HELP,
   ],
   options: {
@@ -36,12 +36,12 @@ export const renew: CliCommand = defineCommand({
       throw usageError('the token is missing; pass --token, or set HOLDFAST_TOKEN')
     if (ttl === undefined) throw usageError('--ttl is missing; set one such as --ttl 30m')
     try {
-      const { fencingToken, expiresAt } = await withLockClient(url, (locks) =>
+      const { prefix, fencingToken, expiresAt } = await withLockClient(url, (locks) =>
         locks.renew(name, token, ttl),
       )
       printResult(
         `${stripControlChars(name)} is held for at least ${formatDuration(ttl)}, fencing token ${fencingToken}\n`,
-        { name, fencingToken: String(fencingToken), expiresAt },
+        { name, prefix, fencingToken: String(fencingToken), expiresAt },
       )
       return { code: 0 }
     } catch (error) {

@@ -66,7 +66,7 @@ describe.skipIf(isMissing)('postgres', () => {
     const check = async (url: string, fencingToken: bigint): Promise<void> => {
       const pool = forTest(new pg.Pool({ connectionString: url }))
       await guard.check(
-        { name: 'a', fencingToken },
+        { prefix: '', name: 'a', fencingToken },
         async (text, params) => (await pool.query<object>(text, params)).rows,
       )
     }

@@ -155,9 +155,10 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
     )
     const guard = redisGuard(client)
     const keys = createNames('balance')
-    for (const key of keys) await guard.set({ name: 'accounts', fencingToken: 2n }, key, 'new')
+    for (const key of keys)
+      await guard.set({ prefix: '', name: 'accounts', fencingToken: 2n }, key, 'new')
     for (const key of keys) {
-      const staleWrite = guard.set({ name: 'accounts', fencingToken: 1n }, key, 'stale')
+      const staleWrite = guard.set({ prefix: '', name: 'accounts', fencingToken: 1n }, key, 'stale')
       await expect(staleWrite).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN' })
       expect(await client.get(key)).toBe('new')
     }

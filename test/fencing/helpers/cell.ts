@@ -110,6 +110,16 @@ export function everyGuard(open: (name: string) => Promise<Cell>, { runs = 40 } 
     expect(await other.write(other.holder(1))).toBe(true)
   })
 
+  test('tokens are tracked by the full name, wherever the prefix ends', async () => {
+    const story = await fresh()
+    const { name } = story
+    const split = { prefix: name.slice(0, 2), name: name.slice(2) }
+    expect(await story.write({ ...story.holder(2), ...split })).toBe(true)
+    expect(await story.write(story.holder(1))).toBe(false)
+    expect(await story.write(story.holder(3))).toBe(true)
+    expect(await story.write({ ...story.holder(2), ...split })).toBe(false)
+  })
+
   test('of many that all believe to hold, no update is lost', async () => {
     const story = await fresh()
     let fencingTokens = 0
@@ -164,7 +174,7 @@ class Story {
   }
 
   holder(fencingToken: number, mode: Kind = 'exclusive'): Holder {
-    return { name: this.name, fencingToken: BigInt(fencingToken), mode }
+    return { prefix: '', name: this.name, fencingToken: BigInt(fencingToken), mode }
   }
 
   read(holder: Holder): Promise<boolean> {
