@@ -20,11 +20,12 @@ const CONNECT_TIMEOUT_MS = 30_000
 /** The backoff after a failure to open an additional connection. */
 const GROWTH_BACKOFF_MS = 1000
 /**
- * Overrides settings that would leave writes uncommitted or silently truncate long values. It also
- * limits the wait for a row lock to one second, the minimum on MySQL.
+ * Overrides settings that would leave writes uncommitted, silently truncate long values, or create
+ * the table with another engine than InnoDB. It also limits the wait for a row lock to one second,
+ * the minimum on MySQL.
  */
 const INIT_SESSION =
-  "SET SESSION autocommit = 1, sql_mode = 'STRICT_ALL_TABLES', innodb_lock_wait_timeout = 1"
+  "SET SESSION autocommit = 1, sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', innodb_lock_wait_timeout = 1"
 
 export interface Statement {
   readonly sql: string

@@ -353,6 +353,16 @@ describe.skipIf(isMissing)('mysql', () => {
     },
   )
 
+  test.skipIf(process.env['MYSQLD'])(
+    'the table is not created with an engine that the server substitutes for InnoDB',
+    async () => {
+      await admin.query('CREATE DATABASE substituted')
+      await set('enforce_storage_engine', 'Aria')
+      const locks = open(url.replace(/shop$/, 'substituted'))
+      await expect(locks.tryAcquire('a')).rejects.toThrow('NO_ENGINE_SUBSTITUTION')
+    },
+  )
+
   test('a write that the server undoes, because another one was faster, is tried again', async () => {
     if (!process.env['MYSQLD']) await set('innodb_snapshot_isolation', '1')
     await admin.query('SET GLOBAL TRANSACTION ISOLATION LEVEL SERIALIZABLE')
