@@ -7,7 +7,7 @@
 import type { RedisLike, RunScript, Script } from '../backends/redis/connection.ts'
 import { createScriptRunner, createScript } from '../backends/redis/connection.ts'
 import type { Duration } from '../util/duration.ts'
-import { ArgumentTypeError, StaleFencingTokenError } from '../errors.ts'
+import { ArgumentTypeError, BackendError, StaleFencingTokenError } from '../errors.ts'
 import { checkOptionNames, parseFiniteDuration, parsePositiveDuration } from '../util/validate.ts'
 import { describeValue } from '../util/format.ts'
 import { getErrorMessage } from '../util/error-info.ts'
@@ -71,6 +71,9 @@ export type GuardedScript<Reply = unknown> = (
  * of a client with the prefix `shop:`, use the key `shop:account:7`, or any key that contains
  * `{shop:account:7}`.
  *
+ * Its methods reject with `INVALID_CONFIG` if a lock has no stored tokens and the server's
+ * `maxmemory-policy` can evict them: any `allkeys` policy, or a `volatile` one with `tokenTtl`.
+ *
  * @param client - A connected ioredis or node-redis client or cluster. It is not modified.
  * @param options - See {@link RedisGuardOptions}.
  * @returns The guard.
@@ -101,9 +104,20 @@ const OPTION_NAMES: ReadonlySet<string> = new Set(['tokenTtl'])
 // A Lua function that checks and records a fencing token, by the rule in `token-rule.ts`. It
 // returns nil if the token is accepted, and an error reply otherwise. With a `ttlMs` of 0, the
 // recorded tokens never expire. Tokens are below 2^53, so Lua's numbers represent them exactly.
+//
+// A missing record means a new name only if the server cannot have evicted it. So the policy is read
+// in that case, and only then. A server that denies INFO is trusted.
 const CHECK_TOKEN_LUA = `
+local function getEvictingPolicy(ttlMs)
+  local info = redis.pcall('INFO', 'memory')
+  if type(info) ~= 'string' or info:find('\\nmaxmemory:0%s') then return nil end
+  return info:match('maxmemory_policy:(allkeys%S+)')
+    or ttlMs ~= '0' and info:match('maxmemory_policy:(volatile%S+)')
+end
 local function checkToken(key, token, mode, ttlMs)
   local stored = redis.call('HMGET', key, 'x', 's')
+  local policy = not stored[2] and getEvictingPolicy(ttlMs)
+  if policy then return redis.error_reply('EVICTABLETOKEN ' .. policy) end
   local maxExclusive = stored[1] or '0'
   local maxAny = stored[2] or '0'
   local minAccepted = mode == 'exclusive' and maxAny or maxExclusive
@@ -352,7 +366,10 @@ export class RedisGuard {
     try {
       return await this.#runScript(script, [...keys, getFencingTokenKey(fullName)], scriptArgs)
     } catch (error) {
-      const latestToken = /^STALETOKEN (\d+)/.exec(getErrorMessage(error))?.[1]
+      const message = getErrorMessage(error)
+      const policy = /^EVICTABLETOKEN (\S+)/.exec(message)?.[1]
+      if (policy) throw createEvictionError(name, policy)
+      const latestToken = /^STALETOKEN (\d+)/.exec(message)?.[1]
       throw latestToken
         ? new StaleFencingTokenError(name, fencingToken, BigInt(latestToken), { cause: error })
         : error
@@ -367,6 +384,14 @@ export class RedisGuard {
  */
 function getFencingTokenKey(fullName: string): string {
   return /[{}]/.test(fullName) ? `holdfast:fencing::${fullName}` : `holdfast:fencing:{${fullName}}`
+}
+
+function createEvictionError(name: string, policy: string): BackendError {
+  return new BackendError(
+    'INVALID_CONFIG',
+    `redis: maxmemory-policy is ${policy}, so the server can evict the fencing tokens of "${name}", ` +
+      'and a stale holder would pass; set it to noeviction, or use a volatile policy without tokenTtl',
+  )
 }
 
 const SCRIPT_INPUT_FIELDS: ReadonlySet<string> = new Set(['keys', 'args'])

@@ -10,7 +10,7 @@
  *
  * The guard never reads `checked_at`. It lets an operator delete the rows of unused names.
  */
-import { ArgumentTypeError, StaleFencingTokenError } from '../errors.ts'
+import { ArgumentTypeError, BackendError, StaleFencingTokenError } from '../errors.ts'
 import { checkFunction } from '../util/validate.ts'
 import type { PostgresFencingOptions } from './idle-timeout.ts'
 import { formatIdleTimeoutColumn, parseIdleTimeout, resolveIdleTimeoutMs } from './idle-timeout.ts'
@@ -104,6 +104,16 @@ const DEFAULT_TABLE_SYNTAX = {
     `CREATE TABLE IF NOT EXISTS holdfast_fencing_tokens ${columns}`,
 }
 
+/**
+ * Shows the engine of the MySQL table, which `schema` cannot ensure: the table may exist already,
+ * and some servers substitute another engine with only a warning.
+ *
+ * Since MySQL 8, a query of `information_schema` would start the transaction's snapshot before the
+ * guard has its row lock, so the holder could read stale data. The `ANSI` mode hides the engine, and
+ * only MariaDB can override it for one statement.
+ */
+const SHOW_TABLE_SQL = `/*M! SET STATEMENT sql_mode = '' FOR */ SHOW CREATE TABLE ${DEFAULT_TABLE_SYNTAX.table}`
+
 const POSTGRES_SQLITE_SYNTAX = {
   ...DEFAULT_TABLE_SYNTAX,
   nameColumnType: 'TEXT',
@@ -120,6 +130,9 @@ const DIALECTS: Readonly<Record<SqlDialect, DialectSyntax>> = {
     // Use holdfast's own schema. Some migration tools drop unknown tables from the application's
     // schemas, after which the guard would accept a stale holder.
     table: 'holdfast.fencing_tokens',
+    // The order of the default collation can change with the operating system, after which the
+    // index misses rows.
+    nameColumnType: 'TEXT COLLATE "C"',
     // Check for the table first, so that a role that may not create schemas can run this statement
     // once the table exists. The advisory lock, shared with `backends/postgres/schema.ts`,
     // serializes processes that start concurrently.
@@ -142,9 +155,10 @@ END $$`,
   },
   mysql: {
     ...DEFAULT_TABLE_SYNTAX,
-    // The default row format of old servers limits index keys to 767 bytes.
+    // The server's default engine may lack row locks, and the default row format of old servers
+    // limits index keys to 767 bytes.
     formatCreateTable: (columns) =>
-      `${DEFAULT_TABLE_SYNTAX.formatCreateTable(columns)} ROW_FORMAT = DYNAMIC`,
+      `${DEFAULT_TABLE_SYNTAX.formatCreateTable(columns)} ENGINE = InnoDB ROW_FORMAT = DYNAMIC`,
     placeholder: () => '?',
     // `VARBINARY` compares lock names byte by byte. With a text type, many collations would treat
     // `a` and `A` as the same lock. A prefix and a name have up to 512 bytes each.
@@ -173,6 +187,8 @@ export class SqlGuard {
   readonly #isNameHexEncoded: boolean
   /** `Infinity` if the guard sets no timeout, and `undefined` if the holder determines it. */
   readonly #idleTimeoutMs: number | undefined
+  /** On MySQL, true until a check has accepted the engine of the table. */
+  #isEngineCheckPending: boolean
 
   constructor(dialect: SqlDialect, options: PostgresFencingOptions) {
     if (!Object.hasOwn(DIALECTS, dialect))
@@ -222,6 +238,7 @@ export class SqlGuard {
       ? undefined
       : `SELECT x, s FROM ${table} WHERE name = ${name} FOR UPDATE`
     this.#isNameHexEncoded = isNameHexEncoded
+    this.#isEngineCheckPending = dialect === 'mysql'
   }
 
   /**
@@ -267,6 +284,8 @@ export class SqlGuard {
    * @param query - Runs a statement in that transaction, and returns a promise of its rows.
    * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
+   * @throws `BackendError` with code `INVALID_CONFIG` if the MySQL table does not use InnoDB. The
+   *   guard looks that up until its first success, so use one guard for each database.
    * @throws Any error of `query`.
    *
    * @example
@@ -300,6 +319,12 @@ export class SqlGuard {
   check(holder: Holder, query: SqlQuery<SqlRows | PromiseLike<SqlRows>>): void | PromiseLike<void> {
     const validated = validateHolder(holder)
     checkFunction(query, 'check')
+    if (this.#isEngineCheckPending)
+      return thenMaybeAsync(query(SHOW_TABLE_SQL, []), (rows) => {
+        assertInnoDb(rows)
+        this.#isEngineCheckPending = false
+        return this.check(holder, query as SqlQuery<PromiseLike<SqlRows>>)
+      })
     const { fullName, fencingToken, mode } = validated
     const name = this.#isNameHexEncoded ? Buffer.from(fullName).toString('hex') : fullName
     const params = [name, mode === 'exclusive' ? fencingToken : 0n, fencingToken]
@@ -337,6 +362,20 @@ function assertTokenNotStale({ name, fencingToken, mode }: ValidatedHolder, rows
   const maxAny = parseToken(row.s)
   const minAccepted = mode === 'exclusive' ? maxAny : maxExclusive
   if (fencingToken < minAccepted) throw new StaleFencingTokenError(name, fencingToken, minAccepted)
+}
+
+/** Without the row lock of InnoDB, a successor could pass the check before this holder commits. */
+function assertInnoDb(rows: SqlRows): void {
+  // Drivers name the column differently, and may return a Buffer.
+  const definition = Array.isArray(rows) ? rows.flatMap(Object.values).join() : ''
+  const [, engine = 'InnoDB'] = /\) ENGINE=(\w+)/.exec(definition) ?? []
+  if (engine === 'InnoDB') return
+  const { table } = DEFAULT_TABLE_SYNTAX
+  throw new BackendError(
+    'INVALID_CONFIG',
+    `mysql: the table ${table} uses ${engine}, so the guard cannot keep a stale holder out; ` +
+      `run ALTER TABLE ${table} ENGINE = InnoDB ROW_FORMAT = DYNAMIC`,
+  )
 }
 
 /** Parses a BIGINT column, which drivers return as a string, a bigint or a number. */

@@ -131,6 +131,68 @@ describe.skipIf(DatabaseServer.missing(MARIADB))('MariaDB', () => {
     await expect(check('a', 1n)).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN' })
   })
 
+  /** Returns a connection to a new, empty database. */
+  async function connectToNewDatabase(database: string): Promise<PoolConnection> {
+    const connection = await pool.getConnection()
+    onTestFinished(() => connection.destroy())
+    await connection.query(`CREATE DATABASE ${database}`)
+    await connection.query(`USE ${database}`)
+    return connection
+  }
+
+  test.for(['MyISAM', 'MEMORY'])(
+    'the table has transactions, although the default engine is %s',
+    async (engine) => {
+      const connection = await connectToNewDatabase(`default_${engine}`)
+      await connection.query(`SET SESSION default_storage_engine = ${engine}`)
+      await connection.query(guard.schema)
+      await connection.beginTransaction()
+      await guard.check({ prefix: '', name: 'a', fencingToken: 2n }, through(connection))
+      await connection.rollback()
+      await guard.check({ prefix: '', name: 'a', fencingToken: 1n }, through(connection))
+    },
+  )
+
+  test('an existing table without transactions fails every check, until the advice is followed', async () => {
+    const connection = await connectToNewDatabase('existing')
+    await connection.query(`CREATE TABLE holdfast_fencing_tokens
+      (name VARBINARY(512) PRIMARY KEY, x BIGINT, s BIGINT, checked_at DATETIME) ENGINE = MyISAM`)
+    await connection.query(guard.schema)
+    // MariaDB's ANSI mode omits the engine from SHOW CREATE TABLE.
+    await connection.query("/*M! SET SESSION sql_mode = 'ANSI' */")
+    const newGuard = sqlGuard('mysql')
+    const check = (): Promise<void> =>
+      newGuard.check({ prefix: '', name: 'a', fencingToken: 1n }, prepared(connection))
+    await expect(check()).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
+    const message = await check().catch(String)
+    await connection.query(/ALTER TABLE .*/.exec(String(message))![0])
+    await check()
+  })
+
+  test.for(['READ UNCOMMITTED', 'READ COMMITTED', 'REPEATABLE READ', 'SERIALIZABLE'])(
+    'under %s, a read after the checks of two names sees the previous holder of the second',
+    async (isolation) => {
+      const [first, second] = [`first ${isolation}`, `second ${isolation}`]
+      await pool.query('INSERT INTO cell VALUES (?, 0, 0)', [second])
+      const connection = await pool.getConnection()
+      onTestFinished(() => connection.destroy())
+      await connection.query(`SET SESSION TRANSACTION ISOLATION LEVEL ${isolation}`)
+      await connection.beginTransaction()
+      // Even the first check of a guard must not start the transaction's snapshot.
+      await sqlGuard('mysql').check(
+        { prefix: '', name: first, fencingToken: 2n },
+        through(connection),
+      )
+      await transaction(async (other) => {
+        await guard.check({ prefix: '', name: second, fencingToken: 1n }, through(other))
+        await other.query('UPDATE cell SET version = 1 WHERE name = ?', [second])
+      })
+      await guard.check({ prefix: '', name: second, fencingToken: 2n }, through(connection))
+      const rows = await through(connection)('SELECT version FROM cell WHERE name = ?', [second])
+      expect(rows).toEqual([{ version: 1 }])
+    },
+  )
+
   testPruning('mysql', (sql, params) =>
     transaction((connection) => through(connection)(sql, params)),
   )

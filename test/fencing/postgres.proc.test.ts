@@ -118,6 +118,16 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
     )
   })
 
+  test("the table depends on neither the search_path nor the database's collation", async () => {
+    await transaction(async (client) => {
+      await client.query("SET LOCAL search_path = ''")
+      await client.query(guard.schema)
+      await guard.check({ prefix: '', name: 'path', fencingToken: 1n }, through(client))
+    })
+    const sql = 'SELECT pg_collation_for(name) AS name FROM holdfast.fencing_tokens LIMIT 1'
+    expect((await pool.query(sql)).rows).toEqual([{ name: '"C"' }])
+  })
+
   testPruning('postgres', (sql, params) => transaction((client) => through(client)(sql, params)))
 
   test('pruning keeps an old row that an open transaction has checked', async () => {

@@ -3,7 +3,7 @@ import { Cluster, Redis } from 'ioredis'
 import { Redis as Redis5 } from 'ioredis5'
 import { createClient, createCluster } from 'redis'
 import { createClient as createClient5 } from 'redis5'
-import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest'
 import type { RedisLike } from '../../src/backends/redis/index.ts'
 import type { Holder, RedisGuard } from '../../src/fencing/index.ts'
 import { redisGuard } from '../../src/fencing/index.ts'
@@ -182,6 +182,44 @@ test('the rights that the page names are enough', async () => {
   expect(await redisGuard(client).get({ prefix: '', name: 'own', fencingToken: 1n }, 'own')).toBe(
     'x',
   )
+})
+
+describe('a server that can evict keys', () => {
+  async function configure(policy: string, maxmemory: string): Promise<void> {
+    await admin.config('SET', 'maxmemory-policy', policy)
+    await admin.config('SET', 'maxmemory', maxmemory)
+  }
+  afterEach(() => configure('noeviction', '0'))
+
+  test('a stale holder is rejected after the eviction of the tokens', async () => {
+    const guard = redisGuard(admin)
+    await guard.check({ prefix: '', name: 'evicted', fencingToken: 2n })
+    await configure('allkeys-lru', '1')
+    await expect.poll(() => admin.exists('holdfast:fencing:{evicted}')).toBe(0)
+    await configure('allkeys-lru', '1gb')
+    await expect(
+      guard.set({ prefix: '', name: 'evicted', fencingToken: 1n }, 'evicted', 'stale'),
+    ).rejects.toMatchObject({
+      code: 'INVALID_CONFIG',
+      message: expect.stringMatching(/allkeys-lru.*set it to noeviction/) as string,
+    })
+    expect(await admin.exists('evicted', 'holdfast:fencing:{evicted}')).toBe(0)
+  })
+
+  test.for([
+    ['volatile-lru', '1gb', '1h', 'INVALID_CONFIG'],
+    ['volatile-lru', '1gb', undefined, 'OK'],
+    ['allkeys-lru', '0', '1h', 'OK'],
+    ['noeviction', '1gb', '1h', 'OK'],
+  ] as const)('%s, maxmemory %s, tokenTtl %s: %s', async (row) => {
+    const [policy, maxmemory, tokenTtl, expected] = row
+    await configure(policy, maxmemory)
+    const holder = { prefix: '', name: row.join(), fencingToken: 1n }
+    const outcome = await redisGuard(admin, { tokenTtl })
+      .set(holder, 'policy', 'x')
+      .catch((error: { code: string }) => error.code)
+    expect(outcome).toBe(expected)
+  })
 })
 
 test('a server that has forgotten the scripts is told them again', async () => {
