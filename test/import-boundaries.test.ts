@@ -36,10 +36,12 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
 ]
 const WITHOUT_NODE = /^(?:contract|errors|util\/|backends\/engine\/|backends\/shared\/(?!platform))/
 
-/** Packages of the user, our one dependency, and a module that only Bun has. One file may import each. */
+/** Packages of the user, our dependencies, and a module that only Bun has, with the files that may import them. */
 const PACKAGES: Readonly<Record<string, string>> = {
   'adapters/otel': '@opentelemetry/api',
   'adapters/prometheus': 'prom-client',
+  'backends/etcd/proto/etcd_pb': '@bufbuild/protobuf/wire',
+  'backends/etcd/rpc': '@bufbuild/protobuf/wire',
   'backends/shared/load-driver': 'ioredis|redis|pg|postgres|mysql2|mongodb',
   'cli/supervisor/task': 'cross-spawn',
   'runtime/runtime': 'bun:ffi',

@@ -52,6 +52,17 @@ test('holdfast loads none of the adapters', () => {
   expect(loaded).not.toContain('adapters')
 })
 
+test.each([
+  ['memory:', false],
+  ['file:./locks', false],
+  ['redis://127.0.0.1:1', false],
+  ['etcd://127.0.0.1:1', true],
+])('only etcd loads the Protocol Buffers library: %s', (url, isLoaded) => {
+  const text = `const locks = require('holdfast').connect('${url}')
+    locks.inspect('a').catch(() => {}).then(() => console.log(Object.keys(require.cache).join()))`
+  expect(inHome(text, 'commonjs').includes('@bufbuild')).toBe(isLoaded)
+})
+
 test('holdfast/file is two small files, and its first lock loads neither a server nor a module of Node that it can do without', () => {
   const listed = `[Object.keys(require.cache).filter((path) => path.includes('dist')).length, process.moduleLoadList.join()]`
   const text = `const { connect } = require('holdfast/file'); const locks = connect('file:./light')
@@ -118,12 +129,12 @@ test('TypeScript reads the declarations without the package of any client', () =
   expect(imports.filter((line) => !line.includes(': node:'))).toEqual([])
 })
 
-test('the only dependency is cross-spawn, pinned, and nothing installed has an install script', () => {
+test('the two dependencies are pinned, and nothing installed has an install script', () => {
   const { dependencies, optionalDependencies } = JSON.parse(
     readFileSync(join(home, 'node_modules/holdfast/package.json'), 'utf8'),
   ) as Record<string, unknown>
   expect({ dependencies, optionalDependencies }).toEqual({
-    dependencies: { 'cross-spawn': '8.0.0' },
+    dependencies: { '@bufbuild/protobuf': '2.17.0', 'cross-spawn': '8.0.0' },
   })
   expect(readFileSync(join(home, 'package-lock.json'), 'utf8')).not.toContain('hasInstallScript')
 })

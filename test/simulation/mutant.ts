@@ -4,7 +4,7 @@
  * Each mutant is a textual patch to a copy of the sources. The replaced text must occur exactly
  * once or the run fails, which keeps the patches in sync with the code.
  */
-import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { cpSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { Library } from './library.ts'
@@ -35,6 +35,7 @@ export async function withMutant<T>(
   try {
     const root = join(folder, 'src')
     cpSync(source, root, { recursive: true })
+    symlinkSync(join(source, '../node_modules'), join(folder, 'node_modules'))
     cpSync(join(source, REGISTER), join(root, REGISTER))
     writeFileSync(join(folder, 'package.json'), '{ "type": "module" }')
     for (const [file, text] of patched(mutant, root)) writeFileSync(join(root, file), text)

@@ -11,11 +11,13 @@ import type {
   SecureClientSessionOptions,
 } from 'node:http2'
 import { connect, constants } from 'node:http2'
+// Unlike `decodeURIComponent`, it accepts invalid escapes, as the gRPC specification requires.
+import { unescape } from 'node:querystring'
 import { createFixedLookup } from '../../runtime/dns.ts'
 import { SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
 import { EtcdError, GRPC_STATUS, grpcStatusToError } from './errors.ts'
 import type { Method, RpcRequest, RpcResponse } from './rpc.ts'
-import { CODEC, FRAME_HEADER_BYTES, encodeFrame, createHeaders } from './rpc.ts'
+import { FRAME_HEADER_BYTES, decodeResponse, encodeFrame, createHeaders } from './rpc.ts'
 
 /** The TLS options of a connection, as in `node:tls`. */
 export type TlsOptions = Pick<
@@ -131,7 +133,7 @@ class Http2Connection implements Connection {
         // etcd sends a response only for a request that has succeeded, so the call need not wait
         // for the trailers and the teardown of the stream.
         message: (bytes) => {
-          responses.push(CODEC.decode(`${method}Response`, bytes))
+          responses.push(decodeResponse(method, bytes, requests[responses.length]))
           if (responses.length === requests.length) resolve(responses)
         },
         ended: (error) => {
@@ -150,7 +152,7 @@ class Http2Connection implements Connection {
     const ended = new Promise<void>((resolve) => (resolveEnded = resolve))
     const stream = this.#openStream('Watch', token, {
       message: (bytes) => {
-        if (!isEnded) listener(CODEC.decode('WatchResponse', bytes))
+        if (!isEnded) listener(decodeResponse('Watch', bytes))
       },
       ended: () => {
         isEnded = true
@@ -204,9 +206,10 @@ class Http2Connection implements Connection {
     streamError: Error | undefined,
   ): EtcdError | undefined {
     const { 'grpc-status': code, 'grpc-message': grpcMessage, ':status': httpStatus } = status
-    if (code === '0') return undefined
-    if (code !== undefined)
-      return grpcStatusToError(Number(code), decodeURIComponent(String(grpcMessage ?? '')))
+    // A response that cannot be decoded fails the stream, although its status reports success.
+    if (code === '0' && !streamError) return undefined
+    if (code !== undefined && code !== '0')
+      return grpcStatusToError(Number(code), unescape(String(grpcMessage ?? '')))
     const reason =
       streamError?.message ??
       (httpStatus === undefined ? 'no reply' : `HTTP status ${String(httpStatus)}`)

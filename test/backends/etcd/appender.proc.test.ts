@@ -3,6 +3,7 @@ import { expect, onTestFinished, test, vi } from 'vitest'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { getPrefixRange } from '../../../src/backends/etcd/keys.ts'
 import { EtcdLeases } from '../../../src/backends/etcd/leases.ts'
+import type { Method } from '../../../src/backends/etcd/rpc.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
@@ -45,7 +46,7 @@ function open(intercept: (request: unknown, index: number) => unknown = () => {}
     if (counts.inFlight++ === 0) counts.roundTrips += 1
     try {
       await intercept(request, counts.transactions++)
-      return await call(method, request)
+      return await call<Method>(method, request)
     } finally {
       counts.inFlight -= 1
     }
