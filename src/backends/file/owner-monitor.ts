@@ -6,6 +6,7 @@ import type { AcquireResult } from '../../contract.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { QueueEntry } from '../engine/lock-table.ts'
 import type { LogOp } from './log-line.ts'
+import { isInstanceId } from './log-line.ts'
 import type { Log } from './log.ts'
 import type { Peers } from './peers.ts'
 import { haveChildrenExited } from './processes.ts'
@@ -121,7 +122,8 @@ export class OwnerMonitor {
   #pollOrphans(owners: ReadonlySet<string>): void {
     if (this.#isOrphanPollScheduled) return
     this.#isOrphanPollScheduled = true
-    void this.#removeExitedOrphanEntries(owners)
+    // A damaged process record proves no exit, and the orphan's requests expire.
+    this.#removeExitedOrphanEntries(owners).catch(() => {})
     realRuntime.after(ORPHAN_POLL_MS, () => {
       this.#isOrphanPollScheduled = false
       this.scheduleUpdate()
@@ -195,6 +197,6 @@ interface OwnersByLiveness {
 function groupOwnersByLiveness(entries: readonly QueueEntry[]): OwnersByLiveness {
   const owners: OwnersByLiveness = { running: new Set(), orphaned: new Set() }
   for (const { owner, isOrphaned } of entries)
-    if (owner !== undefined) owners[isOrphaned ? 'orphaned' : 'running'].add(owner)
+    if (isInstanceId(owner)) owners[isOrphaned ? 'orphaned' : 'running'].add(owner)
   return owners
 }
