@@ -7,6 +7,7 @@
  * - **Timeouts.** One watchdog timer applies the rules in `liveness.ts` to all commands.
  * - **Resending.** A command whose connection ends is resent once. It keeps its owner token, which
  *   makes the retry idempotent.
+ * - **Validation.** A result that breaks the contract becomes an error.
  * - **Async context.** The backend runs in the background context, because its batches and
  *   connections serve many callers.
  */
@@ -18,10 +19,12 @@ import type {
   Diagnostic,
   QueueSnapshot,
 } from '../contract.ts'
-import { BackendError, UnavailableError } from '../errors.ts'
+import { BackendError, HoldfastError, UnavailableError } from '../errors.ts'
 import { runInBackground } from '../runtime/async-context.ts'
 import type { TimerHandle } from '../runtime/timer-queue.ts'
 import type { Timing } from '../runtime/timing.ts'
+import { getQueueName } from '../util/command.ts'
+import { getErrorMessage } from '../util/error-info.ts'
 import { formatCount, formatDuration } from '../util/format.ts'
 import type { HeapNode } from '../util/heap.ts'
 import { Heap } from '../util/heap.ts'
@@ -33,6 +36,7 @@ import { AdaptiveWindow } from './adaptive-window.ts'
 import type { Transmission } from './liveness.ts'
 import { Liveness, MIN_SILENCE_MS } from './liveness.ts'
 import { ReleaseBarrier } from './release-barrier.ts'
+import { createInvalidResultError, isValidResult, isValidSnapshot } from './result-check.ts'
 
 /**
  * A batch of this size is sent without waiting for the end of the tick, so that the server can
@@ -181,7 +185,7 @@ export class Dispatcher {
    * Executes a command.
    *
    * @throws `UnavailableError` if the server is unreachable, or after `requestTimeoutMs` without
-   *   progress. Any other error of the backend is thrown as it is.
+   *   progress. Any other `HoldfastError` of the backend is thrown as it is.
    */
   send<C extends Command>(command: C, options: SendOptions = {}): Promise<CommandResult<C>> {
     return this.#submitAndWait(command, options)
@@ -284,7 +288,12 @@ export class Dispatcher {
     maxWaiters: number,
   ): () => Promise<IteratorResult<readonly QueueSnapshot[]>> {
     const pages = this.#backend.list(prefixes, maxWaiters)[Symbol.asyncIterator]()
-    return () => this.#runAfterPing(() => pages.next())
+    return () =>
+      this.#runAfterPing(async () => {
+        const page = await pages.next()
+        if (page.done || page.value.every(isValidSnapshot)) return page
+        throw createInvalidResultError(this.#backend.kind, 'list')
+      })
   }
 
   diagnose(): Promise<readonly Diagnostic[]> {
@@ -320,9 +329,13 @@ export class Dispatcher {
       const onError = (error: unknown): void => {
         allowExit()
         // Callers get one class for an outage, whether the server hangs or refuses connections.
+        const isOutage =
+          error instanceof BackendError
+            ? error.code === 'UNAVAILABLE'
+            : !(error instanceof HoldfastError)
         reject(
-          error instanceof BackendError && error.code === 'UNAVAILABLE'
-            ? new UnavailableError(options.lockName, error.message, { cause: error })
+          isOutage
+            ? new UnavailableError(options.lockName, getErrorMessage(error), { cause: error })
             : error,
         )
       }
@@ -491,6 +504,10 @@ export class Dispatcher {
   }
 
   #handleResult(call: PendingCall, result: unknown): void {
+    if (call.command && !isValidResult(call.command.op, result)) {
+      const subject = `${call.command.op} for ${getQueueName(call.command)}`
+      return this.#handleError(call, createInvalidResultError(this.#backend.kind, subject))
+    }
     this.#inFlight.remove(call.inFlightNode)
     if (call.command) {
       const now = this.#timing.timeouts.now()

@@ -164,7 +164,10 @@ const OWNER_TO_STRING_DESCRIPTOR = {
 
 function parseMetadata(metadata: string): Partial<OwnerMetadata> & { traceparent?: unknown } {
   try {
-    const value: unknown = JSON.parse(metadata)
+    // An object with a `toString` field would throw when it is converted to a string or a number.
+    const value: unknown = JSON.parse(metadata, (key, field: unknown) =>
+      key === 'toString' ? undefined : field,
+    )
     return typeof value === 'object' && value !== null ? value : {}
   } catch {
     // Metadata that is not JSON is shown as a label.

@@ -468,7 +468,7 @@ export class QueueDocument implements PollTarget {
       return
     this.#writeStreakStartedAt = now
     const requestedBackoffMs = await requests
-      .track(readRequestedBackoff(store, this.name))
+      .track(readRequestedBackoff(store, this.name, MAX_BACKOFF_MS))
       .catch(() => BASE_BACKOFF_CAP_MS)
     if (requestedBackoffMs > 0) await sleepFor(runtime, requestedBackoffMs)
   }
@@ -504,7 +504,9 @@ export class QueueDocument implements PollTarget {
    */
   get #waitersAheadCount(): number {
     const entries = this.#cached?.stored?.table.queues[0]?.entries ?? []
-    const [next = 0] = (JSON.parse(this.#queueFrontSummaryJson) as number[][]).at(-1) ?? []
+    // The summary comes from the store, and may not be JSON.
+    const summary = this.#queueFrontSummaryJson
+    const next = Number.parseInt(summary.slice(summary.lastIndexOf('[') + 1), 10) || 0
     const first = Math.min(...this.#waiterFencingTokens)
     return entries.filter(({ fencingToken }) => fencingToken >= next && fencingToken < first).length
   }

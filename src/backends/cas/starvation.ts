@@ -21,10 +21,14 @@ type StarvationMarker = StoredQueue & { readonly backoffMs: number }
 const toMarkerName = (name: string): string => `starving:${name.slice(0, 200)}`
 
 /** Returns the backoff in milliseconds that a starving client has requested, or 0 if none. */
-export async function readRequestedBackoff(store: Store, name: string): Promise<number> {
+export async function readRequestedBackoff(
+  store: Store,
+  name: string,
+  maxMs: number,
+): Promise<number> {
   const { version, value, nowMs } = await store.read(toMarkerName(name))
   const marker = version === '' ? undefined : (JSON.parse(value) as StarvationMarker)
-  return marker && marker.endsAt > nowMs ? marker.backoffMs : 0
+  return marker && marker.endsAt > nowMs ? Math.min(marker.backoffMs, maxMs) : 0
 }
 
 /**

@@ -153,7 +153,7 @@ export class BatchSender {
     this.#sender.run(script, this.#keyBuilder.getKeys(name), args).then(
       (replies) => {
         for (const [index, { resolve, reject }] of batch.entries()) {
-          const reply = (replies as readonly unknown[])[index]
+          const reply = (replies as readonly unknown[] | null)?.[index]
           if (isFailedBatchEntry(reply)) reject(toRedisBackendError(reply[1]))
           else resolve(reply)
         }

@@ -6,7 +6,10 @@ import type { AddressInfo } from 'node:net'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import type { Connection } from '../../../src/backends/etcd/connection.ts'
 import { openConnection } from '../../../src/backends/etcd/connection.ts'
-import { GRPC_STATUS } from '../../../src/backends/etcd/errors.ts'
+import { EtcdError, GRPC_STATUS } from '../../../src/backends/etcd/errors.ts'
+import { SimulatedTime } from '../../../src/testing/simulated.ts'
+import { TEXTS, damageBytes, pick } from '../../helpers/damage.ts'
+import { SEED, TIMES } from '../../helpers/effort.ts'
 
 /** A gRPC frame with a `LeaseKeepAliveResponse` whose TTL is 7. */
 const RESPONSE = Buffer.from('00000000021807', 'hex')
@@ -67,4 +70,63 @@ test('the server may send a megabyte without waiting for a window update', async
   })
   await connection.call('LeaseKeepAlive', [{}])
   for (const bytes of windows) expect(bytes).toBeGreaterThan(2 ** 20)
+})
+
+test.each([
+  ['disk is 100% full', 'disk is 100% full'],
+  ['caf%C3%A9 is 100%25 full', 'café is 100% full'],
+])('the error text %s is reported as %s', async (text, message) => {
+  const connection = await connectToScript((stream) => {
+    stream.on('wantTrailers', () => stream.sendTrailers({ 'grpc-status': 8, 'grpc-message': text }))
+    stream.end()
+  })
+  await expect(connection.call('Status', [{}])).rejects.toMatchObject({ grpcCode: 8, message })
+})
+
+const READ = { success: [{ requestRange: {} }] }
+
+test.each([
+  ['malformed bytes', 'Status', {}, '0a05'],
+  ['no revision', 'Txn', READ, '10011a020a00'],
+  ['too few responses', 'Txn', READ, '0a0218011001'],
+  ['too many responses', 'Txn', READ, '0a02180110011a020a001a020a00'],
+  ['a response of another type', 'Txn', READ, '0a02180110011a021200'],
+  [
+    'an empty nested response',
+    'Txn',
+    { success: [{ requestTxn: READ }] },
+    '0a02180110011a0422021001',
+  ],
+  ['no lease ID', 'LeaseGrant', {}, '1807'],
+] as const)('a response with %s leaves the outcome unknown', async (_, method, request, hex) => {
+  const connection = await connectToScript((stream) => {
+    stream.on('wantTrailers', () => stream.sendTrailers({ 'grpc-status': 0 }))
+    stream.end(Buffer.concat([Buffer.of(0, 0, 0, 0, hex.length / 2), Buffer.from(hex, 'hex')]))
+  })
+  await expect(connection.call(method, [request])).rejects.toMatchObject({
+    grpcCode: GRPC_STATUS.unavailable,
+  })
+})
+
+test('damaged frames and trailers fail only their own call or watch', async () => {
+  const { random } = new SimulatedTime(SEED).runtime()
+  const headerTexts = TEXTS.filter((text) => /^[ -~]*$/.test(text))
+  const connection = await connectToScript((stream) => {
+    const trailers = {
+      'grpc-status': pick(random, ['0', '2', '14', pick(random, headerTexts)]),
+      'grpc-message': pick(random, headerTexts),
+    }
+    stream.on('wantTrailers', () => stream.sendTrailers(trailers))
+    const bytes = damageBytes(Buffer.concat([RESPONSE, RESPONSE]), random)
+    const cut = Math.floor(random() * bytes.length)
+    stream.write(bytes.subarray(0, cut), () => stream.end(bytes.subarray(cut)))
+  })
+  for (let run = 0; run < 200 * TIMES; run += 1) {
+    const watch = connection.watch(() => {})
+    await connection
+      .call('LeaseKeepAlive', [{}, {}])
+      .catch((error: unknown) => expect(error).toBeInstanceOf(EtcdError))
+    watch.end()
+    await watch.ended
+  }
 })

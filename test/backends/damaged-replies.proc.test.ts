@@ -1,0 +1,58 @@
+/** Like `damaged-replies.test.ts`, with damage to what the drivers get from real servers. */
+import { Collection, Db, FindCursor } from 'mongodb'
+import { afterEach, test, vi } from 'vitest'
+import { ConnectionPool } from '../../src/backends/mysql/pool.ts'
+import { SimulatedTime } from '../../src/testing/simulated.ts'
+import { connect } from '../helpers/connect.ts'
+import { TEXTS, damage, expectResultsOrHoldfastErrors, pick } from '../helpers/damage.ts'
+import { DatabaseServer, MARIADB, MONGODB } from '../helpers/database.ts'
+import { SEED, TIMES } from '../helpers/effort.ts'
+import { forTest } from '../helpers/for-test.ts'
+import { startMariadb } from '../helpers/mariadb.ts'
+
+const { random } = new SimulatedTime(SEED).runtime()
+
+afterEach(() => vi.restoreAllMocks())
+
+function damageReplies(prototype: object, method: string): void {
+  const methods = prototype as Record<string, (...args: unknown[]) => Promise<unknown>>
+  const original = methods[method]!
+  vi.spyOn(methods, method).mockImplementation(async function (this: unknown, ...args) {
+    const reply = await original.apply(this, args)
+    if (random() > 0.03) return random() < 0.15 ? damage(reply, random) : reply
+    const code = pick(random, [undefined, 13, 1213, ...TEXTS])
+    throw Object.assign(new Error(pick(random, TEXTS)), { code, errno: code })
+  })
+}
+
+async function fuzz(url: string): Promise<void> {
+  for (let round = 0; round < 3 * TIMES; round += 1) {
+    const runs = Array.from({ length: 8 }, async (_, index) => {
+      await using locks = connect(url, {
+        prefix: `${round}-${index}:`,
+        logger: { debug() {}, warn() {} },
+        requestTimeoutMs: 1000,
+      })
+      await expectResultsOrHoldfastErrors(locks, 500)
+    })
+    await Promise.all(runs)
+  }
+}
+
+test.skipIf(DatabaseServer.missing(MARIADB))('damaged rows of MySQL only fail calls', async () => {
+  const { server, url } = await startMariadb()
+  forTest(server)
+  damageReplies(ConnectionPool.prototype, 'query')
+  await fuzz(url)
+})
+
+test.skipIf(DatabaseServer.missing(MONGODB))(
+  'damaged documents of MongoDB only fail calls',
+  async () => {
+    const { port } = forTest(await DatabaseServer.start(MONGODB))
+    damageReplies(Db.prototype, 'command')
+    damageReplies(FindCursor.prototype, 'toArray')
+    for (const method of ['findOne', 'updateOne']) damageReplies(Collection.prototype, method)
+    await fuzz(`mongodb://127.0.0.1:${port}/shop`)
+  },
+)
