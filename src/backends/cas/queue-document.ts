@@ -63,6 +63,8 @@ const CACHE_TTL_MS = 60_000
  * covers network jitter, and is deducted from the TTL that is reported to the caller.
  */
 const CLOCK_TOLERANCE_MS = 25
+/** How much faster than the store's clock the client's can run. NTP slews each by up to 0.05%. */
+const MAX_CLOCK_DRIFT_FRACTION = 1 / 1000
 /** With this many requests in flight, a new one is likely to queue for a pooled connection. */
 const BACKLOG_THRESHOLD = 4
 /** The limits on the clock tolerance behind a backlog: absolute, and as a fraction of the TTL. */
@@ -107,6 +109,7 @@ interface CachedDocument {
 
 /** A mutable copy of a lock's document, to which commands are applied before it is written back. */
 interface WorkingCopy extends CachedDocument {
+  /** The store's clock. If estimated, `monotonicMs` is its upper and `wallMs` its lower bound. */
   readonly now: ClockReading
   readonly table: LockTable
   /** Whether this copy was just read from the store. If not, it is cached and may be stale. */
@@ -148,8 +151,8 @@ export class QueueDocument implements PollTarget {
   #readAt = -Infinity
   /** The round-trip time of the last read. */
   #roundTripMs = 0
-  /** The store's clock minus this client's monotonic clock, as of the last read. */
-  #clockOffsetMs = 0
+  /** The store's clock at some moment during the last read. */
+  #storeTimeAtReadMs = 0
   /** The document that this client last read or wrote. */
   #cached: CachedDocument | undefined
   /**
@@ -325,7 +328,7 @@ export class QueueDocument implements PollTarget {
     this.#isCacheSuspect = false
     this.#readAt = sentAt
     this.#roundTripMs = runtime.monotonicMs() - sentAt
-    this.#clockOffsetMs = nowMs - sentAt
+    this.#storeTimeAtReadMs = nowMs
     this.#isSoleWriter = version === this.#cached?.version
     if (this.#conflictCount > 0 && !this.#isSoleWriter)
       this.#options.emit({ type: 'contention', name: this.name })
@@ -336,7 +339,8 @@ export class QueueDocument implements PollTarget {
       version,
       tableJson: stored ? extractTableJson(value) : EMPTY_TABLE_JSON,
     }
-    return createWorkingCopy(this.#cached, { nowMs, clientWallMs, lagMs: this.#roundTripMs }, true)
+    const now = { monotonicMs: nowMs, wallMs: nowMs, clientWallMs, lagMs: this.#roundTripMs }
+    return createWorkingCopy(this.#cached, now, true)
   }
 
   /**
@@ -347,31 +351,32 @@ export class QueueDocument implements PollTarget {
    * the version has changed, or if its clock is too far ahead of the estimate, which would make a
    * lease end early. An estimate that is ahead of the store's clock only lengthens the new lease.
    * It could also expire other entries early, so the cache is not used if any appear expired.
+   *
+   * A fencing token needs a lower bound of the clock instead. After a data loss, tokens restart
+   * from the store's clock, and would be smaller than one that was ahead of it.
    */
   #beginWriteFromCache(batch: readonly PendingCommand[]): WorkingCopy | undefined {
     const { runtime, store } = this.#options
     const cached = this.#cached
     if (!store.checksDeadline || !cached?.stored || this.#isCacheSuspect || batch.length === 0)
       return undefined
-    const nowMs = runtime.monotonicMs()
+    const sinceReadMs = runtime.monotonicMs() - this.#readAt
     const { table } = cached.stored
     const isLikelyCurrent = batch.every(
       ({ command }) =>
         !needsExactClock(command, table) &&
         (this.#isSoleWriter || command.op === 'renew' || command.op === 'release'),
     )
-    const estimateMs = nowMs + this.#clockOffsetMs
-    if (
-      !isLikelyCurrent ||
-      nowMs - this.#readAt > CACHE_TTL_MS ||
-      hasAnyExpiredBy(table, estimateMs)
-    )
+    const latestMs = this.#storeTimeAtReadMs + sinceReadMs
+    if (!isLikelyCurrent || sinceReadMs > CACHE_TTL_MS || hasAnyExpiredBy(table, latestMs))
       return undefined
+    const earliestMs = latestMs - this.#roundTripMs - sinceReadMs * MAX_CLOCK_DRIFT_FRACTION
     this.#isCacheSuspect = true
     return createWorkingCopy(
       cached,
       {
-        nowMs: estimateMs,
+        monotonicMs: latestMs,
+        wallMs: earliestMs,
         clientWallMs: runtime.wallMs(),
         lagMs: this.#getClockToleranceMs(batch, table),
       },
@@ -409,7 +414,7 @@ export class QueueDocument implements PollTarget {
   ): Promise<boolean> {
     const { store, runtime, requests } = this.#options
     const version = runtime.token()
-    const deadlineAt = base.isFromStoreRead ? undefined : base.now.wallMs + base.toleranceMs
+    const deadlineAt = base.isFromStoreRead ? undefined : base.now.monotonicMs + base.toleranceMs
     const request = {
       ...content,
       name: this.name,
@@ -597,21 +602,14 @@ export class QueueDocument implements PollTarget {
   }
 }
 
-/**
- * The store's time (read or estimated), the client's wall clock at that moment, and how far the
- * store's time may lag behind the document (`lagMs`).
- */
-type StoreTime = { readonly nowMs: number } & Required<Pick<ClockReading, 'clientWallMs' | 'lagMs'>>
-
 function createWorkingCopy(
   cached: CachedDocument,
-  { nowMs, clientWallMs, lagMs }: StoreTime,
+  now: Required<ClockReading>,
   isFromStoreRead: boolean,
 ): WorkingCopy {
   const table = cached.stored ? LockTable.load(cached.stored.table) : new LockTable()
-  const now = { monotonicMs: nowMs, wallMs: nowMs, clientWallMs, lagMs }
   table.pruneAll(now)
-  return { ...cached, now, table, isFromStoreRead, toleranceMs: isFromStoreRead ? 0 : lagMs }
+  return { ...cached, now, table, isFromStoreRead, toleranceMs: isFromStoreRead ? 0 : now.lagMs }
 }
 
 /**
@@ -686,7 +684,7 @@ function serializeWorkingCopy({ stored: before, now, table }: WorkingCopy): Seri
     (max, request) => Math.max(max, request.expiresAt - now.monotonicMs),
     tokenLeadMs,
   )
-  const stored = { ...before, format: FORMAT_VERSION, endsAt: now.wallMs + ttlMs, table: state }
+  const stored = { ...before, format: FORMAT_VERSION, endsAt: now.monotonicMs + ttlMs, table: state }
   const value = encodeQueue(stored)
   return {
     stored,
