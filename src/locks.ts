@@ -142,6 +142,21 @@ export function getDependencies(locks: Locks): LockClientDependencies {
   return dependenciesByLocks.get(locks) as LockClientDependencies
 }
 
+/** Like `Locks.inspect`, for a caller that acts on the result. Not part of the public API. */
+export async function inspectConsistently(
+  locks: Locks,
+  name: string,
+  kind: QueueKind,
+): Promise<LockStatus | undefined> {
+  const dependencies = getDependencies(locks)
+  checkName(name)
+  const queue = formatQueueName(kind, dependencies.defaults.prefix, name)
+  const snapshot = await inspectQueue(dependencies.client, name, queue, MAX_LISTED_WAITERS, {
+    linearizable: true,
+  })
+  return snapshot && toLockStatus(dependencies.client, { name, kind }, snapshot)
+}
+
 const HEALTH_OPTION_NAMES: ReadonlySet<string> = new Set(['timeout'])
 
 let hasWarnedOfLocalBackend = false
@@ -1052,14 +1067,22 @@ export class Locks implements AsyncDisposable {
   }
 
   #toLockStatus(snapshot: QueueSnapshot): LockStatus {
-    return {
-      ...this.#parseQueueName(snapshot.name),
-      capacity: snapshot.capacity,
-      holders: snapshot.holders.map((request) => toParticipant(request, snapshot.capacity)),
-      waiters: snapshot.waiters.map((request) => toParticipant(request, snapshot.capacity)),
-      ...countWaiters(this.#client, snapshot),
-      ...(snapshot.error === undefined ? {} : { error: snapshot.error }),
-    }
+    return toLockStatus(this.#client, this.#parseQueueName(snapshot.name), snapshot)
+  }
+}
+
+function toLockStatus(
+  client: Client,
+  lock: Pick<LockStatus, 'name' | 'kind'>,
+  snapshot: QueueSnapshot,
+): LockStatus {
+  return {
+    ...lock,
+    capacity: snapshot.capacity,
+    holders: snapshot.holders.map((request) => toParticipant(request, snapshot.capacity)),
+    waiters: snapshot.waiters.map((request) => toParticipant(request, snapshot.capacity)),
+    ...countWaiters(client, snapshot),
+    ...(snapshot.error === undefined ? {} : { error: snapshot.error }),
   }
 }
 

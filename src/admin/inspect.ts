@@ -12,7 +12,7 @@ const POLL_INTERVAL_MS = 1000
 /** The maximum number of waiters per queue that `inspect` and `list` return. */
 export const MAX_LISTED_WAITERS = 100
 
-export type ReadOptions = Pick<InspectCommand, 'linearizable'>
+type ReadOptions = Pick<InspectCommand, 'linearizable'>
 
 export function toParticipant(request: RequestSnapshot, capacity: number): Participant {
   const owner = decodeOwnerInfo(request.metadata)

@@ -75,7 +75,7 @@ export async function requestRelease(
   const isTargeted = (holder: RequestSnapshot): boolean =>
     fencingToken === undefined || BigInt(holder.fencingToken) === fencingToken
   const fencingTokens =
-    (await inspectQueue(client, name, queue))?.holders
+    (await inspectQueue(client, name, queue, 0, { linearizable: true }))?.holders
       .filter(isTargeted)
       .map((holder) => holder.fencingToken) ?? []
   if (fencingTokens.length === 0) return fencingToken === undefined

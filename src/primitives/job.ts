@@ -13,7 +13,6 @@
  * `last_execution` is the closest precedent.
  */
 import { channel } from 'node:diagnostics_channel'
-import type { ReadOptions } from '../admin/inspect.ts'
 import { inspectQueue, listQueues, toParticipant } from '../admin/inspect.ts'
 import type { LockRequest, QueueSnapshot, RequestRef } from '../contract.ts'
 import { MAX_CAPACITY } from '../contract.ts'
@@ -484,8 +483,7 @@ export class JobCoordinator {
   }
 
   async #claimUnderLock(lease: LeaseHandle, limit: WaitLimit): Promise<JobClaim | JobSkip> {
-    // A stale result would repeat the run. Before the lock, it only costs an acquisition.
-    const checking = this.#checkPeriod(limit, { linearizable: true })
+    const checking = this.#checkPeriod(limit)
     const { period, records, skip } = await checking.catch((error: unknown) => {
       void lease.release()
       throw error
@@ -534,9 +532,9 @@ export class JobCoordinator {
   }
 
   /** @throws `ClockSkewError` if the last success would suppress later periods too. */
-  async #checkPeriod(limit: WaitLimit, options?: ReadOptions): Promise<PeriodCheck> {
+  async #checkPeriod(limit: WaitLimit): Promise<PeriodCheck> {
     const { name } = this.#request
-    const records = await this.#readRecords(limit, options)
+    const records = await this.#readRecords(limit)
     const period = this.#getCurrentPeriod()
     const last = records.at(-1)
     if (!last || last.startedAt < period.start) {
@@ -560,20 +558,18 @@ export class JobCoordinator {
   // Records
 
   /** Retries during an outage until `wait` ends, as an acquisition does. */
-  async #readRecords(
-    { deadline, signal }: WaitLimit,
-    options?: ReadOptions,
-  ): Promise<JobSuccess[]> {
+  async #readRecords({ deadline, signal }: WaitLimit): Promise<JobSuccess[]> {
     const { backend, log, timing } = this.#client
     const { name } = this.#request
     for (let retryCount = 0; ; retryCount += 1) {
       signal?.throwIfAborted()
       try {
-        return parseRecords(await inspectQueue(this.#client, name, this.#recordQueue, 0, options))
+        return await readRecordsConsistently(this.#client, name, this.#recordQueue)
       } catch (cause) {
-        if (getErrorCode(cause) !== 'UNAVAILABLE') throw cause
+        const isNotReplicated = getErrorCode(cause) === 'NOT_REPLICATED'
+        if (getErrorCode(cause) !== 'UNAVAILABLE' && !isNotReplicated) throw cause
         const remainingMs = deadline - timing.timeouts.now()
-        if (remainingMs <= 0 && isTimeout(cause)) throw cause
+        if (remainingMs <= 0 && (isTimeout(cause) || isNotReplicated)) throw cause
         const message = `"${name}": the server (${backend.kind}) cannot be reached: ${getErrorMessage(cause)}`
         if (remainingMs <= 0) throw new UnavailableError(name, message, { cause })
         const backoffMs = withJitter(getBackoffMs(retryCount), timing.runtime.random())
@@ -710,7 +706,7 @@ export async function* listJobs(
 export async function resetJob(scope: LockClientDependencies, name: string): Promise<boolean> {
   checkName(name)
   const queue = getRecordQueueName(scope, name)
-  const records = parseRecords(await inspectQueue(scope.client, name, queue))
+  const records = await readRecordsConsistently(scope.client, name, queue)
   for (const { period } of records)
     await scope.client.releaser.releaseOrThrow(
       { op: 'release', ref: getRecordRef(queue, period), retainMs: 0 },
@@ -754,6 +750,15 @@ function toJobRun(holder: Participant, now: number, periodMs: number): JobRun {
   // A retained run has been aborted by `maxHold`, and its lock is about to become free.
   const isOverdue = !retained && heldMs >= OVERDUE_SHARE * periodMs
   return { owner, startedAt: new Date(now - heldMs), isOverdue }
+}
+
+/** A stale result would repeat a run, skip one after a reset, or make the reset miss a record. */
+async function readRecordsConsistently(
+  client: Client,
+  name: string,
+  queue: string,
+): Promise<JobSuccess[]> {
+  return parseRecords(await inspectQueue(client, name, queue, 0, { linearizable: true }))
 }
 
 /** Returns the valid records in a job's queue, oldest first. */

@@ -17,6 +17,8 @@ import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import { MongoClient } from 'mongodb'
+import type { RowDataPacket } from 'mysql2/promise'
+import { createConnection } from 'mysql2/promise'
 import { findServer } from '../../tools/servers.mjs'
 import { certify } from './certificates.ts'
 import type { Dial } from './clocks.ts'
@@ -271,6 +273,62 @@ export const galera = (cluster: number): Kind => ({
   ],
   ready: /Synchronized with group, ready for connections/,
 })
+
+/** A state transfer to a node that starts from a copy, and so only needs the position. */
+const COPIED_STATE_TRANSFER = `#!/bin/sh
+while [ $# -gt 0 ]; do case $1 in --role) role=$2;; --gtid) position=$2;; esac; shift; done
+cd "$(dirname "$0")"
+if [ $role = donor ]; then echo "$position 0" > new; mv new position; echo "done $position"; exit; fi
+echo "ready 127.0.0.1:1/none"
+for attempt in $(seq 600); do [ -f position ] && break; sleep 0.1; done
+cat position
+`
+
+/** Starts the two nodes of an empty Galera cluster. */
+export async function startGaleraPair(): Promise<{
+  readonly nodes: readonly DatabaseServer[]
+  end(): Promise<void>
+}> {
+  const scripts = mkdtempSync(join(tmpdir(), 'holdfast-galera-'))
+  chmodSync(scripts, 0o777)
+  writeFileSync(join(scripts, 'wsrep_sst_copied'), COPIED_STATE_TRANSFER, { mode: 0o755 })
+  const createNode = async (port: number, peer = ''): Promise<Kind> => {
+    const kind = galera(port)
+    const options = `gmcast.listen_addr=tcp://127.0.0.1:${port};ist.recv_addr=127.0.0.1:${await freePort()};gcache.size=32M`
+    const args: Kind['args'] = (...place) => [
+      `PATH=${scripts}:${process.env['PATH']}`,
+      kind.program!,
+      ...kind.args(...place),
+      '--innodb-log-file-size=16M',
+      '--wsrep-sst-method=copied',
+      `--wsrep-provider-options=${options}`,
+      `--wsrep-cluster-address=gcomm://${peer}`,
+    ]
+    return { ...kind, program: 'env', args }
+  }
+  const firstPort = await freePort()
+  const first = await DatabaseServer.start(await createNode(firstPort))
+  const second = await DatabaseServer.start({
+    ...(await createNode(await freePort(), `127.0.0.1:${firstPort}`)),
+    async init(directory) {
+      const admin = await createConnection(`mysql://test@127.0.0.1:${first.port}`)
+      const [[row]] = await admin.query<RowDataPacket[]>('SELECT @@datadir AS source')
+      await admin.query('FLUSH LOGS')
+      await admin.end()
+      first.freeze()
+      await execute('cp', ['-a', `${row!['source']}/.`, directory]).finally(() => first.thaw())
+      return ['rm', '-f', 'grastate.dat', 'gvwstate.dat', 'galera.cache']
+    },
+  })
+  const nodes = [first, second]
+  return {
+    nodes,
+    async end() {
+      await Promise.all(nodes.map((node) => node.end()))
+      rmSync(scripts, { recursive: true })
+    },
+  }
+}
 
 /** A standalone MongoDB server. */
 export const SINGLE_MONGODB: Kind = {

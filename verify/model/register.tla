@@ -2,7 +2,8 @@
 (* The protocol of src/backends/cas: processes share one document, which they update with
    compare-and-swap. A write may be delayed, and its reply may be lost. A reading of the store
    clock may be up to MaxSkew ahead, and that clock may jump forward. As in queue.tla, a lease
-   expires only when both the store clock and the clock of the reader agree.
+   expires only when both the store clock and the clock of the reader agree. Reads are
+   consistent here: the code confirms a lagging read before it reports a result without a write.
 
    Rules is the set of rules in force. Without any one of them, TLC finds a violation of a
    property at the end of this file. *)

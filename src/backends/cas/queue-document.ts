@@ -107,13 +107,15 @@ interface CachedDocument {
   readonly tableJson: string
 }
 
+/** Where a document comes from. Only a consistent read is known not to be stale. */
+type ReadSource = 'cache' | 'lagging-read' | 'consistent-read'
+
 /** A mutable copy of a lock's document, to which commands are applied before it is written back. */
 interface WorkingCopy extends CachedDocument {
   /** The store's clock. If estimated, `monotonicMs` is its upper and `wallMs` its lower bound. */
   readonly now: ClockReading
   readonly table: LockTable
-  /** Whether this copy was just read from the store. If not, it is cached and may be stale. */
-  readonly isFromStoreRead: boolean
+  readonly source: ReadSource
   /** How far the store's clock may be ahead of `now`, if that is an estimate. Otherwise 0. */
   readonly toleranceMs: number
 }
@@ -223,7 +225,7 @@ export class QueueDocument implements PollTarget {
     const batch = this.#pending.splice(0)
     this.#needsRefresh = false
     try {
-      await this.#applyBatch(batch)
+      await this.#applyBatch(batch, this.#beginWriteFromCache(batch) ?? (await this.#read()))
     } catch (error) {
       if (error instanceof InterruptedBatchError) return this.#requeue(batch)
       // The commands may or may not have been applied, so retrying is up to their callers. A failed
@@ -247,8 +249,7 @@ export class QueueDocument implements PollTarget {
     }
   }
 
-  async #applyBatch(batch: readonly PendingCommand[]): Promise<void> {
-    const copy = this.#beginWriteFromCache(batch) ?? (await this.#read())
+  async #applyBatch(batch: readonly PendingCommand[], copy: WorkingCopy): Promise<void> {
     const results = batch.map(({ command }) => {
       const result = this.#applyCommand(command, copy)
       return UNCONFIRMED_RELEASES.has(command) || result
@@ -263,6 +264,14 @@ export class QueueDocument implements PollTarget {
       !mustFenceWrite &&
       next.tableJson === copy.tableJson &&
       !batch.some(({ command }, index) => mustBeDurable(command, results[index]))
+    // A successful write proves that the copy was current. Without one, a final result needs a
+    // consistent read.
+    const needsConsistentRead =
+      isReadOnly &&
+      copy.source !== 'consistent-read' &&
+      batch.some(({ command }, index) => this.#isFinal(command, results[index]))
+    if (needsConsistentRead && !this.#isClosed)
+      return this.#applyBatch(batch, await this.#read({ isConsistent: true }))
     const markUnconfirmed = (error: unknown): never => {
       if (!(error instanceof BackendError) || error.code === 'UNAVAILABLE')
         this.#interruptedWriteVersion = copy.version
@@ -274,9 +283,9 @@ export class QueueDocument implements PollTarget {
       throw error
     }
     const mustRetry = isReadOnly
-      ? !copy.isFromStoreRead
+      ? needsConsistentRead || copy.source === 'cache'
       : !(await this.#write(next, copy).catch(markUnconfirmed))
-    this.#conflictCount = mustRetry && copy.isFromStoreRead ? this.#conflictCount + 1 : 0
+    this.#conflictCount = mustRetry && copy.source !== 'cache' ? this.#conflictCount + 1 : 0
     // The write conflicted, or the result came from a cached document that may be stale.
     if (mustRetry) return this.#requeue(batch)
     for (const [index, { command, resolve, reject }] of batch.entries()) {
@@ -303,6 +312,14 @@ export class QueueDocument implements PollTarget {
     this.#notifyWaiters(copy.table)
   }
 
+  /** Whether the caller acts on a result that changed nothing, instead of polling again. */
+  #isFinal(command: Command, result: unknown): boolean {
+    if (command.op === 'inspect') return command.linearizable === true
+    // Only a known waiter polls. To a holder, `waiting` means that its lease is lost.
+    const status = result as AcquireResult
+    return status.status !== 'waiting' || !this.#waiterFencingTokens.has(status.fencingToken)
+  }
+
   /** Retries commands together with any that have arrived since. */
   #requeue(batch: readonly PendingCommand[]): void {
     this.#pending.unshift(...batch)
@@ -318,13 +335,14 @@ export class QueueDocument implements PollTarget {
     )
   }
 
-  async #read(): Promise<WorkingCopy> {
+  async #read({ isConsistent = false } = {}): Promise<WorkingCopy> {
     const { store, runtime, requests } = this.#options
     const sentAt = runtime.monotonicMs()
     // Sample the client's wall clock before sending the read. A sample taken after a delayed reply
     // would make leases look older than they were at the read, and could expire them early.
     const clientWallMs = runtime.wallMs()
-    const { version, value, nowMs } = await requests.track(store.read(this.name))
+    const consistentReply = isConsistent ? store.readConsistent?.(this.name) : undefined
+    const { version, value, nowMs } = await requests.track(consistentReply ?? store.read(this.name))
     this.#isCacheSuspect = false
     this.#readAt = sentAt
     this.#roundTripMs = runtime.monotonicMs() - sentAt
@@ -340,7 +358,8 @@ export class QueueDocument implements PollTarget {
       tableJson: stored ? extractTableJson(value) : EMPTY_TABLE_JSON,
     }
     const now = { monotonicMs: nowMs, wallMs: nowMs, clientWallMs, lagMs: this.#roundTripMs }
-    return createWorkingCopy(this.#cached, now, true)
+    const mayLag = !isConsistent && store.readConsistent !== undefined
+    return createWorkingCopy(this.#cached, now, mayLag ? 'lagging-read' : 'consistent-read')
   }
 
   /**
@@ -380,7 +399,7 @@ export class QueueDocument implements PollTarget {
         clientWallMs: runtime.wallMs(),
         lagMs: this.#getClockToleranceMs(batch, table),
       },
-      false,
+      'cache',
     )
   }
 
@@ -414,7 +433,7 @@ export class QueueDocument implements PollTarget {
   ): Promise<boolean> {
     const { store, runtime, requests } = this.#options
     const version = runtime.token()
-    const deadlineAt = base.isFromStoreRead ? undefined : base.now.monotonicMs + base.toleranceMs
+    const deadlineAt = base.source === 'cache' ? base.now.monotonicMs + base.toleranceMs : undefined
     const request = {
       ...content,
       name: this.name,
@@ -605,11 +624,11 @@ export class QueueDocument implements PollTarget {
 function createWorkingCopy(
   cached: CachedDocument,
   now: Required<ClockReading>,
-  isFromStoreRead: boolean,
+  source: ReadSource,
 ): WorkingCopy {
   const table = cached.stored ? LockTable.load(cached.stored.table) : new LockTable()
   table.pruneAll(now)
-  return { ...cached, now, table, isFromStoreRead, toleranceMs: isFromStoreRead ? 0 : now.lagMs }
+  return { ...cached, now, table, source, toleranceMs: source === 'cache' ? now.lagMs : 0 }
 }
 
 /**
@@ -649,8 +668,7 @@ function hasAnyExpiredBy({ queues, tombstones }: TableState, at: number): boolea
 /**
  * Whether a command's result may be reported only after a write, even if the queue is unchanged. A
  * retried command can find its first attempt already applied, but not yet replicated, so a failover
- * could still undo it. Reads do not wait for replication; a new write does. A write also proves
- * that the read before it was not stale.
+ * could still undo it. Reads do not wait for replication; a new write does.
  */
 function mustBeDurable(command: Command, result: unknown): boolean {
   const { status } = Object(result) as Partial<AcquireResult>
@@ -663,8 +681,6 @@ function mustBeDurable(command: Command, result: unknown): boolean {
       return result === true || command.retainMs > 0
     case 'forceRelease':
       return result === true
-    case 'inspect':
-      return command.linearizable === true
     default:
       return false
   }
@@ -684,7 +700,12 @@ function serializeWorkingCopy({ stored: before, now, table }: WorkingCopy): Seri
     (max, request) => Math.max(max, request.expiresAt - now.monotonicMs),
     tokenLeadMs,
   )
-  const stored = { ...before, format: FORMAT_VERSION, endsAt: now.monotonicMs + ttlMs, table: state }
+  const stored = {
+    ...before,
+    format: FORMAT_VERSION,
+    endsAt: now.monotonicMs + ttlMs,
+    table: state,
+  }
   const value = encodeQueue(stored)
   return {
     stored,

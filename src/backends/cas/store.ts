@@ -144,13 +144,26 @@ export interface Store {
   readonly checksDeadline?: boolean
 
   /**
-   * Reads a document and the store's clock. The document may be stale or not yet durable, because a
-   * grant is only reported after a write of this client has succeeded.
+   * Reads a document and the store's clock. The document need not be durable yet, because a grant
+   * is only reported after a write of this client has succeeded. It may be stale only if the store
+   * has {@link readConsistent}.
    *
    * @param name - The document's key: at most 1,049 bytes of UTF-8.
    * @returns The document. Its `version` is `''` if it does not exist.
    */
   read(name: string): Promise<ReadResult>
+
+  /**
+   * Like {@link read}, but reflects every write that any client has completed before the call.
+   * Required if `read` can lag, as on a replica or with eventual consistency. A valid lease could
+   * otherwise be reported as lost, its release be ignored, or a job run twice.
+   *
+   * It confirms a final result that no write follows, such as a failed try. Uncontended locks,
+   * polls and listings never call it.
+   *
+   * @defaultValue none: `read` is consistent
+   */
+  readonly readConsistent?: ((name: string) => Promise<ReadResult>) | undefined
 
   /**
    * Atomically writes a document if it still has {@link WriteRequest.expectedVersion}. Must not

@@ -129,6 +129,15 @@ export class NetworkFsStore implements Store {
     })
   }
 
+  /** The lock's folder may be missing only in a cached listing, so its parent is refreshed first. */
+  async readConsistent(name: string): Promise<ReadResult> {
+    await this.#withErrorMapping(async () => {
+      await refreshListing(this.#namesDirectory)
+      await refreshListing(this.#getLockFolderPath(name))
+    })
+    return this.read(name)
+  }
+
   compareAndSet({
     name,
     expectedVersion,
@@ -426,6 +435,21 @@ async function syncDirectory(directory: string): Promise<void> {
   } catch (error) {
     if (!NO_DIRECTORY_SYNC_CODES.has(getErrorCode(error) ?? '')) throw error
   }
+}
+
+/**
+ * Makes this host discard its cached listing of a directory, which an NFS client otherwise trusts
+ * for up to a minute. The file server's reply to a change reveals the changes of other hosts too.
+ */
+async function refreshListing(directory: string): Promise<void> {
+  const temporary = join(directory, createTemporaryName())
+  try {
+    await writeFile(temporary, '')
+  } catch (error) {
+    if (isMissingFileError(error)) return
+    throw error
+  }
+  await tryUnlink(temporary)
 }
 
 /** Lists a directory. A missing directory is treated as empty. */

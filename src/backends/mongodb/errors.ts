@@ -6,6 +6,8 @@ import { toBackendError } from '../shared/error-mapping.ts'
 
 export const MAX_TIME_EXPIRED = 50
 export const AUTHENTICATION_FAILED = 18
+/** BadValue, InvalidOptions, CommandNotSupported, NotImplemented, and DocumentDB's own code. */
+const UNSUPPORTED_OPTION_CODES: ReadonlySet<unknown> = new Set([2, 72, 115, 238, 303])
 /**
  * Rules that map driver errors to `BackendError` codes. Each pattern is matched against the error's
  * class name and server code, followed by its message.
@@ -41,7 +43,7 @@ const ERROR_RULES: readonly ErrorRule[] = [
   ],
   // Network errors, failovers, write conflicts, timeouts, and Cosmos DB's rate limit.
   [
-    /^\w+ (?:6|7|24|46|50|89|91|94|112|133|134|175|189|202|262|279|365|9001|11600|11601|11602|13436|16500) /,
+    /^\w+ (?:6|7|24|46|50|89|91|94|112|133|134|175|187|189|202|262|279|365|9001|11600|11601|11602|13436|16500) /,
     'UNAVAILABLE',
   ],
 ]
@@ -65,6 +67,10 @@ export function createUnreachableError(
 export function getServerErrorCode(thrown: unknown): number | undefined {
   const { code } = Object(thrown) as { readonly code?: unknown }
   return typeof code === 'number' ? code : undefined
+}
+
+export function isUnsupportedOptionError(thrown: unknown): boolean {
+  return UNSUPPORTED_OPTION_CODES.has(getServerErrorCode(thrown))
 }
 
 export function toMongoError(cause: unknown): BackendError {

@@ -4,11 +4,13 @@
  * Each lock name has one document in the collection `holdfast`, whose `value` is the serialized
  * queue. A client reads the document and updates it if its version is unchanged (see
  * `cas/queue-document.ts`). Writes use the majority write concern, so locks survive a failover. A
- * stale read from a former primary is harmless, because the write that follows it fails.
+ * former primary can serve stale reads until it steps down. A write that follows one fails, and a
+ * final result without a write is confirmed with the read concern `linearizable`.
  */
 import type {
   Collection,
   Db,
+  FindOptions,
   MongoClient,
   MongoClientOptions,
   TopologyDescriptionChangedEvent,
@@ -38,6 +40,7 @@ import {
   MAX_TIME_EXPIRED,
   createUnreachableError,
   getServerErrorCode,
+  isUnsupportedOptionError,
   toMongoError,
 } from './errors.ts'
 import { PoolGrowth } from './pool-growth.ts'
@@ -80,6 +83,8 @@ const TIMEOUT_MS = 5000
 const SERVER_SELECTION_TIMEOUT_MS = 30_000
 const CLOSE_TIMEOUT_MS = 1000
 const PAGE_SIZE = 100
+const UNCONFIRMED_READ_MESSAGE =
+  'mongodb: a majority of the members did not confirm a read in time; check their health'
 /** Leaves two of the pool's connections for the change stream and for polls. */
 const MAX_REQUESTS_IN_FLIGHT = 8
 /**
@@ -236,12 +241,16 @@ class MongoStore implements PooledStore {
   )
   /** Whether the last `hello` came from a router. One hung shard would then stall a whole batch. */
   #isSharded: boolean | undefined
+  /** Whether the last `hello` came from a server without replicas, whose reads are consistent. */
+  #isStandalone = false
   readonly #batchWriter: BatchWriter
   /**
    * The server-side time limit of each operation. A write that is blocked, as by `fsyncLock` or by a
    * transaction, outlives its connection. Without a limit, each reconnect would add server threads.
    */
   readonly #timeLimit: { readonly maxTimeMS: number }
+  /** The options of a consistent read, which waits for a majority as long as a write does. */
+  readonly #linearizableRead: FindOptions
   #inFlightCount = 0
   #hasRequestedTtlIndex = false
   /**
@@ -271,6 +280,10 @@ class MongoStore implements PooledStore {
     database?: string,
   ) {
     this.#timeLimit = { maxTimeMS: Math.ceil(0.6 * timeoutMs) }
+    this.#linearizableRead = {
+      readConcern: { level: 'linearizable' },
+      maxTimeMS: toWriteConcernTimeoutMs(timeoutMs),
+    }
     this.#batchWriter = new BatchWriter({
       timeoutMs,
       maxTimeMs: this.#timeLimit.maxTimeMS,
@@ -329,6 +342,24 @@ class MongoStore implements PooledStore {
     return this.#batcher.read(name)
   }
 
+  get readConsistent(): Store['readConsistent'] {
+    return this.#isStandalone ? undefined : (name) => this.#readLinearizably(name)
+  }
+
+  async #readLinearizably(name: string): Promise<ReadResult> {
+    try {
+      return await this.#readDocument(name, this.#linearizableRead)
+    } catch (error) {
+      const { cause } = error as BackendError
+      if (getServerErrorCode(cause) === MAX_TIME_EXPIRED)
+        throw new BackendError('NOT_REPLICATED', UNCONFIRMED_READ_MESSAGE, { cause })
+      // A MongoDB-compatible server may lack this read concern. Amazon DocumentDB does, and
+      // documents reads from its primary as consistent.
+      if (!isUnsupportedOptionError(cause)) throw error
+      return this.#readDocument(name)
+    }
+  }
+
   readSummaries(names: readonly string[]): Promise<Map<string, string>> {
     return this.#withConnection(async (documents) => {
       // A batch size above the number of results closes the cursor without a second round trip.
@@ -346,10 +377,10 @@ class MongoStore implements PooledStore {
     return this.#batcher.compareAndSet(request)
   }
 
-  #readDocument(name: string): Promise<ReadResult> {
+  #readDocument(name: string, options?: FindOptions): Promise<ReadResult> {
     return this.#withConnection(async (documents, db) => {
       const [document, hello] = await Promise.all([
-        documents.findOne({ _id: name }, this.#timeLimit),
+        documents.findOne({ _id: name }, { ...this.#timeLimit, ...options }),
         this.#sendHelloAndUpdateClockOffset(db),
       ])
       return toReadResult(document, hello)
@@ -567,6 +598,7 @@ class MongoStore implements PooledStore {
     const hello = (await db.command({ hello: 1 })) as unknown as HelloReply
     this.#clockOffsetMs = hello.localTime.getTime() - sentAt
     this.#isSharded = hello.msg === 'isdbgrid'
+    this.#isStandalone = !this.#isSharded && hello.setName === undefined
     if (this.#isSharded) this.maxClockSkewMs = MAX_CLOCK_SKEW_MS
     return hello
   }

@@ -27,7 +27,7 @@ import { AbandonedThreads } from './abandoned-threads.ts'
 import { BatchExecutor } from './batch.ts'
 import { BlockedRows, isLockWaitTimeout } from './blocked-rows.ts'
 import { assertGaleraIsSafe } from './galera.ts'
-import type { Statement } from './pool.ts'
+import type { SessionSetting, Statement } from './pool.ts'
 import { ConnectionPool, MAX_CONNECTIONS } from './pool.ts'
 import { assertLocksAreReplicated, diagnoseReplication } from './replication.ts'
 import type { ReadRow } from './statements.ts'
@@ -88,6 +88,18 @@ const SHOW_TOPOLOGY_SQL = `SHOW VARIABLES WHERE Variable_name = 'group_replicati
     ('wsrep_on', 'rpl_semi_sync_master_enabled', 'rpl_semi_sync_source_enabled')`
 /** The rows of `SHOW_TOPOLOGY_SQL` that indicate a multi-primary cluster. */
 const MULTI_PRIMARY_SETTINGS = ['wsrep_on=ON', 'group_replication_single_primary_mode=OFF']
+/**
+ * The settings that make a read wait until its node has applied the cluster's earlier writes, by
+ * the variable of `SHOW_TOPOLOGY_SQL` that identifies the cluster. A single primary needs one too,
+ * because it applies a backlog after its election.
+ */
+const CONSISTENT_READ_SETTINGS: Readonly<Record<string, SessionSetting>> = {
+  wsrep_on: { variable: 'wsrep_sync_wait', value: '1' },
+  group_replication_single_primary_mode: {
+    variable: 'group_replication_consistency',
+    value: "'BEFORE'",
+  },
+}
 
 /**
  * How long writes rely on the `read_only` status that the last read returned. This bounds how long
@@ -170,6 +182,13 @@ const ERROR_RULES: readonly ErrorRule[] = [
     'INVALID_CONFIG',
     'remove ssl from the URL if the network is trusted',
   ],
+  [
+    /^ER_UNKNOWN_SYSTEM_VARIABLE .*group_replication_consistency/,
+    'INVALID_CONFIG',
+    'Group Replication needs MySQL 8.0.14 or later for consistent reads; upgrade the server',
+  ],
+  // A member of a replication group cannot read consistently while it joins or leaves.
+  [/^\w* \w* 379[6-8] /, 'UNAVAILABLE'],
   [/^ER_(?:RECORD_FILE|DISK)_FULL /, 'STORE_FULL'],
   [STALE_CONNECTION_ERRORS, 'UNAVAILABLE', READ_ONLY_MESSAGE],
   [/^ER_LOCK_WAIT_TIMEOUT /, 'UNAVAILABLE'],
@@ -291,6 +310,8 @@ class MysqlStore implements PooledStore {
   }
   #lastReadOnlyDisconnectAt = -Infinity
   #isGalera = false
+  /** Set on a node of a cluster, whose plain reads can lag. */
+  #consistentReadSetting: SessionSetting | undefined
   /**
    * The pending or passed check that this Galera node replicates locks and needs a quorum. The
    * check writes, so it runs before the first write, not the first read.
@@ -314,6 +335,17 @@ class MysqlStore implements PooledStore {
 
   read(name: string): Promise<ReadResult> {
     return this.#batcher.read(name)
+  }
+
+  /** Absent on a writable server outside a cluster, whose plain reads are consistent. */
+  get readConsistent(): PooledStore['readConsistent'] {
+    if (!this.#consistentReadSetting && !this.#role.isReadOnly) return undefined
+    return async (name) => {
+      const result = await this.#readRow(name, this.#consistentReadSetting)
+      // A replica cannot tell how far it lags.
+      this.#assertWritable()
+      return result
+    }
   }
 
   async readSummaries(names: readonly string[]): Promise<Map<string, string>> {
@@ -387,15 +419,20 @@ class MysqlStore implements PooledStore {
     this.#connections.close(closedError('mysql'))
   }
 
-  async #readRow(name: string): Promise<ReadResult> {
+  async #readRow(name: string, setting?: SessionSetting): Promise<ReadResult> {
     if (this.maxClockSkewMs === undefined) await this.#checkTopologyAndSetClockSkew()
     try {
       const sentAt = realRuntime.monotonicMs()
-      const [row] = await this.#queryRow<RowDataPacket[]>(name, READ_QUEUE_SQL, [Buffer.from(name)])
+      const [row] = await this.#queryRow<RowDataPacket[]>(
+        name,
+        READ_QUEUE_SQL,
+        [Buffer.from(name)],
+        setting,
+      )
       this.#updateRole(row as ReadRow, sentAt)
       return toReadResult(row as ReadRow, row as ReadRow)
     } catch (thrown) {
-      if (isWriteConflict(thrown)) return this.#readRow(name)
+      if (isWriteConflict(thrown)) return this.#readRow(name, setting)
       throw thrown
     }
   }
@@ -557,6 +594,9 @@ class MysqlStore implements PooledStore {
       MULTI_PRIMARY_SETTINGS.includes(`${row['Variable_name']}=${row['Value']}`),
     )
     this.#isGalera = rows?.some((row) => row['Variable_name'] === 'wsrep_on') ?? false
+    this.#consistentReadSetting = rows
+      ?.map((row) => CONSISTENT_READ_SETTINGS[String(row['Variable_name'])])
+      .find(Boolean)
     this.maxClockSkewMs = (isMultiPrimary ?? true) ? MAX_CLOCK_SKEW_MS : 0
   }
 
@@ -579,18 +619,19 @@ class MysqlStore implements PooledStore {
     name: string,
     sql: string,
     values: unknown[],
+    setting?: SessionSetting,
   ): Promise<T> {
     return this.#blockedRows.run(name, (expectedWaitMs) =>
-      this.#queryWithTableCreation<T>(sql, values, { name, expectedWaitMs }),
+      this.#queryWithTableCreation<T>(sql, values, { name, expectedWaitMs, setting }),
     )
   }
 
   async #queryWithTableCreation<T extends RowDataPacket[] | ResultSetHeader>(
     sql: string,
     values: unknown[] = [],
-    rowLock?: Pick<Statement, 'name' | 'expectedWaitMs'>,
+    options?: Omit<Statement, 'sql' | 'values'>,
   ): Promise<T> {
-    const statement = { sql, values, ...rowLock }
+    const statement = { sql, values, ...options }
     try {
       return await this.#send<T>(statement)
     } catch (thrown) {

@@ -34,6 +34,14 @@ export interface Statement {
   readonly name?: string | undefined
   /** How long the statement is expected to wait for a row lock, in milliseconds. */
   readonly expectedWaitMs?: number | undefined
+  /** A session variable that is set only while the statement runs. */
+  readonly setting?: SessionSetting | undefined
+}
+
+export interface SessionSetting {
+  readonly variable: string
+  /** An SQL literal. */
+  readonly value: string
 }
 
 /** A statement that has been sent, and has received no reply. */
@@ -145,12 +153,20 @@ export class ConnectionPool {
   #send(connection: Connection, { statement, resolve, reject }: QueuedStatement): void {
     const { threadId } = connection
     this.#running.set(connection, { statement, threadId, sentAt: realRuntime.monotonicMs() })
-    connection.query(statement.sql, statement.values, (error, reply) => {
+    const { sql, values, setting } = statement
+    const finish = (error: unknown, reply?: unknown): void => {
       if (error) reject(error)
       else resolve(reply as never)
       if (error && this.#options.isFatalError(error)) return this.#discard(connection, error)
       if (this.#running.delete(connection)) this.#idle.push(connection)
       this.#sendQueued()
+    }
+    if (!setting) return void connection.query(sql, values, finish)
+    connection.query(`SET SESSION ${setting.variable} = ${setting.value}`, (error) => {
+      if (error) return finish(error)
+      connection.query(sql, values, finish)
+      // Ignore a failure to restore the variable, which only makes later reads slower.
+      connection.query(`SET SESSION ${setting.variable} = DEFAULT`, () => {})
     })
   }
 

@@ -4,6 +4,7 @@ import { QUEUE_KINDS } from '../../core/options.ts'
 import type { Participant } from '../../core/owner-info.ts'
 import { isDetachedOwner, isForeignOwner } from '../../core/owner-info.ts'
 import type { LockStatus, Locks } from '../../locks.ts'
+import { inspectConsistently } from '../../locks.ts'
 import { stripControlChars, formatDuration } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
@@ -80,7 +81,10 @@ export const release: CliCommand = defineCommand({
       throw usageError('--force requires --fencing-token N; holdfast show NAME prints that number')
     const kinds = kind ? [kind] : QUEUE_KINDS
     return withLockClient(url, async (locks) => {
-      const queues = await inspectQueuesByName(locks, name, kinds)
+      const statuses = await Promise.all(
+        kinds.map((each) => inspectConsistently(locks, name, each)),
+      )
+      const queues = statuses.filter((status) => status !== undefined)
       if (queues.length === 0) {
         checkNameIsNotToken(name)
         warnIfDefaultBackend(url)

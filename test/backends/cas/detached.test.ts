@@ -1,7 +1,6 @@
 /** A detached lease is shared by several clients, each of which caches the lock's document. */
 import { describe, expect, test } from 'vitest'
 import type { WriteRequest } from '../../../src/backends/cas/store.ts'
-import { connect } from '../../../src/connect.ts'
 import { bindCommands, recordBackendEvents } from '../../helpers/commands.ts'
 import { Scene } from './helpers.ts'
 
@@ -93,28 +92,4 @@ test('the first waiter is woken when the request ahead of it becomes a detached 
   await scene.time.advance(200)
   const { fencingToken } = last as { fencingToken: number }
   expect(events).toEqual([{ type: 'request-changed', name: 'a', fencingToken }])
-})
-
-test('a job does not run again if a read of its record is stale', async () => {
-  const scene = new Scene()
-  const runtime = scene.time.runtime()
-  // Like an NFS client or a Galera node, this store only catches up when a write conflicts.
-  let isStale = true
-  const lagging = scene.process({}, (store) => ({
-    async read(name) {
-      const result = await store.read(name)
-      return isStale && name.startsWith('job:') ? { ...result, version: '', value: '' } : result
-    },
-    async compareAndSet(request) {
-      const isWritten = await store.compareAndSet(request)
-      if (!isWritten) isStale = false
-      return isWritten
-    },
-  }))
-  const statuses: string[] = []
-  for (const backend of [scene.process(), lagging]) {
-    const job = connect(backend, { runtime }).job('report', { every: '1d' }, () => {})
-    statuses.push((await scene.during(job.run())).status)
-  }
-  expect(statuses).toEqual(['ran', 'done'])
 })

@@ -3,7 +3,7 @@ import { spawnSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, promises, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { syncBuiltinESMExports } from 'node:module'
 import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { dirname, join } from 'node:path'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { NetworkFsStore } from '../../../src/backends/file/network-fs.ts'
 import type { Backend } from '../../../src/contract.ts'
@@ -108,6 +108,29 @@ test('a name that nobody has used for a month is forgotten', async () => {
 })
 
 /** Restores the spies on `node:fs/promises` and the clock after the test. */
+test('a consistent read sees past cached listings, and leaves nothing behind', async () => {
+  const { store, write, directory } = plainDrive()
+  await write('a', '', 'first')
+  const listAll = (): unknown[] => readdirSync(directory, { recursive: true })
+  const files = listAll()
+  // Like an NFS client, this host has cached the absence of the lock until it changes a directory.
+  const changedDirectories = new Set<string>()
+  const { readdir, writeFile } = promises
+  vi.spyOn(promises, 'writeFile').mockImplementation(async (path, ...rest) => {
+    await writeFile(path, ...rest)
+    changedDirectories.add(dirname(path as string))
+  })
+  vi.spyOn(promises, 'readdir').mockImplementation((async (path: string) =>
+    [path, dirname(path)].every((each) => changedDirectories.has(each))
+      ? readdir(path)
+      : []) as typeof readdir)
+  applySpies()
+  expect(await store.read('a')).toMatchObject({ version: '' })
+  expect(await store.readConsistent('a')).toMatchObject({ version: 'first' })
+  expect(await store.readConsistent('unknown')).toMatchObject({ version: '' })
+  expect(listAll()).toEqual(files)
+})
+
 function applySpies(): void {
   syncBuiltinESMExports()
   onTestFinished(() => {

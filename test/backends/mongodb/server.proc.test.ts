@@ -214,6 +214,7 @@ test.skipIf(DatabaseServer.missing(MONGODB_MEMBER))(
     )
     await locks.run('a', { wait: '1m' }, () => {})
     const [lease, evicted] = [await locks.acquire('b'), await locks.acquire('c')]
+    const { token } = await locks.acquire('d', { detached: true, ttl: '1m' })
     const clients = [one!, other!].map(({ port }) =>
       forTest(new MongoClient(`mongodb://127.0.0.1:${port}/?directConnection=true`)),
     )
@@ -231,12 +232,17 @@ test.skipIf(DatabaseServer.missing(MONGODB_MEMBER))(
         check: 'setup',
         message: text,
       }),
+      // Without a majority, the primary may be a former one, and cannot say that a lease is lost.
+      expect(locks.renew('unknown', token, '1m')).rejects.toMatchObject({
+        ...error,
+        message: text,
+      }),
       // The primary alone has removed it.
       expect(lease.release()).resolves.toBe('released'),
       expect(locks.forceRelease('c', evicted.fencingToken)).rejects.toMatchObject(error),
     ])
-    expect(await evicted.release()).toBe('lost')
     await setFault('off')
+    expect(await evicted.release()).toBe('lost')
     expect(await locks.run('b', { wait: '1m' }, () => 'ran')).toBe('ran')
   },
 )
@@ -315,6 +321,37 @@ describe.skipIf(DatabaseServer.missing(MONGODB))('the settings of others', () =>
     expect(await openAt(`${url}?tls=true&tlsCAFile=${folder}/ca.crt`).run('a', () => 'ran')).toBe(
       'ran',
     )
+  })
+
+  test('a final "no" is confirmed with a linearizable read, unless the server lacks that', async () => {
+    const args: typeof MONGODB.args = (...place) => [
+      ...MONGODB.args(...place),
+      '--setParameter=enableTestCommands=1',
+    ]
+    const url = `mongodb://127.0.0.1:${(await start({ ...MONGODB, args })).port}/shop`
+    const client = forTest(new MongoClient(url))
+    const countLinearizableReads = (): Promise<number> =>
+      client
+        .db()
+        .collection('system.profile')
+        .countDocuments({ 'command.readConcern.level': 'linearizable' })
+    await client.db().command({ profile: 2 })
+    const locks = openAt(url)
+    const { token } = await locks.acquire('a', { detached: true, ttl: '1m' })
+    await locks.inspect('a')
+    expect(await countLinearizableReads()).toBe(0)
+    expect(await locks.release('unknown', token)).toBe(false)
+    expect(await countLinearizableReads()).toBe(1)
+    expect(await client.db().collection('holdfast').countDocuments()).toBe(1)
+
+    // The next try skips the plain read, because the client has cached the held lock.
+    expect(await locks.tryAcquire('a')).toBeUndefined()
+    const FEATURE_NOT_SUPPORTED = 303
+    const data = { errorCode: FEATURE_NOT_SUPPORTED, failCommands: ['find'] }
+    await client
+      .db('admin')
+      .command({ configureFailPoint: 'failCommand', mode: { times: 1 }, data })
+    expect(await locks.tryAcquire('a')).toBeUndefined()
   })
 
   test('a limit for the age of reads does not concern locks, which read from the primary', async () => {

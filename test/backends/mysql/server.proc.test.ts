@@ -17,7 +17,7 @@ import { connect } from '../../helpers/connect.ts'
 import { Proxy } from '../../../verify/torture/wire.ts'
 import type { TableState } from '../../../src/backends/engine/lock-table.ts'
 import { holdEach, releaseEach } from '../../helpers/batching.ts'
-import { DatabaseServer, galera, MARIADB } from '../../helpers/database.ts'
+import { DatabaseServer, galera, MARIADB, startGaleraPair } from '../../helpers/database.ts'
 import { forTest } from '../../helpers/for-test.ts'
 import { freePort } from '../../helpers/free-port.ts'
 import { outlivesForgottenConnections } from '../../helpers/idle-connections.ts'
@@ -421,6 +421,54 @@ test.skipIf(DatabaseServer.missing(CLUSTER))(
     const { table } = JSON.parse(String(row!['text'])) as { readonly table: TableState }
     expect(table.queues[0]!.entries[0]!.leaseMs).toBe(6000)
     expect(lease.remainingMs).toBeLessThanOrEqual(5000)
+  },
+)
+
+test.skipIf(DatabaseServer.missing(CLUSTER))(
+  'a Galera node that lags renews and releases a detached lease from another node',
+  async () => {
+    const { nodes } = forTest(await startGaleraPair())
+    const addresses = nodes.map(({ port }) => `mysql://test@127.0.0.1:${port}`)
+    const [firstAdmin, secondAdmin] = await Promise.all(
+      addresses.map(async (address) => forTest(await createConnection(address))),
+    )
+    await firstAdmin!.query('CREATE DATABASE shop')
+    await firstAdmin!.query('CREATE TABLE shop.orders (id INT PRIMARY KEY)')
+    const [first, second] = addresses.map((address) => open(`${address}/shop`))
+    await first!.run('warm-up', () => {})
+    await secondAdmin!.query('SET SESSION wsrep_sync_wait = 1')
+    await secondAdmin!.query('SELECT 1 FROM shop.holdfast')
+    await second!.run('warm-up', () => {})
+
+    // The second node applies the lease only after the bulk insert.
+    const acquireBehindBacklog = async (name: string): Promise<string> => {
+      await firstAdmin!.query('TRUNCATE shop.orders')
+      await firstAdmin!.query('INSERT INTO shop.orders SELECT seq FROM shop.seq_1_to_30000')
+      return (await first!.acquire(name, { detached: true, ttl: '1h' })).token
+    }
+    const token = await acquireBehindBacklog('renewed')
+    await expect(second!.renew('renewed', token, '1h')).resolves.toMatchObject({ token })
+    expect(await second!.release('released', await acquireBehindBacklog('released'))).toBe(true)
+    expect(await first!.tryAcquire('released')).toBeDefined()
+
+    expect(await second!.release('unknown', token)).toBe(false)
+    const [rows] = await secondAdmin!.query(
+      "SELECT 1 FROM shop.holdfast WHERE name = 'lock:unknown'",
+    )
+    expect(rows).toEqual([])
+  },
+)
+
+test.skipIf(isMissing)(
+  'a read-only server does not report a lease as missing, because it may be a lagging replica',
+  async () => {
+    const locks = open(url)
+    const { token } = await locks.acquire('on-primary', { detached: true, ttl: '1s' })
+    await admin.query('SET GLOBAL read_only = ON')
+    onTestFinished(async () => void (await admin.query('SET GLOBAL read_only = OFF')))
+    await expect(locks.renew('not-replicated', token, '1s')).rejects.toMatchObject({
+      code: 'UNAVAILABLE',
+    })
   },
 )
 

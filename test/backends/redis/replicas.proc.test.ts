@@ -334,3 +334,15 @@ test('diagnose() tells how many replicas there are, and how many count', async (
     message: expect.stringContaining('no lock can be granted'),
   })
 })
+
+test('a replica that lags does not report a valid lease as missing', async () => {
+  group.wires[0]!.silence()
+  const { token } = await locksAt(group.primary.url).acquire('unseen', {
+    detached: true,
+    ttl: '1m',
+  })
+  const onReplica = locksAt(group.replicas[0]!.url, { requestTimeoutMs: 1000 })
+  const unavailable = { code: 'UNAVAILABLE' }
+  await expect(onReplica.renew('unseen', token, '1m')).rejects.toMatchObject(unavailable)
+  await expect(onReplica.release('unseen', token)).rejects.toMatchObject(unavailable)
+})
