@@ -52,6 +52,8 @@ import { formatDuration } from './format.ts'
  *   server, or to `file:` if that is intended.
  * - `HOLDFAST_SHARED_DATABASE`: the MySQL table of the locks is in the application's database,
  *   where a migration tool may drop it. Give the locks their own database, or exclude the table.
+ * - `HOLDFAST_EVICTION_POLICY`: Redis evicts keys when its memory is full, and can then grant a lock
+ *   twice. Set `maxmemory-policy noeviction`, or give the locks their own server.
  * - `HOLDFAST_TRACING_FAILED`: the tracer or a span processor threw, so a span is missing. The lock
  *   is not affected.
  *

@@ -1,12 +1,16 @@
 /** Detects servers and proxies that speak the Redis protocol but lack something that locks need. */
+import type { Diagnostic } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import type { Clocks, Runtime, Timer } from '../../runtime/runtime.ts'
+import type { Log } from '../../util/log.ts'
+import { errorDiagnostic, okDiagnostic, warningDiagnostic } from '../shared/diagnostics.ts'
 import type { RedisConnectionFactory, Connection, ConnectionEvents, Script } from './connection.ts'
 import { SelectRejectedError, mayBeProxyRejection } from './errors.ts'
+import { getHashSlot } from './keys.ts'
 
 /** Reads `INFO` from a script, because some proxies close the connection on the command itself. */
 const READ_INFO_SCRIPT: Script = {
-  source: `return { redis.call('INFO', 'server'), redis.call('INFO', 'replication') }`,
+  source: `return { redis.call('INFO', 'server'), redis.call('INFO', 'replication'), redis.call('INFO', 'memory') }`,
 }
 
 /** Returns why locks are unsafe on the server that produced this `INFO` output, if they are. */
@@ -28,41 +32,73 @@ export function getUnsafeServerReason(info: string): string | undefined {
   return undefined
 }
 
+/** Checks whether `maxmemory-policy` can evict locks. Returns nothing if `INFO` omits the policy. */
+export function checkEviction(info: string): Diagnostic[] {
+  const [, policy] = /^maxmemory_policy:(\S+)/m.exec(info) ?? []
+  if (policy === undefined) return []
+  if (policy === 'noeviction')
+    return [okDiagnostic('eviction', 'locks are not evicted when memory is full')]
+  // Every key of a lock has a TTL, so the `volatile-*` policies evict locks too.
+  const message =
+    `maxmemory-policy is ${policy}, so the server can evict a lock when its memory is full; ` +
+    'set it to noeviction'
+  return [
+    /^maxmemory:0\b/m.test(info)
+      ? warningDiagnostic('eviction', `${message} before a maxmemory is set`)
+      : errorDiagnostic('eviction', message),
+  ]
+}
+
 /**
  * Reads `INFO`, and rejects a server that could grant a lock twice, such as a writable replica.
  *
  * @param routingKey - Selects the shard behind a proxy. The key is not accessed.
  * @throws BackendError `INVALID_CONFIG` if the server is known to be unsafe for locks
  */
-export async function assertSafeServer(connection: Connection, routingKey: string): Promise<void> {
-  // Skip the safety check if INFO fails. Locks do not need the permission to run INFO, and any
-  // other failure will recur and be reported with the first lock command.
-  const sections = await connection.run(READ_INFO_SCRIPT, [routingKey], []).catch(() => [])
-  const reason = getUnsafeServerReason([sections].flat().join('\n'))
-  if (reason !== undefined) throw new BackendError('INVALID_CONFIG', `redis: ${reason}`)
+type SafetyCheck = (connection: Connection, routingKey: string) => Promise<void>
+
+/**
+ * Creates the safety check of one client. It also warns, once, of a server that can evict locks.
+ * That server is not rejected, because it is safe for as long as its memory is not full.
+ */
+export function createSafetyCheck(log: Log): SafetyCheck {
+  let hasWarned = false
+  return async (connection, routingKey) => {
+    // Skip the safety check if INFO fails. Locks do not need the permission to run INFO, and any
+    // other failure will recur and be reported with the first lock command.
+    const sections = await connection.run(READ_INFO_SCRIPT, [routingKey], []).catch(() => [])
+    const info = [sections].flat().join('\n')
+    const reason = getUnsafeServerReason(info)
+    if (reason !== undefined) throw new BackendError('INVALID_CONFIG', `redis: ${reason}`)
+    const [eviction] = checkEviction(info)
+    if (hasWarned || eviction?.severity !== 'error') return
+    hasWarned = true
+    log.warn('EVICTION_POLICY', `redis: a lock can be granted twice: ${eviction.message}`)
+  }
 }
 
 /**
- * How long a passed `assertSafeServer` check is trusted. It bounds how long a primary that was
+ * How long a passed safety check is trusted. It bounds how long a primary that was
  * demoted to a writable replica can keep granting locks.
  */
 const SAFETY_CHECK_TTL_MS = 1000
 
-interface PeriodicSafetyCheckOptions {
-  readonly clocks: Clocks
+interface SafetyCheckOptions {
+  readonly assertSafeServer: SafetyCheck
   /** Called to close the connection when a safety check finds the server unsafe for locks. */
   readonly onLost: ConnectionEvents['lost']
 }
 
 /**
- * Repeats `assertSafeServer` on a connection that has just passed it. A primary with
+ * Repeats the safety check on a connection that has just passed it. A primary with
  * `replica-read-only no` keeps its connections when it is demoted, and reports no error.
  *
  * The check is pipelined in front of a script, so it costs no round trip and needs no timer.
  */
 export function withPeriodicSafetyCheck(
   connection: Connection,
-  { clocks, onLost }: PeriodicSafetyCheckOptions,
+  clocks: Clocks,
+  options: SafetyCheckOptions,
 ): Connection {
   let nextCheckAt = clocks.monotonicMs() + SAFETY_CHECK_TTL_MS
   let pendingCheck: Promise<void> | undefined
@@ -70,7 +106,7 @@ export function withPeriodicSafetyCheck(
     const now = clocks.monotonicMs()
     if (now >= nextCheckAt) {
       nextCheckAt = now + SAFETY_CHECK_TTL_MS
-      const check = assertSafeOrDisconnect(connection, keys, onLost).then(() => {
+      const check = assertSafeOrDisconnect(connection, keys, options).then(() => {
         if (pendingCheck === check) pendingCheck = undefined
       })
       pendingCheck = check
@@ -82,21 +118,22 @@ export function withPeriodicSafetyCheck(
 }
 
 /**
- * Pipelines `assertSafeServer` in front of each script, until one node of a cluster has passed it.
- * A single check at connection time could reach an unresponsive node, and stall all other slots.
- * One check suffices, because a demoted cluster node redirects writes.
+ * Pipelines the safety check in front of each script for a cluster node, until that node has passed
+ * it. A check at connection time could reach an unresponsive node, and stall all other slots. One
+ * check for each node suffices, because a demoted cluster node redirects writes.
  */
-export function withFirstNodeSafetyCheck(
+export function withNodeSafetyCheck(
   connection: Connection,
-  lost: ConnectionEvents['lost'],
+  options: SafetyCheckOptions,
 ): Connection {
-  let isChecked = false
+  const checkedAddresses = new Set<string | undefined>()
   const run: Connection['run'] = (script, keys, args, onSent) => {
-    if (isChecked) return connection.run(script, keys, args, onSent)
-    const check = assertSafeOrDisconnect(connection, keys, lost)
+    const address = connection.getSlotOwner?.(getHashSlot(keys[0] ?? ''))
+    if (checkedAddresses.has(address)) return connection.run(script, keys, args, onSent)
+    const check = assertSafeOrDisconnect(connection, keys, options)
     // A failed `INFO` passes the check, so it counts only if the node has also run the script.
     return awaitCheckAndReply(check, connection.run(script, keys, args, onSent)).then((result) => {
-      isChecked = true
+      checkedAddresses.add(address)
       return result
     })
   }
@@ -106,10 +143,10 @@ export function withFirstNodeSafetyCheck(
 function assertSafeOrDisconnect(
   connection: Connection,
   [key = '']: readonly string[],
-  lost: ConnectionEvents['lost'],
+  { assertSafeServer, onLost }: SafetyCheckOptions,
 ): Promise<void> {
   return assertSafeServer(connection, key).catch((error: BackendError) => {
-    lost(error)
+    onLost(error)
     throw error
   })
 }

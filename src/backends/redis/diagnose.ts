@@ -9,7 +9,7 @@ import {
 } from '../shared/diagnostics.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { ConnectionManager } from '../shared/connection-manager.ts'
-import { getUnsafeServerReason } from './compatibility.ts'
+import { checkEviction, getUnsafeServerReason } from './compatibility.ts'
 import type { Connection } from './connection.ts'
 import { toRedisBackendError } from './errors.ts'
 
@@ -85,7 +85,7 @@ async function checkSettings(
     const fields = new Map(info.split('\r\n').map((line) => line.split(':', 2) as [string, string]))
     return [
       checkVersion(fields),
-      ...checkEviction(fields),
+      ...checkEviction(info),
       ...checkPersistence(fields),
       checkReplication(fields, config),
     ]
@@ -106,22 +106,6 @@ function checkVersion(fields: InfoFields): Diagnostic {
   return Number.parseInt(redis, 10) < 6
     ? errorDiagnostic('version', `Redis ${redis} is too old; use 6.2 or later`)
     : okDiagnostic('version', `Redis ${redis}`)
-}
-
-/** Checks whether `maxmemory-policy` can evict locks. Returns nothing if INFO omits the policy. */
-function checkEviction(fields: InfoFields): Diagnostic[] {
-  const policy = fields.get('maxmemory_policy')
-  if (policy === undefined) return []
-  if (policy === 'noeviction')
-    return [okDiagnostic('eviction', 'locks are not evicted when memory is full')]
-  const message =
-    `maxmemory-policy is ${policy}, so the server can evict a lock when its memory is full; ` +
-    'set it to noeviction'
-  return [
-    fields.get('maxmemory') === '0'
-      ? warningDiagnostic('eviction', `${message} before a maxmemory is set`)
-      : errorDiagnostic('eviction', message),
-  ]
 }
 
 /** Checks whether AOF persistence is enabled. Returns nothing if INFO omits `aof_enabled`. */

@@ -7,6 +7,7 @@
 import { BackendError } from '../../errors.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
 import type { Connection } from './connection.ts'
+import { getHashSlot } from './keys.ts'
 
 /**
  * A shard is considered hung after this much silence while other shards reply. By then, a silently
@@ -78,19 +79,4 @@ export class ShardBreaker {
     if (silence && now - silence.lastSentAt < FORGET_AFTER_MS) silence.lastSentAt = now
     else this.#silences.set(address, { startedAt: now, lastSentAt: now })
   }
-}
-
-/**
- * Returns the cluster slot of a key with a hash tag: the tag's CRC-16/XMODEM, modulo 16,384.
- *
- * @see https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/#hash-tags
- */
-function getHashSlot(key: string): number {
-  let crc = 0
-  for (const byte of Buffer.from(key.slice(key.indexOf('{') + 1, key.indexOf('}')))) {
-    crc ^= byte << 8
-    for (let bit = 0; bit < 8; bit += 1)
-      crc = (crc & 0x8000 ? (crc << 1) ^ 0x1021 : crc << 1) & 0xffff
-  }
-  return crc % 16_384
 }

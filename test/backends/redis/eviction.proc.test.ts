@@ -1,0 +1,92 @@
+/** A client warns once of a server that can evict its locks. */
+import { expect, test } from 'vitest'
+import { connect } from '../../helpers/connect.ts'
+import { forTest } from '../../helpers/for-test.ts'
+import { ClusterGroup, SentinelGroup, ask } from '../../helpers/redis-groups.ts'
+import { RedisServer } from '../../helpers/redis.ts'
+
+const WARNING = expect.stringMatching(/HOLDFAST_EVICTION_POLICY.*set it to noeviction/) as string
+
+function open(url: string) {
+  const warnings: string[] = []
+  const warn = (message: string): unknown => message.includes('EVICTION') && warnings.push(message)
+  const locks = forTest(connect(url, { logger: { warn, debug() {} }, requestTimeoutMs: 20_000 }))
+  const use = (name = 'a'): Promise<void> => locks.run(name, { wait: '30s' }, () => {})
+  return { use, warnings }
+}
+
+async function configure(
+  { port }: RedisServer,
+  policy = 'allkeys-lru',
+  maxMemory = '1gb',
+): Promise<void> {
+  await ask(port, 'CONFIG', 'SET', 'maxmemory', maxMemory)
+  await ask(port, 'CONFIG', 'SET', 'maxmemory-policy', policy)
+}
+
+test.each([
+  ['allkeys-lru', '1gb', [WARNING]],
+  ['volatile-lru', '1gb', [WARNING]],
+  ['allkeys-lru', '0', []],
+  ['noeviction', '1gb', []],
+])('each client judges %s with maxmemory %s once', async (policy, maxMemory, expected) => {
+  const server = forTest(await RedisServer.start())
+  await configure(server, policy, maxMemory)
+  for (const { use, warnings } of [open(server.url), open(server.url)]) {
+    await use()
+    expect(warnings).toEqual(expected)
+    await ask(server.port, 'CLIENT', 'KILL', 'TYPE', 'normal')
+    await use()
+    expect(warnings).toEqual(expected)
+  }
+})
+
+test('a policy that is set later is reported', async () => {
+  const server = forTest(await RedisServer.start())
+  const { use, warnings } = open(server.url)
+  await use()
+  await configure(server)
+  await expect.poll(() => use().then(() => warnings), { timeout: 20_000 }).toEqual([WARNING])
+})
+
+test('locks work without the permission to run INFO or CONFIG', async () => {
+  const server = forTest(await RedisServer.start())
+  await configure(server)
+  await ask(server.port, 'ACL', 'SETUSER', 'default', '-info', '-config')
+  const { use, warnings } = open(server.url)
+  await use()
+  expect(warnings).toEqual([])
+})
+
+test('the new primary under sentinels is checked after a failover', async () => {
+  const group = forTest(await SentinelGroup.start())
+  const primary = await group.primary()
+  for (const server of group.servers) if (server !== primary) await configure(server)
+  const { use, warnings } = open(group.url)
+  await use()
+  await group.failOver()
+  await use('b')
+  expect(warnings).toEqual([WARNING])
+})
+
+test('each primary of a cluster is checked, and so is its successor', async () => {
+  const group = forTest(await ClusterGroup.start())
+  const useAllShards = async (use: (name: string) => Promise<void>): Promise<void> => {
+    for (let index = 0; index < 20; index += 1) await use(`name-${index}`)
+  }
+  const ports = await group.leading()
+  for (const server of group.servers.filter(({ port }) => ports.includes(port))) {
+    await configure(server)
+    const { use, warnings } = open(group.url)
+    await useAllShards(use)
+    expect(warnings).toEqual([WARNING])
+    await configure(server, 'noeviction')
+  }
+
+  for (const server of group.servers) if (!ports.includes(server.port)) await configure(server)
+  const { use, warnings } = open(group.url)
+  await useAllShards(use)
+  await group.failOver('any key')
+  await useAllShards((name) => use(`new-${name}`))
+  expect(warnings).toEqual([WARNING])
+})
