@@ -36,7 +36,9 @@ export function isValidSnapshot(snapshot: QueueSnapshot | undefined): boolean {
   return (
     typeof snapshot?.name === 'string' &&
     isNumber(snapshot.capacity) &&
-    [...snapshot.holders, ...snapshot.waiters].every(isValidRequest)
+    [snapshot.holders, snapshot.waiters].every(
+      (requests) => Array.isArray(requests) && requests.every(isValidRequest),
+    )
   )
 }
 
