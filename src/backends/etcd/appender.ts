@@ -167,7 +167,7 @@ export class QueueAppender {
   /** Makes at most one attempt to append the first pending request, and others along with it. */
   #step(first: PendingAcquire): Promise<void> | void {
     const { local, request } = first
-    if (local.keyToUndo) return this.#undoAppends()
+    if (needsUndo(local)) return this.#undoAppends()
     if (local.isEnded) return this.#settle(first, CANCELLED_RESULT)
     // Idempotent retry: the request is already queued.
     if (local.createRevision !== 0) return this.#settle(first, this.#claim(request))
@@ -227,12 +227,14 @@ export class QueueAppender {
 
   /** Deletes the keys whose callers have not learned their position, and must not keep it. */
   async #undoAppends(): Promise<void> {
+    const { leases, queues } = this.#dependencies
     const deletions = [...this.#pending].map(async (acquire) => {
       const { local } = acquire
-      if (!local.keyToUndo) return
       try {
-        await this.#dependencies.queues.deleteRequest(local.keyToUndo)
+        if (local.keyToUndo) await queues.deleteRequest(local.keyToUndo)
         local.keyToUndo = undefined
+        await leases.revokeIfUnpooled(local.leaseToRevoke)
+        local.leaseToRevoke = undefined
       } catch (error) {
         this.#fail(acquire, error)
       }
@@ -274,7 +276,7 @@ export class QueueAppender {
       totalWeight += request.weight
       const isNew =
         !local.lease &&
-        !local.keyToUndo &&
+        !needsUndo(local) &&
         !local.isEnded &&
         group.every((member) => member.local !== local) &&
         !(local.keyId === undefined && findOwnedRequest(local, requests))
@@ -401,6 +403,7 @@ export class QueueAppender {
       const { local, request } = acquire
       const { weight, capacity, detached, metadata } = request
       const lease = taken[index]!
+      if (lease.isUnpooled) local.leaseToRevoke = lease
       const record = {
         label: this.#name.startsWith('election:') ? parseLabel(metadata) : undefined,
         ownerId: local.ownerId,
@@ -426,6 +429,7 @@ export class QueueAppender {
     if (outcome.type === 'conflict') this.#recordRead(outcome.queue, sequence)
     for (const [index, { acquire, key, lease }] of prepared.entries()) {
       const { local, request } = acquire
+      local.leaseToRevoke = undefined
       // One of the leases has expired. The next attempt takes new ones.
       if (outcome.type === 'lease-expired') continue
       this.#dependencies.leases.returnToPool(lease)
@@ -463,6 +467,7 @@ export class QueueAppender {
       return false
     }
     local.lease = lease
+    local.leaseToRevoke = undefined
     local.createRevision = stored.createRevision
     local.fencingToken = stored.fencingToken
     return true
@@ -479,6 +484,10 @@ export class QueueAppender {
     this.#pending.delete(acquire)
     acquire.reject(error)
   }
+}
+
+function needsUndo({ keyToUndo, leaseToRevoke }: LocalRequest): boolean {
+  return keyToUndo !== undefined || leaseToRevoke !== undefined
 }
 
 function getWaiterTtlMs({ claimTimeoutMs, waiterTtlMs }: LockRequest): number {

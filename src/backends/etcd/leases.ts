@@ -109,6 +109,11 @@ export class EtcdLeases {
     if (record.detached && record.heldAt !== undefined) await this.#revoke(lease)
   }
 
+  /** Frees a lease from `grantUnpooled`, with its key if it has one. Ignores any other lease. */
+  async revokeIfUnpooled(lease: EtcdLease | undefined): Promise<void> {
+    if (lease?.isUnpooled) await this.#revoke(lease.id)
+  }
+
   /**
    * Puts a lease in the pool ahead of its use. Errors are ignored, because `takePooledOrGrant`
    * grants a lease on demand if the pool is empty.

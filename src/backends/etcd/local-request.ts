@@ -18,6 +18,8 @@ export interface LocalRequest extends WatchedRequest {
   lease?: EtcdLease | undefined
   /** A key that was appended out of order, or after a cancellation, and has to be deleted again. */
   keyToUndo?: StoredRequest | undefined
+  /** The unpooled lease of a write without a reply. It may last for months, so it is revoked. */
+  leaseToRevoke?: EtcdLease | undefined
   /** 0 until the acquire transaction has been acknowledged. */
   createRevision: number
   fencingToken: number

@@ -394,7 +394,9 @@ export class LocalRequests {
    */
   async #cancelUnacknowledgedAcquire(local: LocalRequest): Promise<boolean> {
     local.isEnded = true
-    const existed = await this.#dependencies.queues.deleteIfOwned(local.key, local.ownerId)
+    const { leases, queues } = this.#dependencies
+    const existed = await queues.deleteIfOwned(local.key, local.ownerId)
+    await leases.revokeIfUnpooled(local.leaseToRevoke)
     this.#forget(local)
     return existed
   }

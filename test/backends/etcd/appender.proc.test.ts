@@ -1,9 +1,10 @@
 /** How many transactions and keys it takes to append requests, on a real server. */
 import { expect, onTestFinished, test, vi } from 'vitest'
+import { EtcdError, GRPC_STATUS } from '../../../src/backends/etcd/errors.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { getPrefixRange } from '../../../src/backends/etcd/keys.ts'
 import { EtcdLeases } from '../../../src/backends/etcd/leases.ts'
-import type { Method } from '../../../src/backends/etcd/rpc.ts'
+import type { MessageInit, Method } from '../../../src/backends/etcd/rpc.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
@@ -270,3 +271,19 @@ test('a cancellation deletes the key of an acquire whose reply is still in fligh
   expect(wasReleased).toBe(true)
   expect(await inspect(request.name)).toBeNull()
 })
+
+test.each(['cancelled', 'retried'])(
+  'a detached acquire without a reply leaves no lease behind when it is %s',
+  async (sequel) => {
+    const ids: bigint[] = []
+    const { acquire, release } = open((transaction, index) => {
+      if (index > 0) return
+      ids.push((transaction as MessageInit<'TxnRequest'>).success![0]!.requestPut!.lease!)
+      throw new EtcdError(GRPC_STATUS.unavailable, 'the connection was reset')
+    })
+    const request = createRequest(`lock:${sequel}`, { detached: true, ttlMs: 30 * 86_400_000 })
+    await expect(acquire(request)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+    await (sequel === 'cancelled' ? release(request) : acquire(request))
+    expect((await admin.call('LeaseTimeToLive', { id: ids[0]! })).ttl).toBe(-1)
+  },
+)
