@@ -19,6 +19,7 @@ import type {
   WaitingResult,
 } from '../contract.ts'
 import {
+  BackendError,
   CapacityMismatchError,
   ForceReleasedError,
   LockHeldError,
@@ -317,8 +318,10 @@ export class AcquireAttempt implements Renewable {
    * its token is untrusted. If the next attempt is interrupted too, that counts as an outage.
    */
   #replaceResentRequest(): void {
-    if (this.#acquisition.isRetrying) this.#handleNoReply(undefined)
-    else this.#cancelAndRetry()
+    if (this.#acquisition.isRetrying)
+      return this.#handleNoReply(new BackendError('UNAVAILABLE', 'the connection keeps closing'))
+    this.#acquisition.recordProgress(this.#deps.timing.timeouts.now())
+    this.#cancelAndRetry()
   }
 
   #cancelAndRetry(): void {

@@ -191,6 +191,17 @@ test.each([
   },
 )
 
+test('a wait that ends while a resent acquire is replaced is a timeout, not an outage', async () => {
+  const { coordinator, runtime, time } = world()
+  const plan: Plan = (op, _, n) =>
+    op === 'acquire' && n === 1 ? { lose: 'reply' } : { replyMs: 100 }
+  const backend = Object.assign(faulty(coordinator, plan, runtime), {
+    resetConnections: () => true,
+  })
+  const acquisition = connect(backend, { runtime }).acquire('a', { ...MINUTE, wait: 150 })
+  await expect(time.runUntilSettled(acquisition)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+})
+
 test('nothing that the server receives can be used as a token', async () => {
   const { coordinator, other, runtime, isFree } = world()
   const commands: Command[] = []
