@@ -74,8 +74,10 @@ export async function requestRelease(
 ): Promise<boolean> {
   const isTargeted = (holder: RequestSnapshot): boolean =>
     fencingToken === undefined || BigInt(holder.fencingToken) === fencingToken
+  const inspectConsistently = (): Promise<QueueSnapshot | undefined> =>
+    inspectQueue(client, name, queue, 0, { linearizable: true })
   const fencingTokens =
-    (await inspectQueue(client, name, queue, 0, { linearizable: true }))?.holders
+    (await inspectConsistently())?.holders
       .filter(isTargeted)
       .map((holder) => holder.fencingToken) ?? []
   if (fencingTokens.length === 0) return fencingToken === undefined
@@ -100,6 +102,8 @@ export async function requestRelease(
       { releaseTargets: fencingTokens.join(' ') },
     ),
   }
+  const selectRemaining = (snapshot: QueueSnapshot | undefined): RequestSnapshot[] =>
+    snapshot?.holders.filter((holder) => fencingTokens.includes(holder.fencingToken)) ?? []
   const timeout = new AbortController()
   const timer = timeouts.scheduleAfter(waitMs, () => timeout.abort())
   try {
@@ -107,8 +111,9 @@ export async function requestRelease(
     for await (const snapshot of pollQueueSnapshots(client, name, queue, {
       signal: timeout.signal,
     })) {
-      const remaining =
-        snapshot?.holders.filter((holder) => fencingTokens.includes(holder.fencingToken)) ?? []
+      if (selectRemaining(snapshot).some(canReceiveRequests)) continue
+      // A poll may lag, and predate the grant.
+      const remaining = selectRemaining(await inspectConsistently())
       if (!remaining.some(canReceiveRequests)) return remaining.length === 0
     }
     return false

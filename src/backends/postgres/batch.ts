@@ -246,7 +246,7 @@ function toCommandJson(command: Command, channel: string): CommandJson {
       }
     }
     case 'inspect':
-      return { op, max_waiters: command.maxWaiters }
+      return { op, max_waiters: command.maxWaiters, linearizable: command.linearizable }
     case 'forceRelease':
       return { op, fencing_token: command.fencingToken }
     default:

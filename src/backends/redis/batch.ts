@@ -124,6 +124,8 @@ export class BatchSender {
       case 'forceRelease':
         return [String(command.fencingToken)]
       case 'inspect':
+        if (command.linearizable)
+          return [String(command.maxWaiters ?? Number.MAX_SAFE_INTEGER), '1']
         return command.maxWaiters === undefined ? [] : [String(command.maxWaiters)]
       default:
         return throwUnknownCommand(command)

@@ -139,3 +139,18 @@ test('a release request does not report a lock as free that the plain read lacks
   await scene.during(locks.acquire('a'))
   expect(await scene.during(laggingLocks.requestRelease('a', { wait: '1s' }))).toBe(false)
 })
+
+test('a release request does not take a poll that predates the grant for a release', async () => {
+  const { scene, locks } = setUp()
+  await scene.during(locks.acquire('a'))
+  // As behind a load balancer, plain reads of the lock reach a node that never catches up.
+  const backend = scene.process({}, (store) => ({
+    read: async (name) => ({
+      ...(await store.read(name)),
+      ...(name === 'lock:a' && { version: '', value: '' }),
+    }),
+    readConsistent: (name) => store.read(name),
+  }))
+  const requester = connect(backend, { runtime: scene.time.runtime() })
+  expect(await scene.during(requester.requestRelease('a', { wait: '1s' }))).toBe(false)
+})

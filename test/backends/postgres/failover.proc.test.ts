@@ -6,6 +6,7 @@ import { Proxy } from '../../../verify/torture/wire.ts'
 import { postgresCondition } from '../../../src/fencing/index.ts'
 import { connect } from '../../helpers/connect.ts'
 import { DatabaseServer, POSTGRES, standbyOf } from '../../helpers/database.ts'
+import { forTest } from '../../helpers/for-test.ts'
 import { sections } from '../../helpers/sections.ts'
 
 const address = (port: number): string => `postgres://test@127.0.0.1:${port}/postgres`
@@ -54,6 +55,17 @@ async function pair(): Promise<Pair> {
 }
 
 describe.skipIf(DatabaseServer.missing(POSTGRES))('a failover of postgres', () => {
+  test('a standby that lags does not report a held lock as released', async () => {
+    const { primary, standby, between } = await pair()
+    const locks = forTest(connect(address(primary.port)))
+    const onStandby = forTest(connect(address(standby.port)))
+    await locks.run('schema', () => {})
+    await expect.poll(() => ask(standby.port, 'TABLE holdfast.names')).toHaveLength(1)
+    between.silence()
+    await locks.acquire('unseen')
+    await expect(onStandby.requestRelease('unseen')).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  })
+
   test('to a synchronous standby, under load: two never hold, and all go on', async () => {
     const { primary, url, failOver } = await pair()
     await ask(primary.port, "ALTER SYSTEM SET synchronous_standby_names = '*'")

@@ -345,4 +345,6 @@ test('a replica that lags does not report a valid lease as missing', async () =>
   const unavailable = { code: 'UNAVAILABLE' }
   await expect(onReplica.renew('unseen', token, '1m')).rejects.toMatchObject(unavailable)
   await expect(onReplica.release('unseen', token)).rejects.toMatchObject(unavailable)
+  await expect(onReplica.requestRelease('unseen')).rejects.toMatchObject(unavailable)
+  expect(await onReplica.inspect('unseen')).toBeUndefined()
 })
