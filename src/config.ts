@@ -29,7 +29,7 @@ import { realRuntime } from './runtime/runtime.ts'
 export interface ConnectOptions {
   /**
    * Prepended to every lock name, to separate applications that share a server. Errors and events
-   * omit it, while the CLI and the dashboard use the full name.
+   * omit it, while the CLI uses the full name.
    *
    * @defaultValue `''`
    */

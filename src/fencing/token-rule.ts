@@ -86,7 +86,7 @@ export function validateHolder(holder: Holder): ValidatedHolder {
       'the lease has several names; check each one, with ' +
         '{ prefix: lease.prefix, name, fencingToken: lease.fencingTokens.get(name) }',
     )
-  checkName(name)
+  checkName(name, "the holder's name")
   if (typeof prefix !== 'string')
     throw new ArgumentTypeError(
       `the holder's prefix is ${describeValue(prefix)}; ` +

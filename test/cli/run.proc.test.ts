@@ -173,9 +173,10 @@ describe('the command', () => {
 
   test('it finds what it holds in its environment, and its name as it was typed', async () => {
     const place = new CliSandbox()
-    const line = 'echo $HOLDFAST_NAME $HOLDFAST_FENCING_TOKEN; tr "\\0" " " < /proc/$$/cmdline'
+    const line =
+      'echo $HOLDFAST_NAME $HOLDFAST_MODE $HOLDFAST_FENCING_TOKEN; tr "\\0" " " < /proc/$$/cmdline'
     const { stdout } = await place.sh('a b', line).ended
-    expect(stdout).toMatch(/^a b [1-9]\d*\nsh -c /)
+    expect(stdout).toMatch(/^a b exclusive [1-9]\d*\nsh -c /)
   })
 
   test('shared holders run together, permits up to their number', async () => {

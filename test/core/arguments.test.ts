@@ -251,6 +251,7 @@ test.each([
   [[{ query() {}, connect() {} }], 'With an ORM, pass its URL'],
   [['locks'], 'this is not a URL'],
   [['ftp://host'], 'unknown scheme ftp:; expected one of: memory:'],
+  [['jdbc:postgresql://host/shop'], 'the URL starts with jdbc:; remove that prefix'],
   [['reddis://host'], 'unknown scheme reddis:; did you mean redis?'],
   [['constructor:x'], 'unknown scheme constructor:; expected one of: memory:, file:'],
   [['memory:shared'], 'memory: takes nothing after the colon'],

@@ -152,5 +152,5 @@ test('wrong arguments are errors that say what to give', () => {
   expect(() =>
     guard.check({ prefix: '', name: 'a', fencingToken: 1n }, undefined as never),
   ).toThrow('check needs a function')
-  expect(() => guard.check({} as never, () => [])).toThrow('a name is undefined')
+  expect(() => guard.check({} as never, () => [])).toThrow("the holder's name is undefined")
 })

@@ -35,7 +35,7 @@ test('every kind of lease is a holder, but permits are none', async () => {
 test.each([
   [undefined, 'the holder is undefined'],
   ['a', "the holder is 'a'"],
-  [{ prefix: '', name: '', fencingToken: 1n }, 'a name is empty'],
+  [{ prefix: '', name: '', fencingToken: 1n }, "the holder's name is empty"],
   [{ prefix: '', name: 'a' }, 'fencingToken is undefined; pass the bigint of a lease'],
   [{ prefix: '', name: 'a', fencingToken: 1 }, 'fencingToken is 1; pass the bigint of a lease'],
   [{ prefix: '', name: 'a', fencingToken: '' }, 'fencingToken is malformed'],

@@ -61,7 +61,8 @@ const SECURITY_SYNTAX = {
     [MODE_PARAMETERS, ...Object.values(FILE_PARAMETERS)].map(({ source }) => source).join('|'),
     'i',
   ),
-  example: '?ssl=true, or ?ssl-ca=ca.pem for a custom CA',
+  example:
+    '?ssl=true, or ?ssl-ca=ca.pem for a custom CA. To accept any certificate, write ?ssl=required',
 }
 
 /**

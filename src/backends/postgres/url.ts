@@ -77,7 +77,8 @@ const SECURITY_SYNTAX = {
   // The last two names have no effect, and cannot ask for more security.
   names:
     /^(?:ssl|sslmode|sslrootcert|sslcert|sslkey|sslnegotiation|channel_binding|gssencmode|sslsni|sslcompression)$/,
-  example: '?sslmode=verify-full, and add &sslrootcert=ca.pem for a custom CA',
+  example:
+    '?sslmode=verify-full, and add &sslrootcert=ca.pem for a custom CA. To accept any certificate, write ?sslmode=require',
 }
 
 /**

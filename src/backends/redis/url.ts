@@ -87,7 +87,7 @@ export function parseRedisUrl(url: string): ParsedRedisUrl {
   const parameters = parseQueryParameters(
     query,
     { ...schemeParameters, replicas: '1', family: '0' },
-    `${kind === 'sentinel' || kind === 'cluster' ? `rediss+${kind}` : 'rediss'}://, and set NODE_EXTRA_CA_CERTS for a custom CA`,
+    `${kind === 'sentinel' || kind === 'cluster' ? `rediss+${kind}` : 'rediss'}://, and set NODE_EXTRA_CA_CERTS for a custom CA. To accept any certificate, add ?sslmode=require`,
     urlError,
   )
   const sslmode = parameters.get('sslmode') ?? 'verify-full'

@@ -42,7 +42,7 @@ const PERMANENT_RULES: readonly ErrorRule[] = [
   [
     /certificate|SSL routines/i,
     'INVALID_CONFIG',
-    "the server's certificate is not trusted; if it comes from your own certificate authority, set NODE_EXTRA_CA_CERTS",
+    "the server's certificate is not trusted; if it comes from your own certificate authority, correct the CA file in the URL, or if it has none, set NODE_EXTRA_CA_CERTS",
   ],
   [/, open '/, 'INVALID_CONFIG', 'a file cannot be read'],
 ]

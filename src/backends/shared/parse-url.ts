@@ -141,7 +141,7 @@ export function splitQuery(
     const word = name.match(/[\w.-]+/g)?.find(isSecurityParameter) ?? 'a parameter'
     if (!names.test(name))
       throw createUrlError(
-        `${word}${word === name ? '' : '…'} is not supported, and ignoring it could be insecure; remove it. For verified TLS, write ${example}`,
+        `${word}${word === name ? '' : '…'} is not supported, and ignoring it could be insecure; replace it with ${example}`,
       )
     if (value === '') throw createUrlError(`${word} is empty; give it a value, or remove it`)
     return [name, value]

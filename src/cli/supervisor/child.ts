@@ -67,6 +67,7 @@ export class ChildCommand {
       env: {
         ...process.env,
         HOLDFAST_NAME: lease.name,
+        HOLDFAST_MODE: lease.mode,
         HOLDFAST_FENCING_TOKEN: String(lease.fencingToken),
         // `undefined` removes the period of an enclosing job, which does not belong to this lock.
         HOLDFAST_PERIOD_START: period?.start.toISOString(),

@@ -34,7 +34,7 @@ export const TASK_OPTIONS = {
 } as const
 
 export const CHILD_ENV_HELP_TEXT =
-  'The command receives the environment variables HOLDFAST_NAME and HOLDFAST_FENCING_TOKEN. holdfast itself writes only to stderr.'
+  'The command receives the environment variables HOLDFAST_NAME, HOLDFAST_MODE and HOLDFAST_FENCING_TOKEN. holdfast itself writes only to stderr.'
 
 /** A command to run under a lock, with its lock client and settings. */
 export interface Task extends CliClient {

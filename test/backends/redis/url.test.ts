@@ -72,7 +72,7 @@ test.each([
   ['redis://h:65536', 'a port is a number from 1 to 65535'],
   ['redis://h:0', 'a port is a number from 1 to 65535'],
   ['redis://h\n', 'a space or a newline'],
-  ['redis://h?tls', 'write rediss://'],
+  ['redis://h?tls', 'replace it with rediss://'],
   ['redis://h?timeout', 'it takes only ?replicas=1&family=0'],
   ['redis://h?db=1', 'it takes only ?replicas=1&family=0'],
   ['redis://h?replicas=1&replicas=1', 'is given twice'],
