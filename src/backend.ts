@@ -4,7 +4,7 @@
  *
  * @module holdfast/backend
  */
-export { MAX_CAPACITY, TOMBSTONE_TTL_MS } from './contract.ts'
+export { CLAIM_LEASE_FACTOR, MAX_CAPACITY, TOMBSTONE_TTL_MS } from './contract.ts'
 export type {
   AcquireCommand,
   AcquireResult,

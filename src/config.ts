@@ -132,7 +132,11 @@ const MAX_WAITERS_PER_NAME = 32
  * an outage that is shorter than this.
  */
 const WAITER_TTL_MS = 120_000
-const CLAIM_TIMEOUT_MS = 6000
+/**
+ * How long a waiter may be silent, and so about how long crashed waiters block a lock. At 1 s, a live
+ * client with event loop stalls of 1 s and a round trip of 150 ms lost its place in 4 of 25 calls.
+ */
+const CLAIM_TIMEOUT_MS = 1500
 const DEFAULT_TTL_MS = 30_000
 const SLOW_ACQUIRE_AFTER_MS = 5000
 const SLOW_ACQUIRE_INTERVAL_MS = 60_000
@@ -179,7 +183,7 @@ export function createLocks(
   const { isLocal = false } = backend
   const {
     waiterTtlMs = isLocal ? LOCAL_BACKEND_TTL_MS : WAITER_TTL_MS,
-    claimTimeoutMs = Math.min(CLAIM_TIMEOUT_MS, waiterTtlMs),
+    claimTimeoutMs = Math.min(backend.claimTimeoutMs ?? CLAIM_TIMEOUT_MS, waiterTtlMs),
   } = limits
   const defaultTtls = isLocal
     ? { ttlMs: LOCAL_BACKEND_TTL_MS, renewalTtlMs: DEFAULT_TTL_MS }

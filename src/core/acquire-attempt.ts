@@ -40,6 +40,12 @@ import type { Releaser } from './releaser.ts'
 
 /** A waiter polls this often per claim timeout, so that it claims a lock even without an event. */
 const POLLS_PER_CLAIM_TIMEOUT = 3
+/** A caller that loses its place doubles its claim timeout up to this, so that it cannot starve. */
+const MAX_CLAIM_TIMEOUT_MS = 6000
+/** A client with more requests than this polls less often, which bounds the cost of idle waiters. */
+const MANY_REQUESTS = 1000
+/** The poll interval of such a client. Must stay below the default claim timeout. */
+const RELAXED_POLL_INTERVAL_MS = 1000
 
 export interface AttemptDeps {
   readonly timing: Timing
@@ -57,7 +63,7 @@ export interface AttemptDeps {
 
 /**
  * - `granted`: the lock is held.
- * - `expired`: the request or its grant expired, for example while this process was paused.
+ * - `expired`: the request was passed over, or it or its grant expired, as after a pause.
  * - `not-found`: the server lost the request before its expiry, which suggests a data loss.
  * - `no-reply`: a copy of the `acquire` failed or timed out. `cancelled` resolves when the server has
  *   confirmed the cancellation, or the request must have expired.
@@ -71,7 +77,6 @@ export class AcquireAttempt implements Renewable {
   readonly ref: RequestRef
   readonly priority = 'background'
   readonly ttlMs: number
-  readonly intervalMs: number
   /** When to check whether the caller should give up on an unresponsive server. */
   deadline: number = Infinity
   /** Rejects with the error for the caller. */
@@ -81,6 +86,7 @@ export class AcquireAttempt implements Renewable {
   readonly #acquisition: Acquisition
   /** See `Grant.secret`. */
   readonly #secret: string
+  readonly #claimTimeoutMs: number
   readonly #request: LockRequest
   readonly #call: Call
   readonly #unroutedEventsAtStart: number
@@ -108,7 +114,9 @@ export class AcquireAttempt implements Renewable {
     const ownerToken = isDetached ? deriveOwnerToken(queueName, this.#secret) : this.#secret
     this.ref = { name: queueName, ownerToken }
     this.ttlMs = ttlMs
-    this.intervalMs = Math.min(deps.claimTimeoutMs, ttlMs) / POLLS_PER_CLAIM_TIMEOUT
+    const maxMs = Math.max(deps.claimTimeoutMs, Math.min(MAX_CLAIM_TIMEOUT_MS, deps.waiterTtlMs))
+    const doubledMs = deps.claimTimeoutMs * 2 ** acquisition.lostPlaceCount
+    this.#claimTimeoutMs = Math.min(doubledMs, maxMs, ttlMs)
     this.outcome = new Promise((resolve, reject) => {
       this.#resolve = resolve
       this.#reject = reject
@@ -148,13 +156,19 @@ export class AcquireAttempt implements Renewable {
     acquisition.recordSubmitted(this.#call)
   }
 
+  get intervalMs(): number {
+    const intervalMs = this.#claimTimeoutMs / POLLS_PER_CLAIM_TIMEOUT
+    if (this.#deps.renewer.size <= MANY_REQUESTS) return intervalMs
+    return Math.max(intervalMs, Math.min(2 * intervalMs, RELAXED_POLL_INTERVAL_MS))
+  }
+
   #createRequest(metadata: string): LockRequest {
     const { weight, capacity, ttlMs, renewalTtlMs, waitMs } = this.#acquisition.options
     const { waiterTtlMs, isBackendLocal } = this.#deps
     const { name, ownerToken } = this.ref
     const blocking = waitMs > 0
     if (!isBackendLocal) {
-      const claimTimeoutMs = Math.min(this.#deps.claimTimeoutMs, ttlMs)
+      const claimTimeoutMs = this.#claimTimeoutMs
       return {
         name,
         ownerToken,
@@ -195,8 +209,8 @@ export class AcquireAttempt implements Renewable {
     const { name, capacity, trace } = this.#acquisition.options
     if (result.status === 'not-found') {
       if (result.forceReleased) return this.#reject(new ForceReleasedError(name))
-      const mayBeDataLoss = wasInOutage || this.#deps.timing.clock.now() < this.#queuedUntil
-      return this.#resolve({ type: mayBeDataLoss ? 'not-found' : 'expired' })
+      const isUnexpected = wasInOutage || this.#deps.timing.clock.now() < this.#queuedUntil
+      return this.#resolve({ type: isUnexpected && !result.passedOver ? 'not-found' : 'expired' })
     }
     if (result.reason === 'capacity-mismatch')
       return this.#reject(new CapacityMismatchError(name, capacity, result.capacity ?? capacity))
@@ -245,7 +259,8 @@ export class AcquireAttempt implements Renewable {
     const { fencingToken, ahead, ttlMs, retryAfterMs } = result
     const renewAt = Math.min(sentAt + this.intervalMs, timing.clock.now() + retryAfterMs)
     this.#queuedUntil = sentAt + Math.min(this.#request.waiterTtlMs, ttlMs)
-    this.deadline = this.#queuedUntil + requestTimeoutMs
+    // The caller outlasts an outage equally long on every backend, even if its request does not.
+    this.deadline = sentAt + this.#request.waiterTtlMs + requestTimeoutMs
     if (this.#state === 'waiting' && fencingToken === this.#acquisition.fencingToken) {
       renewer.schedule(this.#renewal, renewAt)
     } else {
@@ -265,8 +280,10 @@ export class AcquireAttempt implements Renewable {
     const { timing, leaseDeps } = this.#deps
     const { options } = this.#acquisition
     const now = timing.clock.now()
-    // Renew before returning the lease if the `acquire` has used up most of it.
-    if (this.#state === 'sending' && options.waitMs > 0 && now - sentAt > this.ttlMs / 2) {
+    // Renew before returning the lease if less than half of it is left: the `acquire` was slow, or
+    // it was resent and has found a promoted waiter.
+    const remainingMs = Math.min(this.ttlMs, result.ttlMs) - (now - sentAt)
+    if (this.#state === 'sending' && options.waitMs > 0 && remainingMs < this.ttlMs / 2) {
       this.#handleQueued({ ...result, status: 'waiting', ahead: 0, retryAfterMs: 0 }, sentAt)
       return this.handleEvent('request-changed')
     }

@@ -57,6 +57,7 @@ export async function acquire(
         void outcome.lease.release()
       }
       if (outcome.type === 'not-found') await acquisition.awaitGracePeriod()
+      else acquisition.lostPlaceCount += 1
       acquisition.checkAfterExpiry()
     }
   } catch (error) {

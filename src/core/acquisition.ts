@@ -76,6 +76,8 @@ export class Acquisition implements Waiter, Closable {
   fencingToken = 0
   /** Whether another holder may have come first. */
   waited = false
+  /** How often its request or its grant has expired. */
+  lostPlaceCount = 0
   /** Ends the current step when the caller aborts or the client is closed. */
   onCancel: ((error: unknown) => void) | undefined
 

@@ -99,6 +99,11 @@ export class LeaseRenewer {
     return this.#unroutedEventCount
   }
 
+  /** The number of holders and waiters. */
+  get size(): number {
+    return this.#entries.size
+  }
+
   /** Starts to renew a request, for the first time at `renewAt`. */
   add(request: Renewable, fencingToken: number, renewAt: number): RenewalEntry {
     const entry: RenewalEntry = {

@@ -61,8 +61,8 @@ export interface WaitOptions {
    * - `0`: waits only for the server's reply, and fails if the lock is busy. See also
    *   `tryAcquire()`.
    *
-   * @defaultValue no limit for a busy lock, but 5 s for an unavailable server. For a caller that
-   *   is already queued, the 5 s start when its position expires: after two minutes, or 6 s on etcd
+   * @defaultValue no limit for a busy lock, but 5 s for an unavailable server. A caller that is
+   *   already queued outlasts two minutes of outage
    */
   readonly wait?: Duration | undefined
   /**

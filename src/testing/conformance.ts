@@ -8,6 +8,7 @@ import { checkFunction, checkOptionsObject } from '../util/validate.ts'
 import { inspectTests } from './conformance/inspect.ts'
 import { acquireTests } from './conformance/acquire.ts'
 import { batchTests } from './conformance/batches.ts'
+import { claimTimeoutTests } from './conformance/claim-timeout.ts'
 import { detachedTests } from './conformance/detached.ts'
 import { releaseTests } from './conformance/release.ts'
 import { renewTests } from './conformance/renew.ts'
@@ -65,6 +66,7 @@ export function conformance(
   const testCases = {
     ...acquireTests,
     ...renewTests,
+    ...claimTimeoutTests,
     ...releaseTests,
     ...detachedTests,
     ...eventTests,

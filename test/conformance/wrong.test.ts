@@ -78,6 +78,18 @@ const caught: [Mistake | Blunder, string][] = [
     'a late join takes a place',
     'a tombstone blocks a later acquire, even if the request never existed',
   ],
+  [
+    'a promoted waiter ignores its claim timeout',
+    'a promoted waiter expires after its claim timeout, and not before',
+  ],
+  [
+    'silent waiters are promoted one after another',
+    'silent waiters block the queue for one claim timeout in total',
+  ],
+  [
+    'a roll call removes waiters that have answered',
+    'waiters that renew within their claim timeout keep their order',
+  ],
   ['nobody hears that it holds', 'a waiter is notified of its grant when the holder releases'],
   [
     'hints name the ticket of another',

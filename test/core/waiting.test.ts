@@ -39,7 +39,7 @@ test('a hint that comes while a renewal is on its way makes the waiter ask again
   })
   const first = await other.locks.acquire('a')
   const waiting = outcomeOf(locks.acquire('a'))
-  await time.advance(2100)
+  await time.advance(600)
   await first.release()
   await time.advance(300)
   expect(waiting.settled).toBe(false)
@@ -49,12 +49,12 @@ test('a hint that comes while a renewal is on its way makes the waiter ask again
 
 test('the first waiter holds as soon as the lease of a dead holder has ended', async () => {
   const { time, other, locks } = world()
-  // Not a multiple of 2 s: a waiter that was told no end asks that often, too.
-  await other.locks.acquire('a', { ttl: '9s' })
+  // Not a multiple of the poll interval, because a routine poll would then find the expiry too.
+  await other.locks.acquire('a', { ttl: '9.2s' })
   const waiting = outcomeOf(locks.acquire('a'))
   await time.advance(1000)
   other.runtime.kill()
-  await time.advance(7999)
+  await time.advance(8199)
   expect(waiting.settled).toBe(false)
   await time.advance(20)
   expect(waiting.value?.state).toBe('held')
@@ -105,9 +105,9 @@ test('a waiter hears at once of what time will not mend, and of what may pass wh
   }
 })
 
-// etcd keeps a waiter for 6 s, and the other servers for two minutes.
-test.each([6000, 120_000])(
-  'without `wait`, a waiter tolerates an outage until 5 s after its TTL of %i ms',
+// etcd keeps a waiter for 3 s, and the other servers for two minutes.
+test.each([3000, 120_000])(
+  'without `wait`, a waiter outlasts two minutes of outage, if the server keeps it for %i ms',
   async (waiterTtlMs) => {
     warnings()
     const { time, locks, other } = world({
@@ -121,7 +121,7 @@ test.each([6000, 120_000])(
     await other.locks.acquire('a', { ttl: '10m' })
     const byDefault = outcomeOf(locks.acquire('a'))
     const withWait = outcomeOf(locks.acquire('a', { wait: '5m' }))
-    await time.advance(waiterTtlMs + 4900)
+    await time.advance(124_900)
     expect(byDefault.error).toBeUndefined()
     await time.advance(200)
     expect(byDefault.error).toMatchObject({ code: 'UNAVAILABLE' })

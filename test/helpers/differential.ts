@@ -226,7 +226,8 @@ class Pair {
     at: ClockReading,
   ): Promise<void> {
     const asked = Promise.all(this.#subject.backends[process]!.execute<Command>(commands))
-    for (const name of new Set(commands.map(getQueueName))) this.#prune(name, at)
+    for (const [name, [first]] of Map.groupBy(commands, getQueueName))
+      this.#prune(name, at, first?.op === 'acquire' && !first.request.blocking)
     const expected = commands.map((command) => this.#expect(command, process, at))
     for (const [index, answer] of (await asked).entries()) {
       assertSame(answer, expected[index], commands[index]!)
@@ -248,8 +249,10 @@ class Pair {
   }
 
   /** Prunes expired requests, as a server does whenever it receives a command for the name. */
-  #prune(name: string, at: ClockReading): void {
-    this.#tables.get(name)!.release({ name, ownerToken: 'nobody' }, at)
+  #prune(name: string, at: ClockReading, isTry: boolean): void {
+    const table = this.#tables.get(name)!
+    if (this.#subject.isLog) table.release({ name, ownerToken: 'nobody' }, at)
+    else table.pruneAll(at, isTry)
   }
 
   #disturb(isWhole: boolean, at: ClockReading): void {
@@ -296,7 +299,9 @@ class Pair {
       const weight = Math.min(each.terms.weight, each.terms.capacity)
       // Only a backend that detects process exit treats a detached request differently.
       const { detached, ...ordinaryTerms } = each.terms
-      const requestTerms = this.#subject.isLog ? each.terms : ordinaryTerms
+      // Such a backend also has no roll call.
+      const { claimTimeoutMs, ...localTerms } = each.terms
+      const requestTerms = this.#subject.isLog ? localTerms : ordinaryTerms
       return { op: 'acquire', request: { ...requestTerms, weight, ...own } }
     }
     // Prefer an existing request of any process, because random tokens would rarely match one.
@@ -479,7 +484,7 @@ export function survivesWrongClocks(open: () => Promise<Subject> | Subject): voi
     },
   )
 
-  test('waiters that died with their holder cost the next one a turn, and not one each', async () => {
+  test('waiters that died with their holder do not delay the next one', async () => {
     const { backends, setClock, end } = await open()
     const [backend] = backends as [Backend]
     onTestFinished(async () => {
@@ -504,6 +509,6 @@ export function survivesWrongClocks(open: () => Promise<Subject> | Subject): voi
       await setClock(START_MS + ms, START_MS + ms, START_MS + ms)
       if ((await renew({ name: 'dead', ownerToken: 'alive' }, 30_000)).status === 'held') held = ms
     }
-    expect(held).toBe(36_000)
+    expect(held).toBe(30_000)
   })
 }

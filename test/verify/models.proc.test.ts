@@ -8,7 +8,7 @@ const isMissing =
   spawnSync('java', ['-version']).error !== undefined || !existsSync('verify/model/tlc')
 
 // The model of several Redis servers takes minutes, so only `npm run model` runs it.
-test.skipIf(isMissing).each(['queue', 'handover', 'recovery', 'register', 'segments'])(
+test.skipIf(isMissing).each(['queue', 'handover', 'rollcall', 'recovery', 'register', 'segments'])(
   '%s: nothing breaks with all rules, and something breaks without any one of them',
   async (model) => {
     const { stdout } = await promisify(execFile)(process.execPath, [

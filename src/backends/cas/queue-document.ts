@@ -225,7 +225,7 @@ export class QueueDocument implements PollTarget {
     const batch = this.#pending.splice(0)
     this.#needsRefresh = false
     try {
-      await this.#applyBatch(batch, this.#beginWriteFromCache(batch) ?? (await this.#read()))
+      await this.#applyBatch(batch, this.#beginWriteFromCache(batch) ?? (await this.#read(batch)))
     } catch (error) {
       if (error instanceof InterruptedBatchError) return this.#requeue(batch)
       // The commands may or may not have been applied, so retrying is up to their callers. A failed
@@ -271,7 +271,7 @@ export class QueueDocument implements PollTarget {
       copy.source !== 'consistent-read' &&
       batch.some(({ command }, index) => this.#isFinal(command, results[index]))
     if (needsConsistentRead && !this.#isClosed)
-      return this.#applyBatch(batch, await this.#read({ isConsistent: true }))
+      return this.#applyBatch(batch, await this.#read(batch, { isConsistent: true }))
     const markUnconfirmed = (error: unknown): never => {
       if (!(error instanceof BackendError) || error.code === 'UNAVAILABLE')
         this.#interruptedWriteVersion = copy.version
@@ -335,7 +335,10 @@ export class QueueDocument implements PollTarget {
     )
   }
 
-  async #read({ isConsistent = false } = {}): Promise<WorkingCopy> {
+  async #read(
+    batch: readonly PendingCommand[],
+    { isConsistent = false } = {},
+  ): Promise<WorkingCopy> {
     const { store, runtime, requests } = this.#options
     const sentAt = runtime.monotonicMs()
     // Sample the client's wall clock before sending the read. A sample taken after a delayed reply
@@ -359,7 +362,11 @@ export class QueueDocument implements PollTarget {
     }
     const now = { monotonicMs: nowMs, wallMs: nowMs, clientWallMs, lagMs: this.#roundTripMs }
     const mayLag = !isConsistent && store.readConsistent !== undefined
-    return createWorkingCopy(this.#cached, now, mayLag ? 'lagging-read' : 'consistent-read')
+    const source = mayLag ? 'lagging-read' : 'consistent-read'
+    const hasTry = batch.some(
+      ({ command }) => command.op === 'acquire' && !command.request.blocking,
+    )
+    return createWorkingCopy(this.#cached, now, source, hasTry)
   }
 
   /**
@@ -625,9 +632,10 @@ function createWorkingCopy(
   cached: CachedDocument,
   now: Required<ClockReading>,
   source: ReadSource,
+  hasTry = false,
 ): WorkingCopy {
   const table = cached.stored ? LockTable.load(cached.stored.table) : new LockTable()
-  table.pruneAll(now)
+  table.pruneAll(now, hasTry)
   return { ...cached, now, table, source, toleranceMs: source === 'cache' ? now.lagMs : 0 }
 }
 
@@ -738,11 +746,13 @@ function isHolderInSummary(summary: string, fencingToken: number): boolean {
 function padTtlsForClockSkew(command: QueueCommand, ms: number): QueueCommand {
   if (command.op === 'renew') return { ...command, ttlMs: command.ttlMs + ms }
   if (command.op !== 'acquire') return command
-  const { request } = command
-  return {
-    ...command,
-    request: { ...request, ttlMs: request.ttlMs + ms, waiterTtlMs: request.waiterTtlMs + ms },
+  const { ttlMs, waiterTtlMs, claimTimeoutMs } = command.request
+  const padded = {
+    ttlMs: ttlMs + ms,
+    waiterTtlMs: waiterTtlMs + ms,
+    ...(claimTimeoutMs !== undefined && { claimTimeoutMs: claimTimeoutMs + ms }),
   }
+  return { ...command, request: { ...command.request, ...padded } }
 }
 
 function reduceReportedTtl(result: unknown, ms: number): unknown {

@@ -33,7 +33,7 @@ import type {
   Op,
   WaitingResult,
 } from '../../contract.ts'
-import { TOMBSTONE_TTL_MS } from '../../contract.ts'
+import { CLAIM_LEASE_FACTOR, TOMBSTONE_TTL_MS } from '../../contract.ts'
 import { throwUnknownCommand } from '../../util/command.ts'
 
 /** A queued request, either a holder or a waiter. Times are on the server's clock unless noted. */
@@ -43,7 +43,8 @@ export interface QueueEntry {
   fencingToken: number
   readonly weight: number
   readonly waiterTtlMs: number
-  readonly claimTimeoutMs?: number
+  /** Unset once the owner has been told that it holds the lock. */
+  claimTimeoutMs?: number | undefined
   readonly orphanGraceMs?: number
   readonly detached?: true
   readonly metadata: string | undefined
@@ -121,15 +122,15 @@ export interface ClockReading {
 const MAX_TOKEN_TIMESTAMP_MS = Date.UTC(2200, 0)
 
 /**
- * A waiter's lease is extended only after this fraction of it has elapsed. Waiters poll every few
- * seconds, so most polls leave the state unchanged.
+ * Outside a roll call, a waiter's lease is extended only after this fraction of it has elapsed, so
+ * most polls leave the state unchanged.
  */
 const WAITER_RENEWAL_FRACTION = 1 / 4
 
 /** The commands that mutate a lock table. */
 export type QueueCommand = Command<Exclude<Op, 'inspect'>>
 
-/** Marks a cancelled or force-released request, so that a delayed `acquire` cannot requeue it. */
+/** Marks a request that was removed on purpose, so that a delayed `acquire` cannot requeue it. */
 interface Tombstone {
   readonly ownerToken: string
   readonly expiresAt: number
@@ -157,6 +158,7 @@ interface QueueState {
 }
 
 const NOT_FOUND = { status: 'not-found' } as const
+const PASSED_OVER = { status: 'not-found', passedOver: true } as const
 const FORCE_RELEASED = { status: 'not-found', forceReleased: true } as const
 
 export class LockTable {
@@ -219,14 +221,15 @@ export class LockTable {
   }
 
   acquire(request: LockRequest, now: ClockReading, owner?: string): AcquireResult {
-    const queue = this.#getPrunedQueue(request.name, now)
+    const queue = this.#getPrunedQueue(request.name, now, !request.blocking)
     const existing = this.#findEntry(request)
     if (existing && queue) {
       // The request may have been promoted since, and no renewal follows for a detached lease.
       if (isDetachedHolder(existing)) this.#renewDetached(queue, existing, request.ttlMs, now)
       return createStatusResult(queue, existing, now)
     }
-    if (this.#findTombstone(request, now)) return this.#createNotFoundResult(request, now)
+    const tombstone = this.#findTombstone(request, now)
+    if (tombstone) return tombstone.isForceReleased ? FORCE_RELEASED : NOT_FOUND
     if (queue && queue.capacity !== request.capacity)
       return createRejectedResult('capacity-mismatch', queue, now)
     if (queue && !request.blocking && !canGrantImmediately(queue, request.weight))
@@ -243,8 +246,9 @@ export class LockTable {
     const queue = this.#getPrunedQueue(ref.name, now)
     const entry = this.#findEntry(ref)
     if (!queue || !entry) return this.#createNotFoundResult(ref, now)
-    if (isDetachedHolder(entry)) this.#renewDetached(queue, entry, ttlMs, now)
-    else extendLease(entry, ttlMs, now)
+    if (entry.heldAt === undefined) renewWaiter(queue, entry, now)
+    else if (entry.detached) this.#renewDetached(queue, entry, ttlMs, now)
+    else renewHolder(entry, ttlMs, now)
     return createStatusResult(queue, entry, now)
   }
 
@@ -255,6 +259,7 @@ export class LockTable {
     if (!queue || !entry) return false
     if (retainMs > 0 && entry.heldAt !== undefined) {
       entry.retained = true
+      markClaimed(entry)
       entry.owner = undefined
       startLease(entry, retainMs, now)
       entry.wallUntil = now.wallMs + retainMs
@@ -313,9 +318,13 @@ export class LockTable {
     }
   }
 
-  /** Removes all expired entries and tombstones. */
-  pruneAll(now: ClockReading): void {
-    for (const queue of this.#queues.values()) this.#prune(queue, now)
+  /**
+   * Removes all expired entries and tombstones.
+   *
+   * @param isTry - Whether a non-blocking `acquire` follows. See {@link findSilentWaiters}.
+   */
+  pruneAll(now: ClockReading, isTry = false): void {
+    for (const queue of this.#queues.values()) this.#prune(queue, now, isTry)
     this.#pruneTombstones(now)
   }
 
@@ -442,7 +451,10 @@ export class LockTable {
     this.#entriesByOwnerToken.set(entry.ownerToken, entry)
     this.hasChanged = true
     this.#promoteWaiters(queue, now)
-    if (entry.heldAt !== undefined) startLease(entry, ttlMs, now)
+    if (entry.heldAt !== undefined) {
+      markClaimed(entry)
+      startLease(entry, ttlMs, now)
+    }
     queue.earliestExpiryAt = Math.min(queue.earliestExpiryAt, entry.expiresAt)
     return entry
   }
@@ -457,7 +469,7 @@ export class LockTable {
       const next = queue.entries[queue.holderCount]
       if (!next || queue.heldWeight + next.weight > queue.capacity) return
       next.heldAt = now.monotonicMs
-      startLease(next, getClaimTimeoutMs(next), now)
+      startLease(next, getClaimLeaseMs(next), now)
       queue.earliestExpiryAt = Math.min(queue.earliestExpiryAt, next.expiresAt)
       this.hasChanged = true
       queue.holderCount += 1
@@ -472,7 +484,7 @@ export class LockTable {
    * entry loses its owner only now, so that a waiter that dies before this is still removed.
    */
   #renewDetached(queue: Queue, entry: QueueEntry, ttlMs: number, now: ClockReading): void {
-    extendLease(entry, ttlMs, now)
+    renewHolder(entry, ttlMs, now)
     this.hasDetachedLeaseChanged = true
     this.hasChanged = true
     entry.owner = undefined
@@ -521,37 +533,32 @@ export class LockTable {
     if (granted !== -1) this.newlyGrantedEntries.splice(granted, 1)
   }
 
-  #getPrunedQueue(name: string, now: ClockReading): Queue | undefined {
+  #getPrunedQueue(name: string, now: ClockReading, isTry = false): Queue | undefined {
     const queue = this.#queues.get(name)
     if (!queue) return undefined
-    this.#prune(queue, now)
+    this.#prune(queue, now, isTry)
     return queue.entries.length > 0 ? queue : undefined
   }
 
-  /**
-   * Removes expired entries and promotes waiters.
-   *
-   * If a holder expired without releasing, the waiters may have crashed with it, as in a host
-   * failure. Their leases are therefore all cut to the claim timeout at once. Otherwise each dead
-   * waiter would be promoted, and block the queue, one after another.
-   */
-  #prune(queue: Queue, now: ClockReading): void {
+  /** Removes expired entries and the waiters that have missed a roll call, and promotes waiters. */
+  #prune(queue: Queue, now: ClockReading, isTry = false): void {
     const wasSetBack = now.monotonicMs < queue.lastCommandAt
     queue.lastCommandAt = now.monotonicMs
     if (now.monotonicMs < queue.earliestExpiryAt && !wasSetBack) return
     const expired = queue.entries.filter((each) => getRemainingMs(each, now) <= 0)
-    for (const entry of expired) this.#detach(queue, entry)
+    const { dead, suspected } = findSilentWaiters(queue, expired, now, isTry)
+    for (const entry of new Set([...expired, ...dead])) {
+      this.#detach(queue, entry)
+      // If the owner is alive, the tombstone tells it that the server has not lost its data.
+      if (entry.claimTimeoutMs !== undefined) this.#addTombstone(entry.ownerToken, now, false)
+    }
     const { lagMs = 0 } = now
-    const hasHolderExpired = expired.some(
-      ({ heldAt, retained }) => heldAt !== undefined && !retained,
-    )
     for (const entry of queue.entries) {
       const remainingMs = getRemainingMs(entry, now)
-      const claimTimeoutMs =
-        hasHolderExpired && entry.heldAt === undefined ? getClaimTimeoutMs(entry) : Infinity
+      const limitMs = suspected.get(entry) ?? Infinity
       const serverRemainingMs = getServerRemainingMs(entry, now)
-      if (remainingMs > claimTimeoutMs || remainingMs > serverRemainingMs)
-        startLease(entry, Math.min(remainingMs, claimTimeoutMs), now)
+      if (remainingMs > limitMs || remainingMs > serverRemainingMs)
+        startLease(entry, Math.min(remainingMs, limitMs), now)
       else if (serverRemainingMs > remainingMs + lagMs) {
         // The server's clock was set back. Restart the lease from now, and add `lagMs`, because the
         // clock reading may be that much out of date.
@@ -593,7 +600,9 @@ export class LockTable {
   }
 
   #createNotFoundResult(ref: RequestRef, now: ClockReading): NotFoundResult {
-    return this.#findTombstone(ref, now)?.isForceReleased ? FORCE_RELEASED : NOT_FOUND
+    const tombstone = this.#findTombstone(ref, now)
+    if (!tombstone) return NOT_FOUND
+    return tombstone.isForceReleased ? FORCE_RELEASED : PASSED_OVER
   }
 
   #findTombstone({ ownerToken }: RequestRef, now: ClockReading): Tombstone | undefined {
@@ -645,24 +654,74 @@ function startLease(entry: QueueEntry, durationMs: number, now: ClockReading): v
 }
 
 /** Returns the TTL between the promotion of a waiter and its first renewal as a holder. */
-function getClaimTimeoutMs({ claimTimeoutMs, waiterTtlMs }: QueueEntry): number {
-  return claimTimeoutMs ?? waiterTtlMs
+function getClaimLeaseMs({ claimTimeoutMs, waiterTtlMs }: QueueEntry): number {
+  return claimTimeoutMs === undefined ? waiterTtlMs : claimTimeoutMs * CLAIM_LEASE_FACTOR
 }
 
-function extendLease(entry: QueueEntry, ttlMs: number, now: ClockReading): void {
-  const remainingMs = getRemainingMs(entry, now)
-  if (entry.heldAt === undefined) {
-    if (remainingMs < entry.waiterTtlMs * (1 - WAITER_RENEWAL_FRACTION))
-      startLease(entry, entry.waiterTtlMs, now)
-  } else {
-    // Renewals can arrive out of order, so never shorten a lease. Restart it in any case, because
-    // the holder measures its validity from this renewal.
-    const leaseMs = Math.max(remainingMs, ttlMs)
-    // A delayed renewal has an outdated client time, so keep the end by the client's clock as well.
-    if (entry.clientLeaseStartAt !== undefined)
-      entry.clientLeaseStartAt += Math.max(0, entry.leaseMs - leaseMs)
-    startLease(entry, leaseMs, now)
+/** An entry of a local backend never has the field, so that it equals its copy from the log. */
+function markClaimed(entry: QueueEntry): void {
+  if (entry.claimTimeoutMs !== undefined) entry.claimTimeoutMs = undefined
+}
+
+function getLeaseAgeMs({ expiresAt, leaseMs }: QueueEntry, now: ClockReading): number {
+  return now.monotonicMs - (expiresAt - leaseMs)
+}
+
+/** Whether a holder may expire within the claim timeout of this waiter. */
+function isInRollCall(queue: Queue, { claimTimeoutMs }: QueueEntry, now: ClockReading): boolean {
+  return claimTimeoutMs !== undefined && getMinHolderRemainingMs(queue, now) <= claimTimeoutMs
+}
+
+/**
+ * Evaluates the roll call if a holder has expired. A waiter is silent if its lease was last
+ * restarted at least a claim timeout ago.
+ *
+ * @param isTry - Whether the caller cannot wait for a second roll call.
+ * @returns The silent waiters. Those that had a fair chance to answer are `dead`. The others are
+ *   `suspected`, and get the given time to renew: the roll call was shorter than their claim
+ *   timeout, or no waiter has answered, so the server may have been unreachable.
+ */
+function findSilentWaiters(
+  queue: Queue,
+  expired: readonly QueueEntry[],
+  now: ClockReading,
+  isTry: boolean,
+): { readonly dead: readonly QueueEntry[]; readonly suspected: ReadonlyMap<QueueEntry, number> } {
+  let rollCallMs = -Infinity
+  for (const entry of expired) {
+    // Count from the grant, because a client's clock may have restarted the lease just now. Only a
+    // retention can have shortened it.
+    if (entry.retained) rollCallMs = Math.max(rollCallMs, getLeaseAgeMs(entry, now))
+    else rollCallMs = Math.max(rollCallMs, now.monotonicMs - (entry.heldAt ?? Infinity))
   }
+  const suspected = new Map<QueueEntry, number>()
+  let wasReachable = isTry
+  for (const waiter of rollCallMs === -Infinity ? [] : queue.entries.slice(queue.holderCount)) {
+    const { claimTimeoutMs } = waiter
+    if (claimTimeoutMs === undefined) continue
+    if (getLeaseAgeMs(waiter, now) < claimTimeoutMs) wasReachable = true
+    else suspected.set(waiter, claimTimeoutMs)
+  }
+  const dead = [...suspected].flatMap(([waiter, claimTimeoutMs]) =>
+    wasReachable && claimTimeoutMs <= rollCallMs ? [waiter] : [],
+  )
+  return { dead, suspected }
+}
+
+function renewWaiter(queue: Queue, entry: QueueEntry, now: ClockReading): void {
+  const isDue = getRemainingMs(entry, now) < entry.waiterTtlMs * (1 - WAITER_RENEWAL_FRACTION)
+  if (isDue || isInRollCall(queue, entry, now)) startLease(entry, entry.waiterTtlMs, now)
+}
+
+function renewHolder(entry: QueueEntry, ttlMs: number, now: ClockReading): void {
+  markClaimed(entry)
+  // Renewals can arrive out of order, so never shorten a lease. Restart it in any case, because the
+  // holder measures its validity from this renewal.
+  const leaseMs = Math.max(getRemainingMs(entry, now), ttlMs)
+  // A delayed renewal has an outdated client time, so keep the end by the client's clock as well.
+  if (entry.clientLeaseStartAt !== undefined)
+    entry.clientLeaseStartAt += Math.max(0, entry.leaseMs - leaseMs)
+  startLease(entry, leaseMs, now)
 }
 
 function canGrantImmediately(queue: Queue, weight: number): boolean {
@@ -678,8 +737,10 @@ function createStatusResult(
   const ttlMs = getRemainingMs(entry, now)
   if (entry.heldAt !== undefined) return { status: 'held', fencingToken, ttlMs }
   const ahead = findPosition(queue, fencingToken)
-  // Only the first waiter polls when the earliest holder expires, which avoids a thundering herd.
-  const retryAfterMs = ahead === queue.holderCount ? getMinHolderRemainingMs(queue, now) : ttlMs
+  // The first waiter polls when the earliest holder expires. It may be dead, so in a roll call the
+  // others do too.
+  const awaitsExpiry = ahead === queue.holderCount || isInRollCall(queue, entry, now)
+  const retryAfterMs = awaitsExpiry ? getMinHolderRemainingMs(queue, now) : ttlMs
   return { status: 'waiting', fencingToken, ttlMs, ahead, retryAfterMs }
 }
 

@@ -19,7 +19,7 @@ type StatusReply =
       capacity: Numeric,
       holderMetadata: string,
     ]
-  | readonly ['not-found', forceReleased: Numeric]
+  | readonly ['not-found', forceReleased: Numeric, passedOver?: Numeric]
 
 /** Decodes the server's reply to a command into the command's result. */
 export function decodeCommandReply(command: Command, rawReply: unknown): unknown {
@@ -63,8 +63,9 @@ function decodeStatus(rawReply: unknown): AcquireResult {
       }
     }
     case 'not-found':
-      return decodeBoolean(reply[1])
-        ? { status: 'not-found', forceReleased: true }
+      if (decodeBoolean(reply[1])) return { status: 'not-found', forceReleased: true }
+      return decodeBoolean(reply[2])
+        ? { status: 'not-found', passedOver: true }
         : { status: 'not-found' }
     default:
       throw createUnknownReplyError(reply)

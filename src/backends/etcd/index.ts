@@ -31,6 +31,7 @@ import { Queues } from './queues.ts'
 import { toOwnerId } from './records.ts'
 import type { MessageInit } from './rpc.ts'
 import type { EtcdOptions } from './url.ts'
+import { ETCD_CLAIM_TIMEOUT_MS } from './url.ts'
 
 export { EtcdClient } from './client.ts'
 
@@ -44,6 +45,7 @@ const LIST_PAGE_SIZE = 100
 
 export class EtcdBackend implements Backend {
   readonly kind = 'etcd'
+  readonly claimTimeoutMs: number = ETCD_CLAIM_TIMEOUT_MS
 
   readonly #client: EtcdClient
   readonly #layout: KeyLayout

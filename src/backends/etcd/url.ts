@@ -122,3 +122,9 @@ function createTlsOptionsReader(
   }
   return read
 }
+
+/**
+ * The TTL of a waiter's etcd lease. These leases expire concurrently, so etcd needs no roll call. A
+ * shorter one would not outlast a leader election, and each poll costs a keep-alive and a read.
+ */
+export const ETCD_CLAIM_TIMEOUT_MS = 3000

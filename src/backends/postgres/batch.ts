@@ -211,7 +211,7 @@ function toCommandJson(command: Command, channel: string): CommandJson {
         capacity,
         ttlMs,
         waiterTtlMs,
-        claimTimeoutMs = waiterTtlMs,
+        claimTimeoutMs = 0,
         blocking,
         metadata,
       } = command.request

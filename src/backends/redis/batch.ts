@@ -100,7 +100,7 @@ export class BatchSender {
           weight,
           capacity,
           waiterTtlMs,
-          claimTimeoutMs = waiterTtlMs,
+          claimTimeoutMs = 0,
           blocking,
           metadata,
         } = command.request

@@ -191,6 +191,9 @@ test('the table answers and stands as the plain model does, whatever is asked in
       run(all, (table, now, answer, each, fencingToken) => {
         expect(answer).toEqual(apply(model, each, now, fencingToken))
         expect(table.list([''], now)).toEqual(model.view('', now))
+        // The table also prunes the abandoned queues of other names, which starts their tombstones.
+        for (const name of ['a', 'b'])
+          if (!table.getQueue(name)) model.release({ name, ownerToken: 'unknown' }, now)
       })
     }),
     { numRuns: 500 },

@@ -13,7 +13,7 @@ import type {
   RenewResult,
   AcquireResult,
 } from '../../../src/contract.ts'
-import { TOMBSTONE_TTL_MS } from '../../../src/contract.ts'
+import { CLAIM_LEASE_FACTOR, TOMBSTONE_TTL_MS } from '../../../src/contract.ts'
 import type { ClockReading } from '../../../src/backends/engine/lock-table.ts'
 
 export interface Row extends LockRequest {
@@ -22,6 +22,10 @@ export interface Row extends LockRequest {
   weight: number
   metadata?: string
   until: number
+  /** When its lease was last started. */
+  startedAt: number
+  /** Whether it has waited, and its owner has not been told of a grant since. */
+  isUnclaimed: boolean
   heldAt: number | undefined
   retained: boolean
   dead: boolean
@@ -55,6 +59,9 @@ export type Mistake =
   | 'the owner of an evicted entry is not told'
   | 'an evicted entry joins again'
   | 'a late join takes a place'
+  | 'a promoted waiter ignores its claim timeout'
+  | 'silent waiters are promoted one after another'
+  | 'a roll call removes waiters that have answered'
 
 export class Model {
   readonly #mistake: Mistake | undefined
@@ -72,10 +79,12 @@ export class Model {
   }
 
   acquire(request: LockRequest, now: ClockReading): AcquireResult {
-    this.#prune(request.name, now)
+    this.#prune(request.name, now, !request.blocking)
     const known = this.#find(request)
-    if (known?.detached && this.#holds(known))
+    if (known?.detached && this.#holds(known)) {
       known.until = Math.max(known.until, now.monotonicMs + request.ttlMs)
+      known.isUnclaimed = false
+    }
     if (known && !this.#hasMistake('a repeated join adds an entry'))
       return this.#createStatusResult(known, now)
     const back =
@@ -86,7 +95,7 @@ export class Model {
       tombstone?.isForceReleased ? 'an evicted entry joins again' : 'a late join takes a place',
     )
     if (tombstone && tombstone.until > now.monotonicMs && !ignoresTombstone)
-      return this.#createNotFoundResult(request, now)
+      return this.#createNotFoundResult(request, now, { status: 'not-found' })
     const rows = this.#queue(request.name)
     const others = this.#hasMistake('capacities are compared with the dead')
       ? this.#rows.filter(({ name }) => name === request.name)
@@ -99,6 +108,8 @@ export class Model {
       fencingToken: this.#nextFencingToken(rows, now),
       enqueuedAt: now.monotonicMs,
       until: 0,
+      startedAt: now.monotonicMs,
+      isUnclaimed: true,
       heldAt: undefined,
       retained: false,
       dead: false,
@@ -120,6 +131,7 @@ export class Model {
     this.#lastFencingToken = Math.max(this.#lastFencingToken, row.fencingToken)
     row.until = now.monotonicMs + (holds ? request.ttlMs : request.waiterTtlMs)
     if (holds) row.heldAt = now.monotonicMs
+    row.isUnclaimed = !holds
     this.#grant(now)
     if (!holds && !request.blocking)
       return { ...this.#createRejectedResult(rows, now), reason: 'busy' }
@@ -134,14 +146,17 @@ export class Model {
     )
       this.#revive(ref, now)
     const row = this.#find(ref)
-    if (!row) return this.#createNotFoundResult(ref, now)
+    if (!row) return this.#createNotFoundResult(ref, now, { status: 'not-found', passedOver: true })
+    if (this.#holds(row)) row.isUnclaimed = false
     const most = this.#hasMistake('a waiter is kept like a holder') ? ttlMs : row.waiterTtlMs
     let granted = this.#holds(row) ? ttlMs : most
     if (this.#hasMistake('a renewal cannot lengthen')) granted = Math.min(granted, row.ttlMs)
     const until = now.monotonicMs + granted
-    // A waiter's renewal has no effect while at least three quarters of its lease remain.
-    if (!this.#holds(row) && row.until >= now.monotonicMs + 0.75 * granted)
+    // Outside a roll call, a waiter's renewal has no effect while three quarters of its lease remain.
+    const isFresh = row.until >= now.monotonicMs + 0.75 * granted
+    if (!this.#holds(row) && isFresh && !this.#isInRollCall(row, now))
       return this.#createStatusResult(row, now)
+    row.startedAt = now.monotonicMs
     row.until = this.#hasMistake('a renewal shortens') ? until : Math.max(row.until, until)
     if (this.#hasMistake('renewals add up')) row.until += granted
     return this.#createStatusResult(row, now)
@@ -160,6 +175,8 @@ export class Model {
         ? Math.min(until, row.until)
         : until
       row.retained = true
+      row.isUnclaimed = false
+      row.startedAt = now.monotonicMs
     } else {
       row.dead = true
     }
@@ -242,26 +259,57 @@ export class Model {
     for (const row of this.#rows) {
       if (row.dead || row.heldAt !== undefined || !this.#holds(row)) continue
       row.heldAt = now.monotonicMs
-      row.until = now.monotonicMs + getClaimTimeoutMs(row)
+      const { claimTimeoutMs, waiterTtlMs } = row
+      const hasClaimTimeout =
+        claimTimeoutMs !== undefined &&
+        !this.#hasMistake('a promoted waiter ignores its claim timeout')
+      row.until =
+        now.monotonicMs + (hasClaimTimeout ? claimTimeoutMs * CLAIM_LEASE_FACTOR : waiterTtlMs)
     }
   }
 
   /** Removes the expired entries of one queue. A command never prunes other queues. */
-  #prune(name: string, now: ClockReading): void {
+  #prune(name: string, now: ClockReading, isTry = false): void {
     if (this.#hasMistake('nothing lapses')) return
-    let hasHolderExpired = false
-    for (const row of this.#queue(name)) {
+    const rows = this.#queue(name)
+    for (const row of rows) {
       const until = this.#hasMistake('everything lapses early')
         ? (row.until + row.enqueuedAt) / 2
         : row.until
       if (until <= now.monotonicMs) row.dead = true
-      hasHolderExpired ||= row.dead && row.heldAt !== undefined && !row.retained
     }
-    if (hasHolderExpired)
-      for (const row of this.#queue(name))
-        if (row.heldAt === undefined)
-          row.until = Math.min(row.until, now.monotonicMs + getClaimTimeoutMs(row))
+    if (!this.#hasMistake('silent waiters are promoted one after another'))
+      this.#endRollCall(rows, now.monotonicMs, isTry)
+    for (const row of rows)
+      if (row.dead && row.isUnclaimed && row.claimTimeoutMs !== undefined)
+        this.#addTombstone(row.ownerToken, now, false)
     this.#grant(now)
+  }
+
+  #endRollCall(rows: readonly Row[], nowMs: number, isTry: boolean): void {
+    const starts = rows.flatMap(({ dead, heldAt, retained, startedAt }) =>
+      dead && heldAt !== undefined ? [retained ? startedAt : heldAt] : [],
+    )
+    if (starts.length === 0) return
+    const waiters = rows.filter(
+      (row) => row.heldAt === undefined && row.claimTimeoutMs !== undefined,
+    )
+    const silent = waiters.filter(
+      (row) =>
+        row.startedAt <= nowMs - row.claimTimeoutMs! ||
+        this.#hasMistake('a roll call removes waiters that have answered'),
+    )
+    const wasReachable = isTry || waiters.some((row) => row.startedAt > nowMs - row.claimTimeoutMs!)
+    for (const row of silent) {
+      const claimTimeoutMs = row.claimTimeoutMs!
+      if (wasReachable && Math.min(...starts) <= nowMs - claimTimeoutMs) row.dead = true
+      else if (row.until > nowMs + claimTimeoutMs)
+        Object.assign(row, { startedAt: nowMs, until: nowMs + claimTimeoutMs })
+    }
+  }
+
+  #isInRollCall({ name, claimTimeoutMs = -Infinity }: Row, now: ClockReading): boolean {
+    return this.#firstEnd(this.#queue(name)) <= now.monotonicMs + claimTimeoutMs
   }
 
   #find(ref: RequestRef): Row | undefined {
@@ -305,7 +353,8 @@ export class Model {
       fencingToken,
       ttlMs,
       ahead,
-      retryAfterMs: first ? this.#firstEnd(rows) - now.monotonicMs : ttlMs,
+      retryAfterMs:
+        first || this.#isInRollCall(row, now) ? this.#firstEnd(rows) - now.monotonicMs : ttlMs,
     }
   }
 
@@ -323,12 +372,17 @@ export class Model {
     return Math.min(...rows.filter((row) => this.#holds(row)).map(({ until }) => until))
   }
 
-  #createNotFoundResult({ ownerToken }: RequestRef, now: ClockReading): NotFoundResult {
+  /** @param ifTombstoned - The result for a tombstone that is not from a force release. */
+  #createNotFoundResult(
+    { ownerToken }: RequestRef,
+    now: ClockReading,
+    ifTombstoned: NotFoundResult,
+  ): NotFoundResult {
     const { until = 0, isForceReleased = false } = this.#tombstones.get(ownerToken) ?? {}
-    const forceReleased = isForceReleased && until > now.monotonicMs
-    return forceReleased && !this.#hasMistake('the owner of an evicted entry is not told')
-      ? { status: 'not-found', forceReleased: forceReleased }
-      : { status: 'not-found' }
+    if (until <= now.monotonicMs) return { status: 'not-found' }
+    return isForceReleased && !this.#hasMistake('the owner of an evicted entry is not told')
+      ? { status: 'not-found', forceReleased: true }
+      : ifTombstoned
   }
 
   #addTombstone(id: string, now: ClockReading, isForceReleased: boolean): void {
@@ -338,11 +392,6 @@ export class Model {
   #hasMistake(mistake: Mistake): boolean {
     return this.#mistake === mistake
   }
-}
-
-/** Returns the TTL between the promotion of a waiter and its first renewal as a holder. */
-function getClaimTimeoutMs({ claimTimeoutMs, waiterTtlMs }: LockRequest): number {
-  return claimTimeoutMs ?? waiterTtlMs
 }
 
 function view(row: Row, nowMs: number, holds: boolean): RequestSnapshot {

@@ -59,7 +59,7 @@ function backendWith(
   const settle = async (command: Command): Promise<unknown> => {
     const now = readClocks()
     const outcome = apply(command, now)
-    announce(now)
+    announce()
     if (
       command.op === 'acquire' &&
       typeof outcome === 'object' &&
@@ -101,10 +101,10 @@ function backendWith(
 
   const emit = (event: BackendEvent): void => listeners.forEach((listener) => listener(event))
 
-  const announce = (now: ClockReading): void => {
+  const announce = (): void => {
     if (hasBug('nobody hears that it holds')) return
     for (const ref of waiting.values()) {
-      if (model.renew(ref, 0, now).status !== 'held') continue
+      if (!model.standing(ref.name).holders.includes(ref.fencingToken)) continue
       waiting.delete(ref.ownerToken)
       emit({
         type: 'request-changed',

@@ -1,0 +1,66 @@
+/** Conformance tests for `claimTimeoutMs`: what crashed waiters cost, and what live ones keep. */
+import assert from 'node:assert/strict'
+import type { AcceptedRequest, Harness, RequestOverrides, TestCases } from './harness.ts'
+
+export const claimTimeoutTests: TestCases = {
+  'a promoted waiter expires after its claim timeout, and not before': async (harness) => {
+    const holder = await harness.acquireExpectingHeld()
+    await harness.acquireExpectingWaiting(getWaiterOverrides(harness))
+    await harness.release(holder)
+    await harness.advanceByTtls(0.6)
+    await harness.acquireExpectingRejected()
+    await harness.advanceByTtls(0.85)
+    await harness.acquireExpectingHeld()
+  },
+  'silent waiters block the queue for one claim timeout in total': async (harness) => {
+    const holder = await harness.acquireExpectingHeld()
+    const [silent] = await addWaiters(harness, 4)
+    const [live] = await addWaiters(harness, 1)
+    await harness.release(holder)
+    await renewRepeatedly(harness, [live!], 3, 0.5)
+    await harness.renewExpectingStatus(live!, 'held')
+    await harness.renewExpectingStatus(silent!, 'not-found')
+  },
+  'waiters that renew within their claim timeout keep their order': async (harness) => {
+    const holder = await harness.acquireExpectingHeld()
+    await addWaiters(harness, 1)
+    const live = await addWaiters(harness, 3)
+    await harness.release(holder)
+    await renewRepeatedly(harness, live, 3, 0.6)
+    assert.deepEqual(
+      (await harness.inspect())?.waiters.map(({ fencingToken }) => fencingToken),
+      live.slice(1).map(({ fencingToken }) => fencingToken),
+      'the waiters that have renewed must stay in the queue',
+    )
+  },
+  'a try is not refused because of waiters that crashed with the holder': async (harness) => {
+    await harness.acquireExpectingHeld()
+    await addWaiters(harness, 3)
+    await harness.advanceByTtls(1.45)
+    await harness.acquireExpectingHeld({ blocking: false })
+  },
+}
+
+/** The claim timeout is one TTL of the harness, and much shorter than the request's other times. */
+function getWaiterOverrides({ ttlMs }: Harness): RequestOverrides {
+  return { claimTimeoutMs: ttlMs, waiterTtlMs: 20 * ttlMs }
+}
+
+async function addWaiters(harness: Harness, count: number): Promise<AcceptedRequest[]> {
+  const waiters: AcceptedRequest[] = []
+  while (waiters.length < count)
+    waiters.push(await harness.acquireExpectingWaiting(getWaiterOverrides(harness)))
+  return waiters
+}
+
+async function renewRepeatedly(
+  harness: Harness,
+  requests: readonly AcceptedRequest[],
+  count: number,
+  intervalTtls: number,
+): Promise<void> {
+  for (let round = 0; round < count; round += 1) {
+    await harness.advanceByTtls(intervalTtls)
+    for (const request of requests) await harness.renew(request)
+  }
+}
