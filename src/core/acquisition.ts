@@ -383,11 +383,14 @@ export class Acquisition implements Waiter, Closable {
    * server. Each caller thus has only one command pending, however long an outage lasts.
    */
   async backOff(cancelled: Promise<void>): Promise<void> {
-    const { log, timing } = this.#deps
+    const { dispatcher, log, timing } = this.#deps
+    const name = this.options.queueName
+    const cause = this.#outage?.cause
     // A server whose memory is full confirms the cancellation at once, and rejects the next attempt.
     const backoffMs = withJitter(getBackoffMs(this.#retryCount++), timing.runtime.random())
-    log.retry(`the acquisition of "${this.options.queueName}"`, backoffMs, this.#outage?.cause)
-    const isReady = Promise.all([cancelled, timing.sleep(backoffMs, undefined, false)])
+    log.retry(`the acquisition of "${name}"`, backoffMs, cause)
+    const backoff = dispatcher.recovery.sleep({ name, cause, delayMs: backoffMs })
+    const isReady = Promise.all([cancelled, backoff])
     await this.#sleepUntil(this.#now + backoffMs + this.options.ttlMs, isReady)
   }
 

@@ -25,6 +25,7 @@ import type { TimerHandle } from '../runtime/timer-queue.ts'
 import type { Timing } from '../runtime/timing.ts'
 import { getQueueName } from '../util/command.ts'
 import { getErrorMessage } from '../util/error-info.ts'
+import { isTimeout } from '../util/backoff.ts'
 import { formatCount, formatDuration } from '../util/format.ts'
 import type { HeapNode } from '../util/heap.ts'
 import { Heap } from '../util/heap.ts'
@@ -35,6 +36,7 @@ import { describeFailure } from '../util/log.ts'
 import { AdaptiveWindow } from './adaptive-window.ts'
 import type { Transmission } from './liveness.ts'
 import { Liveness, MIN_SILENCE_MS } from './liveness.ts'
+import { RecoveryMonitor } from './recovery-monitor.ts'
 import { ReleaseBarrier } from './release-barrier.ts'
 import { createInvalidResultError, isValidResult, isValidSnapshot } from './result-check.ts'
 
@@ -139,6 +141,9 @@ class PendingCall implements Call, Transmission {
 }
 
 export class Dispatcher {
+  /** Retries sleep through this, so that they wake when the server is back. */
+  readonly recovery: RecoveryMonitor
+
   readonly #backend: Backend
   readonly #timing: Timing
   readonly #log: Log
@@ -174,6 +179,10 @@ export class Dispatcher {
     this.#limits = limits
     this.#liveness = new Liveness(limits.requestTimeoutMs)
     this.#window = new AdaptiveWindow(limits.maxInFlight)
+    this.recovery = new RecoveryMonitor(timing, async (name) => {
+      const { status } = await this.sendInBackground({ op: 'inspect', name, maxWaiters: 0 })
+      return status === 'fulfilled'
+    })
   }
 
   /** Submits a command, and reports its outcome to `handler`. Does not keep the process alive. */
@@ -189,6 +198,18 @@ export class Dispatcher {
    */
   send<C extends Command>(command: C, options: SendOptions = {}): Promise<CommandResult<C>> {
     return this.#submitAndWait(command, options)
+  }
+
+  /** Executes a command that no caller waits for. Does not keep the process alive, or reject. */
+  sendInBackground<C extends Command>(command: C): Promise<PromiseSettledResult<CommandResult<C>>> {
+    return new Promise((resolve) => {
+      this.submit(command, {
+        priority: 'background',
+        onResult: (value) => resolve({ status: 'fulfilled', value }),
+        onError: (reason) => resolve({ status: 'rejected', reason }),
+        onTimeout: () => resolve({ status: 'rejected', reason: this.#createTimeoutError() }),
+      })
+    })
   }
 
   /** Withdraws a command that was not sent yet, and prevents a resend of one that was. */
@@ -664,9 +685,4 @@ export class Dispatcher {
     this.#batch.push(new PendingCall({ op: 'inspect', name, maxWaiters: 0 }, handler, now))
     this.#scheduleFlush()
   }
-}
-
-/** Whether {@link Dispatcher.send} failed without any error from the backend. */
-export function isTimeout(error: unknown): boolean {
-  return error instanceof UnavailableError && error.cause === undefined
 }

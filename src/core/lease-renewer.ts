@@ -145,15 +145,21 @@ export class LeaseRenewer {
     this.#reschedule(entry)
   }
 
-  /** Schedules a retry after a share of the remaining time, with jitter. */
+  /** Schedules a retry after a jittered share of the remaining time, or when the server is back. */
   scheduleRetry(entry: RenewalEntry | undefined, cause: unknown): void {
     if (!entry) return
     const now = this.#timing.clock.now()
     const delayMs = Math.min(MAX_RETRY_DELAY_MS, (entry.request.deadline - now) / 8)
     const jitteredMs = withJitter(delayMs, this.#timing.runtime.random())
     const backoffMs = Math.max(MIN_RETRY_DELAY_MS, jitteredMs)
-    this.schedule(entry, now + backoffMs)
-    this.#log.retry(`the renewal of "${entry.request.ref.name}"`, backoffMs, cause)
+    const { name } = entry.request.ref
+    const retryAt = now + backoffMs
+    // The retry has its own timer on the lease clock, which keeps running during a pause.
+    this.schedule(entry, retryAt)
+    this.#log.retry(`the renewal of "${name}"`, backoffMs, cause)
+    void this.#dispatcher.recovery.sleep({ name, cause, delayMs: backoffMs }).then(() => {
+      if (entry.renewAt === retryAt) this.schedule(entry, this.#timing.clock.now())
+    })
   }
 
   /** Ensures that a renewal is sent after this call, and as soon as `priority` allows. */

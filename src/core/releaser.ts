@@ -66,7 +66,10 @@ export class Releaser {
       return existed ? 'removed' : 'not-found'
     } catch (error) {
       if (isPermanentError(error, true)) this.#finish(onFinished)
-      else void this.#retry(command, retryUntil, isDetached).then(() => this.#finish(onFinished))
+      else
+        void this.#retry(command, retryUntil, isDetached, error).then(() =>
+          this.#finish(onFinished),
+        )
       // The request was removed, but a failover could restore it, so the retries still run.
       return getErrorCode(error) === 'NOT_REPLICATED' ? 'removed' : 'unconfirmed'
     }
@@ -136,7 +139,12 @@ export class Releaser {
     onFinished?.()
   }
 
-  async #retry(command: ReleaseCommand, retryUntil: number, isDetached: boolean): Promise<void> {
+  async #retry(
+    command: ReleaseCommand,
+    retryUntil: number,
+    isDetached: boolean,
+    firstError: unknown,
+  ): Promise<void> {
     const { clock, runtime } = this.#timing
     const isHolder = isDetached || command.ref.fencingToken !== undefined
     // Cancellations pile up while a shard hangs, and must not keep new callers of other names out.
@@ -144,18 +152,22 @@ export class Releaser {
       ? { priority: 'urgent', deadline: retryUntil }
       : { priority: 'background' }
     const keepAliveUntil = isDetached ? clock.now() + DETACHED_EXIT_DELAY_MS : -Infinity
+    const { name } = command.ref
+    let cause = firstError
     for (let retryCount = 0; ; retryCount += 1) {
       if (!isHolder && !this.#retriesCancellations) break
       const backoffMs = getBackoffMs(retryCount)
       if (clock.now() + backoffMs >= retryUntil) break
       const delayMs = withJitter(backoffMs, runtime.random())
-      this.#log.retry(`the release of "${command.ref.name}"`, delayMs)
-      await this.#timing.sleep(delayMs, undefined, clock.now() < keepAliveUntil)
+      this.#log.retry(`the release of "${name}"`, delayMs)
+      const keepsAlive = clock.now() < keepAliveUntil
+      await this.#dispatcher.recovery.sleep({ name, cause, delayMs, keepsAlive })
       try {
         await this.#dispatcher.send(command, options)
         return
       } catch (error) {
         if (isPermanentError(error, true)) break
+        cause = error
       }
     }
   }

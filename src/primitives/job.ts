@@ -17,7 +17,6 @@ import { inspectQueue, listQueues, toParticipant } from '../admin/inspect.ts'
 import type { LockRequest, QueueSnapshot, RequestRef } from '../contract.ts'
 import { MAX_CAPACITY } from '../contract.ts'
 import type { Client } from '../core/client.ts'
-import { isTimeout } from '../core/dispatcher.ts'
 import type { Lease, LeaseHandle } from '../core/lease.ts'
 import type { LeaseOptions, ResolvedOptions } from '../core/options.ts'
 import { EXCLUSIVE_LOCK_TYPE, formatQueueName, resolveOptions } from '../core/options.ts'
@@ -34,7 +33,13 @@ import {
 import { isHeldByEnclosingCode } from '../observability/deadlock-detector.ts'
 import { waitForPendingSignals } from '../runtime/pending-signals.ts'
 import { realRuntime } from '../runtime/runtime.ts'
-import { getBackoffMs, isPermanentError, isServerError, withJitter } from '../util/backoff.ts'
+import {
+  getBackoffMs,
+  isPermanentError,
+  isServerError,
+  isTimeout,
+  withJitter,
+} from '../util/backoff.ts'
 import type { Calendar, Period, PeriodLength } from '../util/calendar.ts'
 import { createCalendar } from '../util/calendar.ts'
 import type { Duration } from '../util/duration.ts'
@@ -559,7 +564,7 @@ export class JobCoordinator {
 
   /** Retries during an outage until `wait` ends, as an acquisition does. */
   async #readRecords({ deadline, signal }: WaitLimit): Promise<JobSuccess[]> {
-    const { backend, log, timing } = this.#client
+    const { backend, dispatcher, log, timing } = this.#client
     const { name } = this.#request
     for (let retryCount = 0; ; retryCount += 1) {
       signal?.throwIfAborted()
@@ -574,7 +579,13 @@ export class JobCoordinator {
         if (remainingMs <= 0) throw new UnavailableError(name, message, { cause })
         const backoffMs = withJitter(getBackoffMs(retryCount), timing.runtime.random())
         log.retry(`the read of job "${name}"`, backoffMs, cause)
-        await timing.sleep(Math.min(backoffMs, remainingMs))
+        const delayMs = Math.min(backoffMs, remainingMs)
+        await dispatcher.recovery.sleep({
+          name: this.#recordQueue,
+          cause,
+          delayMs,
+          keepsAlive: true,
+        })
       }
     }
   }
@@ -614,11 +625,13 @@ export class JobCoordinator {
     let refusal: string | undefined
     for (let retryCount = 0; ; retryCount += 1) {
       let reason: string
+      let cause: unknown
       try {
         const { status } = await dispatcher.send({ op: 'acquire', request }, options)
         if (status === 'held') return undefined
         reason = `the record was ${status}`
       } catch (error) {
+        cause = error
         reason = getErrorMessage(error).replace(`"${name}": `, '')
         if (isPermanentError(error, true)) return describeUnconfirmedRun(name, reason)
         if (isServerError(error)) refusal = reason
@@ -627,7 +640,12 @@ export class JobCoordinator {
         return describeUnconfirmedRun(name, refusal ?? reason)
       const backoffMs = withJitter(getBackoffMs(retryCount), timing.runtime.random())
       log.retry(`the success record of job "${name}"`, backoffMs)
-      await timing.sleep(backoffMs)
+      await dispatcher.recovery.sleep({
+        name: request.name,
+        cause,
+        delayMs: backoffMs,
+        keepsAlive: true,
+      })
     }
   }
 

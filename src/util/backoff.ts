@@ -1,6 +1,6 @@
 /** The retry policy for failed commands: which errors are retried, and after what delay. */
 import type { BackendErrorCode } from '../errors.ts'
-import { BackendError } from '../errors.ts'
+import { BackendError, UnavailableError } from '../errors.ts'
 
 const INITIAL_BACKOFF_MS = 50
 const MAX_BACKOFF_MS = 2000
@@ -35,4 +35,9 @@ export function isPermanentError(error: unknown, hasSucceededBefore = false): bo
 /** Whether the server itself reported an error, such as `STORE_FULL`, instead of not responding. */
 export function isServerError(error: unknown): error is BackendError {
   return error instanceof BackendError && error.code !== 'UNAVAILABLE'
+}
+
+/** Whether a command failed without any error from the backend. */
+export function isTimeout(error: unknown): boolean {
+  return error instanceof UnavailableError && error.cause === undefined
 }
