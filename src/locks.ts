@@ -556,7 +556,8 @@ export class Locks implements AsyncDisposable {
    * have the same server and `prefix`. Never affects another holder. Of several concurrent calls
    * with the same token, at most one returns `true`.
    *
-   * If it rejects, the lock may still be held until its TTL expires. It is safe to call it again.
+   * Like a grant, it waits for Redis `replicas` or a synchronous standby. If it rejects, the lock
+   * may still be held until its TTL expires. It is safe to call it again.
    *
    * @param name - The lock name with which the lease was acquired.
    * @param token - The {@link DetachedLease.token}.

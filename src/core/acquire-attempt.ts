@@ -375,7 +375,7 @@ export class AcquireAttempt implements Renewable {
     void releaser.release(
       { op: 'release', ref: this.ref, retainMs: 0, tombstone },
       timing.clock.now() + retryForMs,
-      { onFinished: onCancelled, isDetached: this.#request.detached === true },
+      { onFinished: onCancelled, isDetached: this.#request.detached === true, isReplayable: true },
     )
     if (this.#isCallPending) this.#onLateReply ??= releaser.expectLateReply()
   }

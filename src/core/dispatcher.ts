@@ -321,6 +321,12 @@ export class Dispatcher {
     return this.#runAfterPing(() => this.#backend.diagnose())
   }
 
+  /** See `Backend.flush`. */
+  async flush(): Promise<void> {
+    const flush = this.#backend.flush?.bind(this.#backend)
+    if (flush) await this.#submitAndWait(flush, { priority: 'urgent' })
+  }
+
   /** Fails the queued calls, and closes the backend. Takes a bounded time, and never rejects. */
   close(): Promise<void> {
     const error = new BackendError('CLOSED', `${this.#backend.kind}: the client was closed`)

@@ -399,7 +399,7 @@ export class HeldLock implements Renewable {
   #sendRelease(retainMs: number, now: number): Promise<ReleaseReply> {
     const tombstone = this.#grant.needsTombstone
     const command: ReleaseCommand = { op: 'release', ref: this.ref, retainMs, tombstone }
-    return this.#deps.releaser.release(command, now + this.#maxTtlMs)
+    return this.#deps.releaser.release(command, now + this.#maxTtlMs, { isReplayable: true })
   }
 
   // Helpers

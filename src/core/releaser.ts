@@ -9,14 +9,24 @@ import { getBackoffMs, isPermanentError, withJitter } from '../util/backoff.ts'
 import { getErrorCode } from '../util/error-info.ts'
 import type { Log } from '../util/log.ts'
 import type { Dispatcher, SendOptions } from './dispatcher.ts'
+import { ReleaseReplayer } from './release-replayer.ts'
 
 /** The outcome of the first attempt. After `unconfirmed`, retries continue in the background. */
 export type ReleaseReply = 'removed' | 'not-found' | 'unconfirmed'
 
 /** How long the retries for a detached request keep the process alive. Other retries never do. */
 const DETACHED_EXIT_DELAY_MS = 5000
+const FLUSH_RETRY_MS = 250
 
-interface ReleaseOptions {
+interface ReplayOptions {
+  /**
+   * Whether to send the release again after a failover. Only for an owner token that is never used
+   * again, unlike that of a job record: the replay could otherwise remove a later request.
+   */
+  readonly isReplayable?: boolean
+}
+
+interface ReleaseOptions extends ReplayOptions {
   /** Called when the release has succeeded, or its retries have ended. */
   readonly onFinished?: (() => void) | undefined
   /**
@@ -30,6 +40,7 @@ export class Releaser {
   readonly #dispatcher: Dispatcher
   readonly #timing: Timing
   readonly #log: Log
+  readonly #replayer: ReleaseReplayer
   #pendingCount = 0
   #onPendingFinished: ((isConfirmed: boolean) => void) | undefined
   #retriesCancellations = true
@@ -39,6 +50,7 @@ export class Releaser {
     this.#dispatcher = dispatcher
     this.#timing = timing
     this.#log = log
+    this.#replayer = new ReleaseReplayer(dispatcher, timing, log)
   }
 
   /**
@@ -49,7 +61,7 @@ export class Releaser {
   async release(
     command: ReleaseCommand,
     retryUntil: number,
-    { onFinished, isDetached = false }: ReleaseOptions = {},
+    { onFinished, isDetached = false, isReplayable = false }: ReleaseOptions = {},
   ): Promise<ReleaseReply> {
     if (!this.#sendsPlainReleases && command.retainMs === 0 && !isDetached) {
       onFinished?.()
@@ -62,14 +74,16 @@ export class Releaser {
         priority: 'urgent',
         deadline: retryUntil,
       })
+      if (isReplayable) this.#replayer.record(command, retryUntil)
       this.#finish(onFinished, true)
       return existed ? 'removed' : 'not-found'
     } catch (error) {
       if (isPermanentError(error, true)) this.#finish(onFinished)
       else
-        void this.#retry(command, retryUntil, isDetached, error).then(() =>
-          this.#finish(onFinished),
-        )
+        void this.#retry(command, retryUntil, isDetached, error).then((isConfirmed) => {
+          if (isConfirmed && isReplayable) this.#replayer.record(command, retryUntil)
+          this.#finish(onFinished)
+        })
       // The request was removed, but a failover could restore it, so the retries still run.
       return getErrorCode(error) === 'NOT_REPLICATED' ? 'removed' : 'unconfirmed'
     }
@@ -79,12 +93,18 @@ export class Releaser {
    * Sends a release without retrying it in the background, for a caller that has to learn of a
    * failure. Returns whether the request existed.
    */
-  async releaseOrThrow(command: ReleaseCommand, lockName: string): Promise<boolean> {
+  async releaseOrThrow(
+    command: ReleaseCommand,
+    lockName: string,
+    { isReplayable = false }: ReplayOptions = {},
+  ): Promise<boolean> {
     this.#pendingCount += 1
     let isConfirmed = false
     try {
       const existed = await this.#dispatcher.send(command, { priority: 'urgent', lockName })
       isConfirmed = true
+      // Only the server knows the expiry.
+      if (isReplayable) this.#replayer.record(command, Infinity)
       return existed
     } finally {
       this.#finish(undefined, isConfirmed)
@@ -120,7 +140,20 @@ export class Releaser {
     this.#sendsPlainReleases = false
   }
 
-  /** Waits until no release is pending, or none has been confirmed for a request timeout. */
+  /** Whether a release is so recent that `flush` would wait for it. */
+  get hasRecentRelease(): boolean {
+    return this.#replayer.hasRecentRelease
+  }
+
+  /** Sends the recent releases again, because the server may have lost them. */
+  handleFailover(): void {
+    this.#replayer.handleFailover()
+  }
+
+  /**
+   * Waits until no release is pending and the recent ones are replicated, or until none has been
+   * confirmed for a request timeout.
+   */
   async waitUntilIdle(): Promise<void> {
     let confirmedAt = -Infinity
     const idle = new Promise<void>((resolve) => {
@@ -130,7 +163,30 @@ export class Releaser {
       }
       this.#onPendingFinished(false)
     })
-    await this.#dispatcher.waitWhileProgressing(idle, () => confirmedAt)
+    const flushed = idle.then(() => this.flush())
+    await this.#dispatcher.waitWhileProgressing(flushed, () => confirmedAt)
+  }
+
+  /**
+   * Protects the confirmed releases from a failover after the exit of this process: waits for their
+   * replication, and then replays them if there has been a failover. Never rejects.
+   */
+  async flush(): Promise<void> {
+    const allowExit = this.#timing.runtime.stayAlive()
+    while (this.#replayer.hasRecentRelease) {
+      try {
+        await this.#dispatcher.flush()
+        break
+      } catch (error) {
+        if (isPermanentError(error)) break
+        this.#log.retry('the wait for the replication of releases', FLUSH_RETRY_MS, error)
+      }
+      await this.#timing.sleep(FLUSH_RETRY_MS)
+      // The next wait must also cover the replays.
+      await this.#replayer.flush()
+    }
+    await this.#replayer.flush()
+    allowExit()
   }
 
   #finish(onFinished: (() => void) | undefined, isConfirmed = false): void {
@@ -139,12 +195,13 @@ export class Releaser {
     onFinished?.()
   }
 
+  /** Returns whether the server has confirmed the release. */
   async #retry(
     command: ReleaseCommand,
     retryUntil: number,
     isDetached: boolean,
     firstError: unknown,
-  ): Promise<void> {
+  ): Promise<boolean> {
     const { clock, runtime } = this.#timing
     const isHolder = isDetached || command.ref.fencingToken !== undefined
     // Cancellations pile up while a shard hangs, and must not keep new callers of other names out.
@@ -164,11 +221,12 @@ export class Releaser {
       await this.#dispatcher.recovery.sleep({ name, cause, delayMs, keepsAlive })
       try {
         await this.#dispatcher.send(command, options)
-        return
+        return true
       } catch (error) {
         if (isPermanentError(error, true)) break
         cause = error
       }
     }
+    return false
   }
 }

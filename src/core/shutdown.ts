@@ -12,7 +12,7 @@ import type { Releaser } from './releaser.ts'
 
 /** After this many calls on a closed client, the next rejection waits for an event loop iteration. */
 const REJECTIONS_PER_TICK = 16
-/** The `beforeExit` listener is removed within this time after the last lease has ended. */
+/** The `beforeExit` listener is removed within this time once it has nothing left to do. */
 const EXIT_LISTENER_CHECK_MS = 1000
 
 /** A waiter or a polling loop, which ends when the client is closed. */
@@ -237,11 +237,15 @@ export class Shutdown {
     const { runtime, leaseTimers } = this.#timing
     const removeListener = runtime.onBeforeExit?.(() => {
       this.#stopWatchingExit()
-      for (const lease of this.#leases) this.#releaseBeforeExit(lease)
+      const releases = [...this.#leases].map((lease) => {
+        this.#releaseBeforeExit(lease)
+        return lease.heldLock.release()
+      })
+      void Promise.all(releases).then(() => this.#releaser.flush())
     })
     // Check periodically, because adding and removing the listener for each lock would be slow.
     const check = (): void => {
-      if (this.#leases.size === 0) this.#stopWatchingExit()
+      if (this.#leases.size === 0 && !this.#releaser.hasRecentRelease) this.#stopWatchingExit()
       else timer = leaseTimers.scheduleAfter(EXIT_LISTENER_CHECK_MS, check)
     }
     let timer = leaseTimers.scheduleAfter(EXIT_LISTENER_CHECK_MS, check)

@@ -166,7 +166,9 @@ export async function releaseDetached(
   const { releaser, shutdown } = scope.client
   const ref = parseToken(scope, name, token)
   if (shutdown.isDisconnected) return shutdown.rejectClosed(name)
-  return releaser.releaseOrThrow({ op: 'release', ref, retainMs: 0 }, name)
+  // The caller is often a short-lived process, which is gone before a failover is noticed.
+  const command = { op: 'release', ref, retainMs: 0, durable: true } as const
+  return releaser.releaseOrThrow(command, name, { isReplayable: true })
 }
 
 function parseTtl(ttl: Duration | undefined): number {

@@ -727,7 +727,7 @@ export async function resetJob(scope: LockClientDependencies, name: string): Pro
   const records = await readRecordsConsistently(scope.client, name, queue)
   for (const { period } of records)
     await scope.client.releaser.releaseOrThrow(
-      { op: 'release', ref: getRecordRef(queue, period), retainMs: 0 },
+      { op: 'release', ref: getRecordRef(queue, period), retainMs: 0, durable: true },
       name,
     )
   return records.length > 0

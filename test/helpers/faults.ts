@@ -143,7 +143,11 @@ class Faulty implements Backend {
 
   subscribe(hear: (hint: BackendEvent) => void): () => void {
     return this.#inner.subscribe((hint) =>
-      this.#deliver('hint', { name: hint.type === 'resync' ? '' : hint.name }, () => hear(hint)),
+      this.#deliver(
+        'hint',
+        { name: hint.type === 'resync' || hint.type === 'failover' ? '' : hint.name },
+        () => hear(hint),
+      ),
     )
   }
 

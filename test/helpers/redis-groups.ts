@@ -253,12 +253,25 @@ export class ClusterGroup {
     return this.servers.map(({ port }) => ({ host: '127.0.0.1', port }))
   }
 
-  /** Kills the primary that serves `key`, and waits until its replica is promoted. */
-  async failOver(key: string): Promise<void> {
+  /**
+   * Kills the primary that serves `key`, and waits until its replica is promoted.
+   *
+   * @param unreplicated - Runs before that, and its writes do not reach the replica.
+   */
+  async failOver(key: string, unreplicated?: () => Promise<void>): Promise<void> {
     const old = await this.#primaryOf(key)
+    if (unreplicated) {
+      await eventually('a replica that has caught up', async () => {
+        const info = String(await ask(old.port, 'INFO', 'replication'))
+        return info.includes(`,offset=${/master_repl_offset:(\d+)/.exec(info)?.[1]},`)
+      })
+      await ask(old.port, 'ACL', 'SETUSER', 'default', '-psync', '-sync')
+      await ask(old.port, 'CLIENT', 'KILL', 'TYPE', 'replica')
+      await unreplicated()
+    }
     await old.kill()
     await eventually('another primary', async () => {
-      const alive = this.servers.find((server) => server !== old)!
+      const alive = this.servers.find((server) => server !== old && !server.ended)!
       return (await portOf(alive.port, key)) !== old.port
     })
   }
@@ -374,7 +387,7 @@ export class ClusterGroup {
   }
 
   async #primaryOf(key: string): Promise<RedisServer> {
-    const port = await portOf(this.servers[0]!.port, key)
+    const port = await portOf(this.servers.find(({ ended }) => !ended)!.port, key)
     return this.servers.find((server) => server.port === port)!
   }
 }

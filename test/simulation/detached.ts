@@ -132,8 +132,8 @@ export const detachedMutants: readonly Mutant[] = [
     patches: [
       {
         file: 'core/releaser.ts',
-        find: 'isConfirmed = true\n      return existed',
-        replace: 'isConfirmed = true\n      return true',
+        find: 'Infinity)\n      return existed',
+        replace: 'Infinity)\n      return true',
       },
     ],
     seedsMax: 50,

@@ -67,7 +67,10 @@ export class CasBackend implements Backend {
       poller: new Poller({ store, runtime, requests, schedule: this.#listeners.schedule }),
       emit: (event) => this.#listeners.emit(event),
     }
-    store.onDisconnect?.(() => this.#listeners.emit({ type: 'resync' }))
+    store.onDisconnect?.((mayHaveLostWrites) => {
+      this.#listeners.emit({ type: 'resync' })
+      if (mayHaveLostWrites === true) this.#listeners.emit({ type: 'failover' })
+    })
   }
 
   execute<C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] {

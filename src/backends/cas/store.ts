@@ -208,9 +208,10 @@ export interface Store {
    * Registers a listener for lost connections. Holders then renew immediately, because the store
    * may have restarted without its data.
    *
-   * @param listener - Call it whenever a connection ends.
+   * @param listener - Call it whenever a connection ends. Pass `true` if a failover can lose
+   *   confirmed writes, as with asynchronous replication. Recent releases are then sent again.
    */
-  onDisconnect?(listener: () => void): void
+  onDisconnect?(listener: (mayHaveLostWrites?: boolean) => void): void
 
   /**
    * Called when the store appears unresponsive. Must reject the requests in flight, and use new

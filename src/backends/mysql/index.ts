@@ -329,8 +329,8 @@ class MysqlStore implements PooledStore {
     )
   }
 
-  onDisconnect(listener: () => void): void {
-    this.#disconnectListener = listener
+  onDisconnect(listener: (mayHaveLostWrites: boolean) => void): void {
+    this.#disconnectListener = () => listener(true)
   }
 
   read(name: string): Promise<ReadResult> {

@@ -236,13 +236,14 @@ function toCommandJson(command: Command, channel: string): CommandJson {
         ttl_us: toMicros(command.ttlMs),
       }
     case 'release': {
-      const { ref, retainMs, tombstone = false } = command
+      const { ref, retainMs, tombstone = false, durable = false } = command
       return {
         op,
         owner_token: ref.ownerToken,
         fencing_token: ref.fencingToken,
         retain_us: toMicros(retainMs),
         tombstone,
+        durable,
       }
     }
     case 'inspect':

@@ -94,11 +94,15 @@ export class Notifications {
       this.#listeners.emit({ type: 'request-changed', name, fencingToken: Number(fencingToken) })
   }
 
-  /** Makes waiters poll after a disconnect. Their next `waiting` result restarts listening. */
+  /**
+   * Makes waiters poll after a disconnect. Their next `waiting` result restarts listening. Even
+   * without a standby, the server may have crashed before it flushed a release.
+   */
   handleDisconnect(): void {
     this.#listenPromise = undefined
     this.#hasTriedAnnouncements = false
     this.#listeners.emit({ type: 'resync' })
+    this.#listeners.emit({ type: 'failover' })
   }
 
   close(): void {

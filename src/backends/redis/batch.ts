@@ -117,9 +117,9 @@ export class BatchSender {
       case 'renew':
         return [command.ref.ownerToken, formatMicros(command.ttlMs)]
       case 'release': {
-        const { ref, retainMs, tombstone = false } = command
+        const { ref, retainMs, tombstone = false, durable = false } = command
         if (tombstone) return [ref.ownerToken, formatMicros(retainMs), '1']
-        return retainMs > 0 ? [ref.ownerToken, formatMicros(retainMs)] : [ref.ownerToken]
+        return retainMs > 0 || durable ? [ref.ownerToken, formatMicros(retainMs)] : [ref.ownerToken]
       }
       case 'forceRelease':
         return [String(command.fencingToken)]

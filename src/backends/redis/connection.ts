@@ -67,6 +67,8 @@ export interface ConnectionEvents {
   lost(error: BackendError): void
   /** Reports why the set-up has not finished yet. The set-up continues. */
   slow?(error: BackendError): void
+  /** Reports that the connection to one node of a cluster has ended. The others stay in use. */
+  nodeLost?(): void
 }
 
 /** An open connection. Replies are numbers, strings, or arrays of them. */
@@ -359,6 +361,7 @@ async function openIoRedis(
   let nodeError: Error | undefined
   connection.on('node error', (error: Error) => (nodeError = error))
   connection.on('+node', ignoreAskingErrors)
+  connection.on('-node', () => events.nodeLost?.())
   connection.on('connect', () => connection.stream?.unref())
   connection.on('message', (_: string, payload: string) => events.message(payload))
   closing.addEventListener('abort', () => connection.disconnect())
@@ -546,6 +549,9 @@ async function openNodeRedis(
     // An error of an open client is ignored, because a cluster reconnects to its nodes by itself.
     if (isReady && !connection.isOpen && !closing.aborted) events.lost(toRedisBackendError(error))
   })
+  // Before version 5, a cluster client reports the failure of a node as its own error.
+  if (connection.nodeClient)
+    for (const event of ['node-error', 'error']) connection.on(event, () => events.nodeLost?.())
   closing.addEventListener('abort', () => connection.isOpen && close())
   // Pending calls keep the process alive. An idle connection must not.
   connection.unref?.()

@@ -155,6 +155,11 @@ export class Notifications {
     this.#listeners.emit({ type: 'resync' })
   }
 
+  /** Reports that commands may reach another server from now on. */
+  handlePossibleFailover(): void {
+    this.#listeners.emit({ type: 'failover' })
+  }
+
   close(): void {
     this.#missedEventTimer?.cancel()
     this.#listeners.clear()

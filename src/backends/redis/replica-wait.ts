@@ -6,8 +6,8 @@
  * further commands until it returns (see `pendingReplicaWait`).
  *
  * A lease that is not replicated may not survive a failover, so `held` and `waiting` replies become
- * errors if too few replicas acknowledge them. So do the replies to a release with `retainMs`.
- * Rejections and `not-found` replies are valid without replication.
+ * errors if too few replicas acknowledge them. So do the replies to a release with `retainMs` or
+ * `durable`. Rejections and `not-found` replies are valid without replication.
  *
  * If the script is not cached on the server and a replica is down, a call takes two timeouts,
  * because WAIT also follows the NOSCRIPT error.

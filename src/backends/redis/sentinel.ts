@@ -66,6 +66,8 @@ interface PrimaryReport {
    * failover is in progress.
    */
   readonly isDown: boolean
+  /** Whether this sentinel leads a failover, and may have promoted a replica without announcing it. */
+  readonly isBeingReplaced: boolean
   /** The servers that a failover could promote. Undefined if this user may not list them. */
   readonly replicas: readonly Address[] | undefined
   readonly receivedAt: number
@@ -121,6 +123,24 @@ export class SentinelClient implements RedisConnectionFactory {
     return connection
   }
 
+  /**
+   * Checks that no replica has been promoted, although the sentinels still name the old primary.
+   *
+   * @throws BackendError `UNAVAILABLE` during a failover, until the new primary is announced.
+   */
+  async assertNoFailover(): Promise<void> {
+    if (this.#connections.size === 0) return
+    const startedAt = this.#runtime.monotonicMs()
+    const responsive = this.#monitors.filter(({ isResponsive }) => isResponsive)
+    // Only the leading sentinel knows, so a majority is not enough.
+    await this.#waitBriefly(responsive.map((monitor) => monitor.query()))
+    if (responsive.some(({ report }) => report?.isBeingReplaced && report.receivedAt >= startedAt))
+      throw new BackendError(
+        'UNAVAILABLE',
+        `redis: the primary ${this.#options.name} is being replaced`,
+      )
+  }
+
   get #majoritySize(): number {
     return Math.floor(this.#monitors.length / 2) + 1
   }
@@ -162,9 +182,14 @@ export class SentinelClient implements RedisConnectionFactory {
       waitForFulfilledCount(queries, this.#majoritySize),
       Promise.allSettled(expected),
     ])
-    await new Promise<void>((resolve) => {
+    await this.#waitBriefly(expected)
+  }
+
+  /** Waits until the queries have settled, but not for a slow sentinel. Never rejects. */
+  #waitBriefly(queries: readonly Promise<void>[]): Promise<void> {
+    return new Promise((resolve) => {
       const timer = this.#runtime.after(SLOW_SENTINEL_WAIT_MS, resolve)
-      void Promise.allSettled(expected).then(() => {
+      void Promise.allSettled(queries).then(() => {
         timer.cancel()
         resolve()
       })
@@ -354,13 +379,16 @@ async function readReport(
   if (state.status === 'rejected') throw state.reason
   const [fields] = state.value as [string[]]
   const field = (key: string): string => getField(fields, key)
+  const primary = { host: reply[0], port: Number(reply[1]) }
+  const isFailingOver = /failover_in_progress/.test(field('flags'))
   return {
-    address: { host: reply[0], port: Number(reply[1]) },
+    address: primary,
     epoch: Number(field('config-epoch')),
     isReachable: !/disconnected|s_down/.test(field('flags')),
     // During a failover, `s_down` still describes the old primary, so it must not mark the newly
     // reported address as down.
-    isDown: /s_down/.test(field('flags')) && !/failover_in_progress/.test(field('flags')),
+    isDown: /s_down/.test(field('flags')) && !isFailingOver,
+    isBeingReplaced: isFailingOver && isSameAddress(primary, parseAddress(fields)),
     replicas:
       replicas.status === 'fulfilled'
         ? (replicas.value[0] as string[][]).map(parseAddress)

@@ -41,11 +41,16 @@ export class ShardBreaker {
     this.#clocks = clocks
   }
 
-  /** Wraps a cluster connection, so that it rejects scripts for hung shards with `UNAVAILABLE`. */
-  guard(connection: Connection): Connection {
+  /**
+   * Wraps a cluster connection, so that it rejects scripts for hung shards with `UNAVAILABLE`.
+   *
+   * @param onMoved - Called when the driver has followed a slot to another node.
+   */
+  guard(connection: Connection, onMoved: () => void): Connection {
     const inFlightByAddress = new Map<string, number>()
     const run: Connection['run'] = async (script, keys, args, onSent) => {
-      const address = connection.getSlotOwner?.(getHashSlot(keys[0] ?? ''))
+      const slot = getHashSlot(keys[0] ?? '')
+      const address = connection.getSlotOwner?.(slot)
       if (address === undefined) return connection.run(script, keys, args, onSent)
       const now = this.#clocks.monotonicMs()
       const inFlight = inFlightByAddress.get(address) ?? 0
@@ -60,6 +65,7 @@ export class ShardBreaker {
         return reply
       } finally {
         inFlightByAddress.set(address, (inFlightByAddress.get(address) ?? 1) - 1)
+        if (connection.getSlotOwner?.(slot) !== address) onMoved()
       }
     }
     return { ...connection, run }

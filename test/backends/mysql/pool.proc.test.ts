@@ -8,6 +8,7 @@ import { MAX_BATCH_SIZE } from '../../../src/backends/cas/batch.ts'
 import { createMysqlBackend } from '../../../src/backends/mysql/index.ts'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import type { Backend } from '../../../src/contract.ts'
+import { connect } from '../../helpers/connect.ts'
 import { DatabaseServer, MARIADB } from '../../helpers/database.ts'
 import { forTest } from '../../helpers/for-test.ts'
 import { startMariadb } from '../../helpers/mariadb.ts'
@@ -54,6 +55,19 @@ async function readStatus(name: string): Promise<number> {
 }
 
 describe.skipIf(isMissing)('mysql', () => {
+  test('a release that a failover has undone is sent again after the reconnect', async () => {
+    const wire = forTest(await Proxy.start(server.port))
+    const locks = forTest(connect(url.replace(String(server.port), String(wire.port))))
+    const lease = await locks.acquire('replayed', { ttl: '1h' })
+    await admin.query('CREATE TEMPORARY TABLE replica AS SELECT * FROM holdfast')
+    expect(await lease.release()).toBe('released')
+    await admin.query('REPLACE INTO holdfast SELECT * FROM replica')
+    const others = forTest(connect(url))
+    expect(await others.tryAcquire('replayed')).toBeUndefined()
+    wire.leadTo(server.port)
+    await others.run('replayed', { wait: '20s' }, () => {})
+  })
+
   test('a pool that was abandoned during a backup opens no connections for its queue', async () => {
     const backend = await openBackend()
     await admin.query('FLUSH TABLES WITH READ LOCK')

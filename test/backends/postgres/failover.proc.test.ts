@@ -96,6 +96,38 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('a failover of postgres', () =
     expect((await leads).value?.state).toBe('held')
   })
 
+  test('to a standby that has not heard of a release: the client sends it again', async () => {
+    const { standby, between, url, failOver } = await pair()
+    const [locks, others] = [connect(url, { ttl: '1h' }), connect(url)]
+    onTestFinished(() => Promise.all([locks.close(), others.close()]).then(() => {}))
+    const lease = await locks.acquire('account')
+    const held = (): Promise<unknown[]> =>
+      ask(standby.port, 'SELECT FROM holdfast.names WHERE holder_count = 1').catch(() => [])
+    await expect.poll(held).toHaveLength(1)
+    between.silence()
+    expect(await lease.release()).toBe('released')
+    await failOver()
+    expect((await others.acquire('account', { wait: '20s' })).state).toBe('held')
+  })
+
+  test('close() and a release by token wait for a synchronous standby', async () => {
+    const { primary, between, url } = await pair()
+    await ask(primary.port, "ALTER SYSTEM SET synchronous_standby_names = '*'")
+    await ask(primary.port, 'SELECT pg_reload_conf()')
+    const [locks, others] = [0, 1].map(() => connect(url, { requestTimeoutMs: 60_000 }))
+    onTestFinished(() => others!.close())
+    const lease = await locks!.acquire('account')
+    const { token } = await others!.acquire('seat', { detached: true, ttl: '1h' })
+    between.silence()
+    expect(await lease.release()).toBe('released')
+    const calls = Promise.all([locks!.close(), others!.release('seat', token)])
+    const waiting = (): Promise<unknown[]> =>
+      ask(primary.port, "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
+    await expect.poll(waiting).toHaveLength(2)
+    between.heal()
+    expect(await calls).toEqual([undefined, true])
+  })
+
   test('to a standby that has not heard of a grant: its holder is told, and its guarded write is refused', async () => {
     const { standby, between, url, failOver } = await pair()
     const front = Number(new URL(url).port)

@@ -198,6 +198,19 @@ test('a node of a cluster dies: its replica goes on, with larger fences', () =>
     () => cluster.failOver('holdfast:{lock:counter}'),
   ))
 
+test('a node dies before it has replicated releases: idle clients send them again', async () => {
+  const client = createCluster({ rootNodes: cluster.servers.map(({ url }) => ({ url })) })
+  const clients = [connect(cluster.url), connect(client)].map(forTest)
+  const key = 'holdfast:{lock:replayed}'
+  const leases = await Promise.all(
+    clients.map((locks) => locks.readWriteLock('replayed').readLock().acquire({ ttl: '1h' })),
+  )
+  await cluster.failOver(key, async () => {
+    for (const lease of leases) expect(await lease.release()).toBe('released')
+  })
+  await forTest(connect(cluster.url)).run('replayed', { wait: '20s' }, () => {})
+})
+
 test('a node dies, and the cluster client has no offline queue: the lease goes on at the new node', async () => {
   const own = forTest(await ClusterGroup.start())
   const rootNodes = own.servers.map(({ url }) => ({ url }))
@@ -272,7 +285,8 @@ test('commands for a hung shard fail fast, and a reset does not disturb the othe
     expect(await inFlight).toBeNull()
     expect(await stalled).toMatchObject({ code: 'UNAVAILABLE' })
     expect(await inspect(healthyName)).toBeNull()
-    expect(events).toEqual([])
+    // No `resync` renews the locks. The hung shard may fail over, so its releases are replayed.
+    for (const event of events) expect(event).toEqual({ type: 'failover' })
   }
   await Promise.all(backends.map(check))
 })

@@ -1,5 +1,7 @@
 /** With the option `replicas`, a grant counts only if the replicas have it. */
+import { spawn } from 'node:child_process'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
+import { once } from 'node:events'
 import { Cluster, Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { afterEach, describe, expect, onTestFinished, test } from 'vitest'
@@ -18,7 +20,7 @@ import { Proxy } from '../../../verify/torture/wire.ts'
 import type { TestOptions } from '../../helpers/connect.ts'
 import { connect } from '../../helpers/connect.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
-import { ReplicaGroup } from '../../helpers/redis-groups.ts'
+import { ReplicaGroup, ask } from '../../helpers/redis-groups.ts'
 import { expectReleasedBeforeExit } from './exit.ts'
 import { DAILY } from '../../helpers/jobs.ts'
 
@@ -227,6 +229,48 @@ test('a replica takes over that has not heard of renewals: their holder has lost
   const next = await group.failOver()
   await locksAt(next.url).acquire('x')
   expect(lease.signal.aborted).toBe(true)
+})
+
+test('a release that the promoted replica lacks is sent again', async () => {
+  const group = forTest(await ReplicaGroup.start())
+  const wire = forTest(await Proxy.start(group.primary.port))
+  const lease = await locksAt(`redis://127.0.0.1:${wire.port}`, { ttl: '1h' }).acquire('x')
+  await expect.poll(() => ask(group.replicas[0]!.port, 'EXISTS', 'holdfast:{lock:x}')).toBe(1)
+  group.wires[0]!.silence()
+  expect(await lease.release()).toBe('released')
+  const next = await group.failOver()
+  wire.leadTo(next.port)
+  expect((await locksAt(next.url).acquire('x', { wait: '20s' })).state).toBe('held')
+})
+
+test('close() and a release by token wait for the replicas', async () => {
+  const url = `${group.primary.url}?replicas=1`
+  const [locks, others] = [locksAt(url), locksAt(url)]
+  const lease = await locks.acquire('closed')
+  const { token } = await others.acquire('seat', { detached: true, ttl: '1h' })
+  group.replicas[0]!.freeze()
+  expect(await lease.release()).toBe('released')
+  const calls = Promise.all([locks.close(), others.release('seat', token)])
+  await expect.poll(() => admin.info('clients')).toContain('blocked_clients:2')
+  group.replicas[0]!.thaw()
+  expect(await calls).toEqual([undefined, true])
+})
+
+test('a process that exits without close() waits for the replication of its release', async () => {
+  const program = `
+    import { once } from 'node:events'
+    import { connect } from 'holdfast'
+    const lease = await connect('${group.primary.url}?replicas=1').acquire('exiting')
+    console.log('held')
+    await once(process.stdin.resume(), 'end')
+    await lease.release()`
+  const child = spawn(process.execPath, ['--input-type=module', '-e', program])
+  const exit = once(child, 'exit')
+  await once(child.stdout, 'data')
+  await admin.config('RESETSTAT')
+  child.stdin.end()
+  expect(await exit).toEqual([0, null])
+  expect(await admin.info('commandstats')).toContain('cmdstat_wait:calls=1,')
 })
 
 test('all replicas, or some: what is asked for is what counts', async () => {

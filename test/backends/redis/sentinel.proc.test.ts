@@ -189,6 +189,24 @@ test('after SENTINEL FAILOVER, holders and waiters move to the new primary', asy
   expect(await ask(old.port, 'ROLE')).toContain('master')
 })
 
+test('a client that closes before the promotion is announced releases on the new primary', async () => {
+  const group = forTest(await SentinelGroup.start({ downMs: DOWN_MS }))
+  const old = await group.primary()
+  const replica = group.servers.find((server) => server !== old)!
+  const locks = locksOn(createClient(group.addresses, realRuntime))
+  await locks.acquire('orders')
+  await expect.poll(() => ask(replica.port, 'EXISTS', 'holdfast:{lock:orders}')).toBe(1)
+  const switching = group.switchOver()
+  const roles = (): Promise<unknown[]> =>
+    Promise.all(group.servers.map(async ({ port }) => String(await ask(port, 'ROLE'))))
+  await expect
+    .poll(async () => (await roles()).filter((role) => String(role).startsWith('master')))
+    .toHaveLength(2)
+  await locks.close()
+  await switching
+  expect(await forTest(connect((await group.primary()).url)).inspect('orders')).toBeUndefined()
+})
+
 test('without polling, the promotion alone moves a client, before +switch-master', async () => {
   const old = await startServer('--repl-diskless-sync-delay', '0')
   const next = await startServer('--replicaof', '127.0.0.1', String(old.port))

@@ -113,6 +113,7 @@ export class Coordinator implements Site, FarNode {
           this.#observer.left(name, seen)
       })
     this.#tell({ type: 'resync' })
+    this.#tell({ type: 'failover' })
   }
 
   execute(
