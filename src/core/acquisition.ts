@@ -361,6 +361,7 @@ export class Acquisition implements Waiter, Closable {
     // A caller that comes from the local queue has been reported already.
     const isReported = this.waited && this.fencingToken === 0
     this.fencingToken = fencingToken
+    this.options.onQueued?.()
     if (!isReported) this.#recordQueued(fencingToken)
   }
 

@@ -140,6 +140,8 @@ export interface ResolvedOptions extends LockType {
   readonly isDetached: boolean
   /** Set if a tracer follows the call. The requests of a multi-lock share one trace. */
   readonly trace?: LockTrace | undefined
+  /** Called when the server has queued a request of the call. */
+  readonly onQueued?: () => void
 }
 
 /** The client-wide defaults for acquisition options. */

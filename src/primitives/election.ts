@@ -1,6 +1,8 @@
 /** Leader election: candidates wait in a FIFO queue, and the first one is the leader. */
 import { ClosedError, ForceReleasedError, TermEndedError } from '../errors.ts'
 import { onAbort } from '../util/abort.ts'
+import { getBackoffMs, withJitter } from '../util/backoff.ts'
+import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import { formatDuration } from '../util/format.ts'
 import type { LeaseHandle, Lease } from '../core/lease.ts'
 import type { AcquireOptions, ResolvedOptions, LockType } from '../core/options.ts'
@@ -150,6 +152,7 @@ async function* campaignRepeatedly(
 ): AsyncGenerator<LeaseHandle> {
   if (client.shutdown.isClosed) throw new ClosedError(request.name)
   const isStopped = (): boolean => request.signal?.aborted === true || client.shutdown.isClosed
+  const waitForTerm = createTermWaiter(client, request)
   let wasForceReleased = false
   while (!isStopped()) {
     // A force release ends a campaign or term, but not the loop. Otherwise this replica could never
@@ -158,7 +161,7 @@ async function* campaignRepeatedly(
       const message = `an operator has removed this process from the election "${request.name}". It campaigns again, from the back of the queue.`
       client.log.warn('FORCE_RELEASED', `${message} To keep it out, stop the program.`)
     }
-    const current = await waitForTerm(client, request)
+    const current = await waitForTerm()
     if (!current) return
     if (current !== 'force-released') {
       // Register the loop body as a critical section, so that `close` waits for it.
@@ -221,20 +224,57 @@ function superviseTerm(
   }
 }
 
-/** Waits to be elected. Returns `undefined` if the signal aborted or the client was closed. */
-async function waitForTerm(
+/**
+ * Returns a function that waits to be elected. That function returns `undefined` if the signal
+ * aborted or the client was closed.
+ *
+ * Once the server has queued or elected this candidate, the configuration is known to work. A
+ * campaign without a time limit then retries an unrecognized error without end, like an outage.
+ */
+function createTermWaiter(
   client: Client,
-  request: ResolvedOptions,
-): Promise<LeaseHandle | 'force-released' | undefined> {
-  try {
-    return await acquireTerm(client, request)
-  } catch (error) {
-    if (error instanceof ForceReleasedError) return 'force-released'
-    if (
-      error instanceof ClosedError ||
-      (request.signal?.aborted && error === request.signal.reason)
-    )
-      return undefined
-    throw error
+  options: ResolvedOptions,
+): () => Promise<LeaseHandle | 'force-released' | undefined> {
+  const { name, signal, waitMs } = options
+  let hasSucceeded = false
+  const request = { ...options, onQueued: () => void (hasSucceeded = true) }
+  return async () => {
+    for (let retryCount = 0; ; retryCount += 1) {
+      try {
+        const term = await acquireTerm(client, request)
+        hasSucceeded = true
+        return term
+      } catch (error) {
+        if (error instanceof ForceReleasedError) return 'force-released'
+        if (error instanceof ClosedError || (signal?.aborted && error === signal.reason))
+          return undefined
+        if (!hasSucceeded || waitMs < Infinity || getErrorCode(error) !== 'UNKNOWN') throw error
+        if (retryCount === 0)
+          client.log.warn(
+            'CAMPAIGN_RETRYING',
+            `this process cannot campaign in the election "${name}", and keeps trying: ${getErrorMessage(error)}`,
+            "If it does not rejoin the election, check the server's log.",
+          )
+        await backOff(client, request, retryCount, error)
+      }
+    }
   }
+}
+
+/** Sleeps before a retry. Ends early if the campaign is stopped, which the retry then reports. */
+async function backOff(
+  { log, shutdown, timing }: Client,
+  { queueName, signal }: ResolvedOptions,
+  retryCount: number,
+  cause: unknown,
+): Promise<void> {
+  const delayMs = withJitter(getBackoffMs(retryCount), timing.runtime.random())
+  log.retry(`the campaign for "${queueName}"`, delayMs, cause)
+  let wake = (): void => {}
+  const sleep = timing.sleep(delayMs, (endSleep) => (wake = endSleep))
+  const unregister = shutdown.register({ handleClose: wake })
+  const removeAbortListener = signal && onAbort(signal, wake)
+  await sleep
+  unregister()
+  removeAbortListener?.()
 }

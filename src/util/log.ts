@@ -39,6 +39,8 @@ import { formatDuration } from './format.ts'
  *   `maxHold`.
  * - `HOLDFAST_CAMPAIGN_FAILED`: a callback threw or the server reported a permanent error, so this
  *   process has left the election. Handle the rejection of `candidate.done`.
+ * - `HOLDFAST_CAMPAIGN_RETRYING`: the server reported an unrecognized error, which the campaign
+ *   retries without end. If this process does not rejoin the election, check the server's log.
  * - `HOLDFAST_FORCE_RELEASED`: an operator removed this candidate, and it campaigns again. To keep
  *   it out, stop its process.
  *

@@ -260,3 +260,43 @@ test('over a chaotic network, restarts never yield two leaders', async () => {
   }
   expect(restartCount).toBeGreaterThan(3)
 })
+
+const UNRECOGNIZED = { fail: new BackendError('UNKNOWN', 'the database is being dropped') }
+
+test('after a term, a campaign retries an unrecognized error, and warns once', async () => {
+  const warned = warnings()
+  let isFailing = false
+  const here = world({ plan: (op) => (isFailing && op === 'acquire' ? UNRECOGNIZED : undefined) })
+  let term: Lease | undefined
+  const candidate = here.locks.election('a').campaign({ onStartedLeading: (next) => (term = next) })
+  await here.time.advance(1)
+  isFailing = true
+  await term?.release()
+  await here.time.advance(600_000)
+  expect(warned).toEqual([expect.stringMatching(/^HOLDFAST_CAMPAIGN_RETRYING: .*"a".*dropped/)])
+  isFailing = false
+  await here.time.advance(2000)
+  expect(candidate.isLeader).toBe(true)
+})
+
+test('a follower that has been queued outlasts an unrecognized error, and can be stopped', async () => {
+  warnings()
+  let isFailing = false
+  const here = world({ plan: () => (isFailing ? UNRECOGNIZED : undefined) })
+  await here.other.locks.election('a').acquire()
+  const candidate = here.locks.election('a').campaign()
+  const done = outcomeOf(candidate.done)
+  await here.time.advance(1)
+  isFailing = true
+  await here.time.advance(600_000)
+  expect(done.settled).toBe(false)
+  await here.time.runUntilSettled(candidate.stop(), 1)
+  await candidate.done
+})
+
+test('an unrecognized error fails a campaign that has never succeeded', async () => {
+  warnings()
+  const here = world({ plan: () => UNRECOGNIZED })
+  const { done } = here.locks.election('a').campaign()
+  await expect(here.time.runUntilSettled(done)).rejects.toBe(UNRECOGNIZED.fail)
+})
