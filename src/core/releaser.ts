@@ -103,8 +103,8 @@ export class Releaser {
     try {
       const existed = await this.#dispatcher.send(command, { priority: 'urgent', lockName })
       isConfirmed = true
-      // Only the server knows the expiry.
-      if (isReplayable) this.#replayer.record(command, Infinity)
+      // Only the server knows the expiry. Made-up tokens must not displace real releases.
+      if (isReplayable && existed) this.#replayer.record(command, Infinity)
       return existed
     } finally {
       this.#finish(undefined, isConfirmed)
