@@ -438,20 +438,44 @@ export class DatabaseServer {
 
   /** Kills all of the server's processes at once, like a host crash. Linux only. */
   async kill(): Promise<void> {
-    const { pid } = this.#process
     const ended = once(this.#process, 'exit')
-    // MariaDB has no children.
-    const children = readFileSync(`/proc/${pid}/task/${pid}/children`, 'utf8').match(/\d+/g) ?? []
-    for (const each of [pid!, ...children.map(Number)]) process.kill(each, 'SIGKILL')
+    const children = this.signalAll('SIGKILL')
     await ended
     // PostgreSQL refuses to start while a process of the old server is still there.
     while (children.some(isRunning)) await sleep(5)
   }
 
+  /** Signals the main process and its children, and returns the children's ids. Linux only. */
+  signalAll(signal: NodeJS.Signals): string[] {
+    const { pid } = this.#process
+    // MariaDB has no children.
+    const children = readFileSync(`/proc/${pid}/task/${pid}/children`, 'utf8').match(/\d+/g) ?? []
+    this.#process.kill(signal)
+    for (const child of children) {
+      try {
+        process.kill(Number(child), signal)
+      } catch {
+        // The child has exited since it was listed.
+      }
+    }
+    return children
+  }
+
+  /** Shuts the server down gracefully. PostgreSQL needs `SIGINT` to disconnect its clients. */
+  async stop(signal: NodeJS.Signals): Promise<void> {
+    const ended = once(this.#process, 'exit')
+    if (this.#process.kill(signal)) await ended
+  }
+
+  /** Starts the server with its data, after `kill` or `stop`. */
+  async restart(): Promise<void> {
+    this.#process = await this.#launch()
+  }
+
   /** Kills the server and restarts it with its data. */
   async crash(): Promise<void> {
     await this.kill()
-    this.#process = await this.#launch()
+    await this.restart()
   }
 
   /** Pauses the server's main process until `thaw`. */

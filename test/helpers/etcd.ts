@@ -73,11 +73,11 @@ export class EtcdMember {
     this.#process?.kill('SIGCONT')
   }
 
-  async kill(): Promise<void> {
+  async kill(signal: NodeJS.Signals = 'SIGKILL'): Promise<void> {
     const member = this.#process
     if (!member || this.ended) return
     const exited = once(member, 'exit')
-    member.kill('SIGKILL')
+    member.kill(signal)
     await exited
   }
 

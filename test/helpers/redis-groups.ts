@@ -276,6 +276,14 @@ export class ClusterGroup {
     })
   }
 
+  /** Runs a planned failover of the shard that serves `key`. */
+  async switchOver(key: string): Promise<void> {
+    const old = await this.#primaryOf(key)
+    const [, , replicas] = (await ask(old.port, 'ROLE')) as [string, number, [string, string][]]
+    await ask(Number(replicas[0]![1]), 'CLUSTER', 'FAILOVER')
+    await eventually('another primary', async () => (await this.#primaryOf(key)) !== old)
+  }
+
   /** The ports of all primaries. */
   async leading(): Promise<number[]> {
     return (await this.#primaries()).map(({ port }) => port)

@@ -114,11 +114,11 @@ export class RedisServer {
     return this.#process.exitCode !== null || this.#process.signalCode !== null
   }
 
-  /** Ends the process at once. Data that is not on disk yet is lost. */
-  async kill(): Promise<void> {
+  /** Ends the process. With `SIGKILL`, data that is not on disk yet is lost. */
+  async kill(signal: NodeJS.Signals = 'SIGKILL'): Promise<void> {
     if (this.ended) return
     const ended = once(this.#process, 'exit')
-    this.#process.kill('SIGKILL')
+    this.#process.kill(signal)
     await ended
   }
 
