@@ -161,6 +161,17 @@ export interface Overload extends About {
   readonly held: readonly string[]
 }
 
+/** Between two faults, a lock was handed over to this process, which had just queued for it. */
+export interface TimedHandover extends About {
+  readonly kind: 'handover'
+  /** The number of faults before it. */
+  readonly strikes: number
+  /** The time from the confirmed release to the grant. */
+  readonly latencyMs: number
+  /** The time that this process then needed for its own release. */
+  readonly roundTripMs: number
+}
+
 /** The last fault has ended, and all delayed messages have arrived. */
 export interface Healed extends About {
   readonly kind: 'healed'
@@ -250,6 +261,7 @@ export type Event =
   | Pause
   | Fault
   | Overload
+  | TimedHandover
   | Healed
   | Entered
   | Holds

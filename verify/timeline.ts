@@ -106,6 +106,8 @@ function wordsOf(event: Event, zero: number): string {
       return `is paused until ${offset(event.until - zero)}`
     case 'overload':
       return `starts ${event.calls} calls, which last until ${offset(event.until - zero)}`
+    case 'handover':
+      return `is granted a lock ${event.latencyMs.toFixed(0)} ms after its release; a round trip takes ${event.roundTripMs.toFixed(0)} ms`
     case 'fault':
       return event.what
     default:

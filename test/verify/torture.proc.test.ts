@@ -1,4 +1,4 @@
-/** Trials with a `file:` store: with a planted mistake, and one that proves nothing. `test/verify` has those that hold. */
+/** Trials with a planted mistake, and one that proves nothing. `test/verify` has those that hold. */
 import {
   cpSync,
   existsSync,
@@ -16,6 +16,7 @@ import { connect } from '../../src/index.ts'
 import type { Event } from '../../verify/history.ts'
 import type { Trial } from '../../verify/report.ts'
 import { verdictOf } from '../../verify/report.ts'
+import { etcd } from '../../verify/environments/etcd.ts'
 import { file } from '../../verify/environments/file.ts'
 import type { Arena } from '../../verify/torture/trial.ts'
 import { trial } from '../../verify/torture/trial.ts'
@@ -114,6 +115,25 @@ describe.concurrent('at the embedded store', () => {
       checker: 'liveness',
       text: expect.stringContaining('the next grants') as string,
     })
+  })
+})
+
+test('a client that only polls after a reconnect is caught', async ({ onTestFinished }) => {
+  // Events reach only the watches that were created on the current stream.
+  const worker = workerWithMistake(
+    scratch(onTestFinished),
+    'src/backends/etcd/watches.ts',
+    'this.#stream = stream\n',
+    `this.#stream = stream
+    if (this.#streamWatchIds.serverIdByLocalId.size > 0)
+      for (const { handlers } of this.#watchers.values()) handlers.onEvents = () => {}
+    `,
+  )
+  // A busy machine can hide the mistake once. The trial ends as soon as it is caught.
+  const [caught] = await verify([any(etcd)], optionsFor(worker, ['compacted'], 10))
+  expect(caught!.violations).toContainEqual({
+    checker: 'handover',
+    text: expect.stringContaining('stayed slow after fault') as string,
   })
 })
 

@@ -7,6 +7,7 @@ import { fencingTokenOrder } from './fence-order.ts'
 import { fifoOrder } from './fifo-order.ts'
 import { guardedRegister } from './guarded-register.ts'
 import { gracePeriod } from './grace-period.ts'
+import { handover } from './handover.ts'
 import type { LivenessOptions } from './liveness.ts'
 import { liveness } from './liveness.ts'
 import { overload } from './overload.ts'
@@ -31,6 +32,7 @@ export function check(history: History, options: CheckOptions): Violation[] {
     ...toldInTime(history, options),
     ...guardedRegister(history, options.guarded),
     ...liveness(history, options),
+    ...handover(history),
     ...overload(history),
     ...owned(history),
     ...residue(history),

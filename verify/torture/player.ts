@@ -10,6 +10,7 @@ import { FileRecorder } from '../history.ts'
 import type { Handover } from '../token-calls.ts'
 import { machineNow, sleep } from './clock.ts'
 import { LoadGenerator } from './load-generator.ts'
+import { ProbeLocks } from './probe-locks.ts'
 import { SETUP } from './process.ts'
 import { pick, randomOf } from './random.ts'
 import { serve } from './serve.ts'
@@ -65,6 +66,12 @@ export interface Acts {
   measureThroughput(): number
   /** Starts `calls` calls within one second, and holds locks with this TTL until all have ended. */
   overload(word: { readonly calls: number; readonly ttlMs: number }): void
+  /** The steps of the handover probe. See `ProbeLocks`. */
+  probeEnqueue(word: { readonly name: string }): void
+  probeAwaitGrant(word: { readonly name: string }): void
+  probeRelease(word: { readonly name: string }): void
+  park(word: { readonly name: string }): void
+  unpark(): void
   /** Starts a child process that lives for `ms`, with default inheritance. */
   spawn(word: { readonly ms: number }): void
   /** Blocks the event loop for `ms`. */
@@ -104,6 +111,7 @@ class Player {
   readonly #visits: Visits
   readonly #actor: Actor
   readonly #load: LoadGenerator
+  readonly #probe: ProbeLocks
   readonly #relay: RelayConnection
   /** The critical sections in progress whose tokens came from the relay. */
   readonly #takeovers = new Set<Promise<void>>()
@@ -118,6 +126,7 @@ class Player {
     this.#setup = setup
     this.#visits = visits
     this.#load = new LoadGenerator(locks, `${setup.prefix}load-${setup.process}-`)
+    this.#probe = new ProbeLocks(locks)
     this.#witness = new Witness(setup.process, new FileRecorder(setup.history, machineNow))
     this.#actor = {
       locks,
@@ -181,6 +190,11 @@ class Player {
       )
       await Promise.all(holds.map((hold) => hold.release()))
     },
+    probeEnqueue: ({ name }) => this.#probe.enqueue(name),
+    probeAwaitGrant: ({ name }) => this.#probe.awaitGrant(name),
+    probeRelease: ({ name }) => this.#probe.release(name),
+    park: ({ name }) => this.#probe.park(name),
+    unpark: () => this.#probe.unpark(),
     spawn: ({ ms }) => {
       spawn(process.execPath, ['-e', `setTimeout(() => {}, ${ms})`], { stdio: 'ignore' }).unref()
     },

@@ -14,6 +14,7 @@ import type { Line, WorkerClock } from './workers.ts'
 import { Workers, NEXT_TURNS } from './workers.ts'
 import type { Fault, Need } from './nemesis.ts'
 import { wasStruck } from './felt.ts'
+import { probeHandovers } from './handover-probe.ts'
 import { WorkerGone } from './process.ts'
 import { randomOf } from './random.ts'
 import type { Workload } from './workloads.ts'
@@ -202,17 +203,20 @@ async function recorded<P extends Place>(
       seed,
     })
     await workers.goOn()
+    let isSlow = await probeHandovers(workers, struck)
     const end = machineNow() + seconds * 1000
     const needsStrike = (running: Workers): boolean =>
       struck < strikes ||
       machineNow() < end ||
       (struck < maxStrikes && !(fault.felt ?? wasStruck)(historyOf(running.events())))
-    while (needsStrike(workers) && !signal?.aborted) {
+    // A further fault could repair the slow client, or would only wait for it again.
+    while (!isSlow && needsStrike(workers) && !signal?.aborted) {
       await fault.strike({ workers, random, place })
       struck += 1
       progress?.(struck)
       await place.recovers()
       await workers.goOn()
+      isSlow = await probeHandovers(workers, struck)
     }
     workers.healed()
     await workers.goOn()

@@ -329,6 +329,10 @@ export class Workers {
     )
   }
 
+  record(events: readonly Event[]): void {
+    this.#events.push(...events)
+  }
+
   healed(): void {
     this.#events.push({ kind: 'healed', process: 'fault', at: machineNow() })
   }

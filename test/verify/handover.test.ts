@@ -1,0 +1,52 @@
+import { expect, test } from 'vitest'
+import { handover } from '../../verify/checkers/handover.ts'
+import { check } from '../../verify/checkers/index.ts'
+import type { Story } from './story.ts'
+import { story } from './story.ts'
+
+const [PROMPT, POLLED] = [10, 250]
+
+/** Adds handovers at equal intervals. */
+function addHandovers(
+  to: Story,
+  latencies: readonly number[],
+  { process = 'a', strikes = 1, roundTripMs = 5, intervalMs = 1000 } = {},
+): Story {
+  for (const [index, latencyMs] of latencies.entries())
+    to.at(index * intervalMs, process, { kind: 'handover', strikes, latencyMs, roundTripMs })
+  return to
+}
+
+function repeat(count: number, ...latencies: number[]): number[] {
+  return Array.from({ length: count }, () => latencies).flat()
+}
+
+test('a client that only polls after a fault is a violation', () => {
+  const history = addHandovers(story(), repeat(16, POLLED)).history()
+  const limits = { tickMs: 1, afterSleepMs: 1, answerMs: 1, noticeMs: 1, releaseMs: 1 }
+  expect(check(history, { ...limits, guarded: new Set() })).toMatchObject([
+    { checker: 'handover', text: expect.stringContaining('a stayed slow after fault 1') as string },
+  ])
+})
+
+test('a poll that happens to follow a release does not count as a recovery', () => {
+  const history = addHandovers(story(), repeat(6, POLLED, POLLED, PROMPT)).history()
+  expect(handover(history)).toHaveLength(1)
+})
+
+test('prompt handovers to another client, or after another fault, excuse nothing', () => {
+  const told = addHandovers(story(), repeat(16, POLLED))
+  addHandovers(told, repeat(30, PROMPT), { process: 'b' })
+  addHandovers(told, repeat(30, PROMPT), { strikes: 2 })
+  expect(handover(told.history())).toHaveLength(1)
+})
+
+test.for([
+  ['the first handover is prompt', [PROMPT], {}],
+  ['the client subscribes again late', [...repeat(13, POLLED), ...repeat(3, PROMPT)], {}],
+  ['the client still has time', repeat(15, POLLED), {}],
+  ['round trips are slow too', repeat(16, 900), { roundTripMs: 200 }],
+  ['there are too few samples', repeat(4, 9000), { intervalMs: 10_000 }],
+] as const)('there is no violation if %s', ([, latencies, options]) => {
+  expect(handover(addHandovers(story(), latencies, options).history())).toEqual([])
+})
