@@ -4,13 +4,15 @@
  * `npm run bench -- [start crowd redis file …] [--rounds 15] [--quick] [--write]`
  * `npm run bench -- targets [redis etcd …] [--rounds 15] [--write]`
  * `npm run bench -- scale [redis etcd …] [--max 100000] [--write]`
+ * `npm run bench -- recovery [redis etcd …] [--event crash,…] [--write]`
  *
  * `start` measures the cold start of a program that takes one lock. `crowd` measures hundreds of
  * callers that contend for one lock. Prints one table for each kind of server; docs/benchmarks.md
  * explains them. Stores are created under TMPDIR.
  *
  * `targets` measures only the ratios for which holdfast has a target. `scale` measures throughput
- * and peak memory for 1 to `--max` concurrent calls. Each runs only when it is named.
+ * and peak memory for 1 to `--max` concurrent calls. `recovery` measures how long a service
+ * stalls after a crash or a failover, and has its own `--help`. Each runs only when it is named.
  *
  * `--write` replaces the results of the measured servers in docs/benchmarks.md, except for `start` and
  * `crowd`.
@@ -41,6 +43,11 @@ import { onOneMachine, onRedis, starts } from './lib/starts.ts'
 import { TARGETS, TARGETS_HEAD, measureTargets } from './lib/targets.ts'
 import type { Cost } from './worker.ts'
 
+if (process.argv[2] === 'recovery') {
+  const { runRecovery } = await import('./recovery/command.ts')
+  process.exit(await runRecovery(process.argv.slice(3)))
+}
+
 const { values: options, positionals } = wordsOf(import.meta.url, {
   allowPositionals: true,
   options: {
@@ -54,7 +61,9 @@ const groups = Object.keys(GROUPS) as Group[]
 const known = ['start', 'crowd', 'scale', 'targets', ...groups]
 const unknown = positionals.find((word) => !known.includes(word))
 if (unknown !== undefined) {
-  console.error(`unknown benchmark ${unknown}; expected one of: ${known.join(', ')}`)
+  console.error(
+    `unknown benchmark ${unknown}; expected one of: ${known.join(', ')}, or recovery as the first word`,
+  )
   process.exit(64)
 }
 if (!(Number(options.max) >= 1)) {

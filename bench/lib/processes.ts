@@ -55,6 +55,10 @@ export class Worker {
     return this.#answer() as Promise<T>
   }
 
+  kill(signal: NodeJS.Signals): void {
+    this.#child.kill(signal)
+  }
+
   async end(): Promise<void> {
     if (!running.has(this.#child)) return
     const ended = once(this.#child, 'exit')

@@ -28,7 +28,7 @@ export const pages: readonly string[] = [
   'README.md',
   'SECURITY.md',
   ...documents.filter((path) =>
-    /^docs\/(?!api\/|zh\/|verification|benchmarks|fault-comparison)/.test(path),
+    /^docs\/(?!api\/|zh\/|verification|benchmarks|recovery|fault-comparison)/.test(path),
   ),
 ].sort()
 

@@ -1,0 +1,308 @@
+/** The events that a service goes through on each backend. docs/recovery.md describes them. */
+import { ETCD, REDIS_SERVER } from '../../test/helpers/binaries.ts'
+import { MARIADB, MONGODB, POSTGRES, pooler } from '../../test/helpers/database.ts'
+import type { Etcd } from '../../test/helpers/etcd.ts'
+import { leaderOf } from '../../test/helpers/etcd-leader.ts'
+import type { SentinelGroup } from '../../test/helpers/redis-groups.ts'
+import { ask } from '../../test/helpers/redis-groups.ts'
+import { eventually, sleep } from '../../verify/torture/clock.ts'
+import type { Deployment, Own, ReplicatedServer, SingleServer } from './deployments.ts'
+import * as deployments from './deployments.ts'
+import type { Library } from './libraries.ts'
+import type { Service } from './service.ts'
+import { REPLICA_COUNT } from './service.ts'
+import type { Workload } from './workload.ts'
+import { MUTEXES, SEMAPHORE, WORK_MS, getHashTag } from './workload.ts'
+
+/** The steps of an event on running servers. */
+interface Nemesis {
+  /** Runs before the measurement starts. */
+  prepare?(services: readonly Service[]): Promise<unknown>
+  /** Resolves when the event is over, whether or not the servers have recovered. */
+  inject(services: readonly Service[]): unknown
+}
+
+export interface Scenario {
+  readonly workload: Workload
+  start(own: Own): Promise<Deployment & Nemesis>
+}
+
+export interface Backend {
+  readonly title: string
+  /** The server's executable, if it is installed. */
+  readonly program: string | undefined
+  readonly peer?: Library
+  readonly events: Readonly<Record<string, Scenario>>
+}
+
+type Start<D> = (own: Own) => Promise<D>
+
+/** The time for which a server stays down, and for which an endpoint lags behind a failover. */
+const DOWNTIME_MS = 1000
+const PAUSE_MS = 3000
+/** A period in which every lock is released and granted at least once. */
+const TURN_MS = 2 * WORK_MS
+
+function defineScenario<D extends Deployment>(
+  start: Start<D>,
+  inject: (deployment: D, services: readonly Service[]) => unknown,
+): Scenario {
+  return {
+    workload: MUTEXES,
+    async start(own) {
+      const deployment = await start(own)
+      return { ...deployment, inject: (services) => inject(deployment, services) }
+    },
+  }
+}
+
+async function repeat(
+  count: number,
+  pauseMs: number,
+  step: (index: number) => unknown,
+): Promise<void> {
+  for (let index = 0; index < count; index += 1) {
+    if (index > 0) await sleep(pauseMs)
+    await step(index)
+  }
+}
+
+function replaceReplica(services: readonly Service[]): Promise<unknown> {
+  return Promise.all(services.map((service) => service.replaceReplica()))
+}
+
+async function restart({ server }: SingleServer, end: 'stop' | 'kill'): Promise<void> {
+  await server[end]()
+  await sleep(DOWNTIME_MS)
+  await server.restart()
+}
+
+function defineDeadWaiter(
+  start: Start<Deployment>,
+  workload: Workload,
+  signal: NodeJS.Signals,
+): Scenario {
+  return {
+    workload,
+    start: async (own) => ({
+      ...(await start(own)),
+      async prepare(services) {
+        const victims = await Promise.all(services.map((service) => service.addWaitingReplica()))
+        for (const victim of victims) victim.kill(signal)
+      },
+      async inject(services) {
+        await Promise.all(services.map((service) => service.resume()))
+        // Let the healthy waiters go first that are ahead of the dead ones.
+        await sleep(REPLICA_COUNT * TURN_MS)
+      },
+    }),
+  }
+}
+
+function defineSingleServerEvents(start: Start<SingleServer>): Record<string, Scenario> {
+  return {
+    none: defineScenario(start, () => {}),
+    deploy: defineScenario(start, (_, services) =>
+      repeat(REPLICA_COUNT, 500, () => replaceReplica(services)),
+    ),
+    'waiter-killed': defineDeadWaiter(start, MUTEXES, 'SIGKILL'),
+    'waiter-paused': defineDeadWaiter(start, MUTEXES, 'SIGSTOP'),
+    'semaphore-waiter-killed': defineDeadWaiter(start, SEMAPHORE, 'SIGKILL'),
+    'semaphore-waiter-paused': defineDeadWaiter(start, SEMAPHORE, 'SIGSTOP'),
+    reset: defineScenario(start, ({ endpoint }) => repeat(3, 1500, () => endpoint.reset())),
+    'reset-distant': defineScenario(start, ({ endpoint }) => {
+      endpoint.slow(5, 'down')
+      return repeat(6, 1200, () => endpoint.reset())
+    }),
+    'lost-reply': defineScenario(start, ({ endpoint }) =>
+      repeat(3, 1500, async () => {
+        endpoint.silence('down')
+        await sleep(TURN_MS)
+        endpoint.reset()
+        endpoint.heal()
+      }),
+    ),
+    drop: defineScenario(start, ({ endpoint }) => endpoint.deaden()),
+    pause: defineScenario(start, async ({ server }) => {
+      server.pause()
+      await sleep(PAUSE_MS)
+      server.resume()
+    }),
+    restart: defineScenario(start, (deployment) => restart(deployment, 'stop')),
+    crash: defineScenario(start, (deployment) => restart(deployment, 'kill')),
+  }
+}
+
+/** Ends the primary, promotes the replica, and points the endpoint to it. */
+async function failOver(deployment: ReplicatedServer, end: 'stop' | 'kill'): Promise<void> {
+  await deployment.server[end]()
+  await deployment.promote()
+  deployment.endpoint.leadTo(deployment.replicaPort)
+}
+
+function defineReplicationEvents(start: Start<ReplicatedServer>): Record<string, Scenario> {
+  return {
+    failover: defineScenario(start, (deployment) => failOver(deployment, 'stop')),
+    kill: defineScenario(start, (deployment) => failOver(deployment, 'kill')),
+    'kill-lagging': defineScenario(start, async (deployment) => {
+      deployment.replication.silence()
+      await sleep(TURN_MS)
+      await failOver(deployment, 'kill')
+    }),
+  }
+}
+
+async function getRedisRole(port: number): Promise<unknown> {
+  return ((await ask(port, 'ROLE')) as unknown[])[0]
+}
+
+/** Swaps the roles of the primary and its replica, and leaves the endpoint behind for a moment. */
+async function switchRedisOver({ server, replicaPort }: ReplicatedServer): Promise<void> {
+  await ask(server.port, 'FAILOVER')
+  await eventually(async () => (await getRedisRole(replicaPort)) === 'master', 'the promotion')
+  await sleep(DOWNTIME_MS)
+}
+
+/** The old primary accepts writes until a sentinel demotes it, so the event lasts until then. */
+async function switchSentinelOver(group: SentinelGroup): Promise<void> {
+  const { port } = await group.primary()
+  // The demotion closes the connection that asks.
+  const isDemoted = async (): Promise<boolean> =>
+    (await getRedisRole(port).catch(() => {})) === 'slave'
+  await group.switchOver()
+  while (!(await isDemoted())) await sleep(200)
+}
+
+async function moveEtcdLeader(etcd: Etcd): Promise<void> {
+  const successor = etcd.members[((await leaderOf(etcd)) + 1) % etcd.members.length]!
+  const members = (await etcd.etcdctl(['member', 'list'])).split('\n')
+  const [id] = members.find((line) => line.includes(successor.endpoint))!.split(',')
+  await etcd.etcdctl(['move-leader', id!])
+}
+
+const FIRST_KEY = getHashTag(MUTEXES.names[0]!)
+
+export const BACKENDS: Readonly<Record<string, Backend>> = {
+  redis: {
+    title: 'Redis',
+    program: REDIS_SERVER,
+    peer: 'redis-semaphore',
+    events: {
+      ...defineSingleServerEvents(deployments.startRedis),
+      ...defineReplicationEvents(deployments.startReplicatedRedis),
+      failover: defineScenario(deployments.startReplicatedRedis, async (deployment) => {
+        await switchRedisOver(deployment)
+        deployment.endpoint.leadTo(deployment.replicaPort)
+      }),
+      'failover-dns': defineScenario(deployments.startReplicatedRedis, async (deployment) => {
+        await switchRedisOver(deployment)
+        deployment.endpoint.leadNewTo(deployment.replicaPort)
+      }),
+      'kill-lost-reply': defineScenario(deployments.startReplicatedRedis, async (deployment) => {
+        deployment.endpoint.silence('down')
+        await sleep(TURN_MS)
+        deployment.replication.silence()
+        await failOver(deployment, 'kill')
+        deployment.endpoint.heal()
+      }),
+    },
+  },
+  sentinel: {
+    title: 'Redis Sentinel',
+    program: REDIS_SERVER,
+    peer: 'redis-semaphore',
+    events: {
+      failover: defineScenario(deployments.startSentinel, ({ group }) => switchSentinelOver(group)),
+      'failover-deploy': defineScenario(deployments.startSentinel, async ({ group }, services) => {
+        const old = await group.primary()
+        const replicas = group.servers.filter((server) => server !== old)
+        const isPromoted = async (): Promise<boolean> => {
+          const roles = replicas.map(({ port }) => getRedisRole(port).catch(() => {}))
+          return (await Promise.all(roles)).includes('master')
+        }
+        await Promise.all([
+          switchSentinelOver(group),
+          eventually(isPromoted, 'the promotion').then(() => replaceReplica(services)),
+        ])
+      }),
+      kill: defineScenario(deployments.startSentinel, ({ group }) => group.failOver()),
+    },
+  },
+  cluster: {
+    title: 'Redis Cluster',
+    program: REDIS_SERVER,
+    peer: 'redis-semaphore',
+    events: {
+      failover: defineScenario(deployments.startCluster, ({ group }) =>
+        group.switchOver(FIRST_KEY),
+      ),
+      kill: defineScenario(deployments.startCluster, ({ group }) => group.failOver(FIRST_KEY)),
+      reshard: defineScenario(deployments.startCluster, async ({ group }) => {
+        for (const name of MUTEXES.names) await group.migrate(getHashTag(name))
+      }),
+    },
+  },
+  etcd: {
+    title: 'etcd',
+    program: ETCD,
+    peer: 'etcd3',
+    events: {
+      ...defineSingleServerEvents(deployments.startEtcd),
+      'move-leader': defineScenario(deployments.startEtcdCluster, ({ etcd }) =>
+        repeat(6, 1000, () => moveEtcdLeader(etcd)),
+      ),
+      'rolling-restart': defineScenario(deployments.startEtcdCluster, ({ etcd }) =>
+        repeat(etcd.members.length, 1000, async (index) => {
+          const member = etcd.members[index]!
+          await member.kill('SIGTERM')
+          member.launch()
+          await etcd.stands()
+        }),
+      ),
+      kill: defineScenario(deployments.startEtcdCluster, async ({ etcd }) =>
+        etcd.members[await leaderOf(etcd)]!.kill(),
+      ),
+    },
+  },
+  postgres: {
+    title: 'PostgreSQL',
+    program: POSTGRES.program,
+    events: {
+      ...defineSingleServerEvents(deployments.startPostgres),
+      ...defineReplicationEvents(deployments.startReplicatedPostgres),
+    },
+  },
+  pgbouncer: {
+    title: 'PgBouncer',
+    program: POSTGRES.program && pooler(0).program,
+    events: {
+      pause: defineScenario(deployments.startPgbouncer, async ({ server }) => {
+        await deployments.queryPostgres(server.port, 'pgbouncer', 'PAUSE')
+        await sleep(PAUSE_MS)
+        await deployments.queryPostgres(server.port, 'pgbouncer', 'RESUME')
+      }),
+      restart: defineScenario(deployments.startPgbouncer, (deployment) =>
+        restart(deployment, 'stop'),
+      ),
+    },
+  },
+  mysql: {
+    title: 'MySQL',
+    program: MARIADB.program,
+    events: {
+      ...defineSingleServerEvents(deployments.startMysql),
+      ...defineReplicationEvents(deployments.startReplicatedMysql),
+    },
+  },
+  mongodb: {
+    title: 'MongoDB',
+    program: MONGODB.program,
+    events: {
+      ...defineSingleServerEvents(deployments.startMongodb),
+      failover: defineScenario(deployments.startReplicaSet, ({ primary }) =>
+        deployments.commandMongodb(primary.port, { replSetStepDown: 60 }),
+      ),
+      kill: defineScenario(deployments.startReplicaSet, ({ primary }) => primary.kill()),
+    },
+  },
+}

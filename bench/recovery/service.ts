@@ -1,0 +1,146 @@
+/** A service of three replicas that use one lock library. */
+import { join } from 'node:path'
+import { fileURLToPath } from 'node:url'
+import { sleep, until } from '../../verify/torture/clock.ts'
+import { home } from '../lib/home.ts'
+import { Worker } from '../lib/processes.ts'
+import type { Library } from './libraries.ts'
+import type { Call, ReplicaOptions } from './replica.ts'
+import { getLongestGap } from './results.ts'
+
+export const REPLICA_COUNT = 3
+
+const PROGRAM = fileURLToPath(new URL('replica.ts', import.meta.url))
+/** The callers of each name in the replica that only waits. */
+const WAITER_COUNT = 10
+/** A replica that takes longer to shut down is killed, as an orchestrator would do. */
+const GRACE_PERIOD_MS = 10_000
+
+// A run starts hundreds of replicas, and compiling their code would take most of its CPU time.
+process.env['NODE_COMPILE_CACHE'] ??= join(home, 'compile-cache')
+
+interface Replica {
+  readonly worker: Worker
+  lastGrantAt: number
+}
+
+/** Only one method may be in flight at a time. */
+export class Service {
+  readonly #options: ReplicaOptions
+  readonly #calls: Call[] = []
+  readonly #replicas: Replica[] = []
+  /** Every process that was started, including those that have left the service. */
+  readonly #workers: Worker[] = []
+  #isEnded = false
+
+  constructor(options: ReplicaOptions) {
+    this.#options = options
+  }
+
+  get library(): Library {
+    return this.#options.library
+  }
+
+  /** Starts the replicas, and resolves when each has been granted a lock. */
+  async start(): Promise<void> {
+    await Promise.all(Array.from({ length: REPLICA_COUNT }, () => this.#addReplica()))
+    const isReady = async (): Promise<boolean> => {
+      await this.collect()
+      return this.isEveryReplicaActive(0)
+    }
+    await until(isReady, `the first calls of ${this.library}`, 30_000, 100).catch((cause) => {
+      const errors = Object.keys(this.countFailures(0, Infinity)).join(', ') || 'none'
+      throw new Error(`${this.library} got no lock in a replica (errors: ${errors})`, { cause })
+    })
+  }
+
+  /** Shuts the oldest replica down gracefully, and starts a new one. */
+  async replaceReplica(): Promise<void> {
+    const { worker } = this.#replicas.shift()!
+    const timer = setTimeout(() => worker.kill('SIGKILL'), GRACE_PERIOD_MS)
+    // The calls of a killed replica are lost, which can only lengthen the measured stall.
+    this.#calls.push(...(await worker.ask<Call[]>('shutDown').catch(() => [])))
+    clearTimeout(timer)
+    await worker.end()
+    await this.#addReplica()
+  }
+
+  /**
+   * Starts an additional replica whose callers all wait. To keep them waiting, the current holders
+   * stay in their critical sections until `resume`.
+   */
+  async addWaitingReplica(): Promise<Worker> {
+    const { names, permits } = this.#options.workload
+    const worker = await this.#startWorker()
+    const isFull = async (): Promise<boolean> => (await this.#hold(true)) === names.length * permits
+    await until(isFull, 'a holder for every permit', 10_000, 50)
+    await worker.ask('enqueue', { count: WAITER_COUNT })
+    // A library that polls reports a waiter before its first attempt.
+    await sleep(200)
+    return worker
+  }
+
+  async resume(): Promise<void> {
+    await this.#hold(false)
+  }
+
+  /** Fetches the calls that were recorded since the last time. */
+  async collect(): Promise<void> {
+    for (const replica of this.#replicas) {
+      const calls = await replica.worker.ask<Call[]>('collect')
+      this.#calls.push(...calls)
+      replica.lastGrantAt = calls.findLast(({ error }) => !error)?.at ?? replica.lastGrantAt
+    }
+  }
+
+  isEveryReplicaActive(since: number): boolean {
+    return this.#replicas.every(({ lastGrantAt }) => lastGrantAt > since)
+  }
+
+  /** Returns the longest time in which one of the locks was granted to no replica. */
+  getLongestStallMs(from: number, to: number): number {
+    const stalls = this.#options.workload.names.map((name) => {
+      const grants = this.#calls.filter((call) => call.name === name && !call.error)
+      return getLongestGap(
+        grants.map(({ at }) => at),
+        from,
+        to,
+      )
+    })
+    return Math.max(...stalls)
+  }
+
+  /** Counts the failed calls by error. */
+  countFailures(from: number, to: number): Record<string, number> {
+    const counts: Record<string, number> = {}
+    for (const { error, at } of this.#calls)
+      if (error && at >= from && at <= to) counts[error] = (counts[error] ?? 0) + 1
+    return counts
+  }
+
+  end(): void {
+    this.#isEnded = true
+    for (const worker of this.#workers) worker.kill('SIGKILL')
+  }
+
+  async #hold(isHeld: boolean): Promise<number> {
+    const counts = await Promise.all(
+      this.#replicas.map(({ worker }) => worker.ask<number>('hold', { isHeld })),
+    )
+    return counts.reduce((sum, count) => sum + count)
+  }
+
+  async #addReplica(): Promise<void> {
+    const worker = await this.#startWorker()
+    await worker.ask('start')
+    this.#replicas.push({ worker, lastGrantAt: 0 })
+  }
+
+  async #startWorker(): Promise<Worker> {
+    const args = ['--no-warnings', PROGRAM, JSON.stringify(this.#options)]
+    const worker = await Worker.start(process.execPath, args)
+    this.#workers.push(worker)
+    if (this.#isEnded) worker.kill('SIGKILL')
+    return worker
+  }
+}

@@ -1,0 +1,20 @@
+/** The load that the service puts on its locks. It is light, so that the CPU causes no stalls. */
+
+export interface Workload {
+  readonly names: readonly string[]
+  /** The permits of each name. 1 is a mutex. */
+  readonly permits: number
+  /** The concurrent callers of each name in one replica. */
+  readonly callers: number
+}
+
+export const MUTEXES: Workload = { names: ['busy-0', 'busy-1', 'busy-2'], permits: 1, callers: 1 }
+export const SEMAPHORE: Workload = { names: ['busy-0'], permits: 3, callers: 2 }
+
+/** The length of the critical section. */
+export const WORK_MS = 100
+
+/** The Redis Cluster hash tag of a lock. The peer and the probe use it to share holdfast's shard. */
+export function getHashTag(name: string): string {
+  return `{lock:${name}}`
+}

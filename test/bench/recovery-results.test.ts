@@ -1,0 +1,81 @@
+import { readFileSync } from 'node:fs'
+import { expect, test } from 'vitest'
+import type { Outcome, Row } from '../../bench/recovery/results.ts'
+import { formatTables, getLongestGap, mergeRows, summarize } from '../../bench/recovery/results.ts'
+
+function createOutcome(stallMs: number, more: Partial<Outcome> = {}): Outcome {
+  return { library: 'holdfast', stallMs, hasRecovered: true, failures: {}, ...more }
+}
+
+function createRow(event: string, ...outcomes: Outcome[]): Row {
+  return {
+    backend: 'redis',
+    event,
+    rounds: 3,
+    environment: 'Redis 8',
+    unavailableMs: 1000,
+    outcomes,
+  }
+}
+
+test.for([
+  ['between two times, in any order', [19, 12, 17], 5],
+  ['at the start', [0, 16], 6],
+  ['at the end', [13, 99], 7],
+  ['the whole period', [], 10],
+] as const)('the longest gap may be %s', ([, times, expected]) => {
+  expect(getLongestGap(times, 10, 20)).toBe(expected)
+})
+
+test('each figure has its own median', () => {
+  const summary = summarize([
+    { unavailableMs: 200, outcomes: [createOutcome(9000, { failures: { A: 1, B: 1 } })] },
+    { unavailableMs: 1000, outcomes: [createOutcome(800)] },
+    { unavailableMs: 100, outcomes: [createOutcome(30, { failures: { A: 5 } })] },
+  ])
+  expect(summary).toEqual({
+    unavailableMs: 200,
+    outcomes: [createOutcome(800, { failures: { A: 1, B: 1 } })],
+  })
+})
+
+test('of two rounds, the one without recovery counts', () => {
+  const outcomes = [createOutcome(100, { hasRecovered: false }), createOutcome(5000)]
+  const summary = summarize(outcomes.map((each) => ({ unavailableMs: 0, outcomes: [each] })))
+  expect(summary.outcomes).toEqual([outcomes[0]])
+})
+
+test('a run replaces only its own rows, and rows of removed events disappear', () => {
+  const published = ['kept', 'measured', 'removed'].map((event) => createRow(event))
+  const measured = [createRow('measured', createOutcome(1)), createRow('new')]
+  const order = ['new', 'kept', 'never', 'measured'].map((event) => ({ backend: 'redis', event }))
+  expect(mergeRows(published, measured, order)).toEqual([measured[1], published[0], measured[0]])
+})
+
+test('the table marks long stalls, and leaves the cells of a missing peer empty', () => {
+  const peer = createOutcome(200, {
+    library: 'peer',
+    hasRecovered: false,
+    failures: { A: 1, B: 2 },
+  })
+  const rows = [
+    createRow('crash', createOutcome(3000), peer),
+    createRow('drop', createOutcome(3100)),
+  ]
+  expect(formatTables(rows, () => 'Redis').split('\n')).toEqual([
+    '### Redis',
+    '',
+    '| event | server unavailable | holdfast: stall | failed calls | peer: stall | failed calls |',
+    '|---|---:|---:|---:|---:|---:|',
+    '| `crash` | 1.0 s | 3.0 s | 0 | **0.2 s, not recovered** | 3 |',
+    '| `drop` | 1.0 s | **3.1 s** | 0 |  |  |',
+    '',
+    'Medians of 3 rounds. Measured with Redis 8.',
+  ])
+})
+
+test('the page shows the published results', () => {
+  const rows = JSON.parse(readFileSync('bench/recovery.json', 'utf8')) as Row[]
+  const page = readFileSync('docs/recovery.md', 'utf8').replaceAll(/^### .*$/gm, '### ')
+  expect(page).toContain(formatTables(rows, () => ''))
+})
