@@ -19,7 +19,6 @@ import { join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
 import { expect, onTestFinished, test } from 'vitest'
 import { CasBackend } from '../../src/backends/cas/backend.ts'
-import { readRequestedBackoff } from '../../src/backends/cas/starvation.ts'
 import type { Store, WriteRequest } from '../../src/backends/cas/store.ts'
 import type { Connection as EtcdConnection } from '../../src/backends/etcd/connection.ts'
 import { grpcStatusToError } from '../../src/backends/etcd/errors.ts'
@@ -323,11 +322,6 @@ test('no field of the metadata makes the description of a holder throw', () => {
     const holder = { owner, remainingMs: 1, heldMs: 900, retained: false }
     expect(() => [String(owner), describeOverdueHolder(holder)]).not.toThrow()
   }
-})
-
-test('a damaged starvation marker cannot pause a client indefinitely', async () => {
-  const read = async () => ({ version: 'v', value: '{"endsAt":1,"backoffMs":1e300}', nowMs: 0 })
-  expect(await readRequestedBackoff({ read } as unknown as Store, 'a', 1000)).toBe(1000)
 })
 
 test('damaged lines in the log of file: only fail calls', async () => {

@@ -15,6 +15,7 @@ import { Listeners } from '../shared/listeners.ts'
 import { inspectMany } from '../shared/inspect-many.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
+import { CAS_CLAIM_TIMEOUT_MS } from '../shared/cas-claim-timeout.ts'
 import { Poller } from './poller.ts'
 import type { PooledStore } from './pooled-store.ts'
 import type { QueueDocumentOptions } from './queue-document.ts'
@@ -41,6 +42,7 @@ const EVICTION_CHECKS = 3
 
 export class CasBackend implements Backend {
   readonly kind: string
+  readonly claimTimeoutMs: number = CAS_CLAIM_TIMEOUT_MS
   readonly #store: PooledStore
   readonly #runtime: Runtime
   readonly #requests: RequestTracker

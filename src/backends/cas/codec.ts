@@ -12,10 +12,22 @@ export const FORMAT_VERSION = 1
  */
 const UNKNOWN_FORMAT_GRACE_MS = 3_600_000
 
+/** What clients share to prevent starvation (`starvation.ts`). Times are on the store's clock. */
+export interface WriteSchedule {
+  readonly writtenAt: number
+  /** The last writer's round-trip time. */
+  readonly roundTripMs: number
+  /** When a writer last checked for a starvation marker, or had no need to. */
+  readonly checkedAt: number
+  /** Only starving clients may write before this time. Earlier markers have been served. */
+  readonly reservedUntil: number
+}
+
 export interface StoredQueue {
   readonly format: number
   /** When all requests have expired, by the store's clock. Every format must have this field. */
   readonly endsAt: number
+  readonly schedule?: WriteSchedule
   readonly table: TableState
 }
 
@@ -100,7 +112,7 @@ function expandDeltas(requests: object[]): void {
 
 /**
  * Returns the `table` part of a serialized document, for detecting changes to the queue. The fields
- * before it are left out, because `endsAt` can change even if the queue does not.
+ * before it are left out, because they can change even if the queue does not.
  */
 export function extractTableJson(json: string): string {
   return json.slice(json.indexOf('"table":'))

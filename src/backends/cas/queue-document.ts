@@ -11,15 +11,14 @@ import { closedError } from '../shared/errors.ts'
 import type { ClockReading, QueueEntry, QueueCommand, TableState } from '../engine/lock-table.ts'
 import { LockTable } from '../engine/lock-table.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
-import { sleepFor } from '../../runtime/runtime.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import { InterruptedBatchError } from './interrupted-batch-error.ts'
 import type { Poller, PollTarget } from './poller.ts'
 import type { RequestTracker } from './request-tracker.ts'
-import { readRequestedBackoff, writeStarvationMarker } from './starvation.ts'
+import { BASE_BACKOFF_CAP_MS, StarvationGuard, getReservedUntil } from './starvation.ts'
 import type { WriteRequest, Store } from './store.ts'
 import { MAX_CLOCK_SKEW_MS } from './store.ts'
-import type { StoredQueue } from './codec.ts'
+import type { StoredQueue, WriteSchedule } from './codec.ts'
 import {
   EMPTY_TABLE_JSON,
   FORMAT_VERSION,
@@ -46,13 +45,6 @@ const POLL_AFTER_ERROR_MS = 500
 const MAX_WATCH_POSITION = 20
 /** The poll interval while watching, as a fallback for lost notifications. */
 const POLL_WHILE_WATCHING_MS = 3000
-/** The maximum backoff of an `acquire` with no waiters ahead of it. */
-const BASE_BACKOFF_CAP_MS = 100
-/**
- * How often a client that writes continuously checks for a starvation marker: a document in which a
- * client that keeps losing write conflicts asks the others to pause.
- */
-const STARVATION_CHECK_INTERVAL_MS = 2000
 /** The upper limit of every backoff. */
 const MAX_BACKOFF_MS = 1000
 /** How long after its last read a client may write without reading again. */
@@ -71,16 +63,17 @@ const BACKLOG_THRESHOLD = 4
 const MAX_CLOCK_TOLERANCE_MS = 1000
 const MAX_CLOCK_TOLERANCE_FRACTION = 1 / 10
 /**
- * Normally only `acquire` commands back off after a write conflict. After this many consecutive
- * conflicts, renewals and releases do too, because the client is probably reading stale versions of
- * the document, as from a lagging replica.
+ * Normally only `acquire` commands and waiters' polls back off after a write conflict. After this
+ * many consecutive conflicts, all commands do, because the client is probably reading stale
+ * versions of the document, as from a lagging replica.
  */
 const STALE_READ_CONFLICT_THRESHOLD = 20
-/**
- * After this many consecutive write conflicts, and periodically from then on, a client writes a
- * starvation marker: a document that asks the other clients of the lock to pause.
- */
-const STARVATION_CONFLICT_THRESHOLD = 6
+/** How long after a holder's expiry the first write may read the document, and end a roll call. */
+const ROLL_CALL_MARGIN_MS = 250
+/** How much longer than the previous one a read may take, and still be the base of a write. */
+const MAX_READ_DELAY_MS = 500
+/** A renewal waits for a starving client for at most this fraction of its TTL. */
+const MAX_DEFERRAL_FRACTION = 1 / 3
 
 interface PendingCommand {
   readonly command: Command
@@ -116,7 +109,7 @@ interface WorkingCopy extends CachedDocument {
   readonly now: ClockReading
   readonly table: LockTable
   readonly source: ReadSource
-  /** How far the store's clock may be ahead of `now`, if that is an estimate. Otherwise 0. */
+  /** How far the store's clock may be ahead of `now`, if that is an estimate or predates a command. */
   readonly toleranceMs: number
 }
 
@@ -135,6 +128,7 @@ export interface QueueDocumentOptions {
 export class QueueDocument implements PollTarget {
   readonly name: string
   readonly #options: QueueDocumentOptions
+  readonly #starvation: StarvationGuard
   #pending: PendingCommand[] = []
   #isRunning = false
   #isClosed = false
@@ -162,9 +156,6 @@ export class QueueDocument implements PollTarget {
    * client had written since this client's previous read or write.
    */
   #isSoleWriter = false
-  #wroteAt = -Infinity
-  /** The start of the current run of back-to-back writes. */
-  #writeStreakStartedAt = 0
   /**
    * Whether the document must be read before the next write, because the cache may be stale: a
    * write from the cache is in flight or has failed, or a poll has shown a change.
@@ -172,6 +163,8 @@ export class QueueDocument implements PollTarget {
   #isCacheSuspect = false
   /** The number of consecutive write conflicts. */
   #conflictCount = 0
+  /** Whether the last round left the document to a starving client, instead of writing it. */
+  #isDeferring = false
   /** Cuts the current backoff short, because a new command may be urgent. */
   #endBackoff = (): void => {}
   /** When the last lease that this client was granted or has renewed expires. */
@@ -180,6 +173,7 @@ export class QueueDocument implements PollTarget {
   constructor(options: QueueDocumentOptions, name: string) {
     this.#options = options
     this.name = name
+    this.#starvation = new StarvationGuard(options, name)
   }
 
   /**
@@ -214,7 +208,7 @@ export class QueueDocument implements PollTarget {
     // Yield for one microtask, so that commands submitted together share one read and one write.
     await Promise.resolve()
     while (!this.#isClosed && (this.#pending.length > 0 || this.#needsRefresh)) {
-      await this.#backOffAndHandleStarvation()
+      if (this.#conflictCount > 0 || this.#isDeferring) await this.#backOff()
       await this.#runRound()
     }
     this.#isRunning = false
@@ -224,8 +218,12 @@ export class QueueDocument implements PollTarget {
   async #runRound(): Promise<void> {
     const batch = this.#pending.splice(0)
     this.#needsRefresh = false
+    this.#isDeferring = false
     try {
-      await this.#applyBatch(batch, this.#beginWriteFromCache(batch) ?? (await this.#read(batch)))
+      const copy =
+        this.#beginWriteFromCache(batch) ??
+        this.#addLateClaims(batch, await this.#readPromptly(batch))
+      await this.#applyBatch(batch, copy)
     } catch (error) {
       if (error instanceof InterruptedBatchError) return this.#requeue(batch)
       // The commands may or may not have been applied, so retrying is up to their callers. A failed
@@ -254,15 +252,32 @@ export class QueueDocument implements PollTarget {
       const result = this.#applyCommand(command, copy)
       return UNCONFIRMED_RELEASES.has(command) || result
     })
-    const next = serializeWorkingCopy(copy)
+    const nowMs = copy.now.monotonicMs
+    const previous = copy.stored?.schedule
+    const isStarving = this.#starvation.isStarving(this.#conflictCount, nowMs)
+    const { schedule, mustCheck } = this.#starvation.createSchedule(previous, {
+      nowMs,
+      requestCount: copy.table.entryCount,
+      isStarving,
+      isStreak: copy.source === 'cache' && this.#isSoleWriter,
+    })
+    const mustReserve = this.#starvation.getRequestedMs(previous, nowMs) > 0
+    if (mustReserve) this.#starvation.renewStarvingWaiters(copy.table, copy.now)
+    const next = serializeWorkingCopy(copy, schedule)
     // An interrupted write could add a request after its release has found nothing. A new version
     // makes that write conflict.
     const mustFenceWrite =
       copy.version === this.#interruptedWriteVersion &&
       batch.some(({ command }) => command.op === 'release')
+    // An inspection must not store its pruning, which promotes waiters that a try would presume
+    // dead. Under contention, repeated answers to a roll call would crowd out others' first ones.
+    const isRedundant =
+      batch.every(({ command }) => command.op === 'inspect') ||
+      (this.#conflictCount > 0 && hasAnsweredRollCall(batch, copy))
     const isReadOnly =
       !mustFenceWrite &&
-      next.tableJson === copy.tableJson &&
+      !mustReserve &&
+      (isRedundant || next.tableJson === copy.tableJson) &&
       !batch.some(({ command }, index) => mustBeDurable(command, results[index]))
     // A successful write proves that the copy was current. Without one, a final result needs a
     // consistent read.
@@ -272,6 +287,12 @@ export class QueueDocument implements PollTarget {
       batch.some(({ command }, index) => this.#isFinal(command, results[index]))
     if (needsConsistentRead && !this.#isClosed)
       return this.#applyBatch(batch, await this.#read(batch, { isConsistent: true }))
+    if (!isReadOnly && !isStarving && mustDefer(batch, copy)) {
+      this.#isDeferring = true
+      this.#options.emit({ type: 'contention', name: this.name })
+      return this.#requeue(batch)
+    }
+    if (!isReadOnly && isStarving) void this.#starvation.requestReservation(nowMs, results)
     const markUnconfirmed = (error: unknown): never => {
       if (!(error instanceof BackendError) || error.code === 'UNAVAILABLE')
         this.#interruptedWriteVersion = copy.version
@@ -287,7 +308,11 @@ export class QueueDocument implements PollTarget {
       : !(await this.#write(next, copy).catch(markUnconfirmed))
     this.#conflictCount = mustRetry && copy.source !== 'cache' ? this.#conflictCount + 1 : 0
     // The write conflicted, or the result came from a cached document that may be stale.
-    if (mustRetry) return this.#requeue(batch)
+    if (mustRetry) {
+      this.#needsRefresh ||= mustReserve
+      return this.#requeue(batch)
+    }
+    if (mustCheck && !isReadOnly) void this.#checkForStarvingClient(schedule)
     for (const [index, { command, resolve, reject }] of batch.entries()) {
       if (results[index] === false && AMBIGUOUS_RELEASES.delete(command)) {
         const message = `${this.#options.store.kind}: the write of a release was not confirmed`
@@ -310,6 +335,13 @@ export class QueueDocument implements PollTarget {
       resolve(results[index])
     }
     this.#notifyWaiters(copy.table)
+  }
+
+  /** Runs in the background, and starts a round if the document needs a reservation. */
+  async #checkForStarvingClient(schedule: WriteSchedule): Promise<void> {
+    if (!(await this.#starvation.checkForMarker(schedule))) return
+    this.#needsRefresh = true
+    await this.#drainPendingCommands()
   }
 
   /** Whether the caller acts on a result that changed nothing, instead of polling again. */
@@ -335,6 +367,17 @@ export class QueueDocument implements PollTarget {
     )
   }
 
+  /**
+   * Reads once more if the reply was held up, as by an event loop stall. A write takes effect at the
+   * time of its read, so a waiter that it promotes would have that much less time to claim the lock.
+   */
+  async #readPromptly(batch: readonly PendingCommand[]): Promise<WorkingCopy> {
+    const previousMs = this.#roundTripMs
+    const copy = await this.#read(batch)
+    const isLate = this.#roundTripMs > previousMs + MAX_READ_DELAY_MS && copy.table.entryCount > 1
+    return isLate && !this.#isClosed ? this.#read(batch) : copy
+  }
+
   async #read(
     batch: readonly PendingCommand[],
     { isConsistent = false } = {},
@@ -355,6 +398,10 @@ export class QueueDocument implements PollTarget {
       this.#options.emit({ type: 'contention', name: this.name })
     const description = `${store.kind}: the document for '${this.name}'`
     const stored = version === '' ? undefined : decodeQueue(value, nowMs, description)
+    this.#starvation.recordRead(
+      this.#roundTripMs,
+      this.#isSoleWriter ? undefined : stored?.schedule,
+    )
     this.#cached = {
       stored,
       version,
@@ -367,6 +414,25 @@ export class QueueDocument implements PollTarget {
       ({ command }) => command.op === 'acquire' && !command.request.blocking,
     )
     return createWorkingCopy(this.#cached, now, source, hasTry)
+  }
+
+  /**
+   * Moves the claims that arrived during a read into its batch, because a distant client may have
+   * no time for another round. Their leases start at the read, which is before they were sent, so
+   * the reported TTLs must be shorter by that much.
+   */
+  #addLateClaims(batch: PendingCommand[], copy: WorkingCopy): WorkingCopy {
+    const claims: PendingCommand[] = []
+    for (const pending of this.#pending) {
+      const { command } = pending
+      // A claim may overtake only commands that it commutes with.
+      if (command.op !== 'renew' && command.op !== 'acquire') break
+      if (isClaim(command, copy.table)) claims.push(pending)
+    }
+    if (claims.length === 0) return copy
+    this.#pending = this.#pending.filter((each) => !claims.includes(each))
+    batch.push(...claims)
+    return { ...copy, toleranceMs: this.#options.runtime.monotonicMs() - this.#readAt }
   }
 
   /**
@@ -391,6 +457,7 @@ export class QueueDocument implements PollTarget {
     const isLikelyCurrent = batch.every(
       ({ command }) =>
         !needsExactClock(command, table) &&
+        !findPolledWaiter(command, table) &&
         (this.#isSoleWriter || command.op === 'renew' || command.op === 'release'),
     )
     const latestMs = this.#storeTimeAtReadMs + sinceReadMs
@@ -450,58 +517,32 @@ export class QueueDocument implements PollTarget {
     }
     if (!(await requests.track(store.compareAndSet(request)))) return false
     this.#isCacheSuspect = false
-    const wroteAt = runtime.monotonicMs()
     this.#cached = { stored, version, tableJson }
-    if (wroteAt - this.#wroteAt >= BASE_BACKOFF_CAP_MS) this.#writeStreakStartedAt = wroteAt
-    this.#wroteAt = wroteAt
+    this.#starvation.recordWrite()
     return true
   }
 
   /**
-   * Delays `acquire` commands so that other clients can write. It backs off after a write conflict,
-   * because a competing write may be a release. It also pauses periodically if this client writes
-   * continuously while another is starving: a client with low latency could otherwise invalidate
-   * every read of a distant one before its write arrives.
+   * Waits before a round is repeated, so that other clients can write. After a conflict, urgent
+   * commands such as claims and releases do not wait, which gives them priority.
    */
-  async #backOffAndHandleStarvation(): Promise<void> {
-    const { store, runtime, requests } = this.#options
-    if (this.#conflictCount % STALE_READ_CONFLICT_THRESHOLD === STARVATION_CONFLICT_THRESHOLD) {
-      // This client keeps losing write conflicts. Ask the other clients to pause long enough for it
-      // to finish its own backoff, then read and write the document once.
-      const requestedBackoffMs = Math.min(
-        2 * BASE_BACKOFF_CAP_MS + 4 * this.#roundTripMs,
-        MAX_BACKOFF_MS,
-      )
-      // Ignore a failure to write the starvation marker, which affects only fairness. If the store
-      // is down, the next read or write of the lock's document reports the error.
-      writeStarvationMarker(store, this.name, runtime.token(), requestedBackoffMs).catch(() => {})
-    }
-    const isUrgent = this.#pending.some(({ command }) => command.op !== 'acquire')
-    if (isUrgent && this.#conflictCount < STALE_READ_CONFLICT_THRESHOLD) return
-    const now = runtime.monotonicMs()
-    if (this.#conflictCount > 0) {
-      // Exponential backoff with full jitter, which adapts the write rate to what the store can
-      // accept. A longer queue allows a longer backoff, because the request has to wait anyway.
-      const maxBackoffMs = Math.min(
-        BASE_BACKOFF_CAP_MS + (isUrgent ? 0 : DELAY_PER_WAITER_MS * this.#waitersAheadCount),
-        MAX_BACKOFF_MS,
-      )
-      const backoffMs =
-        runtime.random() * Math.min(maxBackoffMs, this.#roundTripMs * 2 ** this.#conflictCount)
-      const timer = runtime.after(backoffMs, () => this.#endBackoff(), true)
-      await new Promise<void>((resolve) => (this.#endBackoff = resolve))
-      return timer.cancel()
-    }
-    if (
-      now - this.#wroteAt >= BASE_BACKOFF_CAP_MS ||
-      now - this.#writeStreakStartedAt <= STARVATION_CHECK_INTERVAL_MS
-    )
+  async #backOff(): Promise<void> {
+    const { runtime } = this.#options
+    const table = this.#cached?.stored?.table
+    const others = this.#pending.filter(({ command }) => command.op !== 'acquire')
+    const isUrgent = others.some(({ command }) => !findPolledWaiter(command, table))
+    if (isUrgent && !this.#isDeferring && this.#conflictCount < STALE_READ_CONFLICT_THRESHOLD)
       return
-    this.#writeStreakStartedAt = now
-    const requestedBackoffMs = await requests
-      .track(readRequestedBackoff(store, this.name, MAX_BACKOFF_MS))
-      .catch(() => BASE_BACKOFF_CAP_MS)
-    if (requestedBackoffMs > 0) await sleepFor(runtime, requestedBackoffMs)
+    // Exponential backoff with full jitter, which adapts the write rate to what the store can
+    // accept. A longer queue allows a longer backoff, because a new request has to wait anyway.
+    const isStarving = this.#starvation.isStarving(this.#conflictCount, this.#storeTimeAtReadMs)
+    const aheadCount = isStarving || others.length > 0 ? 0 : this.#waitersAheadCount
+    const capMs = Math.min(BASE_BACKOFF_CAP_MS + DELAY_PER_WAITER_MS * aheadCount, MAX_BACKOFF_MS)
+    const limitMs = this.#isDeferring ? capMs : this.#roundTripMs * 2 ** this.#conflictCount
+    const backoffMs = runtime.random() * Math.min(capMs, limitMs)
+    const timer = runtime.after(backoffMs, () => this.#endBackoff(), true)
+    await new Promise<void>((resolve) => (this.#endBackoff = resolve))
+    timer.cancel()
   }
 
   /** Emits an event for each of this client's waiters whose status has changed. */
@@ -651,6 +692,47 @@ function needsExactClock(command: Command, { queues }: TableState): boolean {
   return queues[0]?.entries.some((each) => each.detached && each.ownerToken === ownerToken) ?? false
 }
 
+/** Whether a command is the first renewal of a waiter since its promotion. */
+function isClaim(command: Command, table: LockTable): boolean {
+  const entry = command.op === 'renew' ? table.getEntry(command.ref.ownerToken) : undefined
+  return entry?.heldAt !== undefined && entry.claimTimeoutMs !== undefined && !entry.detached
+}
+
+/** Returns the waiter that a command renews, if it renews one. */
+function findPolledWaiter(command: Command, table: TableState | undefined): QueueEntry | undefined {
+  if (command.op !== 'renew') return undefined
+  const entry = table?.queues[0]?.entries.find((each) => each.ownerToken === command.ref.ownerToken)
+  return entry?.heldAt === undefined ? entry : undefined
+}
+
+/** Whether a batch only renews waiters whose stored renewals will count when a holder expires. */
+function hasAnsweredRollCall(
+  batch: readonly PendingCommand[],
+  { stored, now }: WorkingCopy,
+): boolean {
+  if (!stored || hasAnyExpiredBy(stored.table, now.monotonicMs)) return false
+  const entries = stored.table.queues[0]?.entries ?? []
+  const rollCallEndsAt = entries.reduce(
+    (earliest, { heldAt, expiresAt }) =>
+      heldAt === undefined ? earliest : Math.min(earliest, expiresAt),
+    Infinity,
+  )
+  return batch.every(({ command }) => {
+    const waiter = findPolledWaiter(command, stored.table)
+    if (waiter?.claimTimeoutMs === undefined) return false
+    const silentAt = waiter.expiresAt - waiter.leaseMs + waiter.claimTimeoutMs
+    return silentAt > rollCallEndsAt + ROLL_CALL_MARGIN_MS
+  })
+}
+
+/** Whether the document is reserved for a starving client, and the commands can wait for it. */
+function mustDefer(batch: readonly PendingCommand[], { stored, now }: WorkingCopy): boolean {
+  const reservedMs = getReservedUntil(stored?.schedule, now.monotonicMs) - now.monotonicMs
+  const canWait = ({ command }: PendingCommand): boolean =>
+    command.op !== 'renew' || reservedMs <= command.ttlMs * MAX_DEFERRAL_FRACTION
+  return reservedMs > 0 && batch.every(canWait)
+}
+
 /** Whether a command releases a detached request of the document. */
 function isDetachedRelease(command: Command, { stored }: CachedDocument): boolean {
   if (command.op !== 'release') return false
@@ -695,7 +777,10 @@ function mustBeDurable(command: Command, result: unknown): boolean {
 }
 
 /** Serializes a working copy for writing. */
-function serializeWorkingCopy({ stored: before, now, table }: WorkingCopy): SerializedDocument {
+function serializeWorkingCopy(
+  { stored: before, now, table }: WorkingCopy,
+  schedule: WriteSchedule,
+): SerializedDocument {
   const state = table.dump()
   // A document contains at most one queue.
   const entries = state.queues[0]?.entries ?? []
@@ -712,6 +797,7 @@ function serializeWorkingCopy({ stored: before, now, table }: WorkingCopy): Seri
     ...before,
     format: FORMAT_VERSION,
     endsAt: now.monotonicMs + ttlMs,
+    schedule,
     table: state,
   }
   const value = encodeQueue(stored)

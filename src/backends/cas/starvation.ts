@@ -1,59 +1,212 @@
 /**
- * Prevents starvation under write contention. Other clients cannot see a failed compare-and-swap,
- * so a client that keeps losing writes a marker that asks them to back off.
+ * Prevents starvation under write contention. A compare-and-swap succeeds only if no other client
+ * writes during one round trip, so nearby clients can defeat every write of a distant one.
  *
- * The marker is a separate document with an empty queue, valid until its `endsAt`. It affects only
- * fairness, not safety.
+ * 1. A client that is likely to lose to faster clients sends a marker along with its write. The
+ *    marker is a separate document, because the client may be unable to write the lock's own.
+ * 2. One writer of a busy lock at a time checks for a marker. If it finds one, it renews that
+ *    client's waiters, and stores a reservation in the lock's document, where every client sees it.
+ * 3. The other clients defer their writes until a starving client has written, or the reservation
+ *    has expired.
+ *
+ * This affects only fairness, not safety.
  */
+import type { HeldResult } from '../../contract.ts'
+import type { ClockReading } from '../engine/lock-table.ts'
 import { LockTable } from '../engine/lock-table.ts'
-import type { Store } from './store.ts'
-import type { StoredQueue } from './codec.ts'
+import type { Runtime } from '../../runtime/runtime.ts'
+import type { StoredQueue, WriteSchedule } from './codec.ts'
 import { FORMAT_VERSION, encodeQueue } from './codec.ts'
+import type { RequestTracker } from './request-tracker.ts'
+import type { Store } from './store.ts'
 
-const MARKER_TTL_MS = 60_000
+/** The upper limit of a starving client's backoff, for which its reservation must allow. */
+export const BASE_BACKOFF_CAP_MS = 100
+/** Clients whose round trips differ by less than this factor all win some conflicts by chance. */
+const FAIR_LATENCY_RATIO = 1.5
+/** A client is starving once its excess latency, summed over its attempts, reaches this. */
+const STARVATION_THRESHOLD_MS = 100
+/** The least that one attempt against a faster client counts towards that threshold. */
+const MIN_HANDICAP_MS = 5
+/** Another client counts as a rival for this long after its last write. */
+const ACTIVE_RIVAL_MS = 2000
+/** How often the writers of a lock with several requests, one of which may expire, check. */
+const CHECK_INTERVAL_MS = 100
+/** The same for an uncontended lock, on which only a new request can starve. */
+const UNCONTENDED_CHECK_INTERVAL_MS = 2000
+/** A gap this long between the writes of an uncontended lock lets a distant client through. */
+const QUIET_GAP_MS = 500
+const MARKER_TTL_MS = 2 * UNCONTENDED_CHECK_INTERVAL_MS
+/** A reservation covers the attempt that is in flight and the next one, of two round trips each. */
+const RESERVED_ROUND_TRIPS = 4
+const MAX_RESERVATION_MS = 1000
 
-type StarvationMarker = StoredQueue & { readonly backoffMs: number }
-
-/**
- * Returns the key of a lock's starvation marker. The lock name is truncated to fit the store's key
- * limit. Locks whose truncated names are equal share a marker, which affects only fairness.
- */
-const toMarkerName = (name: string): string => `starving:${name.slice(0, 200)}`
-
-/** Returns the backoff in milliseconds that a starving client has requested, or 0 if none. */
-export async function readRequestedBackoff(
-  store: Store,
-  name: string,
-  maxMs: number,
-): Promise<number> {
-  const { version, value, nowMs } = await store.read(toMarkerName(name))
-  const marker = version === '' ? undefined : (JSON.parse(value) as StarvationMarker)
-  return marker && marker.endsAt > nowMs ? Math.min(marker.backoffMs, maxMs) : 0
+/** A document with an empty queue, valid until its `endsAt`. */
+interface StarvationMarker extends StoredQueue {
+  /** The store's time at the read on which the client's write is based. */
+  readonly readAt: number
+  readonly reservationMs: number
+  /** The requests that the write would renew. */
+  readonly fencingTokens: readonly number[]
 }
 
-/**
- * Writes a document that asks other clients of this lock to back off for `backoffMs`. A write
- * conflict is harmless: another client has just written one.
- */
-export async function writeStarvationMarker(
-  store: Store,
-  name: string,
-  version: string,
-  backoffMs: number,
-): Promise<void> {
-  const { version: expectedVersion, nowMs } = await store.read(toMarkerName(name))
-  const marker: StarvationMarker = {
-    format: FORMAT_VERSION,
-    endsAt: nowMs + MARKER_TTL_MS,
-    backoffMs,
-    table: new LockTable().dump(),
+export interface StarvationGuardOptions {
+  readonly store: Store
+  readonly runtime: Runtime
+  readonly requests: RequestTracker
+}
+
+/** One client's part in the protocol, for one lock. All times are on the store's clock. */
+export class StarvationGuard {
+  readonly #options: StarvationGuardOptions
+  readonly #name: string
+  /** The round-trip time without outliers: it falls at once, and rises slowly. */
+  #roundTripMs = Infinity
+  /** The schedule of the last write by another client that this client has read. */
+  #rival: WriteSchedule | undefined
+  /** Whether this client has sent a marker since its last successful write. */
+  #hasRequested = false
+  #isWritingMarker = false
+  /** The version of this client's last marker, which usually saves the next one a read. */
+  #markerVersion = ''
+  /** The marker that the last check found. */
+  #marker: StarvationMarker | undefined
+
+  constructor(options: StarvationGuardOptions, name: string) {
+    this.#options = options
+    this.#name = name
   }
-  await store.compareAndSet({
-    name: toMarkerName(name),
-    expectedVersion,
-    version,
-    value: encodeQueue(marker),
-    summary: '[]',
-    ttlMs: MARKER_TTL_MS,
-  })
+
+  /**
+   * The key of the marker. The lock name is truncated to fit the store's key limit. Locks whose
+   * truncated names are equal share a marker.
+   */
+  get #markerName(): string {
+    return `starving:${this.#name.slice(0, 200)}`
+  }
+
+  /** @param rival - The schedule that was read, if another client has written it. */
+  recordRead(roundTripMs: number, rival: WriteSchedule | undefined): void {
+    this.#roundTripMs = Math.min(roundTripMs, 1.25 * this.#roundTripMs + 1)
+    this.#rival = rival ?? this.#rival
+  }
+
+  recordWrite(): void {
+    this.#hasRequested = false
+  }
+
+  /** Whether this client, after so many consecutive conflicts, is unlikely to win by chance. */
+  isStarving(conflictCount: number, nowMs: number): boolean {
+    const rival = this.#rival
+    if (!rival || nowMs - rival.writtenAt > ACTIVE_RIVAL_MS) return false
+    const handicapMs = this.#roundTripMs - FAIR_LATENCY_RATIO * rival.roundTripMs
+    const totalMs = (conflictCount + 1) * Math.max(handicapMs, MIN_HANDICAP_MS)
+    return handicapMs > 0 && (this.#hasRequested || totalMs >= STARVATION_THRESHOLD_MS)
+  }
+
+  /** Writes a marker for commands with these results, computed at the store's time `readAt`. */
+  async requestReservation(readAt: number, results: readonly unknown[]): Promise<void> {
+    this.#hasRequested = true
+    if (this.#isWritingMarker) return
+    this.#isWritingMarker = true
+    const { store, runtime, requests } = this.#options
+    const name = this.#markerName
+    const marker: StarvationMarker = {
+      format: FORMAT_VERSION,
+      endsAt: readAt + MARKER_TTL_MS,
+      readAt,
+      reservationMs: BASE_BACKOFF_CAP_MS + RESERVED_ROUND_TRIPS * this.#roundTripMs,
+      fencingTokens: results.flatMap(
+        (result) => (Object(result) as Partial<HeldResult>).fencingToken ?? [],
+      ),
+      table: new LockTable().dump(),
+    }
+    const content = { value: encodeQueue(marker), summary: '[]', ttlMs: MARKER_TTL_MS }
+    const write = (expectedVersion: string): Promise<boolean> => {
+      const version = runtime.token()
+      this.#markerVersion = version
+      return requests.track(store.compareAndSet({ ...content, name, expectedVersion, version }))
+    }
+    try {
+      // A second conflict is harmless: another starving client has just written a marker.
+      if (!(await write(this.#markerVersion)))
+        await write((await requests.track(store.read(name))).version)
+    } catch {
+      // If the store is down, the next read or write of the lock's document reports the error.
+    }
+    this.#isWritingMarker = false
+  }
+
+  /** Reads the marker, and resolves to whether the lock's document now needs a reservation. */
+  async checkForMarker(schedule: WriteSchedule): Promise<boolean> {
+    const { store, requests } = this.#options
+    try {
+      const { version, value, nowMs } = await requests.track(store.read(this.#markerName))
+      this.#marker = version === '' ? undefined : (JSON.parse(value) as StarvationMarker)
+      return this.getRequestedMs(schedule, nowMs) > 0
+    } catch {
+      // The next check follows shortly.
+      return false
+    }
+  }
+
+  /** Returns the length of the reservation that this client must store, or 0 if there is none. */
+  getRequestedMs(schedule: WriteSchedule | undefined, nowMs: number): number {
+    const marker = this.#marker
+    if (!marker || !schedule) return 0
+    const isOpen = marker.endsAt > nowMs && marker.readAt > getReservedUntil(schedule, nowMs)
+    // A marker from the future would stay open after it was served.
+    const isValid = marker.readAt <= nowMs && marker.reservationMs > 0
+    return isOpen && isValid ? Math.min(marker.reservationMs, MAX_RESERVATION_MS) : 0
+  }
+
+  /**
+   * Renews the marker's waiters for their client, which has reached the store and must keep its
+   * place. A promoted waiter gets its time to claim the lock once more.
+   */
+  renewStarvingWaiters(table: LockTable, now: ClockReading): void {
+    const fencingTokens = new Set([this.#marker?.fencingTokens].flat())
+    for (const entry of table.getQueue(this.#name)?.entries.slice() ?? []) {
+      const isUnclaimed = entry.claimTimeoutMs !== undefined && !entry.detached
+      if (isUnclaimed && fencingTokens.has(entry.fencingToken))
+        table.renew(entry, entry.leaseMs, now)
+    }
+  }
+
+  /** Returns the schedule to store with a write, and whether a check must follow that write. */
+  createSchedule(
+    previous: WriteSchedule | undefined,
+    write: {
+      readonly nowMs: number
+      readonly requestCount: number
+      readonly isStarving: boolean
+      /** Whether this client writes back to back without reading, which no rival can overtake. */
+      readonly isStreak: boolean
+    },
+  ): { readonly schedule: WriteSchedule; readonly mustCheck: boolean } {
+    const { nowMs, requestCount, isStarving, isStreak } = write
+    const roundTripMs = isStreak ? 0 : Math.round(10 * this.#roundTripMs) / 10
+    const writtenAt = Math.floor(nowMs)
+    const schedule = { writtenAt, checkedAt: writtenAt, reservedUntil: 0, roundTripMs }
+    if (!previous) return { schedule, mustCheck: false }
+    if (isStarving)
+      return { schedule: { ...schedule, reservedUntil: Math.ceil(nowMs) }, mustCheck: false }
+    const requestedMs = this.getRequestedMs(previous, nowMs)
+    schedule.reservedUntil =
+      requestedMs > 0 ? writtenAt + requestedMs : getReservedUntil(previous, nowMs)
+    const isContended = requestCount > 1
+    if (!isContended && nowMs - previous.writtenAt >= QUIET_GAP_MS)
+      return { schedule, mustCheck: false }
+    const intervalMs = isContended ? CHECK_INTERVAL_MS : UNCONTENDED_CHECK_INTERVAL_MS
+    const mustCheck = Math.abs(nowMs - previous.checkedAt) >= intervalMs
+    if (!mustCheck) schedule.checkedAt = previous.checkedAt
+    return { schedule, mustCheck }
+  }
+}
+
+/** Returns the end of the last reservation, or 0 if the store's clock has since been set back. */
+export function getReservedUntil(schedule: WriteSchedule | undefined, nowMs: number): number {
+  const reservedUntil = schedule?.reservedUntil ?? 0
+  // The margin allows for a writer whose estimate of the clock was ahead.
+  return reservedUntil <= nowMs + 2 * MAX_RESERVATION_MS ? reservedUntil : 0
 }

@@ -25,7 +25,7 @@ export const registerMutants: readonly Mutant[] = [
     patches: [
       {
         file,
-        find: 'next.tableJson === copy.tableJson &&',
+        find: '(isRedundant || next.tableJson === copy.tableJson) &&',
         replace:
           "batch.every(({ command }) => command.op === 'renew') || next.tableJson === copy.tableJson &&",
       },
