@@ -224,6 +224,8 @@ export class QueueCache {
     const scheduleRetry = (): void => {
       if (this.#isClosed) return
       this.#stopWatch()
+      // The reads of two streams can both fail, and must not start a watch each.
+      this.#retryTimer?.cancel()
       this.#retryTimer = this.#options.runtime.after(WATCH_RETRY_MS, () => this.#startWatch())
     }
     this.#stopWatch = this.#options.watches.watch(this.#options.range, {

@@ -45,7 +45,7 @@ const gone = (id: string, revision: number): Message<'Event'> => ({
 function made() {
   const time = simulatedTime()
   const told: number[] = []
-  const reads: ((queue: EtcdQueue) => void)[] = []
+  const reads: ((queue: EtcdQueue | Promise<never>) => void)[] = []
   const watched: WatchHandlers[] = []
   let isIdle = false
   const watches: Pick<Watches, 'watch'> = {
@@ -69,6 +69,11 @@ function made() {
     told,
     isIdle: () => isIdle,
     watch: () => watched.at(-1)!,
+    watchCount: () => watched.length,
+    failReads: async (): Promise<void> => {
+      for (const read of reads.splice(0)) read(Promise.reject(new Error('no reply')))
+      await new Promise((resolve) => setImmediate(resolve))
+    },
     member: (id: string, fencingToken: number): WatchedRequest => ({
       name: 'lock:q',
       key: layout.getRequestKey('lock:q', id, { weight: MAX_CAPACITY, capacity: MAX_CAPACITY }),
@@ -175,4 +180,13 @@ test('a copy is given up a moment after nobody uses it', async () => {
   expect(isIdle()).toBe(false)
   await time.advance(200)
   expect(isIdle()).toBe(true)
+})
+
+test('two failed reads restart the watch once', async () => {
+  const { time, watch, watchCount, failReads } = made()
+  watch().onCreated()
+  watch().onCreated()
+  await failReads()
+  await time.advance(10_000)
+  expect(watchCount()).toBe(2)
 })

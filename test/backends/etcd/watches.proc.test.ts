@@ -1,10 +1,13 @@
 /** Watches on a real server, when their connection ends at a bad moment. */
-import { expect, test } from 'vitest'
+import { expect, test, vi } from 'vitest'
 import type { WaitingResult } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import type { EtcdConnectionFactory } from '../../../src/backends/etcd/connection.ts'
 import { openConnection } from '../../../src/backends/etcd/connection.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
+import { getPrefixRange } from '../../../src/backends/etcd/keys.ts'
+import { Watches } from '../../../src/backends/etcd/watches.ts'
+import { sleepFor } from '../../../src/runtime/runtime.ts'
 import { Etcd } from '../../helpers/etcd.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
 import { recordBackendEvents, bindCommands } from '../../helpers/commands.ts'
@@ -47,4 +50,27 @@ test('a connection ends in the turn in which a watch opens, and the waiter is to
   await expect.poll(() => watches).toBe(2)
   await bindCommands(holder).release({ ...entry, ownerToken: 'first' })
   await expect.poll(() => hints).toEqual([{ type: 'request-changed', name: 'a', fencingToken }])
+})
+
+test('a watch that starts during the backoff of a failed stream does not cause a second stream', async () => {
+  const client = forTest(new EtcdClient({ endpoints }))
+  const openStream = vi.spyOn(client, 'watch')
+  const watches = forTest(new Watches(client))
+  const created: string[] = []
+  const watch = (prefix: string): void =>
+    void watches.watch(getPrefixRange(prefix), {
+      onCreated: () => created.push(prefix),
+      onEvents() {},
+      onRejected() {},
+    })
+  watch('old/')
+  await expect.poll(() => created).toEqual(['old/'])
+  const stream = await (openStream.mock.results[0]!.value as ReturnType<EtcdClient['watch']>)
+  stream.end()
+  await stream.ended
+  watch('new/')
+  // This timer fires after that of the first backoff.
+  await sleepFor(client.runtime, 50)
+  expect(openStream).toHaveBeenCalledTimes(2)
+  await expect.poll(() => created).toEqual(['old/', 'old/', 'new/'])
 })
