@@ -1,6 +1,6 @@
 /**
  * A client of an etcd cluster. It is connected to one member at a time, and fails over to another
- * when that member is unresponsive or down.
+ * when that member is unresponsive, is down, or has no leader.
  *
  * The client never retries a call that got no reply. The member may have applied it, so the caller
  * decides.
@@ -15,7 +15,7 @@ import { getErrorMessage } from '../../util/error-info.ts'
 import type { HostResolver } from '../../runtime/dns.ts'
 import { resolveHost } from '../../runtime/dns.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
-import { realRuntime } from '../../runtime/runtime.ts'
+import { realRuntime, sleepFor } from '../../runtime/runtime.ts'
 import type { Log } from '../../util/log.ts'
 import { assertOneCluster } from './cluster-id.ts'
 import type {
@@ -27,7 +27,8 @@ import type {
 } from './connection.ts'
 import { openConnection } from './connection.ts'
 import { Endpoint } from './endpoint.ts'
-import { EtcdError, GRPC_STATUS, isAuthTokenRejected } from './errors.ts'
+import { EtcdError, GRPC_STATUS, isAuthTokenRejected, isLeaderMissing } from './errors.ts'
+import { LeaderChangeMonitor } from './leader-change-monitor.ts'
 import { LoginMonitor } from './login-monitor.ts'
 import type { Method, RpcRequest, RpcResponse } from './rpc.ts'
 
@@ -35,6 +36,8 @@ import type { Method, RpcRequest, RpcResponse } from './rpc.ts'
 const ENDPOINT_STAGGER_MS = 1000
 /** The same for each IP address of an endpoint. */
 const MEMBER_STAGGER_MS = 500
+/** The delays before a call tries the next member for a leader. They add up to a normal election. */
+const NO_LEADER_BACKOFFS_MS = [10, 40, 100, 200, 400, 400, 400]
 
 export interface ClientOptions {
   /** The URLs of one or more members: `http://host:port` or `https://host:port`. */
@@ -67,6 +70,7 @@ export class EtcdClient {
   readonly #options: ClientOptions
   readonly #endpoints: readonly Endpoint[]
   readonly #connectionManager: ConnectionManager<Connection>
+  readonly #leaderChangeMonitor: LeaderChangeMonitor
   /** Set while a login is in flight. */
   #loginMonitor: LoginMonitor | undefined
   /** The index of the endpoint that the next connection attempt uses. */
@@ -83,6 +87,7 @@ export class EtcdClient {
     this.#options = options
     this.#openConnection = dependencies.connectionFactory ?? openConnection
     this.runtime = dependencies.runtime ?? realRuntime
+    this.#leaderChangeMonitor = new LeaderChangeMonitor(this.runtime)
     this.#endpoints = options.endpoints.map(
       (url) => new Endpoint(url, dependencies.resolveHost ?? resolveHost),
     )
@@ -114,7 +119,9 @@ export class EtcdClient {
     requests: readonly RpcRequest<M>[],
   ): Promise<RpcResponse<M>[]> {
     const send = (): Promise<RpcResponse<M>[]> =>
-      this.#withConnection((connection, token) => connection.call(method, requests, token))
+      this.#withConnection((connection, token) =>
+        this.#leaderChangeMonitor.track(connection.call(method, requests, token)),
+      )
     return send().catch((error: unknown) => {
       if (isAuthTokenRejected(error)) return send()
       throw error
@@ -247,23 +254,36 @@ export class EtcdClient {
     })
   }
 
-  /** Runs `send` with the current connection and auth token, and logs in first if necessary. */
+  /**
+   * Runs `send` with the current connection and auth token, and logs in first if necessary. If the
+   * member has no leader, `send` runs again on the next one.
+   */
   #withConnection<T>(
     send: (
       connection: Connection,
       token: string | undefined,
       login: AuthTokenPromise,
     ) => Promise<T>,
+    retryCount = 0,
   ): Promise<T> {
-    return this.#connectionManager.use(async (connection) => {
+    // The error of `use` may be that of another call, which has ended the connection. This call may
+    // then have been applied, so only its own refusal allows a retry.
+    let isRefused = false
+    const result = this.#connectionManager.use(async (connection) => {
       const login = (this.#authTokenPromise ??= this.#logIn(connection))
-      const token = await login
       try {
-        return await send(connection, token, login)
+        return await send(connection, await login, login)
       } catch (error) {
         if (isAuthTokenRejected(error)) this.#invalidateAuthToken(login)
+        isRefused = isLeaderMissing(error)
         throw error
       }
+    })
+    return result.catch(async (error: unknown) => {
+      const backoffMs = NO_LEADER_BACKOFFS_MS[retryCount]
+      if (!isRefused || backoffMs === undefined) throw error
+      await sleepFor(this.runtime, backoffMs)
+      return this.#withConnection(send, retryCount + 1)
     })
   }
 

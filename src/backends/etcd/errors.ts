@@ -77,6 +77,11 @@ function isOutcomeUnknown(error: unknown): boolean {
   return error instanceof EtcdError && OUTCOME_UNKNOWN_CODES.includes(error.grpcCode)
 }
 
+/** Whether a member has refused a call because it has no Raft leader. The call was not applied. */
+export function isLeaderMissing(error: unknown): boolean {
+  return error instanceof EtcdError && error.message === 'etcdserver: no leader'
+}
+
 /** Whether etcd has exceeded its space quota and rejects new data. */
 export function isStoreFull(error: unknown): boolean {
   return (

@@ -67,9 +67,9 @@ export function createHeaders(method: Method, token: string | undefined): Record
     te: 'trailers',
     'content-type': 'application/grpc',
     ...(token === undefined ? {} : { token }),
-    // The `hasleader` header makes an etcd member that has no leader fail the stream, instead of
-    // leaving it unresponsive.
-    ...(method === 'Watch' || method === 'LeaseKeepAlive' ? { hasleader: 'true' } : {}),
+    // The `hasleader` header makes a member that has no leader fail the call, instead of leaving it
+    // unanswered. `Status` needs no leader, and reports that there is none.
+    ...(method === 'Status' ? {} : { hasleader: 'true' }),
   }
 }
 

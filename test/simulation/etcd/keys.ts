@@ -56,6 +56,8 @@ export interface KeyRange {
 }
 
 export class Keys {
+  /** The term of the latest leader, which every header reports. */
+  raftTerm = 1
   revision = 1
 
   readonly #changed: (change: Change) => void
@@ -69,7 +71,7 @@ export class Keys {
   }
 
   header(): Message<'ResponseHeader'> {
-    return { clusterId: 1n, memberId: 1n, revision: this.revision }
+    return { clusterId: 1n, memberId: 1n, revision: this.revision, raftTerm: this.raftTerm }
   }
 
   get size(): number {

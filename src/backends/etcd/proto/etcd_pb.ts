@@ -18,6 +18,7 @@ export interface ResponseHeader {
   clusterId: bigint;
   memberId: bigint;
   revision: number;
+  raftTerm: number;
 }
 
 export interface KeyValue {
@@ -213,7 +214,7 @@ export interface AuthenticateResponse {
 }
 
 function createBaseResponseHeader(): ResponseHeader {
-  return { clusterId: 0n, memberId: 0n, revision: 0 };
+  return { clusterId: 0n, memberId: 0n, revision: 0, raftTerm: 0 };
 }
 
 export const ResponseHeader: MessageFns<ResponseHeader> = {
@@ -235,6 +236,12 @@ export const ResponseHeader: MessageFns<ResponseHeader> = {
         throw new globalThis.Error("value provided for field BigInt(message.revision) of type int64 too large");
       }
       writer.uint32(24).int64(BigInt(message.revision));
+    }
+    if (message.raftTerm !== 0) {
+      if (BigInt.asUintN(64, BigInt(message.raftTerm)) !== BigInt(message.raftTerm)) {
+        throw new globalThis.Error("value provided for field BigInt(message.raftTerm) of type uint64 too large");
+      }
+      writer.uint32(32).uint64(BigInt(message.raftTerm));
     }
     return writer;
   },
@@ -276,6 +283,14 @@ export const ResponseHeader: MessageFns<ResponseHeader> = {
             message.revision = longToNumber(reader.int64());
             continue;
           }
+          case 4: {
+            if (tag !== 32) {
+              break;
+            }
+
+            message.raftTerm = longToNumber(reader.uint64());
+            continue;
+          }
         }
         if ((tag & 7) === 4 || tag === 0) {
           break;
@@ -296,6 +311,7 @@ export const ResponseHeader: MessageFns<ResponseHeader> = {
     message.clusterId = (object.clusterId !== undefined && object.clusterId !== null) ? BigInt(object.clusterId) : 0n;
     message.memberId = (object.memberId !== undefined && object.memberId !== null) ? BigInt(object.memberId) : 0n;
     message.revision = object.revision ?? 0;
+    message.raftTerm = object.raftTerm ?? 0;
     return message;
   },
 };

@@ -1,0 +1,46 @@
+/** Calls to a real cluster whose Raft leader changes or is missing. */
+import { expect, test } from 'vitest'
+import { EtcdClient } from '../../../src/backends/etcd/index.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { leaderOf } from '../../helpers/etcd-leader.ts'
+import { Etcd } from '../../helpers/etcd.ts'
+import { forTest } from '../../helpers/for-test.ts'
+
+const PUT = { key: Buffer.from('key') }
+
+test('a write that a change of leader has dropped fails while other calls are answered', async () => {
+  const etcd = forTest(await Etcd.start(3))
+  const leader = etcd.members[await leaderOf(etcd)]!
+  const follower = etcd.members.find((member) => member !== leader)!
+  const client = forTest(new EtcdClient({ endpoints: [follower.endpoint] }))
+  await client.call('Put', PUT)
+  leader.freeze()
+  let outcome: unknown
+  void client
+    .call('Put', PUT)
+    .catch((error: unknown) => error)
+    .then((settled) => (outcome = settled))
+  await expect
+    .poll(() => client.call('Status', {}).then(() => outcome), { timeout: 30_000 })
+    .toBeDefined()
+  // The dispatcher resends a command after this code. etcd's own timeout has another message.
+  expect(outcome).toMatchObject({
+    code: 'UNAVAILABLE',
+    message: expect.stringContaining('change of the leader'),
+  })
+  await client.call('Put', PUT)
+})
+
+test('a call moves on from members that have no leader', async () => {
+  // A member without a leader reports no cluster ID, so one of another cluster can play its part.
+  const [broken, healthy] = [forTest(await Etcd.start(3)), forTest(await Etcd.start())]
+  await Promise.all(broken.members.slice(1).map((member) => member.kill()))
+  const { endpoint } = broken.members[0]!
+  const admin = forTest(new EtcdClient({ endpoints: [endpoint] }))
+  await expect.poll(() => admin.call('Status', {})).toMatchObject({ leader: 0n })
+  const client = new EtcdClient(
+    { endpoints: [endpoint, endpoint, ...healthy.endpoints] },
+    { runtime: { ...realRuntime, random: () => 0 } },
+  )
+  await expect(forTest(client).call('Put', PUT)).resolves.toBeDefined()
+})
