@@ -166,7 +166,11 @@ export const detachedMutants: readonly Mutant[] = [
     name: 'detached-pooled-lease',
     mistake: 'the etcd backend grants a detached lease on a pooled lease that is partly used up',
     patches: [
-      { file: requests, find: 'if (local.isDetached) lease =', replace: 'if (false) lease =' },
+      {
+        file: requests,
+        find: 'if (local.isDetached || isShorter) lease =',
+        replace: 'if (isShorter) lease =',
+      },
       {
         file: 'backends/etcd/appender.ts',
         find: "request.detached && role === 'holder'",

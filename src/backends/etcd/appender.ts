@@ -454,6 +454,7 @@ export class QueueAppender {
     const { local } = holder.acquire
     if (!this.#recordAppended(holder, stored)) return
     local.isHolder = true
+    local.promisedUntil = holder.lease.validUntil
     this.#dependencies.notifications.scheduleHolderWatch(local)
     this.#settle(holder.acquire, toHeldResult(local, getTtlMs(holder)))
   }

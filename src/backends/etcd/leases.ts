@@ -94,8 +94,8 @@ export class EtcdLeases {
   }
 
   /**
-   * Creates a lease for a detached holder. When it is no longer used, it is revoked instead of
-   * pooled, because its TTL may be months.
+   * Creates a lease for a detached holder, or for the rest of a long renewal. When it is no longer
+   * used, it is revoked instead of pooled, because its TTL may be months.
    */
   async grantUnpooled(ttlMs: number): Promise<EtcdLease> {
     return { ...(await this.grant(ttlMs)), isUnpooled: true }
@@ -194,6 +194,7 @@ export class EtcdLeases {
   }
 }
 
-function toSeconds(ttlMs: number): number {
+/** Rounds a TTL up to whole seconds, as etcd requires. */
+export function toSeconds(ttlMs: number): number {
   return Math.max(1, Math.ceil(ttlMs / 1000))
 }

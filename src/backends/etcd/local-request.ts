@@ -38,6 +38,11 @@ export interface LocalRequest extends WatchedRequest {
    * replace the current lease, so a keep-alive of the current lease is not a safe renewal.
    */
   modRevisionBeforeLeaseChange?: number
+  /**
+   * No result has promised the holder a lease beyond this time on the lease clock. The key must not
+   * move to a lease that expires sooner.
+   */
+  promisedUntil: number
 }
 
 export function toHeldResult({ key, fencingToken }: LocalRequest, ttlMs: number): HeldResult {

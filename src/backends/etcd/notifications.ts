@@ -103,6 +103,21 @@ export class Notifications {
     this.#listeners.emit({ type: 'contention', name })
   }
 
+  /** Resolves when a local request for this name has changed, or after `timeoutMs`. */
+  waitForChange(name: string, timeoutMs: number): Promise<void> {
+    return new Promise((resolve) => {
+      const finish = (): void => {
+        timer.cancel()
+        unsubscribe()
+        resolve()
+      }
+      const timer = this.#runtime.after(timeoutMs, finish, true)
+      const unsubscribe = this.subscribe((event) => {
+        if (event.type === 'request-changed' && event.name === name) finish()
+      })
+    })
+  }
+
   /** Starts to emit events when the request is granted or deleted. */
   watch(request: WatchedRequest): void {
     if (!this.#isClosed) this.#getOrCreateCache(request.name).watchRequest(request)

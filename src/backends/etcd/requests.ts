@@ -5,8 +5,8 @@
  * 1. `acquire` puts the key (`appender.ts`). A holder gets a lease with the full TTL, a waiter a
  *    shorter one.
  * 2. `renew` keeps the lease alive and reads the key. A promoted waiter first moves to a lease with
- *    the full TTL. Behind `etcd grpc-proxy`, every renewal moves the key to a new lease (see
- *    `KeepAliveResult`).
+ *    the full TTL. A lease's TTL is fixed, so a holder also moves when it needs a longer or a
+ *    shorter one. Behind `etcd grpc-proxy`, every renewal moves the key (see `KeepAliveResult`).
  * 3. `release` deletes the key. If the acquire may still be in flight, a tombstone key makes etcd
  *    reject it.
  * 4. If the process crashes, the lease expires and etcd deletes the key.
@@ -16,13 +16,13 @@
  */
 import type {
   AcquireResult,
+  HeldResult,
   LockRequest,
   NotFoundResult,
   RenewResult,
   RequestRef,
   WaitingResult,
 } from '../../contract.ts'
-import { sleepFor } from '../../runtime/runtime.ts'
 import type { AppenderDependencies, RequestLifecycle } from './appender.ts'
 import { QueueAppender } from './appender.ts'
 import type { Condition } from './conditions.ts'
@@ -30,6 +30,7 @@ import { hasNoKeyBefore } from './conditions.ts'
 import { isStoreFull } from './errors.ts'
 import { KeyIdPool } from './keys.ts'
 import type { EtcdLease } from './leases.ts'
+import { toSeconds } from './leases.ts'
 import type { LocalRequest } from './local-request.ts'
 import { toHeldResult, toWaitingResult } from './local-request.ts'
 import { FRONT_READ_LIMIT } from './queues.ts'
@@ -102,6 +103,7 @@ export class LocalRequests {
         createRevision: 0,
         fencingToken: 0,
         isHolder: false,
+        promisedUntil: -Infinity,
         isEnded: false,
         isDetached: request.detached === true,
       })
@@ -111,7 +113,7 @@ export class LocalRequests {
   }
 
   async renew(ref: RequestRef, ttlMs: number): Promise<RenewResult> {
-    const { notifications, runtime } = this.#dependencies
+    const { notifications } = this.#dependencies
     for (;;) {
       const result = await this.#renewOnce(ref, ttlMs)
       if (result.status !== 'behind-overdue-holder') return this.#detachIfHeld(ref, result)
@@ -119,7 +121,7 @@ export class LocalRequests {
       notifications.reportContention(ref.name)
       if (this.#sleepingRenewalCount >= MAX_SLEEPING_RENEWALS) return toPollingResult(result)
       this.#sleepingRenewalCount += 1
-      await sleepFor(runtime, EXPIRED_HOLDER_RECHECK_MS)
+      await notifications.waitForChange(ref.name, EXPIRED_HOLDER_RECHECK_MS)
       this.#sleepingRenewalCount -= 1
     }
   }
@@ -184,15 +186,19 @@ export class LocalRequests {
     if (cached?.lease === local.lease.id && (await this.#promoteIfFirst(local, cached, ttlMs)))
       return local.isEnded
         ? this.#renewOnce(ref, ttlMs)
-        : toHeldResult(local, Math.min(ttlMs, local.lease.validUntil - startedAt))
+        : promiseLease(local, local.lease, ttlMs, startedAt)
     // A holder only reads its own key, because it holds the lock for as long as that key exists.
     const read = (): Promise<EtcdQueue> =>
       local.isHolder
         ? queues.readRequest(local.name, local.key)
         : queues.readFrontAndOwnRequest(ref.name, local.key)
-    const [keepAlive, { requests }] = await Promise.all([leases.keepAlive(local.lease), read()])
+    const keptLease = local.lease
+    const [keepAlive, { requests }] = await Promise.all([leases.keepAlive(keptLease), read()])
+    // A concurrent renewal has moved the key, and may have revoked the lease that was kept alive.
+    if (local.lease !== keptLease) return this.#renewOnce(ref, ttlMs)
     const stored = findOwnedRequest(local, requests)
     if (stored && stored.lease !== local.lease.id) {
+      local.promisedUntil = Math.max(local.promisedUntil, clock.now() + stored.record.leaseTtlMs)
       local.lease = await leases.adopt(stored)
       return this.#renewOnce(ref, ttlMs)
     }
@@ -218,28 +224,37 @@ export class LocalRequests {
       return { status: 'behind-overdue-holder', waiting }
     }
     const isPromotion = stored.record.heldAt === undefined
+    // A promoted waiter is about to start its work, and needs a lease with the full TTL.
     const needsNewLease =
-      keepAlive === 'unsupported' || local.modRevisionBeforeLeaseChange === stored.modRevision
-    if (isPromotion || needsNewLease || local.lease.ttlMs < ttlMs) {
-      // A promoted waiter is about to start its work, and needs a lease with the full TTL.
+      isPromotion ||
+      local.lease.ttlMs < ttlMs ||
+      keepAlive === 'unsupported' ||
+      local.modRevisionBeforeLeaseChange === stored.modRevision
+    // Each keep-alive restarts the whole TTL, so one long renewal would otherwise last forever.
+    if (needsNewLease || isLeaseLongerThan(stored, this.#getRequiredTtlMs(local, ttlMs))) {
       try {
         if (!(await this.#moveHolderToNewLease(local, stored, ttlMs)))
           return await this.#renewOnce(ref, ttlMs)
       } catch (error) {
-        // etcd is out of space and rejected the write that promotes the waiter. Report `waiting`,
-        // so that the waiter keeps its position until there is space again.
-        if (isStoreFull(error) && isPromotion) return waiting
-        throw error
+        if (!isStoreFull(error)) throw error
+        // Until there is space again, a waiter keeps its position, and a holder its longer lease.
+        if (isPromotion) return waiting
+        if (needsNewLease || local.modRevisionBeforeLeaseChange === stored.modRevision) throw error
       }
       if (local.isEnded) return this.#renewOnce(ref, ttlMs)
     }
     local.isHolder = true
-    return toHeldResult(local, Math.min(ttlMs, local.lease.validUntil - startedAt))
+    return promiseLease(local, local.lease, ttlMs, startedAt)
+  }
+
+  /** Returns the TTL that covers both this renewal and the earlier ones. */
+  #getRequiredTtlMs({ promisedUntil }: LocalRequest, ttlMs: number): number {
+    return Math.max(ttlMs, Math.ceil(promisedUntil - this.#dependencies.clock.now()))
   }
 
   /** Finds the local state of a request, or rebuilds it from etcd if another backend queued it. */
   async #findOrLoadRequest(ref: RequestRef): Promise<LocalRequest | undefined> {
-    const { leases, queues } = this.#dependencies
+    const { clock, leases, queues } = this.#dependencies
     const known = this.#requests.get(getRequestId(ref))
     if (known) return known
     const { name, ownerToken } = ref
@@ -256,6 +271,7 @@ export class LocalRequests {
       createRevision,
       fencingToken,
       isHolder: record.heldAt !== undefined,
+      promisedUntil: clock.now() + record.leaseTtlMs,
       isEnded: false,
       isDetached: record.detached === true,
     }
@@ -343,7 +359,7 @@ export class LocalRequests {
   /**
    * Moves a holder to a new lease with a TTL of at least `ttlMs`.
    *
-   * @returns `false` if the key has changed since it was read, or a condition is false
+   * @returns `false` if the request has changed since it was read, or a condition is false
    */
   async #moveHolderToNewLease(
     local: LocalRequest,
@@ -353,12 +369,18 @@ export class LocalRequests {
   ): Promise<boolean> {
     const { leases, runtime } = this.#dependencies
     const isPromotion = stored.record.heldAt === undefined
-    // A renewal must never shorten a holder's lease, so it cannot use a pooled or a shorter one.
-    const leaseTtlMs = isPromotion ? ttlMs : Math.max(ttlMs, stored.record.leaseTtlMs)
+    // A renewal must never shorten what was promised, so it cannot use a partly used, pooled lease.
+    const leaseTtlMs = isPromotion ? ttlMs : this.#getRequiredTtlMs(local, ttlMs)
+    const isShorter = !isPromotion && isLeaseLongerThan(stored, leaseTtlMs)
     let lease: EtcdLease
-    if (local.isDetached) lease = await leases.grantUnpooled(leaseTtlMs)
+    if (local.isDetached || isShorter) lease = await leases.grantUnpooled(leaseTtlMs)
     else if (isPromotion) lease = await leases.takePooledOrGrant(leaseTtlMs)
     else lease = await leases.grant(leaseTtlMs)
+    // A concurrent renewal may have promised more while the lease was granted.
+    if (!isPromotion && lease.validUntil < local.promisedUntil) {
+      leases.returnToPool(lease)
+      return false
+    }
     const heldAt = stored.record.heldAt ?? runtime.wallMs()
     return this.#attachKeyToLease(local, stored, lease, { heldAt, leaseTtlMs }, conditions)
   }
@@ -452,6 +474,22 @@ export class LocalRequests {
     this.#appenders.get(local.name)?.recordDeletion(local.fencingToken)
     this.#forget(local, lease)
   }
+}
+
+/** Builds the result of a holder's renewal, and records what it promises. */
+function promiseLease(
+  local: LocalRequest,
+  lease: EtcdLease,
+  ttlMs: number,
+  startedAt: number,
+): HeldResult {
+  const promisedMs = Math.min(ttlMs, lease.validUntil - startedAt)
+  local.promisedUntil = Math.max(local.promisedUntil, startedAt + promisedMs)
+  return toHeldResult(local, promisedMs)
+}
+
+function isLeaseLongerThan({ record }: StoredRequest, ttlMs: number): boolean {
+  return toSeconds(record.leaseTtlMs) > toSeconds(ttlMs)
 }
 
 function toPollingResult({ waiting }: OverdueHolder): WaitingResult {

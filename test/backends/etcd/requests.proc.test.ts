@@ -1,6 +1,7 @@
 /** Entries on a real server, when something unusual happens to their answers, their leases, or the client. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, test, vi } from 'vitest'
+import type { RequestRef } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { KeyLayout } from '../../../src/backends/etcd/keys.ts'
@@ -13,7 +14,7 @@ import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { randomOf } from '../../../verify/torture/random.ts'
 import { Proxy } from '../../../verify/torture/wire.ts'
 import { SEED } from '../../helpers/effort.ts'
-import { Etcd, PATIENT, patientLocks } from '../../helpers/etcd.ts'
+import { Etcd, PATIENT, patientLocks, readRequestKeyValue } from '../../helpers/etcd.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
 import { acquireBefore } from '../../helpers/outage.ts'
 import { bindCommands } from '../../helpers/commands.ts'
@@ -254,6 +255,52 @@ test('a holder whose lease is revoked is told long before it would renew it, and
   await expect.poll(keys).toEqual([])
 })
 
+/** Reads the remaining TTL of a request's lease, in seconds. */
+async function readTtlSeconds(ref: RequestRef): Promise<number> {
+  const { lease: id } = await readRequestKeyValue(admin, ref)
+  return (await admin.call('LeaseTimeToLive', { id })).ttl
+}
+
+test('after a long renewal, a lease covers the rest of that renewal, and then only the usual ttl', async () => {
+  let skippedMs = 0
+  const runtime = { ...realRuntime, monotonicMs: () => realRuntime.monotonicMs() + skippedMs }
+  const client = new EtcdClient({ endpoints: cluster.endpoints }, { runtime })
+  const { acquire, renew, release } = bindCommands(forTest(new EtcdBackend(client)))
+  const holder = entryOf('long renewal')
+  await acquire(holder)
+  await renew(holder, 3_600_000)
+  skippedMs = 3_000_000
+  await renew(holder, 60_000)
+  expect(await readTtlSeconds(holder)).toSatisfy((ttl: number) => ttl > 500 && ttl <= 600)
+  const { lease: id } = await readRequestKeyValue(admin, holder)
+  skippedMs = 3_600_000
+  await renew(holder, 60_000)
+  expect(await readTtlSeconds(holder)).toBeLessThanOrEqual(60)
+  await expect.poll(() => admin.call('LeaseTimeToLive', { id })).toMatchObject({ ttl: -1 })
+  await release(holder)
+})
+
+test('a move to a shorter lease does not undo a concurrent long renewal', async () => {
+  let skippedMs = 0
+  const runtime = { ...realRuntime, monotonicMs: () => realRuntime.monotonicMs() + skippedMs }
+  const client = new EtcdClient({ endpoints: cluster.endpoints }, { runtime })
+  const { acquire, renew, release } = bindCommands(forTest(new EtcdBackend(client)))
+  const holder = { ...entryOf('racing renewals'), ttlMs: 3_600_000 }
+  await acquire(holder)
+  skippedMs = 3_600_000
+  const call = client.call.bind(client)
+  const spy = vi.spyOn(client, 'call').mockImplementation(async (method, request) => {
+    if (method === 'LeaseGrant') {
+      spy.mockRestore()
+      await renew(holder, 3_600_000)
+    }
+    return call(method, request)
+  })
+  await renew(holder, 60_000)
+  expect(await readTtlSeconds(holder)).toBeGreaterThan(3500)
+  await release(holder)
+})
+
 test('a retained lock expires after its client has closed', async () => {
   const owner = locksAt()
   const lease = await owner.acquire('report', { ttl: '1m', margin: '5s', maxHold: 1 })
@@ -299,6 +346,29 @@ test('only a few renewals wait for overdue holders, and the others return at onc
   expect(new Set(statuses)).toEqual(new Set(['waiting']))
   await Promise.all([...renewals, ...holders.map((holder) => release(holder))])
   await Promise.all(waiters.map((waiter) => release(waiter)))
+})
+
+test('a renewal that waits for an overdue holder is woken by the watch', async () => {
+  // Timers never fire, so only an event can end the wait.
+  const after = vi.fn<typeof realRuntime.after>(() => ({ cancel() {} }))
+  const runtime = { ...realRuntime, after }
+  const client = new EtcdClient({ endpoints: cluster.endpoints }, { runtime })
+  const [{ acquire, renew, release }, other] = [
+    bindCommands(forTest(new EtcdBackend(client))),
+    opened(),
+  ]
+  const [holder, waiter] = [entryOf('woken'), entryOf('woken')]
+  await other.acquire(holder)
+  await acquire(waiter)
+  const overdue = vi.spyOn(EtcdLeases.prototype, 'readRemainingMs').mockResolvedValue(0)
+  onTestFinished(() => overdue.mockRestore())
+  after.mockClear()
+  let status: string | undefined
+  void renew(waiter, 60_000).then((result) => (status = result.status))
+  await vi.waitFor(() => expect(after).toHaveBeenCalled())
+  await other.release(holder)
+  await expect.poll(() => status).toBe('held')
+  await release(waiter)
 })
 
 test('the read of a command overtakes the reloading of watched queues', async () => {
