@@ -57,6 +57,11 @@ export interface Allowance {
    * all.
    */
   readonly goneMs?: number
+  /**
+   * The time from the promotion of a waiter until its caller has the lease, if no fault interferes.
+   * Not set if waiters depend on polling. See wakeups.ts.
+   */
+  readonly wakeupMs?: number | undefined
   /** The maximum staleness of a renewal's result. */
   readonly renewedMs?: number
 }

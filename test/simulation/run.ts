@@ -32,6 +32,7 @@ import { getHealedAt } from './plan.ts'
 import { Random } from './random.ts'
 import { DocumentSite } from './cas/site.ts'
 import type { Site } from './site.ts'
+import { WakeupChecker } from './wakeups.ts'
 import type { Stage } from './worker.ts'
 import { Worker } from './worker.ts'
 
@@ -113,6 +114,7 @@ class Schedule {
       healed: () => now() >= plan.faultsUntilMs,
       keepsOrder: plan.hasLoad ?? false,
       subscribers: new Set<Subscriber>(),
+      wakeups: new WakeupChecker(plan, now),
       trace: trace ? (line) => this.#lines.push(`${now().toFixed(2)} ${line}`) : undefined,
     }
     this.#site = this.#siteOf(plan.site, library)
@@ -189,7 +191,8 @@ class Schedule {
 
   #check(history: History): Violation[] {
     const flowControl = this.#plan.hasLoad ? checkFlowControl(history, this.#plan) : []
-    return [...check(history, this.#bounds), ...flowControl, ...this.#jobs.check()]
+    const wakeups = this.#world.wakeups.check(this.#recorder.events)
+    return [...check(history, this.#bounds), ...flowControl, ...wakeups, ...this.#jobs.check()]
   }
 
   /** Runs until all tasks are done, or until the longest plausible wait has elapsed. */
@@ -287,6 +290,7 @@ class Schedule {
   #plant(fault: FaultPlan): void {
     if (fault.kind === 'message') return
     this.#at(fault.atMs, () => {
+      this.#world.wakeups.recordFault(fault)
       if (!('process' in fault)) return this.#site.strike(fault)
       const worker = this.#workers.findLast(({ name }) => name.split('/', 1)[0] === fault.process)
       if (worker && !worker.inbox.dead) this.#strike(worker, fault)

@@ -74,7 +74,7 @@ test.each([
     MODELS.etcd.planOf,
     300,
     true,
-    [...QUEUE, 'forgotten', 'leads', 'steps', 'dies', 'stands', 'resets', 'away'],
+    [...QUEUE, 'forgotten', 'leads', 'steps', 'dies', 'stands', 'resets', 'away', 'drops'],
   ],
 ] as const)('%s: many schedules break nothing, and something happens in them', async (...row) => {
   const [, plan, schedules, goesBeyond, wanted] = row

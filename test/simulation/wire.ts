@@ -8,6 +8,7 @@
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import type { MessageFault, Network, MessageKind } from './plan.ts'
 import type { Random } from './random.ts'
+import type { WakeupChecker } from './wakeups.ts'
 
 /** The far end of a wire. */
 export interface Far {
@@ -38,6 +39,7 @@ export interface World {
   readonly keepsOrder: boolean
   /** A misdelivered wakeup may reach any of these subscribers. */
   readonly subscribers: Set<Subscriber>
+  readonly wakeups: WakeupChecker
   readonly trace: ((line: string) => void) | undefined
 }
 
@@ -205,8 +207,10 @@ export class Wire {
         if (this.world.trace) this.trace(`wake ${text} arrives at ${subscriber.wire.inbox.process}`)
         subscriber.wire.inbox.deliver(() => subscriber.hear(message))
       })
-    if (random[0] < network.wakeLossRate || fault?.does === 'lose-request')
+    if (random[0] < network.wakeLossRate || fault?.does === 'lose-request') {
+      this.world.wakeups.excuse(this.inbox.process, 0)
       return this.trace('a wake is lost')
+    }
     const delayMs = this.delay()
     send(delayMs, to)
     if (random[1] < network.wakeLateRate) send(delayMs + random[2] * network.tailMs, to)
@@ -218,11 +222,18 @@ export class Wire {
     }
   }
 
+  /** Decides what happens to the next message of this kind. */
+  fate(op: MessageKind): Fate {
+    const fate = this.#drawFate(op)
+    this.world.wakeups.recordMessage(this.inbox.process, fate)
+    return fate
+  }
+
   /**
    * Consumes the same number of random values for every message, so that removing a fault does not
    * change the rest of the schedule.
    */
-  fate(op: MessageKind): Fate {
+  #drawFate(op: MessageKind): Fate {
     const { network } = this.world
     const random = this.#random
     const [request, reply] = [this.delay(), this.delay()]
@@ -256,6 +267,7 @@ export class Wire {
   #cut(ms: number): void {
     const { now, faultsUntilMs } = this.world
     const until = Math.min(now() + ms, faultsUntilMs)
+    this.world.wakeups.recordOutage(this.inbox.process, ms)
     this.cutUntil.requests = Math.max(this.cutUntil.requests, until)
     this.cutUntil.replies = Math.max(this.cutUntil.replies, until)
   }

@@ -39,6 +39,7 @@ export function registerPlanOf(seed: number): Plan {
     faults: maxClockSkewMs > 0 ? faults : withJumps({ ...plan, faults }),
     allowance: {
       ...allowance,
+      wakeupMs: undefined,
       healMs: 4 * TIMEOUT_MS,
       claimTimeoutMs: 4 * TIMEOUT_MS,
       noticeMs: 2 * TIMEOUT_MS,

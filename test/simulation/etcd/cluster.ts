@@ -4,8 +4,8 @@
  * and resume.
  *
  * The real backend and its client use it over simulated connections (`connection.ts`). Consensus is
- * assumed: each call is applied once, atomically, and is visible to every member. The observer
- * records the keys.
+ * assumed: each call is applied at most once, atomically, and is visible to every member. A write
+ * for a leader that is gone is dropped. The observer records the keys.
  */
 import type { EtcdConnectionFactory } from '../../../src/backends/etcd/connection.ts'
 import { GRPC_STATUS } from '../../../src/backends/etcd/errors.ts'
@@ -43,6 +43,8 @@ const APPLIED_MS = 3
  * expired.
  */
 const BELIEVES_MS = [1, 30] as const
+/** How long a member waits for a proposal before it reports a timeout. */
+const PROPOSAL_TIMEOUT_MS = 7000
 /** How long a writer that races with readers stays in the queue. */
 const RACING_WRITER_MS = 50
 
@@ -95,6 +97,8 @@ export class Cluster implements Site {
   readonly #entries = new WeakMap<Message<'KeyValue'>, KnownEntry>()
   readonly #inboxes = new Map<string, Inbox>()
   #leader: Member | undefined
+  /** Whether the members have noticed that there is no leader. They then refuse calls. */
+  #isLeaderMissed = false
   /** Whether a leader fault is in progress. Other leader faults are skipped until it ends. */
   #inTrouble = false
   #led!: () => void
@@ -221,9 +225,23 @@ export class Cluster implements Site {
     }
   }
 
-  /** Executes a call as soon as there is a leader. */
-  async serve(member: Member, path: string, message: object): Promise<Served> {
-    const leader = await this.#leaderFor(member)
+  /**
+   * Executes a call as soon as there is a leader.
+   *
+   * @param isProposal - Whether the call goes through the Raft log. A change of leader drops it.
+   */
+  async serve(member: Member, path: string, message: object, isProposal: boolean): Promise<Served> {
+    await new Promise<void>((resolve) => member.run(resolve))
+    if (this.#isLeaderMissed)
+      return { error: new Refusal(GRPC_STATUS.unavailable, 'etcdserver: no leader') }
+    const { raftTerm } = this.#keys
+    while (!this.#leader || this.#leader.frozen) await this.#untilLed
+    const leader = this.#leader
+    if (isProposal && raftTerm !== this.#keys.raftTerm) {
+      this.#note(member.label, 'drops a proposal')
+      await new Promise<void>((resolve) => this.#wait(PROPOSAL_TIMEOUT_MS, resolve))
+      return { error: new Refusal(GRPC_STATUS.unavailable, 'etcdserver: request timed out') }
+    }
     try {
       return { answer: this.#carryOut(leader, path, message) }
     } catch (error) {
@@ -271,12 +289,6 @@ export class Cluster implements Site {
   }
 
   // Requests to members
-
-  async #leaderFor(member: Member): Promise<Member> {
-    await new Promise<void>((resolve) => member.run(resolve))
-    while (!this.#leader || this.#leader.frozen) await this.#untilLed
-    return this.#leader
-  }
 
   /** @throws Refusal */
   #carryOut(leader: Member, path: string, message: object): object {
@@ -353,8 +365,10 @@ export class Cluster implements Site {
   /** Sends the events in the range of the watch, in one message. */
   #tellOf(watcher: Watcher, { revision, events }: Change): void {
     const own = events.filter(({ kv }) => watcher.isIn(kv!.key.toString('latin1')))
-    if (own.length > 0)
-      this.#tell(watcher, { events: [...own, ...this.#forgeDeletes(watcher, revision)] })
+    if (own.length === 0) return
+    const forged = this.#forgeDeletes(watcher, revision)
+    if (forged.length > 0) this.#world.wakeups.excuse(watcher.side.process, Infinity)
+    this.#tell(watcher, { events: [...own, ...forged] })
   }
 
   /**
@@ -445,6 +459,8 @@ export class Cluster implements Site {
   #lead(member: Member): void {
     this.#note(member.label, 'leads')
     this.#leader = member
+    this.#isLeaderMissed = false
+    this.#keys.raftTerm += 1
     this.#leases.promote(member)
     this.#resume()
   }
@@ -512,7 +528,9 @@ export class Cluster implements Site {
   #depose(): void {
     this.#leader = undefined
     this.#wait(this.#plan.electionMs, () => {
-      if (!this.#leader) for (const side of this.#streams.keys()) this.#endStream(side)
+      if (this.#leader) return
+      this.#isLeaderMissed = true
+      for (const side of this.#streams.keys()) this.#endStream(side)
     })
   }
 
@@ -534,7 +552,9 @@ export class Cluster implements Site {
     const { behind } = this.#plan
     const fault = behind[this.#faultsUsed % behind.length]
     this.#faultsUsed += 1
-    if (fault && !this.#world.healed()) this.strike(fault)
+    if (!fault || this.#world.healed()) return
+    this.#world.wakeups.recordFault(fault)
+    this.strike(fault)
   }
 
   #evict(name: string, nth: number): void {

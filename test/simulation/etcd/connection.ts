@@ -37,6 +37,7 @@ export interface MemberSide {
 
 /** A member that accepts no connection within this time counts as down. */
 const CONNECT_MS = 1000
+const LEASE_PROPOSALS: ReadonlySet<Method> = new Set(['LeaseGrant', 'LeaseRevoke'])
 
 export class SimulatedConnection implements Connection {
   readonly endpoint: string
@@ -99,8 +100,11 @@ export class SimulatedConnection implements Connection {
       }
       this.#open.add(failed)
       if (this.#silent) return
-      const serve = (): Promise<Served> => this.#cluster.serve(this.#member, method, request)
-      this.#wire.send(verbOf(method, request), this.#member, '', serve).then(
+      const verb = verbOf(method, request)
+      const isProposal = verb === 'acquire' || verb === 'release' || LEASE_PROPOSALS.has(method)
+      const serve = (): Promise<Served> =>
+        this.#cluster.serve(this.#member, method, request, isProposal)
+      this.#wire.send(verb, this.#member, '', serve).then(
         ({ answer, error }) => {
           if (this.#ended || this.#silent) return
           this.#open.delete(failed)

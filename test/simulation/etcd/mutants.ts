@@ -5,6 +5,7 @@ const copy = 'backends/etcd/notifications.ts'
 const entries = 'backends/etcd/requests.ts'
 const queues = 'backends/etcd/queues.ts'
 const appender = 'backends/etcd/appender.ts'
+const watches = 'backends/etcd/watches.ts'
 const leases = 'backends/etcd/leases.ts'
 
 /** Pools every lease and every key ID twice. That may delay a lock, but must never free one. */
@@ -100,6 +101,42 @@ export const etcdMutants: readonly Mutant[] = [
         file: copy,
         find: "if (hasChanged && state !== 'waiting')",
         replace: "if (hasChanged && state !== 'waiting' && state !== 'deleted')",
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'waiter-not-woken',
+    mistake: 'a waiter gets no event for its promotion, and finds it with its next poll',
+    patches: [
+      {
+        file: copy,
+        find: "if (hasChanged && state !== 'waiting')",
+        replace: "if (hasChanged && state !== 'waiting' && state !== 'held')",
+      },
+    ],
+    seedsMax: 200,
+  },
+  {
+    name: 'watches-lost-in-reconnect',
+    mistake: 'after a reconnect, the existing watches are not created again',
+    patches: [
+      {
+        file: watches,
+        find: 'void stream.ended.then(() => this.#reopenAfterBackoff(open))',
+        replace: '',
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'dropped-write-awaited',
+    mistake: 'the client waits for the reply to a write that a change of leader has dropped',
+    patches: [
+      {
+        file: 'backends/etcd/leader-change-monitor.ts',
+        find: 'for (const reject of calls) reject(error)',
+        replace: '',
       },
     ],
     seedsMax: 600,

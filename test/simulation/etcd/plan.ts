@@ -162,6 +162,9 @@ export function etcdPlanOf(seed: number): Plan {
       noticeMs: VERIFIES_MS + OPENS_MS,
       leaveWays: 6,
       leaveMs: 100,
+      // A new watch reads its queue, a poll in flight may sleep behind an overdue holder, and the
+      // claim takes a lease and writes the key.
+      wakeupMs: 100 + 10 * wayMs,
       // The backend completes a renewal locally if the lease already lasts longer than requested.
       // etcd measures that in whole seconds.
       renewedMs: 1000,

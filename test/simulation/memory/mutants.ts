@@ -10,6 +10,19 @@ const table = 'backends/engine/lock-table.ts'
 
 export const memoryMutants: readonly Mutant[] = [
   {
+    name: 'wakeup-ignored',
+    mistake: 'a waiter ignores the event of its promotion, and finds it with its next poll',
+    patches: [
+      {
+        file: renewer,
+        find: "if (entry) entry.request.handleEvent('request-changed')\n    else",
+        replace:
+          "if (entry?.request.priority === 'renewal') entry.request.handleEvent('request-changed')\n    else",
+      },
+    ],
+    seedsMax: 200,
+  },
+  {
     name: 'validity-from-reply',
     mistake: 'a lease counts from when the answer came',
     patches: [

@@ -82,7 +82,15 @@ export function singlePlanOf(seed: number): Plan {
     seed,
     faultsUntilMs,
     site: { kind: 'memory', drift: random.pick([-DRIFT, DRIFT]) },
-    allowance: { healMs: 0, claimTimeoutMs: 0, noticeMs: 0, leaveWays: 2, leaveMs: 0 },
+    allowance: {
+      healMs: 0,
+      claimTimeoutMs: 0,
+      noticeMs: 0,
+      leaveWays: 2,
+      leaveMs: 0,
+      // The event, the rest of a command in flight, and the claim.
+      wakeupMs: 5 * (network.delayMs + network.jitterMs),
+    },
     network,
     processes,
     faults: faults.filter((fault) => fault.kind !== 'jump' || !sleeps(faults, fault.process)),

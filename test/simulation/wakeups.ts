@@ -1,0 +1,105 @@
+/**
+ * Checks for lost wakeups, which polling would otherwise hide: a promoted waiter must get its lease
+ * within a few round trips, unless a fault has affected its process.
+ */
+import type { Event, Violation } from '../../verify/history.ts'
+import type { FaultPlan, Plan } from './plan.ts'
+import type { Fate } from './wire.ts'
+
+/** The longest backoff before a renewal is retried or a watch is reopened. */
+const MAX_BACKOFF_MS = 1000
+
+/** A time in which waiters may depend on polling. */
+interface Excuse {
+  /** `undefined` for all processes. */
+  readonly process: string | undefined
+  readonly from: number
+  readonly until: number
+}
+
+export class WakeupChecker {
+  readonly #plan: Plan
+  readonly #now: () => number
+  readonly #excuses: Excuse[] = []
+
+  constructor(plan: Plan, now: () => number) {
+    this.#plan = plan
+    this.#now = now
+  }
+
+  /** Excuses the waiters of a process, or of all processes, from now on for `forMs`. */
+  excuse(process: string | undefined, forMs: number): void {
+    const from = this.#now()
+    // A restarted process keeps its name up to the slash.
+    this.#excuses.push({ process: process?.split('/', 1)[0], from, until: from + forMs })
+  }
+
+  /** Like `excuse`, until the commands in flight have timed out and were retried. */
+  recordOutage(process: string | undefined, forMs: number): void {
+    const timeoutMs = Math.max(...this.#plan.processes.map((each) => each.requestTimeoutMs))
+    this.excuse(process, forMs + timeoutMs + MAX_BACKOFF_MS)
+  }
+
+  recordMessage(process: string, { requestMs, replyMs, againMs, lose }: Fate): void {
+    const { delayMs, jitterMs } = this.#plan.network
+    if (lose || againMs !== undefined) this.recordOutage(process, 0)
+    else if (Math.max(requestMs, replyMs) > delayMs + jitterMs)
+      this.excuse(process, requestMs + replyMs + MAX_BACKOFF_MS)
+  }
+
+  /** Records a fault that starts now. */
+  recordFault(fault: FaultPlan): void {
+    switch (fault.kind) {
+      case 'pause':
+      case 'sleep':
+      case 'partition':
+        return this.recordOutage(fault.process, fault.forMs)
+      case 'away':
+      case 'slow':
+      case 'freeze':
+        return this.recordOutage(undefined, fault.forMs)
+      case 'restart':
+        return this.recordOutage(undefined, fault.downMs)
+      case 'forget':
+        return this.recordOutage(undefined, 0)
+      // The clients are told of these faults, so they must not wait for a timeout.
+      case 'election':
+        return this.excuse(undefined, fault.gapMs + 2 * MAX_BACKOFF_MS)
+      case 'reset':
+        return this.excuse(undefined, MAX_BACKOFF_MS)
+      default:
+        return
+    }
+  }
+
+  check(events: readonly Event[]): Violation[] {
+    const { allowance, hasLoad } = this.#plan
+    // Under load, a claim may have to wait for a slot of the window.
+    if (allowance.wakeupMs === undefined || hasLoad) return []
+    const enteredAt = new Map<string, number>()
+    const promotions = new Map<string, Event>()
+    const violations: Violation[] = []
+    for (const event of events) {
+      if (event.kind !== 'entered' && event.kind !== 'holds' && event.kind !== 'granted') continue
+      // The requests of jobs, candidates and multi-locks have no hold, and so never match a grant.
+      const id = `${event.hold} ${event.fencingToken}`
+      if (event.kind === 'entered') enteredAt.set(id, event.at)
+      if (event.kind === 'holds' && event.at > enteredAt.get(id)!) promotions.set(id, event)
+      const promotion = promotions.get(id)
+      if (event.kind !== 'granted' || !promotion) continue
+      const delayMs = event.at - promotion.at
+      if (delayMs <= allowance.wakeupMs || this.#isExcused(event, promotion.at)) continue
+      const text = `${event.hold} got its lease ${Math.round(delayMs)} ms after its promotion, and a wakeup takes at most ${allowance.wakeupMs} ms`
+      violations.push({ checker: 'lost-wakeup', text, events: [promotion, event] })
+    }
+    return violations
+  }
+
+  #isExcused(grant: Event, promotedAt: number): boolean {
+    const [own] = grant.process.split('/', 1)
+    return this.#excuses.some(
+      ({ process = own, from, until }) =>
+        process === own && from <= grant.at && until >= promotedAt,
+    )
+  }
+}
