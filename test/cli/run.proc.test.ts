@@ -397,6 +397,7 @@ test('a start loads no client of a server, and writes no file but the store', as
     'bin/main.js',
     'shared/common.js',
     'shared/core.js',
+    'shared/format-url.js',
     'shared/rolldown-runtime.js',
   ])
   expect(execFileSync('ls', [place.dir], { encoding: 'utf8' })).toBe('loaded\nstore\n')

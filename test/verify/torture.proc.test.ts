@@ -123,10 +123,9 @@ test('a client that only polls after a reconnect is caught', async ({ onTestFini
   const worker = workerWithMistake(
     scratch(onTestFinished),
     'src/backends/etcd/watches.ts',
-    'this.#stream = stream\n',
-    `this.#stream = stream
-    if (this.#streamWatchIds.serverIdByLocalId.size > 0)
-      for (const { handlers } of this.#watchers.values()) handlers.onEvents = () => {}
+    'if (this.#state !== failed) return\n',
+    `if (this.#state !== failed) return
+    for (const { handlers } of this.#watchers.values()) handlers.onEvents = () => {}
     `,
   )
   // A busy machine can hide the mistake once. The trial ends as soon as it is caught.

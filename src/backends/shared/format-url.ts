@@ -25,7 +25,7 @@ const PUBLIC_PARAMETERS: ReadonlySet<string> = new Set(
  * Returns the parts of a URL that are known not to be secret, with `…` in place of the others. Of a
  * malformed URL, only the scheme is shown, because any other part may belong to the password.
  *
- * @example `postgres://…@host/shop?sslmode=require&…`
+ * @returns For example, `postgres://…@host/shop?sslmode=require&…`.
  */
 export function formatUrl(configuredUrl: string): string {
   const url = normalizeUrl(configuredUrl)
