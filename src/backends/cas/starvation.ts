@@ -167,9 +167,12 @@ export class StarvationGuard {
   renewStarvingWaiters(table: LockTable, now: ClockReading): void {
     const fencingTokens = new Set([this.#marker?.fencingTokens].flat())
     for (const entry of table.getQueue(this.#name)?.entries.slice() ?? []) {
-      const isUnclaimed = entry.claimTimeoutMs !== undefined && !entry.detached
-      if (isUnclaimed && fencingTokens.has(entry.fencingToken))
-        table.renew(entry, entry.leaseMs, now)
+      const { claimTimeoutMs } = entry
+      if (claimTimeoutMs === undefined || entry.detached || !fencingTokens.has(entry.fencingToken))
+        continue
+      table.renew(entry, entry.leaseMs, now)
+      // Only the client itself can claim the lock. If it has crashed, others must not wait longer.
+      entry.claimTimeoutMs = claimTimeoutMs
     }
   }
 

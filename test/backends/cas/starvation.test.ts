@@ -210,6 +210,30 @@ test('a client that crashes while it starves pauses the others only once', async
   expect(rival.counts.grants - before).toBeGreaterThan(60)
 })
 
+test('renewing the waiter of a starving client does not claim the lock for it', async () => {
+  const scene = new Scene()
+  const [holder, starving] = [addClient(scene, 2), addClient(scene, 2)]
+  const lease = await scene.time.runUntilSettled(holder.locks.acquire('a'))
+  void starving.locks.acquire('a')
+  await scene.time.advance(100)
+  starving.runtime.kill()
+  const info = await scene.time.runUntilSettled(holder.locks.inspect('a'))
+  await scene.time.runUntilSettled(lease.release())
+  await scene.time.advance(100)
+  const readAt = scene.clock.wallMs()
+  const fencingTokens = info?.waiters.map(({ fencingToken }) => Number(fencingToken))
+  const value = JSON.stringify({ endsAt: readAt + 1000, readAt, reservationMs: 100, fencingTokens })
+  scene.documents.all.set('starving:lock:a', { version: 'v', value, summary: '' })
+  for (let count = 0; count < 20; count += 1) {
+    void holder.locks.acquire('a')
+    await scene.time.advance(40)
+  }
+  // A holder without a claim timeout would no longer start a roll call of the waiters behind it.
+  const { schedule, table } = JSON.parse(scene.documents.all.get('lock:a')?.value ?? '')
+  expect(schedule.reservedUntil).toBeGreaterThan(readAt)
+  expect(table.queues[0].entries[0]).toHaveProperty('claimTimeoutMs')
+})
+
 test('a damaged marker cannot pause the clients indefinitely', async () => {
   const scene = new Scene()
   const rival = addClient(scene, 2)
