@@ -398,7 +398,11 @@ export class LocalRequests {
     conditions?: readonly Condition[],
   ): Promise<boolean> {
     const { leases, queues } = this.#dependencies
-    local.modRevisionBeforeLeaseChange = stored.modRevision
+    // A renewal that read the key earlier must not hide a later write whose outcome is unknown.
+    local.modRevisionBeforeLeaseChange = Math.max(
+      local.modRevisionBeforeLeaseChange ?? 0,
+      stored.modRevision,
+    )
     if (!(await queues.updateRequestIfUnchanged(stored, changes, lease, conditions))) return false
     // If the request was released during the write, do not pool its old lease a second time:
     // another request may already be using it.
