@@ -73,7 +73,7 @@ export function createClient(
   const metadataEncoder = new MetadataEncoder(runtime)
   const unsubscribe = dispatcher.subscribe((event) => {
     if (event.type === 'resync') renewer.resync()
-    else if (event.type === 'failover') releaser.handleFailover()
+    else if (event.type === 'failover') releaser.handleFailover(event.isPartial)
     else renewer.handleRequestChanged(event.name, event.fencingToken)
   })
   const shutdown = new Shutdown(timing, releaser, log, {

@@ -9,6 +9,8 @@ import type { ReleaseCommand } from '../contract.ts'
  * which an idle client may notice much later. Sentinel needs up to two seconds of it.
  */
 export const MAX_LAG_MS = 5000
+/** Older releases are not replayed, or a server that closes idle connections would never be idle. */
+export const MAX_AGE_MS = 60_000
 /** Bounds the memory, and the work after a reconnect. */
 export const MAX_RELEASES = 10_000
 
@@ -59,7 +61,7 @@ export class ReleaseLog {
 
   add({ ref, retainMs, tombstone }: ReleaseCommand, confirmedAt: number, expiresAt: number): void {
     const times = this.#current.confirmedAt
-    if (times.length === MAX_RELEASES || confirmedAt - (times[0] ?? Infinity) > MAX_LAG_MS) {
+    if (times.length === MAX_RELEASES || confirmedAt - (times[0] ?? Infinity) > MAX_AGE_MS) {
       this.#previous = this.#current
       this.#current = new Segment()
     }
@@ -73,9 +75,9 @@ export class ReleaseLog {
     segment.expiresAt.push(expiresAt)
   }
 
-  /** Returns the releases within the limits, newest first. */
-  read(): ConfirmedRelease[] {
-    const oldestAt = this.lastConfirmedAt - MAX_LAG_MS
+  /** Returns the releases within `lagMs` of the last one, newest first. */
+  read(lagMs: number): ConfirmedRelease[] {
+    const oldestAt = this.lastConfirmedAt - lagMs
     return [...this.#previous.read(), ...this.#current.read()]
       .slice(-MAX_RELEASES)
       .filter(({ confirmedAt }) => confirmedAt >= oldestAt)

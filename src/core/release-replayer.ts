@@ -14,12 +14,12 @@ import type { Log } from '../util/log.ts'
 import type { Dispatcher } from './dispatcher.ts'
 import type { Backoff } from './recovery-monitor.ts'
 import type { ConfirmedRelease } from './release-log.ts'
-import { MAX_LAG_MS, MAX_RELEASES, ReleaseLog } from './release-log.ts'
+import { MAX_AGE_MS, MAX_LAG_MS, MAX_RELEASES, ReleaseLog } from './release-log.ts'
 
-/** Older releases are not replayed, or a server that closes idle connections would never be idle. */
-const MAX_AGE_MS = 60_000
 /** Lets renewals go first, and merges the events of several connections into one replay. */
 const REPLAY_DELAY_MS = 50
+/** A shard that is down causes an event with each attempt to reach it. This spares the others. */
+const PARTIAL_REPLAY_INTERVAL_MS = 5000
 /** The polls of waiters have the same priority, and wait behind at most this many replays. */
 const BATCH_SIZE = 100
 
@@ -35,6 +35,9 @@ export class ReleaseReplayer {
   readonly #pending = new Map<string, ConfirmedRelease>()
   #timer: TimerHandle | undefined
   #isReplaying = false
+  /** How far back from the last release the next replay reaches. */
+  #lagMs = MAX_LAG_MS
+  #replayedAt = -Infinity
 
   constructor(dispatcher: Dispatcher, timing: Timing, log: Log) {
     this.#dispatcher = dispatcher
@@ -53,8 +56,12 @@ export class ReleaseReplayer {
   }
 
   /** Starts to replay the recent releases in the background. */
-  handleFailover(): void {
-    this.#timer ??= this.#timing.timeouts.scheduleAfter(REPLAY_DELAY_MS, () => {
+  handleFailover(isPartial: boolean): void {
+    // The last release may have gone to a healthy shard, long after another one was lost.
+    if (isPartial) this.#lagMs = MAX_AGE_MS
+    const intervalMs = isPartial ? PARTIAL_REPLAY_INTERVAL_MS : 0
+    const dueInMs = this.#replayedAt + intervalMs - this.#timing.clock.now()
+    this.#timer ??= this.#timing.timeouts.scheduleAfter(Math.max(REPLAY_DELAY_MS, dueInMs), () => {
       this.#addRecentToPending()
       if (!this.#isReplaying) void this.#replayUntilConfirmed()
     })
@@ -69,9 +76,10 @@ export class ReleaseReplayer {
   #addRecentToPending(): void {
     this.#timer?.cancel()
     this.#timer = undefined
-    const oldestAt = this.#timing.clock.now() - MAX_AGE_MS
+    this.#replayedAt = this.#timing.clock.now()
+    const oldestAt = this.#replayedAt - MAX_AGE_MS
     // The newest release is the most likely to be lost.
-    for (const release of this.#recent.read()) {
+    for (const release of this.#recent.read(this.#lagMs)) {
       const { ownerToken } = release.command.ref
       const isDue = release.confirmedAt > oldestAt && !this.#pending.has(ownerToken)
       if (isDue && this.#pending.size < MAX_RELEASES) this.#pending.set(ownerToken, release)

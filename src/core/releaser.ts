@@ -146,8 +146,8 @@ export class Releaser {
   }
 
   /** Sends the recent releases again, because the server may have lost them. */
-  handleFailover(): void {
-    this.#replayer.handleFailover()
+  handleFailover(isPartial = false): void {
+    this.#replayer.handleFailover(isPartial)
   }
 
   /**
@@ -174,6 +174,8 @@ export class Releaser {
   async flush(): Promise<void> {
     const allowExit = this.#timing.runtime.stayAlive()
     while (this.#replayer.hasRecentRelease) {
+      // The wait must also cover the replays.
+      await this.#replayer.flush()
       try {
         await this.#dispatcher.flush()
         break
@@ -182,8 +184,6 @@ export class Releaser {
         this.#log.retry('the wait for the replication of releases', FLUSH_RETRY_MS, error)
       }
       await this.#timing.sleep(FLUSH_RETRY_MS)
-      // The next wait must also cover the replays.
-      await this.#replayer.flush()
     }
     await this.#replayer.flush()
     allowExit()

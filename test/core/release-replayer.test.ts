@@ -60,6 +60,7 @@ function setUp(flush?: () => Promise<void>) {
       listeners.emit({ type: 'resync' })
       listeners.emit({ type: 'failover' })
     },
+    reportLostShard: () => listeners.emit({ type: 'failover', isPartial: true }),
   }
 }
 
@@ -187,6 +188,31 @@ test('only the last five seconds of releases are replayed, and none after a minu
   expect(releases()).toEqual([])
 })
 
+test('later releases on healthy shards do not displace one that a shard has lost', async () => {
+  const { time, locks, sent, releases, reportLostShard } = setUp()
+  for (const name of ['lost', 'a', 'b', 'c']) {
+    await locks.run(name, () => {})
+    await time.advance(6000)
+  }
+  sent.length = 0
+  reportLostShard()
+  await time.advance(100)
+  expect(releases().map(({ ref }) => ref.name)).toContain('lock:lost')
+})
+
+test('a shard that stays down causes one replay in five seconds, and one after its last event', async () => {
+  const { time, locks, sent, releases, reportLostShard } = setUp()
+  await locks.run('a', () => {})
+  sent.length = 0
+  for (let count = 0; count < 40; count += 1) {
+    reportLostShard()
+    await time.advance(100)
+  }
+  expect(releases()).toHaveLength(1)
+  await time.advance(20_000)
+  expect(releases()).toHaveLength(2)
+})
+
 test('at most 10,000 releases are replayed', async () => {
   const { time, locks, failOver, releases } = setUp()
   for (let count = 0; count < 10_010; count += 1) await locks.run('a', () => {})
@@ -221,6 +247,19 @@ describe('close()', () => {
     await time.advance(500)
     expect(closing.settled).toBe(true)
     expect(await other.inspect('a')).toBeUndefined()
+  })
+
+  test('waits for the replication of a replay that has not started yet', async () => {
+    const replayCounts: number[] = []
+    const { time, server, locks, failOver, releases } = setUp(
+      async () => void replayCounts.push(releases().length),
+    )
+    const lease = await locks.acquire('a')
+    const restore = server.snapshot()
+    await lease.release()
+    failOver(restore)
+    await time.runUntilSettled(locks.close())
+    expect(replayCounts).toEqual([1])
   })
 
   test('waits for one request timeout at most, and only after a recent release', async () => {

@@ -156,8 +156,8 @@ export class Notifications {
   }
 
   /** Reports that commands may reach another server from now on. */
-  handlePossibleFailover(): void {
-    this.#listeners.emit({ type: 'failover' })
+  handlePossibleFailover(isPartial: boolean): void {
+    this.#listeners.emit({ type: 'failover', ...(isPartial && { isPartial }) })
   }
 
   close(): void {

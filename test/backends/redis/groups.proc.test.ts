@@ -286,7 +286,7 @@ test('commands for a hung shard fail fast, and a reset does not disturb the othe
     expect(await stalled).toMatchObject({ code: 'UNAVAILABLE' })
     expect(await inspect(healthyName)).toBeNull()
     // No `resync` renews the locks. The hung shard may fail over, so its releases are replayed.
-    for (const event of events) expect(event).toEqual({ type: 'failover' })
+    for (const event of events) expect(event).toEqual({ type: 'failover', isPartial: true })
   }
   await Promise.all(backends.map(check))
 })
