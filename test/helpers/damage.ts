@@ -20,8 +20,9 @@ export const TEXTS: readonly string[] = [
 function createJunk(random: Random): unknown {
   const numbers = [0, -1, 0.5, 2 ** 53, 1e300, NaN]
   // JSON can produce an object that no operator can convert to a string or a number.
-  const others: unknown[] = [undefined, null, true, [], [null], {}, { toString: 1 }]
-  return pick(random, pick<readonly unknown[]>(random, [TEXTS, numbers, others, others]))
+  const unconvertible = [{ toString: 1 }]
+  const others: unknown[] = [undefined, null, true, [], [null], {}]
+  return pick(random, pick<readonly unknown[]>(random, [TEXTS, numbers, others, unconvertible]))
 }
 
 /** Returns a copy in which one byte is changed, or a part is missing. */

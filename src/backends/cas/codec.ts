@@ -3,6 +3,7 @@ import { BackendError } from '../../errors.ts'
 import { versionError } from '../shared/errors.ts'
 import type { QueueEntry, TableState } from '../engine/lock-table.ts'
 import { LockTable } from '../engine/lock-table.ts'
+import type { ReadResult } from './store.ts'
 
 /** The version of the stored format. A client rejects documents with an unknown format. */
 export const FORMAT_VERSION = 1
@@ -29,6 +30,37 @@ export interface StoredQueue {
   readonly endsAt: number
   readonly schedule?: WriteSchedule
   readonly table: TableState
+}
+
+/** The types of the scalar fields of a stored object, as `typeof` reports them. */
+type FieldTypes<T> = { readonly [Field in keyof T]-?: 'number' | 'string' | 'boolean' }
+
+const SCHEDULE_FIELDS: FieldTypes<WriteSchedule> = {
+  writtenAt: 'number',
+  roundTripMs: 'number',
+  checkedAt: 'number',
+  reservedUntil: 'number',
+}
+const ENTRY_FIELDS: FieldTypes<QueueEntry> = {
+  name: 'string',
+  ownerToken: 'string',
+  fencingToken: 'number',
+  weight: 'number',
+  waiterTtlMs: 'number',
+  claimTimeoutMs: 'number',
+  orphanGraceMs: 'number',
+  detached: 'boolean',
+  metadata: 'string',
+  owner: 'string',
+  hasChildren: 'boolean',
+  isOrphaned: 'boolean',
+  expiresAt: 'number',
+  leaseMs: 'number',
+  clientLeaseStartAt: 'number',
+  wallUntil: 'number',
+  enqueuedAt: 'number',
+  heldAt: 'number',
+  retained: 'boolean',
 }
 
 /**
@@ -68,8 +100,15 @@ function encodeDeltas(requests: readonly QueueEntry[]): object[] {
   })
 }
 
+/** Returns a store's reply to a read, or throws if it is not a `ReadResult`. */
+export function checkReadResult(result: ReadResult): ReadResult {
+  if (typeof result.version === 'string' && Number.isFinite(result.nowMs)) return result
+  throw new TypeError('the reply to a read needs a string as version, and a number as nowMs')
+}
+
 /**
- * Parses the output of {@link encodeQueue}.
+ * Parses the output of {@link encodeQueue}, and checks the type of each known field. The client
+ * computes with them in timers, where an exception would end the process.
  *
  * @param description - Identifies the document in error messages.
  * @returns The queue, or `undefined` if it has an unknown format and expired long ago.
@@ -86,13 +125,14 @@ export function decodeQueue(
     // Expand the delta-encoded requests only if the document has the current format version. Other
     // versions may encode their requests differently.
     if (stored.format === FORMAT_VERSION) {
+      assertValidQueue(stored as StoredQueue)
       for (const { entries: requests } of stored.table!.queues) expandDeltas(requests as object[])
       return stored as StoredQueue
     }
   } catch {
     stored = undefined
   }
-  if (stored?.endsAt !== undefined && stored.endsAt + UNKNOWN_FORMAT_GRACE_MS < nowMs)
+  if (typeof stored?.endsAt === 'number' && stored.endsAt + UNKNOWN_FORMAT_GRACE_MS < nowMs)
     return undefined
   throw typeof stored?.format === 'number'
     ? versionError(description, stored.format, FORMAT_VERSION)
@@ -100,6 +140,31 @@ export function decodeQueue(
         'STORE_CORRUPT',
         `${description} was not written by holdfast; delete it while the lock is not in use`,
       )
+}
+
+function assertValidQueue(stored: StoredQueue): void {
+  const { schedule = {}, table } = stored
+  assertFieldTypes(stored, { endsAt: 'number' })
+  assertFieldTypes(schedule, SCHEDULE_FIELDS)
+  assertFieldTypes(table, { lastFencingToken: 'number' })
+  for (const tombstone of table.tombstones)
+    assertFieldTypes(tombstone, { ownerToken: 'string', expiresAt: 'number' })
+  for (const queue of table.queues) {
+    assertFieldTypes(queue, { name: 'string', capacity: 'number' })
+    for (const delta of queue.entries) assertFieldTypes(delta, ENTRY_FIELDS)
+  }
+}
+
+/**
+ * Checks the fields of a parsed object. Accepts `null`, and fields that a later version has added.
+ *
+ * @throws TypeError if a field has another type than the given one.
+ */
+export function assertFieldTypes(parsed: object, types: Readonly<Record<string, string>>): void {
+  for (const [field, value] of Object.entries(parsed)) {
+    const isValid = value === null || !Object.hasOwn(types, field) || typeof value === types[field]
+    if (!isValid) throw new TypeError(`the field ${field} has the wrong type`)
+  }
 }
 
 function expandDeltas(requests: object[]): void {

@@ -22,6 +22,7 @@ import type { StoredQueue, WriteSchedule } from './codec.ts'
 import {
   EMPTY_TABLE_JSON,
   FORMAT_VERSION,
+  checkReadResult,
   decodeQueue,
   encodeQueue,
   extractTableJson,
@@ -388,7 +389,8 @@ export class QueueDocument implements PollTarget {
     // would make leases look older than they were at the read, and could expire them early.
     const clientWallMs = runtime.wallMs()
     const consistentReply = isConsistent ? store.readConsistent?.(this.name) : undefined
-    const { version, value, nowMs } = await requests.track(consistentReply ?? store.read(this.name))
+    const reply = await requests.track(consistentReply ?? store.read(this.name))
+    const { version, value, nowMs } = checkReadResult(reply)
     this.#isCacheSuspect = false
     this.#readAt = sentAt
     this.#roundTripMs = runtime.monotonicMs() - sentAt

@@ -16,7 +16,7 @@ import type { ClockReading } from '../engine/lock-table.ts'
 import { LockTable } from '../engine/lock-table.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import type { StoredQueue, WriteSchedule } from './codec.ts'
-import { FORMAT_VERSION, encodeQueue } from './codec.ts'
+import { FORMAT_VERSION, assertFieldTypes, checkReadResult, encodeQueue } from './codec.ts'
 import type { RequestTracker } from './request-tracker.ts'
 import type { Store } from './store.ts'
 
@@ -130,7 +130,7 @@ export class StarvationGuard {
     try {
       // A second conflict is harmless: another starving client has just written a marker.
       if (!(await write(this.#markerVersion)))
-        await write((await requests.track(store.read(name))).version)
+        await write(checkReadResult(await requests.track(store.read(name))).version)
     } catch {
       // If the store is down, the next read or write of the lock's document reports the error.
     }
@@ -142,7 +142,7 @@ export class StarvationGuard {
     const { store, requests } = this.#options
     try {
       const { version, value, nowMs } = await requests.track(store.read(this.#markerName))
-      this.#marker = version === '' ? undefined : (JSON.parse(value) as StarvationMarker)
+      this.#marker = version === '' ? undefined : decodeMarker(value)
       return this.getRequestedMs(schedule, nowMs) > 0
     } catch {
       // The next check follows shortly.
@@ -205,6 +205,12 @@ export class StarvationGuard {
     if (!mustCheck) schedule.checkedAt = previous.checkedAt
     return { schedule, mustCheck }
   }
+}
+
+function decodeMarker(json: string): StarvationMarker {
+  const marker = JSON.parse(json) as StarvationMarker
+  assertFieldTypes(marker, { endsAt: 'number', readAt: 'number', reservationMs: 'number' })
+  return marker
 }
 
 /** Returns the end of the last reservation, or 0 if the store's clock has since been set back. */

@@ -1,5 +1,5 @@
 import type { Backend, QueueSnapshot } from '../../contract.ts'
-import type { BackendError } from '../../errors.ts'
+import { BackendError } from '../../errors.ts'
 import { MAX_CAPACITY } from '../../contract.ts'
 
 /**
@@ -11,6 +11,9 @@ export async function inspectMany(
   names: readonly string[],
   maxWaiters?: number,
 ): Promise<QueueSnapshot[]> {
+  // The names come from the server, and a driver may throw in a callback if one is not a string.
+  if (names.some((name) => typeof name !== 'string'))
+    throw new BackendError('UNKNOWN', `${backend.kind}: the server's list of lock names is invalid`)
   const results = backend.execute(
     names.map((name) => ({ op: 'inspect', name, maxWaiters }) as const),
   )
