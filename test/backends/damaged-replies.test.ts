@@ -200,7 +200,7 @@ function createEtcdBackend(link: Link): Backend {
   const apply = (op: MessageInit<'RequestOp'>): MessageInit<'ResponseOp'> => {
     if (op.requestTxn) return { responseTxn: transact(op.requestTxn) }
     if (op.requestRange) return { responseRange: read(op.requestRange) }
-    const write = (op.requestPut ?? op.requestDeleteRange)!
+    const write = (op.requestPut ?? op.requestDeleteRange) as MessageInit<'KeyValue'>
     const name = String(write.key)
     const kv = { createRevision: ++revision, ...keys.get(name), ...write, modRevision: revision }
     for (const notify of watches) notify([{ type: op.requestPut ? 0 : 1, kv }])

@@ -202,7 +202,7 @@ export class Keys {
   }
 
   #delete(
-    { key = NOTHING, rangeEnd }: { readonly key?: Buffer; readonly rangeEnd?: Buffer },
+    { key = NOTHING, rangeEnd }: MessageInit<'DeleteRangeRequest'>,
     events: Message<'Event'>[],
   ): number {
     const gone = this.in({ key, ...(rangeEnd ? { rangeEnd } : {}) })

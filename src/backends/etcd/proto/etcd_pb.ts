@@ -11,7 +11,8 @@ import { BinaryReader, BinaryWriter } from "@bufbuild/protobuf/wire";
  * Field numbers are those of api/etcdserverpb/rpc.proto, api/mvccpb/kv.proto and
  * api/authpb/auth.proto in etcd 3.4, 3.5 and 3.6. Enums are declared as int32, and the members of a
  * oneof as optional fields, which have the same encoding. IDs become bigints. Revisions, counts
- * and TTLs fit in 53 bits, and become numbers.
+ * and TTLs fit in 53 bits, and become numbers. The bytes of frequent requests are optional, which
+ * the server cannot tell from empty: otherwise the encoder allocates a default for each.
  */
 
 export interface ResponseHeader {
@@ -31,9 +32,11 @@ export interface KeyValue {
 }
 
 export interface RangeRequest {
-  key: Buffer;
+  key?:
+    | Buffer
+    | undefined;
   /** The exclusive end of the range. If omitted, only `key` is read. */
-  rangeEnd: Buffer;
+  rangeEnd?: Buffer | undefined;
   limit: number;
   /** Reads the state at an earlier revision. Fails if that revision has been compacted. */
   revision: number;
@@ -51,8 +54,8 @@ export interface RangeResponse {
 }
 
 export interface PutRequest {
-  key: Buffer;
-  value: Buffer;
+  key?: Buffer | undefined;
+  value?: Buffer | undefined;
   lease: bigint;
 }
 
@@ -61,8 +64,8 @@ export interface PutResponse {
 }
 
 export interface DeleteRangeRequest {
-  key: Buffer;
-  rangeEnd: Buffer;
+  key?: Buffer | undefined;
+  rangeEnd?: Buffer | undefined;
 }
 
 export interface DeleteRangeResponse {
@@ -92,18 +95,20 @@ export interface TxnResponse {
   responses: ResponseOp[];
 }
 
-/** A condition on a key, or on all keys of a range. Exactly one optional field is set. */
+/** A condition on a key, or on all keys of a range. Exactly one of the fields 4 to 8 is set. */
 export interface Compare {
   result: number;
   target: number;
-  key: Buffer;
+  key?:
+    | Buffer
+    | undefined;
   /** ts-proto cannot encode an optional JS_NUMBER, so `fromPartial` converts these to bigints. */
   version?: bigint | undefined;
   createRevision?: bigint | undefined;
   modRevision?: bigint | undefined;
   value?: Buffer | undefined;
   lease?: bigint | undefined;
-  rangeEnd: Buffer;
+  rangeEnd?: Buffer | undefined;
 }
 
 /** One operation of a transaction. Exactly one field is set. */
@@ -445,8 +450,8 @@ export const KeyValue: MessageFns<KeyValue> = {
 
 function createBaseRangeRequest(): RangeRequest {
   return {
-    key: Buffer.alloc(0),
-    rangeEnd: Buffer.alloc(0),
+    key: undefined,
+    rangeEnd: undefined,
     limit: 0,
     revision: 0,
     sortOrder: 0,
@@ -458,10 +463,10 @@ function createBaseRangeRequest(): RangeRequest {
 
 export const RangeRequest: MessageFns<RangeRequest> = {
   encode(message: RangeRequest, writer: BinaryWriter = new BinaryWriter()): BinaryWriter {
-    if (message.key.length !== 0) {
+    if (message.key !== undefined) {
       writer.uint32(10).bytes(message.key);
     }
-    if (message.rangeEnd.length !== 0) {
+    if (message.rangeEnd !== undefined) {
       writer.uint32(18).bytes(message.rangeEnd);
     }
     if (message.limit !== 0) {
@@ -585,8 +590,8 @@ export const RangeRequest: MessageFns<RangeRequest> = {
   },
   fromPartial(object: DeepPartial<RangeRequest>): RangeRequest {
     const message = createBaseRangeRequest();
-    message.key = object.key ?? Buffer.alloc(0);
-    message.rangeEnd = object.rangeEnd ?? Buffer.alloc(0);
+    message.key = object.key ?? undefined;
+    message.rangeEnd = object.rangeEnd ?? undefined;
     message.limit = object.limit ?? 0;
     message.revision = object.revision ?? 0;
     message.sortOrder = object.sortOrder ?? 0;
@@ -694,15 +699,15 @@ export const RangeResponse: MessageFns<RangeResponse> = {
 };
 
 function createBasePutRequest(): PutRequest {
-  return { key: Buffer.alloc(0), value: Buffer.alloc(0), lease: 0n };
+  return { key: undefined, value: undefined, lease: 0n };
 }
 
 export const PutRequest: MessageFns<PutRequest> = {
   encode(message: PutRequest, writer: BinaryWriter = new BinaryWriter()): BinaryWriter {
-    if (message.key.length !== 0) {
+    if (message.key !== undefined) {
       writer.uint32(10).bytes(message.key);
     }
-    if (message.value.length !== 0) {
+    if (message.value !== undefined) {
       writer.uint32(18).bytes(message.value);
     }
     if (message.lease !== 0n) {
@@ -768,8 +773,8 @@ export const PutRequest: MessageFns<PutRequest> = {
   },
   fromPartial(object: DeepPartial<PutRequest>): PutRequest {
     const message = createBasePutRequest();
-    message.key = object.key ?? Buffer.alloc(0);
-    message.value = object.value ?? Buffer.alloc(0);
+    message.key = object.key ?? undefined;
+    message.value = object.value ?? undefined;
     message.lease = (object.lease !== undefined && object.lease !== null) ? BigInt(object.lease) : 0n;
     return message;
   },
@@ -833,15 +838,15 @@ export const PutResponse: MessageFns<PutResponse> = {
 };
 
 function createBaseDeleteRangeRequest(): DeleteRangeRequest {
-  return { key: Buffer.alloc(0), rangeEnd: Buffer.alloc(0) };
+  return { key: undefined, rangeEnd: undefined };
 }
 
 export const DeleteRangeRequest: MessageFns<DeleteRangeRequest> = {
   encode(message: DeleteRangeRequest, writer: BinaryWriter = new BinaryWriter()): BinaryWriter {
-    if (message.key.length !== 0) {
+    if (message.key !== undefined) {
       writer.uint32(10).bytes(message.key);
     }
-    if (message.rangeEnd.length !== 0) {
+    if (message.rangeEnd !== undefined) {
       writer.uint32(18).bytes(message.rangeEnd);
     }
     return writer;
@@ -893,8 +898,8 @@ export const DeleteRangeRequest: MessageFns<DeleteRangeRequest> = {
   },
   fromPartial(object: DeepPartial<DeleteRangeRequest>): DeleteRangeRequest {
     const message = createBaseDeleteRangeRequest();
-    message.key = object.key ?? Buffer.alloc(0);
-    message.rangeEnd = object.rangeEnd ?? Buffer.alloc(0);
+    message.key = object.key ?? undefined;
+    message.rangeEnd = object.rangeEnd ?? undefined;
     return message;
   },
 };
@@ -1262,13 +1267,13 @@ function createBaseCompare(): Compare {
   return {
     result: 0,
     target: 0,
-    key: Buffer.alloc(0),
+    key: undefined,
     version: undefined,
     createRevision: undefined,
     modRevision: undefined,
     value: undefined,
     lease: undefined,
-    rangeEnd: Buffer.alloc(0),
+    rangeEnd: undefined,
   };
 }
 
@@ -1280,7 +1285,7 @@ export const Compare: MessageFns<Compare> = {
     if (message.target !== 0) {
       writer.uint32(16).int32(message.target);
     }
-    if (message.key.length !== 0) {
+    if (message.key !== undefined) {
       writer.uint32(26).bytes(message.key);
     }
     if (message.version !== undefined) {
@@ -1310,7 +1315,7 @@ export const Compare: MessageFns<Compare> = {
       }
       writer.uint32(64).int64(message.lease);
     }
-    if (message.rangeEnd.length !== 0) {
+    if (message.rangeEnd !== undefined) {
       writer.uint32(514).bytes(message.rangeEnd);
     }
     return writer;
@@ -1420,7 +1425,7 @@ export const Compare: MessageFns<Compare> = {
     const message = createBaseCompare();
     message.result = object.result ?? 0;
     message.target = object.target ?? 0;
-    message.key = object.key ?? Buffer.alloc(0);
+    message.key = object.key ?? undefined;
     message.version = (object.version !== undefined && object.version !== null) ? BigInt(object.version) : undefined;
     message.createRevision = (object.createRevision !== undefined && object.createRevision !== null)
       ? BigInt(object.createRevision)
@@ -1430,7 +1435,7 @@ export const Compare: MessageFns<Compare> = {
       : undefined;
     message.value = object.value ?? undefined;
     message.lease = (object.lease !== undefined && object.lease !== null) ? BigInt(object.lease) : undefined;
-    message.rangeEnd = object.rangeEnd ?? Buffer.alloc(0);
+    message.rangeEnd = object.rangeEnd ?? undefined;
     return message;
   },
 };
