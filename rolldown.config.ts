@@ -12,7 +12,7 @@ import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import type { Plugin } from 'rolldown'
 import { build, defineConfig } from 'rolldown'
-import { manPage } from './test/docs/manual.ts'
+import { manPage } from './tools/docs/manual.ts'
 import { selectDeclarations } from './tools/declarations.ts'
 
 const { exports } = JSON.parse(readFileSync('package.json', 'utf8')) as {

@@ -23,8 +23,8 @@
  */
 import os from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { RedisServer } from '../test/helpers/redis.ts'
-import { wordsOf } from '../test/helpers/args.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
+import { wordsOf } from '../harness/processes/args.ts'
 import { hasGo } from './lib/go.ts'
 import type { Group } from './lib/groups.ts'
 import { GO_MUTEX, GROUPS } from './lib/groups.ts'

@@ -1,5 +1,5 @@
 import { readFileSync, statSync } from 'node:fs'
-import { documents, linksOf } from '../test/docs/pages.ts'
+import { documents, linksOf } from '../tools/docs/pages.ts'
 
 /** A page for each file that is no Markdown and that a document links to. */
 export default {

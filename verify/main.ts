@@ -24,7 +24,7 @@ import { verify } from './torture/verify.ts'
 import { textOf } from './environments/here.ts'
 import { isMissing } from './environments/databases.ts'
 import { ARENAS } from './environments/index.ts'
-import { wordsOf } from '../test/helpers/args.ts'
+import { wordsOf } from '../harness/processes/args.ts'
 
 const WORKER = resolve('verify/dist/worker.js')
 

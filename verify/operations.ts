@@ -8,9 +8,9 @@
 import { spawnSync } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
 import { MAX_CAPACITY } from '../src/contract.ts'
-import { exclusion } from './checkers/exclusion.ts'
-import { fencingTokenOrder } from './checkers/fence-order.ts'
-import type { Hold, History } from './history.ts'
+import { exclusion } from '../harness/history/checkers/exclusion.ts'
+import { fencingTokenOrder } from '../harness/history/checkers/fence-order.ts'
+import type { Hold, History } from '../harness/history/history.ts'
 import { withPlanted } from './planted.ts'
 
 /** Times are in milliseconds, on one clock. */

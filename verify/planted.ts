@@ -1,6 +1,6 @@
 /** Plants violations in a correct history, to test that the checkers detect them. */
-import type { Event, History, Hold } from './history.ts'
-import { byName, historyOf, requestKey } from './history.ts'
+import type { Event, History, Hold } from '../harness/history/history.ts'
+import { byName, historyOf, requestKey } from '../harness/history/history.ts'
 
 /** Alters an event of one of two consecutive exclusive holders. */
 type Plant = (event: Event, first: Hold, next: Hold) => Event

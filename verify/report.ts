@@ -2,7 +2,7 @@
  * The result of a run: a list of trials, each with one server, one fault and a verdict. It is plain
  * data, and is stored as JSON.
  */
-import type { Violation } from './history.ts'
+import type { Violation } from '../harness/history/history.ts'
 import type { Judgement } from './operations.ts'
 
 /**

@@ -3,10 +3,15 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { createConnection } from 'mysql2/promise'
-import { DatabaseServer, MARIADB, MONGODB, SYNCED_POSTGRES } from '../../test/helpers/database.ts'
-import { Etcd } from '../../test/helpers/etcd.ts'
-import { startMariadb } from '../../test/helpers/mariadb.ts'
-import { RedisServer } from '../../test/helpers/redis.ts'
+import {
+  DatabaseServer,
+  MARIADB,
+  MONGODB,
+  SYNCED_POSTGRES,
+} from '../../harness/servers/database.ts'
+import { Etcd } from '../../harness/servers/etcd.ts'
+import { startMariadb } from '../../harness/servers/mariadb.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 import { buildGoProgram } from './go.ts'
 import type { Group } from './groups.ts'
 import { GO_MUTEX } from './groups.ts'

@@ -23,7 +23,7 @@
 import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
-import { wordsOf } from '../../test/helpers/args.ts'
+import { wordsOf } from '../../harness/processes/args.ts'
 import { updatePage } from '../lib/page.ts'
 import { ensurePeers, pinned } from '../lib/peers.ts'
 import type { Library } from './libraries.ts'

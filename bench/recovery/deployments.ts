@@ -11,13 +11,18 @@ import {
   pooler,
   standbyOf,
   unite,
-} from '../../test/helpers/database.ts'
-import { Etcd } from '../../test/helpers/etcd.ts'
-import { startMariadb } from '../../test/helpers/mariadb.ts'
-import { RedisServer } from '../../test/helpers/redis.ts'
-import { ClusterGroup, ReplicaGroup, SentinelGroup, ask } from '../../test/helpers/redis-groups.ts'
-import { eventually } from '../../verify/torture/clock.ts'
-import { Proxy } from '../../verify/torture/wire.ts'
+} from '../../harness/servers/database.ts'
+import { Etcd } from '../../harness/servers/etcd.ts'
+import { startMariadb } from '../../harness/servers/mariadb.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
+import {
+  ClusterGroup,
+  ReplicaGroup,
+  SentinelGroup,
+  ask,
+} from '../../harness/servers/redis-groups.ts'
+import { eventually } from '../../harness/clocks/host-clock.ts'
+import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
 import type { Connect } from './probe.ts'
 import { probeEtcd, probeMongodb, probeMysql, probePostgres, probeRedis } from './probe.ts'
 

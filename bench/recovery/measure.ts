@@ -1,6 +1,6 @@
 /** Runs one scenario: starts its servers and services, injects the event, and awaits recovery. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { machineNow } from '../../verify/torture/clock.ts'
+import { machineNow } from '../../harness/clocks/host-clock.ts'
 import type { Own } from './deployments.ts'
 import type { Library } from './libraries.ts'
 import { AvailabilityProbe } from './probe.ts'

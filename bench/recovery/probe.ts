@@ -4,7 +4,7 @@ import { Redis } from 'ioredis'
 import { MongoClient, MongoServerError } from 'mongodb'
 import { createConnection } from 'mysql2/promise'
 import { Client } from 'pg'
-import { machineNow, sleep } from '../../verify/torture/clock.ts'
+import { machineNow, sleep } from '../../harness/clocks/host-clock.ts'
 import { getLongestGap } from './results.ts'
 import { MUTEXES, getHashTag } from './workload.ts'
 

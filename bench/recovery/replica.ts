@@ -1,6 +1,6 @@
 /** One process of the service. Its callers take their locks in a loop, and record each outcome. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { machineNow, until } from '../../verify/torture/clock.ts'
+import { machineNow, until } from '../../harness/clocks/host-clock.ts'
 import { serve } from '../lib/processes.ts'
 import type { Library } from './libraries.ts'
 import { LIBRARIES } from './libraries.ts'

@@ -4,7 +4,7 @@ import { dirname, join, relative } from 'node:path'
 import type { DefaultTheme, HeadConfig } from 'vitepress'
 import { defineConfig } from 'vitepress'
 import { LOGO_DATA_URL } from '../../src/ui/icon.ts'
-import { anchorOf } from '../../test/docs/pages.ts'
+import { anchorOf } from '../../tools/docs/pages.ts'
 import { REFERENCE_PAGES } from '../reference/pages.ts'
 import { chinese } from './chinese.ts'
 

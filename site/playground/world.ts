@@ -11,7 +11,7 @@ import { Log } from '../../src/util/log.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
 import type { TimelineBar } from '../../src/ui/api-types.ts'
-import { faulty } from '../../test/helpers/faults.ts'
+import { faulty } from '../../harness/proxies/faulty-backend.ts'
 
 /** Shorter than the default of 30 s, so that visitors see a lease expire. */
 const TTL_MS = 6000

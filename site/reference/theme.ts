@@ -14,7 +14,7 @@ import type {
 import { PageKind, ReferenceReflection, ReflectionKind } from 'typedoc'
 import type { MarkdownPageEvent, MarkdownThemeContext } from 'typedoc-plugin-markdown'
 import { MarkdownTheme, ModuleRouter } from 'typedoc-plugin-markdown'
-import { anchorOf } from '../../test/docs/pages.ts'
+import { anchorOf } from '../../tools/docs/pages.ts'
 import type { ReferencePage } from './pages.ts'
 import { REFERENCE_PAGES } from './pages.ts'
 

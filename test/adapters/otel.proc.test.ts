@@ -6,7 +6,7 @@ import { inspect } from 'node:util'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { forTest } from '../helpers/for-test.ts'
-import { RedisServer } from '../helpers/redis.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 import { recordSpans } from './spans.ts'
 
 /** Prints each span that ends, and holds the lock until its stdin is closed. */

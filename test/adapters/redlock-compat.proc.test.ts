@@ -18,8 +18,8 @@ import { afterAll, describe, expect, test, vi } from 'vitest'
 import type * as Compat from '../../src/adapters/redlock-compat.ts'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
-import { freePort } from '../helpers/free-port.ts'
-import { RedisServer } from '../helpers/redis.ts'
+import { freePort } from '../../harness/servers/free-port.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 
 const require = createRequire(import.meta.url)
 const server = await RedisServer.start()

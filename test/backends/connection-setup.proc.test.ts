@@ -22,15 +22,20 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 
 import type { ServerKind, Target } from '../../src/connect.ts'
 import type { Locks } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
-import { Proxy as TcpProxy } from '../../verify/torture/wire.ts'
-import { connect } from '../helpers/connect.ts'
-import { ETCD, REDIS_SERVER, versionOf } from '../helpers/binaries.ts'
-import { certify } from '../helpers/certificates.ts'
-import { DatabaseServer, GUARDED_MARIADB, POSTGRES, SINGLE_MONGODB } from '../helpers/database.ts'
-import { Etcd } from '../helpers/etcd.ts'
+import { Proxy as TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { connect } from '../../harness/connect.ts'
+import { ETCD, REDIS_SERVER, versionOf } from '../../harness/servers/binaries.ts'
+import { certify } from '../../harness/servers/certificates.ts'
+import {
+  DatabaseServer,
+  GUARDED_MARIADB,
+  POSTGRES,
+  SINGLE_MONGODB,
+} from '../../harness/servers/database.ts'
+import { Etcd } from '../../harness/servers/etcd.ts'
 import { forTest } from '../helpers/for-test.ts'
-import { freePort } from '../helpers/free-port.ts'
-import { RedisServer } from '../helpers/redis.ts'
+import { freePort } from '../../harness/servers/free-port.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 
 /** Addresses of one server, which has a certificate of an unknown authority. The user `app` has the password `secret`. */
 interface Ways {

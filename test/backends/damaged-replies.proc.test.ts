@@ -3,12 +3,12 @@ import { Collection, Db, FindCursor } from 'mongodb'
 import { afterEach, test, vi } from 'vitest'
 import { ConnectionPool } from '../../src/backends/mysql/pool.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
-import { connect } from '../helpers/connect.ts'
+import { connect } from '../../harness/connect.ts'
 import { TEXTS, damage, expectResultsOrHoldfastErrors, pick } from '../helpers/damage.ts'
-import { DatabaseServer, MARIADB, MONGODB } from '../helpers/database.ts'
+import { DatabaseServer, MARIADB, MONGODB } from '../../harness/servers/database.ts'
 import { SEED, TIMES } from '../helpers/effort.ts'
 import { forTest } from '../helpers/for-test.ts'
-import { startMariadb } from '../helpers/mariadb.ts'
+import { startMariadb } from '../../harness/servers/mariadb.ts'
 
 const { random } = new SimulatedTime(SEED).runtime()
 

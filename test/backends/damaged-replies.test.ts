@@ -39,7 +39,7 @@ import { decodeOwnerInfo, describeOverdueHolder } from '../../src/core/owner-inf
 import type { Runtime } from '../../src/runtime/runtime.ts'
 import { sleepFor } from '../../src/runtime/runtime.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
-import { connect } from '../helpers/connect.ts'
+import { connect } from '../../harness/connect.ts'
 import {
   TEXTS,
   damage,

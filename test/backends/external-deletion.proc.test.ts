@@ -8,7 +8,7 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { ETCDCTL, REDIS_CLI } from '../helpers/binaries.ts'
+import { ETCDCTL, REDIS_CLI } from '../../harness/servers/binaries.ts'
 import { forTest } from '../helpers/for-test.ts'
 
 const shell = (line: (place: URL) => string) => (url: string) =>

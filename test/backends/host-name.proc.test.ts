@@ -6,11 +6,11 @@ import { Redis } from 'ioredis'
 import type { TestContext } from 'vitest'
 import { describe, expect, test } from 'vitest'
 import type { Target } from '../../src/connect.ts'
-import { connect } from '../helpers/connect.ts'
-import { DatabaseServer, MARIADB, POSTGRES, standbyOf } from '../helpers/database.ts'
+import { connect } from '../../harness/connect.ts'
+import { DatabaseServer, MARIADB, POSTGRES, standbyOf } from '../../harness/servers/database.ts'
 import { forFile } from '../helpers/for-test.ts'
 import { HAS_LOOPBACK_RANGE, HostName } from '../helpers/host-name.ts'
-import { RedisServer } from '../helpers/redis.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 
 const WAIT = { wait: '25s' } as const
 const redis = forFile(await RedisServer.start())

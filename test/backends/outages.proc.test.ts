@@ -2,8 +2,8 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { eventually } from '../../verify/torture/clock.ts'
-import { Proxy } from '../../verify/torture/wire.ts'
+import { eventually } from '../../harness/clocks/host-clock.ts'
+import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { forTest } from '../helpers/for-test.ts'
 

@@ -13,7 +13,7 @@ import type { TestContext } from 'vitest'
 import { test } from 'vitest'
 import { createBackendForUrl } from '../../src/connect.ts'
 import type { Backend, Command, LockRequest } from '../../src/contract.ts'
-import { Proxy } from '../../verify/torture/wire.ts'
+import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
 import {
   DatabaseServer,
   MARIADB,
@@ -21,11 +21,11 @@ import {
   POSTGRES,
   standbyOf,
   unite,
-} from '../helpers/database.ts'
-import { leaderOf } from '../helpers/etcd-leader.ts'
-import { Etcd } from '../helpers/etcd.ts'
-import { startMariadb } from '../helpers/mariadb.ts'
-import { ReplicaGroup } from '../helpers/redis-groups.ts'
+} from '../../harness/servers/database.ts'
+import { leaderOf } from '../../harness/servers/etcd-leader.ts'
+import { Etcd } from '../../harness/servers/etcd.ts'
+import { startMariadb } from '../../harness/servers/mariadb.ts'
+import { ReplicaGroup } from '../../harness/servers/redis-groups.ts'
 import { executeSingle } from '../helpers/commands.ts'
 
 const HOUR_MS = 3_600_000

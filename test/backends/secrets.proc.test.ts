@@ -6,10 +6,15 @@ import type { RowDataPacket } from 'mysql2/promise'
 import { createConnection } from 'mysql2/promise'
 import pg from 'pg'
 import { expect, test, vi } from 'vitest'
-import { connect } from '../helpers/connect.ts'
-import { DatabaseServer, MARIADB, POSTGRES, SINGLE_MONGODB } from '../helpers/database.ts'
+import { connect } from '../../harness/connect.ts'
+import {
+  DatabaseServer,
+  MARIADB,
+  POSTGRES,
+  SINGLE_MONGODB,
+} from '../../harness/servers/database.ts'
 import { forTest } from '../helpers/for-test.ts'
-import { startMariadb } from '../helpers/mariadb.ts'
+import { startMariadb } from '../../harness/servers/mariadb.ts'
 
 type Client = NonNullable<Parameters<typeof connect>[0]>
 

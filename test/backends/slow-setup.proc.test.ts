@@ -2,17 +2,17 @@
 import dns from 'node:dns'
 import { createClient } from 'redis'
 import { afterAll, expect, test, vi } from 'vitest'
-import { Proxy } from '../../verify/torture/wire.ts'
+import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
 import { openConnection } from '../../src/backends/etcd/connection.ts'
 import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
 import type { Target } from '../../src/connect.ts'
 import { realRuntime, sleepFor } from '../../src/runtime/runtime.ts'
-import { connect } from '../helpers/connect.ts'
-import { DatabaseServer, POSTGRES } from '../helpers/database.ts'
-import { Etcd } from '../helpers/etcd.ts'
+import { connect } from '../../harness/connect.ts'
+import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
+import { Etcd } from '../../harness/servers/etcd.ts'
 import { forFile } from '../helpers/for-test.ts'
-import { clusterOfOne } from '../helpers/redis-groups.ts'
-import { RedisServer } from '../helpers/redis.ts'
+import { clusterOfOne } from '../../harness/servers/redis-groups.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 
 /** The host name `after-N.test` resolves to the loopback address after N milliseconds. */
 const { lookup } = dns

@@ -8,7 +8,7 @@ import type { Holder } from '../../src/fencing/index.ts'
 import { redisGuard } from '../../src/fencing/index.ts'
 import { connect } from '../../src/index.ts'
 import { forTest } from '../helpers/for-test.ts'
-import { RedisServer } from '../helpers/redis.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 import type { Ended } from './helpers/holdfast.ts'
 import { BIN, CliSandbox, until } from './helpers/holdfast.ts'
 

@@ -3,7 +3,7 @@ import { existsSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { forTest } from '../helpers/for-test.ts'
-import { RedisServer } from '../helpers/redis.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 import type { CliProcess } from './helpers/holdfast.ts'
 import { CliSandbox, until } from './helpers/holdfast.ts'
 

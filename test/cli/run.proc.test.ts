@@ -3,7 +3,7 @@ import { execFileSync, spawnSync } from 'node:child_process'
 import { chmodSync, chownSync, existsSync, mkdirSync, writeFileSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { randomOf } from '../../verify/torture/random.ts'
+import { randomOf } from '../../harness/random.ts'
 import { SEED } from '../helpers/effort.ts'
 import { BIN, CliProcess, CliSandbox, DAILY, isProcessRunning, until } from './helpers/holdfast.ts'
 

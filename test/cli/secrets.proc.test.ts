@@ -2,9 +2,9 @@
 import { inspect } from 'node:util'
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { connect } from '../helpers/connect.ts'
+import { connect } from '../../harness/connect.ts'
 import { forTest } from '../helpers/for-test.ts'
-import { RedisServer } from '../helpers/redis.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 import { CliProcess } from './helpers/holdfast.ts'
 
 /** Capital letters that no message contains, and all characters that mean something in a URL. */

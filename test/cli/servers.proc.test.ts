@@ -1,7 +1,7 @@
 /** `holdfast run` with a server on the network. These tests cover what differs from a local store. */
 import { beforeEach, expect, onTestFinished, test } from 'vitest'
-import { Proxy } from '../../verify/torture/wire.ts'
-import { RedisServer } from '../helpers/redis.ts'
+import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 import { CliSandbox } from './helpers/holdfast.ts'
 
 let server: RedisServer

@@ -7,10 +7,10 @@ import { expect, onTestFinished, test, vi } from 'vitest'
 import { SignalHandler } from '../../src/cli/supervisor/signals.ts'
 import { connect } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
-import { Proxy } from '../../verify/torture/wire.ts'
+import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
 import { forTest } from '../helpers/for-test.ts'
-import { Etcd } from '../helpers/etcd.ts'
-import { RedisServer } from '../helpers/redis.ts'
+import { Etcd } from '../../harness/servers/etcd.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 import { BIN, CliSandbox, DAILY, isProcessRunning, until } from './helpers/holdfast.ts'
 
 test.each(['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT'] as const)(

@@ -12,9 +12,9 @@ import { createInterface } from 'node:readline'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
-import { RECIPE_SERVER, blocksOf, textOf } from '../docs/pages.ts'
+import { RECIPE_SERVER, blocksOf, textOf } from '../../tools/docs/pages.ts'
 import { MATRIX } from '../helpers/effort.ts'
-import { freePort } from '../helpers/free-port.ts'
+import { freePort } from '../../harness/servers/free-port.ts'
 import { pack } from '../helpers/package.ts'
 
 const place = mkdtempSync(join(tmpdir(), 'holdfast-installed-'))

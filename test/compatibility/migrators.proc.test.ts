@@ -7,10 +7,15 @@ import { createConnection } from 'mysql2/promise'
 import { afterAll, describe, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { sqlGuard } from '../../src/fencing/index.ts'
-import { textOf } from '../docs/pages.ts'
-import { DatabaseServer, GUARDED_MARIADB, MONGODB, POSTGRES } from '../helpers/database.ts'
+import { textOf } from '../../tools/docs/pages.ts'
+import {
+  DatabaseServer,
+  GUARDED_MARIADB,
+  MONGODB,
+  POSTGRES,
+} from '../../harness/servers/database.ts'
 import { forTest } from '../helpers/for-test.ts'
-import { RedisServer } from '../helpers/redis.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 
 const TOOLS = resolve('tools/loaders/node_modules')
 

@@ -1,7 +1,7 @@
 /** The conformance suite through `etcd grpc-proxy`. The matrix also runs it with a namespace. */
 import { createBackendForUrl } from '../../src/connect.ts'
 import { MATRIX } from '../helpers/effort.ts'
-import { Etcd, startGrpcProxy } from '../helpers/etcd.ts'
+import { Etcd, startGrpcProxy } from '../../harness/servers/etcd.ts'
 import { forFile } from '../helpers/for-test.ts'
 import { conforms, inRealTime } from './helpers/suite.ts'
 

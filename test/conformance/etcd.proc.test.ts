@@ -3,7 +3,7 @@ import { afterAll, beforeAll } from 'vitest'
 import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
 import { createBackendForUrl } from '../../src/connect.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
-import { Etcd } from '../helpers/etcd.ts'
+import { Etcd } from '../../harness/servers/etcd.ts'
 import { MATRIX } from '../helpers/effort.ts'
 import { conforms, inRealTime } from './helpers/suite.ts'
 

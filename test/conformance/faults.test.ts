@@ -2,8 +2,8 @@ import { expect, test } from 'vitest'
 import { bindCommands } from '../helpers/commands.ts'
 import type { LockRequest } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
-import type { Fault, Plan, Preset, CallKind } from '../helpers/faults.ts'
-import { faulty } from '../helpers/faults.ts'
+import type { Fault, Plan, Preset, CallKind } from '../../harness/proxies/faulty-backend.ts'
+import { faulty } from '../../harness/proxies/faulty-backend.ts'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
 
 const entry = (id: string): LockRequest => ({

@@ -2,7 +2,7 @@ import { expect, test } from 'vitest'
 import type { Backend } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
-import { faulty } from '../helpers/faults.ts'
+import { faulty } from '../../harness/proxies/faulty-backend.ts'
 import { conforms } from './helpers/suite.ts'
 import { viewOf } from './helpers/view.ts'
 

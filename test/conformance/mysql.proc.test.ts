@@ -4,8 +4,8 @@ import { createPool } from 'mysql2/promise'
 import { afterAll, beforeAll, describe } from 'vitest'
 import { createMysqlBackend, createMysqlBackendFromPool } from '../../src/backends/mysql/index.ts'
 import { parseMysqlUrl } from '../../src/backends/mysql/url.ts'
-import { DatabaseServer, MARIADB } from '../helpers/database.ts'
-import { startMariadb } from '../helpers/mariadb.ts'
+import { DatabaseServer, MARIADB } from '../../harness/servers/database.ts'
+import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { conforms, inRealTime } from './helpers/suite.ts'
 
 const isMissing = DatabaseServer.missing(MARIADB)

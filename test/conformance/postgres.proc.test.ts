@@ -12,7 +12,7 @@ import {
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
-import { DatabaseServer, SYNCED_POSTGRES, pooler } from '../helpers/database.ts'
+import { DatabaseServer, SYNCED_POSTGRES, pooler } from '../../harness/servers/database.ts'
 import { conforms, inRealTime } from './helpers/suite.ts'
 
 const isMissing = DatabaseServer.missing(SYNCED_POSTGRES)

@@ -3,8 +3,8 @@ import { describe } from 'vitest'
 import { createBackendForUrl } from '../../src/connect.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import { forFile } from '../helpers/for-test.ts'
-import { clusterOfOne } from '../helpers/redis-groups.ts'
-import { isTwemproxyMissing, startTwemproxy } from '../helpers/twemproxy.ts'
+import { clusterOfOne } from '../../harness/servers/redis-groups.ts'
+import { isTwemproxyMissing, startTwemproxy } from '../../harness/servers/twemproxy.ts'
 import { conforms, inRealTime } from './helpers/suite.ts'
 
 /** The cases that call `list`, which needs `SCAN`. */

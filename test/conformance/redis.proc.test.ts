@@ -10,8 +10,8 @@ import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import { createBackendForUrl } from '../../src/connect.ts'
 import { MATRIX } from '../helpers/effort.ts'
 import { forFile } from '../helpers/for-test.ts'
-import { ReplicaGroup } from '../helpers/redis-groups.ts'
-import { RedisServer } from '../helpers/redis.ts'
+import { ReplicaGroup } from '../../harness/servers/redis-groups.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 import { conforms, inRealTime } from './helpers/suite.ts'
 
 const server = forFile(await RedisServer.start())

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import type { Plan } from '../helpers/faults.ts'
-import { faulty } from '../helpers/faults.ts'
+import type { Plan } from '../../harness/proxies/faulty-backend.ts'
+import { faulty } from '../../harness/proxies/faulty-backend.ts'
 import { outcomeOf, world } from './helpers.ts'
 
 const acquire: (fault: ReturnType<Plan>) => Plan = (fault) => (op, _, n) =>

@@ -1,7 +1,7 @@
 /** What crashed and slow waiters cost the other callers, on simulated time. */
 import { expect, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
-import type { Plan } from '../helpers/faults.ts'
+import type { Plan } from '../../harness/proxies/faulty-backend.ts'
 import type { Process, World } from './helpers.ts'
 import { collect, outcomeOf, warnings, world } from './helpers.ts'
 

@@ -9,7 +9,7 @@ import { connect } from '../../src/index.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { forFile, forTest } from '../helpers/for-test.ts'
-import { RedisServer } from '../helpers/redis.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 import { temporaryDirectory } from '../helpers/workers.ts'
 
 const redis = forFile(await RedisServer.start())

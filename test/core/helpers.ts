@@ -6,12 +6,12 @@ import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { ConnectOptions, InternalLimits } from '../../src/config.ts'
 import type { HoldfastEvents } from '../../src/core/events.ts'
 import type { Locks } from '../../src/locks.ts'
-import type { Plan, Preset, CallKind } from '../helpers/faults.ts'
-import { faulty } from '../helpers/faults.ts'
+import type { Plan, Preset, CallKind } from '../../harness/proxies/faulty-backend.ts'
+import { faulty } from '../../harness/proxies/faulty-backend.ts'
 import type { SimulatedRuntime, SimulatedTime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { viewOf } from '../conformance/helpers/view.ts'
-import { connect } from '../helpers/connect.ts'
+import { connect } from '../../harness/connect.ts'
 
 export interface ProcessOptions extends ConnectOptions, InternalLimits {
   /** The network faults to inject. */

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import { handling } from '../helpers/commands.ts'
 import type { LeaseLostError } from '../../src/index.ts'
-import type { Plan } from '../helpers/faults.ts'
+import type { Plan } from '../../harness/proxies/faulty-backend.ts'
 import { outcomeOf, world } from './helpers.ts'
 
 /** The renewals from the `first` to the `last` are lost before they reach the backend. */

@@ -6,8 +6,8 @@ import { expect, onTestFinished, test } from 'vitest'
 
 const head = `
   import { memoryBackend } from './src/testing/index.ts'
-  import { connect } from './test/helpers/connect.ts'
-  import { faulty } from './test/helpers/faults.ts'
+  import { connect } from './harness/connect.ts'
+  import { faulty } from './harness/proxies/faulty-backend.ts'
   process.on('unhandledRejection', (error) => { console.log('UNHANDLED', error); process.exit(99) })
 `
 

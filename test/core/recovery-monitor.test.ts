@@ -1,7 +1,7 @@
 /** A retry that is sleeping wakes when the server is back. */
 import { expect, test } from 'vitest'
 import { BackendError } from '../../src/errors.ts'
-import type { CallKind } from '../helpers/faults.ts'
+import type { CallKind } from '../../harness/proxies/faulty-backend.ts'
 import { DAILY } from '../helpers/jobs.ts'
 import type { World } from './helpers.ts'
 import { outcomeOf, warnings, world } from './helpers.ts'

@@ -6,7 +6,7 @@ import { Listeners } from '../../src/backends/shared/listeners.ts'
 import type { Backend, Command, CommandResult, ReleaseCommand } from '../../src/contract.ts'
 import { BackendError } from '../../src/errors.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { connect } from '../helpers/connect.ts'
+import { connect } from '../../harness/connect.ts'
 import { DAILY } from '../helpers/jobs.ts'
 import { outcomeOf } from './helpers.ts'
 

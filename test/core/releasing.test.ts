@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import type { Plan } from '../helpers/faults.ts'
+import type { Plan } from '../../harness/proxies/faulty-backend.ts'
 import { outcomeOf, world } from './helpers.ts'
 
 test('release gives it back, once, however often it is called', async () => {

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
-import { textOf } from './pages.ts'
+import { textOf } from '../../tools/docs/pages.ts'
 
 const rows = [...textOf('docs/connection-urls.md').matchAll(/^\| (.+) \| `([a-z+]+:\/\/[^`]+)`/gm)]
 

@@ -4,7 +4,7 @@ import { mkdtempSync, readdirSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
-import { textOf } from './pages.ts'
+import { textOf } from '../../tools/docs/pages.ts'
 import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
 test('docs/api is up to date, and TypeDoc has no warning. If not, run: npm run docs:api', () => {

@@ -3,7 +3,7 @@ import { createHash } from 'node:crypto'
 import { globSync } from 'node:fs'
 import { dirname, relative } from 'node:path/posix'
 import { describe, expect, test } from 'vitest'
-import { blocksOf, chinesePages, textOf } from './pages.ts'
+import { blocksOf, chinesePages, textOf } from '../../tools/docs/pages.ts'
 
 /** The start of the name that git gives to a text. `git diff NAME FILE` shows what has changed since. */
 function gitNameOf(text: string): string {

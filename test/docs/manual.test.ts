@@ -1,6 +1,6 @@
 import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
-import { files, manPage } from './manual.ts'
+import { files, manPage } from '../../tools/docs/manual.ts'
 
 test.each([...files()])(
   '%s says what the table of commands says; npm run manual writes it',

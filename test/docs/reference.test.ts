@@ -12,7 +12,7 @@ import {
   proseOf,
   sectionOf,
   textOf,
-} from './pages.ts'
+} from '../../tools/docs/pages.ts'
 
 /** The names of all options: the error for an unknown option lists them. */
 async function optionsOf(use: (options: object) => unknown): Promise<string[]> {

@@ -4,7 +4,7 @@
  */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { pack } from '../helpers/package.ts'
-import { textOf } from './pages.ts'
+import { textOf } from '../../tools/docs/pages.ts'
 
 /**
  * Returns the README with links to the files of a release.

@@ -1,7 +1,7 @@
 /** Keeps docs/production.md, its example and the error codes consistent. */
 import { globSync } from 'node:fs'
 import { expect, test } from 'vitest'
-import { pages, textOf } from '../docs/pages.ts'
+import { pages, textOf } from '../../tools/docs/pages.ts'
 
 const PAGE = textOf('docs/production.md')
 

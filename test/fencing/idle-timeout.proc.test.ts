@@ -7,8 +7,8 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vit
 import type { Holder, PostgresFencingOptions } from '../../src/fencing/index.ts'
 import { postgresCondition, sqlGuard } from '../../src/fencing/index.ts'
 import type { Lease } from '../../src/index.ts'
-import { connect } from '../helpers/connect.ts'
-import { DatabaseServer, POSTGRES } from '../helpers/database.ts'
+import { connect } from '../../harness/connect.ts'
+import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { forTest } from '../helpers/for-test.ts'
 
 const SETTING = 'idle_in_transaction_session_timeout'

@@ -4,7 +4,7 @@ import { once } from 'node:events'
 import type { Server, Socket } from 'node:net'
 import { connect, createServer } from 'node:net'
 import { afterAll, vi } from 'vitest'
-import { freePort } from './free-port.ts'
+import { freePort } from '../../harness/servers/free-port.ts'
 
 /** Only Linux routes all of 127.0.0.0/8 to the loopback interface. */
 export const HAS_LOOPBACK_RANGE: boolean = process.platform === 'linux'

@@ -1,7 +1,7 @@
 /** A scenario in which a firewall silently drops idle connections. */
 import { expect } from 'vitest'
 import type { Locks } from '../../src/index.ts'
-import type { Proxy } from '../../verify/torture/wire.ts'
+import type { Proxy } from '../../harness/proxies/tcp-proxy.ts'
 
 /** Checks that `tryAcquire`, a waiter and a scheduled job all succeed after a connection drop. */
 export async function outlivesForgottenConnections(

@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished } from 'vitest'
 import type { Backend, Duration, Locks } from '../../src/index.ts'
-import { connect } from './connect.ts'
+import { connect } from '../../harness/connect.ts'
 
 const WORKERS = 4
 

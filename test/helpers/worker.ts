@@ -6,7 +6,7 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { setImmediate as turn } from 'node:timers/promises'
 import * as holdfast from '../../dist/index.js'
-import { serve } from '../../verify/torture/serve.ts'
+import { serve } from '../../harness/processes/serve.ts'
 
 /** The setup of a worker. It is the only argument of the process, as JSON. */
 export interface Setup {

@@ -11,7 +11,7 @@ import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { onTestFinished } from 'vitest'
 import type { ConnectOptions } from '../../src/index.ts'
-import { WorkerProcess } from '../../verify/torture/process.ts'
+import { WorkerProcess } from '../../harness/processes/worker-process.ts'
 import type { Setup, Stage } from './worker.ts'
 import { STRIP_TYPES } from './strip-types.ts'
 

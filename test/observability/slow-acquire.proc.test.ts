@@ -5,7 +5,7 @@ import { once } from 'node:events'
 import { expect, test } from 'vitest'
 import type { HoldfastEvents } from '../../src/index.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { connect } from '../helpers/connect.ts'
+import { connect } from '../../harness/connect.ts'
 import { forTest } from '../helpers/for-test.ts'
 import { STRIP_TYPES } from '../helpers/strip-types.ts'
 

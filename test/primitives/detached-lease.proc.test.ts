@@ -1,7 +1,7 @@
 /** Detached leases across real processes, on every backend. */
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { eventually } from '../../verify/torture/clock.ts'
+import { eventually } from '../../harness/clocks/host-clock.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { forTest } from '../helpers/for-test.ts'
 import { startWorkers } from '../helpers/workers.ts'

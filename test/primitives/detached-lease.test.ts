@@ -9,8 +9,8 @@ import type { DetachedLease, HoldfastEvents, Lease } from '../../src/index.ts'
 import { BackendError, connect } from '../../src/index.ts'
 import { getDependencies } from '../../src/locks.ts'
 import { executeSingle, handling } from '../helpers/commands.ts'
-import type { Plan } from '../helpers/faults.ts'
-import { faulty } from '../helpers/faults.ts'
+import type { Plan } from '../../harness/proxies/faulty-backend.ts'
+import { faulty } from '../../harness/proxies/faulty-backend.ts'
 import { collect, outcomeOf, warnings, world } from '../core/helpers.ts'
 
 const MINUTE = { detached: true, ttl: '1m' } as const

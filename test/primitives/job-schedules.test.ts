@@ -4,7 +4,7 @@ import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { JobOptions } from '../../src/index.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { warnings } from '../core/helpers.ts'
-import { connect } from '../helpers/connect.ts'
+import { connect } from '../../harness/connect.ts'
 
 const MINUTE = 60_000
 const HOUR = 60 * MINUTE

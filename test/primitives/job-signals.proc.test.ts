@@ -10,7 +10,7 @@ import { connect } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import { warnings } from '../core/helpers.ts'
 import { BIN } from '../cli/helpers/holdfast.ts'
-import { faulty } from '../helpers/faults.ts'
+import { faulty } from '../../harness/proxies/faulty-backend.ts'
 import { forTest } from '../helpers/for-test.ts'
 import { temporaryDirectory } from '../helpers/workers.ts'
 

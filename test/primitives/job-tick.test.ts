@@ -2,7 +2,7 @@ import { expect, test } from 'vitest'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
-import { faulty } from '../helpers/faults.ts'
+import { faulty } from '../../harness/proxies/faulty-backend.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { warnings } from '../core/helpers.ts'
 

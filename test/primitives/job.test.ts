@@ -6,7 +6,7 @@ import { BackendError } from '../../src/index.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { outcomeOf, warnings, world } from '../core/helpers.ts'
-import { connect } from '../helpers/connect.ts'
+import { connect } from '../../harness/connect.ts'
 
 // Simulated time starts at midnight UTC on 1 January 2026.
 const MINUTE = 60_000

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { BackendError } from '../../src/errors.ts'
-import type { Plan } from '../helpers/faults.ts'
+import type { Plan } from '../../harness/proxies/faulty-backend.ts'
 import type { World } from '../core/helpers.ts'
 import { collect, outcomeOf, warnings, world } from '../core/helpers.ts'
 

@@ -2,7 +2,7 @@ import { EventEmitter, once } from 'node:events'
 import { runInNewContext } from 'node:vm'
 import { expect, test } from 'vitest'
 import type { LeaseLostError } from '../../src/index.ts'
-import type { Plan } from '../helpers/faults.ts'
+import type { Plan } from '../../harness/proxies/faulty-backend.ts'
 import { outcomeOf, world, warnings } from '../core/helpers.ts'
 
 const deaf: Plan = (op) => (op === 'renew' ? { lose: 'request' } : undefined)

@@ -10,7 +10,7 @@ import type * as etcd from '../../src/backends/etcd/index.ts'
 import type * as memory from '../../src/backends/memory/index.ts'
 import type * as connect from '../../src/connect.ts'
 import type * as locks from '../../src/locks.ts'
-import type * as register from '../../verify/register.ts'
+import type * as register from '../../harness/history/register.ts'
 
 export const source: string = fileURLToPath(new URL('../../src', import.meta.url))
 
@@ -27,7 +27,7 @@ export type Library = typeof connect &
   typeof register
 
 /** The guarded resource is not part of the library, but it can be mutated too. */
-export const REGISTER = '../verify/register.ts'
+export const REGISTER = '../harness/history/register.ts'
 
 const FILES = [
   'connect.ts',

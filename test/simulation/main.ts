@@ -19,7 +19,7 @@ import type { Mutant } from './mutant.ts'
 import { withMutant } from './mutant.ts'
 import { run } from './run.ts'
 import { report, shrink } from './shrink.ts'
-import { wordsOf } from '../helpers/args.ts'
+import { wordsOf } from '../../harness/processes/args.ts'
 
 const { values } = wordsOf(import.meta.url, {
   options: {

@@ -2,7 +2,7 @@
  * Checks for lost wakeups, which polling would otherwise hide: a promoted waiter must get its lease
  * within a few round trips, unless a fault has affected its process.
  */
-import type { Event, Violation } from '../../verify/history.ts'
+import type { Event, Violation } from '../../harness/history/history.ts'
 import type { FaultPlan, Plan } from './plan.ts'
 import type { Fate } from './wire.ts'
 

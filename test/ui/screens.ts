@@ -9,7 +9,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { chromium } from 'playwright-core'
-import { RedisServer } from '../helpers/redis.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 import { Evening, dayBefore } from './demo-workload.ts'
 
 const server = await RedisServer.start()

@@ -1,9 +1,9 @@
 /** Each rule of the checkers, with a history that breaks only this rule. Thousands of schedules of the simulation break none. */
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { exclusion } from '../../verify/checkers/exclusion.ts'
-import { check } from '../../verify/checkers/index.ts'
-import type { Note, TokenCall } from '../../verify/history.ts'
+import { exclusion } from '../../harness/history/checkers/exclusion.ts'
+import { check } from '../../harness/history/checkers/index.ts'
+import type { Note, TokenCall } from '../../harness/history/history.ts'
 import type { Story } from './story.ts'
 import { CAPACITY, spans, story, storyOf } from './story.ts'
 

@@ -3,10 +3,10 @@ import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { connect, createServer } from 'node:net'
 import { expect, test, vi } from 'vitest'
-import type { Event } from '../../verify/history.ts'
+import type { Event } from '../../harness/history/history.ts'
 import { judge } from '../../verify/comparison/cell.ts'
 import { lineOf, pagesFrom, readResults } from '../../verify/comparison/page.ts'
-import { Proxy } from '../../verify/torture/wire.ts'
+import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
 
 const all = { mode: 'exclusive', weight: 1, capacity: 1, fencingToken: 0 } as const
 const of = (hold: string, at: number): { process: string; hold: string; at: number } => ({

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
-import { handover } from '../../verify/checkers/handover.ts'
-import { check } from '../../verify/checkers/index.ts'
+import { handover } from '../../harness/history/checkers/handover.ts'
+import { check } from '../../harness/history/checkers/index.ts'
 import type { Story } from './story.ts'
 import { story } from './story.ts'
 

@@ -1,8 +1,8 @@
 /** A planted violation must be a real one, or a correct checker is blamed for missing it. */
 import { expect, test } from 'vitest'
-import { exclusion } from '../../verify/checkers/exclusion.ts'
-import type { Event } from '../../verify/history.ts'
-import { historyOf } from '../../verify/history.ts'
+import { exclusion } from '../../harness/history/checkers/exclusion.ts'
+import type { Event } from '../../harness/history/history.ts'
+import { historyOf } from '../../harness/history/history.ts'
 import { withPlanted } from '../../verify/planted.ts'
 import type { Story } from './story.ts'
 import { story } from './story.ts'

@@ -1,8 +1,8 @@
 /** Porcupine, a checker by other authors, beside our own. */
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { exclusion } from '../../verify/checkers/exclusion.ts'
-import type { History } from '../../verify/history.ts'
+import { exclusion } from '../../harness/history/checkers/exclusion.ts'
+import type { History } from '../../harness/history/history.ts'
 import { linesOf, operationsOf, refusedByPorcupine } from '../../verify/operations.ts'
 import type { Story } from './story.ts'
 import { spans, story, storyOf } from './story.ts'

@@ -1,7 +1,7 @@
 /** Small histories for tests of the checkers. Each line adds events at given times. */
 import fc from 'fast-check'
-import type { Event, History, Mode, Note } from '../../verify/history.ts'
-import { historyOf } from '../../verify/history.ts'
+import type { Event, History, Mode, Note } from '../../harness/history/history.ts'
+import { historyOf } from '../../harness/history/history.ts'
 
 export interface Shape {
   readonly name?: string

@@ -5,8 +5,8 @@ import { Redis } from 'ioredis5'
 import { MongoClient } from 'mongodb'
 import { createConnection } from 'mysql2/promise'
 import pg from 'pg'
-import { ETCD, REDIS_SERVER } from '../../test/helpers/binaries.ts'
-import { Dial } from '../../test/helpers/clocks.ts'
+import { ETCD, REDIS_SERVER } from '../../harness/servers/binaries.ts'
+import { Dial } from '../../harness/clocks/fake-clock.ts'
 import {
   DatabaseServer,
   MARIADB,
@@ -15,13 +15,13 @@ import {
   clocked,
   standbyOf,
   unite,
-} from '../../test/helpers/database.ts'
-import { leaderOf } from '../../test/helpers/etcd-leader.ts'
-import { Etcd } from '../../test/helpers/etcd.ts'
-import { startMariadb } from '../../test/helpers/mariadb.ts'
-import { ReplicaGroup } from '../../test/helpers/redis-groups.ts'
-import { RedisServer } from '../../test/helpers/redis.ts'
-import { Proxy } from '../torture/wire.ts'
+} from '../../harness/servers/database.ts'
+import { leaderOf } from '../../harness/servers/etcd-leader.ts'
+import { Etcd } from '../../harness/servers/etcd.ts'
+import { startMariadb } from '../../harness/servers/mariadb.ts'
+import { ReplicaGroup } from '../../harness/servers/redis-groups.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
+import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
 
 export interface Servers {
   readonly ports: readonly number[]

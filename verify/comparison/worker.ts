@@ -3,11 +3,11 @@
  * lock is lost, and records its observations. After a loss or an error, it acquires again.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Note } from '../history.ts'
-import { FileRecorder } from '../history.ts'
-import { machineNow } from '../torture/clock.ts'
-import { SETUP } from '../torture/process.ts'
-import { serve } from '../torture/serve.ts'
+import type { Note } from '../../harness/history/history.ts'
+import { FileRecorder } from '../../harness/history/history.ts'
+import { machineNow } from '../../harness/clocks/host-clock.ts'
+import { SETUP } from '../../harness/processes/worker-process.ts'
+import { serve } from '../../harness/processes/serve.ts'
 import { EXCLUSIVE } from '../torture/witness.ts'
 import type { Held, Place } from './locks.ts'
 import { LOCKS, NAME } from './locks.ts'

@@ -5,9 +5,15 @@ import { inside } from '../torture/nemesis.ts'
 import { lineTo } from '../torture/lines.ts'
 import type { Arena, Place } from '../torture/trial.ts'
 import { WORKLOADS } from '../torture/workloads.ts'
-import { Dial } from '../../test/helpers/clocks.ts'
-import { DatabaseServer, MARIADB, MONGODB, POSTGRES, clocked } from '../../test/helpers/database.ts'
-import { startMariadb } from '../../test/helpers/mariadb.ts'
+import { Dial } from '../../harness/clocks/fake-clock.ts'
+import {
+  DatabaseServer,
+  MARIADB,
+  MONGODB,
+  POSTGRES,
+  clocked,
+} from '../../harness/servers/database.ts'
+import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { SERVER_CLOCK } from './server-clock.ts'
 import { SERVER_FROZEN } from './server-frozen.ts'
 import { SLOW_CLOCKS } from './slow-clocks.ts'

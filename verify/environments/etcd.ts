@@ -1,16 +1,16 @@
 /** The faults of an etcd cluster of three members. */
 import { EtcdClient } from '../../src/backends/etcd/index.ts'
-import { machineNow, sleep } from '../torture/clock.ts'
+import { machineNow, sleep } from '../../harness/clocks/host-clock.ts'
 import type { Line } from '../torture/workers.ts'
 import type { Fault, Need } from '../torture/nemesis.ts'
 import { forgets } from '../torture/nemesis.ts'
 import { askedInVain, wasLost } from '../torture/felt.ts'
 import { lineTo } from '../torture/lines.ts'
-import { pick } from '../torture/random.ts'
+import { pick } from '../../harness/random.ts'
 import type { Arena, Place } from '../torture/trial.ts'
 import { WORKLOADS, allNames, exclusiveNames } from '../torture/workloads.ts'
-import { Etcd } from '../../test/helpers/etcd.ts'
-import { leaderOf } from '../../test/helpers/etcd-leader.ts'
+import { Etcd } from '../../harness/servers/etcd.ts'
+import { leaderOf } from '../../harness/servers/etcd-leader.ts'
 import { SLOW_CLOCKS } from './slow-clocks.ts'
 
 const COUNT = 3

@@ -1,8 +1,8 @@
 /** The full-disk fault. */
-import { sleep } from '../torture/clock.ts'
+import { sleep } from '../../harness/clocks/host-clock.ts'
 import type { Fault, Scene } from '../torture/nemesis.ts'
 import { inside } from '../torture/nemesis.ts'
-import { SmallDisk } from '../../test/helpers/small-disk.ts'
+import { SmallDisk } from '../../harness/servers/small-disk.ts'
 
 /** A server whose disk can be filled. */
 interface OnDisk {

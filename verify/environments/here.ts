@@ -1,8 +1,8 @@
 /** Detects which fault prerequisites this machine meets. */
 import { spawnSync } from 'node:child_process'
 import type { Need } from '../torture/nemesis.ts'
-import { Dial } from '../../test/helpers/clocks.ts'
-import { SmallDisk } from '../../test/helpers/small-disk.ts'
+import { Dial } from '../../harness/clocks/fake-clock.ts'
+import { SmallDisk } from '../../harness/servers/small-disk.ts'
 
 /** The offset of the monotonic clock in the time namespace, in seconds. */
 export const AHEAD_S = 100_000

@@ -2,7 +2,7 @@
 import type { AnyArena } from '../torture/verify.ts'
 import type { Arena, Place } from '../torture/trial.ts'
 import { any } from '../torture/verify.ts'
-import { Dial } from '../../test/helpers/clocks.ts'
+import { Dial } from '../../harness/clocks/fake-clock.ts'
 import { HERE } from './here.ts'
 import { mongodb, mysql, postgres } from './databases.ts'
 import { etcd } from './etcd.ts'

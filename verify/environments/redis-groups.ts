@@ -1,10 +1,10 @@
 /** Redis servers with failover: a primary with sentinels, and a cluster. */
 import type { Fault } from '../torture/nemesis.ts'
 import { forgets } from '../torture/nemesis.ts'
-import { pick } from '../torture/random.ts'
+import { pick } from '../../harness/random.ts'
 import type { Arena, Place } from '../torture/trial.ts'
 import { WORKLOADS, exclusiveNames } from '../torture/workloads.ts'
-import { ClusterGroup, SentinelGroup } from '../../test/helpers/redis-groups.ts'
+import { ClusterGroup, SentinelGroup } from '../../harness/servers/redis-groups.ts'
 import { SLOW_CLOCKS } from './slow-clocks.ts'
 
 /**

@@ -1,5 +1,5 @@
 /** Faults of the server's clock. A lease expires only if the requesting client's clock agrees. */
-import { sleep } from '../torture/clock.ts'
+import { sleep } from '../../harness/clocks/host-clock.ts'
 import type { Fault, Scene } from '../torture/nemesis.ts'
 import { inside } from '../torture/nemesis.ts'
 

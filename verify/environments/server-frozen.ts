@@ -1,5 +1,5 @@
 /** The fault that pauses a server process. */
-import { sleep } from '../torture/clock.ts'
+import { sleep } from '../../harness/clocks/host-clock.ts'
 import type { Fault } from '../torture/nemesis.ts'
 
 interface Frozen {

@@ -2,7 +2,7 @@
  * Clock drift faults, for backends where each process times its lease with its own clock. They do
  * not apply to `file:`, whose processes share one clock.
  */
-import { sleep } from '../torture/clock.ts'
+import { sleep } from '../../harness/clocks/host-clock.ts'
 import type { Fault, Scene } from '../torture/nemesis.ts'
 import { inside } from '../torture/nemesis.ts'
 import { wasLost } from '../torture/felt.ts'

@@ -1,7 +1,7 @@
 import type { ChildProcess } from 'node:child_process'
 import { fork } from 'node:child_process'
 import { finished } from 'node:stream/promises'
-import { endsWithUs } from '../../test/helpers/server-cleanup.ts'
+import { endsWithUs } from '../../harness/servers/server-cleanup.ts'
 import type { WorkerMessage, WorkerReplies, WorkerRequest } from './worker.ts'
 
 const NODE_FLAGS = [

@@ -14,7 +14,7 @@
  * a server did not start; 64 for invalid arguments; 130 if interrupted.
  */
 import { parseDuration } from '../../src/util/duration.ts'
-import { wordsOf } from '../../test/helpers/args.ts'
+import { wordsOf } from '../../harness/processes/args.ts'
 import { formatResult } from './report.ts'
 import { MIN_DURATION_MS, createSchedule } from './schedule.ts'
 import type { BackendName } from './servers.ts'

@@ -2,9 +2,9 @@
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { TOMBSTONE_PREFIX } from '../../src/backends/etcd/key-space.ts'
-import { REDIS_CLI } from '../../test/helpers/binaries.ts'
-import { Etcd } from '../../test/helpers/etcd.ts'
-import { RedisServer } from '../../test/helpers/redis.ts'
+import { REDIS_CLI } from '../../harness/servers/binaries.ts'
+import { Etcd } from '../../harness/servers/etcd.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 import type { Readings } from './verdict.ts'
 import { RETENTION_MS } from './verdict.ts'
 

@@ -1,7 +1,7 @@
 /** Runs the soak test on one backend. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { getErrorMessage } from '../../src/util/error-info.ts'
-import { Proxy } from '../torture/wire.ts'
+import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
 import { ClientProcess } from './client-process.ts'
 import { formatGrowth, formatProgress } from './report.ts'
 import type { Schedule } from './schedule.ts'

@@ -4,10 +4,10 @@
  */
 import { once } from 'node:events'
 import { Worker, parentPort, workerData } from 'node:worker_threads'
-import type { CheckOptions } from '../checkers/index.ts'
-import { check } from '../checkers/index.ts'
-import type { Event, History, Violation } from '../history.ts'
-import { historyOf } from '../history.ts'
+import type { CheckOptions } from '../../harness/history/checkers/index.ts'
+import { check } from '../../harness/history/checkers/index.ts'
+import type { Event, History, Violation } from '../../harness/history/history.ts'
+import { historyOf } from '../../harness/history/history.ts'
 import type { Judgement } from '../operations.ts'
 import { judgementOf } from '../operations.ts'
 

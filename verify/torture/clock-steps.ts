@@ -2,7 +2,7 @@
  * The periods in which a worker's wall clock was set to a wrong time. On a local backend, a detached
  * lease expires when the host's wall clock passes its `expiresAt`, so such a step may end it.
  */
-import type { Event } from '../history.ts'
+import type { Event } from '../../harness/history/history.ts'
 
 export class ClockSteps {
   readonly #periods: { readonly from: number; until: number }[] = []

@@ -4,10 +4,10 @@
  * Each worker has a lock of its own for this, outside the workloads and the history. Another worker
  * holds it, and releases it just after the owner has queued, when the next poll is furthest away.
  */
-import { classifyHandovers } from '../checkers/handover.ts'
-import type { TimedHandover } from '../history.ts'
-import { machineNow, sleep } from './clock.ts'
-import { WorkerGone } from './process.ts'
+import { classifyHandovers } from '../../harness/history/checkers/handover.ts'
+import type { TimedHandover } from '../../harness/history/history.ts'
+import { machineNow, sleep } from '../../harness/clocks/host-clock.ts'
+import { WorkerGone } from '../../harness/processes/worker-process.ts'
 import type { Hand, Workers } from './workers.ts'
 
 /** A new waiter reads its queue once more after it has subscribed, which is no notification. */

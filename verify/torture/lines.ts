@@ -1,6 +1,6 @@
 /** Puts proxies between a worker and its servers. */
 import type { Line } from './workers.ts'
-import { Cable } from './wire.ts'
+import { Cable } from '../../harness/proxies/tcp-proxy.ts'
 
 /** @param url - The URL of servers that the trial has started on the loopback interface. */
 export async function lineTo(url: string): Promise<Line & { readonly wire: Cable }> {

@@ -2,7 +2,7 @@
  * Generates load in a worker. Each call acquires and releases a name that was never used. These
  * calls are counted but not recorded, because recording would cost more than the calls themselves.
  */
-import { machineNow, sleep } from './clock.ts'
+import { machineNow, sleep } from '../../harness/clocks/host-clock.ts'
 import type { Locking } from './workloads.ts'
 
 /** Enough concurrent callers in each worker to saturate a server. */

@@ -1,8 +1,8 @@
 /** Polls the queues with `inspect`, as an operator would, and records their requests. */
 import type { ConnectOptions } from '../../src/config.ts'
 import { connect } from '../../src/connect.ts'
-import type { Seen } from '../history.ts'
-import { machineNow, sleep } from './clock.ts'
+import type { Seen } from '../../harness/history/history.ts'
+import { machineNow, sleep } from '../../harness/clocks/host-clock.ts'
 
 const EVERY_MS = 100
 

@@ -5,8 +5,8 @@
  * Each `strike` injects its fault once and then heals it, while the other workers contend for the
  * same names. The effect must be visible in the history, or the trial proves nothing.
  */
-import type { History } from '../history.ts'
-import { sleep } from './clock.ts'
+import type { History } from '../../harness/history/history.ts'
+import { sleep } from '../../harness/clocks/host-clock.ts'
 import type { Workers, Hand } from './workers.ts'
 import {
   diedInside,
@@ -16,8 +16,8 @@ import {
   wasPaused,
   wasRefused,
 } from './felt.ts'
-import type { Random } from './random.ts'
-import { pick } from './random.ts'
+import type { Random } from '../../harness/random.ts'
+import { pick } from '../../harness/random.ts'
 import type { Came } from './player.ts'
 import { allNames, exclusiveNames } from './workloads.ts'
 

@@ -6,9 +6,9 @@ import { once } from 'node:events'
 import type { Server, Socket } from 'node:net'
 import { connect, createServer } from 'node:net'
 import { createInterface } from 'node:readline'
-import type { Handover } from '../token-calls.ts'
-import type { Random } from './random.ts'
-import { pick } from './random.ts'
+import type { Handover } from '../../harness/history/token-calls.ts'
+import type { Random } from '../../harness/random.ts'
+import { pick } from '../../harness/random.ts'
 
 /** The share of tokens that are delivered twice, so that renewals and releases race. */
 const DUPLICATE_RATE = 0.3

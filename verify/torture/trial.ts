@@ -3,20 +3,20 @@
  * examine the whole history, including leftover requests.
  */
 import { connect } from '../../src/connect.ts'
-import type { CheckOptions } from '../checkers/index.ts'
-import type { Event, History, Violation } from '../history.ts'
-import { historyOf } from '../history.ts'
+import type { CheckOptions } from '../../harness/history/checkers/index.ts'
+import type { Event, History, Violation } from '../../harness/history/history.ts'
+import { historyOf } from '../../harness/history/history.ts'
 import type { Figures, Trial } from '../report.ts'
 import { timelineOf } from '../timeline.ts'
 import { checkInThread } from './check-in-thread.ts'
-import { machineNow, until } from './clock.ts'
+import { machineNow, until } from '../../harness/clocks/host-clock.ts'
 import type { Line, WorkerClock } from './workers.ts'
 import { Workers, NEXT_TURNS } from './workers.ts'
 import type { Fault, Need } from './nemesis.ts'
 import { wasStruck } from './felt.ts'
 import { probeHandovers } from './handover-probe.ts'
-import { WorkerGone } from './process.ts'
-import { randomOf } from './random.ts'
+import { WorkerGone } from '../../harness/processes/worker-process.ts'
+import { randomOf } from '../../harness/random.ts'
 import type { Workload } from './workloads.ts'
 
 /** A test environment: a kind of server and its faults. */

@@ -3,7 +3,7 @@ import { once } from 'node:events'
 import type { Socket } from 'node:net'
 import { connect } from 'node:net'
 import { createInterface } from 'node:readline'
-import type { Visitor } from '../register.ts'
+import type { Visitor } from '../../harness/history/register.ts'
 
 export interface Visit {
   readonly name: string

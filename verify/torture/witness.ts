@@ -9,9 +9,9 @@ import type { HoldfastEvents } from '../../src/core/events.ts'
 import type { LeaseLostError } from '../../src/errors.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
 import type { DetachedLease } from '../../src/primitives/detached-lease.ts'
-import type { Mode, Note, Recorder } from '../history.ts'
-import type { Handover } from '../token-calls.ts'
-import { machineNow } from './clock.ts'
+import type { Mode, Note, Recorder } from '../../harness/history/history.ts'
+import type { Handover } from '../../harness/history/token-calls.ts'
+import { machineNow } from '../../harness/clocks/host-clock.ts'
 
 /** The parts of a lease, on one name or on several, that are used here. */
 export interface Watched {

@@ -4,7 +4,7 @@ import type { Backend } from '../../../src/contract.ts'
 import type { Store } from '../../../src/backends/cas/index.ts'
 import type { Locks } from '../../../src/index.ts'
 import { outcomeOf } from '../../core/helpers.ts'
-import { connect } from '../../helpers/connect.ts'
+import { connect } from '../../../harness/connect.ts'
 import { Scene } from './helpers.ts'
 
 const locksOf = (scene: Scene, backend: Backend): Locks =>

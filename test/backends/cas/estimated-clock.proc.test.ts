@@ -5,9 +5,9 @@ import { createBackendForUrl } from '../../../src/connect.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import type { Backend } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { DatabaseServer, MARIADB, SINGLE_MONGODB } from '../../helpers/database.ts'
+import { DatabaseServer, MARIADB, SINGLE_MONGODB } from '../../../harness/servers/database.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
-import { startMariadb } from '../../helpers/mariadb.ts'
+import { startMariadb } from '../../../harness/servers/mariadb.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 
 const TTL_MS = 20_000

@@ -9,7 +9,7 @@ import type { LockRequest } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { bindCommands } from '../../helpers/commands.ts'
-import { Etcd, readRequestKeyValue } from '../../helpers/etcd.ts'
+import { Etcd, readRequestKeyValue } from '../../../harness/servers/etcd.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
 
 const { endpoints } = forFile(await Etcd.start())

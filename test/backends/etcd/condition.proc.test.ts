@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../src/index.ts'
 import { etcdCondition } from '../../../src/fencing/index.ts'
-import { Etcd, patientLocks } from '../../helpers/etcd.ts'
+import { Etcd, patientLocks } from '../../../harness/servers/etcd.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
 
 const cluster = forFile(await Etcd.start())

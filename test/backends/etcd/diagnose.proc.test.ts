@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import { EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { connect } from '../../../src/index.ts'
-import { Etcd, patientLocks } from '../../helpers/etcd.ts'
+import { Etcd, patientLocks } from '../../../harness/servers/etcd.ts'
 import { forTest } from '../../helpers/for-test.ts'
 
 async function diagnose(url: string, check: string) {

@@ -14,14 +14,14 @@ import type { Message, MessageInit } from '../../../src/backends/etcd/rpc.ts'
 import { Watches } from '../../../src/backends/etcd/watches.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { connect } from '../../helpers/connect.ts'
+import { connect } from '../../../harness/connect.ts'
 import {
   Etcd,
   PATIENT,
   patientLocks,
   readRequestKeyValue,
   startGrpcProxy,
-} from '../../helpers/etcd.ts'
+} from '../../../harness/servers/etcd.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 

@@ -12,11 +12,11 @@ import { getPrefixRange } from '../../../src/backends/etcd/keys.ts'
 import type { LeaseHandle } from '../../../src/core/lease.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { CliProcess } from '../../cli/helpers/holdfast.ts'
-import { ETCDCTL } from '../../helpers/binaries.ts'
-import type { TestOptions } from '../../helpers/connect.ts'
-import { Etcd, patientLocks } from '../../helpers/etcd.ts'
+import { ETCDCTL } from '../../../harness/servers/binaries.ts'
+import type { TestOptions } from '../../../harness/connect.ts'
+import { Etcd, patientLocks } from '../../../harness/servers/etcd.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
-import { endsWithUs } from '../../helpers/server-cleanup.ts'
+import { endsWithUs } from '../../../harness/servers/server-cleanup.ts'
 
 const cluster = forFile(await Etcd.start())
 const endpoint = cluster.endpoints[0]!

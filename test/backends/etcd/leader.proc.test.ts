@@ -2,8 +2,8 @@
 import { expect, test } from 'vitest'
 import { EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { leaderOf } from '../../helpers/etcd-leader.ts'
-import { Etcd } from '../../helpers/etcd.ts'
+import { leaderOf } from '../../../harness/servers/etcd-leader.ts'
+import { Etcd } from '../../../harness/servers/etcd.ts'
 import { forTest } from '../../helpers/for-test.ts'
 
 const PUT = { key: Buffer.from('key') }

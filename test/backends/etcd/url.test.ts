@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { parseEtcdUrl } from '../../../src/backends/etcd/url.ts'
-import { connect } from '../../helpers/connect.ts'
+import { connect } from '../../../harness/connect.ts'
 import { forTest } from '../../helpers/for-test.ts'
 
 test.each([

@@ -8,7 +8,7 @@ import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { getPrefixRange } from '../../../src/backends/etcd/keys.ts'
 import { Watches } from '../../../src/backends/etcd/watches.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
-import { Etcd } from '../../helpers/etcd.ts'
+import { Etcd } from '../../../harness/servers/etcd.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
 import { recordBackendEvents, bindCommands } from '../../helpers/commands.ts'
 

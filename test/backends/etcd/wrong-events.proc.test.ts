@@ -7,7 +7,7 @@ import type { Message } from '../../../src/backends/etcd/rpc.ts'
 import { EVENT_TYPE } from '../../../src/backends/etcd/rpc.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { Etcd, readRequestKeyValue } from '../../helpers/etcd.ts'
+import { Etcd, readRequestKeyValue } from '../../../harness/servers/etcd.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
 import { recordBackendEvents, bindCommands } from '../../helpers/commands.ts'
 

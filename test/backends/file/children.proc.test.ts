@@ -11,7 +11,7 @@ import {
   identifyProcess,
   identifySelf,
 } from '../../../src/backends/file/processes.ts'
-import { until } from '../../../verify/torture/clock.ts'
+import { until } from '../../../harness/clocks/host-clock.ts'
 import type { Worker } from '../../helpers/workers.ts'
 import { startWorker, startWorkers, temporaryDirectory } from '../../helpers/workers.ts'
 

@@ -8,7 +8,7 @@ import { pathToFileURL } from 'node:url'
 import { Worker as Thread } from 'node:worker_threads'
 import { expect, onTestFinished, test } from 'vitest'
 import type * as fileBackend from '../../../src/backends/file/index.ts'
-import { until } from '../../../verify/torture/clock.ts'
+import { until } from '../../../harness/clocks/host-clock.ts'
 import type { Worker } from '../../helpers/workers.ts'
 import { startWorker, startWorkers, temporaryDirectory } from '../../helpers/workers.ts'
 

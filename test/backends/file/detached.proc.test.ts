@@ -1,6 +1,6 @@
 /** Detached leases between real processes, some of which are killed or run in a sandbox. */
 import { expect, test } from 'vitest'
-import { until } from '../../../verify/torture/clock.ts'
+import { until } from '../../../harness/clocks/host-clock.ts'
 import { sandbox } from '../../helpers/sandbox.ts'
 import type { Worker } from '../../helpers/workers.ts'
 import { startWorker, startWorkers, temporaryDirectory } from '../../helpers/workers.ts'

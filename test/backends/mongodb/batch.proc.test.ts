@@ -6,7 +6,7 @@ import { decodeUpdateReply, toUpdateStatement } from '../../../src/backends/mong
 import { createMongoBackend } from '../../../src/backends/mongodb/index.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { holdEach, releaseEach, renewEach, testBatching } from '../../helpers/batching.ts'
-import { DatabaseServer, MONGODB } from '../../helpers/database.ts'
+import { DatabaseServer, MONGODB } from '../../../harness/servers/database.ts'
 import { forTest } from '../../helpers/for-test.ts'
 
 const isMissing = DatabaseServer.missing(MONGODB)

@@ -9,7 +9,7 @@ import {
   createMongoBackendFromClient,
 } from '../../../src/backends/mongodb/index.ts'
 import { acquireEach } from '../../helpers/acquire-each.ts'
-import { DatabaseServer, SINGLE_MONGODB } from '../../helpers/database.ts'
+import { DatabaseServer, SINGLE_MONGODB } from '../../../harness/servers/database.ts'
 import { forTest } from '../../helpers/for-test.ts'
 
 const isMissing = DatabaseServer.missing(SINGLE_MONGODB)

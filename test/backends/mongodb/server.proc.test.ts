@@ -8,16 +8,16 @@ import { promisify } from 'node:util'
 import { MongoClient } from 'mongodb'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../helpers/connect.ts'
-import { Proxy } from '../../../verify/torture/wire.ts'
-import { certify } from '../../helpers/certificates.ts'
+import { connect } from '../../../harness/connect.ts'
+import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { certify } from '../../../harness/servers/certificates.ts'
 import {
   DatabaseServer,
   MONGODB,
   MONGODB_MEMBER,
   SINGLE_MONGODB,
   unite,
-} from '../../helpers/database.ts'
+} from '../../../harness/servers/database.ts'
 import { forTest } from '../../helpers/for-test.ts'
 import { outlivesForgottenConnections } from '../../helpers/idle-connections.ts'
 import { sections } from '../../helpers/sections.ts'

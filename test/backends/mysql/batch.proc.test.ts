@@ -16,9 +16,9 @@ import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { acquireEach } from '../../helpers/acquire-each.ts'
 import { holdEach, releaseEach, renewEach, testBatching } from '../../helpers/batching.ts'
-import { DatabaseServer, MARIADB } from '../../helpers/database.ts'
+import { DatabaseServer, MARIADB } from '../../../harness/servers/database.ts'
 import { forTest } from '../../helpers/for-test.ts'
-import { startMariadb } from '../../helpers/mariadb.ts'
+import { startMariadb } from '../../../harness/servers/mariadb.ts'
 
 const isMissing = DatabaseServer.missing(MARIADB)
 const isMysql = Boolean(process.env['MYSQLD'])

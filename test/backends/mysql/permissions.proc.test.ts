@@ -9,9 +9,9 @@ import { createConnection, createPool } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { CREATE_TABLE } from '../../../src/backends/mysql/index.ts'
 import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../helpers/connect.ts'
-import { blocksOf } from '../../docs/pages.ts'
-import { DatabaseServer, GUARDED_MARIADB } from '../../helpers/database.ts'
+import { connect } from '../../../harness/connect.ts'
+import { blocksOf } from '../../../tools/docs/pages.ts'
+import { DatabaseServer, GUARDED_MARIADB } from '../../../harness/servers/database.ts'
 import { forTest } from '../../helpers/for-test.ts'
 
 const isMissing = DatabaseServer.missing(GUARDED_MARIADB)

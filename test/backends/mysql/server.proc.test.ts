@@ -13,15 +13,20 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 
 import { CREATE_TABLE, createMysqlBackend } from '../../../src/backends/mysql/index.ts'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../helpers/connect.ts'
-import { Proxy } from '../../../verify/torture/wire.ts'
+import { connect } from '../../../harness/connect.ts'
+import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
 import type { TableState } from '../../../src/backends/engine/lock-table.ts'
 import { holdEach, releaseEach } from '../../helpers/batching.ts'
-import { DatabaseServer, galera, MARIADB, startGaleraPair } from '../../helpers/database.ts'
+import {
+  DatabaseServer,
+  galera,
+  MARIADB,
+  startGaleraPair,
+} from '../../../harness/servers/database.ts'
 import { forTest } from '../../helpers/for-test.ts'
-import { freePort } from '../../helpers/free-port.ts'
+import { freePort } from '../../../harness/servers/free-port.ts'
 import { outlivesForgottenConnections } from '../../helpers/idle-connections.ts'
-import { startMariadb } from '../../helpers/mariadb.ts'
+import { startMariadb } from '../../../harness/servers/mariadb.ts'
 
 const isMissing = DatabaseServer.missing(MARIADB)
 let server: DatabaseServer

@@ -18,8 +18,8 @@ import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { connect } from '../../../src/index.ts'
 import { findServer } from '../../../tools/servers.mjs'
 import { CliProcess } from '../../cli/helpers/holdfast.ts'
-import { certify } from '../../helpers/certificates.ts'
-import { DatabaseServer, POSTGRES, standbyOf } from '../../helpers/database.ts'
+import { certify } from '../../../harness/servers/certificates.ts'
+import { DatabaseServer, POSTGRES, standbyOf } from '../../../harness/servers/database.ts'
 import { forTest } from '../../helpers/for-test.ts'
 
 /** `certify` writes here. Another folder has an authority that signed nothing. */

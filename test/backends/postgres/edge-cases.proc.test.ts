@@ -3,7 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
 import postgres3 from 'postgres3'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { Proxy } from '../../../verify/torture/wire.ts'
+import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
 import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
 import {
   PostgresBackend,
@@ -13,7 +13,7 @@ import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { OPEN_TRANSACTION_RECHECK_MS } from '../../../src/contract.ts'
 import { postgresCondition } from '../../../src/fencing/index.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
-import { connect } from '../../helpers/connect.ts'
+import { connect } from '../../../harness/connect.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { LockPoller } from '../../../src/ui/poller.ts'
 import { CliProcess } from '../../cli/helpers/holdfast.ts'
@@ -23,7 +23,7 @@ import {
   pgpool,
   pooler,
   standbyOf,
-} from '../../helpers/database.ts'
+} from '../../../harness/servers/database.ts'
 import { forTest } from '../../helpers/for-test.ts'
 
 const isMissing = DatabaseServer.missing(SYNCED_POSTGRES)

@@ -2,10 +2,10 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import { Proxy } from '../../../verify/torture/wire.ts'
+import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
 import { postgresCondition } from '../../../src/fencing/index.ts'
-import { connect } from '../../helpers/connect.ts'
-import { DatabaseServer, POSTGRES, standbyOf } from '../../helpers/database.ts'
+import { connect } from '../../../harness/connect.ts'
+import { DatabaseServer, POSTGRES, standbyOf } from '../../../harness/servers/database.ts'
 import { forTest } from '../../helpers/for-test.ts'
 import { sections } from '../../helpers/sections.ts'
 

@@ -7,7 +7,7 @@ import { connectToFirstWritableServer } from '../../../src/backends/postgres/con
 import { buildInstallStatement, schema } from '../../../src/backends/postgres/schema.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { DatabaseServer, POSTGRES } from '../../helpers/database.ts'
+import { DatabaseServer, POSTGRES } from '../../../harness/servers/database.ts'
 import type { Step, Subject } from '../../helpers/differential.ts'
 import { START_MS, agreesWithReference, survivesWrongClocks } from '../../helpers/differential.ts'
 import { forTest } from '../../helpers/for-test.ts'

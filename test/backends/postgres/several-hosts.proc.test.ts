@@ -4,8 +4,8 @@ import postgresJs from 'postgres'
 import postgresJs3 from 'postgres3'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import type { Target } from '../../../src/connect.ts'
-import { connect } from '../../helpers/connect.ts'
-import { DatabaseServer, POSTGRES } from '../../helpers/database.ts'
+import { connect } from '../../../harness/connect.ts'
+import { DatabaseServer, POSTGRES } from '../../../harness/servers/database.ts'
 import { forTest } from '../../helpers/for-test.ts'
 
 const WAIT = { wait: '15s' } as const

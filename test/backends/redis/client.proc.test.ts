@@ -14,10 +14,10 @@ import { redis } from '../../../src/backends/redis/index.ts'
 import type { Backend, WaitingResult } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { connect } from '../../helpers/connect.ts'
+import { connect } from '../../../harness/connect.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
-import { ReplicaGroup, clusterOfOne } from '../../helpers/redis-groups.ts'
-import { RedisServer } from '../../helpers/redis.ts'
+import { ReplicaGroup, clusterOfOne } from '../../../harness/servers/redis-groups.ts'
+import { RedisServer } from '../../../harness/servers/redis.ts'
 import { executeSingle, recordBackendEvents } from '../../helpers/commands.ts'
 
 const server = forFile(await RedisServer.start())

@@ -9,12 +9,12 @@ import { createClient } from 'redis'
 import { createClient as createClient5 } from 'redis5'
 import { expect, onTestFinished, test } from 'vitest'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
-import { connect } from '../../helpers/connect.ts'
-import { Proxy } from '../../../verify/torture/wire.ts'
+import { connect } from '../../../harness/connect.ts'
+import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
 import { outlivesForgottenConnections } from '../../helpers/idle-connections.ts'
-import { IS_BEFORE_REDIS_7 } from '../../helpers/old-redis.ts'
-import { RedisServer } from '../../helpers/redis.ts'
+import { IS_BEFORE_REDIS_7 } from '../../../harness/servers/old-redis.ts'
+import { RedisServer } from '../../../harness/servers/redis.ts'
 
 const server = forFile(await RedisServer.start())
 const wire = forFile(await Proxy.start(server.port))

@@ -1,9 +1,9 @@
 /** A client warns once of a server that can evict its locks. */
 import { expect, test } from 'vitest'
-import { connect } from '../../helpers/connect.ts'
+import { connect } from '../../../harness/connect.ts'
 import { forTest } from '../../helpers/for-test.ts'
-import { ClusterGroup, SentinelGroup, ask } from '../../helpers/redis-groups.ts'
-import { RedisServer } from '../../helpers/redis.ts'
+import { ClusterGroup, SentinelGroup, ask } from '../../../harness/servers/redis-groups.ts'
+import { RedisServer } from '../../../harness/servers/redis.ts'
 
 const WARNING = expect.stringMatching(/HOLDFAST_EVICTION_POLICY.*set it to noeviction/) as string
 

@@ -7,7 +7,7 @@ import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../src/index.ts'
 import { forTest } from '../../helpers/for-test.ts'
 import { acquireBefore } from '../../helpers/outage.ts'
-import { RedisServer } from '../../helpers/redis.ts'
+import { RedisServer } from '../../../harness/servers/redis.ts'
 
 let server: RedisServer
 beforeEach(async () => {

@@ -8,10 +8,10 @@ import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import { redisGuard } from '../../../src/fencing/index.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
-import { connect } from '../../helpers/connect.ts'
+import { connect } from '../../../harness/connect.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
-import { clusterOfOne } from '../../helpers/redis-groups.ts'
-import { isTwemproxyMissing, startTwemproxy } from '../../helpers/twemproxy.ts'
+import { clusterOfOne } from '../../../harness/servers/redis-groups.ts'
+import { isTwemproxyMissing, startTwemproxy } from '../../../harness/servers/twemproxy.ts'
 import { expectReleasedBeforeExit } from './exit.ts'
 
 const PATIENT = { requestTimeoutMs: 60_000 } as const

@@ -9,7 +9,7 @@ import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import type { News, Step, Subject } from '../../helpers/differential.ts'
 import { START_MS, agreesWithReference, survivesWrongClocks } from '../../helpers/differential.ts'
 import { forFile } from '../../helpers/for-test.ts'
-import { RedisServer } from '../../helpers/redis.ts'
+import { RedisServer } from '../../../harness/servers/redis.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 import { setClock, staged } from './staged.ts'
 

@@ -17,12 +17,12 @@ import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../helpers/connect.ts'
-import { certify } from '../../helpers/certificates.ts'
+import { connect } from '../../../harness/connect.ts'
+import { certify } from '../../../harness/servers/certificates.ts'
 import { forTest } from '../../helpers/for-test.ts'
-import { SentinelGroup, clusterOfOne } from '../../helpers/redis-groups.ts'
-import { freePort } from '../../helpers/free-port.ts'
-import { RedisServer } from '../../helpers/redis.ts'
+import { SentinelGroup, clusterOfOne } from '../../../harness/servers/redis-groups.ts'
+import { freePort } from '../../../harness/servers/free-port.ts'
+import { RedisServer } from '../../../harness/servers/redis.ts'
 
 const directory = mkdtempSync(join(tmpdir(), 'holdfast-ways-'))
 const file = (name: string): string => join(directory, name)

@@ -3,10 +3,15 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir, userInfo } from 'node:os'
 import { join } from 'node:path'
 import pg from 'pg'
-import { DatabaseServer, MONGODB, MARIADB, SYNCED_POSTGRES } from '../../helpers/database.ts'
-import { startMariadb } from '../../helpers/mariadb.ts'
-import { Etcd } from '../../helpers/etcd.ts'
-import { RedisServer } from '../../helpers/redis.ts'
+import {
+  DatabaseServer,
+  MONGODB,
+  MARIADB,
+  SYNCED_POSTGRES,
+} from '../../../harness/servers/database.ts'
+import { startMariadb } from '../../../harness/servers/mariadb.ts'
+import { Etcd } from '../../../harness/servers/etcd.ts'
+import { RedisServer } from '../../../harness/servers/redis.ts'
 
 /** A running server, or a temporary file store. */
 export interface BackendServer {

@@ -29,13 +29,13 @@ import {
   MONGODB,
   POSTGRES,
   SYNCED_POSTGRES,
-} from '../../helpers/database.ts'
+} from '../../../harness/servers/database.ts'
 import { LONG, TIMES } from '../../helpers/effort.ts'
-import { Etcd } from '../../helpers/etcd.ts'
+import { Etcd } from '../../../harness/servers/etcd.ts'
 import { forTest } from '../../helpers/for-test.ts'
 import { DAILY } from '../../helpers/jobs.ts'
-import { startMariadb } from '../../helpers/mariadb.ts'
-import { RedisServer } from '../../helpers/redis.ts'
+import { startMariadb } from '../../../harness/servers/mariadb.ts'
+import { RedisServer } from '../../../harness/servers/redis.ts'
 import type { Worker } from '../../helpers/workers.ts'
 import { startWorker, temporaryDirectory } from '../../helpers/workers.ts'
 import { AFTER_NEXT, NEXT } from './next.ts'

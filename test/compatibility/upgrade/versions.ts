@@ -58,7 +58,7 @@ export function planted(name: string, patches: readonly Patch[]): string {
 function newFolder(): string {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-version-'))
   afterAll(() => rmSync(folder, { recursive: true }))
-  for (const file of ['package.json', 'test/helpers/worker.ts', 'verify/torture/serve.ts'])
+  for (const file of ['package.json', 'test/helpers/worker.ts', 'harness/processes/serve.ts'])
     cpSync(join(root, file), join(folder, file))
   symlinkSync(join(root, 'node_modules'), join(folder, 'node_modules'))
   mkdirSync(join(folder, 'dist'))

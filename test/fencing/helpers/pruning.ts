@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import type { SqlDialect, SqlQuery, SqlRows } from '../../../src/fencing/index.ts'
 import { sqlGuard } from '../../../src/fencing/index.ts'
-import { sectionOf } from '../../docs/pages.ts'
+import { sectionOf } from '../../../tools/docs/pages.ts'
 
 export function readPruneStatement(dialect: SqlDialect): string {
   const section = sectionOf('docs/fencing-tokens.md', 'Pruning the table of fencing tokens')

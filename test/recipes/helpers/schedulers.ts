@@ -1,6 +1,6 @@
 /** The documented nightly job recipe, in one variant per scheduler. */
 import { expect } from 'vitest'
-import { blocksOf, textOf } from '../../docs/pages.ts'
+import { blocksOf, textOf } from '../../../tools/docs/pages.ts'
 
 const RECIPES = 'docs/recipes.md'
 const croner = blocksOf(RECIPES).find(({ code }) => code.includes("from 'croner'"))!.code

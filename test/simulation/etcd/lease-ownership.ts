@@ -7,7 +7,7 @@
  *   violation of the first rule can then only delay a lock.
  */
 import type { Message } from '../../../src/backends/etcd/rpc.ts'
-import type { Violation } from '../../../verify/history.ts'
+import type { Violation } from '../../../harness/history/history.ts'
 import type { Keys } from './keys.ts'
 
 export class LeaseOwnershipChecker {

@@ -1,6 +1,6 @@
 /** Finds the leader of an etcd cluster. */
 import { EtcdClient } from '../../src/backends/etcd/index.ts'
-import { eventually } from '../../verify/torture/clock.ts'
+import { eventually } from '../clocks/host-clock.ts'
 import type { Etcd } from './etcd.ts'
 
 /** The index of the leader. Waits until there is one. */

@@ -1,6 +1,6 @@
 /** The clock of multi-process histories: the host's monotonic clock, which all processes share. */
 import { realRuntime } from '../../src/runtime/runtime.ts'
-import type { Event } from '../history.ts'
+import type { Event } from '../history/history.ts'
 
 /** Milliseconds, with a fraction. */
 export function machineNow(): number {

@@ -1,7 +1,7 @@
 /** Groups of Redis servers: a primary with replicas, alone or under sentinels, and a cluster. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Redis } from 'ioredis'
-import { Proxy } from '../../verify/torture/wire.ts'
+import { Proxy } from '../proxies/tcp-proxy.ts'
 import type { ServerSetting } from './redis.ts'
 import { RedisServer } from './redis.ts'
 

@@ -21,7 +21,7 @@ import type { RowDataPacket } from 'mysql2/promise'
 import { createConnection } from 'mysql2/promise'
 import { findServer } from '../../tools/servers.mjs'
 import { certify } from './certificates.ts'
-import type { Dial } from './clocks.ts'
+import type { Dial } from '../clocks/fake-clock.ts'
 import { freePort } from './free-port.ts'
 import { endsWithUs } from './server-cleanup.ts'
 

@@ -1,5 +1,5 @@
 /** Renews and releases detached leases by their tokens, and records the calls in a history. */
-import type { Locks } from '../src/locks.ts'
+import type { Locks } from '../../src/locks.ts'
 import type { Note, TokenCall } from './history.ts'
 
 /** What the acquirer of a detached lease passes to another process. */

@@ -6,8 +6,8 @@ import type { ChildProcess } from 'node:child_process'
 import { spawn } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { createInterface } from 'node:readline'
-import type { Event } from '../history.ts'
-import { machineNow, until } from './clock.ts'
+import type { Event } from '../history/history.ts'
+import { machineNow, until } from '../clocks/host-clock.ts'
 import type { Answer } from './serve.ts'
 
 export interface Launch {

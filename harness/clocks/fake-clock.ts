@@ -10,7 +10,7 @@ import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { machineNow } from '../../verify/torture/clock.ts'
+import { machineNow } from './host-clock.ts'
 
 export class Dial {
   /** The environment variables for the process whose clocks this dial controls. */
