@@ -10,7 +10,7 @@ import {
   checkOptionalString,
   parseFiniteDuration,
 } from './util/validate.ts'
-import { checkTtl } from './core/options.ts'
+import { checkTtl } from './core/request/options.ts'
 import type { ClientLimits } from './core/client.ts'
 import { createClient } from './core/client.ts'
 import { watchReleaseRequests } from './admin/request-release.ts'

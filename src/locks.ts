@@ -1,14 +1,14 @@
 /** The client that `connect` returns, with a method for each primitive. */
 import type { Diagnostic, QueueSnapshot } from './contract.ts'
 import { requestRelease } from './admin/request-release.ts'
-import { getEnclosingLocksOfClient } from './primitives/lock-context.ts'
+import { getEnclosingLocksOfClient } from './core/lock-context.ts'
 import type { Duration } from './util/duration.ts'
 import type { Log } from './util/log.ts'
 import { forceRelease, listForceReleases } from './admin/force-release.ts'
 import type { Health, HealthOptions } from './admin/health-checker.ts'
 import { HealthChecker } from './admin/health-checker.ts'
-import type { BaseLease, Lease } from './core/lease.ts'
-import type { Participant } from './core/owner-info.ts'
+import type { BaseLease, Lease } from './core/lease/lease.ts'
+import type { Participant } from './core/request/owner-info.ts'
 import {
   MAX_LISTED_WAITERS,
   countWaiters,
@@ -16,8 +16,8 @@ import {
   inspectQueue,
   listQueues,
 } from './admin/inspect.ts'
-import type { AcquireOptions, QueueKind } from './core/options.ts'
-import { QUEUE_KINDS, formatQueueName } from './core/options.ts'
+import type { AcquireOptions, QueueKind } from './core/request/options.ts'
+import { QUEUE_KINDS, formatQueueName } from './core/request/options.ts'
 import {
   checkOptionNames,
   checkName,
@@ -25,7 +25,7 @@ import {
   parsePositiveDuration,
 } from './util/validate.ts'
 import type { Client } from './core/client.ts'
-import type { OwnerInfo } from './core/owner-info.ts'
+import type { OwnerInfo } from './core/request/owner-info.ts'
 import type { DetachedLease, DetachedOptions } from './primitives/detached-lease.ts'
 import {
   acquireDetached,

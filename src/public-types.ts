@@ -2,11 +2,17 @@
 export type { Health, HealthOptions } from './admin/health-checker.ts'
 export type { ConnectOptions } from './config.ts'
 export type { Diagnostic } from './contract.ts'
-export type { HoldfastEvents, LeaseEventFields, LockEventFields } from './core/events.ts'
-export type { LeaseState, ReleaseOutcome } from './core/held-lock.ts'
-export type { BaseLease, Lease } from './core/lease.ts'
-export type { AcquireOptions, LeaseOptions, Mode, QueueKind, WaitOptions } from './core/options.ts'
-export type { OwnerInfo, ParentLock, Participant } from './core/owner-info.ts'
+export type { HoldfastEvents, LeaseEventFields, LockEventFields } from './core/lease/events.ts'
+export type { LeaseState, ReleaseOutcome } from './core/lease/held-lock.ts'
+export type { BaseLease, Lease } from './core/lease/lease.ts'
+export type {
+  AcquireOptions,
+  LeaseOptions,
+  Mode,
+  QueueKind,
+  WaitOptions,
+} from './core/request/options.ts'
+export type { OwnerInfo, ParentLock, Participant } from './core/request/owner-info.ts'
 export type { ForceRelease, LockStatus, QueueOptions, RequestReleaseOptions } from './locks.ts'
 export type { CampaignOptions, Candidate } from './primitives/candidate.ts'
 export type { DetachedLease, DetachedOptions } from './primitives/detached-lease.ts'

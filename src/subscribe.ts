@@ -1,7 +1,7 @@
 /** Typed access to the events that holdfast publishes on `node:diagnostics_channel`. */
 import { channel } from 'node:diagnostics_channel'
-import type { HoldfastEvents } from './core/events.ts'
-import { channels } from './core/events.ts'
+import type { HoldfastEvents } from './core/lease/events.ts'
+import { channels } from './core/lease/events.ts'
 import { ArgumentTypeError } from './errors.ts'
 import type { JobEvent } from './primitives/job.ts'
 import { describeValue } from './util/format.ts'

@@ -20,9 +20,13 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^(?:errors$|util\/)/, 'contract|errors|util/.*'],
   [/^backends\/(?:engine|shared)\//, BASE],
   [/^runtime\//, 'util/heap'],
-  [/^core\//, BASE],
+  [/^core\/(?:request|transport)\//, BASE],
+  [/^core\/lease\//, `${BASE}|core/(?:request|transport)/.*`],
+  [/^core\/(?:shutdown|signal-handler)$/, `${BASE}|core/lease/.*`],
+  [/^core\/wait\//, `${BASE}|core/(?:request|transport|lease)/.*|core/shutdown`],
+  [/^core\//, `${BASE}|core/.*`],
   [/^admin\//, `${BASE}|core/.*`],
-  [/^observability\//, `${BASE}|core/.*|admin/inspect|primitives/lock-context`],
+  [/^observability\//, `${BASE}|core/.*|admin/inspect`],
   [/^primitives\//, `${BASE}|${FEATURES}`],
   [/^backends\/(?:mysql\/|mongodb\/|file\/network-fs)/, `${BASE}|backends/(?:shared|cas)/.*`],
   [/^backends\//, `${BASE}|${ENGINE}|${SHARED}`],
@@ -59,7 +63,7 @@ function mayImport(file: string, target: string): boolean {
   if (target.startsWith('node:')) return !WITHOUT_NODE.test(file)
   if (!target.startsWith('.')) return PACKAGES[file]?.split('|').includes(target) ?? false
   const path = resolveImport(file, target)
-  const [own] = /^(?:backends\/)?\w+\//.exec(file) ?? []
+  const [own] = /^(?:backends\/|core\/|(?!core\/))\w+\//.exec(file) ?? []
   const [, imports] = RULES.find(([files]) => files.test(file))!
   return (own !== undefined && path.startsWith(own)) || new RegExp(`^(?:${imports})$`).test(path)
 }
@@ -107,11 +111,15 @@ test('every import in src/ keeps the rules of its folder', () => {
 })
 
 test.each([
-  ['core/lease', '../primitives/mutex.ts'],
+  ['core/lease/lease', '../../primitives/mutex.ts'],
+  ['core/lease/lease', '../wait/acquire.ts'],
+  ['core/transport/dispatcher', '../lease/releaser.ts'],
+  ['core/shutdown', './wait/acquire.ts'],
+  ['observability/deadlock-detector', '../primitives/mutex.ts'],
   ['backends/file/index', '../memory/index.ts'],
   ['fencing/redis', '../backends/redis/notifications.ts'],
   ['backends/engine/lock-table', 'node:path'],
-  ['core/lease', 'ioredis'],
+  ['core/lease/lease', 'ioredis'],
 ])('%s may not import %s', (file, target) => {
   expect(mayImport(file, target)).toBe(false)
 })

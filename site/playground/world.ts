@@ -5,7 +5,7 @@
  */
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { createClient } from '../../src/core/client.ts'
-import { decodeOwnerInfo } from '../../src/core/owner-info.ts'
+import { decodeOwnerInfo } from '../../src/core/request/owner-info.ts'
 import { Locks } from '../../src/locks.ts'
 import { Log } from '../../src/util/log.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'

@@ -4,8 +4,8 @@
  */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { checkFunction, checkOptionNames } from '../util/validate.ts'
-import type { HoldfastEvents, LockEventFields } from '../core/events.ts'
-import { acquireTracingChannel } from '../core/events.ts'
+import type { HoldfastEvents, LockEventFields } from '../core/lease/events.ts'
+import { acquireTracingChannel } from '../core/lease/events.ts'
 import type { JobEvent } from '../primitives/job.ts'
 
 /** Metric labels. The metrics of jobs have only `job_name`, and all others `group` and `kind`. */

@@ -13,8 +13,8 @@ import type {
   Tracer,
 } from '@opentelemetry/api'
 import { context, isSpanContextValid, metrics, SpanStatusCode, trace } from '@opentelemetry/api'
-import type { Blocker, LockTrace, TracedCall } from '../core/lock-trace.ts'
-import { traceChannel } from '../core/lock-trace.ts'
+import type { Blocker, LockTrace, TracedCall } from '../core/request/lock-trace.ts'
+import { traceChannel } from '../core/request/lock-trace.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import { describeValue } from '../util/format.ts'
 import { checkOptionNames } from '../util/validate.ts'

@@ -6,8 +6,8 @@
 import { MAX_CAPACITY } from '../contract.ts'
 import { inspectQueue } from './inspect.ts'
 import type { Client } from '../core/client.ts'
-import type { OwnerInfo } from '../core/owner-info.ts'
-import { decodeOwnerInfo } from '../core/owner-info.ts'
+import type { OwnerInfo } from '../core/request/owner-info.ts'
+import { decodeOwnerInfo } from '../core/request/owner-info.ts'
 
 const AUDIT_QUEUE = 'force-release:'
 const AUDIT_RETENTION_MS = 60_000

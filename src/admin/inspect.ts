@@ -4,8 +4,8 @@ import { ClosedError } from '../errors.ts'
 import { withToJson } from '../util/json.ts'
 import type { Client } from '../core/client.ts'
 import { isPermanentError } from '../util/backoff.ts'
-import type { Participant } from '../core/owner-info.ts'
-import { decodeOwnerInfo, sanitizeDurationMs } from '../core/owner-info.ts'
+import type { Participant } from '../core/request/owner-info.ts'
+import { decodeOwnerInfo, sanitizeDurationMs } from '../core/request/owner-info.ts'
 
 const POLL_INTERVAL_MS = 1000
 

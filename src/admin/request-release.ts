@@ -9,10 +9,10 @@ import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import { MAX_CAPACITY } from '../contract.ts'
 import { inspectQueue, pollQueueSnapshots } from './inspect.ts'
 import type { Client } from '../core/client.ts'
-import type { Call } from '../core/dispatcher.ts'
-import type { LeaseHandle } from '../core/lease.ts'
+import type { Call } from '../core/transport/dispatcher.ts'
+import type { LeaseHandle } from '../core/lease/lease.ts'
 import { ClosedError } from '../errors.ts'
-import { decodeOwnerInfo, formatOwner, isDetachedOwner } from '../core/owner-info.ts'
+import { decodeOwnerInfo, formatOwner, isDetachedOwner } from '../core/request/owner-info.ts'
 
 const HOLDER_POLL_INTERVAL_MS = 1000
 

@@ -2,7 +2,7 @@
 import { isatty } from 'node:tty'
 import { formatUrl } from '../backends/shared/format-url.ts'
 import { OPEN_TRANSACTION_RECHECK_MS } from '../contract.ts'
-import type { Participant } from '../core/owner-info.ts'
+import type { Participant } from '../core/request/owner-info.ts'
 import { formatOrdinal, formatElapsed } from '../util/format.ts'
 import {
   isDetachedOwner,
@@ -10,7 +10,7 @@ import {
   formatReleaseCommand,
   describeOverdueHolder,
   formatOwner,
-} from '../core/owner-info.ts'
+} from '../core/request/owner-info.ts'
 import type { LockStatus } from '../locks.ts'
 import { formatColumns } from './terminal.ts'
 import { getUrlOption } from './output.ts'

@@ -1,6 +1,6 @@
 /** Prints `holdfast:slow-acquire` events, with force-release hints for unresponsive holders. */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
-import type { HoldfastEvents } from '../core/events.ts'
+import type { HoldfastEvents } from '../core/lease/events.ts'
 import { formatForceReleaseHints } from './format-lock.ts'
 import { endProgressLine, isInteractive, logInfo, updateProgressLine } from './output.ts'
 import { hasTokenOf } from './token.ts'

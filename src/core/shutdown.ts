@@ -7,8 +7,8 @@ import type { Timing } from '../runtime/timing.ts'
 import { formatDuration } from '../util/format.ts'
 import { LinkedList } from '../util/linked-list.ts'
 import type { Log } from '../util/log.ts'
-import type { LeaseHandle } from './lease.ts'
-import type { Releaser } from './releaser.ts'
+import type { LeaseHandle } from './lease/lease.ts'
+import type { Releaser } from './lease/releaser.ts'
 
 /** After this many calls on a closed client, the next rejection waits for an event loop iteration. */
 const REJECTIONS_PER_TICK = 16

@@ -6,7 +6,7 @@
  * relying on any clock.
  */
 import { toCreateRevision } from '../backends/etcd/key-space.ts'
-import type { LeaseHandle, Lease } from '../core/lease.ts'
+import type { LeaseHandle, Lease } from '../core/lease/lease.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import { describeValue } from '../util/format.ts'
 

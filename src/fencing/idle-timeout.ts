@@ -3,7 +3,7 @@
  * next holder needs, so a process that is paused before its commit would block that holder for the
  * whole pause. With the timeout, the server rolls the transaction back and closes its connection.
  */
-import type { LeaseHandle } from '../core/lease.ts'
+import type { LeaseHandle } from '../core/lease/lease.ts'
 import type { Duration } from '../util/duration.ts'
 import { checkOptionNames, parsePositiveDuration } from '../util/validate.ts'
 import type { Holder } from './token-rule.ts'

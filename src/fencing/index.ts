@@ -6,7 +6,7 @@
  * @module holdfast/fencing
  */
 export type { IoRedisLike, NodeRedisLike, RedisLike } from '../backends/redis/connection.ts'
-export type { Mode } from '../core/options.ts'
+export type { Mode } from '../core/request/options.ts'
 export { etcdCondition } from './etcd.ts'
 export type { EtcdCondition } from './etcd.ts'
 export type { PostgresFencingOptions } from './idle-timeout.ts'

@@ -7,7 +7,7 @@
  * if the lease has expired in the meantime. No clock is involved. The idle timeout only rolls a
  * transaction back, so it cannot break this rule.
  */
-import type { LeaseHandle, Lease } from '../core/lease.ts'
+import type { LeaseHandle, Lease } from '../core/lease/lease.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import { describeValue } from '../util/format.ts'
 import type { PostgresFencingOptions } from './idle-timeout.ts'

@@ -11,7 +11,7 @@
  *
  * `redis.ts` and `sql.ts` implement the rule in Lua and SQL. One test suite covers all guards.
  */
-import type { Mode } from '../core/options.ts'
+import type { Mode } from '../core/request/options.ts'
 import { checkName } from '../util/validate.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
 import { describeValue } from '../util/format.ts'

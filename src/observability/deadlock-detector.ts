@@ -6,15 +6,19 @@
  */
 import { readAncestorPids } from '../runtime/ancestors.ts'
 import { realRuntime } from '../runtime/runtime.ts'
-import { getEnclosingLocks } from '../primitives/lock-context.ts'
-import type { LeaseHandle } from '../core/lease.ts'
-import type { Participant } from '../core/owner-info.ts'
+import { getEnclosingLocks } from '../core/lock-context.ts'
+import type { LeaseHandle } from '../core/lease/lease.ts'
+import type { Participant } from '../core/request/owner-info.ts'
 import { inspectQueue } from '../admin/inspect.ts'
-import type { ResolvedOptions } from '../core/options.ts'
-import { QUEUE_KINDS } from '../core/options.ts'
+import type { ResolvedOptions } from '../core/request/options.ts'
+import { QUEUE_KINDS } from '../core/request/options.ts'
 import type { Client } from '../core/client.ts'
-import type { OwnerMetadata, ParentLock } from '../core/owner-info.ts'
-import { PARENT_PROCESS_LOCK, decodeOwnerInfo, isDetachedOwner } from '../core/owner-info.ts'
+import type { OwnerMetadata, ParentLock } from '../core/request/owner-info.ts'
+import {
+  PARENT_PROCESS_LOCK,
+  decodeOwnerInfo,
+  isDetachedOwner,
+} from '../core/request/owner-info.ts'
 
 /**
  * Bounds the deadlock search: the most locks that it visits, and waiters that it reads per lock.

@@ -5,20 +5,20 @@
 import type { TimerHandle } from '../runtime/timer-queue.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { findDeadlock } from './deadlock-detector.ts'
-import type { HoldfastEvents } from '../core/events.ts'
-import { channels, emit } from '../core/events.ts'
-import type { Participant } from '../core/owner-info.ts'
+import type { HoldfastEvents } from '../core/lease/events.ts'
+import { channels, emit } from '../core/lease/events.ts'
+import type { Participant } from '../core/request/owner-info.ts'
 import { countWaiters, toParticipant } from '../admin/inspect.ts'
 import type { Client } from '../core/client.ts'
 import { stripControlChars, formatOrdinal, formatElapsed } from '../util/format.ts'
-import type { Acquisition } from '../core/acquisition.ts'
+import type { Acquisition } from '../core/wait/acquisition.ts'
 import {
   PARENT_PROCESS_LOCK,
   formatExpiryHint,
   isDetachedOwner,
   isForeignOwner,
   describeOverdueHolder,
-} from '../core/owner-info.ts'
+} from '../core/request/owner-info.ts'
 
 type WaitReport = Omit<HoldfastEvents['holdfast:slow-acquire'], 'lockName' | 'kind' | 'waitedMs'>
 

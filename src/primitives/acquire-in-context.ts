@@ -5,15 +5,15 @@
  */
 import { LockHeldError, WaitTimeoutError } from '../errors.ts'
 import { describeSelfDeadlock } from '../observability/deadlock-detector.ts'
-import type { LockFrame } from './lock-context.ts'
-import { getEnclosingLocks } from './lock-context.ts'
-import { acquireTracingChannel } from '../core/events.ts'
-import type { LeaseHandle, InternalLease } from '../core/lease.ts'
-import type { ResolvedOptions } from '../core/options.ts'
+import type { LockFrame } from '../core/lock-context.ts'
+import { getEnclosingLocks } from '../core/lock-context.ts'
+import { acquireTracingChannel } from '../core/lease/events.ts'
+import type { LeaseHandle, InternalLease } from '../core/lease/lease.ts'
+import type { ResolvedOptions } from '../core/request/options.ts'
 import type { Client } from '../core/client.ts'
-import type { Caller } from '../core/acquisition.ts'
-import type { OwnerInfo } from '../core/owner-info.ts'
-import { traceChannel } from '../core/lock-trace.ts'
+import type { Caller } from '../core/wait/acquisition.ts'
+import type { OwnerInfo } from '../core/request/owner-info.ts'
+import { traceChannel } from '../core/request/lock-trace.ts'
 import { traceAcquisition } from './trace-acquisition.ts'
 
 /**

@@ -1,13 +1,13 @@
 /** Campaigns in the background, and reports terms through callbacks, as client-go's `leaderelection`. */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import type { Client } from '../core/client.ts'
-import type { Lease, LeaseHandle } from '../core/lease.ts'
-import type { LeaseOptions } from '../core/options.ts'
+import type { Lease, LeaseHandle } from '../core/lease/lease.ts'
+import type { LeaseOptions } from '../core/request/options.ts'
 import type { ClosedError, LeaseLostError, TermEndedError } from '../errors.ts'
 import { onAbort } from '../util/abort.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import type { Leader } from './leader.ts'
-import { runInLockContext } from './lock-context.ts'
+import { runInLockContext } from '../core/lock-context.ts'
 import { isCausedByAbort } from './lockable.ts'
 
 /**

@@ -6,9 +6,9 @@
  * still clean up during a graceful shutdown.
  */
 import type { RequestRef } from '../contract.ts'
-import type { WaitOptions } from '../core/options.ts'
-import { EXCLUSIVE_LOCK_TYPE, formatQueueName, resolveOptions } from '../core/options.ts'
-import { deriveOwnerToken } from '../core/owner-token.ts'
+import type { WaitOptions } from '../core/request/options.ts'
+import { EXCLUSIVE_LOCK_TYPE, formatQueueName, resolveOptions } from '../core/request/options.ts'
+import { deriveOwnerToken } from '../core/request/owner-token.ts'
 import { ArgumentRangeError, ArgumentTypeError, LeaseLostError } from '../errors.ts'
 import type { Duration } from '../util/duration.ts'
 import { describeValue } from '../util/format.ts'

@@ -17,11 +17,11 @@ import { inspectQueue, listQueues, toParticipant } from '../admin/inspect.ts'
 import type { LockRequest, QueueSnapshot, RequestRef } from '../contract.ts'
 import { MAX_CAPACITY } from '../contract.ts'
 import type { Client } from '../core/client.ts'
-import type { Lease, LeaseHandle } from '../core/lease.ts'
-import type { LeaseOptions, ResolvedOptions } from '../core/options.ts'
-import { EXCLUSIVE_LOCK_TYPE, formatQueueName, resolveOptions } from '../core/options.ts'
-import type { OwnerInfo, Participant } from '../core/owner-info.ts'
-import { decodeOwnerInfo } from '../core/owner-info.ts'
+import type { Lease, LeaseHandle } from '../core/lease/lease.ts'
+import type { LeaseOptions, ResolvedOptions } from '../core/request/options.ts'
+import { EXCLUSIVE_LOCK_TYPE, formatQueueName, resolveOptions } from '../core/request/options.ts'
+import type { OwnerInfo, Participant } from '../core/request/owner-info.ts'
+import { decodeOwnerInfo } from '../core/request/owner-info.ts'
 import {
   ClockSkewError,
   ClosedError,

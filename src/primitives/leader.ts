@@ -3,8 +3,8 @@ import type { PollOptions } from '../admin/inspect.ts'
 import { inspectQueue, pollQueueSnapshots } from '../admin/inspect.ts'
 import type { QueueSnapshot } from '../contract.ts'
 import type { Client } from '../core/client.ts'
-import type { OwnerInfo } from '../core/owner-info.ts'
-import { decodeOwnerInfo } from '../core/owner-info.ts'
+import type { OwnerInfo } from '../core/request/owner-info.ts'
+import { decodeOwnerInfo } from '../core/request/owner-info.ts'
 import { withToJson } from '../util/json.ts'
 
 /** The leader of an election, as seen by an observer. */

@@ -1,8 +1,8 @@
 /** Implements `run`, `acquire` and `tryAcquire` for all primitives. */
-import { runInLockContext } from './lock-context.ts'
+import { runInLockContext } from '../core/lock-context.ts'
 import { ArgumentTypeError, LeaseLostError, LockHeldError } from '../errors.ts'
-import type { BaseLease, InternalLease, Lease } from '../core/lease.ts'
-import type { AcquireOptions, OptionDefaults } from '../core/options.ts'
+import type { BaseLease, InternalLease, Lease } from '../core/lease/lease.ts'
+import type { AcquireOptions, OptionDefaults } from '../core/request/options.ts'
 import { checkFunction, checkOptionsObject } from '../util/validate.ts'
 import type { Client } from '../core/client.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'

@@ -14,10 +14,10 @@
  *
  * An inspection is only a hint: every grant and every `LOCK_HELD` is the result of an `acquire`.
  */
-import { emitAcquireFailed } from '../core/acquire.ts'
+import { emitAcquireFailed } from '../core/wait/acquire.ts'
 import type { Client } from '../core/client.ts'
-import type { LeaseHandle } from '../core/lease.ts'
-import type { ResolvedOptions } from '../core/options.ts'
+import type { LeaseHandle } from '../core/lease/lease.ts'
+import type { ResolvedOptions } from '../core/request/options.ts'
 import { ForceReleasedError, LockHeldError, UnavailableError, WaitTimeoutError } from '../errors.ts'
 import type { TimerHandle } from '../runtime/timer-queue.ts'
 import { onAbort } from '../util/abort.ts'

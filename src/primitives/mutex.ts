@@ -1,7 +1,7 @@
 /** Mutexes and read-write locks. */
-import type { LeaseHandle } from '../core/lease.ts'
-import type { AcquireOptions, LockType } from '../core/options.ts'
-import { EXCLUSIVE_LOCK_TYPE, SHARED_LOCK_TYPE, resolveOptions } from '../core/options.ts'
+import type { LeaseHandle } from '../core/lease/lease.ts'
+import type { AcquireOptions, LockType } from '../core/request/options.ts'
+import { EXCLUSIVE_LOCK_TYPE, SHARED_LOCK_TYPE, resolveOptions } from '../core/request/options.ts'
 import type { LockClientDependencies, Lockable } from './lockable.ts'
 import { createLockable } from './lockable.ts'
 import { acquireWithEnclosingLocks } from './acquire-in-context.ts'

@@ -1,7 +1,7 @@
 /** Counting semaphores: each holder takes one or more of a fixed number of permits. */
-import type { LeaseHandle } from '../core/lease.ts'
-import type { AcquireOptions, LockType } from '../core/options.ts'
-import { ACQUIRE_OPTION_NAMES, resolveOptions } from '../core/options.ts'
+import type { LeaseHandle } from '../core/lease/lease.ts'
+import type { AcquireOptions, LockType } from '../core/request/options.ts'
+import { ACQUIRE_OPTION_NAMES, resolveOptions } from '../core/request/options.ts'
 import { checkName, parsePermitCount } from '../util/validate.ts'
 import type { Lockable, LockClientDependencies } from './lockable.ts'
 import { createLockable } from './lockable.ts'

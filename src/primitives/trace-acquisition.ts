@@ -1,9 +1,9 @@
 /** Reports one call, on one or several names, to a tracer. Only runs if a tracer has subscribed. */
-import { getFailureCode } from '../core/acquire.ts'
-import type { InternalLease } from '../core/lease.ts'
-import type { LockTrace, TracedCall } from '../core/lock-trace.ts'
-import { traceChannel } from '../core/lock-trace.ts'
-import type { ResolvedOptions } from '../core/options.ts'
+import { getFailureCode } from '../core/wait/acquire.ts'
+import type { InternalLease } from '../core/lease/lease.ts'
+import type { LockTrace, TracedCall } from '../core/request/lock-trace.ts'
+import { traceChannel } from '../core/request/lock-trace.ts'
+import type { ResolvedOptions } from '../core/request/options.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 import type { Log } from '../util/log.ts'
 

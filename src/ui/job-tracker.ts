@@ -2,7 +2,7 @@
  * Tracks jobs for the dashboard. Runs are taken from the locks that the poller has read. Last
  * successes need their own listing, which is repeated rarely, because they rarely change.
  */
-import { formatOwner } from '../core/owner-info.ts'
+import { formatOwner } from '../core/request/owner-info.ts'
 import type { Locks } from '../locks.ts'
 import type { JobSuccess } from '../primitives/job.ts'
 import type { Runtime } from '../runtime/runtime.ts'

@@ -1,5 +1,5 @@
 /** Converts a lock's status into the form that the page displays. */
-import type { Participant } from '../core/owner-info.ts'
+import type { Participant } from '../core/request/owner-info.ts'
 import { escapeControlChars } from '../util/format.ts'
 import {
   toSafeString,
@@ -9,7 +9,7 @@ import {
   explainMissedRenewal,
   getSinceRenewalMsIfOverdue,
   formatOwner,
-} from '../core/owner-info.ts'
+} from '../core/request/owner-info.ts'
 import type { LockStatus } from '../locks.ts'
 import { findJobRun } from '../primitives/job.ts'
 import type { WatchedLock, PageParticipant, LockDisplayState } from './api-types.ts'

@@ -5,9 +5,9 @@
  * the delay is 20 times the read time, up to 5 s. With no page open, nothing is polled unless
  * `history` is set.
  */
-import type { QueueKind } from '../core/options.ts'
+import type { QueueKind } from '../core/request/options.ts'
 import { formatCount, formatDuration, formatElapsed } from '../util/format.ts'
-import { formatOwner } from '../core/owner-info.ts'
+import { formatOwner } from '../core/request/owner-info.ts'
 import type { ForceRelease, LockStatus, Locks } from '../locks.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import type { Runtime } from '../runtime/runtime.ts'

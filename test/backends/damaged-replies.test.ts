@@ -35,7 +35,7 @@ import type { RedisConnectionFactory } from '../../src/backends/redis/connection
 import { RedisBackend } from '../../src/backends/redis/index.ts'
 import { SentinelClient } from '../../src/backends/redis/sentinel.ts'
 import type { Backend, Command } from '../../src/contract.ts'
-import { decodeOwnerInfo, describeOverdueHolder } from '../../src/core/owner-info.ts'
+import { decodeOwnerInfo, describeOverdueHolder } from '../../src/core/request/owner-info.ts'
 import type { Runtime } from '../../src/runtime/runtime.ts'
 import { sleepFor } from '../../src/runtime/runtime.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'

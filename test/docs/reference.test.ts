@@ -1,6 +1,6 @@
 import { existsSync, globSync, readFileSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
-import { channels } from '../../src/core/events.ts'
+import { channels } from '../../src/core/lease/events.ts'
 import { connect } from '../../src/index.ts'
 import {
   anchorOf,

@@ -90,7 +90,7 @@ function duplicateAcquire(random: Random, plan: Plan, process: ProcessPlan): Fau
 }
 
 const requests = 'backends/etcd/requests.ts'
-const attempt = 'core/acquire-attempt.ts'
+const attempt = 'core/wait/acquire-attempt.ts'
 const primitive = 'primitives/detached-lease.ts'
 
 export const detachedMutants: readonly Mutant[] = [
@@ -131,7 +131,7 @@ export const detachedMutants: readonly Mutant[] = [
     mistake: 'a release by token returns true although the lease had ended',
     patches: [
       {
-        file: 'core/releaser.ts',
+        file: 'core/lease/releaser.ts',
         find: 'Infinity)\n      return existed',
         replace: 'Infinity)\n      return true',
       },

@@ -1,9 +1,9 @@
 /** Mutants of the client's flow control. Only plans with load can detect them: see load.ts. */
 import type { Mutant } from './mutant.ts'
 
-const BARRIER = 'core/release-barrier.ts'
-const DISPATCHER = 'core/dispatcher.ts'
-const LOCAL_QUEUE = 'core/local-queue.ts'
+const BARRIER = 'core/transport/release-barrier.ts'
+const DISPATCHER = 'core/transport/dispatcher.ts'
+const LOCAL_QUEUE = 'core/wait/local-queue.ts'
 
 export const flowControlMutants: readonly Mutant[] = [
   {

@@ -4,7 +4,7 @@
  */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { subscribe } from 'node:diagnostics_channel'
-import type { Lease } from '../../src/core/lease.ts'
+import type { Lease } from '../../src/core/lease/lease.ts'
 import type { JobContext, JobEvent } from '../../src/primitives/job.ts'
 import type { Violation } from '../../harness/history/history.ts'
 import { registerPlanOf } from './cas/plan.ts'

@@ -2,8 +2,8 @@
  * One simulated process: a real client on simulated connections, and user code that runs its tasks.
  * All lease events are recorded.
  */
-import type { InternalLease, Lease } from '../../src/core/lease.ts'
-import type { AcquireOptions } from '../../src/core/options.ts'
+import type { InternalLease, Lease } from '../../src/core/lease/lease.ts'
+import type { AcquireOptions } from '../../src/core/request/options.ts'
 import type { Locks } from '../../src/locks.ts'
 import type { JobContext } from '../../src/primitives/job.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'

@@ -79,7 +79,7 @@ describe.concurrent('at the embedded store', () => {
     ],
     [
       'a client that releases a detached lease when it closes',
-      'src/core/acquire-attempt.ts',
+      'src/core/wait/acquire-attempt.ts',
       'if (!options.isDetached) lease.start()',
       'lease.start()',
       'acquirer-exits',

@@ -4,7 +4,7 @@
  */
 import { spawn } from 'node:child_process'
 import type { ConnectOptions } from '../../src/config.ts'
-import type { Lease } from '../../src/core/lease.ts'
+import type { Lease } from '../../src/core/lease/lease.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import { FileRecorder } from '../../harness/history/history.ts'
 import type { Handover } from '../../harness/history/token-calls.ts'

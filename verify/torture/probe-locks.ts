@@ -1,7 +1,7 @@
 /** A worker's side of `handover-probe.ts`. */
 import { subscribe } from 'node:diagnostics_channel'
-import type { HoldfastEvents } from '../../src/core/events.ts'
-import type { Lease } from '../../src/core/lease.ts'
+import type { HoldfastEvents } from '../../src/core/lease/events.ts'
+import type { Lease } from '../../src/core/lease/lease.ts'
 import type { Locking } from './workloads.ts'
 
 /** Long enough for the default poll interval, which a short TTL would reduce. */

@@ -5,7 +5,7 @@
  * remaining time, and a release is recorded before it is called.
  */
 import { subscribe } from 'node:diagnostics_channel'
-import type { HoldfastEvents } from '../../src/core/events.ts'
+import type { HoldfastEvents } from '../../src/core/lease/events.ts'
 import type { LeaseLostError } from '../../src/errors.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
 import type { DetachedLease } from '../../src/primitives/detached-lease.ts'

@@ -5,8 +5,8 @@
  * paused between the two. The fenced register must then reject the write. Occasionally a worker
  * reuses a fencing token long after its release, as if it had been paused all that time.
  */
-import type { AcquireOptions, WaitOptions } from '../../src/core/options.ts'
-import type { Lease } from '../../src/core/lease.ts'
+import type { AcquireOptions, WaitOptions } from '../../src/core/request/options.ts'
+import type { Lease } from '../../src/core/lease/lease.ts'
 import type { Locks } from '../../src/locks.ts'
 import type { JobContext } from '../../src/primitives/job.ts'
 import type { Visitor } from '../../harness/history/register.ts'

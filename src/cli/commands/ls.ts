@@ -1,12 +1,12 @@
 /** `holdfast ls [PREFIX]`: prints the locks that have holders or waiters, and the jobs. */
 import { styleText } from 'node:util'
 import { stripControlChars, formatElapsed } from '../../util/format.ts'
-import type { Participant } from '../../core/owner-info.ts'
+import type { Participant } from '../../core/request/owner-info.ts'
 import {
   isDetachedOwner,
   isForeignOwner,
   getSinceRenewalMsIfOverdue,
-} from '../../core/owner-info.ts'
+} from '../../core/request/owner-info.ts'
 import type { LockStatus, Locks } from '../../locks.ts'
 import type { JobStatus } from '../../primitives/job.ts'
 import { findJobRun } from '../../primitives/job.ts'

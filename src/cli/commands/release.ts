@@ -1,8 +1,8 @@
 /** `holdfast release NAME`: releases a lock by its token, by a request to its holder, or by force. */
-import type { QueueKind } from '../../core/options.ts'
-import { QUEUE_KINDS } from '../../core/options.ts'
-import type { Participant } from '../../core/owner-info.ts'
-import { isDetachedOwner, isForeignOwner } from '../../core/owner-info.ts'
+import type { QueueKind } from '../../core/request/options.ts'
+import { QUEUE_KINDS } from '../../core/request/options.ts'
+import type { Participant } from '../../core/request/owner-info.ts'
+import { isDetachedOwner, isForeignOwner } from '../../core/request/owner-info.ts'
 import type { LockStatus, Locks } from '../../locks.ts'
 import { inspectConsistently } from '../../locks.ts'
 import { stripControlChars, formatDuration } from '../../util/format.ts'

@@ -1,5 +1,5 @@
 /** `holdfast run NAME -- command…`: holds a lock while a command runs. */
-import type { Lease } from '../../core/lease.ts'
+import type { Lease } from '../../core/lease/lease.ts'
 import type { LockStatus } from '../../locks.ts'
 import { isLockBusyError } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'

@@ -6,7 +6,7 @@
  */
 import type { ChildProcess, SpawnOptions } from 'node:child_process'
 import { closeSync, openSync } from 'node:fs'
-import type { Lease } from '../../core/lease.ts'
+import type { Lease } from '../../core/lease/lease.ts'
 import { IS_WINDOWS } from '../../backends/shared/platform.ts'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
 import type { Period } from '../../util/calendar.ts'

@@ -49,7 +49,7 @@ const postgres = (own: string, older: readonly string[], writes: number): Patch[
 
 const field: readonly Patch[] = [
   {
-    file: 'core/acquire-attempt.ts',
+    file: 'core/wait/acquire-attempt.ts',
     find: "{ op: 'acquire', request: this.#request }",
     replace: "{ op: 'acquire', request: Object.assign(this.#request, { colour: 'red' }) }",
   },

@@ -2,10 +2,10 @@
 import { REGISTER } from '../library.ts'
 import type { Mutant } from '../mutant.ts'
 
-const attempt = 'core/acquire-attempt.ts'
-const heldLock = 'core/held-lock.ts'
-const renewer = 'core/lease-renewer.ts'
-const dispatcher = 'core/dispatcher.ts'
+const attempt = 'core/wait/acquire-attempt.ts'
+const heldLock = 'core/lease/held-lock.ts'
+const renewer = 'core/lease/lease-renewer.ts'
+const dispatcher = 'core/transport/dispatcher.ts'
 const table = 'backends/engine/lock-table.ts'
 
 export const memoryMutants: readonly Mutant[] = [
@@ -206,7 +206,7 @@ export const memoryMutants: readonly Mutant[] = [
     mistake: 'after data loss, a waiter is granted the lock before the previous holder has noticed',
     patches: [
       {
-        file: 'core/acquisition.ts',
+        file: 'core/wait/acquisition.ts',
         find: 'DATA_LOSS_GRACE_MS = 2000',
         replace: 'DATA_LOSS_GRACE_MS = 0',
       },

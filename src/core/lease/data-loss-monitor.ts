@@ -1,0 +1,118 @@
+/**
+ * Checks once a second that held locks still exist on the server. If an operator flushes the keys,
+ * drops the tables or removes the directory, another client can acquire a lock at once, and its
+ * holder would otherwise not notice until the next renewal.
+ */
+import type { RequestRef } from '../../contract.ts'
+import type { Timing } from '../../runtime/timing.ts'
+import type { HeapNode } from '../../util/heap.ts'
+import { Heap } from '../../util/heap.ts'
+import type { Call, Dispatcher } from '../transport/dispatcher.ts'
+
+const CHECK_INTERVAL_MS = 1000
+/**
+ * How many locks each check probes. One is enough to detect a total loss. The others detect a
+ * partial loss, such as one flushed shard, at a bounded cost.
+ */
+const PROBES_PER_CHECK = 10
+
+interface MonitoredLock {
+  readonly ref: Required<RequestRef>
+  /** When the last successful `acquire` or `renew` was sent, on the lease clock. */
+  readonly renewedAt: number
+}
+
+interface Entry {
+  readonly lock: MonitoredLock
+  /** `undefined` once the lock is no longer monitored. */
+  node: HeapNode<Entry> | undefined
+}
+
+export class DataLossMonitor {
+  readonly #dispatcher: Dispatcher
+  readonly #timing: Timing
+  readonly #onLockMissing: () => void
+  /**
+   * The locks by when they were last seen on the server. A lock that was seen after a data loss
+   * says nothing about older ones, so the least recently seen are probed. Keys are updated lazily,
+   * to keep renewals cheap.
+   */
+  readonly #locks = new Heap<Entry>()
+  #probes: Call[] = []
+  #isCheckScheduled = false
+  /** The probes of one check report a loss only once, because each report renews all locks. */
+  #hasReportedLoss = false
+
+  constructor(dispatcher: Dispatcher, timing: Timing, onLockMissing: () => void) {
+    this.#dispatcher = dispatcher
+    this.#timing = timing
+    this.#onLockMissing = onLockMissing
+  }
+
+  /** Returns a function that stops monitoring the lock. */
+  add(lock: MonitoredLock): () => void {
+    const entry: Entry = { lock, node: undefined }
+    this.#setSeenAt(entry, lock.renewedAt)
+    this.#scheduleCheck()
+    return () => {
+      this.#locks.remove(entry.node)
+      entry.node = undefined
+    }
+  }
+
+  #setSeenAt(entry: Entry, seenAt: number): void {
+    this.#locks.remove(entry.node)
+    entry.node = this.#locks.push(entry, seenAt)
+  }
+
+  #scheduleCheck(): void {
+    if (this.#isCheckScheduled) return
+    this.#isCheckScheduled = true
+    this.#timing.leaseTimers.scheduleAfter(CHECK_INTERVAL_MS, () => this.#check())
+  }
+
+  #check(): void {
+    this.#isCheckScheduled = false
+    if (this.#locks.size === 0) return
+    this.#scheduleCheck()
+    if (this.#probes.some(({ isQueued }) => isQueued)) return
+    const selected: HeapNode<Entry>[] = []
+    for (let node = this.#locks.first; node; node = this.#locks.first) {
+      if (selected.length === PROBES_PER_CHECK) break
+      this.#locks.remove(node)
+      const { renewedAt } = node.value.lock
+      if (renewedAt > node.key) this.#setSeenAt(node.value, renewedAt)
+      else selected.push(node)
+    }
+    for (const { value, key } of selected) this.#setSeenAt(value, key)
+    this.#hasReportedLoss = false
+    this.#probes = selected.map(({ value }) => this.#probe(value))
+  }
+
+  #reportLoss(): void {
+    if (this.#hasReportedLoss) return
+    this.#hasReportedLoss = true
+    this.#onLockMissing()
+  }
+
+  #probe(entry: Entry): Call {
+    const { name, fencingToken } = entry.lock.ref
+    // A failed probe is ignored, because the renewals report an outage to the holder.
+    const ignore = (): void => {}
+    return this.#dispatcher.submit(
+      { op: 'inspect', name, maxWaiters: 0 },
+      {
+        priority: 'urgent',
+        onResult: (snapshot, sentAt) => {
+          const { node } = entry
+          if (!node) return
+          if (!snapshot?.holders.some((holder) => holder.fencingToken === fencingToken))
+            return this.#reportLoss()
+          this.#setSeenAt(entry, Math.max(node.key, sentAt))
+        },
+        onError: ignore,
+        onTimeout: ignore,
+      },
+    )
+  }
+}

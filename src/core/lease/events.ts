@@ -1,0 +1,120 @@
+/**
+ * Publishes lock events on `node:diagnostics_channel`, where metrics and tracing subscribe. An
+ * event without subscribers is not even created.
+ */
+import type { Channel, TracingChannel } from 'node:diagnostics_channel'
+import { channel, tracingChannel } from 'node:diagnostics_channel'
+import type { LossReason } from '../../errors.ts'
+import type { AsyncContext } from '../../runtime/async-context.ts'
+import { withToJson } from '../../util/json.ts'
+import type { ReleaseOutcome } from './held-lock.ts'
+import type { Participant } from '../request/owner-info.ts'
+
+/** The fields of every event. */
+export interface LockEventFields {
+  /** The lock name, without the client's prefix. */
+  readonly lockName: string
+  /** The kind of primitive: `lock`, `semaphore` or `election`. */
+  readonly kind: string
+}
+
+/** The fields of every event about a granted lease. */
+export interface LeaseEventFields extends LockEventFields {
+  /** The fencing token of the lease. */
+  readonly fencingToken: bigint
+  /** Identifies the lease within this process, to correlate its events. */
+  readonly leaseId: number
+}
+
+/**
+ * The payload of each `node:diagnostics_channel` channel, by channel name.
+ *
+ * @example
+ * ```ts
+ * import type { HoldfastEvents } from 'holdfast'
+ * import { subscribe } from 'holdfast'
+ *
+ * function logLoss({ lockName, reason }: HoldfastEvents['holdfast:lost']): void {
+ *   console.error(`lost ${lockName}: ${reason}`)
+ * }
+ * subscribe('holdfast:lost', logLoss)
+ * ```
+ */
+export interface HoldfastEvents {
+  /**
+   * The caller was queued behind `ahead` others. `fencingToken` is `undefined` if it waits in this
+   * client's local queue, because the client already has 32 waiters for the name on the server.
+   */
+  'holdfast:queued': LockEventFields & {
+    readonly fencingToken: bigint | undefined
+    readonly ahead: number
+  }
+  /**
+   * A caller has waited 5 s for a lock. The event repeats up to once a minute. `message` names the
+   * holder or the outage, may span several lines, and can be shown to users as it is. If this
+   * channel has no subscriber, the first slow wait for each of up to 100 lock names is reported as
+   * the warning `HOLDFAST_SLOW_ACQUIRE` instead.
+   */
+  'holdfast:slow-acquire': LockEventFields & {
+    readonly waitedMs: number
+    readonly message: string
+    readonly holders: readonly Participant[]
+    /**
+     * The caller's position in the queue, out of `waiters`. This field and `waiters` are absent if
+     * the server is unavailable.
+     */
+    readonly position?: number
+    readonly waiters?: number
+  }
+  /** A waiter's command failed. The server has been unavailable for `unavailableMs`. */
+  'holdfast:unavailable': LockEventFields & {
+    readonly unavailableMs: number
+    readonly message: string
+  }
+  /** The lock was granted. No further events follow for a `detached` lease. */
+  'holdfast:acquire': LeaseEventFields & { readonly waitedMs: number; readonly detached?: true }
+  /** An acquisition failed. `code` is the error's code, or the name of the abort reason. */
+  'holdfast:acquire-failed': LockEventFields & { readonly waitedMs: number; readonly code: string }
+  /** A renewal succeeded. */
+  'holdfast:renew': LeaseEventFields & { readonly remainingMs: number }
+  /** A renewal failed. The lease is lost after `remainingMs`, unless a retry succeeds. */
+  'holdfast:suspended': LeaseEventFields & { readonly remainingMs: number; readonly error: unknown }
+  /** A lease ended before it was released. */
+  'holdfast:lost': LeaseEventFields & { readonly heldMs: number; readonly reason: LossReason }
+  /** A call of `release()` has completed. */
+  'holdfast:release': LeaseEventFields & {
+    readonly heldMs: number
+    readonly outcome: ReleaseOutcome
+  }
+}
+
+export const channels: { readonly [K in keyof HoldfastEvents]: Channel } = {
+  'holdfast:queued': channel('holdfast:queued'),
+  'holdfast:slow-acquire': channel('holdfast:slow-acquire'),
+  'holdfast:unavailable': channel('holdfast:unavailable'),
+  'holdfast:acquire': channel('holdfast:acquire'),
+  'holdfast:acquire-failed': channel('holdfast:acquire-failed'),
+  'holdfast:renew': channel('holdfast:renew'),
+  'holdfast:suspended': channel('holdfast:suspended'),
+  'holdfast:lost': channel('holdfast:lost'),
+  'holdfast:release': channel('holdfast:release'),
+}
+
+/**
+ * Publishes an event. `createPayload` is only called if the channel has subscribers.
+ *
+ * @param context - The async context of the call that the event concerns. Subscribers run in it.
+ */
+export function emit<K extends keyof HoldfastEvents>(
+  event: K,
+  context: AsyncContext,
+  createPayload: () => HoldfastEvents[K],
+): void {
+  const target = channels[event]
+  if (target.hasSubscribers)
+    context.runInAsyncScope(() => target.publish(withToJson(createPayload())))
+}
+
+/** Traces each acquisition, from the call until the grant or failure. */
+export const acquireTracingChannel: TracingChannel<object, LockEventFields> =
+  tracingChannel('holdfast:acquire')

@@ -1,0 +1,284 @@
+/**
+ * Schedules the renewals and deadlines of one client's holders and waiters, and routes backend
+ * events to them. All times are readings of the lease clock.
+ *
+ * Each request has at most one automatic renewal outstanding, so a slow server is not sent
+ * duplicates. The renewals of a few requests converge into one batch, and those of many are spread
+ * over time.
+ */
+import type { RenewResult, RequestRef } from '../../contract.ts'
+import { UnavailableError } from '../../errors.ts'
+import type { TimerHandle } from '../../runtime/timer-queue.ts'
+import type { Timing } from '../../runtime/timing.ts'
+import { withJitter } from '../../util/backoff.ts'
+import { formatDuration } from '../../util/format.ts'
+import type { HeapNode } from '../../util/heap.ts'
+import { Heap } from '../../util/heap.ts'
+import type { ListNode } from '../../util/linked-list.ts'
+import { LinkedList } from '../../util/linked-list.ts'
+import type { Log } from '../../util/log.ts'
+import type { Call, Dispatcher, Priority } from '../transport/dispatcher.ts'
+
+/** Renewals that are nearly due join a due one, until the batch has this size. */
+const TARGET_BATCH_SIZE = 64
+/** With more requests than this, the first renewal of each is moved forward by a random time. */
+const JITTER_THRESHOLD = 256
+const MIN_RETRY_DELAY_MS = 10
+/**
+ * The longest delay between failed renewals. If the server restarts without its data, holders thus
+ * notice before waiters queue again (`DATA_LOSS_GRACE_MS` in `acquisition.ts`).
+ */
+const MAX_RETRY_DELAY_MS = 1000
+/** A holder is warned when its renewal has used this share of the remaining time without a reply. */
+const OVERDUE_FRACTION = 2 / 3
+
+/** A holder or waiter whose request must be renewed. */
+export interface Renewable {
+  readonly ref: RequestRef
+  /** The priority of its routine renewals. */
+  readonly priority: Priority
+  /** The TTL to request. */
+  readonly ttlMs: number
+  /** The time between routine renewals. */
+  readonly intervalMs: number
+  /** When `handleDeadline` is called. */
+  readonly deadline: number
+  handleRenewResult(result: RenewResult, sentAt: number, ttlMs: number): void
+  handleRenewError(error: unknown): void
+  /** Must either remove the request from the renewer, or move its deadline and reschedule it. */
+  handleDeadline(): void
+  /** Called when the status of the request may have changed. */
+  handleEvent(type: 'request-changed' | 'resync'): void
+}
+
+/** The renewal state of one request. Only the renewer reads or changes its fields. */
+export interface RenewalEntry {
+  readonly request: Renewable
+  readonly fencingToken: number
+  renewAt: number
+  listNode: ListNode<RenewalEntry> | undefined
+  node: HeapNode<RenewalEntry> | undefined
+  outstanding: OutstandingRenewal | undefined
+  /** Set if an event arrived while a renewal was in flight, whose result may be older. */
+  repeatPriority: Priority | undefined
+}
+
+interface OutstandingRenewal {
+  readonly submittedAt: number
+  /** When to report the renewal as failed, although the server is making progress. */
+  overdueAt: number
+  call?: Call
+}
+
+export class LeaseRenewer {
+  readonly #dispatcher: Dispatcher
+  readonly #timing: Timing
+  readonly #log: Log
+  readonly #requestTimeoutMs: number
+  readonly #entries = new LinkedList<RenewalEntry>()
+  /** The entries by `getIndexKey`. Built at the first event, so uncontended locks do not pay for it. */
+  #index: Map<string, RenewalEntry> | undefined
+  /** The entries by the time at which they next need attention. */
+  readonly #schedule = new Heap<RenewalEntry>()
+  #timer: TimerHandle | undefined
+  #timerAt = Infinity
+  #unroutedEventCount = 0
+
+  constructor(dispatcher: Dispatcher, timing: Timing, log: Log, requestTimeoutMs: number) {
+    this.#dispatcher = dispatcher
+    this.#timing = timing
+    this.#log = log
+    this.#requestTimeoutMs = requestTimeoutMs
+  }
+
+  /**
+   * How many events matched no request. An event can overtake the reply that tells a waiter its
+   * fencing token. To avoid a lost wakeup, a new waiter polls once if this count has grown.
+   */
+  get unroutedEventCount(): number {
+    return this.#unroutedEventCount
+  }
+
+  /** The number of holders and waiters. */
+  get size(): number {
+    return this.#entries.size
+  }
+
+  /** Starts to renew a request, for the first time at `renewAt`. */
+  add(request: Renewable, fencingToken: number, renewAt: number): RenewalEntry {
+    const entry: RenewalEntry = {
+      request,
+      fencingToken,
+      renewAt,
+      listNode: undefined,
+      node: undefined,
+      outstanding: undefined,
+      repeatPriority: undefined,
+    }
+    // Locks that were acquired in one burst would otherwise be renewed in one burst forever.
+    if (this.#entries.size > JITTER_THRESHOLD)
+      entry.renewAt -= (this.#timing.runtime.random() * request.intervalMs) / 2
+    // `#setTimer` does not reach the timer queue while an earlier deadline is pending.
+    this.#timing.leaseTimers.replaceUnreliableTimer()
+    entry.listNode = this.#entries.push(entry)
+    this.#index?.set(getIndexKey(request.ref.name, fencingToken), entry)
+    this.#reschedule(entry)
+    return entry
+  }
+
+  /** Stops renewing a request. This and the following methods ignore an entry that was removed. */
+  remove(entry: RenewalEntry | undefined): void {
+    if (!entry?.listNode?.isLinked) return
+    this.#entries.remove(entry.listNode)
+    this.#schedule.remove(entry.node)
+    if (entry.outstanding?.call) this.#dispatcher.cancel(entry.outstanding.call)
+    if (!this.#index) return
+    const key = getIndexKey(entry.request.ref.name, entry.fencingToken)
+    if (this.#index.get(key) === entry) this.#index.delete(key)
+    if (this.#index.size === 0) this.#index = undefined
+  }
+
+  /** Rereads the request's deadline, and sets the time of its next renewal if one is given. */
+  schedule(entry: RenewalEntry | undefined, renewAt?: number): void {
+    if (!entry?.listNode?.isLinked) return
+    entry.renewAt = renewAt ?? entry.renewAt
+    this.#reschedule(entry)
+  }
+
+  /** Schedules a retry after a jittered share of the remaining time, or when the server is back. */
+  scheduleRetry(entry: RenewalEntry | undefined, cause: unknown): void {
+    if (!entry) return
+    const now = this.#timing.clock.now()
+    const delayMs = Math.min(MAX_RETRY_DELAY_MS, (entry.request.deadline - now) / 8)
+    const jitteredMs = withJitter(delayMs, this.#timing.runtime.random())
+    const backoffMs = Math.max(MIN_RETRY_DELAY_MS, jitteredMs)
+    const { name } = entry.request.ref
+    const retryAt = now + backoffMs
+    // The retry has its own timer on the lease clock, which keeps running during a pause.
+    this.schedule(entry, retryAt)
+    this.#log.retry(`the renewal of "${name}"`, backoffMs, cause)
+    void this.#dispatcher.recovery.sleep({ name, cause, delayMs: backoffMs }).then(() => {
+      if (entry.renewAt === retryAt) this.schedule(entry, this.#timing.clock.now())
+    })
+  }
+
+  /** Ensures that a renewal is sent after this call, and as soon as `priority` allows. */
+  renewNow(entry: RenewalEntry | undefined, priority: Priority): void {
+    if (!entry?.listNode?.isLinked) return
+    const call = entry.outstanding?.call
+    if (call?.wasSent) {
+      if (entry.repeatPriority !== 'urgent') entry.repeatPriority = priority
+    } else if (!call || priority !== entry.request.priority) {
+      if (call) this.#dispatcher.cancel(call)
+      this.#renew(entry, priority)
+    }
+  }
+
+  /** Notifies the request that a `request-changed` event is about. */
+  handleRequestChanged(name: string, fencingToken: number): void {
+    this.#index ??= new Map(
+      [...this.#entries].map((each) => [
+        getIndexKey(each.request.ref.name, each.fencingToken),
+        each,
+      ]),
+    )
+    const entry = this.#index.get(getIndexKey(name, fencingToken))
+    if (entry) entry.request.handleEvent('request-changed')
+    else this.#unroutedEventCount += 1
+  }
+
+  /** Notifies all requests, because events or data were lost and any of them may be affected. */
+  resync(): void {
+    this.#unroutedEventCount += 1
+    for (const { request } of this.#entries) request.handleEvent('resync')
+  }
+
+  #reschedule(entry: RenewalEntry): void {
+    const at = Math.min(entry.outstanding?.overdueAt ?? entry.renewAt, entry.request.deadline)
+    this.#schedule.remove(entry.node)
+    entry.node = this.#schedule.push(entry, at)
+    this.#setTimer(at)
+  }
+
+  #setTimer(at: number): void {
+    if (at >= this.#timerAt) return
+    this.#timer?.cancel()
+    this.#timerAt = at
+    this.#timer = this.#timing.leaseTimers.scheduleAt(at, () => this.#processDueEntries())
+  }
+
+  #processDueEntries(): void {
+    const now = this.#timing.clock.now()
+    let batchSize = 0
+    for (let node = this.#schedule.first; node; node = this.#schedule.first) {
+      const entry = node.value
+      const { request, outstanding } = entry
+      if (node.key > now) {
+        const isNearlyDue = !outstanding && entry.renewAt - now <= request.intervalMs / 2
+        if (batchSize === 0 || batchSize >= TARGET_BATCH_SIZE || !isNearlyDue) break
+      }
+      this.#schedule.remove(node)
+      if (request.deadline <= now) {
+        request.handleDeadline()
+      } else if (outstanding) {
+        outstanding.overdueAt = Infinity
+        request.handleRenewError(createTimeoutError(now - outstanding.submittedAt))
+      } else {
+        this.#renew(entry, request.priority)
+        batchSize += 1
+      }
+    }
+    this.#timerAt = Infinity
+    this.#setTimer(this.#schedule.first?.key ?? Infinity)
+  }
+
+  #renew(entry: RenewalEntry, priority: Priority): void {
+    const { request } = entry
+    const { ref, ttlMs, deadline } = request
+    const now = this.#timing.clock.now()
+    const isHolder = priority === 'renewal'
+    // Use at most half of the remaining time, which leaves the other half for a retry.
+    const timeoutMs = Math.min(this.#requestTimeoutMs, (deadline - now) / 2)
+    const renewal: OutstandingRenewal = {
+      submittedAt: now,
+      overdueAt: isHolder ? now + OVERDUE_FRACTION * (deadline - now) : Infinity,
+    }
+    // A claim must arrive within the claim timeout, which is longer than one interval.
+    const queueDeadlines: Partial<Record<Priority, number>> = {
+      renewal: deadline,
+      urgent: now + request.intervalMs,
+    }
+    const fail = (error: unknown): void => {
+      if (entry.outstanding !== renewal) return
+      entry.outstanding = undefined
+      request.handleRenewError(error)
+    }
+    entry.outstanding = renewal
+    entry.repeatPriority = undefined
+    this.#reschedule(entry)
+    renewal.call = this.#dispatcher.submit(
+      { op: 'renew', ref, ttlMs },
+      {
+        priority,
+        deadline: queueDeadlines[priority],
+        timeoutMs,
+        onResult: (result, sentAt) => {
+          if (entry.outstanding === renewal) entry.outstanding = undefined
+          // A result that arrives after the timeout is still valid.
+          request.handleRenewResult(result, sentAt, ttlMs)
+          if (entry.repeatPriority) this.renewNow(entry, entry.repeatPriority)
+        },
+        onError: fail,
+        onTimeout: () => fail(createTimeoutError(timeoutMs)),
+      },
+    )
+  }
+}
+
+function getIndexKey(name: string, fencingToken: number): string {
+  return `${fencingToken} ${name}`
+}
+
+function createTimeoutError(elapsedMs: number): UnavailableError {
+  return new UnavailableError(undefined, `a renewal timed out after ${formatDuration(elapsedMs)}`)
+}

@@ -1,0 +1,468 @@
+/** The lease handle that the application receives, with its abort signal and listeners. */
+import { AsyncLocalStorage } from 'node:async_hooks'
+import { ArgumentTypeError } from '../../errors.ts'
+import type { LeaseLostError } from '../../errors.ts'
+import type { AsyncContext } from '../../runtime/async-context.ts'
+import { backgroundContext } from '../../runtime/async-context.ts'
+import type { Duration } from '../../util/duration.ts'
+import { describeValue } from '../../util/format.ts'
+import { toJsonRecord } from '../../util/json.ts'
+import { parseFiniteDuration } from '../../util/validate.ts'
+import type { HoldfastEvents, LeaseEventFields } from './events.ts'
+import { emit } from './events.ts'
+import type {
+  Grant,
+  HeldLockDeps,
+  HeldLockObserver,
+  LeaseState,
+  ReleaseOutcome,
+} from './held-lock.ts'
+import { HeldLock } from './held-lock.ts'
+import type { LockTrace } from '../request/lock-trace.ts'
+import type { Mode, ResolvedOptions } from '../request/options.ts'
+import { checkTtl } from '../request/options.ts'
+
+/** The events of a lease: each state that it enters, and a request to release it. */
+type LeaseEvent = LeaseState | 'release-requested'
+
+/**
+ * Adds the events that only the library receives.
+ *
+ * - `exiting`: the lease is about to be released because the process is exiting.
+ * - `releasing`: `release` was called, and has not sent anything yet. Emitted for every call.
+ * - `release-completed`: the server has replied to the release, or the client has stopped waiting.
+ */
+type InternalLeaseEvent = LeaseEvent | 'exiting' | 'releasing' | 'release-completed'
+
+/** Connects a lease to the modules that act on it from outside. */
+export interface LeaseDeps extends HeldLockDeps {
+  /** Returns a function that is called when the lease is lost or released, before its listeners. */
+  onStart(lease: LeaseHandle): () => void
+  /** Called when the application first listens for `release-requested`. */
+  watchReleaseRequests(lease: LeaseHandle): void
+}
+
+/** The members that leases on one name and on several names have in common. */
+export interface BaseLease extends AsyncDisposable {
+  /** The `prefix` of the client, or `''`. A guard needs it to identify the lock. */
+  readonly prefix: string
+  /**
+   * Aborts with a `LeaseLostError` when the lease is lost. For an expiry, that happens before the
+   * server can grant the lock to another client.
+   *
+   * Also aborts with a `ClosedError` if the client is closed during a critical section. The lease
+   * is then still held, so that the function can save its work.
+   *
+   * A release does not abort it, unless the lease is the term of an election. That signal aborts
+   * whenever the term ends, with a `TermEndedError` if the leader ends it.
+   */
+  readonly signal: AbortSignal
+  /** The milliseconds for which the lease stays valid without a renewal, or 0 if it has ended. */
+  readonly remainingMs: number
+  /** The milliseconds from the start of the acquisition until the lock was granted. */
+  readonly waitedMs: number
+  /**
+   * Whether the caller had to wait for another holder, in which case data read before the grant may
+   * be stale. Always `true` for several names, which are not granted in one atomic step.
+   */
+  readonly waited: boolean
+  /**
+   * Checks by the local clock that the lease is still valid. It is synchronous and does no I/O, so
+   * call it immediately before each side effect.
+   *
+   * @throws `LeaseLostError` if the lease was lost or released.
+   */
+  assertHeld(): void
+  /**
+   * Renews the lease now. Renewal is automatic, so this is mainly useful before blocking the event
+   * loop for a long time. It never shortens the lease.
+   *
+   * @param ttl - The lifetime from now on. Numbers are milliseconds. Defaults to the lease's TTL.
+   * @throws `LeaseLostError` if the lease was lost or released.
+   * @throws `UnavailableError` if the server did not respond in time.
+   */
+  renew(ttl?: Duration): Promise<void>
+  /**
+   * Releases the lock. `await using` calls it automatically. It is idempotent, takes a bounded
+   * time, ignores abort signals, and does not reject if the lease was lost or the server is
+   * unavailable.
+   *
+   * @returns `'released'`, `'lost'` or `'unconfirmed'`. See {@link ReleaseOutcome}.
+   */
+  release(): Promise<ReleaseOutcome>
+}
+
+/**
+ * A held lock on one name. It is renewed automatically until it is released or lost.
+ *
+ * @example
+ * ```ts
+ * import { connect } from 'holdfast'
+ *
+ * const locks = connect()
+ * const lease = await locks.acquire('orders:42', { ttl: '30s', wait: '10s' })
+ * try {
+ *   lease.assertHeld()
+ *   console.log(`writing with fencing token ${lease.fencingToken}`)
+ * } finally {
+ *   await lease.release()
+ * }
+ * ```
+ */
+export interface Lease extends BaseLease {
+  /** The lock name, without the client's prefix. */
+  readonly name: string
+  /**
+   * The fencing token, which is greater than that of every earlier exclusive holder. Send it with
+   * each write, so that the resource can reject a holder whose lease has expired.
+   */
+  readonly fencingToken: bigint
+  /** How the lock is held: `'exclusive'`, `'shared'`, `'semaphore'` or `'leader'`. */
+  readonly mode: Mode
+  /** The current state of the lease. */
+  readonly state: LeaseState
+  /**
+   * Calls `listener` whenever the lease enters the given state. The listener runs in the async
+   * context of this call.
+   *
+   * @returns A function that removes the listener.
+   */
+  on(event: LeaseState, listener: () => void): () => void
+  /**
+   * Calls `listener` when another client requests a release, with `locks.requestRelease()` or
+   * `holdfast release NAME --request`. The holder decides whether and when to release.
+   *
+   * @param listener - Receives a description of the requesting process, if known.
+   * @returns A function that removes the listener.
+   */
+  on(event: 'release-requested', listener: (requester?: string) => void): () => void
+}
+
+/** The properties of a lease that `JSON.stringify` includes, if present. */
+const SERIALIZED_LEASE_KEYS = [
+  'name',
+  'names',
+  'prefix',
+  'mode',
+  'state',
+  'fencingToken',
+  'fencingTokens',
+  'remainingMs',
+  'waitedMs',
+  'waited',
+]
+
+/**
+ * The base class of all lease handles. Applications log leases, so subclasses must keep the owner
+ * token and anything that cannot be cloned in private fields.
+ */
+export abstract class BaseLeaseHandle implements AsyncDisposable {
+  abstract release(): Promise<ReleaseOutcome>
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.release()
+  }
+
+  toJSON(): object {
+    return toJsonRecord(this, SERIALIZED_LEASE_KEYS)
+  }
+}
+
+/** A lease on one or several names, with additional members that only the library uses. */
+export interface InternalLease extends BaseLease {
+  /** One lease per lock name. */
+  readonly parts: readonly LeaseHandle[]
+  /** Set if the lease on any of the names was lost. */
+  readonly loss: LeaseLostError | undefined
+  /** Whether `release` was called. Independent of `loss`: a lost lease can still be released. */
+  readonly releaseCalled: boolean
+  /** Set if a tracer follows the lease. */
+  readonly trace: LockTrace | undefined
+}
+
+type LeaseEventListener = (detail?: string) => void
+
+const LEASE_EVENTS: ReadonlySet<LeaseEvent> = new Set([
+  'held',
+  'suspended',
+  'lost',
+  'released',
+  'release-requested',
+])
+
+let lastLeaseId = 0
+
+/** A lease on one name. Owns the signal and the listeners, and delegates the rest to `HeldLock`. */
+export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease, HeldLockObserver {
+  readonly name: string
+  readonly prefix: string
+  readonly fencingToken: bigint
+  readonly waitedMs: number
+  readonly waited: boolean
+  readonly #deps: LeaseDeps
+  readonly #options: ResolvedOptions
+  readonly #key: string | undefined
+  readonly #lock: HeldLock
+  /** The async context of the call that acquired the lease, until the release has completed. */
+  #context: AsyncContext
+  /**
+   * The lease's event listeners. The array is copied on write, because a listener may add or remove
+   * listeners during dispatch.
+   */
+  #listeners: readonly {
+    readonly event: InternalLeaseEvent
+    readonly listener: LeaseEventListener
+  }[] = []
+  #signal: AbortSignal | undefined
+  #abort: ((reason: unknown) => void) | undefined
+  /** Set if the signal was aborted although the lease was not lost. */
+  #interruption: unknown
+  /** Set if the lock was released while its critical section could still resume. */
+  #forcedLoss: LeaseLostError | undefined
+  #isWatchingReleaseRequests = false
+  #onEnd: (() => void) | undefined
+  #isInCriticalSection = false
+  #id = 0
+
+  /** Has no side effects. Call `start` if the grant is still valid. */
+  constructor(
+    deps: LeaseDeps,
+    options: ResolvedOptions,
+    grant: Grant,
+    { waited, waitedMs, context }: Pick<Lease, 'waited' | 'waitedMs'> & { context: AsyncContext },
+  ) {
+    super()
+    this.#deps = deps
+    this.#options = options
+    this.#context = context
+    this.#key = grant.result.key
+    this.#lock = new HeldLock(deps, options, grant, this)
+    this.name = options.name
+    this.prefix = options.prefix
+    this.fencingToken = BigInt(grant.result.fencingToken)
+    this.waitedMs = waitedMs
+    this.waited = waited
+  }
+
+  get heldLock(): HeldLock {
+    return this.#lock
+  }
+
+  /** Whether a critical section runs under this lease, and will release it. Set by `Shutdown`. */
+  get isInCriticalSection(): boolean {
+    return this.#isInCriticalSection
+  }
+
+  set isInCriticalSection(value: boolean) {
+    this.#isInCriticalSection = value
+  }
+
+  /** Identifies the lock's record on the server. See `HeldResult.key`. */
+  get serverKey(): string | undefined {
+    return this.#key
+  }
+
+  get parts(): readonly LeaseHandle[] {
+    return [this]
+  }
+
+  get releaseCalled(): boolean {
+    return this.#lock.releaseCalled
+  }
+
+  get trace(): LockTrace | undefined {
+    return this.#options.trace
+  }
+
+  get mode(): Mode {
+    return this.#options.mode
+  }
+
+  /** The share of the lock's capacity that this lease takes. */
+  get weight(): number {
+    return this.#options.weight
+  }
+
+  get state(): LeaseState {
+    return this.loss ? 'lost' : this.#lock.state
+  }
+
+  get loss(): LeaseLostError | undefined {
+    return this.#lock.lossError ?? this.#forcedLoss
+  }
+
+  get remainingMs(): number {
+    return this.#lock.isActive ? Math.max(0, this.#lock.deadline - this.#deps.clock.now()) : 0
+  }
+
+  get signal(): AbortSignal {
+    const reason = this.loss ?? this.#interruption
+    if (!this.#signal) {
+      const controller = new AbortController()
+      // Run abort listeners in the async context that first read `lease.signal`, so that they see
+      // its `AsyncLocalStorage` values and not those of whatever triggered the abort.
+      const runInContext = AsyncLocalStorage.snapshot()
+      this.#abort = (abortReason) => runInContext(() => controller.abort(abortReason))
+      this.#signal = controller.signal
+      if (reason) controller.abort(reason)
+    }
+    // The lease may have expired before the expiry timer has fired and aborted `#signal`. In that
+    // case, return a new signal that is already aborted.
+    return reason && !this.#signal.aborted ? AbortSignal.abort(reason) : this.#signal
+  }
+
+  assertHeld(): void {
+    const loss = this.#lock.expireIfDue() ?? this.#forcedLoss
+    if (loss) throw loss
+    if (this.#lock.state === 'released')
+      throw this.#lock.createError('released', 'was released before this call.')
+  }
+
+  async renew(ttl?: Duration): Promise<void> {
+    this.assertHeld()
+    const ttlMs = ttl === undefined ? this.#lock.ttlMs : parseFiniteDuration(ttl, 'ttl')
+    checkTtl(ttlMs, this.#options.marginMs)
+    await this.#lock.renew(ttlMs)
+    this.assertHeld()
+  }
+
+  on(event: LeaseEvent, listener: LeaseEventListener): () => void {
+    if (typeof listener !== 'function')
+      throw new ArgumentTypeError(`listener is ${describeValue(listener)}; pass a function`)
+    if (!LEASE_EVENTS.has(event))
+      throw new ArgumentTypeError(
+        `unknown event ${describeValue(event)}; expected one of: ${[...LEASE_EVENTS].join(', ')}`,
+      )
+    // Call the listener in the async context that registered it, with the same enclosing locks and
+    // `AsyncLocalStorage` values, and not in the context of whatever triggered the event.
+    const runInContext = AsyncLocalStorage.snapshot()
+    if (event === 'release-requested' && !this.#isWatchingReleaseRequests) {
+      this.#isWatchingReleaseRequests = true
+      this.#deps.watchReleaseRequests(this)
+    }
+    // As with `EventTarget`, a listener that throws must not affect other listeners or the emitter.
+    return this.addInternalListener(event, (requester) =>
+      runInContext(() => {
+        try {
+          listener(requester)
+        } catch (error) {
+          queueMicrotask(() => {
+            throw error
+          })
+        }
+      }),
+    )
+  }
+
+  /**
+   * Adds a lease event listener for the library's own use. It runs in the async context of the
+   * acquisition. Unlike with `on`, its errors are not caught, so it must not throw.
+   */
+  addInternalListener(event: InternalLeaseEvent, listener: LeaseEventListener): () => void {
+    const subscription = { event, listener }
+    this.#listeners = [...this.#listeners, subscription]
+    return () => void (this.#listeners = this.#listeners.filter((each) => each !== subscription))
+  }
+
+  /**
+   * Calls the listeners of an event.
+   *
+   * @param detail - For `'release-requested'`, the process that made the request. For
+   *   `'release-completed'`, the outcome.
+   */
+  dispatchEvent(event: InternalLeaseEvent, detail?: string): void {
+    // A listener that is added during dispatch only receives later events.
+    for (const each of this.#listeners)
+      if (each.event === event && this.#listeners.includes(each))
+        this.runInContext(() => each.listener(detail))
+  }
+
+  /** Calls `fn` in the async context of the call that acquired the lease. */
+  runInContext(fn: () => void): void {
+    this.#context.runInAsyncScope(fn)
+  }
+
+  release(): Promise<ReleaseOutcome> {
+    this.dispatchEvent('releasing')
+    return this.#lock.release()
+  }
+
+  start(): void {
+    this.#onEnd = this.#deps.onStart(this)
+    this.#lock.start()
+  }
+
+  /** Emits `holdfast:acquire`. Until then, the lease is tentative and emits no events. */
+  announce(): void {
+    this.#id = lastLeaseId += 1
+    this.#emit('holdfast:acquire', () => ({
+      ...this.#getEventFields(),
+      waitedMs: this.waitedMs,
+      ...(this.#options.isDetached && { detached: true }),
+    }))
+  }
+
+  /** Aborts the signal. The lease stays held, so that its critical section can clean up. */
+  interrupt(reason: unknown): void {
+    this.#interruption ??= reason
+    // The deadline may have passed before the expiry timer has fired. The loss then came first.
+    this.#abort?.(this.loss ?? reason)
+  }
+
+  /** Releases the lock, and reports that as a loss to a critical section that is still running. */
+  releaseAsLost(error: LeaseLostError): void {
+    this.#forcedLoss ??= error
+    this.#abort?.(this.loss)
+    void this.release()
+  }
+
+  onStateChange(state: LeaseState, renewError?: unknown): void {
+    if (!this.#lock.isActive) this.#onEnd?.()
+    if (state === 'suspended') {
+      this.#emit('holdfast:suspended', () => ({
+        ...this.#getEventFields(),
+        remainingMs: this.remainingMs,
+        error: renewError,
+      }))
+      // A subscriber may have released the lease.
+      if (this.#lock.state !== state) return
+    }
+    const loss = state === 'lost' ? this.#lock.lossError : undefined
+    if (loss) this.#emitLoss(loss)
+    this.dispatchEvent(state)
+    if (loss) this.#abort?.(loss)
+  }
+
+  onRenewed(): void {
+    this.#emit('holdfast:renew', () => ({
+      ...this.#getEventFields(),
+      remainingMs: this.remainingMs,
+    }))
+  }
+
+  onReleaseCompleted(outcome: ReleaseOutcome, heldMs: number, lateLoss?: LeaseLostError): void {
+    if (lateLoss) this.#emitLoss(lateLoss)
+    this.#emit('holdfast:release', () => ({ ...this.#getEventFields(), heldMs, outcome }))
+    this.dispatchEvent('release-completed', outcome)
+    // The context refers to the enclosing leases. In a chain of calls that each start the next one,
+    // every lease would keep its predecessor in memory.
+    this.#context = backgroundContext
+  }
+
+  #emitLoss({ reason }: LeaseLostError): void {
+    this.#emit('holdfast:lost', () => ({
+      ...this.#getEventFields(),
+      heldMs: this.#deps.clock.now() - this.#lock.heldSince,
+      reason,
+    }))
+  }
+
+  #emit<K extends keyof HoldfastEvents>(event: K, createPayload: () => HoldfastEvents[K]): void {
+    if (this.#id !== 0) emit(event, this.#context, createPayload)
+  }
+
+  #getEventFields(): LeaseEventFields {
+    const { name, fencingToken } = this
+    return { lockName: name, kind: this.#options.kind, fencingToken, leaseId: this.#id }
+  }
+}

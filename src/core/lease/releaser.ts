@@ -1,0 +1,232 @@
+/**
+ * Sends releases, and retries them in the background until the server confirms them or the request
+ * must have expired. Abort signals do not stop a release, because a request without an owner would
+ * block its queue.
+ */
+import type { ReleaseCommand } from '../../contract.ts'
+import type { Timing } from '../../runtime/timing.ts'
+import { getBackoffMs, isPermanentError, withJitter } from '../../util/backoff.ts'
+import { getErrorCode } from '../../util/error-info.ts'
+import type { Log } from '../../util/log.ts'
+import type { Dispatcher, SendOptions } from '../transport/dispatcher.ts'
+import { ReleaseReplayer } from './release-replayer.ts'
+
+/** The outcome of the first attempt. After `unconfirmed`, retries continue in the background. */
+export type ReleaseReply = 'removed' | 'not-found' | 'unconfirmed'
+
+/** How long the retries for a detached request keep the process alive. Other retries never do. */
+const DETACHED_EXIT_DELAY_MS = 5000
+const FLUSH_RETRY_MS = 250
+
+interface ReplayOptions {
+  /**
+   * Whether to send the release again after a failover. Only for an owner token that is never used
+   * again, unlike that of a job record: the replay could otherwise remove a later request.
+   */
+  readonly isReplayable?: boolean
+}
+
+interface ReleaseOptions extends ReplayOptions {
+  /** Called when the release has succeeded, or its retries have ended. */
+  readonly onFinished?: (() => void) | undefined
+  /**
+   * Whether the request is detached. If it was granted, it would hold the lock for its whole TTL,
+   * so its release is not left to the process exit or to its expiry.
+   */
+  readonly isDetached?: boolean
+}
+
+export class Releaser {
+  readonly #dispatcher: Dispatcher
+  readonly #timing: Timing
+  readonly #log: Log
+  readonly #replayer: ReleaseReplayer
+  #pendingCount = 0
+  #onPendingFinished: ((isConfirmed: boolean) => void) | undefined
+  #retriesCancellations = true
+  #sendsPlainReleases = true
+
+  constructor(dispatcher: Dispatcher, timing: Timing, log: Log) {
+    this.#dispatcher = dispatcher
+    this.#timing = timing
+    this.#log = log
+    this.#replayer = new ReleaseReplayer(dispatcher, timing, log)
+  }
+
+  /**
+   * Removes a holder or waiter. Never rejects.
+   *
+   * @param retryUntil - When the request must have expired on the server, on the lease clock.
+   */
+  async release(
+    command: ReleaseCommand,
+    retryUntil: number,
+    { onFinished, isDetached = false, isReplayable = false }: ReleaseOptions = {},
+  ): Promise<ReleaseReply> {
+    if (!this.#sendsPlainReleases && command.retainMs === 0 && !isDetached) {
+      onFinished?.()
+      return 'removed'
+    }
+    this.#pendingCount += 1
+    try {
+      // The lease is no longer renewed, so a short one must not expire behind longer ones.
+      const existed = await this.#dispatcher.send(command, {
+        priority: 'urgent',
+        deadline: retryUntil,
+      })
+      if (isReplayable) this.#replayer.record(command, retryUntil)
+      this.#finish(onFinished, true)
+      return existed ? 'removed' : 'not-found'
+    } catch (error) {
+      if (isPermanentError(error, true)) this.#finish(onFinished)
+      else
+        void this.#retry(command, retryUntil, isDetached, error).then((isConfirmed) => {
+          if (isConfirmed && isReplayable) this.#replayer.record(command, retryUntil)
+          this.#finish(onFinished)
+        })
+      // The request was removed, but a failover could restore it, so the retries still run.
+      return getErrorCode(error) === 'NOT_REPLICATED' ? 'removed' : 'unconfirmed'
+    }
+  }
+
+  /**
+   * Sends a release without retrying it in the background, for a caller that has to learn of a
+   * failure. Returns whether the request existed.
+   */
+  async releaseOrThrow(
+    command: ReleaseCommand,
+    lockName: string,
+    { isReplayable = false }: ReplayOptions = {},
+  ): Promise<boolean> {
+    this.#pendingCount += 1
+    let isConfirmed = false
+    try {
+      const existed = await this.#dispatcher.send(command, { priority: 'urgent', lockName })
+      isConfirmed = true
+      // Only the server knows the expiry. Made-up tokens must not displace real releases.
+      if (isReplayable && existed) this.#replayer.record(command, Infinity)
+      return existed
+    } finally {
+      this.#finish(undefined, isConfirmed)
+    }
+  }
+
+  /**
+   * Keeps `waitUntilIdle` and the process waiting for the reply to a cancelled `acquire`, which may
+   * need another release. Without this, the following race would leave an orphaned holder:
+   *
+   * 1. The caller cancels, and its release overtakes the `acquire`.
+   * 2. The process exits.
+   * 3. The `acquire` is executed.
+   *
+   * @returns A function to call once, when the reply has been handled or has timed out.
+   */
+  expectLateReply(): () => void {
+    const allowExit = this.#timing.runtime.stayAlive()
+    this.#pendingCount += 1
+    return () => this.#finish(allowExit)
+  }
+
+  /**
+   * Stops retrying the cancellations of waiters, which expire soon. The releases of holders are
+   * still retried, because a restarting server may be back before `close` gives up.
+   */
+  stopRetryingCancellations(): void {
+    this.#retriesCancellations = false
+  }
+
+  /** From now on, only releases with a retention are sent. The rest is left to the process exit. */
+  deferToProcessExit(): void {
+    this.#sendsPlainReleases = false
+  }
+
+  /** Whether a release is so recent that `flush` would wait for it. */
+  get hasRecentRelease(): boolean {
+    return this.#replayer.hasRecentRelease
+  }
+
+  /** Sends the recent releases again, because the server may have lost them. */
+  handleFailover(isPartial = false): void {
+    this.#replayer.handleFailover(isPartial)
+  }
+
+  /**
+   * Waits until no release is pending and the recent ones are replicated, or until none has been
+   * confirmed for a request timeout.
+   */
+  async waitUntilIdle(): Promise<void> {
+    let confirmedAt = -Infinity
+    const idle = new Promise<void>((resolve) => {
+      this.#onPendingFinished = (isConfirmed) => {
+        if (isConfirmed) confirmedAt = this.#timing.timeouts.now()
+        if (this.#pendingCount === 0) resolve()
+      }
+      this.#onPendingFinished(false)
+    })
+    const flushed = idle.then(() => this.flush())
+    await this.#dispatcher.waitWhileProgressing(flushed, () => confirmedAt)
+  }
+
+  /**
+   * Protects the confirmed releases from a failover after the exit of this process: waits for their
+   * replication, and then replays them if there has been a failover. Never rejects.
+   */
+  async flush(): Promise<void> {
+    const allowExit = this.#timing.runtime.stayAlive()
+    while (this.#replayer.hasRecentRelease) {
+      // The wait must also cover the replays.
+      await this.#replayer.flush()
+      try {
+        await this.#dispatcher.flush()
+        break
+      } catch (error) {
+        if (isPermanentError(error)) break
+        this.#log.retry('the wait for the replication of releases', FLUSH_RETRY_MS, error)
+      }
+      await this.#timing.sleep(FLUSH_RETRY_MS)
+    }
+    await this.#replayer.flush()
+    allowExit()
+  }
+
+  #finish(onFinished: (() => void) | undefined, isConfirmed = false): void {
+    this.#pendingCount -= 1
+    this.#onPendingFinished?.(isConfirmed)
+    onFinished?.()
+  }
+
+  /** Returns whether the server has confirmed the release. */
+  async #retry(
+    command: ReleaseCommand,
+    retryUntil: number,
+    isDetached: boolean,
+    firstError: unknown,
+  ): Promise<boolean> {
+    const { clock, runtime } = this.#timing
+    const isHolder = isDetached || command.ref.fencingToken !== undefined
+    // Cancellations pile up while a shard hangs, and must not keep new callers of other names out.
+    const options: SendOptions = isHolder
+      ? { priority: 'urgent', deadline: retryUntil }
+      : { priority: 'background' }
+    const keepAliveUntil = isDetached ? clock.now() + DETACHED_EXIT_DELAY_MS : -Infinity
+    const { name } = command.ref
+    let cause = firstError
+    for (let retryCount = 0; ; retryCount += 1) {
+      if (!isHolder && !this.#retriesCancellations) break
+      const backoffMs = getBackoffMs(retryCount)
+      if (clock.now() + backoffMs >= retryUntil) break
+      const delayMs = withJitter(backoffMs, runtime.random())
+      this.#log.retry(`the release of "${name}"`, delayMs)
+      const keepsAlive = clock.now() < keepAliveUntil
+      await this.#dispatcher.recovery.sleep({ name, cause, delayMs, keepsAlive })
+      try {
+        await this.#dispatcher.send(command, options)
+        return true
+      } catch (error) {
+        if (isPermanentError(error, true)) break
+        cause = error
+      }
+    }
+    return false
+  }
+}

@@ -1,0 +1,252 @@
+/** Validates the options of an acquisition, applies defaults, and converts durations to ms. */
+import { MAX_CAPACITY } from '../../contract.ts'
+import type { Duration } from '../../util/duration.ts'
+import { parseDuration } from '../../util/duration.ts'
+import { ArgumentRangeError } from '../../errors.ts'
+import {
+  checkOptionNames,
+  checkName,
+  checkAbortSignal,
+  checkOptionalString,
+  parseFiniteDuration,
+  parsePositiveDuration,
+} from '../../util/validate.ts'
+import type { LockTrace } from './lock-trace.ts'
+
+/** Options that control a lease. Defaults for most of them can be set in `connect()`. */
+export interface LeaseOptions {
+  /**
+   * How long the lock survives without a renewal. Numbers are milliseconds.
+   *
+   * Renewal is automatic, so the TTL does not limit how long you can hold the lock; {@link maxHold}
+   * does. A shorter TTL frees the lock sooner after a crash, and a longer one tolerates longer
+   * outages and event-loop stalls. It must exceed {@link margin} by at least 100 ms, and be at most
+   * 366 days.
+   *
+   * @defaultValue `'30s'`, or `'10m'` with the local `file:` backend, which detects crashes itself
+   */
+  readonly ttl?: Duration | undefined
+  /**
+   * How long before the server-side expiry the client treats the lease as lost. It covers clock
+   * drift, and the time that your code needs to stop. Numbers are milliseconds.
+   *
+   * If work can outlive its holder, such as a long database query, set `margin` to the duration of
+   * that work and `ttl` slightly higher, as in `{ margin: '10m', ttl: '11m' }`.
+   *
+   * @defaultValue 10% of {@link ttl}, and at least 100 ms
+   */
+  readonly margin?: Duration | undefined
+  /**
+   * The maximum time to hold the lock, measured from the grant. When it elapses, the lease is lost
+   * with the reason `'max-hold'`. The server keeps the lock for one more {@link margin}, so that the
+   * work can stop. Numbers are milliseconds.
+   *
+   * @defaultValue `Infinity`
+   */
+  readonly maxHold?: Duration | undefined
+  /**
+   * A description that appears in `inspect()`, the CLI, the dashboard, and the errors of other
+   * clients. At most 1,000 characters. Do not include secrets.
+   */
+  readonly label?: string | undefined
+}
+
+/** Options that control the wait for a busy lock. */
+export interface WaitOptions {
+  /**
+   * The maximum time to wait for the lock. Numbers are milliseconds.
+   *
+   * - A duration: waits that long in total, including server outages.
+   * - `Infinity`: waits indefinitely, including server outages.
+   * - `0`: waits only for the server's reply, and fails if the lock is busy. See also
+   *   `tryAcquire()`.
+   *
+   * @defaultValue no limit for a busy lock, but 5 s for an unavailable server. A caller that is
+   *   already queued outlasts two minutes of outage
+   */
+  readonly wait?: Duration | undefined
+  /**
+   * Cancels the acquisition, which then rejects with `signal.reason`. Has no effect once the lock
+   * is granted. To detect the loss of a held lock, use `lease.signal`.
+   */
+  readonly signal?: AbortSignal | undefined
+}
+
+/** Options for `run` and `acquire`: timeout, cancellation, TTL and label. */
+export interface AcquireOptions extends LeaseOptions, WaitOptions {}
+
+/** The kind of queue that a primitive uses, and the share of its capacity that a request takes. */
+export interface LockType {
+  readonly kind: QueueKind
+  readonly mode: Mode
+  readonly weight: number
+  readonly capacity: number
+}
+
+/**
+ * The kinds of queue, each with its own namespace. A mutex and a read-write lock with the same name
+ * share a `'lock'` queue, while a semaphore or an election with that name has a separate one.
+ */
+export const QUEUE_KINDS = ['lock', 'semaphore', 'election'] as const
+/**
+ * The namespace of a name. `'lock'` covers both mutexes and read-write locks.
+ *
+ * @useDeclaredType
+ */
+export type QueueKind = (typeof QUEUE_KINDS)[number]
+/**
+ * How a lease holds its name: as a mutex or write lock (`'exclusive'`), as a read lock
+ * (`'shared'`), with permits (`'semaphore'`), or as the winner of an election (`'leader'`).
+ */
+export type Mode = 'exclusive' | 'shared' | 'semaphore' | 'leader'
+
+export const EXCLUSIVE_LOCK_TYPE: LockType = {
+  kind: 'lock',
+  mode: 'exclusive',
+  weight: MAX_CAPACITY,
+  capacity: MAX_CAPACITY,
+}
+export const SHARED_LOCK_TYPE: LockType = {
+  kind: 'lock',
+  mode: 'shared',
+  weight: 1,
+  capacity: MAX_CAPACITY,
+}
+
+/** The validated options of one acquisition, with defaults applied. */
+export interface ResolvedOptions extends LockType {
+  /** The lock name, as passed by the application. */
+  readonly name: string
+  /** The client's `prefix`. */
+  readonly prefix: string
+  /** The backend's name for the queue, which includes the kind and the prefix. */
+  readonly queueName: string
+  readonly ttlMs: number
+  /**
+   * If set, the lease is renewed as often as if it had this TTL instead of the longer `ttlMs`.
+   * Frequent renewals of a long lease let operators see early that its holder is unresponsive.
+   */
+  readonly renewalTtlMs: number | undefined
+  readonly marginMs: number | undefined
+  readonly waitMs: number
+  /**
+   * Whether `wait` was set. If so, it also bounds the time spent waiting for an unavailable server.
+   */
+  readonly hasExplicitTimeout: boolean
+  readonly maxHoldMs: number
+  readonly signal: AbortSignal | undefined
+  readonly label: string | undefined
+  /** Whether the client forgets the lease after the grant. See `LockRequest.detached`. */
+  readonly isDetached: boolean
+  /** Set if a tracer follows the call. The requests of a multi-lock share one trace. */
+  readonly trace?: LockTrace | undefined
+  /** Called when the server has queued a request of the call. */
+  readonly onQueued?: () => void
+}
+
+/** The client-wide defaults for acquisition options. */
+export interface OptionDefaults {
+  readonly prefix: string
+  readonly ttlMs: number
+  readonly renewalTtlMs?: number | undefined
+  /**
+   * The default for the `wait` option. If not set, a caller waits indefinitely for a busy lock, but
+   * only for a limited time for an unavailable server.
+   */
+  readonly waitMs: number | undefined
+  readonly marginMs: number | undefined
+  readonly label: string | undefined
+}
+
+/**
+ * The shortest allowed validity of a lease, which is its TTL minus the safety margin. The first
+ * renewal is sent after a third of the validity, which leaves the rest for the reply and a retry.
+ */
+const MIN_VALIDITY_MS = 100
+export const ACQUIRE_OPTION_NAMES: readonly string[] = [
+  'ttl',
+  'margin',
+  'maxHold',
+  'label',
+  'wait',
+  'signal',
+]
+const ACQUIRE_OPTION_NAME_SET: ReadonlySet<string> = new Set(ACQUIRE_OPTION_NAMES)
+
+/**
+ * Validates the name and the options, and applies the defaults.
+ *
+ * @param optionNames - The allowed options, for a primitive that has additional ones.
+ */
+export function resolveOptions(
+  name: string,
+  lockType: LockType,
+  options: AcquireOptions,
+  defaults: OptionDefaults,
+  optionNames: ReadonlySet<string> = ACQUIRE_OPTION_NAME_SET,
+): ResolvedOptions {
+  checkName(name)
+  checkOptionNames(options, optionNames)
+  checkAbortSignal(options.signal)
+  checkOptionalString(options.label, 'label')
+  const ttlMs = options.ttl === undefined ? defaults.ttlMs : parseFiniteDuration(options.ttl, 'ttl')
+  const marginMs =
+    options.margin === undefined ? defaults.marginMs : parseFiniteDuration(options.margin, 'margin')
+  checkTtl(ttlMs, marginMs)
+  const waitMs = options.wait === undefined ? defaults.waitMs : parseDuration(options.wait, 'wait')
+  return {
+    kind: lockType.kind,
+    mode: lockType.mode,
+    weight: lockType.weight,
+    capacity: lockType.capacity,
+    name,
+    prefix: defaults.prefix,
+    queueName: formatQueueName(lockType.kind, defaults.prefix, name),
+    ttlMs,
+    // The client treats a lease as lost `marginMs` before it expires. Add a custom margin to the
+    // TTL that sets the renewal interval, so that the margin cannot use up the time to renew.
+    renewalTtlMs:
+      options.ttl === undefined && defaults.renewalTtlMs !== undefined
+        ? defaults.renewalTtlMs + (marginMs ?? 0)
+        : undefined,
+    marginMs,
+    waitMs: waitMs ?? Infinity,
+    hasExplicitTimeout: waitMs !== undefined,
+    maxHoldMs:
+      options.maxHold === undefined ? Infinity : parsePositiveDuration(options.maxHold, 'maxHold'),
+    signal: options.signal,
+    label: options.label ?? defaults.label,
+    isDetached: false,
+  }
+}
+
+export function formatQueueName(kind: QueueKind, prefix: string, name: string): string {
+  return `${kind}:${prefix}${name}`
+}
+
+/** Returns how long a holder may rely on a lease: its TTL minus the margin. */
+export function getValidityMs(ttlMs: number, marginMs: number | undefined): number {
+  return ttlMs - getMarginMs(ttlMs, marginMs)
+}
+
+/** Returns the TTL that leaves `usableMs` after subtracting the margin. */
+export function getTtlForValidityMs(usableMs: number, marginMs: number | undefined): number {
+  return marginMs === undefined ? Math.max(usableMs / 0.9, usableMs + 100) : usableMs + marginMs
+}
+
+/** Returns how long before the server-side expiry the client treats a lease as lost. */
+export function getMarginMs(ttlMs: number, marginMs: number | undefined): number {
+  // The default margin is a tenth of the TTL, which amply covers clock drift and latency. It is at
+  // least 100 ms, so that a busy event loop can report a lost lease before the server expires it.
+  return marginMs ?? Math.max(ttlMs / 10, 100)
+}
+
+/** Throws an `ArgumentRangeError` if the TTL is 0, or too short for its margin. */
+export function checkTtl(ttlMs: number, marginMs: number | undefined): void {
+  if (ttlMs === 0) throw new ArgumentRangeError('ttl is 0; use a duration above 0, such as 30s')
+  const minTtlMs = getMarginMs(ttlMs, marginMs) + MIN_VALIDITY_MS
+  if (ttlMs < minTtlMs) {
+    const problem = `ttl is ${ttlMs} ms, but must be at least ${MIN_VALIDITY_MS} ms longer than its margin, so that there is time to renew`
+    throw new ArgumentRangeError(`${problem}; use ${minTtlMs} ms or more, or a smaller margin`)
+  }
+}

@@ -1,0 +1,328 @@
+/** Encodes, decodes and formats the metadata that describes the owner of a request. */
+import {
+  MAX_LABEL_LENGTH,
+  stripControlChars,
+  quoteForShell,
+  formatElapsed,
+} from '../../util/format.ts'
+import type { Runtime } from '../../runtime/runtime.ts'
+import type { ResolvedOptions } from './options.ts'
+
+/**
+ * Describes the process that made a request. Every client of the server can read it, so it has no
+ * command line, environment or secrets. It is not validated: use it for display only.
+ */
+export interface OwnerInfo {
+  /** The host name. */
+  readonly host: string
+  /** The process ID. */
+  readonly pid: number
+  /** The name of the operating system user. */
+  readonly user: string
+  /** The `label` option of the request. */
+  readonly label?: string
+  /** The TTL of the lease, in milliseconds. */
+  readonly ttlMs?: number
+  /**
+   * Set for a detached lease. It is not renewed automatically, and the process that is described
+   * here may have exited without affecting it.
+   */
+  readonly detached?: true
+  /**
+   * The `maxHold` option, in milliseconds. The holder stops renewing once its lease covers this
+   * maximum hold time.
+   */
+  readonly maxHoldMs?: number
+  /** The milliseconds that the caller had already waited, if it had to queue again. */
+  readonly waitedMs?: number
+  /** The innermost lock that the caller held when it made the request. */
+  readonly parentLock?: ParentLock
+  /**
+   * Set if another etcd client, such as a Go program, made the request: its etcd key. In an
+   * election, `label` is then the proposed value. Its process and its age are unknown, and holdfast
+   * cannot release it.
+   */
+  readonly foreignKey?: string
+  /** Formats the owner for messages, as in `web-2 pid 4121 (nightly report)`. */
+  toString(): string
+}
+
+/** A holder or waiter, as reported for monitoring. Durations are in milliseconds. */
+export interface Participant {
+  /** The fencing token, which also identifies the participant for `forceRelease`. */
+  readonly fencingToken: bigint
+  /** The process that made the request. */
+  readonly owner: Partial<OwnerInfo>
+  /**
+   * The participant's share of the lock's capacity: 1 for a reader, the number of permits for a
+   * semaphore, or the whole capacity for an exclusive lock.
+   */
+  readonly weight: number
+  /** Whether the participant takes the lock's whole capacity, which excludes all other holders. */
+  readonly exclusive: boolean
+  /** The time since the caller began to wait, including earlier attempts. */
+  readonly ageMs: number
+  /** The time since the grant, or `undefined` for a waiter. */
+  readonly heldMs: number | undefined
+  /** The time until the participant's lease expires on the server, unless it is renewed. */
+  readonly remainingMs: number
+  /**
+   * Whether the participant has been released, but still blocks others for `remainingMs`. This
+   * gives a holder that has exceeded `maxHold` time to stop.
+   */
+  readonly retained: boolean
+}
+
+/** The stored metadata of a request: the public fields, and those of the internal protocol. */
+export interface OwnerMetadata extends OwnerInfo {
+  /**
+   * Set if this entry asks holders to release their lock (`requestRelease`): the fencing tokens of
+   * those holders, separated by spaces.
+   */
+  readonly releaseTargets?: string
+  /**
+   * Set if this entry is the audit record of a force release: the fencing token and queue name of
+   * the removed request, as in `4711 lock:deploy`.
+   */
+  readonly forceReleaseTarget?: string
+  /** If set, the holder renews as often as if its lease had this TTL instead of `ttlMs`. */
+  readonly renewalTtlMs?: number
+  /**
+   * Set if this request took its client's last waiter slot for the name. While it waits, further
+   * callers may be waiting in that client's local queue.
+   */
+  readonly isAtWaiterLimit?: true
+  /**
+   * The preceding name, if a multi-lock has requested both in one batch. It continues the chain of
+   * `parentLock`, which cannot name a lock whose fencing token is not known yet.
+   */
+  readonly previousInBatch?: string | undefined
+}
+
+/** A lock that the owner of a request already held. It shows who is waiting for whom. */
+export interface ParentLock {
+  /** The lock name. */
+  readonly name: string
+  /** The fencing token of the lease, as a decimal string. */
+  readonly fencingToken: string
+}
+
+const { HOLDFAST_NAME: name, HOLDFAST_FENCING_TOKEN: fencingToken } = process.env
+/** The lock held by the `holdfast run` command that started this process, if any. */
+export const PARENT_PROCESS_LOCK: ParentLock | undefined =
+  name === undefined || fencingToken === undefined ? undefined : { name, fencingToken }
+
+/** The options of a request that are stored in its metadata. */
+type DescribedOptions = Pick<ResolvedOptions, 'label' | 'ttlMs' | 'renewalTtlMs'>
+
+/** Encodes the metadata of one client's requests. */
+export class MetadataEncoder {
+  readonly #runtime: Runtime
+  /** The last common result. Encoding it again would take a tenth of an acquisition. */
+  #cached: (DescribedOptions & { readonly json: string }) | undefined
+
+  constructor(runtime: Runtime) {
+    this.#runtime = runtime
+  }
+
+  encode({ label, ttlMs, renewalTtlMs }: DescribedOptions, extra?: object): string {
+    const cached = this.#cached
+    const isCached =
+      cached?.ttlMs === ttlMs && cached.label === label && cached.renewalTtlMs === renewalTtlMs
+    if (isCached && !extra) return cached.json
+    const json = JSON.stringify({
+      ...this.#runtime.identity,
+      label,
+      ttlMs,
+      renewalTtlMs,
+      parentLock: PARENT_PROCESS_LOCK,
+      ...extra,
+    })
+    if (!extra) this.#cached = { label, ttlMs, renewalTtlMs, json }
+    return json
+  }
+}
+
+/** Parses request metadata. Another version may have written it, so no field can be trusted. */
+export function decodeOwnerInfo(metadata: string = '{}'): Partial<OwnerMetadata> {
+  // Owners are printed and logged, and the trace context means nothing to a reader.
+  const { traceparent: _, ...owner } = parseMetadata(metadata)
+  return Object.defineProperty(owner, 'toString', OWNER_TO_STRING_DESCRIPTOR)
+}
+
+/** Returns the W3C Trace Context of a request, if it has one. Its format is not validated. */
+export function readTraceparent(metadata: string = '{}'): string | undefined {
+  const { traceparent } = parseMetadata(metadata)
+  return typeof traceparent === 'string' ? traceparent : undefined
+}
+
+const OWNER_TO_STRING_DESCRIPTOR = {
+  value(this: Partial<OwnerInfo>): string {
+    return formatOwner(this) ?? 'an unknown client'
+  },
+}
+
+function parseMetadata(metadata: string): Partial<OwnerMetadata> & { traceparent?: unknown } {
+  try {
+    // An object with a `toString` field would throw when it is converted to a string or a number.
+    const value: unknown = JSON.parse(metadata, (key, field: unknown) =>
+      key === 'toString' ? undefined : field,
+    )
+    return typeof value === 'object' && value !== null ? value : {}
+  } catch {
+    // Metadata that is not JSON is shown as a label.
+    return { label: metadata }
+  }
+}
+
+/** Longer labels are truncated in the description of an owner. */
+const MAX_SHOWN_LABEL_LENGTH = 60
+
+/**
+ * Formats an owner as `web-2 pid 4121 (nightly report)`, or with the user name if it has no label.
+ * The format is the same everywhere, so that operators can search logs for it. Control characters
+ * are removed, because the values are untrusted and are printed to terminals.
+ */
+export function formatOwner(owner: Partial<OwnerInfo>): string | undefined {
+  const pid = toSafeString(owner.pid)
+  const hostAndPid = [toSafeString(owner.host), pid && `pid ${pid}`].filter(Boolean).join(' ')
+  const label = toSafeString(owner.label) || toSafeString(owner.user)
+  const shownLabel =
+    label.length > MAX_SHOWN_LABEL_LENGTH ? `${label.slice(0, MAX_SHOWN_LABEL_LENGTH)}…` : label
+  return hostAndPid && shownLabel
+    ? `${hostAndPid} (${shownLabel})`
+    : hostAndPid || shownLabel || undefined
+}
+
+/**
+ * Returns the possible reasons why a holder has stopped renewing. A holder with `renewalTtlMs` in
+ * its metadata cannot have crashed: that field is only set with a local backend, which detects
+ * process exit.
+ */
+export function explainMissedRenewal({ renewalTtlMs }: HolderRenewalInfo['owner']): string {
+  return renewalTtlMs === undefined ? 'crashed, paused or partitioned' : 'busy or stopped'
+}
+
+/**
+ * Describes an overdue holder, as in `has not renewed for 2:10: busy or stopped`. Returns
+ * `undefined` if it has not missed a renewal.
+ */
+export function describeOverdueHolder(holder: HolderRenewalInfo): string | undefined {
+  const sinceRenewalMs = getSinceRenewalMsIfOverdue(holder)
+  return sinceRenewalMs === undefined
+    ? undefined
+    : `has not renewed for ${formatElapsed(sinceRenewalMs)}: ${explainMissedRenewal(holder.owner)}`
+}
+
+/**
+ * Tells a blocked caller when the holder's lease expires, if that is useful to know.
+ *
+ * @param remaining - The formatted time until the expiry.
+ */
+export function formatExpiryHint(
+  holder: HolderRenewalInfo['owner'],
+  remaining: string,
+  isBackendLocal: boolean,
+): string | undefined {
+  if (isDetachedOwner(holder))
+    return `Its lease is detached, and expires in ${remaining} unless it is renewed or released.`
+  // A local backend frees the lock of a crashed holder at once. A foreign key may never expire.
+  if (isBackendLocal || isForeignOwner(holder)) return undefined
+  return `If that process has crashed or exited without close(), its lease expires in ${remaining}.`
+}
+
+/** Whether the request is for a detached lease. See {@link OwnerInfo.detached}. */
+export function isDetachedOwner({ detached }: HolderRenewalInfo['owner']): boolean {
+  return detached === true
+}
+
+/** Whether another etcd client made the request. See {@link OwnerInfo.foreignKey}. */
+export function isForeignOwner({ foreignKey }: HolderRenewalInfo['owner']): boolean {
+  return foreignKey !== undefined
+}
+
+/** Converts an untrusted metadata value to milliseconds, or to 0 if it is invalid. */
+export function sanitizeDurationMs(value: unknown): number {
+  return typeof value === 'number' && value > 0 && value < Number.MAX_SAFE_INTEGER ? value : 0
+}
+
+/** Converts an untrusted metadata value to a printable string of bounded length. */
+export function toSafeString(value: unknown): string {
+  return typeof value === 'string' || typeof value === 'number'
+    ? stripControlChars(String(value).slice(0, MAX_LABEL_LENGTH))
+    : ''
+}
+
+/** The fields of a holder that show whether it is renewing its lease. */
+interface HolderRenewalInfo {
+  readonly remainingMs: number
+  readonly heldMs: number | undefined
+  readonly retained: boolean
+  /** The holder's decoded metadata. Its fields are untrusted, because another client wrote them. */
+  readonly owner: {
+    readonly ttlMs?: unknown
+    readonly renewalTtlMs?: unknown
+    readonly maxHoldMs?: unknown
+    readonly foreignKey?: unknown
+    readonly detached?: unknown
+  }
+}
+
+/**
+ * Returns the time since a holder's last renewal if it has missed one, and otherwise `undefined`.
+ *
+ * Renewals are due after a third of the holder's `renewalTtlMs` (by default its TTL), and count as
+ * missed after half of it. A detached holder is not expected to renew, and neither is one whose
+ * lease already lasts until its `maxHold`.
+ */
+export function getSinceRenewalMsIfOverdue({
+  remainingMs,
+  heldMs,
+  retained,
+  owner,
+}: HolderRenewalInfo): number | undefined {
+  const [ttlMs, maxHoldMs] = [Number(owner.ttlMs), Number(owner.maxHoldMs ?? Infinity)]
+  // Estimate the time since the last renewal as the elapsed part of the TTL. That is too high if
+  // the backend has shortened the lease of a crashed holder, so cap it at `heldMs`.
+  const sinceRenewalMs = Math.min(ttlMs - remainingMs, heldMs ?? Infinity)
+  const isOverdue =
+    !retained &&
+    !isDetachedOwner(owner) &&
+    sinceRenewalMs > Number(owner.renewalTtlMs ?? ttlMs) / 2 &&
+    (heldMs ?? 0) + remainingMs < maxHoldMs
+  return isOverdue ? sinceRenewalMs : undefined
+}
+
+/**
+ * Formats a shell command that frees a lock. A holder that is still renewing gets a release
+ * request, so that it can finish its work. Any other holder is force-released.
+ *
+ * @param url - The server's URL without its password, so that the command reaches the same server.
+ * @param wasRequested - Whether the holder has already ignored a release request.
+ * @returns `undefined` if the name has invisible characters, which cannot be copied, or if the
+ *   holder is not a holdfast client.
+ */
+export function formatReleaseCommand(
+  { name, kind }: { readonly name: string; readonly kind: string },
+  holder: HolderRenewalInfo & { readonly fencingToken: bigint },
+  url: string | undefined,
+  wasRequested = false,
+): string | undefined {
+  if (stripControlChars(name) !== name || isForeignOwner(holder.owner)) return undefined
+  const isRenewing =
+    !holder.retained &&
+    !isDetachedOwner(holder.owner) &&
+    getSinceRenewalMsIfOverdue(holder) === undefined
+  // A lock, a semaphore and an election may share a name. The CLI tries the lock first, so only the
+  // other two need `--kind`.
+  const kindFlag = kind === 'lock' ? '' : ` --kind ${kind}`
+  const actionFlags =
+    isRenewing && !wasRequested
+      ? ` --request${kindFlag}`
+      : ` --force --fencing-token ${holder.fencingToken}`
+  const options = `${actionFlags}${url === undefined ? '' : ` --url ${quoteForShell(url)}`}`
+  // A name that looks like an option must come last, after `--`.
+  return name.startsWith('-')
+    ? `holdfast release${options} -- ${quoteForShell(name)}`
+    : `holdfast release ${quoteForShell(name)}${options}`
+}

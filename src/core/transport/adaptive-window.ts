@@ -1,0 +1,72 @@
+/**
+ * The limit on commands in flight. It follows latency, like the congestion window of TCP Vegas.
+ *
+ * While commands are queued, the window doubles per round trip as long as latency stays near its
+ * baseline, and halves per round trip otherwise. A distant server thus gets enough commands to be
+ * busy, and the queue at a slow server stays short enough for a renewal to pass in time.
+ */
+import type { Op } from '../../contract.ts'
+
+const MIN_SIZE = 8
+const INITIAL_SIZE = 32
+/** Latency may exceed twice its baseline by this much before the window shrinks. */
+const TOLERATED_QUEUEING_MS = 100
+/**
+ * A window that has been less than half full for this long starts over, as in RFC 2861. The server
+ * may have become slower, and the next burst would then queue up in front of the renewals.
+ */
+const RESTART_AFTER_MS = 1000
+
+export class AdaptiveWindow {
+  readonly #minSize: number
+  readonly #maxSize: number
+  /**
+   * The lowest latency of each command, as an estimate of its latency without queueing. They differ
+   * widely, because only some commands wait for the disk or for replicas.
+   */
+  readonly #baselinesMs: Partial<Record<Op, number>> = {}
+  #size: number
+  #usedAt = -Infinity
+  /** One slow reply stops the growth for a round trip, even if other commands are fast. */
+  #congestedUntil = -Infinity
+
+  constructor(maxSize: number) {
+    this.#minSize = Math.min(MIN_SIZE, maxSize)
+    this.#maxSize = maxSize
+    this.#size = Math.min(INITIAL_SIZE, maxSize)
+  }
+
+  get size(): number {
+    return Math.floor(this.#size)
+  }
+
+  /** Call this before each submission and reply, with the number of slots that are in use. */
+  recordUsage(usedSlots: number, now: number): void {
+    if (usedSlots >= this.#size / 2) this.#usedAt = now
+    else if (now - this.#usedAt > RESTART_AFTER_MS) this.#size = Math.min(this.#size, INITIAL_SIZE)
+  }
+
+  /**
+   * Adapts the window to the latency of a reply.
+   *
+   * @param isSaturated - Whether commands are waiting for a slot. If not, the reply says nothing
+   *   about the right size.
+   */
+  recordLatency(op: Op, latencyMs: number, isSaturated: boolean, now: number): void {
+    const baselineMs = Math.min(this.#baselinesMs[op] ?? Infinity, latencyMs)
+    this.#baselinesMs[op] = baselineMs
+    if (!isSaturated) return
+    if (latencyMs < 2 * baselineMs + TOLERATED_QUEUEING_MS) {
+      if (now >= this.#congestedUntil) this.#size = Math.min(this.#size + 1, this.#maxSize)
+      return
+    }
+    this.#congestedUntil = now + latencyMs
+    if (this.#size > this.#minSize) {
+      this.#size -= 0.5
+    } else {
+      // Shrinking has not helped, so the server itself has become slower or more distant. With the
+      // old baseline, the window would stay too small to renew many locks.
+      this.#baselinesMs[op] = latencyMs
+    }
+  }
+}

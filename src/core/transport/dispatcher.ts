@@ -1,0 +1,694 @@
+/**
+ * The only way to the backend. Under overload it makes callers wait instead of fail.
+ *
+ * - **Batching.** The commands of one tick are sent together.
+ * - **Flow control.** An adaptive window limits the commands in flight. The rest is queued by
+ *   {@link Priority}.
+ * - **Timeouts.** One watchdog timer applies the rules in `liveness.ts` to all commands.
+ * - **Resending.** A command whose connection ends is resent once. It keeps its owner token, which
+ *   makes the retry idempotent.
+ * - **Validation.** A result that breaks the contract becomes an error.
+ * - **Async context.** The backend runs in the background context, because its batches and
+ *   connections serve many callers.
+ */
+import type {
+  Backend,
+  BackendEvent,
+  Command,
+  CommandResult,
+  Diagnostic,
+  QueueSnapshot,
+} from '../../contract.ts'
+import { BackendError, HoldfastError, UnavailableError } from '../../errors.ts'
+import { runInBackground } from '../../runtime/async-context.ts'
+import type { TimerHandle } from '../../runtime/timer-queue.ts'
+import type { Timing } from '../../runtime/timing.ts'
+import { getQueueName } from '../../util/command.ts'
+import { getErrorMessage } from '../../util/error-info.ts'
+import { isTimeout } from '../../util/backoff.ts'
+import { formatCount, formatDuration } from '../../util/format.ts'
+import type { HeapNode } from '../../util/heap.ts'
+import { Heap } from '../../util/heap.ts'
+import type { ListNode } from '../../util/linked-list.ts'
+import { LinkedList } from '../../util/linked-list.ts'
+import type { Log } from '../../util/log.ts'
+import { describeFailure } from '../../util/log.ts'
+import { AdaptiveWindow } from './adaptive-window.ts'
+import type { Transmission } from './liveness.ts'
+import { Liveness, MIN_SILENCE_MS } from './liveness.ts'
+import { RecoveryMonitor } from './recovery-monitor.ts'
+import { ReleaseBarrier } from './release-barrier.ts'
+import { createInvalidResultError, isValidResult, isValidSnapshot } from './result-check.ts'
+
+/**
+ * A batch of this size is sent without waiting for the end of the tick, so that the server can
+ * start while this process creates more commands. With 64 names, that is 1.6 times as fast.
+ */
+const EAGER_BATCH_SIZE = 32
+/** The watchdog pauses for a millisecond per this many calls in flight, which bounds its CPU use. */
+const WATCHED_CALLS_PER_MS = 20
+/** Pings rotate through this many names, so that they reach different shards. */
+const PING_NAME_COUNT = 16
+
+/**
+ * Keeping a lock comes before getting one. The first two priorities each have a window of their
+ * own. The other two take turns, and are sent only while the total in flight is below one window.
+ *
+ * - `renewal`: renewals of held locks, earliest deadline first
+ * - `urgent`: releases, claims of granted locks, and data-loss probes, earliest deadline first
+ * - `background`: routine renewals of waiters, polls, and retried cancellations
+ * - `normal`: acquisitions and reads
+ */
+export type Priority = 'renewal' | 'urgent' | 'background' | 'normal'
+
+export interface DispatcherLimits {
+  /** How long a command may go without progress. */
+  readonly requestTimeoutMs: number
+  /** The upper bound of the window. */
+  readonly maxInFlight: number
+}
+
+export interface CallOptions {
+  readonly priority: Priority
+  /** Orders the calls of one priority, earliest first. A reading of the lease clock. */
+  readonly deadline?: number | undefined
+  /** How soon the result is needed. A silent connection is replaced after a part of this time. */
+  readonly withinMs?: number | undefined
+  /** A shorter timeout than `requestTimeoutMs`, which applies once the command is in flight. */
+  readonly timeoutMs?: number
+}
+
+export interface CallHandler<R> extends CallOptions {
+  /** @param sentAt - When the command was first sent, on the lease clock. */
+  onResult(result: R, sentAt: number): void
+  onError(error: unknown): void
+  /** If the command was sent, `onResult` or `onError` may still follow. */
+  onTimeout(): void
+}
+
+export interface SendOptions extends Partial<CallOptions> {
+  /** The lock to name in a timeout error. */
+  readonly lockName?: string | undefined
+}
+
+/** A submitted command. */
+export interface Call {
+  /** Whether the backend has received it. If not, `cancel` withdraws it without a trace. */
+  readonly wasSent: boolean
+  /** Whether it is waiting for a slot, or for an earlier release. */
+  readonly isQueued: boolean
+  /** Whether a copy on a connection that has ended may still reach the server. */
+  readonly wasInterrupted: boolean
+}
+
+type Work = Command | (() => Promise<unknown>)
+
+class PendingCall implements Call, Transmission {
+  readonly work: Work
+  readonly command: Command | undefined
+  readonly handler: CallHandler<unknown>
+  readonly submittedAt: number
+  progressAt: number
+  transmittedAt = Infinity
+  sequence = 0
+  /** When it was first sent, on the lease clock. */
+  sentAt = Infinity
+  /** Its places in the queue of its priority and in the backlog, if it had to wait. */
+  queueNode: HeapNode<PendingCall> | undefined
+  backlogNode: ListNode<PendingCall> | undefined
+  inFlightNode: ListNode<PendingCall> | undefined
+  hasSlot = false
+  /** Whether it has been answered, has timed out, or was withdrawn. */
+  isSettled = false
+  mayResend = true
+  wasInterrupted = false
+
+  constructor(work: Work, handler: CallHandler<unknown>, submittedAt: number) {
+    this.work = work
+    this.command = typeof work === 'function' ? undefined : work
+    this.handler = handler
+    this.submittedAt = submittedAt
+    this.progressAt = submittedAt
+  }
+
+  get wasSent(): boolean {
+    return this.sentAt < Infinity
+  }
+
+  get isQueued(): boolean {
+    return this.backlogNode?.isLinked === true
+  }
+}
+
+export class Dispatcher {
+  /** Retries sleep through this, so that they wake when the server is back. */
+  readonly recovery: RecoveryMonitor
+
+  readonly #backend: Backend
+  readonly #timing: Timing
+  readonly #log: Log
+  readonly #limits: DispatcherLimits
+  readonly #liveness: Liveness
+  readonly #barrier = new ReleaseBarrier<PendingCall>((call) => this.#enqueue(call))
+  readonly #queues: Readonly<Record<Priority, Heap<PendingCall>>> = {
+    renewal: new Heap(),
+    urgent: new Heap(),
+    background: new Heap(),
+    normal: new Heap(),
+  }
+  /** All calls that wait in a queue or at the barrier, oldest first. */
+  readonly #backlog = new LinkedList<PendingCall>()
+  /** The calls in flight, including those that have timed out recently. */
+  readonly #inFlight = new LinkedList<PendingCall>()
+  readonly #usedSlots = { renewal: 0, urgent: 0, background: 0, normal: 0, total: 0 }
+  readonly #window: AdaptiveWindow
+  /** The calls that have a slot, and are sent at the end of this tick. */
+  #batch: PendingCall[] = []
+  #isFlushScheduled = false
+  #nextSequence = 0
+  #isBackgroundsTurn = false
+  #watchdog: TimerHandle | undefined
+  #watchdogAt = Infinity
+  #watchdogPausedUntil = -Infinity
+  #pingedAt = -Infinity
+
+  constructor(backend: Backend, timing: Timing, log: Log, limits: DispatcherLimits) {
+    this.#backend = backend
+    this.#timing = timing
+    this.#log = log
+    this.#limits = limits
+    this.#liveness = new Liveness(limits.requestTimeoutMs)
+    this.#window = new AdaptiveWindow(limits.maxInFlight)
+    this.recovery = new RecoveryMonitor(timing, async (name) => {
+      const { status } = await this.sendInBackground({ op: 'inspect', name, maxWaiters: 0 })
+      return status === 'fulfilled'
+    })
+  }
+
+  /** Submits a command, and reports its outcome to `handler`. Does not keep the process alive. */
+  submit<C extends Command>(command: C, handler: CallHandler<CommandResult<C>>): Call {
+    return this.#submit(command, handler)
+  }
+
+  /**
+   * Executes a command.
+   *
+   * @throws `UnavailableError` if the server is unreachable, or after `requestTimeoutMs` without
+   *   progress. Any other `HoldfastError` of the backend is thrown as it is.
+   */
+  send<C extends Command>(command: C, options: SendOptions = {}): Promise<CommandResult<C>> {
+    return this.#submitAndWait(command, options)
+  }
+
+  /** Executes a command that no caller waits for. Does not keep the process alive, or reject. */
+  sendInBackground<C extends Command>(command: C): Promise<PromiseSettledResult<CommandResult<C>>> {
+    return new Promise((resolve) => {
+      this.submit(command, {
+        priority: 'background',
+        onResult: (value) => resolve({ status: 'fulfilled', value }),
+        onError: (reason) => resolve({ status: 'rejected', reason }),
+        onTimeout: () => resolve({ status: 'rejected', reason: this.#createTimeoutError() }),
+      })
+    })
+  }
+
+  /** Withdraws a command that was not sent yet, and prevents a resend of one that was. */
+  cancel(call: Call): void {
+    const pending = call as PendingCall
+    pending.mayResend = false
+    if (!pending.wasSent) this.#settle(pending)
+  }
+
+  /** Returns the last progress for a call, or `undefined` if it has seen none. */
+  getProgressAt(call: Call): number | undefined {
+    const pending = call as PendingCall
+    if (!pending.wasSent) return this.getProgressSince(pending.submittedAt)
+    const ageMs = this.#timing.timeouts.now() - pending.submittedAt
+    // Progress on its name takes up to three watchdog runs to be credited. Until then, a command
+    // that is queued behind others for the same name must not count as overtaken.
+    const limitMs = Math.min(Math.max(ageMs, 6 * MIN_SILENCE_MS), this.#limits.requestTimeoutMs)
+    const progressAt = this.#liveness.getProgressAt(pending, limitMs)
+    return progressAt > pending.submittedAt ? progressAt : undefined
+  }
+
+  /** Whether a call has seen progress in the second half of its wait, or only a normal silence. */
+  isProgressing(call: Call): boolean {
+    const now = this.#timing.timeouts.now()
+    const ageMs = now - (call as PendingCall).submittedAt
+    const silenceMs = now - (this.getProgressAt(call) ?? -Infinity)
+    return silenceMs < Math.max(ageMs / 2, this.#liveness.normalSilenceMs)
+  }
+
+  /** Returns the last progress for a caller that has been queued locally since `queuedAt`. */
+  getProgressSince(queuedAt: number): number | undefined {
+    const { progressAt, normalSilenceMs } = this.#liveness
+    // A short wait can fall between two replies of a server that is working normally.
+    const isRecent = this.#timing.timeouts.now() - progressAt < normalSilenceMs
+    return progressAt > queuedAt || isRecent ? progressAt : undefined
+  }
+
+  /**
+   * Waits for `work`, but gives up after a request timeout without progress. Never rejects.
+   *
+   * @param getProgressAt - Returns when `work` last made progress, on the timeout clock.
+   */
+  async waitWhileProgressing(
+    work: Promise<unknown>,
+    getProgressAt = (): number => -Infinity,
+  ): Promise<void> {
+    const { requestTimeoutMs } = this.#limits
+    let wake = (): void => {}
+    let isDone = false
+    const finish = (): void => {
+      isDone = true
+      wake()
+    }
+    work.then(finish, finish)
+    let remainingMs = requestTimeoutMs
+    while (remainingMs > 0) {
+      await this.#timing.sleep(remainingMs, (endSleep) => (wake = endSleep))
+      if (isDone) return
+      remainingMs = getProgressAt() + requestTimeoutMs - this.#timing.timeouts.now()
+    }
+  }
+
+  /** Subscribes to backend events. Returns a function that unsubscribes. */
+  subscribe(listener: (event: Exclude<BackendEvent, { type: 'contention' }>) => void): () => void {
+    return this.#backend.subscribe(
+      (event) => {
+        if (event.type !== 'contention') listener(event)
+        else if (this.#inFlight.size > 0) this.#handleContention(event.name)
+      },
+      (task) =>
+        new Promise((resolve, reject) => {
+          const onTimeout = (): void => reject(this.#createTimeoutError())
+          this.#submit(task, {
+            priority: 'background',
+            onResult: resolve,
+            onError: reject,
+            onTimeout,
+          })
+        }),
+    )
+  }
+
+  /** See `Backend.watch`. Returns `undefined` if the backend has no notifications. */
+  watch(name: string, listener: () => void): (() => void) | undefined {
+    const unwatch = runInBackground(() => this.#backend.watch?.(name, listener))
+    return unwatch && (() => runInBackground(unwatch))
+  }
+
+  /** See `Backend.announce`. It bypasses flow control, because nothing waits for its reply. */
+  announce(name: string): void {
+    runInBackground(() => this.#backend.announce?.(name))
+  }
+
+  /** Returns a function that fetches the next page of a listing. */
+  list(
+    prefixes: readonly string[],
+    maxWaiters: number,
+  ): () => Promise<IteratorResult<readonly QueueSnapshot[]>> {
+    const pages = this.#backend.list(prefixes, maxWaiters)[Symbol.asyncIterator]()
+    return () =>
+      this.#runAfterPing(async () => {
+        const page = await pages.next()
+        if (page.done || page.value.every(isValidSnapshot)) return page
+        throw createInvalidResultError(this.#backend.kind, 'list')
+      })
+  }
+
+  diagnose(): Promise<readonly Diagnostic[]> {
+    return this.#runAfterPing(() => this.#backend.diagnose())
+  }
+
+  /** See `Backend.flush`. */
+  async flush(): Promise<void> {
+    const flush = this.#backend.flush?.bind(this.#backend)
+    if (flush) await this.#submitAndWait(flush, { priority: 'urgent' })
+  }
+
+  /** Fails the queued calls, and closes the backend. Takes a bounded time, and never rejects. */
+  close(): Promise<void> {
+    const error = new BackendError('CLOSED', `${this.#backend.kind}: the client was closed`)
+    for (const call of this.#backlog) {
+      this.#settle(call)
+      call.handler.onError(error)
+    }
+    return this.waitWhileProgressing(this.#backend.close())
+  }
+
+  /** Runs a task. A task cannot be resent, so a command first replaces a dead connection. */
+  async #runAfterPing<T>(task: () => Promise<T>): Promise<T> {
+    let silentSince = this.#timing.timeouts.now()
+    try {
+      if (this.#backend.resetConnections) await this.send({ op: 'inspect', name: 'diagnose:' })
+      silentSince = this.#timing.timeouts.now()
+    } catch (error) {
+      // Unless the ping timed out, run the task anyway, because its own error is more specific.
+      if (isTimeout(error)) throw error
+    }
+    return this.#submitAndWait(task, {}, silentSince)
+  }
+
+  #submitAndWait<T>(work: Work, options: SendOptions, submittedAt?: number): Promise<T> {
+    const allowExit = this.#timing.runtime.stayAlive()
+    return new Promise((resolve, reject) => {
+      const onError = (error: unknown): void => {
+        allowExit()
+        // Callers get one class for an outage, whether the server hangs or refuses connections.
+        const isOutage =
+          error instanceof BackendError
+            ? error.code === 'UNAVAILABLE'
+            : !(error instanceof HoldfastError)
+        reject(
+          isOutage
+            ? new UnavailableError(options.lockName, getErrorMessage(error), { cause: error })
+            : error,
+        )
+      }
+      const handler: CallHandler<T> = {
+        priority: options.priority ?? 'normal',
+        deadline: options.deadline,
+        onResult(result) {
+          allowExit()
+          resolve(result)
+        },
+        onError,
+        onTimeout: () => onError(this.#createTimeoutError(options.lockName)),
+      }
+      this.#submit(work, handler, submittedAt)
+    })
+  }
+
+  #createTimeoutError(lockName?: string): UnavailableError {
+    const timeout = formatDuration(this.#limits.requestTimeoutMs)
+    const message = `the server (${this.#backend.kind}) did not respond within ${timeout}`
+    return new UnavailableError(lockName, message)
+  }
+
+  // Admission
+
+  #submit(
+    work: Work,
+    handler: CallHandler<unknown>,
+    submittedAt = this.#timing.timeouts.now(),
+  ): PendingCall {
+    const call = new PendingCall(work, handler, submittedAt)
+    const isBlocked = this.#barrier.add(call)
+    this.#window.recordUsage(this.#usedSlots.total, submittedAt)
+    if (!isBlocked && this.#canSkipQueue(handler.priority)) {
+      this.#addToBatch(call)
+      if (this.#batch.length === EAGER_BATCH_SIZE) runInBackground(this.#flush)
+      else this.#scheduleFlush()
+      return call
+    }
+    call.backlogNode = this.#backlog.push(call)
+    this.#scheduleWatchdog(submittedAt + MIN_SILENCE_MS)
+    if (!isBlocked) this.#enqueue(call)
+    return call
+  }
+
+  #canSkipQueue(priority: Priority): boolean {
+    return this.#backlog.size === 0 && this.#hasFreeSlot(priority)
+  }
+
+  #hasFreeSlot(priority: Priority): boolean {
+    const hasOwnWindow = priority === 'renewal' || priority === 'urgent'
+    const used = hasOwnWindow ? this.#usedSlots[priority] : this.#usedSlots.total
+    return used < this.#window.size
+  }
+
+  #enqueue(call: PendingCall): void {
+    call.queueNode = this.#queues[call.handler.priority].push(call, call.handler.deadline)
+    this.#scheduleFlush()
+  }
+
+  /** Returns the queued call that gets the next free slot. */
+  #selectNext(): PendingCall | undefined {
+    const { renewal, urgent, background, normal } = this.#queues
+    if (renewal.first && this.#hasFreeSlot('renewal')) return renewal.first.value
+    if (urgent.first && this.#hasFreeSlot('urgent')) return urgent.first.value
+    if (!this.#hasFreeSlot('normal')) return undefined
+    const queue =
+      background.first && (this.#isBackgroundsTurn || !normal.first) ? background : normal
+    if (queue.first) this.#isBackgroundsTurn = queue === normal
+    return queue.first?.value
+  }
+
+  #addToBatch(call: PendingCall): void {
+    call.hasSlot = true
+    this.#usedSlots[call.handler.priority] += 1
+    this.#usedSlots.total += 1
+    this.#batch.push(call)
+  }
+
+  #dequeue(call: PendingCall): void {
+    this.#queues[call.handler.priority].remove(call.queueNode)
+    this.#backlog.remove(call.backlogNode)
+  }
+
+  #freeSlot(call: PendingCall): void {
+    if (!call.hasSlot) return
+    call.hasSlot = false
+    this.#usedSlots[call.handler.priority] -= 1
+    this.#usedSlots.total -= 1
+    if (this.#backlog.size > 0) this.#scheduleFlush()
+  }
+
+  /** Gives up everything that a call occupies or blocks. */
+  #settle(call: PendingCall): void {
+    call.isSettled = true
+    if (call.backlogNode) this.#dequeue(call)
+    this.#freeSlot(call)
+    if (call.command?.op === 'release') this.#barrier.handleReleaseSettled(call.command.ref.name)
+  }
+
+  // Transmission
+
+  #scheduleFlush(): void {
+    if (this.#isFlushScheduled) return
+    this.#isFlushScheduled = true
+    // Not `queueMicrotask`, which the fake timers of a test hold back.
+    void Promise.resolve().then(this.#flushAtEndOfTick)
+  }
+
+  readonly #flushAtEndOfTick = (): void => {
+    this.#isFlushScheduled = false
+    while (this.#backlog.size > 0) {
+      const call = this.#selectNext()
+      if (!call) break
+      this.#dequeue(call)
+      call.progressAt = Math.max(call.progressAt, this.#liveness.progressAt)
+      this.#addToBatch(call)
+    }
+    runInBackground(this.#flush)
+  }
+
+  readonly #flush = (): void => {
+    if (this.#batch.length === 0) return
+    const batch = this.#batch
+    this.#batch = []
+    const now = this.#timing.timeouts.now()
+    const sentAt = this.#timing.clock.now()
+    const calls: PendingCall[] = []
+    const commands: Command[] = []
+    for (const call of batch) {
+      if (call.isSettled) continue
+      // The first copy of a resent command may have been executed, so leases count from then.
+      call.sentAt = Math.min(call.sentAt, sentAt)
+      call.transmittedAt = now
+      call.sequence = this.#nextSequence++
+      call.inFlightNode = this.#inFlight.push(call)
+      this.#scheduleWatchdog(
+        Math.min(now + MIN_SILENCE_MS, call.progressAt + this.#getTimeoutMs(call)),
+      )
+      if (typeof call.work === 'function') {
+        this.#observe(call, Promise.resolve().then(call.work))
+      } else {
+        calls.push(call)
+        commands.push(call.work)
+      }
+    }
+    if (commands.length === 0) return
+    const results = this.#execute(commands)
+    calls.forEach((call, index) => this.#observe(call, results[index] as Promise<unknown>))
+  }
+
+  #execute(commands: readonly Command[]): readonly Promise<unknown>[] {
+    try {
+      return this.#backend.execute(commands)
+    } catch (error) {
+      // The contract forbids this, but the callers of a faulty custom backend must not hang.
+      return commands.map(() => Promise.reject(error))
+    }
+  }
+
+  #observe(call: PendingCall, result: Promise<unknown>): void {
+    result.then(
+      (value) => this.#handleResult(call, value),
+      (error: unknown) => this.#handleError(call, error),
+    )
+  }
+
+  #handleResult(call: PendingCall, result: unknown): void {
+    if (call.command && !isValidResult(call.command.op, result)) {
+      const subject = `${call.command.op} for ${getQueueName(call.command)}`
+      return this.#handleError(call, createInvalidResultError(this.#backend.kind, subject))
+    }
+    this.#inFlight.remove(call.inFlightNode)
+    if (call.command) {
+      const now = this.#timing.timeouts.now()
+      const latencyMs = this.#liveness.recordReply(call.command, call, now)
+      this.#window.recordUsage(this.#usedSlots.total, now)
+      this.#window.recordLatency(call.command.op, latencyMs, this.#backlog.size > 0, now)
+    }
+    this.#settle(call)
+    if (result === false && call.wasInterrupted) {
+      // The first copy may have removed the request, so "not found" proves nothing.
+      const message = `${this.#backend.kind}: the connection ended before the reply`
+      call.handler.onError(new BackendError('UNAVAILABLE', message))
+    } else {
+      call.handler.onResult(result, call.sentAt)
+    }
+  }
+
+  #handleError(call: PendingCall, error: unknown): void {
+    this.#inFlight.remove(call.inFlightNode)
+    const isConnectionError =
+      call.command !== undefined &&
+      this.#backend.resetConnections !== undefined &&
+      (!(error instanceof BackendError) || error.code === 'UNAVAILABLE')
+    if (isConnectionError) call.wasInterrupted = true
+    if (isConnectionError && call.mayResend && !call.isSettled && this.#hasTimeToResend(call)) {
+      call.mayResend = false
+      this.#log.debug(() => `resending ${call.command?.op}: ${describeFailure(error)}`)
+      // It keeps its slot, unless it has given that up by stalling.
+      this.#batch.push(call)
+      this.#scheduleFlush()
+      return
+    }
+    this.#settle(call)
+    call.handler.onError(error)
+  }
+
+  #handleContention(name: string): void {
+    this.#liveness.recordContention(name, this.#timing.timeouts.now())
+    if (this.#backlog.size === 0) return
+    // A waiter's renewal may be waiting for the holder, whose release must not wait for its slot.
+    for (const call of this.#inFlight) {
+      const isOfWaiter = call.handler.priority !== 'renewal'
+      if (isOfWaiter && call.command?.op === 'renew' && call.command.ref.name === name)
+        this.#freeSlot(call)
+    }
+  }
+
+  #hasTimeToResend(call: PendingCall): boolean {
+    const withinMs = call.handler.withinMs ?? this.#getTimeoutMs(call)
+    return this.#liveness.hasTimeToResend(call, withinMs, this.#timing.timeouts.now())
+  }
+
+  // Watchdog
+
+  #getTimeoutMs(call: PendingCall): number {
+    return call.handler.timeoutMs ?? this.#limits.requestTimeoutMs
+  }
+
+  #scheduleWatchdog(dueAt: number): void {
+    const at = Math.max(dueAt, this.#watchdogPausedUntil)
+    if (at >= this.#watchdogAt) return
+    this.#watchdog?.cancel()
+    this.#watchdogAt = at
+    this.#watchdog = this.#timing.timeouts.scheduleAt(at, () => this.#runWatchdog())
+  }
+
+  /** Visits only the calls in flight and the head of the backlog. */
+  #runWatchdog(): void {
+    const now = this.#timing.timeouts.now()
+    this.#watchdogAt = Infinity
+    const pauseMs = Math.floor(this.#inFlight.size / WATCHED_CALLS_PER_MS)
+    this.#watchdogPausedUntil = now + Math.min(pauseMs, MIN_SILENCE_MS)
+    this.#liveness.applyRecentProgress(this.#inFlight, now)
+    if (this.#inFlight.size + this.#backlog.size === 0) return
+    this.#scheduleWatchdog(now + MIN_SILENCE_MS)
+    this.#resetIfSilent(now)
+    const timedOut = [...this.#expireInFlight(now), ...this.#expireBacklog(now)]
+    this.#pingIfSilent(now)
+    if (timedOut.length > 0)
+      this.#log.debug(() => `${formatCount(timedOut.length, 'command')} timed out`)
+    for (const call of timedOut) call.handler.onTimeout()
+  }
+
+  /** Whether `at` has been reached. If not, makes sure that the watchdog runs then. */
+  #isDue(at: number, now: number): boolean {
+    if (at > now) this.#scheduleWatchdog(at)
+    return at <= now
+  }
+
+  #resetIfSilent(now: number): void {
+    if (!this.#backend.resetConnections) return
+    let cause: { readonly call: PendingCall; readonly idleMs: number } | undefined
+    for (const call of this.#inFlight) {
+      if (!call.command) continue
+      const withinMs = call.handler.withinMs ?? this.#getTimeoutMs(call)
+      const idleMs = this.#liveness.getResetDelayMs(withinMs, now)
+      const isDue = this.#isDue(this.#liveness.getResetAt(call, idleMs), now)
+      if (isDue && idleMs < (cause?.idleMs ?? Infinity)) cause = { call, idleMs }
+    }
+    if (cause && this.#backend.resetConnections(cause.idleMs))
+      this.#liveness.recordReset(cause.call, now)
+  }
+
+  #expireInFlight(now: number): PendingCall[] {
+    const timedOut: PendingCall[] = []
+    for (const call of this.#inFlight) {
+      const timeoutMs = this.#getTimeoutMs(call)
+      if (call.isSettled) {
+        // A call that has timed out is watched for a while, because it can still justify a reset.
+        if (now - call.transmittedAt > 2 * this.#limits.requestTimeoutMs)
+          this.#inFlight.remove(call.inFlightNode)
+      } else if (this.#isDue(this.#liveness.getProgressAt(call, timeoutMs) + timeoutMs, now)) {
+        this.#settle(call)
+        timedOut.push(call)
+      } else if (this.#liveness.isOvertaken(call, this.#liveness.normalSilenceMs)) {
+        // A hung shard or a blocked row must not use up the window.
+        this.#freeSlot(call)
+      }
+    }
+    return timedOut
+  }
+
+  #expireBacklog(now: number): PendingCall[] {
+    const timedOut: PendingCall[] = []
+    for (let node = this.#backlog.first; node; node = this.#backlog.first) {
+      const progressAt = Math.max(node.value.submittedAt, this.#liveness.progressAt)
+      if (!this.#isDue(progressAt + this.#limits.requestTimeoutMs, now)) break
+      this.#settle(node.value)
+      timedOut.push(node.value)
+    }
+    return timedOut
+  }
+
+  /**
+   * Sends a read outside the window if the server is silent while calls are queued. The window may
+   * be full of commands for one hung shard, and only a reply can tell that apart from an outage.
+   */
+  #pingIfSilent(now: number): void {
+    const oldest = this.#backlog.first?.value
+    if (!oldest) return
+    const silenceMs = now - Math.max(oldest.submittedAt, this.#liveness.progressAt, this.#pingedAt)
+    if (silenceMs < MIN_SILENCE_MS) return
+    this.#pingedAt = now
+    const name = `diagnose:${this.#nextSequence % PING_NAME_COUNT}`
+    const handler = {
+      priority: 'urgent',
+      // A dead connection must be replaced in time for the most urgent renewal.
+      withinMs: this.#queues.renewal.first?.value.handler.timeoutMs,
+      onResult: () => this.#scheduleWatchdog(now),
+      // The queued calls report a failure to their callers.
+      onError() {},
+      onTimeout() {},
+    } as const
+    this.#batch.push(new PendingCall({ op: 'inspect', name, maxWaiters: 0 }, handler, now))
+    this.#scheduleFlush()
+  }
+}

@@ -1,0 +1,392 @@
+/**
+ * One attempt to acquire a lock, from sending its request until the grant or the cancellation.
+ *
+ * | From             | Trigger                                          | To      |
+ * | ---------------- | ------------------------------------------------ | ------- |
+ * | sending          | the request is queued on the server              | waiting |
+ * | sending, waiting | the lock is granted                              | granted |
+ * | sending          | the `acquire` is rejected, fails or times out    | ended   |
+ * | waiting          | the request is no longer on the server           | ended   |
+ * | sending, waiting | the caller times out or aborts; the client closes | ended   |
+ *
+ * While the attempt is waiting, the lease renewer keeps its request alive and polls its status.
+ */
+import type {
+  AcquireResult,
+  HeldResult,
+  LockRequest,
+  RequestRef,
+  WaitingResult,
+} from '../../contract.ts'
+import {
+  BackendError,
+  CapacityMismatchError,
+  ForceReleasedError,
+  LockHeldError,
+  UnavailableError,
+} from '../../errors.ts'
+import type { TimerHandle } from '../../runtime/timer-queue.ts'
+import type { Timing } from '../../runtime/timing.ts'
+import { isPermanentError } from '../../util/backoff.ts'
+import { formatDuration } from '../../util/format.ts'
+import type { Acquisition } from './acquisition.ts'
+import type { Call, Dispatcher } from '../transport/dispatcher.ts'
+import type { LeaseDeps } from '../lease/lease.ts'
+import { LeaseHandle } from '../lease/lease.ts'
+import type { LeaseRenewer, Renewable, RenewalEntry } from '../lease/lease-renewer.ts'
+import {
+  decodeOwnerInfo,
+  formatExpiryHint,
+  formatOwner,
+  readTraceparent,
+} from '../request/owner-info.ts'
+import { deriveOwnerToken } from '../request/owner-token.ts'
+import type { Releaser } from '../lease/releaser.ts'
+
+/** A waiter polls this often per claim timeout, so that it claims a lock even without an event. */
+const POLLS_PER_CLAIM_TIMEOUT = 3
+/** A caller that loses its place doubles its claim timeout up to this, so that it cannot starve. */
+const MAX_CLAIM_TIMEOUT_MS = 6000
+/** A client with more requests than this polls less often, which bounds the cost of idle waiters. */
+const MANY_REQUESTS = 1000
+/** The poll interval of such a client. Must stay below the default claim timeout. */
+const RELAXED_POLL_INTERVAL_MS = 1000
+
+export interface AttemptDeps {
+  readonly timing: Timing
+  readonly dispatcher: Dispatcher
+  readonly renewer: LeaseRenewer
+  readonly releaser: Releaser
+  readonly leaseDeps: LeaseDeps
+  readonly isBackendLocal: boolean
+  readonly requestTimeoutMs: number
+  /** See `LockRequest.waiterTtlMs`. */
+  readonly waiterTtlMs: number
+  /** See `LockRequest.claimTimeoutMs`. */
+  readonly claimTimeoutMs: number
+}
+
+/**
+ * - `granted`: the lock is held.
+ * - `expired`: the request was passed over, or it or its grant expired, as after a pause.
+ * - `not-found`: the server lost the request before its expiry, which suggests a data loss.
+ * - `no-reply`: a copy of the `acquire` failed or timed out. `cancelled` resolves when the server has
+ *   confirmed the cancellation, or the request must have expired.
+ */
+export type AttemptOutcome =
+  | { readonly type: 'granted'; readonly lease: LeaseHandle }
+  | { readonly type: 'expired' | 'not-found' }
+  | { readonly type: 'no-reply'; readonly cancelled: Promise<void> }
+
+export class AcquireAttempt implements Renewable {
+  readonly ref: RequestRef
+  readonly priority = 'background'
+  readonly ttlMs: number
+  /** When to check whether the caller should give up on an unresponsive server. */
+  deadline: number = Infinity
+  /** Rejects with the error for the caller. */
+  readonly outcome: Promise<AttemptOutcome>
+
+  readonly #deps: AttemptDeps
+  readonly #acquisition: Acquisition
+  /** See `Grant.secret`. */
+  readonly #secret: string
+  readonly #claimTimeoutMs: number
+  readonly #request: LockRequest
+  readonly #call: Call
+  readonly #unroutedEventsAtStart: number
+  #state: 'sending' | 'waiting' | 'granted' | 'ended' = 'sending'
+  /** Whether the dispatcher has yet to report any outcome of the `acquire`. */
+  #isCallPending = true
+  #onLateReply: (() => void) | undefined
+  /** The server keeps the waiter at least until this time on the lease clock. */
+  #queuedUntil = Infinity
+  #renewal: RenewalEntry | undefined
+  #timeout: TimerHandle | undefined
+  #resolve!: (outcome: AttemptOutcome) => void
+  #reject!: (error: unknown) => void
+
+  /**
+   * Submits the `acquire` command.
+   *
+   * @param withinMs - How soon the caller needs a reply.
+   */
+  constructor(deps: AttemptDeps, acquisition: Acquisition, metadata: string, withinMs: number) {
+    const { queueName, ttlMs, isDetached } = acquisition.options
+    this.#deps = deps
+    this.#acquisition = acquisition
+    this.#secret = deps.timing.runtime.token()
+    const ownerToken = isDetached ? deriveOwnerToken(queueName, this.#secret) : this.#secret
+    this.ref = { name: queueName, ownerToken }
+    this.ttlMs = ttlMs
+    const maxMs = Math.max(deps.claimTimeoutMs, Math.min(MAX_CLAIM_TIMEOUT_MS, deps.waiterTtlMs))
+    const doubledMs = deps.claimTimeoutMs * 2 ** acquisition.lostPlaceCount
+    this.#claimTimeoutMs = Math.min(doubledMs, maxMs, ttlMs)
+    this.outcome = new Promise((resolve, reject) => {
+      this.#resolve = resolve
+      this.#reject = reject
+    })
+    const request = this.#createRequest(metadata)
+    this.#request = isDetached ? { ...request, detached: true } : request
+    this.#unroutedEventsAtStart = deps.renewer.unroutedEventCount
+    acquisition.onCancel = (error) => this.#fail(error)
+    if (acquisition.deadline < Infinity)
+      this.#timeout = deps.timing.timeouts.scheduleAt(acquisition.deadline, () =>
+        this.#handleCallerDeadline(),
+      )
+    this.#call = deps.dispatcher.submit(
+      { op: 'acquire', request: this.#request },
+      {
+        priority: 'normal',
+        withinMs,
+        onResult: (result, sentAt) => {
+          this.#isCallPending = false
+          this.handleRenewResult(result, sentAt)
+          this.#finishLateReply()
+        },
+        onError: (error) => {
+          this.#isCallPending = false
+          // The `acquire` may have been executed after the cancellation, so cancel again.
+          if (this.#state === 'ended') this.#cancelRequest()
+          else this.#handleNoReply(error)
+          this.#finishLateReply()
+        },
+        onTimeout: () => {
+          this.#isCallPending = false
+          this.#handleNoReply(undefined)
+          this.#finishLateReply()
+        },
+      },
+    )
+    acquisition.recordSubmitted(this.#call)
+  }
+
+  get intervalMs(): number {
+    const intervalMs = this.#claimTimeoutMs / POLLS_PER_CLAIM_TIMEOUT
+    if (this.#deps.renewer.size <= MANY_REQUESTS) return intervalMs
+    return Math.max(intervalMs, Math.min(2 * intervalMs, RELAXED_POLL_INTERVAL_MS))
+  }
+
+  #createRequest(metadata: string): LockRequest {
+    const { weight, capacity, ttlMs, renewalTtlMs, waitMs } = this.#acquisition.options
+    const { waiterTtlMs, isBackendLocal } = this.#deps
+    const { name, ownerToken } = this.ref
+    const blocking = waitMs > 0
+    if (!isBackendLocal) {
+      const claimTimeoutMs = this.#claimTimeoutMs
+      return {
+        name,
+        ownerToken,
+        weight,
+        capacity,
+        ttlMs,
+        waiterTtlMs,
+        claimTimeoutMs,
+        blocking,
+        metadata,
+      }
+    }
+    // A local backend detects process exit, so a waiter that does not claim its lock is only busy.
+    const expiry = {
+      waiterTtlMs: Math.min(waiterTtlMs, ttlMs),
+      ...(renewalTtlMs !== undefined && { orphanGraceMs: renewalTtlMs }),
+    }
+    return { name, ownerToken, weight, capacity, ttlMs, blocking, metadata, ...expiry }
+  }
+
+  /** Handles the result of the `acquire`, or of a renewal. */
+  handleRenewResult(result: AcquireResult, sentAt: number): void {
+    // A renewal that was sent before the grant may still report `waiting`.
+    if (this.#state === 'granted') return
+    if (this.#state === 'ended') {
+      // The cancellation may have overtaken the `acquire`, which would leave an orphaned request.
+      if (result.status === 'held' || result.status === 'waiting') this.#cancelRequest()
+      return
+    }
+    if (this.#request.detached && this.#call.wasInterrupted) return this.#replaceResentRequest()
+    const wasInOutage = this.#acquisition.isInOutage
+    this.#acquisition.recordReply()
+    if (result.status === 'held') return this.#handleGranted(result, sentAt)
+    if (result.status === 'waiting') return this.#handleQueued(result, sentAt)
+    this.#end('ended')
+    // The first copy of a resent `acquire` may still arrive, and would become an orphaned holder.
+    if (this.#call.wasInterrupted) this.#cancelRequest()
+    const { name, capacity, trace } = this.#acquisition.options
+    if (result.status === 'not-found') {
+      if (result.forceReleased) return this.#reject(new ForceReleasedError(name))
+      const isUnexpected = wasInOutage || this.#deps.timing.clock.now() < this.#queuedUntil
+      return this.#resolve({ type: isUnexpected && !result.passedOver ? 'not-found' : 'expired' })
+    }
+    if (result.reason === 'capacity-mismatch')
+      return this.#reject(new CapacityMismatchError(name, capacity, result.capacity ?? capacity))
+    const traceparent = trace && readTraceparent(result.holderMetadata)
+    if (traceparent) trace.onBlocked({ lockName: name, traceparent })
+    const holder = decodeOwnerInfo(result.holderMetadata)
+    const remaining = formatDuration(result.retryAfterMs)
+    const hint = formatExpiryHint(holder, remaining, this.#deps.isBackendLocal)
+    const advice = hint && `To wait for it, set wait. ${hint}`
+    this.#reject(new LockHeldError(name, formatOwner(holder), advice))
+  }
+
+  handleRenewError(error: unknown): void {
+    if (!this.#isActive) return
+    if (isPermanentError(error, true)) return this.#fail(error)
+    this.#deps.renewer.scheduleRetry(this.#renewal, error)
+    this.#acquisition.recordFailure(error instanceof UnavailableError ? undefined : error)
+  }
+
+  /** The request may still exist, because the server or this process was paused, so keep polling. */
+  handleDeadline(): void {
+    try {
+      this.#acquisition.checkBeforeAttempt()
+    } catch (error) {
+      return this.#fail(error)
+    }
+    const now = this.#deps.timing.clock.now()
+    this.deadline = now + this.#deps.requestTimeoutMs
+    this.#deps.renewer.schedule(this.#renewal, now)
+  }
+
+  /**
+   * Claims the lock with a renewal, even if the event announces the grant. Until then the request
+   * has only a short lease, which a blocking critical section could outlast.
+   */
+  handleEvent(type: 'request-changed' | 'resync'): void {
+    this.#deps.renewer.renewNow(this.#renewal, type === 'request-changed' ? 'urgent' : 'background')
+  }
+
+  get #isActive(): boolean {
+    return this.#state === 'sending' || this.#state === 'waiting'
+  }
+
+  #handleQueued(result: WaitingResult, sentAt: number): void {
+    const { timing, renewer, requestTimeoutMs } = this.#deps
+    const { fencingToken, ahead, ttlMs, retryAfterMs } = result
+    const renewAt = Math.min(sentAt + this.intervalMs, timing.clock.now() + retryAfterMs)
+    this.#queuedUntil = sentAt + Math.min(this.#request.waiterTtlMs, ttlMs)
+    // The caller outlasts an outage equally long on every backend, even if its request does not.
+    this.deadline = sentAt + this.#request.waiterTtlMs + requestTimeoutMs
+    if (this.#state === 'waiting' && fencingToken === this.#acquisition.fencingToken) {
+      renewer.schedule(this.#renewal, renewAt)
+    } else {
+      // The token can also change later, if a duplicate `acquire` arrives after a data loss.
+      this.#state = 'waiting'
+      this.#timeout?.cancel()
+      this.#timeout = this.#acquisition.scheduleWaitTimeout((error) => this.#fail(error))
+      renewer.remove(this.#renewal)
+      this.#renewal = renewer.add(this, fencingToken, renewAt)
+      if (renewer.unroutedEventCount > this.#unroutedEventsAtStart)
+        renewer.renewNow(this.#renewal, this.priority)
+    }
+    this.#acquisition.recordPosition(fencingToken, ahead)
+  }
+
+  #handleGranted(result: HeldResult, sentAt: number): void {
+    const { timing, leaseDeps } = this.#deps
+    const { options } = this.#acquisition
+    const now = timing.clock.now()
+    // Renew before returning the lease if less than half of it is left: the `acquire` was slow, or
+    // it was resent and has found a promoted waiter.
+    const remainingMs = Math.min(this.ttlMs, result.ttlMs) - (now - sentAt)
+    if (this.#state === 'sending' && options.waitMs > 0 && remainingMs < this.ttlMs / 2) {
+      this.#handleQueued({ ...result, status: 'waiting', ahead: 0, retryAfterMs: 0 }, sentAt)
+      return this.handleEvent('request-changed')
+    }
+    const grant = {
+      ref: this.ref,
+      secret: this.#secret,
+      result,
+      sentAt,
+      receivedAt: now,
+      needsTombstone: this.#call.wasInterrupted,
+    }
+    const lease = new LeaseHandle(leaseDeps, options, grant, this.#acquisition)
+    if (lease.heldLock.deadline <= now) {
+      this.#end('ended')
+      this.#cancelRequest()
+      return this.#resolve({ type: 'expired' })
+    }
+    this.#end('granted')
+    // Starting a lease makes the client renew it, and release it on `close`.
+    if (!options.isDetached) lease.start()
+    if (!this.#acquisition.caller.isTentative) lease.announce()
+    this.#resolve({ type: 'granted', lease })
+  }
+
+  /** Handles the caller's deadline while the `acquire` is pending. */
+  #handleCallerDeadline(): void {
+    const { dispatcher } = this.#deps
+    if (dispatcher.isProgressing(this.#call))
+      this.#acquisition.recordProgress(dispatcher.getProgressAt(this.#call))
+    // Without an explicit `wait`, progress has lifted the deadline.
+    if (this.#acquisition.deadline === Infinity) return
+    const error = this.#acquisition.createBusyError()
+    if (error) this.#fail(error)
+    else this.#handleNoReply(undefined)
+  }
+
+  /** The outcome of the `acquire` is unknown. Cancels it; the next attempt has a new owner token. */
+  #handleNoReply(error: unknown): void {
+    if (!this.#isActive) return
+    if (isPermanentError(error)) return this.#fail(error)
+    const progressAt = this.#deps.dispatcher.getProgressAt(this.#call)
+    this.#cancelAndRetry()
+    this.#acquisition.recordFailure(error, progressAt)
+  }
+
+  /**
+   * Gives up a detached request whose `acquire` was resent. The first copy may arrive after the
+   * lease has ended, which only a tombstone prevents. A release by token must not write one, because
+   * its token is untrusted. If the next attempt is interrupted too, that counts as an outage.
+   */
+  #replaceResentRequest(): void {
+    if (this.#acquisition.isRetrying)
+      return this.#handleNoReply(new BackendError('UNAVAILABLE', 'the connection keeps closing'))
+    this.#acquisition.recordProgress(this.#deps.timing.timeouts.now())
+    this.#cancelAndRetry()
+  }
+
+  #cancelAndRetry(): void {
+    this.#end('ended')
+    const cancelled = new Promise<void>((resolve) => this.#cancelRequest(resolve))
+    this.#resolve({ type: 'no-reply', cancelled })
+  }
+
+  #fail(error: unknown): void {
+    if (!this.#isActive) return
+    this.#end('ended')
+    // Free the slot at once, so that a try in the same tick does not find local waiters.
+    this.#acquisition.leaveLocalQueue()
+    this.#cancelRequest()
+    this.#reject(error)
+  }
+
+  #end(state: 'granted' | 'ended'): void {
+    this.#deps.renewer.remove(this.#renewal)
+    this.#state = state
+    this.#timeout?.cancel()
+  }
+
+  /** Removes the request from the server, even if it is unknown whether it is there. */
+  #cancelRequest(onCancelled?: () => void): void {
+    const { dispatcher, releaser, timing } = this.#deps
+    dispatcher.cancel(this.#call)
+    if (!this.#call.wasSent) return onCancelled?.()
+    const { ttlMs, waiterTtlMs } = this.#request
+    // An `acquire` without a reply has probably not been queued, so the caller's next attempt does
+    // not wait for the longer TTL of a waiter.
+    const retryForMs = onCancelled ? ttlMs : Math.max(ttlMs, waiterTtlMs)
+    const tombstone = this.#call.wasInterrupted
+    void releaser.release(
+      { op: 'release', ref: this.ref, retainMs: 0, tombstone },
+      timing.clock.now() + retryForMs,
+      { onFinished: onCancelled, isDetached: this.#request.detached === true, isReplayable: true },
+    )
+    if (this.#isCallPending) this.#onLateReply ??= releaser.expectLateReply()
+  }
+
+  #finishLateReply(): void {
+    this.#onLateReply?.()
+    this.#onLateReply = undefined
+  }
+}

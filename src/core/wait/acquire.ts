@@ -1,0 +1,105 @@
+/**
+ * The acquisition loop, shared by all backends.
+ *
+ * An uncontended lock takes one `acquire` command. If a request is lost, or the outcome of its
+ * command stays unknown, the loop starts a new attempt with a new owner token. Within an attempt,
+ * the dispatcher may resend the command once with the same token.
+ */
+import { LockHeldError } from '../../errors.ts'
+import { captureContext } from '../../runtime/async-context.ts'
+import { getErrorCode } from '../../util/error-info.ts'
+import type { AttemptDeps } from './acquire-attempt.ts'
+import { AcquireAttempt } from './acquire-attempt.ts'
+import type { AcquisitionDeps, Caller } from './acquisition.ts'
+import { Acquisition } from './acquisition.ts'
+import { emit } from '../lease/events.ts'
+import type { LeaseHandle } from '../lease/lease.ts'
+import type { ResolvedOptions } from '../request/options.ts'
+import type { MetadataEncoder } from '../request/owner-info.ts'
+
+export interface AcquireDeps {
+  readonly acquisition: AcquisitionDeps
+  readonly attempt: AttemptDeps
+  readonly metadataEncoder: MetadataEncoder
+}
+
+/** Queues a request, and waits until the lock is granted. See `Locks.acquire` for the errors. */
+export async function acquire(
+  deps: AcquireDeps,
+  options: ResolvedOptions,
+  caller: Caller,
+): Promise<LeaseHandle> {
+  const { name, queueName, weight, capacity, waitMs } = options
+  const { shutdown, localQueues } = deps.acquisition
+  const acquisition = new Acquisition(deps.acquisition, options, caller)
+  try {
+    if (shutdown.isClosed) await shutdown.rejectClosed(name)
+    options.signal?.throwIfAborted()
+    // A try never waits on the server, so it needs no waiter slot.
+    if (waitMs === 0 && localQueues.get(queueName)?.blocksTry(weight, capacity))
+      throw new LockHeldError(name, 'an earlier caller')
+    const admission = waitMs > 0 ? acquisition.enterLocalQueue() : undefined
+    if (admission) await admission
+    for (let isFirst = !admission; ; isFirst = false) {
+      acquisition.checkBeforeAttempt()
+      const metadata = encodeMetadata(deps.metadataEncoder, acquisition, isFirst)
+      const withinMs = acquisition.beginAttempt(isFirst)
+      const outcome = await new AcquireAttempt(deps.attempt, acquisition, metadata, withinMs)
+        .outcome
+      if (outcome.type === 'no-reply') {
+        await acquisition.backOff(outcome.cancelled)
+        continue
+      }
+      if (outcome.type === 'granted') {
+        if (!outcome.lease.loss) return outcome.lease
+        // The lease was lost between the grant and now, because the process was paused or the
+        // client was closed. Release it instead of returning it to the caller.
+        void outcome.lease.release()
+      }
+      if (outcome.type === 'not-found') await acquisition.awaitGracePeriod()
+      else acquisition.lostPlaceCount += 1
+      acquisition.checkAfterExpiry()
+    }
+  } catch (error) {
+    if (!caller.isTentative) emitAcquireFailed(options, acquisition.waitedMs, error)
+    throw error
+  } finally {
+    acquisition.end()
+  }
+}
+
+/** Emits `holdfast:acquire-failed`. Call it in the async context of the failed call. */
+export function emitAcquireFailed(
+  { name, kind }: ResolvedOptions,
+  waitedMs: number,
+  error: unknown,
+): void {
+  emit('holdfast:acquire-failed', captureContext(), () => ({
+    lockName: name,
+    kind,
+    waitedMs,
+    code: getFailureCode(error),
+  }))
+}
+
+/** Returns the code of an error, or the name of an abort reason, whose code is numeric. */
+export function getFailureCode(error: unknown): string {
+  return getErrorCode(error) ?? (error instanceof Error ? error.name : 'ABORTED')
+}
+
+/** A request that is not sent right away records how long its caller has already waited. */
+function encodeMetadata(
+  encoder: MetadataEncoder,
+  acquisition: Acquisition,
+  isFirst: boolean,
+): string {
+  const { options, caller, isAtWaiterLimit } = acquisition
+  const traceparent = options.trace?.traceparent
+  if (isFirst && !isAtWaiterLimit && !traceparent) return encoder.encode(options, caller.metadata)
+  return encoder.encode(options, {
+    ...caller.metadata,
+    traceparent,
+    ...(!isFirst && { waitedMs: Math.round(acquisition.waitedMs) }),
+    ...(isAtWaiterLimit && { isAtWaiterLimit }),
+  })
+}

@@ -1,0 +1,179 @@
+/**
+ * Limits how many callers of one client wait for the same name on the server. Further callers wait
+ * in a local FIFO queue, so that the cost of a hand-over does not grow with their number.
+ *
+ * A caller is *admitted* while it may have a request on the server. It keeps its slot across
+ * attempts, and frees it when it holds the lock or fails. Holders take no slot, so semaphores and
+ * readers still fill their capacity.
+ */
+import type { QueueSnapshot } from '../../contract.ts'
+import type { HeapNode } from '../../util/heap.ts'
+import { Heap } from '../../util/heap.ts'
+import type { ParentLock } from '../request/owner-info.ts'
+
+/** A caller of a blocking acquisition. */
+export interface Waiter {
+  readonly weight: number
+  /** The fencing token of its request, or 0 if it has none on the server. */
+  readonly fencingToken: number
+  /** The number of holders and waiters ahead of it. */
+  readonly ahead: number
+  /** Whether it has sent no request yet, although it may have been admitted. */
+  readonly isUnsent: boolean
+  /** The innermost lock that the caller already holds. */
+  readonly parentLock: ParentLock | undefined
+}
+
+/** A period in which the server has not executed a caller's commands. */
+export interface Outage {
+  /** A reading of the timeout clock. */
+  readonly since: number
+  /** The last error, or `undefined` if the commands only timed out. */
+  readonly cause: unknown
+}
+
+interface LocalWaiter {
+  readonly waiter: Waiter
+  readonly onAdmitted: () => void
+}
+
+/** The state that exists only while callers wait locally. */
+interface Overflow {
+  readonly fifo: Heap<LocalWaiter>
+  readonly nodes: Map<Waiter, HeapNode<LocalWaiter>>
+  /** The local waiters that hold another lock, and so could be part of a deadlock. */
+  readonly nested: Set<Waiter>
+}
+
+/** The blocking callers of one client for one name. */
+export class LocalQueue {
+  /** Whether the server has replied to any admitted caller. */
+  hasReply = false
+  /** The last such reply while callers were waiting locally, on the timeout clock. */
+  repliedAt: number = -Infinity
+  /** The outage that the admitted callers are in. Local waiters share it. */
+  outage: Outage | undefined
+  /** When an admitted caller last noticed a data loss. A reading of the timeout clock. */
+  dataLossAt: number = -Infinity
+  /** An `inspect` in flight, which all waiters share for their reports and errors. */
+  pendingSnapshot: Promise<QueueSnapshot | null> | undefined
+
+  readonly #limit: number
+  readonly #admitted: Waiter[] = []
+  #totalWeight = 0
+  #overflow: Overflow | undefined
+
+  constructor(limit: number) {
+    this.#limit = limit
+  }
+
+  get isEmpty(): boolean {
+    return this.#admitted.length === 0
+  }
+
+  /** Whether the next caller has to wait locally. */
+  get isFull(): boolean {
+    return this.#admitted.length >= this.#limit
+  }
+
+  get localCount(): number {
+    return this.#overflow?.fifo.size ?? 0
+  }
+
+  get nestedLocalWaiters(): Iterable<Waiter> {
+    return this.#overflow?.nested ?? []
+  }
+
+  isAdmitted(fencingToken: number): boolean {
+    return this.#admitted.some((waiter) => waiter.fencingToken === fencingToken)
+  }
+
+  /**
+   * Whether a try has to be refused, because it would overtake local waiters. Readers and permits
+   * also pass through the local queue when the lock is free, and must not make a try fail.
+   */
+  blocksTry(weight: number, capacity: number): boolean {
+    if (this.localCount === 0 && !this.#hasResumingCaller) return false
+    const isBusy = this.#admitted.some(({ fencingToken }) => fencingToken !== 0)
+    return isBusy || this.#totalWeight + weight > capacity
+  }
+
+  /** Estimates how many holders and waiters are ahead of a local waiter. */
+  countAhead(waiter: Waiter): number | undefined {
+    const { fifo, nodes } = this.#overflow ?? {}
+    const node = nodes?.get(waiter)
+    if (!node || !fifo?.first) return undefined
+    // The difference also counts callers that have since given up, so cap it at the queue's length.
+    const localAhead = Math.min(node.sequence - fifo.first.sequence, fifo.size - 1)
+    const onServer = this.#admitted.reduce((most, { ahead }) => Math.max(most, ahead + 1), 0)
+    return Math.max(onServer, this.#admitted.length) + localAhead
+  }
+
+  /** Adds a caller. Returns a promise for its admission, or `undefined` if it can proceed at once. */
+  add(waiter: Waiter): Promise<void> | undefined {
+    this.#totalWeight += waiter.weight
+    if (!this.isFull) {
+      const mustYield = this.#hasResumingCaller
+      this.#admitted.push(waiter)
+      return mustYield ? Promise.resolve() : undefined
+    }
+    this.#overflow ??= { fifo: new Heap(), nodes: new Map(), nested: new Set() }
+    const { fifo, nodes, nested } = this.#overflow
+    if (waiter.parentLock) nested.add(waiter)
+    return new Promise((onAdmitted) => nodes.set(waiter, fifo.push({ waiter, onAdmitted })))
+  }
+
+  /** Removes a caller that holds the lock or has failed, and admits the next one. */
+  remove(waiter: Waiter): void {
+    this.#totalWeight -= waiter.weight
+    const index = this.#admitted.indexOf(waiter)
+    if (index < 0) return this.#removeLocal(waiter)
+    // The order of the admitted callers is kept by the server.
+    this.#admitted[index] = this.#admitted.at(-1) ?? waiter
+    this.#admitted.pop()
+    const next = this.#overflow?.fifo.first?.value
+    if (!next) return
+    this.#removeLocal(next.waiter)
+    this.#admitted.push(next.waiter)
+    next.onAdmitted()
+  }
+
+  /** Callers from the local queue resume asynchronously, and a new one must not overtake them. */
+  get #hasResumingCaller(): boolean {
+    return this.#overflow !== undefined && this.#admitted.some(({ isUnsent }) => isUnsent)
+  }
+
+  #removeLocal(waiter: Waiter): void {
+    const overflow = this.#overflow
+    overflow?.fifo.remove(overflow.nodes.get(waiter))
+    overflow?.nodes.delete(waiter)
+    overflow?.nested.delete(waiter)
+  }
+}
+
+/** The local queues of one client, by queue name. A queue exists only while it has callers. */
+export class LocalQueues {
+  readonly #limit: number
+  readonly #queues = new Map<string, LocalQueue>()
+
+  /** @param limit - The maximum number of admitted callers per name. */
+  constructor(limit: number) {
+    this.#limit = limit
+  }
+
+  get(queueName: string): LocalQueue | undefined {
+    return this.#queues.get(queueName)
+  }
+
+  getOrCreate(queueName: string): LocalQueue {
+    let queue = this.#queues.get(queueName)
+    if (!queue) this.#queues.set(queueName, (queue = new LocalQueue(this.#limit)))
+    return queue
+  }
+
+  remove(queueName: string, waiter: Waiter): void {
+    const queue = this.#queues.get(queueName)
+    queue?.remove(waiter)
+    if (queue?.isEmpty) this.#queues.delete(queueName)
+  }
+}

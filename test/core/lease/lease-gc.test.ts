@@ -1,0 +1,15 @@
+import { setFlagsFromString } from 'node:v8'
+import { runInNewContext } from 'node:vm'
+import { expect, test } from 'vitest'
+import { world } from '../helpers.ts'
+
+setFlagsFromString('--expose-gc')
+const collect = runInNewContext('gc') as () => void
+
+test('a lease that the program has dropped stays held', async () => {
+  const { time, locks, isFree } = world()
+  await (async () => void (await locks.acquire('a')))()
+  collect()
+  await time.advance(600_000)
+  expect(await isFree('a')).toBe(false)
+})

@@ -1,0 +1,122 @@
+import { expect, test } from 'vitest'
+import type { Plan } from '../../../harness/proxies/faulty-backend.ts'
+import { outcomeOf, world } from '../helpers.ts'
+
+test('release gives it back, once, however often it is called', async () => {
+  const { locks, calls, isFree } = world()
+  const lease = await locks.acquire('a')
+  const [first, second] = [lease.release(), lease.release()]
+  expect([await first, await second, await lease.release()]).toEqual([
+    'released',
+    'released',
+    'released',
+  ])
+  expect(calls.filter((op) => op === 'release')).toHaveLength(1)
+  expect(await isFree('a')).toBe(true)
+  expect(lease.state).toBe('released')
+  expect(lease.remainingMs).toBe(0)
+  expect(lease.signal.aborted).toBe(false)
+  expect(() => lease.assertHeld()).toThrow('was released before this call')
+  await expect(lease.renew()).rejects.toMatchObject({ code: 'LEASE_LOST' })
+})
+
+test('after a loss release says gone, and still gives back what is there', async () => {
+  const { time, locks, isFree } = world({
+    plan: (op) => (op === 'renew' ? { lose: 'request' } : undefined),
+  })
+  const lease = await locks.acquire('a', { ttl: '30s' })
+  await time.advance(27_500)
+  expect(lease.state).toBe('lost')
+  expect(await isFree('a')).toBe(false)
+  expect(await lease.release()).toBe('lost')
+  expect(await isFree('a')).toBe(true)
+})
+
+test('with a silent coordinator release is bounded, says gone, and goes on trying for as long as the lease may last', async () => {
+  const back = 60_000
+  const { time, locks, isFree } = world({
+    plan: (op) =>
+      op === 'release' && time.now < back ? { lose: 'request', silent: true } : undefined,
+  })
+  const lease = await locks.acquire('a', { ttl: '30s' })
+  await lease.renew('1h')
+  expect(await time.runUntilSettled(lease.release())).toBe('unconfirmed')
+  expect(time.now).toBeLessThan(5010)
+  await time.advance(back - 5100)
+  expect(await isFree('a')).toBe(false)
+  await time.advance(15_000)
+  expect(await isFree('a')).toBe(true)
+})
+
+test('close gives back what is held, also when the server is restarted meanwhile', async () => {
+  const { time, locks, isFree } = world({
+    plan: (op) => (op === 'release' && time.now < 3000 ? { lose: 'request' } : undefined),
+  })
+  const lease = await locks.acquire('a', { ttl: '30s' })
+  expect(await lease.release()).toBe('unconfirmed')
+  await time.runUntilSettled(locks.close())
+  expect(await isFree('a')).toBe(true)
+})
+
+test('close gives back what is held, and its holders see it lost', async () => {
+  const { locks, isFree, calls } = world()
+  const lease = await locks.acquire('a')
+  const { signal } = lease
+  const closing = locks.close()
+  expect(locks.close()).toBe(closing)
+  expect(signal.reason).toMatchObject({ code: 'LEASE_LOST', reason: 'closed' })
+  await closing
+  expect(lease.state).toBe('lost')
+  expect(await lease.release()).toBe('lost')
+  expect(await isFree('a')).toBe(true)
+  expect(calls.filter((op) => op === 'close')).toHaveLength(1)
+})
+
+test('close ends all waiting, and leaves the queues', async () => {
+  const { time, locks, other } = world()
+  await other.locks.acquire('a')
+  const waiting = outcomeOf(locks.acquire('a'))
+  const several = outcomeOf(locks.acquire(['0', 'a']))
+  await time.flush()
+  await locks.close()
+  expect([waiting.error, several.error]).toMatchObject([{ code: 'CLOSED' }, { code: 'CLOSED' }])
+  expect((await other.locks.inspect('a'))?.waiters).toEqual([])
+  expect(await other.locks.inspect('0')).toBeUndefined()
+})
+
+test('close is bounded when the coordinator is silent', async () => {
+  const plan: Plan = (op) =>
+    op === 'release' || op === 'close' ? { lose: 'request', silent: true } : undefined
+  const { time, locks } = world({ plan })
+  await locks.acquire('a')
+  await time.runUntilSettled(locks.close())
+  expect(time.now).toBeLessThan(10_020)
+})
+
+test('after close everything rejects with CLOSED', async () => {
+  const { locks } = world()
+  const lock = locks.mutex('a')
+  await locks[Symbol.asyncDispose]()
+  const uses: (() => Promise<unknown>)[] = [
+    () => locks.acquire('a'),
+    () => locks.tryAcquire('a'),
+    () => locks.run('a', () => {}),
+    () => locks.acquire(['a', 'b']),
+    () => lock.acquire(),
+    () => locks.readWriteLock('a').readLock().acquire(),
+    () => locks.semaphore('a', 2).acquire(),
+    () => locks.election('a').acquire(),
+    () => locks.election('a').leader(),
+    () => locks.election('a').observe().next(),
+    () => locks.elect('a').next(),
+    () => locks.job('a', { every: '1h' }, () => {}).run(),
+    () => locks.inspectJob('a'),
+    () => locks.listJobs().next(),
+    () => locks.resetJob('a'),
+    () => locks.inspect('a'),
+    () => locks.list().next(),
+    () => locks.forceRelease('a', 1n),
+    () => locks.diagnose(),
+  ]
+  for (const use of uses) await expect(use(), String(use)).rejects.toMatchObject({ code: 'CLOSED' })
+})

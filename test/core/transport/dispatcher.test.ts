@@ -1,0 +1,261 @@
+/** Flow control: under overload, callers wait, and held locks are kept. */
+import { describe, expect, test } from 'vitest'
+import type { Lease } from '../../../src/index.ts'
+import { getQueueName } from '../../../src/util/command.ts'
+import { collect, outcomeOf, warnings } from '../helpers.ts'
+import { createSlowServer, tally } from '../slow-server.ts'
+
+describe('a burst that takes far longer than the request timeout', () => {
+  test('fails no call, loses no held lock, and resets no connection', async () => {
+    const server = createSlowServer(10)
+    const { time, locks } = server
+    const held = await time.runUntilSettled(locks.acquire('held', { ttl: '1s' }))
+    const counts = tally(1500, (index) => locks.run(`order:${index}`, () => {}))
+    await time.advance(35_000)
+    expect(counts).toEqual({ ok: 1500 })
+    expect(held.state).toBe('held')
+    expect(server.resetCount).toBe(0)
+    expect(server.peakInFlight).toBeLessThan(200)
+  })
+
+  test('loses no held lock if the server has become slower since an earlier burst', async () => {
+    const server = createSlowServer(0)
+    const { time, locks } = server
+    const held = await time.runUntilSettled(locks.acquire('held', { ttl: '3s' }))
+    tally(1500, (index) => locks.run(`fast:${index}`, () => {}))
+    await time.advance(5000)
+    server.serviceMs = 10
+    tally(1000, (index) => locks.run(`slow:${index}`, () => {}))
+    await time.advance(10_000)
+    expect(held.state).toBe('held')
+  })
+
+  test('is reported as overload, and not as an outage', async () => {
+    const [unavailable, slow] = [collect('holdfast:unavailable'), collect('holdfast:slow-acquire')]
+    const { time, locks } = createSlowServer(100)
+    tally(200, (index) => locks.acquire(`order:${index}`, { wait: '8s' }))
+    await time.advance(9000)
+    expect(unavailable).toEqual([])
+    expect(slow.at(-1)?.message).toContain('the request is queued in this process')
+  })
+
+  test('of releases does not let a short lease expire behind them', async () => {
+    const { time, locks } = createSlowServer(10)
+    const acquiring = Array.from({ length: 500 }, (_, index) =>
+      locks.acquire(`order:${index}`, { ttl: '10m' }),
+    )
+    const leases = await time.runUntilSettled(Promise.all(acquiring))
+    const short = await time.runUntilSettled(locks.acquire('short', { ttl: '3s' }))
+    for (const lease of leases) void lease.release()
+    expect(await time.runUntilSettled(short.release())).toBe('released')
+  })
+
+  test('of reads ends with CLOSED when the client is closed', async () => {
+    const { time, locks, log } = createSlowServer(10)
+    const counts = tally(1000, (index) => locks.inspect(`order:${index}`))
+    await time.runUntilSettled(locks.close())
+    await time.advance(1000)
+    expect(counts).toEqual({ CLOSED: 1000 })
+    expect(log.length).toBeLessThan(100)
+  })
+
+  test('ends a wait with WAIT_TIMEOUT, and sends nothing for callers that were still queued', async () => {
+    const { time, locks, log } = createSlowServer(10)
+    const counts = tally(2000, (index) => locks.acquire(`order:${index}`, { wait: '1s' }))
+    await time.advance(1001)
+    expect(Object.keys(counts)).toEqual(['ok', 'WAIT_TIMEOUT'])
+    expect(counts['ok']! + counts['WAIT_TIMEOUT']!).toBe(2000)
+    await time.advance(5000)
+    expect(log.length).toBeLessThan(400)
+  })
+
+  test('reports WAIT_TIMEOUT for a wait that falls between two replies', async () => {
+    const { time, locks } = createSlowServer(100)
+    tally(200, (index) => locks.acquire(`order:${index}`))
+    await time.advance(1010)
+    const short = outcomeOf(locks.acquire('short', { wait: 20 }))
+    await time.advance(21)
+    expect(short.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
+  })
+
+  test('makes a try wait for a slot, unless its signal aborts', async () => {
+    const { time, locks, log } = createSlowServer(10)
+    tally(1000, (index) => locks.acquire(`order:${index}`, { ttl: '10m' }))
+    const controller = new AbortController()
+    const patient = outcomeOf(locks.tryAcquire('patient'))
+    const aborted = outcomeOf(locks.tryAcquire('aborted', { signal: controller.signal }))
+    await time.advance(6000)
+    controller.abort(new Error('stop'))
+    await time.advance(6000)
+    expect(patient.value).toMatchObject({ state: 'held' })
+    expect(aborted.error).toBe(controller.signal.reason)
+    expect(log.map(({ command }) => getQueueName(command))).not.toContain('lock:aborted')
+  })
+
+  test('delays a listing, and does not fail it', async () => {
+    const { time, locks } = createSlowServer(10)
+    tally(1000, (index) => locks.acquire(`order:${index}`, { ttl: '10m' }))
+    const page = outcomeOf(locks.list().next())
+    await time.advance(6000)
+    expect(page.settled).toBe(false)
+    await time.advance(6000)
+    expect(page.value).toMatchObject({ done: false })
+  })
+
+  test('does not delay a release', async () => {
+    const { time, locks } = createSlowServer(10)
+    const held = await time.runUntilSettled(locks.acquire('held'))
+    const counts = tally(1000, (index) => locks.acquire(`order:${index}`))
+    expect(await time.runUntilSettled(held.release())).toBe('released')
+    expect(counts['ok']).toBeLessThan(100)
+  })
+
+  test('of releases loses no held lock, and close() waits for all of them', async () => {
+    const { time, locks, other } = createSlowServer(10)
+    const names = Array.from({ length: 2000 }, (_, index) => `order:${index}`)
+    const acquiring = Promise.all(names.map((name) => locks.acquire(name, { ttl: '10m' })))
+    const leases = await time.runUntilSettled(acquiring)
+    const held = await time.runUntilSettled(locks.acquire('held', { ttl: '4s' }))
+    for (const lease of leases) void lease.release()
+    await time.advance(10_000)
+    expect(held.state).toBe('held')
+    await time.runUntilSettled(locks.close())
+    expect(await other.list().next()).toMatchObject({ done: true })
+  })
+})
+
+test('when the server makes no progress, all queued callers get UNAVAILABLE after one timeout', async () => {
+  const server = createSlowServer(0)
+  server.getDelayMs = () => Infinity
+  const patient = tally(3000, (index) => server.locks.acquire(`a:${index}`))
+  const hurried = tally(100, (index) => server.locks.acquire(`b:${index}`, { wait: '1s' }))
+  await server.time.advance(4999)
+  expect([patient, hurried]).toEqual([{}, { UNAVAILABLE: 100 }])
+  expect(server.log.length).toBeLessThan(100)
+  await server.time.advance(2)
+  expect(patient).toEqual({ UNAVAILABLE: 3000 })
+})
+
+test('callers whose server stops replying early in their wait are told of an outage', async () => {
+  const slow = collect('holdfast:slow-acquire')
+  const server = createSlowServer(1)
+  const { time, locks } = server
+  const counts = tally(1000, (index) => locks.acquire(`a:${index}`, { wait: '1s' }))
+  tally(1, () => locks.acquire('patient', { wait: '1m' }))
+  server.getDelayMs = () => Infinity
+  await time.advance(5010)
+  expect(counts).toEqual({ ok: 32, UNAVAILABLE: 968 })
+  expect(slow.map(({ message }) => message)).toEqual([expect.stringContaining('not responding')])
+})
+
+test('a fast read does not make slow renewals look like a dead connection', async () => {
+  const server = createSlowServer(1)
+  const { time, locks } = server
+  server.getDelayMs = ({ op }) => (op === 'inspect' ? 0 : 600)
+  const held = await time.runUntilSettled(locks.acquire('held', { ttl: '5s' }))
+  for (let second = 0; second < 20; second += 1) {
+    await time.runUntilSettled(locks.inspect('other'))
+    await time.advance(1000)
+  }
+  expect([held.state, server.resetCount]).toEqual(['held', 0])
+})
+
+test('a hung shard fails only its own names, even if they fill the window', async () => {
+  const server = createSlowServer(1)
+  const { time, locks } = server
+  server.getDelayMs = (command) => (getQueueName(command).includes('hung') ? Infinity : 0)
+  const held = await time.runUntilSettled(locks.acquire('held', { ttl: '2s' }))
+  const hung = tally(700, (index) => locks.run(`hung:${index}`, () => {}))
+  const healthy = tally(1000, (index) => locks.run(`healthy:${index}`, () => {}))
+  await time.advance(15_000)
+  expect([hung, healthy, held.state]).toEqual([{ UNAVAILABLE: 700 }, { ok: 1000 }, 'held'])
+  expect(server.resetCount).toBeLessThanOrEqual(4)
+})
+
+test('close() does not wait for a release on a hung shard while other commands succeed', async () => {
+  warnings()
+  const server = createSlowServer(1)
+  const { time, locks } = server
+  await time.runUntilSettled(locks.acquire('hung', { ttl: '1h' }))
+  tally(1, () => locks.run('endless', { ttl: '1h' }, () => new Promise(() => {})))
+  await time.advance(10)
+  server.getDelayMs = (command) => (getQueueName(command).includes('hung') ? Infinity : 0)
+  const closing = outcomeOf(locks.close())
+  await time.advance(11_000)
+  expect(closing.settled).toBe(true)
+})
+
+test('the window grows for a distant server', async () => {
+  const server = createSlowServer(0)
+  server.getDelayMs = () => 50
+  const counts = tally(5000, (index) => server.locks.acquire(`order:${index}`))
+  await server.time.advance(10 * 50)
+  expect(counts).toEqual({ ok: 5000 })
+})
+
+test('many held locks survive a lasting rise in latency', async () => {
+  const server = createSlowServer(0)
+  const { time, locks } = server
+  const acquiring = Array.from({ length: 3000 }, (_, index) => locks.acquire(`order:${index}`))
+  const leases = await time.runUntilSettled(Promise.all(acquiring))
+  server.getDelayMs = () => 400
+  await time.advance(40_000)
+  expect(countStates(leases)).toEqual({ held: 3000 })
+})
+
+test('renewals of locks that were acquired together are spread over time', async () => {
+  const { time, locks, log } = createSlowServer(0)
+  const acquiring = Array.from({ length: 3000 }, (_, index) => locks.acquire(`order:${index}`))
+  await time.runUntilSettled(Promise.all(acquiring))
+  await time.advance(20_000)
+  const renewals = log.filter(({ command }) => command.op === 'renew')
+  const bySecond = Map.groupBy(renewals, ({ at }) => Math.floor(at / 1000))
+  expect(renewals.length).toBeGreaterThanOrEqual(2 * 3000)
+  expect(Math.max(...[...bySecond.values()].map(({ length }) => length))).toBeLessThan(1200)
+})
+
+test('a lease whose renewal is stuck in the queue is suspended before it is lost', async () => {
+  const server = createSlowServer(0, { maxInFlight: 1 })
+  const { time, locks } = server
+  const acquiring = Array.from({ length: 50 }, (_, index) =>
+    locks.acquire(`a:${index}`, { ttl: '3s' }),
+  )
+  const leases = await time.runUntilSettled(Promise.all(acquiring))
+  const states: string[] = []
+  for (const state of ['suspended', 'lost'] as const)
+    leases.at(-1)!.on(state, () => states.push(state))
+  server.serviceMs = 100
+  await time.advance(3000)
+  expect(states).toEqual(['suspended', 'lost'])
+})
+
+describe('after a release that is not awaited, and slower than later commands', () => {
+  const setUp = async (): Promise<ReturnType<typeof createSlowServer>> => {
+    const server = createSlowServer(0)
+    server.getDelayMs = ({ op }) => (op === 'release' ? 100 : 1)
+    void (await server.time.runUntilSettled(server.locks.acquire('a'))).release()
+    return server
+  }
+
+  test('a try gets the lock', async () => {
+    const { time, locks } = await setUp()
+    expect(await time.runUntilSettled(locks.tryAcquire('a'))).toBeDefined()
+  })
+
+  test('inspect finds it free', async () => {
+    const { time, locks } = await setUp()
+    expect(await time.runUntilSettled(locks.inspect('a'))).toBeUndefined()
+  })
+
+  test('a later acquire does not overtake the try', async () => {
+    const { time, locks } = await setUp()
+    const attempt = locks.tryAcquire('a')
+    tally(1, () => locks.acquire('a'))
+    expect(await time.runUntilSettled(attempt)).toBeDefined()
+  })
+})
+
+function countStates(leases: readonly Lease[]): Record<string, number> {
+  const groups = [...Map.groupBy(leases, ({ state }) => state)]
+  return Object.fromEntries(groups.map(([state, { length }]) => [state, length]))
+}

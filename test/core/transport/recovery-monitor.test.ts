@@ -1,0 +1,84 @@
+/** A retry that is sleeping wakes when the server is back. */
+import { expect, test } from 'vitest'
+import { BackendError } from '../../../src/errors.ts'
+import type { CallKind } from '../../../harness/proxies/faulty-backend.ts'
+import { DAILY } from '../../helpers/jobs.ts'
+import type { World } from '../helpers.ts'
+import { outcomeOf, warnings, world } from '../helpers.ts'
+
+const REFUSED = { fail: new BackendError('UNAVAILABLE', 'the connection was refused') }
+
+/** Each case starts an outage with `fail`, and returns a check of whether it has recovered. */
+const CASES = Object.entries<(here: World, fail: () => void) => Promise<() => unknown>>({
+  async 'an acquisition'({ locks }, fail) {
+    fail()
+    const outcome = outcomeOf(locks.acquire('a', { wait: '1h' }))
+    return () => outcome.value
+  },
+  async 'a release'({ locks, isFree }, fail) {
+    const lease = await locks.acquire('a')
+    fail()
+    await lease.release()
+    return () => isFree('a')
+  },
+  async 'a renewal'({ locks, time }, fail) {
+    const lease = await locks.acquire('a', { ttl: '2m' })
+    fail()
+    await time.advance(40_000)
+    return () => lease.state === 'held'
+  },
+  async 'a campaign'({ locks }, fail) {
+    fail()
+    const candidate = locks.election('a').campaign()
+    return () => candidate.isLeader
+  },
+  async 'the read of a job'({ locks }, fail) {
+    fail()
+    const outcome = outcomeOf(locks.job('a', { ...DAILY, wait: '1h' }, () => {}).run())
+    return () => outcome.value
+  },
+  async 'the record of a job'({ locks }, fail) {
+    const outcome = outcomeOf(locks.job('a', DAILY, fail).run())
+    return () => outcome.value
+  },
+})
+
+test.for(CASES)('%s resumes within 300 ms of the end of an outage', async ([, start]) => {
+  warnings()
+  for (const outageMs of [10_000, 10_400, 10_800, 11_200]) {
+    let isDown = false
+    const here = world({ ttl: '10m', plan: () => (isDown ? REFUSED : undefined) })
+    const hasRecovered = await start(here, () => (isDown = true))
+    await here.time.advance(outageMs)
+    expect(await hasRecovered()).toBeFalsy()
+    isDown = false
+    await here.time.advance(300)
+    expect(await hasRecovered()).toBeTruthy()
+  }
+})
+
+test('after a timeout, a retry is sent within 300 ms', async () => {
+  const sentAt: number[] = []
+  const { time, locks } = world({
+    plan(op) {
+      if (op !== 'release') return undefined
+      sentAt.push(time.now)
+      return { lose: 'request', silent: true }
+    },
+  })
+  void (await locks.acquire('a', { ttl: '10m' })).release()
+  await time.advance(60_000)
+  expect(sentAt.at(-1)! - sentAt.at(-2)!).toBeLessThan(5300)
+})
+
+test('all callers share one probe, and a server that only answers reads does not wake them', async () => {
+  warnings()
+  const { time, locks, calls } = world({ plan: (op) => (op === 'inspect' ? undefined : REFUSED) })
+  const count = (op: CallKind): number => calls.filter((each) => each === op).length
+  for (let index = 0; index < 20; index += 1) outcomeOf(locks.acquire(`${index}`, { wait: '1h' }))
+  await time.advance(6000)
+  calls.length = 0
+  await time.advance(4000)
+  expect(count('inspect')).toBeLessThanOrEqual(4 * 4)
+  expect(count('release')).toBeLessThanOrEqual(20 * 4)
+})

@@ -1,0 +1,145 @@
+import { expect, test } from 'vitest'
+import { connect } from '../../../src/index.ts'
+import type { Plan } from '../../../harness/proxies/faulty-backend.ts'
+import { faulty } from '../../../harness/proxies/faulty-backend.ts'
+import { outcomeOf, world } from '../helpers.ts'
+
+const acquire: (fault: ReturnType<Plan>) => Plan = (fault) => (op, _, n) =>
+  op === 'acquire' && n === 1 ? fault : undefined
+
+test('whoever would not wait hears at once who holds', async () => {
+  const { other, locks, calls } = world()
+  await other.locks.acquire('a', { label: 'nightly report' })
+  const refused = locks.acquire('a', { wait: 0 })
+  await expect(refused).rejects.toMatchObject({ code: 'LOCK_HELD', lockName: 'a' })
+  await expect(refused).rejects.toThrow(
+    /"a" is held by host-2 pid 1002 \(nightly report\)\. To wait for it, set wait/,
+  )
+  expect(await locks.tryAcquire('a')).toBeUndefined()
+  expect(calls).toEqual(['acquire', 'acquire'])
+})
+
+test('after wait the place is given up, and the error says how it stood', async () => {
+  const { time, other, process, locks } = world()
+  const first = await other.locks.acquire('a')
+  const impatient = locks.acquire('a', { wait: '10s' })
+  await time.flush()
+  const behind = outcomeOf(process().locks.acquire('a'))
+  await expect(time.runUntilSettled(impatient)).rejects.toMatchObject({
+    code: 'WAIT_TIMEOUT',
+    ahead: 1,
+    lockName: 'a',
+  })
+  expect(time.now).toBeCloseTo(10_000, 0)
+  expect((await other.locks.inspect('a'))?.waiters).toHaveLength(1)
+  await first.release()
+  await time.advance(1)
+  expect(behind.value?.state).toBe('held')
+})
+
+test('a try at a coordinator that fails is told so, with the reason, and the place is left', async () => {
+  const { time, locks, isFree } = world({ plan: acquire({ lose: 'reply' }) })
+  const failed = outcomeOf(locks.tryAcquire('a'))
+  await time.advance(1)
+  expect(failed.error).toMatchObject({ code: 'UNAVAILABLE', cause: { code: 'UNAVAILABLE' } })
+  expect(await isFree('a')).toBe(true)
+  const other = world({ plan: acquire({ fail: new Error('no route') }) })
+  const cause = { message: 'no route' }
+  await expect(other.locks.tryAcquire('a')).rejects.toMatchObject({ code: 'UNAVAILABLE', cause })
+})
+
+test('a join that lands after the caller gave up is left again', async () => {
+  const { time, locks, isFree } = world({ plan: acquire({ requestMs: 8000 }) })
+  const gone = outcomeOf(locks.acquire('a'))
+  await time.advance(5001)
+  expect(gone.error).toMatchObject({ code: 'UNAVAILABLE' })
+  await time.advance(3000)
+  expect(await isFree('a')).toBe(true)
+})
+
+test('a waiter that stood still for long takes a new place, and is not told that the coordinator was silent', async () => {
+  const { time, other, locks } = world()
+  const held = await other.locks.acquire('a', { ttl: '10m' })
+  const waiting = outcomeOf(locks.acquire('a'))
+  await time.advance(1000)
+  time.block(60_000)
+  await time.advance(100)
+  expect(waiting.settled).toBe(false)
+  void held.release()
+  await time.advance(100)
+  expect(waiting.error).toBeUndefined()
+  expect(waiting.settled).toBe(true)
+})
+
+test('a grant that comes later than it lasts is not handed out', async () => {
+  const { time, locks } = world({ plan: acquire({ replyMs: 1000 }), requestTimeoutMs: 10_000 })
+  const lease = await time.runUntilSettled(locks.acquire('a', { ttl: '1s' }))
+  expect(lease.remainingMs).toBeGreaterThan(800)
+  expect(time.now).toBeLessThan(1100)
+})
+
+const reason = new Error('enough')
+
+test('a signal that is aborted already: nothing is sent', async () => {
+  const { locks, calls } = world()
+  await expect(locks.acquire('a', { signal: AbortSignal.abort(reason) })).rejects.toBe(reason)
+  await expect(locks.acquire(['a', 'b'], { signal: AbortSignal.abort(reason) })).rejects.toBe(
+    reason,
+  )
+  await expect(locks.run('a', { signal: AbortSignal.abort(reason) }, () => {})).rejects.toBe(reason)
+  expect(calls).toEqual([])
+})
+
+test('a signal that aborts at the instant of the grant: a lease or the reason, and never a lease that nobody has', async () => {
+  // The abort comes before the release, after it, and some turns later, when the grant is about to be returned.
+  for (let turns = -1; turns < 12; turns += 1) {
+    const { time, other, locks, isFree } = world()
+    const first = await other.locks.acquire('a')
+    const controller = new AbortController()
+    const acquiring = outcomeOf(locks.acquire('a', { signal: controller.signal }))
+    await time.advance(10)
+    if (turns < 0) controller.abort(reason)
+    void first.release()
+    for (let turn = 0; turn < turns; turn += 1) await Promise.resolve()
+    controller.abort(reason)
+    await time.advance(10)
+    expect(acquiring.settled).toBe(true)
+    expect(await isFree('a')).toBe(acquiring.error === reason)
+    expect(acquiring.error === reason || acquiring.value?.state === 'held').toBe(true)
+  }
+})
+
+test('a signal that aborts after the grant has no effect', async () => {
+  const { time, locks } = world()
+  const controller = new AbortController()
+  const lease = await locks.acquire('a', { signal: controller.signal })
+  controller.abort(reason)
+  await time.advance(100_000)
+  expect(lease.state).toBe('held')
+  expect(lease.signal.aborted).toBe(false)
+})
+
+// Seed 12619 of the simulation: the renewals of both were one batch, and it had little time, because the lease was about to end.
+test('a waiter whose time is over is not told that the server is silent because a lease beside it was in a hurry', async () => {
+  const plan: Plan = (op) => (op === 'renew' ? { replyMs: 200 } : undefined)
+  const { time, other, locks } = world({ plan, waiterTtlMs: 300 })
+  await other.locks.acquire('a')
+  await time.runUntilSettled(locks.acquire('ends soon', { ttl: 300 }))
+  await expect(time.runUntilSettled(locks.acquire('a', { wait: 250 }))).rejects.toMatchObject({
+    code: 'WAIT_TIMEOUT',
+  })
+})
+
+test('a resent try that is refused blocks its first copy, which would hold the lock', async () => {
+  const { coordinator, runtime, other, time, isFree } = world()
+  const holder = await other.locks.acquire('a')
+  const plan: Plan = (op, _, n) =>
+    op === 'acquire' && n === 1 ? { lose: 'reply', againMs: 2000 } : undefined
+  const backend = Object.assign(faulty(coordinator, plan, runtime), {
+    resetConnections: () => true,
+  })
+  expect(await time.runUntilSettled(connect(backend, { runtime }).tryAcquire('a'))).toBeUndefined()
+  await holder.release()
+  await time.advance(3000)
+  expect(await isFree('a')).toBe(true)
+})

@@ -1,0 +1,155 @@
+import { expect, test } from 'vitest'
+import { handling } from '../../helpers/commands.ts'
+import { BackendError } from '../../../src/errors.ts'
+import { outcomeOf, warnings, world } from '../helpers.ts'
+
+test('a waiter that hears a hint has its whole ttl before it gets the lease', async () => {
+  const { time, other, locks, calls } = world()
+  const first = await other.locks.acquire('a')
+  const waiting = outcomeOf(locks.acquire('a'))
+  await time.advance(5900)
+  calls.length = 0
+  await first.release()
+  await time.flush()
+  expect(calls).toEqual(['hint', 'renew'])
+  const lease = waiting.value!
+  expect(lease.remainingMs).toBeGreaterThan(26_000)
+  expect(lease.waited).toBe(true)
+  expect(lease.waitedMs).toBeCloseTo(5900, 0)
+})
+
+test('waiters of several processes are served in the order in which they came', async () => {
+  const { time, process } = world()
+  const served: number[] = []
+  for (let n = 0; n < 6; n += 1) {
+    const { locks } = process()
+    void locks.run('a', async () => {
+      served.push(n)
+      await new Promise((resolve) => time.runtime().after(50, () => resolve(undefined)))
+    })
+    await time.flush()
+  }
+  await time.advance(1000)
+  expect(served).toEqual([0, 1, 2, 3, 4, 5])
+})
+
+test('a hint that comes while a renewal is on its way makes the waiter ask again', async () => {
+  const { time, other, locks } = world({
+    plan: (op, _, n) => (op === 'renew' && n === 1 ? { replyMs: 500 } : undefined),
+  })
+  const first = await other.locks.acquire('a')
+  const waiting = outcomeOf(locks.acquire('a'))
+  await time.advance(600)
+  await first.release()
+  await time.advance(300)
+  expect(waiting.settled).toBe(false)
+  await time.advance(200)
+  expect(waiting.value?.state).toBe('held')
+})
+
+test('the first waiter holds as soon as the lease of a dead holder has ended', async () => {
+  const { time, other, locks } = world()
+  // Not a multiple of the poll interval, because a routine poll would then find the expiry too.
+  await other.locks.acquire('a', { ttl: '9.2s' })
+  const waiting = outcomeOf(locks.acquire('a'))
+  await time.advance(1000)
+  other.runtime.kill()
+  await time.advance(8199)
+  expect(waiting.settled).toBe(false)
+  await time.advance(20)
+  expect(waiting.value?.state).toBe('held')
+})
+
+test('a waiter that is evicted is told, and takes no new place', async () => {
+  const { time, locks, other, calls } = world()
+  const holder = await other.locks.acquire('a')
+  const waiting = outcomeOf(locks.acquire('a'))
+  await time.flush()
+  const [waiter] = (await locks.inspect('a'))!.waiters
+  calls.length = 0
+  expect(await other.locks.forceRelease('a', waiter!.fencingToken)).toBe(true)
+  await time.flush()
+  expect(waiting.error).toMatchObject({ code: 'FORCE_RELEASED', lockName: 'a' })
+  expect(calls).not.toContain('acquire')
+  await holder.release()
+  expect(await locks.inspect('a')).toBeUndefined()
+})
+
+test('a waiter keeps its place for as long as it waits', async () => {
+  const { time, other, process, locks } = world()
+  const first = await other.locks.acquire('a')
+  const served: string[] = []
+  void locks.run('a', () => served.push('first'))
+  await time.flush()
+  void process().locks.run('a', () => served.push('second'))
+  await time.advance(600_000)
+  await first.release()
+  await time.advance(10)
+  expect(served).toEqual(['first', 'second'])
+})
+
+test('a waiter hears at once of what time will not mend, and of what may pass when its place is lost', async () => {
+  for (const [code, afterMs] of [
+    ['PERMISSION_DENIED', 2100],
+    ['STORE_FULL', 130_000],
+    ['NOT_REPLICATED', 130_000],
+  ] as const) {
+    const cause = new BackendError(code, 'as it is')
+    const { time, locks, other } = world({
+      wrap: (backend) => handling(backend, { renew: () => Promise.reject(cause) }),
+    })
+    await other.locks.acquire('a', { ttl: '5m' })
+    const waiting = outcomeOf(locks.acquire('a'))
+    await time.advance(afterMs)
+    expect(waiting.error).toBe(cause)
+  }
+})
+
+// etcd keeps a waiter for 3 s, and the other servers for two minutes.
+test.each([3000, 120_000])(
+  'without `wait`, a waiter outlasts two minutes of outage, if the server keeps it for %i ms',
+  async (waiterTtlMs) => {
+    warnings()
+    const { time, locks, other } = world({
+      wrap: (backend) =>
+        handling(backend, {
+          acquire: (command, next) =>
+            next({ ...command, request: { ...command.request, waiterTtlMs } }),
+          renew: () => Promise.reject(new BackendError('UNAVAILABLE', 'connection refused')),
+        }),
+    })
+    await other.locks.acquire('a', { ttl: '10m' })
+    const byDefault = outcomeOf(locks.acquire('a'))
+    const withWait = outcomeOf(locks.acquire('a', { wait: '5m' }))
+    await time.advance(124_900)
+    expect(byDefault.error).toBeUndefined()
+    await time.advance(200)
+    expect(byDefault.error).toMatchObject({ code: 'UNAVAILABLE' })
+    expect(withWait.error).toBeUndefined()
+  },
+)
+
+test('waiters that have queued for minutes keep their order through a pause longer than the ttl', async () => {
+  const { time, process, locks } = world()
+  const lease = await locks.acquire('a')
+  const served: string[] = []
+  const enqueue = async (label: string): Promise<ReturnType<typeof process>> => {
+    const waiter = process()
+    void waiter.locks.run('a', () => served.push(label))
+    await time.advance(100)
+    return waiter
+  }
+  const waiters = [await enqueue('first'), await enqueue('second'), await enqueue('third')]
+  await time.advance(180_000)
+  for (const { runtime } of waiters) runtime.pause()
+  await time.advance(80_000)
+  for (const { runtime } of waiters.toReversed()) {
+    runtime.resume()
+    await time.advance(100)
+  }
+  await enqueue('newcomer')
+  await time.advance(10_000)
+  await lease.release()
+  await time.advance(10_000)
+  expect(served).toEqual(['first', 'second', 'third', 'newcomer'])
+})
