@@ -1,10 +1,10 @@
 import { pino } from 'pino'
 import { expect, onTestFinished, test } from 'vitest'
 import { subscribe } from '../src/index.ts'
-import { world } from './core/helpers.ts'
+import { createWorld } from './core/helpers.ts'
 
 test('each subscription receives events until it is ended', async () => {
-  const { locks } = world()
+  const { locks } = createWorld()
   const names: string[] = []
   const listener = ({ lockName }: { lockName: string }): void => void names.push(lockName)
   const unsubscribe = subscribe('holdfast:acquire', listener)
@@ -17,7 +17,7 @@ test('each subscription receives events until it is ended', async () => {
 })
 
 test('job events are included', async () => {
-  const { time, locks } = world()
+  const { time, locks } = createWorld()
   const types: string[] = []
   onTestFinished(subscribe('holdfast:job', ({ type }) => types.push(type)))
   await time.runUntilSettled(locks.job('report', { every: '1d' }, () => {}).run())
@@ -28,7 +28,7 @@ test("an event does not replace the name of pino's logger", async () => {
   const lines: string[] = []
   const logger = pino({ name: 'orders' }, { write: (line) => void lines.push(line) })
   onTestFinished(subscribe('holdfast:acquire', (event) => logger.info(event, 'acquired')))
-  await world().locks.acquire('a')
+  await createWorld().locks.acquire('a')
   expect(JSON.parse(lines.join(''))).toMatchObject({ name: 'orders', lockName: 'a' })
 })
 

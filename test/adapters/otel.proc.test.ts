@@ -5,7 +5,7 @@ import { createInterface } from 'node:readline'
 import { inspect } from 'node:util'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { recordSpans } from './spans.ts'
 
@@ -26,7 +26,7 @@ const HOLDER = `
 `
 
 test('a waiter links to the trace of a holder in another process', async () => {
-  const { url } = forTest(await RedisServer.start())
+  const { url } = closeAfterTest(await RedisServer.start())
   const holder = spawn(process.execPath, ['--input-type=module', '-e', HOLDER, url], {
     stdio: ['pipe', 'pipe', 'inherit'],
   })
@@ -38,7 +38,7 @@ test('a waiter links to the trace of a holder in another process', async () => {
   const { traceId, spanId } = await readSpan()
 
   const spans = recordSpans()
-  const locks = forTest(connect(url))
+  const locks = closeAfterTest(connect(url))
   const rejection = await locks.acquire('order:42', { wait: 0 }).catch((error: unknown) => error)
   const waiting = locks.run('order:42', () => {})
   await expect.poll(async () => (await locks.inspect('order:42'))?.waiterCount).toBe(1)

@@ -4,7 +4,7 @@ import { AlwaysOffSampler } from '@opentelemetry/sdk-trace-base'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { instrument } from '../../src/adapters/otel.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
-import { outcomeOf, warnings, world } from '../core/helpers.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
 import { inSpan, recordSpans } from './spans.ts'
 
 const getId = (span: ReadableSpan | undefined): string | undefined => span?.spanContext().spanId
@@ -23,7 +23,7 @@ function describeSpans(spans: ReadableSpan[]): string[] {
 
 test('run has a wait span and a hold span, which is the parent of the work', async () => {
   const spans = recordSpans()
-  const { locks } = world()
+  const { locks } = createWorld()
   const token = await inSpan('request', () =>
     locks.run('order:1', (lease) => inSpan('query', () => lease.fencingToken)),
   )
@@ -45,9 +45,9 @@ test('run has a wait span and a hold span, which is the parent of the work', asy
 
 test('a waiter links to the first holder and to the one that took most of its wait', async () => {
   const spans = recordSpans()
-  const { time, locks, other, calls } = world()
-  const first = await other.locks.acquire('a')
-  const second = other.locks.acquire('a')
+  const { time, locks, peer, calls } = createWorld()
+  const first = await peer.locks.acquire('a')
+  const second = peer.locks.acquire('a')
   await time.advance(1)
   const waiter = locks.acquire('a')
   await time.advance(10)
@@ -72,12 +72,12 @@ test('a waiter links to the first holder and to the one that took most of its wa
 
 test('a try, a timeout and a local waiter link to the holder; only the timeout is an error', async () => {
   const spans = recordSpans()
-  const { time, locks, other } = world({ maxWaitersPerName: 1 })
-  await other.locks.acquire('a', { detached: true, ttl: '1m' })
+  const { time, locks, peer } = createWorld({ maxWaitersPerName: 1 })
+  await peer.locks.acquire('a', { detached: true, ttl: '1m' })
   await locks.tryAcquire('a')
-  outcomeOf(locks.acquire('a', { wait: '2s' }))
+  trackOutcome(locks.acquire('a', { wait: '2s' }))
   const cancellation = new AbortController()
-  outcomeOf(locks.acquire('a', { signal: cancellation.signal }))
+  trackOutcome(locks.acquire('a', { signal: cancellation.signal }))
   await time.advance(1000)
   cancellation.abort()
   await time.advance(2000)
@@ -98,9 +98,9 @@ test('a try, a timeout and a local waiter link to the holder; only the timeout i
 
 test('the hold span ends with the loss, once', async () => {
   const spans = recordSpans()
-  const { time, locks, other } = world()
+  const { time, locks, peer } = createWorld()
   const lease = await locks.acquire('a')
-  await other.locks.forceRelease('a', lease.fencingToken)
+  await peer.locks.forceRelease('a', lease.fencingToken)
   await time.advance(20_000)
   expect(describeSpans(spans)).toEqual([
     '> holdfast.wait acquired',
@@ -114,10 +114,10 @@ test('the hold span ends with the loss, once', async () => {
 
 test('a multi-lock has one pair of spans, which a caller of any of its names links to', async () => {
   const spans = recordSpans()
-  const { time, locks, other } = world()
+  const { time, locks, peer } = createWorld()
   const names = ['a', 'b', 'c', 'd', 'e']
   await time.runUntilSettled(
-    inSpan('request', () => locks.run(names, () => other.locks.tryAcquire('d'))),
+    inSpan('request', () => locks.run(names, () => peer.locks.tryAcquire('d'))),
   )
   expect(describeSpans(spans)).toEqual([
     'request > holdfast.wait acquired',
@@ -132,7 +132,7 @@ test('a multi-lock has one pair of spans, which a caller of any of its names lin
 
 test('the work of a job is a child of its hold span, and that of a campaign is not', async () => {
   const spans = recordSpans()
-  const { time, locks } = world()
+  const { time, locks } = createWorld()
   const job = locks.job('report', { every: '1d' }, () => inSpan('job', () => {}))
   await time.runUntilSettled(job.run())
   const candidate = locks
@@ -159,7 +159,7 @@ test.for([
   `00-${'1'.repeat(32)}-${'1'.repeat(16)}-01\n`,
 ])('the invalid traceparent %j is ignored', async (traceparent) => {
   const spans = recordSpans()
-  const { time, locks, coordinator } = world()
+  const { time, locks, sharedBackend } = createWorld()
   const request = {
     name: 'lock:a',
     ownerToken: 'x'.repeat(22),
@@ -170,7 +170,7 @@ test.for([
     blocking: false,
     metadata: JSON.stringify({ traceparent }),
   }
-  await coordinator.execute([{ op: 'acquire', request }])[0]
+  await sharedBackend.execute([{ op: 'acquire', request }])[0]
   expect(await locks.tryAcquire('a')).toBeUndefined()
   await time.runUntilSettled(locks.acquire('a'))
   expect(spans.map(getLinkedIds)).toEqual([[], []])
@@ -179,11 +179,11 @@ test.for([
 test.for(['not sampled', 'spans: false'])('%s: no trace context is stored or read', async (why) => {
   const spans = recordSpans(why === 'not sampled' ? new AlwaysOffSampler() : undefined)
   if (why === 'spans: false') onTestFinished(instrument({ spans: false }))
-  const { time, locks, other, calls, coordinator } = world()
-  await other.locks.acquire('a')
-  outcomeOf(locks.acquire('a'))
+  const { time, locks, peer, calls, sharedBackend } = createWorld()
+  await peer.locks.acquire('a')
+  trackOutcome(locks.acquire('a'))
   await time.advance(500)
-  const snapshot = await coordinator.execute([{ op: 'inspect', name: 'lock:a' }])[0]
+  const snapshot = await sharedBackend.execute([{ op: 'inspect', name: 'lock:a' }])[0]
   expect(snapshot?.waiters).toHaveLength(1)
   expect(JSON.stringify(snapshot)).not.toContain('traceparent')
   expect(calls).not.toContain('inspect')
@@ -196,8 +196,8 @@ test('a tracer that throws at the start of a span does not affect the lock', asy
     throw new Error('the sampler is broken')
   })
   recordSpans(sampler)
-  const emitted = warnings()
-  expect(await world().locks.run('a', () => 'result')).toBe('result')
+  const emitted = collectWarnings()
+  expect(await createWorld().locks.run('a', () => 'result')).toBe('result')
   expect(emitted).toEqual([expect.stringMatching(/TRACING_FAILED: .*the sampler is broken/)])
 })
 
@@ -207,7 +207,7 @@ test('a span processor that throws does not affect the lock', async () => {
   })
   const emitWarning = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
   onTestFinished(() => emitWarning.mockRestore())
-  const { locks, isFree } = world()
+  const { locks, isFree } = createWorld()
   expect(await locks.run('a', () => 'result')).toBe('result')
   expect(emitWarning.mock.calls[0]?.[1]).toMatchObject({ code: 'HOLDFAST_TRACING_FAILED' })
   expect(await isFree('a')).toBe(true)

@@ -2,19 +2,19 @@
 import { expect, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import type { World } from '../core/helpers.ts'
-import { outcomeOf, warnings, world } from '../core/helpers.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
 
 type Kind = 'lock' | 'semaphore' | 'election'
 
 /** Remove the first holder or the first waiter of `name`, and let its owner hear of it. */
 async function remove(
-  { other, time }: World,
+  { peer, time }: World,
   owner: 'holders' | 'waiters',
   name: string,
   kind: Kind,
 ): Promise<void> {
-  const view = await other.locks.inspect(name, { kind })
-  expect(await other.locks.forceRelease(name, view![owner][0]!.fencingToken, { kind })).toBe(true)
+  const view = await peer.locks.inspect(name, { kind })
+  expect(await peer.locks.forceRelease(name, view![owner][0]!.fencingToken, { kind })).toBe(true)
   await time.flush()
 }
 
@@ -35,11 +35,11 @@ const JOB: (typeof WAYS)[number] = [
 test.each(WAYS)(
   '%s: a waiter that is removed hears FORCE_RELEASED, and does not ask again',
   async (_, kind, take) => {
-    const place = world()
-    const { semaphore, election, mutex } = place.other.locks
-    const lock = { lock: mutex, semaphore, election }[kind].call(place.other.locks, 'a', 1)
+    const place = createWorld()
+    const { semaphore, election, mutex } = place.peer.locks
+    const lock = { lock: mutex, semaphore, election }[kind].call(place.peer.locks, 'a', 1)
     const holder = await lock.acquire()
-    const waiting = outcomeOf(take(place.locks, () => expect.unreachable()))
+    const waiting = trackOutcome(take(place.locks, () => expect.unreachable()))
     await place.time.flush()
     await remove(place, 'waiters', 'a', kind)
     expect(waiting.error).toMatchObject({ code: 'FORCE_RELEASED', lockName: 'a' })
@@ -51,9 +51,11 @@ test.each(WAYS)(
 test.each([...WAYS, JOB])(
   '%s: a holder that is removed hears LEASE_LOST, and does not hold again',
   async (_, kind, take) => {
-    const place = world()
+    const place = createWorld()
     let end = (): void => {}
-    const ran = outcomeOf(take(place.locks, () => new Promise<void>((resolve) => (end = resolve))))
+    const ran = trackOutcome(
+      take(place.locks, () => new Promise<void>((resolve) => (end = resolve))),
+    )
     await place.time.flush()
     await remove(place, 'holders', 'a', kind)
     end()
@@ -64,9 +66,9 @@ test.each([...WAYS, JOB])(
 )
 
 test('several names: who has the first one, and waits for the second, is removed from both', async () => {
-  const place = world()
-  await place.other.locks.acquire('b')
-  const both = outcomeOf(place.locks.acquire(['a', 'b']))
+  const place = createWorld()
+  await place.peer.locks.acquire('b')
+  const both = trackOutcome(place.locks.acquire(['a', 'b']))
   await place.time.flush()
   await remove(place, 'holders', 'a', 'lock')
   expect(both.error).toMatchObject({ code: 'FORCE_RELEASED', lockName: 'a' })
@@ -77,12 +79,12 @@ test('several names: who has the first one, and waits for the second, is removed
 })
 
 test('elect: a removed candidate or leader stands again as the last one, and a warning says so', async () => {
-  const warned = warnings()
-  const place = world()
-  const { time, locks, other, process } = place
-  const leader = await other.locks.election('a').acquire({ label: 'first' })
+  const warned = collectWarnings()
+  const place = createWorld()
+  const { time, locks, peer, createProcess } = place
+  const leader = await peer.locks.election('a').acquire({ label: 'first' })
   const terms: bigint[] = []
-  const loop = outcomeOf(
+  const loop = trackOutcome(
     (async () => {
       for await (const term of locks.elect('a', { label: 'second' })) {
         terms.push(term.fencingToken)
@@ -93,9 +95,9 @@ test('elect: a removed candidate or leader stands again as the last one, and a w
     })(),
   )
   await time.flush()
-  const third = outcomeOf(process().locks.election('a').acquire({ label: 'third' }))
+  const third = trackOutcome(createProcess().locks.election('a').acquire({ label: 'third' }))
   const labels = async (): Promise<unknown[]> => {
-    const { holders, waiters } = (await other.locks.inspect('a', { kind: 'election' }))!
+    const { holders, waiters } = (await peer.locks.inspect('a', { kind: 'election' }))!
     return [...holders, ...waiters].map(({ owner }) => owner.label)
   }
   await time.flush()

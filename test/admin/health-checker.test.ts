@@ -1,20 +1,20 @@
 import { expect, test } from 'vitest'
 import { BackendError } from '../../src/errors.ts'
-import { outcomeOf, world } from '../core/helpers.ts'
+import { trackOutcome, createWorld } from '../core/helpers.ts'
 
 const HANG = { lose: 'request', silent: true } as const
 
 test('a check is one read, and reports its latency', async () => {
-  const { time, locks, calls } = world({ plan: () => ({ requestMs: 10, replyMs: 20 }) })
+  const { time, locks, calls } = createWorld({ plan: () => ({ requestMs: 10, replyMs: 20 }) })
   const health = await time.runUntilSettled(locks.checkHealth())
   expect(health).toEqual({ ok: true, latencyMs: expect.closeTo(30, 0) })
   expect(calls).toEqual(['inspect'])
 })
 
 test('each check of a hanging server ends at its own timeout', async () => {
-  const { time, locks } = world({ plan: () => HANG })
-  const short = outcomeOf(locks.checkHealth())
-  const long = outcomeOf(locks.checkHealth({ timeout: '8s' }))
+  const { time, locks } = createWorld({ plan: () => HANG })
+  const short = trackOutcome(locks.checkHealth())
+  const long = trackOutcome(locks.checkHealth({ timeout: '8s' }))
   await time.advance(999)
   expect(short.settled).toBe(false)
   await time.advance(2)
@@ -27,7 +27,7 @@ test('each check of a hanging server ends at its own timeout', async () => {
 
 test('checks during an outage share a read, and succeed after it', async () => {
   let isDown = true
-  const { time, locks, calls } = world({ plan: () => (isDown ? HANG : undefined) })
+  const { time, locks, calls } = createWorld({ plan: () => (isDown ? HANG : undefined) })
   for (let count = 0; count < 140; count += 1) {
     void locks.checkHealth()
     await time.advance(100)
@@ -43,13 +43,13 @@ test.for([
   [new BackendError('PERMISSION_DENIED', 'wrong password'), 'PERMISSION_DENIED'],
   [new Error('socket hang up'), 'UNAVAILABLE'],
 ] as const)('an error of the backend is a result: %s', async ([fail, code]) => {
-  const { time, locks } = world({ plan: () => ({ fail }) })
+  const { time, locks } = createWorld({ plan: () => ({ fail }) })
   const health = await time.runUntilSettled(locks.checkHealth())
   expect(health).toMatchObject({ ok: false, error: { code } })
 })
 
 test('a check overtakes the backlog of an overloaded client', async () => {
-  const { time, locks } = world({ maxInFlight: 4, plan: () => ({ replyMs: 100 }) })
+  const { time, locks } = createWorld({ maxInFlight: 4, plan: () => ({ replyMs: 100 }) })
   const names = Array.from({ length: 200 }, (_, index) => `name-${index}`)
   const leases = Promise.all(names.map((name) => locks.acquire(name)))
   expect(await time.runUntilSettled(locks.checkHealth())).toMatchObject({ ok: true })
@@ -58,14 +58,14 @@ test('a check overtakes the backlog of an overloaded client', async () => {
 })
 
 test('a closed client is unhealthy, and sends nothing', async () => {
-  const { locks, calls } = world()
+  const { locks, calls } = createWorld()
   await locks.close()
   expect(await locks.checkHealth()).toMatchObject({ ok: false, error: { code: 'CLOSED' } })
   expect(calls).not.toContain('inspect')
 })
 
 test('invalid options are rejected', async () => {
-  const { locks } = world()
+  const { locks } = createWorld()
   await expect(locks.checkHealth({ timeout: 0 })).rejects.toThrow('timeout is 0')
   await expect(locks.checkHealth({ wait: 1 } as never)).rejects.toThrow("unknown option 'wait'")
 })

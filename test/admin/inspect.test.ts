@@ -1,14 +1,14 @@
 import { expect, test } from 'vitest'
 import { bindCommands } from '../helpers/commands.ts'
-import { outcomeOf, world } from '../core/helpers.ts'
+import { trackOutcome, createWorld } from '../core/helpers.ts'
 
 test('inspect shows who holds, since when, and who waits, in order', async () => {
-  const { time, locks, other, process } = world()
-  const lease = await other.locks.acquire('a', { ttl: '30s', label: 'first' })
+  const { time, locks, peer, createProcess } = createWorld()
+  const lease = await peer.locks.acquire('a', { ttl: '30s', label: 'first' })
   await time.advance(1000)
   void locks.acquire('a', { label: 'second' })
   await time.flush()
-  void process().locks.acquire('a', { label: 'third' })
+  void createProcess().locks.acquire('a', { label: 'third' })
   await time.advance(500)
   const seen = (await locks.inspect('a'))!
   expect(seen).toMatchObject({ name: 'a', kind: 'lock' })
@@ -30,7 +30,7 @@ test('inspect shows who holds, since when, and who waits, in order', async () =>
 })
 
 test('nobody is seen where nobody is, and each kind has its own queue', async () => {
-  const { locks } = world()
+  const { locks } = createWorld()
   expect(await locks.inspect('a')).toBeUndefined()
   await locks.semaphore('a', 3).acquire({ permits: 2 })
   expect(await locks.inspect('a')).toBeUndefined()
@@ -43,17 +43,17 @@ test('nobody is seen where nobody is, and each kind has its own queue', async ()
 })
 
 test('info of strangers is shown as far as it can be read', async () => {
-  const { locks, coordinator } = world()
+  const { locks, sharedBackend } = createWorld()
   const entry = { weight: 1, capacity: 10, ttlMs: 9e9, waiterTtlMs: 9e9, blocking: true }
   const infos = ['plain text', '[1]', '5', 'null', '{"host":"x","label":"y"}']
   for (const [n, info] of infos.entries())
-    await bindCommands(coordinator).acquire({
+    await bindCommands(sharedBackend).acquire({
       ...entry,
       name: 'lock:a',
       ownerToken: `${n}`,
       metadata: info,
     })
-  await bindCommands(coordinator).acquire({ ...entry, name: 'lock:a', ownerToken: 'none' })
+  await bindCommands(sharedBackend).acquire({ ...entry, name: 'lock:a', ownerToken: 'none' })
   const seen = await locks.inspect('a')
   expect(seen?.holders.map(({ owner }) => owner)).toMatchObject([
     { label: 'plain text' },
@@ -66,7 +66,7 @@ test('info of strangers is shown as far as it can be read', async () => {
 })
 
 test('list shows all names of all kinds that begin with a text', async () => {
-  const { locks } = world()
+  const { locks } = createWorld()
   await locks.acquire(['orders:1', 'orders:2', 'users:1'])
   await locks.semaphore('orders:gpu', 2).acquire()
   await locks.election('orders').acquire()
@@ -87,13 +87,13 @@ test('list shows all names of all kinds that begin with a text', async () => {
 })
 
 test('evict ends a lease by its fence, and its holder is told at its next renewal', async () => {
-  const { time, locks, other } = world()
+  const { time, locks, peer } = createWorld()
   const lease = await locks.acquire('a', { ttl: '30s' })
-  const next = outcomeOf(other.locks.acquire('a'))
+  const next = trackOutcome(peer.locks.acquire('a'))
   await time.flush()
-  expect(await other.locks.forceRelease('a', lease.fencingToken - 1n)).toBe(false)
-  expect(await other.locks.forceRelease('a', lease.fencingToken)).toBe(true)
-  expect(await other.locks.forceRelease('a', lease.fencingToken)).toBe(false)
+  expect(await peer.locks.forceRelease('a', lease.fencingToken - 1n)).toBe(false)
+  expect(await peer.locks.forceRelease('a', lease.fencingToken)).toBe(true)
+  expect(await peer.locks.forceRelease('a', lease.fencingToken)).toBe(false)
   const [eviction] = (await locks.recentForceReleases()).filter(
     ({ fencingToken }) => fencingToken === lease.fencingToken,
   )
@@ -110,7 +110,7 @@ test('evict ends a lease by its fence, and its holder is told at its next renewa
 })
 
 test('a silent coordinator draws out no question for ever', async () => {
-  const { time, locks } = world({ plan: 'silent' })
+  const { time, locks } = createWorld({ plan: 'silent' })
   const unreachable = { code: 'UNAVAILABLE' }
   await expect(time.runUntilSettled(locks.inspect('a'))).rejects.toMatchObject(unreachable)
   await expect(time.runUntilSettled(locks.list().next())).rejects.toMatchObject(unreachable)

@@ -4,7 +4,7 @@ import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import type { SimulatedTime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { outcomeOf, world } from '../core/helpers.ts'
+import { trackOutcome, createWorld } from '../core/helpers.ts'
 
 /** A holder and an operator. */
 function scene(): { time: SimulatedTime; holder: Locks; operator: Locks } {
@@ -69,7 +69,7 @@ test('a retained lock is not reported as free', async () => {
   const { time, holder, operator } = scene()
   const lease = await holder.acquire('report', { ttl: '1h', margin: '9m', maxHold: '1s' })
   lease.on('release-requested', () => {})
-  const asked = outcomeOf(operator.requestRelease('report', { wait: '5m' }))
+  const asked = trackOutcome(operator.requestRelease('report', { wait: '5m' }))
   await time.advance(3000)
   // The retention lasts for minutes, so there is nothing to wait for.
   expect(asked.value).toBe(false)
@@ -121,11 +121,11 @@ test('nobody holds: there is nothing to wait for', async () => {
 
 test('the end of the wait is told at once, though the server is silent', async () => {
   let isSilent = false
-  const { time, locks, other } = world({
+  const { time, locks, peer } = createWorld({
     plan: () => (isSilent ? { lose: 'request', silent: true } : undefined),
   })
-  await other.locks.acquire('leader')
-  const released = outcomeOf(locks.requestRelease('leader', { wait: 1000 }))
+  await peer.locks.acquire('leader')
+  const released = trackOutcome(locks.requestRelease('leader', { wait: 1000 }))
   await time.advance(500)
   isSilent = true
   await time.advance(600)

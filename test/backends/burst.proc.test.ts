@@ -2,17 +2,17 @@
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 
 const LOCKS = 3000
 
 test.for(BACKEND_SERVERS.filter(([kind]) => kind === 'etcd' || kind === 'postgres'))(
   '%s: thousands of locks are acquired at once, and released when the client closes',
   async ([, startServer]) => {
-    const { url } = forTest(await startServer())
+    const { url } = closeAfterTest(await startServer())
     // No lease expires during the test, so a lock that is free was released.
-    const locks = forTest(connect(url, { ttl: '1h' }))
-    const operator = forTest(connect(url))
+    const locks = closeAfterTest(connect(url, { ttl: '1h' }))
+    const operator = closeAfterTest(connect(url))
     await Promise.all(Array.from({ length: LOCKS }, (_, index) => locks.acquire(`burst/${index}`)))
     expect(await Array.fromAsync(operator.list('burst/'))).toHaveLength(LOCKS)
     await locks.close()

@@ -33,7 +33,7 @@ import {
   SINGLE_MONGODB,
 } from '../../harness/servers/database.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 
@@ -281,7 +281,7 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
 
 /** A caller that would wait for an hour. */
 function patient(url: string): Locks {
-  return forTest(connect(url, { wait: '1h' }))
+  return closeAfterTest(connect(url, { wait: '1h' }))
 }
 
 for (const [kind, { isMissing, start }] of Object.entries(KINDS))
@@ -297,7 +297,7 @@ for (const [kind, { isMissing, start }] of Object.entries(KINDS))
 
     test('the longest name works, also for a candidate that is asked to resign', async () => {
       const [leader, other] = [ways.plain, ways.plain].map((url) =>
-        forTest(connect(url, { prefix: 'p'.repeat(512) })),
+        closeAfterTest(connect(url, { prefix: 'p'.repeat(512) })),
       )
       const name = 'n'.repeat(512)
       const lease = await leader!.election(name).acquire()
@@ -307,7 +307,7 @@ for (const [kind, { isMissing, start }] of Object.entries(KINDS))
 
     test('a program whose connections are all busy gets a lock, and keeps it', async () => {
       const { client, free } = ways.busy?.() ?? { client: ways.plain, free: () => {} }
-      const lease = await forTest(connect(client)).acquire('busy', { wait: '20s' })
+      const lease = await closeAfterTest(connect(client)).acquire('busy', { wait: '20s' })
       await lease.renew()
       expect(await lease.release()).toBe('released')
       Promise.resolve(free()).catch(() => {})
@@ -332,7 +332,7 @@ for (const [kind, { isMissing, start }] of Object.entries(KINDS))
     test('the log of an outage shows reconnects and retries, but no token or password', async () => {
       const url = new URL(ways.plain)
       const serverPort = Number(url.port)
-      const proxy = forTest(await TcpProxy.start(serverPort))
+      const proxy = closeAfterTest(await TcpProxy.start(serverPort))
       url.port = String(proxy.port)
       if (url.protocol === 'mongodb:') url.searchParams.set('directConnection', 'true')
       const createToken = vi.spyOn(realRuntime, 'token')
@@ -340,7 +340,7 @@ for (const [kind, { isMissing, start }] of Object.entries(KINDS))
       let output = ''
       const record = (...args: unknown[]): string => (output += `${inspect(args)}\n`)
       const logger = { warn: record, debug: record }
-      const locks = forTest(connect(url.href, { logger, ttl: '10m', wait: '1m' }))
+      const locks = closeAfterTest(connect(url.href, { logger, ttl: '10m', wait: '1m' }))
       const lease = await locks.acquire('logged')
       const { token } = await locks.acquire('logged-detached', { detached: true, ttl: '10m' })
 
@@ -355,7 +355,7 @@ for (const [kind, { isMissing, start }] of Object.entries(KINDS))
       proxy.leadTo(serverPort)
       await waiting
       url.password = 'wrong-secret'
-      const intruder = forTest(connect(url.href, { logger }))
+      const intruder = closeAfterTest(connect(url.href, { logger }))
       expect(await intruder.checkHealth({ timeout: '1m' })).toMatchObject({
         error: { code: 'PERMISSION_DENIED' },
       })

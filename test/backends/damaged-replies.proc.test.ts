@@ -4,10 +4,15 @@ import { afterEach, test, vi } from 'vitest'
 import { ConnectionPool } from '../../src/backends/mysql/pool.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
 import { connect } from '../../harness/connect.ts'
-import { TEXTS, damage, expectResultsOrHoldfastErrors, pick } from '../helpers/damage.ts'
+import {
+  HOSTILE_STRINGS,
+  corrupt,
+  expectResultsOrHoldfastErrors,
+  pick,
+} from '../helpers/corruption.ts'
 import { DatabaseServer, MARIADB, MONGODB } from '../../harness/servers/database.ts'
-import { SEED, TIMES } from '../helpers/effort.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { SEED, RUN_MULTIPLIER } from '../helpers/settings.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 
 const { random } = new SimulatedTime(SEED).runtime()
@@ -19,14 +24,14 @@ function damageReplies(prototype: object, method: string): void {
   const original = methods[method]!
   vi.spyOn(methods, method).mockImplementation(async function (this: unknown, ...args) {
     const reply = await original.apply(this, args)
-    if (random() > 0.03) return random() < 0.15 ? damage(reply, random) : reply
-    const code = pick(random, [undefined, 13, 1213, ...TEXTS])
-    throw Object.assign(new Error(pick(random, TEXTS)), { code, errno: code })
+    if (random() > 0.03) return random() < 0.15 ? corrupt(reply, random) : reply
+    const code = pick(random, [undefined, 13, 1213, ...HOSTILE_STRINGS])
+    throw Object.assign(new Error(pick(random, HOSTILE_STRINGS)), { code, errno: code })
   })
 }
 
 async function fuzz(url: string): Promise<void> {
-  for (let round = 0; round < 3 * TIMES; round += 1) {
+  for (let round = 0; round < 3 * RUN_MULTIPLIER; round += 1) {
     const runs = Array.from({ length: 8 }, async (_, index) => {
       await using locks = connect(url, {
         prefix: `${round}-${index}:`,
@@ -41,7 +46,7 @@ async function fuzz(url: string): Promise<void> {
 
 test.skipIf(DatabaseServer.missing(MARIADB))('damaged rows of MySQL only fail calls', async () => {
   const { server, url } = await startMariadb()
-  forTest(server)
+  closeAfterTest(server)
   damageReplies(ConnectionPool.prototype, 'query')
   await fuzz(url)
 })
@@ -49,7 +54,7 @@ test.skipIf(DatabaseServer.missing(MARIADB))('damaged rows of MySQL only fail ca
 test.skipIf(DatabaseServer.missing(MONGODB))(
   'damaged documents of MongoDB only fail calls',
   async () => {
-    const { port } = forTest(await DatabaseServer.start(MONGODB))
+    const { port } = closeAfterTest(await DatabaseServer.start(MONGODB))
     damageReplies(Db.prototype, 'command')
     damageReplies(FindCursor.prototype, 'toArray')
     for (const method of ['findOne', 'updateOne']) damageReplies(Collection.prototype, method)

@@ -41,14 +41,14 @@ import { sleepFor } from '../../src/runtime/runtime.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
 import { connect } from '../../harness/connect.ts'
 import {
-  TEXTS,
-  damage,
-  damageBytes,
+  HOSTILE_STRINGS,
+  corrupt,
+  corruptBytes,
   expectResultsOrHoldfastErrors,
   pick,
-} from '../helpers/damage.ts'
-import { SEED, TIMES } from '../helpers/effort.ts'
-import { forTest } from '../helpers/for-test.ts'
+} from '../helpers/corruption.ts'
+import { SEED, RUN_MULTIPLIER } from '../helpers/settings.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 
 const QUIET = { logger: { debug() {}, warn() {} } }
 const METADATA = JSON.stringify({
@@ -67,7 +67,7 @@ class Link {
 
   damageSometimes<T>(value: T): T {
     const { random } = this.runtime
-    return random() < 0.15 ? (damage(value, random) as T) : value
+    return random() < 0.15 ? (corrupt(value, random) as T) : value
   }
 
   /** Delivers a reply after a round trip, or sometimes an error. */
@@ -75,8 +75,8 @@ class Link {
     const { random } = this.runtime
     await sleepFor(this.runtime, 5)
     if (random() > 0.03) return this.damageSometimes(value)
-    const code = pick(random, [undefined, 7, '42P01', '40001', ...TEXTS])
-    throw Object.assign(new Error(pick(random, TEXTS)), { code })
+    const code = pick(random, [undefined, 7, '42P01', '40001', ...HOSTILE_STRINGS])
+    throw Object.assign(new Error(pick(random, HOSTILE_STRINGS)), { code })
   }
 
   /** Delivers an event from a timer, where an exception is uncaught, as in a socket's handler. */
@@ -224,7 +224,7 @@ function createEtcdBackend(link: Link): Backend {
       const bytes = Buffer.from(
         codec.encode(codec.fromPartial(response as never) as never).finish(),
       )
-      return random() < 0.05 ? damageBytes(bytes, random) : bytes
+      return random() < 0.05 ? corruptBytes(bytes, random) : bytes
     } catch {
       // The damage cannot be encoded.
       return Buffer.alloc(0)
@@ -285,7 +285,7 @@ function createBackendWithDamagedMetadata({ runtime }: Link): Backend {
   const execute = backend.execute.bind(backend)
   const withDamage = <C extends Command>(command: C): C => {
     if (command.op !== 'acquire') return command
-    const metadata = JSON.stringify(damage(JSON.parse(METADATA), runtime.random))
+    const metadata = JSON.stringify(corrupt(JSON.parse(METADATA), runtime.random))
     return { ...command, request: { ...command.request, metadata } }
   }
   backend.execute = (commands) => execute(commands.map(withDamage))
@@ -300,7 +300,7 @@ test.each<[string, (link: Link) => Backend]>([
   ['etcd', createEtcdBackend],
   ['the metadata of other clients', createBackendWithDamagedMetadata],
 ])('damaged replies only fail calls: %s', async (_, createBackend) => {
-  for (let run = 0; run < 40 * TIMES; run += 1) {
+  for (let run = 0; run < 40 * RUN_MULTIPLIER; run += 1) {
     const time = new SimulatedTime(SEED * 10_000 + run, () => setImmediate())
     const runtime = time.runtime()
     const locks = connect(createBackend(new Link(runtime)), {
@@ -318,7 +318,7 @@ test.each<[string, (link: Link) => Backend]>([
 test('no field of the metadata makes the description of a holder throw', () => {
   const { random } = new SimulatedTime(SEED).runtime()
   for (let run = 0; run < 2000; run += 1) {
-    const owner = decodeOwnerInfo(JSON.stringify(damage(JSON.parse(METADATA), random)))
+    const owner = decodeOwnerInfo(JSON.stringify(corrupt(JSON.parse(METADATA), random)))
     const holder = { owner, remainingMs: 1, heldMs: 900, retained: false }
     expect(() => [String(owner), describeOverdueHolder(holder)]).not.toThrow()
   }
@@ -329,7 +329,7 @@ test('damaged lines in the log of file: only fail calls', async () => {
   const root = mkdtempSync(join(tmpdir(), 'holdfast-damage-'))
   onTestFinished(() => rmSync(root, { recursive: true }))
   // Copy the log of a holder that has child processes. In each copy, that holder counts as dead.
-  const writer = forTest(connect(`file:${root}/original`, QUIET))
+  const writer = closeAfterTest(connect(`file:${root}/original`, QUIET))
   await writer.acquire('a')
   const records = readFileSync(`${root}/original/log.1`, 'utf8')
     .split('\n')
@@ -339,14 +339,14 @@ test('damaged lines in the log of file: only fail calls', async () => {
   const fuzz = async (directory: string): Promise<void> => {
     // A torn line fails its checksum and is ignored, so the damaged lines get a valid one.
     const lines = records.map((record) =>
-      encodeChecksummed(JSON.stringify(random() < 0.3 ? damage(record, random) : record) ?? ''),
+      encodeChecksummed(JSON.stringify(random() < 0.3 ? corrupt(record, random) : record) ?? ''),
     )
     mkdirSync(directory, { mode: 0o700 })
     writeFileSync(`${directory}/log.1`, Buffer.concat(lines))
     await using locks = connect(`file:${directory}`, { ...QUIET, requestTimeoutMs: 100 })
     await expectResultsOrHoldfastErrors(locks, 100)
   }
-  for (let round = 0; round < 6 * TIMES; round += 1)
+  for (let round = 0; round < 6 * RUN_MULTIPLIER; round += 1)
     await Promise.all(Array.from({ length: 15 }, (_, index) => fuzz(`${root}/${round}-${index}`)))
 })
 
@@ -354,7 +354,7 @@ test('an owner in the log of file: cannot name a file outside the store', async 
   const root = mkdtempSync(join(tmpdir(), 'holdfast-damage-'))
   onTestFinished(() => rmSync(root, { recursive: true }))
   writeFileSync(`${root}/victim`, '')
-  const locks = forTest(connect(`file:${root}/store`, QUIET))
+  const locks = closeAfterTest(connect(`file:${root}/store`, QUIET))
   await locks.run('a', () => {})
   const request = { name: 'lock:a', ownerToken: 'x', weight: 1, capacity: 1, ttlMs: 60_000 }
   const line = ['../../victim', 0, 0, [{ op: 'acquire', request }]]
@@ -367,7 +367,7 @@ test('a damaged file on a network drive is classified', () => {
   const { random } = new SimulatedTime(SEED).runtime()
   const version = { name: 'a', expiresAt: 1, version: 'v', value: '{}', ancestors: [] }
   for (let run = 0; run < 1000; run += 1) {
-    const bytes = damageBytes(encodeVersionFile(1, version), random)
+    const bytes = corruptBytes(encodeVersionFile(1, version), random)
     expect(() => decodeVersionFile(1, bytes)).not.toThrow()
   }
 })
@@ -376,5 +376,5 @@ test('damaged bytes from PostgreSQL do not throw in the handler of the socket', 
   const { random } = new SimulatedTime(SEED).runtime()
   const bytes = Buffer.from('C\0\0\0\x06a\0E\0\0\0\x0aMa\0C1\0Z\0\0\0\x05I')
   for (let run = 0; run < 1000; run += 1)
-    expect(() => new CommitMonitor().handleServerData(damageBytes(bytes, random))).not.toThrow()
+    expect(() => new CommitMonitor().handleServerData(corruptBytes(bytes, random))).not.toThrow()
 })

@@ -9,7 +9,7 @@ import { connect } from '../../src/index.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { ETCDCTL, REDIS_CLI } from '../../harness/servers/binaries.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 
 const shell = (line: (place: URL) => string) => (url: string) =>
   promisify(execFile)('sh', ['-c', line(new URL(url))])
@@ -76,7 +76,7 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
     const LONG = { ttl: '10m' } as const
 
     test('run rejects with LEASE_LOST, even if no other client has asked for the lock', async () => {
-      const locks = forTest(connect(server.url))
+      const locks = closeAfterTest(connect(server.url))
       let lostFencingToken = 0n
       const running = locks.run('job', LONG, async (lease) => {
         lostFencingToken = lease.fencingToken
@@ -84,13 +84,13 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
         await expect.poll(() => lease.signal.aborted).toBe(true)
       })
       await expect(running).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'not-found' })
-      const next = await forTest(connect(server.url)).acquire('job', { wait: 0 })
+      const next = await closeAfterTest(connect(server.url)).acquire('job', { wait: 0 })
       expect(next.fencingToken).toBeGreaterThan(lostFencingToken)
       await next.release()
     })
 
     test('if somebody else was faster, the holder is told, and those who waited get the lock afterwards', async () => {
-      const [one, waiter, newcomer] = [1, 2, 3].map(() => forTest(connect(server.url)))
+      const [one, waiter, newcomer] = [1, 2, 3].map(() => closeAfterTest(connect(server.url)))
       const lease = await one!.acquire('job', LONG)
       const waiting = waiter!.acquire('job')
       await expect.poll(async () => (await one!.inspect('job'))?.waiters.length).toBe(1)

@@ -10,7 +10,7 @@ import { getPrefixRange } from '../../src/backends/etcd/keys.ts'
 import { connect } from '../../src/index.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { DAILY } from '../helpers/jobs.ts'
 
 /** Returns the names of everything that a server stores. The file store has a log instead. */
@@ -20,22 +20,22 @@ const LIST_STORED: Readonly<Record<string, (url: string) => Promise<unknown>>> =
     return (await client.keys('*').finally(() => client.disconnect())).sort()
   },
   async etcd(url) {
-    const client = forTest(new EtcdClient({ endpoints: [url.replace('etcd:', 'http:')] }))
+    const client = closeAfterTest(new EtcdClient({ endpoints: [url.replace('etcd:', 'http:')] }))
     const { kvs } = await client.call('Range', getPrefixRange('holdfast/'))
     return kvs.map(({ key }) => key.toString())
   },
   async postgres(url) {
-    const client = forTest(new pg.Client(url.replace('//', '//test@')))
+    const client = closeAfterTest(new pg.Client(url.replace('//', '//test@')))
     await client.connect()
     const sql = 'SELECT name FROM holdfast.names UNION SELECT owner_token FROM holdfast.tombstones'
     return (await client.query(`${sql} ORDER BY 1`)).rows
   },
   async mysql(url) {
-    const connection = forTest(await createConnection(url))
+    const connection = closeAfterTest(await createConnection(url))
     return (await connection.query('SELECT name, value FROM holdfast ORDER BY 1'))[0]
   },
   async mongodb(url) {
-    return forTest(new MongoClient(url)).db().collection('holdfast').find().toArray()
+    return closeAfterTest(new MongoClient(url)).db().collection('holdfast').find().toArray()
   },
 }
 
@@ -45,7 +45,7 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
   afterAll(() => server.end())
 
   test.runIf(kind in LIST_STORED)('a token that matches no request stores nothing', async () => {
-    const locks = forTest(connect(server.url))
+    const locks = closeAfterTest(connect(server.url))
     await locks.acquire('taken', { detached: true, ttl: '10m' })
     const before = await LIST_STORED[kind]!(server.url)
     const token = `1.${'A'.repeat(22)}`
@@ -60,7 +60,7 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
   })
 
   test("a token that imitates a job's record does not repeat the job", async () => {
-    const locks = forTest(connect(server.url))
+    const locks = closeAfterTest(connect(server.url))
     const { start: from, end } = (await locks.job('other', DAILY, () => {}).run()).period
     const hash = createHash('sha256').update(`${from.getTime()} ${end.getTime()} job:billing`)
     const token = `1.${hash.digest().toString('base64url', 0, 16)}`

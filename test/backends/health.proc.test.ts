@@ -8,7 +8,7 @@ import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 
 const UNAVAILABLE = { ok: false, error: { code: 'UNAVAILABLE' } }
 
@@ -32,26 +32,32 @@ const STORED_ITEM_COUNTERS: Readonly<Record<string, (url: URL) => Promise<unknow
     return Number(header.revision) - 1
   },
   async postgres({ port }) {
-    const admin = forTest(new pg.Client(`postgres://test@127.0.0.1:${port}/postgres`))
+    const admin = closeAfterTest(new pg.Client(`postgres://test@127.0.0.1:${port}/postgres`))
     await admin.connect()
     return (await admin.query('SELECT 1 FROM holdfast.names')).rowCount
   },
   async mysql(url) {
-    const [rows] = await forTest(await createConnection(url.href)).query('SELECT 1 FROM holdfast')
+    const [rows] = await closeAfterTest(await createConnection(url.href)).query(
+      'SELECT 1 FROM holdfast',
+    )
     return (rows as unknown[]).length
   },
-  mongodb: async (url) => (await forTest(new MongoClient(url.href)).db().collections()).length,
+  mongodb: async (url) =>
+    (await closeAfterTest(new MongoClient(url.href)).db().collections()).length,
 }
 
 test.for(BACKEND_SERVERS)('%s', async ([kind, start]) => {
-  const server = forTest(await start())
-  if (kind === 'file') return expectHealthy(forTest(connect(server.url)))
+  const server = closeAfterTest(await start())
+  if (kind === 'file') return expectHealthy(closeAfterTest(connect(server.url)))
   const url = new URL(server.url)
-  const proxy = forTest(await Proxy.start(Number(url.port)))
+  const proxy = closeAfterTest(await Proxy.start(Number(url.port)))
   url.port = String(proxy.port)
   // The driver would otherwise discover the server's own port.
   if (kind === 'mongodb') url.searchParams.set('directConnection', 'true')
-  const [connected, unconnected] = [forTest(connect(url.href)), forTest(connect(url.href))]
+  const [connected, unconnected] = [
+    closeAfterTest(connect(url.href)),
+    closeAfterTest(connect(url.href)),
+  ]
   await expectHealthy(connected)
   expect(await STORED_ITEM_COUNTERS[kind]!(new URL(server.url))).toBe(0)
 
@@ -67,6 +73,6 @@ test.for(BACKEND_SERVERS)('%s', async ([kind, start]) => {
   await Promise.all([expectHealthy(connected), expectHealthy(unconnected)])
 
   await proxy.end()
-  for (const locks of [connected, forTest(connect(url.href))])
+  for (const locks of [connected, closeAfterTest(connect(url.href))])
     expect(await locks.checkHealth({ timeout: 300 })).toMatchObject(UNAVAILABLE)
 })

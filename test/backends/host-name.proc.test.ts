@@ -8,15 +8,15 @@ import { describe, expect, test } from 'vitest'
 import type { Target } from '../../src/connect.ts'
 import { connect } from '../../harness/connect.ts'
 import { DatabaseServer, MARIADB, POSTGRES, standbyOf } from '../../harness/servers/database.ts'
-import { forFile } from '../helpers/for-test.ts'
+import { closeAfterFile } from '../helpers/cleanup.ts'
 import { HAS_LOOPBACK_RANGE, HostName } from '../helpers/host-name.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 
 const WAIT = { wait: '25s' } as const
-const redis = forFile(await RedisServer.start())
+const redis = closeAfterFile(await RedisServer.start())
 const postgres = DatabaseServer.missing(POSTGRES)
   ? undefined
-  : forFile(await DatabaseServer.start(POSTGRES))
+  : closeAfterFile(await DatabaseServer.start(POSTGRES))
 
 /** Both addresses lead to one server, like two instances of a proxy. The first one hangs. */
 async function expectFailover(

@@ -7,7 +7,7 @@ import { createBackendForUrl } from '../../src/connect.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { bindCommands } from '../helpers/commands.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { DAILY } from '../helpers/jobs.ts'
 
 const DAY_MS = 86_400_000
@@ -20,7 +20,7 @@ describe.each(BACKEND_SERVERS)('%s', (_, start) => {
   /** Only the client's date is shifted. The backend has the real clock. */
   function connectReplica(dayOffset = 0): Locks {
     const runtime = { ...realRuntime, wallMs: () => Date.now() + dayOffset * DAY_MS }
-    return forTest(connect(createBackendForUrl(server.url), { runtime }))
+    return closeAfterTest(connect(createBackendForUrl(server.url), { runtime }))
   }
 
   async function callJob(locks: Locks, name: string): Promise<string> {
@@ -59,7 +59,7 @@ describe.each(BACKEND_SERVERS)('%s', (_, start) => {
     expect(await callJob(yesterday, 'daily')).toBe('ran')
     const { period, status } = await today.job('daily', DAILY, () => {}).run()
     expect(status).toBe('ran')
-    const { inspect } = bindCommands(forTest(createBackendForUrl(server.url)))
+    const { inspect } = bindCommands(closeAfterTest(createBackendForUrl(server.url)))
     await expect.poll(async () => (await inspect('job:daily'))?.holders).toHaveLength(1)
     expect((await today.inspectJob('daily'))?.lastSuccess?.period).toEqual(period)
   })

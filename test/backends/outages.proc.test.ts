@@ -5,7 +5,7 @@ import { connect } from '../../src/index.ts'
 import { eventually } from '../../harness/clocks/host-clock.ts'
 import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 
 const WAITERS = 6
 /** A place lasts for 6 s. */
@@ -15,18 +15,18 @@ const AWAY_MS = 9000
 const servers = BACKEND_SERVERS.filter(([kind]) => ['redis', 'postgres', 'mysql'].includes(kind))
 
 test.for(servers)('%s: an outage does not change the order', async ([, start]) => {
-  const server = forTest(await start())
+  const server = closeAfterTest(await start())
   const url = new URL(server.url)
-  const wire = forTest(await Proxy.start(Number(url.port)))
+  const wire = closeAfterTest(await Proxy.start(Number(url.port)))
   url.port = String(wire.port)
-  const looker = forTest(connect(server.url))
-  const holder = await forTest(connect(server.url)).acquire('till', { ttl: '10m' })
+  const looker = closeAfterTest(connect(server.url))
+  const holder = await closeAfterTest(connect(server.url)).acquire('till', { ttl: '10m' })
   const isWaiting = async (count: number): Promise<boolean> =>
     (await looker.inspect('till'))?.waiterCount === count
   const served: number[] = []
   const turns: Promise<unknown>[] = []
   for (let place = 1; place <= WAITERS; place += 1) {
-    const locks = forTest(connect(url.href))
+    const locks = closeAfterTest(connect(url.href))
     turns.push(locks.run('till', { wait: '5m' }, () => void served.push(place)))
     await eventually(() => isWaiting(place), 'the next waiter')
   }

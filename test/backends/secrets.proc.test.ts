@@ -13,7 +13,7 @@ import {
   POSTGRES,
   SINGLE_MONGODB,
 } from '../../harness/servers/database.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 
 type Client = NonNullable<Parameters<typeof connect>[0]>
@@ -34,9 +34,9 @@ const PLACES: Readonly<
     MARIADB,
     async () => {
       const { server, url } = await startMariadb()
-      forTest(server)
+      closeAfterTest(server)
       const refuse = async (): Promise<string> => {
-        const admin = forTest(await createConnection(url))
+        const admin = closeAfterTest(await createConnection(url))
         const [[row]] = await admin.query<RowDataPacket[]>('SELECT value AS text FROM holdfast')
         await admin.query('SET GLOBAL tx_read_only = 1')
         return String(row!['text'])
@@ -47,10 +47,10 @@ const PLACES: Readonly<
   postgres: [
     POSTGRES,
     async () => {
-      const server = forTest(await DatabaseServer.start(POSTGRES))
+      const server = closeAfterTest(await DatabaseServer.start(POSTGRES))
       const client = `postgres://test@127.0.0.1:${server.port}/postgres`
       const refuse = async (): Promise<string> => {
-        const admin = forTest(new pg.Client({ connectionString: client }))
+        const admin = closeAfterTest(new pg.Client({ connectionString: client }))
         await admin.connect()
         await admin.query(REFUSE)
         return JSON.stringify((await admin.query(FRONT)).rows[0])
@@ -61,7 +61,7 @@ const PLACES: Readonly<
   PGlite: [
     undefined,
     async () => {
-      const client = forTest(new PGlite())
+      const client = closeAfterTest(new PGlite())
       const refuse = async (): Promise<string> => {
         await client.query(REFUSE)
         return JSON.stringify((await client.query(FRONT)).rows[0])
@@ -72,10 +72,10 @@ const PLACES: Readonly<
   mongodb: [
     SINGLE_MONGODB,
     async () => {
-      const server = forTest(await DatabaseServer.start(SINGLE_MONGODB))
+      const server = closeAfterTest(await DatabaseServer.start(SINGLE_MONGODB))
       const client = `mongodb://127.0.0.1:${server.port}/shop`
       const refuse = async (): Promise<string> => {
-        const admin = forTest(new MongoClient(client))
+        const admin = closeAfterTest(new MongoClient(client))
         const { value: text } = (await admin.db().collection('holdfast').findOne({}))!
         const change = { collMod: 'holdfast', validator: { text: { $type: 'int' } } }
         // The server refuses this while it builds the index.
@@ -91,8 +91,8 @@ test.for(Object.entries(PLACES))('%s', async ([, [kind, start]], { skip }) => {
   if (kind && DatabaseServer.missing(kind)) return skip()
   const { client, refuse } = await start()
   const [holder, other] = [
-    forTest(connect(client)),
-    forTest(connect(client, { requestTimeoutMs: 2000 })),
+    closeAfterTest(connect(client)),
+    closeAfterTest(connect(client, { requestTimeoutMs: 2000 })),
   ]
   await holder.acquire('a', { ttl: '10m' })
   const [, token] = /"(?:id|ownerToken)":"([^"]+)"/.exec(await refuse())!

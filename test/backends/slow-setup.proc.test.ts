@@ -10,7 +10,7 @@ import { realRuntime, sleepFor } from '../../src/runtime/runtime.ts'
 import { connect } from '../../harness/connect.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
-import { forFile } from '../helpers/for-test.ts'
+import { closeAfterFile } from '../helpers/cleanup.ts'
 import { clusterOfOne } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 
@@ -25,8 +25,8 @@ const slowLookup = vi
   })
 afterAll(() => slowLookup.mockRestore())
 
-const redis = forFile(await RedisServer.start())
-const etcd = forFile(await Etcd.start())
+const redis = closeAfterFile(await RedisServer.start())
+const etcd = closeAfterFile(await Etcd.start())
 const etcdPort = etcd.members[0]!.port
 
 async function expectLock(target: Target, name: string): Promise<void> {

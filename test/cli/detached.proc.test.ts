@@ -7,9 +7,9 @@ import { afterAll, describe, expect, onTestFinished, test } from 'vitest'
 import type { Holder } from '../../src/fencing/index.ts'
 import { redisGuard } from '../../src/fencing/index.ts'
 import { connect } from '../../src/index.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import type { Ended } from './helpers/holdfast.ts'
+import type { ExitResult } from './helpers/holdfast.ts'
 import { BIN, CliSandbox, until } from './helpers/holdfast.ts'
 
 const server = await RedisServer.start()
@@ -30,7 +30,7 @@ const reserve = (name: string, ttl: '1h' | '100ms' = '1h') =>
   locks.acquire(name, { detached: true, ttl })
 const getHolder = async (name: string) => (await locks.inspect(name))?.holders[0]?.fencingToken
 
-function expectNoToken({ stdout, stderr }: Ended, token: string): void {
+function expectNoToken({ stdout, stderr }: ExitResult, token: string): void {
   expect(stdout + stderr).not.toContain(token.split('.')[1])
 }
 
@@ -174,7 +174,7 @@ test.each([
 
 test("the CLI's output and environment reach the guard's record of a client with a prefix", async () => {
   const cli = createCli(server.url)
-  const guard = redisGuard(forTest(new Redis(server.port)))
+  const guard = redisGuard(closeAfterTest(new Redis(server.port)))
   const environment = await new CliSandbox(server.url).sh(
     'shop:import',
     'printf "%s %s" "$HOLDFAST_NAME" "$HOLDFAST_FENCING_TOKEN"',
@@ -187,7 +187,7 @@ test("the CLI's output and environment reach the guard's record of a client with
   const holders = [{ prefix: '', name, fencingToken }, acquired, renewed]
   for (const holder of holders) await guard.check(holder)
 
-  const shop = forTest(connect(server.url, { prefix: 'shop:' }))
+  const shop = closeAfterTest(connect(server.url, { prefix: 'shop:' }))
   await shop.release('import', acquired.token)
   await shop.run('import', (lease) => guard.check(lease))
   for (const holder of holders)

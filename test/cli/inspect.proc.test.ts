@@ -5,13 +5,13 @@ import type { AddressInfo } from 'node:net'
 import { createServer } from 'node:net'
 import { Redis } from 'ioredis'
 import { expect, onTestFinished, test } from 'vitest'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import type { Ended } from './helpers/holdfast.ts'
+import type { ExitResult } from './helpers/holdfast.ts'
 import { CliSandbox, DAILY, isProcessRunning } from './helpers/holdfast.ts'
 
-const say = (place: CliSandbox, op: string, ...words: string[]): Promise<Ended> =>
+const say = (place: CliSandbox, op: string, ...words: string[]): Promise<ExitResult> =>
   place.start([op, '--url', place.url, ...words]).ended
 
 test('ls and show say who holds and who waits, also as JSON', async () => {
@@ -34,7 +34,7 @@ test('ls and show say who holds and who waits, also as JSON', async () => {
   expect((await say(place, 'show', 'list/a')).stdout).toMatch(
     new RegExp(`^  1st .* pid ${waiter.pid} `, 'm'),
   )
-  place.go()
+  place.finishHolder()
   await waiter.ended
   expect(await say(place, 'show', 'list/a')).toMatchObject({ code: 0, stdout: 'list/a is free\n' })
 })
@@ -184,7 +184,7 @@ test('doctor: 0 if the locks are safe, 69 where nobody is, 78 for a setting that
     stderr: '',
     stdout: expect.stringMatching(/^ERROR {2}reachability /) as string,
   })
-  const server = forTest(await RedisServer.start())
+  const server = closeAfterTest(await RedisServer.start())
   const admin = new Redis(server.port)
   await admin.config('SET', 'maxmemory', '100mb')
   await admin.config('SET', 'maxmemory-policy', 'allkeys-lru')

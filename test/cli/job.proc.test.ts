@@ -3,10 +3,10 @@ import { existsSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import type { Ended } from './helpers/holdfast.ts'
+import type { ExitResult } from './helpers/holdfast.ts'
 import { BIN, CliSandbox, DAILY, NOON_ZONE, isProcessRunning, until } from './helpers/holdfast.ts'
 
 const DAY_MS = 86_400_000
@@ -14,11 +14,11 @@ const INSTANT = String.raw`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ`
 const SILENT = { code: 0, stdout: '', stderr: '' }
 const LOOP = 'touch $DIR/up; while :; do sleep 0.02; done'
 
-const holdfast = (place: CliSandbox, command: string, ...args: string[]): Promise<Ended> =>
+const holdfast = (place: CliSandbox, command: string, ...args: string[]): Promise<ExitResult> =>
   place.start([command, '--url', place.url, ...args]).ended
 
 /** Calls the daily job `x`, whose command prints `ran`. */
-const callJob = (place: CliSandbox, ...options: string[]): Promise<Ended> =>
+const callJob = (place: CliSandbox, ...options: string[]): Promise<ExitResult> =>
   place.sh('x', 'echo ran', ...DAILY, ...options).ended
 
 /** Omits diagnostic notes, of which a busy machine produces more. */
@@ -99,7 +99,7 @@ describe('--every', () => {
     )
     const first = await place.startWaiter('x', 'echo ran', ...DAILY, '--wait', '1m', '-v')
     const unattended = place.sh('x', 'echo ran', ...DAILY, '--wait', '1m')
-    const locks = forTest(connect(place.url))
+    const locks = closeAfterTest(connect(place.url))
     await until(async () => (await locks.inspect('x'))?.waiterCount === 2, 'two waiters')
     // This call starts later, so once it reports its wait, the second has also waited that long.
     const last = place.sh('x', 'echo ran', ...DAILY, '--wait', '1m', '-v')
@@ -115,7 +115,7 @@ describe('--every', () => {
     const place = new CliSandbox()
     const holder = await place.startHolder('x', '--every', '1')
     await holder.waitForStderr(/"x" is overdue: this process .* use --max-hold\n/)
-    const locks = forTest(connect(place.url))
+    const locks = closeAfterTest(connect(place.url))
     await until(
       async () => (await locks.inspectJob('x'))?.currentRun?.isOverdue === true,
       'overdue',
@@ -139,7 +139,7 @@ describe('--every', () => {
   test('a success in the future exits with 78, and names the command that resets it', async () => {
     const place = new CliSandbox()
     const runtime = { ...realRuntime, wallMs: () => Date.now() + 3 * DAY_MS }
-    const locks = forTest(connect(place.url, { runtime }))
+    const locks = closeAfterTest(connect(place.url, { runtime }))
     await locks.job('x', { every: '1d' }, () => {}).run()
     const { code, stdout, stderr } = await callJob(place)
     expect({ code, stdout }).toEqual({ code: 78, stdout: '' })
@@ -155,12 +155,12 @@ describe('--every', () => {
   })
 
   test('a success that the server does not confirm exits with 0, and is reported', async () => {
-    const server = forTest(await RedisServer.start())
-    const proxy = forTest(await Proxy.start(server.port))
+    const server = closeAfterTest(await RedisServer.start())
+    const proxy = closeAfterTest(await Proxy.start(server.port))
     const place = new CliSandbox(`redis://127.0.0.1:${proxy.port}`)
     const holder = await place.startHolder('x', ...DAILY)
     const recording = proxy.stall(/jobSuccess/, 'up')
-    place.go()
+    place.finishHolder()
     await recording
     holder.kill('SIGTERM')
     expect(await holder.ended).toMatchObject({

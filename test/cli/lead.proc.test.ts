@@ -2,7 +2,7 @@
 import { existsSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import type { CliProcess } from './helpers/holdfast.ts'
 import { CliSandbox, until } from './helpers/holdfast.ts'
@@ -39,14 +39,16 @@ test('TERM hands over: the command ends, the next one leads, and the code is tha
 })
 
 test('after TERM, the leader has released the election by the time it exits', async () => {
-  const server = forTest(await RedisServer.start())
+  const server = closeAfterTest(await RedisServer.start())
   const place = new CliSandbox(server.url)
   const leader = candidate(place, 'it', LEADS.replace('exit 3', 'exit 0'), '--ttl', '10m')
   await until(() => log(place) === 'it leads\n', 'a leader')
   leader.kill('SIGTERM')
   expect(await leader.ended).toMatchObject({ code: 0 })
   expect(log(place)).toBe('it leads\nit ends\n')
-  expect(await forTest(connect(place.url)).inspect('job', { kind: 'election' })).toBeUndefined()
+  expect(
+    await closeAfterTest(connect(place.url)).inspect('job', { kind: 'election' }),
+  ).toBeUndefined()
 })
 
 test('--max-hold ends the term and not the campaign', async () => {

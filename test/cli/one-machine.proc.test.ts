@@ -8,7 +8,7 @@ import { Terminal, hasTmux } from './helpers/terminal.ts'
 const ADVICE = 'locks only cover this machine'
 const CLI_WARNING = 'locks are local to this machine'
 /** Gives a program a home directory of its own, and so a store. */
-const ANOTHER_HOST = resolve('test/recipes/helpers/another-host.cjs')
+const ANOTHER_HOST = resolve('test/recipes/helpers/simulate-host.cjs')
 
 test.skipIf(!hasTmux)('on a terminal (needs tmux)', async () => {
   const place = new CliSandbox()
@@ -16,13 +16,13 @@ test.skipIf(!hasTmux)('on a terminal (needs tmux)', async () => {
   shell.type(
     `unset HOLDFAST_URL; export HOME=${place.dir} HOSTNAME=one NODE_OPTIONS=--require=${ANOTHER_HOST}; holdfast() { ${process.execPath} ${BIN} "$@"; }; clear`,
   )
-  await shell.shows(/^\$\s*$/)
+  await shell.waitForScreen(/^\$\s*$/)
   for (const [url, count] of [
     ['', 1],
     ['--url file:', 0],
   ] as const) {
     shell.type(`clear; holdfast show no''thing ${url}; echo "end""ed ${count}"`)
-    const screen = await shell.shows(new RegExp(`is free\\n(.*\\n)*ended ${count}`))
+    const screen = await shell.waitForScreen(new RegExp(`is free\\n(.*\\n)*ended ${count}`))
     expect(screen.split(CLI_WARNING).length - 1).toBe(count)
   }
 })
@@ -52,13 +52,13 @@ test('a job of cron prints nothing, because cron would send it by mail; a servic
     const locks = connect()
     for (const name of ['a', 'b']) await locks.job(name, { every: '1h' }, () => {}).run()
     await locks.close()`
-  expect((await host.code(program).ended).stderr.split(ADVICE).length).toBe(2)
-  expect(await host.code(program, { HOLDFAST_URL: 'file:' }).ended).toMatchObject({
+  expect((await host.runExample(program).ended).stderr.split(ADVICE).length).toBe(2)
+  expect(await host.runExample(program, { HOLDFAST_URL: 'file:' }).ended).toMatchObject({
     code: 0,
     stderr: '',
   })
   const service = host.sh("holdfast lead job -- sh -c 'echo leads; sleep 60'")
-  await service.says('leads')
+  await service.waitForStdout('leads')
   service.kill('SIGTERM')
   expect((await service.ended).stderr.split(CLI_WARNING).length).toBe(2)
 })

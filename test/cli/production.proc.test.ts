@@ -7,13 +7,13 @@ import { text } from 'node:stream/consumers'
 import { expect, onTestFinished, test } from 'vitest'
 import { SignalProbe } from '../../src/cli/supervisor/signal-probe.ts'
 import { connect } from '../../src/index.ts'
-import { forTest } from '../helpers/for-test.ts'
-import { temporaryDirectory } from '../helpers/workers.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
+import { createTempDirectory } from '../helpers/workers.ts'
 import { BIN, CliSandbox, until } from './helpers/holdfast.ts'
 
 test('a full stderr costs no lease, and its messages arrive when the reader resumes', async () => {
   const place = new CliSandbox()
-  const fifo = join(temporaryDirectory(), 'log')
+  const fifo = join(createTempDirectory(), 'log')
   execFileSync('mkfifo', [fifo])
   const filler = openSync(fifo, constants.O_RDWR | constants.O_NONBLOCK)
   expect(() => {
@@ -26,7 +26,7 @@ test('a full stderr costs no lease, and its messages arrive when the reader resu
   closeSync(stderr)
   child.stdin!.write('started')
   await once(child.stdout!, 'data')
-  const locks = forTest(connect(place.url))
+  const locks = closeAfterTest(connect(place.url))
   const getHeldMs = async (): Promise<number> => (await locks.inspect('x'))!.holders[0]!.heldMs!
   await until(async () => (await getHeldMs()) > 4000, 'more than one TTL')
 
@@ -57,7 +57,7 @@ test('a probe that survives a signal says so before its timeout', async () => {
 
 test('a name from an error of a client with a prefix is not called free', async () => {
   const place = new CliSandbox()
-  const locks = forTest(connect(place.url, { prefix: 'shop:' }))
+  const locks = closeAfterTest(connect(place.url, { prefix: 'shop:' }))
   const lease = await locks.acquire('order:42')
   await locks.job('report', { every: '1mo' }, () => {}).run()
   const run = (...args: string[]) => place.start([...args, '--url', place.url]).ended

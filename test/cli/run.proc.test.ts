@@ -4,7 +4,7 @@ import { chmodSync, chownSync, existsSync, mkdirSync, writeFileSync } from 'node
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { randomOf } from '../../harness/random.ts'
-import { SEED } from '../helpers/effort.ts'
+import { SEED } from '../helpers/settings.ts'
 import { BIN, CliProcess, CliSandbox, DAILY, isProcessRunning, until } from './helpers/holdfast.ts'
 
 describe('exit codes', () => {
@@ -39,7 +39,7 @@ describe('exit codes', () => {
       stderr: expect.stringContaining('did not wait') as string,
     })
     expect(await busy('-E', '0')).toMatchObject({ code: 0, stderr: '' })
-    place.go()
+    place.finishHolder()
     expect(await holder.ended).toMatchObject({ code: 0 })
   })
 
@@ -266,7 +266,7 @@ describe('what the command leaves running', () => {
       await holder.waitForStderr(
         /the command exited, but left sh \(pid \d+\) .*running\. "x" stays held while descendants run/,
       )
-      place.go()
+      place.finishHolder()
       expect(await holder.ended).toMatchObject({ code: 3 })
       await next.ended
       expect(place.read('log')).toBe('job\nnext\n')
@@ -305,7 +305,7 @@ describe('what the command leaves running', () => {
     expect(await place.run('x', '-n', '--', 'true').ended).toMatchObject({ code: 0 })
     await place.waitForFile('up')
     expect(isProcessRunning(Number(place.read('pid')))).toBe(true)
-    place.go()
+    place.finishHolder()
     await place.waitForFile('log')
   })
 })
@@ -317,7 +317,7 @@ test('off a terminal, one line says who holds, the place and the lease; -v and -
   const program = place.run('x', '--json', '--', 'true')
   await program.waitForStderr(/2,/)
   const quiet = place.run('x', '-q', '--', 'true')
-  place.go()
+  place.finishHolder()
   expect((await waiter.ended).stderr).toMatch(
     new RegExp(
       `^holdfast: waiting for x: 1st of 1, 0:\\d\\d; held 0:\\d\\d by \\S+ pid ${holder.pid} \\(a\\[2Jb\\), lease \\d:\\d\\d\n$`,

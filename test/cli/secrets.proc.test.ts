@@ -3,7 +3,7 @@ import { inspect } from 'node:util'
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { connect } from '../../harness/connect.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { CliProcess } from './helpers/holdfast.ts'
 
@@ -81,7 +81,7 @@ test('connect() and what follows show no part of a password, whatever the URL is
 })
 
 test('a password that a server refuses is in no cause of the error', async () => {
-  const server = forTest(await RedisServer.start('--requirepass', 'right'))
+  const server = closeAfterTest(await RedisServer.start('--requirepass', 'right'))
   const { port } = server
   for (const target of [
     `redis://app:QJXZQJXZ@127.0.0.1:${port}`,

@@ -8,7 +8,7 @@ import { SignalHandler } from '../../src/cli/supervisor/signals.ts'
 import { connect } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { BIN, CliSandbox, DAILY, isProcessRunning, until } from './helpers/holdfast.ts'
@@ -72,7 +72,7 @@ test.runIf(process.platform === 'linux').each(['the wrapper', 'the command'])(
     await place.waitForFile('got')
     // It would be forwarded after a second.
     await sleep(1500)
-    place.go()
+    place.finishHolder()
     expect(await command.ended).toMatchObject({ code: 0 })
     expect(place.read('got')).toBe('TERM\n')
   },
@@ -87,7 +87,7 @@ test('a stopped wrapper stops the command, and both go on', async () => {
   const stands = (of: number) => / [TD] /.test(readFileSync(`/proc/${of}/stat`, 'latin1'))
   await until(() => stands(Number(place.read('pid'))) && stands(command.pid), 'both to stop')
   command.kill('SIGCONT')
-  place.go()
+  place.finishHolder()
   expect(await command.ended).toMatchObject({ code: 0 })
 })
 
@@ -122,8 +122,8 @@ test('only a job that exits with 0 is done', async () => {
 })
 
 test('when the command has ended, a signal ends us though the server does not answer; the rest of the command is left alone', async () => {
-  const server = forTest(await RedisServer.start())
-  const wire = forTest(await Proxy.start(server.port))
+  const server = closeAfterTest(await RedisServer.start())
+  const wire = closeAfterTest(await Proxy.start(server.port))
   const leaving = wire.stall(/\r\nrelease\r\n/, 'up')
   const place = new CliSandbox(`redis://127.0.0.1:${wire.port}`)
   const command = place.sh(
@@ -146,19 +146,19 @@ test('when the command has ended, a signal ends us though the server does not an
 })
 
 test('a signal right after the end of the command leaves time for the release, so a job that is done stays done', async () => {
-  const { members } = forTest(await Etcd.start())
+  const { members } = closeAfterTest(await Etcd.start())
   // Recording the success of a job takes several requests here.
-  const wire = forTest(await Proxy.start(members[0]!.port))
+  const wire = closeAfterTest(await Proxy.start(members[0]!.port))
   const place = new CliSandbox(`etcd://127.0.0.1:${wire.port}`)
   const command = await place.startHolder('x', ...DAILY, '--verbose', '--ttl', '10m')
   wire.slow(30)
-  place.go()
+  place.finishHolder()
   // This renewal is the first step of recording. An earlier signal would count as an interruption.
   while (!command.stderr.includes('renewed')) await sleep(5)
   command.kill('SIGTERM')
   expect((await command.ended).code).toBe(0)
   wire.heal()
-  const locks = forTest(connect(place.url))
+  const locks = closeAfterTest(connect(place.url))
   expect((await locks.inspectJob('x'))?.lastSuccess?.owner.pid).toBe(command.pid)
 })
 
@@ -195,6 +195,6 @@ test('under nohup, a hang-up of the terminal ends nothing', async () => {
   await place.waitForFile('up')
   process.kill(Number(place.read('pid')), 'SIGHUP')
   await sleep(300)
-  place.go()
+  place.finishHolder()
   expect(await ended).toBe(5)
 })

@@ -12,15 +12,15 @@ describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
     const ahead = await place.startWaiter('x')
     const terminal = new Terminal(place, 100)
     terminal.type(`hf x -- sh -c 'read -r line < /dev/tty; echo "<$line>"'`)
-    await terminal.shows(
+    await terminal.waitForScreen(
       new RegExp(`waiting for x: 2nd of 2, 0:\\d\\d; held 0:\\d\\d by \\S+ pid ${holder.pid} \\(`),
     )
     ahead.kill('SIGTERM')
-    await terminal.shows(/waiting for x: 1st of 1/)
-    place.go()
+    await terminal.waitForScreen(/waiting for x: 1st of 1/)
+    place.finishHolder()
     await holder.ended
     terminal.type('hello')
-    await terminal.shows(/^<hello>/m)
+    await terminal.waitForScreen(/^<hello>/m)
   })
 
   test('Ctrl-C while waiting gives up, while the command runs it is the command’s', async () => {
@@ -32,7 +32,7 @@ describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
     await place.waitForFile('up')
     const waiting = new Terminal(new CliSandbox(), 100)
     waiting.type(`hf asked --url ${place.url} -- true`)
-    await waiting.shows(/1st of 1/)
+    await waiting.waitForScreen(/1st of 1/)
     waiting.press('C-c')
     // When a command dies of SIGINT, the shell also drops the rest of its own line.
     await until(
@@ -40,9 +40,9 @@ describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
       'the prompt after the waiting',
     )
     waiting.type('echo code $?')
-    await waiting.shows(/code 130/)
+    await waiting.waitForScreen(/code 130/)
     terminal.press('C-c')
-    await terminal.shows(/code 9/)
+    await terminal.waitForScreen(/code 9/)
     expect(place.read('got')).toBe('asked once\n')
   })
 
@@ -50,10 +50,10 @@ describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
     const terminal = new Terminal(new CliSandbox(), 400)
     const job = `hf report ${DAILY.join(' ')} --`
     terminal.type(`${job} true; ${job} echo again; echo code $?`)
-    await terminal.shows(
+    await terminal.waitForScreen(
       /"report" is done: .* finished it at .* The next period starts at .*: holdfast reset report/,
     )
-    await terminal.shows(/code 0/)
+    await terminal.waitForScreen(/code 0/)
   })
 
   test('the same signal by kill reaches the command as well', async () => {
@@ -63,7 +63,7 @@ describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
     terminal.type(`hf killed -- sh -c '${line}'; echo code $?`)
     await place.waitForFile('up')
     process.kill(Number(place.read('wrapper')), 'SIGINT')
-    await terminal.shows(/code 9/)
+    await terminal.waitForScreen(/code 9/)
     expect(place.read('got')).toBe('asked once\n')
   })
 
@@ -73,19 +73,19 @@ describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
     terminal.type(`hf stopped -- sh -c '${UNTIL_GO}'; echo code $?`)
     await place.waitForFile('up')
     terminal.press('C-z')
-    await terminal.shows(/Stopped|Suspended/)
-    place.go()
+    await terminal.waitForScreen(/Stopped|Suspended/)
+    place.finishHolder()
     terminal.type('fg; echo code $?')
-    await terminal.shows(/^code 0/m)
+    await terminal.waitForScreen(/^code 0/m)
   })
 
   test('a stop in the first moment of the command stops both, too', async () => {
     const terminal = new Terminal(new CliSandbox(), 100)
     for (let round = 1; round <= 20; round++) {
       terminal.type(`hf early${round} -- sh -c 'kill -TSTP 0; echo went on ${round}'`)
-      await terminal.shows(new RegExp(`stopping; "early${round}"[^]*(Stopped|Suspended)`))
+      await terminal.waitForScreen(new RegExp(`stopping; "early${round}"[^]*(Stopped|Suspended)`))
       terminal.type('fg')
-      await terminal.shows(new RegExp(`^went on ${round}`, 'm'))
+      await terminal.waitForScreen(new RegExp(`^went on ${round}`, 'm'))
     }
   })
 })

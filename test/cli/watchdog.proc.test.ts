@@ -3,12 +3,12 @@ import { spawn } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import { MATRIX } from '../helpers/effort.ts'
+import { IS_MATRIX } from '../helpers/settings.ts'
 import type { CliProcess } from './helpers/holdfast.ts'
 import { BIN, CliSandbox, findWatchdog, isProcessRunning, until } from './helpers/holdfast.ts'
 
 /** How often each kill is repeated: `HOLDFAST_TRIALS=100 npx vitest run test/cli/watchdog`. */
-const trials = Number(process.env['HOLDFAST_TRIALS'] ?? (MATRIX ? 3 : 1))
+const trials = Number(process.env['HOLDFAST_TRIALS'] ?? (IS_MATRIX ? 3 : 1))
 
 /** Trees of processes. `note` writes down a pid. Each tree creates the file `up` when all of it runs. */
 const TREES = {
@@ -108,7 +108,7 @@ test('a wrapper that is killed -9 together with its watchdog: the next one waits
   await first.exited
   expect(await place.sh('x', 'true', '-n').ended).toMatchObject({ code: 75 })
   expect(isProcessRunning(command)).toBe(true)
-  place.go()
+  place.finishHolder()
   expect(await next.ended).toMatchObject({ code: 0 })
 })
 
@@ -228,7 +228,7 @@ describe('a watchdog', () => {
     for (const signal of ['SIGTERM', 'SIGHUP', 'SIGCONT'] as const) process.kill(watchdog, signal)
     await sleep(500)
     expect(findWatchdog(holder.pid)).toBe(watchdog)
-    place.go()
+    place.finishHolder()
     expect(await holder.ended).toMatchObject({ code: 0 })
     await until(() => !isProcessRunning(watchdog), 'the end of the watchdog')
   })

@@ -13,7 +13,7 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vit
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { RECIPE_SERVER, blocksOf, textOf } from '../../tools/docs/pages.ts'
-import { MATRIX } from '../helpers/effort.ts'
+import { IS_MATRIX } from '../helpers/settings.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { pack } from '../helpers/package.ts'
 
@@ -134,7 +134,7 @@ test.each([
 )
 
 // Each test installs hundreds of packages.
-describe.runIf(MATRIX)('each in a place of its own:', { timeout: 900_000 }, () => {
+describe.runIf(IS_MATRIX)('each in a place of its own:', { timeout: 900_000 }, () => {
   test.each(['--turbopack', '--webpack'])(
     'next build %s, with the route of docs/frameworks.md',
     async (bundler) => {

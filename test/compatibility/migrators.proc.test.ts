@@ -14,7 +14,7 @@ import {
   MONGODB,
   POSTGRES,
 } from '../../harness/servers/database.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 
 const TOOLS = resolve('tools/loaders/node_modules')
@@ -270,13 +270,13 @@ describe.each([
       )
       const url = await urlOf(place, name)
       await rowsOf(url, sqlGuard(place).schema)
-      await forTest(connect(url)).acquire('a', { ttl: '10m' })
+      await closeAfterTest(connect(url)).acquire('a', { ttl: '10m' })
       const [command, files] = PUSHES[tool]
       expect(await inProject(files(place, line), { DATABASE_URL: url })(command)).toMatchObject({
         error: null,
       })
       expect(await rowsOf(url, 'SELECT * FROM account')).toBe(0)
-      expect(await forTest(connect(url)).tryAcquire('a')).toBeUndefined()
+      expect(await closeAfterTest(connect(url)).tryAcquire('a')).toBeUndefined()
       await rowsOf(
         url,
         `SELECT * FROM ${place === 'mysql' ? 'holdfast_fencing_tokens' : 'holdfast.fencing_tokens'}`,

@@ -12,12 +12,12 @@ import {
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
-import type { Packed } from '../helpers/package.ts'
+import type { Tarball } from '../helpers/package.ts'
 import { install, pack } from '../helpers/package.ts'
 
 /** The folder of the user's project. */
 let home: string
-let packed: Packed
+let packed: Tarball
 
 beforeAll(() => {
   home = mkdtempSync(join(tmpdir(), 'holdfast-package-'))

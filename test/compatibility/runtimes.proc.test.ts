@@ -12,8 +12,8 @@ import { describe, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { BIN, CliSandbox } from '../cli/helpers/holdfast.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { forTest } from '../helpers/for-test.ts'
-import { temporaryDirectory } from '../helpers/workers.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
+import { createTempDirectory } from '../helpers/workers.ts'
 
 const LIBRARY = JSON.stringify(pathToFileURL(resolve('dist/index.js')).href)
 
@@ -34,7 +34,7 @@ test.each([
   ['begins with the process, so its leases would end at once', 0],
   ['was faked and moved on by years, so it would see the leases of others as ended', 1e9],
 ])('a process is refused whose clock %s', (_, aheadSeconds) => {
-  const store = JSON.stringify(`file:${join(temporaryDirectory(), 'store')}`)
+  const store = JSON.stringify(`file:${join(createTempDirectory(), 'store')}`)
   const clock = `
     const { hrtime } = process
     const start = hrtime()
@@ -53,7 +53,7 @@ test.each([
 })
 
 test('without /proc, as in a tight sandbox, the error says at once what is missing', () => {
-  const store = JSON.stringify(`file:${join(temporaryDirectory(), 'store')}`)
+  const store = JSON.stringify(`file:${join(createTempDirectory(), 'store')}`)
   const hidden = `
     const files = process.getBuiltinModule('node:fs'), { readFileSync: read } = files
     files.readFileSync = (path, ...more) => read(String(path).startsWith('/proc/') ? '/none' + path : path, ...more)`
@@ -69,7 +69,7 @@ test('under the permission model of Node, the error says that file: cannot work'
     '--allow-fs-write=*',
     '-e',
     program,
-    temporaryDirectory(),
+    createTempDirectory(),
   ]
   expect(String(spawnSync(process.execPath, words).stdout)).toMatch(
     /^PERMISSION_DENIED .*--permission/,
@@ -77,7 +77,7 @@ test('under the permission model of Node, the error says that file: cannot work'
 })
 
 test('on a Mac, Bun and Deno read the clock that Node reads there', () => {
-  const store = JSON.stringify(`file:${join(temporaryDirectory(), 'store')}`)
+  const store = JSON.stringify(`file:${join(createTempDirectory(), 'store')}`)
   const runtime = `
     const { hrtime } = process
     const start = hrtime()
@@ -103,7 +103,7 @@ test('locks work if `AsyncResource.emitDestroy` returns nothing, as in Bun', () 
 })
 
 test('a date that is far in the future does not use up the fencing tokens', () => {
-  const store = JSON.stringify(`file:${join(temporaryDirectory(), 'store')}`)
+  const store = JSON.stringify(`file:${join(createTempDirectory(), 'store')}`)
   const program = `
     for (const url of [${store}, 'memory:']) {
       const locks = connect(url)
@@ -116,7 +116,7 @@ test('a date that is far in the future does not use up the fencing tokens', () =
 })
 
 const ARM64 = resolve('tools/emulated/arm64-node')
-const MAC = ['--require', resolve('test/helpers/a-mac.cjs')]
+const MAC = ['--require', resolve('test/helpers/simulate-macos.cjs')]
 /** The command with which each runtime runs a program as text, and the one for a file. */
 const RUNTIMES = {
   bun: [['bun', '-e'], ['bun']],
@@ -135,7 +135,12 @@ const isMissing = ([command]: readonly string[]): boolean =>
   spawnSync(command!, ['--version']).status !== 0
 
 // The ttl is longer than the time limit of a test, because the end of the other process must be noticed at once.
-const SANDBOX = [process.execPath, ...MAC, '--require', resolve('test/helpers/a-sandbox.cjs')]
+const SANDBOX = [
+  process.execPath,
+  ...MAC,
+  '--require',
+  resolve('test/helpers/simulate-macos-sandbox.cjs'),
+]
 const sandbox = {
   name: 'Node as in a sandbox on a Mac',
   text: [...SANDBOX, '--input-type=module', '-e'],
@@ -146,7 +151,7 @@ test.for([...others, sandbox])(
   '$name and Node exclude each other',
   async ({ name, text }, { skip }) => {
     if (isMissing(text)) return skip(`${name} is not installed`)
-    const url = `file:${join(temporaryDirectory(), 'store')}`
+    const url = `file:${join(createTempDirectory(), 'store')}`
     const program = `
     import { connect } from ${LIBRARY}
     const locks = connect(${JSON.stringify(url)}, { ttl: '10m' })
@@ -157,7 +162,7 @@ test.for([...others, sandbox])(
     })
     onTestFinished(() => void other.kill('SIGKILL'))
     const lines = createInterface({ input: other.stdout })[Symbol.asyncIterator]()
-    const locks = forTest(connect(url, { ttl: '10m' }))
+    const locks = closeAfterTest(connect(url, { ttl: '10m' }))
     const theirs = BigInt((await lines.next()).value as string)
     expect(await locks.tryAcquire('a')).toBeUndefined()
     await lines.next()
@@ -175,7 +180,7 @@ describe.each(BACKEND_SERVERS)('at %s', (_, start) => {
       const server = await start()
       const { url } = server
       onTestFinished(() => void server.end())
-      const locks = forTest(connect(url, { ttl: '10m' }))
+      const locks = closeAfterTest(connect(url, { ttl: '10m' }))
       const mine = await locks.acquire('a')
       const program = `
       import { connect } from ${LIBRARY}
@@ -216,7 +221,7 @@ test.for(others)(
   '$name and Node: 500 sections each, one after the other, with growing fencing tokens',
   async ({ name, text }, { skip }) => {
     if (isMissing(text)) return skip(`${name} is not installed`)
-    const directory = temporaryDirectory()
+    const directory = createTempDirectory()
     const program = `
       import { connect } from ${LIBRARY}
       import { appendFileSync, readFileSync, writeFileSync } from 'node:fs'
@@ -274,7 +279,7 @@ test.for([...others, sandbox])(
 )
 
 test('on a Mac, a busy holder refuses connections, and keeps its lock until it is dead', async () => {
-  const place = temporaryDirectory()
+  const place = createTempDirectory()
   const url = JSON.stringify(`file:${place}`)
   const [node, ...words] = RUNTIMES['Node as on a Mac'][0]
   const start = (
@@ -313,7 +318,7 @@ test('on a Mac, a busy holder refuses connections, and keeps its lock until it i
 })
 
 test('a store works on a Mac though its path is too long for a socket there', () => {
-  const url = `file:${join(temporaryDirectory(), 'long'.repeat(30))}`
+  const url = `file:${join(createTempDirectory(), 'long'.repeat(30))}`
   const [node, ...words] = RUNTIMES['Node as on a Mac'][1]
   const ran = spawnSync(node, [...words, BIN, 'run', '--url', url, 'x', '--', 'echo', 'held'], {
     encoding: 'utf8',

@@ -21,7 +21,7 @@ import { connect } from '../../src/index.ts'
 import { randomOf } from '../../harness/random.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { until } from '../cli/helpers/until.ts'
-import { SEED } from '../helpers/effort.ts'
+import { SEED } from '../helpers/settings.ts'
 
 const isWindows = process.platform === 'win32'
 const NODE = isWindows
@@ -35,7 +35,7 @@ const isMissing = !isWindows && (!existsSync(NODE) || !existsSync('/usr/bin/wine
 const windows = (path: string): string => (isWindows ? path : `Z:${path.replaceAll('/', '\\')}`)
 const LIBRARY = JSON.stringify(windows(resolve('dist/index.js')))
 const BIN = windows(resolve('bin/holdfast.cjs'))
-const APPENDS = windows(resolve('test/helpers/whole-appends.cjs'))
+const APPENDS = windows(resolve('test/helpers/atomic-appends.cjs'))
 const [COMMAND, ...FIRST] = isWindows
   ? ([NODE] as const)
   : (['wine', NODE, '--require', APPENDS] as const)

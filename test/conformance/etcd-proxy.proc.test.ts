@@ -1,14 +1,14 @@
 /** The conformance suite through `etcd grpc-proxy`. The matrix also runs it with a namespace. */
 import { createBackendForUrl } from '../../src/connect.ts'
-import { MATRIX } from '../helpers/effort.ts'
+import { IS_MATRIX } from '../helpers/settings.ts'
 import { Etcd, startGrpcProxy } from '../../harness/servers/etcd.ts'
-import { forFile } from '../helpers/for-test.ts'
+import { closeAfterFile } from '../helpers/cleanup.ts'
 import { conforms, inRealTime } from './helpers/suite.ts'
 
-const etcd = forFile(await Etcd.start())
+const etcd = closeAfterFile(await Etcd.start())
 
-for (const flags of MATRIX ? [[], ['--namespace=app/']] : [[]]) {
-  const { url } = forFile(await startGrpcProxy(etcd, flags))
+for (const flags of IS_MATRIX ? [[], ['--namespace=app/']] : [[]]) {
+  const { url } = closeAfterFile(await startGrpcProxy(etcd, flags))
   conforms(
     ['etcd grpc-proxy', ...flags].join(' '),
     () => inRealTime(() => createBackendForUrl(url)),

@@ -4,7 +4,7 @@ import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
 import { createBackendForUrl } from '../../src/connect.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
-import { MATRIX } from '../helpers/effort.ts'
+import { IS_MATRIX } from '../helpers/settings.ts'
 import { conforms, inRealTime } from './helpers/suite.ts'
 
 let one: Etcd
@@ -13,7 +13,7 @@ let three: Etcd | undefined
 let two: Etcd | undefined
 beforeAll(async () => {
   one = await Etcd.start()
-  if (!MATRIX) return
+  if (!IS_MATRIX) return
   ;[three, two] = await Promise.all([Etcd.start(3), Etcd.start(3)])
   const [killed, ...others] = two.members
   await killed!.kill()
@@ -31,7 +31,7 @@ function through(cluster: Etcd): BackendFixture {
 const OPTIONS = { ttlMs: 4000 }
 
 conforms('etcd with one member', () => through(one), OPTIONS)
-if (MATRIX) {
+if (IS_MATRIX) {
   conforms('etcd of three members', () => through(three!), OPTIONS)
   conforms('etcd of three members, one of them gone', () => through(two!), OPTIONS)
   conforms(

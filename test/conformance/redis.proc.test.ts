@@ -8,14 +8,14 @@ import { createClientForLocation } from '../../src/backends/redis/driver.ts'
 import { RedisBackend, redis } from '../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import { createBackendForUrl } from '../../src/connect.ts'
-import { MATRIX } from '../helpers/effort.ts'
-import { forFile } from '../helpers/for-test.ts'
+import { IS_MATRIX } from '../helpers/settings.ts'
+import { closeAfterFile } from '../helpers/cleanup.ts'
 import { ReplicaGroup } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { conforms, inRealTime } from './helpers/suite.ts'
 
-const server = forFile(await RedisServer.start())
-const group = forFile(await ReplicaGroup.start())
+const server = closeAfterFile(await RedisServer.start())
+const group = closeAfterFile(await ReplicaGroup.start())
 
 /** Returns a connected client, and a function that ends it. */
 type Connect = (server: RedisServer) => Promise<readonly [client: RedisLike, end: () => void]>
@@ -52,12 +52,12 @@ conforms('redis at an address, through node-redis', () =>
 
 // The matrix tests every client and version. Here it is the newest version of each client, and one of them with a replica.
 for (const [name, connect] of Object.entries(clients)) {
-  if (MATRIX || name.endsWith('6'))
+  if (IS_MATRIX || name.endsWith('6'))
     conforms(`redis through ${name}`, async () => {
       const [client, end] = await connect(server)
       return inRealTime(() => redis(client), end)
     })
-  if (MATRIX || name === 'ioredis 6')
+  if (IS_MATRIX || name === 'ioredis 6')
     conforms(`redis with a replica, through ${name}`, async () => {
       const [client, end] = await connect(group.primary)
       return inRealTime(() => redis(client, { replicas: 1 }), end)

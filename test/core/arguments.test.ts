@@ -15,8 +15,8 @@ import * as light from '../../src/file.ts'
 import * as guards from '../../src/fencing/index.ts'
 import * as testing from '../../src/testing/index.ts'
 import * as ui from '../../src/ui/index.ts'
-import { temporaryDirectory } from '../helpers/workers.ts'
-import { world } from './helpers.ts'
+import { createTempDirectory } from '../helpers/workers.ts'
+import { createWorld } from './helpers.ts'
 
 type Call = (locks: Locks, name: never, options: never) => unknown
 
@@ -62,7 +62,7 @@ const names: [shown: string, name: unknown, message: string][] = [
 ]
 
 test.each(CALLS)('%s refuses what is no name, with the reason', async (what, call) => {
-  const { locks } = world()
+  const { locks } = createWorld()
   const options = what === 'job' ? { every: '1h' } : {}
   for (const [shown, name, message] of names) {
     const given = (async () => call(locks, name as never, options as never))()
@@ -74,7 +74,7 @@ test.each(CALLS)('%s refuses what is no name, with the reason', async (what, cal
 test.each(['x', ' ', '🔒', 'x'.repeat(512), '漢'.repeat(170), '../..', 'a b:c/d*'])(
   '%j is a name',
   async (name) => {
-    const { locks } = world()
+    const { locks } = createWorld()
     await expect(locks.run(name, (lease) => lease.name)).resolves.toBe(name)
   },
 )
@@ -93,7 +93,7 @@ test.each([
   [{ signal: {} }, 'signal is an object; pass an AbortSignal'],
   [{ timeout: 5 }, "unknown option 'timeout'; expected one of: ttl, margin"],
 ])('the options %j are refused, with the reason', async (options, message) => {
-  const { locks, calls } = world()
+  const { locks, calls } = createWorld()
   const given = locks.acquire('a', options as object)
   await expect(given).rejects.toThrow(message)
   await expect(given).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
@@ -111,7 +111,7 @@ const noOptions: [shown: string, options: unknown, message: string][] = [
 test.each(CALLS)(
   '%s refuses what are no options, with the reason, and asks nobody',
   async (_, call) => {
-    const { locks, calls } = world()
+    const { locks, calls } = createWorld()
     for (const [shown, options, message] of noOptions) {
       const given = (async () => call(locks, 'a' as never, options as never))()
       await expect(given, shown).rejects.toThrow(message)
@@ -122,7 +122,7 @@ test.each(CALLS)(
 )
 
 test('what never waits has no options about waiting', async () => {
-  const { locks } = world()
+  const { locks } = createWorld()
   const tried = locks.tryAcquire('a', { wait: '5s' } as object)
   await expect(tried).rejects.toThrow("tryAcquire has no option 'wait'")
   await expect(tried).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
@@ -130,11 +130,11 @@ test('what never waits has no options about waiting', async () => {
 
 test('a job has no signal option', () => {
   const options = { every: '1h', signal: undefined } as const
-  expect(() => world().locks.job('a', options, () => {})).toThrow("unknown option 'signal'")
+  expect(() => createWorld().locks.job('a', options, () => {})).toThrow("unknown option 'signal'")
 })
 
 test('calls that give an object throw at once', () => {
-  const { locks } = world()
+  const { locks } = createWorld()
   expect(() => locks.elect('a', { ttl: 'soon' as '1s' })).toThrow("ttl is 'soon'")
   expect(() => locks.elect('a', { label: 5 as never })).toThrow('label is 5; pass a string')
   expect(() => locks.election('a').observe({ signal: 'x' as never })).toThrow(
@@ -146,7 +146,7 @@ test('calls that give an object throw at once', () => {
 test.each(['permits', 'constructor', '', null, 5])(
   'there is no kind of queue that is called %j',
   async (kind) => {
-    const { locks, calls } = world()
+    const { locks, calls } = createWorld()
     for (const given of [
       locks.inspect('a', { kind: kind as never }),
       locks.forceRelease('a', 1n, { kind: kind as never }),
@@ -168,14 +168,14 @@ test.each([
   [1.5, 'permits is 1.5; pass an integer'],
   [2 ** 31, 'permits is 2147483648'],
 ])('a semaphore of %j permits is refused', (permits, message) => {
-  expect(() => world().locks.semaphore('a', permits)).toThrow(message)
+  expect(() => createWorld().locks.semaphore('a', permits)).toThrow(message)
 })
 
 test.each([
   [5, '"a" has only 4; take 4 or fewer'],
   [0, 'permits is 0'],
 ])('%j permits of four are refused', async (permits, message) => {
-  await expect(world().locks.semaphore('a', 4).acquire({ permits })).rejects.toThrow(message)
+  await expect(createWorld().locks.semaphore('a', 4).acquire({ permits })).rejects.toThrow(message)
 })
 
 const ENTRIES: Readonly<Record<string, Readonly<Record<string, unknown>>>> = {
@@ -218,7 +218,7 @@ test.each(FUNCTIONS)('%s(null) is refused, with the reason', (_, exported) => {
 })
 
 test('functions, values and fences are checked', async () => {
-  const { locks } = world()
+  const { locks } = createWorld()
   const bad = { code: 'INVALID_ARGUMENT' }
   await expect(locks.run('a', {} as never)).rejects.toMatchObject(bad)
   await expect(locks.run('a', {}, undefined as never)).rejects.toThrow('run needs a function')
@@ -344,7 +344,7 @@ test('a folder that begins with ~ is in $HOME, where the files of a tool are, al
 test.each(['it is 100% #1?', '%41', 'a b?shared'])(
   'a tool puts its locks next to its files, in a folder that is called %j',
   async (name) => {
-    const directory = join(temporaryDirectory(), name)
+    const directory = join(createTempDirectory(), name)
     for (const url of [`file:${directory}/locks`, pathToFileURL(`${directory}/locks`).href]) {
       const locks = connect(url)
       await locks.run('login', () => expect(existsSync(`${directory}/locks/log.1`)).toBe(true))

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { outcomeOf, warnings, world } from './helpers.ts'
+import { trackOutcome, collectWarnings, createWorld } from './helpers.ts'
 
 /** A promise that resolves when the test calls `end`. */
 function work(): { readonly done: Promise<void>; end(): void } {
@@ -9,9 +9,9 @@ function work(): { readonly done: Promise<void>; end(): void } {
 }
 
 test('close releases a name only when its function has ended, and renews it until then', async () => {
-  const { time, locks, isFree } = world()
+  const { time, locks, isFree } = createWorld()
   const { done, end } = work()
-  const job = outcomeOf(
+  const job = trackOutcome(
     locks.run('job', { ttl: '3s' }, async (lease) => {
       await done
       // The function may still save its work.
@@ -21,7 +21,7 @@ test('close releases a name only when its function has ended, and renews it unti
     }),
   )
   await time.flush()
-  const closing = outcomeOf(locks.close())
+  const closing = trackOutcome(locks.close())
   await time.advance(4500)
   expect([closing.settled, await isFree('job')]).toEqual([false, false])
   end()
@@ -31,10 +31,10 @@ test('close releases a name only when its function has ended, and renews it unti
 })
 
 test('a function that outlives the grace keeps its name until the lease expires, and a warning says so', async () => {
-  const warned = warnings()
-  const { time, locks, isFree } = world()
+  const warned = collectWarnings()
+  const { time, locks, isFree } = createWorld()
   const { done, end } = work()
-  const job = outcomeOf(locks.run('job', { ttl: '30s' }, () => done))
+  const job = trackOutcome(locks.run('job', { ttl: '30s' }, () => done))
   await time.flush()
   await time.runUntilSettled(locks.close())
   expect(time.now).toBeLessThan(5100)
@@ -53,10 +53,10 @@ test('a function that outlives the grace keeps its name until the lease expires,
 })
 
 test('close does not wait for the function that calls it, but for the others', async () => {
-  const { time, locks, isFree } = world()
+  const { time, locks, isFree } = createWorld()
   const { done, end } = work()
   void locks.run('other', () => done)
-  const closer = outcomeOf(
+  const closer = trackOutcome(
     locks.run('closer', async () => {
       await locks.close()
       return isFree('closer')
@@ -71,9 +71,9 @@ test('close does not wait for the function that calls it, but for the others', a
 })
 
 test('the turn of an election keeps its term while the locks are closed, and then the loop ends', async () => {
-  const { time, locks, other } = world()
+  const { time, locks, peer } = createWorld()
   const { done, end } = work()
-  const leading = outcomeOf(
+  const leading = trackOutcome(
     (async () => {
       for await (const term of locks.elect('leader')) {
         await done
@@ -82,7 +82,7 @@ test('the turn of an election keeps its term while the locks are closed, and the
     })(),
   )
   await time.flush()
-  const next = outcomeOf(other.locks.election('leader').acquire())
+  const next = trackOutcome(peer.locks.election('leader').acquire())
   void locks.close()
   await time.advance(1000)
   expect(next.settled).toBe(false)

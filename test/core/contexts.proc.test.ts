@@ -6,7 +6,7 @@ import { expect, onTestFinished, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import { connect, subscribe } from '../../src/index.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 
 setFlagsFromString('--expose-gc')
 const collectGarbage = runInNewContext('gc') as () => void
@@ -16,7 +16,7 @@ const request = new AsyncLocalStorage<{ readonly id: string }>()
 test.for(BACKEND_SERVERS)(
   '%s: events run in the context of their request, and the client retains none',
   async ([, start]) => {
-    const { url } = forTest(await start())
+    const { url } = closeAfterTest(await start())
     const stores: WeakRef<{ readonly id: string }>[] = []
     const handle = async (id: string, work: () => unknown): Promise<void> => {
       const store = { id }
@@ -34,7 +34,7 @@ test.for(BACKEND_SERVERS)(
 
     let locks!: Locks
     await handle('connect', () => (locks = connect(url, { handleSignals: true })))
-    forTest(locks)
+    closeAfterTest(locks)
     // More than one batch, so that a caller also flushes the dispatcher synchronously.
     const orders = Array.from({ length: 40 }, (_, index) => `order ${index}`)
     await Promise.all(
@@ -72,7 +72,7 @@ test.for(BACKEND_SERVERS)(
 )
 
 test('a released lease does not retain the context of its request', async () => {
-  const locks = forTest(connect('memory:'))
+  const locks = closeAfterTest(connect('memory:'))
   const store = new WeakRef({ id: 'request' })
   const lease = await request.run(store.deref()!, () => locks.acquire('a'))
   await lease.release()

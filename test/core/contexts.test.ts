@@ -4,7 +4,7 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
-import { outcomeOf, world } from './helpers.ts'
+import { trackOutcome, createWorld } from './helpers.ts'
 
 const request = new AsyncLocalStorage<string>()
 
@@ -45,11 +45,11 @@ function recordContexts(...events: string[]): Set<string> {
 }
 
 test('the events of a waiter run in its context', async () => {
-  const { time, locks, other } = world()
-  const holder = await request.run('holder', () => other.locks.acquire('a'))
+  const { time, locks, peer } = createWorld()
+  const holder = await request.run('holder', () => peer.locks.acquire('a'))
   const seen = recordContexts('queued', 'slow-acquire', 'acquire', 'acquire-failed')
   const first = request.run('first', () => locks.acquire('a'))
-  outcomeOf(request.run('second', () => locks.acquire('a', { wait: '8s' })))
+  trackOutcome(request.run('second', () => locks.acquire('a', { wait: '8s' })))
   await time.advance(10_000)
   await request.run('holder', () => holder.release())
   await time.runUntilSettled(first)
@@ -65,14 +65,14 @@ test('the events of a waiter run in its context', async () => {
 
 test('the events of a lease run in the context that acquired it, even for a later subscriber', async () => {
   let isDown = false
-  const { time, locks } = world({ plan: () => (isDown ? { lose: 'request' } : undefined) })
+  const { time, locks } = createWorld({ plan: () => (isDown ? { lose: 'request' } : undefined) })
   await request.run('earlier', () => locks.run('b', () => {}))
   const lease = await request.run('holder', () => locks.acquire('a', { ttl: '3s' }))
   const seen = recordContexts('renew', 'suspended', 'lost', 'release', 'unavailable')
   await time.advance(2000)
   isDown = true
   await time.advance(5000)
-  outcomeOf(request.run('waiter', () => locks.acquire('c', { wait: '1s' })))
+  trackOutcome(request.run('waiter', () => locks.acquire('c', { wait: '1s' })))
   await time.advance(2000)
   isDown = false
   await time.runUntilSettled(request.run('another', () => lease.release()))
@@ -86,12 +86,12 @@ test('the events of a lease run in the context that acquired it, even for a late
 })
 
 test('the warnings about one call run in its context', async () => {
-  const { time, locks, other } = world()
-  await other.locks.acquire('busy')
+  const { time, locks, peer } = createWorld()
+  await peer.locks.acquire('busy')
   const seen = recordContexts('job')
   const never = (): Promise<void> => new Promise(() => {})
-  outcomeOf(request.run('waiter', () => locks.acquire('busy')))
-  outcomeOf(request.run('tick', () => locks.job('report', { every: '1m' }, never).run()))
+  trackOutcome(request.run('waiter', () => locks.acquire('busy')))
+  trackOutcome(request.run('tick', () => locks.job('report', { every: '1m' }, never).run()))
   const candidate = request.run('candidate', () =>
     locks.election('leader').campaign({ onStartedLeading: never }),
   )

@@ -8,11 +8,11 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vit
 import { connect } from '../../src/index.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { forFile, forTest } from '../helpers/for-test.ts'
+import { closeAfterFile, closeAfterTest } from '../helpers/cleanup.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { temporaryDirectory } from '../helpers/workers.ts'
+import { createTempDirectory } from '../helpers/workers.ts'
 
-const redis = forFile(await RedisServer.start())
+const redis = closeAfterFile(await RedisServer.start())
 
 /** No lease expires during a test, so a lock that is free was released. */
 const PRELUDE = `
@@ -78,7 +78,7 @@ async function startUntilReady(
 
 /** Returns the locks that start with the program's name, and have a holder or a waiter. */
 async function listLocks({ name }: Program, url = redis.url): Promise<string[]> {
-  const locks = await Array.fromAsync(forTest(connect(url)).list(name))
+  const locks = await Array.fromAsync(closeAfterTest(connect(url)).list(name))
   return locks.map((lock) => lock.name.slice(name.length))
 }
 
@@ -176,7 +176,7 @@ describe.each(BACKEND_SERVERS)('%s', (kind, startServer) => {
   )
 
   test('with handleSignals, Ctrl-C stops the work, releases, and ends the process quietly', async () => {
-    const blocker = forTest(connect(server.url, { wait: '1m' }))
+    const blocker = closeAfterTest(connect(server.url, { wait: '1m' }))
     await blocker.acquire('awaited')
     const program = await startUntilReady(
       `const locks = open({ handleSignals: true })
@@ -226,7 +226,7 @@ describe('when the event loop runs empty', () => {
   })
 
   test('an unresponsive server does not keep the process alive', async () => {
-    const server = forTest(await RedisServer.start())
+    const server = closeAfterTest(await RedisServer.start())
     const program = await startUntilReady(
       `await open().acquire(name); ready(); process.stdin.resume()`,
       server.url,
@@ -294,7 +294,7 @@ describe('when the event loop runs empty', () => {
       expect.stringMatching(/JOB_INTERRUPTED.*report" was interrupted/),
     ])
     expect(await listLocks(program)).toEqual([])
-    const jobs = await Array.fromAsync(forTest(connect(redis.url)).listJobs(program.name))
+    const jobs = await Array.fromAsync(closeAfterTest(connect(redis.url)).listJobs(program.name))
     expect(jobs.map(({ name }) => name)).toEqual([`${program.name}done`])
   })
 })
@@ -354,7 +354,7 @@ describe('handleSignals', () => {
       ['run', `await locks.run(name + 'a', (lease) => (startChild(), workUntilAborted(lease)))`],
       ['acquire', `await locks.acquire(name + 'a'); startChild(); await workUntilAborted({})`],
     ])('a lock from %s is kept until the child process has exited', async ([, code]) => {
-      const url = `file:${temporaryDirectory()}`
+      const url = `file:${createTempDirectory()}`
       const program = await startUntilReady(
         `import { spawn } from 'node:child_process'
         const locks = open({ handleSignals: true })
@@ -371,7 +371,7 @@ describe('handleSignals', () => {
     })
 
     test('the lock of a function that ignores its signal is free when the process has ended', async () => {
-      const url = `file:${temporaryDirectory()}`
+      const url = `file:${createTempDirectory()}`
       const locks = `connect(url, { handleSignals: true, grace: 100 })`
       const program = await startUntilReady(
         `await ${locks}.run(name + 'a', () => (ready(), sleep(60_000)))`,
@@ -384,7 +384,7 @@ describe('handleSignals', () => {
 
     test('a signal during the last synchronous work is not dropped', async () => {
       const code = `await open({ handleSignals: true }).run(name, () => process.kill(process.pid, 'SIGINT'))`
-      expect(await start(PRELUDE + code, `file:${temporaryDirectory()}`).ended).toBe('SIGINT')
+      expect(await start(PRELUDE + code, `file:${createTempDirectory()}`).ended).toBe('SIGINT')
     })
   })
 

@@ -30,30 +30,30 @@ export interface Process {
 export interface World extends Process {
   readonly time: SimulatedTime
   /** The shared backend, without fault injection. */
-  readonly coordinator: Backend
+  readonly sharedBackend: Backend
   /** A second process, without faults. */
-  readonly other: Process
-  readonly process: (options?: ProcessOptions) => Process
+  readonly peer: Process
+  readonly createProcess: (options?: ProcessOptions) => Process
   /** Whether the second process can acquire `name` immediately. */
   readonly isFree: (name: string) => Promise<boolean>
 }
 
 /** Creates two processes on one backend. `options` apply to the process under test. */
-export function world(options: ProcessOptions = {}): World {
+export function createWorld(options: ProcessOptions = {}): World {
   const time = simulatedTime()
-  const coordinator = memoryBackend({ clocks: time.runtime() })
-  const process = ({
+  const sharedBackend = memoryBackend({ clocks: time.runtime() })
+  const createProcess = ({
     plan = () => undefined,
     wrap = (backend) => backend,
     ...rest
   }: ProcessOptions = {}): Process => {
     const runtime = time.runtime()
     const calls: CallKind[] = []
-    const recordingPlan: Plan = (op, target, n) => {
+    const recordingPlan: Plan = (op, target, callIndex) => {
       calls.push(op)
-      return typeof plan === 'string' ? undefined : plan(op, target, n)
+      return typeof plan === 'string' ? undefined : plan(op, target, callIndex)
     }
-    const clientBackend = wrap(viewOf(coordinator))
+    const clientBackend = wrap(viewOf(sharedBackend))
     const backend = faulty(
       typeof plan === 'string' ? faulty(clientBackend, plan, runtime) : clientBackend,
       recordingPlan,
@@ -61,19 +61,23 @@ export function world(options: ProcessOptions = {}): World {
     )
     return { runtime, calls, locks: connect(backend, { runtime, ...rest }) }
   }
-  const other = process()
+  const peer = createProcess()
   const isFree = async (name: string): Promise<boolean> => {
-    const lease = await other.locks.tryAcquire(name)
+    const lease = await peer.locks.tryAcquire(name)
     await lease?.release()
     return lease !== undefined
   }
-  return { time, coordinator, process, other, isFree, ...process(options) }
+  return { time, sharedBackend, createProcess, peer, isFree, ...createProcess(options) }
 }
 
 /** Returns an object that is updated when the promise settles, for synchronous assertions. */
-export function outcomeOf<T>(work: Promise<T>): { value?: T; error?: unknown; settled: boolean } {
+export function trackOutcome<T>(promise: Promise<T>): {
+  value?: T
+  error?: unknown
+  settled: boolean
+} {
   const outcome: { value?: T; error?: unknown; settled: boolean } = { settled: false }
-  work.then(
+  promise.then(
     (value) => Object.assign(outcome, { value, settled: true }),
     (error: unknown) => Object.assign(outcome, { error, settled: true }),
   )
@@ -81,7 +85,7 @@ export function outcomeOf<T>(work: Promise<T>): { value?: T; error?: unknown; se
 }
 
 /** Collects the events of a channel until the end of the test. */
-export function collect<K extends keyof HoldfastEvents>(channel: K): HoldfastEvents[K][] {
+export function collectEvents<K extends keyof HoldfastEvents>(channel: K): HoldfastEvents[K][] {
   const events: HoldfastEvents[K][] = []
   const listener = (event: unknown): void => void events.push(event as HoldfastEvents[K])
   subscribe(channel, listener)
@@ -90,7 +94,7 @@ export function collect<K extends keyof HoldfastEvents>(channel: K): HoldfastEve
 }
 
 /** Collects process warnings as `CODE: message` until the end of the test. */
-export function warnings(): string[] {
+export function collectWarnings(): string[] {
   const collected: string[] = []
   const spy = vi.spyOn(process, 'emitWarning').mockImplementation((text, options) => {
     collected.push(`${(options as unknown as { code: string }).code}: ${text}`)

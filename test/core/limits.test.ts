@@ -1,10 +1,10 @@
 import { expect, test } from 'vitest'
 import { bindCommands } from '../helpers/commands.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
-import { world } from './helpers.ts'
+import { createWorld } from './helpers.ts'
 
 test('who is refused does not get to see what could steer a terminal', async () => {
-  const { locks, coordinator } = world()
+  const { locks, sharedBackend } = createWorld()
   const info = JSON.stringify({
     host: 'a\u202Eb',
     pid: { toString: 'evil' },
@@ -18,7 +18,7 @@ test('who is refused does not get to see what could steer a terminal', async () 
     waiterTtlMs: 9e9,
     blocking: true,
   }
-  await bindCommands(coordinator).acquire({
+  await bindCommands(sharedBackend).acquire({
     ...entry,
     name: 'lock:a',
     ownerToken: '1',
@@ -27,7 +27,7 @@ test('who is refused does not get to see what could steer a terminal', async () 
   const refused = locks.acquire('a', { wait: 0 })
   await expect(refused).rejects.toMatchObject({ code: 'LOCK_HELD', holder: 'ab (]0;ownedjob)' })
   await expect(refused).rejects.toThrow('"a" is held by ab (]0;ownedjob).')
-  await bindCommands(coordinator).acquire({
+  await bindCommands(sharedBackend).acquire({
     ...entry,
     name: 'lock:b',
     ownerToken: '2',
@@ -35,7 +35,7 @@ test('who is refused does not get to see what could steer a terminal', async () 
   })
   await expect(locks.acquire('b', { wait: 0 })).rejects.toThrow('"b" is held by another client.')
   const long = JSON.stringify({ label: 'x'.repeat(2_000_000) })
-  await bindCommands(coordinator).acquire({
+  await bindCommands(sharedBackend).acquire({
     ...entry,
     name: 'lock:c',
     ownerToken: '3',
@@ -47,10 +47,10 @@ test('who is refused does not get to see what could steer a terminal', async () 
 })
 
 test('defaults of the connection hold where a call says nothing', async () => {
-  const { time, locks, other } = world({ ttl: '4s', wait: '2s', margin: '1s' })
+  const { time, locks, peer } = createWorld({ ttl: '4s', wait: '2s', margin: '1s' })
   const lease = await locks.acquire('a')
   expect(lease.remainingMs).toBeCloseTo(3000, 0)
-  await other.locks.acquire('b')
+  await peer.locks.acquire('b')
   await expect(time.runUntilSettled(locks.acquire('b'))).rejects.toMatchObject({
     code: 'WAIT_TIMEOUT',
   })
@@ -58,9 +58,9 @@ test('defaults of the connection hold where a call says nothing', async () => {
 })
 
 test('a prefix keeps applications on one coordinator apart', async () => {
-  const { process } = world()
-  const shop = process({ prefix: 'shop:' }).locks
-  const blog = process({ prefix: 'blog:' }).locks
+  const { createProcess } = createWorld()
+  const shop = createProcess({ prefix: 'shop:' }).locks
+  const blog = createProcess({ prefix: 'blog:' }).locks
   const lease = await shop.acquire('a')
   expect(lease.name).toBe('a')
   await blog.acquire('a')

@@ -1,7 +1,7 @@
 import { expect, expectTypeOf, onTestFinished, test, vi } from 'vitest'
 import type { LossReason, OwnerInfo } from '../../src/index.ts'
 import { BackendError, HoldfastError, connect, isHoldfastError } from '../../src/index.ts'
-import { warnings, world } from './helpers.ts'
+import { collectWarnings, createWorld } from './helpers.ts'
 
 function setDefaultUrl(url: string): void {
   vi.stubEnv('HOLDFAST_URL', url)
@@ -16,7 +16,7 @@ test('a backend error is a HoldfastError', () => {
 })
 
 test('the code of an error narrows its type', async () => {
-  const lease = await world().locks.acquire('a')
+  const lease = await createWorld().locks.acquire('a')
   await lease.release()
   const error = await lease.renew().catch((thrown: unknown) => thrown)
   if (!isHoldfastError(error) || error.code !== 'LEASE_LOST') throw error
@@ -42,7 +42,7 @@ test('options alone apply to the default target', async () => {
 
 test('an invalid target never selects the default target', async () => {
   setDefaultUrl('memory:')
-  warnings()
+  collectWarnings()
   expect(() => connect({ host: 'db', prefix: 'a' } as never)).toThrow("unknown option 'host'")
   expect(() => connect({ prefix: 'a', query() {} } as never)).toThrow('connect got an object')
   expect(() => connect({ prefix: 'a' } as never, {})).toThrow('connect got an object')

@@ -12,7 +12,7 @@ export interface SlowServer {
   readonly time: SimulatedTime
   readonly locks: Locks
   /** A second client, whose commands are executed immediately. */
-  readonly other: Locks
+  readonly peer: Locks
   /** The server executes one command at a time, and needs this long for each. */
   serviceMs: number
   /** Returns the time that a command spends in the network. `Infinity` drops it. */
@@ -54,7 +54,7 @@ export function createSlowServer(serviceMs: number, limits: InternalLimits = {})
   const server: SlowServer = {
     time,
     locks: connect(backend, { runtime, ...limits }),
-    other: connect(viewOf(shared), { runtime: time.runtime() }),
+    peer: connect(viewOf(shared), { runtime: time.runtime() }),
     serviceMs,
     getDelayMs: () => 0,
     log: [],
@@ -65,7 +65,7 @@ export function createSlowServer(serviceMs: number, limits: InternalLimits = {})
 }
 
 /** Starts `count` calls, and returns an object that counts their outcomes by error code. */
-export function tally(
+export function countOutcomes(
   count: number,
   call: (index: number) => Promise<unknown>,
 ): Record<string, number> {

@@ -6,7 +6,7 @@ import { gzipSync } from 'node:zlib'
 import type { Browser, Page } from 'playwright-core'
 import { chromium } from 'playwright-core'
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
-import { MISSING, hasBrowser, objections } from '../helpers/browser.ts'
+import { BROWSER_SKIP_REASON, hasBrowser, findAccessibilityViolations } from '../helpers/browser.ts'
 
 const SITE = 'site/dist'
 /** Below a path, where many hosts put a site. No server listens there: the test serves the files. */
@@ -42,7 +42,7 @@ const SEARCHES = {
 }
 
 const isMissing = !hasBrowser()
-if (isMissing) console.warn(MISSING)
+if (isMissing) console.warn(BROWSER_SKIP_REASON)
 
 let pages: string[]
 beforeAll(() => {
@@ -159,7 +159,7 @@ describe.skipIf(isMissing)('in a browser', () => {
     await page.getByRole('button', { name: 'Run simulation' }).waitFor()
     for (const colorScheme of ['light', 'dark'] as const) {
       await page.emulateMedia({ colorScheme, reducedMotion: 'no-preference' })
-      expect(await objections(page)).toEqual([])
+      expect(await findAccessibilityViolations(page)).toEqual([])
     }
     const bytes = [...scripts].map((url) => gzipSync(readFileSync(fileOf(new URL(url)))).length)
     expect(bytes.reduce((sum, each) => sum + each, 0)).toBeLessThan(150_000)
@@ -194,14 +194,18 @@ describe.skipIf(isMissing)('in a browser', () => {
     // The text is there without them.
     await page.route('**/*.js', (route) => route.abort())
     await page.goto(`${ADDRESS}fencing-tokens.html`)
-    found.push(...(await objections(page)))
+    found.push(...(await findAccessibilityViolations(page)))
     for (const each of pages) {
       await showBody(each)
       if (await page.evaluate('document.documentElement.scrollWidth > innerWidth'))
         found.push(`${each} is too wide`)
       // All pages have the same menu and the same colours, and a page of source code has nothing else.
       if (!/\.\w+\.html$/.test(each))
-        found.push(...(await objections(page, 'main', false)).map((text) => `${each}: ${text}`))
+        found.push(
+          ...(await findAccessibilityViolations(page, 'main', false)).map(
+            (text) => `${each}: ${text}`,
+          ),
+        )
     }
     await page.unroute('**/*.js')
     await page.setViewportSize({ width: 1280, height: 720 })
@@ -209,7 +213,7 @@ describe.skipIf(isMissing)('in a browser', () => {
       await page.emulateMedia({ colorScheme })
       for (const each of ['fencing-tokens.html', 'monitoring.html', 'examples/cron.ts.html']) {
         await page.goto(ADDRESS + each)
-        found.push(...(await objections(page)))
+        found.push(...(await findAccessibilityViolations(page)))
       }
     }
     expect(found).toEqual([])

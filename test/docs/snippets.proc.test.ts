@@ -11,7 +11,7 @@ import pg from 'pg'
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { DatabaseServer, MONGODB, MARIADB, POSTGRES } from '../../harness/servers/database.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { PACKAGES } from '../recipes/helpers/host.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
@@ -158,7 +158,7 @@ test.for([...runnable('ts'), ...inJavaScript].map(titled))(
 )
 
 test.for(inLanguage('sql').map(titled))('%s runs', ([, block]) => {
-  const database = forTest(new DatabaseSync(':memory:'))
+  const database = closeAfterTest(new DatabaseSync(':memory:'))
   expect(() => database.exec(block.code)).not.toThrow()
 })
 
@@ -166,7 +166,9 @@ test.for(inLanguage('pgsql').map(titled))(
   '%s is enough for a lock',
   async ([, { code }], { skip }) => {
     if (!hasPostgres) return skip('PostgreSQL is not installed')
-    const admin = forTest(new pg.Client({ connectionString: reachable('postgres://localhost') }))
+    const admin = closeAfterTest(
+      new pg.Client({ connectionString: reachable('postgres://localhost') }),
+    )
     await admin.connect()
     const [own, app] = [
       connect(reachable('postgres://localhost')),
@@ -190,7 +192,7 @@ test.for(inLanguage('redis').map(titled))(
     const admin = new Redis(redis.port)
     onTestFinished(() => admin.disconnect())
     await admin.call(...(code.split(' ') as [string, ...string[]]))
-    const locks = forTest(connect(`redis://holdfast:secret@127.0.0.1:${redis.port}`))
+    const locks = closeAfterTest(connect(`redis://holdfast:secret@127.0.0.1:${redis.port}`))
     const holder = await locks.acquire('x')
     const waiter = locks.acquire('x', { label: 'second' })
     await holder.renew()
@@ -224,7 +226,7 @@ test('the two terminals of the first steps: the second says who holds, and goes 
     'npx holdfast run demo -- echo "my turn"',
   ])
   const cwd = fresh()
-  const locks = forTest(connect(storeOf(cwd)))
+  const locks = closeAfterTest(connect(storeOf(cwd)))
   writeFileSync(join(cwd, 'work.mjs'), work!.code)
   const holding = terminal(first!.code, cwd)
   await until(async () => (await locks.inspect('demo'))?.holders.length === 1)

@@ -2,10 +2,10 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test } from 'vitest'
 import { connect } from 'holdfast'
 import { recoverResult, toHttpError } from '../../examples/orders-api/http-status.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 
 test('a function that returned after losing its lease yields its result, not a 504', async () => {
-  const locks = forTest(connect('memory:'))
+  const locks = closeAfterTest(connect('memory:'))
   const running = locks.run('order', async ({ fencingToken }) => {
     await locks.forceRelease('order', fencingToken)
     return 'committed'
@@ -15,7 +15,7 @@ test('a function that returned after losing its lease yields its result, not a 5
 })
 
 test('a function that the loss interrupted yields a 504', async () => {
-  const locks = forTest(connect('memory:'))
+  const locks = closeAfterTest(connect('memory:'))
   const running = locks.run('order', async (lease) => {
     await locks.forceRelease('order', lease.fencingToken)
     await lease.renew()

@@ -4,7 +4,7 @@ import { Pool } from 'pg'
 import { expect, onTestFinished, test } from 'vitest'
 import { until } from '../cli/helpers/until.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { Program } from '../recipes/helpers/host.ts'
@@ -38,8 +38,8 @@ async function startReplica(script: string, env: NodeJS.ProcessEnv = {}): Promis
     await program.ended
   })
   const isReady = async () => (await send('GET', port, '/readyz')).status === 200
-  await until(async () => !program.running || (await isReady()), 'readiness')
-  expect(program.running, program.stderr).toBe(true)
+  await until(async () => !program.isRunning || (await isReady()), 'readiness')
+  expect(program.isRunning, program.stderr).toBe(true)
   return { port, program }
 }
 
@@ -54,8 +54,8 @@ function parseSpans({ program }: Replica): Span[] {
 test.skipIf(isPostgresMissing)(
   'no request fails on SIGTERM, and no update is lost on SIGSTOP or SIGKILL',
   async () => {
-    const postgres = forTest(await DatabaseServer.start(POSTGRES))
-    const redis = forTest(await RedisServer.start())
+    const postgres = closeAfterTest(await DatabaseServer.start(POSTGRES))
+    const redis = closeAfterTest(await RedisServer.start())
     const DATABASE_URL = `postgres://test@127.0.0.1:${postgres.port}/postgres`
     const pool = new Pool({ connectionString: DATABASE_URL })
     onTestFinished(() => pool.end())
@@ -110,7 +110,7 @@ test.skipIf(isPostgresMissing)(
       const queued = signal === 'SIGTERM' ? [addItem(replica, orderId)] : []
       await waitForProgress(replica)
       replica.program.kill(signal)
-      if (signal === 'SIGTERM') await replica.program.says('"msg":"stopping"')
+      if (signal === 'SIGTERM') await replica.program.waitForStdout('"msg":"stopping"')
       await blocker.query('COMMIT')
       blocker.release()
       return { replies: Promise.all([inFlight, ...queued]) }
@@ -129,7 +129,7 @@ test.skipIf(isPostgresMissing)(
     second.program.kill('SIGCONT')
     expect(await paused.replies).toMatchObject([{ status: expect.toBeOneOf([500, 504]) }])
     await waitForProgress(second)
-    await second.program.says('"msg":"lock lost"')
+    await second.program.waitForStdout('"msg":"lock lost"')
     expect(new Set(statuses.get(third))).toEqual(new Set([200]))
 
     // SIGKILL: the remaining replica takes over the locks and the leadership.

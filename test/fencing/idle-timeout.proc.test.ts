@@ -9,7 +9,7 @@ import { postgresCondition, sqlGuard } from '../../src/fencing/index.ts'
 import type { Lease } from '../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 
 const SETTING = 'idle_in_transaction_session_timeout'
 
@@ -37,7 +37,7 @@ async function readTimeout(client: pg.Client): Promise<string | undefined> {
 }
 
 test('PGlite gets no timeout, because it would hang when the timeout elapses', async () => {
-  const database = forTest(new PGlite())
+  const database = closeAfterTest(new PGlite())
   const guard = sqlGuard('postgres')
   await database.exec(guard.schema)
   await database.transaction(async (tx) => {
@@ -62,7 +62,7 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
   afterAll(() => server.end())
 
   async function openClient(): Promise<pg.Client> {
-    const client = forTest(new pg.Client(url))
+    const client = closeAfterTest(new pg.Client(url))
     await client.connect()
     return client
   }
@@ -99,7 +99,7 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
       onTestFinished(() => void paused.kill('SIGKILL'))
       await once(paused.stdout, 'data')
       const client = await openClient()
-      await forTest(connect(url)).run(name, { wait: '1m' }, async (lease) => {
+      await closeAfterTest(connect(url)).run(name, { wait: '1m' }, async (lease) => {
         await client.query('BEGIN')
         await check(client, lease)
         await client.query(`INSERT INTO writes VALUES ('${name}', 'next'); COMMIT`)
@@ -124,7 +124,7 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
       async ([sessionTimeout, options, expected]) => {
         const client = await openClient()
         await client.query(`SET ${SETTING} = '${sessionTimeout}'`)
-        await forTest(connect(url)).run('setting', { ttl: '45s' }, async (lease) => {
+        await closeAfterTest(connect(url)).run('setting', { ttl: '45s' }, async (lease) => {
           await client.query('BEGIN')
           await check(client, lease, options)
           expect(await readTimeout(client)).toBe(expected)
@@ -137,7 +137,10 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
 
   test('a holder without a TTL gets 30 seconds, and a second check does not extend them', async () => {
     const client = await openClient()
-    const detached = await forTest(connect(url)).acquire('seat', { detached: true, ttl: '1h' })
+    const detached = await closeAfterTest(connect(url)).acquire('seat', {
+      detached: true,
+      ttl: '1h',
+    })
     for (const holder of [detached, { prefix: '', name: 'header', fencingToken: 1n }]) {
       await client.query('BEGIN')
       await checkGuard(client, holder)
@@ -149,7 +152,7 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
 
   test('the term of an election gets its TTL', async () => {
     const client = await openClient()
-    for await (const term of forTest(connect(url)).elect('leader', { ttl: '45s' })) {
+    for await (const term of closeAfterTest(connect(url)).elect('leader', { ttl: '45s' })) {
       await client.query('BEGIN')
       await checkGuard(client, term)
       expect(await readTimeout(client)).toBe('45s')

@@ -8,7 +8,7 @@ import pg from 'pg'
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
 import { blocksOf, textOf } from '../../tools/docs/pages.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
 interface Orm {
@@ -218,7 +218,7 @@ test.skipIf(isMissing).for(['pg', 'Drizzle', 'Kysely', 'Prisma'])(
     if (name === 'Prisma' && !hasPrisma)
       return skip('Prisma is not installed: npm run test:matrix loaders brings it')
     const url = `postgres://test@127.0.0.1:${server.port}/postgres`
-    const admin = forTest(new pg.Pool({ connectionString: url }))
+    const admin = closeAfterTest(new pg.Pool({ connectionString: url }))
     await admin.query(`DROP TABLE IF EXISTS account;
       CREATE TABLE account (id int PRIMARY KEY, balance int NOT NULL);
       INSERT INTO account VALUES (7, 100)`)

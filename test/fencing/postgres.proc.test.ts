@@ -6,7 +6,7 @@ import { connect } from '../../harness/connect.ts'
 import type { SqlRows } from '../../src/fencing/sql.ts'
 import { sqlGuard } from '../../src/fencing/index.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import type { Cell, Found } from './helpers/cell.ts'
 import { everyGuard } from './helpers/cell.ts'
 import { readPruneStatement, testPruning } from './helpers/pruning.ts'
@@ -151,9 +151,9 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
   test('guards and locks share one schema, and programs that start at once create it together', async () => {
     await pool.query('CREATE DATABASE fresh')
     const url = `postgres://test@127.0.0.1:${server.port}/fresh`
-    const fresh = forTest(new pg.Pool({ connectionString: url, max: 20 }))
+    const fresh = closeAfterTest(new pg.Pool({ connectionString: url, max: 20 }))
     const locks = Array.from({ length: 10 }, () =>
-      forTest(connect(url, { requestTimeoutMs: 30_000 })),
+      closeAfterTest(connect(url, { requestTimeoutMs: 30_000 })),
     )
     await Promise.all(
       locks.flatMap((each) => [fresh.query(guard.schema), each.run('a', { wait: '1m' }, () => {})]),

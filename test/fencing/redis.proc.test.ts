@@ -8,16 +8,16 @@ import type { RedisLike } from '../../src/backends/redis/index.ts'
 import type { Holder, RedisGuard } from '../../src/fencing/index.ts'
 import { redisGuard } from '../../src/fencing/index.ts'
 import { connect } from '../../src/index.ts'
-import { forFile, forTest } from '../helpers/for-test.ts'
+import { closeAfterFile, closeAfterTest } from '../helpers/cleanup.ts'
 import { ClusterGroup } from '../../harness/servers/redis-groups.ts'
 import { textOf } from '../../tools/docs/pages.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import type { Cell, Found } from './helpers/cell.ts'
 import { everyGuard } from './helpers/cell.ts'
 
-const server = forFile(await RedisServer.start())
-const cluster = forFile(await ClusterGroup.start())
-const admin = forFile(new Redis(server.port))
+const server = closeAfterFile(await RedisServer.start())
+const cluster = closeAfterFile(await ClusterGroup.start())
+const admin = closeAfterFile(new Redis(server.port))
 const ends: (() => void)[] = []
 afterAll(() => ends.forEach((end) => end()))
 
@@ -263,7 +263,7 @@ test.each([
   '%s: a keyPrefix of the client is in front of the data and its fences',
   async (_, keyPrefix, open) => {
     const client = await ioRedis(open({ keyPrefix }))
-    const lease = await forTest(connect(client)).acquire('mine')
+    const lease = await closeAfterTest(connect(client)).acquire('mine')
     await redisGuard(client).set(lease, 'mine', 'x')
     const plain = await ioRedis(open({}))
     expect(await plain.get(`${keyPrefix}mine`)).toBe('x')

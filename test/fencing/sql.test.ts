@@ -4,7 +4,7 @@ import type { Holder } from '../../src/fencing/index.ts'
 import { sqlGuard } from '../../src/fencing/index.ts'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import type { Cell } from './helpers/cell.ts'
 import { everyGuard } from './helpers/cell.ts'
 import { testPruning } from './helpers/pruning.ts'
@@ -80,7 +80,7 @@ describe('a client with a prefix', () => {
     ],
   ])('%s shares its record with a hand-built holder, and no other prefix', async (_, acquire) => {
     const check = createCheck()
-    const locks = forTest(connect('memory:', { prefix: 'shop:' }))
+    const locks = closeAfterTest(connect('memory:', { prefix: 'shop:' }))
     const stale = await locks.run('a', ({ fencingToken }) => fencingToken)
     check(await acquire(locks))
     for (const [prefix, name] of [

@@ -53,10 +53,10 @@ export function testBatching(server: BatchingServer): void {
   })
 
   test('in a batch that is partly applied, each name gets its own outcome', async () => {
-    const [backend, other] = [await server.openBackend(), await server.openBackend()]
+    const [backend, otherBackend] = [await server.openBackend(), await server.openBackend()]
     const names = await holdEach(backend, 'partial', 50)
     const removed = names.filter((_, index) => index % 7 === 2)
-    await Promise.all(releaseEach(other, removed))
+    await Promise.all(releaseEach(otherBackend, removed))
     const renewals = await Promise.all(renewEach(backend, names))
     expect(names.filter((_, index) => renewals[index]?.status !== 'held')).toEqual(removed)
   })
@@ -106,8 +106,8 @@ export function testBatching(server: BatchingServer): void {
           Promise.all(acquireEach(backend, 'race', 60, { ownerToken: `${state}-${index}` })),
         ),
       )
-      const grants = results.flatMap((each, client) =>
-        each.flatMap(({ status }, index) =>
+      const grants = results.flatMap((clientResults, client) =>
+        clientResults.flatMap(({ status }, index) =>
           status === 'held' ? [{ name: `race-${index}`, ownerToken: `${state}-${client}` }] : [],
         ),
       )

@@ -4,23 +4,23 @@ import { readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import type { Page } from 'playwright-core'
 
-const PROGRAM = 'chromium'
+const BROWSER_BINARY = 'chromium'
 
 /** The reason for a skipped test. */
-export const MISSING = `needs ${PROGRAM}: apt-get install ${PROGRAM}`
+export const BROWSER_SKIP_REASON = `needs ${BROWSER_BINARY}: apt-get install ${BROWSER_BINARY}`
 
 export function hasBrowser(): boolean {
-  return spawnSync(PROGRAM, ['--version'], { stdio: 'ignore' }).status === 0
+  return spawnSync(BROWSER_BINARY, ['--version'], { stdio: 'ignore' }).status === 0
 }
 
-const AXE = readFileSync(createRequire(import.meta.url).resolve('axe-core'), 'utf8')
+const AXE_SOURCE = readFileSync(createRequire(import.meta.url).resolve('axe-core'), 'utf8')
 
 /**
  * A script that resolves when all animations have finished, so that contrast is not measured during
  * a colour transition. It first waits two frames, because a page reacts to a new colour scheme or
  * size only in the next frame.
  */
-const STILL = `(async () => {
+const WAIT_FOR_ANIMATIONS = `(async () => {
   const frame = () => new Promise((resolve) => requestAnimationFrame(resolve))
   for (let moving; moving?.length !== 0;) {
     await frame()
@@ -30,12 +30,16 @@ const STILL = `(async () => {
   }
 })()`
 
-/** Returns the axe-core violations in the elements that match the selector `part`. */
-export async function objections(page: Page, part = 'html', contrast = true): Promise<string[]> {
-  if (contrast) await page.evaluate(STILL)
+/** Returns the axe-core violations in the elements that match the `selector`. */
+export async function findAccessibilityViolations(
+  page: Page,
+  selector = 'html',
+  checkContrast = true,
+): Promise<string[]> {
+  if (checkContrast) await page.evaluate(WAIT_FOR_ANIMATIONS)
   // Inject axe-core by evaluation, because the page's content security policy may block scripts.
-  if (!(await page.evaluate(`'axe' in window`))) await page.evaluate(AXE)
+  if (!(await page.evaluate(`'axe' in window`))) await page.evaluate(AXE_SOURCE)
   return page.evaluate(`axe
-    .run('${part}', { resultTypes: ['violations'], rules: { 'color-contrast': { enabled: ${contrast} } } })
+    .run('${selector}', { resultTypes: ['violations'], rules: { 'color-contrast': { enabled: ${checkContrast} } } })
     .then(({ violations }) => violations.map(({ id, nodes }) => location.pathname + ': ' + id + ': ' + nodes[0].html))`)
 }

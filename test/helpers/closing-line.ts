@@ -11,17 +11,17 @@ import type { Reporter, TestModule } from 'vitest/node'
 type Outcome = 'passed' | 'interrupted' | 'failed'
 type Failure = { readonly message: string }
 
-export default class ClosingLine implements Reporter {
+export default class SummaryReporter implements Reporter {
   onTestRunEnd(
     modules: readonly TestModule[],
     unhandled: readonly Failure[],
     outcome: Outcome,
   ): void {
-    process.stdout.write(`\n${closingLines(modules, unhandled, outcome).join('\n')}\n`)
+    process.stdout.write(`\n${formatSummary(modules, unhandled, outcome).join('\n')}\n`)
   }
 }
 
-function closingLines(
+function formatSummary(
   modules: readonly TestModule[],
   unhandled: readonly Failure[],
   outcome: Outcome,
@@ -32,23 +32,30 @@ function closingLines(
     ...tests
       .filter((test) => test.result().state === 'failed')
       .map((test) =>
-        line(`${test.module.relativeModuleId} > ${test.fullName}`, test.result().errors?.[0]),
+        formatFailure(
+          `${test.module.relativeModuleId} > ${test.fullName}`,
+          test.result().errors?.[0],
+        ),
       ),
     ...modules.flatMap((module) => [
-      ...module.errors().map((error) => line(module.relativeModuleId, error)),
+      ...module.errors().map((error) => formatFailure(module.relativeModuleId, error)),
       ...[...module.children.allSuites()].flatMap((suite) =>
         suite
           .errors()
-          .map((error) => line(`${module.relativeModuleId} > ${suite.fullName}`, error)),
+          .map((error) => formatFailure(`${module.relativeModuleId} > ${suite.fullName}`, error)),
       ),
     ]),
-    ...unhandled.map((error) => line('outside of any test', error)),
+    ...unhandled.map((error) => formatFailure('outside of any test', error)),
   ]
-  if (outcome !== 'passed' && failures.length === 0) failures.push(line(`the run was ${outcome}`))
+  if (outcome !== 'passed' && failures.length === 0)
+    failures.push(formatFailure(`the run was ${outcome}`))
   return [...failures, `${passed} passed, ${failures.length} failed`]
 }
 
-function line(where: string, { message }: Failure = { message: 'no error was given' }): string {
-  const [why = ''] = stripVTControlCharacters(message).split('\n')
-  return `FAILED ${where}: ${why.slice(0, 300)}`
+function formatFailure(
+  location: string,
+  { message }: Failure = { message: 'no error was given' },
+): string {
+  const [reason = ''] = stripVTControlCharacters(message).split('\n')
+  return `FAILED ${location}: ${reason.slice(0, 300)}`
 }

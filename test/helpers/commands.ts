@@ -36,11 +36,11 @@ export function bindCommands(backend: Executor) {
 
 /** Returns a live array that collects the backend's events from now on. */
 export function recordBackendEvents(backend: {
-  subscribe(hear: (hint: BackendEvent) => void): () => void
+  subscribe(listener: (event: BackendEvent) => void): () => void
 }): BackendEvent[] {
-  const hints: BackendEvent[] = []
-  backend.subscribe((hint) => void hints.push(hint))
-  return hints
+  const events: BackendEvent[] = []
+  backend.subscribe((event) => void events.push(event))
+  return events
 }
 
 /** All queues whose names start with `prefix`, sorted by name. */
@@ -48,9 +48,9 @@ export async function listAllQueues(
   backend: { list(prefixes: readonly string[]): AsyncIterable<readonly QueueSnapshot[]> },
   prefix = '',
 ): Promise<QueueSnapshot[]> {
-  const views: QueueSnapshot[] = []
-  for await (const page of backend.list([prefix])) views.push(...page)
-  return views.sort((a, b) => (a.name < b.name ? -1 : 1))
+  const snapshots: QueueSnapshot[] = []
+  for await (const page of backend.list([prefix])) snapshots.push(...page)
+  return snapshots.sort((a, b) => (a.name < b.name ? -1 : 1))
 }
 
 /** Overrides for some operations. `next` executes the command on the real backend. */
@@ -62,9 +62,10 @@ type Handlers = {
 }
 
 /** Wraps a backend so that `handlers` intercept some of its commands. */
-export function handling(backend: Backend, handlers: Handlers): Backend {
-  const carryOut = (command: Command): Promise<unknown> => {
-    const next = (other: Command = command): Promise<unknown> => executeSingle(backend, other)
+export function interceptCommands(backend: Backend, handlers: Handlers): Backend {
+  const execute = (command: Command): Promise<unknown> => {
+    const next = (replacement: Command = command): Promise<unknown> =>
+      executeSingle(backend, replacement)
     const handle = handlers[command.op] as
       | ((command: Command, next: unknown) => Promise<unknown>)
       | undefined
@@ -72,8 +73,8 @@ export function handling(backend: Backend, handlers: Handlers): Backend {
   }
   return {
     kind: backend.kind,
-    execute: (commands) => commands.map((command) => carryOut(command) as Promise<never>),
-    subscribe: (hear) => backend.subscribe(hear),
+    execute: (commands) => commands.map((command) => execute(command) as Promise<never>),
+    subscribe: (listener) => backend.subscribe(listener),
     list: (prefixes, waiters) => backend.list(prefixes, waiters),
     diagnose: () => backend.diagnose(),
     close: () => backend.close(),

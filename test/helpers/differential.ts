@@ -29,10 +29,10 @@ export const START_MS = 1_767_225_600_000
 const HOUR_MS = 3_600_000
 
 /** A request that was granted the lock, or may be granted it sooner. */
-export type News = Pick<QueueEntry, 'name' | 'fencingToken' | 'owner'>
+export type Wakeup = Pick<QueueEntry, 'name' | 'fencingToken' | 'owner'>
 
 /** A backend under test. */
-export interface Subject {
+export interface SystemUnderTest {
   /** One for each process. */
   readonly backends: readonly Backend[]
   /**
@@ -48,45 +48,49 @@ export interface Subject {
    *
    * @returns Whether the reference must prune expired requests.
    */
-  readonly disturb?: (isWhole: boolean) => boolean
-  /** @param news - The reference's events since the last comparison. */
-  readonly compareNews?: (news: readonly News[]) => Promise<void>
+  readonly writeForeignRecord?: (isComplete: boolean) => boolean
+  /** @param wakeups - The reference's events since the last comparison. */
+  readonly compareWakeups?: (wakeups: readonly Wakeup[]) => Promise<void>
   readonly end: () => Promise<void>
 }
 
 /** Selects a lock name and one of a process's requests for it. */
-interface Who {
+interface RequestSelector {
   readonly name: number
-  readonly n: number
+  readonly requestIndex: number
 }
 
-type Terms = Omit<LockRequest, 'name' | 'ownerToken'>
+type RequestOptions = Omit<LockRequest, 'name' | 'ownerToken'>
 
-type Asked =
-  | (Who & { readonly op: 'acquire'; readonly terms: Terms })
-  | (Who & { readonly op: 'renew'; readonly ttlMs: number })
-  | (Who & { readonly op: 'release'; readonly retainMs: number; readonly tombstone?: boolean })
-  | (Who & { readonly op: 'forceRelease' })
+type GeneratedCommand =
+  | (RequestSelector & { readonly op: 'acquire'; readonly options: RequestOptions })
+  | (RequestSelector & { readonly op: 'renew'; readonly ttlMs: number })
+  | (RequestSelector & {
+      readonly op: 'release'
+      readonly retainMs: number
+      readonly tombstone?: boolean
+    })
+  | (RequestSelector & { readonly op: 'forceRelease' })
 
 export type Step =
   /** One batch of commands. */
-  | { readonly process: number; readonly request: readonly Asked[] }
-  | { readonly passMs: number }
-  | { readonly disturb: boolean }
+  | { readonly process: number; readonly request: readonly GeneratedCommand[] }
+  | { readonly advanceMs: number }
+  | { readonly isForeignRecordComplete: boolean }
   /** Sets the skew of a clock. */
-  | { readonly clock: 'server' | 'process'; readonly aheadMs: number }
+  | { readonly clock: 'server' | 'process'; readonly skewMs: number }
   | 'inspect'
 
-const owner = { name: fc.nat(2), n: fc.nat(4) }
+const selector = { name: fc.nat(2), requestIndex: fc.nat(4) }
 /** TTLs that are mostly longer than the time steps, so that commands usually find their request. */
-const ms = fc.constantFrom(1, 50, 250, 1000, 5000)
-const terms: fc.Arbitrary<Terms> = fc.record(
+const durationMs = fc.constantFrom(1, 50, 250, 1000, 5000)
+const options: fc.Arbitrary<RequestOptions> = fc.record(
   {
     weight: fc.constantFrom(1, 1, 2, 3, MAX_CAPACITY),
     capacity: fc.constantFrom(1, 3, 3, 3, 3, 3, 3, MAX_CAPACITY),
-    ttlMs: ms,
-    waiterTtlMs: ms,
-    claimTimeoutMs: ms,
+    ttlMs: durationMs,
+    waiterTtlMs: durationMs,
+    claimTimeoutMs: durationMs,
     blocking: fc.constantFrom(true, true, true, false),
     metadata: fc.constantFrom('a', '{"host":"ü\\n"}'),
     detached: fc.constant(true as const),
@@ -94,29 +98,32 @@ const terms: fc.Arbitrary<Terms> = fc.record(
   { requiredKeys: ['weight', 'capacity', 'ttlMs', 'waiterTtlMs', 'blocking'] },
 )
 const retainMs = fc.constantFrom(0, 0, 0, 80, 400)
-const rarely = fc.constantFrom(false, false, false, false, true)
-const acquire = fc.record({ op: fc.constant('acquire' as const), ...owner, terms })
-const other: fc.Arbitrary<Asked> = fc.oneof(
-  { weight: 5, arbitrary: fc.record({ op: fc.constant('renew' as const), ...owner, ttlMs: ms }) },
+const rarelyTrue = fc.constantFrom(false, false, false, false, true)
+const acquire = fc.record({ op: fc.constant('acquire' as const), ...selector, options })
+const otherCommand: fc.Arbitrary<GeneratedCommand> = fc.oneof(
+  {
+    weight: 5,
+    arbitrary: fc.record({ op: fc.constant('renew' as const), ...selector, ttlMs: durationMs }),
+  },
   {
     weight: 5,
     arbitrary: fc.record({
       op: fc.constant('release' as const),
-      ...owner,
+      ...selector,
       retainMs,
-      tombstone: rarely,
+      tombstone: rarelyTrue,
     }),
   },
-  { weight: 1, arbitrary: fc.record({ op: fc.constant('forceRelease' as const), ...owner }) },
+  { weight: 1, arbitrary: fc.record({ op: fc.constant('forceRelease' as const), ...selector }) },
 )
-const request = (asked: fc.Arbitrary<Asked>): fc.Arbitrary<Step> =>
-  fc.record({ process: fc.nat(2), request: fc.array(asked, { minLength: 1, maxLength: 6 }) })
+const batchOf = (command: fc.Arbitrary<GeneratedCommand>): fc.Arbitrary<Step> =>
+  fc.record({ process: fc.nat(2), request: fc.array(command, { minLength: 1, maxLength: 6 }) })
 const step: fc.Arbitrary<Step> = fc.oneof(
-  { weight: 5, arbitrary: request(acquire) },
-  { weight: 5, arbitrary: request(other) },
-  { weight: 3, arbitrary: request(fc.oneof(acquire, other)) },
-  { weight: 5, arbitrary: fc.record({ passMs: fc.constantFrom(1, 1, 1, 50, 100, 1000) }) },
-  { weight: 3, arbitrary: fc.record({ disturb: fc.boolean() }) },
+  { weight: 5, arbitrary: batchOf(acquire) },
+  { weight: 5, arbitrary: batchOf(otherCommand) },
+  { weight: 3, arbitrary: batchOf(fc.oneof(acquire, otherCommand)) },
+  { weight: 5, arbitrary: fc.record({ advanceMs: fc.constantFrom(1, 1, 1, 50, 100, 1000) }) },
+  { weight: 3, arbitrary: fc.record({ isForeignRecordComplete: fc.boolean() }) },
   { weight: 1, arbitrary: fc.constant('inspect' as const) },
   {
     weight: 2,
@@ -124,7 +131,7 @@ const step: fc.Arbitrary<Step> = fc.oneof(
       clock: fc.constantFrom('server' as const, 'process' as const),
       // Skew stays below the five-minute tombstone TTL, because a server may expire a tombstone
       // slightly earlier than the reference.
-      aheadMs: fc.constantFrom(0, 0, 0, 30, 600, 2000, 120_000, -30, -600, -2000, -120_000),
+      skewMs: fc.constantFrom(0, 0, 0, 30, 600, 2000, 120_000, -30, -600, -2000, -120_000),
     }),
   },
 )
@@ -135,188 +142,191 @@ const ACQUIRE_FIRST: Step = {
     {
       op: 'acquire',
       name: 0,
-      n: 0,
-      terms: { weight: 1, capacity: 1, ttlMs: 1000, waiterTtlMs: 1000, blocking: true },
+      requestIndex: 0,
+      options: { weight: 1, capacity: 1, ttlMs: 1000, waiterTtlMs: 1000, blocking: true },
     },
   ],
 }
 
 /** The server's clock jumps forward, back, and forward again, all within one lease. */
-const THREE_CLOCK_JUMPS: readonly Step[] = [0, 2000, -2000, 0].flatMap((aheadMs): Step[] => [
-  { clock: 'server', aheadMs },
+const THREE_CLOCK_JUMPS: readonly Step[] = [0, 2000, -2000, 0].flatMap((skewMs): Step[] => [
+  { clock: 'server', skewMs },
   'inspect',
   ACQUIRE_FIRST,
 ])
 
 /** @param open - Creates a backend whose server has no data for the test's lock names. */
-export async function agreesWithReference(
-  open: () => Promise<Subject> | Subject,
+export async function expectMatchesReference(
+  open: () => Promise<SystemUnderTest> | SystemUnderTest,
   { runs = 300, examples = [] }: { runs?: number; examples?: readonly Step[][] } = {},
 ): Promise<void> {
   let run = 0
   const property = fc.asyncProperty(
     fc.array(step, { minLength: 5, maxLength: 30, size: 'max' }),
     async (steps) => {
-      const pair = new Pair(await open(), `run-${(run += 1)}`)
-      for (const each of steps) await pair.take(each)
-      await pair.end()
+      const runner = new LockstepRunner(await open(), `run-${(run += 1)}`)
+      for (const step of steps) await runner.runStep(step)
+      await runner.end()
     },
   )
   await fc.assert(property, {
     numRuns: runs,
-    examples: [THREE_CLOCK_JUMPS, ...examples].map((each): [Step[]] => [[...each]]),
+    examples: [THREE_CLOCK_JUMPS, ...examples].map((example): [Step[]] => [[...example]]),
   })
   expect(run).toBeGreaterThan(0)
 }
 
 /** Runs the reference and the backend in lockstep. */
-class Pair {
-  readonly #subject: Subject
+class LockstepRunner {
+  readonly #system: SystemUnderTest
   readonly #tables: Map<string, LockTable>
   readonly #fencingTokens = new Map<string, number>()
-  readonly #news: News[] = []
+  readonly #wakeups: Wakeup[] = []
   #now = START_MS
-  readonly #aheadMs = { server: 0, process: 0 }
+  readonly #skewMs = { server: 0, process: 0 }
 
-  constructor(subject: Subject, run: string) {
+  constructor(system: SystemUnderTest, run: string) {
     const log = new LockTable()
     const names = ['a', 'b', 'c'].map((name) => `${run}:${name}`)
-    this.#subject = subject
-    this.#tables = new Map(names.map((name) => [name, subject.isLog ? log : new LockTable()]))
+    this.#system = system
+    this.#tables = new Map(names.map((name) => [name, system.isLog ? log : new LockTable()]))
   }
 
-  async take(step: Step): Promise<void> {
-    const at = await this.#setClock()
-    if (step === 'inspect') return this.#compareQueues(at)
+  async runStep(step: Step): Promise<void> {
+    const now = await this.#setClock()
+    if (step === 'inspect') return this.#compareQueues(now)
     // Processes that share a log also share the host's monotonic clock, which has no skew.
     if ('clock' in step)
-      return void (this.#subject.isLog || (this.#aheadMs[step.clock] = step.aheadMs))
-    if ('passMs' in step) return void (this.#now += step.passMs)
-    if ('disturb' in step) return this.#disturb(step.disturb, at)
-    const process = step.process % this.#subject.backends.length
-    await this.#carryOut(
+      return void (this.#system.isLog || (this.#skewMs[step.clock] = step.skewMs))
+    if ('advanceMs' in step) return void (this.#now += step.advanceMs)
+    if ('isForeignRecordComplete' in step)
+      return this.#writeForeignRecord(step.isForeignRecordComplete, now)
+    const process = step.process % this.#system.backends.length
+    await this.#executeBatch(
       process,
-      step.request.map((each) => this.#command(process, each)),
-      at,
+      step.request.map((generated) => this.#toCommand(process, generated)),
+      now,
     )
   }
 
   async end(): Promise<void> {
     await this.#compareQueues(await this.#setClock())
-    await Promise.all(this.#subject.backends.map((backend) => backend.close()))
-    await this.#subject.end()
+    await Promise.all(this.#system.backends.map((backend) => backend.close()))
+    await this.#system.end()
   }
 
   async #setClock(): Promise<ClockReading> {
     const [serverMs, clientWallMs] = [
-      this.#now + this.#aheadMs.server,
-      this.#now + this.#aheadMs.process,
+      this.#now + this.#skewMs.server,
+      this.#now + this.#skewMs.process,
     ]
-    await this.#subject.setClock(serverMs, clientWallMs)
+    await this.#system.setClock(serverMs, clientWallMs)
     return {
       monotonicMs: serverMs,
       wallMs: serverMs,
-      ...(this.#subject.isLog ? {} : { clientWallMs }),
+      ...(this.#system.isLog ? {} : { clientWallMs }),
     }
   }
 
-  async #carryOut(
+  async #executeBatch(
     process: number,
     commands: readonly QueueCommand[],
-    at: ClockReading,
+    now: ClockReading,
   ): Promise<void> {
-    const asked = Promise.all(this.#subject.backends[process]!.execute<Command>(commands))
+    const pendingResults = Promise.all(this.#system.backends[process]!.execute<Command>(commands))
     for (const [name, [first]] of Map.groupBy(commands, getQueueName))
-      this.#prune(name, at, first?.op === 'acquire' && !first.request.blocking)
-    const expected = commands.map((command) => this.#expect(command, process, at))
-    for (const [index, answer] of (await asked).entries()) {
-      assertSame(answer, expected[index], commands[index]!)
+      this.#prune(name, now, first?.op === 'acquire' && !first.request.blocking)
+    const expected = commands.map((command) => this.#applyToReference(command, process, now))
+    for (const [index, result] of (await pendingResults).entries()) {
+      assertSame(result, expected[index], commands[index]!)
       const command = commands[index]!
-      const { fencingToken } = answer as { readonly fencingToken?: number }
+      const { fencingToken } = result as { readonly fencingToken?: number }
       if (command.op === 'acquire' && fencingToken !== undefined)
         this.#fencingTokens.set(command.request.ownerToken, fencingToken)
     }
-    await this.#compareNews()
+    await this.#compareWakeups()
   }
 
-  #expect(command: QueueCommand, process: number, at: ClockReading): unknown {
+  #applyToReference(command: QueueCommand, process: number, now: ClockReading): unknown {
     const table = this.#tables.get(getQueueName(command))!
     const before = table.newlyGrantedEntries.length
-    const outcome = table.apply(command, at, String(process))
+    const outcome = table.apply(command, now, String(process))
     // An immediate grant is reported by the `acquire` result, not by an event.
-    if (command.op === 'acquire' && !this.#subject.isLog) table.newlyGrantedEntries.length = before
+    if (command.op === 'acquire' && !this.#system.isLog) table.newlyGrantedEntries.length = before
     return outcome
   }
 
   /** Prunes expired requests, as a server does whenever it receives a command for the name. */
-  #prune(name: string, at: ClockReading, isTry: boolean): void {
+  #prune(name: string, now: ClockReading, isTry: boolean): void {
     const table = this.#tables.get(name)!
-    if (this.#subject.isLog) table.release({ name, ownerToken: 'nobody' }, at)
-    else table.pruneAll(at, isTry)
+    if (this.#system.isLog) table.release({ name, ownerToken: 'nobody' }, now)
+    else table.pruneAll(now, isTry)
   }
 
-  #disturb(isWhole: boolean, at: ClockReading): void {
+  #writeForeignRecord(isComplete: boolean, now: ClockReading): void {
     const [log] = this.#tables.values()
-    if (!log || !this.#subject.disturb?.(isWhole)) return
-    log.pruneAll(at)
-    this.#collectNews()
+    if (!log || !this.#system.writeForeignRecord?.(isComplete)) return
+    log.pruneAll(now)
+    this.#collectWakeups()
     // The next segment starts from a snapshot of the table, which restarts the sweep over names.
     const copy = LockTable.load(log.dump())
     for (const name of this.#tables.keys()) this.#tables.set(name, copy)
   }
 
-  async #compareQueues(at: ClockReading): Promise<void> {
-    for (const backend of this.#subject.backends) {
-      const views = await listAllQueues(backend, [...this.#tables.keys()][0]!.slice(0, -1))
-      const expected = [...this.#tables].flatMap(([name, table]) => table.inspect(name, at) ?? [])
-      assert.deepEqual(views, expected)
+  async #compareQueues(now: ClockReading): Promise<void> {
+    for (const backend of this.#system.backends) {
+      const snapshots = await listAllQueues(backend, [...this.#tables.keys()][0]!.slice(0, -1))
+      const expected = [...this.#tables].flatMap(([name, table]) => table.inspect(name, now) ?? [])
+      assert.deepEqual(snapshots, expected)
     }
-    await this.#compareNews()
+    await this.#compareWakeups()
   }
 
   /** Drains the reference's events, before later commands can cancel them. */
-  #collectNews(): void {
+  #collectWakeups(): void {
     for (const table of this.#tables.values()) {
       for (const { name, fencingToken, owner } of [
         ...table.entriesToWake.splice(0),
         ...table.newlyGrantedEntries.splice(0),
       ])
-        this.#news.push({ name, fencingToken, owner })
+        this.#wakeups.push({ name, fencingToken, owner })
       table.waitersWithNewPredecessor.length = 0
     }
   }
 
-  async #compareNews(): Promise<void> {
-    this.#collectNews()
-    await this.#subject.compareNews?.(this.#news)
-    this.#news.length = 0
+  async #compareWakeups(): Promise<void> {
+    this.#collectWakeups()
+    await this.#system.compareWakeups?.(this.#wakeups)
+    this.#wakeups.length = 0
   }
 
-  #command(process: number, each: Asked): QueueCommand {
-    const name = [...this.#tables.keys()][each.name]!
-    const own = { name, ownerToken: `${name} ${process} ${each.n}` }
-    if (each.op === 'acquire') {
-      const weight = Math.min(each.terms.weight, each.terms.capacity)
+  #toCommand(process: number, generated: GeneratedCommand): QueueCommand {
+    const name = [...this.#tables.keys()][generated.name]!
+    const ownRef = { name, ownerToken: `${name} ${process} ${generated.requestIndex}` }
+    if (generated.op === 'acquire') {
+      const weight = Math.min(generated.options.weight, generated.options.capacity)
       // Only a backend that detects process exit treats a detached request differently.
-      const { detached, ...ordinaryTerms } = each.terms
+      const { detached, ...serverOptions } = generated.options
       // Such a backend also has no roll call.
-      const { claimTimeoutMs, ...localTerms } = each.terms
-      const requestTerms = this.#subject.isLog ? localTerms : ordinaryTerms
-      return { op: 'acquire', request: { ...requestTerms, weight, ...own } }
+      const { claimTimeoutMs, ...localOptions } = generated.options
+      const requestOptions = this.#system.isLog ? localOptions : serverOptions
+      return { op: 'acquire', request: { ...requestOptions, weight, ...ownRef } }
     }
     // Prefer an existing request of any process, because random tokens would rarely match one.
-    const there = idsIn(this.#tables.get(name)!, name)
+    const ownerTokens = listOwnerTokens(this.#tables.get(name)!, name)
     const ref: RequestRef =
-      each.n === 0 || there.length === 0 ? own : { name, ownerToken: there[each.n % there.length]! }
-    switch (each.op) {
+      generated.requestIndex === 0 || ownerTokens.length === 0
+        ? ownRef
+        : { name, ownerToken: ownerTokens[generated.requestIndex % ownerTokens.length]! }
+    switch (generated.op) {
       case 'renew':
-        return { op: 'renew', ref, ttlMs: each.ttlMs }
+        return { op: 'renew', ref, ttlMs: generated.ttlMs }
       case 'release':
         return {
           op: 'release',
           ref,
-          retainMs: each.retainMs,
-          tombstone: each.tombstone ?? false,
+          retainMs: generated.retainMs,
+          tombstone: generated.tombstone ?? false,
         }
       case 'forceRelease':
         return {
@@ -328,7 +338,7 @@ class Pair {
   }
 }
 
-function idsIn(table: LockTable, name: string): readonly string[] {
+function listOwnerTokens(table: LockTable, name: string): readonly string[] {
   return table.getQueue(name)?.entries.map(({ ownerToken }) => ownerToken) ?? []
 }
 
@@ -337,28 +347,28 @@ function idsIn(table: LockTable, name: string): readonly string[] {
  * server stores force releases apart from the queue, and may expire them at a different time.
  */
 function assertSame(
-  answer: CommandResult<Command>,
+  result: CommandResult<Command>,
   expected: unknown,
   command: QueueCommand,
 ): void {
-  const plain =
-    typeof answer === 'object' && answer && 'key' in answer ? { ...answer, key: undefined } : answer
-  const isLost = (each: unknown): boolean =>
-    typeof each === 'object' && each !== null && 'status' in each && each.status === 'not-found'
-  if (isLost(plain) && isLost(expected)) return
+  const comparable =
+    typeof result === 'object' && result && 'key' in result ? { ...result, key: undefined } : result
+  const isNotFound = (value: unknown): boolean =>
+    typeof value === 'object' && value !== null && 'status' in value && value.status === 'not-found'
+  if (isNotFound(comparable) && isNotFound(expected)) return
   assert.deepEqual(
-    JSON.parse(JSON.stringify(plain)),
+    JSON.parse(JSON.stringify(comparable)),
     JSON.parse(JSON.stringify(expected)),
     JSON.stringify(command),
   )
 }
 
 /** Registers the tests for behaviour under clock skew, which apply to every server. */
-export function survivesWrongClocks(open: () => Promise<Subject> | Subject): void {
+export function testClockSkew(open: () => Promise<SystemUnderTest> | SystemUnderTest): void {
   describe.each([false, true])(
-    'a clock is wrong while somebody holds (somebody waits: %s)',
-    (isCrowded) => {
-      const whole = {
+    'clock skew while a lock is held (with a waiter: %s)',
+    (hasWaiter) => {
+      const exclusive = {
         weight: MAX_CAPACITY,
         capacity: MAX_CAPACITY,
         ttlMs: 30_000,
@@ -367,16 +377,16 @@ export function survivesWrongClocks(open: () => Promise<Subject> | Subject): voi
         blocking: false,
       }
       const [holder, next, other] = ['holder', 'next', 'other'].map((id) => ({
-        ...whole,
+        ...exclusive,
         name: 'clocks',
         ownerToken: id,
       })) as [LockRequest, LockRequest, LockRequest]
 
       /**
-       * Sets up a lock that is held since `START_MS`. The returned `at` sets the time, and the skew
+       * Sets up a lock that is held since `START_MS`. The returned `setTime` sets the time, and the skew
        * of the server's and the clients' clocks.
        */
-      async function held() {
+      async function setUpHeldLock() {
         const { backends, setClock, end } = await open()
         const [backend] = backends as [Backend]
         onTestFinished(async () => {
@@ -384,101 +394,105 @@ export function survivesWrongClocks(open: () => Promise<Subject> | Subject): voi
           await end()
         })
         const ops = bindCommands(backend)
-        const at = (ms: number, serverAheadMs = 0, processAheadMs = 0): Promise<void> =>
-          setClock(START_MS + ms + serverAheadMs, START_MS + ms + processAheadMs, START_MS + ms)
-        await at(0)
+        const setTime = (elapsedMs: number, serverSkewMs = 0, processSkewMs = 0): Promise<void> =>
+          setClock(
+            START_MS + elapsedMs + serverSkewMs,
+            START_MS + elapsedMs + processSkewMs,
+            START_MS + elapsedMs,
+          )
+        await setTime(0)
         await ops.acquire(holder)
-        if (isCrowded)
-          await ops.acquire({ ...whole, name: 'clocks', ownerToken: 'waiter', blocking: true })
+        if (hasWaiter)
+          await ops.acquire({ ...exclusive, name: 'clocks', ownerToken: 'waiter', blocking: true })
         const isFree = async (request: LockRequest): Promise<boolean> => {
-          const { status } = isCrowded
+          const { status } = hasWaiter
             ? await ops.renew({ name: 'clocks', ownerToken: 'waiter' }, 30_000)
             : await ops.acquire(request)
           return status === 'held'
         }
-        return { ...ops, at, isFree }
+        return { ...ops, setTime, isFree }
       }
 
       test.each([-HOUR_MS, -5000, 5000, HOUR_MS])(
-        'when the clock of the server jumps by %i ms, a living holder keeps its lease, and a dead one does not',
-        async (aheadMs) => {
-          const { at, isFree, renew } = await held()
-          await at(20_000, aheadMs)
+        'when the clock of the server jumps by %i ms, a live holder keeps its lease, and a dead one does not',
+        async (skewMs) => {
+          const { setTime, isFree, renew } = await setUpHeldLock()
+          await setTime(20_000, skewMs)
           expect(await isFree(next)).toBe(false)
           expect(await renew(holder, 30_000)).toMatchObject({ status: 'held' })
-          await at(48_000, aheadMs)
+          await setTime(48_000, skewMs)
           expect(await isFree(next)).toBe(false)
-          await at(51_000, aheadMs)
+          await setTime(51_000, skewMs)
           expect(await isFree(next)).toBe(true)
         },
       )
 
-      test('a process whose clock stands still waits one more lease for a dead holder', async () => {
-        const { at, isFree } = await held()
-        await at(31_000, 0, -31_000)
+      test('a process whose clock has stopped waits one more lease for a dead holder', async () => {
+        const { setTime, isFree } = await setUpHeldLock()
+        await setTime(31_000, 0, -31_000)
         expect(await isFree(next)).toBe(false)
-        await at(62_000, 0, -62_000)
+        await setTime(62_000, 0, -62_000)
         expect(await isFree(next)).toBe(true)
       })
 
-      test('when the clock of the server was set back, a dead holder is succeeded after one more lease, though others only try', async () => {
-        const { at, isFree } = await held()
-        await at(20_000, -HOUR_MS)
+      test('when the clock of the server was set back, the lock of a dead holder is granted after one more lease, even with only non-blocking acquires', async () => {
+        const { setTime, isFree } = await setUpHeldLock()
+        await setTime(20_000, -HOUR_MS)
         expect(await isFree(next)).toBe(false)
-        await at(49_000, -HOUR_MS)
+        await setTime(49_000, -HOUR_MS)
         expect(await isFree(next)).toBe(false)
-        await at(51_000, -HOUR_MS)
+        await setTime(51_000, -HOUR_MS)
         expect(await isFree(next)).toBe(true)
       })
 
-      test('a process whose clock is an hour late waits one more lease for a dead holder, also if it asks by turns with others', async () => {
-        const { at, isFree } = await held()
-        await at(31_000, 0, -HOUR_MS)
+      test('a process whose clock is an hour behind waits one more lease for a dead holder, even if its acquires alternate with others', async () => {
+        const { setTime, isFree } = await setUpHeldLock()
+        await setTime(31_000, 0, -HOUR_MS)
         expect(await isFree(other)).toBe(false)
-        await at(50_000)
+        await setTime(50_000)
         expect(await isFree(next)).toBe(false)
-        await at(61_500, 0, -HOUR_MS)
+        await setTime(61_500, 0, -HOUR_MS)
         expect(await isFree(other)).toBe(true)
       })
 
-      test('the clock of a process ends no lease, and whoever only looks changes nothing', async () => {
-        const { at, isFree, inspect } = await held()
-        await at(20_000, 0, HOUR_MS)
+      test('the clock of a process ends no lease, and inspect changes nothing', async () => {
+        const { setTime, isFree, inspect } = await setUpHeldLock()
+        await setTime(20_000, 0, HOUR_MS)
         await inspect('clocks')
         expect(await isFree(next)).toBe(false)
-        await at(29_999)
+        await setTime(29_999)
         expect(await isFree(next)).toBe(false)
-        await at(30_000)
+        await setTime(30_000)
         expect(await isFree(next)).toBe(true)
       })
 
-      test('a retained lock expires by the clock of the server, though a process is late', async () => {
-        const { at, isFree, release } = await held()
+      test('a retained lock expires by the clock of the server, even if the clock of a process is behind', async () => {
+        const { setTime, isFree, release } = await setUpHeldLock()
         await release(holder, 20_000)
-        await at(19_000)
+        await setTime(19_000)
         expect(await isFree(next)).toBe(false)
-        await at(20_000, 0, -10_000)
+        await setTime(20_000, 0, -10_000)
         expect(await isFree(next)).toBe(true)
       })
 
       test('a delayed renewal with a shorter TTL does not let a jump of the server clock end the lease', async () => {
-        const { at, isFree, renew } = await held()
-        await at(10_000, 0, -10_000)
+        const { setTime, isFree, renew } = await setUpHeldLock()
+        await setTime(10_000, 0, -10_000)
         await renew(holder, 1000)
-        await at(25_000, HOUR_MS)
+        await setTime(25_000, HOUR_MS)
         expect(await isFree(next)).toBe(false)
-        await at(31_000, HOUR_MS)
+        await setTime(31_000, HOUR_MS)
         expect(await isFree(next)).toBe(true)
       })
 
-      test('a request that was on its way for long shortens no lease', async () => {
-        const { at, isFree, renew } = await held()
-        await at(10_000)
+      test('a request that was delayed in flight shortens no lease', async () => {
+        const { setTime, isFree, renew } = await setUpHeldLock()
+        await setTime(10_000)
         await renew(holder, 30_000)
         // This renewal was sent before the previous one, but arrives after it.
-        await at(10_100, 0, -10_000)
+        await setTime(10_100, 0, -10_000)
         await renew(holder, 30_000)
-        await at(30_000, HOUR_MS)
+        await setTime(30_000, HOUR_MS)
         expect(await isFree(next)).toBe(false)
       })
     },
@@ -492,7 +506,7 @@ export function survivesWrongClocks(open: () => Promise<Subject> | Subject): voi
       await end()
     })
     const { acquire, renew } = bindCommands(backend)
-    const terms = {
+    const requestOptions = {
       name: 'dead',
       weight: MAX_CAPACITY,
       capacity: MAX_CAPACITY,
@@ -502,13 +516,14 @@ export function survivesWrongClocks(open: () => Promise<Subject> | Subject): voi
     }
     await setClock(START_MS, START_MS, START_MS)
     for (let n = 0; n < 10; n += 1)
-      await acquire({ ...terms, ownerToken: `dead ${n}`, blocking: true })
-    await acquire({ ...terms, ownerToken: 'alive', blocking: true })
-    let held = -1
-    for (let ms = 0; held < 0 && ms < 120_000; ms += 2000) {
-      await setClock(START_MS + ms, START_MS + ms, START_MS + ms)
-      if ((await renew({ name: 'dead', ownerToken: 'alive' }, 30_000)).status === 'held') held = ms
+      await acquire({ ...requestOptions, ownerToken: `dead ${n}`, blocking: true })
+    await acquire({ ...requestOptions, ownerToken: 'alive', blocking: true })
+    let grantedAtMs = -1
+    for (let elapsedMs = 0; grantedAtMs < 0 && elapsedMs < 120_000; elapsedMs += 2000) {
+      await setClock(START_MS + elapsedMs, START_MS + elapsedMs, START_MS + elapsedMs)
+      if ((await renew({ name: 'dead', ownerToken: 'alive' }, 30_000)).status === 'held')
+        grantedAtMs = elapsedMs
     }
-    expect(held).toBe(30_000)
+    expect(grantedAtMs).toBe(30_000)
   })
 }

@@ -3,30 +3,30 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import type { HoldfastEvents, Lease, Locks } from '../../src/index.ts'
 
 /** Resolves with the message of the next `holdfast:unavailable` event for `name`. */
-function toldOf(name: string): Promise<string> {
+function waitForUnavailableEvent(name: string): Promise<string> {
   return new Promise((resolve) => {
-    const hear = (message: unknown): void => {
+    const listener = (message: unknown): void => {
       const event = message as HoldfastEvents['holdfast:unavailable']
       if (event.lockName !== name) return
-      unsubscribe('holdfast:unavailable', hear)
+      unsubscribe('holdfast:unavailable', listener)
       resolve(event.message)
     }
-    subscribe('holdfast:unavailable', hear)
+    subscribe('holdfast:unavailable', listener)
   })
 }
 
 /**
- * Acquires `name` during an outage. Calls `come`, which must restore the server, once the waiter
+ * Acquires `name` during an outage. Calls `restoreServer`, which must restore the server, once the waiter
  * has detected the outage.
  */
-export async function acquireBefore(
+export async function acquireDuringOutage(
   locks: Locks,
   name: string,
-  come: () => unknown,
+  restoreServer: () => unknown,
 ): Promise<Lease> {
-  const told = toldOf(name)
+  const outageDetected = waitForUnavailableEvent(name)
   const lease = locks.acquire(name, { wait: '10m' })
-  await Promise.race([told, lease])
-  await come()
+  await Promise.race([outageDetected, lease])
+  await restoreServer()
   return lease
 }

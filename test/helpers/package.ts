@@ -5,7 +5,7 @@ import { execFileSync } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 
-export interface Packed {
+export interface Tarball {
   readonly filename: string
   /** The paths of the packed files. */
   readonly files: readonly string[]
@@ -13,10 +13,10 @@ export interface Packed {
   readonly size: number
 }
 
-export function pack(folder: string): Packed {
-  const line = ['pack', '--json', '--ignore-scripts', '--pack-destination', folder]
-  const [{ filename, files, size }] = JSON.parse(run('npm', ...line)) as [
-    Omit<Packed, 'files'> & { files: { path: string }[] },
+export function pack(folder: string): Tarball {
+  const args = ['pack', '--json', '--ignore-scripts', '--pack-destination', folder]
+  const [{ filename, files, size }] = JSON.parse(run('npm', ...args)) as [
+    Omit<Tarball, 'files'> & { files: { path: string }[] },
   ]
   return { filename, files: files.map(({ path }) => path), size }
 }

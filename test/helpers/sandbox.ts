@@ -6,7 +6,7 @@
  */
 import { spawnSync } from 'node:child_process'
 
-const PROGRAM = `
+const SECCOMP_SCRIPT = `
 import ctypes, os, struct, sys
 kind, *command = sys.argv[1:]
 BIND_AND_SO_ON = [42, 43, 44, 48, 49, 50, 51, 52, 55, 54, 288, 299, 307, 101]
@@ -27,16 +27,16 @@ os.execvp(command[0], command)`
 export type Sandbox = 'codex' | 'claude'
 
 /** Returns the command prefix that runs a program in the sandbox, or `undefined` if unsupported. */
-export function sandbox(kind: Sandbox): readonly string[] | undefined {
-  const inside = ['python3', '-c', PROGRAM, kind]
+export function getSandboxPrefix(kind: Sandbox): readonly string[] | undefined {
+  const seccompPrefix = ['python3', '-c', SECCOMP_SCRIPT, kind]
   // Node uses sockets for a child's stdio, and the Codex filter blocks them. Use pipes instead.
-  const line =
+  const prefix =
     kind === 'codex'
-      ? ['sh', '-c', 'cat | "$0" "$@" | cat', ...inside]
-      : ['unshare', '--net', ...inside]
-  const isPossible = process.platform === 'linux' && process.arch === 'x64'
-  return isPossible &&
-    spawnSync(line[0]!, [...line.slice(1), 'true'], { stdio: 'ignore' }).status === 0
-    ? line
+      ? ['sh', '-c', 'cat | "$0" "$@" | cat', ...seccompPrefix]
+      : ['unshare', '--net', ...seccompPrefix]
+  const isSupported = process.platform === 'linux' && process.arch === 'x64'
+  return isSupported &&
+    spawnSync(prefix[0]!, [...prefix.slice(1), 'true'], { stdio: 'ignore' }).status === 0
+    ? prefix
     : undefined
 }

@@ -4,40 +4,40 @@
  * It runs from source, on any Node that the package supports. It uses the built package in `dist/`.
  */
 import { readFileSync, writeFileSync } from 'node:fs'
-import { setImmediate as turn } from 'node:timers/promises'
+import { setImmediate as nextTick } from 'node:timers/promises'
 import * as holdfast from '../../dist/index.js'
 import { serve } from '../../harness/processes/serve.ts'
 
 /** The setup of a worker. It is the only argument of the process, as JSON. */
-export interface Setup {
+export interface WorkerSetup {
   readonly url: string
   readonly options: holdfast.ConnectOptions
 }
 
-interface Sections {
+interface CriticalSectionOptions {
   readonly name: string
   /** A file that contains a counter, protected only by the lock. */
-  readonly counter?: string
+  readonly counterFile?: string
   readonly count?: number
   readonly label?: string
 }
 
 /** The first parameter of each function that a test sends to a worker. */
-export class Stage {
+export class WorkerContext {
   readonly holdfast: typeof holdfast = holdfast
   /** Dynamic `import`, which a serialized function cannot call directly. */
-  readonly load = (module: string): Promise<unknown> => import(module)
+  readonly importModule = (module: string): Promise<unknown> => import(module)
   readonly locks: holdfast.Locks
   /** The leases from `acquire` and `tryAcquire`, by the name of the lock. */
   readonly leases: Map<string, holdfast.Lease> = new Map()
   /** Values that a test needs again in a later call. */
-  readonly kept: Map<string, unknown> = new Map()
-  /** Set this to stop `sections` early. */
-  enough = false
-  /** Called inside each section. */
-  inside: () => void | Promise<void> = () => {}
+  readonly state: Map<string, unknown> = new Map()
+  /** Set this to stop `runCriticalSections` early. */
+  shouldStop = false
+  /** Called inside each critical section. */
+  onCriticalSection: () => void | Promise<void> = () => {}
 
-  constructor({ url, options }: Setup) {
+  constructor({ url, options }: WorkerSetup) {
     this.locks = holdfast.connect(url, options)
   }
 
@@ -60,21 +60,26 @@ export class Stage {
   }
 
   /**
-   * Increments the counter under the lock, `count` times or until `enough` is set. Returns the
+   * Increments the counter under the lock, `count` times or until `shouldStop` is set. Returns the
    * number of completed sections.
    */
-  async sections({ name, counter, count = Infinity, label }: Sections): Promise<number> {
-    for (let done = 0; done < count; done += 1) {
-      if (this.enough) return done
+  async runCriticalSections({
+    name,
+    counterFile,
+    count = Infinity,
+    label,
+  }: CriticalSectionOptions): Promise<number> {
+    for (let completed = 0; completed < count; completed += 1) {
+      if (this.shouldStop) return completed
       await this.locks.run(name, label === undefined ? {} : { label }, async () => {
-        if (counter !== undefined) {
-          const number = Number(readFileSync(counter, 'utf8'))
+        if (counterFile !== undefined) {
+          const value = Number(readFileSync(counterFile, 'utf8'))
           // Yield, so that other workers would interleave here if the lock failed.
-          await turn()
+          await nextTick()
           // Overwrite with a fixed width, so that a reader never sees a partial number.
-          writeFileSync(counter, String(number + 1).padStart(12), { flag: 'r+' })
+          writeFileSync(counterFile, String(value + 1).padStart(12), { flag: 'r+' })
         }
-        await this.inside()
+        await this.onCriticalSection()
       })
     }
     return count
@@ -82,15 +87,19 @@ export class Stage {
 }
 
 /** Serves the test's calls until the test process disconnects. */
-function main(setup: Setup): void {
-  const stage = new Stage(setup)
-  const perform = (act: string, word: unknown): unknown => {
+function main(setup: WorkerSetup): void {
+  const context = new WorkerContext(setup)
+  const evaluate = (source: string, arg: unknown): unknown => {
     // eslint-disable-next-line typescript/no-implied-eval -- the test's own function, as text
-    const does = new Function(`return (${act})`)() as (stage: Stage, word: unknown) => unknown
-    return does(stage, word)
+    const fn = new Function(`return (${source})`)() as (
+      context: WorkerContext,
+      arg: unknown,
+    ) => unknown
+    return fn(context, arg)
   }
-  serve(perform, () => false)
+  serve(evaluate, () => false)
 }
 
 const setup = process.argv[2]
-if (setup !== undefined && process.argv[1]?.endsWith('worker.ts')) main(JSON.parse(setup) as Setup)
+if (setup !== undefined && process.argv[1]?.endsWith('worker.ts'))
+  main(JSON.parse(setup) as WorkerSetup)

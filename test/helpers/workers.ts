@@ -1,7 +1,7 @@
 /**
  * Worker processes that a test can start, pause, resume and kill.
  *
- * `worker.do(async ({ locks }) => ...)` runs a function in the worker, so that a test contains both
+ * `worker.evaluate(async ({ locks }) => ...)` runs a function in the worker, so that a test contains both
  * the work and its expected result. The function is sent as source text: it can use its two
  * parameters and Node's globals, but no variables from enclosing scopes.
  */
@@ -12,30 +12,33 @@ import { fileURLToPath } from 'node:url'
 import { onTestFinished } from 'vitest'
 import type { ConnectOptions } from '../../src/index.ts'
 import { WorkerProcess } from '../../harness/processes/worker-process.ts'
-import type { Setup, Stage } from './worker.ts'
+import type { WorkerSetup, WorkerContext } from './worker.ts'
 import { STRIP_TYPES } from './strip-types.ts'
 
 const ROOT = fileURLToPath(new URL('../..', import.meta.url))
 
 export interface WorkerOptions {
   /** A command prefix for the worker, such as `['unshare', '-n']`. */
-  readonly under?: readonly string[]
+  readonly commandPrefix?: readonly string[]
   /** Arguments of Node. */
-  readonly node?: readonly string[]
+  readonly nodeArgs?: readonly string[]
   readonly env?: NodeJS.ProcessEnv
   /** The folder of another version of holdfast. */
   readonly root?: string
 }
 
 export class Worker extends WorkerProcess {
-  constructor(setup: Setup, { under = [], node = [], env, root = ROOT }: WorkerOptions) {
+  constructor(
+    setup: WorkerSetup,
+    { commandPrefix = [], nodeArgs = [], env, root = ROOT }: WorkerOptions,
+  ) {
     const program = join(root, 'test/helpers/worker.ts')
     const line = [
-      ...under,
+      ...commandPrefix,
       process.execPath,
       '--no-warnings',
       ...STRIP_TYPES,
-      ...node,
+      ...nodeArgs,
       program,
       JSON.stringify(setup),
     ]
@@ -43,13 +46,13 @@ export class Worker extends WorkerProcess {
   }
 
   /**
-   * Runs `act` in the worker with the argument `word`. The argument and the result are sent as
+   * Runs `fn` in the worker with the argument `arg`. The argument and the result are sent as
    * JSON, with fencing tokens as numbers.
    */
-  do<T>(act: (stage: Stage) => T | Promise<T>): Promise<T>
-  do<T, W>(act: (stage: Stage, word: W) => T | Promise<T>, word: W): Promise<T>
-  do(act: (stage: Stage, word: never) => unknown, word?: unknown): Promise<unknown> {
-    return this.ask(act.toString(), word)
+  evaluate<T>(fn: (context: WorkerContext) => T | Promise<T>): Promise<T>
+  evaluate<T, W>(fn: (context: WorkerContext, arg: W) => T | Promise<T>, arg: W): Promise<T>
+  evaluate(fn: (context: WorkerContext, arg: never) => unknown, arg?: unknown): Promise<unknown> {
+    return this.ask(fn.toString(), arg)
   }
 }
 
@@ -57,9 +60,9 @@ export class Worker extends WorkerProcess {
 export async function startWorker(
   url: string,
   options: Omit<ConnectOptions, 'runtime'> = {},
-  conditions: WorkerOptions = {},
+  workerOptions: WorkerOptions = {},
 ): Promise<Worker> {
-  const worker = new Worker({ url, options }, conditions)
+  const worker = new Worker({ url, options }, workerOptions)
   onTestFinished(() => worker.kill())
   await worker.ready
   return worker
@@ -67,13 +70,13 @@ export async function startWorker(
 
 export function startWorkers(
   count: number,
-  ...where: Parameters<typeof startWorker>
+  ...args: Parameters<typeof startWorker>
 ): Promise<Worker[]> {
-  return Promise.all(Array.from({ length: count }, () => startWorker(...where)))
+  return Promise.all(Array.from({ length: count }, () => startWorker(...args)))
 }
 
 /** Creates a directory that is removed when the test finishes. */
-export function temporaryDirectory(): string {
+export function createTempDirectory(): string {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-'))
   onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
   return directory

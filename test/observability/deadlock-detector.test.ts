@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import type { Locks, Semaphore } from '../../src/index.ts'
 import type { Process } from '../core/helpers.ts'
-import { warnings, world } from '../core/helpers.ts'
+import { collectWarnings, createWorld } from '../core/helpers.ts'
 
 /** Hold `outer`, and a moment later ask for `inner`. */
 function nest(
@@ -43,9 +43,9 @@ const circles: [string, (string | string[])[][]][] = [
 ]
 
 test.each(circles)('%s are warned', async (_, pairs) => {
-  const warned = warnings()
-  const { time, process } = world()
-  for (const [outer, inner] of pairs) nest(process(), outer!, inner!)
+  const warned = collectWarnings()
+  const { time, createProcess } = createWorld()
+  for (const [outer, inner] of pairs) nest(createProcess(), outer!, inner!)
   await time.advance(6000)
   expect(warned.length).toBeGreaterThan(0)
   for (const each of warned)
@@ -55,11 +55,11 @@ test.each(circles)('%s are warned', async (_, pairs) => {
 })
 
 test('a long wait alone is no deadlock', async () => {
-  const warned = warnings()
-  const { time, other, process } = world()
-  await other.locks.acquire('busy')
-  nest(process(), 'a', 'busy')
-  nest(process(), 'b', 'a')
+  const warned = collectWarnings()
+  const { time, peer, createProcess } = createWorld()
+  await peer.locks.acquire('busy')
+  nest(createProcess(), 'a', 'busy')
+  nest(createProcess(), 'b', 'a')
   await time.advance(12_000)
   expect(warned.map((each) => each.split(':')[0])).toEqual([
     'HOLDFAST_SLOW_ACQUIRE',
@@ -69,11 +69,11 @@ test('a long wait alone is no deadlock', async () => {
 
 test('who waits for a permit is warned when all holders wait for it, because another one could give a permit back', async () => {
   for (const permits of [1, 2]) {
-    const warned = warnings()
-    const { time, other, process } = world()
-    const [one, two] = [process(), process()]
+    const warned = collectWarnings()
+    const { time, peer, createProcess } = createWorld()
+    const [one, two] = [createProcess(), createProcess()]
     const gpu = ({ locks }: Process): Semaphore => locks.semaphore('gpu', permits)
-    if (permits === 2) await gpu(other).acquire()
+    if (permits === 2) await gpu(peer).acquire()
     void gpu(one).run(() => one.locks.acquire('a'))
     void two.locks.run('a', () => gpu(two).acquire())
     await time.advance(12_000)
@@ -112,8 +112,8 @@ const nestedCalls: [string, (locks: Locks, wait: number) => Promise<unknown>, Re
 test.for(nestedCalls)(
   '%s gets fitting advice, however short its wait',
   async ([, call, advice]) => {
-    const warned = warnings()
-    const { time, locks } = world()
+    const warned = collectWarnings()
+    const { time, locks } = createWorld()
     await expect(time.runUntilSettled(call(locks, 100))).rejects.toMatchObject({
       code: 'WAIT_TIMEOUT',
       isSelfDeadlock: true,
@@ -126,8 +126,8 @@ test.for(nestedCalls)(
 )
 
 test('a timeout is no self-deadlock if other holders have the missing permits', async () => {
-  const { time, locks, other } = world()
-  await getSemaphore(other.locks).acquire({ permits: 2 })
+  const { time, locks, peer } = createWorld()
+  await getSemaphore(peer.locks).acquire({ permits: 2 })
   const nested = getSemaphore(locks).run(() => getSemaphore(locks).acquire({ wait: 100 }))
   await expect(time.runUntilSettled(nested)).rejects.toMatchObject({ isSelfDeadlock: false })
 })

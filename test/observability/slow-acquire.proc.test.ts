@@ -6,7 +6,7 @@ import { expect, test } from 'vitest'
 import type { HoldfastEvents } from '../../src/index.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { connect } from '../../harness/connect.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
 const INNER = `import { connectWithTimeouts } from '${new URL('../../src/connect.ts', import.meta.url).href}'
@@ -15,9 +15,9 @@ await locks.run('build', () => {})
 await locks.close()`
 
 test.for(BACKEND_SERVERS)('%s: a waiter hears who holds the lock', async ([, start]) => {
-  const server = forTest(await start())
+  const server = closeAfterTest(await start())
   const [holder, waiter] = [1, 2].map(() =>
-    forTest(connect(server.url, { label: 'the build', slowAcquireAfterMs: 100 })),
+    closeAfterTest(connect(server.url, { label: 'the build', slowAcquireAfterMs: 100 })),
   )
   const told = new Promise<string>((resolve) => {
     const hear = (event: unknown): void => {

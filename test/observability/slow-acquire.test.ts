@@ -2,7 +2,7 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test } from 'vitest'
 import type { HoldfastEvents } from '../../src/index.ts'
-import { outcomeOf, warnings, world } from '../core/helpers.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
 
 type Waiting = HoldfastEvents['holdfast:slow-acquire']
 
@@ -15,16 +15,16 @@ function heard(): Waiting[] {
 }
 
 test('a hundred waiters get one warning, which names the holder, and the error at the end does, too', async () => {
-  const warned = warnings()
-  const { time, locks, other } = world()
-  await other.locks.acquire('build')
+  const warned = collectWarnings()
+  const { time, locks, peer } = createWorld()
+  await peer.locks.acquire('build')
   const waiting = Array.from({ length: 100 }, () =>
-    outcomeOf(locks.acquire('build', { wait: '5m' })),
+    trackOutcome(locks.acquire('build', { wait: '5m' })),
   )
   await time.advance(4900)
   expect(warned).toEqual([])
   await time.advance(400_000)
-  const { pid } = other.runtime.identity
+  const { pid } = peer.runtime.identity
   expect(warned).toEqual([
     expect.stringMatching(
       `^HOLDFAST_SLOW_ACQUIRE: waiting for build: .*; held 0:05 by .* pid ${pid}`,
@@ -36,10 +36,10 @@ test('a hundred waiters get one warning, which names the holder, and the error a
 })
 
 test('a program that listens hears it every minute instead, with its place', async () => {
-  const warned = warnings()
+  const warned = collectWarnings()
   const events = heard()
-  const { time, locks, other } = world()
-  const holder = await other.locks.acquire('settings')
+  const { time, locks, peer } = createWorld()
+  const holder = await peer.locks.acquire('settings')
   for (let n = 0; n < 2; n += 1) void locks.acquire('settings')
   await time.advance(70_000)
   expect(warned).toEqual([])
@@ -59,9 +59,9 @@ test('a program that listens hears it every minute instead, with its place', asy
 
 test('a holder that has stopped is said to have stopped', async () => {
   const events = heard()
-  const { time, locks, other } = world()
-  await other.locks.acquire('a', { ttl: '10m' })
-  other.runtime.kill()
+  const { time, locks, peer } = createWorld()
+  await peer.locks.acquire('a', { ttl: '10m' })
+  peer.runtime.kill()
   void locks.acquire('a')
   await time.advance(400_000)
   expect(events.at(-1)!.message).toMatch(
@@ -70,10 +70,10 @@ test('a holder that has stopped is said to have stopped', async () => {
 })
 
 test('behind a holder that has just exited, the warning and the error say when its lease expires', async () => {
-  const warned = warnings()
-  const { time, locks, other } = world()
-  await other.locks.acquire('a', { ttl: '30s' })
-  other.runtime.kill()
+  const warned = collectWarnings()
+  const { time, locks, peer } = createWorld()
+  await peer.locks.acquire('a', { ttl: '30s' })
+  peer.runtime.kill()
   const timeout = locks.acquire('a', { wait: '10s' }).catch((error: Error) => error.message)
   await time.advance(10_000)
   const hint = 'If that process has crashed or exited without close(), its lease expires in'
@@ -86,26 +86,26 @@ test('behind a holder that has just exited, the warning and the error say when i
 
 test('a job that has succeeded does not block its lock', async () => {
   const events = heard()
-  const { time, locks, other } = world()
-  await other.locks.job('a', { every: '1d' }, () => {}).run()
+  const { time, locks, peer } = createWorld()
+  await peer.locks.job('a', { every: '1d' }, () => {}).run()
   expect((await locks.acquire('a')).waited).toBe(false)
   await time.advance(6000)
   expect(events).toEqual([])
 })
 
 test('candidates of an election stand by for days, without a warning', async () => {
-  const warned = warnings()
-  const { time, locks, other } = world()
-  await other.locks.election('leader').acquire()
+  const warned = collectWarnings()
+  const { time, locks, peer } = createWorld()
+  await peer.locks.election('leader').acquire()
   void locks.election('leader').acquire()
   await time.advance(600_000)
   expect(warned).toEqual([])
 })
 
 test('a silent server brings one warning for all names, and none if the error says the same', async () => {
-  const warned = warnings()
-  const { time, locks } = world({ plan: () => ({ lose: 'request' }) })
-  const soon = outcomeOf(locks.acquire('a'))
+  const warned = collectWarnings()
+  const { time, locks } = createWorld({ plan: () => ({ lose: 'request' }) })
+  const soon = trackOutcome(locks.acquire('a'))
   await time.advance(10_000)
   expect([soon.settled, warned]).toEqual([true, []])
   for (const name of ['a', 'b', 'c']) void locks.acquire(name, { wait: '5m' }).catch(() => {})

@@ -4,7 +4,7 @@ import { AsyncLocalStorage } from 'node:async_hooks'
 import { expect, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import type { Process } from '../core/helpers.ts'
-import { outcomeOf, world } from '../core/helpers.ts'
+import { trackOutcome, createWorld } from '../core/helpers.ts'
 
 const LOST = { code: 'LEASE_LOST', reason: 'force-released' }
 
@@ -29,9 +29,9 @@ const checks: [string, (locks: Locks) => unknown][] = [
 ]
 
 test.each(checks)('a function that %s after a loss hears LEASE_LOST', async (_, check) => {
-  const { locks, other, isFree } = world()
+  const { locks, peer, isFree } = createWorld()
   const ran = locks.run('a', async () => {
-    await takeAway(other, 'a')
+    await takeAway(peer, 'a')
     await expect((async () => check(locks))()).rejects.toMatchObject(LOST)
     return 'done'
   })
@@ -40,21 +40,21 @@ test.each(checks)('a function that %s after a loss hears LEASE_LOST', async (_, 
 })
 
 test('the same with the permits of a semaphore', async () => {
-  const { locks, other } = world()
+  const { locks, peer } = createWorld()
   const gpus = locks.semaphore('gpu', 2)
   const ran = gpus.run(async () => {
-    await takeAway(other, 'gpu', 'semaphore')
+    await takeAway(peer, 'gpu', 'semaphore')
     await expect(gpus.run(() => {})).rejects.toMatchObject(LOST)
   })
   await expect(ran).rejects.toMatchObject(LOST)
 })
 
 test('of two writes at once, the second one hears of the loss, although the first one has ended the function', async () => {
-  const { locks, other } = world()
+  const { locks, peer } = createWorld()
   let second: Promise<unknown> | undefined
   const write = async () => locks.current()?.assertHeld()
   const ran = locks.run('a', async () => {
-    await takeAway(other, 'a')
+    await takeAway(peer, 'a')
     second = new Promise((resolve) => setTimeout(resolve, 20)).then(write)
     second.catch(() => {})
     await write()
@@ -64,13 +64,13 @@ test('of two writes at once, the second one hears of the loss, although the firs
 })
 
 test('a timer of a function that has lost its lease may begin the next run, and nothing is left of the last one', async () => {
-  const { time, locks, other, runtime } = world()
+  const { time, locks, peer, runtime } = createWorld()
   const seen: unknown[] = []
   const next = async (): Promise<void> => {
     await locks.run('a', async (lease) => {
       seen.push(locks.current() === lease)
       runtime.after(1000, () => void next().catch(() => {}))
-      await other.locks.forceRelease('a', lease.fencingToken)
+      await peer.locks.forceRelease('a', lease.fencingToken)
       await time.flush()
       expect(lease.state).toBe('lost')
     })
@@ -81,9 +81,9 @@ test('a timer of a function that has lost its lease may begin the next run, and 
 })
 
 test('after the loss of one name of a set, nobody takes another one of them again', async () => {
-  const { locks, other, isFree } = world()
+  const { locks, peer, isFree } = createWorld()
   const ran = locks.run(['a', 'b'], async (set) => {
-    await takeAway(other, 'a')
+    await takeAway(peer, 'a')
     await expect(locks.tryAcquire('b')).rejects.toMatchObject({ ...LOST, lockName: 'a' })
     expect(locks.current()).toBe(set)
   })
@@ -92,20 +92,20 @@ test('after the loss of one name of a set, nobody takes another one of them agai
 })
 
 test('what a function wants to save when it hears of the loss is under the lost lease, too', async () => {
-  const { locks, other } = world()
-  const saves: ReturnType<typeof outcomeOf>[] = []
-  const save = (): void => void saves.push(outcomeOf(locks.run('a', () => 'saved')))
+  const { locks, peer } = createWorld()
+  const saves: ReturnType<typeof trackOutcome>[] = []
+  const save = (): void => void saves.push(trackOutcome(locks.run('a', () => 'saved')))
   const ran = locks.run('a', async (lease) => {
     lease.signal.addEventListener('abort', save)
     lease.on('lost', save)
-    await takeAway(other, 'a')
+    await takeAway(peer, 'a')
   })
   await expect(ran).rejects.toMatchObject(LOST)
   expect(saves).toMatchObject([{ error: LOST }, { error: LOST }])
 })
 
 test('a listener runs as the request that it belongs to, whoever causes the event', async () => {
-  const { time, other, locks } = world()
+  const { time, peer, locks } = createWorld()
   const user = new AsyncLocalStorage<string>()
   const heard: string[] = []
   const note = (event: string) => () => heard.push(`${event}: ${user.getStore()}`)
@@ -121,7 +121,7 @@ test('a listener runs as the request that it belongs to, whoever causes the even
     })
   })
   await time.flush()
-  const asking = other.locks.requestRelease('b', { wait: '1s' })
+  const asking = peer.locks.requestRelease('b', { wait: '1s' })
   await time.advance(2000)
   expect(await asking).toBe(false)
   const closing = user.run('carol', () => locks.close())
@@ -132,10 +132,10 @@ test('a listener runs as the request that it belongs to, whoever causes the even
 test.for([['a'], ['a', 'b']])(
   'the loss of %j carries the result of the function',
   async (names) => {
-    const { time, locks, other } = world()
+    const { time, locks, peer } = createWorld()
     const order = { card: 'secret' }
     const run = locks.run(names, async ({ fencingTokens }) => {
-      await other.locks.forceRelease('a', fencingTokens.get('a')!)
+      await peer.locks.forceRelease('a', fencingTokens.get('a')!)
       return order
     })
     const error = await time.runUntilSettled(run).catch((thrown: unknown) => thrown)
@@ -147,15 +147,15 @@ test.for([['a'], ['a', 'b']])(
 )
 
 test('the loss has no result if the function did not return', async () => {
-  const { time, locks } = world()
+  const { time, locks } = createWorld()
   const run = locks.run('a', { maxHold: '1s' }, () => new Promise(() => {}))
   await expect(time.runUntilSettled(run)).rejects.toMatchObject({ hasResult: false })
 })
 
 test('the result of a nested run is not reported as that of the enclosing one', async () => {
-  const { time, locks, other } = world()
+  const { time, locks, peer } = createWorld()
   const inner = (): Promise<boolean> =>
-    locks.run('b', ({ fencingToken }) => other.locks.forceRelease('b', fencingToken))
+    locks.run('b', ({ fencingToken }) => peer.locks.forceRelease('b', fencingToken))
   await expect(time.runUntilSettled(locks.run('a', inner))).rejects.toMatchObject({
     lockName: 'b',
     hasResult: false,

@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import type { CampaignOptions, Lease } from '../../src/index.ts'
 import { BackendError, StaleFencingTokenError } from '../../src/index.ts'
 import type { Process } from '../core/helpers.ts'
-import { outcomeOf, warnings, world } from '../core/helpers.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
 
 const pause = ({ runtime }: Process, ms: number): Promise<void> =>
   new Promise((resolve) => runtime.after(ms, resolve))
@@ -26,13 +26,13 @@ test.for([
   ['signal', 'STOP_REQUESTED'],
   ['close', 'CLOSED'],
 ] as const)('%s hands over only after onStoppedLeading has settled', async ([how, code]) => {
-  const here = world()
+  const here = createWorld()
   const log: string[] = []
   const controller = new AbortController()
   const first = campaign(here, 'one', log, { signal: controller.signal })
   expect(first.isLeader).toBe(false)
   await here.time.advance(1)
-  const second = campaign(here.other, 'two', log)
+  const second = campaign(here.peer, 'two', log)
   await here.time.advance(60_000)
   expect([first.isLeader, second.isLeader]).toEqual([true, false])
 
@@ -42,7 +42,7 @@ test.for([
     signal: () => first.done,
     close: () => here.locks.close(),
   }
-  const ended = outcomeOf(ending[how]())
+  const ended = trackOutcome(ending[how]())
   expect(first.isLeader).toBe(false)
   await here.time.advance(999)
   expect([ended.settled, second.isLeader]).toEqual([false, false])
@@ -53,7 +53,7 @@ test.for([
 })
 
 test('isLeader is false after the deadline, before any timer fires, and the campaign goes on', async () => {
-  const here = world()
+  const here = createWorld()
   const log: string[] = []
   const candidate = campaign(here, 'one', log)
   await here.time.advance(1)
@@ -67,8 +67,8 @@ test('isLeader is false after the deadline, before any timer fires, and the camp
 })
 
 test('onStoppedLeading waits for onStartedLeading, whose AbortError is not a failure', async () => {
-  const warned = warnings()
-  const here = world()
+  const warned = collectWarnings()
+  const here = createWorld()
   const log: string[] = []
   const candidate = campaign(here, 'one', log, {
     async onStartedLeading(term) {
@@ -86,8 +86,8 @@ test('onStoppedLeading waits for onStartedLeading, whose AbortError is not a fai
 })
 
 test('a cleanup in onStoppedLeading that is aborted by its own timeout is a failure', async () => {
-  const warned = warnings()
-  const here = world()
+  const warned = collectWarnings()
+  const here = createWorld()
   const cause = new DOMException('timed out', 'TimeoutError')
   const error = Object.assign(new Error('aborted', { cause }), { name: 'AbortError' })
   const candidate = campaign(here, 'one', [], { onStoppedLeading: () => Promise.reject(error) })
@@ -98,7 +98,7 @@ test('a cleanup in onStoppedLeading that is aborted by its own timeout is a fail
 })
 
 test('a released term is followed by the next one', async () => {
-  const here = world()
+  const here = createWorld()
   const log: string[] = []
   const terms: Lease[] = []
   const candidate = campaign(here, 'one', log, { onStartedLeading: (term) => terms.push(term) })
@@ -112,8 +112,8 @@ test('a released term is followed by the next one', async () => {
 test.for(['onStartedLeading', 'onStoppedLeading', 'onNewLeader'] as const)(
   'an error of %s ends the campaign, frees the election, and is reported',
   async (callback) => {
-    const warned = warnings()
-    const here = world()
+    const warned = collectWarnings()
+    const here = createWorld()
     const log: string[] = []
     const error = new Error('broken')
     const candidate = campaign(here, 'one', log, {
@@ -123,7 +123,7 @@ test.for(['onStartedLeading', 'onStoppedLeading', 'onNewLeader'] as const)(
     // Nothing handles `done` during this time, and the test runner fails on unhandled rejections.
     await here.time.advance(60_000)
     expect(warned).toEqual([expect.stringMatching(/^HOLDFAST_CAMPAIGN_FAILED: .*"a".*broken/)])
-    expect(await here.other.locks.inspect('a', { kind: 'election' })).toBeUndefined()
+    expect(await here.peer.locks.inspect('a', { kind: 'election' })).toBeUndefined()
     expect(log.includes('one stopped: STOP_REQUESTED')).toBe(callback !== 'onStoppedLeading')
     await expect(candidate.done).rejects.toBe(error)
     await candidate.stop()
@@ -136,19 +136,19 @@ const staleTokenError = ({ name, fencingToken }: Lease): Error =>
 test.for(['a pause', 'a force release', 'a pause, in a wrapped error'])(
   'a leader whose token is rejected after %s campaigns again',
   async (fault) => {
-    const here = world()
+    const here = createWorld()
     const log: string[] = []
     const candidate = campaign(here, 'one', log, {
       async onStartedLeading(term) {
         if (log.length > 0) return
         if (fault === 'a force release')
-          await here.other.locks.forceRelease('a', term.fencingToken, { kind: 'election' })
+          await here.peer.locks.forceRelease('a', term.fencingToken, { kind: 'election' })
         else await pause(here, 1000)
         const cause = staleTokenError(term)
         throw fault.includes('wrapped') ? new Error('the transaction failed', { cause }) : cause
       },
     })
-    const done = outcomeOf(candidate.done)
+    const done = trackOutcome(candidate.done)
     await here.time.advance(1)
     if (fault !== 'a force release') {
       here.runtime.pause()
@@ -162,8 +162,8 @@ test.for(['a pause', 'a force release', 'a pause, in a wrapped error'])(
 )
 
 test('a rejected token fails the campaign if the server still confirms the term', async () => {
-  warnings()
-  const here = world()
+  collectWarnings()
+  const here = createWorld()
   const { done } = campaign(here, 'one', [], {
     onStartedLeading: (term) => Promise.reject(staleTokenError(term)),
   })
@@ -173,8 +173,10 @@ test('a rejected token fails the campaign if the server still confirms the term'
 })
 
 test('a permanent error of the server rejects done, with one warning', async () => {
-  const warned = warnings()
-  const here = world({ plan: () => ({ fail: new BackendError('PERMISSION_DENIED', 'denied') }) })
+  const warned = collectWarnings()
+  const here = createWorld({
+    plan: () => ({ fail: new BackendError('PERMISSION_DENIED', 'denied') }),
+  })
   const { done } = campaign(here, 'one', [], { onNewLeader: () => {} })
   await expect(here.time.runUntilSettled(done)).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
   await here.time.advance(1000)
@@ -182,13 +184,13 @@ test('a permanent error of the server rejects done, with one warning', async () 
 })
 
 test('a campaign that starts during an outage reports each leader afterwards', async () => {
-  warnings()
+  collectWarnings()
   let isDown = true
-  const here = world({
+  const here = createWorld({
     wait: '1s',
     plan: () => (isDown ? { fail: new BackendError('UNAVAILABLE', 'down') } : undefined),
   })
-  const first = await here.other.locks.election('a').acquire({ label: 'one' })
+  const first = await here.peer.locks.election('a').acquire({ label: 'one' })
   const leaders: unknown[] = []
   const candidate = campaign(here, 'two', [], {
     onNewLeader: ({ owner }) => leaders.push(owner.label),
@@ -204,8 +206,8 @@ test('a campaign that starts during an outage reports each leader afterwards', a
 test.for(['onStartedLeading', 'onStoppedLeading', 'onNewLeader'] as const)(
   '%s can await stop() and close() without a deadlock',
   async (callback) => {
-    const warned = warnings()
-    const { time, locks } = world()
+    const warned = collectWarnings()
+    const { time, locks } = createWorld()
     const candidate = locks.election('a').campaign({
       maxHold: '10s',
       async [callback]() {
@@ -213,16 +215,16 @@ test.for(['onStartedLeading', 'onStoppedLeading', 'onNewLeader'] as const)(
         await locks.close()
       },
     })
-    const done = outcomeOf(candidate.done)
+    const done = trackOutcome(candidate.done)
     await time.advance(60_000)
     expect([done.settled, done.error, warned]).toEqual([true, undefined, []])
   },
 )
 
 test('a stopped waiter leaves the queue, and an aborted signal starts nothing', async () => {
-  const here = world()
+  const here = createWorld()
   const log: string[] = []
-  await here.other.locks.election('a').acquire()
+  await here.peer.locks.election('a').acquire()
   await campaign(here, 'one', log, { signal: AbortSignal.abort() }).done
   expect(here.calls).toEqual([])
   const waiter = campaign(here, 'one', log)
@@ -234,7 +236,7 @@ test('a stopped waiter leaves the queue, and an aborted signal starts nothing', 
 })
 
 test('invalid options throw synchronously', () => {
-  const election = world().locks.election('a')
+  const election = createWorld().locks.election('a')
   expect(() => election.campaign({ onStarted() {} } as never)).toThrow("unknown option 'onStarted'")
   expect(() => election.campaign({ wait: 0 } as never)).toThrow("unknown option 'wait'")
   expect(() => election.campaign({ onNewLeader: 1 as never })).toThrow(
@@ -244,9 +246,9 @@ test('invalid options throw synchronously', () => {
 })
 
 test('over a chaotic network, restarts never yield two leaders', async () => {
-  warnings()
-  const { time, process } = world()
-  const start = () => process({ plan: 'chaos' }).locks.election('a').campaign({ ttl: '5s' })
+  collectWarnings()
+  const { time, createProcess } = createWorld()
+  const start = () => createProcess({ plan: 'chaos' }).locks.election('a').campaign({ ttl: '5s' })
   const candidates = [start(), start(), start()]
   let restartCount = 0
   for (let step = 1; step <= 300; step += 1) {
@@ -264,9 +266,11 @@ test('over a chaotic network, restarts never yield two leaders', async () => {
 const UNRECOGNIZED = { fail: new BackendError('UNKNOWN', 'the database is being dropped') }
 
 test('after a term, a campaign retries an unrecognized error, and warns once', async () => {
-  const warned = warnings()
+  const warned = collectWarnings()
   let isFailing = false
-  const here = world({ plan: (op) => (isFailing && op === 'acquire' ? UNRECOGNIZED : undefined) })
+  const here = createWorld({
+    plan: (op) => (isFailing && op === 'acquire' ? UNRECOGNIZED : undefined),
+  })
   let term: Lease | undefined
   const candidate = here.locks.election('a').campaign({ onStartedLeading: (next) => (term = next) })
   await here.time.advance(1)
@@ -280,12 +284,12 @@ test('after a term, a campaign retries an unrecognized error, and warns once', a
 })
 
 test('a follower that has been queued outlasts an unrecognized error, and can be stopped', async () => {
-  warnings()
+  collectWarnings()
   let isFailing = false
-  const here = world({ plan: () => (isFailing ? UNRECOGNIZED : undefined) })
-  await here.other.locks.election('a').acquire()
+  const here = createWorld({ plan: () => (isFailing ? UNRECOGNIZED : undefined) })
+  await here.peer.locks.election('a').acquire()
   const candidate = here.locks.election('a').campaign()
-  const done = outcomeOf(candidate.done)
+  const done = trackOutcome(candidate.done)
   await here.time.advance(1)
   isFailing = true
   await here.time.advance(600_000)
@@ -295,8 +299,8 @@ test('a follower that has been queued outlasts an unrecognized error, and can be
 })
 
 test('an unrecognized error fails a campaign that has never succeeded', async () => {
-  warnings()
-  const here = world({ plan: () => UNRECOGNIZED })
+  collectWarnings()
+  const here = createWorld({ plan: () => UNRECOGNIZED })
   const { done } = here.locks.election('a').campaign()
   await expect(here.time.runUntilSettled(done)).rejects.toBe(UNRECOGNIZED.fail)
 })

@@ -3,17 +3,17 @@ import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { eventually } from '../../harness/clocks/host-clock.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { startWorkers } from '../helpers/workers.ts'
 
 test.for(BACKEND_SERVERS)(
   '%s: a detached lease outlives its killed owner, and one of the racing releases frees it',
   async ([, start]) => {
-    const { url } = forTest(await start())
-    const locks = forTest(connect(url))
+    const { url } = closeAfterTest(await start())
+    const locks = closeAfterTest(connect(url))
     const [owner, ...racers] = await startWorkers(3, url)
     const first = await locks.acquire('seat')
-    const granted = owner!.do(async (stage) => {
+    const granted = owner!.evaluate(async (stage) => {
       const lease = await stage.locks.acquire('seat', { detached: true, ttl: '10m' })
       return lease.token
     })
@@ -32,7 +32,7 @@ test.for(BACKEND_SERVERS)(
 
     const next = locks.acquire('seat', { wait: '1m' })
     const releases = racers.map((racer) =>
-      racer.do(async (stage, secret) => {
+      racer.evaluate(async (stage, secret) => {
         const renewal = stage.locks.renew('seat', secret, '30m').catch(() => {})
         const isReleased = await stage.locks.release('seat', secret)
         await renewal

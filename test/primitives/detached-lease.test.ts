@@ -8,15 +8,15 @@ import { channels } from '../../src/core/lease/events.ts'
 import type { DetachedLease, HoldfastEvents, Lease } from '../../src/index.ts'
 import { BackendError, connect } from '../../src/index.ts'
 import { getDependencies } from '../../src/locks.ts'
-import { executeSingle, handling } from '../helpers/commands.ts'
+import { executeSingle, interceptCommands } from '../helpers/commands.ts'
 import type { Plan } from '../../harness/proxies/faulty-backend.ts'
 import { faulty } from '../../harness/proxies/faulty-backend.ts'
-import { collect, outcomeOf, warnings, world } from '../core/helpers.ts'
+import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
 
 const MINUTE = { detached: true, ttl: '1m' } as const
 
 test('a detached lease is plain data, and ends after its TTL without a renewal', async () => {
-  const { locks, time, runtime, calls, isFree } = world()
+  const { locks, time, runtime, calls, isFree } = createWorld()
   const lease = await locks.acquire('a', MINUTE)
   expect(structuredClone(lease)).toEqual({
     name: 'a',
@@ -34,7 +34,7 @@ test('a detached lease is plain data, and ends after its TTL without a renewal',
 })
 
 test('the options decide the type of the result', async () => {
-  const { locks } = world()
+  const { locks } = createWorld()
   expectTypeOf(await locks.acquire('a', MINUTE)).toEqualTypeOf<DetachedLease>()
   expectTypeOf(await locks.tryAcquire('b', MINUTE)).toEqualTypeOf<DetachedLease | undefined>()
   expectTypeOf(await locks.acquire('c', { ttl: '1m' })).toEqualTypeOf<Lease>()
@@ -46,29 +46,29 @@ test('the options decide the type of the result', async () => {
 })
 
 test('it survives close(), and another client renews and releases it', async () => {
-  const { locks, other, time, isFree } = world()
+  const { locks, peer, time, isFree } = createWorld()
   const lease = await locks.acquire('a', MINUTE)
   await locks.close()
   await time.advance(50_000)
-  expect(await other.locks.renew('a', lease.token, '5m')).toEqual({
+  expect(await peer.locks.renew('a', lease.token, '5m')).toEqual({
     ...lease,
-    expiresAt: new Date(other.runtime.wallMs() + 300_000),
+    expiresAt: new Date(peer.runtime.wallMs() + 300_000),
   })
-  await other.locks.renew('a', lease.token, '1s')
+  await peer.locks.renew('a', lease.token, '1s')
   await time.advance(290_000)
   expect(await isFree('a')).toBe(false)
-  expect(await other.locks.release('a', lease.token)).toBe(true)
-  expect(await other.locks.release('a', lease.token)).toBe(false)
+  expect(await peer.locks.release('a', lease.token)).toBe(true)
+  expect(await peer.locks.release('a', lease.token)).toBe(false)
   expect(await isFree('a')).toBe(true)
 })
 
 test('it waits in the same FIFO queue, and its TTL starts with the grant', async () => {
-  const { locks, other, time, runtime } = world()
-  warnings()
-  const first = await other.locks.acquire('a')
-  const second = outcomeOf(locks.acquire('a', MINUTE))
+  const { locks, peer, time, runtime } = createWorld()
+  collectWarnings()
+  const first = await peer.locks.acquire('a')
+  const second = trackOutcome(locks.acquire('a', MINUTE))
   await time.advance(10)
-  const third = outcomeOf(other.locks.acquire('a'))
+  const third = trackOutcome(peer.locks.acquire('a'))
   expect(await locks.tryAcquire('a', MINUTE)).toBeUndefined()
   await time.advance(120_000)
   await first.release()
@@ -82,7 +82,7 @@ test('it waits in the same FIFO queue, and its TTL starts with the grant', async
 })
 
 test('expiresAt is measured from before the command was sent', async () => {
-  const { locks, time, runtime } = world({ plan: () => ({ replyMs: 2000 }) })
+  const { locks, time, runtime } = createWorld({ plan: () => ({ replyMs: 2000 }) })
   const acquiredAt = runtime.wallMs()
   const { token, expiresAt } = await time.runUntilSettled(locks.acquire('a', MINUTE))
   expect(expiresAt).toEqual(new Date(acquiredAt + 60_000))
@@ -92,12 +92,12 @@ test('expiresAt is measured from before the command was sent', async () => {
 })
 
 test('an expired or foreign token does not affect the holder', async () => {
-  const { locks, process, time, isFree } = world()
+  const { locks, createProcess, time, isFree } = createWorld()
   const expired = await locks.acquire('a', MINUTE)
   await time.advance(61_000)
   const holder = await locks.acquire('a', MINUTE)
   const otherName = await locks.acquire('b', MINUTE)
-  const otherPrefix = await process({ prefix: 'x:' }).locks.acquire('a', MINUTE)
+  const otherPrefix = await createProcess({ prefix: 'x:' }).locks.acquire('a', MINUTE)
   const forged = `${holder.fencingToken}.${'A'.repeat(22)}`
   for (const token of [expired.token, otherName.token, otherPrefix.token, forged]) {
     await expect(locks.renew('a', token, '1h')).rejects.toMatchObject({
@@ -112,58 +112,58 @@ test('an expired or foreign token does not affect the holder', async () => {
 })
 
 test('a renewal reports a force release', async () => {
-  const { locks, other } = world()
+  const { locks, peer } = createWorld()
   const { token, fencingToken } = await locks.acquire('a', MINUTE)
-  await other.locks.forceRelease('a', fencingToken)
+  await peer.locks.forceRelease('a', fencingToken)
   await expect(locks.renew('a', token, '1m')).rejects.toMatchObject({ reason: 'force-released' })
 })
 
 test('a release by another client blocks a late duplicate of the acquire', async () => {
-  const { coordinator, runtime, other, time, isFree } = world()
+  const { sharedBackend, runtime, peer, time, isFree } = createWorld()
   const plan: Plan = (op, _, n) =>
     op === 'acquire' && n === 1 ? { lose: 'reply', againMs: 10_000 } : undefined
   // The client only sends a command again if the backend has connections.
-  const backend = Object.assign(faulty(coordinator, plan, runtime), {
+  const backend = Object.assign(faulty(sharedBackend, plan, runtime), {
     resetConnections: () => true,
   })
   const locks = connect(backend, { runtime })
   const { token } = await time.runUntilSettled(locks.acquire('a', MINUTE))
-  expect(await other.locks.release('a', token)).toBe(true)
+  expect(await peer.locks.release('a', token)).toBe(true)
   await time.advance(11_000)
   expect(await isFree('a')).toBe(true)
 })
 
 test('a late duplicate of the acquire is refused, also after the lease has expired', async () => {
-  const { coordinator, runtime, other, time, isFree } = world()
+  const { sharedBackend, runtime, peer, time, isFree } = createWorld()
   const plan: Plan = (op, _, n) =>
     op === 'acquire' && n === 1 ? { lose: 'reply', againMs: 70_000 } : undefined
-  const backend = Object.assign(faulty(coordinator, plan, runtime), {
+  const backend = Object.assign(faulty(sharedBackend, plan, runtime), {
     resetConnections: () => true,
   })
   const locks = connect(backend, { runtime })
   const { token } = await time.runUntilSettled(locks.acquire('a', MINUTE))
   await time.advance(71_000)
   expect(await isFree('a')).toBe(true)
-  await expect(other.locks.renew('a', token, '1m')).rejects.toMatchObject({ code: 'LEASE_LOST' })
-  expect(await other.locks.release('a', token)).toBe(false)
+  await expect(peer.locks.renew('a', token, '1m')).rejects.toMatchObject({ code: 'LEASE_LOST' })
+  expect(await peer.locks.release('a', token)).toBe(false)
   expect(await isFree('a')).toBe(true)
 })
 
 test('a resent acquire that finds its request promoted still gets the full TTL', async () => {
-  const { coordinator, runtime, other, time } = world()
-  const holder = await other.locks.acquire('a')
+  const { sharedBackend, runtime, peer, time } = createWorld()
+  const holder = await peer.locks.acquire('a')
   let acquireCount = 0
-  const backend = handling(coordinator, {
+  const backend = interceptCommands(sharedBackend, {
     async acquire(command) {
       acquireCount += 1
       if (acquireCount === 1) {
-        await executeSingle(coordinator, command)
+        await executeSingle(sharedBackend, command)
         await holder.release()
         throw new BackendError('UNAVAILABLE', 'the connection was reset')
       }
-      if (acquireCount > 2) return executeSingle(coordinator, command)
+      if (acquireCount > 2) return executeSingle(sharedBackend, command)
       // Redis and PostgreSQL ignore `detached`, and report the request as it is.
-      const { fencingToken, remainingMs } = (await other.locks.inspect('a'))!.holders[0]!
+      const { fencingToken, remainingMs } = (await peer.locks.inspect('a'))!.holders[0]!
       return { status: 'held', fencingToken: Number(fencingToken), ttlMs: remainingMs }
     },
   })
@@ -179,23 +179,23 @@ test.each([
 ])(
   'a try outlasts one interrupted connection, but not a series ($interruptedCount)',
   async ({ interruptedCount, outcome }) => {
-    const { coordinator, runtime, time } = world()
+    const { sharedBackend, runtime, time } = createWorld()
     const plan: Plan = (op, _, n) =>
       op === 'acquire' && n % 2 === 1 && n < 2 * interruptedCount ? { lose: 'reply' } : undefined
-    const backend = Object.assign(faulty(coordinator, plan, runtime), {
+    const backend = Object.assign(faulty(sharedBackend, plan, runtime), {
       resetConnections: () => true,
     })
-    const attempt = outcomeOf(connect(backend, { runtime }).tryAcquire('a', MINUTE))
+    const attempt = trackOutcome(connect(backend, { runtime }).tryAcquire('a', MINUTE))
     await time.advance(5000)
     expect(attempt).toMatchObject(outcome)
   },
 )
 
 test('a wait that ends while a resent acquire is replaced is a timeout, not an outage', async () => {
-  const { coordinator, runtime, time } = world()
+  const { sharedBackend, runtime, time } = createWorld()
   const plan: Plan = (op, _, n) =>
     op === 'acquire' && n === 1 ? { lose: 'reply' } : { replyMs: 100 }
-  const backend = Object.assign(faulty(coordinator, plan, runtime), {
+  const backend = Object.assign(faulty(sharedBackend, plan, runtime), {
     resetConnections: () => true,
   })
   const acquisition = connect(backend, { runtime }).acquire('a', { ...MINUTE, wait: 150 })
@@ -203,11 +203,11 @@ test('a wait that ends while a resent acquire is replaced is a timeout, not an o
 })
 
 test('nothing that the server receives can be used as a token', async () => {
-  const { coordinator, other, runtime, isFree } = world()
+  const { sharedBackend, peer, runtime, isFree } = createWorld()
   const commands: Command[] = []
-  const backend = handling(coordinator, {
-    acquire: (command) => (commands.push(command), executeSingle(coordinator, command)),
-    renew: (command) => (commands.push(command), executeSingle(coordinator, command)),
+  const backend = interceptCommands(sharedBackend, {
+    acquire: (command) => (commands.push(command), executeSingle(sharedBackend, command)),
+    renew: (command) => (commands.push(command), executeSingle(sharedBackend, command)),
   })
   const locks = connect(backend, { runtime })
   const detached = await locks.acquire('a', MINUTE)
@@ -219,28 +219,28 @@ test('nothing that the server receives can be used as a token', async () => {
   expect(ownerTokens).toHaveLength(3)
   for (const { name, fencingToken } of [detached, ordinary]) {
     for (const ownerToken of ownerTokens)
-      expect(await other.locks.release(name, `${fencingToken}.${ownerToken}`)).toBe(false)
+      expect(await peer.locks.release(name, `${fencingToken}.${ownerToken}`)).toBe(false)
     expect(await isFree(name)).toBe(false)
   }
 })
 
 test('a token with a changed fencing token is not renewed', async () => {
-  const { locks } = world()
+  const { locks } = createWorld()
   const { token } = await locks.acquire('a', MINUTE)
   const forged = token.replace(/^\d+/, String(Number.MAX_SAFE_INTEGER))
   await expect(locks.renew('a', forged, '1m')).rejects.toMatchObject({ code: 'LEASE_LOST' })
 })
 
 test('the token of one lock reveals nothing about it under another name', async () => {
-  const { locks } = world()
+  const { locks } = createWorld()
   const { token, fencingToken } = await locks.acquire('a', MINUTE)
   await locks.forceRelease('a', fencingToken)
   await expect(locks.renew('b', token, '1m')).rejects.toMatchObject({ reason: 'not-found' })
 })
 
 test('renew and release reject if the server is unavailable, or the client is closed', async () => {
-  const { locks, other, time } = world({ plan: 'silent' })
-  const { token } = await other.locks.acquire('a', MINUTE)
+  const { locks, peer, time } = createWorld({ plan: 'silent' })
+  const { token } = await peer.locks.acquire('a', MINUTE)
   const calls = [() => locks.renew('a', token, '1m'), () => locks.release('a', token)]
   for (const call of calls)
     await expect(time.runUntilSettled<unknown>(call())).rejects.toMatchObject({
@@ -252,7 +252,7 @@ test('renew and release reject if the server is unavailable, or the client is cl
 
 test('close() retries the cancellation of an acquire whose reply was lost', async () => {
   let isAway = true
-  const { locks, time, runtime, isFree } = world({
+  const { locks, time, runtime, isFree } = createWorld({
     plan: (op) => (isAway ? { lose: op === 'acquire' ? 'reply' : 'request' } : undefined),
   })
   runtime.after(1500, () => (isAway = false))
@@ -263,10 +263,10 @@ test('close() retries the cancellation of an acquire whose reply was lost', asyn
 })
 
 test('a signal does not leave the cancellation to the process exit on a local backend', async () => {
-  const { coordinator, runtime, time, isFree } = world()
-  const slow = faulty(coordinator, () => ({ replyMs: 100 }), runtime)
+  const { sharedBackend, runtime, time, isFree } = createWorld()
+  const slow = faulty(sharedBackend, () => ({ replyMs: 100 }), runtime)
   const locks = connect(Object.assign(slow, { isLocal: true }), { runtime })
-  const acquisition = outcomeOf(locks.acquire('a', MINUTE))
+  const acquisition = trackOutcome(locks.acquire('a', MINUTE))
   await time.advance(50)
   void getDependencies(locks).client.shutdown.drain()
   await time.advance(1000)
@@ -275,7 +275,7 @@ test('a signal does not leave the cancellation to the process exit on a local ba
 })
 
 test('a critical section can renew and release a detached lease while the client closes', async () => {
-  const { locks, time } = world()
+  const { locks, time } = createWorld()
   const { token } = await locks.acquire('a', MINUTE)
   const cleanUp = locks.run('b', async ({ signal }) => {
     await once(signal, 'abort')
@@ -288,10 +288,10 @@ test('a critical section can renew and release a detached lease while the client
 })
 
 test('close() waits for a release that is in flight', async () => {
-  const { locks, time, calls } = world({
+  const { locks, time, calls } = createWorld({
     plan: (op) => (op === 'release' ? { requestMs: 500 } : undefined),
   })
-  const release = outcomeOf(locks.release('a', (await locks.acquire('a', MINUTE)).token))
+  const release = trackOutcome(locks.release('a', (await locks.acquire('a', MINUTE)).token))
   await time.runUntilSettled(locks.close())
   expect(release.value).toBe(true)
   expect(calls).toEqual(['acquire', 'release', 'close'])
@@ -305,7 +305,7 @@ test.for<[string, unknown, unknown, string]>([
   ['several names', ['a', 'b'], MINUTE, 'a detached lease has one name'],
   ['detached: false', 'a', { ...MINUTE, detached: false }, 'pass true, or omit it'],
 ])('%s is rejected before anything is sent', async ([, name, options, message]) => {
-  const { locks, calls } = world()
+  const { locks, calls } = createWorld()
   const error = { code: 'INVALID_ARGUMENT', message: expect.stringContaining(message) }
   await expect(locks.acquire(name as never, options as never)).rejects.toMatchObject(error)
   await expect(locks.tryAcquire(name as never, options as never)).rejects.toMatchObject(error)
@@ -313,9 +313,9 @@ test.for<[string, unknown, unknown, string]>([
 })
 
 test('the token appears in no error, event, warning or listing', async () => {
-  const { locks, other, time } = world()
+  const { locks, peer, time } = createWorld()
   const names = Object.keys(channels) as (keyof HoldfastEvents)[]
-  const output: unknown[] = [warnings(), ...names.map((name) => collect(name))]
+  const output: unknown[] = [collectWarnings(), ...names.map((name) => collectEvents(name))]
   const { token } = await locks.acquire('a', MINUTE)
   const invalidCalls = [
     locks.release(token, 'a'),
@@ -331,29 +331,29 @@ test('the token appears in no error, event, warning or listing', async () => {
     expect(outcome).toMatchObject({ reason: { code: 'INVALID_ARGUMENT' } })
     output.push(outcome)
   }
-  const failures = [locks.renew('b', token, '1m'), other.locks.acquire('a', { wait: '10s' })]
+  const failures = [locks.renew('b', token, '1m'), peer.locks.acquire('a', { wait: '10s' })]
   output.push(await time.runUntilSettled(Promise.allSettled(failures)), await locks.inspect('a'))
   expect(inspect(output, { depth: null })).not.toContain(token.slice(-20, -1))
 })
 
 test('a blocked caller is told that the holder is detached, and not that it has crashed', async () => {
-  const { locks, other, time } = world()
-  const emitted = warnings()
+  const { locks, peer, time } = createWorld()
+  const emitted = collectWarnings()
   await locks.acquire('a', { detached: true, ttl: '10m' })
   await time.advance(7 * 60_000)
   const hint = /Its lease is detached, and expires in \S+/
-  await expect(other.locks.acquire('a', { wait: 0 })).rejects.toThrow(hint)
-  const waiting = other.locks.acquire('a', { wait: '10s' })
+  await expect(peer.locks.acquire('a', { wait: 0 })).rejects.toThrow(hint)
+  const waiting = peer.locks.acquire('a', { wait: '10s' })
   await expect(time.runUntilSettled(waiting)).rejects.toThrow(hint)
   expect(emitted).toEqual([expect.stringMatching(hint)])
   expect(emitted.join()).not.toMatch(/not renewed|crashed/)
-  expect((await other.locks.inspect('a'))?.holders[0]?.owner.detached).toBe(true)
+  expect((await peer.locks.inspect('a'))?.holders[0]?.owner.detached).toBe(true)
 })
 
 test('a release request does not wait for a detached holder', async () => {
-  const { locks, other, time } = world()
+  const { locks, peer, time } = createWorld()
   await locks.acquire('a', MINUTE)
-  const request = outcomeOf(other.locks.requestRelease('a', { wait: '30s' }))
+  const request = trackOutcome(peer.locks.requestRelease('a', { wait: '30s' }))
   await time.advance(100)
   expect(request.value).toBe(false)
 })
@@ -361,7 +361,7 @@ test('a release request does not wait for a detached holder', async () => {
 test('metrics record the wait, and do not count the lease as held', async () => {
   const register = new Registry()
   onTestFinished(instrument({ register }))
-  await world().locks.acquire('a', MINUTE)
+  await createWorld().locks.acquire('a', MINUTE)
   const text = await register.metrics()
   expect(text).toMatch(/^\w*wait\w*_count\{.*outcome="acquired".*\} 1$/m)
   expect(text).not.toMatch(/^\w*held\w*\{.*\} 1$/m)

@@ -13,7 +13,7 @@ import type { CliProcess } from '../cli/helpers/holdfast.ts'
 import { CliSandbox, until } from '../cli/helpers/holdfast.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 
 /** Every polling interval is longer than this. */
 const LONGEST_TIMER_MS = 250
@@ -90,7 +90,7 @@ describe.for(BACKEND_SERVERS.filter(([kind]) => NOTIFYING.has(kind)))('%s', ([ki
     'with %s, a rolling restart hands over on each release, and not before',
     async (way) => {
       const sandbox = new CliSandbox(server.url)
-      const locks = forTest(connect(server.url))
+      const locks = closeAfterTest(connect(server.url))
       const name = way.replaceAll(' ', '-')
       const readLog = (): string => (existsSync(sandbox.path('log')) ? sandbox.read('log') : '')
       const logged = (line: string) => until(() => readLog().includes(line), line)
@@ -134,8 +134,8 @@ describe.for(BACKEND_SERVERS.filter(([kind]) => NOTIFYING.has(kind)))('%s', ([ki
       ...realRuntime,
       after: (ms, ...rest) => realRuntime.after(ms > LONGEST_TIMER_MS ? NEVER_MS : ms, ...rest),
     }
-    const observer = forTest(connect(server.url, { runtime }))
-    const locks = forTest(connect(server.url))
+    const observer = closeAfterTest(connect(server.url, { runtime }))
+    const locks = closeAfterTest(connect(server.url))
     const election = locks.election('observed')
     const first = await election.acquire({ label: 'one' })
     const leaders = observer.election('observed').observe()

@@ -1,15 +1,15 @@
 import { expect, test } from 'vitest'
 import type { Lease } from '../../src/index.ts'
 import { ClosedError, LeaseLostError, TermEndedError } from '../../src/index.ts'
-import { handling } from '../helpers/commands.ts'
+import { interceptCommands } from '../helpers/commands.ts'
 import type { World } from '../core/helpers.ts'
-import { outcomeOf, warnings, world } from '../core/helpers.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
 
 test('the first candidate leads, and the next one when it resigns', async () => {
-  const { time, locks, other } = world()
+  const { time, locks, peer } = createWorld()
   const first = await locks.election('a').acquire({ label: 'http://one' })
   expect(first.mode).toBe('leader')
-  const second = outcomeOf(other.locks.election('a').acquire({ label: 'http://two' }))
+  const second = trackOutcome(peer.locks.election('a').acquire({ label: 'http://two' }))
   await time.advance(60_000)
   expect(second.settled).toBe(false)
   expect(await locks.election('a').leader()).toMatchObject({
@@ -25,43 +25,43 @@ test('the first candidate leads, and the next one when it resigns', async () => 
 })
 
 test('nobody leads after the maxHold of a leader, while it has time to stop', async () => {
-  const { time, locks, other } = world()
+  const { time, locks, peer } = createWorld()
   await locks.election('a').acquire({ maxHold: '1m' })
-  const next = outcomeOf(other.locks.election('a').acquire())
+  const next = trackOutcome(peer.locks.election('a').acquire())
   await time.advance(61_000)
-  expect(await other.locks.election('a').leader()).toBeUndefined()
+  expect(await peer.locks.election('a').leader()).toBeUndefined()
   expect(next.settled).toBe(false)
   await time.advance(3000)
   expect(next.settled).toBe(true)
 })
 
 test('one turn of the loop is one term, and its end resigns', async () => {
-  const { locks, other } = world()
+  const { locks, peer } = createWorld()
   const fencingTokens: bigint[] = []
   for await (const term of locks.elect('a')) {
     fencingTokens.push(term.fencingToken)
-    expect((await other.locks.election('a').leader())?.fencingToken).toBe(term.fencingToken)
+    expect((await peer.locks.election('a').leader())?.fencingToken).toBe(term.fencingToken)
     if (fencingTokens.length === 3) break
   }
   expect(new Set(fencingTokens).size).toBe(3)
-  expect(await other.locks.election('a').leader()).toBeUndefined()
+  expect(await peer.locks.election('a').leader()).toBeUndefined()
 })
 
 test('leaving the loop by an error resigns, too', async () => {
-  const { locks, other } = world()
+  const { locks, peer } = createWorld()
   const lead = async () => {
     for await (const term of locks.elect('a')) throw new Error(`broken in ${term.name}`)
   }
   await expect(lead()).rejects.toThrow('broken in a')
-  expect(await other.locks.election('a').tryAcquire()).toBeDefined()
+  expect(await peer.locks.election('a').tryAcquire()).toBeDefined()
 })
 
 test('terms end when the signal aborts, also while campaigning', async () => {
-  const { time, locks, other } = world()
-  const leader = await other.locks.election('a').acquire()
+  const { time, locks, peer } = createWorld()
+  const leader = await peer.locks.election('a').acquire()
   const controller = new AbortController()
   let terms = 0
-  const campaign = outcomeOf(
+  const campaign = trackOutcome(
     (async () => {
       for await (const term of locks.elect('a', { signal: controller.signal })) {
         terms += 1
@@ -75,7 +75,7 @@ test('terms end when the signal aborts, also while campaigning', async () => {
   await time.advance(10)
   expect([campaign.settled, campaign.error, terms]).toEqual([true, undefined, 1])
   const again = new AbortController()
-  await other.locks.election('a').acquire()
+  await peer.locks.election('a').acquire()
   const waiting = locks.elect('a', { signal: again.signal }).next()
   await time.flush()
   again.abort('enough')
@@ -87,8 +87,8 @@ test('terms end when the signal aborts, also while campaigning', async () => {
 })
 
 test('other errors end the loop', async () => {
-  const { time, locks, other } = world()
-  await other.locks.election('a').acquire()
+  const { time, locks, peer } = createWorld()
+  await peer.locks.election('a').acquire()
   await expect(time.runUntilSettled(locks.elect('a', { wait: '1s' }).next())).rejects.toMatchObject(
     {
       code: 'WAIT_TIMEOUT',
@@ -98,21 +98,21 @@ test('other errors end the loop', async () => {
 })
 
 test('an observer without notifications sees the leader, and each change within a second', async () => {
-  const { time, locks, other } = world({ plan: 'deaf' })
+  const { time, locks, peer } = createWorld({ plan: 'deaf' })
   const controller = new AbortController()
   const seen: (string | null | undefined)[] = []
-  const observing = outcomeOf(
+  const observing = trackOutcome(
     (async () => {
       for await (const leader of locks.election('a').observe({ signal: controller.signal }))
         seen.push(leader ? leader.owner.label : null)
     })(),
   )
   await time.advance(10)
-  const term = await other.locks.election('a').acquire({ label: 'one' })
+  const term = await peer.locks.election('a').acquire({ label: 'one' })
   await time.advance(1000)
   await term.release()
   await time.advance(1000)
-  await other.locks.election('a').acquire()
+  await peer.locks.election('a').acquire()
   await time.advance(1000)
   expect(seen).toEqual([null, 'one', null, undefined])
   controller.abort()
@@ -121,7 +121,7 @@ test('an observer without notifications sees the leader, and each change within 
 })
 
 test('an observer ends when the locks are closed', async () => {
-  const { time, locks } = world()
+  const { time, locks } = createWorld()
   const observer = locks.election('a').observe()
   await time.runUntilSettled(observer.next())
   const next = observer.next()
@@ -130,12 +130,12 @@ test('an observer ends when the locks are closed', async () => {
 })
 
 test('run leads while its function runs', async () => {
-  const { locks, other } = world()
+  const { locks, peer } = createWorld()
   const value = await locks.election('a').run({ label: 'here' }, async (term) => {
     term.assertHeld()
     await term.renew()
     expect([term.remainingMs > 20_000, term.waited, term.waitedMs]).toEqual([true, false, 0])
-    return (await other.locks.election('a').leader())?.owner.label
+    return (await peer.locks.election('a').leader())?.owner.label
   })
   expect(value).toBe('here')
   const term = await locks.election('a').acquire()
@@ -160,9 +160,9 @@ test.for<[string, (locks: World['locks'], use: (term: Lease) => void) => Promise
   ],
 ])('%s: a resignation aborts the signal before the release is sent', async ([, lead]) => {
   const order: string[] = []
-  const { locks } = world({
+  const { locks } = createWorld({
     wrap: (backend) =>
-      handling(backend, {
+      interceptCommands(backend, {
         release(_, next) {
           order.push('release')
           return next()
@@ -182,7 +182,7 @@ test.for<[string, (locks: World['locks'], use: (term: Lease) => void) => Promise
 })
 
 test('a release aborts the signal of a term, but not that of a lock', async () => {
-  const { locks, calls } = world()
+  const { locks, calls } = createWorld()
   const [term, lease] = [await locks.election('a').acquire(), await locks.acquire('a')]
   const { signal } = lease
   term.signal.addEventListener('abort', () => void term.release())
@@ -192,7 +192,7 @@ test('a release aborts the signal of a term, but not that of a lock', async () =
 })
 
 test('a release after the deadline reports the loss, even before the expiry timer fires', async () => {
-  const { time, locks, runtime } = world()
+  const { time, locks, runtime } = createWorld()
   const term = await locks.election('a').acquire()
   const { signal } = term
   runtime.pause()
@@ -202,11 +202,11 @@ test('a release after the deadline reports the loss, even before the expiry time
 })
 
 /** Leads in a loop whose body runs until `finish` is called, with a second candidate waiting. */
-async function leadUntilFinished({ time, locks, other }: World) {
+async function leadUntilFinished({ time, locks, peer }: World) {
   const stop = new AbortController()
   const terms: Lease[] = []
   let finish = (): void => {}
-  const loop = outcomeOf(
+  const loop = trackOutcome(
     (async () => {
       for await (const term of locks.elect('a', { signal: stop.signal })) {
         terms.push(term)
@@ -215,14 +215,14 @@ async function leadUntilFinished({ time, locks, other }: World) {
     })(),
   )
   await time.advance(1)
-  const next = outcomeOf(other.locks.election('a').acquire())
+  const next = trackOutcome(peer.locks.election('a').acquire())
   await time.advance(1)
   return { stop, terms, loop, next, signal: terms[0]!.signal, finish: () => finish() }
 }
 
 test('the signal of elect stops the leader, which holds the lease until its body has ended', async () => {
-  const warned = warnings()
-  const here = world()
+  const warned = collectWarnings()
+  const here = createWorld()
   const { stop, terms, loop, next, signal, finish } = await leadUntilFinished(here)
   stop.abort('SIGTERM')
   expect(signal.reason).toBeInstanceOf(TermEndedError)
@@ -237,8 +237,8 @@ test('the signal of elect stops the leader, which holds the lease until its body
 })
 
 test('a leader that ignores the request to stop keeps its lease, and causes one warning', async () => {
-  const warned = warnings()
-  const here = world()
+  const warned = collectWarnings()
+  const here = createWorld()
   const { stop, terms, next } = await leadUntilFinished(here)
   stop.abort()
   await here.time.advance(600_000)
@@ -249,30 +249,30 @@ test('a leader that ignores the request to stop keeps its lease, and causes one 
 })
 
 test('a leader that keeps running after a loss is reported', async () => {
-  const warned = warnings()
-  const here = world()
+  const warned = collectWarnings()
+  const here = createWorld()
   const { terms } = await leadUntilFinished(here)
-  await here.other.locks.forceRelease('a', terms[0]!.fencingToken, { kind: 'election' })
+  await here.peer.locks.forceRelease('a', terms[0]!.fencingToken, { kind: 'election' })
   await here.time.advance(60_000)
   expect(warned).toEqual([expect.stringMatching(/GRACE_PERIOD_EXCEEDED: .* is not a candidate/)])
 })
 
 test('close and a loss have abort reasons of their own', async () => {
-  const closing = world()
+  const closing = createWorld()
   const closed = await leadUntilFinished(closing)
   void closing.locks.close()
   expect(closed.signal.reason).toBeInstanceOf(ClosedError)
 
-  const losing = world()
+  const losing = createWorld()
   const lost = await leadUntilFinished(losing)
-  await losing.other.locks.forceRelease('a', lost.terms[0]!.fencingToken, { kind: 'election' })
+  await losing.peer.locks.forceRelease('a', lost.terms[0]!.fencingToken, { kind: 'election' })
   await losing.time.advance(1)
   expect(lost.signal.reason).toMatchObject({ code: 'LEASE_LOST', reason: 'force-released' })
 })
 
 test('a stop at any moment around the grant never yields a term that cannot be stopped', async () => {
   for (let microtasks = 0; microtasks < 60; microtasks += 1) {
-    const { time, locks, other } = world()
+    const { time, locks, peer } = createWorld()
     const stop = new AbortController()
     const terms = locks.elect('a', { signal: stop.signal })
     const first = terms.next()
@@ -282,7 +282,7 @@ test('a stop at any moment around the grant never yields a term that cannot be s
     expect((value as Lease | undefined)?.signal.aborted).not.toBe(false)
     await terms.next()
     await time.advance(1)
-    expect(await other.locks.election('a').leader()).toBeUndefined()
+    expect(await peer.locks.election('a').leader()).toBeUndefined()
   }
 })
 
@@ -299,11 +299,11 @@ function observeLabels(locks: World['locks'], afterEach = async (): Promise<void
 }
 
 test('an observer is notified of each change long before its next poll, and only reads', async () => {
-  const { time, locks, other, process, calls } = world()
+  const { time, locks, peer, createProcess, calls } = createWorld()
   const labels = observeLabels(locks)
   await time.advance(1)
-  const first = await other.locks.election('a').acquire({ label: 'one' })
-  const second = process().locks.election('a').acquire({ label: 'two' })
+  const first = await peer.locks.election('a').acquire({ label: 'one' })
+  const second = createProcess().locks.election('a').acquire({ label: 'two' })
   await time.advance(1)
   await first.release()
   await time.advance(1)
@@ -314,16 +314,18 @@ test('an observer is notified of each change long before its next poll, and only
 })
 
 test('a notification is not lost while a poll is in flight or the consumer is busy', async () => {
-  const slowReplies = world({ plan: (op) => (op === 'inspect' ? { replyMs: 50 } : undefined) })
-  const slowConsumer = world()
+  const slowReplies = createWorld({
+    plan: (op) => (op === 'inspect' ? { replyMs: 50 } : undefined),
+  })
+  const slowConsumer = createWorld()
   const pause = () => new Promise<void>((resolve) => slowConsumer.runtime.after(50, resolve))
-  for (const [{ time, locks, other }, afterEach] of [
+  for (const [{ time, locks, peer }, afterEach] of [
     [slowReplies],
     [slowConsumer, pause],
   ] as const) {
     const labels = observeLabels(locks, afterEach)
     await time.advance(10)
-    await other.locks.election('a').acquire({ label: 'one' })
+    await peer.locks.election('a').acquire({ label: 'one' })
     await time.advance(200)
     expect(labels).toEqual([undefined, 'one'])
   }
@@ -332,7 +334,7 @@ test('a notification is not lost while a poll is in flight or the consumer is bu
 test('only elections are announced, and an observer that has ended no longer watches', async () => {
   const announced: string[] = []
   let watchCount = 0
-  const { time, locks } = world({
+  const { time, locks } = createWorld({
     wrap: (backend) => ({
       ...backend,
       announce: (name) => void announced.push(name),

@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { JobOptions } from '../../src/index.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { warnings } from '../core/helpers.ts'
+import { collectWarnings } from '../core/helpers.ts'
 import { connect } from '../../harness/connect.ts'
 
 const MINUTE = 60_000
@@ -32,7 +32,7 @@ interface Conditions {
  * @returns The start of the period of each success.
  */
 async function simulate(calls: readonly Call[], conditions: Conditions = {}): Promise<string[]> {
-  warnings()
+  collectWarnings()
   const { getSkewMs = () => 0, getDurationMs = () => 1000, fails = () => false } = conditions
   const time = simulatedTime()
   const backend = memoryBackend({ clocks: time.runtime() })

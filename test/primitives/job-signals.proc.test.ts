@@ -8,11 +8,11 @@ import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Lease, LeaseHandle } from '../../src/core/lease/lease.ts'
 import { connect } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
-import { warnings } from '../core/helpers.ts'
+import { collectWarnings } from '../core/helpers.ts'
 import { BIN } from '../cli/helpers/holdfast.ts'
 import { faulty } from '../../harness/proxies/faulty-backend.ts'
-import { forTest } from '../helpers/for-test.ts'
-import { temporaryDirectory } from '../helpers/workers.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
+import { createTempDirectory } from '../helpers/workers.ts'
 
 const SCRIPT = 'trap "exit 0" TERM; echo started; read line'
 const PROGRAM = `
@@ -27,8 +27,8 @@ test.for([
   ['the library', ['--input-type=module', '-e', PROGRAM]],
   ['the CLI', [BIN, 'run', 'export', '--every', '1mo', '--', 'sh', '-c', SCRIPT]],
 ] as const)('%s: a subprocess that exits with 0 on SIGTERM is not a success', async ([, args]) => {
-  const url = `file:${temporaryDirectory()}`
-  const locks = forTest(connect(url))
+  const url = `file:${createTempDirectory()}`
+  const locks = closeAfterTest(connect(url))
   for (let round = 0; round < 5; round += 1) {
     const env = { ...process.env, HOLDFAST_URL: url }
     const child = spawn(process.execPath, args, { env, detached: true })
@@ -44,7 +44,7 @@ test.for([
   ['an idle', 0],
   ['a blocked', 200],
 ] as const)('a signal that reaches %s event loop late interrupts the run', async ([, blockMs]) => {
-  const url = `file:${temporaryDirectory()}`
+  const url = `file:${createTempDirectory()}`
   const program = `
     import { connect } from '${pathToFileURL('dist/index.js').href}'
     await connect('${url}', { handleSignals: true }).job('export', { every: '1mo' }, () => {
@@ -56,7 +56,7 @@ test.for([
   const child = spawn(process.execPath, ['--input-type=module', '-e', program])
   onTestFinished(() => void child.kill('SIGKILL'))
   expect(await once(child, 'exit')).toEqual([null, 'SIGTERM'])
-  expect((await forTest(connect(url)).inspectJob('export'))?.lastSuccess).toBeUndefined()
+  expect((await closeAfterTest(connect(url)).inspectJob('export'))?.lastSuccess).toBeUndefined()
 })
 
 test.for([
@@ -64,14 +64,14 @@ test.for([
   ['node:test', () => mock.timers.enable({ apis: ['setTimeout'] }), () => mock.timers.reset()],
   ['a spy', () => mock.method(globalThis, 'setTimeout', () => ({})), () => mock.restoreAll()],
 ] as const)('a run does not wait for the fake timers of %s', async ([, install, restore]) => {
-  const job = forTest(connect('memory:')).job('export', { every: '1mo' }, () => 'exported')
+  const job = closeAfterTest(connect('memory:')).job('export', { every: '1mo' }, () => 'exported')
   onTestFinished(() => void restore())
   install()
   expect(await job.run()).toMatchObject({ status: 'ran', value: 'exported' })
 })
 
 test('a release request after the function has returned does not discard the run', async () => {
-  const locks = forTest(connect('memory:'))
+  const locks = closeAfterTest(connect('memory:'))
   const job = locks.job('export', { every: '1mo' }, ({ lease }) => {
     // Holders poll for requests once a second, so a real request cannot be timed this precisely.
     setImmediate(() => (lease as LeaseHandle).dispatchEvent('release-requested', 'an operator'))
@@ -83,7 +83,7 @@ test('a release request after the function has returned does not discard the run
 test.for([0, 10_000])(
   'maxHold after the function has returned does not discard the run, with a grace of %i ms',
   async (grace) => {
-    const locks = forTest(connect('memory:', { grace }))
+    const locks = closeAfterTest(connect('memory:', { grace }))
     let pausedAt = 0
     const job = locks.job('export', { every: '1mo', maxHold: 2000 }, ({ lease }) => {
       setImmediate(() => {
@@ -98,7 +98,7 @@ test.for([0, 10_000])(
 )
 
 test('close() does not report a function that has returned as still running', async () => {
-  const emitted = warnings()
+  const emitted = collectWarnings()
   const locks = connect('memory:', { grace: 0 })
   await locks.job('export', { every: '1mo' }, () => setImmediate(() => void locks.close())).tick()
   await locks.close()
@@ -120,9 +120,9 @@ test('maxHold does not shorten the wait for a late shutdown', async () => {
 test('a removal during the run is noticed although maxHold elapses right after it', async () => {
   const backend = memoryBackend()
   // Without events, only a renewal reveals the removal.
-  const locks = forTest(connect(faulty(backend, 'deaf')))
+  const locks = closeAfterTest(connect(faulty(backend, 'deaf')))
   const job = locks.job('export', { every: '1mo', maxHold: 2000 }, async ({ lease }) => {
-    await forTest(connect(backend)).forceRelease('export', lease.fencingToken)
+    await closeAfterTest(connect(backend)).forceRelease('export', lease.fencingToken)
     setImmediate(() => outlast(lease))
   })
   await expect(job.run()).rejects.toMatchObject({ reason: 'force-released' })

@@ -4,7 +4,7 @@ import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { faulty } from '../../harness/proxies/faulty-backend.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { warnings } from '../core/helpers.ts'
+import { collectWarnings } from '../core/helpers.ts'
 
 /** Replicas with one backend, and the warnings of all of them. */
 function replicas(count: number): {
@@ -14,7 +14,7 @@ function replicas(count: number): {
 } {
   const time = simulatedTime()
   const store = memoryBackend({ clocks: time.runtime() })
-  const warned = warnings()
+  const warned = collectWarnings()
   return {
     time,
     all: Array.from({ length: count }, () => connect(store, { runtime: time.runtime() })),

@@ -5,7 +5,7 @@ import type { JobContext, JobEvent, JobOptions, JobResult, Locks } from '../../s
 import { BackendError } from '../../src/index.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { outcomeOf, warnings, world } from '../core/helpers.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
 import { connect } from '../../harness/connect.ts'
 
 // Simulated time starts at midnight UTC on 1 January 2026.
@@ -33,9 +33,9 @@ const getStatus = async (...args: Parameters<typeof call>): Promise<string> =>
   (await call(...args)).status
 
 test('of many concurrent calls one runs, and the job is done until the next period', async () => {
-  const { time, process, locks } = world()
+  const { time, createProcess, locks } = createWorld()
   await time.advance(40 * MINUTE)
-  const results = await Promise.all([0, 1, 2, 3].map((n) => call(process().locks, () => n)))
+  const results = await Promise.all([0, 1, 2, 3].map((n) => call(createProcess().locks, () => n)))
   const period = { start: new Date('2026-01-01T00:00Z'), end: new Date('2026-01-01T01:00Z') }
   expect(results.filter(({ status }) => status === 'ran')).toEqual([
     { status: 'ran', period, value: 0 },
@@ -47,48 +47,48 @@ test('of many concurrent calls one runs, and the job is done until the next peri
 })
 
 test('a skip says whether the job is running or done, by whom and since when', async () => {
-  const { time, locks, other, runtime } = world()
+  const { time, locks, peer, runtime } = createWorld()
   await time.advance(MINUTE)
   const run = call(locks, () => sleep(runtime, 2 * MINUTE), { label: 'blue' })
   await time.advance(MINUTE)
   const startedAt = new Date('2026-01-01T00:01Z')
   const owner = { host: runtime.identity.host, label: 'blue' }
   const currentRun = { owner, startedAt, isOverdue: false }
-  expect(await call(other.locks)).toMatchObject({ status: 'running', ...currentRun })
-  expect(await other.locks.inspectJob('report')).toMatchObject({
+  expect(await call(peer.locks)).toMatchObject({ status: 'running', ...currentRun })
+  expect(await peer.locks.inspectJob('report')).toMatchObject({
     lastSuccess: undefined,
     currentRun,
   })
   await time.runUntilSettled(run)
   const lastSuccess = { owner, startedAt, finishedAt: new Date('2026-01-01T00:03Z') }
-  expect(await call(other.locks)).toMatchObject({ status: 'done', ...lastSuccess })
-  expect(await other.locks.inspectJob('report')).toMatchObject({
+  expect(await call(peer.locks)).toMatchObject({ status: 'done', ...lastSuccess })
+  expect(await peer.locks.inspectJob('report')).toMatchObject({
     lastSuccess,
     currentRun: undefined,
   })
 })
 
 test('the last success outlives its process and its period, and only one record is kept', async () => {
-  const { time, locks, runtime, other, coordinator } = world()
-  await call(other.locks)
+  const { time, locks, runtime, peer, sharedBackend } = createWorld()
+  await call(peer.locks)
   await time.advance(HOUR)
   await call(locks)
   await time.flush()
   runtime.kill()
-  expect(await getStatus(other.locks)).toBe('done')
-  const [records] = coordinator.execute([{ op: 'inspect', name: 'job:report' }])
+  expect(await getStatus(peer.locks)).toBe('done')
+  const [records] = sharedBackend.execute([{ op: 'inspect', name: 'job:report' }])
   expect((await records)?.holders).toHaveLength(1)
   await time.advance(7 * DAY)
-  expect(await Array.fromAsync(other.locks.listJobs('rep'))).toMatchObject([
+  expect(await Array.fromAsync(peer.locks.listJobs('rep'))).toMatchObject([
     { name: 'report', lastSuccess: { startedAt: new Date('2026-01-01T01:00Z') } },
   ])
   await time.advance(3 * HOUR)
-  expect(await other.locks.inspectJob('report')).toBeUndefined()
+  expect(await peer.locks.inspectJob('report')).toBeUndefined()
 })
 
 test('a reset lets the job run again in the same period, and only under its own prefix', async () => {
-  const { locks, process } = world()
-  const tenant = process({ prefix: 'tenant:' }).locks
+  const { locks, createProcess } = createWorld()
+  const tenant = createProcess({ prefix: 'tenant:' }).locks
   expect(await locks.resetJob('report')).toBe(false)
   expect([await getStatus(locks), await getStatus(tenant)]).toEqual(['ran', 'ran'])
   expect(await Array.fromAsync(tenant.listJobs())).toMatchObject([{ name: 'report' }])
@@ -121,72 +121,76 @@ test.for<[how: string, message: string, run: (locks: Locks) => Promise<unknown>]
     (locks) => call(locks, ({ lease }) => lease.release()),
   ],
 ])('a run that %s rejects, and is not a success', async ([, message, run]) => {
-  const { time, locks, other } = world()
+  const { time, locks, peer } = createWorld()
   await expect(time.runUntilSettled(run(locks))).rejects.toThrow(message)
   await time.advance(10_000)
-  expect(await getStatus(other.locks)).toBe('ran')
+  expect(await getStatus(peer.locks)).toBe('ran')
 })
 
 test('a run is not a success if its lock was removed without a notification', async () => {
-  const { time, locks, other } = world({ plan: 'deaf' })
-  const run = call(locks, ({ lease }) => other.locks.forceRelease('report', lease.fencingToken))
+  const { time, locks, peer } = createWorld({ plan: 'deaf' })
+  const run = call(locks, ({ lease }) => peer.locks.forceRelease('report', lease.fencingToken))
   await expect(time.runUntilSettled(run)).rejects.toMatchObject({
     reason: 'force-released',
     hasResult: true,
     result: true,
   })
-  expect(await getStatus(other.locks)).toBe('ran')
+  expect(await getStatus(peer.locks)).toBe('ran')
 })
 
 test('a run that was killed keeps others out until its lease expires', async () => {
-  const { time, locks, runtime, other } = world()
+  const { time, locks, runtime, peer } = createWorld()
   void call(locks, never).catch(() => {})
   await time.flush()
   runtime.kill()
-  expect(await getStatus(other.locks)).toBe('running')
+  expect(await getStatus(peer.locks)).toBe('running')
   await time.advance(31_000)
-  expect(await getStatus(other.locks)).toBe('ran')
+  expect(await getStatus(peer.locks)).toBe('ran')
 })
 
 test('a caller that has waited reads the record again', async () => {
-  const { time, locks, runtime, other } = world()
+  const { time, locks, runtime, peer } = createWorld()
   void call(locks, () => sleep(runtime, 2000))
   await time.flush()
-  const waiting = getStatus(other.locks, undefined, { wait: '1m' })
+  const waiting = getStatus(peer.locks, undefined, { wait: '1m' })
   expect(await time.runUntilSettled(waiting)).toBe('done')
 })
 
 test('wait also covers an outage', async () => {
   let isAway = true
-  const { time, locks, runtime } = world({ plan: () => (isAway ? { lose: 'request' } : undefined) })
+  const { time, locks, runtime } = createWorld({
+    plan: () => (isAway ? { lose: 'request' } : undefined),
+  })
   runtime.after(2 * MINUTE, () => (isAway = false))
-  const impatient = outcomeOf(call(locks, undefined, { wait: '1m' }))
+  const impatient = trackOutcome(call(locks, undefined, { wait: '1m' }))
   expect(await time.runUntilSettled(getStatus(locks, undefined, { wait: '5m' }))).toBe('ran')
   expect(impatient.error).toMatchObject({ code: 'UNAVAILABLE', lockName: 'report' })
 })
 
 test('close() waits beyond its grace period until a success is recorded', async () => {
-  const emitted = warnings()
+  const emitted = collectWarnings()
   let isAway = false
-  const { time, locks, other } = world({ plan: () => (isAway ? { lose: 'request' } : undefined) })
-  const run = outcomeOf(call(locks, () => (isAway = true)))
+  const { time, locks, peer } = createWorld({
+    plan: () => (isAway ? { lose: 'request' } : undefined),
+  })
+  const run = trackOutcome(call(locks, () => (isAway = true)))
   await time.advance(100)
   const closing = locks.close()
   await time.advance(12_000)
   isAway = false
   await time.runUntilSettled(closing)
   expect(run.value).toMatchObject({ status: 'ran' })
-  expect(await getStatus(other.locks)).toBe('done')
+  expect(await getStatus(peer.locks)).toBe('done')
   expect(emitted).toEqual([])
 })
 
 test('a server that renews the lease but refuses the record does not block a shutdown', async () => {
-  const emitted = warnings()
+  const emitted = collectWarnings()
   const fail = new BackendError('STORE_FULL', 'out of memory')
-  const { time, locks } = world({
+  const { time, locks } = createWorld({
     plan: (op, { name }) => (op === 'acquire' && name === 'job:report' ? { fail } : undefined),
   })
-  const run = outcomeOf(call(locks))
+  const run = trackOutcome(call(locks))
   await time.advance(100)
   await time.runUntilSettled(locks.close())
   expect(run.value).toMatchObject({ status: 'ran' })
@@ -194,9 +198,9 @@ test('a server that renews the lease but refuses the record does not block a shu
 })
 
 test('a lost connection does not hide why the server has refused the record', async () => {
-  const emitted = warnings()
+  const emitted = collectWarnings()
   let fail = new BackendError('NOT_REPLICATED', 'only 0 of 1 replicas')
-  const { time, locks } = world({
+  const { time, locks } = createWorld({
     plan: (op, { name }) => (op === 'acquire' && name === 'job:report' ? { fail } : undefined),
   })
   const running = call(locks)
@@ -207,32 +211,32 @@ test('a lost connection does not hide why the server has refused the record', as
 })
 
 test('close() before the function has started is not reported as a lost lease', async () => {
-  const { time, locks, other } = world({ plan: () => ({ replyMs: 100 }) })
-  const run = outcomeOf(call(locks))
+  const { time, locks, peer } = createWorld({ plan: () => ({ replyMs: 100 }) })
+  const run = trackOutcome(call(locks))
   await time.advance(250)
-  expect(await other.locks.inspect('report')).toBeDefined()
+  expect(await peer.locks.inspect('report')).toBeDefined()
   await time.runUntilSettled(locks.close())
   expect(run.error).toMatchObject({ code: 'CLOSED' })
 })
 
 test('a release request stops a run that hangs', async () => {
-  const emitted = warnings()
-  const { time, locks, other } = world()
-  const tick = outcomeOf(locks.job('report', { every: '1h' }, untilAborted).tick())
+  const emitted = collectWarnings()
+  const { time, locks, peer } = createWorld()
+  const tick = trackOutcome(locks.job('report', { every: '1h' }, untilAborted).tick())
   await time.flush()
-  expect(await time.runUntilSettled(other.locks.requestRelease('report'))).toBe(true)
+  expect(await time.runUntilSettled(peer.locks.requestRelease('report'))).toBe(true)
   expect(tick).toEqual({ settled: true, value: undefined })
   expect(emitted).toEqual([expect.stringMatching(/INTERRUPTED: .* its release was requested/)])
-  expect(await getStatus(other.locks)).toBe('ran')
+  expect(await getStatus(peer.locks)).toBe('ran')
 })
 
 test('after an outage at the end of a run, the job runs again only if there was a warning', async () => {
-  const emitted = warnings()
+  const emitted = collectWarnings()
   const outcomes = new Set<string>()
   for (let awaySeconds = 1; awaySeconds < 40; awaySeconds += 2) {
     emitted.length = 0
     let isAway = false
-    const { time, locks, other, runtime } = world({
+    const { time, locks, peer, runtime } = createWorld({
       plan: () => (isAway ? { lose: 'request' } : undefined),
     })
     // The last renewal is almost nine seconds old when the outage begins.
@@ -242,32 +246,32 @@ test('after an outage at the end of a run, the job runs again only if there was 
     expect(await time.runUntilSettled(run)).toBe('ran')
     await time.advance(40_000)
     const wasWarned = emitted.some((text) => text.includes('JOB_COMPLETION_UNCONFIRMED'))
-    outcomes.add(`${await getStatus(other.locks)}, ${wasWarned ? 'warned' : 'silent'}`)
+    outcomes.add(`${await getStatus(peer.locks)}, ${wasWarned ? 'warned' : 'silent'}`)
   }
   expect([...outcomes]).toEqual(['done, silent', 'ran, warned'])
 })
 
 test('a record that arrives after that of the next holder does not become a second one', async () => {
-  warnings()
+  collectWarnings()
   let isCutOff = false
-  const { time, locks, other, coordinator } = world({
+  const { time, locks, peer, sharedBackend } = createWorld({
     plan: () => (isCutOff ? { requestMs: 5 * MINUTE } : undefined),
   })
   await time.runUntilSettled(call(locks, () => (isCutOff = true)))
   await time.advance(MINUTE)
-  expect(await getStatus(other.locks)).toBe('ran')
+  expect(await getStatus(peer.locks)).toBe('ran')
   await time.advance(10 * MINUTE)
-  const [records] = coordinator.execute([{ op: 'inspect', name: 'job:report' }])
+  const [records] = sharedBackend.execute([{ op: 'inspect', name: 'job:report' }])
   expect((await records)?.holders).toHaveLength(1)
-  const { lastSuccess } = (await other.locks.inspectJob('report'))!
-  expect(lastSuccess?.owner.host).toBe(other.runtime.identity.host)
+  const { lastSuccess } = (await peer.locks.inspectJob('report'))!
+  expect(lastSuccess?.owner.host).toBe(peer.runtime.identity.host)
 })
 
 test('an overdue run is reported once per period, by its own process and by callers', async () => {
-  const emitted = warnings()
-  const { time, locks, other } = world()
+  const emitted = collectWarnings()
+  const { time, locks, peer } = createWorld()
   void call(locks, never).catch(() => {})
-  const job = other.locks.job('report', { every: '1h' }, () => {})
+  const job = peer.locks.job('report', { every: '1h' }, () => {})
   await time.advance(50 * MINUTE)
   expect(await job.run()).toMatchObject({ status: 'running', isOverdue: false })
   expect(emitted).toEqual([])
@@ -280,13 +284,13 @@ test('an overdue run is reported once per period, by its own process and by call
     await time.advance(15 * MINUTE)
   }
   expect(emitted).toEqual(Array(3).fill(expect.stringMatching(/JOB_OVERDUE: .*host-\d+ pid/)))
-  expect((await other.locks.inspectJob('report'))?.currentRun?.isOverdue).toBe(true)
+  expect((await peer.locks.inspectJob('report'))?.currentRun?.isOverdue).toBe(true)
 })
 
 test('a success in a future period is an error until the job is reset', async () => {
-  const { locks, other } = world()
-  other.runtime.shiftWallClock(3 * DAY)
-  await call(other.locks)
+  const { locks, peer } = createWorld()
+  peer.runtime.shiftWallClock(3 * DAY)
+  await call(peer.locks)
   await expect(call(locks)).rejects.toMatchObject({
     code: 'CLOCK_SKEW',
     message: expect.stringContaining('3d 0h in the future'),
@@ -296,14 +300,14 @@ test('a success in a future period is an error until the job is reset', async ()
 })
 
 test('a clock that is ahead within the period, or by less than five minutes, is tolerated', async () => {
-  const { time, locks, other } = world()
-  other.runtime.shiftWallClock(4 * MINUTE)
+  const { time, locks, peer } = createWorld()
+  peer.runtime.shiftWallClock(4 * MINUTE)
   await time.advance(57 * MINUTE)
-  await call(other.locks)
+  await call(peer.locks)
   expect(await getStatus(locks)).toBe('done')
   await locks.resetJob('report')
-  other.runtime.shiftWallClock(HOUR)
-  await call(other.locks, undefined, { every: '1d' })
+  peer.runtime.shiftWallClock(HOUR)
+  await call(peer.locks, undefined, { every: '1d' })
   expect(await getStatus(locks, undefined, { every: '1d' })).toBe('done')
 })
 
@@ -324,15 +328,15 @@ test('a laptop that slept during a run does the job again the next day', async (
 })
 
 test('a job under its own lock fails, so the enclosing run is not a success', async () => {
-  const { locks } = world()
+  const { locks } = createWorld()
   await expect(call(locks, () => call(locks))).rejects.toThrow(/Acquire the lock only once/)
   expect(await locks.run('other', () => getStatus(locks))).toBe('ran')
   expect(await locks.run('other', () => getStatus(locks))).toBe('done')
 })
 
 test('a job is the lock of its name, and ignores the default wait', async () => {
-  const { locks, other, isFree } = world({ wait: '1h' })
-  const lease = await other.locks.acquire('report')
+  const { locks, peer, isFree } = createWorld({ wait: '1h' })
+  const lease = await peer.locks.acquire('report')
   expect(await getStatus(locks)).toBe('running')
   expect(await locks.inspectJob('report')).toBeUndefined()
   await lease.release()
@@ -345,8 +349,8 @@ test('events carry the last success, also in a process that has never succeeded'
   const listener = (event: unknown): void => void events.push(event as JobEvent)
   subscribe('holdfast:job', listener)
   onTestFinished(() => void unsubscribe('holdfast:job', listener))
-  const { time, locks, other } = world()
-  await call(other.locks)
+  const { time, locks, peer } = createWorld()
+  await call(peer.locks)
   await call(locks)
   await time.advance(HOUR)
   await expect(call(locks, () => Promise.reject(new Error('no paper')))).rejects.toThrow('no paper')
@@ -373,7 +377,7 @@ test.for<[options: object, message: string]>([
   [{ every: '1d', timeZone: null }, 'timeZone is null'],
   [{ every: '1h', timeZone: 'Europe/Berlin' }, "timeZone is only for '1d', '1w' and '1mo'"],
 ])('%j is rejected when the job is defined', ([options, message]) => {
-  expect(() => world().locks.job('report', options as never, () => {})).toThrow(
+  expect(() => createWorld().locks.job('report', options as never, () => {})).toThrow(
     expect.objectContaining({
       code: 'INVALID_ARGUMENT',
       message: expect.stringContaining(message),

@@ -2,7 +2,7 @@ import { expect, test } from 'vitest'
 import { BackendError } from '../../src/errors.ts'
 import type { Plan } from '../../harness/proxies/faulty-backend.ts'
 import type { World } from '../core/helpers.ts'
-import { collect, outcomeOf, warnings, world } from '../core/helpers.ts'
+import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
 
 const ROUND_TRIP_MS = 30
 const LATENCY = { requestMs: ROUND_TRIP_MS / 2, replyMs: ROUND_TRIP_MS / 2 }
@@ -17,8 +17,8 @@ async function countRoundTrips({ time }: World, work: Promise<unknown>): Promise
   return Math.round((endedAt - startedAt) / ROUND_TRIP_MS)
 }
 
-const getHeldNames = async ({ other }: World, names: readonly string[]): Promise<string[]> => {
-  const queues = await Promise.all(names.map((name) => other.locks.inspect(name)))
+const getHeldNames = async ({ peer }: World, names: readonly string[]): Promise<string[]> => {
+  const queues = await Promise.all(names.map((name) => peer.locks.inspect(name)))
   return names.filter((_, index) => queues[index] !== undefined)
 }
 
@@ -31,21 +31,21 @@ test.each([
   { count: 100, blocking: 6, trying: 6 },
 ])('$count free names take $blocking round trips, and $trying in a try', async (expected) => {
   const names = createNames(expected.count)
-  const [one, other] = [world({ plan: distant }), world({ plan: distant })]
+  const [one, other] = [createWorld({ plan: distant }), createWorld({ plan: distant })]
   expect(await countRoundTrips(one, one.locks.acquire(names))).toBe(expected.blocking)
   expect(await countRoundTrips(other, other.locks.tryAcquire(names))).toBe(expected.trying)
   for (const place of [one, other]) expect(await getHeldNames(place, names)).toEqual(names)
 })
 
 test('a waiter holds only the names before the busy one, keeps its place, and resumes in a batch', async () => {
-  const place = world({ plan: distant })
-  const { time, locks, other, process } = place
+  const place = createWorld({ plan: distant })
+  const { time, locks, peer, createProcess } = place
   const names = createNames(30)
-  const busy = await other.locks.acquire(names[20]!)
+  const busy = await peer.locks.acquire(names[20]!)
   const waiting = locks.acquire(names)
   await time.advance(500)
   expect(await getHeldNames(place, names)).toEqual(names.slice(0, 21))
-  const later = outcomeOf(process().locks.acquire(names[20]!))
+  const later = trackOutcome(createProcess().locks.acquire(names[20]!))
   await time.flush()
   await busy.release()
   // The claim, the inspection and the batch.
@@ -54,7 +54,7 @@ test('a waiter holds only the names before the busy one, keeps its place, and re
 })
 
 test('a name whose acquire hangs does not keep the free names behind it locked', async () => {
-  const place = world({
+  const place = createWorld({
     plan: (op, { name }) =>
       op === 'acquire' && name === 'lock:b' ? { requestMs: 3000 } : undefined,
   })
@@ -65,9 +65,9 @@ test('a name whose acquire hangs does not keep the free names behind it locked',
 })
 
 test('the number of inspections is linear if every name is busy', async () => {
-  const { time, locks, other, calls } = world({ plan: distant })
+  const { time, locks, peer, calls } = createWorld({ plan: distant })
   const names = createNames(100)
-  const holders = await Promise.all(names.map((name) => other.locks.acquire(name)))
+  const holders = await Promise.all(names.map((name) => peer.locks.acquire(name)))
   const waiting = locks.acquire(names)
   for (const holder of holders) {
     await time.advance(200)
@@ -84,9 +84,9 @@ test.each([
 ])(
   'failing attempts do not disturb 200 tries on a free name: %s name busy (%s), wait %i',
   async (_, busy, wait) => {
-    const { time, locks, other, process } = world({ plan: distant })
-    await other.locks.acquire(busy)
-    const bystander = process({ plan: () => ({ requestMs: 7, replyMs: 7 }) }).locks
+    const { time, locks, peer, createProcess } = createWorld({ plan: distant })
+    await peer.locks.acquire(busy)
+    const bystander = createProcess({ plan: () => ({ requestMs: 7, replyMs: 7 }) }).locks
     const state = { isDone: false, failedAttempts: 0, failedTries: 0 }
     const attempts = (async () => {
       while (!state.isDone)
@@ -117,8 +117,8 @@ test.each([
     (first: string): Plan =>
     (op, { name }) =>
       op === 'acquire' && name.endsWith(first) ? { requestMs: 10, replyMs: 20 } : LATENCY
-  const { time, locks, process } = world({ plan: firstAt('c') })
-  const rival = process({
+  const { time, locks, createProcess } = createWorld({ plan: firstAt('c') })
+  const rival = createProcess({
     plan: (...call) => (call[0] === 'release' ? { requestMs: 25 } : firstAt('d')(...call)),
   })
   const leases = await time.runUntilSettled(
@@ -129,20 +129,20 @@ test.each([
 
 /** Starts a call on `a` to `d`, and takes `c` between its inspection and its batch. */
 async function loseRace(wait: number) {
-  const place = world({ plan: distant })
-  const outcome = outcomeOf(place.locks.acquire(['a', 'b', 'c', 'd'], { wait }))
+  const place = createWorld({ plan: distant })
+  const outcome = trackOutcome(place.locks.acquire(['a', 'b', 'c', 'd'], { wait }))
   await place.time.advance(2 * ROUND_TRIP_MS)
-  const rival = await place.other.locks.acquire('c')
+  const rival = await place.peer.locks.acquire('c')
   await place.time.advance(10 * ROUND_TRIP_MS)
   return { place, outcome, rival }
 }
 
 test('a lost race rolls back the later names, without events', async () => {
-  const acquired = collect('holdfast:acquire')
+  const acquired = collectEvents('holdfast:acquire')
   const others = [
-    collect('holdfast:release'),
-    collect('holdfast:acquire-failed'),
-    collect('holdfast:lost'),
+    collectEvents('holdfast:release'),
+    collectEvents('holdfast:acquire-failed'),
+    collectEvents('holdfast:lost'),
   ]
   const { place, outcome, rival } = await loseRace(Infinity)
   expect(place.calls).toContain('release')
@@ -155,7 +155,7 @@ test('a lost race rolls back the later names, without events', async () => {
 })
 
 test('a try that loses a race fails once, and leaves nothing', async () => {
-  const failed = collect('holdfast:acquire-failed')
+  const failed = collectEvents('holdfast:acquire-failed')
   const { place, outcome } = await loseRace(0)
   expect(outcome.error).toMatchObject({ code: 'LOCK_HELD', lockName: 'c' })
   expect(failed).toMatchObject([{ lockName: 'c', code: 'LOCK_HELD' }])
@@ -168,11 +168,11 @@ test.each([
 ])('abort, close and wait end a call during its %s, and leave nothing', async (_, atMs) => {
   const names = createNames(5)
   for (const code of ['ABORTED', 'CLOSED', 'WAIT_TIMEOUT']) {
-    const failed = collect('holdfast:acquire-failed')
-    const place = world({ plan: distant })
+    const failed = collectEvents('holdfast:acquire-failed')
+    const place = createWorld({ plan: distant })
     const controller = new AbortController()
     const wait = code === 'WAIT_TIMEOUT' ? atMs : Infinity
-    const outcome = outcomeOf(place.locks.acquire(names, { wait, signal: controller.signal }))
+    const outcome = trackOutcome(place.locks.acquire(names, { wait, signal: controller.signal }))
     await place.time.advance(atMs)
     if (code === 'ABORTED') controller.abort({ code })
     if (code === 'CLOSED') void place.locks.close()
@@ -185,8 +185,8 @@ test.each([
 })
 
 test('a wait that ends while a later name is in flight is a timeout, not an outage', async () => {
-  const { time, locks } = world({ plan: distant })
-  const outcome = outcomeOf(locks.acquire(['a', 'b'], { wait: 1.5 * ROUND_TRIP_MS }))
+  const { time, locks } = createWorld({ plan: distant })
+  const outcome = trackOutcome(locks.acquire(['a', 'b'], { wait: 1.5 * ROUND_TRIP_MS }))
   await time.advance(2 * ROUND_TRIP_MS)
   expect(outcome.error).toMatchObject({ code: 'WAIT_TIMEOUT', lockName: 'b' })
 })
@@ -196,14 +196,14 @@ test.each(['inspect', 'acquire'])(
   async (hangsAt) => {
     for (const options of [{}, { wait: 0 }, { wait: '1m' }] as const) {
       let state: 'before' | 'hung' | 'after' = 'before'
-      const { time, locks } = world({
+      const { time, locks } = createWorld({
         plan: (op, { name }) => {
           if (state === 'before' && op === hangsAt && name.endsWith('b')) state = 'hung'
           return state === 'hung' ? { lose: 'request', silent: true } : undefined
         },
       })
-      warnings()
-      const outcome = outcomeOf(locks.acquire(['a', 'b', 'c', 'd'], options))
+      collectWarnings()
+      const outcome = trackOutcome(locks.acquire(['a', 'b', 'c', 'd'], options))
       await time.advance(5500)
       const retries = 'wait' in options && options.wait !== 0
       expect((outcome.error as BackendError | undefined)?.code).toBe(
@@ -218,36 +218,36 @@ test.each(['inspect', 'acquire'])(
 
 test('names are acquired one at a time if they cannot be inspected', async () => {
   const fail = new BackendError('UNAVAILABLE', 'no reads')
-  const { locks } = world({ plan: (op) => (op === 'inspect' ? { fail } : undefined) })
+  const { locks } = createWorld({ plan: (op) => (op === 'inspect' ? { fail } : undefined) })
   expect((await locks.acquire(['a', 'b', 'c', 'd'])).names).toEqual(['a', 'b', 'c', 'd'])
   expect((await locks.tryAcquire(['e', 'f', 'g', 'h']))?.names).toEqual(['e', 'f', 'g', 'h'])
 })
 
 test('a deadlock is detected through the middle names of batches', async () => {
-  const warned = warnings()
-  const { time, locks, other } = world()
+  const warned = collectWarnings()
+  const { time, locks, peer } = createWorld()
   const [first, second] = [
     ['a', 'b', 'c', 'd'],
     ['e', 'f', 'g', 'h'],
   ]
   const nest = (own: typeof locks, names: string[], inner: string): void =>
-    void outcomeOf(own.run(names, async () => own.acquire(await Promise.resolve(inner))))
+    void trackOutcome(own.run(names, async () => own.acquire(await Promise.resolve(inner))))
   nest(locks, first, 'f')
-  nest(other.locks, second, 'b')
+  nest(peer.locks, second, 'b')
   await time.advance(6000)
   expect(warned.filter((each) => each.startsWith('HOLDFAST_DEADLOCK'))).toHaveLength(2)
 })
 
 // A round trip of about half the TTL is fast enough for a grant, but too slow for its renewal.
 test.each([2, 5])('a call for %i names ends in time at any latency', async (count) => {
-  warnings()
+  collectWarnings()
   const names = createNames(count)
   for (const wait of [0, 20_000])
     for (let roundTripMs = 200; roundTripMs <= 2600; roundTripMs += 300) {
-      const place = world({
+      const place = createWorld({
         plan: () => ({ requestMs: roundTripMs / 2, replyMs: roundTripMs / 2 }),
       })
-      const outcome = outcomeOf(place.locks.run(names, { ttl: '2s', wait }, () => {}))
+      const outcome = trackOutcome(place.locks.run(names, { ttl: '2s', wait }, () => {}))
       await place.time.advance(25_000)
       const scenario = `wait ${wait}, round trip ${roundTripMs}`
       expect(outcome.settled, scenario).toBe(true)
@@ -256,11 +256,11 @@ test.each([2, 5])('a call for %i names ends in time at any latency', async (coun
 })
 
 test('a try fails if its first lease expires, and a waiter starts over', async () => {
-  warnings()
+  collectWarnings()
   let latency = { requestMs: 550, replyMs: 550 }
-  const { time, locks } = world({ plan: () => latency })
-  const tried = outcomeOf(locks.tryAcquire(['a', 'b'], { ttl: '2s' }))
-  const waiting = outcomeOf(locks.acquire(['c', 'd'], { ttl: '2s' }))
+  const { time, locks } = createWorld({ plan: () => latency })
+  const tried = trackOutcome(locks.tryAcquire(['a', 'b'], { ttl: '2s' }))
+  const waiting = trackOutcome(locks.acquire(['c', 'd'], { ttl: '2s' }))
   await time.advance(10_000)
   expect(tried.error).toMatchObject({
     code: 'UNAVAILABLE',

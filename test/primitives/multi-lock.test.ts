@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest'
-import { outcomeOf, world } from '../core/helpers.ts'
+import { trackOutcome, createWorld } from '../core/helpers.ts'
 
 test('several names are held together, in the order of their names', async () => {
-  const { locks, isFree } = world()
+  const { locks, isFree } = createWorld()
   const set = await locks.acquire(['b', 'a', 'c'])
   expect(set.names).toEqual(['a', 'b', 'c'])
   const fencingTokens = set.names.map((name) => set.fencingTokens.get(name)!)
@@ -16,7 +16,7 @@ test('several names are held together, in the order of their names', async () =>
 })
 
 test('those who take the same names in another order do not wait for each other', async () => {
-  const { time, process } = world()
+  const { time, createProcess } = createWorld()
   let done = 0
   const runs = [
     ['a', 'b', 'c'],
@@ -24,17 +24,17 @@ test('those who take the same names in another order do not wait for each other'
     ['b', 'c'],
     ['c', 'a'],
   ].flatMap((names) =>
-    Array.from({ length: 5 }, () => process().locks.run(names, () => void (done += 1))),
+    Array.from({ length: 5 }, () => createProcess().locks.run(names, () => void (done += 1))),
   )
   await time.runUntilSettled(Promise.all(runs), 10_000)
   expect(done).toBe(20)
 })
 
 test('one deadline holds for all of them, and what was held is given back', async () => {
-  const { time, locks, other, process, isFree } = world()
-  const first = await other.locks.acquire('a')
-  await process().locks.acquire('b')
-  const waiting = outcomeOf(locks.acquire(['a', 'b'], { wait: '10s' }))
+  const { time, locks, peer, createProcess, isFree } = createWorld()
+  const first = await peer.locks.acquire('a')
+  await createProcess().locks.acquire('b')
+  const waiting = trackOutcome(locks.acquire(['a', 'b'], { wait: '10s' }))
   await time.advance(6000)
   await first.release()
   await time.advance(3900)
@@ -45,8 +45,8 @@ test('one deadline holds for all of them, and what was held is given back', asyn
 })
 
 test('a set says that somebody was in the way, also if nobody is when it is granted', async () => {
-  const { locks, other } = world()
-  const first = await other.locks.acquire('b')
+  const { locks, peer } = createWorld()
+  const first = await peer.locks.acquire('b')
   const soon = locks.acquire(['a', 'b'])
   await Promise.resolve()
   await first.release()
@@ -56,13 +56,13 @@ test('a set says that somebody was in the way, also if nobody is when it is gran
 
 test('the end of a wait is told at once, though the server is silent and cannot take the others back', async () => {
   let isSilent = false
-  const { time, locks, other } = world({
+  const { time, locks, peer } = createWorld({
     plan: () => (isSilent ? { lose: 'request', silent: true } : undefined),
   })
-  await other.locks.acquire('b')
+  await peer.locks.acquire('b')
   const controller = new AbortController()
   const waiting = [{ signal: controller.signal }, { wait: 1000 }].map((options, index) =>
-    outcomeOf(locks.acquire([`a${index}`, 'b'], options)),
+    trackOutcome(locks.acquire([`a${index}`, 'b'], options)),
   )
   await time.advance(500)
   isSilent = true
@@ -75,14 +75,14 @@ test('the end of a wait is told at once, though the server is silent and cannot 
 
 test('when one is lost while another is waited for, all are taken anew', async () => {
   let isLost = true
-  const { time, locks, other, process } = world({
+  const { time, locks, peer, createProcess } = createWorld({
     plan: (op, { name }) =>
       op === 'renew' && name.endsWith('a') && isLost ? { lose: 'request' } : undefined,
   })
-  const last = await other.locks.acquire('b')
-  const waiting = outcomeOf(locks.acquire(['a', 'b']))
+  const last = await peer.locks.acquire('b')
+  const waiting = trackOutcome(locks.acquire(['a', 'b']))
   await time.flush()
-  const next = process().locks.acquire('a')
+  const next = createProcess().locks.acquire('a')
   const between = await time.runUntilSettled(next)
   isLost = false
   await time.advance(20_000)
@@ -100,9 +100,9 @@ test('when one is lost while another is waited for, all are taken anew', async (
 })
 
 test('when one of them is lost, the set is', async () => {
-  const { time, locks, other } = world()
+  const { time, locks, peer } = createWorld()
   const set = await locks.acquire(['a', 'b'])
-  await other.locks.forceRelease('b', set.fencingTokens.get('b')!)
+  await peer.locks.forceRelease('b', set.fencingTokens.get('b')!)
   await time.advance(11_000)
   expect(set.signal.aborted).toBe(true)
   expect(set.signal.reason).toMatchObject({ code: 'LEASE_LOST', lockName: 'b' })
@@ -112,7 +112,7 @@ test('when one of them is lost, the set is', async () => {
 })
 
 test('one name in an array is a set of one', async () => {
-  const { locks } = world()
+  const { locks } = createWorld()
   const set = await locks.acquire(['a'])
   expect([set.names, set.waited, set.waitedMs]).toEqual([['a'], false, 0])
   await set[Symbol.asyncDispose]()
@@ -122,10 +122,10 @@ test('one name in an array is a set of one', async () => {
 test.each(['request', 'reply'] as const)(
   'if the %s for the last name is lost, nothing is left of them',
   async (lose) => {
-    const { time, locks, isFree } = world({
+    const { time, locks, isFree } = createWorld({
       plan: (op, { name }) => (op === 'acquire' && name.endsWith('b') ? { lose } : undefined),
     })
-    const failed = outcomeOf(locks.tryAcquire(['a', 'b']))
+    const failed = trackOutcome(locks.tryAcquire(['a', 'b']))
     await time.advance(20_000)
     expect(failed.error).toMatchObject({ code: 'UNAVAILABLE' })
     for (const name of ['a', 'b']) expect(await isFree(name)).toBe(true)
@@ -135,7 +135,7 @@ test.each(['request', 'reply'] as const)(
 /** The server goes away when it has granted `b`, so late that `a` needs a renewal. */
 function awayAfterTheGrant(silent: boolean) {
   let isAway = false
-  const place = world({
+  const place = createWorld({
     plan: (op, { name }) => {
       if (isAway) return { lose: 'request', silent }
       isAway = op === 'acquire' && name.endsWith('b')
@@ -164,8 +164,8 @@ test.each([undefined, '1m', 0] as const)(
 test('wait and signal also count after the last grant, while the server is silent', async () => {
   const controller = new AbortController()
   const [short, aborted] = [awayAfterTheGrant(true), awayAfterTheGrant(true)]
-  const granted = outcomeOf(short.locks.acquire(['a', 'b'], { wait: '3s' }))
-  const ended = outcomeOf(aborted.locks.acquire(['a', 'b'], { signal: controller.signal }))
+  const granted = trackOutcome(short.locks.acquire(['a', 'b'], { wait: '3s' }))
+  const ended = trackOutcome(aborted.locks.acquire(['a', 'b'], { signal: controller.signal }))
   await short.time.advance(3100)
   await aborted.time.advance(3100)
   expect([granted.value?.names, ended.settled]).toEqual([['a', 'b'], false])

@@ -3,11 +3,11 @@ import { EventEmitter } from 'node:events'
 import { expect, test, vi } from 'vitest'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
-import { warnings, world } from '../core/helpers.ts'
+import { collectWarnings, createWorld } from '../core/helpers.ts'
 
 test('code that waits for itself gets a warning that shows the call', async () => {
   const warned = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
-  const { time, locks } = world()
+  const { time, locks } = createWorld()
   const nested = locks.run('a', () =>
     locks.run('b', async () => locks.acquire('a', { wait: '1m' })),
   )
@@ -27,7 +27,7 @@ test('code that waits for itself gets a warning that shows the call', async () =
 })
 
 test('code that holds a name learns at once that it is not free, if it does not wait', async () => {
-  const { locks } = world()
+  const { locks } = createWorld()
   await locks.run('a', async () => {
     expect(await locks.tryAcquire('a')).toBeUndefined()
     await expect(locks.acquire('a', { wait: 0 })).rejects.toMatchObject({ code: 'LOCK_HELD' })
@@ -36,7 +36,7 @@ test('code that holds a name learns at once that it is not free, if it does not 
 })
 
 test('once the lease is released, the same code may ask anew', async () => {
-  const { locks } = world()
+  const { locks } = createWorld()
   await locks.run('a', async (lease) => {
     await lease.release()
     expect(locks.current()).toBeUndefined()
@@ -45,8 +45,8 @@ test('once the lease is released, the same code may ask anew', async () => {
 })
 
 test('a listener that nobody awaits gets what the function around it holds, when that has ended', async () => {
-  const { time, locks, runtime } = world()
-  const warned = warnings()
+  const { time, locks, runtime } = createWorld()
+  const warned = collectWarnings()
   const bus = new EventEmitter()
   const done: string[] = []
   bus.on('saved', () => void locks.run('a', () => done.push('listener')))
@@ -62,32 +62,32 @@ test('a listener that nobody awaits gets what the function around it holds, when
 })
 
 test('a name that is taken again through another connection brings a warning, if both lead to one queue', async () => {
-  const warned = warnings()
-  const { time, locks, other, runtime } = world()
+  const warned = collectWarnings()
+  const { time, locks, peer, runtime } = createWorld()
   const stranger = connect(memoryBackend({ clocks: runtime }), { runtime })
   await stranger.acquire('a')
   await time.advance(1000)
   const asked = locks.run('a', async () => {
     await stranger.acquire('a', { wait: '1m' }).catch(() => {})
     expect(warned).toEqual([expect.stringContaining('HOLDFAST_SLOW_ACQUIRE')])
-    await other.locks.run('a', { wait: '1m' }, () => {})
+    await peer.locks.run('a', { wait: '1m' }, () => {})
   })
   await expect(time.runUntilSettled(asked)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
   expect(warned.slice(1)).toEqual([expect.stringContaining('HOLDFAST_SELF_DEADLOCK')])
 })
 
 test('the same through another copy of the package', async () => {
-  const warned = warnings()
-  const { time, locks, coordinator, runtime } = world()
+  const warned = collectWarnings()
+  const { time, locks, sharedBackend, runtime } = createWorld()
   vi.resetModules()
-  const copy = (await import('../../src/index.ts')).connect(coordinator, { runtime })
+  const copy = (await import('../../src/index.ts')).connect(sharedBackend, { runtime })
   const asked = locks.run('a', () => copy.run('a', { wait: '1m' }, () => {}))
   await expect(time.runUntilSettled(asked)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
   expect(warned).toEqual([expect.stringContaining('HOLDFAST_SELF_DEADLOCK')])
 })
 
 test('runs that set off the next one are forgotten when they are over', async () => {
-  const { time, locks, runtime } = world()
+  const { time, locks, runtime } = createWorld()
   const readings: number[] = []
   let reads = 0
   const { monotonicMs } = runtime
@@ -110,8 +110,8 @@ test('runs that set off the next one are forgotten when they are over', async ()
 })
 
 test('a hundred calls that wait for the code around them bring one warning', async () => {
-  const warned = warnings()
-  const { time, locks } = world()
+  const warned = collectWarnings()
+  const { time, locks } = createWorld()
   const nested = locks.run('a', () =>
     Promise.allSettled(Array.from({ length: 100 }, () => locks.acquire('a', { wait: '1m' }))),
   )
@@ -120,7 +120,7 @@ test('a hundred calls that wait for the code around them bring one warning', asy
 })
 
 test('a reader that wants to write waits for itself', async () => {
-  const { time, locks } = world()
+  const { time, locks } = createWorld()
   const lock = locks.readWriteLock('a')
   await lock.readLock().run(async () => {
     const writing = lock.writeLock().acquire({ wait: '1s' })
@@ -129,7 +129,7 @@ test('a reader that wants to write waits for itself', async () => {
 })
 
 test('a listener does not run under the lock of the code that causes the event', async () => {
-  const { time, locks } = world()
+  const { time, locks } = createWorld()
   const stranger = await locks.acquire('other', { maxHold: '5s' })
   const seen: unknown[] = []
   stranger.on('lost', () => seen.push(locks.current()))
@@ -142,11 +142,11 @@ test('a listener does not run under the lock of the code that causes the event',
 })
 
 test('current is the innermost lease around the running code', async () => {
-  const { locks, other } = world()
+  const { locks, peer } = createWorld()
   expect(locks.current()).toBeUndefined()
   await locks.run('a', async (outer) => {
     expect(locks.current()).toBe(outer)
-    expect(other.locks.current()).toBeUndefined()
+    expect(peer.locks.current()).toBeUndefined()
     await locks.run('b', async (inner) => expect(locks.current()).toBe(inner))
     expect(locks.current()).toBe(outer)
   })

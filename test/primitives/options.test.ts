@@ -6,7 +6,7 @@
  */
 import { expect, test } from 'vitest'
 import type { AcquireOptions, BaseLease, Lockable, Locks } from '../../src/index.ts'
-import { world } from '../core/helpers.ts'
+import { createWorld } from '../core/helpers.ts'
 
 /** A lock on several names is granted when the last name is. */
 const SET = ['a', 'b']
@@ -154,7 +154,7 @@ function answered({ asked, isHeld = false }: Play): Told {
 
 /** Runs the code, and records the real outcome. */
 async function played({ kind, asked, isHeld = false, ending = 'releases' }: Play) {
-  const { time, locks, runtime, other, process } = world()
+  const { time, locks, runtime, peer, createProcess } = createWorld()
   const stage = time.runtime()
   const whole = ({ locks: their }: { locks: Locks }): Promise<BaseLease> => {
     if (kind === 'set') return their.acquire(SET)
@@ -179,7 +179,7 @@ async function played({ kind, asked, isHeld = false, ending = 'releases' }: Play
       lease.signal.addEventListener('abort', () =>
         tell((lease.signal.reason as { reason: string }).reason),
       )
-      const view = await other.locks.inspect('a', {
+      const view = await peer.locks.inspect('a', {
         kind: kind === 'permit' ? 'semaphore' : 'lock',
       })
       label = view?.holders.find((each) => each.fencingToken === fencingToken)?.owner.label
@@ -194,13 +194,13 @@ async function played({ kind, asked, isHeld = false, ending = 'releases' }: Play
     }
   }
   if (isHeld) {
-    const before = await (kind === 'set' ? other.locks.acquire('b') : whole(other))
+    const before = await (kind === 'set' ? peer.locks.acquire('b') : whole(peer))
     stage.after(FREE_AT, () => void before.release())
   }
   void code()
   await time.flush()
   let nextAt = Infinity
-  void whole(process()).then(() => (nextAt = time.now))
+  void whole(createProcess()).then(() => (nextAt = time.now))
   await time.advance(HORIZON_MS)
   return { told, label, nextAt }
 }

@@ -1,12 +1,12 @@
 import { expect, test } from 'vitest'
-import { outcomeOf, world } from '../core/helpers.ts'
+import { trackOutcome, createWorld } from '../core/helpers.ts'
 
 test('a waiting writer stops later readers', async () => {
-  const { time, locks, other, process } = world()
+  const { time, locks, peer, createProcess } = createWorld()
   const reader = await locks.readWriteLock('a').readLock().acquire()
-  const writer = outcomeOf(other.locks.readWriteLock('a').writeLock().acquire())
+  const writer = trackOutcome(peer.locks.readWriteLock('a').writeLock().acquire())
   await time.flush()
-  const late = outcomeOf(process().locks.readWriteLock('a').readLock().acquire())
+  const late = trackOutcome(createProcess().locks.readWriteLock('a').readLock().acquire())
   await time.advance(60_000)
   expect([writer.settled, late.settled]).toEqual([false, false])
   await reader.release()

@@ -3,12 +3,12 @@ import { runInNewContext } from 'node:vm'
 import { expect, test } from 'vitest'
 import type { LeaseLostError } from '../../src/index.ts'
 import type { Plan } from '../../harness/proxies/faulty-backend.ts'
-import { outcomeOf, world, warnings } from '../core/helpers.ts'
+import { trackOutcome, createWorld, collectWarnings } from '../core/helpers.ts'
 
 const deaf: Plan = (op) => (op === 'renew' ? { lose: 'request' } : undefined)
 
 test('run holds the lock while its function runs, and gives back what that returned', async () => {
-  const { locks, isFree } = world()
+  const { locks, isFree } = createWorld()
   const value = await locks.run('a', { ttl: '30s' }, async (lease) => {
     expect(await isFree('a')).toBe(false)
     expect(lease.fencingToken).toBeGreaterThan(0n)
@@ -19,7 +19,7 @@ test('run holds the lock while its function runs, and gives back what that retur
 })
 
 test('when the function throws, the lock is given back and the error handed on as it was', async () => {
-  const { locks, isFree } = world()
+  const { locks, isFree } = createWorld()
   const broken = new Error('broken')
   await expect(locks.run('a', () => Promise.reject(broken))).rejects.toBe(broken)
   expect(broken).not.toHaveProperty('leaseLost')
@@ -35,7 +35,7 @@ test('when the function throws, the lock is given back and the error handed on a
 })
 
 test('when the lease is lost while the function resolves, run rejects with the loss', async () => {
-  const { time, locks, runtime } = world({ plan: deaf })
+  const { time, locks, runtime } = createWorld({ plan: deaf })
   const ran = locks.run(
     'a',
     { ttl: '30s' },
@@ -48,14 +48,14 @@ test('when the lease is lost while the function resolves, run rejects with the l
 })
 
 test('when the event loop was blocked past the ttl, run rejects although no timer has fired', async () => {
-  const { time, locks } = world()
+  const { time, locks } = createWorld()
   await expect(locks.run('a', { ttl: '30s' }, () => time.block(31_000))).rejects.toMatchObject({
     code: 'LEASE_LOST',
   })
 })
 
 test('an error of the function comes first, with the loss attached', async () => {
-  const { time, locks } = world({ plan: deaf })
+  const { time, locks } = createWorld({ plan: deaf })
   const broken = new Error('broken')
   const ran = locks.run('a', { ttl: '30s' }, (lease) => {
     return new Promise((_, reject) => lease.signal.addEventListener('abort', () => reject(broken)))
@@ -65,8 +65,8 @@ test('an error of the function comes first, with the loss attached', async () =>
 })
 
 test('an error that cannot be changed, or is none, is handed on as it is, and a warning tells of the loss', async () => {
-  const warned = warnings()
-  const { time, locks } = world()
+  const warned = collectWarnings()
+  const { time, locks } = createWorld()
   for (const thrown of [Object.freeze(new Error('frozen')), 'text', undefined]) {
     const ran = locks.run('a', { ttl: '30s' }, () => {
       time.block(31_000)
@@ -80,8 +80,8 @@ test('an error that cannot be changed, or is none, is handed on as it is, and a 
 })
 
 test('an error of another realm, as in Jest, has the loss attached', async () => {
-  const warned = warnings()
-  const { time, locks } = world()
+  const warned = collectWarnings()
+  const { time, locks } = createWorld()
   const foreign = runInNewContext(`new Error('broken')`) as Error & { leaseLost?: LeaseLostError }
   const ran = locks.run('a', { ttl: '30s' }, () => {
     time.block(31_000)
@@ -93,7 +93,7 @@ test('an error of another realm, as in Jest, has the loss attached', async () =>
 })
 
 test('rethrowing the reason of the signal is the loss itself', async () => {
-  const { time, locks } = world({ plan: deaf })
+  const { time, locks } = createWorld({ plan: deaf })
   const ran = locks.run('a', { ttl: '30s' }, (lease) => {
     return new Promise((_, reject) =>
       lease.signal.addEventListener('abort', () => reject(lease.signal.reason)),
@@ -105,7 +105,7 @@ test('rethrowing the reason of the signal is the loss itself', async () => {
 })
 
 test('a function of Node that the signal stops is the loss itself, too', async () => {
-  const { time, locks } = world({ plan: deaf })
+  const { time, locks } = createWorld({ plan: deaf })
   const ran = locks.run('a', { ttl: '30s' }, ({ signal }) =>
     once(new EventEmitter(), 'never', { signal }),
   )
@@ -113,8 +113,8 @@ test('a function of Node that the signal stops is the loss itself, too', async (
 })
 
 test('a function that never settles is left behind when the lease is lost and the grace is over', async () => {
-  const { time, locks } = world({ plan: deaf, grace: '3s' })
-  const ran = outcomeOf(locks.run('a', { ttl: '30s' }, () => new Promise<never>(() => {})))
+  const { time, locks } = createWorld({ plan: deaf, grace: '3s' })
+  const ran = trackOutcome(locks.run('a', { ttl: '30s' }, () => new Promise<never>(() => {})))
   await time.advance(29_900)
   expect(ran.settled).toBe(false)
   await time.advance(200)
@@ -122,8 +122,8 @@ test('a function that never settles is left behind when the lease is lost and th
 })
 
 test('the error of a function that was left behind is a warning', async () => {
-  const warned = warnings()
-  const { time, locks, runtime } = world({ plan: deaf, grace: 0 })
+  const warned = collectWarnings()
+  const { time, locks, runtime } = createWorld({ plan: deaf, grace: 0 })
   const late = () =>
     new Promise((_, reject) => runtime.after(60_000, () => reject(new Error('late'))))
   await expect(time.runUntilSettled(locks.run('a', { ttl: '30s' }, late))).rejects.toMatchObject({
@@ -136,12 +136,12 @@ test('the error of a function that was left behind is a warning', async () => {
 })
 
 test('the name of a function that was left behind is given back when that has ended, within its margin', async () => {
-  const { time, locks, other, runtime } = world({ plan: deaf, grace: '200ms' })
-  const ran = outcomeOf(
+  const { time, locks, peer, runtime } = createWorld({ plan: deaf, grace: '200ms' })
+  const ran = trackOutcome(
     locks.run('a', { ttl: '30s' }, () => new Promise<void>((end) => runtime.after(29_000, end))),
   )
   await time.flush()
-  const next = outcomeOf(other.locks.acquire('a'))
+  const next = trackOutcome(peer.locks.acquire('a'))
   await time.advance(28_900)
   expect([ran.error, next.settled]).toMatchObject([{ code: 'LEASE_LOST' }, false])
   await time.advance(200)
@@ -149,8 +149,8 @@ test('the name of a function that was left behind is given back when that has en
 })
 
 test('run hands on why it did not get the lock, and does not call its function', async () => {
-  const { time, locks, other } = world()
-  await other.locks.acquire('a')
+  const { time, locks, peer } = createWorld()
+  await peer.locks.acquire('a')
   const never = () => expect.unreachable()
   await expect(locks.run('a', { wait: 0 }, never)).rejects.toMatchObject({ code: 'LOCK_HELD' })
   await expect(time.runUntilSettled(locks.run('a', { wait: '1s' }, never))).rejects.toMatchObject({
@@ -160,11 +160,11 @@ test('run hands on why it did not get the lock, and does not call its function',
 })
 
 test('when the release says that the lease was gone, run rejects with the loss', async () => {
-  const { locks, other } = world()
+  const { locks, peer } = createWorld()
   let beside: unknown
   const ran = locks.run('a', async (lease) => {
-    await other.locks.forceRelease('a', lease.fencingToken)
-    beside = await other.locks.tryAcquire('a')
+    await peer.locks.forceRelease('a', lease.fencingToken)
+    beside = await peer.locks.tryAcquire('a')
     return 'done'
   })
   await expect(ran).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'force-released' })
@@ -172,7 +172,7 @@ test('when the release says that the lease was gone, run rejects with the loss',
 })
 
 test('when nobody answers the release, the result of finished work is handed on', async () => {
-  const { time, locks } = world({
+  const { time, locks } = createWorld({
     plan: (op) => (op === 'release' ? { lose: 'reply' } : undefined),
   })
   expect(await time.runUntilSettled(locks.run('a', () => 'done'))).toBe('done')

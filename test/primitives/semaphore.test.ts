@@ -1,15 +1,15 @@
 import { expect, test } from 'vitest'
-import { world } from '../core/helpers.ts'
+import { createWorld } from '../core/helpers.ts'
 
 test('all must agree on how many permits there are, as long as anybody holds', async () => {
-  const { locks, other } = world()
+  const { locks, peer } = createWorld()
   const lease = await locks.semaphore('a', 3).acquire()
-  const differing = other.locks.semaphore('a', 5).acquire()
+  const differing = peer.locks.semaphore('a', 5).acquire()
   await expect(differing).rejects.toMatchObject({ code: 'CAPACITY_MISMATCH', lockName: 'a' })
   await expect(differing).rejects.toThrow('in use with 3 permits, not 5')
-  await expect(other.locks.semaphore('a', 5).tryAcquire()).rejects.toMatchObject({
+  await expect(peer.locks.semaphore('a', 5).tryAcquire()).rejects.toMatchObject({
     code: 'CAPACITY_MISMATCH',
   })
   await lease.release()
-  await (await other.locks.semaphore('a', 5).acquire({ permits: 5 })).release()
+  await (await peer.locks.semaphore('a', 5).acquire({ permits: 5 })).release()
 })

@@ -56,8 +56,8 @@ test('ten copies, one of them killed and one frozen: each refresh token is used 
   const own = `${host.home}/.my-agent`
   mkdirSync(own)
   host
-    .file('.my-agent/login.json', '{ "access": "a1", "refresh": "r1" }')
-    .file('.my-agent/settings.json', '{}')
+    .writeFile('.my-agent/login.json', '{ "access": "a1", "refresh": "r1" }')
+    .writeFile('.my-agent/settings.json', '{}')
   host.compile(readFileSync('examples/coding-agent.ts', 'utf8'))
   const { port } = provider.address() as AddressInfo
   for (let copy = 0; copy < COPIES; copy += 1) {

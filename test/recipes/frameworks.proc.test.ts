@@ -7,12 +7,12 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, test } from 'vitest'
 import { until } from '../cli/helpers/until.ts'
 import { RECIPE_SERVER, blocksOf, textOf } from '../../tools/docs/pages.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import type { Program } from './helpers/host.ts'
-import { Host, threeHosts } from './helpers/host.ts'
-import { NIGHTLY } from './helpers/schedulers.ts'
+import { Host, createThreeHosts } from './helpers/host.ts'
+import { NIGHTLY_JOB_RECIPES } from './helpers/schedulers.ts'
 import { NOON_TIME_ZONE } from '../helpers/jobs.ts'
 
 const blocks = blocksOf('docs/frameworks.md').filter(({ hosts }) => hosts)
@@ -26,7 +26,7 @@ function programWith(words: string): string {
 }
 
 async function startServer(): Promise<RedisServer> {
-  return forTest(await RedisServer.start())
+  return closeAfterTest(await RedisServer.start())
 }
 
 /** The same program with a schedule that fires each second, and with a short lease, so that the death of a process is noticed soon. */
@@ -39,7 +39,7 @@ function withFastSchedule(code: string, url: string): string {
 
 /** Most projects in TypeScript are ES modules, and their imports end in `.js`. */
 function inTypeScript(host: Host): Host {
-  return host.file('package.json', '{ "type": "module" }')
+  return host.writeFile('package.json', '{ "type": "module" }')
 }
 
 /** @param files the modules that the program imports, by name */
@@ -48,9 +48,9 @@ function start(
   files: Readonly<Record<string, string>>,
   env: (at: number) => NodeJS.ProcessEnv,
 ): Program[] {
-  return threeHosts().map((host, at) => {
-    for (const [name, text] of Object.entries(files)) host.file(name, text)
-    return inTypeScript(host).code(code, env(at))
+  return createThreeHosts().map((host, at) => {
+    for (const [name, text] of Object.entries(files)) host.writeFile(name, text)
+    return inTypeScript(host).runExample(code, env(at))
   })
 }
 
@@ -67,7 +67,7 @@ const WORK = `let isBroken = true
     await new Promise((_, reject) => signal.addEventListener('abort', () => reject(signal.reason)))
   }`
 
-test.each(Object.entries(NIGHTLY))(
+test.each(Object.entries(NIGHTLY_JOB_RECIPES))(
   '%s: a job that fails is reported, and runs again; so does one that is killed or deployed away; without the server, all go on',
   async (_, code) => {
     const server = await startServer()
@@ -76,15 +76,15 @@ test.each(Object.entries(NIGHTLY))(
       { 'report.js': WORK, 'report.mjs': WORK },
       () => ({}),
     )
-    for (const replica of replicas) await replica.says('up')
+    for (const replica of replicas) await replica.waitForStdout('up')
     const atWork = (): Program[] =>
-      replicas.filter(({ running, stdout }) => running && stdout.includes('begins'))
+      replicas.filter(({ isRunning, stdout }) => isRunning && stdout.includes('begins'))
     await until(() => atWork().length > 0, 'a run')
     const [first] = atWork()
     // Meanwhile the schedulers of the other processes fire some more times.
     await sleep(3000)
     expect(atWork()).toEqual([first])
-    expect(replicas.map(({ running }) => running)).toEqual([true, true, true])
+    expect(replicas.map(({ isRunning }) => isRunning)).toEqual([true, true, true])
     expect(first!.stderr).toContain('Error: no paper')
     // On a busy machine, a scheduler may warn that it fires late.
     expect(replicas.map(({ stderr }) => stderr.match(/HOLDFAST\w*|[A-Z]\w*Error/g))).toEqual([
@@ -103,10 +103,10 @@ test.each(Object.entries(NIGHTLY))(
     expect(second!.stderr).toContain('HOLDFAST_JOB_INTERRUPTED')
     expect(second!.stderr.match(stack)).toEqual(failures)
     const third = replicas.find((each) => each !== first && each !== second)!
-    await third.says('begins')
+    await third.waitForStdout('begins')
     await server.kill()
     await until(() => third.stderr.includes('HOLDFAST_JOB_SKIPPED'), 'a warning')
-    expect(third.running).toBe(true)
+    expect(third.isRunning).toBe(true)
   },
 )
 
@@ -126,8 +126,8 @@ test('NestJS: on SIGTERM, a job ends before a global module closes the database'
       await new Promise((done) => signal.addEventListener('abort', () => setTimeout(done, 500)))
       console.log('is saved')
     }`
-  const replica = inTypeScript(new Host('one')).file('report.js', work).code(code)
-  await replica.says('begins')
+  const replica = inTypeScript(new Host('one')).writeFile('report.js', work).runExample(code)
+  await replica.waitForStdout('begins')
   replica.kill('SIGTERM')
   expect((await replica.ended).stdout.match(/begins|is saved|the database is closed/g)).toEqual([
     'begins',
@@ -176,14 +176,14 @@ test.each([
     await until(() => fetch(`http://127.0.0.1:${port}/`).then(Boolean, () => false), 'a web server')
 
   const first = ask(0, 7)
-  await replicas[0]!.says('pays')
+  await replicas[0]!.waitForStdout('pays')
   const refused = await ask(1, 7)
   expect(refused.status).toBe(409)
   expect(await refused.text()).not.toContain('pid')
   // The client disconnects, and the handler still works. So no other request may enter.
   const gone = new AbortController()
   const left = ask(2, 8, gone.signal).catch(() => 'left')
-  await replicas[2]!.says('pays')
+  await replicas[2]!.waitForStdout('pays')
   gone.abort()
   expect(await left).toBe('left')
   expect((await ask(1, 8)).status).toBe(409)
@@ -193,7 +193,7 @@ test.each([
   await until(async () => (await ask(1, 8)).ok, 'the request after the one that was left')
   await server.kill()
   expect((await ask(1, 7)).status).toBe(503)
-  expect(replicas[1]!.running).toBe(true)
+  expect(replicas[1]!.isRunning).toBe(true)
 })
 
 test('one conversation has one answer at a time, until its stream has ended or the client has left', async () => {
@@ -209,8 +209,9 @@ test('one conversation has one answer at a time, until its stream has ended or t
     console.log(await (await next()).text())
     process.exit()`
   const code = programWith('./agent.js').replace(RECIPE_SERVER, server.url) + drive
-  const { stdout, stderr } = await inTypeScript(new Host('one')).file('agent.js', agent).code(code)
-    .ended
+  const { stdout, stderr } = await inTypeScript(new Host('one'))
+    .writeFile('agent.js', agent)
+    .runExample(code).ended
   expect([stdout, stderr]).toEqual(['LOCK_HELD\nhello\nhello\n', ''])
 })
 

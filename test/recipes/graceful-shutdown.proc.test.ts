@@ -91,8 +91,8 @@ test('requests, queue jobs, a scheduled job and a leader all finish', async () =
   await addJobs()
   const port = await freePort()
   const code = findProgram(PAGE, 'bullmq').replace('*/10 * * * *', '* * * * * *')
-  const program = new Host('one').file('app.mjs', APP).code(code, { PORT: String(port) })
-  for (const text of ['reporting', 'leading', 'mail finished']) await program.says(text)
+  const program = new Host('one').writeFile('app.mjs', APP).runExample(code, { PORT: String(port) })
+  for (const text of ['reporting', 'leading', 'mail finished']) await program.waitForStdout(text)
 
   const { statuses, count } = await terminateUnderLoad(program, port)
 
@@ -112,8 +112,8 @@ test('after the drain deadline, a job is interrupted before the database is clos
   const code = findProgram(PAGE, 'bullmq')
     .replace('*/10 * * * *', '* * * * * *')
     .replace('20_000', '100')
-  const program = new Host('one').file('app.mjs', app).code(code, { PORT: '0' })
-  await program.says('reporting')
+  const program = new Host('one').writeFile('app.mjs', app).runExample(code, { PORT: '0' })
+  await program.waitForStdout('reporting')
   program.kill('SIGTERM')
 
   expect((await program.ended).code).toBe(0)
@@ -136,13 +136,13 @@ test('a committed payment is reported as a success, even if its lease was lost',
   const logLoss = `import { subscribe } from 'holdfast'
     subscribe('holdfast:lost', () => console.log('lost'))`
   const code = `${logLoss}\n${findProgram(PAGE, 'bullmq')}`
-  const program = new Host('one').file('app.mjs', app).code(code, { PORT: String(port) })
-  await program.says('leading')
+  const program = new Host('one').writeFile('app.mjs', app).runExample(code, { PORT: String(port) })
+  await program.waitForStdout('leading')
   const reply = send('POST', port, '/7')
-  await program.says('paying')
+  await program.waitForStdout('paying')
   const [holder] = (await locks.inspect('order:/7'))!.holders
   await locks.forceRelease('order:/7', holder!.fencingToken)
-  await program.says('lost')
+  await program.waitForStdout('lost')
   program.kill('SIGHUP')
 
   expect(await reply).toEqual({ status: 200, body: 'paid' })
@@ -151,9 +151,9 @@ test('a committed payment is reported as a success, even if its lease was lost',
 test('NestJS answers the requests in flight, including those that wait for a lock', async () => {
   const port = await freePort()
   const program = new Host('one')
-    .file('package.json', '{ "type": "module" }')
-    .file('pay.js', APP)
-    .code(findProgram(PAGE, '@nestjs/core'), { PORT: String(port) })
+    .writeFile('package.json', '{ "type": "module" }')
+    .writeFile('pay.js', APP)
+    .runExample(findProgram(PAGE, '@nestjs/core'), { PORT: String(port) })
 
   const { statuses, count } = await terminateUnderLoad(program, port)
 
@@ -170,7 +170,7 @@ test('both NestJS programs close the locks in the same hook', () => {
 test('the recipe for a web server answers the requests in flight', async () => {
   const port = await freePort()
   const code = findProgram('docs/recipes.md', 'x-user')
-  const program = new Host('one').code(code, { PORT: String(port) })
+  const program = new Host('one').runExample(code, { PORT: String(port) })
 
   const { statuses, count } = await terminateUnderLoad(program, port)
 
@@ -182,9 +182,9 @@ test('the recipe for a web server answers the requests in flight', async () => {
 test('the recipe for BullMQ leaves the jobs that it has not fetched in the queue', async () => {
   await addJobs()
   const program = new Host('one')
-    .file('mail.mjs', APP)
-    .code(findProgram('docs/recipes.md', 'bullmq'))
-  await program.says('mail finished')
+    .writeFile('mail.mjs', APP)
+    .runExample(findProgram('docs/recipes.md', 'bullmq'))
+  await program.waitForStdout('mail finished')
   program.kill('SIGTERM')
 
   expect(await program.ended).toMatchObject({ code: 0, stderr: '' })

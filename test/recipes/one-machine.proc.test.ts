@@ -7,7 +7,7 @@ import type { AddressInfo } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
 import { until } from '../cli/helpers/until.ts'
 import { RECIPES, blocksOf } from '../../tools/docs/pages.ts'
-import { TIMES } from '../helpers/effort.ts'
+import { RUN_MULTIPLIER } from '../helpers/settings.ts'
 import type { Program } from './helpers/host.ts'
 import { Host } from './helpers/host.ts'
 
@@ -25,12 +25,12 @@ function recipe(words: string): string {
 }
 
 const PROCESSES = 10
-const REFRESHES = 100 * TIMES
+const REFRESHES = 100 * RUN_MULTIPLIER
 /** In every tenth refresh, the process that asks for the new token is killed. */
 const KILL_EVERY = 10
 
 /** For a busy machine. The processes do everything one after the other. */
-const LIMIT_MS = 300_000 * TIMES
+const LIMIT_MS = 300_000 * RUN_MULTIPLIER
 
 const login = recipe('./provider.mjs')
 test(
@@ -100,9 +100,9 @@ test(
     await locks.close()`
     mkdirSync(`${host.home}/.my-tool`)
     host
-      .file('.my-tool/token.json', '{ "access": "1", "refresh": "1" }')
-      .file('provider.mjs', client)
-      .file('tool.mjs', login + drive)
+      .writeFile('.my-tool/token.json', '{ "access": "1", "refresh": "1" }')
+      .writeFile('provider.mjs', client)
+      .writeFile('tool.mjs', login + drive)
     function start(): void {
       programs.push(
         host.start([process.execPath, 'tool.mjs'], { PROGRAM: String(programs.length) }),
@@ -110,7 +110,7 @@ test(
     }
     for (let count = 0; count < PROCESSES; count += 1) start()
 
-    const isOver = (): boolean => revoked !== '' || programs.every(({ running }) => !running)
+    const isOver = (): boolean => revoked !== '' || programs.every(({ isRunning }) => !isRunning)
     await until(isOver, 'the end of all processes', LIMIT_MS)
     expect({ revoked, expired, latest }).toEqual({
       revoked: '',
@@ -135,7 +135,7 @@ test('one writer for a settings file: no change is lost, and nobody reads half a
       })
       if (JSON.parse(readFileSync(file, 'utf8'))[own] !== count) throw new Error('a change is lost')
     }`
-  host.file('tool.mjs', settings + drive)
+  host.writeFile('tool.mjs', settings + drive)
   const programs = Array.from({ length: PROCESSES }, (_, program) =>
     host.start([process.execPath, 'tool.mjs'], { PROGRAM: String(program) }),
   )
@@ -157,9 +157,9 @@ test('one dev server for several agents: the second one is told who has it', asy
   const host = new Host('laptop')
   const line = lineWith('port:3000').replace('echo "npx vite"', './dev.sh')
   const start = (): Program => host.start(['/bin/sh', '-c', line])
-  host.script('dev.sh', 'echo serves "$@"; exec sleep 600')
+  host.writeScript('dev.sh', 'echo serves "$@"; exec sleep 600')
   const server = start()
-  await server.says('serves')
+  await server.waitForStdout('serves')
   const refused = await start().ended
   expect(refused).toMatchObject({
     code: 75,
@@ -187,7 +187,7 @@ test('several agents in one checkout: each commit has the files of one agent', a
     GIT_COMMITTER_EMAIL: 'a@b',
   }
   expect((await host.start(['git', 'init', '--quiet']).ended).code).toBe(0)
-  host.script(
+  host.writeScript(
     'agent.sh',
     `for count in $(seq ${COMMITS}); do export count; echo > $AGENT.$count; ${real} || exit 1; done`,
   )

@@ -17,8 +17,8 @@ import { until } from '../cli/helpers/until.ts'
 import { REDIS_CLI } from '../../harness/servers/binaries.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import type { Ended, Host, Program } from './helpers/host.ts'
-import { threeHosts } from './helpers/host.ts'
+import type { ExitResult, Host, Program } from './helpers/host.ts'
+import { createThreeHosts } from './helpers/host.ts'
 import { NOON_TIME_ZONE } from '../helpers/jobs.ts'
 
 const server = await RedisServer.start()
@@ -83,9 +83,9 @@ recipe('docs/recipes.md', 'locks.job(')
 describe('a cron job once on three hosts', () => {
   /** @param start the job on one host */
   async function runsOnce(start: (host: Host) => Program): Promise<void> {
-    const hosts = threeHosts()
+    const hosts = createThreeHosts()
     const report = `${TELL} rpush ran done > /dev/null`
-    for (const host of hosts) host.script('report.sh', report).script('job.sh', report)
+    for (const host of hosts) host.writeScript('report.sh', report).writeScript('job.sh', report)
     const ended = await Promise.all(hosts.map((host) => start(host).ended))
     // The clock of one host is late, so its job starts after the first has ended.
     ended.push(await start(hosts[1]).ended)
@@ -104,8 +104,8 @@ describe('a cron job once on three hosts', () => {
 
   test('again if the first run fails, and on the next host if the first one dies', async () => {
     const begins = `${TELL} incr begun > $HOME/count; test $(cat $HOME/count)`
-    const [first, ...others] = threeHosts().map((host) =>
-      host.script(
+    const [first, ...others] = createThreeHosts().map((host) =>
+      host.writeScript(
         'report.sh',
         `${begins} != 1 || exit 3; ${begins} != 3 || sleep 600; ${TELL} rpush ran done > /dev/null`,
       ),
@@ -130,10 +130,10 @@ describe('a cron job once on three hosts', () => {
   })
 
   test('in the code of examples/cron.ts', async () => {
-    const hosts = threeHosts()
+    const hosts = createThreeHosts()
     const code = example('cron').replace('Europe/Berlin', NOON_TIME_ZONE)
-    const ended = await Promise.all(hosts.map((host) => host.code(code).ended))
-    ended.push(await hosts[1].code(code).ended)
+    const ended = await Promise.all(hosts.map((host) => host.runExample(code).ended))
+    ended.push(await hosts[1].runExample(code).ended)
     expect(ended.map(({ stderr }) => stderr).join('')).toBe('')
     expect(ended.filter(({ stdout }) => stdout.startsWith('this replica runs')).length).toBe(1)
     expect(ended.filter(({ stdout }) => stdout.startsWith('skipped: the job is')).length).toBe(3)
@@ -142,7 +142,7 @@ describe('a cron job once on three hosts', () => {
 
 test('a migration at deploy, in the code of examples/migrate.ts: one replica migrates, and the others find it done', async () => {
   const lease = await locks.acquire('migrate')
-  const replicas = threeHosts().map((host) => host.code(example('migrate')))
+  const replicas = createThreeHosts().map((host) => host.runExample(example('migrate')))
   // A replica that does not ask the server never gets into the queue.
   await until(async () => (await waiters()) === 3, 'three replicas in the queue')
   expect(replicas.map(({ stdout }) => stdout)).toEqual(['', '', ''])
@@ -158,7 +158,9 @@ describe('one leader among three, and on SIGTERM the next one leads', () => {
   async function handOver(candidates: Program[], leads: string, ends: string): Promise<void> {
     const left = new Set(candidates)
     while (left.size > 0) {
-      const leader = await Promise.any([...left].map((each) => each.says(leads).then(() => each)))
+      const leader = await Promise.any(
+        [...left].map((each) => each.waitForStdout(leads).then(() => each)),
+      )
       // Wait until the others are in the queue. Before that, a candidate is silent in any case.
       await until(async () => (await waiters()) === left.size - 1, 'the others in the queue')
       const others = [...left].filter((each) => each !== leader)
@@ -175,16 +177,16 @@ describe('one leader among three, and on SIGTERM the next one leads', () => {
   test('by a Deployment', async () => {
     const command = JSON.parse(/command: (\[.*\])/.exec(yaml)![1]!) as string[]
     const [, name, value] = /env: \[\{ name: "(\w+)", value: "(.*)" \}\]/.exec(yaml)!
-    const pods = threeHosts().map((host) =>
-      host.script('scheduler.sh', SCHEDULER).start(command, { [name!]: value }),
+    const pods = createThreeHosts().map((host) =>
+      host.writeScript('scheduler.sh', SCHEDULER).start(command, { [name!]: value }),
     )
     await handOver(pods, 'leads', 'ends')
   })
 
   test('as --help has it', async () => {
     await handOver(
-      threeHosts().map((host) =>
-        host.script('scheduler.sh', SCHEDULER).sh(helpLine('lead', 'pods')),
+      createThreeHosts().map((host) =>
+        host.writeScript('scheduler.sh', SCHEDULER).sh(helpLine('lead', 'pods')),
       ),
       'leads',
       'ends',
@@ -195,7 +197,9 @@ describe('one leader among three, and on SIGTERM the next one leads', () => {
   test('with callbacks', async () => {
     const scheduler = `export const scheduler = { start: () => console.log('leads'), stop: () => console.log('ends') }`
     await handOver(
-      threeHosts().map((host) => host.file('scheduler.mjs', scheduler).code(callbacks)),
+      createThreeHosts().map((host) =>
+        host.writeFile('scheduler.mjs', scheduler).runExample(callbacks),
+      ),
       'leads',
       'ends',
     )
@@ -203,7 +207,7 @@ describe('one leader among three, and on SIGTERM the next one leads', () => {
 
   test('in the code of examples/leader.ts', async () => {
     await handOver(
-      threeHosts().map((host) => host.code(example('leader'))),
+      createThreeHosts().map((host) => host.runExample(example('leader'))),
       'leader of term',
       'resigned',
     )
@@ -213,7 +217,8 @@ describe('one leader among three, and on SIGTERM the next one leads', () => {
 const webServer = recipe('docs/recipes.md', 'createServer')
 test('one request at a time for each user, in several web servers', async () => {
   const ports = await Promise.all([freePort(), freePort(), freePort()])
-  for (const [at, host] of threeHosts().entries()) host.code(webServer, { PORT: String(ports[at]) })
+  for (const [at, host] of createThreeHosts().entries())
+    host.runExample(webServer, { PORT: String(ports[at]) })
   const points = async (port: number, user: string): Promise<number> => {
     const response = await fetch(`http://127.0.0.1:${port}`, { headers: { 'x-user': user } })
     return Number(await response.text())
@@ -236,16 +241,19 @@ test('one request at a time for each user, in several web servers', async () => 
 })
 
 test('a web server reports a committed write as a success, even if its lease was lost', async () => {
-  const [host] = threeHosts()
+  const [host] = createThreeHosts()
   const port = await freePort()
   const awaitLoss = `console.log('stalled'); await new Promise((resume) => lease.on('lost', resume));`
   const code = webServer.replace('await guard.set(', `${awaitLoss} $&`)
-  const program = host.code(`${code}\nserver.on('listening', () => console.log('listening'))`, {
-    PORT: String(port),
-  })
-  await program.says('listening')
+  const program = host.runExample(
+    `${code}\nserver.on('listening', () => console.log('listening'))`,
+    {
+      PORT: String(port),
+    },
+  )
+  await program.waitForStdout('listening')
   const response = fetch(`http://127.0.0.1:${port}`, { headers: { 'x-user': 'ada' } })
-  await program.says('stalled')
+  await program.waitForStdout('stalled')
   const [holder] = (await locks.inspect('user:ada'))!.holders
   await locks.forceRelease('user:ada', holder!.fencingToken)
   const body = await (await response).text()
@@ -270,7 +278,7 @@ describe('a reservation across two requests', () => {
 
   async function startShop(host: Host, code = reservation) {
     const port = await freePort()
-    const program = host.file('orders.mjs', ORDERS).code(code, { PORT: String(port) })
+    const program = host.writeFile('orders.mjs', ORDERS).runExample(code, { PORT: String(port) })
     const post = (action: string, body: object = {}): Promise<Response> =>
       fetch(`http://127.0.0.1:${port}/seats/12/${action}`, {
         method: 'POST',
@@ -291,7 +299,7 @@ describe('a reservation across two requests', () => {
   }
 
   test('survives a redeploy, and sells the seat once', async () => {
-    const [one, two] = threeHosts()
+    const [one, two] = createThreeHosts()
     const before = await startShop(one)
     const token = await before.reserve()
     before.program.kill('SIGKILL')
@@ -307,12 +315,12 @@ describe('a reservation across two requests', () => {
   })
 
   test('does not sell the seat twice after a reservation has expired', async () => {
-    const [one, two] = threeHosts()
+    const [one, two] = createThreeHosts()
     const shortLived = await startShop(one, reservation.replaceAll(/'10?m'/g, "'2s'"))
     const shop = await startShop(two)
     const expired = await shortLived.reserve()
     const stalledPurchase = shortLived.buy(expired, 'slow')
-    await shortLived.program.says('stalled')
+    await shortLived.program.waitForStdout('stalled')
     await until(async () => !(await locks.inspect('seat:12')), 'the expiry')
     const token = await shop.reserve()
     expect(await shop.buy(expired, 'ada')).toBe(410)
@@ -327,14 +335,14 @@ describe('a reservation across two requests', () => {
 const workflow = recipe('docs/recipes.md', 'GITHUB_ENV')
 describe('a deploy lock across CI steps', () => {
   /** Runs each step in its own shell, as GitHub Actions does, and returns their results. */
-  async function runPipeline(host: Host, deploy = 'true'): Promise<Ended[]> {
+  async function runPipeline(host: Host, deploy = 'true'): Promise<ExitResult[]> {
     const record = (step: string): string => `${TELL} rpush steps "${step} $HOSTNAME" > /dev/null`
     host
-      .script('migrate.sh', record('migrate'))
-      .script('deploy.sh', `${record('deploy')}; ${deploy}`)
-      .file('env', '')
+      .writeScript('migrate.sh', record('migrate'))
+      .writeScript('deploy.sh', `${record('deploy')}; ${deploy}`)
+      .writeFile('env', '')
     const jobEnv = { HOLDFAST_URL: /HOLDFAST_URL: "(.*)"/.exec(workflow)![1], GITHUB_ENV: 'env' }
-    const results: Ended[] = []
+    const results: ExitResult[] = []
     for (const step of workflow.split(/^ +- /m).filter((each) => each.includes('run: '))) {
       const exported = parseEnv(readFileSync(join(host.home, 'env'), 'utf8'))
       const shouldRun = step.startsWith("if: always() && env.HOLDFAST_TOKEN != ''")
@@ -346,10 +354,10 @@ describe('a deploy lock across CI steps', () => {
     }
     return results
   }
-  const getCodes = (results: readonly Ended[]) => results.map(({ code }) => code)
+  const getCodes = (results: readonly ExitResult[]) => results.map(({ code }) => code)
 
   test('pipelines take turns, and a failed one releases the lock', async () => {
-    const [one, two] = threeHosts()
+    const [one, two] = createThreeHosts()
     const blocker = await locks.acquire('deploy')
     const failing = runPipeline(one, 'exit 1')
     await until(async () => (await waiters()) === 1, 'the first pipeline in the queue')
@@ -370,7 +378,7 @@ describe('a deploy lock across CI steps', () => {
 
   test('a step that has lost its token cannot release the lock of another pipeline', async () => {
     const { token } = await locks.acquire('deploy', { detached: true, ttl: '1h' })
-    const [host] = threeHosts()
+    const [host] = createThreeHosts()
     for (const env of [{}, { HOLDFAST_TOKEN: '' }]) {
       const step = host.sh(workflow.split('run: ').at(-1)!, { HOLDFAST_URL: server.url, ...env })
       expect((await step.ended).code).toBe(64)
@@ -383,10 +391,10 @@ test('a throttle in a shell runs its command once', async () => {
   const line = helpLine('acquire', 'one alert')
   expect(textOf('docs/recipes.md')).toContain(line)
   const ended = await Promise.all(
-    threeHosts().map(
+    createThreeHosts().map(
       (host) =>
         host
-          .script('alert.sh', 'echo alert')
+          .writeScript('alert.sh', 'echo alert')
           .start(['/bin/sh', '-c', line], { HOLDFAST_URL: server.url }).ended,
     ),
   )
@@ -412,11 +420,11 @@ describe('short recipes, on three hosts at the same time', () => {
     text: string,
     drive = '',
   ): Promise<string[]> {
-    const programs = threeHosts().map((host) =>
+    const programs = createThreeHosts().map((host) =>
       host
-        .file('counts.mjs', COUNTS)
-        .file(module, text)
-        .code(code + drive),
+        .writeFile('counts.mjs', COUNTS)
+        .writeFile(module, text)
+        .runExample(code + drive),
     )
     const ended = await Promise.all(programs.map((program) => program.ended))
     expect(ended.map(({ code, stderr }) => ({ code, stderr }))).toEqual(
@@ -460,8 +468,8 @@ describe('short recipes, on three hosts at the same time', () => {
   test('one job at a time for each tenant', async () => {
     const mail = `import { work } from './counts.mjs'
       export const send = async ({ data }) => console.log('sent', data.tenant, await work(data.tenant))`
-    const hosts = threeHosts().map((host) =>
-      host.file('counts.mjs', COUNTS).file('mail.mjs', mail).code(tenants),
+    const hosts = createThreeHosts().map((host) =>
+      host.writeFile('counts.mjs', COUNTS).writeFile('mail.mjs', mail).runExample(tenants),
     )
     const queue = new Queue('mail', { connection: { url: server.url } })
     for (let job = 0; job < 12; job += 1)

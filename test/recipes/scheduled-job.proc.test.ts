@@ -11,12 +11,12 @@ import { until } from '../cli/helpers/until.ts'
 import { RECIPE_SERVER } from '../../tools/docs/pages.ts'
 import { Dial } from '../../harness/clocks/fake-clock.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import type { Program } from './helpers/host.ts'
-import { Host, threeHosts } from './helpers/host.ts'
-import { NIGHTLY } from './helpers/schedulers.ts'
+import { Host, createThreeHosts } from './helpers/host.ts'
+import { NIGHTLY_JOB_RECIPES } from './helpers/schedulers.ts'
 import { DAILY, NOON_TIME_ZONE } from '../helpers/jobs.ts'
 
 /** Somebody who reads the log at night should see no stack trace if nothing is wrong. */
@@ -40,10 +40,10 @@ class Night {
     this.#url = url
     onTestFinished(() => rmSync(this.#folder, { recursive: true, force: true }))
     const one = new Host('one')
-    this.#hosts = url.startsWith('file:') ? [one, one, one] : threeHosts()
+    this.#hosts = url.startsWith('file:') ? [one, one, one] : createThreeHosts()
     const code = programOf({ scheduler, url, prefix: this.#prefix, every })
     for (const host of new Set(this.#hosts))
-      host.file('package.json', '{ "type": "module" }').compile(code)
+      host.writeFile('package.json', '{ "type": "module" }').compile(code)
   }
 
   /** Lets the reports go on that wait for this. */
@@ -76,7 +76,7 @@ class Night {
         log('made')
       }`
     for (const [at, host] of this.#hosts.entries()) {
-      host.file('report.mjs', report).file('report.js', report)
+      host.writeFile('report.mjs', report).writeFile('report.js', report)
       this.replicas.push(host.start([process.execPath, 'program.mjs'], at === 2 ? env : {}))
     }
     return this
@@ -85,7 +85,7 @@ class Night {
   /** Waits until a living replica has begun the report. */
   async begun(): Promise<Program> {
     const atWork = (): Program | undefined =>
-      this.replicas.find(({ running, stdout }) => running && stdout.includes('begins'))
+      this.replicas.find(({ isRunning, stdout }) => isRunning && stdout.includes('begins'))
     await this.until(() => atWork() !== undefined)
     return atWork()!
   }
@@ -98,7 +98,7 @@ class Night {
   }
 
   connect(): Locks {
-    return forTest(connect(this.#url, { prefix: this.#prefix }))
+    return closeAfterTest(connect(this.#url, { prefix: this.#prefix }))
   }
 }
 
@@ -121,7 +121,7 @@ function programOf({
   return changes.reduce((code, [from, to]) => {
     expect(code).toMatch(from)
     return code.replace(from, to)
-  }, NIGHTLY[scheduler]!)
+  }, NIGHTLY_JOB_RECIPES[scheduler]!)
 }
 
 /** Lets the report end, and checks that nobody makes it again. */
@@ -211,7 +211,7 @@ describe.each(rows)('%s, %s: the nightly report is made once,', (kind, scheduler
 
   test('and a clock that is an hour wrong changes nothing', async () => {
     const dial = Dial.make()
-    if (dial) forTest(dial).leap(3_600_000)
+    if (dial) closeAfterTest(dial).leap(3_600_000)
     const night = evening().start(dial?.env)
     await night.begun()
     await isMade(night)
@@ -260,7 +260,7 @@ describe.each(rows)('%s, %s: the nightly report is made once,', (kind, scheduler
     await night.until(() => night.log.length >= 3)
     night.allow('paper')
     await isMade(night)
-    expect(night.replicas.map(({ running }) => running)).toEqual([true, true, true])
+    expect(night.replicas.map(({ isRunning }) => isRunning)).toEqual([true, true, true])
     // A replica reports its failure after it has released the lock.
     await expect.poll(() => night.said.split('Error: no paper')).toHaveLength(night.log.length - 1)
   })

@@ -2,14 +2,14 @@
 import { afterEach, expect, test, vi } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
-import { outcomeOf } from '../core/helpers.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { trackOutcome } from '../core/helpers.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 
 afterEach(() => void vi.useRealTimers())
 
 async function connectUnderFakeTimers(): Promise<Locks> {
   vi.useFakeTimers()
-  const locks = forTest(connect('memory:'))
+  const locks = closeAfterTest(connect('memory:'))
   await locks.run('first', () => {})
   return locks
 }
@@ -31,7 +31,7 @@ test.each([
   const locks = await connectUnderFakeTimers()
   discardTimers()
   const lease = await locks.acquire('a')
-  const waiter = outcomeOf(locks.acquire('a', { wait: '4s' }))
+  const waiter = trackOutcome(locks.acquire('a', { wait: '4s' }))
   await vi.advanceTimersByTimeAsync(60_000)
   expect(waiter.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
   expect(lease.state).toBe('held')

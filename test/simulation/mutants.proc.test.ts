@@ -5,7 +5,7 @@
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, test, vi } from 'vitest'
-import { LONG } from '../helpers/effort.ts'
+import { IS_LONG } from '../helpers/settings.ts'
 import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
 // Needs a minute of CPU time, or somewhat more for all mutants, on a possibly busy machine.
@@ -21,5 +21,5 @@ test('a thousand schedules break nothing, and the faults in them do harm', async
 })
 
 test('every planted mistake is caught within its number of seeds; in npm test, if that is not too large', async () => {
-  await simulate('--mutants', ...(LONG ? [] : ['--within', '600']))
+  await simulate('--mutants', ...(IS_LONG ? [] : ['--within', '600']))
 })

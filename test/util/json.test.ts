@@ -6,7 +6,7 @@ import { MemoryBackend } from '../../src/backends/memory/index.ts'
 import { toRedisBackendError } from '../../src/backends/redis/errors.ts'
 import { channels } from '../../src/core/lease/events.ts'
 import { LeaseLostError, StaleFencingTokenError, connect } from '../../src/index.ts'
-import { forTest } from '../helpers/for-test.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { DAILY } from '../helpers/jobs.ts'
 
 class Witness extends MemoryBackend {
@@ -24,7 +24,7 @@ class Witness extends MemoryBackend {
 
 function printable() {
   const backend = new Witness()
-  const locks = forTest(connect(backend))
+  const locks = closeAfterTest(connect(backend))
   /** The value after `JSON.stringify` and `JSON.parse`. Checks that no form of it contains an owner token. */
   const written = (value: unknown): unknown => {
     const json = JSON.stringify(value)

@@ -7,7 +7,7 @@ import { BackendError } from '../../src/errors.ts'
 import type { Logger } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { Log, describeFailure } from '../../src/util/log.ts'
-import { warnings, world } from '../core/helpers.ts'
+import { collectWarnings, createWorld } from '../core/helpers.ts'
 
 function createSink(): { readonly stream: Writable; readonly lines: string[] } {
   const lines: string[] = []
@@ -76,10 +76,10 @@ test("a driver's own message is not logged", () => {
 })
 
 test('warnings go to the logger of their client, and not to the process', async () => {
-  const processWarnings = warnings()
+  const processWarnings = collectWarnings()
   const { logger, lines } = createRecorder()
-  const { time, locks, other } = world({ logger })
-  await other.locks.acquire('a')
+  const { time, locks, peer } = createWorld({ logger })
+  await peer.locks.acquire('a')
   void locks.run('b', () => new Promise(() => {})).catch(() => {})
   await time.runUntilSettled(locks.acquire('a', { wait: '10s' })).catch(() => {})
   await time.runUntilSettled(locks.close())
@@ -94,7 +94,7 @@ test('warnings go to the logger of their client, and not to the process', async 
 
 test('a lock without problems logs nothing', async () => {
   const { logger, lines } = createRecorder()
-  const { time, locks } = world({ logger })
+  const { time, locks } = createWorld({ logger })
   const lease = await locks.acquire('a')
   await time.advance(60_000)
   await lease.release()
@@ -105,7 +105,7 @@ test('a lock without problems logs nothing', async () => {
 async function lockDespiteFailures(logger: Logger): Promise<void> {
   const fail = new BackendError('NOT_REPLICATED', 'no replica')
   const pendingFailures = new Set(['acquire', 'renew'])
-  const { time, locks, isFree } = world({
+  const { time, locks, isFree } = createWorld({
     logger,
     plan: (op) => (pendingFailures.delete(op) ? { fail } : undefined),
   })
@@ -129,7 +129,7 @@ test('retries are logged with their backoff', async () => {
 })
 
 test('a logger that throws or rejects breaks no lock, and a warning is not lost', async () => {
-  const processWarnings = warnings()
+  const processWarnings = collectWarnings()
   const throwing = { warn: () => expect.fail(), debug: () => expect.fail() }
   await lockDespiteFailures(throwing)
   await lockDespiteFailures({ ...throwing, debug: () => Promise.reject(new Error('disk full')) })

@@ -1,11 +1,11 @@
 /** Injects each fault of `npm run verify` once on each backend, and checks every guarantee. */
 import { test, vi } from 'vitest'
 import type { AnyArena } from '../../verify/torture/verify.ts'
-import { MATRIX, TIMES } from '../helpers/effort.ts'
+import { IS_MATRIX, RUN_MULTIPLIER } from '../helpers/settings.ts'
 import { arenas, expectFaultHeld } from './trials.ts'
 
 // Trials mostly wait. Each has a server of its own, so some of them run at a time.
-vi.setConfig({ testTimeout: 900_000 * TIMES, maxConcurrency: 3 })
+vi.setConfig({ testTimeout: 900_000 * RUN_MULTIPLIER, maxConcurrency: 3 })
 
 /** @param mixture `mixed` has the faults that break no assumption, `mixed-broken` has the others */
 async function attack(arena: AnyArena, mixture: 'mixed' | 'mixed-broken'): Promise<void> {
@@ -14,8 +14,8 @@ async function attack(arena: AnyArena, mixture: 'mixed' | 'mixed-broken'): Promi
       !name.startsWith('mixed') && !isIsolated && (breaks === undefined) === (mixture === 'mixed'),
   )
   await expectFaultHeld(arena, mixture, {
-    strikes: faults.length * TIMES,
-    usesPorcupine: MATRIX,
+    strikes: faults.length * RUN_MULTIPLIER,
+    usesPorcupine: IS_MATRIX,
   })
 }
 

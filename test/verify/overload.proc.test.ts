@@ -5,11 +5,11 @@
  * other tests. Beside them, MongoDB takes seconds for a single write, which no client can hide.
  */
 import { test } from 'vitest'
-import { MATRIX } from '../helpers/effort.ts'
+import { IS_MATRIX } from '../helpers/settings.ts'
 import { arenas, expectFaultHeld } from './trials.ts'
 
 // Each trial takes about 20 s, so only the matrix runs them on every server.
-test.for(arenas.filter(({ name }) => MATRIX || name === 'mysql'))(
+test.for(arenas.filter(({ name }) => IS_MATRIX || name === 'mysql'))(
   '$name: under ten times the load that it can take, no call fails and no held lock is lost',
   { timeout: 900_000 },
   (arena) => expectFaultHeld(arena, 'overload', { strikes: 1 }),

@@ -9,7 +9,7 @@ import type { Arena } from '../../verify/torture/trial.ts'
 import { trial } from '../../verify/torture/trial.ts'
 import { WORKLOADS } from '../../verify/torture/workloads.ts'
 import { DatabaseServer, POSTGRES, pooler } from '../../harness/servers/database.ts'
-import { SEED, TIMES } from '../helpers/effort.ts'
+import { SEED, RUN_MULTIPLIER } from '../helpers/settings.ts'
 import { Etcd, startGrpcProxy } from '../../harness/servers/etcd.ts'
 import { clusterOfOne } from '../../harness/servers/redis-groups.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../../harness/servers/twemproxy.ts'
@@ -76,8 +76,8 @@ test.for([
   await expectHeld((keep) =>
     trial(createArena(name, start), fault, {
       seed: SEED,
-      strikes: 2 * TIMES,
-      maxStrikes: 10 * TIMES,
+      strikes: 2 * RUN_MULTIPLIER,
+      maxStrikes: 10 * RUN_MULTIPLIER,
       seconds: 0,
       program,
       keep,

@@ -10,7 +10,7 @@ import { ARENAS } from '../../verify/environments/index.ts'
 import { tellTo } from '../../verify/torture/telling.ts'
 import type { AnyArena } from '../../verify/torture/verify.ts'
 import { verify } from '../../verify/torture/verify.ts'
-import { MATRIX, SEED } from '../helpers/effort.ts'
+import { IS_MATRIX, SEED } from '../helpers/settings.ts'
 import { expectHeld } from './expect-held.ts'
 
 const client = process.env['HOLDFAST_REDIS_CLIENT']
@@ -24,7 +24,7 @@ const onlyBackend = client === undefined ? process.env['HOLDFAST_BACKEND'] : 're
 /** The backends that are selected and installed. */
 export const arenas = ARENAS.filter(({ name }) =>
   onlyBackend === undefined
-    ? (MATRIX || !['sentinel', 'cluster'].includes(name)) && !isMissing(name)
+    ? (IS_MATRIX || !['sentinel', 'cluster'].includes(name)) && !isMissing(name)
     : name === onlyBackend,
 )
 

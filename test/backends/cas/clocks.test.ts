@@ -1,9 +1,9 @@
 import { CasBackend } from '../../../src/backends/cas/backend.ts'
 import type { WriteRequest } from '../../../src/backends/cas/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { survivesWrongClocks } from '../../helpers/differential.ts'
+import { testClockSkew } from '../../helpers/differential.ts'
 
-survivesWrongClocks(() => {
+testClockSkew(() => {
   const documents = new Map<string, { version: string; value: string }>()
   const clocks = { serverMs: 0, processMs: 0, trueMs: 0 }
   const store = {

@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import type { Backend } from '../../../src/contract.ts'
 import type { Store } from '../../../src/backends/cas/index.ts'
 import type { Locks } from '../../../src/index.ts'
-import { outcomeOf } from '../../core/helpers.ts'
+import { trackOutcome } from '../../core/helpers.ts'
 import { connect } from '../../../harness/connect.ts'
 import { Scene } from './helpers.ts'
 
@@ -36,8 +36,8 @@ test('whoever loses each race for half a minute is not told that the server does
   const endsAt = scene.time.now + 30_000
   const isOver = (): boolean => scene.time.now > endsAt
   const locks = locksOf(scene, scene.process({ latencyMs: 5 }, overtaken(scene, isOver)))
-  const patient = outcomeOf(locks.run('a', () => 'ran'))
-  const hasty = outcomeOf(locks.run('a', { wait: '7s' }, () => {}))
+  const patient = trackOutcome(locks.run('a', () => 'ran'))
+  const hasty = trackOutcome(locks.run('a', { wait: '7s' }, () => {}))
   await scene.time.advance(8000)
   expect(hasty.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
   await scene.time.advance(25_000)
@@ -54,7 +54,7 @@ test('whoever never wins a race is told so: after a minute, or soon if it only w
       overtaken(scene, () => false),
     ),
   )
-  const [patient, trying] = [outcomeOf(locks.acquire('a')), outcomeOf(locks.tryAcquire('a'))]
+  const [patient, trying] = [trackOutcome(locks.acquire('a')), trackOutcome(locks.tryAcquire('a'))]
   await scene.time.advance(6000)
   expect([patient.settled, trying.error]).toMatchObject([false, { code: 'UNAVAILABLE' }])
   await scene.time.advance(60_000)
@@ -63,7 +63,9 @@ test('whoever never wins a race is told so: after a minute, or soon if it only w
 
 test('a store that refuses each write, though nobody else writes, is not taken for busy', async () => {
   const scene = new Scene()
-  const caller = outcomeOf(locksOf(scene, scene.process({ latencyMs: 5, refuses: 1 })).acquire('a'))
+  const caller = trackOutcome(
+    locksOf(scene, scene.process({ latencyMs: 5, refuses: 1 })).acquire('a'),
+  )
   await scene.time.advance(6000)
   expect(caller.error).toMatchObject({ code: 'UNAVAILABLE' })
 })

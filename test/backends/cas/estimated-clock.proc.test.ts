@@ -6,17 +6,17 @@ import type { LockRequest } from '../../../src/contract.ts'
 import type { Backend } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { DatabaseServer, MARIADB, SINGLE_MONGODB } from '../../../harness/servers/database.ts'
-import { forFile, forTest } from '../../helpers/for-test.ts'
+import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import { startMariadb } from '../../../harness/servers/mariadb.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 
 const TTL_MS = 20_000
 
 const mariadb = DatabaseServer.missing(MARIADB) ? undefined : await startMariadb()
-if (mariadb) forFile(mariadb.server)
+if (mariadb) closeAfterFile(mariadb.server)
 const mongodb = DatabaseServer.missing(SINGLE_MONGODB)
   ? undefined
-  : forFile(
+  : closeAfterFile(
       await DatabaseServer.start({
         ...SINGLE_MONGODB,
         args: (...place) => [
@@ -65,7 +65,7 @@ describe.for([
   { kind: 'mysql', url: mariadb?.url },
   { kind: 'mongodb', url: mongodbUrl },
 ])('$kind', ({ url = '' }) => {
-  const open = (): Backend => forTest(createBackendForUrl(url))
+  const open = (): Backend => closeAfterTest(createBackendForUrl(url))
 
   test.skipIf(!url)('a client whose clocks ran ahead does not expire a live holder', async () => {
     const [holder, client] = [bindCommands(open()), bindCommands(open())]
@@ -96,8 +96,8 @@ describe.for([
 test.skipIf(!mongodbUrl)(
   'mongodb: locks work on a server that cannot check a deadline',
   async () => {
-    const backend = forTest(createBackendForUrl(mongodbUrl))
-    const admin = forTest(new MongoClient(mongodbUrl!)).db('admin')
+    const backend = closeAfterTest(createBackendForUrl(mongodbUrl))
+    const admin = closeAfterTest(new MongoClient(mongodbUrl!)).db('admin')
     await warmUp(backend, 'unsupported')
     const BAD_VALUE = 2
     const data = { errorCode: BAD_VALUE, failCommands: ['update'] }

@@ -4,7 +4,7 @@ import type { Backend } from '../../../src/contract.ts'
 import type { Locks } from '../../../src/index.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
-import { outcomeOf } from '../../core/helpers.ts'
+import { trackOutcome } from '../../core/helpers.ts'
 import { connect } from '../../../harness/connect.ts'
 import { Scene } from './helpers.ts'
 
@@ -145,7 +145,7 @@ test.each([
     clients.push(addClient(scene, DISTANT_MS))
     const outcomes = []
     for (const { locks } of clients) {
-      outcomes.push(outcomeOf(locks.acquire('a')))
+      outcomes.push(trackOutcome(locks.acquire('a')))
       await scene.time.advance(37)
     }
     await scene.time.advance(2000)

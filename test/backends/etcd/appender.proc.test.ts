@@ -10,10 +10,10 @@ import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 import { Etcd, readRequestKeyValue } from '../../../harness/servers/etcd.ts'
-import { forFile, forTest } from '../../helpers/for-test.ts'
+import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 
-const { endpoints } = forFile(await Etcd.start())
-const admin = forFile(new EtcdClient({ endpoints }))
+const { endpoints } = closeAfterFile(await Etcd.start())
+const admin = closeAfterFile(new EtcdClient({ endpoints }))
 
 const READER = { weight: 1 }
 const PERMIT = { weight: 1, capacity: 100 }
@@ -52,7 +52,7 @@ function open(intercept: (request: unknown, index: number) => unknown = () => {}
       counts.inFlight -= 1
     }
   })
-  const backend = forTest(new EtcdBackend(client))
+  const backend = closeAfterTest(new EtcdBackend(client))
   const acquireAll = (requests: readonly LockRequest[]) =>
     Promise.all(backend.execute(requests.map((request) => ({ op: 'acquire', request }) as const)))
   return { ...bindCommands(backend), backend, acquireAll, counts }
@@ -258,7 +258,7 @@ test('a cancellation does not free another lock, even if both requests share a l
 
 test('a cancellation deletes the key of an acquire whose reply is still in flight', async () => {
   const client = new EtcdClient({ endpoints })
-  const { acquire, release, inspect } = bindCommands(forTest(new EtcdBackend(client)))
+  const { acquire, release, inspect } = bindCommands(closeAfterTest(new EtcdBackend(client)))
   const request = createRequest('lock:unacknowledged')
   const call = client.call.bind(client)
   let wasReleased: boolean | undefined

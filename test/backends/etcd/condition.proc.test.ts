@@ -4,11 +4,12 @@ import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../src/index.ts'
 import { etcdCondition } from '../../../src/fencing/index.ts'
 import { Etcd, patientLocks } from '../../../harness/servers/etcd.ts'
-import { forFile, forTest } from '../../helpers/for-test.ts'
+import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 
-const cluster = forFile(await Etcd.start())
+const cluster = closeAfterFile(await Etcd.start())
 
-const patient = (): Locks => forTest(patientLocks(cluster.endpoints[0]!.replace('http:', 'etcd:')))
+const patient = (): Locks =>
+  closeAfterTest(patientLocks(cluster.endpoints[0]!.replace('http:', 'etcd:')))
 
 const base64 = (text: string): string => Buffer.from(text).toString('base64')
 

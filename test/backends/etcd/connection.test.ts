@@ -8,8 +8,8 @@ import type { Connection } from '../../../src/backends/etcd/connection.ts'
 import { openConnection } from '../../../src/backends/etcd/connection.ts'
 import { EtcdError, GRPC_STATUS } from '../../../src/backends/etcd/errors.ts'
 import { SimulatedTime } from '../../../src/testing/simulated.ts'
-import { TEXTS, damageBytes, pick } from '../../helpers/damage.ts'
-import { SEED, TIMES } from '../../helpers/effort.ts'
+import { HOSTILE_STRINGS, corruptBytes, pick } from '../../helpers/corruption.ts'
+import { SEED, RUN_MULTIPLIER } from '../../helpers/settings.ts'
 
 /** A gRPC frame with a `LeaseKeepAliveResponse` whose TTL is 7. */
 const RESPONSE = Buffer.from('00000000021807', 'hex')
@@ -110,18 +110,18 @@ test.each([
 
 test('damaged frames and trailers fail only their own call or watch', async () => {
   const { random } = new SimulatedTime(SEED).runtime()
-  const headerTexts = TEXTS.filter((text) => /^[ -~]*$/.test(text))
+  const headerTexts = HOSTILE_STRINGS.filter((text) => /^[ -~]*$/.test(text))
   const connection = await connectToScript((stream) => {
     const trailers = {
       'grpc-status': pick(random, ['0', '2', '14', pick(random, headerTexts)]),
       'grpc-message': pick(random, headerTexts),
     }
     stream.on('wantTrailers', () => stream.sendTrailers(trailers))
-    const bytes = damageBytes(Buffer.concat([RESPONSE, RESPONSE]), random)
+    const bytes = corruptBytes(Buffer.concat([RESPONSE, RESPONSE]), random)
     const cut = Math.floor(random() * bytes.length)
     stream.write(bytes.subarray(0, cut), () => stream.end(bytes.subarray(cut)))
   })
-  for (let run = 0; run < 200 * TIMES; run += 1) {
+  for (let run = 0; run < 200 * RUN_MULTIPLIER; run += 1) {
     const watch = connection.watch(() => {})
     await connection
       .call('LeaseKeepAlive', [{}, {}])

@@ -3,16 +3,16 @@ import { expect, test } from 'vitest'
 import { EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { connect } from '../../../src/index.ts'
 import { Etcd, patientLocks } from '../../../harness/servers/etcd.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 async function diagnose(url: string, check: string) {
-  return (await forTest(patientLocks(url)).diagnose()).filter((each) => each.check === check)
+  return (await closeAfterTest(patientLocks(url)).diagnose()).filter((each) => each.check === check)
 }
 
 test('a long history without compaction gets a warning, until it is compacted', async () => {
-  const { endpoints } = forTest(await Etcd.start())
+  const { endpoints } = closeAfterTest(await Etcd.start())
   const url = endpoints[0]!.replace('http', 'etcd')
-  const admin = forTest(new EtcdClient({ endpoints }))
+  const admin = closeAfterTest(new EtcdClient({ endpoints }))
   expect(await diagnose(url, 'compaction')).toMatchObject([{ severity: 'ok' }])
   const write = async (): Promise<void> => {
     for (let count = 0; count < 100; count += 1) await admin.call('Put', { key: Buffer.from('k') })
@@ -26,21 +26,21 @@ test('a long history without compaction gets a warning, until it is compacted', 
 })
 
 test('a lost quorum is named by the diagnosis, and by the error of a new client', async () => {
-  const { members, endpoints } = forTest(await Etcd.start(3))
+  const { members, endpoints } = closeAfterTest(await Etcd.start(3))
   await Promise.all(members.slice(1).map((member) => member.kill()))
-  const survivor = forTest(new EtcdClient({ endpoints: endpoints.slice(0, 1) }))
+  const survivor = closeAfterTest(new EtcdClient({ endpoints: endpoints.slice(0, 1) }))
   await expect.poll(async () => (await survivor.call('Status', {})).leader).toBe(0n)
   const url = `etcd://${members.map(({ port }) => `127.0.0.1:${port}`).join(',')}`
 
-  const diagnostics = await forTest(connect(url)).diagnose()
+  const diagnostics = await closeAfterTest(connect(url)).diagnose()
   expect(diagnostics.filter(({ severity }) => severity === 'error')).toMatchObject([
     { check: 'leader reachability', message: expect.stringContaining('quorum') },
   ])
-  await expect(forTest(connect(url)).acquire('a')).rejects.toThrow(/quorum|no leader/)
+  await expect(closeAfterTest(connect(url)).acquire('a')).rejects.toThrow(/quorum|no leader/)
 })
 
 test('a missing permission for lockPrefix is reported with the command that grants it', async () => {
-  const etcd = forTest(await Etcd.start(1, { words: ['--bcrypt-cost=4'] }))
+  const etcd = closeAfterTest(await Etcd.start(1, { words: ['--bcrypt-cost=4'] }))
   const setup = [
     'user add root:root',
     'user grant-role root root',
@@ -55,12 +55,12 @@ test('a missing permission for lockPrefix is reported with the command that gran
   const url = `etcd://app:secret@127.0.0.1:${etcd.members[0]!.port}?lockPrefix=/locks/`
   const [problem, ...others] = await diagnose(url, 'permissions')
   expect([problem, ...others]).toMatchObject([{ severity: 'error' }])
-  const stranger = forTest(patientLocks(url.replace('/locks/', '/other/')))
+  const stranger = closeAfterTest(patientLocks(url.replace('/locks/', '/other/')))
   await expect(Array.fromAsync(stranger.list())).rejects.toMatchObject({
     code: 'PERMISSION_DENIED',
   })
   const command = problem!.message.split('run: etcdctl ')[1]!.replace('ROLE', 'app')
   await etcd.etcdctl(['--user=root:root', ...command.split(' ')])
   expect(await diagnose(url, 'permissions')).not.toContainEqual(problem)
-  await forTest(patientLocks(url)).run('deploy', () => {})
+  await closeAfterTest(patientLocks(url)).run('deploy', () => {})
 })

@@ -8,11 +8,11 @@ import type { Locks } from '../../../src/index.ts'
 import { certify } from '../../../harness/servers/certificates.ts'
 import { connect } from '../../../harness/connect.ts'
 import { Etcd } from '../../../harness/servers/etcd.ts'
-import { forFile } from '../../helpers/for-test.ts'
+import { closeAfterFile } from '../../helpers/cleanup.ts'
 import { HAS_LOOPBACK_RANGE, HostName } from '../../helpers/host-name.ts'
 
 const WAIT = { wait: '25s' } as const
-const ports = forFile(await Etcd.start(3)).members.map(({ port }) => port)
+const ports = closeAfterFile(await Etcd.start(3)).members.map(({ port }) => port)
 
 async function connectByName(
   { onTestFinished }: TestContext,

@@ -22,12 +22,12 @@ import {
   readRequestKeyValue,
   startGrpcProxy,
 } from '../../../harness/servers/etcd.ts'
-import { forFile, forTest } from '../../helpers/for-test.ts'
+import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 
-const etcd = forFile(await Etcd.start())
-const proxy = forFile(await startGrpcProxy(etcd))
-const admin = forFile(new EtcdClient({ endpoints: etcd.endpoints }))
+const etcd = closeAfterFile(await Etcd.start())
+const proxy = closeAfterFile(await startGrpcProxy(etcd))
+const admin = closeAfterFile(new EtcdClient({ endpoints: etcd.endpoints }))
 
 /** Creates a client of the proxy that records the responses on its watch streams. */
 function createClient() {
@@ -45,7 +45,7 @@ function createClient() {
     }
   }
   return {
-    client: forTest(
+    client: closeAfterTest(
       new EtcdClient(
         { endpoints: [`http://127.0.0.1:${proxy.port}`] },
         { connectionFactory: open },
@@ -87,7 +87,7 @@ function watchKey(watches: Watches, key: string) {
 
 test('each watch receives its own events, and cancelling one leaves the others alone', async () => {
   const { client, responses } = createClient()
-  const watches = forTest(new Watches(client))
+  const watches = closeAfterTest(new Watches(client))
   const all = Array.from({ length: 30 }, (_, index) => watchKey(watches, `key ${index}`))
   await expect.poll(() => all.every(({ isCreated }) => isCreated)).toBe(true)
   // The first is cancelled before its create reply, the second before its request is sent.
@@ -103,20 +103,20 @@ test('each watch receives its own events, and cancelling one leaves the others a
 
 test('releasing an unrelated lock does not free a permit of a full semaphore', async () => {
   const { client, responses } = createClient()
-  const locks = forTest(connect(forTest(new EtcdBackend(client)), PATIENT))
+  const locks = closeAfterTest(connect(closeAfterTest(new EtcdBackend(client)), PATIENT))
   const countWatches = (): number => responses.filter(({ created }) => created).length
   await locks.semaphore('gpu', 2).acquire()
   await expect.poll(countWatches).toBe(1)
   const unrelated = await locks.acquire('unrelated')
   await expect.poll(countWatches).toBe(2)
-  await forTest(patientLocks(proxy.url)).semaphore('gpu', 2).acquire()
+  await closeAfterTest(patientLocks(proxy.url)).semaphore('gpu', 2).acquire()
   await unrelated.release()
   await expect.poll(() => responses.flatMap(({ events }) => events)).toHaveLength(2)
   expect(await locks.semaphore('gpu', 2).tryAcquire()).toBeUndefined()
 })
 
 test('an acquire whose pooled lease was revoked takes a new one', async () => {
-  const { acquire, release } = bindCommands(forTest(new EtcdBackend(createClient().client)))
+  const { acquire, release } = bindCommands(closeAfterTest(new EtcdBackend(createClient().client)))
   const first = createEntry('revoked')
   await acquire(first)
   const id = await readLeaseId(first)
@@ -139,7 +139,10 @@ test.each([
 })
 
 test('a holder and a waiter outlive their first leases, and the waiter is served', async () => {
-  const [locks, other] = [forTest(patientLocks(proxy.url)), forTest(patientLocks(proxy.url))]
+  const [locks, other] = [
+    closeAfterTest(patientLocks(proxy.url)),
+    closeAfterTest(patientLocks(proxy.url)),
+  ]
   const lease = await locks.acquire('report', { ttl: '4s' })
   const waiter = other.acquire('report', { ttl: '4s' })
   const readKeys = async () =>
@@ -158,7 +161,7 @@ test('a holder and a waiter outlive their first leases, and the waiter is served
 })
 
 test('a renewal with a shorter TTL does not shorten the lease', async () => {
-  const { acquire, renew } = bindCommands(forTest(new EtcdBackend(createClient().client)))
+  const { acquire, renew } = bindCommands(closeAfterTest(new EtcdBackend(createClient().client)))
   const entry = createEntry('longer')
   await acquire(entry)
   await renew(entry, 3_600_000)
@@ -170,7 +173,7 @@ test('a renewal with a shorter TTL does not shorten the lease', async () => {
 
 test('a renewal that arrives late cannot undo a later keep-alive at a member', async () => {
   const { client } = createClient()
-  const { acquire, renew } = bindCommands(forTest(new EtcdBackend(client)))
+  const { acquire, renew } = bindCommands(closeAfterTest(new EtcdBackend(client)))
   const entry = createEntry('late')
   await acquire(entry)
   const callProxy = client.callStreaming.bind(client)

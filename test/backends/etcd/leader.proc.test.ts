@@ -4,15 +4,15 @@ import { EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { leaderOf } from '../../../harness/servers/etcd-leader.ts'
 import { Etcd } from '../../../harness/servers/etcd.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 const PUT = { key: Buffer.from('key') }
 
 test('a write that a change of leader has dropped fails while other calls are answered', async () => {
-  const etcd = forTest(await Etcd.start(3))
+  const etcd = closeAfterTest(await Etcd.start(3))
   const leader = etcd.members[await leaderOf(etcd)]!
   const follower = etcd.members.find((member) => member !== leader)!
-  const client = forTest(new EtcdClient({ endpoints: [follower.endpoint] }))
+  const client = closeAfterTest(new EtcdClient({ endpoints: [follower.endpoint] }))
   await client.call('Put', PUT)
   leader.freeze()
   let outcome: unknown
@@ -33,14 +33,17 @@ test('a write that a change of leader has dropped fails while other calls are an
 
 test('a call moves on from members that have no leader', async () => {
   // A member without a leader reports no cluster ID, so one of another cluster can play its part.
-  const [broken, healthy] = [forTest(await Etcd.start(3)), forTest(await Etcd.start())]
+  const [broken, healthy] = [
+    closeAfterTest(await Etcd.start(3)),
+    closeAfterTest(await Etcd.start()),
+  ]
   await Promise.all(broken.members.slice(1).map((member) => member.kill()))
   const { endpoint } = broken.members[0]!
-  const admin = forTest(new EtcdClient({ endpoints: [endpoint] }))
+  const admin = closeAfterTest(new EtcdClient({ endpoints: [endpoint] }))
   await expect.poll(() => admin.call('Status', {})).toMatchObject({ leader: 0n })
   const client = new EtcdClient(
     { endpoints: [endpoint, endpoint, ...healthy.endpoints] },
     { runtime: { ...realRuntime, random: () => 0 } },
   )
-  await expect(forTest(client).call('Put', PUT)).resolves.toBeDefined()
+  await expect(closeAfterTest(client).call('Put', PUT)).resolves.toBeDefined()
 })

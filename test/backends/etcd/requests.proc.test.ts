@@ -13,28 +13,28 @@ import { connect } from '../../../harness/connect.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { randomOf } from '../../../harness/random.ts'
 import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
-import { SEED } from '../../helpers/effort.ts'
+import { SEED } from '../../helpers/settings.ts'
 import { Etcd, PATIENT, patientLocks, readRequestKeyValue } from '../../../harness/servers/etcd.ts'
-import { forFile, forTest } from '../../helpers/for-test.ts'
-import { acquireBefore } from '../../helpers/outage.ts'
+import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
+import { acquireDuringOutage } from '../../helpers/outage.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 
-const cluster = forFile(await Etcd.start())
-const admin = forFile(new EtcdClient({ endpoints: cluster.endpoints }))
+const cluster = closeAfterFile(await Etcd.start())
+const admin = closeAfterFile(new EtcdClient({ endpoints: cluster.endpoints }))
 
 /** A client and its backend, which end with the test. */
 function opened(port = cluster.members[0]!.port) {
   const client = new EtcdClient({ endpoints: [`http://127.0.0.1:${port}`] })
-  const backend = forTest(new EtcdBackend(client))
+  const backend = closeAfterTest(new EtcdBackend(client))
   return { client, backend, ...bindCommands(backend) }
 }
 
 async function wired(): Promise<Proxy> {
-  return forTest(await Proxy.start(cluster.members[0]!.port))
+  return closeAfterTest(await Proxy.start(cluster.members[0]!.port))
 }
 
 function locksAt(options = {}): Locks {
-  return forTest(patientLocks(`etcd://127.0.0.1:${cluster.members[0]!.port}`, options))
+  return closeAfterTest(patientLocks(`etcd://127.0.0.1:${cluster.members[0]!.port}`, options))
 }
 
 const entryOf = (name: string, info = '') => {
@@ -94,7 +94,7 @@ test('a waiter far behind reads only the front of the queue, and still learns it
 
 test('many waiters are renewed with a few calls, and etcd saves none of them', async () => {
   // On the shared server, the leases of other tests end, and etcd saves that.
-  const member = forTest(await Etcd.start()).members[0]!
+  const member = closeAfterTest(await Etcd.start()).members[0]!
   const { backend, client, acquire, release } = opened(member.port)
   const entries = Array.from({ length: 49 }, () => entryOf('crowd'))
   for (const entry of entries) await acquire(entry)
@@ -265,7 +265,7 @@ test('after a long renewal, a lease covers the rest of that renewal, and then on
   let skippedMs = 0
   const runtime = { ...realRuntime, monotonicMs: () => realRuntime.monotonicMs() + skippedMs }
   const client = new EtcdClient({ endpoints: cluster.endpoints }, { runtime })
-  const { acquire, renew, release } = bindCommands(forTest(new EtcdBackend(client)))
+  const { acquire, renew, release } = bindCommands(closeAfterTest(new EtcdBackend(client)))
   const holder = entryOf('long renewal')
   await acquire(holder)
   await renew(holder, 3_600_000)
@@ -284,7 +284,7 @@ test('a move to a shorter lease does not undo a concurrent long renewal', async 
   let skippedMs = 0
   const runtime = { ...realRuntime, monotonicMs: () => realRuntime.monotonicMs() + skippedMs }
   const client = new EtcdClient({ endpoints: cluster.endpoints }, { runtime })
-  const { acquire, renew, release } = bindCommands(forTest(new EtcdBackend(client)))
+  const { acquire, renew, release } = bindCommands(closeAfterTest(new EtcdBackend(client)))
   const holder = { ...entryOf('racing renewals'), ttlMs: 3_600_000 }
   await acquire(holder)
   skippedMs = 3_600_000
@@ -318,12 +318,12 @@ test('a retained lock expires after its client has closed', async () => {
 })
 
 test('a caller with a wait outlives a member that comes later, and that is away for a while', async () => {
-  const late = forTest(await Etcd.start())
+  const late = closeAfterTest(await Etcd.start())
   const [member] = late.members
   await member!.kill()
-  const locks = forTest(connect(`etcd://127.0.0.1:${member!.port}`))
+  const locks = closeAfterTest(connect(`etcd://127.0.0.1:${member!.port}`))
   for (const _ of ['later', 'away']) {
-    const lease = await acquireBefore(locks, 'a', () => member!.launch())
+    const lease = await acquireDuringOutage(locks, 'a', () => member!.launch())
     expect(await lease.release()).toBe('released')
     const set = await locks.acquire(['a', 'b'], { wait: '10m' })
     await set.release()
@@ -354,7 +354,7 @@ test('a renewal that waits for an overdue holder is woken by the watch', async (
   const runtime = { ...realRuntime, after }
   const client = new EtcdClient({ endpoints: cluster.endpoints }, { runtime })
   const [{ acquire, renew, release }, other] = [
-    bindCommands(forTest(new EtcdBackend(client))),
+    bindCommands(closeAfterTest(new EtcdBackend(client))),
     opened(),
   ]
   const [holder, waiter] = [entryOf('woken'), entryOf('woken')]
@@ -390,7 +390,7 @@ test('the read of a command overtakes the reloading of watched queues', async ()
 test('detached leases leave no etcd lease behind, also after refusals and racing renewals', async () => {
   const { client, backend } = opened()
   const call = vi.spyOn(client, 'call')
-  const locks = forTest(connect(backend, PATIENT))
+  const locks = closeAfterTest(connect(backend, PATIENT))
   const options = { detached: true, ttl: '30d' } as const
   const { token } = await locks.acquire('detached', options)
   for (let count = 0; count < 3; count += 1)

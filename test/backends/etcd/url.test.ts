@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { parseEtcdUrl } from '../../../src/backends/etcd/url.ts'
 import { connect } from '../../../harness/connect.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 test.each([
   ['etcd://a', ['http://a:2379']],
@@ -68,7 +68,9 @@ test('certificates are read in connect, from the directory in which the program 
   })
   process.chdir(directory)
   writeFileSync('ca.crt', '')
-  const locks = forTest(connect('etcds://127.0.0.1:1?ca=./ca.crt', { requestTimeoutMs: 1000 }))
+  const locks = closeAfterTest(
+    connect('etcds://127.0.0.1:1?ca=./ca.crt', { requestTimeoutMs: 1000 }),
+  )
   process.chdir(before)
   // No server listens there. If the file were read now, the error would be INVALID_CONFIG.
   await expect(locks.tryAcquire('a')).rejects.toMatchObject({

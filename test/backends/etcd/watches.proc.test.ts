@@ -9,10 +9,10 @@ import { getPrefixRange } from '../../../src/backends/etcd/keys.ts'
 import { Watches } from '../../../src/backends/etcd/watches.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
 import { Etcd } from '../../../harness/servers/etcd.ts'
-import { forFile, forTest } from '../../helpers/for-test.ts'
+import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import { recordBackendEvents, bindCommands } from '../../helpers/commands.ts'
 
-const { endpoints } = forFile(await Etcd.start())
+const { endpoints } = closeAfterFile(await Etcd.start())
 
 test('a connection ends in the turn in which a watch opens, and the waiter is told over the next one', async () => {
   let watches = 0
@@ -29,8 +29,8 @@ test('a connection ends in the turn in which a watch opens, and the waiter is to
       },
     }
   }
-  const holder = forTest(new EtcdBackend(new EtcdClient({ endpoints })))
-  const waiter = forTest(
+  const holder = closeAfterTest(new EtcdBackend(new EtcdClient({ endpoints })))
+  const waiter = closeAfterTest(
     new EtcdBackend(new EtcdClient({ endpoints }, { connectionFactory: open })),
   )
   const hints = recordBackendEvents(waiter)
@@ -53,9 +53,9 @@ test('a connection ends in the turn in which a watch opens, and the waiter is to
 })
 
 test('a watch that starts during the backoff of a failed stream does not cause a second stream', async () => {
-  const client = forTest(new EtcdClient({ endpoints }))
+  const client = closeAfterTest(new EtcdClient({ endpoints }))
   const openStream = vi.spyOn(client, 'watch')
-  const watches = forTest(new Watches(client))
+  const watches = closeAfterTest(new Watches(client))
   const created: string[] = []
   const watch = (prefix: string): void =>
     void watches.watch(getPrefixRange(prefix), {

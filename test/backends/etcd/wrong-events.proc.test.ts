@@ -8,13 +8,13 @@ import { EVENT_TYPE } from '../../../src/backends/etcd/rpc.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { Etcd, readRequestKeyValue } from '../../../harness/servers/etcd.ts'
-import { forFile, forTest } from '../../helpers/for-test.ts'
+import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import { recordBackendEvents, bindCommands } from '../../helpers/commands.ts'
 
 const TTL_MS = 60_000
-const { endpoints } = forFile(await Etcd.start())
-const admin = forFile(new EtcdClient({ endpoints }))
-const other = bindCommands(forFile(new EtcdBackend(new EtcdClient({ endpoints }))))
+const { endpoints } = closeAfterFile(await Etcd.start())
+const admin = closeAfterFile(new EtcdClient({ endpoints }))
+const other = bindCommands(closeAfterFile(new EtcdBackend(new EtcdClient({ endpoints }))))
 
 function createEntry(name: string, capacity = 1, wait = true): LockRequest {
   return {
@@ -58,7 +58,7 @@ async function joinAndWatch(entry: LockRequest) {
     }
   }
   const client = new EtcdClient({ endpoints }, { connectionFactory: open })
-  const backend = forTest(new EtcdBackend(client))
+  const backend = closeAfterTest(new EtcdBackend(client))
   const hints = recordBackendEvents(backend)
   await bindCommands(backend).acquire(entry)
   reads = 0

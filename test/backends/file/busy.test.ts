@@ -7,8 +7,8 @@ import { getSinceRenewalMsIfOverdue } from '../../../src/core/request/owner-info
 import type { ConnectOptions, Locks } from '../../../src/index.ts'
 import { connect } from '../../../harness/connect.ts'
 import { SimulatedTime } from '../../../src/testing/simulated.ts'
-import { outcomeOf, warnings } from '../../core/helpers.ts'
-import { handling } from '../../helpers/commands.ts'
+import { trackOutcome, collectWarnings } from '../../core/helpers.ts'
+import { interceptCommands } from '../../helpers/commands.ts'
 import { place } from './helpers/place.ts'
 
 const MINUTE_MS = 60_000
@@ -45,9 +45,9 @@ test('a busy process keeps its lock, and one that waits keeps its place', async 
   const { time, start } = machine()
   const [holder, first, second] = [start(), start(), start()]
   const lease = await holder.locks.acquire('job')
-  const next = outcomeOf(first.locks.acquire('job'))
+  const next = trackOutcome(first.locks.acquire('job'))
   await expect.poll(() => waiterOf(holder.locks)).toBe(1)
-  const last = outcomeOf(second.locks.acquire('job'))
+  const last = trackOutcome(second.locks.acquire('job'))
   await expect.poll(() => waiterOf(holder.locks)).toBe(2)
   holder.runtime.pause()
   first.runtime.pause()
@@ -83,7 +83,7 @@ test('a machine that sleeps for an hour takes no lock away', async () => {
   const { time, start, sleep } = machine()
   const [holder, other] = [start(), start()]
   const lease = await holder.locks.acquire('job')
-  const next = outcomeOf(other.locks.acquire('job'))
+  const next = trackOutcome(other.locks.acquire('job'))
   await expect.poll(() => waiterOf(holder.locks)).toBe(1)
   await sleep(60 * MINUTE_MS)
   expect(lease.state).toBe('held')
@@ -92,7 +92,7 @@ test('a machine that sleeps for an hour takes no lock away', async () => {
 })
 
 test('after close, a function that goes on keeps its name for seconds, and not for the whole lease', async () => {
-  warnings()
+  collectWarnings()
   const { time, start } = machine()
   const [holder, other] = [start(), start()]
   const job = holder.locks.run('job', async (lease) => {
@@ -101,7 +101,7 @@ test('after close, a function that goes on keeps its name for seconds, and not f
   })
   job.catch(() => {})
   await expect.poll(async () => (await other.locks.inspect('job'))?.holders.length).toBe(1)
-  const next = outcomeOf(other.locks.acquire('job'))
+  const next = trackOutcome(other.locks.acquire('job'))
   await time.runUntilSettled(holder.locks.close())
   await time.advance(20_000)
   expect(next.settled).toBe(false)
@@ -115,7 +115,7 @@ test.each([
   ['on a server', false, {}, { ttlMs: 30_000, waiterTtlMs: 120_000 }],
 ] as const)('how long an entry lasts %s', async (_, isLocal, options, expected) => {
   const joined: LockRequest[] = []
-  const backend = handling(memoryBackend(), {
+  const backend = interceptCommands(memoryBackend(), {
     acquire: (command, next) => (joined.push(command.request), next()),
   })
   const locks = connect({ ...backend, isLocal }, options)

@@ -13,7 +13,7 @@ import {
 } from '../../../src/backends/file/processes.ts'
 import { until } from '../../../harness/clocks/host-clock.ts'
 import type { Worker } from '../../helpers/workers.ts'
-import { startWorker, startWorkers, temporaryDirectory } from '../../helpers/workers.ts'
+import { startWorker, startWorkers, createTempDirectory } from '../../helpers/workers.ts'
 
 const IMPORT = `import { connect } from '${pathToFileURL('dist/index.js').href}'
   import { spawn } from 'node:child_process'`
@@ -23,9 +23,10 @@ const LINUX = process.platform === 'linux'
 const PID_NAMESPACE = ['unshare', '--pid', '--fork', '--kill-child', '--mount-proc']
 const HAS_PID_NAMESPACES = spawnSync('unshare', [...PID_NAMESPACE.slice(1), 'true']).status === 0
 
-const tryLock = (worker: Worker): Promise<boolean> => worker.do((stage) => stage.tryAcquire('a'))
+const tryLock = (worker: Worker): Promise<boolean> =>
+  worker.evaluate((stage) => stage.tryAcquire('a'))
 const isHeld = (worker: Worker): Promise<boolean> =>
-  worker.do(async ({ locks }) => (await locks.inspect('a')) !== undefined)
+  worker.evaluate(async ({ locks }) => (await locks.inspect('a')) !== undefined)
 
 function kill(pid: number): void {
   spawnSync('kill', ['-9', String(pid)])
@@ -54,30 +55,30 @@ async function runHolder(program: string): Promise<number> {
 }
 
 async function spawnSleeper(worker: Worker): Promise<number> {
-  const pid = await worker.do(
+  const pid = await worker.evaluate(
     () =>
       process.getBuiltinModule('node:child_process').spawn('sleep', ['600'], { stdio: 'ignore' })
         .pid!,
   )
   onTestFinished(() => kill(pid))
   // The pid is recorded at the end of the tick, which may be after the reply.
-  await worker.do(() => {})
+  await worker.evaluate(() => {})
   return pid
 }
 
 describe.runIf(LINUX).each([
   ['Linux', {}],
-  ['a simulated Mac', { node: ['--require', resolve('test/helpers/a-mac.cjs')] }],
+  ['a simulated Mac', { nodeArgs: ['--require', resolve('test/helpers/simulate-macos.cjs')] }],
 ])('on %s, a dead holder with two children', (_, conditions) => {
   async function start(): Promise<{ holder: Worker; other: Worker; first: number; last: number }> {
     const [holder, other] = (await startWorkers(
       2,
-      `file:${temporaryDirectory()}`,
+      `file:${createTempDirectory()}`,
       LONG,
       conditions,
     )) as [Worker, Worker]
     const first = await spawnSleeper(holder)
-    await holder.do((stage) => stage.acquire('a'))
+    await holder.evaluate((stage) => stage.acquire('a'))
     return { holder, other, first, last: await spawnSleeper(holder) }
   }
 
@@ -96,16 +97,18 @@ describe.runIf(LINUX).each([
 
   test('is succeeded by a queued waiter when the last child has exited', async () => {
     const { holder, other, first, last } = await start()
-    const granted = other.do((stage) => stage.acquire('a', { wait: '30s' }))
+    const granted = other.evaluate((stage) => stage.acquire('a', { wait: '30s' }))
     await until(() =>
-      holder.do(async ({ locks }) => (await locks.inspect('a'))?.waiters.length === 1),
+      holder.evaluate(async ({ locks }) => (await locks.inspect('a'))?.waiters.length === 1),
     )
     await holder.kill()
     await killAndWait(first)
-    await expect(other.do((stage) => stage.acquire('a', { wait: '500ms' }))).rejects.toMatchObject({
+    await expect(
+      other.evaluate((stage) => stage.acquire('a', { wait: '500ms' })),
+    ).rejects.toMatchObject({
       code: 'WAIT_TIMEOUT',
     })
-    expect(await other.do(({ leases }) => leases.has('a'))).toBe(false)
+    expect(await other.evaluate(({ leases }) => leases.has('a'))).toBe(false)
     kill(last)
     await granted
   })
@@ -128,7 +131,7 @@ describe.runIf(LINUX)('the lock of a dead holder is kept until the exit of', () 
       for (let round = 0; round < 2000; round += 1) await locks.run('b', () => {})`,
     ],
   ])('%s', async (_, program) => {
-    const url = `file:${temporaryDirectory()}`
+    const url = `file:${createTempDirectory()}`
     const other = await startWorker(url, LONG)
     const pid = await runHolder(`
       async function lock() {
@@ -139,7 +142,9 @@ describe.runIf(LINUX)('the lock of a dead holder is kept until the exit of', () 
       ${program}
       console.log(String(pid))
       process.exit()`)
-    await expect(other.do((stage) => stage.acquire('a', { wait: '500ms' }))).rejects.toMatchObject({
+    await expect(
+      other.evaluate((stage) => stage.acquire('a', { wait: '500ms' })),
+    ).rejects.toMatchObject({
       code: 'WAIT_TIMEOUT',
     })
     await killAndWait(pid)
@@ -160,8 +165,12 @@ describe.runIf(LINUX)('in a session of its own, a dead holder', () => {
   const SCRIPT = ['sh', '-c', '"$@"; echo; while read -r line; do eval "$line"; done', 'sh']
 
   /** Runs a holder under `launcher` until it has died. Each pid that is printed is killed after the test. */
-  async function start(program: string, launcher = SCRIPT, conditions: { node?: string[] } = {}) {
-    const url = `file:${temporaryDirectory()}`
+  async function start(
+    program: string,
+    launcher = SCRIPT,
+    conditions: { nodeArgs?: string[] } = {},
+  ) {
+    const url = `file:${createTempDirectory()}`
     const source = `${IMPORT}
       import { once } from 'node:events'
       const locks = connect('${url}', { ttl: '10m' })
@@ -174,7 +183,13 @@ describe.runIf(LINUX)('in a session of its own, a dead holder', () => {
       }
       ${program}
       process.kill(process.pid, 'SIGKILL')`
-    const node = [process.execPath, ...(conditions.node ?? []), '--input-type=module', '-e', source]
+    const node = [
+      process.execPath,
+      ...(conditions.nodeArgs ?? []),
+      '--input-type=module',
+      '-e',
+      source,
+    ]
     const [file, ...words] = [...launcher, ...node]
     const script = spawn(file!, words, { detached: true, stdio: ['pipe', 'pipe', 'ignore'] })
     const pids: number[] = []
@@ -225,7 +240,7 @@ describe.runIf(LINUX)('in a session of its own, a dead holder', () => {
   )
 
   test('keeps the lock on a simulated Mac for a descendant that has outlived its shell', async () => {
-    const mac = { node: ['--require', resolve('test/helpers/a-mac.cjs')] }
+    const mac = { nodeArgs: ['--require', resolve('test/helpers/simulate-macos.cjs')] }
     const { other } = await start(`${BACKGROUND_JOB}; ${MANY_CHILDREN}`, [...SCRIPT, 'setsid'], mac)
     expect(await tryLock(other)).toBe(false)
   })
@@ -247,7 +262,7 @@ describe.runIf(LINUX)('in a session of its own, a dead holder', () => {
 })
 
 test('a child that is spawned just before its parent exits keeps the lock', async () => {
-  const url = `file:${temporaryDirectory()}`
+  const url = `file:${createTempDirectory()}`
   await runHolder(`await connect('${url}', { ttl: '10m' }).acquire('a')
     console.log(String(spawn('sleep', ['600'], { stdio: 'ignore' }).pid))
     process.exit()`)
@@ -255,7 +270,7 @@ test('a child that is spawned just before its parent exits keeps the lock', asyn
 })
 
 test('a child that is spawned after close() keeps a lock that was not released', async () => {
-  const url = `file:${temporaryDirectory()}`
+  const url = `file:${createTempDirectory()}`
   await runHolder(`const locks = connect('${url}', { ttl: '10m', grace: '10ms' })
     await new Promise((entered) => void locks.run('a', () => new Promise(() => entered())).catch(() => {}))
     await locks.close()
@@ -269,13 +284,13 @@ test.runIf(HAS_PID_NAMESPACES).each([
   ['the outer /proc', PID_NAMESPACE.slice(0, -1)],
 ])(
   'a waiter in another pid namespace with %s does not take a running child for dead',
-  async (_, under) => {
-    const url = `file:${temporaryDirectory()}`
+  async (_, commandPrefix) => {
+    const url = `file:${createTempDirectory()}`
     const [holder, other] = await Promise.all([
       startWorker(url, LONG),
-      startWorker(url, LONG, { under }),
+      startWorker(url, LONG, { commandPrefix }),
     ])
-    await holder.do((stage) => stage.acquire('a'))
+    await holder.evaluate((stage) => stage.acquire('a'))
     await spawnSleeper(holder)
     await holder.kill()
     expect(await tryLock(other)).toBe(false)
@@ -312,7 +327,7 @@ test('child processes are observed only while a file: backend is open', () => {
     const look = () => seen.push(hasSubscribers('child_process'))
     await connect('memory:').run('a', () => {})
     look()
-    const [one, two] = [1, 2].map(() => connect('file:${temporaryDirectory()}'))
+    const [one, two] = [1, 2].map(() => connect('file:${createTempDirectory()}'))
     for (const each of [one, two]) await each.run('a', () => {})
     for (const each of [one, two]) {
       await each.close()

@@ -20,10 +20,10 @@ import { encodeChecksummed } from '../../../src/backends/file/log-line.ts'
 import { LOG_FORMAT_VERSION } from '../../../src/backends/file/log.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { connect } from '../../../src/index.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { NO_SMALL_DISK, SmallDisk } from '../../../harness/servers/small-disk.ts'
 import { bindCommands } from '../../helpers/commands.ts'
-import { temporaryDirectory } from '../../helpers/workers.ts'
+import { createTempDirectory } from '../../helpers/workers.ts'
 import type { FakeClock } from './helpers/fake-clock.ts'
 import { fakeClock } from './helpers/fake-clock.ts'
 import { TTL_MS, entry, held, isFree, newestSegment, seal } from './helpers/place.ts'
@@ -108,7 +108,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     damage(change: (bytes: Buffer) => Buffer | string): void
   }
 
-  function setUp(root = temporaryDirectory()): Setup {
+  function setUp(root = createTempDirectory()): Setup {
     if (mode.isDrive) vi.spyOn(fs, 'statfsSync').mockReturnValue({ type: NFS } as never)
     syncBuiltinESMExports()
     onTestFinished(() => {
@@ -120,7 +120,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     return {
       directory,
       clock,
-      open: () => forTest(createFileBackend({ directory, clock })),
+      open: () => closeAfterTest(createFileBackend({ directory, clock })),
       damage(change) {
         const path = mode.stateFile(directory)
         writeFileSync(path, change(readFileSync(path)))
@@ -309,7 +309,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
   }) => {
     const disk = SmallDisk.mount('256k')
     if (!disk) return skip(NO_SMALL_DISK)
-    const { open, directory } = setUp(forTest(disk).directory)
+    const { open, directory } = setUp(closeAfterTest(disk).directory)
     const backend = open()
     const holder = await held(backend, { ttlMs: HOUR_MS })
     disk.fill()
@@ -338,7 +338,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
   }) => {
     const disk = SmallDisk.mount('256k')
     if (!disk) return skip(NO_SMALL_DISK)
-    const { open } = setUp(forTest(disk).directory)
+    const { open } = setUp(closeAfterTest(disk).directory)
     const before = open()
     expect(await isFree(before)).toBe(true)
     await before.close()
@@ -354,7 +354,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
 
   test('whose files the user may not open reports DENIED', async ({ skip }) => {
     skip(process.getuid?.() !== 0, 'only root can become another user')
-    const root = temporaryDirectory()
+    const root = createTempDirectory()
     const { open } = setUp(root)
     chmodSync(root, 0o755)
     expect(await isFree(open())).toBe(true)

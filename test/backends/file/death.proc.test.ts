@@ -10,7 +10,7 @@ import { expect, onTestFinished, test } from 'vitest'
 import type * as fileBackend from '../../../src/backends/file/index.ts'
 import { until } from '../../../harness/clocks/host-clock.ts'
 import type { Worker } from '../../helpers/workers.ts'
-import { startWorker, startWorkers, temporaryDirectory } from '../../helpers/workers.ts'
+import { startWorker, startWorkers, createTempDirectory } from '../../helpers/workers.ts'
 
 const distribution = pathToFileURL('dist/index.js').href
 const FILE = pathToFileURL('src/backends/file/index.ts').href
@@ -18,23 +18,24 @@ const LONG = { ttl: '10m' } as const
 
 /** Resolves when the worker is in the queue. */
 async function waits(worker: Worker): Promise<void> {
-  void worker.do((stage) => stage.acquire('a'))
+  void worker.evaluate((stage) => stage.acquire('a'))
   await until(() =>
-    worker.do(async ({ locks }) => {
+    worker.evaluate(async ({ locks }) => {
       const seen = await locks.inspect('a')
       return seen?.waiters.some(({ owner }) => owner.pid === process.pid) ?? false
     }),
   )
 }
-const holds = (worker: Worker): Promise<boolean> => worker.do(({ leases }) => leases.has('a'))
+const holds = (worker: Worker): Promise<boolean> => worker.evaluate(({ leases }) => leases.has('a'))
 const entered = (worker: Worker): Promise<void> => until(() => holds(worker), 'the grant', 60_000)
-const acquires = (worker: Worker): Promise<number> => worker.do((stage) => stage.acquire('a'))
-const tries = (worker: Worker): Promise<boolean> => worker.do((stage) => stage.tryAcquire('a'))
-const releases = (worker: Worker): Promise<string> => worker.do((stage) => stage.release('a'))
+const acquires = (worker: Worker): Promise<number> => worker.evaluate((stage) => stage.acquire('a'))
+const tries = (worker: Worker): Promise<boolean> =>
+  worker.evaluate((stage) => stage.tryAcquire('a'))
+const releases = (worker: Worker): Promise<string> => worker.evaluate((stage) => stage.release('a'))
 
 /** A store and two workers. */
 async function two(): Promise<{ store: string; holder: Worker; other: Worker }> {
-  const store = temporaryDirectory()
+  const store = createTempDirectory()
   const [holder, other] = await startWorkers(2, `file:${store}`, LONG)
   return { store, holder: holder!, other: other! }
 }
@@ -42,7 +43,7 @@ async function two(): Promise<{ store: string; holder: Worker; other: Worker }> 
 /** Somebody else holds and lives, though it may look dead. */
 async function isKeptOut(other: Worker): Promise<void> {
   expect(await tries(other)).toBe(false)
-  const asked = other.do((stage) => stage.acquire('a', { wait: '1500ms' }))
+  const asked = other.evaluate((stage) => stage.acquire('a', { wait: '1500ms' }))
   await expect(asked).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
 }
 
@@ -52,7 +53,7 @@ test.each([
   ['a waiter in the middle', [2]],
   ['the holder and all waiters but the last', [0, 1, 2]],
 ])('%s: killed, and all who live hold one after the other, at once', async (_, victims) => {
-  const line = await startWorkers(4, `file:${temporaryDirectory()}`, LONG)
+  const line = await startWorkers(4, `file:${createTempDirectory()}`, LONG)
   await acquires(line[0]!)
   for (const waiter of line.slice(1)) await waits(waiter)
   await Promise.all(victims.map((place) => line[place]!.kill()))
@@ -66,7 +67,7 @@ test.each([
 })
 
 test('a waiter that dies after it was granted the lock, and before it knows, holds nobody up', async () => {
-  const [holder, head, second] = await startWorkers(3, `file:${temporaryDirectory()}`, LONG)
+  const [holder, head, second] = await startWorkers(3, `file:${createTempDirectory()}`, LONG)
   await acquires(holder!)
   await waits(head!)
   await waits(second!)
@@ -78,9 +79,9 @@ test('a waiter that dies after it was granted the lock, and before it knows, hol
 })
 
 test('a dead reader among several lets the writer in when the others have released', async () => {
-  const [dying, reader, writer] = await startWorkers(3, `file:${temporaryDirectory()}`, LONG)
+  const [dying, reader, writer] = await startWorkers(3, `file:${createTempDirectory()}`, LONG)
   for (const each of [dying!, reader!])
-    await each.do(
+    await each.evaluate(
       async ({ locks, leases }) =>
         void leases.set('a', await locks.readWriteLock('a').readLock().acquire()),
     )
@@ -96,9 +97,9 @@ test('nobody who tries or looks is told that a dead process holds', async () => 
   await acquires(holder)
   expect(await tries(other)).toBe(false)
   await holder.kill()
-  expect(await other.do(({ locks }) => locks.inspect('a').then((seen) => seen === undefined))).toBe(
-    true,
-  )
+  expect(
+    await other.evaluate(({ locks }) => locks.inspect('a').then((seen) => seen === undefined)),
+  ).toBe(true)
   expect(await tries(other)).toBe(true)
 })
 
@@ -106,7 +107,7 @@ test.each([
   ['exits without a word', `process.exit(3)`, 3],
   ['comes to its end without a release', `process.stdin.pause()`, 0],
 ])('a holder whose program %s is succeeded at once', async (_, ending, code) => {
-  const store = temporaryDirectory()
+  const store = createTempDirectory()
   const waiter = await startWorker(`file:${store}`, LONG)
   const script = `
     import { connect } from '${distribution}'
@@ -129,31 +130,31 @@ test.each([
 
 test('a live holder in another network namespace is not taken for dead', async ({ skip }) => {
   skip(!can('unshare', '-n', 'true'), 'a network namespace needs root')
-  const url = `file:${temporaryDirectory()}`
+  const url = `file:${createTempDirectory()}`
   const other = await startWorker(url, LONG)
-  const holder = await startWorker(url, LONG, { under: ['unshare', '-n'] })
+  const holder = await startWorker(url, LONG, { commandPrefix: ['unshare', '-n'] })
   await acquires(holder)
   await isKeptOut(other)
   await waits(other)
   await releases(holder)
   await entered(other)
   // A release and a death are noticed in the other direction, too.
-  await holder.do(({ leases }) => leases.clear())
+  await holder.evaluate(({ leases }) => leases.clear())
   await waits(holder)
   await other.kill()
   await entered(holder)
 })
 
 test('a stopped holder is not dead, and is succeeded when its ttl has passed, and not before', async () => {
-  const [holder, other] = await startWorkers(2, `file:${temporaryDirectory()}`, { ttl: '2s' })
+  const [holder, other] = await startWorkers(2, `file:${createTempDirectory()}`, { ttl: '2s' })
   await acquires(holder!)
   // All processes of the machine read the same clock.
-  const endsAt = await holder!.do(
+  const endsAt = await holder!.evaluate(
     ({ leases }) => Number(process.hrtime.bigint()) / 1e6 + leases.get('a')!.remainingMs,
   )
   await holder!.stop()
   expect(await tries(other!)).toBe(false)
-  const heldAt = await other!.do((stage) =>
+  const heldAt = await other!.evaluate((stage) =>
     stage.acquire('a').then(() => Number(process.hrtime.bigint()) / 1e6),
   )
   expect(heldAt).toBeGreaterThan(endsAt)
@@ -197,11 +198,11 @@ test('a holder that accepts no connection, and whose backlog is full, is not dea
 
 test('a child that inherits the liveness handle keeps the place of its dead parent until it has ended, too', async () => {
   const { store, holder: parent, other } = await two()
-  const child = await parent.do(
-    async ({ holdfast, kept, load }, [directory, module]) => {
-      const { file } = (await load(module!)) as typeof fileBackend
+  const child = await parent.evaluate(
+    async ({ holdfast, state, importModule }, [directory, module]) => {
+      const { file } = (await importModule(module!)) as typeof fileBackend
       const backend = file({ directory: directory! })
-      kept.set('lease', await holdfast.connect(backend, { ttl: '10m' }).acquire('a'))
+      state.set('lease', await holdfast.connect(backend, { ttl: '10m' }).acquire('a'))
       const { spawn } = process.getBuiltinModule('node:child_process')
       return spawn('sleep', ['600'], {
         stdio: ['ignore', 'ignore', 'ignore', Number(backend.openLivenessHandle())],
@@ -220,7 +221,7 @@ test('a child that inherits the liveness handle keeps the place of its dead pare
 
 /** The worker starts a process that outlives it. Returns its pid. */
 const starts = (worker: Worker): Promise<number> =>
-  worker.do(() => {
+  worker.evaluate(() => {
     const { spawn } = process.getBuiltinModule('node:child_process')
     return spawn('sleep', ['600'], { stdio: 'ignore', detached: true }).pid!
   })
@@ -228,7 +229,7 @@ const starts = (worker: Worker): Promise<number> =>
 const ENDS: Record<string, (worker: Worker) => unknown> = {
   'kill -9': (worker) => worker.kill(),
   SIGTERM: (worker) => process.kill(worker.pid, 'SIGTERM'),
-  'process.exit()': (worker) => worker.do(() => void setTimeout(() => process.exit())),
+  'process.exit()': (worker) => worker.evaluate(() => void setTimeout(() => process.exit())),
 }
 
 test.each(Object.entries(ENDS))(
@@ -259,7 +260,7 @@ test('after kill -9, a pool that was there before the lock keeps it', async () =
 test('after kill -9, the locks are free at once if the processes that were started have ended, or never began', async () => {
   const { holder, other } = await two()
   await acquires(holder)
-  await holder.do(async () => {
+  await holder.evaluate(async () => {
     const { spawn } = process.getBuiltinModule('node:child_process')
     try {
       spawn('true', [], { stdio: 'wrong' as 'ignore' })
@@ -274,7 +275,7 @@ test('after kill -9, the locks are free at once if the processes that were start
 })
 
 test('a thread that is terminated frees its leases, and its process lives on', async () => {
-  const store = temporaryDirectory()
+  const store = createTempDirectory()
   const other = await startWorker(`file:${store}`, LONG)
   const script = `
     import { parentPort } from 'node:worker_threads'
@@ -293,7 +294,7 @@ test('a thread that is terminated frees its leases, and its process lives on', a
 })
 
 test('workers of node:cluster exclude each other, and a killed one is succeeded at once', async () => {
-  const directory = temporaryDirectory()
+  const directory = createTempDirectory()
   const script = join(directory, 'cluster.mjs')
   writeFileSync(
     script,

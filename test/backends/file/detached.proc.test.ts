@@ -1,34 +1,35 @@
 /** Detached leases between real processes, some of which are killed or run in a sandbox. */
 import { expect, test } from 'vitest'
 import { until } from '../../../harness/clocks/host-clock.ts'
-import { sandbox } from '../../helpers/sandbox.ts'
+import { getSandboxPrefix } from '../../helpers/sandbox.ts'
 import type { Worker } from '../../helpers/workers.ts'
-import { startWorker, startWorkers, temporaryDirectory } from '../../helpers/workers.ts'
+import { startWorker, startWorkers, createTempDirectory } from '../../helpers/workers.ts'
 
 function acquireDetached(worker: Worker): Promise<string> {
-  return worker.do(
+  return worker.evaluate(
     async ({ locks }) => (await locks.acquire('a', { detached: true, ttl: '10m' })).token,
   )
 }
 
-const tryAcquire = (worker: Worker): Promise<boolean> => worker.do((stage) => stage.tryAcquire('a'))
+const tryAcquire = (worker: Worker): Promise<boolean> =>
+  worker.evaluate((stage) => stage.tryAcquire('a'))
 
 const release = (worker: Worker, token: string): Promise<boolean> =>
-  worker.do(({ locks }, secret) => locks.release('a', secret), token)
+  worker.evaluate(({ locks }, secret) => locks.release('a', secret), token)
 
 function waitForWaiters(worker: Worker, count: number): Promise<void> {
   const countWaiters = (): Promise<number | undefined> =>
-    worker.do(async ({ locks }) => (await locks.inspect('a'))?.waiters.length)
+    worker.evaluate(async ({ locks }) => (await locks.inspect('a'))?.waiters.length)
   return until(async () => (await countWaiters()) === count)
 }
 
 test('a detached lease survives kill -9 of a process that had a child', async () => {
-  const [owner, other] = await startWorkers(2, `file:${temporaryDirectory()}`)
+  const [owner, other] = await startWorkers(2, `file:${createTempDirectory()}`)
   // The child exits when its parent's end of the pipe closes.
-  await owner!.do(() => void process.getBuiltinModule('node:child_process').spawn('cat'))
+  await owner!.evaluate(() => void process.getBuiltinModule('node:child_process').spawn('cat'))
   const token = await acquireDetached(owner!)
   await owner!.kill()
-  const waiting = other!.do(({ locks }) => locks.acquire('a', { wait: '500ms' }))
+  const waiting = other!.evaluate(({ locks }) => locks.acquire('a', { wait: '500ms' }))
   await expect(waiting).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
   expect(await tryAcquire(other!)).toBe(false)
   expect(await release(other!, token)).toBe(true)
@@ -36,7 +37,7 @@ test('a detached lease survives kill -9 of a process that had a child', async ()
 })
 
 test('a detached waiter that is killed after its promotion is removed at once', async () => {
-  const [holder, waiter] = await startWorkers(2, `file:${temporaryDirectory()}`)
+  const [holder, waiter] = await startWorkers(2, `file:${createTempDirectory()}`)
   const token = await acquireDetached(holder!)
   acquireDetached(waiter!).catch(() => {})
   await waitForWaiters(holder!, 1)
@@ -47,17 +48,18 @@ test('a detached waiter that is killed after its promotion is removed at once', 
 })
 
 test('a waiter behind a detached lease is granted the lock when the lease expires', async () => {
-  const [owner, waiter] = await startWorkers(2, `file:${temporaryDirectory()}`)
-  await owner!.do(({ locks }) => locks.acquire('a', { detached: true, ttl: '500ms' }))
+  const [owner, waiter] = await startWorkers(2, `file:${createTempDirectory()}`)
+  await owner!.evaluate(({ locks }) => locks.acquire('a', { detached: true, ttl: '500ms' }))
   await owner!.kill()
   await expect(acquireDetached(waiter!)).resolves.toBeTypeOf('string')
 })
 
-test.skipIf(!sandbox('codex'))(
+test.skipIf(!getSandboxPrefix('codex'))(
   'sandboxed processes pass on a detached lease whose owner was killed',
   async () => {
-    const url = `file:${temporaryDirectory()}`
-    const start = (): Promise<Worker> => startWorker(url, {}, { under: sandbox('codex')! })
+    const url = `file:${createTempDirectory()}`
+    const start = (): Promise<Worker> =>
+      startWorker(url, {}, { commandPrefix: getSandboxPrefix('codex')! })
     const [owner, waiter, releaser] = await Promise.all([start(), start(), start()])
     const token = await acquireDetached(owner)
     await owner.kill()

@@ -12,8 +12,8 @@ import { expect, test } from 'vitest'
 import type { BackendEvent } from '../../../src/contract.ts'
 import { file } from '../../../src/backends/file/index.ts'
 import { encodeLine } from '../../../src/backends/file/log-line.ts'
-import type { News, Subject } from '../../helpers/differential.ts'
-import { agreesWithReference } from '../../helpers/differential.ts'
+import type { Wakeup, SystemUnderTest } from '../../helpers/differential.ts'
+import { expectMatchesReference } from '../../helpers/differential.ts'
 import { listAllQueues } from '../../helpers/commands.ts'
 import { fakeClock } from './helpers/fake-clock.ts'
 import { newestSegment } from './helpers/place.ts'
@@ -22,7 +22,7 @@ const runs = 100
 /** The most segments that a run had. */
 let segments = 0
 
-function open(): Subject {
+function open(): SystemUnderTest {
   const root = mkdtempSync(join(tmpdir(), 'holdfast-'))
   const directory = join(root, 'store')
   const clock = fakeClock()
@@ -32,7 +32,7 @@ function open(): Subject {
     isLog: true,
     setClock: async (wallMs) => clock.advance(wallMs - clock.now().wallMs),
     /** After a seal, the first line of the next turn is void. A torn line is only half written. */
-    disturb(isWhole) {
+    writeForeignRecord(isWhole) {
       const segment = existsSync(directory) ? newestSegment(directory) : sealed
       if (segment === sealed) return false
       const line = encodeLine({ instance: 'another', now: clock.now(), ops: [{ op: 'seal' }] })
@@ -50,7 +50,7 @@ function open(): Subject {
 }
 
 /** All processes read the log after each turn, and hear what the reference tells. */
-function reading(): Subject {
+function reading(): SystemUnderTest {
   const subject = open()
   const { backends } = subject
   const heard: string[] = []
@@ -58,7 +58,7 @@ function reading(): Subject {
     `${process}: ${JSON.stringify(hint)}`
   for (const [process, backend] of backends.entries())
     backend.subscribe((hint) => void heard.push(text(String(process), hint)))
-  const compareNews = async (news: readonly News[]): Promise<void> => {
+  const compareWakeups = async (news: readonly Wakeup[]): Promise<void> => {
     for (const backend of backends) await listAllQueues(backend)
     // An entry that lingers has no owner.
     const expected = news.flatMap(({ owner, name, fencingToken }) =>
@@ -66,13 +66,13 @@ function reading(): Subject {
     )
     assert.deepEqual(new Set(heard.splice(0)), new Set(expected))
   }
-  return { ...subject, compareNews }
+  return { ...subject, compareWakeups }
 }
 
 test('several processes get the outcomes and the hints from a store that the reference would give them', async () => {
-  await agreesWithReference(reading, { runs })
+  await expectMatchesReference(reading, { runs })
   expect(segments).toBeGreaterThan(2)
 })
 
 test('the same, where each reads only when it asks, and may have slept over many segments', () =>
-  agreesWithReference(open, { runs }))
+  expectMatchesReference(open, { runs }))

@@ -11,7 +11,7 @@ import { createBackend } from '../../../src/backends/cas/index.ts'
 import { connect } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { conforms, inRealTime } from '../../conformance/helpers/suite.ts'
-import { startWorkers, temporaryDirectory } from '../../helpers/workers.ts'
+import { startWorkers, createTempDirectory } from '../../helpers/workers.ts'
 
 const DAY_MS = 86_400_000
 
@@ -31,14 +31,14 @@ conforms('a drive', () => {
 test('behind FUSE, processes exclude each other, and whoever sees the disk below is refused', async ({
   skip,
 }) => {
-  const [disk, drive] = [temporaryDirectory(), temporaryDirectory()]
+  const [disk, drive] = [createTempDirectory(), createTempDirectory()]
   skip(spawnSync('bindfs', [disk, drive]).status !== 0, 'this needs bindfs, and the right to mount')
   onTestFinished(() => void spawnSync('umount', [drive]))
   const [one, two] = await startWorkers(2, `file:${drive}/locks`)
-  await one!.do((stage) => stage.acquire('a'))
-  expect(await two!.do((stage) => stage.tryAcquire('a'))).toBe(false)
-  const next = two!.do((stage) => stage.acquire('a'))
-  await one!.do((stage) => stage.release('a'))
+  await one!.evaluate((stage) => stage.acquire('a'))
+  expect(await two!.evaluate((stage) => stage.tryAcquire('a'))).toBe(false)
+  const next = two!.evaluate((stage) => stage.acquire('a'))
+  await one!.evaluate((stage) => stage.release('a'))
   await next
   await expect(connect(`file:${disk}/locks`).acquire('a')).rejects.toMatchObject({
     code: 'STORE_MISMATCH',
@@ -52,7 +52,7 @@ test('behind FUSE, processes exclude each other, and whoever sees the disk below
 
 /** A store on a disk, and a function that writes the next version of a name. */
 function plainDrive() {
-  const directory = temporaryDirectory()
+  const directory = createTempDirectory()
   mkdirSync(join(directory, 'names'))
   const store = new NetworkFsStore(directory, () => ({ directory: 0o700, file: 0o600 }))
   const write = (name: string, replaces: string, version: string, endsInMs = 0): Promise<boolean> =>

@@ -8,22 +8,24 @@ import type * as drives from '../../../src/backends/file/network-fs.ts'
 import type * as registers from '../../../src/backends/cas/index.ts'
 import { until } from '../../../harness/clocks/host-clock.ts'
 import { randomOf } from '../../../harness/random.ts'
-import { SEED, TIMES } from '../../helpers/effort.ts'
+import { SEED, RUN_MULTIPLIER } from '../../helpers/settings.ts'
 import type { Worker } from '../../helpers/workers.ts'
-import { startWorkers, temporaryDirectory } from '../../helpers/workers.ts'
+import { startWorkers, createTempDirectory } from '../../helpers/workers.ts'
 import { Collector, showSegments } from './helpers/chronicle.ts'
 
-vi.setConfig({ testTimeout: 120_000 * TIMES })
+vi.setConfig({ testTimeout: 120_000 * RUN_MULTIPLIER })
 const random = randomOf(SEED)
 /** The longest labels fill a segment soon. */
 const LABEL = 'x'.repeat(1000)
 
 /** Workers that add one to the number in a file, again and again. */
 function counting(workers: readonly Worker[], label?: string) {
-  const counter = join(temporaryDirectory(), 'counter')
+  const counter = join(createTempDirectory(), 'counter')
   writeFileSync(counter, '0'.padStart(12))
-  const work = { name: 'counter', counter, ...(label === undefined ? {} : { label }) }
-  const running = workers.map((worker) => worker.do((stage, work) => stage.sections(work), work))
+  const work = { name: 'counter', counterFile: counter, ...(label === undefined ? {} : { label }) }
+  const running = workers.map((worker) =>
+    worker.evaluate((stage, work) => stage.runCriticalSections(work), work),
+  )
   const number = (): number => Number(readFileSync(counter, 'utf8'))
   return {
     async goesOn(): Promise<void> {
@@ -32,7 +34,7 @@ function counting(workers: readonly Worker[], label?: string) {
     },
     /** No addition was lost, so no two workers held at once. */
     async ends(): Promise<void> {
-      for (const worker of workers) void worker.do((stage) => (stage.enough = true))
+      for (const worker of workers) void worker.evaluate((stage) => (stage.shouldStop = true))
       const done = await Promise.all(running)
       expect(number()).toBe(done.reduce((sum, each) => sum + each))
     },
@@ -40,15 +42,15 @@ function counting(workers: readonly Worker[], label?: string) {
 }
 
 test('segments that come and go under four processes, stopped at random, are one log', async () => {
-  const store = temporaryDirectory()
+  const store = createTempDirectory()
   const collector = new Collector(store)
   const workers = await startWorkers(4, `file:${store}`, { ttl: '10m' })
   await Promise.all(
-    workers.map((worker) => worker.do(showSegments, { store, seen: collector.seen })),
+    workers.map((worker) => worker.evaluate(showSegments, { store, seen: collector.seen })),
   )
   const work = counting(workers, LABEL)
   // On any machine, this many segments mean that a worker was stopped while a segment ended.
-  for (let round = 0; round < 150 * TIMES || collector.count <= 25; round += 1) {
+  for (let round = 0; round < 150 * RUN_MULTIPLIER || collector.count <= 25; round += 1) {
     const victims = workers.filter(() => random() < 0.3)
     await Promise.all(victims.map((worker) => worker.stop()))
     await sleep(5 * random())
@@ -62,30 +64,32 @@ test('segments that come and go under four processes, stopped at random, are one
 
 test('a process that is stopped at a random instant, and holds nothing that others want, stalls nobody', async () => {
   // If somebody had to wait for the end of a lease, the test would take too long.
-  const [one, other, victim] = await startWorkers(3, `file:${temporaryDirectory()}`, { ttl: '10m' })
+  const [one, other, victim] = await startWorkers(3, `file:${createTempDirectory()}`, {
+    ttl: '10m',
+  })
   const work = counting([one!, other!])
-  const busy = victim!.do((stage) => stage.sections({ name: 'its own' }))
-  for (let round = 0; round < 60 * TIMES; round += 1) {
+  const busy = victim!.evaluate((stage) => stage.runCriticalSections({ name: 'its own' }))
+  for (let round = 0; round < 60 * RUN_MULTIPLIER; round += 1) {
     await sleep(20 * random())
     await victim!.stop()
     await work.goesOn()
     victim!.continue()
   }
   await work.ends()
-  await victim!.do((stage) => (stage.enough = true))
+  await victim!.evaluate((stage) => (stage.shouldStop = true))
   await busy
 })
 
 test('on a drive, where each lock has a file, no addition is lost either', async () => {
-  const directory = temporaryDirectory()
+  const directory = createTempDirectory()
   mkdirSync(join(directory, 'names'))
   const workers = await startWorkers(4, 'memory:')
   for (const worker of workers)
-    await worker.do(
+    await worker.evaluate(
       async (stage, [directory, module]) => {
-        const { NetworkFsStore } = (await stage.load(module!)) as typeof drives
+        const { NetworkFsStore } = (await stage.importModule(module!)) as typeof drives
         const store = new NetworkFsStore(directory!, () => ({ directory: 0o700, file: 0o600 }))
-        const { createBackend } = (await stage.load(
+        const { createBackend } = (await stage.importModule(
           module!.replace('file/network-fs', 'cas/index'),
         )) as typeof registers
         Object.assign(stage, { locks: stage.holdfast.connect(createBackend(store)) })
@@ -93,7 +97,7 @@ test('on a drive, where each lock has a file, no addition is lost either', async
       [directory, pathToFileURL('src/backends/file/network-fs.ts').href],
     )
   const work = counting(workers)
-  for (let round = 0; round < 150 * TIMES; round += 1) {
+  for (let round = 0; round < 150 * RUN_MULTIPLIER; round += 1) {
     const victims = workers.filter(() => random() < 0.3)
     await Promise.all(victims.map((worker) => worker.stop()))
     await sleep(20 * random())

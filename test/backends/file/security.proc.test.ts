@@ -14,7 +14,7 @@ import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { file } from '../../../src/backends/file/index.ts'
 import { connect } from '../../../src/index.ts'
-import { startWorker, startWorkers, temporaryDirectory } from '../../helpers/workers.ts'
+import { startWorker, startWorkers, createTempDirectory } from '../../helpers/workers.ts'
 
 const ROOT = process.getuid?.() === 0
 
@@ -59,10 +59,10 @@ test.each([
 ])(
   'whatever the umask is (%o), only its owner or the group may use a store (file:…%s)',
   async (umask, query, ...modes) => {
-    const store = join(temporaryDirectory(), 'store')
+    const store = join(createTempDirectory(), 'store')
     const worker = await startWorker(`file:${store}${query}`)
-    await worker.do((_, umask) => void process.umask(umask), umask)
-    await worker.do((stage) => stage.acquire('a'))
+    await worker.evaluate((_, umask) => void process.umask(umask), umask)
+    await worker.evaluate((stage) => stage.acquire('a'))
     const all = everythingIn(store)
     expect(all.length).toBeGreaterThanOrEqual(5)
     for (const [path, stat] of all) {
@@ -79,7 +79,7 @@ test('two users of one group exclude each other in a shared store, and a dead on
   skip,
 }) => {
   skip(!ROOT, 'only root can become two other users')
-  const root = temporaryDirectory()
+  const root = createTempDirectory()
   const group = 54_321
   chmodSync(root, 0o755)
   const store = join(root, 'store')
@@ -93,7 +93,7 @@ test('two users of one group exclude each other in a shared store, and a dead on
     [two!, 50_002, group],
     [stranger!, 50_003, 50_003],
   ] as const)
-    await worker.do(
+    await worker.evaluate(
       (_, { uid, gid }) => {
         process.umask(0o077)
         process.setgroups!([])
@@ -102,24 +102,26 @@ test('two users of one group exclude each other in a shared store, and a dead on
       },
       { uid, gid },
     )
-  await expect(stranger!.do((stage) => stage.tryAcquire('a'))).rejects.toMatchObject({
+  await expect(stranger!.evaluate((stage) => stage.tryAcquire('a'))).rejects.toMatchObject({
     code: 'PERMISSION_DENIED',
   })
-  await one!.do((stage) => stage.acquire('a'))
-  expect(await two!.do((stage) => stage.tryAcquire('a'))).toBe(false)
-  const granted = two!.do((stage) => stage.acquire('a'))
+  await one!.evaluate((stage) => stage.acquire('a'))
+  expect(await two!.evaluate((stage) => stage.tryAcquire('a'))).toBe(false)
+  const granted = two!.evaluate((stage) => stage.acquire('a'))
   await one!.kill()
   await granted
   // Both users create segments.
   const three = await startWorker(...where)
-  await two!.do((stage) => stage.release('a'))
+  await two!.evaluate((stage) => stage.release('a'))
   await Promise.all(
-    [two!, three].map((worker) => worker.do((stage) => stage.sections({ name: 'b', count: 700 }))),
+    [two!, three].map((worker) =>
+      worker.evaluate((stage) => stage.runCriticalSections({ name: 'b', count: 700 })),
+    ),
   )
 })
 
 test('a directory that others may write to is refused, and the error says what to do', async () => {
-  const root = temporaryDirectory()
+  const root = createTempDirectory()
   for (const [mode, shared, advice] of [
     [0o770, false, /other users.*chmod go-w.*\?shared/],
     [0o702, false, /other users/],
@@ -138,7 +140,7 @@ test('a directory that others may write to is refused, and the error says what t
 })
 
 test('a store with a room of sockets that others may write to is refused', async () => {
-  const directory = temporaryDirectory()
+  const directory = createTempDirectory()
   mkdirSync(join(directory, 's'))
   chmodSync(join(directory, 's'), 0o777)
   await expect(file({ directory }).diagnose()).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
@@ -148,7 +150,7 @@ test('a directory of another user is refused, and so is a link of another user',
   skip,
 }) => {
   skip(!ROOT, 'only root can give a directory away')
-  const root = temporaryDirectory()
+  const root = createTempDirectory()
   chmodSync(root, 0o755)
   const foreign = join(root, 'foreign')
   mkdirSync(foreign, 0o700)
@@ -169,7 +171,7 @@ test('a directory of another user is refused, and so is a link of another user',
 })
 
 test('a hostile name is a name, and never a file', async () => {
-  const root = temporaryDirectory()
+  const root = createTempDirectory()
   const store = join(root, 'store')
   const locks = connect(`file:${store}`)
   const names = [
@@ -207,10 +209,14 @@ test('a hostile name is a name, and never a file', async () => {
 })
 
 test('a store holds no command line and no environment', async () => {
-  const store = join(temporaryDirectory(), 'store')
+  const store = join(createTempDirectory(), 'store')
   const env = { ...process.env, SECRET: 'correct-horse' }
-  const worker = await startWorker(`file:${store}`, {}, { env, node: ['--title=battery-staple'] })
-  await worker.do((stage) => stage.acquire('a'))
+  const worker = await startWorker(
+    `file:${store}`,
+    {},
+    { env, nodeArgs: ['--title=battery-staple'] },
+  )
+  await worker.evaluate((stage) => stage.acquire('a'))
   const text = everythingIn(store)
     .filter(([, stat]) => stat.isFile())
     .map(([path]) => readFileSync(path, 'utf8'))

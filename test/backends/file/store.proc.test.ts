@@ -18,11 +18,11 @@ import { encodeLine } from '../../../src/backends/file/log-line.ts'
 import type { Lease } from '../../../src/index.ts'
 import { waitForPendingSignals } from '../../../src/runtime/pending-signals.ts'
 import { connect } from '../../../harness/connect.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 import { NO_SMALL_DISK, SmallDisk } from '../../../harness/servers/small-disk.ts'
 import type { Worker } from '../../helpers/workers.ts'
-import { startWorker, startWorkers, temporaryDirectory } from '../../helpers/workers.ts'
+import { startWorker, startWorkers, createTempDirectory } from '../../helpers/workers.ts'
 
 const ROOT = process.getuid?.() === 0
 const NOBODY = 65_534
@@ -34,7 +34,7 @@ const lost = (lease: Lease): Promise<string> =>
   )
 
 test('git leaves a store in a checkout alone, and so does everything that obeys .gitignore', async () => {
-  const checkout = temporaryDirectory()
+  const checkout = createTempDirectory()
   const git = (...words: string[]): string =>
     execFileSync('git', ['-c', 'user.name=a', '-c', 'user.email=a@example.net', ...words], {
       cwd: checkout,
@@ -42,7 +42,7 @@ test('git leaves a store in a checkout alone, and so does everything that obeys 
     })
   git('init', '-q')
   git('commit', '-q', '--allow-empty', '-m', 'first')
-  const [locks, others] = [1, 2].map(() => forTest(connect(`file:${checkout}/.locks`)))
+  const [locks, others] = [1, 2].map(() => closeAfterTest(connect(`file:${checkout}/.locks`)))
   const lease = await locks!.acquire('a')
   writeFileSync(join(checkout, 'new.txt'), 'mine')
   git('stash', '-u')
@@ -53,22 +53,22 @@ test('git leaves a store in a checkout alone, and so does everything that obeys 
 })
 
 test('a store among the files of its user removes none of them, and hides none from git', async () => {
-  const checkout = temporaryDirectory()
+  const checkout = createTempDirectory()
   const git = (...words: string[]): string =>
     execFileSync('git', words, { cwd: checkout, encoding: 'utf8' })
   git('init', '-q')
   writeFileSync(join(checkout, 'tmp.notes'), 'mine')
   utimesSync(join(checkout, 'tmp.notes'), 0, 0)
-  await forTest(connect(`file:${checkout}`)).acquire('a')
+  await closeAfterTest(connect(`file:${checkout}`)).acquire('a')
   expect(git('status', '--porcelain')).toBe('?? tmp.notes\n')
 })
 
 test('somebody removes the directory: the holder loses its lease, and the next client gets the lock', async () => {
-  const store = join(temporaryDirectory(), 'store')
-  const lease = await forTest(connect(`file:${store}`)).acquire('a')
+  const store = join(createTempDirectory(), 'store')
+  const lease = await closeAfterTest(connect(`file:${store}`)).acquire('a')
   rmSync(store, { recursive: true })
   await expect.poll(() => lease.state).toBe('lost')
-  expect(await forTest(connect(`file:${store}`)).tryAcquire('a')).toBeDefined()
+  expect(await closeAfterTest(connect(`file:${store}`)).tryAcquire('a')).toBeDefined()
 })
 
 test('on a full disk leases end by their deadline, errors say so, and all is well when there is room again', async ({
@@ -77,7 +77,7 @@ test('on a full disk leases end by their deadline, errors say so, and all is wel
   const small = smallDisk()
   if (!small) return skip(NO_SMALL_DISK)
   const { disk, store } = small
-  const locks = forTest(connect(`file:${store}`, { ttl: '1500ms' }))
+  const locks = closeAfterTest(connect(`file:${store}`, { ttl: '1500ms' }))
   const lease = await locks.acquire('a')
   const ended = lost(lease)
   disk.fill()
@@ -95,7 +95,7 @@ test('on a full disk leases end by their deadline, errors say so, and all is wel
   disk.free()
   const next = await locks.acquire('a')
   expect(next.fencingToken).toBeGreaterThan(lease.fencingToken)
-  const others = forTest(connect(`file:${store}`))
+  const others = closeAfterTest(connect(`file:${store}`))
   expect(await others.tryAcquire('a')).toBeUndefined()
   // The release of this lock may have found no room. Then its lease ends by its ttl.
   await others.acquire('b')
@@ -108,9 +108,9 @@ test('a holder that dies while the disk is full makes room for the first waiter 
   if (!small) return skip(NO_SMALL_DISK)
   const { disk, store } = small
   const holder = await startWorker(`file:${store}`)
-  await holder.do((stage) => stage.acquire('a'))
+  await holder.evaluate((stage) => stage.acquire('a'))
   // Renewals are minutes apart, so they don't help.
-  const locks = forTest(connect(`file:${store}`, { ttl: '10m' }))
+  const locks = closeAfterTest(connect(`file:${store}`, { ttl: '10m' }))
   const next = locks.acquire('a')
   await expect.poll(() => locks.inspect('a').then((it) => it?.waiters.length)).toBe(1)
   disk.fill()
@@ -192,25 +192,25 @@ test('a death that could not be written down is still there for the next one to 
   skip,
 }) => {
   skip(!can('prlimit', '--fsize=20000', 'true'), 'the size of files cannot be limited here')
-  const store = temporaryDirectory()
+  const store = createTempDirectory()
   const where = [`file:${store}`, { ttl: '10m' }] as const
   const [holder, other] = (await startWorkers(2, ...where)) as [Worker, Worker]
-  const limited = await startWorker(...where, { under: ['prlimit', '--fsize=20000'] })
-  await holder.do((stage) => stage.acquire('a'))
-  const waiting = limited.do((stage) => stage.acquire('a', { wait: '5s' }))
+  const limited = await startWorker(...where, { commandPrefix: ['prlimit', '--fsize=20000'] })
+  await holder.evaluate((stage) => stage.acquire('a'))
+  const waiting = limited.evaluate((stage) => stage.acquire('a', { wait: '5s' }))
   await expect
-    .poll(() => other.do(({ locks }) => locks.inspect('a').then((it) => it?.waiters.length)))
+    .poll(() => other.evaluate(({ locks }) => locks.inspect('a').then((it) => it?.waiters.length)))
     .toBe(1)
-  await other.do((stage) => stage.sections({ name: 'b', count: 200 }))
+  await other.evaluate((stage) => stage.runCriticalSections({ name: 'b', count: 200 }))
   await holder.kill()
   await expect(waiting).rejects.toMatchObject({ code: 'STORE_FULL' })
   await limited.kill()
-  await other.do((stage) => stage.acquire('a', { wait: '60s' }))
+  await other.evaluate((stage) => stage.acquire('a', { wait: '60s' }))
 })
 
 test('a process without the right to the store hears that', async ({ skip }) => {
   skip(!ROOT, 'only root can become another user')
-  const root = temporaryDirectory()
+  const root = createTempDirectory()
   chmodSync(root, 0o755)
   const make = (name: string, mode: number, owner: number): string => {
     const path = join(root, name)
@@ -231,13 +231,13 @@ test('a process without the right to the store hears that', async ({ skip }) => 
     [make('readonly', 0o500, NOBODY), /no access/],
   ]
   const worker = await startWorker('memory:')
-  await worker.do((_, id) => {
+  await worker.evaluate((_, id) => {
     process.setgroups!([])
     process.setgid!(id)
     process.setuid!(id)
   }, NOBODY)
   const triesAt = (path: string): Promise<string | undefined> =>
-    worker.do(
+    worker.evaluate(
       async ({ holdfast }, url) => (await holdfast.connect(url).tryAcquire('a'))?.state,
       `file:${path}`,
     )
@@ -259,10 +259,10 @@ test('a holder loses its lease when its file system is unmounted, and a read-onl
   const small = smallDisk()
   if (!small) return skip(NO_SMALL_DISK)
   const { disk, store } = small
-  const locks = forTest(connect(`file:${store}`))
+  const locks = closeAfterTest(connect(`file:${store}`))
   const lease = await locks.acquire('a')
   run('umount', '-l', disk.directory)
-  const other = forTest(connect(`file:${store}`))
+  const other = closeAfterTest(connect(`file:${store}`))
   // The store looks at its path from time to time.
   await expect.poll(() => lease.state).toBe('lost')
   expect(await other.run('a', { wait: 0 }, () => 'ran')).toBe('ran')
@@ -302,7 +302,7 @@ async function failure(work: () => Promise<unknown>): Promise<unknown> {
 function smallDisk(): { disk: SmallDisk; store: string } | undefined {
   const disk = SmallDisk.mount('256k')
   if (!disk) return undefined
-  forTest(disk)
+  closeAfterTest(disk)
   return { disk, store: join(disk.directory, 'store') }
 }
 

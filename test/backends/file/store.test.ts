@@ -26,7 +26,7 @@ import { createInstanceId } from '../../../src/backends/file/peers.ts'
 import { connect } from '../../../src/index.ts'
 import { IS_WINDOWS } from '../../../src/backends/shared/platform.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { recordBackendEvents, bindCommands } from '../../helpers/commands.ts'
 import { fakeClock } from './helpers/fake-clock.ts'
 import type { Place } from './helpers/place.ts'
@@ -262,7 +262,7 @@ describe('what does not belong into a store', () => {
     async () => {
       const { directory } = place()
       const backend = file({ directory })
-      const locks = forTest(connect(backend, { ttl: '4s' }))
+      const locks = closeAfterTest(connect(backend, { ttl: '4s' }))
       const lease = await locks.acquire('a')
       const suspended = new Promise(
         (resolve) => void lease.on('suspended', () => resolve('suspended')),
@@ -339,7 +339,7 @@ describe('what does not belong into a store', () => {
     'if somebody else finds %s in the log, one of the two is told',
     async (what) => {
       const { directory } = place()
-      const [one, other] = [1, 2].map(() => forTest(connect(`file:${directory}`)))
+      const [one, other] = [1, 2].map(() => closeAfterTest(connect(`file:${directory}`)))
       await one!.run('a', () => {})
       const old = readFileSync(newestSegment(directory), 'utf8')
       const lease = await one!.acquire('a')
@@ -479,7 +479,7 @@ describe('paths', () => {
     const { directory, open } = place()
     const holder = await held(open())
     symlinkSync(directory, `${directory}.link`)
-    const other = forTest(file({ directory: `${directory}.link`, clock: fakeClock() }))
+    const other = closeAfterTest(file({ directory: `${directory}.link`, clock: fakeClock() }))
     expect((await bindCommands(other).acquire(entry())).status).toBe('rejected')
     expect(holder.fencingToken).toBeGreaterThan(0)
   })
@@ -504,7 +504,7 @@ describe('clocks that somebody has changed', () => {
     const { now } = Date
     onTestFinished(() => void (Date.now = now))
     Date.now = () => Date.UTC(2100, 0)
-    const locks = forTest(connect(url))
+    const locks = closeAfterTest(connect(url))
     const fencingToken = await locks.run('a', (lease) => lease.fencingToken)
     Date.now = now
     expect(Number(fencingToken)).toBeLessThan((now() + 60_000) * 1000)

@@ -7,7 +7,7 @@ import { createMongoBackend } from '../../../src/backends/mongodb/index.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { holdEach, releaseEach, renewEach, testBatching } from '../../helpers/batching.ts'
 import { DatabaseServer, MONGODB } from '../../../harness/servers/database.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 const isMissing = DatabaseServer.missing(MONGODB)
 let server: DatabaseServer
@@ -29,7 +29,7 @@ afterAll(async () => {
 })
 
 async function openBackend(timeoutMs = 60_000): Promise<Backend> {
-  const backend = forTest(createMongoBackend(url, timeoutMs))
+  const backend = closeAfterTest(createMongoBackend(url, timeoutMs))
   await backend.execute([{ op: 'inspect', name: 'warm-up' }])[0]
   return backend
 }

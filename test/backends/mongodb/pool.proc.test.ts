@@ -10,7 +10,7 @@ import {
 } from '../../../src/backends/mongodb/index.ts'
 import { acquireEach } from '../../helpers/acquire-each.ts'
 import { DatabaseServer, SINGLE_MONGODB } from '../../../harness/servers/database.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 const isMissing = DatabaseServer.missing(SINGLE_MONGODB)
 let server: DatabaseServer
@@ -23,8 +23,8 @@ afterAll(() => server?.end())
 describe.skipIf(isMissing)('mongodb', () => {
   test('writes that a backup blocks do not stay on the server after a reconnect', async () => {
     const url = `mongodb://127.0.0.1:${server.port}/shop`
-    const admin = forTest(new MongoClient(url)).db('admin')
-    const backend = forTest(createMongoBackend(url, 3000))
+    const admin = closeAfterTest(new MongoClient(url)).db('admin')
+    const backend = closeAfterTest(createMongoBackend(url, 3000))
     await acquireEach(backend, 'warm-up', 1)[0]
     await admin.command({ fsync: 1, lock: true })
     onTestFinished(async () => void (await admin.command({ fsyncUnlock: 1 })))
@@ -47,8 +47,10 @@ describe.skipIf(isMissing)('mongodb', () => {
         lookUpNow('127.0.0.1', options, callback)
       }, 500)
     }
-    const client = forTest(new MongoClient(`mongodb://slow.test:${server.port}/shop`, { lookup }))
-    const backend = forTest(await createMongoBackendFromClient(client))
+    const client = closeAfterTest(
+      new MongoClient(`mongodb://slow.test:${server.port}/shop`, { lookup }),
+    )
+    const backend = closeAfterTest(await createMongoBackendFromClient(client))
     await acquireEach(backend, 'warm-up-dns', 1)[0]
     await expect.poll(() => pendingLookups).toBe(0)
     const results = Promise.all(acquireEach(backend, 'dns', 10 * MAX_BATCH_SIZE))

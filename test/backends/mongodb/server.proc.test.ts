@@ -18,16 +18,16 @@ import {
   SINGLE_MONGODB,
   unite,
 } from '../../../harness/servers/database.ts'
-import { forTest } from '../../helpers/for-test.ts'
-import { outlivesForgottenConnections } from '../../helpers/idle-connections.ts'
-import { sections } from '../../helpers/sections.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { expectSurvivesDroppedConnections } from '../../helpers/idle-connections.ts'
+import { expectMutualExclusion } from '../../helpers/mutual-exclusion.ts'
 
 async function start(kind: typeof MONGODB): Promise<DatabaseServer> {
-  return forTest(await DatabaseServer.start(kind))
+  return closeAfterTest(await DatabaseServer.start(kind))
 }
 
 function openAt(url: string): Locks {
-  return forTest(connect(url, { requestTimeoutMs: 20_000 }))
+  return closeAfterTest(connect(url, { requestTimeoutMs: 20_000 }))
 }
 
 /** Locks, and what the server says about its change streams. */
@@ -196,7 +196,11 @@ test.skipIf(DatabaseServer.missing(MONGODB_MEMBER))(
     const four = async (turns: () => Promise<void>): Promise<void> => {
       for (let times = 0; times < 4; times += 1) await failOver().then(turns)
     }
-    await sections(() => `mongodb://${hosts.join(',')}/shop?replicaSet=rs0`, four, '5s')
+    await expectMutualExclusion(
+      () => `mongodb://${hosts.join(',')}/shop?replicaSet=rs0`,
+      four,
+      '5s',
+    )
   },
 )
 
@@ -216,7 +220,7 @@ test.skipIf(DatabaseServer.missing(MONGODB_MEMBER))(
     const [lease, evicted] = [await locks.acquire('b'), await locks.acquire('c')]
     const { token } = await locks.acquire('d', { detached: true, ttl: '1m' })
     const clients = [one!, other!].map(({ port }) =>
-      forTest(new MongoClient(`mongodb://127.0.0.1:${port}/?directConnection=true`)),
+      closeAfterTest(new MongoClient(`mongodb://127.0.0.1:${port}/?directConnection=true`)),
     )
     const setFault = async (mode: 'alwaysOn' | 'off'): Promise<void> => {
       for (const client of clients)
@@ -257,7 +261,7 @@ test.skipIf(DatabaseServer.missing(MONGODB))(
     const { port } = await start({ ...MONGODB, args })
     const url = `mongodb://127.0.0.1:${port}/shop`
     const lease = await openAt(url).acquire('a')
-    const client = forTest(new MongoClient(url))
+    const client = closeAfterTest(new MongoClient(url))
     const writeConcernError = { code: 50, errmsg: 'operation exceeded time limit' }
     const data = { failCommands: ['update'], writeConcernError }
     await client
@@ -271,16 +275,16 @@ test.skipIf(DatabaseServer.missing(MONGODB))(
   'a forgotten connection costs a try and a waiter some time, and not the lock',
   async () => {
     const server = await start(MONGODB)
-    const wire = forTest(await Proxy.start(server.port))
+    const wire = closeAfterTest(await Proxy.start(server.port))
     const locks = openAt(`mongodb://127.0.0.1:${wire.port}/shop?directConnection=true`)
-    await outlivesForgottenConnections(locks, wire, 'nightly')
+    await expectSurvivesDroppedConnections(locks, wire, 'nightly')
   },
 )
 
 describe.skipIf(DatabaseServer.missing(MONGODB))('the settings of others', () => {
   test('the locks of a connection of Mongoose are in its database, which need not be the one in the URL', async () => {
     const { port } = await start(MONGODB)
-    const client = forTest(new MongoClient(`mongodb://127.0.0.1:${port}/shop`))
+    const client = closeAfterTest(new MongoClient(`mongodb://127.0.0.1:${port}/shop`))
     // Mongoose 6 has no promise for a connection that `useDb` has made.
     const connection = {
       name: 'orders',
@@ -289,8 +293,8 @@ describe.skipIf(DatabaseServer.missing(MONGODB))('the settings of others', () =>
       asPromise() {},
     }
     const mongoose = { connection, startSession() {} }
-    await forTest(connect(connection)).acquire('a')
-    await forTest(connect(mongoose)).acquire('b')
+    await closeAfterTest(connect(connection)).acquire('a')
+    await closeAfterTest(connect(mongoose)).acquire('b')
     const others = openAt(`mongodb://127.0.0.1:${port}/orders`)
     expect(await others.tryAcquire('a')).toBeUndefined()
     expect(await others.tryAcquire('b')).toBeUndefined()
@@ -315,7 +319,7 @@ describe.skipIf(DatabaseServer.missing(MONGODB))('the settings of others', () =>
       ...SINGLE_MONGODB.args(...place),
       ...[...tls, '--tlsAllowConnectionsWithoutCertificates'],
     ]
-    const { port } = forTest(await DatabaseServer.start({ ...SINGLE_MONGODB, args }))
+    const { port } = closeAfterTest(await DatabaseServer.start({ ...SINGLE_MONGODB, args }))
     const url = `mongodb://127.0.0.1:${port}/shop`
     await expect(openAt(url).tryAcquire('a')).rejects.toThrow('whether it needs TLS')
     expect(await openAt(`${url}?tls=true&tlsCAFile=${folder}/ca.crt`).run('a', () => 'ran')).toBe(
@@ -329,7 +333,7 @@ describe.skipIf(DatabaseServer.missing(MONGODB))('the settings of others', () =>
       '--setParameter=enableTestCommands=1',
     ]
     const url = `mongodb://127.0.0.1:${(await start({ ...MONGODB, args })).port}/shop`
-    const client = forTest(new MongoClient(url))
+    const client = closeAfterTest(new MongoClient(url))
     const countLinearizableReads = (): Promise<number> =>
       client
         .db()
@@ -367,13 +371,15 @@ describe.skipIf(DatabaseServer.missing(MONGODB))('the settings of others', () =>
       await client.db('admin').command({ replSetInitiate: { _id: 'rs0', members } })
       await client.close()
     }
-    const { port } = forTest(await DatabaseServer.start({ ...MONGODB, begin }))
+    const { port } = closeAfterTest(await DatabaseServer.start({ ...MONGODB, begin }))
     const lookup: LookupFunction = (host, _, answer) =>
       answer(new Error(`getaddrinfo ENOTFOUND ${host}`), '')
-    const client = forTest(
+    const client = closeAfterTest(
       new MongoClient(`mongodb://127.0.0.1:${port}/shop?replicaSet=rs0`, { lookup }),
     )
-    await expect(forTest(connect(client)).tryAcquire('a')).rejects.toThrow('directConnection=true')
+    await expect(closeAfterTest(connect(client)).tryAcquire('a')).rejects.toThrow(
+      'directConnection=true',
+    )
   })
 })
 
@@ -384,15 +390,15 @@ test.skipIf(DatabaseServer.missing(SINGLE_MONGODB))(
       ...SINGLE_MONGODB.args(...place),
       '--auth',
     ]
-    const { port } = forTest(await DatabaseServer.start({ ...SINGLE_MONGODB, args }))
+    const { port } = closeAfterTest(await DatabaseServer.start({ ...SINGLE_MONGODB, args }))
     // The server lets anybody create the first user.
-    const first = forTest(new MongoClient(`mongodb://127.0.0.1:${port}`))
+    const first = closeAfterTest(new MongoClient(`mongodb://127.0.0.1:${port}`))
     await first.db('admin').command({ createUser: 'root', pwd: 'example', roles: ['root'] })
     const url = `mongodb://root:example@127.0.0.1:${port}/shop`
     await expect(openAt(url).tryAcquire('a')).rejects.toThrow('authSource=admin')
     expect(await openAt(`${url}?authSource=admin`).run('a', () => 'ran')).toBe('ran')
 
-    const admin = forTest(new MongoClient(`${url}?authSource=admin`))
+    const admin = closeAfterTest(new MongoClient(`${url}?authSource=admin`))
     await admin.db('shop').command({ createUser: 'reader', pwd: 'example', roles: ['read'] })
     const refused = openAt(url.replace('root', 'reader')).tryAcquire('a')
     await expect(refused).rejects.toThrow(/^mongodb: not authorized on shop; .* readWrite/)

@@ -17,7 +17,7 @@ import type { Backend } from '../../../src/contract.ts'
 import { acquireEach } from '../../helpers/acquire-each.ts'
 import { holdEach, releaseEach, renewEach, testBatching } from '../../helpers/batching.ts'
 import { DatabaseServer, MARIADB } from '../../../harness/servers/database.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { startMariadb } from '../../../harness/servers/mariadb.ts'
 
 const isMissing = DatabaseServer.missing(MARIADB)
@@ -41,7 +41,7 @@ afterAll(async () => {
 })
 
 async function openBackend(address = url, timeoutMs = 60_000): Promise<Backend> {
-  const backend = forTest(createMysqlBackend(parseMysqlUrl(address), timeoutMs))
+  const backend = closeAfterTest(createMysqlBackend(parseMysqlUrl(address), timeoutMs))
   await backend.execute([{ op: 'inspect', name: 'warm-up' }])[0]
   return backend
 }
@@ -61,7 +61,7 @@ async function setGlobal(name: string, value: unknown): Promise<void> {
 }
 
 async function lockDocument(name: string): Promise<() => Promise<unknown>> {
-  const transaction = forTest(await createConnection(url))
+  const transaction = closeAfterTest(await createConnection(url))
   await transaction.query('BEGIN')
   await transaction.query('SELECT 1 FROM holdfast WHERE name = ? FOR UPDATE', [Buffer.from(name)])
   return () => transaction.query('ROLLBACK')

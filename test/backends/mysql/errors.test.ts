@@ -4,7 +4,7 @@ import type { AddressInfo, Server } from 'node:net'
 import { createServer } from 'mysql2'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 async function refusing(code: number, message: string): Promise<string> {
   const { _server: server } = createServer((connection) => {
@@ -39,8 +39,8 @@ test.each([
 ])(
   '%s refuses a login in its own words: the error says what to do',
   async (_, code, message, text) => {
-    await expect(forTest(connect(await refusing(code, message))).tryAcquire('a')).rejects.toThrow(
-      text,
-    )
+    await expect(
+      closeAfterTest(connect(await refusing(code, message))).tryAcquire('a'),
+    ).rejects.toThrow(text)
   },
 )

@@ -12,7 +12,7 @@ import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../harness/connect.ts'
 import { blocksOf } from '../../../tools/docs/pages.ts'
 import { DatabaseServer, GUARDED_MARIADB } from '../../../harness/servers/database.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 const isMissing = DatabaseServer.missing(GUARDED_MARIADB)
 let server: DatabaseServer
@@ -34,7 +34,7 @@ afterAll(async () => {
 })
 
 function open(address = url): Locks {
-  return forTest(connect(address, { requestTimeoutMs: 10_000 }))
+  return closeAfterTest(connect(address, { requestTimeoutMs: 10_000 }))
 }
 
 async function set(name: string): Promise<void> {
@@ -141,8 +141,8 @@ describe.skipIf(isMissing)('mysql', () => {
   test('a password that a program replaces in its pool, as with tokens of Amazon, counts for the next connection', async () => {
     await admin.query("CREATE USER token IDENTIFIED BY 'old'")
     await admin.query('GRANT SELECT, INSERT, UPDATE, DELETE ON shop.* TO token')
-    const pool = forTest(createPool(url.replace('app:secret', 'token:old')))
-    const locks = forTest(connect(pool))
+    const pool = closeAfterTest(createPool(url.replace('app:secret', 'token:old')))
+    const locks = closeAfterTest(connect(pool))
     await locks.run('b', () => {})
     await admin.query("ALTER USER token IDENTIFIED BY 'new'")
     const { config } = pool.pool as unknown as {
@@ -186,8 +186,8 @@ describe.skipIf(isMissing)('mysql', () => {
         ...GUARDED_MARIADB.args(...place),
         '--skip-name-resolve',
       ]
-      const { port } = forTest(await DatabaseServer.start({ ...GUARDED_MARIADB, args }))
-      const root = forTest(await createConnection(`mysql://root@127.0.0.1:${port}`))
+      const { port } = closeAfterTest(await DatabaseServer.start({ ...GUARDED_MARIADB, args }))
+      const root = closeAfterTest(await createConnection(`mysql://root@127.0.0.1:${port}`))
       await root.query("DROP USER root@'127.0.0.1'")
       const error = {
         code: 'PERMISSION_DENIED',

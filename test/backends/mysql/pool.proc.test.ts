@@ -10,7 +10,7 @@ import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { connect } from '../../../harness/connect.ts'
 import { DatabaseServer, MARIADB } from '../../../harness/servers/database.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { startMariadb } from '../../../harness/servers/mariadb.ts'
 import { acquireEach } from '../../helpers/acquire-each.ts'
 
@@ -33,7 +33,7 @@ afterAll(async () => {
 })
 
 async function openBackend(): Promise<Backend> {
-  const backend = forTest(createMysqlBackend(parseMysqlUrl(url), 60_000))
+  const backend = closeAfterTest(createMysqlBackend(parseMysqlUrl(url), 60_000))
   await backend.execute([{ op: 'inspect', name: 'warm-up' }])[0]
   return backend
 }
@@ -56,13 +56,13 @@ async function readStatus(name: string): Promise<number> {
 
 describe.skipIf(isMissing)('mysql', () => {
   test('a release that a failover has undone is sent again after the reconnect', async () => {
-    const wire = forTest(await Proxy.start(server.port))
-    const locks = forTest(connect(url.replace(String(server.port), String(wire.port))))
+    const wire = closeAfterTest(await Proxy.start(server.port))
+    const locks = closeAfterTest(connect(url.replace(String(server.port), String(wire.port))))
     const lease = await locks.acquire('replayed', { ttl: '1h' })
     await admin.query('CREATE TEMPORARY TABLE replica AS SELECT * FROM holdfast')
     expect(await lease.release()).toBe('released')
     await admin.query('REPLACE INTO holdfast SELECT * FROM replica')
-    const others = forTest(connect(url))
+    const others = closeAfterTest(connect(url))
     expect(await others.tryAcquire('replayed')).toBeUndefined()
     wire.leadTo(server.port)
     await others.run('replayed', { wait: '20s' }, () => {})
@@ -115,7 +115,7 @@ describe.skipIf(isMissing)('mysql', () => {
   test('locked rows share one connection, and are served once they are unlocked', async () => {
     const backend = await openBackend()
     await Promise.all(acquireEach(backend, 'blocked', 4))
-    const transaction = forTest(await createConnection(url))
+    const transaction = closeAfterTest(await createConnection(url))
     await transaction.query('BEGIN')
     for (const index of [0, 1, 2, 3])
       await transaction.query('SELECT 1 FROM holdfast WHERE name = ? FOR UPDATE', [
@@ -136,11 +136,11 @@ describe.skipIf(isMissing)('mysql', () => {
   })
 
   test('a connection that is slow to open delays no statement while another is open', async () => {
-    const silent = forTest(await Proxy.start(server.port))
+    const silent = closeAfterTest(await Proxy.start(server.port))
     silent.silence()
     const ports = [server.port]
     const stream = (): unknown => connectTo(ports.pop() ?? silent.port, '127.0.0.1')
-    const backend = forTest(createMysqlBackend({ ...parseMysqlUrl(url), stream }))
+    const backend = closeAfterTest(createMysqlBackend({ ...parseMysqlUrl(url), stream }))
     expect(await Promise.all(acquireEach(backend, 'slow-setup', 20))).toHaveLength(20)
   })
 

@@ -23,9 +23,9 @@ import {
   MARIADB,
   startGaleraPair,
 } from '../../../harness/servers/database.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { freePort } from '../../../harness/servers/free-port.ts'
-import { outlivesForgottenConnections } from '../../helpers/idle-connections.ts'
+import { expectSurvivesDroppedConnections } from '../../helpers/idle-connections.ts'
 import { startMariadb } from '../../../harness/servers/mariadb.ts'
 
 const isMissing = DatabaseServer.missing(MARIADB)
@@ -46,7 +46,7 @@ afterAll(async () => {
 })
 
 function open(address = url): Locks {
-  return forTest(connect(address, { requestTimeoutMs: 20_000 }))
+  return closeAfterTest(connect(address, { requestTimeoutMs: 20_000 }))
 }
 
 /** Sets a global setting until the end of the test. */
@@ -150,14 +150,16 @@ describe.skipIf(isMissing)('mysql', () => {
     const source = new DataSource({ type: 'mysql', url })
     await source.initialize()
     onTestFinished(() => source.destroy())
-    const locks = forTest(connect((source.driver as unknown as { readonly pool: Pool }).pool))
+    const locks = closeAfterTest(
+      connect((source.driver as unknown as { readonly pool: Pool }).pool),
+    )
     expect(await locks.run('typeorm', () => 'ran')).toBe('ran')
   })
 
   test('a database of Drizzle has a pool of mysql2', async () => {
     const pool = createPool(url)
     onTestFinished(() => pool.end())
-    expect(await forTest(connect(drizzle(pool))).run('drizzle', () => 'ran')).toBe('ran')
+    expect(await closeAfterTest(connect(drizzle(pool))).run('drizzle', () => 'ran')).toBe('ran')
   })
 
   test('the locks can be closed while the timers of a test are faked', async () => {
@@ -226,15 +228,15 @@ describe.skipIf(isMissing)('mysql', () => {
   })
 
   test('a forgotten connection costs a try and a waiter some time, and not the lock', async () => {
-    const wire = forTest(await Proxy.start(Number(new URL(url).port)))
-    const locks = forTest(
+    const wire = closeAfterTest(await Proxy.start(Number(new URL(url).port)))
+    const locks = closeAfterTest(
       connect(url.replace(/:\d+\//, `:${wire.port}/`), { requestTimeoutMs: 20_000 }),
     )
-    await outlivesForgottenConnections(locks, wire, 'forgotten')
+    await expectSurvivesDroppedConnections(locks, wire, 'forgotten')
   })
 
   test('a release that was written, but whose answer is lost, is a release', async () => {
-    const wire = forTest(await Proxy.start(Number(new URL(url).port)))
+    const wire = closeAfterTest(await Proxy.start(Number(new URL(url).port)))
     const lease = await open(url.replace(/:\d+\//, `:${wire.port}/`)).acquire('answer')
     const written = wire.stall(/Rows matched: 1/, 'down')
     const released = lease.release()
@@ -305,12 +307,12 @@ describe.skipIf(isMissing)('mysql', () => {
         ...MARIADB,
         args: (...place) => [...MARIADB.args(...place), ...settings],
       })
-      forTest(logging.server)
+      closeAfterTest(logging.server)
       const locks = open(logging.url)
       for (let round = 0; round < 10; round += 1) await locks.run('logged', () => {})
-      const [events] = await forTest(await createConnection(logging.url)).query<RowDataPacket[]>(
-        'SHOW BINLOG EVENTS',
-      )
+      const [events] = await closeAfterTest(await createConnection(logging.url)).query<
+        RowDataPacket[]
+      >('SHOW BINLOG EVENTS')
       const statements = events
         .filter((event) => event['Event_type'] === 'Query')
         .map((event) => String(event['Info']))
@@ -325,7 +327,7 @@ describe.skipIf(isMissing)('mysql', () => {
       ...MARIADB,
       args: (...place) => [...MARIADB.args(...place), ...settings],
     })
-    forTest(filtered.server)
+    closeAfterTest(filtered.server)
     const text = expect.stringContaining('binlog_do_db') as string
     expect(await open(filtered.url).diagnose()).toContainEqual({
       severity: 'error',
@@ -348,7 +350,7 @@ describe.skipIf(isMissing)('mysql', () => {
         ...MARIADB,
         args: (...place) => [...MARIADB.args(...place), ...settings],
       })
-      forTest(filtered.server)
+      closeAfterTest(filtered.server)
       const refusal = {
         code: 'INVALID_CONFIG',
         message: expect.stringContaining('binlog_do_db') as string,
@@ -382,7 +384,7 @@ describe.skipIf(isMissing)('mysql', () => {
       "UPDATE holdfast SET expires_at = expires_at + INTERVAL 1 SECOND WHERE name = 'lock:faster'",
     )
     const lease = locks.acquire('faster')
-    const watcher = forTest(await createConnection(url))
+    const watcher = closeAfterTest(await createConnection(url))
     const waiting = "SELECT 1 FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'"
     // The server makes a new list only if nobody has read the old one for 100 ms.
     const count = async (): Promise<number> =>
@@ -417,8 +419,8 @@ const CLUSTER = galera(await freePort())
 test.skipIf(DatabaseServer.missing(CLUSTER))(
   'in a Galera cluster, where each server has a clock, leases last a second longer than their holders think',
   async () => {
-    const node = forTest(await DatabaseServer.start(CLUSTER))
-    const admin = forTest(await createConnection(`mysql://test@127.0.0.1:${node.port}`))
+    const node = closeAfterTest(await DatabaseServer.start(CLUSTER))
+    const admin = closeAfterTest(await createConnection(`mysql://test@127.0.0.1:${node.port}`))
     await admin.query('CREATE DATABASE shop')
     const locks = open(`mysql://test@127.0.0.1:${node.port}/shop`)
     const lease = await locks.acquire('a', { ttl: '5s' })
@@ -432,10 +434,10 @@ test.skipIf(DatabaseServer.missing(CLUSTER))(
 test.skipIf(DatabaseServer.missing(CLUSTER))(
   'a Galera node that lags renews and releases a detached lease from another node',
   async () => {
-    const { nodes } = forTest(await startGaleraPair())
+    const { nodes } = closeAfterTest(await startGaleraPair())
     const addresses = nodes.map(({ port }) => `mysql://test@127.0.0.1:${port}`)
     const [firstAdmin, secondAdmin] = await Promise.all(
-      addresses.map(async (address) => forTest(await createConnection(address))),
+      addresses.map(async (address) => closeAfterTest(await createConnection(address))),
     )
     await firstAdmin!.query('CREATE DATABASE shop')
     await firstAdmin!.query('CREATE TABLE shop.orders (id INT PRIMARY KEY)')
@@ -484,8 +486,8 @@ describe.skipIf(DatabaseServer.missing(CLUSTER))('Galera, for a user with the le
       ...kind.args(...place).filter((word) => word !== '--skip-grant-tables'),
       ...settings,
     ]
-    const { port } = forTest(await DatabaseServer.start({ ...kind, args }))
-    const root = forTest(await createConnection(`mysql://root@127.0.0.1:${port}`))
+    const { port } = closeAfterTest(await DatabaseServer.start({ ...kind, args }))
+    const root = closeAfterTest(await createConnection(`mysql://root@127.0.0.1:${port}`))
     for (const sql of [
       'CREATE DATABASE locks',
       'USE locks',
@@ -543,7 +545,7 @@ describe.skipIf(DatabaseServer.missing(CLUSTER))('Galera, for a user with the le
 
   test('a batch skips a locked row, and writes the others', async () => {
     const { root, address } = await startNode()
-    const backend = forTest(createMysqlBackend(parseMysqlUrl(address), 60_000))
+    const backend = closeAfterTest(createMysqlBackend(parseMysqlUrl(address), 60_000))
     const names = await holdEach(backend, 'batch', 10)
     await root.query('BEGIN')
     await root.query("SELECT 1 FROM holdfast WHERE name = 'batch-0' FOR UPDATE")

@@ -20,7 +20,7 @@ import { findServer } from '../../../tools/servers.mjs'
 import { CliProcess } from '../../cli/helpers/holdfast.ts'
 import { certify } from '../../../harness/servers/certificates.ts'
 import { DatabaseServer, POSTGRES, standbyOf } from '../../../harness/servers/database.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 /** `certify` writes here. Another folder has an authority that signed nothing. */
 const certificates = mkdtempSync(join(tmpdir(), 'holdfast-certificates-'))
@@ -245,7 +245,7 @@ describe.skipIf(isMissing)('an address', () => {
   })
 
   test('with several servers leads to the one that can write', async () => {
-    const locks = forTest(
+    const locks = closeAfterTest(
       connect(addressOf('postgres://test@127.0.0.1:STANDBY,127.0.0.1:PLAIN/postgres')),
     )
     expect(await locks.run('a', () => 'ran')).toBe('ran')
@@ -261,7 +261,9 @@ describe.skipIf(isMissing)('an address', () => {
       [unencrypted, 'require'] as const,
       [server, 'verify-full'] as const,
     ]) {
-      const locks = forTest(connect(`postgres://test@127.0.0.1:${port}/postgres?sslmode=${mode}`))
+      const locks = closeAfterTest(
+        connect(`postgres://test@127.0.0.1:${port}/postgres?sslmode=${mode}`),
+      )
       await expect(locks.acquire('x', { wait: '3s' })).rejects.toMatchObject({
         code: 'INVALID_CONFIG',
       })

@@ -7,8 +7,8 @@ import type { PostgresLike } from '../../../src/backends/postgres/index.ts'
 import { connect } from '../../../harness/connect.ts'
 import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
 import { DatabaseServer, POSTGRES, pooler } from '../../../harness/servers/database.ts'
-import { forTest } from '../../helpers/for-test.ts'
-import { outlivesForgottenConnections } from '../../helpers/idle-connections.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { expectSurvivesDroppedConnections } from '../../helpers/idle-connections.ts'
 
 const isMissing = DatabaseServer.missing(POSTGRES)
 const hasNoPooler = isMissing || DatabaseServer.missing(pooler(0))
@@ -31,7 +31,7 @@ const CLIENTS: [string, (url: string) => string | PostgresLike][] = [
   [
     'a pool of pg',
     (connectionString) => {
-      return forTest(new pg.Pool({ connectionString }))
+      return closeAfterTest(new pg.Pool({ connectionString }))
     },
   ],
   [
@@ -49,15 +49,17 @@ describe.skipIf(isMissing)('postgres', () => {
     '%s: a forgotten connection costs a try and a waiter some time, and not the lock',
     async (...row) => {
       const [name, target] = row
-      const locks = forTest(connect(target(address(wire.port)), { requestTimeoutMs: 20_000 }))
-      await outlivesForgottenConnections(locks, wire, name)
+      const locks = closeAfterTest(
+        connect(target(address(wire.port)), { requestTimeoutMs: 20_000 }),
+      )
+      await expectSurvivesDroppedConnections(locks, wire, name)
     },
   )
 
   test.skipIf(hasNoPooler)(
     'a pooler has no free connection: the error says so, and a waiter gets one',
     async () => {
-      const busy = forTest(
+      const busy = closeAfterTest(
         await DatabaseServer.start(pooler(server.port, 'pool_mode=session', 'default_pool_size=1')),
       )
       const [first, second] = [
@@ -77,13 +79,13 @@ describe.skipIf(isMissing)('postgres', () => {
   test.skipIf(hasNoPooler)(
     'a pooler refuses a parameter or a database: the longest wait ends at once',
     async () => {
-      const bouncer = forTest(await DatabaseServer.start(pooler(server.port)))
+      const bouncer = closeAfterTest(await DatabaseServer.start(pooler(server.port)))
       const url = address(bouncer.port)
       for (const target of [
         `${url}?options=-c%20search_path%3Dshop`,
         url.replace(/postgres$/, 'nowhere'),
       ]) {
-        const locks = forTest(connect(target))
+        const locks = closeAfterTest(connect(target))
         await expect(locks.acquire('a', { wait: '10m' })).rejects.toMatchObject({
           code: 'INVALID_CONFIG',
         })
@@ -92,14 +94,14 @@ describe.skipIf(isMissing)('postgres', () => {
   )
 
   test('the limits that a pool has for queries do not hold for locks', async () => {
-    const pool = forTest(
+    const pool = closeAfterTest(
       new pg.Pool({
         connectionString: address(server.port),
         query_timeout: 1,
         statement_timeout: 1,
       }),
     )
-    const locks = forTest(connect(pool))
+    const locks = closeAfterTest(connect(pool))
     expect(await locks.run('limits', () => 'ran')).toBe('ran')
   })
 })

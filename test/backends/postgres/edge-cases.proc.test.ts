@@ -24,7 +24,7 @@ import {
   pooler,
   standbyOf,
 } from '../../../harness/servers/database.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 const isMissing = DatabaseServer.missing(SYNCED_POSTGRES)
 let server: DatabaseServer
@@ -53,7 +53,7 @@ function poolOf(options: pg.PoolConfig = {}): pg.Pool {
 }
 
 function locksAt(target: string | pg.Pool = url()): Locks {
-  return forTest(connect(target, { ttl: '30s' }))
+  return closeAfterTest(connect(target, { ttl: '30s' }))
 }
 
 /** Sets a parameter for new sessions, until the end of the test. */
@@ -138,8 +138,8 @@ describe.skipIf(isMissing)('postgres', () => {
   }) => {
     const kinds = [standbyOf(server.port), pgpool(server.port, 0)]
     if (kinds.some((kind) => DatabaseServer.missing(kind))) return skip()
-    const standby = forTest(await DatabaseServer.start(standbyOf(server.port)))
-    const proxy = forTest(await DatabaseServer.start(pgpool(server.port, standby.port)))
+    const standby = closeAfterTest(await DatabaseServer.start(standbyOf(server.port)))
+    const proxy = closeAfterTest(await DatabaseServer.start(pgpool(server.port, standby.port)))
     await admin.query('DROP SCHEMA IF EXISTS holdfast CASCADE')
     const [one, other] = [locksAt(address(proxy.port)), locksAt(address(proxy.port))]
     const lease = await one.acquire('pgpool')
@@ -153,7 +153,7 @@ describe.skipIf(isMissing)('postgres', () => {
     const backend = new PostgresBackend((events, closing) =>
       connectToFirstWritableServer(location, { ...events, onNotification: () => {} }, closing),
     )
-    expect(await forTest(connect(backend)).diagnose()).toContainEqual({
+    expect(await closeAfterTest(connect(backend)).diagnose()).toContainEqual({
       severity: 'warning',
       check: 'messages',
       message: expect.stringContaining('connect directly to the database') as string,
@@ -348,7 +348,7 @@ describe.skipIf(isMissing)('postgres', () => {
 
   test('a synchronous standby that is missing grants nothing, and all goes on when it is not needed any more', async () => {
     await awaitStandby()
-    const locks = forTest(connect(url(), { requestTimeoutMs: 1000 }))
+    const locks = closeAfterTest(connect(url(), { requestTimeoutMs: 1000 }))
     await expect(locks.acquire('sync', { wait: '3s' })).rejects.toMatchObject({
       code: 'UNAVAILABLE',
     })
@@ -361,10 +361,12 @@ describe.skipIf(isMissing)('postgres', () => {
     async (route, { skip }) => {
       const isPooled = route !== 'directly'
       if (isPooled && DatabaseServer.missing(pooler(0))) skip()
-      const { port } = isPooled ? forTest(await DatabaseServer.start(pooler(server.port))) : server
+      const { port } = isPooled
+        ? closeAfterTest(await DatabaseServer.start(pooler(server.port)))
+        : server
       await locksAt().run('first', () => {})
       await awaitStandby()
-      const locks = forTest(connect(address(port), { requestTimeoutMs: 500 }))
+      const locks = closeAfterTest(connect(address(port), { requestTimeoutMs: 500 }))
       let attempt = 0
       const tryNewName = (): Promise<unknown> =>
         locks.tryAcquire(`${route} ${(attempt += 1)}`).catch((error: Error) => error.message)
@@ -383,7 +385,7 @@ describe.skipIf(isMissing)('postgres', () => {
     const client = await admin.connect()
     onTestFinished(() => client.query('ROLLBACK').then(() => client.release()))
     await client.query('BEGIN; LOCK holdfast.names')
-    const backend = forTest(createPostgresBackendForLocation(parsePostgresUrl(url())))
+    const backend = closeAfterTest(createPostgresBackendForLocation(parsePostgresUrl(url())))
     // Unlike a command, a listing has no lock timeout.
     const list = (): Promise<unknown> =>
       backend
@@ -409,7 +411,7 @@ describe.skipIf(isMissing)('postgres', () => {
     onTestFinished(() => client.query('ROLLBACK').then(() => client.release()))
     await client.query("BEGIN; SELECT FROM holdfast.names WHERE name ^@ 'lock:blocked' FOR UPDATE")
     let statementCount = 0
-    const backend = forTest(
+    const backend = closeAfterTest(
       new PostgresBackend(async (...args) => {
         const connection = await connectToFirstWritableServer(parsePostgresUrl(url()), ...args)
         const query: typeof connection.query = (...statement) => {
@@ -441,7 +443,7 @@ describe.skipIf(isMissing)('postgres', () => {
     const backend = new PostgresBackend((...rest) =>
       connectToFirstWritableServer(location, ...rest, 5000, async () => ({ postgres: postgres3 })),
     )
-    expect(await forTest(connect(backend)).tryAcquire('rolled back')).toMatchObject({
+    expect(await closeAfterTest(connect(backend)).tryAcquire('rolled back')).toMatchObject({
       state: 'held',
     })
     expect(await locksAt().tryAcquire('rolled back')).toBeUndefined()
@@ -450,7 +452,7 @@ describe.skipIf(isMissing)('postgres', () => {
   test('who waits for no standby by default waits for it before a grant', async () => {
     await locksAt().run('first', () => {})
     await awaitStandby()
-    const locks = forTest(
+    const locks = closeAfterTest(
       connect(poolOf({ options: '-c synchronous_commit=local' }), { requestTimeoutMs: 1000 }),
     )
     await expect(locks.acquire('local', { wait: '3s' })).rejects.toMatchObject({
@@ -494,7 +496,7 @@ describe.skipIf(isMissing)('postgres', () => {
   })
 
   test('a pool that is busy for longer than a ttl costs no lease', async () => {
-    const pool = forTest(poolOf({ max: 1 }))
+    const pool = closeAfterTest(poolOf({ max: 1 }))
     const locks = locksAt(pool)
     const lease = await locks.acquire('busy', { ttl: '6s' })
     await pool.query('SELECT pg_sleep(9)')
@@ -589,7 +591,7 @@ describe.skipIf(isMissing)('postgres', () => {
     skip,
   }) => {
     if (DatabaseServer.missing(pooler(0))) return skip('pgbouncer is not installed')
-    const bouncer = forTest(await DatabaseServer.start(pooler(server.port)))
+    const bouncer = closeAfterTest(await DatabaseServer.start(pooler(server.port)))
     const address = url().replace(`:${server.port}`, `:${bouncer.port}`)
     // The leases last long, so that no renewal notifies a waiter.
     const all = Array.from({ length: 5 }, () =>
@@ -607,7 +609,7 @@ describe.skipIf(isMissing)('postgres', () => {
   })
 
   test('a holder is cut off while the server crashes: it is told before somebody else holds', async () => {
-    const wire = forTest(await Proxy.start(server.port))
+    const wire = closeAfterTest(await Proxy.start(server.port))
     const lease = await locksAt(address(wire.port)).acquire('cut', { ttl: '2s' })
     wire.silence()
     await server.crash()

@@ -6,8 +6,8 @@ import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
 import { postgresCondition } from '../../../src/fencing/index.ts'
 import { connect } from '../../../harness/connect.ts'
 import { DatabaseServer, POSTGRES, standbyOf } from '../../../harness/servers/database.ts'
-import { forTest } from '../../helpers/for-test.ts'
-import { sections } from '../../helpers/sections.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { expectMutualExclusion } from '../../helpers/mutual-exclusion.ts'
 
 const address = (port: number): string => `postgres://test@127.0.0.1:${port}/postgres`
 
@@ -57,8 +57,8 @@ async function pair(): Promise<Pair> {
 describe.skipIf(DatabaseServer.missing(POSTGRES))('a failover of postgres', () => {
   test('a standby that lags does not report a held lock as released', async () => {
     const { primary, standby, between } = await pair()
-    const locks = forTest(connect(address(primary.port)))
-    const onStandby = forTest(connect(address(standby.port)))
+    const locks = closeAfterTest(connect(address(primary.port)))
+    const onStandby = closeAfterTest(connect(address(standby.port)))
     await locks.run('schema', () => {})
     await expect.poll(() => ask(standby.port, 'TABLE holdfast.names')).toHaveLength(1)
     between.silence()
@@ -70,7 +70,7 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('a failover of postgres', () =
     const { primary, url, failOver } = await pair()
     await ask(primary.port, "ALTER SYSTEM SET synchronous_standby_names = '*'")
     await ask(primary.port, 'SELECT pg_reload_conf()')
-    await sections(() => url, failOver, '3s')
+    await expectMutualExclusion(() => url, failOver, '3s')
   })
 
   test('the address leads to a standby for some seconds: who waits, and who wants to lead, gets through', async () => {

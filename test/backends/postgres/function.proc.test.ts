@@ -8,9 +8,9 @@ import { buildInstallStatement, schema } from '../../../src/backends/postgres/sc
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { DatabaseServer, POSTGRES } from '../../../harness/servers/database.ts'
-import type { Step, Subject } from '../../helpers/differential.ts'
-import { START_MS, agreesWithReference, survivesWrongClocks } from '../../helpers/differential.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import type { Step, SystemUnderTest } from '../../helpers/differential.ts'
+import { START_MS, expectMatchesReference, testClockSkew } from '../../helpers/differential.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 
 const isMissing = DatabaseServer.missing(POSTGRES)
@@ -45,7 +45,7 @@ async function setClock(serverMs: number, processMs: number = serverMs): Promise
   await admin.query(`UPDATE server_clock SET us = ${serverMs * 1000}`)
 }
 
-const open = (): Subject => ({
+const open = (): SystemUnderTest => ({
   backends: [backendAt()],
   setClock,
   end: async () =>
@@ -53,8 +53,11 @@ const open = (): Subject => ({
 })
 
 const terms = { weight: 1, capacity: 1, ttlMs: 1000, waiterTtlMs: 1000, blocking: true }
-const joins = [0, 1].map((n) => ({ op: 'acquire', name: 0, n, terms }) as const)
-const renews = (n: number, ttlMs: number) => ({ op: 'renew', name: 0, n, ttlMs }) as const
+const joins = [0, 1].map(
+  (n) => ({ op: 'acquire', name: 0, requestIndex: n, options: terms }) as const,
+)
+const renews = (n: number, ttlMs: number) =>
+  ({ op: 'renew', name: 0, requestIndex: n, ttlMs }) as const
 
 /** Rare cases that random tests found. In each, the third renewal is like the first, but has another answer. */
 const examples: readonly Step[][] = [
@@ -72,9 +75,9 @@ const examples: readonly Step[][] = [
 
 describe.skipIf(isMissing)('postgres', () => {
   test('a list of commands is answered as by the reference, and leaves the same queues', () =>
-    agreesWithReference(open, { runs: 150, examples }))
+    expectMatchesReference(open, { runs: 150, examples }))
 
-  survivesWrongClocks(open)
+  testClockSkew(open)
 
   test('a command of a later version gets no answer, and the others in its list do', async () => {
     const commands = [{ op: 'guess' }, { op: 'inspect' }]
@@ -91,7 +94,7 @@ describe.skipIf(isMissing)('postgres', () => {
   }
 
   test('as many old names are forgotten as new ones come', async () => {
-    const backend = forTest(backendAt())
+    const backend = closeAfterTest(backendAt())
     const { acquire, release } = bindCommands(backend)
     const use = async (day: number): Promise<number> => {
       await setClock(START_MS + day * 86_400_000)
@@ -129,7 +132,7 @@ describe.skipIf(isMissing)('postgres', () => {
   })
 
   test('the short path for a free lock keeps the rules: fences grow, leases end, and a late join is refused', async () => {
-    const backend = forTest(backendAt())
+    const backend = closeAfterTest(backendAt())
     const { acquire, release } = bindCommands(backend)
     const entryOf = (id: string) => ({ name: 'short', ownerToken: id, ...terms })
     await setClock(START_MS)
@@ -149,7 +152,7 @@ describe.skipIf(isMissing)('postgres', () => {
   })
 
   test('a try that is refused writes nothing, and neither does whoever waits and has asked before', async () => {
-    const { acquire, renew } = bindCommands(forTest(backendAt()))
+    const { acquire, renew } = bindCommands(closeAfterTest(backendAt()))
     const entry = {
       name: 'full',
       ownerToken: 'holds',
@@ -177,12 +180,12 @@ describe.skipIf(isMissing)('postgres', () => {
 
   test('whoever looks at a name that nobody uses leaves nothing in the database', async () => {
     await admin.query('TRUNCATE holdfast.names, holdfast.requests')
-    expect(await bindCommands(forTest(backendAt())).inspect('seen')).toBeNull()
+    expect(await bindCommands(closeAfterTest(backendAt())).inspect('seen')).toBeNull()
     expect(await count('names')).toBe(0)
   })
 
   test('whoever holds for days is not forgotten when the clock of the server jumps by days', async () => {
-    const { acquire, renew } = bindCommands(forTest(backendAt()))
+    const { acquire, renew } = bindCommands(closeAfterTest(backendAt()))
     const entry = {
       name: 'old',
       ownerToken: 'old',

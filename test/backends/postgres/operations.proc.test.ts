@@ -10,7 +10,7 @@ import { connect } from '../../../harness/connect.ts'
 import { CliProcess } from '../../cli/helpers/holdfast.ts'
 import { sectionOf, textOf } from '../../../tools/docs/pages.ts'
 import { DatabaseServer, POSTGRES, pgpool } from '../../../harness/servers/database.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 const PAGE = 'docs/backends/postgres.md'
 const PUBLISHING: typeof POSTGRES = {
@@ -41,7 +41,7 @@ function tool(name: string, ...words: string[]): Promise<{ stdout: string }> {
 }
 
 async function lockAt(url: string): Promise<unknown> {
-  const locks = forTest(connect(url, { requestTimeoutMs: 30_000 }))
+  const locks = closeAfterTest(connect(url, { requestTimeoutMs: 30_000 }))
   return locks.run('a', () => 'ran')
 }
 
@@ -64,7 +64,7 @@ describe.skipIf(isMissing)('postgres', () => {
     const guard = sqlGuard('postgres')
     const [from, to] = [address('original'), address('restored')]
     const check = async (url: string, fencingToken: bigint): Promise<void> => {
-      const pool = forTest(new pg.Pool({ connectionString: url }))
+      const pool = closeAfterTest(new pg.Pool({ connectionString: url }))
       await guard.check(
         { prefix: '', name: 'a', fencingToken },
         async (text, params) => (await pool.query<object>(text, params)).rows,
@@ -89,7 +89,7 @@ describe.skipIf(isMissing)('postgres', () => {
   })
 
   test('a copy of all tables goes on when it has the schema', async () => {
-    const copy = forTest(await DatabaseServer.start(POSTGRES))
+    const copy = closeAfterTest(await DatabaseServer.start(POSTGRES))
     const [from, to] = [address('postgres'), address('postgres', 'test', copy.port)]
     for (const url of [from, to]) await run(url, 'CREATE TABLE orders (id int PRIMARY KEY)')
     await run(from, 'CREATE PUBLICATION everything FOR ALL TABLES')
@@ -115,7 +115,7 @@ describe.skipIf(isMissing)('postgres', () => {
   })
 
   test('a logical subscriber refuses locks until its subscription to them is disabled', async () => {
-    const subscriber = forTest(await DatabaseServer.start(POSTGRES))
+    const subscriber = closeAfterTest(await DatabaseServer.start(POSTGRES))
     await run(address('postgres'), 'CREATE DATABASE published')
     const [from, to] = [address('published'), address('postgres', 'test', subscriber.port)]
     // The functions run with the rights of their owner, who is rarely a superuser.
@@ -128,7 +128,7 @@ describe.skipIf(isMissing)('postgres', () => {
       await run(to, `CREATE SUBSCRIPTION ${name} CONNECTION '${from}' PUBLICATION ${name}`)
     }
     await subscribe('prices', 'prices')
-    const locks = forTest(connect(asOwner))
+    const locks = closeAfterTest(connect(asOwner))
     expect(await locks.run('a', () => 'ran')).toBe('ran')
 
     await subscribe('locks', 'holdfast.names, holdfast.requests, holdfast.tombstones')
@@ -150,7 +150,7 @@ describe.skipIf(isMissing)('postgres', () => {
   test('Pgpool sends locks to the primary even if it ignores comments', async ({ skip }) => {
     if (DatabaseServer.missing(pgpool(0, 0))) return skip()
     // A subscriber that has the schema but does not replicate it looks like any other database.
-    const subscriber = forTest(await DatabaseServer.start(POSTGRES))
+    const subscriber = closeAfterTest(await DatabaseServer.start(POSTGRES))
     for (const port of [server.port, subscriber.port])
       await run(address('postgres', 'test', port), schema())
     const settings = {
@@ -158,12 +158,12 @@ describe.skipIf(isMissing)('postgres', () => {
       allow_sql_comments: 'on',
       write_function_list: 'nextval,setval',
     }
-    const proxy = forTest(
+    const proxy = closeAfterTest(
       await DatabaseServer.start(pgpool(server.port, subscriber.port, settings)),
     )
-    const pooled = forTest(connect(address('postgres', 'test', proxy.port)))
+    const pooled = closeAfterTest(connect(address('postgres', 'test', proxy.port)))
     await pooled.acquire('pgpool')
-    expect(await forTest(connect(address('postgres'))).tryAcquire('pgpool')).toBeUndefined()
+    expect(await closeAfterTest(connect(address('postgres'))).tryAcquire('pgpool')).toBeUndefined()
   })
 
   test('a database that the migration creates: the error and the page say where to lock', async () => {
@@ -188,7 +188,7 @@ describe.skipIf(isMissing)('postgres', () => {
   test('a server that cannot create the functions says so at once, and so does diagnose', async () => {
     await run(address('postgres'), 'CREATE DATABASE bare')
     await run(address('bare'), 'DROP EXTENSION plpgsql')
-    const locks = forTest(connect(address('bare')))
+    const locks = closeAfterTest(connect(address('bare')))
     const reason = expect.stringContaining('holdfast needs PostgreSQL 12 or later') as string
     await expect(locks.acquire('a', { wait: '1h' })).rejects.toMatchObject({
       code: 'INVALID_CONFIG',

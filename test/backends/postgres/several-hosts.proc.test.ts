@@ -6,7 +6,7 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import type { Target } from '../../../src/connect.ts'
 import { connect } from '../../../harness/connect.ts'
 import { DatabaseServer, POSTGRES } from '../../../harness/servers/database.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 const WAIT = { wait: '15s' } as const
 
@@ -46,17 +46,17 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('with several hosts', () => {
     ['postgres.js 3', (url) => postgresJs3(url)],
     ['postgres.js 4', (url) => postgresJs(url)],
   ])('%s finds the writable server, also after a switchover', async (name, toTarget) => {
-    const locks = forTest(connect(toTarget(`${getUrl()}?target_session_attrs=read-write`)))
+    const locks = closeAfterTest(connect(toTarget(`${getUrl()}?target_session_attrs=read-write`)))
     for (const server of servers.toReversed()) {
       await setWritable(server)
-      const direct = forTest(connect(getUrl([server])))
+      const direct = closeAfterTest(connect(getUrl([server])))
       expect(await locks.run(name, WAIT, () => direct.tryAcquire(name))).toBeFalsy()
     }
   })
 
   test('the error says so if no server is writable', async () => {
     await setWritable(undefined)
-    await expect(forTest(connect(getUrl())).acquire('x', { wait: '2s' })).rejects.toThrow(
+    await expect(closeAfterTest(connect(getUrl())).acquire('x', { wait: '2s' })).rejects.toThrow(
       'this server is a standby, or read-only',
     )
   })
@@ -66,7 +66,9 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('with several hosts', () => {
     { connectionString: 'postgres://test:secret@127.0.0.1,127.0.0.2/postgres' },
     { host: '127.0.0.1,127.0.0.2' },
   ])('a pg Pool with %j is rejected, because pg supports one host', async (options) => {
-    await expect(forTest(connect(new pg.Pool(options))).acquire('x', WAIT)).rejects.toMatchObject({
+    await expect(
+      closeAfterTest(connect(new pg.Pool(options))).acquire('x', WAIT),
+    ).rejects.toMatchObject({
       code: 'INVALID_CONFIG',
       message: expect.stringMatching(/^(?!.*secret).*pg cannot connect to a list of hosts/),
     })

@@ -9,14 +9,14 @@ import type { ScriptSender } from '../../../src/backends/redis/batch.ts'
 import { BatchSender } from '../../../src/backends/redis/batch.ts'
 import type { Command, LockRequest } from '../../../src/contract.ts'
 import { connect } from '../../../harness/connect.ts'
-import { forFile, forTest } from '../../helpers/for-test.ts'
+import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { staged, setClock, START_MS, watched } from './staged.ts'
 
-const admin = forFile(new Redis(forFile(await RedisServer.start()).port))
+const admin = closeAfterFile(new Redis(closeAfterFile(await RedisServer.start()).port))
 
 /**
  * A runtime in which no time passes. Otherwise the periodic data-loss check would add calls to the
@@ -75,7 +75,9 @@ test('each name has its own call, and a burst is pipelined in parts of 32', asyn
       return { ...connection, pipeline, run }
     },
   }
-  const locks = forTest(connect(new RedisBackend(client), { runtime: createStoppedRuntime() }))
+  const locks = closeAfterTest(
+    connect(new RedisBackend(client), { runtime: createStoppedRuntime() }),
+  )
   await locks.run('first', () => {})
   keyCounts.clear()
   const acquire = (count: number) =>
@@ -96,7 +98,7 @@ test('each name has its own call, and a burst is pipelined in parts of 32', asyn
 })
 
 test('a key with other text in it fails no other name of the same list', async () => {
-  const backend = forTest(new RedisBackend(adaptClient(admin)))
+  const backend = closeAfterTest(new RedisBackend(adaptClient(admin)))
   await admin.set('holdfast:{text}', 'é')
   const joins = ['one', 'text', 'two'].map(
     (name) => ({ op: 'acquire', request: entry(name, name) }) as const,
@@ -107,7 +109,7 @@ test('a key with other text in it fails no other name of the same list', async (
 })
 
 test('if the server has evicted the head of a crowd, later ones hold and wait as usual', async () => {
-  const { acquire, renew } = bindCommands(forTest(new RedisBackend(adaptClient(admin))))
+  const { acquire, renew } = bindCommands(closeAfterTest(new RedisBackend(adaptClient(admin))))
   for (const id of ['1', '2']) await acquire(entry('evicted', id))
   await admin.del('holdfast:{evicted}')
   expect(await acquire(entry('evicted', '3'))).toMatchObject({ status: 'held' })
@@ -117,7 +119,7 @@ test('if the server has evicted the head of a crowd, later ones hold and wait as
 })
 
 test('a name that is something else on the server is an error of its own, and is not written over', async () => {
-  const backend = forTest(new RedisBackend(adaptClient(admin)))
+  const backend = closeAfterTest(new RedisBackend(adaptClient(admin)))
   await admin.hset('holdfast:{other}', 'field', 'value')
   const [mine, other] = [entry('mine', 'id'), entry('other', 'id')]
   await bindCommands(backend).acquire(mine)
@@ -136,7 +138,7 @@ test('a name that is something else on the server is an error of its own, and is
 test.each(['holdfast:{other}', 'holdfast:{other}:requests'])(
   'a stranger overwrites %s, and the outcomes of other names are as before',
   async (key) => {
-    const backend = forTest(new RedisBackend(adaptClient(admin)))
+    const backend = closeAfterTest(new RedisBackend(adaptClient(admin)))
     const [mine, other] = [entry('mine', 'id'), entry('other', 'id')]
     for (const each of [mine, other, { ...entry('other', 'second'), blocking: true }])
       await bindCommands(backend).acquire(each)
@@ -152,7 +154,7 @@ test.each(['holdfast:{other}', 'holdfast:{other}:requests'])(
 )
 
 test('when the memory of the server is full, a release beside a renewal is carried out once', async () => {
-  const backend = forTest(new RedisBackend(adaptClient(admin)))
+  const backend = closeAfterTest(new RedisBackend(adaptClient(admin)))
   const { acquire } = bindCommands(backend)
   const [renewed, released] = [entry('renewed', 'holder'), entry('released', 'holder')]
   for (const each of [renewed, released]) {

@@ -15,12 +15,12 @@ import type { Backend, WaitingResult } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { connect } from '../../../harness/connect.ts'
-import { forFile, forTest } from '../../helpers/for-test.ts'
+import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import { ReplicaGroup, clusterOfOne } from '../../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 import { executeSingle, recordBackendEvents } from '../../helpers/commands.ts'
 
-const server = forFile(await RedisServer.start())
+const server = closeAfterFile(await RedisServer.start())
 
 function ending<C extends { disconnect(): void }>(client: C): C {
   onTestFinished(() => client.disconnect())
@@ -133,7 +133,7 @@ const PREFIXED: Readonly<Record<string, () => Promise<readonly [RedisLike, url: 
 async function inCluster(
   open: (nodes: [{ port: number }]) => RedisLike,
 ): Promise<readonly [RedisLike, url: string]> {
-  const cluster = forTest(await clusterOfOne())
+  const cluster = closeAfterTest(await clusterOfOne())
   return [open([{ port: cluster.server.port }]), cluster.url]
 }
 
@@ -141,7 +141,7 @@ test.each(Object.keys(PREFIXED))(
   '%s with a keyPrefix: the locks are those that everybody sees',
   async (name) => {
     const [client, url] = await PREFIXED[name]!()
-    const [locks, others] = [forTest(connect(client)), forTest(connect(url))]
+    const [locks, others] = [closeAfterTest(connect(client)), closeAfterTest(connect(url))]
     const first = await locks.acquire('x')
     const second = others.acquire('x')
     await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
@@ -158,12 +158,12 @@ test.each([
   ['ioredis 6', Cluster],
   ['ioredis 5', Cluster5],
 ])('%s, a cluster with a password: our own connection has it, too', async (_, Client) => {
-  const { server } = forTest(await clusterOfOne())
+  const { server } = closeAfterTest(await clusterOfOne())
   await ending(new Redis(server.port)).config('SET', 'requirepass', 'secret')
   const client = ending(
     new Client([{ port: server.port }], { redisOptions: { password: 'secret' } }),
   )
-  await forTest(connect(client)).run('x', async () => {})
+  await closeAfterTest(connect(client)).run('x', async () => {})
 })
 
 test('a text that somebody else publishes to a process does no harm', async () => {
@@ -217,7 +217,7 @@ test('a pool, which cannot listen, and what is no client, are refused', () => {
 })
 
 test('close() does not wait for a server that is away', async () => {
-  const away = forTest(await RedisServer.start())
+  const away = closeAfterTest(await RedisServer.start())
   const client = await node({ url: away.url })
   await away.kill()
   const backend = redis(client)
@@ -238,7 +238,7 @@ async function running(program: string): Promise<ChildProcessByStdio<Writable, R
 }
 
 test('a program ends after close(), also when its server is away and replicas were asked for', async () => {
-  const away = forTest(await RedisServer.start())
+  const away = closeAfterTest(await RedisServer.start())
   const child = await running(`
     import { createClient } from 'redis'
     const client = createClient({ url: '${away.url}' })
@@ -259,7 +259,7 @@ test('a program ends after close(), also when its server is away and replicas we
 test.each(['', '?replicas=1'])(
   'a program ends that closes nothing, also when its server is gone for good (address with "%s")',
   async (query) => {
-    const group = forTest(await ReplicaGroup.start())
+    const group = closeAfterTest(await ReplicaGroup.start())
     const child = await running(`
       const locks = connect('${group.primary.url}${query}')
       const first = await locks.acquire('y')

@@ -11,13 +11,13 @@ import { expect, onTestFinished, test } from 'vitest'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import { connect } from '../../../harness/connect.ts'
 import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
-import { forFile, forTest } from '../../helpers/for-test.ts'
-import { outlivesForgottenConnections } from '../../helpers/idle-connections.ts'
+import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
+import { expectSurvivesDroppedConnections } from '../../helpers/idle-connections.ts'
 import { IS_BEFORE_REDIS_7 } from '../../../harness/servers/old-redis.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 
-const server = forFile(await RedisServer.start())
-const wire = forFile(await Proxy.start(server.port))
+const server = closeAfterFile(await RedisServer.start())
+const wire = closeAfterFile(await Proxy.start(server.port))
 
 const url = (port: number): string => `redis://127.0.0.1:${port}`
 
@@ -45,8 +45,8 @@ test.each<[string, (port: number) => string | RedisLike]>([
 ])(
   '%s: a forgotten connection costs a try and a waiter some time, and not the lock',
   async (name, target) => {
-    const locks = forTest(connect(target(wire.port), { requestTimeoutMs: 20_000 }))
-    await outlivesForgottenConnections(locks, wire, name)
+    const locks = closeAfterTest(connect(target(wire.port), { requestTimeoutMs: 20_000 }))
+    await expectSurvivesDroppedConnections(locks, wire, name)
   },
 )
 
@@ -70,7 +70,7 @@ test('a connection of node-redis 4, which is closed by another method, ends with
 })
 
 test('a password is being changed: a waiter asks for it again until it is right', async () => {
-  const strict = forTest(await RedisServer.start('--requirepass', 'old'))
+  const strict = closeAfterTest(await RedisServer.start('--requirepass', 'old'))
   let password = 'old'
   let asked = 0
   const credentials = async (): Promise<{ password: string }> => {
@@ -81,7 +81,7 @@ test('a password is being changed: a waiter asks for it again until it is right'
     socket: { port: strict.port },
     credentialsProvider: { type: 'async-credentials-provider', credentials },
   })
-  const locks = forTest(connect(client))
+  const locks = closeAfterTest(connect(client))
   await locks.run('a', () => {})
   const admin = new Redis(strict.port, { password: 'old' })
   onTestFinished(() => admin.disconnect())
@@ -107,13 +107,13 @@ test.each([
   ],
   ['rediss://', (port: number) => url(port).replace('redis:', 'rediss:'), 'write redis://'],
 ])('%s to a single server ends the longest wait at once', async (_, target, advice) => {
-  const locks = forTest(connect(target(server.port)))
+  const locks = closeAfterTest(connect(target(server.port)))
   const error = { code: 'INVALID_CONFIG', message: expect.stringContaining(advice) as string }
   await expect(locks.acquire('a', { wait: '10m' })).rejects.toMatchObject(error)
 })
 
 test('a server that accepts no more clients, or none like us, is named as the reason', async () => {
-  const full = forTest(await RedisServer.start('--maxclients', '1'))
+  const full = closeAfterTest(await RedisServer.start('--maxclients', '1'))
   const only = new Redis(full.port)
   onTestFinished(() => only.disconnect())
   await only.ping()
@@ -126,7 +126,7 @@ test('a server that accepts no more clients, or none like us, is named as the re
     [url(port)]: 'check the port, whether it needs TLS',
   }
   for (const [target, reason] of Object.entries(reasons)) {
-    const locks = forTest(connect(target))
+    const locks = closeAfterTest(connect(target))
     await expect(locks.acquire('a')).rejects.toThrow(reason)
   }
 })
@@ -138,7 +138,7 @@ test('a server in protected mode says so', async ({ skip }) => {
     .flat()
     .find((each) => each?.family === 'IPv4' && !each.internal)?.address
   if (localAddress === undefined) return skip('this machine has only loopback addresses')
-  const shy = forTest(await RedisServer.start('--protected-mode', 'yes'))
+  const shy = closeAfterTest(await RedisServer.start('--protected-mode', 'yes'))
   const relay = createServer((socket) => {
     pipeline(
       socket,
@@ -149,7 +149,7 @@ test('a server in protected mode says so', async ({ skip }) => {
   })
   await once(relay.listen(0, '127.0.0.1'), 'listening')
   onTestFinished(() => void relay.close())
-  const locks = forTest(connect(url((relay.address() as AddressInfo).port)))
+  const locks = closeAfterTest(connect(url((relay.address() as AddressInfo).port)))
   const error = {
     code: 'PERMISSION_DENIED',
     message: expect.stringContaining('protected mode') as string,
@@ -158,7 +158,7 @@ test('a server in protected mode says so', async ({ skip }) => {
 })
 
 test('a name with two addresses, at which nobody listens: the error has a reason', async () => {
-  const locks = forTest(connect('redis://localhost:1'))
+  const locks = closeAfterTest(connect('redis://localhost:1'))
   const error = { code: 'UNAVAILABLE', message: expect.stringContaining('ECONNREFUSED') as string }
   await expect(locks.tryAcquire('a')).rejects.toMatchObject(error)
 })

@@ -1,7 +1,7 @@
 /** A client warns once of a server that can evict its locks. */
 import { expect, test } from 'vitest'
 import { connect } from '../../../harness/connect.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { ClusterGroup, SentinelGroup, ask } from '../../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 
@@ -10,7 +10,9 @@ const WARNING = expect.stringMatching(/HOLDFAST_EVICTION_POLICY.*set it to noevi
 function open(url: string) {
   const warnings: string[] = []
   const warn = (message: string): unknown => message.includes('EVICTION') && warnings.push(message)
-  const locks = forTest(connect(url, { logger: { warn, debug() {} }, requestTimeoutMs: 20_000 }))
+  const locks = closeAfterTest(
+    connect(url, { logger: { warn, debug() {} }, requestTimeoutMs: 20_000 }),
+  )
   const use = (name = 'a'): Promise<void> => locks.run(name, { wait: '30s' }, () => {})
   return { use, warnings }
 }
@@ -30,7 +32,7 @@ test.each([
   ['allkeys-lru', '0', []],
   ['noeviction', '1gb', []],
 ])('each client judges %s with maxmemory %s once', async (policy, maxMemory, expected) => {
-  const server = forTest(await RedisServer.start())
+  const server = closeAfterTest(await RedisServer.start())
   await configure(server, policy, maxMemory)
   for (const { use, warnings } of [open(server.url), open(server.url)]) {
     await use()
@@ -42,7 +44,7 @@ test.each([
 })
 
 test('a policy that is set later is reported', async () => {
-  const server = forTest(await RedisServer.start())
+  const server = closeAfterTest(await RedisServer.start())
   const { use, warnings } = open(server.url)
   await use()
   await configure(server)
@@ -50,7 +52,7 @@ test('a policy that is set later is reported', async () => {
 })
 
 test('locks work without the permission to run INFO or CONFIG', async () => {
-  const server = forTest(await RedisServer.start())
+  const server = closeAfterTest(await RedisServer.start())
   await configure(server)
   await ask(server.port, 'ACL', 'SETUSER', 'default', '-info', '-config')
   const { use, warnings } = open(server.url)
@@ -59,7 +61,7 @@ test('locks work without the permission to run INFO or CONFIG', async () => {
 })
 
 test('the new primary under sentinels is checked after a failover', async () => {
-  const group = forTest(await SentinelGroup.start())
+  const group = closeAfterTest(await SentinelGroup.start())
   const primary = await group.primary()
   for (const server of group.servers) if (server !== primary) await configure(server)
   const { use, warnings } = open(group.url)
@@ -70,7 +72,7 @@ test('the new primary under sentinels is checked after a failover', async () => 
 })
 
 test('each primary of a cluster is checked, and so is its successor', async () => {
-  const group = forTest(await ClusterGroup.start())
+  const group = closeAfterTest(await ClusterGroup.start())
   const useAllShards = async (use: (name: string) => Promise<void>): Promise<void> => {
     for (let index = 0; index < 20; index += 1) await use(`name-${index}`)
   }

@@ -3,7 +3,7 @@ import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect } from 'vitest'
 import { connect } from '../../../harness/connect.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 /**
  * Acquires `names` for an hour in an otherwise idle process, and expects its exit to release them.
@@ -17,6 +17,6 @@ export async function expectReleasedBeforeExit(
     const locks = connect(${JSON.stringify(url)}, { ttl: '1h' })
     for (const name of ${JSON.stringify(names)}) await locks.acquire(name, { wait: '1m' })`
   await promisify(execFile)(process.execPath, ['--input-type=module', '-e', program])
-  const locks = forTest(connect(url))
+  const locks = closeAfterTest(connect(url))
   for (const name of names) await expect.poll(() => locks.inspect(name)).toBeUndefined()
 }

@@ -12,7 +12,7 @@ import type { Lease, Locks } from '../../../src/index.ts'
 import { recordBackendEvents } from '../../helpers/commands.ts'
 import { connect } from '../../../harness/connect.ts'
 import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { REDIS_CLI } from '../../../harness/servers/binaries.ts'
 import { IS_BEFORE_REDIS_7, rights } from '../../../harness/servers/old-redis.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
@@ -22,18 +22,18 @@ let server: RedisServer
 let admin: Redis
 // These end after the locks of the test, whose releases would otherwise be retried until they expire.
 beforeEach(async () => {
-  server = forTest(await RedisServer.start())
-  admin = forTest(new Redis(server.port))
+  server = closeAfterTest(await RedisServer.start())
+  admin = closeAfterTest(new Redis(server.port))
   admin.on('error', () => {})
 })
 
 function locksAt(port: number): Locks {
-  return forTest(connect(`redis://127.0.0.1:${port}`, { requestTimeoutMs: 60_000 }))
+  return closeAfterTest(connect(`redis://127.0.0.1:${port}`, { requestTimeoutMs: 60_000 }))
 }
 
 /** Locks with a proxy of their own. */
 async function wired(): Promise<readonly [Locks, Proxy]> {
-  const proxy = forTest(await Proxy.start(server.port))
+  const proxy = closeAfterTest(await Proxy.start(server.port))
   return [locksAt(proxy.port), proxy]
 }
 
@@ -97,7 +97,7 @@ test('a damaged key hides no other name from a list', async () => {
 
 test('a list walks through the keys once, and only as far as somebody reads it', async () => {
   // Three thousand locks at once take a busy machine a while.
-  const locks = forTest(connect(server.url, { requestTimeoutMs: 60_000 }))
+  const locks = closeAfterTest(connect(server.url, { requestTimeoutMs: 60_000 }))
   const names = Array.from({ length: 3000 }, (_, index) => `job:${index}`)
   await Promise.all(names.map((name) => locks.acquire(name)))
   const scans = async (): Promise<number> =>
@@ -126,10 +126,12 @@ test('a connection that is lost in the middle of an acquisition costs nothing', 
 })
 
 test('a connection that breaks once at SELECT is not taken for a proxy without databases', async () => {
-  const proxy = forTest(await Proxy.start(server.port))
+  const proxy = closeAfterTest(await Proxy.start(server.port))
   let selects = 0
   proxy.breaksAt = (text) => /select/i.test(text) && (selects += 1) === 1
-  const locks = forTest(connect(`redis://127.0.0.1:${proxy.port}/9`, { requestTimeoutMs: 60_000 }))
+  const locks = closeAfterTest(
+    connect(`redis://127.0.0.1:${proxy.port}/9`, { requestTimeoutMs: 60_000 }),
+  )
   expect(await locks.run('x', { wait: '1m' }, () => 'ran')).toBe('ran')
   expect(selects).toBeGreaterThan(1)
 })
@@ -159,7 +161,7 @@ test('a connection for messages that has gone deaf is replaced, from the client 
   const client = new Redis(server.port, { password: 'first' })
   onTestFinished(() => client.disconnect())
   await client.ping()
-  const locks = forTest(connect(client))
+  const locks = closeAfterTest(connect(client))
   const takeTurns = async (): Promise<void> => {
     const lease = await locks.acquire('x')
     const next = locks.acquire('x')
@@ -195,7 +197,7 @@ const RIGHTS = /^ACL SETUSER holdfast (.*)$/m
 
 test('a user who may not read the settings can lock, and diagnose says what it did not check', async () => {
   await admin.call('ACL', 'SETUSER', 'poor', 'on', '>secret', ...rights([...RIGHTS, '-info']))
-  const locks = forTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
+  const locks = closeAfterTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
   const levels = (await locks.diagnose()).map(({ severity, check }) => [severity, check])
   expect(levels).toEqual([
     ['warning', 'settings'],
@@ -214,7 +216,9 @@ test('behind a proxy that hangs up on INFO, as twemproxy does, diagnose says tha
   })
   await once(proxy.listen(0, '127.0.0.1'), 'listening')
   onTestFinished(() => void proxy.close())
-  const locks = forTest(connect(`redis://127.0.0.1:${(proxy.address() as AddressInfo).port}`))
+  const locks = closeAfterTest(
+    connect(`redis://127.0.0.1:${(proxy.address() as AddressInfo).port}`),
+  )
   expect((await locks.diagnose()).map(({ severity, check }) => [severity, check])).toEqual([
     ['warning', 'settings'],
     ['ok', 'permissions'],
@@ -228,7 +232,7 @@ test.each([
   ['gives a wrong password', [...RIGHTS, 'resetpass', '>another']],
 ])('a user who %s is told so by the first lock, and by diagnose', async (_, words) => {
   await admin.call('ACL', 'SETUSER', 'poor', 'on', '>secret', ...rights(words))
-  const locks = forTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
+  const locks = closeAfterTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
   await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
   expect(await locks.diagnose()).toContainEqual(
     expect.objectContaining({ severity: 'error', check: 'permissions' }),
@@ -238,7 +242,7 @@ test.each([
 test('a user without rights for channels releases and waits: the waiter asks', async () => {
   await admin.call('ACL', 'SETUSER', 'mute', 'on', '>secret', 'resetchannels', '~*', '+@all')
   // Otherwise the waiter would ask again only after 20 minutes.
-  const locks = forTest(
+  const locks = closeAfterTest(
     connect(`redis://mute:secret@127.0.0.1:${server.port}`, { ttl: '1h', waiterTtlMs: 3_600_000 }),
   )
   const first = await locks.acquire('x')
@@ -258,7 +262,7 @@ test.each([['EVALSHA'], ['TIME'], ['AUTH', 'HELLO']])(
   'a server without %s is an error at once, which shows no password',
   async (...missing) => {
     const renamed = missing.flatMap((each) => ['--rename-command', each, ''])
-    const bare = forTest(await RedisServer.start('--requirepass', 'sesame', ...renamed))
+    const bare = closeAfterTest(await RedisServer.start('--requirepass', 'sesame', ...renamed))
     // Valkey 9 hides a missing AUTH: before login, it answers unknown commands with NOAUTH.
     const login = await promisify(execFile)(REDIS_CLI, ['-p', `${bare.port}`, 'AUTH', 'sesame'])
     const code = login.stdout.startsWith('NOAUTH') ? 'PERMISSION_DENIED' : 'INVALID_CONFIG'
@@ -267,7 +271,7 @@ test.each([['EVALSHA'], ['TIME'], ['AUTH', 'HELLO']])(
     client.on('error', () => {})
     onTestFinished(() => client.disconnect())
     for (const target of [url, client]) {
-      const locks = forTest(connect(target))
+      const locks = closeAfterTest(connect(target))
       const error: unknown = await locks
         .acquire('x', { wait: '2s' })
         .catch((reason: unknown) => reason)
@@ -297,7 +301,7 @@ test('a full memory: what is held is renewed and passed on, and nothing new is g
 
 test('the rights that the documentation asks for are enough', async () => {
   await admin.call('ACL', 'SETUSER', 'holdfast', ...rights(RIGHTS))
-  const locks = forTest(connect(`redis://holdfast:secret@127.0.0.1:${server.port}`))
+  const locks = closeAfterTest(connect(`redis://holdfast:secret@127.0.0.1:${server.port}`))
   const lease = await locks.acquire('x', { ttl: '120s' })
   await lease.renew()
   const waiters = Array.from({ length: 3 }, () => locks.acquire('x'))
@@ -323,7 +327,7 @@ test('a user who may not use the database of the address is told so, and holds i
   }
   for (const [code, targets] of Object.entries(refused))
     for (const target of targets) {
-      const locks = forTest(connect(target))
+      const locks = closeAfterTest(connect(target))
       await expect(locks.acquire('x')).rejects.toMatchObject({ code })
     }
   client.disconnect()
@@ -349,9 +353,9 @@ test('no key stays: after the last release of a name it is forgotten within two 
 test('a subscription that keeps failing causes only one resync', async () => {
   await admin.call('ACL', 'SETUSER', 'mute', 'on', '>secret', 'resetchannels', '~*', '+@all')
   const url = `redis://mute:secret@127.0.0.1:${server.port}`
-  const backend = forTest(createBackendForUrl(url))
+  const backend = closeAfterTest(createBackendForUrl(url))
   const events = recordBackendEvents(backend)
-  const locks = forTest(connect(backend))
+  const locks = closeAfterTest(connect(backend))
   await locks.acquire('x')
   // The waiter is cancelled when the test closes the client.
   locks.acquire('x').catch(() => {})

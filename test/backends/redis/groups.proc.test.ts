@@ -13,17 +13,17 @@ import { connect } from '../../../harness/connect.ts'
 import { conforms, inRealTime } from '../../conformance/helpers/suite.ts'
 import { textOf } from '../../../tools/docs/pages.ts'
 import { rights } from '../../../harness/servers/old-redis.ts'
-import { MATRIX } from '../../helpers/effort.ts'
+import { IS_MATRIX } from '../../helpers/settings.ts'
 import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
-import { forFile, forTest } from '../../helpers/for-test.ts'
+import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import { ClusterGroup, SentinelGroup, clusterOfOne } from '../../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
-import { sections } from '../../helpers/sections.ts'
+import { expectMutualExclusion } from '../../helpers/mutual-exclusion.ts'
 
-const sentinels = forFile(await SentinelGroup.start())
-const cluster = forFile(await ClusterGroup.start())
+const sentinels = closeAfterFile(await SentinelGroup.start())
+const cluster = closeAfterFile(await ClusterGroup.start())
 
-if (MATRIX) {
+if (IS_MATRIX) {
   conforms('a primary under sentinels', () => inRealTime(() => createBackendForUrl(sentinels.url)))
   conforms('a cluster', () => inRealTime(() => createBackendForUrl(cluster.url)))
   conforms('a cluster through node-redis', async () => {
@@ -42,11 +42,11 @@ test('whoever only looks at a cluster sees what is there', async () => {
   onTestFinished(() => Promise.all([locks.close(), looking.close()]).then(() => {}))
   await locks.acquire('seen')
   expect((await looking.inspect('seen'))?.holders).toHaveLength(1)
-  const diagnosed = forTest(connect(cluster.url))
+  const diagnosed = closeAfterTest(connect(cluster.url))
   expect((await diagnosed.diagnose()).filter(({ check }) => check === 'version')).toHaveLength(3)
   for await (const { name } of looking.list()) expect(name).toBe('seen')
   for (const { port } of cluster.servers) {
-    const admin = forTest(new Redis(port))
+    const admin = closeAfterTest(new Redis(port))
     expect(await admin.info('errorstats')).not.toContain('CROSSSLOT')
   }
 })
@@ -55,7 +55,7 @@ test.each([
   [
     'a cluster',
     async () => {
-      const { server, url } = forTest(await clusterOfOne())
+      const { server, url } = closeAfterTest(await clusterOfOne())
       return [server, JSON.stringify(url)] as const
     },
   ],
@@ -92,7 +92,7 @@ test.each([
 })
 
 test('redis:// to a cluster ends the longest wait at once, and names the right scheme', async () => {
-  const locks = forTest(connect(`redis://127.0.0.1:${cluster.servers[0]!.port}`))
+  const locks = closeAfterTest(connect(`redis://127.0.0.1:${cluster.servers[0]!.port}`))
   const names = Array.from({ length: 10 }, (_, index) => `name-${index}`)
   const error = {
     code: 'INVALID_CONFIG',
@@ -104,13 +104,13 @@ test('redis:// to a cluster ends the longest wait at once, and names the right s
 })
 
 test('a cluster announces an address that nobody reaches, as in Docker: the error names it', async () => {
-  const cluster = forTest(await clusterOfOne({}, '--cluster-announce-ip', '127.0.0.77'))
-  const locks = forTest(connect(cluster.url))
+  const cluster = closeAfterTest(await clusterOfOne({}, '--cluster-announce-ip', '127.0.0.77'))
+  const locks = closeAfterTest(connect(cluster.url))
   await expect(locks.tryAcquire('a')).rejects.toThrow('127.0.0.77')
 })
 
 test('a slot moves to another node while its name is in use: no section is lost', () =>
-  sections(
+  expectMutualExclusion(
     () => cluster.url,
     () => cluster.migrate('holdfast:{lock:counter}'),
   ))
@@ -124,7 +124,7 @@ test.each(['ioredis', 'node-redis'])(
       await client.connect()
       onTestFinished(() => client.destroy())
     }
-    const locks = forTest(connect(name === 'ioredis' ? cluster.url : client))
+    const locks = closeAfterTest(connect(name === 'ioredis' ? cluster.url : client))
     await locks.run(`${name} before`, () => {})
     await cluster.migrate(`holdfast:{lock:${name}}`, async () => {
       const lease = await locks.acquire(name)
@@ -142,8 +142,8 @@ test('the documented permissions suffice on a cluster, also during a migration',
     (pattern) => pattern.exec(page)![1]!.split(' '),
   )
   for (const { port } of cluster.servers)
-    await forTest(new Redis(port)).call('ACL', 'SETUSER', 'holdfast', ...rights(permissions))
-  const locks = forTest(connect(cluster.url.replace('//', '//holdfast:secret@')))
+    await closeAfterTest(new Redis(port)).call('ACL', 'SETUSER', 'holdfast', ...rights(permissions))
+  const locks = closeAfterTest(connect(cluster.url.replace('//', '//holdfast:secret@')))
   expect(await locks.run('permitted before', () => 'ran')).toBe('ran')
   await cluster.migrate('holdfast:{lock:permitted}', async () => {
     expect(await locks.run('permitted', () => 'ran')).toBe('ran')
@@ -155,14 +155,14 @@ test('an unresponsive target of a slot migration causes no unhandled rejection',
   const record = (reason: unknown): void => void rejections.push(reason)
   process.on('unhandledRejection', record)
   onTestFinished(() => void process.off('unhandledRejection', record))
-  const own = forTest(await ClusterGroup.start({ downMs: 60_000 }))
+  const own = closeAfterTest(await ClusterGroup.start({ downMs: 60_000 }))
   const rootNodes = own.servers.map(({ url }) => ({ url }))
   const clients = [
     own.url,
     new Cluster5([...own.addresses], { lazyConnect: true }),
     createCluster({ rootNodes }),
     createCluster5({ rootNodes }),
-  ].map((target) => forTest(connect(target)))
+  ].map((target) => closeAfterTest(connect(target)))
   await own.migrate('holdfast:{lock:x}', async (target) => {
     for (const locks of clients) await locks.run('x', () => {})
     target.freeze()
@@ -178,7 +178,10 @@ test('an unresponsive target of a slot migration causes no unhandled rejection',
 })
 
 test('a command that fails while a slot is migrating leaves the queue intact', async () => {
-  const [locks, other] = [forTest(connect(cluster.url)), forTest(connect(cluster.url))]
+  const [locks, other] = [
+    closeAfterTest(connect(cluster.url)),
+    closeAfterTest(connect(cluster.url)),
+  ]
   const lease = await locks.acquire('migrating')
   const waiting = locks.acquire('migrating').catch(() => undefined)
   await expect.poll(async () => (await locks.inspect('migrating'))?.waiters.length).toBe(1)
@@ -193,14 +196,14 @@ test('a command that fails while a slot is migrating leaves the queue intact', a
 })
 
 test('a node of a cluster dies: its replica goes on, with larger fences', () =>
-  sections(
+  expectMutualExclusion(
     () => cluster.url,
     () => cluster.failOver('holdfast:{lock:counter}'),
   ))
 
 test('a node dies before it has replicated releases: idle clients send them again', async () => {
   const client = createCluster({ rootNodes: cluster.servers.map(({ url }) => ({ url })) })
-  const clients = [connect(cluster.url), connect(client)].map(forTest)
+  const clients = [connect(cluster.url), connect(client)].map(closeAfterTest)
   const key = 'holdfast:{lock:replayed}'
   const leases = await Promise.all(
     clients.map((locks) => locks.readWriteLock('replayed').readLock().acquire({ ttl: '1h' })),
@@ -208,17 +211,17 @@ test('a node dies before it has replicated releases: idle clients send them agai
   await cluster.failOver(key, async () => {
     for (const lease of leases) expect(await lease.release()).toBe('released')
   })
-  await forTest(connect(cluster.url)).run('replayed', { wait: '20s' }, () => {})
+  await closeAfterTest(connect(cluster.url)).run('replayed', { wait: '20s' }, () => {})
 })
 
 test('a node dies, and the cluster client has no offline queue: the lease goes on at the new node', async () => {
-  const own = forTest(await ClusterGroup.start())
+  const own = closeAfterTest(await ClusterGroup.start())
   const rootNodes = own.servers.map(({ url }) => ({ url }))
   const client = createCluster5({ rootNodes, defaults: { disableOfflineQueue: true } })
   client.on('error', () => {})
   await client.connect()
   onTestFinished(() => client.destroy())
-  const lease = await forTest(connect(client)).acquire('x')
+  const lease = await closeAfterTest(connect(client)).acquire('x')
   await own.failOver('holdfast:{lock:x}')
   const renewed = (): Promise<boolean> =>
     lease.renew().then(
@@ -254,7 +257,7 @@ test('a primary of a cluster stands still: only the names that lie on it wait', 
 })
 
 test('commands for a hung shard fail fast, and a reset does not disturb the other shards', async () => {
-  const group = forTest(await ClusterGroup.start({ downMs: 600_000 }))
+  const group = closeAfterTest(await ClusterGroup.start({ downMs: 600_000 }))
   const rootNodes = group.servers.map(({ url }) => ({ url }))
   const names = ['a', 'b', 'c', 'd', 'e', 'f', 'g', 'h']
   const [healthyKey] = await group.freeze(
@@ -264,7 +267,7 @@ test('commands for a hung shard fail fast, and a reset does not disturb the othe
   const backends = [
     new Cluster([...group.addresses], { lazyConnect: true }),
     createCluster({ rootNodes }),
-  ].map((client) => forTest(redis(client)))
+  ].map((client) => closeAfterTest(redis(client)))
   const check = async (backend: (typeof backends)[number]): Promise<void> => {
     const inspect = (name: string): Promise<unknown> =>
       backend.execute([{ op: 'inspect', name }])[0]!
@@ -292,14 +295,14 @@ test('commands for a hung shard fail fast, and a reset does not disturb the othe
 })
 
 test('the primary under sentinels dies: a replica goes on, with larger fences', () =>
-  sections(
+  expectMutualExclusion(
     () => sentinels.url,
     () => sentinels.failOver(),
   ))
 
 test('the same with replicas: 1, which the other replica is then', async () => {
-  const group = forTest(await SentinelGroup.start())
-  await sections(
+  const group = closeAfterTest(await SentinelGroup.start())
+  await expectMutualExclusion(
     () => `${group.url}?replicas=1`,
     () => group.failOver(),
   )

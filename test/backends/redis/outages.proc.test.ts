@@ -5,8 +5,8 @@ import { beforeEach, expect, onTestFinished, test } from 'vitest'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../src/index.ts'
-import { forTest } from '../../helpers/for-test.ts'
-import { acquireBefore } from '../../helpers/outage.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { acquireDuringOutage } from '../../helpers/outage.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 
 let server: RedisServer
@@ -42,7 +42,7 @@ const CLIENTS: [string, (password?: string) => string | RedisLike][] = [
 ]
 
 function locksAt(target: string | RedisLike): Locks {
-  return forTest(connect(target))
+  return closeAfterTest(connect(target))
 }
 
 test.each(CLIENTS)(
@@ -50,10 +50,10 @@ test.each(CLIENTS)(
   async (_, target) => {
     await server.kill()
     const locks = locksAt(target())
-    const first = await acquireBefore(locks, 'a', () => server.start())
+    const first = await acquireDuringOutage(locks, 'a', () => server.start())
     expect(await first.release()).toBe('released')
     await server.kill()
-    const second = await acquireBefore(locks, 'a', () => server.start())
+    const second = await acquireDuringOutage(locks, 'a', () => server.start())
     expect(await second.release()).toBe('released')
   },
 )

@@ -9,14 +9,14 @@ import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import { redisGuard } from '../../../src/fencing/index.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { connect } from '../../../harness/connect.ts'
-import { forFile, forTest } from '../../helpers/for-test.ts'
+import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import { clusterOfOne } from '../../../harness/servers/redis-groups.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../../../harness/servers/twemproxy.ts'
 import { expectReleasedBeforeExit } from './exit.ts'
 
 const PATIENT = { requestTimeoutMs: 60_000 } as const
 
-const twemproxy = isTwemproxyMissing() ? undefined : forFile(await startTwemproxy())
+const twemproxy = isTwemproxyMissing() ? undefined : closeAfterFile(await startTwemproxy())
 
 function createNames(prefix: string): string[] {
   return Array.from({ length: 20 }, (_, index) => `${prefix}:${index}`)
@@ -37,29 +37,29 @@ async function expectExclusiveBurst(locks: Locks, other: Locks, prefix: string):
 }
 
 test('a burst of names works on a one-node cluster that is addressed as redis://', async () => {
-  const { url } = forTest(await clusterOfOne()).server
+  const { url } = closeAfterTest(await clusterOfOne()).server
   await expectExclusiveBurst(
-    forTest(connect(url, PATIENT)),
-    forTest(connect(url, PATIENT)),
+    closeAfterTest(connect(url, PATIENT)),
+    closeAfterTest(connect(url, PATIENT)),
     'order',
   )
 })
 
 describe.skipIf(!twemproxy)('behind twemproxy', () => {
   const { url = '', port = 0, shards = [] } = twemproxy ?? {}
-  const open = (query = ''): Locks => forTest(connect(url + query, PATIENT))
+  const open = (query = ''): Locks => closeAfterTest(connect(url + query, PATIENT))
 
   test('locks that are acquired in the same tick exclude another client', async () => {
     await expectExclusiveBurst(open(), open(), 'order')
     for (const shard of shards)
-      expect(await forTest(new Redis(shard.port)).dbsize()).toBeGreaterThan(0)
+      expect(await closeAfterTest(new Redis(shard.port)).dbsize()).toBeGreaterThan(0)
   })
 
   test('the same holds through node-redis', async () => {
     const client = nodeRedis.createClient({ url, RESP: 2, disableClientInfo: true })
     await client.connect()
     onTestFinished(() => client.destroy())
-    await expectExclusiveBurst(forTest(connect(client, PATIENT)), open(), 'invoice')
+    await expectExclusiveBurst(closeAfterTest(connect(client, PATIENT)), open(), 'invoice')
   })
 
   test('a URL works through node-redis 5', async () => {
@@ -67,7 +67,7 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
       redis: nodeRedis5 as never,
     }))
     expect(
-      await forTest(connect(new RedisBackend(client), PATIENT)).tryAcquire('version 5'),
+      await closeAfterTest(connect(new RedisBackend(client), PATIENT)).tryAcquire('version 5'),
     ).toBeDefined()
   })
 
@@ -78,7 +78,7 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
     const waiters: Promise<unknown>[] = []
     for (const index of [1, 2, 3]) {
       // Without polling, a waiter with these options would renew only after 20 minutes.
-      const waiter = forTest(
+      const waiter = closeAfterTest(
         connect(url, { ...PATIENT, ttl: '1h', waiterTtlMs: 3_600_000, claimTimeoutMs: 3_600_000 }),
       )
       waiters.push(waiter.run('queue', () => served.push(index)))
@@ -117,7 +117,7 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
     { driver: 'ioredis', load: async () => ({ ioredis: Redis }) },
     { driver: 'node-redis', load: async () => ({ redis: nodeRedis }) },
   ])('a database number is refused at the first lock, through $driver', async ({ load }) => {
-    const locks = forTest(
+    const locks = closeAfterTest(
       connect(new RedisBackend(createClientForLocation(parseRedisUrl(`${url}/9`), load)), PATIENT),
     )
     await expect(locks.acquire('numbered', { wait: '10m' })).rejects.toMatchObject({
@@ -131,7 +131,9 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
     const locks = open()
     for (const name of names) await locks.run(name, () => {})
     for (const healthy of shards) {
-      const [key = ''] = await forTest(new Redis(healthy.port)).keys('holdfast:{lock:partial:*}')
+      const [key = ''] = await closeAfterTest(new Redis(healthy.port)).keys(
+        'holdfast:{lock:partial:*}',
+      )
       const paused = shards.filter((shard) => shard !== healthy)
       for (const shard of paused) shard.freeze()
       try {
@@ -150,7 +152,7 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
   })
 
   test('a guard writes to the shard of its data key', async () => {
-    const client = forTest(
+    const client = closeAfterTest(
       new Redis(port, { protocol: 2, enableReadyCheck: false, disableClientInfo: true }),
     )
     const guard = redisGuard(client)

@@ -19,7 +19,7 @@ import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
 import type { TestOptions } from '../../../harness/connect.ts'
 import { connect } from '../../../harness/connect.ts'
-import { forFile, forTest } from '../../helpers/for-test.ts'
+import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import { ReplicaGroup, ask } from '../../../harness/servers/redis-groups.ts'
 import { expectReleasedBeforeExit } from './exit.ts'
 import { DAILY } from '../../helpers/jobs.ts'
@@ -28,8 +28,8 @@ import { DAILY } from '../../helpers/jobs.ts'
 const SLOW = { replicaTimeoutMs: 3000 } as const
 const PATIENT = { requestTimeoutMs: 60_000 } as const
 
-const group = forFile(await ReplicaGroup.start())
-const admin = forFile(new Redis(group.primary.port))
+const group = closeAfterFile(await ReplicaGroup.start())
+const admin = closeAfterFile(new Redis(group.primary.port))
 afterEach(() => group.heal())
 
 function backendAt(url: string, replicas: number, replicaTimeoutMs: number): RedisBackend {
@@ -42,7 +42,7 @@ function backendAt(url: string, replicas: number, replicaTimeoutMs: number): Red
 
 function locksAt(url: string, options: TestOptions = {}): Locks {
   const { replicas = 0 } = parseRedisUrl(url)
-  return forTest(
+  return closeAfterTest(
     connect(backendAt(url, replicas, SLOW.replicaTimeoutMs), { ...PATIENT, ...options }),
   )
 }
@@ -167,7 +167,7 @@ test.each([1, 3])(
 
 test('while a join waits for replicas, releases and renewals go on', async () => {
   const backend = backendAt(group.primary.url, 1, 30_000)
-  const locks = forTest(connect(backend, { requestTimeoutMs: 30_000 }))
+  const locks = closeAfterTest(connect(backend, { requestTimeoutMs: 30_000 }))
   const [kept, evicted] = [await locks.acquire('kept'), await locks.acquire('evicted')]
   group.wires[0]!.silence()
   const join = locks.acquire('x')
@@ -182,17 +182,17 @@ test('while a join waits for replicas, releases and renewals go on', async () =>
 })
 
 test('a job waits until a replica has its record, and warns if none has confirmed it', async () => {
-  const group = forTest(await ReplicaGroup.start())
+  const group = closeAfterTest(await ReplicaGroup.start())
   const heard: string[] = []
   const hear = ({ message }: Error): void => void heard.push(message)
   process.on('warning', hear)
   onTestFinished(() => void process.off('warning', hear))
-  const locks = forTest(connect(backendAt(group.primary.url, 1, 500), { ttl: '10s' }))
+  const locks = closeAfterTest(connect(backendAt(group.primary.url, 1, 500), { ttl: '10s' }))
   const runWithoutReplica = (name: string): Promise<unknown> =>
     locks.job(name, DAILY, () => group.wires[0]!.silence()).run()
   const late = runWithoutReplica('late')
   const hasReturned = settled(late)
-  const observer = forTest(connect(group.primary.url))
+  const observer = closeAfterTest(connect(group.primary.url))
   await expect.poll(async () => (await observer.inspectJob('late'))?.lastSuccess).toBeDefined()
   expect(hasReturned()).toBe(false)
   group.wires[0]!.heal()
@@ -201,16 +201,16 @@ test('a job waits until a replica has its record, and warns if none has confirme
   await expect
     .poll(() => heard)
     .toEqual([expect.stringMatching(/^"never" has succeeded, but .* 0 of 1 replicas/)])
-  const next = forTest(connect((await group.failOver()).url))
+  const next = closeAfterTest(connect((await group.failOver()).url))
   expect(await next.job('late', DAILY, () => {}).run()).toMatchObject({ status: 'done' })
 })
 
 test('a job does not run again if an idle connection still leads to the former primary', async () => {
-  const group = forTest(await ReplicaGroup.start())
-  const wire = forTest(await Proxy.start(group.primary.port))
+  const group = closeAfterTest(await ReplicaGroup.start())
+  const wire = closeAfterTest(await Proxy.start(group.primary.port))
   const locks = locksAt(`redis://127.0.0.1:${wire.port}?replicas=1`)
   expect(await locks.inspectJob('report')).toBeUndefined()
-  const next = forTest(await ReplicaGroup.start())
+  const next = closeAfterTest(await ReplicaGroup.start())
   wire.leadNewTo(next.primary.port)
   const job = locksAt(next.primary.url).job('report', DAILY, () => {})
   expect(await job.run()).toMatchObject({ status: 'ran' })
@@ -219,8 +219,8 @@ test('a job does not run again if an idle connection still leads to the former p
 })
 
 test('a replica takes over that has not heard of renewals: their holder has lost before the next one holds', async () => {
-  const group = forTest(await ReplicaGroup.start())
-  const locks = forTest(
+  const group = closeAfterTest(await ReplicaGroup.start())
+  const locks = closeAfterTest(
     connect(backendAt(group.primary.url, 1, 700), { ttl: '12s', requestTimeoutMs: 2000 }),
   )
   const lease = await locks.acquire('x')
@@ -232,8 +232,8 @@ test('a replica takes over that has not heard of renewals: their holder has lost
 })
 
 test('a release that the promoted replica lacks is sent again', async () => {
-  const group = forTest(await ReplicaGroup.start())
-  const wire = forTest(await Proxy.start(group.primary.port))
+  const group = closeAfterTest(await ReplicaGroup.start())
+  const wire = closeAfterTest(await Proxy.start(group.primary.port))
   const lease = await locksAt(`redis://127.0.0.1:${wire.port}`, { ttl: '1h' }).acquire('x')
   await expect.poll(() => ask(group.replicas[0]!.port, 'EXISTS', 'holdfast:{lock:x}')).toBe(1)
   group.wires[0]!.silence()
@@ -274,7 +274,7 @@ test('a process that exits without close() waits for the replication of its rele
 })
 
 test('all replicas, or some: what is asked for is what counts', async () => {
-  const two = forTest(await ReplicaGroup.start(2))
+  const two = closeAfterTest(await ReplicaGroup.start(2))
   const [one, both] = [
     locksAt(`${two.primary.url}?replicas=1`),
     locksAt(`${two.primary.url}?replicas=2`),
@@ -292,11 +292,11 @@ test('a process that exits right after its first grant releases it', () =>
   expectReleasedBeforeExit(`${group.primary.url}?replicas=1`, ['exiting']))
 
 test('a caller follows a switchover that demotes the primary during WAIT', async () => {
-  const own = forTest(await ReplicaGroup.start())
-  const next = forTest(await ReplicaGroup.start()).primary
-  const endpoint = forTest(await Proxy.start(own.primary.port))
-  const old = forTest(new Redis(own.primary.port))
-  const locks = forTest(
+  const own = closeAfterTest(await ReplicaGroup.start())
+  const next = closeAfterTest(await ReplicaGroup.start()).primary
+  const endpoint = closeAfterTest(await Proxy.start(own.primary.port))
+  const old = closeAfterTest(new Redis(own.primary.port))
+  const locks = closeAfterTest(
     connect(backendAt(`redis://127.0.0.1:${endpoint.port}`, 1, 30_000), PATIENT),
   )
   await locks.run('x', () => {})
@@ -310,7 +310,7 @@ test('a caller follows a switchover that demotes the primary during WAIT', async
 
 test('a writable replica is refused at the first lock, and by diagnose', async () => {
   const replica = group.replicas[0]!
-  const replicaAdmin = forTest(new Redis(replica.port))
+  const replicaAdmin = closeAfterTest(new Redis(replica.port))
   await replicaAdmin.config('SET', 'replica-read-only', 'no')
   onTestFinished(async () => void (await replicaAdmin.config('SET', 'replica-read-only', 'yes')))
   const reason = expect.stringContaining('writable replica') as string
@@ -329,15 +329,15 @@ test('a writable replica is refused at the first lock, and by diagnose', async (
 test.for([0, 1])(
   'a demoted primary that stays writable stops granting (replicas=%i)',
   async (replicas) => {
-    const own = forTest(await ReplicaGroup.start())
-    const next = forTest(await ReplicaGroup.start()).primary
-    const endpoint = forTest(await Proxy.start(own.primary.port))
-    const old = forTest(new Redis(own.primary.port))
+    const own = closeAfterTest(await ReplicaGroup.start())
+    const next = closeAfterTest(await ReplicaGroup.start()).primary
+    const endpoint = closeAfterTest(await Proxy.start(own.primary.port))
+    const old = closeAfterTest(new Redis(own.primary.port))
     await old.config('SET', 'replica-read-only', 'no')
     let skippedMs = 0
     const runtime = { ...realRuntime, monotonicMs: () => realRuntime.monotonicMs() + skippedMs }
     const client = createClientForLocation(parseRedisUrl(`redis://127.0.0.1:${endpoint.port}`))
-    const locks = forTest(
+    const locks = closeAfterTest(
       connect(new RedisBackend(client, { replicas }, { ...SLOW, runtime }), PATIENT),
     )
     await locks.run('x', () => {})
@@ -349,7 +349,7 @@ test.for([0, 1])(
     await Promise.all(names.map((name) => locks.acquire(name, { wait: '1m' })))
 
     const keys = names.map((name) => `holdfast:{lock:${name}}`)
-    expect(await forTest(new Redis(next.port)).exists(keys)).toBe(names.length)
+    expect(await closeAfterTest(new Redis(next.port)).exists(keys)).toBe(names.length)
   },
 )
 

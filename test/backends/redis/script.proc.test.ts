@@ -6,22 +6,22 @@ import type { LockRequest, HeldResult } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { adaptClient } from '../../../src/backends/redis/connection.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
-import type { News, Step, Subject } from '../../helpers/differential.ts'
-import { START_MS, agreesWithReference, survivesWrongClocks } from '../../helpers/differential.ts'
-import { forFile } from '../../helpers/for-test.ts'
+import type { Wakeup, Step, SystemUnderTest } from '../../helpers/differential.ts'
+import { START_MS, expectMatchesReference, testClockSkew } from '../../helpers/differential.ts'
+import { closeAfterFile } from '../../helpers/cleanup.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 import { setClock, staged } from './staged.ts'
 
-const admin = forFile(new Redis(forFile(await RedisServer.start()).port))
+const admin = closeAfterFile(new Redis(closeAfterFile(await RedisServer.start()).port))
 
-async function open(): Promise<Subject & { readonly backends: readonly [RedisBackend] }> {
+async function open(): Promise<SystemUnderTest & { readonly backends: readonly [RedisBackend] }> {
   // A run that has failed leaves something behind.
   await admin.flushall()
   return {
     backends: [new RedisBackend(adaptClient(admin), {}, { scripts: staged })],
     setClock: (serverMs, processMs) => setClock(admin, serverMs, processMs),
-    compareNews,
+    compareWakeups,
     async end() {
       for (const key of await admin.keys('holdfast:*'))
         assert.ok((await admin.pttl(key)) > 0, `${key} expires`)
@@ -30,7 +30,7 @@ async function open(): Promise<Subject & { readonly backends: readonly [RedisBac
   }
 }
 
-async function compareNews(news: readonly News[]): Promise<void> {
+async function compareWakeups(news: readonly Wakeup[]): Promise<void> {
   const hints = await admin.lrange('test:hints', 0, -1)
   await admin.del('test:hints')
   // A later command of the same list may end a place whose owner was told.
@@ -48,7 +48,7 @@ const whole = {
   blocking: true,
 }
 const joins = (name: number, n: number, terms: Omit<LockRequest, 'name' | 'ownerToken'>) =>
-  ({ op: 'acquire', name, n, terms }) as const
+  ({ op: 'acquire', name, requestIndex: n, options: terms }) as const
 
 /** Rare cases that random tests found. */
 const examples: readonly Step[][] = [
@@ -58,9 +58,9 @@ const examples: readonly Step[][] = [
     {
       process: 0,
       request: [
-        { op: 'forceRelease', name: 0, n: 0 },
-        { op: 'release', name: 0, n: 1, retainMs: 80 },
-        { op: 'forceRelease', name: 0, n: 1 },
+        { op: 'forceRelease', name: 0, requestIndex: 0 },
+        { op: 'release', name: 0, requestIndex: 1, retainMs: 80 },
+        { op: 'forceRelease', name: 0, requestIndex: 1 },
       ],
     },
     'inspect',
@@ -71,16 +71,16 @@ const examples: readonly Step[][] = [
       process: 0,
       request: [0, 1].map((n) => joins(1, n, { ...whole, weight: 1, capacity: 1, ttlMs: 50 })),
     },
-    { passMs: 50 },
+    { advanceMs: 50 },
     { process: 0, request: [0, 1].map((name) => joins(name, 2, { ...whole, capacity: 1 })) },
     'inspect',
   ],
 ]
 
 test('a list of commands is answered as by the reference, gives the same hints, and leaves the same queues', () =>
-  agreesWithReference(open, { runs: 600, examples }))
+  expectMatchesReference(open, { runs: 600, examples }))
 
-survivesWrongClocks(open)
+testClockSkew(open)
 
 test('when the clock is set back, a name is remembered until its last fence is past, and a key as long as its lease', async () => {
   const { backends, setClock, end } = await open()

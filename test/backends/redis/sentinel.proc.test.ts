@@ -23,7 +23,7 @@ import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
 import { certify } from '../../../harness/servers/certificates.ts'
 import { connect } from '../../../harness/connect.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { freePort } from '../../../harness/servers/free-port.ts'
 import { SentinelGroup, ask } from '../../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
@@ -73,7 +73,7 @@ const WAYS = Object.entries<
 
 /** The TTLs are so long that only a lost connection makes a holder or a waiter renew. */
 function locksOn(client: RedisConnectionFactory, replicas = 0): Locks {
-  return forTest(
+  return closeAfterTest(
     connect(new RedisBackend(client, { replicas }), {
       ttl: '1h',
       wait: '1h',
@@ -95,18 +95,20 @@ function createClient(sentinels: readonly Listening[], runtime: Runtime): RedisC
 }
 
 async function startServer(...args: string[]): Promise<RedisServer> {
-  return forTest(await RedisServer.start(...args))
+  return closeAfterTest(await RedisServer.start(...args))
 }
 
 /** Starts a sentinel that reports `primary` with this epoch. */
 async function startSentinel(primary: Listening, epoch = 0): Promise<RedisServer> {
-  const sentinel = forTest(await RedisServer.sentinel('main', primary.port, undefined, DOWN_MS))
+  const sentinel = closeAfterTest(
+    await RedisServer.sentinel('main', primary.port, undefined, DOWN_MS),
+  )
   if (epoch > 0) await announce(sentinel, primary, epoch)
   return sentinel
 }
 
 async function startEmptySentinel(): Promise<RedisServer> {
-  return forTest(await RedisServer.sentinel('other', await freePort(), undefined, DOWN_MS))
+  return closeAfterTest(await RedisServer.sentinel('other', await freePort(), undefined, DOWN_MS))
 }
 
 /** Sends the hello message with which another sentinel announces the result of a failover. */
@@ -124,7 +126,7 @@ async function announce(
 
 /** Delays the replies of a sentinel, so that the others reply first. */
 async function delayed(sentinel: Listening): Promise<Proxy> {
-  const proxy = forTest(await Proxy.start(sentinel.port))
+  const proxy = closeAfterTest(await Proxy.start(sentinel.port))
   proxy.slow(10, 'down')
   return proxy
 }
@@ -149,7 +151,7 @@ async function isGrantedBy(server: Listening, locks: Locks): Promise<boolean> {
 }
 
 test('after SENTINEL FAILOVER, holders and waiters move to the new primary', async () => {
-  const group = forTest(await SentinelGroup.start({ downMs: DOWN_MS }))
+  const group = closeAfterTest(await SentinelGroup.start({ downMs: DOWN_MS }))
   const old = await group.primary()
   await refuseReconfiguration(old)
   const addUser = (name: string): Promise<unknown> =>
@@ -190,7 +192,7 @@ test('after SENTINEL FAILOVER, holders and waiters move to the new primary', asy
 })
 
 test('a client that closes before the promotion is announced releases on the new primary', async () => {
-  const group = forTest(await SentinelGroup.start({ downMs: DOWN_MS }))
+  const group = closeAfterTest(await SentinelGroup.start({ downMs: DOWN_MS }))
   const old = await group.primary()
   const replica = group.servers.find((server) => server !== old)!
   const locks = locksOn(createClient(group.addresses, realRuntime))
@@ -204,7 +206,9 @@ test('a client that closes before the promotion is announced releases on the new
     .toHaveLength(2)
   await locks.close()
   await switching
-  expect(await forTest(connect((await group.primary()).url)).inspect('orders')).toBeUndefined()
+  expect(
+    await closeAfterTest(connect((await group.primary()).url)).inspect('orders'),
+  ).toBeUndefined()
 })
 
 test('without polling, the promotion alone moves a client, before +switch-master', async () => {
@@ -397,7 +401,7 @@ describe.each(WAYS)('%s', (_, open) => {
 
   test('the error is transient while another sentinel is down, and names that sentinel', async () => {
     const port = await freePort()
-    const backend = forTest(new RedisBackend(open([await startEmptySentinel(), { port }])))
+    const backend = closeAfterTest(new RedisBackend(open([await startEmptySentinel(), { port }])))
     await expect(backend.execute([{ op: 'inspect', name: 'a' }])[0]).rejects.toMatchObject({
       code: 'UNAVAILABLE',
       message: expect.stringContaining(`ECONNREFUSED 127.0.0.1:${port}`) as string,
@@ -498,7 +502,7 @@ test("the password, TLS options and address map of a user's client apply", async
       nodeClientOptions: { socket: { tls: true, ...tls } },
       nodeAddressMap: natMap,
     }),
-  ].map((client) => forTest(connect(client)))
+  ].map((client) => closeAfterTest(connect(client)))
   for (const locks of clients) expect(await isGrantedBy(old, locks)).toBe(true)
 
   await announce(sentinel, next, 1, PASSWORD)

@@ -19,7 +19,7 @@ import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../harness/connect.ts'
 import { certify } from '../../../harness/servers/certificates.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { SentinelGroup, clusterOfOne } from '../../../harness/servers/redis-groups.ts'
 import { freePort } from '../../../harness/servers/free-port.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
@@ -74,7 +74,7 @@ async function handOver(locks: Locks): Promise<void> {
 }
 
 function locksAt(target: string | RedisLike): Locks {
-  return forTest(connect(target))
+  return closeAfterTest(connect(target))
 }
 
 /** Runs a program that trusts our certificate authority. Returns its output. */
@@ -108,7 +108,7 @@ describe('TLS', () => {
   })
 
   test('a sentinel and its primary, both with TLS', async () => {
-    const sentinel = forTest(await RedisServer.sentinel('main', tlsPort))
+    const sentinel = closeAfterTest(await RedisServer.sentinel('main', tlsPort))
     await sentinel.kill()
     const port = await freePort()
     await sentinel.start(...tlsAt(port), '--tls-replication', 'yes')
@@ -138,7 +138,7 @@ describe('TLS', () => {
     mkdirSync(file('named'))
     await certify(file('named'), 'DNS:localhost')
     const port = await freePort()
-    forTest(await clusterOfOne({}, ...tlsAt(port, 'named'), '--tls-cluster', 'yes'))
+    closeAfterTest(await clusterOfOne({}, ...tlsAt(port, 'named'), '--tls-cluster', 'yes'))
     expect(await trusting(`rediss+cluster://localhost:${port}`, 'named')).toBe('done')
     expect(await trusting(`rediss+cluster://127.0.0.1:${port}`, 'named')).toMatch(
       /^INVALID_CONFIG .*certificate/,
@@ -175,7 +175,7 @@ describe('TLS', () => {
     mkdirSync(file('old'))
     await certify(file('old'), undefined, -1)
     const port = await freePort()
-    forTest(await RedisServer.start(...tlsAt(port, 'old')))
+    closeAfterTest(await RedisServer.start(...tlsAt(port, 'old')))
     const text = /^INVALID_CONFIG redis: the server's certificate has expired/
     expect(await trusting(`rediss://127.0.0.1:${port}`, 'old')).toMatch(text)
   })
@@ -186,7 +186,9 @@ describe('TLS', () => {
   })
 
   test('TLS where there is none: the server waits for more, and the request timeout ends that', async () => {
-    const locks = forTest(connect(`rediss://127.0.0.1:${server.port}`, { requestTimeoutMs: 1000 }))
+    const locks = closeAfterTest(
+      connect(`rediss://127.0.0.1:${server.port}`, { requestTimeoutMs: 1000 }),
+    )
     await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   })
 
@@ -204,7 +206,7 @@ describe('TLS', () => {
 })
 
 test('a client whose password is a function, as for tokens of a cloud: our own connection uses it, too', async () => {
-  const secured = forTest(await RedisServer.start('--requirepass', 'secret'))
+  const secured = closeAfterTest(await RedisServer.start('--requirepass', 'secret'))
   const credentials = async (): Promise<object> => ({ username: 'default', password: 'secret' })
   const credentialsProvider = { type: 'async-credentials-provider', credentials } as const
   const client = createClient({ socket: { port: secured.port }, credentialsProvider })
@@ -234,7 +236,7 @@ test('a unix socket that is not there is an error that names it', async () => {
 })
 
 test('sentinels, and servers that want a password', async () => {
-  const group = forTest(await SentinelGroup.start({ password: 'p@ss' }))
+  const group = closeAfterTest(await SentinelGroup.start({ password: 'p@ss' }))
   await expect(locksAt(group.url).acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
   await handOver(locksAt(group.url.replace('://', '://:p%40ss@')))
   await handOver(locksAt(`${group.url.replace('://', '://:p%40ss@')}?replicas=2`))
@@ -261,11 +263,11 @@ test('node-redis, where the project has no ioredis: every kind of address', asyn
     `redis://127.0.0.1:${server.port}/3`,
     `redis+unix://${file('redis.sock')}?db=3`,
     `rediss://localhost:${tlsPort}?sslmode=require`,
-    forTest(group).url.replace('://', '://:p%40ss@'),
-    forTest(cluster).url,
+    closeAfterTest(group).url.replace('://', '://:p%40ss@'),
+    closeAfterTest(cluster).url,
   ]
   for (const url of urls) {
     const client = createClientForLocation(parseRedisUrl(url), async () => ({ redis: nodeRedis }))
-    await handOver(forTest(connect(new RedisBackend(client))))
+    await handOver(closeAfterTest(connect(new RedisBackend(client))))
   }
 })

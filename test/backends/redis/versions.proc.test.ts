@@ -8,14 +8,14 @@ import { expect, onTestFinished, test } from 'vitest'
 import { adaptClient } from '../../../src/backends/redis/connection.ts'
 import { RedisBackend, redis } from '../../../src/backends/redis/index.ts'
 import { connect } from '../../../harness/connect.ts'
-import { forFile, forTest } from '../../helpers/for-test.ts'
+import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import type { Topology } from '../../../harness/servers/redis-groups.ts'
 import { clusterOfOne } from '../../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 import { watched } from './staged.ts'
 
-const admin = forFile(new Redis(forFile(await RedisServer.start()).port))
+const admin = closeAfterFile(new Redis(closeAfterFile(await RedisServer.start()).port))
 
 test('no script begins with flags: servers before Redis 7.0 would grant a lock, and then not renew or release it', async () => {
   const sources: string[] = []
@@ -59,7 +59,7 @@ async function tryThrough(
 }
 
 test('a server without HELLO, as before Redis 6.0: a client of node-redis 6 is told what to do, and that helps', async () => {
-  const old = forTest(await RedisServer.start('--rename-command', 'HELLO', ''))
+  const old = closeAfterTest(await RedisServer.start('--rename-command', 'HELLO', ''))
   const { url } = old
   const refused = { code: 'INVALID_CONFIG', message: expect.stringContaining('set RESP: 2') }
   expect(await tryThrough(createClient({ url }), 'a')).toMatchObject(refused)
@@ -98,7 +98,7 @@ test.for([
   async (server) => {
     const url = await startRelay(server.field, server.replacement)
     const reason = expect.stringContaining(server.setup) as string
-    const locks = forTest(connect(url, { requestTimeoutMs: 60_000 }))
+    const locks = closeAfterTest(connect(url, { requestTimeoutMs: 60_000 }))
     await expect(locks.acquire('unsafe', { wait: '10m' })).rejects.toMatchObject({
       code: 'INVALID_CONFIG',
       message: reason,
@@ -115,10 +115,12 @@ test.for([
 test('a cluster that identifies as Garnet is refused at the first lock', async () => {
   // The relay starts first, because Redis 6 only reads its announced port at startup.
   const relay = new URL(await startRelay('redis_git_sha1:', 'garnet_version:', () => server.port))
-  const { server }: Topology = forTest(
+  const { server }: Topology = closeAfterTest(
     await clusterOfOne({}, '--cluster-announce-port', relay.port),
   )
-  const locks = forTest(connect(`redis+cluster://${relay.host}`, { requestTimeoutMs: 60_000 }))
+  const locks = closeAfterTest(
+    connect(`redis+cluster://${relay.host}`, { requestTimeoutMs: 60_000 }),
+  )
   const results = await Promise.allSettled(
     ['a', 'b'].map((name) => locks.acquire(name, { wait: '10m' })),
   )
@@ -130,12 +132,14 @@ test('a cluster that identifies as Garnet is refused at the first lock', async (
 
 test('a cluster that identifies as Garnet is refused even if its first request failed', async () => {
   const relay = new URL(await startRelay('redis_git_sha1:', 'garnet_version:', () => server.port))
-  const { server }: Topology = forTest(
+  const { server }: Topology = closeAfterTest(
     await clusterOfOne({}, '--cluster-announce-port', relay.port),
   )
   const node = new Redis(server.port)
   onTestFinished(() => node.disconnect())
-  const locks = forTest(connect(`redis+cluster://${relay.host}`, { requestTimeoutMs: 60_000 }))
+  const locks = closeAfterTest(
+    connect(`redis+cluster://${relay.host}`, { requestTimeoutMs: 60_000 }),
+  )
   await node.acl('SETUSER', 'default', '-eval', '-evalsha')
   await expect(locks.tryAcquire('a')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
   await node.acl('SETUSER', 'default', '+eval', '+evalsha')

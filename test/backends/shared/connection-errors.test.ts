@@ -4,7 +4,7 @@ import type { AddressInfo } from 'node:net'
 import { createServer } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 /** "Internal error", which is what MongoDB Atlas sends to an IP address that it does not know. */
 const ALERT = Buffer.of(21, 3, 3, 0, 2, 2, 80)
@@ -22,7 +22,7 @@ test.each([
   onTestFinished(() => void server.close())
   await once(server.listen(0, '127.0.0.1'), 'listening')
   const address = url.replace('HOST', `127.0.0.1:${(server.address() as AddressInfo).port}`)
-  await expect(forTest(connect(address)).tryAcquire('a')).rejects.toThrow(
+  await expect(closeAfterTest(connect(address)).tryAcquire('a')).rejects.toThrow(
     'the server rejected the TLS handshake',
   )
 })

@@ -16,7 +16,7 @@ export const NOON_ZONE: string = `Etc/GMT${hoursToNoon > 0 ? '-' : '+'}${Math.ab
 /** The options of a daily job whose period does not end during a test. */
 export const DAILY: readonly string[] = ['--every', '1d', '--time-zone', NOON_ZONE]
 
-export interface Ended {
+export interface ExitResult {
   /** The exit code, or `null` if a signal killed the process. */
   readonly code: number | null
   readonly signal: NodeJS.Signals | null
@@ -24,7 +24,7 @@ export interface Ended {
   readonly stderr: string
 }
 
-interface Options {
+interface CliOptions {
   readonly env?: NodeJS.ProcessEnv
   readonly input?: Buffer
   /** Arguments for Node itself. */
@@ -39,14 +39,14 @@ export class CliProcess {
    * Resolves when the process has exited and its output is closed. Surviving descendants keep the
    * output open.
    */
-  readonly ended: Promise<Ended>
+  readonly ended: Promise<ExitResult>
   /** Resolves when the process has exited. */
   readonly exited: Promise<void>
   stdout = ''
   stderr = ''
   readonly #child
 
-  constructor(args: readonly string[], options: Options = {}) {
+  constructor(args: readonly string[], options: CliOptions = {}) {
     this.#child = spawn(process.execPath, [...(options.node ?? []), options.bin ?? BIN, ...args], {
       stdio: ['pipe', 'pipe', 'pipe'],
       // Clear `$_`, or the CLI would ignore SIGHUP when the tests run under `nohup`.
@@ -57,10 +57,10 @@ export class CliProcess {
     this.#child.stdin.end(options.input)
     this.#child.stdout.setEncoding('latin1').on('data', (text: string) => (this.stdout += text))
     this.#child.stderr.setEncoding('utf8').on('data', (text: string) => (this.stderr += text))
-    this.exited = new Promise((done) => this.#child.once('exit', () => done()))
-    this.ended = new Promise((done) => {
+    this.exited = new Promise((resolve) => this.#child.once('exit', () => resolve()))
+    this.ended = new Promise((resolve) => {
       this.#child.once('close', (code, signal) =>
-        done({ code, signal, stdout: this.stdout, stderr: this.stderr }),
+        resolve({ code, signal, stdout: this.stdout, stderr: this.stderr }),
       )
     })
   }
@@ -69,16 +69,16 @@ export class CliProcess {
     this.#child.kill(signal)
   }
 
-  async waitForStderr(what: RegExp): Promise<void> {
+  async waitForStderr(pattern: RegExp): Promise<void> {
     await until(
-      () => what.test(this.stderr),
-      () => `${String(what)} on stderr, which has: ${this.stderr}`,
+      () => pattern.test(this.stderr),
+      () => `${String(pattern)} on stderr, which has: ${this.stderr}`,
     )
   }
 }
 
 /** A script that records its fencing token and pid, and runs until the file `go` exists. */
-const UNTIL_GO =
+const HOLDER_SCRIPT =
   'echo $HOLDFAST_FENCING_TOKEN > $DIR/fence; echo $$ > $DIR/pid; touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done'
 
 /** A temporary directory and a backend URL, by default a `file:` store in that directory. */
@@ -87,10 +87,13 @@ export class CliSandbox {
   readonly url: string
   readonly #commands: CliProcess[] = []
 
-  /** @param finished - The test's own `onTestFinished`, which concurrent tests must pass. */
-  constructor(url?: string, finished: (end: () => Promise<void>) => void = onTestFinished) {
+  /** @param registerCleanup - The test's own `onTestFinished`, which concurrent tests must pass. */
+  constructor(
+    url?: string,
+    registerCleanup: (cleanup: () => Promise<void>) => void = onTestFinished,
+  ) {
     this.url = url ?? `file:${this.dir}/store`
-    finished(async () => {
+    registerCleanup(async () => {
       for (const command of this.#commands) command.kill('SIGCONT')
       for (const command of this.#commands) command.kill('SIGKILL')
       // The watchdogs kill the child commands.
@@ -101,41 +104,41 @@ export class CliSandbox {
   }
 
   /** Starts `holdfast run` with these arguments. Scripts see the directory as `$DIR`. */
-  run(...words: readonly string[]): CliProcess {
-    return this.start(['run', '--url', this.url, ...words])
+  run(...args: readonly string[]): CliProcess {
+    return this.start(['run', '--url', this.url, ...args])
   }
 
   /** Runs a shell command line under the named lock. */
-  sh(name: string, line: string, ...options: readonly string[]): CliProcess {
-    return this.run(name, ...options, '--', 'sh', '-c', line)
+  sh(name: string, commandLine: string, ...options: readonly string[]): CliProcess {
+    return this.run(name, ...options, '--', 'sh', '-c', commandLine)
   }
 
   /**
-   * Starts a holder that exits with 0 after `go()`. Resolves once it holds the lock and has written
+   * Starts a holder that exits with 0 after `finishHolder()`. Resolves once it holds the lock and has written
    * the files `fence` and `pid`.
    */
   async startHolder(name: string, ...options: readonly string[]): Promise<CliProcess> {
-    const command = this.sh(name, UNTIL_GO, ...options)
+    const command = this.sh(name, HOLDER_SCRIPT, ...options)
     await this.waitForFile('up')
     return command
   }
 
-  go(): void {
+  finishHolder(): void {
     writeFileSync(this.path('go'), '')
   }
 
   /** Starts a waiter, and resolves once it is the only waiter in the queue. */
   async startWaiter(
     name: string,
-    line = 'true',
+    commandLine = 'true',
     ...options: readonly string[]
   ): Promise<CliProcess> {
-    const command = this.sh(name, line, ...options)
+    const command = this.sh(name, commandLine, ...options)
     await command.waitForStderr(/1st of 1/)
     return command
   }
 
-  start(args: readonly string[], options: Options = {}): CliProcess {
+  start(args: readonly string[], options: CliOptions = {}): CliProcess {
     const command = new CliProcess(args, { ...options, env: { DIR: this.dir, ...options.env } })
     this.#commands.push(command)
     return command

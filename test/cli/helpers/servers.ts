@@ -19,7 +19,7 @@ export interface BackendServer {
   end(): unknown
 }
 
-function fileStore(): Promise<BackendServer> {
+function createFileStore(): Promise<BackendServer> {
   const dir = mkdtempSync(join(tmpdir(), 'holdfast-look-'))
   return Promise.resolve({
     url: `file:${dir}`,
@@ -27,12 +27,12 @@ function fileStore(): Promise<BackendServer> {
   })
 }
 
-async function etcdServer(): Promise<BackendServer> {
+async function startEtcdServer(): Promise<BackendServer> {
   const etcd = await Etcd.start()
   return { url: `etcd://127.0.0.1:${etcd.members[0]!.port}`, end: () => etcd.end() }
 }
 
-async function postgresServer(): Promise<BackendServer> {
+async function startPostgresServer(): Promise<BackendServer> {
   const server = await DatabaseServer.start(SYNCED_POSTGRES)
   const admin = new pg.Client({
     connectionString: `postgres://test@127.0.0.1:${server.port}/postgres`,
@@ -44,22 +44,22 @@ async function postgresServer(): Promise<BackendServer> {
   return { url: `postgres://127.0.0.1:${server.port}/postgres`, end: () => server.end() }
 }
 
-async function mariadbServer(): Promise<BackendServer> {
+async function startMariadbServer(): Promise<BackendServer> {
   const { server, url } = await startMariadb()
   return { url, end: () => server.end() }
 }
 
-async function mongoServer(): Promise<BackendServer> {
+async function startMongoServer(): Promise<BackendServer> {
   const server = await DatabaseServer.start(MONGODB)
   return { url: `mongodb://127.0.0.1:${server.port}/shop`, end: () => server.end() }
 }
 
 /** The name and start function of every backend whose server is installed. */
 export const BACKEND_SERVERS: readonly (readonly [string, () => Promise<BackendServer>])[] = [
-  ['file', fileStore],
+  ['file', createFileStore],
   ['redis', () => RedisServer.start()],
-  ['etcd', etcdServer],
-  ...(DatabaseServer.missing(SYNCED_POSTGRES) ? [] : [['postgres', postgresServer] as const]),
-  ...(DatabaseServer.missing(MARIADB) ? [] : [['mysql', mariadbServer] as const]),
-  ...(DatabaseServer.missing(MONGODB) ? [] : [['mongodb', mongoServer] as const]),
+  ['etcd', startEtcdServer],
+  ...(DatabaseServer.missing(SYNCED_POSTGRES) ? [] : [['postgres', startPostgresServer] as const]),
+  ...(DatabaseServer.missing(MARIADB) ? [] : [['mysql', startMariadbServer] as const]),
+  ...(DatabaseServer.missing(MONGODB) ? [] : [['mongodb', startMongoServer] as const]),
 ]

@@ -14,14 +14,16 @@ export class Terminal {
    * Opens a shell in a window `columns` wide. It defines `hf` as `holdfast run` on the test's
    * store.
    */
-  constructor(place: CliSandbox, columns: number) {
-    this.#socket = join(place.dir, 'tmux')
-    const shell = `PS1='. ' ENV= DIR=${place.dir} sh -i`
+  constructor(sandbox: CliSandbox, columns: number) {
+    this.#socket = join(sandbox.dir, 'tmux')
+    const shell = `PS1='. ' ENV= DIR=${sandbox.dir} sh -i`
     this.#tmux('-f', '/dev/null', 'new-session', '-d', '-x', String(columns), '-y', '24', shell)
     onTestFinished(() => void spawnSync('tmux', ['-S', this.#socket, 'kill-server']))
     // Wait for the first prompt, because the shell may drop earlier keys.
     while (!this.screen.startsWith('.')) pause()
-    this.type(`hf() { ${process.execPath} ${BIN} run --url '${place.url}' "$@"; }; PS1='$ '; clear`)
+    this.type(
+      `hf() { ${process.execPath} ${BIN} run --url '${sandbox.url}' "$@"; }; PS1='$ '; clear`,
+    )
     // Wait until the screen is cleared, because the clearing would also remove newer text.
     while (!this.screen.startsWith('$')) pause()
   }
@@ -46,10 +48,10 @@ export class Terminal {
     return this.#tmux('capture-pane', '-p')
   }
 
-  async shows(what: RegExp): Promise<string> {
+  async waitForScreen(pattern: RegExp): Promise<string> {
     await until(
-      () => what.test(this.screen),
-      () => `${String(what)} on the screen, which shows: ${this.screen}`,
+      () => pattern.test(this.screen),
+      () => `${String(pattern)} on the screen, which shows: ${this.screen}`,
     )
     return this.screen
   }

@@ -3,14 +3,14 @@ import { setTimeout as sleep } from 'node:timers/promises'
 
 export async function until(
   condition: () => boolean | Promise<boolean>,
-  what: string | (() => string),
-  limitMs = 60_000,
+  description: string | (() => string),
+  timeoutMs = 60_000,
 ): Promise<void> {
-  const end = performance.now() + limitMs
+  const deadlineAt = performance.now() + timeoutMs
   while (!(await condition())) {
-    if (performance.now() > end)
+    if (performance.now() > deadlineAt)
       throw new Error(
-        `timed out after ${limitMs} ms waiting for ${typeof what === 'string' ? what : what()}`,
+        `timed out after ${timeoutMs} ms waiting for ${typeof description === 'string' ? description : description()}`,
       )
     await sleep(5)
   }

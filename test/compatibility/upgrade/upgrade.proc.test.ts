@@ -30,14 +30,14 @@ import {
   POSTGRES,
   SYNCED_POSTGRES,
 } from '../../../harness/servers/database.ts'
-import { LONG, TIMES } from '../../helpers/effort.ts'
+import { IS_LONG, RUN_MULTIPLIER } from '../../helpers/settings.ts'
 import { Etcd } from '../../../harness/servers/etcd.ts'
-import { forTest } from '../../helpers/for-test.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { DAILY } from '../../helpers/jobs.ts'
 import { startMariadb } from '../../../harness/servers/mariadb.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 import type { Worker } from '../../helpers/workers.ts'
-import { startWorker, temporaryDirectory } from '../../helpers/workers.ts'
+import { startWorker, createTempDirectory } from '../../helpers/workers.ts'
 import { AFTER_NEXT, NEXT } from './next.ts'
 import { before, planted } from './versions.ts'
 
@@ -106,20 +106,20 @@ const OPTIONS = { ttl: '30s', wait: '60s' } as const
 /** Waiters get the lock in the order in which they came. Each one gives it to a program of the other version. */
 async function takeTurns(workers: readonly Worker[]): Promise<void> {
   const [first, ...others] = workers as [Worker, ...Worker[]]
-  const fencingTokens = [await first.do((stage) => stage.acquire('turns'))]
+  const fencingTokens = [await first.evaluate((stage) => stage.acquire('turns'))]
   const order: number[] = []
   const turns: Promise<unknown>[] = []
   for (const [index, worker] of others.entries()) {
-    const turn = worker.do((stage) => stage.acquire('turns'))
+    const turn = worker.evaluate((stage) => stage.acquire('turns'))
     turns.push(
       turn.then((fencingToken) => void (order.push(index), fencingTokens.push(fencingToken))),
     )
     const waiting = (): Promise<number | undefined> =>
-      first.do(async ({ locks }) => (await locks.inspect('turns'))?.waiters.length)
+      first.evaluate(async ({ locks }) => (await locks.inspect('turns'))?.waiters.length)
     await expect.poll(waiting).toBe(index + 1)
   }
   for (const [index, worker] of workers.entries()) {
-    await worker.do((stage) => stage.release('turns'))
+    await worker.evaluate((stage) => stage.release('turns'))
     await turns[index]
   }
   expect(order).toEqual([...others.keys()])
@@ -128,36 +128,36 @@ async function takeTurns(workers: readonly Worker[]): Promise<void> {
 
 /** One program evicts the holder, which is told so. Another holder is killed, and its lock is free when its lease has ended. */
 async function lose(holder: Worker, other: Worker): Promise<void> {
-  await holder.do((stage) => stage.acquire('evicted'))
-  await other.do(async ({ locks }) =>
+  await holder.evaluate((stage) => stage.acquire('evicted'))
+  await other.evaluate(async ({ locks }) =>
     locks.forceRelease('evicted', (await locks.inspect('evicted'))!.holders[0]!.fencingToken),
   )
-  const reason = holder.do(async ({ leases }) => {
+  const reason = holder.evaluate(async ({ leases }) => {
     const { signal } = leases.get('evicted')!
     if (!signal.aborted) await new Promise((resolve) => signal.addEventListener('abort', resolve))
     return (signal.reason as { reason: string }).reason
   })
   expect(await reason).toBe('force-released')
-  const fencingToken = await holder.do((stage) => stage.acquire('killed', { ttl: '3s' }))
-  const later = other.do((stage) => stage.acquire('killed'))
+  const fencingToken = await holder.evaluate((stage) => stage.acquire('killed', { ttl: '3s' }))
+  const later = other.evaluate((stage) => stage.acquire('killed'))
   await holder.kill()
   expect(await later).toBeGreaterThan(fencingToken)
-  await other.do((stage) => stage.release('killed'))
+  await other.evaluate((stage) => stage.release('killed'))
 }
 
 /** A rolling deploy, and the way back. Only the lock protects the counter. */
 async function deploy(url: string, [older, newer]: Pair, count: number): Promise<void> {
-  const counter = join(temporaryDirectory(), 'counter')
+  const counter = join(createTempDirectory(), 'counter')
   writeFileSync(counter, '0'.padStart(12))
   let sum = 0
   const start = async (root: string): Promise<() => Promise<void>> => {
     const worker = await startWorker(url, OPTIONS, { root })
-    const work = worker.do(
-      (stage, file) => stage.sections({ name: 'counter', counter: file }),
+    const work = worker.evaluate(
+      (stage, file) => stage.runCriticalSections({ name: 'counter', counterFile: file }),
       counter,
     )
     return async () => {
-      await worker.do((stage) => void (stage.enough = true))
+      await worker.evaluate((stage) => void (stage.shouldStop = true))
       const done = await work
       sum += done
       await worker.kill()
@@ -199,7 +199,7 @@ function inTurn(versions: readonly Backend[]): Backend {
   }
 }
 
-const servers = Object.entries(LONG ? { ...FULL, ...SHORT } : FULL).filter(
+const servers = Object.entries(IS_LONG ? { ...FULL, ...SHORT } : FULL).filter(
   ([name]) => !missing.has(name),
 )
 
@@ -208,22 +208,25 @@ describe.each(servers)('%s', (name, start) => {
   beforeAll(async () => void (server = await start()))
   afterAll(() => server.end())
 
-  test.each(LONG ? PAIRS : PAIRS.slice(0, 2))('%s work in one queue', async (_, older, newer) => {
-    const url = server.url()
-    const roots = [older, newer, older, newer]
-    const workers = await Promise.all(roots.map((root) => startWorker(url, OPTIONS, { root })))
-    await takeTurns(workers)
-    await lose(workers[0]!, workers[1]!)
-    await lose(workers[3]!, workers[2]!)
-    if (name in FULL) await deploy(url, [older, newer], LONG ? 6 : 2)
-  })
+  test.each(IS_LONG ? PAIRS : PAIRS.slice(0, 2))(
+    '%s work in one queue',
+    async (_, older, newer) => {
+      const url = server.url()
+      const roots = [older, newer, older, newer]
+      const workers = await Promise.all(roots.map((root) => startWorker(url, OPTIONS, { root })))
+      await takeTurns(workers)
+      await lose(workers[0]!, workers[1]!)
+      await lose(workers[3]!, workers[2]!)
+      if (name in FULL) await deploy(url, [older, newer], IS_LONG ? 6 : 2)
+    },
+  )
 
   test.each(PAIRS)('%s share the record of a job', async (pair, ...roots) => {
     const url = server.url()
     const versions = (await Promise.all(
       roots.map((root) => load(root, 'connect.ts')),
     )) as (typeof connecting)[]
-    const clients = versions.map(({ connect }) => forTest(connect(url, { prefix: pair })))
+    const clients = versions.map(({ connect }) => closeAfterTest(connect(url, { prefix: pair })))
     for (const [writer, reader] of [clients, clients.toReversed()] as [Locks, Locks][]) {
       expect(await writer.job('report', DAILY, () => {}).run()).toMatchObject({ status: 'ran' })
       expect(await reader.job('report', DAILY, () => {}).run()).toMatchObject({ status: 'done' })
@@ -231,7 +234,7 @@ describe.each(servers)('%s', (name, start) => {
     }
   })
 
-  describe.each(LONG ? PAIRS : PAIRS.slice(0, 1))('%s keep each promise', (_, ...roots) => {
+  describe.each(IS_LONG ? PAIRS : PAIRS.slice(0, 1))('%s keep each promise', (_, ...roots) => {
     const open = async (): Promise<BackendFixture> => {
       const versions = (await Promise.all(
         roots.map((root) => load(root, 'connect.ts')),
@@ -255,8 +258,8 @@ describe.each(servers)('%s', (name, start) => {
       await startWorker(url, OPTIONS, { root: afterNext }),
       await startWorker(url, OPTIONS),
     ]
-    await far.do((stage) => stage.acquire('far'))
-    await expect(here.do((stage) => stage.tryAcquire('far'))).rejects.toMatchObject({
+    await far.evaluate((stage) => stage.acquire('far'))
+    await expect(here.evaluate((stage) => stage.tryAcquire('far'))).rejects.toMatchObject({
       code: 'INCOMPATIBLE_VERSION',
       message: expect.stringMatching(
         /format (\d+), .* format (\d+)\. .* first install the last version that writes format \2/,
@@ -264,8 +267,8 @@ describe.each(servers)('%s', (name, start) => {
     })
     // The log of `file:` has one format for all locks.
     if (name === 'file') return
-    await here.do((stage) => stage.acquire('near'))
-    const list = here.do(async ({ locks }) => {
+    await here.evaluate((stage) => stage.acquire('near'))
+    const list = here.evaluate(async ({ locks }) => {
       const seen: [string, boolean][] = []
       for await (const each of locks.list()) seen.push([each.name, each.error === undefined])
       return seen
@@ -275,23 +278,23 @@ describe.each(servers)('%s', (name, start) => {
 })
 
 test('file: two versions that are far apart begin a new log at the same moment, and never hold at once', async () => {
-  const root = temporaryDirectory()
+  const root = createTempDirectory()
   const far = await startWorker('memory:', {}, { root: afterNext })
   const workers = [far, await startWorker('memory:'), await startWorker('memory:')]
   /** Returns whether it holds. */
   const tries = (worker: Worker, url: string): Promise<boolean> =>
-    worker.do(async ({ holdfast, kept }, url) => {
+    worker.evaluate(async ({ holdfast, state }, url) => {
       const locks = holdfast.connect(url)
-      kept.set('locks', locks)
+      state.set('locks', locks)
       const lease = await locks.tryAcquire('a').catch((error: { code: string }) => {
         if (error.code !== 'INCOMPATIBLE_VERSION') throw error
       })
       return lease !== undefined
     }, url)
   const close = (worker: Worker): Promise<void> =>
-    worker.do(({ kept }) => (kept.get('locks') as Locks).close())
+    worker.evaluate(({ state }) => (state.get('locks') as Locks).close())
   const winners = new Set<number>()
-  for (let round = 0; round < 100 * TIMES; round += 1) {
+  for (let round = 0; round < 100 * RUN_MULTIPLIER; round += 1) {
     const url = `file:${join(root, String(round))}`
     // The log has the format of one side, and nobody uses it.
     const first = workers[round % 2]!
@@ -345,10 +348,10 @@ test('if a version that is two steps away asks for the lock of a command, that o
   const command = promisify(execFile)(process.execPath, words)
   const here = await startWorker(server.url, OPTIONS)
   await expect
-    .poll(() => here.do(async ({ locks }) => (await locks.inspect('a'))?.holders.length))
+    .poll(() => here.evaluate(async ({ locks }) => (await locks.inspect('a'))?.holders.length))
     .toBe(1)
   const far = await startWorker(server.url, OPTIONS, { root: afterNext })
-  const turn = far.do((stage) => stage.acquire('a'))
+  const turn = far.evaluate((stage) => stage.acquire('a'))
   await expect(command).rejects.toMatchObject({
     code: 79,
     stderr: expect.stringMatching(/in time \(.* has format \d/) as string,
@@ -358,12 +361,12 @@ test('if a version that is two steps away asks for the lock of a command, that o
 
 /** `next` waits until `first` releases. */
 async function takeOver(first: Worker, next: Worker): Promise<void> {
-  await first.do((stage) => stage.acquire('a'))
-  const turn = next.do((stage) => stage.acquire('a'))
+  await first.evaluate((stage) => stage.acquire('a'))
+  const turn = next.evaluate((stage) => stage.acquire('a'))
   await expect
-    .poll(() => first.do(async ({ locks }) => (await locks.inspect('a'))?.waiters.length))
+    .poll(() => first.evaluate(async ({ locks }) => (await locks.inspect('a'))?.waiters.length))
     .toBe(1)
-  await first.do((stage) => stage.release('a'))
+  await first.evaluate((stage) => stage.release('a'))
   await turn
 }
 
@@ -374,7 +377,7 @@ describe.skipIf(missing.has('postgres'))('the functions of PostgreSQL', () => {
     onTestFinished(() => admin.end().then(() => server.end()))
     const here = await startWorker(postgresUrl(server.port), OPTIONS)
     // This makes the schema.
-    await here.do(({ locks }) => locks.inspect('a'))
+    await here.evaluate(({ locks }) => locks.inspect('a'))
     await admin.query('CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA holdfast TO app')
     const there = await startWorker(postgresUrl(server.port, 'app'), OPTIONS, { root: next })
     await takeOver(here, there)
@@ -384,7 +387,7 @@ describe.skipIf(missing.has('postgres'))('the functions of PostgreSQL', () => {
     expect(rows).toEqual([{ more: { colour: 'red' } }])
     // Nobody has added functions for two versions.
     const later = await startWorker(postgresUrl(server.port, 'app'), OPTIONS, { root: afterNext })
-    await later.do((stage) => stage.acquire('b'))
+    await later.evaluate((stage) => stage.acquire('b'))
   })
 
   test('if nobody has granted the new functions, the next version uses the old ones', async () => {
@@ -393,12 +396,12 @@ describe.skipIf(missing.has('postgres'))('the functions of PostgreSQL', () => {
     onTestFinished(() => admin.end().then(() => server.end()))
     await admin.query('ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC')
     const here = await startWorker(postgresUrl(server.port), OPTIONS)
-    await here.do(({ locks }) => locks.inspect('a'))
+    await here.evaluate(({ locks }) => locks.inspect('a'))
     await admin.query('CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA holdfast TO app')
     await admin.query('GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA holdfast TO app')
     const owner = await startWorker(postgresUrl(server.port), OPTIONS, { root: next })
     // This adds the new functions.
-    await owner.do(({ locks }) => locks.inspect('a'))
+    await owner.evaluate(({ locks }) => locks.inspect('a'))
     await takeOver(
       here,
       await startWorker(postgresUrl(server.port, 'app'), OPTIONS, { root: next }),
@@ -479,7 +482,7 @@ test('file: the last release and this version read the same answers in a log, be
       const known = now!.map((answer, index) => (old![index] === undefined ? undefined : answer))
       expect(known).toEqual(old)
     }),
-    { numRuns: 1000 * TIMES },
+    { numRuns: 1000 * RUN_MULTIPLIER },
   )
 })
 

@@ -8,7 +8,7 @@ import { connect } from '../../../src/index.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 import type { Clocks } from '../../../src/runtime/runtime.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
-import { executeSingle, handling } from '../../helpers/commands.ts'
+import { executeSingle, interceptCommands } from '../../helpers/commands.ts'
 
 interface ForgetfulServer {
   readonly forgetful: Backend
@@ -182,7 +182,7 @@ test('a lease that was renewed for longer lasts as long if the server loses only
   let isReplicated = false
   let hear = (_: BackendEvent): void => {}
   const backend: Backend = {
-    ...handling(store, {
+    ...interceptCommands(store, {
       // The primary acknowledges the renewal, but its replica never receives it.
       renew: async (command) =>
         isReplicated
@@ -209,7 +209,7 @@ test('a join that was sent twice is refused for good, also if the server has los
   let store = memoryBackend({ clocks })
   let joins = 0
   const left: Command<'release'>[] = []
-  const backend = handling(memoryBackend({ clocks }), {
+  const backend = interceptCommands(memoryBackend({ clocks }), {
     // The connection of the first one ends.
     acquire: (command) =>
       (joins += 1) === 1

@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, expect, test } from 'vitest'
 import { channels } from '../../../src/core/lease/events.ts'
-import { outcomeOf, world } from '../helpers.ts'
+import { trackOutcome, createWorld } from '../helpers.ts'
 
 let seen: [event: string, message: Record<string, unknown>][]
 const note = (message: unknown, event: string | symbol) => {
@@ -17,9 +17,9 @@ afterEach(() => {
 })
 
 test('waiting, holding, renewing and releasing are told', async () => {
-  const { time, locks, other } = world()
-  const first = await other.locks.acquire('a')
-  const waiting = outcomeOf(locks.acquire('a'))
+  const { time, locks, peer } = createWorld()
+  const first = await peer.locks.acquire('a')
+  const waiting = trackOutcome(locks.acquire('a'))
   await time.advance(1000)
   await first.release()
   await time.advance(1)
@@ -40,7 +40,7 @@ test('waiting, holding, renewing and releasing are told', async () => {
 })
 
 test('doubt and loss are told, with the reason', async () => {
-  const { time, locks } = world({
+  const { time, locks } = createWorld({
     plan: (op) => (op === 'renew' ? { lose: 'request' } : undefined),
   })
   const lease = await locks.acquire('a', { ttl: '30s' })
@@ -56,8 +56,8 @@ test('doubt and loss are told, with the reason', async () => {
 })
 
 test('giving up is told, with the code of the reason', async () => {
-  const { time, locks, other } = world()
-  await other.locks.acquire('a')
+  const { time, locks, peer } = createWorld()
+  await peer.locks.acquire('a')
   seen = []
   await locks.tryAcquire('a')
   await time.runUntilSettled(locks.acquire('a', { wait: 10 })).catch(() => {})

@@ -1,13 +1,13 @@
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import { expect, test } from 'vitest'
-import { world } from '../helpers.ts'
+import { createWorld } from '../helpers.ts'
 
 setFlagsFromString('--expose-gc')
 const collect = runInNewContext('gc') as () => void
 
 test('a lease that the program has dropped stays held', async () => {
-  const { time, locks, isFree } = world()
+  const { time, locks, isFree } = createWorld()
   await (async () => void (await locks.acquire('a')))()
   collect()
   await time.advance(600_000)

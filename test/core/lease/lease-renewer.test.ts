@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
-import { forTest } from '../../helpers/for-test.ts'
-import { handling, bindCommands } from '../../helpers/commands.ts'
+import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { interceptCommands, bindCommands } from '../../helpers/commands.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors.ts'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
@@ -18,11 +18,11 @@ interface Crowd {
 }
 
 /** A process directly on a backend. `renew` can replace the backend's own renewal. */
-function crowd(renew?: Parameters<typeof handling>[1]['renew']): Crowd {
+function crowd(renew?: Parameters<typeof interceptCommands>[1]['renew']): Crowd {
   const time = simulatedTime()
   const backend = memoryBackend({ clocks: time.runtime() })
   const sizes: number[] = []
-  const near = handling(backend, renew ? { renew } : {})
+  const near = interceptCommands(backend, renew ? { renew } : {})
   const noted: Backend = {
     ...near,
     execute: (commands) => {
@@ -31,7 +31,7 @@ function crowd(renew?: Parameters<typeof handling>[1]['renew']): Crowd {
       return near.execute(commands)
     },
   }
-  const locks = forTest(connect(noted, { runtime: time.runtime() }))
+  const locks = closeAfterTest(connect(noted, { runtime: time.runtime() }))
   return { time, locks, backend, sizes }
 }
 

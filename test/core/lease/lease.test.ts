@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest'
-import { handling } from '../../helpers/commands.ts'
+import { interceptCommands } from '../../helpers/commands.ts'
 import type { LeaseLostError } from '../../../src/index.ts'
 import type { Plan } from '../../../harness/proxies/faulty-backend.ts'
-import { outcomeOf, world } from '../helpers.ts'
+import { trackOutcome, createWorld } from '../helpers.ts'
 
 /** The renewals from the `first` to the `last` are lost before they reach the backend. */
 const losingRenewals =
@@ -11,7 +11,7 @@ const losingRenewals =
     op === 'renew' && n >= first && n <= last ? { lose: 'request' } : undefined
 
 test('validity counts from before the request left, less the margin', async () => {
-  const { time, locks } = world({
+  const { time, locks } = createWorld({
     plan: (op) => (op === 'acquire' ? { requestMs: 700, replyMs: 300 } : undefined),
   })
   const lease = await time.runUntilSettled(locks.acquire('a', { ttl: '30s' }))
@@ -25,7 +25,7 @@ test('validity counts from before the request left, less the margin', async () =
 })
 
 test('a lease is renewed after a third of the time that it is good for, as long as it is held', async () => {
-  const { time, locks, calls } = world()
+  const { time, locks, calls } = createWorld()
   const lease = await locks.acquire('a', { ttl: '30s' })
   calls.length = 0
   let least = Infinity
@@ -42,8 +42,8 @@ test.each([
   ['it waits', { status: 'waiting', fencingToken: 1, ttlMs: 5000, ahead: 1, retryAfterMs: 5000 }],
   ['another ticket holds', { status: 'held', fencingToken: 1, ttlMs: 30_000 }],
 ] as const)('a holder that is told that %s has lost', async (_, answer) => {
-  const { time, locks } = world({
-    wrap: (backend) => handling(backend, { renew: async () => answer }),
+  const { time, locks } = createWorld({
+    wrap: (backend) => interceptCommands(backend, { renew: async () => answer }),
   })
   const lease = await locks.acquire('a', { ttl: '30s' })
   await time.advance(10_001)
@@ -51,7 +51,7 @@ test.each([
 })
 
 test('a renewal that is not answered makes it suspended, the next answer makes it held again', async () => {
-  const { time, locks } = world({ plan: losingRenewals(1, 2) })
+  const { time, locks } = createWorld({ plan: losingRenewals(1, 2) })
   const lease = await locks.acquire('a', { ttl: '30s' })
   const seen: string[] = []
   for (const state of ['held', 'suspended', 'lost', 'released'] as const)
@@ -67,7 +67,7 @@ test('a renewal that is not answered makes it suspended, the next answer makes i
 })
 
 test('without any answer it is lost at its deadline, before anybody else can hold', async () => {
-  const { time, locks, isFree } = world({ plan: losingRenewals(1) })
+  const { time, locks, isFree } = createWorld({ plan: losingRenewals(1) })
   const lease = await locks.acquire('a', { ttl: '30s' })
   let abortedAt = 0
   lease.signal.addEventListener('abort', () => (abortedAt = time.now))
@@ -92,7 +92,7 @@ test('without any answer it is lost at its deadline, before anybody else can hol
 })
 
 test('a loss tells what went wrong first, and not of the haste before the deadline', async () => {
-  const { time, locks } = world({
+  const { time, locks } = createWorld({
     plan: (op, _, n) => (op === 'renew' ? { lose: 'request', silent: n > 1 } : undefined),
   })
   const lease = await locks.acquire('a', { ttl: '30s' })
@@ -101,7 +101,7 @@ test('a loss tells what went wrong first, and not of the haste before the deadli
 })
 
 test('renewals that fail are repeated with pauses, not in a hot loop', async () => {
-  const { time, locks, calls } = world({ plan: losingRenewals(1) })
+  const { time, locks, calls } = createWorld({ plan: losingRenewals(1) })
   await locks.acquire('a', { ttl: '30s' })
   calls.length = 0
   await time.advance(40_000)
@@ -111,35 +111,35 @@ test('renewals that fail are repeated with pauses, not in a hot loop', async () 
 
 // Seeds 110 and 1794 of the simulation: the holder believed an older answer, or learned of its loss only at its next renewal.
 test('a holder hears at once that its entry was ended, if it never renews and while an older answer is on its way', async () => {
-  const { time, locks, other } = world({
+  const { time, locks, peer } = createWorld({
     plan: (op) => (op === 'renew' ? { replyMs: 200 } : undefined),
   })
   const [brief, long] = [
     await locks.acquire('a', { maxHold: '5s' }),
     await locks.acquire('b', { ttl: '30s' }),
   ]
-  await other.locks.forceRelease('a', brief.fencingToken)
+  await peer.locks.forceRelease('a', brief.fencingToken)
   await time.advance(1000)
   expect(brief.state).toBe('lost')
   await time.advance(9100)
-  await other.locks.forceRelease('b', long.fencingToken)
+  await peer.locks.forceRelease('b', long.fencingToken)
   await time.advance(1000)
   expect(long.state).toBe('lost')
 })
 
 test('after a blocked event loop assertHeld throws before any timer has fired', async () => {
-  const { time, locks } = world()
+  const { time, locks } = createWorld()
   const lease = await locks.acquire('a', { ttl: '30s' })
   time.block(60_000)
   expect(() => lease.assertHeld()).toThrow('ended 33 s ago')
-  const other = await world().locks.acquire('a')
+  const other = await createWorld().locks.acquire('a')
   other.assertHeld()
 })
 
 test.each(['state', 'remainingMs', 'signal'] as const)(
   'after a blocked event loop %s tells the truth',
   async (what) => {
-    const { time, locks } = world()
+    const { time, locks } = createWorld()
     const lease = await locks.acquire('a', { ttl: '30s' })
     time.block(27_001)
     const told = lease[what]
@@ -150,7 +150,7 @@ test.each(['state', 'remainingMs', 'signal'] as const)(
 )
 
 test('a property never calls a listener: the timer does, or the next method', async () => {
-  const { time, locks } = world()
+  const { time, locks } = createWorld()
   const leases = [
     await locks.acquire('a'),
     await locks.acquire(['b', 'c']),
@@ -171,7 +171,7 @@ test('a property never calls a listener: the timer does, or the next method', as
 })
 
 test('renew makes it last from now on, also longer', async () => {
-  const { time, locks, runtime } = world()
+  const { time, locks, runtime } = createWorld()
   const lease = await locks.acquire('a', { ttl: '30s' })
   await lease.renew('10m')
   expect(lease.remainingMs).toBeCloseTo(540_000, 0)
@@ -181,9 +181,9 @@ test('renew makes it last from now on, also longer', async () => {
 })
 
 test('renew says when the lease is lost, and when nobody answers', async () => {
-  const { time, locks, other } = world({ plan: losingRenewals(2) })
+  const { time, locks, peer } = createWorld({ plan: losingRenewals(2) })
   const lease = await locks.acquire('a', { ttl: '30s' })
-  await other.locks.forceRelease('a', lease.fencingToken)
+  await peer.locks.forceRelease('a', lease.fencingToken)
   await expect(lease.renew()).rejects.toMatchObject({
     code: 'LEASE_LOST',
     reason: 'force-released',
@@ -196,7 +196,7 @@ test('renew says when the lease is lost, and when nobody answers', async () => {
 })
 
 test('a listener can be taken off', async () => {
-  const { locks } = world()
+  const { locks } = createWorld()
   const lease = await locks.acquire('a')
   const off = lease.on('released', () => expect.unreachable())
   off()
@@ -205,7 +205,7 @@ test('a listener can be taken off', async () => {
 })
 
 test('leases that were taken at many moments are renewed together', async () => {
-  const { time, locks, calls } = world()
+  const { time, locks, calls } = createWorld()
   for (let n = 0; n < 100; n += 1) {
     await locks.acquire(`a${n}`, { ttl: '30s' })
     await time.advance(37)
@@ -220,9 +220,9 @@ test('leases that were taken at many moments are renewed together', async () => 
 })
 
 test('a coordinator that keeps a lease for less than was asked is asked more often', async () => {
-  const { time, locks } = world({
+  const { time, locks } = createWorld({
     wrap: (backend) =>
-      handling(backend, {
+      interceptCommands(backend, {
         acquire: ({ request }, next) =>
           next({ op: 'acquire', request: { ...request, ttlMs: 5000 } }),
         renew: (command, next) => next({ ...command, ttlMs: Math.min(command.ttlMs, 5000) }),
@@ -235,12 +235,12 @@ test('a coordinator that keeps a lease for less than was asked is asked more oft
 })
 
 test('a margin can be nearly as long as the ttl, and others wait for it after a loss', async () => {
-  const { time, locks, runtime, other } = world()
+  const { time, locks, runtime, peer } = createWorld()
   const lease = await locks.acquire('a', { ttl: '11m', margin: '10m' })
   await time.advance(3_600_000)
   expect(lease.state).toBe('held')
   runtime.kill()
-  const next = outcomeOf(other.locks.acquire('a'))
+  const next = trackOutcome(peer.locks.acquire('a'))
   await time.advance(600_000)
   expect(next.settled).toBe(false)
   await time.advance(60_000)
@@ -248,7 +248,7 @@ test('a margin can be nearly as long as the ttl, and others wait for it after a 
 })
 
 test('a lease that comes to its maxHold takes no time from those that are renewed beside it', async () => {
-  const { time, locks } = world({
+  const { time, locks } = createWorld({
     plan: (op) => (op === 'renew' ? { requestMs: 10, replyMs: 10 } : undefined),
   })
   const states: string[] = []
@@ -260,7 +260,7 @@ test('a lease that comes to its maxHold takes no time from those that are renewe
 })
 
 test('there are five events to hear of, and no others', async () => {
-  const { locks } = world()
+  const { locks } = createWorld()
   const lease = await locks.acquire('a')
   expect(() => lease.on('lots' as 'lost', () => {})).toThrow(
     /unknown event .*lots.*; expected one of: held, suspended, lost, released, release-requested/,
@@ -270,7 +270,7 @@ test('there are five events to hear of, and no others', async () => {
 test.each([0, 1, 2, 3, 4, 5])(
   'it ends after %i looks at the clock: assertHeld() does not pass after the loss',
   async (looks) => {
-    const { locks, runtime } = world()
+    const { locks, runtime } = createWorld()
     const lease = await locks.acquire('a', { ttl: '30s' })
     const now = runtime.monotonicMs.bind(runtime)
     let left = Infinity

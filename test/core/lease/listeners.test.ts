@@ -1,6 +1,6 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test } from 'vitest'
-import { outcomeOf, world } from '../helpers.ts'
+import { trackOutcome, createWorld } from '../helpers.ts'
 
 /** Calls `hear` for each event of a channel, until the end of the test. */
 function observe(channel: string, hear: () => void): void {
@@ -9,7 +9,7 @@ function observe(channel: string, hear: () => void): void {
 }
 
 test('a listener that releases, too, does not turn the release into a loss', async () => {
-  const { locks, calls, isFree } = world()
+  const { locks, calls, isFree } = createWorld()
   const lease = await locks.acquire('a')
   lease.on('released', () => void lease.release())
   expect(await lease.release()).toBe('released')
@@ -20,7 +20,7 @@ test('a listener that releases, too, does not turn the release into a loss', asy
 })
 
 test('a listener may subscribe again from inside', async () => {
-  const { time, locks } = world({
+  const { time, locks } = createWorld({
     plan: (op, _, n) => (op === 'renew' && n === 1 ? { lose: 'reply' } : undefined),
   })
   const lease = await locks.acquire('a')
@@ -35,28 +35,28 @@ test('a listener may subscribe again from inside', async () => {
 })
 
 test('an observer may close the locks when the server does not answer a waiter', async () => {
-  const { time, other, locks } = world({
+  const { time, peer, locks } = createWorld({
     plan: (op) => (op === 'renew' ? { lose: 'request' } : undefined),
   })
-  await other.locks.acquire('a')
+  await peer.locks.acquire('a')
   const doubts: unknown[] = []
   observe('holdfast:suspended', () => doubts.push(1))
   observe('holdfast:unavailable', () => void locks.close())
-  const waiter = outcomeOf(locks.acquire('a'))
+  const waiter = trackOutcome(locks.acquire('a'))
   await time.advance(5000)
   expect(waiter.error).toMatchObject({ code: 'CLOSED' })
   expect(doubts).toEqual([])
 })
 
 test('an observer may end a wait as soon as it begins, and another waiter still hears an early hint', async () => {
-  const { time, other, locks } = world({
+  const { time, peer, locks } = createWorld({
     plan: (op, _, n) => (op === 'acquire' && n === 2 ? { replyMs: 100 } : undefined),
   })
-  const lease = await other.locks.acquire('a')
+  const lease = await peer.locks.acquire('a')
   const controller = new AbortController()
   observe('holdfast:queued', () => controller.abort(new Error('no waiting')))
-  const first = outcomeOf(locks.acquire('a', { signal: controller.signal }))
-  const second = outcomeOf(locks.acquire('a'))
+  const first = trackOutcome(locks.acquire('a', { signal: controller.signal }))
+  const second = trackOutcome(locks.acquire('a'))
   await time.advance(50)
   expect(first.error).toMatchObject({ message: 'no waiting' })
   await lease.release()
@@ -67,9 +67,9 @@ test('an observer may end a wait as soon as it begins, and another waiter still 
 test('a function does not begin under a lease that is lost already', async () => {
   // `close` comes at each instant between the grant and the function.
   for (let instants = 0; instants < 40; instants += 1) {
-    const { locks, isFree } = world()
+    const { locks, isFree } = createWorld()
     let isHeld: boolean | undefined
-    const run = outcomeOf(
+    const run = trackOutcome(
       locks.run('a', (lease) => {
         isHeld = lease.state === 'held'
       }),

@@ -8,7 +8,7 @@ import { BackendError } from '../../../src/errors.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 import { connect } from '../../../harness/connect.ts'
 import { DAILY } from '../../helpers/jobs.ts'
-import { outcomeOf } from '../helpers.ts'
+import { trackOutcome } from '../helpers.ts'
 
 class Server extends MemoryBackend {
   protected override table = new LockTable()
@@ -80,7 +80,7 @@ test('a release is replayed by a client that has nothing else to do', async () =
 test('a cancellation is replayed', async () => {
   const { time, server, locks, other, failOver } = setUp()
   await other.acquire('a')
-  const waiting = outcomeOf(locks.acquire('a', { wait: '1s' }))
+  const waiting = trackOutcome(locks.acquire('a', { wait: '1s' }))
   await time.advance(500)
   const restore = server.snapshot()
   await time.advance(600)
@@ -239,7 +239,7 @@ describe('close()', () => {
     })
     await locks.acquire('a')
     const restore = server.snapshot()
-    const closing = outcomeOf(locks.close())
+    const closing = trackOutcome(locks.close())
     await time.advance(1000)
     expect(closing.settled).toBe(false)
     failOver(restore)

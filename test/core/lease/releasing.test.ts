@@ -1,9 +1,9 @@
 import { expect, test } from 'vitest'
 import type { Plan } from '../../../harness/proxies/faulty-backend.ts'
-import { outcomeOf, world } from '../helpers.ts'
+import { trackOutcome, createWorld } from '../helpers.ts'
 
 test('release gives it back, once, however often it is called', async () => {
-  const { locks, calls, isFree } = world()
+  const { locks, calls, isFree } = createWorld()
   const lease = await locks.acquire('a')
   const [first, second] = [lease.release(), lease.release()]
   expect([await first, await second, await lease.release()]).toEqual([
@@ -21,7 +21,7 @@ test('release gives it back, once, however often it is called', async () => {
 })
 
 test('after a loss release says gone, and still gives back what is there', async () => {
-  const { time, locks, isFree } = world({
+  const { time, locks, isFree } = createWorld({
     plan: (op) => (op === 'renew' ? { lose: 'request' } : undefined),
   })
   const lease = await locks.acquire('a', { ttl: '30s' })
@@ -34,7 +34,7 @@ test('after a loss release says gone, and still gives back what is there', async
 
 test('with a silent coordinator release is bounded, says gone, and goes on trying for as long as the lease may last', async () => {
   const back = 60_000
-  const { time, locks, isFree } = world({
+  const { time, locks, isFree } = createWorld({
     plan: (op) =>
       op === 'release' && time.now < back ? { lose: 'request', silent: true } : undefined,
   })
@@ -49,7 +49,7 @@ test('with a silent coordinator release is bounded, says gone, and goes on tryin
 })
 
 test('close gives back what is held, also when the server is restarted meanwhile', async () => {
-  const { time, locks, isFree } = world({
+  const { time, locks, isFree } = createWorld({
     plan: (op) => (op === 'release' && time.now < 3000 ? { lose: 'request' } : undefined),
   })
   const lease = await locks.acquire('a', { ttl: '30s' })
@@ -59,7 +59,7 @@ test('close gives back what is held, also when the server is restarted meanwhile
 })
 
 test('close gives back what is held, and its holders see it lost', async () => {
-  const { locks, isFree, calls } = world()
+  const { locks, isFree, calls } = createWorld()
   const lease = await locks.acquire('a')
   const { signal } = lease
   const closing = locks.close()
@@ -73,28 +73,28 @@ test('close gives back what is held, and its holders see it lost', async () => {
 })
 
 test('close ends all waiting, and leaves the queues', async () => {
-  const { time, locks, other } = world()
-  await other.locks.acquire('a')
-  const waiting = outcomeOf(locks.acquire('a'))
-  const several = outcomeOf(locks.acquire(['0', 'a']))
+  const { time, locks, peer } = createWorld()
+  await peer.locks.acquire('a')
+  const waiting = trackOutcome(locks.acquire('a'))
+  const several = trackOutcome(locks.acquire(['0', 'a']))
   await time.flush()
   await locks.close()
   expect([waiting.error, several.error]).toMatchObject([{ code: 'CLOSED' }, { code: 'CLOSED' }])
-  expect((await other.locks.inspect('a'))?.waiters).toEqual([])
-  expect(await other.locks.inspect('0')).toBeUndefined()
+  expect((await peer.locks.inspect('a'))?.waiters).toEqual([])
+  expect(await peer.locks.inspect('0')).toBeUndefined()
 })
 
 test('close is bounded when the coordinator is silent', async () => {
   const plan: Plan = (op) =>
     op === 'release' || op === 'close' ? { lose: 'request', silent: true } : undefined
-  const { time, locks } = world({ plan })
+  const { time, locks } = createWorld({ plan })
   await locks.acquire('a')
   await time.runUntilSettled(locks.close())
   expect(time.now).toBeLessThan(10_020)
 })
 
 test('after close everything rejects with CLOSED', async () => {
-  const { locks } = world()
+  const { locks } = createWorld()
   const lock = locks.mutex('a')
   await locks[Symbol.asyncDispose]()
   const uses: (() => Promise<unknown>)[] = [

@@ -2,15 +2,15 @@
 import { describe, expect, test } from 'vitest'
 import type { Lease } from '../../../src/index.ts'
 import { getQueueName } from '../../../src/util/command.ts'
-import { collect, outcomeOf, warnings } from '../helpers.ts'
-import { createSlowServer, tally } from '../slow-server.ts'
+import { collectEvents, trackOutcome, collectWarnings } from '../helpers.ts'
+import { createSlowServer, countOutcomes } from '../slow-server.ts'
 
 describe('a burst that takes far longer than the request timeout', () => {
   test('fails no call, loses no held lock, and resets no connection', async () => {
     const server = createSlowServer(10)
     const { time, locks } = server
     const held = await time.runUntilSettled(locks.acquire('held', { ttl: '1s' }))
-    const counts = tally(1500, (index) => locks.run(`order:${index}`, () => {}))
+    const counts = countOutcomes(1500, (index) => locks.run(`order:${index}`, () => {}))
     await time.advance(35_000)
     expect(counts).toEqual({ ok: 1500 })
     expect(held.state).toBe('held')
@@ -22,18 +22,21 @@ describe('a burst that takes far longer than the request timeout', () => {
     const server = createSlowServer(0)
     const { time, locks } = server
     const held = await time.runUntilSettled(locks.acquire('held', { ttl: '3s' }))
-    tally(1500, (index) => locks.run(`fast:${index}`, () => {}))
+    countOutcomes(1500, (index) => locks.run(`fast:${index}`, () => {}))
     await time.advance(5000)
     server.serviceMs = 10
-    tally(1000, (index) => locks.run(`slow:${index}`, () => {}))
+    countOutcomes(1000, (index) => locks.run(`slow:${index}`, () => {}))
     await time.advance(10_000)
     expect(held.state).toBe('held')
   })
 
   test('is reported as overload, and not as an outage', async () => {
-    const [unavailable, slow] = [collect('holdfast:unavailable'), collect('holdfast:slow-acquire')]
+    const [unavailable, slow] = [
+      collectEvents('holdfast:unavailable'),
+      collectEvents('holdfast:slow-acquire'),
+    ]
     const { time, locks } = createSlowServer(100)
-    tally(200, (index) => locks.acquire(`order:${index}`, { wait: '8s' }))
+    countOutcomes(200, (index) => locks.acquire(`order:${index}`, { wait: '8s' }))
     await time.advance(9000)
     expect(unavailable).toEqual([])
     expect(slow.at(-1)?.message).toContain('the request is queued in this process')
@@ -52,7 +55,7 @@ describe('a burst that takes far longer than the request timeout', () => {
 
   test('of reads ends with CLOSED when the client is closed', async () => {
     const { time, locks, log } = createSlowServer(10)
-    const counts = tally(1000, (index) => locks.inspect(`order:${index}`))
+    const counts = countOutcomes(1000, (index) => locks.inspect(`order:${index}`))
     await time.runUntilSettled(locks.close())
     await time.advance(1000)
     expect(counts).toEqual({ CLOSED: 1000 })
@@ -61,7 +64,7 @@ describe('a burst that takes far longer than the request timeout', () => {
 
   test('ends a wait with WAIT_TIMEOUT, and sends nothing for callers that were still queued', async () => {
     const { time, locks, log } = createSlowServer(10)
-    const counts = tally(2000, (index) => locks.acquire(`order:${index}`, { wait: '1s' }))
+    const counts = countOutcomes(2000, (index) => locks.acquire(`order:${index}`, { wait: '1s' }))
     await time.advance(1001)
     expect(Object.keys(counts)).toEqual(['ok', 'WAIT_TIMEOUT'])
     expect(counts['ok']! + counts['WAIT_TIMEOUT']!).toBe(2000)
@@ -71,19 +74,19 @@ describe('a burst that takes far longer than the request timeout', () => {
 
   test('reports WAIT_TIMEOUT for a wait that falls between two replies', async () => {
     const { time, locks } = createSlowServer(100)
-    tally(200, (index) => locks.acquire(`order:${index}`))
+    countOutcomes(200, (index) => locks.acquire(`order:${index}`))
     await time.advance(1010)
-    const short = outcomeOf(locks.acquire('short', { wait: 20 }))
+    const short = trackOutcome(locks.acquire('short', { wait: 20 }))
     await time.advance(21)
     expect(short.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
   })
 
   test('makes a try wait for a slot, unless its signal aborts', async () => {
     const { time, locks, log } = createSlowServer(10)
-    tally(1000, (index) => locks.acquire(`order:${index}`, { ttl: '10m' }))
+    countOutcomes(1000, (index) => locks.acquire(`order:${index}`, { ttl: '10m' }))
     const controller = new AbortController()
-    const patient = outcomeOf(locks.tryAcquire('patient'))
-    const aborted = outcomeOf(locks.tryAcquire('aborted', { signal: controller.signal }))
+    const patient = trackOutcome(locks.tryAcquire('patient'))
+    const aborted = trackOutcome(locks.tryAcquire('aborted', { signal: controller.signal }))
     await time.advance(6000)
     controller.abort(new Error('stop'))
     await time.advance(6000)
@@ -94,8 +97,8 @@ describe('a burst that takes far longer than the request timeout', () => {
 
   test('delays a listing, and does not fail it', async () => {
     const { time, locks } = createSlowServer(10)
-    tally(1000, (index) => locks.acquire(`order:${index}`, { ttl: '10m' }))
-    const page = outcomeOf(locks.list().next())
+    countOutcomes(1000, (index) => locks.acquire(`order:${index}`, { ttl: '10m' }))
+    const page = trackOutcome(locks.list().next())
     await time.advance(6000)
     expect(page.settled).toBe(false)
     await time.advance(6000)
@@ -105,13 +108,13 @@ describe('a burst that takes far longer than the request timeout', () => {
   test('does not delay a release', async () => {
     const { time, locks } = createSlowServer(10)
     const held = await time.runUntilSettled(locks.acquire('held'))
-    const counts = tally(1000, (index) => locks.acquire(`order:${index}`))
+    const counts = countOutcomes(1000, (index) => locks.acquire(`order:${index}`))
     expect(await time.runUntilSettled(held.release())).toBe('released')
     expect(counts['ok']).toBeLessThan(100)
   })
 
   test('of releases loses no held lock, and close() waits for all of them', async () => {
-    const { time, locks, other } = createSlowServer(10)
+    const { time, locks, peer } = createSlowServer(10)
     const names = Array.from({ length: 2000 }, (_, index) => `order:${index}`)
     const acquiring = Promise.all(names.map((name) => locks.acquire(name, { ttl: '10m' })))
     const leases = await time.runUntilSettled(acquiring)
@@ -120,15 +123,15 @@ describe('a burst that takes far longer than the request timeout', () => {
     await time.advance(10_000)
     expect(held.state).toBe('held')
     await time.runUntilSettled(locks.close())
-    expect(await other.list().next()).toMatchObject({ done: true })
+    expect(await peer.list().next()).toMatchObject({ done: true })
   })
 })
 
 test('when the server makes no progress, all queued callers get UNAVAILABLE after one timeout', async () => {
   const server = createSlowServer(0)
   server.getDelayMs = () => Infinity
-  const patient = tally(3000, (index) => server.locks.acquire(`a:${index}`))
-  const hurried = tally(100, (index) => server.locks.acquire(`b:${index}`, { wait: '1s' }))
+  const patient = countOutcomes(3000, (index) => server.locks.acquire(`a:${index}`))
+  const hurried = countOutcomes(100, (index) => server.locks.acquire(`b:${index}`, { wait: '1s' }))
   await server.time.advance(4999)
   expect([patient, hurried]).toEqual([{}, { UNAVAILABLE: 100 }])
   expect(server.log.length).toBeLessThan(100)
@@ -137,11 +140,11 @@ test('when the server makes no progress, all queued callers get UNAVAILABLE afte
 })
 
 test('callers whose server stops replying early in their wait are told of an outage', async () => {
-  const slow = collect('holdfast:slow-acquire')
+  const slow = collectEvents('holdfast:slow-acquire')
   const server = createSlowServer(1)
   const { time, locks } = server
-  const counts = tally(1000, (index) => locks.acquire(`a:${index}`, { wait: '1s' }))
-  tally(1, () => locks.acquire('patient', { wait: '1m' }))
+  const counts = countOutcomes(1000, (index) => locks.acquire(`a:${index}`, { wait: '1s' }))
+  countOutcomes(1, () => locks.acquire('patient', { wait: '1m' }))
   server.getDelayMs = () => Infinity
   await time.advance(5010)
   expect(counts).toEqual({ ok: 32, UNAVAILABLE: 968 })
@@ -165,22 +168,22 @@ test('a hung shard fails only its own names, even if they fill the window', asyn
   const { time, locks } = server
   server.getDelayMs = (command) => (getQueueName(command).includes('hung') ? Infinity : 0)
   const held = await time.runUntilSettled(locks.acquire('held', { ttl: '2s' }))
-  const hung = tally(700, (index) => locks.run(`hung:${index}`, () => {}))
-  const healthy = tally(1000, (index) => locks.run(`healthy:${index}`, () => {}))
+  const hung = countOutcomes(700, (index) => locks.run(`hung:${index}`, () => {}))
+  const healthy = countOutcomes(1000, (index) => locks.run(`healthy:${index}`, () => {}))
   await time.advance(15_000)
   expect([hung, healthy, held.state]).toEqual([{ UNAVAILABLE: 700 }, { ok: 1000 }, 'held'])
   expect(server.resetCount).toBeLessThanOrEqual(4)
 })
 
 test('close() does not wait for a release on a hung shard while other commands succeed', async () => {
-  warnings()
+  collectWarnings()
   const server = createSlowServer(1)
   const { time, locks } = server
   await time.runUntilSettled(locks.acquire('hung', { ttl: '1h' }))
-  tally(1, () => locks.run('endless', { ttl: '1h' }, () => new Promise(() => {})))
+  countOutcomes(1, () => locks.run('endless', { ttl: '1h' }, () => new Promise(() => {})))
   await time.advance(10)
   server.getDelayMs = (command) => (getQueueName(command).includes('hung') ? Infinity : 0)
-  const closing = outcomeOf(locks.close())
+  const closing = trackOutcome(locks.close())
   await time.advance(11_000)
   expect(closing.settled).toBe(true)
 })
@@ -188,7 +191,7 @@ test('close() does not wait for a release on a hung shard while other commands s
 test('the window grows for a distant server', async () => {
   const server = createSlowServer(0)
   server.getDelayMs = () => 50
-  const counts = tally(5000, (index) => server.locks.acquire(`order:${index}`))
+  const counts = countOutcomes(5000, (index) => server.locks.acquire(`order:${index}`))
   await server.time.advance(10 * 50)
   expect(counts).toEqual({ ok: 5000 })
 })
@@ -250,7 +253,7 @@ describe('after a release that is not awaited, and slower than later commands', 
   test('a later acquire does not overtake the try', async () => {
     const { time, locks } = await setUp()
     const attempt = locks.tryAcquire('a')
-    tally(1, () => locks.acquire('a'))
+    countOutcomes(1, () => locks.acquire('a'))
     expect(await time.runUntilSettled(attempt)).toBeDefined()
   })
 })

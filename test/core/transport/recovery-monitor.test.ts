@@ -4,7 +4,7 @@ import { BackendError } from '../../../src/errors.ts'
 import type { CallKind } from '../../../harness/proxies/faulty-backend.ts'
 import { DAILY } from '../../helpers/jobs.ts'
 import type { World } from '../helpers.ts'
-import { outcomeOf, warnings, world } from '../helpers.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../helpers.ts'
 
 const REFUSED = { fail: new BackendError('UNAVAILABLE', 'the connection was refused') }
 
@@ -12,7 +12,7 @@ const REFUSED = { fail: new BackendError('UNAVAILABLE', 'the connection was refu
 const CASES = Object.entries<(here: World, fail: () => void) => Promise<() => unknown>>({
   async 'an acquisition'({ locks }, fail) {
     fail()
-    const outcome = outcomeOf(locks.acquire('a', { wait: '1h' }))
+    const outcome = trackOutcome(locks.acquire('a', { wait: '1h' }))
     return () => outcome.value
   },
   async 'a release'({ locks, isFree }, fail) {
@@ -34,20 +34,20 @@ const CASES = Object.entries<(here: World, fail: () => void) => Promise<() => un
   },
   async 'the read of a job'({ locks }, fail) {
     fail()
-    const outcome = outcomeOf(locks.job('a', { ...DAILY, wait: '1h' }, () => {}).run())
+    const outcome = trackOutcome(locks.job('a', { ...DAILY, wait: '1h' }, () => {}).run())
     return () => outcome.value
   },
   async 'the record of a job'({ locks }, fail) {
-    const outcome = outcomeOf(locks.job('a', DAILY, fail).run())
+    const outcome = trackOutcome(locks.job('a', DAILY, fail).run())
     return () => outcome.value
   },
 })
 
 test.for(CASES)('%s resumes within 300 ms of the end of an outage', async ([, start]) => {
-  warnings()
+  collectWarnings()
   for (const outageMs of [10_000, 10_400, 10_800, 11_200]) {
     let isDown = false
-    const here = world({ ttl: '10m', plan: () => (isDown ? REFUSED : undefined) })
+    const here = createWorld({ ttl: '10m', plan: () => (isDown ? REFUSED : undefined) })
     const hasRecovered = await start(here, () => (isDown = true))
     await here.time.advance(outageMs)
     expect(await hasRecovered()).toBeFalsy()
@@ -59,7 +59,7 @@ test.for(CASES)('%s resumes within 300 ms of the end of an outage', async ([, st
 
 test('after a timeout, a retry is sent within 300 ms', async () => {
   const sentAt: number[] = []
-  const { time, locks } = world({
+  const { time, locks } = createWorld({
     plan(op) {
       if (op !== 'release') return undefined
       sentAt.push(time.now)
@@ -72,10 +72,13 @@ test('after a timeout, a retry is sent within 300 ms', async () => {
 })
 
 test('all callers share one probe, and a server that only answers reads does not wake them', async () => {
-  warnings()
-  const { time, locks, calls } = world({ plan: (op) => (op === 'inspect' ? undefined : REFUSED) })
+  collectWarnings()
+  const { time, locks, calls } = createWorld({
+    plan: (op) => (op === 'inspect' ? undefined : REFUSED),
+  })
   const count = (op: CallKind): number => calls.filter((each) => each === op).length
-  for (let index = 0; index < 20; index += 1) outcomeOf(locks.acquire(`${index}`, { wait: '1h' }))
+  for (let index = 0; index < 20; index += 1)
+    trackOutcome(locks.acquire(`${index}`, { wait: '1h' }))
   await time.advance(6000)
   calls.length = 0
   await time.advance(4000)

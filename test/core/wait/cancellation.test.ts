@@ -2,14 +2,14 @@ import { expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
 import type { Plan } from '../../../harness/proxies/faulty-backend.ts'
 import { faulty } from '../../../harness/proxies/faulty-backend.ts'
-import { outcomeOf, world } from '../helpers.ts'
+import { trackOutcome, createWorld } from '../helpers.ts'
 
 const acquire: (fault: ReturnType<Plan>) => Plan = (fault) => (op, _, n) =>
   op === 'acquire' && n === 1 ? fault : undefined
 
 test('whoever would not wait hears at once who holds', async () => {
-  const { other, locks, calls } = world()
-  await other.locks.acquire('a', { label: 'nightly report' })
+  const { peer, locks, calls } = createWorld()
+  await peer.locks.acquire('a', { label: 'nightly report' })
   const refused = locks.acquire('a', { wait: 0 })
   await expect(refused).rejects.toMatchObject({ code: 'LOCK_HELD', lockName: 'a' })
   await expect(refused).rejects.toThrow(
@@ -20,37 +20,37 @@ test('whoever would not wait hears at once who holds', async () => {
 })
 
 test('after wait the place is given up, and the error says how it stood', async () => {
-  const { time, other, process, locks } = world()
-  const first = await other.locks.acquire('a')
+  const { time, peer, createProcess, locks } = createWorld()
+  const first = await peer.locks.acquire('a')
   const impatient = locks.acquire('a', { wait: '10s' })
   await time.flush()
-  const behind = outcomeOf(process().locks.acquire('a'))
+  const behind = trackOutcome(createProcess().locks.acquire('a'))
   await expect(time.runUntilSettled(impatient)).rejects.toMatchObject({
     code: 'WAIT_TIMEOUT',
     ahead: 1,
     lockName: 'a',
   })
   expect(time.now).toBeCloseTo(10_000, 0)
-  expect((await other.locks.inspect('a'))?.waiters).toHaveLength(1)
+  expect((await peer.locks.inspect('a'))?.waiters).toHaveLength(1)
   await first.release()
   await time.advance(1)
   expect(behind.value?.state).toBe('held')
 })
 
 test('a try at a coordinator that fails is told so, with the reason, and the place is left', async () => {
-  const { time, locks, isFree } = world({ plan: acquire({ lose: 'reply' }) })
-  const failed = outcomeOf(locks.tryAcquire('a'))
+  const { time, locks, isFree } = createWorld({ plan: acquire({ lose: 'reply' }) })
+  const failed = trackOutcome(locks.tryAcquire('a'))
   await time.advance(1)
   expect(failed.error).toMatchObject({ code: 'UNAVAILABLE', cause: { code: 'UNAVAILABLE' } })
   expect(await isFree('a')).toBe(true)
-  const other = world({ plan: acquire({ fail: new Error('no route') }) })
+  const other = createWorld({ plan: acquire({ fail: new Error('no route') }) })
   const cause = { message: 'no route' }
   await expect(other.locks.tryAcquire('a')).rejects.toMatchObject({ code: 'UNAVAILABLE', cause })
 })
 
 test('a join that lands after the caller gave up is left again', async () => {
-  const { time, locks, isFree } = world({ plan: acquire({ requestMs: 8000 }) })
-  const gone = outcomeOf(locks.acquire('a'))
+  const { time, locks, isFree } = createWorld({ plan: acquire({ requestMs: 8000 }) })
+  const gone = trackOutcome(locks.acquire('a'))
   await time.advance(5001)
   expect(gone.error).toMatchObject({ code: 'UNAVAILABLE' })
   await time.advance(3000)
@@ -58,9 +58,9 @@ test('a join that lands after the caller gave up is left again', async () => {
 })
 
 test('a waiter that stood still for long takes a new place, and is not told that the coordinator was silent', async () => {
-  const { time, other, locks } = world()
-  const held = await other.locks.acquire('a', { ttl: '10m' })
-  const waiting = outcomeOf(locks.acquire('a'))
+  const { time, peer, locks } = createWorld()
+  const held = await peer.locks.acquire('a', { ttl: '10m' })
+  const waiting = trackOutcome(locks.acquire('a'))
   await time.advance(1000)
   time.block(60_000)
   await time.advance(100)
@@ -72,7 +72,10 @@ test('a waiter that stood still for long takes a new place, and is not told that
 })
 
 test('a grant that comes later than it lasts is not handed out', async () => {
-  const { time, locks } = world({ plan: acquire({ replyMs: 1000 }), requestTimeoutMs: 10_000 })
+  const { time, locks } = createWorld({
+    plan: acquire({ replyMs: 1000 }),
+    requestTimeoutMs: 10_000,
+  })
   const lease = await time.runUntilSettled(locks.acquire('a', { ttl: '1s' }))
   expect(lease.remainingMs).toBeGreaterThan(800)
   expect(time.now).toBeLessThan(1100)
@@ -81,7 +84,7 @@ test('a grant that comes later than it lasts is not handed out', async () => {
 const reason = new Error('enough')
 
 test('a signal that is aborted already: nothing is sent', async () => {
-  const { locks, calls } = world()
+  const { locks, calls } = createWorld()
   await expect(locks.acquire('a', { signal: AbortSignal.abort(reason) })).rejects.toBe(reason)
   await expect(locks.acquire(['a', 'b'], { signal: AbortSignal.abort(reason) })).rejects.toBe(
     reason,
@@ -93,10 +96,10 @@ test('a signal that is aborted already: nothing is sent', async () => {
 test('a signal that aborts at the instant of the grant: a lease or the reason, and never a lease that nobody has', async () => {
   // The abort comes before the release, after it, and some turns later, when the grant is about to be returned.
   for (let turns = -1; turns < 12; turns += 1) {
-    const { time, other, locks, isFree } = world()
-    const first = await other.locks.acquire('a')
+    const { time, peer, locks, isFree } = createWorld()
+    const first = await peer.locks.acquire('a')
     const controller = new AbortController()
-    const acquiring = outcomeOf(locks.acquire('a', { signal: controller.signal }))
+    const acquiring = trackOutcome(locks.acquire('a', { signal: controller.signal }))
     await time.advance(10)
     if (turns < 0) controller.abort(reason)
     void first.release()
@@ -110,7 +113,7 @@ test('a signal that aborts at the instant of the grant: a lease or the reason, a
 })
 
 test('a signal that aborts after the grant has no effect', async () => {
-  const { time, locks } = world()
+  const { time, locks } = createWorld()
   const controller = new AbortController()
   const lease = await locks.acquire('a', { signal: controller.signal })
   controller.abort(reason)
@@ -122,8 +125,8 @@ test('a signal that aborts after the grant has no effect', async () => {
 // Seed 12619 of the simulation: the renewals of both were one batch, and it had little time, because the lease was about to end.
 test('a waiter whose time is over is not told that the server is silent because a lease beside it was in a hurry', async () => {
   const plan: Plan = (op) => (op === 'renew' ? { replyMs: 200 } : undefined)
-  const { time, other, locks } = world({ plan, waiterTtlMs: 300 })
-  await other.locks.acquire('a')
+  const { time, peer, locks } = createWorld({ plan, waiterTtlMs: 300 })
+  await peer.locks.acquire('a')
   await time.runUntilSettled(locks.acquire('ends soon', { ttl: 300 }))
   await expect(time.runUntilSettled(locks.acquire('a', { wait: 250 }))).rejects.toMatchObject({
     code: 'WAIT_TIMEOUT',
@@ -131,11 +134,11 @@ test('a waiter whose time is over is not told that the server is silent because 
 })
 
 test('a resent try that is refused blocks its first copy, which would hold the lock', async () => {
-  const { coordinator, runtime, other, time, isFree } = world()
-  const holder = await other.locks.acquire('a')
+  const { sharedBackend, runtime, peer, time, isFree } = createWorld()
+  const holder = await peer.locks.acquire('a')
   const plan: Plan = (op, _, n) =>
     op === 'acquire' && n === 1 ? { lose: 'reply', againMs: 2000 } : undefined
-  const backend = Object.assign(faulty(coordinator, plan, runtime), {
+  const backend = Object.assign(faulty(sharedBackend, plan, runtime), {
     resetConnections: () => true,
   })
   expect(await time.runUntilSettled(connect(backend, { runtime }).tryAcquire('a'))).toBeUndefined()

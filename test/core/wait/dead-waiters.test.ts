@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
 import type { Plan } from '../../../harness/proxies/faulty-backend.ts'
 import type { Process, World } from '../helpers.ts'
-import { collect, outcomeOf, warnings, world } from '../helpers.ts'
+import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../helpers.ts'
 
 const MAX_STALL_MS = 2000
 /** Delivers events by a timer of their process, so that they wait while it is paused or dead. */
@@ -11,11 +11,11 @@ const TIMED_EVENTS: Plan = (op) => (op === 'hint' ? { requestMs: 1 } : undefined
 
 /** Queues callers in a new process, which then crashes. */
 async function addDeadWaiters(
-  { process, time }: World,
+  { createProcess, time }: World,
   count: number,
   acquire: (locks: Locks) => Promise<unknown> = (locks) => locks.acquire('a'),
 ): Promise<void> {
-  const { locks, runtime } = process({ plan: TIMED_EVENTS })
+  const { locks, runtime } = createProcess({ plan: TIMED_EVENTS })
   for (let index = 0; index < count; index += 1) void acquire(locks)
   await time.advance(10)
   runtime.kill()
@@ -31,10 +31,10 @@ async function stall({ time }: World, { runtime }: Process, ms: number): Promise
 test.each([1, 32])(
   'three processes with %i dead waiters each cost one short stall',
   async (count) => {
-    const here = world()
-    const holder = await here.other.locks.acquire('a')
+    const here = createWorld()
+    const holder = await here.peer.locks.acquire('a')
     for (let index = 0; index < 3; index += 1) await addDeadWaiters(here, count)
-    const waiter = outcomeOf(here.locks.acquire('a'))
+    const waiter = trackOutcome(here.locks.acquire('a'))
     await here.time.advance(700)
     await holder.release()
     await here.time.advance(MAX_STALL_MS)
@@ -43,11 +43,11 @@ test.each([1, 32])(
 )
 
 test('dead waiters stall a semaphore once, even if its newest holders are the dead ones', async () => {
-  const here = world()
+  const here = createWorld()
   const acquire = (locks: Locks) => locks.semaphore('a', 20).acquire()
-  const holders = await Promise.all(Array.from({ length: 20 }, () => acquire(here.other.locks)))
+  const holders = await Promise.all(Array.from({ length: 20 }, () => acquire(here.peer.locks)))
   await addDeadWaiters(here, 30, acquire)
-  const waiters = [1, 2].map(() => outcomeOf(acquire(here.locks)))
+  const waiters = [1, 2].map(() => trackOutcome(acquire(here.locks)))
   await here.time.advance(700)
   await Promise.all(holders.slice(-2).map((holder) => holder.release()))
   await here.time.advance(MAX_STALL_MS)
@@ -55,19 +55,19 @@ test('dead waiters stall a semaphore once, even if its newest holders are the de
 })
 
 test('waiters that crash with the holder add nothing to its TTL', async () => {
-  warnings()
-  const here = world()
-  await here.other.locks.acquire('a', { ttl: '10s' })
+  collectWarnings()
+  const here = createWorld()
+  await here.peer.locks.acquire('a', { ttl: '10s' })
   await addDeadWaiters(here, 5)
-  here.other.runtime.kill()
-  const waiter = outcomeOf(here.locks.acquire('a'))
+  here.peer.runtime.kill()
+  const waiter = trackOutcome(here.locks.acquire('a'))
   await here.time.advance(10_010)
   expect(waiter.value?.state).toBe('held')
 })
 
 test('a try is not refused because of waiters that died long ago', async () => {
-  const here = world()
-  const holder = await here.other.locks.acquire('a')
+  const here = createWorld()
+  const holder = await here.peer.locks.acquire('a')
   await addDeadWaiters(here, 5)
   await holder.release()
   await here.time.advance(10_000)
@@ -75,14 +75,14 @@ test('a try is not refused because of waiters that died long ago', async () => {
 })
 
 test('callers with a short wait fail only once behind many dead waiters', async () => {
-  const here = world()
-  const holder = await here.other.locks.acquire('a')
+  const here = createWorld()
+  const holder = await here.peer.locks.acquire('a')
   await addDeadWaiters(here, 5)
   await holder.release()
   const outcomes = []
   for (let count = 0; count < 2; count += 1) {
     await here.time.advance(10_000)
-    outcomes.push(outcomeOf(here.locks.acquire('a', { wait: '500ms' })))
+    outcomes.push(trackOutcome(here.locks.acquire('a', { wait: '500ms' })))
   }
   await here.time.advance(1000)
   expect(outcomes).toMatchObject([
@@ -94,13 +94,13 @@ test('callers with a short wait fail only once behind many dead waiters', async 
 test.each([0, 100, 200, 300, 400, 490, 700, 1200])(
   'a waiter 150 ms away keeps its place through a stall of 1 s, %i ms into a roll call',
   async (offsetMs) => {
-    warnings()
-    const here = world({ plan: () => ({ requestMs: 75, replyMs: 75 }) })
-    const holder = await here.other.locks.acquire('a')
+    collectWarnings()
+    const here = createWorld({ plan: () => ({ requestMs: 75, replyMs: 75 }) })
+    const holder = await here.peer.locks.acquire('a')
     await addDeadWaiters(here, 1)
-    const distant = outcomeOf(here.locks.acquire('a'))
+    const distant = trackOutcome(here.locks.acquire('a'))
     await here.time.advance(200)
-    const behind = outcomeOf(here.other.locks.acquire('a'))
+    const behind = trackOutcome(here.peer.locks.acquire('a'))
     await here.time.advance(1000)
     await holder.release()
     await here.time.advance(offsetMs)
@@ -114,12 +114,12 @@ test.each([
   ['promoted', 0],
   ['behind a dead waiter', 1],
 ])('a waiter that was passed over while %s rejoins at once', async (_, deadCount) => {
-  const here = world({ plan: TIMED_EVENTS })
-  const holder = await here.other.locks.acquire('a')
+  const here = createWorld({ plan: TIMED_EVENTS })
+  const holder = await here.peer.locks.acquire('a')
   await addDeadWaiters(here, deadCount)
-  const paused = outcomeOf(here.locks.acquire('a'))
+  const paused = trackOutcome(here.locks.acquire('a'))
   await here.time.advance(10)
-  const next = here.other.locks.run('a', () => {})
+  const next = here.peer.locks.run('a', () => {})
   await here.time.advance(10)
   here.runtime.pause()
   await holder.release()
@@ -130,14 +130,14 @@ test.each([
 })
 
 test('a process that stalls for 4 s at each turn does not starve', async () => {
-  warnings()
-  const here = world({ plan: TIMED_EVENTS })
-  const queued = collect('holdfast:queued')
-  let holder = await here.other.locks.acquire('a')
-  const slow = outcomeOf(here.locks.acquire('a'))
+  collectWarnings()
+  const here = createWorld({ plan: TIMED_EVENTS })
+  const queued = collectEvents('holdfast:queued')
+  let holder = await here.peer.locks.acquire('a')
+  const slow = trackOutcome(here.locks.acquire('a'))
   for (let turn = 0; turn < 3; turn += 1) {
     await here.time.advance(10)
-    const next = outcomeOf(here.other.locks.acquire('a'))
+    const next = trackOutcome(here.peer.locks.acquire('a'))
     await here.time.advance(10)
     here.runtime.pause()
     await holder.release()
@@ -150,18 +150,18 @@ test('a process that stalls for 4 s at each turn does not starve', async () => {
 })
 
 test('waiters keep their order through an outage in which a holder expires', async () => {
-  warnings()
+  collectWarnings()
   let isDown = false
   const plan = () => (isDown ? ({ lose: 'request' } as const) : undefined)
-  const here = world({ plan })
-  await here.other.locks.acquire('a', { ttl: '3s' })
+  const here = createWorld({ plan })
+  await here.peer.locks.acquire('a', { ttl: '3s' })
   const order: number[] = []
   const runs = []
   for (const index of [0, 1, 2, 3]) {
-    runs.push(here.process({ plan }).locks.run('a', () => order.push(index)))
+    runs.push(here.createProcess({ plan }).locks.run('a', () => order.push(index)))
     await here.time.advance(130)
   }
-  here.other.runtime.kill()
+  here.peer.runtime.kill()
   isDown = true
   await here.time.advance(20_000)
   isDown = false
@@ -170,10 +170,10 @@ test('waiters keep their order through an outage in which a holder expires', asy
 })
 
 test('a client with thousands of waiters polls each once a second', async () => {
-  warnings()
-  const { locks, other, time, calls } = world()
+  collectWarnings()
+  const { locks, peer, time, calls } = createWorld()
   const names = Array.from({ length: 1100 }, (_, index) => `name ${index}`)
-  await Promise.all(names.map((name) => other.locks.acquire(name, { ttl: '10m' })))
+  await Promise.all(names.map((name) => peer.locks.acquire(name, { ttl: '10m' })))
   for (const name of names) void locks.acquire(name)
   await time.advance(1000)
   calls.length = 0

@@ -2,20 +2,20 @@
 import { getEventListeners } from 'node:events'
 import { expect, test } from 'vitest'
 import { BackendError } from '../../../src/errors.ts'
-import { handling } from '../../helpers/commands.ts'
-import { collect, outcomeOf, warnings, world } from '../helpers.ts'
-import { createSlowServer, tally } from '../slow-server.ts'
+import { interceptCommands } from '../../helpers/commands.ts'
+import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../helpers.ts'
+import { createSlowServer, countOutcomes } from '../slow-server.ts'
 
 test('callers are served in call order, with at most 32 waiting on the server', async () => {
-  const { time, locks, other } = world()
-  const holder = await other.locks.acquire('a')
+  const { time, locks, peer } = createWorld()
+  const holder = await peer.locks.acquire('a')
   const order: number[] = []
   let peakWaiters = 0
   const calls = Array.from({ length: 200 }, (_, index) =>
     locks.run('a', async () => {
       order.push(index)
       await new Promise<void>((resolve) => void time.runtime().after(1, resolve))
-      peakWaiters = Math.max(peakWaiters, (await other.locks.inspect('a'))!.waiterCount)
+      peakWaiters = Math.max(peakWaiters, (await peer.locks.inspect('a'))!.waiterCount)
     }),
   )
   await time.flush()
@@ -26,12 +26,12 @@ test('callers are served in call order, with at most 32 waiting on the server', 
 })
 
 test('a caller of another client waits behind at most 32 callers of a busy one', async () => {
-  const { time, locks, other } = world()
-  const holder = await other.locks.acquire('a')
+  const { time, locks, peer } = createWorld()
+  const holder = await peer.locks.acquire('a')
   let served = 0
-  const counts = tally(200, () => locks.run('a', () => void (served += 1)))
+  const counts = countOutcomes(200, () => locks.run('a', () => void (served += 1)))
   await time.flush()
-  const late = other.locks.run('a', () => served)
+  const late = peer.locks.run('a', () => served)
   await time.flush()
   await holder.release()
   expect(await time.runUntilSettled(late)).toBe(32)
@@ -40,39 +40,39 @@ test('a caller of another client waits behind at most 32 callers of a busy one',
 })
 
 test('inspect counts its own local waiters, and flags those of other clients', async () => {
-  const { time, locks, other } = world()
-  await other.locks.acquire('a')
-  tally(31, () => locks.acquire('a'))
+  const { time, locks, peer } = createWorld()
+  await peer.locks.acquire('a')
+  countOutcomes(31, () => locks.acquire('a'))
   await time.flush()
-  expect(await other.locks.inspect('a')).toMatchObject({
+  expect(await peer.locks.inspect('a')).toMatchObject({
     waiterCount: 31,
     mayHaveMoreWaiters: false,
   })
-  tally(169, () => locks.acquire('a'))
+  countOutcomes(169, () => locks.acquire('a'))
   await time.flush()
   expect(await locks.inspect('a')).toMatchObject({ waiterCount: 200, mayHaveMoreWaiters: false })
-  expect(await other.locks.inspect('a')).toMatchObject({
+  expect(await peer.locks.inspect('a')).toMatchObject({
     waiterCount: 32,
     mayHaveMoreWaiters: true,
   })
 })
 
 test('semaphores and readers fill their capacity', async () => {
-  const { time, locks, other } = world()
-  const writer = await other.locks.acquire('file')
-  const permits = tally(150, () => locks.semaphore('pool', 100).acquire())
-  const readers = tally(500, () => locks.readWriteLock('file').readLock().acquire())
+  const { time, locks, peer } = createWorld()
+  const writer = await peer.locks.acquire('file')
+  const permits = countOutcomes(150, () => locks.semaphore('pool', 100).acquire())
+  const readers = countOutcomes(500, () => locks.readWriteLock('file').readLock().acquire())
   await time.advance(100)
-  expect((await other.locks.inspect('file'))?.waiterCount).toBe(32)
+  expect((await peer.locks.inspect('file'))?.waiterCount).toBe(32)
   await writer.release()
   await time.advance(100)
   expect([permits, readers]).toEqual([{ ok: 100 }, { ok: 500 }])
 })
 
 test('a try behind local waiters is refused without a command', async () => {
-  const { time, locks, other, calls } = world()
-  await other.locks.acquire('a')
-  tally(40, () => locks.acquire('a'))
+  const { time, locks, peer, calls } = createWorld()
+  await peer.locks.acquire('a')
+  countOutcomes(40, () => locks.acquire('a'))
   await time.flush()
   const sentCount = calls.length
   expect(await locks.tryAcquire('a')).toBeUndefined()
@@ -82,17 +82,17 @@ test('a try behind local waiters is refused without a command', async () => {
 test('readers that pass through the local queue of a free lock do not make a try fail', async () => {
   const { time, locks } = createSlowServer(1)
   const readLock = locks.readWriteLock('a').readLock()
-  tally(100, () => readLock.acquire())
+  countOutcomes(100, () => readLock.acquire())
   expect(await time.runUntilSettled(readLock.tryAcquire())).toBeDefined()
 })
 
 test('local waiters time out, abort and end on close like any other', async () => {
-  const { time, locks, other } = world()
-  await other.locks.acquire('a', { label: 'backup' })
+  const { time, locks, peer } = createWorld()
+  await peer.locks.acquire('a', { label: 'backup' })
   const controller = new AbortController()
-  const first = tally(40, () => locks.acquire('a'))
-  const timed = outcomeOf(locks.acquire('a', { wait: '1s' }))
-  const aborted = tally(50, () => locks.acquire('a', { signal: controller.signal }))
+  const first = countOutcomes(40, () => locks.acquire('a'))
+  const timed = trackOutcome(locks.acquire('a', { wait: '1s' }))
+  const aborted = countOutcomes(50, () => locks.acquire('a', { signal: controller.signal }))
   await time.advance(1001)
   expect(timed.error).toMatchObject({ code: 'WAIT_TIMEOUT', ahead: 41, holder: /backup/ })
   expect(getEventListeners(controller.signal, 'abort')).toHaveLength(1)
@@ -103,25 +103,25 @@ test('local waiters time out, abort and end on close like any other', async () =
   expect((await locks.inspect('a'))?.waiterCount).toBe(40)
   await time.runUntilSettled(locks.close())
   expect(first).toEqual({ CLOSED: 40 })
-  expect((await other.locks.inspect('a'))?.waiterCount).toBe(0)
+  expect((await peer.locks.inspect('a'))?.waiterCount).toBe(0)
 })
 
 test('local waiters share an outage, instead of each group needing its own timeout', async () => {
   const server = createSlowServer(0)
   server.getDelayMs = () => Infinity
-  const patient = tally(500, () => server.locks.acquire('a'))
-  const hurried = tally(10, () => server.locks.acquire('a', { wait: '1s' }))
+  const patient = countOutcomes(500, () => server.locks.acquire('a'))
+  const hurried = countOutcomes(10, () => server.locks.acquire('a', { wait: '1s' }))
   await server.time.advance(5001)
   expect([patient, hurried]).toEqual([{ UNAVAILABLE: 500 }, { UNAVAILABLE: 10 }])
 })
 
 test('a local waiter without a wait reports an outage, even behind callers that wait forever', async () => {
   const server = createSlowServer(0)
-  await server.other.acquire('a')
-  tally(32, () => server.locks.acquire('a', { wait: Infinity }))
+  await server.peer.acquire('a')
+  countOutcomes(32, () => server.locks.acquire('a', { wait: Infinity }))
   await server.time.advance(100)
   server.getDelayMs = () => Infinity
-  const counts = tally(1, () => server.locks.acquire('a'))
+  const counts = countOutcomes(1, () => server.locks.acquire('a'))
   await server.time.advance(5100)
   expect(counts).toEqual({ UNAVAILABLE: 1 })
 })
@@ -129,19 +129,19 @@ test('a local waiter without a wait reports an outage, even behind callers that 
 test.each(['UNKNOWN', 'UNAVAILABLE'] as const)(
   'local waiters outlast polls that fail with %s, also if a slot becomes free meanwhile',
   async (code) => {
-    warnings()
+    collectWarnings()
     let isFailing = false
-    const { time, locks, other } = world({
+    const { time, locks, peer } = createWorld({
       wrap: (backend) =>
-        handling(backend, {
+        interceptCommands(backend, {
           renew: (_, next) =>
             isFailing ? Promise.reject(new BackendError(code, 'failed')) : next(),
         }),
     })
-    const holder = await other.locks.acquire('a')
+    const holder = await peer.locks.acquire('a')
     const controller = new AbortController()
-    tally(1, () => locks.acquire('a', { signal: controller.signal }))
-    const counts = tally(99, () => locks.run('a', () => {}))
+    countOutcomes(1, () => locks.acquire('a', { signal: controller.signal }))
+    const counts = countOutcomes(99, () => locks.run('a', () => {}))
     await time.advance(3000)
     isFailing = true
     await time.advance(8000)
@@ -155,10 +155,10 @@ test.each(['UNKNOWN', 'UNAVAILABLE'] as const)(
 )
 
 test('a try in the same tick sees that the local waiters were aborted', async () => {
-  const { time, locks } = world()
+  const { time, locks } = createWorld()
   const holder = await locks.acquire('a')
   const controller = new AbortController()
-  tally(40, () => locks.acquire('a', { signal: controller.signal }))
+  countOutcomes(40, () => locks.acquire('a', { signal: controller.signal }))
   await time.flush()
   controller.abort()
   void holder.release()
@@ -168,16 +168,16 @@ test('a try in the same tick sees that the local waiters were aborted', async ()
 test.each([0, 1, 2, 3, 4])(
   'a caller that arrives %i microtasks after an admission does not overtake it',
   async (microtasks) => {
-    const { time, locks, other } = world({ maxWaitersPerName: 2 })
-    const holder = await other.locks.acquire('a')
+    const { time, locks, peer } = createWorld({ maxWaitersPerName: 2 })
+    const holder = await peer.locks.acquire('a')
     const controller = new AbortController()
     const order: string[] = []
-    tally(2, () => locks.acquire('a', { signal: controller.signal }))
-    tally(1, () => locks.run('a', () => void order.push('earlier')))
+    countOutcomes(2, () => locks.acquire('a', { signal: controller.signal }))
+    countOutcomes(1, () => locks.run('a', () => void order.push('earlier')))
     await time.flush()
     controller.abort()
     for (let count = 0; count < microtasks; count += 1) await Promise.resolve()
-    tally(1, () => locks.run('a', () => void order.push('later')))
+    countOutcomes(1, () => locks.run('a', () => void order.push('later')))
     await time.flush()
     await holder.release()
     await time.advance(100)
@@ -186,11 +186,11 @@ test.each([0, 1, 2, 3, 4])(
 )
 
 test('a try does not overtake a local waiter that has just been admitted', async () => {
-  const { time, locks } = world({ maxWaitersPerName: 1 })
+  const { time, locks } = createWorld({ maxWaitersPerName: 1 })
   const holder = await locks.acquire('a')
   const controller = new AbortController()
-  tally(1, () => locks.acquire('a', { signal: controller.signal }))
-  const next = outcomeOf(locks.acquire('a'))
+  countOutcomes(1, () => locks.acquire('a', { signal: controller.signal }))
+  const next = trackOutcome(locks.acquire('a'))
   await time.flush()
   controller.abort()
   void holder.release()
@@ -200,11 +200,11 @@ test('a try does not overtake a local waiter that has just been admitted', async
 })
 
 test('callers that reach the server just before their deadline get WAIT_TIMEOUT', async () => {
-  const { time, locks, other } = createSlowServer(3)
-  await other.acquire('a')
+  const { time, locks, peer } = createSlowServer(3)
+  await peer.acquire('a')
   const counts: Record<string, number>[] = []
   for (let index = 0; index < 300; index += 1) {
-    counts.push(tally(1, () => locks.acquire('a', { wait: 300 })))
+    counts.push(countOutcomes(1, () => locks.acquire('a', { wait: 300 })))
     await time.advance(1)
   }
   await time.advance(1000)
@@ -212,10 +212,10 @@ test('callers that reach the server just before their deadline get WAIT_TIMEOUT'
 })
 
 test('each caller emits one queued event and its slow-acquire reports', async () => {
-  const { time, locks, other, calls } = world()
-  const [queued, slow] = [collect('holdfast:queued'), collect('holdfast:slow-acquire')]
-  const holder = await other.locks.acquire('a')
-  const counts = tally(50, () => locks.run('a', () => {}))
+  const { time, locks, peer, calls } = createWorld()
+  const [queued, slow] = [collectEvents('holdfast:queued'), collectEvents('holdfast:slow-acquire')]
+  const holder = await peer.locks.acquire('a')
+  const counts = countOutcomes(50, () => locks.run('a', () => {}))
   await time.advance(5001)
   expect(slow.map(({ position, waiters }) => `${position} of ${waiters}`).sort()).toEqual(
     Array.from({ length: 50 }, (_, index) => `${index + 1} of 50`).sort(),
@@ -229,12 +229,12 @@ test('each caller emits one queued event and its slow-acquire reports', async ()
 })
 
 test('a deadlock between two local waiters is reported', async () => {
-  const warned = warnings()
-  const { time, locks } = world({ maxWaitersPerName: 1 })
+  const warned = collectWarnings()
+  const { time, locks } = createWorld({ maxWaitersPerName: 1 })
   const sleep = (): Promise<void> => new Promise((done) => void time.runtime().after(100, done))
-  tally(1, () => locks.run('a', () => sleep().then(() => locks.acquire('b'))))
-  tally(1, () => locks.run('b', () => sleep().then(() => locks.acquire('a'))))
-  tally(2, (index) => locks.acquire(index === 0 ? 'a' : 'b'))
+  countOutcomes(1, () => locks.run('a', () => sleep().then(() => locks.acquire('b'))))
+  countOutcomes(1, () => locks.run('b', () => sleep().then(() => locks.acquire('a'))))
+  countOutcomes(2, (index) => locks.acquire(index === 0 ? 'a' : 'b'))
   await time.advance(6000)
   expect(warned.filter((text) => text.startsWith('HOLDFAST_DEADLOCK'))).toHaveLength(2)
 })

@@ -6,7 +6,7 @@ import { BackendError, UnavailableError } from '../../../src/errors.ts'
 import type { AcquireOptions, Locks } from '../../../src/index.ts'
 import type { Fault } from '../../../harness/proxies/faulty-backend.ts'
 import type { ProcessOptions, World } from '../helpers.ts'
-import { outcomeOf, world } from '../helpers.ts'
+import { trackOutcome, createWorld } from '../helpers.ts'
 
 interface Away extends World {
   /** The fault of every request of the process. `undefined`: the server works. */
@@ -20,7 +20,7 @@ const SILENT: Fault = { lose: 'request', silent: true }
 
 /** A process whose server works until the test sets a fault. */
 function near(options: ProcessOptions = {}): Away {
-  const made: Away = { fault: undefined, ...world({ plan: () => made?.fault, ...options }) }
+  const made: Away = { fault: undefined, ...createWorld({ plan: () => made?.fault, ...options }) }
   return made
 }
 
@@ -55,7 +55,7 @@ for (const [server, fault] of [
     `%s: a server that ${server} is waited for as long as the caller said`,
     async (_, take) => {
       const here = away(fault)
-      const patient = outcomeOf(take(here.locks, { wait: '1m' }))
+      const patient = trackOutcome(take(here.locks, { wait: '1m' }))
       await here.time.advance(55_000)
       expect(patient.settled).toBe(false)
       here.fault = undefined
@@ -137,7 +137,7 @@ test('a try, and what time will not mend, fail at once', async () => {
 test('an error that nobody expects ends a new request. A holder and a waiter ask again', async () => {
   const here = near()
   const lease = await here.time.runUntilSettled(here.locks.acquire('a'))
-  const waiter = outcomeOf(here.locks.acquire('a', { wait: '1h' }))
+  const waiter = trackOutcome(here.locks.acquire('a', { wait: '1h' }))
   await here.time.advance(1000)
   here.fault = refused('UNKNOWN')
   await expect(
@@ -174,8 +174,8 @@ test('a server whose memory is full for a while is waited for as well, and is as
     plan: (op) => (op === 'acquire' ? here.fault : undefined),
   })
   const [waiting, usual] = [
-    outcomeOf(here.locks.acquire('a', { wait: '1m' })),
-    outcomeOf(here.locks.acquire('a')),
+    trackOutcome(here.locks.acquire('a', { wait: '1m' })),
+    trackOutcome(here.locks.acquire('a')),
   ]
   await here.time.advance(30_000)
   expect(usual.error).toMatchObject({ code: 'STORE_FULL' })
@@ -188,10 +188,10 @@ test('a server whose memory is full for a while is waited for as well, and is as
 
 test('whoever stood in the queue before the outage goes on waiting, with a new place', async () => {
   const here = near()
-  const first = await here.other.locks.acquire('a')
+  const first = await here.peer.locks.acquire('a')
   const [waiting, usual] = [
-    outcomeOf(here.locks.acquire('a', { wait: '5m' })),
-    outcomeOf(here.locks.acquire('a')),
+    trackOutcome(here.locks.acquire('a', { wait: '5m' })),
+    trackOutcome(here.locks.acquire('a')),
   ]
   await here.time.advance(1000)
   here.fault = refused()
@@ -209,8 +209,8 @@ test('whoever stood in the queue before the outage goes on waiting, with a new p
 
 test('a wait that ends while the server is away says so, also when somebody held before', async () => {
   const here = near()
-  await here.other.locks.acquire('a')
-  const waiting = outcomeOf(here.locks.acquire('a', { wait: '10s' }))
+  await here.peer.locks.acquire('a')
+  const waiting = trackOutcome(here.locks.acquire('a', { wait: '10s' }))
   await here.time.advance(1000)
   here.fault = refused()
   await here.time.advance(9100)
@@ -224,7 +224,7 @@ test('a signal or close() ends the waiting for a server at once', async () => {
   const { time, locks } = away()
   const controller = new AbortController()
   const [aborted, closed] = [{ signal: controller.signal }, {}].map((more) =>
-    outcomeOf(locks.acquire('a', { wait: '1m', ...more })),
+    trackOutcome(locks.acquire('a', { wait: '1m', ...more })),
   )
   await time.advance(10_000)
   controller.abort('enough')
@@ -263,7 +263,7 @@ test('elections outlast an outage: candidates, the one who led, and observers', 
   const controller = new AbortController()
   const terms: bigint[] = []
   const seen: (bigint | undefined)[] = []
-  const leading = outcomeOf(
+  const leading = trackOutcome(
     (async () => {
       for await (const term of here.locks.elect('a', { signal: controller.signal })) {
         terms.push(term.fencingToken)
@@ -271,7 +271,7 @@ test('elections outlast an outage: candidates, the one who led, and observers', 
       }
     })(),
   )
-  const observing = outcomeOf(
+  const observing = trackOutcome(
     (async () => {
       for await (const leader of here.locks.election('a').observe({ signal: controller.signal }))
         seen.push(leader?.fencingToken)

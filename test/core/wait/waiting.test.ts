@@ -1,12 +1,12 @@
 import { expect, test } from 'vitest'
-import { handling } from '../../helpers/commands.ts'
+import { interceptCommands } from '../../helpers/commands.ts'
 import { BackendError } from '../../../src/errors.ts'
-import { outcomeOf, warnings, world } from '../helpers.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../helpers.ts'
 
 test('a waiter that hears a hint has its whole ttl before it gets the lease', async () => {
-  const { time, other, locks, calls } = world()
-  const first = await other.locks.acquire('a')
-  const waiting = outcomeOf(locks.acquire('a'))
+  const { time, peer, locks, calls } = createWorld()
+  const first = await peer.locks.acquire('a')
+  const waiting = trackOutcome(locks.acquire('a'))
   await time.advance(5900)
   calls.length = 0
   await first.release()
@@ -19,10 +19,10 @@ test('a waiter that hears a hint has its whole ttl before it gets the lease', as
 })
 
 test('waiters of several processes are served in the order in which they came', async () => {
-  const { time, process } = world()
+  const { time, createProcess } = createWorld()
   const served: number[] = []
   for (let n = 0; n < 6; n += 1) {
-    const { locks } = process()
+    const { locks } = createProcess()
     void locks.run('a', async () => {
       served.push(n)
       await new Promise((resolve) => time.runtime().after(50, () => resolve(undefined)))
@@ -34,11 +34,11 @@ test('waiters of several processes are served in the order in which they came', 
 })
 
 test('a hint that comes while a renewal is on its way makes the waiter ask again', async () => {
-  const { time, other, locks } = world({
+  const { time, peer, locks } = createWorld({
     plan: (op, _, n) => (op === 'renew' && n === 1 ? { replyMs: 500 } : undefined),
   })
-  const first = await other.locks.acquire('a')
-  const waiting = outcomeOf(locks.acquire('a'))
+  const first = await peer.locks.acquire('a')
+  const waiting = trackOutcome(locks.acquire('a'))
   await time.advance(600)
   await first.release()
   await time.advance(300)
@@ -48,12 +48,12 @@ test('a hint that comes while a renewal is on its way makes the waiter ask again
 })
 
 test('the first waiter holds as soon as the lease of a dead holder has ended', async () => {
-  const { time, other, locks } = world()
+  const { time, peer, locks } = createWorld()
   // Not a multiple of the poll interval, because a routine poll would then find the expiry too.
-  await other.locks.acquire('a', { ttl: '9.2s' })
-  const waiting = outcomeOf(locks.acquire('a'))
+  await peer.locks.acquire('a', { ttl: '9.2s' })
+  const waiting = trackOutcome(locks.acquire('a'))
   await time.advance(1000)
-  other.runtime.kill()
+  peer.runtime.kill()
   await time.advance(8199)
   expect(waiting.settled).toBe(false)
   await time.advance(20)
@@ -61,13 +61,13 @@ test('the first waiter holds as soon as the lease of a dead holder has ended', a
 })
 
 test('a waiter that is evicted is told, and takes no new place', async () => {
-  const { time, locks, other, calls } = world()
-  const holder = await other.locks.acquire('a')
-  const waiting = outcomeOf(locks.acquire('a'))
+  const { time, locks, peer, calls } = createWorld()
+  const holder = await peer.locks.acquire('a')
+  const waiting = trackOutcome(locks.acquire('a'))
   await time.flush()
   const [waiter] = (await locks.inspect('a'))!.waiters
   calls.length = 0
-  expect(await other.locks.forceRelease('a', waiter!.fencingToken)).toBe(true)
+  expect(await peer.locks.forceRelease('a', waiter!.fencingToken)).toBe(true)
   await time.flush()
   expect(waiting.error).toMatchObject({ code: 'FORCE_RELEASED', lockName: 'a' })
   expect(calls).not.toContain('acquire')
@@ -76,12 +76,12 @@ test('a waiter that is evicted is told, and takes no new place', async () => {
 })
 
 test('a waiter keeps its place for as long as it waits', async () => {
-  const { time, other, process, locks } = world()
-  const first = await other.locks.acquire('a')
+  const { time, peer, createProcess, locks } = createWorld()
+  const first = await peer.locks.acquire('a')
   const served: string[] = []
   void locks.run('a', () => served.push('first'))
   await time.flush()
-  void process().locks.run('a', () => served.push('second'))
+  void createProcess().locks.run('a', () => served.push('second'))
   await time.advance(600_000)
   await first.release()
   await time.advance(10)
@@ -95,11 +95,11 @@ test('a waiter hears at once of what time will not mend, and of what may pass wh
     ['NOT_REPLICATED', 130_000],
   ] as const) {
     const cause = new BackendError(code, 'as it is')
-    const { time, locks, other } = world({
-      wrap: (backend) => handling(backend, { renew: () => Promise.reject(cause) }),
+    const { time, locks, peer } = createWorld({
+      wrap: (backend) => interceptCommands(backend, { renew: () => Promise.reject(cause) }),
     })
-    await other.locks.acquire('a', { ttl: '5m' })
-    const waiting = outcomeOf(locks.acquire('a'))
+    await peer.locks.acquire('a', { ttl: '5m' })
+    const waiting = trackOutcome(locks.acquire('a'))
     await time.advance(afterMs)
     expect(waiting.error).toBe(cause)
   }
@@ -109,18 +109,18 @@ test('a waiter hears at once of what time will not mend, and of what may pass wh
 test.each([3000, 120_000])(
   'without `wait`, a waiter outlasts two minutes of outage, if the server keeps it for %i ms',
   async (waiterTtlMs) => {
-    warnings()
-    const { time, locks, other } = world({
+    collectWarnings()
+    const { time, locks, peer } = createWorld({
       wrap: (backend) =>
-        handling(backend, {
+        interceptCommands(backend, {
           acquire: (command, next) =>
             next({ ...command, request: { ...command.request, waiterTtlMs } }),
           renew: () => Promise.reject(new BackendError('UNAVAILABLE', 'connection refused')),
         }),
     })
-    await other.locks.acquire('a', { ttl: '10m' })
-    const byDefault = outcomeOf(locks.acquire('a'))
-    const withWait = outcomeOf(locks.acquire('a', { wait: '5m' }))
+    await peer.locks.acquire('a', { ttl: '10m' })
+    const byDefault = trackOutcome(locks.acquire('a'))
+    const withWait = trackOutcome(locks.acquire('a', { wait: '5m' }))
     await time.advance(124_900)
     expect(byDefault.error).toBeUndefined()
     await time.advance(200)
@@ -130,11 +130,11 @@ test.each([3000, 120_000])(
 )
 
 test('waiters that have queued for minutes keep their order through a pause longer than the ttl', async () => {
-  const { time, process, locks } = world()
+  const { time, createProcess, locks } = createWorld()
   const lease = await locks.acquire('a')
   const served: string[] = []
-  const enqueue = async (label: string): Promise<ReturnType<typeof process>> => {
-    const waiter = process()
+  const enqueue = async (label: string): Promise<ReturnType<typeof createProcess>> => {
+    const waiter = createProcess()
     void waiter.locks.run('a', () => served.push(label))
     await time.advance(100)
     return waiter

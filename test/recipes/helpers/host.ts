@@ -7,7 +7,7 @@ import { delimiter, dirname, join, resolve } from 'node:path'
 import { onTestFinished } from 'vitest'
 import { until } from '../../cli/helpers/until.ts'
 
-export interface Ended {
+export interface ExitResult {
   readonly code: number | null
   readonly stdout: string
   readonly stderr: string
@@ -41,12 +41,12 @@ export const PACKAGES: readonly string[] = [
 
 const TSC = resolve('node_modules/typescript/bin/tsc')
 /** The usual compiler options for NestJS. test/docs checks the types. */
-const COMPILER =
+const COMPILER_FLAGS =
   '--ignoreConfig --noCheck --experimentalDecorators --emitDecoratorMetadata --module nodenext --target es2023'
 
 /** A program that runs on a host. */
 export class Program {
-  readonly ended: Promise<Ended>
+  readonly ended: Promise<ExitResult>
   stdout = ''
   stderr = ''
   readonly #child: ChildProcess
@@ -55,12 +55,12 @@ export class Program {
     this.#child = child
     child.stdout!.setEncoding('utf8').on('data', (text: string) => (this.stdout += text))
     child.stderr!.setEncoding('utf8').on('data', (text: string) => (this.stderr += text))
-    this.ended = new Promise((done) => {
-      child.once('close', (code) => done({ code, stdout: this.stdout, stderr: this.stderr }))
+    this.ended = new Promise((resolve) => {
+      child.once('close', (code) => resolve({ code, stdout: this.stdout, stderr: this.stderr }))
     })
   }
 
-  get running(): boolean {
+  get isRunning(): boolean {
     return this.#child.exitCode === null && this.#child.signalCode === null
   }
 
@@ -68,10 +68,10 @@ export class Program {
     this.#child.kill(signal)
   }
 
-  says(what: string): Promise<void> {
+  waitForStdout(text: string): Promise<void> {
     return until(
-      () => this.stdout.includes(what),
-      `"${what}"; it says: ${this.stdout}${this.stderr}`,
+      () => this.stdout.includes(text),
+      `"${text}"; the output is: ${this.stdout}${this.stderr}`,
     )
   }
 }
@@ -87,11 +87,14 @@ export class Host {
     mkdirSync(join(this.home, 'tmp'))
     mkdirSync(join(this.home, 'node_modules/.bin'), { recursive: true })
     symlinkSync(resolve('.'), join(this.home, 'node_modules/holdfast'))
-    for (const each of PACKAGES)
-      symlinkSync(resolve('node_modules', each), join(this.home, 'node_modules', each))
+    for (const packageName of PACKAGES)
+      symlinkSync(
+        resolve('node_modules', packageName),
+        join(this.home, 'node_modules', packageName),
+      )
     symlinkSync(resolve('bin/holdfast.cjs'), join(this.home, 'node_modules/.bin/holdfast'))
     // As `npm init` writes it.
-    this.file('package.json', '{ "type": "commonjs" }')
+    this.writeFile('package.json', '{ "type": "commonjs" }')
     onTestFinished(async () => {
       for (const program of this.#programs) program.kill('SIGKILL')
       await Promise.all(this.#programs.map(({ ended }) => ended))
@@ -100,12 +103,12 @@ export class Host {
   }
 
   /** Writes an executable shell script into the host's home directory. */
-  script(file: string, text: string): this {
+  writeScript(file: string, text: string): this {
     writeFileSync(join(this.home, file), `#!/bin/sh\n${text}\n`, { mode: 0o755 })
     return this
   }
 
-  file(name: string, text: string): this {
+  writeFile(name: string, text: string): this {
     writeFileSync(join(this.home, name), text)
     return this
   }
@@ -115,26 +118,28 @@ export class Host {
    *
    * @param env - The environment variables of the crontab or pod.
    */
-  sh(line: string, env: NodeJS.ProcessEnv = {}): Program {
+  sh(commandLine: string, env: NodeJS.ProcessEnv = {}): Program {
     // `exec` replaces the shell by the command, so that a signal reaches the command.
-    return this.start(['/bin/sh', '-c', `exec ${line}`], env)
+    return this.start(['/bin/sh', '-c', `exec ${commandLine}`], env)
   }
 
   /** Compiles the code of an example to `program.mjs`. */
   compile(text: string): void {
-    this.file('program.mts', text)
-    execFileSync(process.execPath, [TSC, ...COMPILER.split(' '), 'program.mts'], { cwd: this.home })
+    this.writeFile('program.mts', text)
+    execFileSync(process.execPath, [TSC, ...COMPILER_FLAGS.split(' '), 'program.mts'], {
+      cwd: this.home,
+    })
   }
 
   /** Runs the code of an example. */
-  code(text: string, env: NodeJS.ProcessEnv = {}): Program {
+  runExample(text: string, env: NodeJS.ProcessEnv = {}): Program {
     this.compile(text)
     return this.start([process.execPath, 'program.mjs'], env)
   }
 
-  start([file, ...words]: readonly string[], env: NodeJS.ProcessEnv = {}): Program {
-    const preload = resolve('test/recipes/helpers/another-host.cjs')
-    const child = spawn(file!, words, {
+  start([file, ...args]: readonly string[], env: NodeJS.ProcessEnv = {}): Program {
+    const preload = resolve('test/recipes/helpers/simulate-host.cjs')
+    const child = spawn(file!, args, {
       cwd: this.home,
       // Do not inherit the test's environment: HOLDFAST_URL would hide a recipe's missing URL.
       env: {
@@ -158,6 +163,6 @@ export class Host {
   }
 }
 
-export function threeHosts(): [Host, Host, Host] {
+export function createThreeHosts(): [Host, Host, Host] {
   return [new Host('one'), new Host('two'), new Host('three')]
 }

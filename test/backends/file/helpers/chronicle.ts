@@ -17,15 +17,18 @@ import {
 } from '../../../../src/backends/file/log-line.ts'
 import type { ReplicaState } from '../../../../src/backends/file/replica.ts'
 import { Replica } from '../../../../src/backends/file/replica.ts'
-import type { Stage } from '../../../helpers/worker.ts'
-import { temporaryDirectory } from '../../../helpers/workers.ts'
+import type { WorkerContext } from '../../../helpers/worker.ts'
+import { createTempDirectory } from '../../../helpers/workers.ts'
 
 /** Runs in a worker: each holder waits until the test has opened the newest segment. */
-export function showSegments(stage: Stage, { store, seen }: { store: string; seen: string }): void {
+export function showSegments(
+  stage: WorkerContext,
+  { store, seen }: { store: string; seen: string },
+): void {
   const { readFileSync, readdirSync } = process.getBuiltinModule('node:fs')
   const newest = (): number =>
     Math.max(...readdirSync(store).map((name) => Number(/^log\.(\d+)$/.exec(name)?.[1] ?? 0)))
-  stage.inside = async () => {
+  stage.onCriticalSection = async () => {
     while (newest() > Number(readFileSync(seen, 'utf8')))
       await new Promise((resolve) => void setTimeout(resolve, 1))
   }
@@ -35,7 +38,7 @@ export function showSegments(stage: Stage, { store, seen }: { store: string; see
 export class Collector {
   readonly store: string
   /** A file with the number of the newest segment that was opened. */
-  readonly seen: string = join(temporaryDirectory(), 'seen')
+  readonly seen: string = join(createTempDirectory(), 'seen')
   readonly #segments = new Map<number, number>()
   #done = false
 

@@ -5,36 +5,36 @@
 // another process. This file serializes writes with a lock directory.
 const fs = require('node:fs')
 
-const TURN = 'C:\\turn'
+const LOCK_DIRECTORY = 'C:\\turn'
 /** A write takes microseconds, so a process that holds the lock directory this long was killed. */
-const KILLED_MS = 100
+const STALE_LOCK_MS = 100
 const { writeSync } = fs
-const nap = new Int32Array(new SharedArrayBuffer(4))
+const sleepCell = new Int32Array(new SharedArrayBuffer(4))
 
 fs.writeSync = (...args) => {
-  for (let waitedMs = 0; !taken(); waitedMs += 1) {
-    Atomics.wait(nap, 0, 0, 1)
-    if (waitedMs % KILLED_MS === KILLED_MS - 1) giveBack()
+  for (let waitedMs = 0; !tryLock(); waitedMs += 1) {
+    Atomics.wait(sleepCell, 0, 0, 1)
+    if (waitedMs % STALE_LOCK_MS === STALE_LOCK_MS - 1) unlock()
   }
   try {
     return writeSync(...args)
   } finally {
-    giveBack()
+    unlock()
   }
 }
 
-function taken() {
+function tryLock() {
   try {
-    fs.mkdirSync(TURN)
+    fs.mkdirSync(LOCK_DIRECTORY)
     return true
   } catch {
     return false
   }
 }
 
-function giveBack() {
+function unlock() {
   try {
-    fs.rmdirSync(TURN)
+    fs.rmdirSync(LOCK_DIRECTORY)
   } catch {
     // Another process has already removed it.
   }

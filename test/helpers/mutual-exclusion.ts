@@ -4,40 +4,40 @@ import { expect, onTestFinished } from 'vitest'
 import type { Backend, Duration, Locks } from '../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
 
-const WORKERS = 4
+const WORKER_COUNT = 4
 
 /**
  * Checks mutual exclusion, and that fencing tokens increase.
  *
  * @param open - Returns a backend or URL for one worker.
- * @param meanwhile - Injects the faults. Every worker must make progress before and after it. It
- *   can call `turns` to wait for such progress itself.
+ * @param nemesis - Injects the faults. Every worker must make progress before and after it. It
+ *   can call `waitForProgress` to wait for such progress itself.
  * @param ttl - The lease TTL. The default outlasts a failover.
  */
-export async function sections(
+export async function expectMutualExclusion(
   open: () => Backend | string,
-  meanwhile: (turns: () => Promise<void>) => Promise<void>,
+  nemesis: (waitForProgress: () => Promise<void>) => Promise<void>,
   ttl: Duration = '20s',
 ): Promise<void> {
-  const workers: Locks[] = Array.from({ length: WORKERS }, () =>
+  const workers: Locks[] = Array.from({ length: WORKER_COUNT }, () =>
     connect(open(), { ttl, requestTimeoutMs: 2000 }),
   )
   onTestFinished(() => Promise.all(workers.map((locks) => locks.close())).then(() => {}))
   const fencingTokens: bigint[] = []
   const rounds = workers.map(() => 0)
-  let over = false
-  let holding = 0
-  let most = 0
-  const work = async (locks: Locks, n: number): Promise<void> => {
-    while (!over) {
+  let isStopped = false
+  let holderCount = 0
+  let maxHolderCount = 0
+  const runWorker = async (locks: Locks, index: number): Promise<void> => {
+    while (!isStopped) {
       try {
         await locks.run('counter', async ({ fencingToken }) => {
-          holding += 1
-          most = Math.max(most, holding)
+          holderCount += 1
+          maxHolderCount = Math.max(maxHolderCount, holderCount)
           fencingTokens.push(fencingToken)
           await sleep(5)
-          holding -= 1
-          rounds[n]! += 1
+          holderCount -= 1
+          rounds[index]! += 1
         })
       } catch (error) {
         // An acquisition may fail while no server is available. The worker then retries.
@@ -46,20 +46,22 @@ export async function sections(
       }
     }
   }
-  const turns = async (): Promise<void> => {
+  const waitForProgress = async (): Promise<void> => {
     const before = [...rounds]
     await expect
-      .poll(() => Math.min(...rounds.map((count, n) => count - before[n]!)), { timeout: 60_000 })
+      .poll(() => Math.min(...rounds.map((count, index) => count - before[index]!)), {
+        timeout: 60_000,
+      })
       .toBeGreaterThan(5)
   }
-  const working = workers.map(work)
-  await turns()
-  await meanwhile(turns)
-  await turns()
-  over = true
-  await Promise.all(working)
-  expect(fencingTokens).toEqual(fencingTokens.toSorted((one, other) => (one < other ? -1 : 1)))
+  const workerRuns = workers.map(runWorker)
+  await waitForProgress()
+  await nemesis(waitForProgress)
+  await waitForProgress()
+  isStopped = true
+  await Promise.all(workerRuns)
+  expect(fencingTokens).toEqual(fencingTokens.toSorted((a, b) => (a < b ? -1 : 1)))
   expect(new Set(fencingTokens).size).toBe(fencingTokens.length)
   // Exclusion holds across a failover here, because the write rate is too low for replicas to lag.
-  expect(most).toBe(1)
+  expect(maxHolderCount).toBe(1)
 }

@@ -1,10 +1,10 @@
 /** How much to test. `npm test` runs each suite and each fault once. The matrix runs more. */
 
 /** Whether to test every client, version and topology. `npm run test:matrix` sets it. */
-export const MATRIX = process.env['HOLDFAST_MATRIX'] === '1'
+export const IS_MATRIX = process.env['HOLDFAST_MATRIX'] === '1'
 
 /** Whether to run randomized tests for longer, and to include tests that take minutes. */
-export const LONG = process.env['HOLDFAST_LONG'] === '1'
+export const IS_LONG = process.env['HOLDFAST_LONG'] === '1'
 
 /**
  * The seed of all randomized tests. It is fixed in `npm test` and `npm run test:all`, so that they
@@ -14,4 +14,4 @@ export const LONG = process.env['HOLDFAST_LONG'] === '1'
 export const SEED = Number(process.env['HOLDFAST_SEED'] ?? 1)
 
 /** The multiplier for the number of runs in randomized tests. */
-export const TIMES = LONG ? 10 : 1
+export const RUN_MULTIPLIER = IS_LONG ? 10 : 1
