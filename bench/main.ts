@@ -24,7 +24,7 @@
 import os from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { RedisServer } from '../harness/servers/redis.ts'
-import { wordsOf } from '../harness/processes/args.ts'
+import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
 import { hasGo } from './lib/go.ts'
 import type { Group } from './lib/groups.ts'
 import { GO_MUTEX, GROUPS } from './lib/groups.ts'
@@ -48,7 +48,7 @@ if (process.argv[2] === 'recovery') {
   process.exit(await runRecovery(process.argv.slice(3)))
 }
 
-const { values: options, positionals } = wordsOf(import.meta.url, {
+const { values: options, positionals } = parseScriptArgs(import.meta.url, {
   allowPositionals: true,
   options: {
     rounds: { type: 'string', default: '15' },

@@ -2,10 +2,10 @@
 
 export type Random = () => number
 
-/** From 0 to below 1 (mulberry32, seeded with an FNV-1a hash of the words). */
-export function randomOf(...words: readonly (string | number)[]): Random {
+/** From 0 to below 1 (mulberry32, seeded with an FNV-1a hash of the seeds). */
+export function createRandom(...seeds: readonly (string | number)[]): Random {
   let state = 0x811c9dc5
-  for (const letter of words.join('\0'))
+  for (const letter of seeds.join('\0'))
     state = Math.imul(state ^ letter.codePointAt(0)!, 0x01000193)
   return () => {
     state = (state + 0x6d2b79f5) | 0

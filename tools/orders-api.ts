@@ -17,7 +17,7 @@ if (process.argv[2] === 'servers') {
   await disconnected
   await Promise.all([postgres.end(), redis.end()])
 } else {
-  if (DatabaseServer.missing(POSTGRES)) process.exit(1)
+  if (DatabaseServer.isMissing(POSTGRES)) process.exit(1)
   const servers = fork(import.meta.filename, ['servers'], { detached: true })
   servers.once('exit', () => process.exit(1))
   const [urls] = (await once(servers, 'message')) as [NodeJS.ProcessEnv]

@@ -12,16 +12,16 @@
  */
 import type { Locks } from '../src/index.ts'
 import { connect } from '../src/index.ts'
-import { wordsOf } from '../harness/processes/args.ts'
+import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
 import { isMissing } from './environments/databases.ts'
 import { BACKENDS } from './environments/index.ts'
 import { exclusion } from '../harness/history/checkers/exclusion.ts'
-import { fencingTokenOrder } from '../harness/history/checkers/fence-order.ts'
+import { fencingTokenOrder } from '../harness/history/checkers/fencing-token-order.ts'
 import type { History } from '../harness/history/history.ts'
-import { MemoryRecorder, historyOf } from '../harness/history/history.ts'
+import { MemoryRecorder, buildHistory } from '../harness/history/history.ts'
 import { judgementOf } from './operations.ts'
-import { machineNow, sleep } from '../harness/clocks/host-clock.ts'
-import { pick, randomOf } from '../harness/random.ts'
+import { hostNow, sleep } from '../harness/clocks/host-clock.ts'
+import { pick, createRandom } from '../harness/random.ts'
 import type { Place } from './torture/trial.ts'
 import type { Visited } from './torture/visits.ts'
 import { Witness } from './torture/witness.ts'
@@ -49,7 +49,7 @@ const MEMORY: (typeof BACKENDS)[number] = {
 }
 const ALL = [MEMORY, ...BACKENDS]
 
-const { values, positionals } = wordsOf(import.meta.url, {
+const { values, positionals } = parseScriptArgs(import.meta.url, {
   allowPositionals: true,
   options: { operations: { type: 'string', default: '100000' } },
 })
@@ -60,7 +60,7 @@ const visit = async (): Promise<Visited> => [seen, seen]
 const visits = { read: visit, write: visit, readLate: visit, writeLate: visit }
 
 async function historyAt(place: Place, operations: number): Promise<History> {
-  const recorder = new MemoryRecorder(machineNow)
+  const recorder = new MemoryRecorder(hostNow)
   // Only one client uses a proxy, because the proxy is slower than the lock.
   const { url, wire } = await place.lay()
   const open = (at: string): Locks => connect(at, { ttl: TTL_MS })
@@ -76,13 +76,13 @@ async function historyAt(place: Place, operations: number): Promise<History> {
     visits,
     prefix: '',
     ttlMs: TTL_MS,
-    random: randomOf(client),
+    random: createRandom(client),
     late: [],
     handOver: (handover) => void takeOver(actors[(client + 1) % CLIENTS]!, handover),
   }))
   const lanes = actors.flatMap((shared, client) => {
     return Array.from({ length: LANES }, async (_, lane) => {
-      const random = randomOf(client, lane)
+      const random = createRandom(client, lane)
       const actor = { ...shared, random }
       while (!isOver) {
         const prefix = `judge/${Math.floor(random() * GROUPS)}/`
@@ -91,14 +91,14 @@ async function historyAt(place: Place, operations: number): Promise<History> {
       }
     })
   })
-  const random = randomOf(operations)
+  const random = createRandom(operations)
   while (
     recorder.events.reduce((sum, { kind }) => sum + (kind === 'granted' ? 2 : 0), 0) < operations
   ) {
     await sleep(CALM_MS)
     const stillMs = TTL_MS * (1 + random())
     if (wire && random() < 0.7) {
-      wire.silence()
+      wire.blackhole()
       await sleep(stillMs)
       wire.heal()
     } else Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, stillMs)
@@ -107,7 +107,7 @@ async function historyAt(place: Place, operations: number): Promise<History> {
   await Promise.all(lanes)
   await Promise.all(clients.map((locks) => locks.close()))
   await wire?.end()
-  return historyOf(recorder.events.toSorted((a, b) => a.at - b.at))
+  return buildHistory(recorder.events.toSorted((a, b) => a.at - b.at))
 }
 
 /** Checks one backend and prints its table row. Returns whether both checkers accept it. */

@@ -24,11 +24,11 @@ import { verify } from './torture/verify.ts'
 import { textOf } from './environments/here.ts'
 import { isMissing } from './environments/databases.ts'
 import { ARENAS } from './environments/index.ts'
-import { wordsOf } from '../harness/processes/args.ts'
+import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
 
 const WORKER = resolve('verify/dist/worker.js')
 
-const { values } = wordsOf(import.meta.url, {
+const { values } = parseScriptArgs(import.meta.url, {
   options: {
     backend: { type: 'string' },
     fault: { type: 'string' },

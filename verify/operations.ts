@@ -9,7 +9,7 @@ import { spawnSync } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
 import { MAX_CAPACITY } from '../src/contract.ts'
 import { exclusion } from '../harness/history/checkers/exclusion.ts'
-import { fencingTokenOrder } from '../harness/history/checkers/fence-order.ts'
+import { fencingTokenOrder } from '../harness/history/checkers/fencing-token-order.ts'
 import type { Hold, History } from '../harness/history/history.ts'
 import { withPlanted } from './planted.ts'
 
@@ -28,23 +28,23 @@ export interface Operation {
   readonly until?: number
 }
 
-export function operationsOf({ holds, beliefs }: History): Operation[] {
+export function operationsOf({ holds, intervals }: History): Operation[] {
   const ends = new Map<Hold, number>()
-  for (const { hold, until } of beliefs) ends.set(hold, Math.max(until, ends.get(hold) ?? 0))
+  for (const { hold, until } of intervals) ends.set(hold, Math.max(until, ends.get(hold) ?? 0))
   return [...holds.values()].flatMap((hold): Operation[] => {
-    const { ask, granted, released, answered } = hold
+    const { invoked, granted, released, releaseResult } = hold
     if (!granted) return []
     const { name, fencingToken, mode, weight, capacity } = granted
     const about = { name, process: hold.process, fencingToken }
-    const from = ask?.at ?? granted.at
+    const from = invoked?.at ?? granted.at
     const taken =
       mode === 'semaphore'
         ? { weight, capacity }
         : { weight: mode === 'shared' ? 1 : MAX_CAPACITY, capacity: MAX_CAPACITY }
-    const until = answered && { until: answered.at }
+    const until = releaseResult && { until: releaseResult.at }
     return [
       { ...about, op: 'acquire', ...taken, from, until: granted.at },
-      answered?.outcome === 'released'
+      releaseResult?.outcome === 'released'
         ? { ...about, op: 'release', from: released!.at, ...until }
         : { ...about, op: 'expire', from: ends.get(hold) ?? from, ...until },
     ]

@@ -1,6 +1,6 @@
 /** Plants violations in a correct history, to test that the checkers detect them. */
 import type { Event, History, Hold } from '../harness/history/history.ts'
-import { byName, historyOf, requestKey } from '../harness/history/history.ts'
+import { groupBy, buildHistory, requestKey } from '../harness/history/history.ts'
 
 /** Alters an event of one of two consecutive exclusive holders. */
 type Plant = (event: Event, first: Hold, next: Hold) => Event
@@ -11,7 +11,7 @@ const PLANTS: readonly Plant[] = [
     const at = (granted!.at + released!.at) / 2
     if (!('hold' in event) || event.hold !== id) return event
     if (event.kind === 'granted') return { ...event, until: Infinity }
-    return event.kind === 'released' || event.kind === 'answered' ? { ...event, at } : event
+    return event.kind === 'released' || event.kind === 'release-result' ? { ...event, at } : event
   },
   // Duplicate token: the next holder gets the first holder's fencing token.
   (event, first, { id }) =>
@@ -32,7 +32,7 @@ export function withPlanted(history: History): {
   readonly history: History
 } {
   const { events, holds } = history
-  const grants = byName(
+  const grants = groupBy(
     [...holds.values()]
       .filter(({ granted }) => granted)
       .toSorted((a, b) => a.granted!.at - b.granted!.at),
@@ -52,7 +52,7 @@ export function withPlanted(history: History): {
   )
   return {
     names: pairs.map(([name]) => name),
-    history: historyOf(planted.toSorted((a, b) => a.at - b.at)),
+    history: buildHistory(planted.toSorted((a, b) => a.at - b.at)),
   }
 }
 
@@ -61,16 +61,16 @@ export function withPlanted(history: History): {
  * violation: for example, a process that has crashed no longer overlaps with the next holder.
  */
 function isPlainHandover(history: History, first: Hold, next: Hold): boolean {
-  const { crashes, forceReleases, forgettings, tooSlowProcesses } = history
+  const { crashes, forceReleases, dataLosses, tooSlowProcesses } = history
   if (!isPlain(first) || !isPlain(next)) return false
   const endedAt = next.released!.at
-  return [first, next].every(({ process, ask, granted }) => {
-    const { name, at: startedAt } = ask ?? granted!
+  return [first, next].every(({ process, invoked, granted }) => {
+    const { name, at: startedAt } = invoked ?? granted!
     return (
       (crashes.get(process)?.at ?? Infinity) > endedAt &&
       !tooSlowProcesses.has(process) &&
       !forceReleases.has(requestKey(granted!)) &&
-      !forgettings.some(
+      !dataLosses.some(
         (loss) => loss.name === name && loss.until >= startedAt && loss.at <= endedAt,
       )
     )
@@ -78,10 +78,10 @@ function isPlainHandover(history: History, first: Hold, next: Hold): boolean {
 }
 
 /** Whether the hold is exclusive, and was released in time without a renewal. */
-function isPlain({ granted, answered, released, lost, deadlines }: Hold): boolean {
+function isPlain({ granted, releaseResult, released, lost, deadlines }: Hold): boolean {
   return (
     granted!.mode === 'exclusive' &&
-    answered?.outcome === 'released' &&
+    releaseResult?.outcome === 'released' &&
     released!.at > granted!.at &&
     released!.at < granted!.until &&
     !lost &&

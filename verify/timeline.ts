@@ -24,7 +24,7 @@ export function timelineOf({ events }: Pick<Violation, 'events'>, history: Histo
   if (events.length === 0) return []
   const ids = new Set(events.flatMap((event) => ('hold' in event ? [event.hold] : [])))
   const holds = [...history.holds.values()].filter(({ id, granted }) => ids.has(id) && granted)
-  const beliefs = history.beliefs.filter(({ hold }) => ids.has(hold.id))
+  const beliefs = history.intervals.filter(({ hold }) => ids.has(hold.id))
   const start = Math.min(...events.map(({ at }) => at))
   const end = Math.max(
     ...events.map(({ at }) => at),
@@ -42,7 +42,9 @@ export function timelineOf({ events }: Pick<Violation, 'events'>, history: Histo
     .slice(0, FAULTS_MAX)
   const bars = holds.map((hold) => {
     const marks: Mark[] = [
-      ...(hold.ask ? [{ what: 'waits' as const, from: hold.ask.at, until: hold.granted!.at }] : []),
+      ...(hold.invoked
+        ? [{ what: 'waits' as const, from: hold.invoked.at, until: hold.granted!.at }]
+        : []),
       ...beliefs
         .filter((each) => each.hold === hold)
         .map(({ from, until }) => ({ what: 'holds' as const, from, until })),
@@ -86,7 +88,7 @@ function offset(ms: number): string {
 
 function wordsOf(event: Event, zero: number): string {
   switch (event.kind) {
-    case 'ask':
+    case 'invoked':
       return `requests "${event.name}"`
     case 'granted':
       return `holds "${event.name}"${withFencingToken(event)}${event.until > event.at + ENDLESS_MS ? '' : `, until ${offset(event.until - zero)}`}`
@@ -96,10 +98,10 @@ function wordsOf(event: Event, zero: number): string {
       return 'releases'
     case 'lost':
       return `detects the loss of its lease: ${event.reason}`
-    case 'gave-up':
+    case 'acquire-failed':
       return `fails to acquire: ${event.code}`
     case 'access':
-      return `${event.accepted ? `${event.does}s` : `is refused a ${event.does} of`} "${event.register}"${withFencingToken(event)}`
+      return `${event.accepted ? `${event.op}s` : `is refused a ${event.op} of`} "${event.register}"${withFencingToken(event)}`
     case 'crash':
       return 'exits'
     case 'pause':
@@ -109,7 +111,7 @@ function wordsOf(event: Event, zero: number): string {
     case 'handover':
       return `is granted a lock ${event.latencyMs.toFixed(0)} ms after its release; a round trip takes ${event.roundTripMs.toFixed(0)} ms`
     case 'fault':
-      return event.what
+      return event.description
     default:
       return `${event.kind}${'fencingToken' in event ? `, fencing token ${event.fencingToken}` : ''}`
   }

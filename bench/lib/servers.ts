@@ -53,7 +53,7 @@ const SERVERS: Readonly<Record<Group, () => Promise<readonly Server[]>>> = {
   etcd: async () => {
     // etcd's defaults. Shorter timeouts cause constant leader elections on a busy machine.
     const etcd = await Etcd.start(3, {
-      words: ['--heartbeat-interval=100', '--election-timeout=1000'],
+      args: ['--heartbeat-interval=100', '--election-timeout=1000'],
     })
     return etcd.members.map(({ port }, place) => ({
       port,
@@ -145,5 +145,5 @@ async function compactEtcd(port: number): Promise<void> {
 }
 
 export function isInstalled(group: Group): boolean {
-  return !KINDS[group] || !DatabaseServer.missing(KINDS[group])
+  return !KINDS[group] || !DatabaseServer.isMissing(KINDS[group])
 }

@@ -23,7 +23,7 @@
 import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
-import { wordsOf } from '../../harness/processes/args.ts'
+import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
 import { updatePage } from '../lib/page.ts'
 import { ensurePeers, pinned } from '../lib/peers.ts'
 import type { Library } from './libraries.ts'
@@ -108,7 +108,7 @@ export async function runRecovery(args: string[]): Promise<number> {
 }
 
 function parseOptions(args: string[]) {
-  const { values, positionals } = wordsOf(import.meta.url, {
+  const { values, positionals } = parseScriptArgs(import.meta.url, {
     args,
     allowPositionals: true,
     options: {

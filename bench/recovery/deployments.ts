@@ -5,12 +5,12 @@ import { createConnection } from 'mysql2/promise'
 import { Client } from 'pg'
 import {
   DatabaseServer,
-  GUARDED_MARIADB,
+  SECURED_MARIADB,
   MONGODB_MEMBER,
   POSTGRES,
-  pooler,
-  standbyOf,
-  unite,
+  pgbouncer,
+  postgresStandby,
+  initiateReplicaSet,
 } from '../../harness/servers/database.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
@@ -19,10 +19,10 @@ import {
   ClusterGroup,
   ReplicaGroup,
   SentinelGroup,
-  ask,
+  sendCommand,
 } from '../../harness/servers/redis-groups.ts'
 import { eventually } from '../../harness/clocks/host-clock.ts'
-import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import type { Connect } from './probe.ts'
 import { probeEtcd, probeMongodb, probeMysql, probePostgres, probeRedis } from './probe.ts'
 
@@ -49,13 +49,13 @@ interface Server {
 /** A server that clients reach through a proxy, which stands for the network. */
 export interface SingleServer extends Deployment {
   readonly server: Server
-  readonly endpoint: Proxy
+  readonly endpoint: TcpProxy
 }
 
 /** A primary with an asynchronous replica, behind an endpoint as a managed service has one. */
 export interface ReplicatedServer extends SingleServer {
   /** The connection on which the replica follows the primary. */
-  readonly replication: Proxy
+  readonly replication: TcpProxy
   readonly replicaPort: number
   /** Makes the replica a primary, with all the data that it has received. */
   promote(): Promise<unknown>
@@ -66,7 +66,7 @@ type Kind = typeof POSTGRES
 /** The time after which Sentinel and Redis Cluster fail over. MongoDB's helper uses the same. */
 const FAILURE_TIMEOUT_MS = 3000
 /** etcd's defaults, in place of the shorter timeouts of the tests. */
-const ETCD_DEFAULTS = { words: ['--heartbeat-interval=100', '--election-timeout=1000'] }
+const ETCD_DEFAULTS = { args: ['--heartbeat-interval=100', '--election-timeout=1000'] }
 /** By default, a member that shuts down refuses new connections for 15 s first. */
 const MONGOD = withArgs(
   MONGODB_MEMBER,
@@ -105,7 +105,7 @@ async function addEndpoint(
   server: Server,
   describe: (port: number) => Deployment,
 ): Promise<SingleServer> {
-  const endpoint = own(await Proxy.start(server.port))
+  const endpoint = own(await TcpProxy.start(server.port))
   return { ...describe(endpoint.port), server, endpoint }
 }
 
@@ -121,13 +121,13 @@ export async function startRedis(own: Own): Promise<SingleServer> {
 }
 
 export async function startReplicatedRedis(own: Own): Promise<ReplicatedServer> {
-  const { primary, replicas, wires } = own(await ReplicaGroup.start())
+  const { primary, replicas, proxies } = own(await ReplicaGroup.start())
   const replicaPort = replicas[0]!.port
   return {
     ...(await addEndpoint(own, fromRedis(primary), describeRedis)),
-    replication: wires[0]!,
+    replication: proxies[0]!,
     replicaPort,
-    promote: () => ask(replicaPort, 'REPLICAOF', 'NO', 'ONE'),
+    promote: () => sendCommand(replicaPort, 'REPLICAOF', 'NO', 'ONE'),
   }
 }
 
@@ -157,7 +157,7 @@ export async function startEtcd(own: Own): Promise<SingleServer> {
     kill: () => member.kill(),
     restart() {
       member.launch()
-      return etcd.stands()
+      return etcd.waitUntilHealthy()
     },
     pause: () => member.freeze(),
     resume: () => member.thaw(),
@@ -194,15 +194,15 @@ export async function startPostgres(own: Own): Promise<SingleServer> {
 
 export async function startReplicatedPostgres(own: Own): Promise<ReplicatedServer> {
   const primary = await startPostgres(own)
-  const replication = own(await Proxy.start(primary.server.port))
-  const { port } = own(await DatabaseServer.start(standbyOf(replication.port)))
+  const replication = own(await TcpProxy.start(primary.server.port))
+  const { port } = own(await DatabaseServer.start(postgresStandby(replication.port)))
   const promote = (): Promise<void> => queryPostgres(port, 'postgres', 'SELECT pg_promote()')
   return { ...primary, replication, replicaPort: port, promote }
 }
 
 export async function startPgbouncer(own: Own): Promise<SingleServer> {
   const { port } = own(await DatabaseServer.start(POSTGRES))
-  const server = own(await DatabaseServer.start(pooler(port, 'admin_users=test')))
+  const server = own(await DatabaseServer.start(pgbouncer(port, 'admin_users=test')))
   // From version 1.23, SIGTERM waits until all clients have disconnected.
   return addEndpoint(own, fromDatabase(server, 'SIGINT'), describePostgres)
 }
@@ -240,9 +240,9 @@ export async function startMysql(own: Own): Promise<SingleServer> {
 export async function startReplicatedMysql(own: Own): Promise<ReplicatedServer> {
   // Replication needs the system tables, which only this kind has.
   const start = async (id: number): Promise<DatabaseServer> =>
-    own(await DatabaseServer.start(withArgs(GUARDED_MARIADB, '--log-bin=log', `--server-id=${id}`)))
+    own(await DatabaseServer.start(withArgs(SECURED_MARIADB, '--log-bin=log', `--server-id=${id}`)))
   const [primary, { port }] = await Promise.all([start(1), start(2)])
-  const replication = own(await Proxy.start(primary.port))
+  const replication = own(await TcpProxy.start(primary.port))
   const isMariadb = /MariaDB/.test(String((await queryMysql(port, 'SELECT VERSION() v'))?.['v']))
   const source = isMariadb ? 'Master' : 'Source'
   await queryMysql(
@@ -288,7 +288,7 @@ export async function commandMongodb(
 }
 
 export async function startMongodb(own: Own): Promise<SingleServer> {
-  const server = own(await DatabaseServer.start({ ...MONGOD, begin: unite }))
+  const server = own(await DatabaseServer.start({ ...MONGOD, afterStart: initiateReplicaSet }))
   return addEndpoint(own, fromDatabase(server), (port) => ({
     url: `mongodb://127.0.0.1:${port}/shop?directConnection=true`,
     probes: [probeMongodb(port)],
@@ -300,7 +300,7 @@ export async function startReplicaSet(own: Own): Promise<Deployment & { primary:
     [0, 1, 2].map(async () => own(await DatabaseServer.start(MONGOD))),
   )
   const ports = members.map(({ port }) => port)
-  await unite(...ports)
+  await initiateReplicaSet(...ports)
   let primary: DatabaseServer | undefined
   await eventually(async () => {
     const roles = await Promise.all(ports.map((port) => commandMongodb(port, { hello: 1 })))

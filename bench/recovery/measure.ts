@@ -1,6 +1,6 @@
 /** Runs one scenario: starts its servers and services, injects the event, and awaits recovery. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { machineNow } from '../../harness/clocks/host-clock.ts'
+import { hostNow } from '../../harness/clocks/host-clock.ts'
 import type { Own } from './deployments.ts'
 import type { Library } from './libraries.ts'
 import { AvailabilityProbe } from './probe.ts'
@@ -58,7 +58,7 @@ async function runScenario(scenario: Scenario, options: MeasureOptions, own: Own
   await sleep(WARM_UP_MS)
   await deployment.prepare?.(services)
 
-  const startedAt = machineNow()
+  const startedAt = hostNow()
   await deployment.inject(services)
   const outcomes = await Promise.all(
     services.map((service) => awaitRecovery(service, startedAt, options.timeoutMs)),
@@ -77,10 +77,10 @@ async function awaitRecovery(
   startedAt: number,
   timeoutMs: number,
 ): Promise<{ outcome: Outcome; endedAt: number }> {
-  const timeoutAt = machineNow() + timeoutMs
+  const timeoutAt = hostNow() + timeoutMs
   await sleep(STABLE_MS)
   for (;;) {
-    const now = machineNow()
+    const now = hostNow()
     await service.collect()
     const since = now - STABLE_MS
     const hasRecovered =

@@ -4,7 +4,7 @@ import { Redis } from 'ioredis'
 import { MongoClient, MongoServerError } from 'mongodb'
 import { createConnection } from 'mysql2/promise'
 import { Client } from 'pg'
-import { machineNow, sleep } from '../../harness/clocks/host-clock.ts'
+import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
 import { getLongestGap } from './results.ts'
 import { MUTEXES, getHashTag } from './workload.ts'
 
@@ -62,7 +62,7 @@ export class AvailabilityProbe {
   /** Returns whether the connection can be used again. */
   async #write(connection: Promise<Connection>): Promise<boolean> {
     try {
-      if (await (await connection).write()) this.#writtenAt.push(machineNow())
+      if (await (await connection).write()) this.#writtenAt.push(hostNow())
       return true
     } catch {
       // The gap between successful writes is the measurement.

@@ -1,6 +1,6 @@
 /** One process of the service. Its callers take their locks in a loop, and record each outcome. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { machineNow, until } from '../../harness/clocks/host-clock.ts'
+import { hostNow, until } from '../../harness/clocks/host-clock.ts'
 import { serve } from '../lib/processes.ts'
 import type { Library } from './libraries.ts'
 import { LIBRARIES } from './libraries.ts'
@@ -41,7 +41,7 @@ const client = await LIBRARIES[library]({
 })
 
 async function work(name: string): Promise<void> {
-  calls.push({ name, at: machineNow() })
+  calls.push({ name, at: hostNow() })
   await sleep(WORK_MS)
   if (!isHeld) return
   heldCount += 1
@@ -53,7 +53,7 @@ function recordFailure(name: string, error: unknown): void {
   // A shutdown cancels its own waiters.
   if (shutdown.signal.aborted) return
   const { code, constructor } = Object(error) as { code?: unknown; constructor: { name: string } }
-  calls.push({ name, at: machineNow(), error: typeof code === 'string' ? code : constructor.name })
+  calls.push({ name, at: hostNow(), error: typeof code === 'string' ? code : constructor.name })
 }
 
 async function callRepeatedly(name: string): Promise<void> {

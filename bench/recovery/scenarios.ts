@@ -1,10 +1,10 @@
 /** The events that a service goes through on each backend. docs/recovery.md describes them. */
 import { ETCD, REDIS_SERVER } from '../../harness/servers/binaries.ts'
-import { MARIADB, MONGODB, POSTGRES, pooler } from '../../harness/servers/database.ts'
+import { MARIADB, MONGODB, POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
 import type { Etcd } from '../../harness/servers/etcd.ts'
-import { leaderOf } from '../../harness/servers/etcd-leader.ts'
+import { waitForLeader } from '../../harness/servers/etcd-leader.ts'
 import type { SentinelGroup } from '../../harness/servers/redis-groups.ts'
-import { ask } from '../../harness/servers/redis-groups.ts'
+import { sendCommand } from '../../harness/servers/redis-groups.ts'
 import { eventually, sleep } from '../../harness/clocks/host-clock.ts'
 import type { Deployment, Own, ReplicatedServer, SingleServer } from './deployments.ts'
 import * as deployments from './deployments.ts'
@@ -111,18 +111,18 @@ function defineSingleServerEvents(start: Start<SingleServer>): Record<string, Sc
     'semaphore-waiter-paused': defineDeadWaiter(start, SEMAPHORE, 'SIGSTOP'),
     reset: defineScenario(start, ({ endpoint }) => repeat(3, 1500, () => endpoint.reset())),
     'reset-distant': defineScenario(start, ({ endpoint }) => {
-      endpoint.slow(5, 'down')
+      endpoint.delay(5, 'down')
       return repeat(6, 1200, () => endpoint.reset())
     }),
     'lost-reply': defineScenario(start, ({ endpoint }) =>
       repeat(3, 1500, async () => {
-        endpoint.silence('down')
+        endpoint.blackhole('down')
         await sleep(TURN_MS)
         endpoint.reset()
         endpoint.heal()
       }),
     ),
-    drop: defineScenario(start, ({ endpoint }) => endpoint.deaden()),
+    drop: defineScenario(start, ({ endpoint }) => endpoint.blackholeOpen()),
     pause: defineScenario(start, async ({ server }) => {
       server.pause()
       await sleep(PAUSE_MS)
@@ -137,7 +137,7 @@ function defineSingleServerEvents(start: Start<SingleServer>): Record<string, Sc
 async function failOver(deployment: ReplicatedServer, end: 'stop' | 'kill'): Promise<void> {
   await deployment.server[end]()
   await deployment.promote()
-  deployment.endpoint.leadTo(deployment.replicaPort)
+  deployment.endpoint.redirect(deployment.replicaPort)
 }
 
 function defineReplicationEvents(start: Start<ReplicatedServer>): Record<string, Scenario> {
@@ -145,7 +145,7 @@ function defineReplicationEvents(start: Start<ReplicatedServer>): Record<string,
     failover: defineScenario(start, (deployment) => failOver(deployment, 'stop')),
     kill: defineScenario(start, (deployment) => failOver(deployment, 'kill')),
     'kill-lagging': defineScenario(start, async (deployment) => {
-      deployment.replication.silence()
+      deployment.replication.blackhole()
       await sleep(TURN_MS)
       await failOver(deployment, 'kill')
     }),
@@ -153,12 +153,12 @@ function defineReplicationEvents(start: Start<ReplicatedServer>): Record<string,
 }
 
 async function getRedisRole(port: number): Promise<unknown> {
-  return ((await ask(port, 'ROLE')) as unknown[])[0]
+  return ((await sendCommand(port, 'ROLE')) as unknown[])[0]
 }
 
 /** Swaps the roles of the primary and its replica, and leaves the endpoint behind for a moment. */
 async function switchRedisOver({ server, replicaPort }: ReplicatedServer): Promise<void> {
-  await ask(server.port, 'FAILOVER')
+  await sendCommand(server.port, 'FAILOVER')
   await eventually(async () => (await getRedisRole(replicaPort)) === 'master', 'the promotion')
   await sleep(DOWNTIME_MS)
 }
@@ -174,7 +174,7 @@ async function switchSentinelOver(group: SentinelGroup): Promise<void> {
 }
 
 async function moveEtcdLeader(etcd: Etcd): Promise<void> {
-  const successor = etcd.members[((await leaderOf(etcd)) + 1) % etcd.members.length]!
+  const successor = etcd.members[((await waitForLeader(etcd)) + 1) % etcd.members.length]!
   const members = (await etcd.etcdctl(['member', 'list'])).split('\n')
   const [id] = members.find((line) => line.includes(successor.endpoint))!.split(',')
   await etcd.etcdctl(['move-leader', id!])
@@ -192,16 +192,16 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
       ...defineReplicationEvents(deployments.startReplicatedRedis),
       failover: defineScenario(deployments.startReplicatedRedis, async (deployment) => {
         await switchRedisOver(deployment)
-        deployment.endpoint.leadTo(deployment.replicaPort)
+        deployment.endpoint.redirect(deployment.replicaPort)
       }),
       'failover-dns': defineScenario(deployments.startReplicatedRedis, async (deployment) => {
         await switchRedisOver(deployment)
-        deployment.endpoint.leadNewTo(deployment.replicaPort)
+        deployment.endpoint.redirectNew(deployment.replicaPort)
       }),
       'kill-lost-reply': defineScenario(deployments.startReplicatedRedis, async (deployment) => {
-        deployment.endpoint.silence('down')
+        deployment.endpoint.blackhole('down')
         await sleep(TURN_MS)
-        deployment.replication.silence()
+        deployment.replication.blackhole()
         await failOver(deployment, 'kill')
         deployment.endpoint.heal()
       }),
@@ -256,11 +256,11 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
           const member = etcd.members[index]!
           await member.kill('SIGTERM')
           member.launch()
-          await etcd.stands()
+          await etcd.waitUntilHealthy()
         }),
       ),
       kill: defineScenario(deployments.startEtcdCluster, async ({ etcd }) =>
-        etcd.members[await leaderOf(etcd)]!.kill(),
+        etcd.members[await waitForLeader(etcd)]!.kill(),
       ),
     },
   },
@@ -274,7 +274,7 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
   },
   pgbouncer: {
     title: 'PgBouncer',
-    program: POSTGRES.program && pooler(0).program,
+    program: POSTGRES.program && pgbouncer(0).program,
     events: {
       pause: defineScenario(deployments.startPgbouncer, async ({ server }) => {
         await deployments.queryPostgres(server.port, 'pgbouncer', 'PAUSE')

@@ -1,4 +1,4 @@
-/* An LD_PRELOAD library that shifts or slows the clocks of a process. See clocks.ts. */
+/* An LD_PRELOAD library that shifts or slows the clocks of a process. See fake-clock.ts. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <pthread.h>
@@ -10,21 +10,21 @@
 #include <time.h>
 #include <unistd.h>
 
-struct dial {
+struct settings {
   int64_t ahead_ns; /* the wall clock is ahead by this */
   int64_t since_ns; /* since this monotonic time, both clocks run at `rate` */
   double rate;
 };
 
-static volatile struct dial *dial;
+static volatile struct settings *settings;
 
-__attribute__((constructor)) static void find_dial(void) {
-  const char *path = getenv("HOLDFAST_DIAL");
+__attribute__((constructor)) static void find_settings(void) {
+  const char *path = getenv("HOLDFAST_FAKE_CLOCK");
   int file = path ? open(path, O_RDWR) : -1;
   if (file < 0) return;
-  void *shared = mmap(0, sizeof(struct dial), PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+  void *shared = mmap(0, sizeof(struct settings), PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
   close(file);
-  if (shared != MAP_FAILED) dial = shared;
+  if (shared != MAP_FAILED) settings = shared;
 }
 
 static int64_t read_ns(clockid_t clock) {
@@ -34,19 +34,19 @@ static int64_t read_ns(clockid_t clock) {
 }
 
 /* How far a clock that runs at `rate` lags when the real monotonic clock reads `now_ns`. */
-static int64_t behind_ns(int64_t now_ns) { return (now_ns - dial->since_ns) * (1 - dial->rate); }
+static int64_t behind_ns(int64_t now_ns) { return (now_ns - settings->since_ns) * (1 - settings->rate); }
 
 int clock_gettime(clockid_t clock, struct timespec *time) {
-  int64_t before_ns = dial ? read_ns(CLOCK_MONOTONIC) : 0;
+  int64_t before_ns = settings ? read_ns(CLOCK_MONOTONIC) : 0;
   int failed = syscall(SYS_clock_gettime, clock, time);
-  if (failed || !dial) return failed;
+  if (failed || !settings) return failed;
   int64_t ns = time->tv_sec * 1000000000LL + time->tv_nsec;
   /*
    * Derive a monotonic time from a single reading. If the process were paused between two
    * readings, the clock would go backwards by the length of the pause.
    */
   if (clock == CLOCK_MONOTONIC || clock == CLOCK_MONOTONIC_COARSE) ns -= behind_ns(ns);
-  else if (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE) ns += dial->ahead_ns - behind_ns(before_ns);
+  else if (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE) ns += settings->ahead_ns - behind_ns(before_ns);
   time->tv_sec = ns / 1000000000LL;
   time->tv_nsec = ns % 1000000000LL;
   return 0;
@@ -69,7 +69,7 @@ int gettimeofday(struct timeval *restrict time, void *restrict zone) {
 int pthread_cond_timedwait(pthread_cond_t *restrict wakes, pthread_mutex_t *restrict mutex,
                            const struct timespec *restrict until) {
   if (until->tv_sec < 1000000000) return pthread_cond_clockwait(wakes, mutex, CLOCK_MONOTONIC, until);
-  int64_t ahead_ns = dial ? dial->ahead_ns - behind_ns(read_ns(CLOCK_MONOTONIC)) : 0;
+  int64_t ahead_ns = settings ? settings->ahead_ns - behind_ns(read_ns(CLOCK_MONOTONIC)) : 0;
   int64_t ns = until->tv_sec * 1000000000LL + until->tv_nsec - ahead_ns;
   struct timespec real = {.tv_sec = ns / 1000000000LL, .tv_nsec = ns % 1000000000LL};
   return pthread_cond_clockwait(wakes, mutex, CLOCK_REALTIME, &real);

@@ -3,53 +3,53 @@
  * only the monotonic clock would have no effect, because the wall clock would compensate.
  *
  * An `LD_PRELOAD` library (clock.c) intercepts the clock calls and reads its settings from a shared
- * file, the dial. Requires Linux and a C compiler.
+ * file. Requires Linux and a C compiler.
  */
 import { spawnSync } from 'node:child_process'
 import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { machineNow } from './host-clock.ts'
+import { hostNow } from './host-clock.ts'
 
-export class Dial {
-  /** The environment variables for the process whose clocks this dial controls. */
+export class FakeClock {
+  /** The environment variables for the process that gets this clock. */
   readonly env: NodeJS.ProcessEnv
   readonly #path: string
-  readonly #sinceMs = machineNow()
+  readonly #sinceMs = hostNow()
   readonly #rate: number
   #aheadMs = 0
 
   /** Whether there is a C compiler. */
-  static get possible(): boolean {
-    return compiled() !== undefined
+  static get isSupported(): boolean {
+    return compileLibrary() !== undefined
   }
 
   /**
-   * Creates a dial, or returns `undefined` if there is no C compiler.
+   * Creates a fake clock, or returns `undefined` if there is no C compiler.
    *
    * @param rate - The clock speed; 0.9 is 10% slow.
    */
-  static make(rate = 1): Dial | undefined {
-    const library = compiled()
-    return library === undefined ? undefined : new Dial(library, rate)
+  static create(rate = 1): FakeClock | undefined {
+    const library = compileLibrary()
+    return library === undefined ? undefined : new FakeClock(library, rate)
   }
 
   private constructor(library: string, rate: number) {
     this.#rate = rate
-    this.#path = join(mkdtempSync(join(tmpdir(), 'holdfast-dial-')), 'dial')
-    this.env = { LD_PRELOAD: library, HOLDFAST_DIAL: this.#path }
+    this.#path = join(mkdtempSync(join(tmpdir(), 'holdfast-fake-clock-')), 'settings')
+    this.env = { LD_PRELOAD: library, HOLDFAST_FAKE_CLOCK: this.#path }
     this.#write()
   }
 
   /** Shifts the wall clock by `ms`, which may be negative. */
-  leap(ms: number): void {
+  jump(ms: number): void {
     this.#aheadMs += ms
     this.#write()
   }
 
   /** Converts a time on the process's monotonic clock to the host's monotonic clock. */
-  machineTime(at: number): number {
+  toHostTime(at: number): number {
     return this.#sinceMs + (at - this.#sinceMs) / this.#rate
   }
 
@@ -69,7 +69,7 @@ export class Dial {
 
 let library: string | undefined
 
-function compiled(): string | undefined {
+function compileLibrary(): string | undefined {
   if (library !== undefined) return library
   if (process.platform !== 'linux' || spawnSync('cc', ['--version']).status !== 0) return undefined
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-clock-'))

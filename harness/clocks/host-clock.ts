@@ -3,18 +3,18 @@ import { realRuntime } from '../../src/runtime/runtime.ts'
 import type { Event } from '../history/history.ts'
 
 /** Milliseconds, with a fraction. */
-export function machineNow(): number {
+export function hostNow(): number {
   return realRuntime.monotonicMs()
 }
 
 /**
  * Converts an event's timestamps to the host's clock.
  *
- * @param machineTime - Converts from the clock of the process that recorded the event.
+ * @param toHostTime - Converts from the clock of the process that recorded the event.
  */
-export function onMachineTime(event: Event, machineTime: (at: number) => number): Event {
-  const until = 'until' in event ? { until: machineTime(event.until) } : {}
-  return { ...event, at: machineTime(event.at), ...until }
+export function convertToHostTime(event: Event, toHostTime: (at: number) => number): Event {
+  const until = 'until' in event ? { until: toHostTime(event.until) } : {}
+  return { ...event, at: toHostTime(event.at), ...until }
 }
 
 export function sleep(ms: number): Promise<void> {
@@ -32,7 +32,7 @@ export async function until(
   withinMs = 30_000,
   everyMs = 2,
 ): Promise<void> {
-  for (const limit = machineNow() + withinMs; machineNow() < limit; await sleep(everyMs))
+  for (const limit = hostNow() + withinMs; hostNow() < limit; await sleep(everyMs))
     if (await check()) return
   throw new Error(`timed out after ${withinMs} ms waiting for ${what}: ${check.toString()}`)
 }

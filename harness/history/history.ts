@@ -6,30 +6,30 @@
  * No timestamp may overstate how long a lock was held, so a grant is recorded after user code
  * receives it, and a release before it is called.
  *
- * A *hold* is one acquisition with its outcome. Its *beliefs* are the intervals in which user code
- * may assume that it holds the lock. A belief starts at the grant, and ends at the release call,
+ * A *hold* is one acquisition with its outcome. Its *intervals* are the periods in which user code
+ * may assume that it holds the lock. An interval starts at the grant, and ends at the release call,
  * the detected loss, the deadline or the crash of the process. A renewal extends the deadline. A
- * renewal after the deadline starts a new belief and leaves a gap.
+ * renewal after the deadline starts a new interval and leaves a gap.
  *
  * A detached lease belongs to every process that has its token, so any process may record its
- * renewals and releases. Its belief survives a crash, and ends at the first release call.
+ * renewals and releases. Its interval survives a crash, and ends at the first release call.
  */
 import { closeSync, openSync, readFileSync, writeSync } from 'node:fs'
 
 export type Mode = 'exclusive' | 'shared' | 'semaphore'
 
-interface About {
+interface BaseEvent {
   /** Milliseconds on the history's clock. */
   readonly at: number
   readonly process: string
 }
 
-interface OfHold extends About {
+interface HoldEvent extends BaseEvent {
   /** The id of the hold, unique within the history. */
   readonly hold: string
 }
 
-interface OfRequest extends About {
+interface RequestEvent extends BaseEvent {
   /** The queue's name. A mutex and a semaphore with the same lock name are different queues. */
   readonly name: string
   readonly fencingToken: number
@@ -38,14 +38,14 @@ interface OfRequest extends About {
 }
 
 /** User code starts an acquisition, which blocks unless `waits` is false. */
-export interface Ask extends OfHold {
-  readonly kind: 'ask'
+export interface Invoked extends HoldEvent {
+  readonly kind: 'invoked'
   readonly name: string
   readonly waits: boolean
 }
 
 /** User code receives the lease. `until` is its deadline on the history's clock. */
-export interface Granted extends OfHold {
+export interface Granted extends HoldEvent {
   readonly kind: 'granted'
   readonly name: string
   readonly fencingToken: number
@@ -58,36 +58,36 @@ export interface Granted extends OfHold {
    * The expected lifetime from the grant, if known, before subtracting one round trip: the TTL
    * minus the margin, or `maxHold`.
    */
-  readonly wholeMs?: number
+  readonly lifetimeMs?: number
   /** Whether the lease is detached. It then has no signal, and is not renewed automatically. */
   readonly isDetached?: boolean
   readonly until: number
 }
 
 /** A renewal moved the deadline. */
-export interface Deadline extends OfHold {
+export interface Deadline extends HoldEvent {
   readonly kind: 'deadline'
   readonly until: number
 }
 
 /** `assertHeld()` returned. */
-export interface Checked extends OfHold {
+export interface Checked extends HoldEvent {
   readonly kind: 'checked'
 }
 
 /** Release was called. */
-export interface Released extends OfHold {
+export interface Released extends HoldEvent {
   readonly kind: 'released'
 }
 
 /** The result of `release()`. Any outcome but `released` means that it may have ended earlier. */
-export interface Answered extends OfHold {
-  readonly kind: 'answered'
+export interface ReleaseResult extends HoldEvent {
+  readonly kind: 'release-result'
   readonly outcome: 'released' | 'lost' | 'unconfirmed'
 }
 
 /** A process renewed or released a detached lease by its token. `at` is the start of the call. */
-export interface TokenCall extends OfHold {
+export interface TokenCall extends HoldEvent {
   readonly kind: 'token-call'
   readonly op: 'renew' | 'release'
   /** `not-found`: the lease had ended. `failed`: the call may or may not have taken effect. */
@@ -97,7 +97,7 @@ export interface TokenCall extends OfHold {
 }
 
 /** User code detects the loss: the signal aborted, or a check threw. */
-export interface Lost extends OfHold {
+export interface Lost extends HoldEvent {
   readonly kind: 'lost'
   readonly by: 'signal' | 'check'
   readonly reason: string
@@ -107,51 +107,51 @@ export interface Lost extends OfHold {
  * The acquisition failed: the lock was busy, it timed out or was aborted, or the server was
  * unavailable.
  */
-export interface GaveUp extends OfHold {
-  readonly kind: 'gave-up'
+export interface AcquireFailed extends HoldEvent {
+  readonly kind: 'acquire-failed'
   readonly code: string
 }
 
 /** An access to a register, recorded by the register in execution order. */
-export interface Access extends OfHold {
+export interface Access extends HoldEvent {
   readonly kind: 'access'
   readonly register: string
-  readonly does: 'read' | 'write'
+  readonly op: 'read' | 'write'
   readonly fencingToken: number
   readonly mode: 'exclusive' | 'shared'
   readonly accepted: boolean
   /** The version in the register before this access. */
   readonly version: number
   /** For a write: the new version, and the version that the writer had read. */
-  readonly puts?: number | undefined
-  readonly base?: number | undefined
+  readonly newVersion?: number | undefined
+  readonly baseVersion?: number | undefined
 }
 
 /** The process died. */
-export interface Crash extends About {
+export interface Crash extends BaseEvent {
   readonly kind: 'crash'
 }
 
 /**
- * The process was paused until `until`. With `asleep`, its monotonic clock and timers were stopped
+ * The process was paused until `until`. With `isSuspended`, its monotonic clock and timers were stopped
  * too, as in a system suspend.
  */
-export interface Pause extends About {
+export interface Pause extends BaseEvent {
   readonly kind: 'pause'
   readonly until: number
-  readonly asleep: boolean
+  readonly isSuspended: boolean
 }
 
 /** A fault starts or ends. */
-export interface Fault extends About {
+export interface Fault extends BaseEvent {
   readonly kind: 'fault'
-  readonly what: string
+  readonly description: string
   /** A process whose clocks are slower than the safety margin allows. Its deadlines are too late. */
   readonly tooSlowProcess?: string
 }
 
 /** A process offered more load than the server can take, and its backlog lasted until `until`. */
-export interface Overload extends About {
+export interface Overload extends BaseEvent {
   readonly kind: 'overload'
   readonly until: number
   readonly calls: number
@@ -162,10 +162,10 @@ export interface Overload extends About {
 }
 
 /** Between two faults, a lock was handed over to this process, which had just queued for it. */
-export interface TimedHandover extends About {
+export interface TimedHandover extends BaseEvent {
   readonly kind: 'handover'
   /** The number of faults before it. */
-  readonly strikes: number
+  readonly faultCount: number
   /** The time from the confirmed release to the grant. */
   readonly latencyMs: number
   /** The time that this process then needed for its own release. */
@@ -173,42 +173,42 @@ export interface TimedHandover extends About {
 }
 
 /** The last fault has ended, and all delayed messages have arrived. */
-export interface Healed extends About {
+export interface Healed extends BaseEvent {
   readonly kind: 'healed'
 }
 
 /** The server queued a request. */
-export interface Entered extends OfRequest {
-  readonly kind: 'entered'
+export interface Enqueued extends RequestEvent {
+  readonly kind: 'enqueued'
   readonly weight: number
   readonly capacity: number
 }
 
 /** The server granted a request. */
-export interface Holds extends OfRequest {
-  readonly kind: 'holds'
+export interface ServerGranted extends RequestEvent {
+  readonly kind: 'server-granted'
 }
 
 /** The server replied that a request is waiting. */
-export interface Waits extends OfRequest {
-  readonly kind: 'waits'
+export interface ServerWaiting extends RequestEvent {
+  readonly kind: 'server-waiting'
 }
 
 /** A request was released, but is retained until `until`. */
-export interface Retained extends OfRequest {
+export interface Retained extends RequestEvent {
   readonly kind: 'retained'
   readonly until: number
 }
 
 /** A snapshot of the queue contained this request. `at` is the start of the `inspect` call. */
-export interface Seen extends OfRequest {
-  readonly kind: 'seen'
+export interface Observed extends RequestEvent {
+  readonly kind: 'observed'
   /** When `inspect` returned. The snapshot was taken between `at` and this time. */
   readonly until: number
 }
 
 /** An operator force-released a request, which voids the guarantees for its holder. */
-export interface ForceReleased extends OfRequest {
+export interface ForceReleased extends RequestEvent {
   readonly kind: 'force-released'
 }
 
@@ -216,8 +216,8 @@ export interface ForceReleased extends OfRequest {
  * The server lost live requests, through data loss or external deletion. This voids the guarantees
  * for their owners.
  */
-export interface Forgotten extends About {
-  readonly kind: 'forgotten'
+export interface DataLoss extends BaseEvent {
+  readonly kind: 'data-loss'
   readonly name: string
   /** The time by which all affected requests were removed. */
   readonly until: number
@@ -226,36 +226,36 @@ export interface Forgotten extends About {
 }
 
 /** The server removed a request. */
-export interface Left extends OfRequest {
-  readonly kind: 'left'
+export interface Removed extends RequestEvent {
+  readonly kind: 'removed'
 }
 
 /**
  * The requests, timers and subscriptions that remain after all clients have closed and the longest
  * TTL has passed.
  */
-export interface Residue extends About {
-  readonly kind: 'residue'
+export interface Leaks extends BaseEvent {
+  readonly kind: 'leaks'
   readonly entries: number
   readonly timers: number
   readonly subscriptions: number
 }
 
 /** The end of the recording. */
-export interface End extends About {
+export interface End extends BaseEvent {
   readonly kind: 'end'
 }
 
 export type Event =
-  | Ask
+  | Invoked
   | Granted
   | Deadline
   | Checked
   | Released
-  | Answered
+  | ReleaseResult
   | TokenCall
   | Lost
-  | GaveUp
+  | AcquireFailed
   | Access
   | Crash
   | Pause
@@ -263,19 +263,19 @@ export type Event =
   | Overload
   | TimedHandover
   | Healed
-  | Entered
-  | Holds
-  | Waits
+  | Enqueued
+  | ServerGranted
+  | ServerWaiting
   | Retained
-  | Seen
+  | Observed
   | ForceReleased
-  | Forgotten
-  | Left
-  | Residue
+  | DataLoss
+  | Removed
+  | Leaks
   | End
 
 /** An event without the fields that the recorder adds. */
-export type Note = Event extends infer E
+export type EventData = Event extends infer E
   ? E extends Event
     ? Omit<E, 'at' | 'process'>
     : never
@@ -289,7 +289,7 @@ export interface Violation {
 }
 
 /** An interval in which user code may assume that it holds `weight` of the lock. */
-export interface Belief {
+export interface HoldInterval {
   readonly hold: Hold
   readonly mode: Mode
   readonly weight: number
@@ -301,11 +301,11 @@ export interface Belief {
 export interface Hold {
   readonly id: string
   readonly process: string
-  readonly ask: Ask | undefined
+  readonly invoked: Invoked | undefined
   readonly granted: Granted | undefined
-  readonly gaveUp: GaveUp | undefined
+  readonly failed: AcquireFailed | undefined
   readonly released: Released | undefined
-  readonly answered: Answered | undefined
+  readonly releaseResult: ReleaseResult | undefined
   readonly lost: Lost | undefined
   /** In the order of the history. */
   readonly deadlines: readonly Deadline[]
@@ -320,8 +320,8 @@ export interface History {
   readonly pauses: ReadonlyMap<string, readonly Pause[]>
   /** The force releases, by `requestKey`. */
   readonly forceReleases: ReadonlyMap<string, ForceReleased>
-  readonly forgettings: readonly Forgotten[]
-  readonly beliefs: readonly Belief[]
+  readonly dataLosses: readonly DataLoss[]
+  readonly intervals: readonly HoldInterval[]
   /** The processes whose clocks are slower than the safety margin allows. */
   readonly tooSlowProcesses: ReadonlySet<string>
   /** The end of the recording. */
@@ -331,7 +331,7 @@ export interface History {
 /** Records the events of one process, or of a whole simulation. */
 export interface Recorder {
   /** @param at - The event's time. Defaults to now. */
-  note(process: string, note: Note, at?: number): void
+  record(process: string, data: EventData, at?: number): void
 }
 
 /** Keeps a history in memory. `now` reads the history's clock. */
@@ -343,8 +343,8 @@ export class MemoryRecorder implements Recorder {
     this.#now = now
   }
 
-  note(process: string, note: Note, at: number = this.#now()): void {
-    this.events.push({ at, process, ...note })
+  record(process: string, data: EventData, at: number = this.#now()): void {
+    this.events.push({ at, process, ...data })
   }
 }
 
@@ -359,8 +359,8 @@ export class FileRecorder implements Recorder {
     this.#now = now
   }
 
-  note(process: string, note: Note, at: number = this.#now()): void {
-    writeSync(this.#file, `${JSON.stringify({ at, process, ...note })}\n`)
+  record(process: string, data: EventData, at: number = this.#now()): void {
+    writeSync(this.#file, `${JSON.stringify({ at, process, ...data })}\n`)
   }
 
   close(): void {
@@ -395,38 +395,38 @@ export function parseEvents(text: string, source = 'history'): Event[] {
 }
 
 /** Indexes events by hold, process and request. The events must be ordered by time. */
-export function historyOf(events: readonly Event[]): History {
+export function buildHistory(events: readonly Event[]): History {
   const holds = new Map<string, MutableHold>()
   const crashes = new Map<string, Crash>()
   const paused: Pause[] = []
   const forceReleases = new Map<string, ForceReleased>()
-  const forgettings: Forgotten[] = []
+  const dataLosses: DataLoss[] = []
   const tooSlowProcesses = new Set<string>()
   for (const event of events) {
     switch (event.kind) {
-      case 'ask':
-        holdOf(holds, event).ask ??= event
+      case 'invoked':
+        getOrCreateHold(holds, event).invoked ??= event
         break
       case 'granted':
-        holdOf(holds, event).granted ??= event
+        getOrCreateHold(holds, event).granted ??= event
         break
-      case 'gave-up':
-        holdOf(holds, event).gaveUp ??= event
+      case 'acquire-failed':
+        getOrCreateHold(holds, event).failed ??= event
         break
       case 'released':
-        holdOf(holds, event).released ??= event
+        getOrCreateHold(holds, event).released ??= event
         break
-      case 'answered':
-        holdOf(holds, event).answered ??= event
+      case 'release-result':
+        getOrCreateHold(holds, event).releaseResult ??= event
         break
       case 'lost':
-        holdOf(holds, event).lost ??= event
+        getOrCreateHold(holds, event).lost ??= event
         break
       case 'deadline':
-        holdOf(holds, event).deadlines.push(event)
+        getOrCreateHold(holds, event).deadlines.push(event)
         break
       case 'checked':
-        holdOf(holds, event).checked.push(event)
+        getOrCreateHold(holds, event).checked.push(event)
         break
       case 'crash':
         crashes.set(event.process, event)
@@ -437,8 +437,8 @@ export function historyOf(events: readonly Event[]): History {
       case 'force-released':
         if (!forceReleases.has(requestKey(event))) forceReleases.set(requestKey(event), event)
         break
-      case 'forgotten':
-        forgettings.push(event)
+      case 'data-loss':
+        dataLosses.push(event)
         break
       case 'fault':
         if (event.tooSlowProcess) tooSlowProcesses.add(event.tooSlowProcess)
@@ -448,26 +448,26 @@ export function historyOf(events: readonly Event[]): History {
         break
     }
   }
-  const beliefs: Belief[] = []
+  const intervals: HoldInterval[] = []
   for (const hold of holds.values()) {
     if (!hold.granted) continue
     const voidedAt = hold.granted.isDetached
-      ? getDataLossAt(forgettings, hold)
+      ? getDataLossAt(dataLosses, hold)
       : (crashes.get(hold.process)?.at ?? Infinity)
     const forceReleasedAt =
       forceReleases.size === 0 ? undefined : forceReleases.get(requestKey(hold.granted))?.at
-    const end = Math.min(endOf(hold), voidedAt, forceReleasedAt ?? Infinity)
-    addBeliefs(beliefs, hold, trustedDeadlines(hold, tooSlowProcesses), end)
+    const end = Math.min(getEndedAt(hold), voidedAt, forceReleasedAt ?? Infinity)
+    addIntervals(intervals, hold, trustedDeadlines(hold, tooSlowProcesses), end)
   }
-  const pauses = byName(paused, ({ process }) => process)
+  const pauses = groupBy(paused, ({ process }) => process)
   return {
     events,
     holds,
     crashes,
     pauses,
     forceReleases,
-    forgettings,
-    beliefs,
+    dataLosses,
+    intervals,
     tooSlowProcesses,
     endedAt: events.at(-1)?.at ?? 0,
   }
@@ -477,9 +477,9 @@ export function historyOf(events: readonly Event[]): History {
  * Returns the start of the first data loss that may have removed a granted hold, or `Infinity`. The
  * grace period does not protect a detached lease, because no process is notified of its loss.
  */
-function getDataLossAt(forgettings: readonly Forgotten[], { ask, granted }: Hold): number {
-  const { name, at: since } = ask ?? granted!
-  return forgettings.find((each) => each.name === name && each.until >= since)?.at ?? Infinity
+function getDataLossAt(dataLosses: readonly DataLoss[], { invoked, granted }: Hold): number {
+  const { name, at: since } = invoked ?? granted!
+  return dataLosses.find((each) => each.name === name && each.until >= since)?.at ?? Infinity
 }
 
 /**
@@ -498,7 +498,7 @@ export function trustedDeadlines(
 }
 
 /** Returns when the hold was released or reported lost, or `Infinity`. Ignores deadlines. */
-export function endOf(hold: Hold): number {
+export function getEndedAt(hold: Hold): number {
   return Math.min(hold.released?.at ?? Infinity, hold.lost?.at ?? Infinity)
 }
 
@@ -506,20 +506,20 @@ export function endOf(hold: Hold): number {
  * Returns the data losses in progress for a name at `time`. Until a loss ends, some servers may
  * still have the request.
  */
-export function forgettingsAt(
-  { forgettings }: History,
+export function getDataLossesAt(
+  { dataLosses }: History,
   of: string,
   time: number,
-): readonly Forgotten[] {
-  return forgettings.filter(({ name, at, until }) => name === of && at <= time && time <= until)
+): readonly DataLoss[] {
+  return dataLosses.filter(({ name, at, until }) => name === of && at <= time && time <= until)
 }
 
 /** Returns the events of these holds that help to explain a violation. */
 export function evidence(...holds: readonly Hold[]): Event[] {
   return holds
-    .flatMap(({ ask, granted, deadlines, lost, released, gaveUp }) => {
+    .flatMap(({ invoked, granted, deadlines, lost, released, failed }) => {
       const last = deadlines.at(-1)
-      return [ask, granted, ...(last ? [last] : []), lost, released, gaveUp]
+      return [invoked, granted, ...(last ? [last] : []), lost, released, failed]
     })
     .filter((event) => event !== undefined)
     .sort((a, b) => a.at - b.at)
@@ -536,10 +536,10 @@ export function requestKey({
   return `${fencingToken} ${name}`
 }
 
-export function byName<T>(items: Iterable<T>, nameOf: (item: T) => string): Map<string, T[]> {
+export function groupBy<T>(items: Iterable<T>, getKey: (item: T) => string): Map<string, T[]> {
   const groups = new Map<string, T[]>()
   for (const item of items) {
-    const name = nameOf(item)
+    const name = getKey(item)
     const group = groups.get(name)
     if (group) group.push(item)
     else groups.set(name, [item])
@@ -551,17 +551,17 @@ type MutableHold = {
   -readonly [K in keyof Hold]: Hold[K] extends readonly (infer T)[] ? T[] : Hold[K]
 }
 
-function holdOf(holds: Map<string, MutableHold>, event: OfHold): MutableHold {
+function getOrCreateHold(holds: Map<string, MutableHold>, event: HoldEvent): MutableHold {
   let hold = holds.get(event.hold)
   if (!hold) {
     hold = {
       id: event.hold,
       process: event.process,
-      ask: undefined,
+      invoked: undefined,
       granted: undefined,
-      gaveUp: undefined,
+      failed: undefined,
       released: undefined,
-      answered: undefined,
+      releaseResult: undefined,
       lost: undefined,
       deadlines: [],
       checked: [],
@@ -571,8 +571,8 @@ function holdOf(holds: Map<string, MutableHold>, event: OfHold): MutableHold {
   return hold
 }
 
-function addBeliefs(
-  beliefs: Belief[],
+function addIntervals(
+  intervals: HoldInterval[],
   hold: Hold,
   [first, ...renewals]: readonly (Granted | Deadline)[],
   end: number,
@@ -582,14 +582,14 @@ function addBeliefs(
   let { at: from, until } = first
   const cut = (at: number): void => {
     const last = Math.min(at, until, end)
-    if (last > from) beliefs.push({ hold, mode, weight, from, until: last })
+    if (last > from) intervals.push({ hold, mode, weight, from, until: last })
     from = Math.max(from, at)
   }
   for (const deadline of renewals) {
     // A renewal never shortens a detached lease, whatever TTL its caller asked for.
     if (isDetached && deadline.until <= until) continue
     // A renewal after the deadline leaves a gap. A deadline that moves into the past ends the
-    // belief only now, because the holder did not know of it earlier.
+    // interval only now, because the holder did not know of it earlier.
     if (deadline.at > until || deadline.until < deadline.at) cut(deadline.at)
     until = deadline.until
   }

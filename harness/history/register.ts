@@ -17,21 +17,21 @@
 import type { Access, Recorder } from './history.ts'
 
 /** The hold that accesses the register, and its fencing token. */
-export interface Visitor {
+export interface Accessor {
   readonly process: string
   readonly hold: string
   readonly fencingToken: number
   readonly mode: 'exclusive' | 'shared'
 }
 
-export interface ReadAnswer {
+export interface ReadResult {
   readonly accepted: boolean
   readonly version: number
 }
 
 export class Register {
   readonly name: string
-  readonly guarded: boolean
+  readonly isFenced: boolean
   /** The number of writes that were based on an old version. */
   lostUpdates = 0
 
@@ -43,31 +43,31 @@ export class Register {
 
   constructor(name: string, guarded: boolean, recorder: Recorder) {
     this.name = name
-    this.guarded = guarded
+    this.isFenced = guarded
     this.#recorder = recorder
   }
 
-  read(visitor: Visitor): ReadAnswer {
-    const accepted = this.#admit(visitor)
-    this.#record(visitor, { does: 'read', accepted })
+  read(accessor: Accessor): ReadResult {
+    const accepted = this.#admit(accessor)
+    this.#record(accessor, { op: 'read', accepted })
     return { accepted, version: this.#version }
   }
 
-  /** Writes a value that was derived from version `base`. Returns whether it was accepted. */
-  write(visitor: Visitor, base: number): boolean {
-    const accepted = this.#admit(visitor)
-    const puts = this.#lastVersion + 1
-    this.#record(visitor, { does: 'write', accepted, puts, base })
+  /** Writes a value that was derived from version `baseVersion`. Returns whether it was accepted. */
+  write(accessor: Accessor, baseVersion: number): boolean {
+    const accepted = this.#admit(accessor)
+    const newVersion = this.#lastVersion + 1
+    this.#record(accessor, { op: 'write', accepted, newVersion, baseVersion })
     if (!accepted) return false
-    if (base !== this.#version) this.lostUpdates += 1
-    this.#lastVersion = puts
-    this.#version = puts
+    if (baseVersion !== this.#version) this.lostUpdates += 1
+    this.#lastVersion = newVersion
+    this.#version = newVersion
     return true
   }
 
-  #admit(visitor: Visitor): boolean {
-    if (!this.guarded) return true
-    const { fencingToken, mode } = visitor
+  #admit(accessor: Accessor): boolean {
+    if (!this.isFenced) return true
+    const { fencingToken, mode } = accessor
     if (fencingToken < (mode === 'exclusive' ? this.#anyFencingToken : this.#exclusiveFencingToken))
       return false
     this.#anyFencingToken = Math.max(this.#anyFencingToken, fencingToken)
@@ -75,9 +75,12 @@ export class Register {
     return true
   }
 
-  #record(visitor: Visitor, access: Pick<Access, 'does' | 'accepted' | 'puts' | 'base'>): void {
-    const { process, hold, fencingToken, mode } = visitor
-    this.#recorder.note(process, {
+  #record(
+    accessor: Accessor,
+    access: Pick<Access, 'op' | 'accepted' | 'newVersion' | 'baseVersion'>,
+  ): void {
+    const { process, hold, fencingToken, mode } = accessor
+    this.#recorder.record(process, {
       kind: 'access',
       register: this.name,
       hold,

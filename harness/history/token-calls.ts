@@ -1,9 +1,9 @@
 /** Renews and releases detached leases by their tokens, and records the calls in a history. */
 import type { Locks } from '../../src/locks.ts'
-import type { Note, TokenCall } from './history.ts'
+import type { EventData, TokenCall } from './history.ts'
 
 /** What the acquirer of a detached lease passes to another process. */
-export interface Handover {
+export interface TokenHandover {
   /** The id of the hold in the history. */
   readonly hold: string
   readonly name: string
@@ -16,7 +16,7 @@ export interface Handover {
 /** The process that makes the calls. */
 export interface TokenCaller {
   readonly locks: Pick<Locks, 'renew' | 'release'>
-  note(note: Note, at?: number): void
+  record(data: EventData, at?: number): void
   /** Reads the history's clock. */
   now(): number
   /** Reads the process's wall clock, on which `expiresAt` is based. */
@@ -30,7 +30,7 @@ type Outcome = TokenCall['outcome']
 /** Renews a lease, and records its new deadline. Never rejects. */
 export async function renewByToken(
   caller: TokenCaller,
-  { hold, name, token }: Handover,
+  { hold, name, token }: TokenHandover,
   ttlMs: number,
 ): Promise<Outcome> {
   // Both clocks are read before the call, because the wall clock may jump while it is in flight.
@@ -39,26 +39,29 @@ export async function renewByToken(
   try {
     const { expiresAt } = await caller.locks.renew(name, token, ttlMs)
     const lifetimeMs = expiresAt.getTime() - startedWallMs - caller.getMarginMs(ttlMs)
-    caller.note({ kind: 'deadline', hold, until: startedAt + lifetimeMs })
+    caller.record({ kind: 'deadline', hold, until: startedAt + lifetimeMs })
   } catch (error) {
     outcome = (error as { readonly code?: unknown }).code === 'LEASE_LOST' ? 'not-found' : 'failed'
   }
-  caller.note({ kind: 'token-call', hold, op: 'renew', outcome, until: caller.now() }, startedAt)
+  caller.record({ kind: 'token-call', hold, op: 'renew', outcome, until: caller.now() }, startedAt)
   return outcome
 }
 
 /** Releases a lease. Never rejects. */
 export async function releaseByToken(
   caller: TokenCaller,
-  { hold, name, token }: Handover,
+  { hold, name, token }: TokenHandover,
 ): Promise<Outcome> {
   const startedAt = caller.now()
-  caller.note({ kind: 'released', hold })
+  caller.record({ kind: 'released', hold })
   const outcome = await caller.locks.release(name, token).then(
     (existed): Outcome => (existed ? 'succeeded' : 'not-found'),
     (): Outcome => 'failed',
   )
-  if (outcome === 'succeeded') caller.note({ kind: 'answered', hold, outcome: 'released' })
-  caller.note({ kind: 'token-call', hold, op: 'release', outcome, until: caller.now() }, startedAt)
+  if (outcome === 'succeeded') caller.record({ kind: 'release-result', hold, outcome: 'released' })
+  caller.record(
+    { kind: 'token-call', hold, op: 'release', outcome, until: caller.now() },
+    startedAt,
+  )
   return outcome
 }

@@ -7,27 +7,27 @@ import { spawn } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { createInterface } from 'node:readline'
 import type { Event } from '../history/history.ts'
-import { machineNow, until } from '../clocks/host-clock.ts'
-import type { Answer } from './serve.ts'
+import { hostNow, until } from '../clocks/host-clock.ts'
+import type { WorkerReply } from './serve.ts'
 
-export interface Launch {
+export interface WorkerProcessOptions {
   /** Its name in the history. */
   readonly name: string
   /** The command line that starts the worker. */
-  readonly line: readonly string[]
+  readonly argv: readonly string[]
   readonly env?: NodeJS.ProcessEnv | undefined
 }
 
 /** The worker was killed, or exited unexpectedly. */
-export class WorkerGone extends Error {
-  override readonly name = 'WorkerGone'
+export class WorkerExitedError extends Error {
+  override readonly name = 'WorkerExitedError'
 }
 
 /** An error that was thrown in a worker. */
 class WorkerError extends Error {
   readonly code: string | undefined
 
-  constructor({ name, code, message, stack }: NonNullable<Answer['error']>) {
+  constructor({ name, code, message, stack }: NonNullable<WorkerReply['error']>) {
     super(message)
     this.name = name
     this.code = code
@@ -36,7 +36,7 @@ class WorkerError extends Error {
 }
 
 /** The environment variable with the settings of a worker, as JSON. */
-export const SETUP = 'HOLDFAST_VERIFY_SETUP'
+export const SETUP_ENV = 'HOLDFAST_VERIFY_SETUP'
 
 export class WorkerProcess {
   readonly name: string
@@ -48,16 +48,16 @@ export class WorkerProcess {
   readonly #calls = new Map<number, { resolve(value: unknown): void; reject(error: Error): void }>()
   #pid = 0
   #callCount = 0
-  #killed = false
-  #gone = false
+  #isKilled = false
+  #hasExited = false
   #stderr = ''
-  #stoppedAt: number | undefined
+  #pausedAt: number | undefined
 
-  constructor({ name, line, env }: Launch, record: (event: Event) => void) {
-    const [command, ...words] = line as [string, ...string[]]
+  constructor({ name, argv, env }: WorkerProcessOptions, record: (event: Event) => void) {
+    const [program, ...args] = argv as [string, ...string[]]
     this.name = name
     this.#record = record
-    this.#child = spawn(command, words, {
+    this.#child = spawn(program, args, {
       stdio: ['pipe', 'pipe', 'pipe'],
       env: env ?? process.env,
     })
@@ -67,17 +67,17 @@ export class WorkerProcess {
     this.exited = new Promise((resolve) => {
       this.#child.on('error', (error) => (this.#stderr += error.message))
       this.#child.on('close', () => {
-        this.#gone = true
-        for (const call of this.#calls.values()) call.reject(this.#goneError())
+        this.#hasExited = true
+        for (const call of this.#calls.values()) call.reject(this.#createExitError())
         this.#calls.clear()
         resolve()
       })
     })
     this.ready = new Promise((resolve, reject) => {
       createInterface({ input: this.#child.stdout! }).on('line', (line) =>
-        this.#hear(line, resolve),
+        this.#handleLine(line, resolve),
       )
-      void this.exited.then(() => reject(this.#goneError()))
+      void this.exited.then(() => reject(this.#createExitError()))
     })
   }
 
@@ -85,45 +85,52 @@ export class WorkerProcess {
     return this.#pid
   }
 
-  get alive(): boolean {
-    return !this.#gone && !this.#killed
+  get isAlive(): boolean {
+    return !this.#hasExited && !this.#isKilled
   }
 
-  /** Runs the command `act` with the argument `word`. The argument and result are sent as JSON. */
-  ask(act: string, word?: unknown): Promise<unknown> {
-    const answer = new Promise<unknown>((resolve, reject) => {
-      if (this.#gone) return reject(this.#goneError())
+  /** Runs a command in the worker. The argument and result are sent as JSON. */
+  call(command: string, argument?: unknown): Promise<unknown> {
+    const reply = new Promise<unknown>((resolve, reject) => {
+      if (this.#hasExited) return reject(this.#createExitError())
       this.#callCount += 1
       this.#calls.set(this.#callCount, { resolve, reject })
-      this.#child.stdin!.write(`${JSON.stringify({ id: this.#callCount, act, word })}\n`)
+      this.#child.stdin!.write(
+        `${JSON.stringify({ id: this.#callCount, act: command, word: argument })}\n`,
+      )
     })
     // A caller that kills the worker need not handle the rejection of its pending requests.
-    answer.catch(() => {})
-    return answer
+    reply.catch(() => {})
+    return reply
   }
 
   /** Sends SIGSTOP. Resolves when the kernel reports that the process is stopped. */
-  async stop(): Promise<void> {
-    this.#stoppedAt = machineNow()
+  async pause(): Promise<void> {
+    this.#pausedAt = hostNow()
     process.kill(this.#pid, 'SIGSTOP')
-    await until(() => stateOf(this.#pid) !== 'running', `the halt of ${this.name}`, undefined, 2)
+    await until(
+      () => readProcessState(this.#pid) !== 'running',
+      `the halt of ${this.name}`,
+      undefined,
+      2,
+    )
   }
 
-  continue(): void {
-    if (!this.alive) return
+  resume(): void {
+    if (!this.isAlive) return
     process.kill(this.#pid, 'SIGCONT')
-    if (this.#stoppedAt === undefined) return
-    const at = this.#stoppedAt
-    this.#stoppedAt = undefined
-    this.#record({ kind: 'pause', process: this.name, at, until: machineNow(), asleep: false })
+    if (this.#pausedAt === undefined) return
+    const at = this.#pausedAt
+    this.#pausedAt = undefined
+    this.#record({ kind: 'pause', process: this.name, at, until: hostNow(), isSuspended: false })
   }
 
   /** Sends SIGKILL. Resolves when the process has exited. */
   async kill(): Promise<void> {
-    if (this.alive) {
-      this.#killed = true
+    if (this.isAlive) {
+      this.#isKilled = true
       // Record the crash first, so that the history never shows a dead process as a holder.
-      this.#record({ kind: 'crash', process: this.name, at: machineNow() })
+      this.#record({ kind: 'crash', process: this.name, at: hostNow() })
       this.#signal('SIGKILL')
     }
     await this.exited
@@ -132,14 +139,14 @@ export class WorkerProcess {
   /**
    * Waits for a worker that has closed its client to exit on its own.
    *
-   * @throws WorkerGone if an open handle kept the worker alive.
+   * @throws WorkerExitedError if an open handle kept the worker alive.
    */
-  async ends(): Promise<void> {
-    this.#killed = true
+  async waitForExit(): Promise<void> {
+    this.#isKilled = true
     this.#child.stdin!.end()
     await this.exited
     if (this.#child.exitCode !== 0)
-      throw new WorkerGone(`${this.name} did not exit by itself: ${this.#stderr}`)
+      throw new WorkerExitedError(`${this.name} did not exit by itself: ${this.#stderr}`)
   }
 
   #signal(signal: NodeJS.Signals): void {
@@ -153,26 +160,26 @@ export class WorkerProcess {
     }
   }
 
-  #hear(line: string, ready: () => void): void {
-    const answer = JSON.parse(line) as Answer
-    if (answer.pid !== undefined) {
-      this.#pid = answer.pid
+  #handleLine(line: string, ready: () => void): void {
+    const reply = JSON.parse(line) as WorkerReply
+    if (reply.pid !== undefined) {
+      this.#pid = reply.pid
       return ready()
     }
-    const call = this.#calls.get(answer.id!)
-    this.#calls.delete(answer.id!)
-    if (answer.error) call?.reject(new WorkerError(answer.error))
-    else call?.resolve(answer.value)
+    const call = this.#calls.get(reply.id!)
+    this.#calls.delete(reply.id!)
+    if (reply.error) call?.reject(new WorkerError(reply.error))
+    else call?.resolve(reply.value)
   }
 
-  #goneError(): WorkerGone {
-    if (this.#killed) return new WorkerGone(`${this.name} was killed`)
+  #createExitError(): WorkerExitedError {
+    if (this.#isKilled) return new WorkerExitedError(`${this.name} was killed`)
     const status = this.#child.signalCode ?? `exit code ${this.#child.exitCode}`
-    return new WorkerGone(`${this.name} has exited: ${this.#stderr} (${status})`)
+    return new WorkerExitedError(`${this.name} has exited: ${this.#stderr} (${status})`)
   }
 }
 
-function stateOf(pid: number): 'running' | 'stopped' | 'gone' {
+function readProcessState(pid: number): 'running' | 'stopped' | 'gone' {
   if (process.platform !== 'linux') return 'stopped'
   try {
     const stat = readFileSync(`/proc/${pid}/stat`, 'utf8')

@@ -20,8 +20,8 @@ import type {
 import type { Runtime } from '../../src/runtime/runtime.ts'
 import { sleepFor, realRuntime } from '../../src/runtime/runtime.ts'
 
-/** The calls that a plan can affect: commands, other backend methods, and events (`hint`). */
-export type CallKind = Op | 'list' | 'diagnose' | 'close' | 'hint'
+/** The calls that a plan can affect: commands, other backend methods, and events (`event`). */
+export type CallKind = Op | 'list' | 'diagnose' | 'close' | 'event'
 
 /**
  * The request or lock that a call concerns. `name` is the prefix for `list`, and `''` if the call
@@ -46,7 +46,7 @@ export interface Fault {
   /** Whether a lost call hangs forever. By default it rejects when its reply would have arrived. */
   readonly silent?: boolean
   /** Delivers a duplicate of the call after this delay. The duplicate's reply is discarded. */
-  readonly againMs?: number
+  readonly duplicateAfterMs?: number
   /** Rejects the call with this error, without executing it. */
   readonly fail?: Error
 }
@@ -54,31 +54,35 @@ export interface Fault {
 /**
  * Returns the fault for the `n`-th call of an operation, counted from 1, or `undefined` for none.
  */
-export type Plan = (op: CallKind, target: CallTarget, n: number) => Fault | undefined
+export type FaultPlan = (op: CallKind, target: CallTarget, n: number) => Fault | undefined
 
 /**
  * - `lossy`: one in five requests or replies is lost, with or without an error.
- * - `deaf`: all events are dropped.
+ * - `no-events`: all events are dropped.
  * - `silent`: every call hangs.
  * - `broken`: every call fails.
  * - `chaos`: calls are delayed, reordered, duplicated or lost.
  */
-export type Preset = 'lossy' | 'deaf' | 'silent' | 'broken' | 'chaos'
+export type FaultPreset = 'lossy' | 'no-events' | 'silent' | 'broken' | 'chaos'
 
 /**
  * Wraps a backend in a faulty network.
  *
  * @param runtime - Provides the timers for delays and the random numbers for presets.
  */
-export function faulty(
+export function createFaultyBackend(
   backend: Backend,
-  plan: Plan | Preset,
+  plan: FaultPlan | FaultPreset,
   runtime: Runtime = realRuntime,
 ): Backend {
-  return new Faulty(backend, typeof plan === 'string' ? preset(plan, runtime) : plan, runtime)
+  return new FaultyBackend(
+    backend,
+    typeof plan === 'string' ? createPresetPlan(plan, runtime) : plan,
+    runtime,
+  )
 }
 
-function preset(name: Preset, runtime: Runtime): Plan {
+function createPresetPlan(name: FaultPreset, runtime: Runtime): FaultPlan {
   const upTo = (ms: number): number => runtime.random() * ms
   const oneIn = (n: number): boolean => runtime.random() < 1 / n
   const lost = (): Fault => ({
@@ -89,8 +93,8 @@ function preset(name: Preset, runtime: Runtime): Plan {
   switch (name) {
     case 'lossy':
       return () => (oneIn(5) ? lost() : undefined)
-    case 'deaf':
-      return (op) => (op === 'hint' ? { lose: 'request' } : undefined)
+    case 'no-events':
+      return (op) => (op === 'event' ? { lose: 'request' } : undefined)
     case 'silent':
       return () => ({ lose: 'request', silent: true })
     case 'broken':
@@ -98,24 +102,24 @@ function preset(name: Preset, runtime: Runtime): Plan {
     case 'chaos':
       return () => {
         if (oneIn(10)) return lost()
-        const ways = {
+        const delays = {
           requestMs: upTo(oneIn(10) ? 2000 : 20),
           replyMs: upTo(oneIn(10) ? 2000 : 20),
         }
-        return oneIn(10) ? { ...ways, againMs: upTo(5000) } : ways
+        return oneIn(10) ? { ...delays, duplicateAfterMs: upTo(5000) } : delays
       }
   }
 }
 
-class Faulty implements Backend {
+class FaultyBackend implements Backend {
   readonly kind: string
 
   readonly #inner: Backend
-  readonly #plan: Plan
+  readonly #plan: FaultPlan
   readonly #runtime: Runtime
   readonly #calls = new Map<CallKind, number>()
 
-  constructor(inner: Backend, plan: Plan, runtime: Runtime) {
+  constructor(inner: Backend, plan: FaultPlan, runtime: Runtime) {
     this.#inner = inner
     this.#plan = plan
     this.#runtime = runtime
@@ -131,7 +135,7 @@ class Faulty implements Backend {
       let arrived = (): void => {}
       if (commands.length > 1)
         arrivals.set(target.name, new Promise((resolve) => (arrived = resolve)))
-      return this.#carry(
+      return this.#transmit(
         command.op,
         target,
         () => this.#inner.execute([command])[0]!,
@@ -141,18 +145,18 @@ class Faulty implements Backend {
     })
   }
 
-  subscribe(hear: (hint: BackendEvent) => void): () => void {
-    return this.#inner.subscribe((hint) =>
+  subscribe(listener: (event: BackendEvent) => void): () => void {
+    return this.#inner.subscribe((event) =>
       this.#deliver(
-        'hint',
-        { name: hint.type === 'resync' || hint.type === 'failover' ? '' : hint.name },
-        () => hear(hint),
+        'event',
+        { name: event.type === 'resync' || event.type === 'failover' ? '' : event.name },
+        () => listener(event),
       ),
     )
   }
 
   watch(name: string, listener: () => void): () => void {
-    return this.#inner.watch?.(name, () => this.#deliver('hint', { name }, listener)) ?? (() => {})
+    return this.#inner.watch?.(name, () => this.#deliver('event', { name }, listener)) ?? (() => {})
   }
 
   announce(name: string): void {
@@ -165,7 +169,7 @@ class Faulty implements Backend {
   ): AsyncGenerator<readonly QueueSnapshot[]> {
     const pages = this.#inner.list(prefixes, waiters)[Symbol.asyncIterator]()
     for (;;) {
-      const { done, value } = await this.#carry('list', { name: prefixes[0] ?? '' }, () =>
+      const { done, value } = await this.#transmit('list', { name: prefixes[0] ?? '' }, () =>
         pages.next(),
       )
       if (done) return
@@ -174,11 +178,11 @@ class Faulty implements Backend {
   }
 
   diagnose(): Promise<readonly Diagnostic[]> {
-    return this.#carry('diagnose', { name: '' }, () => this.#inner.diagnose())
+    return this.#transmit('diagnose', { name: '' }, () => this.#inner.diagnose())
   }
 
   close(): Promise<void> {
-    return this.#carry('close', { name: '' }, () => this.#inner.close())
+    return this.#transmit('close', { name: '' }, () => this.#inner.close())
   }
 
   /**
@@ -187,7 +191,7 @@ class Faulty implements Backend {
    * @param before - The call does not arrive until this resolves.
    * @param arrived - Called when the call has arrived or was lost.
    */
-  async #carry<T>(
+  async #transmit<T>(
     op: CallKind,
     target: CallTarget,
     call: () => Promise<T>,
@@ -196,36 +200,36 @@ class Faulty implements Backend {
   ): Promise<T> {
     const fault = this.#next(op, target) ?? {}
     try {
-      if (fault.requestMs !== undefined) await this.#pass(fault.requestMs)
+      if (fault.requestMs !== undefined) await this.#delay(fault.requestMs)
       if (before) await before
       if (fault.fail) {
-        await this.#pass(fault.replyMs)
+        await this.#delay(fault.replyMs)
         throw fault.fail
       }
       if (fault.lose === 'request') return await this.#lost(op, fault)
-      if (fault.againMs !== undefined) this.#again(fault.againMs, call)
+      if (fault.duplicateAfterMs !== undefined) this.#duplicate(fault.duplicateAfterMs, call)
       // An error reply is delayed like a result.
-      const answer = call()
+      const reply = call()
       arrived()
-      await Promise.allSettled([answer])
+      await Promise.allSettled([reply])
       if (fault.lose === 'reply') return await this.#lost(op, fault)
-      await this.#pass(fault.replyMs)
-      return await answer
+      await this.#delay(fault.replyMs)
+      return await reply
     } finally {
       arrived()
     }
   }
 
   /** Delivers a duplicate request after `ms`, and discards its reply. */
-  #again(ms: number, call: () => Promise<unknown>): void {
-    void this.#pass(ms)
+  #duplicate(ms: number, call: () => Promise<unknown>): void {
+    void this.#delay(ms)
       .then(call)
       .catch(() => {})
   }
 
   async #lost(op: CallKind, fault: Fault): Promise<never> {
     if (fault.silent) await new Promise<never>(() => {})
-    await this.#pass(fault.replyMs)
+    await this.#delay(fault.replyMs)
     throw new BackendError('UNAVAILABLE', `the ${fault.lose} of ${op} was lost`)
   }
 
@@ -234,8 +238,9 @@ class Faulty implements Backend {
     if (!fault) return message()
     if (fault.lose !== undefined || fault.fail) return
     const requestMs = fault.requestMs ?? 0
-    void this.#pass(requestMs).then(message)
-    if (fault.againMs !== undefined) void this.#pass(requestMs + fault.againMs).then(message)
+    void this.#delay(requestMs).then(message)
+    if (fault.duplicateAfterMs !== undefined)
+      void this.#delay(requestMs + fault.duplicateAfterMs).then(message)
   }
 
   #next(op: CallKind, target: CallTarget): Fault | undefined {
@@ -244,7 +249,7 @@ class Faulty implements Backend {
     return this.#plan(op, target, n)
   }
 
-  async #pass(ms: number = 0): Promise<void> {
+  async #delay(ms: number = 0): Promise<void> {
     if (ms === 0) return
     // A message in flight keeps the process alive, as an open socket would.
     await sleepFor(this.#runtime, ms)

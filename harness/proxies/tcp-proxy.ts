@@ -4,38 +4,38 @@ import type { Server, Socket } from 'node:net'
 import { connect, createServer } from 'node:net'
 
 /** `up`: from the client to the server; `down`: back. */
-export type Way = 'up' | 'down' | 'both'
-type OneWay = 'up' | 'down'
+export type Direction = 'up' | 'down' | 'both'
+type SingleDirection = 'up' | 'down'
 
 const ROUND_TRIP_MS = 50
 
-interface Link {
+interface Connection {
   readonly client: Socket
   readonly server: Socket
   /** Whether data in this direction is withheld. */
-  readonly silent: Record<OneWay, boolean>
+  readonly isBlackholed: Record<SingleDirection, boolean>
   /** The delivery time of the last chunk. Later chunks never overtake it. */
-  readonly arrivesAt: Record<OneWay, number>
+  readonly arrivesAt: Record<SingleDirection, number>
   /** The chunks in flight, in order. */
-  readonly underway: Record<OneWay, (() => void)[]>
+  readonly inFlight: Record<SingleDirection, (() => void)[]>
 }
 
 /** The faults of a connection. */
-export interface Wire {
+export interface FaultProxy {
   /** Withholds all data. Neither side sees a close or a reset. */
-  silence(way?: Way): void
+  blackhole(direction?: Direction): void
 
-  /** Like `silence`, but only for the connections that are open now. */
-  deaden(way?: Way): void
+  /** Like `blackhole`, but only for the connections that are open now. */
+  blackholeOpen(direction?: Direction): void
 
   /**
    * Called for each chunk from a client. If it returns true, the client's connection is reset, and
    * the chunk is delivered to the server at `heal`.
    */
-  breaksAt: ((text: string, place: number) => boolean) | undefined
+  resetWhen: ((text: string, index: number) => boolean) | undefined
 
   /** Delays every chunk by `ms`. A `jitter` of 0.5 varies the delay by up to ±50%. */
-  slow(ms: number, way?: Way, jitter?: number): void
+  delay(ms: number, direction?: Direction, jitter?: number): void
 
   /** Ends all faults, and delivers withheld data. */
   heal(): void
@@ -46,49 +46,55 @@ export interface Wire {
   end(): Promise<void>
 }
 
-export class Proxy implements Wire {
+export class TcpProxy implements FaultProxy {
   readonly port: number
   readonly #listener: Server
-  readonly #wires = new Set<Link>()
+  readonly #connections = new Set<Connection>()
   #target: number
-  breaksAt: Wire['breaksAt']
+  resetWhen: FaultProxy['resetWhen']
   /** Whether data in this direction is withheld on all connections. */
-  readonly #silent = { up: false, down: false }
+  readonly #isBlackholed = { up: false, down: false }
   readonly #delayMs = { up: 0, down: 0 }
   #jitter = 0
   /** The pattern of the next chunk that stalls its connection. */
-  #stall: { readonly sign: RegExp; readonly way: OneWay; readonly met: () => void } | undefined
+  #stall:
+    | {
+        readonly pattern: RegExp
+        readonly direction: SingleDirection
+        readonly onMatch: () => void
+      }
+    | undefined
   /** Withheld data, in order. `heal` delivers it, like TCP retransmission after a partition. */
-  readonly #kept: (() => void)[] = []
+  readonly #withheld: (() => void)[] = []
 
   private constructor(target: number, listener: Server) {
     this.port = (listener.address() as { port: number }).port
     this.#target = target
     this.#listener = listener
-    listener.on('connection', (client) => this.#take(client))
+    listener.on('connection', (client) => this.#accept(client))
   }
 
-  static async start(targetPort: number): Promise<Proxy> {
+  static async start(targetPort: number): Promise<TcpProxy> {
     const listener = createServer()
     listener.listen(0, '127.0.0.1')
     await once(listener, 'listening')
-    return new Proxy(targetPort, listener)
+    return new TcpProxy(targetPort, listener)
   }
 
   /** The number of open connections to the server. */
   get connectionCount(): number {
-    return this.#wires.size
+    return this.#connections.size
   }
 
-  silence(way: Way = 'both'): void {
-    if (way !== 'down') this.#silent.up = true
-    if (way !== 'up') this.#silent.down = true
+  blackhole(direction: Direction = 'both'): void {
+    if (direction !== 'down') this.#isBlackholed.up = true
+    if (direction !== 'up') this.#isBlackholed.down = true
   }
 
-  deaden(way: Way = 'both'): void {
-    for (const { silent } of this.#wires) {
-      if (way !== 'down') silent.up = true
-      if (way !== 'up') silent.down = true
+  blackholeOpen(direction: Direction = 'both'): void {
+    for (const { isBlackholed } of this.#connections) {
+      if (direction !== 'down') isBlackholed.up = true
+      if (direction !== 'up') isBlackholed.down = true
     }
   }
 
@@ -96,26 +102,26 @@ export class Proxy implements Wire {
    * Withholds the next matching chunk, and all later data on its connection, until `heal`. Other
    * connections are unaffected. Resolves when a chunk matches.
    */
-  stall(sign: RegExp, way: OneWay): Promise<void> {
-    return new Promise((met) => (this.#stall = { sign, way, met }))
+  stall(pattern: RegExp, direction: SingleDirection): Promise<void> {
+    return new Promise((onMatch) => (this.#stall = { pattern, direction, onMatch }))
   }
 
-  slow(ms: number, way: Way = 'both', jitter = 0): void {
+  delay(ms: number, direction: Direction = 'both', jitter = 0): void {
     this.#jitter = jitter
-    if (way !== 'down') this.#delayMs.up = ms
-    if (way !== 'up') this.#delayMs.down = ms
+    if (direction !== 'down') this.#delayMs.up = ms
+    if (direction !== 'up') this.#delayMs.down = ms
   }
 
   heal(): void {
-    this.#silent.up = this.#silent.down = false
+    this.#isBlackholed.up = this.#isBlackholed.down = false
     this.#delayMs.up = this.#delayMs.down = 0
     this.#stall = undefined
-    for (const { silent } of this.#wires) silent.up = silent.down = false
-    for (const arrive of this.#kept.splice(0)) arrive()
+    for (const { isBlackholed } of this.#connections) isBlackholed.up = isBlackholed.down = false
+    for (const deliver of this.#withheld.splice(0)) deliver()
   }
 
   reset(): void {
-    for (const { client, server } of this.#wires) {
+    for (const { client, server } of this.#connections) {
       // Node.js cannot reset a socket whose shutdown is in flight. It would never close the handle,
       // and would spin forever when the process exits.
       if (client.writableEnded) client.destroy()
@@ -125,118 +131,126 @@ export class Proxy implements Wire {
   }
 
   /** Redirects the proxy to another server, and resets open connections. */
-  leadTo(targetPort: number): void {
-    this.leadNewTo(targetPort)
+  redirect(targetPort: number): void {
+    this.redirectNew(targetPort)
     this.reset()
   }
 
   /** Redirects new connections to another server. Open connections stay. */
-  leadNewTo(targetPort: number): void {
+  redirectNew(targetPort: number): void {
     this.#target = targetPort
   }
 
   async end(): Promise<void> {
     this.#listener.close()
-    for (const { client, server } of this.#wires) {
+    for (const { client, server } of this.#connections) {
       client.destroy()
       server.destroy()
     }
     await once(this.#listener, 'close')
   }
 
-  #take(client: Socket): void {
+  #accept(client: Socket): void {
     const server = connect(this.#target, '127.0.0.1')
-    const wire: Link = {
+    const connection: Connection = {
       client,
       server,
-      silent: { up: false, down: false },
+      isBlackholed: { up: false, down: false },
       arrivesAt: { up: 0, down: 0 },
-      underway: { up: [], down: [] },
+      inFlight: { up: [], down: [] },
     }
-    this.#wires.add(wire)
+    this.#connections.add(connection)
     const end = (): void => {
-      this.#wires.delete(wire)
+      this.#connections.delete(connection)
       client.destroy()
       server.destroy()
     }
     client.on('error', end).on('close', end).setNoDelay(true)
     server.on('error', end).on('close', end).setNoDelay(true)
-    client.on('data', (bytes) => this.#pass('up', wire, bytes))
-    server.on('data', (bytes) => this.#pass('down', wire, bytes))
+    client.on('data', (bytes) => this.#forward('up', connection, bytes))
+    server.on('data', (bytes) => this.#forward('down', connection, bytes))
   }
 
-  #pass(way: OneWay, wire: Link, bytes: Buffer): void {
-    const to = way === 'up' ? wire.server : wire.client
-    const arrive = (): void => void (to.writable && to.write(bytes))
-    if (way === 'up' && this.breaksAt?.(bytes.toString('latin1'), 0)) {
-      this.#kept.push(() => {
-        wire.server.write(bytes)
+  #forward(direction: SingleDirection, connection: Connection, bytes: Buffer): void {
+    const to = direction === 'up' ? connection.server : connection.client
+    const deliver = (): void => void (to.writable && to.write(bytes))
+    if (direction === 'up' && this.resetWhen?.(bytes.toString('latin1'), 0)) {
+      this.#withheld.push(() => {
+        connection.server.write(bytes)
         // The client's kernel retransmits the close one round trip after the chunk is delivered.
-        setTimeout(() => wire.server.end(), ROUND_TRIP_MS)
+        setTimeout(() => connection.server.end(), ROUND_TRIP_MS)
       })
       // Keep the server's side open when the client's side closes.
-      wire.client.removeAllListeners('close').resetAndDestroy()
+      connection.client.removeAllListeners('close').resetAndDestroy()
       return
     }
-    if (this.#stall?.way === way && this.#stall.sign.test(bytes.toString('latin1'))) {
-      wire.silent[way] = true
-      this.#stall.met()
+    if (
+      this.#stall?.direction === direction &&
+      this.#stall.pattern.test(bytes.toString('latin1'))
+    ) {
+      connection.isBlackholed[direction] = true
+      this.#stall.onMatch()
       this.#stall = undefined
     }
-    if (this.#silent[way] || wire.silent[way]) return void this.#kept.push(arrive)
+    if (this.#isBlackholed[direction] || connection.isBlackholed[direction])
+      return void this.#withheld.push(deliver)
     const now = performance.now()
-    const delayMs = this.#delayMs[way] * (1 + this.#jitter * (2 * Math.random() - 1))
-    wire.arrivesAt[way] = Math.max(wire.arrivesAt[way], now + delayMs)
-    if (wire.arrivesAt[way] <= now && wire.underway[way].length === 0) return arrive()
+    const delayMs = this.#delayMs[direction] * (1 + this.#jitter * (2 * Math.random() - 1))
+    connection.arrivesAt[direction] = Math.max(connection.arrivesAt[direction], now + delayMs)
+    if (connection.arrivesAt[direction] <= now && connection.inFlight[direction].length === 0)
+      return deliver()
     // Timers with different delays that are due together fire in any order. Each timer therefore
     // delivers the oldest chunk, which preserves the order.
-    wire.underway[way].push(arrive)
-    setTimeout(() => wire.underway[way].shift()!(), wire.arrivesAt[way] - now)
+    connection.inFlight[direction].push(deliver)
+    setTimeout(
+      () => connection.inFlight[direction].shift()!(),
+      connection.arrivesAt[direction] - now,
+    )
   }
 }
 
 /** The proxies between one client and several servers. Each fault affects all of them. */
-export class Cable implements Wire {
-  readonly #proxies: readonly Proxy[]
+export class ProxyGroup implements FaultProxy {
+  readonly #proxies: readonly TcpProxy[]
 
-  private constructor(proxies: readonly Proxy[]) {
+  private constructor(proxies: readonly TcpProxy[]) {
     this.#proxies = proxies
   }
 
-  static async start(targetPorts: readonly number[]): Promise<Cable> {
-    return new Cable(await Promise.all(targetPorts.map((port) => Proxy.start(port))))
+  static async start(targetPorts: readonly number[]): Promise<ProxyGroup> {
+    return new ProxyGroup(await Promise.all(targetPorts.map((port) => TcpProxy.start(port))))
   }
 
   get ports(): readonly number[] {
     return this.#proxies.map(({ port }) => port)
   }
 
-  /** The callback's `place` is the index of the proxy. */
-  set breaksAt(check: Wire['breaksAt']) {
-    for (const [place, proxy] of this.#proxies.entries())
-      proxy.breaksAt = check && ((text) => check(text, place))
+  /** The callback's `index` is the index of the proxy. */
+  set resetWhen(check: FaultProxy['resetWhen']) {
+    for (const [index, proxy] of this.#proxies.entries())
+      proxy.resetWhen = check && ((text) => check(text, index))
   }
 
   /** Redirects the proxies to the same number of other servers, and resets open connections. */
-  leadTo(targetPorts: readonly number[]): void {
-    for (const [place, proxy] of this.#proxies.entries()) proxy.leadTo(targetPorts[place]!)
+  redirect(targetPorts: readonly number[]): void {
+    for (const [index, proxy] of this.#proxies.entries()) proxy.redirect(targetPorts[index]!)
   }
 
   /** Redirects new connections only. */
-  leadNewTo(targetPorts: readonly number[]): void {
-    for (const [place, proxy] of this.#proxies.entries()) proxy.leadNewTo(targetPorts[place]!)
+  redirectNew(targetPorts: readonly number[]): void {
+    for (const [index, proxy] of this.#proxies.entries()) proxy.redirectNew(targetPorts[index]!)
   }
 
-  silence(way?: Way): void {
-    for (const proxy of this.#proxies) proxy.silence(way)
+  blackhole(direction?: Direction): void {
+    for (const proxy of this.#proxies) proxy.blackhole(direction)
   }
 
-  deaden(way?: Way): void {
-    for (const proxy of this.#proxies) proxy.deaden(way)
+  blackholeOpen(direction?: Direction): void {
+    for (const proxy of this.#proxies) proxy.blackholeOpen(direction)
   }
 
-  slow(ms: number, way?: Way, jitter?: number): void {
-    for (const proxy of this.#proxies) proxy.slow(ms, way, jitter)
+  delay(ms: number, direction?: Direction, jitter?: number): void {
+    for (const proxy of this.#proxies) proxy.delay(ms, direction, jitter)
   }
 
   heal(): void {

@@ -11,9 +11,13 @@ import { promisify } from 'node:util'
  * @param directory - Receives `ca.crt`, `server.crt`, `server.key`, `client.crt` and `client.key`.
  * @param days - The validity of both certificates. With `-1`, they expired yesterday.
  */
-export async function certify(directory: string, name = 'IP:127.0.0.1', days = 2): Promise<void> {
-  const openssl = (...words: string[]): Promise<unknown> =>
-    promisify(execFile)('openssl', words, { cwd: directory })
+export async function createCertificates(
+  directory: string,
+  name = 'IP:127.0.0.1',
+  days = 2,
+): Promise<void> {
+  const openssl = (...args: string[]): Promise<unknown> =>
+    promisify(execFile)('openssl', args, { cwd: directory })
   // Old servers support only RSA keys.
   const key = ['-newkey', 'rsa:2048', '-nodes']
   await openssl(

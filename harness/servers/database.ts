@@ -20,32 +20,32 @@ import { MongoClient } from 'mongodb'
 import type { RowDataPacket } from 'mysql2/promise'
 import { createConnection } from 'mysql2/promise'
 import { findServer } from '../../tools/servers.mjs'
-import { certify } from './certificates.ts'
-import type { Dial } from '../clocks/fake-clock.ts'
+import { createCertificates } from './certificates.ts'
+import type { FakeClock } from '../clocks/fake-clock.ts'
 import { freePort } from './free-port.ts'
-import { endsWithUs } from './server-cleanup.ts'
+import { killOnExit } from '../processes/kill-on-exit.ts'
 
 const execute = promisify(execFile)
 
-type Words = readonly [program: string, ...args: string[]]
+type Argv = readonly [program: string, ...args: string[]]
 
-interface Kind {
+interface ServerSpec {
   /** The Debian package that contains the server. */
   readonly packageName: string
   readonly program: string | undefined
   /** Initializes the data directory, if the server does not do that itself. */
-  readonly init?: (directory: string) => Words | Promise<Words>
+  readonly init?: (directory: string) => Argv | Promise<Argv>
   readonly args: (directory: string, port: number) => string[]
   readonly ready: RegExp
   /** Prepares the server after each start. */
-  readonly begin?: (port: number) => Promise<void>
+  readonly afterStart?: (port: number) => Promise<void>
 }
 
 const postgresProgram = findServer('POSTGRES')
 const postgres = postgresProgram && dirname(postgresProgram)
 
 /** PostgreSQL. Its user is `test`. */
-export const POSTGRES: Kind = {
+export const POSTGRES: ServerSpec = {
   packageName: 'postgresql',
   program: postgresProgram,
   init: (directory) => [
@@ -66,14 +66,14 @@ export const POSTGRES: Kind = {
 }
 
 /** PostgreSQL with `fsync` on, as in production. */
-export const SYNCED_POSTGRES: Kind = {
+export const SYNCED_POSTGRES: ServerSpec = {
   ...POSTGRES,
   args: (directory, port) =>
-    POSTGRES.args(directory, port).map((word) => (word === 'fsync=off' ? 'fsync=on' : word)),
+    POSTGRES.args(directory, port).map((arg) => (arg === 'fsync=off' ? 'fsync=on' : arg)),
 }
 
 /** A standby of the server at port `primary`. It takes over after `SELECT pg_promote()`. */
-export const standbyOf = (primary: number): Kind => ({
+export const postgresStandby = (primary: number): ServerSpec => ({
   ...POSTGRES,
   init: (directory) => [
     join(postgres!, 'pg_basebackup'),
@@ -89,7 +89,7 @@ export const standbyOf = (primary: number): Kind => ({
  *
  * @param more - Additional PgBouncer settings.
  */
-export const pooler = (server: number, ...more: string[]): Kind => ({
+export const pgbouncer = (server: number, ...more: string[]): ServerSpec => ({
   packageName: 'pgbouncer',
   program: globSync('/usr/sbin/pgbouncer').at(0),
   args: (directory, port) => {
@@ -121,7 +121,7 @@ export const pgpool = (
   primary: number,
   standby: number,
   overrides: Readonly<Record<string, string>> = {},
-): Kind => ({
+): ServerSpec => ({
   packageName: 'pgpool2',
   program: globSync('/usr/sbin/pgpool').at(0),
   args: (directory, port) => {
@@ -171,7 +171,7 @@ const mysqld = process.env['MYSQLD']
 const NO_CERTIFICATES = '--loose-auto-generate-certs=OFF'
 
 /** MySQL. Its administrators are `root` and `test`, both without a password. */
-const MYSQL: Kind = {
+const MYSQL: ServerSpec = {
   packageName: 'MySQL (MYSQLD=$(npm run -s servers mysql-9))',
   program: mysqld,
   init: (directory) => {
@@ -205,7 +205,7 @@ const MYSQL: Kind = {
 }
 
 /** MariaDB, without passwords. `MYSQLD=/path/to/mysqld` chooses MySQL. */
-export const MARIADB: Kind = mysqld
+export const MARIADB: ServerSpec = mysqld
   ? MYSQL
   : {
       packageName: 'mariadb-server-core',
@@ -224,10 +224,10 @@ export const MARIADB: Kind = mysqld
     }
 
 /** MariaDB with authentication, permissions and TLS. Its administrator is `root`. */
-export const GUARDED_MARIADB: Kind = {
+export const SECURED_MARIADB: ServerSpec = {
   ...MARIADB,
   init: async (directory) => {
-    await certify(directory)
+    await createCertificates(directory)
     chmodSync(join(directory, 'server.key'), 0o644)
     if (mysqld) return MYSQL.init!(directory)
     const system = ['tables', 'tables_data'].map(
@@ -246,7 +246,7 @@ export const GUARDED_MARIADB: Kind = {
     ]
   },
   args: (directory, port) => [
-    ...MARIADB.args(directory, port).filter((word) => word !== '--skip-grant-tables'),
+    ...MARIADB.args(directory, port).filter((arg) => arg !== '--skip-grant-tables'),
     ...['ca=ca.crt', 'cert=server.crt', 'key=server.key'].map(
       (file) => `--ssl-${file.replace('=', `=${directory}/`)}`,
     ),
@@ -254,8 +254,8 @@ export const GUARDED_MARIADB: Kind = {
 }
 
 /** MariaDB as the first node of a Galera cluster. `cluster` is the replication port. */
-export const galera = (cluster: number): Kind => ({
-  ...GUARDED_MARIADB,
+export const galera = (cluster: number): ServerSpec => ({
+  ...SECURED_MARIADB,
   packageName: 'galera-4',
   program: globSync(GALERA).length > 0 && !mysqld ? MARIADB.program : undefined,
   args: (directory, port) => [
@@ -292,19 +292,19 @@ export async function startGaleraPair(): Promise<{
   const scripts = mkdtempSync(join(tmpdir(), 'holdfast-galera-'))
   chmodSync(scripts, 0o777)
   writeFileSync(join(scripts, 'wsrep_sst_copied'), COPIED_STATE_TRANSFER, { mode: 0o755 })
-  const createNode = async (port: number, peer = ''): Promise<Kind> => {
-    const kind = galera(port)
+  const createNode = async (port: number, peer = ''): Promise<ServerSpec> => {
+    const spec = galera(port)
     const options = `gmcast.listen_addr=tcp://127.0.0.1:${port};ist.recv_addr=127.0.0.1:${await freePort()};gcache.size=32M`
-    const args: Kind['args'] = (...place) => [
+    const args: ServerSpec['args'] = (...location) => [
       `PATH=${scripts}:${process.env['PATH']}`,
-      kind.program!,
-      ...kind.args(...place),
+      spec.program!,
+      ...spec.args(...location),
       '--innodb-log-file-size=16M',
       '--wsrep-sst-method=copied',
       `--wsrep-provider-options=${options}`,
       `--wsrep-cluster-address=gcomm://${peer}`,
     ]
-    return { ...kind, program: 'env', args }
+    return { ...spec, program: 'env', args }
   }
   const firstPort = await freePort()
   const first = await DatabaseServer.start(await createNode(firstPort))
@@ -331,7 +331,7 @@ export async function startGaleraPair(): Promise<{
 }
 
 /** A standalone MongoDB server. */
-export const SINGLE_MONGODB: Kind = {
+export const SINGLE_MONGODB: ServerSpec = {
   packageName: 'MongoDB (npm run servers)',
   program: findServer('MONGOD'),
   args: (directory, port) => [
@@ -342,19 +342,21 @@ export const SINGLE_MONGODB: Kind = {
 }
 
 /** A MongoDB server that is configured for a replica set, but not yet initiated. */
-export const MONGODB_MEMBER: Kind = {
+export const MONGODB_MEMBER: ServerSpec = {
   ...SINGLE_MONGODB,
   args: (directory, port) => [...SINGLE_MONGODB.args(directory, port), '--replSet=rs0'],
 }
 
 /** Initiates a replica set of the servers at these ports, and waits for a primary. */
-export async function unite(...ports: number[]): Promise<void> {
+export async function initiateReplicaSet(...ports: number[]): Promise<void> {
   const members = ports.map((port, _id) => ({ _id, host: `127.0.0.1:${port}` }))
   const settings = { electionTimeoutMillis: 3000, heartbeatIntervalMillis: 1000 }
   const first = new MongoClient(`mongodb://${members[0]!.host}/?directConnection=true`)
-  const united = first.db('admin').command({ replSetInitiate: { _id: 'rs0', members, settings } })
+  const initiated = first
+    .db('admin')
+    .command({ replSetInitiate: { _id: 'rs0', members, settings } })
   // This fails after a restart, when the replica set is already initiated.
-  await united.catch(() => {})
+  await initiated.catch(() => {})
   await first.close()
   const all = new MongoClient(`mongodb://${members[0]!.host}/?replicaSet=rs0`)
   await all.db('admin').command({ ping: 1 })
@@ -362,20 +364,20 @@ export async function unite(...ports: number[]): Promise<void> {
 }
 
 /** MongoDB as a replica set with one member. */
-export const MONGODB: Kind = { ...MONGODB_MEMBER, begin: unite }
+export const MONGODB: ServerSpec = { ...MONGODB_MEMBER, afterStart: initiateReplicaSet }
 
 /**
- * Returns `kind` with a clock that the dial controls. The dial is made accessible to all users,
+ * Returns `spec` with a fake clock. The clock's files are made accessible to all users,
  * because the server may run as `nobody`.
  */
-export function clocked(kind: Kind, { env }: Dial): Kind {
+export function withFakeClock(spec: ServerSpec, { env }: FakeClock): ServerSpec {
   for (const path of Object.values(env)) chmodSync(dirname(path!), 0o755)
-  chmodSync(env['HOLDFAST_DIAL']!, 0o666)
-  const words = Object.entries(env).map(([name, value]) => `${name}=${value}`)
+  chmodSync(env['HOLDFAST_FAKE_CLOCK']!, 0o666)
+  const variables = Object.entries(env).map(([name, value]) => `${name}=${value}`)
   return {
-    ...kind,
+    ...spec,
     program: 'env',
-    args: (...place) => [...words, kind.program!, ...kind.args(...place)],
+    args: (...location) => [...variables, spec.program!, ...spec.args(...location)],
   }
 }
 
@@ -398,13 +400,19 @@ export class DatabaseServer {
   }
 
   /** Returns whether the server is not installed, and prints a warning if so. */
-  static missing({ packageName, program }: Kind): boolean {
+  static isMissing({ packageName, program }: ServerSpec): boolean {
     if (program !== undefined) return false
     console.warn(`${packageName} is not installed: what needs it is not tested`)
     return true
   }
 
-  static async start({ program, init, args, ready, begin }: Kind): Promise<DatabaseServer> {
+  static async start({
+    program,
+    init,
+    args,
+    ready,
+    afterStart,
+  }: ServerSpec): Promise<DatabaseServer> {
     const directory = mkdtempSync(join(tmpdir(), 'holdfast-database-'))
     // The servers refuse to run as root.
     const user =
@@ -419,7 +427,7 @@ export class DatabaseServer {
         ...spawnOptions,
         stdio: ['ignore', 'pipe', 'pipe'],
       })
-      endsWithUs(server, 'SIGQUIT')
+      killOnExit(server, 'SIGQUIT')
       const output: string[] = []
       await new Promise<void>((resolve, reject) => {
         server.once('error', reject)
@@ -430,7 +438,7 @@ export class DatabaseServer {
             if (ready.test(line)) resolve()
           })
       })
-      await begin?.(port)
+      await afterStart?.(port)
       return server
     }
     return new DatabaseServer(port, directory, launch, await launch())

@@ -4,14 +4,14 @@ import { eventually } from '../clocks/host-clock.ts'
 import type { Etcd } from './etcd.ts'
 
 /** The index of the leader. Waits until there is one. */
-export async function leaderOf(etcd: Etcd): Promise<number> {
+export async function waitForLeader(etcd: Etcd): Promise<number> {
   let leader = -1
-  await eventually(async () => (leader = await leaderNow(etcd)) >= 0, 'a leader')
+  await eventually(async () => (leader = await findLeader(etcd)) >= 0, 'a leader')
   return leader
 }
 
-async function leaderNow({ members }: Etcd): Promise<number> {
-  const says = await Promise.all(
+async function findLeader({ members }: Etcd): Promise<number> {
+  const indexes = await Promise.all(
     members.map(async ({ endpoint }, index) => {
       const client = new EtcdClient({ endpoints: [endpoint] })
       try {
@@ -24,5 +24,5 @@ async function leaderNow({ members }: Etcd): Promise<number> {
       }
     }),
   )
-  return says.findLast((place) => place >= 0) ?? -1
+  return indexes.findLast((place) => place >= 0) ?? -1
 }

@@ -19,36 +19,36 @@ import type { TestOptions } from '../connect.ts'
 import { connect as connectLocks } from '../connect.ts'
 import { ETCD, ETCDCTL } from './binaries.ts'
 import { freePort } from './free-port.ts'
-import { endsWithUs } from './server-cleanup.ts'
+import { killOnExit } from '../processes/kill-on-exit.ts'
 
 /**
  * The heartbeat interval and election timeout. The minimum lease TTL is 1.5 times the election
  * timeout, rounded up to seconds.
  */
 const [HEARTBEAT_MS, ELECTION_MS] = [50, 500]
-const STARTS_MS = 20_000
+const START_TIMEOUT_MS = 20_000
 /** A long request timeout, for tests that are not about timeouts and may run on a busy machine. */
-export const PATIENT = { requestTimeoutMs: 60_000 } as const
+export const LONG_TIMEOUT = { requestTimeoutMs: 60_000 } as const
 
-export interface EtcdSetting {
-  /** A directory of certificates from `certify`. If set, clients must present a certificate. */
+export interface EtcdOptions {
+  /** A directory of certificates from `createCertificates`. If set, clients must present a certificate. */
   readonly certificates?: string | undefined
   /** More arguments for each member. */
-  readonly words?: readonly string[]
+  readonly args?: readonly string[]
 }
 
 export class EtcdMember {
   readonly port: number
   readonly #scheme: string
-  readonly #words: readonly string[]
+  readonly #args: readonly string[]
   readonly #directory: string
   #process: ChildProcess | undefined
   #ended = false
 
-  constructor(port: number, scheme: string, words: readonly string[], directory: string) {
+  constructor(port: number, scheme: string, args: readonly string[], directory: string) {
     this.port = port
     this.#scheme = scheme
-    this.#words = words
+    this.#args = args
     this.#directory = directory
   }
 
@@ -59,8 +59,8 @@ export class EtcdMember {
   /** Starts the member, or restarts it with its data. */
   launch(): void {
     if (this.#ended) return
-    const member = spawn(ETCD, this.#words, { stdio: 'ignore' })
-    endsWithUs(member)
+    const member = spawn(ETCD, this.#args, { stdio: 'ignore' })
+    killOnExit(member)
     this.#process = member
   }
 
@@ -75,35 +75,35 @@ export class EtcdMember {
 
   async kill(signal: NodeJS.Signals = 'SIGKILL'): Promise<void> {
     const member = this.#process
-    if (!member || this.ended) return
+    if (!member || this.hasExited) return
     const exited = once(member, 'exit')
     member.kill(signal)
     await exited
   }
 
   /** Whether the process was killed or failed to start. */
-  get ended(): boolean {
+  get hasExited(): boolean {
     const member = this.#process
     return member !== undefined && (member.exitCode !== null || member.signalCode !== null)
   }
 
   /** Whether the member's cluster has a leader. With TLS: whether it accepts connections. */
-  healthy(): Promise<boolean> {
-    return this.#scheme === 'http' ? this.#saysSo() : this.#listens()
+  isHealthy(): Promise<boolean> {
+    return this.#scheme === 'http' ? this.#checkHealthEndpoint() : this.#isListening()
   }
 
-  #saysSo(): Promise<boolean> {
+  #checkHealthEndpoint(): Promise<boolean> {
     return new Promise((resolve) => {
-      const asked = get(`${this.endpoint}/health`, { timeout: 1000 }, (answer) => {
-        answer.resume()
-        resolve(answer.statusCode === 200)
+      const request = get(`${this.endpoint}/health`, { timeout: 1000 }, (response) => {
+        response.resume()
+        resolve(response.statusCode === 200)
       })
-      asked.on('error', () => resolve(false))
-      asked.on('timeout', () => asked.destroy())
+      request.on('error', () => resolve(false))
+      request.on('timeout', () => request.destroy())
     })
   }
 
-  #listens(): Promise<boolean> {
+  #isListening(): Promise<boolean> {
     return new Promise((resolve) => {
       const socket = connect(this.port, '127.0.0.1', () => {
         socket.destroy()
@@ -121,8 +121,8 @@ export class EtcdMember {
 }
 
 /** Connects with a long request timeout, so that a slow member does not fail the test. */
-export function patientLocks(url: string, more: TestOptions = {}): Locks {
-  return connectLocks(url, { ...PATIENT, ...more })
+export function connectWithLongTimeout(url: string, more: TestOptions = {}): Locks {
+  return connectLocks(url, { ...LONG_TIMEOUT, ...more })
 }
 
 /** Reads the key and value of a request that is queued under the default prefixes. */
@@ -136,7 +136,7 @@ export async function readRequestKeyValue(
   return kv
 }
 
-function secured(certificates: string | undefined): string[] {
+function getTlsArgs(certificates: string | undefined): string[] {
   if (certificates === undefined) return []
   const file = (name: string): string => join(certificates, name)
   const own = ['--cert-file', file('server.crt'), '--key-file', file('server.key')]
@@ -165,16 +165,16 @@ export async function startGrpcProxy(
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-etcd-proxy-'))
   const address = `127.0.0.1:${port}`
   const addresses = [`--listen-addr=${address}`, `--advertise-client-url=${address}`]
-  const words = [
+  const args = [
     'grpc-proxy',
     'start',
     `--endpoints=${etcd.endpoints.join()}`,
     `--data-dir=${directory}`,
   ]
-  const proxy = new EtcdMember(port, 'http', [...words, ...addresses, ...flags], directory)
+  const proxy = new EtcdMember(port, 'http', [...args, ...addresses, ...flags], directory)
   proxy.launch()
   try {
-    await etcd.stands([proxy])
+    await etcd.waitUntilHealthy([proxy])
   } catch (error) {
     await proxy.end()
     throw error
@@ -190,10 +190,10 @@ export class Etcd {
     this.members = members
   }
 
-  static async start(count: 1 | 3 = 1, setting: EtcdSetting = {}): Promise<Etcd> {
-    const etcd = await Etcd.#launch(count, setting)
+  static async start(count: 1 | 3 = 1, options: EtcdOptions = {}): Promise<Etcd> {
+    const etcd = await Etcd.#launch(count, options)
     try {
-      await etcd.stands()
+      await etcd.waitUntilHealthy()
       return etcd
     } catch (error) {
       await etcd.end()
@@ -201,9 +201,9 @@ export class Etcd {
     }
   }
 
-  static async #launch(count: 1 | 3, setting: EtcdSetting): Promise<Etcd> {
-    const { certificates, words: more = [] } = setting
-    const places = await Promise.all(
+  static async #launch(count: 1 | 3, options: EtcdOptions): Promise<Etcd> {
+    const { certificates, args: more = [] } = options
+    const nodes = await Promise.all(
       Array.from({ length: count }, async (_, index) => ({
         name: `m${index + 1}`,
         port: await freePort(),
@@ -211,8 +211,8 @@ export class Etcd {
         directory: mkdtempSync(join(tmpdir(), 'holdfast-etcd-')),
       })),
     )
-    const cluster = places.map(({ name, peer }) => `${name}=${peer}`).join(',')
-    const members = places.map(({ name, port, peer, directory }) => {
+    const cluster = nodes.map(({ name, peer }) => `${name}=${peer}`).join(',')
+    const members = nodes.map(({ name, port, peer, directory }) => {
       const scheme = certificates === undefined ? 'http' : 'https'
       const own = `${scheme}://127.0.0.1:${port}`
       const urls = [
@@ -232,7 +232,7 @@ export class Etcd {
       ]
       // No test simulates power loss, and fsync on a busy disk could stall for longer than a TTL.
       const quick = ['--unsafe-no-fsync']
-      const words = [
+      const args = [
         '--name',
         name,
         '--data-dir',
@@ -241,9 +241,9 @@ export class Etcd {
         ...all,
         ...times,
         ...quick,
-        ...secured(certificates),
+        ...getTlsArgs(certificates),
       ]
-      return new EtcdMember(port, scheme, [...words, ...more], directory)
+      return new EtcdMember(port, scheme, [...args, ...more], directory)
     })
     const etcd = new Etcd(members)
     for (const member of members) member.launch()
@@ -260,11 +260,11 @@ export class Etcd {
    * @param input - Standard input, for a password prompt.
    * @returns The trimmed standard output.
    */
-  async etcdctl(words: readonly string[], input?: string): Promise<string> {
+  async etcdctl(args: readonly string[], input?: string): Promise<string> {
     const env = { ...process.env, ETCDCTL_API: '3', ETCDCTL_ENDPOINTS: this.endpoints.join() }
     const running = promisify(execFile)(
       ETCDCTL,
-      ['--command-timeout=60s', '--dial-timeout=60s', ...words],
+      ['--command-timeout=60s', '--dial-timeout=60s', ...args],
       { env },
     )
     if (input !== undefined) running.child.stdin!.end(input)
@@ -299,10 +299,14 @@ export class Etcd {
   }
 
   /** Resolves when all `members` are healthy. */
-  async stands(members: readonly EtcdMember[] = this.members): Promise<void> {
-    for (const end = performance.now() + STARTS_MS; performance.now() < end; await sleep(50)) {
-      if (members.some(({ ended }) => ended)) break
-      const healthy = await Promise.all(members.map((member) => member.healthy()))
+  async waitUntilHealthy(members: readonly EtcdMember[] = this.members): Promise<void> {
+    for (
+      const end = performance.now() + START_TIMEOUT_MS;
+      performance.now() < end;
+      await sleep(50)
+    ) {
+      if (members.some(({ hasExited }) => hasExited)) break
+      const healthy = await Promise.all(members.map((member) => member.isHealthy()))
       if (healthy.every(Boolean)) return
     }
     throw new Error('etcd has not started')

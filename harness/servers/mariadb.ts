@@ -4,9 +4,9 @@ import { createConnection } from 'mysql2/promise'
 import { DatabaseServer, MARIADB } from './database.ts'
 
 export async function startMariadb(
-  kind: typeof MARIADB = MARIADB,
+  spec: typeof MARIADB = MARIADB,
 ): Promise<{ readonly server: DatabaseServer; readonly url: string }> {
-  const server = await DatabaseServer.start(kind)
+  const server = await DatabaseServer.start(spec)
   const address = `mysql://test@127.0.0.1:${server.port}`
   const connection = await createConnection(address)
   await connection.query('CREATE DATABASE shop')

@@ -1,8 +1,8 @@
 /** Groups of Redis servers: a primary with replicas, alone or under sentinels, and a cluster. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Redis } from 'ioredis'
-import { Proxy } from '../proxies/tcp-proxy.ts'
-import type { ServerSetting } from './redis.ts'
+import { TcpProxy } from '../proxies/tcp-proxy.ts'
+import type { RedisOptions } from './redis.ts'
 import { RedisServer } from './redis.ts'
 
 const SLOTS = Array.from({ length: 16_384 }, (_, slot) => String(slot))
@@ -14,60 +14,64 @@ const SLOTS = Array.from({ length: 16_384 }, (_, slot) => String(slot))
 const CLUSTERED = ['--cluster-enabled', 'yes']
 
 /** How long a failover may take on a busy machine. */
-const PATIENCE_MS = 30_000
+const FAILOVER_TIMEOUT_MS = 30_000
 
 /** A primary and its replicas. Each replication link runs through a proxy that a test can cut. */
 export class ReplicaGroup {
   readonly primary: RedisServer
   readonly replicas: readonly RedisServer[]
-  readonly wires: readonly Proxy[]
+  readonly proxies: readonly TcpProxy[]
 
   private constructor(
     primary: RedisServer,
     replicas: readonly RedisServer[],
-    wires: readonly Proxy[],
+    proxies: readonly TcpProxy[],
   ) {
     this.primary = primary
     this.replicas = replicas
-    this.wires = wires
+    this.proxies = proxies
   }
 
   static async start(count = 1): Promise<ReplicaGroup> {
     const primary = await RedisServer.start('--repl-diskless-sync-delay', '0')
-    const wires: Proxy[] = []
+    const proxies: TcpProxy[] = []
     const replicas: RedisServer[] = []
     for (let n = 0; n < count; n += 1) {
-      const wire = await Proxy.start(primary.port)
-      wires.push(wire)
-      replicas.push(await RedisServer.start('--replicaof', '127.0.0.1', String(wire.port)))
+      const proxy = await TcpProxy.start(primary.port)
+      proxies.push(proxy)
+      replicas.push(await RedisServer.start('--replicaof', '127.0.0.1', String(proxy.port)))
     }
-    const group = new ReplicaGroup(primary, replicas, wires)
-    await eventually('a primary whose replicas follow', () => group.#followed())
+    const group = new ReplicaGroup(primary, replicas, proxies)
+    await eventually('a primary whose replicas follow', () => group.#hasReplicated())
     return group
   }
 
   /** Ends all faults, and waits until the replicas have caught up. */
   async heal(): Promise<void> {
-    for (const wire of this.wires) wire.heal()
+    for (const proxy of this.proxies) proxy.heal()
     for (const replica of this.replicas) replica.thaw()
-    await eventually('a primary whose replicas follow', () => this.#followed())
+    await eventually('a primary whose replicas follow', () => this.#hasReplicated())
   }
 
   /** Kills the primary and promotes the first replica, with whatever data it has. */
   async failOver(): Promise<RedisServer> {
     const [next] = this.replicas
     await this.primary.kill()
-    await ask(next!.port, 'REPLICAOF', 'NO', 'ONE')
+    await sendCommand(next!.port, 'REPLICAOF', 'NO', 'ONE')
     return next!
   }
 
   async end(): Promise<void> {
     await Promise.all([this.primary, ...this.replicas].map((server) => server.end()))
-    await Promise.all(this.wires.map((wire) => wire.end()))
+    await Promise.all(this.proxies.map((proxy) => proxy.end()))
   }
 
-  async #followed(): Promise<boolean> {
-    const [, , followers] = (await ask(this.primary.port, 'ROLE')) as [string, number, unknown[]]
+  async #hasReplicated(): Promise<boolean> {
+    const [, , followers] = (await sendCommand(this.primary.port, 'ROLE')) as [
+      string,
+      number,
+      unknown[],
+    ]
     // WAIT counts replicas that are still loading, unless its connection has written something.
     const client = new Redis(this.primary.port)
     await client.set('followed', 'yes', 'PX', 1)
@@ -85,30 +89,30 @@ export interface Topology {
 }
 
 /** A cluster whose only node has all slots. */
-export async function clusterOfOne(
-  setting: ServerSetting = {},
-  ...words: string[]
+export async function startSingleNodeCluster(
+  options: RedisOptions = {},
+  ...args: string[]
 ): Promise<Topology> {
   const server = await RedisServer.startWith(
-    setting,
+    options,
     ...CLUSTERED,
     '--cluster-announce-ip',
     '127.0.0.1',
-    ...words,
+    ...args,
   )
-  await ask(server.port, 'CLUSTER', 'ADDSLOTS', ...SLOTS)
+  await sendCommand(server.port, 'CLUSTER', 'ADDSLOTS', ...SLOTS)
   const serves = async (): Promise<boolean> =>
-    String(await ask(server.port, 'CLUSTER', 'INFO')).includes('cluster_state:ok')
+    String(await sendCommand(server.port, 'CLUSTER', 'INFO')).includes('cluster_state:ok')
   await eventually('cluster of one', serves)
   return { server, url: `redis+cluster://127.0.0.1:${server.port}`, end: () => server.end() }
 }
 
 /** `downMs` is the failure detection timeout. A short one causes spurious failovers under load. */
-interface GroupSetting {
+interface GroupOptions {
   readonly downMs?: number
 }
 
-interface SentinelSetting extends GroupSetting {
+interface SentinelOptions extends GroupOptions {
   readonly password?: string
 }
 
@@ -123,7 +127,7 @@ export class SentinelGroup {
   }
 
   /** @param password - The password of the data servers. The sentinels have none. */
-  static async start({ password, downMs }: SentinelSetting = {}): Promise<SentinelGroup> {
+  static async start({ password, downMs }: SentinelOptions = {}): Promise<SentinelGroup> {
     const login =
       password === undefined ? [] : ['--requirepass', password, '--masterauth', password]
     const primary = await RedisServer.start('--repl-diskless-sync-delay', '0', ...login)
@@ -134,7 +138,7 @@ export class SentinelGroup {
     for (let n = 0; n < 3; n += 1)
       sentinels.push(await RedisServer.sentinel('main', primary.port, password, downMs))
     const group = new SentinelGroup([primary, ...replicas], sentinels)
-    await group.#settled()
+    await group.#waitForAgreement()
     return group
   }
 
@@ -148,7 +152,7 @@ export class SentinelGroup {
   }
 
   /** The port of the primary. */
-  async leading(): Promise<number[]> {
+  async primaryPorts(): Promise<number[]> {
     return [await this.#primaryPort()]
   }
 
@@ -175,7 +179,7 @@ export class SentinelGroup {
     // The sentinel refuses while no replica is ready, and while a failover is in progress.
     await eventually('another primary', async () => {
       if ((await this.#primaryPort()) !== oldPort) return true
-      await ask(this.#sentinels[0]!.port, 'SENTINEL', 'FAILOVER', 'main')
+      await sendCommand(this.#sentinels[0]!.port, 'SENTINEL', 'FAILOVER', 'main')
       return false
     })
   }
@@ -183,11 +187,11 @@ export class SentinelGroup {
   /** Restarts each killed server without data, as a replica of the current primary. */
   async heal(): Promise<void> {
     const primary = await this.primary()
-    for (const server of this.#servers.filter(({ ended }) => ended)) {
+    for (const server of this.#servers.filter(({ hasExited }) => hasExited)) {
       await server.start()
-      await ask(server.port, 'REPLICAOF', '127.0.0.1', String(primary.port))
+      await sendCommand(server.port, 'REPLICAOF', '127.0.0.1', String(primary.port))
     }
-    await this.#settled()
+    await this.#waitForAgreement()
   }
 
   async end(): Promise<void> {
@@ -198,11 +202,13 @@ export class SentinelGroup {
    * Resolves when the sentinels agree on a primary. It may be any server, because a busy machine
    * can cause a spurious failover.
    */
-  async #settled(): Promise<void> {
-    const told = async (): Promise<boolean> => {
+  async #waitForAgreement(): Promise<void> {
+    const haveAgreed = async (): Promise<boolean> => {
       const port = await this.#primaryPort()
       const views = await Promise.all(
-        this.#sentinels.map(({ port: sentinel }) => ask(sentinel, 'SENTINEL', 'MASTER', 'main')),
+        this.#sentinels.map(({ port: sentinel }) =>
+          sendCommand(sentinel, 'SENTINEL', 'MASTER', 'main'),
+        ),
       )
       return views.every((view) => {
         const fields = view as string[]
@@ -214,11 +220,11 @@ export class SentinelGroup {
         )
       })
     }
-    await eventually('sentinels that know each other and the replicas', told)
+    await eventually('sentinels that know each other and the replicas', haveAgreed)
   }
 
   async #primaryPort(): Promise<number> {
-    const [, port] = (await ask(
+    const [, port] = (await sendCommand(
       this.#sentinels[0]!.port,
       'SENTINEL',
       'GET-MASTER-ADDR-BY-NAME',
@@ -236,7 +242,7 @@ export class ClusterGroup {
     this.servers = servers
   }
 
-  static async start({ downMs = 1000 }: GroupSetting = {}): Promise<ClusterGroup> {
+  static async start({ downMs = 1000 }: GroupOptions = {}): Promise<ClusterGroup> {
     const servers: RedisServer[] = []
     for (let n = 0; n < 6; n += 1)
       servers.push(await RedisServer.start(...CLUSTERED, '--cluster-node-timeout', String(downMs)))
@@ -262,16 +268,16 @@ export class ClusterGroup {
     const old = await this.#primaryOf(key)
     if (unreplicated) {
       await eventually('a replica that has caught up', async () => {
-        const info = String(await ask(old.port, 'INFO', 'replication'))
+        const info = String(await sendCommand(old.port, 'INFO', 'replication'))
         return info.includes(`,offset=${/master_repl_offset:(\d+)/.exec(info)?.[1]},`)
       })
-      await ask(old.port, 'ACL', 'SETUSER', 'default', '-psync', '-sync')
-      await ask(old.port, 'CLIENT', 'KILL', 'TYPE', 'replica')
+      await sendCommand(old.port, 'ACL', 'SETUSER', 'default', '-psync', '-sync')
+      await sendCommand(old.port, 'CLIENT', 'KILL', 'TYPE', 'replica')
       await unreplicated()
     }
     await old.kill()
     await eventually('another primary', async () => {
-      const alive = this.servers.find((server) => server !== old && !server.ended)!
+      const alive = this.servers.find((server) => server !== old && !server.hasExited)!
       return (await portOf(alive.port, key)) !== old.port
     })
   }
@@ -279,20 +285,24 @@ export class ClusterGroup {
   /** Runs a planned failover of the shard that serves `key`. */
   async switchOver(key: string): Promise<void> {
     const old = await this.#primaryOf(key)
-    const [, , replicas] = (await ask(old.port, 'ROLE')) as [string, number, [string, string][]]
-    await ask(Number(replicas[0]![1]), 'CLUSTER', 'FAILOVER')
+    const [, , replicas] = (await sendCommand(old.port, 'ROLE')) as [
+      string,
+      number,
+      [string, string][],
+    ]
+    await sendCommand(Number(replicas[0]![1]), 'CLUSTER', 'FAILOVER')
     await eventually('another primary', async () => (await this.#primaryOf(key)) !== old)
   }
 
   /** The ports of all primaries. */
-  async leading(): Promise<number[]> {
+  async primaryPorts(): Promise<number[]> {
     return (await this.#primaries()).map(({ port }) => port)
   }
 
   /** Restarts each killed server without data. It becomes a replica of its successor. */
   async heal(): Promise<void> {
-    for (const server of this.servers.filter(({ ended }) => ended)) await server.start()
-    await this.#serves()
+    for (const server of this.servers.filter(({ hasExited }) => hasExited)) await server.start()
+    await this.#waitUntilServing()
   }
 
   /**
@@ -314,21 +324,21 @@ export class ClusterGroup {
    */
   async migrate(key: string, meanwhile?: (target: RedisServer) => Promise<unknown>): Promise<void> {
     const from = await this.#primaryOf(key)
-    const slot = String(await ask(from.port, 'CLUSTER', 'KEYSLOT', key))
+    const slot = String(await sendCommand(from.port, 'CLUSTER', 'KEYSLOT', key))
     const primaries = await this.#primaries()
     const to = primaries.find((server) => server !== from)!
     const [fromId, toId] = [
-      await ask(from.port, 'CLUSTER', 'MYID'),
-      await ask(to.port, 'CLUSTER', 'MYID'),
+      await sendCommand(from.port, 'CLUSTER', 'MYID'),
+      await sendCommand(to.port, 'CLUSTER', 'MYID'),
     ] as string[]
-    await ask(to.port, 'CLUSTER', 'SETSLOT', slot, 'IMPORTING', fromId!)
-    await ask(from.port, 'CLUSTER', 'SETSLOT', slot, 'MIGRATING', toId!)
+    await sendCommand(to.port, 'CLUSTER', 'SETSLOT', slot, 'IMPORTING', fromId!)
+    await sendCommand(from.port, 'CLUSTER', 'SETSLOT', slot, 'MIGRATING', toId!)
     await meanwhile?.(to)
     for (;;) {
-      const keys = (await ask(from.port, 'CLUSTER', 'GETKEYSINSLOT', slot, '1')) as string[]
+      const keys = (await sendCommand(from.port, 'CLUSTER', 'GETKEYSINSLOT', slot, '1')) as string[]
       if (keys.length === 0) break
       await sleep(50)
-      await ask(
+      await sendCommand(
         from.port,
         'MIGRATE',
         '127.0.0.1',
@@ -341,7 +351,7 @@ export class ClusterGroup {
       )
     }
     for (const server of primaries)
-      await ask(server.port, 'CLUSTER', 'SETSLOT', slot, 'NODE', toId!)
+      await sendCommand(server.port, 'CLUSTER', 'SETSLOT', slot, 'NODE', toId!)
   }
 
   async end(): Promise<void> {
@@ -351,30 +361,34 @@ export class ClusterGroup {
   async #form(): Promise<void> {
     const [first] = this.servers
     for (const { port } of this.servers.slice(1))
-      await ask(port, 'CLUSTER', 'MEET', '127.0.0.1', String(first!.port))
+      await sendCommand(port, 'CLUSTER', 'MEET', '127.0.0.1', String(first!.port))
     for (const [n, { port }] of this.servers.slice(0, 3).entries()) {
       const [from, to] = [n, n + 1].map((third) => Math.floor((SLOTS.length * third) / 3))
-      await ask(port, 'CLUSTER', 'ADDSLOTS', ...SLOTS.slice(from, to))
+      await sendCommand(port, 'CLUSTER', 'ADDSLOTS', ...SLOTS.slice(from, to))
     }
     await eventually('nodes that know each other', async () => {
-      const views = await Promise.all(this.servers.map(({ port }) => ask(port, 'CLUSTER', 'NODES')))
+      const views = await Promise.all(
+        this.servers.map(({ port }) => sendCommand(port, 'CLUSTER', 'NODES')),
+      )
       return views.every((view) => String(view).trim().split('\n').length === 6)
     })
     for (const [n, { port }] of this.servers.slice(3).entries()) {
-      await ask(
+      await sendCommand(
         port,
         'CLUSTER',
         'REPLICATE',
-        String(await ask(this.servers[n]!.port, 'CLUSTER', 'MYID')),
+        String(await sendCommand(this.servers[n]!.port, 'CLUSTER', 'MYID')),
       )
     }
-    await this.#serves()
+    await this.#waitUntilServing()
   }
 
-  async #serves(): Promise<void> {
+  async #waitUntilServing(): Promise<void> {
     await eventually('a cluster that serves all slots, with replicas that follow', async () => {
-      const infos = await Promise.all(this.servers.map(({ port }) => ask(port, 'CLUSTER', 'INFO')))
-      const roles = await Promise.all(this.servers.map(({ port }) => ask(port, 'ROLE')))
+      const infos = await Promise.all(
+        this.servers.map(({ port }) => sendCommand(port, 'CLUSTER', 'INFO')),
+      )
+      const roles = await Promise.all(this.servers.map(({ port }) => sendCommand(port, 'ROLE')))
       const followers = (roles as unknown[][]).filter(([role]) => role === 'slave')
       return (
         infos.every((info) => String(info).includes('cluster_state:ok')) &&
@@ -387,7 +401,7 @@ export class ClusterGroup {
   async #primaries(): Promise<RedisServer[]> {
     const roles = await Promise.all(
       this.servers.map(async (server) => {
-        const role = await ask(server.port, 'ROLE').catch(() => ['dead'])
+        const role = await sendCommand(server.port, 'ROLE').catch(() => ['dead'])
         return [server, (role as string[])[0]] as const
       }),
     )
@@ -395,20 +409,28 @@ export class ClusterGroup {
   }
 
   async #primaryOf(key: string): Promise<RedisServer> {
-    const port = await portOf(this.servers.find(({ ended }) => !ended)!.port, key)
+    const port = await portOf(this.servers.find(({ hasExited }) => !hasExited)!.port, key)
     return this.servers.find((server) => server.port === port)!
   }
 }
 
 /** The port of the server that has the slot of `key`, according to the server at `port`. */
 async function portOf(port: number, key: string): Promise<number | undefined> {
-  const slot = Number(await ask(port, 'CLUSTER', 'KEYSLOT', key))
-  const ranges = (await ask(port, 'CLUSTER', 'SLOTS')) as [number, number, [string, number]][]
+  const slot = Number(await sendCommand(port, 'CLUSTER', 'KEYSLOT', key))
+  const ranges = (await sendCommand(port, 'CLUSTER', 'SLOTS')) as [
+    number,
+    number,
+    [string, number],
+  ][]
   return ranges.find(([from, to]) => from <= slot && slot <= to)?.[2][1]
 }
 
 /** Sends one command, on a connection of its own. */
-export async function ask(port: number, command: string, ...args: string[]): Promise<unknown> {
+export async function sendCommand(
+  port: number,
+  command: string,
+  ...args: string[]
+): Promise<unknown> {
   const client = new Redis(port, {
     maxRetriesPerRequest: 0,
     retryStrategy: () => null,
@@ -423,9 +445,10 @@ export async function ask(port: number, command: string, ...args: string[]): Pro
 }
 
 async function eventually(what: string, check: () => Promise<boolean>): Promise<void> {
-  const end = performance.now() + PATIENCE_MS
+  const end = performance.now() + FAILOVER_TIMEOUT_MS
   while (!(await check().catch(() => false))) {
-    if (performance.now() > end) throw new Error(`there is no ${what} after ${PATIENCE_MS} ms`)
+    if (performance.now() > end)
+      throw new Error(`there is no ${what} after ${FAILOVER_TIMEOUT_MS} ms`)
     await sleep(50)
   }
 }

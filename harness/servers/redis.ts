@@ -8,10 +8,10 @@ import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { REDIS_SERVER } from './binaries.ts'
 import { freePort } from './free-port.ts'
-import { endsWithUs } from './server-cleanup.ts'
+import { killOnExit } from '../processes/kill-on-exit.ts'
 
-export interface ServerSetting {
-  /** Additional environment variables for the server, such as those of a `Dial`. */
+export interface RedisOptions {
+  /** Additional environment variables for the server, such as those of a `FakeClock`. */
   readonly env?: NodeJS.ProcessEnv
   /** The data directory. The test removes it. */
   readonly directory?: string
@@ -20,20 +20,20 @@ export interface ServerSetting {
 export class RedisServer {
   readonly port: number
   readonly #directory: string
-  readonly #words: readonly string[]
+  readonly #args: readonly string[]
   readonly #env: NodeJS.ProcessEnv
   #process: ChildProcess
 
   private constructor(
     port: number,
     directory: string,
-    words: readonly string[],
+    args: readonly string[],
     env: NodeJS.ProcessEnv,
     process: ChildProcess,
   ) {
     this.port = port
     this.#directory = directory
-    this.#words = words
+    this.#args = args
     this.#env = env
     this.#process = process
   }
@@ -43,12 +43,9 @@ export class RedisServer {
     return RedisServer.startWith({}, ...args)
   }
 
-  static startWith(
-    { env = {}, directory }: ServerSetting,
-    ...args: string[]
-  ): Promise<RedisServer> {
+  static startWith({ env = {}, directory }: RedisOptions, ...args: string[]): Promise<RedisServer> {
     return RedisServer.#launch(env, (port, own) => {
-      const words = [
+      const ownArgs = [
         '--port',
         String(port),
         '--bind',
@@ -58,7 +55,7 @@ export class RedisServer {
         '--save',
         '',
       ]
-      return [...words, ...args]
+      return [...ownArgs, ...args]
     })
   }
 
@@ -88,12 +85,12 @@ export class RedisServer {
 
   static async #launch(
     env: NodeJS.ProcessEnv,
-    wordsFor: (port: number, directory: string) => string[],
+    getArgs: (port: number, directory: string) => string[],
   ): Promise<RedisServer> {
     const directory = mkdtempSync(join(tmpdir(), 'holdfast-redis-'))
     const port = await freePort()
-    const words = wordsFor(port, directory)
-    return new RedisServer(port, directory, words, env, await launch(words, env))
+    const args = getArgs(port, directory)
+    return new RedisServer(port, directory, args, env, await launch(args, env))
   }
 
   get url(): string {
@@ -110,13 +107,13 @@ export class RedisServer {
   }
 
   /** Whether the server was killed and has not been restarted. */
-  get ended(): boolean {
+  get hasExited(): boolean {
     return this.#process.exitCode !== null || this.#process.signalCode !== null
   }
 
   /** Ends the process. With `SIGKILL`, data that is not on disk yet is lost. */
   async kill(signal: NodeJS.Signals = 'SIGKILL'): Promise<void> {
-    if (this.ended) return
+    if (this.hasExited) return
     const ended = once(this.#process, 'exit')
     this.#process.kill(signal)
     await ended
@@ -128,7 +125,7 @@ export class RedisServer {
    * @param args - Arguments to add to the original ones.
    */
   async start(...args: string[]): Promise<void> {
-    this.#process = await launch([...this.#words, ...args], this.#env)
+    this.#process = await launch([...this.#args, ...args], this.#env)
   }
 
   async end(): Promise<void> {
@@ -137,12 +134,12 @@ export class RedisServer {
   }
 }
 
-async function launch(words: readonly string[], env: NodeJS.ProcessEnv): Promise<ChildProcess> {
-  const server = spawn(REDIS_SERVER, words, {
+async function launch(args: readonly string[], env: NodeJS.ProcessEnv): Promise<ChildProcess> {
+  const server = spawn(REDIS_SERVER, args, {
     stdio: ['ignore', 'pipe', 'inherit'],
     env: { ...process.env, ...env },
   })
-  endsWithUs(server)
+  killOnExit(server)
   const output: string[] = []
   await new Promise<void>((resolve, reject) => {
     server.once('error', reject)

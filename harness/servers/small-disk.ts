@@ -11,7 +11,7 @@ export class SmallDisk {
   readonly directory = mkdtempSync(join(tmpdir(), 'holdfast-disk-'))
 
   /** Whether this process has permission to mount a file system. */
-  static get possible(): boolean {
+  static get isSupported(): boolean {
     const disk = SmallDisk.mount('64k')
     disk?.end()
     return disk !== undefined
@@ -63,6 +63,6 @@ export class SmallDisk {
   }
 }
 
-function run(command: string, ...words: string[]): void {
-  execFileSync(command, words, { stdio: 'ignore' })
+function run(command: string, ...args: string[]): void {
+  execFileSync(command, args, { stdio: 'ignore' })
 }

@@ -22,7 +22,7 @@ const PROGRAM = {
 
 /** Returns whether twemproxy is not installed, and prints a warning if so. */
 export function isTwemproxyMissing(): boolean {
-  return DatabaseServer.missing({ ...PROGRAM, args: () => [], ready: /^/ })
+  return DatabaseServer.isMissing({ ...PROGRAM, args: () => [], ready: /^/ })
 }
 
 /**
@@ -60,7 +60,7 @@ export async function startTwemproxy(): Promise<Twemproxy> {
     },
     // It prints this line before it listens.
     ready: /rabbit run/,
-    begin: waitForPort,
+    afterStart: waitForPort,
   })
   return {
     url: `redis://127.0.0.1:${proxy.port}`,

@@ -11,7 +11,7 @@ import { Log } from '../../src/util/log.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
 import type { TimelineBar } from '../../src/ui/api-types.ts'
-import { faulty } from '../../harness/proxies/faulty-backend.ts'
+import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
 
 /** Shorter than the default of 30 s, so that visitors see a lease expire. */
 const TTL_MS = 6000
@@ -176,7 +176,7 @@ export class Worker {
       token: () => String(Math.random()),
     })
     this.#runtime = runtime
-    const network = faulty(
+    const network = createFaultyBackend(
       store,
       () =>
         this.isCut && this.#runtime === runtime

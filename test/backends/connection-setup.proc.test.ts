@@ -22,13 +22,13 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 
 import type { ServerKind, Target } from '../../src/connect.ts'
 import type { Locks } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
-import { Proxy as TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { connect } from '../../harness/connect.ts'
 import { ETCD, REDIS_SERVER, versionOf } from '../../harness/servers/binaries.ts'
-import { certify } from '../../harness/servers/certificates.ts'
+import { createCertificates } from '../../harness/servers/certificates.ts'
 import {
   DatabaseServer,
-  GUARDED_MARIADB,
+  SECURED_MARIADB,
   POSTGRES,
   SINGLE_MONGODB,
 } from '../../harness/servers/database.ts'
@@ -62,7 +62,7 @@ interface Kind {
 const directory = mkdtempSync(join(tmpdir(), 'holdfast-servers-'))
 const file = (name: string): string => join(directory, name)
 beforeAll(async () => {
-  await certify(directory)
+  await createCertificates(directory)
   writeFileSync(
     file('both.pem'),
     readFileSync(file('server.key')) + readFileSync(file('server.crt'), 'utf8'),
@@ -131,7 +131,7 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
   etcd: {
     isMissing: versionOf(ETCD) === undefined,
     async start() {
-      const started = [{}, { certificates: directory }, { words: ['--max-txn-ops', '1'] }]
+      const started = [{}, { certificates: directory }, { args: ['--max-txn-ops', '1'] }]
       const [users, secured, small] = await Promise.all(
         started.map((setting) => Etcd.start(1, setting)),
       )
@@ -151,17 +151,17 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
     },
   },
   mysql: {
-    isMissing: DatabaseServer.missing(GUARDED_MARIADB),
+    isMissing: DatabaseServer.isMissing(SECURED_MARIADB),
     async start() {
-      const args: typeof GUARDED_MARIADB.args = (...place) => [
-        ...GUARDED_MARIADB.args(...place).filter((word) => !/^--(?:socket|ssl)/.test(word)),
+      const args: typeof SECURED_MARIADB.args = (...place) => [
+        ...SECURED_MARIADB.args(...place).filter((word) => !/^--(?:socket|ssl)/.test(word)),
         ...[
           `--socket=${file('mysql')}`,
           `--ssl-cert=${file('server.crt')}`,
           `--ssl-key=${file('server.key')}`,
         ],
       ]
-      const server = await DatabaseServer.start({ ...GUARDED_MARIADB, args })
+      const server = await DatabaseServer.start({ ...SECURED_MARIADB, args })
       const plain = `mysql://app:secret@127.0.0.1:${server.port}/shop`
       const admin = await createConnection({
         port: server.port,
@@ -191,7 +191,7 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
     },
   },
   mongodb: {
-    isMissing: DatabaseServer.missing(SINGLE_MONGODB),
+    isMissing: DatabaseServer.isMissing(SINGLE_MONGODB),
     async start() {
       const args: typeof SINGLE_MONGODB.args = (...place) => [
         ...SINGLE_MONGODB.args(...place).filter((word) => word !== '--nounixsocket'),
@@ -231,7 +231,7 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
     },
   },
   postgres: {
-    isMissing: DatabaseServer.missing(POSTGRES),
+    isMissing: DatabaseServer.isMissing(POSTGRES),
     async start() {
       const args: typeof POSTGRES.args = (data, port) => {
         writeFileSync(
@@ -344,7 +344,7 @@ for (const [kind, { isMissing, start }] of Object.entries(KINDS))
       const lease = await locks.acquire('logged')
       const { token } = await locks.acquire('logged-detached', { detached: true, ttl: '10m' })
 
-      proxy.leadTo(1)
+      proxy.redirect(1)
       const waiting = locks.acquire('logged')
       await locks.renew('logged-detached', token, '10m').catch(() => {})
       await lease.release()
@@ -352,7 +352,7 @@ for (const [kind, { isMissing, start }] of Object.entries(KINDS))
       // connections itself, and may report a failed server only at its next heartbeat.
       for (const message of ['disconnected', 'retrying the acquisition', 'retrying the release'])
         await expect.poll(() => output, { timeout: 30_000 }).toContain(`holdfast: ${message}`)
-      proxy.leadTo(serverPort)
+      proxy.redirect(serverPort)
       await waiting
       url.password = 'wrong-secret'
       const intruder = closeAfterTest(connect(url.href, { logger }))

@@ -44,14 +44,17 @@ async function fuzz(url: string): Promise<void> {
   }
 }
 
-test.skipIf(DatabaseServer.missing(MARIADB))('damaged rows of MySQL only fail calls', async () => {
-  const { server, url } = await startMariadb()
-  closeAfterTest(server)
-  damageReplies(ConnectionPool.prototype, 'query')
-  await fuzz(url)
-})
+test.skipIf(DatabaseServer.isMissing(MARIADB))(
+  'damaged rows of MySQL only fail calls',
+  async () => {
+    const { server, url } = await startMariadb()
+    closeAfterTest(server)
+    damageReplies(ConnectionPool.prototype, 'query')
+    await fuzz(url)
+  },
+)
 
-test.skipIf(DatabaseServer.missing(MONGODB))(
+test.skipIf(DatabaseServer.isMissing(MONGODB))(
   'damaged documents of MongoDB only fail calls',
   async () => {
     const { port } = closeAfterTest(await DatabaseServer.start(MONGODB))

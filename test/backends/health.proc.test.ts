@@ -6,7 +6,7 @@ import pg from 'pg'
 import { expect, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
-import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 
@@ -50,7 +50,7 @@ test.for(BACKEND_SERVERS)('%s', async ([kind, start]) => {
   const server = closeAfterTest(await start())
   if (kind === 'file') return expectHealthy(closeAfterTest(connect(server.url)))
   const url = new URL(server.url)
-  const proxy = closeAfterTest(await Proxy.start(Number(url.port)))
+  const proxy = closeAfterTest(await TcpProxy.start(Number(url.port)))
   url.port = String(proxy.port)
   // The driver would otherwise discover the server's own port.
   if (kind === 'mongodb') url.searchParams.set('directConnection', 'true')
@@ -61,7 +61,7 @@ test.for(BACKEND_SERVERS)('%s', async ([kind, start]) => {
   await expectHealthy(connected)
   expect(await STORED_ITEM_COUNTERS[kind]!(new URL(server.url))).toBe(0)
 
-  proxy.silence()
+  proxy.blackhole()
   const checks = [connected, unconnected].flatMap((locks) =>
     Array.from({ length: 100 }, () => locks.checkHealth({ timeout: 200 })),
   )

@@ -7,14 +7,19 @@ import type { TestContext } from 'vitest'
 import { describe, expect, test } from 'vitest'
 import type { Target } from '../../src/connect.ts'
 import { connect } from '../../harness/connect.ts'
-import { DatabaseServer, MARIADB, POSTGRES, standbyOf } from '../../harness/servers/database.ts'
+import {
+  DatabaseServer,
+  MARIADB,
+  POSTGRES,
+  postgresStandby,
+} from '../../harness/servers/database.ts'
 import { closeAfterFile } from '../helpers/cleanup.ts'
 import { HAS_LOOPBACK_RANGE, HostName } from '../helpers/host-name.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 
 const WAIT = { wait: '25s' } as const
 const redis = closeAfterFile(await RedisServer.start())
-const postgres = DatabaseServer.missing(POSTGRES)
+const postgres = DatabaseServer.isMissing(POSTGRES)
   ? undefined
   : closeAfterFile(await DatabaseServer.start(POSTGRES))
 
@@ -55,7 +60,7 @@ describe.skipIf(!HAS_LOOPBACK_RANGE || !postgres).concurrent('PostgreSQL', () =>
   )
 
   test('the address of a standby is skipped', async ({ onTestFinished }) => {
-    const standby = await DatabaseServer.start(standbyOf(postgres!.port))
+    const standby = await DatabaseServer.start(postgresStandby(postgres!.port))
     onTestFinished(() => standby.end())
     const name = await HostName.start([standby.port, postgres!.port])
     onTestFinished(() => name.end())
@@ -65,7 +70,7 @@ describe.skipIf(!HAS_LOOPBACK_RANGE || !postgres).concurrent('PostgreSQL', () =>
   })
 })
 
-test.skipIf(!HAS_LOOPBACK_RANGE || DatabaseServer.missing(MARIADB))(
+test.skipIf(!HAS_LOOPBACK_RANGE || DatabaseServer.isMissing(MARIADB))(
   'MySQL fails over from a hung address',
   async (context) => {
     const server = await DatabaseServer.start(MARIADB)

@@ -3,7 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { eventually } from '../../harness/clocks/host-clock.ts'
-import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 
@@ -17,7 +17,7 @@ const servers = BACKEND_SERVERS.filter(([kind]) => ['redis', 'postgres', 'mysql'
 test.for(servers)('%s: an outage does not change the order', async ([, start]) => {
   const server = closeAfterTest(await start())
   const url = new URL(server.url)
-  const wire = closeAfterTest(await Proxy.start(Number(url.port)))
+  const wire = closeAfterTest(await TcpProxy.start(Number(url.port)))
   url.port = String(wire.port)
   const looker = closeAfterTest(connect(server.url))
   const holder = await closeAfterTest(connect(server.url)).acquire('till', { ttl: '10m' })
@@ -30,7 +30,7 @@ test.for(servers)('%s: an outage does not change the order', async ([, start]) =
     turns.push(locks.run('till', { wait: '5m' }, () => void served.push(place)))
     await eventually(() => isWaiting(place), 'the next waiter')
   }
-  wire.silence()
+  wire.blackhole()
   await sleep(AWAY_MS)
   wire.reset()
   wire.heal()

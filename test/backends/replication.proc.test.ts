@@ -13,16 +13,16 @@ import type { TestContext } from 'vitest'
 import { test } from 'vitest'
 import { createBackendForUrl } from '../../src/connect.ts'
 import type { Backend, Command, LockRequest } from '../../src/contract.ts'
-import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import {
   DatabaseServer,
   MARIADB,
   MONGODB_MEMBER,
   POSTGRES,
-  standbyOf,
-  unite,
+  postgresStandby,
+  initiateReplicaSet,
 } from '../../harness/servers/database.ts'
-import { leaderOf } from '../../harness/servers/etcd-leader.ts'
+import { waitForLeader } from '../../harness/servers/etcd-leader.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { ReplicaGroup } from '../../harness/servers/redis-groups.ts'
@@ -50,14 +50,14 @@ async function startRedis(track: Track): Promise<Topology> {
   const group = track(await ReplicaGroup.start())
   return {
     url: `${group.primary.url}?replicas=1`,
-    cutReplication: () => group.wires[0]!.silence(),
+    cutReplication: () => group.proxies[0]!.blackhole(),
     failOver: async () => (await group.failOver()).url,
   }
 }
 
 async function startEtcd(track: Track): Promise<Topology> {
   const etcd = track(await Etcd.start(3))
-  const leader = etcd.members[await leaderOf(etcd)]!
+  const leader = etcd.members[await waitForLeader(etcd)]!
   const followers = etcd.members.filter((member) => member !== leader)
   return {
     url: `etcd://127.0.0.1:${leader.port}`,
@@ -65,7 +65,7 @@ async function startEtcd(track: Track): Promise<Topology> {
     async failOver() {
       await leader.kill()
       for (const member of followers) member.launch()
-      await etcd.stands(followers)
+      await etcd.waitUntilHealthy(followers)
       return `etcd://${followers.map(({ port }) => `127.0.0.1:${port}`).join()}`
     },
   }
@@ -83,8 +83,8 @@ async function startPostgres(track: Track): Promise<Topology> {
   const primary = track(await DatabaseServer.start(POSTGRES))
   // This hides the warning that tells a client that its wait for the standby was cancelled.
   await query(primary, 'ALTER ROLE test SET client_min_messages = error')
-  const link = track(await Proxy.start(primary.port))
-  const standby = track(await DatabaseServer.start(standbyOf(link.port)))
+  const link = track(await TcpProxy.start(primary.port))
+  const standby = track(await DatabaseServer.start(postgresStandby(link.port)))
   await query(primary, "ALTER SYSTEM SET synchronous_standby_names = '*'")
   await query(primary, 'SELECT pg_reload_conf()')
   while (
@@ -93,7 +93,7 @@ async function startPostgres(track: Track): Promise<Topology> {
     await sleep(50)
   return {
     url: toUrl(primary),
-    cutReplication: () => link.silence(),
+    cutReplication: () => link.blackhole(),
     cancelWaits: () =>
       query(
         primary,
@@ -127,7 +127,7 @@ async function startSemiSyncMariadb(track: Track): Promise<Topology> {
     start('--server-id=1', '--log-bin=binlog', `--rpl-semi-sync-master-timeout=${HOUR_MS}`),
     start('--server-id=2', '--rpl-semi-sync-slave-enabled'),
   ])
-  const link = track(await Proxy.start(primary.server.port))
+  const link = track(await TcpProxy.start(primary.server.port))
   await query(primary.url, 'SET GLOBAL rpl_semi_sync_master_enabled = ON')
   const [position] = await query(primary.url, 'SHOW MASTER STATUS')
   await query(
@@ -143,7 +143,7 @@ async function startSemiSyncMariadb(track: Track): Promise<Topology> {
     await sleep(50)
   return {
     url: primary.url,
-    cutReplication: () => link.silence(),
+    cutReplication: () => link.blackhole(),
     async cancelWaits() {
       for (const { Id, State } of await query(primary.url, 'SHOW PROCESSLIST'))
         if (/semi-sync/i.test(String(State))) await query(primary.url, `KILL QUERY ${Id}`)
@@ -166,7 +166,7 @@ async function startMongodb(track: Track): Promise<Topology> {
   const members = await Promise.all(
     [1, 2, 3].map(async () => track(await DatabaseServer.start(kind))),
   )
-  await unite(...members.map(({ port }) => port))
+  await initiateReplicaSet(...members.map(({ port }) => port))
   const toUrl = ({ port }: DatabaseServer): string =>
     `mongodb://127.0.0.1:${port}/shop?directConnection=true`
   const run = async (server: DatabaseServer, command: object): Promise<Record<string, unknown>> => {
@@ -285,14 +285,14 @@ async function expectNoUnreplicatedSuccess(
 test.concurrent.for([
   { name: 'Redis with replicas=1', start: startRedis, isMissing: false },
   { name: 'etcd', start: startEtcd, isMissing: false },
-  { name: 'PostgreSQL', start: startPostgres, isMissing: DatabaseServer.missing(POSTGRES) },
+  { name: 'PostgreSQL', start: startPostgres, isMissing: DatabaseServer.isMissing(POSTGRES) },
   // MySQL has other statements for replication. The backend is the same.
   {
     name: 'MariaDB',
     start: startSemiSyncMariadb,
-    isMissing: 'MYSQLD' in process.env || DatabaseServer.missing(MARIADB),
+    isMissing: 'MYSQLD' in process.env || DatabaseServer.isMissing(MARIADB),
   },
-  { name: 'MongoDB', start: startMongodb, isMissing: DatabaseServer.missing(MONGODB_MEMBER) },
+  { name: 'MongoDB', start: startMongodb, isMissing: DatabaseServer.isMissing(MONGODB_MEMBER) },
 ])('$name acknowledges no retry that a failover forgets', ({ start, isMissing }, context) =>
   isMissing ? context.skip() : expectNoUnreplicatedSuccess(start, context),
 )

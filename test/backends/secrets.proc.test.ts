@@ -88,7 +88,7 @@ const PLACES: Readonly<
 }
 
 test.for(Object.entries(PLACES))('%s', async ([, [kind, start]], { skip }) => {
-  if (kind && DatabaseServer.missing(kind)) return skip()
+  if (kind && DatabaseServer.isMissing(kind)) return skip()
   const { client, refuse } = await start()
   const [holder, other] = [
     closeAfterTest(connect(client)),

@@ -2,7 +2,7 @@
 import dns from 'node:dns'
 import { createClient } from 'redis'
 import { afterAll, expect, test, vi } from 'vitest'
-import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { openConnection } from '../../src/backends/etcd/connection.ts'
 import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
 import type { Target } from '../../src/connect.ts'
@@ -11,7 +11,7 @@ import { connect } from '../../harness/connect.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { closeAfterFile } from '../helpers/cleanup.ts'
-import { clusterOfOne } from '../../harness/servers/redis-groups.ts'
+import { startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 
 /** The host name `after-N.test` resolves to the loopback address after N milliseconds. */
@@ -58,16 +58,16 @@ test.concurrent('Sentinel connects although DNS is slower than a query may be', 
 test.concurrent('Redis Cluster connects although the seed node is slow', async ({
   onTestFinished,
 }) => {
-  const cluster = await clusterOfOne()
+  const cluster = await startSingleNodeCluster()
   onTestFinished(() => cluster.end())
-  const wire = await Proxy.start(cluster.server.port)
+  const wire = await TcpProxy.start(cluster.server.port)
   onTestFinished(() => wire.end())
-  wire.slow(600)
+  wire.delay(600)
   await expectLock(`redis+cluster://127.0.0.1:${wire.port}`, 'cluster')
 })
 
 test
-  .skipIf(DatabaseServer.missing(POSTGRES))
+  .skipIf(DatabaseServer.isMissing(POSTGRES))
   .concurrent('PostgreSQL connects although DNS is slow', async ({ onTestFinished }) => {
     const server = await DatabaseServer.start(POSTGRES)
     onTestFinished(() => server.end())
@@ -107,7 +107,7 @@ test.concurrent('a slow etcd login is not repeated', async ({ onTestFinished }) 
 })
 
 test.concurrent('an etcd login on a dead connection is repeated', async ({ onTestFinished }) => {
-  const wire = await Proxy.start(etcdPort)
+  const wire = await TcpProxy.start(etcdPort)
   onTestFinished(() => wire.end())
   const stalled = wire.stall(/secret/, 'up')
   await Promise.all([stalled, expectLock(`etcd://app:secret@127.0.0.1:${wire.port}`, 'dead login')])

@@ -4,7 +4,7 @@ import { describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
-import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import type { ExitResult } from './helpers/holdfast.ts'
 import { BIN, CliSandbox, DAILY, NOON_ZONE, isProcessRunning, until } from './helpers/holdfast.ts'
@@ -156,7 +156,7 @@ describe('--every', () => {
 
   test('a success that the server does not confirm exits with 0, and is reported', async () => {
     const server = closeAfterTest(await RedisServer.start())
-    const proxy = closeAfterTest(await Proxy.start(server.port))
+    const proxy = closeAfterTest(await TcpProxy.start(server.port))
     const place = new CliSandbox(`redis://127.0.0.1:${proxy.port}`)
     const holder = await place.startHolder('x', ...DAILY)
     const recording = proxy.stall(/jobSuccess/, 'up')

@@ -3,7 +3,7 @@ import { execFileSync, spawnSync } from 'node:child_process'
 import { chmodSync, chownSync, existsSync, mkdirSync, writeFileSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { randomOf } from '../../harness/random.ts'
+import { createRandom } from '../../harness/random.ts'
 import { SEED } from '../helpers/settings.ts'
 import { BIN, CliProcess, CliSandbox, DAILY, isProcessRunning, until } from './helpers/holdfast.ts'
 
@@ -149,7 +149,7 @@ describe('exit codes', () => {
 describe('the command', () => {
   test('its stdin, stdout and stderr are untouched, byte for byte', async () => {
     const place = new CliSandbox()
-    const random = randomOf(SEED)
+    const random = createRandom(SEED)
     const input = Buffer.from(Array.from({ length: 3_000_000 }, () => 256 * random()))
     const { stdout, code } = await place.start(['run', '--url', place.url, 'x', '--', 'cat'], {
       input,

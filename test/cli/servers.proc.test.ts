@@ -1,14 +1,14 @@
 /** `holdfast run` with a server on the network. These tests cover what differs from a local store. */
 import { beforeEach, expect, onTestFinished, test } from 'vitest'
-import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { CliSandbox } from './helpers/holdfast.ts'
 
 let server: RedisServer
-let wire: Proxy
+let wire: TcpProxy
 beforeEach(async () => {
   server = await RedisServer.start()
-  wire = await Proxy.start(server.port)
+  wire = await TcpProxy.start(server.port)
   return async () => {
     await wire.end()
     await server.end()
@@ -20,7 +20,7 @@ test('79: cut off from the server, and the command is gone before another holds'
   const place = through()
   const holder = await place.startHolder('cut', '--ttl', '6')
   const next = await new CliSandbox(server.url).startWaiter('cut', `! kill -0 ${place.read('pid')}`)
-  wire.silence()
+  wire.blackhole()
   expect(await next.ended).toMatchObject({ code: 0 })
   expect(await holder.ended).toMatchObject({ code: 79 })
 })
@@ -30,7 +30,7 @@ test('at a server far away, a lock that is free is no reason for a message', asy
   // From now on the server knows the script.
   await place.run('x', '--', 'true').ended
   // Messages begin after 400 ms. By then the server has granted the lock, and its answer is on the way.
-  wire.slow(300, 'down')
+  wire.delay(300, 'down')
   expect(await place.run('x', '--', 'true').ended).toMatchObject({ code: 0, stderr: '' })
 })
 

@@ -7,7 +7,7 @@ import { expect, onTestFinished, test, vi } from 'vitest'
 import { SignalHandler } from '../../src/cli/supervisor/signals.ts'
 import { connect } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
-import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
@@ -123,7 +123,7 @@ test('only a job that exits with 0 is done', async () => {
 
 test('when the command has ended, a signal ends us though the server does not answer; the rest of the command is left alone', async () => {
   const server = closeAfterTest(await RedisServer.start())
-  const wire = closeAfterTest(await Proxy.start(server.port))
+  const wire = closeAfterTest(await TcpProxy.start(server.port))
   const leaving = wire.stall(/\r\nrelease\r\n/, 'up')
   const place = new CliSandbox(`redis://127.0.0.1:${wire.port}`)
   const command = place.sh(
@@ -133,7 +133,7 @@ test('when the command has ended, a signal ends us though the server does not an
   )
   await leaving
   // Otherwise the client would replace the stalled connection, and release the lock on the new one.
-  wire.silence()
+  wire.blackhole()
   // Long enough for the timer of the deadline, which must not treat the released lease as lost.
   await sleep(1500)
   expect(isProcessRunning(command.pid)).toBe(true)
@@ -148,10 +148,10 @@ test('when the command has ended, a signal ends us though the server does not an
 test('a signal right after the end of the command leaves time for the release, so a job that is done stays done', async () => {
   const { members } = closeAfterTest(await Etcd.start())
   // Recording the success of a job takes several requests here.
-  const wire = closeAfterTest(await Proxy.start(members[0]!.port))
+  const wire = closeAfterTest(await TcpProxy.start(members[0]!.port))
   const place = new CliSandbox(`etcd://127.0.0.1:${wire.port}`)
   const command = await place.startHolder('x', ...DAILY, '--verbose', '--ttl', '10m')
-  wire.slow(30)
+  wire.delay(30)
   place.finishHolder()
   // This renewal is the first step of recording. An earlier signal would count as an interruption.
   while (!command.stderr.includes('renewed')) await sleep(5)

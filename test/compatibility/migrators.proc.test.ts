@@ -10,7 +10,7 @@ import { sqlGuard } from '../../src/fencing/index.ts'
 import { textOf } from '../../tools/docs/pages.ts'
 import {
   DatabaseServer,
-  GUARDED_MARIADB,
+  SECURED_MARIADB,
   MONGODB,
   POSTGRES,
 } from '../../harness/servers/database.ts'
@@ -129,10 +129,10 @@ const MONGO: Files = {
 
 const isInstalled = existsSync(TOOLS)
 // Prisma reads tables of MariaDB that only a server with users has.
-const KINDS = { postgres: POSTGRES, mysql: GUARDED_MARIADB, mongodb: MONGODB, redis: undefined }
+const KINDS = { postgres: POSTGRES, mysql: SECURED_MARIADB, mongodb: MONGODB, redis: undefined }
 type Place = keyof typeof KINDS
 const isThere = (place: Place): boolean =>
-  isInstalled && !(KINDS[place] && DatabaseServer.missing(KINDS[place]))
+  isInstalled && !(KINDS[place] && DatabaseServer.isMissing(KINDS[place]))
 
 const servers = new Map<Place, DatabaseServer | RedisServer>()
 afterAll(async () => {

@@ -18,7 +18,7 @@ import { join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { randomOf } from '../../harness/random.ts'
+import { createRandom } from '../../harness/random.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { until } from '../cli/helpers/until.ts'
 import { SEED } from '../helpers/settings.ts'
@@ -52,7 +52,7 @@ interface Running {
   }>
 }
 
-const random = randomOf(SEED)
+const random = createRandom(SEED)
 let count = 0
 
 /** Starts Node for Windows with these arguments. */

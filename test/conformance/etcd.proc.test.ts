@@ -17,7 +17,7 @@ beforeAll(async () => {
   ;[three, two] = await Promise.all([Etcd.start(3), Etcd.start(3)])
   const [killed, ...others] = two.members
   await killed!.kill()
-  await two.stands(others)
+  await two.waitUntilHealthy(others)
 })
 afterAll(() => Promise.all([one, three, two].map(async (each) => each?.end())))
 

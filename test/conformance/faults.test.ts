@@ -2,8 +2,13 @@ import { expect, test } from 'vitest'
 import { bindCommands } from '../helpers/commands.ts'
 import type { LockRequest } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
-import type { Fault, Plan, Preset, CallKind } from '../../harness/proxies/faulty-backend.ts'
-import { faulty } from '../../harness/proxies/faulty-backend.ts'
+import type {
+  Fault,
+  FaultPlan,
+  FaultPreset,
+  CallKind,
+} from '../../harness/proxies/faulty-backend.ts'
+import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
 
 const entry = (id: string): LockRequest => ({
@@ -20,8 +25,8 @@ const entry = (id: string): LockRequest => ({
 function withFault(op: CallKind, fault: Fault) {
   const time = simulatedTime()
   const inner = memoryBackend({ clocks: time.runtime() })
-  const plan: Plan = (each, _target, n) => (each === op && n === 1 ? fault : undefined)
-  const backend = faulty(inner, plan, time.runtime())
+  const plan: FaultPlan = (each, _target, n) => (each === op && n === 1 ? fault : undefined)
+  const backend = createFaultyBackend(inner, plan, time.runtime())
   return { time, inner: bindCommands(inner), backend, ...bindCommands(backend) }
 }
 
@@ -56,7 +61,7 @@ test('what is lost in silence is never answered', async () => {
 })
 
 test('a doubled request lands twice and is answered once', async () => {
-  const { time, acquire, release } = withFault('acquire', { againMs: 100 })
+  const { time, acquire, release } = withFault('acquire', { duplicateAfterMs: 100 })
   expect((await acquire(entry('one'))).status).toBe('held')
   expect(await release(entry('one'))).toBe(true)
   await time.advance(150)
@@ -72,11 +77,11 @@ test('a call can fail with an error of the test', async () => {
 
 test.each([
   [{ requestMs: 40 }, [40]],
-  [{ requestMs: 40, againMs: 60 }, [40, 100]],
+  [{ requestMs: 40, duplicateAfterMs: 60 }, [40, 100]],
   [{ lose: 'request' }, []],
   [{}, [0]],
 ] satisfies [Fault, number[]][])('a hint with %j arrives at %j', async (fault, arrivals) => {
-  const { time, backend, acquire, release } = withFault('hint', fault)
+  const { time, backend, acquire, release } = withFault('event', fault)
   const heard: number[] = []
   backend.subscribe(() => heard.push(time.now))
   await acquire(entry('one'))
@@ -86,11 +91,15 @@ test.each([
   expect(heard).toEqual(arrivals)
 })
 
-const presets: Preset[] = ['lossy', 'deaf', 'chaos']
+const presets: FaultPreset[] = ['lossy', 'no-events', 'chaos']
 
 test.each(presets)('through a network that is %s the coordinator can be used', async (preset) => {
   const time = new SimulatedTime(11)
-  const backend = faulty(memoryBackend({ clocks: time.runtime() }), preset, time.runtime())
+  const backend = createFaultyBackend(
+    memoryBackend({ clocks: time.runtime() }),
+    preset,
+    time.runtime(),
+  )
   const asked = Array.from({ length: 50 }, (_, n) =>
     bindCommands(backend).acquire({ ...entry(`${n}`), name: `${n}`, ttlMs: 1e6 }),
   )
@@ -103,11 +112,11 @@ test.each(presets)('through a network that is %s the coordinator can be used', a
 
 test('silent answers nothing, and broken fails always', async () => {
   const time = simulatedTime()
-  const silent = faulty(memoryBackend(), 'silent', time.runtime())
+  const silent = createFaultyBackend(memoryBackend(), 'silent', time.runtime())
   await expect(time.runUntilSettled(bindCommands(silent).acquire(entry('one')))).rejects.toThrow(
     'has not settled',
   )
-  const broken = faulty(memoryBackend(), 'broken')
+  const broken = createFaultyBackend(memoryBackend(), 'broken')
   await expect(bindCommands(broken).acquire(entry('one'))).rejects.toMatchObject({
     code: 'UNAVAILABLE',
   })

@@ -2,7 +2,7 @@ import { expect, test } from 'vitest'
 import type { Backend } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
-import { faulty } from '../../harness/proxies/faulty-backend.ts'
+import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
 import { conforms } from './helpers/suite.ts'
 import { viewOf } from './helpers/view.ts'
 
@@ -25,9 +25,9 @@ conforms(
     const open = (): Backend => {
       const runtime = time.runtime()
       const ways = () => ({ requestMs: runtime.random(), replyMs: runtime.random() })
-      return faulty(
+      return createFaultyBackend(
         viewOf(shared),
-        (op) => (op === 'hint' ? { ...ways(), againMs: 5 } : ways()),
+        (op) => (op === 'event' ? { ...ways(), duplicateAfterMs: 5 } : ways()),
         runtime,
       )
     }

@@ -13,7 +13,7 @@ import { conforms, inRealTime } from './helpers/suite.ts'
 /** MongoDB has no `watch`, but `LazyBackend` has the method whichever backend it loads. */
 const WATCH_TESTS = Object.keys(eventTests).filter((name) => name.includes('watcher'))
 
-const isMissing = DatabaseServer.missing(MONGODB)
+const isMissing = DatabaseServer.isMissing(MONGODB)
 let server: DatabaseServer | undefined
 let url: string
 beforeAll(async () => {

@@ -8,7 +8,7 @@ import { DatabaseServer, MARIADB } from '../../harness/servers/database.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { conforms, inRealTime } from './helpers/suite.ts'
 
-const isMissing = DatabaseServer.missing(MARIADB)
+const isMissing = DatabaseServer.isMissing(MARIADB)
 let server: DatabaseServer | undefined
 let url: string
 beforeAll(async () => {

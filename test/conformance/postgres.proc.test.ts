@@ -12,16 +12,16 @@ import {
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
-import { DatabaseServer, SYNCED_POSTGRES, pooler } from '../../harness/servers/database.ts'
+import { DatabaseServer, SYNCED_POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
 import { conforms, inRealTime } from './helpers/suite.ts'
 
-const isMissing = DatabaseServer.missing(SYNCED_POSTGRES)
-const hasNoPooler = isMissing || DatabaseServer.missing(pooler(0))
+const isMissing = DatabaseServer.isMissing(SYNCED_POSTGRES)
+const hasNoPooler = isMissing || DatabaseServer.isMissing(pgbouncer(0))
 let server: DatabaseServer
 let bouncer: DatabaseServer
 beforeAll(async () => {
   if (!isMissing) server = await DatabaseServer.start(SYNCED_POSTGRES)
-  if (!hasNoPooler) bouncer = await DatabaseServer.start(pooler(server.port))
+  if (!hasNoPooler) bouncer = await DatabaseServer.start(pgbouncer(server.port))
 })
 afterAll(async () => {
   await bouncer?.end()

@@ -3,7 +3,7 @@ import { describe } from 'vitest'
 import { createBackendForUrl } from '../../src/connect.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import { closeAfterFile } from '../helpers/cleanup.ts'
-import { clusterOfOne } from '../../harness/servers/redis-groups.ts'
+import { startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../../harness/servers/twemproxy.ts'
 import { conforms, inRealTime } from './helpers/suite.ts'
 
@@ -17,7 +17,7 @@ const LISTING = [
   'a name may have 512 bytes and any character except control characters',
 ]
 
-const cluster = closeAfterFile(await clusterOfOne())
+const cluster = closeAfterFile(await startSingleNodeCluster())
 const twemproxy = isTwemproxyMissing() ? undefined : closeAfterFile(await startTwemproxy())
 
 conforms('a one-node Redis Cluster addressed as redis://', () =>

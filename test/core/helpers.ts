@@ -6,8 +6,8 @@ import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { ConnectOptions, InternalLimits } from '../../src/config.ts'
 import type { HoldfastEvents } from '../../src/core/lease/events.ts'
 import type { Locks } from '../../src/locks.ts'
-import type { Plan, Preset, CallKind } from '../../harness/proxies/faulty-backend.ts'
-import { faulty } from '../../harness/proxies/faulty-backend.ts'
+import type { FaultPlan, FaultPreset, CallKind } from '../../harness/proxies/faulty-backend.ts'
+import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
 import type { SimulatedRuntime, SimulatedTime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { viewOf } from '../conformance/helpers/view.ts'
@@ -15,7 +15,7 @@ import { connect } from '../../harness/connect.ts'
 
 export interface ProcessOptions extends ConnectOptions, InternalLimits {
   /** The network faults to inject. */
-  readonly plan?: Plan | Preset
+  readonly plan?: FaultPlan | FaultPreset
   /** Wraps the backend that this process uses. */
   readonly wrap?: (backend: Backend) => Backend
 }
@@ -49,13 +49,13 @@ export function createWorld(options: ProcessOptions = {}): World {
   }: ProcessOptions = {}): Process => {
     const runtime = time.runtime()
     const calls: CallKind[] = []
-    const recordingPlan: Plan = (op, target, callIndex) => {
+    const recordingPlan: FaultPlan = (op, target, callIndex) => {
       calls.push(op)
       return typeof plan === 'string' ? undefined : plan(op, target, callIndex)
     }
     const clientBackend = wrap(viewOf(sharedBackend))
-    const backend = faulty(
-      typeof plan === 'string' ? faulty(clientBackend, plan, runtime) : clientBackend,
+    const backend = createFaultyBackend(
+      typeof plan === 'string' ? createFaultyBackend(clientBackend, plan, runtime) : clientBackend,
       recordingPlan,
       runtime,
     )

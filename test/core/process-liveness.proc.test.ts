@@ -7,7 +7,7 @@ import { expect, onTestFinished, test } from 'vitest'
 const head = `
   import { memoryBackend } from './src/testing/index.ts'
   import { connect } from './harness/connect.ts'
-  import { faulty } from './harness/proxies/faulty-backend.ts'
+  import { createFaultyBackend } from './harness/proxies/faulty-backend.ts'
   process.on('unhandledRejection', (error) => { console.log('UNHANDLED', error); process.exit(99) })
 `
 
@@ -85,8 +85,8 @@ test('a process that waits for a silent coordinator stays alive until it knows',
 test('whatever fails while nobody looks, nothing is an unhandled rejection', async () => {
   const ended = await run(`
     const shared = memoryBackend()
-    for (const preset of ['broken', 'lossy', 'silent', 'chaos', 'deaf']) {
-      const locks = connect(faulty(shared, preset), { requestTimeoutMs: 50, ttl: 300, grace: 20 })
+    for (const preset of ['broken', 'lossy', 'silent', 'chaos', 'no-events']) {
+      const locks = connect(createFaultyBackend(shared, preset), { requestTimeoutMs: 50, ttl: 300, grace: 20 })
       const quietly = (work) => work.catch(() => {})
       const all = []
       for (let n = 0; n < 20; n += 1) {

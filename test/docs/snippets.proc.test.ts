@@ -75,11 +75,11 @@ let complaints: string
 let runs = 0
 let redis: RedisServer
 let etcd: Etcd
-const hasPostgres = !DatabaseServer.missing(POSTGRES)
+const hasPostgres = !DatabaseServer.isMissing(POSTGRES)
 let postgres: DatabaseServer | undefined
-const hasMariadb = !DatabaseServer.missing(MARIADB)
+const hasMariadb = !DatabaseServer.isMissing(MARIADB)
 let mariadb: Awaited<ReturnType<typeof startMariadb>> | undefined
-const hasMongo = !DatabaseServer.missing(MONGODB)
+const hasMongo = !DatabaseServer.isMissing(MONGODB)
 let mongo: DatabaseServer | undefined
 
 beforeAll(async () => {

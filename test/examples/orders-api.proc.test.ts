@@ -11,7 +11,7 @@ import { Program } from '../recipes/helpers/host.ts'
 import { type Reply, send } from '../recipes/helpers/load.ts'
 import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
-const isPostgresMissing = DatabaseServer.missing(POSTGRES)
+const isPostgresMissing = DatabaseServer.isMissing(POSTGRES)
 
 interface Replica {
   readonly port: number

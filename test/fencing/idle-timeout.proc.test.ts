@@ -47,7 +47,7 @@ test('PGlite gets no timeout, because it would hang when the timeout elapses', a
   })
 })
 
-describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
+describe.skipIf(DatabaseServer.isMissing(POSTGRES))('PostgreSQL', () => {
   let server: DatabaseServer
   let url: string
 

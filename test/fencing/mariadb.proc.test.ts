@@ -13,7 +13,7 @@ import { testPruning } from './helpers/pruning.ts'
 
 const guard = sqlGuard('mysql')
 
-describe.skipIf(DatabaseServer.missing(MARIADB))('MariaDB', () => {
+describe.skipIf(DatabaseServer.isMissing(MARIADB))('MariaDB', () => {
   let server: DatabaseServer
   let pool: Pool
 

@@ -71,7 +71,7 @@ function findExample(name: string): string {
   )!.code
 }
 
-const isMissing = DatabaseServer.missing(POSTGRES)
+const isMissing = DatabaseServer.isMissing(POSTGRES)
 let server: DatabaseServer
 beforeAll(async () => {
   if (!isMissing) server = await DatabaseServer.start(POSTGRES)

@@ -13,7 +13,7 @@ import { readPruneStatement, testPruning } from './helpers/pruning.ts'
 
 const guard = sqlGuard('postgres')
 
-describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
+describe.skipIf(DatabaseServer.isMissing(POSTGRES))('PostgreSQL', () => {
   let server: DatabaseServer
   let pool: pg.Pool
 

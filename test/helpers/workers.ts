@@ -33,7 +33,7 @@ export class Worker extends WorkerProcess {
     { commandPrefix = [], nodeArgs = [], env, root = ROOT }: WorkerOptions,
   ) {
     const program = join(root, 'test/helpers/worker.ts')
-    const line = [
+    const argv = [
       ...commandPrefix,
       process.execPath,
       '--no-warnings',
@@ -42,7 +42,7 @@ export class Worker extends WorkerProcess {
       program,
       JSON.stringify(setup),
     ]
-    super({ name: 'a worker', line, env }, () => {})
+    super({ name: 'a worker', argv, env }, () => {})
   }
 
   /**
@@ -52,7 +52,7 @@ export class Worker extends WorkerProcess {
   evaluate<T>(fn: (context: WorkerContext) => T | Promise<T>): Promise<T>
   evaluate<T, W>(fn: (context: WorkerContext, arg: W) => T | Promise<T>, arg: W): Promise<T>
   evaluate(fn: (context: WorkerContext, arg: never) => unknown, arg?: unknown): Promise<unknown> {
-    return this.ask(fn.toString(), arg)
+    return this.call(fn.toString(), arg)
   }
 }
 

@@ -9,8 +9,8 @@ import type { DetachedLease, HoldfastEvents, Lease } from '../../src/index.ts'
 import { BackendError, connect } from '../../src/index.ts'
 import { getDependencies } from '../../src/locks.ts'
 import { executeSingle, interceptCommands } from '../helpers/commands.ts'
-import type { Plan } from '../../harness/proxies/faulty-backend.ts'
-import { faulty } from '../../harness/proxies/faulty-backend.ts'
+import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
+import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
 import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
 
 const MINUTE = { detached: true, ttl: '1m' } as const
@@ -120,10 +120,10 @@ test('a renewal reports a force release', async () => {
 
 test('a release by another client blocks a late duplicate of the acquire', async () => {
   const { sharedBackend, runtime, peer, time, isFree } = createWorld()
-  const plan: Plan = (op, _, n) =>
-    op === 'acquire' && n === 1 ? { lose: 'reply', againMs: 10_000 } : undefined
+  const plan: FaultPlan = (op, _, n) =>
+    op === 'acquire' && n === 1 ? { lose: 'reply', duplicateAfterMs: 10_000 } : undefined
   // The client only sends a command again if the backend has connections.
-  const backend = Object.assign(faulty(sharedBackend, plan, runtime), {
+  const backend = Object.assign(createFaultyBackend(sharedBackend, plan, runtime), {
     resetConnections: () => true,
   })
   const locks = connect(backend, { runtime })
@@ -135,9 +135,9 @@ test('a release by another client blocks a late duplicate of the acquire', async
 
 test('a late duplicate of the acquire is refused, also after the lease has expired', async () => {
   const { sharedBackend, runtime, peer, time, isFree } = createWorld()
-  const plan: Plan = (op, _, n) =>
-    op === 'acquire' && n === 1 ? { lose: 'reply', againMs: 70_000 } : undefined
-  const backend = Object.assign(faulty(sharedBackend, plan, runtime), {
+  const plan: FaultPlan = (op, _, n) =>
+    op === 'acquire' && n === 1 ? { lose: 'reply', duplicateAfterMs: 70_000 } : undefined
+  const backend = Object.assign(createFaultyBackend(sharedBackend, plan, runtime), {
     resetConnections: () => true,
   })
   const locks = connect(backend, { runtime })
@@ -180,9 +180,9 @@ test.each([
   'a try outlasts one interrupted connection, but not a series ($interruptedCount)',
   async ({ interruptedCount, outcome }) => {
     const { sharedBackend, runtime, time } = createWorld()
-    const plan: Plan = (op, _, n) =>
+    const plan: FaultPlan = (op, _, n) =>
       op === 'acquire' && n % 2 === 1 && n < 2 * interruptedCount ? { lose: 'reply' } : undefined
-    const backend = Object.assign(faulty(sharedBackend, plan, runtime), {
+    const backend = Object.assign(createFaultyBackend(sharedBackend, plan, runtime), {
       resetConnections: () => true,
     })
     const attempt = trackOutcome(connect(backend, { runtime }).tryAcquire('a', MINUTE))
@@ -193,9 +193,9 @@ test.each([
 
 test('a wait that ends while a resent acquire is replaced is a timeout, not an outage', async () => {
   const { sharedBackend, runtime, time } = createWorld()
-  const plan: Plan = (op, _, n) =>
+  const plan: FaultPlan = (op, _, n) =>
     op === 'acquire' && n === 1 ? { lose: 'reply' } : { replyMs: 100 }
-  const backend = Object.assign(faulty(sharedBackend, plan, runtime), {
+  const backend = Object.assign(createFaultyBackend(sharedBackend, plan, runtime), {
     resetConnections: () => true,
   })
   const acquisition = connect(backend, { runtime }).acquire('a', { ...MINUTE, wait: 150 })
@@ -264,7 +264,7 @@ test('close() retries the cancellation of an acquire whose reply was lost', asyn
 
 test('a signal does not leave the cancellation to the process exit on a local backend', async () => {
   const { sharedBackend, runtime, time, isFree } = createWorld()
-  const slow = faulty(sharedBackend, () => ({ replyMs: 100 }), runtime)
+  const slow = createFaultyBackend(sharedBackend, () => ({ replyMs: 100 }), runtime)
   const locks = connect(Object.assign(slow, { isLocal: true }), { runtime })
   const acquisition = trackOutcome(locks.acquire('a', MINUTE))
   await time.advance(50)

@@ -98,7 +98,7 @@ test('other errors end the loop', async () => {
 })
 
 test('an observer without notifications sees the leader, and each change within a second', async () => {
-  const { time, locks, peer } = createWorld({ plan: 'deaf' })
+  const { time, locks, peer } = createWorld({ plan: 'no-events' })
   const controller = new AbortController()
   const seen: (string | null | undefined)[] = []
   const observing = trackOutcome(
@@ -310,7 +310,7 @@ test('an observer is notified of each change long before its next poll, and only
   await (await second).release()
   await time.advance(1)
   expect(labels).toEqual([undefined, 'one', 'two', undefined])
-  expect(new Set(calls)).toEqual(new Set(['inspect', 'hint']))
+  expect(new Set(calls)).toEqual(new Set(['inspect', 'event']))
 })
 
 test('a notification is not lost while a poll is in flight or the consumer is busy', async () => {

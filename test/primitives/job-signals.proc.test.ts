@@ -10,7 +10,7 @@ import { connect } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import { collectWarnings } from '../core/helpers.ts'
 import { BIN } from '../cli/helpers/holdfast.ts'
-import { faulty } from '../../harness/proxies/faulty-backend.ts'
+import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 import { createTempDirectory } from '../helpers/workers.ts'
 
@@ -120,7 +120,7 @@ test('maxHold does not shorten the wait for a late shutdown', async () => {
 test('a removal during the run is noticed although maxHold elapses right after it', async () => {
   const backend = memoryBackend()
   // Without events, only a renewal reveals the removal.
-  const locks = closeAfterTest(connect(faulty(backend, 'deaf')))
+  const locks = closeAfterTest(connect(createFaultyBackend(backend, 'no-events')))
   const job = locks.job('export', { every: '1mo', maxHold: 2000 }, async ({ lease }) => {
     await closeAfterTest(connect(backend)).forceRelease('export', lease.fencingToken)
     setImmediate(() => outlast(lease))

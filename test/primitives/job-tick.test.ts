@@ -2,7 +2,7 @@ import { expect, test } from 'vitest'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
-import { faulty } from '../../harness/proxies/faulty-backend.ts'
+import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { collectWarnings } from '../core/helpers.ts'
 
@@ -31,7 +31,7 @@ function createTick(locks: Locks, ...definition: Parameters<Locks['job']>): () =
 
 test('a server that is away costs a turn and brings a warning, and no rejection', async () => {
   const { time, warned } = replicas(0)
-  const locks = connect(faulty(memoryBackend(), 'broken', time.runtime()), {
+  const locks = connect(createFaultyBackend(memoryBackend(), 'broken', time.runtime()), {
     runtime: time.runtime(),
   })
   const job = createTick(locks, 'report', { every: '1h' }, () => 'ran')

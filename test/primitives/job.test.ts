@@ -128,7 +128,7 @@ test.for<[how: string, message: string, run: (locks: Locks) => Promise<unknown>]
 })
 
 test('a run is not a success if its lock was removed without a notification', async () => {
-  const { time, locks, peer } = createWorld({ plan: 'deaf' })
+  const { time, locks, peer } = createWorld({ plan: 'no-events' })
   const run = call(locks, ({ lease }) => peer.locks.forceRelease('report', lease.fencingToken))
   await expect(time.runUntilSettled(run)).rejects.toMatchObject({
     reason: 'force-released',

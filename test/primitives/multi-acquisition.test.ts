@@ -1,12 +1,12 @@
 import { expect, test } from 'vitest'
 import { BackendError } from '../../src/errors.ts'
-import type { Plan } from '../../harness/proxies/faulty-backend.ts'
+import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
 import type { World } from '../core/helpers.ts'
 import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
 
 const ROUND_TRIP_MS = 30
 const LATENCY = { requestMs: ROUND_TRIP_MS / 2, replyMs: ROUND_TRIP_MS / 2 }
-const distant: Plan = (op) => (op === 'hint' ? undefined : LATENCY)
+const distant: FaultPlan = (op) => (op === 'event' ? undefined : LATENCY)
 
 const createNames = (count: number): string[] =>
   Array.from({ length: count }, (_, index) => `n${String(index).padStart(3, '0')}`)
@@ -114,7 +114,7 @@ test.each([
 ])('one of two racing tries on %s wins', async (_, rivalNames) => {
   /** Each caller is the first to reach one of the common names. */
   const firstAt =
-    (first: string): Plan =>
+    (first: string): FaultPlan =>
     (op, { name }) =>
       op === 'acquire' && name.endsWith(first) ? { requestMs: 10, replyMs: 20 } : LATENCY
   const { time, locks, createProcess } = createWorld({ plan: firstAt('c') })

@@ -2,10 +2,10 @@ import { EventEmitter, once } from 'node:events'
 import { runInNewContext } from 'node:vm'
 import { expect, test } from 'vitest'
 import type { LeaseLostError } from '../../src/index.ts'
-import type { Plan } from '../../harness/proxies/faulty-backend.ts'
+import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld, collectWarnings } from '../core/helpers.ts'
 
-const deaf: Plan = (op) => (op === 'renew' ? { lose: 'request' } : undefined)
+const deaf: FaultPlan = (op) => (op === 'renew' ? { lose: 'request' } : undefined)
 
 test('run holds the lock while its function runs, and gives back what that returned', async () => {
   const { locks, isFree } = createWorld()

@@ -6,10 +6,10 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
-import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { until } from '../cli/helpers/until.ts'
 import { RECIPE_SERVER } from '../../tools/docs/pages.ts'
-import { Dial } from '../../harness/clocks/fake-clock.ts'
+import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
@@ -152,11 +152,11 @@ async function behindWire(
   urlOf: (port: number) => string,
   restart: () => Promise<void>,
 ): Promise<Place> {
-  const wire = await Proxy.start(server.port)
+  const wire = await TcpProxy.start(server.port)
   return {
     url: urlOf(wire.port),
-    leave: async () => wire.leadTo(await freePort()),
-    back: () => wire.leadTo(server.port),
+    leave: async () => wire.redirect(await freePort()),
+    back: () => wire.redirect(server.port),
     restart,
     end: () => Promise.all([wire.end(), server.end()]),
   }
@@ -188,7 +188,7 @@ const PLACES: Readonly<Record<string, () => Promise<Place>>> = {
   },
 }
 const kinds = Object.keys(PLACES).filter(
-  (kind) => kind !== 'postgres' || !DatabaseServer.missing(POSTGRES),
+  (kind) => kind !== 'postgres' || !DatabaseServer.isMissing(POSTGRES),
 )
 
 const rows = [
@@ -210,9 +210,9 @@ describe.each(rows)('%s, %s: the nightly report is made once,', (kind, scheduler
   }
 
   test('and a clock that is an hour wrong changes nothing', async () => {
-    const dial = Dial.make()
-    if (dial) closeAfterTest(dial).leap(3_600_000)
-    const night = evening().start(dial?.env)
+    const fakeClock = FakeClock.create()
+    if (fakeClock) closeAfterTest(fakeClock).jump(3_600_000)
+    const night = evening().start(fakeClock?.env)
     await night.begun()
     await isMade(night)
     expect(night.log).toEqual(['begins', 'made'])

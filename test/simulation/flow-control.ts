@@ -3,7 +3,7 @@
  * fault, a request may be retried, and then takes a new place in the server's queue.
  */
 import type { History, Hold, Violation } from '../../harness/history/history.ts'
-import { byName, evidence } from '../../harness/history/history.ts'
+import { groupBy, evidence } from '../../harness/history/history.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
 import type { Plan } from './plan.ts'
 import { getHealedAt } from './plan.ts'
@@ -13,7 +13,9 @@ export const TRY_AFTER_RELEASE = '.try'
 
 export function checkFlowControl(history: History, plan: Plan): Violation[] {
   const healedAt = getHealedAt(plan)
-  const holds = [...history.holds.values()].filter(({ ask }) => ask && ask.at > healedAt)
+  const holds = [...history.holds.values()].filter(
+    ({ invoked }) => invoked && invoked.at > healedAt,
+  )
   return [
     ...checkCallOrder(holds, history),
     ...checkWaiterLimit(holds, history, plan),
@@ -30,8 +32,8 @@ export function checkFlowControl(history: History, plan: Plan): Violation[] {
  * They may swap places, unless a writer is between them.
  */
 function checkCallOrder(holds: readonly Hold[], { events }: History): Violation[] {
-  const entries = byName(
-    events.filter((event) => event.kind === 'entered'),
+  const entries = groupBy(
+    events.filter((event) => event.kind === 'enqueued'),
     ({ hold }) => hold ?? '',
   )
   const served = holds.flatMap((hold) => {
@@ -39,12 +41,13 @@ function checkCallOrder(holds: readonly Hold[], { events }: History): Violation[
     return hold.granted && entry ? { hold, entry } : []
   })
   const writers = [...entries.values()].flat().filter((entry) => !isReader(entry))
-  const groups = byName(served, ({ hold, entry }) => `${hold.process} ${entry.name}`)
+  const groups = groupBy(served, ({ hold, entry }) => `${hold.process} ${entry.name}`)
   return [...groups.values()].flatMap((group) =>
     group.flatMap(({ hold, entry }, index) => {
       const overtaken = group.slice(0, index).find((earlier) => {
         // A try need not wait for local waiters with which it can share the lock.
-        const mayPass = !hold.ask!.waits && entry.weight + earlier.entry.weight <= entry.capacity
+        const mayPass =
+          !hold.invoked!.waits && entry.weight + earlier.entry.weight <= entry.capacity
         if (mayPass || entry.fencingToken > earlier.entry.fencingToken) return false
         if (!isReader(entry) || !isReader(earlier.entry)) return true
         return writers.some(
@@ -67,15 +70,17 @@ function isReader({ weight, capacity }: { weight: number; capacity: number }): b
 
 /** At most `maxWaitersPerName` callers of one client wait for the same name on the server. */
 function checkWaiterLimit(holds: readonly Hold[], { events }: History, plan: Plan): Violation[] {
-  const blocking = holds.filter(({ ask }) => ask!.waits)
-  const eventsByHold = byName(events, (event) => ('hold' in event && event.hold) || '')
+  const blocking = holds.filter(({ invoked }) => invoked!.waits)
+  const eventsByHold = groupBy(events, (event) => ('hold' in event && event.hold) || '')
   const waits = blocking.flatMap((hold) => {
     const own = eventsByHold.get(hold.id) ?? []
-    const entry = own.find((event) => event.kind === 'entered')
-    const end = own.find(({ kind }) => ['holds', 'granted', 'left', 'gave-up'].includes(kind))
+    const entry = own.find((event) => event.kind === 'enqueued')
+    const end = own.find(({ kind }) =>
+      ['server-granted', 'granted', 'removed', 'acquire-failed'].includes(kind),
+    )
     return entry ? { hold, entry, until: end?.at ?? Infinity } : []
   })
-  const groups = byName(waits, ({ hold, entry }) => `${hold.process} ${entry.name}`)
+  const groups = groupBy(waits, ({ hold, entry }) => `${hold.process} ${entry.name}`)
   return [...groups.values()].flatMap((group) =>
     group.flatMap(({ hold, entry }) => {
       const process = plan.processes.find(({ name }) => name === hold.process.split('/', 1)[0])
@@ -93,7 +98,7 @@ function checkTriesAfterRelease(holds: readonly Hold[]): Violation[] {
   return holds.flatMap((released) => {
     const next = byId.get(released.id + TRY_AFTER_RELEASE)
     // A lease that has reached `maxHold` stays on the server for a grace period.
-    if (released.lost || next?.gaveUp?.code !== 'LOCK_HELD') return []
+    if (released.lost || next?.failed?.code !== 'LOCK_HELD') return []
     const text = `${next.id} was refused because it overtook the release of ${released.id}`
     return { checker: 'call-order', text, events: evidence(released, next) }
   })

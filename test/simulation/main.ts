@@ -19,9 +19,9 @@ import type { Mutant } from './mutant.ts'
 import { withMutant } from './mutant.ts'
 import { run } from './run.ts'
 import { report, shrink } from './shrink.ts'
-import { wordsOf } from '../../harness/processes/args.ts'
+import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
 
-const { values } = wordsOf(import.meta.url, {
+const { values } = parseScriptArgs(import.meta.url, {
   options: {
     seeds: { type: 'string', default: '1..1000' },
     trace: { type: 'boolean', default: false },

@@ -71,15 +71,15 @@ export class Observer {
   told(name: string, fencingToken: number, waits = false): void {
     if (!waits) return this.#holds(name, fencingToken)
     const hold = this.#queues.get(name)?.get(fencingToken)?.seen.hold
-    this.#recorder.note(this.#process, { kind: 'waits', name, fencingToken, hold })
+    this.#recorder.record(this.#process, { kind: 'server-waiting', name, fencingToken, hold })
   }
 
   left(name: string, { fencingToken, hold }: Pick<Seen, 'fencingToken' | 'hold'>): void {
-    this.#recorder.note(this.#process, { kind: 'left', name, fencingToken, hold })
+    this.#recorder.record(this.#process, { kind: 'removed', name, fencingToken, hold })
   }
 
   evicted(name: string, { fencingToken, hold }: Pick<Seen, 'fencingToken' | 'hold'>): void {
-    this.#recorder.note(this.#process, { kind: 'force-released', name, fencingToken, hold })
+    this.#recorder.record(this.#process, { kind: 'force-released', name, fencingToken, hold })
   }
 
   /**
@@ -90,7 +90,7 @@ export class Observer {
    */
   forgot(name: string, until: number, look: Look | undefined): Seen[] {
     const before = this.entries(name)
-    this.#recorder.note(this.#process, { kind: 'forgotten', name, until })
+    this.#recorder.record(this.#process, { kind: 'data-loss', name, until })
     this.#queues.delete(name)
     this.look(name, look)
     const there = this.#queues.get(name)!
@@ -113,8 +113,8 @@ export class Observer {
     const known = this.#queues.get(name)?.get(fencingToken)
     if (known?.holds) return
     if (known) known.holds = true
-    this.#recorder.note(this.#process, {
-      kind: 'holds',
+    this.#recorder.record(this.#process, {
+      kind: 'server-granted',
       name,
       fencingToken,
       hold: known?.seen.hold,
@@ -126,11 +126,12 @@ export class Observer {
     const before = known.get(fencingToken)
     const seen = before ? { ...now, hold: before.seen.hold } : now
     const about = { name, fencingToken, hold: seen.hold }
-    if (!before) this.#recorder.note(this.#process, { kind: 'entered', ...about, weight, capacity })
+    if (!before)
+      this.#recorder.record(this.#process, { kind: 'enqueued', ...about, weight, capacity })
     const atMostUntil = before?.atMostUntil ?? -Infinity
     const untilBefore = Math.max(before?.seen.lingersUntil ?? -Infinity, atMostUntil)
     if (lingersUntil !== undefined && lingersUntil > untilBefore + ROUNDING_MS)
-      this.#recorder.note(this.#process, { kind: 'retained', ...about, until: lingersUntil })
+      this.#recorder.record(this.#process, { kind: 'retained', ...about, until: lingersUntil })
     known.set(fencingToken, { seen, holds: before?.holds ?? false, atMostUntil })
   }
 }

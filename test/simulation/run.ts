@@ -9,8 +9,8 @@ import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import type { CheckOptions } from '../../harness/history/checkers/index.ts'
 import { check } from '../../harness/history/checkers/index.ts'
 import type { Event, History, Violation } from '../../harness/history/history.ts'
-import { MemoryRecorder, historyOf } from '../../harness/history/history.ts'
-import type { Handover } from '../../harness/history/token-calls.ts'
+import { MemoryRecorder, buildHistory } from '../../harness/history/history.ts'
+import type { TokenHandover } from '../../harness/history/token-calls.ts'
 import { Cluster } from './etcd/cluster.ts'
 import { Coordinator } from './memory/coordinator.ts'
 import { checkFlowControl } from './flow-control.ts'
@@ -172,7 +172,7 @@ class Schedule {
 
   outcome(): Outcome {
     const { events } = this.#recorder
-    const objections = this.#hot ? [hotLoop] : this.#check(historyOf(events))
+    const objections = this.#hot ? [hotLoop] : this.#check(buildHistory(events))
     const queuedAt = this.#plan.hasLoad ? getFirstQueueTimes(events) : new Map<string, number>()
     const isExcused = (violation: Violation): boolean => excuses(this.#site, violation, queuedAt)
     return {
@@ -202,7 +202,7 @@ class Schedule {
     const burstsMs = this.#plan.processes.flatMap(({ bursts = [] }) =>
       bursts.map(({ afterMs }) => afterMs),
     )
-    const limit = healed + 1.02 * Math.max(0, ...burstsMs) + this.#bounds.answerMs + 1000
+    const limit = healed + 1.02 * Math.max(0, ...burstsMs) + this.#bounds.acquireMs + 1000
     while (this.#time.now < limit && (this.#busy > 0 || this.#time.now < healed))
       await this.#time.advance(STEP_MS)
   }
@@ -230,7 +230,7 @@ class Schedule {
     )
     const entries = await this.#site.entries()
     const timers = (await this.#time.step()) ? 1 : 0
-    this.#note('world', { kind: 'residue', entries, timers, subscriptions })
+    this.#note('world', { kind: 'leaks', entries, timers, subscriptions })
     this.#note('world', { kind: 'end' })
   }
 
@@ -277,7 +277,7 @@ class Schedule {
     inbox.dead = true
   }
 
-  #handOver(handover: Handover, call: TokenCallPlan): void {
+  #handOver(handover: TokenHandover, call: TokenCallPlan): void {
     this.#busy += 1
     this.#world.wires.after(call.afterMs, () => {
       this.#busy -= 1
@@ -303,19 +303,19 @@ class Schedule {
     switch (fault.kind) {
       case 'pause':
       case 'sleep': {
-        const asleep = fault.kind === 'sleep'
+        const isSuspended = fault.kind === 'sleep'
         // The process is already paused, and its faults do not overlap.
         if (now < inbox.standsStillUntil) return
         const until = now + fault.forMs
         inbox.standsStillUntil = until
-        this.#note(name, { kind: 'pause', until, asleep })
-        if (asleep) return runtime.suspend(fault.forMs)
+        this.#note(name, { kind: 'pause', until, isSuspended })
+        if (isSuspended) return runtime.suspend(fault.forMs)
         runtime.pause()
         this.#at(until, () => runtime.resume())
         return
       }
       case 'jump':
-        this.#note(name, { kind: 'fault', what: `wall clock jumps by ${fault.byMs}` })
+        this.#note(name, { kind: 'fault', description: `wall clock jumps by ${fault.byMs}` })
         return runtime.shiftWallClock(fault.byMs)
       case 'crash': {
         this.#kill(worker)
@@ -328,7 +328,7 @@ class Schedule {
         return
       }
       case 'partition': {
-        this.#note(name, { kind: 'fault', what: `${fault.ways} cut for ${fault.forMs}` })
+        this.#note(name, { kind: 'fault', description: `${fault.ways} cut for ${fault.forMs}` })
         const until = Math.min(now + fault.forMs, this.#plan.faultsUntilMs)
         for (const wire of worker.wires) {
           if (fault.ways !== 'replies') wire.cutUntil.requests = until
@@ -385,18 +385,18 @@ class Schedule {
     this.#world.wires.after(atMs - this.#time.now, what)
   }
 
-  #note(process: string, note: Parameters<MemoryRecorder['note']>[1]): void {
-    this.#recorder.note(process, note)
+  #note(process: string, note: Parameters<MemoryRecorder['record']>[1]): void {
+    this.#recorder.record(process, note)
   }
 }
 
-const OVERLAPS = new Set(['exclusion', 'backed'])
+const OVERLAPS = new Set(['exclusion', 'server-grant'])
 
 /** Returns when each hold first reached the server's queue. */
 function getFirstQueueTimes(events: readonly Event[]): Map<string, number> {
   const times = new Map<string, number>()
   for (const event of events)
-    if (event.kind === 'entered' && event.hold !== undefined && !times.has(event.hold))
+    if (event.kind === 'enqueued' && event.hold !== undefined && !times.has(event.hold))
       times.set(event.hold, event.at)
   return times
 }
@@ -413,13 +413,13 @@ function excuses(
   queuedAt: ReadonlyMap<string, number>,
 ): boolean {
   const granted = Math.max(...events.map(({ kind, at }) => (kind === 'granted' ? at : 0)))
-  if (checker === 'fence-order') return granted >= fencingTokensUntil
+  if (checker === 'fencing-token-order') return granted >= fencingTokensUntil
   if (!OVERLAPS.has(checker)) return false
-  const asked = events.flatMap((event) => (event.kind === 'ask' ? [event.at] : []))
+  const asked = events.flatMap((event) => (event.kind === 'invoked' ? [event.at] : []))
   const arrived = events.flatMap((event) =>
-    event.kind === 'ask' ? (queuedAt.get(event.hold) ?? event.at) : [],
+    event.kind === 'invoked' ? (queuedAt.get(event.hold) ?? event.at) : [],
   )
-  const left = Math.max(...events.map(({ kind, at }) => (kind === 'left' ? at : 0)))
+  const left = Math.max(...events.map(({ kind, at }) => (kind === 'removed' ? at : 0)))
   return excuses.some(
     ({ at, until, since = -Infinity }) =>
       at <= Math.max(granted, left) && Math.min(...asked) <= until && Math.max(...arrived) >= since,
@@ -437,7 +437,7 @@ function tasksOf({ processes }: Plan): TaskPlan[] {
  * Computes the checkers' time bounds for fault-free operation from the plan. Clocks run up to 1%
  * slow.
  */
-function boundsOf(plan: Plan, guarded: ReadonlySet<string>): CheckOptions {
+function boundsOf(plan: Plan, fencedRegisters: ReadonlySet<string>): CheckOptions {
   const { processes, network, allowance } = plan
   const tasks = tasksOf(plan)
   const most = (values: readonly number[]): number => Math.max(0, ...values) * 1.05
@@ -460,21 +460,21 @@ function boundsOf(plan: Plan, guarded: ReadonlySet<string>): CheckOptions {
     }),
   )
   return {
-    guarded,
+    fencedRegisters,
     tickMs: 1,
-    afterSleepMs: 1050,
+    afterSuspendMs: 1050,
     // Every earlier task may use its full time, and its process may crash.
-    answerMs: 2 * workMs + tasks.length * (ttlMs + 2 * timeoutMs + allowance.claimTimeoutMs),
+    acquireMs: 2 * workMs + tasks.length * (ttlMs + 2 * timeoutMs + allowance.claimTimeoutMs),
     // If a wakeup is lost, the waiter learns of its grant at its next renewal.
-    noticeMs:
+    grantNoticeMs:
       most(processes.map(({ claimTimeoutMs }) => claimTimeoutMs / 3)) +
       timeoutMs +
       2 * wayMs +
       allowance.noticeMs,
     releaseMs: windowTurns * (allowance.leaveWays * wayMs + allowance.leaveMs),
     requestMs,
-    spentMs: requestMs + allowance.noticeMs,
+    elapsedMs: requestMs + allowance.noticeMs,
     renewedMs: allowance.renewedMs ?? 0,
-    ...(allowance.goneMs === undefined ? {} : { goneMs: allowance.goneMs }),
+    ...(allowance.goneMs === undefined ? {} : { removalNoticeMs: allowance.goneMs }),
   }
 }

@@ -43,7 +43,7 @@ async function seenIn(
     expect(violations, `seed ${seed}`).toEqual([])
     overlaps += outcome.overlaps
     for (const event of events) {
-      const kind = event.kind === 'fault' ? event.what.split(/[ ,]/, 1)[0]! : event.kind
+      const kind = event.kind === 'fault' ? event.description.split(/[ ,]/, 1)[0]! : event.kind
       kinds.set(kind, (kinds.get(kind) ?? 0) + 1)
     }
   }
@@ -54,7 +54,7 @@ const EVERYWHERE = [
   'granted',
   'released',
   'lost',
-  'gave-up',
+  'acquire-failed',
   'deadline',
   'access',
   'crash',
@@ -63,7 +63,7 @@ const EVERYWHERE = [
 const QUEUE = [...EVERYWHERE, 'checked', 'retained']
 
 test.each([
-  ['one coordinator', MODELS.memory.planOf, 100, true, [...QUEUE, 'force-released', 'forgotten']],
+  ['one coordinator', MODELS.memory.planOf, 100, true, [...QUEUE, 'force-released', 'data-loss']],
   ['register', MODELS.register.planOf, 100, false, [...QUEUE, 'force-released']],
   ['jobs', MODELS.jobs.planOf, 45, false, EVERYWHERE],
   ['elections', MODELS.elections.planOf, 45, false, EVERYWHERE.filter((kind) => kind !== 'access')],
@@ -74,7 +74,7 @@ test.each([
     MODELS.etcd.planOf,
     300,
     true,
-    [...QUEUE, 'forgotten', 'leads', 'steps', 'dies', 'stands', 'resets', 'away', 'drops'],
+    [...QUEUE, 'data-loss', 'leads', 'steps', 'dies', 'stands', 'resets', 'away', 'drops'],
   ],
 ] as const)('%s: many schedules break nothing, and something happens in them', async (...row) => {
   const [, plan, schedules, goesBeyond, wanted] = row

@@ -80,11 +80,13 @@ export class WakeupChecker {
     const promotions = new Map<string, Event>()
     const violations: Violation[] = []
     for (const event of events) {
-      if (event.kind !== 'entered' && event.kind !== 'holds' && event.kind !== 'granted') continue
+      if (event.kind !== 'enqueued' && event.kind !== 'server-granted' && event.kind !== 'granted')
+        continue
       // The requests of jobs, candidates and multi-locks have no hold, and so never match a grant.
       const id = `${event.hold} ${event.fencingToken}`
-      if (event.kind === 'entered') enteredAt.set(id, event.at)
-      if (event.kind === 'holds' && event.at > enteredAt.get(id)!) promotions.set(id, event)
+      if (event.kind === 'enqueued') enteredAt.set(id, event.at)
+      if (event.kind === 'server-granted' && event.at > enteredAt.get(id)!)
+        promotions.set(id, event)
       const promotion = promotions.get(id)
       if (event.kind !== 'granted' || !promotion) continue
       const delayMs = event.at - promotion.at

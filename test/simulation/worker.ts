@@ -9,7 +9,7 @@ import type { JobContext } from '../../src/primitives/job.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import type { Mode, Recorder } from '../../harness/history/history.ts'
 import type { Register } from '../../harness/history/register.ts'
-import type { Handover, TokenCaller } from '../../harness/history/token-calls.ts'
+import type { TokenHandover, TokenCaller } from '../../harness/history/token-calls.ts'
 import { releaseByToken, renewByToken } from '../../harness/history/token-calls.ts'
 import { TRY_AFTER_RELEASE } from './flow-control.ts'
 import type { JobLedger } from './jobs.ts'
@@ -45,7 +45,7 @@ export interface Stage {
   /** Timers of the network itself. */
   readonly wires: SimulatedRuntime
   /** Passes the token of a detached lease to a running process, which makes the planned call. */
-  readonly handOver: (handover: Handover, call: TokenCallPlan) => void
+  readonly handOver: (handover: TokenHandover, call: TokenCallPlan) => void
 }
 
 export class Worker {
@@ -96,10 +96,10 @@ export class Worker {
   }
 
   /** Renews or releases a detached lease. */
-  callWithToken(handover: Handover, { op, ttlMs }: TokenCallPlan): void {
+  callWithToken(handover: TokenHandover, { op, ttlMs }: TokenCallPlan): void {
     const caller: TokenCaller = {
       locks: this.locks,
-      note: (note, at) => this.#stage.recorder.note(this.name, note, at),
+      record: (note, at) => this.#stage.recorder.record(this.name, note, at),
       now: this.#stage.now,
       wallMs: () => this.runtime.wallMs(),
       getMarginMs: getDriftMarginMs,
@@ -135,13 +135,13 @@ export class Worker {
 
   async #perform(task: TaskPlan, hold = `${this.name}.${(this.#asked += 1)}`): Promise<void> {
     const name = queueOf(task)
-    this.#note({ kind: 'ask', hold, name, waits: task.waitMs > 0 })
+    this.#note({ kind: 'invoked', hold, name, waits: task.waitMs > 0 })
     try {
       await (task.tokenCalls ? this.#acquireDetached(task, hold) : this.#hold(task, hold))
     } catch (error) {
       const { code, name: kind } = error as { code?: string; name: string }
       // A lost lease was granted earlier, and its loss is recorded where it was detected.
-      if (code !== 'LEASE_LOST') this.#note({ kind: 'gave-up', hold, code: code ?? kind })
+      if (code !== 'LEASE_LOST') this.#note({ kind: 'acquire-failed', hold, code: code ?? kind })
     }
   }
 
@@ -160,7 +160,7 @@ export class Worker {
       this.#note({ kind: 'released', hold })
       if (task.throws) throw new Error('the job has failed')
     }
-    this.#note({ kind: 'ask', hold, name: queueOf(task), waits: true })
+    this.#note({ kind: 'invoked', hold, name: queueOf(task), waits: true })
     const code = await this.#stage.jobs
       .record(hold, work, (fn) =>
         this.locks.job(task.name, { ...options, every: task.everyMs }, fn).run(),
@@ -169,7 +169,7 @@ export class Worker {
         () => 'LOCK_HELD',
         (error: Error & { code?: string }) => error.code ?? error.name,
       )
-    if (!hasStarted) this.#note({ kind: 'gave-up', hold, code })
+    if (!hasStarted) this.#note({ kind: 'acquire-failed', hold, code })
   }
 
   /**
@@ -180,7 +180,7 @@ export class Worker {
     const hold = `${this.name}.${(this.#asked += 1)}`
     const { label: _, wait: __, ...options } = this.#options(task, hold)
     let work: Promise<void> | undefined
-    this.#note({ kind: 'ask', hold, name: queueOf(task), waits: true })
+    this.#note({ kind: 'invoked', hold, name: queueOf(task), waits: true })
     const stop = (): void => void candidate.stop()
     const waitTimer = this.runtime.after(Math.min(task.waitMs, 10 * task.ttlMs), stop)
     const candidate = this.locks.election(task.name).campaign({
@@ -200,7 +200,7 @@ export class Worker {
       (error: Error & { code?: string }) => error.code ?? error.name,
     )
     waitTimer.cancel()
-    if (!work) this.#note({ kind: 'gave-up', hold, code })
+    if (!work) this.#note({ kind: 'acquire-failed', hold, code })
   }
 
   /**
@@ -211,12 +211,17 @@ export class Worker {
     const id = `${this.name}.${(this.#asked += 1)}`
     const getHold = (name: string): string => `${id}.${name}`
     for (const name of names)
-      this.#note({ kind: 'ask', hold: getHold(name), name: `lock:${name}`, waits: task.waitMs > 0 })
+      this.#note({
+        kind: 'invoked',
+        hold: getHold(name),
+        name: `lock:${name}`,
+        waits: task.waitMs > 0,
+      })
     const { label: _, ...options } = this.#options(task, id)
     const lease = await this.locks.acquire(names, options).catch((error: unknown) => {
       const { code, name: kind } = error as { code?: string; name: string }
       for (const name of names)
-        this.#note({ kind: 'gave-up', hold: getHold(name), code: code ?? kind })
+        this.#note({ kind: 'acquire-failed', hold: getHold(name), code: code ?? kind })
     })
     if (!lease) return
     const { parts } = lease as unknown as InternalLease
@@ -238,7 +243,7 @@ export class Worker {
     const lease = await (waitMs === 0
       ? this.locks.tryAcquire(name, options)
       : this.locks.acquire(name, { ...options, wait: waitMs }))
-    if (!lease) return this.#note({ kind: 'gave-up', hold, code: 'LOCK_HELD' })
+    if (!lease) return this.#note({ kind: 'acquire-failed', hold, code: 'LOCK_HELD' })
     const fencingToken = Number(lease.fencingToken)
     const marginMs = getDriftMarginMs(ttlMs)
     this.#note({
@@ -250,7 +255,7 @@ export class Worker {
       weight: 1,
       capacity: 1,
       isDetached: true,
-      wholeMs: ttlMs - marginMs,
+      lifetimeMs: ttlMs - marginMs,
       until: this.#until(lease.expiresAt.getTime() - this.runtime.wallMs() - marginMs),
     })
     for (const call of tokenCalls)
@@ -270,14 +275,14 @@ export class Worker {
     const { wait: _, ...tryOptions } = options
     const lease =
       task.waitMs === 0 ? await lockable.tryAcquire(tryOptions) : await lockable.acquire(options)
-    if (!lease) return this.#note({ kind: 'gave-up', hold, code: 'LOCK_HELD' })
+    if (!lease) return this.#note({ kind: 'acquire-failed', hold, code: 'LOCK_HELD' })
     await this.#use(task, hold, lease)
     this.#note({ kind: 'released', hold })
     const released = lease.release()
     const tried =
       task.triesAfterRelease &&
       this.#perform({ ...task, waitMs: 0, triesAfterRelease: false }, hold + TRY_AFTER_RELEASE)
-    this.#note({ kind: 'answered', hold, outcome: await released })
+    this.#note({ kind: 'release-result', hold, outcome: await released })
     if (tried) await tried
   }
 
@@ -332,7 +337,7 @@ export class Worker {
       capacity,
       ttlMs: task.ttlMs,
       // A multi-lock does not renew a lease that has used less than 5% of its TTL.
-      wholeMs: isFresh
+      lifetimeMs: isFresh
         ? Math.min(task.ttlMs * (task.names ? 0.95 : 1) - task.marginMs, task.maxHoldMs ?? Infinity)
         : 0,
       until: this.#until(lease.remainingMs),
@@ -416,8 +421,8 @@ export class Worker {
     return this.#stage.now() + remainingMs / (1 + this.#plan.drift)
   }
 
-  #note(note: Parameters<Recorder['note']>[1]): void {
-    this.#stage.recorder.note(this.name, note)
+  #note(note: Parameters<Recorder['record']>[1]): void {
+    this.#stage.recorder.record(this.name, note)
   }
 }
 

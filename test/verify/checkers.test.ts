@@ -3,18 +3,18 @@ import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { exclusion } from '../../harness/history/checkers/exclusion.ts'
 import { check } from '../../harness/history/checkers/index.ts'
-import type { Note, TokenCall } from '../../harness/history/history.ts'
+import type { EventData, TokenCall } from '../../harness/history/history.ts'
 import type { Story } from './story.ts'
 import { CAPACITY, spans, story, storyOf } from './story.ts'
 
 const BOUNDS = {
   tickMs: 1,
-  afterSleepMs: 1000,
-  goneMs: 10,
-  answerMs: 100,
-  noticeMs: 10,
+  afterSuspendMs: 1000,
+  removalNoticeMs: 10,
+  acquireMs: 100,
+  grantNoticeMs: 10,
   releaseMs: 20,
-  guarded: new Set(['r']),
+  fencedRegisters: new Set(['r']),
 }
 const found = (s: Story): string[] =>
   check(s.history(), BOUNDS).map(({ checker, text }) => `${checker}: ${text}`)
@@ -24,28 +24,28 @@ const shared = { mode: 'shared' } as const
 const end = (s: Story, at = 5000): Story => s.at(at, 'w', { kind: 'end' })
 const lost = { kind: 'lost', hold: 'a', by: 'signal', reason: 'expired' } as const
 const granted = { kind: 'granted', ...entry, mode: 'exclusive', weight: 1, capacity: 1 } as const
-const renewed = (until: number): Note => ({ kind: 'deadline', hold: 'a', until })
+const renewed = (until: number): EventData => ({ kind: 'deadline', hold: 'a', until })
 const access = {
   kind: 'access',
   register: 'r',
-  does: 'read',
+  op: 'read',
   mode: 'exclusive',
   version: 0,
   accepted: true,
 } as const
-const write = (hold: string, fencingToken: number, base: number, puts: number) =>
-  ({ ...access, does: 'write', hold, fencingToken, base, puts }) as const
+const write = (hold: string, fencingToken: number, baseVersion: number, newVersion: number) =>
+  ({ ...access, op: 'write', hold, fencingToken, baseVersion, newVersion }) as const
 /** The coordinator's side of an entry, from its place in the queue on. */
 const entered = (s: Story, at: number, fencingToken: number, weight = 1, capacity = 1): Story =>
-  s.at(at, 'c', { kind: 'entered', name: 'n', fencingToken, weight, capacity })
+  s.at(at, 'c', { kind: 'enqueued', name: 'n', fencingToken, weight, capacity })
 const queue = (
   s: Story,
   at: number,
-  kind: 'holds' | 'waits' | 'left',
+  kind: 'server-granted' | 'server-waiting' | 'removed',
   fencingToken: number,
 ): Story => s.at(at, 'c', { kind, name: 'n', fencingToken })
 const seen = (s: Story, at: number, hold: string, fencingToken: number, until = at): Story =>
-  s.at(at, 'operator', { kind: 'seen', name: 'n', fencingToken, hold, until })
+  s.at(at, 'operator', { kind: 'observed', name: 'n', fencingToken, hold, until })
 /** The log of the coordinator has an entry for `a` from 1 on. */
 const logged = (released?: number, until = 100, granted = 1): Story => {
   const s = story().hold('a', 1, released === undefined ? [0, granted] : [0, granted, released], {
@@ -53,8 +53,8 @@ const logged = (released?: number, until = 100, granted = 1): Story => {
     ttlMs: 100,
   })
   return s
-    .at(1, 'c', { kind: 'entered', ...entry, weight: 1, capacity: 1 })
-    .at(1, 'c', { kind: 'holds', ...entry })
+    .at(1, 'c', { kind: 'enqueued', ...entry, weight: 1, capacity: 1 })
+    .at(1, 'c', { kind: 'server-granted', ...entry })
 }
 
 type Case = readonly [rule: string, broken: Story, objection: string]
@@ -64,7 +64,7 @@ const overload = { kind: 'overload', until: 20, calls: 100, failures: {}, held: 
 /** Process `a` acquires a detached lease that lasts until 100, and crashes. */
 const detachedLease = (): Story =>
   story()
-    .at(0, 'a', { kind: 'ask', hold: 'a', name: 'n', waits: true })
+    .at(0, 'a', { kind: 'invoked', hold: 'a', name: 'n', waits: true })
     .at(1, 'a', { ...granted, isDetached: true, until: 100 })
     .at(2, 'a', { kind: 'crash' })
 
@@ -129,41 +129,46 @@ const cases: readonly Case[] = [
   [
     'a fence that comes twice',
     story().hold('a', 1, [0, 0, 1]).hold('b', 1, [0, 2, 3]),
-    'fence-order: "n": a and b both have token 1',
+    'fencing-token-order: "n": a and b both have token 1',
   ],
   [
     'a fence that goes back for a later request',
     story().hold('a', 2, [0, 0, 1], shared).hold('b', 1, [2, 2, 3], shared),
-    'fence-order: "n": b started after the grant of a, and got a smaller token',
+    'fencing-token-order: "n": b started after the grant of a, and got a smaller token',
   ],
   [
     'writers that are not served in the order of their fences',
     story().hold('a', 2, [0, 1, 2]).hold('b', 1, [0, 3, 4]),
-    'fence-order: "n": b was granted after a, with a smaller token',
+    'fencing-token-order: "n": b was granted after a, with a smaller token',
   ],
   [
     'a waiter that is overtaken',
-    queue(entered(entered(story(), 0, 1, 3, 3), 0, 2, 1, 3), 0, 'holds', 2),
+    queue(entered(entered(story(), 0, 1, 3, 3), 0, 2, 1, 3), 0, 'server-granted', 2),
     'fifo-order: "n": token 2 holds before 1, which waits',
   ],
   [
     'a queue that grants too much',
-    queue(entered(queue(entered(story(), 0, 1), 0, 'holds', 1), 1, 2), 1, 'holds', 2),
+    queue(
+      entered(queue(entered(story(), 0, 1), 0, 'server-granted', 1), 1, 2),
+      1,
+      'server-granted',
+      2,
+    ),
     'fifo-order: "n": token 2 holds, but 2 of 1 are taken',
   ],
   [
     'a ticket that comes back',
     queue(
-      entered(queue(queue(entered(story(), 0, 1), 0, 'holds', 1), 1, 'left', 1), 2, 1),
+      entered(queue(queue(entered(story(), 0, 1), 0, 'server-granted', 1), 1, 'removed', 1), 2, 1),
       2,
-      'holds',
+      'server-granted',
       1,
     ),
     'fifo-order: "n": token 1 was issued twice',
   ],
   [
     'a holder that is told to wait',
-    queue(queue(entered(story(), 0, 1), 0, 'holds', 1), 1, 'waits', 1),
+    queue(queue(entered(story(), 0, 1), 0, 'server-granted', 1), 1, 'server-waiting', 1),
     'fifo-order: "n": token 1 is reported as waiting, although it holds the lock',
   ],
   [
@@ -181,83 +186,83 @@ const cases: readonly Case[] = [
     seen(
       story()
         .hold('a', 1, [0, 0, 5])
-        .at(6, 'a', { kind: 'answered', hold: 'a', outcome: 'released' }),
+        .at(6, 'a', { kind: 'release-result', hold: 'a', outcome: 'released' }),
       7,
       'a',
       2,
     ),
-    'owned: "n": a released at 6, and was still queued at 7 with token 2',
+    'orphans: "n": a released at 6, and was still queued at 7 with token 2',
   ],
   [
     'a grant that the coordinator does not know',
     logged(5).hold('b', 2, [6, 7, 8]),
-    'backed: b: was granted 2, but the server never granted that token',
+    'server-grant: b: was granted 2, but the server never granted that token',
   ],
   [
     'a holder that believes for longer than its entry lasts',
-    queue(logged(90), 50, 'left', 1),
-    'backed: a: assumed that it held the lock until 90, but its request was removed at 50',
+    queue(logged(90), 50, 'removed', 1),
+    'server-grant: a: assumed that it held the lock until 90, but its request was removed at 50',
   ],
   [
     'a loss that is told too late',
     end(story().hold('a', 1, [0, 0], { until: 10 }).at(12, 'a', lost)),
-    'told-in-time: a: ended at 10, and was notified at 12',
+    'loss-detection: a: ended at 10, and was notified at 12',
   ],
   [
     'assertHeld() that returns after the deadline',
     end(
       story()
         .hold('a', 1, [0, 0], { until: 10 })
-        .at(9, 'a', { kind: 'pause', until: 13, asleep: false })
+        .at(9, 'a', { kind: 'pause', until: 13, isSuspended: false })
         .at(12, 'a', { kind: 'checked', hold: 'a' })
         .at(13, 'a', lost),
     ),
-    'told-in-time: a: assertHeld() returned at 12, after 10',
+    'loss-detection: a: assertHeld() returned at 12, after 10',
   ],
   [
     'a lease that comes back',
     end(story().hold('a', 1, [0, 0], { until: 10 }).at(10, 'a', lost).at(12, 'a', renewed(40))),
-    'told-in-time: a: was renewed after it had been reported lost',
+    'loss-detection: a: was renewed after it had been reported lost',
   ],
   [
     'a renewal of an entry that is gone',
-    end(queue(logged(), 50, 'left', 1).at(51, 'a', renewed(160)).at(52, 'a', lost)),
-    'told-in-time: a: was renewed until 160, though its request was removed at 50',
+    end(queue(logged(), 50, 'removed', 1).at(51, 'a', renewed(160)).at(52, 'a', lost)),
+    'loss-detection: a: was renewed until 160, though its request was removed at 50',
   ],
   [
     'a holder that does not hear of lost data',
-    queue(logged(30).at(5, 'c', { kind: 'forgotten', name: 'n', until: 5 }), 5, 'left', 1),
-    'told-in-time: a: was not notified for 10 ms that its request was removed at 5',
+    queue(logged(30).at(5, 'c', { kind: 'data-loss', name: 'n', until: 5 }), 5, 'removed', 1),
+    'loss-detection: a: was not notified for 10 ms that its request was removed at 5',
   ],
   [
     'a stale access that is accepted',
     story()
       .at(0, 'a', { ...access, hold: 'a', fencingToken: 2 })
       .at(1, 'b', { ...access, hold: 'b', fencingToken: 1 }),
-    'guarded-register: "r": a stale read of b with token 1 was accepted',
+    'fenced-register: "r": a stale read of b with token 1 was accepted',
   ],
   [
     'a live access that is refused',
     story().at(0, 'a', { ...access, hold: 'a', fencingToken: 2, accepted: false }),
-    'guarded-register: "r": a live read of a with token 2 was rejected',
+    'fenced-register: "r": a live read of a with token 2 was rejected',
   ],
   [
     'a lost update',
     story()
       .at(0, 'a', write('a', 1, 0, 1))
       .at(1, 'b', write('b', 2, 0, 2)),
-    'guarded-register: "r": the update of a was lost to b',
+    'fenced-register: "r": the update of a was lost to b',
   ],
   [
     'a waiter that gets no answer',
-    end(story().at(0, 'a', { kind: 'ask', hold: 'a', name: 'n', waits: true })),
+    end(story().at(0, 'a', { kind: 'invoked', hold: 'a', name: 'n', waits: true })),
     'liveness: a waited for a result beyond 100',
   ],
   [
     'an error without a reason',
     story()
-      .at(1, 'a', { kind: 'ask', hold: 'a', name: 'n', waits: true })
-      .at(5, 'a', { kind: 'gave-up', hold: 'a', code: 'UNAVAILABLE' }),
+      .at(1, 'a', { kind: 'invoked', hold: 'a', name: 'n', waits: true })
+      .at(5, 'a', { kind: 'acquire-failed', hold: 'a', code: 'UNAVAILABLE' }),
     'liveness: a failed with UNAVAILABLE after the last fault had ended',
   ],
   [
@@ -268,8 +273,8 @@ const cases: readonly Case[] = [
   [
     'a lease that begins with less than its ttl',
     story()
-      .at(1, 'a', { kind: 'ask', hold: 'a', name: 'n', waits: true })
-      .at(1, 'a', { ...granted, wholeMs: 100, until: 91 }),
+      .at(1, 'a', { kind: 'invoked', hold: 'a', name: 'n', waits: true })
+      .at(1, 'a', { ...granted, lifetimeMs: 100, until: 91 }),
     'liveness: a began with 90 ms of its lease, not 98',
   ],
   [
@@ -279,15 +284,15 @@ const cases: readonly Case[] = [
   ],
   [
     'something that is left over',
-    story().at(9, 'w', { kind: 'residue', entries: 1, timers: 0, subscriptions: 0 }),
-    'residue: 1 entries are left',
+    story().at(9, 'w', { kind: 'leaks', entries: 1, timers: 0, subscriptions: 0 }),
+    'leaks: 1 entries are left',
   ],
   [
     'an entry without an owner that is kept longer',
     story()
       .at(0, 'c', { kind: 'retained', name: 'n', fencingToken: 1, until: 50 })
       .at(1, 'c', { kind: 'retained', name: 'n', fencingToken: 1, until: 90 }),
-    'residue: retained request 1 on "n" was kept longer',
+    'leaks: retained request 1 on "n" was kept longer',
   ],
 ]
 
@@ -298,7 +303,7 @@ test.each(cases)('%s', (_, broken, objection) => {
 test('a deadline from a clock that is too slow does not show that a detached lease ended early', () => {
   const missingAt = (at: number, tooSlowProcess: string): Story =>
     withTokenCalls([at, 'release', 'not-found'])
-      .at(0, 'fault', { kind: 'fault', what: 'a slow clock', tooSlowProcess })
+      .at(0, 'fault', { kind: 'fault', description: 'a slow clock', tooSlowProcess })
       .at(3, 't', renewed(150))
   expect(found(missingAt(120, 't'))).toEqual([])
   expect(found(missingAt(120, 'other'))).toHaveLength(1)
@@ -308,7 +313,7 @@ test('a deadline from a clock that is too slow does not show that a detached lea
 test('a deadline from a clock that is too slow does not extend the hold of a detached lease', () => {
   const nextGrantAt = (at: number, tooSlowProcess: string): Story =>
     detachedLease()
-      .at(0, 'fault', { kind: 'fault', what: 'a slow clock', tooSlowProcess })
+      .at(0, 'fault', { kind: 'fault', description: 'a slow clock', tooSlowProcess })
       .at(3, 't', renewed(150))
       .hold('b', 2, [at - 1, at, at + 1])
   expect(found(nextGrantAt(120, 't'))).toEqual([])
@@ -318,7 +323,7 @@ test('a deadline from a clock that is too slow does not extend the hold of a det
 
 test('a detached lease that was acquired with a slow clock is checked from its first trusted renewal', () => {
   const withSlowAcquirer = (told: Story): Story =>
-    told.at(0, 'fault', { kind: 'fault', what: 'a slow clock', tooSlowProcess: 'a' })
+    told.at(0, 'fault', { kind: 'fault', description: 'a slow clock', tooSlowProcess: 'a' })
   const nextGrantAt50 = (): Story => withSlowAcquirer(detachedLease()).hold('b', 2, [49, 50, 51])
   expect(found(nextGrantAt50())).toEqual([])
   expect(found(nextGrantAt50().at(3, 't', renewed(150)))).toEqual([
@@ -332,21 +337,25 @@ test('a detached lease that was acquired with a slow clock is checked from its f
 
 test('after a loss of data, a waiter that holds beside the former holder is no newcomer', () => {
   const lost = (s: Story): Story =>
-    s.at(5, 'c', { kind: 'forgotten', name: 'n', until: 6, closesConnections: true })
+    s.at(5, 'c', { kind: 'data-loss', name: 'n', until: 6, closesConnections: true })
   const both = (): Story => lost(story().hold('a', 1, [0, 1, 20]).hold('b', 2, [2, 8, 20]))
   expect(found(both())).toEqual(['exclusion: "n": a and b held the lock concurrently for 12.0 ms'])
   const [, second] = found(seen(both(), 3, 'b', 2))
   expect(second).toBe('grace-period: "n": a and b held the lock concurrently for 12.0 ms')
-  const twice = seen(both(), 3, 'b', 2).at(4, 'c', { kind: 'forgotten', name: 'n', until: 4 })
+  const twice = seen(both(), 3, 'b', 2).at(4, 'c', { kind: 'data-loss', name: 'n', until: 4 })
   expect(found(twice)).toHaveLength(1)
-  const frozen = seen(both(), 3, 'b', 2).at(4, 'a', { kind: 'pause', until: 3000, asleep: false })
+  const frozen = seen(both(), 3, 'b', 2).at(4, 'a', {
+    kind: 'pause',
+    until: 3000,
+    isSuspended: false,
+  })
   expect(found(frozen)).toHaveLength(1)
 })
 
 test('a snapshot may show an older queue only if it was returned after a loss of data', () => {
   const restored = (returnedAt: number): Story =>
     seen(story().hold('b', 2, [0, 5, 20]), 6, 'a', 1, returnedAt).at(8, 'c', {
-      kind: 'forgotten',
+      kind: 'data-loss',
       name: 'n',
       until: 9,
     })
@@ -358,10 +367,15 @@ test('a snapshot may show an older queue only if it was returned after a loss of
 
 test('after a loss of data, a new queue begins, and its tickets must grow', () => {
   const both = (s: Story): Story =>
-    queue(queue(entered(entered(s, 0, 1, 1, 2), 0, 2, 1, 2), 0, 'holds', 1), 0, 'holds', 2)
-  const lost = (): Story => both(story()).at(5, 'c', { kind: 'forgotten', name: 'n', until: 5 })
+    queue(
+      queue(entered(entered(s, 0, 1, 1, 2), 0, 2, 1, 2), 0, 'server-granted', 1),
+      0,
+      'server-granted',
+      2,
+    )
+  const lost = (): Story => both(story()).at(5, 'c', { kind: 'data-loss', name: 'n', until: 5 })
   const granted = (s: Story, at: number, fencingToken: number): Story =>
-    queue(entered(s, at, fencingToken, 1, 2), at, 'holds', fencingToken)
+    queue(entered(s, at, fencingToken, 1, 2), at, 'server-granted', fencingToken)
   expect(found(granted(granted(lost(), 6, 1), 7, 2))).toEqual([])
   expect(found(granted(granted(lost(), 6, 2), 7, 1))).toEqual([
     'fifo-order: "n": token 1 was issued after 2',

@@ -6,7 +6,7 @@ import { expect, test, vi } from 'vitest'
 import type { Event } from '../../harness/history/history.ts'
 import { judge } from '../../verify/comparison/cell.ts'
 import { lineOf, pagesFrom, readResults } from '../../verify/comparison/page.ts'
-import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 
 const all = { mode: 'exclusive', weight: 1, capacity: 1, fencingToken: 0 } as const
 const of = (hold: string, at: number): { process: string; hold: string; at: number } => ({
@@ -23,7 +23,7 @@ const grant = (hold: string, at: number): Event => ({
 })
 const write = (hold: string, at: number): Event => ({
   ...{ kind: 'access', ...of(hold, at), ...all },
-  ...{ register: 'job', does: 'write', accepted: true, version: 1 },
+  ...{ register: 'job', op: 'write', accepted: true, version: 1 },
 })
 
 test('two work at once if the first one writes after the next one has begun', () => {
@@ -68,8 +68,8 @@ test('a request is late: it arrives after its connection has broken, and after t
     }),
   )
   await once(server.listen(0, '127.0.0.1'), 'listening')
-  const proxy = await Proxy.start((server.address() as { port: number }).port)
-  proxy.breaksAt = (text) => text === 'first'
+  const proxy = await TcpProxy.start((server.address() as { port: number }).port)
+  proxy.resetWhen = (text) => text === 'first'
   const client = connect(proxy.port, '127.0.0.1')
   client.write('first')
   expect(await once(client, 'error')).toMatchObject([{ code: 'ECONNRESET' }])

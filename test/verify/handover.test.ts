@@ -10,10 +10,10 @@ const [PROMPT, POLLED] = [10, 250]
 function addHandovers(
   to: Story,
   latencies: readonly number[],
-  { process = 'a', strikes = 1, roundTripMs = 5, intervalMs = 1000 } = {},
+  { process = 'a', strikes: faultCount = 1, roundTripMs = 5, intervalMs = 1000 } = {},
 ): Story {
   for (const [index, latencyMs] of latencies.entries())
-    to.at(index * intervalMs, process, { kind: 'handover', strikes, latencyMs, roundTripMs })
+    to.at(index * intervalMs, process, { kind: 'handover', faultCount, latencyMs, roundTripMs })
   return to
 }
 
@@ -23,8 +23,8 @@ function repeat(count: number, ...latencies: number[]): number[] {
 
 test('a client that only polls after a fault is a violation', () => {
   const history = addHandovers(story(), repeat(16, POLLED)).history()
-  const limits = { tickMs: 1, afterSleepMs: 1, answerMs: 1, noticeMs: 1, releaseMs: 1 }
-  expect(check(history, { ...limits, guarded: new Set() })).toMatchObject([
+  const limits = { tickMs: 1, afterSuspendMs: 1, acquireMs: 1, grantNoticeMs: 1, releaseMs: 1 }
+  expect(check(history, { ...limits, fencedRegisters: new Set() })).toMatchObject([
     { checker: 'handover', text: expect.stringContaining('a stayed slow after fault 1') as string },
   ])
 })

@@ -13,15 +13,15 @@ test('the records of several processes are read in the order of time, without th
   let now = 0
   const paths = ['a', 'b'].map((process) => join(folder, process))
   const [a, b] = paths.map((path) => new FileRecorder(path, () => now))
-  a!.note('a', { kind: 'ask', hold: 'a', name: 'n', waits: true })
+  a!.record('a', { kind: 'invoked', hold: 'a', name: 'n', waits: true })
   now = 2
-  a!.note('a', { kind: 'gave-up', hold: 'a', code: 'LOCK_HELD' })
+  a!.record('a', { kind: 'acquire-failed', hold: 'a', code: 'LOCK_HELD' })
   now = 1
-  b!.note('b', { kind: 'crash' })
+  b!.record('b', { kind: 'crash' })
   a!.close()
   b!.close()
   appendFileSync(paths[0]!, '{"at":3,"proc')
-  expect(readEvents(paths).map(({ kind }) => kind)).toEqual(['ask', 'crash', 'gave-up'])
+  expect(readEvents(paths).map(({ kind }) => kind)).toEqual(['invoked', 'crash', 'acquire-failed'])
   expect(() => parseEvents('{"at":1}\nx\n{"at":2}\n', 'w.ndjson')).toThrow(
     'w.ndjson:2 is not an event: x',
   )
@@ -30,7 +30,7 @@ test('the records of several processes are read in the order of time, without th
 test('a broken promise is shown as a bar for each hold, and in words', () => {
   const history = story()
     .hold('a', 1, [0, 100, 300])
-    .at(120, 'nemesis', { kind: 'fault', what: 'pause a' })
+    .at(120, 'nemesis', { kind: 'fault', description: 'pause a' })
     .hold('b', 2, [50, 200, 400])
     .history()
   expect(`\n${timelineOf(exclusion(history)[0]!, history).join('\n')}\n`).toBe(`

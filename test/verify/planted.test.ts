@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import { exclusion } from '../../harness/history/checkers/exclusion.ts'
 import type { Event } from '../../harness/history/history.ts'
-import { historyOf } from '../../harness/history/history.ts'
+import { buildHistory } from '../../harness/history/history.ts'
 import { withPlanted } from '../../verify/planted.ts'
 import type { Story } from './story.ts'
 import { story } from './story.ts'
@@ -14,7 +14,7 @@ function createHandovers(): Story {
     const grantedAt = 10 * (index + 1)
     handovers
       .hold(hold, index + 1, [grantedAt - 1, grantedAt, grantedAt + 4])
-      .at(grantedAt + 5, hold, { kind: 'answered', hold, outcome: 'released' })
+      .at(grantedAt + 5, hold, { kind: 'release-result', hold, outcome: 'released' })
   }
   return handovers
 }
@@ -34,17 +34,17 @@ const SCENARIOS: Record<string, (handovers: Story) => readonly Event[]> = {
   'the second grant has expired on arrival': (handovers) =>
     alterGrant(handovers, 'b', { until: 19 }),
   'the server loses its data after a detached lease': (handovers) => {
-    handovers.at(16, 'fault', { kind: 'forgotten', name: 'n', until: 17 })
+    handovers.at(16, 'fault', { kind: 'data-loss', name: 'n', until: 17 })
     return alterGrant(handovers, 'a', { isDetached: true })
   },
   'a process with too slow clocks holds a detached lease': (handovers) => {
-    handovers.at(0, 'fault', { kind: 'fault', what: 'slow clocks', tooSlowProcess: 'a' })
+    handovers.at(0, 'fault', { kind: 'fault', description: 'slow clocks', tooSlowProcess: 'a' })
     return alterGrant(handovers, 'a', { isDetached: true })
   },
 }
 
 test.for(Object.entries(SCENARIOS))('a planted overlap is detected if %s', ([, scenario]) => {
-  const correct = historyOf(scenario(createHandovers()).toSorted((a, b) => a.at - b.at))
+  const correct = buildHistory(scenario(createHandovers()).toSorted((a, b) => a.at - b.at))
   expect(exclusion(correct)).toEqual([])
   const { names, history } = withPlanted(correct)
   expect(names).toEqual(['n'])

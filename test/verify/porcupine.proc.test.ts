@@ -20,7 +20,7 @@ const cases: Record<string, (s: Story, name: string) => Story> = {
     s
       .hold('b', 2, [2, 10], { name })
       .at(13, 'a', { kind: 'released', hold: 'a' })
-      .at(14, 'a', { kind: 'answered', hold: 'a', outcome: 'released' }),
+      .at(14, 'a', { kind: 'release-result', hold: 'a', outcome: 'released' }),
 }
 
 test.skipIf(!hasGo)('it accepts a lock, and refuses one with any planted fault', () => {

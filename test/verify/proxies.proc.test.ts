@@ -8,10 +8,10 @@ import { FAULTS } from '../../verify/torture/nemesis.ts'
 import type { Arena } from '../../verify/torture/trial.ts'
 import { trial } from '../../verify/torture/trial.ts'
 import { WORKLOADS } from '../../verify/torture/workloads.ts'
-import { DatabaseServer, POSTGRES, pooler } from '../../harness/servers/database.ts'
+import { DatabaseServer, POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
 import { SEED, RUN_MULTIPLIER } from '../helpers/settings.ts'
 import { Etcd, startGrpcProxy } from '../../harness/servers/etcd.ts'
-import { clusterOfOne } from '../../harness/servers/redis-groups.ts'
+import { startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../../harness/servers/twemproxy.ts'
 import { expectHeld } from './expect-held.ts'
 
@@ -28,7 +28,7 @@ async function startEtcdBehindProxy(): Promise<Endpoint> {
 
 async function startPostgresBehindPgBouncer(): Promise<Endpoint> {
   const server = await DatabaseServer.start(POSTGRES)
-  const proxy = await DatabaseServer.start(pooler(server.port))
+  const proxy = await DatabaseServer.start(pgbouncer(server.port))
   return {
     url: `postgres://test@127.0.0.1:${proxy.port}/postgres`,
     end: () => proxy.end().then(() => server.end()),
@@ -36,7 +36,7 @@ async function startPostgresBehindPgBouncer(): Promise<Endpoint> {
 }
 
 async function startClusterOfOne(): Promise<Endpoint> {
-  const { server } = await clusterOfOne()
+  const { server } = await startSingleNodeCluster()
   return server
 }
 
@@ -66,7 +66,7 @@ test.for([
   {
     name: 'PgBouncer',
     start: startPostgresBehindPgBouncer,
-    isMissing: DatabaseServer.missing(POSTGRES) || DatabaseServer.missing(pooler(0)),
+    isMissing: DatabaseServer.isMissing(POSTGRES) || DatabaseServer.isMissing(pgbouncer(0)),
   },
   { name: 'a one-node Redis Cluster', start: startClusterOfOne, isMissing: false },
 ])('no two clients hold a lock through $name', async ({ name, start, isMissing }, { skip }) => {

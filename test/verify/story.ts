@@ -1,7 +1,7 @@
 /** Small histories for tests of the checkers. Each line adds events at given times. */
 import fc from 'fast-check'
-import type { Event, History, Mode, Note } from '../../harness/history/history.ts'
-import { historyOf } from '../../harness/history/history.ts'
+import type { Event, History, Mode, EventData } from '../../harness/history/history.ts'
+import { buildHistory } from '../../harness/history/history.ts'
 
 export interface Shape {
   readonly name?: string
@@ -16,7 +16,7 @@ export class Story {
   readonly events: Event[] = []
 
   /** Adds an event of `process` at this time. */
-  at(at: number, process: string, note: Note): this {
+  at(at: number, process: string, note: EventData): this {
     this.events.push({ at, process, ...note })
     return this
   }
@@ -37,7 +37,7 @@ export class Story {
       until = granted + 1000,
     } = shape
     const process = hold[0]!
-    this.at(ask, process, { kind: 'ask', hold, name, waits: true })
+    this.at(ask, process, { kind: 'invoked', hold, name, waits: true })
     this.at(granted, process, {
       kind: 'granted',
       hold,
@@ -54,7 +54,7 @@ export class Story {
   }
 
   history(): History {
-    return historyOf([...this.events].sort((a, b) => a.at - b.at))
+    return buildHistory([...this.events].sort((a, b) => a.at - b.at))
   }
 }
 

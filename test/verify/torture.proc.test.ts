@@ -46,7 +46,8 @@ function optionsFor(worker: string, faults: readonly string[], strikes: number) 
 
 /** Copies the sources, with a mistake in one file. Returns the path of the copy's worker. */
 function workerWithMistake(root: string, file: string, find: string, replace: string): string {
-  for (const folder of ['src', 'verify']) cpSync(folder, join(root, folder), { recursive: true })
+  for (const folder of ['src', 'harness', 'verify'])
+    cpSync(folder, join(root, folder), { recursive: true })
   writeFileSync(join(root, 'package.json'), '{ "type": "module" }')
   symlinkSync(resolve('node_modules'), join(root, 'node_modules'))
   const path = join(root, file)
@@ -67,7 +68,7 @@ describe.concurrent('at the embedded store', () => {
       '= Math.max(this.#lastFencingToken + 1, wallMicros)',
       '= (queue.entries.at(-1)?.fencingToken ?? 0) + 1',
       'holder-frozen',
-      'fence-order',
+      'fencing-token-order',
     ],
     [
       'an exclusive holder that leaves room for another',
@@ -184,7 +185,7 @@ describe.concurrent('what proves nothing', () => {
     })
     const [healed] = kept[0]!.filter(({ kind }) => kind === 'healed')
     expect(
-      kept[0]!.filter(({ kind, at }) => kind === 'ask' && at < healed!.at).length,
+      kept[0]!.filter(({ kind, at }) => kind === 'invoked' && at < healed!.at).length,
     ).toBeGreaterThan(0)
   })
 

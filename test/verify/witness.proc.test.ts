@@ -9,7 +9,7 @@ test('a pause right after assertHeld() does not move the recorded check', async 
   onTestFinished(() => clock.mockRestore())
   const checks: number[] = []
   const witness = new Witness('w1', {
-    note: (_, { kind }, at = now) => void (kind === 'checked' && checks.push(at)),
+    record: (_, { kind }, at = now) => void (kind === 'checked' && checks.push(at)),
   })
   const lease = {
     signal: new AbortController().signal,

@@ -7,11 +7,11 @@ import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Event } from '../../harness/history/history.ts'
-import { historyOf, readEvents } from '../../harness/history/history.ts'
+import { buildHistory, readEvents } from '../../harness/history/history.ts'
 import { timelineOf } from '../timeline.ts'
-import { machineNow, until } from '../../harness/clocks/host-clock.ts'
-import { SETUP, WorkerProcess } from '../../harness/processes/worker-process.ts'
-import { Cable } from '../../harness/proxies/tcp-proxy.ts'
+import { hostNow, until } from '../../harness/clocks/host-clock.ts'
+import { SETUP_ENV, WorkerProcess } from '../../harness/processes/worker-process.ts'
+import { ProxyGroup } from '../../harness/proxies/tcp-proxy.ts'
 import { LOCKS, NAME, TTL_MS } from './locks.ts'
 import type { Servers } from './servers.ts'
 import { SERVERS } from './servers.ts'
@@ -27,7 +27,7 @@ interface Scene {
   readonly directory: string
   readonly a: WorkerProcess
   /** The connections of A and of B. */
-  readonly cables: readonly Cable[]
+  readonly cables: readonly ProxyGroup[]
   readonly pass: (ms: number) => Promise<void>
   /** Resolves when the worker is writing under the lock. */
   readonly works: (worker: WorkerProcess) => Promise<void>
@@ -51,7 +51,7 @@ interface Fault {
  */
 async function afterRenewal({ cables: [own], pass }: Scene): Promise<void> {
   const sent = new Promise<void>((resolve) => {
-    own!.breaksAt = (text) => (text.includes(NAME) && resolve(), false)
+    own!.resetWhen = (text) => (text.includes(NAME) && resolve(), false)
   })
   await Promise.race([sent, pass(TTL_MS)])
   await pass(100)
@@ -61,16 +61,16 @@ export const FAULTS: Readonly<Record<string, Fault>> = {
   pause: {
     about: 'A is paused',
     async strike({ a, pass }) {
-      await a.stop()
+      await a.pause()
       await pass(LONG_MS)
-      a.continue()
+      a.resume()
     },
   },
   partition: {
     about: 'A is partitioned from the server',
     needs: 'restart',
     async strike({ cables: [own], pass }) {
-      own!.silence()
+      own!.blackhole()
       await pass(LONG_MS)
       own!.heal()
     },
@@ -87,7 +87,7 @@ export const FAULTS: Readonly<Record<string, Fault>> = {
       const replace = await scene.servers.replace!()
       await afterRenewal(scene)
       const ports = await replace()
-      for (const cable of scene.cables) cable.leadNewTo(ports)
+      for (const cable of scene.cables) cable.redirectNew(ports)
     },
   },
   deletion: {
@@ -104,14 +104,14 @@ export const FAULTS: Readonly<Record<string, Fault>> = {
     needs: 'failOver',
     async strike({ servers, cables }) {
       const ports = await servers.failOver!()
-      for (const cable of cables) cable.leadTo(ports)
+      for (const cable of cables) cable.redirect(ports)
     },
   },
   'clock jump': {
     about: 'a clock jumps ahead by an hour',
-    needs: 'dial',
+    needs: 'fakeClock',
     before: 'B',
-    strike: async ({ servers }) => servers.dial!.leap(HOUR_MS),
+    strike: async ({ servers }) => servers.fakeClock!.jump(HOUR_MS),
   },
   late: {
     about: 'a request of A arrives after A has retried, worked and released',
@@ -122,21 +122,21 @@ export const FAULTS: Readonly<Record<string, Fault>> = {
       const sent = own!.ports.map(() => 0)
       const count = (text: string, place: number): number =>
         text.includes(NAME) ? (sent[place]! += 1) : 0
-      own!.breaksAt = (text, place) => count(text, place) < 0
+      own!.resetWhen = (text, place) => count(text, place) < 0
       // A slow reply can add a retry or a renewal to the count, so take the lowest of three.
       let last = Infinity
       for (let attempt = 0; attempt < 3; attempt += 1) {
-        await a.ask('take')
+        await a.call('take')
         last = Math.min(last, Math.max(...sent))
-        await a.ask('release')
+        await a.call('release')
         sent.fill(0)
       }
       let isLate = false
-      own!.breaksAt = (text, place) => count(text, place) === last && (isLate = true)
-      const work = a.ask('work')
+      own!.resetWhen = (text, place) => count(text, place) === last && (isLate = true)
+      const work = a.call('work')
       await works(a)
-      own!.breaksAt = () => false
-      await a.ask('finish')
+      own!.resetWhen = () => false
+      await a.call('finish')
       await work
       if (!isLate) throw new Error('no request was late')
       own!.heal()
@@ -172,16 +172,16 @@ export async function play(
   const directory = join(own, 'locks')
   mkdirSync(directory)
   const events: Event[] = []
-  const note = (what: string): number =>
-    events.push({ kind: 'fault', process: 'fault', at: machineNow(), what })
+  const note = (description: string): number =>
+    events.push({ kind: 'fault', process: 'fault', at: hostNow(), description })
   const pass = (ms: number): Promise<void> => sleep(ms, undefined, { signal })
   const comes = (check: () => Promise<boolean>, what: string): Promise<void> =>
     until(() => (signal.throwIfAborted(), check()), what, 12 * TTL_MS, 20)
-  const cables: Cable[] = []
+  const cables: ProxyGroup[] = []
   const workers: WorkerProcess[] = []
   const histories: string[] = []
   const launch = async (name: string, clock: NodeJS.ProcessEnv = {}): Promise<WorkerProcess> => {
-    const cable = await Cable.start(servers.ports)
+    const cable = await ProxyGroup.start(servers.ports)
     cables.push(cable)
     const history = join(own, `${name}.ndjson`)
     histories.push(history)
@@ -194,16 +194,16 @@ export async function play(
       ports: cable.ports,
       isReplicated,
     }
-    const line = [process.execPath, resolve('verify/comparison/worker.ts')]
-    const env = { ...process.env, ...clock, [SETUP]: JSON.stringify(setup) }
-    const worker = new WorkerProcess({ name, line, env }, (event) => events.push(event))
+    const argv = [process.execPath, resolve('verify/comparison/worker.ts')]
+    const env = { ...process.env, ...clock, [SETUP_ENV]: JSON.stringify(setup) }
+    const worker = new WorkerProcess({ name, argv, env }, (event) => events.push(event))
     workers.push(worker)
-    void worker.exited.then(() => events.push({ kind: 'crash', process: name, at: machineNow() }))
+    void worker.exited.then(() => events.push({ kind: 'crash', process: name, at: hostNow() }))
     await worker.ready
     // On a busy machine, the first attempt may exceed a library's timeouts.
     const once = async (): Promise<boolean> => (
-      await worker.ask('take'),
-      await worker.ask('release'),
+      await worker.call('take'),
+      await worker.call('release'),
       true
     )
     const prepared = (): Promise<boolean> => once().catch(() => false)
@@ -211,39 +211,39 @@ export async function play(
     return worker
   }
   const isWriting = async (worker: WorkerProcess): Promise<boolean> => {
-    const count = await worker.ask('writes')
+    const count = await worker.call('writes')
     await pass(200)
-    return (await worker.ask('writes')) !== count
+    return (await worker.call('writes')) !== count
   }
   const works = (worker: WorkerProcess): Promise<void> =>
     comes(() => isWriting(worker), `a write of ${worker.name}`)
   try {
     if (needs && !servers[needs]) return undefined
     const a = await launch('A')
-    const b = await launch('B', servers.isClockOfB ? servers.dial!.env : {})
+    const b = await launch('B', servers.isClockOfB ? servers.fakeClock!.env : {})
     // The worst case for a failover: the grant is never replicated.
     servers.lag?.()
-    const asked = machineNow()
-    if (before !== 'A') void a.ask('work')
+    const asked = hostNow()
+    if (before !== 'A') void a.call('work')
     if (before !== 'A' && !servers.lag) await works(a)
-    if (!before) void b.ask('work')
+    if (!before) void b.call('work')
     await pass(1000)
-    const from = servers.lag ? asked : machineNow()
+    const from = servers.lag ? asked : hostNow()
     note(about)
     await strike({ servers, directory, a, cables, pass, works })
     note('ends')
-    if (before) void b.ask('work')
+    if (before) void b.call('work')
     await pass(LONG_MS)
     // A may have crashed, if its library threw an uncatchable error when a renewal failed.
-    await a.ask('finish').catch(() => {})
+    await a.call('finish').catch(() => {})
     // If B never acquires the lock, `idleMs` shows it.
     await works(b).catch(() => signal.throwIfAborted())
-    return judge([...readEvents(histories), ...events], from, machineNow())
+    return judge([...readEvents(histories), ...events], from, hostNow())
   } finally {
     await Promise.all(workers.map((worker) => worker.kill()))
     await Promise.all(cables.map((cable) => cable.end()))
     await servers.end()
-    servers.dial?.end()
+    servers.fakeClock?.end()
     rmSync(own, { recursive: true, force: true })
   }
 }
@@ -273,6 +273,6 @@ export function judge(unsorted: readonly Event[], from: number, until: number): 
     isTold: shown.some(({ kind, process }) => kind === 'lost' && process === one.process),
     isGone,
     idleMs,
-    timeline: timelineOf({ events: [...shown, one] }, historyOf(events)),
+    timeline: timelineOf({ events: [...shown, one] }, buildHistory(events)),
   }
 }

@@ -16,8 +16,8 @@ import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { monitorEventLoopDelay } from 'node:perf_hooks'
 import { ensurePeers, pinned } from '../../bench/lib/peers.ts'
-import { Dial } from '../../harness/clocks/fake-clock.ts'
-import { wordsOf } from '../../harness/processes/args.ts'
+import { FakeClock } from '../../harness/clocks/fake-clock.ts'
+import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
 import type { Round } from './cell.ts'
 import { FAULTS, play } from './cell.ts'
 import { LOCKS } from './locks.ts'
@@ -25,7 +25,7 @@ import type { Results } from './page.ts'
 import { cellName, lineOf, readResults, writePages } from './page.ts'
 import { PROGRAMS } from './servers.ts'
 
-const { values } = wordsOf(import.meta.url, {
+const { values } = parseScriptArgs(import.meta.url, {
   options: {
     lock: { type: 'string', multiple: true, default: [''] },
     fault: { type: 'string', multiple: true, default: [''] },
@@ -129,7 +129,7 @@ async function measure(): Promise<void> {
   }
 }
 
-if (!Dial.possible) console.error('clocks cannot jump here: that takes a C compiler')
+if (!FakeClock.isSupported) console.error('clocks cannot jump here: that takes a C compiler')
 // Use a tmpfs, because a busy disk could make requests exceed the libraries' timeouts.
 if (existsSync('/dev/shm')) process.env['TMPDIR'] = '/dev/shm'
 ensurePeers((text) => console.error(text))

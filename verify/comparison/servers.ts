@@ -6,28 +6,28 @@ import { MongoClient } from 'mongodb'
 import { createConnection } from 'mysql2/promise'
 import pg from 'pg'
 import { ETCD, REDIS_SERVER } from '../../harness/servers/binaries.ts'
-import { Dial } from '../../harness/clocks/fake-clock.ts'
+import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import {
   DatabaseServer,
   MARIADB,
   MONGODB_MEMBER,
   POSTGRES,
-  clocked,
-  standbyOf,
-  unite,
+  withFakeClock,
+  postgresStandby,
+  initiateReplicaSet,
 } from '../../harness/servers/database.ts'
-import { leaderOf } from '../../harness/servers/etcd-leader.ts'
+import { waitForLeader } from '../../harness/servers/etcd-leader.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { ReplicaGroup } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 
 export interface Servers {
   readonly ports: readonly number[]
   /** Controls the clock that decides lease expiry. */
-  readonly dial?: Dial
-  /** Whether the dial controls the clock of B, the waiter, because there is no server. */
+  readonly fakeClock?: FakeClock
+  /** Whether the fake clock controls the clock of B, the waiter, because there is no server. */
   readonly isClockOfB?: boolean
   /** Kills the server and restarts it with its data. */
   restart?(): Promise<unknown>
@@ -76,12 +76,12 @@ function database(
   start = (own: Kind) => DatabaseServer.start(own),
 ): Start {
   return async () => {
-    const dial = Dial.make()!
-    const launch = (): Promise<DatabaseServer> => start(clocked(kind, dial))
+    const fakeClock = FakeClock.create()!
+    const launch = (): Promise<DatabaseServer> => start(withFakeClock(kind, fakeClock))
     let server = await launch()
     return {
       ports: [server.port],
-      dial,
+      fakeClock,
       restart: () => server.crash(),
       async replace() {
         const empty = await launch()
@@ -105,7 +105,7 @@ async function mariadbPair(): Promise<Servers> {
     args: (...place) => [...MARIADB.args(...place), `--server-id=${id}`, '--log-bin=log'],
   })
   const { server: primary } = await startMariadb(numbered(1))
-  const between = await Proxy.start(primary.port)
+  const between = await TcpProxy.start(primary.port)
   const replica = await DatabaseServer.start(numbered(2))
   const source = `MASTER_HOST='127.0.0.1', MASTER_PORT=${between.port}, MASTER_USER='test', MASTER_USE_GTID=no`
   await askMariadb(
@@ -122,7 +122,7 @@ async function mariadbPair(): Promise<Servers> {
   )
   return {
     ports: [primary.port],
-    lag: () => between.silence(),
+    lag: () => between.blackhole(),
     async failOver() {
       await primary.kill()
       await askMariadb(replica.port, 'STOP SLAVE', 'RESET SLAVE ALL')
@@ -140,8 +140,8 @@ async function flush(port: number): Promise<void> {
 
 function redis(count: number): Start {
   return async () => {
-    const dial = Dial.make()!
-    const clocked = await RedisServer.startWith({ env: dial.env }, ...DURABLE)
+    const fakeClock = FakeClock.create()!
+    const clocked = await RedisServer.startWith({ env: fakeClock.env }, ...DURABLE)
     const others = await Promise.all(
       Array.from({ length: count - 1 }, () => RedisServer.start(...DURABLE)),
     )
@@ -149,7 +149,7 @@ function redis(count: number): Start {
     const ports = all.map(({ port }) => port)
     return {
       ports,
-      dial,
+      fakeClock,
       restart: () => clocked.kill().then(() => clocked.start()),
       replace: async () => async () => {
         await clocked.kill()
@@ -167,7 +167,7 @@ async function redisPair(): Promise<Servers> {
   const pair = await ReplicaGroup.start()
   return {
     ports: [pair.primary.port],
-    lag: () => pair.wires[0]!.silence(),
+    lag: () => pair.proxies[0]!.blackhole(),
     async failOver() {
       const next = await pair.failOver()
       // As under Sentinel, the old server comes back as the replica of the new one.
@@ -180,13 +180,13 @@ async function redisPair(): Promise<Servers> {
 
 async function postgresPair(): Promise<Servers> {
   const primary = await DatabaseServer.start(POSTGRES)
-  const between = await Proxy.start(primary.port)
-  const standby = await DatabaseServer.start(standbyOf(between.port))
+  const between = await TcpProxy.start(primary.port)
+  const standby = await DatabaseServer.start(postgresStandby(between.port))
   await askPostgres(primary.port, "ALTER SYSTEM SET synchronous_standby_names = '*'")
   await askPostgres(primary.port, 'SELECT pg_reload_conf()')
   return {
     ports: [primary.port],
-    lag: () => between.silence(),
+    lag: () => between.blackhole(),
     async failOver() {
       await primary.kill()
       await askPostgres(standby.port, 'SELECT pg_promote()')
@@ -199,7 +199,7 @@ async function postgresPair(): Promise<Servers> {
 async function mongodbTriple(): Promise<Servers> {
   const members = await Promise.all([1, 2, 3].map(() => DatabaseServer.start(MONGODB_MEMBER)))
   const ports = members.map(({ port }) => port)
-  await unite(...ports)
+  await initiateReplicaSet(...ports)
   return {
     ports,
     async failOver() {
@@ -217,7 +217,7 @@ async function etcd(): Promise<Servers> {
   let cluster = await Etcd.start(3)
   const ports = cluster.members.map(({ port }) => port)
   const killLeader = async () => {
-    const leader = cluster.members[await leaderOf(cluster)]!
+    const leader = cluster.members[await waitForLeader(cluster)]!
     await leader.kill()
     return leader
   }
@@ -242,7 +242,7 @@ async function etcd(): Promise<Servers> {
 async function files(): Promise<Servers> {
   return {
     ports: [],
-    dial: Dial.make()!,
+    fakeClock: FakeClock.create()!,
     isClockOfB: true,
     async deleteAll(directory) {
       for (const name of readdirSync(directory)) rmSync(join(directory, name), { recursive: true })
@@ -276,7 +276,10 @@ export const SERVERS = {
     ),
     mariadbPair,
   ],
-  MongoDB: [database({ ...MONGODB_MEMBER, begin: unite }, dropMongodb), mongodbTriple],
+  MongoDB: [
+    database({ ...MONGODB_MEMBER, afterStart: initiateReplicaSet }, dropMongodb),
+    mongodbTriple,
+  ],
   etcd: [etcd],
   files: [files],
 } as const satisfies Readonly<Record<string, readonly [Start, failover?: Start]>>

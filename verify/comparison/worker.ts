@@ -3,10 +3,10 @@
  * lock is lost, and records its observations. After a loss or an error, it acquires again.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Note } from '../../harness/history/history.ts'
+import type { EventData } from '../../harness/history/history.ts'
 import { FileRecorder } from '../../harness/history/history.ts'
-import { machineNow } from '../../harness/clocks/host-clock.ts'
-import { SETUP } from '../../harness/processes/worker-process.ts'
+import { hostNow } from '../../harness/clocks/host-clock.ts'
+import { SETUP_ENV } from '../../harness/processes/worker-process.ts'
 import { serve } from '../../harness/processes/serve.ts'
 import { EXCLUSIVE } from '../torture/witness.ts'
 import type { Held, Place } from './locks.ts'
@@ -22,9 +22,9 @@ const [WRITES_EVERY_MS, AGAIN_MS] = [50, 100]
 /** A placeholder for the lease's lifetime, which not all libraries expose. */
 const UNKNOWN_MS = 1e9
 
-const setup = JSON.parse(process.env[SETUP]!) as Setup
-const recorder = new FileRecorder(setup.history, machineNow)
-const note = (event: Note): void => recorder.note(setup.process, event)
+const setup = JSON.parse(process.env[SETUP_ENV]!) as Setup
+const recorder = new FileRecorder(setup.history, hostNow)
+const note = (event: EventData): void => recorder.record(setup.process, event)
 const take = LOCKS[setup.lock]!.open(setup)
 let tried: Held
 let isOver = false
@@ -32,14 +32,14 @@ let writes = 0
 
 async function work(count: number): Promise<void> {
   const hold = `${setup.process}${count}`
-  note({ kind: 'ask', hold, name: NAME, waits: true })
+  note({ kind: 'invoked', hold, name: NAME, waits: true })
   const held = await take()
   note({
     kind: 'granted',
     hold,
     name: NAME,
     fencingToken: 0,
-    until: machineNow() + UNKNOWN_MS,
+    until: hostNow() + UNKNOWN_MS,
     ...EXCLUSIVE,
   })
   while (!isOver && !held.isLost()) {
@@ -48,7 +48,7 @@ async function work(count: number): Promise<void> {
       kind: 'access',
       hold,
       register: NAME,
-      does: 'write',
+      op: 'write',
       fencingToken: 0,
       mode: 'exclusive',
       accepted: true,
@@ -70,7 +70,7 @@ const acts: Readonly<Record<string, () => unknown>> = {
     for (let count = 1; !isOver; count += 1) {
       // The lock is busy or the server is down. Record the reason and retry.
       await work(count).catch((error: unknown) =>
-        note({ kind: 'gave-up', hold: `${setup.process}${count}`, code: String(error) }),
+        note({ kind: 'acquire-failed', hold: `${setup.process}${count}`, code: String(error) }),
       )
       await sleep(AGAIN_MS)
     }

@@ -5,13 +5,13 @@ import { inside } from '../torture/nemesis.ts'
 import { lineTo } from '../torture/lines.ts'
 import type { Arena, Place } from '../torture/trial.ts'
 import { WORKLOADS } from '../torture/workloads.ts'
-import { Dial } from '../../harness/clocks/fake-clock.ts'
+import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import {
   DatabaseServer,
   MARIADB,
   MONGODB,
   POSTGRES,
-  clocked,
+  withFakeClock,
 } from '../../harness/servers/database.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { SERVER_CLOCK } from './server-clock.ts'
@@ -22,16 +22,16 @@ class DatabasePlace implements Place {
   readonly server: DatabaseServer
   readonly url: string
   /** Controls the server's clock, if this machine supports that. */
-  readonly #dial: Dial | undefined
+  readonly #fakeClock: FakeClock | undefined
 
-  constructor({ server, url }: Started, dial: Dial | undefined) {
+  constructor({ server, url }: Started, fakeClock: FakeClock | undefined) {
     this.server = server
     this.url = url
-    this.#dial = dial
+    this.#fakeClock = fakeClock
   }
 
   leap(ms: number): void {
-    this.#dial!.leap(ms)
+    this.#fakeClock!.jump(ms)
   }
 
   lay(): Promise<Line> {
@@ -44,7 +44,7 @@ class DatabasePlace implements Place {
 
   async end(): Promise<void> {
     await this.server.end()
-    this.#dial?.end()
+    this.#fakeClock?.end()
   }
 }
 
@@ -80,7 +80,7 @@ interface Started {
 
 /** Returns whether `name` is a database that is not installed, and prints a warning if so. */
 export function isMissing(name: string): boolean {
-  return name in KINDS && DatabaseServer.missing(KINDS[name as keyof typeof KINDS])
+  return name in KINDS && DatabaseServer.isMissing(KINDS[name as keyof typeof KINDS])
 }
 
 function arenaOf(
@@ -97,8 +97,11 @@ function arenaOf(
     open: async () => {
       const kind = KINDS[name]
       if (kind.program === undefined) throw new Error(`${kind.packageName} is not installed`)
-      const dial = Dial.make()
-      return new DatabasePlace(await start(dial ? clocked(kind, dial) : kind), dial)
+      const fakeClock = FakeClock.create()
+      return new DatabasePlace(
+        await start(fakeClock ? withFakeClock(kind, fakeClock) : kind),
+        fakeClock,
+      )
     },
   }
 }

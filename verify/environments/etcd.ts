@@ -1,6 +1,6 @@
 /** The faults of an etcd cluster of three members. */
 import { EtcdClient } from '../../src/backends/etcd/index.ts'
-import { machineNow, sleep } from '../../harness/clocks/host-clock.ts'
+import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
 import type { Line } from '../torture/workers.ts'
 import type { Fault, Need } from '../torture/nemesis.ts'
 import { forgets } from '../torture/nemesis.ts'
@@ -10,7 +10,7 @@ import { pick } from '../../harness/random.ts'
 import type { Arena, Place } from '../torture/trial.ts'
 import { WORKLOADS, allNames, exclusiveNames } from '../torture/workloads.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
-import { leaderOf } from '../../harness/servers/etcd-leader.ts'
+import { waitForLeader } from '../../harness/servers/etcd-leader.ts'
 import { SLOW_CLOCKS } from './slow-clocks.ts'
 
 const COUNT = 3
@@ -37,7 +37,7 @@ class EtcdPlace implements Place {
   }
 
   leader(): Promise<number> {
-    return leaderOf(this.etcd)
+    return waitForLeader(this.etcd)
   }
 
   async follower(random: () => number): Promise<number> {
@@ -58,9 +58,9 @@ class EtcdPlace implements Place {
   async recovers(): Promise<void> {
     for (const member of this.etcd.members) {
       member.thaw()
-      if (member.ended) member.launch()
+      if (member.hasExited) member.launch()
     }
-    await this.etcd.stands()
+    await this.etcd.waitUntilHealthy()
   }
 
   async end(): Promise<void> {
@@ -96,7 +96,7 @@ const faults: readonly Fault<EtcdPlace>[] = [
     strike: async ({ workers, place, random }) => {
       const slow = pick(random, [0, 1, 2])
       workers.note(`slow down a member, ${slow}`)
-      for (const end = machineNow() + workers.ttlMs; machineNow() < end; await sleep(STILL_MS)) {
+      for (const end = hostNow() + workers.ttlMs; hostNow() < end; await sleep(STILL_MS)) {
         place.etcd.members[slow]!.freeze()
         await sleep(STILL_MS)
         place.etcd.members[slow]!.thaw()

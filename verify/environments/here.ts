@@ -1,7 +1,7 @@
 /** Detects which fault prerequisites this machine meets. */
 import { spawnSync } from 'node:child_process'
 import type { Need } from '../torture/nemesis.ts'
-import { Dial } from '../../harness/clocks/fake-clock.ts'
+import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import { SmallDisk } from '../../harness/servers/small-disk.ts'
 
 /** The offset of the monotonic clock in the time namespace, in seconds. */
@@ -19,8 +19,8 @@ type NeedOfMachine = Exclude<Need, 'wire'>
 const needs: Readonly<
   Record<NeedOfMachine, { readonly text: string; readonly isThere: () => boolean }>
 > = {
-  clock: { text: 'a C compiler', isThere: () => Dial.possible },
-  'small disk': { text: 'root, with permission to mount', isThere: () => SmallDisk.possible },
+  clock: { text: 'a C compiler', isThere: () => FakeClock.isSupported },
+  'small disk': { text: 'root, with permission to mount', isThere: () => SmallDisk.isSupported },
   'time namespace': {
     text: 'root, and Linux 5.6 or later',
     isThere: () => spawnSync(UNSHARE, [...WORDS, 'true']).status === 0,

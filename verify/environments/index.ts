@@ -2,7 +2,7 @@
 import type { AnyArena } from '../torture/verify.ts'
 import type { Arena, Place } from '../torture/trial.ts'
 import { any } from '../torture/verify.ts'
-import { Dial } from '../../harness/clocks/fake-clock.ts'
+import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import { HERE } from './here.ts'
 import { mongodb, mysql, postgres } from './databases.ts'
 import { etcd } from './etcd.ts'
@@ -23,7 +23,11 @@ export const BACKENDS: readonly Pick<Arena, 'name' | 'open'>[] = [
 /** Adds the prerequisites that this machine meets. */
 function here<P extends Place>(arena: Arena<P>): AnyArena {
   const has = new Set([...arena.has, ...HERE])
-  return any({ ...arena, has, clock: HERE.has('clock') ? (rate) => Dial.make(rate)! : undefined })
+  return any({
+    ...arena,
+    has,
+    clock: HERE.has('clock') ? (rate) => FakeClock.create(rate)! : undefined,
+  })
 }
 
 export const ARENAS: readonly AnyArena[] = [

@@ -8,10 +8,10 @@ import { askedInVain } from '../torture/felt.ts'
 import { lineTo } from '../torture/lines.ts'
 import { pick } from '../../harness/random.ts'
 import type { Arena, Place } from '../torture/trial.ts'
-import type { Cable } from '../../harness/proxies/tcp-proxy.ts'
+import type { ProxyGroup } from '../../harness/proxies/tcp-proxy.ts'
 import { WORKLOADS, allNames, exclusiveNames } from '../torture/workloads.ts'
-import { WRITES } from '../../harness/servers/old-redis.ts'
-import { Dial } from '../../harness/clocks/fake-clock.ts'
+import { PAUSE_WRITES_ARGS } from '../../harness/servers/redis-compat.ts'
+import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import type { SmallDisk } from '../../harness/servers/small-disk.ts'
 import { diskFor, fill } from './full-disk.ts'
@@ -20,30 +20,34 @@ import { SERVER_FROZEN } from './server-frozen.ts'
 import { SLOW_CLOCKS } from './slow-clocks.ts'
 
 class RedisPlace implements Place {
-  readonly #cables: Cable[] = []
+  readonly #cables: ProxyGroup[] = []
   #server: RedisServer
   #admin: Redis
 
   /** Controls the server's clock, if this machine supports that. */
-  readonly #dial: Dial | undefined
+  readonly #fakeClock: FakeClock | undefined
   /** The server's disk, if the fault needs to fill it. */
   readonly disk: SmallDisk | undefined
 
-  private constructor(server: RedisServer, dial: Dial | undefined, disk: SmallDisk | undefined) {
+  private constructor(
+    server: RedisServer,
+    fakeClock: FakeClock | undefined,
+    disk: SmallDisk | undefined,
+  ) {
     this.#server = server
     this.#admin = adminOf(server)
-    this.#dial = dial
+    this.#fakeClock = fakeClock
     this.disk = disk
   }
 
   static async open(disk: SmallDisk | undefined): Promise<RedisPlace> {
-    const dial = Dial.make()
-    const setting = { env: dial?.env ?? {}, ...(disk && { directory: disk.directory }) }
-    return new RedisPlace(await RedisServer.startWith(setting), dial, disk)
+    const fakeClock = FakeClock.create()
+    const setting = { env: fakeClock?.env ?? {}, ...(disk && { directory: disk.directory }) }
+    return new RedisPlace(await RedisServer.startWith(setting), fakeClock, disk)
   }
 
   leap(ms: number): void {
-    this.#dial!.leap(ms)
+    this.#fakeClock!.jump(ms)
   }
 
   get url(): string {
@@ -69,7 +73,7 @@ class RedisPlace implements Place {
    * that is behind would produce smaller fencing tokens.
    */
   async replica(): Promise<RedisServer> {
-    const env = this.#dial?.env ?? {}
+    const env = this.#fakeClock?.env ?? {}
     const replica = await RedisServer.startWith({ env })
     const admin = adminOf(replica)
     // Use a command rather than a startup option. Otherwise a restart after the promotion would
@@ -131,13 +135,13 @@ class RedisPlace implements Place {
     await this.#server.end()
     this.#server = replica
     this.#admin = admin
-    for (const cable of this.#cables) cable.leadTo([replica.port])
+    for (const cable of this.#cables) cable.redirect([replica.port])
   }
 
   async recovers(): Promise<void> {
     this.disk?.free()
     this.#server.thaw()
-    if (this.#server.ended) await this.#server.start()
+    if (this.#server.hasExited) await this.#server.start()
     const answers = (): Promise<boolean> =>
       this.#admin.ping().then(
         () => true,
@@ -149,7 +153,7 @@ class RedisPlace implements Place {
   async end(): Promise<void> {
     this.#admin.disconnect()
     await this.#server.end()
-    this.#dial?.end()
+    this.#fakeClock?.end()
     this.disk?.end()
   }
 }
@@ -171,7 +175,7 @@ const faults: readonly Fault<RedisPlace>[] = [
     strike: async ({ workers, random, place }) => {
       const ms = Math.round(workers.ttlMs * (0.5 + random()))
       workers.note(`pause writes for ${ms} ms`)
-      await place.admin.call('CLIENT', 'PAUSE', String(ms), ...WRITES)
+      await place.admin.call('CLIENT', 'PAUSE', String(ms), ...PAUSE_WRITES_ARGS)
       await sleep(ms)
     },
   },

@@ -23,9 +23,9 @@ async function slow(scene: Scene, rate: number): Promise<void> {
   const details = isTooSlow ? { tooSlowProcess: slow.name } : {}
   workers.note(`the clocks of ${slow.name} run at ${rate}`, 'fault', details)
   const still = async (): Promise<void> => {
-    await slow.worker.stop()
+    await slow.worker.pause()
     await sleep(workers.ttlMs * (1.1 + 0.2 * random()))
-    slow.worker.continue()
+    slow.worker.resume()
   }
   // Beyond the margin, the worker's requests expire while it still considers them valid.
   const ended = (): Promise<void> => workers.forgets(allNames(workers.prefix), still)

@@ -1,7 +1,7 @@
 import type { ChildProcess } from 'node:child_process'
 import { fork } from 'node:child_process'
 import { finished } from 'node:stream/promises'
-import { endsWithUs } from '../../harness/servers/server-cleanup.ts'
+import { killOnExit } from '../../harness/processes/kill-on-exit.ts'
 import type { WorkerMessage, WorkerReplies, WorkerRequest } from './worker.ts'
 
 const NODE_FLAGS = [
@@ -29,7 +29,7 @@ export class ClientProcess {
       execArgv: [...process.execArgv, ...NODE_FLAGS],
       stdio: ['ignore', 'ignore', 'pipe', 'ipc'],
     })
-    endsWithUs(this.#child)
+    killOnExit(this.#child)
     this.#child.stderr?.on('data', (chunk: Buffer) => (this.#stderr += chunk.toString()))
     this.#child.on('message', (message: WorkerMessage) =>
       message.type === 'reply' ? this.#onReply(message.value) : onResetPoint(),

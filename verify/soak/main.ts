@@ -14,7 +14,7 @@
  * a server did not start; 64 for invalid arguments; 130 if interrupted.
  */
 import { parseDuration } from '../../src/util/duration.ts'
-import { wordsOf } from '../../harness/processes/args.ts'
+import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
 import { formatResult } from './report.ts'
 import { MIN_DURATION_MS, createSchedule } from './schedule.ts'
 import type { BackendName } from './servers.ts'
@@ -24,7 +24,7 @@ import { soak } from './soak.ts'
 
 const MAX_RATE = 1000
 
-const { values } = wordsOf(import.meta.url, {
+const { values } = parseScriptArgs(import.meta.url, {
   options: {
     backend: { type: 'string', default: BACKEND_NAMES.join() },
     duration: { type: 'string', default: '30m' },

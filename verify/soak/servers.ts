@@ -51,7 +51,7 @@ async function startRedis(): Promise<Server> {
 
 async function startEtcd(): Promise<Server> {
   // Without compaction, etcd keeps every revision of every key.
-  const etcd = await Etcd.start(1, { words: ['--auto-compaction-retention', '1m'] })
+  const etcd = await Etcd.start(1, { args: ['--auto-compaction-retention', '1m'] })
   const { port, endpoint } = etcd.members[0]!
   const countWatchers = async (): Promise<number> => {
     const metrics = await (await fetch(`${endpoint}/metrics`)).text()

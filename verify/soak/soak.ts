@@ -1,7 +1,7 @@
 /** Runs the soak test on one backend. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { getErrorMessage } from '../../src/util/error-info.ts'
-import { Proxy } from '../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { ClientProcess } from './client-process.ts'
 import { formatGrowth, formatProgress } from './report.ts'
 import type { Schedule } from './schedule.ts'
@@ -42,7 +42,7 @@ export interface SoakResult {
 
 interface Client {
   readonly process: ClientProcess
-  readonly proxy: Proxy
+  readonly proxy: TcpProxy
   readonly series: Series
   lockCount: number
 }
@@ -108,7 +108,7 @@ class SoakRun {
   }
 
   async #startClient(name: string, isReset: boolean): Promise<void> {
-    const proxy = await Proxy.start(this.#server.port)
+    const proxy = await TcpProxy.start(this.#server.port)
     const process = new ClientProcess(name, `${this.#backend}://127.0.0.1:${proxy.port}`, () => {
       if (isReset) proxy.reset()
     })

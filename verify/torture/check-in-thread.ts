@@ -7,7 +7,7 @@ import { Worker, parentPort, workerData } from 'node:worker_threads'
 import type { CheckOptions } from '../../harness/history/checkers/index.ts'
 import { check } from '../../harness/history/checkers/index.ts'
 import type { Event, History, Violation } from '../../harness/history/history.ts'
-import { historyOf } from '../../harness/history/history.ts'
+import { buildHistory } from '../../harness/history/history.ts'
 import type { Judgement } from '../operations.ts'
 import { judgementOf } from '../operations.ts'
 
@@ -36,7 +36,7 @@ export async function checkInThread(checkRequest: CheckRequest): Promise<CheckRe
 }
 
 function runCheckers({ events, options, usesPorcupine }: CheckRequest): CheckResult {
-  const history = historyOf(events)
+  const history = buildHistory(events)
   const violations = check(history, options)
   return { history, violations, porcupine: usesPorcupine ? judgementOf(history) : undefined }
 }

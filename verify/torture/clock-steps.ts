@@ -24,7 +24,7 @@ export class ClockSteps {
     const askedAt = new Map<string, number>()
     const limits = new Map<string, number>()
     for (const event of events) {
-      if (event.kind === 'ask') askedAt.set(event.hold, event.at)
+      if (event.kind === 'invoked') askedAt.set(event.hold, event.at)
       if (event.kind !== 'granted' || !event.isDetached) continue
       const period = this.#periods.find(({ until }) => until >= askedAt.get(event.hold)!)
       if (period) limits.set(event.hold, period.from)

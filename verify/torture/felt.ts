@@ -17,7 +17,7 @@ export function wasRefused({ events, holds }: History): boolean {
     (event) =>
       event.kind === 'access' &&
       !event.accepted &&
-      event.does === 'write' &&
+      event.op === 'write' &&
       !(event.at > (holds.get(event.hold)?.released?.at ?? Infinity)),
   )
 }
@@ -25,7 +25,7 @@ export function wasRefused({ events, holds }: History): boolean {
 /** Returns a predicate for whether any acquisition failed with one of these codes. */
 export function askedInVain(...codes: readonly string[]): (history: History) => boolean {
   return (history) =>
-    someHold(history, ({ gaveUp }) => gaveUp !== undefined && codes.includes(gaveUp.code))
+    someHold(history, ({ failed }) => failed !== undefined && codes.includes(failed.code))
 }
 
 export function diedInside(history: History): boolean {
@@ -48,16 +48,16 @@ export function outlivedAcquirer({ events, holds, crashes }: History): boolean {
 export function diedWaiting(history: History): boolean {
   return someHold(
     history,
-    ({ granted, gaveUp, process }) => !granted && !gaveUp && history.crashes.has(process),
+    ({ granted, failed, process }) => !granted && !failed && history.crashes.has(process),
   )
 }
 
 /** Whether any worker was holding or waiting when a fault was injected. */
 export function wasStruck({ events, holds }: History): boolean {
   const strikes = events.filter(({ kind }) => kind === 'fault')
-  return [...holds.values()].some(({ ask, released, lost, gaveUp }) => {
-    const end = Math.min(released?.at ?? Infinity, lost?.at ?? Infinity, gaveUp?.at ?? Infinity)
-    return strikes.some(({ at }) => ask !== undefined && ask.at < at && at < end)
+  return [...holds.values()].some(({ invoked, released, lost, failed }) => {
+    const end = Math.min(released?.at ?? Infinity, lost?.at ?? Infinity, failed?.at ?? Infinity)
+    return strikes.some(({ at }) => invoked !== undefined && invoked.at < at && at < end)
   })
 }
 

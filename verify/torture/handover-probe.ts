@@ -6,8 +6,8 @@
  */
 import { classifyHandovers } from '../../harness/history/checkers/handover.ts'
 import type { TimedHandover } from '../../harness/history/history.ts'
-import { machineNow, sleep } from '../../harness/clocks/host-clock.ts'
-import { WorkerGone } from '../../harness/processes/worker-process.ts'
+import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
+import { WorkerExitedError } from '../../harness/processes/worker-process.ts'
 import type { Hand, Workers } from './workers.ts'
 
 /** A new waiter reads its queue once more after it has subscribed, which is no notification. */
@@ -21,7 +21,7 @@ const TIMEOUT_MS = 60_000
  * @param strikes - The number of faults so far.
  * @returns Whether the handovers to some worker stayed slow.
  */
-export async function probeHandovers(workers: Workers, strikes: number): Promise<boolean> {
+export async function probeHandovers(workers: Workers, faultCount: number): Promise<boolean> {
   const { hands } = workers
   const results = await Promise.all(
     hands.map(async (waiter, index) => {
@@ -29,16 +29,16 @@ export async function probeHandovers(workers: Workers, strikes: number): Promise
       // Outside the prefix, because the trial would wait for those of killed workers to expire.
       const name = `handover/${workers.prefix}${waiter.name}`
       const handovers: TimedHandover[] = []
-      const timeoutAt = machineNow() + TIMEOUT_MS
+      const timeoutAt = hostNow() + TIMEOUT_MS
       await waiter.does('unpark')
-      while (classifyHandovers(handovers) === 'undecided' && machineNow() < timeoutAt) {
+      while (classifyHandovers(handovers) === 'undecided' && hostNow() < timeoutAt) {
         const times = await timeHandover(name, holder, waiter)
         if (!times) continue
         handovers.push({
           kind: 'handover',
           process: waiter.name,
-          at: machineNow(),
-          strikes,
+          at: hostNow(),
+          faultCount,
           ...times,
         })
       }
@@ -61,13 +61,13 @@ async function timeHandover(
     await waiter.does('probeEnqueue', { name })
     await sleep(SUBSCRIBE_MS)
     await holder.does('probeRelease', { name })
-    const releasedAt = machineNow()
+    const releasedAt = hostNow()
     await waiter.does('probeAwaitGrant', { name })
-    const grantedAt = machineNow()
+    const grantedAt = hostNow()
     await waiter.does('probeRelease', { name })
-    return { latencyMs: grantedAt - releasedAt, roundTripMs: machineNow() - grantedAt }
+    return { latencyMs: grantedAt - releasedAt, roundTripMs: hostNow() - grantedAt }
   } catch (error) {
-    if (error instanceof WorkerGone) throw error
+    if (error instanceof WorkerExitedError) throw error
     // The last fault can still fail an acquisition. That is no sample, and the caller tries again.
     for (const hand of [holder, waiter]) await hand.does('probeRelease', { name })
     await sleep(100)

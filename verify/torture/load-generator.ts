@@ -2,7 +2,7 @@
  * Generates load in a worker. Each call acquires and releases a name that was never used. These
  * calls are counted but not recorded, because recording would cost more than the calls themselves.
  */
-import { machineNow, sleep } from '../../harness/clocks/host-clock.ts'
+import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
 import type { Locking } from './workloads.ts'
 
 /** Enough concurrent callers in each worker to saturate a server. */
@@ -34,11 +34,11 @@ export class LoadGenerator {
    * @returns The number of failures, by error code or release outcome.
    */
   async offer(calls: number): Promise<Record<string, number>> {
-    const startedAt = machineNow()
+    const startedAt = hostNow()
     const pending: Promise<string>[] = []
     for (let slice = 1; slice <= SLICES; slice += 1) {
       while (pending.length < (calls * slice) / SLICES) pending.push(this.#call())
-      await sleep(Math.max(0, startedAt + (SECOND_MS * slice) / SLICES - machineNow()))
+      await sleep(Math.max(0, startedAt + (SECOND_MS * slice) / SLICES - hostNow()))
     }
     const failures: Record<string, number> = {}
     for (const outcome of await Promise.all(pending))
@@ -47,14 +47,14 @@ export class LoadGenerator {
   }
 
   async #saturate(): Promise<number> {
-    const startedAt = machineNow()
+    const startedAt = hostNow()
     let succeeded = 0
     const runCaller = async (): Promise<void> => {
-      while (machineNow() - startedAt < SECOND_MS)
+      while (hostNow() - startedAt < SECOND_MS)
         if ((await this.#call()) === 'released') succeeded += 1
     }
     await Promise.all(Array.from({ length: SATURATING_CALLERS }, runCaller))
-    return (succeeded * SECOND_MS) / (machineNow() - startedAt)
+    return (succeeded * SECOND_MS) / (hostNow() - startedAt)
   }
 
   /** Returns the outcome of the release, or the error code of the acquisition. */

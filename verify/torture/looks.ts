@@ -1,8 +1,8 @@
 /** Polls the queues with `inspect`, as an operator would, and records their requests. */
 import type { ConnectOptions } from '../../src/config.ts'
 import { connect } from '../../src/connect.ts'
-import type { Seen } from '../../harness/history/history.ts'
-import { machineNow, sleep } from '../../harness/clocks/host-clock.ts'
+import type { Observed } from '../../harness/history/history.ts'
+import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
 
 const EVERY_MS = 100
 
@@ -14,7 +14,7 @@ export class Looks {
     url: string,
     options: ConnectOptions,
     names: readonly string[],
-    record: (event: Seen) => void,
+    record: (event: Observed) => void,
   ) {
     this.#over = this.#look(url, options, names, record)
   }
@@ -28,15 +28,15 @@ export class Looks {
     url: string,
     options: ConnectOptions,
     names: readonly string[],
-    record: (event: Seen) => void,
+    record: (event: Observed) => void,
   ): Promise<void> {
     const locks = connect(url, options)
     for (; !this.#isOver; await sleep(EVERY_MS)) {
-      const at = machineNow()
+      const at = hostNow()
       const queues = Promise.all(names.map((name) => locks.inspect(name)))
       // `inspect` fails while the server is down. Skip this poll.
       const snapshots = await queues.catch(() => [])
-      const until = machineNow()
+      const until = hostNow()
       for (const queue of snapshots)
         for (const { fencingToken, owner, retained } of [
           ...(queue?.holders ?? []),
@@ -44,7 +44,7 @@ export class Looks {
         ])
           if (!retained)
             record({
-              kind: 'seen',
+              kind: 'observed',
               process: 'operator',
               at,
               until,

@@ -94,9 +94,9 @@ export async function forgets(
 async function freeze(scene: Scene, least: number, most: number): Promise<void> {
   const { workers, random } = scene
   await inside(scene, async (victim) => {
-    await victim.worker.stop()
+    await victim.worker.pause()
     await sleep(workers.ttlMs * (least + (most - least) * random()))
-    victim.worker.continue()
+    victim.worker.resume()
   })
 }
 
@@ -198,9 +198,9 @@ export const FAULTS: readonly Fault[] = [
       const [victim] = workers.victims(random, 1) as [Hand]
       await victim.does('beg', { name: pick(random, exclusiveNames(workers.prefix)) })
       await sleep(5 * random())
-      await victim.worker.stop()
+      await victim.worker.pause()
       await sleep(workers.ttlMs * (1.1 + random()))
-      victim.worker.continue()
+      victim.worker.resume()
       await victim.does('finish')
     },
     felt: wasPaused,
@@ -222,9 +222,9 @@ export const FAULTS: readonly Fault[] = [
       const { hands } = workers
       for (let turn = 0; turn < 10; turn += 1) {
         const victims = hands.filter(() => random() < 0.6)
-        for (const victim of victims) await victim.worker.stop()
+        for (const victim of victims) await victim.worker.pause()
         await sleep(50 + 50 * random())
-        for (const victim of victims) victim.worker.continue()
+        for (const victim of victims) victim.worker.resume()
         await sleep(20)
       }
     },
@@ -274,10 +274,10 @@ export const FAULTS: readonly Fault[] = [
       await inside(
         scene,
         async () => {
-          await victim.worker.stop()
+          await victim.worker.pause()
           await sleep(workers.ttlMs * 0.3 * random())
           workers.leap(victim, ms)
-          victim.worker.continue()
+          victim.worker.resume()
         },
         victim,
       )

@@ -7,12 +7,12 @@ import type { ConnectOptions } from '../../src/config.ts'
 import type { Lease } from '../../src/core/lease/lease.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import { FileRecorder } from '../../harness/history/history.ts'
-import type { Handover } from '../../harness/history/token-calls.ts'
-import { machineNow, sleep } from '../../harness/clocks/host-clock.ts'
+import type { TokenHandover } from '../../harness/history/token-calls.ts'
+import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
 import { LoadGenerator } from './load-generator.ts'
 import { ProbeLocks } from './probe-locks.ts'
-import { SETUP } from '../../harness/processes/worker-process.ts'
-import { pick, randomOf } from '../../harness/random.ts'
+import { SETUP_ENV } from '../../harness/processes/worker-process.ts'
+import { pick, createRandom } from '../../harness/random.ts'
 import { serve } from '../../harness/processes/serve.ts'
 import type { RelayConnection } from './token-relay.ts'
 import { connectToRelay } from './token-relay.ts'
@@ -57,9 +57,9 @@ export interface Acts {
   /** Completes the critical section that `enter` or `beg` started: reads, writes and releases. */
   finish(): Came
   /** Acquires a detached lease, and returns its token without passing it to another worker. */
-  acquireDetached(word: { readonly name: string; readonly ttlMs: number }): Handover
+  acquireDetached(word: { readonly name: string; readonly ttlMs: number }): TokenHandover
   /** Renews and releases a detached lease. */
-  takeOver(word: Handover): void
+  takeOver(word: TokenHandover): void
   /** Starts `count` concurrent acquisitions. Returns when all were granted and released. */
   crowd(word: { readonly name: string; readonly count: number }): void
   /** Saturates the server, and returns this worker's successful calls per second. */
@@ -127,14 +127,14 @@ class Player {
     this.#visits = visits
     this.#load = new LoadGenerator(locks, `${setup.prefix}load-${setup.process}-`)
     this.#probe = new ProbeLocks(locks)
-    this.#witness = new Witness(setup.process, new FileRecorder(setup.history, machineNow))
+    this.#witness = new Witness(setup.process, new FileRecorder(setup.history, hostNow))
     this.#actor = {
       locks,
       witness: this.#witness,
       visits,
       prefix: setup.prefix,
       ttlMs: setup.ttlMs,
-      random: randomOf(setup.seed, setup.process),
+      random: createRandom(setup.seed, setup.process),
       late: [],
       handOver: (handover) => this.#relay.send(handover),
     }
@@ -143,7 +143,7 @@ class Player {
       this.#takeovers.add(takeover)
       void takeover.then(() => this.#takeovers.delete(takeover))
     })
-    this.#watchTurns(machineNow())
+    this.#watchTurns(hostNow())
   }
 
   readonly acts: { readonly [A in keyof Acts]: (word: Parameters<Acts[A]>[0]) => unknown } = {
@@ -181,13 +181,10 @@ class Player {
           this.#ask(`${prefix}held-${process}-${index}`, ttlMs),
         ),
       )
-      const startedAt = machineNow()
+      const startedAt = hostNow()
       const failures = await this.#load.offer(calls)
       const held = holds.map(({ id }) => id)
-      this.#witness.note(
-        { kind: 'overload', until: machineNow(), calls, failures, held },
-        startedAt,
-      )
+      this.#witness.note({ kind: 'overload', until: hostNow(), calls, failures, held }, startedAt)
       await Promise.all(holds.map((hold) => hold.release()))
     },
     probeEnqueue: ({ name }) => this.#probe.enqueue(name),
@@ -198,10 +195,10 @@ class Player {
     spawn: ({ ms }) => {
       spawn(process.execPath, ['-e', `setTimeout(() => {}, ${ms})`], { stdio: 'ignore' }).unref()
     },
-    block: ({ ms }) => blockUntil(machineNow() + ms),
+    block: ({ ms }) => blockUntil(hostNow() + ms),
     linger: async ({ beforeMs }) => {
       const hold = await this.#visit!.inside
-      blockUntil(machineNow() + hold.lease.remainingMs - beforeMs)
+      blockUntil(hostNow() + hold.lease.remainingMs - beforeMs)
       this.#visit = undefined
       return hold.release()
     },
@@ -220,15 +217,15 @@ class Player {
    */
   #watchTurns(since: number): void {
     realRuntime.after(TURNS_EVERY_MS, () => {
-      const now = machineNow()
+      const now = hostNow()
       if (now - since > TURNS_EVERY_MS + MAX_LAG_MS)
-        this.#witness.note({ kind: 'pause', until: now, asleep: false }, since)
+        this.#witness.note({ kind: 'pause', until: now, isSuspended: false }, since)
       if (!this.left) this.#watchTurns(now)
     })
   }
 
   async #lane(lane: number): Promise<void> {
-    const random = randomOf(this.#setup.seed, this.#setup.process, lane)
+    const random = createRandom(this.#setup.seed, this.#setup.process, lane)
     while (!this.#resting) {
       try {
         await takeTurn(pick(random, this.#setup.workloads), { ...this.#actor, random })
@@ -286,7 +283,7 @@ class Player {
 }
 
 function blockUntil(end: number): void {
-  while (machineNow() < end);
+  while (hostNow() < end);
 }
 
 /**
@@ -295,7 +292,7 @@ function blockUntil(end: number): void {
  * @param open - Returns the lock client under test.
  */
 export async function play(open: (setup: Setup) => Locking | Promise<Locking>): Promise<void> {
-  const setup = JSON.parse(process.env[SETUP]!) as Setup
+  const setup = JSON.parse(process.env[SETUP_ENV]!) as Setup
   const player = new Player(setup, await open(setup), await Visits.open(setup.registers))
   const acts = player.acts as Readonly<Record<string, (word: unknown) => unknown>>
   serve(

@@ -10,7 +10,7 @@ import { createInterface } from 'node:readline'
 import type { Event } from '../../harness/history/history.ts'
 import { MemoryRecorder } from '../../harness/history/history.ts'
 import { Register } from '../../harness/history/register.ts'
-import { machineNow } from '../../harness/clocks/host-clock.ts'
+import { hostNow } from '../../harness/clocks/host-clock.ts'
 import type { Visit, Visited } from './visits.ts'
 
 interface Pair {
@@ -24,7 +24,7 @@ export class Registers {
   /** The socket on which workers reach them. */
   readonly path: string
   readonly #pairs = new Map<string, Pair>()
-  readonly #recorder = new MemoryRecorder(machineNow)
+  readonly #recorder = new MemoryRecorder(hostNow)
   readonly #server: Server
   readonly #sockets = new Set<Socket>()
 

@@ -6,7 +6,7 @@ import { once } from 'node:events'
 import type { Server, Socket } from 'node:net'
 import { connect, createServer } from 'node:net'
 import { createInterface } from 'node:readline'
-import type { Handover } from '../../harness/history/token-calls.ts'
+import type { TokenHandover } from '../../harness/history/token-calls.ts'
 import type { Random } from '../../harness/random.ts'
 import { pick } from '../../harness/random.ts'
 
@@ -42,11 +42,11 @@ export class TokenRelay {
     // A killed worker resets its connection. The leases whose tokens it had then expire.
     socket.on('close', () => this.#sockets.delete(socket)).on('error', () => {})
     createInterface({ input: socket })
-      .on('line', (line) => this.#forward(JSON.parse(line) as Handover, socket))
+      .on('line', (line) => this.#forward(JSON.parse(line) as TokenHandover, socket))
       .on('error', () => {})
   }
 
-  #forward(handover: Handover, sender: Socket): void {
+  #forward(handover: TokenHandover, sender: Socket): void {
     const others = [...this.#sockets].filter((socket) => socket !== sender)
     if (others.length === 0) return
     write(pick(this.#random, others), handover)
@@ -55,24 +55,26 @@ export class TokenRelay {
   }
 }
 
-function write(socket: Socket, handover: Handover): void {
+function write(socket: Socket, handover: TokenHandover): void {
   socket.write(`${JSON.stringify(handover)}\n`)
 }
 
 /** A worker's connection to the relay. */
 export interface RelayConnection {
   /** Sends a token to one or two other workers. */
-  send(handover: Handover): void
+  send(handover: TokenHandover): void
   end(): void
 }
 
 /** @param receive - Is called with each token that another worker has sent. */
 export function connectToRelay(
   path: string,
-  receive: (handover: Handover) => void,
+  receive: (handover: TokenHandover) => void,
 ): RelayConnection {
   const socket = connect(path)
-  createInterface({ input: socket }).on('line', (line) => receive(JSON.parse(line) as Handover))
+  createInterface({ input: socket }).on('line', (line) =>
+    receive(JSON.parse(line) as TokenHandover),
+  )
   return {
     send: (handover) => write(socket, handover),
     end: () => void socket.destroy(),

@@ -5,18 +5,18 @@
 import { connect } from '../../src/connect.ts'
 import type { CheckOptions } from '../../harness/history/checkers/index.ts'
 import type { Event, History, Violation } from '../../harness/history/history.ts'
-import { historyOf } from '../../harness/history/history.ts'
+import { buildHistory } from '../../harness/history/history.ts'
 import type { Figures, Trial } from '../report.ts'
 import { timelineOf } from '../timeline.ts'
 import { checkInThread } from './check-in-thread.ts'
-import { machineNow, until } from '../../harness/clocks/host-clock.ts'
+import { hostNow, until } from '../../harness/clocks/host-clock.ts'
 import type { Line, WorkerClock } from './workers.ts'
 import { Workers, NEXT_TURNS } from './workers.ts'
 import type { Fault, Need } from './nemesis.ts'
 import { wasStruck } from './felt.ts'
 import { probeHandovers } from './handover-probe.ts'
-import { WorkerGone } from '../../harness/processes/worker-process.ts'
-import { randomOf } from '../../harness/random.ts'
+import { WorkerExitedError } from '../../harness/processes/worker-process.ts'
+import { createRandom } from '../../harness/random.ts'
 import type { Workload } from './workloads.ts'
 
 /** A test environment: a kind of server and its faults. */
@@ -74,11 +74,11 @@ const WORKERS = 4
 const LANES = 2
 
 /** Long time limits, because all processes may share two cores with other programs. */
-const BOUNDS: Omit<CheckOptions, 'guarded'> = {
+const BOUNDS: Omit<CheckOptions, 'fencedRegisters'> = {
   tickMs: 1000,
-  afterSleepMs: 2000,
-  answerMs: 90_000,
-  noticeMs: 10_000,
+  afterSuspendMs: 2000,
+  acquireMs: 90_000,
+  grantNoticeMs: 10_000,
   releaseMs: 10_000,
   // On a busy machine, a request can time out without any fault. `goOn` still detects a worker that
   // makes no progress at all.
@@ -95,11 +95,16 @@ export async function trial<P extends Place>(
   fault: Fault<P>,
   options: TrialOptions,
 ): Promise<Trial> {
-  const from = machineNow()
-  const { events, guarded, strikes, stopped } = await recorded(arena, fault, options)
+  const from = hostNow()
+  const {
+    events,
+    guarded: fencedRegisters,
+    strikes,
+    stopped,
+  } = await recorded(arena, fault, options)
   const checked = await checkInThread({
     events,
-    options: { ...BOUNDS, guarded },
+    options: { ...BOUNDS, fencedRegisters },
     usesPorcupine: options.usesPorcupine,
   })
   const { history, porcupine } = checked
@@ -134,7 +139,7 @@ export async function trial<P extends Place>(
     fault: fault.name,
     ...(fault.breaks === undefined ? {} : { breaks: fault.breaks }),
     seed: options.seed,
-    seconds: Math.round((machineNow() - from) / 1000),
+    seconds: Math.round((hostNow() - from) / 1000),
     ...verdict(fault, history, figures, broken, stopped),
     figures,
     porcupine,
@@ -178,7 +183,7 @@ async function recorded<P extends Place>(
   fault: Fault<P>,
   { seed, strikes, maxStrikes = strikes, seconds, program, signal, progress }: TrialOptions,
 ): Promise<Recorded> {
-  const random = randomOf(seed, arena.name, fault.name)
+  const random = createRandom(seed, arena.name, fault.name)
   const prefix = `verify/${seed}/${process.pid}/`
   let struck = 0
   let stopped: Stopped | undefined
@@ -204,11 +209,11 @@ async function recorded<P extends Place>(
     })
     await workers.goOn()
     let isSlow = await probeHandovers(workers, struck)
-    const end = machineNow() + seconds * 1000
+    const end = hostNow() + seconds * 1000
     const needsStrike = (running: Workers): boolean =>
       struck < strikes ||
-      machineNow() < end ||
-      (struck < maxStrikes && !(fault.felt ?? wasStruck)(historyOf(running.events())))
+      hostNow() < end ||
+      (struck < maxStrikes && !(fault.felt ?? wasStruck)(buildHistory(running.events())))
     // A further fault could repair the slow client, or would only wait for it again.
     while (!isSlow && needsStrike(workers) && !signal?.aborted) {
       await fault.strike({ workers, random, place })
@@ -229,7 +234,7 @@ async function recorded<P extends Place>(
   } finally {
     // Ignore events after this time. Workers may still be running while their files are read one by
     // one, so A's file could lack a release that precedes a grant in B's file: a false overlap.
-    const at = machineNow()
+    const at = hostNow()
     const before = workers?.events().filter((event) => event.at <= at) ?? []
     events = [...events, { kind: 'end', process: 'trial', at }, ...before]
     await workers?.end()
@@ -253,7 +258,7 @@ async function stoppedBy(
   url: string | undefined,
 ): Promise<Stopped> {
   const { message } = error as Error
-  const suspicious = error instanceof WorkerGone || message.includes(NEXT_TURNS)
+  const suspicious = error instanceof WorkerExitedError || message.includes(NEXT_TURNS)
   if (!suspicious || url === undefined) return { promise: 'unknown', text: message }
   try {
     await answers(url)
@@ -261,7 +266,7 @@ async function stoppedBy(
     return { promise: 'unknown', text: (cause as Error).message }
   }
   return {
-    promise: struck > 0 || error instanceof WorkerGone ? 'broken' : 'unknown',
+    promise: struck > 0 || error instanceof WorkerExitedError ? 'broken' : 'unknown',
     text: message,
   }
 }
@@ -292,9 +297,9 @@ async function residue(url: string, prefix: string): Promise<Event> {
     await locks.close()
   }
   return {
-    kind: 'residue',
+    kind: 'leaks',
     process: 'trial',
-    at: machineNow(),
+    at: hostNow(),
     entries,
     timers: 0,
     subscriptions: 0,

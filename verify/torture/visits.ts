@@ -3,11 +3,11 @@ import { once } from 'node:events'
 import type { Socket } from 'node:net'
 import { connect } from 'node:net'
 import { createInterface } from 'node:readline'
-import type { Visitor } from '../../harness/history/register.ts'
+import type { Accessor } from '../../harness/history/register.ts'
 
 export interface Visit {
   readonly name: string
-  readonly visitor: Visitor
+  readonly visitor: Accessor
   /** For a write: the versions previously read from the fenced and the unfenced register. */
   readonly bases?: readonly [number, number]
   /** Marks a deliberately stale access, which skips the unfenced register. */
@@ -39,20 +39,20 @@ export class Visits {
     return new Visits(socket)
   }
 
-  read(name: string, visitor: Visitor): Promise<Visited> {
+  read(name: string, visitor: Accessor): Promise<Visited> {
     return this.#visit({ name, visitor })
   }
 
-  write(name: string, visitor: Visitor, [fenced, open]: Visited): Promise<Visited> {
+  write(name: string, visitor: Accessor, [fenced, open]: Visited): Promise<Visited> {
     return this.#visit({ name, visitor, bases: [fenced.version, open.version] })
   }
 
   /** Reads like a paused holder whose lease has ended. The fenced register must reject it. */
-  readLate(name: string, visitor: Visitor): Promise<Visited> {
+  readLate(name: string, visitor: Accessor): Promise<Visited> {
     return this.#visit({ name, visitor, stale: true })
   }
 
-  writeLate(name: string, visitor: Visitor, version: number): Promise<Visited> {
+  writeLate(name: string, visitor: Accessor, version: number): Promise<Visited> {
     return this.#visit({ name, visitor, bases: [version, 0], stale: true })
   }
 

@@ -9,9 +9,9 @@ import type { HoldfastEvents } from '../../src/core/lease/events.ts'
 import type { LeaseLostError } from '../../src/errors.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
 import type { DetachedLease } from '../../src/primitives/detached-lease.ts'
-import type { Mode, Note, Recorder } from '../../harness/history/history.ts'
-import type { Handover } from '../../harness/history/token-calls.ts'
-import { machineNow } from '../../harness/clocks/host-clock.ts'
+import type { Mode, EventData, Recorder } from '../../harness/history/history.ts'
+import type { TokenHandover } from '../../harness/history/token-calls.ts'
+import { hostNow } from '../../harness/clocks/host-clock.ts'
 
 /** The parts of a lease, on one name or on several, that are used here. */
 export interface Watched {
@@ -67,14 +67,13 @@ export class Witness {
     subscribe('holdfast:renew', (message) => {
       const { lockName, fencingToken, remainingMs } = message as HoldfastEvents['holdfast:renew']
       const hold = this.#granted.get(keyOf(lockName, fencingToken))
-      if (hold !== undefined)
-        this.note({ kind: 'deadline', hold, until: machineNow() + remainingMs })
+      if (hold !== undefined) this.note({ kind: 'deadline', hold, until: hostNow() + remainingMs })
     })
   }
 
   /** @param at - The event's time. Defaults to now. */
-  note(note: Note, at?: number): void {
-    this.#recorder.note(this.process, note, at)
+  note(note: EventData, at?: number): void {
+    this.#recorder.record(this.process, note, at)
   }
 
   /**
@@ -92,12 +91,12 @@ export class Witness {
     name: string,
     ttlMs: number,
     ask: Pick<Ask<DetachedLease>, 'waits' | 'take'>,
-  ): Promise<Handover | undefined> {
+  ): Promise<TokenHandover | undefined> {
     const taken = await this.#take({ ...ask, names: [name] })
     if (!taken) return undefined
     const { lease, id: hold } = taken
     const fencingToken = Number(lease.fencingToken)
-    const until = machineNow() + (lease.expiresAt.getTime() - Date.now()) - getMarginMs(ttlMs)
+    const until = hostNow() + (lease.expiresAt.getTime() - Date.now()) - getMarginMs(ttlMs)
     this.note({ kind: 'granted', hold, name, fencingToken, until, isDetached: true, ...EXCLUSIVE })
     return { hold, name, token: lease.token, fencingToken }
   }
@@ -109,9 +108,9 @@ export class Witness {
       name,
       hold: index === 0 ? id : `${id}.${index + 1}`,
     }))
-    for (const part of parts) this.note({ kind: 'ask', waits, ...part })
+    for (const part of parts) this.note({ kind: 'invoked', waits, ...part })
     const gaveUp = (code: string): void => {
-      for (const { hold } of parts) this.note({ kind: 'gave-up', hold, code })
+      for (const { hold } of parts) this.note({ kind: 'acquire-failed', hold, code })
     }
     let lease: L | undefined
     try {
@@ -135,7 +134,7 @@ export class Witness {
     shape: Shape,
   ): Hold<L> {
     // Read the clock first, because the recorded deadline may be too early and never too late.
-    const until = machineNow() + lease.remainingMs
+    const until = hostNow() + lease.remainingMs
     for (const [index, part] of parts.entries()) {
       this.note({
         kind: 'granted',
@@ -166,7 +165,7 @@ export class Witness {
       lease,
       check: () => {
         // Read first, because the process may be paused right after a successful check.
-        const checkedAt = machineNow()
+        const checkedAt = hostNow()
         try {
           lease.assertHeld()
         } catch (error) {
@@ -183,7 +182,7 @@ export class Witness {
         // For a multi-lock that was not released cleanly, the result does not say which name
         // failed.
         if (outcome === 'released' || parts.length === 1)
-          for (const { hold } of parts) this.note({ kind: 'answered', hold, outcome })
+          for (const { hold } of parts) this.note({ kind: 'release-result', hold, outcome })
         return outcome
       },
     }

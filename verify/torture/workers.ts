@@ -8,15 +8,15 @@ import { basename, join } from 'node:path'
 import type { ConnectOptions } from '../../src/config.ts'
 import type { Event, Fault } from '../../harness/history/history.ts'
 import { readEvents } from '../../harness/history/history.ts'
-import { eventually, machineNow, onMachineTime } from '../../harness/clocks/host-clock.ts'
+import { eventually, hostNow, convertToHostTime } from '../../harness/clocks/host-clock.ts'
 import { ClockSteps } from './clock-steps.ts'
 import { Looks } from './looks.ts'
-import { SETUP, WorkerProcess } from '../../harness/processes/worker-process.ts'
+import { SETUP_ENV, WorkerProcess } from '../../harness/processes/worker-process.ts'
 import type { Random } from '../../harness/random.ts'
-import { pick, randomOf } from '../../harness/random.ts'
+import { pick, createRandom } from '../../harness/random.ts'
 import { Registers } from './registers.ts'
 import { TokenRelay } from './token-relay.ts'
-import type { Way, Wire } from '../../harness/proxies/tcp-proxy.ts'
+import type { Direction, FaultProxy } from '../../harness/proxies/tcp-proxy.ts'
 import type { Acts, Came, Setup } from './player.ts'
 import type { Workload } from './workloads.ts'
 import { allNames } from './workloads.ts'
@@ -25,7 +25,7 @@ import { allNames } from './workloads.ts'
 export interface Line {
   readonly url: string
   /** The proxy, if there is one. */
-  readonly wire?: Wire | undefined
+  readonly wire?: FaultProxy | undefined
 }
 
 /** The clocks of a worker. */
@@ -33,9 +33,9 @@ export interface WorkerClock {
   /** The environment that its process is started with. */
   readonly env: NodeJS.ProcessEnv
   /** Shifts the wall clock by `ms`, which may be negative. */
-  leap(ms: number): void
+  jump(ms: number): void
   /** Converts a time of the worker's monotonic clock to the machine's. */
-  machineTime(at: number): number
+  toHostTime(at: number): number
   end(): void
 }
 
@@ -70,14 +70,14 @@ export const NEXT_TURNS = 'the next grants to '
 /** A worker with its proxy and its clock. */
 export class Hand {
   readonly worker: WorkerProcess
-  readonly wire: Wire | undefined
+  readonly wire: FaultProxy | undefined
   readonly clock: WorkerClock | undefined
   /** Converts a time from its own clock to the machine's. */
   readonly machineTime: (at: number) => number
 
   constructor(
     worker: WorkerProcess,
-    wire: Wire | undefined,
+    wire: FaultProxy | undefined,
     clock: WorkerClock | undefined,
     machineTime: (at: number) => number,
   ) {
@@ -92,11 +92,11 @@ export class Hand {
   }
 
   get alive(): boolean {
-    return this.worker.alive
+    return this.worker.isAlive
   }
 
   does<A extends keyof Acts>(act: A, ...words: Parameters<Acts[A]>): Promise<ReturnType<Acts[A]>> {
-    return this.worker.ask(act, words[0]) as Promise<ReturnType<Acts[A]>>
+    return this.worker.call(act, words[0]) as Promise<ReturnType<Acts[A]>>
   }
 }
 
@@ -106,7 +106,7 @@ export class Workers {
   readonly #directory: string
   readonly #relay: TokenRelay
   readonly #hands: Hand[] = []
-  readonly #wires: Wire[] = []
+  readonly #wires: FaultProxy[] = []
   readonly #events: Event[] = []
   readonly #clockSteps = new ClockSteps()
   #looks: Looks | undefined
@@ -133,7 +133,7 @@ export class Workers {
       options,
       directory,
       await Registers.start(join(directory, 'registers')),
-      await TokenRelay.start(join(directory, 'relay'), randomOf(options.seed, 'relay')),
+      await TokenRelay.start(join(directory, 'relay'), createRandom(options.seed, 'relay')),
     )
     try {
       await Promise.all(Array.from({ length: count }, () => workers.hire()))
@@ -185,18 +185,18 @@ export class Workers {
       relay: this.#relay.path,
     }
     const clock = clockOf?.(rate)
-    const line = [...under, ...program]
+    const argv = [...under, ...program]
     // Pass the setup in the environment: the URL may contain a password, and arguments are visible
     // to all users of the host.
-    const env = { ...globalThis.process.env, ...clock?.env, [SETUP]: JSON.stringify(setup) }
-    const worker = new WorkerProcess({ name: process, line, env }, (event) =>
+    const env = { ...globalThis.process.env, ...clock?.env, [SETUP_ENV]: JSON.stringify(setup) }
+    const worker = new WorkerProcess({ name: process, argv, env }, (event) =>
       this.#events.push(event),
     )
     const hand = new Hand(
       worker,
       wire,
       clock,
-      (at) => (rate === undefined ? at : clock!.machineTime(at)) - aheadMs,
+      (at) => (rate === undefined ? at : clock!.toHostTime(at)) - aheadMs,
     )
     this.#hands.push(hand)
     await worker.ready
@@ -208,14 +208,14 @@ export class Workers {
   async dismiss(hand: Hand): Promise<void> {
     await hand.does('rest')
     await hand.does('leave')
-    await hand.worker.ends()
+    await hand.worker.waitForExit()
   }
 
   // Faults
 
   /** @param process - The affected worker, if there is exactly one. */
-  note(what: string, process = 'fault', details: Pick<Fault, 'tooSlowProcess'> = {}): void {
-    this.#events.push({ kind: 'fault', process, at: machineNow(), what, ...details })
+  note(description: string, process = 'fault', details: Pick<Fault, 'tooSlowProcess'> = {}): void {
+    this.#events.push({ kind: 'fault', process, at: hostNow(), description, ...details })
   }
 
   /**
@@ -230,14 +230,14 @@ export class Workers {
       closesConnections = false,
     }: { readonly lateMs?: number; readonly closesConnections?: boolean } = {},
   ): Promise<T> {
-    const at = machineNow()
+    const at = hostNow()
     try {
       return await fault()
     } finally {
-      const until = machineNow() + lateMs
+      const until = hostNow() + lateMs
       for (const name of names)
         this.#events.push({
-          kind: 'forgotten',
+          kind: 'data-loss',
           process: 'fault',
           name,
           at,
@@ -259,26 +259,26 @@ export class Workers {
   }
 
   async #standsStill<T>({ name }: Hand, act: () => Promise<T>): Promise<T> {
-    const at = machineNow()
+    const at = hostNow()
     const answer = await act()
-    this.#events.push({ kind: 'pause', process: name, at, until: machineNow(), asleep: false })
+    this.#events.push({ kind: 'pause', process: name, at, until: hostNow(), isSuspended: false })
     return answer
   }
 
-  silence({ name, wire }: Hand, way: Way = 'both'): void {
+  silence({ name, wire }: Hand, way: Direction = 'both'): void {
     this.note(`is partitioned (${way})`, name)
-    wire!.silence(way)
+    wire!.blackhole(way)
   }
 
   /** Withholds data on the worker's open connections. New connections work. */
-  deaden({ name, wire }: Hand, way: Way): void {
+  deaden({ name, wire }: Hand, way: Direction): void {
     this.note(`has dead connections (${way})`, name)
-    wire!.deaden(way)
+    wire!.blackholeOpen(way)
   }
 
   slow({ name, wire }: Hand, ms: number): void {
     this.note(`has a slow network: ${ms} ms`, name)
-    wire!.slow(ms, 'both', 0.5)
+    wire!.delay(ms, 'both', 0.5)
   }
 
   reset({ name, wire }: Hand): void {
@@ -292,18 +292,18 @@ export class Workers {
    */
   keepBack({ name, wire }: Hand, random: Random): void {
     this.note('is disconnected, and its in-flight commands are delayed', name)
-    wire!.breaksAt = () => random() < 0.1
+    wire!.resetWhen = () => random() < 0.1
   }
 
   goesThrough({ wire }: Hand): void {
-    wire!.breaksAt = undefined
+    wire!.resetWhen = undefined
   }
 
   leap({ name, clock }: Hand, ms: number): void {
     this.note(`has a clock that jumps by ${Math.round(ms)} ms`, name)
-    const at = machineNow()
-    clock!.leap(ms)
-    if (this.#options.isLocal) this.#clockSteps.record(ms, at, machineNow())
+    const at = hostNow()
+    clock!.jump(ms)
+    if (this.#options.isLocal) this.#clockSteps.record(ms, at, hostNow())
   }
 
   /** Heals the worker's proxy, which delivers withheld data. */
@@ -334,7 +334,7 @@ export class Workers {
   }
 
   healed(): void {
-    this.#events.push({ kind: 'healed', process: 'fault', at: machineNow() })
+    this.#events.push({ kind: 'healed', process: 'fault', at: hostNow() })
   }
 
   /**
@@ -344,7 +344,7 @@ export class Workers {
     const codes = await Promise.all(this.hands.map((hand) => hand.does('rest')))
     const leaving = this.hands
     await Promise.all(leaving.map((hand) => hand.does('leave')))
-    await Promise.all(leaving.map(({ worker }) => worker.ends()))
+    await Promise.all(leaving.map(({ worker }) => worker.waitForExit()))
     return new Set(codes.flat())
   }
 
@@ -354,7 +354,7 @@ export class Workers {
   events(): Event[] {
     const written = this.#hands.flatMap(({ name, machineTime }) =>
       readEvents([join(this.#directory, `${name}.ndjson`)]).map((event) =>
-        onMachineTime(event, machineTime),
+        convertToHostTime(event, machineTime),
       ),
     )
     return [

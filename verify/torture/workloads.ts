@@ -9,10 +9,10 @@ import type { AcquireOptions, WaitOptions } from '../../src/core/request/options
 import type { Lease } from '../../src/core/lease/lease.ts'
 import type { Locks } from '../../src/locks.ts'
 import type { JobContext } from '../../src/primitives/job.ts'
-import type { Visitor } from '../../harness/history/register.ts'
-import type { Handover, TokenCaller } from '../../harness/history/token-calls.ts'
+import type { Accessor } from '../../harness/history/register.ts'
+import type { TokenHandover, TokenCaller } from '../../harness/history/token-calls.ts'
 import { releaseByToken, renewByToken } from '../../harness/history/token-calls.ts'
-import { machineNow, sleep } from '../../harness/clocks/host-clock.ts'
+import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
 import type { Random } from '../../harness/random.ts'
 import { pick } from '../../harness/random.ts'
 import type { Visits } from './visits.ts'
@@ -48,12 +48,12 @@ export interface Actor {
   /** Ended holds, whose fencing tokens the worker may reuse. */
   readonly late: Late[]
   /** Passes the token of a detached lease to another actor, which calls `takeOver`. */
-  readonly handOver: (handover: Handover) => void
+  readonly handOver: (handover: TokenHandover) => void
 }
 
 interface Late {
   readonly name: string
-  readonly visitor: Visitor
+  readonly visitor: Accessor
 }
 
 /** The capacity of the semaphore. */
@@ -164,7 +164,7 @@ export function acquireDetached(
   name: string,
   ttlMs: number,
   options: WaitOptions,
-): Promise<Handover | undefined> {
+): Promise<TokenHandover | undefined> {
   return witness.asksDetached(name, ttlMs, {
     waits: options.wait !== 0,
     take: (label) => locks.acquire(name, { ...options, detached: true, ttl: ttlMs, label }),
@@ -175,13 +175,13 @@ export function acquireDetached(
  * Completes the critical section of a detached lease that another process has acquired: renews,
  * reads, writes and releases. Sometimes it then uses the stale token again.
  */
-export async function takeOver(actor: Actor, handover: Handover): Promise<void> {
+export async function takeOver(actor: Actor, handover: TokenHandover): Promise<void> {
   const { locks, witness, visits, ttlMs, random } = actor
   const { hold, name, fencingToken } = handover
   const caller: TokenCaller = {
     locks,
-    note: (note, at) => witness.note(note, at),
-    now: machineNow,
+    record: (note, at) => witness.note(note, at),
+    now: hostNow,
     wallMs: Date.now,
     getMarginMs,
   }
@@ -325,9 +325,9 @@ async function section(
 /** Waits a few milliseconds, or occasionally up to one TTL to force a renewal. */
 async function stay({ random, ttlMs }: Actor): Promise<void> {
   const ms = random() < 0.97 ? random() * 4 : random() * ttlMs
-  const until = machineNow() + ms
-  do await sleep(Math.max(0, until - machineNow()))
-  while (machineNow() < until)
+  const until = hostNow() + ms
+  do await sleep(Math.max(0, until - hostNow()))
+  while (hostNow() < until)
 }
 
 /** Accesses the registers with the fencing token of a lease that ended long ago. */

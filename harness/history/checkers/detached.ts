@@ -10,12 +10,12 @@
  * processes whose clocks are too slow.
  */
 import type { History, Hold, TokenCall, Violation } from '../history.ts'
-import { byName, evidence, requestKey, trustedDeadlines } from '../history.ts'
-import { isNearRestart } from './owned.ts'
+import { groupBy, evidence, requestKey, trustedDeadlines } from '../history.ts'
+import { isNearRestart } from './orphans.ts'
 
 export function detached(history: History): Violation[] {
   const allCalls = history.events.filter((event) => event.kind === 'token-call')
-  return [...byName(allCalls, ({ hold }) => hold)].flatMap(([id, calls]) => {
+  return [...groupBy(allCalls, ({ hold }) => hold)].flatMap(([id, calls]) => {
     const hold = history.holds.get(id)!
     if (isAffectedByDataLoss(history, hold, calls)) return []
     return [
@@ -32,13 +32,13 @@ export function detached(history: History): Violation[] {
 type Finding = Omit<Violation, 'checker'>
 
 function isAffectedByDataLoss(
-  { forgettings }: History,
-  { ask, granted }: Hold,
+  { dataLosses }: History,
+  { invoked, granted }: Hold,
   calls: readonly TokenCall[],
 ): boolean {
   const lastReplyAt = Math.max(...calls.map(({ until }) => until))
-  return forgettings.some(
-    ({ name, at, until }) => name === granted!.name && ask!.at <= until && at <= lastReplyAt,
+  return dataLosses.some(
+    ({ name, at, until }) => name === granted!.name && invoked!.at <= until && at <= lastReplyAt,
   )
 }
 
@@ -66,13 +66,15 @@ function findSuccessAfterEnd(history: History, hold: Hold, calls: readonly Token
   const releases = successes.filter(({ op }) => op === 'release')
   const ends = [...releases, ...calls.filter(({ outcome }) => outcome === 'not-found')]
   const key = requestKey(hold.granted!)
-  const left = history.events.find((event) => event.kind === 'left' && requestKey(event) === key)
+  const removed = history.events.find(
+    (event) => event.kind === 'removed' && requestKey(event) === key,
+  )
   const findings: Finding[] = []
   if (releases.length > 1)
     findings.push({ text: `${releases.length} releases returned true`, events: releases })
   for (const success of successes) {
     const call = ends.find(({ until }) => until < success.at)
-    const end = call ?? (left && left.at < success.at ? left : undefined)
+    const end = call ?? (removed && removed.at < success.at ? removed : undefined)
     if (!end) continue
     const text = `a ${success.op} succeeded, although the lease had ended by ${call?.until ?? end.at}`
     findings.push({ text, events: [end, success] })

@@ -4,19 +4,19 @@
  * queue.
  *
  * Only the server's log can prove this, because two readers that are granted together may be
- * notified in either order. Without a log, two weaker checks remain: `fence-order` checks the order
+ * notified in either order. Without a log, two weaker checks remain: `fencing-token-order` checks the order
  * of exclusive grants, and no snapshot may show a request ahead of an exclusive holder.
  */
-import type { Event, Forgotten, History, Violation } from '../history.ts'
-import { byName, evidence } from '../history.ts'
+import type { Event, DataLoss, History, Violation } from '../history.ts'
+import { groupBy, evidence } from '../history.ts'
 
-interface Line {
-  readonly waiting: Map<number, Entered>
+interface Queue {
+  readonly waiting: Map<number, Enqueued>
   /**
    * Fencing tokens in arrival order. The first `passed` of them are no longer waiting, and are
    * skipped to keep long queues fast.
    */
-  readonly entered: number[]
+  readonly enqueued: number[]
   passed: number
   readonly holding: Map<number, number>
   readonly seen: Set<number>
@@ -25,53 +25,56 @@ interface Line {
   lastToken: number
 }
 
-type Entered = Extract<Event, { kind: 'entered' }>
-type OfQueue = Extract<Event, { kind: 'entered' | 'holds' | 'waits' | 'left' | 'forgotten' }>
+type Enqueued = Extract<Event, { kind: 'enqueued' }>
+type QueueEvent = Extract<
+  Event,
+  { kind: 'enqueued' | 'server-granted' | 'server-waiting' | 'removed' | 'data-loss' }
+>
 
 const KINDS = new Set<string>([
-  'entered',
-  'holds',
-  'waits',
-  'left',
-  'forgotten',
-] satisfies OfQueue['kind'][])
+  'enqueued',
+  'server-granted',
+  'server-waiting',
+  'removed',
+  'data-loss',
+] satisfies QueueEvent['kind'][])
 
 export function fifoOrder(history: History): Violation[] {
   const violations: Violation[] = []
-  const log = history.events.filter((event): event is OfQueue => KINDS.has(event.kind))
-  for (const [name, events] of byName(log, (event) => event.name)) {
-    let line = newLine()
-    const object = (text: string, ...shown: readonly Event[]): void =>
+  const log = history.events.filter((event): event is QueueEvent => KINDS.has(event.kind))
+  for (const [name, events] of groupBy(log, (event) => event.name)) {
+    let queue = createQueue()
+    const report = (text: string, ...shown: readonly Event[]): void =>
       void violations.push({ checker: 'fifo-order', text: `"${name}": ${text}`, events: shown })
     events.forEach((event, index) => {
       // After data loss, any request may be queued again, even one that was released.
-      if (event.kind === 'forgotten') line = newLine()
-      else apply(line, event, object)
+      if (event.kind === 'data-loss') queue = createQueue()
+      else apply(queue, event, report)
       // One command can cause several events with the same timestamp. Check only the final state.
-      if (events[index + 1]?.at !== event.at) idle(line, event, object)
+      if (events[index + 1]?.at !== event.at) checkNoIdleWaiter(queue, event, report)
     })
   }
-  return [...violations, ...overtaken(history)]
+  return [...violations, ...findOvertaken(history)]
 }
 
-function overtaken({ events, beliefs, forgettings }: History): Violation[] {
-  const looks = byName(
-    events.filter((event) => event.kind === 'seen'),
+function findOvertaken({ events, intervals, dataLosses }: History): Violation[] {
+  const observations = groupBy(
+    events.filter((event) => event.kind === 'observed'),
     ({ name }) => name,
   )
-  const exclusive = beliefs
+  const exclusive = intervals
     .filter(({ mode }) => mode === 'exclusive')
     .sort((a, b) => a.from - b.from)
-  return [...byName(exclusive, ({ hold }) => hold.granted!.name)].flatMap(([name, holding]) => {
+  return [...groupBy(exclusive, ({ hold }) => hold.granted!.name)].flatMap(([name, holding]) => {
     let next = 0
-    return (looks.get(name) ?? []).flatMap((seen): Violation[] => {
+    return (observations.get(name) ?? []).flatMap((seen): Violation[] => {
       while (next < holding.length && holding[next]!.from < seen.at) next += 1
       const { hold, until = 0 } = holding[next - 1] ?? {}
       if (!hold || until <= seen.at || seen.fencingToken >= hold.granted!.fencingToken) return []
       // Data loss can restore an earlier state of the queue, even while `inspect` is in flight.
       if (
-        forgettings.some(
-          (each) => each.name === name && each.at <= seen.until && hold.ask!.at <= each.until,
+        dataLosses.some(
+          (each) => each.name === name && each.at <= seen.until && hold.invoked!.at <= each.until,
         )
       )
         return []
@@ -81,12 +84,12 @@ function overtaken({ events, beliefs, forgettings }: History): Violation[] {
   })
 }
 
-type Object = (text: string, ...events: readonly Event[]) => void
+type Report = (text: string, ...events: readonly Event[]) => void
 
-function newLine(): Line {
+function createQueue(): Queue {
   return {
     waiting: new Map(),
-    entered: [],
+    enqueued: [],
     passed: 0,
     holding: new Map(),
     seen: new Set(),
@@ -96,66 +99,66 @@ function newLine(): Line {
   }
 }
 
-function apply(line: Line, event: Exclude<OfQueue, Forgotten>, object: Object): void {
+function apply(queue: Queue, event: Exclude<QueueEvent, DataLoss>, report: Report): void {
   const { fencingToken } = event
   switch (event.kind) {
-    case 'entered':
-      if (line.seen.has(fencingToken)) object(`token ${fencingToken} was issued twice`, event)
-      else if (fencingToken < line.lastToken)
-        object(`token ${fencingToken} was issued after ${line.lastToken}`, event)
-      line.seen.add(fencingToken)
-      line.lastToken = Math.max(line.lastToken, fencingToken)
-      line.capacity = event.capacity
-      line.waiting.set(fencingToken, event)
-      line.entered.push(fencingToken)
+    case 'enqueued':
+      if (queue.seen.has(fencingToken)) report(`token ${fencingToken} was issued twice`, event)
+      else if (fencingToken < queue.lastToken)
+        report(`token ${fencingToken} was issued after ${queue.lastToken}`, event)
+      queue.seen.add(fencingToken)
+      queue.lastToken = Math.max(queue.lastToken, fencingToken)
+      queue.capacity = event.capacity
+      queue.waiting.set(fencingToken, event)
+      queue.enqueued.push(fencingToken)
       break
-    case 'holds': {
-      const place = line.waiting.get(fencingToken)
-      if (!place) {
-        if (!line.holding.has(fencingToken))
-          object(`token ${fencingToken} holds, and is not in the queue`, event)
+    case 'server-granted': {
+      const request = queue.waiting.get(fencingToken)
+      if (!request) {
+        if (!queue.holding.has(fencingToken))
+          report(`token ${fencingToken} holds, and is not in the queue`, event)
         break
       }
-      line.waiting.delete(fencingToken)
-      line.holding.set(fencingToken, place.weight)
-      line.heldWeight += place.weight
+      queue.waiting.delete(fencingToken)
+      queue.holding.set(fencingToken, request.weight)
+      queue.heldWeight += request.weight
       // The oldest waiter has the smallest token, as checked above.
-      const first = firstWaiting(line)
+      const first = firstWaiting(queue)
       if (first && first.fencingToken < fencingToken)
-        object(
+        report(
           `token ${fencingToken} holds before ${first.fencingToken}, which waits`,
           first,
           event,
         )
-      if (line.heldWeight > line.capacity && line.holding.size > 1)
-        object(
-          `token ${fencingToken} holds, but ${line.heldWeight} of ${line.capacity} are taken`,
+      if (queue.heldWeight > queue.capacity && queue.holding.size > 1)
+        report(
+          `token ${fencingToken} holds, but ${queue.heldWeight} of ${queue.capacity} are taken`,
           event,
         )
       break
     }
-    case 'waits':
-      if (line.holding.has(fencingToken))
-        object(`token ${fencingToken} is reported as waiting, although it holds the lock`, event)
+    case 'server-waiting':
+      if (queue.holding.has(fencingToken))
+        report(`token ${fencingToken} is reported as waiting, although it holds the lock`, event)
       break
-    case 'left': {
-      line.heldWeight -= line.holding.get(fencingToken) ?? 0
-      line.holding.delete(fencingToken)
-      line.waiting.delete(fencingToken)
+    case 'removed': {
+      queue.heldWeight -= queue.holding.get(fencingToken) ?? 0
+      queue.holding.delete(fencingToken)
+      queue.waiting.delete(fencingToken)
       break
     }
   }
 }
 
-function idle(line: Line, event: Event, object: Object): void {
-  const first = firstWaiting(line)
-  if (first && line.heldWeight + first.weight <= line.capacity)
-    object(`token ${first.fencingToken} waits at ${event.at}, though it fits`, first, event)
+function checkNoIdleWaiter(queue: Queue, event: Event, report: Report): void {
+  const first = firstWaiting(queue)
+  if (first && queue.heldWeight + first.weight <= queue.capacity)
+    report(`token ${first.fencingToken} waits at ${event.at}, though it fits`, first, event)
 }
 
-function firstWaiting(line: Line): Entered | undefined {
-  for (; line.passed < line.entered.length; line.passed += 1) {
-    const first = line.waiting.get(line.entered[line.passed]!)
+function firstWaiting(queue: Queue): Enqueued | undefined {
+  for (; queue.passed < queue.enqueued.length; queue.passed += 1) {
+    const first = queue.waiting.get(queue.enqueued[queue.passed]!)
     if (first) return first
   }
   return undefined

@@ -10,18 +10,19 @@ import { exclusion } from './exclusion.ts'
 const IN_TIME_MS = 1500
 
 export function gracePeriod(history: History): Violation[] {
-  const losses = history.forgettings.filter((each) => each.closesConnections)
+  const losses = history.dataLosses.filter((each) => each.closesConnections)
   if (losses.length === 0) return []
-  const seen = history.events.filter((event) => event.kind === 'seen')
+  const seen = history.events.filter((event) => event.kind === 'observed')
   return exclusion(history).flatMap((violation) => {
     const grants = violation.events.filter((event) => event.kind === 'granted')
     const isTooSoon = losses.some(({ name, at }) => {
       // Exclude a waiter that lost its request in an earlier loss: its grace period began then.
-      const hasPlace = (since: number): boolean =>
-        !history.forgettings.some((each) => each.name === name && each.at > since && each.at < at)
+      const isStillQueued = (since: number): boolean =>
+        !history.dataLosses.some((each) => each.name === name && each.at > since && each.at < at)
       const waited = (hold: string): boolean =>
         seen.some(
-          (each) => each.hold === hold && each.name === name && each.at < at && hasPlace(each.at),
+          (each) =>
+            each.hold === hold && each.name === name && each.at < at && isStillQueued(each.at),
         )
       const noticesInTime = ({ process }: Granted): boolean =>
         !history.pauses

@@ -6,7 +6,7 @@
  * handovers are ignored. A busy machine can therefore hide a violation, but does not cause one.
  */
 import type { TimedHandover, History, Violation } from '../history.ts'
-import { byName } from '../history.ts'
+import { groupBy } from '../history.ts'
 
 /**
  * The allowance beyond the round trips. It is longer than the poll interval on a backend without
@@ -35,14 +35,14 @@ export function classifyHandovers(
 
 export function handover({ events }: History): Violation[] {
   const all = events.filter((event) => event.kind === 'handover')
-  const series = byName(all, ({ process, strikes }) => `${strikes} ${process}`)
+  const series = groupBy(all, ({ process, faultCount }) => `${faultCount} ${process}`)
   return [...series.values()]
     .filter((handovers) => classifyHandovers(handovers) === 'slow')
     .map((handovers) => {
-      const { process, strikes } = handovers[0]!
+      const { process, faultCount } = handovers[0]!
       const latest = handovers.slice(-WINDOW)
       const latencies = latest.map(({ latencyMs }) => Math.round(latencyMs)).join(', ')
-      const when = strikes === 0 ? 'before the first fault' : `after fault ${strikes}`
+      const when = faultCount === 0 ? 'before the first fault' : `after fault ${faultCount}`
       const text = `handovers to ${process} stayed slow ${when}, as if it only polled: ${latencies} ms`
       return { checker: 'handover', text, events: latest }
     })

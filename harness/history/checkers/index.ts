@@ -1,40 +1,40 @@
 /** Runs all checkers on a history. */
 import type { History, Violation } from '../history.ts'
-import { backed } from './backed.ts'
+import { serverGrant } from './server-grant.ts'
 import { detached } from './detached.ts'
 import { exclusion } from './exclusion.ts'
-import { fencingTokenOrder } from './fence-order.ts'
+import { fencingTokenOrder } from './fencing-token-order.ts'
 import { fifoOrder } from './fifo-order.ts'
-import { guardedRegister } from './guarded-register.ts'
+import { fencedRegister } from './fenced-register.ts'
 import { gracePeriod } from './grace-period.ts'
 import { handover } from './handover.ts'
 import type { LivenessOptions } from './liveness.ts'
 import { liveness } from './liveness.ts'
 import { overload } from './overload.ts'
-import { owned } from './owned.ts'
-import { residue } from './residue.ts'
-import type { ToldOptions } from './told-in-time.ts'
-import { toldInTime } from './told-in-time.ts'
+import { orphans } from './orphans.ts'
+import { leaks } from './leaks.ts'
+import type { LossDetectionOptions } from './loss-detection.ts'
+import { lossDetection } from './loss-detection.ts'
 
-export interface CheckOptions extends LivenessOptions, ToldOptions {
+export interface CheckOptions extends LivenessOptions, LossDetectionOptions {
   /** The names of the registers that check fencing tokens. Other registers may lose updates. */
-  readonly guarded: ReadonlySet<string>
+  readonly fencedRegisters: ReadonlySet<string>
 }
 
 export function check(history: History, options: CheckOptions): Violation[] {
   return [
     ...exclusion(history),
     ...gracePeriod(history),
-    ...backed(history),
+    ...serverGrant(history),
     ...detached(history),
     ...fencingTokenOrder(history),
     ...fifoOrder(history),
-    ...toldInTime(history, options),
-    ...guardedRegister(history, options.guarded),
+    ...lossDetection(history, options),
+    ...fencedRegister(history, options.fencedRegisters),
     ...liveness(history, options),
     ...handover(history),
     ...overload(history),
-    ...owned(history),
-    ...residue(history),
+    ...orphans(history),
+    ...leaks(history),
   ]
 }

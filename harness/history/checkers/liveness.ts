@@ -10,9 +10,9 @@ import { requestKey, evidence } from '../history.ts'
 
 export interface LivenessOptions {
   /** The limit from the start of an acquisition, or the last fault if later, to its outcome. */
-  readonly answerMs: number
+  readonly acquireMs: number
   /** The limit from the server's grant, or the last fault if later, to its arrival in user code. */
-  readonly noticeMs: number
+  readonly grantNoticeMs: number
   /**
    * The limit from a release or cancellation until the request is removed or retained. Applies only
    * to requests that start after the last fault.
@@ -23,97 +23,101 @@ export interface LivenessOptions {
    */
   readonly requestMs?: number
   /** How much of a lease may have elapsed when a fault-free grant reaches user code. Default 0. */
-  readonly spentMs?: number
+  readonly elapsedMs?: number
 }
 
 /** The fraction of a lease that remains after allowing for clock drift. */
-const CLOCKS_AGREE = 0.98
+const MIN_CLOCK_RATE = 0.98
 
 export function liveness(history: History, options: LivenessOptions): Violation[] {
   const violations: Violation[] = []
   const healedAt = history.events.findLast(({ kind }) => kind === 'healed')?.at ?? 0
-  const object = (text: string, events: readonly Event[]): void =>
+  const report = (text: string, events: readonly Event[]): void =>
     void violations.push({ checker: 'liveness', text, events })
-  answers(history, healedAt, options, object)
-  entries(history, healedAt, options, object)
+  checkAcquisitions(history, healedAt, options, report)
+  checkRequests(history, healedAt, options, report)
   return violations
 }
 
-type Object = (text: string, events: readonly Event[]) => void
+type Report = (text: string, events: readonly Event[]) => void
 
-function answers(
+function checkAcquisitions(
   history: History,
   healedAt: number,
-  { answerMs, requestMs = 0, spentMs = 0 }: LivenessOptions,
-  object: Object,
+  { acquireMs, requestMs = 0, elapsedMs = 0 }: LivenessOptions,
+  report: Report,
 ): void {
   for (const hold of history.holds.values()) {
-    const { ask, granted, gaveUp } = hold
-    if (!ask || history.crashes.has(hold.process)) continue
-    const limit = Math.max(ask.at, healedAt) + answerMs
-    const answer = granted ?? gaveUp
-    if (answer ? answer.at > limit : history.endedAt > limit)
-      object(`${hold.id} waited for a result beyond ${limit}`, evidence(hold))
-    if (granted?.wholeMs !== undefined && granted.at > healedAt) {
-      const leastMs = granted.wholeMs * CLOCKS_AGREE - spentMs
+    const { invoked, granted, failed } = hold
+    if (!invoked || history.crashes.has(hold.process)) continue
+    const limit = Math.max(invoked.at, healedAt) + acquireMs
+    const outcome = granted ?? failed
+    if (outcome ? outcome.at > limit : history.endedAt > limit)
+      report(`${hold.id} waited for a result beyond ${limit}`, evidence(hold))
+    if (granted?.lifetimeMs !== undefined && granted.at > healedAt) {
+      const leastMs = granted.lifetimeMs * MIN_CLOCK_RATE - elapsedMs
       if (granted.until - granted.at < leastMs)
-        object(
+        report(
           `${hold.id} began with ${granted.until - granted.at} ms of its lease, not ${leastMs}`,
           evidence(hold),
         )
     }
     // No renewal follows the grant of a detached lease, so it must not start partly used up.
-    if (granted?.isDetached && granted.wholeMs !== undefined && ask.at > healedAt) {
-      const leastUntil = ask.at + granted.wholeMs * CLOCKS_AGREE
+    if (granted?.isDetached && granted.lifetimeMs !== undefined && invoked.at > healedAt) {
+      const leastUntil = invoked.at + granted.lifetimeMs * MIN_CLOCK_RATE
       if (granted.until < leastUntil)
-        object(`${hold.id} lasts until ${granted.until}, not ${leastUntil}`, evidence(hold))
+        report(`${hold.id} lasts until ${granted.until}, not ${leastUntil}`, evidence(hold))
     }
-    if (gaveUp?.code === 'UNAVAILABLE' && ask.at > healedAt && gaveUp.at - ask.at >= requestMs)
-      object(`${hold.id} failed with UNAVAILABLE after the last fault had ended`, evidence(hold))
+    if (
+      failed?.code === 'UNAVAILABLE' &&
+      invoked.at > healedAt &&
+      failed.at - invoked.at >= requestMs
+    )
+      report(`${hold.id} failed with UNAVAILABLE after the last fault had ended`, evidence(hold))
   }
 }
 
-function entries(
+function checkRequests(
   history: History,
   healedAt: number,
   options: LivenessOptions,
-  object: Object,
+  report: Report,
 ): void {
-  const gone = new Map<string, number>()
+  const removals = new Map<string, number>()
   for (const event of history.events) {
-    if (event.kind !== 'left' && event.kind !== 'retained') continue
+    if (event.kind !== 'removed' && event.kind !== 'retained') continue
     const key = requestKey(event)
-    if (!gone.has(key)) gone.set(key, event.at)
+    if (!removals.has(key)) removals.set(key, event.at)
   }
   for (const event of history.events) {
-    if (event.kind !== 'holds' && event.kind !== 'entered') continue
+    if (event.kind !== 'server-granted' && event.kind !== 'enqueued') continue
     const hold = event.hold === undefined ? undefined : history.holds.get(event.hold)
     if (!hold || history.crashes.has(hold.process)) continue
     if (
-      event.kind === 'holds' &&
+      event.kind === 'server-granted' &&
       event.at > healedAt &&
       hold.granted?.fencingToken === event.fencingToken
     ) {
-      if (hold.granted.at > event.at + options.noticeMs)
-        object(`${hold.id} received its grant ${hold.granted.at - event.at} ms late`, [
+      if (hold.granted.at > event.at + options.grantNoticeMs)
+        report(`${hold.id} received its grant ${hold.granted.at - event.at} ms late`, [
           event,
           ...evidence(hold),
         ])
     }
     // A hold may have several requests. A release ends the granted one; a cancellation ends all.
     // The process that releases a detached lease may first have to replace an idle, dead connection.
-    const release = hold.granted?.isDetached ? hold.answered : hold.released
+    const release = hold.granted?.isDetached ? hold.releaseResult : hold.released
     const done = hold.granted
       ? hold.granted.fencingToken === event.fencingToken
         ? release
         : undefined
-      : hold.gaveUp
-    // A release can be lost during a fault, and its request then expires instead. `owned.ts` checks
+      : hold.failed
+    // A release can be lost during a fault, and its request then expires instead. `orphans.ts` checks
     // for requests that appear after their release.
-    if (event.kind !== 'entered' || !done || !hold.ask || hold.ask.at < healedAt) continue
+    if (event.kind !== 'enqueued' || !done || !hold.invoked || hold.invoked.at < healedAt) continue
     const limit = Math.max(done.at, event.at) + options.releaseMs
-    if (history.endedAt > limit && (gone.get(requestKey(event)) ?? Infinity) > limit)
-      object(`the request of ${hold.id} stayed in the queue beyond ${limit}`, [
+    if (history.endedAt > limit && (removals.get(requestKey(event)) ?? Infinity) > limit)
+      report(`the request of ${hold.id} stayed in the queue beyond ${limit}`, [
         event,
         ...evidence(hold),
       ])

@@ -8,7 +8,7 @@ export function overload({ events, holds }: History): Violation[] {
     if (event.kind !== 'overload') continue
     for (const id of event.held) {
       const hold = holds.get(id)
-      if (!hold || (!hold.lost && hold.answered?.outcome !== 'lost')) continue
+      if (!hold || (!hold.lost && hold.releaseResult?.outcome !== 'lost')) continue
       const text = `${id} lost its lock during an overload`
       violations.push({ checker: 'overload', text, events: [event, ...evidence(hold)] })
     }

@@ -12,9 +12,9 @@ import { bindCommands } from '../../helpers/commands.ts'
 
 const TTL_MS = 20_000
 
-const mariadb = DatabaseServer.missing(MARIADB) ? undefined : await startMariadb()
+const mariadb = DatabaseServer.isMissing(MARIADB) ? undefined : await startMariadb()
 if (mariadb) closeAfterFile(mariadb.server)
-const mongodb = DatabaseServer.missing(SINGLE_MONGODB)
+const mongodb = DatabaseServer.isMissing(SINGLE_MONGODB)
   ? undefined
   : closeAfterFile(
       await DatabaseServer.start({

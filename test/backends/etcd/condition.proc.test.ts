@@ -3,13 +3,13 @@ import { expect, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../src/index.ts'
 import { etcdCondition } from '../../../src/fencing/index.ts'
-import { Etcd, patientLocks } from '../../../harness/servers/etcd.ts'
+import { Etcd, connectWithLongTimeout } from '../../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 
 const cluster = closeAfterFile(await Etcd.start())
 
 const patient = (): Locks =>
-  closeAfterTest(patientLocks(cluster.endpoints[0]!.replace('http:', 'etcd:')))
+  closeAfterTest(connectWithLongTimeout(cluster.endpoints[0]!.replace('http:', 'etcd:')))
 
 const base64 = (text: string): string => Buffer.from(text).toString('base64')
 

@@ -2,11 +2,13 @@
 import { expect, test } from 'vitest'
 import { EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { connect } from '../../../src/index.ts'
-import { Etcd, patientLocks } from '../../../harness/servers/etcd.ts'
+import { Etcd, connectWithLongTimeout } from '../../../harness/servers/etcd.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 async function diagnose(url: string, check: string) {
-  return (await closeAfterTest(patientLocks(url)).diagnose()).filter((each) => each.check === check)
+  return (await closeAfterTest(connectWithLongTimeout(url)).diagnose()).filter(
+    (each) => each.check === check,
+  )
 }
 
 test('a long history without compaction gets a warning, until it is compacted', async () => {
@@ -40,7 +42,7 @@ test('a lost quorum is named by the diagnosis, and by the error of a new client'
 })
 
 test('a missing permission for lockPrefix is reported with the command that grants it', async () => {
-  const etcd = closeAfterTest(await Etcd.start(1, { words: ['--bcrypt-cost=4'] }))
+  const etcd = closeAfterTest(await Etcd.start(1, { args: ['--bcrypt-cost=4'] }))
   const setup = [
     'user add root:root',
     'user grant-role root root',
@@ -55,12 +57,12 @@ test('a missing permission for lockPrefix is reported with the command that gran
   const url = `etcd://app:secret@127.0.0.1:${etcd.members[0]!.port}?lockPrefix=/locks/`
   const [problem, ...others] = await diagnose(url, 'permissions')
   expect([problem, ...others]).toMatchObject([{ severity: 'error' }])
-  const stranger = closeAfterTest(patientLocks(url.replace('/locks/', '/other/')))
+  const stranger = closeAfterTest(connectWithLongTimeout(url.replace('/locks/', '/other/')))
   await expect(Array.fromAsync(stranger.list())).rejects.toMatchObject({
     code: 'PERMISSION_DENIED',
   })
   const command = problem!.message.split('run: etcdctl ')[1]!.replace('ROLE', 'app')
   await etcd.etcdctl(['--user=root:root', ...command.split(' ')])
   expect(await diagnose(url, 'permissions')).not.toContainEqual(problem)
-  await closeAfterTest(patientLocks(url)).run('deploy', () => {})
+  await closeAfterTest(connectWithLongTimeout(url)).run('deploy', () => {})
 })

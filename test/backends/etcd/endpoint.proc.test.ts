@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import type { TestContext } from 'vitest'
 import { describe, expect, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
-import { certify } from '../../../harness/servers/certificates.ts'
+import { createCertificates } from '../../../harness/servers/certificates.ts'
 import { connect } from '../../../harness/connect.ts'
 import { Etcd } from '../../../harness/servers/etcd.ts'
 import { closeAfterFile } from '../../helpers/cleanup.ts'
@@ -58,7 +58,7 @@ describe.skipIf(!HAS_LOOPBACK_RANGE).concurrent('a name with several addresses',
   test('is the name that the certificate must have', async (context) => {
     const directory = mkdtempSync(join(tmpdir(), 'holdfast-etcd-name-'))
     context.onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
-    await certify(directory, 'DNS:*.service.test')
+    await createCertificates(directory, 'DNS:*.service.test')
     const etcd = await Etcd.start(1, { certificates: directory })
     context.onTestFinished(() => etcd.end())
     const { port } = etcd.members[0]!

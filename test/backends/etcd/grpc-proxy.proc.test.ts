@@ -17,8 +17,8 @@ import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { connect } from '../../../harness/connect.ts'
 import {
   Etcd,
-  PATIENT,
-  patientLocks,
+  LONG_TIMEOUT,
+  connectWithLongTimeout,
   readRequestKeyValue,
   startGrpcProxy,
 } from '../../../harness/servers/etcd.ts'
@@ -103,13 +103,13 @@ test('each watch receives its own events, and cancelling one leaves the others a
 
 test('releasing an unrelated lock does not free a permit of a full semaphore', async () => {
   const { client, responses } = createClient()
-  const locks = closeAfterTest(connect(closeAfterTest(new EtcdBackend(client)), PATIENT))
+  const locks = closeAfterTest(connect(closeAfterTest(new EtcdBackend(client)), LONG_TIMEOUT))
   const countWatches = (): number => responses.filter(({ created }) => created).length
   await locks.semaphore('gpu', 2).acquire()
   await expect.poll(countWatches).toBe(1)
   const unrelated = await locks.acquire('unrelated')
   await expect.poll(countWatches).toBe(2)
-  await closeAfterTest(patientLocks(proxy.url)).semaphore('gpu', 2).acquire()
+  await closeAfterTest(connectWithLongTimeout(proxy.url)).semaphore('gpu', 2).acquire()
   await unrelated.release()
   await expect.poll(() => responses.flatMap(({ events }) => events)).toHaveLength(2)
   expect(await locks.semaphore('gpu', 2).tryAcquire()).toBeUndefined()
@@ -140,8 +140,8 @@ test.each([
 
 test('a holder and a waiter outlive their first leases, and the waiter is served', async () => {
   const [locks, other] = [
-    closeAfterTest(patientLocks(proxy.url)),
-    closeAfterTest(patientLocks(proxy.url)),
+    closeAfterTest(connectWithLongTimeout(proxy.url)),
+    closeAfterTest(connectWithLongTimeout(proxy.url)),
   ]
   const lease = await locks.acquire('report', { ttl: '4s' })
   const waiter = other.acquire('report', { ttl: '4s' })

@@ -14,9 +14,9 @@ import type { Lease, Locks } from '../../../src/index.ts'
 import { CliProcess } from '../../cli/helpers/holdfast.ts'
 import { ETCDCTL } from '../../../harness/servers/binaries.ts'
 import type { TestOptions } from '../../../harness/connect.ts'
-import { Etcd, patientLocks } from '../../../harness/servers/etcd.ts'
+import { Etcd, connectWithLongTimeout } from '../../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
-import { endsWithUs } from '../../../harness/servers/server-cleanup.ts'
+import { killOnExit } from '../../../harness/processes/kill-on-exit.ts'
 
 const cluster = closeAfterFile(await Etcd.start())
 const endpoint = cluster.endpoints[0]!
@@ -31,13 +31,13 @@ const hasGo = spawnSync('go', ['version']).status === 0
 if (!hasGo) console.warn("Go is not installed, so the tests with Go's etcd client are skipped")
 
 function connect(options: TestOptions = {}): Locks {
-  return closeAfterTest(patientLocks(URL, options))
+  return closeAfterTest(connectWithLongTimeout(URL, options))
 }
 
 /** Starts a program that ends with the test, and gives access to its output line by line. */
 function start(program: string, args: readonly string[]) {
   const child = spawn(program, args, { stdio: ['pipe', 'pipe', 'inherit'] })
-  endsWithUs(child)
+  killOnExit(child)
   onTestFinished(() => void child.kill('SIGKILL'))
   const lines = createInterface(child.stdout)[Symbol.asyncIterator]()
   const readLine = async (): Promise<string> => String((await lines.next()).value)
@@ -154,7 +154,7 @@ test('a key without a lease blocks its lock until it is deleted', async () => {
 })
 
 test('a reader under a longer prefix is a foreign key for the name above it', async () => {
-  const nested = closeAfterTest(patientLocks(URL.replace('/locks/', '/locks/team/')))
+  const nested = closeAfterTest(connectWithLongTimeout(URL.replace('/locks/', '/locks/team/')))
   await nested.readWriteLock('x').readLock().acquire()
   expect(await connect().readWriteLock('team').readLock().tryAcquire()).toBeUndefined()
 })
@@ -170,7 +170,7 @@ test('a name is rejected only if it is stored under a custom prefix', async () =
   for (const lock of [locks.mutex('a/b'), locks.mutex('50%'), locks.election('a/b')])
     await expect(lock.acquire()).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
   await locks.semaphore('a/b', 2).run(() => {})
-  await closeAfterTest(patientLocks(URL.split('?')[0]!)).run('a/b', () => {})
+  await closeAfterTest(connectWithLongTimeout(URL.split('?')[0]!)).run('a/b', () => {})
 })
 
 describe.skipIf(!hasGo)("Go's concurrency package", () => {

@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import { EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { leaderOf } from '../../../harness/servers/etcd-leader.ts'
+import { waitForLeader } from '../../../harness/servers/etcd-leader.ts'
 import { Etcd } from '../../../harness/servers/etcd.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 
@@ -10,7 +10,7 @@ const PUT = { key: Buffer.from('key') }
 
 test('a write that a change of leader has dropped fails while other calls are answered', async () => {
   const etcd = closeAfterTest(await Etcd.start(3))
-  const leader = etcd.members[await leaderOf(etcd)]!
+  const leader = etcd.members[await waitForLeader(etcd)]!
   const follower = etcd.members.find((member) => member !== leader)!
   const client = closeAfterTest(new EtcdClient({ endpoints: [follower.endpoint] }))
   await client.call('Put', PUT)

@@ -11,10 +11,15 @@ import { LeaseClock } from '../../../src/runtime/lease-clock.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { connect } from '../../../harness/connect.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { randomOf } from '../../../harness/random.ts'
-import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { createRandom } from '../../../harness/random.ts'
+import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
 import { SEED } from '../../helpers/settings.ts'
-import { Etcd, PATIENT, patientLocks, readRequestKeyValue } from '../../../harness/servers/etcd.ts'
+import {
+  Etcd,
+  LONG_TIMEOUT,
+  connectWithLongTimeout,
+  readRequestKeyValue,
+} from '../../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import { acquireDuringOutage } from '../../helpers/outage.ts'
 import { bindCommands } from '../../helpers/commands.ts'
@@ -29,12 +34,14 @@ function opened(port = cluster.members[0]!.port) {
   return { client, backend, ...bindCommands(backend) }
 }
 
-async function wired(): Promise<Proxy> {
-  return closeAfterTest(await Proxy.start(cluster.members[0]!.port))
+async function wired(): Promise<TcpProxy> {
+  return closeAfterTest(await TcpProxy.start(cluster.members[0]!.port))
 }
 
 function locksAt(options = {}): Locks {
-  return closeAfterTest(patientLocks(`etcd://127.0.0.1:${cluster.members[0]!.port}`, options))
+  return closeAfterTest(
+    connectWithLongTimeout(`etcd://127.0.0.1:${cluster.members[0]!.port}`, options),
+  )
 }
 
 const entryOf = (name: string, info = '') => {
@@ -65,11 +72,11 @@ test.each(ways)(
   '%s asks again when the answer to its acquire was lost, and leaves nothing behind',
   async (_, acquire) => {
     const wire = await wired()
-    const locks = connect(opened(wire.port).backend, PATIENT)
+    const locks = connect(opened(wire.port).backend, LONG_TIMEOUT)
     // This gives the process a lease, so that the next request is the join.
     await (await acquire(locks)).release()
     const asked = acquire(locks)
-    wire.silence('down')
+    wire.blackhole('down')
     await expect.poll(keys).not.toEqual([])
     wire.reset()
     wire.heal()
@@ -222,7 +229,7 @@ test.each([
 })
 
 test('values of any size and any bytes come back as they were', async () => {
-  const random = randomOf(SEED)
+  const random = createRandom(SEED)
   for (const size of [0, 1, 127, 128, 255, 256, 16_384, 1_000_000]) {
     const value = Buffer.from(Array.from({ length: size }, () => 256 * random()))
     await admin.call('Put', { key: Buffer.from('large'), value })
@@ -390,7 +397,7 @@ test('the read of a command overtakes the reloading of watched queues', async ()
 test('detached leases leave no etcd lease behind, also after refusals and racing renewals', async () => {
   const { client, backend } = opened()
   const call = vi.spyOn(client, 'call')
-  const locks = closeAfterTest(connect(backend, PATIENT))
+  const locks = closeAfterTest(connect(backend, LONG_TIMEOUT))
   const options = { detached: true, ttl: '30d' } as const
   const { token } = await locks.acquire('detached', options)
   for (let count = 0; count < 3; count += 1)

@@ -20,9 +20,14 @@ import type { Lease, Locks } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { textOf } from '../../../tools/docs/pages.ts'
 import { ETCD, versionOf } from '../../../harness/servers/binaries.ts'
-import { certify } from '../../../harness/servers/certificates.ts'
+import { createCertificates } from '../../../harness/servers/certificates.ts'
 import { connect } from '../../../harness/connect.ts'
-import { Etcd, PATIENT, patientLocks, startGrpcProxy } from '../../../harness/servers/etcd.ts'
+import {
+  Etcd,
+  LONG_TIMEOUT,
+  connectWithLongTimeout,
+  startGrpcProxy,
+} from '../../../harness/servers/etcd.ts'
 import { recordBackendEvents, bindCommands } from '../../helpers/commands.ts'
 
 const TOKEN_S = 2
@@ -35,7 +40,7 @@ const LASTING = { ttl: '90s', waiterTtlMs: 90_000 } as const
 type Finished = TestContext['onTestFinished']
 
 function locksAt(url: string, onTestFinished: Finished): Locks {
-  const locks = patientLocks(url, LASTING)
+  const locks = connectWithLongTimeout(url, LASTING)
   onTestFinished(() => locks.close())
   return locks
 }
@@ -108,9 +113,9 @@ async function addUsers(etcd: Etcd, certificates: readonly string[] = []): Promi
 /** A cluster of one member with these users. */
 async function withUsers(
   onTestFinished: Finished,
-  words = SHORT_TOKENS,
+  args = SHORT_TOKENS,
 ): Promise<{ etcd: Etcd; host: string }> {
-  const etcd = await startEtcd(onTestFinished, 1, { words })
+  const etcd = await startEtcd(onTestFinished, 1, { args })
   await addUsers(etcd)
   return { etcd, host: etcd.endpoints[0]!.replace('http://', '') }
 }
@@ -249,7 +254,7 @@ const ENDS: readonly (readonly [
     async (etcd) => {
       await etcd.members[0]!.kill()
       etcd.members[0]!.launch()
-      await etcd.stands()
+      await etcd.waitUntilHealthy()
     },
   ],
   [
@@ -317,7 +322,7 @@ describe.concurrent('certificates', () => {
   test('by address: an authority, and a certificate of ours', async ({ onTestFinished }) => {
     const directory = mkdtempSync(join(tmpdir(), 'holdfast-etcd-ways-'))
     onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
-    await certify(directory)
+    await createCertificates(directory)
     const etcd = await startEtcd(onTestFinished, 1, { certificates: directory })
     const host = etcd.endpoints[0]!.replace('https://', '')
     const file = (name: string): string => encodeURIComponent(join(directory, name))
@@ -370,7 +375,7 @@ describe.concurrent('diagnose', () => {
 
   test('one member, its version, and a store that is full', async ({ onTestFinished }) => {
     const etcd = await startEtcd(onTestFinished, 1, {
-      words: ['--quota-backend-bytes', String(64 * 1024)],
+      args: ['--quota-backend-bytes', String(64 * 1024)],
     })
     const host = etcd.endpoints[0]!.replace('http://', '')
     const locks = locksAt(`etcd://${host}`, onTestFinished)
@@ -396,7 +401,7 @@ test('a client moves on from a learner to a voting member', async ({ onTestFinis
     { endpoints: [learner.endpoint, ...etcd.endpoints] },
     { runtime: { ...realRuntime, random: () => 0 } },
   )
-  const locks = connect(new EtcdBackend(client), PATIENT)
+  const locks = connect(new EtcdBackend(client), LONG_TIMEOUT)
   onTestFinished(() => locks.close())
   expect(await locks.run('x', { wait: '1m' }, () => 'ran')).toBe('ran')
 })
@@ -416,7 +421,7 @@ test.for(['without', 'with'])(
       user: 'holdfast',
       password: 'secret',
     }
-    const locks = connect(new EtcdBackend(new EtcdClient(options, { runtime })), PATIENT)
+    const locks = connect(new EtcdBackend(new EtcdClient(options, { runtime })), LONG_TIMEOUT)
     onTestFinished(() => locks.close())
     const text = expect.stringContaining('2 different clusters') as string
     await expect(locks.acquire('x', { wait: '1m' })).rejects.toMatchObject({

@@ -57,7 +57,7 @@ test.each([
   await acquires(line[0]!)
   for (const waiter of line.slice(1)) await waits(waiter)
   await Promise.all(victims.map((place) => line[place]!.kill()))
-  const alive = line.filter((worker) => worker.alive)
+  const alive = line.filter((worker) => worker.isAlive)
   for (const [place, worker] of alive.entries()) {
     await entered(worker)
     const next = alive[place + 1]
@@ -71,7 +71,7 @@ test('a waiter that dies after it was granted the lock, and before it knows, hol
   await acquires(holder!)
   await waits(head!)
   await waits(second!)
-  await head!.stop()
+  await head!.pause()
   await releases(holder!)
   expect(await holds(second!)).toBe(false)
   await head!.kill()
@@ -152,7 +152,7 @@ test('a stopped holder is not dead, and is succeeded when its ttl has passed, an
   const endsAt = await holder!.evaluate(
     ({ leases }) => Number(process.hrtime.bigint()) / 1e6 + leases.get('a')!.remainingMs,
   )
-  await holder!.stop()
+  await holder!.pause()
   expect(await tries(other!)).toBe(false)
   const heldAt = await other!.evaluate((stage) =>
     stage.acquire('a').then(() => Number(process.hrtime.bigint()) / 1e6),
@@ -175,7 +175,7 @@ test('a holder that accepts no connection, and whose backlog is full, is not dea
   const { store, holder, other } = await two()
   await acquires(holder)
   const [socket] = readdirSync(join(store, 's')) as [string]
-  await holder.stop()
+  await holder.pause()
   const callers: Socket[] = []
   onTestFinished(() => callers.forEach((each) => each.destroy()))
   /** Returns the reason if the connection was refused. */
@@ -190,7 +190,7 @@ test('a holder that accepts no connection, and whose backlog is full, is not dea
   expect(refusal).toBe('EAGAIN')
   await isKeptOut(other)
   for (const each of callers) each.destroy()
-  holder.continue()
+  holder.resume()
   await waits(other)
   await releases(holder)
   await entered(other)

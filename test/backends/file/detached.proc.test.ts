@@ -41,7 +41,7 @@ test('a detached waiter that is killed after its promotion is removed at once', 
   const token = await acquireDetached(holder!)
   acquireDetached(waiter!).catch(() => {})
   await waitForWaiters(holder!, 1)
-  await waiter!.stop()
+  await waiter!.pause()
   await release(holder!, token)
   await waiter!.kill()
   expect(await tryAcquire(holder!)).toBe(true)

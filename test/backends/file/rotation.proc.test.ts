@@ -7,14 +7,14 @@ import { expect, test, vi } from 'vitest'
 import type * as drives from '../../../src/backends/file/network-fs.ts'
 import type * as registers from '../../../src/backends/cas/index.ts'
 import { until } from '../../../harness/clocks/host-clock.ts'
-import { randomOf } from '../../../harness/random.ts'
+import { createRandom } from '../../../harness/random.ts'
 import { SEED, RUN_MULTIPLIER } from '../../helpers/settings.ts'
 import type { Worker } from '../../helpers/workers.ts'
 import { startWorkers, createTempDirectory } from '../../helpers/workers.ts'
 import { Collector, showSegments } from './helpers/chronicle.ts'
 
 vi.setConfig({ testTimeout: 120_000 * RUN_MULTIPLIER })
-const random = randomOf(SEED)
+const random = createRandom(SEED)
 /** The longest labels fill a segment soon. */
 const LABEL = 'x'.repeat(1000)
 
@@ -52,9 +52,9 @@ test('segments that come and go under four processes, stopped at random, are one
   // On any machine, this many segments mean that a worker was stopped while a segment ended.
   for (let round = 0; round < 150 * RUN_MULTIPLIER || collector.count <= 25; round += 1) {
     const victims = workers.filter(() => random() < 0.3)
-    await Promise.all(victims.map((worker) => worker.stop()))
+    await Promise.all(victims.map((worker) => worker.pause()))
     await sleep(5 * random())
-    for (const worker of victims) worker.continue()
+    for (const worker of victims) worker.resume()
     await sleep(10 * random())
   }
   await work.goesOn()
@@ -71,9 +71,9 @@ test('a process that is stopped at a random instant, and holds nothing that othe
   const busy = victim!.evaluate((stage) => stage.runCriticalSections({ name: 'its own' }))
   for (let round = 0; round < 60 * RUN_MULTIPLIER; round += 1) {
     await sleep(20 * random())
-    await victim!.stop()
+    await victim!.pause()
     await work.goesOn()
-    victim!.continue()
+    victim!.resume()
   }
   await work.ends()
   await victim!.evaluate((stage) => (stage.shouldStop = true))
@@ -99,9 +99,9 @@ test('on a drive, where each lock has a file, no addition is lost either', async
   const work = counting(workers)
   for (let round = 0; round < 150 * RUN_MULTIPLIER; round += 1) {
     const victims = workers.filter(() => random() < 0.3)
-    await Promise.all(victims.map((worker) => worker.stop()))
+    await Promise.all(victims.map((worker) => worker.pause()))
     await sleep(20 * random())
-    for (const worker of victims) worker.continue()
+    for (const worker of victims) worker.resume()
     await sleep(10 * random())
   }
   await work.goesOn()

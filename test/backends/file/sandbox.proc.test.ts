@@ -50,7 +50,7 @@ test.skipIf(!getSandboxPrefix('codex') || !getSandboxPrefix('claude')).each(PAIR
     await releases(waiter!)
 
     await acquires(holder!)
-    await holder!.stop()
+    await holder!.pause()
     expect(await tries(waiter!)).toBe(false)
     void acquires(waiter!)
     await expect(
@@ -106,7 +106,7 @@ describe
   test('waits for a frozen holder without a pipe, until it is killed', async () => {
     const { holder, inside } = await start()
     await acquires(holder)
-    await holder.stop()
+    await holder.pause()
     const granted = inside.evaluate((stage) => stage.acquire('a', { wait: '30s' }))
     await expect(
       inside.evaluate((stage) => stage.acquire('a', { wait: '500ms' })),
@@ -121,9 +121,9 @@ describe
   test('does not take a holder in another pid namespace for dead, and sees its later death', async () => {
     const { store, holder, inside } = await start(PID_NAMESPACE)
     await acquires(holder)
-    await holder.stop()
+    await holder.pause()
     expect(await tries(inside)).toBe(false)
-    holder.continue()
+    holder.resume()
     await until(() => hasPipe(store, holder), 'the pipe of the holder', 15_000)
     await holder.kill()
     expect(await tries(inside)).toBe(true)

@@ -9,7 +9,7 @@ import { holdEach, releaseEach, renewEach, testBatching } from '../../helpers/ba
 import { DatabaseServer, MONGODB } from '../../../harness/servers/database.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 
-const isMissing = DatabaseServer.missing(MONGODB)
+const isMissing = DatabaseServer.isMissing(MONGODB)
 let server: DatabaseServer
 let url: string
 let client: MongoClient

@@ -12,7 +12,7 @@ import { acquireEach } from '../../helpers/acquire-each.ts'
 import { DatabaseServer, SINGLE_MONGODB } from '../../../harness/servers/database.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 
-const isMissing = DatabaseServer.missing(SINGLE_MONGODB)
+const isMissing = DatabaseServer.isMissing(SINGLE_MONGODB)
 let server: DatabaseServer
 
 beforeAll(async () => {

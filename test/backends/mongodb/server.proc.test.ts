@@ -9,14 +9,14 @@ import { MongoClient } from 'mongodb'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../harness/connect.ts'
-import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
-import { certify } from '../../../harness/servers/certificates.ts'
+import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { createCertificates } from '../../../harness/servers/certificates.ts'
 import {
   DatabaseServer,
   MONGODB,
   MONGODB_MEMBER,
   SINGLE_MONGODB,
-  unite,
+  initiateReplicaSet,
 } from '../../../harness/servers/database.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { expectSurvivesDroppedConnections } from '../../helpers/idle-connections.ts'
@@ -79,7 +79,7 @@ interface Metrics {
   readonly commands: Readonly<Record<'aggregate' | 'getMore', { readonly total: number }>>
 }
 
-describe.skipIf(DatabaseServer.missing(SINGLE_MONGODB))('change streams', () => {
+describe.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB))('change streams', () => {
   test('one stream serves all who wait, also after a crash of the server, and it ends with the locks', async () => {
     const server = await start(MONGODB)
     const others = openAt(`mongodb://127.0.0.1:${server.port}/shop`)
@@ -149,7 +149,7 @@ describe.skipIf(DatabaseServer.missing(SINGLE_MONGODB))('change streams', () => 
   })
 })
 
-test.skipIf(DatabaseServer.missing(MONGODB))(
+test.skipIf(DatabaseServer.isMissing(MONGODB))(
   'a program ends when it has closed its client, and forgets the locks',
   async () => {
     const server = await start(MONGODB)
@@ -169,7 +169,7 @@ test.skipIf(DatabaseServer.missing(MONGODB))(
   },
 )
 
-test.skipIf(DatabaseServer.missing(MONGODB_MEMBER))(
+test.skipIf(DatabaseServer.isMissing(MONGODB_MEMBER))(
   'another member is elected again and again under load: no two hold, and no fence goes back',
   async () => {
     const members = await Promise.all([
@@ -178,7 +178,7 @@ test.skipIf(DatabaseServer.missing(MONGODB_MEMBER))(
       start(MONGODB_MEMBER),
     ])
     const hosts = members.map(({ port }) => `127.0.0.1:${port}`)
-    await unite(...members.map(({ port }) => port))
+    await initiateReplicaSet(...members.map(({ port }) => port))
     const clients = hosts.map((host) => new MongoClient(`mongodb://${host}/?directConnection=true`))
     onTestFinished(async () => void (await Promise.all(clients.map((client) => client.close()))))
     const primaryOf = async (member: number): Promise<number> =>
@@ -204,7 +204,7 @@ test.skipIf(DatabaseServer.missing(MONGODB_MEMBER))(
   },
 )
 
-test.skipIf(DatabaseServer.missing(MONGODB_MEMBER))(
+test.skipIf(DatabaseServer.isMissing(MONGODB_MEMBER))(
   'a majority votes, but does not store: the error says so, as does the diagnosis',
   async () => {
     const args: typeof MONGODB.args = (...place) => [
@@ -212,7 +212,7 @@ test.skipIf(DatabaseServer.missing(MONGODB_MEMBER))(
       '--setParameter=enableTestCommands=1',
     ]
     const [one, other] = await Promise.all([0, 1].map(() => start({ ...MONGODB_MEMBER, args })))
-    await unite(one!.port, other!.port)
+    await initiateReplicaSet(one!.port, other!.port)
     const locks = openAt(
       `mongodb://127.0.0.1:${one!.port},127.0.0.1:${other!.port}/shop?replicaSet=rs0`,
     )
@@ -251,7 +251,7 @@ test.skipIf(DatabaseServer.missing(MONGODB_MEMBER))(
   },
 )
 
-test.skipIf(DatabaseServer.missing(MONGODB))(
+test.skipIf(DatabaseServer.isMissing(MONGODB))(
   'a release that was written, but whose answer is an error, is a release',
   async () => {
     const args: typeof MONGODB.args = (...place) => [
@@ -271,17 +271,17 @@ test.skipIf(DatabaseServer.missing(MONGODB))(
   },
 )
 
-test.skipIf(DatabaseServer.missing(MONGODB))(
+test.skipIf(DatabaseServer.isMissing(MONGODB))(
   'a forgotten connection costs a try and a waiter some time, and not the lock',
   async () => {
     const server = await start(MONGODB)
-    const wire = closeAfterTest(await Proxy.start(server.port))
+    const wire = closeAfterTest(await TcpProxy.start(server.port))
     const locks = openAt(`mongodb://127.0.0.1:${wire.port}/shop?directConnection=true`)
     await expectSurvivesDroppedConnections(locks, wire, 'nightly')
   },
 )
 
-describe.skipIf(DatabaseServer.missing(MONGODB))('the settings of others', () => {
+describe.skipIf(DatabaseServer.isMissing(MONGODB))('the settings of others', () => {
   test('the locks of a connection of Mongoose are in its database, which need not be the one in the URL', async () => {
     const { port } = await start(MONGODB)
     const client = closeAfterTest(new MongoClient(`mongodb://127.0.0.1:${port}/shop`))
@@ -303,7 +303,7 @@ describe.skipIf(DatabaseServer.missing(MONGODB))('the settings of others', () =>
   test('a server that wants TLS: the error says so', async () => {
     const folder = mkdtempSync(join(tmpdir(), 'holdfast-certificates-'))
     onTestFinished(() => rmSync(folder, { recursive: true }))
-    await certify(folder)
+    await createCertificates(folder)
     chmodSync(folder, 0o755)
     const pem = join(folder, 'server.pem')
     writeFileSync(
@@ -365,13 +365,13 @@ describe.skipIf(DatabaseServer.missing(MONGODB))('the settings of others', () =>
   })
 
   test('a member whose name only other containers know: the error names the parameter that helps', async () => {
-    const begin = async (port: number): Promise<void> => {
+    const afterStart = async (port: number): Promise<void> => {
       const client = new MongoClient(`mongodb://127.0.0.1:${port}/?directConnection=true`)
       const members = [{ _id: 0, host: `localhost:${port}` }]
       await client.db('admin').command({ replSetInitiate: { _id: 'rs0', members } })
       await client.close()
     }
-    const { port } = closeAfterTest(await DatabaseServer.start({ ...MONGODB, begin }))
+    const { port } = closeAfterTest(await DatabaseServer.start({ ...MONGODB, afterStart }))
     const lookup: LookupFunction = (host, _, answer) =>
       answer(new Error(`getaddrinfo ENOTFOUND ${host}`), '')
     const client = closeAfterTest(
@@ -383,7 +383,7 @@ describe.skipIf(DatabaseServer.missing(MONGODB))('the settings of others', () =>
   })
 })
 
-test.skipIf(DatabaseServer.missing(SINGLE_MONGODB))(
+test.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB))(
   'a user who is not let in: the error says what to do, and does not repeat the queue',
   async () => {
     const args: typeof SINGLE_MONGODB.args = (...place) => [

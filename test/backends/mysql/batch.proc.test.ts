@@ -20,7 +20,7 @@ import { DatabaseServer, MARIADB } from '../../../harness/servers/database.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { startMariadb } from '../../../harness/servers/mariadb.ts'
 
-const isMissing = DatabaseServer.missing(MARIADB)
+const isMissing = DatabaseServer.isMissing(MARIADB)
 const isMysql = Boolean(process.env['MYSQLD'])
 let server: DatabaseServer
 let url: string

@@ -11,17 +11,17 @@ import { CREATE_TABLE } from '../../../src/backends/mysql/index.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../harness/connect.ts'
 import { blocksOf } from '../../../tools/docs/pages.ts'
-import { DatabaseServer, GUARDED_MARIADB } from '../../../harness/servers/database.ts'
+import { DatabaseServer, SECURED_MARIADB } from '../../../harness/servers/database.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 
-const isMissing = DatabaseServer.missing(GUARDED_MARIADB)
+const isMissing = DatabaseServer.isMissing(SECURED_MARIADB)
 let server: DatabaseServer
 let url: string
 let admin: Connection
 
 beforeAll(async () => {
   if (isMissing) return
-  server = await DatabaseServer.start(GUARDED_MARIADB)
+  server = await DatabaseServer.start(SECURED_MARIADB)
   url = `mysql://app:secret@127.0.0.1:${server.port}/shop`
   admin = await createConnection(`mysql://root@127.0.0.1:${server.port}`)
   await admin.query('CREATE DATABASE shop')
@@ -182,11 +182,11 @@ describe.skipIf(isMissing)('mysql', () => {
   test.skipIf(process.env['MYSQLD'])(
     'a host that the server does not let in: the error says so',
     async () => {
-      const args: typeof GUARDED_MARIADB.args = (...place) => [
-        ...GUARDED_MARIADB.args(...place),
+      const args: typeof SECURED_MARIADB.args = (...place) => [
+        ...SECURED_MARIADB.args(...place),
         '--skip-name-resolve',
       ]
-      const { port } = closeAfterTest(await DatabaseServer.start({ ...GUARDED_MARIADB, args }))
+      const { port } = closeAfterTest(await DatabaseServer.start({ ...SECURED_MARIADB, args }))
       const root = closeAfterTest(await createConnection(`mysql://root@127.0.0.1:${port}`))
       await root.query("DROP USER root@'127.0.0.1'")
       const error = {

@@ -3,7 +3,7 @@ import { connect as connectTo } from 'node:net'
 import type { Connection, RowDataPacket } from 'mysql2/promise'
 import { createConnection } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
 import { MAX_BATCH_SIZE } from '../../../src/backends/cas/batch.ts'
 import { createMysqlBackend } from '../../../src/backends/mysql/index.ts'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
@@ -14,7 +14,7 @@ import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { startMariadb } from '../../../harness/servers/mariadb.ts'
 import { acquireEach } from '../../helpers/acquire-each.ts'
 
-const isMissing = DatabaseServer.missing(MARIADB)
+const isMissing = DatabaseServer.isMissing(MARIADB)
 let server: DatabaseServer
 let url: string
 let admin: Connection
@@ -56,7 +56,7 @@ async function readStatus(name: string): Promise<number> {
 
 describe.skipIf(isMissing)('mysql', () => {
   test('a release that a failover has undone is sent again after the reconnect', async () => {
-    const wire = closeAfterTest(await Proxy.start(server.port))
+    const wire = closeAfterTest(await TcpProxy.start(server.port))
     const locks = closeAfterTest(connect(url.replace(String(server.port), String(wire.port))))
     const lease = await locks.acquire('replayed', { ttl: '1h' })
     await admin.query('CREATE TEMPORARY TABLE replica AS SELECT * FROM holdfast')
@@ -64,7 +64,7 @@ describe.skipIf(isMissing)('mysql', () => {
     await admin.query('REPLACE INTO holdfast SELECT * FROM replica')
     const others = closeAfterTest(connect(url))
     expect(await others.tryAcquire('replayed')).toBeUndefined()
-    wire.leadTo(server.port)
+    wire.redirect(server.port)
     await others.run('replayed', { wait: '20s' }, () => {})
   })
 
@@ -136,8 +136,8 @@ describe.skipIf(isMissing)('mysql', () => {
   })
 
   test('a connection that is slow to open delays no statement while another is open', async () => {
-    const silent = closeAfterTest(await Proxy.start(server.port))
-    silent.silence()
+    const silent = closeAfterTest(await TcpProxy.start(server.port))
+    silent.blackhole()
     const ports = [server.port]
     const stream = (): unknown => connectTo(ports.pop() ?? silent.port, '127.0.0.1')
     const backend = closeAfterTest(createMysqlBackend({ ...parseMysqlUrl(url), stream }))

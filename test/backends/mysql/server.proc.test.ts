@@ -14,7 +14,7 @@ import { CREATE_TABLE, createMysqlBackend } from '../../../src/backends/mysql/in
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../harness/connect.ts'
-import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
 import type { TableState } from '../../../src/backends/engine/lock-table.ts'
 import { holdEach, releaseEach } from '../../helpers/batching.ts'
 import {
@@ -28,7 +28,7 @@ import { freePort } from '../../../harness/servers/free-port.ts'
 import { expectSurvivesDroppedConnections } from '../../helpers/idle-connections.ts'
 import { startMariadb } from '../../../harness/servers/mariadb.ts'
 
-const isMissing = DatabaseServer.missing(MARIADB)
+const isMissing = DatabaseServer.isMissing(MARIADB)
 let server: DatabaseServer
 let url: string
 let admin: Connection
@@ -228,7 +228,7 @@ describe.skipIf(isMissing)('mysql', () => {
   })
 
   test('a forgotten connection costs a try and a waiter some time, and not the lock', async () => {
-    const wire = closeAfterTest(await Proxy.start(Number(new URL(url).port)))
+    const wire = closeAfterTest(await TcpProxy.start(Number(new URL(url).port)))
     const locks = closeAfterTest(
       connect(url.replace(/:\d+\//, `:${wire.port}/`), { requestTimeoutMs: 20_000 }),
     )
@@ -236,7 +236,7 @@ describe.skipIf(isMissing)('mysql', () => {
   })
 
   test('a release that was written, but whose answer is lost, is a release', async () => {
-    const wire = closeAfterTest(await Proxy.start(Number(new URL(url).port)))
+    const wire = closeAfterTest(await TcpProxy.start(Number(new URL(url).port)))
     const lease = await open(url.replace(/:\d+\//, `:${wire.port}/`)).acquire('answer')
     const written = wire.stall(/Rows matched: 1/, 'down')
     const released = lease.release()
@@ -416,7 +416,7 @@ describe.skipIf(isMissing)('mysql', () => {
 
 const CLUSTER = galera(await freePort())
 
-test.skipIf(DatabaseServer.missing(CLUSTER))(
+test.skipIf(DatabaseServer.isMissing(CLUSTER))(
   'in a Galera cluster, where each server has a clock, leases last a second longer than their holders think',
   async () => {
     const node = closeAfterTest(await DatabaseServer.start(CLUSTER))
@@ -431,7 +431,7 @@ test.skipIf(DatabaseServer.missing(CLUSTER))(
   },
 )
 
-test.skipIf(DatabaseServer.missing(CLUSTER))(
+test.skipIf(DatabaseServer.isMissing(CLUSTER))(
   'a Galera node that lags renews and releases a detached lease from another node',
   async () => {
     const { nodes } = closeAfterTest(await startGaleraPair())
@@ -479,89 +479,96 @@ test.skipIf(isMissing)(
   },
 )
 
-describe.skipIf(DatabaseServer.missing(CLUSTER))('Galera, for a user with the least rights', () => {
-  async function startNode(...settings: string[]): Promise<{ root: Connection; address: string }> {
-    const kind = galera(await freePort())
-    const args: typeof kind.args = (...place) => [
-      ...kind.args(...place).filter((word) => word !== '--skip-grant-tables'),
-      ...settings,
-    ]
-    const { port } = closeAfterTest(await DatabaseServer.start({ ...kind, args }))
-    const root = closeAfterTest(await createConnection(`mysql://root@127.0.0.1:${port}`))
-    for (const sql of [
-      'CREATE DATABASE locks',
-      'USE locks',
-      CREATE_TABLE,
-      'CREATE USER app@localhost',
-      'GRANT SELECT, INSERT, UPDATE, DELETE ON holdfast TO app@localhost',
-    ])
-      await root.query(sql)
-    return { root, address: `mysql://app@127.0.0.1:${port}/locks` }
-  }
+describe.skipIf(DatabaseServer.isMissing(CLUSTER))(
+  'Galera, for a user with the least rights',
+  () => {
+    async function startNode(
+      ...settings: string[]
+    ): Promise<{ root: Connection; address: string }> {
+      const kind = galera(await freePort())
+      const args: typeof kind.args = (...place) => [
+        ...kind.args(...place).filter((word) => word !== '--skip-grant-tables'),
+        ...settings,
+      ]
+      const { port } = closeAfterTest(await DatabaseServer.start({ ...kind, args }))
+      const root = closeAfterTest(await createConnection(`mysql://root@127.0.0.1:${port}`))
+      for (const sql of [
+        'CREATE DATABASE locks',
+        'USE locks',
+        CREATE_TABLE,
+        'CREATE USER app@localhost',
+        'GRANT SELECT, INSERT, UPDATE, DELETE ON holdfast TO app@localhost',
+      ])
+        await root.query(sql)
+      return { root, address: `mysql://app@127.0.0.1:${port}/locks` }
+    }
 
-  async function expectRefusal(address: string, setting: string): Promise<void> {
-    const text = expect.stringContaining(setting) as string
-    const locks = open(address)
-    for (const name of ['first', 'second'])
-      await expect(locks.acquire(name)).rejects.toMatchObject({
-        code: 'INVALID_CONFIG',
+    async function expectRefusal(address: string, setting: string): Promise<void> {
+      const text = expect.stringContaining(setting) as string
+      const locks = open(address)
+      for (const name of ['first', 'second'])
+        await expect(locks.acquire(name)).rejects.toMatchObject({
+          code: 'INVALID_CONFIG',
+          message: text,
+        })
+      expect(await open(address).diagnose()).toContainEqual({
+        severity: 'error',
+        check: 'setup',
         message: text,
       })
-    expect(await open(address).diagnose()).toContainEqual({
-      severity: 'error',
-      check: 'setup',
-      message: text,
-    })
-  }
-
-  test.each(['--binlog-do-db=other', '--binlog-ignore-db=locks --log-bin=binlog'])(
-    'a node that does not replicate locks is refused: %s',
-    async (settings) => {
-      const { root, address } = await startNode(...settings.split(' '))
-      await expectRefusal(address, 'binlog_do_db')
-      expect((await root.query('SELECT name FROM holdfast'))[0]).toEqual([])
-    },
-  )
-
-  test('a node that accepts writes without a quorum is refused', async () => {
-    const { root, address } = await startNode()
-    for (const option of ['pc.ignore_sb', 'pc.ignore_quorum']) {
-      for (const value of ['true', 'YES', 'On', '1']) {
-        await root.query(`SET GLOBAL wsrep_provider_options = '${option}=${value}'`)
-        await expectRefusal(address, option)
-      }
-      await root.query(`SET GLOBAL wsrep_provider_options = '${option}=No'`)
     }
-    expect(await open(address).run('a', () => 'ran')).toBe('ran')
-  })
 
-  test('a filter that includes the locks is accepted, and the check leaves no row', async () => {
-    const { root, address } = await startNode('--binlog-do-db=locks')
-    const all = [open(address), open(address)]
-    await Promise.all(all.flatMap((locks) => ['a', 'b'].map((name) => locks.run(name, () => {}))))
-    const [rows] = await root.query('SELECT CAST(name AS CHAR) AS name FROM holdfast ORDER BY name')
-    expect(rows).toEqual([{ name: 'lock:a' }, { name: 'lock:b' }])
-  })
+    test.each(['--binlog-do-db=other', '--binlog-ignore-db=locks --log-bin=binlog'])(
+      'a node that does not replicate locks is refused: %s',
+      async (settings) => {
+        const { root, address } = await startNode(...settings.split(' '))
+        await expectRefusal(address, 'binlog_do_db')
+        expect((await root.query('SELECT name FROM holdfast'))[0]).toEqual([])
+      },
+    )
 
-  test('a batch skips a locked row, and writes the others', async () => {
-    const { root, address } = await startNode()
-    const backend = closeAfterTest(createMysqlBackend(parseMysqlUrl(address), 60_000))
-    const names = await holdEach(backend, 'batch', 10)
-    await root.query('BEGIN')
-    await root.query("SELECT 1 FROM holdfast WHERE name = 'batch-0' FOR UPDATE")
-    const [blocked, ...others] = releaseEach(backend, names)
-    expect(await Promise.all(others)).not.toContain(false)
-    await root.query('ROLLBACK')
-    expect(await blocked).toBe(true)
-    const [[row]] = await root.query<RowDataPacket[]>("SHOW GLOBAL STATUS LIKE 'Com_update'")
-    expect(Number(row!['Value'])).toBeLessThan(others.length)
-  })
+    test('a node that accepts writes without a quorum is refused', async () => {
+      const { root, address } = await startNode()
+      for (const option of ['pc.ignore_sb', 'pc.ignore_quorum']) {
+        for (const value of ['true', 'YES', 'On', '1']) {
+          await root.query(`SET GLOBAL wsrep_provider_options = '${option}=${value}'`)
+          await expectRefusal(address, option)
+        }
+        await root.query(`SET GLOBAL wsrep_provider_options = '${option}=No'`)
+      }
+      expect(await open(address).run('a', () => 'ran')).toBe('ran')
+    })
 
-  test('a node without the function that the check uses is accepted', async () => {
-    const { address } = await startNode()
-    // The statement keeps its length, so that its packet stays valid.
-    const rename = (packet: string): string => packet.replaceAll('WSREP_LAST_', 'WSREP_LOST_')
-    const locks = open(await startRewritingProxy(address, rename))
-    expect(await locks.run('a', () => 'ran')).toBe('ran')
-  })
-})
+    test('a filter that includes the locks is accepted, and the check leaves no row', async () => {
+      const { root, address } = await startNode('--binlog-do-db=locks')
+      const all = [open(address), open(address)]
+      await Promise.all(all.flatMap((locks) => ['a', 'b'].map((name) => locks.run(name, () => {}))))
+      const [rows] = await root.query(
+        'SELECT CAST(name AS CHAR) AS name FROM holdfast ORDER BY name',
+      )
+      expect(rows).toEqual([{ name: 'lock:a' }, { name: 'lock:b' }])
+    })
+
+    test('a batch skips a locked row, and writes the others', async () => {
+      const { root, address } = await startNode()
+      const backend = closeAfterTest(createMysqlBackend(parseMysqlUrl(address), 60_000))
+      const names = await holdEach(backend, 'batch', 10)
+      await root.query('BEGIN')
+      await root.query("SELECT 1 FROM holdfast WHERE name = 'batch-0' FOR UPDATE")
+      const [blocked, ...others] = releaseEach(backend, names)
+      expect(await Promise.all(others)).not.toContain(false)
+      await root.query('ROLLBACK')
+      expect(await blocked).toBe(true)
+      const [[row]] = await root.query<RowDataPacket[]>("SHOW GLOBAL STATUS LIKE 'Com_update'")
+      expect(Number(row!['Value'])).toBeLessThan(others.length)
+    })
+
+    test('a node without the function that the check uses is accepted', async () => {
+      const { address } = await startNode()
+      // The statement keeps its length, so that its packet stays valid.
+      const rename = (packet: string): string => packet.replaceAll('WSREP_LAST_', 'WSREP_LOST_')
+      const locks = open(await startRewritingProxy(address, rename))
+      expect(await locks.run('a', () => 'ran')).toBe('ran')
+    })
+  },
+)

@@ -18,11 +18,11 @@ import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { connect } from '../../../src/index.ts'
 import { findServer } from '../../../tools/servers.mjs'
 import { CliProcess } from '../../cli/helpers/holdfast.ts'
-import { certify } from '../../../harness/servers/certificates.ts'
-import { DatabaseServer, POSTGRES, standbyOf } from '../../../harness/servers/database.ts'
+import { createCertificates } from '../../../harness/servers/certificates.ts'
+import { DatabaseServer, POSTGRES, postgresStandby } from '../../../harness/servers/database.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 
-/** `certify` writes here. Another folder has an authority that signed nothing. */
+/** `createCertificates` writes here. Another folder has an authority that signed nothing. */
 const certificates = mkdtempSync(join(tmpdir(), 'holdfast-certificates-'))
 const strangers = mkdtempSync(join(tmpdir(), 'holdfast-strangers-'))
 const sockets = mkdtempSync(join(tmpdir(), 'holdfast-sockets-'))
@@ -52,17 +52,17 @@ const ENCRYPTED: typeof POSTGRES = {
   },
 }
 
-const isMissing = DatabaseServer.missing(POSTGRES)
+const isMissing = DatabaseServer.isMissing(POSTGRES)
 let server: DatabaseServer
 let unencrypted: DatabaseServer
 let standby: DatabaseServer
 beforeAll(async () => {
   if (isMissing) return
-  await certify(certificates)
-  await certify(strangers)
+  await createCertificates(certificates)
+  await createCertificates(strangers)
   server = await DatabaseServer.start(ENCRYPTED)
   unencrypted = await DatabaseServer.start(POSTGRES)
-  standby = await DatabaseServer.start(standbyOf(unencrypted.port))
+  standby = await DatabaseServer.start(postgresStandby(unencrypted.port))
   const admin = new pg.Client({
     connectionString: `postgres://test@127.0.0.1:${server.port}/postgres`,
   })

@@ -5,19 +5,19 @@ import postgresJs from 'postgres'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import type { PostgresLike } from '../../../src/backends/postgres/index.ts'
 import { connect } from '../../../harness/connect.ts'
-import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
-import { DatabaseServer, POSTGRES, pooler } from '../../../harness/servers/database.ts'
+import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { DatabaseServer, POSTGRES, pgbouncer } from '../../../harness/servers/database.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { expectSurvivesDroppedConnections } from '../../helpers/idle-connections.ts'
 
-const isMissing = DatabaseServer.missing(POSTGRES)
-const hasNoPooler = isMissing || DatabaseServer.missing(pooler(0))
+const isMissing = DatabaseServer.isMissing(POSTGRES)
+const hasNoPooler = isMissing || DatabaseServer.isMissing(pgbouncer(0))
 let server: DatabaseServer
-let wire: Proxy
+let wire: TcpProxy
 beforeAll(async () => {
   if (isMissing) return
   server = await DatabaseServer.start(POSTGRES)
-  wire = await Proxy.start(server.port)
+  wire = await TcpProxy.start(server.port)
 })
 afterAll(async () => {
   await wire?.end()
@@ -60,7 +60,9 @@ describe.skipIf(isMissing)('postgres', () => {
     'a pooler has no free connection: the error says so, and a waiter gets one',
     async () => {
       const busy = closeAfterTest(
-        await DatabaseServer.start(pooler(server.port, 'pool_mode=session', 'default_pool_size=1')),
+        await DatabaseServer.start(
+          pgbouncer(server.port, 'pool_mode=session', 'default_pool_size=1'),
+        ),
       )
       const [first, second] = [
         connect(address(busy.port)),
@@ -79,7 +81,7 @@ describe.skipIf(isMissing)('postgres', () => {
   test.skipIf(hasNoPooler)(
     'a pooler refuses a parameter or a database: the longest wait ends at once',
     async () => {
-      const bouncer = closeAfterTest(await DatabaseServer.start(pooler(server.port)))
+      const bouncer = closeAfterTest(await DatabaseServer.start(pgbouncer(server.port)))
       const url = address(bouncer.port)
       for (const target of [
         `${url}?options=-c%20search_path%3Dshop`,

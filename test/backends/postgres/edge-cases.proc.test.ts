@@ -3,7 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
 import postgres3 from 'postgres3'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
 import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
 import {
   PostgresBackend,
@@ -21,12 +21,12 @@ import {
   DatabaseServer,
   SYNCED_POSTGRES,
   pgpool,
-  pooler,
-  standbyOf,
+  pgbouncer,
+  postgresStandby,
 } from '../../../harness/servers/database.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 
-const isMissing = DatabaseServer.missing(SYNCED_POSTGRES)
+const isMissing = DatabaseServer.isMissing(SYNCED_POSTGRES)
 let server: DatabaseServer
 let admin: pg.Pool
 beforeAll(async () => {
@@ -136,9 +136,9 @@ describe.skipIf(isMissing)('postgres', () => {
   test('Pgpool does not send locks to a standby, not even the first ones of a database', async ({
     skip,
   }) => {
-    const kinds = [standbyOf(server.port), pgpool(server.port, 0)]
-    if (kinds.some((kind) => DatabaseServer.missing(kind))) return skip()
-    const standby = closeAfterTest(await DatabaseServer.start(standbyOf(server.port)))
+    const kinds = [postgresStandby(server.port), pgpool(server.port, 0)]
+    if (kinds.some((kind) => DatabaseServer.isMissing(kind))) return skip()
+    const standby = closeAfterTest(await DatabaseServer.start(postgresStandby(server.port)))
     const proxy = closeAfterTest(await DatabaseServer.start(pgpool(server.port, standby.port)))
     await admin.query('DROP SCHEMA IF EXISTS holdfast CASCADE')
     const [one, other] = [locksAt(address(proxy.port)), locksAt(address(proxy.port))]
@@ -360,9 +360,9 @@ describe.skipIf(isMissing)('postgres', () => {
     'a client that connects %s leaves at most two statements waiting for a standby',
     async (route, { skip }) => {
       const isPooled = route !== 'directly'
-      if (isPooled && DatabaseServer.missing(pooler(0))) skip()
+      if (isPooled && DatabaseServer.isMissing(pgbouncer(0))) skip()
       const { port } = isPooled
-        ? closeAfterTest(await DatabaseServer.start(pooler(server.port)))
+        ? closeAfterTest(await DatabaseServer.start(pgbouncer(server.port)))
         : server
       await locksAt().run('first', () => {})
       await awaitStandby()
@@ -590,8 +590,8 @@ describe.skipIf(isMissing)('postgres', () => {
   test('behind a pooler, waiters ask, and diagnose says what would be quicker', async ({
     skip,
   }) => {
-    if (DatabaseServer.missing(pooler(0))) return skip('pgbouncer is not installed')
-    const bouncer = closeAfterTest(await DatabaseServer.start(pooler(server.port)))
+    if (DatabaseServer.isMissing(pgbouncer(0))) return skip('pgbouncer is not installed')
+    const bouncer = closeAfterTest(await DatabaseServer.start(pgbouncer(server.port)))
     const address = url().replace(`:${server.port}`, `:${bouncer.port}`)
     // The leases last long, so that no renewal notifies a waiter.
     const all = Array.from({ length: 5 }, () =>
@@ -609,9 +609,9 @@ describe.skipIf(isMissing)('postgres', () => {
   })
 
   test('a holder is cut off while the server crashes: it is told before somebody else holds', async () => {
-    const wire = closeAfterTest(await Proxy.start(server.port))
+    const wire = closeAfterTest(await TcpProxy.start(server.port))
     const lease = await locksAt(address(wire.port)).acquire('cut', { ttl: '2s' })
-    wire.silence()
+    wire.blackhole()
     await server.crash()
     await locksAt().acquire('cut', { wait: '1m' })
     expect(lease.signal.aborted).toBe(true)

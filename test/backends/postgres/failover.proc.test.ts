@@ -2,10 +2,10 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
 import { postgresCondition } from '../../../src/fencing/index.ts'
 import { connect } from '../../../harness/connect.ts'
-import { DatabaseServer, POSTGRES, standbyOf } from '../../../harness/servers/database.ts'
+import { DatabaseServer, POSTGRES, postgresStandby } from '../../../harness/servers/database.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { expectMutualExclusion } from '../../helpers/mutual-exclusion.ts'
 
@@ -25,7 +25,7 @@ interface Pair {
   readonly primary: DatabaseServer
   readonly standby: DatabaseServer
   /** The proxy between the primary and the standby. */
-  readonly between: Proxy
+  readonly between: TcpProxy
   /** The URL of both servers. A failover does not change it. */
   readonly url: string
   /** The primary dies, and the address leads to the standby, which is no primary yet. */
@@ -35,14 +35,14 @@ interface Pair {
 
 async function pair(): Promise<Pair> {
   const primary = await DatabaseServer.start(POSTGRES)
-  const between = await Proxy.start(primary.port)
-  const standby = await DatabaseServer.start(standbyOf(between.port))
-  const front = await Proxy.start(primary.port)
+  const between = await TcpProxy.start(primary.port)
+  const standby = await DatabaseServer.start(postgresStandby(between.port))
+  const front = await TcpProxy.start(primary.port)
   const ended: Promise<void>[] = []
   const die = async (): Promise<void> => {
     ended.push(primary.end())
     await ended[0]
-    front.leadTo(standby.port)
+    front.redirect(standby.port)
   }
   const failOver = async (): Promise<void> => {
     await die()
@@ -54,14 +54,14 @@ async function pair(): Promise<Pair> {
   return { primary, standby, between, url: address(front.port), die, failOver }
 }
 
-describe.skipIf(DatabaseServer.missing(POSTGRES))('a failover of postgres', () => {
+describe.skipIf(DatabaseServer.isMissing(POSTGRES))('a failover of postgres', () => {
   test('a standby that lags does not report a held lock as released', async () => {
     const { primary, standby, between } = await pair()
     const locks = closeAfterTest(connect(address(primary.port)))
     const onStandby = closeAfterTest(connect(address(standby.port)))
     await locks.run('schema', () => {})
     await expect.poll(() => ask(standby.port, 'TABLE holdfast.names')).toHaveLength(1)
-    between.silence()
+    between.blackhole()
     await locks.acquire('unseen')
     await expect(onStandby.requestRelease('unseen')).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   })
@@ -104,7 +104,7 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('a failover of postgres', () =
     const held = (): Promise<unknown[]> =>
       ask(standby.port, 'SELECT FROM holdfast.names WHERE holder_count = 1').catch(() => [])
     await expect.poll(held).toHaveLength(1)
-    between.silence()
+    between.blackhole()
     expect(await lease.release()).toBe('released')
     await failOver()
     expect((await others.acquire('account', { wait: '20s' })).state).toBe('held')
@@ -118,7 +118,7 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('a failover of postgres', () =
     onTestFinished(() => others!.close())
     const lease = await locks!.acquire('account')
     const { token } = await others!.acquire('seat', { detached: true, ttl: '1h' })
-    between.silence()
+    between.blackhole()
     expect(await lease.release()).toBe('released')
     const calls = Promise.all([locks!.close(), others!.release('seat', token)])
     const waiting = (): Promise<unknown[]> =>
@@ -131,7 +131,7 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('a failover of postgres', () =
   test('to a standby that has not heard of a grant: its holder is told, and its guarded write is refused', async () => {
     const { standby, between, url, failOver } = await pair()
     const front = Number(new URL(url).port)
-    const wire = await Proxy.start(front)
+    const wire = await TcpProxy.start(front)
     onTestFinished(() => wire.end())
     const locks = connect(address(wire.port), { requestTimeoutMs: 10_000 })
     const others = connect(url, { requestTimeoutMs: 10_000 })
@@ -141,11 +141,11 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('a failover of postgres', () =
     const known = (): Promise<unknown[]> =>
       ask(standby.port, 'SELECT FROM holdfast.names').catch(() => [])
     await expect.poll(known).toHaveLength(1)
-    between.silence()
+    between.blackhole()
     const lease = await locks.acquire('account', { ttl: '1h' })
     const condition = postgresCondition(lease)
     // The holder must not notice the failover before its guarded write is refused.
-    wire.silence()
+    wire.blackhole()
     await failOver()
     const next = await others.acquire('account', { wait: '1m' })
     expect(next.fencingToken).toBeGreaterThan(lease.fencingToken)

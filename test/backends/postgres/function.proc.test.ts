@@ -13,7 +13,7 @@ import { START_MS, expectMatchesReference, testClockSkew } from '../../helpers/d
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 
-const isMissing = DatabaseServer.missing(POSTGRES)
+const isMissing = DatabaseServer.isMissing(POSTGRES)
 let server: DatabaseServer
 let admin: pg.Client
 beforeAll(async () => {

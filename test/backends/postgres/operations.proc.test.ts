@@ -18,7 +18,7 @@ const PUBLISHING: typeof POSTGRES = {
   args: (directory, port) => [...POSTGRES.args(directory, port), '-c', 'wal_level=logical'],
 }
 
-const isMissing = DatabaseServer.missing(POSTGRES)
+const isMissing = DatabaseServer.isMissing(POSTGRES)
 let server: DatabaseServer
 beforeAll(async () => {
   if (!isMissing) server = await DatabaseServer.start(PUBLISHING)
@@ -148,7 +148,7 @@ describe.skipIf(isMissing)('postgres', () => {
   })
 
   test('Pgpool sends locks to the primary even if it ignores comments', async ({ skip }) => {
-    if (DatabaseServer.missing(pgpool(0, 0))) return skip()
+    if (DatabaseServer.isMissing(pgpool(0, 0))) return skip()
     // A subscriber that has the schema but does not replicate it looks like any other database.
     const subscriber = closeAfterTest(await DatabaseServer.start(POSTGRES))
     for (const port of [server.port, subscriber.port])

@@ -10,7 +10,7 @@ import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 const WAIT = { wait: '15s' } as const
 
-describe.skipIf(DatabaseServer.missing(POSTGRES))('with several hosts', () => {
+describe.skipIf(DatabaseServer.isMissing(POSTGRES))('with several hosts', () => {
   const servers: DatabaseServer[] = []
   beforeAll(async () => {
     servers.push(await DatabaseServer.start(POSTGRES))

@@ -16,7 +16,7 @@ import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { connect } from '../../../harness/connect.ts'
 import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
-import { ReplicaGroup, clusterOfOne } from '../../../harness/servers/redis-groups.ts'
+import { ReplicaGroup, startSingleNodeCluster } from '../../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 import { executeSingle, recordBackendEvents } from '../../helpers/commands.ts'
 
@@ -133,7 +133,7 @@ const PREFIXED: Readonly<Record<string, () => Promise<readonly [RedisLike, url: 
 async function inCluster(
   open: (nodes: [{ port: number }]) => RedisLike,
 ): Promise<readonly [RedisLike, url: string]> {
-  const cluster = closeAfterTest(await clusterOfOne())
+  const cluster = closeAfterTest(await startSingleNodeCluster())
   return [open([{ port: cluster.server.port }]), cluster.url]
 }
 
@@ -158,7 +158,7 @@ test.each([
   ['ioredis 6', Cluster],
   ['ioredis 5', Cluster5],
 ])('%s, a cluster with a password: our own connection has it, too', async (_, Client) => {
-  const { server } = closeAfterTest(await clusterOfOne())
+  const { server } = closeAfterTest(await startSingleNodeCluster())
   await ending(new Redis(server.port)).config('SET', 'requirepass', 'secret')
   const client = ending(
     new Client([{ port: server.port }], { redisOptions: { password: 'secret' } }),

@@ -10,14 +10,14 @@ import { createClient as createClient5 } from 'redis5'
 import { expect, onTestFinished, test } from 'vitest'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import { connect } from '../../../harness/connect.ts'
-import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
 import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import { expectSurvivesDroppedConnections } from '../../helpers/idle-connections.ts'
-import { IS_BEFORE_REDIS_7 } from '../../../harness/servers/old-redis.ts'
+import { IS_BEFORE_REDIS_7 } from '../../../harness/servers/redis-compat.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 
 const server = closeAfterFile(await RedisServer.start())
-const wire = closeAfterFile(await Proxy.start(server.port))
+const wire = closeAfterFile(await TcpProxy.start(server.port))
 
 const url = (port: number): string => `redis://127.0.0.1:${port}`
 

@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import { connect } from '../../../harness/connect.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
-import { ClusterGroup, SentinelGroup, ask } from '../../../harness/servers/redis-groups.ts'
+import { ClusterGroup, SentinelGroup, sendCommand } from '../../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 
 const WARNING = expect.stringMatching(/HOLDFAST_EVICTION_POLICY.*set it to noeviction/) as string
@@ -22,8 +22,8 @@ async function configure(
   policy = 'allkeys-lru',
   maxMemory = '1gb',
 ): Promise<void> {
-  await ask(port, 'CONFIG', 'SET', 'maxmemory', maxMemory)
-  await ask(port, 'CONFIG', 'SET', 'maxmemory-policy', policy)
+  await sendCommand(port, 'CONFIG', 'SET', 'maxmemory', maxMemory)
+  await sendCommand(port, 'CONFIG', 'SET', 'maxmemory-policy', policy)
 }
 
 test.each([
@@ -37,7 +37,7 @@ test.each([
   for (const { use, warnings } of [open(server.url), open(server.url)]) {
     await use()
     expect(warnings).toEqual(expected)
-    await ask(server.port, 'CLIENT', 'KILL', 'TYPE', 'normal')
+    await sendCommand(server.port, 'CLIENT', 'KILL', 'TYPE', 'normal')
     await use()
     expect(warnings).toEqual(expected)
   }
@@ -54,7 +54,7 @@ test('a policy that is set later is reported', async () => {
 test('locks work without the permission to run INFO or CONFIG', async () => {
   const server = closeAfterTest(await RedisServer.start())
   await configure(server)
-  await ask(server.port, 'ACL', 'SETUSER', 'default', '-info', '-config')
+  await sendCommand(server.port, 'ACL', 'SETUSER', 'default', '-info', '-config')
   const { use, warnings } = open(server.url)
   await use()
   expect(warnings).toEqual([])
@@ -76,7 +76,7 @@ test('each primary of a cluster is checked, and so is its successor', async () =
   const useAllShards = async (use: (name: string) => Promise<void>): Promise<void> => {
     for (let index = 0; index < 20; index += 1) await use(`name-${index}`)
   }
-  const ports = await group.leading()
+  const ports = await group.primaryPorts()
   for (const server of group.servers.filter(({ port }) => ports.includes(port))) {
     await configure(server)
     const { use, warnings } = open(group.url)

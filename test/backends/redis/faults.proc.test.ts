@@ -11,10 +11,10 @@ import { createBackendForUrl } from '../../../src/connect.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { recordBackendEvents } from '../../helpers/commands.ts'
 import { connect } from '../../../harness/connect.ts'
-import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { REDIS_CLI } from '../../../harness/servers/binaries.ts'
-import { IS_BEFORE_REDIS_7, rights } from '../../../harness/servers/old-redis.ts'
+import { IS_BEFORE_REDIS_7, filterAclRules } from '../../../harness/servers/redis-compat.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 import { DAILY } from '../../helpers/jobs.ts'
 
@@ -32,8 +32,8 @@ function locksAt(port: number): Locks {
 }
 
 /** Locks with a proxy of their own. */
-async function wired(): Promise<readonly [Locks, Proxy]> {
-  const proxy = closeAfterTest(await Proxy.start(server.port))
+async function wired(): Promise<readonly [Locks, TcpProxy]> {
+  const proxy = closeAfterTest(await TcpProxy.start(server.port))
   return [locksAt(proxy.port), proxy]
 }
 
@@ -116,7 +116,7 @@ test('a list walks through the keys once, and only as far as somebody reads it',
 test('a connection that is lost in the middle of an acquisition costs nothing', async () => {
   const [locks, proxy] = await wired()
   await (await locks.acquire('warm')).release()
-  proxy.silence('down')
+  proxy.blackhole('down')
   const asked = locks.tryAcquire('x').catch((error: unknown) => error)
   const others = locksAt(server.port)
   await expect.poll(async () => (await others.inspect('x'))?.holders.length).toBe(1)
@@ -126,9 +126,9 @@ test('a connection that is lost in the middle of an acquisition costs nothing', 
 })
 
 test('a connection that breaks once at SELECT is not taken for a proxy without databases', async () => {
-  const proxy = closeAfterTest(await Proxy.start(server.port))
+  const proxy = closeAfterTest(await TcpProxy.start(server.port))
   let selects = 0
-  proxy.breaksAt = (text) => /select/i.test(text) && (selects += 1) === 1
+  proxy.resetWhen = (text) => /select/i.test(text) && (selects += 1) === 1
   const locks = closeAfterTest(
     connect(`redis://127.0.0.1:${proxy.port}/9`, { requestTimeoutMs: 60_000 }),
   )
@@ -146,7 +146,7 @@ test('a client that sends a release again after a lost answer does not make fini
   const lease = await locks.acquire('warm')
   const ran = locks.run('x', async () => {
     await lease.release()
-    proxy.silence('down')
+    proxy.blackhole('down')
     return 'done'
   })
   await expect.poll(() => lease.state).toBe('released')
@@ -196,7 +196,14 @@ const RIGHTS = /^ACL SETUSER holdfast (.*)$/m
   .split(' ')
 
 test('a user who may not read the settings can lock, and diagnose says what it did not check', async () => {
-  await admin.call('ACL', 'SETUSER', 'poor', 'on', '>secret', ...rights([...RIGHTS, '-info']))
+  await admin.call(
+    'ACL',
+    'SETUSER',
+    'poor',
+    'on',
+    '>secret',
+    ...filterAclRules([...RIGHTS, '-info']),
+  )
   const locks = closeAfterTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
   const levels = (await locks.diagnose()).map(({ severity, check }) => [severity, check])
   expect(levels).toEqual([
@@ -231,7 +238,7 @@ test.each([
   ['may not ask for the time', [...RIGHTS, '-time']],
   ['gives a wrong password', [...RIGHTS, 'resetpass', '>another']],
 ])('a user who %s is told so by the first lock, and by diagnose', async (_, words) => {
-  await admin.call('ACL', 'SETUSER', 'poor', 'on', '>secret', ...rights(words))
+  await admin.call('ACL', 'SETUSER', 'poor', 'on', '>secret', ...filterAclRules(words))
   const locks = closeAfterTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
   await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
   expect(await locks.diagnose()).toContainEqual(
@@ -300,7 +307,7 @@ test('a full memory: what is held is renewed and passed on, and nothing new is g
 })
 
 test('the rights that the documentation asks for are enough', async () => {
-  await admin.call('ACL', 'SETUSER', 'holdfast', ...rights(RIGHTS))
+  await admin.call('ACL', 'SETUSER', 'holdfast', ...filterAclRules(RIGHTS))
   const locks = closeAfterTest(connect(`redis://holdfast:secret@127.0.0.1:${server.port}`))
   const lease = await locks.acquire('x', { ttl: '120s' })
   await lease.renew()
@@ -315,7 +322,7 @@ test('the rights that the documentation asks for are enough', async () => {
 })
 
 test('a user who may not use the database of the address is told so, and holds in no other one', async () => {
-  await admin.call('ACL', 'SETUSER', 'elsewhere', ...rights([...RIGHTS, '-select']))
+  await admin.call('ACL', 'SETUSER', 'elsewhere', ...filterAclRules([...RIGHTS, '-select']))
   const url = `redis://elsewhere:secret@127.0.0.1:${server.port}`
   const client = new Redis(`${url}/3`)
   client.on('error', () => {})

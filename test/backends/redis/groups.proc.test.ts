@@ -12,11 +12,15 @@ import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../harness/connect.ts'
 import { conforms, inRealTime } from '../../conformance/helpers/suite.ts'
 import { textOf } from '../../../tools/docs/pages.ts'
-import { rights } from '../../../harness/servers/old-redis.ts'
+import { filterAclRules } from '../../../harness/servers/redis-compat.ts'
 import { IS_MATRIX } from '../../helpers/settings.ts'
-import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
 import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
-import { ClusterGroup, SentinelGroup, clusterOfOne } from '../../../harness/servers/redis-groups.ts'
+import {
+  ClusterGroup,
+  SentinelGroup,
+  startSingleNodeCluster,
+} from '../../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 import { expectMutualExclusion } from '../../helpers/mutual-exclusion.ts'
 
@@ -55,7 +59,7 @@ test.each([
   [
     'a cluster',
     async () => {
-      const { server, url } = closeAfterTest(await clusterOfOne())
+      const { server, url } = closeAfterTest(await startSingleNodeCluster())
       return [server, JSON.stringify(url)] as const
     },
   ],
@@ -104,7 +108,9 @@ test('redis:// to a cluster ends the longest wait at once, and names the right s
 })
 
 test('a cluster announces an address that nobody reaches, as in Docker: the error names it', async () => {
-  const cluster = closeAfterTest(await clusterOfOne({}, '--cluster-announce-ip', '127.0.0.77'))
+  const cluster = closeAfterTest(
+    await startSingleNodeCluster({}, '--cluster-announce-ip', '127.0.0.77'),
+  )
   const locks = closeAfterTest(connect(cluster.url))
   await expect(locks.tryAcquire('a')).rejects.toThrow('127.0.0.77')
 })
@@ -142,7 +148,12 @@ test('the documented permissions suffice on a cluster, also during a migration',
     (pattern) => pattern.exec(page)![1]!.split(' '),
   )
   for (const { port } of cluster.servers)
-    await closeAfterTest(new Redis(port)).call('ACL', 'SETUSER', 'holdfast', ...rights(permissions))
+    await closeAfterTest(new Redis(port)).call(
+      'ACL',
+      'SETUSER',
+      'holdfast',
+      ...filterAclRules(permissions),
+    )
   const locks = closeAfterTest(connect(cluster.url.replace('//', '//holdfast:secret@')))
   expect(await locks.run('permitted before', () => 'ran')).toBe('ran')
   await cluster.migrate('holdfast:{lock:permitted}', async () => {
@@ -309,16 +320,16 @@ test('the same with replicas: 1, which the other replica is then', async () => {
 })
 
 /** An address whose primary is replaced while our connections stay open. The old server becomes a replica of the new one. */
-async function replaced(): Promise<{ locks: Locks; replace: () => Promise<void>; wire: Proxy }> {
+async function replaced(): Promise<{ locks: Locks; replace: () => Promise<void>; wire: TcpProxy }> {
   const [old, next] = [await RedisServer.start(), await RedisServer.start()]
-  const wire = await Proxy.start(old.port)
+  const wire = await TcpProxy.start(old.port)
   // A waiter that misses its message would ask again only after 20 minutes.
   const locks = connect(`redis://127.0.0.1:${wire.port}`, { ttl: '1h', waiterTtlMs: 3_600_000 })
   const replace = async (): Promise<void> => {
     const admin = new Redis(old.port)
     await admin.replicaof('127.0.0.1', next.port)
     admin.disconnect()
-    wire.leadNewTo(next.port)
+    wire.redirectNew(next.port)
   }
   onTestFinished(async () => {
     await locks.close()
@@ -359,7 +370,7 @@ test('the server of an address becomes a replica: the address is asked anew', as
 test('the server of an address falls silent and is replaced: the address is asked anew', async () => {
   const { locks, replace, wire } = await replaced()
   await handsOver(locks)
-  wire.deaden()
+  wire.blackholeOpen()
   await replace()
   await worksAgain(locks)
   await handsOver(locks)

@@ -10,7 +10,7 @@ import { redisGuard } from '../../../src/fencing/index.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { connect } from '../../../harness/connect.ts'
 import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
-import { clusterOfOne } from '../../../harness/servers/redis-groups.ts'
+import { startSingleNodeCluster } from '../../../harness/servers/redis-groups.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../../../harness/servers/twemproxy.ts'
 import { expectReleasedBeforeExit } from './exit.ts'
 
@@ -37,7 +37,7 @@ async function expectExclusiveBurst(locks: Locks, other: Locks, prefix: string):
 }
 
 test('a burst of names works on a one-node cluster that is addressed as redis://', async () => {
-  const { url } = closeAfterTest(await clusterOfOne()).server
+  const { url } = closeAfterTest(await startSingleNodeCluster()).server
   await expectExclusiveBurst(
     closeAfterTest(connect(url, PATIENT)),
     closeAfterTest(connect(url, PATIENT)),

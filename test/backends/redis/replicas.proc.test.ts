@@ -16,11 +16,11 @@ import {
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import type { Locks } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
 import type { TestOptions } from '../../../harness/connect.ts'
 import { connect } from '../../../harness/connect.ts'
 import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
-import { ReplicaGroup, ask } from '../../../harness/servers/redis-groups.ts'
+import { ReplicaGroup, sendCommand } from '../../../harness/servers/redis-groups.ts'
 import { expectReleasedBeforeExit } from './exit.ts'
 import { DAILY } from '../../helpers/jobs.ts'
 
@@ -116,7 +116,7 @@ describe.each([
   test('the connection on which replicas are waited for is lost: that is no grant', async () => {
     const locks = await open()
     await (await locks.acquire('x')).release()
-    group.wires[0]!.silence()
+    group.proxies[0]!.blackhole()
     const asked = locks.tryAcquire('x').catch((error: unknown) => error)
     await expect.poll(killBlocked).toBe(1)
     // The same join is sent once more, over a new connection. If there is time for that, it waits for the replica again.
@@ -133,14 +133,14 @@ test('whose turn it is while the replica is out of reach holds when the replica 
   const waits = async (): Promise<number> =>
     Number(/cmdstat_wait:calls=(\d+)/.exec(await admin.info('commandstats'))?.[1] ?? 0)
   const before = await waits()
-  group.wires[0]!.silence()
+  group.proxies[0]!.blackhole()
   expect(await first.release()).toBe('released')
   // The primary grants the lock and notifies the waiter. The waiter asks, and learns that the replica does not have the grant. Since Redis
   // 7.2 a blocking command is counted when it ends, here after a second.
   await expect.poll(waits).toBeGreaterThan(before)
   expect((await locks.inspect('x'))?.holders).toHaveLength(1)
   expect(granted()).toBe(false)
-  group.wires[0]!.heal()
+  group.proxies[0]!.heal()
   expect(await (await next).release()).toBe('released')
 })
 
@@ -157,9 +157,9 @@ test.each([1, 3])(
       void doubts.push((event as { error: { code: string } }).error.code)
     subscribe('holdfast:suspended', note)
     onTestFinished(() => void unsubscribe('holdfast:suspended', note))
-    group.wires[0]!.silence()
+    group.proxies[0]!.blackhole()
     await expect.poll(states).toEqual(names.map(() => 'suspended'))
-    group.wires[0]!.heal()
+    group.proxies[0]!.heal()
     await expect.poll(states).toEqual(names.map(() => 'held'))
     expect(doubts).toContain('NOT_REPLICATED')
   },
@@ -169,7 +169,7 @@ test('while a join waits for replicas, releases and renewals go on', async () =>
   const backend = backendAt(group.primary.url, 1, 30_000)
   const locks = closeAfterTest(connect(backend, { requestTimeoutMs: 30_000 }))
   const [kept, evicted] = [await locks.acquire('kept'), await locks.acquire('evicted')]
-  group.wires[0]!.silence()
+  group.proxies[0]!.blackhole()
   const join = locks.acquire('x')
   const granted = settled(join)
   await expect.poll(async () => (await locks.inspect('x'))?.holders.length).toBe(1)
@@ -177,7 +177,7 @@ test('while a join waits for replicas, releases and renewals go on', async () =>
   expect(await locks.forceRelease('evicted', evicted.fencingToken)).toBe(true)
   await expect(evicted.renew()).rejects.toMatchObject({ code: 'LEASE_LOST' })
   expect(granted()).toBe(false)
-  group.wires[0]!.heal()
+  group.proxies[0]!.heal()
   expect(await (await join).release()).toBe('released')
 })
 
@@ -189,13 +189,13 @@ test('a job waits until a replica has its record, and warns if none has confirme
   onTestFinished(() => void process.off('warning', hear))
   const locks = closeAfterTest(connect(backendAt(group.primary.url, 1, 500), { ttl: '10s' }))
   const runWithoutReplica = (name: string): Promise<unknown> =>
-    locks.job(name, DAILY, () => group.wires[0]!.silence()).run()
+    locks.job(name, DAILY, () => group.proxies[0]!.blackhole()).run()
   const late = runWithoutReplica('late')
   const hasReturned = settled(late)
   const observer = closeAfterTest(connect(group.primary.url))
   await expect.poll(async () => (await observer.inspectJob('late'))?.lastSuccess).toBeDefined()
   expect(hasReturned()).toBe(false)
-  group.wires[0]!.heal()
+  group.proxies[0]!.heal()
   expect(await late).toMatchObject({ status: 'ran' })
   expect(await runWithoutReplica('never')).toMatchObject({ status: 'ran' })
   await expect
@@ -207,11 +207,11 @@ test('a job waits until a replica has its record, and warns if none has confirme
 
 test('a job does not run again if an idle connection still leads to the former primary', async () => {
   const group = closeAfterTest(await ReplicaGroup.start())
-  const wire = closeAfterTest(await Proxy.start(group.primary.port))
+  const wire = closeAfterTest(await TcpProxy.start(group.primary.port))
   const locks = locksAt(`redis://127.0.0.1:${wire.port}?replicas=1`)
   expect(await locks.inspectJob('report')).toBeUndefined()
   const next = closeAfterTest(await ReplicaGroup.start())
-  wire.leadNewTo(next.primary.port)
+  wire.redirectNew(next.primary.port)
   const job = locksAt(next.primary.url).job('report', DAILY, () => {})
   expect(await job.run()).toMatchObject({ status: 'ran' })
   const again = locks.job('report', DAILY, () => expect.unreachable())
@@ -224,7 +224,7 @@ test('a replica takes over that has not heard of renewals: their holder has lost
     connect(backendAt(group.primary.url, 1, 700), { ttl: '12s', requestTimeoutMs: 2000 }),
   )
   const lease = await locks.acquire('x')
-  group.wires[0]!.silence()
+  group.proxies[0]!.blackhole()
   await expect.poll(() => lease.state).toBe('suspended')
   const next = await group.failOver()
   await locksAt(next.url).acquire('x')
@@ -233,13 +233,15 @@ test('a replica takes over that has not heard of renewals: their holder has lost
 
 test('a release that the promoted replica lacks is sent again', async () => {
   const group = closeAfterTest(await ReplicaGroup.start())
-  const wire = closeAfterTest(await Proxy.start(group.primary.port))
+  const wire = closeAfterTest(await TcpProxy.start(group.primary.port))
   const lease = await locksAt(`redis://127.0.0.1:${wire.port}`, { ttl: '1h' }).acquire('x')
-  await expect.poll(() => ask(group.replicas[0]!.port, 'EXISTS', 'holdfast:{lock:x}')).toBe(1)
-  group.wires[0]!.silence()
+  await expect
+    .poll(() => sendCommand(group.replicas[0]!.port, 'EXISTS', 'holdfast:{lock:x}'))
+    .toBe(1)
+  group.proxies[0]!.blackhole()
   expect(await lease.release()).toBe('released')
   const next = await group.failOver()
-  wire.leadTo(next.port)
+  wire.redirect(next.port)
   expect((await locksAt(next.url).acquire('x', { wait: '20s' })).state).toBe('held')
 })
 
@@ -294,16 +296,16 @@ test('a process that exits right after its first grant releases it', () =>
 test('a caller follows a switchover that demotes the primary during WAIT', async () => {
   const own = closeAfterTest(await ReplicaGroup.start())
   const next = closeAfterTest(await ReplicaGroup.start()).primary
-  const endpoint = closeAfterTest(await Proxy.start(own.primary.port))
+  const endpoint = closeAfterTest(await TcpProxy.start(own.primary.port))
   const old = closeAfterTest(new Redis(own.primary.port))
   const locks = closeAfterTest(
     connect(backendAt(`redis://127.0.0.1:${endpoint.port}`, 1, 30_000), PATIENT),
   )
   await locks.run('x', () => {})
-  own.wires[0]!.silence()
+  own.proxies[0]!.blackhole()
   const acquiring = locks.acquire('x', { wait: '1m' })
   await expect.poll(() => old.call('CLIENT', 'LIST')).toMatch(/\bflags=b\b/)
-  endpoint.leadNewTo(next.port)
+  endpoint.redirectNew(next.port)
   await old.replicaof('127.0.0.1', next.port)
   expect((await acquiring).state).toBe('held')
 })
@@ -331,7 +333,7 @@ test.for([0, 1])(
   async (replicas) => {
     const own = closeAfterTest(await ReplicaGroup.start())
     const next = closeAfterTest(await ReplicaGroup.start()).primary
-    const endpoint = closeAfterTest(await Proxy.start(own.primary.port))
+    const endpoint = closeAfterTest(await TcpProxy.start(own.primary.port))
     const old = closeAfterTest(new Redis(own.primary.port))
     await old.config('SET', 'replica-read-only', 'no')
     let skippedMs = 0
@@ -341,7 +343,7 @@ test.for([0, 1])(
       connect(new RedisBackend(client, { replicas }, { ...SLOW, runtime }), PATIENT),
     )
     await locks.run('x', () => {})
-    endpoint.leadNewTo(next.port)
+    endpoint.redirectNew(next.port)
     await old.replicaof('127.0.0.1', next.port)
     skippedMs = 1000
 
@@ -380,7 +382,7 @@ test('diagnose() tells how many replicas there are, and how many count', async (
 })
 
 test('a replica that lags does not report a valid lease as missing', async () => {
-  group.wires[0]!.silence()
+  group.proxies[0]!.blackhole()
   const { token } = await locksAt(group.primary.url).acquire('unseen', {
     detached: true,
     ttl: '1m',

@@ -20,12 +20,12 @@ import type { Address } from '../../../src/backends/shared/parse-url.ts'
 import type { Locks } from '../../../src/index.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { Proxy } from '../../../harness/proxies/tcp-proxy.ts'
-import { certify } from '../../../harness/servers/certificates.ts'
+import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { createCertificates } from '../../../harness/servers/certificates.ts'
 import { connect } from '../../../harness/connect.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { freePort } from '../../../harness/servers/free-port.ts'
-import { SentinelGroup, ask } from '../../../harness/servers/redis-groups.ts'
+import { SentinelGroup, sendCommand } from '../../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 
 /** No sentinel starts a failover by itself during a test. */
@@ -125,19 +125,19 @@ async function announce(
 }
 
 /** Delays the replies of a sentinel, so that the others reply first. */
-async function delayed(sentinel: Listening): Promise<Proxy> {
-  const proxy = closeAfterTest(await Proxy.start(sentinel.port))
-  proxy.slow(10, 'down')
+async function delayed(sentinel: Listening): Promise<TcpProxy> {
+  const proxy = closeAfterTest(await TcpProxy.start(sentinel.port))
+  proxy.delay(10, 'down')
   return proxy
 }
 
 /** Makes the server ignore the sentinels, which would demote it and close its connections. */
 async function refuseReconfiguration({ port }: Listening): Promise<void> {
-  await ask(port, 'ACL', 'SETUSER', 'default', '-replicaof', '-slaveof')
+  await sendCommand(port, 'ACL', 'SETUSER', 'default', '-replicaof', '-slaveof')
 }
 
 async function clientList({ port }: Listening, filter: string): Promise<string[]> {
-  const lines = String(await ask(port, 'CLIENT', 'LIST')).split('\n')
+  const lines = String(await sendCommand(port, 'CLIENT', 'LIST')).split('\n')
   return lines.filter((line) => line.includes(filter))
 }
 
@@ -147,7 +147,7 @@ let lockCount = 0
 async function isGrantedBy(server: Listening, locks: Locks): Promise<boolean> {
   const name = `probe-${(lockCount += 1)}`
   await locks.acquire(name, { wait: '20s' })
-  return (await ask(server.port, 'EXISTS', `holdfast:{lock:${name}}`)) === 1
+  return (await sendCommand(server.port, 'EXISTS', `holdfast:{lock:${name}}`)) === 1
 }
 
 test('after SENTINEL FAILOVER, holders and waiters move to the new primary', async () => {
@@ -157,7 +157,7 @@ test('after SENTINEL FAILOVER, holders and waiters move to the new primary', asy
   const addUser = (name: string): Promise<unknown> =>
     Promise.all(
       group.servers.map(({ port }) =>
-        ask(port, 'ACL', 'SETUSER', name, 'on', 'nopass', '~*', '&*', '+@all'),
+        sendCommand(port, 'ACL', 'SETUSER', name, 'on', 'nopass', '~*', '&*', '+@all'),
       ),
     )
   const pairs = []
@@ -188,7 +188,7 @@ test('after SENTINEL FAILOVER, holders and waiters move to the new primary', asy
     expect(await lease.release(), way).toBe('released')
     expect((await waiting).fencingToken, way).toBeGreaterThan(lease.fencingToken)
   }
-  expect(await ask(old.port, 'ROLE')).toContain('master')
+  expect(await sendCommand(old.port, 'ROLE')).toContain('master')
 })
 
 test('a client that closes before the promotion is announced releases on the new primary', async () => {
@@ -197,10 +197,10 @@ test('a client that closes before the promotion is announced releases on the new
   const replica = group.servers.find((server) => server !== old)!
   const locks = locksOn(createClient(group.addresses, realRuntime))
   await locks.acquire('orders')
-  await expect.poll(() => ask(replica.port, 'EXISTS', 'holdfast:{lock:orders}')).toBe(1)
+  await expect.poll(() => sendCommand(replica.port, 'EXISTS', 'holdfast:{lock:orders}')).toBe(1)
   const switching = group.switchOver()
   const roles = (): Promise<unknown[]> =>
-    Promise.all(group.servers.map(async ({ port }) => String(await ask(port, 'ROLE'))))
+    Promise.all(group.servers.map(async ({ port }) => String(await sendCommand(port, 'ROLE'))))
   await expect
     .poll(async () => (await roles()).filter((role) => String(role).startsWith('master')))
     .toHaveLength(2)
@@ -221,35 +221,39 @@ test('without polling, the promotion alone moves a client, before +switch-master
     '--replica-priority',
     '0',
   )
-  await expect.poll(() => ask(old.port, 'INFO', 'replication')).toMatch(/(?:state=online.*){2}/s)
+  await expect
+    .poll(() => sendCommand(old.port, 'INFO', 'replication'))
+    .toMatch(/(?:state=online.*){2}/s)
   // The failover cannot end while this replica follows the old primary.
   await refuseReconfiguration(stuck)
   await refuseReconfiguration(old)
   const sentinel = await startSentinel(old)
-  await ask(sentinel.port, 'SENTINEL', 'SET', 'main', 'failover-timeout', String(DOWN_MS))
+  await sendCommand(sentinel.port, 'SENTINEL', 'SET', 'main', 'failover-timeout', String(DOWN_MS))
   const locks = locksOn(
     createClient([sentinel], { ...realRuntime, after: () => ({ cancel() {} }) }),
   )
   expect(await isGrantedBy(old, locks)).toBe(true)
   await expect.poll(() => clientList(sentinel, ' sub=2')).toHaveLength(1)
-  await expect.poll(() => ask(sentinel.port, 'SENTINEL', 'REPLICAS', 'main')).toHaveLength(2)
+  await expect
+    .poll(() => sendCommand(sentinel.port, 'SENTINEL', 'REPLICAS', 'main'))
+    .toHaveLength(2)
 
-  await expect.poll(() => ask(sentinel.port, 'SENTINEL', 'FAILOVER', 'main')).toBe('OK')
+  await expect.poll(() => sendCommand(sentinel.port, 'SENTINEL', 'FAILOVER', 'main')).toBe('OK')
 
   await expect.poll(() => isGrantedBy(old, locks)).toBe(false)
   expect(await isGrantedBy(next, locks)).toBe(true)
-  expect(await ask(sentinel.port, 'SENTINEL', 'MASTER', 'main')).toContain('reconf_slaves')
+  expect(await sendCommand(sentinel.port, 'SENTINEL', 'MASTER', 'main')).toContain('reconf_slaves')
 })
 
 test('a client that receives no events follows a failover by polling', async () => {
   const [old, next] = [await startServer(), await startServer()]
   await refuseReconfiguration(old)
   const sentinel = await startSentinel(old)
-  await ask(sentinel.port, 'ACL', 'SETUSER', 'default', '-subscribe')
+  await sendCommand(sentinel.port, 'ACL', 'SETUSER', 'default', '-subscribe')
   const clients = WAYS.map(([, open]) => locksOn(open([sentinel])))
   for (const locks of clients) expect(await isGrantedBy(old, locks)).toBe(true)
   await expect
-    .poll(async () => String(await ask(sentinel.port, 'ACL', 'LOG')))
+    .poll(async () => String(await sendCommand(sentinel.port, 'ACL', 'LOG')))
     .toMatch(/^count,10,/)
 
   await announce(sentinel, next, 1)
@@ -281,7 +285,7 @@ describe('the right primary is found although the first sentinel', () => {
       await startSentinel(primary),
     ]
     await expect
-      .poll(async () => String(await ask(right.port, 'SENTINEL', 'MASTER', 'main')))
+      .poll(async () => String(await sendCommand(right.port, 'SENTINEL', 'MASTER', 'main')))
       .toMatch('flags,master,link')
     await expectPrimary(primary, [wrong, await delayed(right)])
   })
@@ -289,9 +293,9 @@ describe('the right primary is found although the first sentinel', () => {
   test('has the highest epoch, but names a server that is down', async () => {
     const primary = await startServer()
     const leftover = await startSentinel({ port: await freePort() }, 3)
-    await ask(leftover.port, 'SENTINEL', 'SET', 'main', 'down-after-milliseconds', '100')
+    await sendCommand(leftover.port, 'SENTINEL', 'SET', 'main', 'down-after-milliseconds', '100')
     await expect
-      .poll(async () => String(await ask(leftover.port, 'SENTINEL', 'MASTER', 'main')))
+      .poll(async () => String(await sendCommand(leftover.port, 'SENTINEL', 'MASTER', 'main')))
       .toMatch('s_down')
     await expectPrimary(primary, [
       leftover,
@@ -306,7 +310,7 @@ describe('the right primary is found although the first sentinel', () => {
       await delayed(await startSentinel(next, 1)),
       await delayed(await startSentinel(next, 1)),
     ]
-    for (const proxy of majority) proxy.slow(400, 'down')
+    for (const proxy of majority) proxy.delay(400, 'down')
     // Only the short timers run, so that a query timeout on a busy machine cannot change the outcome.
     const runtime: Runtime = {
       ...realRuntime,
@@ -341,13 +345,13 @@ describe('the right primary is found although the first sentinel', () => {
   test('and the second one still name the old primary, which accepts writes', async () => {
     const old = await startServer('--repl-diskless-sync-delay', '0')
     const next = await startServer('--replicaof', '127.0.0.1', String(old.port))
-    await expect.poll(() => ask(old.port, 'INFO', 'replication')).toMatch('state=online')
+    await expect.poll(() => sendCommand(old.port, 'INFO', 'replication')).toMatch('state=online')
     // Sentinels learn of a failover through this server's hello channel.
-    await ask(next.port, 'ACL', 'SETUSER', 'default', 'resetchannels', '&holdfast:*')
+    await sendCommand(next.port, 'ACL', 'SETUSER', 'default', 'resetchannels', '&holdfast:*')
     const stale = [await startSentinel(old, 1), await startSentinel(old, 1)]
     for (const { port } of stale)
-      await expect.poll(() => ask(port, 'SENTINEL', 'REPLICAS', 'main')).toHaveLength(1)
-    await ask(next.port, 'REPLICAOF', 'NO', 'ONE')
+      await expect.poll(() => sendCommand(port, 'SENTINEL', 'REPLICAS', 'main')).toHaveLength(1)
+    await sendCommand(next.port, 'REPLICAOF', 'NO', 'ONE')
     await refuseReconfiguration(next)
     await expectEventualPrimary(next, [...stale, await delayed(await startSentinel(next, 2))])
   })
@@ -384,7 +388,7 @@ test('a stale sentinel does not lead a client back when the current one goes dow
   await expect.poll(() => isGrantedBy(next, locks)).toBe(true)
   await current.kill()
   skippedMs = 3_600_000
-  await ask(next.port, 'CLIENT', 'KILL', 'TYPE', 'normal')
+  await sendCommand(next.port, 'CLIENT', 'KILL', 'TYPE', 'normal')
   expect(await isGrantedBy(next, locks)).toBe(true)
 })
 
@@ -425,7 +429,7 @@ describe.each(WAYS)('%s', (_, open) => {
     const inFlight = connection.sendToPrimaries('WAIT', '1', '0').catch(() => 'rejected')
     await expect.poll(() => clientList(primary, 'cmd=wait')).toHaveLength(1)
 
-    await ask(primary.port, 'CLIENT', 'KILL', 'ID', String(ids[0]))
+    await sendCommand(primary.port, 'CLIENT', 'KILL', 'ID', String(ids[0]))
 
     await expect.poll(() => lost).toHaveBeenCalled()
     expect(await inFlight).toBe('rejected')
@@ -443,7 +447,7 @@ describe.each(WAYS)('%s', (_, open) => {
       '+sentinel|get-master-addr-by-name',
     ]
     const events = ['+subscribe', '&+promoted-slave', '&+switch-master']
-    await ask(
+    await sendCommand(
       sentinel.port,
       'ACL',
       'SETUSER',
@@ -466,7 +470,7 @@ describe.each(WAYS)('%s', (_, open) => {
 test("the password, TLS options and address map of a user's client apply", async () => {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-sentinel-'))
   onTestFinished(() => rmSync(directory, { recursive: true }))
-  await certify(directory)
+  await createCertificates(directory)
   const tlsAt = (port: number): string[] => [
     ...['--tls-port', String(port), '--tls-auth-clients', 'no'],
     ...[
@@ -482,7 +486,7 @@ test("the password, TLS options and address map of a user's client apply", async
   const sentinel = await startSentinel(old)
   await sentinel.kill()
   await sentinel.start(...tlsAt(sentinelTls))
-  await ask(sentinel.port, 'ACL', 'SETUSER', 'default', `>${PASSWORD}`)
+  await sendCommand(sentinel.port, 'ACL', 'SETUSER', 'default', `>${PASSWORD}`)
   const tls = { ca: readFileSync(join(directory, 'ca.crt')) }
   const natMap = {
     [`127.0.0.1:${old.port}`]: addressOf({ port: oldTls }),

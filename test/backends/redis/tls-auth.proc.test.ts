@@ -18,9 +18,9 @@ import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../harness/connect.ts'
-import { certify } from '../../../harness/servers/certificates.ts'
+import { createCertificates } from '../../../harness/servers/certificates.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
-import { SentinelGroup, clusterOfOne } from '../../../harness/servers/redis-groups.ts'
+import { SentinelGroup, startSingleNodeCluster } from '../../../harness/servers/redis-groups.ts'
 import { freePort } from '../../../harness/servers/free-port.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 
@@ -32,7 +32,7 @@ const { createClient, createSentinel } = nodeRedis
 let server: RedisServer
 let tlsPort: number
 beforeAll(async () => {
-  await certify(directory)
+  await createCertificates(directory)
   ;[server, tlsPort] = await startWithTls('--unixsocket', file('redis.sock'))
 })
 afterAll(async () => {
@@ -136,9 +136,11 @@ describe('TLS', () => {
 
   test('a cluster has the name of its address, and its nodes have only numbers', async () => {
     mkdirSync(file('named'))
-    await certify(file('named'), 'DNS:localhost')
+    await createCertificates(file('named'), 'DNS:localhost')
     const port = await freePort()
-    closeAfterTest(await clusterOfOne({}, ...tlsAt(port, 'named'), '--tls-cluster', 'yes'))
+    closeAfterTest(
+      await startSingleNodeCluster({}, ...tlsAt(port, 'named'), '--tls-cluster', 'yes'),
+    )
     expect(await trusting(`rediss+cluster://localhost:${port}`, 'named')).toBe('done')
     expect(await trusting(`rediss+cluster://127.0.0.1:${port}`, 'named')).toMatch(
       /^INVALID_CONFIG .*certificate/,
@@ -173,7 +175,7 @@ describe('TLS', () => {
 
   test('a certificate that has expired is an error that says so', async () => {
     mkdirSync(file('old'))
-    await certify(file('old'), undefined, -1)
+    await createCertificates(file('old'), undefined, -1)
     const port = await freePort()
     closeAfterTest(await RedisServer.start(...tlsAt(port, 'old')))
     const text = /^INVALID_CONFIG redis: the server's certificate has expired/
@@ -257,7 +259,7 @@ test('sentinels, and servers that want a password', async () => {
 test('node-redis, where the project has no ioredis: every kind of address', async () => {
   const [group, cluster] = await Promise.all([
     SentinelGroup.start({ password: 'p@ss' }),
-    clusterOfOne(),
+    startSingleNodeCluster(),
   ])
   const urls = [
     `redis://127.0.0.1:${server.port}/3`,

@@ -10,7 +10,7 @@ import { RedisBackend, redis } from '../../../src/backends/redis/index.ts'
 import { connect } from '../../../harness/connect.ts'
 import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import type { Topology } from '../../../harness/servers/redis-groups.ts'
-import { clusterOfOne } from '../../../harness/servers/redis-groups.ts'
+import { startSingleNodeCluster } from '../../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 import { watched } from './staged.ts'
@@ -116,7 +116,7 @@ test('a cluster that identifies as Garnet is refused at the first lock', async (
   // The relay starts first, because Redis 6 only reads its announced port at startup.
   const relay = new URL(await startRelay('redis_git_sha1:', 'garnet_version:', () => server.port))
   const { server }: Topology = closeAfterTest(
-    await clusterOfOne({}, '--cluster-announce-port', relay.port),
+    await startSingleNodeCluster({}, '--cluster-announce-port', relay.port),
   )
   const locks = closeAfterTest(
     connect(`redis+cluster://${relay.host}`, { requestTimeoutMs: 60_000 }),
@@ -133,7 +133,7 @@ test('a cluster that identifies as Garnet is refused at the first lock', async (
 test('a cluster that identifies as Garnet is refused even if its first request failed', async () => {
   const relay = new URL(await startRelay('redis_git_sha1:', 'garnet_version:', () => server.port))
   const { server }: Topology = closeAfterTest(
-    await clusterOfOne({}, '--cluster-announce-port', relay.port),
+    await startSingleNodeCluster({}, '--cluster-announce-port', relay.port),
   )
   const node = new Redis(server.port)
   onTestFinished(() => node.disconnect())

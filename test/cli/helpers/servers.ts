@@ -59,7 +59,9 @@ export const BACKEND_SERVERS: readonly (readonly [string, () => Promise<BackendS
   ['file', createFileStore],
   ['redis', () => RedisServer.start()],
   ['etcd', startEtcdServer],
-  ...(DatabaseServer.missing(SYNCED_POSTGRES) ? [] : [['postgres', startPostgresServer] as const]),
-  ...(DatabaseServer.missing(MARIADB) ? [] : [['mysql', startMariadbServer] as const]),
-  ...(DatabaseServer.missing(MONGODB) ? [] : [['mongodb', startMongoServer] as const]),
+  ...(DatabaseServer.isMissing(SYNCED_POSTGRES)
+    ? []
+    : [['postgres', startPostgresServer] as const]),
+  ...(DatabaseServer.isMissing(MARIADB) ? [] : [['mysql', startMariadbServer] as const]),
+  ...(DatabaseServer.isMissing(MONGODB) ? [] : [['mongodb', startMongoServer] as const]),
 ]

@@ -97,7 +97,7 @@ const SHORT: typeof FULL = {
 }
 const missing = new Set(
   Object.entries({ postgres: POSTGRES, mysql: MARIADB, mongodb: MONGODB }).flatMap(([name, kind]) =>
-    DatabaseServer.missing(kind) ? name : [],
+    DatabaseServer.isMissing(kind) ? name : [],
   ),
 )
 

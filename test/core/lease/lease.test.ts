@@ -1,12 +1,12 @@
 import { expect, test } from 'vitest'
 import { interceptCommands } from '../../helpers/commands.ts'
 import type { LeaseLostError } from '../../../src/index.ts'
-import type { Plan } from '../../../harness/proxies/faulty-backend.ts'
+import type { FaultPlan } from '../../../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld } from '../helpers.ts'
 
 /** The renewals from the `first` to the `last` are lost before they reach the backend. */
 const losingRenewals =
-  (first: number, last = Infinity): Plan =>
+  (first: number, last = Infinity): FaultPlan =>
   (op, _, n) =>
     op === 'renew' && n >= first && n <= last ? { lose: 'request' } : undefined
 

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import type { Plan } from '../../../harness/proxies/faulty-backend.ts'
+import type { FaultPlan } from '../../../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld } from '../helpers.ts'
 
 test('release gives it back, once, however often it is called', async () => {
@@ -85,7 +85,7 @@ test('close ends all waiting, and leaves the queues', async () => {
 })
 
 test('close is bounded when the coordinator is silent', async () => {
-  const plan: Plan = (op) =>
+  const plan: FaultPlan = (op) =>
     op === 'release' || op === 'close' ? { lose: 'request', silent: true } : undefined
   const { time, locks } = createWorld({ plan })
   await locks.acquire('a')

@@ -1,10 +1,10 @@
 import { expect, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
-import type { Plan } from '../../../harness/proxies/faulty-backend.ts'
-import { faulty } from '../../../harness/proxies/faulty-backend.ts'
+import type { FaultPlan } from '../../../harness/proxies/faulty-backend.ts'
+import { createFaultyBackend } from '../../../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld } from '../helpers.ts'
 
-const acquire: (fault: ReturnType<Plan>) => Plan = (fault) => (op, _, n) =>
+const acquire: (fault: ReturnType<FaultPlan>) => FaultPlan = (fault) => (op, _, n) =>
   op === 'acquire' && n === 1 ? fault : undefined
 
 test('whoever would not wait hears at once who holds', async () => {
@@ -124,7 +124,7 @@ test('a signal that aborts after the grant has no effect', async () => {
 
 // Seed 12619 of the simulation: the renewals of both were one batch, and it had little time, because the lease was about to end.
 test('a waiter whose time is over is not told that the server is silent because a lease beside it was in a hurry', async () => {
-  const plan: Plan = (op) => (op === 'renew' ? { replyMs: 200 } : undefined)
+  const plan: FaultPlan = (op) => (op === 'renew' ? { replyMs: 200 } : undefined)
   const { time, peer, locks } = createWorld({ plan, waiterTtlMs: 300 })
   await peer.locks.acquire('a')
   await time.runUntilSettled(locks.acquire('ends soon', { ttl: 300 }))
@@ -136,9 +136,9 @@ test('a waiter whose time is over is not told that the server is silent because 
 test('a resent try that is refused blocks its first copy, which would hold the lock', async () => {
   const { sharedBackend, runtime, peer, time, isFree } = createWorld()
   const holder = await peer.locks.acquire('a')
-  const plan: Plan = (op, _, n) =>
-    op === 'acquire' && n === 1 ? { lose: 'reply', againMs: 2000 } : undefined
-  const backend = Object.assign(faulty(sharedBackend, plan, runtime), {
+  const plan: FaultPlan = (op, _, n) =>
+    op === 'acquire' && n === 1 ? { lose: 'reply', duplicateAfterMs: 2000 } : undefined
+  const backend = Object.assign(createFaultyBackend(sharedBackend, plan, runtime), {
     resetConnections: () => true,
   })
   expect(await time.runUntilSettled(connect(backend, { runtime }).tryAcquire('a'))).toBeUndefined()

@@ -1,13 +1,13 @@
 /** What crashed and slow waiters cost the other callers, on simulated time. */
 import { expect, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
-import type { Plan } from '../../../harness/proxies/faulty-backend.ts'
+import type { FaultPlan } from '../../../harness/proxies/faulty-backend.ts'
 import type { Process, World } from '../helpers.ts'
 import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../helpers.ts'
 
 const MAX_STALL_MS = 2000
 /** Delivers events by a timer of their process, so that they wait while it is paused or dead. */
-const TIMED_EVENTS: Plan = (op) => (op === 'hint' ? { requestMs: 1 } : undefined)
+const TIMED_EVENTS: FaultPlan = (op) => (op === 'event' ? { requestMs: 1 } : undefined)
 
 /** Queues callers in a new process, which then crashes. */
 async function addDeadWaiters(

@@ -11,7 +11,7 @@ test('a waiter that hears a hint has its whole ttl before it gets the lease', as
   calls.length = 0
   await first.release()
   await time.flush()
-  expect(calls).toEqual(['hint', 'renew'])
+  expect(calls).toEqual(['event', 'renew'])
   const lease = waiting.value!
   expect(lease.remainingMs).toBeGreaterThan(26_000)
   expect(lease.waited).toBe(true)

@@ -1,16 +1,16 @@
 /**
  * The tests that every guard must pass. They access a versioned value in the guard's store.
  *
- * Accesses are recorded in the order in which the store applied them, and the guarded-register
+ * Accesses are recorded in the order in which the store applied them, and the fenced-register
  * checker verifies that history.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { Holder } from '../../../src/fencing/index.ts'
-import { guardedRegister } from '../../../harness/history/checkers/guarded-register.ts'
+import { fencedRegister } from '../../../harness/history/checkers/fenced-register.ts'
 import type { Access } from '../../../harness/history/history.ts'
-import { historyOf } from '../../../harness/history/history.ts'
+import { buildHistory } from '../../../harness/history/history.ts'
 
 /** The result of an accepted access, and its position in the order of all accesses. */
 export interface Found {
@@ -190,7 +190,7 @@ class Story {
 
   violations(): string[] {
     const accesses = this.#accesses.sort((a, b) => a.order - b.order).map(({ access }) => access)
-    return guardedRegister(historyOf(accesses), new Set([this.name])).map(({ text }) => text)
+    return fencedRegister(buildHistory(accesses), new Set([this.name])).map(({ text }) => text)
   }
 
   /**
@@ -199,14 +199,14 @@ class Story {
    */
   async #try(
     holder: Holder,
-    does: Access['does'],
+    op: Access['op'],
     go: () => Promise<Found>,
-    puts?: number,
+    newVersion?: number,
   ): Promise<boolean> {
     const hold = `${holder.fencingToken} ${holder.mode}`
     try {
       const { version, order } = await go()
-      const base = puts === undefined ? undefined : (this.#bases.get(hold) ?? 0)
+      const baseVersion = newVersion === undefined ? undefined : (this.#bases.get(hold) ?? 0)
       const about = {
         register: this.name,
         hold,
@@ -218,14 +218,14 @@ class Story {
         at: order,
         process: 'p',
         ...about,
-        does,
+        op,
         accepted: true,
         version,
-        puts,
-        base,
+        newVersion,
+        baseVersion,
       }
       this.#accesses.push({ order, access })
-      this.#bases.set(hold, puts ?? version)
+      this.#bases.set(hold, newVersion ?? version)
       return true
     } catch (error) {
       if ((error as { code?: string }).code !== 'STALE_FENCING_TOKEN') throw error

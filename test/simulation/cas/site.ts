@@ -138,13 +138,13 @@ export class DocumentSite implements Site, Far {
 
   strike(fault: SiteFault): void {
     if (fault.kind === 'clock') {
-      this.#recorder.note('store', { kind: 'fault', what: `clock jumps by ${fault.byMs}` })
+      this.#recorder.record('store', { kind: 'fault', description: `clock jumps by ${fault.byMs}` })
       this.#jumpedMs += fault.byMs
       this.#setBackMs += Math.max(0, -fault.byMs)
       return this.#clocks.shiftWallClock(fault.byMs)
     }
     if (fault.kind !== 'evict') return
-    this.#recorder.note('operator', { kind: 'fault', what: `evict from ${fault.name}` })
+    this.#recorder.record('operator', { kind: 'fault', description: `evict from ${fault.name}` })
     const seen = this.#observer.entries(`lock:${fault.name}`)[fault.atMs % 2 < 1 ? 0 : 1]
     if (seen) void this.evict(`lock:${fault.name}`, seen.fencingToken)
   }
@@ -218,7 +218,7 @@ export class DocumentSite implements Site, Far {
     for (const { ownerToken, fencingToken } of places) {
       if (!this.#left.has(ownerToken) || before.includes(ownerToken)) continue
       this.violations.push({
-        checker: 'residue',
+        checker: 'leaks',
         text: `entry ${fencingToken} on "${name}" came back after its release`,
         events: [],
       })

@@ -622,7 +622,7 @@ export class Cluster implements Site {
     this.#world.wires.after(ms, what)
   }
 
-  #note(who: string, what: string): void {
-    this.#recorder.note(who, { kind: 'fault', what })
+  #note(who: string, description: string): void {
+    this.#recorder.record(who, { kind: 'fault', description })
   }
 }

@@ -36,7 +36,7 @@ export class ForeignClients {
     const key = Buffer.from(`${LAYOUT.getQueueRange(name).key.toString()}694d${(this.#count += 1)}`)
     const request = { name, key, hold: `etcd key ${key.toString()}`, isGranted: false }
     this.#requests.add(request)
-    this.#recorder.note(PROCESS, { kind: 'ask', hold: request.hold, name, waits: true })
+    this.#recorder.record(PROCESS, { kind: 'invoked', hold: request.hold, name, waits: true })
     this.#keys.transact({ success: [{ requestPut: { key } }] })
     schedule(() => this.#leave(request))
   }
@@ -49,7 +49,7 @@ export class ForeignClients {
       const [first] = queue.sort((a, b) => a.createRevision - b.createRevision)
       if (request.isGranted || !first?.key.equals(key)) continue
       request.isGranted = true
-      this.#recorder.note(PROCESS, {
+      this.#recorder.record(PROCESS, {
         kind: 'granted',
         hold,
         name,
@@ -58,7 +58,7 @@ export class ForeignClients {
         weight: 1,
         capacity: 1,
         ttlMs: SESSION_TTL_MS,
-        wholeMs: 0,
+        lifetimeMs: 0,
         until: SESSION_TTL_MS,
       })
     }
@@ -67,9 +67,11 @@ export class ForeignClients {
   #leave(request: ForeignRequest): void {
     const { hold, key, isGranted } = request
     this.#requests.delete(request)
-    this.#recorder.note(
+    this.#recorder.record(
       PROCESS,
-      isGranted ? { kind: 'released', hold } : { kind: 'gave-up', hold, code: 'WAIT_TIMEOUT' },
+      isGranted
+        ? { kind: 'released', hold }
+        : { kind: 'acquire-failed', hold, code: 'WAIT_TIMEOUT' },
     )
     this.#keys.delete({ key })
   }

@@ -85,13 +85,16 @@ export class Coordinator implements Site, FarNode {
   strike(fault: SiteFault): void {
     if (fault.kind === 'forget') return void this.forget()
     if (fault.kind === 'clock') {
-      this.#recorder.note('coordinator', { kind: 'fault', what: `clock jumps by ${fault.byMs}` })
+      this.#recorder.record('coordinator', {
+        kind: 'fault',
+        description: `clock jumps by ${fault.byMs}`,
+      })
       this.#jumpedMs += fault.byMs
       this.#setBackMs += Math.max(0, -fault.byMs)
       return this.#clocks.shiftWallClock(fault.byMs)
     }
     if (fault.kind !== 'evict') return
-    this.#recorder.note('operator', { kind: 'fault', what: `evict from ${fault.name}` })
+    this.#recorder.record('operator', { kind: 'fault', description: `evict from ${fault.name}` })
     const name = `lock:${fault.name}`
     const seen = this.#observer.entries(name)[fault.atMs % 2 < 1 ? 0 : 1]
     if (seen) void this.evict(name, seen.fencingToken)
@@ -100,7 +103,7 @@ export class Coordinator implements Site, FarNode {
   /** Restarts the server without its data. All connections close, and every client notices. */
   async forget(): Promise<void> {
     const now = this.#world.now()
-    this.#recorder.note('coordinator', { kind: 'fault', what: 'forgets' })
+    this.#recorder.record('coordinator', { kind: 'fault', description: 'forgets' })
     this.backend = this.#start()
     this.epoch += 1
     // A client that is not queued yet is unaware of earlier holders. The reply to an `acquire` may

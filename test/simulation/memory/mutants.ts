@@ -105,8 +105,8 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: REGISTER,
-        find: "const accepted = this.#admit(visitor)\n    this.#record(visitor, { does: 'read', accepted })",
-        replace: "const accepted = true\n    this.#record(visitor, { does: 'read', accepted })",
+        find: "const accepted = this.#admit(accessor)\n    this.#record(accessor, { op: 'read', accepted })",
+        replace: "const accepted = true\n    this.#record(accessor, { op: 'read', accepted })",
       },
     ],
     seedsMax: 600,

@@ -7,7 +7,7 @@ process.once('exit', () => {
 })
 
 /** Sends `signal` to `child` when this process exits. */
-export function endsWithUs(child: ChildProcess, signal: NodeJS.Signals = 'SIGKILL'): void {
+export function killOnExit(child: ChildProcess, signal: NodeJS.Signals = 'SIGKILL'): void {
   running.set(child, signal)
   child.once('exit', () => running.delete(child))
 }

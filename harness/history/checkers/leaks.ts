@@ -8,21 +8,21 @@ import { requestKey } from '../history.ts'
 /** The allowance for rounding, and for drift of the server's clock over one retention period. */
 const SLACK_MS = 5
 
-export function residue(history: History): Violation[] {
+export function leaks(history: History): Violation[] {
   const violations: Violation[] = []
-  const object = (text: string, ...events: readonly Event[]): void =>
-    void violations.push({ checker: 'residue', text, events })
+  const report = (text: string, ...events: readonly Event[]): void =>
+    void violations.push({ checker: 'leaks', text, events })
   const retained = new Map<string, Extract<Event, { kind: 'retained' }>>()
   for (const event of history.events) {
     switch (event.kind) {
-      case 'residue':
+      case 'leaks':
         for (const what of ['entries', 'timers', 'subscriptions'] as const)
-          if (event[what] > 0) object(`${event[what]} ${what} are left`, event)
+          if (event[what] > 0) report(`${event[what]} ${what} are left`, event)
         break
       case 'retained': {
         const before = retained.get(requestKey(event))
         if (before && event.until > before.until + SLACK_MS)
-          object(
+          report(
             `retained request ${event.fencingToken} on "${event.name}" was kept longer`,
             before,
             event,
@@ -30,7 +30,7 @@ export function residue(history: History): Violation[] {
         if (!before) retained.set(requestKey(event), event)
         break
       }
-      case 'forgotten':
+      case 'data-loss':
         for (const [key, before] of retained) if (before.name === event.name) retained.delete(key)
         break
       default:

@@ -7,9 +7,9 @@ const IS_OLD = major < 6 || (major === 6 && minor < 2)
 export const IS_BEFORE_REDIS_7: boolean = major < 7
 
 /** Filters ACL SETUSER arguments for this server. Before 6.2, channels have no permissions. */
-export function rights(words: readonly string[]): string[] {
-  return words.filter((word) => !IS_OLD || !(word === 'resetchannels' || word.startsWith('&')))
+export function filterAclRules(rules: readonly string[]): string[] {
+  return rules.filter((arg) => !IS_OLD || !(arg === 'resetchannels' || arg.startsWith('&')))
 }
 
 /** Limits CLIENT PAUSE to writes. Older servers cannot, and pause reads as well. */
-export const WRITES: readonly string[] = IS_OLD ? [] : ['WRITE']
+export const PAUSE_WRITES_ARGS: readonly string[] = IS_OLD ? [] : ['WRITE']

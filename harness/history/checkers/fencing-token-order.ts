@@ -9,68 +9,70 @@
  * exclusion, and also orders concurrent requests, which rule 2 does not.
  */
 import type { Granted, History, Hold, Violation } from '../history.ts'
-import { byName, requestKey, evidence } from '../history.ts'
+import { groupBy, requestKey, evidence } from '../history.ts'
 
-interface Known extends Hold {
+interface GrantedHold extends Hold {
   readonly granted: Granted
 }
 
 export function fencingTokenOrder(history: History): Violation[] {
   const violations: Violation[] = []
-  for (const [name, byGrant] of byName(grantsOf(history), (hold) => hold.granted.name)) {
-    const object = (text: string, one: Known, other: Known): void =>
+  for (const [name, byGrant] of groupBy(grantsOf(history), (hold) => hold.granted.name)) {
+    const report = (text: string, one: GrantedHold, other: GrantedHold): void =>
       void violations.push({
-        checker: 'fence-order',
+        checker: 'fencing-token-order',
         text: `"${name}": ${text}`,
         events: evidence(one, other),
       })
-    unique(byGrant, object)
-    afterGrant(byGrant, object)
+    unique(byGrant, report)
+    afterGrant(byGrant, report)
     inGrantOrder(
       byGrant.filter(
         (hold) =>
           heldAtAll(hold) &&
           !grantedAfterForceRelease(history, hold) &&
-          !grantedAcrossForgetting(history, hold),
+          !grantedAcrossDataLoss(history, hold),
       ),
-      object,
+      report,
     )
   }
   return violations
 }
 
 /** Returns the grants in history order, which also orders grants that have the same timestamp. */
-function grantsOf({ events, holds }: History): Known[] {
+function grantsOf({ events, holds }: History): GrantedHold[] {
   return events.flatMap((event) => {
     const hold = event.kind === 'granted' ? holds.get(event.hold) : undefined
-    return hold?.granted === event ? (hold as Known) : []
+    return hold?.granted === event ? (hold as GrantedHold) : []
   })
 }
 
-type Object = (text: string, one: Known, other: Known) => void
+type Report = (text: string, one: GrantedHold, other: GrantedHold) => void
 
-function unique(holds: readonly Known[], object: Object): void {
-  const seen = new Map<number, Known>()
+function unique(holds: readonly GrantedHold[], report: Report): void {
+  const seen = new Map<number, GrantedHold>()
   for (const hold of holds) {
     const { fencingToken } = hold.granted
     const other = seen.get(fencingToken)
-    if (other) object(`${other.id} and ${hold.id} both have token ${fencingToken}`, other, hold)
+    if (other) report(`${other.id} and ${hold.id} both have token ${fencingToken}`, other, hold)
     else seen.set(fencingToken, hold)
   }
 }
 
 /** Checks that a grant's token exceeds every token that was granted before its request started. */
-function afterGrant(byGrant: readonly Known[], object: Object): void {
-  const byAsk = byGrant.filter(({ ask }) => ask).sort((a, b) => a.ask!.at - b.ask!.at)
+function afterGrant(byGrant: readonly GrantedHold[], report: Report): void {
+  const byInvocation = byGrant
+    .filter(({ invoked }) => invoked)
+    .sort((a, b) => a.invoked!.at - b.invoked!.at)
   let next = 0
-  let floor: Known | undefined
-  for (const hold of byAsk) {
-    for (; next < byGrant.length && byGrant[next]!.granted.at < hold.ask!.at; next += 1) {
+  let floor: GrantedHold | undefined
+  for (const hold of byInvocation) {
+    for (; next < byGrant.length && byGrant[next]!.granted.at < hold.invoked!.at; next += 1) {
       if (!floor || byGrant[next]!.granted.fencingToken > floor.granted.fencingToken)
         floor = byGrant[next]!
     }
     if (floor && hold.granted.fencingToken < floor.granted.fencingToken)
-      object(
+      report(
         `${hold.id} started after the grant of ${floor.id}, and got a smaller token`,
         floor,
         hold,
@@ -82,7 +84,7 @@ function afterGrant(byGrant: readonly Known[], object: Object): void {
  * False if the lease had expired on arrival, because the process was paused with the grant in
  * flight.
  */
-function heldAtAll({ granted }: Known): boolean {
+function heldAtAll({ granted }: GrantedHold): boolean {
   return granted.until > granted.at
 }
 
@@ -90,7 +92,7 @@ function heldAtAll({ granted }: Known): boolean {
  * Whether the request was force-released while its grant was in flight. The grant may then be
  * recorded late, because the holder only finds out at its next renewal.
  */
-function grantedAfterForceRelease(history: History, { granted }: Known): boolean {
+function grantedAfterForceRelease(history: History, { granted }: GrantedHold): boolean {
   const forceRelease =
     history.forceReleases.size === 0 ? undefined : history.forceReleases.get(requestKey(granted))
   return forceRelease !== undefined && forceRelease.at < granted.at
@@ -100,19 +102,19 @@ function grantedAfterForceRelease(history: History, { granted }: Known): boolean
  * Whether the request started before a data loss. Its grant may predate the loss, and so be older
  * than a grant that was recorded earlier.
  */
-function grantedAcrossForgetting(history: History, { ask, granted }: Known): boolean {
-  return history.forgettings.some(
+function grantedAcrossDataLoss(history: History, { invoked, granted }: GrantedHold): boolean {
+  return history.dataLosses.some(
     ({ name, at, until }) =>
-      name === granted.name && at <= granted.at && (ask?.at ?? -Infinity) <= until,
+      name === granted.name && at <= granted.at && (invoked?.at ?? -Infinity) <= until,
   )
 }
 
-function inGrantOrder(byGrant: readonly Known[], object: Object): void {
-  let last: Known | undefined
+function inGrantOrder(byGrant: readonly GrantedHold[], report: Report): void {
+  let last: GrantedHold | undefined
   for (const hold of byGrant) {
     if (hold.granted.mode !== 'exclusive') continue
     if (last && hold.granted.fencingToken < last.granted.fencingToken)
-      object(`${hold.id} was granted after ${last.id}, with a smaller token`, last, hold)
+      report(`${hold.id} was granted after ${last.id}, with a smaller token`, last, hold)
     if (!last || hold.granted.fencingToken > last.granted.fencingToken) last = hold
   }
 }

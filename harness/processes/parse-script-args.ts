@@ -9,7 +9,7 @@ import { parseArgs } from 'node:util'
  *
  * @param url - The script's `import.meta.url`.
  */
-export function wordsOf<T extends ParseArgsConfig>(
+export function parseScriptArgs<T extends ParseArgsConfig>(
   url: string,
   config: T,
 ): ReturnType<typeof parseArgs<T>> {

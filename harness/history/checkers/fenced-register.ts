@@ -7,17 +7,17 @@
  * also re-evaluates the fencing rule, and must agree with the register on every access.
  */
 import type { Access, History, Violation } from '../history.ts'
-import { byName } from '../history.ts'
+import { groupBy } from '../history.ts'
 
-export function guardedRegister(history: History, registers: ReadonlySet<string>): Violation[] {
+export function fencedRegister(history: History, registers: ReadonlySet<string>): Violation[] {
   const violations: Violation[] = []
   const accesses = history.events.filter(
     (event): event is Access => event.kind === 'access' && registers.has(event.register),
   )
-  for (const [register, events] of byName(accesses, (event) => event.register)) {
-    const object = (text: string, ...shown: readonly Access[]): void =>
+  for (const [register, events] of groupBy(accesses, (event) => event.register)) {
+    const report = (text: string, ...shown: readonly Access[]): void =>
       void violations.push({
-        checker: 'guarded-register',
+        checker: 'fenced-register',
         text: `"${register}": ${text}`,
         events: shown,
       })
@@ -27,24 +27,24 @@ export function guardedRegister(history: History, registers: ReadonlySet<string>
     let written: Access | undefined
     for (const event of events) {
       const { fencingToken, mode } = event
-      const welcome =
+      const isCurrent =
         fencingToken >= (mode === 'exclusive' ? anyFencingToken : exclusiveFencingToken)
       const before = largest ? [largest] : []
-      if (event.accepted && !welcome)
-        object(
-          `a stale ${event.does} of ${event.hold} with token ${fencingToken} was accepted`,
+      if (event.accepted && !isCurrent)
+        report(
+          `a stale ${event.op} of ${event.hold} with token ${fencingToken} was accepted`,
           ...before,
           event,
         )
-      if (!event.accepted && welcome)
-        object(
-          `a live ${event.does} of ${event.hold} with token ${fencingToken} was rejected`,
+      if (!event.accepted && isCurrent)
+        report(
+          `a live ${event.op} of ${event.hold} with token ${fencingToken} was rejected`,
           ...before,
           event,
         )
-      if (event.accepted && event.does === 'write') {
-        if (event.base !== (written?.puts ?? 0))
-          object(
+      if (event.accepted && event.op === 'write') {
+        if (event.baseVersion !== (written?.newVersion ?? 0))
+          report(
             `the update of ${written?.hold} was lost to ${event.hold}`,
             ...(written ? [written] : []),
             event,
