@@ -10,6 +10,7 @@ export type {
   AcquireResult,
   Backend,
   BackendEvent,
+  BackendPolicy,
   Command,
   CommandResult,
   Diagnostic,

@@ -11,6 +11,7 @@ import {
   parseFiniteDuration,
 } from './util/validate.ts'
 import { checkTtl } from './core/request/options.ts'
+import { resolvePolicy } from './core/request/policy.ts'
 import type { ClientLimits } from './core/client.ts'
 import { createClient } from './core/client.ts'
 import { watchReleaseRequests } from './admin/request-release.ts'
@@ -127,25 +128,8 @@ const MAX_IN_FLIGHT = 4096
  * more callers, but makes each hand-over more expensive on stores that rewrite the whole queue.
  */
 const MAX_WAITERS_PER_NAME = 32
-/**
- * How long a waiter stays queued without a renewal. Waiters therefore keep their FIFO order through
- * an outage that is shorter than this.
- */
-const WAITER_TTL_MS = 120_000
-/**
- * How long a waiter may be silent, and so about how long crashed waiters block a lock. At 1 s, a live
- * client with event loop stalls of 1 s and a round trip of 150 ms lost its place in 4 of 25 calls.
- */
-const CLAIM_TIMEOUT_MS = 1500
-const DEFAULT_TTL_MS = 30_000
 const SLOW_ACQUIRE_AFTER_MS = 5000
 const SLOW_ACQUIRE_INTERVAL_MS = 60_000
-/**
- * The TTL of holders and waiters with a local backend. There, a process that misses renewals is
- * alive but busy, and some tools block their event loop for up to two minutes. The renewal interval
- * is still derived from the default TTL.
- */
-const LOCAL_BACKEND_TTL_MS = 600_000
 
 const CONNECT_OPTION_NAMES: ReadonlySet<string> = new Set([
   'prefix',
@@ -180,18 +164,15 @@ export function createLocks(
     slowAcquireIntervalMs = SLOW_ACQUIRE_INTERVAL_MS,
   } = limits
   const { grace = '5s', handleSignals = false } = options
-  const { isLocal = false } = backend
+  const policy = resolvePolicy(backend.policy)
   const {
-    waiterTtlMs = isLocal ? LOCAL_BACKEND_TTL_MS : WAITER_TTL_MS,
-    claimTimeoutMs = Math.min(backend.claimTimeoutMs ?? CLAIM_TIMEOUT_MS, waiterTtlMs),
+    waiterTtlMs = policy.waiterTtlMs,
+    claimTimeoutMs = Math.min(policy.claimTimeoutMs, waiterTtlMs),
   } = limits
-  const defaultTtls = isLocal
-    ? { ttlMs: LOCAL_BACKEND_TTL_MS, renewalTtlMs: DEFAULT_TTL_MS }
-    : { ttlMs: DEFAULT_TTL_MS, renewalTtlMs: undefined }
   const defaults = {
     prefix,
     ...(options.ttl === undefined
-      ? defaultTtls
+      ? { ttlMs: policy.ttlMs, renewalTtlMs: policy.renewalTtlMs }
       : { ttlMs: parseFiniteDuration(options.ttl, 'ttl'), renewalTtlMs: undefined }),
     waitMs: wait === undefined ? undefined : parseDuration(wait, 'wait'),
     marginMs: margin === undefined ? undefined : parseFiniteDuration(margin, 'margin'),

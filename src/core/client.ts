@@ -1,5 +1,5 @@
 /** Wires the services of one client together. Each service receives only what it uses. */
-import type { Backend } from '../contract.ts'
+import type { Backend, BackendPolicy } from '../contract.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import type { TimerHandle } from '../runtime/timer-queue.ts'
 import { Timing } from '../runtime/timing.ts'
@@ -15,6 +15,7 @@ import { LeaseRenewer } from './lease/lease-renewer.ts'
 import { LocalQueues } from './wait/local-queue.ts'
 import type { ResolvedOptions } from './request/options.ts'
 import { MetadataEncoder } from './request/owner-info.ts'
+import { resolvePolicy } from './request/policy.ts'
 import { Releaser } from './lease/releaser.ts'
 import { Shutdown } from './shutdown.ts'
 
@@ -42,7 +43,7 @@ export interface ClientHooks {
 /** The services on which primitives and administrative commands are built. */
 export interface Client {
   /** Describes the backend. To use it, go through `dispatcher`. */
-  readonly backend: { readonly kind: string; readonly isLocal: boolean }
+  readonly backend: { readonly kind: string; readonly policy: BackendPolicy }
   readonly limits: ClientLimits
   readonly timing: Timing
   readonly log: Log
@@ -62,9 +63,9 @@ export function createClient(
   log: Log,
 ): Client {
   const { requestTimeoutMs, waiterTtlMs, claimTimeoutMs, graceMs } = limits
-  const isBackendLocal = backend.isLocal ?? false
-  const description = { kind: backend.kind, isLocal: isBackendLocal }
-  const timing = new Timing(runtime, isBackendLocal)
+  const policy = resolvePolicy(backend.policy)
+  const description = { kind: backend.kind, policy }
+  const timing = new Timing(runtime, policy.pausesDuringSuspend)
   const dispatcher = new Dispatcher(backend, timing, log, limits)
   const releaser = new Releaser(dispatcher, timing, log)
   const renewer = new LeaseRenewer(dispatcher, timing, log, requestTimeoutMs)
@@ -78,12 +79,9 @@ export function createClient(
   })
   const shutdown = new Shutdown(timing, releaser, log, {
     graceMs,
-    isBackendLocal,
-    async disconnect(isExiting) {
-      unsubscribe()
-      // Closing a local backend would remove the socket that proves the exit of this process.
-      if (!(isExiting && isBackendLocal)) await dispatcher.close()
-    },
+    policy,
+    unsubscribe,
+    disconnect: () => dispatcher.close(),
   })
   const leaseDeps: LeaseDeps = {
     clock: timing.clock,
@@ -119,7 +117,7 @@ export function createClient(
       renewer,
       releaser,
       leaseDeps,
-      isBackendLocal,
+      policy,
       requestTimeoutMs,
       waiterTtlMs,
       claimTimeoutMs,

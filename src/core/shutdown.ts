@@ -1,6 +1,7 @@
 /**
  * Ends a client's waiters and leases: on `close()`, on a signal, or when the event loop runs empty.
  */
+import type { BackendPolicy } from '../contract.ts'
 import { ClosedError } from '../errors.ts'
 import { nextLoopIteration } from '../runtime/next-tick.ts'
 import type { Timing } from '../runtime/timing.ts'
@@ -23,10 +24,11 @@ export interface Closable {
 export interface ShutdownOptions {
   /** How long to wait for running critical sections. */
   readonly graceMs: number
-  /** A local backend detects the exit of this process, and waits for its child processes. */
-  readonly isBackendLocal: boolean
-  /** Disconnects from the backend. `isExiting` is set if a signal is ending the process. */
-  disconnect(isExiting: boolean): Promise<void>
+  readonly policy: Pick<BackendPolicy, 'detectsProcessExit' | 'hasTransientOutages'>
+  /** Stops receiving the backend's events. */
+  unsubscribe(): void
+  /** Closes the backend. */
+  disconnect(): Promise<void>
 }
 
 export class Shutdown {
@@ -45,6 +47,8 @@ export class Shutdown {
   #isClosed = false
   #isDisconnected = false
   #isTerminating = false
+  /** Whether a signal is ending the process, and the backend will then free its locks. */
+  #isFreedByExit = false
   #rejectionCount = 0
   #closing: Promise<void> | undefined
   /** Set by `drain`. Resolves when the critical sections or their grace period have ended. */
@@ -85,7 +89,7 @@ export class Shutdown {
   /** Returns a function to call when the lease has ended. */
   addLease(lease: LeaseHandle): () => void {
     const node = this.#leases.push(lease)
-    if (!this.#removeExitListener && !this.#options.isBackendLocal) this.#watchExit()
+    if (!this.#removeExitListener && !this.#options.policy.detectsProcessExit) this.#watchExit()
     return () => {
       this.#leases.remove(node)
       if (lease.isInCriticalSection) this.#runningCount -= 1
@@ -153,8 +157,9 @@ export class Shutdown {
    * because the application has had no chance to finish its work under them.
    */
   drain(): Promise<void> {
+    this.#isFreedByExit = this.#options.policy.detectsProcessExit
     // An aborted function usually ends before its child process does, so a release would be early.
-    if (this.#options.isBackendLocal) this.#releaser.deferToProcessExit()
+    if (this.#isFreedByExit) this.#releaser.deferToProcessExit()
     this.#draining ??= this.#waitForCriticalSections([])
     this.#stopAcceptingCalls()
     for (const lease of this.#leases) lease.interrupt(new ClosedError())
@@ -184,24 +189,25 @@ export class Shutdown {
   }
 
   async #finish(): Promise<void> {
-    const { isBackendLocal } = this.#options
+    const { hasTransientOutages } = this.#options.policy
     await (this.#draining ?? this.#waitForCriticalSections([]))
-    // A local backend is never unreachable, but its disk may be full for hours.
-    if (!isBackendLocal && this.#extensions.size > 0) await Promise.all(this.#extensions)
+    if (hasTransientOutages && this.#extensions.size > 0) await Promise.all(this.#extensions)
     for (const lease of this.#leases) if (lease.isInCriticalSection) this.#abandon(lease)
     await this.#releaser.waitUntilIdle()
     this.#stopWatchingExit()
     this.#isDisconnected = true
-    await this.#options.disconnect(this.#draining !== undefined)
+    this.#options.unsubscribe()
+    // The backend could not detect the exit of a process that has disconnected.
+    if (!this.#isFreedByExit) await this.#options.disconnect()
     for (const cleanUp of this.#cleanUps) await cleanUp()
   }
 
   #abandon(lease: LeaseHandle): void {
     const { heldLock: lock, name } = lease
-    const { graceMs, isBackendLocal } = this.#options
+    const { graceMs } = this.#options
     const detail = 'ended: the client was closed, and its function exceeded the grace period.'
-    const isFreedByExit = isBackendLocal && this.#draining !== undefined
-    if (!isFreedByExit) lock.abandon(() => lock.createError('closed', detail, new ClosedError()))
+    if (!this.#isFreedByExit)
+      lock.abandon(() => lock.createError('closed', detail, new ClosedError()))
     // Synchronous, because many programs call `process.exit` as soon as `close` has resolved.
     lease.runInContext(() =>
       this.#log.warnSync(

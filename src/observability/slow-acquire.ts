@@ -139,7 +139,7 @@ async function fetchWaitReport(client: Client, wait: Acquisition): Promise<WaitR
  */
 function formatExpiryLine({ backend }: Client, [holder]: readonly Participant[]): string {
   if (!holder || holder.retained || describeOverdueHolder(holder)) return ''
-  const hint = formatExpiryHint(holder.owner, formatElapsed(holder.remainingMs), backend.isLocal)
+  const hint = formatExpiryHint(holder.owner, formatElapsed(holder.remainingMs), backend.policy)
   return hint === undefined ? '' : `\n${hint}`
 }
 

@@ -131,7 +131,7 @@ export class MultiAcquisition {
   async #tryNext(): Promise<void> {
     const heldFor = await this.#inspect(this.#pending.slice(1))
     // Confirm the oldest holder, which is the least likely to have released its lock since. It may
-    // also have exited, which a local backend only checks for an `acquire`.
+    // also have exited, which a backend may only check for an `acquire`.
     const longestMs = heldFor.reduce<number>((a, b) => (b === 'free' ? a : Math.max(a, b)), -1)
     if (longestMs >= 0) return this.#acquireOne(1 + heldFor.indexOf(longestMs))
     await this.#acquireOne(0)

@@ -18,6 +18,14 @@ import type { Clocks } from './runtime.ts'
  */
 const JUMP_TOLERANCE_MS = 10
 
+/**
+ * Returns the clocks by which a backend's leases expire. If the backend pauses during a suspend, the
+ * wall clock is ignored: a suspend or a date correction would otherwise end a valid lease.
+ */
+export function selectLeaseClocks(clocks: Clocks, pausesDuringSuspend: boolean): Clocks {
+  return pausesDuringSuspend ? { monotonicMs: () => clocks.monotonicMs(), wallMs: () => 0 } : clocks
+}
+
 export class LeaseClock {
   readonly #clocks: Clocks
   /** The wall clock minus the monotonic clock, as of the last jump. */

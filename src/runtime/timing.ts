@@ -1,4 +1,4 @@
-import { LeaseClock } from './lease-clock.ts'
+import { LeaseClock, selectLeaseClocks } from './lease-clock.ts'
 import type { Runtime } from './runtime.ts'
 import { StallAwareTimerQueue } from './timeout-clock.ts'
 import { TimerQueue } from './timer-queue.ts'
@@ -13,14 +13,10 @@ export class Timing {
   /** The clock and timers for timeouts, which exclude pauses of the process. */
   readonly timeouts: StallAwareTimerQueue
 
-  /**
-   * @param isBackendLocal - A local backend is suspended together with its clients, so a system
-   *   suspend must not count against leases.
-   */
-  constructor(runtime: Runtime, isBackendLocal: boolean) {
-    const ignoringSuspend = { monotonicMs: () => runtime.monotonicMs(), wallMs: () => 0 }
+  /** @param pausesDuringSuspend - See `BackendPolicy.pausesDuringSuspend`. */
+  constructor(runtime: Runtime, pausesDuringSuspend: boolean) {
     this.runtime = runtime
-    this.clock = new LeaseClock(isBackendLocal ? ignoringSuspend : runtime)
+    this.clock = new LeaseClock(selectLeaseClocks(runtime, pausesDuringSuspend))
     this.leaseTimers = new TimerQueue(runtime, this.clock)
     this.timeouts = new StallAwareTimerQueue(runtime)
   }

@@ -2,6 +2,7 @@ import { once } from 'node:events'
 import { inspect } from 'node:util'
 import { Registry } from 'prom-client'
 import { expect, expectTypeOf, onTestFinished, test } from 'vitest'
+import { LOCAL_POLICY } from '../../src/backends/file/policy.ts'
 import { instrument } from '../../src/adapters/prometheus.ts'
 import type { Command } from '../../src/contract.ts'
 import { channels } from '../../src/core/lease/events.ts'
@@ -265,7 +266,7 @@ test('close() retries the cancellation of an acquire whose reply was lost', asyn
 test('a signal does not leave the cancellation to the process exit on a local backend', async () => {
   const { sharedBackend, runtime, time, isFree } = createWorld()
   const slow = createFaultyBackend(sharedBackend, () => ({ replyMs: 100 }), runtime)
-  const locks = connect(Object.assign(slow, { isLocal: true }), { runtime })
+  const locks = connect(Object.assign(slow, { policy: LOCAL_POLICY }), { runtime })
   const acquisition = trackOutcome(locks.acquire('a', MINUTE))
   await time.advance(50)
   void getDependencies(locks).client.shutdown.drain()

@@ -1,5 +1,6 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test } from 'vitest'
+import { LOCAL_POLICY } from '../../src/backends/file/policy.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { JobContext, JobEvent, JobOptions, JobResult, Locks } from '../../src/index.ts'
 import { BackendError } from '../../src/index.ts'
@@ -314,7 +315,7 @@ test('a clock that is ahead within the period, or by less than five minutes, is 
 test('a laptop that slept during a run does the job again the next day', async () => {
   const time = simulatedTime()
   const runtime = time.runtime()
-  const backend = Object.assign(memoryBackend({ clocks: runtime }), { isLocal: true })
+  const backend = Object.assign(memoryBackend({ clocks: runtime }), { policy: LOCAL_POLICY })
   const job = connect(backend, { runtime }).job('report', { every: '1d' }, () =>
     sleep(runtime, 1000),
   )

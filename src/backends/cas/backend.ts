@@ -42,7 +42,7 @@ const EVICTION_CHECKS = 3
 
 export class CasBackend implements Backend {
   readonly kind: string
-  readonly claimTimeoutMs: number = CAS_CLAIM_TIMEOUT_MS
+  readonly policy: Backend['policy'] = { claimTimeoutMs: CAS_CLAIM_TIMEOUT_MS }
   readonly #store: PooledStore
   readonly #runtime: Runtime
   readonly #requests: RequestTracker

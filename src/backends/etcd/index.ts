@@ -45,7 +45,7 @@ const LIST_PAGE_SIZE = 100
 
 export class EtcdBackend implements Backend {
   readonly kind = 'etcd'
-  readonly claimTimeoutMs: number = ETCD_CLAIM_TIMEOUT_MS
+  readonly policy: Backend['policy'] = { claimTimeoutMs: ETCD_CLAIM_TIMEOUT_MS }
 
   readonly #client: EtcdClient
   readonly #layout: KeyLayout

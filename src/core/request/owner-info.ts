@@ -1,4 +1,5 @@
 /** Encodes, decodes and formats the metadata that describes the owner of a request. */
+import type { BackendPolicy } from '../../contract.ts'
 import {
   MAX_LABEL_LENGTH,
   stripControlChars,
@@ -196,8 +197,8 @@ export function formatOwner(owner: Partial<OwnerInfo>): string | undefined {
 
 /**
  * Returns the possible reasons why a holder has stopped renewing. A holder with `renewalTtlMs` in
- * its metadata cannot have crashed: that field is only set with a local backend, which detects
- * process exit.
+ * its metadata cannot have crashed: that field is only set with a backend that detects process
+ * exit.
  */
 export function explainMissedRenewal({ renewalTtlMs }: HolderRenewalInfo['owner']): string {
   return renewalTtlMs === undefined ? 'crashed, paused or partitioned' : 'busy or stopped'
@@ -222,12 +223,12 @@ export function describeOverdueHolder(holder: HolderRenewalInfo): string | undef
 export function formatExpiryHint(
   holder: HolderRenewalInfo['owner'],
   remaining: string,
-  isBackendLocal: boolean,
+  { detectsProcessExit }: Pick<BackendPolicy, 'detectsProcessExit'>,
 ): string | undefined {
   if (isDetachedOwner(holder))
     return `Its lease is detached, and expires in ${remaining} unless it is renewed or released.`
-  // A local backend frees the lock of a crashed holder at once. A foreign key may never expire.
-  if (isBackendLocal || isForeignOwner(holder)) return undefined
+  // The lock of a crashed holder would already be free. A foreign key may never expire.
+  if (detectsProcessExit || isForeignOwner(holder)) return undefined
   return `If that process has crashed or exited without close(), its lease expires in ${remaining}.`
 }
 

@@ -13,6 +13,7 @@
  */
 import type {
   AcquireResult,
+  BackendPolicy,
   HeldResult,
   LockRequest,
   RequestRef,
@@ -58,7 +59,7 @@ export interface AttemptDeps {
   readonly renewer: LeaseRenewer
   readonly releaser: Releaser
   readonly leaseDeps: LeaseDeps
-  readonly isBackendLocal: boolean
+  readonly policy: BackendPolicy
   readonly requestTimeoutMs: number
   /** See `LockRequest.waiterTtlMs`. */
   readonly waiterTtlMs: number
@@ -169,29 +170,20 @@ export class AcquireAttempt implements Renewable {
 
   #createRequest(metadata: string): LockRequest {
     const { weight, capacity, ttlMs, renewalTtlMs, waitMs } = this.#acquisition.options
-    const { waiterTtlMs, isBackendLocal } = this.#deps
+    const { waiterTtlMs, policy } = this.#deps
     const { name, ownerToken } = this.ref
-    const blocking = waitMs > 0
-    if (!isBackendLocal) {
-      const claimTimeoutMs = this.#claimTimeoutMs
-      return {
-        name,
-        ownerToken,
-        weight,
-        capacity,
-        ttlMs,
-        waiterTtlMs,
-        claimTimeoutMs,
-        blocking,
-        metadata,
-      }
+    const request = {
+      name,
+      ownerToken,
+      weight,
+      capacity,
+      ttlMs,
+      waiterTtlMs,
+      claimTimeoutMs: this.#claimTimeoutMs,
+      blocking: waitMs > 0,
+      metadata,
     }
-    // A local backend detects process exit, so a waiter that does not claim its lock is only busy.
-    const expiry = {
-      waiterTtlMs: Math.min(waiterTtlMs, ttlMs),
-      ...(renewalTtlMs !== undefined && { orphanGraceMs: renewalTtlMs }),
-    }
-    return { name, ownerToken, weight, capacity, ttlMs, blocking, metadata, ...expiry }
+    return policy.adaptRequest(request, renewalTtlMs)
   }
 
   /** Handles the result of the `acquire`, or of a renewal. */
@@ -223,7 +215,7 @@ export class AcquireAttempt implements Renewable {
     if (traceparent) trace.onBlocked({ lockName: name, traceparent })
     const holder = decodeOwnerInfo(result.holderMetadata)
     const remaining = formatDuration(result.retryAfterMs)
-    const hint = formatExpiryHint(holder, remaining, this.#deps.isBackendLocal)
+    const hint = formatExpiryHint(holder, remaining, this.#deps.policy)
     const advice = hint && `To wait for it, set wait. ${hint}`
     this.#reject(new LockHeldError(name, formatOwner(holder), advice))
   }

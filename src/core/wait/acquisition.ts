@@ -2,7 +2,7 @@
  * The state of one caller across all of its attempts: its deadline, its cancellation, its backoff
  * during an outage, and the error to report. All times are readings of the timeout clock.
  */
-import type { QueueSnapshot } from '../../contract.ts'
+import type { BackendPolicy, QueueSnapshot } from '../../contract.ts'
 import { ClosedError, UnavailableError, WaitTimeoutError } from '../../errors.ts'
 import type { AsyncContext } from '../../runtime/async-context.ts'
 import { captureContext } from '../../runtime/async-context.ts'
@@ -58,7 +58,7 @@ export interface AcquisitionDeps {
   readonly dispatcher: Dispatcher
   readonly localQueues: LocalQueues
   readonly shutdown: Shutdown
-  readonly backend: { readonly kind: string; readonly isLocal: boolean }
+  readonly backend: { readonly kind: string; readonly policy: BackendPolicy }
   readonly requestTimeoutMs: number
   /** See `LockRequest.waiterTtlMs`. */
   readonly waiterTtlMs: number
@@ -462,7 +462,7 @@ export class Acquisition implements Waiter, Closable {
     return new WaitTimeoutError(this.options.name, this.waitedMs, this.ahead, formatOwner(owner), {
       expiryHint:
         expiresInMs > 0
-          ? formatExpiryHint(owner, formatDuration(expiresInMs), this.#deps.backend.isLocal)
+          ? formatExpiryHint(owner, formatDuration(expiresInMs), this.#deps.backend.policy)
           : undefined,
     })
   }

@@ -2,6 +2,7 @@
 import { expect, test } from 'vitest'
 import type { LockRequest } from '../../../src/contract.ts'
 import type { FileClock } from '../../../src/backends/file/clock.ts'
+import { LOCAL_POLICY } from '../../../src/backends/file/policy.ts'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import { getSinceRenewalMsIfOverdue } from '../../../src/core/request/owner-info.ts'
 import type { ConnectOptions, Locks } from '../../../src/index.ts'
@@ -110,15 +111,15 @@ test('after close, a function that goes on keeps its name for seconds, and not f
 })
 
 test.each([
-  ['by default', true, {}, { ttlMs: 600_000, waiterTtlMs: 600_000, orphanGraceMs: 30_000 }],
-  ['with a ttl', true, { ttl: '5m' }, { ttlMs: 300_000, waiterTtlMs: 300_000 }],
-  ['on a server', false, {}, { ttlMs: 30_000, waiterTtlMs: 120_000 }],
-] as const)('how long an entry lasts %s', async (_, isLocal, options, expected) => {
+  ['by default', LOCAL_POLICY, {}, { ttlMs: 600_000, waiterTtlMs: 600_000, orphanGraceMs: 30_000 }],
+  ['with a ttl', LOCAL_POLICY, { ttl: '5m' }, { ttlMs: 300_000, waiterTtlMs: 300_000 }],
+  ['on a server', undefined, {}, { ttlMs: 30_000, waiterTtlMs: 120_000 }],
+] as const)('how long an entry lasts %s', async (_, policy, options, expected) => {
   const joined: LockRequest[] = []
   const backend = interceptCommands(memoryBackend(), {
     acquire: (command, next) => (joined.push(command.request), next()),
   })
-  const locks = connect({ ...backend, isLocal }, options)
+  const locks = connect({ ...backend, policy }, options)
   await locks.run('job', () => {})
   await locks.close()
   const { ttlMs, waiterTtlMs, orphanGraceMs } = joined[0]!

@@ -1,0 +1,33 @@
+/** The default policy, which suits a remote server. */
+import type { BackendPolicy } from '../../contract.ts'
+import { DEFAULT_TTL_MS } from '../../contract.ts'
+
+const WAITER_TTL_MS = 120_000
+/**
+ * How long a waiter may be silent, and so about how long crashed waiters block a lock. At 1 s, a live
+ * client with event loop stalls of 1 s and a round trip of 150 ms lost its place in 4 of 25 calls.
+ */
+const CLAIM_TIMEOUT_MS = 1500
+
+/** Completes the policy of a backend with the defaults. */
+export function resolvePolicy({
+  ttlMs = DEFAULT_TTL_MS,
+  renewalTtlMs,
+  waiterTtlMs = WAITER_TTL_MS,
+  claimTimeoutMs = CLAIM_TIMEOUT_MS,
+  detectsProcessExit = false,
+  pausesDuringSuspend = false,
+  hasTransientOutages = true,
+  adaptRequest = (request) => request,
+}: Partial<BackendPolicy> = {}): BackendPolicy {
+  return {
+    ttlMs,
+    renewalTtlMs,
+    waiterTtlMs,
+    claimTimeoutMs,
+    detectsProcessExit,
+    pausesDuringSuspend,
+    hasTransientOutages,
+    adaptRequest,
+  }
+}
