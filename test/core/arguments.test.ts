@@ -21,7 +21,7 @@ import { createWorld } from './helpers.ts'
 type Call = (locks: Locks, name: never, options: never) => unknown
 
 /** Every call that takes a name and options. */
-const CALLS: [what: string, call: Call][] = [
+const CALLS: [callName: string, call: Call][] = [
   ['acquire', (locks, name, options) => locks.acquire(name, options)],
   ['tryAcquire', (locks, name, options) => locks.tryAcquire(name, options)],
   ['run', (locks, name, options) => locks.run(name, options, () => {})],
@@ -45,7 +45,7 @@ const CALLS: [what: string, call: Call][] = [
   ['forceRelease', (locks, name, options) => locks.forceRelease(name, 1n, options)],
 ]
 
-const names: [shown: string, name: unknown, message: string][] = [
+const INVALID_NAMES: [description: string, name: unknown, message: string][] = [
   ['an empty name', '', 'a name is empty'],
   ['undefined', undefined, 'a name is undefined'],
   ['null', null, 'a name is null'],
@@ -61,18 +61,18 @@ const names: [shown: string, name: unknown, message: string][] = [
   ['171 characters of 3 bytes', '漢'.repeat(171), 'a name has 513 bytes; the limit is 512'],
 ]
 
-test.each(CALLS)('%s refuses what is no name, with the reason', async (what, call) => {
+test.each(CALLS)('%s rejects an invalid name, with the reason', async (callName, call) => {
   const { locks } = createWorld()
-  const options = what === 'job' ? { every: '1h' } : {}
-  for (const [shown, name, message] of names) {
-    const given = (async () => call(locks, name as never, options as never))()
-    await expect(given, shown).rejects.toThrow(message)
-    await expect(given, shown).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
+  const options = callName === 'job' ? { every: '1h' } : {}
+  for (const [description, name, message] of INVALID_NAMES) {
+    const result = (async () => call(locks, name as never, options as never))()
+    await expect(result, description).rejects.toThrow(message)
+    await expect(result, description).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
   }
 })
 
 test.each(['x', ' ', '🔒', 'x'.repeat(512), '漢'.repeat(170), '../..', 'a b:c/d*'])(
-  '%j is a name',
+  '%j is a valid name',
   async (name) => {
     const { locks } = createWorld()
     await expect(locks.run(name, (lease) => lease.name)).resolves.toBe(name)
@@ -92,15 +92,15 @@ test.each([
   [{ label: 'x'.repeat(1001) }, 'label has 1001 characters; the limit is 1000'],
   [{ signal: {} }, 'signal is an object; pass an AbortSignal'],
   [{ timeout: 5 }, "unknown option 'timeout'; expected one of: ttl, margin"],
-])('the options %j are refused, with the reason', async (options, message) => {
+])('the options %j are rejected, with the reason', async (options, message) => {
   const { locks, calls } = createWorld()
-  const given = locks.acquire('a', options as object)
-  await expect(given).rejects.toThrow(message)
-  await expect(given).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
+  const result = locks.acquire('a', options as object)
+  await expect(result).rejects.toThrow(message)
+  await expect(result).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
   expect(calls).toEqual([])
 })
 
-const noOptions: [shown: string, options: unknown, message: string][] = [
+const INVALID_OPTIONS: [description: string, options: unknown, message: string][] = [
   ['null', null, 'options are null; pass an object'],
   ['a number', 5, 'options are 5; pass an object'],
   ['text', '10s', "options are '10s'; pass an object"],
@@ -109,23 +109,23 @@ const noOptions: [shown: string, options: unknown, message: string][] = [
 ]
 
 test.each(CALLS)(
-  '%s refuses what are no options, with the reason, and asks nobody',
+  '%s rejects invalid options, with the reason, and sends no command',
   async (_, call) => {
     const { locks, calls } = createWorld()
-    for (const [shown, options, message] of noOptions) {
-      const given = (async () => call(locks, 'a' as never, options as never))()
-      await expect(given, shown).rejects.toThrow(message)
-      await expect(given, shown).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
+    for (const [description, options, message] of INVALID_OPTIONS) {
+      const result = (async () => call(locks, 'a' as never, options as never))()
+      await expect(result, description).rejects.toThrow(message)
+      await expect(result, description).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
     }
     expect(calls).toEqual([])
   },
 )
 
-test('what never waits has no options about waiting', async () => {
+test('tryAcquire has no wait option', async () => {
   const { locks } = createWorld()
-  const tried = locks.tryAcquire('a', { wait: '5s' } as object)
-  await expect(tried).rejects.toThrow("tryAcquire has no option 'wait'")
-  await expect(tried).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
+  const attempt = locks.tryAcquire('a', { wait: '5s' } as object)
+  await expect(attempt).rejects.toThrow("tryAcquire has no option 'wait'")
+  await expect(attempt).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
 })
 
 test('a job has no signal option', () => {
@@ -133,7 +133,7 @@ test('a job has no signal option', () => {
   expect(() => createWorld().locks.job('a', options, () => {})).toThrow("unknown option 'signal'")
 })
 
-test('calls that give an object throw at once', () => {
+test('calls that return no promise throw synchronously', () => {
   const { locks } = createWorld()
   expect(() => locks.elect('a', { ttl: 'soon' as '1s' })).toThrow("ttl is 'soon'")
   expect(() => locks.elect('a', { label: 5 as never })).toThrow('label is 5; pass a string')
@@ -144,17 +144,17 @@ test('calls that give an object throw at once', () => {
 })
 
 test.each(['permits', 'constructor', '', null, 5])(
-  'there is no kind of queue that is called %j',
+  'the queue kind %j is rejected',
   async (kind) => {
     const { locks, calls } = createWorld()
-    for (const given of [
+    for (const result of [
       locks.inspect('a', { kind: kind as never }),
       locks.forceRelease('a', 1n, { kind: kind as never }),
     ]) {
-      await expect(given).rejects.toThrow(
+      await expect(result).rejects.toThrow(
         /^unknown kind .*; expected one of: lock, semaphore, election$/,
       )
-      await expect(given).rejects.toMatchObject({
+      await expect(result).rejects.toMatchObject({
         name: 'ArgumentTypeError',
         code: 'INVALID_ARGUMENT',
       })
@@ -167,18 +167,18 @@ test.each([
   [0, 'permits is 0; pass an integer from 1'],
   [1.5, 'permits is 1.5; pass an integer'],
   [2 ** 31, 'permits is 2147483648'],
-])('a semaphore of %j permits is refused', (permits, message) => {
+])('a semaphore of %j permits is rejected', (permits, message) => {
   expect(() => createWorld().locks.semaphore('a', permits)).toThrow(message)
 })
 
 test.each([
   [5, '"a" has only 4; take 4 or fewer'],
   [0, 'permits is 0'],
-])('%j permits of four are refused', async (permits, message) => {
+])('a request for %j of four permits is rejected', async (permits, message) => {
   await expect(createWorld().locks.semaphore('a', 4).acquire({ permits })).rejects.toThrow(message)
 })
 
-const ENTRIES: Readonly<Record<string, Readonly<Record<string, unknown>>>> = {
+const ENTRY_POINTS: Readonly<Record<string, Readonly<Record<string, unknown>>>> = {
   holdfast,
   file: light,
   guards,
@@ -191,11 +191,11 @@ const ENTRIES: Readonly<Record<string, Readonly<Record<string, unknown>>>> = {
 }
 
 /**
- * The functions that each entry of the package exports, except for the one that takes nothing. A class that is exported only for its type or for
- * `instanceof` is none.
+ * The functions that each entry point exports, except those without options to validate and classes
+ * that are exported only for their type or for `instanceof`.
  */
-const FUNCTIONS = Object.entries(ENTRIES).flatMap(([entry, all]) =>
-  Object.entries(all)
+const EXPORTED_FUNCTIONS = Object.entries(ENTRY_POINTS).flatMap(([entry, exports]) =>
+  Object.entries(exports)
     .filter(
       ([name, value]) =>
         typeof value === 'function' &&
@@ -207,22 +207,24 @@ const FUNCTIONS = Object.entries(ENTRIES).flatMap(([entry, all]) =>
     ),
 )
 
-test.each(FUNCTIONS)('%s(null) is refused, with the reason', (_, exported) => {
+test.each(EXPORTED_FUNCTIONS)('%s(null) is rejected, with the reason', (_, exported) => {
   const isClass = String(exported).startsWith('class')
   const call = exported as unknown as (...args: unknown[]) => unknown
-  // A client of a user is judged by the backend.
+  // A user's client is validated by the backend, which reports INVALID_CONFIG.
   const code = expect.stringMatching(/^(?:INVALID_ARGUMENT|INVALID_CONFIG)$/) as string
   expect(() => (isClass ? new exported(null) : call(null))).toThrow(
     expect.objectContaining({ code }),
   )
 })
 
-test('functions, values and fences are checked', async () => {
+test('functions, values and fencing tokens are validated', async () => {
   const { locks } = createWorld()
-  const bad = { code: 'INVALID_ARGUMENT' }
-  await expect(locks.run('a', {} as never)).rejects.toMatchObject(bad)
+  const invalidArgument = { code: 'INVALID_ARGUMENT' }
+  await expect(locks.run('a', {} as never)).rejects.toMatchObject(invalidArgument)
   await expect(locks.run('a', {}, undefined as never)).rejects.toThrow('run needs a function')
-  expect(() => locks.job('a', { every: '1h' }, 5 as never)).toThrow(expect.objectContaining(bad))
+  expect(() => locks.job('a', { every: '1h' }, 5 as never)).toThrow(
+    expect.objectContaining(invalidArgument),
+  )
   expect(() => locks.job('a', { every: 0 }, () => {})).toThrow('every is 0')
   expect(() => locks.job('a', { every: '400d' }, () => {})).toThrow('cannot be aligned')
   expect(() => locks.job('a', {} as never, () => {})).toThrow('every is undefined')
@@ -232,7 +234,7 @@ test('functions, values and fences are checked', async () => {
   )
   await expect(locks.acquire([])).rejects.toThrow('the list of names is empty')
   await expect(locks.acquire(['a', 'a'])).rejects.toThrow('a name is given twice')
-  await expect(locks.acquire({} as never)).rejects.toMatchObject(bad)
+  await expect(locks.acquire({} as never)).rejects.toMatchObject(invalidArgument)
   const lease = await locks.acquire('a')
   expect(() => lease.on('lost', 5 as never)).toThrow('listener is 5; pass a function')
   await expect(lease.renew('soon' as '1s')).rejects.toThrow("ttl is 'soon'")
@@ -272,10 +274,10 @@ test.each([
   [['redis://h', { replicas: 1.5 }], 'replicas is 1.5; pass an integer from 0 to 99'],
   [['redis://h', { replicas: '1' }], "replicas is '1'"],
   [['memory:', { wait: NaN }], 'wait is NaN'],
-])('connect(...%j) is refused, with the reason', (given, message) => {
-  const use = () => connect(...(given as ['memory:']))
-  expect(use).toThrow(message)
-  expect(use).toThrow(
+])('connect(...%j) is rejected, with the reason', (args, message) => {
+  const callConnect = () => connect(...(args as ['memory:']))
+  expect(callConnect).toThrow(message)
+  expect(callConnect).toThrow(
     expect.objectContaining({
       code: expect.stringMatching(/^(INVALID_ARGUMENT|INVALID_CONFIG)$/) as string,
     }),
@@ -296,30 +298,30 @@ test.each(['"memory:"', "'memory:'", 'memory:\n', ' memory: ', 'MEMORY:'])(
 test.each([undefined, '', ' ', '""'])(
   'connect(%j) can be loaded by a build, but never locks anything',
   async (url) => {
-    const warned = once(process, 'warning')
+    const warning = once(process, 'warning')
     const locks = connect(url as never, { replicas: 1 })
-    expect(await warned).toMatchObject([{ code: 'HOLDFAST_NO_URL' }])
-    const uses = [
+    expect(await warning).toMatchObject([{ code: 'HOLDFAST_NO_URL' }])
+    const calls = [
       locks.acquire('a'),
       locks.tryAcquire('a'),
       locks.job('a', { every: '1h' }, () => {}).run(),
       locks.inspect('a'),
     ]
-    for (const use of uses) await expect(use).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
+    for (const call of calls) await expect(call).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
     await locks.close()
   },
 )
 
 test('a HOLDFAST_URL that comes too late has no effect, and a warning says so', async () => {
   vi.stubEnv('HOLDFAST_URL', undefined)
-  const warned = once(process, 'warning')
+  const warning = once(process, 'warning')
   const locks = connect()
   vi.stubEnv('HOLDFAST_URL', 'redis://host')
-  expect(await warned).toMatchObject([{ code: 'HOLDFAST_URL_SET_AFTER_CONNECT' }])
+  expect(await warning).toMatchObject([{ code: 'HOLDFAST_URL_SET_AFTER_CONNECT' }])
   await locks.close()
 })
 
-test('an empty HOLDFAST_URL is refused, and one that is set is used', async () => {
+test('an empty HOLDFAST_URL is rejected, and a non-empty one is used', async () => {
   vi.stubEnv('HOLDFAST_URL', '')
   await expect(connect().acquire('a')).rejects.toThrow("the URL is ''; set the variable")
   vi.stubEnv('HOLDFAST_URL', 'nowhere://x')
@@ -330,7 +332,7 @@ test('an empty HOLDFAST_URL is refused, and one that is set is used', async () =
   await locks.close()
 })
 
-test('a folder that begins with ~ is in $HOME, where the files of a tool are, also where no shell replaces that', () => {
+test('a leading ~ in a directory expands to $HOME, even without a shell', () => {
   vi.stubEnv('HOME', '/home/100% of #1?')
   expect([file({ directory: '~/locks' }).directory, file({ directory: '~' }).directory]).toEqual([
     '/home/100% of #1?/locks',
@@ -342,7 +344,7 @@ test('a folder that begins with ~ is in $HOME, where the files of a tool are, al
 })
 
 test.each(['it is 100% #1?', '%41', 'a b?shared'])(
-  'a tool puts its locks next to its files, in a folder that is called %j',
+  'a file store works in a directory named %j',
   async (name) => {
     const directory = join(createTempDirectory(), name)
     for (const url of [`file:${directory}/locks`, pathToFileURL(`${directory}/locks`).href]) {

@@ -11,35 +11,35 @@ import { closeAfterTest } from '../helpers/cleanup.ts'
 setFlagsFromString('--expose-gc')
 const collectGarbage = runInNewContext('gc') as () => void
 
-const request = new AsyncLocalStorage<{ readonly id: string }>()
+const requestContext = new AsyncLocalStorage<{ readonly id: string }>()
 
 test.for(BACKEND_SERVERS)(
   '%s: events run in the context of their request, and the client retains none',
   async ([, start]) => {
     const { url } = closeAfterTest(await start())
     const stores: WeakRef<{ readonly id: string }>[] = []
-    const handle = async (id: string, work: () => unknown): Promise<void> => {
+    const handleRequest = async (id: string, work: () => unknown): Promise<void> => {
       const store = { id }
       stores.push(new WeakRef(store))
-      await request.run(store, work)
+      await requestContext.run(store, work)
     }
     const logged = new Map<string, string | undefined>()
     const expected = new Map<string, string>()
     for (const event of ['holdfast:acquire', 'holdfast:release'] as const)
       onTestFinished(
         subscribe(event, ({ lockName, fencingToken }) => {
-          logged.set(`${event} ${lockName} ${fencingToken}`, request.getStore()?.id)
+          logged.set(`${event} ${lockName} ${fencingToken}`, requestContext.getStore()?.id)
         }),
       )
 
     let locks!: Locks
-    await handle('connect', () => (locks = connect(url, { handleSignals: true })))
+    await handleRequest('connect', () => (locks = connect(url, { handleSignals: true })))
     closeAfterTest(locks)
     // More than one batch, so that a caller also flushes the dispatcher synchronously.
     const orders = Array.from({ length: 40 }, (_, index) => `order ${index}`)
     await Promise.all(
       orders.map((id, index) =>
-        handle(id, () =>
+        handleRequest(id, () =>
           locks.run(`order:${index % 10}`, ({ name, fencingToken }) => {
             expected.set(`holdfast:acquire ${name} ${fencingToken}`, id)
             expected.set(`holdfast:release ${name} ${fencingToken}`, id)
@@ -49,17 +49,17 @@ test.for(BACKEND_SERVERS)(
     )
     expect(logged).toEqual(expected)
 
-    await handle('lead', () => locks.election('leader').run(() => {}))
-    await handle('observe', async () => {
+    await handleRequest('lead', () => locks.election('leader').run(() => {}))
+    await handleRequest('observe', async () => {
       const leaders = locks.election('leader').observe()
       await leaders.next()
       await leaders.return?.()
     })
-    await handle('job', () => locks.job('report', { every: '1d' }, () => {}).run())
+    await handleRequest('job', () => locks.job('report', { every: '1d' }, () => {}).run())
     // Renewals and data-loss checks continue for this lease, which belongs to no request.
     await locks.acquire('kept')
-    await handle('timeout', () => locks.acquire('kept', { wait: 200 }).catch(() => {}))
-    await handle('list', async () => {
+    await handleRequest('timeout', () => locks.acquire('kept', { wait: 200 }).catch(() => {}))
+    await handleRequest('list', async () => {
       for await (const lock of locks.list()) void lock
     })
 
@@ -74,7 +74,7 @@ test.for(BACKEND_SERVERS)(
 test('a released lease does not retain the context of its request', async () => {
   const locks = closeAfterTest(connect('memory:'))
   const store = new WeakRef({ id: 'request' })
-  const lease = await request.run(store.deref()!, () => locks.acquire('a'))
+  const lease = await requestContext.run(store.deref()!, () => locks.acquire('a'))
   await lease.release()
   const isRetained = (): boolean => {
     collectGarbage()

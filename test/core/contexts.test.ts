@@ -6,32 +6,33 @@ import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
 import { trackOutcome, createWorld } from './helpers.ts'
 
-const request = new AsyncLocalStorage<string>()
+const requestContext = new AsyncLocalStorage<string>()
 
 test('a lease that outlives its request is renewed outside of it', async () => {
   const store = memoryBackend()
   const execute = store.execute.bind(store)
   const renewedIn = new Promise<string | undefined>((resolve) => {
     store.execute = (commands) => {
-      if (commands.some(({ op }) => op === 'renew')) resolve(request.getStore())
+      if (commands.some(({ op }) => op === 'renew')) resolve(requestContext.getStore())
       return execute(commands)
     }
   })
   const locks = connect(store, { ttl: '1s' })
-  await request.run('GET /', () => locks.acquire('a'))
+  await requestContext.run('GET /', () => locks.acquire('a'))
   expect(await renewedIn).toBeUndefined()
   await locks.close()
 })
 
 /** Records each distinct pair of an event or warning and the request in whose context it ran. */
 function recordContexts(...events: string[]): Set<string> {
-  const seen = new Set<string>()
+  const contexts = new Set<string>()
   for (const event of events) {
-    const listener = (): void => void seen.add(`${event} in ${request.getStore()}`)
+    const listener = (): void => void contexts.add(`${event} in ${requestContext.getStore()}`)
     subscribe(`holdfast:${event}`, listener)
     onTestFinished(() => void unsubscribe(`holdfast:${event}`, listener))
   }
-  const record = (code?: string): void => void seen.add(`${code} in ${request.getStore()}`)
+  const record = (code?: string): void =>
+    void contexts.add(`${code} in ${requestContext.getStore()}`)
   const spy = vi
     .spyOn(process, 'emitWarning')
     .mockImplementation((_, options) => record((options as { code?: string }).code))
@@ -41,19 +42,19 @@ function recordContexts(...events: string[]): Set<string> {
     spy.mockRestore()
     process.off('warning', onWarning)
   })
-  return seen
+  return contexts
 }
 
 test('the events of a waiter run in its context', async () => {
   const { time, locks, peer } = createWorld()
-  const holder = await request.run('holder', () => peer.locks.acquire('a'))
-  const seen = recordContexts('queued', 'slow-acquire', 'acquire', 'acquire-failed')
-  const first = request.run('first', () => locks.acquire('a'))
-  trackOutcome(request.run('second', () => locks.acquire('a', { wait: '8s' })))
+  const holder = await requestContext.run('holder', () => peer.locks.acquire('a'))
+  const contexts = recordContexts('queued', 'slow-acquire', 'acquire', 'acquire-failed')
+  const first = requestContext.run('first', () => locks.acquire('a'))
+  trackOutcome(requestContext.run('second', () => locks.acquire('a', { wait: '8s' })))
   await time.advance(10_000)
-  await request.run('holder', () => holder.release())
+  await requestContext.run('holder', () => holder.release())
   await time.runUntilSettled(first)
-  expect([...seen]).toEqual([
+  expect([...contexts]).toEqual([
     'queued in first',
     'queued in second',
     'slow-acquire in first',
@@ -66,17 +67,17 @@ test('the events of a waiter run in its context', async () => {
 test('the events of a lease run in the context that acquired it, even for a later subscriber', async () => {
   let isDown = false
   const { time, locks } = createWorld({ plan: () => (isDown ? { lose: 'request' } : undefined) })
-  await request.run('earlier', () => locks.run('b', () => {}))
-  const lease = await request.run('holder', () => locks.acquire('a', { ttl: '3s' }))
-  const seen = recordContexts('renew', 'suspended', 'lost', 'release', 'unavailable')
+  await requestContext.run('earlier', () => locks.run('b', () => {}))
+  const lease = await requestContext.run('holder', () => locks.acquire('a', { ttl: '3s' }))
+  const contexts = recordContexts('renew', 'suspended', 'lost', 'release', 'unavailable')
   await time.advance(2000)
   isDown = true
   await time.advance(5000)
-  trackOutcome(request.run('waiter', () => locks.acquire('c', { wait: '1s' })))
+  trackOutcome(requestContext.run('waiter', () => locks.acquire('c', { wait: '1s' })))
   await time.advance(2000)
   isDown = false
-  await time.runUntilSettled(request.run('another', () => lease.release()))
-  expect([...seen]).toEqual([
+  await time.runUntilSettled(requestContext.run('another', () => lease.release()))
+  expect([...contexts]).toEqual([
     'renew in holder',
     'suspended in holder',
     'lost in holder',
@@ -88,23 +89,23 @@ test('the events of a lease run in the context that acquired it, even for a late
 test('the warnings about one call run in its context', async () => {
   const { time, locks, peer } = createWorld()
   await peer.locks.acquire('busy')
-  const seen = recordContexts('job')
-  const never = (): Promise<void> => new Promise(() => {})
-  trackOutcome(request.run('waiter', () => locks.acquire('busy')))
-  trackOutcome(request.run('tick', () => locks.job('report', { every: '1m' }, never).run()))
-  const candidate = request.run('candidate', () =>
-    locks.election('leader').campaign({ onStartedLeading: never }),
+  const contexts = recordContexts('job')
+  const hang = (): Promise<void> => new Promise(() => {})
+  trackOutcome(requestContext.run('waiter', () => locks.acquire('busy')))
+  trackOutcome(requestContext.run('tick', () => locks.job('report', { every: '1m' }, hang).run()))
+  const candidate = requestContext.run('candidate', () =>
+    locks.election('leader').campaign({ onStartedLeading: hang }),
   )
   await time.advance(60_000)
-  void request.run('another', () => candidate.stop())
+  void requestContext.run('another', () => candidate.stop())
   await time.advance(10_000)
-  expect([...seen]).toEqual([
+  expect([...contexts]).toEqual([
     'job in tick',
     'HOLDFAST_SLOW_ACQUIRE in waiter',
     'HOLDFAST_JOB_OVERDUE in tick',
     'HOLDFAST_GRACE_PERIOD_EXCEEDED in candidate',
   ])
-  seen.clear()
-  await time.runUntilSettled(request.run('shutdown', () => locks.close()))
-  expect([...seen]).toContain('HOLDFAST_GRACE_PERIOD_EXCEEDED in tick')
+  contexts.clear()
+  await time.runUntilSettled(requestContext.run('shutdown', () => locks.close()))
+  expect([...contexts]).toContain('HOLDFAST_GRACE_PERIOD_EXCEEDED in tick')
 })

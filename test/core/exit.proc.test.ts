@@ -31,7 +31,7 @@ interface Program {
   /** Resolves with the exit code, or with the signal. */
   readonly ended: Promise<number | string | null>
   readonly output: { stdout: string; stderr: string }
-  prints(line: string): Promise<void>
+  waitForLine(line: string): Promise<void>
 }
 
 let programCount = 0
@@ -57,8 +57,10 @@ function start(code: string, url = redis.url, launcher: readonly string[] = []):
     child,
     name,
     output,
-    ended: new Promise((done) => child.once('close', (status, signal) => done(signal ?? status))),
-    async prints(line) {
+    ended: new Promise((resolve) =>
+      child.once('close', (status, signal) => resolve(signal ?? status)),
+    ),
+    async waitForLine(line) {
       await expect
         .poll(() => output.stdout + output.stderr, { timeout: 120_000 })
         .toContain(`${line}\n`)
@@ -72,7 +74,7 @@ async function startUntilReady(
   launcher?: readonly string[],
 ): Promise<Program> {
   const program = start(PRELUDE + code, url, launcher)
-  await program.prints('ready')
+  await program.waitForLine('ready')
   return program
 }
 
@@ -168,9 +170,9 @@ describe.each(BACKEND_SERVERS)('%s', (kind, startServer) => {
     ['SIGTERM', `process.kill(process.pid, 'SIGTERM'); await sleep(60_000)`, 'SIGTERM'],
   ] as const)(
     'after %s, only a local lock is free before its lease expires',
-    async ([, code, ending]) => {
+    async ([, code, expectedExit]) => {
       const program = start(`${PRELUDE}await open().acquire(name + 'a'); ${code}`, server.url)
-      expect(await program.ended).toBe(ending)
+      expect(await program.ended).toBe(expectedExit)
       expect(await listLocks(program, server.url)).toEqual(kind === 'file' ? [] : ['a'])
     },
   )
@@ -300,10 +302,10 @@ describe('when the event loop runs empty', () => {
 })
 
 describe('handleSignals', () => {
-  const RUN = `await open({ handleSignals: true }).run(name + 'a', workUntilAborted)`
+  const RUN_UNTIL_ABORTED = `await open({ handleSignals: true }).run(name + 'a', workUntilAborted)`
 
   test.for(['SIGTERM', 'SIGUSR2'] as const)('%s releases, and ends the process', async (signal) => {
-    const program = await startUntilReady(RUN)
+    const program = await startUntilReady(RUN_UNTIL_ABORTED)
     program.child.kill(signal)
     expect(await program.ended).toBe(signal)
     expect(await listLocks(program)).toEqual([])
@@ -403,7 +405,7 @@ describe('handleSignals', () => {
       await open({ handleSignals: true }).run(name, (lease) =>
         workUntilAborted(lease).catch(() => { console.log('cleaning up'); for (;;); }))`)
     program.child.kill('SIGINT')
-    await program.prints('cleaning up')
+    await program.waitForLine('cleaning up')
     program.child.kill('SIGINT')
     expect(await program.ended).toBe('SIGINT')
   })
@@ -449,7 +451,7 @@ describe('handleSignals', () => {
           const tool = await import(each)
           ;(tool.onExit ?? tool.default)((_, signal) => console.log(signal))
         }
-        ${RUN}`)
+        ${RUN_UNTIL_ABORTED}`)
       program.child.kill('SIGINT')
       expect(await program.ended).toBe('SIGINT')
       expect(program.output.stdout).toBe(`ready\n${'SIGINT\n'.repeat(packages.length)}`)
@@ -485,7 +487,7 @@ describe('handleSignals', () => {
   test('the first process of a container ends, too', async ({ skip }) => {
     const launcher = ['unshare', '--pid', '--fork', '--kill-child']
     if (spawnSync('unshare', [...launcher.slice(1), 'true']).status !== 0) return skip()
-    const program = await startUntilReady(RUN, redis.url, launcher)
+    const program = await startUntilReady(RUN_UNTIL_ABORTED, redis.url, launcher)
     const { stdout } = spawnSync('ps', ['-o', 'pid=', '--ppid', String(program.child.pid)], {
       encoding: 'utf8',
     })

@@ -3,15 +3,15 @@ import { bindCommands } from '../helpers/commands.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
 import { createWorld } from './helpers.ts'
 
-test('who is refused does not get to see what could steer a terminal', async () => {
+test('the error about a holder contains no terminal control characters', async () => {
   const { locks, sharedBackend } = createWorld()
-  const info = JSON.stringify({
+  const metadata = JSON.stringify({
     host: 'a\u202Eb',
     pid: { toString: 'evil' },
     user: ['x'],
     label: '\u001B]0;owned\u0007job',
   })
-  const entry = {
+  const request = {
     weight: MAX_CAPACITY,
     capacity: MAX_CAPACITY,
     ttlMs: 9e9,
@@ -19,34 +19,34 @@ test('who is refused does not get to see what could steer a terminal', async () 
     blocking: true,
   }
   await bindCommands(sharedBackend).acquire({
-    ...entry,
+    ...request,
     name: 'lock:a',
     ownerToken: '1',
-    metadata: info,
+    metadata,
   })
   const refused = locks.acquire('a', { wait: 0 })
   await expect(refused).rejects.toMatchObject({ code: 'LOCK_HELD', holder: 'ab (]0;ownedjob)' })
   await expect(refused).rejects.toThrow('"a" is held by ab (]0;ownedjob).')
   await bindCommands(sharedBackend).acquire({
-    ...entry,
+    ...request,
     name: 'lock:b',
     ownerToken: '2',
     metadata: '\u0007',
   })
   await expect(locks.acquire('b', { wait: 0 })).rejects.toThrow('"b" is held by another client.')
-  const long = JSON.stringify({ label: 'x'.repeat(2_000_000) })
+  const longMetadata = JSON.stringify({ label: 'x'.repeat(2_000_000) })
   await bindCommands(sharedBackend).acquire({
-    ...entry,
+    ...request,
     name: 'lock:c',
     ownerToken: '3',
-    metadata: long,
+    metadata: longMetadata,
   })
   await expect(locks.acquire('c', { wait: 0 })).rejects.toMatchObject({
     holder: `${'x'.repeat(60)}…`,
   })
 })
 
-test('defaults of the connection hold where a call says nothing', async () => {
+test('the defaults of the client apply to options that a call omits', async () => {
   const { time, locks, peer } = createWorld({ ttl: '4s', wait: '2s', margin: '1s' })
   const lease = await locks.acquire('a')
   expect(lease.remainingMs).toBeCloseTo(3000, 0)
@@ -57,7 +57,7 @@ test('defaults of the connection hold where a call says nothing', async () => {
   expect(time.now).toBeCloseTo(2000, 0)
 })
 
-test('a prefix keeps applications on one coordinator apart', async () => {
+test('a prefix isolates applications that share a server', async () => {
   const { createProcess } = createWorld()
   const shop = createProcess({ prefix: 'shop:' }).locks
   const blog = createProcess({ prefix: 'blog:' }).locks
@@ -66,9 +66,9 @@ test('a prefix keeps applications on one coordinator apart', async () => {
   await blog.acquire('a')
   await shop.semaphore('s', 2).acquire()
   expect((await shop.inspect('a'))?.name).toBe('a')
-  const seen = []
-  for await (const { name, kind } of shop.list()) seen.push([kind, name])
-  expect(seen).toEqual([
+  const listed = []
+  for await (const { name, kind } of shop.list()) listed.push([kind, name])
+  expect(listed).toEqual([
     ['lock', 'a'],
     ['semaphore', 's'],
   ])

@@ -4,34 +4,36 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 
-const head = `
+const PRELUDE = `
   import { memoryBackend } from './src/testing/index.ts'
   import { connect } from './harness/connect.ts'
   import { createFaultyBackend } from './harness/proxies/faulty-backend.ts'
   process.on('unhandledRejection', (error) => { console.log('UNHANDLED', error); process.exit(99) })
 `
 
-/** Runs code as a program of its own. Returns its exit code and its output. A program that does not end is killed. */
-async function run(code: string): Promise<{ code: number | null; stdout: string }> {
+/**
+ * Runs code in a child process, and returns its exit code and output. Kills a process that hangs.
+ */
+async function runProgram(code: string): Promise<{ code: number | null; stdout: string }> {
   // An older Node runs TypeScript only with the first flag.
-  const words = [
+  const args = [
     '--experimental-strip-types',
     '--no-warnings',
     '--input-type=module',
     '-e',
-    head + code,
+    PRELUDE + code,
   ]
-  const child = spawn(process.execPath, words, { stdio: ['ignore', 'pipe', 'inherit'] })
+  const child = spawn(process.execPath, args, { stdio: ['ignore', 'pipe', 'inherit'] })
   let stdout = ''
   child.stdout.setEncoding('utf8').on('data', (text: string) => (stdout += text))
-  const limit = setTimeout(() => child.kill('SIGKILL'), 120_000)
-  const exit = await new Promise<number | null>((resolve) => child.on('close', resolve))
-  clearTimeout(limit)
-  return { code: exit, stdout }
+  const killTimer = setTimeout(() => child.kill('SIGKILL'), 120_000)
+  const exitCode = await new Promise<number | null>((resolve) => child.on('close', resolve))
+  clearTimeout(killTimer)
+  return { code: exitCode, stdout }
 }
 
 test('a lease that is held does not keep a finished process alive', async () => {
-  const ended = await run(`
+  const result = await runProgram(`
     const locks = connect('memory:')
     const lease = await locks.acquire('a', { ttl: '30s', maxHold: '1h' })
     lease.signal.addEventListener('abort', () => {})
@@ -39,11 +41,11 @@ test('a lease that is held does not keep a finished process alive', async () => 
     await locks.semaphore('c', 2).acquire()
     console.log(lease.state)
   `)
-  expect(ended).toMatchObject({ code: 0, stdout: 'held\n' })
+  expect(result).toMatchObject({ code: 0, stdout: 'held\n' })
 })
 
-test('a process that waits for a dead holder does not end before its turn', async () => {
-  const ended = await run(`
+test('a process that waits for a dead holder does not exit before its grant', async () => {
+  const result = await runProgram(`
     const shared = memoryBackend()
     const MAX_CAPACITY = 2 ** 31 - 1
     const request = { name: 'lock:a', ownerToken: 'dead', weight: MAX_CAPACITY, capacity: MAX_CAPACITY, ttlMs: 800, waiterTtlMs: 800, blocking: true }
@@ -51,11 +53,11 @@ test('a process that waits for a dead holder does not end before its turn', asyn
     const lease = await connect(shared).acquire('a')
     console.log(lease.waited, lease.waitedMs > 700)
   `)
-  expect(ended).toMatchObject({ code: 0, stdout: 'true true\n' })
+  expect(result).toMatchObject({ code: 0, stdout: 'true true\n' })
 })
 
 test('a process that faked its timers while it waited ends', async () => {
-  const ended = await run(`
+  const result = await runProgram(`
     import { mock } from 'node:test'
     const locks = connect('memory:')
     const lease = await locks.acquire('a')
@@ -66,11 +68,11 @@ test('a process that faked its timers while it waited ends', async () => {
     mock.timers.reset()
     console.log('done')
   `)
-  expect(ended).toMatchObject({ code: 0, stdout: 'done\n' })
+  expect(result).toMatchObject({ code: 0, stdout: 'done\n' })
 })
 
-test('a process that waits for a silent coordinator stays alive until it knows', async () => {
-  const ended = await run(`
+test('a process that waits for an unresponsive server stays alive until its call fails', async () => {
+  const result = await runProgram(`
     const execute = (commands) => commands.map(() => new Promise(() => {}))
     const silent = Object.assign(memoryBackend(), { execute })
     const locks = connect(silent, { requestTimeoutMs: 300 })
@@ -79,11 +81,11 @@ test('a process that waits for a silent coordinator stays alive until it knows',
     await locks.close()
     console.log('closed')
   `)
-  expect(ended).toMatchObject({ code: 0, stdout: 'UNAVAILABLE\nUNAVAILABLE\nclosed\n' })
+  expect(result).toMatchObject({ code: 0, stdout: 'UNAVAILABLE\nUNAVAILABLE\nclosed\n' })
 })
 
-test('whatever fails while nobody looks, nothing is an unhandled rejection', async () => {
-  const ended = await run(`
+test('failures in the background cause no unhandled rejection', async () => {
+  const result = await runProgram(`
     const shared = memoryBackend()
     for (const preset of ['broken', 'lossy', 'silent', 'chaos', 'no-events']) {
       const locks = connect(createFaultyBackend(shared, preset), { requestTimeoutMs: 50, ttl: 300, grace: 20 })
@@ -108,13 +110,13 @@ test('whatever fails while nobody looks, nothing is an unhandled rejection', asy
     console.log('quiet')
     process.exit(0)
   `)
-  expect(ended).toMatchObject({ code: 0, stdout: 'quiet\n' })
+  expect(result).toMatchObject({ code: 0, stdout: 'quiet\n' })
 })
 
-test('a store that breaks under its users makes no unhandled rejection either', async () => {
+test('a store that breaks while in use causes no unhandled rejection', async () => {
   const root = mkdtempSync(join(tmpdir(), 'holdfast-'))
   onTestFinished(() => rmSync(root, { recursive: true }))
-  const ended = await run(`
+  const result = await runProgram(`
     import { rmSync, writeFileSync } from 'node:fs'
     const store = ${JSON.stringify(join(root, 'store'))}
     const quietly = (work) => work.catch(() => {})
@@ -143,5 +145,5 @@ test('a store that breaks under its users makes no unhandled rejection either', 
     console.log('quiet')
     process.exit(0)
   `)
-  expect(ended).toMatchObject({ code: 0, stdout: 'quiet\n' })
+  expect(result).toMatchObject({ code: 0, stdout: 'quiet\n' })
 })

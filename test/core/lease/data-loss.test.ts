@@ -10,42 +10,42 @@ import type { Clocks } from '../../../src/runtime/runtime.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
 import { executeSingle, interceptCommands } from '../../helpers/commands.ts'
 
-interface ForgetfulServer {
-  readonly forgetful: Backend
+interface VolatileServer {
+  readonly backend: Backend
   /** Restarts the server without its data, which closes all connections. */
-  readonly forget: () => void
-  /** Somebody deletes all data, and no connection ends. */
+  readonly restart: () => void
+  /** Deletes all data, and keeps the connections open. */
   readonly flush: () => void
 }
 
-function forgetfulServer(clocks: Clocks): ForgetfulServer {
+function createVolatileServer(clocks: Clocks): VolatileServer {
   let store = memoryBackend({ clocks })
-  const listeners: ((hint: BackendEvent) => void)[] = []
-  const forgetful: Backend = {
+  const listeners: ((event: BackendEvent) => void)[] = []
+  const backend: Backend = {
     kind: 'forgetful',
     execute: (commands) => store.execute(commands),
-    subscribe: (hear) => {
-      listeners.push(hear)
+    subscribe: (listener) => {
+      listeners.push(listener)
       return () => {}
     },
     list: (prefixes, waiters) => store.list(prefixes, waiters),
     diagnose: async () => [],
     close: async () => {},
   }
-  const forget = (): void => {
+  const restart = (): void => {
     store = memoryBackend({ clocks })
-    for (const hear of listeners) hear({ type: 'resync' })
+    for (const listener of listeners) listener({ type: 'resync' })
   }
-  return { forgetful, forget, flush: () => (store = memoryBackend({ clocks })) }
+  return { backend, restart, flush: () => (store = memoryBackend({ clocks })) }
 }
 
-test.each(['forget', 'flush'] as const)(
+test.each(['restart', 'flush'] as const)(
   '%s: run rejects with LEASE_LOST, even if no other client has asked for the lock',
   async (fault) => {
     const time = simulatedTime()
-    const server = forgetfulServer(time.runtime())
+    const server = createVolatileServer(time.runtime())
     const runtime = time.runtime()
-    const locks = connect(server.forgetful, { runtime })
+    const locks = connect(server.backend, { runtime })
     const outcome = locks.run('job', () => sleepFor(runtime, 5000)).catch((error: unknown) => error)
     await time.advance(500)
     server[fault]()
@@ -56,44 +56,44 @@ test.each(['forget', 'flush'] as const)(
   },
 )
 
-test('after data loss, a waiter is granted the lock only after the previous holder was told', async () => {
+test('after data loss, a waiter is granted the lock only after the previous holder was notified', async () => {
   const time = simulatedTime()
-  const { forgetful, forget } = forgetfulServer(time.runtime())
+  const { backend, restart } = createVolatileServer(time.runtime())
   // The waiter notices the loss at once, and the holder only at its next periodic check.
-  const withoutEvents: Backend = { ...forgetful, subscribe: () => () => {} }
+  const withoutEvents: Backend = { ...backend, subscribe: () => () => {} }
   const lease = await connect(withoutEvents, { runtime: time.runtime() }).acquire('job')
-  const next = connect(forgetful, { runtime: time.runtime() }).acquire('job')
+  const next = connect(backend, { runtime: time.runtime() }).acquire('job')
   const stateAtGrant = next.then(() => lease.state)
   await time.advance(500)
-  forget()
+  restart()
   expect(await time.runUntilSettled(stateAtGrant)).toBe('lost')
 })
 
 test('after data loss, a local waiter also pauses if the waiters ahead of it give up', async () => {
   const time = simulatedTime()
-  const { forgetful, forget } = forgetfulServer(time.runtime())
-  const withoutEvents: Backend = { ...forgetful, subscribe: () => () => {} }
+  const { backend, restart } = createVolatileServer(time.runtime())
+  const withoutEvents: Backend = { ...backend, subscribe: () => () => {} }
   const lease = await connect(withoutEvents, { runtime: time.runtime() }).acquire('job')
-  const locks = connect(forgetful, { runtime: time.runtime() })
+  const locks = connect(backend, { runtime: time.runtime() })
   // These callers take all waiter slots, and time out during the pause.
   const impatient = Array.from({ length: 32 }, () => locks.acquire('job', { wait: 600 }))
   void Promise.allSettled(impatient)
   const stateAtGrant = locks.acquire('job').then(() => lease.state)
   await time.advance(500)
-  forget()
+  restart()
   expect(await time.runUntilSettled(stateAtGrant)).toBe('lost')
 })
 
 test('after data loss, a new caller does not overtake a local waiter that pauses', async () => {
   const time = simulatedTime()
-  const { forgetful, forget } = forgetfulServer(time.runtime())
-  await connect(forgetful, { runtime: time.runtime() }).acquire('job')
-  const locks = connect(forgetful, { runtime: time.runtime() })
+  const { backend, restart } = createVolatileServer(time.runtime())
+  await connect(backend, { runtime: time.runtime() }).acquire('job')
+  const locks = connect(backend, { runtime: time.runtime() })
   void Promise.allSettled(Array.from({ length: 32 }, () => locks.acquire('job', { wait: 600 })))
   const order: string[] = []
   const earlier = locks.run('job', () => void order.push('earlier'))
   await time.advance(500)
-  forget()
+  restart()
   await time.advance(500)
   const later = locks.run('job', () => void order.push('later'))
   await time.runUntilSettled(Promise.all([earlier, later]))
@@ -102,15 +102,15 @@ test('after data loss, a new caller does not overtake a local waiter that pauses
 
 test('the age of a waiter includes the time that it waited before the data loss', async () => {
   const time = simulatedTime()
-  const { forgetful, forget } = forgetfulServer(time.runtime())
-  const [first, second] = [1, 2].map(() => connect(forgetful, { runtime: time.runtime() })) as [
+  const { backend, restart } = createVolatileServer(time.runtime())
+  const [first, second] = [1, 2].map(() => connect(backend, { runtime: time.runtime() })) as [
     Locks,
     Locks,
   ]
   await first.acquire('job')
   void second.acquire('job', { maxHold: '1h' })
   await time.advance(60_000)
-  forget()
+  restart()
   await time.runUntilSettled(first.acquire('job'))
   await time.advance(30_000)
   const { waiters } = (await time.runUntilSettled(first.inspect('job')))!
@@ -120,12 +120,12 @@ test('the age of a waiter includes the time that it waited before the data loss'
 
 test('a holder notices a restart at once, though its lease needs no renewal until its maxHold', async () => {
   const time = simulatedTime()
-  const { forgetful, forget } = forgetfulServer(time.runtime())
-  const lease = await connect(forgetful, { runtime: time.runtime() }).acquire('job', {
+  const { backend, restart } = createVolatileServer(time.runtime())
+  const lease = await connect(backend, { runtime: time.runtime() }).acquire('job', {
     ttl: '30s',
     maxHold: '20s',
   })
-  forget()
+  restart()
   await time.flush()
   expect(lease.state).toBe('lost')
 })
@@ -135,8 +135,8 @@ test.each([
   ['another client holds the lock', true],
 ])('a holder notices within a second that all data was deleted, if %s', async (_, isTaken) => {
   const time = simulatedTime()
-  const { forgetful, flush } = forgetfulServer(time.runtime())
-  const [first, second] = [1, 2].map(() => connect(forgetful, { runtime: time.runtime() })) as [
+  const { backend, flush } = createVolatileServer(time.runtime())
+  const [first, second] = [1, 2].map(() => connect(backend, { runtime: time.runtime() })) as [
     Locks,
     Locks,
   ]
@@ -157,11 +157,11 @@ test.each([
   'a process detects data loss within a second while it also holds %s',
   async (_, count, holdMs) => {
     const time = simulatedTime()
-    const { forgetful, flush } = forgetfulServer(time.runtime())
+    const { backend, flush } = createVolatileServer(time.runtime())
     const runtime = time.runtime()
     const [busy, other] = [
-      connect(forgetful, { runtime }),
-      connect(forgetful, { runtime: time.runtime() }),
+      connect(backend, { runtime }),
+      connect(backend, { runtime: time.runtime() }),
     ]
     const lease = await busy.acquire('long')
     await time.advance(1200)
@@ -180,7 +180,7 @@ test('a lease that was renewed for longer lasts as long if the server loses only
   const time = simulatedTime()
   const store = memoryBackend({ clocks: time.runtime() })
   let isReplicated = false
-  let hear = (_: BackendEvent): void => {}
+  let emit = (_: BackendEvent): void => {}
   const backend: Backend = {
     ...interceptCommands(store, {
       // The primary acknowledges the renewal, but its replica never receives it.
@@ -189,7 +189,7 @@ test('a lease that was renewed for longer lasts as long if the server loses only
           ? executeSingle(store, command)
           : { status: 'held', fencingToken: command.ref.fencingToken!, ttlMs: command.ttlMs },
     }),
-    subscribe: (listener) => ((hear = listener), () => {}),
+    subscribe: (listener) => ((emit = listener), () => {}),
   }
   const lease = await connect(backend, { runtime: time.runtime() }).acquire('job', {
     ttl: '30s',
@@ -197,30 +197,30 @@ test('a lease that was renewed for longer lasts as long if the server loses only
   })
   await lease.renew('1h')
   isReplicated = true
-  hear({ type: 'resync' })
+  emit({ type: 'resync' })
   await time.advance(60_000)
   expect(await connect(store, { runtime: time.runtime() }).tryAcquire('job')).toBeUndefined()
   expect(lease.state).toBe('held')
 })
 
-test('a join that was sent twice is refused for good, also if the server has lost its data since', async () => {
+test('the release of a resent acquire leaves a tombstone, even if the server has lost its data since', async () => {
   const time = simulatedTime()
   const clocks = time.runtime()
   let store = memoryBackend({ clocks })
-  let joins = 0
-  const left: Command<'release'>[] = []
+  let acquireCount = 0
+  const releases: Command<'release'>[] = []
   const backend = interceptCommands(memoryBackend({ clocks }), {
-    // The connection of the first one ends.
+    // The first `acquire` loses its connection.
     acquire: (command) =>
-      (joins += 1) === 1
+      (acquireCount += 1) === 1
         ? Promise.reject(new BackendError('UNAVAILABLE', 'cut off'))
         : executeSingle(store, command),
     renew: (command) => executeSingle(store, command),
-    release: (command) => (left.push(command), executeSingle(store, command)),
+    release: (command) => (releases.push(command), executeSingle(store, command)),
   })
   const locks = connect({ ...backend, resetConnections: () => true }, { runtime: time.runtime() })
   const lease = await time.runUntilSettled(locks.acquire('job'))
   store = memoryBackend({ clocks })
   expect(await time.runUntilSettled(lease.release())).toBe('lost')
-  expect([joins, left.map(({ tombstone }) => tombstone)]).toEqual([2, [true]])
+  expect([acquireCount, releases.map(({ tombstone }) => tombstone)]).toEqual([2, [true]])
 })

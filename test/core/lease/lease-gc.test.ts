@@ -4,12 +4,12 @@ import { expect, test } from 'vitest'
 import { createWorld } from '../helpers.ts'
 
 setFlagsFromString('--expose-gc')
-const collect = runInNewContext('gc') as () => void
+const collectGarbage = runInNewContext('gc') as () => void
 
 test('a lease that the program has dropped stays held', async () => {
   const { time, locks, isFree } = createWorld()
   await (async () => void (await locks.acquire('a')))()
-  collect()
+  collectGarbage()
   await time.advance(600_000)
   expect(await isFree('a')).toBe(false)
 })

@@ -9,52 +9,54 @@ import { connect } from '../../../src/connect.ts'
 import type { SimulatedTime } from '../../../src/testing/simulated.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 
-interface Crowd {
+interface Fixture {
   readonly time: SimulatedTime
   readonly locks: Locks
   readonly backend: Backend
-  /** How many entries each request renewed. */
-  readonly sizes: number[]
+  /** The number of renewals in each batch. */
+  readonly batchSizes: number[]
 }
 
 /** A process directly on a backend. `renew` can replace the backend's own renewal. */
-function crowd(renew?: Parameters<typeof interceptCommands>[1]['renew']): Crowd {
+function setUp(renew?: Parameters<typeof interceptCommands>[1]['renew']): Fixture {
   const time = simulatedTime()
   const backend = memoryBackend({ clocks: time.runtime() })
-  const sizes: number[] = []
-  const near = interceptCommands(backend, renew ? { renew } : {})
-  const noted: Backend = {
-    ...near,
+  const batchSizes: number[] = []
+  const intercepted = interceptCommands(backend, renew ? { renew } : {})
+  const recording: Backend = {
+    ...intercepted,
     execute: (commands) => {
       const renewals = commands.filter(({ op }) => op === 'renew')
-      if (renewals.length > 0) sizes.push(renewals.length)
-      return near.execute(commands)
+      if (renewals.length > 0) batchSizes.push(renewals.length)
+      return intercepted.execute(commands)
     },
   }
-  const locks = closeAfterTest(connect(noted, { runtime: time.runtime() }))
-  return { time, locks, backend, sizes }
+  const locks = closeAfterTest(connect(recording, { runtime: time.runtime() }))
+  return { time, locks, backend, batchSizes }
 }
 
 const names = Array.from({ length: 20 }, (_, index) => `name ${index}`)
 
-test('all entries that are due are renewed in one request', async () => {
-  const { time, locks, sizes } = crowd()
+test('all leases that are due are renewed in one batch', async () => {
+  const { time, locks, batchSizes } = setUp()
   const leases = await Promise.all(names.map((name) => locks.acquire(name)))
-  const long = await Promise.all(['a', 'b'].map((name) => locks.acquire(name, { ttl: '36s' })))
+  const longLeases = await Promise.all(
+    ['a', 'b'].map((name) => locks.acquire(name, { ttl: '36s' })),
+  )
   await time.advance(9001)
-  expect(sizes).toEqual([22])
+  expect(batchSizes).toEqual([22])
   for (const lease of leases) expect(lease.remainingMs).toBeGreaterThan(26_900)
-  for (const lease of long) expect(lease.remainingMs).toBeGreaterThan(32_300)
+  for (const lease of longLeases) expect(lease.remainingMs).toBeGreaterThan(32_300)
 })
 
-test('each hears its own answer', async () => {
-  const { time, locks, backend } = crowd()
+test('each lease in a batch receives its own result', async () => {
+  const { time, locks, backend } = setUp()
   const leases = await Promise.all(names.map((name) => locks.acquire(name)))
-  const [, evicted] = leases
+  const [, forceReleased] = leases
   expect(
     await bindCommands(backend).forceRelease(
-      `lock:${evicted!.name}`,
-      Number(evicted!.fencingToken),
+      `lock:${forceReleased!.name}`,
+      Number(forceReleased!.fencingToken),
     ),
   ).toBe(true)
   await time.advance(9001)
@@ -63,10 +65,10 @@ test('each hears its own answer', async () => {
   )
 })
 
-test('a renewal that fails puts its own lease into doubt, and the next one takes it away', async () => {
-  let isAway = true
-  const { time, locks } = crowd(({ ref }, next) =>
-    isAway && ref.name !== 'lock:name 7'
+test('a failed renewal suspends only its own lease, and the next renewal restores it', async () => {
+  let isDown = true
+  const { time, locks } = setUp(({ ref }, next) =>
+    isDown && ref.name !== 'lock:name 7'
       ? Promise.reject(new BackendError('UNAVAILABLE', 'for once'))
       : next(),
   )
@@ -75,16 +77,16 @@ test('a renewal that fails puts its own lease into doubt, and the next one takes
   expect(leases.map(({ state }) => state)).toEqual(
     names.map((_, index) => (index === 7 ? 'held' : 'suspended')),
   )
-  isAway = false
+  isDown = false
   await time.advance(5000)
   expect(new Set(leases.map(({ state }) => state))).toEqual(new Set(['held']))
 })
 
-test('a renewal that is not answered puts its own lease into doubt; a late answer is still heard', async () => {
-  let hold = true
-  const { time, locks } = crowd(async ({ ref }, next) => {
+test('a renewal without a reply suspends only its own lease, and a late reply restores it', async () => {
+  let isDelayed = true
+  const { time, locks } = setUp(async ({ ref }, next) => {
     const renewal = await next()
-    if (hold && ref.name !== 'lock:name 7') await sleep(time, 6000)
+    if (isDelayed && ref.name !== 'lock:name 7') await sleep(time, 6000)
     return renewal
   })
   const leases = await Promise.all(names.map((name) => locks.acquire(name)))
@@ -92,7 +94,7 @@ test('a renewal that is not answered puts its own lease into doubt; a late answe
   expect(leases.map(({ state }) => state)).toEqual(
     names.map((_, index) => (index === 7 ? 'held' : 'suspended')),
   )
-  hold = false
+  isDelayed = false
   await time.advance(1001)
   expect(new Set(leases.map(({ state }) => state))).toEqual(new Set(['held']))
 })

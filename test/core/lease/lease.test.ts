@@ -5,57 +5,57 @@ import type { FaultPlan } from '../../../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld } from '../helpers.ts'
 
 /** The renewals from the `first` to the `last` are lost before they reach the backend. */
-const losingRenewals =
+const dropRenewals =
   (first: number, last = Infinity): FaultPlan =>
-  (op, _, n) =>
-    op === 'renew' && n >= first && n <= last ? { lose: 'request' } : undefined
+  (op, _, callIndex) =>
+    op === 'renew' && callIndex >= first && callIndex <= last ? { lose: 'request' } : undefined
 
-test('validity counts from before the request left, less the margin', async () => {
+test('validity is measured from before the request was sent, minus the margin', async () => {
   const { time, locks } = createWorld({
     plan: (op) => (op === 'acquire' ? { requestMs: 700, replyMs: 300 } : undefined),
   })
   const lease = await time.runUntilSettled(locks.acquire('a', { ttl: '30s' }))
   expect(lease.remainingMs).toBeCloseTo(30_000 - 3000 - 1000, 0)
-  const own = await time.runUntilSettled(locks.acquire('b', { ttl: '30s', margin: '10s' }))
-  expect(own.remainingMs).toBeCloseTo(30_000 - 10_000 - 1000, 0)
+  const withMargin = await time.runUntilSettled(locks.acquire('b', { ttl: '30s', margin: '10s' }))
+  expect(withMargin.remainingMs).toBeCloseTo(30_000 - 10_000 - 1000, 0)
   const short = await time.runUntilSettled(
     locks.acquire('c', { ttl: 4000, margin: undefined as never }),
   )
   expect(short.remainingMs).toBeCloseTo(4000 - 400 - 1000, 0)
 })
 
-test('a lease is renewed after a third of the time that it is good for, as long as it is held', async () => {
+test('a lease is renewed after a third of its validity, for as long as it is held', async () => {
   const { time, locks, calls } = createWorld()
   const lease = await locks.acquire('a', { ttl: '30s' })
   calls.length = 0
-  let least = Infinity
+  let minRemainingMs = Infinity
   for (let second = 0; second < 300; second += 1) {
     await time.advance(1000)
-    least = Math.min(least, lease.remainingMs)
+    minRemainingMs = Math.min(minRemainingMs, lease.remainingMs)
   }
   expect(lease.state).toBe('held')
-  expect(least).toBeGreaterThan(16_000)
+  expect(minRemainingMs).toBeGreaterThan(16_000)
   expect(calls.filter((op) => op === 'renew').length).toBeCloseTo(30, -1)
 })
 
 test.each([
-  ['it waits', { status: 'waiting', fencingToken: 1, ttlMs: 5000, ahead: 1, retryAfterMs: 5000 }],
-  ['another ticket holds', { status: 'held', fencingToken: 1, ttlMs: 30_000 }],
-] as const)('a holder that is told that %s has lost', async (_, answer) => {
+  ['a waiter', { status: 'waiting', fencingToken: 1, ttlMs: 5000, ahead: 1, retryAfterMs: 5000 }],
+  ['a holder with another fencing token', { status: 'held', fencingToken: 1, ttlMs: 30_000 }],
+] as const)('a lease is lost if its renewal returns %s', async (_, result) => {
   const { time, locks } = createWorld({
-    wrap: (backend) => interceptCommands(backend, { renew: async () => answer }),
+    wrap: (backend) => interceptCommands(backend, { renew: async () => result }),
   })
   const lease = await locks.acquire('a', { ttl: '30s' })
   await time.advance(10_001)
   expect(lease.signal.reason).toMatchObject({ code: 'LEASE_LOST', reason: 'not-found' })
 })
 
-test('a renewal that is not answered makes it suspended, the next answer makes it held again', async () => {
-  const { time, locks } = createWorld({ plan: losingRenewals(1, 2) })
+test('a renewal without a reply suspends the lease, and the next reply restores it', async () => {
+  const { time, locks } = createWorld({ plan: dropRenewals(1, 2) })
   const lease = await locks.acquire('a', { ttl: '30s' })
-  const seen: string[] = []
+  const states: string[] = []
   for (const state of ['held', 'suspended', 'lost', 'released'] as const)
-    lease.on(state, () => seen.push(state))
+    lease.on(state, () => states.push(state))
   await time.advance(10_100)
   expect(lease.state).toBe('suspended')
   lease.assertHeld()
@@ -63,11 +63,11 @@ test('a renewal that is not answered makes it suspended, the next answer makes i
   await time.advance(10_000)
   expect(lease.state).toBe('held')
   await lease.release()
-  expect(seen).toEqual(['suspended', 'held', 'released'])
+  expect(states).toEqual(['suspended', 'held', 'released'])
 })
 
-test('without any answer it is lost at its deadline, before anybody else can hold', async () => {
-  const { time, locks, isFree } = createWorld({ plan: losingRenewals(1) })
+test('without any reply, a lease is lost at its deadline, before another client can acquire the lock', async () => {
+  const { time, locks, isFree } = createWorld({ plan: dropRenewals(1) })
   const lease = await locks.acquire('a', { ttl: '30s' })
   let abortedAt = 0
   lease.signal.addEventListener('abort', () => (abortedAt = time.now))
@@ -91,17 +91,18 @@ test('without any answer it is lost at its deadline, before anybody else can hol
   expect(await isFree('a')).toBe(true)
 })
 
-test('a loss tells what went wrong first, and not of the haste before the deadline', async () => {
+test('the cause of a loss is the first failure, not the shortened timeout before the deadline', async () => {
   const { time, locks } = createWorld({
-    plan: (op, _, n) => (op === 'renew' ? { lose: 'request', silent: n > 1 } : undefined),
+    plan: (op, _, callIndex) =>
+      op === 'renew' ? { lose: 'request', silent: callIndex > 1 } : undefined,
   })
   const lease = await locks.acquire('a', { ttl: '30s' })
   await time.advance(27_010)
   expect(lease.signal.reason).toMatchObject({ reason: 'expired', cause: { code: 'UNAVAILABLE' } })
 })
 
-test('renewals that fail are repeated with pauses, not in a hot loop', async () => {
-  const { time, locks, calls } = createWorld({ plan: losingRenewals(1) })
+test('failed renewals are retried with backoff', async () => {
+  const { time, locks, calls } = createWorld({ plan: dropRenewals(1) })
   await locks.acquire('a', { ttl: '30s' })
   calls.length = 0
   await time.advance(40_000)
@@ -109,18 +110,19 @@ test('renewals that fail are repeated with pauses, not in a hot loop', async () 
   expect(calls.length).toBeLessThan(120)
 })
 
-// Seeds 110 and 1794 of the simulation: the holder believed an older answer, or learned of its loss only at its next renewal.
-test('a holder hears at once that its entry was ended, if it never renews and while an older answer is on its way', async () => {
+// Seeds 110 and 1794 of the simulation: the holder trusted a stale reply, or detected its loss only
+// at its next renewal.
+test('a holder detects a force release immediately, even if it never renews or a stale reply is in flight', async () => {
   const { time, locks, peer } = createWorld({
     plan: (op) => (op === 'renew' ? { replyMs: 200 } : undefined),
   })
-  const [brief, long] = [
+  const [short, long] = [
     await locks.acquire('a', { maxHold: '5s' }),
     await locks.acquire('b', { ttl: '30s' }),
   ]
-  await peer.locks.forceRelease('a', brief.fencingToken)
+  await peer.locks.forceRelease('a', short.fencingToken)
   await time.advance(1000)
-  expect(brief.state).toBe('lost')
+  expect(short.state).toBe('lost')
   await time.advance(9100)
   await peer.locks.forceRelease('b', long.fencingToken)
   await time.advance(1000)
@@ -137,40 +139,40 @@ test('after a blocked event loop assertHeld throws before any timer has fired', 
 })
 
 test.each(['state', 'remainingMs', 'signal'] as const)(
-  'after a blocked event loop %s tells the truth',
-  async (what) => {
+  'after a blocked event loop, %s reflects the loss',
+  async (property) => {
     const { time, locks } = createWorld()
     const lease = await locks.acquire('a', { ttl: '30s' })
     time.block(27_001)
-    const told = lease[what]
-    expect(told instanceof AbortSignal ? told.aborted : told).toBe(
-      { state: 'lost', remainingMs: 0, signal: true }[what],
+    const value = lease[property]
+    expect(value instanceof AbortSignal ? value.aborted : value).toBe(
+      { state: 'lost', remainingMs: 0, signal: true }[property],
     )
   },
 )
 
-test('a property never calls a listener: the timer does, or the next method', async () => {
+test('a getter never calls a listener: the timer or the next method call does', async () => {
   const { time, locks } = createWorld()
   const leases = [
     await locks.acquire('a'),
     await locks.acquire(['b', 'c']),
     await locks.acquire('d'),
   ] as const
-  let told = 0
-  for (const { signal } of leases) signal.addEventListener('abort', () => (told += 1))
-  leases[0].on('lost', () => (told += 1))
+  let listenerCallCount = 0
+  for (const { signal } of leases) signal.addEventListener('abort', () => (listenerCallCount += 1))
+  leases[0].on('lost', () => (listenerCallCount += 1))
   time.block(60_000)
   for (const lease of leases) expect([lease.remainingMs, lease.signal.aborted]).toEqual([0, true])
   const reason = leases[0].signal.reason as LeaseLostError
-  expect([leases[0].state, told]).toEqual(['lost', 0])
+  expect([leases[0].state, listenerCallCount]).toEqual(['lost', 0])
   expect(() => leases[0].assertHeld()).toThrow(reason)
-  expect(told).toBe(2)
+  expect(listenerCallCount).toBe(2)
   await time.advance(1)
-  expect(told).toBe(4)
+  expect(listenerCallCount).toBe(4)
   expect(leases[0].signal.reason).toBe(reason)
 })
 
-test('renew makes it last from now on, also longer', async () => {
+test('renew sets the TTL from now on, even to a longer one', async () => {
   const { time, locks, runtime } = createWorld()
   const lease = await locks.acquire('a', { ttl: '30s' })
   await lease.renew('10m')
@@ -180,8 +182,8 @@ test('renew makes it last from now on, also longer', async () => {
   lease.assertHeld()
 })
 
-test('renew says when the lease is lost, and when nobody answers', async () => {
-  const { time, locks, peer } = createWorld({ plan: losingRenewals(2) })
+test('renew rejects if the lease is lost, or if the server does not reply', async () => {
+  const { time, locks, peer } = createWorld({ plan: dropRenewals(2) })
   const lease = await locks.acquire('a', { ttl: '30s' })
   await peer.locks.forceRelease('a', lease.fencingToken)
   await expect(lease.renew()).rejects.toMatchObject({
@@ -195,31 +197,31 @@ test('renew says when the lease is lost, and when nobody answers', async () => {
   await expect(second.renew()).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'expired' })
 })
 
-test('a listener can be taken off', async () => {
+test('a listener can be removed', async () => {
   const { locks } = createWorld()
   const lease = await locks.acquire('a')
-  const off = lease.on('released', () => expect.unreachable())
-  off()
+  const unsubscribe = lease.on('released', () => expect.unreachable())
+  unsubscribe()
   await lease[Symbol.asyncDispose]()
   expect(lease.state).toBe('released')
 })
 
-test('leases that were taken at many moments are renewed together', async () => {
+test('leases that were acquired at different times are renewed together', async () => {
   const { time, locks, calls } = createWorld()
-  for (let n = 0; n < 100; n += 1) {
-    await locks.acquire(`a${n}`, { ttl: '30s' })
+  for (let index = 0; index < 100; index += 1) {
+    await locks.acquire(`a${index}`, { ttl: '30s' })
     await time.advance(37)
   }
-  const moments = new Set<number>()
+  const renewalTimes = new Set<number>()
   for (let step = 0; step < 3000; step += 1) {
     calls.length = 0
     await time.advance(10)
-    if (calls.includes('renew')) moments.add(time.now)
+    if (calls.includes('renew')) renewalTimes.add(time.now)
   }
-  expect(moments.size).toBeLessThanOrEqual(6)
+  expect(renewalTimes.size).toBeLessThanOrEqual(6)
 })
 
-test('a coordinator that keeps a lease for less than was asked is asked more often', async () => {
+test('a lease is renewed more often if the server grants a shorter TTL than requested', async () => {
   const { time, locks } = createWorld({
     wrap: (backend) =>
       interceptCommands(backend, {
@@ -247,7 +249,7 @@ test('a margin can be nearly as long as the ttl, and others wait for it after a 
   expect(next.settled).toBe(true)
 })
 
-test('a lease that comes to its maxHold takes no time from those that are renewed beside it', async () => {
+test('a lease that reaches its maxHold does not shorten the timeout of other renewals in its batch', async () => {
   const { time, locks } = createWorld({
     plan: (op) => (op === 'renew' ? { requestMs: 10, replyMs: 10 } : undefined),
   })
@@ -259,7 +261,7 @@ test('a lease that comes to its maxHold takes no time from those that are renewe
   expect(long.remainingMs).toBeGreaterThan(25_000)
 })
 
-test('there are five events to hear of, and no others', async () => {
+test('a lease has exactly five events', async () => {
   const { locks } = createWorld()
   const lease = await locks.acquire('a')
   expect(() => lease.on('lots' as 'lost', () => {})).toThrow(
@@ -268,24 +270,24 @@ test('there are five events to hear of, and no others', async () => {
 })
 
 test.each([0, 1, 2, 3, 4, 5])(
-  'it ends after %i looks at the clock: assertHeld() does not pass after the loss',
-  async (looks) => {
+  'assertHeld() does not pass after the loss, if the lease expires after %i clock readings',
+  async (clockReads) => {
     const { locks, runtime } = createWorld()
     const lease = await locks.acquire('a', { ttl: '30s' })
     const now = runtime.monotonicMs.bind(runtime)
-    let left = Infinity
-    runtime.monotonicMs = () => now() + (left-- > 0 ? 0 : 60_000)
+    let remainingReads = Infinity
+    runtime.monotonicMs = () => now() + (remainingReads-- > 0 ? 0 : 60_000)
     let isLost = false
     lease.on('lost', () => (isLost = true))
-    left = looks
-    let passes = true
+    remainingReads = clockReads
+    let hasPassed = true
     try {
       lease.assertHeld()
     } catch {
-      passes = false
+      hasPassed = false
     }
-    expect(passes).toBe(!isLost)
-    left = looks
+    expect(hasPassed).toBe(!isLost)
+    remainingReads = clockReads
     expect(lease.remainingMs).toBeGreaterThanOrEqual(0)
   },
 )

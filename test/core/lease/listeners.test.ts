@@ -2,10 +2,10 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test } from 'vitest'
 import { trackOutcome, createWorld } from '../helpers.ts'
 
-/** Calls `hear` for each event of a channel, until the end of the test. */
-function observe(channel: string, hear: () => void): void {
-  subscribe(channel, hear)
-  onTestFinished(() => void unsubscribe(channel, hear))
+/** Calls `listener` for each event of a channel, until the end of the test. */
+function observe(channel: string, listener: () => void): void {
+  subscribe(channel, listener)
+  onTestFinished(() => void unsubscribe(channel, listener))
 }
 
 test('a listener that releases, too, does not turn the release into a loss', async () => {
@@ -21,36 +21,37 @@ test('a listener that releases, too, does not turn the release into a loss', asy
 
 test('a listener may subscribe again from inside', async () => {
   const { time, locks } = createWorld({
-    plan: (op, _, n) => (op === 'renew' && n === 1 ? { lose: 'reply' } : undefined),
+    plan: (op, _, callIndex) => (op === 'renew' && callIndex === 1 ? { lose: 'reply' } : undefined),
   })
   const lease = await locks.acquire('a')
-  let heard = 0
-  const again = (): void => {
-    heard += 1
-    if (heard < 1000) lease.on('suspended', again)
+  let callCount = 0
+  const resubscribe = (): void => {
+    callCount += 1
+    if (callCount < 1000) lease.on('suspended', resubscribe)
   }
-  lease.on('suspended', again)
+  lease.on('suspended', resubscribe)
   await time.advance(10_500)
-  expect(heard).toBe(1)
+  expect(callCount).toBe(1)
 })
 
-test('an observer may close the locks when the server does not answer a waiter', async () => {
+test('a subscriber may close the client when the server does not reply to a waiter', async () => {
   const { time, peer, locks } = createWorld({
     plan: (op) => (op === 'renew' ? { lose: 'request' } : undefined),
   })
   await peer.locks.acquire('a')
-  const doubts: unknown[] = []
-  observe('holdfast:suspended', () => doubts.push(1))
+  const suspensions: unknown[] = []
+  observe('holdfast:suspended', () => suspensions.push(1))
   observe('holdfast:unavailable', () => void locks.close())
   const waiter = trackOutcome(locks.acquire('a'))
   await time.advance(5000)
   expect(waiter.error).toMatchObject({ code: 'CLOSED' })
-  expect(doubts).toEqual([])
+  expect(suspensions).toEqual([])
 })
 
-test('an observer may end a wait as soon as it begins, and another waiter still hears an early hint', async () => {
+test('a subscriber may cancel a wait as soon as it begins, and another waiter still receives an early wakeup', async () => {
   const { time, peer, locks } = createWorld({
-    plan: (op, _, n) => (op === 'acquire' && n === 2 ? { replyMs: 100 } : undefined),
+    plan: (op, _, callIndex) =>
+      op === 'acquire' && callIndex === 2 ? { replyMs: 100 } : undefined,
   })
   const lease = await peer.locks.acquire('a')
   const controller = new AbortController()
@@ -64,9 +65,9 @@ test('an observer may end a wait as soon as it begins, and another waiter still 
   expect(second.value?.state).toBe('held')
 })
 
-test('a function does not begin under a lease that is lost already', async () => {
-  // `close` comes at each instant between the grant and the function.
-  for (let instants = 0; instants < 40; instants += 1) {
+test('a function does not start under a lease that is already lost', async () => {
+  // `close` comes at each microtask between the grant and the function.
+  for (let microtasks = 0; microtasks < 40; microtasks += 1) {
     const { locks, isFree } = createWorld()
     let isHeld: boolean | undefined
     const run = trackOutcome(
@@ -74,10 +75,10 @@ test('a function does not begin under a lease that is lost already', async () =>
         isHeld = lease.state === 'held'
       }),
     )
-    for (let each = 0; each < instants; each += 1) await Promise.resolve()
+    for (let count = 0; count < microtasks; count += 1) await Promise.resolve()
     const closing = locks.close()
     await closing
-    expect(isHeld, `${instants} instants`).not.toBe(false)
+    expect(isHeld, `${microtasks} microtasks`).not.toBe(false)
     expect(run.settled).toBe(true)
     expect(await isFree('a')).toBe(true)
   }

@@ -10,7 +10,7 @@ import { connect } from '../../../harness/connect.ts'
 import { DAILY } from '../../helpers/jobs.ts'
 import { trackOutcome } from '../helpers.ts'
 
-class Server extends MemoryBackend {
+class RestorableServer extends MemoryBackend {
   protected override table = new LockTable()
 
   /** Returns a function that restores the current state. */
@@ -20,10 +20,10 @@ class Server extends MemoryBackend {
   }
 }
 
-/** A client under test, and another one that looks at the server. */
+/** A client under test, and another one that inspects the server. */
 function setUp(flush?: () => Promise<void>) {
   const time = simulatedTime()
-  const server = new Server(time.runtime())
+  const server = new RestorableServer(time.runtime())
   const listeners = new Listeners()
   const network = { isDown: false }
   const sent: Command[] = []
@@ -45,13 +45,13 @@ function setUp(flush?: () => Promise<void>) {
       return commands.map(() => Promise.reject(new BackendError('UNAVAILABLE', 'refused')))
     },
   }
-  const other = connect(direct, { runtime: time.runtime() })
+  const peer = connect(direct, { runtime: time.runtime() })
   return {
     time,
     server,
     network,
     sent,
-    other,
+    peer,
     locks: connect(backend, { runtime: time.runtime(), ttl: '10m' }),
     releases: () => sent.filter((command): command is ReleaseCommand => command.op === 'release'),
     failOver(restore = (): void => {}): void {
@@ -65,45 +65,45 @@ function setUp(flush?: () => Promise<void>) {
 }
 
 test('a release is replayed by a client that has nothing else to do', async () => {
-  const { time, server, locks, other, failOver } = setUp()
+  const { time, server, locks, peer, failOver } = setUp()
   const lease = await locks.acquire('a')
   const restore = server.snapshot()
   await lease.release()
   // TCP keep-alive needs this long to detect a lost machine.
   await time.advance(20_000)
   failOver(restore)
-  expect(await other.inspect('a')).toBeDefined()
+  expect(await peer.inspect('a')).toBeDefined()
   await time.advance(100)
-  expect(await other.inspect('a')).toBeUndefined()
+  expect(await peer.inspect('a')).toBeUndefined()
 })
 
 test('a cancellation is replayed', async () => {
-  const { time, server, locks, other, failOver } = setUp()
-  await other.acquire('a')
+  const { time, server, locks, peer, failOver } = setUp()
+  await peer.acquire('a')
   const waiting = trackOutcome(locks.acquire('a', { wait: '1s' }))
   await time.advance(500)
   const restore = server.snapshot()
   await time.advance(600)
   expect(waiting.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
   failOver(restore)
-  expect((await other.inspect('a'))?.waiters).toHaveLength(1)
+  expect((await peer.inspect('a'))?.waiters).toHaveLength(1)
   await time.advance(100)
-  expect((await other.inspect('a'))?.waiters).toEqual([])
+  expect((await peer.inspect('a'))?.waiters).toEqual([])
 })
 
 test('a release by token is durable, and is replayed', async () => {
-  const { time, server, locks, other, failOver, releases } = setUp()
-  const { token } = await other.acquire('a', { detached: true, ttl: '1d' })
+  const { time, server, locks, peer, failOver, releases } = setUp()
+  const { token } = await peer.acquire('a', { detached: true, ttl: '1d' })
   const restore = server.snapshot()
   await locks.release('a', token)
   expect(releases()).toMatchObject([{ durable: true }])
   failOver(restore)
   await time.advance(100)
-  expect(await other.inspect('a')).toBeUndefined()
+  expect(await peer.inspect('a')).toBeUndefined()
 })
 
 test('a release that only a retry has confirmed is replayed', async () => {
-  const { time, server, network, locks, other, failOver } = setUp()
+  const { time, server, network, locks, peer, failOver } = setUp()
   const lease = await locks.acquire('a')
   const restore = server.snapshot()
   network.isDown = true
@@ -112,17 +112,17 @@ test('a release that only a retry has confirmed is replayed', async () => {
   await time.advance(100)
   failOver(restore)
   await time.advance(100)
-  expect(await other.inspect('a')).toBeUndefined()
+  expect(await peer.inspect('a')).toBeUndefined()
 })
 
 test('a retention ends when it would have without the failover', async () => {
-  const { time, server, locks, other, failOver } = setUp()
+  const { time, server, locks, peer, failOver } = setUp()
   await locks.acquire('a', { maxHold: '1s', margin: '4s' })
   const restore = server.snapshot()
   await time.advance(2000)
   failOver(restore)
   await time.advance(1000)
-  const [holder] = (await other.inspect('a'))?.holders ?? []
+  const [holder] = (await peer.inspect('a'))?.holders ?? []
   expect(holder).toMatchObject({ retained: true, remainingMs: expect.closeTo(2000, -1) })
 })
 
@@ -136,18 +136,18 @@ test('a replay does not end a later hold of the same client', async () => {
 })
 
 test('the removal of a job record is not replayed, because it may have been written again', async () => {
-  const { time, locks, other, failOver } = setUp()
+  const { time, locks, peer, failOver } = setUp()
   const job = locks.job('report', DAILY, () => {})
   await time.runUntilSettled(job.run())
   await locks.resetJob('report')
-  await time.runUntilSettled(other.job('report', DAILY, () => {}).run())
+  await time.runUntilSettled(peer.job('report', DAILY, () => {}).run())
   failOver()
   await time.advance(1000)
   expect(await time.runUntilSettled(job.run())).toMatchObject({ status: 'done' })
 })
 
 test('a replay outlasts an outage, and a second failover', async () => {
-  const { time, server, network, locks, other, failOver } = setUp()
+  const { time, server, network, locks, peer, failOver } = setUp()
   const lease = await locks.acquire('a')
   const restore = server.snapshot()
   await lease.release()
@@ -156,10 +156,10 @@ test('a replay outlasts an outage, and a second failover', async () => {
   await time.advance(120_000)
   network.isDown = false
   await time.advance(300)
-  expect(await other.inspect('a')).toBeUndefined()
+  expect(await peer.inspect('a')).toBeUndefined()
   failOver(restore)
   await time.advance(100)
-  expect(await other.inspect('a')).toBeUndefined()
+  expect(await peer.inspect('a')).toBeUndefined()
 })
 
 test('the events of one reconnect cause one replay, behind the renewals', async () => {
@@ -223,18 +223,18 @@ test('at most 10,000 releases are replayed', async () => {
 
 describe('close()', () => {
   test('sends a replay that has not started yet', async () => {
-    const { time, server, locks, other, failOver } = setUp()
+    const { time, server, locks, peer, failOver } = setUp()
     const lease = await locks.acquire('a')
     const restore = server.snapshot()
     await lease.release()
     failOver(restore)
     await time.runUntilSettled(locks.close())
-    expect(await other.inspect('a')).toBeUndefined()
+    expect(await peer.inspect('a')).toBeUndefined()
   })
 
   test('waits for the replication of its releases, and repeats them after a failover', async () => {
     let isReplicated = false
-    const { time, server, locks, other, failOver } = setUp(async () => {
+    const { time, server, locks, peer, failOver } = setUp(async () => {
       if (!isReplicated) throw new BackendError('UNAVAILABLE', 'a failover is in progress')
     })
     await locks.acquire('a')
@@ -246,7 +246,7 @@ describe('close()', () => {
     isReplicated = true
     await time.advance(500)
     expect(closing.settled).toBe(true)
-    expect(await other.inspect('a')).toBeUndefined()
+    expect(await peer.inspect('a')).toBeUndefined()
   })
 
   test('waits for the replication of a replay that has not started yet', async () => {

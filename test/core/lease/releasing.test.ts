@@ -2,7 +2,7 @@ import { expect, test } from 'vitest'
 import type { FaultPlan } from '../../../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld } from '../helpers.ts'
 
-test('release gives it back, once, however often it is called', async () => {
+test('release is idempotent, and sends one command', async () => {
   const { locks, calls, isFree } = createWorld()
   const lease = await locks.acquire('a')
   const [first, second] = [lease.release(), lease.release()]
@@ -20,7 +20,7 @@ test('release gives it back, once, however often it is called', async () => {
   await expect(lease.renew()).rejects.toMatchObject({ code: 'LEASE_LOST' })
 })
 
-test('after a loss release says gone, and still gives back what is there', async () => {
+test('after a loss, release returns lost, and still removes the request', async () => {
   const { time, locks, isFree } = createWorld({
     plan: (op) => (op === 'renew' ? { lose: 'request' } : undefined),
   })
@@ -32,23 +32,23 @@ test('after a loss release says gone, and still gives back what is there', async
   expect(await isFree('a')).toBe(true)
 })
 
-test('with a silent coordinator release is bounded, says gone, and goes on trying for as long as the lease may last', async () => {
-  const back = 60_000
+test('on an unresponsive server, release times out as unconfirmed, and is retried for as long as the lease may last', async () => {
+  const recoversAt = 60_000
   const { time, locks, isFree } = createWorld({
     plan: (op) =>
-      op === 'release' && time.now < back ? { lose: 'request', silent: true } : undefined,
+      op === 'release' && time.now < recoversAt ? { lose: 'request', silent: true } : undefined,
   })
   const lease = await locks.acquire('a', { ttl: '30s' })
   await lease.renew('1h')
   expect(await time.runUntilSettled(lease.release())).toBe('unconfirmed')
   expect(time.now).toBeLessThan(5010)
-  await time.advance(back - 5100)
+  await time.advance(recoversAt - 5100)
   expect(await isFree('a')).toBe(false)
   await time.advance(15_000)
   expect(await isFree('a')).toBe(true)
 })
 
-test('close gives back what is held, also when the server is restarted meanwhile', async () => {
+test('close releases held locks, even if the server restarts meanwhile', async () => {
   const { time, locks, isFree } = createWorld({
     plan: (op) => (op === 'release' && time.now < 3000 ? { lose: 'request' } : undefined),
   })
@@ -58,7 +58,7 @@ test('close gives back what is held, also when the server is restarted meanwhile
   expect(await isFree('a')).toBe(true)
 })
 
-test('close gives back what is held, and its holders see it lost', async () => {
+test('close releases held locks, and their leases are lost', async () => {
   const { locks, isFree, calls } = createWorld()
   const lease = await locks.acquire('a')
   const { signal } = lease
@@ -72,19 +72,19 @@ test('close gives back what is held, and its holders see it lost', async () => {
   expect(calls.filter((op) => op === 'close')).toHaveLength(1)
 })
 
-test('close ends all waiting, and leaves the queues', async () => {
+test('close cancels all waiters, and removes their requests', async () => {
   const { time, locks, peer } = createWorld()
   await peer.locks.acquire('a')
   const waiting = trackOutcome(locks.acquire('a'))
-  const several = trackOutcome(locks.acquire(['0', 'a']))
+  const multiLock = trackOutcome(locks.acquire(['0', 'a']))
   await time.flush()
   await locks.close()
-  expect([waiting.error, several.error]).toMatchObject([{ code: 'CLOSED' }, { code: 'CLOSED' }])
+  expect([waiting.error, multiLock.error]).toMatchObject([{ code: 'CLOSED' }, { code: 'CLOSED' }])
   expect((await peer.locks.inspect('a'))?.waiters).toEqual([])
   expect(await peer.locks.inspect('0')).toBeUndefined()
 })
 
-test('close is bounded when the coordinator is silent', async () => {
+test('close times out if the server is unresponsive', async () => {
   const plan: FaultPlan = (op) =>
     op === 'release' || op === 'close' ? { lose: 'request', silent: true } : undefined
   const { time, locks } = createWorld({ plan })
@@ -97,7 +97,7 @@ test('after close everything rejects with CLOSED', async () => {
   const { locks } = createWorld()
   const lock = locks.mutex('a')
   await locks[Symbol.asyncDispose]()
-  const uses: (() => Promise<unknown>)[] = [
+  const operations: (() => Promise<unknown>)[] = [
     () => locks.acquire('a'),
     () => locks.tryAcquire('a'),
     () => locks.run('a', () => {}),
@@ -118,5 +118,6 @@ test('after close everything rejects with CLOSED', async () => {
     () => locks.forceRelease('a', 1n),
     () => locks.diagnose(),
   ]
-  for (const use of uses) await expect(use(), String(use)).rejects.toMatchObject({ code: 'CLOSED' })
+  for (const operation of operations)
+    await expect(operation(), String(operation)).rejects.toMatchObject({ code: 'CLOSED' })
 })

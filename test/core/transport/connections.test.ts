@@ -1,4 +1,4 @@
-/** A firewall forgets an idle connection and tells nobody. The core sends such a command once more, over a new connection. */
+/** A firewall silently drops an idle connection. The client resends its commands over a new one. */
 import { describe, expect, test } from 'vitest'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import type { Backend, Command, CommandResult } from '../../../src/contract.ts'
@@ -9,180 +9,184 @@ import type { SimulatedTime } from '../../../src/testing/simulated.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 import { viewOf } from '../../conformance/helpers/view.ts'
 
-interface Here {
+interface Fixture {
   readonly time: SimulatedTime
   readonly locks: Locks
   /** Another process, whose connection works. */
-  readonly other: Locks
-  /** The connection is dead: requests do not arrive, or their answers do not. */
-  forget(lost: 'requests' | 'answers'): void
+  readonly peer: Locks
+  /** The connection is dead: requests do not arrive, or their replies do not. */
+  drop(lost: 'requests' | 'replies'): void
   /** How many connections there were. */
-  readonly connections: number
-  /** How long each answer takes. */
-  answerMs: number
+  readonly connectionCount: number
+  /** The latency of each reply. */
+  replyMs: number
 }
 
-function here(options: ConnectOptions = {}): Here {
+function setUp(options: ConnectOptions = {}): Fixture {
   const time = simulatedTime()
   const runtime = time.runtime()
-  const coordinator = memoryBackend({ clocks: time.runtime() })
-  const near = viewOf(coordinator)
-  let lost: 'requests' | 'answers' | undefined
-  let end: (error: Error) => void = () => {}
-  const begun = (): Promise<never> => {
-    const ended = new Promise<never>((_, reject) => (end = reject))
-    ended.catch(() => {})
-    return ended
+  const sharedBackend = memoryBackend({ clocks: time.runtime() })
+  const view = viewOf(sharedBackend)
+  let lost: 'requests' | 'replies' | undefined
+  let rejectInFlight: (error: Error) => void = () => {}
+  const openConnection = (): Promise<never> => {
+    const connectionClosed = new Promise<never>((_, reject) => (rejectInFlight = reject))
+    connectionClosed.catch(() => {})
+    return connectionClosed
   }
-  let ended = begun()
-  let answeredAt = -Infinity
+  let connectionClosed = openConnection()
+  let repliedAt = -Infinity
   const backend: Backend = {
     ...{ kind: 'wired' },
     execute<C extends Command>(commands: readonly C[]) {
       const isLost = lost
-      const outcomes = isLost === 'requests' ? [] : near.execute(commands)
-      const answer = async (index: number): Promise<CommandResult<C>> => {
-        if (isLost) return ended
+      const outcomes = isLost === 'requests' ? [] : view.execute(commands)
+      const reply = async (index: number): Promise<CommandResult<C>> => {
+        if (isLost) return connectionClosed
         await Promise.race([
-          new Promise<void>((resolve) => void runtime.after(it.answerMs, resolve)),
-          ended,
+          new Promise<void>((resolve) => void runtime.after(fixture.replyMs, resolve)),
+          connectionClosed,
         ])
-        answeredAt = runtime.monotonicMs()
+        repliedAt = runtime.monotonicMs()
         return outcomes[index]!
       }
-      return commands.map((_, index) => answer(index))
+      return commands.map((_, index) => reply(index))
     },
     resetConnections(silentMs) {
-      if (runtime.monotonicMs() - answeredAt < silentMs) return false
-      it.connections += 1
+      if (runtime.monotonicMs() - repliedAt < silentMs) return false
+      fixture.connectionCount += 1
       lost = undefined
-      end(new BackendError('UNAVAILABLE', 'the connection was closed'))
-      ended = begun()
+      rejectInFlight(new BackendError('UNAVAILABLE', 'the connection was closed'))
+      connectionClosed = openConnection()
       return true
     },
-    subscribe: (hear) => near.subscribe(hear),
-    list: (prefix) => near.list(prefix),
-    diagnose: () => near.diagnose(),
-    close: () => near.close(),
+    subscribe: (listener) => view.subscribe(listener),
+    list: (prefix) => view.list(prefix),
+    diagnose: () => view.diagnose(),
+    close: () => view.close(),
   }
-  const it = {
+  const fixture = {
     time,
     locks: connect(backend, { runtime, ...options }),
-    other: connect(viewOf(coordinator), { runtime: time.runtime() }),
-    forget: (what: 'requests' | 'answers') => void (lost = what),
-    connections: 1,
-    answerMs: 1,
+    peer: connect(viewOf(sharedBackend), { runtime: time.runtime() }),
+    drop: (direction: 'requests' | 'replies') => void (lost = direction),
+    connectionCount: 1,
+    replyMs: 1,
   }
-  return it
+  return fixture
 }
 
-describe.each(['requests', 'answers'] as const)('a connection that loses all %s', (lost) => {
+describe.each(['requests', 'replies'] as const)('a connection that loses all %s', (lost) => {
   test.each<[string, (locks: Locks) => Promise<unknown>]>([
     ['tryAcquire', (locks) => locks.tryAcquire('a')],
     ['a job', (locks) => locks.job('a', { every: '1h' }, () => 'ran').run()],
     ['a short wait', (locks) => locks.acquire('a', { wait: '1s' })],
     ['several names', (locks) => locks.acquire(['a', 'b'], { wait: 0 })],
     ['a reader', (locks) => locks.readWriteLock('a').readLock().acquire({ wait: 0 })],
-  ])('%s works all the same', async (_, take) => {
-    const it = here()
-    await it.time.runUntilSettled(it.locks.run('before', () => {}))
-    it.forget(lost)
-    expect(await it.time.runUntilSettled(take(it.locks))).toBeTruthy()
-    expect(it.connections).toBe(2)
+  ])('%s still succeeds', async (_, acquire) => {
+    const fixture = setUp()
+    await fixture.time.runUntilSettled(fixture.locks.run('before', () => {}))
+    fixture.drop(lost)
+    expect(await fixture.time.runUntilSettled(acquire(fixture.locks))).toBeTruthy()
+    expect(fixture.connectionCount).toBe(2)
   })
 
   test.each(['2s', '15s', '1h'] as const)(
-    'a lease of %s outlives it, and nobody else gets in',
+    'a lease of %s survives, and no other client acquires the lock',
     async (ttl) => {
-      const it = here()
-      const lease = await it.time.runUntilSettled(it.locks.acquire('a', { ttl }))
-      for (let n = 0; n < 5; n += 1) {
-        it.forget(lost)
-        await it.time.advance(lease.remainingMs / 2)
-        expect(await it.time.runUntilSettled(it.other.tryAcquire('a'))).toBeUndefined()
+      const fixture = setUp()
+      const lease = await fixture.time.runUntilSettled(fixture.locks.acquire('a', { ttl }))
+      for (let index = 0; index < 5; index += 1) {
+        fixture.drop(lost)
+        await fixture.time.advance(lease.remainingMs / 2)
+        expect(await fixture.time.runUntilSettled(fixture.peer.tryAcquire('a'))).toBeUndefined()
       }
-      await it.time.runUntilSettled(lease.renew())
-      expect(await it.time.runUntilSettled(lease.release())).toBe('released')
+      await fixture.time.runUntilSettled(lease.renew())
+      expect(await fixture.time.runUntilSettled(lease.release())).toBe('released')
     },
   )
 
-  test('a release reaches the server, and the next one holds', async () => {
-    const it = here()
-    const lease = await it.time.runUntilSettled(it.locks.acquire('a'))
-    it.forget(lost)
-    const next = it.other.acquire('a')
-    await it.time.runUntilSettled(lease.release().catch(() => {}))
-    await it.time.runUntilSettled(next, 1000)
+  test('a release reaches the server, and the next waiter is granted the lock', async () => {
+    const fixture = setUp()
+    const lease = await fixture.time.runUntilSettled(fixture.locks.acquire('a'))
+    fixture.drop(lost)
+    const next = fixture.peer.acquire('a')
+    await fixture.time.runUntilSettled(lease.release().catch(() => {}))
+    await fixture.time.runUntilSettled(next, 1000)
   })
 
-  test('an inspection, a list and a diagnosis get their answers', async () => {
-    const it = here()
-    await it.time.runUntilSettled(it.locks.acquire('a'))
-    it.forget(lost)
-    expect(await it.time.runUntilSettled(it.locks.inspect('a'))).toBeDefined()
-    it.forget(lost)
-    expect(await it.time.runUntilSettled(it.locks.list().next())).toMatchObject({
+  test('an inspection, a list and a diagnosis get their replies', async () => {
+    const fixture = setUp()
+    await fixture.time.runUntilSettled(fixture.locks.acquire('a'))
+    fixture.drop(lost)
+    expect(await fixture.time.runUntilSettled(fixture.locks.inspect('a'))).toBeDefined()
+    fixture.drop(lost)
+    expect(await fixture.time.runUntilSettled(fixture.locks.list().next())).toMatchObject({
       value: { name: 'a' },
     })
-    it.forget(lost)
-    expect(await it.time.runUntilSettled(it.locks.diagnose())).not.toEqual([])
+    fixture.drop(lost)
+    expect(await fixture.time.runUntilSettled(fixture.locks.diagnose())).not.toEqual([])
   })
 })
 
-test('a slow server is not taken for a dead connection again and again', async () => {
-  const it = here()
-  it.answerMs = 2000
-  for (let n = 0; n < 10; n += 1) await it.time.runUntilSettled(it.locks.run('a', () => {}))
-  expect(it.connections).toBe(1)
-  it.answerMs = 1
-  await it.time.advance(60_000)
-  await it.time.runUntilSettled(it.locks.run('a', () => {}))
-  it.answerMs = 2000
-  for (let n = 0; n < 10; n += 1) await it.time.runUntilSettled(it.locks.run('a', () => {}))
-  expect(it.connections).toBe(2)
+test('a slow server is not repeatedly mistaken for a dead connection', async () => {
+  const fixture = setUp()
+  fixture.replyMs = 2000
+  for (let index = 0; index < 10; index += 1)
+    await fixture.time.runUntilSettled(fixture.locks.run('a', () => {}))
+  expect(fixture.connectionCount).toBe(1)
+  fixture.replyMs = 1
+  await fixture.time.advance(60_000)
+  await fixture.time.runUntilSettled(fixture.locks.run('a', () => {}))
+  fixture.replyMs = 2000
+  for (let index = 0; index < 10; index += 1)
+    await fixture.time.runUntilSettled(fixture.locks.run('a', () => {}))
+  expect(fixture.connectionCount).toBe(2)
 })
 
 test('a slow reply from long ago does not delay the replacement of an idle connection', async () => {
-  const it = here()
-  it.answerMs = 2000
-  const lease = await it.time.runUntilSettled(it.locks.acquire('slow'))
-  it.answerMs = 1
-  await it.time.runUntilSettled(lease.release())
-  await it.time.advance(60_000)
-  it.forget('requests')
-  expect(await it.time.runUntilSettled(it.locks.acquire('a', { wait: '1s' }))).toBeTruthy()
+  const fixture = setUp()
+  fixture.replyMs = 2000
+  const lease = await fixture.time.runUntilSettled(fixture.locks.acquire('slow'))
+  fixture.replyMs = 1
+  await fixture.time.runUntilSettled(lease.release())
+  await fixture.time.advance(60_000)
+  fixture.drop('requests')
+  expect(
+    await fixture.time.runUntilSettled(fixture.locks.acquire('a', { wait: '1s' })),
+  ).toBeTruthy()
 })
 
 test.for([1000, 1300, 2000])(
   'a try is resent after a reset that an earlier reply of %i ms has delayed',
   async (latencyMs) => {
-    const it = here()
-    it.answerMs = latencyMs
-    await it.time.runUntilSettled(it.locks.inspect('slow'))
-    it.answerMs = 1
-    it.forget('requests')
-    expect(await it.time.runUntilSettled(it.locks.tryAcquire('a'))).toBeDefined()
-    expect(it.connections).toBe(2)
+    const fixture = setUp()
+    fixture.replyMs = latencyMs
+    await fixture.time.runUntilSettled(fixture.locks.inspect('slow'))
+    fixture.replyMs = 1
+    fixture.drop('requests')
+    expect(await fixture.time.runUntilSettled(fixture.locks.tryAcquire('a'))).toBeDefined()
+    expect(fixture.connectionCount).toBe(2)
   },
 )
 
-test('an answer that arrived while the process stood still counts', async () => {
-  const it = here()
-  await it.time.runUntilSettled(it.locks.run('a', () => {}))
-  const lease = it.locks.acquire('a')
-  await it.time.flush()
-  it.time.block(4000)
-  await it.time.runUntilSettled(lease)
-  expect(it.connections).toBe(1)
+test('a reply that arrived while the event loop was stalled counts as progress', async () => {
+  const fixture = setUp()
+  await fixture.time.runUntilSettled(fixture.locks.run('a', () => {}))
+  const lease = fixture.locks.acquire('a')
+  await fixture.time.flush()
+  fixture.time.block(4000)
+  await fixture.time.runUntilSettled(lease)
+  expect(fixture.connectionCount).toBe(1)
 })
 
-test('a connection that goes silent right after an answer to somebody else is replaced in time', async () => {
-  const it = here()
-  await it.time.runUntilSettled(it.locks.run('before', () => {}))
-  it.answerMs = 20
-  void it.locks.tryAcquire('answered')
-  await it.time.advance(10)
-  it.forget('requests')
-  expect(await it.time.runUntilSettled(it.locks.tryAcquire('a'))).toBeTruthy()
-  expect(it.connections).toBe(2)
+test('a connection that becomes unresponsive right after a reply to another caller is replaced in time', async () => {
+  const fixture = setUp()
+  await fixture.time.runUntilSettled(fixture.locks.run('before', () => {}))
+  fixture.replyMs = 20
+  void fixture.locks.tryAcquire('answered')
+  await fixture.time.advance(10)
+  fixture.drop('requests')
+  expect(await fixture.time.runUntilSettled(fixture.locks.tryAcquire('a'))).toBeTruthy()
+  expect(fixture.connectionCount).toBe(2)
 })

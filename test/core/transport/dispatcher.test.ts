@@ -130,16 +130,18 @@ describe('a burst that takes far longer than the request timeout', () => {
 test('when the server makes no progress, all queued callers get UNAVAILABLE after one timeout', async () => {
   const server = createSlowServer(0)
   server.getDelayMs = () => Infinity
-  const patient = countOutcomes(3000, (index) => server.locks.acquire(`a:${index}`))
-  const hurried = countOutcomes(100, (index) => server.locks.acquire(`b:${index}`, { wait: '1s' }))
+  const longWait = countOutcomes(3000, (index) => server.locks.acquire(`a:${index}`))
+  const shortWait = countOutcomes(100, (index) =>
+    server.locks.acquire(`b:${index}`, { wait: '1s' }),
+  )
   await server.time.advance(4999)
-  expect([patient, hurried]).toEqual([{}, { UNAVAILABLE: 100 }])
+  expect([longWait, shortWait]).toEqual([{}, { UNAVAILABLE: 100 }])
   expect(server.log.length).toBeLessThan(100)
   await server.time.advance(2)
-  expect(patient).toEqual({ UNAVAILABLE: 3000 })
+  expect(longWait).toEqual({ UNAVAILABLE: 3000 })
 })
 
-test('callers whose server stops replying early in their wait are told of an outage', async () => {
+test('callers whose server stops replying early in their wait get an outage error', async () => {
   const slow = collectEvents('holdfast:slow-acquire')
   const server = createSlowServer(1)
   const { time, locks } = server

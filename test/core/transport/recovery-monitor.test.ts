@@ -9,7 +9,7 @@ import { trackOutcome, collectWarnings, createWorld } from '../helpers.ts'
 const REFUSED = { fail: new BackendError('UNAVAILABLE', 'the connection was refused') }
 
 /** Each case starts an outage with `fail`, and returns a check of whether it has recovered. */
-const CASES = Object.entries<(here: World, fail: () => void) => Promise<() => unknown>>({
+const CASES = Object.entries<(world: World, fail: () => void) => Promise<() => unknown>>({
   async 'an acquisition'({ locks }, fail) {
     fail()
     const outcome = trackOutcome(locks.acquire('a', { wait: '1h' }))
@@ -47,12 +47,12 @@ test.for(CASES)('%s resumes within 300 ms of the end of an outage', async ([, st
   collectWarnings()
   for (const outageMs of [10_000, 10_400, 10_800, 11_200]) {
     let isDown = false
-    const here = createWorld({ ttl: '10m', plan: () => (isDown ? REFUSED : undefined) })
-    const hasRecovered = await start(here, () => (isDown = true))
-    await here.time.advance(outageMs)
+    const world = createWorld({ ttl: '10m', plan: () => (isDown ? REFUSED : undefined) })
+    const hasRecovered = await start(world, () => (isDown = true))
+    await world.time.advance(outageMs)
     expect(await hasRecovered()).toBeFalsy()
     isDown = false
-    await here.time.advance(300)
+    await world.time.advance(300)
     expect(await hasRecovered()).toBeTruthy()
   }
 })
@@ -71,12 +71,12 @@ test('after a timeout, a retry is sent within 300 ms', async () => {
   expect(sentAt.at(-1)! - sentAt.at(-2)!).toBeLessThan(5300)
 })
 
-test('all callers share one probe, and a server that only answers reads does not wake them', async () => {
+test('all callers share one probe, and a server that only serves reads does not wake them', async () => {
   collectWarnings()
   const { time, locks, calls } = createWorld({
     plan: (op) => (op === 'inspect' ? undefined : REFUSED),
   })
-  const count = (op: CallKind): number => calls.filter((each) => each === op).length
+  const count = (op: CallKind): number => calls.filter((call) => call === op).length
   for (let index = 0; index < 20; index += 1)
     trackOutcome(locks.acquire(`${index}`, { wait: '1h' }))
   await time.advance(6000)

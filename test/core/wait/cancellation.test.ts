@@ -4,10 +4,11 @@ import type { FaultPlan } from '../../../harness/proxies/faulty-backend.ts'
 import { createFaultyBackend } from '../../../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld } from '../helpers.ts'
 
-const acquire: (fault: ReturnType<FaultPlan>) => FaultPlan = (fault) => (op, _, n) =>
-  op === 'acquire' && n === 1 ? fault : undefined
+const failFirstAcquire: (fault: ReturnType<FaultPlan>) => FaultPlan =
+  (fault) => (op, _, callIndex) =>
+    op === 'acquire' && callIndex === 1 ? fault : undefined
 
-test('whoever would not wait hears at once who holds', async () => {
+test('a caller that does not wait is immediately told who holds the lock', async () => {
   const { peer, locks, calls } = createWorld()
   await peer.locks.acquire('a', { label: 'nightly report' })
   const refused = locks.acquire('a', { wait: 0 })
@@ -19,7 +20,7 @@ test('whoever would not wait hears at once who holds', async () => {
   expect(calls).toEqual(['acquire', 'acquire'])
 })
 
-test('after wait the place is given up, and the error says how it stood', async () => {
+test('when the wait ends, the request is cancelled, and the error reports its position', async () => {
   const { time, peer, createProcess, locks } = createWorld()
   const first = await peer.locks.acquire('a')
   const impatient = locks.acquire('a', { wait: '10s' })
@@ -37,27 +38,27 @@ test('after wait the place is given up, and the error says how it stood', async 
   expect(behind.value?.state).toBe('held')
 })
 
-test('a try at a coordinator that fails is told so, with the reason, and the place is left', async () => {
-  const { time, locks, isFree } = createWorld({ plan: acquire({ lose: 'reply' }) })
+test('a try on a failing server rejects with the cause, and its request is cancelled', async () => {
+  const { time, locks, isFree } = createWorld({ plan: failFirstAcquire({ lose: 'reply' }) })
   const failed = trackOutcome(locks.tryAcquire('a'))
   await time.advance(1)
   expect(failed.error).toMatchObject({ code: 'UNAVAILABLE', cause: { code: 'UNAVAILABLE' } })
   expect(await isFree('a')).toBe(true)
-  const other = createWorld({ plan: acquire({ fail: new Error('no route') }) })
+  const failing = createWorld({ plan: failFirstAcquire({ fail: new Error('no route') }) })
   const cause = { message: 'no route' }
-  await expect(other.locks.tryAcquire('a')).rejects.toMatchObject({ code: 'UNAVAILABLE', cause })
+  await expect(failing.locks.tryAcquire('a')).rejects.toMatchObject({ code: 'UNAVAILABLE', cause })
 })
 
-test('a join that lands after the caller gave up is left again', async () => {
-  const { time, locks, isFree } = createWorld({ plan: acquire({ requestMs: 8000 }) })
-  const gone = trackOutcome(locks.acquire('a'))
+test('an acquire that arrives after its caller has timed out is cancelled again', async () => {
+  const { time, locks, isFree } = createWorld({ plan: failFirstAcquire({ requestMs: 8000 }) })
+  const abandoned = trackOutcome(locks.acquire('a'))
   await time.advance(5001)
-  expect(gone.error).toMatchObject({ code: 'UNAVAILABLE' })
+  expect(abandoned.error).toMatchObject({ code: 'UNAVAILABLE' })
   await time.advance(3000)
   expect(await isFree('a')).toBe(true)
 })
 
-test('a waiter that stood still for long takes a new place, and is not told that the coordinator was silent', async () => {
+test('a waiter whose event loop stalled for long is queued again, and reports no outage', async () => {
   const { time, peer, locks } = createWorld()
   const held = await peer.locks.acquire('a', { ttl: '10m' })
   const waiting = trackOutcome(locks.acquire('a'))
@@ -71,9 +72,9 @@ test('a waiter that stood still for long takes a new place, and is not told that
   expect(waiting.settled).toBe(true)
 })
 
-test('a grant that comes later than it lasts is not handed out', async () => {
+test('a grant whose reply arrives after its expiry is not returned', async () => {
   const { time, locks } = createWorld({
-    plan: acquire({ replyMs: 1000 }),
+    plan: failFirstAcquire({ replyMs: 1000 }),
     requestTimeoutMs: 10_000,
   })
   const lease = await time.runUntilSettled(locks.acquire('a', { ttl: '1s' }))
@@ -93,17 +94,18 @@ test('a signal that is aborted already: nothing is sent', async () => {
   expect(calls).toEqual([])
 })
 
-test('a signal that aborts at the instant of the grant: a lease or the reason, and never a lease that nobody has', async () => {
-  // The abort comes before the release, after it, and some turns later, when the grant is about to be returned.
-  for (let turns = -1; turns < 12; turns += 1) {
+test('a signal that aborts during the grant yields a lease or the abort reason, and never leaks a lease', async () => {
+  // The abort comes before the release, after it, and some microtasks later, when the grant is
+  // about to be returned.
+  for (let microtasks = -1; microtasks < 12; microtasks += 1) {
     const { time, peer, locks, isFree } = createWorld()
     const first = await peer.locks.acquire('a')
     const controller = new AbortController()
     const acquiring = trackOutcome(locks.acquire('a', { signal: controller.signal }))
     await time.advance(10)
-    if (turns < 0) controller.abort(reason)
+    if (microtasks < 0) controller.abort(reason)
     void first.release()
-    for (let turn = 0; turn < turns; turn += 1) await Promise.resolve()
+    for (let count = 0; count < microtasks; count += 1) await Promise.resolve()
     controller.abort(reason)
     await time.advance(10)
     expect(acquiring.settled).toBe(true)
@@ -122,8 +124,9 @@ test('a signal that aborts after the grant has no effect', async () => {
   expect(lease.signal.aborted).toBe(false)
 })
 
-// Seed 12619 of the simulation: the renewals of both were one batch, and it had little time, because the lease was about to end.
-test('a waiter whose time is over is not told that the server is silent because a lease beside it was in a hurry', async () => {
+// Seed 12619 of the simulation: both renewals were in one batch, whose timeout was short because
+// the lease was about to expire.
+test('a waiter that times out reports no outage because an expiring lease has shortened the timeout of its batch', async () => {
   const plan: FaultPlan = (op) => (op === 'renew' ? { replyMs: 200 } : undefined)
   const { time, peer, locks } = createWorld({ plan, waiterTtlMs: 300 })
   await peer.locks.acquire('a')
@@ -136,8 +139,8 @@ test('a waiter whose time is over is not told that the server is silent because 
 test('a resent try that is refused blocks its first copy, which would hold the lock', async () => {
   const { sharedBackend, runtime, peer, time, isFree } = createWorld()
   const holder = await peer.locks.acquire('a')
-  const plan: FaultPlan = (op, _, n) =>
-    op === 'acquire' && n === 1 ? { lose: 'reply', duplicateAfterMs: 2000 } : undefined
+  const plan: FaultPlan = (op, _, callIndex) =>
+    op === 'acquire' && callIndex === 1 ? { lose: 'reply', duplicateAfterMs: 2000 } : undefined
   const backend = Object.assign(createFaultyBackend(sharedBackend, plan, runtime), {
     resetConnections: () => true,
   })

@@ -31,60 +31,60 @@ async function stall({ time }: World, { runtime }: Process, ms: number): Promise
 test.each([1, 32])(
   'three processes with %i dead waiters each cost one short stall',
   async (count) => {
-    const here = createWorld()
-    const holder = await here.peer.locks.acquire('a')
-    for (let index = 0; index < 3; index += 1) await addDeadWaiters(here, count)
-    const waiter = trackOutcome(here.locks.acquire('a'))
-    await here.time.advance(700)
+    const world = createWorld()
+    const holder = await world.peer.locks.acquire('a')
+    for (let index = 0; index < 3; index += 1) await addDeadWaiters(world, count)
+    const waiter = trackOutcome(world.locks.acquire('a'))
+    await world.time.advance(700)
     await holder.release()
-    await here.time.advance(MAX_STALL_MS)
+    await world.time.advance(MAX_STALL_MS)
     expect(waiter.value?.state).toBe('held')
   },
 )
 
 test('dead waiters stall a semaphore once, even if its newest holders are the dead ones', async () => {
-  const here = createWorld()
+  const world = createWorld()
   const acquire = (locks: Locks) => locks.semaphore('a', 20).acquire()
-  const holders = await Promise.all(Array.from({ length: 20 }, () => acquire(here.peer.locks)))
-  await addDeadWaiters(here, 30, acquire)
-  const waiters = [1, 2].map(() => trackOutcome(acquire(here.locks)))
-  await here.time.advance(700)
+  const holders = await Promise.all(Array.from({ length: 20 }, () => acquire(world.peer.locks)))
+  await addDeadWaiters(world, 30, acquire)
+  const waiters = [1, 2].map(() => trackOutcome(acquire(world.locks)))
+  await world.time.advance(700)
   await Promise.all(holders.slice(-2).map((holder) => holder.release()))
-  await here.time.advance(MAX_STALL_MS)
+  await world.time.advance(MAX_STALL_MS)
   expect(waiters.map(({ value }) => value?.state)).toEqual(['held', 'held'])
 })
 
 test('waiters that crash with the holder add nothing to its TTL', async () => {
   collectWarnings()
-  const here = createWorld()
-  await here.peer.locks.acquire('a', { ttl: '10s' })
-  await addDeadWaiters(here, 5)
-  here.peer.runtime.kill()
-  const waiter = trackOutcome(here.locks.acquire('a'))
-  await here.time.advance(10_010)
+  const world = createWorld()
+  await world.peer.locks.acquire('a', { ttl: '10s' })
+  await addDeadWaiters(world, 5)
+  world.peer.runtime.kill()
+  const waiter = trackOutcome(world.locks.acquire('a'))
+  await world.time.advance(10_010)
   expect(waiter.value?.state).toBe('held')
 })
 
 test('a try is not refused because of waiters that died long ago', async () => {
-  const here = createWorld()
-  const holder = await here.peer.locks.acquire('a')
-  await addDeadWaiters(here, 5)
+  const world = createWorld()
+  const holder = await world.peer.locks.acquire('a')
+  await addDeadWaiters(world, 5)
   await holder.release()
-  await here.time.advance(10_000)
-  expect(await here.locks.tryAcquire('a')).toBeDefined()
+  await world.time.advance(10_000)
+  expect(await world.locks.tryAcquire('a')).toBeDefined()
 })
 
 test('callers with a short wait fail only once behind many dead waiters', async () => {
-  const here = createWorld()
-  const holder = await here.peer.locks.acquire('a')
-  await addDeadWaiters(here, 5)
+  const world = createWorld()
+  const holder = await world.peer.locks.acquire('a')
+  await addDeadWaiters(world, 5)
   await holder.release()
   const outcomes = []
   for (let count = 0; count < 2; count += 1) {
-    await here.time.advance(10_000)
-    outcomes.push(trackOutcome(here.locks.acquire('a', { wait: '500ms' })))
+    await world.time.advance(10_000)
+    outcomes.push(trackOutcome(world.locks.acquire('a', { wait: '500ms' })))
   }
-  await here.time.advance(1000)
+  await world.time.advance(1000)
   expect(outcomes).toMatchObject([
     { error: { code: 'WAIT_TIMEOUT' } },
     { value: { state: 'held' } },
@@ -95,17 +95,17 @@ test.each([0, 100, 200, 300, 400, 490, 700, 1200])(
   'a waiter 150 ms away keeps its place through a stall of 1 s, %i ms into a roll call',
   async (offsetMs) => {
     collectWarnings()
-    const here = createWorld({ plan: () => ({ requestMs: 75, replyMs: 75 }) })
-    const holder = await here.peer.locks.acquire('a')
-    await addDeadWaiters(here, 1)
-    const distant = trackOutcome(here.locks.acquire('a'))
-    await here.time.advance(200)
-    const behind = trackOutcome(here.peer.locks.acquire('a'))
-    await here.time.advance(1000)
+    const world = createWorld({ plan: () => ({ requestMs: 75, replyMs: 75 }) })
+    const holder = await world.peer.locks.acquire('a')
+    await addDeadWaiters(world, 1)
+    const distant = trackOutcome(world.locks.acquire('a'))
+    await world.time.advance(200)
+    const behind = trackOutcome(world.peer.locks.acquire('a'))
+    await world.time.advance(1000)
     await holder.release()
-    await here.time.advance(offsetMs)
-    await stall(here, here, 1000)
-    await here.time.advance(MAX_STALL_MS)
+    await world.time.advance(offsetMs)
+    await stall(world, world, 1000)
+    await world.time.advance(MAX_STALL_MS)
     expect([distant.value?.state, behind.settled]).toEqual(['held', false])
   },
 )
@@ -114,37 +114,37 @@ test.each([
   ['promoted', 0],
   ['behind a dead waiter', 1],
 ])('a waiter that was passed over while %s rejoins at once', async (_, deadCount) => {
-  const here = createWorld({ plan: TIMED_EVENTS })
-  const holder = await here.peer.locks.acquire('a')
-  await addDeadWaiters(here, deadCount)
-  const paused = trackOutcome(here.locks.acquire('a'))
-  await here.time.advance(10)
-  const next = here.peer.locks.run('a', () => {})
-  await here.time.advance(10)
-  here.runtime.pause()
+  const world = createWorld({ plan: TIMED_EVENTS })
+  const holder = await world.peer.locks.acquire('a')
+  await addDeadWaiters(world, deadCount)
+  const paused = trackOutcome(world.locks.acquire('a'))
+  await world.time.advance(10)
+  const next = world.peer.locks.run('a', () => {})
+  await world.time.advance(10)
+  world.runtime.pause()
   await holder.release()
-  await here.time.runUntilSettled(next)
-  here.runtime.resume()
-  await here.time.advance(10)
+  await world.time.runUntilSettled(next)
+  world.runtime.resume()
+  await world.time.advance(10)
   expect(paused.value?.state).toBe('held')
 })
 
 test('a process that stalls for 4 s at each turn does not starve', async () => {
   collectWarnings()
-  const here = createWorld({ plan: TIMED_EVENTS })
+  const world = createWorld({ plan: TIMED_EVENTS })
   const queued = collectEvents('holdfast:queued')
-  let holder = await here.peer.locks.acquire('a')
-  const slow = trackOutcome(here.locks.acquire('a'))
+  let holder = await world.peer.locks.acquire('a')
+  const slow = trackOutcome(world.locks.acquire('a'))
   for (let turn = 0; turn < 3; turn += 1) {
-    await here.time.advance(10)
-    const next = trackOutcome(here.peer.locks.acquire('a'))
-    await here.time.advance(10)
-    here.runtime.pause()
+    await world.time.advance(10)
+    const next = trackOutcome(world.peer.locks.acquire('a'))
+    await world.time.advance(10)
+    world.runtime.pause()
     await holder.release()
-    await stall(here, here, 4000)
+    await stall(world, world, 4000)
     holder = next.value!
   }
-  await here.time.advance(10)
+  await world.time.advance(10)
   expect(slow.value?.state).toBe('held')
   expect(queued).toHaveLength(6)
 })
@@ -153,19 +153,19 @@ test('waiters keep their order through an outage in which a holder expires', asy
   collectWarnings()
   let isDown = false
   const plan = () => (isDown ? ({ lose: 'request' } as const) : undefined)
-  const here = createWorld({ plan })
-  await here.peer.locks.acquire('a', { ttl: '3s' })
+  const world = createWorld({ plan })
+  await world.peer.locks.acquire('a', { ttl: '3s' })
   const order: number[] = []
   const runs = []
   for (const index of [0, 1, 2, 3]) {
-    runs.push(here.createProcess({ plan }).locks.run('a', () => order.push(index)))
-    await here.time.advance(130)
+    runs.push(world.createProcess({ plan }).locks.run('a', () => order.push(index)))
+    await world.time.advance(130)
   }
-  here.peer.runtime.kill()
+  world.peer.runtime.kill()
   isDown = true
-  await here.time.advance(20_000)
+  await world.time.advance(20_000)
   isDown = false
-  await here.time.runUntilSettled(Promise.all(runs))
+  await world.time.runUntilSettled(Promise.all(runs))
   expect(order).toEqual([0, 1, 2, 3])
 })
 

@@ -109,10 +109,10 @@ test('local waiters time out, abort and end on close like any other', async () =
 test('local waiters share an outage, instead of each group needing its own timeout', async () => {
   const server = createSlowServer(0)
   server.getDelayMs = () => Infinity
-  const patient = countOutcomes(500, () => server.locks.acquire('a'))
-  const hurried = countOutcomes(10, () => server.locks.acquire('a', { wait: '1s' }))
+  const longWait = countOutcomes(500, () => server.locks.acquire('a'))
+  const shortWait = countOutcomes(10, () => server.locks.acquire('a', { wait: '1s' }))
   await server.time.advance(5001)
-  expect([patient, hurried]).toEqual([{ UNAVAILABLE: 500 }, { UNAVAILABLE: 10 }])
+  expect([longWait, shortWait]).toEqual([{ UNAVAILABLE: 500 }, { UNAVAILABLE: 10 }])
 })
 
 test('a local waiter without a wait reports an outage, even behind callers that wait forever', async () => {
@@ -208,7 +208,7 @@ test('callers that reach the server just before their deadline get WAIT_TIMEOUT'
     await time.advance(1)
   }
   await time.advance(1000)
-  expect(counts.filter((each) => each['WAIT_TIMEOUT'] !== 1)).toEqual([])
+  expect(counts.filter((outcomes) => outcomes['WAIT_TIMEOUT'] !== 1)).toEqual([])
 })
 
 test('each caller emits one queued event and its slow-acquire reports', async () => {
@@ -229,12 +229,13 @@ test('each caller emits one queued event and its slow-acquire reports', async ()
 })
 
 test('a deadlock between two local waiters is reported', async () => {
-  const warned = collectWarnings()
+  const warnings = collectWarnings()
   const { time, locks } = createWorld({ maxWaitersPerName: 1 })
-  const sleep = (): Promise<void> => new Promise((done) => void time.runtime().after(100, done))
+  const sleep = (): Promise<void> =>
+    new Promise((resolve) => void time.runtime().after(100, resolve))
   countOutcomes(1, () => locks.run('a', () => sleep().then(() => locks.acquire('b'))))
   countOutcomes(1, () => locks.run('b', () => sleep().then(() => locks.acquire('a'))))
   countOutcomes(2, (index) => locks.acquire(index === 0 ? 'a' : 'b'))
   await time.advance(6000)
-  expect(warned.filter((text) => text.startsWith('HOLDFAST_DEADLOCK'))).toHaveLength(2)
+  expect(warnings.filter((text) => text.startsWith('HOLDFAST_DEADLOCK'))).toHaveLength(2)
 })

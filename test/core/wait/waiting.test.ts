@@ -3,7 +3,7 @@ import { interceptCommands } from '../../helpers/commands.ts'
 import { BackendError } from '../../../src/errors.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../helpers.ts'
 
-test('a waiter that hears a hint has its whole ttl before it gets the lease', async () => {
+test('a waiter that receives a wakeup renews to its full ttl before it gets the lease', async () => {
   const { time, peer, locks, calls } = createWorld()
   const first = await peer.locks.acquire('a')
   const waiting = trackOutcome(locks.acquire('a'))
@@ -18,13 +18,13 @@ test('a waiter that hears a hint has its whole ttl before it gets the lease', as
   expect(lease.waitedMs).toBeCloseTo(5900, 0)
 })
 
-test('waiters of several processes are served in the order in which they came', async () => {
+test('waiters of several processes are served in FIFO order', async () => {
   const { time, createProcess } = createWorld()
   const served: number[] = []
-  for (let n = 0; n < 6; n += 1) {
+  for (let index = 0; index < 6; index += 1) {
     const { locks } = createProcess()
     void locks.run('a', async () => {
-      served.push(n)
+      served.push(index)
       await new Promise((resolve) => time.runtime().after(50, () => resolve(undefined)))
     })
     await time.flush()
@@ -33,9 +33,9 @@ test('waiters of several processes are served in the order in which they came', 
   expect(served).toEqual([0, 1, 2, 3, 4, 5])
 })
 
-test('a hint that comes while a renewal is on its way makes the waiter ask again', async () => {
+test('a wakeup that arrives while a renewal is in flight makes the waiter poll again', async () => {
   const { time, peer, locks } = createWorld({
-    plan: (op, _, n) => (op === 'renew' && n === 1 ? { replyMs: 500 } : undefined),
+    plan: (op, _, callIndex) => (op === 'renew' && callIndex === 1 ? { replyMs: 500 } : undefined),
   })
   const first = await peer.locks.acquire('a')
   const waiting = trackOutcome(locks.acquire('a'))
@@ -60,7 +60,7 @@ test('the first waiter holds as soon as the lease of a dead holder has ended', a
   expect(waiting.value?.state).toBe('held')
 })
 
-test('a waiter that is evicted is told, and takes no new place', async () => {
+test('a waiter that is force-released is notified, and is not queued again', async () => {
   const { time, locks, peer, calls } = createWorld()
   const holder = await peer.locks.acquire('a')
   const waiting = trackOutcome(locks.acquire('a'))
@@ -88,7 +88,7 @@ test('a waiter keeps its place for as long as it waits', async () => {
   expect(served).toEqual(['first', 'second'])
 })
 
-test('a waiter hears at once of what time will not mend, and of what may pass when its place is lost', async () => {
+test('a waiter fails immediately on a permanent error, and on a transient one when its request has expired', async () => {
   for (const [code, afterMs] of [
     ['PERMISSION_DENIED', 2100],
     ['STORE_FULL', 130_000],

@@ -1,19 +1,19 @@
 import { expect, test } from 'vitest'
 import { trackOutcome, collectWarnings, createWorld } from './helpers.ts'
 
-/** A promise that resolves when the test calls `end`. */
-function work(): { readonly done: Promise<void>; end(): void } {
-  let end = (): void => {}
-  const done = new Promise<void>((resolve) => (end = resolve))
-  return { done, end }
+/** Returns a promise that resolves when the test calls `resolve`. */
+function createDeferred(): { readonly promise: Promise<void>; resolve(): void } {
+  let settle = (): void => {}
+  const promise = new Promise<void>((resolve) => (settle = resolve))
+  return { promise, resolve: settle }
 }
 
 test('close releases a name only when its function has ended, and renews it until then', async () => {
   const { time, locks, isFree } = createWorld()
-  const { done, end } = work()
+  const { promise, resolve } = createDeferred()
   const job = trackOutcome(
     locks.run('job', { ttl: '3s' }, async (lease) => {
-      await done
+      await promise
       // The function may still save its work.
       lease.assertHeld()
       await lease.renew()
@@ -24,21 +24,21 @@ test('close releases a name only when its function has ended, and renews it unti
   const closing = trackOutcome(locks.close())
   await time.advance(4500)
   expect([closing.settled, await isFree('job')]).toEqual([false, false])
-  end()
+  resolve()
   await time.flush()
   expect(job.value).toBe('ClosedError')
   expect([closing.settled, await isFree('job')]).toEqual([true, true])
 })
 
 test('a function that outlives the grace keeps its name until the lease expires, and a warning says so', async () => {
-  const warned = collectWarnings()
+  const warnings = collectWarnings()
   const { time, locks, isFree } = createWorld()
-  const { done, end } = work()
-  const job = trackOutcome(locks.run('job', { ttl: '30s' }, () => done))
+  const { promise, resolve } = createDeferred()
+  const job = trackOutcome(locks.run('job', { ttl: '30s' }, () => promise))
   await time.flush()
   await time.runUntilSettled(locks.close())
   expect(time.now).toBeLessThan(5100)
-  expect(warned).toEqual([
+  expect(warnings).toEqual([
     expect.stringContaining(
       'HOLDFAST_GRACE_PERIOD_EXCEEDED: the function under "job" is still running',
     ),
@@ -47,15 +47,15 @@ test('a function that outlives the grace keeps its name until the lease expires,
   expect(await isFree('job')).toBe(false)
   await time.advance(15_000)
   expect(await isFree('job')).toBe(true)
-  end()
+  resolve()
   await time.flush()
   expect(job.error).toMatchObject({ code: 'LEASE_LOST', reason: 'closed' })
 })
 
 test('close does not wait for the function that calls it, but for the others', async () => {
   const { time, locks, isFree } = createWorld()
-  const { done, end } = work()
-  void locks.run('other', () => done)
+  const { promise, resolve } = createDeferred()
+  void locks.run('other', () => promise)
   const closer = trackOutcome(
     locks.run('closer', async () => {
       await locks.close()
@@ -64,19 +64,19 @@ test('close does not wait for the function that calls it, but for the others', a
   )
   await time.flush()
   expect(closer.settled).toBe(false)
-  end()
+  resolve()
   await time.flush()
   expect(closer.value).toBe(false)
   expect(await isFree('closer')).toBe(true)
 })
 
-test('the turn of an election keeps its term while the locks are closed, and then the loop ends', async () => {
+test('a leader keeps its term during close() until its loop body ends, and then the loop ends', async () => {
   const { time, locks, peer } = createWorld()
-  const { done, end } = work()
+  const { promise, resolve } = createDeferred()
   const leading = trackOutcome(
     (async () => {
       for await (const term of locks.elect('leader')) {
-        await done
+        await promise
         term.assertHeld()
       }
     })(),
@@ -86,7 +86,7 @@ test('the turn of an election keeps its term while the locks are closed, and the
   void locks.close()
   await time.advance(1000)
   expect(next.settled).toBe(false)
-  end()
+  resolve()
   await time.flush()
   expect(leading.error).toBeUndefined()
   expect(next.value?.state).toBe('held')

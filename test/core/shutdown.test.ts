@@ -4,49 +4,49 @@ import type { Command, CommandResult } from '../../src/contract.ts'
 import { executeSingle, interceptCommands } from '../helpers/commands.ts'
 import { trackOutcome, createWorld } from './helpers.ts'
 
-test('what is asked for while the locks are being closed is refused, and nothing is left behind', async () => {
+test('an acquire during close() is rejected, and leaves no request behind', async () => {
   const { locks, calls, isFree } = createWorld()
   const lease = await locks.acquire('a')
-  let asked: ReturnType<typeof trackOutcome> | undefined
-  lease.signal.addEventListener('abort', () => (asked = trackOutcome(locks.acquire('b'))))
+  let acquiring: ReturnType<typeof trackOutcome> | undefined
+  lease.signal.addEventListener('abort', () => (acquiring = trackOutcome(locks.acquire('b'))))
   await locks.close()
-  expect(asked?.error).toMatchObject({ code: 'CLOSED' })
+  expect(acquiring?.error).toMatchObject({ code: 'CLOSED' })
   expect(calls.filter((op) => op === 'acquire')).toHaveLength(1)
   expect(await isFree('b')).toBe(true)
 })
 
-test('a listener that closes the locks once more closes them once', async () => {
+test('a listener that calls close() again causes no second release', async () => {
   const { locks, calls } = createWorld()
   const lease = await locks.acquire('a')
-  let again: Promise<void> | undefined
-  lease.on('lost', () => void (again = locks.close()))
+  let secondClose: Promise<void> | undefined
+  lease.on('lost', () => void (secondClose = locks.close()))
   await locks.close()
-  await again
+  await secondClose
   expect(calls.filter((op) => op === 'release')).toHaveLength(1)
 })
 
 test.each([['a'], [['a', 'b']]])(
-  'a request for %j that lands when it has been left is left once more',
+  'an acquire for %j that arrives after its cancellation is cancelled again',
   async (names) => {
-    let land = (): void => {}
+    let deliver = (): void => {}
     // The request still arrives at the server, although this process has closed its side.
-    const late = <C extends Command>(command: C): Promise<CommandResult<C>> =>
-      new Promise((resolve) => (land = () => resolve(executeSingle(sharedBackend, command))))
+    const delayCommand = <C extends Command>(command: C): Promise<CommandResult<C>> =>
+      new Promise((resolve) => (deliver = () => resolve(executeSingle(sharedBackend, command))))
     const { time, locks, sharedBackend, isFree } = createWorld({
-      wrap: (near) => interceptCommands(near, { acquire: late }),
+      wrap: (backend) => interceptCommands(backend, { acquire: delayCommand }),
     })
-    const asked = trackOutcome(locks.acquire(names as string))
+    const acquiring = trackOutcome(locks.acquire(names as string))
     await time.advance(100)
     const closing = locks.close()
     await time.advance(100)
-    land()
+    deliver()
     await time.runUntilSettled(closing)
-    expect(asked.error).toMatchObject({ code: 'CLOSED' })
+    expect(acquiring.error).toMatchObject({ code: 'CLOSED' })
     expect(await isFree('a')).toBe(true)
   },
 )
 
-test('a job that was done while the server was away is not done again, though the locks were closed meanwhile', async () => {
+test('a job that succeeded during an outage does not run again, even if the client was closed meanwhile', async () => {
   let hasRun = false
   const { time, locks, peer } = createWorld({
     plan: () => (hasRun && time.now < 15_000 ? { lose: 'request' } : undefined),
@@ -56,11 +56,11 @@ test('a job that was done while the server was away is not done again, though th
   await time.runUntilSettled(locks.close())
   await time.advance(60_000)
   expect(job.value).toMatchObject({ status: 'ran', value: true })
-  const again = peer.locks.job('job', { every: '1d' }, () => {}).run()
-  expect(await time.runUntilSettled(again)).toMatchObject({ status: 'done' })
+  const rerun = peer.locks.job('job', { every: '1d' }, () => {}).run()
+  expect(await time.runUntilSettled(rerun)).toMatchObject({ status: 'done' })
 })
 
-test('a lease that reached its maxHold while the server was away does not keep close() until its ttl is over', async () => {
+test('a lease that reached its maxHold during an outage does not block close() until its ttl elapses', async () => {
   const { time, locks } = createWorld({
     plan: (op) => (op === 'release' ? { lose: 'request' } : undefined),
   })
@@ -70,7 +70,7 @@ test('a lease that reached its maxHold while the server was away does not keep c
   await time.runUntilSettled(locks.close(), 3_600_000)
 })
 
-test('a job that never began is not done', async () => {
+test('a job that never started is not recorded as done', async () => {
   const { time, locks, peer, isFree } = createWorld()
   const close = () => queueMicrotask(() => void locks.close())
   subscribe('holdfast:acquire', close)
