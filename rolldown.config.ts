@@ -12,7 +12,7 @@ import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import type { Plugin } from 'rolldown'
 import { build, defineConfig } from 'rolldown'
-import { manPage } from './tools/docs/manual.ts'
+import { generateManPage } from './tools/docs/manual.ts'
 import { selectDeclarations } from './tools/declarations.ts'
 
 const { exports } = JSON.parse(readFileSync('package.json', 'utf8')) as {
@@ -92,7 +92,7 @@ const declarations: Plugin = {
 }
 
 mkdirSync('man', { recursive: true })
-writeFileSync('man/holdfast.1', manPage())
+writeFileSync('man/holdfast.1', generateManPage())
 
 /**
  * The modules that `holdfast/file` needs at startup, and those it needs on a network drive. They

@@ -1,10 +1,10 @@
 import { readFileSync, statSync } from 'node:fs'
-import { documents, linksOf } from '../tools/docs/pages.ts'
+import { documents, readLinks } from '../tools/docs/pages.ts'
 
 /** A page for each file that is no Markdown and that a document links to. */
 export default {
   paths: () => {
-    const linked = documents.flatMap(linksOf)
+    const linked = documents.flatMap(readLinks)
     const files = new Set(
       linked
         .map(({ path }) => path)

@@ -1,7 +1,9 @@
 /**
- * The rules for imports in `src/`, which CONTRIBUTING.md explains. The linter has the rules for clocks, timers and random numbers.
+ * The rules for imports in `src/`, which CONTRIBUTING.md explains. The linter has the rules for
+ * clocks, timers and random numbers.
  *
- * This reads text, and not a syntax tree. The sources are formatted, so an import statement starts its line.
+ * This reads text, and not a syntax tree. The sources are formatted, so an import statement starts
+ * its line.
  */
 import { globSync, readFileSync } from 'node:fs'
 import { dirname, join, normalize } from 'node:path/posix'
@@ -15,7 +17,9 @@ const BACKENDS = `${SHARED}|backends/\\w+/(?:index|url)`
 const FEATURES = 'core/.*|admin/.*|observability/.*|primitives/.*'
 const LIBRARY = `${BASE}|${ENGINE}|${FEATURES}|${BACKENDS}|config|subscribe|connect|index|locks|public-types`
 
-/** What each folder or file may import, apart from its own folder. The first matching row counts. */
+/**
+ * What each folder or file may import, apart from its own folder. The first matching row counts.
+ */
 const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^(?:errors$|util\/)/, 'contract|errors|util/.*'],
   [/^backends\/(?:engine|shared)\//, BASE],
@@ -40,7 +44,10 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
 ]
 const WITHOUT_NODE = /^(?:contract|errors|util\/|backends\/engine\/|backends\/shared\/(?!platform))/
 
-/** Packages of the user, our dependencies, and a module that only Bun has, with the files that may import them. */
+/**
+ * Packages of the user, our dependencies, and a module that only Bun has, with the files that may
+ * import them.
+ */
 const PACKAGES: Readonly<Record<string, string>> = {
   'adapters/otel': '@opentelemetry/api',
   'adapters/prometheus': 'prom-client',
@@ -63,12 +70,17 @@ function mayImport(file: string, target: string): boolean {
   if (target.startsWith('node:')) return !WITHOUT_NODE.test(file)
   if (!target.startsWith('.')) return PACKAGES[file]?.split('|').includes(target) ?? false
   const path = resolveImport(file, target)
-  const [own] = /^(?:backends\/|core\/|(?!core\/))\w+\//.exec(file) ?? []
+  const [ownFolder] = /^(?:backends\/|core\/|(?!core\/))\w+\//.exec(file) ?? []
   const [, imports] = RULES.find(([files]) => files.test(file))!
-  return (own !== undefined && path.startsWith(own)) || new RegExp(`^(?:${imports})$`).test(path)
+  return (
+    (ownFolder !== undefined && path.startsWith(ownFolder)) ||
+    new RegExp(`^(?:${imports})$`).test(path)
+  )
 }
 
-/** Returns each import in `src/` as the importing file, without its extension, and the specifier. */
+/**
+ * Returns each import in `src/` as the importing file, without its extension, and the specifier.
+ */
 function readImports(): (readonly [file: string, target: string])[] {
   const files = globSync('**/*.ts', { cwd: 'src' }).map((path) =>
     path.replaceAll('\\', '/').replace(/\.ts$/, ''),
@@ -79,11 +91,14 @@ function readImports(): (readonly [file: string, target: string])[] {
       /^import type (?:\{[^}]*\}|.*) from '(?!\.|node:).*'$/gm,
       '',
     )
-    return [...text.matchAll(IMPORTS)].map((found) => [file, found.slice(1).join('')] as const)
+    return [...text.matchAll(IMPORTS)].map((match) => [file, match.slice(1).join('')] as const)
   })
 }
 
-/** Returns the imports that are part of a cycle, including imports of types. Each has the form `a > b`. */
+/**
+ * Returns the imports that are part of a cycle, including imports of types. Each has the form `a >
+ * b`.
+ */
 function findCyclicImports(): string[] {
   const edges = readImports()
     .filter(([, target]) => target.startsWith('.'))
@@ -106,8 +121,8 @@ test('src/ has no import cycles', () => {
 test('every import in src/ keeps the rules of its folder', () => {
   const imports = readImports()
   expect(imports.length).toBeGreaterThan(500)
-  const broken = imports.filter(([file, target]) => !mayImport(file, target))
-  expect(broken.map(([file, target]) => `src/${file}.ts may not import ${target}`)).toEqual([])
+  const violations = imports.filter(([file, target]) => !mayImport(file, target))
+  expect(violations.map(([file, target]) => `src/${file}.ts may not import ${target}`)).toEqual([])
 })
 
 test.each([

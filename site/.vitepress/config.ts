@@ -4,7 +4,7 @@ import { dirname, join, relative } from 'node:path'
 import type { DefaultTheme, HeadConfig } from 'vitepress'
 import { defineConfig } from 'vitepress'
 import { LOGO_DATA_URL } from '../../src/ui/icon.ts'
-import { anchorOf } from '../../tools/docs/pages.ts'
+import { toAnchor } from '../../tools/docs/pages.ts'
 import { REFERENCE_PAGES } from '../reference/pages.ts'
 import { chinese } from './chinese.ts'
 
@@ -93,7 +93,7 @@ export default defineConfig({
   cacheDir: 'dist/.cache',
   rewrites: placeOf,
   markdown: {
-    anchor: { slugify: anchorOf },
+    anchor: { slugify: toAnchor },
     languageAlias: { crontab: 'sh', mysql: 'sql', pgsql: 'sql', redis: 'sh' },
     config(md) {
       const { code_inline: code, link_open: open } = md.renderer.rules

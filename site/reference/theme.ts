@@ -14,7 +14,7 @@ import type {
 import { PageKind, ReferenceReflection, ReflectionKind } from 'typedoc'
 import type { MarkdownPageEvent, MarkdownThemeContext } from 'typedoc-plugin-markdown'
 import { MarkdownTheme, ModuleRouter } from 'typedoc-plugin-markdown'
-import { anchorOf } from '../../tools/docs/pages.ts'
+import { toAnchor } from '../../tools/docs/pages.ts'
 import type { ReferencePage } from './pages.ts'
 import { REFERENCE_PAGES } from './pages.ts'
 
@@ -121,7 +121,7 @@ export class ReferenceRouter extends ModuleRouter {
       const url = `${pageOf(module).name}.md`
       pages.push({ url, kind: PageKind.Reflection, model: module })
       for (const model of symbolsOf(module).flatMap((each) => [each, ...ownMembersOf(each)])) {
-        const anchor = anchorOf(headingOf(model))
+        const anchor = toAnchor(headingOf(model))
         for (const target of [model, ...(model.signatures ?? [])]) {
           this.anchors.set(target, anchor)
           this.fullUrls.set(target, `${url}#${anchor}`)

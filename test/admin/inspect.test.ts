@@ -10,9 +10,9 @@ test('inspect shows who holds, since when, and who waits, in order', async () =>
   await time.flush()
   void createProcess().locks.acquire('a', { label: 'third' })
   await time.advance(500)
-  const seen = (await locks.inspect('a'))!
-  expect(seen).toMatchObject({ name: 'a', kind: 'lock' })
-  expect(seen.holders).toMatchObject([
+  const status = (await locks.inspect('a'))!
+  expect(status).toMatchObject({ name: 'a', kind: 'lock' })
+  expect(status.holders).toMatchObject([
     {
       fencingToken: lease.fencingToken,
       exclusive: true,
@@ -20,16 +20,16 @@ test('inspect shows who holds, since when, and who waits, in order', async () =>
       owner: { host: 'host-2', pid: 1002, label: 'first' },
     },
   ])
-  expect(seen.holders[0]?.ageMs).toBeCloseTo(1500, 0)
-  expect(seen.holders[0]?.heldMs).toBeCloseTo(1500, 0)
-  expect(seen.holders[0]?.remainingMs).toBeCloseTo(28_500, 0)
-  expect(seen.waiters).toMatchObject([
+  expect(status.holders[0]?.ageMs).toBeCloseTo(1500, 0)
+  expect(status.holders[0]?.heldMs).toBeCloseTo(1500, 0)
+  expect(status.holders[0]?.remainingMs).toBeCloseTo(28_500, 0)
+  expect(status.waiters).toMatchObject([
     { owner: { label: 'second' }, heldMs: undefined },
     { owner: { label: 'third' }, heldMs: undefined },
   ])
 })
 
-test('nobody is seen where nobody is, and each kind has its own queue', async () => {
+test('a free lock has no status, and each kind has its own queue', async () => {
   const { locks } = createWorld()
   expect(await locks.inspect('a')).toBeUndefined()
   await locks.semaphore('a', 3).acquire({ permits: 2 })
@@ -42,20 +42,20 @@ test('nobody is seen where nobody is, and each kind has its own queue', async ()
   expect(await locks.inspect('a')).toBeUndefined()
 })
 
-test('info of strangers is shown as far as it can be read', async () => {
+test('foreign metadata is shown as far as it can be parsed', async () => {
   const { locks, sharedBackend } = createWorld()
-  const entry = { weight: 1, capacity: 10, ttlMs: 9e9, waiterTtlMs: 9e9, blocking: true }
-  const infos = ['plain text', '[1]', '5', 'null', '{"host":"x","label":"y"}']
-  for (const [n, info] of infos.entries())
+  const request = { weight: 1, capacity: 10, ttlMs: 9e9, waiterTtlMs: 9e9, blocking: true }
+  const metadataValues = ['plain text', '[1]', '5', 'null', '{"host":"x","label":"y"}']
+  for (const [index, metadata] of metadataValues.entries())
     await bindCommands(sharedBackend).acquire({
-      ...entry,
+      ...request,
       name: 'lock:a',
-      ownerToken: `${n}`,
-      metadata: info,
+      ownerToken: `${index}`,
+      metadata,
     })
-  await bindCommands(sharedBackend).acquire({ ...entry, name: 'lock:a', ownerToken: 'none' })
-  const seen = await locks.inspect('a')
-  expect(seen?.holders.map(({ owner }) => owner)).toMatchObject([
+  await bindCommands(sharedBackend).acquire({ ...request, name: 'lock:a', ownerToken: 'none' })
+  const status = await locks.inspect('a')
+  expect(status?.holders.map(({ owner }) => owner)).toMatchObject([
     { label: 'plain text' },
     {},
     {},
@@ -65,15 +65,15 @@ test('info of strangers is shown as far as it can be read', async () => {
   ])
 })
 
-test('list shows all names of all kinds that begin with a text', async () => {
+test('list shows the names of all kinds that start with a prefix', async () => {
   const { locks } = createWorld()
   await locks.acquire(['orders:1', 'orders:2', 'users:1'])
   await locks.semaphore('orders:gpu', 2).acquire()
   await locks.election('orders').acquire()
-  const list = async (start?: string) => {
-    const seen: string[] = []
-    for await (const { kind, name } of locks.list(start)) seen.push(`${kind} ${name}`)
-    return seen
+  const list = async (prefix?: string) => {
+    const listed: string[] = []
+    for await (const { kind, name } of locks.list(prefix)) listed.push(`${kind} ${name}`)
+    return listed
   }
   expect(await list()).toEqual([
     'lock orders:1',
@@ -86,7 +86,7 @@ test('list shows all names of all kinds that begin with a text', async () => {
   expect(await list('nobody')).toEqual([])
 })
 
-test('evict ends a lease by its fence, and its holder is told at its next renewal', async () => {
+test('forceRelease ends a lease by its fencing token, and its holder detects that by its next renewal', async () => {
   const { time, locks, peer } = createWorld()
   const lease = await locks.acquire('a', { ttl: '30s' })
   const next = trackOutcome(peer.locks.acquire('a'))
@@ -94,10 +94,10 @@ test('evict ends a lease by its fence, and its holder is told at its next renewa
   expect(await peer.locks.forceRelease('a', lease.fencingToken - 1n)).toBe(false)
   expect(await peer.locks.forceRelease('a', lease.fencingToken)).toBe(true)
   expect(await peer.locks.forceRelease('a', lease.fencingToken)).toBe(false)
-  const [eviction] = (await locks.recentForceReleases()).filter(
+  const [forceRelease] = (await locks.recentForceReleases()).filter(
     ({ fencingToken }) => fencingToken === lease.fencingToken,
   )
-  expect(eviction).toMatchObject({
+  expect(forceRelease).toMatchObject({
     kind: 'lock',
     name: 'a',
     owner: { host: expect.any(String) as string },
@@ -109,17 +109,17 @@ test('evict ends a lease by its fence, and its holder is told at its next renewa
   expect(await locks.recentForceReleases()).toEqual([])
 })
 
-test('a silent coordinator draws out no question for ever', async () => {
+test('every read times out on an unresponsive server', async () => {
   const { time, locks } = createWorld({ plan: 'silent' })
-  const unreachable = { code: 'UNAVAILABLE' }
-  await expect(time.runUntilSettled(locks.inspect('a'))).rejects.toMatchObject(unreachable)
-  await expect(time.runUntilSettled(locks.list().next())).rejects.toMatchObject(unreachable)
-  await expect(time.runUntilSettled(locks.forceRelease('a', 1n))).rejects.toMatchObject(unreachable)
-  await expect(time.runUntilSettled(locks.diagnose())).rejects.toMatchObject(unreachable)
+  const unavailable = { code: 'UNAVAILABLE' }
+  await expect(time.runUntilSettled(locks.inspect('a'))).rejects.toMatchObject(unavailable)
+  await expect(time.runUntilSettled(locks.list().next())).rejects.toMatchObject(unavailable)
+  await expect(time.runUntilSettled(locks.forceRelease('a', 1n))).rejects.toMatchObject(unavailable)
+  await expect(time.runUntilSettled(locks.diagnose())).rejects.toMatchObject(unavailable)
   await expect(time.runUntilSettled(locks.election('a').leader())).rejects.toMatchObject(
-    unreachable,
+    unavailable,
   )
   await expect(time.runUntilSettled(locks.election('a').observe().next())).rejects.toMatchObject(
-    unreachable,
+    unavailable,
   )
 })

@@ -7,83 +7,86 @@ import { simulatedTime } from '../../src/testing/simulated.ts'
 import { trackOutcome, createWorld } from '../core/helpers.ts'
 
 /** A holder and an operator. */
-function scene(): { time: SimulatedTime; holder: Locks; operator: Locks } {
+function setUp(): { time: SimulatedTime; holder: Locks; operator: Locks } {
   const time = simulatedTime()
   const store = memoryBackend({ clocks: time.runtime() })
   const operator = connect(store, { runtime: time.runtime(), label: 'deploy 7' })
   return { time, holder: connect(store, { runtime: time.runtime() }), operator }
 }
 
-test('a holder that listens is asked once, says who asks, and the operator hears of the release', async () => {
-  const { time, holder, operator } = scene()
+test('a holder is notified once, with the requester, and the operator is notified of the release', async () => {
+  const { time, holder, operator } = setUp()
   const lease = await holder.acquire('leader')
-  const asked: unknown[] = []
-  lease.on('release-requested', (by) => {
-    asked.push(by)
+  const requesters: unknown[] = []
+  lease.on('release-requested', (requester) => {
+    requesters.push(requester)
     // The holder finishes its work first.
     time.runtime().after(10_000, () => void lease.release())
   })
   expect(await time.runUntilSettled(operator.requestRelease('leader'))).toBe(true)
-  expect(asked).toEqual([expect.stringContaining('deploy 7')])
+  expect(requesters).toEqual([expect.stringContaining('deploy 7')])
 })
 
 test('a holder that does not release within the wait is left alone', async () => {
-  const { time, holder, operator } = scene()
+  const { time, holder, operator } = setUp()
   const lease = await holder.acquire('leader')
   expect(await time.runUntilSettled(operator.requestRelease('leader', { wait: '1m' }))).toBe(false)
   expect(lease.state).toBe('held')
 })
 
-test('a holder that has released hears of no more requests', async () => {
-  const { time, holder, operator } = scene()
+test('a holder that has released receives no more requests', async () => {
+  const { time, holder, operator } = setUp()
   const lease = await holder.acquire('leader')
-  const both = Promise.all([operator.requestRelease('leader'), operator.requestRelease('leader')])
+  const requests = Promise.all([
+    operator.requestRelease('leader'),
+    operator.requestRelease('leader'),
+  ])
   await time.advance(1000)
-  let asked = 0
+  let requestCount = 0
   lease.on('release-requested', () => {
-    asked += 1
+    requestCount += 1
     void lease.release()
   })
-  expect(await time.runUntilSettled(both)).toEqual([true, true])
-  expect(asked).toBe(1)
+  expect(await time.runUntilSettled(requests)).toEqual([true, true])
+  expect(requestCount).toBe(1)
 })
 
-test('the next holder is not asked, also while the request stands', async () => {
-  const { time, holder, operator } = scene()
-  const permits = holder.semaphore('gpu', 2)
-  const first = await permits.acquire()
+test('the next holder is not notified, even while the request is pending', async () => {
+  const { time, holder, operator } = setUp()
+  const semaphore = holder.semaphore('gpu', 2)
+  const first = await semaphore.acquire()
   const released = operator.requestRelease('gpu', { kind: 'semaphore', wait: '1h' })
   await time.advance(1000)
-  let asked = 0
-  const next = await permits.acquire()
-  next.on('release-requested', () => (asked += 1))
-  first.on('release-requested', () => (asked += 10))
+  let requestCount = 0
+  const next = await semaphore.acquire()
+  next.on('release-requested', () => (requestCount += 1))
+  first.on('release-requested', () => (requestCount += 10))
   await time.advance(60_000)
-  expect(asked).toBe(10)
+  expect(requestCount).toBe(10)
   await first.release()
   expect(await time.runUntilSettled(released)).toBe(true)
   expect(next.state).toBe('held')
 })
 
 test('a retained lock is not reported as free', async () => {
-  const { time, holder, operator } = scene()
+  const { time, holder, operator } = setUp()
   const lease = await holder.acquire('report', { ttl: '1h', margin: '9m', maxHold: '1s' })
   lease.on('release-requested', () => {})
-  const asked = trackOutcome(operator.requestRelease('report', { wait: '5m' }))
+  const request = trackOutcome(operator.requestRelease('report', { wait: '5m' }))
   await time.advance(3000)
   // The retention lasts for minutes, so there is nothing to wait for.
-  expect(asked.value).toBe(false)
+  expect(request.value).toBe(false)
   expect(await time.runUntilSettled(operator.requestRelease('report'))).toBe(false)
 })
 
-test('a fence that nobody has is no release', async () => {
-  const { holder, operator } = scene()
+test('a request for an unknown fencing token returns false', async () => {
+  const { holder, operator } = setUp()
   await holder.acquire('leader')
   expect(await operator.requestRelease('leader', { fencingToken: 1n })).toBe(false)
 })
 
-test('a holder hears of a request for which nobody waits', async () => {
-  const { time, holder, operator } = scene()
+test('a holder receives a request whose sender no longer waits', async () => {
+  const { time, holder, operator } = setUp()
   const lease = await holder.acquire('leader')
   lease.on('release-requested', () => void lease.release())
   await time.advance(100)
@@ -92,8 +95,8 @@ test('a holder hears of a request for which nobody waits', async () => {
   expect(lease.state).toBe('released')
 })
 
-test('a holder that begins to listen late is asked all the same', async () => {
-  const { time, holder, operator } = scene()
+test('a holder that adds its listener late still receives the request', async () => {
+  const { time, holder, operator } = setUp()
   const lease = await holder.acquire('leader')
   const released = operator.requestRelease('leader')
   await time.advance(1000)
@@ -101,39 +104,39 @@ test('a holder that begins to listen late is asked all the same', async () => {
   expect(await time.runUntilSettled(released)).toBe(true)
 })
 
-test('only the holder with the given fence is asked', async () => {
-  const { time, holder, operator } = scene()
-  const permits = holder.semaphore('gpu', 2)
-  const [one, two] = [await permits.acquire(), await permits.acquire()]
-  for (const lease of [one, two]) lease.on('release-requested', () => void lease.release())
+test('only the holder with the given fencing token receives the request', async () => {
+  const { time, holder, operator } = setUp()
+  const semaphore = holder.semaphore('gpu', 2)
+  const [first, second] = [await semaphore.acquire(), await semaphore.acquire()]
+  for (const lease of [first, second]) lease.on('release-requested', () => void lease.release())
   expect(
     await time.runUntilSettled(
-      operator.requestRelease('gpu', { kind: 'semaphore', fencingToken: two.fencingToken }),
+      operator.requestRelease('gpu', { kind: 'semaphore', fencingToken: second.fencingToken }),
     ),
   ).toBe(true)
-  expect([one.state, two.state]).toEqual(['held', 'released'])
+  expect([first.state, second.state]).toEqual(['held', 'released'])
 })
 
-test('nobody holds: there is nothing to wait for', async () => {
-  const { operator } = scene()
+test('a request for a free lock returns true immediately', async () => {
+  const { operator } = setUp()
   expect(await operator.requestRelease('leader')).toBe(true)
 })
 
-test('the end of the wait is told at once, though the server is silent', async () => {
-  let isSilent = false
+test('the wait ends on time, even if the server is unresponsive', async () => {
+  let isUnresponsive = false
   const { time, locks, peer } = createWorld({
-    plan: () => (isSilent ? { lose: 'request', silent: true } : undefined),
+    plan: () => (isUnresponsive ? { lose: 'request', silent: true } : undefined),
   })
   await peer.locks.acquire('leader')
   const released = trackOutcome(locks.requestRelease('leader', { wait: 1000 }))
   await time.advance(500)
-  isSilent = true
+  isUnresponsive = true
   await time.advance(600)
   expect(released.value).toBe(false)
 })
 
-test('a wrong fence, wait or option is an error', async () => {
-  const { operator } = scene()
+test('an invalid fencing token, wait or option is rejected', async () => {
+  const { operator } = setUp()
   await expect(operator.requestRelease('a', { fencingToken: 1 as never })).rejects.toThrow(
     'pass a bigint',
   )

@@ -12,7 +12,7 @@ import { createInterface } from 'node:readline'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
-import { RECIPE_SERVER, blocksOf, textOf } from '../../tools/docs/pages.ts'
+import { RECIPE_SERVER, readCodeBlocks, readPage } from '../../tools/docs/pages.ts'
 import { IS_MATRIX } from '../helpers/settings.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { pack } from '../helpers/package.ts'
@@ -138,7 +138,7 @@ describe.runIf(IS_MATRIX)('each in a place of its own:', { timeout: 900_000 }, (
   test.each(['--turbopack', '--webpack'])(
     'next build %s, with the route of docs/frameworks.md',
     async (bundler) => {
-      const route = blocksOf('docs/frameworks.md').find(({ code }) =>
+      const route = readCodeBlocks('docs/frameworks.md').find(({ code }) =>
         code.includes('export async function POST'),
       )!
       const { home, command } = await project(
@@ -147,7 +147,7 @@ describe.runIf(IS_MATRIX)('each in a place of its own:', { timeout: 900_000 }, (
           'app/layout.tsx': `export default ({ children }: { children: React.ReactNode }) => <html><body>{children}</body></html>`,
           'app/orders/[id]/pay/route.ts': route.code.replace(RECIPE_SERVER, urlOf('redis')),
           'app/orders/[id]/pay/http-status.js': stripTypeScriptTypes(
-            textOf('examples/orders-api/http-status.ts'),
+            readPage('examples/orders-api/http-status.ts'),
           ),
           'app/orders/[id]/pay/pay.js': `export const pay = (_id) => 'paid'`,
         },

@@ -7,7 +7,7 @@ import { createConnection } from 'mysql2/promise'
 import { afterAll, describe, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { sqlGuard } from '../../src/fencing/index.ts'
-import { textOf } from '../../tools/docs/pages.ts'
+import { readPage } from '../../tools/docs/pages.ts'
 import {
   DatabaseServer,
   SECURED_MARIADB,
@@ -38,7 +38,7 @@ const DIALECTS = {
 /** The line of the page that keeps a tool away from the locks. */
 function lineFor(tool: string, database: string): string {
   return new RegExp(`^- \\*\\*${tool} on ${database}:\\*\\* \`(.+?)\``, 'm').exec(
-    textOf('docs/database-migrations.md'),
+    readPage('docs/database-migrations.md'),
   )![1]!
 }
 const EXTERNAL = lineFor('Prisma', 'MySQL, MariaDB')
@@ -173,7 +173,9 @@ async function deploy(
   lockUrl: string,
 ): Promise<void> {
   const line = `holdfast run migrate --wait 10m -- ${command}`
-  expect(/This was tested with .*/.exec(textOf('docs/database-migrations.md'))![0]).toContain(tool)
+  expect(/This was tested with .*/.exec(readPage('docs/database-migrations.md'))![0]).toContain(
+    tool,
+  )
   const script = line.replace('holdfast', `node ${resolve('bin/holdfast.cjs')}`)
   const replica = inProject(files, { DATABASE_URL: url, HOLDFAST_URL: lockUrl })
   const ended = await Promise.all([replica(script), replica(script), replica(script)])

@@ -1,9 +1,11 @@
 import { expect, test } from 'vitest'
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
-import { textOf } from '../../tools/docs/pages.ts'
+import { readPage } from '../../tools/docs/pages.ts'
 
-const rows = [...textOf('docs/connection-urls.md').matchAll(/^\| (.+) \| `([a-z+]+:\/\/[^`]+)`/gm)]
+const rows = [
+  ...readPage('docs/connection-urls.md').matchAll(/^\| (.+) \| `([a-z+]+:\/\/[^`]+)`/gm),
+]
 
 test.each(rows.map(([, provider, address]) => [provider!, address!] as const))(
   '%s: %s',

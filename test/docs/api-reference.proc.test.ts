@@ -1,10 +1,12 @@
-/** Runs TypeDoc, which is too slow for `npm test`. reference.test.ts checks what the pages cover. */
+/**
+ * Runs TypeDoc, which is too slow for `npm test`. reference.test.ts checks what the pages cover.
+ */
 import { spawnSync } from 'node:child_process'
 import { mkdtempSync, readdirSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
-import { textOf } from '../../tools/docs/pages.ts'
+import { readPage } from '../../tools/docs/pages.ts'
 import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
 test('docs/api is up to date, and TypeDoc has no warning. If not, run: npm run docs:api', () => {
@@ -18,5 +20,5 @@ test('docs/api is up to date, and TypeDoc has no warning. If not, run: npm run d
   expect(status, stdout + stderr).toBe(0)
   expect(readdirSync('docs/api').sort()).toEqual(readdirSync(generated).sort())
   for (const name of readdirSync(generated))
-    expect(textOf(join('docs/api', name)), name).toBe(textOf(join(generated, name)))
+    expect(readPage(join('docs/api', name)), name).toBe(readPage(join(generated, name)))
 }, 300_000)

@@ -1,11 +1,17 @@
-/** The Chinese pages have the code of the English ones. They are as new, or they tell the reader that they are not. */
+/**
+ * The Chinese pages have the code of the English ones. They are as new, or they tell the reader
+ * that they are not.
+ */
 import { createHash } from 'node:crypto'
 import { globSync } from 'node:fs'
 import { dirname, relative } from 'node:path/posix'
 import { describe, expect, test } from 'vitest'
-import { blocksOf, chinesePages, textOf } from '../../tools/docs/pages.ts'
+import { readCodeBlocks, chinesePages, readPage } from '../../tools/docs/pages.ts'
 
-/** The start of the name that git gives to a text. `git diff NAME FILE` shows what has changed since. */
+/**
+ * The start of the name that git gives to a text. `git diff NAME FILE` shows what has changed
+ * since.
+ */
 function gitNameOf(text: string): string {
   return createHash('sha1')
     .update(`blob ${Buffer.byteLength(text)}\0${text}`)
@@ -14,7 +20,7 @@ function gitNameOf(text: string): string {
 }
 
 function getErrorCode(page: string): string[] {
-  return blocksOf(page).map(({ code }) => code.replace(/(?<=^|\s)\/\/ .*|^-- .*/gm, ''))
+  return readCodeBlocks(page).map(({ code }) => code.replace(/(?<=^|\s)\/\/ .*|^-- .*/gm, ''))
 }
 
 describe.each(chinesePages)('%s', (page) => {
@@ -22,9 +28,9 @@ describe.each(chinesePages)('%s', (page) => {
 
   test('is up to date with the English page, or tells the reader that it is not', () => {
     const link = relative(dirname(page), english)
-    const upToDate = `[English](${link}) <!-- ${gitNameOf(textOf(english))} -->`
+    const upToDate = `[English](${link}) <!-- ${gitNameOf(readPage(english))} -->`
     const behind = `> [英文版](${link})比本页新。两者不一致时，以英文版为准。`
-    const line = textOf(page).split('\n')[2]!
+    const line = readPage(page).split('\n')[2]!
     const old = /<!-- (\w+) -->/.exec(line)?.[1]
     const help = `${english} has changed. \`git diff ${old} ${english}\` shows how.
 Update ${page} if it needs that, and write this as its third line:
@@ -45,7 +51,7 @@ test.each(globSync('docs/images/*.zh.svg'))(
   '%s is the English drawing with other words',
   (drawing) => {
     const linesOf = (file: string) =>
-      textOf(file)
+      readPage(file)
         .replace(' lang="zh-CN"', '')
         .replaceAll(/>[^<]+<\/(text|title)>/g, '></$1>')
     expect(linesOf(drawing)).toBe(linesOf(drawing.replace('.zh', '')))

@@ -1,8 +1,8 @@
 import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
-import { files, manPage } from '../../tools/docs/manual.ts'
+import { generateFiles, generateManPage } from '../../tools/docs/manual.ts'
 
-test.each([...files()])(
+test.each([...generateFiles()])(
   '%s says what the table of commands says; npm run manual writes it',
   (path, text) => {
     expect(readFileSync(path, 'utf8')).toBe(text)
@@ -11,7 +11,7 @@ test.each([...files()])(
 
 test('no line of the man page begins with a command that was not meant', () => {
   const words = /^\.(?:TH|SH|SS|TP|PP|B|br|\\")/
-  const lines = manPage()
+  const lines = generateManPage()
     .split('\n')
     .filter((line) => /^[.']/.test(line))
   expect(lines.filter((line) => !words.test(line))).toEqual([])

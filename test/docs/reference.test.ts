@@ -3,15 +3,15 @@ import { describe, expect, test } from 'vitest'
 import { channels } from '../../src/core/lease/events.ts'
 import { connect } from '../../src/index.ts'
 import {
-  anchorOf,
-  blocksOf,
+  toAnchor,
+  readCodeBlocks,
   documents,
-  headingsOf,
-  linksOf,
+  readHeadings,
+  readLinks,
   pages,
-  proseOf,
-  sectionOf,
-  textOf,
+  readProse,
+  readSection,
+  readPage,
 } from '../../tools/docs/pages.ts'
 
 /** The names of all options: the error for an unknown option lists them. */
@@ -32,11 +32,11 @@ function findAll(text: string, pattern: RegExp): string[] {
   return [...new Set([...text.matchAll(pattern)].map(([, word]) => word!))]
 }
 
-const errorCodes = findAll(textOf('src/errors.ts'), /'([A-Z][A-Z_]{3,})'/g)
+const errorCodes = findAll(readPage('src/errors.ts'), /'([A-Z][A-Z_]{3,})'/g)
 
 /** The names that each entry point exports, from the list that manual.test.ts keeps current. */
 const exportsByEntryPoint = new Map(
-  textOf('test/public-api.txt')
+  readPage('test/public-api.txt')
     .split(/^== /m)
     .slice(1)
     .map((part) => [
@@ -48,14 +48,14 @@ const exportsByEntryPoint = new Map(
 // These check the committed pages. api-reference.proc.test.ts checks that they are up to date.
 describe('the API reference', () => {
   const pageOf = (name: string): string => `docs/api/${name}.md`
-  const headings = globSync('docs/api/*.md').flatMap(headingsOf)
+  const headings = globSync('docs/api/*.md').flatMap(readHeadings)
 
   test.each([...exportsByEntryPoint])('documents every export of %s', (entryPoint, names) => {
     // The main entry point has several pages. Each other one has a page that links its re-exports.
     const page = entryPoint === 'holdfast' ? undefined : pageOf(entryPoint.replace('holdfast/', ''))
     const documented = [
-      ...(page ? headingsOf(page) : headings).map((text) => text.replace(/^\w+ |\(\)$/, '')),
-      ...(page ? findAll(textOf(page).split('## Re-exports')[1] ?? '', /\[`(\w+)`\]/g) : []),
+      ...(page ? readHeadings(page) : headings).map((text) => text.replace(/^\w+ |\(\)$/, '')),
+      ...(page ? findAll(readPage(page).split('## Re-exports')[1] ?? '', /\[`(\w+)`\]/g) : []),
     ]
     expect(names.length).toBeGreaterThan(0)
     expect(names.filter((name) => !documented.includes(name))).toEqual([])
@@ -69,47 +69,47 @@ describe('the API reference', () => {
     ['elections', 'CampaignOptions', (options) => memory.election('a').campaign(options)],
     ['jobs', 'JobOptions', (options) => memory.job('a', { every: 1, ...options }, () => {})],
   ])('%s.md has every option that a call accepts as %s', async (page, type, use) => {
-    const section = sectionOf(pageOf(page), `interface ${type}`)
+    const section = readSection(pageOf(page), `interface ${type}`)
     const documented = findAll(section, /(?:^### \w+\.|\[`)([a-z]\w*)/gm)
     expect(documented.sort()).toEqual((await optionsOf(use)).sort())
   })
 
   test('explains every error code in one list', () => {
     expect(errorCodes).toEqual(expect.arrayContaining(['LEASE_LOST', 'STORE_FULL']))
-    const list = sectionOf(pageOf('errors'), 'type HoldfastErrorCode')
+    const list = readSection(pageOf('errors'), 'type HoldfastErrorCode')
     expect(findAll(list, /^- `(\w+)`/gm).sort()).toEqual(errorCodes.toSorted())
   })
 
   test('explains every warning code', () => {
-    const source = globSync('src/**/*.ts').map(textOf).join('\n')
+    const source = globSync('src/**/*.ts').map(readPage).join('\n')
     const codes = findAll(source, /(?:\.warn(?:Sync)?\(\s*|code: (?='\w*DEADLOCK'))'([A-Z_]+)'/g)
     expect(codes).toEqual(expect.arrayContaining(['SLOW_ACQUIRE', 'SELF_DEADLOCK']))
-    const documented = findAll(textOf(pageOf('warnings')), /^- `HOLDFAST_(\w+)`/gm)
+    const documented = findAll(readPage(pageOf('warnings')), /^- `HOLDFAST_(\w+)`/gm)
     expect(documented.sort()).toEqual(codes.sort())
   })
 
   test('has a heading for every event', () => {
-    const documented = headingsOf(pageOf('events')).filter((text) => text.startsWith('holdfast:'))
+    const documented = readHeadings(pageOf('events')).filter((text) => text.startsWith('holdfast:'))
     expect(documented).toEqual([...Object.keys(channels), 'holdfast:job'])
   })
 
   test.each(globSync('docs/api/*.md'))('%s has no two headings with the same anchor', (page) => {
-    const anchors = headingsOf(page).map(anchorOf)
+    const anchors = readHeadings(page).map(toAnchor)
     expect(anchors.filter((anchor, index) => anchors.indexOf(anchor) !== index)).toEqual([])
   })
 })
 
 // snippets.proc.test.ts compiles and runs its code blocks.
 describe('llms.txt', () => {
-  const text = textOf('llms.txt')
+  const text = readPage('llms.txt')
 
   test('names every error code, and no other', () => {
-    const named = findAll(sectionOf('llms.txt', 'Errors'), /`([A-Z_]+)`/g)
+    const named = findAll(readSection('llms.txt', 'Errors'), /`([A-Z_]+)`/g)
     expect(named.sort()).toEqual(errorCodes.toSorted())
   })
 
   test('lists the options of acquire', async () => {
-    const listed = findAll(sectionOf('llms.txt', 'Locks'), /^- `(\w+)`:/gm)
+    const listed = findAll(readSection('llms.txt', 'Locks'), /^- `(\w+)`:/gm)
     const accepted = await optionsOf((options) => connect('memory:').acquire('a', options))
     expect(listed.sort()).toEqual(accepted.sort())
   })
@@ -145,7 +145,7 @@ describe('the pages of the backends', () => {
   test.each(globSync('docs/backends/*.md'))(
     '%s has the headings of all others, in their order',
     (page) => {
-      const own = headingsOf(page).slice(1)
+      const own = readHeadings(page).slice(1)
       expect(own).toEqual(headings.filter((heading) => own.includes(heading)))
     },
   )
@@ -153,9 +153,9 @@ describe('the pages of the backends', () => {
 
 describe('the documents', () => {
   test.each(documents)('%s has no link that leads nowhere', (page) => {
-    const broken = linksOf(page).filter(({ path, anchor }) => {
+    const broken = readLinks(page).filter(({ path, anchor }) => {
       if (!existsSync(path)) return true
-      return anchor !== undefined && !headingsOf(path).map(anchorOf).includes(anchor)
+      return anchor !== undefined && !readHeadings(path).map(toAnchor).includes(anchor)
     })
     expect(broken.map(({ target }) => target)).toEqual([])
   })
@@ -163,7 +163,7 @@ describe('the documents', () => {
   test.each(documents)('%s names no file that is not there', (page) => {
     // `git log` also shows deleted files.
     const named = [
-      ...proseOf(page).matchAll(
+      ...readProse(page).matchAll(
         /(?<!git log -- |[\w./-])((?:src|test|bench|docs|examples)\/[\w./-]*\w)/g,
       ),
     ]
@@ -174,7 +174,7 @@ describe('the documents', () => {
     const { scripts } = JSON.parse(readFileSync('package.json', 'utf8')) as {
       scripts: Record<string, string>
     }
-    const named = [...textOf(page).matchAll(/npm run (?:-s )?([\w:]+)/g)].map(
+    const named = [...readPage(page).matchAll(/npm run (?:-s )?([\w:]+)/g)].map(
       ([, script]) => script!,
     )
     expect(named.filter((script) => !(script in scripts))).toEqual([])
@@ -182,11 +182,11 @@ describe('the documents', () => {
 
   // Behind an empty line, a row of a table is shown as text.
   test.each(documents)('%s has no table with a gap', (page) => {
-    expect(proseOf(page).match(/^\|.*\n\n+\|.*\n(?!\|[-:| ]+\n)/gm) ?? []).toEqual([])
+    expect(readProse(page).match(/^\|.*\n\n+\|.*\n(?!\|[-:| ]+\n)/gm) ?? []).toEqual([])
   })
 
   test('say where the code of each promise is', () => {
-    const text = textOf('docs/architecture.md')
+    const text = readPage('docs/architecture.md')
     // A link to a file, then code that is in it.
     const named = [...text.matchAll(/\]\(\.\.\/([^)]+)\) `([^`]+)`/g)]
     expect(named.length).toBeGreaterThan(20)
@@ -196,8 +196,9 @@ describe('the documents', () => {
   })
 
   test('have only blocks that a test runs', () => {
-    // Blocks for several machines, and those in JavaScript, have a test each in test/recipes, which counts them.
-    const ofOneMachine = pages.flatMap(blocksOf).filter(({ hosts }) => !hosts)
+    // Blocks for several machines, and those in JavaScript, have a test each in test/recipes, which
+    // counts them.
+    const ofOneMachine = pages.flatMap(readCodeBlocks).filter(({ isMultiHost }) => !isMultiHost)
     const languages = new Set(ofOneMachine.map(({ language }) => language))
     expect([...languages].sort()).toEqual([
       'go',
@@ -213,13 +214,13 @@ describe('the documents', () => {
   })
 
   test('have only Go code that is part of the program which the etcd tests run', () => {
-    const program = textOf('test/backends/etcd/go/main.go')
-    for (const { language, code } of pages.flatMap(blocksOf))
+    const program = readPage('test/backends/etcd/go/main.go')
+    for (const { language, code } of pages.flatMap(readCodeBlocks))
       expect(language !== 'go' || program.includes(code), code).toBe(true)
   })
 
   test('are all in the index', () => {
-    const listed = linksOf('docs/README.md').map(({ path }) => path)
+    const listed = readLinks('docs/README.md').map(({ path }) => path)
     expect(pages.filter((page) => page !== 'docs/README.md' && !listed.includes(page))).toEqual([])
   })
 
@@ -232,18 +233,18 @@ describe('the documents', () => {
       'file/log.ts',
     ]
     const formats = files.map(
-      (file) => /(?:FORMAT|VERSION) = (\d+)/.exec(textOf(`src/backends/${file}`))![1],
+      (file) => /(?:FORMAT|VERSION) = (\d+)/.exec(readPage(`src/backends/${file}`))![1],
     )
     expect(formats).toEqual(files.map(() => '1'))
   })
 
   test('use every example', () => {
-    const used = new Set(pages.flatMap((page) => linksOf(page).map(({ path }) => path)))
+    const used = new Set(pages.flatMap((page) => readLinks(page).map(({ path }) => path)))
     expect(globSync('examples/*.ts').filter((path) => !used.has(path))).toEqual([])
   })
 
   test('begin with what fits on one screen, and leads to the limits', () => {
-    const [first] = textOf('README.md').split('\n## ')
+    const [first] = readPage('README.md').split('\n## ')
     expect(first!.split('\n').length).toBeLessThan(35)
     expect(first).toContain('#what-is-not-guaranteed')
   })

@@ -4,7 +4,7 @@
  */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { pack } from '../helpers/package.ts'
-import { textOf } from '../../tools/docs/pages.ts'
+import { readPage } from '../../tools/docs/pages.ts'
 
 /**
  * Returns the README with links to the files of a release.
@@ -14,7 +14,7 @@ import { textOf } from '../../tools/docs/pages.ts'
 export function readmeFor(name: string, tag: string): string {
   const pages = `https://github.com/${name}/blob/${tag}/`
   const images = `https://raw.githubusercontent.com/${name}/${tag}/`
-  return textOf('README.md').replaceAll(
+  return readPage('README.md').replaceAll(
     /(!\[[^\]]*\]\(|\]\(|\bsrc(?:set)?=")(?!#|[a-z]+:)([^)\s"]+)/g,
     (_, before: string, target: string) =>
       `${before}${new URL(target, before === '](' ? pages : images).href}`,
@@ -22,7 +22,7 @@ export function readmeFor(name: string, tag: string): string {
 }
 
 function release(name: string, tag: string): void {
-  if (textOf('README.md').includes('not on npm yet'))
+  if (readPage('README.md').includes('not on npm yet'))
     throw new Error(
       'The README says that holdfast is not on npm yet. Run node tools/first-release.mjs, and tag the new commit',
     )
@@ -31,7 +31,7 @@ function release(name: string, tag: string): void {
     throw new Error(
       `The tag is ${tag}, but package.json has the version ${manifest.version}. Correct it, and tag the new commit`,
     )
-  if (!textOf('CHANGELOG.md').includes(`\n## ${manifest.version} `))
+  if (!readPage('CHANGELOG.md').includes(`\n## ${manifest.version} `))
     throw new Error(
       `CHANGELOG.md has no heading with ${manifest.version} and a date. Add it, and tag the new commit`,
     )

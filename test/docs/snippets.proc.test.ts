@@ -1,4 +1,7 @@
-/** Type-checks every snippet of the documents, and runs it as a program of its own, with the built package. */
+/**
+ * Type-checks every snippet of the documents, and runs it as a program of its own, with the built
+ * package.
+ */
 import type { ChildProcessWithoutNullStreams } from 'node:child_process'
 import { execFile, spawn } from 'node:child_process'
 import { globSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
@@ -16,8 +19,14 @@ import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { PACKAGES } from '../recipes/helpers/host.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import type { Block } from '../../tools/docs/pages.ts'
-import { RECIPES, RECIPE_SERVER, blocksOf, pages, textOf } from '../../tools/docs/pages.ts'
+import type { CodeBlock } from '../../tools/docs/pages.ts'
+import {
+  RECIPE_PAGES,
+  RECIPE_SERVER,
+  readCodeBlocks,
+  pages,
+  readPage,
+} from '../../tools/docs/pages.ts'
 
 /** A custom backend and its server's clock. On one line, like every hidden declaration. */
 const MY_BACKEND = `
@@ -52,21 +61,25 @@ const hidden: Record<string, string> = {
   myBackend: MY_BACKEND,
 }
 
-/** Prisma needs a generated client, so test/fencing/orms.proc.test.ts compiles and runs its snippet. */
+/**
+ * Prisma needs a generated client, so test/fencing/orms.proc.test.ts compiles and runs its snippet.
+ */
 const blocks = [...pages, 'llms.txt']
-  .flatMap(blocksOf)
+  .flatMap(readCodeBlocks)
   .filter(({ code }) => !code.includes(`from '@prisma/`))
-const inLanguage = (language: string): Block[] =>
+const inLanguage = (language: string): CodeBlock[] =>
   blocks.filter((block) => block.language === language)
-/** The program of the first steps, and the commands of its two terminals: one test runs all three. */
+/**
+ * The program of the first steps, and the commands of its two terminals: one test runs all three.
+ */
 const ofTheTwoTerminals = blocks.filter(
   ({ page, code }) => page === 'docs/getting-started.md' && /working|^node work|^npx/.test(code),
 )
 /** Snippets that run by themselves. Recipes for several machines run in test/recipes. */
-const runnable = (language: string): Block[] =>
-  inLanguage(language).filter((block) => !block.hosts && !ofTheTwoTerminals.includes(block))
-const inJavaScript = runnable('js').filter(({ page }) => !RECIPES.includes(page))
-const titled = (block: Block): [string, Block] => [`${block.page}:${block.line}`, block]
+const runnable = (language: string): CodeBlock[] =>
+  inLanguage(language).filter((block) => !block.isMultiHost && !ofTheTwoTerminals.includes(block))
+const inJavaScript = runnable('js').filter(({ page }) => !RECIPE_PAGES.includes(page))
+const titled = (block: CodeBlock): [string, CodeBlock] => [`${block.page}:${block.line}`, block]
 const examples = globSync('examples/*.ts').map((path) => basename(path))
 
 /** The folder of a user who has installed the package. Snippets are compiled and run there. */
@@ -99,7 +112,7 @@ beforeAll(async () => {
     JSON.stringify({ name: 'reader', private: true, type: 'module' }),
   )
   writeFileSync(join(home, 'report.ts'), 'export async function makeReport(): Promise<void> {}\n')
-  writeFileSync(join(home, 'http-status.ts'), textOf('examples/orders-api/http-status.ts'))
+  writeFileSync(join(home, 'http-status.ts'), readPage('examples/orders-api/http-status.ts'))
   const agent =
     'export const answer = async (_asked: Request, _signal: AbortSignal) => new Blob(["hi"]).stream()\n'
   writeFileSync(join(home, 'agent.ts'), agent)
@@ -115,7 +128,7 @@ beforeAll(async () => {
   for (const block of [...inLanguage('ts'), ...inJavaScript])
     writeFileSync(join(home, `${fileOf(block)}.${block.language}`), programOf(block))
   for (const example of examples)
-    writeFileSync(join(home, example), reachable(textOf(join('examples', example))))
+    writeFileSync(join(home, example), reachable(readPage(join('examples', example))))
   const compilerOptions = {
     target: 'es2023',
     module: 'nodenext',
@@ -207,7 +220,8 @@ test.for(inLanguage('redis').map(titled))(
 
 test.for(
   runnable('sh')
-    // The installation has a test of its own, this is one of the tests that `npm test` stands for, and no test may publish anything.
+    // The installation has a test of its own, this is one of the tests that `npm test` stands for,
+    // and no test may publish anything.
     .filter(
       ({ page, code }) =>
         page !== 'docs/releasing.md' && !/npm (?:pack|test|install holdfast)/.test(code),
@@ -263,12 +277,15 @@ test.each([
   )
 })
 
-function fileOf({ page, line }: Block): string {
+function fileOf({ page, line }: CodeBlock): string {
   return `${page.replaceAll('/', '.')}.${line}`
 }
 
-/** The program of a snippet. Hidden declarations stand before its first line, on the same line, so line numbers stay right. */
-function programOf({ code }: Block): string {
+/**
+ * The program of a snippet. Hidden declarations stand before its first line, on the same line, so
+ * line numbers stay right.
+ */
+function programOf({ code }: CodeBlock): string {
   const text = code.replace(/(^|\s)\/\/.*$/gm, '')
   const used = (name: string): boolean =>
     new RegExp(`(?<![.\\w'/-])${name}(?![\\w'-])(?!:)`).test(text)

@@ -1,21 +1,21 @@
 /** Keeps docs/production.md, its example and the error codes consistent. */
 import { globSync } from 'node:fs'
 import { expect, test } from 'vitest'
-import { pages, textOf } from '../../tools/docs/pages.ts'
+import { pages, readPage } from '../../tools/docs/pages.ts'
 
-const PAGE = textOf('docs/production.md')
+const PAGE = readPage('docs/production.md')
 
 test('each excerpt is part of the example', () => {
-  const sources = globSync('examples/orders-api/*.ts').map(textOf)
+  const sources = globSync('examples/orders-api/*.ts').map(readPage)
   const excerpts = pages.flatMap((page) =>
-    [...textOf(page).matchAll(/^```ts excerpt\n(.*?)^```$/gms)].map(([, code]) => code!),
+    [...readPage(page).matchAll(/^```ts excerpt\n(.*?)^```$/gms)].map(([, code]) => code!),
   )
   expect(excerpts.length).toBeGreaterThan(5)
   expect(excerpts.filter((code) => !sources.some((source) => source.includes(code)))).toEqual([])
 })
 
 test('the HTTP status table has exactly the codes of HoldfastErrorCode', () => {
-  const unions = textOf('src/errors.ts').matchAll(
+  const unions = readPage('src/errors.ts').matchAll(
     /^export type (?:Holdfast|Backend)ErrorCode =(?:\n +\|.*)+/gm,
   )
   const codes = [...unions].flatMap(([union]) => union.match(/(?<=')[A-Z_]+(?=')/g) ?? [])
@@ -24,12 +24,12 @@ test('the HTTP status table has exactly the codes of HoldfastErrorCode', () => {
 })
 
 test('no other page has a status table of its own', () => {
-  const withTable = pages.filter((page) => /LOCK_HELD: \d{3}/.test(textOf(page)))
+  const withTable = pages.filter((page) => /LOCK_HELD: \d{3}/.test(readPage(page)))
   expect(withTable).toEqual(['docs/production.md'])
 })
 
 test('the page names each package that the example imports', () => {
-  const sources = globSync('examples/orders-api/*.ts').map(textOf).join('\n')
+  const sources = globSync('examples/orders-api/*.ts').map(readPage).join('\n')
   const imported = sources.match(/(?<= from ')(?!node:|holdfast|\.)[^']+/g)!
   const listed = /^## Packages$.*?^## /ms.exec(PAGE)![0].split(/[\s`]|@[\d.]+/)
   expect(imported.filter((name) => !listed.includes(name))).toEqual([])

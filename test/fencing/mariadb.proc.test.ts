@@ -5,7 +5,7 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vit
 import type { Holder } from '../../src/fencing/index.ts'
 import type { SqlRows } from '../../src/fencing/sql.ts'
 import { sqlGuard } from '../../src/fencing/index.ts'
-import { sectionOf } from '../../tools/docs/pages.ts'
+import { readSection } from '../../tools/docs/pages.ts'
 import { DatabaseServer, MARIADB } from '../../harness/servers/database.ts'
 import type { Cell, Found } from './helpers/cell.ts'
 import { everyGuard } from './helpers/cell.ts'
@@ -203,7 +203,7 @@ describe.skipIf(DatabaseServer.isMissing(MARIADB))('MariaDB', () => {
       const [versions] = await pool.query<RowDataPacket[]>('SELECT version() AS version')
       if (product === 'MariaDB' && !String(versions[0]!['version']).includes('MariaDB'))
         return skip('MySQL does not have this setting')
-      const section = sectionOf('docs/fencing-tokens.md', 'Idle timeout on MySQL and MariaDB')
+      const section = readSection('docs/fencing-tokens.md', 'Idle timeout on MySQL and MariaDB')
       const [, statement] = new RegExp(`^- \\*\\*${product}:\\*\\* \`(.+?)\``, 'm').exec(section)!
       const idle = await pool.getConnection()
       onTestFinished(() => idle.destroy())

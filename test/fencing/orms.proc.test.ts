@@ -6,7 +6,7 @@ import { join, resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import pg from 'pg'
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
-import { blocksOf, textOf } from '../../tools/docs/pages.ts'
+import { readCodeBlocks, readPage } from '../../tools/docs/pages.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 import { STRIP_TYPES } from '../helpers/strip-types.ts'
@@ -62,7 +62,7 @@ const ORMS: Readonly<Record<string, Orm>> = {
 const LOADERS = resolve('tools/loaders')
 const hasPrisma = existsSync(join(LOADERS, 'node_modules/@prisma/client'))
 
-const BLOCKS = blocksOf('docs/fencing-tokens.md')
+const BLOCKS = readCodeBlocks('docs/fencing-tokens.md')
 
 /** Returns the complete program for an ORM from docs/fencing-tokens.md. */
 function findExample(name: string): string {
@@ -147,7 +147,7 @@ function projectOfPrisma(): string {
 function findFencedTransaction(name: string, { transaction }: Orm): string {
   if (!transaction) return /^function fencedTransaction[\s\S]*?^\}$/m.exec(findExample(name))![0]
   const [, query] = new RegExp(`^- \\*\\*${name}:\\*\\* \`(.+)\`$`, 'm').exec(
-    textOf('docs/fencing-tokens.md'),
+    readPage('docs/fencing-tokens.md'),
   )!
   return `const fencedTransaction = (holder, work) => ${transaction}(async (tx) => {
     await guard.check(holder, ${query})
@@ -160,7 +160,7 @@ const titled = Object.entries(ORMS)
 test.skipIf(isMissing).for(titled.filter(([, { connected }]) => connected))(
   '%s: connect takes it',
   ([name, orm]) => {
-    expect(textOf('docs/backends/postgres.md')).toContain(`| ${name} | \`${orm.connected}\` |`)
+    expect(readPage('docs/backends/postgres.md')).toContain(`| ${name} | \`${orm.connected}\` |`)
     const code = `const locks = ${orm.connected}
     console.log(await locks.run('a', ({ fencingToken }) => typeof fencingToken))
     await locks.close()`

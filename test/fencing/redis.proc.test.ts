@@ -10,7 +10,7 @@ import { redisGuard } from '../../src/fencing/index.ts'
 import { connect } from '../../src/index.ts'
 import { closeAfterFile, closeAfterTest } from '../helpers/cleanup.ts'
 import { ClusterGroup } from '../../harness/servers/redis-groups.ts'
-import { textOf } from '../../tools/docs/pages.ts'
+import { readPage } from '../../tools/docs/pages.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import type { Cell, Found } from './helpers/cell.ts'
 import { everyGuard } from './helpers/cell.ts'
@@ -160,7 +160,7 @@ test('a guard that remembers forever does so, even if the last one did not', asy
 })
 
 test('the rights that the page names are enough', async () => {
-  const rights = /`(\+evalsha [+\w ]+)`/.exec(textOf('docs/fencing-tokens.md'))![1]!.split(' ')
+  const rights = /`(\+evalsha [+\w ]+)`/.exec(readPage('docs/fencing-tokens.md'))![1]!.split(' ')
   await admin.call(
     'ACL',
     'SETUSER',

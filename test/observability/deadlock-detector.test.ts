@@ -4,8 +4,8 @@ import type { Locks, Semaphore } from '../../src/index.ts'
 import type { Process } from '../core/helpers.ts'
 import { collectWarnings, createWorld } from '../core/helpers.ts'
 
-/** Hold `outer`, and a moment later ask for `inner`. */
-function nest(
+/** Holds `outer`, and acquires `inner` a moment later. */
+function acquireNested(
   { locks, runtime }: Process,
   outer: string | string[],
   inner: string | string[],
@@ -17,7 +17,7 @@ function nest(
   locks.run(outer as string, work).catch(() => {})
 }
 
-const circles: [string, (string | string[])[][]][] = [
+const CYCLES: [string, (string | string[])[][]][] = [
   [
     'two that take the same locks in another order',
     [
@@ -26,14 +26,14 @@ const circles: [string, (string | string[])[][]][] = [
     ],
   ],
   [
-    'a set, and code that takes its names one by one',
+    'a multi-lock, and code that takes its names one by one',
     [
       ['0', ['a', 'b']],
       ['b', 'a'],
     ],
   ],
   [
-    'three in a circle',
+    'three in a cycle',
     [
       ['a', 'b'],
       ['b', 'c'],
@@ -42,43 +42,43 @@ const circles: [string, (string | string[])[][]][] = [
   ],
 ]
 
-test.each(circles)('%s are warned', async (_, pairs) => {
-  const warned = collectWarnings()
+test.each(CYCLES)('%s are warned', async (_, pairs) => {
+  const warnings = collectWarnings()
   const { time, createProcess } = createWorld()
-  for (const [outer, inner] of pairs) nest(createProcess(), outer!, inner!)
+  for (const [outer, inner] of pairs) acquireNested(createProcess(), outer!, inner!)
   await time.advance(6000)
-  expect(warned.length).toBeGreaterThan(0)
-  for (const each of warned)
+  expect(warnings.length).toBeGreaterThan(0)
+  for (const each of warnings)
     expect(each).toMatch(
       /^HOLDFAST_DEADLOCK: "[abc]" is held by a client that is waiting for "[0abc]", which you hold/,
     )
 })
 
 test('a long wait alone is no deadlock', async () => {
-  const warned = collectWarnings()
+  const warnings = collectWarnings()
   const { time, peer, createProcess } = createWorld()
   await peer.locks.acquire('busy')
-  nest(createProcess(), 'a', 'busy')
-  nest(createProcess(), 'b', 'a')
+  acquireNested(createProcess(), 'a', 'busy')
+  acquireNested(createProcess(), 'b', 'a')
   await time.advance(12_000)
-  expect(warned.map((each) => each.split(':')[0])).toEqual([
+  expect(warnings.map((each) => each.split(':')[0])).toEqual([
     'HOLDFAST_SLOW_ACQUIRE',
     'HOLDFAST_SLOW_ACQUIRE',
   ])
 })
 
-test('who waits for a permit is warned when all holders wait for it, because another one could give a permit back', async () => {
+test('a waiter for a permit is warned only if all holders wait for it, because any other holder could release one', async () => {
   for (const permits of [1, 2]) {
-    const warned = collectWarnings()
+    const warnings = collectWarnings()
     const { time, peer, createProcess } = createWorld()
-    const [one, two] = [createProcess(), createProcess()]
-    const gpu = ({ locks }: Process): Semaphore => locks.semaphore('gpu', permits)
-    if (permits === 2) await gpu(peer).acquire()
-    void gpu(one).run(() => one.locks.acquire('a'))
-    void two.locks.run('a', () => gpu(two).acquire())
+    const [first, second] = [createProcess(), createProcess()]
+    const getGpuSemaphore = ({ locks }: Process): Semaphore => locks.semaphore('gpu', permits)
+    if (permits === 2) await getGpuSemaphore(peer).acquire()
+    void getGpuSemaphore(first).run(() => first.locks.acquire('a'))
+    void second.locks.run('a', () => getGpuSemaphore(second).acquire())
     await time.advance(12_000)
     expect(
-      warned.some((each) => each.includes('"gpu" is held by a client that is waiting for "a"')),
+      warnings.some((each) => each.includes('"gpu" is held by a client that is waiting for "a"')),
     ).toBe(permits === 1)
   }
 })
@@ -112,7 +112,7 @@ const nestedCalls: [string, (locks: Locks, wait: number) => Promise<unknown>, Re
 test.for(nestedCalls)(
   '%s gets fitting advice, however short its wait',
   async ([, call, advice]) => {
-    const warned = collectWarnings()
+    const warnings = collectWarnings()
     const { time, locks } = createWorld()
     await expect(time.runUntilSettled(call(locks, 100))).rejects.toMatchObject({
       code: 'WAIT_TIMEOUT',
@@ -121,7 +121,7 @@ test.for(nestedCalls)(
     })
     await expect(time.runUntilSettled(call(locks, 0))).rejects.toThrow(advice)
     await expect(time.runUntilSettled(call(locks, 10_000))).rejects.not.toThrow('Try again')
-    expect(warned).toEqual([expect.stringMatching(advice)])
+    expect(warnings).toEqual([expect.stringMatching(advice)])
   },
 )
 

@@ -1,31 +1,31 @@
-/** Whoever waits for more than some seconds hears for whom. */
+/** A caller that waits for more than a few seconds is told who holds the lock. */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test } from 'vitest'
 import type { HoldfastEvents } from '../../src/index.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
 
-type Waiting = HoldfastEvents['holdfast:slow-acquire']
+type SlowAcquireEvent = HoldfastEvents['holdfast:slow-acquire']
 
-function heard(): Waiting[] {
-  const events: Waiting[] = []
-  const hear = (event: unknown): void => void events.push(event as Waiting)
-  subscribe('holdfast:slow-acquire', hear)
-  onTestFinished(() => void unsubscribe('holdfast:slow-acquire', hear))
+function collectSlowAcquires(): SlowAcquireEvent[] {
+  const events: SlowAcquireEvent[] = []
+  const listener = (event: unknown): void => void events.push(event as SlowAcquireEvent)
+  subscribe('holdfast:slow-acquire', listener)
+  onTestFinished(() => void unsubscribe('holdfast:slow-acquire', listener))
   return events
 }
 
 test('a hundred waiters get one warning, which names the holder, and the error at the end does, too', async () => {
-  const warned = collectWarnings()
+  const warnings = collectWarnings()
   const { time, locks, peer } = createWorld()
   await peer.locks.acquire('build')
   const waiting = Array.from({ length: 100 }, () =>
     trackOutcome(locks.acquire('build', { wait: '5m' })),
   )
   await time.advance(4900)
-  expect(warned).toEqual([])
+  expect(warnings).toEqual([])
   await time.advance(400_000)
   const { pid } = peer.runtime.identity
-  expect(warned).toEqual([
+  expect(warnings).toEqual([
     expect.stringMatching(
       `^HOLDFAST_SLOW_ACQUIRE: waiting for build: .*; held 0:05 by .* pid ${pid}`,
     ),
@@ -35,14 +35,14 @@ test('a hundred waiters get one warning, which names the holder, and the error a
     expect(error).toMatchObject({ code: 'WAIT_TIMEOUT', holder, message: holder })
 })
 
-test('a program that listens hears it every minute instead, with its place', async () => {
-  const warned = collectWarnings()
-  const events = heard()
+test('a subscriber gets an event every minute instead, with the position in the queue', async () => {
+  const warnings = collectWarnings()
+  const events = collectSlowAcquires()
   const { time, locks, peer } = createWorld()
   const holder = await peer.locks.acquire('settings')
-  for (let n = 0; n < 2; n += 1) void locks.acquire('settings')
+  for (let index = 0; index < 2; index += 1) void locks.acquire('settings')
   await time.advance(70_000)
-  expect(warned).toEqual([])
+  expect(warnings).toEqual([])
   expect(events.map(({ position, waiters }) => `${position} of ${waiters}`).slice(0, 2)).toEqual([
     '1 of 2',
     '2 of 2',
@@ -57,8 +57,8 @@ test('a program that listens hears it every minute instead, with its place', asy
   ).toBe(true)
 })
 
-test('a holder that has stopped is said to have stopped', async () => {
-  const events = heard()
+test('a holder that has stopped renewing is reported as such', async () => {
+  const events = collectSlowAcquires()
   const { time, locks, peer } = createWorld()
   await peer.locks.acquire('a', { ttl: '10m' })
   peer.runtime.kill()
@@ -70,14 +70,14 @@ test('a holder that has stopped is said to have stopped', async () => {
 })
 
 test('behind a holder that has just exited, the warning and the error say when its lease expires', async () => {
-  const warned = collectWarnings()
+  const warnings = collectWarnings()
   const { time, locks, peer } = createWorld()
   await peer.locks.acquire('a', { ttl: '30s' })
   peer.runtime.kill()
   const timeout = locks.acquire('a', { wait: '10s' }).catch((error: Error) => error.message)
   await time.advance(10_000)
   const hint = 'If that process has crashed or exited without close(), its lease expires in'
-  expect(warned).toEqual([expect.stringContaining(`${hint} 0:25.`)])
+  expect(warnings).toEqual([expect.stringContaining(`${hint} 0:25.`)])
   expect(await timeout).toContain(`${hint} 20 s.`)
   await expect(time.runUntilSettled(locks.acquire('a', { wait: 0 }))).rejects.toThrow(
     `${hint} 20 s.`,
@@ -85,7 +85,7 @@ test('behind a holder that has just exited, the warning and the error say when i
 })
 
 test('a job that has succeeded does not block its lock', async () => {
-  const events = heard()
+  const events = collectSlowAcquires()
   const { time, locks, peer } = createWorld()
   await peer.locks.job('a', { every: '1d' }, () => {}).run()
   expect((await locks.acquire('a')).waited).toBe(false)
@@ -94,23 +94,23 @@ test('a job that has succeeded does not block its lock', async () => {
 })
 
 test('candidates of an election stand by for days, without a warning', async () => {
-  const warned = collectWarnings()
+  const warnings = collectWarnings()
   const { time, locks, peer } = createWorld()
   await peer.locks.election('leader').acquire()
   void locks.election('leader').acquire()
   await time.advance(600_000)
-  expect(warned).toEqual([])
+  expect(warnings).toEqual([])
 })
 
-test('a silent server brings one warning for all names, and none if the error says the same', async () => {
-  const warned = collectWarnings()
+test('an unresponsive server causes one warning for all names, and none if the error says the same', async () => {
+  const warnings = collectWarnings()
   const { time, locks } = createWorld({ plan: () => ({ lose: 'request' }) })
-  const soon = trackOutcome(locks.acquire('a'))
+  const defaultWait = trackOutcome(locks.acquire('a'))
   await time.advance(10_000)
-  expect([soon.settled, warned]).toEqual([true, []])
+  expect([defaultWait.settled, warnings]).toEqual([true, []])
   for (const name of ['a', 'b', 'c']) void locks.acquire(name, { wait: '5m' }).catch(() => {})
   await time.advance(200_000)
-  expect(warned).toEqual([
+  expect(warnings).toEqual([
     expect.stringMatching(/^HOLDFAST_SLOW_ACQUIRE: .* the server \(memory\) is not responding: /),
   ])
 })

@@ -13,8 +13,8 @@ test.for(BACKEND_SERVERS)(
     const locks = closeAfterTest(connect(url))
     const [owner, ...racers] = await startWorkers(3, url)
     const first = await locks.acquire('seat')
-    const granted = owner!.evaluate(async (stage) => {
-      const lease = await stage.locks.acquire('seat', { detached: true, ttl: '10m' })
+    const granted = owner!.evaluate(async (context) => {
+      const lease = await context.locks.acquire('seat', { detached: true, ttl: '10m' })
       return lease.token
     })
     await eventually(async () => (await locks.inspect('seat'))?.waiterCount === 1, 'the waiter')
@@ -32,9 +32,9 @@ test.for(BACKEND_SERVERS)(
 
     const next = locks.acquire('seat', { wait: '1m' })
     const releases = racers.map((racer) =>
-      racer.evaluate(async (stage, secret) => {
-        const renewal = stage.locks.renew('seat', secret, '30m').catch(() => {})
-        const isReleased = await stage.locks.release('seat', secret)
+      racer.evaluate(async (context, secret) => {
+        const renewal = context.locks.renew('seat', secret, '30m').catch(() => {})
+        const isReleased = await context.locks.release('seat', secret)
         await renewal
         return isReleased
       }, token),

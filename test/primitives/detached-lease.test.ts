@@ -14,11 +14,11 @@ import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
 import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
 import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
 
-const MINUTE = { detached: true, ttl: '1m' } as const
+const DETACHED_FOR_A_MINUTE = { detached: true, ttl: '1m' } as const
 
 test('a detached lease is plain data, and ends after its TTL without a renewal', async () => {
   const { locks, time, runtime, calls, isFree } = createWorld()
-  const lease = await locks.acquire('a', MINUTE)
+  const lease = await locks.acquire('a', DETACHED_FOR_A_MINUTE)
   expect(structuredClone(lease)).toEqual({
     name: 'a',
     prefix: '',
@@ -36,8 +36,10 @@ test('a detached lease is plain data, and ends after its TTL without a renewal',
 
 test('the options decide the type of the result', async () => {
   const { locks } = createWorld()
-  expectTypeOf(await locks.acquire('a', MINUTE)).toEqualTypeOf<DetachedLease>()
-  expectTypeOf(await locks.tryAcquire('b', MINUTE)).toEqualTypeOf<DetachedLease | undefined>()
+  expectTypeOf(await locks.acquire('a', DETACHED_FOR_A_MINUTE)).toEqualTypeOf<DetachedLease>()
+  expectTypeOf(await locks.tryAcquire('b', DETACHED_FOR_A_MINUTE)).toEqualTypeOf<
+    DetachedLease | undefined
+  >()
   expectTypeOf(await locks.acquire('c', { ttl: '1m' })).toEqualTypeOf<Lease>()
   expectTypeOf<DetachedLease>().not.toHaveProperty('signal')
   expect(await locks.acquire('e', { detached: undefined as never })).toHaveProperty('signal')
@@ -48,7 +50,7 @@ test('the options decide the type of the result', async () => {
 
 test('it survives close(), and another client renews and releases it', async () => {
   const { locks, peer, time, isFree } = createWorld()
-  const lease = await locks.acquire('a', MINUTE)
+  const lease = await locks.acquire('a', DETACHED_FOR_A_MINUTE)
   await locks.close()
   await time.advance(50_000)
   expect(await peer.locks.renew('a', lease.token, '5m')).toEqual({
@@ -67,10 +69,10 @@ test('it waits in the same FIFO queue, and its TTL starts with the grant', async
   const { locks, peer, time, runtime } = createWorld()
   collectWarnings()
   const first = await peer.locks.acquire('a')
-  const second = trackOutcome(locks.acquire('a', MINUTE))
+  const second = trackOutcome(locks.acquire('a', DETACHED_FOR_A_MINUTE))
   await time.advance(10)
   const third = trackOutcome(peer.locks.acquire('a'))
-  expect(await locks.tryAcquire('a', MINUTE)).toBeUndefined()
+  expect(await locks.tryAcquire('a', DETACHED_FOR_A_MINUTE)).toBeUndefined()
   await time.advance(120_000)
   await first.release()
   const releasedAt = runtime.wallMs()
@@ -85,7 +87,7 @@ test('it waits in the same FIFO queue, and its TTL starts with the grant', async
 test('expiresAt is measured from before the command was sent', async () => {
   const { locks, time, runtime } = createWorld({ plan: () => ({ replyMs: 2000 }) })
   const acquiredAt = runtime.wallMs()
-  const { token, expiresAt } = await time.runUntilSettled(locks.acquire('a', MINUTE))
+  const { token, expiresAt } = await time.runUntilSettled(locks.acquire('a', DETACHED_FOR_A_MINUTE))
   expect(expiresAt).toEqual(new Date(acquiredAt + 60_000))
   const renewedAt = runtime.wallMs()
   const renewed = await time.runUntilSettled(locks.renew('a', token, '2m'))
@@ -94,11 +96,14 @@ test('expiresAt is measured from before the command was sent', async () => {
 
 test('an expired or foreign token does not affect the holder', async () => {
   const { locks, createProcess, time, isFree } = createWorld()
-  const expired = await locks.acquire('a', MINUTE)
+  const expired = await locks.acquire('a', DETACHED_FOR_A_MINUTE)
   await time.advance(61_000)
-  const holder = await locks.acquire('a', MINUTE)
-  const otherName = await locks.acquire('b', MINUTE)
-  const otherPrefix = await createProcess({ prefix: 'x:' }).locks.acquire('a', MINUTE)
+  const holder = await locks.acquire('a', DETACHED_FOR_A_MINUTE)
+  const otherName = await locks.acquire('b', DETACHED_FOR_A_MINUTE)
+  const otherPrefix = await createProcess({ prefix: 'x:' }).locks.acquire(
+    'a',
+    DETACHED_FOR_A_MINUTE,
+  )
   const forged = `${holder.fencingToken}.${'A'.repeat(22)}`
   for (const token of [expired.token, otherName.token, otherPrefix.token, forged]) {
     await expect(locks.renew('a', token, '1h')).rejects.toMatchObject({
@@ -114,21 +119,21 @@ test('an expired or foreign token does not affect the holder', async () => {
 
 test('a renewal reports a force release', async () => {
   const { locks, peer } = createWorld()
-  const { token, fencingToken } = await locks.acquire('a', MINUTE)
+  const { token, fencingToken } = await locks.acquire('a', DETACHED_FOR_A_MINUTE)
   await peer.locks.forceRelease('a', fencingToken)
   await expect(locks.renew('a', token, '1m')).rejects.toMatchObject({ reason: 'force-released' })
 })
 
 test('a release by another client blocks a late duplicate of the acquire', async () => {
   const { sharedBackend, runtime, peer, time, isFree } = createWorld()
-  const plan: FaultPlan = (op, _, n) =>
-    op === 'acquire' && n === 1 ? { lose: 'reply', duplicateAfterMs: 10_000 } : undefined
+  const plan: FaultPlan = (op, _, callIndex) =>
+    op === 'acquire' && callIndex === 1 ? { lose: 'reply', duplicateAfterMs: 10_000 } : undefined
   // The client only sends a command again if the backend has connections.
   const backend = Object.assign(createFaultyBackend(sharedBackend, plan, runtime), {
     resetConnections: () => true,
   })
   const locks = connect(backend, { runtime })
-  const { token } = await time.runUntilSettled(locks.acquire('a', MINUTE))
+  const { token } = await time.runUntilSettled(locks.acquire('a', DETACHED_FOR_A_MINUTE))
   expect(await peer.locks.release('a', token)).toBe(true)
   await time.advance(11_000)
   expect(await isFree('a')).toBe(true)
@@ -136,13 +141,13 @@ test('a release by another client blocks a late duplicate of the acquire', async
 
 test('a late duplicate of the acquire is refused, also after the lease has expired', async () => {
   const { sharedBackend, runtime, peer, time, isFree } = createWorld()
-  const plan: FaultPlan = (op, _, n) =>
-    op === 'acquire' && n === 1 ? { lose: 'reply', duplicateAfterMs: 70_000 } : undefined
+  const plan: FaultPlan = (op, _, callIndex) =>
+    op === 'acquire' && callIndex === 1 ? { lose: 'reply', duplicateAfterMs: 70_000 } : undefined
   const backend = Object.assign(createFaultyBackend(sharedBackend, plan, runtime), {
     resetConnections: () => true,
   })
   const locks = connect(backend, { runtime })
-  const { token } = await time.runUntilSettled(locks.acquire('a', MINUTE))
+  const { token } = await time.runUntilSettled(locks.acquire('a', DETACHED_FOR_A_MINUTE))
   await time.advance(71_000)
   expect(await isFree('a')).toBe(true)
   await expect(peer.locks.renew('a', token, '1m')).rejects.toMatchObject({ code: 'LEASE_LOST' })
@@ -169,7 +174,7 @@ test('a resent acquire that finds its request promoted still gets the full TTL',
     },
   })
   const locks = connect({ ...backend, resetConnections: () => true }, { runtime })
-  const { expiresAt } = await time.runUntilSettled(locks.acquire('a', MINUTE))
+  const { expiresAt } = await time.runUntilSettled(locks.acquire('a', DETACHED_FOR_A_MINUTE))
   expect(acquireCount).toBe(3)
   expect(expiresAt).toEqual(new Date(runtime.wallMs() + 60_000))
 })
@@ -181,12 +186,16 @@ test.each([
   'a try outlasts one interrupted connection, but not a series ($interruptedCount)',
   async ({ interruptedCount, outcome }) => {
     const { sharedBackend, runtime, time } = createWorld()
-    const plan: FaultPlan = (op, _, n) =>
-      op === 'acquire' && n % 2 === 1 && n < 2 * interruptedCount ? { lose: 'reply' } : undefined
+    const plan: FaultPlan = (op, _, callIndex) =>
+      op === 'acquire' && callIndex % 2 === 1 && callIndex < 2 * interruptedCount
+        ? { lose: 'reply' }
+        : undefined
     const backend = Object.assign(createFaultyBackend(sharedBackend, plan, runtime), {
       resetConnections: () => true,
     })
-    const attempt = trackOutcome(connect(backend, { runtime }).tryAcquire('a', MINUTE))
+    const attempt = trackOutcome(
+      connect(backend, { runtime }).tryAcquire('a', DETACHED_FOR_A_MINUTE),
+    )
     await time.advance(5000)
     expect(attempt).toMatchObject(outcome)
   },
@@ -194,12 +203,15 @@ test.each([
 
 test('a wait that ends while a resent acquire is replaced is a timeout, not an outage', async () => {
   const { sharedBackend, runtime, time } = createWorld()
-  const plan: FaultPlan = (op, _, n) =>
-    op === 'acquire' && n === 1 ? { lose: 'reply' } : { replyMs: 100 }
+  const plan: FaultPlan = (op, _, callIndex) =>
+    op === 'acquire' && callIndex === 1 ? { lose: 'reply' } : { replyMs: 100 }
   const backend = Object.assign(createFaultyBackend(sharedBackend, plan, runtime), {
     resetConnections: () => true,
   })
-  const acquisition = connect(backend, { runtime }).acquire('a', { ...MINUTE, wait: 150 })
+  const acquisition = connect(backend, { runtime }).acquire('a', {
+    ...DETACHED_FOR_A_MINUTE,
+    wait: 150,
+  })
   await expect(time.runUntilSettled(acquisition)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
 })
 
@@ -211,7 +223,7 @@ test('nothing that the server receives can be used as a token', async () => {
     renew: (command) => (commands.push(command), executeSingle(sharedBackend, command)),
   })
   const locks = connect(backend, { runtime })
-  const detached = await locks.acquire('a', MINUTE)
+  const detached = await locks.acquire('a', DETACHED_FOR_A_MINUTE)
   await locks.renew('a', detached.token, '1m')
   const ordinary = await locks.acquire('b')
   const sent = JSON.stringify(commands)
@@ -227,21 +239,21 @@ test('nothing that the server receives can be used as a token', async () => {
 
 test('a token with a changed fencing token is not renewed', async () => {
   const { locks } = createWorld()
-  const { token } = await locks.acquire('a', MINUTE)
+  const { token } = await locks.acquire('a', DETACHED_FOR_A_MINUTE)
   const forged = token.replace(/^\d+/, String(Number.MAX_SAFE_INTEGER))
   await expect(locks.renew('a', forged, '1m')).rejects.toMatchObject({ code: 'LEASE_LOST' })
 })
 
 test('the token of one lock reveals nothing about it under another name', async () => {
   const { locks } = createWorld()
-  const { token, fencingToken } = await locks.acquire('a', MINUTE)
+  const { token, fencingToken } = await locks.acquire('a', DETACHED_FOR_A_MINUTE)
   await locks.forceRelease('a', fencingToken)
   await expect(locks.renew('b', token, '1m')).rejects.toMatchObject({ reason: 'not-found' })
 })
 
 test('renew and release reject if the server is unavailable, or the client is closed', async () => {
   const { locks, peer, time } = createWorld({ plan: 'silent' })
-  const { token } = await peer.locks.acquire('a', MINUTE)
+  const { token } = await peer.locks.acquire('a', DETACHED_FOR_A_MINUTE)
   const calls = [() => locks.renew('a', token, '1m'), () => locks.release('a', token)]
   for (const call of calls)
     await expect(time.runUntilSettled<unknown>(call())).rejects.toMatchObject({
@@ -252,12 +264,12 @@ test('renew and release reject if the server is unavailable, or the client is cl
 })
 
 test('close() retries the cancellation of an acquire whose reply was lost', async () => {
-  let isAway = true
+  let isDown = true
   const { locks, time, runtime, isFree } = createWorld({
-    plan: (op) => (isAway ? { lose: op === 'acquire' ? 'reply' : 'request' } : undefined),
+    plan: (op) => (isDown ? { lose: op === 'acquire' ? 'reply' : 'request' } : undefined),
   })
-  runtime.after(1500, () => (isAway = false))
-  const failed = time.runUntilSettled(locks.tryAcquire('a', MINUTE))
+  runtime.after(1500, () => (isDown = false))
+  const failed = time.runUntilSettled(locks.tryAcquire('a', DETACHED_FOR_A_MINUTE))
   await expect(failed).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   await time.runUntilSettled(locks.close())
   expect(await isFree('a')).toBe(true)
@@ -267,7 +279,7 @@ test('a signal does not leave the cancellation to the process exit on a local ba
   const { sharedBackend, runtime, time, isFree } = createWorld()
   const slow = createFaultyBackend(sharedBackend, () => ({ replyMs: 100 }), runtime)
   const locks = connect(Object.assign(slow, { policy: LOCAL_POLICY }), { runtime })
-  const acquisition = trackOutcome(locks.acquire('a', MINUTE))
+  const acquisition = trackOutcome(locks.acquire('a', DETACHED_FOR_A_MINUTE))
   await time.advance(50)
   void getDependencies(locks).client.shutdown.drain()
   await time.advance(1000)
@@ -277,7 +289,7 @@ test('a signal does not leave the cancellation to the process exit on a local ba
 
 test('a critical section can renew and release a detached lease while the client closes', async () => {
   const { locks, time } = createWorld()
-  const { token } = await locks.acquire('a', MINUTE)
+  const { token } = await locks.acquire('a', DETACHED_FOR_A_MINUTE)
   const cleanUp = locks.run('b', async ({ signal }) => {
     await once(signal, 'abort')
     await locks.renew('a', token, '2m')
@@ -292,7 +304,9 @@ test('close() waits for a release that is in flight', async () => {
   const { locks, time, calls } = createWorld({
     plan: (op) => (op === 'release' ? { requestMs: 500 } : undefined),
   })
-  const release = trackOutcome(locks.release('a', (await locks.acquire('a', MINUTE)).token))
+  const release = trackOutcome(
+    locks.release('a', (await locks.acquire('a', DETACHED_FOR_A_MINUTE)).token),
+  )
   await time.runUntilSettled(locks.close())
   expect(release.value).toBe(true)
   expect(calls).toEqual(['acquire', 'release', 'close'])
@@ -302,9 +316,9 @@ test.for<[string, unknown, unknown, string]>([
   ['no ttl', 'a', { detached: true }, 'a detached lease needs a ttl'],
   ['a tiny ttl', 'a', { detached: true, ttl: 10 }, 'use 100 ms or more'],
   ['an infinite ttl', 'a', { detached: true, ttl: Infinity }, 'the longest is a year'],
-  ['maxHold', 'a', { ...MINUTE, maxHold: '1m' }, "unknown option 'maxHold'"],
-  ['several names', ['a', 'b'], MINUTE, 'a detached lease has one name'],
-  ['detached: false', 'a', { ...MINUTE, detached: false }, 'pass true, or omit it'],
+  ['maxHold', 'a', { ...DETACHED_FOR_A_MINUTE, maxHold: '1m' }, "unknown option 'maxHold'"],
+  ['several names', ['a', 'b'], DETACHED_FOR_A_MINUTE, 'a detached lease has one name'],
+  ['detached: false', 'a', { ...DETACHED_FOR_A_MINUTE, detached: false }, 'pass true, or omit it'],
 ])('%s is rejected before anything is sent', async ([, name, options, message]) => {
   const { locks, calls } = createWorld()
   const error = { code: 'INVALID_ARGUMENT', message: expect.stringContaining(message) }
@@ -317,7 +331,7 @@ test('the token appears in no error, event, warning or listing', async () => {
   const { locks, peer, time } = createWorld()
   const names = Object.keys(channels) as (keyof HoldfastEvents)[]
   const output: unknown[] = [collectWarnings(), ...names.map((name) => collectEvents(name))]
-  const { token } = await locks.acquire('a', MINUTE)
+  const { token } = await locks.acquire('a', DETACHED_FOR_A_MINUTE)
   const invalidCalls = [
     locks.release(token, 'a'),
     locks.renew(token, token, '1m'),
@@ -339,21 +353,21 @@ test('the token appears in no error, event, warning or listing', async () => {
 
 test('a blocked caller is told that the holder is detached, and not that it has crashed', async () => {
   const { locks, peer, time } = createWorld()
-  const emitted = collectWarnings()
+  const warnings = collectWarnings()
   await locks.acquire('a', { detached: true, ttl: '10m' })
   await time.advance(7 * 60_000)
   const hint = /Its lease is detached, and expires in \S+/
   await expect(peer.locks.acquire('a', { wait: 0 })).rejects.toThrow(hint)
   const waiting = peer.locks.acquire('a', { wait: '10s' })
   await expect(time.runUntilSettled(waiting)).rejects.toThrow(hint)
-  expect(emitted).toEqual([expect.stringMatching(hint)])
-  expect(emitted.join()).not.toMatch(/not renewed|crashed/)
+  expect(warnings).toEqual([expect.stringMatching(hint)])
+  expect(warnings.join()).not.toMatch(/not renewed|crashed/)
   expect((await peer.locks.inspect('a'))?.holders[0]?.owner.detached).toBe(true)
 })
 
 test('a release request does not wait for a detached holder', async () => {
   const { locks, peer, time } = createWorld()
-  await locks.acquire('a', MINUTE)
+  await locks.acquire('a', DETACHED_FOR_A_MINUTE)
   const request = trackOutcome(peer.locks.requestRelease('a', { wait: '30s' }))
   await time.advance(100)
   expect(request.value).toBe(false)
@@ -362,7 +376,7 @@ test('a release request does not wait for a detached holder', async () => {
 test('metrics record the wait, and do not count the lease as held', async () => {
   const register = new Registry()
   onTestFinished(instrument({ register }))
-  await createWorld().locks.acquire('a', MINUTE)
+  await createWorld().locks.acquire('a', DETACHED_FOR_A_MINUTE)
   const text = await register.metrics()
   expect(text).toMatch(/^\w*wait\w*_count\{.*outcome="acquired".*\} 1$/m)
   expect(text).not.toMatch(/^\w*held\w*\{.*\} 1$/m)

@@ -63,92 +63,114 @@ const SHELL_LEADER = `trap 'echo "$WHO stops" >> $DIR/log
     echo "$WHO ends" >> $DIR/log; exit 0' TERM
   echo "$WHO leads" >> $DIR/log; while :; do sleep 0.01; done`
 
-type Way = keyof typeof PROGRAMS | 'holdfast lead'
+type Variant = keyof typeof PROGRAMS | 'holdfast lead'
 
-function startCandidate(sandbox: CliSandbox, way: Way, name: string, who: string): CliProcess {
+function startCandidate(
+  sandbox: CliSandbox,
+  variant: Variant,
+  name: string,
+  candidateId: string,
+): CliProcess {
   writeFileSync(sandbox.path('timers.cjs'), DISABLE_LONG_TIMERS)
-  const options = { env: { WHO: who, URL: sandbox.url }, node: ['-r', sandbox.path('timers.cjs')] }
-  if (way === 'holdfast lead') {
+  const options = {
+    env: { WHO: candidateId, URL: sandbox.url },
+    node: ['-r', sandbox.path('timers.cjs')],
+  }
+  if (variant === 'holdfast lead') {
     const args = ['lead', name, '--url', sandbox.url, '--ttl', '1h', '--', 'sh', '-c', SHELL_LEADER]
     return sandbox.start(args, options)
   }
-  const bin = sandbox.path(`${who}.mjs`)
-  writeFileSync(bin, PRELUDE + PROGRAMS[way].replace("'a'", JSON.stringify(name)))
+  const bin = sandbox.path(`${candidateId}.mjs`)
+  writeFileSync(bin, PRELUDE + PROGRAMS[variant].replace("'a'", JSON.stringify(name)))
   return sandbox.start([], { ...options, bin })
 }
 
-const NOTIFYING = new Set(['file', 'redis', 'etcd', 'postgres'])
+const NOTIFYING_BACKENDS = new Set(['file', 'redis', 'etcd', 'postgres'])
 
-describe.for(BACKEND_SERVERS.filter(([kind]) => NOTIFYING.has(kind)))('%s', ([kind, start]) => {
-  let server: BackendServer
-  beforeAll(async () => void (server = await start()))
-  afterAll(() => server.end())
+describe.for(BACKEND_SERVERS.filter(([kind]) => NOTIFYING_BACKENDS.has(kind)))(
+  '%s',
+  ([kind, start]) => {
+    let server: BackendServer
+    beforeAll(async () => void (server = await start()))
+    afterAll(() => server.end())
 
-  test
-    .runIf(kind === 'redis' || kind === 'etcd')
-    .for([...(Object.keys(PROGRAMS) as Way[]), 'holdfast lead' as const])(
-    'with %s, a rolling restart hands over on each release, and not before',
-    async (way) => {
-      const sandbox = new CliSandbox(server.url)
+    test
+      .runIf(kind === 'redis' || kind === 'etcd')
+      .for([...(Object.keys(PROGRAMS) as Variant[]), 'holdfast lead' as const])(
+      'with %s, a rolling restart hands over on each release, and not before',
+      async (variant) => {
+        const sandbox = new CliSandbox(server.url)
+        const locks = closeAfterTest(connect(server.url))
+        const name = variant.replaceAll(' ', '-')
+        const readLog = (): string => (existsSync(sandbox.path('log')) ? sandbox.read('log') : '')
+        const waitForLog = (line: string) => until(() => readLog().includes(line), line)
+        const readQueue = async (): Promise<unknown[]> => {
+          const status = await locks.inspect(name, { kind: 'election' })
+          return [...(status?.holders ?? []), ...(status?.waiters ?? [])].map(
+            ({ owner }) => owner.pid,
+          )
+        }
+        const addCandidate = async (candidateId: string): Promise<CliProcess> => {
+          const candidate = startCandidate(sandbox, variant, name, candidateId)
+          await until(
+            async () => (await readQueue()).includes(candidate.pid),
+            `${candidateId} in the queue`,
+          )
+          return candidate
+        }
+        const stopLeader = async (
+          leader: CliProcess,
+          candidateId: string,
+          next: string,
+        ): Promise<void> => {
+          leader.kill('SIGTERM')
+          await waitForLog(`${candidateId} stops`)
+          expect((await readQueue())[0]).toBe(leader.pid)
+          writeFileSync(sandbox.path(`finish-${candidateId}`), '')
+          await waitForLog(`${next} leads`)
+          expect((await leader.ended).stderr).not.toMatch(/Error|HoldfastWarning/)
+        }
+
+        const [a, b, c] = [
+          await addCandidate('a'),
+          await addCandidate('b'),
+          await addCandidate('c'),
+        ]
+        await waitForLog('a leads')
+        b.kill('SIGTERM')
+        await b.ended
+        const b2 = await addCandidate('b2')
+        await stopLeader(a, 'a', 'c')
+        const a2 = await addCandidate('a2')
+        await stopLeader(c, 'c', 'b2')
+        const c2 = await addCandidate('c2')
+
+        expect(await readQueue()).toEqual([b2.pid, a2.pid, c2.pid])
+        expect(readLog()).toBe('a leads\na stops\na ends\nc leads\nc stops\nc ends\nb2 leads\n')
+      },
+    )
+
+    test('an observer is notified of each leader, and is not queued', async () => {
+      const runtime: Runtime = {
+        ...realRuntime,
+        after: (ms, ...rest) => realRuntime.after(ms > LONGEST_TIMER_MS ? NEVER_MS : ms, ...rest),
+      }
+      const observer = closeAfterTest(connect(server.url, { runtime }))
       const locks = closeAfterTest(connect(server.url))
-      const name = way.replaceAll(' ', '-')
-      const readLog = (): string => (existsSync(sandbox.path('log')) ? sandbox.read('log') : '')
-      const logged = (line: string) => until(() => readLog().includes(line), line)
-      const readQueue = async (): Promise<unknown[]> => {
-        const status = await locks.inspect(name, { kind: 'election' })
-        return [...(status?.holders ?? []), ...(status?.waiters ?? [])].map(
-          ({ owner }) => owner.pid,
-        )
-      }
-      const join = async (who: string): Promise<CliProcess> => {
-        const candidate = startCandidate(sandbox, way, name, who)
-        await until(async () => (await readQueue()).includes(candidate.pid), `${who} in the queue`)
-        return candidate
-      }
-      const stopLeader = async (leader: CliProcess, who: string, next: string): Promise<void> => {
-        leader.kill('SIGTERM')
-        await logged(`${who} stops`)
-        expect((await readQueue())[0]).toBe(leader.pid)
-        writeFileSync(sandbox.path(`finish-${who}`), '')
-        await logged(`${next} leads`)
-        expect((await leader.ended).stderr).not.toMatch(/Error|HoldfastWarning/)
-      }
-
-      const [a, b, c] = [await join('a'), await join('b'), await join('c')]
-      await logged('a leads')
-      b.kill('SIGTERM')
-      await b.ended
-      const b2 = await join('b2')
-      await stopLeader(a, 'a', 'c')
-      const a2 = await join('a2')
-      await stopLeader(c, 'c', 'b2')
-      const c2 = await join('c2')
-
-      expect(await readQueue()).toEqual([b2.pid, a2.pid, c2.pid])
-      expect(readLog()).toBe('a leads\na stops\na ends\nc leads\nc stops\nc ends\nb2 leads\n')
-    },
-  )
-
-  test('an observer is notified of each leader, and does not join the queue', async () => {
-    const runtime: Runtime = {
-      ...realRuntime,
-      after: (ms, ...rest) => realRuntime.after(ms > LONGEST_TIMER_MS ? NEVER_MS : ms, ...rest),
-    }
-    const observer = closeAfterTest(connect(server.url, { runtime }))
-    const locks = closeAfterTest(connect(server.url))
-    const election = locks.election('observed')
-    const first = await election.acquire({ label: 'one' })
-    const leaders = observer.election('observed').observe()
-    const nextLabel = async (): Promise<unknown> => (await leaders.next()).value?.owner.label
-    expect(await nextLabel()).toBe('one')
-    expect((await locks.inspect('observed', { kind: 'election' }))?.waiterCount).toBe(0)
-    await first.release()
-    expect(await nextLabel()).toBeUndefined()
-    for (const label of ['two', 'three']) {
-      const term = await election.acquire({ label })
-      expect(await nextLabel()).toBe(label)
-      await term.release()
+      const election = locks.election('observed')
+      const first = await election.acquire({ label: 'one' })
+      const leaders = observer.election('observed').observe()
+      const nextLabel = async (): Promise<unknown> => (await leaders.next()).value?.owner.label
+      expect(await nextLabel()).toBe('one')
+      expect((await locks.inspect('observed', { kind: 'election' }))?.waiterCount).toBe(0)
+      await first.release()
       expect(await nextLabel()).toBeUndefined()
-    }
-  })
-})
+      for (const label of ['two', 'three']) {
+        const term = await election.acquire({ label })
+        expect(await nextLabel()).toBe(label)
+        await term.release()
+        expect(await nextLabel()).toBeUndefined()
+      }
+    })
+  },
+)

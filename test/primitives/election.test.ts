@@ -24,7 +24,7 @@ test('the first candidate leads, and the next one when it resigns', async () => 
   })
 })
 
-test('nobody leads after the maxHold of a leader, while it has time to stop', async () => {
+test('there is no leader during the margin after the maxHold of a leader', async () => {
   const { time, locks, peer } = createWorld()
   await locks.election('a').acquire({ maxHold: '1m' })
   const next = trackOutcome(peer.locks.election('a').acquire())
@@ -35,7 +35,7 @@ test('nobody leads after the maxHold of a leader, while it has time to stop', as
   expect(next.settled).toBe(true)
 })
 
-test('one turn of the loop is one term, and its end resigns', async () => {
+test('each iteration of the loop is one term, and resigns when it ends', async () => {
   const { locks, peer } = createWorld()
   const fencingTokens: bigint[] = []
   for await (const term of locks.elect('a')) {
@@ -74,11 +74,11 @@ test('terms end when the signal aborts, also while campaigning', async () => {
   await leader.release()
   await time.advance(10)
   expect([campaign.settled, campaign.error, terms]).toEqual([true, undefined, 1])
-  const again = new AbortController()
+  const secondController = new AbortController()
   await peer.locks.election('a').acquire()
-  const waiting = locks.elect('a', { signal: again.signal }).next()
+  const waiting = locks.elect('a', { signal: secondController.signal }).next()
   await time.flush()
-  again.abort('enough')
+  secondController.abort('enough')
   expect(await waiting).toEqual({ done: true, value: undefined })
   expect(await locks.elect('a', { signal: AbortSignal.abort() }).next()).toEqual({
     done: true,
@@ -100,11 +100,11 @@ test('other errors end the loop', async () => {
 test('an observer without notifications sees the leader, and each change within a second', async () => {
   const { time, locks, peer } = createWorld({ plan: 'no-events' })
   const controller = new AbortController()
-  const seen: (string | null | undefined)[] = []
+  const labels: (string | null | undefined)[] = []
   const observing = trackOutcome(
     (async () => {
       for await (const leader of locks.election('a').observe({ signal: controller.signal }))
-        seen.push(leader ? leader.owner.label : null)
+        labels.push(leader ? leader.owner.label : null)
     })(),
   )
   await time.advance(10)
@@ -114,7 +114,7 @@ test('an observer without notifications sees the leader, and each change within 
   await time.advance(1000)
   await peer.locks.election('a').acquire()
   await time.advance(1000)
-  expect(seen).toEqual([null, 'one', null, undefined])
+  expect(labels).toEqual([null, 'one', null, undefined])
   controller.abort()
   await time.advance(1)
   expect([observing.settled, observing.error]).toEqual([true, undefined])
@@ -143,19 +143,19 @@ test('run leads while its function runs', async () => {
   expect(await locks.election('a').leader()).toBeUndefined()
 })
 
-test.for<[string, (locks: World['locks'], use: (term: Lease) => void) => Promise<unknown>]>([
-  ['run', (locks, use) => locks.election('a').run(use)],
+test.for<[string, (locks: World['locks'], callback: (term: Lease) => void) => Promise<unknown>]>([
+  ['run', (locks, callback) => locks.election('a').run(callback)],
   [
     'acquire',
-    async (locks, use) => {
+    async (locks, callback) => {
       await using term = await locks.election('a').acquire()
-      use(term)
+      callback(term)
     },
   ],
   [
     'elect',
-    async (locks, use) => {
-      for await (const term of locks.elect('a')) return use(term)
+    async (locks, callback) => {
+      for await (const term of locks.elect('a')) return callback(term)
     },
   ],
 ])('%s: a resignation aborts the signal before the release is sent', async ([, lead]) => {
@@ -221,40 +221,40 @@ async function leadUntilFinished({ time, locks, peer }: World) {
 }
 
 test('the signal of elect stops the leader, which holds the lease until its body has ended', async () => {
-  const warned = collectWarnings()
-  const here = createWorld()
-  const { stop, terms, loop, next, signal, finish } = await leadUntilFinished(here)
+  const warnings = collectWarnings()
+  const world = createWorld()
+  const { stop, terms, loop, next, signal, finish } = await leadUntilFinished(world)
   stop.abort('SIGTERM')
   expect(signal.reason).toBeInstanceOf(TermEndedError)
   expect(signal.reason).toMatchObject({ code: 'STOP_REQUESTED', cause: 'SIGTERM' })
-  await here.time.advance(4000)
+  await world.time.advance(4000)
   expect([terms[0]!.state, next.settled]).toEqual(['held', false])
   finish()
-  await here.time.advance(1)
+  await world.time.advance(1)
   expect([loop.settled, loop.error, next.settled, terms.length]).toEqual([true, undefined, true, 1])
-  await here.time.advance(60_000)
-  expect(warned).toEqual([])
+  await world.time.advance(60_000)
+  expect(warnings).toEqual([])
 })
 
 test('a leader that ignores the request to stop keeps its lease, and causes one warning', async () => {
-  const warned = collectWarnings()
-  const here = createWorld()
-  const { stop, terms, next } = await leadUntilFinished(here)
+  const warnings = collectWarnings()
+  const world = createWorld()
+  const { stop, terms, next } = await leadUntilFinished(world)
   stop.abort()
-  await here.time.advance(600_000)
+  await world.time.advance(600_000)
   expect([terms[0]!.state, next.settled]).toEqual(['held', false])
-  expect(warned).toEqual([
+  expect(warnings).toEqual([
     expect.stringMatching(/^HOLDFAST_GRACE_PERIOD_EXCEEDED: the leader of "a" is still running/),
   ])
 })
 
 test('a leader that keeps running after a loss is reported', async () => {
-  const warned = collectWarnings()
-  const here = createWorld()
-  const { terms } = await leadUntilFinished(here)
-  await here.peer.locks.forceRelease('a', terms[0]!.fencingToken, { kind: 'election' })
-  await here.time.advance(60_000)
-  expect(warned).toEqual([expect.stringMatching(/GRACE_PERIOD_EXCEEDED: .* is not a candidate/)])
+  const warnings = collectWarnings()
+  const world = createWorld()
+  const { terms } = await leadUntilFinished(world)
+  await world.peer.locks.forceRelease('a', terms[0]!.fencingToken, { kind: 'election' })
+  await world.time.advance(60_000)
+  expect(warnings).toEqual([expect.stringMatching(/GRACE_PERIOD_EXCEEDED: .* is not a candidate/)])
 })
 
 test('close and a loss have abort reasons of their own', async () => {

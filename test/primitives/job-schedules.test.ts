@@ -22,8 +22,8 @@ interface Conditions {
   /** How far the clock of each replica is ahead, from a given true time on. */
   readonly getSkewMs?: (call: Call) => number
   /** How long the nth run takes, counted from 0. */
-  readonly getDurationMs?: (run: number) => number
-  readonly fails?: (run: number) => boolean
+  readonly getDurationMs?: (runIndex: number) => number
+  readonly fails?: (runIndex: number) => boolean
 }
 
 /**
@@ -49,11 +49,11 @@ async function simulate(calls: readonly Call[], conditions: Conditions = {}): Pr
     replica.runtime.shiftWallClock(getSkewMs(call) - replica.skewMs)
     replica.skewMs = getSkewMs(call)
     const job = replica.locks.job('report', call.options, async ({ period }) => {
-      const run = runCount++
+      const runIndex = runCount++
       peakCount = Math.max(peakCount, (activeCount += 1))
-      await new Promise<void>((resolve) => replica.runtime.after(getDurationMs(run), resolve))
+      await new Promise<void>((resolve) => replica.runtime.after(getDurationMs(runIndex), resolve))
       activeCount -= 1
-      if (fails(run)) throw new Error('planned failure')
+      if (fails(runIndex)) throw new Error('planned failure')
       successes.push(period.start.toISOString())
     })
     job.run().catch((error: Error) => error.message === 'planned failure' || errors.push(error))
@@ -88,12 +88,17 @@ function findLocalTimes(timeZone: string, time: string, from: string, dayCount: 
     .filter((at) => format.format(at) === time)
 }
 
-const atHour = (index: number): number => EPOCH + (index + 1) * HOUR
+const getHourStart = (index: number): number => EPOCH + (index + 1) * HOUR
 const skewedByAMinute = { getSkewMs: ({ replica }: Call) => (replica - 1) * MINUTE }
 
 test('calls at the boundary, up to 15 ms early, run every period', async () => {
-  const calls = schedule(48, (index, replica) => atHour(index) - ((index * 7 + replica * 5) % 16))
-  expect(await simulate(calls)).toEqual(range(48).map((index) => new Date(atHour(index)).toJSON()))
+  const calls = schedule(
+    48,
+    (index, replica) => getHourStart(index) - ((index * 7 + replica * 5) % 16),
+  )
+  expect(await simulate(calls)).toEqual(
+    range(48).map((index) => new Date(getHourStart(index)).toJSON()),
+  )
 })
 
 test('calls every minute, with clocks that are a minute apart, run every period once', async () => {
@@ -102,7 +107,7 @@ test('calls every minute, with clocks that are a minute apart, run every period 
 })
 
 test('staggered replicas run every period once', async () => {
-  const calls = schedule(48, (index, replica) => atHour(index) + (3 + 19 * replica) * MINUTE)
+  const calls = schedule(48, (index, replica) => getHourStart(index) + (3 + 19 * replica) * MINUTE)
   expect(await simulate(calls)).toHaveLength(48)
 })
 
@@ -115,12 +120,12 @@ test('replicas that call at 03:00 in three time zones run every day once', async
 
 test('a shorter period applies at once', async () => {
   const daily = schedule(3, (day) => EPOCH + day * DAY + MINUTE, { every: '1d' })
-  const hourly = schedule(12, (index) => atHour(index) + 2 * DAY + MINUTE)
+  const hourly = schedule(12, (index) => getHourStart(index) + 2 * DAY + MINUTE)
   expect(await simulate([...daily, ...hourly])).toHaveLength(15)
 })
 
 test('a longer period counts the success of a shorter one within it', async () => {
-  const hourly = schedule(3, atHour)
+  const hourly = schedule(3, getHourStart)
   const daily = schedule(3, (day) => EPOCH + day * DAY + 12 * HOUR, { every: '1d' })
   expect(await simulate([...hourly, ...daily])).toHaveLength(5)
 })
@@ -129,8 +134,8 @@ test.for([
   [0, 11],
   ['30m', 12],
 ] as const)('a run outlasts its period: with wait %s, %i of 12 run', async ([wait, count]) => {
-  const getDurationMs = (run: number): number => (run === 4 ? 70 * MINUTE : 1000)
-  const calls = schedule(12, atHour, { every: '1h', wait })
+  const getDurationMs = (runIndex: number): number => (runIndex === 4 ? 70 * MINUTE : 1000)
+  const calls = schedule(12, getHourStart, { every: '1h', wait })
   expect(await simulate(calls, { getDurationMs })).toHaveLength(count)
 })
 
@@ -138,8 +143,8 @@ test.for([
   [0, 8],
   ['30m', 12],
 ] as const)('every third run fails: with wait %s, %i of 12 succeed', async ([wait, count]) => {
-  const calls = schedule(12, atHour, { every: '1h', wait })
-  expect(await simulate(calls, { fails: (run) => run % 3 === 2 })).toHaveLength(count)
+  const calls = schedule(12, getHourStart, { every: '1h', wait })
+  expect(await simulate(calls, { fails: (runIndex) => runIndex % 3 === 2 })).toHaveLength(count)
 })
 
 test.for([
@@ -156,7 +161,7 @@ test('an external trigger with clocks a minute off needs to fire two minutes lat
   const getSkewMs = ({ at }: Call): number => ((Math.floor(at / HOUR) * 7919) % 121) * 1000 - MINUTE
   const countRuns = async (delayMs: number): Promise<number> => {
     const calls = range(200).map((index) => ({
-      at: atHour(index) + delayMs,
+      at: getHourStart(index) + delayMs,
       replica: index % 3,
       options: { every: '1h' } as const,
     }))
@@ -209,6 +214,7 @@ test.for<[what: string, minutes: number[], skewMs: number]>([
     ),
   )
   // With frequent calls, most runs fail, so the success comes at a different time each night.
-  const fails = (run: number): boolean => minutes.length > 1 && run % 13 !== 0 && run % 17 !== 0
+  const fails = (runIndex: number): boolean =>
+    minutes.length > 1 && runIndex % 13 !== 0 && runIndex % 17 !== 0
   expect(await simulate(calls, { getSkewMs, fails })).toHaveLength(60)
 })

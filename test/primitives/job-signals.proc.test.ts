@@ -88,7 +88,7 @@ test.for([0, 10_000])(
     const job = locks.job('export', { every: '1mo', maxHold: 2000 }, ({ lease }) => {
       setImmediate(() => {
         pausedAt = realRuntime.wallMs()
-        outlast(lease)
+        blockPastDeadline(lease)
       })
     })
     expect(await job.run()).toMatchObject({ status: 'ran' })
@@ -98,18 +98,18 @@ test.for([0, 10_000])(
 )
 
 test('close() does not report a function that has returned as still running', async () => {
-  const emitted = collectWarnings()
+  const warnings = collectWarnings()
   const locks = connect('memory:', { grace: 0 })
   await locks.job('export', { every: '1mo' }, () => setImmediate(() => void locks.close())).tick()
   await locks.close()
-  expect(emitted).toEqual([expect.stringContaining('JOB_INTERRUPTED')])
+  expect(warnings).toEqual([expect.stringContaining('JOB_INTERRUPTED')])
 })
 
 test('maxHold does not shorten the wait for a late shutdown', async () => {
   const locks = connect('memory:')
   const job = locks.job('export', { every: '1mo', maxHold: 2000 }, ({ lease }) => {
     setImmediate(() => {
-      outlast(lease)
+      blockPastDeadline(lease)
       expect(() => lease.assertHeld()).toThrow('maxHold')
       setImmediate(() => void locks.close())
     })
@@ -123,13 +123,13 @@ test('a removal during the run is noticed although maxHold elapses right after i
   const locks = closeAfterTest(connect(createFaultyBackend(backend, 'no-events')))
   const job = locks.job('export', { every: '1mo', maxHold: 2000 }, async ({ lease }) => {
     await closeAfterTest(connect(backend)).forceRelease('export', lease.fencingToken)
-    setImmediate(() => outlast(lease))
+    setImmediate(() => blockPastDeadline(lease))
   })
   await expect(job.run()).rejects.toMatchObject({ reason: 'force-released' })
   expect((await locks.inspectJob('export'))?.lastSuccess).toBeUndefined()
 })
 
 /** Blocks the event loop until the deadline of a lease has passed. */
-function outlast(lease: Lease): void {
+function blockPastDeadline(lease: Lease): void {
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, lease.remainingMs + 10)
 }

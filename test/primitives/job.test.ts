@@ -14,7 +14,7 @@ const MINUTE = 60_000
 const HOUR = 60 * MINUTE
 const DAY = 24 * HOUR
 
-const never = (): Promise<never> => new Promise(() => {})
+const hang = (): Promise<never> => new Promise(() => {})
 const sleep = (runtime: SimulatedRuntime, ms: number): Promise<void> =>
   new Promise((resolve) => runtime.after(ms, resolve))
 /** Rejects when the job is told to stop. */
@@ -22,7 +22,7 @@ const untilAborted = ({ signal }: JobContext): Promise<never> =>
   new Promise((_, reject) => signal.addEventListener('abort', () => reject(signal.reason as Error)))
 
 /** Calls the job `report` once. It is hourly by default. */
-function call(
+function runJob(
   locks: Locks,
   fn: (context: JobContext) => unknown = () => {},
   options: Partial<JobOptions> = {},
@@ -30,13 +30,13 @@ function call(
   return locks.job('report', { every: '1h', ...options }, fn).run()
 }
 
-const getStatus = async (...args: Parameters<typeof call>): Promise<string> =>
-  (await call(...args)).status
+const getStatus = async (...args: Parameters<typeof runJob>): Promise<string> =>
+  (await runJob(...args)).status
 
 test('of many concurrent calls one runs, and the job is done until the next period', async () => {
   const { time, createProcess, locks } = createWorld()
   await time.advance(40 * MINUTE)
-  const results = await Promise.all([0, 1, 2, 3].map((n) => call(createProcess().locks, () => n)))
+  const results = await Promise.all([0, 1, 2, 3].map((n) => runJob(createProcess().locks, () => n)))
   const period = { start: new Date('2026-01-01T00:00Z'), end: new Date('2026-01-01T01:00Z') }
   expect(results.filter(({ status }) => status === 'ran')).toEqual([
     { status: 'ran', period, value: 0 },
@@ -44,25 +44,27 @@ test('of many concurrent calls one runs, and the job is done until the next peri
   await time.advance(20 * MINUTE - 3000)
   expect(await getStatus(locks)).toBe('done')
   await time.advance(3000)
-  expect(await call(locks, (context) => context.period.start)).toMatchObject({ value: period.end })
+  expect(await runJob(locks, (context) => context.period.start)).toMatchObject({
+    value: period.end,
+  })
 })
 
 test('a skip says whether the job is running or done, by whom and since when', async () => {
   const { time, locks, peer, runtime } = createWorld()
   await time.advance(MINUTE)
-  const run = call(locks, () => sleep(runtime, 2 * MINUTE), { label: 'blue' })
+  const run = runJob(locks, () => sleep(runtime, 2 * MINUTE), { label: 'blue' })
   await time.advance(MINUTE)
   const startedAt = new Date('2026-01-01T00:01Z')
   const owner = { host: runtime.identity.host, label: 'blue' }
   const currentRun = { owner, startedAt, isOverdue: false }
-  expect(await call(peer.locks)).toMatchObject({ status: 'running', ...currentRun })
+  expect(await runJob(peer.locks)).toMatchObject({ status: 'running', ...currentRun })
   expect(await peer.locks.inspectJob('report')).toMatchObject({
     lastSuccess: undefined,
     currentRun,
   })
   await time.runUntilSettled(run)
   const lastSuccess = { owner, startedAt, finishedAt: new Date('2026-01-01T00:03Z') }
-  expect(await call(peer.locks)).toMatchObject({ status: 'done', ...lastSuccess })
+  expect(await runJob(peer.locks)).toMatchObject({ status: 'done', ...lastSuccess })
   expect(await peer.locks.inspectJob('report')).toMatchObject({
     lastSuccess,
     currentRun: undefined,
@@ -71,9 +73,9 @@ test('a skip says whether the job is running or done, by whom and since when', a
 
 test('the last success outlives its process and its period, and only one record is kept', async () => {
   const { time, locks, runtime, peer, sharedBackend } = createWorld()
-  await call(peer.locks)
+  await runJob(peer.locks)
   await time.advance(HOUR)
-  await call(locks)
+  await runJob(locks)
   await time.flush()
   runtime.kill()
   expect(await getStatus(peer.locks)).toBe('done')
@@ -99,27 +101,28 @@ test('a reset lets the job run again in the same period, and only under its own 
 })
 
 test.for<[how: string, message: string, run: (locks: Locks) => Promise<unknown>]>([
-  ['throws', 'no paper', (locks) => call(locks, () => Promise.reject(new Error('no paper')))],
+  ['throws', 'no paper', (locks) => runJob(locks, () => Promise.reject(new Error('no paper')))],
   [
     'stops because its client is closed',
     'close() was called',
-    (locks) => call(locks, (context) => Promise.all([untilAborted(context), locks.close()])),
+    (locks) => runJob(locks, (context) => Promise.all([untilAborted(context), locks.close()])),
   ],
   [
     'returns after it was told to stop',
     'close() was called',
-    (locks) => call(locks, (context) => Promise.allSettled([untilAborted(context), locks.close()])),
+    (locks) =>
+      runJob(locks, (context) => Promise.allSettled([untilAborted(context), locks.close()])),
   ],
-  ['hangs until its maxHold', 'maxHold', (locks) => call(locks, never, { maxHold: '1m' })],
+  ['hangs until its maxHold', 'maxHold', (locks) => runJob(locks, hang, { maxHold: '1m' })],
   [
     'loses its lock, and returns as if nothing had happened',
     'operator',
-    (locks) => call(locks, ({ lease }) => locks.forceRelease('report', lease.fencingToken)),
+    (locks) => runJob(locks, ({ lease }) => locks.forceRelease('report', lease.fencingToken)),
   ],
   [
     'releases its own lease',
     'was released',
-    (locks) => call(locks, ({ lease }) => lease.release()),
+    (locks) => runJob(locks, ({ lease }) => lease.release()),
   ],
 ])('a run that %s rejects, and is not a success', async ([, message, run]) => {
   const { time, locks, peer } = createWorld()
@@ -130,7 +133,7 @@ test.for<[how: string, message: string, run: (locks: Locks) => Promise<unknown>]
 
 test('a run is not a success if its lock was removed without a notification', async () => {
   const { time, locks, peer } = createWorld({ plan: 'no-events' })
-  const run = call(locks, ({ lease }) => peer.locks.forceRelease('report', lease.fencingToken))
+  const run = runJob(locks, ({ lease }) => peer.locks.forceRelease('report', lease.fencingToken))
   await expect(time.runUntilSettled(run)).rejects.toMatchObject({
     reason: 'force-released',
     hasResult: true,
@@ -141,7 +144,7 @@ test('a run is not a success if its lock was removed without a notification', as
 
 test('a run that was killed keeps others out until its lease expires', async () => {
   const { time, locks, runtime, peer } = createWorld()
-  void call(locks, never).catch(() => {})
+  void runJob(locks, hang).catch(() => {})
   await time.flush()
   runtime.kill()
   expect(await getStatus(peer.locks)).toBe('running')
@@ -151,69 +154,69 @@ test('a run that was killed keeps others out until its lease expires', async () 
 
 test('a caller that has waited reads the record again', async () => {
   const { time, locks, runtime, peer } = createWorld()
-  void call(locks, () => sleep(runtime, 2000))
+  void runJob(locks, () => sleep(runtime, 2000))
   await time.flush()
   const waiting = getStatus(peer.locks, undefined, { wait: '1m' })
   expect(await time.runUntilSettled(waiting)).toBe('done')
 })
 
 test('wait also covers an outage', async () => {
-  let isAway = true
+  let isDown = true
   const { time, locks, runtime } = createWorld({
-    plan: () => (isAway ? { lose: 'request' } : undefined),
+    plan: () => (isDown ? { lose: 'request' } : undefined),
   })
-  runtime.after(2 * MINUTE, () => (isAway = false))
-  const impatient = trackOutcome(call(locks, undefined, { wait: '1m' }))
+  runtime.after(2 * MINUTE, () => (isDown = false))
+  const impatient = trackOutcome(runJob(locks, undefined, { wait: '1m' }))
   expect(await time.runUntilSettled(getStatus(locks, undefined, { wait: '5m' }))).toBe('ran')
   expect(impatient.error).toMatchObject({ code: 'UNAVAILABLE', lockName: 'report' })
 })
 
 test('close() waits beyond its grace period until a success is recorded', async () => {
-  const emitted = collectWarnings()
-  let isAway = false
+  const warnings = collectWarnings()
+  let isDown = false
   const { time, locks, peer } = createWorld({
-    plan: () => (isAway ? { lose: 'request' } : undefined),
+    plan: () => (isDown ? { lose: 'request' } : undefined),
   })
-  const run = trackOutcome(call(locks, () => (isAway = true)))
+  const run = trackOutcome(runJob(locks, () => (isDown = true)))
   await time.advance(100)
   const closing = locks.close()
   await time.advance(12_000)
-  isAway = false
+  isDown = false
   await time.runUntilSettled(closing)
   expect(run.value).toMatchObject({ status: 'ran' })
   expect(await getStatus(peer.locks)).toBe('done')
-  expect(emitted).toEqual([])
+  expect(warnings).toEqual([])
 })
 
 test('a server that renews the lease but refuses the record does not block a shutdown', async () => {
-  const emitted = collectWarnings()
+  const warnings = collectWarnings()
   const fail = new BackendError('STORE_FULL', 'out of memory')
   const { time, locks } = createWorld({
     plan: (op, { name }) => (op === 'acquire' && name === 'job:report' ? { fail } : undefined),
   })
-  const run = trackOutcome(call(locks))
+  const run = trackOutcome(runJob(locks))
   await time.advance(100)
   await time.runUntilSettled(locks.close())
   expect(run.value).toMatchObject({ status: 'ran' })
-  expect(emitted).toEqual([expect.stringMatching(/UNCONFIRMED: .*out of memory/)])
+  expect(warnings).toEqual([expect.stringMatching(/UNCONFIRMED: .*out of memory/)])
 })
 
 test('a lost connection does not hide why the server has refused the record', async () => {
-  const emitted = collectWarnings()
+  const warnings = collectWarnings()
   let fail = new BackendError('NOT_REPLICATED', 'only 0 of 1 replicas')
   const { time, locks } = createWorld({
     plan: (op, { name }) => (op === 'acquire' && name === 'job:report' ? { fail } : undefined),
   })
-  const running = call(locks)
+  const running = runJob(locks)
   await time.advance(1000)
   fail = new BackendError('UNAVAILABLE', 'the connection was lost')
   expect(await time.runUntilSettled(running)).toMatchObject({ status: 'ran' })
-  expect(emitted).toEqual([expect.stringMatching(/UNCONFIRMED: .*only 0 of 1 replicas/)])
+  expect(warnings).toEqual([expect.stringMatching(/UNCONFIRMED: .*only 0 of 1 replicas/)])
 })
 
 test('close() before the function has started is not reported as a lost lease', async () => {
   const { time, locks, peer } = createWorld({ plan: () => ({ replyMs: 100 }) })
-  const run = trackOutcome(call(locks))
+  const run = trackOutcome(runJob(locks))
   await time.advance(250)
   expect(await peer.locks.inspect('report')).toBeDefined()
   await time.runUntilSettled(locks.close())
@@ -221,32 +224,32 @@ test('close() before the function has started is not reported as a lost lease', 
 })
 
 test('a release request stops a run that hangs', async () => {
-  const emitted = collectWarnings()
+  const warnings = collectWarnings()
   const { time, locks, peer } = createWorld()
   const tick = trackOutcome(locks.job('report', { every: '1h' }, untilAborted).tick())
   await time.flush()
   expect(await time.runUntilSettled(peer.locks.requestRelease('report'))).toBe(true)
   expect(tick).toEqual({ settled: true, value: undefined })
-  expect(emitted).toEqual([expect.stringMatching(/INTERRUPTED: .* its release was requested/)])
+  expect(warnings).toEqual([expect.stringMatching(/INTERRUPTED: .* its release was requested/)])
   expect(await getStatus(peer.locks)).toBe('ran')
 })
 
 test('after an outage at the end of a run, the job runs again only if there was a warning', async () => {
-  const emitted = collectWarnings()
+  const warnings = collectWarnings()
   const outcomes = new Set<string>()
-  for (let awaySeconds = 1; awaySeconds < 40; awaySeconds += 2) {
-    emitted.length = 0
-    let isAway = false
+  for (let outageSeconds = 1; outageSeconds < 40; outageSeconds += 2) {
+    warnings.length = 0
+    let isDown = false
     const { time, locks, peer, runtime } = createWorld({
-      plan: () => (isAway ? { lose: 'request' } : undefined),
+      plan: () => (isDown ? { lose: 'request' } : undefined),
     })
     // The last renewal is almost nine seconds old when the outage begins.
-    const run = getStatus(locks, () => sleep(runtime, 8900).then(() => (isAway = true)))
-    await time.advance(8900 + awaySeconds * 1000)
-    isAway = false
+    const run = getStatus(locks, () => sleep(runtime, 8900).then(() => (isDown = true)))
+    await time.advance(8900 + outageSeconds * 1000)
+    isDown = false
     expect(await time.runUntilSettled(run)).toBe('ran')
     await time.advance(40_000)
-    const wasWarned = emitted.some((text) => text.includes('JOB_COMPLETION_UNCONFIRMED'))
+    const wasWarned = warnings.some((text) => text.includes('JOB_COMPLETION_UNCONFIRMED'))
     outcomes.add(`${await getStatus(peer.locks)}, ${wasWarned ? 'warned' : 'silent'}`)
   }
   expect([...outcomes]).toEqual(['done, silent', 'ran, warned'])
@@ -254,11 +257,11 @@ test('after an outage at the end of a run, the job runs again only if there was 
 
 test('a record that arrives after that of the next holder does not become a second one', async () => {
   collectWarnings()
-  let isCutOff = false
+  let isPartitioned = false
   const { time, locks, peer, sharedBackend } = createWorld({
-    plan: () => (isCutOff ? { requestMs: 5 * MINUTE } : undefined),
+    plan: () => (isPartitioned ? { requestMs: 5 * MINUTE } : undefined),
   })
-  await time.runUntilSettled(call(locks, () => (isCutOff = true)))
+  await time.runUntilSettled(runJob(locks, () => (isPartitioned = true)))
   await time.advance(MINUTE)
   expect(await getStatus(peer.locks)).toBe('ran')
   await time.advance(10 * MINUTE)
@@ -269,30 +272,30 @@ test('a record that arrives after that of the next holder does not become a seco
 })
 
 test('an overdue run is reported once per period, by its own process and by callers', async () => {
-  const emitted = collectWarnings()
+  const warnings = collectWarnings()
   const { time, locks, peer } = createWorld()
-  void call(locks, never).catch(() => {})
+  void runJob(locks, hang).catch(() => {})
   const job = peer.locks.job('report', { every: '1h' }, () => {})
   await time.advance(50 * MINUTE)
   expect(await job.run()).toMatchObject({ status: 'running', isOverdue: false })
-  expect(emitted).toEqual([])
+  expect(warnings).toEqual([])
   await time.advance(5 * MINUTE)
-  expect(emitted.splice(0)).toEqual([
+  expect(warnings.splice(0)).toEqual([
     expect.stringMatching(/^HOLDFAST_JOB_OVERDUE: "report" is overdue: this process .* 54:00/),
   ])
   for (let count = 0; count < 6; count += 1) {
     expect(await job.run()).toMatchObject({ status: 'running', isOverdue: true })
     await time.advance(15 * MINUTE)
   }
-  expect(emitted).toEqual(Array(3).fill(expect.stringMatching(/JOB_OVERDUE: .*host-\d+ pid/)))
+  expect(warnings).toEqual(Array(3).fill(expect.stringMatching(/JOB_OVERDUE: .*host-\d+ pid/)))
   expect((await peer.locks.inspectJob('report'))?.currentRun?.isOverdue).toBe(true)
 })
 
 test('a success in a future period is an error until the job is reset', async () => {
   const { locks, peer } = createWorld()
   peer.runtime.shiftWallClock(3 * DAY)
-  await call(peer.locks)
-  await expect(call(locks)).rejects.toMatchObject({
+  await runJob(peer.locks)
+  await expect(runJob(locks)).rejects.toMatchObject({
     code: 'CLOCK_SKEW',
     message: expect.stringContaining('3d 0h in the future'),
   })
@@ -304,11 +307,11 @@ test('a clock that is ahead within the period, or by less than five minutes, is 
   const { time, locks, peer } = createWorld()
   peer.runtime.shiftWallClock(4 * MINUTE)
   await time.advance(57 * MINUTE)
-  await call(peer.locks)
+  await runJob(peer.locks)
   expect(await getStatus(locks)).toBe('done')
   await locks.resetJob('report')
   peer.runtime.shiftWallClock(HOUR)
-  await call(peer.locks, undefined, { every: '1d' })
+  await runJob(peer.locks, undefined, { every: '1d' })
   expect(await getStatus(locks, undefined, { every: '1d' })).toBe('done')
 })
 
@@ -330,7 +333,7 @@ test('a laptop that slept during a run does the job again the next day', async (
 
 test('a job under its own lock fails, so the enclosing run is not a success', async () => {
   const { locks } = createWorld()
-  await expect(call(locks, () => call(locks))).rejects.toThrow(/Acquire the lock only once/)
+  await expect(runJob(locks, () => runJob(locks))).rejects.toThrow(/Acquire the lock only once/)
   expect(await locks.run('other', () => getStatus(locks))).toBe('ran')
   expect(await locks.run('other', () => getStatus(locks))).toBe('done')
 })
@@ -341,7 +344,7 @@ test('a job is the lock of its name, and ignores the default wait', async () => 
   expect(await getStatus(locks)).toBe('running')
   expect(await locks.inspectJob('report')).toBeUndefined()
   await lease.release()
-  expect(await call(locks, () => isFree('report'))).toMatchObject({ value: false })
+  expect(await runJob(locks, () => isFree('report'))).toMatchObject({ value: false })
   expect(await isFree('report')).toBe(true)
 })
 
@@ -351,10 +354,12 @@ test('events carry the last success, also in a process that has never succeeded'
   subscribe('holdfast:job', listener)
   onTestFinished(() => void unsubscribe('holdfast:job', listener))
   const { time, locks, peer } = createWorld()
-  await call(peer.locks)
-  await call(locks)
+  await runJob(peer.locks)
+  await runJob(locks)
   await time.advance(HOUR)
-  await expect(call(locks, () => Promise.reject(new Error('no paper')))).rejects.toThrow('no paper')
+  await expect(runJob(locks, () => Promise.reject(new Error('no paper')))).rejects.toThrow(
+    'no paper',
+  )
   const lastSuccessAt = new Date('2026-01-01T00:00Z')
   expect(events).toEqual([
     { lockName: 'report', type: 'started', lastSuccessAt: undefined },

@@ -6,7 +6,7 @@ import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../co
 
 const ROUND_TRIP_MS = 30
 const LATENCY = { requestMs: ROUND_TRIP_MS / 2, replyMs: ROUND_TRIP_MS / 2 }
-const distant: FaultPlan = (op) => (op === 'event' ? undefined : LATENCY)
+const withLatency: FaultPlan = (op) => (op === 'event' ? undefined : LATENCY)
 
 const createNames = (count: number): string[] =>
   Array.from({ length: count }, (_, index) => `n${String(index).padStart(3, '0')}`)
@@ -31,41 +31,49 @@ test.each([
   { count: 100, blocking: 6, trying: 6 },
 ])('$count free names take $blocking round trips, and $trying in a try', async (expected) => {
   const names = createNames(expected.count)
-  const [one, other] = [createWorld({ plan: distant }), createWorld({ plan: distant })]
-  expect(await countRoundTrips(one, one.locks.acquire(names))).toBe(expected.blocking)
-  expect(await countRoundTrips(other, other.locks.tryAcquire(names))).toBe(expected.trying)
-  for (const place of [one, other]) expect(await getHeldNames(place, names)).toEqual(names)
+  const [blockingWorld, tryingWorld] = [
+    createWorld({ plan: withLatency }),
+    createWorld({ plan: withLatency }),
+  ]
+  expect(await countRoundTrips(blockingWorld, blockingWorld.locks.acquire(names))).toBe(
+    expected.blocking,
+  )
+  expect(await countRoundTrips(tryingWorld, tryingWorld.locks.tryAcquire(names))).toBe(
+    expected.trying,
+  )
+  for (const world of [blockingWorld, tryingWorld])
+    expect(await getHeldNames(world, names)).toEqual(names)
 })
 
 test('a waiter holds only the names before the busy one, keeps its place, and resumes in a batch', async () => {
-  const place = createWorld({ plan: distant })
-  const { time, locks, peer, createProcess } = place
+  const world = createWorld({ plan: withLatency })
+  const { time, locks, peer, createProcess } = world
   const names = createNames(30)
   const busy = await peer.locks.acquire(names[20]!)
   const waiting = locks.acquire(names)
   await time.advance(500)
-  expect(await getHeldNames(place, names)).toEqual(names.slice(0, 21))
+  expect(await getHeldNames(world, names)).toEqual(names.slice(0, 21))
   const later = trackOutcome(createProcess().locks.acquire(names[20]!))
   await time.flush()
   await busy.release()
   // The claim, the inspection and the batch.
-  expect(await countRoundTrips(place, waiting)).toBe(3)
+  expect(await countRoundTrips(world, waiting)).toBe(3)
   expect(later.settled).toBe(false)
 })
 
 test('a name whose acquire hangs does not keep the free names behind it locked', async () => {
-  const place = createWorld({
+  const world = createWorld({
     plan: (op, { name }) =>
       op === 'acquire' && name === 'lock:b' ? { requestMs: 3000 } : undefined,
   })
-  const acquired = place.locks.acquire(['a', 'b', 'c', 'd'], { wait: '20s' })
-  await place.time.advance(500)
-  expect(await getHeldNames(place, ['a', 'b', 'c', 'd'])).toEqual(['a'])
-  expect((await place.time.runUntilSettled(acquired)).names).toEqual(['a', 'b', 'c', 'd'])
+  const acquired = world.locks.acquire(['a', 'b', 'c', 'd'], { wait: '20s' })
+  await world.time.advance(500)
+  expect(await getHeldNames(world, ['a', 'b', 'c', 'd'])).toEqual(['a'])
+  expect((await world.time.runUntilSettled(acquired)).names).toEqual(['a', 'b', 'c', 'd'])
 })
 
 test('the number of inspections is linear if every name is busy', async () => {
-  const { time, locks, peer, calls } = createWorld({ plan: distant })
+  const { time, locks, peer, calls } = createWorld({ plan: withLatency })
   const names = createNames(100)
   const holders = await Promise.all(names.map((name) => peer.locks.acquire(name)))
   const waiting = locks.acquire(names)
@@ -84,7 +92,7 @@ test.each([
 ])(
   'failing attempts do not disturb 200 tries on a free name: %s name busy (%s), wait %i',
   async (_, busy, wait) => {
-    const { time, locks, peer, createProcess } = createWorld({ plan: distant })
+    const { time, locks, peer, createProcess } = createWorld({ plan: withLatency })
     await peer.locks.acquire(busy)
     const bystander = createProcess({ plan: () => ({ requestMs: 7, replyMs: 7 }) }).locks
     const state = { isDone: false, failedAttempts: 0, failedTries: 0 }
@@ -113,13 +121,13 @@ test.each([
   ['overlapping names', ['b', 'c', 'd']],
 ])('one of two racing tries on %s wins', async (_, rivalNames) => {
   /** Each caller is the first to reach one of the common names. */
-  const firstAt =
+  const arrivesFirstAt =
     (first: string): FaultPlan =>
     (op, { name }) =>
       op === 'acquire' && name.endsWith(first) ? { requestMs: 10, replyMs: 20 } : LATENCY
-  const { time, locks, createProcess } = createWorld({ plan: firstAt('c') })
+  const { time, locks, createProcess } = createWorld({ plan: arrivesFirstAt('c') })
   const rival = createProcess({
-    plan: (...call) => (call[0] === 'release' ? { requestMs: 25 } : firstAt('d')(...call)),
+    plan: (...call) => (call[0] === 'release' ? { requestMs: 25 } : arrivesFirstAt('d')(...call)),
   })
   const leases = await time.runUntilSettled(
     Promise.all([locks.tryAcquire(['a', 'c', 'd']), rival.locks.tryAcquire(rivalNames)]),
@@ -129,37 +137,37 @@ test.each([
 
 /** Starts a call on `a` to `d`, and takes `c` between its inspection and its batch. */
 async function loseRace(wait: number) {
-  const place = createWorld({ plan: distant })
-  const outcome = trackOutcome(place.locks.acquire(['a', 'b', 'c', 'd'], { wait }))
-  await place.time.advance(2 * ROUND_TRIP_MS)
-  const rival = await place.peer.locks.acquire('c')
-  await place.time.advance(10 * ROUND_TRIP_MS)
-  return { place, outcome, rival }
+  const world = createWorld({ plan: withLatency })
+  const outcome = trackOutcome(world.locks.acquire(['a', 'b', 'c', 'd'], { wait }))
+  await world.time.advance(2 * ROUND_TRIP_MS)
+  const rival = await world.peer.locks.acquire('c')
+  await world.time.advance(10 * ROUND_TRIP_MS)
+  return { place: world, outcome, rival }
 }
 
 test('a lost race rolls back the later names, without events', async () => {
   const acquired = collectEvents('holdfast:acquire')
-  const others = [
+  const otherEvents = [
     collectEvents('holdfast:release'),
     collectEvents('holdfast:acquire-failed'),
     collectEvents('holdfast:lost'),
   ]
-  const { place, outcome, rival } = await loseRace(Infinity)
-  expect(place.calls).toContain('release')
-  expect(await getHeldNames(place, ['a', 'b', 'c', 'd'])).toEqual(['a', 'b', 'c'])
+  const { place: world, outcome, rival } = await loseRace(Infinity)
+  expect(world.calls).toContain('release')
+  expect(await getHeldNames(world, ['a', 'b', 'c', 'd'])).toEqual(['a', 'b', 'c'])
   expect(acquired.map(({ lockName }) => lockName)).toEqual(['a', 'c', 'b'])
-  expect(others.flat()).toEqual([])
+  expect(otherEvents.flat()).toEqual([])
   await rival.release()
-  await place.time.advance(10 * ROUND_TRIP_MS)
+  await world.time.advance(10 * ROUND_TRIP_MS)
   expect(outcome.value?.names).toEqual(['a', 'b', 'c', 'd'])
 })
 
 test('a try that loses a race fails once, and leaves nothing', async () => {
   const failed = collectEvents('holdfast:acquire-failed')
-  const { place, outcome } = await loseRace(0)
+  const { place: world, outcome } = await loseRace(0)
   expect(outcome.error).toMatchObject({ code: 'LOCK_HELD', lockName: 'c' })
   expect(failed).toMatchObject([{ lockName: 'c', code: 'LOCK_HELD' }])
-  expect(await getHeldNames(place, ['a', 'b', 'c', 'd'])).toEqual(['c'])
+  expect(await getHeldNames(world, ['a', 'b', 'c', 'd'])).toEqual(['c'])
 })
 
 test.each([
@@ -169,23 +177,23 @@ test.each([
   const names = createNames(5)
   for (const code of ['ABORTED', 'CLOSED', 'WAIT_TIMEOUT']) {
     const failed = collectEvents('holdfast:acquire-failed')
-    const place = createWorld({ plan: distant })
+    const world = createWorld({ plan: withLatency })
     const controller = new AbortController()
     const wait = code === 'WAIT_TIMEOUT' ? atMs : Infinity
-    const outcome = trackOutcome(place.locks.acquire(names, { wait, signal: controller.signal }))
-    await place.time.advance(atMs)
+    const outcome = trackOutcome(world.locks.acquire(names, { wait, signal: controller.signal }))
+    await world.time.advance(atMs)
     if (code === 'ABORTED') controller.abort({ code })
-    if (code === 'CLOSED') void place.locks.close()
-    await place.time.advance(1)
+    if (code === 'CLOSED') void world.locks.close()
+    await world.time.advance(1)
     expect(outcome.error).toMatchObject({ code })
     expect(failed).toMatchObject([{ code }])
-    await place.time.advance(10 * ROUND_TRIP_MS)
-    expect(await getHeldNames(place, names)).toEqual([])
+    await world.time.advance(10 * ROUND_TRIP_MS)
+    expect(await getHeldNames(world, names)).toEqual([])
   }
 })
 
 test('a wait that ends while a later name is in flight is a timeout, not an outage', async () => {
-  const { time, locks } = createWorld({ plan: distant })
+  const { time, locks } = createWorld({ plan: withLatency })
   const outcome = trackOutcome(locks.acquire(['a', 'b'], { wait: 1.5 * ROUND_TRIP_MS }))
   await time.advance(2 * ROUND_TRIP_MS)
   expect(outcome.error).toMatchObject({ code: 'WAIT_TIMEOUT', lockName: 'b' })
@@ -205,13 +213,13 @@ test.each(['inspect', 'acquire'])(
       collectWarnings()
       const outcome = trackOutcome(locks.acquire(['a', 'b', 'c', 'd'], options))
       await time.advance(5500)
-      const retries = 'wait' in options && options.wait !== 0
+      const isRetried = 'wait' in options && options.wait !== 0
       expect((outcome.error as BackendError | undefined)?.code).toBe(
-        retries ? undefined : 'UNAVAILABLE',
+        isRetried ? undefined : 'UNAVAILABLE',
       )
       state = 'after'
       await time.advance(20_000)
-      expect(outcome.value !== undefined).toBe(retries)
+      expect(outcome.value !== undefined).toBe(isRetried)
     }
   },
 )
@@ -224,18 +232,18 @@ test('names are acquired one at a time if they cannot be inspected', async () =>
 })
 
 test('a deadlock is detected through the middle names of batches', async () => {
-  const warned = collectWarnings()
+  const warnings = collectWarnings()
   const { time, locks, peer } = createWorld()
   const [first, second] = [
     ['a', 'b', 'c', 'd'],
     ['e', 'f', 'g', 'h'],
   ]
-  const nest = (own: typeof locks, names: string[], inner: string): void =>
-    void trackOutcome(own.run(names, async () => own.acquire(await Promise.resolve(inner))))
-  nest(locks, first, 'f')
-  nest(peer.locks, second, 'b')
+  const acquireNested = (client: typeof locks, names: string[], inner: string): void =>
+    void trackOutcome(client.run(names, async () => client.acquire(await Promise.resolve(inner))))
+  acquireNested(locks, first, 'f')
+  acquireNested(peer.locks, second, 'b')
   await time.advance(6000)
-  expect(warned.filter((each) => each.startsWith('HOLDFAST_DEADLOCK'))).toHaveLength(2)
+  expect(warnings.filter((each) => each.startsWith('HOLDFAST_DEADLOCK'))).toHaveLength(2)
 })
 
 // A round trip of about half the TTL is fast enough for a grant, but too slow for its renewal.
@@ -244,14 +252,14 @@ test.each([2, 5])('a call for %i names ends in time at any latency', async (coun
   const names = createNames(count)
   for (const wait of [0, 20_000])
     for (let roundTripMs = 200; roundTripMs <= 2600; roundTripMs += 300) {
-      const place = createWorld({
+      const world = createWorld({
         plan: () => ({ requestMs: roundTripMs / 2, replyMs: roundTripMs / 2 }),
       })
-      const outcome = trackOutcome(place.locks.run(names, { ttl: '2s', wait }, () => {}))
-      await place.time.advance(25_000)
+      const outcome = trackOutcome(world.locks.run(names, { ttl: '2s', wait }, () => {}))
+      await world.time.advance(25_000)
       const scenario = `wait ${wait}, round trip ${roundTripMs}`
       expect(outcome.settled, scenario).toBe(true)
-      expect(await getHeldNames(place, names), scenario).toEqual([])
+      expect(await getHeldNames(world, names), scenario).toEqual([])
     }
 })
 

@@ -3,34 +3,36 @@ import { trackOutcome, createWorld } from '../core/helpers.ts'
 
 test('several names are held together, in the order of their names', async () => {
   const { locks, isFree } = createWorld()
-  const set = await locks.acquire(['b', 'a', 'c'])
-  expect(set.names).toEqual(['a', 'b', 'c'])
-  const fencingTokens = set.names.map((name) => set.fencingTokens.get(name)!)
+  const multiLease = await locks.acquire(['b', 'a', 'c'])
+  expect(multiLease.names).toEqual(['a', 'b', 'c'])
+  const fencingTokens = multiLease.names.map((name) => multiLease.fencingTokens.get(name)!)
   expect(fencingTokens).toEqual([...fencingTokens].sort((x, y) => (x < y ? -1 : 1)))
-  for (const name of set.names) expect(await isFree(name)).toBe(false)
-  set.assertHeld()
-  await set.renew('1m')
-  expect(set.remainingMs).toBeGreaterThan(50_000)
-  expect(await set.release()).toBe('released')
-  for (const name of set.names) expect(await isFree(name)).toBe(true)
+  for (const name of multiLease.names) expect(await isFree(name)).toBe(false)
+  multiLease.assertHeld()
+  await multiLease.renew('1m')
+  expect(multiLease.remainingMs).toBeGreaterThan(50_000)
+  expect(await multiLease.release()).toBe('released')
+  for (const name of multiLease.names) expect(await isFree(name)).toBe(true)
 })
 
-test('those who take the same names in another order do not wait for each other', async () => {
+test('callers that list the same names in different orders do not deadlock', async () => {
   const { time, createProcess } = createWorld()
-  let done = 0
+  let completedCount = 0
   const runs = [
     ['a', 'b', 'c'],
     ['c', 'b', 'a'],
     ['b', 'c'],
     ['c', 'a'],
   ].flatMap((names) =>
-    Array.from({ length: 5 }, () => createProcess().locks.run(names, () => void (done += 1))),
+    Array.from({ length: 5 }, () =>
+      createProcess().locks.run(names, () => void (completedCount += 1)),
+    ),
   )
   await time.runUntilSettled(Promise.all(runs), 10_000)
-  expect(done).toBe(20)
+  expect(completedCount).toBe(20)
 })
 
-test('one deadline holds for all of them, and what was held is given back', async () => {
+test('one deadline applies to all names, and a timeout releases those that were granted', async () => {
   const { time, locks, peer, createProcess, isFree } = createWorld()
   const first = await peer.locks.acquire('a')
   await createProcess().locks.acquire('b')
@@ -44,20 +46,20 @@ test('one deadline holds for all of them, and what was held is given back', asyn
   expect(await isFree('a')).toBe(true)
 })
 
-test('a set says that somebody was in the way, also if nobody is when it is granted', async () => {
+test('a multi-lock reports that it waited, even if the name is free by the time of its grant', async () => {
   const { locks, peer } = createWorld()
   const first = await peer.locks.acquire('b')
-  const soon = locks.acquire(['a', 'b'])
+  const acquiring = locks.acquire(['a', 'b'])
   await Promise.resolve()
   await first.release()
-  const set = await soon
-  expect(set.waited).toBe(true)
+  const multiLease = await acquiring
+  expect(multiLease.waited).toBe(true)
 })
 
-test('the end of a wait is told at once, though the server is silent and cannot take the others back', async () => {
-  let isSilent = false
+test('a wait ends on time, even if the server is unresponsive and cannot release the other names', async () => {
+  let isUnresponsive = false
   const { time, locks, peer } = createWorld({
-    plan: () => (isSilent ? { lose: 'request', silent: true } : undefined),
+    plan: () => (isUnresponsive ? { lose: 'request', silent: true } : undefined),
   })
   await peer.locks.acquire('b')
   const controller = new AbortController()
@@ -65,7 +67,7 @@ test('the end of a wait is told at once, though the server is silent and cannot 
     trackOutcome(locks.acquire([`a${index}`, 'b'], options)),
   )
   await time.advance(500)
-  isSilent = true
+  isUnresponsive = true
   controller.abort('enough')
   await time.flush()
   expect(waiting.map(({ settled }) => settled)).toEqual([true, false])
@@ -73,7 +75,7 @@ test('the end of a wait is told at once, though the server is silent and cannot 
   expect(waiting.map(({ settled }) => settled)).toEqual([true, true])
 })
 
-test('when one is lost while another is waited for, all are taken anew', async () => {
+test('if one name is lost during the wait for another, all are acquired again', async () => {
   let isLost = true
   const { time, locks, peer, createProcess } = createWorld({
     plan: (op, { name }) =>
@@ -83,44 +85,45 @@ test('when one is lost while another is waited for, all are taken anew', async (
   const waiting = trackOutcome(locks.acquire(['a', 'b']))
   await time.flush()
   const next = createProcess().locks.acquire('a')
-  const between = await time.runUntilSettled(next)
+  const interloper = await time.runUntilSettled(next)
   isLost = false
   await time.advance(20_000)
   expect(waiting.settled).toBe(false)
-  // The lock starts again with the first name. While it waits for that, it has no place in the queue of the second.
+  // The lock starts again with the first name. While it waits for that, it has no place in the
+  // queue of the second.
   expect((await locks.inspect('a'))?.waiters).toHaveLength(1)
   expect((await locks.inspect('b'))?.waiters).toHaveLength(0)
   await last.release()
   await time.advance(10)
   expect(waiting.settled).toBe(false)
-  await between.release()
+  await interloper.release()
   await time.advance(10)
-  expect(waiting.value?.fencingTokens.get('a')).toBeGreaterThan(between.fencingToken)
+  expect(waiting.value?.fencingTokens.get('a')).toBeGreaterThan(interloper.fencingToken)
   waiting.value?.assertHeld()
 })
 
-test('when one of them is lost, the set is', async () => {
+test('if one name is lost, the multi-lock is lost', async () => {
   const { time, locks, peer } = createWorld()
-  const set = await locks.acquire(['a', 'b'])
-  await peer.locks.forceRelease('b', set.fencingTokens.get('b')!)
+  const multiLease = await locks.acquire(['a', 'b'])
+  await peer.locks.forceRelease('b', multiLease.fencingTokens.get('b')!)
   await time.advance(11_000)
-  expect(set.signal.aborted).toBe(true)
-  expect(set.signal.reason).toMatchObject({ code: 'LEASE_LOST', lockName: 'b' })
-  expect(() => set.assertHeld()).toThrow('"b"')
-  expect(set.remainingMs).toBe(0)
-  expect(await set.release()).toBe('lost')
+  expect(multiLease.signal.aborted).toBe(true)
+  expect(multiLease.signal.reason).toMatchObject({ code: 'LEASE_LOST', lockName: 'b' })
+  expect(() => multiLease.assertHeld()).toThrow('"b"')
+  expect(multiLease.remainingMs).toBe(0)
+  expect(await multiLease.release()).toBe('lost')
 })
 
-test('one name in an array is a set of one', async () => {
+test('one name in an array is a multi-lock', async () => {
   const { locks } = createWorld()
-  const set = await locks.acquire(['a'])
-  expect([set.names, set.waited, set.waitedMs]).toEqual([['a'], false, 0])
-  await set[Symbol.asyncDispose]()
+  const multiLease = await locks.acquire(['a'])
+  expect([multiLease.names, multiLease.waited, multiLease.waitedMs]).toEqual([['a'], false, 0])
+  await multiLease[Symbol.asyncDispose]()
   expect(await locks.inspect('a')).toBeUndefined()
 })
 
 test.each(['request', 'reply'] as const)(
-  'if the %s for the last name is lost, nothing is left of them',
+  'if the %s for the last name is lost, no name stays locked',
   async (lose) => {
     const { time, locks, isFree } = createWorld({
       plan: (op, { name }) => (op === 'acquire' && name.endsWith('b') ? { lose } : undefined),
@@ -132,38 +135,38 @@ test.each(['request', 'reply'] as const)(
   },
 )
 
-/** The server goes away when it has granted `b`, so late that `a` needs a renewal. */
-function awayAfterTheGrant(silent: boolean) {
-  let isAway = false
-  const place = createWorld({
+/** The server becomes unavailable after it has granted `b`, so late that `a` needs a renewal. */
+function createOutageAfterGrant(silent: boolean) {
+  let isDown = false
+  const world = createWorld({
     plan: (op, { name }) => {
-      if (isAway) return { lose: 'request', silent }
-      isAway = op === 'acquire' && name.endsWith('b')
-      return isAway ? { replyMs: 2000 } : undefined
+      if (isDown) return { lose: 'request', silent }
+      isDown = op === 'acquire' && name.endsWith('b')
+      return isDown ? { replyMs: 2000 } : undefined
     },
   })
-  return { ...place, comeBack: () => (isAway = false) }
+  return { ...world, recover: () => (isDown = false) }
 }
 
 test.each([undefined, '1m', 0] as const)(
-  'an outage after the last grant is that of a holder, with wait: %s',
+  'an outage after the last grant does not fail the call, with wait: %s',
   async (wait) => {
     for (const silent of [false, true]) {
-      const { time, locks, comeBack } = awayAfterTheGrant(silent)
-      const set = await time.runUntilSettled(
+      const { time, locks, recover } = createOutageAfterGrant(silent)
+      const multiLease = await time.runUntilSettled(
         locks.acquire(['a', 'b'], wait === undefined ? {} : { wait }),
       )
-      set.assertHeld()
-      comeBack()
+      multiLease.assertHeld()
+      recover()
       await time.advance(60_000)
-      set.assertHeld()
+      multiLease.assertHeld()
     }
   },
 )
 
-test('wait and signal also count after the last grant, while the server is silent', async () => {
+test('wait and signal also count after the last grant, while the server is unresponsive', async () => {
   const controller = new AbortController()
-  const [short, aborted] = [awayAfterTheGrant(true), awayAfterTheGrant(true)]
+  const [short, aborted] = [createOutageAfterGrant(true), createOutageAfterGrant(true)]
   const granted = trackOutcome(short.locks.acquire(['a', 'b'], { wait: '3s' }))
   const ended = trackOutcome(aborted.locks.acquire(['a', 'b'], { signal: controller.signal }))
   await short.time.advance(3100)

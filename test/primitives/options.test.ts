@@ -1,22 +1,25 @@
 /**
- * Tests every two options of a lease together, on every kind of lock, and compares the outcome with a model of `docs/locking.md`.
+ * Tests every two options of a lease together, on every kind of lock, and compares the outcome with
+ * a model of `docs/locking.md`.
  *
- * Some code asks for a lock with two options, and another process waits for the whole lock. The model says what the code learns and when,
- * and at which time the other process gets the lock.
+ * A caller acquires a lock with two options, and another process waits for the whole lock. The
+ * model says what the code learns and when, and at which time the other process gets the lock.
  */
 import { expect, test } from 'vitest'
 import type { AcquireOptions, BaseLease, Lockable, Locks } from '../../src/index.ts'
 import { createWorld } from '../core/helpers.ts'
 
 /** A lock on several names is granted when the last name is. */
-const SET = ['a', 'b']
+const MULTI_LOCK_NAMES = ['a', 'b']
 
 const KINDS = {
   mutex: (locks: Locks) => locks.mutex('a'),
   reader: (locks: Locks) => locks.readWriteLock('a').readLock(),
   writer: (locks: Locks) => locks.readWriteLock('a').writeLock(),
   permit: (locks: Locks) => locks.semaphore('a', 3),
-  set: (locks: Locks) => ({ acquire: (options?: AcquireOptions) => locks.acquire(SET, options) }),
+  set: (locks: Locks) => ({
+    acquire: (options?: AcquireOptions) => locks.acquire(MULTI_LOCK_NAMES, options),
+  }),
 } satisfies Record<string, (locks: Locks) => Pick<Lockable, 'acquire'> | object>
 type Kind = keyof typeof KINDS
 
@@ -31,7 +34,7 @@ interface Options {
 }
 
 /** Each option. Some have one value below the times that follow, and one above. */
-const SETTINGS: readonly Options[] = [
+const OPTION_VALUES: readonly Options[] = [
   { ttl: 12_000 },
   { margin: 5000 },
   { margin: 11_000 },
@@ -47,164 +50,170 @@ const SETTINGS: readonly Options[] = [
 const FREE_AT = 4000
 /** The code holds for this long, until it releases, dies, or is stopped for a while. */
 const HOLD_MS = 6000
-const STOPPED_MS = 40_000
+const PAUSE_MS = 40_000
 const HORIZON_MS = 60_000
 /** The largest delay of timers and messages. */
-const SOON_MS = 60
+const TOLERANCE_MS = 60
 
-interface Play {
+interface Scenario {
   readonly kind: Kind
-  readonly asked: Options
-  /** Another process holds the lock when the code asks. */
+  readonly options: Options
+  /** Another process holds the lock when the code calls `acquire`. */
   readonly isHeld?: boolean
   readonly ending?: 'releases' | 'dies' | 'is stopped' | 'stays'
 }
 
-type Told = readonly [what: string, at: number]
+type Observation = readonly [outcome: string, at: number]
 
-interface Promised {
-  readonly told: readonly Told[]
+interface Expectation {
+  readonly observations: readonly Observation[]
   /** The label that other processes see. */
   readonly label?: string | undefined
-  readonly nextFrom: number
-  readonly nextTo?: number
+  readonly nextGrantFrom: number
+  readonly nextGrantUntil?: number
 }
 
 test.each(Object.keys(KINDS) as Kind[])(
   'any two options of a %s keep what the reference promises',
   async (kind) => {
-    const broken: unknown[] = []
-    for (const play of plays(kind)) {
-      const right = promised(play)
-      const { told, label, nextAt } = await played(play)
-      const { nextFrom, nextTo = nextFrom } = right
-      const isRight =
-        told.length === right.told.length &&
-        told.every(
-          ([what, at], index) =>
-            what === right.told[index]![0] && isSoon(at, right.told[index]![1]),
+    const mismatches: unknown[] = []
+    for (const scenario of generateScenarios(kind)) {
+      const expected = predict(scenario)
+      const { observations, label, nextGrantAt } = await runScenario(scenario)
+      const { nextGrantFrom, nextGrantUntil = nextGrantFrom } = expected
+      const isMatch =
+        observations.length === expected.observations.length &&
+        observations.every(
+          ([outcome, at], index) =>
+            outcome === expected.observations[index]![0] &&
+            isWithinTolerance(at, expected.observations[index]![1]),
         ) &&
-        label === right.label &&
-        (nextFrom === Infinity ? nextAt === Infinity : isSoon(nextAt, nextFrom, nextTo))
-      if (!isRight) broken.push({ play, told, label, nextAt, right })
+        label === expected.label &&
+        (nextGrantFrom === Infinity
+          ? nextGrantAt === Infinity
+          : isWithinTolerance(nextGrantAt, nextGrantFrom, nextGrantUntil))
+      if (!isMatch)
+        mismatches.push({ play: scenario, observations, label, nextGrantAt, right: expected })
     }
-    expect(broken).toEqual([])
+    expect(mismatches).toEqual([])
   },
 )
 
-function* plays(kind: Kind): Generator<Play> {
-  for (const [index, one] of SETTINGS.entries())
-    for (const other of SETTINGS.slice(index + 1)) {
-      const asked = { ...one, ...other }
-      if (Object.keys(asked).length < 2) continue
+function* generateScenarios(kind: Kind): Generator<Scenario> {
+  for (const [index, first] of OPTION_VALUES.entries())
+    for (const second of OPTION_VALUES.slice(index + 1)) {
+      const options = { ...first, ...second }
+      if (Object.keys(options).length < 2) continue
       for (const ending of ['releases', 'dies', 'is stopped', 'stays'] as const)
-        yield { kind, asked, ending }
-      yield { kind, asked, isHeld: true }
+        yield { kind, options, ending }
+      yield { kind, options, isHeld: true }
     }
 }
 
 /** The outcome that `docs/locking.md` promises. */
-function promised(play: Play): Promised {
-  const { asked, ending = 'releases' } = play
-  const [answer, at] = answered(play)
-  const freeAt = play.isHeld ? FREE_AT : 0
-  if (answer !== 'granted') return { told: [[answer, at]], nextFrom: freeAt }
+function predict(scenario: Scenario): Expectation {
+  const { options, ending = 'releases' } = scenario
+  const [outcome, at] = predictAcquisition(scenario)
+  const freeAt = scenario.isHeld ? FREE_AT : 0
+  if (outcome !== 'granted') return { observations: [[outcome, at]], nextGrantFrom: freeAt }
 
-  const { ttl = 30_000, maxHold = Infinity, label } = asked
+  const { ttl = 30_000, maxHold = Infinity, label } = options
   const endsAt = ending === 'stays' ? Infinity : at + HOLD_MS
   const lostAt = at + maxHold
-  const told: Told[] = [['granted', at]]
-  const next = (nextFrom: number, nextTo = nextFrom): Promised => ({
-    told,
+  const observations: Observation[] = [['granted', at]]
+  const expectNextGrant = (nextFrom: number, nextTo = nextFrom): Expectation => ({
+    observations,
     label,
-    nextFrom: Math.max(nextFrom, freeAt),
-    nextTo: Math.max(nextTo, freeAt),
+    nextGrantFrom: Math.max(nextFrom, freeAt),
+    nextGrantUntil: Math.max(nextTo, freeAt),
   })
   if (lostAt < endsAt) {
-    told.push(['max-hold', lostAt])
-    if (ending === 'releases') told.push(['lost', endsAt])
-    return next(lostAt + marginOf(asked))
+    observations.push(['max-hold', lostAt])
+    if (ending === 'releases') observations.push(['lost', endsAt])
+    return expectNextGrant(lostAt + getMarginMs(options))
   }
   if (ending === 'releases') {
-    told.push(['released', endsAt])
-    return next(endsAt)
+    observations.push(['released', endsAt])
+    return expectNextGrant(endsAt)
   }
   if (ending === 'is stopped')
-    told.push([maxHold < ttl ? 'max-hold' : 'expired', endsAt + STOPPED_MS])
+    observations.push([maxHold < ttl ? 'max-hold' : 'expired', endsAt + PAUSE_MS])
   // The last renewal was at any time of the hold, and the lease ends a ttl after it.
-  return ending === 'stays' ? next(Infinity) : next(at + ttl, endsAt + ttl)
+  return ending === 'stays' ? expectNextGrant(Infinity) : expectNextGrant(at + ttl, endsAt + ttl)
 }
 
-function marginOf({ ttl = 30_000, margin = ttl / 10 }: Options): number {
+function getMarginMs({ ttl = 30_000, margin = ttl / 10 }: Options): number {
   return margin
 }
 
 /** The first thing that the code learns. */
-function answered({ asked, isHeld = false }: Play): Told {
-  const { wait = Infinity, abortAfter = Infinity } = asked
+function predictAcquisition({ options, isHeld = false }: Scenario): Observation {
+  const { wait = Infinity, abortAfter = Infinity } = options
   if (!isHeld) return ['granted', 0]
   if (wait === 0) return ['LOCK_HELD', 0]
-  const answers: Told[] = [
+  const candidates: Observation[] = [
     ['granted', FREE_AT],
     ['WAIT_TIMEOUT', wait],
     ['aborted', abortAfter],
   ]
-  return answers.reduce((first, each) => (each[1] < first[1] ? each : first))
+  return candidates.reduce((first, candidate) => (candidate[1] < first[1] ? candidate : first))
 }
 
 /** Runs the code, and records the real outcome. */
-async function played({ kind, asked, isHeld = false, ending = 'releases' }: Play) {
+async function runScenario({ kind, options, isHeld = false, ending = 'releases' }: Scenario) {
   const { time, locks, runtime, peer, createProcess } = createWorld()
-  const stage = time.runtime()
-  const whole = ({ locks: their }: { locks: Locks }): Promise<BaseLease> => {
-    if (kind === 'set') return their.acquire(SET)
-    return kind === 'permit' ? their.semaphore('a', 3).acquire({ permits: 3 }) : their.acquire('a')
+  const scheduler = time.runtime()
+  const acquireExclusive = ({ locks: client }: { locks: Locks }): Promise<BaseLease> => {
+    if (kind === 'set') return client.acquire(MULTI_LOCK_NAMES)
+    return kind === 'permit'
+      ? client.semaphore('a', 3).acquire({ permits: 3 })
+      : client.acquire('a')
   }
-  const optionsOf = ({ abortAfter, ...rest }: Options): AcquireOptions => {
+  const toAcquireOptions = ({ abortAfter, ...rest }: Options): AcquireOptions => {
     if (abortAfter === undefined) return rest
     const controller = new AbortController()
-    stage.after(abortAfter, () => controller.abort('aborted'))
+    scheduler.after(abortAfter, () => controller.abort('aborted'))
     return { ...rest, signal: controller.signal }
   }
-  const told: Told[] = []
-  const tell = (what: string): void => void told.push([what, time.now])
+  const observations: Observation[] = []
+  const record = (outcome: string): void => void observations.push([outcome, time.now])
   let label: string | undefined
 
-  const code = async (): Promise<void> => {
+  const runCaller = async (): Promise<void> => {
     try {
-      const lease = await KINDS[kind](locks).acquire(optionsOf(asked))
+      const lease = await KINDS[kind](locks).acquire(toAcquireOptions(options))
       const fencingToken =
         'fencingToken' in lease ? lease.fencingToken : lease.fencingTokens.get('a')
-      tell('granted')
+      record('granted')
       lease.signal.addEventListener('abort', () =>
-        tell((lease.signal.reason as { reason: string }).reason),
+        record((lease.signal.reason as { reason: string }).reason),
       )
-      const view = await peer.locks.inspect('a', {
+      const status = await peer.locks.inspect('a', {
         kind: kind === 'permit' ? 'semaphore' : 'lock',
       })
-      label = view?.holders.find((each) => each.fencingToken === fencingToken)?.owner.label
-      if (ending === 'releases') stage.after(HOLD_MS, () => void lease.release().then(tell))
-      if (ending === 'dies') stage.after(HOLD_MS, () => runtime.kill())
+      label = status?.holders.find((holder) => holder.fencingToken === fencingToken)?.owner.label
+      if (ending === 'releases') scheduler.after(HOLD_MS, () => void lease.release().then(record))
+      if (ending === 'dies') scheduler.after(HOLD_MS, () => runtime.kill())
       if (ending === 'is stopped') {
-        stage.after(HOLD_MS, () => runtime.pause())
-        stage.after(HOLD_MS + STOPPED_MS, () => runtime.resume())
+        scheduler.after(HOLD_MS, () => runtime.pause())
+        scheduler.after(HOLD_MS + PAUSE_MS, () => runtime.resume())
       }
     } catch (error) {
-      tell(typeof error === 'string' ? error : (error as { code: string }).code)
+      record(typeof error === 'string' ? error : (error as { code: string }).code)
     }
   }
   if (isHeld) {
-    const before = await (kind === 'set' ? peer.locks.acquire('b') : whole(peer))
-    stage.after(FREE_AT, () => void before.release())
+    const earlierLease = await (kind === 'set' ? peer.locks.acquire('b') : acquireExclusive(peer))
+    scheduler.after(FREE_AT, () => void earlierLease.release())
   }
-  void code()
+  void runCaller()
   await time.flush()
-  let nextAt = Infinity
-  void whole(createProcess()).then(() => (nextAt = time.now))
+  let nextGrantAt = Infinity
+  void acquireExclusive(createProcess()).then(() => (nextGrantAt = time.now))
   await time.advance(HORIZON_MS)
-  return { told, label, nextAt }
+  return { observations, label, nextGrantAt }
 }
 
-function isSoon(at: number, from: number, to = from): boolean {
-  return at >= from && at <= to + SOON_MS
+function isWithinTolerance(at: number, from: number, to = from): boolean {
+  return at >= from && at <= to + TOLERANCE_MS
 }

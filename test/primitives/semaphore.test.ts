@@ -1,12 +1,12 @@
 import { expect, test } from 'vitest'
 import { createWorld } from '../core/helpers.ts'
 
-test('all must agree on how many permits there are, as long as anybody holds', async () => {
+test('all callers must use the same capacity while the semaphore has holders', async () => {
   const { locks, peer } = createWorld()
   const lease = await locks.semaphore('a', 3).acquire()
-  const differing = peer.locks.semaphore('a', 5).acquire()
-  await expect(differing).rejects.toMatchObject({ code: 'CAPACITY_MISMATCH', lockName: 'a' })
-  await expect(differing).rejects.toThrow('in use with 3 permits, not 5')
+  const mismatched = peer.locks.semaphore('a', 5).acquire()
+  await expect(mismatched).rejects.toMatchObject({ code: 'CAPACITY_MISMATCH', lockName: 'a' })
+  await expect(mismatched).rejects.toThrow('in use with 3 permits, not 5')
   await expect(peer.locks.semaphore('a', 5).tryAcquire()).rejects.toMatchObject({
     code: 'CAPACITY_MISMATCH',
   })

@@ -1,4 +1,7 @@
-/** Runs each line for a scheduler or a framework in three processes that share a server, with the real packages and the code of the pages. */
+/**
+ * Runs each line for a scheduler or a framework in three processes that share a server, with the
+ * real packages and the code of the pages.
+ */
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { stripTypeScriptTypes } from 'node:module'
 import { tmpdir } from 'node:os'
@@ -6,7 +9,7 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, test } from 'vitest'
 import { until } from '../cli/helpers/until.ts'
-import { RECIPE_SERVER, blocksOf, textOf } from '../../tools/docs/pages.ts'
+import { RECIPE_SERVER, readCodeBlocks, readPage } from '../../tools/docs/pages.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
@@ -15,7 +18,7 @@ import { Host, createThreeHosts } from './helpers/host.ts'
 import { NIGHTLY_JOB_RECIPES } from './helpers/schedulers.ts'
 import { NOON_TIME_ZONE } from '../helpers/jobs.ts'
 
-const blocks = blocksOf('docs/frameworks.md').filter(({ hosts }) => hosts)
+const blocks = readCodeBlocks('docs/frameworks.md').filter(({ isMultiHost }) => isMultiHost)
 const tried = new Set<string>()
 
 /** The program of the page that contains this text. */
@@ -29,7 +32,10 @@ async function startServer(): Promise<RedisServer> {
   return closeAfterTest(await RedisServer.start())
 }
 
-/** The same program with a schedule that fires each second, and with a short lease, so that the death of a process is noticed soon. */
+/**
+ * The same program with a schedule that fires each second, and with a short lease, so that the
+ * death of a process is noticed soon.
+ */
 function withFastSchedule(code: string, url: string): string {
   return code
     .replace('*/10 3-5 * * *', '* * * * * *')
@@ -162,7 +168,7 @@ test.each([
       return { paid: true }
     }`
   const ports = await Promise.all([freePort(), freePort(), freePort()])
-  const httpStatus = stripTypeScriptTypes(textOf('examples/orders-api/http-status.ts'))
+  const httpStatus = stripTypeScriptTypes(readPage('examples/orders-api/http-status.ts'))
   const files = { 'pay.js': pay, 'http-status.js': httpStatus }
   const replicas = start(withFastSchedule(code, server.url), files, (at) => ({
     PORT: String(ports[at]),

@@ -4,7 +4,7 @@ import { Redis } from 'ioredis'
 import { afterAll, beforeEach, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { until } from '../cli/helpers/until.ts'
-import { RECIPE_SERVER, blocksOf } from '../../tools/docs/pages.ts'
+import { RECIPE_SERVER, readCodeBlocks } from '../../tools/docs/pages.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import type { Program } from './helpers/host.ts'
@@ -53,7 +53,9 @@ const APP = `
   }`
 
 function findProgram(page: string, text: string): string {
-  const block = blocksOf(page).find(({ code, hosts }) => hosts && code.includes(text))
+  const block = readCodeBlocks(page).find(
+    ({ code, isMultiHost }) => isMultiHost && code.includes(text),
+  )
   return block!.code.replaceAll(RECIPE_SERVER, server.url)
 }
 
@@ -192,5 +194,5 @@ test('the recipe for BullMQ leaves the jobs that it has not fetched in the queue
 })
 
 test('the page has no program without a test above', () => {
-  expect(blocksOf(PAGE).filter(({ hosts }) => hosts)).toHaveLength(2)
+  expect(readCodeBlocks(PAGE).filter(({ isMultiHost }) => isMultiHost)).toHaveLength(2)
 })

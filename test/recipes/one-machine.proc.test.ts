@@ -1,4 +1,7 @@
-/** Runs the recipes for one machine as in the documents, in several processes that are killed in the middle. */
+/**
+ * Runs the recipes for one machine as in the documents, in several processes that are killed in the
+ * middle.
+ */
 import { once } from 'node:events'
 import { mkdirSync } from 'node:fs'
 import type { ServerResponse } from 'node:http'
@@ -6,17 +9,20 @@ import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
 import { until } from '../cli/helpers/until.ts'
-import { RECIPES, blocksOf } from '../../tools/docs/pages.ts'
+import { RECIPE_PAGES, readCodeBlocks } from '../../tools/docs/pages.ts'
 import { RUN_MULTIPLIER } from '../helpers/settings.ts'
 import type { Program } from './helpers/host.ts'
 import { Host } from './helpers/host.ts'
 
-const blocks = RECIPES.flatMap(blocksOf).filter(
-  ({ hosts, language }) => !hosts && ['js', 'sh'].includes(language),
+const blocks = RECIPE_PAGES.flatMap(readCodeBlocks).filter(
+  ({ isMultiHost, language }) => !isMultiHost && ['js', 'sh'].includes(language),
 )
 const tried = new Set<string>()
 
-/** The recipe with this text. All calls come before the tests, so that the last test knows which recipes have a test. */
+/**
+ * The recipe with this text. All calls come before the tests, so that the last test knows which
+ * recipes have a test.
+ */
 function recipe(words: string): string {
   const found = blocks.find(({ code }) => code.includes(words))
   if (!found) throw new Error(`there is no recipe for one machine with '${words}'`)
@@ -47,7 +53,10 @@ test(
     let expired = 0
     let revoked = ''
 
-    /** As with some providers, the refresh token before the latest is accepted again as long as nobody has used the latest. */
+    /**
+     * As with some providers, the refresh token before the latest is accepted again as long as
+     * nobody has used the latest.
+     */
     function refresh(token: number, program: number): number {
       const isRepeat = token === latest - 1 && !isUsed
       if (token !== latest && !isRepeat)
@@ -64,7 +73,10 @@ test(
       return (latest += 1)
     }
 
-    /** When all processes use the latest access token, it expires for all of them at the same moment. */
+    /**
+     * When all processes use the latest access token, it expires for all of them at the same
+     * moment.
+     */
     function use(token: number, response: ServerResponse): void {
       if (token !== latest) return void response.writeHead(401).end()
       isUsed = true

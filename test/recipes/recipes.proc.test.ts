@@ -1,6 +1,6 @@
 /**
- * Runs the recipes for several machines as in the documents, with the address of a real server. Each host has a store of its own, so a
- * recipe that names no server fails here.
+ * Runs the recipes for several machines as in the documents, with the address of a real server.
+ * Each host has a store of its own, so a recipe that names no server fails here.
  */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -11,8 +11,8 @@ import { Redis } from 'ioredis'
 import { COMMANDS } from '../../src/cli/commands/index.ts'
 import { redisGuard } from '../../src/fencing/index.ts'
 import { connect } from '../../src/index.ts'
-import type { Block } from '../../tools/docs/pages.ts'
-import { RECIPE_SERVER, blocksOf, pages, textOf } from '../../tools/docs/pages.ts'
+import type { CodeBlock } from '../../tools/docs/pages.ts'
+import { RECIPE_SERVER, readCodeBlocks, pages, readPage } from '../../tools/docs/pages.ts'
 import { until } from '../cli/helpers/until.ts'
 import { REDIS_CLI } from '../../harness/servers/binaries.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
@@ -35,14 +35,17 @@ const reachable = (text: string): string => text.replaceAll(RECIPE_SERVER, serve
 
 /** The recipes for frameworks and for shutdown have tests of their own. */
 const blocks = pages
-  .flatMap(blocksOf)
+  .flatMap(readCodeBlocks)
   .filter(
-    ({ hosts, page }) =>
-      hosts && !['docs/frameworks.md', 'docs/graceful-shutdown.md'].includes(page),
+    ({ isMultiHost, page }) =>
+      isMultiHost && !['docs/frameworks.md', 'docs/graceful-shutdown.md'].includes(page),
   )
-const tried = new Set<Block>()
+const tried = new Set<CodeBlock>()
 
-/** The recipe of a page that contains this text. All calls come before the tests, so that the last test knows which recipes have a test. */
+/**
+ * The recipe of a page that contains this text. All calls come before the tests, so that the last
+ * test knows which recipes have a test.
+ */
 function recipe(page: string, words: string): string {
   const found = blocks.find((block) => block.page === page && block.code.includes(words))
   if (!found) throw new Error(`${page} has no recipe for several machines with '${words}'`)
@@ -389,7 +392,7 @@ describe('a deploy lock across CI steps', () => {
 
 test('a throttle in a shell runs its command once', async () => {
   const line = helpLine('acquire', 'one alert')
-  expect(textOf('docs/recipes.md')).toContain(line)
+  expect(readPage('docs/recipes.md')).toContain(line)
   const ended = await Promise.all(
     createThreeHosts().map(
       (host) =>

@@ -8,33 +8,33 @@ function setUp(drift = 0) {
   const time = simulatedTime()
   const runtime = time.runtime({ drift })
   const clock = new LeaseClock(runtime)
-  return { time, runtime, clock, agenda: new TimerQueue(runtime, clock), from: clock.now() }
+  return { time, runtime, clock, timers: new TimerQueue(runtime, clock), startedAt: clock.now() }
 }
 
-test('whatever the clocks do, elapsed time never goes back and is never less than the monotonic clock says', () => {
-  const move = fc.oneof(
-    fc.record({ what: fc.constant('block' as const), ms: fc.nat(5000) }),
-    fc.record({ what: fc.constant('sleep' as const), ms: fc.nat(5000) }),
-    fc.record({ what: fc.constant('jump' as const), ms: fc.integer({ min: -1e7, max: 1e7 }) }),
+test('elapsed time never decreases, and is never less than that of the monotonic clock', () => {
+  const clockEvent = fc.oneof(
+    fc.record({ kind: fc.constant('block' as const), ms: fc.nat(5000) }),
+    fc.record({ kind: fc.constant('sleep' as const), ms: fc.nat(5000) }),
+    fc.record({ kind: fc.constant('jump' as const), ms: fc.integer({ min: -1e7, max: 1e7 }) }),
   )
   fc.assert(
-    fc.property(fc.array(move), (moves) => {
+    fc.property(fc.array(clockEvent), (clockEvents) => {
       const { time, runtime, clock } = setUp()
       const monotonicFrom = runtime.monotonicMs()
       const from = clock.now()
-      let last = from
-      for (const { what, ms } of moves) {
-        if (what === 'block') time.block(ms)
-        if (what === 'sleep') {
+      let previous = from
+      for (const { kind, ms } of clockEvents) {
+        if (kind === 'block') time.block(ms)
+        if (kind === 'sleep') {
           runtime.suspend(ms)
           time.block(ms)
         }
-        if (what === 'jump') runtime.shiftWallClock(ms)
+        if (kind === 'jump') runtime.shiftWallClock(ms)
         const now = clock.now()
-        const least = what === 'sleep' && ms > 20 ? last + ms - 20 : last
-        expect(now).toBeGreaterThanOrEqual(least)
+        const lowerBound = kind === 'sleep' && ms > 20 ? previous + ms - 20 : previous
+        expect(now).toBeGreaterThanOrEqual(lowerBound)
         expect(now - from).toBeGreaterThanOrEqual(runtime.monotonicMs() - monotonicFrom)
-        last = now
+        previous = now
       }
     }),
   )
@@ -59,70 +59,71 @@ test('the wall clock counts when it jumps ahead by more than it is ever slewed, 
   const { time, runtime } = setUp()
   time.block(5000)
   const clock = new LeaseClock(runtime)
-  let leaps = 0
-  clock.onJump(() => (leaps += 1))
+  let jumpCount = 0
+  clock.onJump(() => (jumpCount += 1))
   const from = runtime.monotonicMs()
-  const added = (jumpMs: number): number => {
+  const readAfterJump = (jumpMs: number): number => {
     runtime.shiftWallClock(jumpMs)
     return clock.now() - from
   }
-  expect(added(100)).toBe(100)
-  expect(added(10)).toBe(100)
-  expect(added(1)).toBe(111)
-  expect(added(-5000)).toBe(111)
-  expect(added(0)).toBe(111)
-  expect(added(20)).toBe(131)
-  expect(leaps).toBe(3)
+  expect(readAfterJump(100)).toBe(100)
+  expect(readAfterJump(10)).toBe(100)
+  expect(readAfterJump(1)).toBe(111)
+  expect(readAfterJump(-5000)).toBe(111)
+  expect(readAfterJump(0)).toBe(111)
+  expect(readAfterJump(20)).toBe(131)
+  expect(jumpCount).toBe(3)
 })
 
-test('appointments are kept in their order, whatever was made and cancelled before', async () => {
-  const { time, agenda, from } = setUp()
-  const kept: number[] = []
-  const made = Array.from({ length: 2000 }, (_, n) => (n * 7919) % 2000)
-  const appointments = made.map((ms) => agenda.scheduleAt(from + ms, () => kept.push(ms)))
-  for (const [n, each] of appointments.entries()) if (n % 10 > 0) each.cancel()
+test('timers fire in order, after any sequence of scheduling and cancellation', async () => {
+  const { time, timers, startedAt } = setUp()
+  const fired: number[] = []
+  const delaysMs = Array.from({ length: 2000 }, (_, index) => (index * 7919) % 2000)
+  const scheduled = delaysMs.map((ms) => timers.scheduleAt(startedAt + ms, () => fired.push(ms)))
+  for (const [index, timer] of scheduled.entries()) if (index % 10 > 0) timer.cancel()
   await time.advance(3000)
-  const expected = made.filter((_, n) => n % 10 === 0).sort((a, b) => a - b)
-  expect(kept).toEqual(expected)
+  const expected = delaysMs.filter((_, index) => index % 10 === 0).sort((a, b) => a - b)
+  expect(fired).toEqual(expected)
 })
 
-test('an appointment is kept on time after a sleep that no timer has noticed', async () => {
-  const { time, runtime, clock, agenda, from } = setUp()
-  let keptAt = 0
-  agenda.scheduleAt(from + 30_000, () => (keptAt = clock.now() - from))
+test('a timer fires on time after a system suspend that no timer has detected', async () => {
+  const { time, runtime, clock, timers, startedAt } = setUp()
+  let firedAt = 0
+  timers.scheduleAt(startedAt + 30_000, () => (firedAt = clock.now() - startedAt))
   await time.advance(100)
   runtime.suspend(60_000)
   await time.advance(61_100)
-  expect(keptAt).toBeGreaterThan(0)
+  expect(firedAt).toBeGreaterThan(0)
 })
 
-// Seed 26284 of the simulation: a renewal told a lease that its end had come closer, but the lease learned of its loss late.
-test('an appointment is kept on time after a jump of the wall clock that any reading has noticed', async () => {
-  const { time, runtime, clock, agenda, from } = setUp()
-  let keptAt = Infinity
-  agenda.scheduleAt(from + 100, () => (keptAt = time.now))
+// Seed 26284 of the simulation: a renewal detected a clock jump, but the expiry timer of the lease
+// fired late.
+test('a timer fires on time after a wall clock jump that any reading has detected', async () => {
+  const { time, runtime, clock, timers, startedAt } = setUp()
+  let firedAt = Infinity
+  timers.scheduleAt(startedAt + 100, () => (firedAt = time.now))
   await time.advance(20)
   runtime.shiftWallClock(50)
   clock.now()
   await time.advance(200)
-  expect(keptAt).toBeCloseTo(50, 0)
+  expect(firedAt).toBeCloseTo(50, 0)
 })
 
-test('an appointment that is made or cancelled while another is kept is heeded', async () => {
-  const { time, agenda, from } = setUp()
-  const kept: string[] = []
-  const cancelled = agenda.scheduleAt(from + 20, () => kept.push('cancelled'))
-  agenda.scheduleAt(from + 10, () => {
-    kept.push('first')
+test('a callback can schedule and cancel other timers', async () => {
+  const { time, timers, startedAt } = setUp()
+  const fired: string[] = []
+  const cancelled = timers.scheduleAt(startedAt + 20, () => fired.push('cancelled'))
+  timers.scheduleAt(startedAt + 10, () => {
+    fired.push('first')
     cancelled.cancel()
     cancelled.cancel()
-    agenda.scheduleAt(from + 15, () => kept.push('second'))
+    timers.scheduleAt(startedAt + 15, () => fired.push('second'))
   })
   await time.advance(100)
-  expect(kept).toEqual(['first', 'second'])
+  expect(fired).toEqual(['first', 'second'])
 })
 
-test('a reading of the monotonic clock that comes from elsewhere leaves out the sleeps of before, and counts those to come', () => {
+test('a converted monotonic reading excludes earlier suspends, and includes later ones', () => {
   const { time, runtime, clock } = setUp()
   const sleep = (ms: number): void => {
     runtime.suspend(ms)

@@ -1,4 +1,4 @@
-/** Time limits of callers count the time in which their process runs. */
+/** The timeouts of callers count only the time in which their process runs. */
 import { expect, test } from 'vitest'
 import { trackOutcome, createWorld } from '../core/helpers.ts'
 
@@ -10,7 +10,7 @@ test('a change of the date ends no wait, no request and no grace', async () => {
     plan: (op) => (op === 'inspect' ? { replyMs: 3000 } : undefined),
   })
   await peer.locks.acquire('a')
-  const all = [
+  const outcomes = [
     locks.acquire('a', { wait: '10m' }),
     locks.acquire(['a', 'b'], { wait: '10m' }),
     locks.inspect('a').then(() => new Promise(() => {})),
@@ -19,8 +19,8 @@ test('a change of the date ends no wait, no request and no grace', async () => {
   await time.advance(1000)
   runtime.shiftWallClock(HOUR_MS)
   await time.advance(5000)
-  expect(all.map(({ settled, error }) => [settled, error])).toEqual(
-    all.map(() => [false, undefined]),
+  expect(outcomes.map(({ settled, error }) => [settled, error])).toEqual(
+    outcomes.map(() => [false, undefined]),
   )
   const lost = trackOutcome(locks.run('c', { maxHold: 1000 }, () => new Promise(() => {})))
   await time.advance(2000)
@@ -32,64 +32,65 @@ test('a change of the date ends no wait, no request and no grace', async () => {
 })
 
 test.each([
-  ['right after it was asked', 0],
-  ['shortly before the time limit', 4900],
-])('a program that computes for a minute %s blames no server', async (_, afterMs) => {
+  ['right after the call', 0],
+  ['shortly before the timeout', 4900],
+])('an event loop stall %s is not reported as an outage', async (_, afterMs) => {
   const { time, locks } = createWorld({
     plan: (op) => (op === 'acquire' ? { replyMs: 4950 } : undefined),
   })
-  const answer = trackOutcome(locks.run('a', () => 'ran'))
+  const outcome = trackOutcome(locks.run('a', () => 'ran'))
   await time.advance(afterMs)
   time.block(20_000)
   await time.advance(5000)
-  expect(answer).toMatchObject({ value: 'ran' })
+  expect(outcome).toMatchObject({ value: 'ran' })
 })
 
-test('a wait goes on after the program has computed', async () => {
+test('a wait continues after an event loop stall', async () => {
   const { time, peer, locks } = createWorld()
   const holder = await peer.locks.acquire('a', { ttl: '5m' })
-  const answer = trackOutcome(locks.acquire('a', { wait: '4s' }))
+  const outcome = trackOutcome(locks.acquire('a', { wait: '4s' }))
   await time.advance(1000)
   time.block(20_000)
   await time.advance(1000)
   await holder.release()
   await time.advance(100)
-  expect(answer.value?.state).toBe('held')
+  expect(outcome.value?.state).toBe('held')
 })
 
 test('a wait ends in time, also if many short waits end a little late', async () => {
   const { time, peer, locks } = createWorld()
   await peer.locks.acquire('a')
-  const answer = trackOutcome(locks.acquire('a', { wait: '3s' }))
-  for (let n = 0; n < 110; n += 1) {
+  const outcome = trackOutcome(locks.acquire('a', { wait: '3s' }))
+  for (let index = 0; index < 110; index += 1) {
     const short = trackOutcome(locks.acquire('a', { wait: 5 }))
     await time.advance(4)
     time.block(20)
     await time.advance(4)
     expect(short.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
   }
-  expect(answer.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
+  expect(outcome.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
 })
 
-test('a server that does not answer is reported after the time limit, also beside a busy program', async () => {
+test('an unresponsive server is reported after the timeout, even with a busy event loop', async () => {
   const { time, locks } = createWorld({ plan: 'silent' })
-  const answer = trackOutcome(locks.acquire('a'))
-  for (let n = 0; n < 12; n += 1) {
+  const outcome = trackOutcome(locks.acquire('a'))
+  for (let index = 0; index < 12; index += 1) {
     time.block(400)
     await time.advance(500)
   }
-  expect(answer.error).toMatchObject({ code: 'UNAVAILABLE' })
+  expect(outcome.error).toMatchObject({ code: 'UNAVAILABLE' })
 })
 
 test.each([
-  ['that answers others who want this lock is only busy', 'a', { state: 'held' }],
-  ['that answers only those who want another one does not answer', 'b', { code: 'UNAVAILABLE' }],
-])('a server %s', async (_, wanted, outcome) => {
+  ['that replies to other callers of this lock is only slow', 'a', { state: 'held' }],
+  ['that replies only to callers of another lock is unresponsive', 'b', { code: 'UNAVAILABLE' }],
+])('a server %s', async (_, otherName, outcome) => {
   const { time, peer, locks } = createWorld({
-    plan: (op, __, n) => (op === 'acquire' && n === 2 ? { replyMs: 12_000 } : undefined),
+    plan: (op, __, callIndex) =>
+      op === 'acquire' && callIndex === 2 ? { replyMs: 12_000 } : undefined,
   })
   const held = await Promise.all(['a', 'b'].map((name) => peer.locks.acquire(name)))
-  void locks.run(wanted, () => {})
+  void locks.run(otherName, () => {})
   const late = trackOutcome(locks.acquire('a'))
   await time.advance(13_000)
   for (const lease of held) await lease.release()
@@ -97,9 +98,10 @@ test.each([
   expect(late.error ?? late.value).toMatchObject(outcome)
 })
 
-test('whoever stops waiting while the server is busy with others is told that the wait is over', async () => {
+test('a wait that ends while the server is busy with other callers is a WAIT_TIMEOUT', async () => {
   const { time, peer, locks } = createWorld({
-    plan: (op, __, n) => (op === 'acquire' && n === 2 ? { replyMs: 12_000 } : undefined),
+    plan: (op, __, callIndex) =>
+      op === 'acquire' && callIndex === 2 ? { replyMs: 12_000 } : undefined,
   })
   await peer.locks.acquire('a')
   void locks.run('a', () => {})
@@ -108,7 +110,7 @@ test('whoever stops waiting while the server is busy with others is told that th
   expect(late.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
 })
 
-test('the time for which a program computed before it called does not count', async () => {
+test('an event loop stall before the call does not count', async () => {
   const { time, peer, locks } = createWorld({})
   await peer.locks.acquire('a')
   void locks.run('a', () => {})
@@ -121,16 +123,16 @@ test('the time for which a program computed before it called does not count', as
   expect(late.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
 })
 
-test('a server that refuses the tries of one turn one after the other is only busy', async () => {
+test('a server that refuses the tries of one tick one after another is only slow', async () => {
   const { time, peer, locks } = createWorld({
-    plan: (op, __, n) => (op === 'acquire' ? { replyMs: 1000 * n } : undefined),
+    plan: (op, __, callIndex) => (op === 'acquire' ? { replyMs: 1000 * callIndex } : undefined),
   })
   await peer.locks.acquire('a')
   const tries = Array.from({ length: 12 }, () => locks.tryAcquire('a'))
   expect(await time.runUntilSettled(Promise.all(tries))).toEqual(tries.map(() => undefined))
 })
 
-test('whoever can wait gets no lease that is nearly over because its join was slow', async () => {
+test('a blocking caller does not get a nearly expired lease after a slow acquire', async () => {
   const { time, locks } = createWorld({
     plan: (op) => (op === 'acquire' ? { replyMs: 2500 } : undefined),
   })

@@ -20,18 +20,18 @@ test.each([
   ['1w', TypeError, "'1h', '1d'"],
   ['x'.repeat(10_000), TypeError, 'a duration is a number with a unit'],
   [undefined, TypeError, 'ttl is undefined; pass milliseconds as a number'],
-])('%j is refused, with the reason', (value, type, message) => {
-  const read = () => parseDuration(value as string, 'ttl')
-  expect(read).toThrow(type)
-  expect(read).toThrow(message)
-  expect(read).toThrow(expect.objectContaining({ code: 'INVALID_ARGUMENT' }))
+])('%j is rejected, with the reason', (value, type, message) => {
+  const parse = () => parseDuration(value as string, 'ttl')
+  expect(parse).toThrow(type)
+  expect(parse).toThrow(message)
+  expect(parse).toThrow(expect.objectContaining({ code: 'INVALID_ARGUMENT' }))
 })
 
 test('every number with a unit is read as that number times that unit', () => {
   const units = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 }
   const numbers = fc.oneof(
     fc.nat(),
-    fc.tuple(fc.nat(9999), fc.nat(999)).map(([whole, part]) => Number(`${whole}.${part}`)),
+    fc.tuple(fc.nat(9999), fc.nat(999)).map(([whole, fraction]) => Number(`${whole}.${fraction}`)),
   )
   fc.assert(
     fc.property(
@@ -44,7 +44,7 @@ test('every number with a unit is read as that number times that unit', () => {
   )
 })
 
-test('whatever is given, it is a duration of 0 or more, or an error with a code', () => {
+test('any input yields a duration of 0 or more, or an error with a code', () => {
   fc.assert(
     fc.property(fc.anything(), (value) => {
       try {

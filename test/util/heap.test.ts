@@ -11,7 +11,7 @@ test('after any insertions and removals, the first node is that of a stable sort
   for (let step = 0; step < 5000; step += 1) {
     if (randomBelow(5) < 3) {
       model.push(heap.push(step, randomBelow(20)))
-      model.sort((one, other) => one.key - other.key)
+      model.sort((a, b) => a.key - b.key)
     } else {
       const [node] = model.splice(randomBelow(2) * randomBelow(model.length), 1)
       heap.remove(node)

@@ -1,4 +1,7 @@
-/** Everything that users get can be printed, copied and written as JSON, and never contains an owner token. */
+/**
+ * Everything that users get can be printed, copied and written as JSON, and never contains an owner
+ * token.
+ */
 import { inspect } from 'node:util'
 import { expect, onTestFinished, test } from 'vitest'
 import type { Command, CommandResult } from '../../src/contract.ts'
@@ -9,7 +12,7 @@ import { LeaseLostError, StaleFencingTokenError, connect } from '../../src/index
 import { closeAfterTest } from '../helpers/cleanup.ts'
 import { DAILY } from '../helpers/jobs.ts'
 
-class Witness extends MemoryBackend {
+class TokenRecordingBackend extends MemoryBackend {
   readonly tokens: string[] = []
 
   override execute<C extends Command>(
@@ -22,87 +25,90 @@ class Witness extends MemoryBackend {
   }
 }
 
-function printable() {
-  const backend = new Witness()
+function setUp() {
+  const backend = new TokenRecordingBackend()
   const locks = closeAfterTest(connect(backend))
-  /** The value after `JSON.stringify` and `JSON.parse`. Checks that no form of it contains an owner token. */
-  const written = (value: unknown): unknown => {
+  /**
+   * The value after `JSON.stringify` and `JSON.parse`. Checks that no form of it contains an owner
+   * token.
+   */
+  const serialize = (value: unknown): unknown => {
     const json = JSON.stringify(value)
-    const shown =
+    const output =
       json + inspect(value, { depth: Infinity, getters: true }) + inspect(structuredClone(value))
     expect(backend.tokens.length).toBeGreaterThan(0)
-    for (const token of backend.tokens) expect(shown).not.toContain(token)
+    for (const token of backend.tokens) expect(output).not.toContain(token)
     return JSON.parse(json)
   }
-  return { locks, written }
+  return { locks, serialize }
 }
 
-test('a lease is written with its fence as text', async () => {
-  const { locks, written } = printable()
+test('a lease is serialized with its fencing token as a string', async () => {
+  const { locks, serialize } = setUp()
   await locks.run('a', async (lease) => {
-    const said = {
+    const expected = {
       name: 'a',
       mode: 'exclusive',
       state: 'held',
       fencingToken: String(lease.fencingToken),
       waited: false,
     }
-    expect(written(lease)).toMatchObject(said)
+    expect(serialize(lease)).toMatchObject(expected)
   })
 })
 
-test('a set of names is written with the fence of each', async () => {
-  const { locks, written } = printable()
-  const set = await locks.acquire(['a', 'b'])
+test('a multi-lock is serialized with the fencing token of each name', async () => {
+  const { locks, serialize } = setUp()
+  const multiLease = await locks.acquire(['a', 'b'])
   const fencingTokens = Object.fromEntries(
-    [...set.fencingTokens].map(([name, fencingToken]) => [name, String(fencingToken)]),
+    [...multiLease.fencingTokens].map(([name, fencingToken]) => [name, String(fencingToken)]),
   )
-  expect(written(set)).toMatchObject({ names: ['a', 'b'], fencingTokens, waited: true })
+  expect(serialize(multiLease)).toMatchObject({ names: ['a', 'b'], fencingTokens, waited: true })
 })
 
-test('a term and a leader can be written', async () => {
-  const { locks, written } = printable()
+test('a term and a leader can be serialized', async () => {
+  const { locks, serialize } = setUp()
   const term = await locks.election('a').acquire({ label: 'here' })
-  expect(written(term)).toMatchObject({
+  expect(serialize(term)).toMatchObject({
     name: 'a',
     mode: 'leader',
     fencingToken: String(term.fencingToken),
   })
-  expect(written(await locks.election('a').leader())).toMatchObject({
+  expect(serialize(await locks.election('a').leader())).toMatchObject({
     owner: { label: 'here' },
     fencingToken: String(term.fencingToken),
   })
 })
 
-test('an inspection, findings and the result of once can be written', async () => {
-  const { locks, written } = printable()
+test('an inspection, diagnostics and the result of a job can be serialized', async () => {
+  const { locks, serialize } = setUp()
   const { fencingToken } = await locks.acquire('a', { label: 'nightly' })
   const holder = {
     fencingToken: String(fencingToken),
     owner: { label: 'nightly' },
     retained: false,
   }
-  expect(written(await locks.inspect('a'))).toMatchObject({
+  expect(serialize(await locks.inspect('a'))).toMatchObject({
     name: 'a',
     holders: [holder],
     waiters: [],
   })
-  expect(written(await locks.diagnose())).toMatchObject([{ severity: 'ok' }])
+  expect(serialize(await locks.diagnose())).toMatchObject([{ severity: 'ok' }])
   const job = locks.job('b', DAILY, () => 7)
   const period = { start: expect.any(String) as string, end: expect.any(String) as string }
-  expect(written(await job.run())).toEqual({ status: 'ran', period, value: 7 })
-  expect(written(await job.run())).toMatchObject({ status: 'done', period })
-  expect(written(await locks.inspectJob('b'))).toMatchObject({ lastSuccess: { period } })
+  expect(serialize(await job.run())).toEqual({ status: 'ran', period, value: 7 })
+  expect(serialize(await job.run())).toMatchObject({ status: 'done', period })
+  expect(serialize(await locks.inspectJob('b'))).toMatchObject({ lastSuccess: { period } })
 })
 
-test('an error is written with its fences as text', async () => {
-  const { locks, written } = printable()
+test('an error is serialized with its fencing tokens as strings', async () => {
+  const { locks, serialize } = setUp()
   const lease = await locks.acquire('a')
   const fencingToken = String(lease.fencingToken)
   await lease.release()
   const lost = await lease.renew().catch((error: unknown) => error)
   expect(lost).toBeInstanceOf(LeaseLostError)
-  expect(written(lost)).toEqual({
+  expect(serialize(lost)).toEqual({
     name: 'LeaseLostError',
     code: 'LEASE_LOST',
     lockName: 'a',
@@ -111,7 +117,7 @@ test('an error is written with its fences as text', async () => {
     fencingToken,
   })
   const stale = new StaleFencingTokenError('a', 1n, 2n)
-  expect(written(stale)).toEqual({
+  expect(serialize(stale)).toEqual({
     name: 'StaleFencingTokenError',
     code: 'STALE_FENCING_TOKEN',
     lockName: 'a',
@@ -120,16 +126,16 @@ test('an error is written with its fences as text', async () => {
   })
 })
 
-test('events can be written', async () => {
-  const { locks, written } = printable()
-  const heard: unknown[] = []
-  const hear = (event: unknown): void => void heard.push(event)
-  for (const each of Object.values(channels)) each.subscribe(hear)
-  onTestFinished(() => Object.values(channels).forEach((each) => each.unsubscribe(hear)))
+test('events can be serialized', async () => {
+  const { locks, serialize } = setUp()
+  const events: unknown[] = []
+  const listener = (event: unknown): void => void events.push(event)
+  for (const channel of Object.values(channels)) channel.subscribe(listener)
+  onTestFinished(() => Object.values(channels).forEach((channel) => channel.unsubscribe(listener)))
   const lease = await locks.acquire('a')
   await lease.release()
   const fencingToken = String(lease.fencingToken)
-  expect(written(heard)).toMatchObject([
+  expect(serialize(events)).toMatchObject([
     { lockName: 'a', fencingToken },
     { fencingToken, outcome: 'released' },
   ])

@@ -13,50 +13,57 @@ import { formatFlag } from '../../src/cli/args.ts'
 import { EXIT_CODE_TABLE } from '../../src/cli/exit.ts'
 import { formatSynopsis } from '../../src/cli/help.ts'
 import { COMMANDS, TOP_LEVEL_OPTIONS } from '../../src/cli/commands/index.ts'
-import { publicApi } from './public-api.ts'
+import { generatePublicApi } from './public-api.ts'
 
 const PUBLIC_API = 'test/public-api.txt'
 const RUN_PAGE = 'docs/cli/run.md'
 const CLI_PAGE = 'docs/cli.md'
 /** The rest of each page is written by hand. */
-const ABOVE = '<!-- npm run manual writes everything above this line -->'
-const BELOW = '<!-- npm run manual writes everything below this line -->'
+const END_MARKER = '<!-- npm run manual writes everything above this line -->'
+const START_MARKER = '<!-- npm run manual writes everything below this line -->'
 
 /** Shared options. The first part of docs/cli.md lists the commands that accept them. */
-const SHARED: ReadonlySet<string> = new Set(['url', 'json', 'help'])
+const SHARED_OPTIONS: ReadonlySet<string> = new Set(['url', 'json', 'help'])
 
-type Row = readonly [name: string, option: OptionSpec]
+type OptionEntry = readonly [name: string, option: OptionSpec]
 
-const ALL: readonly (readonly [string, CliCommand])[] = Object.entries(COMMANDS)
-const RUN = COMMANDS['run']!
+const COMMAND_ENTRIES: readonly (readonly [string, CliCommand])[] = Object.entries(COMMANDS)
+const RUN_COMMAND = COMMANDS['run']!
 
 /** Returns the expected content of each generated file. */
-export function files(): ReadonlyMap<string, string> {
-  const [, ofRun] = readFileSync(RUN_PAGE, 'utf8').split(ABOVE)
-  const [ofAll] = readFileSync(CLI_PAGE, 'utf8').split(BELOW)
-  const others = ALL.filter(([, command]) => command !== RUN).flatMap(([name, command]) => {
-    const also = ownPartOf(command).inherited.map(([option]) => option)
-    const text = `It also accepts these options of [holdfast run](cli/run.md): ${also.map((option) => `\`--${option}\``).join(', ')}.`
-    return [
-      `## holdfast ${name}`,
-      ...partsOf(name, command),
-      ...(also.every((option) => SHARED.has(option)) ? [] : [text]),
-    ]
-  })
+export function generateFiles(): ReadonlyMap<string, string> {
+  const [, runPageTail] = readFileSync(RUN_PAGE, 'utf8').split(END_MARKER)
+  const [cliPageHead] = readFileSync(CLI_PAGE, 'utf8').split(START_MARKER)
+  const commandSections = COMMAND_ENTRIES.filter(([, command]) => command !== RUN_COMMAND).flatMap(
+    ([name, command]) => {
+      const inheritedFlags = omitInherited(command).inherited.map(([option]) => option)
+      const text = `It also accepts these options of [holdfast run](cli/run.md): ${inheritedFlags.map((option) => `\`--${option}\``).join(', ')}.`
+      return [
+        `## holdfast ${name}`,
+        ...formatCommand(name, command),
+        ...(inheritedFlags.every((option) => SHARED_OPTIONS.has(option)) ? [] : [text]),
+      ]
+    },
+  )
   return new Map([
-    [PUBLIC_API, publicApi()],
-    [RUN_PAGE, ['# holdfast run', ...partsOf('run', RUN), EXIT_TABLE, ABOVE].join('\n\n') + ofRun!],
-    [CLI_PAGE, `${ofAll}${[BELOW, ...others].join('\n\n')}\n`],
+    [PUBLIC_API, generatePublicApi()],
+    [
+      RUN_PAGE,
+      ['# holdfast run', ...formatCommand('run', RUN_COMMAND), EXIT_TABLE, END_MARKER].join(
+        '\n\n',
+      ) + runPageTail!,
+    ],
+    [CLI_PAGE, `${cliPageHead}${[START_MARKER, ...commandSections].join('\n\n')}\n`],
   ])
 }
 
-function partsOf(name: string, command: CliCommand): string[] {
-  const { description, options, examples } = ownPartOf(command)
+function formatCommand(name: string, command: CliCommand): string[] {
+  const { description, options, examples } = omitInherited(command)
   return [
     `\`holdfast ${name} ${formatSynopsis(command)}\``,
     examples.map(({ text, line }) => `- ${text}: \`${line}\``).join('\n'),
-    ...description.map(marked),
-    ...(options.length > 0 ? [optionTable(options)] : []),
+    ...description.map(formatInlineCode),
+    ...(options.length > 0 ? [formatOptionTable(options)] : []),
   ]
 }
 
@@ -64,40 +71,43 @@ function partsOf(name: string, command: CliCommand): string[] {
  * Returns the part of a command that differs from `run`. `inherited` lists the options that it
  * shares with `run`.
  */
-function ownPartOf(command: CliCommand): Omit<CliCommand, 'options'> & {
-  readonly options: readonly Row[]
-  readonly inherited: readonly Row[]
+function omitInherited(command: CliCommand): Omit<CliCommand, 'options'> & {
+  readonly options: readonly OptionEntry[]
+  readonly inherited: readonly OptionEntry[]
 } {
-  const rows = Object.entries(command.options)
-  if (command === RUN) return { ...command, options: rows, inherited: [] }
-  const isOfRun = ([, option]: Row): boolean => Object.values(RUN.options).includes(option)
+  const entries = Object.entries(command.options)
+  if (command === RUN_COMMAND) return { ...command, options: entries, inherited: [] }
+  const isInherited = ([, option]: OptionEntry): boolean =>
+    Object.values(RUN_COMMAND.options).includes(option)
   return {
     ...command,
-    description: command.description.filter((text) => !RUN.description.includes(text)),
-    options: rows.filter((row) => !isOfRun(row)),
-    inherited: rows.filter(isOfRun),
+    description: command.description.filter((text) => !RUN_COMMAND.description.includes(text)),
+    options: entries.filter((entry) => !isInherited(entry)),
+    inherited: entries.filter(isInherited),
   }
 }
 
 /** `-w, --wait TIME` */
-function flagsOf([name, { short, value }]: Row): string {
+function formatFlags([name, { short, value }]: OptionEntry): string {
   return `${short ? `-${short}, ` : ''}${formatFlag(name)}${value ? ` ${value}` : ''}`
 }
 
-function optionTable(options: readonly Row[]): string {
-  const rows = options.map((row) => `| \`${flagsOf(row)}\` | ${cell(row[1].help)} |`)
+function formatOptionTable(options: readonly OptionEntry[]): string {
+  const rows = options.map(
+    (entry) => `| \`${formatFlags(entry)}\` | ${formatCell(entry[1].help)} |`,
+  )
   return `| option | meaning |\n|---|---|\n${rows.join('\n')}`
 }
 
-const EXIT_TABLE = `| exit code | meaning |\n|---|---|\n${EXIT_CODE_TABLE.map(([code, when]) => `| ${code} | ${cell(when)} |`).join('\n')}`
+const EXIT_TABLE = `| exit code | meaning |\n|---|---|\n${EXIT_CODE_TABLE.map(([code, meaning]) => `| ${code} | ${formatCell(meaning)} |`).join('\n')}`
 
 /** Formats text for a Markdown table cell. */
-function cell(text: string): string {
-  return marked(text).replaceAll('|', String.raw`\|`)
+function formatCell(text: string): string {
+  return formatInlineCode(text).replaceAll('|', String.raw`\|`)
 }
 
 /** Formats literal user input as code. */
-function marked(text: string): string {
+function formatInlineCode(text: string): string {
   return text
     .replaceAll(/(?<![\w`])(--?[a-zA-Z][\w-]*(?: 0\b)?)/g, '`$1`')
     .replaceAll(
@@ -107,7 +117,7 @@ function marked(text: string): string {
     .replaceAll('*', String.raw`\*`)
 }
 
-export function manPage(): string {
+export function generateManPage(): string {
   const { version } = JSON.parse(readFileSync('package.json', 'utf8')) as {
     readonly version: string
   }
@@ -115,56 +125,62 @@ export function manPage(): string {
     `.\\" Generated by the build.`,
     `.TH HOLDFAST 1 "" "holdfast ${version}"`,
     '.SH NAME',
-    roff('holdfast - run commands under a local or distributed lock'),
+    escapeRoff('holdfast - run commands under a local or distributed lock'),
     '.SH SYNOPSIS',
-    ...ALL.map(([name, command]) => `.B holdfast ${name}\n${roff(formatSynopsis(command))}\n.br`),
-    ...Object.keys(TOP_LEVEL_OPTIONS).map((name) => `.B holdfast\n${roff(`--${name}`)}\n.br`),
+    ...COMMAND_ENTRIES.map(
+      ([name, command]) => `.B holdfast ${name}\n${escapeRoff(formatSynopsis(command))}\n.br`,
+    ),
+    ...Object.keys(TOP_LEVEL_OPTIONS).map((name) => `.B holdfast\n${escapeRoff(`--${name}`)}\n.br`),
     '.SH DESCRIPTION',
-    roff(
+    escapeRoff(
       'holdfast runs commands under a lock, and serves waiters in FIFO order. If a holder ' +
         'crashes, its lease expires and the next waiter acquires the lock. Each grant has an ' +
         'increasing fencing token, which lets a resource reject a stale holder. By default, ' +
         'locks are local to the current user and machine. For a distributed lock, use --url.',
     ),
-    ...ALL.flatMap(([name, command]) => section(name, command)),
+    ...COMMAND_ENTRIES.flatMap(([name, command]) => formatManSection(name, command)),
     '.SH EXIT CODES',
-    ...EXIT_CODE_TABLE.map(([code, when]) => `.TP\n.B ${roff(String(code))}\n${roff(when)}`),
+    ...EXIT_CODE_TABLE.map(
+      ([code, meaning]) => `.TP\n.B ${escapeRoff(String(code))}\n${escapeRoff(meaning)}`,
+    ),
     '.SH ENVIRONMENT',
     '.TP\n.B HOLDFAST_URL',
-    roff('the backend URL, unless --url is given'),
+    escapeRoff('the backend URL, unless --url is given'),
     '.TP\n.B HOLDFAST_TOKEN',
-    roff('the token for renew and release, unless --token is given'),
+    escapeRoff('the token for renew and release, unless --token is given'),
     '.SH SEE ALSO',
-    roff('flock(1), redis-server(1), etcd(1)'),
+    escapeRoff('flock(1), redis-server(1), etcd(1)'),
   ]
   return `${parts.join('\n')}\n`
 }
 
-function section(name: string, command: CliCommand): string[] {
-  const { description, options, inherited, examples } = ownPartOf(command)
-  const also = inherited.map((row) => `--${row[0]}`).join(', ')
+function formatManSection(name: string, command: CliCommand): string[] {
+  const { description, options, inherited, examples } = omitInherited(command)
+  const inheritedFlags = inherited.map((entry) => `--${entry[0]}`).join(', ')
   return [
     `.SH ${name.toUpperCase()}`,
-    `.B holdfast ${name}\n${roff(formatSynopsis(command))}`,
-    ...description.map((paragraph) => `.PP\n${roff(paragraph)}`),
-    ...options.map(optionEntry),
-    ...(also === ''
+    `.B holdfast ${name}\n${escapeRoff(formatSynopsis(command))}`,
+    ...description.map((paragraph) => `.PP\n${escapeRoff(paragraph)}`),
+    ...options.map(formatManOption),
+    ...(inheritedFlags === ''
       ? []
-      : [`.PP\n${roff(`It also accepts these options of holdfast run: ${also}.`)}`]),
+      : [
+          `.PP\n${escapeRoff(`It also accepts these options of holdfast run: ${inheritedFlags}.`)}`,
+        ]),
     '.SS Examples',
-    ...examples.map(({ text, line }) => `.TP\n${roff(text)}\n${roff(line)}`),
+    ...examples.map(({ text, line }) => `.TP\n${escapeRoff(text)}\n${escapeRoff(line)}`),
   ]
 }
 
-function optionEntry(row: Row): string {
-  return `.TP\n.B ${roff(flagsOf(row))}\n${roff(row[1].help)}`
+function formatManOption(entry: OptionEntry): string {
+  return `.TP\n.B ${escapeRoff(formatFlags(entry))}\n${escapeRoff(entry[1].help)}`
 }
 
 /** Escapes text for a man page. No line may begin with a control character. */
-function roff(text: string): string {
+function escapeRoff(text: string): string {
   const escaped = text.replaceAll('\\', String.raw`\e`).replaceAll('-', String.raw`\-`)
   return /^[.']/.test(escaped) ? String.raw`\&${escaped}` : escaped
 }
 
 if (process.argv[1] === import.meta.filename)
-  for (const [path, text] of files()) writeFileSync(path, text)
+  for (const [path, text] of generateFiles()) writeFileSync(path, text)

@@ -2,13 +2,13 @@
 import { globSync, readFileSync } from 'node:fs'
 import { dirname, join, normalize } from 'node:path/posix'
 
-export interface Block {
+export interface CodeBlock {
   readonly page: string
   /** The line number of its first line of code. */
   readonly line: number
   readonly language: string
   /** Whether the block is tagged `hosts`: a multi-machine recipe that test/recipes runs. */
-  readonly hosts: boolean
+  readonly isMultiHost: boolean
   readonly code: string
 }
 
@@ -33,33 +33,33 @@ export const pages: readonly string[] = [
 ].sort()
 
 /** The pages whose programs in JavaScript run in test/recipes. */
-export const RECIPES: readonly string[] = ['docs/recipes.md', 'docs/cli-tools.md']
+export const RECIPE_PAGES: readonly string[] = ['docs/recipes.md', 'docs/cli-tools.md']
 
 /** The Chinese pages. Their snippets equal the English ones, so they are not run again. */
 export const chinesePages: readonly string[] = documents.filter((path) =>
   path.startsWith('docs/zh/'),
 )
 
-export function textOf(page: string): string {
+export function readPage(page: string): string {
   return readFileSync(page, 'utf8')
 }
 
-export function blocksOf(page: string): Block[] {
-  const lines = textOf(page).split('\n')
-  const blocks: Block[] = []
+export function readCodeBlocks(page: string): CodeBlock[] {
+  const lines = readPage(page).split('\n')
+  const blocks: CodeBlock[] = []
   for (let index = 0; index < lines.length; index += 1) {
     const info = /^```(.*)$/.exec(lines[index]!)?.[1]
     if (info === undefined) continue
-    const [language = '', where] = info.split(' ')
+    const [language = '', tag] = info.split(' ')
     const end = lines.indexOf('```', index + 1)
     if (end === -1) throw new Error(`${page}:${index + 1}: the block has no end`)
     // An excerpt cannot run by itself. test/examples compares it with its source file.
-    if (where !== 'excerpt')
+    if (tag !== 'excerpt')
       blocks.push({
         page,
         line: index + 2,
         language,
-        hosts: where === 'hosts',
+        isMultiHost: tag === 'hosts',
         code: lines.slice(index + 1, end).join('\n'),
       })
     index = end
@@ -67,17 +67,17 @@ export function blocksOf(page: string): Block[] {
   return blocks
 }
 
-export function proseOf(page: string): string {
-  return textOf(page).replace(/^```[\s\S]*?^```$/gm, '')
+export function readProse(page: string): string {
+  return readPage(page).replace(/^```[\s\S]*?^```$/gm, '')
 }
 
-export function headingsOf(page: string): string[] {
-  return [...proseOf(page).matchAll(/^#+ (.+)$/gm)].map(([, title]) => title!)
+export function readHeadings(page: string): string[] {
+  return [...readProse(page).matchAll(/^#+ (.+)$/gm)].map(([, title]) => title!)
 }
 
 /** The part of a page below a heading, up to the next heading of the same or a higher level. */
-export function sectionOf(page: string, title: string): string {
-  const lines = textOf(page).split('\n')
+export function readSection(page: string, title: string): string {
+  const lines = readPage(page).split('\n')
   const start = lines.findIndex((line) => /^#+ /.test(line) && line.replace(/^#+ /, '') === title)
   if (start === -1) throw new Error(`${page} has no section '${title}'`)
   const level = lines[start]!.indexOf(' ')
@@ -88,7 +88,7 @@ export function sectionOf(page: string, title: string): string {
 }
 
 /** Returns a heading's GitHub-style anchor: lower case, no punctuation, hyphens for spaces. */
-export function anchorOf(heading: string): string {
+export function toAnchor(heading: string): string {
   return heading
     .toLowerCase()
     .replace(/[^\p{L}\p{N} _-]/gu, '')
@@ -102,8 +102,8 @@ export interface Link {
 }
 
 /** Links to files of the repository, with their paths from its root. */
-export function linksOf(page: string): Link[] {
-  return [...proseOf(page).matchAll(/\]\(([^)\s]+)\)/g)]
+export function readLinks(page: string): Link[] {
+  return [...readProse(page).matchAll(/\]\(([^)\s]+)\)/g)]
     .map(([, target]) => target!)
     .filter((target) => !/^[a-z]+:/.test(target))
     .map((target) => {

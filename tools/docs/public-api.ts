@@ -2,18 +2,18 @@
 import { globSync, readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 
-const TYPES = '.types'
+const DECLARATIONS_DIR = '.types'
 
-function textOf(path: string): string {
+function readDeclarations(path: string): string {
   return readFileSync(path, 'utf8')
     .replaceAll(/ *\/\*\*[\s\S]*?\*\/\n/g, '')
     .replaceAll(/^ +(?:#private|private ).*\n/gm, '')
 }
 
 /** The names that a file exports, with their declarations. */
-function exportsOf(file: string): Map<string, string> {
-  const text = textOf(join(TYPES, file.replace(/\.ts$/, '.d.ts')))
-  const found = new Map<string, string>()
+function readExports(file: string): Map<string, string> {
+  const text = readDeclarations(join(DECLARATIONS_DIR, file.replace(/\.ts$/, '.d.ts')))
+  const declarations = new Map<string, string>()
   // Each statement begins at the start of a line.
   for (const statement of text.split(/^(?=[a-z])/m)) {
     const [, isType, names, from] =
@@ -23,56 +23,63 @@ function exportsOf(file: string): Map<string, string> {
         statement,
       ) ?? []
     if (name !== undefined)
-      found.set(name, `${found.get(name) ?? ''}${statement.replace(/^export (?:declare )?/, '')}`)
+      declarations.set(
+        name,
+        `${declarations.get(name) ?? ''}${statement.replace(/^export (?:declare )?/, '')}`,
+      )
     if (from === undefined) continue
-    const others = exportsOf(join(dirname(file), from))
-    const chosen =
-      names?.split(',').map((each) =>
-        each
+    const reexported = readExports(join(dirname(file), from))
+    const specifiers =
+      names?.split(',').map((specifier) =>
+        specifier
           .trim()
           .replace(/^type /, '')
           .split(' as '),
-      ) ?? [...others.keys()].map((each) => [each])
-    for (const [own = '', shown = own] of chosen) {
-      const declaration = others.get(own) ?? `${own}\n`
+      ) ?? [...reexported.keys()].map((name) => [name])
+    for (const [localName = '', exportedName = localName] of specifiers) {
+      const declaration = reexported.get(localName) ?? `${localName}\n`
       // A class that is exported only as a type has no public constructor.
-      found.set(
-        shown,
+      declarations.set(
+        exportedName,
         isType ? declaration.replace(/^ +constructor\([^]*?\);\n/m, '') : declaration,
       )
     }
   }
-  return found
+  return declarations
 }
 
 /** Adds the options types of calls, even if they are not exported. */
-function withOptions(
+function addOptionTypes(
   names: Map<string, string>,
-  all: ReadonlyMap<string, string>,
+  optionTypes: ReadonlyMap<string, string>,
 ): Map<string, string> {
   // This loop also reads what it adds.
   for (const [, text] of names)
     for (const [name] of text.matchAll(/\b\w+Options\b/g))
-      if (!names.has(name) && all.has(name)) names.set(name, `(not exported) ${all.get(name)}`)
+      if (!names.has(name) && optionTypes.has(name))
+        names.set(name, `(not exported) ${optionTypes.get(name)}`)
   return names
 }
 
-export function publicApi(): string {
+export function generatePublicApi(): string {
   const { exports } = JSON.parse(readFileSync('package.json', 'utf8')) as {
     readonly exports: Record<string, string>
   }
-  const options = globSync(`${TYPES}/**/*.d.ts`).flatMap((path) =>
-    [...textOf(path).matchAll(/^(?:export )?(interface (\w+Options) [^]*?^\}\n)/gm)].map(
+  const options = globSync(`${DECLARATIONS_DIR}/**/*.d.ts`).flatMap((path) =>
+    [...readDeclarations(path).matchAll(/^(?:export )?(interface (\w+Options) [^]*?^\}\n)/gm)].map(
       ([, text, name]) => [name!, text!] as const,
     ),
   )
-  const all = new Map(options)
+  const optionTypes = new Map(options)
   return Object.entries(exports)
     .filter(([, file]) => file.endsWith('.js'))
     .map(([path, file]) => {
       const names = [
-        ...withOptions(exportsOf(file.replace('./dist/', '').replace('.js', '.ts')), all),
-      ].sort(([one], [other]) => (one < other ? -1 : 1))
+        ...addOptionTypes(
+          readExports(file.replace('./dist/', '').replace('.js', '.ts')),
+          optionTypes,
+        ),
+      ].sort(([a], [b]) => (a < b ? -1 : 1))
       return `== ${path.replace('.', 'holdfast')}\n\n${names.map(([, text]) => text).join('')}`
     })
     .join('\n')

@@ -18,7 +18,7 @@ import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { createBackendForUrl } from '../../../src/connect.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { textOf } from '../../../tools/docs/pages.ts'
+import { readPage } from '../../../tools/docs/pages.ts'
 import { ETCD, versionOf } from '../../../harness/servers/binaries.ts'
 import { createCertificates } from '../../../harness/servers/certificates.ts'
 import { connect } from '../../../harness/connect.ts'
@@ -104,7 +104,7 @@ function levels(findings: Awaited<ReturnType<Locks['diagnose']>>, level: string)
 
 /** Adds the user, role and rights of docs/backends/etcd.md, and switches authentication on. @param certificates arguments of `etcdctl` */
 async function addUsers(etcd: Etcd, certificates: readonly string[] = []): Promise<void> {
-  const page = /```sh\n(etcdctl role add[^`]+)```/.exec(textOf('docs/backends/etcd.md'))![1]!
+  const page = /```sh\n(etcdctl role add[^`]+)```/.exec(readPage('docs/backends/etcd.md'))![1]!
   const lines = page.trim().replaceAll('etcdctl ', '').split('\n')
   for (const line of [...lines, 'user add root:secret', 'user grant-role root root', 'auth enable'])
     await etcd.etcdctl([...certificates, ...line.split(' ')])

@@ -10,7 +10,7 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vit
 import { CREATE_TABLE } from '../../../src/backends/mysql/index.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../harness/connect.ts'
-import { blocksOf } from '../../../tools/docs/pages.ts'
+import { readCodeBlocks } from '../../../tools/docs/pages.ts'
 import { DatabaseServer, SECURED_MARIADB } from '../../../harness/servers/database.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 
@@ -62,7 +62,7 @@ describe.skipIf(isMissing)('mysql', () => {
   test('in a database of their own, which the lines of the page create, locks work', async () => {
     const locks = `${url.slice(0, url.lastIndexOf('/'))}/locks`
     await expect(open(locks).tryAcquire('a')).rejects.toThrow('create the database')
-    const { code } = blocksOf('docs/backends/mysql.md').find(
+    const { code } = readCodeBlocks('docs/backends/mysql.md').find(
       ({ language }) => language === 'mysql',
     )!
     for (const line of code.split('\n')) await admin.query(line)

@@ -8,7 +8,7 @@ import { schema } from '../../../src/backends/postgres/index.ts'
 import { sqlGuard } from '../../../src/fencing/index.ts'
 import { connect } from '../../../harness/connect.ts'
 import { CliProcess } from '../../cli/helpers/holdfast.ts'
-import { sectionOf, textOf } from '../../../tools/docs/pages.ts'
+import { readSection, readPage } from '../../../tools/docs/pages.ts'
 import { DatabaseServer, POSTGRES, pgpool } from '../../../harness/servers/database.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 
@@ -51,12 +51,12 @@ describe.skipIf(isMissing)('postgres', () => {
     await run(address('postgres'), 'CREATE DATABASE shop')
     await run(address('shop'), 'CREATE TABLE orders (); ALTER TABLE orders OWNER TO app')
     await run(address('shop'), schema())
-    const [grants] = /GRANT [^`]*/.exec(sectionOf(PAGE, 'Permissions and settings'))!
+    const [grants] = /GRANT [^`]*/.exec(readSection(PAGE, 'Permissions and settings'))!
     await run(address('shop'), grants)
     expect(await lockAt(address('shop', 'app'))).toBe('ran')
     const dump = ['--file=/dev/null', address('shop', 'app')]
     await expect(tool('pg_dump', ...dump)).rejects.toThrow('permission denied')
-    const [option] = /--exclude-schema=holdfast/.exec(sectionOf(PAGE, 'Backups'))!
+    const [option] = /--exclude-schema=holdfast/.exec(readSection(PAGE, 'Backups'))!
     await tool('pg_dump', option, ...dump)
   })
 
@@ -75,7 +75,7 @@ describe.skipIf(isMissing)('postgres', () => {
     await run(from, `CREATE TABLE orders (); ${guard.schema}`)
     await lockAt(from)
     await check(from, 2n)
-    const commands = [...sectionOf(PAGE, 'Backups').matchAll(/`pg_dump ([^`]+)`/g)]
+    const commands = [...readSection(PAGE, 'Backups').matchAll(/`pg_dump ([^`]+)`/g)]
     for (const [, options] of commands) {
       const { stdout } = await tool('pg_dump', ...options!.split(' '), from)
       execFileSync(join(dirname(POSTGRES.program!), 'psql'), ['--set=ON_ERROR_STOP=1', to], {
@@ -104,7 +104,7 @@ describe.skipIf(isMissing)('postgres', () => {
     await run(to, stdout)
     await arrives(2)
     const [refresh] = /ALTER SUBSCRIPTION \S+ REFRESH PUBLICATION/.exec(
-      sectionOf(PAGE, 'Permissions and settings'),
+      readSection(PAGE, 'Permissions and settings'),
     )!
     await run(to, refresh.replace('…', 'orders'))
     await expect(lockAt(to)).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
@@ -170,7 +170,7 @@ describe.skipIf(isMissing)('postgres', () => {
     await expect(lockAt(address('preview'))).rejects.toThrow(
       'lock in another database, such as postgres',
     )
-    expect(textOf('docs/database-migrations.md')).toContain('/postgres')
+    expect(readPage('docs/database-migrations.md')).toContain('/postgres')
     const words = [
       'run',
       'migrate',

@@ -11,7 +11,7 @@ import { createBackendForUrl } from '../../../src/connect.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../harness/connect.ts'
 import { conforms, inRealTime } from '../../conformance/helpers/suite.ts'
-import { textOf } from '../../../tools/docs/pages.ts'
+import { readPage } from '../../../tools/docs/pages.ts'
 import { filterAclRules } from '../../../harness/servers/redis-compat.ts'
 import { IS_MATRIX } from '../../helpers/settings.ts'
 import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
@@ -143,7 +143,7 @@ test.each(['ioredis', 'node-redis'])(
 )
 
 test('the documented permissions suffice on a cluster, also during a migration', async () => {
-  const page = textOf('docs/backends/redis.md')
+  const page = readPage('docs/backends/redis.md')
   const permissions = [/^ACL SETUSER holdfast (.*)$/m, /`([^`]+)` for Redis Cluster/].flatMap(
     (pattern) => pattern.exec(page)![1]!.split(' '),
   )

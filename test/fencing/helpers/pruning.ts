@@ -2,10 +2,10 @@
 import { expect, test } from 'vitest'
 import type { SqlDialect, SqlQuery, SqlRows } from '../../../src/fencing/index.ts'
 import { sqlGuard } from '../../../src/fencing/index.ts'
-import { sectionOf } from '../../../tools/docs/pages.ts'
+import { readSection } from '../../../tools/docs/pages.ts'
 
 export function readPruneStatement(dialect: SqlDialect): string {
-  const section = sectionOf('docs/fencing-tokens.md', 'Pruning the table of fencing tokens')
+  const section = readSection('docs/fencing-tokens.md', 'Pruning the table of fencing tokens')
   return new RegExp(`^- \\*\\*${dialect}:\\*\\* \`(.+)\`$`, 'm').exec(section)![1]!
 }
 

@@ -1,13 +1,15 @@
 /** The documented nightly job recipe, in one variant per scheduler. */
 import { expect } from 'vitest'
-import { blocksOf, textOf } from '../../../tools/docs/pages.ts'
+import { readCodeBlocks, readPage } from '../../../tools/docs/pages.ts'
 
 const RECIPES = 'docs/recipes.md'
-const cronerRecipe = blocksOf(RECIPES).find(({ code }) => code.includes("from 'croner'"))!.code
+const cronerRecipe = readCodeBlocks(RECIPES).find(({ code }) =>
+  code.includes("from 'croner'"),
+)!.code
 
 /** Adapts the croner recipe to another scheduler, using the line from the page's table. */
 function adaptRecipe(name: string, importLine: string, line: string): string {
-  expect(textOf(RECIPES)).toContain(`| ${name} | \`${line}\` |`)
+  expect(readPage(RECIPES)).toContain(`| ${name} | \`${line}\` |`)
   const [head, ...rest] = cronerRecipe.split('\n')
   expect(head).toContain('croner')
   return [importLine, ...rest.slice(0, -1), line].join('\n')
@@ -30,6 +32,7 @@ export const NIGHTLY_JOB_RECIPES: Readonly<Record<string, string>> = {
     "import cron from 'node-cron'",
     "cron.schedule('*/10 3-5 * * *', report.tick, { timezone: timeZone })",
   ),
-  NestJS: blocksOf('docs/frameworks.md').find(({ code }) => code.includes('@nestjs/schedule'))!
-    .code,
+  NestJS: readCodeBlocks('docs/frameworks.md').find(({ code }) =>
+    code.includes('@nestjs/schedule'),
+  )!.code,
 }

@@ -1,4 +1,4 @@
-/** Work that goes on after its lease was lost must hear of that, however it asks. */
+/** Work that continues after its lease was lost gets LEASE_LOST from every use of the lock. */
 import { inspect } from 'node:util'
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { expect, test } from 'vitest'
@@ -8,8 +8,8 @@ import { trackOutcome, createWorld } from '../core/helpers.ts'
 
 const LOST = { code: 'LEASE_LOST', reason: 'force-released' }
 
-/** An operator takes `name` away, and its holder hears of it. */
-async function takeAway(
+/** Force-releases the holder of `name`, and lets its client receive the event. */
+async function forceReleaseHolder(
   operator: Process,
   name: string,
   kind: 'lock' | 'semaphore' = 'lock',
@@ -19,7 +19,7 @@ async function takeAway(
   await new Promise((resolve) => setImmediate(resolve))
 }
 
-const checks: [string, (locks: Locks) => unknown][] = [
+const CHECKS: [string, (locks: Locks) => unknown][] = [
   ['asks for the current lease', (locks) => locks.current()?.assertHeld()],
   ['takes the lock again', (locks) => locks.run('a', () => {})],
   ['tries to take it', (locks) => locks.tryAcquire('a')],
@@ -28,105 +28,105 @@ const checks: [string, (locks: Locks) => unknown][] = [
   ['takes another name first', (locks) => locks.run('b', () => locks.current()?.assertHeld())],
 ]
 
-test.each(checks)('a function that %s after a loss hears LEASE_LOST', async (_, check) => {
+test.each(CHECKS)('a function that %s after a loss gets LEASE_LOST', async (_, check) => {
   const { locks, peer, isFree } = createWorld()
-  const ran = locks.run('a', async () => {
-    await takeAway(peer, 'a')
+  const running = locks.run('a', async () => {
+    await forceReleaseHolder(peer, 'a')
     await expect((async () => check(locks))()).rejects.toMatchObject(LOST)
     return 'done'
   })
-  await expect(ran).rejects.toMatchObject(LOST)
+  await expect(running).rejects.toMatchObject(LOST)
   for (const name of ['0', 'a', 'b']) expect(await isFree(name)).toBe(true)
 })
 
-test('the same with the permits of a semaphore', async () => {
+test('a function that acquires a permit again after a loss gets LEASE_LOST', async () => {
   const { locks, peer } = createWorld()
   const gpus = locks.semaphore('gpu', 2)
-  const ran = gpus.run(async () => {
-    await takeAway(peer, 'gpu', 'semaphore')
+  const running = gpus.run(async () => {
+    await forceReleaseHolder(peer, 'gpu', 'semaphore')
     await expect(gpus.run(() => {})).rejects.toMatchObject(LOST)
   })
-  await expect(ran).rejects.toMatchObject(LOST)
+  await expect(running).rejects.toMatchObject(LOST)
 })
 
-test('of two writes at once, the second one hears of the loss, although the first one has ended the function', async () => {
+test('the second of two concurrent writes gets the loss, although the first has ended the function', async () => {
   const { locks, peer } = createWorld()
   let second: Promise<unknown> | undefined
   const write = async () => locks.current()?.assertHeld()
-  const ran = locks.run('a', async () => {
-    await takeAway(peer, 'a')
+  const running = locks.run('a', async () => {
+    await forceReleaseHolder(peer, 'a')
     second = new Promise((resolve) => setTimeout(resolve, 20)).then(write)
     second.catch(() => {})
     await write()
   })
-  await expect(ran).rejects.toMatchObject(LOST)
+  await expect(running).rejects.toMatchObject(LOST)
   await expect(second).rejects.toMatchObject(LOST)
 })
 
 test('a timer of a function that has lost its lease may begin the next run, and nothing is left of the last one', async () => {
   const { time, locks, peer, runtime } = createWorld()
-  const seen: unknown[] = []
-  const next = async (): Promise<void> => {
+  const isCurrentByRun: unknown[] = []
+  const runNext = async (): Promise<void> => {
     await locks.run('a', async (lease) => {
-      seen.push(locks.current() === lease)
-      runtime.after(1000, () => void next().catch(() => {}))
+      isCurrentByRun.push(locks.current() === lease)
+      runtime.after(1000, () => void runNext().catch(() => {}))
       await peer.locks.forceRelease('a', lease.fencingToken)
       await time.flush()
       expect(lease.state).toBe('lost')
     })
   }
-  await expect(next()).rejects.toMatchObject(LOST)
+  await expect(runNext()).rejects.toMatchObject(LOST)
   await time.advance(3500)
-  expect(seen).toEqual([true, true, true, true])
+  expect(isCurrentByRun).toEqual([true, true, true, true])
 })
 
-test('after the loss of one name of a set, nobody takes another one of them again', async () => {
+test('after the loss of one name of a multi-lock, its function cannot acquire another one again', async () => {
   const { locks, peer, isFree } = createWorld()
-  const ran = locks.run(['a', 'b'], async (set) => {
-    await takeAway(peer, 'a')
+  const running = locks.run(['a', 'b'], async (multiLease) => {
+    await forceReleaseHolder(peer, 'a')
     await expect(locks.tryAcquire('b')).rejects.toMatchObject({ ...LOST, lockName: 'a' })
-    expect(locks.current()).toBe(set)
+    expect(locks.current()).toBe(multiLease)
   })
-  await expect(ran).rejects.toMatchObject(LOST)
+  await expect(running).rejects.toMatchObject(LOST)
   expect([await isFree('a'), await isFree('b')]).toEqual([true, true])
 })
 
-test('what a function wants to save when it hears of the loss is under the lost lease, too', async () => {
+test('a listener for the loss runs under the lost lease, too', async () => {
   const { locks, peer } = createWorld()
   const saves: ReturnType<typeof trackOutcome>[] = []
   const save = (): void => void saves.push(trackOutcome(locks.run('a', () => 'saved')))
-  const ran = locks.run('a', async (lease) => {
+  const running = locks.run('a', async (lease) => {
     lease.signal.addEventListener('abort', save)
     lease.on('lost', save)
-    await takeAway(peer, 'a')
+    await forceReleaseHolder(peer, 'a')
   })
-  await expect(ran).rejects.toMatchObject(LOST)
+  await expect(running).rejects.toMatchObject(LOST)
   expect(saves).toMatchObject([{ error: LOST }, { error: LOST }])
 })
 
-test('a listener runs as the request that it belongs to, whoever causes the event', async () => {
+test('a listener runs in the async context of its own request, whichever code causes the event', async () => {
   const { time, peer, locks } = createWorld()
   const user = new AsyncLocalStorage<string>()
-  const heard: string[] = []
-  const note = (event: string) => () => heard.push(`${event}: ${user.getStore()}`)
+  const events: string[] = []
+  const record = (event: string) => () => events.push(`${event}: ${user.getStore()}`)
   const asBob = user.run('bob', async () => {
     const lease = await locks.acquire('b')
-    lease.on('release-requested', note('asked'))
-    await locks.run(['c', 'd'], async (set) => {
+    lease.on('release-requested', record('asked'))
+    await locks.run(['c', 'd'], async (multiLease) => {
       const closed = new Promise((resolve) => {
-        set.signal.addEventListener('abort', resolve)
+        multiLease.signal.addEventListener('abort', resolve)
       })
-      set.signal.addEventListener('abort', note('closed'))
+      multiLease.signal.addEventListener('abort', record('closed'))
       await closed
     })
   })
   await time.flush()
-  const asking = peer.locks.requestRelease('b', { wait: '1s' })
+  const releaseRequest = peer.locks.requestRelease('b', { wait: '1s' })
   await time.advance(2000)
-  expect(await asking).toBe(false)
+  expect(await releaseRequest).toBe(false)
   const closing = user.run('carol', () => locks.close())
   await time.runUntilSettled(Promise.all([asBob, closing]))
-  expect(heard).toEqual(['asked: bob', 'closed: bob'])
+  expect(events).toEqual(['asked: bob', 'closed: bob'])
 })
 
 test.for([['a'], ['a', 'b']])(
