@@ -149,7 +149,7 @@ export default defineConfig([
   {
     ...common,
     plugins: [files],
-    input: { worker: 'verify/torture/worker.ts' },
+    input: { worker: 'verify/fault-injection/worker.ts' },
     output: { ...output, dir: 'verify/dist', cleanDir: true },
   },
 ])

@@ -59,7 +59,7 @@ const { values: options, positionals } = parseScriptArgs(import.meta.url, {
 })
 const groups = Object.keys(GROUPS) as Group[]
 const known = ['start', 'crowd', 'scale', 'targets', ...groups]
-const unknown = positionals.find((word) => !known.includes(word))
+const unknown = positionals.find((arg) => !known.includes(arg))
 if (unknown !== undefined) {
   console.error(
     `unknown benchmark ${unknown}; expected one of: ${known.join(', ')}, or recovery as the first word`,
@@ -70,7 +70,7 @@ if (!(Number(options.max) >= 1)) {
   console.error(`--max is '${options.max}'; use a number of at least 1`)
   process.exit(64)
 }
-const isWanted = (word: string): boolean => positionals.length === 0 || positionals.includes(word)
+const isWanted = (arg: string): boolean => positionals.length === 0 || positionals.includes(arg)
 
 const ROUNDS = options.quick ? 1 : Number(options.rounds)
 const TURN = { ms: 500 }

@@ -1,13 +1,13 @@
-/** A benchmark worker: `worker.ts <group> <contestant> <place>`. main.ts sends it jobs. */
+/** A benchmark worker: `worker.ts <group> <contestant> <location>`. main.ts sends it jobs. */
 import { setImmediate as nextLoopIteration, setTimeout as sleep } from 'node:timers/promises'
-import type { Locker, Open, Place } from './lib/contestant.ts'
+import type { Locker, Open, Location } from './lib/contestant.ts'
 import type { Group } from './lib/groups.ts'
 import { GROUPS } from './lib/groups.ts'
 import { median, now, serve } from './lib/processes.ts'
 
-const [group, name = '', place = ''] = process.argv.slice(2)
+const [group, name = '', location = ''] = process.argv.slice(2)
 const contestants: Readonly<Record<string, Open>> = GROUPS[group as Group]
-const contestant = await contestants[name]!(JSON.parse(place) as Place)
+const contestant = await contestants[name]!(JSON.parse(location) as Location)
 
 /** The capacity of the semaphore in the `permits` job. */
 const PERMITS = 100

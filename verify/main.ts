@@ -5,25 +5,25 @@
  *   npm run verify                           all backends, with mixed faults and with overload;
  *                                            about eight minutes
  *   npm run verify -- --backend redis,etcd   selected backends
- *   npm run verify -- --backend etcd --fault leader-frozen --strikes 20
+ *   npm run verify -- --backend etcd --fault leader-frozen --injections 20
  *   npm run verify -- --long --out proof     each fault separately, 20 times; takes hours. Skips
- *                                            trials with results in proof/, so it can be resumed
+ *                                            tests with results in proof/, so it can be resumed
  *   npm run verify -- --list                 list the faults of each backend
  *
- * Exit codes: 0 if the guarantees held, 1 if one was violated, and 2 if the run proved nothing
- * because a server did not start or a fault had no effect.
+ * Exit codes: 0 (valid) if the guarantees held, 1 (invalid) if one was violated, and 2 (unknown) if
+ * a server did not start or a fault had no effect.
  */
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
-import type { Trial } from './report.ts'
-import { verdictOf } from './report.ts'
-import type { Ear } from './torture/telling.ts'
-import { EXIT_CODES, conclusionOf, tellTo } from './torture/telling.ts'
-import type { AnyArena, Planned } from './torture/verify.ts'
-import { verify } from './torture/verify.ts'
-import { textOf } from './environments/here.ts'
+import type { TestResult } from './report.ts'
+import { combineVerdicts } from './report.ts'
+import type { Output } from './fault-injection/reporter.ts'
+import { EXIT_CODES, formatSummary, createReporter } from './fault-injection/reporter.ts'
+import type { AnyEnvironment, TestCase } from './fault-injection/verify.ts'
+import { verify } from './fault-injection/verify.ts'
+import { describePrerequisite } from './environments/prerequisites.ts'
 import { isMissing } from './environments/databases.ts'
-import { ARENAS } from './environments/index.ts'
+import { ENVIRONMENTS } from './environments/index.ts'
 import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
 
 const WORKER = resolve('verify/dist/worker.js')
@@ -33,7 +33,7 @@ const { values } = parseScriptArgs(import.meta.url, {
     backend: { type: 'string' },
     fault: { type: 'string' },
     minutes: { type: 'string', default: '5' },
-    strikes: { type: 'string' },
+    injections: { type: 'string' },
     seed: { type: 'string' },
     long: { type: 'boolean', default: false },
     out: { type: 'string', default: 'verify-report' },
@@ -44,11 +44,13 @@ const { values } = parseScriptArgs(import.meta.url, {
 class UsageError extends Error {}
 
 async function main(): Promise<number> {
-  const arenas = chosen('backend', values.backend, ARENAS)
-  printLeftOutFaults(arenas)
-  if (values.list) return list(arenas)
+  const environments = select('backend', values.backend, ENVIRONMENTS)
+  printSkippedFaults(environments)
+  if (values.list) return list(environments)
   const faults = values.fault?.split(',') ?? []
-  const known = new Set(arenas.flatMap((arena) => arena.faults.map(({ name }) => name)))
+  const known = new Set(
+    environments.flatMap((environment) => environment.faults.map(({ name }) => name)),
+  )
   for (const fault of faults)
     if (!known.has(fault))
       throw new UsageError(`unknown fault ${fault}; expected one of: ${[...known].join(', ')}`)
@@ -59,117 +61,119 @@ async function main(): Promise<number> {
       ending.abort()
     })
   mkdirSync(values.out, { recursive: true })
-  const strikes =
-    values.strikes === undefined ? (values.long ? 20 : 1) : numberOf('strikes', values.strikes)
-  const kept = new Kept(values.out, strikes)
-  const tell = tellTo(ear)
-  const trials = await verify(arenas, {
+  const injections = parseNumber('injections', values.injections ?? (values.long ? '20' : '1'))
+  const store = new ResultStore(values.out, injections)
+  const reporter = createReporter(output)
+  const results = await verify(environments, {
     seed:
       values.seed === undefined
         ? Math.floor(Math.random() * 2 ** 31)
-        : numberOf('seed', values.seed),
-    minutes: values.long ? 0 : numberOf('minutes', values.minutes),
-    each: values.long,
-    strikes,
+        : parseNumber('seed', values.seed),
+    minutes: values.long ? 0 : parseNumber('minutes', values.minutes),
+    isOneTestPerFault: values.long,
+    injections,
     faults,
     program: [process.execPath, WORKER],
     signal: ending.signal,
     usesPorcupine: true,
-    keep: ({ backend, fault }, events) =>
+    saveHistory: ({ backend, fault }, events) =>
       writeFileSync(
         join(values.out, `${backend}.${fault}.ndjson`),
         events.map((event) => `${JSON.stringify(event)}\n`).join(''),
       ),
-    tell: {
-      ...tell,
-      ended: (trial) => {
-        if (values.long) kept.put(trial)
-        tell.ended(trial)
+    reporter: {
+      ...reporter,
+      onEnd: (result) => {
+        if (values.long) store.put(result)
+        reporter.onEnd(result)
       },
     },
-    ...(values.long ? { done: (planned) => kept.find(planned) } : {}),
+    ...(values.long ? { findResult: (testCase) => store.find(testCase) } : {}),
   })
-  ear.now('')
-  console.log(conclusionOf(trials))
-  return ending.signal.aborted ? 130 : EXIT_CODES[verdictOf(trials)]
+  output.progress('')
+  console.log(formatSummary(results))
+  return ending.signal.aborted ? 130 : EXIT_CODES[combineVerdicts(results)]
 }
 
 /**
- * Stores trial results, one file per backend and fault, so that a run can be resumed. A trial that
+ * Stores test results, one file per backend and fault, so that a run can be resumed. A test that
  * failed or ended early is repeated.
  */
-class Kept {
+class ResultStore {
   readonly #directory: string
-  readonly #strikes: number
+  readonly #injections: number
 
-  constructor(directory: string, strikes: number) {
+  constructor(directory: string, injections: number) {
     this.#directory = directory
-    this.#strikes = strikes
+    this.#injections = injections
   }
 
-  find(planned: Planned): Trial | undefined {
-    const path = this.#path(planned)
+  find(testCase: TestCase): TestResult | undefined {
+    const path = this.#path(testCase)
     if (!existsSync(path)) return undefined
-    const trial = JSON.parse(readFileSync(path, 'utf8')) as Trial
-    return trial.verdict === 'held' && trial.figures.strikes >= this.#strikes ? trial : undefined
+    const result = JSON.parse(readFileSync(path, 'utf8')) as TestResult
+    return result.verdict === 'valid' && result.stats.injections >= this.#injections
+      ? result
+      : undefined
   }
 
-  put(trial: Trial): void {
-    writeFileSync(this.#path(trial), JSON.stringify(trial))
+  put(result: TestResult): void {
+    writeFileSync(this.#path(result), JSON.stringify(result))
   }
 
-  #path({ backend, fault }: Planned): string {
+  #path({ backend, fault }: TestCase): string {
     return join(this.#directory, `${backend}.${fault}.json`)
   }
 }
 
-const ear: Ear = {
-  now: (text) => void (process.stderr.isTTY && process.stderr.write(`\r\u001B[K${text}`)),
+const output: Output = {
+  progress: (text) => void (process.stderr.isTTY && process.stderr.write(`\r\u001B[K${text}`)),
   line: (text) => {
-    ear.now('')
+    output.progress('')
     console.log(text)
   },
 }
 
 /** Lists the faults that this machine cannot inject, so that they are not mistaken for tested. */
-function printLeftOutFaults(arenas: readonly AnyArena[]): void {
-  const wants = new Map<string, Set<string>>()
-  for (const { name, needs } of arenas.flatMap(({ leftOut }) => leftOut)) {
-    if (needs === undefined || needs === 'wire') continue
-    wants.set(textOf(needs), (wants.get(textOf(needs)) ?? new Set()).add(name))
+function printSkippedFaults(environments: readonly AnyEnvironment[]): void {
+  const missing = new Map<string, Set<string>>()
+  for (const { name, requires } of environments.flatMap(({ skippedFaults }) => skippedFaults)) {
+    if (requires === undefined || requires === 'proxy') continue
+    const text = describePrerequisite(requires)
+    missing.set(text, (missing.get(text) ?? new Set()).add(name))
   }
-  for (const [want, names] of wants)
-    console.error(`skipped: ${[...names].join(', ')} (requires ${want})`)
+  for (const [text, names] of missing)
+    console.error(`skipped: ${[...names].join(', ')} (requires ${text})`)
 }
 
-function list(arenas: typeof ARENAS): number {
-  for (const arena of arenas) {
-    console.log(arena.name)
-    for (const { name, about, breaks } of arena.faults)
+function list(environments: typeof ENVIRONMENTS): number {
+  for (const environment of environments) {
+    console.log(environment.name)
+    for (const { name, description, breaks } of environment.faults)
       console.log(
-        `  ${name.padEnd(22)}  ${about}${breaks === undefined ? '' : `; violates the assumption: ${breaks}`}`,
+        `  ${name.padEnd(22)}  ${description}${breaks === undefined ? '' : `; violates the assumption: ${breaks}`}`,
       )
   }
   return 0
 }
 
-function chosen<T extends { readonly name: string }>(
+function select<T extends { readonly name: string }>(
   what: string,
   given: string | undefined,
   all: readonly T[],
 ): T[] {
   if (given === undefined) return all.filter(({ name }) => !isMissing(name))
-  return given.split(',').map((word) => {
-    const found = all.find(({ name }) => name === word)
+  return given.split(',').map((selected) => {
+    const found = all.find(({ name }) => name === selected)
     if (!found)
       throw new UsageError(
-        `unknown ${what} ${word}; expected one of: ${all.map(({ name }) => name).join(', ')}`,
+        `unknown ${what} ${selected}; expected one of: ${all.map(({ name }) => name).join(', ')}`,
       )
     return found
   })
 }
 
-function numberOf(option: string, text: string): number {
+function parseNumber(option: string, text: string): number {
   const number = Number(text)
   if (!(number >= 0 && text.trim() !== ''))
     throw new UsageError(`--${option} is '${text}'; use a number`)

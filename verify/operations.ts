@@ -2,8 +2,8 @@
  * Converts a history into lock operations for third-party checkers, one line of JSON each.
  *
  * An acquire takes effect between its request and its grant. The lock is freed when the release
- * executes, or expires at any time after the holder's last belief. A request that was never granted
- * produces no operation.
+ * executes, or expires at any time after the holder's last interval. A request that was never
+ * granted produces no operation.
  */
 import { spawnSync } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
@@ -11,7 +11,7 @@ import { MAX_CAPACITY } from '../src/contract.ts'
 import { exclusion } from '../harness/history/checkers/exclusion.ts'
 import { fencingTokenOrder } from '../harness/history/checkers/fencing-token-order.ts'
 import type { Hold, History } from '../harness/history/history.ts'
-import { withPlanted } from './planted.ts'
+import { injectViolations } from './inject-violations.ts'
 
 /** Times are in milliseconds, on one clock. */
 export interface Operation {
@@ -28,14 +28,14 @@ export interface Operation {
   readonly until?: number
 }
 
-export function operationsOf({ holds, intervals }: History): Operation[] {
+export function toOperations({ holds, intervals }: History): Operation[] {
   const ends = new Map<Hold, number>()
   for (const { hold, until } of intervals) ends.set(hold, Math.max(until, ends.get(hold) ?? 0))
   return [...holds.values()].flatMap((hold): Operation[] => {
     const { invoked, granted, released, releaseResult } = hold
     if (!granted) return []
     const { name, fencingToken, mode, weight, capacity } = granted
-    const about = { name, process: hold.process, fencingToken }
+    const fields = { name, process: hold.process, fencingToken }
     const from = invoked?.at ?? granted.at
     const taken =
       mode === 'semaphore'
@@ -43,44 +43,44 @@ export function operationsOf({ holds, intervals }: History): Operation[] {
         : { weight: mode === 'shared' ? 1 : MAX_CAPACITY, capacity: MAX_CAPACITY }
     const until = releaseResult && { until: releaseResult.at }
     return [
-      { ...about, op: 'acquire', ...taken, from, until: granted.at },
+      { ...fields, op: 'acquire', ...taken, from, until: granted.at },
       releaseResult?.outcome === 'released'
-        ? { ...about, op: 'release', from: released!.at, ...until }
-        : { ...about, op: 'expire', from: ends.get(hold) ?? from, ...until },
+        ? { ...fields, op: 'release', from: released!.at, ...until }
+        : { ...fields, op: 'expire', from: ends.get(hold) ?? from, ...until },
     ]
   })
 }
 
-export function linesOf(operations: readonly Operation[]): string {
+export function toNdjson(operations: readonly Operation[]): string {
   return operations.map((operation) => `${JSON.stringify(operation)}\n`).join('')
 }
 
 /** Porcupine's verdict on a history. */
-export interface Judgement {
+export interface PorcupineResult {
   readonly operations: number
   /** The names that did not behave as one lock with increasing fencing tokens. */
-  readonly refused: readonly string[]
-  /** The names into which a violation was planted, to test the checkers. */
-  readonly planted: readonly string[]
-  /** The planted violations that Porcupine or our own checkers missed. */
+  readonly rejected: readonly string[]
+  /** The names into which a violation was injected, to test the checkers. */
+  readonly injected: readonly string[]
+  /** The injected violations that Porcupine or our own checkers missed. */
   readonly missed: readonly string[]
 }
 
 /**
- * Checks a history with Porcupine, and again with planted violations. Returns `undefined` if Go is
+ * Checks a history with Porcupine, and again with injected violations. Returns `undefined` if Go is
  * not installed.
  */
-export function judgementOf(history: History): Judgement | undefined {
-  const operations = operationsOf(history)
-  const refused = refusedByPorcupine(linesOf(operations))
-  if (!refused) return undefined
-  const { names: planted, history: faulty } = withPlanted(history)
-  const seen = new Set(refusedByPorcupine(linesOf(operationsOf(faulty))))
+export function checkWithPorcupine(history: History): PorcupineResult | undefined {
+  const operations = toOperations(history)
+  const rejected = findNonLinearizable(toNdjson(operations))
+  if (!rejected) return undefined
+  const { names: injected, history: mutated } = injectViolations(history)
+  const seen = new Set(findNonLinearizable(toNdjson(toOperations(mutated))))
   const ours = new Set(
-    [...exclusion(faulty), ...fencingTokenOrder(faulty)].map(({ text }) => text.split('"')[1]),
+    [...exclusion(mutated), ...fencingTokenOrder(mutated)].map(({ text }) => text.split('"')[1]),
   )
-  const missed = planted.filter((name) => !seen.has(name) || !ours.has(name))
-  return { operations: operations.length, refused, planted, missed }
+  const missed = injected.filter((name) => !seen.has(name) || !ours.has(name))
+  return { operations: operations.length, rejected, injected, missed }
 }
 
 /**
@@ -89,7 +89,7 @@ export function judgementOf(history: History): Judgement | undefined {
  *
  * @throws Error if Go cannot build the checker, for example because it cannot download Porcupine.
  */
-export function refusedByPorcupine(lines: string): readonly string[] | undefined {
+export function findNonLinearizable(lines: string): readonly string[] | undefined {
   const cwd = fileURLToPath(new URL('porcupine/', import.meta.url))
   const { error, status, stdout, stderr } = spawnSync('go', ['run', '.'], {
     cwd,

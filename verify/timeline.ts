@@ -20,7 +20,7 @@ interface Mark {
 }
 
 /** Renders a timeline with times relative to the violation. It is empty if there are no events. */
-export function timelineOf({ events }: Pick<Violation, 'events'>, history: History): string[] {
+export function formatTimeline({ events }: Pick<Violation, 'events'>, history: History): string[] {
   if (events.length === 0) return []
   const ids = new Set(events.flatMap((event) => ('hold' in event ? [event.hold] : [])))
   const holds = [...history.holds.values()].filter(({ id, granted }) => ids.has(id) && granted)
@@ -52,7 +52,7 @@ export function timelineOf({ events }: Pick<Violation, 'events'>, history: Histo
         return { what: 'paused' as const, from: at, until }
       }),
     ]
-    return `${hold.process.padEnd(8)} ${barOf(marks, start, end)}`.trimEnd()
+    return `${hold.process.padEnd(8)} ${drawBar(marks, start, end)}`.trimEnd()
   })
   return [
     ...bars,
@@ -61,12 +61,12 @@ export function timelineOf({ events }: Pick<Violation, 'events'>, history: Histo
       .sort((a, b) => a.at - b.at)
       .map(
         (event) =>
-          `${offset(event.at - zero).padStart(12)}  ${event.process.padEnd(8)} ${wordsOf(event, zero)}`,
+          `${offset(event.at - zero).padStart(12)}  ${event.process.padEnd(8)} ${describeEvent(event, zero)}`,
       ),
   ]
 }
 
-function barOf(marks: readonly Mark[], start: number, end: number): string {
+function drawBar(marks: readonly Mark[], start: number, end: number): string {
   const cells = Array.from({ length: WIDTH }, (_, index) => {
     const [from, until] = [index, index + 1].map(
       (cell) => start + (cell * (end - start)) / WIDTH,
@@ -86,7 +86,7 @@ function offset(ms: number): string {
   return `${ms < 0 ? '' : '+'}${time}`
 }
 
-function wordsOf(event: Event, zero: number): string {
+function describeEvent(event: Event, zero: number): string {
   switch (event.kind) {
     case 'invoked':
       return `requests "${event.name}"`

@@ -16,24 +16,24 @@ export interface Contestant {
 }
 
 /** The ports of a contestant's server, or the directory of its lock files. */
-export interface Place {
+export interface Location {
   readonly directory: string
   readonly ports: readonly number[]
 }
 
-export type Open = (place: Place) => Contestant | Promise<Contestant>
+export type Open = (location: Location) => Contestant | Promise<Contestant>
 
 /** The lease TTL, for libraries that have one. */
 export const TTL_MS = 30_000
 /** The polling interval of libraries that cannot block. Their defaults are 100 to 300 ms. */
-export const AGAIN_MS = 10
+export const POLL_INTERVAL_MS = 10
 /** The acquire timeout, for libraries that require one. */
-export const PATIENCE_MS = 600_000
+export const ACQUIRE_TIMEOUT_MS = 600_000
 
 /** holdfast with its default settings: queueing, fencing tokens, leases and renewal. */
-export function holdfast(urlOf: (place: Place) => string): Open {
-  return async (place) => {
-    const locks = connect(urlOf(place))
+export function holdfast(urlOf: (location: Location) => string): Open {
+  return async (location) => {
+    const locks = connect(urlOf(location))
     // Connect before measuring, because the other contestants get a connected client.
     await locks.run('first', () => {})
     return {
@@ -49,6 +49,6 @@ function toLocker(lock: { acquire(): Promise<Lease> }): Locker {
 }
 
 /** `127.0.0.1:1,127.0.0.1:2` */
-export function hostsOf({ ports }: Place): string {
+export function hostsOf({ ports }: Location): string {
   return ports.map((port) => `127.0.0.1:${port}`).join(',')
 }

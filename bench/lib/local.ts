@@ -1,7 +1,7 @@
 /** In-process and single-host contestants. */
 import { join } from 'node:path'
 import type { Open } from './contestant.ts'
-import { AGAIN_MS, holdfast } from './contestant.ts'
+import { POLL_INTERVAL_MS, holdfast } from './contestant.ts'
 import { peers } from './peers.ts'
 
 function asyncMutex(): ReturnType<Open> {
@@ -22,7 +22,12 @@ const properLockfile: Open = ({ directory }) => {
   const { lock } = peers('proper-lockfile') as { lock: Lock }
   const options = {
     realpath: false,
-    retries: { forever: true, factor: 1, minTimeout: AGAIN_MS, maxTimeout: AGAIN_MS },
+    retries: {
+      forever: true,
+      factor: 1,
+      minTimeout: POLL_INTERVAL_MS,
+      maxTimeout: POLL_INTERVAL_MS,
+    },
   }
   return {
     locker(name) {

@@ -14,8 +14,8 @@ export function ensurePeers(progress: (text: string) => void): void {
   if (Object.entries(pinned()).every(([name, version]) => installed(name) === version)) return
   progress('installing the peers into bench/peers')
   // The install scripts are not needed here, and they write to the home directory.
-  const words = ['ci', '--ignore-scripts', '--no-audit', '--no-fund']
-  execFileSync('npm', words, { cwd: fileURLToPath(folder), stdio: ['ignore', 'ignore', 'inherit'] })
+  const args = ['ci', '--ignore-scripts', '--no-audit', '--no-fund']
+  execFileSync('npm', args, { cwd: fileURLToPath(folder), stdio: ['ignore', 'ignore', 'inherit'] })
 }
 
 /** The pinned version of each package. */

@@ -1,17 +1,17 @@
 /** Locks on a Redis server. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Redis } from 'ioredis'
-import type { Open, Place } from './contestant.ts'
-import { AGAIN_MS, PATIENCE_MS, TTL_MS, holdfast, hostsOf } from './contestant.ts'
+import type { Open, Location } from './contestant.ts'
+import { POLL_INTERVAL_MS, ACQUIRE_TIMEOUT_MS, TTL_MS, holdfast, hostsOf } from './contestant.ts'
 import { peers } from './peers.ts'
 
-async function clientOf({ ports: [port] }: Place): Promise<Redis> {
+async function clientOf({ ports: [port] }: Location): Promise<Redis> {
   const client = new Redis(port!, { lazyConnect: true })
   await client.connect()
   return client
 }
 
-const redlock5: Open = async (place) => {
+const redlock5: Open = async (location) => {
   interface Lock {
     release(): Promise<unknown>
   }
@@ -22,8 +22,12 @@ const redlock5: Open = async (place) => {
   const { default: Redlock } = peers('redlock') as {
     default: new (clients: Redis[], options: object) => Redlock
   }
-  const client = await clientOf(place)
-  const locks = new Redlock([client], { retryCount: -1, retryDelay: AGAIN_MS, retryJitter: 0 })
+  const client = await clientOf(location)
+  const locks = new Redlock([client], {
+    retryCount: -1,
+    retryDelay: POLL_INTERVAL_MS,
+    retryJitter: 0,
+  })
   locks.on('error', () => {})
   return {
     locker: (name) => ({
@@ -34,7 +38,7 @@ const redlock5: Open = async (place) => {
   }
 }
 
-const redisSemaphore: Open = async (place) => {
+const redisSemaphore: Open = async (location) => {
   interface Mutex {
     acquire(): Promise<void>
     release(): Promise<void>
@@ -42,12 +46,12 @@ const redisSemaphore: Open = async (place) => {
   const { Mutex } = peers('redis-semaphore') as {
     Mutex: new (client: unknown, key: string, options: object) => Mutex
   }
-  const client = await clientOf(place)
+  const client = await clientOf(location)
   // Without `onLockLost`, a lost lock causes an unhandled rejection.
   const options = {
     lockTimeout: TTL_MS,
-    acquireTimeout: PATIENCE_MS,
-    retryInterval: AGAIN_MS,
+    acquireTimeout: ACQUIRE_TIMEOUT_MS,
+    retryInterval: POLL_INTERVAL_MS,
     onLockLost() {},
   }
   return {
@@ -64,8 +68,8 @@ const redisSemaphore: Open = async (place) => {
 }
 
 /** The hand-written baseline: `SET NX` to acquire, compare-and-delete to release. */
-const setNx: Open = async (place) => {
-  const client = await clientOf(place)
+const setNx: Open = async (location) => {
+  const client = await clientOf(location)
   const script = "return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0"
   const sha = String(await client.script('LOAD', script))
   let count = 0
@@ -73,7 +77,8 @@ const setNx: Open = async (place) => {
     locker: (name) => ({
       async acquire() {
         const id = `${process.pid}.${(count += 1)}`
-        while ((await client.set(name, id, 'PX', TTL_MS, 'NX')) !== 'OK') await sleep(AGAIN_MS)
+        while ((await client.set(name, id, 'PX', TTL_MS, 'NX')) !== 'OK')
+          await sleep(POLL_INTERVAL_MS)
         return id
       },
       release: (held) => client.evalsha(sha, 1, name, String(held)),
@@ -83,7 +88,7 @@ const setNx: Open = async (place) => {
 }
 
 /** redlock-universal in `lean` mode, which is its fastest. */
-const redlockUniversal: Open = async (place) => {
+const redlockUniversal: Open = async (location) => {
   interface Lock {
     acquire(): Promise<unknown>
     release(handle: unknown): Promise<unknown>
@@ -93,8 +98,11 @@ const redlockUniversal: Open = async (place) => {
     IoredisAdapter: new (client: unknown) => unknown
   }
   const { createLock, IoredisAdapter } = peers('redlock-universal') as Universal
-  const client = await clientOf(place)
-  const retries = { retryAttempts: PATIENCE_MS / AGAIN_MS, retryDelay: AGAIN_MS }
+  const client = await clientOf(location)
+  const retries = {
+    retryAttempts: ACQUIRE_TIMEOUT_MS / POLL_INTERVAL_MS,
+    retryDelay: POLL_INTERVAL_MS,
+  }
   const options = {
     adapter: new IoredisAdapter(client),
     ttl: TTL_MS,
@@ -112,7 +120,7 @@ const redlockUniversal: Open = async (place) => {
 
 /** @param storeOf - Creates the verrou store and a function that closes it. */
 export function verrou(
-  storeOf: (place: Place) => Promise<readonly [store: unknown, close: () => unknown]>,
+  storeOf: (location: Location) => Promise<readonly [store: unknown, close: () => unknown]>,
 ): Open {
   interface Lock {
     acquire(): Promise<boolean>
@@ -124,10 +132,10 @@ export function verrou(
       options: object,
     ) => { createLock(name: string, ttl: number): Lock }
   }
-  return async (place) => {
+  return async (location) => {
     const { LockFactory } = (await import(peers.resolve('@verrou/core'))) as Core
-    const [store, close] = await storeOf(place)
-    const locks = new LockFactory(store, { retry: { delay: AGAIN_MS } })
+    const [store, close] = await storeOf(location)
+    const locks = new LockFactory(store, { retry: { delay: POLL_INTERVAL_MS } })
     return {
       locker: (name) => ({
         acquire: async () => {
@@ -143,16 +151,16 @@ export function verrou(
 }
 
 export const REDIS: Readonly<Record<string, Open>> = {
-  'redis:': holdfast((place) => `redis://${hostsOf(place)}`),
+  'redis:': holdfast((location) => `redis://${hostsOf(location)}`),
   '`SET NX`': setNx,
   'redlock 5': redlock5,
   'redis-semaphore': redisSemaphore,
   'redlock-universal': redlockUniversal,
-  verrou: verrou(async (place) => {
+  verrou: verrou(async (location) => {
     const { RedisStore } = (await import(peers.resolve('@verrou/core/drivers/redis'))) as {
       RedisStore: new (options: object) => unknown
     }
-    const client = await clientOf(place)
+    const client = await clientOf(location)
     return [new RedisStore({ connection: client }), () => client.disconnect()]
   }),
 }

@@ -55,14 +55,14 @@ const SERVERS: Readonly<Record<Group, () => Promise<readonly Server[]>>> = {
     const etcd = await Etcd.start(3, {
       args: ['--heartbeat-interval=100', '--election-timeout=1000'],
     })
-    return etcd.members.map(({ port }, place) => ({
+    return etcd.members.map(({ port }, index) => ({
       port,
-      end: async () => (place === 0 ? etcd.end() : undefined),
+      end: async () => (index === 0 ? etcd.end() : undefined),
     }))
   },
   postgres: async () => {
-    const args: typeof SYNCED_POSTGRES.args = (...place) => [
-      ...SYNCED_POSTGRES.args(...place),
+    const args: typeof SYNCED_POSTGRES.args = (...location) => [
+      ...SYNCED_POSTGRES.args(...location),
       `--max_connections=${CONNECTIONS}`,
     ]
     return [await DatabaseServer.start({ ...SYNCED_POSTGRES, args })]
@@ -79,7 +79,7 @@ const SERVERS: Readonly<Record<Group, () => Promise<readonly Server[]>>> = {
   },
   mongodb: async () => [await DatabaseServer.start(MONGODB)],
 }
-const KINDS: Partial<Record<Group, typeof MARIADB>> = {
+const SERVER_SPECS: Partial<Record<Group, typeof MARIADB>> = {
   postgres: SYNCED_POSTGRES,
   mysql: MARIADB,
   mongodb: MONGODB,
@@ -145,5 +145,5 @@ async function compactEtcd(port: number): Promise<void> {
 }
 
 export function isInstalled(group: Group): boolean {
-  return !KINDS[group] || !DatabaseServer.isMissing(KINDS[group])
+  return !SERVER_SPECS[group] || !DatabaseServer.isMissing(SERVER_SPECS[group])
 }

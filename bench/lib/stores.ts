@@ -4,26 +4,28 @@ import { MongoClient } from 'mongodb'
 import type { Connection, ResultSetHeader } from 'mysql2/promise'
 import { createConnection, createPool } from 'mysql2/promise'
 import pg from 'pg'
-import type { Open, Place } from './contestant.ts'
-import { AGAIN_MS, TTL_MS, holdfast, hostsOf } from './contestant.ts'
+import type { Open, Location } from './contestant.ts'
+import { POLL_INTERVAL_MS, TTL_MS, holdfast, hostsOf } from './contestant.ts'
 import { peers } from './peers.ts'
 import { verrou } from './redis.ts'
 
-const getPostgresUrl = (place: Place): string => `postgres://test@${hostsOf(place)}/postgres`
-const createMysqlBackend = (place: Place): string => `mysql://test@${hostsOf(place)}/shop`
+const getPostgresUrl = (location: Location): string =>
+  `postgres://test@${hostsOf(location)}/postgres`
+const getMysqlUrl = (location: Location): string => `mysql://test@${hostsOf(location)}/shop`
 /** Without `directConnection`, the driver would discover the server behind the delay proxy. */
-const mongodbAt = (place: Place): string => `mongodb://${hostsOf(place)}/shop?directConnection=true`
+const getMongodbUrl = (location: Location): string =>
+  `mongodb://${hostsOf(location)}/shop?directConnection=true`
 
 /**
  * Polls a non-blocking lock until it is acquired.
  *
- * @param take - Resolves with `undefined` if the lock is busy.
+ * @param tryAcquire - Resolves with `undefined` if the lock is busy.
  */
-async function untilTaken<T>(take: () => Promise<T | undefined>): Promise<T> {
+async function pollUntilAcquired<T>(tryAcquire: () => Promise<T | undefined>): Promise<T> {
   for (;;) {
-    const lock = await take()
+    const lock = await tryAcquire()
     if (lock) return lock
-    await sleep(AGAIN_MS)
+    await sleep(POLL_INTERVAL_MS)
   }
 }
 
@@ -39,7 +41,7 @@ const etcd3: Open = ({ ports }) => {
   }
   const { Etcd3, EtcdLockFailedError } = peers('etcd3') as Module
   const client = new Etcd3({ hosts: ports.map((port) => `http://127.0.0.1:${port}`) })
-  const take = async (name: string): Promise<Lock | undefined> => {
+  const tryAcquire = async (name: string): Promise<Lock | undefined> => {
     try {
       return await client
         .lock(name)
@@ -52,7 +54,7 @@ const etcd3: Open = ({ ports }) => {
   }
   return {
     locker: (name) => ({
-      acquire: () => untilTaken(() => take(name)),
+      acquire: () => pollUntilAcquired(() => tryAcquire(name)),
       release: (held) => (held as Lock).release(),
     }),
     close: () => client.close(),
@@ -61,24 +63,24 @@ const etcd3: Open = ({ ports }) => {
 
 /** Session-scoped locks, which need one connection for each holder and each waiter. */
 function connections<C>(
-  open: (place: Place) => Promise<C>,
-  [take, give]: readonly [take: string, give: string],
-  ask: (connection: C, text: string, name: string) => Promise<unknown>,
+  open: (location: Location) => Promise<C>,
+  [acquireSql, releaseSql]: readonly [acquireSql: string, releaseSql: string],
+  query: (connection: C, text: string, name: string) => Promise<unknown>,
   end: (connection: C) => Promise<void>,
 ): Open {
-  return (place) => {
+  return (location) => {
     const all: C[] = []
     const free: C[] = []
     return {
       locker: (name) => ({
         async acquire() {
-          const connection = free.pop() ?? (await open(place))
+          const connection = free.pop() ?? (await open(location))
           if (!all.includes(connection)) all.push(connection)
-          await ask(connection, take, name)
+          await query(connection, acquireSql, name)
           return connection
         },
         async release(held) {
-          await ask(held as C, give, name)
+          await query(held as C, releaseSql, name)
           free.push(held as C)
         },
       }),
@@ -88,8 +90,8 @@ function connections<C>(
 }
 
 const advisoryLock = connections<pg.Client>(
-  async (place) => {
-    const client = new pg.Client({ connectionString: getPostgresUrl(place) })
+  async (location) => {
+    const client = new pg.Client({ connectionString: getPostgresUrl(location) })
     await client.connect()
     return client
   },
@@ -99,13 +101,13 @@ const advisoryLock = connections<pg.Client>(
 )
 
 const getLock = connections<Connection>(
-  (place) => createConnection(createMysqlBackend(place)),
+  (location) => createConnection(getMysqlUrl(location)),
   ['SELECT GET_LOCK(?, 1000)', 'SELECT RELEASE_LOCK(?)'],
   (connection, text, name) => connection.query(text, [name]),
   (connection) => connection.end(),
 )
 
-const mongoLocks: Open = async (place) => {
+const mongoLocks: Open = async (location) => {
   interface Lock {
     free(): Promise<boolean>
   }
@@ -113,11 +115,11 @@ const mongoLocks: Open = async (place) => {
     readonly LockManager: new (collection: unknown) => { lock(name: string): Promise<Lock | null> }
   }
   const { LockManager } = peers('mongo-locks') as Package
-  const client = new MongoClient(mongodbAt(place))
+  const client = new MongoClient(getMongodbUrl(location))
   const locks = new LockManager(client.db().collection('locks'))
   return {
     locker: (name) => ({
-      acquire: () => untilTaken(async () => (await locks.lock(name)) ?? undefined),
+      acquire: () => pollUntilAcquired(async () => (await locks.lock(name)) ?? undefined),
       release: (held) => (held as Lock).free(),
     }),
     close: () => client.close(),
@@ -131,21 +133,21 @@ const mongoLocks: Open = async (place) => {
  */
 function rows(
   open: (
-    place: Place,
-  ) => Promise<readonly [ask: (text: string, id: string) => Promise<number>, end: () => unknown]>,
-  [take, give]: readonly [take: string, give: string],
+    location: Location,
+  ) => Promise<readonly [query: (text: string, id: string) => Promise<number>, end: () => unknown]>,
+  [acquireSql, releaseSql]: readonly [acquireSql: string, releaseSql: string],
 ): Open {
-  return async (place) => {
-    const [ask, end] = await open(place)
+  return async (location) => {
+    const [query, end] = await open(location)
     let count = 0
     return {
       locker: (name) => ({
         async acquire() {
           const id = `${name} ${process.pid}.${(count += 1)}`
-          while ((await ask(take, id)) === 0) await sleep(AGAIN_MS)
+          while ((await query(acquireSql, id)) === 0) await sleep(POLL_INTERVAL_MS)
           return id
         },
-        release: (held) => ask(give, String(held)),
+        release: (held) => query(releaseSql, String(held)),
       }),
       close: end,
     }
@@ -155,12 +157,12 @@ function rows(
 const TABLE = 'CREATE TABLE IF NOT EXISTS simple (name VARCHAR(100) PRIMARY KEY, id VARCHAR(100))'
 
 const rowInPostgres = rows(
-  async (place) => {
-    const pool = new pg.Pool({ connectionString: getPostgresUrl(place) })
+  async (location) => {
+    const pool = new pg.Pool({ connectionString: getPostgresUrl(location) })
     await pool.query(TABLE)
-    const ask = async (text: string, id: string): Promise<number> =>
+    const query = async (text: string, id: string): Promise<number> =>
       (await pool.query(text, [id.split(' ')[0], id])).rowCount ?? 0
-    return [ask, () => pool.end()]
+    return [query, () => pool.end()]
   },
   [
     'INSERT INTO simple VALUES ($1, $2) ON CONFLICT DO NOTHING',
@@ -169,25 +171,25 @@ const rowInPostgres = rows(
 )
 
 const rowInMysql = rows(
-  async (place) => {
-    const pool = createPool(createMysqlBackend(place))
+  async (location) => {
+    const pool = createPool(getMysqlUrl(location))
     await pool.query(TABLE)
-    const ask = async (text: string, id: string): Promise<number> =>
+    const query = async (text: string, id: string): Promise<number> =>
       (await pool.query<ResultSetHeader>(text, [id.split(' ')[0], id]))[0].affectedRows
-    return [ask, () => pool.end()]
+    return [query, () => pool.end()]
   },
   ['INSERT IGNORE INTO simple VALUES (?, ?)', 'DELETE FROM simple WHERE name = ? AND id = ?'],
 )
 
-const verrouIn = (client: 'pg' | 'mysql2', urlOf: (place: Place) => string): Open =>
-  verrou(async (place) => {
+const verrouIn = (client: 'pg' | 'mysql2', urlOf: (location: Location) => string): Open =>
+  verrou(async (location) => {
     const { knexStore } = (await import(peers.resolve('@verrou/core/drivers/knex'))) as {
       knexStore: (options: object) => { factory(): unknown }
     }
     type Knex = (options: object) => { destroy(): Promise<void> }
     const knex = (peers('knex') as Knex)({
       client,
-      connection: urlOf(place),
+      connection: urlOf(location),
       pool: { min: 1, max: 10 },
     })
     return [knexStore({ connection: knex }).factory(), () => knex.destroy()]
@@ -198,22 +200,22 @@ const verrouIn = (client: 'pg' | 'mysql2', urlOf: (place: Place) => string): Ope
  * leave the retry to their caller.
  */
 function despiteDeadlocks(open: Open): Open {
-  const again = async (ask: () => unknown): Promise<unknown> => {
+  const retry = async (query: () => unknown): Promise<unknown> => {
     try {
-      return await ask()
+      return await query()
     } catch (error) {
       if (!String(error).includes('Deadlock found')) throw error
-      return again(ask)
+      return retry(query)
     }
   }
-  return async (place) => {
-    const contestant = await open(place)
+  return async (location) => {
+    const contestant = await open(location)
     return {
       locker(name) {
         const locker = contestant.locker(name)
         return {
-          acquire: () => again(() => locker.acquire()),
-          release: (held) => again(() => locker.release(held)),
+          acquire: () => retry(() => locker.acquire()),
+          release: (held) => retry(() => locker.release(held)),
         }
       },
       close: () => contestant.close(),
@@ -222,7 +224,7 @@ function despiteDeadlocks(open: Open): Open {
 }
 
 export const ETCD: Readonly<Record<string, Open>> = {
-  'etcd:': holdfast((place) => `etcd://${hostsOf(place)}`),
+  'etcd:': holdfast((location) => `etcd://${hostsOf(location)}`),
   etcd3,
 }
 export const POSTGRES: Readonly<Record<string, Open>> = {
@@ -232,12 +234,12 @@ export const POSTGRES: Readonly<Record<string, Open>> = {
   verrou: verrouIn('pg', getPostgresUrl),
 }
 export const MYSQL: Readonly<Record<string, Open>> = {
-  'mysql:': holdfast(createMysqlBackend),
+  'mysql:': holdfast(getMysqlUrl),
   '`INSERT`, `DELETE`': despiteDeadlocks(rowInMysql),
   '`GET_LOCK`': getLock,
-  verrou: despiteDeadlocks(verrouIn('mysql2', createMysqlBackend)),
+  verrou: despiteDeadlocks(verrouIn('mysql2', getMysqlUrl)),
 }
 export const MONGODB: Readonly<Record<string, Open>> = {
-  'mongodb:': holdfast(mongodbAt),
+  'mongodb:': holdfast(getMongodbUrl),
   'mongo-locks': mongoLocks,
 }

@@ -61,7 +61,7 @@ export interface ReplicatedServer extends SingleServer {
   promote(): Promise<unknown>
 }
 
-type Kind = typeof POSTGRES
+type ServerSpec = typeof POSTGRES
 
 /** The time after which Sentinel and Redis Cluster fail over. MongoDB's helper uses the same. */
 const FAILURE_TIMEOUT_MS = 3000
@@ -73,8 +73,8 @@ const MONGOD = withArgs(
   '--setParameter=shutdownTimeoutMillisForSignaledShutdown=100',
 )
 
-function withArgs(kind: Kind, ...args: string[]): Kind {
-  return { ...kind, args: (directory, port) => [...kind.args(directory, port), ...args] }
+function withArgs(spec: ServerSpec, ...args: string[]): ServerSpec {
+  return { ...spec, args: (directory, port) => [...spec.args(directory, port), ...args] }
 }
 
 function fromRedis(server: RedisServer): Server {

@@ -2,7 +2,7 @@
  * The record of a run, which the checkers read.
  *
  * A history is a list of events on one monotonic clock, stored as one line of JSON each. Workers
- * record what user code observed, the trial records its faults, and some servers add their own log.
+ * record what user code observed, the test records its faults, and some servers add their own log.
  * No timestamp may overstate how long a lock was held, so a grant is recorded after user code
  * receives it, and a release before it is called.
  *
@@ -133,8 +133,8 @@ export interface Crash extends BaseEvent {
 }
 
 /**
- * The process was paused until `until`. With `isSuspended`, its monotonic clock and timers were stopped
- * too, as in a system suspend.
+ * The process was paused until `until`. With `isSuspended`, its monotonic clock and timers were
+ * stopped too, as in a system suspend.
  */
 export interface Pause extends BaseEvent {
   readonly kind: 'pause'
@@ -146,7 +146,9 @@ export interface Pause extends BaseEvent {
 export interface Fault extends BaseEvent {
   readonly kind: 'fault'
   readonly description: string
-  /** A process whose clocks are slower than the safety margin allows. Its deadlines are too late. */
+  /**
+   * A process whose clocks are slower than the safety margin allows. Its deadlines are too late.
+   */
   readonly tooSlowProcess?: string
 }
 

@@ -53,7 +53,9 @@ export class Register {
     return { accepted, version: this.#version }
   }
 
-  /** Writes a value that was derived from version `baseVersion`. Returns whether it was accepted. */
+  /**
+   * Writes a value that was derived from version `baseVersion`. Returns whether it was accepted.
+   */
   write(accessor: Accessor, baseVersion: number): boolean {
     const accepted = this.#admit(accessor)
     const newVersion = this.#lastVersion + 1

@@ -31,7 +31,10 @@ const START_TIMEOUT_MS = 20_000
 export const LONG_TIMEOUT = { requestTimeoutMs: 60_000 } as const
 
 export interface EtcdOptions {
-  /** A directory of certificates from `createCertificates`. If set, clients must present a certificate. */
+  /**
+   * A directory of certificates from `createCertificates`. If set, clients must present a
+   * certificate.
+   */
   readonly certificates?: string | undefined
   /** More arguments for each member. */
   readonly args?: readonly string[]

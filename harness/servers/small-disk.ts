@@ -1,4 +1,4 @@
-/** A small tmpfs, for tests and trials that need a full disk. */
+/** A small tmpfs, for tests that need a full disk. */
 import { execFileSync } from 'node:child_process'
 import { appendFileSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'

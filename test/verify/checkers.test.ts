@@ -1,13 +1,16 @@
-/** Each rule of the checkers, with a history that breaks only this rule. Thousands of schedules of the simulation break none. */
+/**
+ * Each rule of the checkers, with a history that breaks only this rule. Thousands of schedules of
+ * the simulation break none.
+ */
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { exclusion } from '../../harness/history/checkers/exclusion.ts'
 import { check } from '../../harness/history/checkers/index.ts'
 import type { EventData, TokenCall } from '../../harness/history/history.ts'
-import type { Story } from './story.ts'
-import { CAPACITY, spans, story, storyOf } from './story.ts'
+import type { HistoryBuilder } from './history-builder.ts'
+import { CAPACITY, spans, createHistory, createHistoryFromSpans } from './history-builder.ts'
 
-const BOUNDS = {
+const LIMITS = {
   tickMs: 1,
   afterSuspendMs: 1000,
   removalNoticeMs: 10,
@@ -16,12 +19,12 @@ const BOUNDS = {
   releaseMs: 20,
   fencedRegisters: new Set(['r']),
 }
-const found = (s: Story): string[] =>
-  check(s.history(), BOUNDS).map(({ checker, text }) => `${checker}: ${text}`)
+const found = (s: HistoryBuilder): string[] =>
+  check(s.history(), LIMITS).map(({ checker, text }) => `${checker}: ${text}`)
 
 const entry = { name: 'n', fencingToken: 1, hold: 'a' }
 const shared = { mode: 'shared' } as const
-const end = (s: Story, at = 5000): Story => s.at(at, 'w', { kind: 'end' })
+const end = (s: HistoryBuilder, at = 5000): HistoryBuilder => s.at(at, 'w', { kind: 'end' })
 const lost = { kind: 'lost', hold: 'a', by: 'signal', reason: 'expired' } as const
 const granted = { kind: 'granted', ...entry, mode: 'exclusive', weight: 1, capacity: 1 } as const
 const renewed = (until: number): EventData => ({ kind: 'deadline', hold: 'a', until })
@@ -35,35 +38,51 @@ const access = {
 } as const
 const write = (hold: string, fencingToken: number, baseVersion: number, newVersion: number) =>
   ({ ...access, op: 'write', hold, fencingToken, baseVersion, newVersion }) as const
-/** The coordinator's side of an entry, from its place in the queue on. */
-const entered = (s: Story, at: number, fencingToken: number, weight = 1, capacity = 1): Story =>
-  s.at(at, 'c', { kind: 'enqueued', name: 'n', fencingToken, weight, capacity })
+/** Adds the server's record that it queued a request. */
+const enqueued = (
+  s: HistoryBuilder,
+  at: number,
+  fencingToken: number,
+  weight = 1,
+  capacity = 1,
+): HistoryBuilder => s.at(at, 'c', { kind: 'enqueued', name: 'n', fencingToken, weight, capacity })
 const queue = (
-  s: Story,
+  s: HistoryBuilder,
   at: number,
   kind: 'server-granted' | 'server-waiting' | 'removed',
   fencingToken: number,
-): Story => s.at(at, 'c', { kind, name: 'n', fencingToken })
-const seen = (s: Story, at: number, hold: string, fencingToken: number, until = at): Story =>
+): HistoryBuilder => s.at(at, 'c', { kind, name: 'n', fencingToken })
+const observed = (
+  s: HistoryBuilder,
+  at: number,
+  hold: string,
+  fencingToken: number,
+  until = at,
+): HistoryBuilder =>
   s.at(at, 'operator', { kind: 'observed', name: 'n', fencingToken, hold, until })
-/** The log of the coordinator has an entry for `a` from 1 on. */
-const logged = (released?: number, until = 100, granted = 1): Story => {
-  const s = story().hold('a', 1, released === undefined ? [0, granted] : [0, granted, released], {
-    until,
-    ttlMs: 100,
-  })
+/** The server's log has a request for `a` from 1 on. */
+const logged = (released?: number, until = 100, granted = 1): HistoryBuilder => {
+  const s = createHistory().hold(
+    'a',
+    1,
+    released === undefined ? [0, granted] : [0, granted, released],
+    {
+      until,
+      ttlMs: 100,
+    },
+  )
   return s
     .at(1, 'c', { kind: 'enqueued', ...entry, weight: 1, capacity: 1 })
     .at(1, 'c', { kind: 'server-granted', ...entry })
 }
 
-type Case = readonly [rule: string, broken: Story, objection: string]
+type Case = readonly [rule: string, broken: HistoryBuilder, violation: string]
 
 const overload = { kind: 'overload', until: 20, calls: 100, failures: {}, held: ['a'] } as const
 
 /** Process `a` acquires a detached lease that lasts until 100, and crashes. */
-const detachedLease = (): Story =>
-  story()
+const detachedLease = (): HistoryBuilder =>
+  createHistory()
     .at(0, 'a', { kind: 'invoked', hold: 'a', name: 'n', waits: true })
     .at(1, 'a', { ...granted, isDetached: true, until: 100 })
     .at(2, 'a', { kind: 'crash' })
@@ -71,13 +90,13 @@ const detachedLease = (): Story =>
 /** Adds calls of process `t` with the token of that lease. Each takes 2 ms. */
 function withTokenCalls(
   ...calls: readonly (readonly [at: number, TokenCall['op'], TokenCall['outcome']])[]
-): Story {
-  const told = detachedLease()
+): HistoryBuilder {
+  const builder = detachedLease()
   for (const [at, op, outcome] of calls) {
-    if (op === 'release') told.at(at, 't', { kind: 'released', hold: 'a' })
-    told.at(at, 't', { kind: 'token-call', hold: 'a', op, outcome, until: at + 2 })
+    if (op === 'release') builder.at(at, 't', { kind: 'released', hold: 'a' })
+    builder.at(at, 't', { kind: 'token-call', hold: 'a', op, outcome, until: at + 2 })
   }
-  return told
+  return builder
 }
 
 const cases: readonly Case[] = [
@@ -113,43 +132,43 @@ const cases: readonly Case[] = [
   ],
   [
     'a held lock that is lost during an overload',
-    story().hold('a', 1, [0, 0]).at(1, 'a', overload).at(10, 'a', lost),
+    createHistory().hold('a', 1, [0, 0]).at(1, 'a', overload).at(10, 'a', lost),
     'overload: a lost its lock during an overload',
   ],
   [
     'calls that fail during an overload',
-    story().at(1, 'a', { ...overload, failures: { UNAVAILABLE: 3 } }),
+    createHistory().at(1, 'a', { ...overload, failures: { UNAVAILABLE: 3 } }),
     'overload: 3 of 100 calls of a ended with UNAVAILABLE',
   ],
   [
     'two writers',
-    story().hold('a', 1, [0, 0, 10]).hold('b', 2, [0, 9, 20]),
+    createHistory().hold('a', 1, [0, 0, 10]).hold('b', 2, [0, 9, 20]),
     'exclusion: "n": a and b held the lock concurrently for 1.0 ms',
   ],
   [
-    'a fence that comes twice',
-    story().hold('a', 1, [0, 0, 1]).hold('b', 1, [0, 2, 3]),
+    'a duplicate fencing token',
+    createHistory().hold('a', 1, [0, 0, 1]).hold('b', 1, [0, 2, 3]),
     'fencing-token-order: "n": a and b both have token 1',
   ],
   [
-    'a fence that goes back for a later request',
-    story().hold('a', 2, [0, 0, 1], shared).hold('b', 1, [2, 2, 3], shared),
+    'a smaller fencing token for a later request',
+    createHistory().hold('a', 2, [0, 0, 1], shared).hold('b', 1, [2, 2, 3], shared),
     'fencing-token-order: "n": b started after the grant of a, and got a smaller token',
   ],
   [
-    'writers that are not served in the order of their fences',
-    story().hold('a', 2, [0, 1, 2]).hold('b', 1, [0, 3, 4]),
+    'writers that are not granted in the order of their fencing tokens',
+    createHistory().hold('a', 2, [0, 1, 2]).hold('b', 1, [0, 3, 4]),
     'fencing-token-order: "n": b was granted after a, with a smaller token',
   ],
   [
     'a waiter that is overtaken',
-    queue(entered(entered(story(), 0, 1, 3, 3), 0, 2, 1, 3), 0, 'server-granted', 2),
+    queue(enqueued(enqueued(createHistory(), 0, 1, 3, 3), 0, 2, 1, 3), 0, 'server-granted', 2),
     'fifo-order: "n": token 2 holds before 1, which waits',
   ],
   [
     'a queue that grants too much',
     queue(
-      entered(queue(entered(story(), 0, 1), 0, 'server-granted', 1), 1, 2),
+      enqueued(queue(enqueued(createHistory(), 0, 1), 0, 'server-granted', 1), 1, 2),
       1,
       'server-granted',
       2,
@@ -157,9 +176,13 @@ const cases: readonly Case[] = [
     'fifo-order: "n": token 2 holds, but 2 of 1 are taken',
   ],
   [
-    'a ticket that comes back',
+    'a fencing token that is issued twice',
     queue(
-      entered(queue(queue(entered(story(), 0, 1), 0, 'server-granted', 1), 1, 'removed', 1), 2, 1),
+      enqueued(
+        queue(queue(enqueued(createHistory(), 0, 1), 0, 'server-granted', 1), 1, 'removed', 1),
+        2,
+        1,
+      ),
       2,
       'server-granted',
       1,
@@ -167,24 +190,24 @@ const cases: readonly Case[] = [
     'fifo-order: "n": token 1 was issued twice',
   ],
   [
-    'a holder that is told to wait',
-    queue(queue(entered(story(), 0, 1), 0, 'server-granted', 1), 1, 'server-waiting', 1),
+    'a holder that is reported as waiting',
+    queue(queue(enqueued(createHistory(), 0, 1), 0, 'server-granted', 1), 1, 'server-waiting', 1),
     'fifo-order: "n": token 1 is reported as waiting, although it holds the lock',
   ],
   [
     'a waiter that fits',
-    entered(story(), 0, 1),
+    enqueued(createHistory(), 0, 1),
     'fifo-order: "n": token 1 waits at 0, though it fits',
   ],
   [
-    'a waiter that stands before a holder',
-    seen(story().hold('b', 2, [0, 5, 9]), 6, 'a', 1),
+    'a waiter ahead of a holder',
+    observed(createHistory().hold('b', 2, [0, 5, 9]), 6, 'a', 1),
     'fifo-order: "n": b holds with token 2, and 1 is ahead of it',
   ],
   [
     'a lock that is taken after its holder has released',
-    seen(
-      story()
+    observed(
+      createHistory()
         .hold('a', 1, [0, 0, 5])
         .at(6, 'a', { kind: 'release-result', hold: 'a', outcome: 'released' }),
       7,
@@ -194,24 +217,24 @@ const cases: readonly Case[] = [
     'orphans: "n": a released at 6, and was still queued at 7 with token 2',
   ],
   [
-    'a grant that the coordinator does not know',
+    'a grant that the server never made',
     logged(5).hold('b', 2, [6, 7, 8]),
     'server-grant: b: was granted 2, but the server never granted that token',
   ],
   [
-    'a holder that believes for longer than its entry lasts',
+    'a holder that outlasts its request',
     queue(logged(90), 50, 'removed', 1),
     'server-grant: a: assumed that it held the lock until 90, but its request was removed at 50',
   ],
   [
-    'a loss that is told too late',
-    end(story().hold('a', 1, [0, 0], { until: 10 }).at(12, 'a', lost)),
+    'a loss that is detected too late',
+    end(createHistory().hold('a', 1, [0, 0], { until: 10 }).at(12, 'a', lost)),
     'loss-detection: a: ended at 10, and was notified at 12',
   ],
   [
     'assertHeld() that returns after the deadline',
     end(
-      story()
+      createHistory()
         .hold('a', 1, [0, 0], { until: 10 })
         .at(9, 'a', { kind: 'pause', until: 13, isSuspended: false })
         .at(12, 'a', { kind: 'checked', hold: 'a' })
@@ -220,47 +243,52 @@ const cases: readonly Case[] = [
     'loss-detection: a: assertHeld() returned at 12, after 10',
   ],
   [
-    'a lease that comes back',
-    end(story().hold('a', 1, [0, 0], { until: 10 }).at(10, 'a', lost).at(12, 'a', renewed(40))),
+    'a lost lease that is renewed',
+    end(
+      createHistory()
+        .hold('a', 1, [0, 0], { until: 10 })
+        .at(10, 'a', lost)
+        .at(12, 'a', renewed(40)),
+    ),
     'loss-detection: a: was renewed after it had been reported lost',
   ],
   [
-    'a renewal of an entry that is gone',
+    'a renewal of a removed request',
     end(queue(logged(), 50, 'removed', 1).at(51, 'a', renewed(160)).at(52, 'a', lost)),
     'loss-detection: a: was renewed until 160, though its request was removed at 50',
   ],
   [
-    'a holder that does not hear of lost data',
+    'a holder that is not notified of data loss',
     queue(logged(30).at(5, 'c', { kind: 'data-loss', name: 'n', until: 5 }), 5, 'removed', 1),
     'loss-detection: a: was not notified for 10 ms that its request was removed at 5',
   ],
   [
     'a stale access that is accepted',
-    story()
+    createHistory()
       .at(0, 'a', { ...access, hold: 'a', fencingToken: 2 })
       .at(1, 'b', { ...access, hold: 'b', fencingToken: 1 }),
     'fenced-register: "r": a stale read of b with token 1 was accepted',
   ],
   [
-    'a live access that is refused',
-    story().at(0, 'a', { ...access, hold: 'a', fencingToken: 2, accepted: false }),
+    'a live access that is rejected',
+    createHistory().at(0, 'a', { ...access, hold: 'a', fencingToken: 2, accepted: false }),
     'fenced-register: "r": a live read of a with token 2 was rejected',
   ],
   [
     'a lost update',
-    story()
+    createHistory()
       .at(0, 'a', write('a', 1, 0, 1))
       .at(1, 'b', write('b', 2, 0, 2)),
     'fenced-register: "r": the update of a was lost to b',
   ],
   [
-    'a waiter that gets no answer',
-    end(story().at(0, 'a', { kind: 'invoked', hold: 'a', name: 'n', waits: true })),
+    'a waiter that gets no result',
+    end(createHistory().at(0, 'a', { kind: 'invoked', hold: 'a', name: 'n', waits: true })),
     'liveness: a waited for a result beyond 100',
   ],
   [
     'an error without a reason',
-    story()
+    createHistory()
       .at(1, 'a', { kind: 'invoked', hold: 'a', name: 'n', waits: true })
       .at(5, 'a', { kind: 'acquire-failed', hold: 'a', code: 'UNAVAILABLE' }),
     'liveness: a failed with UNAVAILABLE after the last fault had ended',
@@ -272,36 +300,36 @@ const cases: readonly Case[] = [
   ],
   [
     'a lease that begins with less than its ttl',
-    story()
+    createHistory()
       .at(1, 'a', { kind: 'invoked', hold: 'a', name: 'n', waits: true })
       .at(1, 'a', { ...granted, lifetimeMs: 100, until: 91 }),
     'liveness: a began with 90 ms of its lease, not 98',
   ],
   [
-    'an entry that stays in the queue',
+    'a request that stays in the queue',
     end(logged(5)),
     'liveness: the request of a stayed in the queue beyond 25',
   ],
   [
-    'something that is left over',
-    story().at(9, 'w', { kind: 'leaks', entries: 1, timers: 0, subscriptions: 0 }),
+    'a leaked request',
+    createHistory().at(9, 'w', { kind: 'leaks', entries: 1, timers: 0, subscriptions: 0 }),
     'leaks: 1 entries are left',
   ],
   [
-    'an entry without an owner that is kept longer',
-    story()
+    'a retained request that is extended',
+    createHistory()
       .at(0, 'c', { kind: 'retained', name: 'n', fencingToken: 1, until: 50 })
       .at(1, 'c', { kind: 'retained', name: 'n', fencingToken: 1, until: 90 }),
     'leaks: retained request 1 on "n" was kept longer',
   ],
 ]
 
-test.each(cases)('%s', (_, broken, objection) => {
-  expect(found(broken)).toEqual([objection])
+test.each(cases)('%s', (_, broken, violation) => {
+  expect(found(broken)).toEqual([violation])
 })
 
 test('a deadline from a clock that is too slow does not show that a detached lease ended early', () => {
-  const missingAt = (at: number, tooSlowProcess: string): Story =>
+  const missingAt = (at: number, tooSlowProcess: string): HistoryBuilder =>
     withTokenCalls([at, 'release', 'not-found'])
       .at(0, 'fault', { kind: 'fault', description: 'a slow clock', tooSlowProcess })
       .at(3, 't', renewed(150))
@@ -311,7 +339,7 @@ test('a deadline from a clock that is too slow does not show that a detached lea
 })
 
 test('a deadline from a clock that is too slow does not extend the hold of a detached lease', () => {
-  const nextGrantAt = (at: number, tooSlowProcess: string): Story =>
+  const nextGrantAt = (at: number, tooSlowProcess: string): HistoryBuilder =>
     detachedLease()
       .at(0, 'fault', { kind: 'fault', description: 'a slow clock', tooSlowProcess })
       .at(3, 't', renewed(150))
@@ -322,29 +350,32 @@ test('a deadline from a clock that is too slow does not extend the hold of a det
 })
 
 test('a detached lease that was acquired with a slow clock is checked from its first trusted renewal', () => {
-  const withSlowAcquirer = (told: Story): Story =>
-    told.at(0, 'fault', { kind: 'fault', description: 'a slow clock', tooSlowProcess: 'a' })
-  const nextGrantAt50 = (): Story => withSlowAcquirer(detachedLease()).hold('b', 2, [49, 50, 51])
+  const withSlowAcquirer = (builder: HistoryBuilder): HistoryBuilder =>
+    builder.at(0, 'fault', { kind: 'fault', description: 'a slow clock', tooSlowProcess: 'a' })
+  const nextGrantAt50 = (): HistoryBuilder =>
+    withSlowAcquirer(detachedLease()).hold('b', 2, [49, 50, 51])
   expect(found(nextGrantAt50())).toEqual([])
   expect(found(nextGrantAt50().at(3, 't', renewed(150)))).toEqual([
     'exclusion: "n": a and b held the lock concurrently for 1.0 ms',
   ])
 
-  const missingAt50 = (): Story => withSlowAcquirer(withTokenCalls([50, 'release', 'not-found']))
+  const missingAt50 = (): HistoryBuilder =>
+    withSlowAcquirer(withTokenCalls([50, 'release', 'not-found']))
   expect(found(missingAt50())).toEqual([])
   expect(found(missingAt50().at(3, 't', renewed(150)))).toHaveLength(1)
 })
 
-test('after a loss of data, a waiter that holds beside the former holder is no newcomer', () => {
-  const lost = (s: Story): Story =>
+test('after a loss of data, a former waiter may not overlap with the former holder', () => {
+  const lost = (s: HistoryBuilder): HistoryBuilder =>
     s.at(5, 'c', { kind: 'data-loss', name: 'n', until: 6, closesConnections: true })
-  const both = (): Story => lost(story().hold('a', 1, [0, 1, 20]).hold('b', 2, [2, 8, 20]))
+  const both = (): HistoryBuilder =>
+    lost(createHistory().hold('a', 1, [0, 1, 20]).hold('b', 2, [2, 8, 20]))
   expect(found(both())).toEqual(['exclusion: "n": a and b held the lock concurrently for 12.0 ms'])
-  const [, second] = found(seen(both(), 3, 'b', 2))
+  const [, second] = found(observed(both(), 3, 'b', 2))
   expect(second).toBe('grace-period: "n": a and b held the lock concurrently for 12.0 ms')
-  const twice = seen(both(), 3, 'b', 2).at(4, 'c', { kind: 'data-loss', name: 'n', until: 4 })
+  const twice = observed(both(), 3, 'b', 2).at(4, 'c', { kind: 'data-loss', name: 'n', until: 4 })
   expect(found(twice)).toHaveLength(1)
-  const frozen = seen(both(), 3, 'b', 2).at(4, 'a', {
+  const frozen = observed(both(), 3, 'b', 2).at(4, 'a', {
     kind: 'pause',
     until: 3000,
     isSuspended: false,
@@ -353,8 +384,8 @@ test('after a loss of data, a waiter that holds beside the former holder is no n
 })
 
 test('a snapshot may show an older queue only if it was returned after a loss of data', () => {
-  const restored = (returnedAt: number): Story =>
-    seen(story().hold('b', 2, [0, 5, 20]), 6, 'a', 1, returnedAt).at(8, 'c', {
+  const restored = (returnedAt: number): HistoryBuilder =>
+    observed(createHistory().hold('b', 2, [0, 5, 20]), 6, 'a', 1, returnedAt).at(8, 'c', {
       kind: 'data-loss',
       name: 'n',
       until: 9,
@@ -365,17 +396,18 @@ test('a snapshot may show an older queue only if it was returned after a loss of
   ])
 })
 
-test('after a loss of data, a new queue begins, and its tickets must grow', () => {
-  const both = (s: Story): Story =>
+test('after a loss of data, a new queue begins, and its fencing tokens must increase', () => {
+  const both = (s: HistoryBuilder): HistoryBuilder =>
     queue(
-      queue(entered(entered(s, 0, 1, 1, 2), 0, 2, 1, 2), 0, 'server-granted', 1),
+      queue(enqueued(enqueued(s, 0, 1, 1, 2), 0, 2, 1, 2), 0, 'server-granted', 1),
       0,
       'server-granted',
       2,
     )
-  const lost = (): Story => both(story()).at(5, 'c', { kind: 'data-loss', name: 'n', until: 5 })
-  const granted = (s: Story, at: number, fencingToken: number): Story =>
-    queue(entered(s, at, fencingToken, 1, 2), at, 'server-granted', fencingToken)
+  const lost = (): HistoryBuilder =>
+    both(createHistory()).at(5, 'c', { kind: 'data-loss', name: 'n', until: 5 })
+  const granted = (s: HistoryBuilder, at: number, fencingToken: number): HistoryBuilder =>
+    queue(enqueued(s, at, fencingToken, 1, 2), at, 'server-granted', fencingToken)
   expect(found(granted(granted(lost(), 6, 1), 7, 2))).toEqual([])
   expect(found(granted(granted(lost(), 6, 2), 7, 1))).toEqual([
     'fifo-order: "n": token 1 was issued after 2',
@@ -385,25 +417,27 @@ test('after a loss of data, a new queue begins, and its tickets must grow', () =
   ])
 })
 
-const ends: Record<string, (s: Story) => Story> = {
+const ends: Record<string, (s: HistoryBuilder) => HistoryBuilder> = {
   'its deadline has passed': (s) => s.hold('a', 1, [0, 0], { until: 10 }),
   'its loss was seen': (s) => s.hold('a', 1, [0, 0]).at(10, 'a', lost),
   'its process died': (s) => s.hold('a', 1, [0, 0]).at(10, 'a', { kind: 'crash' }),
   'it was released': (s) => s.hold('a', 1, [0, 0, 10]),
-  'an operator evicted it': (s) =>
+  'an operator force-released it': (s) =>
     s.hold('a', 1, [0, 0]).at(10, 'c', { kind: 'force-released', name: 'n', fencingToken: 1 }),
   'its renewal came too late': (s) =>
     s.hold('a', 1, [0, 0, 30], { until: 10 }).at(21, 'a', renewed(40)),
 }
 
 test.each(Object.keys(ends))('a writer is over when %s, and not before', (name) => {
-  expect(exclusion(ends[name]!(story()).hold('b', 2, [0, 10, 20], shared).history())).toEqual([])
-  expect(exclusion(ends[name]!(story()).hold('b', 2, [0, 9.9, 20], shared).history())).toHaveLength(
-    1,
-  )
+  expect(
+    exclusion(ends[name]!(createHistory()).hold('b', 2, [0, 10, 20], shared).history()),
+  ).toEqual([])
+  expect(
+    exclusion(ends[name]!(createHistory()).hold('b', 2, [0, 9.9, 20], shared).history()),
+  ).toHaveLength(1)
 })
 
-test('exclusion objects just when at some instant too many hold', () => {
+test('exclusion reports a violation exactly when the holders exceed the capacity at some instant', () => {
   fc.assert(
     fc.property(spans, (all) => {
       const isGood = Array.from({ length: 16 }, (_, instant) => {
@@ -418,7 +452,9 @@ test('exclusion objects just when at some instant too many hold', () => {
           (count('exclusive') === 0 || count('exclusive') + count('shared') === 1)
         )
       })
-      expect(exclusion(storyOf(all).history()).length === 0).toBe(isGood.every(Boolean))
+      expect(exclusion(createHistoryFromSpans(all).history()).length === 0).toBe(
+        isGood.every(Boolean),
+      )
     }),
     { numRuns: 2000 },
   )

@@ -9,20 +9,20 @@ import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
 vi.setConfig({ testTimeout: 900_000 })
 
-interface Ended {
+interface Outcome {
   readonly code?: number
   readonly stdout: string
   readonly stderr: string
 }
 
-function verify(...words: string[]): Promise<Ended> {
-  return verifyWith(process.env, ...words)
+function verify(...args: string[]): Promise<Outcome> {
+  return verifyWith(process.env, ...args)
 }
 
-async function verifyWith(env: NodeJS.ProcessEnv, ...words: string[]): Promise<Ended> {
-  const line = ['--no-warnings', ...STRIP_TYPES, 'verify/main.ts', ...words]
-  const running = promisify(execFile)(process.execPath, line, { env })
-  return running.catch((error: unknown) => error as Ended)
+async function verifyWith(env: NodeJS.ProcessEnv, ...args: string[]): Promise<Outcome> {
+  const nodeArgs = ['--no-warnings', ...STRIP_TYPES, 'verify/main.ts', ...args]
+  const running = promisify(execFile)(process.execPath, nodeArgs, { env })
+  return running.catch((error: unknown) => error as Outcome)
 }
 
 function directory(): string {
@@ -34,31 +34,31 @@ function directory(): string {
   return out
 }
 
-test('what was done before is not done again, and what does not exist is not asked for', async () => {
+test('a resumed run skips completed tests, and an unknown fault or backend is a usage error', async () => {
   const out = directory()
-  const words = [
+  const args = [
     '--long',
     '--backend',
     'redis',
     '--fault',
     'scripts-flushed',
-    '--strikes',
+    '--injections',
     '1',
     '--out',
     out,
   ]
-  const first = await verify(...words)
-  expect(first.stdout).toMatch(/^held {12}redis, scripts-flushed: \d/)
+  const first = await verify(...args)
+  expect(first.stdout).toMatch(/^valid {4}redis, scripts-flushed: \d/)
   const path = join(out, 'redis.scripts-flushed.json')
-  const kept = readFileSync(path, 'utf8')
-  const second = await verify(...words)
+  const stored = readFileSync(path, 'utf8')
+  const second = await verify(...args)
   expect(second.stdout).toBe(first.stdout)
-  expect(readFileSync(path, 'utf8')).toBe(kept)
-  // A trial that was ended early must be repeated.
-  const early = JSON.parse(kept) as { readonly figures: object }
-  writeFileSync(path, JSON.stringify({ ...early, figures: { ...early.figures, strikes: 0 } }))
-  const third = await verify(...words)
-  expect(third.stdout).toMatch(/^held {12}redis, scripts-flushed: [1-9]/)
+  expect(readFileSync(path, 'utf8')).toBe(stored)
+  // A test that was ended early must be repeated.
+  const early = JSON.parse(stored) as { readonly stats: object }
+  writeFileSync(path, JSON.stringify({ ...early, stats: { ...early.stats, injections: 0 } }))
+  const third = await verify(...args)
+  expect(third.stdout).toMatch(/^valid {4}redis, scripts-flushed: [1-9]/)
   expect(await verify('--backend', 'redis', '--fault', 'nope')).toMatchObject({ code: 64 })
   expect(await verify('--backend', 'nowhere')).toMatchObject({
     code: 64,
@@ -66,16 +66,16 @@ test('what was done before is not done again, and what does not exist is not ask
   })
 })
 
-test('a machine that cannot do something says so, and what that takes', async () => {
+test('faults whose prerequisites are not met are listed as skipped', async () => {
   const { stdout, stderr } = await verifyWith(
     { ...process.env, PATH: '' },
     '--list',
     '--backend',
     'file,redis',
   )
-  expect(stderr).toMatch(/^skipped: clock-leaps, .*clock-slow, .*\(requires a C compiler\)$/m)
+  expect(stderr).toMatch(/^skipped: clock-jumps, .*clock-slow, .*\(requires a C compiler\)$/m)
   expect(stderr).toMatch(/^skipped: disk-full \(requires root, with permission to mount\)$/m)
   expect(stderr).toMatch(/^skipped: other-clock \(requires root/m)
-  expect(stdout).toMatch(/^ {2}cut-off /m)
-  expect(stdout).not.toMatch(/clock-leaps|disk-full|other-clock/)
+  expect(stdout).toMatch(/^ {2}partitioned /m)
+  expect(stdout).not.toMatch(/clock-jumps|disk-full|other-clock/)
 })

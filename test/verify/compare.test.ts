@@ -1,11 +1,11 @@
-/** `npm run compare`: its judge, and what it wrote. */
+/** `npm run compare`: its analysis of a round, and the pages that it generates. */
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { connect, createServer } from 'node:net'
 import { expect, test, vi } from 'vitest'
 import type { Event } from '../../harness/history/history.ts'
-import { judge } from '../../verify/comparison/cell.ts'
-import { lineOf, pagesFrom, readResults } from '../../verify/comparison/page.ts'
+import { analyzeRound } from '../../verify/comparison/cell.ts'
+import { formatCell, renderPages, readResults } from '../../verify/comparison/page.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 
 const all = { mode: 'exclusive', weight: 1, capacity: 1, fencingToken: 0 } as const
@@ -26,7 +26,7 @@ const write = (hold: string, at: number): Event => ({
   ...{ register: 'job', op: 'write', accepted: true, version: 1 },
 })
 
-test('two work at once if the first one writes after the next one has begun', () => {
+test('two holders overlap if the first writes after the second has started', () => {
   const inTurn = [
     grant('A1', 0),
     write('A1', 10),
@@ -34,13 +34,17 @@ test('two work at once if the first one writes after the next one has begun', ()
     grant('B1', 100),
     write('B1', 110),
   ]
-  expect(judge(inTurn, 20, 120)).toMatchObject({ bothMs: 0, idleMs: 50 })
-  const { timeline, ...round } = judge(
-    [...inTurn, write('A1', 115), { kind: 'lost', ...of('A1', 118), by: 'check', reason: 'told' }],
+  expect(analyzeRound(inTurn, 20, 120)).toMatchObject({ overlapMs: 0, idleMs: 50 })
+  const { timeline, ...round } = analyzeRound(
+    [
+      ...inTurn,
+      write('A1', 115),
+      { kind: 'lost', ...of('A1', 118), by: 'check', reason: 'notified' },
+    ],
     20,
     120,
   )
-  expect(round).toMatchObject({ bothMs: 5, isTold: true })
+  expect(round).toMatchObject({ overlapMs: 5, isNotified: true })
   expect(timeline.join('\n')).toMatch(/^A .*█[^]*^B .*█[^]* A +writes "job"/m)
 })
 
@@ -48,15 +52,15 @@ test.each([
   ['ok', [0, 0], true],
   ['overlap, 0.9 s', [0, 300, 900], true],
   ['overlap, undetected', [0, 900], false],
-])('a cell says "%s" if both worked for %j ms, and "told" is %j', (text, durations, isTold) => {
-  const rounds = durations.map((bothMs) => ({
-    bothMs,
-    isTold,
-    isGone: false,
+])('a cell says "%s" for overlaps of %j ms if isNotified is %j', (text, durations, isNotified) => {
+  const rounds = durations.map((overlapMs) => ({
+    overlapMs,
+    isNotified,
+    hasCrashed: false,
     idleMs: 100,
     timeline: [],
   }))
-  expect(lineOf('cell', rounds)).toBe(`cell: ${text}; idle for 0.1 s`)
+  expect(formatCell('cell', rounds)).toBe(`cell: ${text}; idle for 0.1 s`)
 })
 
 test('a request is late: it arrives after its connection has broken, and after the request that followed', async () => {
@@ -86,5 +90,6 @@ test('a request is late: it arrives after its connection has broken, and after t
 })
 
 test('the documents have the stored results; npm run compare -- --keep writes both', () => {
-  for (const [path, text] of pagesFrom(readResults())) expect(readFileSync(path, 'utf8')).toBe(text)
+  for (const [path, text] of renderPages(readResults()))
+    expect(readFileSync(path, 'utf8')).toBe(text)
 })

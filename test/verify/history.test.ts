@@ -3,9 +3,9 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { FileRecorder, parseEvents, readEvents } from '../../harness/history/history.ts'
-import { timelineOf } from '../../verify/timeline.ts'
+import { formatTimeline } from '../../verify/timeline.ts'
 import { exclusion } from '../../harness/history/checkers/exclusion.ts'
-import { story } from './story.ts'
+import { createHistory } from './history-builder.ts'
 
 test('the records of several processes are read in the order of time, without the last half line of a dead one', () => {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-history-'))
@@ -27,13 +27,13 @@ test('the records of several processes are read in the order of time, without th
   )
 })
 
-test('a broken promise is shown as a bar for each hold, and in words', () => {
-  const history = story()
+test('a violation is shown as a bar for each hold, and a list of events', () => {
+  const history = createHistory()
     .hold('a', 1, [0, 100, 300])
     .at(120, 'nemesis', { kind: 'fault', description: 'pause a' })
     .hold('b', 2, [50, 200, 400])
     .history()
-  expect(`\n${timelineOf(exclusion(history)[0]!, history).join('\n')}\n`).toBe(`
+  expect(`\n${formatTimeline(exclusion(history)[0]!, history).join('\n')}\n`).toBe(`
 a        ···············██████████████████████████████
 b               ·······················██████████████████████████████
 █ holding (in its own view), · waiting

@@ -6,11 +6,11 @@
  */
 import { test } from 'vitest'
 import { IS_MATRIX } from '../helpers/settings.ts'
-import { arenas, expectFaultHeld } from './trials.ts'
+import { environments, expectValidUnderFault } from './environments.ts'
 
-// Each trial takes about 20 s, so only the matrix runs them on every server.
-test.for(arenas.filter(({ name }) => IS_MATRIX || name === 'mysql'))(
+// Each test takes about 20 s, so only the matrix runs them on every server.
+test.for(environments.filter(({ name }) => IS_MATRIX || name === 'mysql'))(
   '$name: under ten times the load that it can take, no call fails and no held lock is lost',
   { timeout: 900_000 },
-  (arena) => expectFaultHeld(arena, 'overload', { strikes: 1 }),
+  (environment) => expectValidUnderFault(environment, 'overload', { injections: 1 }),
 )

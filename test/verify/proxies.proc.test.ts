@@ -4,29 +4,29 @@
  */
 import { resolve } from 'node:path'
 import { test } from 'vitest'
-import { FAULTS } from '../../verify/torture/nemesis.ts'
-import type { Arena } from '../../verify/torture/trial.ts'
-import { trial } from '../../verify/torture/trial.ts'
-import { WORKLOADS } from '../../verify/torture/workloads.ts'
+import { FAULTS } from '../../verify/fault-injection/nemesis.ts'
+import type { Environment } from '../../verify/fault-injection/run-test.ts'
+import { runTest } from '../../verify/fault-injection/run-test.ts'
+import { WORKLOADS } from '../../verify/fault-injection/workloads.ts'
 import { DatabaseServer, POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
 import { SEED, RUN_MULTIPLIER } from '../helpers/settings.ts'
 import { Etcd, startGrpcProxy } from '../../harness/servers/etcd.ts'
 import { startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../../harness/servers/twemproxy.ts'
-import { expectHeld } from './expect-held.ts'
+import { expectValid } from './expect-valid.ts'
 
-interface Endpoint {
+interface Server {
   readonly url: string
   end(): Promise<void>
 }
 
-async function startEtcdBehindProxy(): Promise<Endpoint> {
+async function startEtcdBehindProxy(): Promise<Server> {
   const etcd = await Etcd.start()
   const proxy = await startGrpcProxy(etcd)
   return { url: proxy.url, end: () => proxy.end().then(() => etcd.end()) }
 }
 
-async function startPostgresBehindPgBouncer(): Promise<Endpoint> {
+async function startPostgresBehindPgBouncer(): Promise<Server> {
   const server = await DatabaseServer.start(POSTGRES)
   const proxy = await DatabaseServer.start(pgbouncer(server.port))
   return {
@@ -35,26 +35,26 @@ async function startPostgresBehindPgBouncer(): Promise<Endpoint> {
   }
 }
 
-async function startClusterOfOne(): Promise<Endpoint> {
+async function startClusterOfOne(): Promise<Server> {
   const { server } = await startSingleNodeCluster()
   return server
 }
 
-function createArena(name: string, start: () => Promise<Endpoint>): Arena {
+function createEnvironment(name: string, start: () => Promise<Server>): Environment {
   return {
     name,
     ttlMs: 2000,
     workloads: WORKLOADS,
-    has: new Set(),
+    prerequisites: new Set(),
     faults: [],
     async open() {
-      const endpoint = await start()
-      const { url } = endpoint
+      const server = await start()
+      const { url } = server
       return {
         url,
-        lay: async () => ({ url }),
-        recovers: async () => {},
-        end: () => endpoint.end(),
+        createEndpoint: async () => ({ url }),
+        recover: async () => {},
+        end: () => server.end(),
       }
     },
   }
@@ -73,14 +73,14 @@ test.for([
   skip(isMissing)
   const fault = FAULTS.find((each) => each.name === 'holder-frozen')!
   const program = [process.execPath, resolve('verify/dist/worker.js')]
-  await expectHeld((keep) =>
-    trial(createArena(name, start), fault, {
+  await expectValid((saveHistory) =>
+    runTest(createEnvironment(name, start), fault, {
       seed: SEED,
-      strikes: 2 * RUN_MULTIPLIER,
-      maxStrikes: 10 * RUN_MULTIPLIER,
+      injections: 2 * RUN_MULTIPLIER,
+      maxInjections: 10 * RUN_MULTIPLIER,
       seconds: 0,
       program,
-      keep,
+      saveHistory,
     }),
   )
 })

@@ -17,7 +17,7 @@ function runSoak(args: readonly string[], nodeFlags: readonly string[] = []): Pr
   return promisify(execFile)(process.execPath, line).catch((error: unknown) => error as Exit)
 }
 
-test('a planted leak fails the run, which names the metrics that grew and no others', async () => {
+test('an injected leak fails the run, which names the metrics that grew and no others', async () => {
   const { code, stdout, stderr } = await runSoak(
     ['--backend', 'redis', '--duration', '12s', '--rate', '30', '--json'],
     ['--require', './test/verify/soak-leak.cjs'],

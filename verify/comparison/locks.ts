@@ -14,7 +14,7 @@ import type { ServerName } from './servers.ts'
 export const TTL_MS = 5000
 export const NAME = 'job'
 
-export interface Place {
+export interface Location {
   readonly ports: readonly number[]
   readonly directory: string
   /** Whether the server has a replica that may be promoted. */
@@ -28,7 +28,7 @@ export interface Held {
 }
 
 /** Connects, and returns a function that acquires the lock. */
-type Open = (place: Place) => () => Promise<Held>
+type Open = (location: Location) => () => Promise<Held>
 
 export interface Lock {
   readonly server: ServerName
@@ -38,13 +38,13 @@ export interface Lock {
   readonly open: Open
 }
 
-function hostsOf({ ports }: Place): string {
+function hostsOf({ ports }: Location): string {
   return ports.map((port) => `127.0.0.1:${port}`).join(',')
 }
 
-function holdfast(urlOf: (place: Place) => string): Open {
-  return (place) => {
-    const locks = connect(urlOf(place), { ttl: TTL_MS, wait: '1h' })
+function holdfast(urlOf: (location: Location) => string): Open {
+  return (location) => {
+    const locks = connect(urlOf(location), { ttl: TTL_MS, wait: '1h' })
     return async () => {
       const lease = await locks.acquire(NAME)
       return { isLost: () => lease.remainingMs === 0, release: () => lease.release() }
@@ -82,7 +82,7 @@ function renewed(
 }
 
 /** Creates clients with a command timeout, so that a dead connection cannot hide a lost lock. */
-function clientsOf({ ports }: Place, commandTimeout = TTL_MS / 10): Redis[] {
+function clientsOf({ ports }: Location, commandTimeout = TTL_MS / 10): Redis[] {
   return ports.map((port) => new Redis(port, { commandTimeout }).on('error', () => {}))
 }
 
@@ -99,14 +99,14 @@ interface Redlock {
 type RedlockClass = new (clients: Redis[], options: object) => Redlock
 /** Retries are off, because a retried extension could continue after the lock has expired. */
 const REDLOCK = { retryCount: 0, automaticExtensionThreshold: TTL_MS / 2 }
-const redlockAt = (Class: RedlockClass, place: Place): Redlock =>
-  new Class(clientsOf(place), REDLOCK).on('error', () => {})
+const redlockAt = (Class: RedlockClass, location: Location): Redlock =>
+  new Class(clientsOf(location), REDLOCK).on('error', () => {})
 const redlock4 = (): RedlockClass => peers('redlock4') as RedlockClass
 const redlock5 = (): RedlockClass => (peers('redlock5') as { default: RedlockClass }).default
 
 function redlockExtended(load: () => RedlockClass): Open {
-  return (place) => {
-    const locks = redlockAt(load(), place)
+  return (location) => {
+    const locks = redlockAt(load(), location)
     return async () => {
       let lock = await locks.acquire([NAME], TTL_MS)
       const renew = async (): Promise<unknown> => (lock = await lock.extend(TTL_MS))
@@ -119,8 +119,8 @@ function redlockExtended(load: () => RedlockClass): Open {
   }
 }
 
-const redlockUsing: Open = (place) => {
-  const locks = redlockAt(redlock5(), place)
+const redlockUsing: Open = (location) => {
+  const locks = redlockAt(redlock5(), location)
   return () => running((work) => locks.using([NAME], TTL_MS, work))
 }
 
@@ -134,10 +134,10 @@ interface RedisSemaphore {
   readonly RedlockMutex: new (clients: Redis[], name: string, options: object) => Mutex
 }
 
-const redisSemaphore: Open = (place) => {
+const redisSemaphore: Open = (location) => {
   const { Mutex, RedlockMutex } = peers('redis-semaphore') as RedisSemaphore
   // `Mutex` crashes the process if a renewal times out, so use the longest timeout that fits.
-  const clients = clientsOf(place, TTL_MS / 2)
+  const clients = clientsOf(location, TTL_MS / 2)
   const options = { lockTimeout: TTL_MS, refreshInterval: TTL_MS / 5, onLockLost() {} }
   return async () => {
     const mutex = clients[1]
@@ -154,11 +154,11 @@ interface RedlockUniversal {
   readonly createRedlock: RedlockUniversal['createLock']
 }
 
-const redlockUniversal: Open = (place) => {
+const redlockUniversal: Open = (location) => {
   const { IoredisAdapter, createLock, createRedlock } = peers(
     'redlock-universal',
   ) as RedlockUniversal
-  const adapters = clientsOf(place).map((client) => new IoredisAdapter(client))
+  const adapters = clientsOf(location).map((client) => new IoredisAdapter(client))
   const options = { key: NAME, ttl: TTL_MS }
   const lock = adapters[1]
     ? createRedlock({ adapters, ...options })
@@ -181,8 +181,8 @@ interface Verrou {
   readonly RedisStore: new (options: object) => unknown
 }
 
-const verrou: Open = (place) => {
-  const [connection] = clientsOf(place)
+const verrou: Open = (location) => {
+  const [connection] = clientsOf(location)
   const load = (path: string): Promise<Verrou> => import(peers.resolve(path)) as Promise<Verrou>
   const loaded = Promise.all([load('@verrou/core'), load('@verrou/core/drivers/redis')])
   return async () => {
@@ -197,8 +197,8 @@ const verrou: Open = (place) => {
   }
 }
 
-const advisoryLock: Open = (place) => async () => {
-  const client = new pg.Client(`postgres://test@${hostsOf(place)}/postgres`)
+const advisoryLock: Open = (location) => async () => {
+  const client = new pg.Client(`postgres://test@${hostsOf(location)}/postgres`)
   let isLost = false
   client.on('error', () => (isLost = true)).on('end', () => (isLost = true))
   await client.connect()
@@ -206,8 +206,8 @@ const advisoryLock: Open = (place) => async () => {
   return { isLost: () => isLost, release: () => client.end() }
 }
 
-const getLock: Open = (place) => async () => {
-  const connection = await createConnection(`mysql://test@${hostsOf(place)}/shop`)
+const getLock: Open = (location) => async () => {
+  const connection = await createConnection(`mysql://test@${hostsOf(location)}/shop`)
   let isLost = false
   connection.on('error', () => (isLost = true)).on('end', () => (isLost = true))
   await connection.query('SELECT GET_LOCK(?, 3600)', [NAME])

@@ -19,10 +19,10 @@ import { ensurePeers, pinned } from '../../bench/lib/peers.ts'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
 import type { Round } from './cell.ts'
-import { FAULTS, play } from './cell.ts'
+import { FAULTS, runRound } from './cell.ts'
 import { LOCKS } from './locks.ts'
 import type { Results } from './page.ts'
-import { cellName, lineOf, readResults, writePages } from './page.ts'
+import { cellName, formatCell, readResults, writePages } from './page.ts'
 import { PROGRAMS } from './servers.ts'
 
 const { values } = parseScriptArgs(import.meta.url, {
@@ -53,7 +53,7 @@ function versions(): Results['versions'] {
 }
 
 /** The versions of the servers that are installed. */
-function serversHere(): Readonly<Record<string, string>> {
+function readServerVersions(): Readonly<Record<string, string>> {
   return Object.fromEntries(
     Object.entries(PROGRAMS).flatMap(([server, program]) => {
       const { stdout } = program ? spawnSync(program, ['--version'], { encoding: 'utf8' }) : {}
@@ -67,17 +67,17 @@ function serversHere(): Readonly<Record<string, string>> {
 /**
  * The tolerated event loop delay. All connections are proxied here, so more could skew a result.
  */
-const MOST_DELAY_NS = 1e9
+const MAX_DELAY_NS = 1e9
 
 const ending = new AbortController()
 for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => ending.abort())
-const say = (text: string): void =>
+const showProgress = (text: string): void =>
   void (process.stderr.isTTY && process.stderr.write(`\r\u001B[K${text}`))
 
-const has = (name: string, words: readonly string[]): boolean =>
-  words.some((word) => name.includes(word))
+const has = (name: string, substrings: readonly string[]): boolean =>
+  substrings.some((substring) => name.includes(substring))
 
-const servers = serversHere()
+const servers = readServerVersions()
 const missing = Object.keys(PROGRAMS).filter((server) => !(server in servers))
 const names = Object.keys(LOCKS)
   .filter(
@@ -88,7 +88,7 @@ const names = Object.keys(LOCKS)
   .filter(([, fault]) => has(fault, values.fault))
 if (names.length === 0) {
   console.error(
-    `no lock and fault have these words; there are ${Object.keys(LOCKS).join(', ')}, with ${Object.keys(FAULTS).join(', ')}`,
+    `no lock and fault match these filters; there are ${Object.keys(LOCKS).join(', ')}, with ${Object.keys(FAULTS).join(', ')}`,
   )
   process.exit(64)
 }
@@ -100,14 +100,14 @@ const cells: Record<string, Round[]> = {}
 async function measure(): Promise<void> {
   for (let next = plan.shift(); next && !ending.signal.aborted; next = plan.shift()) {
     const name = cellName(...next)
-    say(`${count - plan.length} of ${count}: ${name}`)
+    showProgress(`${count - plan.length} of ${count}: ${name}`)
     const delay = monitorEventLoopDelay()
     delay.enable()
     try {
-      const round = await play(...next, ending.signal)
-      if (delay.max > MOST_DELAY_NS) {
+      const round = await runRound(...next, ending.signal)
+      if (delay.max > MAX_DELAY_NS) {
         console.error(
-          `${name} is measured again, because this machine stood still for ${(delay.max / 1e9).toFixed(1)} s`,
+          `${name} is measured again, because the event loop stalled for ${(delay.max / 1e9).toFixed(1)} s`,
         )
         plan.push(next)
         continue
@@ -118,8 +118,8 @@ async function measure(): Promise<void> {
         rounds.push(
           rounds.some(({ timeline }) => timeline.length > 0) ? { ...round, timeline: [] } : round,
         )
-      say('')
-      console.log(lineOf(name, round ? [round] : []))
+      showProgress('')
+      console.log(formatCell(name, round ? [round] : []))
     } catch (error) {
       if (ending.signal.aborted) return
       // Keep the other results if one server fails to start.
@@ -136,7 +136,7 @@ ensurePeers((text) => console.error(text))
 await Promise.all(Array.from({ length: Number(values.jobs) }, measure))
 const results = { versions: versions(), cells }
 if (Number(values.rounds) > 1)
-  for (const [name, rounds] of Object.entries(cells)) console.log(lineOf(name, rounds))
+  for (const [name, rounds] of Object.entries(cells)) console.log(formatCell(name, rounds))
 if (values.out) writeFileSync(values.out, JSON.stringify(results, undefined, 1))
 if (values.keep) {
   const before = readResults()

@@ -25,28 +25,28 @@ export function cellName(lock: string, fault: string): string {
 const longest = (times: readonly number[]): string => `${(Math.max(...times) / 1000).toFixed(1)} s`
 
 /** Summarizes whether A and B overlapped, and the longest overlap. */
-function summaryOf(rounds: readonly Round[]): string {
-  if (rounds.every(({ bothMs }) => bothMs === 0))
-    return rounds.some(({ isGone }) => isGone) ? 'ok, process crashed' : 'ok'
-  return rounds.every(({ isTold }) => isTold)
-    ? `overlap, ${longest(rounds.map(({ bothMs }) => bothMs))}`
+function summarize(rounds: readonly Round[]): string {
+  if (rounds.every(({ overlapMs }) => overlapMs === 0))
+    return rounds.some(({ hasCrashed }) => hasCrashed) ? 'ok, process crashed' : 'ok'
+  return rounds.every(({ isNotified }) => isNotified)
+    ? `overlap, ${longest(rounds.map(({ overlapMs }) => overlapMs))}`
     : 'overlap, undetected'
 }
 
 /** One line about a cell, for a terminal. */
-export function lineOf(name: string, rounds: readonly Round[]): string {
+export function formatCell(name: string, rounds: readonly Round[]): string {
   if (rounds.length === 0) return `${name}: not possible here`
-  return `${name}: ${summaryOf(rounds)}; idle for ${longest(rounds.map(({ idleMs }) => idleMs))}`
+  return `${name}: ${summarize(rounds)}; idle for ${longest(rounds.map(({ idleMs }) => idleMs))}`
 }
 
 /** The table's columns. `late` never causes an overlap, so the page describes it in prose. */
 const COLUMNS = Object.keys(FAULTS).filter((fault) => fault !== 'late')
 
-function tableOf({ versions, cells }: Results): string[] {
+function renderTable({ versions, cells }: Results): string[] {
   const rows = Object.entries(LOCKS).map(([lock, { server, packageName, how }]) => {
     const title = `${packageName.replace(/^redlock\d$/, 'redlock')} ${versions[packageName]} \`${how}\``
     const texts = COLUMNS.map((fault) => cells[cellName(lock, fault)] ?? []).map((rounds) =>
-      rounds.length === 0 ? '–' : summaryOf(rounds).replace(/^overlap.*/, '**$&**'),
+      rounds.length === 0 ? '–' : summarize(rounds).replace(/^overlap.*/, '**$&**'),
     )
     return `| ${[title, server, ...texts].join(' | ')} |`
   })
@@ -57,7 +57,7 @@ function tableOf({ versions, cells }: Results): string[] {
   ]
 }
 
-function roundsOf({ versions, cells }: Results): string[] {
+function renderVersions({ versions, cells }: Results): string[] {
   const servers = [...new Set(Object.values(LOCKS).map(({ server }) => server))]
   const named = servers.flatMap((server) =>
     versions[server] ? [`${server} ${versions[server]}`] : [],
@@ -71,13 +71,13 @@ function roundsOf({ versions, cells }: Results): string[] {
 }
 
 /** The titles of the example timelines, by cell. */
-const STORIES: Readonly<Record<string, string>> = {
+const EXAMPLES: Readonly<Record<string, string>> = {
   'redlock5 using, pause': 'A resumes, and writes before it detects the loss',
 }
 
-function storiesOf({ cells }: Results): string[] {
-  return Object.entries(STORIES).flatMap(([name, title]) => {
-    const { timeline = [] } = cells[name]?.find(({ bothMs }) => bothMs > 0) ?? {}
+function renderExamples({ cells }: Results): string[] {
+  return Object.entries(EXAMPLES).flatMap(([name, title]) => {
+    const { timeline = [] } = cells[name]?.find(({ overlapMs }) => overlapMs > 0) ?? {}
     return timeline.length === 0
       ? []
       : [`**${title}** (${name}):`, '', '```text', ...timeline, '```', '']
@@ -86,11 +86,15 @@ function storiesOf({ cells }: Results): string[] {
 
 /** The generated sections of each document. Each lies between two HTML comments that name it. */
 const PARTS: Readonly<Record<string, Readonly<Record<string, (results: Results) => string[]>>>> = {
-  'docs/fault-comparison.md': { table: tableOf, rounds: roundsOf, stories: storiesOf },
+  'docs/fault-comparison.md': {
+    table: renderTable,
+    rounds: renderVersions,
+    examples: renderExamples,
+  },
 }
 
 /** @returns The up-to-date content of each generated file, by path. */
-export function pagesFrom(results: Results): ReadonlyMap<string, string> {
+export function renderPages(results: Results): ReadonlyMap<string, string> {
   const frozen = (lock: string) => results.cells[cellName(lock, 'pause')]
   return new Map([
     ['docs/images/frozen.svg', frozenPicture(frozen, WIDE)],
@@ -112,5 +116,5 @@ export function pagesFrom(results: Results): ReadonlyMap<string, string> {
 
 export function writePages(results: Results): void {
   writeFileSync(RESULTS, `${JSON.stringify(results, undefined, 1)}\n`)
-  for (const [path, text] of pagesFrom(results)) writeFileSync(path, text)
+  for (const [path, text] of renderPages(results)) writeFileSync(path, text)
 }

@@ -72,7 +72,7 @@ function bar(kind: string, from: number, to: number, text = ''): string {
 function trackOf(
   rounds: readonly Round[],
 ): readonly [drawing: string, kind: 'good' | 'bad' | 'slow', text: string] {
-  const late = rounds.filter(({ bothMs }) => bothMs > 0)
+  const late = rounds.filter(({ overlapMs }) => overlapMs > 0)
   const begins = Math.max(...rounds.map(({ idleMs }) => idleMs)) / 1000
   const frozen = `<rect class="frozen" x="${x(0)}" y="13" width="${x(WAKES) - x(0)}" height="6"/>`
   if (late.length === 0 && begins >= WAKES) {
@@ -86,7 +86,7 @@ function trackOf(
   const drawing =
     bar('a', START, 0, 'A') + bar('nobody', 0, begins) + bar('b', begins, END, 'B') + frozen
   if (late.length === 0) return [drawing, 'good', 'A stops in time']
-  if (!late.every(({ isTold }) => isTold))
+  if (!late.every(({ isNotified }) => isNotified))
     return [drawing + bar('late', WAKES, END, 'both write'), 'bad', 'both keep writing']
   const mark = `<path class="late" d="M${x(WAKES)} 1l9 9-9 9-9-9z"/>`
   return [drawing + mark, 'bad', 'writes overlap']

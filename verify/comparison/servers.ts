@@ -39,26 +39,26 @@ export interface Servers {
   /** Deletes all lock data on every server, or in `directory` for file-based locks. */
   deleteAll?(directory: string): Promise<unknown>
   /** Cuts the replication link. */
-  lag?(): unknown
+  stopReplication?(): unknown
   /** Kills the primary, and returns the ports to use afterwards. */
   failOver?(): Promise<readonly number[]>
   end(): unknown
 }
 
 type Start = () => Promise<Servers>
-type Kind = typeof POSTGRES
+type ServerSpec = typeof POSTGRES
 
 /** An append-only file without fsync, which is enough to survive a process crash. */
 const DURABLE = ['--appendonly', 'yes', '--appendfsync', 'no']
 
-async function askPostgres(port: number, text: string): Promise<void> {
+async function queryPostgres(port: number, text: string): Promise<void> {
   const client = new pg.Client(`postgres://test@127.0.0.1:${port}/postgres`)
   await client.connect()
   await client.query(text)
   await client.end()
 }
 
-async function askMariadb(port: number, ...texts: readonly string[]): Promise<void> {
+async function queryMariadb(port: number, ...texts: readonly string[]): Promise<void> {
   const connection = await createConnection(`mysql://test@127.0.0.1:${port}`)
   for (const text of texts) await connection.query(text)
   await connection.end()
@@ -71,13 +71,13 @@ async function dropMongodb(port: number): Promise<void> {
 }
 
 function database(
-  kind: Kind,
+  spec: ServerSpec,
   drop: (port: number) => Promise<void>,
-  start = (own: Kind) => DatabaseServer.start(own),
+  start = (own: ServerSpec) => DatabaseServer.start(own),
 ): Start {
   return async () => {
     const fakeClock = FakeClock.create()!
-    const launch = (): Promise<DatabaseServer> => start(withFakeClock(kind, fakeClock))
+    const launch = (): Promise<DatabaseServer> => start(withFakeClock(spec, fakeClock))
     let server = await launch()
     return {
       ports: [server.port],
@@ -100,21 +100,21 @@ function database(
 
 /** Starts a semi-synchronous pair, in which a commit waits indefinitely for the replica. */
 async function mariadbPair(): Promise<Servers> {
-  const numbered = (id: number): Kind => ({
+  const numbered = (id: number): ServerSpec => ({
     ...MARIADB,
-    args: (...place) => [...MARIADB.args(...place), `--server-id=${id}`, '--log-bin=log'],
+    args: (...location) => [...MARIADB.args(...location), `--server-id=${id}`, '--log-bin=log'],
   })
   const { server: primary } = await startMariadb(numbered(1))
-  const between = await TcpProxy.start(primary.port)
+  const proxy = await TcpProxy.start(primary.port)
   const replica = await DatabaseServer.start(numbered(2))
-  const source = `MASTER_HOST='127.0.0.1', MASTER_PORT=${between.port}, MASTER_USER='test', MASTER_USE_GTID=no`
-  await askMariadb(
+  const source = `MASTER_HOST='127.0.0.1', MASTER_PORT=${proxy.port}, MASTER_USER='test', MASTER_USE_GTID=no`
+  await queryMariadb(
     replica.port,
     'SET GLOBAL rpl_semi_sync_slave_enabled = 1',
     `CHANGE MASTER TO ${source}`,
     'START SLAVE',
   )
-  await askMariadb(
+  await queryMariadb(
     primary.port,
     'SET GLOBAL rpl_semi_sync_master_timeout = 3600000',
     "SET GLOBAL rpl_semi_sync_master_wait_point = 'AFTER_SYNC'",
@@ -122,13 +122,13 @@ async function mariadbPair(): Promise<Servers> {
   )
   return {
     ports: [primary.port],
-    lag: () => between.blackhole(),
+    stopReplication: () => proxy.blackhole(),
     async failOver() {
       await primary.kill()
-      await askMariadb(replica.port, 'STOP SLAVE', 'RESET SLAVE ALL')
+      await queryMariadb(replica.port, 'STOP SLAVE', 'RESET SLAVE ALL')
       return [replica.port]
     },
-    end: () => Promise.all([between.end(), replica.end(), primary.end()]),
+    end: () => Promise.all([proxy.end(), replica.end(), primary.end()]),
   }
 }
 
@@ -141,23 +141,23 @@ async function flush(port: number): Promise<void> {
 function redis(count: number): Start {
   return async () => {
     const fakeClock = FakeClock.create()!
-    const clocked = await RedisServer.startWith({ env: fakeClock.env }, ...DURABLE)
+    const first = await RedisServer.startWith({ env: fakeClock.env }, ...DURABLE)
     const others = await Promise.all(
       Array.from({ length: count - 1 }, () => RedisServer.start(...DURABLE)),
     )
-    const all = [clocked, ...others]
+    const all = [first, ...others]
     const ports = all.map(({ port }) => port)
     return {
       ports,
       fakeClock,
-      restart: () => clocked.kill().then(() => clocked.start()),
+      restart: () => first.kill().then(() => first.start()),
       replace: async () => async () => {
-        await clocked.kill()
-        await clocked.start('--appendonly', 'no')
+        await first.kill()
+        await first.start('--appendonly', 'no')
         return ports
       },
       deleteAll: () => Promise.all(ports.map(flush)),
-      failOver: () => clocked.kill().then(() => ports),
+      failOver: () => first.kill().then(() => ports),
       end: () => Promise.all(all.map((server) => server.end())),
     }
   }
@@ -167,7 +167,7 @@ async function redisPair(): Promise<Servers> {
   const pair = await ReplicaGroup.start()
   return {
     ports: [pair.primary.port],
-    lag: () => pair.proxies[0]!.blackhole(),
+    stopReplication: () => pair.proxies[0]!.blackhole(),
     async failOver() {
       const next = await pair.failOver()
       // As under Sentinel, the old server comes back as the replica of the new one.
@@ -180,19 +180,19 @@ async function redisPair(): Promise<Servers> {
 
 async function postgresPair(): Promise<Servers> {
   const primary = await DatabaseServer.start(POSTGRES)
-  const between = await TcpProxy.start(primary.port)
-  const standby = await DatabaseServer.start(postgresStandby(between.port))
-  await askPostgres(primary.port, "ALTER SYSTEM SET synchronous_standby_names = '*'")
-  await askPostgres(primary.port, 'SELECT pg_reload_conf()')
+  const proxy = await TcpProxy.start(primary.port)
+  const standby = await DatabaseServer.start(postgresStandby(proxy.port))
+  await queryPostgres(primary.port, "ALTER SYSTEM SET synchronous_standby_names = '*'")
+  await queryPostgres(primary.port, 'SELECT pg_reload_conf()')
   return {
     ports: [primary.port],
-    lag: () => between.blackhole(),
+    stopReplication: () => proxy.blackhole(),
     async failOver() {
       await primary.kill()
-      await askPostgres(standby.port, 'SELECT pg_promote()')
+      await queryPostgres(standby.port, 'SELECT pg_promote()')
       return [standby.port]
     },
-    end: () => Promise.all([between.end(), standby.end(), primary.end()]),
+    end: () => Promise.all([proxy.end(), standby.end(), primary.end()]),
   }
 }
 
@@ -265,14 +265,14 @@ export const SERVERS = {
   Redis: [redis(1), redisPair],
   'three Redis servers': [redis(3)],
   PostgreSQL: [
-    database(POSTGRES, (port) => askPostgres(port, 'DROP SCHEMA IF EXISTS holdfast CASCADE')),
+    database(POSTGRES, (port) => queryPostgres(port, 'DROP SCHEMA IF EXISTS holdfast CASCADE')),
     postgresPair,
   ],
   MariaDB: [
     database(
       MARIADB,
-      (port) => askMariadb(port, 'DROP TABLE IF EXISTS shop.holdfast'),
-      async (kind) => (await startMariadb(kind)).server,
+      (port) => queryMariadb(port, 'DROP TABLE IF EXISTS shop.holdfast'),
+      async (spec) => (await startMariadb(spec)).server,
     ),
     mariadbPair,
   ],

@@ -8,23 +8,23 @@ import { FileRecorder } from '../../harness/history/history.ts'
 import { hostNow } from '../../harness/clocks/host-clock.ts'
 import { SETUP_ENV } from '../../harness/processes/worker-process.ts'
 import { serve } from '../../harness/processes/serve.ts'
-import { EXCLUSIVE } from '../torture/witness.ts'
-import type { Held, Place } from './locks.ts'
+import { EXCLUSIVE } from '../fault-injection/lease-recorder.ts'
+import type { Held, Location } from './locks.ts'
 import { LOCKS, NAME } from './locks.ts'
 
-export interface Setup extends Place {
+export interface Setup extends Location {
   readonly process: string
   readonly lock: string
   readonly history: string
 }
 
-const [WRITES_EVERY_MS, AGAIN_MS] = [50, 100]
+const [WRITES_EVERY_MS, BACKOFF_MS] = [50, 100]
 /** A placeholder for the lease's lifetime, which not all libraries expose. */
 const UNKNOWN_MS = 1e9
 
 const setup = JSON.parse(process.env[SETUP_ENV]!) as Setup
 const recorder = new FileRecorder(setup.history, hostNow)
-const note = (event: EventData): void => recorder.record(setup.process, event)
+const record = (event: EventData): void => recorder.record(setup.process, event)
 const take = LOCKS[setup.lock]!.open(setup)
 let tried: Held
 let isOver = false
@@ -32,9 +32,9 @@ let writes = 0
 
 async function work(count: number): Promise<void> {
   const hold = `${setup.process}${count}`
-  note({ kind: 'invoked', hold, name: NAME, waits: true })
+  record({ kind: 'invoked', hold, name: NAME, waits: true })
   const held = await take()
-  note({
+  record({
     kind: 'granted',
     hold,
     name: NAME,
@@ -44,7 +44,7 @@ async function work(count: number): Promise<void> {
   })
   while (!isOver && !held.isLost()) {
     const version = (writes += 1)
-    note({
+    record({
       kind: 'access',
       hold,
       register: NAME,
@@ -56,11 +56,13 @@ async function work(count: number): Promise<void> {
     })
     await sleep(WRITES_EVERY_MS)
   }
-  note(isOver ? { kind: 'released', hold } : { kind: 'lost', hold, by: 'check', reason: 'told' })
+  record(
+    isOver ? { kind: 'released', hold } : { kind: 'lost', hold, by: 'check', reason: 'notified' },
+  )
   await held.release()
 }
 
-const acts: Readonly<Record<string, () => unknown>> = {
+const commands: Readonly<Record<string, () => unknown>> = {
   /** Acquires the lock without working, to set up connections and schemas. */
   async take() {
     tried = await take()
@@ -70,9 +72,9 @@ const acts: Readonly<Record<string, () => unknown>> = {
     for (let count = 1; !isOver; count += 1) {
       // The lock is busy or the server is down. Record the reason and retry.
       await work(count).catch((error: unknown) =>
-        note({ kind: 'acquire-failed', hold: `${setup.process}${count}`, code: String(error) }),
+        record({ kind: 'acquire-failed', hold: `${setup.process}${count}`, code: String(error) }),
       )
-      await sleep(AGAIN_MS)
+      await sleep(BACKOFF_MS)
     }
   },
   writes: () => writes,
@@ -80,6 +82,6 @@ const acts: Readonly<Record<string, () => unknown>> = {
 }
 
 serve(
-  (act) => acts[act]!(),
+  (command) => commands[command]!(),
   () => false,
 )

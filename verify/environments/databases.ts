@@ -1,10 +1,10 @@
 /** The faults of a database: PostgreSQL, MariaDB and MongoDB. */
-import type { Line } from '../torture/workers.ts'
-import type { Fault } from '../torture/nemesis.ts'
-import { inside } from '../torture/nemesis.ts'
-import { lineTo } from '../torture/lines.ts'
-import type { Arena, Place } from '../torture/trial.ts'
-import { WORKLOADS } from '../torture/workloads.ts'
+import type { Endpoint } from '../fault-injection/worker-pool.ts'
+import type { Fault } from '../fault-injection/nemesis.ts'
+import { whileHolding } from '../fault-injection/nemesis.ts'
+import { createProxiedEndpoint } from '../fault-injection/proxied-endpoint.ts'
+import type { Environment, Deployment } from '../fault-injection/run-test.ts'
+import { WORKLOADS } from '../fault-injection/workloads.ts'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import {
   DatabaseServer,
@@ -18,7 +18,7 @@ import { SERVER_CLOCK } from './server-clock.ts'
 import { SERVER_FROZEN } from './server-frozen.ts'
 import { SLOW_CLOCKS } from './slow-clocks.ts'
 
-class DatabasePlace implements Place {
+class DatabaseDeployment implements Deployment {
   readonly server: DatabaseServer
   readonly url: string
   /** Controls the server's clock, if this machine supports that. */
@@ -30,15 +30,15 @@ class DatabasePlace implements Place {
     this.#fakeClock = fakeClock
   }
 
-  leap(ms: number): void {
+  jumpClock(ms: number): void {
     this.#fakeClock!.jump(ms)
   }
 
-  lay(): Promise<Line> {
-    return lineTo(this.url)
+  createEndpoint(): Promise<Endpoint> {
+    return createProxiedEndpoint(this.url)
   }
 
-  async recovers(): Promise<void> {
+  async recover(): Promise<void> {
     this.server.thaw()
   }
 
@@ -48,16 +48,16 @@ class DatabasePlace implements Place {
   }
 }
 
-const faults: readonly Fault<DatabasePlace>[] = [
+const faults: readonly Fault<DatabaseDeployment>[] = [
   SERVER_FROZEN,
   ...SERVER_CLOCK,
   {
     name: 'restarted',
-    about: 'the server is killed while a lock is held, and restarts with its data',
-    strike: async (scene) => {
-      await inside(scene, async () => {
-        scene.workers.note('restart')
-        await scene.place.server.crash()
+    description: 'the server is killed while a lock is held, and restarts with its data',
+    inject: async (context) => {
+      await whileHolding(context, async () => {
+        context.pool.recordFault('restart')
+        await context.deployment.server.crash()
       })
     },
   },
@@ -67,7 +67,7 @@ const faults: readonly Fault<DatabasePlace>[] = [
  * Excludes `clock-back` for MongoDB, which acknowledges no majority writes until its clock has
  * caught up.
  */
-const isFair = (kind: string, { name }: Fault<DatabasePlace>): boolean =>
+const isSupported = (kind: string, { name }: Fault<DatabaseDeployment>): boolean =>
   kind !== 'mongodb' || name !== 'clock-back'
 
 const KINDS = { postgres: POSTGRES, mysql: MARIADB, mongodb: MONGODB } as const
@@ -83,22 +83,22 @@ export function isMissing(name: string): boolean {
   return name in KINDS && DatabaseServer.isMissing(KINDS[name as keyof typeof KINDS])
 }
 
-function arenaOf(
+function createEnvironment(
   name: keyof typeof KINDS,
   start: (kind: Kind) => Promise<Started>,
-): Arena<DatabasePlace> {
+): Environment<DatabaseDeployment> {
   return {
     name,
     // A lease must last several writes, and on a busy machine MongoDB needs up to a second for one.
     ttlMs: name === 'mongodb' ? 2000 : 1000,
     workloads: WORKLOADS,
-    has: new Set(['wire']),
-    faults: [...SLOW_CLOCKS, ...faults.filter((fault) => isFair(name, fault))],
+    prerequisites: new Set(['proxy']),
+    faults: [...SLOW_CLOCKS, ...faults.filter((fault) => isSupported(name, fault))],
     open: async () => {
       const kind = KINDS[name]
       if (kind.program === undefined) throw new Error(`${kind.packageName} is not installed`)
       const fakeClock = FakeClock.create()
-      return new DatabasePlace(
+      return new DatabaseDeployment(
         await start(fakeClock ? withFakeClock(kind, fakeClock) : kind),
         fakeClock,
       )
@@ -111,14 +111,14 @@ const at = (url: (port: number) => string) => async (kind: Kind) => {
   return { server, url: url(server.port) }
 }
 
-export const postgres = arenaOf(
+export const postgres = createEnvironment(
   'postgres',
   at((port) => `postgres://test@127.0.0.1:${port}/postgres`),
 )
 
-export const mysql = arenaOf('mysql', startMariadb)
+export const mysql = createEnvironment('mysql', startMariadb)
 
-export const mongodb = arenaOf(
+export const mongodb = createEnvironment(
   'mongodb',
   at((port) => `mongodb://127.0.0.1:${port}/shop?directConnection=true`),
 )

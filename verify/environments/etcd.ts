@@ -1,23 +1,23 @@
 /** The faults of an etcd cluster of three members. */
 import { EtcdClient } from '../../src/backends/etcd/index.ts'
 import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
-import type { Line } from '../torture/workers.ts'
-import type { Fault, Need } from '../torture/nemesis.ts'
-import { forgets } from '../torture/nemesis.ts'
-import { askedInVain, wasLost } from '../torture/felt.ts'
-import { lineTo } from '../torture/lines.ts'
+import type { Endpoint } from '../fault-injection/worker-pool.ts'
+import type { Fault } from '../fault-injection/nemesis.ts'
+import { loseData } from '../fault-injection/nemesis.ts'
+import { failedWith, wasLost } from '../fault-injection/fault-effects.ts'
+import { createProxiedEndpoint } from '../fault-injection/proxied-endpoint.ts'
 import { pick } from '../../harness/random.ts'
-import type { Arena, Place } from '../torture/trial.ts'
-import { WORKLOADS, allNames, exclusiveNames } from '../torture/workloads.ts'
+import type { Environment, Deployment } from '../fault-injection/run-test.ts'
+import { WORKLOADS, allNames, exclusiveNames } from '../fault-injection/workloads.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { waitForLeader } from '../../harness/servers/etcd-leader.ts'
 import { SLOW_CLOCKS } from './slow-clocks.ts'
 
 const COUNT = 3
 /** A pause that is too short to trigger a leader election. */
-const STILL_MS = 100
+const SHORT_PAUSE_MS = 100
 
-class EtcdPlace implements Place {
+class EtcdDeployment implements Deployment {
   readonly etcd: Etcd
   readonly admin: EtcdClient
   readonly url: string
@@ -28,12 +28,12 @@ class EtcdPlace implements Place {
     this.url = `etcd://${etcd.members.map(({ port }) => `127.0.0.1:${port}`).join(',')}`
   }
 
-  static async open(): Promise<EtcdPlace> {
-    return new EtcdPlace(await Etcd.start(COUNT))
+  static async open(): Promise<EtcdDeployment> {
+    return new EtcdDeployment(await Etcd.start(COUNT))
   }
 
-  lay(): Promise<Line> {
-    return lineTo(this.url)
+  createEndpoint(): Promise<Endpoint> {
+    return createProxiedEndpoint(this.url)
   }
 
   leader(): Promise<number> {
@@ -44,7 +44,7 @@ class EtcdPlace implements Place {
     const leader = await this.leader()
     return pick(
       random,
-      [0, 1, 2].filter((place) => place !== leader),
+      [0, 1, 2].filter((index) => index !== leader),
     )
   }
 
@@ -55,7 +55,7 @@ class EtcdPlace implements Place {
     return (await this.admin.call('Range', { key, rangeEnd })).kvs
   }
 
-  async recovers(): Promise<void> {
+  async recover(): Promise<void> {
     for (const member of this.etcd.members) {
       member.thaw()
       if (member.hasExited) member.launch()
@@ -69,99 +69,99 @@ class EtcdPlace implements Place {
   }
 }
 
-const faults: readonly Fault<EtcdPlace>[] = [
+const faults: readonly Fault<EtcdDeployment>[] = [
   {
     name: 'leader-killed',
-    about: 'the leader is killed and restarted',
-    strike: async ({ workers, place, random }) => {
-      const leader = await place.leader()
-      workers.note(`kill the leader, ${leader}`)
-      await place.etcd.members[leader]!.kill()
-      await sleep(workers.ttlMs * (0.3 + 0.5 * random()))
+    description: 'the leader is killed and restarted',
+    inject: async ({ pool, deployment, random }) => {
+      const leader = await deployment.leader()
+      pool.recordFault(`kill the leader, ${leader}`)
+      await deployment.etcd.members[leader]!.kill()
+      await sleep(pool.ttlMs * (0.3 + 0.5 * random()))
     },
   },
   {
     name: 'follower-frozen',
-    about: 'a follower is paused',
-    strike: async ({ workers, place, random }) => {
-      const follower = await place.follower(random)
-      workers.note(`freeze a follower, ${follower}`)
-      place.etcd.members[follower]!.freeze()
-      await sleep(workers.ttlMs * (0.5 + random()))
+    description: 'a follower is paused',
+    inject: async ({ pool, deployment, random }) => {
+      const follower = await deployment.follower(random)
+      pool.recordFault(`freeze a follower, ${follower}`)
+      deployment.etcd.members[follower]!.freeze()
+      await sleep(pool.ttlMs * (0.5 + random()))
     },
   },
   {
     name: 'member-slow',
-    about: 'a member is paused half of the time, as if its disk were slow',
-    strike: async ({ workers, place, random }) => {
+    description: 'a member is paused half of the time, as if its disk were slow',
+    inject: async ({ pool, deployment, random }) => {
       const slow = pick(random, [0, 1, 2])
-      workers.note(`slow down a member, ${slow}`)
-      for (const end = hostNow() + workers.ttlMs; hostNow() < end; await sleep(STILL_MS)) {
-        place.etcd.members[slow]!.freeze()
-        await sleep(STILL_MS)
-        place.etcd.members[slow]!.thaw()
+      pool.recordFault(`slow down a member, ${slow}`)
+      for (const end = hostNow() + pool.ttlMs; hostNow() < end; await sleep(SHORT_PAUSE_MS)) {
+        deployment.etcd.members[slow]!.freeze()
+        await sleep(SHORT_PAUSE_MS)
+        deployment.etcd.members[slow]!.thaw()
       }
     },
   },
   {
     name: 'majority-frozen',
-    about: 'two of three members are paused for longer than a lease',
-    strike: async ({ workers, place, random }) => {
-      const places = [await place.leader(), await place.follower(random)]
-      workers.note(`pause members ${places.join(', ')}`)
+    description: 'two of three members are paused for longer than a lease',
+    inject: async ({ pool, deployment, random }) => {
+      const indexes = [await deployment.leader(), await deployment.follower(random)]
+      pool.recordFault(`pause members ${indexes.join(', ')}`)
       // Pause the leader last and resume it first, or it could revoke leases that its successor
       // keeps.
-      for (const member of places.toReversed()) place.etcd.members[member]!.freeze()
-      await sleep(workers.ttlMs * (1.1 + random()))
+      for (const member of indexes.toReversed()) deployment.etcd.members[member]!.freeze()
+      await sleep(pool.ttlMs * (1.1 + random()))
     },
-    felt: (history) => wasLost(history) || askedInVain('UNAVAILABLE')(history),
+    hasEffect: (history) => wasLost(history) || failedWith('UNAVAILABLE')(history),
   },
   {
     name: 'all-restarted',
-    about: 'all three members are killed, and restart from disk',
-    strike: async ({ workers, place }) => {
-      workers.note('restart all')
-      await Promise.all(place.etcd.members.map((member) => member.kill()))
+    description: 'all three members are killed, and restart from disk',
+    inject: async ({ pool, deployment }) => {
+      pool.recordFault('restart all')
+      await Promise.all(deployment.etcd.members.map((member) => member.kill()))
     },
   },
   {
     name: 'compacted',
-    about: 'the history is compacted, so a reconnecting watch has missed events',
-    strike: async ({ workers, place }) => {
-      workers.note('compact')
-      for (const hand of workers.hands) workers.reset(hand)
-      const { header } = await place.admin.call('Range', { key: Buffer.from('x') })
-      await place.admin.call('Compact', { revision: header!.revision, physical: true })
+    description: 'the history is compacted, so a reconnecting watch has missed events',
+    inject: async ({ pool, deployment }) => {
+      pool.recordFault('compact')
+      for (const worker of pool.workers) pool.reset(worker)
+      const { header } = await deployment.admin.call('Range', { key: Buffer.from('x') })
+      await deployment.admin.call('Compact', { revision: header!.revision, physical: true })
     },
   },
   {
     name: 'leases-revoked',
-    about: 'an operator revokes the lease of a holder',
+    description: 'an operator revokes the lease of a holder',
     breaks: 'only its holder revokes a lease',
-    strike: (scene) =>
-      forgets(scene, 'revoke leases', async () => {
-        const { workers, place } = scene
+    inject: (context) =>
+      loseData(context, 'revoke leases', async () => {
+        const { pool, deployment } = context
         const entries = await Promise.all(
-          exclusiveNames(workers.prefix).map((name) => place.entries(name)),
+          exclusiveNames(pool.prefix).map((name) => deployment.entries(name)),
         )
         const ids = new Set(entries.flat().map(({ lease }) => lease))
-        for (const id of ids) if (id !== 0n) await place.admin.call('LeaseRevoke', { id })
+        for (const id of ids) if (id !== 0n) await deployment.admin.call('LeaseRevoke', { id })
       }),
   },
   {
     name: 'leader-frozen',
-    about: 'the leader is paused for longer than a lease, and resumes',
+    description: 'the leader is paused for longer than a lease, and resumes',
     breaks: 'a deposed leader does not revoke leases',
-    strike: async (scene) => {
-      const { workers, place, random } = scene
-      const leader = await place.leader()
-      workers.note(`pause the leader, ${leader}`)
-      place.etcd.members[leader]!.freeze()
-      await sleep(workers.ttlMs * (1.2 + random()))
-      workers.note('resume the leader')
-      await workers.forgets(
-        allNames(workers.prefix),
-        async () => place.etcd.members[leader]!.thaw(),
+    inject: async (context) => {
+      const { pool, deployment, random } = context
+      const leader = await deployment.leader()
+      pool.recordFault(`pause the leader, ${leader}`)
+      deployment.etcd.members[leader]!.freeze()
+      await sleep(pool.ttlMs * (1.2 + random()))
+      pool.recordFault('resume the leader')
+      await pool.loseData(
+        allNames(pool.prefix),
+        async () => deployment.etcd.members[leader]!.thaw(),
         { lateMs: 1000 },
       )
       await sleep(1000)
@@ -169,13 +169,11 @@ const faults: readonly Fault<EtcdPlace>[] = [
   },
 ]
 
-const WIRED: ReadonlySet<Need> = new Set(['wire'])
-
-export const etcd: Arena<EtcdPlace> = {
+export const etcd: Environment<EtcdDeployment> = {
   name: 'etcd',
   ttlMs: 2000,
   workloads: WORKLOADS,
-  has: WIRED,
+  prerequisites: new Set(['proxy']),
   faults: [...SLOW_CLOCKS, ...faults],
-  open: () => EtcdPlace.open(),
+  open: () => EtcdDeployment.open(),
 }

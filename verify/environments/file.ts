@@ -3,16 +3,16 @@ import { mkdtempSync, renameSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { sleep } from '../../harness/clocks/host-clock.ts'
-import type { Fault } from '../torture/nemesis.ts'
-import { inside } from '../torture/nemesis.ts'
-import { askedInVain } from '../torture/felt.ts'
-import type { Arena, Place } from '../torture/trial.ts'
-import { WORKLOADS, allNames } from '../torture/workloads.ts'
+import type { Fault } from '../fault-injection/nemesis.ts'
+import { whileHolding } from '../fault-injection/nemesis.ts'
+import { failedWith } from '../fault-injection/fault-effects.ts'
+import type { Environment, Deployment } from '../fault-injection/run-test.ts'
+import { WORKLOADS, allNames } from '../fault-injection/workloads.ts'
 import type { SmallDisk } from '../../harness/servers/small-disk.ts'
-import { diskFor, fill } from './full-disk.ts'
-import { AHEAD_S, ELSEWHERE } from './here.ts'
+import { mountDiskFor, fillDisk } from './full-disk.ts'
+import { AHEAD_S, TIME_NAMESPACE_PREFIX } from './prerequisites.ts'
 
-class FilePlace implements Place {
+class FileDeployment implements Deployment {
   readonly disk: SmallDisk | undefined
   readonly #directory: string
   readonly url: string
@@ -23,7 +23,7 @@ class FilePlace implements Place {
     this.url = `file:${join(this.#directory, 'store')}`
   }
 
-  async lay(): Promise<{ url: string }> {
+  async createEndpoint(): Promise<{ url: string }> {
     return { url: this.url }
   }
 
@@ -35,7 +35,7 @@ class FilePlace implements Place {
     rmSync(aside, { recursive: true, force: true })
   }
 
-  async recovers(): Promise<void> {
+  async recover(): Promise<void> {
     this.disk?.free()
   }
 
@@ -45,48 +45,52 @@ class FilePlace implements Place {
   }
 }
 
-const faults: readonly Fault<FilePlace>[] = [
+const faults: readonly Fault<FileDeployment>[] = [
   {
     name: 'disk-full',
-    about: 'the disk is full for longer than a lease',
-    needs: 'small disk',
-    strike: (scene) => fill(scene),
-    felt: askedInVain('STORE_FULL'),
+    description: 'the disk is full for longer than a lease',
+    requires: 'small disk',
+    inject: (context) => fillDisk(context),
+    hasEffect: failedWith('STORE_FULL'),
   },
   {
     name: 'other-clock',
-    about: 'a process with a different monotonic clock uses the store, and cannot time leases',
-    needs: 'time namespace',
-    strike: async ({ workers, random }) => {
-      const stranger = await workers.hire({ under: ELSEWHERE, aheadMs: AHEAD_S * 1000 })
-      workers.note(`${stranger.name} has a different clock`)
-      await sleep(workers.ttlMs * random())
-      await workers.dismiss(stranger)
+    description:
+      'a process with a different monotonic clock uses the store, and cannot time leases',
+    requires: 'time namespace',
+    inject: async ({ pool, random }) => {
+      const foreign = await pool.addWorker({
+        commandPrefix: TIME_NAMESPACE_PREFIX,
+        aheadMs: AHEAD_S * 1000,
+      })
+      pool.recordFault(`${foreign.name} has a different clock`)
+      await sleep(pool.ttlMs * random())
+      await pool.removeWorker(foreign)
     },
-    felt: askedInVain('STORE_MISMATCH'),
+    hasEffect: failedWith('STORE_MISMATCH'),
   },
   {
     name: 'store-removed',
-    about: 'the directory is removed while a lock is held',
+    description: 'the directory is removed while a lock is held',
     breaks: 'the store is not moved or removed',
-    strike: async (scene) => {
-      const { workers, place } = scene
-      await inside(scene, async () => {
-        workers.note('the store is removed')
-        await workers.forgets(allNames(workers.prefix), async () => place.remove(), {
-          lateMs: 2 * workers.ttlMs,
+    inject: async (context) => {
+      const { pool, deployment } = context
+      await whileHolding(context, async () => {
+        pool.recordFault('the store is removed')
+        await pool.loseData(allNames(pool.prefix), async () => deployment.remove(), {
+          lateMs: 2 * pool.ttlMs,
         })
       })
     },
   },
 ]
 
-export const file: Arena<FilePlace> = {
+export const file: Environment<FileDeployment> = {
   name: 'file',
   ttlMs: 1000,
   workloads: WORKLOADS,
-  has: new Set(),
+  prerequisites: new Set(),
   isLocal: true,
   faults,
-  open: async (fault) => new FilePlace(diskFor(fault)),
+  open: async (fault) => new FileDeployment(mountDiskFor(fault)),
 }

@@ -1,7 +1,7 @@
 /** The full-disk fault. */
 import { sleep } from '../../harness/clocks/host-clock.ts'
-import type { Fault, Scene } from '../torture/nemesis.ts'
-import { inside } from '../torture/nemesis.ts'
+import type { Fault, FaultContext } from '../fault-injection/nemesis.ts'
+import { whileHolding } from '../fault-injection/nemesis.ts'
 import { SmallDisk } from '../../harness/servers/small-disk.ts'
 
 /** A server whose disk can be filled. */
@@ -11,27 +11,27 @@ interface OnDisk {
 }
 
 /** Mounts a small disk, if the fault needs one. */
-export function diskFor({ needs }: Pick<Fault, 'needs'>): SmallDisk | undefined {
-  return needs === 'small disk' ? SmallDisk.mount('16m') : undefined
+export function mountDiskFor({ requires }: Pick<Fault, 'requires'>): SmallDisk | undefined {
+  return requires === 'small disk' ? SmallDisk.mount('16m') : undefined
 }
 
 /**
  * Fills the disk for longer than a lease while a worker holds the lock.
  *
- * @param noticed - Resolves when the server has detected that the disk is full, or has space again.
+ * @param waitUntilNoticed - Resolves when the server has detected that the disk is full, or has space again.
  */
-export async function fill(
-  scene: Scene<OnDisk>,
-  noticed: (room: boolean) => Promise<void> = async () => {},
+export async function fillDisk(
+  context: FaultContext<OnDisk>,
+  waitUntilNoticed: (hasSpace: boolean) => Promise<void> = async () => {},
 ): Promise<void> {
-  const { workers, place, random } = scene
-  await inside(scene, async () => {
-    workers.note('the disk is full')
-    place.disk!.fill()
-    await noticed(false)
-    await sleep(workers.ttlMs * (1 + random()))
-    workers.note('the disk has free space again')
-    place.disk!.free()
-    await noticed(true)
+  const { pool, deployment, random } = context
+  await whileHolding(context, async () => {
+    pool.recordFault('the disk is full')
+    deployment.disk!.fill()
+    await waitUntilNoticed(false)
+    await sleep(pool.ttlMs * (1 + random()))
+    pool.recordFault('the disk has free space again')
+    deployment.disk!.free()
+    await waitUntilNoticed(true)
   })
 }

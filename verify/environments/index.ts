@@ -1,9 +1,9 @@
 /** All environments that `npm run verify` tests. */
-import type { AnyArena } from '../torture/verify.ts'
-import type { Arena, Place } from '../torture/trial.ts'
-import { any } from '../torture/verify.ts'
+import type { AnyEnvironment } from '../fault-injection/verify.ts'
+import type { Environment, Deployment } from '../fault-injection/run-test.ts'
+import { toAnyEnvironment } from '../fault-injection/verify.ts'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
-import { HERE } from './here.ts'
+import { MET_PREREQUISITES } from './prerequisites.ts'
 import { mongodb, mysql, postgres } from './databases.ts'
 import { etcd } from './etcd.ts'
 import { file } from './file.ts'
@@ -11,7 +11,7 @@ import { cluster, sentinel } from './redis-groups.ts'
 import { redis } from './redis.ts'
 
 /** One environment for each backend that several processes can share. */
-export const BACKENDS: readonly Pick<Arena, 'name' | 'open'>[] = [
+export const BACKENDS: readonly Pick<Environment, 'name' | 'open'>[] = [
   file,
   redis,
   etcd,
@@ -21,22 +21,22 @@ export const BACKENDS: readonly Pick<Arena, 'name' | 'open'>[] = [
 ]
 
 /** Adds the prerequisites that this machine meets. */
-function here<P extends Place>(arena: Arena<P>): AnyArena {
-  const has = new Set([...arena.has, ...HERE])
-  return any({
-    ...arena,
-    has,
-    clock: HERE.has('clock') ? (rate) => FakeClock.create(rate)! : undefined,
+function withHostPrerequisites<P extends Deployment>(environment: Environment<P>): AnyEnvironment {
+  const prerequisites = new Set([...environment.prerequisites, ...MET_PREREQUISITES])
+  return toAnyEnvironment({
+    ...environment,
+    prerequisites,
+    clock: MET_PREREQUISITES.has('clock') ? (rate) => FakeClock.create(rate)! : undefined,
   })
 }
 
-export const ARENAS: readonly AnyArena[] = [
-  here(file),
-  here(redis),
-  here(sentinel),
-  here(cluster),
-  here(etcd),
-  here(postgres),
-  here(mysql),
-  here(mongodb),
+export const ENVIRONMENTS: readonly AnyEnvironment[] = [
+  withHostPrerequisites(file),
+  withHostPrerequisites(redis),
+  withHostPrerequisites(sentinel),
+  withHostPrerequisites(cluster),
+  withHostPrerequisites(etcd),
+  withHostPrerequisites(postgres),
+  withHostPrerequisites(mysql),
+  withHostPrerequisites(mongodb),
 ]

@@ -1,9 +1,9 @@
 /** Redis servers with failover: a primary with sentinels, and a cluster. */
-import type { Fault } from '../torture/nemesis.ts'
-import { forgets } from '../torture/nemesis.ts'
+import type { Fault } from '../fault-injection/nemesis.ts'
+import { loseData } from '../fault-injection/nemesis.ts'
 import { pick } from '../../harness/random.ts'
-import type { Arena, Place } from '../torture/trial.ts'
-import { WORKLOADS, exclusiveNames } from '../torture/workloads.ts'
+import type { Environment, Deployment } from '../fault-injection/run-test.ts'
+import { WORKLOADS, exclusiveNames } from '../fault-injection/workloads.ts'
 import { ClusterGroup, SentinelGroup } from '../../harness/servers/redis-groups.ts'
 import { SLOW_CLOCKS } from './slow-clocks.ts'
 
@@ -18,7 +18,7 @@ const REPLICATED = 'acknowledged writes have reached the promoted replica'
 /**
  * A replicated topology. Workers connect without a proxy, because servers announce their addresses.
  */
-class GroupPlace<G extends SentinelGroup | ClusterGroup> implements Place {
+class GroupDeployment<G extends SentinelGroup | ClusterGroup> implements Deployment {
   readonly group: G
   readonly url: string
 
@@ -27,11 +27,11 @@ class GroupPlace<G extends SentinelGroup | ClusterGroup> implements Place {
     this.url = group.url
   }
 
-  async lay(): Promise<{ url: string }> {
+  async createEndpoint(): Promise<{ url: string }> {
     return { url: this.url }
   }
 
-  recovers(): Promise<void> {
+  recover(): Promise<void> {
     return this.group.heal()
   }
 
@@ -42,49 +42,49 @@ class GroupPlace<G extends SentinelGroup | ClusterGroup> implements Place {
 
 const keyOf = (name: string): string => `holdfast:{lock:${name}}`
 
-const ofSentinels: readonly Fault<GroupPlace<SentinelGroup>>[] = [
+const ofSentinels: readonly Fault<GroupDeployment<SentinelGroup>>[] = [
   {
     name: 'failover',
-    about: 'the primary is killed while a lock is held, and a replica takes over',
+    description: 'the primary is killed while a lock is held, and a replica takes over',
     breaks: REPLICATED,
-    strike: (scene) => forgets(scene, 'failover', () => scene.place.group.failOver()),
+    inject: (context) => loseData(context, 'failover', () => context.deployment.group.failOver()),
   },
 ]
 
-const ofCluster: readonly Fault<GroupPlace<ClusterGroup>>[] = [
+const ofCluster: readonly Fault<GroupDeployment<ClusterGroup>>[] = [
   {
     name: 'failover',
-    about: 'a primary is killed while a lock is held, and its replica takes over',
+    description: 'a primary is killed while a lock is held, and its replica takes over',
     breaks: REPLICATED,
-    strike: (scene) => {
-      const name = pick(scene.random, exclusiveNames(scene.workers.prefix))
-      return forgets(scene, 'failover', () => scene.place.group.failOver(keyOf(name)))
+    inject: (context) => {
+      const name = pick(context.random, exclusiveNames(context.pool.prefix))
+      return loseData(context, 'failover', () => context.deployment.group.failOver(keyOf(name)))
     },
   },
   {
     name: 'slot-migrated',
-    about: 'the slot of a lock moves to another primary while it is in use',
-    strike: async ({ workers, place, random }) => {
-      workers.note('migrate a slot')
-      await place.group.migrate(keyOf(pick(random, exclusiveNames(workers.prefix))))
+    description: 'the slot of a lock moves to another primary while it is in use',
+    inject: async ({ pool, deployment, random }) => {
+      pool.recordFault('migrate a slot')
+      await deployment.group.migrate(keyOf(pick(random, exclusiveNames(pool.prefix))))
     },
   },
 ]
 
-export const sentinel: Arena<GroupPlace<SentinelGroup>> = {
+export const sentinel: Environment<GroupDeployment<SentinelGroup>> = {
   name: 'sentinel',
   ttlMs: 2000,
   workloads: WORKLOADS,
-  has: new Set(),
+  prerequisites: new Set(),
   faults: [...SLOW_CLOCKS, ...ofSentinels],
-  open: async () => new GroupPlace(await SentinelGroup.start({ downMs: DOWN_MS })),
+  open: async () => new GroupDeployment(await SentinelGroup.start({ downMs: DOWN_MS })),
 }
 
-export const cluster: Arena<GroupPlace<ClusterGroup>> = {
+export const cluster: Environment<GroupDeployment<ClusterGroup>> = {
   name: 'cluster',
   ttlMs: 2000,
   workloads: WORKLOADS,
-  has: new Set(),
+  prerequisites: new Set(),
   faults: [...SLOW_CLOCKS, ...ofCluster],
-  open: async () => new GroupPlace(await ClusterGroup.start({ downMs: DOWN_MS })),
+  open: async () => new GroupDeployment(await ClusterGroup.start({ downMs: DOWN_MS })),
 }

@@ -1,26 +1,26 @@
 /** The faults of one Redis server. For failovers it gets a replica. */
 import { Redis } from 'ioredis'
 import { eventually, sleep } from '../../harness/clocks/host-clock.ts'
-import type { Hand, Line } from '../torture/workers.ts'
-import type { Fault } from '../torture/nemesis.ts'
-import { forgets, inside } from '../torture/nemesis.ts'
-import { askedInVain } from '../torture/felt.ts'
-import { lineTo } from '../torture/lines.ts'
+import type { Worker, Endpoint } from '../fault-injection/worker-pool.ts'
+import type { Fault } from '../fault-injection/nemesis.ts'
+import { loseData, whileHolding } from '../fault-injection/nemesis.ts'
+import { failedWith } from '../fault-injection/fault-effects.ts'
+import { createProxiedEndpoint } from '../fault-injection/proxied-endpoint.ts'
 import { pick } from '../../harness/random.ts'
-import type { Arena, Place } from '../torture/trial.ts'
+import type { Environment, Deployment } from '../fault-injection/run-test.ts'
 import type { ProxyGroup } from '../../harness/proxies/tcp-proxy.ts'
-import { WORKLOADS, allNames, exclusiveNames } from '../torture/workloads.ts'
+import { WORKLOADS, allNames, exclusiveNames } from '../fault-injection/workloads.ts'
 import { PAUSE_WRITES_ARGS } from '../../harness/servers/redis-compat.ts'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import type { SmallDisk } from '../../harness/servers/small-disk.ts'
-import { diskFor, fill } from './full-disk.ts'
+import { mountDiskFor, fillDisk } from './full-disk.ts'
 import { SERVER_CLOCK } from './server-clock.ts'
 import { SERVER_FROZEN } from './server-frozen.ts'
 import { SLOW_CLOCKS } from './slow-clocks.ts'
 
-class RedisPlace implements Place {
-  readonly #cables: ProxyGroup[] = []
+class RedisDeployment implements Deployment {
+  readonly #proxies: ProxyGroup[] = []
   #server: RedisServer
   #admin: Redis
 
@@ -35,18 +35,18 @@ class RedisPlace implements Place {
     disk: SmallDisk | undefined,
   ) {
     this.#server = server
-    this.#admin = adminOf(server)
+    this.#admin = connectAdmin(server)
     this.#fakeClock = fakeClock
     this.disk = disk
   }
 
-  static async open(disk: SmallDisk | undefined): Promise<RedisPlace> {
+  static async open(disk: SmallDisk | undefined): Promise<RedisDeployment> {
     const fakeClock = FakeClock.create()
     const setting = { env: fakeClock?.env ?? {}, ...(disk && { directory: disk.directory }) }
-    return new RedisPlace(await RedisServer.startWith(setting), fakeClock, disk)
+    return new RedisDeployment(await RedisServer.startWith(setting), fakeClock, disk)
   }
 
-  leap(ms: number): void {
+  jumpClock(ms: number): void {
     this.#fakeClock!.jump(ms)
   }
 
@@ -62,10 +62,10 @@ class RedisPlace implements Place {
     return this.#admin
   }
 
-  async lay(): Promise<Line> {
-    const line = await lineTo(this.url)
-    this.#cables.push(line.wire)
-    return line
+  async createEndpoint(): Promise<Endpoint> {
+    const endpoint = await createProxiedEndpoint(this.url)
+    this.#proxies.push(endpoint.proxy)
+    return endpoint
   }
 
   /**
@@ -75,7 +75,7 @@ class RedisPlace implements Place {
   async replica(): Promise<RedisServer> {
     const env = this.#fakeClock?.env ?? {}
     const replica = await RedisServer.startWith({ env })
-    const admin = adminOf(replica)
+    const admin = connectAdmin(replica)
     // Use a command rather than a startup option. Otherwise a restart after the promotion would
     // make this server replicate the dead primary again.
     await admin.replicaof('127.0.0.1', this.#server.port)
@@ -88,7 +88,7 @@ class RedisPlace implements Place {
   }
 
   /** Enables the append-only file with the given fsync policy. */
-  async persists(fsync: 'always' | 'everysec'): Promise<void> {
+  async enableAof(fsync: 'always' | 'everysec'): Promise<void> {
     await this.#admin.config(
       'SET',
       'appendfsync',
@@ -105,12 +105,12 @@ class RedisPlace implements Place {
   }
 
   /** Disables the append-only file, which leaves the existing file stale. */
-  async forgetsWritten(): Promise<void> {
+  async disableAof(): Promise<void> {
     await this.#admin.config('SET', 'appendonly', 'no')
   }
 
   /** Whether the server accepts writes. */
-  writes(): Promise<boolean> {
+  acceptsWrites(): Promise<boolean> {
     return this.#admin.set('verify', 'x'.repeat(5000)).then(
       () => true,
       () => false,
@@ -129,25 +129,25 @@ class RedisPlace implements Place {
   async failOver(replica: RedisServer): Promise<void> {
     await this.#server.kill()
     replica.thaw()
-    const admin = adminOf(replica)
+    const admin = connectAdmin(replica)
     await admin.replicaof('NO', 'ONE')
     this.#admin.disconnect()
     await this.#server.end()
     this.#server = replica
     this.#admin = admin
-    for (const cable of this.#cables) cable.redirect([replica.port])
+    for (const proxy of this.#proxies) proxy.redirect([replica.port])
   }
 
-  async recovers(): Promise<void> {
+  async recover(): Promise<void> {
     this.disk?.free()
     this.#server.thaw()
     if (this.#server.hasExited) await this.#server.start()
-    const answers = (): Promise<boolean> =>
+    const isResponsive = (): Promise<boolean> =>
       this.#admin.ping().then(
         () => true,
         () => false,
       )
-    await eventually(answers, 'a reply from the server')
+    await eventually(isResponsive, 'a reply from the server')
   }
 
   async end(): Promise<void> {
@@ -158,105 +158,108 @@ class RedisPlace implements Place {
   }
 }
 
-function adminOf({ port }: RedisServer): Redis {
+function connectAdmin({ port }: RedisServer): Redis {
   const admin = new Redis(port, { maxRetriesPerRequest: null })
   admin.on('error', () => {})
   return admin
 }
 
-const LOSES = 'acknowledged writes are durable'
+const DURABILITY = 'acknowledged writes are durable'
 
-const faults: readonly Fault<RedisPlace>[] = [
+const faults: readonly Fault<RedisDeployment>[] = [
   SERVER_FROZEN,
   ...SERVER_CLOCK,
   {
     name: 'writes-paused',
-    about: 'the server blocks writes for longer than a lease',
-    strike: async ({ workers, random, place }) => {
-      const ms = Math.round(workers.ttlMs * (0.5 + random()))
-      workers.note(`pause writes for ${ms} ms`)
-      await place.admin.call('CLIENT', 'PAUSE', String(ms), ...PAUSE_WRITES_ARGS)
+    description: 'the server blocks writes for longer than a lease',
+    inject: async ({ pool, random, deployment }) => {
+      const ms = Math.round(pool.ttlMs * (0.5 + random()))
+      pool.recordFault(`pause writes for ${ms} ms`)
+      await deployment.admin.call('CLIENT', 'PAUSE', String(ms), ...PAUSE_WRITES_ARGS)
       await sleep(ms)
     },
   },
   {
     name: 'scripts-flushed',
-    about: 'the script cache is flushed',
-    strike: async ({ workers, place }) => {
-      workers.note('flush the scripts')
-      await place.admin.script('FLUSH')
+    description: 'the script cache is flushed',
+    inject: async ({ pool, deployment }) => {
+      pool.recordFault('flush the scripts')
+      await deployment.admin.script('FLUSH')
     },
   },
   {
     name: 'connections-ended',
-    about: 'the server closes all connections, or only the pub/sub connections',
-    strike: async ({ workers, random, place }) => {
+    description: 'the server closes all connections, or only the pub/sub connections',
+    inject: async ({ pool, random, deployment }) => {
       const type = pick(random, ['normal', 'pubsub'])
-      workers.note(`close connections: ${type}`)
-      await place.endConnections(type)
+      pool.recordFault(`close connections: ${type}`)
+      await deployment.endConnections(type)
     },
   },
   {
     name: 'memory-full',
-    about: 'the server is out of memory, and eviction is disabled',
-    strike: async ({ workers, place }) => {
-      workers.note('memory full')
-      await place.admin.config('SET', 'maxmemory', '1')
-      await sleep(workers.ttlMs)
-      workers.note('memory free')
-      await place.admin.config('SET', 'maxmemory', '0')
+    description: 'the server is out of memory, and eviction is disabled',
+    inject: async ({ pool, deployment }) => {
+      pool.recordFault('memory full')
+      await deployment.admin.config('SET', 'maxmemory', '1')
+      await sleep(pool.ttlMs)
+      pool.recordFault('memory free')
+      await deployment.admin.config('SET', 'maxmemory', '0')
     },
   },
   {
     name: 'restarted',
-    about:
+    description:
       'the server is killed while a lock is held, and restarts from disk with all acknowledged writes',
-    strike: async (scene) => {
-      const { workers, place } = scene
-      await place.persists('always')
-      await inside(scene, async () => {
-        workers.note('restart from the disk')
-        await place.server.kill()
-        await place.server.start('--appendonly', 'yes', '--appendfsync', 'always')
-        await place.recovers()
+    inject: async (context) => {
+      const { pool, deployment } = context
+      await deployment.enableAof('always')
+      await whileHolding(context, async () => {
+        pool.recordFault('restart from the disk')
+        await deployment.server.kill()
+        await deployment.server.start('--appendonly', 'yes', '--appendfsync', 'always')
+        await deployment.recover()
       })
-      await place.forgetsWritten()
+      await deployment.disableAof()
     },
   },
   {
     name: 'disk-full',
-    about: 'the disk of the append-only file is full for longer than a lease',
-    needs: 'small disk',
-    strike: async (scene) => {
-      const { place } = scene
-      await place.persists('everysec')
+    description: 'the disk of the append-only file is full for longer than a lease',
+    requires: 'small disk',
+    inject: async (context) => {
+      const { deployment } = context
+      await deployment.enableAof('everysec')
       // Redis detects a full disk only when the last page fills up, and rechecks once a second.
-      await fill(scene, (room) =>
-        eventually(async () => (await place.writes()) === room, 'a server that has noticed'),
+      await fillDisk(context, (hasSpace) =>
+        eventually(
+          async () => (await deployment.acceptsWrites()) === hasSpace,
+          'a server that has noticed',
+        ),
       )
-      await place.forgetsWritten()
+      await deployment.disableAof()
     },
-    felt: askedInVain('UNAVAILABLE'),
+    hasEffect: failedWith('UNAVAILABLE'),
   },
   {
     name: 'demoted',
-    about:
+    description:
       'the server is made a replica of an unreachable primary for longer than a lease, and rejects all writes',
-    strike: async ({ workers, random, place }) => {
-      workers.note('demote the server')
-      await place.admin.replicaof('127.0.0.1', 1)
-      await sleep(workers.ttlMs * (0.5 + random()))
-      workers.note('promote the server')
-      await place.admin.replicaof('NO', 'ONE')
+    inject: async ({ pool, random, deployment }) => {
+      pool.recordFault('demote the server')
+      await deployment.admin.replicaof('127.0.0.1', 1)
+      await sleep(pool.ttlMs * (0.5 + random()))
+      pool.recordFault('promote the server')
+      await deployment.admin.replicaof('NO', 'ONE')
     },
   },
   {
     name: 'evicted',
-    about: 'the server evicts keys, including lock keys, while a lock is held',
-    breaks: LOSES,
-    strike: (scene) =>
-      forgets(scene, 'evict', async () => {
-        const { admin } = scene.place
+    description: 'the server evicts keys, including lock keys, while a lock is held',
+    breaks: DURABILITY,
+    inject: (context) =>
+      loseData(context, 'evict', async () => {
+        const { admin } = context.deployment
         await admin.config('SET', 'maxmemory-policy', 'allkeys-lru', 'maxmemory', '1')
         // Redis evicts keys when it gets a write.
         await admin.set('verify', 'a stranger').catch(() => {})
@@ -265,44 +268,44 @@ const faults: readonly Fault<RedisPlace>[] = [
   },
   {
     name: 'restarted-empty',
-    about:
+    description:
       'the server is killed, and restarts without its data, while a lock is held and has waiters',
     // Only a client whose first request arrives during the grace period may overlap.
-    breaks: LOSES,
-    strike: async (scene) => {
-      const { workers, place, random } = scene
-      const [victim] = workers.victims(random, 1) as [Hand]
-      const trouble = async (): Promise<void> => {
-        await sleep(workers.ttlMs / 4)
-        workers.note('restart')
+    breaks: DURABILITY,
+    inject: async (context) => {
+      const { pool, deployment, random } = context
+      const [victim] = pool.pickWorkers(random, 1) as [Worker]
+      const action = async (): Promise<void> => {
+        await sleep(pool.ttlMs / 4)
+        pool.recordFault('restart')
         // The holder is the last to notice.
-        const blocked = workers.block(victim, workers.ttlMs)
+        const blocked = pool.block(victim, pool.ttlMs)
         const restart = async (): Promise<void> => {
-          await place.server.kill()
-          await place.server.start()
-          await place.recovers()
+          await deployment.server.kill()
+          await deployment.server.start()
+          await deployment.recover()
         }
-        await workers.forgets(allNames(workers.prefix), restart, { closesConnections: true })
+        await pool.loseData(allNames(pool.prefix), restart, { closesConnections: true })
         await blocked
-        await sleep(workers.ttlMs / 4)
+        await sleep(pool.ttlMs / 4)
       }
-      await inside(scene, trouble, victim, 10 * workers.ttlMs)
+      await whileHolding(context, action, victim, 10 * pool.ttlMs)
     },
   },
   {
     name: 'flushed',
-    about: 'all keys are deleted while a lock is held',
-    breaks: LOSES,
-    strike: (scene) => forgets(scene, 'flush', () => scene.place.admin.flushall()),
+    description: 'all keys are deleted while a lock is held',
+    breaks: DURABILITY,
+    inject: (context) => loseData(context, 'flush', () => context.deployment.admin.flushall()),
   },
   {
     name: 'keys-deleted',
-    about: 'the keys of a lock are deleted by another client while a lock is held',
-    breaks: LOSES,
-    strike: (scene) =>
-      forgets(scene, 'delete keys', async () => {
-        const heads = exclusiveNames(scene.workers.prefix).map((name) => `holdfast:{lock:${name}}`)
-        await scene.place.admin.del(
+    description: 'the keys of a lock are deleted by another client while a lock is held',
+    breaks: DURABILITY,
+    inject: (context) =>
+      loseData(context, 'delete keys', async () => {
+        const heads = exclusiveNames(context.pool.prefix).map((name) => `holdfast:{lock:${name}}`)
+        await context.deployment.admin.del(
           ...heads.flatMap((head) => [
             head,
             `${head}:order`,
@@ -314,26 +317,26 @@ const faults: readonly Fault<RedisPlace>[] = [
   },
   {
     name: 'failover',
-    about: 'a replica that lacks the latest grants is promoted',
-    breaks: LOSES,
-    strike: async (scene) => {
-      const { workers, place } = scene
-      const replica = await place.replica()
+    description: 'a replica that lacks the latest grants is promoted',
+    breaks: DURABILITY,
+    inject: async (context) => {
+      const { pool, deployment } = context
+      const replica = await deployment.replica()
       replica.freeze()
-      await inside(scene, async () => {
-        workers.note('failover')
-        await workers.forgets(allNames(workers.prefix), () => place.failOver(replica))
-        await sleep(workers.ttlMs / 2)
+      await whileHolding(context, async () => {
+        pool.recordFault('failover')
+        await pool.loseData(allNames(pool.prefix), () => deployment.failOver(replica))
+        await sleep(pool.ttlMs / 2)
       })
     },
   },
 ]
 
-export const redis: Arena<RedisPlace> = {
+export const redis: Environment<RedisDeployment> = {
   name: 'redis',
   ttlMs: 1000,
   workloads: WORKLOADS,
-  has: new Set(['wire']),
+  prerequisites: new Set(['proxy']),
   faults: [...SLOW_CLOCKS, ...faults],
-  open: (fault) => RedisPlace.open(diskFor(fault)),
+  open: (fault) => RedisDeployment.open(mountDiskFor(fault)),
 }

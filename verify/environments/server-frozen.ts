@@ -1,6 +1,6 @@
 /** The fault that pauses a server process. */
 import { sleep } from '../../harness/clocks/host-clock.ts'
-import type { Fault } from '../torture/nemesis.ts'
+import type { Fault } from '../fault-injection/nemesis.ts'
 
 interface Frozen {
   readonly server: { freeze(): void; thaw(): void }
@@ -8,12 +8,12 @@ interface Frozen {
 
 export const SERVER_FROZEN: Fault<Frozen> = {
   name: 'server-frozen',
-  about: 'the server is paused for longer than a lease',
-  strike: async ({ workers, random, place }) => {
-    workers.note('pause the server')
-    place.server.freeze()
-    await sleep(workers.ttlMs * (0.5 + random()))
-    workers.note('resume the server')
-    place.server.thaw()
+  description: 'the server is paused for longer than a lease',
+  inject: async ({ pool, random, deployment }) => {
+    pool.recordFault('pause the server')
+    deployment.server.freeze()
+    await sleep(pool.ttlMs * (0.5 + random()))
+    pool.recordFault('resume the server')
+    deployment.server.thaw()
   },
 }

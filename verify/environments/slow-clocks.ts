@@ -3,49 +3,51 @@
  * not apply to `file:`, whose processes share one clock.
  */
 import { sleep } from '../../harness/clocks/host-clock.ts'
-import type { Fault, Scene } from '../torture/nemesis.ts'
-import { inside } from '../torture/nemesis.ts'
-import { wasLost } from '../torture/felt.ts'
-import { allNames } from '../torture/workloads.ts'
+import type { Fault, FaultContext } from '../fault-injection/nemesis.ts'
+import { whileHolding } from '../fault-injection/nemesis.ts'
+import { wasLost } from '../fault-injection/fault-effects.ts'
+import { allNames } from '../fault-injection/workloads.ts'
 
 /** The slowest clock rate that the default safety margin of 10% tolerates. */
 const MARGIN = 0.9
-const [A_LITTLE, MUCH] = [0.95, 0.6]
+const [WITHIN_MARGIN, BEYOND_MARGIN] = [0.95, 0.6]
 
 /**
  * Adds a worker whose clocks run at `rate`, and pauses it while it holds the lock, for slightly
  * longer than its lease.
  */
-async function slow(scene: Scene, rate: number): Promise<void> {
-  const { workers, random } = scene
-  const slow = await workers.hire({ rate })
+async function pauseSlowHolder(context: FaultContext, rate: number): Promise<void> {
+  const { pool, random } = context
+  const slow = await pool.addWorker({ rate })
   const isTooSlow = rate < MARGIN
   const details = isTooSlow ? { tooSlowProcess: slow.name } : {}
-  workers.note(`the clocks of ${slow.name} run at ${rate}`, 'fault', details)
-  const still = async (): Promise<void> => {
-    await slow.worker.pause()
-    await sleep(workers.ttlMs * (1.1 + 0.2 * random()))
-    slow.worker.resume()
+  pool.recordFault(`the clocks of ${slow.name} run at ${rate}`, 'fault', details)
+  const pause = async (): Promise<void> => {
+    await slow.process.pause()
+    await sleep(pool.ttlMs * (1.1 + 0.2 * random()))
+    slow.process.resume()
   }
   // Beyond the margin, the worker's requests expire while it still considers them valid.
-  const ended = (): Promise<void> => workers.forgets(allNames(workers.prefix), still)
-  await inside(scene, isTooSlow ? ended : still, slow)
-  await workers.dismiss(slow)
+  const pauseUntilExpired = (): Promise<void> => pool.loseData(allNames(pool.prefix), pause)
+  await whileHolding(context, isTooSlow ? pauseUntilExpired : pause, slow)
+  await pool.removeWorker(slow)
 }
 
 export const SLOW_CLOCKS: readonly Fault[] = [
   {
     name: 'clock-slow',
-    about: 'the clocks of a holder run slow, within the margin of its lease, and it is paused',
-    needs: 'clock',
-    strike: (scene) => slow(scene, A_LITTLE),
-    felt: wasLost,
+    description:
+      'the clocks of a holder run slow, within the margin of its lease, and it is paused',
+    requires: 'clock',
+    inject: (context) => pauseSlowHolder(context, WITHIN_MARGIN),
+    hasEffect: wasLost,
   },
   {
     name: 'clock-too-slow',
-    about: 'the clocks of a holder run slow, beyond the margin of its lease, and it is paused',
-    needs: 'clock',
+    description:
+      'the clocks of a holder run slow, beyond the margin of its lease, and it is paused',
+    requires: 'clock',
     breaks: 'clocks run at the same rate, within 10%',
-    strike: (scene) => slow(scene, MUCH),
+    inject: (context) => pauseSlowHolder(context, BEYOND_MARGIN),
   },
 ]

@@ -10,8 +10,8 @@
  *                                            which takes up to six minutes
  *   npm run soak -- --json                   print all samples as JSON, and the progress to stderr
  *
- * Exit codes: 0 if the test passed; 1 after a leak, an unexpected error or overlapping holders; 2 if
- * a server did not start; 64 for invalid arguments; 130 if interrupted.
+ * Exit codes: 0 if the test passed; 1 after a leak, an unexpected error or overlapping holders; 2
+ * if a server did not start; 64 for invalid arguments; 130 if interrupted.
  */
 import { parseDuration } from '../../src/util/duration.ts'
 import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'

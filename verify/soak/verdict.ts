@@ -1,7 +1,9 @@
 /** Decides whether a metric has grown during a soak test, and whether holders have overlapped. */
 import { TOMBSTONE_TTL_MS } from '../../src/contract.ts'
 
-/** How long a server keeps unused keys. Redis keeps a name for a minute after its last tombstone. */
+/**
+ * How long a server keeps unused keys. Redis keeps a name for a minute after its last tombstone.
+ */
 export const RETENTION_MS: number = TOMBSTONE_TTL_MS + 60_000
 
 const KIB = 1024

@@ -4,8 +4,8 @@
  * queue.
  *
  * Only the server's log can prove this, because two readers that are granted together may be
- * notified in either order. Without a log, two weaker checks remain: `fencing-token-order` checks the order
- * of exclusive grants, and no snapshot may show a request ahead of an exclusive holder.
+ * notified in either order. Without a log, two weaker checks remain: `fencing-token-order` checks
+ * the order of exclusive grants, and no snapshot may show a request ahead of an exclusive holder.
  */
 import type { Event, DataLoss, History, Violation } from '../history.ts'
 import { groupBy, evidence } from '../history.ts'

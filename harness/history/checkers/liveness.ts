@@ -105,15 +105,16 @@ function checkRequests(
         ])
     }
     // A hold may have several requests. A release ends the granted one; a cancellation ends all.
-    // The process that releases a detached lease may first have to replace an idle, dead connection.
+    // The process that releases a detached lease may first have to replace an idle, dead
+    // connection.
     const release = hold.granted?.isDetached ? hold.releaseResult : hold.released
     const done = hold.granted
       ? hold.granted.fencingToken === event.fencingToken
         ? release
         : undefined
       : hold.failed
-    // A release can be lost during a fault, and its request then expires instead. `orphans.ts` checks
-    // for requests that appear after their release.
+    // A release can be lost during a fault, and its request then expires instead. `orphans.ts`
+    // checks for requests that appear after their release.
     if (event.kind !== 'enqueued' || !done || !hold.invoked || hold.invoked.at < healedAt) continue
     const limit = Math.max(done.at, event.at) + options.releaseMs
     if (history.endedAt > limit && (removals.get(requestKey(event)) ?? Infinity) > limit)

@@ -1,5 +1,5 @@
 /** The program of a worker process that locks with this library. */
 import { connect } from '../../src/connect.ts'
-import { play } from './player.ts'
+import { runClient } from './client.ts'
 
-void play(({ url, options }) => connect(url, options))
+void runClient(({ url, options }) => connect(url, options))

@@ -3,7 +3,7 @@ import fc from 'fast-check'
 import type { Event, History, Mode, EventData } from '../../harness/history/history.ts'
 import { buildHistory } from '../../harness/history/history.ts'
 
-export interface Shape {
+export interface LockShape {
   readonly name?: string
   readonly mode?: Mode
   readonly weight?: number
@@ -12,21 +12,24 @@ export interface Shape {
   readonly ttlMs?: number
 }
 
-export class Story {
+export class HistoryBuilder {
   readonly events: Event[] = []
 
   /** Adds an event of `process` at this time. */
-  at(at: number, process: string, note: EventData): this {
-    this.events.push({ at, process, ...note })
+  at(at: number, process: string, data: EventData): this {
+    this.events.push({ at, process, ...data })
     return this
   }
 
-  /** Adds the request, the grant with `fence`, and the release of a hold. Its process has the first letter of `hold` as its name. */
+  /**
+   * Adds the request, the grant with `fencingToken`, and the release of a hold. Its process has the
+   * first letter of `hold` as its name.
+   */
   hold(
     hold: string,
     fencingToken: number,
-    [ask, granted, released]: [number, number, number?],
-    shape: Shape = {},
+    [invoked, granted, released]: [number, number, number?],
+    shape: LockShape = {},
   ): this {
     const {
       name = 'n',
@@ -37,7 +40,7 @@ export class Story {
       until = granted + 1000,
     } = shape
     const process = hold[0]!
-    this.at(ask, process, { kind: 'invoked', hold, name, waits: true })
+    this.at(invoked, process, { kind: 'invoked', hold, name, waits: true })
     this.at(granted, process, {
       kind: 'granted',
       hold,
@@ -58,8 +61,8 @@ export class Story {
   }
 }
 
-export function story(): Story {
-  return new Story()
+export function createHistory(): HistoryBuilder {
+  return new HistoryBuilder()
 }
 
 export const CAPACITY = 3
@@ -82,17 +85,17 @@ export const spans: fc.Arbitrary<Span[]> = fc.array(
   { maxLength: 6 },
 )
 
-/** These holds of a lock `n` and a semaphore `p`, with fences in their order. */
-export function storyOf(all: readonly Span[], suffix = ''): Story {
-  const told = story()
+/** These holds of a lock `n` and a semaphore `p`, with fencing tokens in their order. */
+export function createHistoryFromSpans(all: readonly Span[], suffix = ''): HistoryBuilder {
+  const builder = createHistory()
   for (const [index, { from, until, mode, weight }] of all.entries()) {
     const name = `${mode === 'semaphore' ? 'p' : 'n'}${suffix}`
-    told.hold(`h${index}`, index + 1, [from, from, until], {
+    builder.hold(`h${index}`, index + 1, [from, from, until], {
       name,
       mode,
       weight,
       capacity: CAPACITY,
     })
   }
-  return told
+  return builder
 }

@@ -2,7 +2,7 @@
 import { subscribe } from 'node:diagnostics_channel'
 import type { HoldfastEvents } from '../../src/core/lease/events.ts'
 import type { Lease } from '../../src/core/lease/lease.ts'
-import type { Locking } from './workloads.ts'
+import type { LockClient } from './workloads.ts'
 
 /** Long enough for the default poll interval, which a short TTL would reduce. */
 const TTL_MS = 6000
@@ -15,12 +15,12 @@ interface Acquisition {
 }
 
 export class ProbeLocks {
-  readonly #locks: Locking
+  readonly #locks: LockClient
   readonly #acquisitions = new Map<string, Acquisition>()
   readonly #onQueued = new Map<string, () => void>()
   #parked: readonly Acquisition[] = []
 
-  constructor(locks: Locking) {
+  constructor(locks: LockClient) {
     this.#locks = locks
     subscribe('holdfast:queued', (message) => {
       this.#onQueued.get((message as HoldfastEvents['holdfast:queued']).lockName)?.()

@@ -11,18 +11,20 @@ const HELD_TTL_MS = 5000
 
 export const OVERLOAD: Fault = {
   name: 'overload',
-  about:
+  description:
     'calls arrive at ten times the measured throughput of the server; none may fail, and no held lock may be lost',
   isIsolated: true,
-  strike: async ({ workers }) => {
-    const { hands } = workers
+  inject: async ({ pool }) => {
+    const { workers } = pool
     // The workers measure at the same time, so their shares add up to the server's throughput.
-    const shares = await Promise.all(hands.map((hand) => hand.does('measureThroughput')))
+    const shares = await Promise.all(workers.map((worker) => worker.call('measureThroughput')))
     const throughput = Math.round(shares.reduce((sum, share) => sum + share))
-    workers.note(`${FACTOR} times the measured ${throughput} calls per second`)
-    const calls = Math.ceil((FACTOR * throughput) / hands.length)
-    await Promise.all(hands.map((hand) => hand.does('overload', { calls, ttlMs: HELD_TTL_MS })))
+    pool.recordFault(`${FACTOR} times the measured ${throughput} calls per second`)
+    const calls = Math.ceil((FACTOR * throughput) / workers.length)
+    await Promise.all(
+      workers.map((worker) => worker.call('overload', { calls, ttlMs: HELD_TTL_MS })),
+    )
   },
-  felt: ({ events }) =>
+  hasEffect: ({ events }) =>
     events.some((event) => event.kind === 'overload' && event.until - event.at > HELD_TTL_MS),
 }

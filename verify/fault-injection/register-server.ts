@@ -1,6 +1,6 @@
 /**
  * The registers that workers access under their locks: a fenced and an unfenced one for each name.
- * They live in the trial's process, which no fault affects, and are served over a socket.
+ * They live in the test's process, which no fault affects, and are served over a socket.
  */
 import { once } from 'node:events'
 import type { Server, Socket } from 'node:net'
@@ -11,7 +11,7 @@ import type { Event } from '../../harness/history/history.ts'
 import { MemoryRecorder } from '../../harness/history/history.ts'
 import { Register } from '../../harness/history/register.ts'
 import { hostNow } from '../../harness/clocks/host-clock.ts'
-import type { Visit, Visited } from './visits.ts'
+import type { RegisterRequest, RegisterReply } from './register-client.ts'
 
 interface Pair {
   /** Rejects stale holders. */
@@ -20,7 +20,7 @@ interface Pair {
   readonly open: Register
 }
 
-export class Registers {
+export class RegisterServer {
   /** The socket on which workers reach them. */
   readonly path: string
   readonly #pairs = new Map<string, Pair>()
@@ -34,8 +34,8 @@ export class Registers {
   }
 
   /** @param path - The path for a new Unix socket. */
-  static async start(path: string): Promise<Registers> {
-    const registers = new Registers(path)
+  static async start(path: string): Promise<RegisterServer> {
+    const registers = new RegisterServer(path)
     registers.#server.listen(path)
     await once(registers.#server, 'listening')
     return registers
@@ -46,7 +46,7 @@ export class Registers {
   }
 
   /** The names of the registers that check fencing tokens. */
-  get guarded(): ReadonlySet<string> {
+  get fencedRegisters(): ReadonlySet<string> {
     return new Set([...this.#pairs.values()].map(({ fenced }) => fenced.name))
   }
 
@@ -74,26 +74,26 @@ export class Registers {
     socket.on('close', () => this.#sockets.delete(socket)).on('error', () => {})
     const lines = createInterface({ input: socket })
     lines.on('line', (line) => {
-      socket.write(`${JSON.stringify(this.#admit(JSON.parse(line) as Visit))}\n`)
+      socket.write(`${JSON.stringify(this.#handle(JSON.parse(line) as RegisterRequest))}\n`)
     })
     // A worker that is killed before reading its reply resets the connection, and `readline`
     // re-emits that error.
     lines.on('error', () => {})
   }
 
-  #admit({ name, visitor, bases, stale }: Visit): Visited {
+  #handle({ name, accessor, bases, stale }: RegisterRequest): RegisterReply {
     const { fenced, open } = this.of(name)
-    const first = visit(fenced, visitor, bases?.[0])
-    return [first, stale ? { accepted: false, version: 0 } : visit(open, visitor, bases?.[1])]
+    const first = access(fenced, accessor, bases?.[0])
+    return [first, stale ? { accepted: false, version: 0 } : access(open, accessor, bases?.[1])]
   }
 }
 
 /** Reads the register or, if `base` is set, writes a value that was derived from that version. */
-function visit(
+function access(
   register: Register,
-  visitor: Visit['visitor'],
+  accessor: RegisterRequest['accessor'],
   base: number | undefined,
-): Visited[number] {
-  if (base === undefined) return register.read(visitor)
-  return { accepted: register.write(visitor, base), version: base }
+): RegisterReply[number] {
+  if (base === undefined) return register.read(accessor)
+  return { accepted: register.write(accessor, base), version: base }
 }

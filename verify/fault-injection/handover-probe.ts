@@ -8,7 +8,7 @@ import { classifyHandovers } from '../../harness/history/checkers/handover.ts'
 import type { TimedHandover } from '../../harness/history/history.ts'
 import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
 import { WorkerExitedError } from '../../harness/processes/worker-process.ts'
-import type { Hand, Workers } from './workers.ts'
+import type { Worker, WorkerPool } from './worker-pool.ts'
 
 /** A new waiter reads its queue once more after it has subscribed, which is no notification. */
 const SUBSCRIBE_MS = 30
@@ -18,19 +18,19 @@ const TIMEOUT_MS = 60_000
 /**
  * Records handovers until each worker has recovered, or has run out of time.
  *
- * @param strikes - The number of faults so far.
+ * @param injections - The number of faults so far.
  * @returns Whether the handovers to some worker stayed slow.
  */
-export async function probeHandovers(workers: Workers, faultCount: number): Promise<boolean> {
-  const { hands } = workers
+export async function probeHandovers(pool: WorkerPool, faultCount: number): Promise<boolean> {
+  const { workers } = pool
   const results = await Promise.all(
-    hands.map(async (waiter, index) => {
-      const holder = hands[(index + 1) % hands.length]!
-      // Outside the prefix, because the trial would wait for those of killed workers to expire.
-      const name = `handover/${workers.prefix}${waiter.name}`
+    workers.map(async (waiter, index) => {
+      const holder = workers[(index + 1) % workers.length]!
+      // Outside the prefix, because the test would wait for those of killed workers to expire.
+      const name = `handover/${pool.prefix}${waiter.name}`
       const handovers: TimedHandover[] = []
       const timeoutAt = hostNow() + TIMEOUT_MS
-      await waiter.does('unpark')
+      await waiter.call('unpark')
       while (classifyHandovers(handovers) === 'undecided' && hostNow() < timeoutAt) {
         const times = await timeHandover(name, holder, waiter)
         if (!times) continue
@@ -42,8 +42,8 @@ export async function probeHandovers(workers: Workers, faultCount: number): Prom
           ...times,
         })
       }
-      await waiter.does('park', { name })
-      workers.record(handovers)
+      await waiter.call('park', { name })
+      pool.record(handovers)
       return classifyHandovers(handovers)
     }),
   )
@@ -52,24 +52,24 @@ export async function probeHandovers(workers: Workers, faultCount: number): Prom
 
 async function timeHandover(
   name: string,
-  holder: Hand,
-  waiter: Hand,
+  holder: Worker,
+  waiter: Worker,
 ): Promise<Pick<TimedHandover, 'latencyMs' | 'roundTripMs'> | undefined> {
   try {
-    await holder.does('probeEnqueue', { name })
-    await holder.does('probeAwaitGrant', { name })
-    await waiter.does('probeEnqueue', { name })
+    await holder.call('probeEnqueue', { name })
+    await holder.call('probeAwaitGrant', { name })
+    await waiter.call('probeEnqueue', { name })
     await sleep(SUBSCRIBE_MS)
-    await holder.does('probeRelease', { name })
+    await holder.call('probeRelease', { name })
     const releasedAt = hostNow()
-    await waiter.does('probeAwaitGrant', { name })
+    await waiter.call('probeAwaitGrant', { name })
     const grantedAt = hostNow()
-    await waiter.does('probeRelease', { name })
+    await waiter.call('probeRelease', { name })
     return { latencyMs: grantedAt - releasedAt, roundTripMs: hostNow() - grantedAt }
   } catch (error) {
     if (error instanceof WorkerExitedError) throw error
     // The last fault can still fail an acquisition. That is no sample, and the caller tries again.
-    for (const hand of [holder, waiter]) await hand.does('probeRelease', { name })
+    for (const worker of [holder, waiter]) await worker.call('probeRelease', { name })
     await sleep(100)
     return undefined
   }

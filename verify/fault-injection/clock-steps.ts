@@ -1,6 +1,7 @@
 /**
- * The periods in which a worker's wall clock was set to a wrong time. On a local backend, a detached
- * lease expires when the host's wall clock passes its `expiresAt`, so such a step may end it.
+ * The periods in which a worker's wall clock was set to a wrong time. On a local backend, a
+ * detached lease expires when the host's wall clock passes its `expiresAt`, so such a step may end
+ * it.
  */
 import type { Event } from '../../harness/history/history.ts'
 

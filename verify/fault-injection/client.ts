@@ -1,6 +1,6 @@
 /**
- * The logic of a worker process. It runs workloads in concurrent lanes, and executes the trial's
- * commands.
+ * The client in a worker process. Its concurrent generators each run random workloads in a loop. It
+ * also executes the commands of the nemesis.
  */
 import { spawn } from 'node:child_process'
 import type { ConnectOptions } from '../../src/config.ts'
@@ -16,14 +16,14 @@ import { pick, createRandom } from '../../harness/random.ts'
 import { serve } from '../../harness/processes/serve.ts'
 import type { RelayConnection } from './token-relay.ts'
 import { connectToRelay } from './token-relay.ts'
-import { Visits } from './visits.ts'
-import type { Hold } from './witness.ts'
-import { Witness } from './witness.ts'
-import type { Actor, Locking, Workload } from './workloads.ts'
-import { acquireDetached, takeOver, takeTurn } from './workloads.ts'
+import { RegisterClient } from './register-client.ts'
+import type { Hold } from './lease-recorder.ts'
+import { LeaseRecorder } from './lease-recorder.ts'
+import type { WorkloadContext, LockClient, Workload } from './workloads.ts'
+import { acquireDetached, takeOver, runIteration } from './workloads.ts'
 
 /** The settings of a worker, which it finds in its environment, as JSON. */
-export interface Setup {
+export interface ClientSetup {
   /** Its name in the history. */
   readonly process: string
   readonly url: string
@@ -36,155 +36,165 @@ export interface Setup {
   readonly relay: string
   readonly prefix: string
   readonly workloads: readonly Workload[]
-  readonly lanes: number
+  readonly concurrency: number
   readonly seed: number
 }
 
 /** The commands that a worker accepts. */
-export interface Acts {
-  /** Runs workloads continuously until `rest`. */
-  work(): void
+export interface Commands {
+  /** Runs workloads continuously until `stopWorkloads`. */
+  startWorkloads(): void
   /** Stops the workloads. Returns the error codes of all failed acquisitions. */
-  rest(): readonly string[]
+  stopWorkloads(): readonly string[]
   /** Returns the number of completed workload iterations. */
-  turns(): number
+  countIterations(): number
   /** Acquires the lock and keeps it. Returns once it is granted. */
-  enter(word: { readonly name: string; readonly ttlMs?: number | undefined }): {
+  acquire(argument: { readonly name: string; readonly ttlMs?: number | undefined }): {
     readonly fencingToken: number
   }
   /** Starts an acquisition without waiting for it. */
-  beg(word: { readonly name: string }): void
-  /** Completes the critical section that `enter` or `beg` started: reads, writes and releases. */
-  finish(): Came
+  startAcquire(argument: { readonly name: string }): void
+  /**
+   * Completes the critical section that `acquire` or `startAcquire` started: reads, writes and
+   * releases.
+   */
+  finishSection(): SectionOutcome
   /** Acquires a detached lease, and returns its token without passing it to another worker. */
-  acquireDetached(word: { readonly name: string; readonly ttlMs: number }): TokenHandover
+  acquireDetached(argument: { readonly name: string; readonly ttlMs: number }): TokenHandover
   /** Renews and releases a detached lease. */
-  takeOver(word: TokenHandover): void
+  takeOver(argument: TokenHandover): void
   /** Starts `count` concurrent acquisitions. Returns when all were granted and released. */
-  crowd(word: { readonly name: string; readonly count: number }): void
+  burst(argument: { readonly name: string; readonly count: number }): void
   /** Saturates the server, and returns this worker's successful calls per second. */
   measureThroughput(): number
   /** Starts `calls` calls within one second, and holds locks with this TTL until all have ended. */
-  overload(word: { readonly calls: number; readonly ttlMs: number }): void
+  overload(argument: { readonly calls: number; readonly ttlMs: number }): void
   /** The steps of the handover probe. See `ProbeLocks`. */
-  probeEnqueue(word: { readonly name: string }): void
-  probeAwaitGrant(word: { readonly name: string }): void
-  probeRelease(word: { readonly name: string }): void
-  park(word: { readonly name: string }): void
+  probeEnqueue(argument: { readonly name: string }): void
+  probeAwaitGrant(argument: { readonly name: string }): void
+  probeRelease(argument: { readonly name: string }): void
+  park(argument: { readonly name: string }): void
   unpark(): void
   /** Starts a child process that lives for `ms`, with default inheritance. */
-  spawn(word: { readonly ms: number }): void
+  spawn(argument: { readonly ms: number }): void
   /** Blocks the event loop for `ms`. */
-  block(word: { readonly ms: number }): void
+  block(argument: { readonly ms: number }): void
   /**
    * Blocks the event loop until `beforeMs` before the lease's deadline, then releases. A negative
    * value releases after the deadline.
    */
-  linger(word: { readonly beforeMs: number }): Came
+  releaseAtDeadline(argument: { readonly beforeMs: number }): SectionOutcome
   /** Closes the client, which releases all locks. */
-  leave(): void
+  close(): void
 }
 
 /**
  * The outcome of a critical section: the fenced register accepted or rejected the write, the lock
  * was released without a write, or the acquisition failed with this error code.
  */
-export type Came = 'written' | 'refused' | 'released' | (string & {})
+export type SectionOutcome = 'written' | 'rejected' | 'released' | (string & {})
 
 /** The backoff after a failed acquisition. */
-const AGAIN_MS = 20
+const BACKOFF_MS = 20
 const WAIT_MS = 60_000
 /** The number of locks that each worker holds during an overload. */
 const HELD_LOCKS = 10
 /** The interval of the event loop check, and the lag above which it records a pause. */
-const [TURNS_EVERY_MS, MAX_LAG_MS] = [50, 150]
+const [LAG_CHECK_INTERVAL_MS, MAX_LAG_MS] = [50, 150]
 
-interface Visit {
-  readonly inside: Promise<Hold<Lease>>
-  readonly finished: Promise<Came>
-  go(): void
+interface CriticalSection {
+  readonly granted: Promise<Hold<Lease>>
+  readonly finished: Promise<SectionOutcome>
+  proceed(): void
 }
 
-class Player {
-  readonly #setup: Setup
-  readonly #witness: Witness
-  readonly #visits: Visits
-  readonly #actor: Actor
+class Client {
+  readonly #setup: ClientSetup
+  readonly #recorder: LeaseRecorder
+  readonly #registers: RegisterClient
+  readonly #context: WorkloadContext
   readonly #load: LoadGenerator
   readonly #probe: ProbeLocks
   readonly #relay: RelayConnection
   /** The critical sections in progress whose tokens came from the relay. */
   readonly #takeovers = new Set<Promise<void>>()
   readonly #codes = new Set<string>()
-  #lanes: readonly Promise<void>[] = []
-  #resting = false
-  #turns = 0
-  #visit: Visit | undefined
-  left = false
+  #generators: readonly Promise<void>[] = []
+  #isStopping = false
+  #iterations = 0
+  #section: CriticalSection | undefined
+  isClosed = false
 
-  constructor(setup: Setup, locks: Locking, visits: Visits) {
+  constructor(setup: ClientSetup, locks: LockClient, registers: RegisterClient) {
     this.#setup = setup
-    this.#visits = visits
+    this.#registers = registers
     this.#load = new LoadGenerator(locks, `${setup.prefix}load-${setup.process}-`)
     this.#probe = new ProbeLocks(locks)
-    this.#witness = new Witness(setup.process, new FileRecorder(setup.history, hostNow))
-    this.#actor = {
+    this.#recorder = new LeaseRecorder(setup.process, new FileRecorder(setup.history, hostNow))
+    this.#context = {
       locks,
-      witness: this.#witness,
-      visits,
+      recorder: this.#recorder,
+      registers,
       prefix: setup.prefix,
       ttlMs: setup.ttlMs,
       random: createRandom(setup.seed, setup.process),
-      late: [],
+      endedHolds: [],
       handOver: (handover) => this.#relay.send(handover),
     }
     this.#relay = connectToRelay(setup.relay, (handover) => {
-      const takeover = takeOver(this.#actor, handover)
+      const takeover = takeOver(this.#context, handover)
       this.#takeovers.add(takeover)
       void takeover.then(() => this.#takeovers.delete(takeover))
     })
-    this.#watchTurns(hostNow())
+    this.#monitorEventLoop(hostNow())
   }
 
-  readonly acts: { readonly [A in keyof Acts]: (word: Parameters<Acts[A]>[0]) => unknown } = {
-    work: () => {
-      this.#resting = false
-      this.#lanes = Array.from({ length: this.#setup.lanes }, (_, lane) => this.#lane(lane))
+  readonly commands: {
+    readonly [A in keyof Commands]: (argument: Parameters<Commands[A]>[0]) => unknown
+  } = {
+    startWorkloads: () => {
+      this.#isStopping = false
+      this.#generators = Array.from({ length: this.#setup.concurrency }, (_, index) =>
+        this.#runGenerator(index),
+      )
     },
-    rest: async () => {
-      this.#resting = true
-      await Promise.all(this.#lanes)
+    stopWorkloads: async () => {
+      this.#isStopping = true
+      await Promise.all(this.#generators)
       return [...this.#codes]
     },
-    turns: () => this.#turns,
-    enter: async ({ name, ttlMs }) => {
-      const { lease } = await this.#begin(name, ttlMs).inside
+    countIterations: () => this.#iterations,
+    acquire: async ({ name, ttlMs }) => {
+      const { lease } = await this.#startSection(name, ttlMs).granted
       return { fencingToken: lease.fencingToken }
     },
-    beg: ({ name }) => void this.#begin(name),
-    finish: () => {
-      this.#visit?.go()
-      return this.#visit?.finished
+    startAcquire: ({ name }) => void this.#startSection(name),
+    finishSection: () => {
+      this.#section?.proceed()
+      return this.#section?.finished
     },
     acquireDetached: ({ name, ttlMs }) =>
-      acquireDetached(this.#actor, name, ttlMs, { wait: WAIT_MS }),
-    takeOver: (handover) => takeOver(this.#actor, handover),
-    crowd: async ({ name, count }) => {
-      const turn = async (): Promise<void> => void (await (await this.#ask(name)).release())
-      await Promise.all(Array.from({ length: count }, turn))
+      acquireDetached(this.#context, name, ttlMs, { wait: WAIT_MS }),
+    takeOver: (handover) => takeOver(this.#context, handover),
+    burst: async ({ name, count }) => {
+      const lockOnce = async (): Promise<void> => void (await (await this.#acquire(name)).release())
+      await Promise.all(Array.from({ length: count }, lockOnce))
     },
     measureThroughput: () => this.#load.measureThroughput(),
     overload: async ({ calls, ttlMs }) => {
       const { prefix, process } = this.#setup
       const holds = await Promise.all(
         Array.from({ length: HELD_LOCKS }, (_, index) =>
-          this.#ask(`${prefix}held-${process}-${index}`, ttlMs),
+          this.#acquire(`${prefix}held-${process}-${index}`, ttlMs),
         ),
       )
       const startedAt = hostNow()
       const failures = await this.#load.offer(calls)
       const held = holds.map(({ id }) => id)
-      this.#witness.note({ kind: 'overload', until: hostNow(), calls, failures, held }, startedAt)
+      this.#recorder.record(
+        { kind: 'overload', until: hostNow(), calls, failures, held },
+        startedAt,
+      )
       await Promise.all(holds.map((hold) => hold.release()))
     },
     probeEnqueue: ({ name }) => this.#probe.enqueue(name),
@@ -196,18 +206,18 @@ class Player {
       spawn(process.execPath, ['-e', `setTimeout(() => {}, ${ms})`], { stdio: 'ignore' }).unref()
     },
     block: ({ ms }) => blockUntil(hostNow() + ms),
-    linger: async ({ beforeMs }) => {
-      const hold = await this.#visit!.inside
+    releaseAtDeadline: async ({ beforeMs }) => {
+      const hold = await this.#section!.granted
       blockUntil(hostNow() + hold.lease.remainingMs - beforeMs)
-      this.#visit = undefined
+      this.#section = undefined
       return hold.release()
     },
-    leave: async () => {
+    close: async () => {
       this.#relay.end()
       await Promise.all(this.#takeovers)
-      await this.#actor.locks.close()
-      this.left = true
-      this.#visits.end()
+      await this.#context.locks.close()
+      this.isClosed = true
+      this.#registers.end()
     },
   }
 
@@ -215,42 +225,42 @@ class Player {
    * Records event loop stalls as pauses. Whatever their cause, even machine load, user code cannot
    * detect a loss during one.
    */
-  #watchTurns(since: number): void {
-    realRuntime.after(TURNS_EVERY_MS, () => {
+  #monitorEventLoop(since: number): void {
+    realRuntime.after(LAG_CHECK_INTERVAL_MS, () => {
       const now = hostNow()
-      if (now - since > TURNS_EVERY_MS + MAX_LAG_MS)
-        this.#witness.note({ kind: 'pause', until: now, isSuspended: false }, since)
-      if (!this.left) this.#watchTurns(now)
+      if (now - since > LAG_CHECK_INTERVAL_MS + MAX_LAG_MS)
+        this.#recorder.record({ kind: 'pause', until: now, isSuspended: false }, since)
+      if (!this.isClosed) this.#monitorEventLoop(now)
     })
   }
 
-  async #lane(lane: number): Promise<void> {
-    const random = createRandom(this.#setup.seed, this.#setup.process, lane)
-    while (!this.#resting) {
+  async #runGenerator(index: number): Promise<void> {
+    const random = createRandom(this.#setup.seed, this.#setup.process, index)
+    while (!this.#isStopping) {
       try {
-        await takeTurn(pick(random, this.#setup.workloads), { ...this.#actor, random })
-        this.#turns += 1
+        await runIteration(pick(random, this.#setup.workloads), { ...this.#context, random })
+        this.#iterations += 1
       } catch (error) {
         this.#codes.add(String((error as { readonly code?: unknown }).code ?? error))
-        await sleep(AGAIN_MS)
+        await sleep(BACKOFF_MS)
       }
     }
   }
 
-  #begin(name: string, ttlMs?: number): Visit {
-    let go = (): void => {}
-    const gone = new Promise<void>((resolve) => (go = resolve))
-    const inside = this.#ask(name, ttlMs)
-    inside.catch(() => {})
-    const finished = inside
-      .then((hold) => this.#section(hold, gone))
+  #startSection(name: string, ttlMs?: number): CriticalSection {
+    let proceed = (): void => {}
+    const mayProceed = new Promise<void>((resolve) => (proceed = resolve))
+    const granted = this.#acquire(name, ttlMs)
+    granted.catch(() => {})
+    const finished = granted
+      .then((hold) => this.#runSection(hold, mayProceed))
       .catch((error: unknown) => String((error as { readonly code?: unknown }).code ?? error))
-    return (this.#visit = { inside, finished, go })
+    return (this.#section = { granted, finished, proceed })
   }
 
-  async #ask(name: string, ttl = this.#setup.ttlMs): Promise<Hold<Lease>> {
-    const { locks } = this.#actor
-    const hold = await this.#witness.asks({
+  async #acquire(name: string, ttl = this.#setup.ttlMs): Promise<Hold<Lease>> {
+    const { locks } = this.#context
+    const hold = await this.#recorder.acquire({
       names: [name],
       waits: true,
       take: (label): Promise<Lease | undefined> =>
@@ -260,25 +270,25 @@ class Player {
     return hold!
   }
 
-  async #section(hold: Hold<Lease>, gone: Promise<void>): Promise<Came> {
-    const { visits } = this.#actor
+  async #runSection(hold: Hold<Lease>, mayProceed: Promise<void>): Promise<SectionOutcome> {
+    const { registers } = this.#context
     const { name, fencingToken } = hold.lease
-    const visitor = {
+    const accessor = {
       process: this.#setup.process,
       hold: hold.id,
       fencingToken: Number(fencingToken),
       mode: 'exclusive',
     } as const
-    const read = await visits.read(name, visitor)
-    await gone
+    const read = await registers.read(name, accessor)
+    await mayProceed
     try {
       hold.check()
     } catch {
       // The lease is lost. Write anyway, to test that the fenced register rejects it.
     }
-    const [fenced] = await visits.write(name, visitor, read)
+    const [fenced] = await registers.write(name, accessor, read)
     await hold.release()
-    return fenced.accepted ? 'written' : 'refused'
+    return fenced.accepted ? 'written' : 'rejected'
   }
 }
 
@@ -291,12 +301,14 @@ function blockUntil(end: number): void {
  *
  * @param open - Returns the lock client under test.
  */
-export async function play(open: (setup: Setup) => Locking | Promise<Locking>): Promise<void> {
-  const setup = JSON.parse(process.env[SETUP_ENV]!) as Setup
-  const player = new Player(setup, await open(setup), await Visits.open(setup.registers))
-  const acts = player.acts as Readonly<Record<string, (word: unknown) => unknown>>
+export async function runClient(
+  open: (setup: ClientSetup) => LockClient | Promise<LockClient>,
+): Promise<void> {
+  const setup = JSON.parse(process.env[SETUP_ENV]!) as ClientSetup
+  const client = new Client(setup, await open(setup), await RegisterClient.open(setup.registers))
+  const commands = client.commands as Readonly<Record<string, (argument: unknown) => unknown>>
   serve(
-    (act, word) => acts[act]!(word),
-    () => player.left,
+    (command, argument) => commands[command]!(argument),
+    () => client.isClosed,
   )
 }

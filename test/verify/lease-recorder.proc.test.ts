@@ -1,14 +1,14 @@
 /** The history must not claim that a holder relied on its lease for longer than it did. */
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { realRuntime } from '../../src/runtime/runtime.ts'
-import { Witness } from '../../verify/torture/witness.ts'
+import { LeaseRecorder } from '../../verify/fault-injection/lease-recorder.ts'
 
 test('a pause right after assertHeld() does not move the recorded check', async () => {
   let now = 1000
   const clock = vi.spyOn(realRuntime, 'monotonicMs').mockImplementation(() => now)
   onTestFinished(() => clock.mockRestore())
   const checks: number[] = []
-  const witness = new Witness('w1', {
+  const recorder = new LeaseRecorder('w1', {
     record: (_, { kind }, at = now) => void (kind === 'checked' && checks.push(at)),
   })
   const lease = {
@@ -17,7 +17,7 @@ test('a pause right after assertHeld() does not move the recorded check', async 
     assertHeld: () => void (now += 60_000),
     release: async () => 'released' as const,
   }
-  const hold = await witness.asks({
+  const hold = await recorder.acquire({
     names: ['a'],
     waits: true,
     take: async () => lease,

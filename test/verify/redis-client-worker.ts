@@ -1,8 +1,11 @@
-/** The program of a worker that gives holdfast a client of its own. Its argument is the name under which the client's package is installed. */
+/**
+ * The program of a worker that gives holdfast a client of its own. Its argument is the name under
+ * which the client's package is installed.
+ */
 import type * as IoRedis from 'ioredis'
 import type * as NodeRedis from 'redis'
 import { connect } from '../../src/index.ts'
-import { play } from '../../verify/torture/player.ts'
+import { runClient } from '../../verify/fault-injection/client.ts'
 
 const [name = ''] = process.argv.splice(2, 1)
 
@@ -19,7 +22,7 @@ async function clientAt(url: string) {
   return { client, end: () => client.destroy() }
 }
 
-void play(async ({ url, options }) => {
+void runClient(async ({ url, options }) => {
   const { client, end } = await clientAt(url)
   client.on('error', () => {})
   const locks = connect(client, options)

@@ -1,6 +1,6 @@
 /**
  * Passes the tokens of detached leases between workers, like an application's job queue. The relay
- * runs in the trial's process, which no fault affects.
+ * runs in the test's process, which no fault affects.
  */
 import { once } from 'node:events'
 import type { Server, Socket } from 'node:net'

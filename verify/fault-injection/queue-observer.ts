@@ -6,9 +6,9 @@ import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
 
 const EVERY_MS = 100
 
-export class Looks {
-  readonly #over: Promise<void>
-  #isOver = false
+export class QueueObserver {
+  readonly #polling: Promise<void>
+  #isStopped = false
 
   constructor(
     url: string,
@@ -16,22 +16,22 @@ export class Looks {
     names: readonly string[],
     record: (event: Observed) => void,
   ) {
-    this.#over = this.#look(url, options, names, record)
+    this.#polling = this.#poll(url, options, names, record)
   }
 
   async end(): Promise<void> {
-    this.#isOver = true
-    await this.#over
+    this.#isStopped = true
+    await this.#polling
   }
 
-  async #look(
+  async #poll(
     url: string,
     options: ConnectOptions,
     names: readonly string[],
     record: (event: Observed) => void,
   ): Promise<void> {
     const locks = connect(url, options)
-    for (; !this.#isOver; await sleep(EVERY_MS)) {
+    for (; !this.#isStopped; await sleep(EVERY_MS)) {
       const at = hostNow()
       const queues = Promise.all(names.map((name) => locks.inspect(name)))
       // `inspect` fails while the server is down. Skip this poll.

@@ -1,11 +1,11 @@
-/** Plants violations in a correct history, to test that the checkers detect them. */
+/** Injects violations into a correct history, to test that the checkers detect them. */
 import type { Event, History, Hold } from '../harness/history/history.ts'
 import { groupBy, buildHistory, requestKey } from '../harness/history/history.ts'
 
 /** Alters an event of one of two consecutive exclusive holders. */
-type Plant = (event: Event, first: Hold, next: Hold) => Event
+type Mutation = (event: Event, first: Hold, next: Hold) => Event
 
-const PLANTS: readonly Plant[] = [
+const MUTATIONS: readonly Mutation[] = [
   // Overlap: the first holder releases after the next one was granted.
   (event, { id }, { granted, released }) => {
     const at = (granted!.at + released!.at) / 2
@@ -26,8 +26,8 @@ const PLANTS: readonly Plant[] = [
   },
 ]
 
-/** Returns the altered history, and the names that contain a planted violation. */
-export function withPlanted(history: History): {
+/** Returns the altered history, and the names that contain an injected violation. */
+export function injectViolations(history: History): {
   readonly names: string[]
   readonly history: History
 } {
@@ -44,20 +44,21 @@ export function withPlanted(history: History): {
     )
     return at === -1 ? [] : [[name, all[at]!, all[at + 1]!] as const]
   })
-  const planted = events.map((event) =>
+  const mutated = events.map((event) =>
     pairs.reduce(
-      (changed, [, first, next], index) => PLANTS[index % PLANTS.length]!(changed, first, next),
+      (changed, [, first, next], index) =>
+        MUTATIONS[index % MUTATIONS.length]!(changed, first, next),
       event,
     ),
   )
   return {
     names: pairs.map(([name]) => name),
-    history: buildHistory(planted.toSorted((a, b) => a.at - b.at)),
+    history: buildHistory(mutated.toSorted((a, b) => a.at - b.at)),
   }
 }
 
 /**
- * Whether two consecutive holds are plain, and unaffected by faults. A fault can excuse a planted
+ * Whether two consecutive holds are plain, and unaffected by faults. A fault can excuse an injected
  * violation: for example, a process that has crashed no longer overlaps with the next holder.
  */
 function isPlainHandover(history: History, first: Hold, next: Hold): boolean {

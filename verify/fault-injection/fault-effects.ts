@@ -12,7 +12,7 @@ export function wasPaused({ pauses }: History): boolean {
 /**
  * Whether a fenced register rejected a stale write. Deliberate writes after release do not count.
  */
-export function wasRefused({ events, holds }: History): boolean {
+export function wasStaleWriteRejected({ events, holds }: History): boolean {
   return events.some(
     (event) =>
       event.kind === 'access' &&
@@ -23,12 +23,12 @@ export function wasRefused({ events, holds }: History): boolean {
 }
 
 /** Returns a predicate for whether any acquisition failed with one of these codes. */
-export function askedInVain(...codes: readonly string[]): (history: History) => boolean {
+export function failedWith(...codes: readonly string[]): (history: History) => boolean {
   return (history) =>
     someHold(history, ({ failed }) => failed !== undefined && codes.includes(failed.code))
 }
 
-export function diedInside(history: History): boolean {
+export function crashedWhileHolding(history: History): boolean {
   const { crashes } = history
   return someHold(history, ({ granted, released, lost, process }) =>
     Boolean(granted && !granted.isDetached && !released && !lost && crashes.has(process)),
@@ -45,7 +45,7 @@ export function outlivedAcquirer({ events, holds, crashes }: History): boolean {
   )
 }
 
-export function diedWaiting(history: History): boolean {
+export function crashedWhileWaiting(history: History): boolean {
   return someHold(
     history,
     ({ granted, failed, process }) => !granted && !failed && history.crashes.has(process),
@@ -53,11 +53,11 @@ export function diedWaiting(history: History): boolean {
 }
 
 /** Whether any worker was holding or waiting when a fault was injected. */
-export function wasStruck({ events, holds }: History): boolean {
-  const strikes = events.filter(({ kind }) => kind === 'fault')
+export function wasActiveDuringFault({ events, holds }: History): boolean {
+  const faults = events.filter(({ kind }) => kind === 'fault')
   return [...holds.values()].some(({ invoked, released, lost, failed }) => {
     const end = Math.min(released?.at ?? Infinity, lost?.at ?? Infinity, failed?.at ?? Infinity)
-    return strikes.some(({ at }) => invoked !== undefined && invoked.at < at && at < end)
+    return faults.some(({ at }) => invoked !== undefined && invoked.at < at && at < end)
   })
 }
 

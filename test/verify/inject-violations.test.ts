@@ -1,15 +1,15 @@
-/** A planted violation must be a real one, or a correct checker is blamed for missing it. */
+/** An injected violation must be a real one, or a correct checker is blamed for missing it. */
 import { expect, test } from 'vitest'
 import { exclusion } from '../../harness/history/checkers/exclusion.ts'
 import type { Event } from '../../harness/history/history.ts'
 import { buildHistory } from '../../harness/history/history.ts'
-import { withPlanted } from '../../verify/planted.ts'
-import type { Story } from './story.ts'
-import { story } from './story.ts'
+import { injectViolations } from '../../verify/inject-violations.ts'
+import type { HistoryBuilder } from './history-builder.ts'
+import { createHistory } from './history-builder.ts'
 
 /** Holders `a` to `d` are granted the lock at 10, 20, 30 and 40, and hold it for 4 ms each. */
-function createHandovers(): Story {
-  const handovers = story()
+function createHandovers(): HistoryBuilder {
+  const handovers = createHistory()
   for (const [index, hold] of ['a', 'b', 'c', 'd'].entries()) {
     const grantedAt = 10 * (index + 1)
     handovers
@@ -19,13 +19,13 @@ function createHandovers(): Story {
   return handovers
 }
 
-function alterGrant(handovers: Story, hold: string, fields: object): Event[] {
+function alterGrant(handovers: HistoryBuilder, hold: string, fields: object): Event[] {
   return handovers.events.map((event) =>
     event.kind === 'granted' && event.hold === hold ? { ...event, ...fields } : event,
   )
 }
 
-const SCENARIOS: Record<string, (handovers: Story) => readonly Event[]> = {
+const SCENARIOS: Record<string, (handovers: HistoryBuilder) => readonly Event[]> = {
   'no fault occurs': ({ events }) => events,
   'the first holder crashes after its release': (handovers) =>
     handovers.at(17, 'a', { kind: 'crash' }).events,
@@ -43,10 +43,10 @@ const SCENARIOS: Record<string, (handovers: Story) => readonly Event[]> = {
   },
 }
 
-test.for(Object.entries(SCENARIOS))('a planted overlap is detected if %s', ([, scenario]) => {
+test.for(Object.entries(SCENARIOS))('an injected overlap is detected if %s', ([, scenario]) => {
   const correct = buildHistory(scenario(createHandovers()).toSorted((a, b) => a.at - b.at))
   expect(exclusion(correct)).toEqual([])
-  const { names, history } = withPlanted(correct)
+  const { names, history } = injectViolations(correct)
   expect(names).toEqual(['n'])
   expect(exclusion(history)).toHaveLength(1)
 })

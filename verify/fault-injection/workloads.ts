@@ -15,9 +15,15 @@ import { releaseByToken, renewByToken } from '../../harness/history/token-calls.
 import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
 import type { Random } from '../../harness/random.ts'
 import { pick } from '../../harness/random.ts'
-import type { Visits } from './visits.ts'
-import type { Ask, Hold, Shape, Watched, Witness } from './witness.ts'
-import { EXCLUSIVE, getMarginMs } from './witness.ts'
+import type { RegisterClient } from './register-client.ts'
+import type {
+  AcquireRequest,
+  Hold,
+  LockShape,
+  ObservedLease,
+  LeaseRecorder,
+} from './lease-recorder.ts'
+import { EXCLUSIVE, getMarginMs } from './lease-recorder.ts'
 
 export const WORKLOADS = [
   'exclusive',
@@ -31,34 +37,34 @@ export const WORKLOADS = [
 export type Workload = (typeof WORKLOADS)[number]
 
 /** The library under test: this one, or another one that has the locks which the workloads use. */
-export type Locking = Pick<
+export type LockClient = Pick<
   Locks,
   'acquire' | 'renew' | 'release' | 'readWriteLock' | 'semaphore' | 'election' | 'job' | 'close'
 >
 
 /** The context of a workload iteration. */
-export interface Actor {
-  readonly locks: Locking
-  readonly witness: Witness
-  readonly visits: Pick<Visits, 'read' | 'write' | 'readLate' | 'writeLate'>
+export interface WorkloadContext {
+  readonly locks: LockClient
+  readonly recorder: LeaseRecorder
+  readonly registers: Pick<RegisterClient, 'read' | 'write' | 'readStale' | 'writeStale'>
   /** The prefix of all lock names. */
   readonly prefix: string
   readonly ttlMs: number
   readonly random: Random
   /** Ended holds, whose fencing tokens the worker may reuse. */
-  readonly late: Late[]
+  readonly endedHolds: EndedHold[]
   /** Passes the token of a detached lease to another actor, which calls `takeOver`. */
   readonly handOver: (handover: TokenHandover) => void
 }
 
-interface Late {
+interface EndedHold {
   readonly name: string
-  readonly visitor: Accessor
+  readonly accessor: Accessor
 }
 
 /** The capacity of the semaphore. */
 const CAPACITY = 3
-const LATE_MAX = 20
+const MAX_ENDED_HOLDS = 20
 
 /** The names of exclusive locks. A lease of `several` takes all of them. */
 export function exclusiveNames(prefix: string): readonly string[] {
@@ -66,106 +72,106 @@ export function exclusiveNames(prefix: string): readonly string[] {
 }
 
 /** Runs one iteration of a workload. Rejects if the acquisition fails unexpectedly. */
-export async function takeTurn(workload: Workload, actor: Actor): Promise<void> {
-  if (actor.random() < 0.05) await comeBack(actor)
-  await turns[workload](actor)
+export async function runIteration(workload: Workload, context: WorkloadContext): Promise<void> {
+  if (context.random() < 0.05) await accessWithStaleToken(context)
+  await ITERATIONS[workload](context)
 }
 
-const turns: Record<Workload, (actor: Actor) => Promise<void>> = {
-  async exclusive(actor) {
-    const name = pick(actor.random, exclusiveNames(actor.prefix))
-    const hold = await askOne(actor, name, (options) => actor.locks.acquire(name, options))
-    if (hold) await section(actor, hold, [[name, hold.lease.fencingToken]])
+const ITERATIONS: Record<Workload, (context: WorkloadContext) => Promise<void>> = {
+  async exclusive(context) {
+    const name = pick(context.random, exclusiveNames(context.prefix))
+    const hold = await acquireOne(context, name, (options) => context.locks.acquire(name, options))
+    if (hold) await runSection(context, hold, [[name, hold.lease.fencingToken]])
   },
 
-  async several(actor) {
-    const names = exclusiveNames(actor.prefix)
-    const hold = await ask(actor, {
+  async several(context) {
+    const names = exclusiveNames(context.prefix)
+    const hold = await acquire(context, {
       names,
-      take: (options) => actor.locks.acquire(names, options),
+      take: (options) => context.locks.acquire(names, options),
       fencingTokens: ({ fencingTokens }) => names.map((name) => fencingTokens.get(name)!),
     })
-    if (hold) await section(actor, hold, [...hold.lease.fencingTokens])
+    if (hold) await runSection(context, hold, [...hold.lease.fencingTokens])
   },
 
-  async 'readers-writers'(actor) {
-    const name = `${actor.prefix}rw`
-    const mode = actor.random() < 0.7 ? 'shared' : 'exclusive'
-    const lock = actor.locks.readWriteLock(name)
+  async 'readers-writers'(context) {
+    const name = `${context.prefix}rw`
+    const mode = context.random() < 0.7 ? 'shared' : 'exclusive'
+    const lock = context.locks.readWriteLock(name)
     const side = mode === 'shared' ? lock.readLock() : lock.writeLock()
-    const hold = await askOne(actor, name, (options) => side.acquire(options), {
+    const hold = await acquireOne(context, name, (options) => side.acquire(options), {
       ...EXCLUSIVE,
       mode,
     })
-    if (hold) await section(actor, hold, [[name, hold.lease.fencingToken]], mode)
+    if (hold) await runSection(context, hold, [[name, hold.lease.fencingToken]], mode)
   },
 
-  async semaphore(actor) {
-    const name = `${actor.prefix}semaphore`
-    const weight = 1 + Math.floor(actor.random() * 2)
-    const semaphore = actor.locks.semaphore(name, CAPACITY)
-    const shape: Shape = { mode: 'semaphore', weight, capacity: CAPACITY }
-    const hold = await askOne(
-      actor,
+  async semaphore(context) {
+    const name = `${context.prefix}semaphore`
+    const weight = 1 + Math.floor(context.random() * 2)
+    const semaphore = context.locks.semaphore(name, CAPACITY)
+    const shape: LockShape = { mode: 'semaphore', weight, capacity: CAPACITY }
+    const hold = await acquireOne(
+      context,
       name,
       (options) => semaphore.acquire({ ...options, permits: weight }),
       shape,
     )
     if (!hold) return
-    await stay(actor)
+    await simulateWork(context)
     await hold.release()
   },
 
-  async election(actor) {
-    const name = `${actor.prefix}election`
-    const candidacy = actor.locks.election(name)
-    const hold = await askOne(actor, name, (options) => candidacy.acquire(options))
-    if (hold) await section(actor, hold, [[name, hold.lease.fencingToken]])
+  async election(context) {
+    const name = `${context.prefix}election`
+    const candidacy = context.locks.election(name)
+    const hold = await acquireOne(context, name, (options) => candidacy.acquire(options))
+    if (hold) await runSection(context, hold, [[name, hold.lease.fencingToken]])
   },
 
-  async job(actor) {
-    const name = `${actor.prefix}job`
+  async job(context) {
+    const name = `${context.prefix}job`
     let finish = (): void => {}
     const finished = new Promise<void>((resolve) => (finish = resolve))
     let ran: Promise<void> | undefined
-    const take = (label: string): Promise<Lent | undefined> =>
+    const take = (label: string): Promise<JobLease | undefined> =>
       new Promise((resolve, reject) => {
         const work = ({ lease }: JobContext): Promise<void> => {
-          resolve(new Lent(lease))
+          resolve(new JobLease(lease))
           return finished
         }
-        ran = actor.locks
+        ran = context.locks
           .job(name, { every: 20, label }, work)
           .run()
           .then(() => resolve(undefined), reject)
       })
-    const hold = await actor.witness.asks({
+    const hold = await context.recorder.acquire({
       names: [name],
       waits: false,
       take,
       fencingTokens: onlyFencingToken,
     })
-    if (hold) await section(actor, hold, [[name, hold.lease.fencingToken]])
+    if (hold) await runSection(context, hold, [[name, hold.lease.fencingToken]])
     finish()
     await ran
   },
 
-  async detached(actor) {
-    const name = pick(actor.random, exclusiveNames(actor.prefix))
-    const handover = await withRandomWait(actor, (options) =>
-      acquireDetached(actor, name, actor.ttlMs, options),
+  async detached(context) {
+    const name = pick(context.random, exclusiveNames(context.prefix))
+    const handover = await withRandomWait(context, (options) =>
+      acquireDetached(context, name, context.ttlMs, options),
     )
-    if (handover) actor.handOver(handover)
+    if (handover) context.handOver(handover)
   },
 }
 
 export function acquireDetached(
-  { locks, witness }: Actor,
+  { locks, recorder }: WorkloadContext,
   name: string,
   ttlMs: number,
   options: WaitOptions,
 ): Promise<TokenHandover | undefined> {
-  return witness.asksDetached(name, ttlMs, {
+  return recorder.acquireDetached(name, ttlMs, {
     waits: options.wait !== 0,
     take: (label) => locks.acquire(name, { ...options, detached: true, ttl: ttlMs, label }),
   })
@@ -175,12 +181,12 @@ export function acquireDetached(
  * Completes the critical section of a detached lease that another process has acquired: renews,
  * reads, writes and releases. Sometimes it then uses the stale token again.
  */
-export async function takeOver(actor: Actor, handover: TokenHandover): Promise<void> {
-  const { locks, witness, visits, ttlMs, random } = actor
+export async function takeOver(context: WorkloadContext, handover: TokenHandover): Promise<void> {
+  const { locks, recorder, registers, ttlMs, random } = context
   const { hold, name, fencingToken } = handover
   const caller: TokenCaller = {
     locks,
-    record: (note, at) => witness.note(note, at),
+    record: (record, at) => recorder.record(record, at),
     now: hostNow,
     wallMs: Date.now,
     getMarginMs,
@@ -188,10 +194,10 @@ export async function takeOver(actor: Actor, handover: TokenHandover): Promise<v
   await renewByToken(caller, handover, ttlMs)
   // Processes that share a token are one holder, so a fencing token cannot order their writes.
   if (!handover.isDuplicate) {
-    const visitor = { process: witness.process, hold, fencingToken, mode: 'exclusive' } as const
-    const read = await visits.read(name, visitor)
-    await stay(actor)
-    await visits.write(name, visitor, read)
+    const accessor = { process: recorder.process, hold, fencingToken, mode: 'exclusive' } as const
+    const read = await registers.read(name, accessor)
+    await simulateWork(context)
+    await registers.write(name, accessor, read)
   }
   await releaseByToken(caller, handover)
   if (random() < 0.2) await renewByToken(caller, handover, ttlMs)
@@ -199,7 +205,7 @@ export async function takeOver(actor: Actor, handover: TokenHandover): Promise<v
 }
 
 /** A view of a lease that a job owns and releases. */
-class Lent implements WithFencingToken {
+class JobLease implements WithFencingToken {
   readonly #lease: Lease
 
   constructor(lease: Lease) {
@@ -228,7 +234,7 @@ class Lent implements WithFencingToken {
   }
 }
 
-interface WithFencingToken extends Watched {
+interface WithFencingToken extends ObservedLease {
   readonly fencingToken: bigint
 }
 
@@ -236,26 +242,26 @@ function onlyFencingToken({ fencingToken }: { readonly fencingToken: bigint }): 
   return [fencingToken]
 }
 
-function askOne<L extends WithFencingToken>(
-  actor: Actor,
+function acquireOne<L extends WithFencingToken>(
+  context: WorkloadContext,
   name: string,
   take: (options: AcquireOptions) => Promise<L>,
-  shape: Shape = EXCLUSIVE,
+  shape: LockShape = EXCLUSIVE,
 ): Promise<Hold<L> | undefined> {
-  return ask<L>(actor, { names: [name], take, fencingTokens: onlyFencingToken, shape })
+  return acquire<L>(context, { names: [name], take, fencingTokens: onlyFencingToken, shape })
 }
 
-interface Wish<L> extends Pick<Ask<L>, 'names' | 'fencingTokens' | 'shape'> {
+interface WorkloadRequest<L> extends Pick<AcquireRequest<L>, 'names' | 'fencingTokens' | 'shape'> {
   readonly take: (options: AcquireOptions) => Promise<L>
 }
 
-function ask<L extends Watched>(
-  actor: Actor,
-  { take, ...wish }: Wish<L>,
+function acquire<L extends ObservedLease>(
+  context: WorkloadContext,
+  { take, ...request }: WorkloadRequest<L>,
 ): Promise<Hold<L> | undefined> {
-  return withRandomWait(actor, (options) =>
-    actor.witness.asks({
-      ...wish,
+  return withRandomWait(context, (options) =>
+    context.recorder.acquire({
+      ...request,
       waits: options.wait !== 0,
       take: (label): Promise<L | undefined> => take({ label, ...options }),
     }),
@@ -267,63 +273,63 @@ function ask<L extends Watched>(
  * or with a signal that aborts at a random time.
  */
 async function withRandomWait<T>(
-  { random, ttlMs }: Actor,
+  { random, ttlMs }: WorkloadContext,
   acquire: (options: WaitOptions) => Promise<T>,
 ): Promise<T | undefined> {
-  const patience = random()
+  const roll = random()
   // Most acquisitions omit `wait`, so that they fail during an outage. With `wait` they would
   // retry, and the fault might have no visible effect.
-  const wait = patience < 0.1 ? { wait: 0 } : patience < 0.2 ? { wait: random() * ttlMs } : {}
-  const signal = patience > 0.9 ? AbortSignal.timeout(Math.ceil(random() * 30)) : undefined
+  const wait = roll < 0.1 ? { wait: 0 } : roll < 0.2 ? { wait: random() * ttlMs } : {}
+  const signal = roll > 0.9 ? AbortSignal.timeout(Math.ceil(random() * 30)) : undefined
   try {
     return await acquire({ ...wait, ...(signal && { signal }) })
   } catch (error) {
-    if (signal?.aborted || isUsual(error)) return undefined
+    if (signal?.aborted || isExpected(error)) return undefined
     throw error
   }
 }
 
 /** Errors that also happen without a fault. */
-function isUsual(error: unknown): boolean {
+function isExpected(error: unknown): boolean {
   const { code } = error as { readonly code?: unknown }
   return code === 'LOCK_HELD' || code === 'WAIT_TIMEOUT'
 }
 
 /** Runs a critical section: reads, waits, writes and releases. */
-async function section(
-  actor: Actor,
+async function runSection(
+  context: WorkloadContext,
   hold: Hold,
-  places: readonly (readonly [name: string, fencingToken: bigint])[],
+  grants: readonly (readonly [name: string, fencingToken: bigint])[],
   mode: 'exclusive' | 'shared' = 'exclusive',
 ): Promise<void> {
-  const { visits, witness, late, random } = actor
-  const own = places.map(([name, fencingToken]) => {
+  const { registers, recorder, endedHolds, random } = context
+  const own = grants.map(([name, fencingToken]) => {
     return {
       name,
-      visitor: {
-        process: witness.process,
+      accessor: {
+        process: recorder.process,
         hold: hold.id,
         fencingToken: Number(fencingToken),
         mode,
       },
     }
   })
-  const read = await Promise.all(own.map(({ name, visitor }) => visits.read(name, visitor)))
-  await stay(actor)
+  const read = await Promise.all(own.map(({ name, accessor }) => registers.read(name, accessor)))
+  await simulateWork(context)
   try {
     hold.check()
   } catch {
     // The lease is lost. Write anyway, to test that the fenced register rejects it.
   }
   if (mode === 'exclusive')
-    for (const [index, { name, visitor }] of own.entries())
-      await visits.write(name, visitor, read[index]!)
+    for (const [index, { name, accessor }] of own.entries())
+      await registers.write(name, accessor, read[index]!)
   await hold.release()
-  if (random() < 0.2 && late.length < LATE_MAX) late.push(...own)
+  if (random() < 0.2 && endedHolds.length < MAX_ENDED_HOLDS) endedHolds.push(...own)
 }
 
 /** Waits a few milliseconds, or occasionally up to one TTL to force a renewal. */
-async function stay({ random, ttlMs }: Actor): Promise<void> {
+async function simulateWork({ random, ttlMs }: WorkloadContext): Promise<void> {
   const ms = random() < 0.97 ? random() * 4 : random() * ttlMs
   const until = hostNow() + ms
   do await sleep(Math.max(0, until - hostNow()))
@@ -331,12 +337,16 @@ async function stay({ random, ttlMs }: Actor): Promise<void> {
 }
 
 /** Accesses the registers with the fencing token of a lease that ended long ago. */
-async function comeBack({ visits, late, random }: Actor): Promise<void> {
-  const [old] = late.splice(Math.floor(random() * late.length), 1)
+async function accessWithStaleToken({
+  registers,
+  endedHolds,
+  random,
+}: WorkloadContext): Promise<void> {
+  const [old] = endedHolds.splice(Math.floor(random() * endedHolds.length), 1)
   if (!old) return
-  const [fenced] = await visits.readLate(old.name, old.visitor)
-  if (fenced.accepted && old.visitor.mode === 'exclusive')
-    await visits.writeLate(old.name, old.visitor, fenced.version)
+  const [fenced] = await registers.readStale(old.name, old.accessor)
+  if (fenced.accepted && old.accessor.mode === 'exclusive')
+    await registers.writeStale(old.name, old.accessor, fenced.version)
 }
 
 /** All names that workers lock. */

@@ -3,7 +3,7 @@
  * calls are counted but not recorded, because recording would cost more than the calls themselves.
  */
 import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
-import type { Locking } from './workloads.ts'
+import type { LockClient } from './workloads.ts'
 
 /** Enough concurrent callers in each worker to saturate a server. */
 const SATURATING_CALLERS = 64
@@ -13,11 +13,11 @@ const SLICES = 100
 const TTL_MS = 30_000
 
 export class LoadGenerator {
-  readonly #locks: Locking
+  readonly #locks: LockClient
   readonly #prefix: string
   #nameCount = 0
 
-  constructor(locks: Locking, prefix: string) {
+  constructor(locks: LockClient, prefix: string) {
     this.#locks = locks
     this.#prefix = prefix
   }

@@ -1,6 +1,6 @@
 /**
  * Checks a history in a worker thread. A long history takes over a minute, and the main thread must
- * meanwhile serve the proxies and registers of concurrent trials.
+ * meanwhile serve the proxies and registers of concurrent tests.
  */
 import { once } from 'node:events'
 import { Worker, parentPort, workerData } from 'node:worker_threads'
@@ -8,8 +8,8 @@ import type { CheckOptions } from '../../harness/history/checkers/index.ts'
 import { check } from '../../harness/history/checkers/index.ts'
 import type { Event, History, Violation } from '../../harness/history/history.ts'
 import { buildHistory } from '../../harness/history/history.ts'
-import type { Judgement } from '../operations.ts'
-import { judgementOf } from '../operations.ts'
+import type { PorcupineResult } from '../operations.ts'
+import { checkWithPorcupine } from '../operations.ts'
 
 interface CheckRequest {
   readonly events: readonly Event[]
@@ -22,7 +22,7 @@ interface CheckResult {
   readonly history: History
   readonly violations: readonly Violation[]
   /** Missing unless Porcupine was requested and Go is installed. */
-  readonly porcupine: Judgement | undefined
+  readonly porcupine: PorcupineResult | undefined
 }
 
 /** Runs all checkers without blocking the event loop. Rejects if a checker throws. */
@@ -38,7 +38,7 @@ export async function checkInThread(checkRequest: CheckRequest): Promise<CheckRe
 function runCheckers({ events, options, usesPorcupine }: CheckRequest): CheckResult {
   const history = buildHistory(events)
   const violations = check(history, options)
-  return { history, violations, porcupine: usesPorcupine ? judgementOf(history) : undefined }
+  return { history, violations, porcupine: usesPorcupine ? checkWithPorcupine(history) : undefined }
 }
 
 const request = (workerData as { readonly checkRequest?: CheckRequest } | null)?.checkRequest

@@ -5,63 +5,63 @@ import { connect } from 'node:net'
 import { createInterface } from 'node:readline'
 import type { Accessor } from '../../harness/history/register.ts'
 
-export interface Visit {
+export interface RegisterRequest {
   readonly name: string
-  readonly visitor: Accessor
+  readonly accessor: Accessor
   /** For a write: the versions previously read from the fenced and the unfenced register. */
   readonly bases?: readonly [number, number]
   /** Marks a deliberately stale access, which skips the unfenced register. */
   readonly stale?: boolean
 }
 
-interface Seen {
+interface AccessResult {
   readonly accepted: boolean
   readonly version: number
 }
 
 /** The replies of the fenced and the unfenced register. */
-export type Visited = readonly [fenced: Seen, open: Seen]
+export type RegisterReply = readonly [fenced: AccessResult, open: AccessResult]
 
-export class Visits {
+export class RegisterClient {
   readonly #socket: Socket
-  readonly #waiting: ((visited: Visited) => void)[] = []
+  readonly #waiting: ((reply: RegisterReply) => void)[] = []
 
   private constructor(socket: Socket) {
     this.#socket = socket
     createInterface({ input: socket }).on('line', (line) =>
-      this.#waiting.shift()?.(JSON.parse(line) as Visited),
+      this.#waiting.shift()?.(JSON.parse(line) as RegisterReply),
     )
   }
 
-  static async open(path: string): Promise<Visits> {
+  static async open(path: string): Promise<RegisterClient> {
     const socket = connect(path)
     await once(socket, 'connect')
-    return new Visits(socket)
+    return new RegisterClient(socket)
   }
 
-  read(name: string, visitor: Accessor): Promise<Visited> {
-    return this.#visit({ name, visitor })
+  read(name: string, accessor: Accessor): Promise<RegisterReply> {
+    return this.#send({ name, accessor })
   }
 
-  write(name: string, visitor: Accessor, [fenced, open]: Visited): Promise<Visited> {
-    return this.#visit({ name, visitor, bases: [fenced.version, open.version] })
+  write(name: string, accessor: Accessor, [fenced, open]: RegisterReply): Promise<RegisterReply> {
+    return this.#send({ name, accessor, bases: [fenced.version, open.version] })
   }
 
   /** Reads like a paused holder whose lease has ended. The fenced register must reject it. */
-  readLate(name: string, visitor: Accessor): Promise<Visited> {
-    return this.#visit({ name, visitor, stale: true })
+  readStale(name: string, accessor: Accessor): Promise<RegisterReply> {
+    return this.#send({ name, accessor, stale: true })
   }
 
-  writeLate(name: string, visitor: Accessor, version: number): Promise<Visited> {
-    return this.#visit({ name, visitor, bases: [version, 0], stale: true })
+  writeStale(name: string, accessor: Accessor, version: number): Promise<RegisterReply> {
+    return this.#send({ name, accessor, bases: [version, 0], stale: true })
   }
 
   end(): void {
     this.#socket.destroy()
   }
 
-  #visit(visit: Visit): Promise<Visited> {
-    this.#socket.write(`${JSON.stringify(visit)}\n`)
+  #send(request: RegisterRequest): Promise<RegisterReply> {
+    this.#socket.write(`${JSON.stringify(request)}\n`)
     return new Promise((resolve) => void this.#waiting.push(resolve))
   }
 }

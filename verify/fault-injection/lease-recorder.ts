@@ -14,7 +14,7 @@ import type { TokenHandover } from '../../harness/history/token-calls.ts'
 import { hostNow } from '../../harness/clocks/host-clock.ts'
 
 /** The parts of a lease, on one name or on several, that are used here. */
-export interface Watched {
+export interface ObservedLease {
   readonly signal: AbortSignal
   readonly remainingMs: number
   assertHeld(): void
@@ -22,7 +22,7 @@ export interface Watched {
 }
 
 /** A lease whose events are recorded. */
-export interface Hold<L extends Watched = Watched> {
+export interface Hold<L extends ObservedLease = ObservedLease> {
   /** The id of this hold in the history. A lease on several names uses the id of the first name. */
   readonly id: string
   readonly lease: L
@@ -31,30 +31,34 @@ export interface Hold<L extends Watched = Watched> {
   release(): Promise<'released' | 'lost' | 'unconfirmed'>
 }
 
-export interface Shape {
+export interface LockShape {
   readonly mode: Mode
   readonly weight: number
   readonly capacity: number
 }
 
-export const EXCLUSIVE: Shape = { mode: 'exclusive', weight: MAX_CAPACITY, capacity: MAX_CAPACITY }
+export const EXCLUSIVE: LockShape = {
+  mode: 'exclusive',
+  weight: MAX_CAPACITY,
+  capacity: MAX_CAPACITY,
+}
 
 /** Returns the default safety margin of an ordinary lease, which `expiresAt` does not include. */
 export function getMarginMs(ttlMs: number): number {
   return ttlMs / 10
 }
 
-export interface Ask<L> {
+export interface AcquireRequest<L> {
   readonly names: readonly string[]
   readonly waits: boolean
-  readonly shape?: Shape
+  readonly shape?: LockShape
   /** @param id - The hold's id in the history. Use it as the label, so that `inspect` shows it. */
   readonly take: (id: string) => Promise<L | undefined>
   /** Returns the fencing token for each name. */
   readonly fencingTokens: (lease: L) => readonly bigint[]
 }
 
-export class Witness {
+export class LeaseRecorder {
   readonly process: string
   readonly #recorder: Recorder
   /** The id of each active hold, by name and fencing token, for recording renewals. */
@@ -67,76 +71,85 @@ export class Witness {
     subscribe('holdfast:renew', (message) => {
       const { lockName, fencingToken, remainingMs } = message as HoldfastEvents['holdfast:renew']
       const hold = this.#granted.get(keyOf(lockName, fencingToken))
-      if (hold !== undefined) this.note({ kind: 'deadline', hold, until: hostNow() + remainingMs })
+      if (hold !== undefined)
+        this.record({ kind: 'deadline', hold, until: hostNow() + remainingMs })
     })
   }
 
   /** @param at - The event's time. Defaults to now. */
-  note(note: EventData, at?: number): void {
-    this.#recorder.record(this.process, note, at)
+  record(data: EventData, at?: number): void {
+    this.#recorder.record(this.process, data, at)
   }
 
   /**
    * Calls `take` and records the outcome. Returns `undefined` if a non-blocking attempt was busy.
    */
-  async asks<L extends Watched>(ask: Ask<L>): Promise<Hold<L> | undefined> {
-    const taken = await this.#take(ask)
+  async acquire<L extends ObservedLease>(request: AcquireRequest<L>): Promise<Hold<L> | undefined> {
+    const taken = await this.#take(request)
     if (!taken) return undefined
     const { lease, id, parts } = taken
-    return this.#watch(lease, id, parts, ask.fencingTokens(lease), ask.shape ?? EXCLUSIVE)
+    return this.#watch(lease, id, parts, request.fencingTokens(lease), request.shape ?? EXCLUSIVE)
   }
 
-  /** Like `asks`, for a detached lease. Returns what another process needs to take it over. */
-  async asksDetached(
+  /** Like `acquire`, for a detached lease. Returns what another process needs to take it over. */
+  async acquireDetached(
     name: string,
     ttlMs: number,
-    ask: Pick<Ask<DetachedLease>, 'waits' | 'take'>,
+    request: Pick<AcquireRequest<DetachedLease>, 'waits' | 'take'>,
   ): Promise<TokenHandover | undefined> {
-    const taken = await this.#take({ ...ask, names: [name] })
+    const taken = await this.#take({ ...request, names: [name] })
     if (!taken) return undefined
     const { lease, id: hold } = taken
     const fencingToken = Number(lease.fencingToken)
     const until = hostNow() + (lease.expiresAt.getTime() - Date.now()) - getMarginMs(ttlMs)
-    this.note({ kind: 'granted', hold, name, fencingToken, until, isDetached: true, ...EXCLUSIVE })
+    this.record({
+      kind: 'granted',
+      hold,
+      name,
+      fencingToken,
+      until,
+      isDetached: true,
+      ...EXCLUSIVE,
+    })
     return { hold, name, token: lease.token, fencingToken }
   }
 
-  async #take<L>({ names, waits, take }: Pick<Ask<L>, 'names' | 'waits' | 'take'>) {
+  async #take<L>({ names, waits, take }: Pick<AcquireRequest<L>, 'names' | 'waits' | 'take'>) {
     this.#count += 1
     const id = `${this.process}/${this.#count}`
     const parts = names.map((name, index) => ({
       name,
       hold: index === 0 ? id : `${id}.${index + 1}`,
     }))
-    for (const part of parts) this.note({ kind: 'invoked', waits, ...part })
-    const gaveUp = (code: string): void => {
-      for (const { hold } of parts) this.note({ kind: 'acquire-failed', hold, code })
+    for (const part of parts) this.record({ kind: 'invoked', waits, ...part })
+    const recordFailure = (code: string): void => {
+      for (const { hold } of parts) this.record({ kind: 'acquire-failed', hold, code })
     }
     let lease: L | undefined
     try {
       lease = await take(id)
     } catch (error) {
-      gaveUp(String((error as { readonly code?: unknown }).code))
+      recordFailure(String((error as { readonly code?: unknown }).code))
       throw error
     }
     if (!lease) {
-      gaveUp('LOCK_HELD')
+      recordFailure('LOCK_HELD')
       return undefined
     }
     return { lease, id, parts }
   }
 
-  #watch<L extends Watched>(
+  #watch<L extends ObservedLease>(
     lease: L,
     id: string,
     parts: readonly { readonly name: string; readonly hold: string }[],
     fencingTokens: readonly bigint[],
-    shape: Shape,
+    shape: LockShape,
   ): Hold<L> {
     // Read the clock first, because the recorded deadline may be too early and never too late.
     const until = hostNow() + lease.remainingMs
     for (const [index, part] of parts.entries()) {
-      this.note({
+      this.record({
         kind: 'granted',
         fencingToken: Number(fencingTokens[index]),
         until,
@@ -145,21 +158,21 @@ export class Witness {
       })
       this.#granted.set(keyOf(part.name, fencingTokens[index]!), part.hold)
     }
-    const isOver = (): void => {
+    const forget = (): void => {
       for (const [index, { name }] of parts.entries())
         this.#granted.delete(keyOf(name, fencingTokens[index]!))
     }
-    const lost = (by: 'signal' | 'check', { reason }: LeaseLostError): void => {
-      for (const { hold } of parts) this.note({ kind: 'lost', hold, by, reason })
+    const recordLoss = (by: 'signal' | 'check', { reason }: LeaseLostError): void => {
+      for (const { hold } of parts) this.record({ kind: 'lost', hold, by, reason })
     }
-    const heard = (): void => {
+    const handleAbort = (): void => {
       const reason = lease.signal.reason as LeaseLostError
       // Graceful shutdown: the callback is asked to stop, but keeps its lease until it does.
       if ((reason.code as string) === 'CLOSED') return
-      isOver()
-      lost('signal', reason)
+      forget()
+      recordLoss('signal', reason)
     }
-    lease.signal.addEventListener('abort', heard, { once: true })
+    lease.signal.addEventListener('abort', handleAbort, { once: true })
     return {
       id,
       lease,
@@ -169,20 +182,20 @@ export class Witness {
         try {
           lease.assertHeld()
         } catch (error) {
-          lost('check', error as LeaseLostError)
+          recordLoss('check', error as LeaseLostError)
           throw error
         }
-        for (const { hold } of parts) this.note({ kind: 'checked', hold }, checkedAt)
+        for (const { hold } of parts) this.record({ kind: 'checked', hold }, checkedAt)
       },
       release: async () => {
-        isOver()
-        lease.signal.removeEventListener('abort', heard)
-        for (const { hold } of parts) this.note({ kind: 'released', hold })
+        forget()
+        lease.signal.removeEventListener('abort', handleAbort)
+        for (const { hold } of parts) this.record({ kind: 'released', hold })
         const outcome = await lease.release()
         // For a multi-lock that was not released cleanly, the result does not say which name
         // failed.
         if (outcome === 'released' || parts.length === 1)
-          for (const { hold } of parts) this.note({ kind: 'release-result', hold, outcome })
+          for (const { hold } of parts) this.record({ kind: 'release-result', hold, outcome })
         return outcome
       },
     }
