@@ -29,7 +29,7 @@ const execute = promisify(execFile)
 
 type Argv = readonly [program: string, ...args: string[]]
 
-interface ServerSpec {
+export interface ServerSpec {
   /** The Debian package that contains the server. */
   readonly packageName: string
   readonly program: string | undefined

@@ -71,3 +71,64 @@ test('a listed name that is not a string is not sent back to the store', async (
   const pages = Array.fromAsync(scene.process({}, () => ({ list })).list(['lock:']))
   await expect(scene.during(pages)).rejects.toThrow('list of lock names is invalid')
 })
+
+test('a program refuses the document for a newer one, and changes nothing in it', async () => {
+  const scene = new Scene()
+  const document = {
+    version: 'v',
+    value: '{"format":2,"table":{"queues":[{"order":[7,9]}]}}',
+    summary: '',
+  }
+  scene.documents.all.set('a', document)
+  await expect(scene.join(scene.process())).rejects.toMatchObject({
+    code: 'INCOMPATIBLE_VERSION',
+    message: expect.stringContaining("memory-store: the document for 'a' has format 2"),
+  })
+  expect(scene.documents.all.get('a')).toBe(document)
+  scene.documents.all.set('a', { version: 'v', value: 'hello', summary: '' })
+  await expect(scene.join(scene.process())).rejects.toMatchObject({ code: 'STORE_CORRUPT' })
+})
+
+test('a document of another version is begun anew when all its entries have ended long ago', async () => {
+  const scene = new Scene()
+  const first = scene.entry()
+  await scene.join(scene.process(), first)
+  const { value, ...rest } = scene.documents.all.get('a')!
+  scene.documents.all.set('a', {
+    ...rest,
+    value: JSON.stringify({ ...(JSON.parse(value) as object), format: 7 }),
+  })
+  await scene.time.advance(first.ttlMs + 1)
+  await expect(scene.join(scene.process())).rejects.toMatchObject({ code: 'INCOMPATIBLE_VERSION' })
+  await scene.time.advance(3_600_000)
+  expect(await scene.join(scene.process())).toMatchObject({ status: 'held' })
+})
+
+test('the fields of a newer program stay in a document', async () => {
+  const scene = new Scene()
+  await scene.join(scene.process())
+  const document = scene.documents.all.get('a')!
+  const more = JSON.stringify({ ...(JSON.parse(document.value) as object), season: 'spring' })
+  scene.documents.all.set('a', { ...document, value: more })
+  await scene.join(scene.process(), scene.entry({ blocking: true }))
+  expect(JSON.parse(scene.documents.all.get('a')!.value)).toMatchObject({ season: 'spring' })
+})
+
+test('whoever only reads a long queue writes nothing', async () => {
+  const scene = new Scene()
+  const holder = scene.process()
+  const entries = ['x', undefined, 'y', 'y'].map((info) =>
+    scene.entry({ blocking: true, ...(info && { metadata: info }) }),
+  )
+  for (const entry of entries) await scene.join(holder, entry)
+  await scene.leave(holder, entries[0]!)
+  const reader = scene.process({}, () => ({
+    compareAndSet: () => Promise.reject(new Error('a write')),
+  }))
+  const view = await scene.during(reader.execute([{ op: 'inspect', name: 'a' } as const])[0]!)
+  expect([...view!.holders, ...view!.waiters].map(({ metadata }) => metadata)).toEqual([
+    undefined,
+    'y',
+    'y',
+  ])
+})

@@ -44,3 +44,15 @@ test("a client whose clock runs faster than the store's does not make tokens dec
   scene.clock.shiftWallClock(-25)
   await expectLargerTokenAfterDataLoss(scene, client)
 })
+
+test('a fence is larger than the last one, though the document was deleted', async () => {
+  const scene = new Scene()
+  const backend = scene.process()
+  const entry = scene.entry()
+  const first = (await scene.join(backend, entry)) as { fencingToken: number }
+  await scene.leave(backend, entry)
+  scene.documents.all.clear()
+  await scene.time.advance(5)
+  const second = (await scene.join(backend)) as { fencingToken: number }
+  expect(second.fencingToken).toBeGreaterThan(first.fencingToken)
+})

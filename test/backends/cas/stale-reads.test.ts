@@ -154,3 +154,17 @@ test('a release request does not take a poll that predates the grant for a relea
   const requester = connect(backend, { runtime: scene.time.runtime() })
   expect(await scene.during(requester.requestRelease('a', { wait: '1s' }))).toBe(false)
 })
+
+test('whoever releases a lease that was taken away meanwhile is told so, though it remembers the document', async () => {
+  const scene = new Scene()
+  const [first, second] = [scene.process(), scene.process()]
+  const entry = scene.entry({ ttlMs: 60_000 })
+  const { fencingToken } = (await scene.join(first, entry)) as HeldResult
+  expect(
+    await scene.during(
+      second.execute([{ op: 'forceRelease', name: 'a', fencingToken } as const])[0]!,
+    ),
+  ).toBe(true)
+  expect(await scene.join(second)).toMatchObject({ status: 'held' })
+  expect(await scene.leave(first, entry)).toBe(false)
+})

@@ -269,3 +269,59 @@ test('an inspection does not make a try fail because of waiters that died long a
   await backend.execute([{ op: 'inspect', name: 'a' } as const])[0]
   expect(await scene.join(backend)).toMatchObject({ status: 'held' })
 })
+
+test('a process that is far away gets its turns, though another one writes without a break', async () => {
+  const scene = new Scene()
+  const [near, far] = [scene.process({ latencyMs: 1 }), scene.process({ latencyMs: 10 })]
+  let isOver = false
+  const grants = { near: 0, far: 0 }
+  const work = async (backend: Backend, owner: 'near' | 'far'): Promise<void> => {
+    while (!isOver) {
+      const entry = scene.entry()
+      const { status } = await scene.ask(backend, entry)
+      if (status === 'held') grants[owner] += 1
+      await backend.execute([{ op: 'release', ref: entry, retainMs: 0 } as const])[0]
+    }
+  }
+  void work(near, 'near')
+  void work(far, 'far')
+  await scene.time.advance(60_000)
+  isOver = true
+  // The near one makes a break every two seconds. Some of them are long enough.
+  expect(grants.far).toBeGreaterThan(5)
+  expect(grants.near).toBeGreaterThan(grants.far)
+})
+
+test.each([1, 2, 3, 4, 5])(
+  'one that is very far away gets through before its request times out (seed %i)',
+  async (seed) => {
+    const scene = new Scene(seed)
+    const [near, far] = [scene.process({ latencyMs: 1 }), scene.process({ latencyMs: 40 })]
+    let isOver = false
+    const work = async (): Promise<void> => {
+      for (let entry = scene.entry(); !isOver; entry = scene.entry()) {
+        await scene.ask(near, entry)
+        await near.execute([{ op: 'release', ref: entry, retainMs: 0 } as const])[0]
+      }
+    }
+    void work()
+    await scene.time.advance(300 * seed)
+    void scene.ask(far, scene.entry({ blocking: true })).then(() => (isOver = true))
+    await scene.time.advance(5000)
+    expect(isOver).toBe(true)
+  },
+)
+
+test('a process that is alone never pauses, however long it writes without a break', async () => {
+  const scene = new Scene()
+  const alone = scene.process({ latencyMs: 1 })
+  let longestMs = 0
+  for (const end = scene.clock.monotonicMs() + 10_000; scene.clock.monotonicMs() < end;) {
+    const [entry, askedAt] = [scene.entry(), scene.clock.monotonicMs()]
+    expect(await scene.join(alone, entry)).toMatchObject({ status: 'held' })
+    longestMs = Math.max(longestMs, scene.clock.monotonicMs() - askedAt)
+    await scene.leave(alone, entry)
+  }
+  // In simulated time: three requests, there and back.
+  expect(longestMs).toBeLessThanOrEqual(12)
+})
