@@ -5,7 +5,7 @@ import type { WriteRequest, Store } from '../../../src/backends/cas/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { testClockSkew } from '../../helpers/differential.ts'
 import type { Backend, AcquireResult } from '../../../src/contract.ts'
-import { Scene } from './helpers.ts'
+import { StoreFixture } from './helpers.ts'
 
 testClockSkew(() => {
   const documents = new Map<string, { version: string; value: string }>()
@@ -50,204 +50,213 @@ testClockSkew(() => {
   }
 })
 
-test('two do not hold at once, though the clock of one is ahead, and the store has none of its own', async () => {
-  const scene = new Scene()
-  const [holder, other] = [0, 800].map((aheadMs) => {
-    const runtime = scene.time.runtime()
+test('without a store clock, a client whose clock is ahead does not become a second holder', async () => {
+  const fixture = new StoreFixture()
+  const [holder, skewed] = [0, 800].map((aheadMs) => {
+    const runtime = fixture.time.runtime()
     runtime.shiftWallClock(aheadMs)
-    const change = (store: Store): Partial<Store> => ({
+    const override = (store: Store): Partial<Store> => ({
       maxClockSkewMs: 1000,
       read: async (name) => ({ ...(await store.read(name)), nowMs: runtime.wallMs() }),
     })
-    return scene.process({}, change, { runtime })
+    return fixture.createBackend({}, override, { runtime })
   }) as [Backend, Backend]
-  expect(await scene.join(holder)).toMatchObject({ status: 'held', ttlMs: 1000 })
-  await scene.time.advance(900)
-  expect(await scene.join(other)).toMatchObject({ status: 'rejected' })
-  await scene.time.advance(1200)
-  expect(await scene.join(other)).toMatchObject({ status: 'held' })
+  expect(await fixture.acquire(holder)).toMatchObject({ status: 'held', ttlMs: 1000 })
+  await fixture.time.advance(900)
+  expect(await fixture.acquire(skewed)).toMatchObject({ status: 'rejected' })
+  await fixture.time.advance(1200)
+  expect(await fixture.acquire(skewed)).toMatchObject({ status: 'held' })
 })
 
 test.each([
   ['ahead by an hour', 3_600_000],
   ['back by an hour', -3_600_000],
-])('a clock of the store that jumps %s neither frees a lock nor keeps it', async (_, jumpMs) => {
-  const scene = new Scene()
-  await scene.join(scene.process())
-  await scene.time.advance(500)
-  scene.clock.shiftWallClock(jumpMs)
-  expect(await scene.join(scene.process())).toMatchObject({ status: 'rejected' })
-  await scene.time.advance(300)
-  expect(await scene.join(scene.process())).toMatchObject({ status: 'rejected' })
-  // The time between the last write and a jump back is lost.
-  await scene.time.advance(800)
-  expect(await scene.join(scene.process())).toMatchObject({ status: 'held' })
+])("a jump of the store's clock %s neither shortens nor prolongs a lease", async (_, jumpMs) => {
+  const fixture = new StoreFixture()
+  await fixture.acquire(fixture.createBackend())
+  await fixture.time.advance(500)
+  fixture.clock.shiftWallClock(jumpMs)
+  expect(await fixture.acquire(fixture.createBackend())).toMatchObject({ status: 'rejected' })
+  await fixture.time.advance(300)
+  expect(await fixture.acquire(fixture.createBackend())).toMatchObject({ status: 'rejected' })
+  // The time between the last write and a backward jump does not count.
+  await fixture.time.advance(800)
+  expect(await fixture.acquire(fixture.createBackend())).toMatchObject({ status: 'held' })
 })
 
-test('a clock of the store that jumps right after an outage does not free a lock', async () => {
-  const scene = new Scene()
-  let isAway = true
-  const back = scene.process({}, (store) => ({
-    read: (name) => (isAway ? Promise.reject(new Error('away')) : store.read(name)),
+test("a jump of the store's clock right after an outage does not free a lock", async () => {
+  const fixture = new StoreFixture()
+  let isUnavailable = true
+  const recovered = fixture.createBackend({}, (store) => ({
+    read: (name) => (isUnavailable ? Promise.reject(new Error('away')) : store.read(name)),
   }))
-  await expect(scene.join(back)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
-  await scene.time.advance(5000)
-  isAway = false
-  expect(await scene.join(back)).toMatchObject({ status: 'held' })
-  scene.clock.shiftWallClock(3_600_000)
-  await scene.time.advance(100)
-  expect(await scene.join(scene.process())).toMatchObject({ status: 'rejected' })
+  await expect(fixture.acquire(recovered)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  await fixture.time.advance(5000)
+  isUnavailable = false
+  expect(await fixture.acquire(recovered)).toMatchObject({ status: 'held' })
+  fixture.clock.shiftWallClock(3_600_000)
+  await fixture.time.advance(100)
+  expect(await fixture.acquire(fixture.createBackend())).toMatchObject({ status: 'rejected' })
 })
 
-test('a clock of the store that jumps does not free a lock, though somebody with a late clock waits', async () => {
-  const scene = new Scene()
-  const late = scene.time.runtime()
-  late.shiftWallClock(-60_000)
-  expect(await scene.join(scene.process(), scene.entry({ ttlMs: 30_000 }))).toMatchObject({
+test("a jump of the store's clock does not free a lock, even if a waiter's clock is behind", async () => {
+  const fixture = new StoreFixture()
+  const laggingRuntime = fixture.time.runtime()
+  laggingRuntime.shiftWallClock(-60_000)
+  expect(
+    await fixture.acquire(fixture.createBackend(), fixture.createRequest({ ttlMs: 30_000 })),
+  ).toMatchObject({
     status: 'held',
   })
   expect(
-    await scene.join(
-      scene.process({}, undefined, { runtime: late }),
-      scene.entry({ blocking: true }),
+    await fixture.acquire(
+      fixture.createBackend({}, undefined, { runtime: laggingRuntime }),
+      fixture.createRequest({ blocking: true }),
     ),
   ).toMatchObject({
     status: 'waiting',
   })
-  scene.clock.shiftWallClock(3_600_000)
-  expect(await scene.join(scene.process())).toMatchObject({ status: 'rejected' })
+  fixture.clock.shiftWallClock(3_600_000)
+  expect(await fixture.acquire(fixture.createBackend())).toMatchObject({ status: 'rejected' })
 })
 
 test.each(['answered', 'lost'])(
-  'a request that failed an hour ago does not keep the lock of somebody who died since then: the next one is %s',
-  async (next) => {
-    const scene = new Scene()
-    let isAway = true
-    const idle = scene.process({}, (store) => ({
-      read: (name) => (isAway ? Promise.reject(new Error('away')) : store.read(name)),
+  "a command that failed an hour ago does not prolong a dead holder's lease, if the next one is %s",
+  async (nextCommand) => {
+    const fixture = new StoreFixture()
+    let isUnavailable = true
+    const idle = fixture.createBackend({}, (store) => ({
+      read: (name) => (isUnavailable ? Promise.reject(new Error('away')) : store.read(name)),
     }))
-    await expect(scene.join(idle)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
-    expect(await scene.join(scene.process())).toMatchObject({ status: 'held' })
-    await scene.time.advance(3_600_000)
-    if (next !== 'answered')
-      await expect(scene.join(idle)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
-    isAway = false
-    expect(await scene.join(idle)).toMatchObject({ status: 'held' })
+    await expect(fixture.acquire(idle)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+    expect(await fixture.acquire(fixture.createBackend())).toMatchObject({ status: 'held' })
+    await fixture.time.advance(3_600_000)
+    if (nextCommand !== 'answered')
+      await expect(fixture.acquire(idle)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+    isUnavailable = false
+    expect(await fixture.acquire(idle)).toMatchObject({ status: 'held' })
   },
 )
 
-test('the hour for which a process stood still does not keep the lock of a dead holder', async () => {
-  const scene = new Scene()
-  const runtime = scene.time.runtime()
-  let isSilent = true
-  const change = (store: Store): Partial<Store> => ({
-    read: (name) => (isSilent ? new Promise(() => {}) : store.read(name)),
+test("a process pause of an hour does not prolong a dead holder's lease", async () => {
+  const fixture = new StoreFixture()
+  const runtime = fixture.time.runtime()
+  let isUnresponsive = true
+  const override = (store: Store): Partial<Store> => ({
+    read: (name) => (isUnresponsive ? new Promise(() => {}) : store.read(name)),
   })
-  const frozen = scene.process({}, change, { runtime })
-  await scene.join(scene.process(), scene.entry({ ttlMs: 60_000 }))
-  const asked = scene.ask(frozen).catch((error: unknown) => error)
-  await scene.time.flush()
+  const paused = fixture.createBackend({}, override, { runtime })
+  await fixture.acquire(fixture.createBackend(), fixture.createRequest({ ttlMs: 60_000 }))
+  const outcome = fixture.sendAcquire(paused).catch((error: unknown) => error)
+  await fixture.time.flush()
   runtime.pause()
-  await scene.time.advance(3_600_000)
+  await fixture.time.advance(3_600_000)
   runtime.resume()
-  await scene.time.advance(10_000)
-  expect(await asked).toMatchObject({ code: 'UNAVAILABLE' })
-  isSilent = false
-  expect(await scene.join(frozen)).toMatchObject({ status: 'held' })
+  await fixture.time.advance(10_000)
+  expect(await outcome).toMatchObject({ code: 'UNAVAILABLE' })
+  isUnresponsive = false
+  expect(await fixture.acquire(paused)).toMatchObject({ status: 'held' })
 })
 
-test('the late clock of one who waits does not keep the lock of a dead holder', async () => {
-  const scene = new Scene()
-  const runtime = scene.time.runtime()
+test("a waiter whose clock is behind does not prolong a dead holder's lease", async () => {
+  const fixture = new StoreFixture()
+  const runtime = fixture.time.runtime()
   runtime.shiftWallClock(-5000)
-  const waiters = [scene.process(), scene.process({}, () => ({}), { runtime })].map((backend) => ({
-    backend,
-    claim: scene.entry({ blocking: true, waiterTtlMs: 6000 }),
-  }))
-  await scene.join(scene.process(), scene.entry({ ttlMs: 12_000 }))
-  for (const { backend, claim } of waiters) await scene.join(backend, claim)
-  const heard: unknown[] = []
-  // Each of them asks every two seconds, the late one 1.8 s after the other.
-  for (let asked = 0; asked < 20; asked += 1) {
-    await scene.time.advance(asked % 2 === 0 ? 200 : 1800)
-    const { backend, claim } = waiters[asked % 2]!
-    heard.push(
-      (await scene.during(backend.execute([{ op: 'renew', ref: claim, ttlMs: 6000 } as const])[0]!))
-        .status,
+  const waiters = [fixture.createBackend(), fixture.createBackend({}, () => ({}), { runtime })].map(
+    (backend) => ({
+      backend,
+      request: fixture.createRequest({ blocking: true, waiterTtlMs: 6000 }),
+    }),
+  )
+  await fixture.acquire(fixture.createBackend(), fixture.createRequest({ ttlMs: 12_000 }))
+  for (const { backend, request } of waiters) await fixture.acquire(backend, request)
+  const statuses: unknown[] = []
+  // Each waiter renews every two seconds, the lagging one 1.8 s after the other.
+  for (let renewal = 0; renewal < 20; renewal += 1) {
+    await fixture.time.advance(renewal % 2 === 0 ? 200 : 1800)
+    const { backend, request } = waiters[renewal % 2]!
+    statuses.push(
+      (
+        await fixture.runUntilSettled(
+          backend.execute([{ op: 'renew', ref: request, ttlMs: 6000 } as const])[0]!,
+        )
+      ).status,
     )
   }
-  expect(heard).toContain('held')
+  expect(statuses).toContain('held')
 })
 
-test('time does not run faster because a store reads its clock a little before the document', async () => {
-  const scene = new Scene()
-  const runtime = scene.time.runtime()
-  const hasty = (): Backend =>
-    scene.process({ latencyMs: 1 }, (store) => ({
+test('leases do not expire early if the store reads its clock just before the document', async () => {
+  const fixture = new StoreFixture()
+  const runtime = fixture.time.runtime()
+  const createStaleClockClient = (): Backend =>
+    fixture.createBackend({ latencyMs: 1 }, (store) => ({
       read: async (name) => {
-        const found = await store.read(name)
-        return { ...found, nowMs: found.nowMs - 40 * runtime.random() }
+        const snapshot = await store.read(name)
+        return { ...snapshot, nowMs: snapshot.nowMs - 40 * runtime.random() }
       },
     }))
   const permit = { capacity: 2, weight: 1 }
-  const holder = scene.entry({ ...permit, ttlMs: 3000 })
-  await scene.join(hasty(), holder)
-  const [one, other] = [hasty(), hasty()]
-  const endsAt = scene.time.now + 2700
-  while (scene.time.now < endsAt)
-    for (const backend of [one, other]) {
-      const entry = scene.entry(permit)
-      await scene.join(backend, entry)
-      await scene.leave(backend, entry)
+  const holder = fixture.createRequest({ ...permit, ttlMs: 3000 })
+  await fixture.acquire(createStaleClockClient(), holder)
+  const [first, second] = [createStaleClockClient(), createStaleClockClient()]
+  const endsAt = fixture.time.now + 2700
+  while (fixture.time.now < endsAt)
+    for (const backend of [first, second]) {
+      const request = fixture.createRequest(permit)
+      await fixture.acquire(backend, request)
+      await fixture.release(backend, request)
     }
-  const renewed = one.execute([{ op: 'renew', ref: holder, ttlMs: 1000 } as const])[0]!
-  expect(await scene.during(renewed)).toMatchObject({ status: 'held' })
+  const renewed = first.execute([{ op: 'renew', ref: holder, ttlMs: 1000 } as const])[0]!
+  expect(await fixture.runUntilSettled(renewed)).toMatchObject({ status: 'held' })
 })
 
 test('a clock reading that is older than the document does not shorten a lease', async () => {
-  const scene = new Scene()
+  const fixture = new StoreFixture()
   /** Tries the lock with a clock reading from now, and with the document from after `meanwhile`. */
   const trySlowly = async (meanwhile: () => Promise<unknown>): Promise<AcquireResult> => {
-    const nowMs = scene.clock.wallMs()
+    const nowMs = fixture.clock.wallMs()
     let proceed = (): void => {}
     const delay = new Promise<void>((resolve) => (proceed = resolve))
-    const slow = scene.process({}, (store) => ({
+    const slow = fixture.createBackend({}, (store) => ({
       read: (name) => delay.then(async () => ({ ...(await store.read(name)), nowMs })),
     }))
-    const result = scene.ask(slow)
-    await scene.time.advance(1000)
+    const result = fixture.sendAcquire(slow)
+    await fixture.time.advance(1000)
     await meanwhile()
     proceed()
-    return scene.during(result)
+    return fixture.runUntilSettled(result)
   }
-  const holder = scene.entry({ ttlMs: 4000 })
-  expect(await trySlowly(() => scene.join(scene.process(), holder))).toMatchObject({
+  const holder = fixture.createRequest({ ttlMs: 4000 })
+  expect(await trySlowly(() => fixture.acquire(fixture.createBackend(), holder))).toMatchObject({
     status: 'rejected',
   })
-  await scene.time.advance(2100)
-  expect(await trySlowly(() => scene.join(scene.process()))).toMatchObject({ status: 'rejected' })
-  await scene.time.advance(800)
-  expect(await scene.join(scene.process())).toMatchObject({ status: 'rejected' })
+  await fixture.time.advance(2100)
+  expect(await trySlowly(() => fixture.acquire(fixture.createBackend()))).toMatchObject({
+    status: 'rejected',
+  })
+  await fixture.time.advance(800)
+  expect(await fixture.acquire(fixture.createBackend())).toMatchObject({ status: 'rejected' })
 })
 
-test('a lock is not free too soon when the clock of the store is set back', async () => {
-  const scene = new Scene()
-  const entry = scene.entry()
-  await scene.join(scene.process(), entry)
-  scene.clock.shiftWallClock(-3_600_000)
-  const renewed = await scene.during(
-    scene.process().execute([{ op: 'renew', ref: entry, ttlMs: 1000 } as const])[0]!,
+test("a lease does not expire early when the store's clock is set back", async () => {
+  const fixture = new StoreFixture()
+  const request = fixture.createRequest()
+  await fixture.acquire(fixture.createBackend(), request)
+  fixture.clock.shiftWallClock(-3_600_000)
+  const renewed = await fixture.runUntilSettled(
+    fixture.createBackend().execute([{ op: 'renew', ref: request, ttlMs: 1000 } as const])[0]!,
   )
   expect(renewed).toMatchObject({ status: 'held' })
-  await scene.time.advance(900)
-  expect(await scene.join(scene.process())).toMatchObject({ status: 'rejected' })
+  await fixture.time.advance(900)
+  expect(await fixture.acquire(fixture.createBackend())).toMatchObject({ status: 'rejected' })
 })
 
-test('a process that has never seen the lock of a dead one takes it when its lease has ended', async () => {
-  const scene = new Scene()
-  await scene.join(scene.process())
-  await scene.time.advance(900)
-  expect(await scene.join(scene.process())).toMatchObject({ status: 'rejected' })
-  await scene.time.advance(200)
-  expect(await scene.join(scene.process())).toMatchObject({ status: 'held' })
+test('a new client acquires the lock of a dead holder once its lease has expired', async () => {
+  const fixture = new StoreFixture()
+  await fixture.acquire(fixture.createBackend())
+  await fixture.time.advance(900)
+  expect(await fixture.acquire(fixture.createBackend())).toMatchObject({ status: 'rejected' })
+  await fixture.time.advance(200)
+  expect(await fixture.acquire(fixture.createBackend())).toMatchObject({ status: 'held' })
 })

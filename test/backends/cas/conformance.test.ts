@@ -1,32 +1,32 @@
-/** The conformance suite on a store in memory: healthy, slow, and with writers that are faster. */
+/** The conformance suite on an in-memory store: healthy, slow, and with write conflicts. */
 import { conforms } from '../../conformance/helpers/suite.ts'
-import { Scene } from './helpers.ts'
+import { StoreFixture } from './helpers.ts'
 
 let seed = 0
 for (const [name, faults] of Object.entries({
-  'at once': {},
-  'with a watch': { watches: true },
+  'no latency': {},
+  'with a watch': { hasWatch: true },
   slow: { latencyMs: 3 },
-  'slow, with a watch, refuses a third of the writes': {
+  'slow, with a watch, rejects a third of the writes': {
     latencyMs: 3,
-    watches: true,
-    refuses: 1 / 3,
+    hasWatch: true,
+    conflictRate: 1 / 3,
   },
-  'slow, refuses a third of the writes': { latencyMs: 3, refuses: 1 / 3 },
-  'slow, in batches, refuses a third of the writes': {
+  'slow, rejects a third of the writes': { latencyMs: 3, conflictRate: 1 / 3 },
+  'slow, in batches, rejects a third of the writes': {
     latencyMs: 3,
-    batches: true,
-    refuses: 1 / 3,
+    hasBatches: true,
+    conflictRate: 1 / 3,
   },
 }))
   conforms(
-    `register: ${name}`,
+    `cas: ${name}`,
     () => {
-      const scene = new Scene((seed += 1))
+      const fixture = new StoreFixture((seed += 1))
       return {
-        createBackend: () => scene.process(faults),
-        advance: (ms) => scene.time.advance(ms),
-        runUntilSettled: (work) => scene.during(work),
+        createBackend: () => fixture.createBackend(faults),
+        advance: (ms) => fixture.time.advance(ms),
+        runUntilSettled: (work) => fixture.runUntilSettled(work),
       }
     },
     { concurrent: false },

@@ -1,101 +1,113 @@
-/** Many processes want one document at once. Only one write of each round gets through, but the store answers them all. */
+/**
+ * Write contention on one document: one write of each round succeeds, but the store replies to all.
+ */
 import { expect, test } from 'vitest'
 import type { Backend } from '../../../src/contract.ts'
 import type { Store } from '../../../src/backends/cas/index.ts'
 import type { Locks } from '../../../src/index.ts'
 import { trackOutcome } from '../../core/helpers.ts'
 import { connect } from '../../../harness/connect.ts'
-import { Scene } from './helpers.ts'
+import { StoreFixture } from './helpers.ts'
 
-const locksOf = (scene: Scene, backend: Backend): Locks =>
-  connect(backend, { runtime: scene.time.runtime(), slowAcquireAfterMs: 3_600_000 })
+const connectLocks = (fixture: StoreFixture, backend: Backend): Locks =>
+  connect(backend, { runtime: fixture.time.runtime(), slowAcquireAfterMs: 3_600_000 })
 
-/** Until `isOver`, somebody else writes the document just before each write of this store. */
-const overtaken =
-  (scene: Scene, isOver: () => boolean) =>
+/** Until `isOver`, another client writes the document just before each write of this store. */
+const withWriteConflicts =
+  (fixture: StoreFixture, isOver: () => boolean) =>
   (store: Store): Partial<Store> => ({
-    compareAndSet(change) {
-      const document = scene.documents.all.get(change.name)
-      if (document && !isOver()) document.version = scene.clock.token()
-      return store.compareAndSet(change)
+    compareAndSet(write) {
+      const document = fixture.documents.byName.get(write.name)
+      if (document && !isOver()) document.version = fixture.clock.token()
+      return store.compareAndSet(write)
     },
   })
 
-test('callers in 50 processes all get the lock from a slow store, though they have set no wait', async () => {
-  const scene = new Scene()
+test('callers in 50 processes all get the lock from a slow store, without a `wait` option', async () => {
+  const fixture = new StoreFixture()
   const processes = Array.from({ length: 50 }, () =>
-    locksOf(scene, scene.process({ latencyMs: 100 })),
+    connectLocks(fixture, fixture.createBackend({ latencyMs: 100 })),
   )
   const calls = processes.map((locks) => locks.run('a', () => 'ran'))
-  expect(new Set(await scene.during(Promise.all(calls)))).toEqual(new Set(['ran']))
+  expect(new Set(await fixture.runUntilSettled(Promise.all(calls)))).toEqual(new Set(['ran']))
 })
 
-test('whoever loses each race for half a minute is not told that the server does not answer', async () => {
-  const scene = new Scene()
-  await scene.during(locksOf(scene, scene.process()).run('a', () => {}))
-  const endsAt = scene.time.now + 30_000
-  const isOver = (): boolean => scene.time.now > endsAt
-  const locks = locksOf(scene, scene.process({ latencyMs: 5 }, overtaken(scene, isOver)))
-  const patient = trackOutcome(locks.run('a', () => 'ran'))
-  const hasty = trackOutcome(locks.run('a', { wait: '7s' }, () => {}))
-  await scene.time.advance(8000)
-  expect(hasty.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
-  await scene.time.advance(25_000)
-  expect(patient).toMatchObject({ value: 'ran' })
+test('half a minute of write conflicts is not reported as an unavailable server', async () => {
+  const fixture = new StoreFixture()
+  await fixture.runUntilSettled(connectLocks(fixture, fixture.createBackend()).run('a', () => {}))
+  const endsAt = fixture.time.now + 30_000
+  const isOver = (): boolean => fixture.time.now > endsAt
+  const locks = connectLocks(
+    fixture,
+    fixture.createBackend({ latencyMs: 5 }, withWriteConflicts(fixture, isOver)),
+  )
+  const unbounded = trackOutcome(locks.run('a', () => 'ran'))
+  const bounded = trackOutcome(locks.run('a', { wait: '7s' }, () => {}))
+  await fixture.time.advance(8000)
+  expect(bounded.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
+  await fixture.time.advance(25_000)
+  expect(unbounded).toMatchObject({ value: 'ran' })
 })
 
-test('whoever never wins a race is told so: after a minute, or soon if it only wanted to try', async () => {
-  const scene = new Scene()
-  await scene.during(locksOf(scene, scene.process()).run('a', () => {}))
-  const locks = locksOf(
-    scene,
-    scene.process(
+test('endless write conflicts fail an acquire after a minute, and a tryAcquire within seconds', async () => {
+  const fixture = new StoreFixture()
+  await fixture.runUntilSettled(connectLocks(fixture, fixture.createBackend()).run('a', () => {}))
+  const locks = connectLocks(
+    fixture,
+    fixture.createBackend(
       { latencyMs: 5 },
-      overtaken(scene, () => false),
+      withWriteConflicts(fixture, () => false),
     ),
   )
-  const [patient, trying] = [trackOutcome(locks.acquire('a')), trackOutcome(locks.tryAcquire('a'))]
-  await scene.time.advance(6000)
-  expect([patient.settled, trying.error]).toMatchObject([false, { code: 'UNAVAILABLE' }])
-  await scene.time.advance(60_000)
-  expect(patient.error).toMatchObject({ code: 'UNAVAILABLE' })
+  const [unbounded, trying] = [
+    trackOutcome(locks.acquire('a')),
+    trackOutcome(locks.tryAcquire('a')),
+  ]
+  await fixture.time.advance(6000)
+  expect([unbounded.settled, trying.error]).toMatchObject([false, { code: 'UNAVAILABLE' }])
+  await fixture.time.advance(60_000)
+  expect(unbounded.error).toMatchObject({ code: 'UNAVAILABLE' })
 })
 
-test('a store that refuses each write, though nobody else writes, is not taken for busy', async () => {
-  const scene = new Scene()
+test('a store that rejects every write without contention is reported as unavailable', async () => {
+  const fixture = new StoreFixture()
   const caller = trackOutcome(
-    locksOf(scene, scene.process({ latencyMs: 5, refuses: 1 })).acquire('a'),
+    connectLocks(fixture, fixture.createBackend({ latencyMs: 5, conflictRate: 1 })).acquire('a'),
   )
-  await scene.time.advance(6000)
+  await fixture.time.advance(6000)
   expect(caller.error).toMatchObject({ code: 'UNAVAILABLE' })
 })
 
 test.each([1, 2, 3, 4, 5])(
-  'a join pauses for long behind a long queue, but a new command does not (seed %i)',
+  'a conflicting acquire backs off behind a long queue, but a new command does not (seed %i)',
   async (seed) => {
-    const scene = new Scene(seed)
-    const long = { ttlMs: 600_000, waiterTtlMs: 600_000, blocking: true }
+    const fixture = new StoreFixture(seed)
+    const longLease = { ttlMs: 600_000, waiterTtlMs: 600_000, blocking: true }
     let isOver = true
-    const backend = scene.process(
+    const backend = fixture.createBackend(
       { latencyMs: 1 },
-      overtaken(scene, () => isOver),
+      withWriteConflicts(fixture, () => isOver),
     )
-    const holder = scene.entry(long)
-    await scene.join(backend, holder)
-    const others = scene.process()
-    await scene.during(
-      Promise.all(Array.from({ length: 300 }, () => scene.ask(others, scene.entry(long)))),
+    const holder = fixture.createRequest(longLease)
+    await fixture.acquire(backend, holder)
+    const otherClient = fixture.createBackend()
+    await fixture.runUntilSettled(
+      Promise.all(
+        Array.from({ length: 300 }, () =>
+          fixture.sendAcquire(otherClient, fixture.createRequest(longLease)),
+        ),
+      ),
     )
     isOver = false
-    let tries = 0
-    backend.subscribe(({ type }) => (tries += type === 'contention' ? 1 : 0))
-    void scene.ask(backend, scene.entry(long))
-    await scene.time.advance(2000)
-    expect(tries).toBeLessThan(20)
+    let conflictCount = 0
+    backend.subscribe(({ type }) => (conflictCount += type === 'contention' ? 1 : 0))
+    void fixture.sendAcquire(backend, fixture.createRequest(longLease))
+    await fixture.time.advance(2000)
+    expect(conflictCount).toBeLessThan(20)
     isOver = true
-    const askedAt = scene.time.now
-    expect(await scene.join(backend)).toMatchObject({ status: 'rejected' })
-    expect(await scene.leave(backend, holder)).toBe(true)
-    expect(scene.time.now - askedAt).toBeLessThan(30)
+    const sentAt = fixture.time.now
+    expect(await fixture.acquire(backend)).toMatchObject({ status: 'rejected' })
+    expect(await fixture.release(backend, holder)).toBe(true)
+    expect(fixture.time.now - sentAt).toBeLessThan(30)
   },
 )

@@ -19,18 +19,18 @@ const mongodb = DatabaseServer.isMissing(SINGLE_MONGODB)
   : closeAfterFile(
       await DatabaseServer.start({
         ...SINGLE_MONGODB,
-        args: (...place) => [
-          ...SINGLE_MONGODB.args(...place),
+        args: (...serverArgs) => [
+          ...SINGLE_MONGODB.args(...serverArgs),
           '--setParameter=enableTestCommands=1',
         ],
       }),
     )
 const mongodbUrl = mongodb && `mongodb://127.0.0.1:${mongodb.port}/shop`
 
-function createEntry(name: string, id: string): LockRequest {
+function createRequest(name: string, ownerToken: string): LockRequest {
   return {
     name,
-    ownerToken: id,
+    ownerToken,
     weight: 1,
     capacity: 1,
     ttlMs: TTL_MS,
@@ -55,9 +55,9 @@ async function withClocksShifted<T>(ms: number, work: () => Promise<T>): Promise
 /** Uses a name until the backend writes it without reading it first. */
 async function warmUp(backend: Backend, name: string): Promise<void> {
   const { acquire, release } = bindCommands(backend)
-  for (const id of ['warm-1', 'warm-2']) {
-    await acquire(createEntry(name, id))
-    await release(createEntry(name, id))
+  for (const ownerToken of ['warm-1', 'warm-2']) {
+    await acquire(createRequest(name, ownerToken))
+    await release(createRequest(name, ownerToken))
   }
 }
 
@@ -69,10 +69,10 @@ describe.for([
 
   test.skipIf(!url)('a client whose clocks ran ahead does not expire a live holder', async () => {
     const [holder, client] = [bindCommands(open()), bindCommands(open())]
-    await holder.acquire(createEntry('ahead', 'holder'))
-    for (const id of ['1', '2']) await client.acquire(createEntry('ahead', id))
+    await holder.acquire(createRequest('ahead', 'holder'))
+    for (const ownerToken of ['1', '2']) await client.acquire(createRequest('ahead', ownerToken))
     const result = await withClocksShifted(2 * TTL_MS, () =>
-      client.acquire(createEntry('ahead', '3')),
+      client.acquire(createRequest('ahead', '3')),
     )
     expect(result).toMatchObject({ status: 'rejected' })
   })
@@ -83,10 +83,10 @@ describe.for([
       const paused = open()
       await warmUp(paused, 'behind')
       const result = await withClocksShifted(-2 * TTL_MS, () =>
-        bindCommands(paused).acquire(createEntry('behind', 'holder')),
+        bindCommands(paused).acquire(createRequest('behind', 'holder')),
       )
       expect(result).toMatchObject({ status: 'held' })
-      expect(await bindCommands(open()).acquire(createEntry('behind', 'other'))).toMatchObject({
+      expect(await bindCommands(open()).acquire(createRequest('behind', 'other'))).toMatchObject({
         status: 'rejected',
       })
     },
@@ -102,10 +102,10 @@ test.skipIf(!mongodbUrl)(
     const BAD_VALUE = 2
     const data = { errorCode: BAD_VALUE, failCommands: ['update'] }
     await admin.command({ configureFailPoint: 'failCommand', mode: { times: 1 }, data })
-    expect(await bindCommands(backend).acquire(createEntry('unsupported', 'holder'))).toMatchObject(
-      {
-        status: 'held',
-      },
-    )
+    expect(
+      await bindCommands(backend).acquire(createRequest('unsupported', 'holder')),
+    ).toMatchObject({
+      status: 'held',
+    })
   },
 )

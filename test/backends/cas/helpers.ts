@@ -9,41 +9,47 @@ import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import { SimulatedTime } from '../../../src/testing/simulated.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
 
-export interface Faults {
+export interface StoreOptions {
   /** The probability that a write is rejected as a conflict. */
-  readonly refuses?: number
+  readonly conflictRate?: number
   /** The probability that the reply to a write is lost. */
-  readonly loses?: number
+  readonly replyLossRate?: number
   readonly latencyMs?: number
-  readonly watches?: boolean
-  readonly batches?: boolean
+  readonly hasWatch?: boolean
+  readonly hasBatches?: boolean
   /** Gives each client its own store clock, with at most this much skew. */
   readonly maxClockSkewMs?: number
 }
 
 /** The stored documents, which several clients may share. */
 class Documents {
-  readonly all: Map<string, { version: string; value: string; summary: string }> = new Map()
+  readonly byName: Map<string, { version: string; value: string; summary: string }> = new Map()
   readonly watchers: Set<(name: string, summary: string) => void> = new Set()
 }
 
-function memoryStore(
+function createMemoryStore(
   documents: Documents,
   runtime: Runtime,
   clock: Runtime,
-  faults: Faults = {},
+  storeOptions: StoreOptions = {},
 ): Store {
-  const { refuses = 0, loses = 0, latencyMs = 0, watches = false, maxClockSkewMs = 0 } = faults
+  const {
+    conflictRate = 0,
+    replyLossRate = 0,
+    latencyMs = 0,
+    hasWatch = false,
+    maxClockSkewMs = 0,
+  } = storeOptions
   const networkDelay = (): Promise<void> => {
     const ms = latencyMs * 2 * runtime.random()
     return ms === 0 ? Promise.resolve() : new Promise((resolve) => void runtime.after(ms, resolve))
   }
-  const roundTrip = async <T>(act: () => T, lost = 0): Promise<T> => {
+  const roundTrip = async <T>(operation: () => T, lossProbability = 0): Promise<T> => {
     await networkDelay()
-    const answer = act()
+    const reply = operation()
     await networkDelay()
-    if (runtime.random() < lost) throw new Error('the answer was lost')
-    return answer
+    if (runtime.random() < lossProbability) throw new Error('the answer was lost')
+    return reply
   }
   const aheadMs = maxClockSkewMs * runtime.random()
   const store: Store = {
@@ -54,33 +60,35 @@ function memoryStore(
       roundTrip(() => ({
         version: '',
         value: '',
-        ...documents.all.get(name),
+        ...documents.byName.get(name),
         nowMs: clock.wallMs() + aheadMs,
       })),
     compareAndSet: ({ name, expectedVersion, version, value, summary, deadlineAt = Infinity }) =>
       roundTrip(() => {
-        const old = documents.all.get(name)
-        if (runtime.random() < refuses || (old?.version ?? '') !== expectedVersion) return false
+        const previous = documents.byName.get(name)
+        if (runtime.random() < conflictRate || (previous?.version ?? '') !== expectedVersion)
+          return false
         if (clock.wallMs() + aheadMs > deadlineAt) return false
-        documents.all.set(name, { version, value, summary })
-        if (old?.summary !== summary) for (const notify of documents.watchers) notify(name, summary)
+        documents.byName.set(name, { version, value, summary })
+        if (previous?.summary !== summary)
+          for (const notify of documents.watchers) notify(name, summary)
         return true
-      }, loses),
+      }, replyLossRate),
     list: async (prefix, after) =>
-      [...documents.all.keys()]
+      [...documents.byName.keys()]
         .sort()
         .filter((name) => name.startsWith(prefix) && name > after)
         .slice(0, 2),
     close: async () => {},
   }
-  if (!watches) return store
+  if (!hasWatch) return store
   return {
     ...store,
-    watch(name, changed) {
-      const notify = (of: string, summary: string): void =>
-        void networkDelay().then(() => of === name && changed(summary))
+    watch(name, onChange) {
+      const notify = (changedName: string, summary: string): void =>
+        void networkDelay().then(() => changedName === name && onChange(summary))
       documents.watchers.add(notify)
-      void networkDelay().then(() => changed())
+      void networkDelay().then(() => onChange())
       return () => documents.watchers.delete(notify)
     },
   }
@@ -93,7 +101,7 @@ function withBatches(store: Store, runtime: Runtime): Store {
       maxInFlight: 2,
       readMany: (names) => Promise.all(names.map((name) => store.read(name))),
       compareAndSetMany: (requests) =>
-        Promise.all(requests.map((each) => store.compareAndSet(each))),
+        Promise.all(requests.map((request) => store.compareAndSet(request))),
     },
     runtime,
   )
@@ -105,33 +113,33 @@ function withBatches(store: Store, runtime: Runtime): Store {
 }
 
 /** Several clients of one store, in simulated time. */
-export class Scene {
+export class StoreFixture {
   readonly time: SimulatedTime
   readonly documents = new Documents()
   /** The clock of the store. */
   readonly clock: SimulatedRuntime
-  #ids = 0
-  #works = 0
-  #moving: Promise<void> | undefined
+  #requestCount = 0
+  #pendingCount = 0
+  #advancing: Promise<void> | undefined
 
   constructor(seed = 1) {
     this.time = new SimulatedTime(seed)
     this.clock = this.time.runtime()
   }
 
-  process(
-    faults?: Faults,
-    change: (store: Store) => Partial<Store> = () => ({}),
+  createBackend(
+    storeOptions?: StoreOptions,
+    override: (store: Store) => Partial<Store> = () => ({}),
     options: CasBackendOptions = {},
   ): Backend {
     const runtime = this.time.runtime()
-    const plain = memoryStore(this.documents, runtime, this.clock, faults)
-    const store = faults?.batches ? withBatches(plain, runtime) : plain
-    return new CasBackend({ ...store, ...change(store) }, { runtime, ...options })
+    const memoryStore = createMemoryStore(this.documents, runtime, this.clock, storeOptions)
+    const store = storeOptions?.hasBatches ? withBatches(memoryStore, runtime) : memoryStore
+    return new CasBackend({ ...store, ...override(store) }, { runtime, ...options })
   }
 
-  entry(wanted: Partial<LockRequest> = {}): LockRequest {
-    const id = `entry-${(this.#ids += 1)}`
+  createRequest(overrides: Partial<LockRequest> = {}): LockRequest {
+    const id = `entry-${(this.#requestCount += 1)}`
     return {
       name: 'a',
       ownerToken: id,
@@ -140,40 +148,45 @@ export class Scene {
       ttlMs: 1000,
       waiterTtlMs: 1000,
       blocking: false,
-      ...wanted,
+      ...overrides,
     }
   }
 
-  ask(backend: Backend, entry: LockRequest = this.entry()): Promise<AcquireResult> {
-    return backend.execute([{ op: 'acquire', request: entry } as const])[0]!
+  sendAcquire(
+    backend: Backend,
+    request: LockRequest = this.createRequest(),
+  ): Promise<AcquireResult> {
+    return backend.execute([{ op: 'acquire', request } as const])[0]!
   }
 
   /** Acquires, and advances simulated time until the result arrives. */
-  join(backend: Backend, entry?: LockRequest): Promise<AcquireResult> {
-    return this.during(this.ask(backend, entry))
+  acquire(backend: Backend, request?: LockRequest): Promise<AcquireResult> {
+    return this.runUntilSettled(this.sendAcquire(backend, request))
   }
 
-  leave(backend: Backend, entry: LockRequest): Promise<boolean> {
-    return this.during(backend.execute([{ op: 'release', ref: entry, retainMs: 0 } as const])[0]!)
+  release(backend: Backend, request: LockRequest): Promise<boolean> {
+    return this.runUntilSettled(
+      backend.execute([{ op: 'release', ref: request, retainMs: 0 } as const])[0]!,
+    )
   }
 
   /**
    * Advances simulated time until `work` settles. Concurrent callers share one loop, so that time
    * cannot advance while one of them is still computing.
    */
-  async during<T>(work: Promise<T>): Promise<T> {
-    this.#works += 1
-    const isOver = (): void => void (this.#works -= 1)
-    work.then(isOver, isOver)
-    this.#moving ??= this.#move()
-    return Promise.race([work, this.#moving.then(() => work)])
+  async runUntilSettled<T>(work: Promise<T>): Promise<T> {
+    this.#pendingCount += 1
+    const onSettled = (): void => void (this.#pendingCount -= 1)
+    work.then(onSettled, onSettled)
+    this.#advancing ??= this.#advanceWhilePending()
+    return Promise.race([work, this.#advancing.then(() => work)])
   }
 
-  async #move(): Promise<void> {
+  async #advanceWhilePending(): Promise<void> {
     for (;;) {
       await this.time.flush()
-      if (this.#works === 0) return void (this.#moving = undefined)
-      if (!(await this.time.step())) throw new Error('it does not settle')
+      if (this.#pendingCount === 0) return void (this.#advancing = undefined)
+      if (!(await this.time.step())) throw new Error('the promise never settles')
     }
   }
 }

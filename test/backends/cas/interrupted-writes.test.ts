@@ -2,22 +2,22 @@
 import { expect, test } from 'vitest'
 import type { Backend } from '../../../src/contract.ts'
 import type { WriteRequest } from '../../../src/backends/cas/index.ts'
-import { Scene } from './helpers.ts'
+import { StoreFixture } from './helpers.ts'
 
-/** A process whose writes arrive only when the test says so. `answers`: whether it hears of them. */
-function delayed(
-  scene: Scene,
-  answers = true,
-): { readonly backend: Backend; readonly arrive: () => Promise<boolean> } {
+/** A client whose write reaches the store only when the test calls `deliverWrite`. */
+function createDelayedClient(
+  fixture: StoreFixture,
+  hasReply = true,
+): { readonly backend: Backend; readonly deliverWrite: () => Promise<boolean> } {
   let arrive = async (): Promise<boolean> => false
-  const backend = scene.process(
+  const backend = fixture.createBackend(
     {},
     (store) => ({
-      compareAndSet: (change: WriteRequest) =>
+      compareAndSet: (write: WriteRequest) =>
         new Promise((resolve, reject) => {
-          if (!answers) reject(new Error('no answer'))
+          if (!hasReply) reject(new Error('no answer'))
           arrive = async () => {
-            const isWritten = await store.compareAndSet(change)
+            const isWritten = await store.compareAndSet(write)
             resolve(isWritten)
             return isWritten
           }
@@ -25,86 +25,91 @@ function delayed(
     }),
     { timeoutMs: 1e6 },
   )
-  return { backend, arrive: () => arrive() }
+  return { backend, deliverWrite: () => arrive() }
 }
 
-test('a process that freezes between its read and its write grants nothing', async () => {
-  const scene = new Scene()
-  const frozen = delayed(scene)
-  // It has read an empty document, and freezes.
-  const late = scene.ask(frozen.backend)
-  await scene.time.advance(10)
-  expect(await scene.join(scene.process(), scene.entry({ ttlMs: 60_000 }))).toMatchObject({
+test('a process that is paused between its read and its write grants nothing', async () => {
+  const fixture = new StoreFixture()
+  const paused = createDelayedClient(fixture)
+  // The client has read an empty document, and is now paused.
+  const pendingAcquire = fixture.sendAcquire(paused.backend)
+  await fixture.time.advance(10)
+  expect(
+    await fixture.acquire(fixture.createBackend(), fixture.createRequest({ ttlMs: 60_000 })),
+  ).toMatchObject({
     status: 'held',
   })
-  await scene.time.advance(30_000)
-  expect(await frozen.arrive()).toBe(false)
-  expect(await scene.during(late)).toMatchObject({ status: 'rejected', reason: 'busy' })
+  await fixture.time.advance(30_000)
+  expect(await paused.deliverWrite()).toBe(false)
+  expect(await fixture.runUntilSettled(pendingAcquire)).toMatchObject({
+    status: 'rejected',
+    reason: 'busy',
+  })
 })
 
-test('a join that arrives after its caller has left does not block the name', async () => {
-  const scene = new Scene()
-  const { backend, arrive } = delayed(scene, false)
-  const entry = scene.entry({ ttlMs: 60_000 })
-  await expect(scene.join(backend, entry)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
-  // Another connection works. It finds nothing to remove, and refuses the join from now on.
-  const leave = { op: 'release', ref: entry, retainMs: 0, tombstone: true } as const
-  expect(await scene.during(scene.process().execute([leave])[0]!)).toBe(false)
-  expect(await arrive()).toBe(false)
-  expect(await scene.join(scene.process())).toMatchObject({ status: 'held' })
+test('an acquire that arrives after its cancellation does not block the lock', async () => {
+  const fixture = new StoreFixture()
+  const { backend, deliverWrite } = createDelayedClient(fixture, false)
+  const request = fixture.createRequest({ ttlMs: 60_000 })
+  await expect(fixture.acquire(backend, request)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  // The release finds nothing to remove, and leaves a tombstone that rejects the delayed acquire.
+  const release = { op: 'release', ref: request, retainMs: 0, tombstone: true } as const
+  expect(await fixture.runUntilSettled(fixture.createBackend().execute([release])[0]!)).toBe(false)
+  expect(await deliverWrite()).toBe(false)
+  expect(await fixture.acquire(fixture.createBackend())).toMatchObject({ status: 'held' })
 })
 
 test('a release without a tombstone also stops an interrupted write of the same client', async () => {
-  const scene = new Scene()
+  const fixture = new StoreFixture()
   const writes: (() => Promise<boolean>)[] = []
-  const backend = scene.process({}, (store) => ({
-    compareAndSet: async (change) => {
-      if (writes.push(() => store.compareAndSet(change)) === 1) throw new Error('no reply')
-      return store.compareAndSet(change)
+  const backend = fixture.createBackend({}, (store) => ({
+    compareAndSet: async (write) => {
+      if (writes.push(() => store.compareAndSet(write)) === 1) throw new Error('no reply')
+      return store.compareAndSet(write)
     },
   }))
-  const entry = scene.entry({ ttlMs: 60_000 })
-  await expect(scene.join(backend, entry)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
-  expect(await scene.leave(backend, entry)).toBe(false)
+  const request = fixture.createRequest({ ttlMs: 60_000 })
+  await expect(fixture.acquire(backend, request)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  expect(await fixture.release(backend, request)).toBe(false)
   expect(await writes[0]!()).toBe(false)
 })
 
-test('a release that was written, but whose answer is lost, is a release', async () => {
-  const scene = new Scene()
-  let isLost = false
-  const backend = scene.process({}, (store) => ({
-    compareAndSet: async (change) => {
-      const isWritten = await store.compareAndSet(change)
-      if (isLost) throw new Error('no answer')
+test('a release that was written but lost its reply succeeds on retry', async () => {
+  const fixture = new StoreFixture()
+  let isReplyLost = false
+  const backend = fixture.createBackend({}, (store) => ({
+    compareAndSet: async (write) => {
+      const isWritten = await store.compareAndSet(write)
+      if (isReplyLost) throw new Error('no answer')
       return isWritten
     },
   }))
-  const entry = scene.entry()
-  await scene.join(backend, entry)
-  isLost = true
-  const leave = { op: 'release', ref: entry, retainMs: 0 } as const
-  await expect(scene.during(backend.execute([leave])[0]!)).rejects.toMatchObject({
+  const request = fixture.createRequest()
+  await fixture.acquire(backend, request)
+  isReplyLost = true
+  const release = { op: 'release', ref: request, retainMs: 0 } as const
+  await expect(fixture.runUntilSettled(backend.execute([release])[0]!)).rejects.toMatchObject({
     code: 'UNAVAILABLE',
   })
-  isLost = false
-  expect(await scene.during(backend.execute([leave])[0]!)).toBe(true)
+  isReplyLost = false
+  expect(await fixture.runUntilSettled(backend.execute([release])[0]!)).toBe(true)
 })
 
 test('a release of a detached lease whose write got no reply does not claim the release of another process', async () => {
-  const scene = new Scene()
-  let isLost = false
-  const backend = scene.process({}, (store) => ({
-    compareAndSet: (change) =>
-      isLost ? Promise.reject(new Error('no reply')) : store.compareAndSet(change),
+  const fixture = new StoreFixture()
+  let isReplyLost = false
+  const backend = fixture.createBackend({}, (store) => ({
+    compareAndSet: (write) =>
+      isReplyLost ? Promise.reject(new Error('no reply')) : store.compareAndSet(write),
   }))
-  const entry = scene.entry({ detached: true })
-  await scene.join(backend, entry)
-  expect(await scene.leave(scene.process(), entry)).toBe(true)
-  const release = { op: 'release', ref: entry, retainMs: 0 } as const
-  const send = (): Promise<boolean> => scene.during(backend.execute([release])[0]!)
-  isLost = true
+  const request = fixture.createRequest({ detached: true })
+  await fixture.acquire(backend, request)
+  expect(await fixture.release(fixture.createBackend(), request)).toBe(true)
+  const release = { op: 'release', ref: request, retainMs: 0 } as const
+  const send = (): Promise<boolean> => fixture.runUntilSettled(backend.execute([release])[0]!)
+  isReplyLost = true
   await expect(send()).rejects.toMatchObject({ code: 'UNAVAILABLE' })
-  isLost = false
+  isReplyLost = false
   await expect(send()).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   expect(await send()).toBe(false)
 })

@@ -3,15 +3,21 @@ import { expect, test } from 'vitest'
 import type { PooledStore } from '../../../src/backends/cas/pooled-store.ts'
 import { LazyBackend } from '../../../src/backends/shared/lazy.ts'
 import type { Backend, LockRequest } from '../../../src/contract.ts'
-import { Scene } from './helpers.ts'
+import { StoreFixture } from './helpers.ts'
 
 const LONG_LEASE = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }
 
-async function acquireMany(scene: Scene, backend: Backend, count: number): Promise<LockRequest[]> {
+async function acquireMany(
+  fixture: StoreFixture,
+  backend: Backend,
+  count: number,
+): Promise<LockRequest[]> {
   const requests = Array.from({ length: count }, (_, index) =>
-    scene.entry({ ...LONG_LEASE, name: `name-${index}` }),
+    fixture.createRequest({ ...LONG_LEASE, name: `name-${index}` }),
   )
-  await scene.during(Promise.all(requests.map((request) => scene.ask(backend, request))))
+  await fixture.runUntilSettled(
+    Promise.all(requests.map((request) => fixture.sendAcquire(backend, request))),
+  )
   return requests
 }
 
@@ -22,10 +28,10 @@ function renewAll(backend: Backend, requests: readonly LockRequest[]): Promise<u
 }
 
 test('polls wait for the scheduler, also through a lazy backend, and only a few at a time', async () => {
-  const scene = new Scene()
-  const holder = scene.process()
-  const held = await acquireMany(scene, holder, 100)
-  const waiter = new LazyBackend('memory-store', async () => scene.process())
+  const fixture = new StoreFixture()
+  const holder = fixture.createBackend()
+  const held = await acquireMany(fixture, holder, 100)
+  const waiter = new LazyBackend('memory-store', async () => fixture.createBackend())
   const woken: unknown[] = []
   let scheduledCount = 0
   let open = (): void => {}
@@ -37,75 +43,75 @@ test('polls wait for the scheduler, also through a lazy backend, and only a few 
       return gate.then(task)
     },
   )
-  await acquireMany(scene, waiter, 100)
-  await scene.leave(holder, held[99]!)
-  await scene.time.advance(1000)
+  await acquireMany(fixture, waiter, 100)
+  await fixture.release(holder, held[99]!)
+  await fixture.time.advance(1000)
   expect({ scheduledCount, woken }).toEqual({ scheduledCount: 8, woken: [] })
   open()
-  await scene.time.advance(100)
+  await fixture.time.advance(100)
   expect(woken).toMatchObject([{ type: 'request-changed', name: 'name-99' }])
 })
 
 test('a poll that the scheduler rejects is repeated', async () => {
-  const scene = new Scene()
-  const [holder, waiter] = [scene.process(), scene.process()]
-  const [held] = await acquireMany(scene, holder, 1)
+  const fixture = new StoreFixture()
+  const [holder, waiter] = [fixture.createBackend(), fixture.createBackend()]
+  const [held] = await acquireMany(fixture, holder, 1)
   let isUnresponsive = true
   let isWoken = false
   waiter.subscribe(
     () => (isWoken = true),
     (task) => (isUnresponsive ? Promise.reject(new Error('unresponsive')) : task()),
   )
-  await acquireMany(scene, waiter, 1)
-  await scene.leave(holder, held!)
-  await scene.time.advance(2000)
+  await acquireMany(fixture, waiter, 1)
+  await fixture.release(holder, held!)
+  await fixture.time.advance(2000)
   expect(isWoken).toBe(false)
   isUnresponsive = false
-  await scene.time.advance(1000)
+  await fixture.time.advance(1000)
   expect(isWoken).toBe(true)
 })
 
 test('a store that can read many summaries at once is polled in batches', async () => {
-  const scene = new Scene()
-  const holder = scene.process()
-  const held = await acquireMany(scene, holder, 600)
+  const fixture = new StoreFixture()
+  const holder = fixture.createBackend()
+  const held = await acquireMany(fixture, holder, 600)
   let pollCount = 0
-  const waiter = scene.process({}, (): Partial<PooledStore> => ({
+  const waiter = fixture.createBackend({}, (): Partial<PooledStore> => ({
     async readSummaries(names) {
       pollCount += 1
-      return new Map(names.map((name) => [name, scene.documents.all.get(name)!.summary]))
+      return new Map(names.map((name) => [name, fixture.documents.byName.get(name)!.summary]))
     },
   }))
   const woken: unknown[] = []
   waiter.subscribe((event) => woken.push(event))
-  await acquireMany(scene, waiter, 600)
-  await scene.leave(holder, held[599]!)
-  await scene.time.advance(100)
+  await acquireMany(fixture, waiter, 600)
+  await fixture.release(holder, held[599]!)
+  await fixture.time.advance(100)
   expect(woken).toMatchObject([{ type: 'request-changed', name: 'name-599' }])
   expect(pollCount).toBeGreaterThan(0)
   expect(pollCount).toBeLessThan(30)
 })
 
 test('held locks are renewed without a read, however many other names were used', async () => {
-  const scene = new Scene()
+  const fixture = new StoreFixture()
   let readCount = 0
-  const backend = scene.process({}, (store) => ({
+  const backend = fixture.createBackend({}, (store) => ({
     read: (name) => {
       readCount += 1
       return store.read(name)
     },
   }))
-  const held = await acquireMany(scene, backend, 1200)
+  const held = await acquireMany(fixture, backend, 1200)
   const inspect = (name: string): Promise<unknown> =>
     backend.execute([{ op: 'inspect', name } as const])[0]!
   for (let index = 0; index < 1200; index += 1) await inspect(`other-${index}`)
   readCount = 0
-  await scene.during(renewAll(backend, held))
+  await fixture.runUntilSettled(renewAll(backend, held))
   expect(readCount).toBe(0)
 })
 
 test('a renewal that queues for a pooled connection takes one request, and reports a safe TTL', async () => {
-  const scene = new Scene()
+  const fixture = new StoreFixture()
   let isSlow = false
   let queueTail: Promise<unknown> = Promise.resolve()
   let requestCount = 0
@@ -113,18 +119,18 @@ test('a renewal that queues for a pooled connection takes one request, and repor
     if (!isSlow) return send()
     requestCount += 1
     const reply = queueTail
-      .then(() => new Promise<void>((resolve) => scene.clock.after(5, resolve)))
+      .then(() => new Promise<void>((resolve) => fixture.clock.after(5, resolve)))
       .then(send)
     queueTail = reply
     return reply
   }
-  const backend = scene.process({}, (store) => ({
+  const backend = fixture.createBackend({}, (store) => ({
     read: (name) => enqueue(() => store.read(name)),
     compareAndSet: (request) => enqueue(() => store.compareAndSet(request)),
   }))
-  const held = await acquireMany(scene, backend, 100)
+  const held = await acquireMany(fixture, backend, 100)
   isSlow = true
-  const results = await scene.during(renewAll(backend, held))
+  const results = await fixture.runUntilSettled(renewAll(backend, held))
   expect(requestCount).toBe(100)
   expect(results.at(-1)).toMatchObject({ status: 'held', ttlMs: 59_000 })
 })

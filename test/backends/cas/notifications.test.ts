@@ -1,92 +1,97 @@
 /** How a waiter learns of a change: by polling the store, or by watching it. */
 import { expect, test } from 'vitest'
-import { Scene } from './helpers.ts'
+import { StoreFixture } from './helpers.ts'
 
 test('a waiter reads 50 times a second at first, and twice a second while the same holder stays', async () => {
-  const scene = new Scene()
+  const fixture = new StoreFixture()
   let reads = 0
-  const waiter = scene.process({}, (store) => ({
+  const waiter = fixture.createBackend({}, (store) => ({
     read: (name) => {
       reads += 1
       return store.read(name)
     },
   }))
-  const long = { ttlMs: 3_600_000, waiterTtlMs: 3_600_000, blocking: true }
-  const [holder, entry] = [scene.entry(long), scene.entry(long)]
-  const process = scene.process()
-  await scene.join(process, holder)
-  expect(await scene.join(waiter, entry)).toMatchObject({ status: 'waiting' })
+  const longLease = { ttlMs: 3_600_000, waiterTtlMs: 3_600_000, blocking: true }
+  const [holder, request] = [fixture.createRequest(longLease), fixture.createRequest(longLease)]
+  const holderClient = fixture.createBackend()
+  await fixture.acquire(holderClient, holder)
+  expect(await fixture.acquire(waiter, request)).toMatchObject({ status: 'waiting' })
   const readsWithin = async (ms: number): Promise<number> => {
-    const before = reads
-    await scene.time.advance(ms)
-    return reads - before
+    const readsBefore = reads
+    await fixture.time.advance(ms)
+    return reads - readsBefore
   }
   expect(await readsWithin(1000)).toBeGreaterThan(40)
   await readsWithin(60_000)
   expect(await readsWithin(10_000)).toBeLessThan(25)
-  let isTold = false
-  waiter.subscribe(() => (isTold = true))
-  await scene.leave(process, holder)
-  await scene.time.advance(500)
-  expect(isTold).toBe(true)
+  let isNotified = false
+  waiter.subscribe(() => (isNotified = true))
+  await fixture.release(holderClient, holder)
+  await fixture.time.advance(500)
+  expect(isNotified).toBe(true)
 })
 
-test('the first waiter behind a hundred holders listens to the store, and the one behind a hundred waiters does not', async () => {
-  const scene = new Scene()
-  const listening: string[] = []
-  const wait = async (name: string, capacity: number): Promise<void> => {
-    const before = scene.process()
+test('the first waiter behind 100 holders watches the store, and a waiter behind 100 waiters does not', async () => {
+  const fixture = new StoreFixture()
+  const watchedNames: string[] = []
+  const addWaiter = async (name: string, capacity: number): Promise<void> => {
+    const earlierClient = fixture.createBackend()
     const permit = { name, capacity, weight: 1, blocking: true }
-    for (let count = 0; count < 100; count += 1) await scene.join(before, scene.entry(permit))
-    const waiter = scene.process({}, () => ({
+    for (let count = 0; count < 100; count += 1)
+      await fixture.acquire(earlierClient, fixture.createRequest(permit))
+    const waiter = fixture.createBackend({}, () => ({
       watch: () => {
-        listening.push(name)
+        watchedNames.push(name)
         return () => {}
       },
     }))
-    expect(await scene.join(waiter, scene.entry(permit))).toMatchObject({ status: 'waiting' })
+    expect(await fixture.acquire(waiter, fixture.createRequest(permit))).toMatchObject({
+      status: 'waiting',
+    })
   }
-  await wait('holders', 100)
-  await wait('waiters', 1)
-  expect(listening).toEqual(['holders'])
+  await addWaiter('holders', 100)
+  await addWaiter('waiters', 1)
+  expect(watchedNames).toEqual(['holders'])
 })
 
-test('a waiter hears of a release that comes while its process reads an older document', async () => {
-  const scene = new Scene()
-  const waiter = scene.process({ watches: true }, (store) => ({
+test('a waiter is notified of a release that happens while its client reads an older document', async () => {
+  const fixture = new StoreFixture()
+  const waiter = fixture.createBackend({ hasWatch: true }, (store) => ({
     read: async (name) => {
-      const found = await store.read(name)
-      return new Promise((resolve) => void scene.clock.after(10, () => resolve(found)))
+      const snapshot = await store.read(name)
+      return new Promise((resolve) => void fixture.clock.after(10, () => resolve(snapshot)))
     },
   }))
-  const long = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }
-  const [process, holder] = [scene.process(), scene.entry(long)]
-  await scene.join(process, holder)
-  expect(await scene.join(waiter, scene.entry(long))).toMatchObject({ status: 'waiting' })
-  await scene.time.advance(100)
-  let isTold = false
-  waiter.subscribe(() => (isTold = true))
-  const other = scene.ask(waiter)
-  await scene.time.advance(5)
-  await scene.leave(process, holder)
-  await scene.time.advance(100)
-  expect(await other).toMatchObject({ status: 'rejected' })
-  expect(isTold).toBe(true)
+  const longLease = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }
+  const [holderClient, holder] = [fixture.createBackend(), fixture.createRequest(longLease)]
+  await fixture.acquire(holderClient, holder)
+  expect(await fixture.acquire(waiter, fixture.createRequest(longLease))).toMatchObject({
+    status: 'waiting',
+  })
+  await fixture.time.advance(100)
+  let isNotified = false
+  waiter.subscribe(() => (isNotified = true))
+  const concurrentTry = fixture.sendAcquire(waiter)
+  await fixture.time.advance(5)
+  await fixture.release(holderClient, holder)
+  await fixture.time.advance(100)
+  expect(await concurrentTry).toMatchObject({ status: 'rejected' })
+  expect(isNotified).toBe(true)
 })
 
-test('a waiter hears at once that somebody has deleted the document', async () => {
-  const scene = new Scene()
-  const waiter = scene.process({}, () => ({
-    readSummary: async (name) => scene.documents.all.get(name)?.summary ?? '',
+test('a waiter is notified at once when the document is deleted', async () => {
+  const fixture = new StoreFixture()
+  const waiter = fixture.createBackend({}, () => ({
+    readSummary: async (name) => fixture.documents.byName.get(name)?.summary ?? '',
   }))
-  const long = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }
-  await scene.join(scene.process(), scene.entry(long))
-  await scene.join(waiter, scene.entry(long))
-  let isTold = false
-  waiter.subscribe(() => (isTold = true))
-  await scene.time.advance(1000)
-  expect(isTold).toBe(false)
-  scene.documents.all.clear()
-  await scene.time.advance(1000)
-  expect(isTold).toBe(true)
+  const longLease = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }
+  await fixture.acquire(fixture.createBackend(), fixture.createRequest(longLease))
+  await fixture.acquire(waiter, fixture.createRequest(longLease))
+  let isNotified = false
+  waiter.subscribe(() => (isNotified = true))
+  await fixture.time.advance(1000)
+  expect(isNotified).toBe(false)
+  fixture.documents.byName.clear()
+  await fixture.time.advance(1000)
+  expect(isNotified).toBe(true)
 })

@@ -1,21 +1,21 @@
-/** The addresses of MySQL and MongoDB, as providers and other clients write them. */
+/** MySQL and MongoDB URLs, as providers and other clients write them. */
 import { expect, test } from 'vitest'
 import { normalizeMongoUrl } from '../../../src/backends/mongodb/url.ts'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 
-const UNCHECKED = { rejectUnauthorized: false }
+const UNVERIFIED_TLS = { rejectUnauthorized: false }
 
 test.each([
   ['PlanetScale', 'ssl={"rejectUnauthorized":true}', { rejectUnauthorized: true }],
   ['PlanetScale with Prisma', 'sslaccept=strict', { verifyIdentity: true }],
-  ['Aiven, DigitalOcean', 'ssl-mode=REQUIRED', UNCHECKED],
+  ['Aiven, DigitalOcean', 'ssl-mode=REQUIRED', UNVERIFIED_TLS],
   ['Amazon', 'ssl=Amazon%20RDS', 'Amazon RDS'],
   ['Azure', 'ssl_mode=VERIFY_CA', { verifyIdentity: false }],
-  ['Go', 'tls=skip-verify', UNCHECKED],
+  ['Go', 'tls=skip-verify', UNVERIFIED_TLS],
   ['Java', 'useSSL=true&allowPublicKeyRetrieval=true', { verifyIdentity: true }],
   ['Java without encryption', 'useSSL=false', undefined],
-  ['an ORM', 'charset=utf8mb4&connection_limit=5&sslmode=prefer', UNCHECKED],
-])('an address of %s: %s', (_, query, ssl) => {
+  ['an ORM', 'charset=utf8mb4&connection_limit=5&sslmode=prefer', UNVERIFIED_TLS],
+])('a URL from %s: %s', (_, query, ssl) => {
   expect(parseMysqlUrl(`mysql://app:secret@host/shop?${query}`).ssl).toEqual(ssl)
 })
 
@@ -23,7 +23,7 @@ test.each([
   ['sslmode=require', 'sslaccept=strict', { verifyIdentity: true }],
   ['sslmode=prefer', 'sslaccept=strict', { verifyIdentity: true }],
   ['ssl-mode=verify_ca', 'ssl=true', { verifyIdentity: true }],
-  ['useSSL=false', 'ssl-mode=required', UNCHECKED],
+  ['useSSL=false', 'ssl-mode=required', UNVERIFIED_TLS],
   ['ssl-mode=required', 'ssl={"ca":"x"}', { ca: 'x' }],
   ['ssl-mode=required', 'ssl=Amazon%20RDS', 'Amazon RDS'],
   [
@@ -31,9 +31,9 @@ test.each([
     'sslaccept=strict',
     { ca: 'x', rejectUnauthorized: true, verifyIdentity: true },
   ],
-])('the stricter of %s and %s applies, in either order', (one, other, ssl) => {
-  expect(parseMysqlUrl(`mysql://host/shop?${one}&${other}`).ssl).toEqual(ssl)
-  expect(parseMysqlUrl(`mysql://host/shop?${other}&${one}`).ssl).toEqual(ssl)
+])('the stricter of %s and %s applies, in either order', (first, second, ssl) => {
+  expect(parseMysqlUrl(`mysql://host/shop?${first}&${second}`).ssl).toEqual(ssl)
+  expect(parseMysqlUrl(`mysql://host/shop?${second}&${first}`).ssl).toEqual(ssl)
 })
 
 test.each([
@@ -47,13 +47,13 @@ test.each([
   )
 })
 
-test('a certificate that is not there is an error at once', () => {
+test('a missing certificate file is rejected at once', () => {
   expect(() => parseMysqlUrl('mysql://app:secret@host/shop?ssl-ca=/nowhere.pem')).toThrow(
     '/nowhere.pem',
   )
 })
 
-test('a MongoDB URL with a password that is not encoded is an error at once, which does not show a part of it', () => {
+test('a MongoDB URL with an unencoded password is rejected, and the error does not leak the password', () => {
   for (const password of ['p@ss/word', '12?c', '100%'])
     expect(() => normalizeMongoUrl(`mongodb://app:${password}@host/shop`)).toThrow(
       /^mongodb:\/\/…: .* write/,
