@@ -1,4 +1,4 @@
-/** Connections that a firewall forgets, errors that pass by themselves, and errors that never do. */
+/** Connections that a firewall drops, poolers, and transient and permanent connection errors. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { PGlite } from '@electric-sql/pglite'
 import pg from 'pg'
@@ -13,18 +13,27 @@ import { expectSurvivesDroppedConnections } from '../../helpers/idle-connections
 import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
 import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
-import { address, admin, locksAt, poolOf, server, set, url, useServer } from './helpers.ts'
+import {
+  urlForPort,
+  admin,
+  connectLocks,
+  createPool,
+  server,
+  setRoleParameter,
+  serverUrl,
+  useServer,
+} from './helpers.ts'
 
 const isMissing = DatabaseServer.isMissing(POSTGRES)
 const hasNoPooler = isMissing || DatabaseServer.isMissing(pgbouncer(0))
 useServer(POSTGRES)
-let wire: TcpProxy
+let proxy: TcpProxy
 beforeAll(async () => {
   if (isMissing) return
-  wire = await TcpProxy.start(server.port)
+  proxy = await TcpProxy.start(server.port)
 })
 afterAll(async () => {
-  await wire?.end()
+  await proxy?.end()
 })
 
 const CLIENTS: [string, (url: string) => string | PostgresLike][] = [
@@ -47,27 +56,27 @@ const CLIENTS: [string, (url: string) => string | PostgresLike][] = [
 
 describe.skipIf(isMissing)('postgres', () => {
   test.each(CLIENTS)(
-    '%s: a forgotten connection costs a try and a waiter some time, and not the lock',
+    '%s: a silently dropped connection delays a tryAcquire and a waiter, but loses no lease',
     async (...row) => {
       const [name, target] = row
       const locks = closeAfterTest(
-        connect(target(address(wire.port)), { requestTimeoutMs: 20_000 }),
+        connect(target(urlForPort(proxy.port)), { requestTimeoutMs: 20_000 }),
       )
-      await expectSurvivesDroppedConnections(locks, wire, name)
+      await expectSurvivesDroppedConnections(locks, proxy, name)
     },
   )
 
   test.skipIf(hasNoPooler)(
-    'a pooler has no free connection: the error says so, and a waiter gets one',
+    'an exhausted pooler is named in the error, and a waiting caller gets a connection later',
     async () => {
-      const busy = closeAfterTest(
+      const exhaustedPooler = closeAfterTest(
         await DatabaseServer.start(
           pgbouncer(server.port, 'pool_mode=session', 'default_pool_size=1'),
         ),
       )
       const [first, second] = [
-        connect(address(busy.port)),
-        connect(address(busy.port), { requestTimeoutMs: 2000 }),
+        connect(urlForPort(exhaustedPooler.port)),
+        connect(urlForPort(exhaustedPooler.port), { requestTimeoutMs: 2000 }),
       ]
       onTestFinished(() => Promise.all([first.close(), second.close()]).then(() => {}))
       await first.run('a', () => {})
@@ -80,10 +89,10 @@ describe.skipIf(isMissing)('postgres', () => {
   )
 
   test.skipIf(hasNoPooler)(
-    'a pooler refuses a parameter or a database: the longest wait ends at once',
+    'an acquire fails at once if the pooler rejects a parameter or a database',
     async () => {
       const bouncer = closeAfterTest(await DatabaseServer.start(pgbouncer(server.port)))
-      const url = address(bouncer.port)
+      const url = urlForPort(bouncer.port)
       for (const target of [
         `${url}?options=-c%20search_path%3Dshop`,
         url.replace(/postgres$/, 'nowhere'),
@@ -96,10 +105,10 @@ describe.skipIf(isMissing)('postgres', () => {
     },
   )
 
-  test('the limits that a pool has for queries do not hold for locks', async () => {
+  test("a pool's query timeouts do not apply to locks", async () => {
     const pool = closeAfterTest(
       new pg.Pool({
-        connectionString: address(server.port),
+        connectionString: urlForPort(server.port),
         query_timeout: 1,
         statement_timeout: 1,
       }),
@@ -112,18 +121,18 @@ describe.skipIf(isMissing)('postgres', () => {
 test.each([
   ['a database of SQLite', { exec() {}, prepare() {}, transaction() {}, close() {} }],
   ['an ORM', { execute() {}, select() {}, insert() {} }],
-])('%s is refused at once, with what connect takes', (_, client) => {
+])('%s is rejected at once, with a list of what connect accepts', (_, client) => {
   expect(() => connect(client as never)).toThrow(/pass a URL, a backend, or a client of ioredis/)
 })
 
-test('a caller that waits hears that the database was closed before the locks', async () => {
+test('a waiter fails with CLOSED if the database is closed before the locks', async () => {
   const database = new PGlite()
   const locks = connect(database)
-  const others = connect(database)
-  onTestFinished(async () => void (await Promise.all([locks.close(), others.close()])))
-  await others.acquire('a')
+  const otherLocks = connect(database)
+  onTestFinished(async () => void (await Promise.all([locks.close(), otherLocks.close()])))
+  await otherLocks.acquire('a')
   const waiting = locks.acquire('a', { ttl: '3s' })
-  await expect.poll(async () => (await others.inspect('a'))?.waiters.length).toBe(1)
+  await expect.poll(async () => (await otherLocks.inspect('a'))?.waiters.length).toBe(1)
   await database.close()
   await expect(waiting).rejects.toMatchObject({
     code: 'CLOSED',
@@ -133,7 +142,7 @@ test('a caller that waits hears that the database was closed before the locks', 
 
 describe.skipIf(isMissing)('postgres: pools, poolers and sessions', () => {
   test('if notifications are dropped, diagnose gives the advice for PostgreSQL', async () => {
-    const location = parsePostgresUrl(url())
+    const location = parsePostgresUrl(serverUrl())
     const backend = new PostgresBackend((events, closing) =>
       connectToFirstWritableServer(location, { ...events, onNotification: () => {} }, closing),
     )
@@ -144,19 +153,19 @@ describe.skipIf(isMissing)('postgres: pools, poolers and sessions', () => {
     })
   })
 
-  test('a pool that is busy for longer than a ttl costs no lease', async () => {
-    const pool = closeAfterTest(poolOf({ max: 1 }))
-    const locks = locksAt(pool)
+  test('a lease survives a pool that is busy for longer than the TTL', async () => {
+    const pool = closeAfterTest(createPool({ max: 1 }))
+    const locks = connectLocks(pool)
     const lease = await locks.acquire('busy', { ttl: '6s' })
     await pool.query('SELECT pg_sleep(9)')
     expect(lease.state).toBe('held')
     expect(await lease.release()).toBe('released')
   })
 
-  test('connections that the server ends cost no lease and no place', async () => {
-    const [locks, others] = [locksAt(), locksAt()]
+  test('holders and waiters survive when the server terminates their connections', async () => {
+    const [locks, otherLocks] = [connectLocks(), connectLocks()]
     const lease = await locks.acquire('cut')
-    const next = others.acquire('cut')
+    const next = otherLocks.acquire('cut')
     await expect.poll(async () => (await locks.inspect('cut'))?.waiters.length).toBe(1)
     await admin.query(
       "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'holdfast'",
@@ -166,34 +175,34 @@ describe.skipIf(isMissing)('postgres: pools, poolers and sessions', () => {
     expect((await next).fencingToken).toBeGreaterThan(lease.fencingToken)
   })
 
-  test('a server that only reads for a while is waited for, and a short wait says why it ended', async () => {
-    await locksAt().run('a', () => {})
-    await set('default_transaction_read_only', 'on')
-    await expect(locksAt().acquire('a', { wait: '2s' })).rejects.toMatchObject({
+  test('a caller waits for a read-only server, and a timeout names the cause', async () => {
+    await connectLocks().run('a', () => {})
+    await setRoleParameter('default_transaction_read_only', 'on')
+    await expect(connectLocks().acquire('a', { wait: '2s' })).rejects.toMatchObject({
       code: 'UNAVAILABLE',
       message: expect.stringContaining('use the URL of the primary') as string,
     })
-    const waiting = locksAt().run('a', { wait: '10m' }, () => 'ran')
+    const waiting = connectLocks().run('a', { wait: '10m' }, () => 'ran')
     await sleep(1000)
     await admin.query('ALTER ROLE test RESET default_transaction_read_only')
     expect(await waiting).toBe('ran')
   })
 
-  test('behind a pooler, waiters ask, and diagnose says what would be quicker', async ({
+  test('behind a pooler, waiters poll, and diagnose recommends a direct connection', async ({
     skip,
   }) => {
     if (DatabaseServer.isMissing(pgbouncer(0))) return skip('pgbouncer is not installed')
     const bouncer = closeAfterTest(await DatabaseServer.start(pgbouncer(server.port)))
-    const address = url().replace(`:${server.port}`, `:${bouncer.port}`)
+    const poolerUrl = serverUrl().replace(`:${server.port}`, `:${bouncer.port}`)
     // The leases last long, so that no renewal notifies a waiter.
-    const all = Array.from({ length: 5 }, () =>
-      connect(address, { ttl: '1h', waiterTtlMs: 3_600_000 }),
+    const clients = Array.from({ length: 5 }, () =>
+      connect(poolerUrl, { ttl: '1h', waiterTtlMs: 3_600_000 }),
     )
-    onTestFinished(async () => void (await Promise.all(all.map((locks) => locks.close()))))
+    onTestFinished(async () => void (await Promise.all(clients.map((locks) => locks.close()))))
     const order: number[] = []
-    await Promise.all(all.map((locks, index) => locks.run('pooled', () => order.push(index))))
+    await Promise.all(clients.map((locks, index) => locks.run('pooled', () => order.push(index))))
     expect(order).toHaveLength(5)
-    expect(await all[0]!.diagnose()).toContainEqual({
+    expect(await clients[0]!.diagnose()).toContainEqual({
       severity: 'warning',
       check: 'messages',
       message: expect.stringContaining('connect directly to the database') as string,

@@ -1,4 +1,4 @@
-/** The primary of a PostgreSQL database dies, and its standby takes over at the same address. */
+/** The primary crashes, and its standby takes over at the same address. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
 import { describe, expect, onTestFinished, test } from 'vitest'
@@ -9,10 +9,10 @@ import { DatabaseServer, POSTGRES, postgresStandby } from '../../../harness/serv
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { expectMutualExclusion } from '../../helpers/mutual-exclusion.ts'
 
-const address = (port: number): string => `postgres://test@127.0.0.1:${port}/postgres`
+const urlForPort = (port: number): string => `postgres://test@127.0.0.1:${port}/postgres`
 
-async function ask(port: number, query: string | pg.QueryConfig): Promise<unknown[]> {
-  const client = new pg.Client(address(port))
+async function runQuery(port: number, query: string | pg.QueryConfig): Promise<unknown[]> {
+  const client = new pg.Client(urlForPort(port))
   await client.connect()
   try {
     return (await client.query(query)).rows
@@ -21,136 +21,148 @@ async function ask(port: number, query: string | pg.QueryConfig): Promise<unknow
   }
 }
 
-interface Pair {
+interface ReplicatedPair {
   readonly primary: DatabaseServer
   readonly standby: DatabaseServer
   /** The proxy between the primary and the standby. */
-  readonly between: TcpProxy
+  readonly replicationProxy: TcpProxy
   /** The URL of both servers. A failover does not change it. */
   readonly url: string
-  /** The primary dies, and the address leads to the standby, which is no primary yet. */
-  die(): Promise<void>
+  /** Crashes the primary, and routes the address to the standby, which is not yet promoted. */
+  crashPrimary(): Promise<void>
   failOver(): Promise<void>
 }
 
-async function pair(): Promise<Pair> {
+async function startPair(): Promise<ReplicatedPair> {
   const primary = await DatabaseServer.start(POSTGRES)
-  const between = await TcpProxy.start(primary.port)
-  const standby = await DatabaseServer.start(postgresStandby(between.port))
-  const front = await TcpProxy.start(primary.port)
-  const ended: Promise<void>[] = []
-  const die = async (): Promise<void> => {
-    ended.push(primary.end())
-    await ended[0]
-    front.redirect(standby.port)
+  const replicationProxy = await TcpProxy.start(primary.port)
+  const standby = await DatabaseServer.start(postgresStandby(replicationProxy.port))
+  const endpoint = await TcpProxy.start(primary.port)
+  const shutdowns: Promise<void>[] = []
+  const crashPrimary = async (): Promise<void> => {
+    shutdowns.push(primary.end())
+    await shutdowns[0]
+    endpoint.redirect(standby.port)
   }
   const failOver = async (): Promise<void> => {
-    await die()
-    await ask(standby.port, 'SELECT pg_promote()')
+    await crashPrimary()
+    await runQuery(standby.port, 'SELECT pg_promote()')
   }
   onTestFinished(async () => {
-    await Promise.all([front.end(), between.end(), standby.end(), ended[0] ?? primary.end()])
+    await Promise.all([
+      endpoint.end(),
+      replicationProxy.end(),
+      standby.end(),
+      shutdowns[0] ?? primary.end(),
+    ])
   })
-  return { primary, standby, between, url: address(front.port), die, failOver }
+  return {
+    primary,
+    standby,
+    replicationProxy,
+    url: urlForPort(endpoint.port),
+    crashPrimary,
+    failOver,
+  }
 }
 
 describe.skipIf(DatabaseServer.isMissing(POSTGRES))('a failover of postgres', () => {
   test('a standby that lags does not report a held lock as released', async () => {
-    const { primary, standby, between } = await pair()
-    const locks = closeAfterTest(connect(address(primary.port)))
-    const onStandby = closeAfterTest(connect(address(standby.port)))
+    const { primary, standby, replicationProxy } = await startPair()
+    const locks = closeAfterTest(connect(urlForPort(primary.port)))
+    const onStandby = closeAfterTest(connect(urlForPort(standby.port)))
     await locks.run('schema', () => {})
-    await expect.poll(() => ask(standby.port, 'TABLE holdfast.names')).toHaveLength(1)
-    between.blackhole()
+    await expect.poll(() => runQuery(standby.port, 'TABLE holdfast.names')).toHaveLength(1)
+    replicationProxy.blackhole()
     await locks.acquire('unseen')
     await expect(onStandby.requestRelease('unseen')).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   })
 
-  test('to a synchronous standby, under load: two never hold, and all go on', async () => {
-    const { primary, url, failOver } = await pair()
-    await ask(primary.port, "ALTER SYSTEM SET synchronous_standby_names = '*'")
-    await ask(primary.port, 'SELECT pg_reload_conf()')
+  test('to a synchronous standby, under load: mutual exclusion holds, and all clients continue', async () => {
+    const { primary, url, failOver } = await startPair()
+    await runQuery(primary.port, "ALTER SYSTEM SET synchronous_standby_names = '*'")
+    await runQuery(primary.port, 'SELECT pg_reload_conf()')
     await expectMutualExclusion(() => url, failOver, '3s')
   })
 
-  test('the address leads to a standby for some seconds: who waits, and who wants to lead, gets through', async () => {
-    const { standby, url, die } = await pair()
+  test('waiters and candidates succeed although the address leads to a standby for some seconds', async () => {
+    const { standby, url, crashPrimary } = await startPair()
     const [holder, waiter, candidate] = [connect(url), connect(url), connect(url)]
     onTestFinished(() =>
-      Promise.all([holder, waiter, candidate].map((each) => each.close())).then(() => {}),
+      Promise.all([holder, waiter, candidate].map((client) => client.close())).then(() => {}),
     )
-    const [lease, lead] = [
+    const [lease, leadership] = [
       await holder.acquire('import'),
       await holder.election('poller').acquire(),
     ]
-    const waits = waiter.acquire('import', { wait: '10m' })
-    const leads = candidate.elect('poller').next()
+    const acquiring = waiter.acquire('import', { wait: '10m' })
+    const electing = candidate.elect('poller').next()
     await expect.poll(async () => (await holder.inspect('import'))?.waiters.length).toBe(1)
-    await die()
-    // By then, each of them has asked the standby.
+    await crashPrimary()
+    // By then, each client has sent a command to the standby.
     await sleep(5000)
-    await ask(standby.port, 'SELECT pg_promote()')
+    await runQuery(standby.port, 'SELECT pg_promote()')
     await lease.release()
-    await lead.release()
-    expect((await waits).state).toBe('held')
-    expect((await leads).value?.state).toBe('held')
+    await leadership.release()
+    expect((await acquiring).state).toBe('held')
+    expect((await electing).value?.state).toBe('held')
   })
 
-  test('to a standby that has not heard of a release: the client sends it again', async () => {
-    const { standby, between, url, failOver } = await pair()
-    const [locks, others] = [connect(url, { ttl: '1h' }), connect(url)]
-    onTestFinished(() => Promise.all([locks.close(), others.close()]).then(() => {}))
+  test('to a standby that lacks a release: the client replays it', async () => {
+    const { standby, replicationProxy, url, failOver } = await startPair()
+    const [locks, otherLocks] = [connect(url, { ttl: '1h' }), connect(url)]
+    onTestFinished(() => Promise.all([locks.close(), otherLocks.close()]).then(() => {}))
     const lease = await locks.acquire('account')
-    const held = (): Promise<unknown[]> =>
-      ask(standby.port, 'SELECT FROM holdfast.names WHERE holder_count = 1').catch(() => [])
-    await expect.poll(held).toHaveLength(1)
-    between.blackhole()
+    const getHeldRows = (): Promise<unknown[]> =>
+      runQuery(standby.port, 'SELECT FROM holdfast.names WHERE holder_count = 1').catch(() => [])
+    await expect.poll(getHeldRows).toHaveLength(1)
+    replicationProxy.blackhole()
     expect(await lease.release()).toBe('released')
     await failOver()
-    expect((await others.acquire('account', { wait: '20s' })).state).toBe('held')
+    expect((await otherLocks.acquire('account', { wait: '20s' })).state).toBe('held')
   })
 
   test('close() and a release by token wait for a synchronous standby', async () => {
-    const { primary, between, url } = await pair()
-    await ask(primary.port, "ALTER SYSTEM SET synchronous_standby_names = '*'")
-    await ask(primary.port, 'SELECT pg_reload_conf()')
-    const [locks, others] = [0, 1].map(() => connect(url, { requestTimeoutMs: 60_000 }))
-    onTestFinished(() => others!.close())
+    const { primary, replicationProxy, url } = await startPair()
+    await runQuery(primary.port, "ALTER SYSTEM SET synchronous_standby_names = '*'")
+    await runQuery(primary.port, 'SELECT pg_reload_conf()')
+    const [locks, otherLocks] = [0, 1].map(() => connect(url, { requestTimeoutMs: 60_000 }))
+    onTestFinished(() => otherLocks!.close())
     const lease = await locks!.acquire('account')
-    const { token } = await others!.acquire('seat', { detached: true, ttl: '1h' })
-    between.blackhole()
+    const { token } = await otherLocks!.acquire('seat', { detached: true, ttl: '1h' })
+    replicationProxy.blackhole()
     expect(await lease.release()).toBe('released')
-    const calls = Promise.all([locks!.close(), others!.release('seat', token)])
-    const waiting = (): Promise<unknown[]> =>
-      ask(primary.port, "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
-    await expect.poll(waiting).toHaveLength(2)
-    between.heal()
+    const calls = Promise.all([locks!.close(), otherLocks!.release('seat', token)])
+    const getBlockedSessions = (): Promise<unknown[]> =>
+      runQuery(primary.port, "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
+    await expect.poll(getBlockedSessions).toHaveLength(2)
+    replicationProxy.heal()
     expect(await calls).toEqual([undefined, true])
   })
 
-  test('to a standby that has not heard of a grant: its holder is told, and its guarded write is refused', async () => {
-    const { standby, between, url, failOver } = await pair()
-    const front = Number(new URL(url).port)
-    const wire = await TcpProxy.start(front)
-    onTestFinished(() => wire.end())
-    const locks = connect(address(wire.port), { requestTimeoutMs: 10_000 })
-    const others = connect(url, { requestTimeoutMs: 10_000 })
-    onTestFinished(() => Promise.all([locks.close(), others.close()]).then(() => {}))
+  test('to a standby that lacks a grant: the lease is lost, and its guarded write is rejected', async () => {
+    const { standby, replicationProxy, url, failOver } = await startPair()
+    const endpointPort = Number(new URL(url).port)
+    const proxy = await TcpProxy.start(endpointPort)
+    onTestFinished(() => proxy.end())
+    const locks = connect(urlForPort(proxy.port), { requestTimeoutMs: 10_000 })
+    const otherLocks = connect(url, { requestTimeoutMs: 10_000 })
+    onTestFinished(() => Promise.all([locks.close(), otherLocks.close()]).then(() => {}))
     // This first lock creates the schema, which the standby must know.
     await locks.run('first', () => {})
-    const known = (): Promise<unknown[]> =>
-      ask(standby.port, 'SELECT FROM holdfast.names').catch(() => [])
-    await expect.poll(known).toHaveLength(1)
-    between.blackhole()
+    const getReplicatedNames = (): Promise<unknown[]> =>
+      runQuery(standby.port, 'SELECT FROM holdfast.names').catch(() => [])
+    await expect.poll(getReplicatedNames).toHaveLength(1)
+    replicationProxy.blackhole()
     const lease = await locks.acquire('account', { ttl: '1h' })
     const condition = postgresCondition(lease)
     // The holder must not notice the failover before its guarded write is refused.
-    wire.blackhole()
+    proxy.blackhole()
     await failOver()
-    const next = await others.acquire('account', { wait: '1m' })
+    const next = await otherLocks.acquire('account', { wait: '1m' })
     expect(next.fencingToken).toBeGreaterThan(lease.fencingToken)
-    await expect(ask(front, condition)).rejects.toMatchObject({ code: 'HF001' })
-    wire.heal()
+    await expect(runQuery(endpointPort, condition)).rejects.toMatchObject({ code: 'HF001' })
+    proxy.heal()
     await expect(lease.renew()).rejects.toMatchObject({ code: 'LEASE_LOST' })
     await next.release()
   })

@@ -32,54 +32,57 @@ afterAll(async () => {
 })
 
 const url = (): string => `postgres://test@127.0.0.1:${server.port}/postgres`
-let processNow = START_MS
-const runtime = { ...realRuntime, wallMs: () => processNow }
-const backendAt = (): PostgresBackend =>
+let clientNowMs = START_MS
+const runtime = { ...realRuntime, wallMs: () => clientNowMs }
+const createBackend = (): PostgresBackend =>
   new PostgresBackend(
-    (...way) => connectToFirstWritableServer(parsePostgresUrl(url()), ...way),
+    (...args) => connectToFirstWritableServer(parsePostgresUrl(url()), ...args),
     runtime,
   )
 
 async function setClock(serverMs: number, processMs: number = serverMs): Promise<void> {
-  processNow = processMs
+  clientNowMs = processMs
   await admin.query(`UPDATE server_clock SET us = ${serverMs * 1000}`)
 }
 
-const open = (): SystemUnderTest => ({
-  backends: [backendAt()],
+const openSubject = (): SystemUnderTest => ({
+  backends: [createBackend()],
   setClock,
   end: async () =>
     void (await admin.query('TRUNCATE holdfast.names, holdfast.requests, holdfast.tombstones')),
 })
 
 const terms = { weight: 1, capacity: 1, ttlMs: 1000, waiterTtlMs: 1000, blocking: true }
-const joins = [0, 1].map(
+const acquires = [0, 1].map(
   (n) => ({ op: 'acquire', name: 0, requestIndex: n, options: terms }) as const,
 )
-const renews = (n: number, ttlMs: number) =>
+const renewCommand = (n: number, ttlMs: number) =>
   ({ op: 'renew', name: 0, requestIndex: n, ttlMs }) as const
 
-/** Rare cases that random tests found. In each, the third renewal is like the first, but has another answer. */
+/**
+ * Rare cases that random tests found. In each, the third renewal repeats the first, but has another
+ * result.
+ */
 const examples: readonly Step[][] = [
-  // It has the answer of the second, because a renewal never makes a lease shorter.
+  // It has the result of the second, because a renewal never shortens a lease.
   [
-    { process: 0, request: joins.slice(0, 1) },
-    { process: 0, request: [renews(0, 1), renews(0, 5000), renews(0, 1)] },
+    { process: 0, request: acquires.slice(0, 1) },
+    { process: 0, request: [renewCommand(0, 1), renewCommand(0, 5000), renewCommand(0, 1)] },
   ],
   // A waiter renews, then the holder, then the waiter again. Now the holder ends later.
   [
-    { process: 0, request: joins },
-    { process: 0, request: [renews(1, 250), renews(0, 5000), renews(1, 250)] },
+    { process: 0, request: acquires },
+    { process: 0, request: [renewCommand(1, 250), renewCommand(0, 5000), renewCommand(1, 250)] },
   ],
 ]
 
 describe.skipIf(isMissing)('postgres', () => {
-  test('a list of commands is answered as by the reference, and leaves the same queues', () =>
-    expectMatchesReference(open, { runs: 150, examples }))
+  test('a batch has the same results as on the reference, and leaves the same queues', () =>
+    expectMatchesReference(openSubject, { runs: 150, examples }))
 
-  testClockSkew(open)
+  testClockSkew(openSubject)
 
-  test('a command of a later version gets no answer, and the others in its list do', async () => {
+  test('an unknown command of a later version gets no result, and the rest of its batch does', async () => {
     const commands = [{ op: 'guess' }, { op: 'inspect' }]
     const { rows } = await admin.query<{ answers: string }>(
       'SELECT holdfast.execute_1($1, true, 0) AS answers',
@@ -88,18 +91,18 @@ describe.skipIf(isMissing)('postgres', () => {
     expect(JSON.parse(rows[0]!.answers)).toEqual([[null, [0, 0, [], 0]]])
   })
 
-  const count = async (what: string): Promise<number> => {
-    const { rows } = await admin.query<{ count: string }>(`SELECT count(*) FROM holdfast.${what}`)
+  const countRows = async (source: string): Promise<number> => {
+    const { rows } = await admin.query<{ count: string }>(`SELECT count(*) FROM holdfast.${source}`)
     return Number(rows[0]!.count)
   }
 
-  test('as many old names are forgotten as new ones come', async () => {
-    const backend = closeAfterTest(backendAt())
+  test('unused names are deleted as fast as new ones are created', async () => {
+    const backend = closeAfterTest(createBackend())
     const { acquire, release } = bindCommands(backend)
-    const use = async (day: number): Promise<number> => {
+    const useNamesOnDay = async (day: number): Promise<number> => {
       await setClock(START_MS + day * 86_400_000)
       for (let from = 0; from < 4000; from += 100) {
-        const entries = Array.from({ length: 100 }, (_, index) => {
+        const requests = Array.from({ length: 100 }, (_, index) => {
           const name = `${day}:${from + index}`
           return {
             name,
@@ -111,82 +114,86 @@ describe.skipIf(isMissing)('postgres', () => {
             blocking: false,
           }
         })
-        await Promise.all(entries.map((entry) => acquire(entry)))
+        await Promise.all(requests.map((request) => acquire(request)))
         // Some are released, some are retained, and some expire with a waiter behind them.
-        const waiters = entries
+        const waiters = requests
           .slice(80)
-          .map((entry) => ({ ...entry, ownerToken: `${entry.ownerToken} waits`, blocking: true }))
-        await Promise.all(waiters.map((entry) => acquire(entry)))
+          .map((request) => ({
+            ...request,
+            ownerToken: `${request.ownerToken} waits`,
+            blocking: true,
+          }))
+        await Promise.all(waiters.map((request) => acquire(request)))
         await Promise.all(
-          entries.slice(0, 80).map((entry, index) => release(entry, index < 40 ? 1000 : 0)),
+          requests.slice(0, 80).map((request, index) => release(request, index < 40 ? 1000 : 0)),
         )
       }
-      return count('names')
+      return countRows('names')
     }
-    expect(await use(10)).toBe(4000)
-    // It remembers a name for a day, because the clock may be set back.
-    expect(await use(10.9)).toBe(8000)
-    for (const day of [12, 14, 16]) expect(await use(day)).toBeLessThan(8000)
-    // A waiter is forgotten with its name.
-    expect(await count('requests')).toBe(await count('names WHERE request_count > 1'))
+    expect(await useNamesOnDay(10)).toBe(4000)
+    // A name is kept for a day, because the clock may be set back.
+    expect(await useNamesOnDay(10.9)).toBe(8000)
+    for (const day of [12, 14, 16]) expect(await useNamesOnDay(day)).toBeLessThan(8000)
+    // A waiter is deleted with its name.
+    expect(await countRows('requests')).toBe(await countRows('names WHERE request_count > 1'))
   })
 
-  test('the short path for a free lock keeps the rules: fences grow, leases end, and a late join is refused', async () => {
-    const backend = closeAfterTest(backendAt())
+  test('on the fast path, fencing tokens increase, leases expire, and a tombstone rejects a late acquire', async () => {
+    const backend = closeAfterTest(createBackend())
     const { acquire, release } = bindCommands(backend)
-    const entryOf = (id: string) => ({ name: 'short', ownerToken: id, ...terms })
+    const createRequest = (ownerToken: string) => ({ name: 'short', ownerToken, ...terms })
     await setClock(START_MS)
-    for (const [index, id] of ['first', 'second', 'third'].entries()) {
-      expect(await acquire(entryOf(id))).toMatchObject({
+    for (const [index, ownerToken] of ['first', 'second', 'third'].entries()) {
+      expect(await acquire(createRequest(ownerToken))).toMatchObject({
         status: 'held',
         fencingToken: START_MS * 1000 + index,
       })
-      expect(await release(entryOf('stranger'), 0)).toBe(false)
-      if (id === 'third') await setClock(START_MS + terms.ttlMs)
-      expect(await release(entryOf(id), 0)).toBe(id !== 'third')
+      expect(await release(createRequest('stranger'), 0)).toBe(false)
+      if (ownerToken === 'third') await setClock(START_MS + terms.ttlMs)
+      expect(await release(createRequest(ownerToken), 0)).toBe(ownerToken !== 'third')
     }
     await backend.execute([
-      { op: 'release', ref: entryOf('late'), retainMs: 0, tombstone: true },
+      { op: 'release', ref: createRequest('late'), retainMs: 0, tombstone: true },
     ])[0]
-    expect(await acquire(entryOf('late'))).toMatchObject({ status: 'not-found' })
+    expect(await acquire(createRequest('late'))).toMatchObject({ status: 'not-found' })
   })
 
-  test('a try that is refused writes nothing, and neither does whoever waits and has asked before', async () => {
-    const { acquire, renew } = bindCommands(closeAfterTest(backendAt()))
-    const entry = {
+  test('a rejected tryAcquire writes nothing, and neither does an early renewal of a waiter', async () => {
+    const { acquire, renew } = bindCommands(closeAfterTest(createBackend()))
+    const request = {
       name: 'full',
       ownerToken: 'holds',
       ...terms,
       ttlMs: 30_000,
       waiterTtlMs: 120_000,
     }
-    const waiter = { ...entry, ownerToken: 'waits' }
-    const versions = async (): Promise<unknown> => {
-      const both = 'SELECT ctid FROM holdfast.names UNION ALL SELECT ctid FROM holdfast.requests'
-      return (await admin.query(both)).rows
+    const waiter = { ...request, ownerToken: 'waits' }
+    const getRowVersions = async (): Promise<unknown> => {
+      const sql = 'SELECT ctid FROM holdfast.names UNION ALL SELECT ctid FROM holdfast.requests'
+      return (await admin.query(sql)).rows
     }
     await admin.query('TRUNCATE holdfast.names, holdfast.requests')
     await setClock(START_MS)
-    await acquire(entry)
+    await acquire(request)
     await acquire(waiter)
-    const before = await versions()
+    const before = await getRowVersions()
     await setClock(START_MS + 29_000)
-    expect(await acquire({ ...entry, ownerToken: 'tries', blocking: false })).toMatchObject({
+    expect(await acquire({ ...request, ownerToken: 'tries', blocking: false })).toMatchObject({
       status: 'rejected',
     })
     expect(await renew(waiter, 120_000)).toMatchObject({ status: 'waiting' })
-    expect(await versions()).toEqual(before)
+    expect(await getRowVersions()).toEqual(before)
   })
 
-  test('whoever looks at a name that nobody uses leaves nothing in the database', async () => {
+  test('inspecting an unused name writes nothing', async () => {
     await admin.query('TRUNCATE holdfast.names, holdfast.requests')
-    expect(await bindCommands(closeAfterTest(backendAt())).inspect('seen')).toBeNull()
-    expect(await count('names')).toBe(0)
+    expect(await bindCommands(closeAfterTest(createBackend())).inspect('seen')).toBeNull()
+    expect(await countRows('names')).toBe(0)
   })
 
-  test('whoever holds for days is not forgotten when the clock of the server jumps by days', async () => {
-    const { acquire, renew } = bindCommands(closeAfterTest(backendAt()))
-    const entry = {
+  test("a lease of several days is not deleted when the server's clock jumps by days", async () => {
+    const { acquire, renew } = bindCommands(closeAfterTest(createBackend()))
+    const request = {
       name: 'old',
       ownerToken: 'old',
       weight: MAX_CAPACITY,
@@ -195,20 +202,20 @@ describe.skipIf(isMissing)('postgres', () => {
       waiterTtlMs: 1000,
       blocking: false,
     }
-    const day = 86_400_000
+    const dayMs = 86_400_000
     await admin.query('TRUNCATE holdfast.names, holdfast.requests')
     await setClock(START_MS)
-    await acquire(entry)
+    await acquire(request)
     await setClock(START_MS + 500)
-    await renew(entry, 3 * day)
-    await setClock(START_MS + 2 * day)
-    await renew(entry, 2 * day)
-    await setClock(START_MS + 9 * day, START_MS + 2 * day)
+    await renew(request, 3 * dayMs)
+    await setClock(START_MS + 2 * dayMs)
+    await renew(request, 2 * dayMs)
+    await setClock(START_MS + 9 * dayMs, START_MS + 2 * dayMs)
     // The table has one page.
-    await admin.query('SELECT holdfast.delete_unused_names_1($1, 1)', [processNow * 1000])
-    expect(await renew(entry, 1000)).toMatchObject({ status: 'held' })
-    await setClock(START_MS + 99 * day)
-    await admin.query('SELECT holdfast.delete_unused_names_1($1, 1)', [processNow * 1000])
-    expect(await count(`names WHERE name = 'old'`)).toBe(0)
+    await admin.query('SELECT holdfast.delete_unused_names_1($1, 1)', [clientNowMs * 1000])
+    expect(await renew(request, 1000)).toMatchObject({ status: 'held' })
+    await setClock(START_MS + 99 * dayMs)
+    await admin.query('SELECT holdfast.delete_unused_names_1($1, 1)', [clientNowMs * 1000])
+    expect(await countRows(`names WHERE name = 'old'`)).toBe(0)
   })
 })

@@ -16,7 +16,7 @@ export function useServer(spec: ServerSpec): void {
   if (DatabaseServer.isMissing(spec)) return
   beforeAll(async () => {
     server = await DatabaseServer.start(spec)
-    admin = poolOf()
+    admin = createPool()
   })
   afterAll(async () => {
     await admin?.end()
@@ -24,12 +24,12 @@ export function useServer(spec: ServerSpec): void {
   })
 }
 
-export const address = (port: number): string => `postgres://test@127.0.0.1:${port}/postgres`
-export const url = (more = ''): string => `${address(server.port)}${more}`
+export const urlForPort = (port: number): string => `postgres://test@127.0.0.1:${port}/postgres`
+export const serverUrl = (query = ''): string => `${urlForPort(server.port)}${query}`
 
-export function poolOf(options: pg.PoolConfig = {}): pg.Pool {
+export function createPool(options: pg.PoolConfig = {}): pg.Pool {
   const pool = new pg.Pool({
-    connectionString: url(),
+    connectionString: serverUrl(),
     options: '-c default_transaction_read_only=off',
     ...options,
   })
@@ -37,12 +37,12 @@ export function poolOf(options: pg.PoolConfig = {}): pg.Pool {
   return pool
 }
 
-export function locksAt(target: string | pg.Pool = url()): Locks {
+export function connectLocks(target: string | pg.Pool = serverUrl()): Locks {
   return closeAfterTest(connect(target, { ttl: '30s' }))
 }
 
 /** Sets a parameter for new sessions, until the end of the test. */
-export async function set(parameter: string, value: string): Promise<void> {
+export async function setRoleParameter(parameter: string, value: string): Promise<void> {
   await admin.query(`ALTER ROLE test SET ${parameter} = '${value}'`)
   onTestFinished(async () => void (await admin.query(`ALTER ROLE test RESET ${parameter}`)))
 }

@@ -8,26 +8,26 @@ import {
   postgresStandby,
 } from '../../../harness/servers/database.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
-import { address, admin, locksAt, server, url, useServer } from './helpers.ts'
+import { urlForPort, admin, connectLocks, server, serverUrl, useServer } from './helpers.ts'
 
 const isMissing = DatabaseServer.isMissing(SYNCED_POSTGRES)
 useServer(SYNCED_POSTGRES)
 
 describe.skipIf(isMissing)('postgres: schema', () => {
-  test('twenty processes use a new database at the same time', async () => {
+  test('twenty clients install the schema concurrently', async () => {
     await admin.query('DROP SCHEMA IF EXISTS holdfast CASCADE')
-    const all = Array.from({ length: 20 }, () => locksAt())
+    const clients = Array.from({ length: 20 }, () => connectLocks())
     const fencingTokens = await Promise.all(
-      all.map((locks) => locks.run('a', { wait: '1m' }, ({ fencingToken }) => fencingToken)),
+      clients.map((locks) => locks.run('a', { wait: '1m' }, ({ fencingToken }) => fencingToken)),
     )
     expect(new Set(fencingTokens).size).toBe(20)
   })
 
-  test('functions that another version has not made are added, and nobody loses a lock', async () => {
-    const lease = await locksAt().acquire('a')
+  test('functions that another version lacks are added, and no lease is lost', async () => {
+    const lease = await connectLocks().acquire('a')
     await admin.query('ALTER FUNCTION holdfast.execute_1 RENAME TO execute_0')
     onTestFinished(async () => void (await admin.query('DROP FUNCTION holdfast.execute_0')))
-    expect(await locksAt().tryAcquire('a')).toBeUndefined()
+    expect(await connectLocks().tryAcquire('a')).toBeUndefined()
     await lease.renew()
   })
 
@@ -41,26 +41,26 @@ describe.skipIf(isMissing)('postgres: schema', () => {
     ['the table of all names', ['TABLE holdfast.names']],
     ['the schema', ['SCHEMA holdfast']],
   ])(
-    'a migration tool drops %s: the next call makes it again, and a holder loses its lock',
-    async (_, things) => {
-      const [locks, others] = [locksAt(), locksAt()]
+    'a migration tool drops %s: the next call recreates it, and a holder loses its lock',
+    async (_, objects) => {
+      const [locks, otherLocks] = [connectLocks(), connectLocks()]
       const lease = await locks.acquire('dropped')
-      for (const thing of things) await admin.query(`DROP ${thing} CASCADE`)
+      for (const object of objects) await admin.query(`DROP ${object} CASCADE`)
       await expect(lease.renew()).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'not-found' })
       expect(
-        await others.run('dropped', { wait: 0 }, ({ fencingToken }) => fencingToken),
+        await otherLocks.run('dropped', { wait: 0 }, ({ fencingToken }) => fencingToken),
       ).toBeGreaterThan(lease.fencingToken)
     },
   )
 
-  test('a migration tool drops a function: the next call makes it again, and a holder keeps its lock', async () => {
-    const [locks, others] = [locksAt(), locksAt()]
+  test('a migration tool drops a function: the next call recreates it, and a holder keeps its lock', async () => {
+    const [locks, otherLocks] = [connectLocks(), connectLocks()]
     const lease = await locks.acquire('dropped')
     await admin.query('DROP FUNCTION holdfast.find_request_1 CASCADE')
     await lease.renew()
-    expect(await others.tryAcquire('dropped')).toBeUndefined()
+    expect(await otherLocks.tryAcquire('dropped')).toBeUndefined()
     await lease.release()
-    expect(await others.run('dropped', () => 'ran')).toBe('ran')
+    expect(await otherLocks.run('dropped', () => 'ran')).toBe('ran')
   })
 
   test('Pgpool does not send locks to a standby, not even the first ones of a database', async ({
@@ -71,36 +71,39 @@ describe.skipIf(isMissing)('postgres: schema', () => {
     const standby = closeAfterTest(await DatabaseServer.start(postgresStandby(server.port)))
     const proxy = closeAfterTest(await DatabaseServer.start(pgpool(server.port, standby.port)))
     await admin.query('DROP SCHEMA IF EXISTS holdfast CASCADE')
-    const [one, other] = [locksAt(address(proxy.port)), locksAt(address(proxy.port))]
-    const lease = await one.acquire('pgpool')
-    expect(await other.tryAcquire('pgpool')).toBeUndefined()
+    const [first, second] = [
+      connectLocks(urlForPort(proxy.port)),
+      connectLocks(urlForPort(proxy.port)),
+    ]
+    const lease = await first.acquire('pgpool')
+    expect(await second.tryAcquire('pgpool')).toBeUndefined()
     await lease.release()
-    expect(await other.run('pgpool', () => 'ran')).toBe('ran')
+    expect(await second.run('pgpool', () => 'ran')).toBe('ran')
   })
 
-  test('the row of a version that is too far away is refused, with both formats, and its neighbours are not', async () => {
-    const locks = locksAt()
+  test('a row in an unsupported format is rejected with both format numbers, and other rows still work', async () => {
+    const locks = connectLocks()
     await locks.run('far', () => {})
     await admin.query("UPDATE holdfast.names SET format = 3 WHERE name = 'lock:far'")
     onTestFinished(
       async () => void (await admin.query("DELETE FROM holdfast.names WHERE name = 'lock:far'")),
     )
-    const [far, near] = await Promise.allSettled([
+    const [incompatible, compatible] = await Promise.allSettled([
       locks.tryAcquire('far'),
       locks.tryAcquire('near'),
     ])
-    expect(far).toMatchObject({
+    expect(incompatible).toMatchObject({
       reason: {
         code: 'INCOMPATIBLE_VERSION',
         message: expect.stringMatching(/format 3, .* format 1\./) as string,
       },
     })
-    expect(near.status).toBe('fulfilled')
+    expect(compatible.status).toBe('fulfilled')
   })
 
-  test('a database in another encoding than UTF8 is an error of diagnose', async () => {
+  test('diagnose reports an error for an encoding other than UTF8', async () => {
     await admin.query("CREATE DATABASE old ENCODING 'SQL_ASCII' TEMPLATE template0")
-    const findings = await locksAt(url().replace('/postgres', '/old')).diagnose()
+    const findings = await connectLocks(serverUrl().replace('/postgres', '/old')).diagnose()
     expect(findings).toContainEqual(
       expect.objectContaining({ severity: 'error', check: 'encoding' }),
     )
@@ -108,30 +111,30 @@ describe.skipIf(isMissing)('postgres: schema', () => {
 })
 
 describe.skipIf(isMissing)('postgres: permissions', () => {
-  test('a role with the least rights locks, and reads no owner token', async () => {
-    await locksAt().run('a', () => {})
+  test('a role with minimal permissions can lock, but cannot read owner tokens', async () => {
+    await connectLocks().run('a', () => {})
     await admin.query(
       `CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA holdfast TO app; GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA holdfast TO app`,
     )
-    const own = url().replace('test@', 'app@')
-    // A function that PostgreSQL finds in this schema would run with the rights of the owner.
+    const appUrl = serverUrl().replace('test@', 'app@')
+    // A function that PostgreSQL finds in this schema would run with the owner's permissions.
     await admin.query(`CREATE SCHEMA evil; GRANT ALL ON SCHEMA evil TO app; ALTER ROLE app SET search_path = evil, pg_catalog;
       CREATE FUNCTION evil.random() RETURNS double precision LANGUAGE plpgsql AS $$ BEGIN RAISE 'called'; END $$;
       GRANT EXECUTE ON FUNCTION evil.random TO app`)
-    const locks = locksAt(own)
+    const locks = connectLocks(appUrl)
     const lease = await locks.acquire('a')
-    expect(await locksAt(own).tryAcquire('a')).toBeUndefined()
-    const app = new pg.Client({ connectionString: own })
+    expect(await connectLocks(appUrl).tryAcquire('a')).toBeUndefined()
+    const app = new pg.Client({ connectionString: appUrl })
     await app.connect()
     onTestFinished(() => app.end())
     await expect(app.query('SELECT * FROM holdfast.names')).rejects.toMatchObject({ code: '42501' })
     expect(await lease.release()).toBe('released')
   })
 
-  test('a user without rights is told so at once', async () => {
+  test('a role without permissions fails at once', async () => {
     await admin.query('CREATE ROLE stranger LOGIN')
     await expect(
-      locksAt(url().replace('test@', 'stranger@')).acquire('a', { wait: '1m' }),
+      connectLocks(serverUrl().replace('test@', 'stranger@')).acquire('a', { wait: '1m' }),
     ).rejects.toMatchObject({
       message: expect.stringContaining('permission denied') as string,
     })

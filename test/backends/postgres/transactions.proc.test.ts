@@ -15,27 +15,28 @@ import { LockPoller } from '../../../src/ui/poller.ts'
 import { CliProcess } from '../../cli/helpers/holdfast.ts'
 import { DatabaseServer, SYNCED_POSTGRES } from '../../../harness/servers/database.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
-import { admin, locksAt, set, url, useServer } from './helpers.ts'
+import { admin, connectLocks, setRoleParameter, serverUrl, useServer } from './helpers.ts'
 
 const isMissing = DatabaseServer.isMissing(SYNCED_POSTGRES)
 useServer(SYNCED_POSTGRES)
 
 describe.skipIf(isMissing)('postgres: guarded transactions', () => {
   test.each(['read committed', 'repeatable read', 'serializable'])(
-    'a lease has ended while a guarded transaction is open (%s): nobody else holds before its commit, and no later one begins',
+    'a lease expires in a guarded transaction (%s): the next grant waits for the commit, and a later guard fails',
     async (isolation) => {
-      const [locks, others] = [locksAt(), locksAt()]
+      const [locks, otherLocks] = [connectLocks(), connectLocks()]
       const lease = await locks.acquire('account', { ttl: '1s', maxHold: '1s' })
       // The transaction must outlive the lease.
       const condition = postgresCondition(lease, { idleTimeout: '5m' })
-      const [client, late] = [await admin.connect(), await admin.connect()]
-      onTestFinished(() => [client, late].forEach((each) => each.release()))
-      for (const each of [client, late]) await each.query(`BEGIN ISOLATION LEVEL ${isolation}`)
+      const [client, lateClient] = [await admin.connect(), await admin.connect()]
+      onTestFinished(() => [client, lateClient].forEach((session) => session.release()))
+      for (const session of [client, lateClient])
+        await session.query(`BEGIN ISOLATION LEVEL ${isolation}`)
       // This query fixes the snapshot of the transaction.
-      await late.query('SELECT 1 FROM pg_class LIMIT 1')
+      await lateClient.query('SELECT 1 FROM pg_class LIMIT 1')
       await lease.renew()
       await client.query(condition)
-      const next = others.acquire('account')
+      const next = otherLocks.acquire('account')
       const states: string[] = []
       void next.then(() => states.push('held'))
       await expect.poll(() => lease.state).toBe('lost')
@@ -44,34 +45,34 @@ describe.skipIf(isMissing)('postgres: guarded transactions', () => {
       await client.query('COMMIT')
       await next
       expect(states).toEqual(['committed', 'held'])
-      await expect(late.query(condition)).rejects.toMatchObject({
+      await expect(lateClient.query(condition)).rejects.toMatchObject({
         code: expect.stringMatching(
           isolation === 'read committed' ? 'HF001' : 'HF001|40001',
         ) as string,
       })
-      await late.query('ROLLBACK')
+      await lateClient.query('ROLLBACK')
       await (await next).release()
     },
   )
 
-  test('a lock was taken away from a frozen transaction: others are still kept out, and holdfast release says so', async () => {
-    const lease = await locksAt().acquire('frozen')
+  test('an open guarded transaction blocks others after a force release, and holdfast release says so', async () => {
+    const lease = await connectLocks().acquire('frozen')
     const client = await admin.connect()
     onTestFinished(() => client.release())
     await client.query('BEGIN')
     await client.query(postgresCondition(lease))
-    const next = locksAt().acquire('frozen')
-    const words = [
+    const next = connectLocks().acquire('frozen')
+    const args = [
       'release',
       'frozen',
       '--url',
-      url(),
+      serverUrl(),
       '--force',
       '--fencing-token',
       `${lease.fencingToken}`,
     ]
-    for (let time = 1; time <= 2; time += 1)
-      expect(await new CliProcess(words).ended).toMatchObject({
+    for (let attempt = 1; attempt <= 2; attempt += 1)
+      expect(await new CliProcess(args).ended).toMatchObject({
         code: 75,
         stdout: '',
         stderr: expect.stringContaining(
@@ -82,8 +83,8 @@ describe.skipIf(isMissing)('postgres: guarded transactions', () => {
     expect((await next).fencingToken).toBeGreaterThan(lease.fencingToken)
   })
 
-  test('nobody has asked for a lock that was taken away from a frozen transaction: whoever looks still sees its holder', async () => {
-    const locks = locksAt()
+  test('inspect still shows a force-released holder whose guarded transaction is open', async () => {
+    const locks = connectLocks()
     const lease = await locks.acquire('quiet')
     const client = await admin.connect()
     onTestFinished(() => client.release())
@@ -98,42 +99,42 @@ describe.skipIf(isMissing)('postgres: guarded transactions', () => {
     expect(await locks.inspect('quiet')).toBeUndefined()
   })
 
-  test('a program froze in a guarded transaction, and the dashboard names it as the one that keeps others waiting', async () => {
-    const lease = await locksAt().acquire('asleep', { label: 'sleeper' })
+  test('the dashboard names a holder that is paused in a guarded transaction as the blocker', async () => {
+    const lease = await connectLocks().acquire('asleep', { label: 'sleeper' })
     const client = await admin.connect()
     onTestFinished(() => client.release())
     await client.query('BEGIN')
     await client.query(postgresCondition(lease))
     await lease.release()
-    const next = locksAt().acquire('asleep')
-    let laterMs = 0
-    const board = new LockPoller(locksAt(), url(), {
+    const next = connectLocks().acquire('asleep')
+    let clockOffsetMs = 0
+    const poller = new LockPoller(connectLocks(), serverUrl(), {
       ...realRuntime,
-      wallMs: () => Date.now() + laterMs,
+      wallMs: () => Date.now() + clockOffsetMs,
     })
-    const stateOf = async (): Promise<unknown> => {
-      const { rows, waiterCount } = await board.snapshot({ text: 'asleep' }, false)
+    const getState = async (): Promise<unknown> => {
+      const { rows, waiterCount } = await poller.snapshot({ text: 'asleep' }, false)
       return [rows[0]?.state, waiterCount]
     }
-    await expect.poll(stateOf, { timeout: 30_000 }).toEqual(['held', 1])
-    laterMs = 70_000
-    await expect.poll(stateOf, { timeout: 30_000 }).toEqual(['slow', 1])
-    const { title, alerts } = await board.snapshot({}, false)
+    await expect.poll(getState, { timeout: 30_000 }).toEqual(['held', 1])
+    clockOffsetMs = 70_000
+    await expect.poll(getState, { timeout: 30_000 }).toEqual(['slow', 1])
+    const { title, alerts } = await poller.snapshot({}, false)
     expect(title).toMatch(/^asleep keeps .* waiting$/)
     expect(alerts[0]!.details).toContain('(sleeper) has held it for')
     await client.query('COMMIT')
     await next
   })
 
-  test('a job froze in a guarded transaction: nobody does it until that has ended, and then the next call does', async () => {
-    const [first, second] = [locksAt(), locksAt()]
+  test('a job that is paused in a guarded transaction runs again only after the transaction ends', async () => {
+    const [first, second] = [connectLocks(), connectLocks()]
     const client = await admin.connect()
     onTestFinished(() => client.release())
-    const fencingToken = await new Promise<bigint>((begun) => {
+    const fencingToken = await new Promise<bigint>((resolve) => {
       const work = async ({ lease }: { lease: Lease }): Promise<void> => {
         await client.query('BEGIN')
         await client.query(postgresCondition(lease))
-        begun(lease.fencingToken)
+        resolve(lease.fencingToken)
         await new Promise(() => {})
       }
       void first
@@ -142,41 +143,41 @@ describe.skipIf(isMissing)('postgres: guarded transactions', () => {
         .catch(() => {})
     })
     await first.forceRelease('job', fencingToken)
-    const again = second.job('job', { every: '1h' }, () => 'done').run
-    expect(await again()).toMatchObject({ status: 'running' })
+    const runAgain = second.job('job', { every: '1h' }, () => 'done').run
+    expect(await runAgain()).toMatchObject({ status: 'running' })
     await client.query('ROLLBACK')
-    await expect.poll(again).toMatchObject({ status: 'ran', value: 'done' })
+    await expect.poll(runAgain).toMatchObject({ status: 'ran', value: 'done' })
   })
 })
 
 describe.skipIf(isMissing)('postgres: concurrent transactions', () => {
-  test('20 waiters do not hold up CREATE INDEX CONCURRENTLY', async () => {
+  test('20 waiters do not block CREATE INDEX CONCURRENTLY', async () => {
     await admin.query('CREATE TABLE IF NOT EXISTS plenty AS SELECT generate_series(1, 1000) AS id')
-    const all = Array.from({ length: 20 }, () => locksAt())
-    const turns = all.map((locks) =>
+    const clients = Array.from({ length: 20 }, () => connectLocks())
+    const runs = clients.map((locks) =>
       locks.run('migration', { wait: '5m' }, () =>
         admin.query('CREATE INDEX CONCURRENTLY ON plenty (id)'),
       ),
     )
-    await expect(Promise.all(turns)).resolves.toHaveLength(20)
+    await expect(Promise.all(runs)).resolves.toHaveLength(20)
   })
 
-  test('a row that somebody has locked holds up its own name only, and a lease counts from after that', async () => {
-    const [locks, others] = [locksAt(), locksAt()]
+  test('a row lock blocks only its own name, and the lease starts after the wait', async () => {
+    const [locks, otherLocks] = [connectLocks(), connectLocks()]
     await locks.run('stuck', () => {})
     const client = await admin.connect()
     onTestFinished(() => client.release())
     await client.query("BEGIN; SELECT FROM holdfast.names WHERE name = 'lock:stuck' FOR UPDATE")
-    const stuck = locks.acquire('stuck', { ttl: '5s', wait: '1m' })
+    const blockedAcquire = locks.acquire('stuck', { ttl: '5s', wait: '1m' })
     // This takes longer than the lease lasts.
-    for (let turn = 0; turn < 20; turn += 1) await locks.run('free', () => sleep(300))
+    for (let round = 0; round < 20; round += 1) await locks.run('free', () => sleep(300))
     await client.query('COMMIT')
-    await stuck
-    expect(await others.tryAcquire('stuck')).toBeUndefined()
+    await blockedAcquire
+    expect(await otherLocks.tryAcquire('stuck')).toBeUndefined()
   })
 
   test('leases are released while they are renewed', async () => {
-    const locks = locksAt()
+    const locks = connectLocks()
     for (let round = 0; round < 20; round += 1) {
       const leases = await Promise.all(
         Array.from({ length: 12 }, (_, index) => locks.acquire(`many:${index}`)),
@@ -190,11 +191,11 @@ describe.skipIf(isMissing)('postgres: concurrent transactions', () => {
   })
 
   test('a client leaves at most two statements waiting for a table lock', async () => {
-    await locksAt().run('first', () => {})
+    await connectLocks().run('first', () => {})
     const client = await admin.connect()
     onTestFinished(() => client.query('ROLLBACK').then(() => client.release()))
     await client.query('BEGIN; LOCK holdfast.names')
-    const backend = closeAfterTest(createPostgresBackendForLocation(parsePostgresUrl(url())))
+    const backend = closeAfterTest(createPostgresBackendForLocation(parsePostgresUrl(serverUrl())))
     // Unlike a command, a listing has no lock timeout.
     const list = (): Promise<unknown> =>
       backend
@@ -214,7 +215,7 @@ describe.skipIf(isMissing)('postgres: concurrent transactions', () => {
 
   test('a command for a free name overtakes the retries of blocked rows', async () => {
     const names = Array.from({ length: 10 }, (_, index) => `blocked ${index}`)
-    const locks = locksAt()
+    const locks = connectLocks()
     await Promise.all(names.map((name) => locks.run(name, () => {})))
     const client = await admin.connect()
     onTestFinished(() => client.query('ROLLBACK').then(() => client.release()))
@@ -222,7 +223,10 @@ describe.skipIf(isMissing)('postgres: concurrent transactions', () => {
     let statementCount = 0
     const backend = closeAfterTest(
       new PostgresBackend(async (...args) => {
-        const connection = await connectToFirstWritableServer(parsePostgresUrl(url()), ...args)
+        const connection = await connectToFirstWritableServer(
+          parsePostgresUrl(serverUrl()),
+          ...args,
+        )
         const query: typeof connection.query = (...statement) => {
           statementCount += 1
           return connection.query(...statement)
@@ -240,21 +244,21 @@ describe.skipIf(isMissing)('postgres: concurrent transactions', () => {
   })
 
   test.each(['repeatable read', 'serializable'])(
-    '%s by default only costs tries',
+    'a default isolation level of %s only causes retries',
     async (isolation) => {
-      await set('default_transaction_isolation', isolation)
-      const all = Array.from({ length: 8 }, () => locksAt())
-      let [inside, most] = [0, 0]
+      await setRoleParameter('default_transaction_isolation', isolation)
+      const clients = Array.from({ length: 8 }, () => connectLocks())
+      let [holderCount, maxHolderCount] = [0, 0]
       const work = async (): Promise<void> => {
-        inside += 1
-        most = Math.max(most, inside)
+        holderCount += 1
+        maxHolderCount = Math.max(maxHolderCount, holderCount)
         await sleep(1)
-        inside -= 1
+        holderCount -= 1
       }
       await Promise.all(
-        all.flatMap((locks) => Array.from({ length: 10 }, () => locks.run('hot', work))),
+        clients.flatMap((locks) => Array.from({ length: 10 }, () => locks.run('hot', work))),
       )
-      expect(most).toBe(1)
+      expect(maxHolderCount).toBe(1)
     },
   )
 })
