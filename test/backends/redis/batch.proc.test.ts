@@ -14,7 +14,12 @@ import { RedisServer } from '../../../harness/servers/redis.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { staged, setClock, START_MS, watched } from './staged.ts'
+import {
+  INSTRUMENTED_SCRIPTS,
+  setClock,
+  START_MS,
+  withScriptListener,
+} from './instrumented-script.ts'
 
 const admin = closeAfterFile(new Redis(closeAfterFile(await RedisServer.start()).port))
 
@@ -32,10 +37,10 @@ function createStoppedRuntime(): Runtime {
   }
 }
 
-function entry(name: string, id: string): LockRequest {
+function createRequest(name: string, ownerToken: string): LockRequest {
   return {
     name,
-    ownerToken: id,
+    ownerToken,
     weight: 1,
     capacity: 1,
     ttlMs: 60_000,
@@ -48,7 +53,7 @@ test('each name has its own call, and a burst is pipelined in parts of 32', asyn
   const keyCounts = new Set<number>()
   const pipelines: number[] = []
   let calls = 0
-  const watchedClient = watched(adaptClient(admin), (_, keys) => {
+  const watchedClient = withScriptListener(adaptClient(admin), (_, keys) => {
     calls += 1
     keyCounts.add(keys.length)
   })
@@ -97,37 +102,40 @@ test('each name has its own call, and a burst is pipelined in parts of 32', asyn
   expect([...keyCounts]).toEqual([4])
 })
 
-test('a key with other text in it fails no other name of the same list', async () => {
+test('a corrupt key does not fail the other names of its batch', async () => {
   const backend = closeAfterTest(new RedisBackend(adaptClient(admin)))
   await admin.set('holdfast:{text}', 'é')
-  const joins = ['one', 'text', 'two'].map(
-    (name) => ({ op: 'acquire', request: entry(name, name) }) as const,
+  const acquires = ['one', 'text', 'two'].map(
+    (name) => ({ op: 'acquire', request: createRequest(name, name) }) as const,
   )
-  const outcomes = await Promise.allSettled(backend.execute<Command>(joins))
+  const outcomes = await Promise.allSettled(backend.execute<Command>(acquires))
   expect(outcomes.map(({ status }) => status)).toEqual(['fulfilled', 'rejected', 'fulfilled'])
   await admin.flushall()
 })
 
-test('if the server has evicted the head of a crowd, later ones hold and wait as usual', async () => {
+test('after the server evicts the head key of a queue, later requests hold and wait as usual', async () => {
   const { acquire, renew } = bindCommands(closeAfterTest(new RedisBackend(adaptClient(admin))))
-  for (const id of ['1', '2']) await acquire(entry('evicted', id))
+  for (const ownerToken of ['1', '2']) await acquire(createRequest('evicted', ownerToken))
   await admin.del('holdfast:{evicted}')
-  expect(await acquire(entry('evicted', '3'))).toMatchObject({ status: 'held' })
-  expect(await acquire(entry('evicted', '4'))).toMatchObject({ status: 'waiting', ahead: 1 })
-  expect(await renew(entry('evicted', '3'), 60_000)).toMatchObject({ status: 'held' })
+  expect(await acquire(createRequest('evicted', '3'))).toMatchObject({ status: 'held' })
+  expect(await acquire(createRequest('evicted', '4'))).toMatchObject({
+    status: 'waiting',
+    ahead: 1,
+  })
+  expect(await renew(createRequest('evicted', '3'), 60_000)).toMatchObject({ status: 'held' })
   await admin.flushall()
 })
 
-test('a name that is something else on the server is an error of its own, and is not written over', async () => {
+test('a key of the wrong type fails only its own name, and is not overwritten', async () => {
   const backend = closeAfterTest(new RedisBackend(adaptClient(admin)))
   await admin.hset('holdfast:{other}', 'field', 'value')
-  const [mine, other] = [entry('mine', 'id'), entry('other', 'id')]
-  await bindCommands(backend).acquire(mine)
-  for (const list of [
-    [mine, other].map((claim) => ({ op: 'renew', ref: claim, ttlMs: 60_000 }) as const),
-    [mine, other].map((each) => ({ op: 'acquire', request: each }) as const),
+  const [intact, corrupt] = [createRequest('mine', 'id'), createRequest('other', 'id')]
+  await bindCommands(backend).acquire(intact)
+  for (const commands of [
+    [intact, corrupt].map((ref) => ({ op: 'renew', ref, ttlMs: 60_000 }) as const),
+    [intact, corrupt].map((request) => ({ op: 'acquire', request }) as const),
   ]) {
-    const [first, second] = await Promise.allSettled(backend.execute<Command>(list))
+    const [first, second] = await Promise.allSettled(backend.execute<Command>(commands))
     expect(first).toMatchObject({ status: 'fulfilled', value: { status: 'held' } })
     expect(second).toMatchObject({ status: 'rejected', reason: { code: 'STORE_CORRUPT' } })
   }
@@ -136,16 +144,18 @@ test('a name that is something else on the server is an error of its own, and is
 })
 
 test.each(['holdfast:{other}', 'holdfast:{other}:requests'])(
-  'a stranger overwrites %s, and the outcomes of other names are as before',
+  'if another program overwrites %s, the results for other names do not change',
   async (key) => {
     const backend = closeAfterTest(new RedisBackend(adaptClient(admin)))
-    const [mine, other] = [entry('mine', 'id'), entry('other', 'id')]
-    for (const each of [mine, other, { ...entry('other', 'second'), blocking: true }])
-      await bindCommands(backend).acquire(each)
+    const [intact, corrupt] = [createRequest('mine', 'id'), createRequest('other', 'id')]
+    for (const request of [
+      intact,
+      corrupt,
+      { ...createRequest('other', 'second'), blocking: true },
+    ])
+      await bindCommands(backend).acquire(request)
     await admin.set(key, '')
-    const renewals = [mine, other].map(
-      (claim) => ({ op: 'renew', ref: claim, ttlMs: 60_000 }) as const,
-    )
+    const renewals = [intact, corrupt].map((ref) => ({ op: 'renew', ref, ttlMs: 60_000 }) as const)
     const [first, second] = await Promise.allSettled(backend.execute<Command>(renewals))
     expect(first).toMatchObject({ status: 'fulfilled', value: { status: 'held' } })
     expect(second).toMatchObject({ status: 'rejected' })
@@ -153,13 +163,16 @@ test.each(['holdfast:{other}', 'holdfast:{other}:requests'])(
   },
 )
 
-test('when the memory of the server is full, a release beside a renewal is carried out once', async () => {
+test('when the server is out of memory, a release in a batch with a renewal is applied once', async () => {
   const backend = closeAfterTest(new RedisBackend(adaptClient(admin)))
   const { acquire } = bindCommands(backend)
-  const [renewed, released] = [entry('renewed', 'holder'), entry('released', 'holder')]
-  for (const each of [renewed, released]) {
-    await acquire(each)
-    await acquire({ ...each, ownerToken: 'waiter' })
+  const [renewed, released] = [
+    createRequest('renewed', 'holder'),
+    createRequest('released', 'holder'),
+  ]
+  for (const request of [renewed, released]) {
+    await acquire(request)
+    await acquire({ ...request, ownerToken: 'waiter' })
   }
   await admin.config('SET', 'maxmemory', '1')
   onTestFinished(async () => {
@@ -173,50 +186,52 @@ test('when the memory of the server is full, a release beside a renewal is carri
   expect(await Promise.all(outcomes)).toMatchObject([{ status: 'held' }, true])
 })
 
-function latch(): { readonly opened: Promise<void>; readonly open: () => void } {
+function createLatch(): { readonly opened: Promise<void>; readonly open: () => void } {
   let open = (): void => {}
   const opened = new Promise<void>((resolve) => (open = resolve))
   return { opened, open }
 }
 
-/** Requests to the server, and a record of the names in each call. */
-function observed(
+/**
+ * Creates a `BatchSender` that records the names and the number of acquires in each script call.
+ */
+function createRecordingSender(
   sender: Partial<ScriptSender>,
-  before: (names: readonly string[]) => Promise<void> = async () => {},
+  beforeRun: (names: readonly string[]) => Promise<void> = async () => {},
 ) {
   const run = createScriptRunner(admin)
-  const naming = new KeyBuilder()
+  const keyBuilder = new KeyBuilder()
   const calls: string[][] = []
   const sizes: number[] = []
-  const requests = new BatchSender(
+  const batchSender = new BatchSender(
     Object.assign(sender, {
       pipeline: (send: () => void) => send(),
       run: async (...[script, keys, args]: Parameters<RunScript>) => {
-        const names = keys.flatMap((key) => naming.parseName(key) ?? [])
+        const names = keys.flatMap((key) => keyBuilder.parseName(key) ?? [])
         calls.push(names)
-        sizes.push(args.filter((word) => word === 'acquire').length)
-        await before(names)
+        sizes.push(args.filter((arg) => arg === 'acquire').length)
+        await beforeRun(names)
         return run(script, keys, args)
       },
     }),
-    staged,
-    naming,
+    INSTRUMENTED_SCRIPTS,
+    keyBuilder,
     '',
     realRuntime,
   )
-  const join = (...names: string[]): Promise<unknown>[] =>
-    requests.send(names.map((name) => ({ op: 'acquire', request: entry(name, 'id') })))
-  return { calls, sizes, join }
+  const acquire = (...names: string[]): Promise<unknown>[] =>
+    batchSender.send(names.map((name) => ({ op: 'acquire', request: createRequest(name, 'id') })))
+  return { calls, sizes, acquire }
 }
 
 test('there is one call for each name, so a slow shard delays only its own names', async () => {
   await setClock(admin, START_MS)
-  const slow = latch()
-  const { calls, join } = observed(
+  const slow = createLatch()
+  const { calls, acquire } = createRecordingSender(
     {},
     async ([name]) => void (name === 'slow' && (await slow.opened)),
   )
-  const [first, delayed, last] = join('a', 'slow', 'b', 'a') as [
+  const [first, delayed, last] = acquire('a', 'slow', 'b', 'a') as [
     Promise<unknown>,
     Promise<unknown>,
     Promise<unknown>,
@@ -228,27 +243,27 @@ test('there is one call for each name, so a slow shard delays only its own names
   await admin.flushall()
 })
 
-test('while replicas are waited for, commands gather, and later ones do not overtake them', async () => {
+test('commands are batched during a wait for replicas, and later ones do not overtake them', async () => {
   await setClock(admin, START_MS)
-  const over = latch()
+  const replicaWait = createLatch()
   const sender: { pendingReplicaWait?: Promise<void> | undefined } = {
-    pendingReplicaWait: over.opened,
+    pendingReplicaWait: replicaWait.opened,
   }
-  const { calls, join } = observed(sender)
-  const answers = [...join('a'), ...join('b')]
+  const { calls, acquire } = createRecordingSender(sender)
+  const results = [...acquire('a'), ...acquire('b')]
   expect(calls).toEqual([])
-  over.open()
+  replicaWait.open()
   sender.pendingReplicaWait = undefined
-  answers.push(...join('c'))
-  await Promise.all(answers)
+  results.push(...acquire('c'))
+  await Promise.all(results)
   expect(calls).toEqual([['a'], ['b'], ['c']])
   await admin.flushall()
 })
 
-test('many commands are several calls, because a server does nothing else meanwhile', async () => {
+test('a large batch is split into several calls, because a script blocks the server', async () => {
   await setClock(admin, START_MS)
-  const { sizes, join } = observed({})
-  await Promise.all(join(...Array.from({ length: 1100 }, () => 'many')))
+  const { sizes, acquire } = createRecordingSender({})
+  await Promise.all(acquire(...Array.from({ length: 1100 }, () => 'many')))
   expect(sizes).toEqual([500, 500, 100])
   await admin.flushall()
 })

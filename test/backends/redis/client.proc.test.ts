@@ -1,4 +1,4 @@
-/** Clients that the user has already. holdfast uses them, and leaves them as they were. */
+/** A user's own Redis client: holdfast uses it, and leaves it unchanged. */
 import type { ChildProcessByStdio } from 'node:child_process'
 import { spawn } from 'node:child_process'
 import type { EventEmitter } from 'node:events'
@@ -22,84 +22,86 @@ import { executeSingle, recordBackendEvents } from '../../helpers/commands.ts'
 
 const server = closeAfterFile(await RedisServer.start())
 
-function ending<C extends { disconnect(): void }>(client: C): C {
+function disconnectAfterTest<C extends { disconnect(): void }>(client: C): C {
   onTestFinished(() => client.disconnect())
   return client
 }
 
-const io = (options: object = {}): Redis => ending(new Redis(server.port, options))
+const createIoRedis = (options: object = {}): Redis =>
+  disconnectAfterTest(new Redis(server.port, options))
 
-async function node(options: object = {}) {
+async function createNodeRedis(options: object = {}) {
   const client = createClient({ url: server.url, ...options })
   client.on('error', () => {})
   onTestFinished(() => (client.isOpen ? client.destroy() : undefined))
   return client.connect()
 }
 
-async function subscribed<C extends { subscribe(channel: string, hear: () => void): unknown }>(
-  client: C,
-): Promise<C> {
+async function withSubscription<
+  C extends { subscribe(channel: string, listener: () => void): unknown },
+>(client: C): Promise<C> {
   await client.subscribe('news', () => {})
   return client
 }
 
-/** Somebody waits for a lock that is held. */
-async function waits(backend: Backend, name: string): Promise<WaitingResult> {
-  const times = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }
-  const entry = {
+/** Queues a waiter for a lock that is held. */
+async function enqueueWaiter(backend: Backend, name: string): Promise<WaitingResult> {
+  const timing = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }
+  const request = {
     name: `lock:${name}`,
     ownerToken: realRuntime.token(),
     weight: MAX_CAPACITY,
     capacity: MAX_CAPACITY,
-    ...times,
+    ...timing,
   }
-  return (await executeSingle(backend, { op: 'acquire', request: entry })) as WaitingResult
+  return (await executeSingle(backend, { op: 'acquire', request })) as WaitingResult
 }
 
-const buffers = { [RESP_TYPES.BLOB_STRING]: Buffer, [RESP_TYPES.SIMPLE_STRING]: Buffer }
+const BUFFER_MAPPING = { [RESP_TYPES.BLOB_STRING]: Buffer, [RESP_TYPES.SIMPLE_STRING]: Buffer }
 
-/** Clients with the settings of programs that use Redis for other things, too. */
+/** Clients with the settings of applications that also use Redis for other purposes. */
 const CLIENTS: Readonly<Record<string, () => RedisLike | Promise<RedisLike>>> = {
   'ioredis with a prefix, and numbers as text': () =>
-    io({ keyPrefix: 'app:', stringNumbers: true }),
-  'ioredis that speaks RESP2': () => io({ protocol: 2 }),
-  'ioredis that connects late and never gives up': () =>
-    io({ lazyConnect: true, maxRetriesPerRequest: null }),
-  'ioredis without an offline queue': () => io({ enableOfflineQueue: false }),
-  'ioredis that collects commands': () => io({ enableAutoPipelining: true }),
+    createIoRedis({ keyPrefix: 'app:', stringNumbers: true }),
+  'ioredis with RESP2': () => createIoRedis({ protocol: 2 }),
+  'ioredis with lazyConnect and unlimited retries': () =>
+    createIoRedis({ lazyConnect: true, maxRetriesPerRequest: null }),
+  'ioredis without an offline queue': () => createIoRedis({ enableOfflineQueue: false }),
+  'ioredis with auto-pipelining': () => createIoRedis({ enableAutoPipelining: true }),
   'ioredis that connects again after each error, on a server without our script': async () => {
-    const client = io({ reconnectOnError: () => true })
+    const client = createIoRedis({ reconnectOnError: () => true })
     await client.script('FLUSH')
     return client
   },
-  'ioredis that has subscribed': () => subscribed(io({ protocol: 2 })),
+  'ioredis that has subscribed': () => withSubscription(createIoRedis({ protocol: 2 })),
   'ioredis that waits in a blocking command': () => {
-    const client = io()
+    const client = createIoRedis()
     client.blpop('nothing', 0).catch(() => {})
     return client
   },
-  'node-redis': () => node(),
-  'node-redis that answers with Buffers': () =>
-    node({ RESP: 2, commandOptions: { typeMapping: buffers } }),
-  'node-redis that answers with Buffers, and with numbers as text': () => {
+  'node-redis': () => createNodeRedis(),
+  'node-redis that returns Buffers': () =>
+    createNodeRedis({ RESP: 2, commandOptions: { typeMapping: BUFFER_MAPPING } }),
+  'node-redis that returns Buffers, and with numbers as text': () => {
     const typeMapping = {
-      ...buffers,
+      ...BUFFER_MAPPING,
       [RESP_TYPES.VERBATIM_STRING]: Buffer,
       [RESP_TYPES.NUMBER]: String,
     }
-    return node({ RESP: 3, commandOptions: { typeMapping } })
+    return createNodeRedis({ RESP: 3, commandOptions: { typeMapping } })
   },
-  'node-redis that has subscribed': async () => subscribed(await node({ RESP: 2 })),
+  'node-redis that has subscribed': async () =>
+    withSubscription(await createNodeRedis({ RESP: 2 })),
   'node-redis that was never connected': () => createClient({ url: server.url }),
 }
 
 test.each(Object.keys(CLIENTS))(
-  '%s: a waiter and a try get their answers, and the client stays as it was',
+  '%s: acquire and tryAcquire work, and the client keeps its listeners',
   async (name) => {
     const client = (await CLIENTS[name]!()) as RedisLike & EventEmitter
-    const listens = (): unknown[] =>
+    const getListenerCounts = (): unknown[] =>
       client.eventNames().map((name) => [name, client.listenerCount(name)])
-    const before = listens()
+    const before = getListenerCounts()
     const locks = connect(client)
     const first = await locks.acquire('x')
     expect(await locks.tryAcquire('x')).toBeUndefined()
@@ -111,24 +113,32 @@ test.each(Object.keys(CLIENTS))(
     await (await second).release()
     expect((await locks.diagnose()).find(({ check }) => check === 'version')).toBeDefined()
     await locks.close()
-    expect(listens()).toEqual(before)
+    expect(getListenerCounts()).toEqual(before)
   },
 )
 
 /** Clients that put a prefix before each key. */
-const PREFIXED: Readonly<Record<string, () => Promise<readonly [RedisLike, url: string]>>> = {
-  'ioredis 6': async () => [io({ keyPrefix: 'shop:' }), server.url],
-  'ioredis 5': async () => [ending(new Redis5(server.port, { keyPrefix: 'shop:' })), server.url],
-  'node-redis': async () => [await node({ keyPrefix: 'shop:' }), server.url],
-  'ioredis 6, a cluster': () =>
-    inCluster((nodes) => ending(new Cluster(nodes, { redisOptions: { keyPrefix: '{shop}:' } }))),
-  'ioredis 5, a cluster': () =>
-    inCluster((nodes) => ending(new Cluster5(nodes, { redisOptions: { keyPrefix: '{shop}:' } }))),
-  'node-redis, a cluster': () =>
-    inCluster(([{ port }]) =>
-      createCluster({ rootNodes: [{ url: `redis://127.0.0.1:${port}` }], keyPrefix: '{shop}:' }),
-    ),
-}
+const PREFIXED_CLIENTS: Readonly<Record<string, () => Promise<readonly [RedisLike, url: string]>>> =
+  {
+    'ioredis 6': async () => [createIoRedis({ keyPrefix: 'shop:' }), server.url],
+    'ioredis 5': async () => [
+      disconnectAfterTest(new Redis5(server.port, { keyPrefix: 'shop:' })),
+      server.url,
+    ],
+    'node-redis': async () => [await createNodeRedis({ keyPrefix: 'shop:' }), server.url],
+    'ioredis 6, a cluster': () =>
+      inCluster((nodes) =>
+        disconnectAfterTest(new Cluster(nodes, { redisOptions: { keyPrefix: '{shop}:' } })),
+      ),
+    'ioredis 5, a cluster': () =>
+      inCluster((nodes) =>
+        disconnectAfterTest(new Cluster5(nodes, { redisOptions: { keyPrefix: '{shop}:' } })),
+      ),
+    'node-redis, a cluster': () =>
+      inCluster(([{ port }]) =>
+        createCluster({ rootNodes: [{ url: `redis://127.0.0.1:${port}` }], keyPrefix: '{shop}:' }),
+      ),
+  }
 
 async function inCluster(
   open: (nodes: [{ port: number }]) => RedisLike,
@@ -137,17 +147,17 @@ async function inCluster(
   return [open([{ port: cluster.server.port }]), cluster.url]
 }
 
-test.each(Object.keys(PREFIXED))(
-  '%s with a keyPrefix: the locks are those that everybody sees',
+test.each(Object.keys(PREFIXED_CLIENTS))(
+  '%s with a keyPrefix shares its locks with clients that have none',
   async (name) => {
-    const [client, url] = await PREFIXED[name]!()
-    const [locks, others] = [closeAfterTest(connect(client)), closeAfterTest(connect(url))]
+    const [client, url] = await PREFIXED_CLIENTS[name]!()
+    const [locks, otherLocks] = [closeAfterTest(connect(client)), closeAfterTest(connect(url))]
     const first = await locks.acquire('x')
-    const second = others.acquire('x')
+    const second = otherLocks.acquire('x')
     await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
     const third = locks.acquire('x')
-    await expect.poll(async () => (await others.inspect('x'))?.waiters.length).toBe(2)
-    expect((await Array.fromAsync(locks.list())).map((each) => each.name)).toEqual(['x'])
+    await expect.poll(async () => (await otherLocks.inspect('x'))?.waiters.length).toBe(2)
+    expect((await Array.fromAsync(locks.list())).map((info) => info.name)).toEqual(['x'])
     await first.release()
     await (await second).release()
     await (await third).release()
@@ -157,34 +167,37 @@ test.each(Object.keys(PREFIXED))(
 test.each([
   ['ioredis 6', Cluster],
   ['ioredis 5', Cluster5],
-])('%s, a cluster with a password: our own connection has it, too', async (_, Client) => {
-  const { server } = closeAfterTest(await startSingleNodeCluster())
-  await ending(new Redis(server.port)).config('SET', 'requirepass', 'secret')
-  const client = ending(
-    new Client([{ port: server.port }], { redisOptions: { password: 'secret' } }),
-  )
-  await closeAfterTest(connect(client)).run('x', async () => {})
-})
+])(
+  "%s, a cluster with a password: holdfast's own connection uses the password too",
+  async (_, Client) => {
+    const { server } = closeAfterTest(await startSingleNodeCluster())
+    await disconnectAfterTest(new Redis(server.port)).config('SET', 'requirepass', 'secret')
+    const client = disconnectAfterTest(
+      new Client([{ port: server.port }], { redisOptions: { password: 'secret' } }),
+    )
+    await closeAfterTest(connect(client)).run('x', async () => {})
+  },
+)
 
-test('a text that somebody else publishes to a process does no harm', async () => {
-  const client = io()
+test("a foreign message on a client's inbox channel is ignored", async () => {
+  const client = createIoRedis()
   const locks = connect(client)
   const first = await locks.acquire('noise')
   const second = locks.acquire('noise')
-  const inboxes = (): Promise<string[]> =>
+  const listInboxes = (): Promise<string[]> =>
     client.pubsub('CHANNELS', 'holdfast:inbox:*') as Promise<string[]>
-  await expect.poll(inboxes).not.toEqual([])
-  for (const inbox of await inboxes()) await client.publish(inbox, '1 hello')
+  await expect.poll(listInboxes).not.toEqual([])
+  for (const inbox of await listInboxes()) await client.publish(inbox, '1 hello')
   await first.release()
   await (await second).release()
   await locks.close()
 })
 
-test('many backends on one client that is connecting do not make Node warn', async () => {
+test('many backends on one connecting client cause no listener warning', async () => {
   const warnings: Error[] = []
-  const hear = (warning: Error): void => void warnings.push(warning)
-  process.on('warning', hear)
-  onTestFinished(() => void process.off('warning', hear))
+  const onWarning = (warning: Error): void => void warnings.push(warning)
+  process.on('warning', onWarning)
+  onTestFinished(() => void process.off('warning', onWarning))
   const client = createClient({ url: server.url })
   onTestFinished(() => client.destroy())
   const connected = client.connect()
@@ -194,32 +207,33 @@ test('many backends on one client that is connecting do not make Node warn', asy
   expect(warnings).toEqual([])
 })
 
-test('a client that ends idle connections does not end ours', async () => {
-  const client = await node({ socket: { socketTimeout: 300 } })
+test("a client's idle timeout does not close holdfast's connection", async () => {
+  const client = await createNodeRedis({ socket: { socketTimeout: 300 } })
   const backend = redis(client)
-  const hints = recordBackendEvents(backend)
+  const events = recordBackendEvents(backend)
   const locks = connect(server.url)
   const lease = await locks.acquire('idle')
-  const { fencingToken } = await waits(backend, 'idle')
-  // By then our own connection has been idle for as long.
+  const { fencingToken } = await enqueueWaiter(backend, 'idle')
+  // By then, holdfast's own connection has been idle for as long.
   await expect.poll(() => client.isOpen).toBe(false)
   await lease.release()
-  // The first hint says that others will come from now on. A lost connection would cause one more.
+  // The first event marks the start of the subscription. A lost connection would cause another
+  // `resync`.
   await expect
-    .poll(() => hints)
+    .poll(() => events)
     .toEqual([{ type: 'resync' }, { type: 'request-changed', name: 'lock:idle', fencingToken }])
-  for (const each of [locks, backend]) await each.close()
+  for (const closable of [locks, backend]) await closable.close()
 })
 
-test('a pool, which cannot listen, and what is no client, are refused', () => {
+test('a pool, which cannot subscribe, and an object that is not a client are rejected', () => {
   expect(() => redis(createClientPool({ url: server.url }) as never)).toThrow('createClient()')
   expect(() => redis({} as never)).toThrow(expect.objectContaining({ code: 'INVALID_CONFIG' }))
 })
 
-test('close() does not wait for a server that is away', async () => {
-  const away = closeAfterTest(await RedisServer.start())
-  const client = await node({ url: away.url })
-  await away.kill()
+test('close() does not wait for an unavailable server', async () => {
+  const crashedServer = closeAfterTest(await RedisServer.start())
+  const client = await createNodeRedis({ url: crashedServer.url })
+  await crashedServer.kill()
   const backend = redis(client)
   const outcome = executeSingle(backend, { op: 'inspect', name: 'x' }).catch(
     (error: unknown) => error,
@@ -229,19 +243,21 @@ test('close() does not wait for a server that is away', async () => {
 })
 
 /** Runs a program until it prints something. */
-async function running(program: string): Promise<ChildProcessByStdio<Writable, Readable, null>> {
-  const words = ['--input-type=module', '-e', `import { connect } from 'holdfast'\n${program}`]
-  const child = spawn(process.execPath, words, { stdio: ['pipe', 'pipe', 'inherit'] })
+async function startProgram(
+  program: string,
+): Promise<ChildProcessByStdio<Writable, Readable, null>> {
+  const args = ['--input-type=module', '-e', `import { connect } from 'holdfast'\n${program}`]
+  const child = spawn(process.execPath, args, { stdio: ['pipe', 'pipe', 'inherit'] })
   onTestFinished(() => void child.kill('SIGKILL'))
   await once(child.stdout, 'data')
   return child
 }
 
-test('a program ends after close(), also when its server is away and replicas were asked for', async () => {
-  const away = closeAfterTest(await RedisServer.start())
-  const child = await running(`
+test('a process exits after close(), even if its server is down and replicas are required', async () => {
+  const crashedServer = closeAfterTest(await RedisServer.start())
+  const child = await startProgram(`
     import { createClient } from 'redis'
-    const client = createClient({ url: '${away.url}' })
+    const client = createClient({ url: '${crashedServer.url}' })
     client.on('error', () => {})
     await client.connect()
     console.log('connected')
@@ -251,16 +267,16 @@ test('a program ends after close(), also when its server is away and replicas we
     await locks.close()
     client.destroy()
     process.stdin.destroy()`)
-  await away.kill()
+  await crashedServer.kill()
   child.stdin.write('on')
   expect(await once(child, 'exit')).toEqual([0, null])
 })
 
 test.each(['', '?replicas=1'])(
-  'a program ends that closes nothing, also when its server is gone for good (address with "%s")',
+  'a process exits without close(), even if its server never returns (query "%s")',
   async (query) => {
     const group = closeAfterTest(await ReplicaGroup.start())
-    const child = await running(`
+    const child = await startProgram(`
       const locks = connect('${group.primary.url}${query}')
       const first = await locks.acquire('y')
       setTimeout(() => void first.release(), 100)

@@ -13,8 +13,8 @@ function open(url: string) {
   const locks = closeAfterTest(
     connect(url, { logger: { warn, debug() {} }, requestTimeoutMs: 20_000 }),
   )
-  const use = (name = 'a'): Promise<void> => locks.run(name, { wait: '30s' }, () => {})
-  return { use, warnings }
+  const runLock = (name = 'a'): Promise<void> => locks.run(name, { wait: '30s' }, () => {})
+  return { use: runLock, warnings }
 }
 
 async function configure(
@@ -34,29 +34,29 @@ test.each([
 ])('each client judges %s with maxmemory %s once', async (policy, maxMemory, expected) => {
   const server = closeAfterTest(await RedisServer.start())
   await configure(server, policy, maxMemory)
-  for (const { use, warnings } of [open(server.url), open(server.url)]) {
-    await use()
+  for (const { use: runLock, warnings } of [open(server.url), open(server.url)]) {
+    await runLock()
     expect(warnings).toEqual(expected)
     await sendCommand(server.port, 'CLIENT', 'KILL', 'TYPE', 'normal')
-    await use()
+    await runLock()
     expect(warnings).toEqual(expected)
   }
 })
 
 test('a policy that is set later is reported', async () => {
   const server = closeAfterTest(await RedisServer.start())
-  const { use, warnings } = open(server.url)
-  await use()
+  const { use: runLock, warnings } = open(server.url)
+  await runLock()
   await configure(server)
-  await expect.poll(() => use().then(() => warnings), { timeout: 20_000 }).toEqual([WARNING])
+  await expect.poll(() => runLock().then(() => warnings), { timeout: 20_000 }).toEqual([WARNING])
 })
 
 test('locks work without the permission to run INFO or CONFIG', async () => {
   const server = closeAfterTest(await RedisServer.start())
   await configure(server)
   await sendCommand(server.port, 'ACL', 'SETUSER', 'default', '-info', '-config')
-  const { use, warnings } = open(server.url)
-  await use()
+  const { use: runLock, warnings } = open(server.url)
+  await runLock()
   expect(warnings).toEqual([])
 })
 
@@ -64,31 +64,31 @@ test('the new primary under sentinels is checked after a failover', async () => 
   const group = closeAfterTest(await SentinelGroup.start())
   const primary = await group.primary()
   for (const server of group.servers) if (server !== primary) await configure(server)
-  const { use, warnings } = open(group.url)
-  await use()
+  const { use: runLock, warnings } = open(group.url)
+  await runLock()
   await group.failOver()
-  await use('b')
+  await runLock('b')
   expect(warnings).toEqual([WARNING])
 })
 
 test('each primary of a cluster is checked, and so is its successor', async () => {
   const group = closeAfterTest(await ClusterGroup.start())
-  const useAllShards = async (use: (name: string) => Promise<void>): Promise<void> => {
-    for (let index = 0; index < 20; index += 1) await use(`name-${index}`)
+  const useAllShards = async (runLock: (name: string) => Promise<void>): Promise<void> => {
+    for (let index = 0; index < 20; index += 1) await runLock(`name-${index}`)
   }
   const ports = await group.primaryPorts()
   for (const server of group.servers.filter(({ port }) => ports.includes(port))) {
     await configure(server)
-    const { use, warnings } = open(group.url)
-    await useAllShards(use)
+    const { use: runLock, warnings } = open(group.url)
+    await useAllShards(runLock)
     expect(warnings).toEqual([WARNING])
     await configure(server, 'noeviction')
   }
 
   for (const server of group.servers) if (!ports.includes(server.port)) await configure(server)
-  const { use, warnings } = open(group.url)
-  await useAllShards(use)
+  const { use: runLock, warnings } = open(group.url)
+  await useAllShards(runLock)
   await group.failOver('any key')
-  await useAllShards((name) => use(`new-${name}`))
+  await useAllShards((name) => runLock(`new-${name}`))
   expect(warnings).toEqual([WARNING])
 })

@@ -27,35 +27,35 @@ beforeEach(async () => {
   admin.on('error', () => {})
 })
 
-function locksAt(port: number): Locks {
+function connectLocks(port: number): Locks {
   return closeAfterTest(connect(`redis://127.0.0.1:${port}`, { requestTimeoutMs: 60_000 }))
 }
 
-/** Locks with a proxy of their own. */
-async function wired(): Promise<readonly [Locks, TcpProxy]> {
+/** Connects through a proxy of its own. */
+async function connectThroughProxy(): Promise<readonly [Locks, TcpProxy]> {
   const proxy = closeAfterTest(await TcpProxy.start(server.port))
-  return [locksAt(proxy.port), proxy]
+  return [connectLocks(proxy.port), proxy]
 }
 
-async function lossOf(lease: Lease): Promise<string> {
+async function waitForLossReason(lease: Lease): Promise<string> {
   if (!lease.signal.aborted) {
     await new Promise((resolve) => lease.signal.addEventListener('abort', resolve, { once: true }))
   }
   return (lease.signal.reason as { reason: string }).reason
 }
 
-test('a queue of which a part is gone counts as gone', async () => {
-  const locks = locksAt(server.port)
+test('a queue with a deleted key counts as deleted', async () => {
+  const locks = connectLocks(server.port)
   const lease = await locks.acquire('x', { ttl: '3s' })
   const waiter = locks.acquire('x', { ttl: '3s' })
   await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
   await admin.del('holdfast:{lock:x}:order')
-  expect(await lossOf(lease)).toBe('not-found')
+  expect(await waitForLossReason(lease)).toBe('not-found')
   expect((await waiter).fencingToken).toBeGreaterThan(lease.fencingToken)
 })
 
-test('a queue of another format is refused, and its neighbours are not', async () => {
-  const locks = locksAt(server.port)
+test('a queue in another format is rejected, and other queues still work', async () => {
+  const locks = connectLocks(server.port)
   await admin.set('holdfast:{lock:x}', Buffer.from([0x02, 0x01]))
   const [x, y] = await Promise.allSettled([locks.tryAcquire('x'), locks.tryAcquire('y')])
   expect(x).toMatchObject({ status: 'rejected', reason: { code: 'INCOMPATIBLE_VERSION' } })
@@ -63,24 +63,24 @@ test('a queue of another format is refused, and its neighbours are not', async (
 })
 
 // Before Redis 7, scripts ignore min-replicas-to-write.
-test.skipIf(IS_BEFORE_REDIS_7)('nobody holds while the server refuses to write', async () => {
-  const locks = locksAt(server.port)
+test.skipIf(IS_BEFORE_REDIS_7)('nothing is granted while the server rejects writes', async () => {
+  const locks = connectLocks(server.port)
   // As with a full disk, the server reads, and refuses each write of a script.
   await admin.config('SET', 'min-replicas-to-write', '1')
-  const tried = await locks.tryAcquire('x').catch((error: unknown) => error)
+  const outcome = await locks.tryAcquire('x').catch((error: unknown) => error)
   await admin.config('SET', 'min-replicas-to-write', '0')
-  expect(tried).toBeInstanceOf(Error)
+  expect(outcome).toBeInstanceOf(Error)
   expect(await locks.tryAcquire('x')).toMatchObject({ state: 'held' })
 })
 
 test('a damaged key hides no other name from a list', async () => {
-  const locks = locksAt(server.port)
+  const locks = connectLocks(server.port)
   const lease = await locks.acquire('a')
   await admin.rpush('holdfast:{lock:b}', 'something else')
   await admin.set('holdfast:{lock:c}', Buffer.from([0x02, 0x01]))
-  const seen = []
-  for await (const each of locks.list()) seen.push(each)
-  expect(seen.sort((a, b) => (a.name < b.name ? -1 : 1))).toMatchObject([
+  const listed = []
+  for await (const info of locks.list()) listed.push(info)
+  expect(listed.sort((a, b) => (a.name < b.name ? -1 : 1))).toMatchObject([
     { name: 'a', holders: [{ fencingToken: lease.fencingToken }] },
     { name: 'b', holders: [], waiters: [], error: expect.stringContaining('overwritten') },
     { name: 'c', holders: [], waiters: [], error: expect.stringContaining('has format 2') },
@@ -95,37 +95,37 @@ test('a damaged key hides no other name from a list', async () => {
   await expect(locks.inspect('b')).rejects.toThrow('overwritten')
 })
 
-test('a list walks through the keys once, and only as far as somebody reads it', async () => {
+test('a listing scans the keys once, and only as far as the caller iterates', async () => {
   // Three thousand locks at once take a busy machine a while.
   const locks = closeAfterTest(connect(server.url, { requestTimeoutMs: 60_000 }))
   const names = Array.from({ length: 3000 }, (_, index) => `job:${index}`)
   await Promise.all(names.map((name) => locks.acquire(name)))
-  const scans = async (): Promise<number> =>
+  const countScans = async (): Promise<number> =>
     Number(/cmdstat_scan:calls=(\d+)/.exec(await admin.info('commandstats'))?.[1] ?? 0)
-  const before = await scans()
-  const seen = new Set<string>()
-  for await (const { name } of locks.list('job:')) seen.add(name)
-  expect(seen).toEqual(new Set(names))
-  const whole = (await scans()) - before
+  const before = await countScans()
+  const listed = new Set<string>()
+  for await (const { name } of locks.list('job:')) listed.add(name)
+  expect(listed).toEqual(new Set(names))
+  const fullScanCount = (await countScans()) - before
   for await (const { name } of locks.list()) if (name) break
-  expect((await scans()) - before - whole).toBeLessThan(whole)
-  // The server gives about a thousand keys at a time.
-  expect(whole).toBeLessThan(10)
+  expect((await countScans()) - before - fullScanCount).toBeLessThan(fullScanCount)
+  // The server returns about a thousand keys at a time.
+  expect(fullScanCount).toBeLessThan(10)
 })
 
-test('a connection that is lost in the middle of an acquisition costs nothing', async () => {
-  const [locks, proxy] = await wired()
+test('an acquire succeeds although its connection is lost before the reply', async () => {
+  const [locks, proxy] = await connectThroughProxy()
   await (await locks.acquire('warm')).release()
   proxy.blackhole('down')
-  const asked = locks.tryAcquire('x').catch((error: unknown) => error)
-  const others = locksAt(server.port)
-  await expect.poll(async () => (await others.inspect('x'))?.holders.length).toBe(1)
+  const outcome = locks.tryAcquire('x').catch((error: unknown) => error)
+  const otherLocks = connectLocks(server.port)
+  await expect.poll(async () => (await otherLocks.inspect('x'))?.holders.length).toBe(1)
   proxy.reset()
   proxy.heal()
-  expect(await asked).toMatchObject({ state: 'held' })
+  expect(await outcome).toMatchObject({ state: 'held' })
 })
 
-test('a connection that breaks once at SELECT is not taken for a proxy without databases', async () => {
+test('a connection that breaks once at SELECT is not mistaken for a proxy without databases', async () => {
   const proxy = closeAfterTest(await TcpProxy.start(server.port))
   let selects = 0
   proxy.resetWhen = (text) => /select/i.test(text) && (selects += 1) === 1
@@ -136,52 +136,53 @@ test('a connection that breaks once at SELECT is not taken for a proxy without d
   expect(selects).toBeGreaterThan(1)
 })
 
-test('a client that sends a release again after a lost answer does not make finished work fail', async () => {
-  const [, proxy] = await wired()
+test('a release that the driver resends after a lost reply does not fail the finished run', async () => {
+  const [, proxy] = await connectThroughProxy()
   const client = new Redis(proxy.port)
   client.on('error', () => {})
   onTestFinished(() => client.disconnect())
-  const [locks, others] = [connect(client), locksAt(server.port)]
+  const [locks, otherLocks] = [connect(client), connectLocks(server.port)]
   onTestFinished(() => locks.close())
   const lease = await locks.acquire('warm')
-  const ran = locks.run('x', async () => {
+  const running = locks.run('x', async () => {
     await lease.release()
     proxy.blackhole('down')
     return 'done'
   })
   await expect.poll(() => lease.state).toBe('released')
-  await expect.poll(() => others.inspect('x')).toBeUndefined()
+  await expect.poll(() => otherLocks.inspect('x')).toBeUndefined()
   proxy.reset()
   proxy.heal()
-  expect(await ran).toBe('done')
+  expect(await running).toBe('done')
 })
 
-test('a connection for messages that has gone deaf is replaced, from the client as it is now', async () => {
+test("a killed subscriber connection is replaced, with the client's current password", async () => {
   await admin.config('SET', 'requirepass', 'first')
   const client = new Redis(server.port, { password: 'first' })
   onTestFinished(() => client.disconnect())
   await client.ping()
   const locks = closeAfterTest(connect(client))
-  const takeTurns = async (): Promise<void> => {
+  const expectHandover = async (): Promise<void> => {
     const lease = await locks.acquire('x')
     const next = locks.acquire('x')
     await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
     await lease.release()
     await (await next).release()
   }
-  await takeTurns()
-  // Some clouds give passwords that are valid for minutes. The open connection goes on, but a new one cannot log in.
+  await expectHandover()
+  // Some clouds issue passwords that are valid for minutes. An open connection keeps working, but a
+  // new one cannot log in with the old password.
   await client.config('SET', 'requirepass', 'second')
   client.options.password = 'second'
   await client.call('CLIENT', 'KILL', 'TYPE', 'pubsub')
-  await takeTurns()
-  const listeners = async (): Promise<string> =>
+  await expectHandover()
+  const listSubscribers = async (): Promise<string> =>
     String(await client.call('CLIENT', 'LIST', 'TYPE', 'pubsub'))
-  await expect.poll(listeners, { timeout: 30_000 }).toContain('sub=1')
+  await expect.poll(listSubscribers, { timeout: 30_000 }).toContain('sub=1')
 })
 
-test('a question about one name does not search the server, whatever else it holds', async () => {
-  const locks = locksAt(server.port)
+test('inspecting one name does not scan the keyspace', async () => {
+  const locks = connectLocks(server.port)
   const lease = await locks.acquire('x')
   await admin.call('CONFIG', 'RESETSTAT')
   expect((await locks.inspect('x'))?.holders).toHaveLength(1)
@@ -190,23 +191,23 @@ test('a question about one name does not search the server, whatever else it hol
   await lease.release()
 })
 
-/** The rights that the documentation asks for. */
-const RIGHTS = /^ACL SETUSER holdfast (.*)$/m
+/** The permissions that the docs list. */
+const PERMISSIONS = /^ACL SETUSER holdfast (.*)$/m
   .exec(readFileSync(new URL('../../../docs/backends/redis.md', import.meta.url), 'utf8'))![1]!
   .split(' ')
 
-test('a user who may not read the settings can lock, and diagnose says what it did not check', async () => {
+test('a user without permission for INFO can lock, and diagnose says what it did not check', async () => {
   await admin.call(
     'ACL',
     'SETUSER',
     'poor',
     'on',
     '>secret',
-    ...filterAclRules([...RIGHTS, '-info']),
+    ...filterAclRules([...PERMISSIONS, '-info']),
   )
   const locks = closeAfterTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
-  const levels = (await locks.diagnose()).map(({ severity, check }) => [severity, check])
-  expect(levels).toEqual([
+  const severities = (await locks.diagnose()).map(({ severity, check }) => [severity, check])
+  expect(severities).toEqual([
     ['warning', 'settings'],
     ['ok', 'permissions'],
   ])
@@ -234,21 +235,24 @@ test('behind a proxy that hangs up on INFO, as twemproxy does, diagnose says tha
 
 test.each([
   ['may not use these keys', ['~other:*', '&*', '+@all']],
-  ['may not call one of the commands in the script', [...RIGHTS, '-get']],
-  ['may not ask for the time', [...RIGHTS, '-time']],
-  ['gives a wrong password', [...RIGHTS, 'resetpass', '>another']],
-])('a user who %s is told so by the first lock, and by diagnose', async (_, words) => {
-  await admin.call('ACL', 'SETUSER', 'poor', 'on', '>secret', ...filterAclRules(words))
-  const locks = closeAfterTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
-  await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
-  expect(await locks.diagnose()).toContainEqual(
-    expect.objectContaining({ severity: 'error', check: 'permissions' }),
-  )
-})
+  ['may not call one of the commands in the script', [...PERMISSIONS, '-get']],
+  ['may not ask for the time', [...PERMISSIONS, '-time']],
+  ['gives a wrong password', [...PERMISSIONS, 'resetpass', '>another']],
+])(
+  'a user who %s gets PERMISSION_DENIED from the first acquire, and an error from diagnose',
+  async (_, permissions) => {
+    await admin.call('ACL', 'SETUSER', 'poor', 'on', '>secret', ...filterAclRules(permissions))
+    const locks = closeAfterTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
+    await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
+    expect(await locks.diagnose()).toContainEqual(
+      expect.objectContaining({ severity: 'error', check: 'permissions' }),
+    )
+  },
+)
 
-test('a user without rights for channels releases and waits: the waiter asks', async () => {
+test('without permission for channels, releases work and waiters poll', async () => {
   await admin.call('ACL', 'SETUSER', 'mute', 'on', '>secret', 'resetchannels', '~*', '+@all')
-  // Otherwise the waiter would ask again only after 20 minutes.
+  // Without polling, the waiter would renew only after 20 minutes.
   const locks = closeAfterTest(
     connect(`redis://mute:secret@127.0.0.1:${server.port}`, { ttl: '1h', waiterTtlMs: 3_600_000 }),
   )
@@ -256,7 +260,7 @@ test('a user without rights for channels releases and waits: the waiter asks', a
   const waiting = [locks.acquire('x'), locks.acquire('x')]
   await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(2)
   expect(await first.release()).toBe('released')
-  for (const each of waiting) expect(await (await each).release()).toBe('released')
+  for (const waiter of waiting) expect(await (await waiter).release()).toBe('released')
   const text = expect.stringContaining('&holdfast:*') as string
   expect(await locks.diagnose()).toContainEqual({
     severity: 'warning',
@@ -266,14 +270,21 @@ test('a user without rights for channels releases and waits: the waiter asks', a
 })
 
 test.each([['EVALSHA'], ['TIME'], ['AUTH', 'HELLO']])(
-  'a server without %s is an error at once, which shows no password',
+  'a server without %s is rejected at once, and the error does not leak the password',
   async (...missing) => {
-    const renamed = missing.flatMap((each) => ['--rename-command', each, ''])
-    const bare = closeAfterTest(await RedisServer.start('--requirepass', 'sesame', ...renamed))
+    const renamed = missing.flatMap((command) => ['--rename-command', command, ''])
+    const restrictedServer = closeAfterTest(
+      await RedisServer.start('--requirepass', 'sesame', ...renamed),
+    )
     // Valkey 9 hides a missing AUTH: before login, it answers unknown commands with NOAUTH.
-    const login = await promisify(execFile)(REDIS_CLI, ['-p', `${bare.port}`, 'AUTH', 'sesame'])
+    const login = await promisify(execFile)(REDIS_CLI, [
+      '-p',
+      `${restrictedServer.port}`,
+      'AUTH',
+      'sesame',
+    ])
     const code = login.stdout.startsWith('NOAUTH') ? 'PERMISSION_DENIED' : 'INVALID_CONFIG'
-    const url = `redis://:sesame@127.0.0.1:${bare.port}`
+    const url = `redis://:sesame@127.0.0.1:${restrictedServer.port}`
     const client = new Redis(url)
     client.on('error', () => {})
     onTestFinished(() => client.disconnect())
@@ -288,10 +299,10 @@ test.each([['EVALSHA'], ['TIME'], ['AUTH', 'HELLO']])(
   },
 )
 
-test('a full memory: what is held is renewed and passed on, and nothing new is granted', async () => {
-  const [locks, others] = [locksAt(server.port), locksAt(server.port)]
+test('out of memory: holders renew and waiters are promoted, but new requests are rejected', async () => {
+  const [locks, otherLocks] = [connectLocks(server.port), connectLocks(server.port)]
   const lease = await locks.acquire('x')
-  const next = others.acquire('x')
+  const next = otherLocks.acquire('x')
   await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
   await admin.config('SET', 'maxmemory', '1gb')
   await admin.config('SET', 'maxmemory-policy', 'allkeys-lru')
@@ -300,20 +311,20 @@ test('a full memory: what is held is renewed and passed on, and nothing new is g
   )
   await admin.config('SET', 'maxmemory-policy', 'noeviction')
   await admin.config('SET', 'maxmemory', '1')
-  await expect(others.tryAcquire('y')).rejects.toMatchObject({ code: 'STORE_FULL' })
+  await expect(otherLocks.tryAcquire('y')).rejects.toMatchObject({ code: 'STORE_FULL' })
   await lease.renew()
   expect(await lease.release()).toBe('released')
   expect(await (await next).release()).toBe('released')
 })
 
-test('the rights that the documentation asks for are enough', async () => {
-  await admin.call('ACL', 'SETUSER', 'holdfast', ...filterAclRules(RIGHTS))
+test('the documented permissions suffice', async () => {
+  await admin.call('ACL', 'SETUSER', 'holdfast', ...filterAclRules(PERMISSIONS))
   const locks = closeAfterTest(connect(`redis://holdfast:secret@127.0.0.1:${server.port}`))
   const lease = await locks.acquire('x', { ttl: '120s' })
   await lease.renew()
   const waiters = Array.from({ length: 3 }, () => locks.acquire('x'))
   expect(await lease.release()).toBe('released')
-  for (const each of waiters) expect(await (await each).release()).toBe('released')
+  for (const waiter of waiters) expect(await (await waiter).release()).toBe('released')
   const job = locks.job('job', DAILY, () => {})
   expect([(await job.run()).status, (await job.run()).status]).toEqual(['ran', 'done'])
   expect(await locks.resetJob('job')).toBe(true)
@@ -321,18 +332,18 @@ test('the rights that the documentation asks for are enough', async () => {
   expect(await locks.tryAcquire('y')).toBeUndefined()
 })
 
-test('a user who may not use the database of the address is told so, and holds in no other one', async () => {
-  await admin.call('ACL', 'SETUSER', 'elsewhere', ...filterAclRules([...RIGHTS, '-select']))
+test("a user who may not select the URL's database is rejected, and locks in no other database", async () => {
+  await admin.call('ACL', 'SETUSER', 'elsewhere', ...filterAclRules([...PERMISSIONS, '-select']))
   const url = `redis://elsewhere:secret@127.0.0.1:${server.port}`
   const client = new Redis(`${url}/3`)
   client.on('error', () => {})
   // The client was refused before the test could add a listener.
   await client.ping()
-  const refused = {
+  const targetsByCode = {
     PERMISSION_DENIED: [`${url}/3`, client],
     INVALID_CONFIG: [`redis://127.0.0.1:${server.port}/99`],
   }
-  for (const [code, targets] of Object.entries(refused))
+  for (const [code, targets] of Object.entries(targetsByCode))
     for (const target of targets) {
       const locks = closeAfterTest(connect(target))
       await expect(locks.acquire('x')).rejects.toMatchObject({ code })
@@ -341,19 +352,19 @@ test('a user who may not use the database of the address is told so, and holds i
   expect(await admin.dbsize()).toBe(0)
 })
 
-test('no key stays: after the last release of a name it is forgotten within two minutes', async () => {
-  const locks = locksAt(server.port)
+test('all keys of a name expire within two minutes of its last release', async () => {
+  const locks = connectLocks(server.port)
   await Promise.all(Array.from({ length: 200 }, (_, n) => locks.run(`x${n}`, async () => {})))
   const lease = await locks.acquire('crowded')
   const waiters = Array.from({ length: 5 }, () => locks.acquire('crowded'))
   await lease.release()
-  for (const each of waiters) await (await each).release()
+  for (const waiter of waiters) await (await waiter).release()
   const keys = await admin.keys('*')
   expect(keys).toHaveLength(201)
   for (const key of keys) {
-    const leftMs = await admin.pttl(key)
-    expect(leftMs).toBeGreaterThan(0)
-    expect(leftMs).toBeLessThanOrEqual(120_000)
+    const remainingMs = await admin.pttl(key)
+    expect(remainingMs).toBeGreaterThan(0)
+    expect(remainingMs).toBeLessThanOrEqual(120_000)
   }
 })
 

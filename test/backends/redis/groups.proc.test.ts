@@ -1,4 +1,4 @@
-/** Sentinel and Cluster: one of several servers dies or gives a slot away during the test. */
+/** Sentinel and Cluster: a server crashes, or a slot migrates, during the test. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { Cluster, Redis } from 'ioredis'
@@ -41,14 +41,14 @@ if (IS_MATRIX) {
   })
 }
 
-test('whoever only looks at a cluster sees what is there', async () => {
-  const [locks, looking] = [connect(cluster.url), connect(cluster.url)]
-  onTestFinished(() => Promise.all([locks.close(), looking.close()]).then(() => {}))
+test('a client that only inspects a cluster sees its locks', async () => {
+  const [locks, observer] = [connect(cluster.url), connect(cluster.url)]
+  onTestFinished(() => Promise.all([locks.close(), observer.close()]).then(() => {}))
   await locks.acquire('seen')
-  expect((await looking.inspect('seen'))?.holders).toHaveLength(1)
+  expect((await observer.inspect('seen'))?.holders).toHaveLength(1)
   const diagnosed = closeAfterTest(connect(cluster.url))
   expect((await diagnosed.diagnose()).filter(({ check }) => check === 'version')).toHaveLength(3)
-  for await (const { name } of looking.list()) expect(name).toBe('seen')
+  for await (const { name } of observer.list()) expect(name).toBe('seen')
   for (const { port } of cluster.servers) {
     const admin = closeAfterTest(new Redis(port))
     expect(await admin.info('errorstats')).not.toContain('CROSSSLOT')
@@ -75,7 +75,7 @@ test.each([
       return [await sentinels.primary(), `new Redis(${JSON.stringify(options)})`] as const
     },
   ],
-])('%s: a program that has waited ends, though it closes nothing', async (_, open) => {
+])('%s: a process that has waited for a lock exits without close()', async (_, open) => {
   const [{ port }, target] = await open()
   const program = `
     import { connect } from 'holdfast'
@@ -95,7 +95,7 @@ test.each([
   expect(await once(child, 'exit')).toEqual([0, null])
 })
 
-test('redis:// to a cluster ends the longest wait at once, and names the right scheme', async () => {
+test('redis:// to a cluster fails at once, and the error names the right scheme', async () => {
   const locks = closeAfterTest(connect(`redis://127.0.0.1:${cluster.servers[0]!.port}`))
   const names = Array.from({ length: 10 }, (_, index) => `name-${index}`)
   const error = {
@@ -107,7 +107,7 @@ test('redis:// to a cluster ends the longest wait at once, and names the right s
   ).rejects.toMatchObject(error)
 })
 
-test('a cluster announces an address that nobody reaches, as in Docker: the error names it', async () => {
+test('if a cluster announces an unreachable address, as in Docker, the error names it', async () => {
   const cluster = closeAfterTest(
     await startSingleNodeCluster({}, '--cluster-announce-ip', '127.0.0.77'),
   )
@@ -115,14 +115,14 @@ test('a cluster announces an address that nobody reaches, as in Docker: the erro
   await expect(locks.tryAcquire('a')).rejects.toThrow('127.0.0.77')
 })
 
-test('a slot moves to another node while its name is in use: no section is lost', () =>
+test('a slot migrates while its lock is in use: no critical section is lost', () =>
   expectMutualExclusion(
     () => cluster.url,
     () => cluster.migrate('holdfast:{lock:counter}'),
   ))
 
 test.each(['ioredis', 'node-redis'])(
-  'while a slot is on its way, a free lock works, through %s',
+  'a free lock works while its slot is migrating, through %s',
   async (name) => {
     const rootNodes = cluster.servers.map(({ url }) => ({ url }))
     const client = createCluster5({ rootNodes })
@@ -166,15 +166,15 @@ test('an unresponsive target of a slot migration causes no unhandled rejection',
   const record = (reason: unknown): void => void rejections.push(reason)
   process.on('unhandledRejection', record)
   onTestFinished(() => void process.off('unhandledRejection', record))
-  const own = closeAfterTest(await ClusterGroup.start({ downMs: 60_000 }))
-  const rootNodes = own.servers.map(({ url }) => ({ url }))
+  const ownCluster = closeAfterTest(await ClusterGroup.start({ downMs: 60_000 }))
+  const rootNodes = ownCluster.servers.map(({ url }) => ({ url }))
   const clients = [
-    own.url,
-    new Cluster5([...own.addresses], { lazyConnect: true }),
+    ownCluster.url,
+    new Cluster5([...ownCluster.addresses], { lazyConnect: true }),
     createCluster({ rootNodes }),
     createCluster5({ rootNodes }),
   ].map((target) => closeAfterTest(connect(target)))
-  await own.migrate('holdfast:{lock:x}', async (target) => {
+  await ownCluster.migrate('holdfast:{lock:x}', async (target) => {
     for (const locks of clients) await locks.run('x', () => {})
     target.freeze()
     await Promise.all(
@@ -206,7 +206,7 @@ test('a command that fails while a slot is migrating leaves the queue intact', a
   await (await waiting)?.release()
 })
 
-test('a node of a cluster dies: its replica goes on, with larger fences', () =>
+test('a cluster node crashes: its replica takes over, with larger fencing tokens', () =>
   expectMutualExclusion(
     () => cluster.url,
     () => cluster.failOver('holdfast:{lock:counter}'),
@@ -225,24 +225,24 @@ test('a node dies before it has replicated releases: idle clients send them agai
   await closeAfterTest(connect(cluster.url)).run('replayed', { wait: '20s' }, () => {})
 })
 
-test('a node dies, and the cluster client has no offline queue: the lease goes on at the new node', async () => {
-  const own = closeAfterTest(await ClusterGroup.start())
-  const rootNodes = own.servers.map(({ url }) => ({ url }))
+test('a node crashes, and the client has no offline queue: the lease continues on the new node', async () => {
+  const ownCluster = closeAfterTest(await ClusterGroup.start())
+  const rootNodes = ownCluster.servers.map(({ url }) => ({ url }))
   const client = createCluster5({ rootNodes, defaults: { disableOfflineQueue: true } })
   client.on('error', () => {})
   await client.connect()
   onTestFinished(() => client.destroy())
   const lease = await closeAfterTest(connect(client)).acquire('x')
-  await own.failOver('holdfast:{lock:x}')
-  const renewed = (): Promise<boolean> =>
+  await ownCluster.failOver('holdfast:{lock:x}')
+  const tryRenew = (): Promise<boolean> =>
     lease.renew().then(
       () => true,
       () => false,
     )
-  await expect.poll(renewed).toBe(true)
+  await expect.poll(tryRenew).toBe(true)
 })
 
-test('a primary of a cluster stands still: only the names that lie on it wait', async () => {
+test('a paused primary of a cluster delays only the names in its slots', async () => {
   // With this limit, no replica takes over during the test.
   const group = await ClusterGroup.start({ downMs: 600_000 })
   const locks = connect(group.url)
@@ -254,17 +254,19 @@ test('a primary of a cluster stands still: only the names that lie on it wait', 
     )
   expect(await Promise.all(run())).toEqual(names.map(() => 'ran'))
   const keyOf = (name: string): string => `holdfast:{lock:${name}}`
-  const elsewhere = await group.freeze(keyOf('a'), names.map(keyOf))
-  expect(elsewhere.length).toBeGreaterThan(0)
-  const ended: string[] = []
-  const asked = run().map((each, index) =>
-    each.then((said) => ended.push(`${keyOf(names[index]!)} ${said}`)),
+  const healthyKeys = await group.freeze(keyOf('a'), names.map(keyOf))
+  expect(healthyKeys.length).toBeGreaterThan(0)
+  const outcomes: string[] = []
+  const calls = run().map((call, index) =>
+    call.then((outcome) => outcomes.push(`${keyOf(names[index]!)} ${outcome}`)),
   )
-  await Promise.all(asked)
-  expect(ended.slice(0, elsewhere.length).toSorted()).toEqual(
-    elsewhere.map((key) => `${key} ran`).toSorted(),
+  await Promise.all(calls)
+  expect(outcomes.slice(0, healthyKeys.length).toSorted()).toEqual(
+    healthyKeys.map((key) => `${key} ran`).toSorted(),
   )
-  expect(ended.slice(elsewhere.length).every((each) => each.endsWith(' UNAVAILABLE'))).toBe(true)
+  expect(
+    outcomes.slice(healthyKeys.length).every((outcome) => outcome.endsWith(' UNAVAILABLE')),
+  ).toBe(true)
 })
 
 test('commands for a hung shard fail fast, and a reset does not disturb the other shards', async () => {
@@ -305,13 +307,13 @@ test('commands for a hung shard fail fast, and a reset does not disturb the othe
   await Promise.all(backends.map(check))
 })
 
-test('the primary under sentinels dies: a replica goes on, with larger fences', () =>
+test('the primary under sentinels crashes: a replica takes over, with larger fencing tokens', () =>
   expectMutualExclusion(
     () => sentinels.url,
     () => sentinels.failOver(),
   ))
 
-test('the same with replicas: 1, which the other replica is then', async () => {
+test('a failover under sentinels with replicas=1 continues with the remaining replica', async () => {
   const group = closeAfterTest(await SentinelGroup.start())
   await expectMutualExclusion(
     () => `${group.url}?replicas=1`,
@@ -319,34 +321,41 @@ test('the same with replicas: 1, which the other replica is then', async () => {
   )
 })
 
-/** An address whose primary is replaced while our connections stay open. The old server becomes a replica of the new one. */
-async function replaced(): Promise<{ locks: Locks; replace: () => Promise<void>; wire: TcpProxy }> {
-  const [old, next] = [await RedisServer.start(), await RedisServer.start()]
-  const wire = await TcpProxy.start(old.port)
-  // A waiter that misses its message would ask again only after 20 minutes.
-  const locks = connect(`redis://127.0.0.1:${wire.port}`, { ttl: '1h', waiterTtlMs: 3_600_000 })
+/**
+ * Sets up an endpoint whose primary can be replaced while connections stay open. The old primary
+ * becomes a replica of the new one.
+ */
+async function setUpSwitchover(): Promise<{
+  locks: Locks
+  replace: () => Promise<void>
+  wire: TcpProxy
+}> {
+  const [oldPrimary, newPrimary] = [await RedisServer.start(), await RedisServer.start()]
+  const proxy = await TcpProxy.start(oldPrimary.port)
+  // A waiter that misses its notification would renew only after 20 minutes.
+  const locks = connect(`redis://127.0.0.1:${proxy.port}`, { ttl: '1h', waiterTtlMs: 3_600_000 })
   const replace = async (): Promise<void> => {
-    const admin = new Redis(old.port)
-    await admin.replicaof('127.0.0.1', next.port)
+    const admin = new Redis(oldPrimary.port)
+    await admin.replicaof('127.0.0.1', newPrimary.port)
     admin.disconnect()
-    wire.redirectNew(next.port)
+    proxy.redirectNew(newPrimary.port)
   }
   onTestFinished(async () => {
     await locks.close()
-    await Promise.all([wire.end(), old.end(), next.end()])
+    await Promise.all([proxy.end(), oldPrimary.end(), newPrimary.end()])
   })
-  return { locks, replace, wire }
+  return { locks, replace, wire: proxy }
 }
 
-/** Tries again after each error, as a program would. */
-async function worksAgain(locks: Locks): Promise<void> {
+/** Retries after each error, as an application would. */
+async function expectRecovery(locks: Locks): Promise<void> {
   await expect
     .poll(() => locks.run('job', async () => 'ran').catch(String), { timeout: 60_000 })
     .toBe('ran')
 }
 
-/** The release must reach the waiter as a message. */
-async function handsOver(locks: Locks): Promise<void> {
+/** Expects a release to reach the waiter as a notification. */
+async function expectHandover(locks: Locks): Promise<void> {
   const first = await locks.acquire('next')
   const second = locks.acquire('next')
   await expect.poll(async () => (await locks.inspect('next'))?.waiters.length).toBe(1)
@@ -354,24 +363,24 @@ async function handsOver(locks: Locks): Promise<void> {
   await (await second).release()
 }
 
-test('the server of an address becomes a replica: the address is asked anew', async () => {
-  const { locks, replace } = await replaced()
-  const before = await locks.acquire('before')
+test('when the server behind an endpoint becomes a replica, the client reconnects', async () => {
+  const { locks, replace } = await setUpSwitchover()
+  const lease = await locks.acquire('before')
   const waiting = locks.acquire('before').catch(String)
   await expect.poll(async () => (await locks.inspect('before'))?.waiters.length).toBe(1)
   await replace()
-  await worksAgain(locks)
-  await handsOver(locks)
-  await before.release()
+  await expectRecovery(locks)
+  await expectHandover(locks)
+  await lease.release()
   await locks.close()
   await waiting
 })
 
-test('the server of an address falls silent and is replaced: the address is asked anew', async () => {
-  const { locks, replace, wire } = await replaced()
-  await handsOver(locks)
-  wire.blackholeOpen()
+test('when the server behind an endpoint hangs and is replaced, the client reconnects', async () => {
+  const { locks, replace, wire: proxy } = await setUpSwitchover()
+  await expectHandover(locks)
+  proxy.blackholeOpen()
   await replace()
-  await worksAgain(locks)
-  await handsOver(locks)
+  await expectRecovery(locks)
+  await expectHandover(locks)
 })

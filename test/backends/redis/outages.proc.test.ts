@@ -1,4 +1,7 @@
-/** A server that starts later than its clients, or is away for a while. A caller with a `wait` waits for it, with any client. */
+/**
+ * A server that starts after its clients, or has an outage. A caller with `wait` outlasts both,
+ * with any client.
+ */
 import { Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { beforeEach, expect, onTestFinished, test } from 'vitest'
@@ -15,14 +18,14 @@ beforeEach(async () => {
   return () => server.end()
 })
 
-function io(options: object = {}): RedisLike {
+function createIoRedis(options: object = {}): RedisLike {
   const client = new Redis(server.port, options)
   client.on('error', () => {})
   onTestFinished(() => client.disconnect())
   return client
 }
 
-function node(options: object = {}): RedisLike {
+function createNodeRedis(options: object = {}): RedisLike {
   const client = createClient({ url: server.url, ...options })
   client.on('error', () => {})
   client.connect().catch(() => {})
@@ -35,21 +38,27 @@ const CLIENTS: [string, (password?: string) => string | RedisLike][] = [
     'a URL',
     (password) => server.url.replace('//', password === undefined ? '//' : `//:${password}@`),
   ],
-  ['ioredis', (password) => io({ password })],
-  ['ioredis without an offline queue', (password) => io({ password, enableOfflineQueue: false })],
-  ['ioredis that retries for ever', (password) => io({ password, maxRetriesPerRequest: null })],
-  ['node-redis', (password) => node({ password })],
+  ['ioredis', (password) => createIoRedis({ password })],
+  [
+    'ioredis without an offline queue',
+    (password) => createIoRedis({ password, enableOfflineQueue: false }),
+  ],
+  [
+    'ioredis that retries for ever',
+    (password) => createIoRedis({ password, maxRetriesPerRequest: null }),
+  ],
+  ['node-redis', (password) => createNodeRedis({ password })],
 ]
 
-function locksAt(target: string | RedisLike): Locks {
+function connectLocks(target: string | RedisLike): Locks {
   return closeAfterTest(connect(target))
 }
 
 test.each(CLIENTS)(
-  '%s: a server that comes later, and one that is away for a while',
+  '%s: a caller waits for a server that starts late, and through an outage',
   async (_, target) => {
     await server.kill()
-    const locks = locksAt(target())
+    const locks = connectLocks(target())
     const first = await acquireDuringOutage(locks, 'a', () => server.start())
     expect(await first.release()).toBe('released')
     await server.kill()
@@ -58,20 +67,17 @@ test.each(CLIENTS)(
   },
 )
 
-test.each(CLIENTS)(
-  '%s: a wrong password is an error at once, however long the wait',
-  async (_, target) => {
-    await server.kill()
-    await server.start('--requirepass', 'right')
-    await expect(locksAt(target('wrong')).acquire('a', { wait: '10m' })).rejects.toMatchObject({
-      code: 'PERMISSION_DENIED',
-    })
-  },
-)
+test.each(CLIENTS)('%s: a wrong password fails at once, despite a long wait', async (_, target) => {
+  await server.kill()
+  await server.start('--requirepass', 'right')
+  await expect(connectLocks(target('wrong')).acquire('a', { wait: '10m' })).rejects.toMatchObject({
+    code: 'PERMISSION_DENIED',
+  })
+})
 
 test('run rejects with LEASE_LOST when the server restarts from a snapshot that predates the grant', async () => {
-  const [locks, others] = [locksAt(server.url), locksAt(server.url)]
-  const admin = io() as Redis
+  const [locks, otherLocks] = [connectLocks(server.url), connectLocks(server.url)]
+  const admin = createIoRedis() as Redis
   await locks.run('a', () => {})
   await admin.save()
   let lostFencingToken = 0n
@@ -82,7 +88,7 @@ test('run rejects with LEASE_LOST when the server restarts from a snapshot that 
     await expect.poll(() => lease.signal.aborted).toBe(true)
   })
   await expect(running).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'not-found' })
-  expect(await others.run('a', { wait: 0 }, ({ fencingToken }) => fencingToken)).toBeGreaterThan(
-    lostFencingToken,
-  )
+  expect(
+    await otherLocks.run('a', { wait: 0 }, ({ fencingToken }) => fencingToken),
+  ).toBeGreaterThan(lostFencingToken)
 })

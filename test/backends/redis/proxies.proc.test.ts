@@ -14,7 +14,7 @@ import { startSingleNodeCluster } from '../../../harness/servers/redis-groups.ts
 import { isTwemproxyMissing, startTwemproxy } from '../../../harness/servers/twemproxy.ts'
 import { expectReleasedBeforeExit } from './exit.ts'
 
-const PATIENT = { requestTimeoutMs: 60_000 } as const
+const LONG_TIMEOUT = { requestTimeoutMs: 60_000 } as const
 
 const twemproxy = isTwemproxyMissing() ? undefined : closeAfterFile(await startTwemproxy())
 
@@ -39,15 +39,15 @@ async function expectExclusiveBurst(locks: Locks, other: Locks, prefix: string):
 test('a burst of names works on a one-node cluster that is addressed as redis://', async () => {
   const { url } = closeAfterTest(await startSingleNodeCluster()).server
   await expectExclusiveBurst(
-    closeAfterTest(connect(url, PATIENT)),
-    closeAfterTest(connect(url, PATIENT)),
+    closeAfterTest(connect(url, LONG_TIMEOUT)),
+    closeAfterTest(connect(url, LONG_TIMEOUT)),
     'order',
   )
 })
 
 describe.skipIf(!twemproxy)('behind twemproxy', () => {
   const { url = '', port = 0, shards = [] } = twemproxy ?? {}
-  const open = (query = ''): Locks => closeAfterTest(connect(url + query, PATIENT))
+  const open = (query = ''): Locks => closeAfterTest(connect(url + query, LONG_TIMEOUT))
 
   test('locks that are acquired in the same tick exclude another client', async () => {
     await expectExclusiveBurst(open(), open(), 'order')
@@ -59,7 +59,7 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
     const client = nodeRedis.createClient({ url, RESP: 2, disableClientInfo: true })
     await client.connect()
     onTestFinished(() => client.destroy())
-    await expectExclusiveBurst(closeAfterTest(connect(client, PATIENT)), open(), 'invoice')
+    await expectExclusiveBurst(closeAfterTest(connect(client, LONG_TIMEOUT)), open(), 'invoice')
   })
 
   test('a URL works through node-redis 5', async () => {
@@ -67,7 +67,7 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
       redis: nodeRedis5 as never,
     }))
     expect(
-      await closeAfterTest(connect(new RedisBackend(client), PATIENT)).tryAcquire('version 5'),
+      await closeAfterTest(connect(new RedisBackend(client), LONG_TIMEOUT)).tryAcquire('version 5'),
     ).toBeDefined()
   })
 
@@ -79,7 +79,12 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
     for (const index of [1, 2, 3]) {
       // Without polling, a waiter with these options would renew only after 20 minutes.
       const waiter = closeAfterTest(
-        connect(url, { ...PATIENT, ttl: '1h', waiterTtlMs: 3_600_000, claimTimeoutMs: 3_600_000 }),
+        connect(url, {
+          ...LONG_TIMEOUT,
+          ttl: '1h',
+          waiterTtlMs: 3_600_000,
+          claimTimeoutMs: 3_600_000,
+        }),
       )
       waiters.push(waiter.run('queue', () => served.push(index)))
       await expect.poll(async () => (await holder.inspect('queue'))?.waiters.length).toBe(index)
@@ -118,7 +123,10 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
     { driver: 'node-redis', load: async () => ({ redis: nodeRedis }) },
   ])('a database number is refused at the first lock, through $driver', async ({ load }) => {
     const locks = closeAfterTest(
-      connect(new RedisBackend(createClientForLocation(parseRedisUrl(`${url}/9`), load)), PATIENT),
+      connect(
+        new RedisBackend(createClientForLocation(parseRedisUrl(`${url}/9`), load)),
+        LONG_TIMEOUT,
+      ),
     )
     await expect(locks.acquire('numbered', { wait: '10m' })).rejects.toMatchObject({
       code: 'INVALID_CONFIG',

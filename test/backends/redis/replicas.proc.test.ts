@@ -25,14 +25,14 @@ import { expectReleasedBeforeExit } from './exit.ts'
 import { DAILY } from '../../helpers/jobs.ts'
 
 /** The timeout for a healthy replica. A request with a broken one takes this long. */
-const SLOW = { replicaTimeoutMs: 3000 } as const
-const PATIENT = { requestTimeoutMs: 60_000 } as const
+const REPLICA_TIMEOUT = { replicaTimeoutMs: 3000 } as const
+const LONG_TIMEOUT = { requestTimeoutMs: 60_000 } as const
 
 const group = closeAfterFile(await ReplicaGroup.start())
 const admin = closeAfterFile(new Redis(group.primary.port))
 afterEach(() => group.heal())
 
-function backendAt(url: string, replicas: number, replicaTimeoutMs: number): RedisBackend {
+function createBackend(url: string, replicas: number, replicaTimeoutMs: number): RedisBackend {
   return new RedisBackend(
     createClientForLocation(parseRedisUrl(url)),
     { replicas },
@@ -40,17 +40,23 @@ function backendAt(url: string, replicas: number, replicaTimeoutMs: number): Red
   )
 }
 
-function locksAt(url: string, options: TestOptions = {}): Locks {
+function connectLocks(url: string, options: TestOptions = {}): Locks {
   const { replicas = 0 } = parseRedisUrl(url)
   return closeAfterTest(
-    connect(backendAt(url, replicas, SLOW.replicaTimeoutMs), { ...PATIENT, ...options }),
+    connect(createBackend(url, replicas, REPLICA_TIMEOUT.replicaTimeoutMs), {
+      ...LONG_TIMEOUT,
+      ...options,
+    }),
   )
 }
 
-/** Locks through a client that stays open until the locks are closed. */
-function locksThrough(client: RedisLike & { on: Redis['on'] }, end: () => void): Locks {
+/** Connects through a client that stays open until the locks are closed. */
+function connectThrough(client: RedisLike & { on: Redis['on'] }, end: () => void): Locks {
   client.on('error', () => {})
-  const locks = connect(new RedisBackend(adaptClient(client), { replicas: 1 }, SLOW), PATIENT)
+  const locks = connect(
+    new RedisBackend(adaptClient(client), { replicas: 1 }, REPLICA_TIMEOUT),
+    LONG_TIMEOUT,
+  )
   onTestFinished(async () => {
     await locks.close()
     end()
@@ -58,26 +64,26 @@ function locksThrough(client: RedisLike & { on: Redis['on'] }, end: () => void):
   return locks
 }
 
-function ioRedis(options: object = {}): Locks {
+function connectIoRedis(options: object = {}): Locks {
   const client = new Redis(group.primary.port, options)
-  return locksThrough(client, () => client.disconnect())
+  return connectThrough(client, () => client.disconnect())
 }
 
-async function nodeRedis(): Promise<Locks> {
+async function connectNodeRedis(): Promise<Locks> {
   const client = createClient({ url: group.primary.url })
   await client.connect()
-  return locksThrough(client as never, () => client.destroy())
+  return connectThrough(client as never, () => client.destroy())
 }
 
 /** Returns a function that says whether the promise has settled. */
-function settled(work: Promise<unknown>): () => boolean {
-  let done = false
-  const settle = (): void => void (done = true)
+function trackSettled(work: Promise<unknown>): () => boolean {
+  let isSettled = false
+  const settle = (): void => void (isSettled = true)
   work.then(settle, settle)
-  return () => done
+  return () => isSettled
 }
 
-/** Kill the connection that is blocked by WAIT. Returns how many there were. */
+/** Kills the connection that is blocked in WAIT. Returns the number of killed connections. */
 async function killBlocked(): Promise<unknown> {
   const clients = String(await admin.call('CLIENT', 'LIST'))
   const blocked = clients.split('\n').find((line) => /\bflags=b\b/.test(line))
@@ -88,23 +94,25 @@ async function killBlocked(): Promise<unknown> {
 const unreplicated = { code: 'NOT_REPLICATED', message: expect.stringContaining('0 of 1 replicas') }
 
 describe.each([
-  ['at an address', async () => locksAt(`${group.primary.url}?replicas=1`)],
-  ['through ioredis', async () => ioRedis()],
+  ['through a URL', async () => connectLocks(`${group.primary.url}?replicas=1`)],
+  ['through ioredis', async () => connectIoRedis()],
   [
-    'through ioredis, which would put commands together',
-    async () => ioRedis({ enableAutoPipelining: true }),
+    'through ioredis with auto-pipelining',
+    async () => connectIoRedis({ enableAutoPipelining: true }),
   ],
-  ['through node-redis', nodeRedis],
+  ['through node-redis', connectNodeRedis],
 ])('%s', (_, open) => {
-  test('a replica stands still: nothing is granted, what was is given back; then it goes on, and so do all', async () => {
+  test('while a replica is paused, grants fail and are rolled back, and locks work again when it resumes', async () => {
     const locks = await open()
     const [replica] = group.replicas
     expect(await (await locks.acquire('x')).release()).toBe('released')
     const lease = await locks.acquire('kept')
     replica!.freeze()
-    const asked = ['x', 'y'].map((name) => locks.tryAcquire(name))
-    await Promise.all(asked.map((each) => expect(each).rejects.toMatchObject(unreplicated)))
-    // A refusal needs no replica.
+    const attempts = ['x', 'y'].map((name) => locks.tryAcquire(name))
+    await Promise.all(
+      attempts.map((attempt) => expect(attempt).rejects.toMatchObject(unreplicated)),
+    )
+    // A rejection needs no replica.
     expect(await locks.tryAcquire('kept')).toBeUndefined()
     for (const name of ['x', 'y']) await expect.poll(() => locks.inspect(name)).toBeUndefined()
     replica!.thaw()
@@ -113,85 +121,88 @@ describe.each([
     expect(await (await locks.acquire('x')).release()).toBe('released')
   })
 
-  test('the connection on which replicas are waited for is lost: that is no grant', async () => {
+  test('an acquire fails if its connection is lost during WAIT', async () => {
     const locks = await open()
     await (await locks.acquire('x')).release()
     group.proxies[0]!.blackhole()
-    const asked = locks.tryAcquire('x').catch((error: unknown) => error)
+    const outcome = locks.tryAcquire('x').catch((error: unknown) => error)
     await expect.poll(killBlocked).toBe(1)
-    // The same join is sent once more, over a new connection. If there is time for that, it waits for the replica again.
-    expect(await asked).toMatchObject({ code: expect.stringMatching(/UNAVAILABLE|NOT_REPLICATED/) })
+    // The acquire is resent over a new connection. If time remains, it waits for the replica again.
+    expect(await outcome).toMatchObject({
+      code: expect.stringMatching(/UNAVAILABLE|NOT_REPLICATED/),
+    })
   })
 })
 
-test('whose turn it is while the replica is out of reach holds when the replica has it', async () => {
-  const locks = locksAt(`${group.primary.url}?replicas=1`, { waiterTtlMs: 60_000 })
+test('a waiter that is promoted while the replica is partitioned holds only after replication', async () => {
+  const locks = connectLocks(`${group.primary.url}?replicas=1`, { waiterTtlMs: 60_000 })
   const first = await locks.acquire('x')
   const next = locks.acquire('x')
-  const granted = settled(next)
+  const isGranted = trackSettled(next)
   await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
-  const waits = async (): Promise<number> =>
+  const countWaitCalls = async (): Promise<number> =>
     Number(/cmdstat_wait:calls=(\d+)/.exec(await admin.info('commandstats'))?.[1] ?? 0)
-  const before = await waits()
+  const before = await countWaitCalls()
   group.proxies[0]!.blackhole()
   expect(await first.release()).toBe('released')
-  // The primary grants the lock and notifies the waiter. The waiter asks, and learns that the replica does not have the grant. Since Redis
-  // 7.2 a blocking command is counted when it ends, here after a second.
-  await expect.poll(waits).toBeGreaterThan(before)
+  // The primary promotes the waiter and notifies it. The waiter renews, and learns that the replica
+  // lacks the grant. Since Redis 7.2, a blocking command is counted when it ends, here after a
+  // second.
+  await expect.poll(countWaitCalls).toBeGreaterThan(before)
   expect((await locks.inspect('x'))?.holders).toHaveLength(1)
-  expect(granted()).toBe(false)
+  expect(isGranted()).toBe(false)
   group.proxies[0]!.heal()
   expect(await (await next).release()).toBe('released')
 })
 
 test.each([1, 3])(
-  '%i leases are in doubt while renewals are not replicated, and held again afterwards',
+  '%i leases are suspended while renewals are not replicated, and held again afterwards',
   async (count) => {
-    const locks = locksAt(`${group.primary.url}?replicas=1`)
+    const locks = connectLocks(`${group.primary.url}?replicas=1`)
     const names = Array.from({ length: count }, (_, index) => `x${index}`)
     const leases = await Promise.all(names.map((name) => locks.acquire(name, { ttl: '20s' })))
     const states = (): string[] => leases.map(({ state }) => state)
     for (const lease of leases) await lease.renew()
-    const doubts: unknown[] = []
-    const note = (event: unknown): void =>
-      void doubts.push((event as { error: { code: string } }).error.code)
-    subscribe('holdfast:suspended', note)
-    onTestFinished(() => void unsubscribe('holdfast:suspended', note))
+    const suspensionCodes: unknown[] = []
+    const onSuspended = (event: unknown): void =>
+      void suspensionCodes.push((event as { error: { code: string } }).error.code)
+    subscribe('holdfast:suspended', onSuspended)
+    onTestFinished(() => void unsubscribe('holdfast:suspended', onSuspended))
     group.proxies[0]!.blackhole()
     await expect.poll(states).toEqual(names.map(() => 'suspended'))
     group.proxies[0]!.heal()
     await expect.poll(states).toEqual(names.map(() => 'held'))
-    expect(doubts).toContain('NOT_REPLICATED')
+    expect(suspensionCodes).toContain('NOT_REPLICATED')
   },
 )
 
-test('while a join waits for replicas, releases and renewals go on', async () => {
-  const backend = backendAt(group.primary.url, 1, 30_000)
+test('releases and renewals continue while an acquire waits for replicas', async () => {
+  const backend = createBackend(group.primary.url, 1, 30_000)
   const locks = closeAfterTest(connect(backend, { requestTimeoutMs: 30_000 }))
-  const [kept, evicted] = [await locks.acquire('kept'), await locks.acquire('evicted')]
+  const [kept, forceReleased] = [await locks.acquire('kept'), await locks.acquire('evicted')]
   group.proxies[0]!.blackhole()
-  const join = locks.acquire('x')
-  const granted = settled(join)
+  const acquiring = locks.acquire('x')
+  const isGranted = trackSettled(acquiring)
   await expect.poll(async () => (await locks.inspect('x'))?.holders.length).toBe(1)
   expect(await kept.release()).toBe('released')
-  expect(await locks.forceRelease('evicted', evicted.fencingToken)).toBe(true)
-  await expect(evicted.renew()).rejects.toMatchObject({ code: 'LEASE_LOST' })
-  expect(granted()).toBe(false)
+  expect(await locks.forceRelease('evicted', forceReleased.fencingToken)).toBe(true)
+  await expect(forceReleased.renew()).rejects.toMatchObject({ code: 'LEASE_LOST' })
+  expect(isGranted()).toBe(false)
   group.proxies[0]!.heal()
-  expect(await (await join).release()).toBe('released')
+  expect(await (await acquiring).release()).toBe('released')
 })
 
 test('a job waits until a replica has its record, and warns if none has confirmed it', async () => {
   const group = closeAfterTest(await ReplicaGroup.start())
-  const heard: string[] = []
-  const hear = ({ message }: Error): void => void heard.push(message)
-  process.on('warning', hear)
-  onTestFinished(() => void process.off('warning', hear))
-  const locks = closeAfterTest(connect(backendAt(group.primary.url, 1, 500), { ttl: '10s' }))
+  const warnings: string[] = []
+  const onWarning = ({ message }: Error): void => void warnings.push(message)
+  process.on('warning', onWarning)
+  onTestFinished(() => void process.off('warning', onWarning))
+  const locks = closeAfterTest(connect(createBackend(group.primary.url, 1, 500), { ttl: '10s' }))
   const runWithoutReplica = (name: string): Promise<unknown> =>
     locks.job(name, DAILY, () => group.proxies[0]!.blackhole()).run()
   const late = runWithoutReplica('late')
-  const hasReturned = settled(late)
+  const hasReturned = trackSettled(late)
   const observer = closeAfterTest(connect(group.primary.url))
   await expect.poll(async () => (await observer.inspectJob('late'))?.lastSuccess).toBeDefined()
   expect(hasReturned()).toBe(false)
@@ -199,7 +210,7 @@ test('a job waits until a replica has its record, and warns if none has confirme
   expect(await late).toMatchObject({ status: 'ran' })
   expect(await runWithoutReplica('never')).toMatchObject({ status: 'ran' })
   await expect
-    .poll(() => heard)
+    .poll(() => warnings)
     .toEqual([expect.stringMatching(/^"never" has succeeded, but .* 0 of 1 replicas/)])
   const next = closeAfterTest(connect((await group.failOver()).url))
   expect(await next.job('late', DAILY, () => {}).run()).toMatchObject({ status: 'done' })
@@ -207,52 +218,52 @@ test('a job waits until a replica has its record, and warns if none has confirme
 
 test('a job does not run again if an idle connection still leads to the former primary', async () => {
   const group = closeAfterTest(await ReplicaGroup.start())
-  const wire = closeAfterTest(await TcpProxy.start(group.primary.port))
-  const locks = locksAt(`redis://127.0.0.1:${wire.port}?replicas=1`)
+  const proxy = closeAfterTest(await TcpProxy.start(group.primary.port))
+  const locks = connectLocks(`redis://127.0.0.1:${proxy.port}?replicas=1`)
   expect(await locks.inspectJob('report')).toBeUndefined()
   const next = closeAfterTest(await ReplicaGroup.start())
-  wire.redirectNew(next.primary.port)
-  const job = locksAt(next.primary.url).job('report', DAILY, () => {})
+  proxy.redirectNew(next.primary.port)
+  const job = connectLocks(next.primary.url).job('report', DAILY, () => {})
   expect(await job.run()).toMatchObject({ status: 'ran' })
   const again = locks.job('report', DAILY, () => expect.unreachable())
   expect(await again.run()).toMatchObject({ status: 'done' })
 })
 
-test('a replica takes over that has not heard of renewals: their holder has lost before the next one holds', async () => {
+test('after a failover to a replica that lacks renewals, the holder is aborted before the next grant', async () => {
   const group = closeAfterTest(await ReplicaGroup.start())
   const locks = closeAfterTest(
-    connect(backendAt(group.primary.url, 1, 700), { ttl: '12s', requestTimeoutMs: 2000 }),
+    connect(createBackend(group.primary.url, 1, 700), { ttl: '12s', requestTimeoutMs: 2000 }),
   )
   const lease = await locks.acquire('x')
   group.proxies[0]!.blackhole()
   await expect.poll(() => lease.state).toBe('suspended')
   const next = await group.failOver()
-  await locksAt(next.url).acquire('x')
+  await connectLocks(next.url).acquire('x')
   expect(lease.signal.aborted).toBe(true)
 })
 
 test('a release that the promoted replica lacks is sent again', async () => {
   const group = closeAfterTest(await ReplicaGroup.start())
-  const wire = closeAfterTest(await TcpProxy.start(group.primary.port))
-  const lease = await locksAt(`redis://127.0.0.1:${wire.port}`, { ttl: '1h' }).acquire('x')
+  const proxy = closeAfterTest(await TcpProxy.start(group.primary.port))
+  const lease = await connectLocks(`redis://127.0.0.1:${proxy.port}`, { ttl: '1h' }).acquire('x')
   await expect
     .poll(() => sendCommand(group.replicas[0]!.port, 'EXISTS', 'holdfast:{lock:x}'))
     .toBe(1)
   group.proxies[0]!.blackhole()
   expect(await lease.release()).toBe('released')
   const next = await group.failOver()
-  wire.redirect(next.port)
-  expect((await locksAt(next.url).acquire('x', { wait: '20s' })).state).toBe('held')
+  proxy.redirect(next.port)
+  expect((await connectLocks(next.url).acquire('x', { wait: '20s' })).state).toBe('held')
 })
 
 test('close() and a release by token wait for the replicas', async () => {
   const url = `${group.primary.url}?replicas=1`
-  const [locks, others] = [locksAt(url), locksAt(url)]
+  const [locks, otherLocks] = [connectLocks(url), connectLocks(url)]
   const lease = await locks.acquire('closed')
-  const { token } = await others.acquire('seat', { detached: true, ttl: '1h' })
+  const { token } = await otherLocks.acquire('seat', { detached: true, ttl: '1h' })
   group.replicas[0]!.freeze()
   expect(await lease.release()).toBe('released')
-  const calls = Promise.all([locks.close(), others.release('seat', token)])
+  const calls = Promise.all([locks.close(), otherLocks.release('seat', token)])
   await expect.poll(() => admin.info('clients')).toContain('blocked_clients:2')
   group.replicas[0]!.thaw()
   expect(await calls).toEqual([undefined, true])
@@ -275,38 +286,38 @@ test('a process that exits without close() waits for the replication of its rele
   expect(await admin.info('commandstats')).toContain('cmdstat_wait:calls=1,')
 })
 
-test('all replicas, or some: what is asked for is what counts', async () => {
-  const two = closeAfterTest(await ReplicaGroup.start(2))
-  const [one, both] = [
-    locksAt(`${two.primary.url}?replicas=1`),
-    locksAt(`${two.primary.url}?replicas=2`),
+test('a grant needs as many replicas as the option asks for', async () => {
+  const twoReplicas = closeAfterTest(await ReplicaGroup.start(2))
+  const [needsOne, needsBoth] = [
+    connectLocks(`${twoReplicas.primary.url}?replicas=1`),
+    connectLocks(`${twoReplicas.primary.url}?replicas=2`),
   ]
-  await (await both.acquire('x')).release()
-  two.replicas[1]!.freeze()
-  await (await one.acquire('x')).release()
-  await expect(both.tryAcquire('x')).rejects.toMatchObject({
+  await (await needsBoth.acquire('x')).release()
+  twoReplicas.replicas[1]!.freeze()
+  await (await needsOne.acquire('x')).release()
+  await expect(needsBoth.tryAcquire('x')).rejects.toMatchObject({
     message: expect.stringContaining('1 of 2 replicas'),
   })
-  two.replicas[1]!.thaw()
+  twoReplicas.replicas[1]!.thaw()
 })
 
 test('a process that exits right after its first grant releases it', () =>
   expectReleasedBeforeExit(`${group.primary.url}?replicas=1`, ['exiting']))
 
 test('a caller follows a switchover that demotes the primary during WAIT', async () => {
-  const own = closeAfterTest(await ReplicaGroup.start())
+  const ownGroup = closeAfterTest(await ReplicaGroup.start())
   const next = closeAfterTest(await ReplicaGroup.start()).primary
-  const endpoint = closeAfterTest(await TcpProxy.start(own.primary.port))
-  const old = closeAfterTest(new Redis(own.primary.port))
+  const endpoint = closeAfterTest(await TcpProxy.start(ownGroup.primary.port))
+  const oldPrimary = closeAfterTest(new Redis(ownGroup.primary.port))
   const locks = closeAfterTest(
-    connect(backendAt(`redis://127.0.0.1:${endpoint.port}`, 1, 30_000), PATIENT),
+    connect(createBackend(`redis://127.0.0.1:${endpoint.port}`, 1, 30_000), LONG_TIMEOUT),
   )
   await locks.run('x', () => {})
-  own.proxies[0]!.blackhole()
+  ownGroup.proxies[0]!.blackhole()
   const acquiring = locks.acquire('x', { wait: '1m' })
-  await expect.poll(() => old.call('CLIENT', 'LIST')).toMatch(/\bflags=b\b/)
+  await expect.poll(() => oldPrimary.call('CLIENT', 'LIST')).toMatch(/\bflags=b\b/)
   endpoint.redirectNew(next.port)
-  await old.replicaof('127.0.0.1', next.port)
+  await oldPrimary.replicaof('127.0.0.1', next.port)
   expect((await acquiring).state).toBe('held')
 })
 
@@ -316,7 +327,7 @@ test('a writable replica is refused at the first lock, and by diagnose', async (
   await replicaAdmin.config('SET', 'replica-read-only', 'no')
   onTestFinished(async () => void (await replicaAdmin.config('SET', 'replica-read-only', 'yes')))
   const reason = expect.stringContaining('writable replica') as string
-  const locks = locksAt(replica.url)
+  const locks = connectLocks(replica.url)
   await expect(locks.acquire('x')).rejects.toMatchObject({
     code: 'INVALID_CONFIG',
     message: reason,
@@ -331,20 +342,23 @@ test('a writable replica is refused at the first lock, and by diagnose', async (
 test.for([0, 1])(
   'a demoted primary that stays writable stops granting (replicas=%i)',
   async (replicas) => {
-    const own = closeAfterTest(await ReplicaGroup.start())
+    const ownGroup = closeAfterTest(await ReplicaGroup.start())
     const next = closeAfterTest(await ReplicaGroup.start()).primary
-    const endpoint = closeAfterTest(await TcpProxy.start(own.primary.port))
-    const old = closeAfterTest(new Redis(own.primary.port))
-    await old.config('SET', 'replica-read-only', 'no')
+    const endpoint = closeAfterTest(await TcpProxy.start(ownGroup.primary.port))
+    const oldPrimary = closeAfterTest(new Redis(ownGroup.primary.port))
+    await oldPrimary.config('SET', 'replica-read-only', 'no')
     let skippedMs = 0
     const runtime = { ...realRuntime, monotonicMs: () => realRuntime.monotonicMs() + skippedMs }
     const client = createClientForLocation(parseRedisUrl(`redis://127.0.0.1:${endpoint.port}`))
     const locks = closeAfterTest(
-      connect(new RedisBackend(client, { replicas }, { ...SLOW, runtime }), PATIENT),
+      connect(
+        new RedisBackend(client, { replicas }, { ...REPLICA_TIMEOUT, runtime }),
+        LONG_TIMEOUT,
+      ),
     )
     await locks.run('x', () => {})
     endpoint.redirectNew(next.port)
-    await old.replicaof('127.0.0.1', next.port)
+    await oldPrimary.replicaof('127.0.0.1', next.port)
     skippedMs = 1000
 
     const names = ['a', 'b', 'c']
@@ -355,7 +369,7 @@ test.for([0, 1])(
   },
 )
 
-test('a cluster is refused, and why', () => {
+test('replicas is rejected for a cluster, with the reason', () => {
   const cluster = new Cluster([{ host: '127.0.0.1', port: 1 }], { lazyConnect: true })
   expect(() => redis(cluster, { replicas: 1 })).toThrow('replicas does not work with a cluster')
   expect(() =>
@@ -363,19 +377,19 @@ test('a cluster is refused, and why', () => {
   ).toThrow('replicas does not work with a cluster')
 })
 
-test('diagnose() tells how many replicas there are, and how many count', async () => {
-  const finding = async (replicas: number): Promise<unknown> => {
-    const backend = backendAt(group.primary.url, replicas, 100)
+test('diagnose() compares the connected replicas with the required ones', async () => {
+  const getFinding = async (replicas: number): Promise<unknown> => {
+    const backend = createBackend(group.primary.url, replicas, 100)
     const findings = await backend.diagnose()
     await backend.close()
     return findings.find(({ check }) => check === 'replication')
   }
-  expect(await finding(0)).toMatchObject({
+  expect(await getFinding(0)).toMatchObject({
     severity: 'warning',
     message: expect.stringContaining('set replicas to 1'),
   })
-  expect(await finding(1)).toMatchObject({ severity: 'ok' })
-  expect(await finding(2)).toMatchObject({
+  expect(await getFinding(1)).toMatchObject({ severity: 'ok' })
+  expect(await getFinding(2)).toMatchObject({
     severity: 'error',
     message: expect.stringContaining('no lock can be granted'),
   })
@@ -383,11 +397,11 @@ test('diagnose() tells how many replicas there are, and how many count', async (
 
 test('a replica that lags does not report a valid lease as missing', async () => {
   group.proxies[0]!.blackhole()
-  const { token } = await locksAt(group.primary.url).acquire('unseen', {
+  const { token } = await connectLocks(group.primary.url).acquire('unseen', {
     detached: true,
     ttl: '1m',
   })
-  const onReplica = locksAt(group.replicas[0]!.url, { requestTimeoutMs: 1000 })
+  const onReplica = connectLocks(group.replicas[0]!.url, { requestTimeoutMs: 1000 })
   const unavailable = { code: 'UNAVAILABLE' }
   await expect(onReplica.renew('unseen', token, '1m')).rejects.toMatchObject(unavailable)
   await expect(onReplica.release('unseen', token)).rejects.toMatchObject(unavailable)

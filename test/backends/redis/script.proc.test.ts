@@ -11,15 +11,17 @@ import { START_MS, expectMatchesReference, testClockSkew } from '../../helpers/d
 import { closeAfterFile } from '../../helpers/cleanup.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 import { bindCommands } from '../../helpers/commands.ts'
-import { setClock, staged } from './staged.ts'
+import { setClock, INSTRUMENTED_SCRIPTS } from './instrumented-script.ts'
 
 const admin = closeAfterFile(new Redis(closeAfterFile(await RedisServer.start()).port))
 
-async function open(): Promise<SystemUnderTest & { readonly backends: readonly [RedisBackend] }> {
-  // A run that has failed leaves something behind.
+async function openSubject(): Promise<
+  SystemUnderTest & { readonly backends: readonly [RedisBackend] }
+> {
+  // A failed run leaves keys behind.
   await admin.flushall()
   return {
-    backends: [new RedisBackend(adaptClient(admin), {}, { scripts: staged })],
+    backends: [new RedisBackend(adaptClient(admin), {}, { scripts: INSTRUMENTED_SCRIPTS })],
     setClock: (serverMs, processMs) => setClock(admin, serverMs, processMs),
     compareWakeups,
     async end() {
@@ -31,30 +33,30 @@ async function open(): Promise<SystemUnderTest & { readonly backends: readonly [
 }
 
 async function compareWakeups(news: readonly Wakeup[]): Promise<void> {
-  const hints = await admin.lrange('test:hints', 0, -1)
+  const events = await admin.lrange('test:hints', 0, -1)
   await admin.del('test:hints')
-  // A later command of the same list may end a place whose owner was told.
+  // A later command of the same batch may remove a request whose owner was notified.
   const missing = news
     .map(({ name, fencingToken }) => `${fencingToken} holdfast:{${name}}`)
-    .filter((each) => !hints.includes(each))
+    .filter((event) => !events.includes(event))
   assert.deepEqual(missing, [])
 }
 
-const whole = {
+const EXCLUSIVE = {
   weight: MAX_CAPACITY,
   capacity: MAX_CAPACITY,
   ttlMs: 1000,
   waiterTtlMs: 1000,
   blocking: true,
 }
-const joins = (name: number, n: number, terms: Omit<LockRequest, 'name' | 'ownerToken'>) =>
+const acquireCommand = (name: number, n: number, terms: Omit<LockRequest, 'name' | 'ownerToken'>) =>
   ({ op: 'acquire', name, requestIndex: n, options: terms }) as const
 
 /** Rare cases that random tests found. */
 const examples: readonly Step[][] = [
-  // In one request, an entry is granted, lingers, and is evicted. It must get no hint.
+  // In one batch, a request is promoted, retained and force-released. It must get no event.
   [
-    { process: 0, request: [joins(0, 0, whole), joins(0, 1, whole)] },
+    { process: 0, request: [acquireCommand(0, 0, EXCLUSIVE), acquireCommand(0, 1, EXCLUSIVE)] },
     {
       process: 0,
       request: [
@@ -65,63 +67,69 @@ const examples: readonly Step[][] = [
     },
     'inspect',
   ],
-  // The script is not asked about an entry that can never hold. So it does not yet see that the entry before it has ended.
+  // A request that can never hold is not sent to the script, so the script does not yet see that
+  // the previous request has expired.
   [
     {
       process: 0,
-      request: [0, 1].map((n) => joins(1, n, { ...whole, weight: 1, capacity: 1, ttlMs: 50 })),
+      request: [0, 1].map((n) =>
+        acquireCommand(1, n, { ...EXCLUSIVE, weight: 1, capacity: 1, ttlMs: 50 }),
+      ),
     },
     { advanceMs: 50 },
-    { process: 0, request: [0, 1].map((name) => joins(name, 2, { ...whole, capacity: 1 })) },
+    {
+      process: 0,
+      request: [0, 1].map((name) => acquireCommand(name, 2, { ...EXCLUSIVE, capacity: 1 })),
+    },
     'inspect',
   ],
 ]
 
-test('a list of commands is answered as by the reference, gives the same hints, and leaves the same queues', () =>
-  expectMatchesReference(open, { runs: 600, examples }))
+test('a batch has the same results, events and queues as on the reference', () =>
+  expectMatchesReference(openSubject, { runs: 600, examples }))
 
-testClockSkew(open)
+testClockSkew(openSubject)
 
-test('when the clock is set back, a name is remembered until its last fence is past, and a key as long as its lease', async () => {
-  const { backends, setClock, end } = await open()
+test('after the clock is set back, the keys of a name outlive its last fencing token and its lease', async () => {
+  const { backends, setClock, end } = await openSubject()
   onTestFinished(async () => {
     await backends[0].close()
     await end()
   })
-  const entry = { ...whole, name: 'back', ownerToken: 'first' }
+  const request = { ...EXCLUSIVE, name: 'back', ownerToken: 'first' }
   const { acquire, release, renew } = bindCommands(backends[0])
   await setClock(START_MS, START_MS)
-  await acquire(entry)
+  await acquire(request)
   await setClock(START_MS - 600_000, START_MS)
-  await renew(entry, 200_000)
+  await renew(request, 200_000)
   expect(await admin.pttl('holdfast:{back}')).toBeGreaterThan(600_000 + 200_000)
-  await release(entry)
-  expect(await acquire({ ...entry, ownerToken: 'second' })).toMatchObject({
+  await release(request)
+  expect(await acquire({ ...request, ownerToken: 'second' })).toMatchObject({
     status: 'held',
     fencingToken: START_MS * 1000 + 1,
   })
-  await release({ ...entry, ownerToken: 'second' })
+  await release({ ...request, ownerToken: 'second' })
   expect(await admin.pttl('holdfast:{back}')).toBeGreaterThan(600_000)
 })
 
 test.each(['has expired', 'was force-released'])(
-  'after a lease %s, the last fence is remembered for a day, so fences grow if the clock is set back',
-  async (how) => {
-    const { backends, setClock, end } = await open()
+  'after a lease %s, the last fencing token is kept for a day, in case the clock is set back',
+  async (cause) => {
+    const { backends, setClock, end } = await openSubject()
     onTestFinished(async () => {
       await backends[0].close()
       await end()
     })
-    const paused = { ...whole, name: 'paused', ownerToken: 'first' }
+    const paused = { ...EXCLUSIVE, name: 'paused', ownerToken: 'first' }
     const next = { ...paused, ownerToken: 'second' }
     const { forceRelease, acquire, release } = bindCommands(backends[0])
     await setClock(START_MS, START_MS)
     const { fencingToken } = (await acquire(paused)) as HeldResult
-    if (how === 'was force-released') await forceRelease('paused', fencingToken)
+    if (cause === 'was force-released') await forceRelease('paused', fencingToken)
     else await setClock(START_MS + 10_000, START_MS + 10_000)
     expect(await acquire(next)).toMatchObject({ status: 'held' })
     await release(next)
-    // Redis counts the life of a key by its own clock.
+    // Redis expires a key by its own clock.
     expect(await admin.pttl('holdfast:{paused}')).toBeGreaterThan(23 * 3_600_000)
     await setClock(START_MS - 3_600_000, START_MS)
     expect(
@@ -130,22 +138,22 @@ test.each(['has expired', 'was force-released'])(
   },
 )
 
-test('the keys of a crowd live as long as its leases', async () => {
-  const { backends, setClock, end } = await open()
+test('the keys of a queue live as long as its leases', async () => {
+  const { backends, setClock, end } = await openSubject()
   onTestFinished(async () => {
     await backends[0].close()
     await end()
   })
   const { acquire, renew } = bindCommands(backends[0])
   const permits = ['first', 'second'].map((id) => ({
-    ...whole,
+    ...EXCLUSIVE,
     name: 'long',
     ownerToken: id,
     weight: 1,
     capacity: 2,
   }))
   await setClock(START_MS, START_MS)
-  for (const each of permits) await acquire({ ...each, ttlMs: 10_000 })
+  for (const permit of permits) await acquire({ ...permit, ttlMs: 10_000 })
   const ttlMs = 100 * 3_600_000
   await renew(permits[0]!, ttlMs)
   for (const key of await admin.keys('holdfast:*'))

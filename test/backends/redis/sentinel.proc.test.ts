@@ -32,17 +32,17 @@ import { RedisServer } from '../../../harness/servers/redis.ts'
 const DOWN_MS = 600_000
 const PASSWORD = 'secret'
 
-type Listening = Pick<RedisServer, 'port'>
+type HasPort = Pick<RedisServer, 'port'>
 
-const addressOf = ({ port }: Listening): Address => ({ host: '127.0.0.1', port })
+const addressOf = ({ port }: HasPort): Address => ({ host: '127.0.0.1', port })
 const loginOf = (username?: string): object => (username ? { username, password: PASSWORD } : {})
 
-function urlOf(sentinels: readonly Listening[], username?: string): string {
+function urlOf(sentinels: readonly HasPort[], username?: string): string {
   const hosts = sentinels.map(({ port }) => `127.0.0.1:${port}`).join(',')
   return `redis+sentinel://${username ? `${username}:${PASSWORD}@` : ''}${hosts}/main`
 }
 
-function ioRedisOptions(sentinels: readonly Listening[], username?: string): object {
+function ioRedisOptions(sentinels: readonly HasPort[], username?: string): object {
   return {
     name: 'main',
     sentinels: sentinels.map(addressOf),
@@ -51,9 +51,9 @@ function ioRedisOptions(sentinels: readonly Listening[], username?: string): obj
   }
 }
 
-/** Every way to reach a primary through sentinels. */
-const WAYS = Object.entries<
-  (sentinels: readonly Listening[], username?: string) => RedisConnectionFactory
+/** Every kind of client that reaches a primary through sentinels. */
+const CLIENT_KINDS = Object.entries<
+  (sentinels: readonly HasPort[], username?: string) => RedisConnectionFactory
 >({
   'a URL through ioredis': (...args) => createClientForLocation(parseRedisUrl(urlOf(...args))),
   'a URL through node-redis': (...args) =>
@@ -72,7 +72,7 @@ const WAYS = Object.entries<
 })
 
 /** The TTLs are so long that only a lost connection makes a holder or a waiter renew. */
-function locksOn(client: RedisConnectionFactory, replicas = 0): Locks {
+function connectLocks(client: RedisConnectionFactory, replicas = 0): Locks {
   return closeAfterTest(
     connect(new RedisBackend(client, { replicas }), {
       ttl: '1h',
@@ -82,7 +82,7 @@ function locksOn(client: RedisConnectionFactory, replicas = 0): Locks {
   )
 }
 
-function createClient(sentinels: readonly Listening[], runtime: Runtime): RedisConnectionFactory {
+function createClient(sentinels: readonly HasPort[], runtime: Runtime): RedisConnectionFactory {
   const direct = ({ port }: Address): RedisConnectionFactory =>
     createClientForLocation(parseRedisUrl(`redis://127.0.0.1:${port}`))
   const options = {
@@ -99,7 +99,7 @@ async function startServer(...args: string[]): Promise<RedisServer> {
 }
 
 /** Starts a sentinel that reports `primary` with this epoch. */
-async function startSentinel(primary: Listening, epoch = 0): Promise<RedisServer> {
+async function startSentinel(primary: HasPort, epoch = 0): Promise<RedisServer> {
   const sentinel = closeAfterTest(
     await RedisServer.sentinel('main', primary.port, undefined, DOWN_MS),
   )
@@ -113,8 +113,8 @@ async function startEmptySentinel(): Promise<RedisServer> {
 
 /** Sends the hello message with which another sentinel announces the result of a failover. */
 async function announce(
-  sentinel: Listening,
-  primary: Listening,
+  sentinel: HasPort,
+  primary: HasPort,
   epoch: number,
   password = '',
 ): Promise<void> {
@@ -125,18 +125,18 @@ async function announce(
 }
 
 /** Delays the replies of a sentinel, so that the others reply first. */
-async function delayed(sentinel: Listening): Promise<TcpProxy> {
+async function delayReplies(sentinel: HasPort): Promise<TcpProxy> {
   const proxy = closeAfterTest(await TcpProxy.start(sentinel.port))
   proxy.delay(10, 'down')
   return proxy
 }
 
 /** Makes the server ignore the sentinels, which would demote it and close its connections. */
-async function refuseReconfiguration({ port }: Listening): Promise<void> {
+async function refuseReconfiguration({ port }: HasPort): Promise<void> {
   await sendCommand(port, 'ACL', 'SETUSER', 'default', '-replicaof', '-slaveof')
 }
 
-async function clientList({ port }: Listening, filter: string): Promise<string[]> {
+async function clientList({ port }: HasPort, filter: string): Promise<string[]> {
   const lines = String(await sendCommand(port, 'CLIENT', 'LIST')).split('\n')
   return lines.filter((line) => line.includes(filter))
 }
@@ -144,7 +144,7 @@ async function clientList({ port }: Listening, filter: string): Promise<string[]
 let lockCount = 0
 
 /** Acquires a new lock, and returns whether `server` has it. A replica has its primary's locks. */
-async function isGrantedBy(server: Listening, locks: Locks): Promise<boolean> {
+async function isGrantedBy(server: HasPort, locks: Locks): Promise<boolean> {
   const name = `probe-${(lockCount += 1)}`
   await locks.acquire(name, { wait: '20s' })
   return (await sendCommand(server.port, 'EXISTS', `holdfast:{lock:${name}}`)) === 1
@@ -152,8 +152,8 @@ async function isGrantedBy(server: Listening, locks: Locks): Promise<boolean> {
 
 test('after SENTINEL FAILOVER, holders and waiters move to the new primary', async () => {
   const group = closeAfterTest(await SentinelGroup.start({ downMs: DOWN_MS }))
-  const old = await group.primary()
-  await refuseReconfiguration(old)
+  const oldPrimary = await group.primary()
+  await refuseReconfiguration(oldPrimary)
   const addUser = (name: string): Promise<unknown> =>
     Promise.all(
       group.servers.map(({ port }) =>
@@ -161,41 +161,45 @@ test('after SENTINEL FAILOVER, holders and waiters move to the new primary', asy
       ),
     )
   const pairs = []
-  for (const [index, [way, open]] of WAYS.entries()) {
+  for (const [index, [clientKind, open]] of CLIENT_KINDS.entries()) {
     const [holder, waiter] = [`app-holder-${index}`, `app-waiter-${index}`]
     await Promise.all([addUser(holder), addUser(waiter)])
-    const holding = locksOn(open(group.addresses, holder), 1)
-    const lease = await holding.acquire(way)
+    const holding = connectLocks(open(group.addresses, holder), 1)
+    const lease = await holding.acquire(clientKind)
     await lease.renew()
-    const waiting = locksOn(open(group.addresses, waiter)).acquire(way)
+    const waiting = connectLocks(open(group.addresses, waiter)).acquire(clientKind)
     waiting.catch(() => {})
     await expect
-      .poll(async () => String(await clientList(old, `user=${waiter}`)), { message: way })
+      .poll(async () => String(await clientList(oldPrimary, `user=${waiter}`)), {
+        message: clientKind,
+      })
       .toMatch(' sub=1')
-    pairs.push({ way, holder, holding, lease, waiting })
+    pairs.push({ way: clientKind, holder, holding, lease, waiting })
   }
 
   await group.switchOver()
-  const next = await group.primary()
+  const newPrimary = await group.primary()
 
-  await expect.poll(() => clientList(old, 'user=app-')).toEqual([])
-  for (const { way, holder, holding, lease, waiting } of pairs) {
+  await expect.poll(() => clientList(oldPrimary, 'user=app-')).toEqual([])
+  for (const { way: clientKind, holder, holding, lease, waiting } of pairs) {
     // The test has made no call since the failover, so this is the holder's own renewal.
     await expect
-      .poll(async () => String(await clientList(next, `user=${holder}`)), { message: way })
+      .poll(async () => String(await clientList(newPrimary, `user=${holder}`)), {
+        message: clientKind,
+      })
       .toMatch('cmd=wait')
-    expect(await isGrantedBy(next, holding), way).toBe(true)
-    expect(await lease.release(), way).toBe('released')
-    expect((await waiting).fencingToken, way).toBeGreaterThan(lease.fencingToken)
+    expect(await isGrantedBy(newPrimary, holding), clientKind).toBe(true)
+    expect(await lease.release(), clientKind).toBe('released')
+    expect((await waiting).fencingToken, clientKind).toBeGreaterThan(lease.fencingToken)
   }
-  expect(await sendCommand(old.port, 'ROLE')).toContain('master')
+  expect(await sendCommand(oldPrimary.port, 'ROLE')).toContain('master')
 })
 
 test('a client that closes before the promotion is announced releases on the new primary', async () => {
   const group = closeAfterTest(await SentinelGroup.start({ downMs: DOWN_MS }))
-  const old = await group.primary()
-  const replica = group.servers.find((server) => server !== old)!
-  const locks = locksOn(createClient(group.addresses, realRuntime))
+  const oldPrimary = await group.primary()
+  const replica = group.servers.find((server) => server !== oldPrimary)!
+  const locks = connectLocks(createClient(group.addresses, realRuntime))
   await locks.acquire('orders')
   await expect.poll(() => sendCommand(replica.port, 'EXISTS', 'holdfast:{lock:orders}')).toBe(1)
   const switching = group.switchOver()
@@ -212,27 +216,27 @@ test('a client that closes before the promotion is announced releases on the new
 })
 
 test('without polling, the promotion alone moves a client, before +switch-master', async () => {
-  const old = await startServer('--repl-diskless-sync-delay', '0')
-  const next = await startServer('--replicaof', '127.0.0.1', String(old.port))
+  const oldPrimary = await startServer('--repl-diskless-sync-delay', '0')
+  const newPrimary = await startServer('--replicaof', '127.0.0.1', String(oldPrimary.port))
   const stuck = await startServer(
     '--replicaof',
     '127.0.0.1',
-    String(old.port),
+    String(oldPrimary.port),
     '--replica-priority',
     '0',
   )
   await expect
-    .poll(() => sendCommand(old.port, 'INFO', 'replication'))
+    .poll(() => sendCommand(oldPrimary.port, 'INFO', 'replication'))
     .toMatch(/(?:state=online.*){2}/s)
   // The failover cannot end while this replica follows the old primary.
   await refuseReconfiguration(stuck)
-  await refuseReconfiguration(old)
-  const sentinel = await startSentinel(old)
+  await refuseReconfiguration(oldPrimary)
+  const sentinel = await startSentinel(oldPrimary)
   await sendCommand(sentinel.port, 'SENTINEL', 'SET', 'main', 'failover-timeout', String(DOWN_MS))
-  const locks = locksOn(
+  const locks = connectLocks(
     createClient([sentinel], { ...realRuntime, after: () => ({ cancel() {} }) }),
   )
-  expect(await isGrantedBy(old, locks)).toBe(true)
+  expect(await isGrantedBy(oldPrimary, locks)).toBe(true)
   await expect.poll(() => clientList(sentinel, ' sub=2')).toHaveLength(1)
   await expect
     .poll(() => sendCommand(sentinel.port, 'SENTINEL', 'REPLICAS', 'main'))
@@ -240,41 +244,43 @@ test('without polling, the promotion alone moves a client, before +switch-master
 
   await expect.poll(() => sendCommand(sentinel.port, 'SENTINEL', 'FAILOVER', 'main')).toBe('OK')
 
-  await expect.poll(() => isGrantedBy(old, locks)).toBe(false)
-  expect(await isGrantedBy(next, locks)).toBe(true)
+  await expect.poll(() => isGrantedBy(oldPrimary, locks)).toBe(false)
+  expect(await isGrantedBy(newPrimary, locks)).toBe(true)
   expect(await sendCommand(sentinel.port, 'SENTINEL', 'MASTER', 'main')).toContain('reconf_slaves')
 })
 
 test('a client that receives no events follows a failover by polling', async () => {
-  const [old, next] = [await startServer(), await startServer()]
-  await refuseReconfiguration(old)
-  const sentinel = await startSentinel(old)
+  const [oldPrimary, newPrimary] = [await startServer(), await startServer()]
+  await refuseReconfiguration(oldPrimary)
+  const sentinel = await startSentinel(oldPrimary)
   await sendCommand(sentinel.port, 'ACL', 'SETUSER', 'default', '-subscribe')
-  const clients = WAYS.map(([, open]) => locksOn(open([sentinel])))
-  for (const locks of clients) expect(await isGrantedBy(old, locks)).toBe(true)
+  const clients = CLIENT_KINDS.map(([, open]) => connectLocks(open([sentinel])))
+  for (const locks of clients) expect(await isGrantedBy(oldPrimary, locks)).toBe(true)
   await expect
     .poll(async () => String(await sendCommand(sentinel.port, 'ACL', 'LOG')))
     .toMatch(/^count,10,/)
 
-  await announce(sentinel, next, 1)
+  await announce(sentinel, newPrimary, 1)
 
-  for (const locks of clients) await expect.poll(() => isGrantedBy(next, locks)).toBe(true)
+  for (const locks of clients) await expect.poll(() => isGrantedBy(newPrimary, locks)).toBe(true)
 })
 
 describe('the right primary is found although the first sentinel', () => {
-  async function expectPrimary(primary: Listening, sentinels: readonly Listening[]): Promise<void> {
-    const results = WAYS.map(async ([way, open]) => [
-      way,
-      await isGrantedBy(primary, locksOn(open(sentinels))),
+  async function expectPrimary(primary: HasPort, sentinels: readonly HasPort[]): Promise<void> {
+    const results = CLIENT_KINDS.map(async ([clientKind, open]) => [
+      clientKind,
+      await isGrantedBy(primary, connectLocks(open(sentinels))),
     ])
-    expect(await Promise.all(results)).toEqual(WAYS.map(([way]) => [way, true]))
+    expect(await Promise.all(results)).toEqual(
+      CLIENT_KINDS.map(([clientKind]) => [clientKind, true]),
+    )
   }
 
   test('has lost its configuration', async () => {
     const primary = await startServer()
     await expectPrimary(primary, [
       await startEmptySentinel(),
-      await delayed(await startSentinel(primary)),
+      await delayReplies(await startSentinel(primary)),
     ])
   })
 
@@ -287,7 +293,7 @@ describe('the right primary is found although the first sentinel', () => {
     await expect
       .poll(async () => String(await sendCommand(right.port, 'SENTINEL', 'MASTER', 'main')))
       .toMatch('flags,master,link')
-    await expectPrimary(primary, [wrong, await delayed(right)])
+    await expectPrimary(primary, [wrong, await delayReplies(right)])
   })
 
   test('has the highest epoch, but names a server that is down', async () => {
@@ -305,10 +311,10 @@ describe('the right primary is found although the first sentinel', () => {
   })
 
   test('is stale, and the majority replies a second later', async () => {
-    const [old, next] = [await startServer(), await startServer()]
+    const [oldPrimary, newPrimary] = [await startServer(), await startServer()]
     const majority = [
-      await delayed(await startSentinel(next, 1)),
-      await delayed(await startSentinel(next, 1)),
+      await delayReplies(await startSentinel(newPrimary, 1)),
+      await delayReplies(await startSentinel(newPrimary, 1)),
     ]
     for (const proxy of majority) proxy.delay(400, 'down')
     // Only the short timers run, so that a query timeout on a busy machine cannot change the outcome.
@@ -318,8 +324,8 @@ describe('the right primary is found although the first sentinel', () => {
     }
     expect(
       await isGrantedBy(
-        next,
-        locksOn(createClient([await startSentinel(old), ...majority], runtime)),
+        newPrimary,
+        connectLocks(createClient([await startSentinel(oldPrimary), ...majority], runtime)),
       ),
     ).toBe(true)
   })
@@ -333,27 +339,32 @@ describe('the right primary is found although the first sentinel', () => {
 
   /** On a busy machine, the client may stop waiting for the right reply, and move on receiving it. */
   async function expectEventualPrimary(
-    primary: Listening,
-    sentinels: readonly Listening[],
+    primary: HasPort,
+    sentinels: readonly HasPort[],
   ): Promise<void> {
-    for (const [way, open] of WAYS) {
-      const locks = locksOn(open(sentinels))
-      await expect.poll(() => isGrantedBy(primary, locks), { message: way }).toBe(true)
+    for (const [clientKind, open] of CLIENT_KINDS) {
+      const locks = connectLocks(open(sentinels))
+      await expect.poll(() => isGrantedBy(primary, locks), { message: clientKind }).toBe(true)
     }
   }
 
   test('and the second one still name the old primary, which accepts writes', async () => {
-    const old = await startServer('--repl-diskless-sync-delay', '0')
-    const next = await startServer('--replicaof', '127.0.0.1', String(old.port))
-    await expect.poll(() => sendCommand(old.port, 'INFO', 'replication')).toMatch('state=online')
+    const oldPrimary = await startServer('--repl-diskless-sync-delay', '0')
+    const newPrimary = await startServer('--replicaof', '127.0.0.1', String(oldPrimary.port))
+    await expect
+      .poll(() => sendCommand(oldPrimary.port, 'INFO', 'replication'))
+      .toMatch('state=online')
     // Sentinels learn of a failover through this server's hello channel.
-    await sendCommand(next.port, 'ACL', 'SETUSER', 'default', 'resetchannels', '&holdfast:*')
-    const stale = [await startSentinel(old, 1), await startSentinel(old, 1)]
+    await sendCommand(newPrimary.port, 'ACL', 'SETUSER', 'default', 'resetchannels', '&holdfast:*')
+    const stale = [await startSentinel(oldPrimary, 1), await startSentinel(oldPrimary, 1)]
     for (const { port } of stale)
       await expect.poll(() => sendCommand(port, 'SENTINEL', 'REPLICAS', 'main')).toHaveLength(1)
-    await sendCommand(next.port, 'REPLICAOF', 'NO', 'ONE')
-    await refuseReconfiguration(next)
-    await expectEventualPrimary(next, [...stale, await delayed(await startSentinel(next, 2))])
+    await sendCommand(newPrimary.port, 'REPLICAOF', 'NO', 'ONE')
+    await refuseReconfiguration(newPrimary)
+    await expectEventualPrimary(newPrimary, [
+      ...stale,
+      await delayReplies(await startSentinel(newPrimary, 2)),
+    ])
   })
 
   test('is a leftover with the highest epoch, whose retired primary is still up', async () => {
@@ -369,32 +380,32 @@ describe('the right primary is found although the first sentinel', () => {
   test('names another live server with the same epoch, against the majority', async () => {
     const [other, primary] = [await startServer(), await startServer()]
     const majority = [
-      await delayed(await startSentinel(primary)),
-      await delayed(await startSentinel(primary)),
+      await delayReplies(await startSentinel(primary)),
+      await delayReplies(await startSentinel(primary)),
     ]
     await expectEventualPrimary(primary, [await startSentinel(other), ...majority])
   })
 })
 
 test('a stale sentinel does not lead a client back when the current one goes down', async () => {
-  const [old, next] = [await startServer(), await startServer()]
-  const [stale, current] = [await startSentinel(old), await startSentinel(next, 1)]
+  const [oldPrimary, newPrimary] = [await startServer(), await startServer()]
+  const [stale, current] = [await startSentinel(oldPrimary), await startSentinel(newPrimary, 1)]
   let skippedMs = 0
   const runtime: Runtime = {
     ...realRuntime,
     monotonicMs: () => realRuntime.monotonicMs() + skippedMs,
   }
-  const locks = locksOn(createClient([stale, current], runtime))
-  await expect.poll(() => isGrantedBy(next, locks)).toBe(true)
+  const locks = connectLocks(createClient([stale, current], runtime))
+  await expect.poll(() => isGrantedBy(newPrimary, locks)).toBe(true)
   await current.kill()
   skippedMs = 3_600_000
-  await sendCommand(next.port, 'CLIENT', 'KILL', 'TYPE', 'normal')
-  expect(await isGrantedBy(next, locks)).toBe(true)
+  await sendCommand(newPrimary.port, 'CLIENT', 'KILL', 'TYPE', 'normal')
+  expect(await isGrantedBy(newPrimary, locks)).toBe(true)
 })
 
-describe.each(WAYS)('%s', (_, open) => {
+describe.each(CLIENT_KINDS)('%s', (_, open) => {
   test('a name that no sentinel knows is a permanent error', async () => {
-    const locks = locksOn(open([await startEmptySentinel(), await startEmptySentinel()]))
+    const locks = connectLocks(open([await startEmptySentinel(), await startEmptySentinel()]))
     await expect(locks.acquire('a')).rejects.toMatchObject({
       code: 'INVALID_CONFIG',
       message: expect.stringMatching(
@@ -458,7 +469,7 @@ describe.each(WAYS)('%s', (_, open) => {
       ...queries,
       ...events,
     )
-    const locks = locksOn(open([sentinel]))
+    const locks = connectLocks(open([sentinel]))
     await locks.acquire('a')
     await expect.poll(() => clientList(sentinel, ' sub=2')).toHaveLength(1)
     await locks.close()
@@ -471,7 +482,7 @@ test("the password, TLS options and address map of a user's client apply", async
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-sentinel-'))
   onTestFinished(() => rmSync(directory, { recursive: true }))
   await createCertificates(directory)
-  const tlsAt = (port: number): string[] => [
+  const tlsArgs = (port: number): string[] => [
     ...['--tls-port', String(port), '--tls-auth-clients', 'no'],
     ...[
       '--tls-cert-file',
@@ -481,16 +492,19 @@ test("the password, TLS options and address map of a user's client apply", async
     ],
   ]
   const [oldTls, nextTls, sentinelTls] = [await freePort(), await freePort(), await freePort()]
-  const [old, next] = [await startServer(...tlsAt(oldTls)), await startServer(...tlsAt(nextTls))]
-  await refuseReconfiguration(old)
-  const sentinel = await startSentinel(old)
+  const [oldPrimary, newPrimary] = [
+    await startServer(...tlsArgs(oldTls)),
+    await startServer(...tlsArgs(nextTls)),
+  ]
+  await refuseReconfiguration(oldPrimary)
+  const sentinel = await startSentinel(oldPrimary)
   await sentinel.kill()
-  await sentinel.start(...tlsAt(sentinelTls))
+  await sentinel.start(...tlsArgs(sentinelTls))
   await sendCommand(sentinel.port, 'ACL', 'SETUSER', 'default', `>${PASSWORD}`)
   const tls = { ca: readFileSync(join(directory, 'ca.crt')) }
   const natMap = {
-    [`127.0.0.1:${old.port}`]: addressOf({ port: oldTls }),
-    [`127.0.0.1:${next.port}`]: addressOf({ port: nextTls }),
+    [`127.0.0.1:${oldPrimary.port}`]: addressOf({ port: oldTls }),
+    [`127.0.0.1:${newPrimary.port}`]: addressOf({ port: nextTls }),
   }
   const options = {
     ...ioRedisOptions([{ port: sentinelTls }]),
@@ -507,11 +521,11 @@ test("the password, TLS options and address map of a user's client apply", async
       nodeAddressMap: natMap,
     }),
   ].map((client) => closeAfterTest(connect(client)))
-  for (const locks of clients) expect(await isGrantedBy(old, locks)).toBe(true)
+  for (const locks of clients) expect(await isGrantedBy(oldPrimary, locks)).toBe(true)
 
-  await announce(sentinel, next, 1, PASSWORD)
+  await announce(sentinel, newPrimary, 1, PASSWORD)
 
-  for (const locks of clients) await expect.poll(() => isGrantedBy(next, locks)).toBe(true)
+  for (const locks of clients) await expect.poll(() => isGrantedBy(newPrimary, locks)).toBe(true)
 })
 
 test('the connections to the sentinels do not keep a program alive', async () => {

@@ -1,4 +1,4 @@
-/** Different ways to connect: TLS, unix sockets, sentinels with a password. */
+/** Connections with TLS, through Unix sockets, and through sentinels with a password. */
 import { execFile } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
@@ -40,13 +40,15 @@ afterAll(async () => {
   rmSync(directory, { recursive: true, force: true })
 })
 
-async function startWithTls(...more: string[]): Promise<[server: RedisServer, tlsPort: number]> {
+async function startWithTls(
+  ...extraArgs: string[]
+): Promise<[server: RedisServer, tlsPort: number]> {
   const port = await freePort()
-  return [await RedisServer.start(...tlsAt(port), ...more), port]
+  return [await RedisServer.start(...tlsArgs(port), ...extraArgs), port]
 }
 
-/** @param folder has the certificates */
-function tlsAt(port: number, folder = '.'): string[] {
+/** Returns the server's TLS arguments, for the certificates in `folder`. */
+function tlsArgs(port: number, folder = '.'): string[] {
   const tls = [
     '--tls-port',
     String(port),
@@ -64,8 +66,8 @@ function tlsAt(port: number, folder = '.'): string[] {
   ]
 }
 
-/** One caller holds, and the next one is notified by a message. */
-async function handOver(locks: Locks): Promise<void> {
+/** Expects a release to promote and notify the next waiter. */
+async function expectHandover(locks: Locks): Promise<void> {
   const first = await locks.acquire('x')
   const second = locks.acquire('x')
   await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
@@ -73,20 +75,20 @@ async function handOver(locks: Locks): Promise<void> {
   expect(await (await second).release()).toBe('released')
 }
 
-function locksAt(target: string | RedisLike): Locks {
+function connectLocks(target: string | RedisLike): Locks {
   return closeAfterTest(connect(target))
 }
 
-/** Runs a program that trusts our certificate authority. Returns its output. */
-async function ran(program: string, folder = '.'): Promise<string> {
+/** Runs a program that trusts the test CA, and returns its output. */
+async function runProgram(program: string, folder = '.'): Promise<string> {
   const env = { ...process.env, NODE_EXTRA_CA_CERTS: file(`${folder}/ca.crt`) }
-  const words = ['--input-type=module', '-e', `import { connect } from 'holdfast'; ${program}`]
-  const { stdout } = await promisify(execFile)(process.execPath, words, { timeout: 60_000, env })
+  const args = ['--input-type=module', '-e', `import { connect } from 'holdfast'; ${program}`]
+  const { stdout } = await promisify(execFile)(process.execPath, args, { timeout: 60_000, env })
   return stdout.trim()
 }
 
-/** Returns `done` or the error. */
-function trusting(url: string, folder?: string): Promise<string> {
+/** Locks `url` in a process that trusts the test CA. Returns `done` or the error. */
+function lockWithTrustedCa(url: string, folder?: string): Promise<string> {
   const program = `
     const locks = connect('${url}')
     try {
@@ -99,27 +101,27 @@ function trusting(url: string, folder?: string): Promise<string> {
       console.log(error.code, error.message)
     }
     await locks.close()`
-  return ran(program, folder)
+  return runProgram(program, folder)
 }
 
 describe('TLS', () => {
-  test('at an address, with the authority in NODE_EXTRA_CA_CERTS', async () => {
-    expect(await trusting(`rediss://127.0.0.1:${tlsPort}`)).toBe('done')
+  test('a URL works with the CA in NODE_EXTRA_CA_CERTS', async () => {
+    expect(await lockWithTrustedCa(`rediss://127.0.0.1:${tlsPort}`)).toBe('done')
   })
 
   test('a sentinel and its primary, both with TLS', async () => {
     const sentinel = closeAfterTest(await RedisServer.sentinel('main', tlsPort))
     await sentinel.kill()
     const port = await freePort()
-    await sentinel.start(...tlsAt(port), '--tls-replication', 'yes')
-    expect(await trusting(`rediss+sentinel://127.0.0.1:${port}/main`)).toBe('done')
+    await sentinel.start(...tlsArgs(port), '--tls-replication', 'yes')
+    expect(await lockWithTrustedCa(`rediss+sentinel://127.0.0.1:${port}/main`)).toBe('done')
   })
 
-  test('at an address with sslmode=require, any certificate will do', async () => {
-    await handOver(locksAt(`rediss://localhost:${tlsPort}?sslmode=require`))
+  test('a URL with sslmode=require accepts any certificate', async () => {
+    await expectHandover(connectLocks(`rediss://localhost:${tlsPort}?sslmode=require`))
   })
 
-  test('a proxy that finds the server by its name hears that name', async () => {
+  test('a proxy that routes by SNI receives the host name', async () => {
     const names = new Set<unknown>()
     const [key, cert] = ['server.key', 'server.crt'].map((name) => readFileSync(file(name)))
     const proxy = createServer({ key, cert }, (socket) => {
@@ -128,21 +130,21 @@ describe('TLS', () => {
     })
     await once(proxy.listen(0, '127.0.0.1'), 'listening')
     onTestFinished(() => void proxy.close())
-    await handOver(
-      locksAt(`rediss://localhost:${(proxy.address() as AddressInfo).port}?sslmode=require`),
+    await expectHandover(
+      connectLocks(`rediss://localhost:${(proxy.address() as AddressInfo).port}?sslmode=require`),
     )
     expect([...names]).toEqual(['localhost'])
   })
 
-  test('a cluster has the name of its address, and its nodes have only numbers', async () => {
+  test("cluster nodes that announce IP addresses are verified against the URL's host name", async () => {
     mkdirSync(file('named'))
     await createCertificates(file('named'), 'DNS:localhost')
     const port = await freePort()
     closeAfterTest(
-      await startSingleNodeCluster({}, ...tlsAt(port, 'named'), '--tls-cluster', 'yes'),
+      await startSingleNodeCluster({}, ...tlsArgs(port, 'named'), '--tls-cluster', 'yes'),
     )
-    expect(await trusting(`rediss+cluster://localhost:${port}`, 'named')).toBe('done')
-    expect(await trusting(`rediss+cluster://127.0.0.1:${port}`, 'named')).toMatch(
+    expect(await lockWithTrustedCa(`rediss+cluster://localhost:${port}`, 'named')).toBe('done')
+    expect(await lockWithTrustedCa(`rediss+cluster://127.0.0.1:${port}`, 'named')).toMatch(
       /^INVALID_CONFIG .*certificate/,
     )
   })
@@ -150,25 +152,25 @@ describe('TLS', () => {
   test.for([
     ['', 'url'],
     [', through node-redis', `(await import('redis')).createClient({ url })`],
-  ])('a program that ends gives its locks back%s', async ([, target]) => {
-    await ran(`
+  ])('a process that exits releases its locks%s', async ([, target]) => {
+    await runProgram(`
       const url = 'rediss://127.0.0.1:${tlsPort}'
       const locks = connect(${target}, { ttl: '5m', wait: '60s' })
       await Promise.all(Array.from({ length: 1000 }, (_, n) => locks.acquire('ended ' + n)))`)
-    const locks = locksAt(`redis://127.0.0.1:${server.port}`)
+    const locks = connectLocks(`redis://127.0.0.1:${server.port}`)
     await expect.poll(async () => (await Array.fromAsync(locks.list('ended'))).length).toBe(0)
   })
 
-  test('an unknown authority is an error that says so', async () => {
-    const refused = locksAt(`rediss://127.0.0.1:${tlsPort}`).acquire('x')
-    await expect(refused).rejects.toMatchObject({
+  test('the error for an unknown CA names NODE_EXTRA_CA_CERTS', async () => {
+    const acquiring = connectLocks(`rediss://127.0.0.1:${tlsPort}`).acquire('x')
+    await expect(acquiring).rejects.toMatchObject({
       code: 'INVALID_CONFIG',
       message: expect.stringContaining('NODE_EXTRA_CA_CERTS'),
     })
   })
 
   test('a certificate for another name is an error that says so', async () => {
-    expect(await trusting(`rediss://localhost:${tlsPort}`)).toMatch(
+    expect(await lockWithTrustedCa(`rediss://localhost:${tlsPort}`)).toMatch(
       /^INVALID_CONFIG redis: the server's certificate is for another host; .*localhost/,
     )
   })
@@ -177,49 +179,51 @@ describe('TLS', () => {
     mkdirSync(file('old'))
     await createCertificates(file('old'), undefined, -1)
     const port = await freePort()
-    closeAfterTest(await RedisServer.start(...tlsAt(port, 'old')))
+    closeAfterTest(await RedisServer.start(...tlsArgs(port, 'old')))
     const text = /^INVALID_CONFIG redis: the server's certificate has expired/
-    expect(await trusting(`rediss://127.0.0.1:${port}`, 'old')).toMatch(text)
+    expect(await lockWithTrustedCa(`rediss://127.0.0.1:${port}`, 'old')).toMatch(text)
   })
 
-  test('no TLS where there should be: the server ends the connection', async () => {
-    const refused = locksAt(`redis://127.0.0.1:${tlsPort}`).acquire('x')
-    await expect(refused).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  test('a plaintext connection to a TLS port is closed by the server', async () => {
+    const acquiring = connectLocks(`redis://127.0.0.1:${tlsPort}`).acquire('x')
+    await expect(acquiring).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   })
 
-  test('TLS where there is none: the server waits for more, and the request timeout ends that', async () => {
+  test('a TLS connection to a plaintext port ends with the request timeout', async () => {
     const locks = closeAfterTest(
       connect(`rediss://127.0.0.1:${server.port}`, { requestTimeoutMs: 1000 }),
     )
     await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   })
 
-  test('through a client that knows the authority', async () => {
+  test("a user's client that trusts the CA works", async () => {
     const ca = readFileSync(file('ca.crt'))
     const ioRedis = new Redis(tlsPort, '127.0.0.1', { tls: { ca } })
-    const other = createClient({ socket: { host: '127.0.0.1', port: tlsPort, tls: true, ca } })
+    const nodeRedisClient = createClient({
+      socket: { host: '127.0.0.1', port: tlsPort, tls: true, ca },
+    })
     onTestFinished(() => {
       ioRedis.disconnect()
-      other.destroy()
+      nodeRedisClient.destroy()
     })
-    await other.connect()
-    for (const client of [ioRedis, other]) await handOver(locksAt(client))
+    await nodeRedisClient.connect()
+    for (const client of [ioRedis, nodeRedisClient]) await expectHandover(connectLocks(client))
   })
 })
 
-test('a client whose password is a function, as for tokens of a cloud: our own connection uses it, too', async () => {
+test("holdfast's own connection uses the credentials provider of a user's client", async () => {
   const secured = closeAfterTest(await RedisServer.start('--requirepass', 'secret'))
   const credentials = async (): Promise<object> => ({ username: 'default', password: 'secret' })
   const credentialsProvider = { type: 'async-credentials-provider', credentials } as const
   const client = createClient({ socket: { port: secured.port }, credentialsProvider })
   onTestFinished(() => client.destroy())
   await client.connect()
-  await handOver(locksAt(client))
+  await expectHandover(connectLocks(client))
 })
 
-test('a unix socket, and a database of its own', async () => {
-  const locks = locksAt(`redis+unix://${file('redis.sock')}?db=3`)
-  await handOver(locks)
+test('a Unix socket with a database number works', async () => {
+  const locks = connectLocks(`redis+unix://${file('redis.sock')}?db=3`)
+  await expectHandover(locks)
   const lease = await locks.acquire('here')
   const admin = new Redis(server.port, { db: 3 })
   onTestFinished(() => admin.disconnect())
@@ -229,19 +233,21 @@ test('a unix socket, and a database of its own', async () => {
   expect(await admin.exists('holdfast:{lock:here}')).toBe(0)
 })
 
-test('a unix socket that is not there is an error that names it', async () => {
-  const refused = locksAt(`redis+unix://${file('none.sock')}`).acquire('x')
-  await expect(refused).rejects.toMatchObject({
+test('the error for a missing Unix socket names it', async () => {
+  const acquiring = connectLocks(`redis+unix://${file('none.sock')}`).acquire('x')
+  await expect(acquiring).rejects.toMatchObject({
     code: 'UNAVAILABLE',
     message: expect.stringContaining('none.sock'),
   })
 })
 
-test('sentinels, and servers that want a password', async () => {
+test('sentinels work with servers that require a password', async () => {
   const group = closeAfterTest(await SentinelGroup.start({ password: 'p@ss' }))
-  await expect(locksAt(group.url).acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
-  await handOver(locksAt(group.url.replace('://', '://:p%40ss@')))
-  await handOver(locksAt(`${group.url.replace('://', '://:p%40ss@')}?replicas=2`))
+  await expect(connectLocks(group.url).acquire('x')).rejects.toMatchObject({
+    code: 'PERMISSION_DENIED',
+  })
+  await expectHandover(connectLocks(group.url.replace('://', '://:p%40ss@')))
+  await expectHandover(connectLocks(`${group.url.replace('://', '://:p%40ss@')}?replicas=2`))
   const { addresses, master } = parseRedisUrl(group.url)
   const client = createSentinel({
     name: master!,
@@ -251,12 +257,12 @@ test('sentinels, and servers that want a password', async () => {
   client.on('error', () => {})
   await client.connect()
   onTestFinished(() => client.destroy())
-  const locks = locksAt(client)
-  await handOver(locks)
+  const locks = connectLocks(client)
+  await expectHandover(locks)
   expect((await locks.diagnose()).find(({ check }) => check === 'version')).toBeDefined()
 })
 
-test('node-redis, where the project has no ioredis: every kind of address', async () => {
+test('every kind of URL works through node-redis, without ioredis', async () => {
   const [group, cluster] = await Promise.all([
     SentinelGroup.start({ password: 'p@ss' }),
     startSingleNodeCluster(),
@@ -270,6 +276,6 @@ test('node-redis, where the project has no ioredis: every kind of address', asyn
   ]
   for (const url of urls) {
     const client = createClientForLocation(parseRedisUrl(url), async () => ({ redis: nodeRedis }))
-    await handOver(closeAfterTest(connect(new RedisBackend(client))))
+    await expectHandover(closeAfterTest(connect(new RedisBackend(client))))
   }
 })

@@ -88,7 +88,7 @@ test.each([
   expect(() => parseRedisUrl(url)).toThrow(text)
 })
 
-test('connect() says at once what is wrong with an address', () => {
+test('connect() rejects an invalid URL at once, with the reason', () => {
   const message = expect.stringContaining('a database is a number')
   expect(() => connect('redis://h/x')).toThrow(
     expect.objectContaining({ code: 'INVALID_CONFIG', message }),
@@ -99,14 +99,14 @@ test('no error shows a password', () => {
   expect(() => parseRedisUrl('redis://u:secret@h/x')).toThrow(/^(?!.*secret)/)
 })
 
-test('a name is in its hash tag whatever characters it has, and is found again', () => {
-  const naming = new KeyBuilder()
+test('any name stays inside its hash tag, and is parsed back from its key', () => {
+  const keyBuilder = new KeyBuilder()
   for (const name of ['lock:a', 'lock:{a}', 'lock:100%', 'lock:%7b', 'lock:}{%25']) {
-    const [head, ...others] = naming.getKeys(name)
+    const [head, ...otherKeys] = keyBuilder.getKeys(name)
     const tag = /\{(.*?)\}/.exec(head)![1]
-    for (const key of others) expect(/\{(.*?)\}/.exec(key)![1]).toBe(tag)
-    expect(naming.parseName(head)).toBe(name)
-    for (const key of others) expect(naming.parseName(key)).toBeUndefined()
+    for (const key of otherKeys) expect(/\{(.*?)\}/.exec(key)![1]).toBe(tag)
+    expect(keyBuilder.parseName(head)).toBe(name)
+    for (const key of otherKeys) expect(keyBuilder.parseName(key)).toBeUndefined()
   }
 })
 
@@ -116,7 +116,7 @@ test('connect() knows the same schemes', () => {
   }
   expect(() => connect('redis+nonsense://h')).toThrow(
     Object.keys(SCHEMES)
-      .map((each) => `${each}:`)
+      .map((scheme) => `${scheme}:`)
       .join(', '),
   )
 })

@@ -13,16 +13,16 @@ import type { Topology } from '../../../harness/servers/redis-groups.ts'
 import { startSingleNodeCluster } from '../../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 import { bindCommands } from '../../helpers/commands.ts'
-import { watched } from './staged.ts'
+import { withScriptListener } from './instrumented-script.ts'
 
 const admin = closeAfterFile(new Redis(closeAfterFile(await RedisServer.start()).port))
 
 test('no script begins with flags: servers before Redis 7.0 would grant a lock, and then not renew or release it', async () => {
   const sources: string[] = []
   const backend = new RedisBackend(
-    watched(adaptClient(admin), ({ source }) => sources.push(source)),
+    withScriptListener(adaptClient(admin), ({ source }) => sources.push(source)),
   )
-  const entry = {
+  const request = {
     name: 'x',
     ownerToken: 'a',
     weight: 1,
@@ -32,16 +32,16 @@ test('no script begins with flags: servers before Redis 7.0 would grant a lock, 
     blocking: true,
   }
   const { acquire, renew, release } = bindCommands(backend)
-  await acquire(entry)
-  await renew(entry, 1000)
-  await release(entry)
+  await acquire(request)
+  await renew(request, 1000)
+  await release(request)
   await backend.close()
   // The first script checks the server.
   expect(sources).toHaveLength(4)
   for (const source of sources) expect(source).not.toMatch(/^#!/)
 })
 
-/** The outcome of a try through a node-redis client, which reconnects without end. */
+/** Returns the outcome of a tryAcquire through a node-redis client, which reconnects forever. */
 async function tryThrough(
   client: ReturnType<typeof createClient>,
   name: string,
@@ -58,12 +58,12 @@ async function tryThrough(
   return locks.tryAcquire(name).catch((error: unknown) => error)
 }
 
-test('a server without HELLO, as before Redis 6.0: a client of node-redis 6 is told what to do, and that helps', async () => {
-  const old = closeAfterTest(await RedisServer.start('--rename-command', 'HELLO', ''))
-  const { url } = old
-  const refused = { code: 'INVALID_CONFIG', message: expect.stringContaining('set RESP: 2') }
-  expect(await tryThrough(createClient({ url }), 'a')).toMatchObject(refused)
-  expect(await tryThrough(createClient({ url }), 'b', 1)).toMatchObject(refused)
+test('without HELLO, as before Redis 6.0, the error advises RESP 2 for node-redis 6, which works', async () => {
+  const oldServer = closeAfterTest(await RedisServer.start('--rename-command', 'HELLO', ''))
+  const { url } = oldServer
+  const rejection = { code: 'INVALID_CONFIG', message: expect.stringContaining('set RESP: 2') }
+  expect(await tryThrough(createClient({ url }), 'a')).toMatchObject(rejection)
+  expect(await tryThrough(createClient({ url }), 'b', 1)).toMatchObject(rejection)
   expect(await tryThrough(createClient({ url, RESP: 2 }), 'c')).toMatchObject({ state: 'held' })
 })
 

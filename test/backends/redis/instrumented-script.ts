@@ -7,7 +7,7 @@ import { QUEUE_LUA_SOURCE, createScriptVariants } from '../../../src/backends/re
 /** 1 January 2026. */
 export const START_MS = 1_767_225_600_000
 
-export const staged: ScriptVariants = createScriptVariants(
+export const INSTRUMENTED_SCRIPTS: ScriptVariants = createScriptVariants(
   QUEUE_LUA_SOURCE.replace("redis.call('TIME')", "{ 0, redis.call('GET', 'test:now') }")
     .replace('ARGV[1] + 0', "redis.call('GET', 'test:process') + 0")
     .replace(
@@ -17,7 +17,7 @@ export const staged: ScriptVariants = createScriptVariants(
 )
 
 /** Wraps a client so that `onScript` is called before each script that it runs. */
-export function watched(
+export function withScriptListener(
   client: RedisConnectionFactory,
   onScript: (...call: Parameters<RunScript>) => void,
 ): RedisConnectionFactory {
