@@ -36,7 +36,7 @@ function createRequests(count: number, name: string, overrides?: Partial<LockReq
 }
 
 /** Creates a backend whose transactions pass through `intercept`. */
-function open(intercept: (request: unknown, index: number) => unknown = () => {}) {
+function createBackend(intercept: (request: unknown, index: number) => unknown = () => {}) {
   const client = new EtcdClient({ endpoints })
   const call = client.call.bind(client)
   const counts = { transactions: 0, inFlight: 0, roundTrips: 0 }
@@ -67,7 +67,7 @@ function getTokens(results: readonly object[]): number[] {
 }
 
 test('96 free permits take two transactions, and get their tokens in call order', async () => {
-  const { acquireAll, counts, inspect } = open()
+  const { acquireAll, counts, inspect } = createBackend()
   const results = await acquireAll(createRequests(96, 'semaphore:free', PERMIT))
   expect(new Set(results.map(({ status }) => status))).toEqual(new Set(['held']))
   expect(counts.transactions).toBe(2)
@@ -77,8 +77,8 @@ test('96 free permits take two transactions, and get their tokens in call order'
 })
 
 test('a group of permits stops at the capacity, counting those of other clients', async () => {
-  await open().acquireAll(createRequests(90, 'semaphore:full', PERMIT))
-  const results = await open().acquireAll(createRequests(12, 'semaphore:full', PERMIT))
+  await createBackend().acquireAll(createRequests(90, 'semaphore:full', PERMIT))
+  const results = await createBackend().acquireAll(createRequests(12, 'semaphore:full', PERMIT))
   expect(results.map(({ status }) => status)).toEqual([
     ...Array.from({ length: 10 }, () => 'held'),
     'waiting',
@@ -87,7 +87,7 @@ test('a group of permits stops at the capacity, counting those of other clients'
 })
 
 test('a request that is too large or was cancelled does not fail its group', async () => {
-  const { backend } = open()
+  const { backend } = createBackend()
   const requests = createRequests(4, 'semaphore:mixed', PERMIT)
   requests[1] = { ...requests[1]!, metadata: 'x'.repeat(1_800_000) }
   await backend.execute([{ op: 'release', ref: requests[2]!, retainMs: 0, tombstone: true }])[0]
@@ -104,45 +104,45 @@ test.each([true, false])(
   'a permit is granted although another client replaces all holders before each attempt (blocking: %s)',
   async (blocking) => {
     const name = `semaphore:busy ${blocking}`
-    const other = open()
+    const otherClient = createBackend()
     let holder = createRequest(name, PERMIT)
-    await other.acquire(holder)
-    const { acquire } = open(async () => {
-      await other.release(holder)
-      await other.acquire((holder = createRequest(name, PERMIT)))
+    await otherClient.acquire(holder)
+    const { acquire } = createBackend(async () => {
+      await otherClient.release(holder)
+      await otherClient.acquire((holder = createRequest(name, PERMIT)))
     })
     const result = await acquire(createRequest(name, { ...PERMIT, blocking }))
     expect(result).toMatchObject({ status: 'held' })
   },
 )
 
-test('a starved try that finds the last permit taken leaves the queue again', async () => {
+test('a starved tryAcquire that finds the last permit taken removes its request', async () => {
   const name = 'semaphore:last'
   const permit = { weight: 1, capacity: 4 }
-  const other = open()
-  const { acquire, inspect } = open(
-    (_, index) => index < 4 && other.acquire(createRequest(name, permit)),
+  const otherClient = createBackend()
+  const { acquire, inspect } = createBackend(
+    (_, index) => index < 4 && otherClient.acquire(createRequest(name, permit)),
   )
   const result = await acquire(createRequest(name, { ...permit, blocking: false }))
   expect(result).toMatchObject({ status: 'rejected', reason: 'busy' })
   expect((await inspect(name))?.waiters).toEqual([])
 })
 
-test('a waiter joins a lock although every request that it has seen is gone by then', async () => {
-  const other = open()
+test('a waiter is queued although every request that it has seen is gone by then', async () => {
+  const otherClient = createBackend()
   let holder = createRequest('lock:moving')
-  await other.acquire(holder)
-  const { acquire, counts } = open(async () => {
-    await other.release(holder)
-    await other.acquire((holder = createRequest('lock:moving')))
+  await otherClient.acquire(holder)
+  const { acquire, counts } = createBackend(async () => {
+    await otherClient.release(holder)
+    await otherClient.acquire((holder = createRequest('lock:moving')))
   })
   expect(await acquire(createRequest('lock:moving'))).toMatchObject({ status: 'waiting', ahead: 1 })
   expect(counts.transactions).toBe(2)
 })
 
 test('50 readers take one round trip, also beside the readers of another client', async () => {
-  await open().acquireAll(createRequests(3, 'lock:readers', READER))
-  const { acquireAll, counts } = open()
+  await createBackend().acquireAll(createRequests(3, 'lock:readers', READER))
+  const { acquireAll, counts } = createBackend()
   const results = await acquireAll(createRequests(50, 'lock:readers', READER))
   expect(new Set(results.map(({ status }) => status))).toEqual(new Set(['held']))
   expect(new Set(getTokens(results)).size).toBe(50)
@@ -155,14 +155,14 @@ test('a reader does not overtake an earlier one when a writer gets between them'
     createRequest(name, { ...READER, metadata: 'a' }),
     createRequest(name, READER),
   ]
-  const other = open()
+  const otherClient = createBackend()
   let isDelayed = false
-  const { acquireAll, inspect } = open(async (request) => {
+  const { acquireAll, inspect } = createBackend(async (request) => {
     const isFirst = toJson(request).includes([...Buffer.from('"metadata"')].join())
     if (!isFirst || isDelayed) return
     isDelayed = true
-    await expect.poll(() => other.inspect(name)).not.toBeNull()
-    await other.acquire(createRequest(name))
+    await expect.poll(() => otherClient.inspect(name)).not.toBeNull()
+    await otherClient.acquire(createRequest(name))
   })
   const results = await acquireAll([first, second])
   expect(results).toMatchObject([{ status: 'waiting' }, { status: 'waiting' }])
@@ -171,16 +171,16 @@ test('a reader does not overtake an earlier one when a writer gets between them'
   expect(getTokens(waiters)).toEqual(getTokens(results))
 })
 
-test('100 tries on a busy lock share one transaction', async () => {
-  await open().acquire(createRequest('lock:tried'))
-  const { acquireAll, counts } = open()
+test('100 tryAcquire calls on a busy lock share one transaction', async () => {
+  await createBackend().acquire(createRequest('lock:tried'))
+  const { acquireAll, counts } = createBackend()
   const results = await acquireAll(createRequests(100, 'lock:tried', { blocking: false }))
   expect(new Set(results.map(({ status }) => status))).toEqual(new Set(['rejected']))
   expect(counts.transactions).toBe(1)
 })
 
 test('consecutive acquisitions reuse one key, so that no deleted keys pile up', async () => {
-  const { acquire, release } = open()
+  const { acquire, release } = createBackend()
   const keys = new Set<string | undefined>()
   for (const request of createRequests(20, 'lock:reused')) {
     keys.add(((await acquire(request)) as { key?: string }).key)
@@ -192,7 +192,7 @@ test('consecutive acquisitions reuse one key, so that no deleted keys pile up', 
 test('a delayed release does not delete the next request with the same key', async () => {
   let proceed = (): void => {}
   const mayProceed = new Promise<void>((resolve) => (proceed = resolve))
-  const { acquire, release, renew, counts } = open((_, index) => index === 1 && mayProceed)
+  const { acquire, release, renew, counts } = createBackend((_, index) => index === 1 && mayProceed)
   const [first, second] = [createRequest('lock:delayed'), createRequest('lock:delayed')]
   await acquire(first)
   const delayed = release(first)
@@ -205,7 +205,7 @@ test('a delayed release does not delete the next request with the same key', asy
 })
 
 test('a key that a restore has brought back is not overwritten', async () => {
-  const { acquire, release } = open()
+  const { acquire, release } = createBackend()
   const [first, second] = [createRequest('lock:restored'), createRequest('lock:restored')]
   await acquire(first)
   const { key, value } = await readRequestKeyValue(admin, first)
@@ -218,13 +218,13 @@ test('a key that a restore has brought back is not overwritten', async () => {
 test('two concurrent releases of one request do not give its lease to two others', async () => {
   let proceed = (): void => {}
   const mayProceed = new Promise<void>((resolve) => (proceed = resolve))
-  const { acquire, release, acquireAll } = open((_, index) => index === 1 && mayProceed)
+  const { acquire, release, acquireAll } = createBackend((_, index) => index === 1 && mayProceed)
   const first = createRequest('lock:released twice')
   await acquire(first)
-  const plain = release(first)
+  const plainRelease = release(first)
   expect(await release(first, 1000)).toBe(true)
   proceed()
-  expect(await plain).toBe(true)
+  expect(await plainRelease).toBe(true)
   const next = [createRequest('lock:next a'), createRequest('lock:next b')]
   await acquireAll(next)
   const [a, b] = await Promise.all(next.map((request) => readRequestKeyValue(admin, request)))
@@ -235,12 +235,14 @@ test('a cancellation does not free another lock, even if both requests share a l
   const returnToPool = EtcdLeases.prototype.returnToPool
   const poolTwice = vi.spyOn(EtcdLeases.prototype, 'returnToPool')
   poolTwice.mockImplementation(function (this: EtcdLeases, lease) {
-    for (const each of [lease, lease]) returnToPool.call(this, each)
+    for (const duplicate of [lease, lease]) returnToPool.call(this, duplicate)
   })
   onTestFinished(() => poolTwice.mockRestore())
   let proceed = (): void => {}
   const mayProceed = new Promise<void>((resolve) => (proceed = resolve))
-  const { acquire, release, renew, inspect, counts } = open((_, index) => index === 3 && mayProceed)
+  const { acquire, release, renew, inspect, counts } = createBackend(
+    (_, index) => index === 3 && mayProceed,
+  )
   const [earlier, held, cancelled] = ['earlier', 'held', 'cancelled'].map((name) =>
     createRequest(`lock:shared ${name}`),
   ) as [LockRequest, LockRequest, LockRequest]
@@ -274,16 +276,16 @@ test('a cancellation deletes the key of an acquire whose reply is still in fligh
 
 test.each(['cancelled', 'retried'])(
   'a detached acquire without a reply leaves no lease behind when it is %s',
-  async (sequel) => {
+  async (followUp) => {
     const ids: bigint[] = []
-    const { acquire, release } = open((transaction, index) => {
+    const { acquire, release } = createBackend((transaction, index) => {
       if (index > 0) return
       ids.push((transaction as MessageInit<'TxnRequest'>).success![0]!.requestPut!.lease!)
       throw new EtcdError(GRPC_STATUS.unavailable, 'the connection was reset')
     })
-    const request = createRequest(`lock:${sequel}`, { detached: true, ttlMs: 30 * 86_400_000 })
+    const request = createRequest(`lock:${followUp}`, { detached: true, ttlMs: 30 * 86_400_000 })
     await expect(acquire(request)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
-    await (sequel === 'cancelled' ? release(request) : acquire(request))
+    await (followUp === 'cancelled' ? release(request) : acquire(request))
     expect((await admin.call('LeaseTimeToLive', { id: ids[0]! })).ttl).toBe(-1)
   },
 )

@@ -1,4 +1,4 @@
-/** Transactions of the user on etcd, with the condition that a lease is still held. */
+/** A user's etcd transactions, with the condition that a lease is still held. */
 import { expect, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../src/index.ts'
@@ -8,7 +8,7 @@ import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 
 const cluster = closeAfterFile(await Etcd.start())
 
-const patient = (): Locks =>
+const connectLocks = (): Locks =>
   closeAfterTest(connectWithLongTimeout(cluster.endpoints[0]!.replace('http:', 'etcd:')))
 
 const base64 = (text: string): string => Buffer.from(text).toString('base64')
@@ -30,7 +30,7 @@ async function write(
 }
 
 test('a transaction writes while the lease is held, and nothing afterwards', async () => {
-  const locks = patient()
+  const locks = connectLocks()
   const lease = await locks.acquire('account')
   const condition = etcdCondition(lease)
   expect(await write('70', condition)).toBe(true)
@@ -43,24 +43,24 @@ test('a transaction writes while the lease is held, and nothing afterwards', asy
   expect(() => etcdCondition(lease)).toThrow(expect.objectContaining({ code: 'LEASE_LOST' }))
 })
 
-test('the condition counts for a lease that waited, and by its own name among many of one moment', async () => {
-  const locks = patient()
+test('the condition works for a promoted waiter, and for each of many concurrent locks', async () => {
+  const locks = connectLocks()
   const names = Array.from({ length: 10 }, (_, index) => `many:${index}`)
-  const first = await Promise.all(names.map((name) => locks.acquire(name)))
-  expect(new Set(first.map((lease) => etcdCondition(lease).key)).size).toBe(10)
+  const leases = await Promise.all(names.map((name) => locks.acquire(name)))
+  expect(new Set(leases.map((lease) => etcdCondition(lease).key)).size).toBe(10)
   const waiting = locks.acquire('many:3')
   await expect.poll(async () => (await locks.inspect('many:3'))?.waiters.length).toBe(1)
-  await first[3]!.release()
+  await leases[3]!.release()
   const lease = await waiting
   expect(await write('1', etcdCondition(lease))).toBe(true)
-  expect(await write('2', etcdCondition(first[4]!))).toBe(true)
+  expect(await write('2', etcdCondition(leases[4]!))).toBe(true)
   await locks.forceRelease('many:3', lease.fencingToken)
   await expect.poll(() => lease.state).toBe('lost')
-  await Promise.all(first.map((each) => each.release()))
+  await Promise.all(leases.map((held) => held.release()))
 })
 
 test('the condition of a permit ends with that permit, although others share its revision', async () => {
-  const semaphore = patient().semaphore('permits', 3)
+  const semaphore = connectLocks().semaphore('permits', 3)
   const leases = await Promise.all([1, 2, 3].map(() => semaphore.acquire()))
   const conditions = leases.map((lease) => etcdCondition(lease))
   await leases[1]!.release()
@@ -69,9 +69,9 @@ test('the condition of a permit ends with that permit, although others share its
 })
 
 test('the condition needs a lease on etcd', async () => {
-  const elsewhere = connect('memory:')
-  const lease = await elsewhere.acquire('account')
+  const memoryLocks = connect('memory:')
+  const lease = await memoryLocks.acquire('account')
   expect(() => etcdCondition(lease)).toThrow(expect.objectContaining({ code: 'INVALID_ARGUMENT' }))
   await lease.release()
-  await elsewhere.close()
+  await memoryLocks.close()
 })

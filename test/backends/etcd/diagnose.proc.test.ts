@@ -7,7 +7,7 @@ import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 async function diagnose(url: string, check: string) {
   return (await closeAfterTest(connectWithLongTimeout(url)).diagnose()).filter(
-    (each) => each.check === check,
+    (finding) => finding.check === check,
   )
 }
 
@@ -55,10 +55,10 @@ test('a missing permission for lockPrefix is reported with the command that gran
   ]
   for (const command of setup) await etcd.etcdctl(command.split(' '))
   const url = `etcd://app:secret@127.0.0.1:${etcd.members[0]!.port}?lockPrefix=/locks/`
-  const [problem, ...others] = await diagnose(url, 'permissions')
-  expect([problem, ...others]).toMatchObject([{ severity: 'error' }])
-  const stranger = closeAfterTest(connectWithLongTimeout(url.replace('/locks/', '/other/')))
-  await expect(Array.fromAsync(stranger.list())).rejects.toMatchObject({
+  const [problem, ...otherFindings] = await diagnose(url, 'permissions')
+  expect([problem, ...otherFindings]).toMatchObject([{ severity: 'error' }])
+  const unauthorized = closeAfterTest(connectWithLongTimeout(url.replace('/locks/', '/other/')))
+  await expect(Array.fromAsync(unauthorized.list())).rejects.toMatchObject({
     code: 'PERMISSION_DENIED',
   })
   const command = problem!.message.split('run: etcdctl ')[1]!.replace('ROLE', 'app')

@@ -11,9 +11,9 @@ test.each([
   ['3.6.9', 'ok', ''],
   ['3.7.0-rc.0', 'ok', ''],
   ['4.4.0', 'ok', ''],
-] as const)('%s: %s', (version, level, next) => {
+] as const)('%s: %s', (version, severity, advice) => {
   const finding = checkVersion(version)
-  expect(finding.severity).toBe(level)
+  expect(finding.severity).toBe(severity)
   expect(finding.message).toContain(`version ${version}`)
-  expect(finding.message).toContain(next)
+  expect(finding.message).toContain(advice)
 })

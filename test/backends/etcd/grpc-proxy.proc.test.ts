@@ -37,10 +37,10 @@ function createClient() {
     return {
       endpoint: connection.endpoint,
       call: (...request) => connection.call(...request),
-      watch: (hear) =>
+      watch: (listener) =>
         connection.watch((response) => {
           responses.push(response)
-          hear(response)
+          listener(response)
         }),
     }
   }
@@ -55,7 +55,7 @@ function createClient() {
   }
 }
 
-function createEntry(name: string): LockRequest {
+function createRequest(name: string): LockRequest {
   return {
     name,
     ownerToken: realRuntime.token(),
@@ -67,8 +67,8 @@ function createEntry(name: string): LockRequest {
   }
 }
 
-async function readLeaseId(entry: LockRequest): Promise<bigint> {
-  return (await readRequestKeyValue(admin, entry)).lease
+async function readLeaseId(request: LockRequest): Promise<bigint> {
+  return (await readRequestKeyValue(admin, request)).lease
 }
 
 /** Watches one key, and records the keys of the events that arrive. */
@@ -88,17 +88,19 @@ function watchKey(watches: Watches, key: string) {
 test('each watch receives its own events, and cancelling one leaves the others alone', async () => {
   const { client, responses } = createClient()
   const watches = closeAfterTest(new Watches(client))
-  const all = Array.from({ length: 30 }, (_, index) => watchKey(watches, `key ${index}`))
-  await expect.poll(() => all.every(({ isCreated }) => isCreated)).toBe(true)
+  const keyWatches = Array.from({ length: 30 }, (_, index) => watchKey(watches, `key ${index}`))
+  await expect.poll(() => keyWatches.every(({ isCreated }) => isCreated)).toBe(true)
   // The first is cancelled before its create reply, the second before its request is sent.
   for (const watch of [watchKey(watches, 'in flight'), watchKey(watches, 'unsent')]) watch.stop()
-  for (const watch of all.splice(10, 5)) watch.stop()
-  all.push(watchKey(watches, 'last'))
-  await expect.poll(() => all.every(({ isCreated }) => isCreated)).toBe(true)
+  for (const watch of keyWatches.splice(10, 5)) watch.stop()
+  keyWatches.push(watchKey(watches, 'last'))
+  await expect.poll(() => keyWatches.every(({ isCreated }) => isCreated)).toBe(true)
   await expect.poll(() => responses.filter(({ canceled }) => canceled)).toHaveLength(6)
-  for (const { key } of all) await admin.call('Put', { key: Buffer.from(key) })
-  await expect.poll(() => all.flatMap(({ received }) => received)).toHaveLength(all.length)
-  expect(all.map(({ received }) => received)).toEqual(all.map(({ key }) => [key]))
+  for (const { key } of keyWatches) await admin.call('Put', { key: Buffer.from(key) })
+  await expect
+    .poll(() => keyWatches.flatMap(({ received }) => received))
+    .toHaveLength(keyWatches.length)
+  expect(keyWatches.map(({ received }) => received)).toEqual(keyWatches.map(({ key }) => [key]))
 })
 
 test('releasing an unrelated lock does not free a permit of a full semaphore', async () => {
@@ -117,12 +119,12 @@ test('releasing an unrelated lock does not free a permit of a full semaphore', a
 
 test('an acquire whose pooled lease was revoked takes a new one', async () => {
   const { acquire, release } = bindCommands(closeAfterTest(new EtcdBackend(createClient().client)))
-  const first = createEntry('revoked')
+  const first = createRequest('revoked')
   await acquire(first)
   const id = await readLeaseId(first)
   await release(first)
   await admin.call('LeaseRevoke', { id })
-  expect(await acquire(createEntry('revoked'))).toMatchObject({ status: 'held' })
+  expect(await acquire(createRequest('revoked'))).toMatchObject({ status: 'held' })
 })
 
 test.each([
@@ -150,11 +152,11 @@ test('a holder and a waiter outlive their first leases, and the waiter is served
       key.includes('report/'),
     )
   await expect.poll(readKeys).toHaveLength(2)
-  const first = await readKeys()
-  for (const { lease: id } of first)
+  const initialKeys = await readKeys()
+  for (const { lease: id } of initialKeys)
     await expect.poll(async () => (await admin.call('LeaseTimeToLive', { id })).ttl).toBe(-1)
   expect(await readKeys()).toMatchObject(
-    first.map(({ key, createRevision }) => ({ key, createRevision })),
+    initialKeys.map(({ key, createRevision }) => ({ key, createRevision })),
   )
   expect(await lease.release()).toBe('released')
   expect(await (await waiter).release()).toBe('released')
@@ -162,30 +164,30 @@ test('a holder and a waiter outlive their first leases, and the waiter is served
 
 test('a renewal with a shorter TTL does not shorten the lease', async () => {
   const { acquire, renew } = bindCommands(closeAfterTest(new EtcdBackend(createClient().client)))
-  const entry = createEntry('longer')
-  await acquire(entry)
-  await renew(entry, 3_600_000)
-  expect(await renew(entry, 60_000)).toMatchObject({ status: 'held' })
+  const request = createRequest('longer')
+  await acquire(request)
+  await renew(request, 3_600_000)
+  expect(await renew(request, 60_000)).toMatchObject({ status: 'held' })
   expect(
-    (await admin.call('LeaseTimeToLive', { id: await readLeaseId(entry) })).ttl,
+    (await admin.call('LeaseTimeToLive', { id: await readLeaseId(request) })).ttl,
   ).toBeGreaterThan(3000)
 })
 
 test('a renewal that arrives late cannot undo a later keep-alive at a member', async () => {
   const { client } = createClient()
   const { acquire, renew } = bindCommands(closeAfterTest(new EtcdBackend(client)))
-  const entry = createEntry('late')
-  await acquire(entry)
+  const request = createRequest('late')
+  await acquire(request)
   const callProxy = client.callStreaming.bind(client)
-  let late: MessageInit<'TxnRequest'> = {}
+  let delayedTxn: MessageInit<'TxnRequest'> = {}
   const calls = vi.spyOn(client, 'callStreaming').mockImplementation(async (method, requests) => {
     const request = requests[0] as MessageInit<'TxnRequest'>
     if (!request.compare) return callProxy(method, requests)
-    late = request
+    delayedTxn = request
     throw new EtcdError(GRPC_STATUS.unavailable, 'the connection was closed')
   })
-  await expect(renew(entry, 60_000)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  await expect(renew(request, 60_000)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   calls.mockImplementation((method, requests) => admin.callStreaming(method, requests))
-  expect(await renew(entry, 60_000)).toMatchObject({ status: 'held' })
-  expect(await admin.call('Txn', late)).toMatchObject({ succeeded: false })
+  expect(await renew(request, 60_000)).toMatchObject({ status: 'held' })
+  expect(await admin.call('Txn', delayedTxn)).toMatchObject({ succeeded: false })
 })

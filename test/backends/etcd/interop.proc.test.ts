@@ -22,7 +22,7 @@ const cluster = closeAfterFile(await Etcd.start())
 const endpoint = cluster.endpoints[0]!
 const admin = closeAfterFile(new EtcdClient({ endpoints: [endpoint] }))
 const URL = `${endpoint.replace('http', 'etcd')}?lockPrefix=/locks/&electionPrefix=/elections/`
-const WAIT = { timeout: 60_000, interval: 20 }
+const POLL_OPTIONS = { timeout: 60_000, interval: 20 }
 
 const directory = mkdtempSync(join(tmpdir(), 'holdfast-interop-'))
 afterAll(() => rmSync(directory, { recursive: true }))
@@ -56,7 +56,7 @@ const startEtcdctl = (...args: string[]) => start(ETCDCTL, ['--endpoints', endpo
 async function waitForQueueLength(path: string, length: number): Promise<void> {
   const count = async (): Promise<number> =>
     (await admin.call('Range', getPrefixRange(`${path}/`))).count
-  await expect.poll(count, WAIT).toBe(length)
+  await expect.poll(count, POLL_OPTIONS).toBe(length)
 }
 
 /** Starts a holdfast process that holds a lock or leads with a short TTL, and kills it. */
@@ -274,7 +274,9 @@ describe.skipIf(!hasGo)("Go's concurrency package", () => {
         await waitForQueueLength(`${prefix}/node-dies`, 2)
         expect(granted).not.toHaveBeenCalled()
       })
-      await expect.poll(() => granted, WAIT).toHaveBeenCalledWith(expect.stringMatching(/^\d+$/))
+      await expect
+        .poll(() => granted, POLL_OPTIONS)
+        .toHaveBeenCalledWith(expect.stringMatching(/^\d+$/))
     })
   })
 

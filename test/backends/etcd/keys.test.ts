@@ -33,8 +33,8 @@ describe.each(NAMES)('%s', (name) => {
   })
 
   test('has a range that contains its keys, and those of no other name', () => {
-    for (const other of NAMES)
-      expect(contains(layout.getQueueRange(name), getKey(other))).toBe(other === name)
+    for (const otherName of NAMES)
+      expect(contains(layout.getQueueRange(name), getKey(otherName))).toBe(otherName === name)
   })
 
   test('is listed for each of its prefixes', () => {
@@ -60,13 +60,13 @@ describe.each(NAMES)('%s', (name) => {
 test('the ranges of other capacities contain exactly the keys with another capacity', () => {
   const layout = new KeyLayout()
   const capacities = [1, 10, 100, 11, 2, MAX_CAPACITY]
-  for (const own of capacities) {
-    const ranges = layout.getOtherCapacityRanges('semaphore:a', own)
-    const found = capacities.filter((capacity) => {
+  for (const ownCapacity of capacities) {
+    const ranges = layout.getOtherCapacityRanges('semaphore:a', ownCapacity)
+    const matching = capacities.filter((capacity) => {
       const key = layout.getRequestKey('semaphore:a', '0f', { weight: 1, capacity })
       return ranges.some((range) => contains(range, key))
     })
-    expect(found).toEqual(capacities.filter((capacity) => capacity !== own))
+    expect(matching).toEqual(capacities.filter((capacity) => capacity !== ownCapacity))
   }
 })
 

@@ -8,7 +8,7 @@ import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 const PUT = { key: Buffer.from('key') }
 
-test('a write that a change of leader has dropped fails while other calls are answered', async () => {
+test('a write that a leader change has dropped fails while other calls succeed', async () => {
   const etcd = closeAfterTest(await Etcd.start(3))
   const leader = etcd.members[await waitForLeader(etcd)]!
   const follower = etcd.members.find((member) => member !== leader)!

@@ -30,10 +30,10 @@ function encode(weight: number, capacity: number, index?: number): Buffer {
 }
 
 test('the holders are the longest prefix that fits the capacity', () => {
-  const [one, two] = [parse(encode(1, 3)), parse(encode(2, 3))]
+  const [weightOne, weightTwo] = [parse(encode(1, 3)), parse(encode(2, 3))]
   expect(selectHolders([])).toEqual([])
-  expect(selectHolders([two, one, one])).toHaveLength(2)
-  expect(selectHolders([two, two, one])).toHaveLength(1)
+  expect(selectHolders([weightTwo, weightOne, weightOne])).toHaveLength(2)
+  expect(selectHolders([weightTwo, weightTwo, weightOne])).toHaveLength(1)
 })
 
 test('a value of another format version is rejected', () => {

@@ -1,4 +1,4 @@
-/** Entries on a real server, when something unusual happens to their answers, their leases, or the client. */
+/** Requests on a real server, with lost replies, revoked leases, long queues and closed clients. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import type { RequestRef } from '../../../src/contract.ts'
@@ -27,35 +27,35 @@ import { bindCommands } from '../../helpers/commands.ts'
 const cluster = closeAfterFile(await Etcd.start())
 const admin = closeAfterFile(new EtcdClient({ endpoints: cluster.endpoints }))
 
-/** A client and its backend, which end with the test. */
-function opened(port = cluster.members[0]!.port) {
+/** Creates a client and its backend, which close with the test. */
+function createBackend(port = cluster.members[0]!.port) {
   const client = new EtcdClient({ endpoints: [`http://127.0.0.1:${port}`] })
   const backend = closeAfterTest(new EtcdBackend(client))
   return { client, backend, ...bindCommands(backend) }
 }
 
-async function wired(): Promise<TcpProxy> {
+async function startProxy(): Promise<TcpProxy> {
   return closeAfterTest(await TcpProxy.start(cluster.members[0]!.port))
 }
 
-function locksAt(options = {}): Locks {
+function connectLocks(options = {}): Locks {
   return closeAfterTest(
     connectWithLongTimeout(`etcd://127.0.0.1:${cluster.members[0]!.port}`, options),
   )
 }
 
-const entryOf = (name: string, info = '') => {
-  const times = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }
+const createRequest = (name: string, metadata = '') => {
+  const timing = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }
   return {
     name,
     ownerToken: realRuntime.token(),
     weight: MAX_CAPACITY,
     capacity: MAX_CAPACITY,
-    metadata: info,
-    ...times,
+    metadata,
+    ...timing,
   }
 }
-const keys = async () =>
+const readKeys = async () =>
   (
     await admin.call('Range', {
       key: Buffer.from('holdfast/lock/'),
@@ -63,141 +63,145 @@ const keys = async () =>
     })
   ).kvs
 
-const ways: [string, (locks: Locks) => Promise<Pick<Lease, 'release'>>][] = [
+const ACQUIRE_KINDS: [string, (locks: Locks) => Promise<Pick<Lease, 'release'>>][] = [
   ['a writer', (locks) => locks.acquire('a')],
   ['a reader', (locks) => locks.readWriteLock('a').readLock().acquire()],
   ['the holder of a permit', (locks) => locks.semaphore('a', 3).acquire()],
 ]
-test.each(ways)(
-  '%s asks again when the answer to its acquire was lost, and leaves nothing behind',
+test.each(ACQUIRE_KINDS)(
+  '%s resends its acquire after a lost reply, and leaves no key behind',
   async (_, acquire) => {
-    const wire = await wired()
-    const locks = connect(opened(wire.port).backend, LONG_TIMEOUT)
-    // This gives the process a lease, so that the next request is the join.
+    const proxy = await startProxy()
+    const locks = connect(createBackend(proxy.port).backend, LONG_TIMEOUT)
+    // This gives the client an etcd lease, so that its next call is the acquire.
     await (await acquire(locks)).release()
-    const asked = acquire(locks)
-    wire.blackhole('down')
-    await expect.poll(keys).not.toEqual([])
-    wire.reset()
-    wire.heal()
-    await (await asked).release()
-    expect(await keys()).toEqual([])
+    const acquiring = acquire(locks)
+    proxy.blackhole('down')
+    await expect.poll(readKeys).not.toEqual([])
+    proxy.reset()
+    proxy.heal()
+    await (await acquiring).release()
+    expect(await readKeys()).toEqual([])
   },
 )
 
-test('a waiter far behind reads only the front of the queue, and still learns its place, its turn and its force release', async () => {
-  const { acquire, renew, release, forceRelease } = opened()
-  const entries = Array.from({ length: 30 }, () => entryOf('long'))
-  for (const entry of entries) await acquire(entry)
-  const [last, evicted] = [entries.at(-1)!, entries.at(-2)!]
+test('a waiter far behind reads only the front of the queue, but learns its position, its grant and its force release', async () => {
+  const { acquire, renew, release, forceRelease } = createBackend()
+  const requests = Array.from({ length: 30 }, () => createRequest('long'))
+  for (const request of requests) await acquire(request)
+  const [last, forceReleased] = [requests.at(-1)!, requests.at(-2)!]
   await expect.poll(() => renew(last, 60_000)).toMatchObject({ status: 'waiting', ahead: 29 })
-  const { fencingToken } = (await renew(evicted, 60_000)) as { readonly fencingToken: number }
+  const { fencingToken } = (await renew(forceReleased, 60_000)) as { readonly fencingToken: number }
   await forceRelease('long', fencingToken)
-  expect(await renew(evicted, 60_000)).toEqual({ status: 'not-found', forceReleased: true })
-  for (const entry of entries.slice(0, -2)) await release(entry)
+  expect(await renew(forceReleased, 60_000)).toEqual({ status: 'not-found', forceReleased: true })
+  for (const request of requests.slice(0, -2)) await release(request)
   expect(await renew(last, 60_000)).toMatchObject({ status: 'held' })
   await release(last)
 })
 
-test('many waiters are renewed with a few calls, and etcd saves none of them', async () => {
-  // On the shared server, the leases of other tests end, and etcd saves that.
+test('many waiters are renewed with a few calls, and without a Raft proposal', async () => {
+  // On the shared server, the leases of other tests expire, which causes proposals.
   const member = closeAfterTest(await Etcd.start()).members[0]!
-  const { backend, client, acquire, release } = opened(member.port)
-  const entries = Array.from({ length: 49 }, () => entryOf('crowd'))
-  for (const entry of entries) await acquire(entry)
-  const saved = async (): Promise<string | undefined> => {
+  const { backend, client, acquire, release } = createBackend(member.port)
+  const requests = Array.from({ length: 49 }, () => createRequest('crowd'))
+  for (const request of requests) await acquire(request)
+  const readProposalCount = async (): Promise<string | undefined> => {
     const metrics = await (await fetch(`${member.endpoint}/metrics`)).text()
     return /^etcd_server_proposals_committed_total (\d+)$/m.exec(metrics)![1]
   }
-  const before = await saved()
+  const before = await readProposalCount()
   const calls = vi.spyOn(client, 'callStreaming')
-  const renewals = entries
-    .slice(1)
-    .map((claim) => ({ op: 'renew', ref: claim, ttlMs: 60_000 }) as const)
-  const answers = await Promise.all(backend.execute(renewals))
-  expect(answers).toMatchObject(
+  const renewals = requests.slice(1).map((ref) => ({ op: 'renew', ref, ttlMs: 60_000 }) as const)
+  const results = await Promise.all(backend.execute(renewals))
+  expect(results).toMatchObject(
     renewals.map((_, index) => ({ status: 'waiting', ahead: index + 1 })),
   )
   expect(calls.mock.calls.length).toBeLessThan(12)
-  expect(await saved()).toBe(before)
-  for (const entry of entries) await release(entry)
+  expect(await readProposalCount()).toBe(before)
+  for (const request of requests) await release(request)
 })
 
 test('the keep-alive of a short lease waits behind one other at most', async () => {
-  const { backend, client, acquire, release } = opened()
-  const entries = Array.from({ length: 8 }, (_, index) => ({
-    ...entryOf(`short ${index}`),
+  const { backend, client, acquire, release } = createBackend()
+  const requests = Array.from({ length: 8 }, (_, index) => ({
+    ...createRequest(`short ${index}`),
     ttlMs: 2000,
   }))
-  await Promise.all(entries.map((entry) => acquire(entry)))
+  await Promise.all(requests.map((request) => acquire(request)))
   const calls = vi.spyOn(client, 'callStreaming')
   await Promise.all(
-    backend.execute(entries.map((claim) => ({ op: 'renew', ref: claim, ttlMs: 2000 }) as const)),
+    backend.execute(requests.map((ref) => ({ op: 'renew', ref, ttlMs: 2000 }) as const)),
   )
-  const beats = calls.mock.calls.filter(([method]) => method === 'LeaseKeepAlive')
-  expect(Math.max(...beats.map(([, requests]) => requests.length))).toBe(2)
-  await Promise.all(entries.map((entry) => release(entry)))
+  const keepAlives = calls.mock.calls.filter(([method]) => method === 'LeaseKeepAlive')
+  expect(Math.max(...keepAlives.map(([, requests]) => requests.length))).toBe(2)
+  await Promise.all(requests.map((request) => release(request)))
 })
 
-test('an acquire needs no second try because the holder that it has seen is gone', async () => {
-  const [{ client, acquire, release }, others] = [opened(), opened()]
-  const [first, second, third] = [entryOf('moving'), entryOf('moving'), entryOf('moving')]
-  await others.acquire(first)
-  await others.acquire(second)
+test('an acquire needs no further attempt when the holder that it has seen is gone', async () => {
+  const [{ client, acquire, release }, otherClient] = [createBackend(), createBackend()]
+  const [first, second, third] = [
+    createRequest('moving'),
+    createRequest('moving'),
+    createRequest('moving'),
+  ]
+  await otherClient.acquire(first)
+  await otherClient.acquire(second)
   const call = client.call.bind(client)
-  let tries = 0
+  let attemptCount = 0
   vi.spyOn(client, 'call').mockImplementation(async (method, request) => {
-    // The first try finds the name taken, and brings the queue.
-    if ('compare' in request && (tries += 1) === 2) await others.release(first)
+    // The first attempt finds the lock held, and returns the queue.
+    if ('compare' in request && (attemptCount += 1) === 2) await otherClient.release(first)
     return call(method, request)
   })
   expect(await acquire(third)).toMatchObject({ status: 'waiting', ahead: 1 })
-  expect(tries).toBe(2)
-  await Promise.all([others.release(second), release(third)])
+  expect(attemptCount).toBe(2)
+  await Promise.all([otherClient.release(second), release(third)])
 })
 
-test('a waiter far behind keeps its place when the time of a retained request is over', async () => {
-  const { acquire, renew, release } = opened()
-  const entries = Array.from({ length: 30 }, () => entryOf('lingers'))
-  const last = entries.at(-1)!
-  for (const entry of entries) await acquire(entry)
-  await release(entries[0]!, 1)
+test('a waiter far behind keeps its position when a retained request expires', async () => {
+  const { acquire, renew, release } = createBackend()
+  const requests = Array.from({ length: 30 }, () => createRequest('lingers'))
+  const last = requests.at(-1)!
+  for (const request of requests) await acquire(request)
+  await release(requests[0]!, 1)
   await sleep(10)
   expect(await renew(last, 60_000)).toMatchObject({ status: 'waiting', ahead: 28 })
-  for (const entry of entries.slice(1)) await release(entry)
+  for (const request of requests.slice(1)) await release(request)
 })
 
-test('with more holders than a waiter reads, it reads them all', async () => {
-  const { acquire, renew, release } = opened()
-  const entries = Array.from({ length: 22 }, () => ({
-    ...entryOf('permits'),
+test('a waiter reads all holders, even if they exceed its usual read limit', async () => {
+  const { acquire, renew, release } = createBackend()
+  const requests = Array.from({ length: 22 }, () => ({
+    ...createRequest('permits'),
     weight: 1,
     capacity: 20,
   }))
-  for (const entry of entries) await acquire(entry)
-  const states = async () =>
-    (await Promise.all(entries.map((entry) => renew(entry, 60_000)))).map(({ status }) => status)
-  expect(await states()).toEqual([
+  for (const request of requests) await acquire(request)
+  const getStatuses = async () =>
+    (await Promise.all(requests.map((request) => renew(request, 60_000)))).map(
+      ({ status }) => status,
+    )
+  expect(await getStatuses()).toEqual([
     ...Array.from({ length: 20 }, () => 'held'),
     'waiting',
     'waiting',
   ])
-  for (const entry of entries) await release(entry)
+  for (const request of requests) await release(request)
 })
 
-test('tries that are refused together leave no leases behind', async () => {
-  const [holder, locks] = [locksAt(), locksAt()]
+test('concurrent tryAcquire calls that are rejected leave no leases behind', async () => {
+  const [holder, locks] = [connectLocks(), connectLocks()]
   const held = await holder.acquire('tried')
-  const leases = async (): Promise<number> =>
+  const countLeases = async (): Promise<number> =>
     (await cluster.etcdctl(['lease', 'list'])).split('\n').length
-  const before = await leases()
+  const before = await countLeases()
   await Promise.all(Array.from({ length: 100 }, () => locks.tryAcquire('tried')))
-  expect((await leases()) - before).toBeLessThan(10)
+  expect((await countLeases()) - before).toBeLessThan(10)
   await held.release()
 })
 
-test('calls of one process are served in their order, also when they come one after the other', async () => {
-  const [other, locks] = [locksAt(), locksAt()]
+test('the calls of one process are served in order, even if they start in different ticks', async () => {
+  const [other, locks] = [connectLocks(), connectLocks()]
   for (let round = 0; round < 5; round += 1) {
     const first = await other.acquire('ordered')
     const served: number[] = []
@@ -215,20 +219,27 @@ test('calls of one process are served in their order, also when they come one af
 test.each([
   ['for a request', 1_800_000],
   ['for a message', 3_000_000],
-])('an entry that is too large %s is refused alone, and its neighbours hold', async (_, length) => {
-  const entries = [entryOf('small'), entryOf('large', 'x'.repeat(length)), entryOf('other')]
-  const { backend, release } = opened()
-  const outcomes = backend.execute(
-    entries.map((entry) => ({ op: 'acquire', request: entry }) as const),
-  )
-  const [a, b, c] = await Promise.allSettled(outcomes)
-  expect(b).toMatchObject({ status: 'rejected', reason: { code: 'UNKNOWN' } })
-  for (const each of [a, c])
-    expect(each).toMatchObject({ status: 'fulfilled', value: { status: 'held' } })
-  for (const entry of entries) await release(entry)
-})
+])(
+  'an acquire that is too large %s fails alone, and the rest of its batch is granted',
+  async (_, length) => {
+    const requests = [
+      createRequest('small'),
+      createRequest('large', 'x'.repeat(length)),
+      createRequest('other'),
+    ]
+    const { backend, release } = createBackend()
+    const outcomes = backend.execute(
+      requests.map((request) => ({ op: 'acquire', request }) as const),
+    )
+    const [a, b, c] = await Promise.allSettled(outcomes)
+    expect(b).toMatchObject({ status: 'rejected', reason: { code: 'UNKNOWN' } })
+    for (const outcome of [a, c])
+      expect(outcome).toMatchObject({ status: 'fulfilled', value: { status: 'held' } })
+    for (const request of requests) await release(request)
+  },
+)
 
-test('values of any size and any bytes come back as they were', async () => {
+test('values of any size and content round-trip unchanged', async () => {
   const random = createRandom(SEED)
   for (const size of [0, 1, 127, 128, 255, 256, 16_384, 1_000_000]) {
     const value = Buffer.from(Array.from({ length: size }, () => 256 * random()))
@@ -238,28 +249,28 @@ test('values of any size and any bytes come back as they were', async () => {
   }
 })
 
-test('an operator revokes leases: an acquire comes in on a new one, and a renewal finds nothing', async () => {
-  const { acquire, release, renew } = opened()
-  const [first, next] = [entryOf('gone'), entryOf('gone')]
+test('after an operator revokes the leases, an acquire takes a new one, and a renewal finds nothing', async () => {
+  const { acquire, release, renew } = createBackend()
+  const [first, next] = [createRequest('gone'), createRequest('gone')]
   await acquire(first)
-  const [key] = await keys()
+  const [key] = await readKeys()
   await release(first)
   await admin.call('LeaseRevoke', { id: key!.lease })
   expect(await acquire(next)).toMatchObject({ status: 'held' })
-  for (const { lease: id } of await keys()) await admin.call('LeaseRevoke', { id })
+  for (const { lease: id } of await readKeys()) await admin.call('LeaseRevoke', { id })
   expect(await renew(next, 60_000)).toMatchObject({ status: 'not-found' })
   expect(await release(next)).toBe(false)
 })
 
-test('a holder whose lease is revoked is told long before it would renew it, and nothing stays behind', async () => {
-  const locks = locksAt({ ttl: '1h' })
+test('a holder whose lease is revoked is notified long before its next renewal, and leaves no key', async () => {
+  const locks = connectLocks({ ttl: '1h' })
   const lease = await locks.acquire('revoked')
-  for (const { lease: id } of await keys()) await admin.call('LeaseRevoke', { id })
+  for (const { lease: id } of await readKeys()) await admin.call('LeaseRevoke', { id })
   await expect.poll(() => lease.state).toBe('lost')
   expect(lease.signal.reason).toMatchObject({ reason: 'not-found' })
   await locks.run('revoked', () => {})
   await locks.close()
-  await expect.poll(keys).toEqual([])
+  await expect.poll(readKeys).toEqual([])
 })
 
 /** Reads the remaining TTL of a request's lease, in seconds. */
@@ -273,7 +284,7 @@ test('after a long renewal, a lease covers the rest of that renewal, and then on
   const runtime = { ...realRuntime, monotonicMs: () => realRuntime.monotonicMs() + skippedMs }
   const client = new EtcdClient({ endpoints: cluster.endpoints }, { runtime })
   const { acquire, renew, release } = bindCommands(closeAfterTest(new EtcdBackend(client)))
-  const holder = entryOf('long renewal')
+  const holder = createRequest('long renewal')
   await acquire(holder)
   await renew(holder, 3_600_000)
   skippedMs = 3_000_000
@@ -292,7 +303,7 @@ test('a move to a shorter lease does not undo a concurrent long renewal', async 
   const runtime = { ...realRuntime, monotonicMs: () => realRuntime.monotonicMs() + skippedMs }
   const client = new EtcdClient({ endpoints: cluster.endpoints }, { runtime })
   const { acquire, renew, release } = bindCommands(closeAfterTest(new EtcdBackend(client)))
-  const holder = { ...entryOf('racing renewals'), ttlMs: 3_600_000 }
+  const holder = { ...createRequest('racing renewals'), ttlMs: 3_600_000 }
   await acquire(holder)
   skippedMs = 3_600_000
   const call = client.call.bind(client)
@@ -309,39 +320,39 @@ test('a move to a shorter lease does not undo a concurrent long renewal', async 
 })
 
 test('a retained lock expires after its client has closed', async () => {
-  const owner = locksAt()
+  const owner = connectLocks()
   const lease = await owner.acquire('report', { ttl: '1m', margin: '5s', maxHold: 1 })
   await expect.poll(() => lease.state).toBe('lost')
   await owner.close()
   const isFree = async (): Promise<boolean> => {
-    const locks = locksAt()
+    const locks = connectLocks()
     const next = await locks.tryAcquire('report')
     await locks.close()
     return next !== undefined
   }
   expect(await isFree()).toBe(false)
-  // The lock has no waiter that could remove the entry, because each client tries only once.
+  // The lock has no waiter that could remove the request, because each client tries only once.
   await expect.poll(isFree, { timeout: 60_000, interval: 500 }).toBe(true)
 })
 
-test('a caller with a wait outlives a member that comes later, and that is away for a while', async () => {
-  const late = closeAfterTest(await Etcd.start())
-  const [member] = late.members
+test('a caller with a wait outlasts a member that starts late, and an outage', async () => {
+  const lateCluster = closeAfterTest(await Etcd.start())
+  const [member] = lateCluster.members
   await member!.kill()
   const locks = closeAfterTest(connect(`etcd://127.0.0.1:${member!.port}`))
   for (const _ of ['later', 'away']) {
     const lease = await acquireDuringOutage(locks, 'a', () => member!.launch())
     expect(await lease.release()).toBe('released')
-    const set = await locks.acquire(['a', 'b'], { wait: '10m' })
-    await set.release()
+    const multiLease = await locks.acquire(['a', 'b'], { wait: '10m' })
+    await multiLease.release()
     await member!.kill()
   }
 })
 
 test('only a few renewals wait for overdue holders, and the others return at once', async () => {
-  const { acquire, renew, release } = opened()
-  const holders = Array.from({ length: 10 }, (_, index) => entryOf(`overdue ${index}`))
-  const waiters = holders.map(({ name }) => entryOf(name))
+  const { acquire, renew, release } = createBackend()
+  const holders = Array.from({ length: 10 }, (_, index) => createRequest(`overdue ${index}`))
+  const waiters = holders.map(({ name }) => createRequest(name))
   for (const requests of [holders, waiters]) await Promise.all(requests.map(acquire))
   const overdue = vi.spyOn(EtcdLeases.prototype, 'readRemainingMs').mockResolvedValue(0)
   onTestFinished(() => overdue.mockRestore())
@@ -362,9 +373,9 @@ test('a renewal that waits for an overdue holder is woken by the watch', async (
   const client = new EtcdClient({ endpoints: cluster.endpoints }, { runtime })
   const [{ acquire, renew, release }, other] = [
     bindCommands(closeAfterTest(new EtcdBackend(client))),
-    opened(),
+    createBackend(),
   ]
-  const [holder, waiter] = [entryOf('woken'), entryOf('woken')]
+  const [holder, waiter] = [createRequest('woken'), createRequest('woken')]
   await other.acquire(holder)
   await acquire(waiter)
   const overdue = vi.spyOn(EtcdLeases.prototype, 'readRemainingMs').mockResolvedValue(0)
@@ -379,7 +390,7 @@ test('a renewal that waits for an overdue holder is woken by the watch', async (
 })
 
 test('the read of a command overtakes the reloading of watched queues', async () => {
-  const { client } = opened()
+  const { client } = createBackend()
   const queues = new Queues(
     client,
     new KeyLayout(),
@@ -395,7 +406,7 @@ test('the read of a command overtakes the reloading of watched queues', async ()
 })
 
 test('detached leases leave no etcd lease behind, also after refusals and racing renewals', async () => {
-  const { client, backend } = opened()
+  const { client, backend } = createBackend()
   const call = vi.spyOn(client, 'call')
   const locks = closeAfterTest(connect(backend, LONG_TIMEOUT))
   const options = { detached: true, ttl: '30d' } as const

@@ -1,4 +1,7 @@
-/** Different ways to connect: users with minimal rights, tokens that expire, certificates, and what `diagnose` reports. */
+/**
+ * Authentication and TLS: minimal permissions, expiring auth tokens, certificates, and what
+ * `diagnose` reports.
+ */
 import { execFile } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -30,79 +33,87 @@ import {
 } from '../../../harness/servers/etcd.ts'
 import { recordBackendEvents, bindCommands } from '../../helpers/commands.ts'
 
-const TOKEN_S = 2
-const SHORT_TOKENS = ['--auth-token-ttl', String(TOKEN_S)]
-const WAIT = { timeout: 30_000 }
+const TOKEN_TTL_SECONDS = 2
+const SHORT_TOKEN_ARGS = ['--auth-token-ttl', String(TOKEN_TTL_SECONDS)]
+const POLL_OPTIONS = { timeout: 30_000 }
 /** Longer than any test, so no lease ends because the machine is slow. */
-const LASTING = { ttl: '90s', waiterTtlMs: 90_000 } as const
+const LONG_LEASE = { ttl: '90s', waiterTtlMs: 90_000 } as const
 
-/** `onTestFinished` of a test that runs beside others. Each test ends its own servers. */
-type Finished = TestContext['onTestFinished']
+/** The `onTestFinished` of a concurrent test. Each test stops its own servers. */
+type OnTestFinished = TestContext['onTestFinished']
 
-function locksAt(url: string, onTestFinished: Finished): Locks {
-  const locks = connectWithLongTimeout(url, LASTING)
+function connectLocks(url: string, onTestFinished: OnTestFinished): Locks {
+  const locks = connectWithLongTimeout(url, LONG_LEASE)
   onTestFinished(() => locks.close())
   return locks
 }
 
 async function startEtcd(
-  onTestFinished: Finished,
-  ...words: Parameters<typeof Etcd.start>
+  onTestFinished: OnTestFinished,
+  ...args: Parameters<typeof Etcd.start>
 ): Promise<Etcd> {
-  const etcd = await Etcd.start(...words)
+  const etcd = await Etcd.start(...args)
   onTestFinished(() => etcd.end())
   return etcd
 }
 
-/** One caller holds, and the next one is notified. */
-async function handOver(locks: Locks, name = 'x'): Promise<void> {
+/** Expects a release to promote and notify the next waiter. */
+async function expectHandover(locks: Locks, name = 'x'): Promise<void> {
   const first = await locks.acquire(name)
   const second = locks.acquire(name)
-  await vi.waitUntil(async () => (await locks.inspect(name))?.waiters.length === 1, WAIT)
+  await vi.waitUntil(async () => (await locks.inspect(name))?.waiters.length === 1, POLL_OPTIONS)
   expect(await first.release()).toBe('released')
   expect(await (await second).release()).toBe('released')
 }
 
-/** Renew until it works: a renewal is only one request, and a busy machine may not answer in time. */
-async function renewed(lease: Lease): Promise<void> {
+/**
+ * Renews until it succeeds: a renewal is sent only once, and a busy machine may not reply in time.
+ */
+async function renewUntilSuccess(lease: Lease): Promise<void> {
   const renew = (): Promise<boolean> =>
     lease.renew().then(
       () => true,
       () => false,
     )
-  await vi.waitUntil(renew, WAIT)
+  await vi.waitUntil(renew, POLL_OPTIONS)
 }
 
-/** A program takes a lock for longer than anybody waits here, and ends at once. */
-async function endsAndGivesBack(url: string, onTestFinished: Finished): Promise<void> {
+/** Expects a process that exits with a long lease to release it. */
+async function expectReleaseOnExit(url: string, onTestFinished: OnTestFinished): Promise<void> {
   const program = `import { connect } from 'holdfast'
     await connect(process.argv[1], { ttl: '5m', wait: '60s' }).acquire('ended')`
   await promisify(execFile)(process.execPath, ['--input-type=module', '-e', program, url])
-  const next = await locksAt(url, onTestFinished).acquire('ended', { wait: '1m' })
+  const next = await connectLocks(url, onTestFinished).acquire('ended', { wait: '1m' })
   await next.release()
 }
 
-/** Somebody joins the queue of a name, and keeps the place for longer than any test takes. */
-async function joined(backend: Backend, name: string): Promise<LockRequest> {
-  const whole = {
+/** Queues a request that outlasts any test. */
+async function enqueueRequest(backend: Backend, name: string): Promise<LockRequest> {
+  const exclusive = {
     weight: MAX_CAPACITY,
     capacity: MAX_CAPACITY,
     ttlMs: 90_000,
     waiterTtlMs: 90_000,
     blocking: true,
   }
-  const entry = { name, ownerToken: realRuntime.token(), ...whole }
-  await bindCommands(backend).acquire(entry)
-  return entry
+  const request = { name, ownerToken: realRuntime.token(), ...exclusive }
+  await bindCommands(backend).acquire(request)
+  return request
 }
 
-function levels(findings: Awaited<ReturnType<Locks['diagnose']>>, level: string): string[] {
+function filterFindings(
+  findings: Awaited<ReturnType<Locks['diagnose']>>,
+  severity: string,
+): string[] {
   return findings
-    .filter((each) => each.severity === level)
+    .filter((finding) => finding.severity === severity)
     .map(({ check, message }) => `${check}: ${message}`)
 }
 
-/** Adds the user, role and rights of docs/backends/etcd.md, and switches authentication on. @param certificates arguments of `etcdctl` */
+/**
+ * Adds the user, role and permissions of docs/backends/etcd.md, and enables authentication.
+ * `certificates` are arguments of `etcdctl`.
+ */
 async function addUsers(etcd: Etcd, certificates: readonly string[] = []): Promise<void> {
   const page = /```sh\n(etcdctl role add[^`]+)```/.exec(readPage('docs/backends/etcd.md'))![1]!
   const lines = page.trim().replaceAll('etcdctl ', '').split('\n')
@@ -110,10 +121,10 @@ async function addUsers(etcd: Etcd, certificates: readonly string[] = []): Promi
     await etcd.etcdctl([...certificates, ...line.split(' ')])
 }
 
-/** A cluster of one member with these users. */
-async function withUsers(
-  onTestFinished: Finished,
-  args = SHORT_TOKENS,
+/** Starts a cluster of one member with the documented users. */
+async function startWithUsers(
+  onTestFinished: OnTestFinished,
+  args = SHORT_TOKEN_ARGS,
 ): Promise<{ etcd: Etcd; host: string }> {
   const etcd = await startEtcd(onTestFinished, 1, { args })
   await addUsers(etcd)
@@ -121,43 +132,44 @@ async function withUsers(
 }
 
 /** Runs `etcdctl` as root, while authentication is on. */
-function asRoot(etcd: Etcd, words: string, input?: string): Promise<string> {
-  return etcd.etcdctl(['--user', 'root:secret', ...words.split(' ')], input)
+function runAsRoot(etcd: Etcd, args: string, input?: string): Promise<string> {
+  return etcd.etcdctl(['--user', 'root:secret', ...args.split(' ')], input)
 }
 
 /** The arguments that make a member use JWT tokens. */
-async function jwtTokens(onTestFinished: Finished, ttl = '1h'): Promise<string[]> {
+async function createJwtArgs(onTestFinished: OnTestFinished, ttl = '1h'): Promise<string[]> {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-etcd-jwt-'))
   onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
-  const openssl = (words: string): Promise<unknown> =>
-    promisify(execFile)('openssl', words.split(' '), { cwd: directory })
+  const openssl = (args: string): Promise<unknown> =>
+    promisify(execFile)('openssl', args.split(' '), { cwd: directory })
   await openssl('genrsa -out key 2048')
   await openssl('rsa -in key -pubout -out public')
   const [key, pub] = ['key', 'public'].map((file) => join(directory, file))
   return ['--auth-token', `jwt,pub-key=${pub},priv-key=${key},sign-method=RS256,ttl=${ttl}`]
 }
 
-describe.concurrent('users', () => {
-  test('the rights of the page are enough, and no others are needed', async ({
-    onTestFinished,
-  }) => {
-    const { host } = await withUsers(onTestFinished)
-    const locks = locksAt(`etcd://holdfast:secret@${host}`, onTestFinished)
-    await handOver(locks)
+describe.concurrent('authentication', () => {
+  test('the documented permissions suffice', async ({ onTestFinished }) => {
+    const { host } = await startWithUsers(onTestFinished)
+    const locks = connectLocks(`etcd://holdfast:secret@${host}`, onTestFinished)
+    await expectHandover(locks)
     await locks.run(['a', 'b'], async () => {})
     const findings = await locks.diagnose()
-    expect(levels(findings, 'error')).toEqual([])
+    expect(filterFindings(findings, 'error')).toEqual([])
     expect(findings.map(({ check }) => check)).toEqual(
       expect.arrayContaining(['latency', 'version', 'leader', 'permissions']),
     )
   })
 
   test.for([false, true])(
-    'a program that ends gives its lock back, with a long token: %s',
-    async (jwt, context) => {
+    'a process that exits releases its lock (JWT: %s)',
+    async (usesJwt, context) => {
       const { onTestFinished } = context
-      const { host } = await withUsers(onTestFinished, jwt ? await jwtTokens(onTestFinished) : [])
-      await endsAndGivesBack(`etcd://holdfast:secret@${host}`, onTestFinished)
+      const { host } = await startWithUsers(
+        onTestFinished,
+        usesJwt ? await createJwtArgs(onTestFinished) : [],
+      )
+      await expectReleaseOnExit(`etcd://holdfast:secret@${host}`, onTestFinished)
     },
   )
 
@@ -169,28 +181,30 @@ describe.concurrent('users', () => {
     onTestFinished(() => proxy.end())
     await addUsers(etcd)
     const url = `etcd://holdfast:secret@127.0.0.1:${proxy.port}`
-    const locks = locksAt(url, onTestFinished)
+    const locks = connectLocks(url, onTestFinished)
     const lease = await locks.acquire('renewed')
     // Switching authentication off and on invalidates all tokens.
-    await asRoot(etcd, 'auth disable')
+    await runAsRoot(etcd, 'auth disable')
     await etcd.etcdctl(['auth', 'enable'])
-    await renewed(lease)
-    await handOver(locks)
-    await endsAndGivesBack(url, onTestFinished)
-    expect(levels(await locks.diagnose(), 'error')).toEqual([])
-    const wrong = locksAt(url.replace('secret', 'mistyped'), onTestFinished)
-    await expect(wrong.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
+    await renewUntilSuccess(lease)
+    await expectHandover(locks)
+    await expectReleaseOnExit(url, onTestFinished)
+    expect(filterFindings(await locks.diagnose(), 'error')).toEqual([])
+    const wrongPassword = connectLocks(url.replace('secret', 'mistyped'), onTestFinished)
+    await expect(wrongPassword.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
   })
 
-  test('a wrong password, and a right that is missing, say so', async ({ onTestFinished }) => {
-    const { etcd, host } = await withUsers(onTestFinished)
-    const wrong = locksAt(`etcd://holdfast:mistyped@${host}`, onTestFinished)
-    await expect(wrong.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
-    await expect(wrong.acquire('x')).rejects.not.toThrow(/mistyped/)
-    await asRoot(etcd, 'user add other:secret')
-    const other = locksAt(`etcd://other:secret@${host}`, onTestFinished)
+  test('a wrong password and a missing permission are reported as PERMISSION_DENIED', async ({
+    onTestFinished,
+  }) => {
+    const { etcd, host } = await startWithUsers(onTestFinished)
+    const wrongPassword = connectLocks(`etcd://holdfast:mistyped@${host}`, onTestFinished)
+    await expect(wrongPassword.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
+    await expect(wrongPassword.acquire('x')).rejects.not.toThrow(/mistyped/)
+    await runAsRoot(etcd, 'user add other:secret')
+    const other = connectLocks(`etcd://other:secret@${host}`, onTestFinished)
     await expect(other.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
-    expect(levels(await other.diagnose(), 'error')).toEqual([
+    expect(filterFindings(await other.diagnose(), 'error')).toEqual([
       expect.stringContaining('permissions'),
     ])
   })
@@ -199,9 +213,9 @@ describe.concurrent('users', () => {
     onTestFinished,
   }) => {
     // A simple token would never expire, because etcd extends it with each request.
-    const { host } = await withUsers(onTestFinished, await jwtTokens(onTestFinished, '5s'))
-    const locks = locksAt(`etcd://holdfast:secret@${host}`, onTestFinished)
-    const other = locksAt(`etcd://holdfast:secret@${host}`, onTestFinished)
+    const { host } = await startWithUsers(onTestFinished, await createJwtArgs(onTestFinished, '5s'))
+    const locks = connectLocks(`etcd://holdfast:secret@${host}`, onTestFinished)
+    const other = connectLocks(`etcd://holdfast:secret@${host}`, onTestFinished)
     const lease = await locks.acquire('x', { ttl: '10s' })
     const waiting = other.acquire('x', { ttl: '10s' })
     await sleep(12_000)
@@ -211,42 +225,42 @@ describe.concurrent('users', () => {
     await sleep(12_000)
     expect(next.state, String(next.signal.reason)).toBe('held')
     await next.release()
-    await handOver(locks)
+    await expectHandover(locks)
   })
 
-  test('a watch that is asked for when the token has ended is there all the same', async ({
+  test('a watch that is created after the auth token has expired still works', async ({
     onTestFinished,
   }) => {
-    const { host } = await withUsers(onTestFinished)
+    const { host } = await startWithUsers(onTestFinished)
     const [backend, other] = [0, 1].map(() =>
       createBackendForUrl(`etcd://holdfast:secret@${host}`),
     ) as [Backend, Backend]
-    for (const each of [backend, other]) onTestFinished(() => each.close())
-    // The watch of this waiter keeps the stream open. The stream goes on with the token that it began with.
-    await joined(other, 'first')
-    await joined(backend, 'first')
-    await sleep(3 * TOKEN_S * 1000)
-    const hints = recordBackendEvents(backend)
-    const holder = await joined(other, 'second')
-    await joined(backend, 'second')
+    for (const client of [backend, other]) onTestFinished(() => client.close())
+    // The watch of this waiter keeps the stream open, with the auth token that it started with.
+    await enqueueRequest(other, 'first')
+    await enqueueRequest(backend, 'first')
+    await sleep(3 * TOKEN_TTL_SECONDS * 1000)
+    const events = recordBackendEvents(backend)
+    const holder = await enqueueRequest(other, 'second')
+    await enqueueRequest(backend, 'second')
     await bindCommands(other).release(holder)
     await vi.waitUntil(
-      () => hints.some((hint) => hint.type === 'request-changed' && hint.name === 'second'),
-      WAIT,
+      () => events.some((event) => event.type === 'request-changed' && event.name === 'second'),
+      POLL_OPTIONS,
     )
   })
 })
 
-/** Events that end the token of a connected client. */
-const ENDS: readonly (readonly [
+/** Events that invalidate the auth token of a connected client. */
+const TOKEN_INVALIDATIONS: readonly (readonly [
   what: string,
   jwt: boolean,
   end: (etcd: Etcd) => Promise<unknown>,
 ])[] = [
   [
-    'somebody adds a role, which ends every JWT token',
+    'an operator adds a role, which invalidates every JWT token',
     true,
-    (etcd) => asRoot(etcd, 'role add any'),
+    (etcd) => runAsRoot(etcd, 'role add any'),
   ],
   [
     'the member is restarted, and has forgotten the tokens',
@@ -258,68 +272,74 @@ const ENDS: readonly (readonly [
     },
   ],
   [
-    'users are switched off and on again',
+    'authentication is disabled and enabled again',
     false,
     async (etcd) => {
-      await asRoot(etcd, 'auth disable')
+      await runAsRoot(etcd, 'auth disable')
       await etcd.etcdctl(['auth', 'enable'])
     },
   ],
 ]
 
-describe.concurrent('the token of a connected client ends', () => {
-  test.for(ENDS)(
+describe.concurrent('the auth token of a connected client is invalidated', () => {
+  test.for(TOKEN_INVALIDATIONS)(
     '%s: the holder and the waiter log in again',
-    async ([, jwt, end], { onTestFinished }) => {
-      const { etcd, host } = await withUsers(
+    async ([, usesJwt, invalidate], { onTestFinished }) => {
+      const { etcd, host } = await startWithUsers(
         onTestFinished,
-        jwt ? await jwtTokens(onTestFinished) : [],
+        usesJwt ? await createJwtArgs(onTestFinished) : [],
       )
       const url = `etcd://holdfast:secret@${host}`
-      const [holder, waiter] = [locksAt(url, onTestFinished), locksAt(url, onTestFinished)]
+      const [holder, waiter] = [
+        connectLocks(url, onTestFinished),
+        connectLocks(url, onTestFinished),
+      ]
       const lease = await holder.acquire('x')
       const waiting = waiter.acquire('x')
-      await vi.waitUntil(async () => (await holder.inspect('x'))?.waiters.length === 1, WAIT)
-      await end(etcd)
-      await renewed(lease)
+      await vi.waitUntil(
+        async () => (await holder.inspect('x'))?.waiters.length === 1,
+        POLL_OPTIONS,
+      )
+      await invalidate(etcd)
+      await renewUntilSuccess(lease)
       expect(await lease.release()).toBe('released')
       const next = await waiting
       expect(next.fencingToken).toBeGreaterThan(lease.fencingToken)
       expect(await next.release()).toBe('released')
-      await handOver(waiter)
+      await expectHandover(waiter)
     },
   )
 
-  test('clients that have a password already work before users are switched on, and afterwards', async ({
+  test('a client with a password works before authentication is enabled, and afterwards', async ({
     onTestFinished,
   }) => {
-    const { etcd, host } = await withUsers(onTestFinished, [])
-    await asRoot(etcd, 'auth disable')
-    const locks = locksAt(`etcd://holdfast:secret@${host}`, onTestFinished)
+    const { etcd, host } = await startWithUsers(onTestFinished, [])
+    await runAsRoot(etcd, 'auth disable')
+    const locks = connectLocks(`etcd://holdfast:secret@${host}`, onTestFinished)
     const lease = await locks.acquire('x')
     await etcd.etcdctl(['auth', 'enable'])
-    await renewed(lease)
+    await renewUntilSuccess(lease)
     expect(await lease.release()).toBe('released')
-    await handOver(locks)
+    await expectHandover(locks)
   })
 
-  test('the password was changed: a short wait says so, and a long one goes on when it is the old one again', async ({
+  test('after a password change, a short wait reports it, and a long one succeeds once it is reverted', async ({
     onTestFinished,
   }) => {
-    const { etcd, host } = await withUsers(onTestFinished, [])
-    const locks = locksAt(`etcd://holdfast:secret@${host}`, onTestFinished)
+    const { etcd, host } = await startWithUsers(onTestFinished, [])
+    const locks = connectLocks(`etcd://holdfast:secret@${host}`, onTestFinished)
     const lease = await locks.acquire('x')
-    await asRoot(etcd, 'user passwd holdfast --interactive=false', 'another')
+    await runAsRoot(etcd, 'user passwd holdfast --interactive=false', 'another')
     await expect(locks.acquire('y', { wait: '15s' })).rejects.toThrow('authentication failed')
     const waiting = locks.acquire('y', { wait: '5m' })
-    await asRoot(etcd, 'user passwd holdfast --interactive=false', 'secret')
+    await runAsRoot(etcd, 'user passwd holdfast --interactive=false', 'secret')
     expect(await (await waiting).release()).toBe('released')
     expect(await lease.release()).toBe('released')
   })
 })
 
 describe.concurrent('certificates', () => {
-  test('by address: an authority, and a certificate of ours', async ({ onTestFinished }) => {
+  test('a URL with a CA and a client certificate works', async ({ onTestFinished }) => {
     const directory = mkdtempSync(join(tmpdir(), 'holdfast-etcd-ways-'))
     onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
     await createCertificates(directory)
@@ -327,38 +347,38 @@ describe.concurrent('certificates', () => {
     const host = etcd.endpoints[0]!.replace('https://', '')
     const file = (name: string): string => encodeURIComponent(join(directory, name))
     const url = `etcds://${host}?ca=${file('ca.crt')}&cert=${file('client.crt')}&key=${file('client.key')}`
-    const locks = locksAt(url, onTestFinished)
+    const locks = connectLocks(url, onTestFinished)
     const released = await vi.waitUntil(
       () =>
         locks.tryAcquire('y').then(
           (lease) => lease?.release(),
           () => undefined,
         ),
-      WAIT,
+      POLL_OPTIONS,
     )
     expect(released).toBe('released')
-    await handOver(locks)
-    const without = locksAt(`etcds://${host}?ca=${file('ca.crt')}`, onTestFinished)
+    await expectHandover(locks)
+    const withoutCertificate = connectLocks(`etcds://${host}?ca=${file('ca.crt')}`, onTestFinished)
     const refusal = {
       code: 'INVALID_CONFIG',
       message: expect.stringContaining('it may require a client certificate') as string,
     }
-    await expect(without.acquire('x', { wait: 0 })).rejects.toMatchObject(refusal)
-    const members = locksAt(`etcds://127.0.0.1:1,${host}`, onTestFinished)
-    const mayPass = {
+    await expect(withoutCertificate.acquire('x', { wait: 0 })).rejects.toMatchObject(refusal)
+    const withDeadMember = connectLocks(`etcds://127.0.0.1:1,${host}`, onTestFinished)
+    const transientError = {
       code: 'UNAVAILABLE',
       message: expect.stringContaining('ECONNREFUSED') as string,
     }
-    await expect(members.acquire('x', { wait: 0 })).rejects.toMatchObject(mayPass)
+    await expect(withDeadMember.acquire('x', { wait: 0 })).rejects.toMatchObject(transientError)
     // From now on, the name in the certificate is the name of the user.
-    const certificates = ['cacert=ca.crt', 'cert=client.crt', 'key=client.key'].map((word) => {
-      return `--${word.replace('=', `=${directory}/`)}`
+    const certificates = ['cacert=ca.crt', 'cert=client.crt', 'key=client.key'].map((arg) => {
+      return `--${arg.replace('=', `=${directory}/`)}`
     })
     await addUsers(etcd, certificates)
     for (const line of ['user add client:other', 'user grant-role client holdfast'])
-      await asRoot(etcd, `${certificates.join(' ')} ${line}`)
-    await handOver(locks)
-    await endsAndGivesBack(url, onTestFinished)
+      await runAsRoot(etcd, `${certificates.join(' ')} ${line}`)
+    await expectHandover(locks)
+    await expectReleaseOnExit(url, onTestFinished)
   })
 })
 
@@ -366,25 +386,30 @@ describe.concurrent('diagnose', () => {
   test('three members, of which one is down', async ({ onTestFinished }) => {
     const etcd = await startEtcd(onTestFinished, 3)
     const hosts = etcd.endpoints.map((endpoint) => endpoint.replace('http://', ''))
-    const locks = locksAt(`etcd://${hosts.join(',')}`, onTestFinished)
-    expect(levels(await locks.diagnose(), 'ok')).toContain('leader: this member has a leader')
+    const locks = connectLocks(`etcd://${hosts.join(',')}`, onTestFinished)
+    expect(filterFindings(await locks.diagnose(), 'ok')).toContain(
+      'leader: this member has a leader',
+    )
     await etcd.members[1]!.kill()
     // If that member was the leader, the others elect a new one soon.
-    await vi.waitFor(async () => expect(levels(await locks.diagnose(), 'error')).toEqual([]), WAIT)
+    await vi.waitFor(
+      async () => expect(filterFindings(await locks.diagnose(), 'error')).toEqual([]),
+      POLL_OPTIONS,
+    )
   })
 
-  test('one member, its version, and a store that is full', async ({ onTestFinished }) => {
+  test('one member, its version, and an exceeded quota', async ({ onTestFinished }) => {
     const etcd = await startEtcd(onTestFinished, 1, {
       args: ['--quota-backend-bytes', String(64 * 1024)],
     })
     const host = etcd.endpoints[0]!.replace('http://', '')
-    const locks = locksAt(`etcd://${host}`, onTestFinished)
+    const locks = connectLocks(`etcd://${host}`, onTestFinished)
     const { message } = (await locks.diagnose()).find(({ check }) => check === 'version')!
     expect(message).toContain(`version ${versionOf(ETCD)}`)
     const held = await locks.acquire('held', { ttl: '8s' })
     await etcd.etcdctl(['put', 'filler', 'x'.repeat(100_000)]).catch(() => {})
     await expect(locks.acquire('new', { wait: '5s' })).rejects.toMatchObject({ code: 'STORE_FULL' })
-    expect(levels(await locks.diagnose(), 'error').join('\n')).toContain('NOSPACE')
+    expect(filterFindings(await locks.diagnose(), 'error').join('\n')).toContain('NOSPACE')
     await sleep(9000)
     // The lease is still renewed and released.
     expect(held.state).toBe('held')

@@ -14,26 +14,26 @@ test.each([
   expect(parseEtcdUrl(url).endpoints).toEqual(endpoints)
 })
 
-test('users and files', () => {
+test('credentials and certificate files are parsed', () => {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-url-'))
   onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
   for (const name of ['ca', 'cert', 'key']) writeFileSync(join(directory, name), name)
   const files = ['ca', 'cert', 'key']
     .map((name) => `${name}=${encodeURIComponent(join(directory, name))}`)
     .join('&')
-  const client = parseEtcdUrl(`etcds://us%40er:p%3Ass@a?${files}`)
-  expect(client).toMatchObject({ endpoints: ['https://a:2379'], user: 'us@er', password: 'p:ss' })
-  const security = client.readTlsOptions as () => unknown
-  const read = {
+  const options = parseEtcdUrl(`etcds://us%40er:p%3Ass@a?${files}`)
+  expect(options).toMatchObject({ endpoints: ['https://a:2379'], user: 'us@er', password: 'p:ss' })
+  const readTlsOptions = options.readTlsOptions as () => unknown
+  const expected = {
     rejectUnauthorized: true,
     ca: Buffer.from('ca'),
     cert: Buffer.from('cert'),
     key: Buffer.from('key'),
   }
-  expect(security()).toEqual(read)
+  expect(readTlsOptions()).toEqual(expected)
   // A certificate is replaced before it expires.
   writeFileSync(join(directory, 'cert'), 'new')
-  expect(security()).toEqual({ ...read, cert: Buffer.from('new') })
+  expect(readTlsOptions()).toEqual({ ...expected, cert: Buffer.from('new') })
 })
 
 test.each([
@@ -50,20 +50,20 @@ test.each([
   ['etcd://a?ca=ca.crt', 'use etcds://'],
   ['etcds://a?cert=me.crt', 'together'],
   ['etcds://a?ca=/no/such/file', 'a certificate or its key cannot be read'],
-])('%s is refused', (url, said) => {
+])('%s is refused', (url, reason) => {
   expect(() => connect(url)).toThrow(
     expect.objectContaining({
       code: 'INVALID_CONFIG',
-      message: expect.stringContaining(said) as string,
+      message: expect.stringContaining(reason) as string,
     }),
   )
 })
 
-test('certificates are read in connect, from the directory in which the program is at that time', async () => {
-  const before = process.cwd()
+test('connect reads certificates at once, relative to the current directory', async () => {
+  const originalCwd = process.cwd()
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-url-'))
   onTestFinished(() => {
-    process.chdir(before)
+    process.chdir(originalCwd)
     rmSync(directory, { recursive: true, force: true })
   })
   process.chdir(directory)
@@ -71,7 +71,7 @@ test('certificates are read in connect, from the directory in which the program 
   const locks = closeAfterTest(
     connect('etcds://127.0.0.1:1?ca=./ca.crt', { requestTimeoutMs: 1000 }),
   )
-  process.chdir(before)
+  process.chdir(originalCwd)
   // No server listens there. If the file were read now, the error would be INVALID_CONFIG.
   await expect(locks.tryAcquire('a')).rejects.toMatchObject({
     code: expect.stringMatching(/^UNAVAILABLE$/),

@@ -1,4 +1,4 @@
-/** Watches on a real server, when their connection ends at a bad moment. */
+/** Watches on a real server, whose connection fails at a critical moment. */
 import { expect, test, vi } from 'vitest'
 import type { WaitingResult } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
@@ -14,17 +14,17 @@ import { recordBackendEvents, bindCommands } from '../../helpers/commands.ts'
 
 const { endpoints } = closeAfterFile(await Etcd.start())
 
-test('a connection ends in the turn in which a watch opens, and the waiter is told over the next one', async () => {
-  let watches = 0
-  const open: EtcdConnectionFactory = async (endpoint, security, lost, closing) => {
-    const connection = await openConnection(endpoint, security, lost, closing)
+test('if the connection is lost in the tick in which a watch opens, the next one notifies the waiter', async () => {
+  let watchCount = 0
+  const open: EtcdConnectionFactory = async (endpoint, tlsOptions, onLost, closing) => {
+    const connection = await openConnection(endpoint, tlsOptions, onLost, closing)
     return {
       endpoint,
-      call: (...way) => connection.call(...way),
-      watch(...way) {
-        const stream = connection.watch(...way)
-        watches += 1
-        if (watches === 1) lost(new Error('the connection was lost'))
+      call: (...args) => connection.call(...args),
+      watch(...args) {
+        const stream = connection.watch(...args)
+        watchCount += 1
+        if (watchCount === 1) onLost(new Error('the connection was lost'))
         return stream
       },
     }
@@ -33,8 +33,8 @@ test('a connection ends in the turn in which a watch opens, and the waiter is to
   const waiter = closeAfterTest(
     new EtcdBackend(new EtcdClient({ endpoints }, { connectionFactory: open })),
   )
-  const hints = recordBackendEvents(waiter)
-  const entry = {
+  const events = recordBackendEvents(waiter)
+  const request = {
     name: 'a',
     weight: MAX_CAPACITY,
     capacity: MAX_CAPACITY,
@@ -42,14 +42,14 @@ test('a connection ends in the turn in which a watch opens, and the waiter is to
     waiterTtlMs: 60_000,
     blocking: true,
   }
-  await bindCommands(holder).acquire({ ...entry, ownerToken: 'first' })
+  await bindCommands(holder).acquire({ ...request, ownerToken: 'first' })
   const { fencingToken } = (await bindCommands(waiter).acquire({
-    ...entry,
+    ...request,
     ownerToken: 'second',
   })) as WaitingResult
-  await expect.poll(() => watches).toBe(2)
-  await bindCommands(holder).release({ ...entry, ownerToken: 'first' })
-  await expect.poll(() => hints).toEqual([{ type: 'request-changed', name: 'a', fencingToken }])
+  await expect.poll(() => watchCount).toBe(2)
+  await bindCommands(holder).release({ ...request, ownerToken: 'first' })
+  await expect.poll(() => events).toEqual([{ type: 'request-changed', name: 'a', fencingToken }])
 })
 
 test('a watch that starts during the backoff of a failed stream does not cause a second stream', async () => {

@@ -14,9 +14,9 @@ import { recordBackendEvents, bindCommands } from '../../helpers/commands.ts'
 const TTL_MS = 60_000
 const { endpoints } = closeAfterFile(await Etcd.start())
 const admin = closeAfterFile(new EtcdClient({ endpoints }))
-const other = bindCommands(closeAfterFile(new EtcdBackend(new EtcdClient({ endpoints }))))
+const otherClient = bindCommands(closeAfterFile(new EtcdBackend(new EtcdClient({ endpoints }))))
 
-function createEntry(name: string, capacity = 1, wait = true): LockRequest {
+function createRequest(name: string, capacity = 1, blocking = true): LockRequest {
   return {
     name,
     ownerToken: realRuntime.token(),
@@ -24,22 +24,22 @@ function createEntry(name: string, capacity = 1, wait = true): LockRequest {
     capacity,
     ttlMs: TTL_MS,
     waiterTtlMs: TTL_MS,
-    blocking: wait,
+    blocking,
   }
 }
 
 /** Builds an event about an existing key, at a revision that etcd has not reached. */
 async function forgeEvent(
   type: keyof typeof EVENT_TYPE,
-  entry: LockRequest,
+  request: LockRequest,
 ): Promise<Message<'Event'>> {
-  const kv = await readRequestKeyValue(admin, entry)
+  const kv = await readRequestKeyValue(admin, request)
   const { header } = await admin.call('Range', { key: kv.key })
   return { type: EVENT_TYPE[type], kv: { ...kv, modRevision: header!.revision + 1000 } }
 }
 
-/** Joins with `entry` on a new backend, and waits until that backend has cached the queue. */
-async function joinAndWatch(entry: LockRequest) {
+/** Sends `request` on a new backend, and waits until that backend has cached the queue. */
+async function acquireAndWatch(request: LockRequest) {
   let inject: (...events: Message<'Event'>[]) => void = () => {}
   let reads = 0
   const open: EtcdConnectionFactory = async (...options) => {
@@ -47,37 +47,37 @@ async function joinAndWatch(entry: LockRequest) {
     return {
       endpoint: connection.endpoint,
       call: (...request) => connection.call(...request).finally(() => (reads += 1)),
-      watch: (hear) =>
+      watch: (listener) =>
         connection.watch((response) => {
           if (response.created) {
             reads = 0
-            inject = (...events) => hear({ ...response, created: false, events })
+            inject = (...events) => listener({ ...response, created: false, events })
           }
-          hear(response)
+          listener(response)
         }),
     }
   }
   const client = new EtcdClient({ endpoints }, { connectionFactory: open })
   const backend = closeAfterTest(new EtcdBackend(client))
-  const hints = recordBackendEvents(backend)
-  await bindCommands(backend).acquire(entry)
+  const events = recordBackendEvents(backend)
+  await bindCommands(backend).acquire(request)
   reads = 0
   await expect.poll(() => reads).toBe(1)
   await new Promise(setImmediate)
   return {
     ...bindCommands(backend),
     client,
-    hints,
+    hints: events,
     inject: (...events: Message<'Event'>[]) => inject(...events),
   }
 }
 
 test('an acquire is refused although the cached queue lacks a holder', async () => {
-  const holder = createEntry('acquire', 2)
-  await other.acquire(holder)
-  const { acquire, inject } = await joinAndWatch(createEntry('acquire', 2))
+  const holder = createRequest('acquire', 2)
+  await otherClient.acquire(holder)
+  const { acquire, inject } = await acquireAndWatch(createRequest('acquire', 2))
   inject(await forgeEvent('delete', holder))
-  expect(await acquire(createEntry('acquire', 2, false))).toMatchObject({
+  expect(await acquire(createRequest('acquire', 2, false))).toMatchObject({
     status: 'rejected',
     reason: 'busy',
   })
@@ -87,12 +87,12 @@ test.each([1, 2])(
   'a waiter keeps waiting although the cached queue lacks one of %i holders',
   async (capacity) => {
     const name = `promotion ${capacity}`
-    const holders = Array.from({ length: capacity }, () => createEntry(name, capacity))
-    for (const holder of holders) await other.acquire(holder)
-    const waiter = createEntry(name, capacity)
-    const { renew, inject, hints } = await joinAndWatch(waiter)
+    const holders = Array.from({ length: capacity }, () => createRequest(name, capacity))
+    for (const holder of holders) await otherClient.acquire(holder)
+    const waiter = createRequest(name, capacity)
+    const { renew, inject, hints: events } = await acquireAndWatch(waiter)
     inject(await forgeEvent('delete', holders[0]!))
-    expect(hints).toHaveLength(1)
+    expect(events).toHaveLength(1)
     expect(await renew(waiter, TTL_MS)).toMatchObject({ status: 'waiting', ahead: capacity })
   },
 )
@@ -104,14 +104,14 @@ test.each([
   'another capacity is refused although the %s cached request is from another lock',
   async (position, isOnly) => {
     const [own, foreign] = [
-      createEntry(`capacity ${position}`, 2),
-      createEntry(`foreign ${position}`),
+      createRequest(`capacity ${position}`, 2),
+      createRequest(`foreign ${position}`),
     ]
-    await other.acquire(foreign)
-    const { acquire, inject } = await joinAndWatch(own)
+    await otherClient.acquire(foreign)
+    const { acquire, inject } = await acquireAndWatch(own)
     const events = [await forgeEvent('delete', own), await forgeEvent('put', foreign)]
     inject(...events, ...(isOnly ? [] : [await forgeEvent('put', own)]))
-    expect(await acquire(createEntry(own.name))).toMatchObject({
+    expect(await acquire(createRequest(own.name))).toMatchObject({
       status: 'rejected',
       reason: 'capacity-mismatch',
     })
@@ -119,22 +119,22 @@ test.each([
 )
 
 test('a holder survives a false deletion event, and is still notified of a real one', async () => {
-  const holder = createEntry('deleted')
-  const { renew, inject, hints } = await joinAndWatch(holder)
+  const holder = createRequest('deleted')
+  const { renew, inject, hints: events } = await acquireAndWatch(holder)
   inject(await forgeEvent('delete', holder))
-  expect(hints.splice(0)).toHaveLength(1)
+  expect(events.splice(0)).toHaveLength(1)
   expect(await renew(holder, TTL_MS)).toMatchObject({ status: 'held' })
   await admin.call('DeleteRange', { key: (await readRequestKeyValue(admin, holder)).key })
-  await expect.poll(() => hints).toHaveLength(1)
+  await expect.poll(() => events).toHaveLength(1)
   expect(await renew(holder, TTL_MS)).toEqual({ status: 'not-found' })
 })
 
 test('with a correct cache, a mutex is handed over in one transaction', async () => {
-  const [holder, waiter] = [createEntry('fast path'), createEntry('fast path')]
-  await other.acquire(holder)
-  const { renew, client, hints } = await joinAndWatch(waiter)
-  await other.release(holder)
-  await expect.poll(() => hints).toHaveLength(1)
+  const [holder, waiter] = [createRequest('fast path'), createRequest('fast path')]
+  await otherClient.acquire(holder)
+  const { renew, client, hints: events } = await acquireAndWatch(waiter)
+  await otherClient.release(holder)
+  await expect.poll(() => events).toHaveLength(1)
   const calls = vi.spyOn(client, 'callStreaming')
   expect(await renew(waiter, TTL_MS)).toMatchObject({ status: 'held' })
   expect(calls.mock.calls.map(([method]) => method)).toEqual(['LeaseGrant', 'Txn'])
