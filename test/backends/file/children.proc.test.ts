@@ -18,8 +18,8 @@ import { startWorker, startWorkers, createTempDirectory } from '../../helpers/wo
 const IMPORT = `import { connect } from '${pathToFileURL('dist/index.js').href}'
   import { spawn } from 'node:child_process'`
 /** With an explicit ttl, the fallback for orphans is as long, so no test passes by waiting. */
-const LONG = { ttl: '10m' } as const
-const LINUX = process.platform === 'linux'
+const LONG_TTL = { ttl: '10m' } as const
+const IS_LINUX = process.platform === 'linux'
 const PID_NAMESPACE = ['unshare', '--pid', '--fork', '--kill-child', '--mount-proc']
 const HAS_PID_NAMESPACES = spawnSync('unshare', [...PID_NAMESPACE.slice(1), 'true']).status === 0
 
@@ -66,7 +66,7 @@ async function spawnSleeper(worker: Worker): Promise<number> {
   return pid
 }
 
-describe.runIf(LINUX).each([
+describe.runIf(IS_LINUX).each([
   ['Linux', {}],
   ['a simulated Mac', { nodeArgs: ['--require', resolve('test/helpers/simulate-macos.cjs')] }],
 ])('on %s, a dead holder with two children', (_, conditions) => {
@@ -74,7 +74,7 @@ describe.runIf(LINUX).each([
     const [holder, other] = (await startWorkers(
       2,
       `file:${createTempDirectory()}`,
-      LONG,
+      LONG_TTL,
       conditions,
     )) as [Worker, Worker]
     const first = await spawnSleeper(holder)
@@ -114,17 +114,17 @@ describe.runIf(LINUX).each([
   })
 })
 
-describe.runIf(LINUX)('the lock of a dead holder is kept until the exit of', () => {
+describe.runIf(IS_LINUX)('the lock of a dead holder is kept until the exit of', () => {
   const SLEEP = `spawn('sleep', ['600'], { stdio: 'ignore' })`
-  const shell = (isDetached: boolean): string => `await lock()
+  const killShellProgram = (isDetached: boolean): string => `await lock()
     const shell = spawn('sh', ['-c', 'sleep 600 & echo $!; wait'], { detached: ${isDetached}, stdio: ['ignore', 'pipe', 'ignore'] })
     const pid = Number(await new Promise((resolve) => shell.stdout.once('data', resolve)))
     shell.kill('SIGKILL')`
 
   test.each([
     ['a child that is older than connect()', `const { pid } = ${SLEEP}; await lock()`],
-    ['the command of a killed shell', shell(false)],
-    ['the command of a killed, detached shell', shell(true)],
+    ['the command of a killed shell', killShellProgram(false)],
+    ['the command of a killed, detached shell', killShellProgram(true)],
     [
       'a child that is older than the log segment',
       `const { pid } = ${SLEEP}; const locks = await lock()
@@ -132,7 +132,7 @@ describe.runIf(LINUX)('the lock of a dead holder is kept until the exit of', () 
     ],
   ])('%s', async (_, program) => {
     const url = `file:${createTempDirectory()}`
-    const other = await startWorker(url, LONG)
+    const other = await startWorker(url, LONG_TTL)
     const pid = await runHolder(`
       async function lock() {
         const locks = connect('${url}', { ttl: '10m' })
@@ -160,7 +160,7 @@ const SUBREAPER = [
 ]
 const HAS_PYTHON = spawnSync('python3', ['-c', 'import ctypes']).status === 0
 
-describe.runIf(LINUX)('in a session of its own, a dead holder', () => {
+describe.runIf(IS_LINUX)('in a session of its own, a dead holder', () => {
   /** A script that waits for its command, prints an empty line, and then evaluates its input. */
   const SCRIPT = ['sh', '-c', '"$@"; echo; while read -r line; do eval "$line"; done', 'sh']
 
@@ -190,8 +190,8 @@ describe.runIf(LINUX)('in a session of its own, a dead holder', () => {
       '-e',
       source,
     ]
-    const [file, ...words] = [...launcher, ...node]
-    const script = spawn(file!, words, { detached: true, stdio: ['pipe', 'pipe', 'ignore'] })
+    const [file, ...args] = [...launcher, ...node]
+    const script = spawn(file!, args, { detached: true, stdio: ['pipe', 'pipe', 'ignore'] })
     const pids: number[] = []
     onTestFinished(() => [script.pid!, ...pids].forEach(kill))
     const lines = createInterface(script.stdout)[Symbol.asyncIterator]()
@@ -204,7 +204,7 @@ describe.runIf(LINUX)('in a session of its own, a dead holder', () => {
       script.stdin.write(`${line}; echo\n`)
       return readPids()
     }
-    return { other: await startWorker(url, LONG, conditions), pids, runInScript }
+    return { other: await startWorker(url, LONG_TTL, conditions), pids, runInScript }
   }
 
   async function expectHeldUntilExit({
@@ -266,7 +266,7 @@ test('a child that is spawned just before its parent exits keeps the lock', asyn
   await runHolder(`await connect('${url}', { ttl: '10m' }).acquire('a')
     console.log(String(spawn('sleep', ['600'], { stdio: 'ignore' }).pid))
     process.exit()`)
-  expect(await tryLock(await startWorker(url, LONG))).toBe(false)
+  expect(await tryLock(await startWorker(url, LONG_TTL))).toBe(false)
 })
 
 test('a child that is spawned after close() keeps a lock that was not released', async () => {
@@ -276,19 +276,19 @@ test('a child that is spawned after close() keeps a lock that was not released',
     await locks.close()
     console.log(String(spawn('sleep', ['600'], { stdio: 'ignore' }).pid))
     process.kill(process.pid, 'SIGKILL')`)
-  expect(await tryLock(await startWorker(url, LONG))).toBe(false)
+  expect(await tryLock(await startWorker(url, LONG_TTL))).toBe(false)
 })
 
 test.runIf(HAS_PID_NAMESPACES).each([
   ['its own /proc', PID_NAMESPACE],
   ['the outer /proc', PID_NAMESPACE.slice(0, -1)],
 ])(
-  'a waiter in another pid namespace with %s does not take a running child for dead',
+  'a waiter in another pid namespace with %s does not mistake a running child for dead',
   async (_, commandPrefix) => {
     const url = `file:${createTempDirectory()}`
     const [holder, other] = await Promise.all([
-      startWorker(url, LONG),
-      startWorker(url, LONG, { commandPrefix }),
+      startWorker(url, LONG_TTL),
+      startWorker(url, LONG_TTL, { commandPrefix }),
     ])
     await holder.evaluate((stage) => stage.acquire('a'))
     await spawnSleeper(holder)
@@ -297,7 +297,7 @@ test.runIf(HAS_PID_NAMESPACES).each([
   },
 )
 
-describe.runIf(LINUX)('haveChildrenExited', () => {
+describe.runIf(IS_LINUX)('haveChildrenExited', () => {
   test('is false for children that are not identified', () => {
     expect(haveChildrenExited({ ...identifySelf()!, children: undefined })).toBe(false)
   })

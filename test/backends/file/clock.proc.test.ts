@@ -16,9 +16,9 @@ test('the wall clocks of two processes of a machine differ by less than a millis
     }
     // If the process stands still between the two readings, the wall clock seems too far ahead until the next millisecond.
     console.log(leads.reduce((least, lead) => Math.min(least, lead)))`
-  const words = [...STRIP_TYPES, '--no-warnings', '--input-type=module', '-e', program]
-  const [one, other] = [0, 1].map(() =>
-    Number(execFileSync(process.execPath, words, { encoding: 'utf8' })),
+  const args = [...STRIP_TYPES, '--no-warnings', '--input-type=module', '-e', program]
+  const [first, second] = [0, 1].map(() =>
+    Number(execFileSync(process.execPath, args, { encoding: 'utf8' })),
   )
-  expect(Math.abs(one! - other!)).toBeLessThan(1)
+  expect(Math.abs(first! - second!)).toBeLessThan(1)
 })

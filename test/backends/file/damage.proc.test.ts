@@ -26,9 +26,16 @@ import { bindCommands } from '../../helpers/commands.ts'
 import { createTempDirectory } from '../../helpers/workers.ts'
 import type { FakeClock } from './helpers/fake-clock.ts'
 import { fakeClock } from './helpers/fake-clock.ts'
-import { TTL_MS, entry, held, isFree, newestSegment, seal } from './helpers/place.ts'
+import {
+  TTL_MS,
+  createRequest,
+  acquireHeld,
+  isFree,
+  newestSegment,
+  seal,
+} from './helpers/test-store.ts'
 
-const NFS = 0x6969
+const NFS_MAGIC = 0x6969
 const HOUR_MS = 3_600_000
 
 interface Mode {
@@ -80,12 +87,12 @@ const MODES: Record<string, Mode> = {
     },
     async writeNewerFormat(directory) {
       const store = new NetworkFsStore(directory, () => ({ directory: 0o700, file: 0o600 }))
-      const { version: replaces } = await store.read('a')
+      const { version: expectedVersion } = await store.read('a')
       const text = JSON.stringify({ format: 99, endsAt: Date.now() - 2 * HOUR_MS })
       expect(
         await store.compareAndSet({
           name: 'a',
-          expectedVersion: replaces,
+          expectedVersion,
           version: 'newer',
           value: text,
           summary: '',
@@ -97,8 +104,8 @@ const MODES: Record<string, Mode> = {
 }
 
 /** Keeps the first line, which is the header in both modes, and the start of the second. */
-const cutOff = (bytes: Buffer): Buffer => bytes.subarray(0, bytes.indexOf('\n', 1) + 10)
-const zeroed = (bytes: Buffer): Buffer => Buffer.alloc(bytes.length)
+const truncate = (bytes: Buffer): Buffer => bytes.subarray(0, bytes.indexOf('\n', 1) + 10)
+const zeroFill = (bytes: Buffer): Buffer => Buffer.alloc(bytes.length)
 
 describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (_, mode) => {
   interface Setup {
@@ -109,7 +116,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
   }
 
   function setUp(root = createTempDirectory()): Setup {
-    if (mode.isDrive) vi.spyOn(fs, 'statfsSync').mockReturnValue({ type: NFS } as never)
+    if (mode.isDrive) vi.spyOn(fs, 'statfsSync').mockReturnValue({ type: NFS_MAGIC } as never)
     syncBuiltinESMExports()
     onTestFinished(() => {
       vi.restoreAllMocks()
@@ -134,7 +141,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     return names
   }
 
-  const TAKE_AWAY: [how: string, take: (directory: string) => void][] = [
+  const REMOVALS: [how: string, take: (directory: string) => void][] = [
     ['removed', (directory) => rmSync(directory, { recursive: true })],
     ['moved away', (directory) => renameSync(directory, `${directory}.hasChanged`)],
     [
@@ -146,19 +153,19 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     ],
   ]
 
-  test.each(TAKE_AWAY)(
-    'whose directory is %s in use: the holder is told, and fences grow',
-    async (_, take) => {
+  test.each(REMOVALS)(
+    'whose directory is %s in use: the holder loses its lease, and fencing tokens increase',
+    async (_, remove) => {
       const { open, directory, clock } = setUp()
-      const [one, other] = [open(), open()]
+      const [backend, other] = [open(), open()]
       expect(await isFree(other)).toBe(true)
-      const holder = await held(one)
-      take(directory)
+      const holder = await acquireHeld(backend)
+      remove(directory)
       clock.advance(1000)
       expect(await listNames(other)).toEqual([])
-      expect((await held(other)).fencingToken).toBeGreaterThan(holder.fencingToken)
-      expect((await bindCommands(one).renew(holder, TTL_MS)).status).toBe('not-found')
-      expect(await isFree(one)).toBe(false)
+      expect((await acquireHeld(other)).fencingToken).toBeGreaterThan(holder.fencingToken)
+      expect((await bindCommands(backend).renew(holder, TTL_MS)).status).toBe('not-found')
+      expect(await isFree(backend)).toBe(false)
       expect(existsSync(join(directory, '.gitignore'))).toBe(true)
     },
   )
@@ -169,7 +176,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     expect(await isFree(backend)).toBe(true)
     rmSync(directory, { recursive: true })
     clock.advance(1000)
-    await held(backend)
+    await acquireHeld(backend)
     expect(await isFree(open())).toBe(false)
   })
 
@@ -181,24 +188,24 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     mkdirSync(directory)
     chmodSync(directory, 0o777)
     clock.advance(1000)
-    for (let tries = 0; tries < 2; tries += 1)
+    for (let attempt = 0; attempt < 2; attempt += 1)
       await expect(isFree(backend)).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
   })
 
-  test.each<[string, (bytes: Buffer, old: Buffer) => Buffer | string]>([
+  test.each<[string, (bytes: Buffer, oldCopy: Buffer) => Buffer | string]>([
     ['emptied', () => ''],
-    ['zeroed', zeroed],
-    ['cut off', cutOff],
+    ['zeroed', zeroFill],
+    ['cut off', truncate],
     ['overwritten with garbage', () => 'garbage\n'],
-    ['overwritten with an old copy', (_, old) => old],
+    ['overwritten with an old copy', (_, oldCopy) => oldCopy],
   ])('whose state is %s in use: the holder keeps its lock', async (_, change) => {
     const { open, directory, damage } = setUp()
-    const [one, other] = [open(), open()]
+    const [backend, other] = [open(), open()]
     expect(await isFree(other)).toBe(true)
-    const old = readFileSync(mode.stateFile(directory))
-    const holder = await held(one)
-    damage((bytes) => change(bytes, old))
-    expect(await bindCommands(one).renew(holder, TTL_MS)).toMatchObject({
+    const oldCopy = readFileSync(mode.stateFile(directory))
+    const holder = await acquireHeld(backend)
+    damage((bytes) => change(bytes, oldCopy))
+    expect(await bindCommands(backend).renew(holder, TTL_MS)).toMatchObject({
       status: 'held',
       fencingToken: holder.fencingToken,
     })
@@ -206,40 +213,40 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     expect(await isFree(open())).toBe(false)
   })
 
-  test('whose emptied state a newcomer finds first has one holder afterwards', async () => {
+  test('whose emptied state a new client finds first has one holder afterwards', async () => {
     const { open, damage } = setUp()
-    const one = open()
-    const holder = await held(one)
+    const backend = open()
+    const holder = await acquireHeld(backend)
     damage(() => '')
-    const next = await held(open())
+    const next = await acquireHeld(open())
     expect(next.fencingToken).toBeGreaterThan(holder.fencingToken)
-    expect((await bindCommands(one).renew(holder, TTL_MS)).status).toBe('not-found')
+    expect((await bindCommands(backend).renew(holder, TTL_MS)).status).toBe('not-found')
   })
 
   test.each<[string, (path: string) => void]>([
     ['empty', (path) => writeFileSync(path, '')],
-    ['zeroed', (path) => writeFileSync(path, zeroed(readFileSync(path)))],
-    ['cut off', (path) => writeFileSync(path, cutOff(readFileSync(path)))],
+    ['zeroed', (path) => writeFileSync(path, zeroFill(readFileSync(path)))],
+    ['cut off', (path) => writeFileSync(path, truncate(readFileSync(path)))],
     ['gone', (path) => rmSync(path)],
-  ])('whose state is %s after a crash recovers, with larger fences', async (_, damage) => {
+  ])('whose state is %s after a crash recovers, with larger fencing tokens', async (_, damage) => {
     const { open, directory, clock } = setUp()
-    const before = open()
-    const holder = await held(before, { ttlMs: 100, waiterTtlMs: 100 })
-    await before.close()
+    const previous = open()
+    const holder = await acquireHeld(previous, { ttlMs: 100, waiterTtlMs: 100 })
+    await previous.close()
     damage(mode.stateFile(directory))
     clock.reboot()
-    const after = open()
-    await expect.poll(() => isFree(after)).toBe(true)
-    expect((await held(after)).fencingToken).toBeGreaterThan(holder.fencingToken)
+    const rebooted = open()
+    await expect.poll(() => isFree(rebooted)).toBe(true)
+    expect((await acquireHeld(rebooted)).fencingToken).toBeGreaterThan(holder.fencingToken)
   })
 
   test.each([
     ['garbage', () => 'garbage\n'],
     ['valid JSON of another program', () => '{}\n'],
-    ['cut off while a lease runs', cutOff],
+    ['cut off while a lease runs', truncate],
   ])('whose state is %s reports the file, and leaves it as it is', async (_, change) => {
     const { open, directory, damage } = setUp()
-    await held(open(), { ttlMs: HOUR_MS })
+    await acquireHeld(open(), { ttlMs: HOUR_MS })
     damage(change)
     const path = mode.stateFile(directory)
     const bytes = readFileSync(path)
@@ -249,46 +256,46 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     })
     expect(readFileSync(path)).toEqual(bytes)
     if (!mode.isDrive) return
-    await held(open(), { name: 'b' })
+    await acquireHeld(open(), { name: 'b' })
     expect(await listNames(open())).toContain('b')
   })
 
   test('ignores stray files, and leaves them alone', async () => {
     const { open, directory } = setUp()
-    const one = open()
-    const holder = await held(one)
-    const all = readdirSync(directory, { recursive: true }).map((name) =>
+    const backend = open()
+    const holder = await acquireHeld(backend)
+    const paths = readdirSync(directory, { recursive: true }).map((name) =>
       join(directory, String(name)),
     )
-    const strays = [directory, ...all.filter((path) => statSync(path).isDirectory())].flatMap(
+    const strays = [directory, ...paths.filter((path) => statSync(path).isDirectory())].flatMap(
       (folder) =>
         ['.DS_Store', '1e99', '99999999999999999999', '7.bak', 'tmp.notes'].map((name) =>
           join(folder, name),
         ),
     )
     for (const path of strays) writeFileSync(path, 'mine')
-    expect((await bindCommands(one).renew(holder, TTL_MS)).status).toBe('held')
+    expect((await bindCommands(backend).renew(holder, TTL_MS)).status).toBe('held')
     expect(await isFree(open())).toBe(false)
-    await held(open(), { name: 'b' })
+    await acquireHeld(open(), { name: 'b' })
     expect(await listNames(open())).toEqual(['a', 'b'])
     for (const path of strays) expect(readFileSync(path, 'utf8')).toBe('mine')
   })
 
   test('of which only a stray file is left recovers', async () => {
     const { open, directory } = setUp()
-    const before = open()
-    await held(before)
-    await before.close()
+    const previous = open()
+    await acquireHeld(previous)
+    await previous.close()
     const path = mode.stateFile(directory)
     rmSync(path)
     writeFileSync(join(dirname(path), '.DS_Store'), '')
-    await held(open())
+    await acquireHeld(open())
   })
 
   test('removes the temporary file of a dead writer', async () => {
     const { open, directory } = setUp()
     const backend = open()
-    const holder = await held(backend)
+    const holder = await acquireHeld(backend)
     const path = mode.abandonTemporary(directory)
     expect(await bindCommands(backend).release(holder)).toBe(true)
     expect(existsSync(path)).toBe(false)
@@ -296,11 +303,11 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
 
   test('in a newer format that no process uses is replaced', async () => {
     const { open, directory } = setUp()
-    const before = open()
-    expect(await isFree(before)).toBe(true)
-    await before.close()
+    const previous = open()
+    expect(await isFree(previous)).toBe(true)
+    await previous.close()
     await mode.writeNewerFormat(directory)
-    await held(open())
+    await acquireHeld(open())
     expect(await isFree(open())).toBe(false)
   })
 
@@ -311,7 +318,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     if (!disk) return skip(NO_SMALL_DISK)
     const { open, directory } = setUp(closeAfterTest(disk).directory)
     const backend = open()
-    const holder = await held(backend, { ttlMs: HOUR_MS })
+    const holder = await acquireHeld(backend, { ttlMs: HOUR_MS })
     disk.fill()
     // The last page of a log has room for some more lines.
     const renewMany = async (): Promise<void> => {
@@ -319,9 +326,11 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
         await bindCommands(backend).renew(holder, HOUR_MS)
     }
     await expect(renewMany()).rejects.toMatchObject({ code: 'STORE_FULL' })
-    await expect(bindCommands(backend).acquire(entry({ name: 'b' }))).rejects.toMatchObject({
-      code: 'STORE_FULL',
-    })
+    await expect(bindCommands(backend).acquire(createRequest({ name: 'b' }))).rejects.toMatchObject(
+      {
+        code: 'STORE_FULL',
+      },
+    )
     expect(
       readdirSync(directory, { recursive: true }).filter((name) => name.includes('tmp.')),
     ).toEqual([])
@@ -339,17 +348,17 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     const disk = SmallDisk.mount('256k')
     if (!disk) return skip(NO_SMALL_DISK)
     const { open } = setUp(closeAfterTest(disk).directory)
-    const before = open()
-    expect(await isFree(before)).toBe(true)
-    await before.close()
+    const previous = open()
+    expect(await isFree(previous)).toBe(true)
+    await previous.close()
     disk.remount('ro')
     const backend = open()
     for (const name of ['a', 'b'])
-      await expect(bindCommands(backend).acquire(entry({ name }))).rejects.toMatchObject({
+      await expect(bindCommands(backend).acquire(createRequest({ name }))).rejects.toMatchObject({
         code: 'PERMISSION_DENIED',
       })
     disk.remount('rw')
-    await held(backend)
+    await acquireHeld(backend)
   })
 
   test('whose files the user may not open reports DENIED', async ({ skip }) => {

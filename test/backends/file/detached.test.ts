@@ -4,7 +4,15 @@ import { describe, expect, test } from 'vitest'
 import { encodeLine } from '../../../src/backends/file/log-line.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { bindCommands, listAllQueues, recordBackendEvents } from '../../helpers/commands.ts'
-import { TTL_MS, entry, held, isFree, newestSegment, place, seal } from './helpers/place.ts'
+import {
+  TTL_MS,
+  createRequest,
+  acquireHeld,
+  isFree,
+  newestSegment,
+  createTestStore,
+  seal,
+} from './helpers/test-store.ts'
 
 const DETACHED = { detached: true } as const
 const HOUR_MS = 3_600_000
@@ -18,41 +26,41 @@ describe('after a reboot', () => {
     ['3 s later', 3000, 5000],
     ['with a wall clock that was set back', -HOUR_MS, 8000],
     ['after its expiry', HOUR_MS, undefined],
-  ])('a detached lease keeps its remaining wall time: %s', async (_, offMs, remainingMs) => {
-    const { clock, open } = place()
+  ])('a detached lease keeps its remaining wall time: %s', async (_, downtimeMs, remainingMs) => {
+    const { clock, open } = createTestStore()
     const backend = open()
-    await held(backend, DETACHED)
+    await acquireHeld(backend, DETACHED)
     clock.advance(2000)
     await isFree(backend)
-    clock.reboot(offMs)
+    clock.reboot(downtimeMs)
     expect(await readRemainingMs(open())).toBe(remainingMs)
   })
 
   test('a detached lease can be renewed and released, and fencing tokens increase', async () => {
-    const { clock, open } = place()
-    const lease = await held(open(), DETACHED)
+    const { clock, open } = createTestStore()
+    const lease = await acquireHeld(open(), DETACHED)
     clock.reboot(-HOUR_MS)
     const backend = open()
     const { renew, release } = bindCommands(backend)
     const { fencingToken } = lease
     expect(await renew(lease, HOUR_MS)).toEqual({ status: 'held', fencingToken, ttlMs: HOUR_MS })
     expect(await release(lease)).toBe(true)
-    expect((await held(backend)).fencingToken).toBeGreaterThan(fencingToken)
+    expect((await acquireHeld(backend)).fencingToken).toBeGreaterThan(fencingToken)
   })
 
   test('a detached lease survives even if the new boot has run longer than the old one', async () => {
-    const { clock, open } = place()
-    await held(open(), { ...DETACHED, ttlMs: 24 * HOUR_MS })
+    const { clock, open } = createTestStore()
+    await acquireHeld(open(), { ...DETACHED, ttlMs: 24 * HOUR_MS })
     clock.reboot()
     clock.advance(10 * HOUR_MS)
     expect(await readRemainingMs(open())).toBe(14 * HOUR_MS)
   })
 
   test('a detached request whose grant was never reported is gone', async () => {
-    const { clock, open } = place()
+    const { clock, open } = createTestStore()
     const backend = open()
-    const holder = await held(backend)
-    await bindCommands(backend).acquire(entry({ ...DETACHED, blocking: true }))
+    const holder = await acquireHeld(backend)
+    await bindCommands(backend).acquire(createRequest({ ...DETACHED, blocking: true }))
     await bindCommands(backend).release(holder)
     clock.reboot()
     expect(await isFree(open())).toBe(true)
@@ -60,8 +68,8 @@ describe('after a reboot', () => {
 })
 
 test('system suspend counts towards the TTL of a detached lease, also after a renewal', async () => {
-  const { clock, open } = place()
-  const lease = await held(open(), DETACHED)
+  const { clock, open } = createTestStore()
+  const lease = await acquireHeld(open(), DETACHED)
   const other = open()
   clock.shiftWallClock(TTL_MS - 1)
   expect(await bindCommands(other).renew(lease, 5000)).toMatchObject({ ttlMs: 5000 })
@@ -72,9 +80,9 @@ test('system suspend counts towards the TTL of a detached lease, also after a re
 })
 
 test('a renewal with a stale timestamp does not shorten a detached lease', async () => {
-  const { clock, open } = place()
+  const { clock, open } = createTestStore()
   const backend = open()
-  const lease = await held(backend, DETACHED)
+  const lease = await acquireHeld(backend, DETACHED)
   clock.shiftWallClock(-5000)
   await bindCommands(backend).renew(lease, 100)
   clock.shiftWallClock(5000)
@@ -82,25 +90,28 @@ test('a renewal with a stale timestamp does not shorten a detached lease', async
 })
 
 test('a detached lease survives close() and rotations, and no listing has its token', async () => {
-  const { clock, open, directory } = place()
+  const { clock, open, directory } = createTestStore()
   const first = open()
-  const lease = await held(first, DETACHED)
+  const lease = await acquireHeld(first, DETACHED)
   await first.close()
   const other = open()
   for (let count = 0; count < 3; count += 1) {
     seal(directory, clock.now())
     expect(await isFree(other)).toBe(false)
   }
-  const rejection = await bindCommands(other).acquire(entry())
+  const rejection = await bindCommands(other).acquire(createRequest())
   expect(JSON.stringify([rejection, await listAllQueues(other)])).not.toContain(lease.ownerToken)
   expect(await bindCommands(open()).release(lease)).toBe(true)
 })
 
 test('the first waiter is woken when the request ahead of it becomes a detached lease', async () => {
-  const backend = place().open()
+  const backend = createTestStore().open()
   const { acquire, renew, release } = bindCommands(backend)
-  const holder = await held(backend)
-  const [next, last] = [entry({ ...DETACHED, blocking: true }), entry({ blocking: true })]
+  const holder = await acquireHeld(backend)
+  const [next, last] = [
+    createRequest({ ...DETACHED, blocking: true }),
+    createRequest({ blocking: true }),
+  ]
   await acquire(next)
   const { fencingToken } = (await acquire(last)) as { fencingToken: number }
   await release(holder)
@@ -110,10 +121,10 @@ test('the first waiter is woken when the request ahead of it becomes a detached 
 })
 
 test('a waiter learns of a release by a process that cannot wake it', async () => {
-  const { clock, open, directory } = place()
-  const lease = await held(open(), DETACHED)
+  const { clock, open, directory } = createTestStore()
+  const lease = await acquireHeld(open(), DETACHED)
   const backend = open()
-  await bindCommands(backend).acquire(entry({ blocking: true }))
+  await bindCommands(backend).acquire(createRequest({ blocking: true }))
   const events = recordBackendEvents(backend)
   const ops = [{ op: 'release', ref: lease, retainMs: 0 }] as const
   appendFileSync(newestSegment(directory), encodeLine({ instance: 'other', now: clock.now(), ops }))

@@ -11,7 +11,7 @@ import {
 } from '../../../src/backends/file/log-line.ts'
 
 const now = { monotonicMs: 1.5, wallMs: 7 }
-const entry: LockRequest = {
+const request: LockRequest = {
   name: 'n',
   ownerToken: 'i',
   weight: 1,
@@ -21,15 +21,15 @@ const entry: LockRequest = {
   blocking: true,
 }
 
-/** The line as in the file, without the line ends. */
-function written(...ops: LogOp[]): Buffer {
+/** Encodes a line as in the file, without its newlines. */
+function encodeBareLine(...ops: LogOp[]): Buffer {
   return encodeLine({ instance: 'x', now, ops }).subarray(1, -1)
 }
 
 const ops: readonly LogOp[] = [
-  { op: 'acquire', request: entry },
-  { op: 'acquire', request: { ...entry, metadata: 'me', blocking: false } },
-  { op: 'acquire', request: { ...entry, metadata: '' } },
+  { op: 'acquire', request },
+  { op: 'acquire', request: { ...request, metadata: 'me', blocking: false } },
+  { op: 'acquire', request: { ...request, metadata: '' } },
   { op: 'renew', ref: { name: 'n', ownerToken: 'i' }, ttlMs: 30 },
   { op: 'release', ref: { name: 'n', ownerToken: 'i' }, retainMs: 5 },
   { op: 'forceRelease', name: 'n', fencingToken: 7 },
@@ -38,14 +38,14 @@ const ops: readonly LogOp[] = [
   { op: 'seal' },
 ]
 
-test('every operation is read as it was written, alone and among others', () => {
-  for (const each of [...ops.map((op) => [op]), ops]) {
-    const line: LogLine = { instance: 'x', now, ops: each }
-    expect(decodeLine(written(...each))).toStrictEqual(line)
+test('every operation round-trips, alone and among others', () => {
+  for (const lineOps of [...ops.map((op) => [op]), ops]) {
+    const line: LogLine = { instance: 'x', now, ops: lineOps }
+    expect(decodeLine(encodeBareLine(...lineOps))).toStrictEqual(line)
   }
 })
 
-test('a line is closed on both sides, and its checksum is that of its text, eight digits wide', () => {
+test('a line has a newline on both sides, and an eight-digit checksum of its text', () => {
   const bytes = encodeChecksummed('[159]')
   expect(bytes.toString()).toMatch(/^\n\[159\] [0-9a-f]{8}\n$/)
   expect(decodeChecksummed(bytes.subarray(1, -1))).toBe('[159]')
@@ -58,29 +58,29 @@ test('a line is closed on both sides, and its checksum is that of its text, eigh
     expect(decodeChecksummed(Buffer.from(text.trim()))).toBe(String(index))
 })
 
-test('what is torn or changed in any byte is no line', () => {
-  const whole = written(...ops)
-  for (let end = 0; end < whole.length; end += 1) {
-    expect(decodeLine(whole.subarray(0, end))).toBe(undefined)
-    const changed = Buffer.from(whole)
+test('a line that is torn, or changed in any byte, is not decoded', () => {
+  const intact = encodeBareLine(...ops)
+  for (let end = 0; end < intact.length; end += 1) {
+    expect(decodeLine(intact.subarray(0, end))).toBe(undefined)
+    const changed = Buffer.from(intact)
     changed[end]! ^= 0x02
     // The character between the text and its checksum is not checked.
-    if (end !== whole.length - 9) expect(decodeLine(changed), String(end)).toBe(undefined)
+    if (end !== intact.length - 9) expect(decodeLine(changed), String(end)).toBe(undefined)
   }
-  for (const nothing of ['', 'x', ' 00000000', 'x00000000'])
-    expect(decodeChecksummed(Buffer.from(nothing))).toBe(undefined)
+  for (const invalid of ['', 'x', ' 00000000', 'x00000000'])
+    expect(decodeChecksummed(Buffer.from(invalid))).toBe(undefined)
   expect(decodeChecksummed(encodeChecksummed('x').subarray(1, -1))).toBe('x')
 })
 
-test('lines are visited until one says no; empty ones are skipped, and one without its end is not read', () => {
+test('forEachLine stops when the visitor returns false, and skips empty and unterminated lines', () => {
   const bytes = Buffer.from('\none\n\n\ntwo\nthree\nfo')
   const visit = (last?: string): [string[], number] => {
-    const seen: string[] = []
-    const read = forEachLine(
+    const visited: string[] = []
+    const consumedBytes = forEachLine(
       bytes,
-      (line) => seen.push(line.toString()) > 0 && line.toString() !== last,
+      (line) => visited.push(line.toString()) > 0 && line.toString() !== last,
     )
-    return [seen, read]
+    return [visited, consumedBytes]
   }
   expect(visit()).toEqual([['one', 'two', 'three'], 17])
   expect(visit('two')).toEqual([['one', 'two'], 11])

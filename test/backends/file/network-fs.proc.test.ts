@@ -1,4 +1,4 @@
-/** A directory that other machines may see. FUSE is such a place, too, and needs no second machine. */
+/** A directory that other machines may see. FUSE counts as one, and needs no second machine. */
 import { spawnSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, promises, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { syncBuiltinESMExports } from 'node:module'
@@ -28,17 +28,17 @@ conforms('a drive', () => {
   return inRealTime(open, () => rmSync(directory, { recursive: true }))
 })
 
-test('behind FUSE, processes exclude each other, and whoever sees the disk below is refused', async ({
+test('behind FUSE, processes exclude each other, and a client of the underlying disk is rejected', async ({
   skip,
 }) => {
   const [disk, drive] = [createTempDirectory(), createTempDirectory()]
   skip(spawnSync('bindfs', [disk, drive]).status !== 0, 'this needs bindfs, and the right to mount')
   onTestFinished(() => void spawnSync('umount', [drive]))
-  const [one, two] = await startWorkers(2, `file:${drive}/locks`)
-  await one!.evaluate((stage) => stage.acquire('a'))
-  expect(await two!.evaluate((stage) => stage.tryAcquire('a'))).toBe(false)
-  const next = two!.evaluate((stage) => stage.acquire('a'))
-  await one!.evaluate((stage) => stage.release('a'))
+  const [first, second] = await startWorkers(2, `file:${drive}/locks`)
+  await first!.evaluate((stage) => stage.acquire('a'))
+  expect(await second!.evaluate((stage) => stage.tryAcquire('a'))).toBe(false)
+  const next = second!.evaluate((stage) => stage.acquire('a'))
+  await first!.evaluate((stage) => stage.release('a'))
   await next
   await expect(connect(`file:${disk}/locks`).acquire('a')).rejects.toMatchObject({
     code: 'STORE_MISMATCH',
@@ -50,19 +50,27 @@ test('behind FUSE, processes exclude each other, and whoever sees the disk below
   })
 })
 
-/** A store on a disk, and a function that writes the next version of a name. */
-function plainDrive() {
+/**
+ * Creates a network-drive store on a local disk, and a function that writes the next version of a
+ * name.
+ */
+function createDriveStore() {
   const directory = createTempDirectory()
   mkdirSync(join(directory, 'names'))
   const store = new NetworkFsStore(directory, () => ({ directory: 0o700, file: 0o600 }))
-  const write = (name: string, replaces: string, version: string, endsInMs = 0): Promise<boolean> =>
+  const write = (
+    name: string,
+    expectedVersion: string,
+    version: string,
+    ttlMs = 0,
+  ): Promise<boolean> =>
     store.compareAndSet({
       name,
-      expectedVersion: replaces,
+      expectedVersion,
       version,
       value: '',
       summary: '',
-      ttlMs: endsInMs,
+      ttlMs,
     })
   return { store, write, directory }
 }
@@ -79,7 +87,7 @@ test.for([
 ] as const)(
   'if a writer pauses %s its link during %i other writes, the outcome is %s',
   async ([when, count, outcome]) => {
-    const { store, write } = plainDrive()
+    const { store, write } = createDriveStore()
     await write('a', '', 'first')
     const { link } = promises
     vi.spyOn(promises, 'link').mockImplementationOnce(async (...paths) => {
@@ -96,8 +104,8 @@ test.for([
   },
 )
 
-test('a name that nobody has used for a month is forgotten', async () => {
-  const { store, write } = plainDrive()
+test('a name that was unused for a month is deleted', async () => {
+  const { store, write } = createDriveStore()
   for (const [name, endedDaysAgo] of [
     ['old', 31],
     ['recent', 29],
@@ -109,7 +117,7 @@ test('a name that nobody has used for a month is forgotten', async () => {
 
 /** Restores the spies on `node:fs/promises` and the clock after the test. */
 test('a consistent read sees past cached listings, and leaves nothing behind', async () => {
-  const { store, write, directory } = plainDrive()
+  const { store, write, directory } = createDriveStore()
   await write('a', '', 'first')
   const listAll = (): unknown[] => readdirSync(directory, { recursive: true })
   const files = listAll()
@@ -121,7 +129,7 @@ test('a consistent read sees past cached listings, and leaves nothing behind', a
     changedDirectories.add(dirname(path as string))
   })
   vi.spyOn(promises, 'readdir').mockImplementation((async (path: string) =>
-    [path, dirname(path)].every((each) => changedDirectories.has(each))
+    [path, dirname(path)].every((parent) => changedDirectories.has(parent))
       ? readdir(path)
       : []) as typeof readdir)
   applySpies()
@@ -140,8 +148,8 @@ function applySpies(): void {
 }
 
 function advanceDays(days: number): void {
-  const at = realRuntime.wallMs() + days * DAY_MS
-  vi.spyOn(realRuntime, 'wallMs').mockReturnValue(at)
+  const shiftedMs = realRuntime.wallMs() + days * DAY_MS
+  vi.spyOn(realRuntime, 'wallMs').mockReturnValue(shiftedMs)
   applySpies()
 }
 
@@ -149,28 +157,28 @@ test.each([0, 40])(
   'a new name reads no more after 200 names than after 10, %i days later',
   async (days) => {
     async function countReads(count: number): Promise<number> {
-      const { write } = plainDrive()
+      const { write } = createDriveStore()
       for (let index = 0; index < count; index += 1) await write(`old:${index}`, '', '1')
       advanceDays(days)
       const [readFile, readdir] = [vi.spyOn(promises, 'readFile'), vi.spyOn(promises, 'readdir')]
       applySpies()
       await write('new', '', '1')
-      const entries = readdir.mock.settledResults.flatMap((each) =>
-        each.type === 'fulfilled' ? each.value : [],
+      const entries = readdir.mock.settledResults.flatMap((result) =>
+        result.type === 'fulfilled' ? result.value : [],
       )
       const reads = readFile.mock.calls.length + readdir.mock.calls.length + entries.length
       vi.restoreAllMocks()
       syncBuiltinESMExports()
       return reads
     }
-    const few = await countReads(10)
+    const readsAfterFew = await countReads(10)
     // Midnight may add one directory to the index.
-    expect(await countReads(200)).toBeLessThanOrEqual(few + 1)
+    expect(await countReads(200)).toBeLessThanOrEqual(readsAfterFew + 1)
   },
 )
 
 test('new names remove all unused folders and abandoned ones, and a used folder only later', async () => {
-  const { store, write, directory } = plainDrive()
+  const { store, write, directory } = createDriveStore()
   const writeMany = async (prefix: string, count: number): Promise<void> => {
     for (let index = 0; index < count; index += 1) await write(`${prefix}:${index}`, '', '1')
   }
@@ -190,7 +198,7 @@ test('new names remove all unused folders and abandoned ones, and a used folder 
 })
 
 test('a name that is locked while its folder is being removed keeps its queue', async () => {
-  const { store, write } = plainDrive()
+  const { store, write } = createDriveStore()
   await write('old', '', '1', -40 * DAY_MS)
   const { readFile } = promises
   vi.spyOn(promises, 'readFile').mockImplementationOnce(async (path, options) => {
@@ -208,7 +216,7 @@ test.each([
   ['EIO', 'UNAVAILABLE'],
   ['EPERM', 'INVALID_CONFIG'],
 ])('a hard link that fails with %s is reported as %s', async (cause, code) => {
-  const { write } = plainDrive()
+  const { write } = createDriveStore()
   await write('a', '', '1')
   vi.spyOn(promises, 'link').mockRejectedValue(Object.assign(new Error(cause), { code: cause }))
   applySpies()
@@ -216,7 +224,7 @@ test.each([
 })
 
 test('a drive without hard links does not grant the first lock of a name', async () => {
-  const { store, write } = plainDrive()
+  const { store, write } = createDriveStore()
   vi.spyOn(promises, 'link').mockRejectedValue(
     Object.assign(new Error('ENOSYS'), { code: 'ENOSYS' }),
   )
@@ -226,7 +234,7 @@ test('a drive without hard links does not grant the first lock of a name', async
 })
 
 test('a version is flushed before it gets its name, and the name before the write succeeds', async () => {
-  const { write, directory } = plainDrive()
+  const { write, directory } = createDriveStore()
   const steps: string[] = []
   const { link, open, rename, writeFile } = promises
   vi.spyOn(promises, 'writeFile').mockImplementation(async (path, data, options) => {

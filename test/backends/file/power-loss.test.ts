@@ -6,8 +6,8 @@ import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { connect } from '../../../src/connect.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 import { DAILY } from '../../helpers/jobs.ts'
-import type { Place } from './helpers/place.ts'
-import { held, isFree, place, seal } from './helpers/place.ts'
+import type { TestStore } from './helpers/test-store.ts'
+import { acquireHeld, isFree, createTestStore, seal } from './helpers/test-store.ts'
 
 const DAY_MS = 86_400_000
 
@@ -16,11 +16,11 @@ class Disk {
   syncCount = 0
   /** Makes the next sync fail. */
   isFailing = false
-  readonly #store: Place
+  readonly #store: TestStore
   readonly #syncedBytesByInode = new Map<number, number>()
   #syncedNames: readonly string[] = []
 
-  constructor(store: Place) {
+  constructor(store: TestStore) {
     this.#store = store
     const spies = (['fsyncSync', 'fdatasyncSync'] as const).map((name) =>
       vi.spyOn(fs, name).mockImplementation((fd) => this.#sync(fd)),
@@ -67,7 +67,7 @@ describe.skipIf(process.platform === 'win32').each(['kept', 'lost'])(
     ])(
       'a lock that was retained %s is still blocked',
       async (_, rotationsBefore, rotationsAfter) => {
-        const store = place()
+        const store = createTestStore()
         const disk = new Disk(store)
         const [worker, other] = [store.open(), store.open()]
         const rotate = async (count: number): Promise<void> => {
@@ -76,7 +76,7 @@ describe.skipIf(process.platform === 'win32').each(['kept', 'lost'])(
             await isFree(other)
           }
         }
-        const holder = await held(worker)
+        const holder = await acquireHeld(worker)
         await isFree(other)
         await rotate(rotationsBefore)
         await bindCommands(worker).release(holder, DAY_MS)
@@ -87,9 +87,9 @@ describe.skipIf(process.platform === 'win32').each(['kept', 'lost'])(
     )
 
     test.each([0, 1, 2])('a detached lease is still held after %i rotations', async (count) => {
-      const store = place()
+      const store = createTestStore()
       const disk = new Disk(store)
-      await held(store.open(), { detached: true })
+      await acquireHeld(store.open(), { detached: true })
       for (let index = 0; index < count; index += 1) {
         seal(store.directory, store.clock.now())
         await isFree(store.open())
@@ -99,7 +99,7 @@ describe.skipIf(process.platform === 'win32').each(['kept', 'lost'])(
     })
 
     test.each([0, 1, 2])('a job is still done after %i rotations', async (count) => {
-      const store = place()
+      const store = createTestStore()
       const disk = new Disk(store)
       const callJob = async (): Promise<string> => {
         await using locks = connect(store.open())
@@ -115,9 +115,9 @@ describe.skipIf(process.platform === 'win32').each(['kept', 'lost'])(
     })
 
     test('a detached lease keeps its renewal', async () => {
-      const store = place()
+      const store = createTestStore()
       const disk = new Disk(store)
-      const lease = await held(store.open(), { detached: true })
+      const lease = await acquireHeld(store.open(), { detached: true })
       await bindCommands(store.open()).renew(lease, DAY_MS)
       disk.losePower(unsyncedNames)
       store.clock.advance(DAY_MS / 2)
@@ -125,9 +125,9 @@ describe.skipIf(process.platform === 'win32').each(['kept', 'lost'])(
     })
 
     test.each(['release', 'forceRelease'])('a %s of a detached lease is not undone', async (op) => {
-      const store = place()
+      const store = createTestStore()
       const disk = new Disk(store)
-      const lease = await held(store.open(), { detached: true })
+      const lease = await acquireHeld(store.open(), { detached: true })
       const { release, forceRelease } = bindCommands(store.open())
       await (op === 'release' ? release(lease) : forceRelease(lease.name, lease.fencingToken))
       disk.losePower(unsyncedNames)
@@ -135,10 +135,10 @@ describe.skipIf(process.platform === 'win32').each(['kept', 'lost'])(
     })
 
     test('a lock is still retained if only the retry of its release succeeded', async () => {
-      const store = place()
+      const store = createTestStore()
       const disk = new Disk(store)
       const worker = store.open()
-      const holder = await held(worker)
+      const holder = await acquireHeld(worker)
       disk.isFailing = true
       await expect(bindCommands(worker).release(holder, DAY_MS)).rejects.toMatchObject({
         code: 'UNAVAILABLE',
@@ -151,7 +151,7 @@ describe.skipIf(process.platform === 'win32').each(['kept', 'lost'])(
 )
 
 test('plain locks and their rotations do not wait for the disk', async () => {
-  const store = place()
+  const store = createTestStore()
   const backend = store.open()
   // The first lock reserves fencing tokens on disk.
   await isFree(backend)
@@ -162,9 +162,9 @@ test('plain locks and their rotations do not wait for the disk', async () => {
 })
 
 test('plain locks do not wait for the disk while a detached lease exists', async () => {
-  const store = place()
+  const store = createTestStore()
   const backend = store.open()
-  await held(store.open(), { name: 'b', detached: true })
+  await acquireHeld(store.open(), { name: 'b', detached: true })
   const disk = new Disk(store)
   expect(await isFree(backend)).toBe(true)
   expect(disk.syncCount).toBe(0)

@@ -1,4 +1,7 @@
-/** Some processes may use Unix sockets, and some may not. They share one store, and see each other live and die. */
+/**
+ * Some processes may use Unix sockets, and some may not. They share one store, and detect each
+ * other's death.
+ */
 import { spawnSync } from 'node:child_process'
 import { readdirSync } from 'node:fs'
 import { join, resolve } from 'node:path'
@@ -12,14 +15,15 @@ import type { Worker } from '../../helpers/workers.ts'
 import { startWorker, createTempDirectory } from '../../helpers/workers.ts'
 
 const BIN = resolve('bin/holdfast.cjs')
-const LONG = { ttl: '10m' } as const
-const acquires = (worker: Worker): Promise<number> => worker.evaluate((stage) => stage.acquire('a'))
-const tries = (worker: Worker): Promise<boolean> =>
+const LONG_TTL = { ttl: '10m' } as const
+const acquire = (worker: Worker): Promise<number> => worker.evaluate((stage) => stage.acquire('a'))
+const tryAcquire = (worker: Worker): Promise<boolean> =>
   worker.evaluate((stage) => stage.tryAcquire('a'))
-const releases = (worker: Worker): Promise<string> => worker.evaluate((stage) => stage.release('a'))
-const holds = (worker: Worker): Promise<boolean> => worker.evaluate(({ leases }) => leases.has('a'))
+const release = (worker: Worker): Promise<string> => worker.evaluate((stage) => stage.release('a'))
+const isHolder = (worker: Worker): Promise<boolean> =>
+  worker.evaluate(({ leases }) => leases.has('a'))
 
-/** Whose turn it is, and who waits. */
+/** Where the holder and the waiter run. */
 const PAIRS: [holder: Sandbox | 'outside', waiter: Sandbox | 'outside'][] = [
   ['codex', 'codex'],
   ['claude', 'codex'],
@@ -27,66 +31,70 @@ const PAIRS: [holder: Sandbox | 'outside', waiter: Sandbox | 'outside'][] = [
   ['outside', 'claude'],
 ]
 
-const under = (place: Sandbox | 'outside'): readonly string[] =>
-  place === 'outside' ? [] : getSandboxPrefix(place)!
+const getSandboxCommand = (environment: Sandbox | 'outside'): readonly string[] =>
+  environment === 'outside' ? [] : getSandboxPrefix(environment)!
 
 test.skipIf(!getSandboxPrefix('codex') || !getSandboxPrefix('claude')).each(PAIRS)(
-  '%s holds, %s waits: a release, a freeze and a death are told apart',
-  async (one, two) => {
+  '%s holds, %s waits: a release, a pause and a death are told apart',
+  async (holderEnvironment, waiterEnvironment) => {
     const url = `file:${createTempDirectory()}`
     const [holder, waiter] = await Promise.all(
-      [one, two].map((place) => startWorker(url, LONG, { commandPrefix: under(place) })),
+      [holderEnvironment, waiterEnvironment].map((environment) =>
+        startWorker(url, LONG_TTL, { commandPrefix: getSandboxCommand(environment) }),
+      ),
     )
-    // Each has taken part once, so each knows how the other one shows that it lives.
-    for (const each of [holder!, waiter!, holder!]) {
-      await acquires(each)
-      expect(await tries(each === holder ? waiter! : holder!)).toBe(false)
-      await releases(each)
+    // After one lock each, both know which liveness handle the other uses.
+    for (const worker of [holder!, waiter!, holder!]) {
+      await acquire(worker)
+      expect(await tryAcquire(worker === holder ? waiter! : holder!)).toBe(false)
+      await release(worker)
     }
-    await acquires(holder!)
-    const next = acquires(waiter!)
-    await releases(holder!)
+    await acquire(holder!)
+    const next = acquire(waiter!)
+    await release(holder!)
     await next
-    await releases(waiter!)
+    await release(waiter!)
 
-    await acquires(holder!)
+    await acquire(holder!)
     await holder!.pause()
-    expect(await tries(waiter!)).toBe(false)
-    void acquires(waiter!)
+    expect(await tryAcquire(waiter!)).toBe(false)
+    void acquire(waiter!)
     await expect(
       waiter!.evaluate((stage) => stage.locks.acquire('a', { wait: '1500ms' }).then(() => 'held')),
     ).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
     await holder!.kill()
-    await until(() => holds(waiter!), 'the lock of the dead process', 30_000)
+    await until(() => isHolder(waiter!), 'the lock of the dead process', 30_000)
   },
 )
 
 test.skipIf(!getSandboxPrefix('codex'))(
-  'a process outside that is killed under its first lock keeps nobody in a sandbox waiting',
+  'a process outside the sandbox that is killed under its first lock blocks no sandboxed client',
   async () => {
     const url = `file:${createTempDirectory()}`
-    const inside = await startWorker(url, LONG, { commandPrefix: under('codex') })
-    await acquires(inside)
-    await releases(inside)
-    const outside = await startWorker(url, LONG)
-    await acquires(outside)
+    const inside = await startWorker(url, LONG_TTL, { commandPrefix: getSandboxCommand('codex') })
+    await acquire(inside)
+    await release(inside)
+    const outside = await startWorker(url, LONG_TTL)
+    await acquire(outside)
     await outside.kill()
-    expect(await tries(inside)).toBe(true)
+    expect(await tryAcquire(inside)).toBe(true)
   },
 )
 
 describe
   .skipIf(!getSandboxPrefix('codex') || !getSandboxPrefix('claude'))
-  .each(['codex', 'claude'] as const)('the first process in the sandbox of %s', (place) => {
+  .each(['codex', 'claude'] as const)('the first process in the sandbox of %s', (environment) => {
   const PID_NAMESPACE = ['unshare', '--pid', '--fork', '--kill-child', '--mount-proc']
 
   async function start(
-    more: readonly string[] = [],
+    commandPrefix: readonly string[] = [],
   ): Promise<{ store: string; holder: Worker; inside: Worker }> {
     const store = createTempDirectory()
     const [holder, inside] = await Promise.all([
-      startWorker(`file:${store}`, LONG),
-      startWorker(`file:${store}`, LONG, { commandPrefix: [...more, ...under(place)] }),
+      startWorker(`file:${store}`, LONG_TTL),
+      startWorker(`file:${store}`, LONG_TTL, {
+        commandPrefix: [...commandPrefix, ...getSandboxCommand(environment)],
+      }),
     ])
     return { store, holder, inside }
   }
@@ -97,15 +105,15 @@ describe
 
   test('takes the lock of a holder that died without a pipe', async () => {
     const { store, holder, inside } = await start()
-    await acquires(holder)
+    await acquire(holder)
     expect(hasPipe(store, holder)).toBe(false)
     await holder.kill()
-    expect(await tries(inside)).toBe(true)
+    expect(await tryAcquire(inside)).toBe(true)
   })
 
-  test('waits for a frozen holder without a pipe, until it is killed', async () => {
+  test('waits for a paused holder without a pipe, until it is killed', async () => {
     const { holder, inside } = await start()
-    await acquires(holder)
+    await acquire(holder)
     await holder.pause()
     const granted = inside.evaluate((stage) => stage.acquire('a', { wait: '30s' }))
     await expect(
@@ -113,20 +121,20 @@ describe
     ).rejects.toMatchObject({
       code: 'WAIT_TIMEOUT',
     })
-    expect(await holds(inside)).toBe(false)
+    expect(await isHolder(inside)).toBe(false)
     await holder.kill()
     await granted
   })
 
-  test('does not take a holder in another pid namespace for dead, and sees its later death', async () => {
+  test('does not mistake a holder in another pid namespace for dead, and detects its later death', async () => {
     const { store, holder, inside } = await start(PID_NAMESPACE)
-    await acquires(holder)
+    await acquire(holder)
     await holder.pause()
-    expect(await tries(inside)).toBe(false)
+    expect(await tryAcquire(inside)).toBe(false)
     holder.resume()
     await until(() => hasPipe(store, holder), 'the pipe of the holder', 15_000)
     await holder.kill()
-    expect(await tries(inside)).toBe(true)
+    expect(await tryAcquire(inside)).toBe(true)
   })
 
   test.each([
@@ -152,18 +160,18 @@ describe
       const kill = (): void => void spawnSync('kill', ['-9', String(child)])
       onTestFinished(kill)
       await holder.kill()
-      expect(await tries(inside)).toBe(false)
+      expect(await tryAcquire(inside)).toBe(false)
       kill()
-      if (hasMkfifo) await expect.poll(() => tries(inside)).toBe(true)
+      if (hasMkfifo) await expect.poll(() => tryAcquire(inside)).toBe(true)
     },
   )
 })
 
 test.skipIf(!getSandboxPrefix('codex')).each(['codex', 'claude'] as const)(
   'in the sandbox of %s, holdfast run lets its command work until it ends',
-  (place) => {
-    const [file, ...words] = [
-      ...under(place),
+  (environment) => {
+    const [file, ...args] = [
+      ...getSandboxCommand(environment),
       process.execPath,
       BIN,
       'run',
@@ -171,9 +179,9 @@ test.skipIf(!getSandboxPrefix('codex')).each(['codex', 'claude'] as const)(
       `file:${createTempDirectory()}`,
       'x',
     ]
-    const ran = spawnSync(file, [...words, '--', 'sh', '-c', 'sleep 2; echo done'], {
+    const result = spawnSync(file, [...args, '--', 'sh', '-c', 'sleep 2; echo done'], {
       encoding: 'utf8',
     })
-    expect(ran).toMatchObject({ stdout: 'done\n', stderr: '' })
+    expect(result).toMatchObject({ stdout: 'done\n', stderr: '' })
   },
 )

@@ -16,15 +16,19 @@ import { file } from '../../../src/backends/file/index.ts'
 import { connect } from '../../../src/index.ts'
 import { startWorker, startWorkers, createTempDirectory } from '../../helpers/workers.ts'
 
-const ROOT = process.getuid?.() === 0
+const IS_ROOT = process.getuid?.() === 0
 
 const IMPORT = `import { file } from '${new URL('../../../src/backends/file/index.ts', import.meta.url).href}'`
-const NODE = ['--no-warnings', '--experimental-strip-types', '--input-type=module', '-e']
+const NODE_ARGS = ['--no-warnings', '--experimental-strip-types', '--input-type=module', '-e']
 
 test('the directory of a user comes from the account, whatever the environment says', () => {
   const program = `${IMPORT}; console.log(file().directory)`
   const directoryIn = (env: NodeJS.ProcessEnv): string =>
-    execFileSync(process.execPath, [...NODE, program], { env, encoding: 'utf8', cwd: '/' }).trim()
+    execFileSync(process.execPath, [...NODE_ARGS, program], {
+      env,
+      encoding: 'utf8',
+      cwd: '/',
+    }).trim()
   const expected = join(userInfo().homedir, '.local/state/holdfast')
   expect(directoryIn({})).toBe(expected)
   expect(
@@ -38,13 +42,13 @@ test('the directory of a user comes from the account, whatever the environment s
   expect(directoryIn({ ...process.env, HOME: '' })).toBe(expected)
 })
 
-test('a user without an account, as in some containers, gives a directory', ({ skip }) => {
-  skip(!ROOT, 'only root can become a user without an account')
+test('a user without an account, as in some containers, must name a directory', ({ skip }) => {
+  skip(!IS_ROOT, 'only root can become a user without an account')
   const directoryOf = (options: string): string => {
     const program = `${IMPORT}
       process.setuid(54321)
       try { console.log(file(${options}).directory) } catch ({ message }) { console.log(message) }`
-    return execFileSync(process.execPath, [...NODE, program], { encoding: 'utf8' }).trim()
+    return execFileSync(process.execPath, [...NODE_ARGS, program], { encoding: 'utf8' }).trim()
   }
   expect(directoryOf(`{ directory: '/var/lib/app/locks' }`)).toBe('/var/lib/app/locks')
   expect(directoryOf('')).toContain('use an absolute path: file:/var/lib/app/locks')
@@ -63,10 +67,11 @@ test.each([
     const worker = await startWorker(`file:${store}${query}`)
     await worker.evaluate((_, umask) => void process.umask(umask), umask)
     await worker.evaluate((stage) => stage.acquire('a'))
-    const all = everythingIn(store)
-    expect(all.length).toBeGreaterThanOrEqual(5)
-    for (const [path, stat] of all) {
-      // The mode of a fence file matters little: only its name counts, and others delete it but never write to it. Nor do they write to `.gitignore`.
+    const entries = statRecursively(store)
+    expect(entries.length).toBeGreaterThanOrEqual(5)
+    for (const [path, stat] of entries) {
+      // The mode of a fencing-token file matters little: only its name counts, and others delete it
+      // but never write to it. Nor do they write to `.gitignore`.
       if (query !== '' && /fencing-token\.\d+$|\.gitignore$/.test(path)) continue
       expect(`${path} ${(stat.mode & 0o7777).toString(8)}`).toBe(
         `${path} ${modes[stat.isDirectory() ? 0 : 1]}`,
@@ -78,7 +83,7 @@ test.each([
 test('two users of one group exclude each other in a shared store, and a dead one is succeeded at once', async ({
   skip,
 }) => {
-  skip(!ROOT, 'only root can become two other users')
+  skip(!IS_ROOT, 'only root can become two other users')
   const root = createTempDirectory()
   const group = 54_321
   chmodSync(root, 0o755)
@@ -86,12 +91,12 @@ test('two users of one group exclude each other in a shared store, and a dead on
   mkdirSync(store)
   chownSync(store, 0, group)
   chmodSync(store, 0o2770)
-  const where = [`file:${store}?shared`, { ttl: '10m' }] as const
-  const [one, two, stranger] = await startWorkers(3, ...where)
+  const workerArgs = [`file:${store}?shared`, { ttl: '10m' }] as const
+  const [first, second, outsider] = await startWorkers(3, ...workerArgs)
   for (const [worker, uid, gid] of [
-    [one!, 50_001, group],
-    [two!, 50_002, group],
-    [stranger!, 50_003, 50_003],
+    [first!, 50_001, group],
+    [second!, 50_002, group],
+    [outsider!, 50_003, 50_003],
   ] as const)
     await worker.evaluate(
       (_, { uid, gid }) => {
@@ -102,19 +107,19 @@ test('two users of one group exclude each other in a shared store, and a dead on
       },
       { uid, gid },
     )
-  await expect(stranger!.evaluate((stage) => stage.tryAcquire('a'))).rejects.toMatchObject({
+  await expect(outsider!.evaluate((stage) => stage.tryAcquire('a'))).rejects.toMatchObject({
     code: 'PERMISSION_DENIED',
   })
-  await one!.evaluate((stage) => stage.acquire('a'))
-  expect(await two!.evaluate((stage) => stage.tryAcquire('a'))).toBe(false)
-  const granted = two!.evaluate((stage) => stage.acquire('a'))
-  await one!.kill()
+  await first!.evaluate((stage) => stage.acquire('a'))
+  expect(await second!.evaluate((stage) => stage.tryAcquire('a'))).toBe(false)
+  const granted = second!.evaluate((stage) => stage.acquire('a'))
+  await first!.kill()
   await granted
   // Both users create segments.
-  const three = await startWorker(...where)
-  await two!.evaluate((stage) => stage.release('a'))
+  const third = await startWorker(...workerArgs)
+  await second!.evaluate((stage) => stage.release('a'))
   await Promise.all(
-    [two!, three].map((worker) =>
+    [second!, third].map((worker) =>
       worker.evaluate((stage) => stage.runCriticalSections({ name: 'b', count: 700 })),
     ),
   )
@@ -139,7 +144,7 @@ test('a directory that others may write to is refused, and the error says what t
   }
 })
 
-test('a store with a room of sockets that others may write to is refused', async () => {
+test('a store whose socket directory others may write to is refused', async () => {
   const directory = createTempDirectory()
   mkdirSync(join(directory, 's'))
   chmodSync(join(directory, 's'), 0o777)
@@ -149,7 +154,7 @@ test('a store with a room of sockets that others may write to is refused', async
 test('a directory of another user is refused, and so is a link of another user', async ({
   skip,
 }) => {
-  skip(!ROOT, 'only root can give a directory away')
+  skip(!IS_ROOT, 'only root can give a directory away')
   const root = createTempDirectory()
   chmodSync(root, 0o755)
   const foreign = join(root, 'foreign')
@@ -170,7 +175,7 @@ test('a directory of another user is refused, and so is a link of another user',
   })
 })
 
-test('a hostile name is a name, and never a file', async () => {
+test('a hostile lock name is never used as a path', async () => {
   const root = createTempDirectory()
   const store = join(root, 'store')
   const locks = connect(`file:${store}`)
@@ -191,9 +196,9 @@ test('a hostile name is a name, and never a file', async () => {
   const leases = await Promise.all(names.map((name) => locks.acquire(name)))
   const other = connect(`file:${store}`)
   for (const name of names) expect(await other.tryAcquire(name)).toBeUndefined()
-  const seen: string[] = []
-  for await (const { name } of other.list()) seen.push(name)
-  expect(seen.sort()).toEqual([...names].sort())
+  const listed: string[] = []
+  for await (const { name } of other.list()) listed.push(name)
+  expect(listed.sort()).toEqual([...names].sort())
   for (const name of ['a\0b', 'a\nb', 'x'.repeat(513)])
     await expect(locks.acquire(name)).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
   for (const lease of leases) expect(await lease.release()).toBe('released')
@@ -217,7 +222,7 @@ test('a store holds no command line and no environment', async () => {
     { env, nodeArgs: ['--title=battery-staple'] },
   )
   await worker.evaluate((stage) => stage.acquire('a'))
-  const text = everythingIn(store)
+  const text = statRecursively(store)
     .filter(([, stat]) => stat.isFile())
     .map(([path]) => readFileSync(path, 'utf8'))
     .join('')
@@ -226,7 +231,7 @@ test('a store holds no command line and no environment', async () => {
   expect(text).not.toContain(process.execPath)
 })
 
-function everythingIn(directory: string): [path: string, stat: Stats][] {
+function statRecursively(directory: string): [path: string, stat: Stats][] {
   const paths = readdirSync(directory, { recursive: true }).map((name) =>
     join(directory, String(name)),
   )

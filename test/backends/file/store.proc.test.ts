@@ -24,10 +24,10 @@ import { NO_SMALL_DISK, SmallDisk } from '../../../harness/servers/small-disk.ts
 import type { Worker } from '../../helpers/workers.ts'
 import { startWorker, startWorkers, createTempDirectory } from '../../helpers/workers.ts'
 
-const ROOT = process.getuid?.() === 0
-const NOBODY = 65_534
+const IS_ROOT = process.getuid?.() === 0
+const NOBODY_UID = 65_534
 
-const lost = (lease: Lease): Promise<string> =>
+const waitForLossReason = (lease: Lease): Promise<string> =>
   new Promise(
     (resolve) =>
       void lease.on('lost', () => resolve((lease.signal.reason as { reason: string }).reason)),
@@ -35,27 +35,27 @@ const lost = (lease: Lease): Promise<string> =>
 
 test('git leaves a store in a checkout alone, and so does everything that obeys .gitignore', async () => {
   const checkout = createTempDirectory()
-  const git = (...words: string[]): string =>
-    execFileSync('git', ['-c', 'user.name=a', '-c', 'user.email=a@example.net', ...words], {
+  const git = (...args: string[]): string =>
+    execFileSync('git', ['-c', 'user.name=a', '-c', 'user.email=a@example.net', ...args], {
       cwd: checkout,
       encoding: 'utf8',
     })
   git('init', '-q')
   git('commit', '-q', '--allow-empty', '-m', 'first')
-  const [locks, others] = [1, 2].map(() => closeAfterTest(connect(`file:${checkout}/.locks`)))
+  const [locks, otherLocks] = [1, 2].map(() => closeAfterTest(connect(`file:${checkout}/.locks`)))
   const lease = await locks!.acquire('a')
   writeFileSync(join(checkout, 'new.txt'), 'mine')
   git('stash', '-u')
   git('clean', '-fd')
   expect(git('status', '--porcelain')).toBe('')
-  expect(await others!.tryAcquire('a')).toBeUndefined()
+  expect(await otherLocks!.tryAcquire('a')).toBeUndefined()
   expect(lease.state).toBe('held')
 })
 
 test('a store among the files of its user removes none of them, and hides none from git', async () => {
   const checkout = createTempDirectory()
-  const git = (...words: string[]): string =>
-    execFileSync('git', words, { cwd: checkout, encoding: 'utf8' })
+  const git = (...args: string[]): string =>
+    execFileSync('git', args, { cwd: checkout, encoding: 'utf8' })
   git('init', '-q')
   writeFileSync(join(checkout, 'tmp.notes'), 'mine')
   utimesSync(join(checkout, 'tmp.notes'), 0, 0)
@@ -63,7 +63,7 @@ test('a store among the files of its user removes none of them, and hides none f
   expect(git('status', '--porcelain')).toBe('?? tmp.notes\n')
 })
 
-test('somebody removes the directory: the holder loses its lease, and the next client gets the lock', async () => {
+test('after the directory is removed, the holder loses its lease, and the next client gets the lock', async () => {
   const store = join(createTempDirectory(), 'store')
   const lease = await closeAfterTest(connect(`file:${store}`)).acquire('a')
   rmSync(store, { recursive: true })
@@ -71,18 +71,18 @@ test('somebody removes the directory: the holder loses its lease, and the next c
   expect(await closeAfterTest(connect(`file:${store}`)).tryAcquire('a')).toBeDefined()
 })
 
-test('on a full disk leases end by their deadline, errors say so, and all is well when there is room again', async ({
+test('on a full disk, leases expire and errors name the cause, and locks recover when space is freed', async ({
   skip,
 }) => {
-  const small = smallDisk()
-  if (!small) return skip(NO_SMALL_DISK)
-  const { disk, store } = small
+  const mounted = mountSmallDisk()
+  if (!mounted) return skip(NO_SMALL_DISK)
+  const { disk, store } = mounted
   const locks = closeAfterTest(connect(`file:${store}`, { ttl: '1500ms' }))
   const lease = await locks.acquire('a')
-  const ended = lost(lease)
+  const lossReason = waitForLossReason(lease)
   disk.fill()
   // The last page of the log has room for some more lines.
-  const error = await failure(async () => {
+  const error = await repeatUntilError(async () => {
     const other = await locks.acquire('b')
     await other.release()
   })
@@ -91,33 +91,34 @@ test('on a full disk leases end by their deadline, errors say so, and all is wel
     message: expect.stringContaining('free some space'),
   })
   await expect(locks.tryAcquire('c')).rejects.toMatchObject({ code: 'STORE_FULL' })
-  expect(await ended).toBe('expired')
+  expect(await lossReason).toBe('expired')
   disk.free()
   const next = await locks.acquire('a')
   expect(next.fencingToken).toBeGreaterThan(lease.fencingToken)
-  const others = closeAfterTest(connect(`file:${store}`))
-  expect(await others.tryAcquire('a')).toBeUndefined()
+  const otherLocks = closeAfterTest(connect(`file:${store}`))
+  expect(await otherLocks.tryAcquire('a')).toBeUndefined()
   // The release of this lock may have found no room. Then its lease ends by its ttl.
-  await others.acquire('b')
+  await otherLocks.acquire('b')
 })
 
-test('a holder that dies while the disk is full makes room for the first waiter as soon as there is space again', async ({
+test('if a holder dies while the disk is full, the first waiter is promoted once space is freed', async ({
   skip,
 }) => {
-  const small = smallDisk()
-  if (!small) return skip(NO_SMALL_DISK)
-  const { disk, store } = small
+  const mounted = mountSmallDisk()
+  if (!mounted) return skip(NO_SMALL_DISK)
+  const { disk, store } = mounted
   const holder = await startWorker(`file:${store}`)
   await holder.evaluate((stage) => stage.acquire('a'))
   // Renewals are minutes apart, so they don't help.
   const locks = closeAfterTest(connect(`file:${store}`, { ttl: '10m' }))
   const next = locks.acquire('a')
-  await expect.poll(() => locks.inspect('a').then((it) => it?.waiters.length)).toBe(1)
+  await expect.poll(() => locks.inspect('a').then((info) => info?.waiters.length)).toBe(1)
   disk.fill()
-  await failure(async () => (await locks.tryAcquire('b'))?.release())
+  await repeatUntilError(async () => (await locks.tryAcquire('b'))?.release())
   await holder.kill()
-  // Each look asks the kernel about the holder. So by now the waiter has asked, too, and could not write down the answer.
-  for (let looks = 0; looks < 20; looks += 1) await locks.inspect('a')
+  // Each inspect checks the holder's liveness. By now the waiter has checked it too, and could not
+  // record the death.
+  for (let count = 0; count < 20; count += 1) await locks.inspect('a')
   disk.free()
   expect((await next).waited).toBe(true)
 })
@@ -125,14 +126,14 @@ test('a holder that dies while the disk is full makes room for the first waiter 
 test('close() does not wait for space on a full disk, also after a job has succeeded', async ({
   skip,
 }) => {
-  const small = smallDisk()
-  if (!small) return skip(NO_SMALL_DISK)
-  const locks = connect(`file:${small.store}`, { ttl: '10m' })
+  const mounted = mountSmallDisk()
+  if (!mounted) return skip(NO_SMALL_DISK)
+  const locks = connect(`file:${mounted.store}`, { ttl: '10m' })
   let finish = (): void => {}
   const finished = new Promise<void>((resolve) => (finish = resolve))
   const job = locks.job('a', { every: '1h' }, async () => {
-    small.disk.fill()
-    await failure(async () => (await locks.tryAcquire('b'))?.release())
+    mounted.disk.fill()
+    await repeatUntilError(async () => (await locks.tryAcquire('b'))?.release())
     finish()
   })
   const running = job.run()
@@ -144,62 +145,66 @@ test('close() does not wait for space on a full disk, also after a job has succe
   expect(await running).toMatchObject({ status: 'ran' })
 })
 
-test('a disk that is full just when a segment ends stops everybody, and loses nothing', async ({
+test('a disk that is full during a rotation fails all commands, and loses nothing', async ({
   skip,
 }) => {
-  const small = smallDisk()
-  if (!small) return skip(NO_SMALL_DISK)
-  const { disk, store } = small
-  const opened = [1, 2, 3].map(() => file({ directory: store }))
-  onTestFinished(async () => void (await Promise.all(opened.map((each) => each.close()))))
-  const [one, two, three] = opened
-  const holder = entry('holder')
-  const { fencingToken } = (await bindCommands(one!).acquire(holder)) as HeldResult
-  expect((await bindCommands(two!).acquire(entry('waiter'))).status).toBe('waiting')
+  const mounted = mountSmallDisk()
+  if (!mounted) return skip(NO_SMALL_DISK)
+  const { disk, store } = mounted
+  const backends = [1, 2, 3].map(() => file({ directory: store }))
+  onTestFinished(async () => void (await Promise.all(backends.map((backend) => backend.close()))))
+  const [first, second, third] = backends
+  const holder = createRequest('holder')
+  const { fencingToken } = (await bindCommands(first!).acquire(holder)) as HeldResult
+  expect((await bindCommands(second!).acquire(createRequest('waiter'))).status).toBe('waiting')
   const now = { monotonicMs: 0, wallMs: 0 }
   appendFileSync(join(store, 'log.1'), encodeLine({ instance: 'x', now, ops: [{ op: 'seal' }] }))
   disk.fill()
   for (let round = 0; round < 20; round += 1) {
-    await expect(bindCommands(one!).renew(holder, 60_000)).rejects.toMatchObject({
+    await expect(bindCommands(first!).renew(holder, 60_000)).rejects.toMatchObject({
       code: 'STORE_FULL',
     })
-    await expect(bindCommands(two!).acquire(entry('late'))).rejects.toMatchObject({
+    await expect(bindCommands(second!).acquire(createRequest('late'))).rejects.toMatchObject({
       code: 'STORE_FULL',
     })
   }
-  await expect(bindCommands(three!).acquire(entry('newcomer'))).rejects.toMatchObject({
+  await expect(bindCommands(third!).acquire(createRequest('newcomer'))).rejects.toMatchObject({
     code: 'STORE_FULL',
   })
   disk.free()
-  expect(await bindCommands(one!).renew(holder, 60_000)).toMatchObject({
+  expect(await bindCommands(first!).renew(holder, 60_000)).toMatchObject({
     status: 'held',
     fencingToken,
   })
-  expect(await bindCommands(two!).renew(entry('waiter'), 60_000)).toMatchObject({
+  expect(await bindCommands(second!).renew(createRequest('waiter'), 60_000)).toMatchObject({
     status: 'waiting',
     ahead: 1,
   })
-  expect(await bindCommands(three!).acquire(entry('newcomer'))).toMatchObject({
+  expect(await bindCommands(third!).acquire(createRequest('newcomer'))).toMatchObject({
     status: 'waiting',
     ahead: 2,
   })
-  expect(await bindCommands(one!).release(holder)).toBe(true)
-  expect(await bindCommands(two!).renew(entry('waiter'), 60_000)).toMatchObject({ status: 'held' })
+  expect(await bindCommands(first!).release(holder)).toBe(true)
+  expect(await bindCommands(second!).renew(createRequest('waiter'), 60_000)).toMatchObject({
+    status: 'held',
+  })
   expect(readdirSync(store).filter((name) => name.startsWith('tmp.'))).toEqual([])
 })
 
-test('a death that could not be written down is still there for the next one to see', async ({
+test('a death that one process could not record is still detected by the next', async ({
   skip,
 }) => {
-  skip(!can('prlimit', '--fsize=20000', 'true'), 'the size of files cannot be limited here')
+  skip(!canRun('prlimit', '--fsize=20000', 'true'), 'the size of files cannot be limited here')
   const store = createTempDirectory()
-  const where = [`file:${store}`, { ttl: '10m' }] as const
-  const [holder, other] = (await startWorkers(2, ...where)) as [Worker, Worker]
-  const limited = await startWorker(...where, { commandPrefix: ['prlimit', '--fsize=20000'] })
+  const workerArgs = [`file:${store}`, { ttl: '10m' }] as const
+  const [holder, other] = (await startWorkers(2, ...workerArgs)) as [Worker, Worker]
+  const limited = await startWorker(...workerArgs, { commandPrefix: ['prlimit', '--fsize=20000'] })
   await holder.evaluate((stage) => stage.acquire('a'))
   const waiting = limited.evaluate((stage) => stage.acquire('a', { wait: '5s' }))
   await expect
-    .poll(() => other.evaluate(({ locks }) => locks.inspect('a').then((it) => it?.waiters.length)))
+    .poll(() =>
+      other.evaluate(({ locks }) => locks.inspect('a').then((info) => info?.waiters.length)),
+    )
     .toBe(1)
   await other.evaluate((stage) => stage.runCriticalSections({ name: 'b', count: 200 }))
   await holder.kill()
@@ -208,19 +213,19 @@ test('a death that could not be written down is still there for the next one to 
   await other.evaluate((stage) => stage.acquire('a', { wait: '60s' }))
 })
 
-test('a process without the right to the store hears that', async ({ skip }) => {
-  skip(!ROOT, 'only root can become another user')
+test('a process without permission for the store gets PERMISSION_DENIED', async ({ skip }) => {
+  skip(!IS_ROOT, 'only root can become another user')
   const root = createTempDirectory()
   chmodSync(root, 0o755)
-  const make = (name: string, mode: number, owner: number): string => {
+  const createDirectory = (name: string, mode: number, owner: number): string => {
     const path = join(root, name)
     mkdirSync(path, mode)
     chownSync(path, owner, owner)
     chmodSync(path, mode)
     return path
   }
-  const closed = make('closed', 0o700, 0)
-  const foreign = make('foreign', 0o755, 0)
+  const closed = createDirectory('closed', 0o700, 0)
+  const foreign = createDirectory('foreign', 0o755, 0)
   await file({ directory: foreign }).diagnose()
   chmodSync(join(foreign, 's'), 0o755)
   const cases: [path: string, text: RegExp][] = [
@@ -228,42 +233,42 @@ test('a process without the right to the store hears that', async ({ skip }) => 
     [join(closed, 'deeper'), /no access/],
     [foreign, /belongs to another user|no right/],
     [join(root, 'new'), /no access/],
-    [make('readonly', 0o500, NOBODY), /no access/],
+    [createDirectory('readonly', 0o500, NOBODY_UID), /no access/],
   ]
   const worker = await startWorker('memory:')
-  await worker.evaluate((_, id) => {
+  await worker.evaluate((_, uid) => {
     process.setgroups!([])
-    process.setgid!(id)
-    process.setuid!(id)
-  }, NOBODY)
-  const triesAt = (path: string): Promise<string | undefined> =>
+    process.setgid!(uid)
+    process.setuid!(uid)
+  }, NOBODY_UID)
+  const tryAcquireAt = (path: string): Promise<string | undefined> =>
     worker.evaluate(
       async ({ holdfast }, url) => (await holdfast.connect(url).tryAcquire('a'))?.state,
       `file:${path}`,
     )
   for (const [path, text] of cases) {
-    const tried = triesAt(path)
-    await expect(tried).rejects.toMatchObject({
+    const attempt = tryAcquireAt(path)
+    await expect(attempt).rejects.toMatchObject({
       code: 'PERMISSION_DENIED',
       message: expect.stringMatching(text),
     })
-    await expect(tried).rejects.toThrow(path)
+    await expect(attempt).rejects.toThrow(path)
   }
   // In a directory of its own, the user can use locks.
-  expect(await triesAt(make('own', 0o700, NOBODY))).toBe('held')
+  expect(await tryAcquireAt(createDirectory('own', 0o700, NOBODY_UID))).toBe('held')
 })
 
 test('a holder loses its lease when its file system is unmounted, and a read-only one is an error that says so', async ({
   skip,
 }) => {
-  const small = smallDisk()
-  if (!small) return skip(NO_SMALL_DISK)
-  const { disk, store } = small
+  const mounted = mountSmallDisk()
+  if (!mounted) return skip(NO_SMALL_DISK)
+  const { disk, store } = mounted
   const locks = closeAfterTest(connect(`file:${store}`))
   const lease = await locks.acquire('a')
   run('umount', '-l', disk.directory)
   const other = closeAfterTest(connect(`file:${store}`))
-  // The store looks at its path from time to time.
+  // The store checks its path periodically.
   await expect.poll(() => lease.state).toBe('lost')
   expect(await other.run('a', { wait: 0 }, () => 'ran')).toBe('ran')
   run('mount', '-t', 'tmpfs', '-o', 'ro', 'tmpfs', disk.directory)
@@ -275,10 +280,10 @@ test('a holder loses its lease when its file system is unmounted, and a read-onl
     })
 })
 
-function entry(id: string): LockRequest {
+function createRequest(ownerToken: string): LockRequest {
   return {
     name: 'a',
-    ownerToken: id,
+    ownerToken,
     weight: MAX_CAPACITY,
     capacity: MAX_CAPACITY,
     ttlMs: 60_000,
@@ -287,7 +292,7 @@ function entry(id: string): LockRequest {
   }
 }
 
-async function failure(work: () => Promise<unknown>): Promise<unknown> {
+async function repeatUntilError(work: () => Promise<unknown>): Promise<unknown> {
   for (let round = 0; round < 1000; round += 1) {
     try {
       await work()
@@ -299,20 +304,20 @@ async function failure(work: () => Promise<unknown>): Promise<unknown> {
 }
 
 /** A file system of a few pages, with a store on it. */
-function smallDisk(): { disk: SmallDisk; store: string } | undefined {
+function mountSmallDisk(): { disk: SmallDisk; store: string } | undefined {
   const disk = SmallDisk.mount('256k')
   if (!disk) return undefined
   closeAfterTest(disk)
   return { disk, store: join(disk.directory, 'store') }
 }
 
-function run(command: string, ...words: string[]): void {
-  execFileSync(command, words, { stdio: 'ignore' })
+function run(command: string, ...args: string[]): void {
+  execFileSync(command, args, { stdio: 'ignore' })
 }
 
-function can(command: string, ...words: string[]): boolean {
+function canRun(command: string, ...args: string[]): boolean {
   try {
-    run(command, ...words)
+    run(command, ...args)
     return true
   } catch {
     return false

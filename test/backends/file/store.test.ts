@@ -1,4 +1,4 @@
-/** One store: its requests, damage to its files, and places where it cannot be. */
+/** One store: its requests, damage to its files, and unusable locations. */
 import {
   appendFileSync,
   existsSync,
@@ -29,11 +29,19 @@ import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { recordBackendEvents, bindCommands } from '../../helpers/commands.ts'
 import { fakeClock } from './helpers/fake-clock.ts'
-import type { Place } from './helpers/place.ts'
-import { TTL_MS, entry, held, isFree, newestSegment, place, seal } from './helpers/place.ts'
+import type { TestStore } from './helpers/test-store.ts'
+import {
+  TTL_MS,
+  createRequest,
+  acquireHeld,
+  isFree,
+  newestSegment,
+  createTestStore,
+  seal,
+} from './helpers/test-store.ts'
 
 /** The target of a link, or '' if it was closed meanwhile. */
-function linkOf(path: string): string {
+function readLinkTarget(path: string): string {
   try {
     return readlinkSync(path)
   } catch {
@@ -41,10 +49,10 @@ function linkOf(path: string): string {
   }
 }
 
-test('the socket of a process that lives for long never looks forgotten to what cleans /tmp', async () => {
-  const { open, directory } = place()
+test('the socket of a long-lived process is touched, so that a /tmp cleaner does not delete it', async () => {
+  const { open, directory } = createTestStore()
   const backend = open()
-  const holder = await held(backend)
+  const holder = await acquireHeld(backend)
   const [socket] = readdirSync(join(directory, 's'))
   const touchedAt = (): bigint => statSync(join(directory, 's', socket!), { bigint: true }).mtimeNs
   const before = touchedAt()
@@ -57,33 +65,33 @@ test('the socket of a process that lives for long never looks forgotten to what 
   expect(touchedAt()).not.toBe(before)
 })
 
-describe('what Jest does to a test', () => {
-  test('the errors of Node are no instances of its Error: a store is made all the same', async () => {
-    const { open } = place()
-    const { Error: real } = globalThis
-    vi.stubGlobal('Error', class extends real {})
+describe('under Jest', () => {
+  test("a store is created although Node's errors are not instances of the global Error", async () => {
+    const { open } = createTestStore()
+    const { Error: RealError } = globalThis
+    vi.stubGlobal('Error', class extends RealError {})
     onTestFinished(() => void vi.unstubAllGlobals())
-    await held(open())
+    await acquireHeld(open())
   })
 
-  test('fake timers hold back no request', async () => {
-    const locks = connect(place().open())
-    const turn = setImmediate
+  test('fake timers delay no request', async () => {
+    const locks = connect(createTestStore().open())
+    const realSetImmediate = setImmediate
     vi.useFakeTimers({ toFake: ['queueMicrotask', 'setImmediate', 'setTimeout', 'Date'] })
     const nextTick = vi.spyOn(process, 'nextTick').mockImplementation(() => {})
-    let said = ''
-    void locks.run('a', async () => (said = 'ran'))
+    let outcome = ''
+    void locks.run('a', async () => (outcome = 'ran'))
     // The loop has a limit, because vitest needs these functions, too: an endless loop would stop the tests.
-    for (let turns = 0; said === '' && turns < 1000; turns += 1)
-      await new Promise((resolve) => void turn(resolve))
+    for (let ticks = 0; outcome === '' && ticks < 1000; ticks += 1)
+      await new Promise((resolve) => void realSetImmediate(resolve))
     nextTick.mockRestore()
     vi.useRealTimers()
-    expect(said).toBe('ran')
+    expect(outcome).toBe('ran')
   })
 })
 
-describe('a directory that is taken away', () => {
-  const ways: [how: string, take: (directory: string) => void][] = [
+describe('a directory in use that is', () => {
+  const removals: [how: string, take: (directory: string) => void][] = [
     ['removed', (directory) => rmSync(directory, { recursive: true })],
     ['moved away', (directory) => renameSync(directory, `${directory}.hasChanged`)],
     [
@@ -102,21 +110,21 @@ describe('a directory that is taken away', () => {
       },
     ],
   ]
-  test.each(ways)(
-    '%s: the holder is told, and newcomers meet in a fresh store, with larger fences',
-    async (_, take) => {
-      const { clock, open, directory } = place()
+  test.each(removals)(
+    '%s: the holder loses its lease, and all clients share a new store, with larger fencing tokens',
+    async (_, remove) => {
+      const { clock, open, directory } = createTestStore()
       const backend = open()
-      const holder = await held(backend)
-      const hints = recordBackendEvents(backend)
-      take(directory)
+      const holder = await acquireHeld(backend)
+      const events = recordBackendEvents(backend)
+      remove(directory)
       // The store checks its path far more often than it renews.
       clock.advance(1000)
       const newcomer = open()
-      const next = await held(newcomer)
+      const next = await acquireHeld(newcomer)
       expect(next.fencingToken).toBeGreaterThan(holder.fencingToken)
       expect((await bindCommands(backend).renew(holder, TTL_MS)).status).toBe('not-found')
-      expect(hints).toContainEqual({ type: 'resync' })
+      expect(events).toContainEqual({ type: 'resync' })
       expect(await isFree(backend)).toBe(false)
       expect((await bindCommands(newcomer).renew(next, TTL_MS)).status).toBe('held')
     },
@@ -126,20 +134,20 @@ describe('a directory that is taken away', () => {
     ['removed', () => {}],
     [
       'removed and made anew by others',
-      (open: () => Backend) => bindCommands(open()).acquire(entry({ name: 'b' })),
+      (open: () => Backend) => bindCommands(open()).acquire(createRequest({ name: 'b' })),
     ],
   ])(
-    '%s while a seal was not read yet: it goes on in the fresh store, and is known there',
-    async (_, others) => {
-      const { open, directory } = place()
-      const [one, other] = [open(), open()]
-      await bindCommands(one).acquire(entry())
+    '%s before a seal was read: the client continues in the new store, where others see it',
+    async (_, recreate) => {
+      const { open, directory } = createTestStore()
+      const [backend, other] = [open(), open()]
+      await bindCommands(backend).acquire(createRequest())
       seal(directory)
       rmSync(directory, { recursive: true })
-      await others(open)
-      const holder = entry()
-      expect(await bindCommands(one).acquire(holder)).toMatchObject({ status: 'held' })
-      expect(await bindCommands(other).acquire(entry())).toMatchObject({
+      await recreate(open)
+      const holder = createRequest()
+      expect(await bindCommands(backend).acquire(holder)).toMatchObject({ status: 'held' })
+      expect(await bindCommands(other).acquire(createRequest())).toMatchObject({
         status: 'rejected',
         reason: 'busy',
       })
@@ -148,9 +156,9 @@ describe('a directory that is taken away', () => {
   )
 
   test.skipIf(IS_WINDOWS)(
-    'removed while a process opens its socket: it goes on in a fresh store',
+    'removed while a process opens its socket: the process continues in a new store',
     async () => {
-      const { open, directory } = place()
+      const { open, directory } = createTestStore()
       const fs = process.getBuiltinModule('node:fs')
       const { chmodSync } = fs
       const replaceBy = (fn: typeof chmodSync): void => {
@@ -165,17 +173,17 @@ describe('a directory that is taken away', () => {
         }
         chmodSync(path, mode)
       })
-      expect((await held(open())).fencingToken).toBeGreaterThan(0)
+      expect((await acquireHeld(open())).fencingToken).toBeGreaterThan(0)
     },
   )
 
   test('removed while others wait: the holder loses its lease before a waiter is granted the lock', async () => {
-    const { directory } = place()
+    const { directory } = createTestStore()
     const locks = [connect(file({ directory })), connect(file({ directory }))]
-    onTestFinished(async () => void (await Promise.all(locks.map((each) => each.close()))))
-    const [one, two] = locks as [(typeof locks)[0], (typeof locks)[0]]
-    const lease = await one.acquire('a', { ttl: '60s' })
-    const waiting = two.acquire('a', { ttl: '60s' })
+    onTestFinished(async () => void (await Promise.all(locks.map((client) => client.close()))))
+    const [first, second] = locks as [(typeof locks)[0], (typeof locks)[0]]
+    const lease = await first.acquire('a', { ttl: '60s' })
+    const waiting = second.acquire('a', { ttl: '60s' })
     await sleep(50)
     rmSync(directory, { recursive: true })
     const next = await waiting
@@ -184,9 +192,9 @@ describe('a directory that is taken away', () => {
   })
 })
 
-describe('what does not belong into a store', () => {
-  /** Somebody has used the store whose version of holdfast is far from ours. */
-  function otherFormat({ directory, clock }: Place, format: number): void {
+describe('foreign or damaged content in a store', () => {
+  /** Writes a store as a distant version of holdfast would. */
+  function writeStoreInFormat({ directory, clock }: TestStore, format: number): void {
     mkdirSync(join(directory, 's'), { recursive: true, mode: 0o700 })
     writeFileSync(
       join(directory, 'log.1'),
@@ -195,79 +203,85 @@ describe('what does not belong into a store', () => {
     writeFileSync(join(directory, `fencing-token.${2 ** 52}`), '')
   }
 
-  /** Another process uses the store. */
-  function somebodyLivesAt(directory: string): void {
+  /** Simulates another live process that uses the store. */
+  function simulateLiveProcess(directory: string): void {
     const socket = createServer().listen(join(directory, 's', createInstanceId()))
     onTestFinished(() => void socket.close())
   }
 
   test.each([LOG_FORMAT_VERSION + 1, LOG_FORMAT_VERSION - 1])(
-    'a store of format %i that no process uses is begun anew',
+    'a store of format %i that no process uses is replaced',
     async (format) => {
-      const there = place()
-      otherFormat(there, format)
-      const [one, two] = [there.open(), there.open()]
-      expect(await connect(there.open()).inspect('a')).toBeUndefined()
+      const store = createTestStore()
+      writeStoreInFormat(store, format)
+      const [firstBackend, secondBackend] = [store.open(), store.open()]
+      expect(await connect(store.open()).inspect('a')).toBeUndefined()
       const [first, second] = await Promise.all(
-        [one, two].map((each) => bindCommands(each).acquire(entry())),
+        [firstBackend, secondBackend].map((backend) =>
+          bindCommands(backend).acquire(createRequest()),
+        ),
       )
       expect([first!.status, second!.status].sort()).toEqual(['held', 'rejected'])
       expect(
         Math.max(
-          ...[first!, second!].map((each) => ('fencingToken' in each ? each.fencingToken : 0)),
+          ...[first!, second!].map((result) =>
+            'fencingToken' in result ? result.fencingToken : 0,
+          ),
         ),
       ).toBeGreaterThan(2 ** 52)
     },
   )
 
-  test('whoever has begun a store anew does not do so again with a later one that is in use', async () => {
-    const there = place()
-    otherFormat(there, LOG_FORMAT_VERSION + 1)
-    const backend = there.open()
-    await bindCommands(backend).acquire(entry())
-    rmSync(there.directory, { recursive: true })
-    otherFormat(there, LOG_FORMAT_VERSION + 1)
-    somebodyLivesAt(there.directory)
-    there.clock.advance(1000)
-    await expect(bindCommands(backend).acquire(entry())).rejects.toMatchObject({
+  test('a client that has replaced one store does not replace a later one that is in use', async () => {
+    const store = createTestStore()
+    writeStoreInFormat(store, LOG_FORMAT_VERSION + 1)
+    const backend = store.open()
+    await bindCommands(backend).acquire(createRequest())
+    rmSync(store.directory, { recursive: true })
+    writeStoreInFormat(store, LOG_FORMAT_VERSION + 1)
+    simulateLiveProcess(store.directory)
+    store.clock.advance(1000)
+    await expect(bindCommands(backend).acquire(createRequest())).rejects.toMatchObject({
       code: 'INCOMPATIBLE_VERSION',
     })
   })
 
   test.runIf(process.platform === 'linux')(
-    'one that a process uses is refused, with its pid',
+    'a store of another format that a process uses is rejected, with its pid',
     async () => {
-      const there = place()
-      otherFormat(there, LOG_FORMAT_VERSION + 1)
-      somebodyLivesAt(there.directory)
-      const backend = there.open()
+      const store = createTestStore()
+      writeStoreInFormat(store, LOG_FORMAT_VERSION + 1)
+      simulateLiveProcess(store.directory)
+      const backend = store.open()
       for (let round = 0; round < 5; round += 1)
-        await expect(bindCommands(backend).acquire(entry())).rejects.toMatchObject({
+        await expect(bindCommands(backend).acquire(createRequest())).rejects.toMatchObject({
           code: 'INCOMPATIBLE_VERSION',
           message: expect.stringMatching(
             `format ${LOG_FORMAT_VERSION + 1}, and this version of holdfast writes format ${LOG_FORMAT_VERSION}\\. .*first install the last version that writes format ` +
               `${LOG_FORMAT_VERSION}, everywhere .*, or stop the processes that use it: pid ${process.pid}\\. If`,
           ),
         })
-      expect(readdirSync(there.directory).filter((name) => name.startsWith('log.'))).toEqual([
+      expect(readdirSync(store.directory).filter((name) => name.startsWith('log.'))).toEqual([
         'log.1',
       ])
-      const descriptors = readdirSync('/proc/self/fd').map((fd) => linkOf(`/proc/self/fd/${fd}`))
-      expect(descriptors.filter((path) => path.startsWith(there.directory))).toEqual([])
+      const descriptors = readdirSync('/proc/self/fd').map((fd) =>
+        readLinkTarget(`/proc/self/fd/${fd}`),
+      )
+      expect(descriptors.filter((path) => path.startsWith(store.directory))).toEqual([])
     },
   )
 
   test.runIf(process.platform === 'linux')(
-    'a segment of a newer format that comes while a lease is held tells nothing, so the deadline ends it',
+    'a segment of a newer format suspends a held lease until it expires',
     async () => {
-      const { directory } = place()
+      const { directory } = createTestStore()
       const backend = file({ directory })
       const locks = closeAfterTest(connect(backend, { ttl: '4s' }))
       const lease = await locks.acquire('a')
       const suspended = new Promise(
         (resolve) => void lease.on('suspended', () => resolve('suspended')),
       )
-      somebodyLivesAt(directory)
+      simulateLiveProcess(directory)
       seal(directory)
       writeFileSync(
         join(directory, 'log.2'),
@@ -295,75 +309,75 @@ describe('what does not belong into a store', () => {
       ).toString(),
     ],
   ])('a segment that begins with %s is damaged, and stays as it is', async (_, text) => {
-    const { open, directory } = place()
+    const { open, directory } = createTestStore()
     mkdirSync(join(directory, 's'), { recursive: true, mode: 0o700 })
     writeFileSync(join(directory, 'log.7'), text)
-    await expect(bindCommands(open()).acquire(entry())).rejects.toMatchObject({
+    await expect(bindCommands(open()).acquire(createRequest())).rejects.toMatchObject({
       code: 'STORE_CORRUPT',
       message: expect.stringContaining('log.7'),
     })
     expect(readFileSync(join(directory, 'log.7'), 'utf8')).toBe(text)
   })
 
-  test('a segment that was cut off in its state by a crash of the machine is begun anew, with larger fences', async () => {
-    const { open, directory, clock } = place()
+  test('a segment whose state was truncated by a machine crash is replaced, with larger fencing tokens', async () => {
+    const { open, directory, clock } = createTestStore()
     const old = open()
-    const before = await held(old)
+    const before = await acquireHeld(old)
     const path = newestSegment(directory)
     const [, header = ''] = readFileSync(path, 'utf8').split('\n')
     truncateSync(path, header.length + 40)
-    await expect(bindCommands(open()).acquire(entry())).rejects.toMatchObject({
+    await expect(bindCommands(open()).acquire(createRequest())).rejects.toMatchObject({
       code: 'STORE_CORRUPT',
     })
     clock.reboot(-1000)
-    expect((await held(open())).fencingToken).toBeGreaterThan(before.fencingToken)
+    expect((await acquireHeld(open())).fencingToken).toBeGreaterThan(before.fencingToken)
   })
 
   test.each([
     ['empties the log', () => ''],
     ['cuts the log off', (old: string) => old.slice(0, 100)],
     ['puts an old copy of the log back', (old: string) => old],
-  ])('if somebody %s while it is in use, holders keep their locks', async (_, damage) => {
-    const { open, directory } = place()
-    const [one, other] = [open(), open()]
+  ])('if another program %s while it is in use, holders keep their locks', async (_, damage) => {
+    const { open, directory } = createTestStore()
+    const [backend, other] = [open(), open()]
     expect(await isFree(other)).toBe(true)
     const old = readFileSync(newestSegment(directory), 'utf8')
-    const holder = await held(one)
+    const holder = await acquireHeld(backend)
     writeFileSync(newestSegment(directory), damage(old))
-    expect((await bindCommands(one).renew(holder, TTL_MS)).status).toBe('held')
+    expect((await bindCommands(backend).renew(holder, TTL_MS)).status).toBe('held')
     expect(await isFree(other)).toBe(false)
     expect(await isFree(open())).toBe(false)
   })
 
   test.each(['nothing', 'an old copy'])(
-    'if somebody else finds %s in the log, one of the two is told',
-    async (what) => {
-      const { directory } = place()
-      const [one, other] = [1, 2].map(() => closeAfterTest(connect(`file:${directory}`)))
-      await one!.run('a', () => {})
+    'if another client finds %s in the log, one of the two holders loses its lease',
+    async (content) => {
+      const { directory } = createTestStore()
+      const [first, other] = [1, 2].map(() => closeAfterTest(connect(`file:${directory}`)))
+      await first!.run('a', () => {})
       const old = readFileSync(newestSegment(directory), 'utf8')
-      const lease = await one!.acquire('a')
-      writeFileSync(newestSegment(directory), what === 'nothing' ? '' : old)
+      const lease = await first!.acquire('a')
+      writeFileSync(newestSegment(directory), content === 'nothing' ? '' : old)
       const next = await other!.acquire('a')
       await expect.poll(() => [lease, next].filter(({ signal }) => signal.aborted).length).toBe(1)
     },
   )
 
-  test('torn lines between the lines of others hurt nobody', async () => {
-    const { open, directory } = place()
-    const one = open()
-    const two = open()
-    const holder = await held(one)
+  test('torn lines between intact ones are ignored', async () => {
+    const { open, directory } = createTestStore()
+    const first = open()
+    const second = open()
+    const holder = await acquireHeld(first)
     const { name, ownerToken } = holder
-    const whole = encodeLine({
+    const releaseLine = encodeLine({
       instance: 'x',
       now: { monotonicMs: 1, wallMs: 1 },
       ops: [{ op: 'release', ref: { name, ownerToken }, retainMs: 0 }],
     })
-    const waiter = entry({ blocking: true })
-    for (let length = 0; length < whole.length - 2; length += 1) {
-      appendFileSync(newestSegment(directory), whole.subarray(0, length))
-      const [backend, other] = length % 2 === 0 ? [one, two] : [two, one]
+    const waiter = createRequest({ blocking: true })
+    for (let length = 0; length < releaseLine.length - 2; length += 1) {
+      appendFileSync(newestSegment(directory), releaseLine.subarray(0, length))
+      const [backend, other] = length % 2 === 0 ? [first, second] : [second, first]
       expect((await bindCommands(backend).renew(holder, TTL_MS)).status).toBe('held')
       expect((await bindCommands(other).acquire(waiter)).status).toBe('waiting')
     }
@@ -375,31 +389,31 @@ describe('what does not belong into a store', () => {
       '[1] 1',
     ]) {
       appendFileSync(newestSegment(directory), text)
-      expect((await bindCommands(one).renew(holder, TTL_MS)).status).toBe('held')
+      expect((await bindCommands(first).renew(holder, TTL_MS)).status).toBe('held')
     }
-    expect(await bindCommands(two).release(holder)).toBe(true)
-    expect((await bindCommands(one).renew(waiter, TTL_MS)).status).toBe('held')
+    expect(await bindCommands(second).release(holder)).toBe(true)
+    expect((await bindCommands(first).renew(waiter, TTL_MS)).status).toBe('held')
     expect((await bindCommands(open()).renew(waiter, TTL_MS)).status).toBe('held')
   })
 
   test('a line without its last byte counts as soon as others write', async () => {
-    const { open, directory, clock } = place()
-    const one = open()
-    const holder = await held(one)
-    const whole = encodeLine({
+    const { open, directory, clock } = createTestStore()
+    const first = open()
+    const holder = await acquireHeld(first)
+    const releaseLine = encodeLine({
       instance: 'x',
       now: clock.now(),
       ops: [{ op: 'release', ref: { name: 'a', ownerToken: holder.ownerToken }, retainMs: 0 }],
     })
-    appendFileSync(newestSegment(directory), whole.subarray(0, -1))
-    expect((await bindCommands(one).renew(holder, TTL_MS)).status).toBe('not-found')
+    appendFileSync(newestSegment(directory), releaseLine.subarray(0, -1))
+    expect((await bindCommands(first).renew(holder, TTL_MS)).status).toBe('not-found')
     expect(await isFree(open())).toBe(true)
   })
 
   test('other files in the directory are left alone', async () => {
-    const { open, directory } = place()
+    const { open, directory } = createTestStore()
     mkdirSync(join(directory, 's'), { recursive: true, mode: 0o700 })
-    const others = [
+    const strayFiles = [
       'log.x',
       'log.',
       'log.-1',
@@ -408,16 +422,16 @@ describe('what does not belong into a store', () => {
       'fencing-token.x',
       'notes',
     ]
-    for (const name of others) writeFileSync(join(directory, name), 'mine')
+    for (const name of strayFiles) writeFileSync(join(directory, name), 'mine')
     expect(await isFree(open())).toBe(true)
-    for (const name of others) expect(readFileSync(join(directory, name), 'utf8')).toBe('mine')
+    for (const name of strayFiles) expect(readFileSync(join(directory, name), 'utf8')).toBe('mine')
   })
 })
 
-describe('where a store cannot be', () => {
+describe('a store is rejected', () => {
   test.runIf(existsSync('/proc/self/fd'))('in a file system without files of its own', async () => {
     await expect(
-      bindCommands(file({ directory: '/proc/holdfast' })).acquire(entry()),
+      bindCommands(file({ directory: '/proc/holdfast' })).acquire(createRequest()),
     ).rejects.toMatchObject({
       code: expect.stringMatching(/UNAVAILABLE|PERMISSION_DENIED/),
       message: expect.stringContaining('/proc/holdfast'),
@@ -425,69 +439,74 @@ describe('where a store cannot be', () => {
   })
 
   test('behind a file', async () => {
-    const { directory } = place()
+    const { directory } = createTestStore()
     writeFileSync(directory, '')
-    for (const each of [directory, join(directory, 'x')]) {
-      await expect(bindCommands(file({ directory: each })).acquire(entry())).rejects.toMatchObject({
+    for (const path of [directory, join(directory, 'x')]) {
+      await expect(
+        bindCommands(file({ directory: path })).acquire(createRequest()),
+      ).rejects.toMatchObject({
         code: 'INVALID_CONFIG',
-        message: expect.stringContaining(each),
+        message: expect.stringContaining(path),
       })
     }
   })
 
-  test('behind a circle of links', async () => {
-    const { directory } = place()
+  test('behind a symlink loop', async () => {
+    const { directory } = createTestStore()
     symlinkSync(directory, `${directory}.2`)
     symlinkSync(`${directory}.2`, directory)
-    await expect(bindCommands(file({ directory })).acquire(entry())).rejects.toMatchObject({
+    await expect(bindCommands(file({ directory })).acquire(createRequest())).rejects.toMatchObject({
       code: 'INVALID_CONFIG',
     })
   })
 })
 
 describe('paths', () => {
-  test('a path longer than the address of a socket works, and wakes', async () => {
-    const { directory, clock } = place()
-    const long = join(directory, 'x'.repeat(90), 'y'.repeat(90), 'ü'.repeat(60))
-    const [one, two] = [file({ directory: long, clock }), file({ directory: long, clock })]
-    onTestFinished(async () => void (await Promise.all([one.close(), two.close()])))
-    const holder = await held(one)
-    const waiter = entry({ blocking: true })
-    const hints = recordBackendEvents(two)
-    const { status, fencingToken } = (await bindCommands(two).acquire(waiter)) as WaitingResult
+  test('a path that is too long for a socket address works, and waiters are notified', async () => {
+    const { directory, clock } = createTestStore()
+    const longPath = join(directory, 'x'.repeat(90), 'y'.repeat(90), 'ü'.repeat(60))
+    const [first, second] = [
+      file({ directory: longPath, clock }),
+      file({ directory: longPath, clock }),
+    ]
+    onTestFinished(async () => void (await Promise.all([first.close(), second.close()])))
+    const holder = await acquireHeld(first)
+    const waiter = createRequest({ blocking: true })
+    const events = recordBackendEvents(second)
+    const { status, fencingToken } = (await bindCommands(second).acquire(waiter)) as WaitingResult
     expect(status).toBe('waiting')
-    await bindCommands(one).release(holder)
+    await bindCommands(first).release(holder)
     await expect
-      .poll(() => hints, { timeout: 10_000 })
+      .poll(() => events, { timeout: 10_000 })
       .toEqual([{ type: 'request-changed', name: 'a', fencingToken }])
   })
 
-  test('a relative path starts at the directory in which connect was called, whatever the program changes to later', async () => {
+  test('a relative path is resolved when connect is called, despite a later chdir', async () => {
     const before = process.cwd()
-    const { directory } = place()
+    const { directory } = createTestStore()
     mkdirSync(join(directory, 'elsewhere'), { recursive: true })
     onTestFinished(() => process.chdir(before))
     process.chdir(directory)
-    const [one, other] = [connect('file:./locks'), connect('file:./locks')]
-    onTestFinished(async () => void (await Promise.all([one.close(), other.close()])))
-    await one.acquire('a')
+    const [first, other] = [connect('file:./locks'), connect('file:./locks')]
+    onTestFinished(async () => void (await Promise.all([first.close(), other.close()])))
+    await first.acquire('a')
     process.chdir('elsewhere')
     expect(await other.tryAcquire('a')).toBeUndefined()
   })
 
   test('a link leads to the same store', async () => {
-    const { directory, open } = place()
-    const holder = await held(open())
+    const { directory, open } = createTestStore()
+    const holder = await acquireHeld(open())
     symlinkSync(directory, `${directory}.link`)
     const other = closeAfterTest(file({ directory: `${directory}.link`, clock: fakeClock() }))
-    expect((await bindCommands(other).acquire(entry())).status).toBe('rejected')
+    expect((await bindCommands(other).acquire(createRequest())).status).toBe('rejected')
     expect(holder.fencingToken).toBeGreaterThan(0)
   })
 })
 
-describe('clocks that somebody has changed', () => {
+describe('faked clocks', () => {
   test('fake timers of one program do not end the leases that it shares with others', async () => {
-    const url = `file:${place().directory}`
+    const url = `file:${createTestStore().directory}`
     const { hrtime } = process
     onTestFinished(() => void (process.hrtime = hrtime))
     const start = hrtime()
@@ -499,8 +518,8 @@ describe('clocks that somebody has changed', () => {
     expect(await other.tryAcquire('a')).toBeUndefined()
   })
 
-  test('a fake date does not change the fences of later holders', async () => {
-    const url = `file:${place().directory}`
+  test('a fake date does not change the fencing tokens of later holders', async () => {
+    const url = `file:${createTestStore().directory}`
     const { now } = Date
     onTestFinished(() => void (Date.now = now))
     Date.now = () => Date.UTC(2100, 0)
@@ -510,17 +529,17 @@ describe('clocks that somebody has changed', () => {
     expect(Number(fencingToken)).toBeLessThan((now() + 60_000) * 1000)
   })
 
-  test('fences still grow if the date is in the year 9999', async () => {
-    const { clock, open } = place()
+  test('fencing tokens still increase if the date is in the year 9999', async () => {
+    const { clock, open } = createTestStore()
     const backend = open()
     clock.shiftWallClock(Date.UTC(9999, 0))
-    const fencingTokenOf = async (): Promise<number> => {
-      const one = entry({ ttlMs: TTL_MS })
-      const standing = await bindCommands(backend).acquire(one)
-      await bindCommands(backend).release(one)
-      return (standing as HeldResult).fencingToken
+    const takeFencingToken = async (): Promise<number> => {
+      const request = createRequest({ ttlMs: TTL_MS })
+      const result = await bindCommands(backend).acquire(request)
+      await bindCommands(backend).release(request)
+      return (result as HeldResult).fencingToken
     }
-    const first = await fencingTokenOf()
-    expect(await fencingTokenOf()).toBe(first + 1)
+    const first = await takeFencingToken()
+    expect(await takeFencingToken()).toBe(first + 1)
   })
 })

@@ -5,10 +5,10 @@ export interface FakeClock extends FileClock {
   advance(ms: number): void
   /** Moves the wall clock forward, or backward if `ms` is negative. */
   shiftWallClock(ms: number): void
-  /** Simulates a reboot after `offMs` of downtime. */
-  reboot(offMs?: number): void
+  /** Simulates a reboot after `downtimeMs`. */
+  reboot(downtimeMs?: number): void
   /** Returns this host's clock as seen from another time namespace. */
-  elsewhere(namespace: string): FileClock
+  inTimeNamespace(namespace: string): FileClock
 }
 
 /** 1 January 2026. */
@@ -17,8 +17,8 @@ const START_WALL_MS = 1_767_225_600_000
 export function fakeClock(): FakeClock {
   let monotonicMs = 5_000_000
   let wallMs = START_WALL_MS
-  let boots = 1
-  const identity = (namespace: string): ClockIdentity => ({ boot: `boot-${boots}`, namespace })
+  let bootCount = 1
+  const identity = (namespace: string): ClockIdentity => ({ boot: `boot-${bootCount}`, namespace })
   const now = (): { monotonicMs: number; wallMs: number } => ({ monotonicMs, wallMs })
   return {
     now,
@@ -32,12 +32,12 @@ export function fakeClock(): FakeClock {
     shiftWallClock(ms) {
       wallMs += ms
     },
-    reboot(offMs = 0) {
-      boots += 1
+    reboot(downtimeMs = 0) {
+      bootCount += 1
       monotonicMs = 1000
-      wallMs += offMs
+      wallMs += downtimeMs
     },
-    elsewhere(namespace) {
+    inTimeNamespace(namespace) {
       return {
         now,
         get identity() {

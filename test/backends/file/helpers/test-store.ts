@@ -21,10 +21,10 @@ import { fakeClock } from './fake-clock.ts'
 
 export const TTL_MS = 10_000
 
-let tokens = 0
+let requestCount = 0
 
-export function entry(overrides: Partial<LockRequest> = {}): LockRequest {
-  tokens += 1
+export function createRequest(overrides: Partial<LockRequest> = {}): LockRequest {
+  requestCount += 1
   const defaults = {
     weight: MAX_CAPACITY,
     capacity: MAX_CAPACITY,
@@ -32,17 +32,17 @@ export function entry(overrides: Partial<LockRequest> = {}): LockRequest {
     waiterTtlMs: TTL_MS,
     blocking: false,
   }
-  return { name: 'a', ownerToken: `token-${tokens}`, ...defaults, ...overrides }
+  return { name: 'a', ownerToken: `token-${requestCount}`, ...defaults, ...overrides }
 }
 
-export interface Place {
+export interface TestStore {
   readonly directory: string
   readonly clock: FakeClock
   /** Opens the same store as another process would. */
   open(options?: FileOptions): Backend
 }
 
-export function place(): Place {
+export function createTestStore(): TestStore {
   const root = mkdtempSync(join(tmpdir(), 'holdfast-'))
   const directory = join(root, 'store')
   const clock = fakeClock()
@@ -63,11 +63,11 @@ export function place(): Place {
 }
 
 /** Acquires a lock and asserts that it is granted. */
-export async function held(
+export async function acquireHeld(
   backend: Backend,
   overrides: Partial<LockRequest> = {},
 ): Promise<LockRequest & { readonly fencingToken: number }> {
-  const request = entry(overrides)
+  const request = createRequest(overrides)
   const result = await bindCommands(backend).acquire(request)
   expect(result.status).toBe('held')
   return { ...request, fencingToken: (result as HeldResult).fencingToken }
@@ -75,7 +75,7 @@ export async function held(
 
 /** Checks whether the lock is free, by acquiring and releasing it. */
 export async function isFree(backend: Backend): Promise<boolean> {
-  const request = entry()
+  const request = createRequest()
   const { acquire, release } = bindCommands(backend)
   const { status } = await acquire(request)
   if (status === 'held') await release(request)
@@ -96,13 +96,13 @@ export function seal(directory: string, now = { monotonicMs: 0, wallMs: 0 }): vo
 }
 
 /** Zeroes a file from an offset onwards, as a system crash can. */
-export function nul(path: string, from: number): void {
+export function zeroFrom(path: string, offset: number): void {
   const bytes = readFileSync(path)
   writeFileSync(
     path,
     Buffer.concat([
-      bytes.subarray(0, Math.max(0, from)),
-      Buffer.alloc(bytes.length - Math.max(0, from)),
+      bytes.subarray(0, Math.max(0, offset)),
+      Buffer.alloc(bytes.length - Math.max(0, offset)),
     ]),
   )
 }

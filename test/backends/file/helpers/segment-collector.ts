@@ -21,33 +21,33 @@ import type { WorkerContext } from '../../../helpers/worker.ts'
 import { createTempDirectory } from '../../../helpers/workers.ts'
 
 /** Runs in a worker: each holder waits until the test has opened the newest segment. */
-export function showSegments(
+export function waitForCollector(
   stage: WorkerContext,
-  { store, seen }: { store: string; seen: string },
+  { store, progressFile }: { store: string; progressFile: string },
 ): void {
   const { readFileSync, readdirSync } = process.getBuiltinModule('node:fs')
-  const newest = (): number =>
+  const getNewestSegment = (): number =>
     Math.max(...readdirSync(store).map((name) => Number(/^log\.(\d+)$/.exec(name)?.[1] ?? 0)))
   stage.onCriticalSection = async () => {
-    while (newest() > Number(readFileSync(seen, 'utf8')))
+    while (getNewestSegment() > Number(readFileSync(progressFile, 'utf8')))
       await new Promise((resolve) => void setTimeout(resolve, 1))
   }
 }
 
 /** Opens every segment of a store from now on. */
-export class Collector {
+export class SegmentCollector {
   readonly store: string
   /** A file with the number of the newest segment that was opened. */
-  readonly seen: string = join(createTempDirectory(), 'seen')
+  readonly progressFile: string = join(createTempDirectory(), 'seen')
   readonly #segments = new Map<number, number>()
-  #done = false
+  #isStopped = false
 
   constructor(store: string) {
     this.store = store
-    writeFileSync(this.seen, '0')
+    writeFileSync(this.progressFile, '0')
     void this.#collect()
     onTestFinished(() => {
-      this.#done = true
+      this.#isStopped = true
       for (const fd of this.#segments.values()) closeSync(fd)
     })
   }
@@ -66,40 +66,43 @@ export class Collector {
   read(): number {
     this.#openNewSegments()
     let replica: Replica | undefined
-    let torn = 0
-    for (let number = 1; number <= this.count; number += 1) {
-      const fd = this.#segments.get(number)
-      if (fd === undefined) throw new Error(`log.${number} was not seen`)
+    let tornLineCount = 0
+    for (let segmentNumber = 1; segmentNumber <= this.count; segmentNumber += 1) {
+      const fd = this.#segments.get(segmentNumber)
+      if (fd === undefined) throw new Error(`log.${segmentNumber} was not seen`)
       const bytes = Buffer.alloc(fstatSync(fd).size)
       readSync(fd, bytes, 0, bytes.length, 0)
-      const head: Buffer[] = []
-      const start = forEachLine(bytes, (line) => head.push(line) < 2)
-      const now = new Replica(JSON.parse(decodeChecksummed(head[1]!)!) as ReplicaState)
+      const headerLines: Buffer[] = []
+      const start = forEachLine(bytes, (line) => headerLines.push(line) < 2)
+      const current = new Replica(JSON.parse(decodeChecksummed(headerLines[1]!)!) as ReplicaState)
       // The process that created a segment must have read the segment before it in the same way.
-      if (replica && !isDeepStrictEqual(replica.dump(), now.dump()))
-        throw new Error(`log.${number} does not start from where log.${number - 1} ended`)
+      if (replica && !isDeepStrictEqual(replica.dump(), current.dump()))
+        throw new Error(
+          `log.${segmentNumber} does not start from where log.${segmentNumber - 1} ended`,
+        )
       forEachLine(bytes.subarray(start), (text) => {
         const line = decodeLine(text)
-        if (line) now.apply(line)
-        else torn += 1
-        return !now.isSealed
+        if (line) current.apply(line)
+        else tornLineCount += 1
+        return !current.isSealed
       })
-      if (!now.isSealed && number < this.count) throw new Error(`log.${number} has no seal`)
-      replica = now
+      if (!current.isSealed && segmentNumber < this.count)
+        throw new Error(`log.${segmentNumber} has no seal`)
+      replica = current
     }
-    return torn
+    return tornLineCount
   }
 
   async #collect(): Promise<void> {
-    for (; !this.#done; await sleep(1)) this.#openNewSegments()
+    for (; !this.#isStopped; await sleep(1)) this.#openNewSegments()
   }
 
   #openNewSegments(): void {
-    for (const name of readdirSync(this.store).filter((each) => each.startsWith('log.'))) {
-      const number = Number(name.slice('log.'.length))
-      if (this.#segments.has(number)) continue
-      this.#segments.set(number, openSync(join(this.store, name), 'r'))
-      writeFileSync(this.seen, String(Math.max(...this.#segments.keys())))
+    for (const name of readdirSync(this.store).filter((entry) => entry.startsWith('log.'))) {
+      const segmentNumber = Number(name.slice('log.'.length))
+      if (this.#segments.has(segmentNumber)) continue
+      this.#segments.set(segmentNumber, openSync(join(this.store, name), 'r'))
+      writeFileSync(this.progressFile, String(Math.max(...this.#segments.keys())))
     }
   }
 }
