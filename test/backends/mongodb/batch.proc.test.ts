@@ -18,7 +18,10 @@ beforeAll(async () => {
   if (isMissing) return
   server = await DatabaseServer.start({
     ...MONGODB,
-    args: (...place) => [...MONGODB.args(...place), '--setParameter=enableTestCommands=1'],
+    args: (...serverArgs) => [
+      ...MONGODB.args(...serverArgs),
+      '--setParameter=enableTestCommands=1',
+    ],
   })
   url = `mongodb://127.0.0.1:${server.port}/shop`
   client = new MongoClient(url)

@@ -1,4 +1,4 @@
-/** A MongoDB server that says when a lock has changed, or that cannot, and a connection that a firewall has forgotten. */
+/** MongoDB: change streams, failovers, settings, permissions and dropped connections. */
 import { execFile } from 'node:child_process'
 import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import type { LookupFunction } from 'node:net'
@@ -22,16 +22,16 @@ import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { expectSurvivesDroppedConnections } from '../../helpers/idle-connections.ts'
 import { expectMutualExclusion } from '../../helpers/mutual-exclusion.ts'
 
-async function start(kind: typeof MONGODB): Promise<DatabaseServer> {
+async function startServer(kind: typeof MONGODB): Promise<DatabaseServer> {
   return closeAfterTest(await DatabaseServer.start(kind))
 }
 
-function openAt(url: string): Locks {
+function connectLocks(url: string): Locks {
   return closeAfterTest(connect(url, { requestTimeoutMs: 20_000 }))
 }
 
-/** Locks, and what the server says about its change streams. */
-class Listener {
+/** A client, and the server's metrics about its change streams. */
+class StreamClient {
   readonly locks: Locks
   readonly #client: MongoClient
 
@@ -45,23 +45,23 @@ class Listener {
     })
   }
 
-  /** How many streams the server has open. */
-  async open(): Promise<number> {
+  /** Counts the streams that are open on the server. */
+  async countOpenStreams(): Promise<number> {
     return (await this.#metrics()).cursor.open.total
   }
 
-  /** How many streams somebody has asked for since the server has started. */
-  async streams(): Promise<number> {
+  /** Counts the streams that clients have requested since the server started. */
+  async countRequestedStreams(): Promise<number> {
     return (await this.#metrics()).commands.aggregate.total
   }
 
-  /** How often somebody has asked the open streams for news. */
-  async asked(): Promise<number> {
+  /** Counts the `getMore` commands on open streams. */
+  async countGetMores(): Promise<number> {
     return (await this.#metrics()).commands.getMore.total
   }
 
-  /** The server refuses the next streams. */
-  async refuse(errorCode: number, times: number): Promise<void> {
+  /** Makes the server reject the next streams. */
+  async rejectStreams(errorCode: number, times: number): Promise<void> {
     const data = { errorCode, failCommands: ['aggregate'] }
     await this.#client
       .db('admin')
@@ -80,26 +80,32 @@ interface Metrics {
 }
 
 describe.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB))('change streams', () => {
-  test('one stream serves all who wait, also after a crash of the server, and it ends with the locks', async () => {
-    const server = await start(MONGODB)
-    const others = openAt(`mongodb://127.0.0.1:${server.port}/shop`)
-    const held = [await others.acquire('a'), await others.acquire('b'), await others.acquire('c')]
-    const listener = new Listener(server)
-    const [a, b, c] = held.map(({ name }) => listener.locks.acquire(name))
-    await expect.poll(() => listener.open()).toBe(1)
+  test('one stream serves all waiters, also after a server crash, and closes with the locks', async () => {
+    const server = await startServer(MONGODB)
+    const otherLocks = connectLocks(`mongodb://127.0.0.1:${server.port}/shop`)
+    const held = [
+      await otherLocks.acquire('a'),
+      await otherLocks.acquire('b'),
+      await otherLocks.acquire('c'),
+    ]
+    const streamClient = new StreamClient(server)
+    const [firstWaiter, secondWaiter, thirdWaiter] = held.map(({ name }) =>
+      streamClient.locks.acquire(name),
+    )
+    await expect.poll(() => streamClient.countOpenStreams()).toBe(1)
     await held[0]!.release()
-    await a
-    expect(await listener.streams()).toBe(1)
+    await firstWaiter
+    expect(await streamClient.countRequestedStreams()).toBe(1)
 
     await server.crash()
-    await expect.poll(() => listener.open().catch(() => 0)).toBe(1)
+    await expect.poll(() => streamClient.countOpenStreams().catch(() => 0)).toBe(1)
     await held[1]!.release()
-    await b
+    await secondWaiter
 
-    const refused = c!.catch((error: unknown) => error)
-    await listener.locks.close()
-    expect(String(await refused)).toContain('close()')
-    await expect.poll(() => listener.open()).toBe(0)
+    const outcome = thirdWaiter!.catch((error: unknown) => error)
+    await streamClient.locks.close()
+    expect(String(await outcome)).toContain('close()')
+    await expect.poll(() => streamClient.countOpenStreams()).toBe(0)
   })
 
   test.each([
@@ -107,52 +113,55 @@ describe.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB))('change streams', () =
     'readConcernLevel=snapshot',
     'socketTimeoutMS=300',
     'timeoutMS=300',
-  ])('the setting %s is for the data of the user, and the stream stays open', async (setting) => {
-    const server = await start(MONGODB)
-    const held = await openAt(`mongodb://127.0.0.1:${server.port}/shop`).acquire('a')
-    const listener = new Listener(server, `?${setting}`)
-    const waiting = listener.locks.acquire('a')
-    await expect.poll(() => listener.asked(), { timeout: 20_000 }).toBeGreaterThan(2)
-    expect(await listener.streams()).toBe(1)
-    await held.release()
-    await waiting
-  })
+  ])(
+    "the setting %s applies only to the user's data, and the stream stays open",
+    async (setting) => {
+      const server = await startServer(MONGODB)
+      const held = await connectLocks(`mongodb://127.0.0.1:${server.port}/shop`).acquire('a')
+      const streamClient = new StreamClient(server, `?${setting}`)
+      const waiting = streamClient.locks.acquire('a')
+      await expect.poll(() => streamClient.countGetMores(), { timeout: 20_000 }).toBeGreaterThan(2)
+      expect(await streamClient.countRequestedStreams()).toBe(1)
+      await held.release()
+      await waiting
+    },
+  )
 
-  test('an error that passes does not end the streams for good', async () => {
-    const args: typeof MONGODB.args = (...place) => [
-      ...MONGODB.args(...place),
+  test('a transient error does not disable change streams', async () => {
+    const args: typeof MONGODB.args = (...serverArgs) => [
+      ...MONGODB.args(...serverArgs),
       '--setParameter=enableTestCommands=1',
     ]
-    const server = await start({ ...MONGODB, args })
-    const held = await openAt(`mongodb://127.0.0.1:${server.port}/shop`).acquire('a')
-    const listener = new Listener(server)
+    const server = await startServer({ ...MONGODB, args })
+    const held = await connectLocks(`mongodb://127.0.0.1:${server.port}/shop`).acquire('a')
+    const streamClient = new StreamClient(server)
     // A time limit of the server. The driver tries more than once.
-    await listener.refuse(262, 4)
-    const waiting = listener.locks.acquire('a')
-    await expect.poll(() => listener.open(), { timeout: 20_000 }).toBe(1)
+    await streamClient.rejectStreams(262, 4)
+    const waiting = streamClient.locks.acquire('a')
+    await expect.poll(() => streamClient.countOpenStreams(), { timeout: 20_000 }).toBe(1)
     await held.release()
     await waiting
   })
 
-  test('a single server has none: a process that waits asks for one once', async () => {
-    const server = await start(SINGLE_MONGODB)
-    const others = openAt(`mongodb://127.0.0.1:${server.port}/shop`)
-    const listener = new Listener(server)
+  test('on a standalone server, which has none, a waiting client requests a stream only once', async () => {
+    const server = await startServer(SINGLE_MONGODB)
+    const otherLocks = connectLocks(`mongodb://127.0.0.1:${server.port}/shop`)
+    const streamClient = new StreamClient(server)
     for (const name of ['a', 'b']) {
-      const held = await others.acquire(name)
-      const waiting = listener.locks.acquire(name)
-      await expect.poll(async () => (await others.inspect(name))?.waiters.length).toBe(1)
+      const held = await otherLocks.acquire(name)
+      const waiting = streamClient.locks.acquire(name)
+      await expect.poll(async () => (await otherLocks.inspect(name))?.waiters.length).toBe(1)
       await held.release()
       await waiting
     }
-    expect(await listener.streams()).toBe(1)
+    expect(await streamClient.countRequestedStreams()).toBe(1)
   })
 })
 
 test.skipIf(DatabaseServer.isMissing(MONGODB))(
-  'a program ends when it has closed its client, and forgets the locks',
+  'a process exits after it closes its MongoClient, without closing the locks',
   async () => {
-    const server = await start(MONGODB)
+    const server = await startServer(MONGODB)
     const program = `
     import { connect } from 'holdfast'
     import { MongoClient } from 'mongodb'
@@ -170,56 +179,61 @@ test.skipIf(DatabaseServer.isMissing(MONGODB))(
 )
 
 test.skipIf(DatabaseServer.isMissing(MONGODB_MEMBER))(
-  'another member is elected again and again under load: no two hold, and no fence goes back',
+  'repeated elections under load keep mutual exclusion, and fencing tokens increase',
   async () => {
     const members = await Promise.all([
-      start(MONGODB_MEMBER),
-      start(MONGODB_MEMBER),
-      start(MONGODB_MEMBER),
+      startServer(MONGODB_MEMBER),
+      startServer(MONGODB_MEMBER),
+      startServer(MONGODB_MEMBER),
     ])
     const hosts = members.map(({ port }) => `127.0.0.1:${port}`)
     await initiateReplicaSet(...members.map(({ port }) => port))
     const clients = hosts.map((host) => new MongoClient(`mongodb://${host}/?directConnection=true`))
     onTestFinished(async () => void (await Promise.all(clients.map((client) => client.close()))))
-    const primaryOf = async (member: number): Promise<number> =>
+    const findPrimary = async (member: number): Promise<number> =>
       hosts.indexOf((await clients[member]!.db().command({ hello: 1 }))['primary'])
-    let primary = await primaryOf(0)
+    let primary = await findPrimary(0)
     const failOver = async (): Promise<void> => {
-      const old = primary
-      members[old]!.freeze()
-      const other = (old + 1) % members.length
-      await expect.poll(async () => (primary = await primaryOf(other))).not.toBeOneOf([old, -1])
-      // It comes back without its memory, or believes for a moment that it is still the primary.
-      if (old === 0) await members[old].crash()
-      else members[old]!.thaw()
+      const oldPrimary = primary
+      members[oldPrimary]!.freeze()
+      const survivor = (oldPrimary + 1) % members.length
+      await expect
+        .poll(async () => (primary = await findPrimary(survivor)))
+        .not.toBeOneOf([oldPrimary, -1])
+      // The old primary restarts, or resumes and believes for a moment that it is still the
+      // primary.
+      if (oldPrimary === 0) await members[oldPrimary].crash()
+      else members[oldPrimary]!.thaw()
     }
-    const four = async (turns: () => Promise<void>): Promise<void> => {
-      for (let times = 0; times < 4; times += 1) await failOver().then(turns)
+    const failOverFourTimes = async (waitForProgress: () => Promise<void>): Promise<void> => {
+      for (let times = 0; times < 4; times += 1) await failOver().then(waitForProgress)
     }
     await expectMutualExclusion(
       () => `mongodb://${hosts.join(',')}/shop?replicaSet=rs0`,
-      four,
+      failOverFourTimes,
       '5s',
     )
   },
 )
 
 test.skipIf(DatabaseServer.isMissing(MONGODB_MEMBER))(
-  'a majority votes, but does not store: the error says so, as does the diagnosis',
+  'if a majority votes but does not replicate, the error and diagnose say so',
   async () => {
-    const args: typeof MONGODB.args = (...place) => [
-      ...MONGODB_MEMBER.args(...place),
+    const args: typeof MONGODB.args = (...serverArgs) => [
+      ...MONGODB_MEMBER.args(...serverArgs),
       '--setParameter=enableTestCommands=1',
     ]
-    const [one, other] = await Promise.all([0, 1].map(() => start({ ...MONGODB_MEMBER, args })))
-    await initiateReplicaSet(one!.port, other!.port)
-    const locks = openAt(
-      `mongodb://127.0.0.1:${one!.port},127.0.0.1:${other!.port}/shop?replicaSet=rs0`,
+    const [first, second] = await Promise.all(
+      [0, 1].map(() => startServer({ ...MONGODB_MEMBER, args })),
+    )
+    await initiateReplicaSet(first!.port, second!.port)
+    const locks = connectLocks(
+      `mongodb://127.0.0.1:${first!.port},127.0.0.1:${second!.port}/shop?replicaSet=rs0`,
     )
     await locks.run('a', { wait: '1m' }, () => {})
-    const [lease, evicted] = [await locks.acquire('b'), await locks.acquire('c')]
+    const [lease, forceReleased] = [await locks.acquire('b'), await locks.acquire('c')]
     const { token } = await locks.acquire('d', { detached: true, ttl: '1m' })
-    const clients = [one!, other!].map(({ port }) =>
+    const clients = [first!, second!].map(({ port }) =>
       closeAfterTest(new MongoClient(`mongodb://127.0.0.1:${port}/?directConnection=true`)),
     )
     const setFault = async (mode: 'alwaysOn' | 'off'): Promise<void> => {
@@ -243,24 +257,24 @@ test.skipIf(DatabaseServer.isMissing(MONGODB_MEMBER))(
       }),
       // The primary alone has removed it.
       expect(lease.release()).resolves.toBe('released'),
-      expect(locks.forceRelease('c', evicted.fencingToken)).rejects.toMatchObject(error),
+      expect(locks.forceRelease('c', forceReleased.fencingToken)).rejects.toMatchObject(error),
     ])
     await setFault('off')
-    expect(await evicted.release()).toBe('lost')
+    expect(await forceReleased.release()).toBe('lost')
     expect(await locks.run('b', { wait: '1m' }, () => 'ran')).toBe('ran')
   },
 )
 
 test.skipIf(DatabaseServer.isMissing(MONGODB))(
-  'a release that was written, but whose answer is an error, is a release',
+  'a release that was written but got an error reply succeeds',
   async () => {
-    const args: typeof MONGODB.args = (...place) => [
-      ...MONGODB.args(...place),
+    const args: typeof MONGODB.args = (...serverArgs) => [
+      ...MONGODB.args(...serverArgs),
       '--setParameter=enableTestCommands=1',
     ]
-    const { port } = await start({ ...MONGODB, args })
+    const { port } = await startServer({ ...MONGODB, args })
     const url = `mongodb://127.0.0.1:${port}/shop`
-    const lease = await openAt(url).acquire('a')
+    const lease = await connectLocks(url).acquire('a')
     const client = closeAfterTest(new MongoClient(url))
     const writeConcernError = { code: 50, errmsg: 'operation exceeded time limit' }
     const data = { failCommands: ['update'], writeConcernError }
@@ -272,18 +286,18 @@ test.skipIf(DatabaseServer.isMissing(MONGODB))(
 )
 
 test.skipIf(DatabaseServer.isMissing(MONGODB))(
-  'a forgotten connection costs a try and a waiter some time, and not the lock',
+  'a silently dropped connection delays a tryAcquire and a waiter, but loses no lease',
   async () => {
-    const server = await start(MONGODB)
-    const wire = closeAfterTest(await TcpProxy.start(server.port))
-    const locks = openAt(`mongodb://127.0.0.1:${wire.port}/shop?directConnection=true`)
-    await expectSurvivesDroppedConnections(locks, wire, 'nightly')
+    const server = await startServer(MONGODB)
+    const proxy = closeAfterTest(await TcpProxy.start(server.port))
+    const locks = connectLocks(`mongodb://127.0.0.1:${proxy.port}/shop?directConnection=true`)
+    await expectSurvivesDroppedConnections(locks, proxy, 'nightly')
   },
 )
 
-describe.skipIf(DatabaseServer.isMissing(MONGODB))('the settings of others', () => {
+describe.skipIf(DatabaseServer.isMissing(MONGODB))("a user's settings", () => {
   test('the locks of a connection of Mongoose are in its database, which need not be the one in the URL', async () => {
-    const { port } = await start(MONGODB)
+    const { port } = await startServer(MONGODB)
     const client = closeAfterTest(new MongoClient(`mongodb://127.0.0.1:${port}/shop`))
     // Mongoose 6 has no promise for a connection that `useDb` has made.
     const connection = {
@@ -295,12 +309,12 @@ describe.skipIf(DatabaseServer.isMissing(MONGODB))('the settings of others', () 
     const mongoose = { connection, startSession() {} }
     await closeAfterTest(connect(connection)).acquire('a')
     await closeAfterTest(connect(mongoose)).acquire('b')
-    const others = openAt(`mongodb://127.0.0.1:${port}/orders`)
-    expect(await others.tryAcquire('a')).toBeUndefined()
-    expect(await others.tryAcquire('b')).toBeUndefined()
+    const otherLocks = connectLocks(`mongodb://127.0.0.1:${port}/orders`)
+    expect(await otherLocks.tryAcquire('a')).toBeUndefined()
+    expect(await otherLocks.tryAcquire('b')).toBeUndefined()
   })
 
-  test('a server that wants TLS: the error says so', async () => {
+  test('the error says so if the server requires TLS', async () => {
     const folder = mkdtempSync(join(tmpdir(), 'holdfast-certificates-'))
     onTestFinished(() => rmSync(folder, { recursive: true }))
     await createCertificates(folder)
@@ -315,24 +329,24 @@ describe.skipIf(DatabaseServer.isMissing(MONGODB))('the settings of others', () 
       `--tlsCertificateKeyFile=${pem}`,
       `--tlsCAFile=${folder}/ca.crt`,
     ]
-    const args: typeof SINGLE_MONGODB.args = (...place) => [
-      ...SINGLE_MONGODB.args(...place),
+    const args: typeof SINGLE_MONGODB.args = (...serverArgs) => [
+      ...SINGLE_MONGODB.args(...serverArgs),
       ...[...tls, '--tlsAllowConnectionsWithoutCertificates'],
     ]
     const { port } = closeAfterTest(await DatabaseServer.start({ ...SINGLE_MONGODB, args }))
     const url = `mongodb://127.0.0.1:${port}/shop`
-    await expect(openAt(url).tryAcquire('a')).rejects.toThrow('whether it needs TLS')
-    expect(await openAt(`${url}?tls=true&tlsCAFile=${folder}/ca.crt`).run('a', () => 'ran')).toBe(
-      'ran',
-    )
+    await expect(connectLocks(url).tryAcquire('a')).rejects.toThrow('whether it needs TLS')
+    expect(
+      await connectLocks(`${url}?tls=true&tlsCAFile=${folder}/ca.crt`).run('a', () => 'ran'),
+    ).toBe('ran')
   })
 
   test('a final "no" is confirmed with a linearizable read, unless the server lacks that', async () => {
-    const args: typeof MONGODB.args = (...place) => [
-      ...MONGODB.args(...place),
+    const args: typeof MONGODB.args = (...serverArgs) => [
+      ...MONGODB.args(...serverArgs),
       '--setParameter=enableTestCommands=1',
     ]
-    const url = `mongodb://127.0.0.1:${(await start({ ...MONGODB, args })).port}/shop`
+    const url = `mongodb://127.0.0.1:${(await startServer({ ...MONGODB, args })).port}/shop`
     const client = closeAfterTest(new MongoClient(url))
     const countLinearizableReads = (): Promise<number> =>
       client
@@ -340,7 +354,7 @@ describe.skipIf(DatabaseServer.isMissing(MONGODB))('the settings of others', () 
         .collection('system.profile')
         .countDocuments({ 'command.readConcern.level': 'linearizable' })
     await client.db().command({ profile: 2 })
-    const locks = openAt(url)
+    const locks = connectLocks(url)
     const { token } = await locks.acquire('a', { detached: true, ttl: '1m' })
     await locks.inspect('a')
     expect(await countLinearizableReads()).toBe(0)
@@ -358,13 +372,13 @@ describe.skipIf(DatabaseServer.isMissing(MONGODB))('the settings of others', () 
     expect(await locks.tryAcquire('a')).toBeUndefined()
   })
 
-  test('a limit for the age of reads does not concern locks, which read from the primary', async () => {
-    const { port } = await start(MONGODB)
+  test('maxStalenessSeconds does not affect locks, which read from the primary', async () => {
+    const { port } = await startServer(MONGODB)
     const url = `mongodb://127.0.0.1:${port}/shop?readPreference=secondaryPreferred&maxStalenessSeconds=120&w=0`
-    expect(await openAt(url).run('a', () => 'ran')).toBe('ran')
+    expect(await connectLocks(url).run('a', () => 'ran')).toBe('ran')
   })
 
-  test('a member whose name only other containers know: the error names the parameter that helps', async () => {
+  test("if a member's host name resolves only in other containers, the error names directConnection", async () => {
     const afterStart = async (port: number): Promise<void> => {
       const client = new MongoClient(`mongodb://127.0.0.1:${port}/?directConnection=true`)
       const members = [{ _id: 0, host: `localhost:${port}` }]
@@ -372,8 +386,8 @@ describe.skipIf(DatabaseServer.isMissing(MONGODB))('the settings of others', () 
       await client.close()
     }
     const { port } = closeAfterTest(await DatabaseServer.start({ ...MONGODB, afterStart }))
-    const lookup: LookupFunction = (host, _, answer) =>
-      answer(new Error(`getaddrinfo ENOTFOUND ${host}`), '')
+    const lookup: LookupFunction = (host, _, callback) =>
+      callback(new Error(`getaddrinfo ENOTFOUND ${host}`), '')
     const client = closeAfterTest(
       new MongoClient(`mongodb://127.0.0.1:${port}/shop?replicaSet=rs0`, { lookup }),
     )
@@ -384,23 +398,25 @@ describe.skipIf(DatabaseServer.isMissing(MONGODB))('the settings of others', () 
 })
 
 test.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB))(
-  'a user who is not let in: the error says what to do, and does not repeat the queue',
+  'the error for an unauthorized user says what to do, and does not include the queue',
   async () => {
-    const args: typeof SINGLE_MONGODB.args = (...place) => [
-      ...SINGLE_MONGODB.args(...place),
+    const args: typeof SINGLE_MONGODB.args = (...serverArgs) => [
+      ...SINGLE_MONGODB.args(...serverArgs),
       '--auth',
     ]
     const { port } = closeAfterTest(await DatabaseServer.start({ ...SINGLE_MONGODB, args }))
     // The server lets anybody create the first user.
-    const first = closeAfterTest(new MongoClient(`mongodb://127.0.0.1:${port}`))
-    await first.db('admin').command({ createUser: 'root', pwd: 'example', roles: ['root'] })
+    const bootstrapClient = closeAfterTest(new MongoClient(`mongodb://127.0.0.1:${port}`))
+    await bootstrapClient
+      .db('admin')
+      .command({ createUser: 'root', pwd: 'example', roles: ['root'] })
     const url = `mongodb://root:example@127.0.0.1:${port}/shop`
-    await expect(openAt(url).tryAcquire('a')).rejects.toThrow('authSource=admin')
-    expect(await openAt(`${url}?authSource=admin`).run('a', () => 'ran')).toBe('ran')
+    await expect(connectLocks(url).tryAcquire('a')).rejects.toThrow('authSource=admin')
+    expect(await connectLocks(`${url}?authSource=admin`).run('a', () => 'ran')).toBe('ran')
 
     const admin = closeAfterTest(new MongoClient(`${url}?authSource=admin`))
     await admin.db('shop').command({ createUser: 'reader', pwd: 'example', roles: ['read'] })
-    const refused = openAt(url.replace('root', 'reader')).tryAcquire('a')
-    await expect(refused).rejects.toThrow(/^mongodb: not authorized on shop; .* readWrite/)
+    const acquiring = connectLocks(url.replace('root', 'reader')).tryAcquire('a')
+    await expect(acquiring).rejects.toThrow(/^mongodb: not authorized on shop; .* readWrite/)
   },
 )

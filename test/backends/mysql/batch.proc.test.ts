@@ -31,7 +31,7 @@ beforeAll(async () => {
   const settings = ['--server-id=1', '--log-bin=binlog', '--binlog-format=MIXED']
   ;({ server, url } = await startMariadb({
     ...MARIADB,
-    args: (...place) => [...MARIADB.args(...place), ...settings],
+    args: (...serverArgs) => [...MARIADB.args(...serverArgs), ...settings],
   }))
   admin = await createConnection(url)
 })
@@ -40,8 +40,8 @@ afterAll(async () => {
   await server?.end()
 })
 
-async function openBackend(address = url, timeoutMs = 60_000): Promise<Backend> {
-  const backend = closeAfterTest(createMysqlBackend(parseMysqlUrl(address), timeoutMs))
+async function openBackend(targetUrl = url, timeoutMs = 60_000): Promise<Backend> {
+  const backend = closeAfterTest(createMysqlBackend(parseMysqlUrl(targetUrl), timeoutMs))
   await backend.execute([{ op: 'inspect', name: 'warm-up' }])[0]
   return backend
 }
@@ -145,21 +145,21 @@ describe.skipIf(isMissing)('mysql', () => {
   })
 
   test('a proxy that answers the handshake gets no batches, because it may shard', async () => {
-    const address = await startProxy((packet, index) => {
+    const proxyUrl = await startProxy((packet, index) => {
       // The thread ID follows the header, the protocol version and the server version.
       if (index === 0) packet.writeUInt32LE(1_000_000, packet.indexOf(0, 5) + 1)
     })
     const countBefore = await sumStatus('Com_insert')
-    expect(await countBatchUpdates(await openBackend(address), 'proxied')).toBe(0)
+    expect(await countBatchUpdates(await openBackend(proxyUrl), 'proxied')).toBe(0)
     expect((await sumStatus('Com_insert')) - countBefore).toBe(10)
   })
 
   test('a reply that does not say which rows were written is not trusted', async () => {
-    const address = await startProxy((packet) => {
+    const proxyUrl = await startProxy((packet) => {
       // Replaces the mask of three rows, which follows the number of affected rows.
       if (packet.includes('Rows matched: 3') && packet[6] === 0b1110) packet[6] = 0
     })
-    const backend = await openBackend(address)
+    const backend = await openBackend(proxyUrl)
     const names = await holdEach(backend, 'masked', 3)
     expect(await Promise.all(releaseEach(backend, names))).toEqual([true, true, true])
     expect(await countBatchUpdates(backend, 'after-masked')).toBe(0)

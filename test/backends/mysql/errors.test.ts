@@ -1,4 +1,4 @@
-/** A server that only looks like MySQL. It answers each login with an error. */
+/** Starts a fake MySQL server that rejects each login with an error, and returns its URL. */
 import { once } from 'node:events'
 import type { AddressInfo, Server } from 'node:net'
 import { createServer } from 'mysql2'
@@ -6,7 +6,7 @@ import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 
-async function refusing(code: number, message: string): Promise<string> {
+async function startRejectingServer(code: number, message: string): Promise<string> {
   const { _server: server } = createServer((connection) => {
     connection.on('error', () => {})
     connection.serverHandshake({
@@ -17,8 +17,8 @@ async function refusing(code: number, message: string): Promise<string> {
       characterSet: 8,
       // Without TLS and compression.
       capabilityFlags: 0xff_f7df,
-      authCallback: (_: unknown, answer: (_: null, error: object) => void) =>
-        answer(null, { message, code }),
+      authCallback: (_: unknown, reply: (_: null, error: object) => void) =>
+        reply(null, { message, code }),
     })
   }) as unknown as { readonly _server: Server }
   onTestFinished(() => void server.close())
@@ -37,10 +37,10 @@ test.each([
   ['Azure', 9002, 'SSL connection is required. Please specify SSL options and retry.', '?ssl=true'],
   ['Debian, for root', 1698, "Access denied for user 'root'@'localhost'", 'another user'],
 ])(
-  '%s refuses a login in its own words: the error says what to do',
-  async (_, code, message, text) => {
+  '%s rejects a login with its own message: the error says what to do',
+  async (_, code, message, advice) => {
     await expect(
-      closeAfterTest(connect(await refusing(code, message))).tryAcquire('a'),
-    ).rejects.toThrow(text)
+      closeAfterTest(connect(await startRejectingServer(code, message))).tryAcquire('a'),
+    ).rejects.toThrow(advice)
   },
 )

@@ -1,4 +1,4 @@
-/** A MariaDB server that somebody else has set up: with few rights, with encryption, or read-only. */
+/** A MariaDB server that an operator has restricted: minimal permissions, TLS, or read-only. */
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { connect as connectSocket, createServer } from 'node:net'
@@ -33,11 +33,11 @@ afterAll(async () => {
   await server?.end()
 })
 
-function open(address = url): Locks {
-  return closeAfterTest(connect(address, { requestTimeoutMs: 10_000 }))
+function connectLocks(targetUrl = url): Locks {
+  return closeAfterTest(connect(targetUrl, { requestTimeoutMs: 10_000 }))
 }
 
-async function set(name: string): Promise<void> {
+async function enableGlobal(name: string): Promise<void> {
   await admin.query(`SET GLOBAL ${name} = 1`)
   onTestFinished(async () => void (await admin.query(`SET GLOBAL ${name} = 0`)))
 }
@@ -46,71 +46,77 @@ async function set(name: string): Promise<void> {
 async function disconnect(user: string): Promise<void> {
   const kills =
     "SELECT CONCAT('KILL ', id) AS text FROM information_schema.processlist WHERE user = ?"
-  // One that ends by itself meanwhile is an error.
+  // Killing a connection that has closed in the meantime is an error.
   for (const { text } of (await admin.query<RowDataPacket[]>(kills, [user]))[0])
     await admin.query(String(text)).catch(() => {})
 }
 
 describe.skipIf(isMissing)('mysql', () => {
-  test('without the right to create the table, the error names the command that prints it, and then the lock works', async () => {
-    await expect(open().tryAcquire('a')).rejects.toThrow('`holdfast schema mysql`')
+  test('without permission to create the table, the error names the command that prints the schema', async () => {
+    await expect(connectLocks().tryAcquire('a')).rejects.toThrow('`holdfast schema mysql`')
     await admin.query(`USE shop`)
     await admin.query(CREATE_TABLE)
-    expect(await open().run('a', () => 'ran')).toBe('ran')
+    expect(await connectLocks().run('a', () => 'ran')).toBe('ran')
   })
 
-  test('in a database of their own, which the lines of the page create, locks work', async () => {
-    const locks = `${url.slice(0, url.lastIndexOf('/'))}/locks`
-    await expect(open(locks).tryAcquire('a')).rejects.toThrow('create the database')
+  test('locks work in a database of their own, created as documented', async () => {
+    const locksUrl = `${url.slice(0, url.lastIndexOf('/'))}/locks`
+    await expect(connectLocks(locksUrl).tryAcquire('a')).rejects.toThrow('create the database')
     const { code } = readCodeBlocks('docs/backends/mysql.md').find(
       ({ language }) => language === 'mysql',
     )!
     for (const line of code.split('\n')) await admin.query(line)
-    expect(await open(locks).run('a', () => 'ran')).toBe('ran')
+    expect(await connectLocks(locksUrl).run('a', () => 'ran')).toBe('ran')
   })
 
-  test('a server that sets another charset for each connection keeps names and labels as they are', async () => {
+  test('names and labels are preserved if init_connect sets another charset', async () => {
     await admin.query('USE shop')
     await admin.query(CREATE_TABLE)
     await admin.query("SET GLOBAL init_connect = 'SET NAMES latin1'")
     onTestFinished(async () => void (await admin.query("SET GLOBAL init_connect = ''")))
     for (const name of ['José', '订单', '🔒']) {
-      await open().acquire(name, { label: name })
+      await connectLocks().acquire(name, { label: name })
       await admin.query("SET GLOBAL init_connect = ''")
-      expect(await open().tryAcquire(name)).toBeUndefined()
-      expect((await open().inspect(name))?.holders).toMatchObject([{ owner: { label: name } }])
+      expect(await connectLocks().tryAcquire(name)).toBeUndefined()
+      expect((await connectLocks().inspect(name))?.holders).toMatchObject([
+        { owner: { label: name } },
+      ])
       await admin.query("SET GLOBAL init_connect = 'SET NAMES latin1'")
     }
   })
 
-  test('a server that wants encryption: the error names the parameter, and with it the lock works', async () => {
-    await set('require_secure_transport')
-    await expect(open().tryAcquire('b')).rejects.toThrow('?ssl=true')
-    await expect(open(`${url}?ssl=true`).tryAcquire('b')).rejects.toThrow('certificate')
-    expect(await open(`${url}?ssl=required`).run('b', () => 'ran')).toBe('ran')
+  test('if the server requires TLS, the error names the parameter that fixes it', async () => {
+    await enableGlobal('require_secure_transport')
+    await expect(connectLocks().tryAcquire('b')).rejects.toThrow('?ssl=true')
+    await expect(connectLocks(`${url}?ssl=true`).tryAcquire('b')).rejects.toThrow('certificate')
+    expect(await connectLocks(`${url}?ssl=required`).run('b', () => 'ran')).toBe('ran')
   })
 
-  test('the address may have the certificate of an authority, as for mysql2', async () => {
-    await set('require_secure_transport')
+  test('the URL may contain a CA certificate, as for mysql2', async () => {
+    await enableGlobal('require_secure_transport')
     const [[row]] = await admin.query<RowDataPacket[]>('SELECT @@ssl_cert AS path')
     const ca = readFileSync(join(dirname(String(row!['path'])), 'ca.crt'), 'utf8')
     const options = encodeURIComponent(JSON.stringify({ ca }))
-    expect(await open(`${url}?ssl=${options}`).run('b', () => 'ran')).toBe('ran')
+    expect(await connectLocks(`${url}?ssl=${options}`).run('b', () => 'ran')).toBe('ran')
     expect(() => connect(`${url}?ssl={ca}`)).toThrow('options in JSON')
   })
 
-  test('the certificate must have the name of the server, unless only its authority counts', async () => {
+  test('the certificate must match the host name, unless ssl-mode is VERIFY_CA', async () => {
     const [[row]] = await admin.query<RowDataPacket[]>('SELECT @@ssl_cert AS path')
     // It has the address 127.0.0.1.
-    const named = `${url.replace('127.0.0.1', 'localhost')}?ssl-ca=${join(dirname(String(row!['path'])), 'ca.crt')}`
-    await expect(open(named).tryAcquire('b')).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
-    expect(await open(`${named}&ssl-mode=VERIFY_CA`).run('b', () => 'ran')).toBe('ran')
+    const hostNameUrl = `${url.replace('127.0.0.1', 'localhost')}?ssl-ca=${join(dirname(String(row!['path'])), 'ca.crt')}`
+    await expect(connectLocks(hostNameUrl).tryAcquire('b')).rejects.toMatchObject({
+      code: 'INVALID_CONFIG',
+    })
+    expect(await connectLocks(`${hostNameUrl}&ssl-mode=VERIFY_CA`).run('b', () => 'ran')).toBe(
+      'ran',
+    )
   })
 
   test('an IP address is verified against the certificate, like a host name', async () => {
     const [[row]] = await admin.query<RowDataPacket[]>('SELECT @@ssl_cert AS path')
     const listed = `${url}?ssl-ca=${join(dirname(String(row!['path'])), 'ca.crt')}`
-    expect(await open(listed).run('b', () => 'ran')).toBe('ran')
+    expect(await connectLocks(listed).run('b', () => 'ran')).toBe('ran')
 
     // The same server, under an address that its certificate does not list.
     const proxy = createServer((client) =>
@@ -120,25 +126,27 @@ describe.skipIf(isMissing)('mysql', () => {
     await once(proxy.listen(server.port, '127.0.0.2'), 'listening')
     onTestFinished(() => void proxy.close())
     const unlisted = listed.replace('127.0.0.1', '127.0.0.2')
-    await expect(open(unlisted).run('b', () => {})).rejects.toMatchObject({
+    await expect(connectLocks(unlisted).run('b', () => {})).rejects.toMatchObject({
       code: 'INVALID_CONFIG',
       message: expect.stringContaining("127.0.0.2 is not in the cert's list") as string,
     })
-    expect(await open(`${unlisted}&ssl-mode=VERIFY_CA`).run('b', () => 'ran')).toBe('ran')
+    expect(await connectLocks(`${unlisted}&ssl-mode=VERIFY_CA`).run('b', () => 'ran')).toBe('ran')
   })
 
-  test('a user who needs a certificate: the address has it, and its key', async () => {
+  test('a user who requires a client certificate can name it and its key in the URL', async () => {
     const [[row]] = await admin.query<RowDataPacket[]>('SELECT @@ssl_cert AS path')
     const file = (name: string): string => join(dirname(String(row!['path'])), name)
     await admin.query("CREATE USER certified IDENTIFIED BY 'secret' REQUIRE X509")
     await admin.query('GRANT SELECT, INSERT, UPDATE, DELETE ON shop.* TO certified')
-    const address = `${url.replace('app', 'certified')}?ssl-ca=${file('ca.crt')}`
-    await expect(open(address).tryAcquire('b')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
-    const complete = `${address}&ssl-cert=${file('client.crt')}&ssl-key=${file('client.key')}`
-    expect(await open(complete).run('b', () => 'ran')).toBe('ran')
+    const targetUrl = `${url.replace('app', 'certified')}?ssl-ca=${file('ca.crt')}`
+    await expect(connectLocks(targetUrl).tryAcquire('b')).rejects.toMatchObject({
+      code: 'PERMISSION_DENIED',
+    })
+    const urlWithCertificate = `${targetUrl}&ssl-cert=${file('client.crt')}&ssl-key=${file('client.key')}`
+    expect(await connectLocks(urlWithCertificate).run('b', () => 'ran')).toBe('ran')
   })
 
-  test('a password that a program replaces in its pool, as with tokens of Amazon, counts for the next connection', async () => {
+  test('a password that is replaced in the pool, as with AWS IAM tokens, applies to the next connection', async () => {
     await admin.query("CREATE USER token IDENTIFIED BY 'old'")
     await admin.query('GRANT SELECT, INSERT, UPDATE, DELETE ON shop.* TO token')
     const pool = closeAfterTest(createPool(url.replace('app:secret', 'token:old')))
@@ -157,16 +165,16 @@ describe.skipIf(isMissing)('mysql', () => {
     ['locked', 'ACCOUNT LOCK'],
     ['expired', 'PASSWORD EXPIRE'],
   ])(
-    'a user whose account or password is %s: the error says who can help, and whoever waits gets the lock then',
+    'if an account or password is %s, the error names the fix, after which a waiter gets the lock',
     async (user, change) => {
       await admin.query(`CREATE USER ${user} IDENTIFIED BY 'secret'`)
       await admin.query(`GRANT ALL ON shop.* TO ${user}`)
-      const address = url.replace('app', user)
-      const locks = open(address)
+      const targetUrl = url.replace('app', user)
+      const locks = connectLocks(targetUrl)
       await locks.run('b', () => {})
       await admin.query(`ALTER USER ${user} ${change}`)
       const message = expect.stringContaining('ALTER USER') as string
-      await expect(open(address).tryAcquire('b')).rejects.toMatchObject({
+      await expect(connectLocks(targetUrl).tryAcquire('b')).rejects.toMatchObject({
         code: 'PERMISSION_DENIED',
         message,
       })
@@ -180,10 +188,10 @@ describe.skipIf(isMissing)('mysql', () => {
   )
 
   test.skipIf(process.env['MYSQLD'])(
-    'a host that the server does not let in: the error says so',
+    "the error says so if the server rejects the client's host",
     async () => {
-      const args: typeof SECURED_MARIADB.args = (...place) => [
-        ...SECURED_MARIADB.args(...place),
+      const args: typeof SECURED_MARIADB.args = (...serverArgs) => [
+        ...SECURED_MARIADB.args(...serverArgs),
         '--skip-name-resolve',
       ]
       const { port } = closeAfterTest(await DatabaseServer.start({ ...SECURED_MARIADB, args }))
@@ -194,26 +202,26 @@ describe.skipIf(isMissing)('mysql', () => {
         message: expect.stringContaining('allow or unblock this host') as string,
       }
       await expect(
-        open(`mysql://root@127.0.0.1:${port}/shop`).tryAcquire('b'),
+        connectLocks(`mysql://root@127.0.0.1:${port}/shop`).tryAcquire('b'),
       ).rejects.toMatchObject(error)
     },
   )
 
   test.each(['socket', 'socketPath', 'unix_socket'])(
-    'an address with %s leads to that socket, and not to the host',
+    'a URL with %s connects to that socket, and not to the host',
     async (name) => {
       const [[row]] = await admin.query<RowDataPacket[]>(
         'SELECT CONCAT(@@datadir, @@socket) AS path',
       )
-      const address = `mysql://app:secret@localhost:1/shop?${name}=${String(row!['path'])}`
-      expect(await open(address).run('b', () => 'ran')).toBe('ran')
+      const targetUrl = `mysql://app:secret@localhost:1/shop?${name}=${String(row!['path'])}`
+      expect(await connectLocks(targetUrl).run('b', () => 'ran')).toBe('ran')
     },
   )
 
-  test('a replica: the error asks for the primary, and so does the diagnosis', async () => {
-    await set('read_only')
+  test('on a replica, the error and diagnose ask for the primary', async () => {
+    await enableGlobal('read_only')
     const error = 'use the URL of the primary'
-    await expect(open().tryAcquire('c')).rejects.toThrow(error)
-    await expect(open().diagnose()).rejects.toThrow(error)
+    await expect(connectLocks().tryAcquire('c')).rejects.toThrow(error)
+    await expect(connectLocks().diagnose()).rejects.toThrow(error)
   })
 })

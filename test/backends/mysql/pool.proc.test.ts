@@ -23,7 +23,7 @@ beforeAll(async () => {
   if (isMissing) return
   ;({ server, url } = await startMariadb({
     ...MARIADB,
-    args: (...place) => [...MARIADB.args(...place), '--server-id=1', '--log-bin=binlog'],
+    args: (...serverArgs) => [...MARIADB.args(...serverArgs), '--server-id=1', '--log-bin=binlog'],
   }))
   admin = await createConnection(url)
 })
@@ -56,16 +56,16 @@ async function readStatus(name: string): Promise<number> {
 
 describe.skipIf(isMissing)('mysql', () => {
   test('a release that a failover has undone is sent again after the reconnect', async () => {
-    const wire = closeAfterTest(await TcpProxy.start(server.port))
-    const locks = closeAfterTest(connect(url.replace(String(server.port), String(wire.port))))
+    const proxy = closeAfterTest(await TcpProxy.start(server.port))
+    const locks = closeAfterTest(connect(url.replace(String(server.port), String(proxy.port))))
     const lease = await locks.acquire('replayed', { ttl: '1h' })
     await admin.query('CREATE TEMPORARY TABLE replica AS SELECT * FROM holdfast')
     expect(await lease.release()).toBe('released')
     await admin.query('REPLACE INTO holdfast SELECT * FROM replica')
-    const others = closeAfterTest(connect(url))
-    expect(await others.tryAcquire('replayed')).toBeUndefined()
-    wire.redirect(server.port)
-    await others.run('replayed', { wait: '20s' }, () => {})
+    const otherLocks = closeAfterTest(connect(url))
+    expect(await otherLocks.tryAcquire('replayed')).toBeUndefined()
+    proxy.redirect(server.port)
+    await otherLocks.run('replayed', { wait: '20s' }, () => {})
   })
 
   test('a pool that was abandoned during a backup opens no connections for its queue', async () => {

@@ -35,7 +35,7 @@ let admin: Connection
 
 beforeAll(async () => {
   if (isMissing) return
-  // In this zone, an hour comes twice on 25 October 2026.
+  // In this time zone, an hour repeats on 25 October 2026.
   process.env['TZ'] = 'Europe/Berlin'
   ;({ server, url } = await startMariadb())
   admin = await createConnection(url)
@@ -45,24 +45,24 @@ afterAll(async () => {
   await server?.end()
 })
 
-function open(address = url): Locks {
-  return closeAfterTest(connect(address, { requestTimeoutMs: 20_000 }))
+function connectLocks(targetUrl = url): Locks {
+  return closeAfterTest(connect(targetUrl, { requestTimeoutMs: 20_000 }))
 }
 
 /** Sets a global setting until the end of the test. */
-async function set(name: string, value: string): Promise<void> {
+async function setGlobal(name: string, value: string): Promise<void> {
   const [[row]] = await admin.query<RowDataPacket[]>(`SELECT @@GLOBAL.${name} AS old`)
   await admin.query(`SET GLOBAL ${name} = ${value}`)
   onTestFinished(async () => void (await admin.query(`SET GLOBAL ${name} = ?`, [row!['old']])))
 }
 
-/** New connections cannot write, until the end of the test or until the returned function is called. */
-async function readOnly(): Promise<() => Promise<void>> {
+/** Makes new connections read-only, until the test ends or the returned function is called. */
+async function makeReadOnly(): Promise<() => Promise<void>> {
   await admin.query('SET GLOBAL TRANSACTION READ ONLY')
-  const end = async (): Promise<void> =>
+  const makeWritable = async (): Promise<void> =>
     void (await admin.query('SET GLOBAL TRANSACTION READ WRITE'))
-  onTestFinished(end)
-  return end
+  onTestFinished(makeWritable)
+  return makeWritable
 }
 
 /** Starts a proxy that rewrites the client's packets, and returns its URL. Lengths must not change. */
@@ -84,10 +84,10 @@ async function startRewritingProxy(
 }
 
 describe.skipIf(isMissing)('mysql', () => {
-  test('leases end by a clock that does not jump when summer time ends', async () => {
-    await open().run('a', () => {})
-    const read = async (at: string): Promise<number> => {
-      const seconds = Date.parse(at) / 1000
+  test('leases expire by a clock that does not jump when daylight saving time ends', async () => {
+    await connectLocks().run('a', () => {})
+    const readClockAt = async (timestamp: string): Promise<number> => {
+      const seconds = Date.parse(timestamp) / 1000
       await admin.query(`SET timestamp = ${seconds}`)
       const [[row]] = await admin.query<RowDataPacket[]>(
         "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1000 AS now, HOUR(NOW()) AS hour",
@@ -95,35 +95,35 @@ describe.skipIf(isMissing)('mysql', () => {
       expect(row!['hour']).toBe(2)
       return Number(row!['now'])
     }
-    // The clock on the wall shows half past two both times.
-    expect(await read('2026-10-25T00:30:00Z')).toBe(Date.parse('2026-10-25T00:30:00Z'))
-    expect(await read('2026-10-25T01:30:00Z')).toBe(Date.parse('2026-10-25T01:30:00Z'))
+    // The local time is half past two both times.
+    expect(await readClockAt('2026-10-25T00:30:00Z')).toBe(Date.parse('2026-10-25T00:30:00Z'))
+    expect(await readClockAt('2026-10-25T01:30:00Z')).toBe(Date.parse('2026-10-25T01:30:00Z'))
     await admin.query('SET timestamp = DEFAULT')
   })
 
-  test('the settings of the server neither hold back a write nor cut it off', async () => {
-    await set('autocommit', '0')
-    await set('sql_mode', "''")
-    const [one, other] = [open(), open()]
-    const lease = await one.acquire('b', { label: 'ü'.repeat(60) })
-    expect(await other.tryAcquire('b')).toBeUndefined()
+  test("the server's autocommit and sql_mode neither delay nor truncate a write", async () => {
+    await setGlobal('autocommit', '0')
+    await setGlobal('sql_mode', "''")
+    const [first, second] = [connectLocks(), connectLocks()]
+    const lease = await first.acquire('b', { label: 'ü'.repeat(60) })
+    expect(await second.tryAcquire('b')).toBeUndefined()
     await lease.release()
-    await other.run('b', () => {})
+    await second.run('b', () => {})
   })
 
-  test('whoever looks at a lock writes nothing, whatever letters its name has', async () => {
-    await open().acquire('José')
-    const versions = async (): Promise<unknown> =>
+  test('inspecting a lock writes nothing, even if its name is not ASCII', async () => {
+    await connectLocks().acquire('José')
+    const readVersions = async (): Promise<unknown> =>
       (await admin.query('SELECT name, version FROM holdfast'))[0]
-    const before = await versions()
-    expect(await open().inspect('José')).toMatchObject({ name: 'José' })
-    expect(await versions()).toEqual(before)
+    const before = await readVersions()
+    expect(await connectLocks().inspect('José')).toMatchObject({ name: 'José' })
+    expect(await readVersions()).toEqual(before)
   })
 
   test('thousands of readers hold one lock', async () => {
-    const lock = open().readWriteLock('read by all').readLock()
+    const lock = connectLocks().readWriteLock('read by all').readLock()
     const leases = await Promise.all(Array.from({ length: 3000 }, () => lock.acquire()))
-    expect((await open().inspect('read by all'))?.holders).toHaveLength(leases.length)
+    expect((await connectLocks().inspect('read by all'))?.holders).toHaveLength(leases.length)
     await Promise.all(leases.map((lease) => lease.release()))
   })
 
@@ -136,17 +136,17 @@ describe.skipIf(isMissing)('mysql', () => {
     [
       'a server that is read-only',
       async () => {
-        await readOnly()
+        await makeReadOnly()
         return url
       },
       'use the URL of the primary',
     ],
     ['a server without encryption', async () => `${url}?ssl=true`, 'remove ssl from the URL'],
-  ] as const)('%s: the error names the next step', async (_, address, text) => {
-    await expect(open(await address()).tryAcquire('c')).rejects.toThrow(text)
+  ] as const)('%s: the error names the next step', async (_, getUrl, text) => {
+    await expect(connectLocks(await getUrl()).tryAcquire('c')).rejects.toThrow(text)
   })
 
-  test('the pool inside of TypeORM is one of mysql2', async () => {
+  test('the mysql2 pool inside TypeORM works', async () => {
     const source = new DataSource({ type: 'mysql', url })
     await source.initialize()
     onTestFinished(() => source.destroy())
@@ -156,7 +156,7 @@ describe.skipIf(isMissing)('mysql', () => {
     expect(await locks.run('typeorm', () => 'ran')).toBe('ran')
   })
 
-  test('a database of Drizzle has a pool of mysql2', async () => {
+  test('a Drizzle database on a mysql2 pool works', async () => {
     const pool = createPool(url)
     onTestFinished(() => pool.end())
     expect(await closeAfterTest(connect(drizzle(pool))).run('drizzle', () => 'ran')).toBe('ran')
@@ -165,14 +165,14 @@ describe.skipIf(isMissing)('mysql', () => {
   test('the locks can be closed while the timers of a test are faked', async () => {
     const locks = connect(url)
     await locks.run('faked', () => {})
-    const late = sleep(30_000, 'it hangs', { ref: false })
+    const timeout = sleep(30_000, 'it hangs', { ref: false })
     vi.useFakeTimers()
-    const closed = await Promise.race([locks.close(), late])
+    const closed = await Promise.race([locks.close(), timeout])
     vi.useRealTimers()
     expect(closed).toBeUndefined()
   })
 
-  test('a connection that was refused leaves nothing in memory', async () => {
+  test('a refused connection leaks no socket', async () => {
     const program = `import { subscribe } from 'node:diagnostics_channel'
       import { connect } from 'holdfast'
       const sockets = []
@@ -192,105 +192,107 @@ describe.skipIf(isMissing)('mysql', () => {
     expect(Number(stdout)).toBeLessThan(15)
   })
 
-  test('where no code may come from text, a pool with disableEval works, and the error for a URL names that option', async () => {
+  test('without code generation from strings, a pool with disableEval works, and the error for a URL names that option', async () => {
     const program = `
     import { connect } from 'holdfast'
     import { createPool } from 'mysql2/promise'
     for (const target of [createPool({ uri: '${url}', disableEval: true }), '${url}'])
       await connect(target).run('a', () => 'ran').then(console.log, ({ message }) => console.log(message))
     process.exit()`
-    const words = ['--disallow-code-generation-from-strings', '--input-type=module', '-e', program]
-    const { stdout } = await promisify(execFile)(process.execPath, words)
+    const args = ['--disallow-code-generation-from-strings', '--input-type=module', '-e', program]
+    const { stdout } = await promisify(execFile)(process.execPath, args)
     expect(stdout).toMatch(/^ran\n.*disableEval/)
   })
 
-  test('among the tables of an application, the locks say once that a migration tool may drop theirs', async () => {
-    const heard: string[] = []
-    const hear = ({ message }: Error): void => void heard.push(message)
-    process.on('warning', hear)
-    onTestFinished(() => void process.off('warning', hear))
-    const subjects = async (database: string): Promise<string[]> => {
+  test("in an application's database, the client warns once that a migration tool may drop its table", async () => {
+    const warnings: string[] = []
+    const onWarning = ({ message }: Error): void => void warnings.push(message)
+    process.on('warning', onWarning)
+    onTestFinished(() => void process.off('warning', onWarning))
+    const listChecks = async (database: string): Promise<string[]> => {
       await Promise.all(
         Array.from({ length: 3 }, () =>
-          open(url.replace('shop', database)).run('a', { wait: '1m' }, () => {}),
+          connectLocks(url.replace('shop', database)).run('a', { wait: '1m' }, () => {}),
         ),
       )
-      return (await open(url.replace('shop', database)).diagnose()).map(({ check }) => check)
+      return (await connectLocks(url.replace('shop', database)).diagnose()).map(
+        ({ check }) => check,
+      )
     }
     await admin.query('CREATE DATABASE locks')
-    expect(await subjects('locks')).not.toContain('table')
-    expect(heard).toEqual([])
+    expect(await listChecks('locks')).not.toContain('table')
+    expect(warnings).toEqual([])
     await admin.query('CREATE DATABASE app')
     await admin.query('CREATE TABLE app.orders (id INT)')
-    expect(await subjects('app')).toContain('table')
-    expect(await subjects('app')).toContain('table')
-    expect(heard).toEqual([expect.stringContaining('database of their own')])
+    expect(await listChecks('app')).toContain('table')
+    expect(await listChecks('app')).toContain('table')
+    expect(warnings).toEqual([expect.stringContaining('database of their own')])
   })
 
-  test('a forgotten connection costs a try and a waiter some time, and not the lock', async () => {
-    const wire = closeAfterTest(await TcpProxy.start(Number(new URL(url).port)))
+  test('a silently dropped connection delays a tryAcquire and a waiter, but loses no lease', async () => {
+    const proxy = closeAfterTest(await TcpProxy.start(Number(new URL(url).port)))
     const locks = closeAfterTest(
-      connect(url.replace(/:\d+\//, `:${wire.port}/`), { requestTimeoutMs: 20_000 }),
+      connect(url.replace(/:\d+\//, `:${proxy.port}/`), { requestTimeoutMs: 20_000 }),
     )
-    await expectSurvivesDroppedConnections(locks, wire, 'forgotten')
+    await expectSurvivesDroppedConnections(locks, proxy, 'forgotten')
   })
 
-  test('a release that was written, but whose answer is lost, is a release', async () => {
-    const wire = closeAfterTest(await TcpProxy.start(Number(new URL(url).port)))
-    const lease = await open(url.replace(/:\d+\//, `:${wire.port}/`)).acquire('answer')
-    const written = wire.stall(/Rows matched: 1/, 'down')
+  test('a release that was written but lost its reply succeeds', async () => {
+    const proxy = closeAfterTest(await TcpProxy.start(Number(new URL(url).port)))
+    const lease = await connectLocks(url.replace(/:\d+\//, `:${proxy.port}/`)).acquire('answer')
+    const written = proxy.stall(/Rows matched: 1/, 'down')
     const released = lease.release()
     await written
     expect(await released).toBe('released')
   })
 
-  test('a server that does not show its settings, such as MySQL 5.7 after half an upgrade, has locks', async () => {
-    // The server takes this for a mistake.
-    const address = await startRewritingProxy(url, (statement) =>
+  test('locks work on a server that does not show its settings, such as a half-upgraded MySQL 5.7', async () => {
+    // The server rejects this as a syntax error.
+    const targetUrl = await startRewritingProxy(url, (statement) =>
       statement.replace('SHOW GLOBAL', 'SHOW GLOBUL'),
     )
-    expect(await open(address).run('settings', () => 'ran')).toBe('ran')
+    expect(await connectLocks(targetUrl).run('settings', () => 'ran')).toBe('ran')
   })
 
-  test('a proxy that sends reads to a replica, such as ProxySQL, does no harm, however far behind the replica is', async () => {
-    await open().run('split', () => {})
+  test('a proxy that sends reads to a replica, such as ProxySQL, is safe at any replication lag', async () => {
+    await connectLocks().run('split', () => {})
     // This stands for the copy of the table on the replica. The rules are those in the documentation of ProxySQL.
     await admin.query('CREATE TABLE holdlate LIKE holdfast')
     // Before the text of a statement come five bytes.
     const isRead = (packet: string): boolean =>
       packet.startsWith('SELECT', 5) && !packet.endsWith('FOR UPDATE')
-    const address = await startRewritingProxy(url, (packet) =>
+    const targetUrl = await startRewritingProxy(url, (packet) =>
       isRead(packet) ? packet.replaceAll('holdfast', 'holdlate') : packet,
     )
-    const [one, other] = [open(address), open(address)]
-    const lease = await one.acquire('split')
-    expect(await other.tryAcquire('split')).toBeUndefined()
-    const next = other.acquire('split')
+    const [first, second] = [connectLocks(targetUrl), connectLocks(targetUrl)]
+    const lease = await first.acquire('split')
+    expect(await second.tryAcquire('split')).toBeUndefined()
+    const next = second.acquire('split')
     await lease.release()
     expect((await next).fencingToken).toBeGreaterThan(lease.fencingToken)
   })
 
-  test('a server that is read-only for a while is waited for', async () => {
-    const locks = open()
+  test('a caller waits for a server that is temporarily read-only', async () => {
+    const locks = connectLocks()
     await locks.run('for a while', () => {})
-    const end = await readOnly()
-    const waiting = open().run('for a while', { wait: '10m' }, () => 'ran')
+    const makeWritable = await makeReadOnly()
+    const waiting = connectLocks().run('for a while', { wait: '10m' }, () => 'ran')
     await sleep(1000)
-    await end()
+    await makeWritable()
     expect(await waiting).toBe('ran')
   })
 
   test('an account that is exempt from read_only stops locking on a demoted primary', async () => {
-    const locks = open()
+    const locks = connectLocks()
     for (const _ of [1, 2]) await locks.run('demoted', () => {})
     const lease = await locks.acquire('demoted')
-    await set('read_only', 'ON')
+    await setGlobal('read_only', 'ON')
     const readOnlyError = expect.stringContaining('read-only') as string
-    await expect(open().tryAcquire('new')).rejects.toMatchObject({ message: readOnlyError })
+    await expect(connectLocks().tryAcquire('new')).rejects.toMatchObject({ message: readOnlyError })
     await expect
       .poll(() => lease.renew().catch((error: unknown) => error))
       .toMatchObject({ code: 'UNAVAILABLE' })
-    expect(await open().diagnose()).toContainEqual({
+    expect(await connectLocks().diagnose()).toContainEqual({
       severity: 'error',
       check: 'replica',
       message: readOnlyError,
@@ -305,10 +307,10 @@ describe.skipIf(isMissing)('mysql', () => {
       const settings = ['--server-id=1', '--log-bin=binlog', `--binlog-format=${format}`]
       const logging = await startMariadb({
         ...MARIADB,
-        args: (...place) => [...MARIADB.args(...place), ...settings],
+        args: (...serverArgs) => [...MARIADB.args(...serverArgs), ...settings],
       })
       closeAfterTest(logging.server)
-      const locks = open(logging.url)
+      const locks = connectLocks(logging.url)
       for (let round = 0; round < 10; round += 1) await locks.run('logged', () => {})
       const [events] = await closeAfterTest(await createConnection(logging.url)).query<
         RowDataPacket[]
@@ -325,16 +327,16 @@ describe.skipIf(isMissing)('mysql', () => {
     const settings = ['--server-id=1', '--log-bin=binlog', '--binlog-do-db=other']
     const filtered = await startMariadb({
       ...MARIADB,
-      args: (...place) => [...MARIADB.args(...place), ...settings],
+      args: (...serverArgs) => [...MARIADB.args(...serverArgs), ...settings],
     })
     closeAfterTest(filtered.server)
     const text = expect.stringContaining('binlog_do_db') as string
-    expect(await open(filtered.url).diagnose()).toContainEqual({
+    expect(await connectLocks(filtered.url).diagnose()).toContainEqual({
       severity: 'error',
       check: 'replication',
       message: text,
     })
-    expect(await open(filtered.url).run('single server', () => 'ran')).toBe('ran')
+    expect(await connectLocks(filtered.url).run('single server', () => 'ran')).toBe('ran')
   })
 
   test.skipIf(process.env['MYSQLD'])(
@@ -348,15 +350,15 @@ describe.skipIf(isMissing)('mysql', () => {
       ]
       const filtered = await startMariadb({
         ...MARIADB,
-        args: (...place) => [...MARIADB.args(...place), ...settings],
+        args: (...serverArgs) => [...MARIADB.args(...serverArgs), ...settings],
       })
       closeAfterTest(filtered.server)
       const refusal = {
         code: 'INVALID_CONFIG',
         message: expect.stringContaining('binlog_do_db') as string,
       }
-      await expect(open(filtered.url).acquire('x')).rejects.toMatchObject(refusal)
-      await expect(open(filtered.url).diagnose()).rejects.toMatchObject(refusal)
+      await expect(connectLocks(filtered.url).acquire('x')).rejects.toMatchObject(refusal)
+      await expect(connectLocks(filtered.url).diagnose()).rejects.toMatchObject(refusal)
     },
   )
 
@@ -364,20 +366,20 @@ describe.skipIf(isMissing)('mysql', () => {
     'the table is not created with an engine that the server substitutes for InnoDB',
     async () => {
       await admin.query('CREATE DATABASE substituted')
-      await set('enforce_storage_engine', 'Aria')
-      const locks = open(url.replace(/shop$/, 'substituted'))
+      await setGlobal('enforce_storage_engine', 'Aria')
+      const locks = connectLocks(url.replace(/shop$/, 'substituted'))
       await expect(locks.tryAcquire('a')).rejects.toThrow('NO_ENGINE_SUBSTITUTION')
     },
   )
 
-  test('a write that the server undoes, because another one was faster, is tried again', async () => {
-    if (!process.env['MYSQLD']) await set('innodb_snapshot_isolation', '1')
+  test('a write that the server rolls back after a write conflict is retried', async () => {
+    if (!process.env['MYSQLD']) await setGlobal('innodb_snapshot_isolation', '1')
     await admin.query('SET GLOBAL TRANSACTION ISOLATION LEVEL SERIALIZABLE')
     onTestFinished(
       async () =>
         void (await admin.query('SET GLOBAL TRANSACTION ISOLATION LEVEL REPEATABLE READ')),
     )
-    const locks = open()
+    const locks = connectLocks()
     await locks.run('faster', () => {})
     await admin.query('BEGIN')
     await admin.query(
@@ -385,26 +387,26 @@ describe.skipIf(isMissing)('mysql', () => {
     )
     const lease = locks.acquire('faster')
     const watcher = closeAfterTest(await createConnection(url))
-    const waiting = "SELECT 1 FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'"
-    // The server makes a new list only if nobody has read the old one for 100 ms.
-    const count = async (): Promise<number> =>
-      (await watcher.query<RowDataPacket[]>(waiting))[0].length
-    await expect.poll(count, { interval: 200 }).toBe(1)
+    const lockWaitSql = "SELECT 1 FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'"
+    // The server refreshes this view only if it has not been read for 100 ms.
+    const countLockWaits = async (): Promise<number> =>
+      (await watcher.query<RowDataPacket[]>(lockWaitSql))[0].length
+    await expect.poll(countLockWaits, { interval: 200 }).toBe(1)
     await admin.query('COMMIT')
     expect((await lease).fencingToken).toBeGreaterThan(0)
   })
 
-  test('old rows are deleted, and a fence is larger than those before', async () => {
-    const locks = open()
+  test('old rows are deleted, and fencing tokens keep increasing', async () => {
+    const locks = connectLocks()
     const first = await locks.run('old', ({ fencingToken }) => fencingToken)
     await admin.query("UPDATE holdfast SET expires_at = '2020-01-01'")
-    const isThere = async (): Promise<boolean> => {
+    const hasOldRow = async (): Promise<boolean> => {
       const [rows] = await admin.query<RowDataPacket[]>(
         "SELECT name FROM holdfast WHERE name = 'lock:old'",
       )
       return rows.length > 0
     }
-    while (await isThere())
+    while (await hasOldRow())
       await Promise.all(
         Array.from({ length: 50 }, (_, index) =>
           locks.run(`new ${index}`, { wait: '1m' }, () => {}),
@@ -414,15 +416,15 @@ describe.skipIf(isMissing)('mysql', () => {
   })
 })
 
-const CLUSTER = galera(await freePort())
+const GALERA = galera(await freePort())
 
-test.skipIf(DatabaseServer.isMissing(CLUSTER))(
-  'in a Galera cluster, where each server has a clock, leases last a second longer than their holders think',
+test.skipIf(DatabaseServer.isMissing(GALERA))(
+  'in a Galera cluster, where each node has its own clock, stored leases last one second longer',
   async () => {
-    const node = closeAfterTest(await DatabaseServer.start(CLUSTER))
+    const node = closeAfterTest(await DatabaseServer.start(GALERA))
     const admin = closeAfterTest(await createConnection(`mysql://test@127.0.0.1:${node.port}`))
     await admin.query('CREATE DATABASE shop')
-    const locks = open(`mysql://test@127.0.0.1:${node.port}/shop`)
+    const locks = connectLocks(`mysql://test@127.0.0.1:${node.port}/shop`)
     const lease = await locks.acquire('a', { ttl: '5s' })
     const [[row]] = await admin.query<RowDataPacket[]>('SELECT value AS text FROM shop.holdfast')
     const { table } = JSON.parse(String(row!['text'])) as { readonly table: TableState }
@@ -431,17 +433,17 @@ test.skipIf(DatabaseServer.isMissing(CLUSTER))(
   },
 )
 
-test.skipIf(DatabaseServer.isMissing(CLUSTER))(
+test.skipIf(DatabaseServer.isMissing(GALERA))(
   'a Galera node that lags renews and releases a detached lease from another node',
   async () => {
     const { nodes } = closeAfterTest(await startGaleraPair())
-    const addresses = nodes.map(({ port }) => `mysql://test@127.0.0.1:${port}`)
+    const urls = nodes.map(({ port }) => `mysql://test@127.0.0.1:${port}`)
     const [firstAdmin, secondAdmin] = await Promise.all(
-      addresses.map(async (address) => closeAfterTest(await createConnection(address))),
+      urls.map(async (getUrl) => closeAfterTest(await createConnection(getUrl))),
     )
     await firstAdmin!.query('CREATE DATABASE shop')
     await firstAdmin!.query('CREATE TABLE shop.orders (id INT PRIMARY KEY)')
-    const [first, second] = addresses.map((address) => open(`${address}/shop`))
+    const [first, second] = urls.map((targetUrl) => connectLocks(`${targetUrl}/shop`))
     await first!.run('warm-up', () => {})
     await secondAdmin!.query('SET SESSION wsrep_sync_wait = 1')
     await secondAdmin!.query('SELECT 1 FROM shop.holdfast')
@@ -469,7 +471,7 @@ test.skipIf(DatabaseServer.isMissing(CLUSTER))(
 test.skipIf(isMissing)(
   'a read-only server does not report a lease as missing, because it may be a lagging replica',
   async () => {
-    const locks = open(url)
+    const locks = connectLocks(url)
     const { token } = await locks.acquire('on-primary', { detached: true, ttl: '1s' })
     await admin.query('SET GLOBAL read_only = ON')
     onTestFinished(async () => void (await admin.query('SET GLOBAL read_only = OFF')))
@@ -479,15 +481,15 @@ test.skipIf(isMissing)(
   },
 )
 
-describe.skipIf(DatabaseServer.isMissing(CLUSTER))(
-  'Galera, for a user with the least rights',
+describe.skipIf(DatabaseServer.isMissing(GALERA))(
+  'Galera, for a user with minimal permissions',
   () => {
     async function startNode(
       ...settings: string[]
-    ): Promise<{ root: Connection; address: string }> {
+    ): Promise<{ root: Connection; targetUrl: string }> {
       const kind = galera(await freePort())
-      const args: typeof kind.args = (...place) => [
-        ...kind.args(...place).filter((word) => word !== '--skip-grant-tables'),
+      const args: typeof kind.args = (...serverArgs) => [
+        ...kind.args(...serverArgs).filter((arg) => arg !== '--skip-grant-tables'),
         ...settings,
       ]
       const { port } = closeAfterTest(await DatabaseServer.start({ ...kind, args }))
@@ -500,18 +502,18 @@ describe.skipIf(DatabaseServer.isMissing(CLUSTER))(
         'GRANT SELECT, INSERT, UPDATE, DELETE ON holdfast TO app@localhost',
       ])
         await root.query(sql)
-      return { root, address: `mysql://app@127.0.0.1:${port}/locks` }
+      return { root, targetUrl: `mysql://app@127.0.0.1:${port}/locks` }
     }
 
-    async function expectRefusal(address: string, setting: string): Promise<void> {
+    async function expectRefusal(getUrl: string, setting: string): Promise<void> {
       const text = expect.stringContaining(setting) as string
-      const locks = open(address)
+      const locks = connectLocks(getUrl)
       for (const name of ['first', 'second'])
         await expect(locks.acquire(name)).rejects.toMatchObject({
           code: 'INVALID_CONFIG',
           message: text,
         })
-      expect(await open(address).diagnose()).toContainEqual({
+      expect(await connectLocks(getUrl).diagnose()).toContainEqual({
         severity: 'error',
         check: 'setup',
         message: text,
@@ -521,28 +523,30 @@ describe.skipIf(DatabaseServer.isMissing(CLUSTER))(
     test.each(['--binlog-do-db=other', '--binlog-ignore-db=locks --log-bin=binlog'])(
       'a node that does not replicate locks is refused: %s',
       async (settings) => {
-        const { root, address } = await startNode(...settings.split(' '))
-        await expectRefusal(address, 'binlog_do_db')
+        const { root, targetUrl } = await startNode(...settings.split(' '))
+        await expectRefusal(targetUrl, 'binlog_do_db')
         expect((await root.query('SELECT name FROM holdfast'))[0]).toEqual([])
       },
     )
 
     test('a node that accepts writes without a quorum is refused', async () => {
-      const { root, address } = await startNode()
+      const { root, targetUrl } = await startNode()
       for (const option of ['pc.ignore_sb', 'pc.ignore_quorum']) {
         for (const value of ['true', 'YES', 'On', '1']) {
           await root.query(`SET GLOBAL wsrep_provider_options = '${option}=${value}'`)
-          await expectRefusal(address, option)
+          await expectRefusal(targetUrl, option)
         }
         await root.query(`SET GLOBAL wsrep_provider_options = '${option}=No'`)
       }
-      expect(await open(address).run('a', () => 'ran')).toBe('ran')
+      expect(await connectLocks(targetUrl).run('a', () => 'ran')).toBe('ran')
     })
 
     test('a filter that includes the locks is accepted, and the check leaves no row', async () => {
-      const { root, address } = await startNode('--binlog-do-db=locks')
-      const all = [open(address), open(address)]
-      await Promise.all(all.flatMap((locks) => ['a', 'b'].map((name) => locks.run(name, () => {}))))
+      const { root, targetUrl } = await startNode('--binlog-do-db=locks')
+      const clients = [connectLocks(targetUrl), connectLocks(targetUrl)]
+      await Promise.all(
+        clients.flatMap((locks) => ['a', 'b'].map((name) => locks.run(name, () => {}))),
+      )
       const [rows] = await root.query(
         'SELECT CAST(name AS CHAR) AS name FROM holdfast ORDER BY name',
       )
@@ -550,8 +554,8 @@ describe.skipIf(DatabaseServer.isMissing(CLUSTER))(
     })
 
     test('a batch skips a locked row, and writes the others', async () => {
-      const { root, address } = await startNode()
-      const backend = closeAfterTest(createMysqlBackend(parseMysqlUrl(address), 60_000))
+      const { root, targetUrl } = await startNode()
+      const backend = closeAfterTest(createMysqlBackend(parseMysqlUrl(targetUrl), 60_000))
       const names = await holdEach(backend, 'batch', 10)
       await root.query('BEGIN')
       await root.query("SELECT 1 FROM holdfast WHERE name = 'batch-0' FOR UPDATE")
@@ -564,10 +568,10 @@ describe.skipIf(DatabaseServer.isMissing(CLUSTER))(
     })
 
     test('a node without the function that the check uses is accepted', async () => {
-      const { address } = await startNode()
+      const { targetUrl } = await startNode()
       // The statement keeps its length, so that its packet stays valid.
       const rename = (packet: string): string => packet.replaceAll('WSREP_LAST_', 'WSREP_LOST_')
-      const locks = open(await startRewritingProxy(address, rename))
+      const locks = connectLocks(await startRewritingProxy(targetUrl, rename))
       expect(await locks.run('a', () => 'ran')).toBe('ran')
     })
   },
