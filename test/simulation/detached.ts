@@ -1,31 +1,33 @@
 /**
  * Plans in which detached leases compete with ordinary ones. Other processes renew and release them
- * by their tokens, concurrently and also long after their end. The seeds rotate through all servers.
+ * by their tokens, concurrently and also long after their end. The seeds rotate through all
+ * servers.
  */
-import { registerPlanOf } from './cas/plan.ts'
-import { etcdPlanOf } from './etcd/plan.ts'
-import { memoryPlanOf } from './memory/plan.ts'
+import { generateCasPlan } from './cas/plan.ts'
+import { generateEtcdPlan } from './etcd/plan.ts'
+import { generateMemoryPlan } from './memory/plan.ts'
 import type { Mutant } from './mutant.ts'
 import type { FaultPlan, Plan, ProcessPlan, TaskPlan, TokenCallPlan } from './plan.ts'
 import { getHealedAt } from './plan.ts'
 import { Random } from './random.ts'
 
 /** Separates the random streams of the detached leases from those of the plan. */
-const FAMILY = 6000
-const GENERATORS = [memoryPlanOf, registerPlanOf, etcdPlanOf]
+const STREAM_ID = 6000
+const GENERATORS = [generateMemoryPlan, generateCasPlan, generateEtcdPlan]
 
-export function detachedPlanOf(seed: number): Plan {
+export function generateDetachedPlan(seed: number): Plan {
   const plan = GENERATORS[seed % GENERATORS.length]!(Math.ceil(seed / GENERATORS.length))
   // After a jump of the server's clock, the clients' wall clocks decide when a lease expires. Drift
   // would soon separate them by more than the margin, and only one clock may be wrong at a time.
   const hasClockJump = plan.faults.some(({ kind }) => kind === 'clock')
   const processes = plan.processes.map((process): ProcessPlan => {
-    const random = new Random(seed, FAMILY, process.stream)
-    const mix = (task: TaskPlan): TaskPlan => (random.chance(0.4) ? toDetached(random, task) : task)
+    const random = new Random(seed, STREAM_ID, process.stream)
+    const maybeDetach = (task: TaskPlan): TaskPlan =>
+      random.chance(0.4) ? toDetached(random, task) : task
     const drift = hasClockJump ? 0 : process.drift
-    return { ...process, drift, lanes: process.lanes.map((lane) => lane.map(mix)) }
+    return { ...process, drift, lanes: process.lanes.map((lane) => lane.map(maybeDetach)) }
   })
-  const random = new Random(seed, FAMILY, 0)
+  const random = new Random(seed, STREAM_ID, 0)
   const shortLived = [1, 2].map((index) => ({
     ...createShortLivedProcess(random, plan, index),
     ...(hasClockJump && { drift: 0 }),
@@ -34,7 +36,10 @@ export function detachedPlanOf(seed: number): Plan {
     ...plan,
     seed,
     processes: [...processes, ...shortLived],
-    faults: [...plan.faults, ...shortLived.flatMap((each) => duplicateAcquire(random, plan, each))],
+    faults: [
+      ...plan.faults,
+      ...shortLived.flatMap((process) => duplicateAcquire(random, plan, process)),
+    ],
   }
 }
 
@@ -44,17 +49,17 @@ function toDetached(random: Random, task: TaskPlan): TaskPlan {
   let afterMs = random.chance(0.15) ? ttlMs * random.between(1, 2) : 0
   // A lease without a release has to expire.
   const isAbandoned = random.chance(0.3)
-  const tokenCalls = Array.from({ length: random.whole(0, 5) }, (): TokenCallPlan => {
+  const tokenCalls = Array.from({ length: random.integer(0, 5) }, (): TokenCallPlan => {
     const maxGapMs = { racing: 5, soon: 0.3 * ttlMs, late: 1.5 * ttlMs }
     afterMs += random.between(0, maxGapMs[random.weighted({ racing: 4, soon: 4, late: 1 })])
     return {
       afterMs,
       op: isAbandoned ? 'renew' : random.pick(['renew', 'release']),
       ttlMs: ttlMs * random.pick([0.5, 1, 2]),
-      caller: random.whole(0, 59),
+      caller: random.integer(0, 59),
     }
   })
-  return { ...task, shape: 'mutex', everyMs: 0, holdMs: 0, accesses: 0, tokenCalls }
+  return { ...task, primitive: 'mutex', everyMs: 0, holdMs: 0, accesses: 0, tokenCalls }
 }
 
 /** Creates a process that acquires one detached lease and exits, like a step of a CI pipeline. */
@@ -72,7 +77,9 @@ function createShortLivedProcess(random: Random, plan: Plan, index: number): Pro
   }
 }
 
-/** Makes a task use its token only after the expiry, on a name that its late duplicate finds free. */
+/**
+ * Makes a task use its token only after the expiry, on a name that its late duplicate finds free.
+ */
 function toStale(task: TaskPlan): TaskPlan {
   const tokenCalls = task.tokenCalls?.map((call) => ({ ...call, afterMs: 1.5 * task.ttlMs }))
   return { ...task, name: 'stale', tokenCalls: tokenCalls ?? [] }
@@ -81,12 +88,21 @@ function toStale(task: TaskPlan): TaskPlan {
 /** Sometimes delivers a copy of the process's `acquire` late, which needs a tombstone. */
 function duplicateAcquire(random: Random, plan: Plan, process: ProcessPlan): FaultPlan[] {
   // Only the in-memory server receives the commands of the contract as messages.
-  const isMemory = plan.site.kind === 'memory' && !plan.site.isDocumentStore
+  const isMemory = plan.server.kind === 'memory' && !plan.server.isDocumentStore
   if (!isMemory || plan.faults.some(({ kind }) => kind === 'forget')) return []
   // The copy arrives shortly before the last call with the token, or after it.
   const { ttlMs, tokenCalls = [] } = process.lanes[0]![0]!
   const ms = Math.max(0, (tokenCalls.at(-1)?.afterMs ?? 0) + ttlMs * random.between(-0.3, 0.5))
-  return [{ kind: 'message', process: process.name, op: 'acquire', n: 1, does: 'again', ms }]
+  return [
+    {
+      kind: 'message',
+      process: process.name,
+      op: 'acquire',
+      messageNumber: 1,
+      effect: 'again',
+      ms,
+    },
+  ]
 }
 
 const requests = 'backends/etcd/requests.ts'
@@ -96,15 +112,15 @@ const primitive = 'primitives/detached-lease.ts'
 export const detachedMutants: readonly Mutant[] = [
   {
     name: 'detached-lease-started',
-    mistake: 'the client renews a detached lease, and releases it on close',
+    description: 'the client renews a detached lease, and releases it on close',
     patches: [
       { file: attempt, find: 'if (!options.isDetached) lease.start()', replace: 'lease.start()' },
     ],
-    seedsMax: 50,
+    maxSeeds: 50,
   },
   {
     name: 'resent-request-kept',
-    mistake: 'a resent acquire is granted, so its first copy is queued again after the lease',
+    description: 'a resent acquire is granted, so its first copy is queued again after the lease',
     patches: [
       {
         file: attempt,
@@ -112,11 +128,11 @@ export const detachedMutants: readonly Mutant[] = [
         replace: 'false',
       },
     ],
-    seedsMax: 200,
+    maxSeeds: 200,
   },
   {
     name: 'expiry-from-reply',
-    mistake: 'the expiry of a renewed detached lease is measured from the reply',
+    description: 'the expiry of a renewed detached lease is measured from the reply',
     patches: [
       {
         file: primitive,
@@ -124,11 +140,11 @@ export const detachedMutants: readonly Mutant[] = [
         replace: 'new Date(timing.runtime.wallMs() + ',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'every-release-succeeds',
-    mistake: 'a release by token returns true although the lease had ended',
+    description: 'a release by token returns true although the lease had ended',
     patches: [
       {
         file: 'core/lease/releaser.ts',
@@ -136,11 +152,11 @@ export const detachedMutants: readonly Mutant[] = [
         replace: 'Infinity)\n      return true',
       },
     ],
-    seedsMax: 50,
+    maxSeeds: 50,
   },
   {
     name: 'claims-foreign-release',
-    mistake: 'a release whose write got no reply claims the release of another process',
+    description: 'a release whose write got no reply claims the release of another process',
     patches: [
       {
         file: 'backends/cas/queue-document.ts',
@@ -148,11 +164,12 @@ export const detachedMutants: readonly Mutant[] = [
         replace: 'if (false)',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'detached-stale-read',
-    mistake: 'on etcd, a renewal trusts its read of a key that another process has since changed',
+    description:
+      'on etcd, a renewal trusts its read of a key that another process has since changed',
     patches: [
       {
         file: requests,
@@ -160,11 +177,12 @@ export const detachedMutants: readonly Mutant[] = [
         replace: 'await queues.updateRequestIfUnchanged(stored, changes, lease)',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'detached-pooled-lease',
-    mistake: 'the etcd backend grants a detached lease on a pooled lease that is partly used up',
+    description:
+      'the etcd backend grants a detached lease on a pooled lease that is partly used up',
     patches: [
       {
         file: requests,
@@ -177,12 +195,12 @@ export const detachedMutants: readonly Mutant[] = [
         replace: 'false',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'detached-renewal-shortens',
-    mistake: 'on etcd, a renewal with a short TTL shortens a detached lease',
+    description: 'on etcd, a renewal with a short TTL shortens a detached lease',
     patches: [{ file: requests, find: 'Math.max(ttlMs, promisedMs)', replace: 'ttlMs' }],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
 ]

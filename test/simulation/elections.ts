@@ -2,23 +2,23 @@
  * Plans in which the processes are candidates of one election, and each leader is told to stop in
  * the middle of its work. The ordinary checkers verify that the work of two leaders never overlaps.
  */
-import { registerPlanOf } from './cas/plan.ts'
-import { etcdPlanOf } from './etcd/plan.ts'
-import { singlePlanOf } from './memory/plan.ts'
+import { generateCasPlan } from './cas/plan.ts'
+import { generateEtcdPlan } from './etcd/plan.ts'
+import { generateSingleServerPlan } from './memory/plan.ts'
 import type { Mutant } from './mutant.ts'
 import type { Plan, TaskPlan } from './plan.ts'
 
-const GENERATORS = [singlePlanOf, registerPlanOf, etcdPlanOf]
+const GENERATORS = [generateSingleServerPlan, generateCasPlan, generateEtcdPlan]
 
 const toCandidate = (task: TaskPlan): TaskPlan => ({
   ...task,
-  shape: 'mutex',
+  primitive: 'mutex',
   name: 'leader',
   accesses: 0,
   isCandidate: true,
 })
 
-export function electionPlanOf(seed: number): Plan {
+export function generateElectionPlan(seed: number): Plan {
   const plan = GENERATORS[seed % GENERATORS.length]!(Math.ceil(seed / GENERATORS.length))
   const processes = plan.processes.map((process) => ({
     ...process,
@@ -30,7 +30,7 @@ export function electionPlanOf(seed: number): Plan {
 export const electionMutants: readonly Mutant[] = [
   {
     name: 'stop-releases-term',
-    mistake: 'a requested stop releases the term while the leader is still working',
+    description: 'a requested stop releases the term while the leader is still working',
     patches: [
       {
         file: 'primitives/election.ts',
@@ -38,11 +38,11 @@ export const electionMutants: readonly Mutant[] = [
         replace: 'cleanups.push(() => graceTimer.cancel())\n    void term.release()',
       },
     ],
-    seedsMax: 50,
+    maxSeeds: 50,
   },
   {
     name: 'stop-callback-is-not-awaited',
-    mistake: 'a candidate releases its term before onStoppedLeading has settled',
+    description: 'a candidate releases its term before onStoppedLeading has settled',
     patches: [
       {
         file: 'primitives/candidate.ts',
@@ -50,6 +50,6 @@ export const electionMutants: readonly Mutant[] = [
         replace: 'void invokeCallback(term, () => onStoppedLeading',
       },
     ],
-    seedsMax: 50,
+    maxSeeds: 50,
   },
 ]

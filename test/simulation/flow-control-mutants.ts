@@ -8,7 +8,7 @@ const LOCAL_QUEUE = 'core/wait/local-queue.ts'
 export const flowControlMutants: readonly Mutant[] = [
   {
     name: 'local-queue-is-lifo',
-    mistake: 'the newest local waiter is admitted first',
+    description: 'the newest local waiter is admitted first',
     patches: [
       {
         file: LOCAL_QUEUE,
@@ -16,11 +16,11 @@ export const flowControlMutants: readonly Mutant[] = [
         replace: 'fifo.push({ waiter, onAdmitted }, -nodes.size)',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'waiter-slot-is-lost',
-    mistake: 'a freed waiter slot is not passed on to the next local waiter',
+    description: 'a freed waiter slot is not passed on to the next local waiter',
     patches: [
       {
         file: LOCAL_QUEUE,
@@ -28,11 +28,12 @@ export const flowControlMutants: readonly Mutant[] = [
         replace: 'if (!next || waiter.fencingToken === 0) return\n',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'cancelled-waiter-is-admitted',
-    mistake: 'a local waiter that has given up stays in the local queue, and later takes a slot',
+    description:
+      'a local waiter that has given up stays in the local queue, and later takes a slot',
     patches: [
       {
         file: LOCAL_QUEUE,
@@ -40,11 +41,11 @@ export const flowControlMutants: readonly Mutant[] = [
         replace: 'if (index < 0) return',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'waiter-limit-is-ignored',
-    mistake: 'one caller too many waits on the server',
+    description: 'one caller too many waits on the server',
     patches: [
       {
         file: LOCAL_QUEUE,
@@ -52,11 +53,11 @@ export const flowControlMutants: readonly Mutant[] = [
         replace: 'this.#admitted.length > this.#limit',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'try-overtakes-local-waiters',
-    mistake: 'a try is sent although callers wait locally',
+    description: 'a try is sent although callers wait locally',
     patches: [
       {
         file: LOCAL_QUEUE,
@@ -64,11 +65,11 @@ export const flowControlMutants: readonly Mutant[] = [
         replace: 'if (this.localCount >= 0) return false',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'try-overtakes-release',
-    mistake: 'a try does not wait for an earlier release of its name',
+    description: 'a try does not wait for an earlier release of its name',
     patches: [
       {
         file: BARRIER,
@@ -76,17 +77,17 @@ export const flowControlMutants: readonly Mutant[] = [
         replace: "command.op === 'acquire'",
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'acquire-overtakes-blocked-try',
-    mistake: 'a blocking acquire overtakes a try that waits for a release',
+    description: 'a blocking acquire overtakes a try that waits for a release',
     patches: [{ file: BARRIER, find: ' && chain.blockedCount === 0', replace: '' }],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'barrier-stays-closed',
-    mistake: 'a release that has failed still blocks the commands behind it',
+    description: 'a release that has failed still blocks the commands behind it',
     patches: [
       {
         file: DISPATCHER,
@@ -95,11 +96,11 @@ export const flowControlMutants: readonly Mutant[] = [
           "    this.#freeSlot(call)\n    call.isSettled = call.command?.op !== 'release'\n    if (call.isSettled) this.#settle(call)\n    call.handler.onError(error)",
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'window-slot-leaks',
-    mistake: 'a command that has timed out or lost its connection keeps its slot in the window',
+    description: 'a command that has timed out or lost its connection keeps its slot in the window',
     patches: [
       {
         file: DISPATCHER,
@@ -108,11 +109,11 @@ export const flowControlMutants: readonly Mutant[] = [
           '    if (call.backlogNode) this.#dequeue(call)\n    if (!call.wasInterrupted && !call.inFlightNode?.isLinked) this.#freeSlot(call)\n',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'freed-slot-stays-unused',
-    mistake: 'a freed slot in the window does not wake the backlog',
+    description: 'a freed slot in the window does not wake the backlog',
     patches: [
       {
         file: DISPATCHER,
@@ -120,11 +121,11 @@ export const flowControlMutants: readonly Mutant[] = [
         replace: '',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'backlog-is-lifo',
-    mistake: 'the newest queued command is sent first',
+    description: 'the newest queued command is sent first',
     patches: [
       {
         file: DISPATCHER,
@@ -132,11 +133,12 @@ export const flowControlMutants: readonly Mutant[] = [
         replace: 'push(call, call.handler.deadline ?? -call.submittedAt)',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'cancelled-acquire-is-sent',
-    mistake: 'a queued acquire is still sent after its caller has given up, and is never released',
+    description:
+      'a queued acquire is still sent after its caller has given up, and is never released',
     patches: [
       {
         file: DISPATCHER,
@@ -144,11 +146,11 @@ export const flowControlMutants: readonly Mutant[] = [
         replace: 'if (!pending.wasSent) Object.assign(pending.handler, { onResult() {} })',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'queueing-counts-as-outage',
-    mistake: 'a queued command times out although the server is making progress',
+    description: 'a queued command times out although the server is making progress',
     patches: [
       {
         file: DISPATCHER,
@@ -156,6 +158,6 @@ export const flowControlMutants: readonly Mutant[] = [
         replace: 'node.value.submittedAt',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
 ]

@@ -73,9 +73,9 @@ function checkWaiterLimit(holds: readonly Hold[], { events }: History, plan: Pla
   const blocking = holds.filter(({ invoked }) => invoked!.waits)
   const eventsByHold = groupBy(events, (event) => ('hold' in event && event.hold) || '')
   const waits = blocking.flatMap((hold) => {
-    const own = eventsByHold.get(hold.id) ?? []
-    const entry = own.find((event) => event.kind === 'enqueued')
-    const end = own.find(({ kind }) =>
+    const holdEvents = eventsByHold.get(hold.id) ?? []
+    const entry = holdEvents.find((event) => event.kind === 'enqueued')
+    const end = holdEvents.find(({ kind }) =>
       ['server-granted', 'granted', 'removed', 'acquire-failed'].includes(kind),
     )
     return entry ? { hold, entry, until: end?.at ?? Infinity } : []
@@ -84,10 +84,10 @@ function checkWaiterLimit(holds: readonly Hold[], { events }: History, plan: Pla
   return [...groups.values()].flatMap((group) =>
     group.flatMap(({ hold, entry }) => {
       const process = plan.processes.find(({ name }) => name === hold.process.split('/', 1)[0])
-      const waiting = group.filter((each) => each.entry.at <= entry.at && entry.at < each.until)
+      const waiting = group.filter((wait) => wait.entry.at <= entry.at && entry.at < wait.until)
       if (waiting.length <= (process?.maxWaitersPerName ?? Infinity)) return []
       const text = `${waiting.length} callers of ${hold.process} wait for "${entry.name}" on the server`
-      return { checker: 'waiter-limit', text, events: waiting.map((each) => each.entry) }
+      return { checker: 'waiter-limit', text, events: waiting.map((wait) => wait.entry) }
     }),
   )
 }

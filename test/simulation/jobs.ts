@@ -1,35 +1,35 @@
 /**
- * Plans in which the processes call one scheduled job, and the check that no period runs again after
- * its success. The ordinary checkers verify that runs do not overlap.
+ * Plans in which the processes call one scheduled job, and the check that no period runs again
+ * after its success. The ordinary checkers verify that runs do not overlap.
  */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { subscribe } from 'node:diagnostics_channel'
 import type { Lease } from '../../src/core/lease/lease.ts'
 import type { JobContext, JobEvent } from '../../src/primitives/job.ts'
 import type { Violation } from '../../harness/history/history.ts'
-import { registerPlanOf } from './cas/plan.ts'
-import { etcdPlanOf } from './etcd/plan.ts'
-import { singlePlanOf } from './memory/plan.ts'
+import { generateCasPlan } from './cas/plan.ts'
+import { generateEtcdPlan } from './etcd/plan.ts'
+import { generateSingleServerPlan } from './memory/plan.ts'
 import type { Mutant } from './mutant.ts'
 import type { Plan, TaskPlan } from './plan.ts'
 import { Random } from './random.ts'
 
 /** Separates the random streams of the jobs from those of the plan. */
-const FAMILY = 7000
-const GENERATORS = [singlePlanOf, registerPlanOf, etcdPlanOf]
+const STREAM_ID = 7000
+const GENERATORS = [generateSingleServerPlan, generateCasPlan, generateEtcdPlan]
 /** A record is kept for two periods plus a week. */
 export const RECORD_LIFETIME_MS = 8 * 86_400_000
 
-export function jobPlanOf(seed: number): Plan {
+export function generateJobPlan(seed: number): Plan {
   const plan = GENERATORS[seed % GENERATORS.length]!(Math.ceil(seed / GENERATORS.length))
-  const everyMs = new Random(seed, FAMILY).pick([100, 500, 2000])
+  const everyMs = new Random(seed, STREAM_ID).pick([100, 500, 2000])
   const processes = plan.processes.map((process) => {
-    const random = new Random(seed, FAMILY, process.stream)
-    const mix = (task: TaskPlan): TaskPlan =>
+    const random = new Random(seed, STREAM_ID, process.stream)
+    const maybeToJob = (task: TaskPlan): TaskPlan =>
       random.chance(0.8)
-        ? { ...task, shape: 'mutex', name: 'job', everyMs, throws: random.chance(0.15) }
+        ? { ...task, primitive: 'mutex', name: 'job', everyMs, throws: random.chance(0.15) }
         : task
-    return { ...process, lanes: process.lanes.map((lane) => lane.map(mix)) }
+    return { ...process, lanes: process.lanes.map((lane) => lane.map(maybeToJob)) }
   })
   // A process notices a system suspend only later, and may start a run with an expired lease.
   return { ...plan, seed, processes, faults: plan.faults.filter(({ kind }) => kind !== 'sleep') }
@@ -54,7 +54,7 @@ subscribe('holdfast:job', (event) => {
 type JobFunction = (context: JobContext) => Promise<void>
 
 /** Records the calls of one schedule. */
-export class JobLedger {
+export class JobChecker {
   readonly #now: () => number
   readonly #calls: JobCall[] = []
 
@@ -82,25 +82,25 @@ export class JobLedger {
   }
 
   check(): Violation[] {
-    return this.#calls.flatMap((done) =>
+    return this.#calls.flatMap((succeeded) =>
       this.#calls
-        .filter((call) => isRepeatOf(call, done))
+        .filter((call) => isRepeatOf(call, succeeded))
         .map(({ hold }) => ({
           checker: 'job-period',
-          text: `${hold} ran the job, although ${done.hold} had succeeded for that period or a later one`,
+          text: `${hold} ran the job, although ${succeeded.hold} had succeeded for that period or a later one`,
           events: [],
         })),
     )
   }
 }
 
-function isRepeatOf(call: JobCall, done: JobCall): boolean {
-  if (call === done || !call.run || !done.run || !done.success) return false
-  if (call.run.periodStart > done.run.periodStart) return false
+function isRepeatOf(call: JobCall, succeeded: JobCall): boolean {
+  if (call === succeeded || !call.run || !succeeded.run || !succeeded.success) return false
+  if (call.run.periodStart > succeeded.run.periodStart) return false
   // A record that arrives after the end of its lease only stops the calls that begin later.
-  return done.success.isUnderLock
-    ? call.run.startedAt >= done.returnedAt!
-    : call.calledAt > done.success.confirmedAt
+  return succeeded.success.isUnderLock
+    ? call.run.startedAt >= succeeded.returnedAt!
+    : call.calledAt > succeeded.success.confirmedAt
 }
 
 const file = 'primitives/job.ts'
@@ -108,16 +108,16 @@ const file = 'primitives/job.ts'
 export const jobMutants: readonly Mutant[] = [
   {
     name: 'job-ignores-second-read',
-    mistake: 'a job relies on the read before the lock, and repeats a run that has just ended',
+    description: 'a job relies on the read before the lock, and repeats a run that has just ended',
     patches: [
       { file, find: 'if (skip || lease.loss)', replace: 'if (lease.loss)' },
       { file, find: 'if (skip) return skip', replace: '' },
     ],
-    seedsMax: 50,
+    maxSeeds: 50,
   },
   {
     name: 'job-releases-before-record',
-    mistake: 'a job releases its lock before it writes the record',
+    description: 'a job releases its lock before it writes the record',
     patches: [
       {
         file,
@@ -125,11 +125,11 @@ export const jobMutants: readonly Mutant[] = [
         replace: 'await lease.release()\n      const problem = await this.#writeRecord(',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'job-assumes-record',
-    mistake: 'a job reports a success although the write of its record has failed',
+    description: 'a job reports a success although the write of its record has failed',
     patches: [
       {
         file,
@@ -137,11 +137,11 @@ export const jobMutants: readonly Mutant[] = [
         replace: 'return undefined',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'job-record-expires-with-lease',
-    mistake: 'the record of a job only lasts as long as a lease',
+    description: 'the record of a job only lasts as long as a lease',
     patches: [
       {
         file,
@@ -149,6 +149,6 @@ export const jobMutants: readonly Mutant[] = [
         replace: 'this.#request.ttlMs',
       },
     ],
-    seedsMax: 200,
+    maxSeeds: 200,
   },
 ]

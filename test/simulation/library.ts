@@ -12,7 +12,7 @@ import type * as connect from '../../src/connect.ts'
 import type * as locks from '../../src/locks.ts'
 import type * as register from '../../harness/history/register.ts'
 
-export const source: string = fileURLToPath(new URL('../../src', import.meta.url))
+export const SOURCE_DIR: string = fileURLToPath(new URL('../../src', import.meta.url))
 
 /** The exports of all `FILES`. Derived from the modules, so that a rename fails to compile. */
 export type Library = typeof connect &
@@ -27,7 +27,7 @@ export type Library = typeof connect &
   typeof register
 
 /** The guarded resource is not part of the library, but it can be mutated too. */
-export const REGISTER = '../harness/history/register.ts'
+export const REGISTER_PATH = '../harness/history/register.ts'
 
 const FILES = [
   'connect.ts',
@@ -39,7 +39,7 @@ const FILES = [
   'backends/etcd/index.ts',
   'backends/etcd/errors.ts',
   'backends/engine/lock-table.ts',
-  REGISTER,
+  REGISTER_PATH,
 ]
 
 export async function loadLibrary(root: string): Promise<Library> {

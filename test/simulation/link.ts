@@ -10,11 +10,11 @@ import type {
 import { BackendError } from '../../src/errors.ts'
 import { getQueueName } from '../../src/util/command.ts'
 import type { MessageKind } from './plan.ts'
-import type { Caller } from './site.ts'
-import type { Far, Subscriber, Wire } from './wire.ts'
+import type { ClientContext } from './server.ts'
+import type { RemoteNode, Subscriber, Wire } from './wire.ts'
 
 /** The far end of a link. */
-export interface FarNode extends Far {
+export interface RemoteBackend extends RemoteNode {
   readonly backend: Pick<Backend, 'list' | 'diagnose'>
   /**
    * Executes this process's commands.
@@ -27,83 +27,84 @@ export interface FarNode extends Far {
     sentMs: number,
   ): readonly Promise<unknown>[]
   /**
-   * Passes this process's events to `hear` until the returned function is called. A process
+   * Passes this process's events to `listener` until the returned function is called. A process
    * receives events only for requests that it created.
    */
-  listen(process: string, hear: (hint: BackendEvent) => void): () => void
+  listen(process: string, listener: (event: BackendEvent) => void): () => void
 }
 
-export class Link implements Backend {
+export class SimulatedLink implements Backend {
   readonly kind = 'simulated'
 
   readonly #wire: Wire
-  readonly #far: FarNode
-  readonly #sendsLists: boolean
+  readonly #remote: RemoteBackend
+  readonly #sendsBatches: boolean
   readonly #wallMs: () => number
   readonly #listeners = new Set<() => void>()
   /** For each name, resolves when its latest `acquire` has been executed. */
   readonly #lastAcquire = new Map<string, Promise<unknown>>()
   /** Callbacks that fail each in-flight call. */
-  readonly #open = new Set<(error: BackendError) => void>()
+  readonly #inFlightRejections = new Set<(error: BackendError) => void>()
 
   /**
-   * @param sendsLists - Whether a batch is one message. Otherwise each command is a separate
+   * @param sendsBatches - Whether a batch is one message. Otherwise each command is a separate
    *   message, and they may be reordered.
    */
   constructor(
     wire: Wire,
-    far: FarNode,
-    { sendsLists, runtime }: Pick<Caller, 'sendsLists' | 'runtime'>,
+    remote: RemoteBackend,
+    { sendsBatches, runtime }: Pick<ClientContext, 'sendsBatches' | 'runtime'>,
   ) {
     this.#wire = wire
-    this.#far = far
-    this.#sendsLists = sendsLists
+    this.#remote = remote
+    this.#sendsBatches = sendsBatches
     this.#wallMs = () => runtime.wallMs()
   }
 
   execute<C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] {
     const lastOfBatch = new Map<string, Promise<unknown>>()
-    return this.#sendsLists
+    return this.#sendsBatches
       ? this.#send(commands, lastOfBatch)
       : commands.flatMap((command) => this.#send([command], lastOfBatch))
   }
 
-  subscribe(hear: (hint: BackendEvent) => void): () => void {
+  subscribe(listener: (event: BackendEvent) => void): () => void {
     const wire = this.#wire
     const { process } = wire.inbox
     const subscriber: Subscriber = {
       name: process,
       wire,
-      hear: (hint) => hear(hint as BackendEvent),
+      receive: (event) => listener(event as BackendEvent),
     }
-    const end = this.#far.listen(process, (hint) =>
-      wire.tell(subscriber, hint, JSON.stringify(hint)),
+    const unsubscribe = this.#remote.listen(process, (event) =>
+      wire.push(subscriber, event, JSON.stringify(event)),
     )
-    this.#listeners.add(end)
-    return end
+    this.#listeners.add(unsubscribe)
+    return unsubscribe
   }
 
   async *list(prefixes: readonly string[]): AsyncIterable<readonly QueueSnapshot[]> {
-    yield* this.#far.backend.list(prefixes)
+    yield* this.#remote.backend.list(prefixes)
   }
 
   diagnose(): Promise<readonly Diagnostic[]> {
-    return this.#far.backend.diagnose()
+    return this.#remote.backend.diagnose()
   }
 
   /** In-flight commands still reach the server. */
   resetConnections(): boolean {
-    for (const end of this.#open) end(new BackendError('UNAVAILABLE', 'the connection was closed'))
+    for (const reject of this.#inFlightRejections)
+      reject(new BackendError('UNAVAILABLE', 'the connection was closed'))
     return true
   }
 
   async close(): Promise<void> {
-    for (const end of this.#listeners) end()
+    for (const unsubscribe of this.#listeners) unsubscribe()
   }
 
   /**
-   * Executes a message after those that the contract orders before it: earlier commands of its batch
-   * for the same name, and earlier `acquire` commands for the same name.
+   * Executes a message after those that the contract orders before it: earlier commands of its
+   * batch for the same name, and earlier `acquire` commands for the same name.
    *
    * @returns The function to call when the message arrives.
    */
@@ -137,21 +138,21 @@ export class Link implements Backend {
     const sentMs = this.#wallMs()
     const outcomes = new Promise<readonly unknown[]>((resolve, reject) => {
       const { world, inbox } = this.#wire
-      const execute = () => Promise.all(this.#far.execute(inbox.process, commands, sentMs))
+      const execute = () => Promise.all(this.#remote.execute(inbox.process, commands, sentMs))
       const arrive =
-        world.keepsOrder && world.healed()
+        world.keepsOrder && world.isHealed()
           ? this.#inContractOrder(commands, lastOfBatch, execute)
           : execute
-      const answer = this.#wire.send(kindOf(first), this.#far, getQueueName(first), arrive)
-      this.#open.add(reject)
-      answer.then(resolve, reject).finally(() => this.#open.delete(reject))
+      const reply = this.#wire.send(toMessageKind(first), this.#remote, getQueueName(first), arrive)
+      this.#inFlightRejections.add(reject)
+      reply.then(resolve, reject).finally(() => this.#inFlightRejections.delete(reject))
     })
     return commands.map(async (_, index) => (await outcomes)[index] as CommandResult<C>)
   }
 }
 
 /** Classifies a command as one of the plan's message kinds. */
-function kindOf({ op }: Command): MessageKind {
+function toMessageKind({ op }: Command): MessageKind {
   switch (op) {
     case 'forceRelease':
       return 'release'

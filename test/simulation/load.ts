@@ -7,25 +7,25 @@ import { getHealedAt } from './plan.ts'
 import { Random } from './random.ts'
 
 /** Separates the random streams of the load from those of the plan. */
-const FAMILY = 4000
+const STREAM_ID = 4000
 /** The share of plans with load. The others keep the tighter time bounds of an idle client. */
 const LOADED_SHARE = 1 / 3
 
 export function withLoad(plan: Plan): Plan {
-  if (!new Random(plan.seed, FAMILY).chance(LOADED_SHARE)) return plan
+  if (!new Random(plan.seed, STREAM_ID).chance(LOADED_SHARE)) return plan
   const processes = plan.processes.map((process): ProcessPlan => {
-    const random = new Random(plan.seed, FAMILY, process.stream)
+    const random = new Random(plan.seed, STREAM_ID, process.stream)
     return {
       ...process,
       maxInFlight: random.pick([1, 1, 2, 4, undefined]),
       maxWaitersPerName: random.pick([1, 1, 2, 4, undefined]),
-      bursts: Array.from({ length: random.whole(0, 2) }, (_, index) =>
+      bursts: Array.from({ length: random.integer(0, 2) }, (_, index) =>
         createBurst(random, plan, process, `${process.name}-${index}`),
       ),
     }
   })
   const loaded = withChurn({ ...plan, processes, hasLoad: true })
-  return plan.site.kind === 'etcd' ? withSharedBursts(loaded) : loaded
+  return plan.server.kind === 'etcd' ? withSharedBursts(loaded) : loaded
 }
 
 /**
@@ -34,28 +34,28 @@ export function withLoad(plan: Plan): Plan {
  * behind it must not overtake it.
  */
 function withChurn(plan: Plan): Plan {
-  const random = new Random(plan.seed, FAMILY, 0, 1)
-  if (plan.site.kind === 'etcd' || random.chance(0.75)) return plan
+  const random = new Random(plan.seed, STREAM_ID, 0, 1)
+  if (plan.server.kind === 'etcd' || random.chance(0.75)) return plan
   const [process, ...others] = plan.processes as [ProcessPlan, ...ProcessPlan[]]
   const tasks = Array.from({ length: 12 }, (): TaskPlan => ({
     ...random.pick(process.lanes.flat()),
     name: 'churn',
-    shape: 'semaphore',
-    permits: random.whole(1, 2),
+    primitive: 'semaphore',
+    permits: random.integer(1, 2),
     gapMs: random.between(0, 30 * plan.network.delayMs),
     waitMs: random.pick([0, Infinity]),
     repeatWaitMs: random.pick([0, Infinity]),
     abortAfterMs: undefined,
     holdMs: 0,
     accesses: 0,
-    renewsFor: 0,
+    renewalFraction: 0,
   }))
   // With a small window, some of these tries are not sent in the batch of their release.
   const tries = tasks.map((_, index): TaskPlan => ({
     ...random.pick(process.lanes.flat()),
     name: `churn-${index}`,
-    shape: 'mutex',
-    through: 'acquire',
+    primitive: 'mutex',
+    api: 'acquire',
     gapMs: random.between(0, 30 * (plan.network.delayMs + plan.network.jitterMs)),
     waitMs: Infinity,
     abortAfterMs: undefined,
@@ -77,7 +77,7 @@ function withChurn(plan: Plan): Plan {
  * etcd backend appends such requests in groups, and a writer may arrive in the middle of one.
  */
 function withSharedBursts(plan: Plan): Plan {
-  const random = new Random(plan.seed, FAMILY, 0)
+  const random = new Random(plan.seed, STREAM_ID, 0)
   if (random.chance(0.5)) return plan
   const latestStartMs = Math.max(...plan.processes.map(({ startAtMs }) => startAtMs))
   const atMs = random.chance(0.5)
@@ -85,18 +85,18 @@ function withSharedBursts(plan: Plan): Plan {
     : 1.05 * getHealedAt(plan)
   const isSemaphore = random.chance(0.4)
   const processes = plan.processes.map((process): ProcessPlan => {
-    const shape = isSemaphore ? 'semaphore' : random.weighted({ read: 3, write: 2 })
+    const primitive = isSemaphore ? 'semaphore' : random.weighted({ read: 3, write: 2 })
     const tasks = Array.from(
-      { length: shape === 'write' ? 1 : random.whole(2, 6) },
+      { length: primitive === 'write' ? 1 : random.integer(2, 6) },
       (): TaskPlan => ({
         ...random.pick(process.lanes.flat()),
         name: 'group',
-        shape,
+        primitive,
         gapMs: 0,
         waitMs: random.chance(0.85) ? Infinity : 0,
         abortAfterMs: random.chance(0.1) ? random.between(0, 20) : undefined,
         holdMs: random.between(0, 30),
-        accesses: random.whole(0, 1),
+        accesses: random.integer(0, 1),
         thinkMs: 10,
         everyMs: 0,
       }),
@@ -118,7 +118,7 @@ function createBurst(random: Random, plan: Plan, process: ProcessPlan, id: strin
   const spacingMs = random.pick([0, 0, 5, 50])
   const templates = process.lanes.flat()
   const sharedName = random.pick(templates).name
-  const tasks = Array.from({ length: random.whole(3, 16) }, (_, index): TaskPlan => {
+  const tasks = Array.from({ length: random.integer(3, 16) }, (_, index): TaskPlan => {
     const template = random.pick(templates)
     const isShared = spread === 'one name' || (spread === 'both' && random.chance(0.5))
     const waitMs = { forever: Infinity, limited: random.between(20, template.ttlMs), try: 0 }[
@@ -131,13 +131,13 @@ function createBurst(random: Random, plan: Plan, process: ProcessPlan, id: strin
       waitMs,
       abortAfterMs: random.chance(0.2) ? random.between(0, random.pick([10, 300])) : undefined,
       holdMs: random.chance(0.9) ? random.between(0, 30) : template.holdMs,
-      accesses: random.whole(0, 1),
+      accesses: random.integer(0, 1),
       thinkMs: 10,
     }
     if (isShared)
       return random.chance(0.3) ? { ...task, repeatWaitMs: random.pick([0, Infinity]) } : task
     if (random.chance(0.5)) return task
-    return { ...task, shape: 'mutex', through: 'acquire', everyMs: 0, triesAfterRelease: true }
+    return { ...task, primitive: 'mutex', api: 'acquire', everyMs: 0, triesAfterRelease: true }
   })
   return { afterMs, tasks }
 }

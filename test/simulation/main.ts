@@ -12,13 +12,13 @@
  * Exits with 0 if there was no violation or, for mutants, if all were detected. Otherwise exits
  * with 1.
  */
-import { loadLibrary, source } from './library.ts'
+import { loadLibrary, SOURCE_DIR } from './library.ts'
 import type { ModelName } from './models.ts'
 import { MODELS } from './models.ts'
 import type { Mutant } from './mutant.ts'
 import { withMutant } from './mutant.ts'
-import { run } from './run.ts'
-import { report, shrink } from './shrink.ts'
+import { runPlan } from './run.ts'
+import { formatReport, shrink } from './shrink.ts'
 import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
 
 const { values } = parseScriptArgs(import.meta.url, {
@@ -36,13 +36,15 @@ const { values } = parseScriptArgs(import.meta.url, {
  * Within this many schedules, faults must cause a lost update in an unguarded register. Otherwise
  * the simulation is ineffective.
  */
-const HARMFUL_FROM = 1000
+const MIN_SCHEDULES_FOR_LOST_UPDATE = 1000
 
 // Slow acquisitions are expected here, and their warnings would bury the results.
 process.removeAllListeners('warning')
 // Every schedule creates many errors whose stack traces are never read.
 Error.stackTraceLimit = values.trace ? 10 : 0
-process.exitCode = (await (values.mutants || values.mutant !== undefined ? catchAll() : simulate()))
+process.exitCode = (await (values.mutants || values.mutant !== undefined
+  ? runMutants()
+  : simulate()))
   ? 0
   : 1
 
@@ -50,22 +52,22 @@ async function simulate(): Promise<boolean> {
   const [from = Number.NaN, to = from] = values.seeds.split('..').map(Number)
   if (!(from <= to))
     throw new Error(`--seeds is '${values.seeds}'; use a range such as 1..5000, or one number`)
-  const model = modelOf(values.model ?? 'memory')
-  const library = await loadLibrary(source)
+  const model = parseModelName(values.model ?? 'memory')
+  const library = await loadLibrary(SOURCE_DIR)
   let [grants, openLost] = [0, 0]
   for (let seed = from; seed <= to; seed += 1) {
-    const plan = MODELS[model].planOf(seed)
-    const outcome = await run(plan, library, { trace: values.trace })
-    if (values.trace) console.log(report(outcome))
+    const plan = MODELS[model].generatePlan(seed)
+    const outcome = await runPlan(plan, library, { trace: values.trace })
+    if (values.trace) console.log(formatReport(outcome))
     if (outcome.violations.length > 0) {
       console.log(
         `seed ${seed}: ${outcome.violations.map(({ checker, text }) => `${checker}: ${text}`).join('; ')}`,
       )
-      if (!values.trace) console.log(report(await shrink(plan, library)))
+      if (!values.trace) console.log(formatReport(await shrink(plan, library)))
       return false
     }
     grants += outcome.grants
-    openLost += outcome.openLost
+    openLost += outcome.unguardedLostUpdates
   }
   const schedules = to - from + 1
   console.log(
@@ -73,48 +75,48 @@ async function simulate(): Promise<boolean> {
       `the unguarded registers lost ${openLost} updates`,
   )
   // A run that cannot fail proves nothing.
-  return openLost > 0 || schedules < HARMFUL_FROM
+  return openLost > 0 || schedules < MIN_SCHEDULES_FOR_LOST_UPDATE
 }
 
-async function catchAll(): Promise<boolean> {
+async function runMutants(): Promise<boolean> {
   // A mutant can also cause unhandled rejections. The checkers still evaluate the run.
   process.on('unhandledRejection', () => {})
-  const only = values.model === undefined ? undefined : modelOf(values.model)
-  const wanted = Object.entries(MODELS).flatMap(([model, { mutants }]) =>
+  const selectedModel = values.model === undefined ? undefined : parseModelName(values.model)
+  const selected = Object.entries(MODELS).flatMap(([model, { mutants }]) =>
     mutants
       .filter(
-        ({ name, seedsMax }) =>
-          (values.mutant ?? name) === name && seedsMax <= Number(values.within),
+        ({ name, maxSeeds }) =>
+          (values.mutant ?? name) === name && maxSeeds <= Number(values.within),
       )
       .flatMap((mutant) =>
-        (only ?? model) === model ? [[model as ModelName, mutant] as const] : [],
+        (selectedModel ?? model) === model ? [[model as ModelName, mutant] as const] : [],
       ),
   )
-  if (wanted.length === 0) throw new Error('no mutant matches; see the mutants.ts files')
+  if (selected.length === 0) throw new Error('no mutant matches; see the mutants.ts files')
   let caught = 0
-  for (const [model, mutant] of wanted) if (await isCaught(model, mutant)) caught += 1
-  console.log(`${caught} of ${wanted.length} mutants caught`)
-  return caught === wanted.length
+  for (const [model, mutant] of selected) if (await isCaught(model, mutant)) caught += 1
+  console.log(`${caught} of ${selected.length} mutants caught`)
+  return caught === selected.length
 }
 
 async function isCaught(model: ModelName, mutant: Mutant): Promise<boolean> {
-  const { name, seedsMax } = mutant
-  return withMutant(mutant, source, async (library) => {
-    for (let seed = 1; seed <= seedsMax; seed += 1) {
-      const plan = MODELS[model].planOf(seed)
-      const { violations } = await run(plan, library)
+  const { name, maxSeeds } = mutant
+  return withMutant(mutant, SOURCE_DIR, async (library) => {
+    for (let seed = 1; seed <= maxSeeds; seed += 1) {
+      const plan = MODELS[model].generatePlan(seed)
+      const { violations } = await runPlan(plan, library)
       if (violations.length === 0) continue
       const checkers = new Set(violations.map(({ checker }) => checker))
-      console.log(`${name}: caught at seed ${seed} of ${seedsMax} by ${[...checkers].join(', ')}`)
-      if (values.mutant !== undefined) console.log(report(await shrink(plan, library)))
+      console.log(`${name}: caught at seed ${seed} of ${maxSeeds} by ${[...checkers].join(', ')}`)
+      if (values.mutant !== undefined) console.log(formatReport(await shrink(plan, library)))
       return true
     }
-    console.log(`${name}: SURVIVED ${seedsMax} seeds`)
+    console.log(`${name}: SURVIVED ${maxSeeds} seeds`)
     return false
   })
 }
 
-function modelOf(name: string): ModelName {
+function parseModelName(name: string): ModelName {
   if (name in MODELS) return name as ModelName
   throw new Error(`unknown model ${name}; expected one of: ${Object.keys(MODELS).join(', ')}`)
 }

@@ -1,18 +1,18 @@
 /** Plans in which overlapping multi-locks compete with each other and with single locks. */
-import { registerPlanOf } from './cas/plan.ts'
-import { singlePlanOf } from './memory/plan.ts'
+import { generateCasPlan } from './cas/plan.ts'
+import { generateSingleServerPlan } from './memory/plan.ts'
 import type { Mutant } from './mutant.ts'
 import type { Plan, TaskPlan } from './plan.ts'
 import { Random } from './random.ts'
 
 /** Separates the random streams of the multi-locks from those of the plan. */
-const FAMILY = 5000
+const STREAM_ID = 5000
 const NAMES = ['a', 'b', 'c', 'd', 'e', 'f', 'g']
 
-export function multiLockPlanOf(seed: number): Plan {
-  const plan = seed % 3 === 0 ? registerPlanOf(seed) : singlePlanOf(seed)
+export function generateMultiLockPlan(seed: number): Plan {
+  const plan = seed % 3 === 0 ? generateCasPlan(seed) : generateSingleServerPlan(seed)
   const processes = plan.processes.map((process) => {
-    const random = new Random(seed, FAMILY, process.stream)
+    const random = new Random(seed, STREAM_ID, process.stream)
     return {
       ...process,
       lanes: process.lanes.map((lane) =>
@@ -30,7 +30,7 @@ function toMultiLock(random: Random, process: string, task: TaskPlan): TaskPlan 
     random.pick(['a', `0-${process}`]),
     ...NAMES.slice(1).filter(() => random.chance(0.7)),
   ]
-  return { ...task, shape: 'mutex', names, everyMs: 0, accesses: Math.min(task.accesses, 1) }
+  return { ...task, primitive: 'mutex', names, everyMs: 0, accesses: Math.min(task.accesses, 1) }
 }
 
 const acquisition = 'primitives/multi-acquisition.ts'
@@ -38,7 +38,7 @@ const acquisition = 'primitives/multi-acquisition.ts'
 export const multiLockMutants: readonly Mutant[] = [
   {
     name: 'keeps-later-names',
-    mistake: 'a multi-lock that loses a race keeps later names while it waits, and deadlocks',
+    description: 'a multi-lock that loses a race keeps later names while it waits, and deadlocks',
     patches: [
       {
         file: acquisition,
@@ -53,18 +53,18 @@ export const multiLockMutants: readonly Mutant[] = [
           'this.#pending.splice(0, count, ...requests.filter(({ name }) => !this.#leases.some((each) => each.name === name)))',
       },
     ],
-    seedsMax: 200,
+    maxSeeds: 200,
   },
   {
     name: 'no-rollback',
-    mistake: 'a multi-lock neither keeps nor releases the grants after a lost race',
+    description: 'a multi-lock neither keeps nor releases the grants after a lost race',
     patches: [{ file: acquisition, find: 'granted.slice(keptCount)', replace: '[]' }],
-    seedsMax: 200,
+    maxSeeds: 200,
   },
   {
     name: 'aged-leases',
-    mistake: 'a multi-lock does not renew the leases that have aged while it waited',
+    description: 'a multi-lock does not renew the leases that have aged while it waited',
     patches: [{ file: acquisition, find: 'await this.#renewEarlierLeases()', replace: '' }],
-    seedsMax: 200,
+    maxSeeds: 200,
   },
 ]

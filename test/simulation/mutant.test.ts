@@ -1,10 +1,10 @@
 import { expect, test } from 'vitest'
-import { source } from './library.ts'
+import { SOURCE_DIR } from './library.ts'
 import { MODELS } from './models.ts'
-import { patched } from './mutant.ts'
+import { applyPatches } from './mutant.ts'
 
 test('every mutant applies to the current source', () => {
   for (const { mutants } of Object.values(MODELS))
     for (const mutant of mutants)
-      expect(patched(mutant, source).size, mutant.name).toBeGreaterThan(0)
+      expect(applyPatches(mutant, SOURCE_DIR).size, mutant.name).toBeGreaterThan(0)
 })

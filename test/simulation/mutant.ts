@@ -8,15 +8,15 @@ import { cpSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync }
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { Library } from './library.ts'
-import { REGISTER, loadLibrary } from './library.ts'
+import { REGISTER_PATH, loadLibrary } from './library.ts'
 
 export interface Mutant {
   readonly name: string
   /** A description of the bug. */
-  readonly mistake: string
+  readonly description: string
   readonly patches: readonly Patch[]
   /** The mutant must be detected within this many seeds. */
-  readonly seedsMax: number
+  readonly maxSeeds: number
 }
 
 export interface Patch {
@@ -36,9 +36,9 @@ export async function withMutant<T>(
     const root = join(folder, 'src')
     cpSync(source, root, { recursive: true })
     symlinkSync(join(source, '../node_modules'), join(folder, 'node_modules'))
-    cpSync(join(source, REGISTER), join(root, REGISTER))
+    cpSync(join(source, REGISTER_PATH), join(root, REGISTER_PATH))
     writeFileSync(join(folder, 'package.json'), '{ "type": "module" }')
-    for (const [file, text] of patched(mutant, root)) writeFileSync(join(root, file), text)
+    for (const [file, text] of applyPatches(mutant, root)) writeFileSync(join(root, file), text)
     return await work(await loadLibrary(root))
   } finally {
     rmSync(folder, { recursive: true, force: true })
@@ -46,20 +46,20 @@ export async function withMutant<T>(
 }
 
 /** Returns the files that the mutant changes, with their new content. */
-export function patched(
+export function applyPatches(
   { name, patches }: Pick<Mutant, 'name' | 'patches'>,
   root: string,
 ): ReadonlyMap<string, string> {
-  const texts = new Map<string, string>()
+  const contents = new Map<string, string>()
   for (const { file, find, replace } of patches) {
-    const text = texts.get(file) ?? readFileSync(join(root, file), 'utf8')
-    const found = text.split(find).length - 1
-    if (found !== 1)
-      throw new Error(`mutant ${name}: ${file} has ${found} times, not once: ${find}`)
-    texts.set(
+    const text = contents.get(file) ?? readFileSync(join(root, file), 'utf8')
+    const matchCount = text.split(find).length - 1
+    if (matchCount !== 1)
+      throw new Error(`mutant ${name}: ${file} has ${matchCount} times, not once: ${find}`)
+    contents.set(
       file,
       text.replace(find, () => replace),
     )
   }
-  return texts
+  return contents
 }

@@ -16,10 +16,10 @@ vi.setConfig({ testTimeout: 1_800_000 })
 const simulate = (...args: string[]) =>
   promisify(execFile)(process.execPath, [...STRIP_TYPES, 'test/simulation/main.ts', ...args])
 
-test('a thousand schedules break nothing, and the faults in them do harm', async () => {
+test('a thousand schedules violate no guarantee, although their faults cause lost updates without fencing', async () => {
   expect((await simulate('--seeds', '1..1000')).stdout).toContain('1000 schedules')
 })
 
-test('every planted mistake is caught within its number of seeds; in npm test, if that is not too large', async () => {
+test('every mutant is caught within its number of seeds; slow ones only with HOLDFAST_LONG', async () => {
   await simulate('--mutants', ...(IS_LONG ? [] : ['--within', '600']))
 })

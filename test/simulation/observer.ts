@@ -11,27 +11,27 @@ import type { Queue, QueueEntry } from '../../src/backends/engine/lock-table.ts'
 import type { Recorder } from '../../harness/history/history.ts'
 
 /** A request as it appears in a queue snapshot. */
-export interface Seen {
+export interface ObservedRequest {
   readonly fencingToken: number
   readonly weight: number
   /** The hold that it belongs to. */
   readonly hold: string | undefined
   /** If set, the request has no owner, and is retained until this time on the history's clock. */
-  readonly lingersUntil: number | undefined
+  readonly retainedUntil: number | undefined
 }
 
 /** A snapshot of a queue. */
-export interface Look {
+export interface ObservedQueue {
   readonly capacity: number
-  readonly holders: readonly Seen[]
-  readonly waiters: readonly Seen[]
+  readonly holders: readonly ObservedRequest[]
+  readonly waiters: readonly ObservedRequest[]
 }
 
-interface Known {
-  readonly seen: Seen
-  holds: boolean
+interface TrackedRequest {
+  readonly observed: ObservedRequest
+  isHolder: boolean
   /** The request may be retained until this time, because the clock has since jumped back. */
-  readonly atMostUntil: number
+  readonly maxRetainedUntil: number
 }
 
 /** The most that rounding can add to a retained request's expiry time. */
@@ -40,7 +40,7 @@ const ROUNDING_MS = 1
 export class Observer {
   readonly #process: string
   readonly #recorder: Recorder
-  readonly #queues = new Map<string, Map<number, Known>>()
+  readonly #queues = new Map<string, Map<number, TrackedRequest>>()
 
   constructor(process: string, recorder: Recorder) {
     this.#process = process
@@ -48,37 +48,43 @@ export class Observer {
   }
 
   /** Returns the requests in a queue's last snapshot, in order. */
-  entries(name: string): Seen[] {
-    return [...(this.#queues.get(name)?.values() ?? [])].map(({ seen }) => seen)
+  entries(name: string): ObservedRequest[] {
+    return [...(this.#queues.get(name)?.values() ?? [])].map(({ observed }) => observed)
   }
 
-  /** Records the changes between the previous snapshot and `look`, the current one. */
-  look(name: string, look: Look | undefined): void {
-    const known = this.#queues.get(name) ?? new Map<number, Known>()
-    this.#queues.set(name, known)
-    const { holders = [], waiters = [], capacity = 0 } = look ?? {}
-    const all = [...holders, ...waiters]
-    for (const { seen } of known.values()) {
-      if (all.some(({ fencingToken }) => fencingToken === seen.fencingToken)) continue
-      known.delete(seen.fencingToken)
-      this.left(name, seen)
+  /** Records the changes between the previous snapshot and `queue`, the current one. */
+  recordQueue(name: string, queue: ObservedQueue | undefined): void {
+    const tracked = this.#queues.get(name) ?? new Map<number, TrackedRequest>()
+    this.#queues.set(name, tracked)
+    const { holders = [], waiters = [], capacity = 0 } = queue ?? {}
+    const requests = [...holders, ...waiters]
+    for (const { observed } of tracked.values()) {
+      if (requests.some(({ fencingToken }) => fencingToken === observed.fencingToken)) continue
+      tracked.delete(observed.fencingToken)
+      this.recordRemoval(name, observed)
     }
-    for (const seen of all) this.#see(name, capacity, known, seen)
-    for (const { fencingToken } of holders) this.#holds(name, fencingToken)
+    for (const observed of requests) this.#recordRequest(name, capacity, tracked, observed)
+    for (const { fencingToken } of holders) this.#recordGrant(name, fencingToken)
   }
 
   /** Records that a client was notified that this request is granted, or that it is waiting. */
-  told(name: string, fencingToken: number, waits = false): void {
-    if (!waits) return this.#holds(name, fencingToken)
-    const hold = this.#queues.get(name)?.get(fencingToken)?.seen.hold
+  recordReply(name: string, fencingToken: number, isWaiting = false): void {
+    if (!isWaiting) return this.#recordGrant(name, fencingToken)
+    const hold = this.#queues.get(name)?.get(fencingToken)?.observed.hold
     this.#recorder.record(this.#process, { kind: 'server-waiting', name, fencingToken, hold })
   }
 
-  left(name: string, { fencingToken, hold }: Pick<Seen, 'fencingToken' | 'hold'>): void {
+  recordRemoval(
+    name: string,
+    { fencingToken, hold }: Pick<ObservedRequest, 'fencingToken' | 'hold'>,
+  ): void {
     this.#recorder.record(this.#process, { kind: 'removed', name, fencingToken, hold })
   }
 
-  evicted(name: string, { fencingToken, hold }: Pick<Seen, 'fencingToken' | 'hold'>): void {
+  recordForceRelease(
+    name: string,
+    { fencingToken, hold }: Pick<ObservedRequest, 'fencingToken' | 'hold'>,
+  ): void {
     this.#recorder.record(this.#process, { kind: 'force-released', name, fencingToken, hold })
   }
 
@@ -88,77 +94,85 @@ export class Observer {
    *
    * @returns The lost requests. The caller knows when they were removed, and records that.
    */
-  forgot(name: string, until: number, look: Look | undefined): Seen[] {
+  recordDataLoss(name: string, until: number, queue: ObservedQueue | undefined): ObservedRequest[] {
     const before = this.entries(name)
     this.#recorder.record(this.#process, { kind: 'data-loss', name, until })
     this.#queues.delete(name)
-    this.look(name, look)
-    const there = this.#queues.get(name)!
-    return before.filter(({ fencingToken }) => !there.has(fencingToken))
+    this.recordQueue(name, queue)
+    const remaining = this.#queues.get(name)!
+    return before.filter(({ fencingToken }) => !remaining.has(fencingToken))
   }
 
   /**
    * Allows currently retained requests to last `byMs` longer, after the server's clock jumped back
    * or when processes read different clocks. Their expiry depends on that clock alone.
    */
-  mayLinger(name: string, byMs: number): void {
-    const queue = this.#queues.get(name) ?? new Map<number, Known>()
-    for (const [fencingToken, known] of queue) {
-      const atMostUntil = Math.max(known.atMostUntil, byMs + (known.seen.lingersUntil ?? -Infinity))
-      queue.set(fencingToken, { ...known, atMostUntil })
+  extendRetention(name: string, byMs: number): void {
+    const queue = this.#queues.get(name) ?? new Map<number, TrackedRequest>()
+    for (const [fencingToken, tracked] of queue) {
+      const maxRetainedUntil = Math.max(
+        tracked.maxRetainedUntil,
+        byMs + (tracked.observed.retainedUntil ?? -Infinity),
+      )
+      queue.set(fencingToken, { ...tracked, maxRetainedUntil })
     }
   }
 
-  #holds(name: string, fencingToken: number): void {
-    const known = this.#queues.get(name)?.get(fencingToken)
-    if (known?.holds) return
-    if (known) known.holds = true
+  #recordGrant(name: string, fencingToken: number): void {
+    const tracked = this.#queues.get(name)?.get(fencingToken)
+    if (tracked?.isHolder) return
+    if (tracked) tracked.isHolder = true
     this.#recorder.record(this.#process, {
       kind: 'server-granted',
       name,
       fencingToken,
-      hold: known?.seen.hold,
+      hold: tracked?.observed.hold,
     })
   }
 
-  #see(name: string, capacity: number, known: Map<number, Known>, now: Seen): void {
-    const { fencingToken, weight, lingersUntil } = now
-    const before = known.get(fencingToken)
-    const seen = before ? { ...now, hold: before.seen.hold } : now
-    const about = { name, fencingToken, hold: seen.hold }
+  #recordRequest(
+    name: string,
+    capacity: number,
+    tracked: Map<number, TrackedRequest>,
+    current: ObservedRequest,
+  ): void {
+    const { fencingToken, weight, retainedUntil: getRetainedUntil } = current
+    const before = tracked.get(fencingToken)
+    const observed = before ? { ...current, hold: before.observed.hold } : current
+    const fields = { name, fencingToken, hold: observed.hold }
     if (!before)
-      this.#recorder.record(this.#process, { kind: 'enqueued', ...about, weight, capacity })
-    const atMostUntil = before?.atMostUntil ?? -Infinity
-    const untilBefore = Math.max(before?.seen.lingersUntil ?? -Infinity, atMostUntil)
-    if (lingersUntil !== undefined && lingersUntil > untilBefore + ROUNDING_MS)
-      this.#recorder.record(this.#process, { kind: 'retained', ...about, until: lingersUntil })
-    known.set(fencingToken, { seen, holds: before?.holds ?? false, atMostUntil })
+      this.#recorder.record(this.#process, { kind: 'enqueued', ...fields, weight, capacity })
+    const maxRetainedUntil = before?.maxRetainedUntil ?? -Infinity
+    const untilBefore = Math.max(before?.observed.retainedUntil ?? -Infinity, maxRetainedUntil)
+    if (getRetainedUntil !== undefined && getRetainedUntil > untilBefore + ROUNDING_MS)
+      this.#recorder.record(this.#process, { kind: 'retained', ...fields, until: getRetainedUntil })
+    tracked.set(fencingToken, { observed, isHolder: before?.isHolder ?? false, maxRetainedUntil })
   }
 }
 
 /** @param rate - The rate of the server's clock relative to the history's clock. */
-export function lookAt(
-  view: QueueSnapshot | null | undefined,
+export function observeSnapshot(
+  snapshot: QueueSnapshot | null | undefined,
   now: number,
   rate: number,
-): Look | undefined {
-  if (!view) return undefined
-  const seen = ({
+): ObservedQueue | undefined {
+  if (!snapshot) return undefined
+  const toObserved = ({
     fencingToken,
     weight,
     metadata,
     retained,
     remainingMs,
-  }: RequestSnapshot): Seen => ({
+  }: RequestSnapshot): ObservedRequest => ({
     fencingToken,
     weight,
-    hold: labelOf(metadata),
-    lingersUntil: retained ? now + remainingMs / rate : undefined,
+    hold: parseHoldLabel(metadata),
+    retainedUntil: retained ? now + remainingMs / rate : undefined,
   })
   return {
-    capacity: view.capacity,
-    holders: view.holders.map(seen),
-    waiters: view.waiters.map(seen),
+    capacity: snapshot.capacity,
+    holders: snapshot.holders.map(toObserved),
+    waiters: snapshot.waiters.map(toObserved),
   }
 }
 
@@ -166,21 +180,21 @@ export function lookAt(
  * Returns a snapshot of a document's queue as last written. An expired request remains until a
  * writer removes it.
  */
-export function lookInto(
+export function observeStoredQueue(
   queue: Queue | undefined,
-  lingersUntil: (place: QueueEntry) => number,
-): Look | undefined {
+  getRetainedUntil: (entry: QueueEntry) => number,
+): ObservedQueue | undefined {
   if (!queue) return undefined
-  const seen = queue.entries.map((place) => ({
-    fencingToken: place.fencingToken,
-    weight: place.weight,
-    hold: labelOf(place.metadata),
-    lingersUntil: place.retained ? lingersUntil(place) : undefined,
+  const observed = queue.entries.map((entry) => ({
+    fencingToken: entry.fencingToken,
+    weight: entry.weight,
+    hold: parseHoldLabel(entry.metadata),
+    retainedUntil: entry.retained ? getRetainedUntil(entry) : undefined,
   }))
   return {
     capacity: queue.capacity,
-    holders: seen.slice(0, queue.holderCount),
-    waiters: seen.slice(queue.holderCount),
+    holders: observed.slice(0, queue.holderCount),
+    waiters: observed.slice(queue.holderCount),
   }
 }
 
@@ -188,8 +202,8 @@ export function lookInto(
  * Returns the hold that a request belongs to, which is stored as its label. Diagnostic requests
  * have none.
  */
-export function labelOf(info: string | undefined): string | undefined {
-  return info === undefined || info === ''
+export function parseHoldLabel(metadata: string | undefined): string | undefined {
+  return metadata === undefined || metadata === ''
     ? undefined
-    : (JSON.parse(info) as { label?: string }).label
+    : (JSON.parse(metadata) as { label?: string }).label
 }

@@ -13,8 +13,8 @@ export interface Plan {
   readonly seed: number
   /** Faults happen until this time. */
   readonly faultsUntilMs: number
-  readonly site: SitePlan
-  readonly allowance: Allowance
+  readonly server: ServerPlan
+  readonly allowance: TimeAllowance
   readonly network: Network
   readonly processes: readonly ProcessPlan[]
   readonly faults: readonly FaultPlan[]
@@ -23,7 +23,7 @@ export interface Plan {
 }
 
 /** The plan of the server that the processes use. */
-export type SitePlan = MemoryPlan | EtcdPlan
+export type ServerPlan = MemoryPlan | EtcdPlan
 
 export interface MemoryPlan {
   readonly kind: 'memory'
@@ -40,23 +40,23 @@ export interface MemoryPlan {
 }
 
 /** The extra time that a backend may take beyond network latency and lease durations. */
-export interface Allowance {
+export interface TimeAllowance {
   /** The time from the last fault until the server has recovered. */
   readonly healMs: number
   /** The extra time for each task that is served earlier. */
   readonly claimTimeoutMs: number
   /** The time until a waiter is notified of its grant. */
   readonly noticeMs: number
-  /** The round trips until a released request is removed. `leaveMs` is added to them. */
-  readonly leaveWays: number
+  /** The round trips until a released request is removed. `releaseMs` is added to them. */
+  readonly releaseRoundTrips: number
   /** How many round trips a request may take. */
-  readonly requestWays?: number
-  readonly leaveMs: number
+  readonly requestRoundTrips?: number
+  readonly releaseMs: number
   /**
    * The time until a holder is notified that its request was removed, if the server notifies it at
    * all.
    */
-  readonly goneMs?: number
+  readonly removalNoticeMs?: number
   /**
    * The time from the promotion of a waiter until its caller has the lease, if no fault interferes.
    * Not set if waiters depend on polling. See wakeups.ts.
@@ -73,7 +73,7 @@ export interface Network {
   readonly tailRate: number
   readonly tailMs: number
   readonly lossRate: number
-  readonly doubleRate: number
+  readonly duplicateRate: number
   /** The share of lost messages that are dropped silently, without an error. */
   readonly silentRate: number
   /**
@@ -82,7 +82,7 @@ export interface Network {
    */
   readonly wakeLossRate: number
   readonly wakeLateRate: number
-  readonly wakeAstrayRate: number
+  readonly wakeMisdeliveryRate: number
 }
 
 export interface ProcessPlan {
@@ -102,7 +102,7 @@ export interface ProcessPlan {
   /** Each lane runs its tasks sequentially. */
   readonly lanes: readonly (readonly TaskPlan[])[]
   /** Whether a batch of commands is sent as one message. */
-  readonly sendsLists: boolean
+  readonly sendsBatches: boolean
   /** How the process ends as soon as its tasks are done. By default, it keeps running. */
   readonly exit?: 'close' | 'crash'
 }
@@ -114,11 +114,11 @@ export interface BurstPlan {
   readonly tasks: readonly TaskPlan[]
 }
 
-export type Shape = 'mutex' | 'read' | 'write' | 'semaphore'
+export type Primitive = 'mutex' | 'read' | 'write' | 'semaphore'
 
 export interface TaskPlan {
   readonly gapMs: number
-  readonly shape: Shape
+  readonly primitive: Primitive
   readonly name: string
   readonly permits: number
   readonly ttlMs: number
@@ -132,10 +132,10 @@ export interface TaskPlan {
   /** The maximum time between a read and its dependent write. */
   readonly thinkMs: number
   /** Whether it calls `assertHeld()` before each access. */
-  readonly careful: boolean
-  readonly through: 'run' | 'acquire'
+  readonly assertsHeld: boolean
+  readonly api: 'run' | 'acquire'
   /** The task renews its lease manually, for this fraction of its TTL. 0 disables this. */
-  readonly renewsFor: number
+  readonly renewalFraction: number
   /** If nonzero, the task calls a job with this period. */
   readonly everyMs: number
   /** Whether the task campaigns for one term of an election. */
@@ -145,7 +145,9 @@ export interface TaskPlan {
   readonly maxHoldMs: number | undefined
   /** The task does not await its release before it tries the lock again. No other task uses it. */
   readonly triesAfterRelease?: boolean
-  /** In a burst, the `waitMs` of a second call that the task makes as soon as its first has ended. */
+  /**
+   * In a burst, the `waitMs` of a second call that the task makes as soon as its first has ended.
+   */
   readonly repeatWaitMs?: number
   /** If set, the task acquires a multi-lock on these names instead of `name`. */
   readonly names?: readonly string[]
@@ -176,7 +178,7 @@ export type MessageKind =
   | 'enlist'
 
 /** A node is unavailable or slow. */
-type AwayFault =
+type NodeFault =
   | {
       readonly kind: 'away'
       readonly node: number
@@ -216,28 +218,31 @@ export type FaultPlan =
       readonly process: string
       readonly atMs: number
       readonly forMs: number
-      readonly ways: 'both' | 'requests' | 'replies'
+      readonly direction: 'both' | 'requests' | 'replies'
     }
   | { readonly kind: 'evict'; readonly name: string; readonly atMs: number }
   /** The clock of the server jumps. */
   | { readonly kind: 'clock'; readonly atMs: number; readonly byMs: number }
-  | AwayFault
+  | NodeFault
   | { readonly kind: 'forget'; readonly node: number; readonly atMs: number }
   | EtcdFault
-  /** A fault in the `n`-th message of this kind from a process, or to a process for wakeups. */
+  /**
+   * A fault in the `messageNumber`-th message of this kind from a process, or to a process for
+   * wakeups.
+   */
   | {
       readonly kind: 'message'
       readonly process: string
       readonly node?: number
       readonly op: MessageKind
-      readonly n: number
+      readonly messageNumber: number
       /**
        * - `evict-again`: the request is force-released, and then the message is delivered again.
        * - `forget`: the message is executed and acknowledged. Immediately afterwards, its node
-       *   loses its data, or the next fault of `behind` occurs.
+       *   loses its data, or the next fault of `triggeredFaults` occurs.
        * - `late-and-cut`: the reply is delayed, and a temporary partition follows.
        */
-      readonly does:
+      readonly effect:
         | 'lose-request'
         | 'lose-reply'
         | 'late-request'
@@ -254,7 +259,7 @@ export type MessageFault = Extract<FaultPlan, { kind: 'message' }>
 
 /** Faults of etcd members. */
 export type EtcdFault =
-  | AwayFault
+  | NodeFault
   /** The leader steps down, or crashes and restarts. A new one is elected after a delay. */
   | {
       readonly kind: 'election'
@@ -271,7 +276,7 @@ export type EtcdFault =
    * the latest changes.
    */
   | { readonly kind: 'reset'; readonly atMs: number }
-  /** A client of etcd's own lock recipe joins a queue, and leaves it after `forMs`. */
+  /** A client of etcd's own lock recipe is queued, and releases or cancels after `forMs`. */
   | {
       readonly kind: 'foreign'
       readonly name: string
@@ -283,7 +288,7 @@ export type ProcessFault = Extract<
   FaultPlan,
   { kind: 'pause' | 'sleep' | 'jump' | 'crash' | 'partition' }
 >
-export type SiteFault =
+export type ServerFault =
   | Extract<FaultPlan, { kind: 'evict' | 'clock' | 'away' | 'slow' | 'forget' }>
   | EtcdFault
 
@@ -293,17 +298,21 @@ export const CAPACITY = 3
  */
 export const DRIFT = 0.01
 
-export interface Setting {
-  readonly long: boolean
+export interface WorkloadOptions {
+  readonly isLong: boolean
   readonly ttlMs: number
   readonly names: readonly string[]
-  readonly leaning: 'mutex' | 'rw' | 'semaphore'
+  readonly dominantPrimitive: 'mutex' | 'rw' | 'semaphore'
   readonly faultsUntilMs: number
 }
 
-export function processOf(random: Random, stream: number, setting: Setting): ProcessPlan {
-  const { long, ttlMs, faultsUntilMs } = setting
-  const tasks = long ? random.whole(6, 14) : random.whole(3, 5)
+export function generateProcess(
+  random: Random,
+  stream: number,
+  options: WorkloadOptions,
+): ProcessPlan {
+  const { isLong, ttlMs, faultsUntilMs } = options
+  const taskCount = isLong ? random.integer(6, 14) : random.integer(3, 5)
   return {
     name: `p${stream}`,
     stream,
@@ -313,40 +322,43 @@ export function processOf(random: Random, stream: number, setting: Setting): Pro
     claimTimeoutMs: ttlMs * random.pick([0.5, 1, 2]),
     requestTimeoutMs: Math.max(150, ttlMs * random.pick([0.3, 0.6, 1.5])),
     lanes: Array.from({ length: random.chance(0.25) ? 2 : 1 }, () =>
-      Array.from({ length: tasks }, () => taskOf(random, setting)),
+      Array.from({ length: taskCount }, () => generateTask(random, options)),
     ),
-    sendsLists: random.chance(0.5),
+    sendsBatches: random.chance(0.5),
   }
 }
 
-function taskOf(random: Random, { ttlMs, names, leaning }: Setting): TaskPlan {
-  const usual = { mutex: 1, read: 1, write: 1, semaphore: 1 }
-  const shape: Shape = random.weighted(
+function generateTask(
+  random: Random,
+  { ttlMs, names, dominantPrimitive }: WorkloadOptions,
+): TaskPlan {
+  const baseWeights = { mutex: 1, read: 1, write: 1, semaphore: 1 }
+  const primitive: Primitive = random.weighted(
     {
-      mutex: { ...usual, mutex: 20 },
-      rw: { ...usual, read: 10, write: 10 },
-      semaphore: { ...usual, semaphore: 20 },
-    }[leaning],
+      mutex: { ...baseWeights, mutex: 20 },
+      rw: { ...baseWeights, read: 10, write: 10 },
+      semaphore: { ...baseWeights, semaphore: 20 },
+    }[dominantPrimitive],
   )
   const task: Omit<TaskPlan, 'maxHoldMs'> = {
     gapMs: random.chance(0.5) ? random.between(0, 20) : random.between(0, ttlMs / 2),
-    shape,
+    primitive,
     name: random.pick(names),
-    permits: random.chance(0.3) ? random.whole(1, CAPACITY) : 1,
+    permits: random.chance(0.3) ? random.integer(1, CAPACITY) : 1,
     ttlMs,
     // Above the maximum clock drift but far below the default, so that bugs surface sooner.
     marginMs: random.chance(0.8) ? Math.max(8, ttlMs * 0.03) : ttlMs * 0.3,
-    waitMs: waitOf(random, ttlMs),
+    waitMs: generateWaitMs(random, ttlMs),
     // The task often cancels immediately, while its `acquire` is in flight.
     abortAfterMs: random.chance(0.15)
       ? random.between(0, random.pick([10, ttlMs * 1.5]))
       : undefined,
     holdMs: random.chance(0.6) ? random.between(0, ttlMs * 0.3) : random.between(0, ttlMs * 1.6),
-    accesses: random.whole(0, 3),
+    accesses: random.integer(0, 3),
     thinkMs: random.chance(0.7) ? 10 : ttlMs * random.between(0.1, 0.5),
-    careful: random.chance(0.5),
-    through: random.chance(0.25) ? 'run' : 'acquire',
-    renewsFor: random.chance(0.15) ? random.pick([0.3, 0.6, 1]) : 0,
+    assertsHeld: random.chance(0.5),
+    api: random.chance(0.25) ? 'run' : 'acquire',
+    renewalFraction: random.chance(0.15) ? random.pick([0.3, 0.6, 1]) : 0,
     everyMs: 0,
   }
   const retainMs = random.chance(0.15) ? ttlMs * random.between(0.05, 0.3) : undefined
@@ -361,11 +373,11 @@ function taskOf(random: Random, { ttlMs, names, leaning }: Setting): TaskPlan {
  * Makes some tasks hold for longer than their TTL, so that it matters which servers still have
  * their request.
  */
-export function longer(random: Random, task: TaskPlan): TaskPlan {
+export function withLongHold(random: Random, task: TaskPlan): TaskPlan {
   return random.chance(0.4) ? { ...task, holdMs: task.ttlMs * random.between(1, 3) } : task
 }
 
-function waitOf(random: Random, ttlMs: number): number {
+function generateWaitMs(random: Random, ttlMs: number): number {
   switch (random.weighted({ forever: 6, while: 3, not: 2 })) {
     case 'forever':
       return Infinity
@@ -380,13 +392,13 @@ function waitOf(random: Random, ttlMs: number): number {
  * Whether a process is ever suspended. A suspend and a backward wall clock jump in the same second
  * mask each other. That limitation is documented and not tested.
  */
-export function sleeps(faults: readonly FaultPlan[], process: string): boolean {
+export function isEverSuspended(faults: readonly FaultPlan[], process: string): boolean {
   return faults.some((fault) => fault.kind === 'sleep' && fault.process === process)
 }
 
 /** Returns the time when the last fault has ended and all messages that it delayed have arrived. */
 export function getHealedAt({ faultsUntilMs, network, faults, allowance }: Plan): number {
-  const late = faults.map((fault) => {
+  const faultEndTimes = faults.map((fault) => {
     switch (fault.kind) {
       case 'message':
         return faultsUntilMs + 2 * fault.ms
@@ -399,5 +411,5 @@ export function getHealedAt({ faultsUntilMs, network, faults, allowance }: Plan)
         return 0
     }
   })
-  return Math.max(faultsUntilMs + allowance.healMs + 3 * network.tailMs + 100, ...late)
+  return Math.max(faultsUntilMs + allowance.healMs + 3 * network.tailMs + 100, ...faultEndTimes)
 }

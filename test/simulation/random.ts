@@ -28,7 +28,7 @@ export class Random {
   }
 
   /** Returns an integer from `low` to `high`, inclusive. */
-  whole(low: number, high: number): number {
+  integer(low: number, high: number): number {
     return Math.floor(this.between(low, high + 1))
   }
 
@@ -37,16 +37,16 @@ export class Random {
   }
 
   pick<T>(choices: readonly T[]): T {
-    return choices[this.whole(0, choices.length - 1)]!
+    return choices[this.integer(0, choices.length - 1)]!
   }
 
   /** Picks a key with a probability proportional to its weight. */
   weighted<K extends string>(weights: Readonly<Record<K, number>>): K {
     const entries = Object.entries(weights) as [K, number][]
-    let left = this.next() * entries.reduce((sum, [, weight]) => sum + weight, 0)
+    let remaining = this.next() * entries.reduce((sum, [, weight]) => sum + weight, 0)
     for (const [key, weight] of entries) {
-      left -= weight
-      if (left < 0) return key
+      remaining -= weight
+      if (remaining < 0) return key
     }
     return entries.at(-1)![0]
   }

@@ -11,10 +11,10 @@ import { check } from '../../harness/history/checkers/index.ts'
 import type { Event, History, Violation } from '../../harness/history/history.ts'
 import { MemoryRecorder, buildHistory } from '../../harness/history/history.ts'
 import type { TokenHandover } from '../../harness/history/token-calls.ts'
-import { Cluster } from './etcd/cluster.ts'
-import { Coordinator } from './memory/coordinator.ts'
+import { SimulatedCluster } from './etcd/cluster.ts'
+import { MemoryServer } from './memory/server.ts'
 import { checkFlowControl } from './flow-control.ts'
-import { JobLedger, RECORD_LIFETIME_MS } from './jobs.ts'
+import { JobChecker, RECORD_LIFETIME_MS } from './jobs.ts'
 import type { Library } from './library.ts'
 import type { Subscriber, World } from './wire.ts'
 import { Inbox } from './wire.ts'
@@ -24,22 +24,22 @@ import type {
   Plan,
   ProcessFault,
   ProcessPlan,
-  SitePlan,
+  ServerPlan,
   TaskPlan,
   TokenCallPlan,
 } from './plan.ts'
 import { getHealedAt } from './plan.ts'
 import { Random } from './random.ts'
-import { DocumentSite } from './cas/site.ts'
-import type { Site } from './site.ts'
+import { SimulatedStore } from './cas/store.ts'
+import type { SimulatedServer } from './server.ts'
 import { WakeupChecker } from './wakeups.ts'
-import type { Stage } from './worker.ts'
+import type { WorkerContext } from './worker.ts'
 import { Worker } from './worker.ts'
 
 /** The interval between checks for completion. */
 const STEP_MS = 100
 
-export interface Outcome {
+export interface RunResult {
   readonly plan: Plan
   readonly events: readonly Event[]
   /** The violated guarantees. */
@@ -54,28 +54,28 @@ export interface Outcome {
    * Lost updates in the unguarded registers, which show that the faults have an effect. A guarded
    * register must have none.
    */
-  readonly openLost: number
-  readonly lines: readonly string[]
+  readonly unguardedLostUpdates: number
+  readonly traceLines: readonly string[]
 }
 
-export async function run(
+export async function runPlan(
   plan: Plan,
   library: Library,
   options: { readonly trace?: boolean } = {},
-): Promise<Outcome> {
+): Promise<RunResult> {
   const schedule = new Schedule(plan, library, options.trace ?? false)
   await schedule.run()
-  return schedule.outcome()
+  return schedule.getResult()
 }
 
 /** Far more ticks than the longest schedule takes. */
-const TURNS_MAX = 2_000_000
+const MAX_TICKS = 2_000_000
 
-class HotLoop extends Error {}
+class BusyLoopError extends Error {}
 
-const hotLoop: Violation = {
+const BUSY_LOOP_VIOLATION: Violation = {
   checker: 'liveness',
-  text: 'something goes round and round without end',
+  text: 'a busy loop never ends',
   events: [],
 }
 
@@ -84,41 +84,41 @@ class Schedule {
   readonly #time: SimulatedTime
   readonly #recorder: MemoryRecorder
   readonly #world: World
-  readonly #site: Site
-  readonly #stage: Stage
-  readonly #jobs = new JobLedger(() => this.#time.now)
+  readonly #server: SimulatedServer
+  readonly #context: WorkerContext
+  readonly #jobs = new JobChecker(() => this.#time.now)
   readonly #workers: Worker[] = []
   /** The workers whose client is closing or closed. */
   readonly #closed = new Set<Worker>()
-  readonly #lines: string[] = []
+  readonly #traceLines: string[] = []
   readonly #bounds: CheckOptions
   /**
    * The number of workers that have tasks left or have not started yet, plus the tokens that are
    * being handed over. A crashed process is replaced.
    */
-  #busy = 0
-  #turns = 0
-  #hot = false
+  #busyCount = 0
+  #ticks = 0
+  #hasBusyLoop = false
 
   constructor(plan: Plan, library: Library, trace: boolean) {
     this.#plan = plan
     this.#time = new SimulatedTime(plan.seed, () => this.#settle())
     const now = (): number => this.#time.now
     this.#recorder = new MemoryRecorder(now)
-    const wires = this.#time.runtime({ host: 'wires' })
+    const networkRuntime = this.#time.runtime({ host: 'wires' })
     this.#world = {
-      wires,
+      networkRuntime,
       network: plan.network,
       now,
       faultsUntilMs: plan.faultsUntilMs,
-      healed: () => now() >= plan.faultsUntilMs,
+      isHealed: () => now() >= plan.faultsUntilMs,
       keepsOrder: plan.hasLoad ?? false,
       subscribers: new Set<Subscriber>(),
       wakeups: new WakeupChecker(plan, now),
-      trace: trace ? (line) => this.#lines.push(`${now().toFixed(2)} ${line}`) : undefined,
+      trace: trace ? (line) => this.#traceLines.push(`${now().toFixed(2)} ${line}`) : undefined,
     }
-    this.#site = this.#siteOf(plan.site, library)
-    const names = new Set(tasksOf(plan).flatMap((task) => task.names ?? task.name))
+    this.#server = this.#createServer(plan.server, library)
+    const names = new Set(listTasks(plan).flatMap((task) => task.names ?? task.name))
     const registers = new Map(
       [...names].map((name) => [
         name,
@@ -128,21 +128,21 @@ class Schedule {
         ] as const,
       ]),
     )
-    this.#stage = {
+    this.#context = {
       library,
       recorder: this.#recorder,
       now,
       leases: new Map(),
       jobs: this.#jobs,
       registers,
-      wires,
+      networkRuntime,
       handOver: (handover, call) => this.#handOver(handover, call),
     }
-    this.#bounds = boundsOf(plan, new Set([...names].map((name) => `${name} guarded`)))
+    this.#bounds = computeTimeBounds(plan, new Set([...names].map((name) => `${name} guarded`)))
   }
 
   async run(): Promise<void> {
-    const renewed = (message: unknown): void => {
+    const handleRenewal = (message: unknown): void => {
       const { kind, lockName, fencingToken, remainingMs } = message as {
         kind: string
         lockName: string
@@ -150,42 +150,49 @@ class Schedule {
         remainingMs: number
       }
       const key = `${kind}:${lockName} ${fencingToken}`
-      this.#stage.leases.get(key)?.renewed(key, remainingMs)
+      this.#context.leases.get(key)?.recordRenewal(key, remainingMs)
     }
-    subscribe('holdfast:renew', renewed)
+    subscribe('holdfast:renew', handleRenewal)
     try {
-      for (const each of this.#plan.processes) this.#at(each.startAtMs, () => this.#start(each, 0))
-      this.#busy = this.#plan.processes.length
-      for (const fault of this.#plan.faults) this.#plant(fault)
-      this.#at(getHealedAt(this.#plan), () => this.#note('healed', { kind: 'healed' }))
-      await this.#work()
+      for (const process of this.#plan.processes)
+        this.#scheduleAt(process.startAtMs, () => this.#start(process, 0))
+      this.#busyCount = this.#plan.processes.length
+      for (const fault of this.#plan.faults) this.#scheduleFault(fault)
+      this.#scheduleAt(getHealedAt(this.#plan), () => this.#record('healed', { kind: 'healed' }))
+      await this.#runWorkload()
       await this.#close()
     } catch (error) {
-      if (!(error instanceof HotLoop)) throw error
-      this.#hot = true
+      if (!(error instanceof BusyLoopError)) throw error
+      this.#hasBusyLoop = true
     } finally {
-      unsubscribe('holdfast:renew', renewed)
+      unsubscribe('holdfast:renew', handleRenewal)
       // No process of this schedule may keep running during the next one.
       for (const { runtime } of this.#workers) runtime.kill()
     }
   }
 
-  outcome(): Outcome {
+  getResult(): RunResult {
     const { events } = this.#recorder
-    const objections = this.#hot ? [hotLoop] : this.#check(buildHistory(events))
+    const violations = this.#hasBusyLoop ? [BUSY_LOOP_VIOLATION] : this.#check(buildHistory(events))
     const queuedAt = this.#plan.hasLoad ? getFirstQueueTimes(events) : new Map<string, number>()
-    const isExcused = (violation: Violation): boolean => excuses(this.#site, violation, queuedAt)
+    const isExempt = (violation: Violation): boolean =>
+      isExemptViolation(this.#server, violation, queuedAt)
     return {
       plan: this.#plan,
       events,
-      violations: [...objections.filter((each) => !isExcused(each)), ...this.#site.violations],
-      overlaps: objections.filter((each) => OVERLAPS.has(each.checker) && isExcused(each)).length,
+      violations: [
+        ...violations.filter((violation) => !isExempt(violation)),
+        ...this.#server.violations,
+      ],
+      overlaps: violations.filter(
+        (violation) => OVERLAP_CHECKERS.has(violation.checker) && isExempt(violation),
+      ).length,
       grants: events.reduce((sum, { kind }) => sum + (kind === 'granted' ? 1 : 0), 0),
-      openLost: [...this.#stage.registers.values()].reduce(
-        (sum, [, open]) => sum + open.lostUpdates,
+      unguardedLostUpdates: [...this.#context.registers.values()].reduce(
+        (sum, [, unguarded]) => sum + unguarded.lostUpdates,
         0,
       ),
-      lines: this.#lines,
+      traceLines: this.#traceLines,
     }
   }
 
@@ -196,14 +203,14 @@ class Schedule {
   }
 
   /** Runs until all tasks are done, or until the longest plausible wait has elapsed. */
-  async #work(): Promise<void> {
-    const healed = getHealedAt(this.#plan)
+  async #runWorkload(): Promise<void> {
+    const healedAt = getHealedAt(this.#plan)
     // A process that restarts just before the last fault ends runs its bursts again.
     const burstsMs = this.#plan.processes.flatMap(({ bursts = [] }) =>
       bursts.map(({ afterMs }) => afterMs),
     )
-    const limit = healed + 1.02 * Math.max(0, ...burstsMs) + this.#bounds.acquireMs + 1000
-    while (this.#time.now < limit && (this.#busy > 0 || this.#time.now < healed))
+    const limit = healedAt + 1.02 * Math.max(0, ...burstsMs) + this.#bounds.acquireMs + 1000
+    while (this.#time.now < limit && (this.#busyCount > 0 || this.#time.now < healedAt))
       await this.#time.advance(STEP_MS)
   }
 
@@ -211,11 +218,11 @@ class Schedule {
     // Let in-flight commands arrive first. Closing a backend drops its connections without waiting
     // for them.
     await this.#time.advance(this.#bounds.releaseMs)
-    const alive = this.#workers.filter(({ inbox }) => !inbox.dead)
+    const alive = this.#workers.filter(({ inbox }) => !inbox.isDead)
     for (const worker of alive) this.#closed.add(worker)
-    await this.#until(Promise.all(alive.map(({ locks }) => locks.close())), 60_000)
+    await this.#runUntilSettled(Promise.all(alive.map(({ locks }) => locks.close())), 60_000)
     const longest = Math.max(
-      ...tasksOf(this.#plan).map(
+      ...listTasks(this.#plan).map(
         ({ ttlMs, everyMs }) => ttlMs + (everyMs > 0 ? RECORD_LIFETIME_MS : 0),
       ),
       // A session's last timer is for a waiter that has been unresponsive for this long.
@@ -225,17 +232,17 @@ class Schedule {
     )
     await this.#time.advance(1.1 * longest + 2000 + TOMBSTONE_TTL_MS)
     const subscriptions = alive.reduce(
-      (sum, { name }) => sum + this.#site.subscriptions.of(name),
+      (sum, { name }) => sum + this.#server.subscriptions.count(name),
       0,
     )
-    const entries = await this.#site.entries()
+    const entries = await this.#server.countRequests()
     const timers = (await this.#time.step()) ? 1 : 0
-    this.#note('world', { kind: 'leaks', entries, timers, subscriptions })
-    this.#note('world', { kind: 'end' })
+    this.#record('world', { kind: 'leaks', entries, timers, subscriptions })
+    this.#record('world', { kind: 'end' })
   }
 
   /** Returns whether `work` settles within about `ms`. */
-  async #until(work: Promise<unknown>, ms: number): Promise<boolean> {
+  async #runUntilSettled(work: Promise<unknown>, ms: number): Promise<boolean> {
     let settled = false
     void work.finally(() => (settled = true)).catch(() => {})
     const end = this.#time.now + ms
@@ -243,27 +250,27 @@ class Schedule {
     return settled
   }
 
-  #start(plan: ProcessPlan, life: number): void {
+  #start(plan: ProcessPlan, incarnation: number): void {
     const runtime = this.#time.runtime({ host: plan.name, drift: plan.drift })
     const faults = this.#plan.faults.filter(
       (fault): fault is MessageFault => fault.kind === 'message' && fault.process === plan.name,
     )
-    const name = life === 0 ? plan.name : `${plan.name}/${life + 1}`
+    const name = incarnation === 0 ? plan.name : `${plan.name}/${incarnation + 1}`
     const { seed } = this.#plan
-    const random = (use: number, ...more: readonly number[]): Random =>
-      new Random(seed, use, plan.stream, life, ...more)
+    const random = (purpose: number, ...rest: readonly number[]): Random =>
+      new Random(seed, purpose, plan.stream, incarnation, ...rest)
     const inbox = new Inbox(name, runtime, this.#world.now)
-    const ways = this.#site.connect({
+    const connection = this.#server.connect({
       inbox,
       runtime,
       random,
-      faults: life === 0 ? faults : [],
-      sendsLists: plan.sendsLists,
+      faults: incarnation === 0 ? faults : [],
+      sendsBatches: plan.sendsBatches,
     })
-    const worker = new Worker(this.#stage, plan, runtime, inbox, ways, random(4))
+    const worker = new Worker(this.#context, plan, runtime, inbox, connection, random(4))
     this.#workers.push(worker)
     void worker.done.then(() => {
-      this.#busy -= 1
+      this.#busyCount -= 1
       if (plan.exit === 'crash') this.#kill(worker)
       if (plan.exit !== 'close') return
       this.#closed.add(worker)
@@ -272,32 +279,34 @@ class Schedule {
   }
 
   #kill({ name, runtime, inbox }: Worker): void {
-    this.#note(name, { kind: 'crash' })
+    this.#record(name, { kind: 'crash' })
     runtime.kill()
-    inbox.dead = true
+    inbox.isDead = true
   }
 
   #handOver(handover: TokenHandover, call: TokenCallPlan): void {
-    this.#busy += 1
-    this.#world.wires.after(call.afterMs, () => {
-      this.#busy -= 1
-      const running = this.#workers.filter((each) => !each.inbox.dead && !this.#closed.has(each))
+    this.#busyCount += 1
+    this.#world.networkRuntime.after(call.afterMs, () => {
+      this.#busyCount -= 1
+      const running = this.#workers.filter(
+        (worker) => !worker.inbox.isDead && !this.#closed.has(worker),
+      )
       const worker = running[call.caller % running.length]
       worker?.inbox.deliver(() => worker.callWithToken(handover, call))
     })
   }
 
-  #plant(fault: FaultPlan): void {
+  #scheduleFault(fault: FaultPlan): void {
     if (fault.kind === 'message') return
-    this.#at(fault.atMs, () => {
+    this.#scheduleAt(fault.atMs, () => {
       this.#world.wakeups.recordFault(fault)
-      if (!('process' in fault)) return this.#site.strike(fault)
+      if (!('process' in fault)) return this.#server.injectFault(fault)
       const worker = this.#workers.findLast(({ name }) => name.split('/', 1)[0] === fault.process)
-      if (worker && !worker.inbox.dead) this.#strike(worker, fault)
+      if (worker && !worker.inbox.isDead) this.#injectProcessFault(worker, fault)
     })
   }
 
-  #strike(worker: Worker, fault: ProcessFault): void {
+  #injectProcessFault(worker: Worker, fault: ProcessFault): void {
     const { name, runtime, inbox } = worker
     const now = this.#time.now
     switch (fault.kind) {
@@ -305,64 +314,67 @@ class Schedule {
       case 'sleep': {
         const isSuspended = fault.kind === 'sleep'
         // The process is already paused, and its faults do not overlap.
-        if (now < inbox.standsStillUntil) return
+        if (now < inbox.pausedUntil) return
         const until = now + fault.forMs
-        inbox.standsStillUntil = until
-        this.#note(name, { kind: 'pause', until, isSuspended })
+        inbox.pausedUntil = until
+        this.#record(name, { kind: 'pause', until, isSuspended })
         if (isSuspended) return runtime.suspend(fault.forMs)
         runtime.pause()
-        this.#at(until, () => runtime.resume())
+        this.#scheduleAt(until, () => runtime.resume())
         return
       }
       case 'jump':
-        this.#note(name, { kind: 'fault', description: `wall clock jumps by ${fault.byMs}` })
+        this.#record(name, { kind: 'fault', description: `wall clock jumps by ${fault.byMs}` })
         return runtime.shiftWallClock(fault.byMs)
       case 'crash': {
         this.#kill(worker)
-        if (worker.idle) this.#busy += 1
-        const plan = this.#plan.processes.find((each) => each.name === fault.process)!
-        const life = this.#workers.filter(
-          (each) => each.name.split('/', 1)[0] === fault.process,
+        if (worker.isIdle) this.#busyCount += 1
+        const plan = this.#plan.processes.find((process) => process.name === fault.process)!
+        const incarnation = this.#workers.filter(
+          (worker) => worker.name.split('/', 1)[0] === fault.process,
         ).length
-        this.#at(now + fault.restartAfterMs, () => this.#start(plan, life))
+        this.#scheduleAt(now + fault.restartAfterMs, () => this.#start(plan, incarnation))
         return
       }
       case 'partition': {
-        this.#note(name, { kind: 'fault', description: `${fault.ways} cut for ${fault.forMs}` })
+        this.#record(name, {
+          kind: 'fault',
+          description: `${fault.direction} cut for ${fault.forMs}`,
+        })
         const until = Math.min(now + fault.forMs, this.#plan.faultsUntilMs)
         for (const wire of worker.wires) {
-          if (fault.ways !== 'replies') wire.cutUntil.requests = until
-          if (fault.ways !== 'requests') wire.cutUntil.replies = until
+          if (fault.direction !== 'replies') wire.partitionedUntil.requests = until
+          if (fault.direction !== 'requests') wire.partitionedUntil.replies = until
         }
         return
       }
     }
   }
 
-  #siteOf(site: SitePlan, library: Library): Site {
+  #createServer(server: ServerPlan, library: Library): SimulatedServer {
     const random = new Random(this.#plan.seed, 5)
     const clock = (host: string, drift: number): SimulatedRuntime =>
       this.#time.runtime({ host, drift })
-    switch (site.kind) {
+    switch (server.kind) {
       case 'memory':
-        if (site.isDocumentStore)
-          return new DocumentSite(
-            site,
+        if (server.isDocumentStore)
+          return new SimulatedStore(
+            server,
             library,
-            clock('store', site.drift),
+            clock('store', server.drift),
             this.#world,
             this.#recorder,
           )
-        return new Coordinator(
-          site,
+        return new MemoryServer(
+          server,
           library,
-          clock('coordinator', site.drift),
+          clock('coordinator', server.drift),
           this.#world,
           this.#recorder,
         )
       case 'etcd': {
-        const clocks = site.members.map(({ drift }, index) => clock(`member ${index + 1}`, drift))
-        return new Cluster(site, library, clocks, random, this.#world, this.#recorder)
+        const clocks = server.members.map(({ drift }, index) => clock(`member ${index + 1}`, drift))
+        return new SimulatedCluster(server, library, clocks, random, this.#world, this.#recorder)
       }
     }
   }
@@ -373,24 +385,24 @@ class Schedule {
    * takes a full event loop iteration, which is slower.
    */
   async #settle(): Promise<void> {
-    this.#turns += 1
+    this.#ticks += 1
     // A busy loop takes no simulated time, so it would never end without this limit.
-    if (this.#turns > TURNS_MAX) throw new HotLoop()
-    if (this.#plan.site.kind === 'etcd') return new Promise(setImmediate)
+    if (this.#ticks > MAX_TICKS) throw new BusyLoopError()
+    if (this.#plan.server.kind === 'etcd') return new Promise(setImmediate)
     await Promise.resolve()
     await new Promise<void>((resolve) => process.nextTick(resolve))
   }
 
-  #at(atMs: number, what: () => void): void {
-    this.#world.wires.after(atMs - this.#time.now, what)
+  #scheduleAt(atMs: number, callback: () => void): void {
+    this.#world.networkRuntime.after(atMs - this.#time.now, callback)
   }
 
-  #note(process: string, note: Parameters<MemoryRecorder['record']>[1]): void {
+  #record(process: string, note: Parameters<MemoryRecorder['record']>[1]): void {
     this.#recorder.record(process, note)
   }
 }
 
-const OVERLAPS = new Set(['exclusion', 'server-grant'])
+const OVERLAP_CHECKERS = new Set(['exclusion', 'server-grant'])
 
 /** Returns when each hold first reached the server's queue. */
 function getFirstQueueTimes(events: readonly Event[]): Map<string, number> {
@@ -407,26 +419,28 @@ function getFirstQueueTimes(events: readonly Event[]): Map<string, number> {
  * @param queuedAt - When callers reached the server. One that waited in its client's own queue
  *   during a data loss knows as little about the previous holder as a new caller.
  */
-function excuses(
-  { excuses, fencingTokensUntil }: Site,
+function isExemptViolation(
+  { exemptions, fencingTokensUntil }: SimulatedServer,
   { checker, events }: Violation,
   queuedAt: ReadonlyMap<string, number>,
 ): boolean {
-  const granted = Math.max(...events.map(({ kind, at }) => (kind === 'granted' ? at : 0)))
-  if (checker === 'fencing-token-order') return granted >= fencingTokensUntil
-  if (!OVERLAPS.has(checker)) return false
-  const asked = events.flatMap((event) => (event.kind === 'invoked' ? [event.at] : []))
-  const arrived = events.flatMap((event) =>
+  const grantedAt = Math.max(...events.map(({ kind, at }) => (kind === 'granted' ? at : 0)))
+  if (checker === 'fencing-token-order') return grantedAt >= fencingTokensUntil
+  if (!OVERLAP_CHECKERS.has(checker)) return false
+  const requestTimes = events.flatMap((event) => (event.kind === 'invoked' ? [event.at] : []))
+  const arrivalTimes = events.flatMap((event) =>
     event.kind === 'invoked' ? (queuedAt.get(event.hold) ?? event.at) : [],
   )
-  const left = Math.max(...events.map(({ kind, at }) => (kind === 'removed' ? at : 0)))
-  return excuses.some(
+  const removedAt = Math.max(...events.map(({ kind, at }) => (kind === 'removed' ? at : 0)))
+  return exemptions.some(
     ({ at, until, since = -Infinity }) =>
-      at <= Math.max(granted, left) && Math.min(...asked) <= until && Math.max(...arrived) >= since,
+      at <= Math.max(grantedAt, removedAt) &&
+      Math.min(...requestTimes) <= until &&
+      Math.max(...arrivalTimes) >= since,
   )
 }
 
-function tasksOf({ processes }: Plan): TaskPlan[] {
+function listTasks({ processes }: Plan): TaskPlan[] {
   return processes.flatMap(({ lanes, bursts = [] }) => [
     ...lanes.flat(),
     ...bursts.flatMap(({ tasks }) => tasks),
@@ -437,18 +451,19 @@ function tasksOf({ processes }: Plan): TaskPlan[] {
  * Computes the checkers' time bounds for fault-free operation from the plan. Clocks run up to 1%
  * slow.
  */
-function boundsOf(plan: Plan, fencedRegisters: ReadonlySet<string>): CheckOptions {
+function computeTimeBounds(plan: Plan, fencedRegisters: ReadonlySet<string>): CheckOptions {
   const { processes, network, allowance } = plan
-  const tasks = tasksOf(plan)
-  const most = (values: readonly number[]): number => Math.max(0, ...values) * 1.05
-  const wayMs = 2 * (network.delayMs + network.jitterMs)
+  const tasks = listTasks(plan)
+  const maxWithDrift = (values: readonly number[]): number => Math.max(0, ...values) * 1.05
+  const roundTripMs = 2 * (network.delayMs + network.jitterMs)
   // On etcd, an `acquire` waits for the previous command, may then need a keep-alive for its lease,
   // and finally reads the queue. On a CAS store, it may hit several write conflicts.
-  const requestMs = (allowance.requestWays ?? (plan.site.kind === 'etcd' ? 4 : 2)) * wayMs
-  const timeoutMs = most(processes.map(({ requestTimeoutMs }) => requestTimeoutMs))
-  const ttlMs = most(tasks.map((task) => task.ttlMs))
+  const requestMs =
+    (allowance.requestRoundTrips ?? (plan.server.kind === 'etcd' ? 4 : 2)) * roundTripMs
+  const timeoutMs = maxWithDrift(processes.map(({ requestTimeoutMs }) => requestTimeoutMs))
+  const ttlMs = maxWithDrift(tasks.map((task) => task.ttlMs))
   const workMs = tasks.reduce((sum, { holdMs, everyMs, accesses, thinkMs, tokenCalls = [] }) => {
-    const detachedMs = most(tokenCalls.map((call) => call.afterMs + call.ttlMs))
+    const detachedMs = maxWithDrift(tokenCalls.map((call) => call.afterMs + call.ttlMs))
     return sum + holdMs + detachedMs + everyMs + (thinkMs + 40) * accesses + 500
   }, 0)
   // With a tiny window, a release may have to wait for one command of each concurrent caller.
@@ -467,14 +482,16 @@ function boundsOf(plan: Plan, fencedRegisters: ReadonlySet<string>): CheckOption
     acquireMs: 2 * workMs + tasks.length * (ttlMs + 2 * timeoutMs + allowance.claimTimeoutMs),
     // If a wakeup is lost, the waiter learns of its grant at its next renewal.
     grantNoticeMs:
-      most(processes.map(({ claimTimeoutMs }) => claimTimeoutMs / 3)) +
+      maxWithDrift(processes.map(({ claimTimeoutMs }) => claimTimeoutMs / 3)) +
       timeoutMs +
-      2 * wayMs +
+      2 * roundTripMs +
       allowance.noticeMs,
-    releaseMs: windowTurns * (allowance.leaveWays * wayMs + allowance.leaveMs),
+    releaseMs: windowTurns * (allowance.releaseRoundTrips * roundTripMs + allowance.releaseMs),
     requestMs,
     elapsedMs: requestMs + allowance.noticeMs,
     renewedMs: allowance.renewedMs ?? 0,
-    ...(allowance.goneMs === undefined ? {} : { removalNoticeMs: allowance.goneMs }),
+    ...(allowance.removalNoticeMs === undefined
+      ? {}
+      : { removalNoticeMs: allowance.removalNoticeMs }),
   }
 }

@@ -5,21 +5,21 @@
 import type { Event } from '../../harness/history/history.ts'
 import type { Library } from './library.ts'
 import type { Plan, ProcessPlan } from './plan.ts'
-import type { Outcome } from './run.ts'
-import { run } from './run.ts'
+import type { RunResult } from './run.ts'
+import { runPlan } from './run.ts'
 
 /** The time limit for shrinking. The smallest schedule found by then is small enough to read. */
-const PATIENCE_MS = 60_000
+const SHRINK_TIMEOUT_MS = 60_000
 
-export async function shrink(plan: Plan, library: Library): Promise<Outcome> {
-  const until = performance.now() + PATIENCE_MS
-  const wanted = (await run(plan, library)).violations[0]?.checker
+export async function shrink(plan: Plan, library: Library): Promise<RunResult> {
+  const until = performance.now() + SHRINK_TIMEOUT_MS
+  const failedChecker = (await runPlan(plan, library)).violations[0]?.checker
   const fails = async (candidate: Plan): Promise<boolean> =>
-    (await run(candidate, library)).violations.some(({ checker }) => checker === wanted)
+    (await runPlan(candidate, library)).violations.some(({ checker }) => checker === failedChecker)
   let smallest = plan
   for (let changed = true; changed;) {
     changed = false
-    for (const candidate of smaller(smallest)) {
+    for (const candidate of generateSmallerPlans(smallest)) {
       if (performance.now() > until) break
       if (!(await fails(candidate))) continue
       smallest = candidate
@@ -27,33 +27,33 @@ export async function shrink(plan: Plan, library: Library): Promise<Outcome> {
       break
     }
   }
-  return run(smallest, library, { trace: true })
+  return runPlan(smallest, library, { trace: true })
 }
 
-function* smaller(plan: Plan): Generator<Plan> {
+function* generateSmallerPlans(plan: Plan): Generator<Plan> {
   const { processes, faults, network } = plan
   if (processes.length > 1)
-    for (const each of without(processes)) yield { ...plan, processes: each }
-  for (const each of without(faults)) yield { ...plan, faults: each }
+    for (const remaining of without(processes)) yield { ...plan, processes: remaining }
+  for (const remaining of without(faults)) yield { ...plan, faults: remaining }
   for (const key of [
     'lossRate',
-    'doubleRate',
+    'duplicateRate',
     'tailRate',
     'wakeLossRate',
     'wakeLateRate',
-    'wakeAstrayRate',
+    'wakeMisdeliveryRate',
   ] as const) {
     if (network[key] > 0) yield { ...plan, network: { ...network, [key]: 0 } }
   }
   for (const [index, process] of processes.entries()) {
-    for (const each of fewerTasks(process))
-      yield { ...plan, processes: processes.with(index, each) }
+    for (const smallerProcess of withFewerTasks(process))
+      yield { ...plan, processes: processes.with(index, smallerProcess) }
   }
 }
 
-function* fewerTasks(process: ProcessPlan): Generator<ProcessPlan> {
+function* withFewerTasks(process: ProcessPlan): Generator<ProcessPlan> {
   const { bursts = [] } = process
-  for (const each of without(bursts)) yield { ...process, bursts: each }
+  for (const remaining of without(bursts)) yield { ...process, bursts: remaining }
   for (const [index, burst] of bursts.entries())
     for (const tasks of without(burst.tasks))
       yield { ...process, bursts: bursts.with(index, { ...burst, tasks }) }
@@ -61,18 +61,19 @@ function* fewerTasks(process: ProcessPlan): Generator<ProcessPlan> {
     // Remove tasks from the end, so that the others run as before. Try half of them first.
     for (const count of new Set([Math.floor(lane.length / 2), lane.length - 1]))
       if (count > 0) yield { ...process, lanes: process.lanes.with(index, lane.slice(0, count)) }
-    for (const each of without(lane)) yield { ...process, lanes: process.lanes.with(index, each) }
+    for (const remaining of without(lane))
+      yield { ...process, lanes: process.lanes.with(index, remaining) }
   }
 }
 
 function* without<T>(items: readonly T[]): Generator<T[]> {
-  for (const index of items.keys()) yield items.filter((_, each) => each !== index)
+  for (const index of items.keys()) yield items.filter((_, otherIndex) => otherIndex !== index)
 }
 
 /** Formats all events in chronological order, one per line. */
-export function report({ plan, events, lines, violations }: Outcome): string {
-  const told = [...events.map(lineOf), ...lines]
-  const sorted = told.toSorted((a, b) => Number.parseFloat(a) - Number.parseFloat(b))
+export function formatReport({ plan, events, traceLines, violations }: RunResult): string {
+  const allLines = [...events.map(formatEvent), ...traceLines]
+  const sorted = allLines.toSorted((a, b) => Number.parseFloat(a) - Number.parseFloat(b))
   return [
     `seed ${plan.seed}, shrunk to ${plan.processes.length} processes and ${plan.faults.length} faults:`,
     ...plan.processes.flatMap(({ name, maxInFlight, maxWaitersPerName }) =>
@@ -84,7 +85,7 @@ export function report({ plan, events, lines, violations }: Outcome): string {
   ].join('\n')
 }
 
-function lineOf({ at, process, kind, ...rest }: Event): string {
+function formatEvent({ at, process, kind, ...rest }: Event): string {
   const parts = Object.entries(rest).map(
     ([key, value]) => `${key} ${typeof value === 'number' ? +value.toFixed(2) : value}`,
   )

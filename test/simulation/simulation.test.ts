@@ -1,26 +1,26 @@
 import { expect, test } from 'vitest'
-import { brokenPools } from './etcd/mutants.ts'
-import { loadLibrary, source } from './library.ts'
+import { brokenPoolsMutant } from './etcd/mutants.ts'
+import { loadLibrary, SOURCE_DIR } from './library.ts'
 import { MODELS } from './models.ts'
 import { withMutant } from './mutant.ts'
 import type { Plan } from './plan.ts'
-import { run } from './run.ts'
+import { runPlan } from './run.ts'
 
-const library = await loadLibrary(source)
+const library = await loadLibrary(SOURCE_DIR)
 
 test.each([
-  ['one coordinator', MODELS.memory.planOf],
-  ['register', MODELS.register.planOf],
-  ['etcd', MODELS.etcd.planOf],
-  ['detached', MODELS.detached.planOf],
-])('%s: the same seed gives the same history, event for event', async (_, plan) => {
+  ['memory', MODELS.memory.generatePlan],
+  ['register', MODELS.register.generatePlan],
+  ['etcd', MODELS.etcd.generatePlan],
+  ['detached', MODELS.detached.generatePlan],
+])('%s: the same seed gives the same history, event for event', async (_, generatePlan) => {
   for (let seed = 1; seed <= 20; seed += 1) {
-    const [one, other] = [
-      await run(plan(seed), library, { trace: true }),
-      await run(plan(seed), library, { trace: true }),
+    const [first, second] = [
+      await runPlan(generatePlan(seed), library, { trace: true }),
+      await runPlan(generatePlan(seed), library, { trace: true }),
     ]
-    expect(other.events).toEqual(one.events)
-    expect(other.lines).toEqual(one.lines)
+    expect(second.events).toEqual(first.events)
+    expect(second.traceLines).toEqual(first.traceLines)
   }
 })
 
@@ -28,18 +28,22 @@ test.each([
  * Runs schedules and asserts that none has a violation. Returns the count of each kind of event and
  * fault.
  *
- * @param goesBeyond - Whether the faults break the assumptions of mutual exclusion. If so, the run
+ * @param breaksAssumptions - Whether the faults break the assumptions of mutual exclusion. If so, the run
  *   continues until mutual exclusion has failed.
  */
-async function seenIn(
+async function countEventKinds(
   schedules: number,
-  plan: (seed: number) => Plan,
-  goesBeyond: boolean,
+  generatePlan: (seed: number) => Plan,
+  breaksAssumptions: boolean,
 ): Promise<{ readonly kinds: ReadonlyMap<string, number>; readonly overlaps: number }> {
   const kinds = new Map<string, number>()
   let overlaps = 0
-  for (let seed = 1; seed <= (goesBeyond && overlaps === 0 ? 10 : 1) * schedules; seed += 1) {
-    const { events, violations, ...outcome } = await run(plan(seed), library)
+  for (
+    let seed = 1;
+    seed <= (breaksAssumptions && overlaps === 0 ? 10 : 1) * schedules;
+    seed += 1
+  ) {
+    const { events, violations, ...outcome } = await runPlan(generatePlan(seed), library)
     expect(violations, `seed ${seed}`).toEqual([])
     overlaps += outcome.overlaps
     for (const event of events) {
@@ -50,7 +54,7 @@ async function seenIn(
   return { kinds, overlaps }
 }
 
-const EVERYWHERE = [
+const COMMON_EVENTS = [
   'granted',
   'released',
   'lost',
@@ -60,35 +64,50 @@ const EVERYWHERE = [
   'crash',
   'pause',
 ]
-const QUEUE = [...EVERYWHERE, 'checked', 'retained']
+const QUEUE_EVENTS = [...COMMON_EVENTS, 'checked', 'retained']
 
 test.each([
-  ['one coordinator', MODELS.memory.planOf, 100, true, [...QUEUE, 'force-released', 'data-loss']],
-  ['register', MODELS.register.planOf, 100, false, [...QUEUE, 'force-released']],
-  ['jobs', MODELS.jobs.planOf, 45, false, EVERYWHERE],
-  ['elections', MODELS.elections.planOf, 45, false, EVERYWHERE.filter((kind) => kind !== 'access')],
-  ['multi-lock', MODELS['multi-lock'].planOf, 50, false, EVERYWHERE],
-  ['detached', MODELS.detached.planOf, 90, false, [...EVERYWHERE, 'token-call']],
+  [
+    'memory',
+    MODELS.memory.generatePlan,
+    100,
+    true,
+    [...QUEUE_EVENTS, 'force-released', 'data-loss'],
+  ],
+  ['register', MODELS.register.generatePlan, 100, false, [...QUEUE_EVENTS, 'force-released']],
+  ['jobs', MODELS.jobs.generatePlan, 45, false, COMMON_EVENTS],
+  [
+    'elections',
+    MODELS.elections.generatePlan,
+    45,
+    false,
+    COMMON_EVENTS.filter((kind) => kind !== 'access'),
+  ],
+  ['multi-lock', MODELS['multi-lock'].generatePlan, 50, false, COMMON_EVENTS],
+  ['detached', MODELS.detached.generatePlan, 90, false, [...COMMON_EVENTS, 'token-call']],
   [
     'etcd',
-    MODELS.etcd.planOf,
+    MODELS.etcd.generatePlan,
     300,
     true,
-    [...QUEUE, 'data-loss', 'leads', 'steps', 'dies', 'stands', 'resets', 'away', 'drops'],
+    [...QUEUE_EVENTS, 'data-loss', 'leads', 'steps', 'dies', 'stands', 'resets', 'away', 'drops'],
   ],
-] as const)('%s: many schedules break nothing, and something happens in them', async (...row) => {
-  const [, plan, schedules, goesBeyond, wanted] = row
-  const { kinds, overlaps } = await seenIn(schedules, plan, goesBeyond)
-  for (const kind of wanted) expect(kinds.get(kind), kind).toBeGreaterThan(5)
-  // Faults that never break mutual exclusion prove nothing.
-  expect(overlaps > 0).toBe(goesBeyond)
-})
+] as const)(
+  '%s: many schedules violate no guarantee, and cover each kind of event',
+  async (...row) => {
+    const [, generatePlan, schedules, breaksAssumptions, expectedKinds] = row
+    const { kinds, overlaps } = await countEventKinds(schedules, generatePlan, breaksAssumptions)
+    for (const kind of expectedKinds) expect(kinds.get(kind), kind).toBeGreaterThan(5)
+    // Faults that never break mutual exclusion prove nothing.
+    expect(overlaps > 0).toBe(breaksAssumptions)
+  },
+)
 
 test('etcd: a lease or a key that is pooled twice can delay a lock, but never frees one', async () => {
   const checkers = new Set<string>()
-  await withMutant(brokenPools, source, async (mutated) => {
-    for (let seed = 1; seed <= brokenPools.seedsMax; seed += 1) {
-      const { violations } = await run(MODELS.etcd.planOf(seed), mutated)
+  await withMutant(brokenPoolsMutant, SOURCE_DIR, async (mutated) => {
+    for (let seed = 1; seed <= brokenPoolsMutant.maxSeeds; seed += 1) {
+      const { violations } = await runPlan(MODELS.etcd.generatePlan(seed), mutated)
       for (const { checker } of violations) checkers.add(checker)
     }
   })

@@ -2,11 +2,11 @@
 import { expect, onTestFinished, test } from 'vitest'
 import type { TracedCall } from '../../src/core/request/lock-trace.ts'
 import { traceChannel } from '../../src/core/request/lock-trace.ts'
-import { loadLibrary, source } from './library.ts'
+import { loadLibrary, SOURCE_DIR } from './library.ts'
 import { MODELS } from './models.ts'
-import { run } from './run.ts'
+import { runPlan } from './run.ts'
 
-const library = await loadLibrary(source)
+const library = await loadLibrary(SOURCE_DIR)
 /** The steps of one trace. It may stop early, because its process can crash. */
 const VALID_STEPS = /^(?:blocked )*(?:failed |granted (?:ended )?)?$/
 
@@ -31,9 +31,10 @@ test.for(['memory', 'multi-lock'] as const)(
     traceChannel.subscribe(startTrace)
     onTestFinished(() => traceChannel.unsubscribe(startTrace))
     for (let seed = 1; seed <= 8; seed += 1)
-      expect((await run(MODELS[model].planOf(seed), library)).violations, `seed ${seed}`).toEqual(
-        [],
-      )
+      expect(
+        (await runPlan(MODELS[model].generatePlan(seed), library)).violations,
+        `seed ${seed}`,
+      ).toEqual([])
     expect(traces.filter(({ steps }) => !VALID_STEPS.test(steps))).toEqual([])
     expect(traces).toContainEqual({ steps: 'blocked granted ended ' })
   },

@@ -4,13 +4,13 @@
  */
 import type { Event, Violation } from '../../harness/history/history.ts'
 import type { FaultPlan, Plan } from './plan.ts'
-import type { Fate } from './wire.ts'
+import type { Delivery } from './wire.ts'
 
 /** The longest backoff before a renewal is retried or a watch is reopened. */
 const MAX_BACKOFF_MS = 1000
 
 /** A time in which waiters may depend on polling. */
-interface Excuse {
+interface Exemption {
   /** `undefined` for all processes. */
   readonly process: string | undefined
   readonly from: number
@@ -20,31 +20,31 @@ interface Excuse {
 export class WakeupChecker {
   readonly #plan: Plan
   readonly #now: () => number
-  readonly #excuses: Excuse[] = []
+  readonly #exemptions: Exemption[] = []
 
   constructor(plan: Plan, now: () => number) {
     this.#plan = plan
     this.#now = now
   }
 
-  /** Excuses the waiters of a process, or of all processes, from now on for `forMs`. */
-  excuse(process: string | undefined, forMs: number): void {
+  /** Exempts the waiters of a process, or of all processes, from now on for `forMs`. */
+  exempt(process: string | undefined, forMs: number): void {
     const from = this.#now()
     // A restarted process keeps its name up to the slash.
-    this.#excuses.push({ process: process?.split('/', 1)[0], from, until: from + forMs })
+    this.#exemptions.push({ process: process?.split('/', 1)[0], from, until: from + forMs })
   }
 
-  /** Like `excuse`, until the commands in flight have timed out and were retried. */
+  /** Like `exempt`, until the commands in flight have timed out and were retried. */
   recordOutage(process: string | undefined, forMs: number): void {
-    const timeoutMs = Math.max(...this.#plan.processes.map((each) => each.requestTimeoutMs))
-    this.excuse(process, forMs + timeoutMs + MAX_BACKOFF_MS)
+    const timeoutMs = Math.max(...this.#plan.processes.map((process) => process.requestTimeoutMs))
+    this.exempt(process, forMs + timeoutMs + MAX_BACKOFF_MS)
   }
 
-  recordMessage(process: string, { requestMs, replyMs, againMs, lose }: Fate): void {
+  recordMessage(process: string, { requestMs, replyMs, duplicateAfterMs, lose }: Delivery): void {
     const { delayMs, jitterMs } = this.#plan.network
-    if (lose || againMs !== undefined) this.recordOutage(process, 0)
+    if (lose || duplicateAfterMs !== undefined) this.recordOutage(process, 0)
     else if (Math.max(requestMs, replyMs) > delayMs + jitterMs)
-      this.excuse(process, requestMs + replyMs + MAX_BACKOFF_MS)
+      this.exempt(process, requestMs + replyMs + MAX_BACKOFF_MS)
   }
 
   /** Records a fault that starts now. */
@@ -64,9 +64,9 @@ export class WakeupChecker {
         return this.recordOutage(undefined, 0)
       // The clients are told of these faults, so they must not wait for a timeout.
       case 'election':
-        return this.excuse(undefined, fault.gapMs + 2 * MAX_BACKOFF_MS)
+        return this.exempt(undefined, fault.gapMs + 2 * MAX_BACKOFF_MS)
       case 'reset':
-        return this.excuse(undefined, MAX_BACKOFF_MS)
+        return this.exempt(undefined, MAX_BACKOFF_MS)
       default:
         return
     }
@@ -90,18 +90,18 @@ export class WakeupChecker {
       const promotion = promotions.get(id)
       if (event.kind !== 'granted' || !promotion) continue
       const delayMs = event.at - promotion.at
-      if (delayMs <= allowance.wakeupMs || this.#isExcused(event, promotion.at)) continue
+      if (delayMs <= allowance.wakeupMs || this.#isExempt(event, promotion.at)) continue
       const text = `${event.hold} got its lease ${Math.round(delayMs)} ms after its promotion, and a wakeup takes at most ${allowance.wakeupMs} ms`
       violations.push({ checker: 'lost-wakeup', text, events: [promotion, event] })
     }
     return violations
   }
 
-  #isExcused(grant: Event, promotedAt: number): boolean {
-    const [own] = grant.process.split('/', 1)
-    return this.#excuses.some(
-      ({ process = own, from, until }) =>
-        process === own && from <= grant.at && until >= promotedAt,
+  #isExempt(grant: Event, promotedAt: number): boolean {
+    const [processName] = grant.process.split('/', 1)
+    return this.#exemptions.some(
+      ({ process = processName, from, until }) =>
+        process === processName && from <= grant.at && until >= promotedAt,
     )
   }
 }

@@ -11,27 +11,27 @@ import type { Random } from './random.ts'
 import type { WakeupChecker } from './wakeups.ts'
 
 /** The far end of a wire. */
-export interface Far {
+export interface RemoteNode {
   readonly label: string
   /** Set while the far end is unreachable. The sender gets an error or no reply. */
-  readonly away: 'in silence' | 'with an error' | undefined
+  readonly outage: 'in silence' | 'with an error' | undefined
   /** The current extra latency of each request. */
   readonly slowMs: number
   /** Changes when all connections are lost, along with their in-flight messages. */
   readonly epoch: number
-  evict(name: string, fencingToken: number): Promise<void>
+  forceRelease(name: string, fencingToken: number): Promise<void>
   /** Loses all data. Some servers inject the plan's next message-triggered fault instead. */
-  forget(): Promise<void>
+  loseData(): Promise<void>
 }
 
 export interface World {
   /** Timers of the network itself: never paused, never drifting. */
-  readonly wires: SimulatedRuntime
+  readonly networkRuntime: SimulatedRuntime
   readonly network: Network
   readonly now: () => number
   readonly faultsUntilMs: number
   /** Whether all faults have ended. */
-  readonly healed: () => boolean
+  readonly isHealed: () => boolean
   /**
    * Whether links keep the order that the backend contract promises, once all faults have ended.
    * Otherwise they reorder all messages, which must be safe too.
@@ -48,14 +48,14 @@ export interface Subscriber {
   readonly name: string
   readonly wire: Wire
   /** Receives a message. Its type is known only to the sender. */
-  hear(message: unknown): void
+  receive(message: unknown): void
 }
 
 /** The receiving end of a process. It handles replies when the process is able to run. */
 export class Inbox {
   readonly process: string
-  standsStillUntil = 0
-  dead = false
+  pausedUntil = 0
+  isDead = false
   readonly #runtime: SimulatedRuntime
   readonly #now: () => number
 
@@ -66,29 +66,29 @@ export class Inbox {
   }
 
   /** Runs a callback in the process now, or when the process resumes. */
-  deliver(what: () => void): void {
-    if (this.dead) return
-    if (this.#now() < this.standsStillUntil) this.#runtime.after(0, what)
-    else what()
+  deliver(callback: () => void): void {
+    if (this.isDead) return
+    if (this.#now() < this.pausedUntil) this.#runtime.after(0, callback)
+    else callback()
   }
 }
 
 /** The delays and faults of one request. */
-export interface Fate {
+export interface Delivery {
   readonly requestMs: number
   readonly replyMs: number
-  readonly againMs: number | undefined
+  readonly duplicateAfterMs: number | undefined
   /** The lock request is force-released this long after it was queued. */
-  readonly evictAfterMs: number | undefined
-  readonly forgets: boolean
+  readonly forceReleaseAfterMs: number | undefined
+  readonly triggersDataLoss: boolean
   readonly lose: 'request' | 'reply' | undefined
   readonly silent: boolean
 }
 
-const CALM = {
-  againMs: undefined,
-  evictAfterMs: undefined,
-  forgets: false,
+const NO_FAULTS = {
+  duplicateAfterMs: undefined,
+  forceReleaseAfterMs: undefined,
+  triggersDataLoss: false,
   lose: undefined,
   silent: false,
 } as const
@@ -107,7 +107,7 @@ export class Wire {
   readonly inbox: Inbox
   readonly world: World
   /** Requests and replies are blocked until these times. */
-  cutUntil: { requests: number; replies: number } = { requests: 0, replies: 0 }
+  partitionedUntil: { requests: number; replies: number } = { requests: 0, replies: 0 }
 
   readonly #random: Random
   readonly #faults: readonly MessageFault[]
@@ -130,69 +130,80 @@ export class Wire {
     this.#isTcp = isTcp
   }
 
-  /** Sends a request about `name` to `far`. */
-  send<T>(op: MessageKind, far: Far, name: string, act: () => Promise<T>): Promise<T> {
-    const { wires } = this.world
-    const fate = this.fate(op)
+  /** Sends a request about `name` to `remote`. */
+  send<T>(
+    op: MessageKind,
+    remote: RemoteNode,
+    name: string,
+    execute: () => Promise<T>,
+  ): Promise<T> {
+    const { networkRuntime } = this.world
+    const delivery = this.drawDelivery(op)
     const count = this.#counts.get(op)!
-    const { epoch } = far
+    const { epoch } = remote
     const arrive = (): Promise<T> => {
-      const answer = act()
+      const reply = execute()
       // This only writes the trace. Errors are reported to the sender below, and a duplicate reply
       // is discarded.
-      answer.then(
-        (value) => this.world.trace && this.trace(`${op} ${count} at ${far.label}: ${show(value)}`),
+      reply.then(
+        (value) =>
+          this.world.trace &&
+          this.trace(`${op} ${count} at ${remote.label}: ${formatValue(value)}`),
         () => {},
       )
-      if (fate.forgets) void far.forget()
-      return answer
+      if (delivery.triggersDataLoss) void remote.loseData()
+      return reply
     }
-    if (this.world.trace) this.trace(`${op} ${count} leaves for ${far.label}${showFate(fate)}`)
+    if (this.world.trace)
+      this.trace(`${op} ${count} leaves for ${remote.label}${formatDelivery(delivery)}`)
     return new Promise((resolve, reject) => {
-      const reset = (ms: number, silent = fate.silent): void => {
+      const reset = (ms: number, silent = delivery.silent): void => {
         const afterMs = silent ? this.#silenceMs : ms
         if (afterMs < Infinity)
-          wires.after(afterMs, () =>
+          networkRuntime.after(afterMs, () =>
             this.inbox.deliver(() => reject(new Error('the connection was reset'))),
           )
       }
-      if (fate.lose === 'request' || this.world.now() < this.cutUntil.requests)
-        return reset(fate.requestMs + fate.replyMs)
-      const requestMs = fate.requestMs + far.slowMs
-      if (fate.againMs !== undefined)
-        wires.after(
-          requestMs + fate.againMs,
-          () => void (far.away === undefined && far.epoch === epoch && arrive()),
+      if (delivery.lose === 'request' || this.world.now() < this.partitionedUntil.requests)
+        return reset(delivery.requestMs + delivery.replyMs)
+      const requestMs = delivery.requestMs + remote.slowMs
+      if (delivery.duplicateAfterMs !== undefined)
+        networkRuntime.after(
+          requestMs + delivery.duplicateAfterMs,
+          () => void (remote.outage === undefined && remote.epoch === epoch && arrive()),
         )
-      if (fate.againMs !== undefined && this.#isTcp) return reset(requestMs, false)
-      wires.after(requestMs, () => {
-        if (far.away === 'in silence') return reset(0, true)
-        if (far.away !== undefined || far.epoch !== epoch) return reset(fate.replyMs)
-        const back = (what: () => void): void => {
-          const lost = fate.lose === 'reply' || this.world.now() < this.cutUntil.replies
-          if (lost || far.epoch !== epoch) return reset(fate.replyMs)
-          wires.after(fate.replyMs, () => this.inbox.deliver(what))
+      if (delivery.duplicateAfterMs !== undefined && this.#isTcp) return reset(requestMs, false)
+      networkRuntime.after(requestMs, () => {
+        if (remote.outage === 'in silence') return reset(0, true)
+        if (remote.outage !== undefined || remote.epoch !== epoch) return reset(delivery.replyMs)
+        const sendReply = (callback: () => void): void => {
+          const lost = delivery.lose === 'reply' || this.world.now() < this.partitionedUntil.replies
+          if (lost || remote.epoch !== epoch) return reset(delivery.replyMs)
+          networkRuntime.after(delivery.replyMs, () => this.inbox.deliver(callback))
         }
         void arrive().then(
-          (answer) => {
-            const { fencingToken } = ([answer].flat()[0] ?? {}) as {
+          (reply) => {
+            const { fencingToken } = ([reply].flat()[0] ?? {}) as {
               readonly fencingToken?: number
             }
-            if (fate.evictAfterMs !== undefined && fencingToken !== undefined)
-              wires.after(fate.evictAfterMs, () => void far.evict(name, fencingToken))
-            back(() => resolve(answer))
+            if (delivery.forceReleaseAfterMs !== undefined && fencingToken !== undefined)
+              networkRuntime.after(
+                delivery.forceReleaseAfterMs,
+                () => void remote.forceRelease(name, fencingToken),
+              )
+            sendReply(() => resolve(reply))
           },
-          (error: unknown) => back(() => reject(error)),
+          (error: unknown) => sendReply(() => reject(error)),
         )
       })
     })
   }
 
   /**
-   * Pushes an unsolicited message to `to`, at the other end of this wire. The message may be lost,
-   * delayed, duplicated or misdelivered.
+   * Pushes an unsolicited message to `subscriber`, at the other end of this wire. The message may
+   * be lost, delayed, duplicated or misdelivered.
    */
-  tell(to: Subscriber, message: unknown, text: string): void {
+  push(subscriber: Subscriber, message: unknown, text: string): void {
     const { network, subscribers } = this.world
     const random = [0, 1, 2, 3, 4].map(() => this.#random.next()) as [
       number,
@@ -201,91 +212,97 @@ export class Wire {
       number,
       number,
     ]
-    const fault = this.messageFault('wake')
-    const send = (ms: number, subscriber: Subscriber): void =>
-      this.later(ms, () => {
-        if (this.world.trace) this.trace(`wake ${text} arrives at ${subscriber.wire.inbox.process}`)
-        subscriber.wire.inbox.deliver(() => subscriber.hear(message))
+    const fault = this.takeMessageFault('wake')
+    const send = (ms: number, recipient: Subscriber): void =>
+      this.after(ms, () => {
+        if (this.world.trace) this.trace(`wake ${text} arrives at ${recipient.wire.inbox.process}`)
+        recipient.wire.inbox.deliver(() => recipient.receive(message))
       })
-    if (random[0] < network.wakeLossRate || fault?.does === 'lose-request') {
-      this.world.wakeups.excuse(this.inbox.process, 0)
+    if (random[0] < network.wakeLossRate || fault?.effect === 'lose-request') {
+      this.world.wakeups.exempt(this.inbox.process, 0)
       return this.trace('a wake is lost')
     }
-    const delayMs = this.delay()
-    send(delayMs, to)
-    if (random[1] < network.wakeLateRate) send(delayMs + random[2] * network.tailMs, to)
-    if (fault?.does === 'late-request' || fault?.does === 'again') send(delayMs + fault.ms, to)
-    if (random[3] < network.wakeAstrayRate || fault?.does === 'astray') {
-      const others = [...subscribers].filter(({ name }) => name === to.name)
+    const delayMs = this.drawDelayMs()
+    send(delayMs, subscriber)
+    if (random[1] < network.wakeLateRate) send(delayMs + random[2] * network.tailMs, subscriber)
+    if (fault?.effect === 'late-request' || fault?.effect === 'again')
+      send(delayMs + fault.ms, subscriber)
+    if (random[3] < network.wakeMisdeliveryRate || fault?.effect === 'astray') {
+      const others = [...subscribers].filter(({ name }) => name === subscriber.name)
       for (const other of others)
-        if (other !== to) send(delayMs + random[4] * network.tailMs, other)
+        if (other !== subscriber) send(delayMs + random[4] * network.tailMs, other)
     }
   }
 
   /** Decides what happens to the next message of this kind. */
-  fate(op: MessageKind): Fate {
-    const fate = this.#drawFate(op)
-    this.world.wakeups.recordMessage(this.inbox.process, fate)
-    return fate
+  drawDelivery(op: MessageKind): Delivery {
+    const delivery = this.#drawFaults(op)
+    this.world.wakeups.recordMessage(this.inbox.process, delivery)
+    return delivery
   }
 
   /**
    * Consumes the same number of random values for every message, so that removing a fault does not
    * change the rest of the schedule.
    */
-  #drawFate(op: MessageKind): Fate {
+  #drawFaults(op: MessageKind): Delivery {
     const { network } = this.world
     const random = this.#random
-    const [request, reply] = [this.delay(), this.delay()]
-    const [tail, long, lose, side, again, spread] = [0, 1, 2, 3, 4, 5].map(() => random.next())
-    const fault = this.messageFault(op)
-    if (this.world.healed()) return { ...CALM, requestMs: request, replyMs: reply }
-    const tailMs = tail! < network.tailRate ? long! * network.tailMs : 0
-    const lost = lose! < network.lossRate ? (side! < 0.5 ? 'request' : 'reply') : undefined
-    const does = fault?.does
+    const [request, reply] = [this.drawDelayMs(), this.drawDelayMs()]
+    const [tailDraw, tailLengthDraw, lossDraw, directionDraw, duplicateDraw, spreadDraw] = [
+      0, 1, 2, 3, 4, 5,
+    ].map(() => random.next())
+    const fault = this.takeMessageFault(op)
+    if (this.world.isHealed()) return { ...NO_FAULTS, requestMs: request, replyMs: reply }
+    const tailMs = tailDraw! < network.tailRate ? tailLengthDraw! * network.tailMs : 0
+    const lost =
+      lossDraw! < network.lossRate ? (directionDraw! < 0.5 ? 'request' : 'reply') : undefined
+    const effect = fault?.effect
     const lateMs = fault?.ms ?? 0
-    if (does === 'late-and-cut') this.later(request + reply + lateMs, () => this.#cut(4 * lateMs))
+    if (effect === 'late-and-cut')
+      this.after(request + reply + lateMs, () => this.#partition(4 * lateMs))
     return {
-      requestMs: request + (side! < 0.5 ? tailMs : 0) + (does === 'late-request' ? lateMs : 0),
+      requestMs:
+        request + (directionDraw! < 0.5 ? tailMs : 0) + (effect === 'late-request' ? lateMs : 0),
       replyMs:
         reply +
-        (side! < 0.5 ? 0 : tailMs) +
-        (does === 'late-reply' || does === 'late-and-cut' ? lateMs : 0),
-      againMs:
-        does === 'again' || does === 'evict-again'
+        (directionDraw! < 0.5 ? 0 : tailMs) +
+        (effect === 'late-reply' || effect === 'late-and-cut' ? lateMs : 0),
+      duplicateAfterMs:
+        effect === 'again' || effect === 'evict-again'
           ? lateMs
-          : again! < network.doubleRate
-            ? spread! * network.tailMs
+          : duplicateDraw! < network.duplicateRate
+            ? spreadDraw! * network.tailMs
             : undefined,
-      evictAfterMs: does === 'evict-again' ? Math.max(0, lateMs - 10) : undefined,
-      forgets: does === 'forget',
-      lose: does === 'lose-request' ? 'request' : does === 'lose-reply' ? 'reply' : lost,
-      silent: spread! < network.silentRate,
+      forceReleaseAfterMs: effect === 'evict-again' ? Math.max(0, lateMs - 10) : undefined,
+      triggersDataLoss: effect === 'forget',
+      lose: effect === 'lose-request' ? 'request' : effect === 'lose-reply' ? 'reply' : lost,
+      silent: spreadDraw! < network.silentRate,
     }
   }
 
-  #cut(ms: number): void {
+  #partition(ms: number): void {
     const { now, faultsUntilMs } = this.world
     const until = Math.min(now() + ms, faultsUntilMs)
     this.world.wakeups.recordOutage(this.inbox.process, ms)
-    this.cutUntil.requests = Math.max(this.cutUntil.requests, until)
-    this.cutUntil.replies = Math.max(this.cutUntil.replies, until)
+    this.partitionedUntil.requests = Math.max(this.partitionedUntil.requests, until)
+    this.partitionedUntil.replies = Math.max(this.partitionedUntil.replies, until)
   }
 
   /** Returns the planned fault for the next message of this kind. */
-  messageFault(op: MessageKind): MessageFault | undefined {
-    const n = (this.#counts.get(op) ?? 0) + 1
-    this.#counts.set(op, n)
-    return this.#faults.find((fault) => fault.op === op && fault.n === n)
+  takeMessageFault(op: MessageKind): MessageFault | undefined {
+    const messageNumber = (this.#counts.get(op) ?? 0) + 1
+    this.#counts.set(op, messageNumber)
+    return this.#faults.find((fault) => fault.op === op && fault.messageNumber === messageNumber)
   }
 
-  delay(): number {
+  drawDelayMs(): number {
     const { delayMs, jitterMs } = this.world.network
     return delayMs + this.#random.next() * jitterMs
   }
 
-  later(ms: number, what: () => void): void {
-    this.world.wires.after(ms, what)
+  after(ms: number, callback: () => void): void {
+    this.world.networkRuntime.after(ms, callback)
   }
 
   trace(line: string): void {
@@ -293,8 +310,8 @@ export class Wire {
   }
 }
 
-function show(value: unknown): string {
-  if (Array.isArray(value)) return value.map(show).join('; ')
+function formatValue(value: unknown): string {
+  if (Array.isArray(value)) return value.map(formatValue).join('; ')
   if (typeof value !== 'object' || value === null) return String(value)
   return Object.entries(value)
     .filter(([key]) => key !== 'holderMetadata' && key !== 'incarnation')
@@ -302,8 +319,9 @@ function show(value: unknown): string {
     .join(', ')
 }
 
-function showFate({ requestMs, replyMs, againMs, lose, silent }: Fate): string {
+function formatDelivery({ requestMs, replyMs, duplicateAfterMs, lose, silent }: Delivery): string {
   const lost = lose ? `, ${lose} lost${silent ? ' in silence' : ''}` : ''
-  const again = againMs === undefined ? '' : `, again after ${againMs.toFixed(1)}`
-  return ` (${requestMs.toFixed(1)} there, ${replyMs.toFixed(1)} back${lost}${again})`
+  const duplicate =
+    duplicateAfterMs === undefined ? '' : `, again after ${duplicateAfterMs.toFixed(1)}`
+  return ` (${requestMs.toFixed(1)} there, ${replyMs.toFixed(1)} back${lost}${duplicate})`
 }

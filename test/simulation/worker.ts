@@ -12,12 +12,12 @@ import type { Register } from '../../harness/history/register.ts'
 import type { TokenHandover, TokenCaller } from '../../harness/history/token-calls.ts'
 import { releaseByToken, renewByToken } from '../../harness/history/token-calls.ts'
 import { TRY_AFTER_RELEASE } from './flow-control.ts'
-import type { JobLedger } from './jobs.ts'
+import type { JobChecker } from './jobs.ts'
 import type { Library } from './library.ts'
 import type { BurstPlan, ProcessPlan, TaskPlan, TokenCallPlan } from './plan.ts'
 import { CAPACITY, DRIFT } from './plan.ts'
 import type { Random } from './random.ts'
-import type { Ways } from './site.ts'
+import type { ClientConnection } from './server.ts'
 import type { Inbox, Wire } from './wire.ts'
 
 const LOGGER_ERROR = new Error('the logger has failed')
@@ -30,7 +30,7 @@ function failToLog(): never {
 const FAULTY_LOGGER = { warn: failToLog, debug: failToLog }
 
 /** Shared by all workers of one schedule. */
-export interface Stage {
+export interface WorkerContext {
   readonly library: Library
   readonly recorder: Recorder
   readonly now: () => number
@@ -39,11 +39,11 @@ export interface Stage {
    * worker.
    */
   readonly leases: Map<string, Worker>
-  readonly jobs: JobLedger
+  readonly jobs: JobChecker
   /** For each name, a register that checks fencing tokens, and one that accepts every access. */
-  readonly registers: ReadonlyMap<string, readonly [guarded: Register, open: Register]>
+  readonly registers: ReadonlyMap<string, readonly [guarded: Register, unguarded: Register]>
   /** Timers of the network itself. */
-  readonly wires: SimulatedRuntime
+  readonly networkRuntime: SimulatedRuntime
   /** Passes the token of a detached lease to a running process, which makes the planned call. */
   readonly handOver: (handover: TokenHandover, call: TokenCallPlan) => void
 }
@@ -57,91 +57,96 @@ export class Worker {
   /** Settles when all tasks are done; never if the process dies. */
   readonly done: Promise<unknown>
   /** Whether all tasks are done. */
-  idle = false
+  isIdle = false
 
-  readonly #stage: Stage
+  readonly #context: WorkerContext
   readonly #plan: ProcessPlan
   readonly #random: Random
   readonly #holds = new Map<string, string>()
-  #asked = 0
+  #holdCount = 0
 
   constructor(
-    stage: Stage,
+    context: WorkerContext,
     plan: ProcessPlan,
     runtime: SimulatedRuntime,
     inbox: Inbox,
-    { backend, wires }: Ways,
+    { backend, wires }: ClientConnection,
     random: Random,
   ) {
     this.name = inbox.process
     this.runtime = runtime
     this.inbox = inbox
     this.wires = wires
-    this.#stage = stage
+    this.#context = context
     this.#plan = plan
     this.#random = random
-    this.locks = stage.library.connectWithTimeouts(plan, backend, {
+    this.locks = context.library.connectWithTimeouts(plan, backend, {
       runtime,
       grace: 500,
       logger: FAULTY_LOGGER,
     })
-    const lanes = plan.lanes.map((lane) => this.#work(lane))
-    const bursts = (plan.bursts ?? []).map((burst) => this.#burst(burst))
-    this.done = Promise.all([...lanes, ...bursts]).then(() => (this.idle = true))
+    const lanes = plan.lanes.map((lane) => this.#runLane(lane))
+    const bursts = (plan.bursts ?? []).map((burst) => this.#runBurst(burst))
+    this.done = Promise.all([...lanes, ...bursts]).then(() => (this.isIdle = true))
   }
 
   /** Records an acknowledged renewal. */
-  renewed(key: string, remainingMs: number): void {
-    this.#note({ kind: 'deadline', hold: this.#holds.get(key)!, until: this.#until(remainingMs) })
+  recordRenewal(key: string, remainingMs: number): void {
+    this.#record({
+      kind: 'deadline',
+      hold: this.#holds.get(key)!,
+      until: this.#toHistoryTime(remainingMs),
+    })
   }
 
   /** Renews or releases a detached lease. */
   callWithToken(handover: TokenHandover, { op, ttlMs }: TokenCallPlan): void {
     const caller: TokenCaller = {
       locks: this.locks,
-      record: (note, at) => this.#stage.recorder.record(this.name, note, at),
-      now: this.#stage.now,
+      record: (note, at) => this.#context.recorder.record(this.name, note, at),
+      now: this.#context.now,
       wallMs: () => this.runtime.wallMs(),
       getMarginMs: getDriftMarginMs,
     }
     void (op === 'renew' ? renewByToken(caller, handover, ttlMs) : releaseByToken(caller, handover))
   }
 
-  async #work(lane: readonly TaskPlan[]): Promise<void> {
+  async #runLane(lane: readonly TaskPlan[]): Promise<void> {
     for (const task of lane) {
-      await this.#pause(task.gapMs)
+      await this.#sleep(task.gapMs)
       if (task.everyMs > 0) await this.#callJob(task)
       else if (task.isCandidate) await this.#campaign(task)
-      else await (task.names ? this.#performMultiLock(task, task.names) : this.#perform(task))
+      else await (task.names ? this.#runMultiLockTask(task, task.names) : this.#runTask(task))
     }
   }
 
-  async #burst({ afterMs, tasks }: BurstPlan): Promise<void> {
-    await this.#pause(afterMs)
+  async #runBurst({ afterMs, tasks }: BurstPlan): Promise<void> {
+    await this.#sleep(afterMs)
     await Promise.all(
       tasks.map(async (task) => {
-        if (task.gapMs > 0) await this.#pause(task.gapMs)
-        // The requests of an earlier life of this process must not compete for a private name.
-        await this.#perform(
+        if (task.gapMs > 0) await this.#sleep(task.gapMs)
+        // The requests of an earlier incarnation of this process must not compete for a private
+        // name.
+        await this.#runTask(
           task.triesAfterRelease
             ? { ...task, name: `${task.name} of ${this.name}`, accesses: 0 }
             : task,
         )
         if (task.repeatWaitMs !== undefined)
-          await this.#perform({ ...task, waitMs: task.repeatWaitMs })
+          await this.#runTask({ ...task, waitMs: task.repeatWaitMs })
       }),
     )
   }
 
-  async #perform(task: TaskPlan, hold = `${this.name}.${(this.#asked += 1)}`): Promise<void> {
-    const name = queueOf(task)
-    this.#note({ kind: 'invoked', hold, name, waits: task.waitMs > 0 })
+  async #runTask(task: TaskPlan, hold = `${this.name}.${(this.#holdCount += 1)}`): Promise<void> {
+    const name = getTaskQueueName(task)
+    this.#record({ kind: 'invoked', hold, name, waits: task.waitMs > 0 })
     try {
       await (task.tokenCalls ? this.#acquireDetached(task, hold) : this.#hold(task, hold))
     } catch (error) {
       const { code, name: kind } = error as { code?: string; name: string }
       // A lost lease was granted earlier, and its loss is recorded where it was detected.
-      if (code !== 'LEASE_LOST') this.#note({ kind: 'acquire-failed', hold, code: code ?? kind })
+      if (code !== 'LEASE_LOST') this.#record({ kind: 'acquire-failed', hold, code: code ?? kind })
     }
   }
 
@@ -150,18 +155,18 @@ export class Worker {
    * for longer than the run, and also without one.
    */
   async #callJob(task: TaskPlan): Promise<void> {
-    const hold = `${this.name}.${(this.#asked += 1)}`
-    const { label: _, signal: __, ...options } = this.#options(task, hold)
+    const hold = `${this.name}.${(this.#holdCount += 1)}`
+    const { label: _, signal: __, ...options } = this.#createOptions(task, hold)
     let hasStarted = false
     const work = async ({ lease }: JobContext): Promise<void> => {
       hasStarted = true
       // The lease is not fresh, because the job has read its record since the grant.
-      await this.#use(task, hold, lease, false)
-      this.#note({ kind: 'released', hold })
+      await this.#useLease(task, hold, lease, false)
+      this.#record({ kind: 'released', hold })
       if (task.throws) throw new Error('the job has failed')
     }
-    this.#note({ kind: 'invoked', hold, name: queueOf(task), waits: true })
-    const code = await this.#stage.jobs
+    this.#record({ kind: 'invoked', hold, name: getTaskQueueName(task), waits: true })
+    const code = await this.#context.jobs
       .record(hold, work, (fn) =>
         this.locks.job(task.name, { ...options, every: task.everyMs }, fn).run(),
       )
@@ -169,7 +174,7 @@ export class Worker {
         () => 'LOCK_HELD',
         (error: Error & { code?: string }) => error.code ?? error.name,
       )
-    if (!hasStarted) this.#note({ kind: 'acquire-failed', hold, code })
+    if (!hasStarted) this.#record({ kind: 'acquire-failed', hold, code })
   }
 
   /**
@@ -177,22 +182,22 @@ export class Worker {
    * label, because a candidate queues a new request after a force release.
    */
   async #campaign(task: TaskPlan): Promise<void> {
-    const hold = `${this.name}.${(this.#asked += 1)}`
-    const { label: _, wait: __, ...options } = this.#options(task, hold)
+    const hold = `${this.name}.${(this.#holdCount += 1)}`
+    const { label: _, wait: __, ...options } = this.#createOptions(task, hold)
     let work: Promise<void> | undefined
-    this.#note({ kind: 'invoked', hold, name: queueOf(task), waits: true })
+    this.#record({ kind: 'invoked', hold, name: getTaskQueueName(task), waits: true })
     const stop = (): void => void candidate.stop()
     const waitTimer = this.runtime.after(Math.min(task.waitMs, 10 * task.ttlMs), stop)
     const candidate = this.locks.election(task.name).campaign({
       ...options,
       onStartedLeading: (term) => {
-        work = this.#use(task, hold, term)
+        work = this.#useLease(task, hold, term)
         this.runtime.after(task.holdMs / 2, stop)
       },
       onStoppedLeading: async () => {
         stop()
         await work
-        this.#note({ kind: 'released', hold })
+        this.#record({ kind: 'released', hold })
       },
     })
     const code = await candidate.done.then(
@@ -200,28 +205,28 @@ export class Worker {
       (error: Error & { code?: string }) => error.code ?? error.name,
     )
     waitTimer.cancel()
-    if (!work) this.#note({ kind: 'acquire-failed', hold, code })
+    if (!work) this.#record({ kind: 'acquire-failed', hold, code })
   }
 
   /**
    * Records a multi-lock as one hold for each name. Its requests have no label, because the server
    * grants them long before the caller receives the lease, and some are rolled back.
    */
-  async #performMultiLock(task: TaskPlan, names: readonly string[]): Promise<void> {
-    const id = `${this.name}.${(this.#asked += 1)}`
+  async #runMultiLockTask(task: TaskPlan, names: readonly string[]): Promise<void> {
+    const id = `${this.name}.${(this.#holdCount += 1)}`
     const getHold = (name: string): string => `${id}.${name}`
     for (const name of names)
-      this.#note({
+      this.#record({
         kind: 'invoked',
         hold: getHold(name),
         name: `lock:${name}`,
         waits: task.waitMs > 0,
       })
-    const { label: _, ...options } = this.#options(task, id)
+    const { label: _, ...options } = this.#createOptions(task, id)
     const lease = await this.locks.acquire(names, options).catch((error: unknown) => {
       const { code, name: kind } = error as { code?: string; name: string }
       for (const name of names)
-        this.#note({ kind: 'acquire-failed', hold: getHold(name), code: code ?? kind })
+        this.#record({ kind: 'acquire-failed', hold: getHold(name), code: code ?? kind })
     })
     if (!lease) return
     const { parts } = lease as unknown as InternalLease
@@ -229,8 +234,8 @@ export class Worker {
     const isFresh = task.waitMs === 0 || lease.waitedMs < task.waitMs
     await Promise.all(
       parts.map(async (part) => {
-        await this.#use({ ...task, name: part.name }, getHold(part.name), part, isFresh)
-        this.#note({ kind: 'released', hold: getHold(part.name) })
+        await this.#useLease({ ...task, name: part.name }, getHold(part.name), part, isFresh)
+        this.#record({ kind: 'released', hold: getHold(part.name) })
       }),
     )
     await lease.release()
@@ -238,55 +243,55 @@ export class Worker {
 
   async #acquireDetached(task: TaskPlan, hold: string): Promise<void> {
     const { name, ttlMs, waitMs, tokenCalls = [] } = task
-    const { signal } = this.#options(task, hold)
+    const { signal } = this.#createOptions(task, hold)
     const options = { detached: true, ttl: ttlMs, label: hold, signal } as const
     const lease = await (waitMs === 0
       ? this.locks.tryAcquire(name, options)
       : this.locks.acquire(name, { ...options, wait: waitMs }))
-    if (!lease) return this.#note({ kind: 'acquire-failed', hold, code: 'LOCK_HELD' })
+    if (!lease) return this.#record({ kind: 'acquire-failed', hold, code: 'LOCK_HELD' })
     const fencingToken = Number(lease.fencingToken)
     const marginMs = getDriftMarginMs(ttlMs)
-    this.#note({
+    this.#record({
       kind: 'granted',
       hold,
-      name: queueOf(task),
+      name: getTaskQueueName(task),
       fencingToken,
       mode: 'exclusive',
       weight: 1,
       capacity: 1,
       isDetached: true,
       lifetimeMs: ttlMs - marginMs,
-      until: this.#until(lease.expiresAt.getTime() - this.runtime.wallMs() - marginMs),
+      until: this.#toHistoryTime(lease.expiresAt.getTime() - this.runtime.wallMs() - marginMs),
     })
     for (const call of tokenCalls)
-      this.#stage.handOver({ hold, name, token: lease.token, fencingToken }, call)
+      this.#context.handOver({ hold, name, token: lease.token, fencingToken }, call)
   }
 
   async #hold(task: TaskPlan, hold: string): Promise<void> {
-    const options = this.#options(task, hold)
-    const lockable = this.#lockable(task)
-    if (task.through === 'run') {
+    const options = this.#createOptions(task, hold)
+    const lockable = this.#getLockable(task)
+    if (task.api === 'run') {
       await lockable.run(options, async (lease) => {
-        await this.#use(task, hold, lease)
-        this.#note({ kind: 'released', hold })
+        await this.#useLease(task, hold, lease)
+        this.#record({ kind: 'released', hold })
       })
       return
     }
     const { wait: _, ...tryOptions } = options
     const lease =
       task.waitMs === 0 ? await lockable.tryAcquire(tryOptions) : await lockable.acquire(options)
-    if (!lease) return this.#note({ kind: 'acquire-failed', hold, code: 'LOCK_HELD' })
-    await this.#use(task, hold, lease)
-    this.#note({ kind: 'released', hold })
+    if (!lease) return this.#record({ kind: 'acquire-failed', hold, code: 'LOCK_HELD' })
+    await this.#useLease(task, hold, lease)
+    this.#record({ kind: 'released', hold })
     const released = lease.release()
     const tried =
       task.triesAfterRelease &&
-      this.#perform({ ...task, waitMs: 0, triesAfterRelease: false }, hold + TRY_AFTER_RELEASE)
-    this.#note({ kind: 'release-result', hold, outcome: await released })
+      this.#runTask({ ...task, waitMs: 0, triesAfterRelease: false }, hold + TRY_AFTER_RELEASE)
+    this.#record({ kind: 'release-result', hold, outcome: await released })
     if (tried) await tried
   }
 
-  #options(task: TaskPlan, hold: string): AcquireOptions & { permits?: number } {
+  #createOptions(task: TaskPlan, hold: string): AcquireOptions & { permits?: number } {
     const abort = new AbortController()
     if (task.abortAfterMs !== undefined)
       this.runtime.after(task.abortAfterMs, () => abort.abort(new Error('changed my mind')))
@@ -297,12 +302,12 @@ export class Worker {
       label: hold,
       signal: abort.signal,
       ...(task.maxHoldMs === undefined ? {} : { maxHold: task.maxHoldMs }),
-      ...(task.shape === 'semaphore' ? { permits: task.permits } : {}),
+      ...(task.primitive === 'semaphore' ? { permits: task.permits } : {}),
     }
   }
 
-  #lockable({ shape, name }: TaskPlan) {
-    switch (shape) {
+  #getLockable({ primitive, name }: TaskPlan) {
+    switch (primitive) {
       case 'mutex':
         return this.locks.mutex(name)
       case 'read':
@@ -318,16 +323,18 @@ export class Worker {
    * Holds the lease for a while and accesses the registers. Sometimes continues after a loss, as
    * careless code does.
    */
-  async #use(task: TaskPlan, hold: string, lease: Lease, isFresh = true): Promise<void> {
-    const name = queueOf(task)
+  async #useLease(task: TaskPlan, hold: string, lease: Lease, isFresh = true): Promise<void> {
+    const name = getTaskQueueName(task)
     const mode: Mode =
-      task.shape === 'mutex' || task.shape === 'write' ? 'exclusive' : modeOf(task.shape)
-    const [weight, capacity] = task.shape === 'semaphore' ? [task.permits, CAPACITY] : [1, 1]
+      task.primitive === 'mutex' || task.primitive === 'write'
+        ? 'exclusive'
+        : toMode(task.primitive)
+    const [weight, capacity] = task.primitive === 'semaphore' ? [task.permits, CAPACITY] : [1, 1]
     const fencingToken = Number(lease.fencingToken)
     const key = `${name} ${fencingToken}`
     this.#holds.set(key, hold)
-    this.#stage.leases.set(key, this)
-    this.#note({
+    this.#context.leases.set(key, this)
+    this.#record({
       kind: 'granted',
       hold,
       name,
@@ -340,36 +347,38 @@ export class Worker {
       lifetimeMs: isFresh
         ? Math.min(task.ttlMs * (task.names ? 0.95 : 1) - task.marginMs, task.maxHoldMs ?? Infinity)
         : 0,
-      until: this.#until(lease.remainingMs),
+      until: this.#toHistoryTime(lease.remainingMs),
     })
-    const lost = (): void => this.#note({ kind: 'lost', hold, by: 'signal', reason: lossOf(lease) })
+    const recordLoss = (): void =>
+      this.#record({ kind: 'lost', hold, by: 'signal', reason: getLossReason(lease) })
     // The signal of a term also aborts on a requested stop, after which the lease is still held.
-    const stopListening = task.isCandidate ? lease.on('lost', lost) : undefined
+    const stopListening = task.isCandidate ? lease.on('lost', recordLoss) : undefined
     const isLost = (): boolean => (task.isCandidate ? lease.state === 'lost' : lease.signal.aborted)
-    if (isLost()) lost()
-    else if (!task.isCandidate) lease.signal.addEventListener('abort', lost, { once: true })
+    if (isLost()) recordLoss()
+    else if (!task.isCandidate) lease.signal.addEventListener('abort', recordLoss, { once: true })
 
     const steps = task.accesses + 1
     for (let step = 0; step < steps; step += 1) {
-      await this.#pause(task.holdMs / steps)
-      if (task.careful && !this.#check(hold, lease)) return
-      if (step === 0 && task.renewsFor > 0)
-        await lease.renew(task.ttlMs * task.renewsFor).catch(() => {})
-      if (step < task.accesses && mode !== 'semaphore') await this.#access(task, hold, lease)
+      await this.#sleep(task.holdMs / steps)
+      if (task.assertsHeld && !this.#checkHeld(hold, lease)) return
+      if (step === 0 && task.renewalFraction > 0)
+        await lease.renew(task.ttlMs * task.renewalFraction).catch(() => {})
+      if (step < task.accesses && mode !== 'semaphore')
+        await this.#accessRegisters(task, hold, lease)
     }
     stopListening?.()
-    lease.signal.removeEventListener('abort', lost)
+    lease.signal.removeEventListener('abort', recordLoss)
     // A final check before the release: a lease that is lost by now must be recorded as lost.
-    if (isLost()) lost()
+    if (isLost()) recordLoss()
   }
 
-  #check(hold: string, lease: Lease): boolean {
+  #checkHeld(hold: string, lease: Lease): boolean {
     try {
       lease.assertHeld()
-      this.#note({ kind: 'checked', hold })
+      this.#record({ kind: 'checked', hold })
       return true
     } catch {
-      this.#note({ kind: 'lost', hold, by: 'check', reason: lossOf(lease) })
+      this.#record({ kind: 'lost', hold, by: 'check', reason: getLossReason(lease) })
       return false
     }
   }
@@ -378,51 +387,51 @@ export class Worker {
    * Reads, waits, and writes if allowed. The requests have latency, and arrive even if the worker
    * has crashed.
    */
-  async #access(task: TaskPlan, hold: string, lease: Lease): Promise<void> {
-    const [guarded, open] = this.#stage.registers.get(task.name)!
-    const visitor = (): Parameters<Register['read']>[0] => ({
+  async #accessRegisters(task: TaskPlan, hold: string, lease: Lease): Promise<void> {
+    const [guarded, unguarded] = this.#context.registers.get(task.name)!
+    const createAccessor = (): Parameters<Register['read']>[0] => ({
       process: this.name,
       hold,
       fencingToken: Number(lease.fencingToken),
       mode: lease.mode === 'exclusive' ? 'exclusive' : 'shared',
     })
-    const reader = visitor()
-    const [own, others] = await this.#visit(
-      () => [guarded.read(reader), open.read(reader)] as const,
+    const reader = createAccessor()
+    const [guardedRead, unguardedRead] = await this.#callRegister(
+      () => [guarded.read(reader), unguarded.read(reader)] as const,
     )
     if (reader.mode === 'shared') return
-    await this.#pause(this.#random.between(0, task.thinkMs))
-    if (task.careful && !this.#check(hold, lease)) return
-    const writer = visitor()
+    await this.#sleep(this.#random.between(0, task.thinkMs))
+    if (task.assertsHeld && !this.#checkHeld(hold, lease)) return
+    const writer = createAccessor()
     if (writer.mode === 'shared') return
-    await this.#visit(() => {
-      open.write(writer, others.version)
-      if (own.accepted) guarded.write(writer, own.version)
+    await this.#callRegister(() => {
+      unguarded.write(writer, unguardedRead.version)
+      if (guardedRead.accepted) guarded.write(writer, guardedRead.version)
     })
   }
 
-  #visit<T>(serve: () => T): Promise<T> {
-    const { wires } = this.#stage
-    const [there, back] = [this.#random.between(1, 8), this.#random.between(1, 8)]
+  #callRegister<T>(serve: () => T): Promise<T> {
+    const { networkRuntime } = this.#context
+    const [requestMs, replyMs] = [this.#random.between(1, 8), this.#random.between(1, 8)]
     return new Promise((resolve) => {
-      wires.after(there, () => {
-        const answer = serve()
-        wires.after(back, () => this.inbox.deliver(() => resolve(answer)))
+      networkRuntime.after(requestMs, () => {
+        const reply = serve()
+        networkRuntime.after(replyMs, () => this.inbox.deliver(() => resolve(reply)))
       })
     })
   }
 
-  #pause(ms: number): Promise<void> {
+  #sleep(ms: number): Promise<void> {
     return new Promise((resolve) => void this.runtime.after(ms, resolve))
   }
 
   /** Converts a time on the process's clock to the clock of the history. */
-  #until(remainingMs: number): number {
-    return this.#stage.now() + remainingMs / (1 + this.#plan.drift)
+  #toHistoryTime(remainingMs: number): number {
+    return this.#context.now() + remainingMs / (1 + this.#plan.drift)
   }
 
-  #note(note: Parameters<Recorder['record']>[1]): void {
-    this.#stage.recorder.record(this.name, note)
+  #record(note: Parameters<Recorder['record']>[1]): void {
+    this.#context.recorder.record(this.name, note)
   }
 }
 
@@ -431,15 +440,15 @@ function getDriftMarginMs(ttlMs: number): number {
   return Math.max(8, 3 * DRIFT * ttlMs)
 }
 
-function queueOf({ shape, name, isCandidate }: TaskPlan): string {
+function getTaskQueueName({ primitive, name, isCandidate }: TaskPlan): string {
   if (isCandidate) return `election:${name}`
-  return `${shape === 'semaphore' ? 'semaphore' : 'lock'}:${name}`
+  return `${primitive === 'semaphore' ? 'semaphore' : 'lock'}:${name}`
 }
 
-function modeOf(shape: 'read' | 'semaphore'): Mode {
+function toMode(shape: 'read' | 'semaphore'): Mode {
   return shape === 'read' ? 'shared' : 'semaphore'
 }
 
-function lossOf(lease: Lease): string {
+function getLossReason(lease: Lease): string {
   return (lease as unknown as InternalLease).loss?.reason ?? 'unknown'
 }

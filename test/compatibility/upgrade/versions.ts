@@ -8,7 +8,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { afterAll } from 'vitest'
-import { patched } from '../../simulation/mutant.ts'
+import { applyPatches } from '../../simulation/mutant.ts'
 import type { Patch } from '../../simulation/mutant.ts'
 
 /**
@@ -49,7 +49,7 @@ export function planted(name: string, patches: readonly Patch[]): string {
   const folder = newFolder()
   const source = join(folder, 'src')
   cpSync(join(root, 'src'), source, { recursive: true })
-  for (const [file, text] of patched({ name, patches }, source))
+  for (const [file, text] of applyPatches({ name, patches }, source))
     writeFileSync(join(source, file), text)
   return folder
 }

@@ -11,14 +11,14 @@ import { StallAwareTimerQueue } from '../../../src/runtime/timeout-clock.ts'
 import type { Library } from '../library.ts'
 import type { MessageKind } from '../plan.ts'
 import type { Random } from '../random.ts'
-import type { Far, Wire } from '../wire.ts'
+import type { RemoteNode, Wire } from '../wire.ts'
 
 interface BatchTransportOptions {
   readonly library: Library
-  /** The store as seen from the far end of the wire. */
-  readonly near: Store
+  /** The store as the server sees it, without the wire. */
+  readonly serverStore: Store
   readonly wire: Wire
-  readonly far: Far
+  readonly remote: RemoteNode
   readonly runtime: Runtime
   readonly random: Random
   readonly timeoutMs: number
@@ -27,22 +27,24 @@ interface BatchTransportOptions {
 }
 
 export function createBatchTransport(options: BatchTransportOptions): BatchTransport {
-  const { library, near, wire, far, runtime, random, timeoutMs, writtenVersions } = options
+  const { library, serverStore, wire, remote, runtime, random, timeoutMs, writtenVersions } =
+    options
   const deliveredBatches = new WeakSet<object>()
   const timers = new StallAwareTimerQueue(runtime)
-  const send = <T>(op: MessageKind, name: string, act: () => Promise<T>): Promise<T> =>
-    withReplyTimeout(wire.send(op, far, name, act), timeoutMs, timers)
+  const send = <T>(op: MessageKind, name: string, execute: () => Promise<T>): Promise<T> =>
+    withReplyTimeout(wire.send(op, remote, name, execute), timeoutMs, timers)
 
   const writeMany = async (requests: readonly WriteRequest[]): Promise<boolean[] | undefined> => {
     const isDuplicate = deliveredBatches.has(requests)
     deliveredBatches.add(requests)
-    const fault = wire.world.healed()
+    const fault = wire.world.isHealed()
       ? 'none'
       : random.weighted({ none: 4, locked: 3, 'rolled back': 1, interrupted: 2 })
     if (fault === 'rolled back') return undefined
     const results = await Promise.all(
       requests.map(
-        async (request) => (fault === 'none' || random.chance(0.7)) && near.compareAndSet(request),
+        async (request) =>
+          (fault === 'none' || random.chance(0.7)) && serverStore.compareAndSet(request),
       ),
     )
     for (const [index, { version }] of requests.entries())
@@ -53,10 +55,11 @@ export function createBatchTransport(options: BatchTransportOptions): BatchTrans
 
   return {
     maxInFlight: random.pick([1, 2, 4]),
-    read: (name) => send('acquire', name, () => near.read(name)),
-    compareAndSet: (request) => send('renew', request.name, () => near.compareAndSet(request)),
+    read: (name) => send('acquire', name, () => serverStore.read(name)),
+    compareAndSet: (request) =>
+      send('renew', request.name, () => serverStore.compareAndSet(request)),
     readMany: (names) =>
-      send('acquire', 'a batch', () => Promise.all(names.map((name) => near.read(name)))),
+      send('acquire', 'a batch', () => Promise.all(names.map((name) => serverStore.read(name)))),
     compareAndSetMany: (requests) => send('renew', 'a batch', () => writeMany(requests)),
   }
 }

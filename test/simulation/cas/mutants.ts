@@ -5,11 +5,11 @@ const file = 'backends/cas/queue-document.ts'
 const batch = 'backends/cas/batch.ts'
 const table = 'backends/engine/lock-table.ts'
 
-export const registerMutants: readonly Mutant[] = [
+export const casMutants: readonly Mutant[] = [
   {
     name: 'lost-race-is-won',
-    mistake:
-      'a command counts as carried out, although somebody else has written the document meanwhile',
+    description:
+      'a command counts as executed, although another client has written the document meanwhile',
     patches: [
       {
         file,
@@ -17,11 +17,11 @@ export const registerMutants: readonly Mutant[] = [
         replace: ': !(await this.#write(next, copy).catch(markUnconfirmed)) && false',
       },
     ],
-    seedsMax: 400,
+    maxSeeds: 400,
   },
   {
     name: 'renewal-without-write',
-    mistake: 'a renewal is answered without a write',
+    description: 'a renewal is confirmed without a write',
     patches: [
       {
         file,
@@ -30,18 +30,18 @@ export const registerMutants: readonly Mutant[] = [
           "batch.every(({ command }) => command.op === 'renew') || next.tableJson === copy.tableJson &&",
       },
     ],
-    seedsMax: 400,
+    maxSeeds: 400,
   },
   {
     name: 'clocks-are-one',
-    mistake:
-      'processes read different clocks of the store, and their leases are no longer for that',
+    description:
+      'processes read different clocks of the store, and their leases do not allow for the skew',
     patches: [{ file, find: 'this.#options.store.maxClockSkewMs ?? 0', replace: '0' }],
-    seedsMax: 5000,
+    maxSeeds: 5000,
   },
   {
     name: 'one-clock-decides',
-    mistake: 'a lease ends when the clock of the store says so',
+    description: 'a lease ends when the clock of the store says so',
     patches: [
       {
         file: table,
@@ -49,25 +49,25 @@ export const registerMutants: readonly Mutant[] = [
         replace: 'return Math.min(remainingMs, ',
       },
     ],
-    seedsMax: 100,
+    maxSeeds: 100,
   },
   {
     name: 'partial-batch-is-complete',
-    mistake: 'all writes of a batch count as applied if any of them was',
+    description: 'all writes of a batch count as applied if any of them was',
     patches: [{ file: batch, find: 'results[index] === true', replace: 'results.includes(true)' }],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'partial-batch-is-conflict',
-    mistake: 'all writes of a batch count as rejected if any of them was',
+    description: 'all writes of a batch count as rejected if any of them was',
     patches: [
       { file: batch, find: 'results[index] === true', replace: '!results.includes(false)' },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'failed-batch-is-resent',
-    mistake: 'the writes of a batch with an unknown outcome are resent as if none was applied',
+    description: 'the writes of a batch with an unknown outcome are resent as if none was applied',
     patches: [
       {
         file: batch,
@@ -75,11 +75,11 @@ export const registerMutants: readonly Mutant[] = [
         replace: 'if (error) return undefined',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'interrupted-batch-is-complete',
-    mistake: 'the writes of a batch with an unknown outcome count as applied',
+    description: 'the writes of a batch with an unknown outcome count as applied',
     patches: [
       {
         file: batch,
@@ -87,6 +87,6 @@ export const registerMutants: readonly Mutant[] = [
         replace: 'if (error instanceof InterruptedBatchError) return writes.map(() => true)',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
 ]

@@ -2,28 +2,28 @@
  * Generates a CAS store's plan from a seed: a single-server plan whose messages are reads and
  * writes.
  */
-import { singlePlanOf, withJumps } from '../memory/plan.ts'
+import { generateSingleServerPlan, withClockJumps } from '../memory/plan.ts'
 import type { FaultPlan, Plan } from '../plan.ts'
 
 const TIMEOUT_MS = 60
 const MAX_CLOCK_SKEW_MS = 100
-/** The wire classifies a read as `join` and a write as `renew`. */
-const VERBS = { leave: 'renew' } as const
+/** The wire classifies a read as `acquire` and a write as `renew`. */
+const OP_ALIASES = { leave: 'renew' } as const
 
-export function registerPlanOf(seed: number): Plan {
-  const plan = singlePlanOf(seed)
-  const { site, allowance } = plan
-  if (site.kind !== 'memory') throw new Error('a plan of a single coordinator')
+export function generateCasPlan(seed: number): Plan {
+  const plan = generateSingleServerPlan(seed)
+  const { server, allowance } = plan
+  if (server.kind !== 'memory') throw new Error('expected a single-server plan')
   const faults = plan.faults.flatMap((fault): FaultPlan[] => {
     if (fault.kind !== 'message') return [fault]
-    if (fault.does === 'evict-again') return []
-    return [{ ...fault, op: VERBS[fault.op as keyof typeof VERBS] ?? fault.op }]
+    if (fault.effect === 'evict-again') return []
+    return [{ ...fault, op: OP_ALIASES[fault.op as keyof typeof OP_ALIASES] ?? fault.op }]
   })
   const maxClockSkewMs = seed % 4 > 1 ? MAX_CLOCK_SKEW_MS : 0
   return {
     ...plan,
-    site: {
-      ...site,
+    server: {
+      ...server,
       isDocumentStore: true,
       databaseTimeoutMs: TIMEOUT_MS,
       databaseWatches: seed % 2 === 0,
@@ -31,21 +31,21 @@ export function registerPlanOf(seed: number): Plan {
       maxClockSkewMs,
     },
     // Under contention a command may take several round trips.
-    processes: plan.processes.map((each) => ({
-      ...each,
-      requestTimeoutMs: 20 * each.requestTimeoutMs,
+    processes: plan.processes.map((process) => ({
+      ...process,
+      requestTimeoutMs: 20 * process.requestTimeoutMs,
     })),
     // Only one clock may be wrong at a time.
-    faults: maxClockSkewMs > 0 ? faults : withJumps({ ...plan, faults }),
+    faults: maxClockSkewMs > 0 ? faults : withClockJumps({ ...plan, faults }),
     allowance: {
       ...allowance,
       wakeupMs: undefined,
       healMs: 4 * TIMEOUT_MS,
       claimTimeoutMs: 4 * TIMEOUT_MS,
       noticeMs: 2 * TIMEOUT_MS,
-      requestWays: 40,
-      leaveWays: 80,
-      leaveMs: 4 * TIMEOUT_MS + maxClockSkewMs,
+      requestRoundTrips: 40,
+      releaseRoundTrips: 80,
+      releaseMs: 4 * TIMEOUT_MS + maxClockSkewMs,
     },
   }
 }

@@ -17,64 +17,64 @@ import { EVENT_TYPE } from '../../../src/backends/etcd/rpc.ts'
 import type { Timer } from '../../../src/runtime/runtime.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { Recorder, Violation } from '../../../harness/history/history.ts'
-import type { Look, Seen } from '../observer.ts'
-import { Observer, labelOf } from '../observer.ts'
+import type { ObservedQueue, ObservedRequest } from '../observer.ts'
+import { Observer, parseHoldLabel } from '../observer.ts'
 import type { Library } from '../library.ts'
-import type { EtcdFault, SiteFault } from '../plan.ts'
+import type { EtcdFault, ServerFault } from '../plan.ts'
 import type { Random } from '../random.ts'
-import type { Caller, Excuse, Site, Ways } from '../site.ts'
-import { Subscriptions } from '../site.ts'
+import type { ClientContext, Exemption, SimulatedServer, ClientConnection } from '../server.ts'
+import { SubscriptionCounter } from '../server.ts'
 import type { Inbox, World } from '../wire.ts'
 import { Wire } from '../wire.ts'
-import type { MemberSide } from './connection.ts'
+import type { MemberStream } from './connection.ts'
 import { SimulatedConnection } from './connection.ts'
 import { ForeignClients } from './foreign-clients.ts'
-import type { Change, KeyRange } from './keys.ts'
-import { Keys, Refusal, within } from './keys.ts'
+import type { Change, KeyRange } from './key-value-store.ts'
+import { KeyValueStore, MemberError, createRangeMatcher } from './key-value-store.ts'
 import { LeaseOwnershipChecker } from './lease-ownership.ts'
-import { Leases } from './leases.ts'
+import { LeaseTable } from './lease-table.ts'
 import { Member } from './member.ts'
 import type { EtcdPlan } from './plan.ts'
 
 /** The maximum delay between committing a change and a member notifying its watches. */
-const APPLIED_MS = 3
+const MAX_APPLY_DELAY_MS = 3
 /**
  * How long a resumed leader still acts as the leader. It then revokes the leases that it considers
  * expired.
  */
-const BELIEVES_MS = [1, 30] as const
+const STALE_LEADER_MS = [1, 30] as const
 /** How long a member waits for a proposal before it reports a timeout. */
 const PROPOSAL_TIMEOUT_MS = 7000
 /** How long a writer that races with readers stays in the queue. */
 const RACING_WRITER_MS = 50
 
 /** The reply to a call, or the member's error. */
-export interface Served {
-  readonly answer?: unknown
-  readonly error?: Refusal
+export interface CallResult {
+  readonly response?: unknown
+  readonly error?: MemberError
 }
 
 interface Watcher {
-  readonly side: MemberSide
+  readonly stream: MemberStream
   readonly member: Member
   readonly id: number
   readonly range: KeyRange
-  readonly isIn: (key: string) => boolean
+  readonly isInRange: (key: string) => boolean
   readonly end: () => void
 }
 
-interface KnownEntry {
-  readonly place: StoredRequest
-  readonly seen: Seen
-  readonly madeAt: number
+interface CachedEntry {
+  readonly request: StoredRequest
+  readonly observed: ObservedRequest
+  readonly createdAt: number
 }
 
 const NO_BYTES = Buffer.alloc(0)
 const LAYOUT = new KeyLayout()
 
-export class Cluster implements Site {
-  readonly subscriptions: Subscriptions = new Subscriptions()
-  readonly excuses: Excuse[] = []
+export class SimulatedCluster implements SimulatedServer {
+  readonly subscriptions: SubscriptionCounter = new SubscriptionCounter()
+  readonly exemptions: Exemption[] = []
   readonly fencingTokensUntil: number = Infinity
 
   readonly #plan: EtcdPlan
@@ -84,27 +84,27 @@ export class Cluster implements Site {
   readonly #random: Random
   readonly #observer: Observer
   readonly #members: readonly Member[]
-  readonly #leases: Leases
+  readonly #leases: LeaseTable
   readonly #leaseOwnership = new LeaseOwnershipChecker()
-  readonly #keys: Keys
+  readonly #keys: KeyValueStore
   readonly #foreignClients: ForeignClients
   readonly #watchers = new Set<Watcher>()
   /** Streams that end when their member has had no leader for a while. */
-  readonly #streams = new Map<MemberSide, Member>()
+  readonly #streams = new Map<MemberStream, Member>()
   /** How many watches each stream has created. A proxy uses this as the next ID. */
-  readonly #watchCounts = new WeakMap<MemberSide, number>()
+  readonly #watchCounts = new WeakMap<MemberStream, number>()
   /** The request that each key represents. A modified key maps to a new one. */
-  readonly #entries = new WeakMap<Message<'KeyValue'>, KnownEntry>()
+  readonly #entries = new WeakMap<Message<'KeyValue'>, CachedEntry>()
   readonly #inboxes = new Map<string, Inbox>()
   #leader: Member | undefined
   /** Whether the members have noticed that there is no leader. They then refuse calls. */
   #isLeaderMissed = false
   /** Whether a leader fault is in progress. Other leader faults are skipped until it ends. */
-  #inTrouble = false
-  #led!: () => void
-  #untilLed: Promise<void> = new Promise((resolve) => (this.#led = resolve))
+  #hasLeaderFault = false
+  #resolveLeaderReady!: () => void
+  #leaderReady: Promise<void> = new Promise((resolve) => (this.#resolveLeaderReady = resolve))
   /** While set, deleted requests are recorded as data loss. */
-  #forgets = false
+  #isLosingData = false
   #expiryAt = Infinity
   #expiry: Timer | undefined
   #faultsUsed = 0
@@ -123,14 +123,15 @@ export class Cluster implements Site {
     this.#recorder = recorder
     this.#random = random
     this.#observer = new Observer('cluster', recorder)
-    const behind = (): void => void world.wires.after(0, () => this.#strikeNext())
+    const onTrigger = (): void =>
+      void world.networkRuntime.after(0, () => this.#injectTriggeredFault())
     this.#members = plan.members.map(
-      ({ drift }, index) => new Member(index + 1, drift, clocks[index]!, behind),
+      ({ drift }, index) => new Member(index + 1, drift, clocks[index]!, onTrigger),
     )
-    this.#leases = new Leases(plan.electionMs)
-    this.#keys = new Keys(
+    this.#leases = new LeaseTable(plan.electionMs)
+    this.#keys = new KeyValueStore(
       (id) => this.#leases.has(id),
-      (change) => this.#changed(change),
+      (change) => this.#handleChange(change),
     )
     this.#foreignClients = new ForeignClients(this.#keys, recorder)
     this.#leader = this.#members[0]
@@ -140,16 +141,16 @@ export class Cluster implements Site {
     return this.#leaseOwnership.violations
   }
 
-  connect({ inbox, runtime, random, faults }: Caller): Ways {
+  connect({ inbox, runtime, random, faults }: ClientContext): ClientConnection {
     const { silenceMs } = this.#plan
     this.#inboxes.set(inbox.process, inbox)
     const wires = this.#members.map((_, index) => {
-      const own = faults.filter(({ node }) => node === undefined || node === index)
-      return new Wire(inbox, this.#world, random(3, index), own, { silenceMs })
+      const memberFaults = faults.filter(({ node }) => node === undefined || node === index)
+      return new Wire(inbox, this.#world, random(3, index), memberFaults, { silenceMs })
     })
     // The host of each member's endpoint serves as its IP address.
     const ips = this.#members.map(({ endpoint }) => new URL(endpoint).hostname)
-    const open: EtcdConnectionFactory = (_url, _tls, lost, closing, ip) => {
+    const open: EtcdConnectionFactory = (_url, _tls, onLost, closeSignal, ip) => {
       const index = ips.indexOf(ip!)
       const [member, { EtcdError }] = [this.#members[index]!, this.#library]
       return SimulatedConnection.open(
@@ -158,15 +159,15 @@ export class Cluster implements Site {
         EtcdError,
         wires[index]!,
         runtime,
-        lost,
-        closing,
+        onLost,
+        closeSignal,
       )
     }
     // Some processes know all members by one name, whose records the DNS server rotates.
     const dns = random(5)
     const isByName = dns.chance(0.25)
     const resolveHost = async (host: string): Promise<string[]> => {
-      const start = dns.whole(0, ips.length - 1)
+      const start = dns.integer(0, ips.length - 1)
       return isByName ? [...ips.slice(start), ...ips.slice(0, start)] : [host]
     }
     const endpoints = isByName ? ['http://etcd'] : this.#members.map(({ endpoint }) => endpoint)
@@ -177,13 +178,13 @@ export class Cluster implements Site {
     return { backend: new this.#library.EtcdBackend(client), wires }
   }
 
-  strike(fault: SiteFault): void {
+  injectFault(fault: ServerFault): void {
     switch (fault.kind) {
       case 'evict':
-        return this.#evict(`lock:${fault.name}`, fault.atMs % 2 < 1 ? 0 : 1)
+        return this.#forceRelease(`lock:${fault.name}`, fault.atMs % 2 < 1 ? 0 : 1)
       case 'away': {
         const member = this.#members[fault.node % this.#members.length]!
-        if (member.away || member.frozen) return
+        if (member.outage || member.isPaused) return
         if (member === this.#leader && !fault.silent)
           return this.#elect({
             kind: 'election',
@@ -191,23 +192,23 @@ export class Cluster implements Site {
             gapMs: this.#plan.electionMs,
             downMs: fault.forMs,
           })
-        this.#note(
+        this.#recordFault(
           member.label,
           `away, ${fault.silent ? 'in silence' : 'with an error'}, for ${fault.forMs}`,
         )
-        if (fault.silent) member.away = 'in silence'
-        else member.die()
-        return this.#later(fault.forMs, () => (member.away = undefined))
+        if (fault.silent) member.outage = 'in silence'
+        else member.crash()
+        return this.#afterOrWhenHealed(fault.forMs, () => (member.outage = undefined))
       }
       case 'slow': {
         const member = this.#members[fault.node % this.#members.length]!
-        this.#note(member.label, `slow by ${fault.byMs} for ${fault.forMs}`)
+        this.#recordFault(member.label, `slow by ${fault.byMs} for ${fault.forMs}`)
         member.slowMs = fault.byMs
-        return this.#later(fault.forMs, () => (member.slowMs = 0))
+        return this.#afterOrWhenHealed(fault.forMs, () => (member.slowMs = 0))
       }
       case 'foreign':
-        return this.#foreignClients.join(`lock:${fault.name}`, (leave) =>
-          this.#later(fault.forMs, leave),
+        return this.#foreignClients.acquire(`lock:${fault.name}`, (release) =>
+          this.#afterOrWhenHealed(fault.forMs, release),
         )
       case 'election':
         return this.#elect(fault)
@@ -216,7 +217,7 @@ export class Cluster implements Site {
       case 'restart':
         return this.#restart(fault)
       case 'reset':
-        this.#note('network', 'resets all connections')
+        this.#recordFault('network', 'resets all connections')
         for (const member of this.#members)
           for (const connection of member.connections) connection.reset()
         return
@@ -230,68 +231,80 @@ export class Cluster implements Site {
    *
    * @param isProposal - Whether the call goes through the Raft log. A change of leader drops it.
    */
-  async serve(member: Member, path: string, message: object, isProposal: boolean): Promise<Served> {
+  async serve(
+    member: Member,
+    path: string,
+    message: object,
+    isProposal: boolean,
+  ): Promise<CallResult> {
     await new Promise<void>((resolve) => member.run(resolve))
     if (this.#isLeaderMissed)
-      return { error: new Refusal(GRPC_STATUS.unavailable, 'etcdserver: no leader') }
+      return { error: new MemberError(GRPC_STATUS.unavailable, 'etcdserver: no leader') }
     const { raftTerm } = this.#keys
-    while (!this.#leader || this.#leader.frozen) await this.#untilLed
+    while (!this.#leader || this.#leader.isPaused) await this.#leaderReady
     const leader = this.#leader
     if (isProposal && raftTerm !== this.#keys.raftTerm) {
-      this.#note(member.label, 'drops a proposal')
-      await new Promise<void>((resolve) => this.#wait(PROPOSAL_TIMEOUT_MS, resolve))
-      return { error: new Refusal(GRPC_STATUS.unavailable, 'etcdserver: request timed out') }
+      this.#recordFault(member.label, 'drops a proposal')
+      await new Promise<void>((resolve) => this.#after(PROPOSAL_TIMEOUT_MS, resolve))
+      return { error: new MemberError(GRPC_STATUS.unavailable, 'etcdserver: request timed out') }
     }
     try {
-      return { answer: this.#carryOut(leader, path, message) }
+      return { response: this.#execute(leader, path, message) }
     } catch (error) {
-      if (error instanceof Refusal) return { error }
+      if (error instanceof MemberError) return { error }
       throw error
     }
   }
 
   /** Registers a new stream. A member without a leader ends it. */
-  opened(side: MemberSide, member: Member): void {
-    this.#streams.set(side, member)
-    if (!this.#leader) this.#endStream(side)
+  handleStreamOpened(stream: MemberStream, member: Member): void {
+    this.#streams.set(stream, member)
+    if (!this.#leader) this.#endStream(stream)
   }
 
-  closed(side: MemberSide): void {
-    this.#streams.delete(side)
-    for (const watcher of this.#watchers) if (watcher.side === side) this.#unwatch(watcher)
+  handleStreamClosed(stream: MemberStream): void {
+    this.#streams.delete(stream)
+    for (const watcher of this.#watchers) if (watcher.stream === stream) this.#unwatch(watcher)
   }
 
   watch(
-    side: MemberSide,
+    stream: MemberStream,
     member: Member,
     { createRequest: create, cancelRequest: cancel }: MessageInit<'WatchRequest'>,
   ): void {
     member.run(() => {
       if (cancel) {
-        for (const each of this.#watchers)
-          if (each.side === side && each.id === cancel.watchId) this.#unwatch(each)
-      } else if (create && this.#streams.has(side)) {
+        for (const watcher of this.#watchers)
+          if (watcher.stream === stream && watcher.id === cancel.watchId) this.#unwatch(watcher)
+      } else if (create && this.#streams.has(stream)) {
         const { key = NO_BYTES, rangeEnd = NO_BYTES, watchId = 0 } = create
         const range = { key, rangeEnd }
-        const end = this.subscriptions.counted(side.process, () => {})
-        const count = this.#watchCounts.get(side) ?? 0
-        this.#watchCounts.set(side, count + 1)
+        const end = this.subscriptions.track(stream.process, () => {})
+        const count = this.#watchCounts.get(stream) ?? 0
+        this.#watchCounts.set(stream, count + 1)
         const id = this.#plan.isProxied ? count : watchId
-        const watcher: Watcher = { side, member, id, range, isIn: within(range), end }
+        const watcher: Watcher = {
+          stream,
+          member,
+          id,
+          range,
+          isInRange: createRangeMatcher(range),
+          end,
+        }
         this.#watchers.add(watcher)
-        this.#tell(watcher, { created: true })
+        this.#sendWatchResponse(watcher, { created: true })
       }
     })
   }
 
-  async entries(): Promise<number> {
+  async countRequests(): Promise<number> {
     return this.#keys.size + this.#leases.size
   }
 
   // Requests to members
 
-  /** @throws Refusal */
-  #carryOut(leader: Member, path: string, message: object): object {
+  /** @throws MemberError */
+  #execute(leader: Member, path: string, message: object): object {
     switch (path) {
       case 'Txn':
         return this.#keys.transact(message)
@@ -304,11 +317,11 @@ export class Cluster implements Site {
           (message as MessageInit<'LeaseGrantRequest'>).ttl ?? 0,
           leader,
         )
-        this.#watchExpiry()
+        this.#scheduleExpiryCheck()
         return { ...granted, error: '', header: this.#header() }
       }
       case 'LeaseKeepAlive': {
-        if (this.#plan.isProxied) throw new Refusal(GRPC_STATUS.canceled, 'context canceled')
+        if (this.#plan.isProxied) throw new MemberError(GRPC_STATUS.canceled, 'context canceled')
         const { id = 0n } = message as MessageInit<'LeaseKeepAliveRequest'>
         const ttl = this.#leases.renew(id, leader)
         // The lease has expired, but has not been removed yet.
@@ -319,12 +332,12 @@ export class Cluster implements Site {
         const { id = 0n } = message as MessageInit<'LeaseKeepAliveRequest'>
         this.#leaseOwnership.recordRevocation(id)
         if (!this.#revoke(id))
-          throw new Refusal(GRPC_STATUS.notFound, 'etcdserver: requested lease not found')
+          throw new MemberError(GRPC_STATUS.notFound, 'etcdserver: requested lease not found')
         return { header: this.#header() }
       }
       case 'LeaseTimeToLive': {
         const { id = 0n } = message as MessageInit<'LeaseKeepAliveRequest'>
-        return { id, ttl: this.#leases.secondsLeft(id, leader), header: this.#header() }
+        return { id, ttl: this.#leases.getRemainingSeconds(id, leader), header: this.#header() }
       }
       default:
         throw new Error(`the model knows no method ${path}`)
@@ -335,13 +348,13 @@ export class Cluster implements Site {
     return this.#keys.header()
   }
 
-  #changed({ revision, events }: Change): void {
+  #handleChange({ revision, events }: Change): void {
     for (const watcher of this.#watchers) {
-      if (watcher.side.dead) this.#unwatch(watcher)
-      else this.#tellOf(watcher, { revision, events })
+      if (watcher.stream.isDead) this.#unwatch(watcher)
+      else this.#sendChange(watcher, { revision, events })
     }
-    if (!this.#forgets)
-      for (const name of this.#namesOf(events.map(({ kv }) => kv!))) this.#look(name)
+    if (!this.#isLosingData)
+      for (const name of this.#getLockNames(events.map(({ kv }) => kv!))) this.#recordQueue(name)
     this.#foreignClients.recordGrants()
     for (const { type, kv } of events) {
       if (type !== EVENT_TYPE.put) continue
@@ -355,20 +368,20 @@ export class Cluster implements Site {
     const { racingWriterRate } = this.#plan
     const isNewReader = version === 1 && key.includes('/holdfast-read-')
     if (!isNewReader || !racingWriterRate || !this.#random.chance(racingWriterRate)) return
-    this.#wait(0, () =>
-      this.#foreignClients.join(LAYOUT.parseName(key)!, (leave) =>
-        this.#wait(RACING_WRITER_MS, leave),
+    this.#after(0, () =>
+      this.#foreignClients.acquire(LAYOUT.parseName(key)!, (release) =>
+        this.#after(RACING_WRITER_MS, release),
       ),
     )
   }
 
   /** Sends the events in the range of the watch, in one message. */
-  #tellOf(watcher: Watcher, { revision, events }: Change): void {
-    const own = events.filter(({ kv }) => watcher.isIn(kv!.key.toString('latin1')))
-    if (own.length === 0) return
+  #sendChange(watcher: Watcher, { revision, events }: Change): void {
+    const matching = events.filter(({ kv }) => watcher.isInRange(kv!.key.toString('latin1')))
+    if (matching.length === 0) return
     const forged = this.#forgeDeletes(watcher, revision)
-    if (forged.length > 0) this.#world.wakeups.excuse(watcher.side.process, Infinity)
-    this.#tell(watcher, { events: [...own, ...forged] })
+    if (forged.length > 0) this.#world.wakeups.exempt(watcher.stream.process, Infinity)
+    this.#sendWatchResponse(watcher, { events: [...matching, ...forged] })
   }
 
   /**
@@ -377,14 +390,17 @@ export class Cluster implements Site {
   #forgeDeletes({ range }: Watcher, modRevision: number): Message<'Event'>[] {
     const { falseDeleteRate } = this.#plan
     if (!falseDeleteRate || !this.#random.chance(falseDeleteRate)) return []
-    const kvs = this.#keys.in(range)
+    const kvs = this.#keys.listInRange(range)
     return kvs.length === 0
       ? []
       : [{ type: EVENT_TYPE.delete, kv: { ...this.#random.pick(kvs), modRevision } }]
   }
 
   /** Sends a watch the changes that its member has applied, in order. */
-  #tell({ side, member, id }: Watcher, said: Partial<Message<'WatchResponse'>>): void {
+  #sendWatchResponse(
+    { stream, member, id }: Watcher,
+    fields: Partial<Message<'WatchResponse'>>,
+  ): void {
     const response: Message<'WatchResponse'> = {
       header: this.#header(),
       watchId: id,
@@ -393,15 +409,15 @@ export class Cluster implements Site {
       compactRevision: 0,
       cancelReason: '',
       events: [],
-      ...said,
+      ...fields,
     }
     const now = this.#world.now()
-    member.appliedAt = Math.max(member.appliedAt, now + this.#random.between(0, APPLIED_MS))
+    member.appliedAt = Math.max(member.appliedAt, now + this.#random.between(0, MAX_APPLY_DELAY_MS))
     const op = response.events.length > 0 ? 'wake' : 'watch'
     this.#world.trace?.(
-      `${side.process}: ${member.label} has news for watch ${id}: ${response.created ? 'it stands' : response.canceled ? 'it is over' : `revision ${response.events.at(-1)?.kv?.modRevision}`}`,
+      `${stream.process}: ${member.label} responds to watch ${id}: ${response.created ? 'created' : response.canceled ? 'canceled' : `revision ${response.events.at(-1)?.kv?.modRevision}`}`,
     )
-    this.#wait(member.appliedAt - now, () => member.run(() => side.tell(response, op)))
+    this.#after(member.appliedAt - now, () => member.run(() => stream.send(response, op)))
   }
 
   #unwatch(watcher: Watcher): void {
@@ -412,52 +428,52 @@ export class Cluster implements Site {
 
   #revoke(id: bigint): boolean {
     if (!this.#leases.remove(id)) return false
-    if (this.#leases.size === 0) this.#watchNoExpiry()
-    this.#keys.deleteOf(id)
+    if (this.#leases.size === 0) this.#cancelExpiryCheck()
+    this.#keys.deleteByLease(id)
     return true
   }
 
   /** Revokes an unexpired lease. Its holders assume that they hold until they are notified. */
   #revokeEarly(id: bigint): void {
-    const names = this.#namesOf(this.#keys.of(id))
+    const names = this.#getLockNames(this.#keys.listByLease(id))
     const now = this.#world.now()
-    this.#forgets = true
+    this.#isLosingData = true
     this.#revoke(id)
-    this.#forgets = false
-    if (names.length > 0) this.excuses.push({ at: now, until: now })
+    this.#isLosingData = false
+    if (names.length > 0) this.exemptions.push({ at: now, until: now })
     for (const name of names)
-      for (const seen of this.#observer.forgot(name, now, this.#lookOf(name)))
-        this.#observer.left(name, seen)
+      for (const observed of this.#observer.recordDataLoss(name, now, this.#observeQueue(name)))
+        this.#observer.recordRemoval(name, observed)
   }
 
   /** Schedules the leader's periodic check for expired leases. */
-  #watchExpiry(): void {
+  #scheduleExpiryCheck(): void {
     const leader = this.#leader
-    if (!leader || leader.frozen || this.#leases.size === 0) return
+    if (!leader || leader.isPaused || this.#leases.size === 0) return
     const now = this.#world.now()
     const { checkEveryMs } = this.#plan
-    const inMs = Math.max(0, (this.#leases.firstEnd() - leader.now()) / leader.rate)
+    const inMs = Math.max(0, (this.#leases.getEarliestExpiry() - leader.now()) / leader.rate)
     const at = Math.ceil((now + inMs) / checkEveryMs) * checkEveryMs
     if (at >= this.#expiryAt) return
     this.#expiry?.cancel()
     this.#expiryAt = at
-    this.#expiry = this.#world.wires.after(at - now, () => {
+    this.#expiry = this.#world.networkRuntime.after(at - now, () => {
       this.#expiryAt = Infinity
-      if (!this.#leader || this.#leader.frozen) return
-      for (const id of this.#leases.over(this.#leader)) this.#revoke(id)
-      this.#watchExpiry()
+      if (!this.#leader || this.#leader.isPaused) return
+      for (const id of this.#leases.listExpired(this.#leader)) this.#revoke(id)
+      this.#scheduleExpiryCheck()
     })
   }
 
-  #watchNoExpiry(): void {
+  #cancelExpiryCheck(): void {
     this.#expiry?.cancel()
     this.#expiryAt = Infinity
   }
 
   // Leaders
 
-  #lead(member: Member): void {
-    this.#note(member.label, 'leads')
+  #setLeader(member: Member): void {
+    this.#recordFault(member.label, 'leads')
     this.#leader = member
     this.#isLeaderMissed = false
     this.#keys.raftTerm += 1
@@ -467,58 +483,58 @@ export class Cluster implements Site {
 
   /** Resumes the calls that were waiting for a leader. */
   #resume(): void {
-    const led = this.#led
-    this.#untilLed = new Promise((resolve) => (this.#led = resolve))
-    led()
-    this.#watchNoExpiry()
-    this.#watchExpiry()
+    const resolveLeaderReady = this.#resolveLeaderReady
+    this.#leaderReady = new Promise((resolve) => (this.#resolveLeaderReady = resolve))
+    resolveLeaderReady()
+    this.#cancelExpiryCheck()
+    this.#scheduleExpiryCheck()
   }
 
   #elect({ gapMs, downMs }: Extract<EtcdFault, { kind: 'election' }>): void {
-    const old = this.#leader
-    if (this.#inTrouble || !old || old.frozen || old.away) return
-    this.#inTrouble = true
-    this.#note(old.label, downMs > 0 ? `dies for ${downMs}` : 'steps down')
+    const oldLeader = this.#leader
+    if (this.#hasLeaderFault || !oldLeader || oldLeader.isPaused || oldLeader.outage) return
+    this.#hasLeaderFault = true
+    this.#recordFault(oldLeader.label, downMs > 0 ? `dies for ${downMs}` : 'steps down')
     this.#depose()
     if (downMs > 0) {
-      old.die()
-      this.#later(downMs, () => (old.away = undefined))
+      oldLeader.crash()
+      this.#afterOrWhenHealed(downMs, () => (oldLeader.outage = undefined))
     }
-    this.#later(gapMs, () => this.#leadNext(old))
+    this.#afterOrWhenHealed(gapMs, () => this.#electNextLeader(oldLeader))
   }
 
   #freeze({ forMs }: Extract<EtcdFault, { kind: 'freeze' }>): void {
-    const old = this.#leader
-    if (this.#inTrouble || !old || old.frozen || old.away) return
-    this.#inTrouble = true
-    this.#note(old.label, `stands still for ${forMs}`)
-    const remembered = this.#leases.remembered(old)
-    old.freeze()
-    this.#later(this.#plan.electionMs * this.#random.between(1, 2), () => {
-      if (old.frozen) this.#leadNext(old)
+    const oldLeader = this.#leader
+    if (this.#hasLeaderFault || !oldLeader || oldLeader.isPaused || oldLeader.outage) return
+    this.#hasLeaderFault = true
+    this.#recordFault(oldLeader.label, `stands still for ${forMs}`)
+    const listExpired = this.#leases.snapshotExpiries(oldLeader)
+    oldLeader.pause()
+    this.#afterOrWhenHealed(this.#plan.electionMs * this.#random.between(1, 2), () => {
+      if (oldLeader.isPaused) this.#electNextLeader(oldLeader)
     })
-    this.#later(forMs, () => {
-      this.#note(old.label, 'goes on')
-      this.#inTrouble = false
-      old.thaw()
-      if (this.#leader === old) return this.#resume()
+    this.#afterOrWhenHealed(forMs, () => {
+      this.#recordFault(oldLeader.label, 'goes on')
+      this.#hasLeaderFault = false
+      oldLeader.resume()
+      if (this.#leader === oldLeader) return this.#resume()
       // The old leader is briefly unaware that it was replaced. The new leader applies whatever it
       // proposes in that window.
-      this.#wait(this.#random.between(...BELIEVES_MS), () => {
-        for (const id of remembered()) if (this.#leases.has(id)) this.#revokeEarly(id)
+      this.#after(this.#random.between(...STALE_LEADER_MS), () => {
+        for (const id of listExpired()) if (this.#leases.has(id)) this.#revokeEarly(id)
       })
     })
   }
 
   #restart({ downMs }: Extract<EtcdFault, { kind: 'restart' }>): void {
-    if (this.#inTrouble || this.#members.some(({ away }) => away)) return
-    this.#inTrouble = true
-    this.#note('all members', `die for ${downMs}`)
+    if (this.#hasLeaderFault || this.#members.some(({ outage }) => outage)) return
+    this.#hasLeaderFault = true
+    this.#recordFault('all members', `die for ${downMs}`)
     this.#depose()
-    for (const member of this.#members) member.die()
-    this.#later(downMs, () => {
-      for (const member of this.#members) member.away = undefined
-      this.#later(this.#plan.electionMs, () => this.#leadNext(undefined))
+    for (const member of this.#members) member.crash()
+    this.#afterOrWhenHealed(downMs, () => {
+      for (const member of this.#members) member.outage = undefined
+      this.#afterOrWhenHealed(this.#plan.electionMs, () => this.#electNextLeader(undefined))
     })
   }
 
@@ -527,102 +543,111 @@ export class Cluster implements Site {
    */
   #depose(): void {
     this.#leader = undefined
-    this.#wait(this.#plan.electionMs, () => {
+    this.#after(this.#plan.electionMs, () => {
       if (this.#leader) return
       this.#isLeaderMissed = true
-      for (const side of this.#streams.keys()) this.#endStream(side)
+      for (const stream of this.#streams.keys()) this.#endStream(stream)
     })
   }
 
-  #leadNext(old: Member | undefined): void {
-    const able = this.#members.filter((member) => member.away !== 'with an error' && !member.frozen)
-    const next = able.find((member) => member !== old) ?? able[0]
-    if (!next) return this.#wait(this.#plan.electionMs, () => this.#leadNext(old))
-    if (!old?.frozen) this.#inTrouble = false
-    this.#lead(next)
+  #electNextLeader(oldLeader: Member | undefined): void {
+    const candidates = this.#members.filter(
+      (member) => member.outage !== 'with an error' && !member.isPaused,
+    )
+    const next = candidates.find((member) => member !== oldLeader) ?? candidates[0]
+    if (!next) return this.#after(this.#plan.electionMs, () => this.#electNextLeader(oldLeader))
+    if (!oldLeader?.isPaused) this.#hasLeaderFault = false
+    this.#setLeader(next)
   }
 
-  #endStream(side: MemberSide): void {
-    const member = this.#streams.get(side)!
-    member.run(() => side.end())
+  #endStream(stream: MemberStream): void {
+    const member = this.#streams.get(stream)!
+    member.run(() => stream.end())
   }
 
   /** Injects the next of the plan's message-triggered faults. */
-  #strikeNext(): void {
-    const { behind } = this.#plan
-    const fault = behind[this.#faultsUsed % behind.length]
+  #injectTriggeredFault(): void {
+    const { triggeredFaults } = this.#plan
+    const fault = triggeredFaults[this.#faultsUsed % triggeredFaults.length]
     this.#faultsUsed += 1
-    if (!fault || this.#world.healed()) return
+    if (!fault || this.#world.isHealed()) return
     this.#world.wakeups.recordFault(fault)
-    this.strike(fault)
+    this.injectFault(fault)
   }
 
-  #evict(name: string, nth: number): void {
-    this.#note('operator', `evict from ${name}`)
-    const seen = this.#observer.entries(name)[nth]
+  #forceRelease(name: string, position: number): void {
+    this.#recordFault('operator', `evict from ${name}`)
+    const observed = this.#observer.entries(name)[position]
     const kv =
-      seen &&
+      observed &&
       this.#keys
-        .in(LAYOUT.getQueueRange(name))
-        .find(({ createRevision }) => createRevision === seen.fencingToken)
-    if (!kv || !this.#leader || isForeign(this.#entryOf(kv).place)) return
-    this.#observer.evicted(name, seen)
+        .listInRange(LAYOUT.getQueueRange(name))
+        .find(({ createRevision }) => createRevision === observed.fencingToken)
+    if (!kv || !this.#leader || isForeign(this.#getEntry(kv).request)) return
+    this.#observer.recordForceRelease(name, observed)
     this.#keys.delete(kv)
   }
 
   // The observer
 
-  #look(name: string): void {
-    this.#observer.look(name, this.#lookOf(name))
+  #recordQueue(name: string): void {
+    this.#observer.recordQueue(name, this.#observeQueue(name))
   }
 
-  #lookOf(name: string): Look | undefined {
-    const entries = this.#keys.in(LAYOUT.getQueueRange(name)).map((kv) => this.#entryOf(kv))
-    entries.sort((a, b) => a.place.fencingToken - b.place.fencingToken)
-    const requests = entries.map(({ place }) => place)
+  #observeQueue(name: string): ObservedQueue | undefined {
+    const entries = this.#keys
+      .listInRange(LAYOUT.getQueueRange(name))
+      .map((kv) => this.#getEntry(kv))
+    entries.sort((a, b) => a.request.fencingToken - b.request.fencingToken)
+    const requests = entries.map(({ request: entry }) => entry)
     const [first] = requests
     if (!first) return undefined
     const count = selectHolders(requests).length
-    const seen = entries.map((entry) => entry.seen)
+    const observed = entries.map((entry) => entry.observed)
     return {
       capacity: first.record.capacity,
-      holders: seen.slice(0, count),
-      waiters: seen.slice(count),
+      holders: observed.slice(0, count),
+      waiters: observed.slice(count),
     }
   }
 
-  #entryOf(kv: Message<'KeyValue'>): KnownEntry {
+  #getEntry(kv: Message<'KeyValue'>): CachedEntry {
     let entry = this.#entries.get(kv)
     if (!entry) {
       const name = LAYOUT.parseName(kv.key)!
-      const place = parseStoredRequest(kv, name, LAYOUT.getQueueRange(name))
-      const { weight, retainedUntil: until, leaseTtlMs, metadata } = place.record
-      const lingersUntil = until === undefined ? undefined : this.#world.now() + leaseTtlMs
+      const stored = parseStoredRequest(kv, name, LAYOUT.getQueueRange(name))
+      const { weight, retainedUntil: until, leaseTtlMs, metadata } = stored.record
+      const retainedUntil = until === undefined ? undefined : this.#world.now() + leaseTtlMs
       entry = {
-        place,
-        madeAt: this.#world.now(),
-        seen: { fencingToken: place.fencingToken, weight, hold: labelOf(metadata), lingersUntil },
+        request: stored,
+        createdAt: this.#world.now(),
+        observed: {
+          fencingToken: stored.fencingToken,
+          weight,
+          hold: parseHoldLabel(metadata),
+          retainedUntil,
+        },
       }
       this.#entries.set(kv, entry)
     }
     return entry
   }
 
-  #namesOf(kvs: readonly Message<'KeyValue'>[]): string[] {
+  #getLockNames(kvs: readonly Message<'KeyValue'>[]): string[] {
     return [...new Set(kvs.flatMap(({ key }) => LAYOUT.parseName(key) ?? []))]
   }
 
-  /** Calls `what` after `ms`, or when all faults have ended. */
-  #later(ms: number, what: () => void): void {
+  /** Calls `callback` after `ms`, or when all faults have ended. */
+  #afterOrWhenHealed(ms: number, callback: () => void): void {
     const now = this.#world.now()
-    this.#wait(Math.max(0, Math.min(ms, this.#world.faultsUntilMs - now)), what)
+    this.#after(Math.max(0, Math.min(ms, this.#world.faultsUntilMs - now)), callback)
   }
 
-  #wait(ms: number, what: () => void): void {
-    this.#world.wires.after(ms, what)
+  #after(ms: number, callback: () => void): void {
+    this.#world.networkRuntime.after(ms, callback)
   }
 
-  #note(who: string, description: string): void {
-    this.#recorder.record(who, { kind: 'fault', description })
+  #recordFault(actor: string, description: string): void {
+    this.#recorder.record(actor, { kind: 'fault', description })
   }
 }

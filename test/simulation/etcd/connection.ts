@@ -20,70 +20,77 @@ import type {
 } from '../../../src/backends/etcd/rpc.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { MessageKind } from '../plan.ts'
-import type { Fate, Wire } from '../wire.ts'
-import type { Cluster, Served } from './cluster.ts'
-import { Refusal } from './keys.ts'
+import type { Delivery, Wire } from '../wire.ts'
+import type { SimulatedCluster, CallResult } from './cluster.ts'
+import { MemberError } from './key-value-store.ts'
 import type { Member } from './member.ts'
 
 /** The member's end of a stream. */
-export interface MemberSide {
+export interface MemberStream {
   readonly process: string
-  readonly dead: boolean
+  readonly isDead: boolean
   /** Sends a response. */
-  tell(response: unknown, op: MessageKind): void
+  send(response: unknown, op: MessageKind): void
   /** Ends the stream. */
   end(): void
 }
 
 /** A member that accepts no connection within this time counts as down. */
-const CONNECT_MS = 1000
+const CONNECT_TIMEOUT_MS = 1000
 const LEASE_PROPOSALS: ReadonlySet<Method> = new Set(['LeaseGrant', 'LeaseRevoke'])
 
 export class SimulatedConnection implements Connection {
   readonly endpoint: string
-  readonly #error: typeof EtcdError
-  readonly #cluster: Cluster
+  readonly #errorClass: typeof EtcdError
+  readonly #cluster: SimulatedCluster
   readonly #member: Member
   readonly #wire: Wire
   /** The messages of all streams, in each direction. */
-  readonly #there: Lane
-  readonly #back: Lane
+  readonly #requestLane: Lane
+  readonly #replyLane: Lane
   /** Callbacks of the open calls, the streams and the client, notified when the connection ends. */
-  readonly #open = new Set<(error: Error) => void>()
-  #ended: Error | undefined
+  readonly #closeListeners = new Set<(error: Error) => void>()
+  #closeError: Error | undefined
   /** Whether all messages are dropped, without either end being notified. */
-  #silent = false
+  #isBlackholed = false
 
-  private constructor(cluster: Cluster, member: Member, error: typeof EtcdError, wire: Wire) {
-    this.#error = error
+  private constructor(
+    cluster: SimulatedCluster,
+    member: Member,
+    errorClass: typeof EtcdError,
+    wire: Wire,
+  ) {
+    this.#errorClass = errorClass
     this.endpoint = member.endpoint
     this.#cluster = cluster
     this.#member = member
     this.#wire = wire
-    this.#there = new Lane(wire, 'requests')
-    this.#back = new Lane(wire, 'replies')
+    this.#requestLane = new Lane(wire, 'requests')
+    this.#replyLane = new Lane(wire, 'replies')
   }
 
   static async open(
-    cluster: Cluster,
+    cluster: SimulatedCluster,
     member: Member,
-    error: typeof EtcdError,
+    errorClass: typeof EtcdError,
     wire: Wire,
     runtime: SimulatedRuntime,
-    lost: (error: Error) => void,
-    closing: AbortSignal,
+    onLost: (error: Error) => void,
+    closeSignal: AbortSignal,
   ): Promise<SimulatedConnection> {
-    const connection = new SimulatedConnection(cluster, member, error, wire)
+    const connection = new SimulatedConnection(cluster, member, errorClass, wire)
     member.connections.add(connection)
-    closing.addEventListener('abort', () => connection.#end(new Error('the connection was ended')))
-    const late = runtime.after(CONNECT_MS, () =>
-      connection.#end(new Error(`no connection within ${CONNECT_MS} ms`)),
+    closeSignal.addEventListener('abort', () =>
+      connection.#end(new Error('the connection was ended')),
     )
-    const ended = new Promise<never>((_, reject) => connection.#open.add(reject))
+    const connectTimer = runtime.after(CONNECT_TIMEOUT_MS, () =>
+      connection.#end(new Error(`no connection within ${CONNECT_TIMEOUT_MS} ms`)),
+    )
+    const ended = new Promise<never>((_, reject) => connection.#closeListeners.add(reject))
     await Promise.race([wire.send('connect', member, '', async () => {}), ended]).finally(() =>
-      late.cancel(),
+      connectTimer.cancel(),
     )
-    connection.#open.add(lost)
+    connection.#closeListeners.add(onLost)
     return connection
   }
 
@@ -93,69 +100,69 @@ export class SimulatedConnection implements Connection {
 
   async #call<M extends Method>(method: M, request: RpcRequest<M>): Promise<RpcResponse<M>> {
     return new Promise<RpcResponse<M>>((resolve, reject) => {
-      if (this.#ended) return reject(this.#said(this.#ended))
-      const failed = (error: Error): void => {
-        this.#open.delete(failed)
-        reject(this.#said(error))
+      if (this.#closeError) return reject(this.#toClientError(this.#closeError))
+      const fail = (error: Error): void => {
+        this.#closeListeners.delete(fail)
+        reject(this.#toClientError(error))
       }
-      this.#open.add(failed)
-      if (this.#silent) return
-      const verb = verbOf(method, request)
-      const isProposal = verb === 'acquire' || verb === 'release' || LEASE_PROPOSALS.has(method)
-      const serve = (): Promise<Served> =>
+      this.#closeListeners.add(fail)
+      if (this.#isBlackholed) return
+      const op = classifyCall(method, request)
+      const isProposal = op === 'acquire' || op === 'release' || LEASE_PROPOSALS.has(method)
+      const serve = (): Promise<CallResult> =>
         this.#cluster.serve(this.#member, method, request, isProposal)
-      this.#wire.send(verb, this.#member, '', serve).then(
-        ({ answer, error }) => {
-          if (this.#ended || this.#silent) return
-          this.#open.delete(failed)
-          if (error) reject(this.#said(error))
-          else resolve(answer as RpcResponse<M>)
+      this.#wire.send(op, this.#member, '', serve).then(
+        ({ response: reply, error }) => {
+          if (this.#closeError || this.#isBlackholed) return
+          this.#closeListeners.delete(fail)
+          if (error) reject(this.#toClientError(error))
+          else resolve(reply as RpcResponse<M>)
         },
         (error: Error) => this.#end(error),
       )
     })
   }
 
-  watch(hear: WatchListener): WatchStream {
-    if (this.#ended) throw this.#said(this.#ended)
-    let over = false
-    let tell!: () => void
-    const ended = new Promise<void>((resolve) => (tell = resolve))
-    const failed = (): void => {
-      over = true
-      this.#open.delete(failed)
-      this.#cluster.closed(side)
-      tell()
+  watch(listener: WatchListener): WatchStream {
+    if (this.#closeError) throw this.#toClientError(this.#closeError)
+    let isEnded = false
+    let resolveEnded!: () => void
+    const ended = new Promise<void>((resolve) => (resolveEnded = resolve))
+    const fail = (): void => {
+      isEnded = true
+      this.#closeListeners.delete(fail)
+      this.#cluster.handleStreamClosed(stream)
+      resolveEnded()
     }
-    this.#open.add(failed)
-    const say = (fate: Fate, what: () => void): void => {
-      if (this.#isLost(fate)) return
-      this.#back.carry(fate.replyMs, () => {
-        if (!over && !this.#ended && !this.#silent) what()
+    this.#closeListeners.add(fail)
+    const sendToClient = (delivery: Delivery, callback: () => void): void => {
+      if (this.#isLost(delivery)) return
+      this.#replyLane.send(delivery.replyMs, () => {
+        if (!isEnded && !this.#closeError && !this.#isBlackholed) callback()
       })
     }
     const wire = this.#wire
-    const side: MemberSide = {
+    const stream: MemberStream = {
       process: wire.inbox.process,
-      get dead() {
-        return wire.inbox.dead
+      get isDead() {
+        return wire.inbox.isDead
       },
-      tell: (response, op) =>
-        say(this.#wire.fate(op), () => hear(response as RpcResponse<'Watch'>)),
-      end: () => say(this.#wire.fate('watch'), failed),
+      send: (response, op) =>
+        sendToClient(this.#wire.drawDelivery(op), () => listener(response as RpcResponse<'Watch'>)),
+      end: () => sendToClient(this.#wire.drawDelivery('watch'), fail),
     }
-    this.#cluster.opened(side, this.#member)
+    this.#cluster.handleStreamOpened(stream, this.#member)
     return {
       ended,
       send: (request) => {
-        if (over || this.#silent) return
-        const fate = this.#wire.fate('watch')
-        if (this.#isLost(fate)) return
-        this.#there.carry(fate.requestMs, () => {
-          if (!this.#ended && !over) this.#cluster.watch(side, this.#member, request)
+        if (isEnded || this.#isBlackholed) return
+        const delivery = this.#wire.drawDelivery('watch')
+        if (this.#isLost(delivery)) return
+        this.#requestLane.send(delivery.requestMs, () => {
+          if (!this.#closeError && !isEnded) this.#cluster.watch(stream, this.#member, request)
         })
       },
-      end: failed,
+      end: fail,
     }
   }
 
@@ -165,10 +172,10 @@ export class SimulatedConnection implements Connection {
   }
 
   #end(error: Error): void {
-    if (this.#ended) return
-    this.#ended = error
-    for (const failed of [...this.#open]) failed(error)
-    this.#open.clear()
+    if (this.#closeError) return
+    this.#closeError = error
+    for (const fail of [...this.#closeListeners]) fail(error)
+    this.#closeListeners.clear()
     this.#member.connections.delete(this)
   }
 
@@ -176,18 +183,18 @@ export class SimulatedConnection implements Connection {
    * Returns the error that the client reports: the member's rejection, or "unavailable" if the
    * outcome is unknown.
    */
-  #said(error: Error): EtcdError {
-    return new this.#error(
-      error instanceof Refusal ? error.grpc : GRPC_STATUS.unavailable,
+  #toClientError(error: Error): EtcdError {
+    return new this.#errorClass(
+      error instanceof MemberError ? error.grpcCode : GRPC_STATUS.unavailable,
       error.message,
     )
   }
 
   /** Whether a message of a stream is lost. If so, the connection is lost, too. */
-  #isLost({ lose, silent }: Fate): boolean {
+  #isLost({ lose, silent }: Delivery): boolean {
     if (!lose) return false
-    if (silent) this.#silent = true
-    else this.#wire.later(1, () => this.reset())
+    if (silent) this.#isBlackholed = true
+    else this.#wire.after(1, () => this.reset())
     return true
   }
 }
@@ -198,40 +205,42 @@ export class SimulatedConnection implements Connection {
  */
 class Lane {
   readonly #wire: Wire
-  readonly #way: 'requests' | 'replies'
+  readonly #direction: 'requests' | 'replies'
   #lastAt = 0
 
-  constructor(wire: Wire, way: 'requests' | 'replies') {
+  constructor(wire: Wire, direction: 'requests' | 'replies') {
     this.#wire = wire
-    this.#way = way
+    this.#direction = direction
   }
 
-  carry(ms: number, what: () => void): void {
-    const { world, cutUntil, inbox } = this.#wire
-    this.#lastAt = Math.max(this.#lastAt, world.now() + ms, cutUntil[this.#way])
-    this.#wire.later(
+  send(ms: number, callback: () => void): void {
+    const { world, partitionedUntil, inbox } = this.#wire
+    this.#lastAt = Math.max(this.#lastAt, world.now() + ms, partitionedUntil[this.#direction])
+    this.#wire.after(
       this.#lastAt - world.now(),
-      this.#way === 'requests' ? what : () => inbox.deliver(what),
+      this.#direction === 'requests' ? callback : () => inbox.deliver(callback),
     )
   }
 }
 
 /** Classifies a call for the plan by its effect on a lock request. Read-only calls are `read`. */
-function verbOf(method: Method, message: object): MessageKind {
+function classifyCall(method: Method, message: object): MessageKind {
   if (method === 'LeaseKeepAlive') return 'renew'
   if (method !== 'Txn') return 'read'
-  return has('requestPut', message)
+  return hasStep('requestPut', message)
     ? 'acquire'
-    : has('requestDeleteRange', message)
+    : hasStep('requestDeleteRange', message)
       ? 'release'
       : 'read'
 }
 
-function has(
+function hasStep(
   step: 'requestPut' | 'requestDeleteRange',
   { success = [], failure = [] }: MessageInit<'TxnRequest'>,
 ): boolean {
   return [...success, ...failure].some(
-    (each) => each[step] !== undefined || (each.requestTxn && has(step, each.requestTxn)),
+    (operation) =>
+      operation[step] !== undefined ||
+      (operation.requestTxn && hasStep(step, operation.requestTxn)),
   )
 }

@@ -5,7 +5,7 @@
  */
 import { KeyLayout } from '../../../src/backends/etcd/keys.ts'
 import type { Recorder } from '../../../harness/history/history.ts'
-import type { Keys } from './keys.ts'
+import type { KeyValueStore } from './key-value-store.ts'
 
 const LAYOUT = new KeyLayout()
 const PROCESS = 'go'
@@ -21,31 +21,31 @@ interface ForeignRequest {
 }
 
 export class ForeignClients {
-  readonly #keys: Keys
+  readonly #keys: KeyValueStore
   readonly #recorder: Recorder
   readonly #requests = new Set<ForeignRequest>()
   #count = 0
 
-  constructor(keys: Keys, recorder: Recorder) {
+  constructor(keys: KeyValueStore, recorder: Recorder) {
     this.#keys = keys
     this.#recorder = recorder
   }
 
   /** @param schedule - Receives the function that releases the lock, or cancels the wait. */
-  join(name: string, schedule: (leave: () => void) => void): void {
+  acquire(name: string, schedule: (release: () => void) => void): void {
     const key = Buffer.from(`${LAYOUT.getQueueRange(name).key.toString()}694d${(this.#count += 1)}`)
     const request = { name, key, hold: `etcd key ${key.toString()}`, isGranted: false }
     this.#requests.add(request)
     this.#recorder.record(PROCESS, { kind: 'invoked', hold: request.hold, name, waits: true })
     this.#keys.transact({ success: [{ requestPut: { key } }] })
-    schedule(() => this.#leave(request))
+    schedule(() => this.#release(request))
   }
 
   /** Must be called after each change to the keys. */
   recordGrants(): void {
     for (const request of this.#requests) {
       const { name, key, hold } = request
-      const queue = this.#keys.in(LAYOUT.getQueueRange(name))
+      const queue = this.#keys.listInRange(LAYOUT.getQueueRange(name))
       const [first] = queue.sort((a, b) => a.createRevision - b.createRevision)
       if (request.isGranted || !first?.key.equals(key)) continue
       request.isGranted = true
@@ -64,7 +64,7 @@ export class ForeignClients {
     }
   }
 
-  #leave(request: ForeignRequest): void {
+  #release(request: ForeignRequest): void {
     const { hold, key, isGranted } = request
     this.#requests.delete(request)
     this.#recorder.record(

@@ -8,7 +8,7 @@
  */
 import type { Message } from '../../../src/backends/etcd/rpc.ts'
 import type { Violation } from '../../../harness/history/history.ts'
-import type { Keys } from './keys.ts'
+import type { KeyValueStore } from './key-value-store.ts'
 
 export class LeaseOwnershipChecker {
   readonly violations: Violation[] = []
@@ -16,11 +16,11 @@ export class LeaseOwnershipChecker {
   /** The requests that each lease has served, by key and create revision. */
   readonly #requestsByLease = new Map<bigint, Set<string>>()
 
-  recordPut({ key, createRevision, lease }: Message<'KeyValue'>, keys: Keys): void {
+  recordPut({ key, createRevision, lease }: Message<'KeyValue'>, keys: KeyValueStore): void {
     if (lease === 0n) return
     const requests = this.#requestsByLease.get(lease) ?? new Set()
     this.#requestsByLease.set(lease, requests.add(`${key.toString()}@${createRevision}`))
-    const attached = keys.of(lease).map((kv) => kv.key.toString())
+    const attached = keys.listByLease(lease).map((kv) => kv.key.toString())
     if (attached.length > 1)
       this.#report('lease-sharing', `lease ${lease} has the keys ${attached.join(' and ')}`)
   }

@@ -3,51 +3,51 @@
  * expires leases as the leader.
  */
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
-import type { Far } from '../wire.ts'
+import type { RemoteNode } from '../wire.ts'
 import type { SimulatedConnection } from './connection.ts'
 
-export class Member implements Far {
+export class Member implements RemoteNode {
   readonly label: string
   readonly endpoint: string
   readonly rate: number
-  away: Far['away']
+  outage: RemoteNode['outage']
   slowMs = 0
   epoch = 0
   /** The time at which it applied the last change that it sent to a watch. */
   appliedAt = 0
-  readonly #waiting: (() => void)[] = []
-  #frozen = false
+  readonly #pendingWork: (() => void)[] = []
+  #isPaused = false
   readonly connections: Set<SimulatedConnection> = new Set()
 
   readonly #clock: SimulatedRuntime
-  readonly #behind: () => void
+  readonly #onTrigger: () => void
 
-  constructor(number: number, drift: number, clock: SimulatedRuntime, behind: () => void) {
+  constructor(number: number, drift: number, clock: SimulatedRuntime, onTrigger: () => void) {
     this.label = `member ${number}`
     this.endpoint = `http://member-${number}`
     this.rate = 1 + drift
     this.#clock = clock
-    this.#behind = behind
+    this.#onTrigger = onTrigger
   }
 
   /** Whether the member is paused. */
-  get frozen(): boolean {
-    return this.#frozen
+  get isPaused(): boolean {
+    return this.#isPaused
   }
 
-  freeze(): void {
-    this.#frozen = true
+  pause(): void {
+    this.#isPaused = true
   }
 
   /** Resumes the member, which executes the calls that it received while paused. */
-  thaw(): void {
-    this.#frozen = false
-    for (const work of this.#waiting.splice(0)) work()
+  resume(): void {
+    this.#isPaused = false
+    for (const work of this.#pendingWork.splice(0)) work()
   }
 
   /** Runs `work` now, or when the member resumes. */
   run(work: () => void): void {
-    if (this.#frozen) this.#waiting.push(work)
+    if (this.#isPaused) this.#pendingWork.push(work)
     else work()
   }
 
@@ -56,17 +56,17 @@ export class Member implements Far {
   }
 
   /** Kills the member and drops all its connections. */
-  die(): void {
-    this.away = 'with an error'
+  crash(): void {
+    this.outage = 'with an error'
     this.epoch += 1
     for (const connection of this.connections) connection.reset()
     this.connections.clear()
   }
 
-  async forget(): Promise<void> {
-    this.#behind()
+  async loseData(): Promise<void> {
+    this.#onTrigger()
   }
 
   /** Operators send their commands to the cluster, and not to a member. */
-  async evict(): Promise<void> {}
+  async forceRelease(): Promise<void> {}
 }

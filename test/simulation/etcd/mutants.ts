@@ -9,9 +9,9 @@ const watches = 'backends/etcd/watches.ts'
 const leases = 'backends/etcd/leases.ts'
 
 /** Pools every lease and every key ID twice. That may delay a lock, but must never free one. */
-export const brokenPools: Mutant = {
+export const brokenPoolsMutant: Mutant = {
   name: 'broken-pools',
-  mistake: 'two requests share each pooled lease and each pooled key ID',
+  description: 'two requests share each pooled lease and each pooled key ID',
   patches: [
     { file: leases, find: 'pooled.push(lease)', replace: 'pooled.push(lease, lease)' },
     {
@@ -20,13 +20,13 @@ export const brokenPools: Mutant = {
       replace: 'this.#freeIds.push(id, id)',
     },
   ],
-  seedsMax: 100,
+  maxSeeds: 100,
 }
 
 export const etcdMutants: readonly Mutant[] = [
   {
-    name: 'kept-from-the-answer',
-    mistake: 'a keep-alive counts from its answer',
+    name: 'keep-alive-from-reply',
+    description: 'a keep-alive is measured from its reply',
     patches: [
       {
         file: leases,
@@ -34,17 +34,17 @@ export const etcdMutants: readonly Mutant[] = [
         replace: 'Math.max(lease.validUntil, this.#clock.now() + ',
       },
     ],
-    seedsMax: 5000,
+    maxSeeds: 5000,
   },
   {
     name: 'late-append-not-undone',
-    mistake: 'a key that is appended after its cancellation stays in the queue',
+    description: 'a key that is appended after its cancellation stays in the queue',
     patches: [{ file: appender, find: 'local.keyToUndo = stored', replace: '' }],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'lease-pooled-twice',
-    mistake: 'two concurrent releases of one request both return its lease to the pool',
+    description: 'two concurrent releases of one request both return its lease to the pool',
     patches: [
       {
         file: entries,
@@ -53,11 +53,11 @@ export const etcdMutants: readonly Mutant[] = [
           'if (this.#requests.get(id) !== local) return lease && this.#dependencies.leases.returnToPool(lease)\n',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'pooled-lease-revoked',
-    mistake: 'a release revokes a lease that came from the pool',
+    description: 'a release revokes a lease that came from the pool',
     patches: [
       {
         file: entries,
@@ -66,11 +66,11 @@ export const etcdMutants: readonly Mutant[] = [
           'this.#forgetDeleted(local)\n    if (local.lease) leases.returnToPool({ ...local.lease, isUnpooled: true })',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'newcomers-overlooked',
-    mistake: 'an entry holds, though others have joined since it looked at the queue',
+    description: 'a request is granted, although others were queued since it read the queue',
     patches: [
       {
         file: appender,
@@ -78,11 +78,11 @@ export const etcdMutants: readonly Mutant[] = [
         replace: '[]',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'holds-as-a-waiter',
-    mistake: 'a waiter that holds keeps its short lease, and believes in its whole ttl',
+    description: 'a promoted waiter keeps its short lease, but assumes its full ttl',
     patches: [
       {
         file: entries,
@@ -91,11 +91,11 @@ export const etcdMutants: readonly Mutant[] = [
           'lease = { ...(await leases.grant(1)), validUntil: this.#dependencies.clock.now() + leaseTtlMs }',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
-    name: 'holder-not-told',
-    mistake: 'a holder does not hear from its watch that its entry has ended',
+    name: 'holder-not-notified',
+    description: 'the watch does not notify a holder that its key was deleted',
     patches: [
       {
         file: copy,
@@ -103,11 +103,11 @@ export const etcdMutants: readonly Mutant[] = [
         replace: "if (hasChanged && state !== 'waiting' && state !== 'deleted')",
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'waiter-not-woken',
-    mistake: 'a waiter gets no event for its promotion, and finds it with its next poll',
+    description: 'a waiter gets no event for its promotion, and finds it with its next poll',
     patches: [
       {
         file: copy,
@@ -115,11 +115,11 @@ export const etcdMutants: readonly Mutant[] = [
         replace: "if (hasChanged && state !== 'waiting' && state !== 'held')",
       },
     ],
-    seedsMax: 200,
+    maxSeeds: 200,
   },
   {
     name: 'watches-lost-in-reconnect',
-    mistake: 'after a reconnect, the existing watches are not created again',
+    description: 'after a reconnect, the existing watches are not created again',
     patches: [
       {
         file: watches,
@@ -127,11 +127,11 @@ export const etcdMutants: readonly Mutant[] = [
         replace: '',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'dropped-write-awaited',
-    mistake: 'the client waits for the reply to a write that a change of leader has dropped',
+    description: 'the client waits for the reply to a write that a change of leader has dropped',
     patches: [
       {
         file: 'backends/etcd/leader-change-monitor.ts',
@@ -139,11 +139,11 @@ export const etcdMutants: readonly Mutant[] = [
         replace: '',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'late-write',
-    mistake: 'a change of an entry that arrives late undoes a newer one',
+    description: 'a change of an entry that arrives late undoes a newer one',
     patches: [
       {
         file: queues,
@@ -151,51 +151,51 @@ export const etcdMutants: readonly Mutant[] = [
         replace: 'conditions',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'promotion-trusts-cache',
-    mistake: 'a waiter is promoted because it is first in the cached queue',
+    description: 'a waiter is promoted because it is first in the cached queue',
     patches: [
       { file: entries, find: '[hasNoKeyBefore(range, local.createRevision)]', replace: '[]' },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'reader-ignores-writers',
-    mistake: 'a reader is granted without a check that the queue contains only readers',
+    description: 'a reader is granted without a check that the queue contains only readers',
     patches: [{ file: appender, find: '[...onlyReaders, isAbsent(', replace: '[isAbsent(' }],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'reader-overtakes-reader',
-    mistake: 'a reader keeps its grant although an earlier caller has to wait for a writer',
+    description: 'a reader keeps its grant although an earlier caller has to wait for a writer',
     patches: [{ file: appender, find: 'isInOrder = false', replace: 'isInOrder = true' }],
-    seedsMax: 1000,
+    maxSeeds: 1000,
   },
   {
     name: 'group-exceeds-capacity',
-    mistake: 'a group of permits is granted although only its first member fits',
+    description: 'a group of permits is granted although only its first member fits',
     patches: [{ file: appender, find: ' || totalWeight > request.capacity', replace: '' }],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'foreign-key-ignored',
-    mistake: "the key of a client of etcd's own recipe does not block later requests",
+    description: "the key of a client of etcd's own recipe does not block later requests",
     patches: [
       { file: 'backends/etcd/records.ts', find: 'weight: MAX_CAPACITY,', replace: 'weight: 0,' },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'late-delete-of-reused-key',
-    mistake: 'a delayed release deletes a later request that has the same key',
+    description: 'a delayed release deletes a later request that has the same key',
     patches: [{ file: queues, find: '[stillExists(request)]', replace: '[]' }],
-    seedsMax: 1000,
+    maxSeeds: 1000,
   },
   {
     name: 'proxied-lease-not-replaced',
-    mistake: 'behind a proxy, a holder counts a cancelled keep-alive as a renewal',
+    description: 'behind a proxy, a holder counts a cancelled keep-alive as a renewal',
     patches: [
       {
         file: leases,
@@ -204,6 +204,6 @@ export const etcdMutants: readonly Mutant[] = [
           "lease.validUntil = sentAt + lease.ttlMs\n      if (error instanceof EtcdError && error.grpcCode === GRPC_STATUS.canceled) return 'renewed'",
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
 ]

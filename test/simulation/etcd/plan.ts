@@ -8,7 +8,7 @@
  * - A leader pauses for just over a TTL, and resumes while other clients hold the lock.
  * - A watch is lost while it has an event to deliver.
  */
-import { faultOf, networkOf } from '../memory/plan.ts'
+import { generateFault, generateNetwork } from '../memory/plan.ts'
 import type {
   EtcdFault,
   FaultPlan,
@@ -18,7 +18,7 @@ import type {
   ProcessPlan,
   TaskPlan,
 } from '../plan.ts'
-import { DRIFT, longer, processOf, sleeps } from '../plan.ts'
+import { DRIFT, withLongHold, generateProcess, isEverSuspended } from '../plan.ts'
 import { Random } from '../random.ts'
 
 export interface EtcdPlan {
@@ -34,7 +34,7 @@ export interface EtcdPlan {
    * Faults that happen right after a message. Each message whose fault is `forget` causes the next
    * one.
    */
-  readonly behind: readonly EtcdFault[]
+  readonly triggeredFaults: readonly EtcdFault[]
   /** Keep-alives are cancelled and watches are renumbered, as by `etcd grpc-proxy`. */
   readonly isProxied?: boolean
   /** The share of watch responses that also report the deletion of a key that still exists. */
@@ -44,7 +44,7 @@ export interface EtcdPlan {
 }
 
 /** Separates the random streams of these plans from those of other models. */
-const FAMILY = 3000
+const STREAM_ID = 3000
 
 /**
  * The relative frequency of each member fault.
@@ -52,7 +52,7 @@ const FAMILY = 3000
  * - `frozen`: leaders pause and little else happens, so that the consequences are visible.
  * - `cut`: replies are delayed, and a partition follows.
  */
-const WEATHER = {
+const FAULT_PROFILES = {
   kept: { election: 3, freeze: 0, restart: 1, reset: 3, away: 4, slow: 2 },
   elections: { election: 10, freeze: 0, restart: 1, reset: 1, away: 1, slow: 1 },
   frozen: { election: 0, freeze: 1, restart: 0, reset: 0, away: 0, slow: 0 },
@@ -60,10 +60,10 @@ const WEATHER = {
   alone: { election: 2, freeze: 1, restart: 2, reset: 2, away: 2, slow: 1 },
 } as const
 
-type Weather = keyof typeof WEATHER
+type FaultProfile = keyof typeof FAULT_PROFILES
 
 /** The relative frequency of each fault that does not involve members. */
-const OTHERS = {
+const CLIENT_FAULT_WEIGHTS = {
   message: 14,
   pause: 3,
   sleep: 1,
@@ -77,104 +77,138 @@ const OTHERS = {
  * The backend's delays before it checks a watch for missed events, and before it reopens a lost
  * watch.
  */
-const VERIFIES_MS = 1500
-const OPENS_MS = 1000
+const WATCH_VERIFY_MS = 1500
+const WATCH_REOPEN_MS = 1000
 /** After this time, a holder's watch has caught up, so it detects a loss immediately. */
-const WATCHED_MS = 25 + 100
+const WATCH_CATCH_UP_MS = 25 + 100
 
-export function etcdPlanOf(seed: number): Plan {
-  const random = new Random(seed, FAMILY)
-  const weather: Weather = random.weighted({ kept: 5, elections: 4, frozen: 4, cut: 3, alone: 1 })
-  const long = random.chance(0.2)
+export function generateEtcdPlan(seed: number): Plan {
+  const random = new Random(seed, STREAM_ID)
+  const profile: FaultProfile = random.weighted({
+    kept: 5,
+    elections: 4,
+    frozen: 4,
+    cut: 3,
+    alone: 1,
+  })
+  const isLong = random.chance(0.2)
   const ttlMs = random.pick([700, 1000, 1500, 2000, 3000])
-  const faultsUntilMs = ttlMs * (long ? random.between(5, 9) : random.between(2, 4))
+  const faultsUntilMs = ttlMs * (isLong ? random.between(5, 9) : random.between(2, 4))
   const electionMs = random.pick([100, 200, 500])
-  const isQuiet = weather === 'frozen' && random.chance(0.6)
-  const network = isQuiet ? quiet(random) : { ...networkOf(random, ttlMs), doubleRate: 0 }
-  const names = long && random.chance(0.5) ? ['a', 'b'] : ['a']
-  const leaning = random.weighted({ mutex: 5, rw: 4, semaphore: 2 })
+  const isQuiet = profile === 'frozen' && random.chance(0.6)
+  const network = isQuiet
+    ? generateQuietNetwork(random)
+    : { ...generateNetwork(random, ttlMs), duplicateRate: 0 }
+  const names = isLong && random.chance(0.5) ? ['a', 'b'] : ['a']
+  const dominantPrimitive = random.weighted({ mutex: 5, rw: 4, semaphore: 2 })
   const processes = Array.from(
-    { length: long ? random.whole(2, 5) : random.whole(2, 3) },
+    { length: isLong ? random.integer(2, 5) : random.integer(2, 3) },
     (_, index) => {
-      const own = new Random(seed, FAMILY, 1, index)
-      const plan = processOf(own, index + 1, { long, ttlMs, names, leaning, faultsUntilMs })
-      const claimTimeoutMs = ttlMs * own.pick([0.2, 0.5, 1, 2])
-      const fit = (task: TaskPlan): TaskPlan => {
-        const varied = longer(own, resting(own, task))
+      const processRandom = new Random(seed, STREAM_ID, 1, index)
+      const plan = generateProcess(processRandom, index + 1, {
+        isLong,
+        ttlMs,
+        names,
+        dominantPrimitive,
+        faultsUntilMs,
+      })
+      const claimTimeoutMs = ttlMs * processRandom.pick([0.2, 0.5, 1, 2])
+      const adaptTask = (task: TaskPlan): TaskPlan => {
+        const varied = withLongHold(processRandom, withIdleGap(processRandom, task))
         // A promoted waiter's lease may be as short as its waiter TTL, which must exceed its safety
         // margin.
         const marginMs = Math.min(task.marginMs, claimTimeoutMs / 3)
-        return { ...(weather === 'cut' ? hasty(own, varied) : varied), marginMs }
+        return {
+          ...(profile === 'cut' ? withEarlyCancel(processRandom, varied) : varied),
+          marginMs,
+        }
       }
-      const overrun = new Random(seed, FAMILY, 5, index)
+      const overrunRandom = new Random(seed, STREAM_ID, 5, index)
       const lanes = plan.lanes.map((lane) =>
-        lane.map((task) => overrunMaxHold(overrun, fit(task), network)),
+        lane.map((task) => overrunMaxHold(overrunRandom, adaptTask(task), network)),
       )
       return {
         ...plan,
         lanes,
         waiterTtlMs: claimTimeoutMs,
         claimTimeoutMs,
-        requestTimeoutMs: own.pick([3000, 5000]),
+        requestTimeoutMs: processRandom.pick([3000, 5000]),
       }
     },
   )
-  const wide = new Random(seed, FAMILY, 2)
-  const members = Array.from({ length: weather === 'alone' ? 1 : 3 }, () => ({
-    drift: wide.pick([-DRIFT, DRIFT]),
+  const faultRandom = new Random(seed, STREAM_ID, 2)
+  const members = Array.from({ length: profile === 'alone' ? 1 : 3 }, () => ({
+    drift: faultRandom.pick([-DRIFT, DRIFT]),
   }))
-  const member = (): EtcdFault =>
-    memberFaultOf(wide, weather, members.length, ttlMs, electionMs, faultsUntilMs)
+  const nextMemberFault = (): EtcdFault =>
+    generateMemberFault(faultRandom, profile, members.length, ttlMs, electionMs, faultsUntilMs)
   const faults = isQuiet
-    ? [member()]
+    ? [nextMemberFault()]
     : [
-        ...Array.from({ length: long ? wide.whole(2, 8) : wide.whole(1, 4) }, () =>
-          onceOnly(faultOf(wide, OTHERS, processes, names, ttlMs, faultsUntilMs)),
+        ...Array.from(
+          { length: isLong ? faultRandom.integer(2, 8) : faultRandom.integer(1, 4) },
+          () =>
+            withoutDuplicates(
+              generateFault(
+                faultRandom,
+                CLIENT_FAULT_WEIGHTS,
+                processes,
+                names,
+                ttlMs,
+                faultsUntilMs,
+              ),
+            ),
         ),
-        ...(weather === 'cut' ? processes.flatMap((each) => lateAndCut(wide, each, ttlMs)) : []),
-        ...Array.from({ length: long ? wide.whole(1, 4) : wide.whole(0, 2) }, member),
-        ...Array.from({ length: long ? wide.whole(1, 4) : wide.whole(0, 2) }, () =>
-          behindOf(wide, processes),
+        ...(profile === 'cut'
+          ? processes.flatMap((process) => generateDelaysAndPartitions(faultRandom, process, ttlMs))
+          : []),
+        ...Array.from(
+          { length: isLong ? faultRandom.integer(1, 4) : faultRandom.integer(0, 2) },
+          nextMemberFault,
+        ),
+        ...Array.from(
+          { length: isLong ? faultRandom.integer(1, 4) : faultRandom.integer(0, 2) },
+          () => generateTriggerMessage(faultRandom, processes),
         ),
       ]
-  const behind = Array.from({ length: 4 }, member)
-  const checkEveryMs = wide.pick([1, 50, 500])
-  const proxy = new Random(seed, FAMILY, 3)
-  const wayMs = 2 * (network.delayMs + network.jitterMs)
+  const triggeredFaults = Array.from({ length: 4 }, nextMemberFault)
+  const checkEveryMs = faultRandom.pick([1, 50, 500])
+  const proxyRandom = new Random(seed, STREAM_ID, 3)
+  const roundTripMs = 2 * (network.delayMs + network.jitterMs)
   return {
     seed,
     faultsUntilMs,
-    site: {
+    server: {
       kind: 'etcd',
       members,
       electionMs,
       checkEveryMs,
-      silenceMs: ttlMs * wide.between(0.3, 1.5),
-      behind,
-      isProxied: proxy.chance(0.2),
-      falseDeleteRate: !isQuiet && proxy.chance(0.2) ? 0.3 : 0,
-      racingWriterRate: proxy.chance(0.5) ? 0.3 : 0,
+      silenceMs: ttlMs * faultRandom.between(0.3, 1.5),
+      triggeredFaults,
+      isProxied: proxyRandom.chance(0.2),
+      falseDeleteRate: !isQuiet && proxyRandom.chance(0.2) ? 0.3 : 0,
+      racingWriterRate: proxyRandom.chance(0.5) ? 0.3 : 0,
     },
     allowance: {
       // A leader change restarts all leases.
-      healMs: 3 * electionMs + OPENS_MS + VERIFIES_MS + 1000,
+      healMs: 3 * electionMs + WATCH_REOPEN_MS + WATCH_VERIFY_MS + 1000,
       claimTimeoutMs: 1000 + checkEveryMs + electionMs + ttlMs,
-      noticeMs: VERIFIES_MS + OPENS_MS,
-      leaveWays: 6,
-      leaveMs: 100,
+      noticeMs: WATCH_VERIFY_MS + WATCH_REOPEN_MS,
+      releaseRoundTrips: 6,
+      releaseMs: 100,
       // A new watch reads its queue, a poll in flight may sleep behind an overdue holder, and the
       // claim takes a lease and writes the key.
-      wakeupMs: 100 + 10 * wayMs,
+      wakeupMs: 100 + 10 * roundTripMs,
       // The backend completes a renewal locally if the lease already lasts longer than requested.
       // etcd measures that in whole seconds.
       renewedMs: 1000,
-      ...(isQuiet ? { goneMs: WATCHED_MS + 4 * wayMs } : {}),
+      ...(isQuiet ? { removalNoticeMs: WATCH_CATCH_UP_MS + 4 * roundTripMs } : {}),
     },
     network,
     processes,
     faults: [
-      ...faults.filter((fault) => fault.kind !== 'jump' || !sleeps(faults, fault.process)),
-      ...createForeignClients(new Random(seed, FAMILY, 4), names, ttlMs, faultsUntilMs),
+      ...faults.filter((fault) => fault.kind !== 'jump' || !isEverSuspended(faults, fault.process)),
+      ...createForeignClients(new Random(seed, STREAM_ID, 4), names, ttlMs, faultsUntilMs),
     ],
   }
 }
@@ -186,7 +220,7 @@ function createForeignClients(
   ttlMs: number,
   untilMs: number,
 ): EtcdFault[] {
-  return Array.from({ length: random.chance(0.25) ? random.whole(1, 4) : 0 }, () => ({
+  return Array.from({ length: random.chance(0.25) ? random.integer(1, 4) : 0 }, () => ({
     kind: 'foreign',
     name: random.pick(names),
     atMs: random.between(0, untilMs),
@@ -195,29 +229,30 @@ function createForeignClients(
 }
 
 /** A connection never duplicates a message. Instead, the client retries when a reply is lost. */
-function onceOnly(fault: FaultPlan): FaultPlan {
-  if (fault.kind !== 'message' || (fault.does !== 'again' && fault.does !== 'astray')) return fault
-  return { ...fault, does: 'lose-reply' }
+function withoutDuplicates(fault: FaultPlan): FaultPlan {
+  if (fault.kind !== 'message' || (fault.effect !== 'again' && fault.effect !== 'astray'))
+    return fault
+  return { ...fault, effect: 'lose-reply' }
 }
 
 /** Returns a lossless network with almost no latency spikes. */
-function quiet(random: Random): Network {
+function generateQuietNetwork(random: Random): Network {
   return {
     delayMs: random.pick([1, 2, 5]),
     jitterMs: random.pick([1, 5]),
     tailRate: 0,
     tailMs: 0,
     lossRate: 0,
-    doubleRate: 0,
+    duplicateRate: 0,
     silentRate: 0,
     wakeLossRate: 0,
     wakeLateRate: 0,
-    wakeAstrayRate: 0,
+    wakeMisdeliveryRate: 0,
   }
 }
 
 /** Makes some tasks idle until their lease has almost expired by the time it is reused. */
-function resting(random: Random, task: TaskPlan): TaskPlan {
+function withIdleGap(random: Random, task: TaskPlan): TaskPlan {
   if (!random.chance(0.1)) return task
   const leaseMs = Math.ceil(task.ttlMs / 1000) * 1000
   return { ...task, gapMs: leaseMs * random.between(0.6, 1.05) }
@@ -232,11 +267,11 @@ function overrunMaxHold(random: Random, task: TaskPlan, network: Network): TaskP
   const roundTripMs = 2 * (network.delayMs + network.jitterMs)
   const maxHoldMs = task.ttlMs * random.between(0.05, 0.3)
   const holdMs = maxHoldMs + task.marginMs + random.between(0, 2 * roundTripMs)
-  return { ...task, maxHoldMs, holdMs, accesses: 0, renewsFor: 0 }
+  return { ...task, maxHoldMs, holdMs, accesses: 0, renewalFraction: 0 }
 }
 
 /** Makes some tasks cancel while their `acquire` is in flight. */
-function hasty(random: Random, task: TaskPlan): TaskPlan {
+function withEarlyCancel(random: Random, task: TaskPlan): TaskPlan {
   return random.chance(0.2) ? { ...task, abortAfterMs: random.between(0, 10) } : task
 }
 
@@ -245,43 +280,47 @@ function hasty(random: Random, task: TaskPlan): TaskPlan {
  * the connection is cut after it. A `release` may overtake its own `acquire`. The client may then
  * resend the `acquire`, two messages later.
  */
-function lateAndCut(random: Random, { name: process }: ProcessPlan, ttlMs: number): FaultPlan[] {
-  const late = (
+function generateDelaysAndPartitions(
+  random: Random,
+  { name: process }: ProcessPlan,
+  ttlMs: number,
+): FaultPlan[] {
+  const delayMessage = (
     op: 'renew' | 'acquire',
-    n: number,
-    does: MessageFault['does'],
+    messageNumber: number,
+    effect: MessageFault['effect'],
     ms: number,
   ): FaultPlan => {
-    return { kind: 'message', process, op, n, does, ms }
+    return { kind: 'message', process, op, messageNumber, effect, ms }
   }
-  const n = random.whole(1, 8)
+  const messageNumber = random.integer(1, 8)
   return [
-    late('renew', random.whole(1, 6), 'late-and-cut', ttlMs * random.between(0.2, 0.8)),
-    late('acquire', random.whole(1, 6), 'late-and-cut', ttlMs * random.between(0.2, 0.8)),
-    late('acquire', n, 'late-request', random.between(5, 30)),
-    late('acquire', n + 2, 'late-request', ttlMs * random.between(0.5, 1.5)),
+    delayMessage('renew', random.integer(1, 6), 'late-and-cut', ttlMs * random.between(0.2, 0.8)),
+    delayMessage('acquire', random.integer(1, 6), 'late-and-cut', ttlMs * random.between(0.2, 0.8)),
+    delayMessage('acquire', messageNumber, 'late-request', random.between(5, 30)),
+    delayMessage('acquire', messageNumber + 2, 'late-request', ttlMs * random.between(0.5, 1.5)),
     // A lease whose keep-alive was answered late may be reused just before the connection is cut.
     ...[1, 2, 3].map((index) =>
-      late('renew', index, 'late-reply', ttlMs * random.between(0.3, 0.5)),
+      delayMessage('renew', index, 'late-reply', ttlMs * random.between(0.3, 0.5)),
     ),
     ...[2, 4].map((index) =>
-      late('acquire', index, 'late-and-cut', ttlMs * random.between(0.25, 0.3)),
+      delayMessage('acquire', index, 'late-and-cut', ttlMs * random.between(0.25, 0.3)),
     ),
   ]
 }
 
-function memberFaultOf(
+function generateMemberFault(
   random: Random,
-  weather: Weather,
-  members: number,
+  profile: FaultProfile,
+  memberCount: number,
   ttlMs: number,
   electionMs: number,
   untilMs: number,
 ): EtcdFault {
   const atMs = random.between(0, untilMs)
   const forMs = ttlMs * random.between(0.1, 1)
-  const node = random.whole(0, members - 1)
-  switch (random.weighted(WEATHER[weather])) {
+  const node = random.integer(0, memberCount - 1)
+  switch (random.weighted(FAULT_PROFILES[profile])) {
     case 'election': {
       const downMs = random.chance(0.5) ? forMs : 0
       return { kind: 'election', atMs, gapMs: electionMs * random.between(1, 2), downMs }
@@ -307,16 +346,20 @@ function memberFaultOf(
 }
 
 /**
- * Picks a message that is executed and acknowledged, and then triggers the next fault of `behind`.
+ * Picks a message that is executed and acknowledged, and then triggers the next fault of
+ * `triggeredFaults`.
  */
-function behindOf(random: Random, processes: readonly ProcessPlan[]): FaultPlan & MessageFault {
+function generateTriggerMessage(
+  random: Random,
+  processes: readonly ProcessPlan[],
+): FaultPlan & MessageFault {
   const op = random.weighted({ renew: 6, acquire: 3, release: 3 } as const)
   return {
     kind: 'message',
     process: random.pick(processes).name,
     op,
-    n: random.whole(1, 4),
-    does: 'forget',
+    messageNumber: random.integer(1, 4),
+    effect: 'forget',
     ms: 0,
   }
 }

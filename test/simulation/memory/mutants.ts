@@ -1,5 +1,5 @@
 /** Mutants of the core and the queue: deliberate bugs that the checkers must detect. */
-import { REGISTER } from '../library.ts'
+import { REGISTER_PATH } from '../library.ts'
 import type { Mutant } from '../mutant.ts'
 
 const attempt = 'core/wait/acquire-attempt.ts'
@@ -11,7 +11,7 @@ const table = 'backends/engine/lock-table.ts'
 export const memoryMutants: readonly Mutant[] = [
   {
     name: 'wakeup-ignored',
-    mistake: 'a waiter ignores the event of its promotion, and finds it with its next poll',
+    description: 'a waiter ignores the event of its promotion, and finds it with its next poll',
     patches: [
       {
         file: renewer,
@@ -20,11 +20,11 @@ export const memoryMutants: readonly Mutant[] = [
           "if (entry?.request.priority === 'renewal') entry.request.handleEvent('request-changed')\n    else",
       },
     ],
-    seedsMax: 200,
+    maxSeeds: 200,
   },
   {
     name: 'validity-from-reply',
-    mistake: 'a lease counts from when the answer came',
+    description: 'the validity of a lease is measured from the reply',
     patches: [
       {
         file: dispatcher,
@@ -32,11 +32,11 @@ export const memoryMutants: readonly Mutant[] = [
         replace: 'call.handler.onResult(result, this.#timing.clock.now())',
       },
     ],
-    seedsMax: 1000,
+    maxSeeds: 1000,
   },
   {
     name: 'no-timer',
-    mistake: 'a lease ends by the local clock only when somebody asks it',
+    description: 'a lease ends by the local clock only when a caller checks it',
     patches: [
       {
         file: renewer,
@@ -49,11 +49,11 @@ export const memoryMutants: readonly Mutant[] = [
         replace: '  handleDeadline(): void {',
       },
     ],
-    seedsMax: 400,
+    maxSeeds: 400,
   },
   {
     name: 'short-after-waiting',
-    mistake: 'after a wait, the function begins with the lease of a waiter',
+    description: 'after a wait, the function begins with the lease of a waiter',
     patches: [
       {
         file: attempt,
@@ -61,11 +61,11 @@ export const memoryMutants: readonly Mutant[] = [
         replace: 'this.ttlMs = Math.min(deps.claimTimeoutMs, ttlMs)',
       },
     ],
-    seedsMax: 400,
+    maxSeeds: 400,
   },
   {
     name: 'no-margin',
-    mistake: 'there is no margin for clocks that run differently',
+    description: 'there is no margin for clocks that run differently',
     patches: [
       {
         file: heldLock,
@@ -73,11 +73,11 @@ export const memoryMutants: readonly Mutant[] = [
         replace: 'return ttlMs',
       },
     ],
-    seedsMax: 1000,
+    maxSeeds: 1000,
   },
   {
     name: 'gives-up-and-stays',
-    mistake: 'a waiter that gives up does not leave the queue',
+    description: 'a waiter that gives up does not leave the queue',
     patches: [
       {
         file: attempt,
@@ -85,11 +85,11 @@ export const memoryMutants: readonly Mutant[] = [
         replace: 'this.#reject(error)',
       },
     ],
-    seedsMax: 400,
+    maxSeeds: 400,
   },
   {
     name: 'counter-resets',
-    mistake: 'fencing tokens are a counter that starts again when a queue was empty',
+    description: 'fencing tokens are a counter that starts again when a queue was empty',
     patches: [
       {
         file: table,
@@ -97,23 +97,23 @@ export const memoryMutants: readonly Mutant[] = [
         replace: '= (queue.entries.at(-1)?.fencingToken ?? 0) + 1',
       },
     ],
-    seedsMax: 400,
+    maxSeeds: 400,
   },
   {
     name: 'guards-writes-only',
-    mistake: 'the resource checks fencing tokens on writes, and not on reads',
+    description: 'the resource checks fencing tokens on writes, and not on reads',
     patches: [
       {
-        file: REGISTER,
+        file: REGISTER_PATH,
         find: "const accepted = this.#admit(accessor)\n    this.#record(accessor, { op: 'read', accepted })",
         replace: "const accepted = true\n    this.#record(accessor, { op: 'read', accepted })",
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
-    name: 'old-answer-releases',
-    mistake: 'an old answer that comes after the grant makes the holder release',
+    name: 'stale-reply-releases',
+    description: 'a stale reply that arrives after the grant makes the holder release',
     patches: [
       {
         file: attempt,
@@ -121,11 +121,11 @@ export const memoryMutants: readonly Mutant[] = [
         replace: "if (this.#state === 'granted') return this.#cancelRequest()\n",
       },
     ],
-    seedsMax: 5000,
+    maxSeeds: 5000,
   },
   {
     name: 'last-in-first-out',
-    mistake: 'the newest waiter is served first',
+    description: 'the newest waiter is served first',
     patches: [
       {
         file: table,
@@ -139,11 +139,11 @@ export const memoryMutants: readonly Mutant[] = [
           'function findPosition(queue: Queue, fencingToken: number): number {\n  if (fencingToken) return queue.entries.findIndex((each) => each.fencingToken === fencingToken)\n',
       },
     ],
-    seedsMax: 400,
+    maxSeeds: 400,
   },
   {
     name: 'lost-is-ignored',
-    mistake: 'a lease goes on when the answer to a renewal is "lost"',
+    description: 'a lease continues although its renewal returned "not-found"',
     patches: [
       {
         file: heldLock,
@@ -156,17 +156,17 @@ export const memoryMutants: readonly Mutant[] = [
         replace: 'Math.min(requestedTtlMs, result.ttlMs ?? Infinity)',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'sleep-is-ignored',
-    mistake: 'the time when the machine slept does not count',
+    description: 'the time when the machine slept does not count',
     patches: [{ file: 'runtime/lease-clock.ts', find: 'this.#totalJumpMs += jumpMs', replace: '' }],
-    seedsMax: 400,
+    maxSeeds: 400,
   },
   {
     name: 'token-reused',
-    mistake: 'the next attempt has the owner token of the last one',
+    description: 'the next attempt has the owner token of the last one',
     patches: [
       {
         file: attempt,
@@ -174,11 +174,11 @@ export const memoryMutants: readonly Mutant[] = [
         replace: 'this.#secret = deps.tokenOfAllAttempts ??= deps.timing.runtime.token()',
       },
     ],
-    seedsMax: 400,
+    maxSeeds: 400,
   },
   {
-    name: 'late-join-stays',
-    mistake: 'a join that arrives after its waiter gave up stays in the queue',
+    name: 'late-acquire-stays',
+    description: 'an acquire that arrives after its waiter gave up stays in the queue',
     patches: [
       {
         file: attempt,
@@ -186,12 +186,12 @@ export const memoryMutants: readonly Mutant[] = [
         replace: '',
       },
     ],
-    seedsMax: 400,
+    maxSeeds: 400,
   },
   {
-    name: 'late-join-takes-a-place',
-    mistake:
-      'a join whose connection has ended arrives after the release, and holds the lock without an owner',
+    name: 'late-acquire-without-tombstone',
+    description:
+      'an acquire whose connection has ended arrives after the release, and holds the lock without an owner',
     patches: [
       {
         file: table,
@@ -199,11 +199,12 @@ export const memoryMutants: readonly Mutant[] = [
         replace: '',
       },
     ],
-    seedsMax: 400,
+    maxSeeds: 400,
   },
   {
     name: 'no-grace-period',
-    mistake: 'after data loss, a waiter is granted the lock before the previous holder has noticed',
+    description:
+      'after data loss, a waiter is granted the lock before the previous holder has noticed',
     patches: [
       {
         file: 'core/wait/acquisition.ts',
@@ -211,11 +212,11 @@ export const memoryMutants: readonly Mutant[] = [
         replace: 'DATA_LOSS_GRACE_MS = 0',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
   {
     name: 'lost-comes-back',
-    mistake: 'a late answer revives a lease that was reported lost',
+    description: 'a late reply revives a lease that was reported lost',
     patches: [
       {
         file: heldLock,
@@ -224,11 +225,11 @@ export const memoryMutants: readonly Mutant[] = [
           "if (this.#state === 'released') return\n    this.#state = 'held'\n    this.#lossError = undefined\n    // Compare the",
       },
     ],
-    seedsMax: 400,
+    maxSeeds: 400,
   },
   {
     name: 'time-goes-back',
-    mistake: 'when the clock of the server is set back, leases last longer',
+    description: 'when the clock of the server is set back, leases last longer',
     patches: [
       {
         file: table,
@@ -236,6 +237,6 @@ export const memoryMutants: readonly Mutant[] = [
         replace: 'Math.min(getServerRemainingMs(entry, now), Infinity + ',
       },
     ],
-    seedsMax: 600,
+    maxSeeds: 600,
   },
 ]

@@ -9,29 +9,29 @@ import type { LockTable } from '../../../src/backends/engine/lock-table.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
 import type { Recorder, Violation } from '../../../harness/history/history.ts'
-import type { Look } from '../observer.ts'
-import { Observer, lookInto } from '../observer.ts'
+import type { ObservedQueue } from '../observer.ts'
+import { Observer, observeStoredQueue } from '../observer.ts'
 import type { Library } from '../library.ts'
-import type { MemoryPlan, SiteFault } from '../plan.ts'
-import type { Caller, Site, Ways } from '../site.ts'
-import { Subscriptions } from '../site.ts'
-import type { Far, Subscriber, World } from '../wire.ts'
+import type { MemoryPlan, ServerFault } from '../plan.ts'
+import type { ClientContext, SimulatedServer, ClientConnection } from '../server.ts'
+import { SubscriptionCounter } from '../server.ts'
+import type { RemoteNode, Subscriber, World } from '../wire.ts'
 import { Wire } from '../wire.ts'
 import { createBatchTransport } from './batch-transport.ts'
 
-export class DocumentSite implements Site, Far {
+export class SimulatedStore implements SimulatedServer, RemoteNode {
   readonly label = 'the store'
-  readonly away = undefined
+  readonly outage = undefined
   readonly slowMs = 0
   readonly epoch = 0
-  readonly subscriptions: Subscriptions = new Subscriptions()
+  readonly subscriptions: SubscriptionCounter = new SubscriptionCounter()
   readonly violations: Violation[] = []
-  readonly excuses: [] = []
+  readonly exemptions: [] = []
   readonly fencingTokensUntil: number = Infinity
   readonly #documents = new Map<string, { readonly version: string; readonly value: string }>()
   readonly #watchers = new Set<Subscriber>()
   /** The owner tokens of requests whose `release` was acknowledged. */
-  readonly #left = new Set<string>()
+  readonly #releasedOwnerTokens = new Set<string>()
   readonly #plan: MemoryPlan
   readonly #library: Library
   readonly #clocks: SimulatedRuntime
@@ -65,33 +65,33 @@ export class DocumentSite implements Site, Far {
       random: () => clocks.random(),
       identity: clocks.identity,
     }
-    this.#operator = new library.CasBackend(this.#near(0), { runtime })
+    this.#operator = new library.CasBackend(this.#createStore(0), { runtime })
   }
 
-  connect({ inbox, runtime, random, faults }: Caller): Ways {
+  connect({ inbox, runtime, random, faults }: ClientContext): ClientConnection {
     const timeoutMs = this.#plan.databaseTimeoutMs!
     const wire = new Wire(inbox, this.#world, random(3), faults)
-    const near = this.#near(random(6).between(0, this.#plan.maxClockSkewMs!))
+    const serverStore = this.#createStore(random(6).between(0, this.#plan.maxClockSkewMs!))
     const store: Store = {
-      ...near,
-      read: (name) => wire.send('acquire', this, name, () => near.read(name)),
+      ...serverStore,
+      read: (name) => wire.send('acquire', this, name, () => serverStore.read(name)),
       compareAndSet: (change) =>
-        wire.send('renew', this, change.name, () => near.compareAndSet(change)),
+        wire.send('renew', this, change.name, () => serverStore.compareAndSet(change)),
     }
-    const watch: NonNullable<Store['watch']> = (name, changed) => {
-      const watcher: Subscriber = { name, wire, hear: (holders) => changed(holders as string) }
-      let isOver = false
-      const end = this.subscriptions.counted(inbox.process, () => {
-        isOver = true
+    const watch: NonNullable<Store['watch']> = (name, onChange) => {
+      const watcher: Subscriber = { name, wire, receive: (holders) => onChange(holders as string) }
+      let isClosed = false
+      const unsubscribe = this.subscriptions.track(inbox.process, () => {
+        isClosed = true
         this.#watchers.delete(watcher)
       })
-      const stand = (): void => {
-        const begin = async (): Promise<void> => void (isOver || this.#watchers.add(watcher))
-        const again = (): void => void (isOver || runtime.after(timeoutMs, stand))
-        wire.send('watch', this, name, begin).then(() => changed(), again)
+      const openWatch = (): void => {
+        const register = async (): Promise<void> => void (isClosed || this.#watchers.add(watcher))
+        const retry = (): void => void (isClosed || runtime.after(timeoutMs, openWatch))
+        wire.send('watch', this, name, register).then(() => onChange(), retry)
       }
-      stand()
-      return end
+      openWatch()
+      return unsubscribe
     }
     const options = { runtime, timeoutMs }
     if (this.#plan.databaseBatches === true) {
@@ -101,9 +101,9 @@ export class DocumentSite implements Site, Far {
         ...options,
         library,
         writtenVersions,
-        near,
+        serverStore,
         wire,
-        far: this,
+        remote: this,
         random: random(8),
       })
       const batcher = new library.RequestBatcher(transport, runtime)
@@ -119,15 +119,15 @@ export class DocumentSite implements Site, Far {
       // As in the built-in stores, the time in the batcher's queue does not count.
       options.timeoutMs = Infinity
     }
-    const whole = this.#plan.databaseWatches === true ? { ...store, watch } : store
-    const backend = new this.#library.CasBackend(whole, options)
+    const fullStore = this.#plan.databaseWatches === true ? { ...store, watch } : store
+    const backend = new this.#library.CasBackend(fullStore, options)
     const execute = backend.execute.bind(backend)
     backend.execute = (commands) => {
       const outcomes = execute(commands)
       for (const [index, command] of commands.entries())
         if (command.op === 'release')
           outcomes[index]!.then(
-            () => this.#left.add(command.ref.ownerToken),
+            () => this.#releasedOwnerTokens.add(command.ref.ownerToken),
             // The core receives this error and retries.
             () => {},
           )
@@ -136,7 +136,7 @@ export class DocumentSite implements Site, Far {
     return { backend, wires: [wire] }
   }
 
-  strike(fault: SiteFault): void {
+  injectFault(fault: ServerFault): void {
     if (fault.kind === 'clock') {
       this.#recorder.record('store', { kind: 'fault', description: `clock jumps by ${fault.byMs}` })
       this.#jumpedMs += fault.byMs
@@ -145,36 +145,36 @@ export class DocumentSite implements Site, Far {
     }
     if (fault.kind !== 'evict') return
     this.#recorder.record('operator', { kind: 'fault', description: `evict from ${fault.name}` })
-    const seen = this.#observer.entries(`lock:${fault.name}`)[fault.atMs % 2 < 1 ? 0 : 1]
-    if (seen) void this.evict(`lock:${fault.name}`, seen.fencingToken)
+    const observed = this.#observer.entries(`lock:${fault.name}`)[fault.atMs % 2 < 1 ? 0 : 1]
+    if (observed) void this.forceRelease(`lock:${fault.name}`, observed.fencingToken)
   }
 
-  async evict(name: string, fencingToken: number): Promise<void> {
-    const seen = this.#observer.entries(name).find((each) => each.fencingToken === fencingToken)
-    if (!seen) return
-    this.#observer.evicted(name, seen)
+  async forceRelease(name: string, fencingToken: number): Promise<void> {
+    const observed = this.#observer.entries(name).find((each) => each.fencingToken === fencingToken)
+    if (!observed) return
+    this.#observer.recordForceRelease(name, observed)
     await this.#operator.execute([{ op: 'forceRelease', name, fencingToken }])[0]
   }
 
-  async forget(): Promise<void> {}
+  async loseData(): Promise<void> {}
 
-  async entries(): Promise<number> {
+  async countRequests(): Promise<number> {
     let count = 0
     for (const [name, { value: text }] of this.#documents) {
       // After a backward clock jump, the next command restarts a lease. No more commands arrive at
       // this point.
       const nowMs = this.#clocks.wallMs() + this.#setBackMs
-      const view = this.#parse(text).inspect(name, { monotonicMs: nowMs, wallMs: nowMs })
-      count += (view?.holders.length ?? 0) + (view?.waiters.length ?? 0)
-      this.#observer.look(name, view ? this.#lookOf(name, text) : undefined)
+      const snapshot = this.#parse(text).inspect(name, { monotonicMs: nowMs, wallMs: nowMs })
+      count += (snapshot?.holders.length ?? 0) + (snapshot?.waiters.length ?? 0)
+      this.#observer.recordQueue(name, snapshot ? this.#observeQueue(name, text) : undefined)
     }
     return count
   }
 
   /** @param aheadMs - How far a router's clock is ahead. */
-  #near(aheadMs: number): Store {
+  #createStore(aheadMs: number): Store {
     const { maxClockSkewMs = 0 } = this.#plan
-    const find = (name: string): ReadResult => {
+    const readDocument = (name: string): ReadResult => {
       return {
         version: '',
         value: '',
@@ -186,7 +186,7 @@ export class DocumentSite implements Site, Far {
       kind: 'simulated-store',
       maxClockSkewMs,
       checksDeadline: true,
-      read: async (name) => find(name),
+      read: async (name) => readDocument(name),
       compareAndSet: async ({
         name,
         expectedVersion,
@@ -195,16 +195,16 @@ export class DocumentSite implements Site, Far {
         summary: holders,
         deadlineAt = Infinity,
       }) => {
-        const before = find(name)
+        const before = readDocument(name)
         if (before.version !== expectedVersion || before.nowMs > deadlineAt) return false
-        this.#checkNew(name, before.value, value)
+        this.#checkNoResurrection(name, before.value, value)
         // While the clocks disagree, a queue's time falls behind.
-        if (this.#setBackMs > 0) this.#observer.mayLinger(name, 2 * this.#world.now())
+        if (this.#setBackMs > 0) this.#observer.extendRetention(name, 2 * this.#world.now())
         this.#documents.set(name, { version, value })
-        this.#observer.look(name, this.#lookOf(name, value))
-        if (maxClockSkewMs > 0) this.#observer.mayLinger(name, maxClockSkewMs)
-        for (const each of this.#watchers)
-          if (each.name === name) each.wire.tell(each, holders, name)
+        this.#observer.recordQueue(name, this.#observeQueue(name, value))
+        if (maxClockSkewMs > 0) this.#observer.extendRetention(name, maxClockSkewMs)
+        for (const watcher of this.#watchers)
+          if (watcher.name === name) watcher.wire.push(watcher, holders, name)
         return true
       },
       list: async () => [],
@@ -213,10 +213,10 @@ export class DocumentSite implements Site, Far {
   }
 
   /** Checks that no released request reappears, because no client would renew or release it. */
-  #checkNew(name: string, before: string, text: string): void {
-    const places = this.#parse(text).getQueue(name)?.entries ?? []
-    for (const { ownerToken, fencingToken } of places) {
-      if (!this.#left.has(ownerToken) || before.includes(ownerToken)) continue
+  #checkNoResurrection(name: string, before: string, text: string): void {
+    const entries = this.#parse(text).getQueue(name)?.entries ?? []
+    for (const { ownerToken, fencingToken } of entries) {
+      if (!this.#releasedOwnerTokens.has(ownerToken) || before.includes(ownerToken)) continue
       this.violations.push({
         checker: 'leaks',
         text: `entry ${fencingToken} on "${name}" came back after its release`,
@@ -229,10 +229,10 @@ export class DocumentSite implements Site, Far {
     return this.#library.LockTable.load(decodeQueue(text, 0, 'the document')!.table)
   }
 
-  #lookOf(name: string, text: string): Look | undefined {
+  #observeQueue(name: string, text: string): ObservedQueue | undefined {
     const rate = 1 + this.#plan.drift
     const nowMs = this.#clocks.wallMs()
-    return lookInto(this.#parse(text).getQueue(name), ({ expiresAt, leaseMs }) => {
+    return observeStoredQueue(this.#parse(text).getQueue(name), ({ expiresAt, leaseMs }) => {
       return this.#world.now() + Math.min(expiresAt - nowMs, leaseMs) / rate
     })
   }

@@ -8,43 +8,43 @@ import type { ClockReading } from '../../../src/backends/engine/lock-table.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { Recorder } from '../../../harness/history/history.ts'
 import { executeSingle, listAllQueues } from '../../helpers/commands.ts'
-import { Observer, lookAt } from '../observer.ts'
+import { Observer, observeSnapshot } from '../observer.ts'
 import type { Library } from '../library.ts'
-import type { FarNode } from '../link.ts'
-import { Link } from '../link.ts'
-import type { MemoryPlan, SiteFault } from '../plan.ts'
-import type { Caller, Excuse, Site, Ways } from '../site.ts'
-import { Subscriptions } from '../site.ts'
+import type { RemoteBackend } from '../link.ts'
+import { SimulatedLink } from '../link.ts'
+import type { MemoryPlan, ServerFault } from '../plan.ts'
+import type { ClientContext, Exemption, SimulatedServer, ClientConnection } from '../server.ts'
+import { SubscriptionCounter } from '../server.ts'
 import type { World } from '../wire.ts'
 import { Wire } from '../wire.ts'
 
-export class Coordinator implements Site, FarNode {
+export class MemoryServer implements SimulatedServer, RemoteBackend {
   readonly label = 'the coordinator'
   backend: Backend
-  readonly away = undefined
+  readonly outage = undefined
   readonly slowMs = 0
   epoch = 0
-  readonly subscriptions: Subscriptions = new Subscriptions()
+  readonly subscriptions: SubscriptionCounter = new SubscriptionCounter()
   readonly violations: [] = []
-  readonly excuses: Excuse[] = []
+  readonly exemptions: Exemption[] = []
   readonly fencingTokensUntil: number = Infinity
 
-  readonly #start: () => Backend
+  readonly #createBackend: () => Backend
   readonly #world: World
   readonly #recorder: Recorder
   readonly #observer: Observer
   readonly #rate: number
   readonly #names = new Set<string>()
-  readonly #listeners = new Set<(hint: BackendEvent) => void>()
+  readonly #listeners = new Set<(event: BackendEvent) => void>()
   readonly #clocks: SimulatedRuntime
   #jumpedMs = 0
   #setBackMs = 0
   /** The calling process's wall time, or `undefined` for an operator, whose clock is correct. */
   #clientWallMs: number | undefined
   /** The events that the current command emits. */
-  readonly #hints: BackendEvent[] = []
+  readonly #pendingEvents: BackendEvent[] = []
   /** The latest recording step. The next one is chained to it. */
-  #lastWrite: Promise<void> = Promise.resolve()
+  #lastRecording: Promise<void> = Promise.resolve()
 
   constructor(
     plan: MemoryPlan,
@@ -64,26 +64,26 @@ export class Coordinator implements Site, FarNode {
         }
       }
     }
-    this.#start = () => {
+    this.#createBackend = () => {
       const backend = new Server()
-      backend.subscribe((hint) => void this.#hints.push(hint))
+      backend.subscribe((event) => void this.#pendingEvents.push(event))
       return backend
     }
-    this.backend = this.#start()
+    this.backend = this.#createBackend()
     this.#world = world
     this.#recorder = recorder
     this.#observer = new Observer('coordinator', recorder)
     this.#rate = 1 + plan.drift
   }
 
-  connect(caller: Caller): Ways {
+  connect(caller: ClientContext): ClientConnection {
     const { inbox, random, faults } = caller
     const wire = new Wire(inbox, this.#world, random(3), faults, { isTcp: true })
-    return { backend: new Link(wire, this, caller), wires: [wire] }
+    return { backend: new SimulatedLink(wire, this, caller), wires: [wire] }
   }
 
-  strike(fault: SiteFault): void {
-    if (fault.kind === 'forget') return void this.forget()
+  injectFault(fault: ServerFault): void {
+    if (fault.kind === 'forget') return void this.loseData()
     if (fault.kind === 'clock') {
       this.#recorder.record('coordinator', {
         kind: 'fault',
@@ -96,27 +96,27 @@ export class Coordinator implements Site, FarNode {
     if (fault.kind !== 'evict') return
     this.#recorder.record('operator', { kind: 'fault', description: `evict from ${fault.name}` })
     const name = `lock:${fault.name}`
-    const seen = this.#observer.entries(name)[fault.atMs % 2 < 1 ? 0 : 1]
-    if (seen) void this.evict(name, seen.fencingToken)
+    const observed = this.#observer.entries(name)[fault.atMs % 2 < 1 ? 0 : 1]
+    if (observed) void this.forceRelease(name, observed.fencingToken)
   }
 
   /** Restarts the server without its data. All connections close, and every client notices. */
-  async forget(): Promise<void> {
+  async loseData(): Promise<void> {
     const now = this.#world.now()
     this.#recorder.record('coordinator', { kind: 'fault', description: 'forgets' })
-    this.backend = this.#start()
+    this.backend = this.#createBackend()
     this.epoch += 1
     // A client that is not queued yet is unaware of earlier holders. The reply to an `acquire` may
     // have been in flight.
     const { delayMs, jitterMs } = this.#world.network
-    this.excuses.push({ at: now, until: now, since: now - 2 * (delayMs + jitterMs) })
+    this.exemptions.push({ at: now, until: now, since: now - 2 * (delayMs + jitterMs) })
     for (const name of this.#names)
-      this.#write(async () => {
-        for (const seen of this.#observer.forgot(name, now, undefined))
-          this.#observer.left(name, seen)
+      this.#enqueueRecording(async () => {
+        for (const observed of this.#observer.recordDataLoss(name, now, undefined))
+          this.#observer.recordRemoval(name, observed)
       })
-    this.#tell({ type: 'resync' })
-    this.#tell({ type: 'failover' })
+    this.#broadcast({ type: 'resync' })
+    this.#broadcast({ type: 'failover' })
   }
 
   execute(
@@ -124,34 +124,34 @@ export class Coordinator implements Site, FarNode {
     commands: readonly Command[],
     sentMs: number,
   ): readonly Promise<unknown>[] {
-    return commands.map((command) => this.#carryOut(command, sentMs))
+    return commands.map((command) => this.#execute(command, sentMs))
   }
 
-  listen(process: string, hear: (hint: BackendEvent) => void): () => void {
-    this.#listeners.add(hear)
-    return this.subscriptions.counted(process, () => this.#listeners.delete(hear))
+  listen(process: string, listener: (event: BackendEvent) => void): () => void {
+    this.#listeners.add(listener)
+    return this.subscriptions.track(process, () => this.#listeners.delete(listener))
   }
 
   /**
    * Executes one command and records its effects: first the resulting queue, then the
    * notifications.
    */
-  #carryOut(command: Command, sentMs?: number): Promise<unknown> {
+  #execute(command: Command, sentMs?: number): Promise<unknown> {
     const name = getQueueName(command)
     this.#clientWallMs = sentMs
     const outcome = executeSingle(this.backend, command)
     // `inspect` changes nothing, and the next client may have a different clock.
-    if (command.op !== 'inspect') this.#look(name)
+    if (command.op !== 'inspect') this.#recordQueue(name)
     this.#clientWallMs = undefined
-    const hints = this.#hints.splice(0)
-    this.#write(async () => {
-      for (const hint of hints) this.#tell(hint)
-      const said = (await outcome) as {
+    const events = this.#pendingEvents.splice(0)
+    this.#enqueueRecording(async () => {
+      for (const event of events) this.#broadcast(event)
+      const result = (await outcome) as {
         readonly status?: string
         readonly fencingToken?: number
       } | null
-      if (said?.fencingToken === undefined) return
-      this.#observer.told(name, said.fencingToken, said.status === 'waiting')
+      if (result?.fencingToken === undefined) return
+      this.#observer.recordReply(name, result.fencingToken, result.status === 'waiting')
     })
     return outcome
   }
@@ -160,41 +160,46 @@ export class Coordinator implements Site, FarNode {
    * Broadcasts an event to all listeners. An event may also come from an unrelated server that
    * issues the same fencing tokens.
    */
-  #tell(hint: BackendEvent): void {
-    for (const hear of this.#listeners) hear(hint)
+  #broadcast(event: BackendEvent): void {
+    for (const listener of this.#listeners) listener(event)
   }
 
-  async evict(name: string, fencingToken: number): Promise<void> {
-    const seen = this.#observer.entries(name).find((each) => each.fencingToken === fencingToken)
-    if (!seen) return
-    this.#observer.evicted(name, seen)
-    await this.#carryOut({ op: 'forceRelease', name, fencingToken })
+  async forceRelease(name: string, fencingToken: number): Promise<void> {
+    const observed = this.#observer
+      .entries(name)
+      .find((request) => request.fencingToken === fencingToken)
+    if (!observed) return
+    this.#observer.recordForceRelease(name, observed)
+    await this.#execute({ op: 'forceRelease', name, fencingToken })
   }
 
   /** Returns the current number of requests. */
-  async entries(): Promise<number> {
+  async countRequests(): Promise<number> {
     let count = 0
     // After a backward clock jump, the next command restarts a lease. No more commands arrive at
     // this point.
     this.#clocks.shiftWallClock(this.#setBackMs)
     for (const { holders, waiters } of await listAllQueues(this.backend))
       count += holders.length + waiters.length
-    for (const name of this.#names) this.#look(name)
-    await this.#lastWrite
+    for (const name of this.#names) this.#recordQueue(name)
+    await this.#lastRecording
     return count
   }
 
   /** Records a snapshot of one queue. A command changes only the queue that it names. */
-  #look(name: string): void {
+  #recordQueue(name: string): void {
     this.#names.add(name)
-    const view = executeSingle(this.backend, { op: 'inspect', name })
-    this.#write(async () => {
-      if (this.#setBackMs > 0) this.#observer.mayLinger(name, 2 * this.#world.now())
-      this.#observer.look(name, lookAt(await view, this.#world.now(), this.#rate))
+    const snapshot = executeSingle(this.backend, { op: 'inspect', name })
+    this.#enqueueRecording(async () => {
+      if (this.#setBackMs > 0) this.#observer.extendRetention(name, 2 * this.#world.now())
+      this.#observer.recordQueue(
+        name,
+        observeSnapshot(await snapshot, this.#world.now(), this.#rate),
+      )
     })
   }
 
-  #write(what: () => Promise<void>): void {
-    this.#lastWrite = this.#lastWrite.then(what)
+  #enqueueRecording(step: () => Promise<void>): void {
+    this.#lastRecording = this.#lastRecording.then(step)
   }
 }

@@ -8,16 +8,16 @@
 import type { Member } from './member.ts'
 
 interface Lease {
-  readonly ms: number
+  readonly ttlMs: number
   /** On the leader's clock. */
-  endsAt: number
+  expiresAt: number
 }
 
-export class Leases {
+export class LeaseTable {
   readonly #electionMs: number
   readonly #leases = new Map<bigint, Lease>()
   /** Real IDs are random, but a counter is sufficient for the model. */
-  #last = 0x1000n
+  #lastId = 0x1000n
 
   constructor(electionMs: number) {
     this.#electionMs = electionMs
@@ -38,26 +38,26 @@ export class Leases {
    */
   grant(seconds: number, leader: Member): { readonly id: bigint; readonly ttl: number } {
     const ttl = Math.max(seconds, Math.ceil((1.5 * this.#electionMs) / 1000))
-    const id = (this.#last += 1n)
-    this.#leases.set(id, { ms: ttl * 1000, endsAt: leader.now() + ttl * 1000 })
+    const id = (this.#lastId += 1n)
+    this.#leases.set(id, { ttlMs: ttl * 1000, expiresAt: leader.now() + ttl * 1000 })
     return { id, ttl }
   }
 
   /** @returns The TTL in seconds, or 0 if the lease is missing or expired. */
   renew(id: bigint, leader: Member): number {
     const lease = this.#leases.get(id)
-    if (!lease || lease.endsAt <= leader.now()) return 0
-    lease.endsAt = leader.now() + lease.ms
-    return lease.ms / 1000
+    if (!lease || lease.expiresAt <= leader.now()) return 0
+    lease.expiresAt = leader.now() + lease.ttlMs
+    return lease.ttlMs / 1000
   }
 
   /**
    * Returns the remaining TTL as etcd does: truncated to whole seconds, or -1 if the lease is
    * missing.
    */
-  secondsLeft(id: bigint, leader: Member): number {
+  getRemainingSeconds(id: bigint, leader: Member): number {
     const lease = this.#leases.get(id)
-    return lease ? Math.trunc((lease.endsAt - leader.now()) / 1000) : -1
+    return lease ? Math.trunc((lease.expiresAt - leader.now()) / 1000) : -1
   }
 
   remove(id: bigint): boolean {
@@ -65,26 +65,28 @@ export class Leases {
   }
 
   /** Returns the earliest expiry time, on the leader's clock. */
-  firstEnd(): number {
-    return Math.min(...[...this.#leases.values()].map(({ endsAt }) => endsAt))
+  getEarliestExpiry(): number {
+    return Math.min(...[...this.#leases.values()].map(({ expiresAt }) => expiresAt))
   }
 
-  over(leader: Member): bigint[] {
-    return [...this.#leases].flatMap(([id, { endsAt }]) => (endsAt <= leader.now() ? [id] : []))
+  listExpired(leader: Member): bigint[] {
+    return [...this.#leases].flatMap(([id, { expiresAt }]) =>
+      expiresAt <= leader.now() ? [id] : [],
+    )
   }
 
   /**
    * Snapshots each lease's expiry time on this leader's clock. The returned function lists the
    * leases that have expired according to the snapshot, regardless of later changes.
    */
-  remembered(leader: Member): () => bigint[] {
-    const ends = [...this.#leases].map(([id, { endsAt }]) => [id, endsAt] as const)
-    return () => ends.flatMap(([id, endsAt]) => (endsAt <= leader.now() ? [id] : []))
+  snapshotExpiries(leader: Member): () => bigint[] {
+    const expiries = [...this.#leases].map(([id, { expiresAt }]) => [id, expiresAt] as const)
+    return () => expiries.flatMap(([id, endsAt]) => (endsAt <= leader.now() ? [id] : []))
   }
 
   /** Hands the leases to a new leader. */
   promote(leader: Member): void {
     for (const lease of this.#leases.values())
-      lease.endsAt = leader.now() + this.#electionMs + lease.ms
+      lease.expiresAt = leader.now() + this.#electionMs + lease.ttlMs
   }
 }

@@ -13,13 +13,13 @@ import {
   SORT_ORDER,
 } from '../../../src/backends/etcd/rpc.ts'
 
-const NOTHING = Buffer.alloc(0)
+const NO_BYTES = Buffer.alloc(0)
 const NO_KEY: Message<'KeyValue'> = {
-  key: NOTHING,
+  key: NO_BYTES,
   createRevision: 0,
   modRevision: 0,
   version: 0,
-  value: NOTHING,
+  value: NO_BYTES,
   lease: 0n,
 }
 
@@ -27,9 +27,9 @@ const NO_KEY: Message<'KeyValue'> = {
  * The steps that a transaction will execute. All conditions, including those of nested
  * transactions, are evaluated before any write.
  */
-interface Path {
+interface TransactionPath {
   readonly succeeded: boolean
-  readonly steps: readonly (MessageInit<'RequestOp'> | Path)[]
+  readonly steps: readonly (MessageInit<'RequestOp'> | TransactionPath)[]
 }
 
 /** All changes at one revision. */
@@ -39,13 +39,13 @@ export interface Change {
 }
 
 /** An error reply from a member. */
-export class Refusal extends Error {
+export class MemberError extends Error {
   /** The gRPC status code. */
-  readonly grpc: number
+  readonly grpcCode: number
 
   constructor(grpc: number, message: string) {
     super(message)
-    this.grpc = grpc
+    this.grpcCode = grpc
   }
 }
 
@@ -55,19 +55,19 @@ export interface KeyRange {
   readonly rangeEnd?: Buffer
 }
 
-export class Keys {
+export class KeyValueStore {
   /** The term of the latest leader, which every header reports. */
   raftTerm = 1
   revision = 1
 
-  readonly #changed: (change: Change) => void
+  readonly #onChange: (change: Change) => void
   readonly #hasLease: (id: bigint) => boolean
   /** Unsorted. Keys are sorted bytewise when read. */
   readonly #keys = new Map<string, Message<'KeyValue'>>()
 
-  constructor(hasLease: (id: bigint) => boolean, changed: (change: Change) => void) {
+  constructor(hasLease: (id: bigint) => boolean, onChange: (change: Change) => void) {
     this.#hasLease = hasLease
-    this.#changed = changed
+    this.#onChange = onChange
   }
 
   header(): Message<'ResponseHeader'> {
@@ -78,11 +78,11 @@ export class Keys {
     return this.#keys.size
   }
 
-  /** @throws Refusal, in which case nothing was changed. */
+  /** @throws MemberError, in which case nothing was changed. */
   transact(transaction: MessageInit<'TxnRequest'>): MessageInit<'TxnResponse'> {
-    const path = this.#pathOf(transaction)
-    this.#check(path)
-    return { ...this.#write((events) => this.#carryOut(path, events)), header: this.header() }
+    const path = this.#resolvePath(transaction)
+    this.#validate(path)
+    return { ...this.#write((events) => this.#execute(path, events)), header: this.header() }
   }
 
   delete(request: MessageInit<'DeleteRangeRequest'>): number {
@@ -90,41 +90,41 @@ export class Keys {
   }
 
   /** Deletes all keys that are attached to a lease. */
-  deleteOf(lease: bigint): void {
+  deleteByLease(lease: bigint): void {
     this.#write((events) => {
       for (const kv of [...this.#keys.values()]) if (kv.lease === lease) this.#delete(kv, events)
     })
   }
 
   /** All keys that are attached to a lease. */
-  of(lease: bigint): Message<'KeyValue'>[] {
+  listByLease(lease: bigint): Message<'KeyValue'>[] {
     return [...this.#keys.values()].filter((kv) => kv.lease === lease)
   }
 
   range(request: MessageInit<'RangeRequest'>): MessageInit<'RangeResponse'> {
     const {
-      key = NOTHING,
+      key = NO_BYTES,
       rangeEnd,
       limit = 0,
       sortOrder = SORT_ORDER.none,
       sortTarget = SORT_TARGET.key,
       countOnly,
     } = request
-    const found = this.in({ key, ...(rangeEnd ? { rangeEnd } : {}) })
+    const found = this.listInRange({ key, ...(rangeEnd ? { rangeEnd } : {}) })
     if (sortOrder === SORT_ORDER.ascend && sortTarget === SORT_TARGET.create)
       found.sort((a, b) => a.createRevision - b.createRevision)
     const kvs = countOnly ? [] : limit > 0 ? found.slice(0, limit) : found
     return { kvs, count: found.length, more: kvs.length < found.length }
   }
 
-  in(range: KeyRange): Message<'KeyValue'>[] {
+  listInRange(range: KeyRange): Message<'KeyValue'>[] {
     if (!range.rangeEnd || range.rangeEnd.length === 0) {
-      const kv = this.#keys.get(textOf(range.key))
+      const kv = this.#keys.get(toSortableString(range.key))
       return kv ? [kv] : []
     }
-    const isIn = within(range)
+    const isInRange = createRangeMatcher(range)
     return [...this.#keys]
-      .flatMap(([text, kv]) => (isIn(text) ? [kv] : []))
+      .flatMap(([text, kv]) => (isInRange(text) ? [kv] : []))
       .sort((a, b) => a.key.compare(b.key))
   }
 
@@ -133,47 +133,54 @@ export class Keys {
     const outcome = work(events)
     if (events.length > 0) {
       this.revision += 1
-      this.#changed({ revision: this.revision, events })
+      this.#onChange({ revision: this.revision, events })
     }
     return outcome
   }
 
-  #pathOf({ compare = [], success = [], failure = [] }: MessageInit<'TxnRequest'>): Path {
-    const succeeded = compare.every((each) => this.#isTrue(each))
+  #resolvePath({
+    compare = [],
+    success = [],
+    failure = [],
+  }: MessageInit<'TxnRequest'>): TransactionPath {
+    const succeeded = compare.every((condition) => this.#evaluate(condition))
     const steps = (succeeded ? success : failure).map((step) =>
-      step.requestTxn ? this.#pathOf(step.requestTxn) : step,
+      step.requestTxn ? this.#resolvePath(step.requestTxn) : step,
     )
     return { succeeded, steps }
   }
 
-  #isTrue(condition: MessageInit<'Compare'>): boolean {
-    const { key = NOTHING, rangeEnd } = condition
-    const kvs = this.in({ key, ...(rangeEnd ? { rangeEnd } : {}) })
+  #evaluate(condition: MessageInit<'Compare'>): boolean {
+    const { key = NO_BYTES, rangeEnd } = condition
+    const kvs = this.listInRange({ key, ...(rangeEnd ? { rangeEnd } : {}) })
     // A key that does not exist has no value to compare.
     if (kvs.length === 0)
-      return condition.target !== COMPARE_TARGET.value && meets(condition, NO_KEY)
-    return kvs.every((kv) => meets(condition, kv))
+      return condition.target !== COMPARE_TARGET.value && meetsCondition(condition, NO_KEY)
+    return kvs.every((kv) => meetsCondition(condition, kv))
   }
 
-  /** @throws Refusal */
-  #check(path: Path): void {
+  /** @throws MemberError */
+  #validate(path: TransactionPath): void {
     const written = new Set<string>()
-    for (const put of putsOf(path)) {
-      const text = textOf(put.key!)
+    for (const put of listPuts(path)) {
+      const text = toSortableString(put.key!)
       if (written.has(text))
-        throw new Refusal(
+        throw new MemberError(
           GRPC_STATUS.invalidArgument,
           'etcdserver: duplicate key given in txn request',
         )
       written.add(text)
       if (put.lease !== undefined && put.lease !== 0n && !this.#hasLease(put.lease))
-        throw new Refusal(GRPC_STATUS.notFound, 'etcdserver: requested lease not found')
+        throw new MemberError(GRPC_STATUS.notFound, 'etcdserver: requested lease not found')
     }
   }
 
-  #carryOut({ succeeded, steps }: Path, events: Message<'Event'>[]): MessageInit<'TxnResponse'> {
+  #execute(
+    { succeeded, steps }: TransactionPath,
+    events: Message<'Event'>[],
+  ): MessageInit<'TxnResponse'> {
     const responses = steps.map((step): MessageInit<'ResponseOp'> => {
-      if ('steps' in step) return { responseTxn: this.#carryOut(step, events) }
+      if ('steps' in step) return { responseTxn: this.#execute(step, events) }
       if (step.requestPut) return this.#put(step.requestPut, events)
       if (step.requestDeleteRange)
         return { responseDeleteRange: { deleted: this.#delete(step.requestDeleteRange, events) } }
@@ -183,10 +190,10 @@ export class Keys {
   }
 
   #put(
-    { key = NOTHING, value = NOTHING, lease = 0n }: MessageInit<'PutRequest'>,
+    { key = NO_BYTES, value = NO_BYTES, lease = 0n }: MessageInit<'PutRequest'>,
     events: Message<'Event'>[],
   ): MessageInit<'ResponseOp'> {
-    const before = this.#keys.get(textOf(key))
+    const before = this.#keys.get(toSortableString(key))
     const modRevision = this.revision + 1
     const kv: Message<'KeyValue'> = {
       key,
@@ -196,41 +203,44 @@ export class Keys {
       value,
       lease,
     }
-    this.#keys.set(textOf(key), kv)
+    this.#keys.set(toSortableString(key), kv)
     events.push({ type: EVENT_TYPE.put, kv })
     return { responsePut: {} }
   }
 
   #delete(
-    { key = NOTHING, rangeEnd }: MessageInit<'DeleteRangeRequest'>,
+    { key = NO_BYTES, rangeEnd }: MessageInit<'DeleteRangeRequest'>,
     events: Message<'Event'>[],
   ): number {
-    const gone = this.in({ key, ...(rangeEnd ? { rangeEnd } : {}) })
-    for (const kv of gone) {
-      this.#keys.delete(textOf(kv.key))
+    const deleted = this.listInRange({ key, ...(rangeEnd ? { rangeEnd } : {}) })
+    for (const kv of deleted) {
+      this.#keys.delete(toSortableString(kv.key))
       events.push({
         type: EVENT_TYPE.delete,
         kv: { ...NO_KEY, key: kv.key, modRevision: this.revision + 1 },
       })
     }
-    return gone.length
+    return deleted.length
   }
 }
 
 /** Maps each byte to one character, so that the strings sort bytewise. */
-function textOf(key: Buffer): string {
+function toSortableString(key: Buffer): string {
   return key.toString('latin1')
 }
 
 /** Whether a key lies in a range. */
-export function within({ key, rangeEnd = NOTHING }: KeyRange): (text: string) => boolean {
-  const [first, end] = [textOf(key), textOf(rangeEnd)]
+export function createRangeMatcher({
+  key,
+  rangeEnd = NO_BYTES,
+}: KeyRange): (text: string) => boolean {
+  const [first, end] = [toSortableString(key), toSortableString(rangeEnd)]
   if (end === '') return (text) => text === first
   return end === '\0' ? (text) => text >= first : (text) => text >= first && text < end
 }
 
-function meets(condition: MessageInit<'Compare'>, kv: Message<'KeyValue'>): boolean {
-  const order = orderOf(condition, kv)
+function meetsCondition(condition: MessageInit<'Compare'>, kv: Message<'KeyValue'>): boolean {
+  const order = compareField(condition, kv)
   switch (condition.result ?? COMPARE_RESULT.equal) {
     case COMPARE_RESULT.equal:
       return order === 0
@@ -244,12 +254,12 @@ function meets(condition: MessageInit<'Compare'>, kv: Message<'KeyValue'>): bool
 }
 
 /** Returns a negative number if the key's field is less than the condition's operand. */
-function orderOf(condition: MessageInit<'Compare'>, kv: Message<'KeyValue'>): number {
+function compareField(condition: MessageInit<'Compare'>, kv: Message<'KeyValue'>): number {
   const {
     version = 0,
     createRevision = 0,
     modRevision = 0,
-    value = NOTHING,
+    value = NO_BYTES,
     lease = 0n,
   } = condition
   switch (condition.target ?? COMPARE_TARGET.version) {
@@ -266,9 +276,9 @@ function orderOf(condition: MessageInit<'Compare'>, kv: Message<'KeyValue'>): nu
   }
 }
 
-function* putsOf({ steps }: Path): Generator<MessageInit<'PutRequest'>> {
+function* listPuts({ steps }: TransactionPath): Generator<MessageInit<'PutRequest'>> {
   for (const step of steps) {
-    if ('steps' in step) yield* putsOf(step)
+    if ('steps' in step) yield* listPuts(step)
     else if (step.requestPut) yield step.requestPut
   }
 }
