@@ -242,7 +242,7 @@ interface JobMetadata {
 interface RunEnd {
   /** Unix milliseconds. */
   readonly finishedAt: number
-  readonly loss: LeaseLostError | undefined
+  readonly wasLost: boolean
   /** A renewal that asks the server whether the lock was removed during the run. Never rejects. */
   readonly confirmation: Promise<void>
 }
@@ -501,13 +501,13 @@ export class JobCoordinator {
     this.#watchForOverdue(lease, period)
     const captureEnd = (): RunEnd => ({
       finishedAt: Math.max(this.#now, startedAt),
-      loss: lease.loss,
+      wasLost: lease.loss !== undefined,
       // If the server does not reply, the local deadline has to suffice.
       confirmation: lease.renew().catch(() => {}),
     })
     const recordSuccess = async (end: RunEnd): Promise<string | undefined> => {
-      const { finishedAt, loss, confirmation } = end
-      if (loss) throw loss
+      const { finishedAt, wasLost, confirmation } = end
+      if (wasLost) throw lease.loss
       await confirmation
       if (wasRemovedEarly(lease)) throw lease.loss
       const problem = await this.#writeRecord(lease, period, startedAt, finishedAt)

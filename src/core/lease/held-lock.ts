@@ -108,6 +108,7 @@ export class HeldLock implements Renewable {
   readonly #observer: HeldLockObserver
 
   #state: LeaseState = 'held'
+  /** The only record of the loss. A `released` lock has one if its work was not fully covered. */
   #lossError: LeaseLostError | undefined
   /** The lease is safe to rely on until this time (invariant 1). */
   #validUntil: number
@@ -368,12 +369,15 @@ export class HeldLock implements Renewable {
    *
    * The command is sent even if the lease is already lost locally, so that the next waiter does not
    * have to wait for the server-side expiry.
+   *
+   * @param loss - Becomes the `lossError`, if the holder may still be working.
    */
-  release(): Promise<ReleaseOutcome> {
+  release(loss?: LeaseLostError): Promise<ReleaseOutcome> {
     const now = this.#deps.clock.now()
     this.expireIfDue(now)
     if (this.#releasePromise) return this.#releasePromise
     const wasActive = this.isActive
+    this.#lossError ??= loss
     this.#deps.renewer.remove(this.#renewal)
     this.#releasePromise = this.#confirmRelease(wasActive, now)
     if (wasActive) this.#transitionTo('released')

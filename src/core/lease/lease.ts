@@ -217,8 +217,6 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
   #abort: ((reason: unknown) => void) | undefined
   /** Set if the signal was aborted although the lease was not lost. */
   #interruption: unknown
-  /** Set if the lock was released while its critical section could still resume. */
-  #forcedLoss: LeaseLostError | undefined
   #isWatchingReleaseRequests = false
   #onEnd: (() => void) | undefined
   #isInCriticalSection = false
@@ -288,7 +286,7 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
   }
 
   get loss(): LeaseLostError | undefined {
-    return this.#lock.lossError ?? this.#forcedLoss
+    return this.#lock.lossError
   }
 
   get remainingMs(): number {
@@ -312,7 +310,7 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
   }
 
   assertHeld(): void {
-    const loss = this.#lock.expireIfDue() ?? this.#forcedLoss
+    const loss = this.#lock.expireIfDue()
     if (loss) throw loss
     if (this.#lock.state === 'released')
       throw this.#lock.createError('released', 'was released before this call.')
@@ -411,9 +409,8 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
 
   /** Releases the lock, and reports that as a loss to a critical section that is still running. */
   releaseAsLost(error: LeaseLostError): void {
-    this.#forcedLoss ??= error
+    void this.#lock.release(error)
     this.#abort?.(this.loss)
-    void this.release()
   }
 
   onStateChange(state: LeaseState, renewError?: unknown): void {
