@@ -1,6 +1,7 @@
 /** Validates the options of `connect`, and creates a client for a backend. */
 import { debuglog } from 'node:util'
 import type { Backend } from './contract.ts'
+import { REQUEST_TIMEOUT_MS } from './contract.ts'
 import type { Duration } from './util/duration.ts'
 import { parseDuration } from './util/duration.ts'
 import {
@@ -120,7 +121,6 @@ export type InternalLimits = {
   readonly [K in Exclude<keyof ClientLimits, 'graceMs'>]?: number | undefined
 }
 
-export const REQUEST_TIMEOUT_MS = 5000
 /** Enough for 80,000 commands per second to a server that is 50 ms away. */
 const MAX_IN_FLIGHT = 4096
 /**

@@ -3,6 +3,7 @@
  * next holder needs, so a process that is paused before its commit would block that holder for the
  * whole pause. With the timeout, the server rolls the transaction back and closes its connection.
  */
+import { DEFAULT_TTL_MS } from '../contract.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'
 import type { Duration } from '../util/duration.ts'
 import { checkOptionNames, parsePositiveDuration } from '../util/validate.ts'
@@ -27,9 +28,6 @@ export interface PostgresFencingOptions {
 
 const OPTION_NAMES: ReadonlySet<string> = new Set(['idleTimeout'])
 
-/** Equals the default TTL of a lease. */
-const FALLBACK_IDLE_TIMEOUT_MS = 30_000
-
 /** The greatest value that PostgreSQL accepts, almost 25 days. */
 const MAX_IDLE_TIMEOUT_MS = 2 ** 31 - 1
 
@@ -45,7 +43,7 @@ export function parseIdleTimeout(options: PostgresFencingOptions): number | unde
 /** Returns the idle timeout for a holder's transaction, as an integer that PostgreSQL accepts. */
 export function resolveIdleTimeoutMs(holder: Holder, configuredMs: number | undefined): number {
   const timeoutMs =
-    configuredMs ?? (holder as Partial<LeaseHandle>).heldLock?.ttlMs ?? FALLBACK_IDLE_TIMEOUT_MS
+    configuredMs ?? (holder as Partial<LeaseHandle>).heldLock?.ttlMs ?? DEFAULT_TTL_MS
   return Math.min(Math.ceil(timeoutMs), MAX_IDLE_TIMEOUT_MS)
 }
 

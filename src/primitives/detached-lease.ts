@@ -77,7 +77,7 @@ export interface DetachedLease {
 }
 
 /** A shorter lease could expire before the reply that grants it arrives, in every attempt. */
-const MIN_TTL_MS = 100
+export const MIN_DETACHED_TTL_MS = 100
 const OPTION_NAMES: ReadonlySet<string> = new Set(['detached', 'ttl', 'label', 'wait', 'signal'])
 
 /**
@@ -177,8 +177,8 @@ function parseTtl(ttl: Duration | undefined): number {
       "a detached lease needs a ttl, such as '10m', because it is not renewed automatically",
     )
   const ttlMs = parseFiniteDuration(ttl, 'ttl')
-  if (ttlMs < MIN_TTL_MS)
-    throw new ArgumentRangeError(`ttl is ${ttlMs} ms; use ${MIN_TTL_MS} ms or more`)
+  if (ttlMs < MIN_DETACHED_TTL_MS)
+    throw new ArgumentRangeError(`ttl is ${ttlMs} ms; use ${MIN_DETACHED_TTL_MS} ms or more`)
   return ttlMs
 }
 

@@ -45,6 +45,7 @@ import { createCalendar } from '../util/calendar.ts'
 import type { Duration } from '../util/duration.ts'
 import { getErrorCode, getErrorMessage, isLockBusyError } from '../util/error-info.ts'
 import { formatElapsed } from '../util/format.ts'
+import { DAY_MS } from '../util/time-units.ts'
 import { checkFunction, checkName } from '../util/validate.ts'
 import type { Log } from '../util/log.ts'
 import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
@@ -63,7 +64,7 @@ const OVERDUE_SHARE = 0.9
 /** How far another replica's clock may be ahead. The default of Kerberos. */
 const MAX_CLOCK_SKEW_MS = 5 * 60_000
 /** A record outlives two periods by this much, so that operators can see it after an outage. */
-const RECORD_RETENTION_MS = 7 * 86_400_000
+const RECORD_RETENTION_MS = 7 * DAY_MS
 const RECORD_QUEUE_PREFIX = 'job:'
 const OPTION_NAMES: ReadonlySet<string> = new Set([
   'every',

@@ -19,6 +19,12 @@ import type { Clocks } from './runtime.ts'
 const JUMP_TOLERANCE_MS = 10
 
 /**
+ * The longest timer towards a deadline on this clock. Timers stop during system suspend, so a single
+ * long one could fire long after the deadline.
+ */
+export const MAX_SLEEP_MS = 1000
+
+/**
  * Returns the clocks by which a backend's leases expire. If the backend pauses during a suspend, the
  * wall clock is ignored: a suspend or a date correction would otherwise end a valid lease.
  */

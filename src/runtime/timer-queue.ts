@@ -6,9 +6,8 @@
  * delayed.
  */
 import { Heap } from '../util/heap.ts'
+import { MAX_SLEEP_MS } from './lease-clock.ts'
 import type { Runtime, Timer } from './runtime.ts'
-
-const MAX_SLEEP_MS = 1000
 
 /** A timer that is later than this indicates an event loop stall or a paused process. */
 const STALL_THRESHOLD_MS = 50

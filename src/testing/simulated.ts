@@ -7,6 +7,7 @@
  */
 import { AsyncResource } from 'node:async_hooks'
 import type { Identity, Runtime, Timer } from '../runtime/runtime.ts'
+import { HOUR_MS } from '../util/time-units.ts'
 
 /**
  * The clocks and timers of one simulated process, with methods that inject faults. Pass it to
@@ -72,7 +73,6 @@ export function simulatedTime(): SimulatedTime {
 const TIME_RESOLUTION_MS = 2 ** -10
 /** The wall-clock time at which every simulation starts: 1 January 2026, 00:00 UTC. */
 const START_WALL_MS = 1_767_225_600_000
-const HOUR_MS = 3_600_000
 
 /** A simulated clock and the processes that run on it. Create one with {@link simulatedTime}. */
 export class SimulatedTime {

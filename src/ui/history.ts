@@ -14,10 +14,9 @@ import {
 } from 'node:fs'
 import { ArgumentTypeError } from '../errors.ts'
 import { getErrorMessage } from '../util/error-info.ts'
+import { DAY_MS, MINUTE_MS } from '../util/time-units.ts'
 import type { PastHold, Incident } from './api-types.ts'
 
-export const DAY_MS = 86_400_000
-export const MINUTE_MS = 60_000
 const MAX_HOLDS = 50_000
 const MAX_INCIDENTS = 300
 /** An incident that recurs within this interval is merged into the earlier entry. */

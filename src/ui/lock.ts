@@ -13,13 +13,7 @@ import {
 import type { LockStatus } from '../locks.ts'
 import { findJobRun } from '../primitives/job.ts'
 import type { WatchedLock, PageParticipant, LockDisplayState } from './api-types.ts'
-
-/**
- * The longest interval between polls that still counts as continuous observation. After a longer
- * gap, it is unknown how a hold ended or whether contention lasted. Listing very many locks can
- * take this long.
- */
-export const MAX_POLL_GAP_MS = 30_000
+import { MAX_POLL_GAP_MS } from './poll-timing.ts'
 
 export interface PollContext {
   /** When the lock was read. */

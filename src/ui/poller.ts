@@ -5,6 +5,7 @@
  * the delay is 20 times the read time, up to 5 s. With no page open, nothing is polled unless
  * `history` is set.
  */
+import { DEFAULT_TTL_MS } from '../contract.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import { formatCount, formatDuration, formatElapsed } from '../util/format.ts'
 import { formatOwner } from '../core/request/owner-info.ts'
@@ -12,6 +13,7 @@ import type { ForceRelease, LockStatus, Locks } from '../locks.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { realRuntime } from '../runtime/runtime.ts'
+import { DAY_MS, MINUTE_MS } from '../util/time-units.ts'
 import type {
   LockDetail,
   HoldOutcome,
@@ -25,31 +27,31 @@ import type {
 import { isStuck, parseLockName } from './api-types.ts'
 import type { AlertsByLockKey } from './alerts.ts'
 import { detectAlerts, formatHeadline, countWaiters } from './alerts.ts'
-import { DAY_MS, History, MINUTE_MS, countOccurrences } from './history.ts'
+import { History, countOccurrences } from './history.ts'
 import { JobTracker } from './job-tracker.ts'
-import { MAX_POLL_GAP_MS, getHoldingProcess, toWatchedLock } from './lock.ts'
+import { getHoldingProcess, toWatchedLock } from './lock.ts'
+import { MAX_POLL_GAP_MS, POLL_INTERVAL_MS } from './poll-timing.ts'
 import { MAX_AUTO_WINDOW_MS, buildRows, chooseWindowMs } from './rows.ts'
 
 /** The maximum number of locks that are read, and therefore searchable. */
 const MAX_LOCKS = 10_000
-const POLL_INTERVAL_MS = 1000
 /**
  * How much earlier than its computed expiry a lease may really expire, because of reply latency. An
  * overdue holder that vanishes within this margin is recorded as having lost the lock.
  */
 const REPLY_LATENCY_MS = 1000
 /** The maximum age of cached state before a page request triggers a poll. */
-const MAX_CACHE_AGE_MS = 900
+const MAX_CACHE_AGE_MS = 0.9 * POLL_INTERVAL_MS
 /** How long a page request waits for a poll before it is served from the cache. */
 const POLL_WAIT_MS = 300
 /** The delay between listings of all locks, as a multiple of the time that one listing takes. */
 const LIST_DELAY_FACTOR = 20
 /**
  * The maximum delay between listings of all locks. A crashed holder appears overdue only for the
- * last half of its TTL, 15 s by default. If no listing falls in that period, the lost lease goes
- * undetected.
+ * last half of its TTL. If no listing falls in that period, the lost lease goes undetected, so
+ * there are three with the default TTL.
  */
-const MAX_LIST_DELAY_MS = 5000
+const MAX_LIST_DELAY_MS = DEFAULT_TTL_MS / 2 / 3
 const MAX_ROWS = 60
 const MAX_WAITERS_SHOWN = 20
 const MAX_PAST_HOLDS = 12

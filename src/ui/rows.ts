@@ -2,6 +2,7 @@
 import type { TimelineBar, WatchedLock, PastHold, PageParticipant, LockRow } from './api-types.ts'
 import { STATES_BY_SEVERITY, parseLockName } from './api-types.ts'
 import type { AlertsByLockKey } from './alerts.ts'
+import { POLL_INTERVAL_MS } from './poll-timing.ts'
 
 /**
  * The minimum number of locks that are grouped into one timeline row. Locks are grouped by name
@@ -14,10 +15,10 @@ const MAX_LANES = 3
 const BUCKET_COUNT = 120
 /**
  * How far two holds may overlap and still be drawn on the same line (lane) of a timeline row.
- * Polling sees the release of a permit up to a second late, so the next hold may appear to start
- * before that release.
+ * Polling sees the release of a permit up to one interval late, so the next hold may appear to
+ * start before that release.
  */
-const LANE_OVERLAP_MS = 1500
+const LANE_OVERLAP_MS = 1.5 * POLL_INTERVAL_MS
 
 export interface RowBuildContext {
   readonly from: number

@@ -3,8 +3,8 @@ import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
 import type { Duration } from './duration.ts'
 import { parseDuration } from './duration.ts'
 import { describeValue } from './format.ts'
+import { DAY_MS } from './time-units.ts'
 
-const DAY_MS = 86_400_000
 /** 5 January 1970, the first Monday of Unix time. */
 const FIRST_MONDAY_MS = 4 * DAY_MS
 const ALIGNMENT_ADVICE =

@@ -4,10 +4,11 @@ import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
 import type { Duration } from './duration.ts'
 import { parseDuration } from './duration.ts'
 import { MAX_LABEL_LENGTH, describeValue, didYouMean } from './format.ts'
+import { DAY_MS } from './time-units.ts'
 
 const MAX_NAME_BYTES = 512
 /** A duration of more than a year is assumed to be a mistake. */
-const MAX_DURATION_MS = 366 * 86_400_000
+const MAX_DURATION_MS = 366 * DAY_MS
 
 /** Throws unless `options` is an object. Call it before reading any option. */
 export function checkOptionsObject(options: unknown): asserts options is object {

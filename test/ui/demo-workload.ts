@@ -6,7 +6,8 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import type { Duration, Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
-import { DAY_MS, History, MINUTE_MS } from '../../src/ui/history.ts'
+import { History } from '../../src/ui/history.ts'
+import { DAY_MS, MINUTE_MS } from '../../src/util/time-units.ts'
 
 /** A client that appears to run on another host. */
 class Program {

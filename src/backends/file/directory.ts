@@ -21,6 +21,9 @@ import { BackendError } from '../../errors.ts'
 import { IS_LINUX, IS_WINDOWS } from '../shared/platform.ts'
 import { toFileError } from './errors.ts'
 
+/** A write takes milliseconds, so a temporary file this old was left by a dead process. */
+export const STALE_TEMP_FILE_AGE_MS = 600_000
+
 /** The permission bits for a store's directories and files. */
 export interface FileModes {
   readonly directory: number

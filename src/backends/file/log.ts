@@ -47,6 +47,7 @@ import { NO_BOOT_ID, syncDirectoryEntry } from '../shared/platform.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import type { ClockIdentity, FileClock } from './clock.ts'
 import type { FileModes } from './directory.ts'
+import { STALE_TEMP_FILE_AGE_MS } from './directory.ts'
 import type { LogLine, LogOp } from './log-line.ts'
 import {
   decodeLine,
@@ -76,11 +77,6 @@ const RESERVATION_PREFIX = 'fencing-token.'
 const PATH_CHECK_INTERVAL_MS = 10
 /** The length of a line's checksum and final newline. */
 const TAIL_BYTES = 9
-/**
- * The age at which a temporary segment file is removed. Creating a segment takes milliseconds, so a
- * file this old was left by a dead process.
- */
-const STALE_TEMP_FILE_AGE_MS = 600_000
 /** The retry limit for races with segment rotation. Reaching it indicates a different fault. */
 const MAX_ATTEMPTS = 1000
 

@@ -10,10 +10,10 @@
 import { chmod, mkdir, opendir, readdir, rm, rmdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { getErrorCode } from '../../util/error-info.ts'
+import { DAY_MS } from '../../util/time-units.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { FileModes } from './directory.ts'
 
-const DAY_MS = 86_400_000
 /** How long a lock's folder is kept after the last holder or waiter in its queue has expired. */
 export const RETENTION_MS: number = 30 * DAY_MS
 /**

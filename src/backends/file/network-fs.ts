@@ -26,6 +26,7 @@ import {
 } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Backend } from '../../contract.ts'
+import { DATA_LOSS_CHECK_INTERVAL_MS } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { sleepFor, realRuntime } from '../../runtime/runtime.ts'
@@ -35,7 +36,7 @@ import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
 import { okDiagnostic } from '../shared/diagnostics.ts'
 import { IS_WINDOWS } from '../shared/platform.ts'
 import type { FileModes } from './directory.ts'
-import { prepareDirectory } from './directory.ts'
+import { STALE_TEMP_FILE_AGE_MS, prepareDirectory } from './directory.ts'
 import { ExpiryIndex, RETENTION_MS, isLockNameHash } from './network-fs-expiry.ts'
 import type { QueueVersion, VersionFile } from './network-fs-version.ts'
 import { decodeVersionFile, encodeVersionFile } from './network-fs-version.ts'
@@ -46,9 +47,7 @@ import { toFileError } from './errors.ts'
  * holder to restore the file from its cache. A client reads ten of its queues a second, so a holder
  * of many locks may be too late, and then loses the lock as after any other data loss.
  */
-const RESTORE_GRACE_MS = 2000
-/** A temporary file that is older than this belongs to a writer that has died. */
-const STALE_TEMP_FILE_AGE_MS = 600_000
+const RESTORE_GRACE_MS = 2 * DATA_LOSS_CHECK_INTERVAL_MS
 /** The number of locks whose last version is cached, so that it can be restored if damaged. */
 const MAX_CACHED_VERSIONS = 1000
 /** A writer can still learn the outcome of its write after this many writes by other clients. */

@@ -17,11 +17,12 @@ import type {
 } from 'mongodb'
 import { loadMongoDriver } from '../shared/load-driver.ts'
 import type { Backend, Diagnostic } from '../../contract.ts'
+import { REQUEST_TIMEOUT_MS } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { closedError } from '../shared/errors.ts'
 import { warningDiagnostic, okDiagnostic } from '../shared/diagnostics.ts'
 import type { ConnectionFactory } from '../shared/connection-manager.ts'
-import { ConnectionManager } from '../shared/connection-manager.ts'
+import { ConnectionManager, SETUP_TIMEOUT_MS } from '../shared/connection-manager.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
@@ -78,9 +79,6 @@ interface HelloReply {
 }
 
 const TTL_INDEX_DELAY_SECONDS = 86_400
-const TIMEOUT_MS = 5000
-/** The limit for finding a server, which includes the DNS lookup and the handshakes. */
-const SERVER_SELECTION_TIMEOUT_MS = 30_000
 const CLOSE_TIMEOUT_MS = 1000
 const PAGE_SIZE = 100
 const UNCONFIRMED_READ_MESSAGE =
@@ -125,7 +123,8 @@ interface ClientInternals {
 
 /** The client options that override the application's. */
 const REQUIRED_OPTIONS: MongoClientOptions = {
-  serverSelectionTimeoutMS: SERVER_SELECTION_TIMEOUT_MS,
+  // Finding a server includes the DNS lookup and the handshakes.
+  serverSelectionTimeoutMS: SETUP_TIMEOUT_MS,
   waitQueueTimeoutMS: 0,
   minPoolSize: 0,
   maxPoolSize: 10,
@@ -178,7 +177,7 @@ export async function createMongoBackendFromClient(mongo: MongoLike, log?: Log):
       closing.addEventListener('abort', () => appClient.off('topologyClosed', stop))
       return client
     },
-    TIMEOUT_MS,
+    REQUEST_TIMEOUT_MS,
     log,
     isMongoose ? source.name : undefined,
   )

@@ -8,6 +8,7 @@
  */
 import type { PoolOptions, ResultSetHeader, RowDataPacket } from 'mysql2/promise'
 import type { Backend, Diagnostic } from '../../contract.ts'
+import { REQUEST_TIMEOUT_MS } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { closedError } from '../shared/errors.ts'
 import type { ErrorRule } from '../shared/error-mapping.ts'
@@ -266,7 +267,7 @@ function createCredentialGetters(options: PoolOptions): PropertyDescriptorMap {
  */
 export function createMysqlBackend(
   options: PoolOptions,
-  timeoutMs = 5000,
+  timeoutMs: number = REQUEST_TIMEOUT_MS,
   log: Log = new Log(),
 ): Backend {
   return new CasBackend(new MysqlStore(options, timeoutMs, log), { timeoutMs: Infinity })

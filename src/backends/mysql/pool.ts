@@ -11,12 +11,14 @@ import { realRuntime } from '../../runtime/runtime.ts'
 import type { BackendError } from '../../errors.ts'
 import type { AddressOptions } from '../shared/connect-to-host.ts'
 import { openFirstAddress } from '../shared/connect-to-host.ts'
-import { SERVER_SOCKET_OPTIONS, TCP_KEEP_ALIVE_MS } from '../shared/connection-manager.ts'
+import {
+  SERVER_SOCKET_OPTIONS,
+  SETUP_TIMEOUT_MS,
+  TCP_KEEP_ALIVE_MS,
+} from '../shared/connection-manager.ts'
 import { loadMysqlDriver } from '../shared/load-driver.ts'
 
 export const MAX_CONNECTIONS = 4
-/** The limit for a DNS lookup, the handshakes and the login together. */
-const CONNECT_TIMEOUT_MS = 30_000
 /** The backoff after a failure to open an additional connection. */
 const GROWTH_BACKOFF_MS = 1000
 /**
@@ -209,8 +211,8 @@ export class ConnectionPool {
       return socket
     }
     // The driver's own connect timer would keep the process alive after `close()`.
-    const timer = realRuntime.after(CONNECT_TIMEOUT_MS, () =>
-      socket.destroy?.(new Error(`no connection within ${CONNECT_TIMEOUT_MS} ms`)),
+    const timer = realRuntime.after(SETUP_TIMEOUT_MS, () =>
+      socket.destroy?.(new Error(`no connection within ${SETUP_TIMEOUT_MS} ms`)),
     )
     const allowExit = this.#openCount === 0 ? realRuntime.stayAlive() : undefined
     try {

@@ -8,6 +8,7 @@ import { readFileSync } from 'node:fs'
 import { Socket } from 'node:net'
 import type { PostgresDriverModule } from '../shared/load-driver.ts'
 import { loadPostgresDriver } from '../shared/load-driver.ts'
+import { REQUEST_TIMEOUT_MS } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { connectToFirst } from '../shared/connect-to-first.ts'
 import type { AddressOptions } from '../shared/connect-to-host.ts'
@@ -38,9 +39,6 @@ export type ConnectionOpener = (
   events: ConnectionEvents,
   closing: AbortSignal,
 ) => Promise<Connection>
-
-/** The default time within which every address of a URL is tried. */
-const ALL_ADDRESSES_TRIED_MS = 5000
 
 /** Matches `postgres://a,b/database` and `?host=a,b`. */
 const URL_WITH_HOST_LIST_PATTERN = /^[^/]*\/\/(?:[^/?]*@)?[^/?@]*,[^/?@]*(?:[/?]|$)|[?&]host=[^&]*,/
@@ -162,7 +160,7 @@ export async function connectToFirstWritableServer(
   location: PostgresLocation,
   events: ConnectionEvents,
   closing: AbortSignal,
-  timeoutMs: number = ALL_ADDRESSES_TRIED_MS,
+  timeoutMs: number = REQUEST_TIMEOUT_MS,
   load: () => Promise<object> = loadPostgresDriver,
 ): Promise<Connection> {
   const { addresses, tlsAttempts, tlsFiles, settings } = location

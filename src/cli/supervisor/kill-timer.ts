@@ -8,7 +8,7 @@
  * watchdog that had been through a suspend would treat new deadlines as expired and kill a healthy
  * command.
  */
-import { LeaseClock } from '../../runtime/lease-clock.ts'
+import { LeaseClock, MAX_SLEEP_MS } from '../../runtime/lease-clock.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
 import { readMachineClockMs } from '../../runtime/runtime.ts'
 
@@ -42,12 +42,6 @@ interface KillTimerCallbacks {
    */
   kill(): void
 }
-
-/**
- * The maximum time between two checks of the deadline. Timers stop during system suspend, so a
- * single long timer could fire long after the deadline.
- */
-const MAX_CHECK_INTERVAL_MS = 1000
 
 export class KillTimer {
   readonly #clock: LeaseClock
@@ -98,16 +92,13 @@ export class KillTimer {
     const now = this.#clock.now()
     if (now >= this.#killAt) {
       this.#callbacks.kill()
-      return MAX_CHECK_INTERVAL_MS
+      return MAX_SLEEP_MS
     }
     if (now >= this.#terminateAt && !this.#hasSentSignal) {
       this.#hasSentSignal = true
       this.#callbacks.terminate(this.#killAt - now)
     }
-    return Math.min(
-      (this.#hasSentSignal ? this.#killAt : this.#terminateAt) - now,
-      MAX_CHECK_INTERVAL_MS,
-    )
+    return Math.min((this.#hasSentSignal ? this.#killAt : this.#terminateAt) - now, MAX_SLEEP_MS)
   }
 
   stop(): void {

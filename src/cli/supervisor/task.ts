@@ -1,18 +1,13 @@
 /** The options that `run` and `lead` share, and the task that is built from them. */
 import { spawn } from 'node:child_process'
 import { IS_WINDOWS } from '../../backends/shared/platform.ts'
+import { DEFAULT_TTL_MS } from '../../contract.ts'
 import type { ParsedArgs } from '../args.ts'
 import { usageError } from '../exit.ts'
 import type { CliClient } from '../open-client.ts'
 import { openClient } from '../open-client.ts'
 import { listInheritedFds } from './processes.ts'
 import { SignalHandler } from './signals.ts'
-
-/**
- * The TTL from which the grace period (the time between the termination signal and KILL) is derived
- * without `--ttl`, even on a backend whose default lease is longer.
- */
-const GRACE_BASIS_TTL_MS = 30_000
 
 export const TASK_OPTIONS = {
   ttl: {
@@ -71,7 +66,8 @@ export async function createTaskAndOpenClient(
     lockName: positional,
     command: childCommand,
     spawn: IS_WINDOWS ? (await import('cross-spawn')).spawn : spawn,
-    ttlMs: ttl ?? GRACE_BASIS_TTL_MS,
+    // The grace period does not grow on a backend whose default lease is longer.
+    ttlMs: ttl ?? DEFAULT_TTL_MS,
     maxHoldMs,
     stopSignal: signal,
     // On Windows, never wait for the command's descendants, because listing processes is too slow.

@@ -4,12 +4,21 @@
  * holder would otherwise not notice until the next renewal.
  */
 import type { RequestRef } from '../../contract.ts'
+import { DATA_LOSS_CHECK_INTERVAL_MS } from '../../contract.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import type { HeapNode } from '../../util/heap.ts'
 import { Heap } from '../../util/heap.ts'
 import type { Call, Dispatcher } from '../transport/dispatcher.ts'
+import { MAX_RETRY_DELAY_MS } from './lease-renewer.ts'
 
-const CHECK_INTERVAL_MS = 1000
+/**
+ * How long a waiter pauses before it queues again when the server has lost its request. The previous
+ * holder notices the loss with its next check, or after a restart with its next retry of a renewal.
+ * It then has as long again to stop.
+ */
+export const DATA_LOSS_GRACE_MS: number =
+  2 * Math.max(DATA_LOSS_CHECK_INTERVAL_MS, MAX_RETRY_DELAY_MS)
+
 /**
  * How many locks each check probes. One is enough to detect a total loss. The others detect a
  * partial loss, such as one flushed shard, at a bounded cost.
@@ -68,7 +77,7 @@ export class DataLossMonitor {
   #scheduleCheck(): void {
     if (this.#isCheckScheduled) return
     this.#isCheckScheduled = true
-    this.#timing.leaseTimers.scheduleAfter(CHECK_INTERVAL_MS, () => this.#check())
+    this.#timing.leaseTimers.scheduleAfter(DATA_LOSS_CHECK_INTERVAL_MS, () => this.#check())
   }
 
   #check(): void {

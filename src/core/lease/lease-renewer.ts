@@ -24,11 +24,8 @@ const TARGET_BATCH_SIZE = 64
 /** With more requests than this, the first renewal of each is moved forward by a random time. */
 const JITTER_THRESHOLD = 256
 const MIN_RETRY_DELAY_MS = 10
-/**
- * The longest delay between failed renewals. If the server restarts without its data, holders thus
- * notice before waiters queue again (`DATA_LOSS_GRACE_MS` in `acquisition.ts`).
- */
-const MAX_RETRY_DELAY_MS = 1000
+/** The longest delay between failed renewals. */
+export const MAX_RETRY_DELAY_MS = 1000
 /** A holder is warned when its renewal has used this share of the remaining time without a reply. */
 const OVERDUE_FRACTION = 2 / 3
 

@@ -163,6 +163,10 @@ export interface OptionDefaults {
  * renewal is sent after a third of the validity, which leaves the rest for the reply and a retry.
  */
 const MIN_VALIDITY_MS = 100
+/** The TTL divided by this is the default margin, which amply covers clock drift and latency. */
+const TTL_TO_MARGIN_RATIO = 10
+/** The least default margin, so that a busy event loop can report a loss before the expiry. */
+const MIN_MARGIN_MS = 100
 export const ACQUIRE_OPTION_NAMES: readonly string[] = [
   'ttl',
   'margin',
@@ -231,14 +235,14 @@ export function getValidityMs(ttlMs: number, marginMs: number | undefined): numb
 
 /** Returns the TTL that leaves `usableMs` after subtracting the margin. */
 export function getTtlForValidityMs(usableMs: number, marginMs: number | undefined): number {
-  return marginMs === undefined ? Math.max(usableMs / 0.9, usableMs + 100) : usableMs + marginMs
+  return marginMs === undefined
+    ? Math.max(usableMs / (1 - 1 / TTL_TO_MARGIN_RATIO), usableMs + MIN_MARGIN_MS)
+    : usableMs + marginMs
 }
 
 /** Returns how long before the server-side expiry the client treats a lease as lost. */
 export function getMarginMs(ttlMs: number, marginMs: number | undefined): number {
-  // The default margin is a tenth of the TTL, which amply covers clock drift and latency. It is at
-  // least 100 ms, so that a busy event loop can report a lost lease before the server expires it.
-  return marginMs ?? Math.max(ttlMs / 10, 100)
+  return marginMs ?? Math.max(ttlMs / TTL_TO_MARGIN_RATIO, MIN_MARGIN_MS)
 }
 
 /** Throws an `ArgumentRangeError` if the TTL is 0, or too short for its margin. */

@@ -16,6 +16,7 @@ import type { Log } from '../../util/log.ts'
 import { sampleBlockers } from './blocker-sampler.ts'
 import type { Call, Dispatcher } from '../transport/dispatcher.ts'
 import { emit } from '../lease/events.ts'
+import { DATA_LOSS_GRACE_MS } from '../lease/data-loss-monitor.ts'
 import type { LeaseHandle } from '../lease/lease.ts'
 import type { LocalQueue, LocalQueues, Outage, Waiter } from './local-queue.ts'
 import type { ResolvedOptions } from '../request/options.ts'
@@ -23,12 +24,6 @@ import type { OwnerMetadata, ParentLock } from '../request/owner-info.ts'
 import { decodeOwnerInfo, formatExpiryHint, formatOwner } from '../request/owner-info.ts'
 import type { Closable, Shutdown } from '../shutdown.ts'
 
-/**
- * How long a waiter pauses before it queues again when the server has lost its request. The
- * previous holder may still be working. It needs up to a second to notice the loss (see
- * `data-loss-monitor.ts` and `lease-renewer.ts`), and has the rest of this time to stop.
- */
-const DATA_LOSS_GRACE_MS = 2000
 /** The holder is looked up this long before `wait` ends, so that the error can name it. */
 const HOLDER_LOOKUP_LEAD_MS = 500
 

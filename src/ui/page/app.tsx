@@ -5,8 +5,10 @@
 import type { ComponentChildren, JSX } from 'preact'
 import { render } from 'preact'
 import { formatCount, quoteForShell } from '../../util/format.ts'
+import { DAY_MS } from '../../util/time-units.ts'
 import type { DashboardSnapshot, Incident } from '../api-types.ts'
 import { parseLockName } from '../api-types.ts'
+import { MAX_POLL_GAP_MS, POLL_INTERVAL_MS } from '../poll-timing.ts'
 import { Detail } from './detail.tsx'
 import { Jobs } from './jobs.tsx'
 import {
@@ -27,17 +29,15 @@ import { Overview, Timeline } from './timeline.tsx'
 
 const root = document.getElementById('app')!
 const LOGO = document.querySelector<HTMLLinkElement>('link[rel=icon]')!.href
-const POLL_INTERVAL_MS = 1000
 /**
  * The polling interval of a hidden browser tab. It keeps polling because its title shows the
- * current status, and because after 30 s without a poll the dashboard cannot tell how a hold ended.
+ * current status, and because after a longer gap the dashboard cannot tell how a hold ended.
  */
-const HIDDEN_POLL_INTERVAL_MS = 20_000
+const HIDDEN_POLL_INTERVAL_MS = (2 * MAX_POLL_GAP_MS) / 3
 /** The page is marked as stale after this long without a reply. */
-const STALE_AFTER_MS = 4000
+const STALE_AFTER_MS = 4 * POLL_INTERVAL_MS
 /** The number of incidents shown before the list is expanded. */
 const COLLAPSED_INCIDENT_COUNT = 8
-const DAY_MS = 86_400_000
 /** The values of the `only` and `minutes` query parameters, with their labels. */
 const FILTERS = { '': 'All', waiting: 'Waiting', stuck: 'Stuck' }
 const WINDOW_LABELS_BY_MINUTES = { '60': '1 h', '360': '6 h', '1440': '24 h' }

@@ -4,6 +4,7 @@
  */
 import type { JSX } from 'preact'
 import { formatCount, formatElapsed } from '../../util/format.ts'
+import { HOUR_MS } from '../../util/time-units.ts'
 import type { LockRow, DashboardSnapshot } from '../api-types.ts'
 import {
   StateIcon,
@@ -20,7 +21,6 @@ import { AreaChart, Ticks, Track, ProcessName, createMarks, toWindowPercent } fr
 
 const formatHourMinute = (at: number): string => formatTime(at).slice(0, 5)
 
-const HOUR_MS = 3_600_000
 /** The possible intervals between axis ticks, in minutes. */
 const TICK_MINUTES = [1 / 12, 1 / 6, 1 / 4, 1 / 2, 1, 2, 5, 10, 15, 30, 60, 120, 240]
 const MAX_TICKS = 8

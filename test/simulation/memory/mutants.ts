@@ -207,9 +207,9 @@ export const memoryMutants: readonly Mutant[] = [
       'after data loss, a waiter is granted the lock before the previous holder has noticed',
     patches: [
       {
-        file: 'core/wait/acquisition.ts',
-        find: 'DATA_LOSS_GRACE_MS = 2000',
-        replace: 'DATA_LOSS_GRACE_MS = 0',
+        file: 'core/lease/data-loss-monitor.ts',
+        find: '2 * Math.max(DATA_LOSS_CHECK_INTERVAL_MS, MAX_RETRY_DELAY_MS)',
+        replace: '0',
       },
     ],
     maxSeeds: 600,
