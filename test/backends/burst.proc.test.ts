@@ -4,7 +4,7 @@ import { connect } from '../../src/index.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 
-const LOCKS = 3000
+const LOCK_COUNT = 3000
 
 test.for(BACKEND_SERVERS.filter(([kind]) => kind === 'etcd' || kind === 'postgres'))(
   '%s: thousands of locks are acquired at once, and released when the client closes',
@@ -13,8 +13,10 @@ test.for(BACKEND_SERVERS.filter(([kind]) => kind === 'etcd' || kind === 'postgre
     // No lease expires during the test, so a lock that is free was released.
     const locks = closeAfterTest(connect(url, { ttl: '1h' }))
     const operator = closeAfterTest(connect(url))
-    await Promise.all(Array.from({ length: LOCKS }, (_, index) => locks.acquire(`burst/${index}`)))
-    expect(await Array.fromAsync(operator.list('burst/'))).toHaveLength(LOCKS)
+    await Promise.all(
+      Array.from({ length: LOCK_COUNT }, (_, index) => locks.acquire(`burst/${index}`)),
+    )
+    expect(await Array.fromAsync(operator.list('burst/'))).toHaveLength(LOCK_COUNT)
     await locks.close()
     expect(await Array.fromAsync(operator.list('burst/'))).toEqual([])
   },

@@ -1,6 +1,6 @@
 /**
- * What people meet before their first lock works, on every kind of server: a socket in the address, encryption, a wrong password, a server that is
- * away, and an error that nobody expects. A new kind of server does not compile without a row here.
+ * Connection set-up on every kind of server: Unix sockets, TLS, a wrong password, an unavailable
+ * server, and an unexpected error. A new kind of server does not compile without a row here.
  */
 import {
   chmodSync,
@@ -37,26 +37,32 @@ import { closeAfterTest } from '../helpers/cleanup.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 
-/** Addresses of one server, which has a certificate of an unknown authority. The user `app` has the password `secret`. */
-interface Ways {
+/**
+ * The URLs of one server, whose certificate is signed by a private CA. The user `app` has the
+ * password `secret`.
+ */
+interface ServerUrls {
   readonly plain: string
-  /** Nobody listens there. */
-  readonly nobody: string
+  /** A port on which no server listens. */
+  readonly refused: string
   /** Through a unix socket, if the server has one. */
   readonly socket?: string
-  /** With encryption. The address itself says that the certificate is good. */
+  /** With TLS. The URL itself makes the client trust the certificate. */
   readonly trusted: string
   readonly untrusted: string
-  /** The server answers each request for the lock `broken` with an error that no table has. */
+  /**
+   * The server fails each command for the lock `broken` with an error that the backend does not
+   * know.
+   */
   readonly broken: string
-  /** A client of the program, whose connections are all busy for a minute. `free` ends it. */
+  /** A user's client whose connections are all busy for a minute. `free` closes it. */
   busy?(): { readonly client: Target; free(): unknown }
   end(): Promise<unknown>
 }
 
-interface Kind {
+interface ServerSetup {
   readonly isMissing: boolean
-  start(): Promise<Ways>
+  start(): Promise<ServerUrls>
 }
 
 const directory = mkdtempSync(join(tmpdir(), 'holdfast-servers-'))
@@ -74,11 +80,11 @@ beforeAll(async () => {
 afterAll(() => rmSync(directory, { recursive: true }))
 
 async function startRedis(
-  ...more: string[]
+  ...extraArgs: string[]
 ): Promise<{ server: RedisServer; tls: number; admin: Redis }> {
   const tls = await freePort()
   const certificates = ['--tls-cert-file', file('server.crt'), '--tls-key-file', file('server.key')]
-  const secured = [
+  const tlsArgs = [
     '--tls-port',
     `${tls}`,
     '--tls-auth-clients',
@@ -88,24 +94,24 @@ async function startRedis(
   ]
   const server = await RedisServer.start(
     ...certificates,
-    ...secured,
+    ...tlsArgs,
     '--requirepass',
     'secret',
-    ...more,
+    ...extraArgs,
   )
   const admin = new Redis(server.port, { password: 'secret' })
   return { server, tls, admin }
 }
 
-const KINDS: Readonly<Record<ServerKind, Kind>> = {
+const SERVER_SETUPS: Readonly<Record<ServerKind, ServerSetup>> = {
   redis: {
     isMissing: versionOf(REDIS_SERVER) === undefined,
     async start() {
       const { server, tls, admin } = await startRedis('--unixsocket', file('redis'))
       const plain = `redis://:secret@127.0.0.1:${server.port}`
-      const first = connect(plain, { requestTimeoutMs: 60_000 })
-      await first.run('broken', () => {})
-      await first.close()
+      const warmUpLocks = connect(plain, { requestTimeoutMs: 60_000 })
+      await warmUpLocks.run('broken', () => {})
+      await warmUpLocks.close()
       // Only the format is left.
       const key = 'holdfast:{lock:broken}'
       await admin.set(key, (await admin.getBuffer(key))!.subarray(0, 1))
@@ -114,7 +120,7 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
         ...{
           plain,
           broken: plain,
-          nobody: 'redis://127.0.0.1:1',
+          refused: 'redis://127.0.0.1:1',
           socket: `redis+unix://:secret@${file('redis')}`,
         },
         trusted: `rediss://:secret@127.0.0.1:${tls}?sslmode=require`,
@@ -131,30 +137,30 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
   etcd: {
     isMissing: versionOf(ETCD) === undefined,
     async start() {
-      const started = [{}, { certificates: directory }, { args: ['--max-txn-ops', '1'] }]
-      const [users, secured, small] = await Promise.all(
-        started.map((setting) => Etcd.start(1, setting)),
+      const clusterOptions = [{}, { certificates: directory }, { args: ['--max-txn-ops', '1'] }]
+      const [withUsers, tlsArgs, withTxnLimit] = await Promise.all(
+        clusterOptions.map((setting) => Etcd.start(1, setting)),
       )
       for (const words of ['user add root:secret', 'user grant-role root root', 'auth enable'])
-        await users!.etcdctl(words.split(' '))
-      const at = (etcd: Etcd): string => `127.0.0.1:${etcd.members[0]!.port}`
-      const untrusted = `etcds://${at(secured!)}?cert=${file('client.crt')}&key=${file('client.key')}`
+        await withUsers!.etcdctl(words.split(' '))
+      const getAuthority = (etcd: Etcd): string => `127.0.0.1:${etcd.members[0]!.port}`
+      const untrusted = `etcds://${getAuthority(tlsArgs!)}?cert=${file('client.crt')}&key=${file('client.key')}`
       return {
         ...{
-          plain: `etcd://root:secret@${at(users!)}`,
-          nobody: 'etcd://127.0.0.1:1',
-          broken: `etcd://${at(small!)}`,
+          plain: `etcd://root:secret@${getAuthority(withUsers!)}`,
+          refused: 'etcd://127.0.0.1:1',
+          broken: `etcd://${getAuthority(withTxnLimit!)}`,
         },
         ...{ untrusted, trusted: `${untrusted}&ca=${file('ca.crt')}` },
-        end: () => Promise.all([users, secured, small].map((etcd) => etcd!.end())),
+        end: () => Promise.all([withUsers, tlsArgs, withTxnLimit].map((etcd) => etcd!.end())),
       }
     },
   },
   mysql: {
     isMissing: DatabaseServer.isMissing(SECURED_MARIADB),
     async start() {
-      const args: typeof SECURED_MARIADB.args = (...place) => [
-        ...SECURED_MARIADB.args(...place).filter((word) => !/^--(?:socket|ssl)/.test(word)),
+      const args: typeof SECURED_MARIADB.args = (...serverArgs) => [
+        ...SECURED_MARIADB.args(...serverArgs).filter((arg) => !/^--(?:socket|ssl)/.test(arg)),
         ...[
           `--socket=${file('mysql')}`,
           `--ssl-cert=${file('server.crt')}`,
@@ -171,14 +177,14 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
       await admin.query(
         "CREATE DATABASE shop; CREATE USER app IDENTIFIED BY 'secret'; GRANT ALL ON shop.* TO app",
       )
-      const first = connect(plain, { requestTimeoutMs: 60_000 })
-      await first.run('first', () => {})
-      await first.close()
+      const warmUpLocks = connect(plain, { requestTimeoutMs: 60_000 })
+      await warmUpLocks.run('first', () => {})
+      await warmUpLocks.close()
       await admin.query(`CREATE TRIGGER shop.refuse BEFORE INSERT ON shop.holdfast FOR EACH ROW
         IF NEW.name = 'lock:broken' THEN SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'not today'; END IF`)
       await admin.end()
       return {
-        ...{ plain, broken: plain, nobody: 'mysql://127.0.0.1:1/shop' },
+        ...{ plain, broken: plain, refused: 'mysql://127.0.0.1:1/shop' },
         socket: `mysql://app:secret@localhost/shop?socket=${file('mysql')}`,
         ...{ trusted: `${plain}?ssl-ca=${file('ca.crt')}`, untrusted: `${plain}?ssl=true` },
         busy() {
@@ -193,24 +199,26 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
   mongodb: {
     isMissing: DatabaseServer.isMissing(SINGLE_MONGODB),
     async start() {
-      const args: typeof SINGLE_MONGODB.args = (...place) => [
-        ...SINGLE_MONGODB.args(...place).filter((word) => word !== '--nounixsocket'),
+      const args: typeof SINGLE_MONGODB.args = (...serverArgs) => [
+        ...SINGLE_MONGODB.args(...serverArgs).filter((arg) => arg !== '--nounixsocket'),
         ...['--auth', `--unixSocketPrefix=${directory}`, '--tlsMode=preferTLS'],
         ...[`--tlsCertificateKeyFile=${file('both.pem')}`, `--tlsCAFile=${file('ca.crt')}`],
         '--tlsAllowConnectionsWithoutCertificates',
       ]
       const server = await DatabaseServer.start({ ...SINGLE_MONGODB, args })
       const plain = `mongodb://app:secret@127.0.0.1:${server.port}/shop?authSource=admin`
-      // The first user may be made without a login.
-      const first = new MongoClient(`mongodb://127.0.0.1:${server.port}`)
-      await first.db('admin').command({ createUser: 'app', pwd: 'secret', roles: ['root'] })
-      await first.close()
+      // The first user can be created without a login.
+      const bootstrapClient = new MongoClient(`mongodb://127.0.0.1:${server.port}`)
+      await bootstrapClient
+        .db('admin')
+        .command({ createUser: 'app', pwd: 'secret', roles: ['root'] })
+      await bootstrapClient.close()
       const admin = new MongoClient(plain)
       await admin.db().createCollection('holdfast', { validator: { _id: { $ne: 'lock:broken' } } })
       await admin.close()
       const socket = encodeURIComponent(file(`mongodb-${server.port}.sock`))
       return {
-        ...{ plain, broken: plain, nobody: 'mongodb://127.0.0.1:1/shop' },
+        ...{ plain, broken: plain, refused: 'mongodb://127.0.0.1:1/shop' },
         socket: `mongodb://app:secret@${socket}/shop?authSource=admin`,
         ...{
           trusted: `${plain}&tls=true&tlsCAFile=${file('ca.crt')}`,
@@ -240,23 +248,27 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
         )
         // The server refuses a key that others can read.
         const { uid, gid } = statSync(data)
-        const own = ['server.crt', 'server.key'].map((name) => {
+        const copiedFiles = ['server.crt', 'server.key'].map((name) => {
           writeFileSync(join(data, name), readFileSync(file(name)), { mode: 0o600 })
           chownSync(join(data, name), uid, gid)
           return join(data, name)
         })
-        const settings = ['ssl=on', `ssl_cert_file=${own[0]}`, `ssl_key_file=${own[1]}`]
-        const all = [...settings, `unix_socket_directories=${directory}`]
-        return [...POSTGRES.args(data, port), ...all.flatMap((setting) => ['-c', setting])]
+        const settings = [
+          'ssl=on',
+          `ssl_cert_file=${copiedFiles[0]}`,
+          `ssl_key_file=${copiedFiles[1]}`,
+        ]
+        const allSettings = [...settings, `unix_socket_directories=${directory}`]
+        return [...POSTGRES.args(data, port), ...allSettings.flatMap((setting) => ['-c', setting])]
       }
       const server = await DatabaseServer.start({ ...POSTGRES, args })
       const plain = `postgres://app:secret@127.0.0.1:${server.port}/postgres`
       const admin = new pg.Client(`postgres://test@127.0.0.1:${server.port}/postgres`)
       await admin.connect()
       await admin.query("CREATE ROLE app LOGIN SUPERUSER PASSWORD 'secret'")
-      const first = connect(plain, { requestTimeoutMs: 60_000 })
-      await first.run('first', () => {})
-      await first.close()
+      const warmUpLocks = connect(plain, { requestTimeoutMs: 60_000 })
+      await warmUpLocks.run('first', () => {})
+      await warmUpLocks.close()
       await admin.query(`CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS
         $$ BEGIN IF NEW.name = 'lock:broken' THEN RAISE 'not today'; END IF; RETURN NEW; END $$`)
       await admin.query(
@@ -264,7 +276,7 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
       )
       await admin.end()
       return {
-        ...{ plain, broken: plain, nobody: 'postgres://127.0.0.1:1/postgres' },
+        ...{ plain, broken: plain, refused: 'postgres://127.0.0.1:1/postgres' },
         socket: `postgres://app:secret@/postgres?host=${directory}&port=${server.port}`,
         trusted: `${plain}?sslmode=verify-full&sslrootcert=${file('ca.crt')}`,
         untrusted: `${plain}?sslmode=verify-full`,
@@ -279,24 +291,25 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
   },
 }
 
-/** A caller that would wait for an hour. */
-function patient(url: string): Locks {
+/** Connects a client whose callers would wait for an hour. */
+function connectWithLongWait(url: string): Locks {
   return closeAfterTest(connect(url, { wait: '1h' }))
 }
 
-for (const [kind, { isMissing, start }] of Object.entries(KINDS))
+for (const [kind, { isMissing, start }] of Object.entries(SERVER_SETUPS))
   describe.skipIf(isMissing)(`on ${kind}:`, () => {
-    let ways: Ways
-    beforeAll(async () => void (ways = await start()))
-    afterAll(() => ways.end())
+    let urls: ServerUrls
+    beforeAll(async () => void (urls = await start()))
+    afterAll(() => urls.end())
 
-    test('a lock works, also through a socket, and with encryption', async () => {
-      for (const url of [ways.plain, ways.socket, ways.trusted])
-        if (url !== undefined) expect(await patient(url).run('a', () => 'ran')).toBe('ran')
+    test('a lock works, also through a Unix socket and with TLS', async () => {
+      for (const url of [urls.plain, urls.socket, urls.trusted])
+        if (url !== undefined)
+          expect(await connectWithLongWait(url).run('a', () => 'ran')).toBe('ran')
     })
 
     test('the longest name works, also for a candidate that is asked to resign', async () => {
-      const [leader, other] = [ways.plain, ways.plain].map((url) =>
+      const [leader, other] = [urls.plain, urls.plain].map((url) =>
         closeAfterTest(connect(url, { prefix: 'p'.repeat(512) })),
       )
       const name = 'n'.repeat(512)
@@ -305,32 +318,32 @@ for (const [kind, { isMissing, start }] of Object.entries(KINDS))
       expect(await other!.requestRelease(name, { kind: 'election' })).toBe(true)
     })
 
-    test('a program whose connections are all busy gets a lock, and keeps it', async () => {
-      const { client, free } = ways.busy?.() ?? { client: ways.plain, free: () => {} }
+    test('a client whose connections are all busy gets a lock, and keeps it', async () => {
+      const { client, free } = urls.busy?.() ?? { client: urls.plain, free: () => {} }
       const lease = await closeAfterTest(connect(client)).acquire('busy', { wait: '20s' })
       await lease.renew()
       expect(await lease.release()).toBe('released')
       Promise.resolve(free()).catch(() => {})
     })
 
-    test('a program that connects for each request leaves nothing behind on its client', async () => {
-      const { client, free } = ways.busy?.() ?? { client: ways.plain, free: () => {} }
-      const heard: Error[] = []
-      const hear = (warning: Error): void => void heard.push(warning)
-      process.on('warning', hear)
-      onTestFinished(() => void process.off('warning', hear))
+    test("connecting once for each request leaks no listener on the user's client", async () => {
+      const { client, free } = urls.busy?.() ?? { client: urls.plain, free: () => {} }
+      const warnings: Error[] = []
+      const onWarning = (warning: Error): void => void warnings.push(warning)
+      process.on('warning', onWarning)
+      onTestFinished(() => void process.off('warning', onWarning))
       // Node warns of the eleventh listener.
-      for (let times = 0; times < 12; times += 1) {
+      for (let count = 0; count < 12; count += 1) {
         const locks = connect(client)
         await locks.run('request', { wait: '20s' }, () => {})
         await locks.close()
       }
-      expect(heard).toEqual([])
+      expect(warnings).toEqual([])
       Promise.resolve(free()).catch(() => {})
     })
 
     test('the log of an outage shows reconnects and retries, but no token or password', async () => {
-      const url = new URL(ways.plain)
+      const url = new URL(urls.plain)
       const serverPort = Number(url.port)
       const proxy = closeAfterTest(await TcpProxy.start(serverPort))
       url.port = String(proxy.port)
@@ -366,45 +379,48 @@ for (const [kind, { isMissing, start }] of Object.entries(KINDS))
       for (const secret of ['secret', token, ...ownerTokens]) expect(output).not.toContain(secret)
     })
 
-    test('nobody listens: the error says so', async () => {
-      await expect(connect(ways.nobody).acquire('a')).rejects.toThrow('ECONNREFUSED')
+    test('the error says so if the connection is refused', async () => {
+      await expect(connect(urls.refused).acquire('a')).rejects.toThrow('ECONNREFUSED')
     })
 
-    test('the certificate of a stranger ends the wait, and the error names the next step', async () => {
-      const text =
+    test('an untrusted certificate ends the wait, and the error names the next step', async () => {
+      const pattern =
         /^\w+: the server's certificate is not trusted; .* NODE_EXTRA_CA_CERTS \(.*certificate/
-      const error = { code: 'INVALID_CONFIG', message: expect.stringMatching(text) as string }
-      await expect(patient(ways.untrusted).acquire('a')).rejects.toMatchObject(error)
+      const error = { code: 'INVALID_CONFIG', message: expect.stringMatching(pattern) as string }
+      await expect(connectWithLongWait(urls.untrusted).acquire('a')).rejects.toMatchObject(error)
     })
 
     test('NODE_TLS_REJECT_UNAUTHORIZED=0 does not override a URL that asks for verification', async () => {
       vi.stubEnv('NODE_TLS_REJECT_UNAUTHORIZED', '0')
       onTestFinished(() => void vi.unstubAllEnvs())
-      await expect(patient(ways.untrusted).acquire('unverified')).rejects.toThrow('not trusted')
+      await expect(connectWithLongWait(urls.untrusted).acquire('unverified')).rejects.toThrow(
+        'not trusted',
+      )
     })
 
-    test('the certificate of another host ends the wait, and the error does not blame the authority', async () => {
-      // An address of Redis cannot name the authority. `test/backends/redis/tls-auth.proc.test.ts` has this test for it.
-      if (ways.trusted.includes('sslmode=require')) return
-      const text = /^\w+: the server's certificate is for another host; .*localhost/
-      const error = { code: 'INVALID_CONFIG', message: expect.stringMatching(text) as string }
+    test('a certificate for another host ends the wait, and the error does not blame the CA', async () => {
+      // A Redis URL cannot name a CA. `test/backends/redis/tls-auth.proc.test.ts` has this test for
+      // Redis.
+      if (urls.trusted.includes('sslmode=require')) return
+      const pattern = /^\w+: the server's certificate is for another host; .*localhost/
+      const error = { code: 'INVALID_CONFIG', message: expect.stringMatching(pattern) as string }
       await expect(
-        patient(
-          ways.trusted.replace('@127.0.0.1', '@localhost').replace('//127.0.0.1', '//localhost'),
+        connectWithLongWait(
+          urls.trusted.replace('@127.0.0.1', '@localhost').replace('//127.0.0.1', '//localhost'),
         ).acquire('a'),
       ).rejects.toMatchObject(error)
     })
 
     test('a wrong password ends the wait', async () => {
       await expect(
-        patient(ways.plain.replace('secret', 'wrong')).acquire('a'),
+        connectWithLongWait(urls.plain.replace('secret', 'wrong')).acquire('a'),
       ).rejects.toMatchObject({
         code: 'PERMISSION_DENIED',
       })
     })
 
-    test('an error that nobody expects ends the wait', async () => {
-      await expect(patient(ways.broken).acquire('broken')).rejects.toMatchObject({
+    test('an unknown error ends the wait', async () => {
+      await expect(connectWithLongWait(urls.broken).acquire('broken')).rejects.toMatchObject({
         code: 'UNKNOWN',
       })
     })

@@ -1,4 +1,6 @@
-/** Like `damaged-replies.test.ts`, with damage to what the drivers get from real servers. */
+/**
+ * Like `damaged-replies.test.ts`, but damages the replies that the drivers get from real servers.
+ */
 import { Collection, Db, FindCursor } from 'mongodb'
 import { afterEach, test, vi } from 'vitest'
 import { ConnectionPool } from '../../src/backends/mysql/pool.ts'

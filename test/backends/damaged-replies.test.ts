@@ -234,7 +234,9 @@ function createEtcdBackend(link: Link): Backend {
     endpoint: 'http://etcd',
     async call(method, requests) {
       try {
-        const replies = await Promise.all(requests.map((each) => link.reply(respond(method, each))))
+        const replies = await Promise.all(
+          requests.map((request) => link.reply(respond(method, request))),
+        )
         return replies.map((reply, index) =>
           decodeResponse(method, encode(method, reply), requests[index]),
         )

@@ -1,4 +1,7 @@
-/** People and tools delete the data of the locks with ordinary commands, while somebody holds one. No connection ends. */
+/**
+ * An operator or a tool deletes the lock data with ordinary commands while a lock is held. No
+ * connection closes.
+ */
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { MongoClient } from 'mongodb'
@@ -11,15 +14,15 @@ import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { ETCDCTL, REDIS_CLI } from '../../harness/servers/binaries.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 
-const shell = (line: (place: URL) => string) => (url: string) =>
-  promisify(execFile)('sh', ['-c', line(new URL(url))])
-const postgres = (sql: string) => async (url: string) => {
+const shellCommand = (buildCommand: (url: URL) => string) => (url: string) =>
+  promisify(execFile)('sh', ['-c', buildCommand(new URL(url))])
+const postgresCommand = (sql: string) => async (url: string) => {
   const client = new pg.Client(url.replace('//', '//test@'))
   await client.connect()
   await client.query(sql)
   await client.end()
 }
-const mysql = (sql: string) => async (url: string) => {
+const mysqlCommand = (sql: string) => async (url: string) => {
   const connection = await createConnection({ uri: url, multipleStatements: true })
   await connection.query(sql)
   await connection.end()
@@ -30,32 +33,34 @@ const COMMANDS: Readonly<
   Record<string, Readonly<Record<string, (url: string) => Promise<unknown>>>>
 > = {
   file: {
-    'rm -rf DIRECTORY': shell(({ pathname }) => `rm -rf ${pathname}`),
-    'find DIRECTORY -type f -delete': shell(({ pathname }) => `find ${pathname} -type f -delete`),
-    'mv DIRECTORY OLD': shell(({ pathname }) => `mv ${pathname} $(mktemp -d)`),
+    'rm -rf DIRECTORY': shellCommand(({ pathname }) => `rm -rf ${pathname}`),
+    'find DIRECTORY -type f -delete': shellCommand(
+      ({ pathname }) => `find ${pathname} -type f -delete`,
+    ),
+    'mv DIRECTORY OLD': shellCommand(({ pathname }) => `mv ${pathname} $(mktemp -d)`),
   },
   redis: {
-    FLUSHALL: shell(({ port }) => `${REDIS_CLI} -p ${port} FLUSHALL`),
-    'DEL of each key': shell(
+    FLUSHALL: shellCommand(({ port }) => `${REDIS_CLI} -p ${port} FLUSHALL`),
+    'DEL of each key': shellCommand(
       ({ port }) => `${REDIS_CLI} -p ${port} --scan | xargs -n 1 ${REDIS_CLI} -p ${port} DEL`,
     ),
   },
   etcd: {
-    'etcdctl del': shell(
+    'etcdctl del': shellCommand(
       ({ host }) => `ETCDCTL_API=3 ${ETCDCTL} --endpoints ${host} del --prefix ''`,
     ),
   },
   postgres: {
-    'DROP SCHEMA': postgres('DROP SCHEMA holdfast CASCADE'),
-    'DROP TABLE': postgres(
+    'DROP SCHEMA': postgresCommand('DROP SCHEMA holdfast CASCADE'),
+    'DROP TABLE': postgresCommand(
       'DROP TABLE holdfast.requests, holdfast.tombstones, holdfast.names CASCADE',
     ),
-    TRUNCATE: postgres('TRUNCATE holdfast.requests, holdfast.tombstones, holdfast.names'),
+    TRUNCATE: postgresCommand('TRUNCATE holdfast.requests, holdfast.tombstones, holdfast.names'),
   },
   mysql: {
-    'DROP TABLE': mysql('DROP TABLE holdfast'),
-    'DROP DATABASE': mysql('DROP DATABASE shop; CREATE DATABASE shop'),
-    TRUNCATE: mysql('TRUNCATE holdfast'),
+    'DROP TABLE': mysqlCommand('DROP TABLE holdfast'),
+    'DROP DATABASE': mysqlCommand('DROP DATABASE shop; CREATE DATABASE shop'),
+    TRUNCATE: mysqlCommand('TRUNCATE holdfast'),
   },
   mongodb: {
     dropDatabase: async (url) => {
@@ -71,16 +76,16 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
   beforeAll(async () => void (server = await start()))
   afterAll(() => server.end())
 
-  describe.each(Object.entries(COMMANDS[kind]!))('%s', (_, tidy) => {
-    // Without a look at the data, such a lease would be renewed after minutes.
-    const LONG = { ttl: '10m' } as const
+  describe.each(Object.entries(COMMANDS[kind]!))('%s', (_, deleteData) => {
+    // Without the data-loss check, such a lease would be renewed only after minutes.
+    const LONG_TTL = { ttl: '10m' } as const
 
     test('run rejects with LEASE_LOST, even if no other client has asked for the lock', async () => {
       const locks = closeAfterTest(connect(server.url))
       let lostFencingToken = 0n
-      const running = locks.run('job', LONG, async (lease) => {
+      const running = locks.run('job', LONG_TTL, async (lease) => {
         lostFencingToken = lease.fencingToken
-        await tidy(server.url)
+        await deleteData(server.url)
         await expect.poll(() => lease.signal.aborted).toBe(true)
       })
       await expect(running).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'not-found' })
@@ -89,15 +94,15 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
       await next.release()
     })
 
-    test('if somebody else was faster, the holder is told, and those who waited get the lock afterwards', async () => {
-      const [one, waiter, newcomer] = [1, 2, 3].map(() => closeAfterTest(connect(server.url)))
-      const lease = await one!.acquire('job', LONG)
+    test('if another client acquires first, the holder loses its lease, and the waiters get the lock afterwards', async () => {
+      const [holder, waiter, newcomer] = [1, 2, 3].map(() => closeAfterTest(connect(server.url)))
+      const lease = await holder!.acquire('job', LONG_TTL)
       const waiting = waiter!.acquire('job')
-      await expect.poll(async () => (await one!.inspect('job'))?.waiters.length).toBe(1)
-      await tidy(server.url)
-      const faster = await newcomer!.tryAcquire('job')
+      await expect.poll(async () => (await holder!.inspect('job'))?.waiters.length).toBe(1)
+      await deleteData(server.url)
+      const newcomerLease = await newcomer!.tryAcquire('job')
       await expect.poll(() => lease.signal.aborted).toBe(true)
-      await faster?.release()
+      await newcomerLease?.release()
       await lease.release()
       expect(await (await waiting).release()).toBe('released')
       expect(await newcomer!.run('job', () => 'ran')).toBe('ran')

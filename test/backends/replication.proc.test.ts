@@ -112,7 +112,7 @@ async function startSemiSyncMariadb(track: Track): Promise<Topology> {
   const start = async (...settings: string[]): ReturnType<typeof startMariadb> => {
     const started = await startMariadb({
       ...MARIADB,
-      args: (...place) => [...MARIADB.args(...place), ...settings],
+      args: (...serverArgs) => [...MARIADB.args(...serverArgs), ...settings],
     })
     track(started.server)
     return started
@@ -161,7 +161,10 @@ async function startSemiSyncMariadb(track: Track): Promise<Topology> {
 async function startMongodb(track: Track): Promise<Topology> {
   const kind: typeof MONGODB_MEMBER = {
     ...MONGODB_MEMBER,
-    args: (...place) => [...MONGODB_MEMBER.args(...place), '--setParameter=enableTestCommands=1'],
+    args: (...serverArgs) => [
+      ...MONGODB_MEMBER.args(...serverArgs),
+      '--setParameter=enableTestCommands=1',
+    ],
   }
   const members = await Promise.all(
     [1, 2, 3].map(async () => track(await DatabaseServer.start(kind))),
@@ -197,7 +200,7 @@ async function startMongodb(track: Track): Promise<Topology> {
   }
 }
 
-function createEntry(name: string): LockRequest {
+function createRequest(name: string): LockRequest {
   return {
     name,
     ownerToken: `owner-of-${name}`,
@@ -224,15 +227,15 @@ async function expectNoUnreplicatedSuccess(
   }
   const topology = await start(track)
   const [acquired, renewed, retained] = [
-    createEntry('acquired'),
-    createEntry('renewed'),
-    createEntry('retained'),
+    createRequest('acquired'),
+    createRequest('renewed'),
+    createRequest('retained'),
   ]
   // This is how a job records its success.
-  const record = { ...createEntry('record'), weight: 1, blocking: false, detached: true } as const
+  const record = { ...createRequest('record'), weight: 1, blocking: false, detached: true } as const
   const cases = [
-    { held: createEntry('record-warm-up'), command: { op: 'acquire', request: record } },
-    { held: createEntry('warm-up'), command: { op: 'acquire', request: acquired } },
+    { held: createRequest('record-warm-up'), command: { op: 'acquire', request: record } },
+    { held: createRequest('warm-up'), command: { op: 'acquire', request: acquired } },
     { held: renewed, command: { op: 'renew', ref: renewed, ttlMs: HOUR_MS } },
     { held: retained, command: { op: 'release', ref: retained, retainMs: HOUR_MS } },
   ].map(({ held, command }) => ({ held, command: command as Command, backend: open(topology.url) }))

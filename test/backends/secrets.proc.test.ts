@@ -1,4 +1,7 @@
-/** A server refuses a write, and its client adds to the error what it has sent. Errors go into logs, so no owner token may be in them. */
+/**
+ * A server rejects a write, and its driver adds the statement to the error. Errors go into logs, so
+ * they must contain no owner token.
+ */
 import { inspect } from 'node:util'
 import { PGlite } from '@electric-sql/pglite'
 import { MongoClient } from 'mongodb'
@@ -18,30 +21,32 @@ import { startMariadb } from '../../harness/servers/mariadb.ts'
 
 type Client = NonNullable<Parameters<typeof connect>[0]>
 
-interface Place {
+interface Setup {
   readonly client: Client
-  /** From now on, the server refuses to write. @returns the stored text that has the token of the holder */
-  refuse(): Promise<string>
+  /**
+   * Makes the server reject writes, and returns the stored text that has the holder's owner token.
+   */
+  rejectWrites(): Promise<string>
 }
 
-const REFUSE = 'ALTER TABLE holdfast.names ADD CHECK (request_count = 0) NOT VALID'
-const FRONT = 'SELECT (head).owner_token AS id FROM holdfast.names'
+const REJECT_WRITES_SQL = 'ALTER TABLE holdfast.names ADD CHECK (request_count = 0) NOT VALID'
+const HEAD_TOKEN_SQL = 'SELECT (head).owner_token AS id FROM holdfast.names'
 
-const PLACES: Readonly<
-  Record<string, readonly [kind: typeof POSTGRES | undefined, start: () => Promise<Place>]>
+const SETUPS: Readonly<
+  Record<string, readonly [kind: typeof POSTGRES | undefined, start: () => Promise<Setup>]>
 > = {
   mysql: [
     MARIADB,
     async () => {
       const { server, url } = await startMariadb()
       closeAfterTest(server)
-      const refuse = async (): Promise<string> => {
+      const rejectWrites = async (): Promise<string> => {
         const admin = closeAfterTest(await createConnection(url))
         const [[row]] = await admin.query<RowDataPacket[]>('SELECT value AS text FROM holdfast')
         await admin.query('SET GLOBAL tx_read_only = 1')
         return String(row!['text'])
       }
-      return { client: url, refuse }
+      return { client: url, rejectWrites }
     },
   ],
   postgres: [
@@ -49,24 +54,24 @@ const PLACES: Readonly<
     async () => {
       const server = closeAfterTest(await DatabaseServer.start(POSTGRES))
       const client = `postgres://test@127.0.0.1:${server.port}/postgres`
-      const refuse = async (): Promise<string> => {
+      const rejectWrites = async (): Promise<string> => {
         const admin = closeAfterTest(new pg.Client({ connectionString: client }))
         await admin.connect()
-        await admin.query(REFUSE)
-        return JSON.stringify((await admin.query(FRONT)).rows[0])
+        await admin.query(REJECT_WRITES_SQL)
+        return JSON.stringify((await admin.query(HEAD_TOKEN_SQL)).rows[0])
       }
-      return { client, refuse }
+      return { client, rejectWrites }
     },
   ],
   PGlite: [
     undefined,
     async () => {
       const client = closeAfterTest(new PGlite())
-      const refuse = async (): Promise<string> => {
-        await client.query(REFUSE)
-        return JSON.stringify((await client.query(FRONT)).rows[0])
+      const rejectWrites = async (): Promise<string> => {
+        await client.query(REJECT_WRITES_SQL)
+        return JSON.stringify((await client.query(HEAD_TOKEN_SQL)).rows[0])
       }
-      return { client, refuse }
+      return { client, rejectWrites }
     },
   ],
   mongodb: [
@@ -74,7 +79,7 @@ const PLACES: Readonly<
     async () => {
       const server = closeAfterTest(await DatabaseServer.start(SINGLE_MONGODB))
       const client = `mongodb://127.0.0.1:${server.port}/shop`
-      const refuse = async (): Promise<string> => {
+      const rejectWrites = async (): Promise<string> => {
         const admin = closeAfterTest(new MongoClient(client))
         const { value: text } = (await admin.db().collection('holdfast').findOne({}))!
         const change = { collMod: 'holdfast', validator: { text: { $type: 'int' } } }
@@ -82,20 +87,20 @@ const PLACES: Readonly<
         await vi.waitFor(() => admin.db().command(change), { timeout: 30_000 })
         return String(text)
       }
-      return { client, refuse }
+      return { client, rejectWrites }
     },
   ],
 }
 
-test.for(Object.entries(PLACES))('%s', async ([, [kind, start]], { skip }) => {
+test.for(Object.entries(SETUPS))('%s', async ([, [kind, start]], { skip }) => {
   if (kind && DatabaseServer.isMissing(kind)) return skip()
-  const { client, refuse } = await start()
+  const { client, rejectWrites } = await start()
   const [holder, other] = [
     closeAfterTest(connect(client)),
     closeAfterTest(connect(client, { requestTimeoutMs: 2000 })),
   ]
   await holder.acquire('a', { ttl: '10m' })
-  const [, token] = /"(?:id|ownerToken)":"([^"]+)"/.exec(await refuse())!
+  const [, token] = /"(?:id|ownerToken)":"([^"]+)"/.exec(await rejectWrites())!
   const error = await other.acquire('a').catch((thrown: unknown) => thrown)
   expect(error).toBeInstanceOf(Error)
   expect(inspect(error, { depth: Infinity, showHidden: true })).not.toContain(token)

@@ -60,10 +60,10 @@ test.concurrent('Redis Cluster connects although the seed node is slow', async (
 }) => {
   const cluster = await startSingleNodeCluster()
   onTestFinished(() => cluster.end())
-  const wire = await TcpProxy.start(cluster.server.port)
-  onTestFinished(() => wire.end())
-  wire.delay(600)
-  await expectLock(`redis+cluster://127.0.0.1:${wire.port}`, 'cluster')
+  const proxy = await TcpProxy.start(cluster.server.port)
+  onTestFinished(() => proxy.end())
+  proxy.delay(600)
+  await expectLock(`redis+cluster://127.0.0.1:${proxy.port}`, 'cluster')
 })
 
 test
@@ -107,8 +107,11 @@ test.concurrent('a slow etcd login is not repeated', async ({ onTestFinished }) 
 })
 
 test.concurrent('an etcd login on a dead connection is repeated', async ({ onTestFinished }) => {
-  const wire = await TcpProxy.start(etcdPort)
-  onTestFinished(() => wire.end())
-  const stalled = wire.stall(/secret/, 'up')
-  await Promise.all([stalled, expectLock(`etcd://app:secret@127.0.0.1:${wire.port}`, 'dead login')])
+  const proxy = await TcpProxy.start(etcdPort)
+  onTestFinished(() => proxy.end())
+  const stalled = proxy.stall(/secret/, 'up')
+  await Promise.all([
+    stalled,
+    expectLock(`etcd://app:secret@127.0.0.1:${proxy.port}`, 'dead login'),
+  ])
 })

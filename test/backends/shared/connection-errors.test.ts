@@ -1,4 +1,4 @@
-/** A server that refuses a client while they agree on encryption. */
+/** A server that rejects a client during the TLS handshake. */
 import { once } from 'node:events'
 import type { AddressInfo } from 'node:net'
 import { createServer } from 'node:net'
