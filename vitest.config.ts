@@ -56,7 +56,7 @@ const slowFiles = [
   'backends/outages',
   'observability/slow-acquire',
 ].map((name) => `/test/${name}.proc.test.ts`)
-const startOrder = [...slowFiles, ...cpuHeavy, 'test/conformance/wrong.test.ts']
+const startOrder = [...slowFiles, ...cpuHeavy, 'test/conformance/buggy-backends.test.ts']
 
 /** Starts slow files first, so that no worker idles at the end. Vitest would go by file size. */
 class LongestFirst extends BaseSequencer {

@@ -3,15 +3,15 @@ import { createBackendForUrl } from '../../src/connect.ts'
 import { IS_MATRIX } from '../helpers/settings.ts'
 import { Etcd, startGrpcProxy } from '../../harness/servers/etcd.ts'
 import { closeAfterFile } from '../helpers/cleanup.ts'
-import { conforms, inRealTime } from './helpers/suite.ts'
+import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
 
 const etcd = closeAfterFile(await Etcd.start())
 
 for (const flags of IS_MATRIX ? [[], ['--namespace=app/']] : [[]]) {
   const { url } = closeAfterFile(await startGrpcProxy(etcd, flags))
-  conforms(
+  describeConformance(
     ['etcd grpc-proxy', ...flags].join(' '),
-    () => inRealTime(() => createBackendForUrl(url)),
+    () => createRealTimeFixture(() => createBackendForUrl(url)),
     {
       ttlMs: 4000,
     },

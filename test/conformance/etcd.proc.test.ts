@@ -1,42 +1,54 @@
-/** Real etcd members. In the matrix also three members, one of which may be gone. */
+/** Real etcd members. The matrix also runs three members, one of which may be down. */
 import { afterAll, beforeAll } from 'vitest'
 import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
 import { createBackendForUrl } from '../../src/connect.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { IS_MATRIX } from '../helpers/settings.ts'
-import { conforms, inRealTime } from './helpers/suite.ts'
+import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
 
-let one: Etcd
-let three: Etcd | undefined
+let singleMember: Etcd
+let threeMembers: Etcd | undefined
 /** A cluster of three, of which one member was killed. */
-let two: Etcd | undefined
+let degraded: Etcd | undefined
 beforeAll(async () => {
-  one = await Etcd.start()
+  singleMember = await Etcd.start()
   if (!IS_MATRIX) return
-  ;[three, two] = await Promise.all([Etcd.start(3), Etcd.start(3)])
-  const [killed, ...others] = two.members
+  ;[threeMembers, degraded] = await Promise.all([Etcd.start(3), Etcd.start(3)])
+  const [killed, ...survivors] = degraded.members
   await killed!.kill()
-  await two.waitUntilHealthy(others)
+  await degraded.waitUntilHealthy(survivors)
 })
-afterAll(() => Promise.all([one, three, two].map(async (each) => each?.end())))
+afterAll(() =>
+  Promise.all([singleMember, threeMembers, degraded].map(async (cluster) => cluster?.end())),
+)
 
-function through(cluster: Etcd): BackendFixture {
-  return inRealTime(() => new EtcdBackend(new EtcdClient({ endpoints: cluster.endpoints })))
+function createFixture(cluster: Etcd): BackendFixture {
+  return createRealTimeFixture(
+    () => new EtcdBackend(new EtcdClient({ endpoints: cluster.endpoints })),
+  )
 }
 
 /**
- * The members share the machine with other tests, and an election of three takes half a second. A request must not take as long as this.
+ * The members share the machine with other tests, and an election among three takes half a second.
+ * A command must take less than this TTL.
  */
 const OPTIONS = { ttlMs: 4000 }
 
-conforms('etcd with one member', () => through(one), OPTIONS)
+describeConformance('etcd with one member', () => createFixture(singleMember), OPTIONS)
 if (IS_MATRIX) {
-  conforms('etcd of three members', () => through(three!), OPTIONS)
-  conforms('etcd of three members, one of them gone', () => through(two!), OPTIONS)
-  conforms(
-    'etcd at an address',
-    () => inRealTime(() => createBackendForUrl(one.endpoints[0]!.replace('http', 'etcd'))),
+  describeConformance('etcd of three members', () => createFixture(threeMembers!), OPTIONS)
+  describeConformance(
+    'etcd of three members, one of them gone',
+    () => createFixture(degraded!),
+    OPTIONS,
+  )
+  describeConformance(
+    'etcd with a URL',
+    () =>
+      createRealTimeFixture(() =>
+        createBackendForUrl(singleMember.endpoints[0]!.replace('http', 'etcd')),
+      ),
     OPTIONS,
   )
 }

@@ -11,9 +11,9 @@ import type {
 import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
 
-const entry = (id: string): LockRequest => ({
+const createRequest = (ownerToken: string): LockRequest => ({
   name: 'a',
-  ownerToken: id,
+  ownerToken,
   weight: 1,
   capacity: 1,
   ttlMs: 10_000,
@@ -21,58 +21,60 @@ const entry = (id: string): LockRequest => ({
   blocking: true,
 })
 
-/** A backend with one fault in the first call of one verb. */
+/** Creates a backend with one fault in the first call of one operation. */
 function withFault(op: CallKind, fault: Fault) {
   const time = simulatedTime()
   const inner = memoryBackend({ clocks: time.runtime() })
-  const plan: FaultPlan = (each, _target, n) => (each === op && n === 1 ? fault : undefined)
+  const plan: FaultPlan = (calledOp, _target, n) => (calledOp === op && n === 1 ? fault : undefined)
   const backend = createFaultyBackend(inner, plan, time.runtime())
   return { time, inner: bindCommands(inner), backend, ...bindCommands(backend) }
 }
 
-test('requests and replies take their time', async () => {
+test('requests and replies are delayed', async () => {
   const { time, inner, acquire } = withFault('acquire', { requestMs: 30, replyMs: 50 })
-  const answer = acquire(entry('one'))
+  const result = acquire(createRequest('one'))
   await time.advance(29)
-  expect((await inner.renew(entry('one'), 1)).status).toBe('not-found')
+  expect((await inner.renew(createRequest('one'), 1)).status).toBe('not-found')
   await time.advance(2)
-  expect((await inner.renew(entry('one'), 1)).status).toBe('held')
-  expect((await time.runUntilSettled(answer)).status).toBe('held')
+  expect((await inner.renew(createRequest('one'), 1)).status).toBe('held')
+  expect((await time.runUntilSettled(result)).status).toBe('held')
   expect(time.now).toBe(80)
 })
 
-test('a lost request is not carried out, a lost reply is', async () => {
+test('a lost request is not applied, and a request with a lost reply is', async () => {
   for (const [lose, status] of [
     ['request', 'not-found'],
     ['reply', 'held'],
   ] as const) {
     const { time, inner, acquire } = withFault('acquire', { lose, replyMs: 10 })
-    await expect(time.runUntilSettled(acquire(entry('one')))).rejects.toMatchObject({
+    await expect(time.runUntilSettled(acquire(createRequest('one')))).rejects.toMatchObject({
       code: 'UNAVAILABLE',
     })
-    expect((await inner.renew(entry('one'), 1)).status).toBe(status)
+    expect((await inner.renew(createRequest('one'), 1)).status).toBe(status)
   }
 })
 
-test('what is lost in silence is never answered', async () => {
+test('a call whose reply is silently lost never settles', async () => {
   const { time, inner, acquire } = withFault('acquire', { lose: 'reply', silent: true })
-  await expect(time.runUntilSettled(acquire(entry('one')), 1e6)).rejects.toThrow('has not settled')
-  expect((await inner.acquire(entry('two'))).status).toBe('waiting')
+  await expect(time.runUntilSettled(acquire(createRequest('one')), 1e6)).rejects.toThrow(
+    'has not settled',
+  )
+  expect((await inner.acquire(createRequest('two'))).status).toBe('waiting')
 })
 
-test('a doubled request lands twice and is answered once', async () => {
+test('a duplicated request is applied twice, and gets one reply', async () => {
   const { time, acquire, release } = withFault('acquire', { duplicateAfterMs: 100 })
-  expect((await acquire(entry('one'))).status).toBe('held')
-  expect(await release(entry('one'))).toBe(true)
+  expect((await acquire(createRequest('one'))).status).toBe('held')
+  expect(await release(createRequest('one'))).toBe(true)
   await time.advance(150)
-  expect((await acquire(entry('two'))).status).toBe('waiting')
+  expect((await acquire(createRequest('two'))).status).toBe('waiting')
 })
 
 test('a call can fail with an error of the test', async () => {
   const { inner, release } = withFault('release', { fail: new Error('no route') })
-  await inner.acquire(entry('one'))
-  await expect(release(entry('one'))).rejects.toThrow('no route')
-  expect(await release(entry('one'))).toBe(true)
+  await inner.acquire(createRequest('one'))
+  await expect(release(createRequest('one'))).rejects.toThrow('no route')
+  expect(await release(createRequest('one'))).toBe(true)
 })
 
 test.each([
@@ -80,44 +82,44 @@ test.each([
   [{ requestMs: 40, duplicateAfterMs: 60 }, [40, 100]],
   [{ lose: 'request' }, []],
   [{}, [0]],
-] satisfies [Fault, number[]][])('a hint with %j arrives at %j', async (fault, arrivals) => {
+] satisfies [Fault, number[]][])('an event with %j arrives at %j', async (fault, arrivals) => {
   const { time, backend, acquire, release } = withFault('event', fault)
-  const heard: number[] = []
-  backend.subscribe(() => heard.push(time.now))
-  await acquire(entry('one'))
-  await acquire(entry('two'))
-  await release(entry('one'))
+  const arrivalTimes: number[] = []
+  backend.subscribe(() => arrivalTimes.push(time.now))
+  await acquire(createRequest('one'))
+  await acquire(createRequest('two'))
+  await release(createRequest('one'))
   await time.advance(1000)
-  expect(heard).toEqual(arrivals)
+  expect(arrivalTimes).toEqual(arrivals)
 })
 
 const presets: FaultPreset[] = ['lossy', 'no-events', 'chaos']
 
-test.each(presets)('through a network that is %s the coordinator can be used', async (preset) => {
+test.each(presets)('the backend is usable through a network that is %s', async (preset) => {
   const time = new SimulatedTime(11)
   const backend = createFaultyBackend(
     memoryBackend({ clocks: time.runtime() }),
     preset,
     time.runtime(),
   )
-  const asked = Array.from({ length: 50 }, (_, n) =>
-    bindCommands(backend).acquire({ ...entry(`${n}`), name: `${n}`, ttlMs: 1e6 }),
+  const acquisitions = Array.from({ length: 50 }, (_, n) =>
+    bindCommands(backend).acquire({ ...createRequest(`${n}`), name: `${n}`, ttlMs: 1e6 }),
   )
   await time.advance(10_000)
-  let held = 0
-  for (const each of asked) void each.then(() => (held += 1)).catch(() => {})
+  let heldCount = 0
+  for (const acquiring of acquisitions) void acquiring.then(() => (heldCount += 1)).catch(() => {})
   await time.flush()
-  expect(held).toBeGreaterThan(30)
+  expect(heldCount).toBeGreaterThan(30)
 })
 
-test('silent answers nothing, and broken fails always', async () => {
+test('the silent preset never replies, and the broken one always fails', async () => {
   const time = simulatedTime()
   const silent = createFaultyBackend(memoryBackend(), 'silent', time.runtime())
-  await expect(time.runUntilSettled(bindCommands(silent).acquire(entry('one')))).rejects.toThrow(
-    'has not settled',
-  )
+  await expect(
+    time.runUntilSettled(bindCommands(silent).acquire(createRequest('one'))),
+  ).rejects.toThrow('has not settled')
   const broken = createFaultyBackend(memoryBackend(), 'broken')
-  await expect(bindCommands(broken).acquire(entry('one'))).rejects.toMatchObject({
+  await expect(bindCommands(broken).acquire(createRequest('one'))).rejects.toMatchObject({
     code: 'UNAVAILABLE',
   })
   await expect(broken.list([''])[Symbol.asyncIterator]().next()).rejects.toThrow('reset')

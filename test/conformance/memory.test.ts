@@ -3,31 +3,34 @@ import type { Backend } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
 import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
-import { conforms } from './helpers/suite.ts'
-import { viewOf } from './helpers/view.ts'
+import { describeConformance } from './helpers/suite.ts'
+import { createBackendView } from './helpers/backend-view.ts'
 
-conforms(
+describeConformance(
   'memory',
   () => {
     const time = simulatedTime()
     const shared = memoryBackend({ clocks: time.runtime() })
-    return { createBackend: () => viewOf(shared), advance: (ms) => time.advance(ms) }
+    return { createBackend: () => createBackendView(shared), advance: (ms) => time.advance(ms) }
   },
   { concurrent: false },
 )
 
-/** Several processes with one memory. Each has its own network, which is slow and delivers hints late and twice. */
-conforms(
+/**
+ * Several processes share one in-memory backend. Each has its own network, which is slow and
+ * delivers events late and twice.
+ */
+describeConformance(
   'memory behind slow networks',
   () => {
     const time = new SimulatedTime(5)
     const shared = memoryBackend({ clocks: time.runtime() })
     const open = (): Backend => {
       const runtime = time.runtime()
-      const ways = () => ({ requestMs: runtime.random(), replyMs: runtime.random() })
+      const randomDelays = () => ({ requestMs: runtime.random(), replyMs: runtime.random() })
       return createFaultyBackend(
-        viewOf(shared),
-        (op) => (op === 'event' ? { ...ways(), duplicateAfterMs: 5 } : ways()),
+        createBackendView(shared),
+        (op) => (op === 'event' ? { ...randomDelays(), duplicateAfterMs: 5 } : randomDelays()),
         runtime,
       )
     }
@@ -40,7 +43,7 @@ conforms(
   { concurrent: false },
 )
 
-test('memory that is closed fails with a code, and can be closed again', async () => {
+test('a closed memory backend rejects with CLOSED, and can be closed again', async () => {
   const backend = memoryBackend()
   await backend.close()
   await backend.close()

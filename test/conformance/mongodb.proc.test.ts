@@ -1,4 +1,4 @@
-/** MongoDB: at an address, and through the user's client. */
+/** MongoDB: through a URL, and through the user's client. */
 import { MongoClient } from 'mongodb'
 import { afterAll, beforeAll, describe } from 'vitest'
 import {
@@ -8,7 +8,7 @@ import {
 import { LazyBackend } from '../../src/backends/shared/lazy.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import { DatabaseServer, MONGODB } from '../../harness/servers/database.ts'
-import { conforms, inRealTime } from './helpers/suite.ts'
+import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
 
 /** MongoDB has no `watch`, but `LazyBackend` has the method whichever backend it loads. */
 const WATCH_TESTS = Object.keys(eventTests).filter((name) => name.includes('watcher'))
@@ -24,13 +24,15 @@ beforeAll(async () => {
 afterAll(() => server?.end())
 
 describe.skipIf(isMissing)('mongodb', () => {
-  conforms('at an address', () => inRealTime(() => createMongoBackend(url, 5000)))
+  describeConformance('with a URL', () =>
+    createRealTimeFixture(() => createMongoBackend(url, 5000)),
+  )
 
-  conforms(
+  describeConformance(
     'through a client',
     () => {
       const client = new MongoClient(url)
-      return inRealTime(
+      return createRealTimeFixture(
         () => new LazyBackend('mongodb', () => createMongoBackendFromClient(client)),
         () => client.close(),
       )

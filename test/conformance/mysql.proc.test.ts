@@ -1,4 +1,4 @@
-/** MariaDB: at an address, and through the user's pool. */
+/** MariaDB: through a URL, and through the user's pool. */
 import { createPool as withCallbacks } from 'mysql2'
 import { createPool } from 'mysql2/promise'
 import { afterAll, beforeAll, describe } from 'vitest'
@@ -6,7 +6,7 @@ import { createMysqlBackend, createMysqlBackendFromPool } from '../../src/backen
 import { parseMysqlUrl } from '../../src/backends/mysql/url.ts'
 import { DatabaseServer, MARIADB } from '../../harness/servers/database.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
-import { conforms, inRealTime } from './helpers/suite.ts'
+import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
 
 const isMissing = DatabaseServer.isMissing(MARIADB)
 let server: DatabaseServer | undefined
@@ -17,13 +17,15 @@ beforeAll(async () => {
 afterAll(() => server?.end())
 
 describe.skipIf(isMissing)('mysql', () => {
-  conforms('at an address', () => inRealTime(() => createMysqlBackend(parseMysqlUrl(url))))
+  describeConformance('with a URL', () =>
+    createRealTimeFixture(() => createMysqlBackend(parseMysqlUrl(url))),
+  )
 
-  conforms('through a pool of mysql2', () => {
+  describeConformance('through a pool of mysql2', () => {
     const pools = [createPool(url), withCallbacks(url)] as const
-    let opened = 0
-    return inRealTime(
-      () => createMysqlBackendFromPool(pools[(opened += 1) % 2]!),
+    let openCount = 0
+    return createRealTimeFixture(
+      () => createMysqlBackendFromPool(pools[(openCount += 1) % 2]!),
       () => pools.map((pool) => pool.end()),
     )
   })

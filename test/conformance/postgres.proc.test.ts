@@ -13,7 +13,7 @@ import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
 import { DatabaseServer, SYNCED_POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
-import { conforms, inRealTime } from './helpers/suite.ts'
+import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
 
 const isMissing = DatabaseServer.isMissing(SYNCED_POSTGRES)
 const hasNoPooler = isMissing || DatabaseServer.isMissing(pgbouncer(0))
@@ -30,34 +30,34 @@ afterAll(async () => {
 
 const url = ({ port }: DatabaseServer = server): string =>
   `postgres://test@127.0.0.1:${port}/postgres`
-const at = (address: string): BackendFixture =>
-  inRealTime(() => createPostgresBackendForLocation(parsePostgresUrl(address)))
+const createFixture = (address: string): BackendFixture =>
+  createRealTimeFixture(() => createPostgresBackendForLocation(parsePostgresUrl(address)))
 
 describe.skipIf(isMissing)('postgres', () => {
-  conforms('at an address', () => at(url()))
+  describeConformance('with a URL', () => createFixture(url()))
 
-  conforms('at an address, through postgres.js', () =>
-    inRealTime(() => {
+  describeConformance('with a URL, through postgres.js', () =>
+    createRealTimeFixture(() => {
       const location = parsePostgresUrl(url())
-      return new PostgresBackend((...way) =>
-        connectToFirstWritableServer(location, ...way, 5000, async () => ({
+      return new PostgresBackend((...args) =>
+        connectToFirstWritableServer(location, ...args, 5000, async () => ({
           postgres: postgresJs,
         })),
       )
     }),
   )
 
-  conforms('through a pool of pg', () => {
+  describeConformance('through a pool of pg', () => {
     const pool = new pg.Pool({ connectionString: url() })
-    return inRealTime(
+    return createRealTimeFixture(
       () => createPostgresBackend(pool),
       () => pool.end(),
     )
   })
 
-  conforms('through postgres.js', () => {
+  describeConformance('through postgres.js', () => {
     const sql = postgresJs(url())
-    return inRealTime(
+    return createRealTimeFixture(
       () => createPostgresBackend(sql),
       () => sql.end(),
     )
@@ -66,9 +66,10 @@ describe.skipIf(isMissing)('postgres', () => {
 
 describe.skipIf(hasNoPooler)('postgres', () => {
   // It delivers no notifications.
-  conforms(
+  describeConformance(
     'through PgBouncer',
-    () => inRealTime(() => createPostgresBackendForLocation(parsePostgresUrl(url(bouncer)))),
+    () =>
+      createRealTimeFixture(() => createPostgresBackendForLocation(parsePostgresUrl(url(bouncer)))),
     {
       skip: Object.keys(eventTests),
     },
@@ -78,6 +79,10 @@ describe.skipIf(hasNoPooler)('postgres', () => {
 const database = new PGlite()
 afterAll(() => database.close())
 // This database runs in the same process, and is slower.
-conforms('postgres through PGlite', () => inRealTime(() => createPostgresBackend(database)), {
-  ttlMs: 2000,
-})
+describeConformance(
+  'postgres through PGlite',
+  () => createRealTimeFixture(() => createPostgresBackend(database)),
+  {
+    ttlMs: 2000,
+  },
+)

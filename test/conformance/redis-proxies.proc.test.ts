@@ -5,7 +5,7 @@ import { eventTests } from '../../src/testing/conformance/events.ts'
 import { closeAfterFile } from '../helpers/cleanup.ts'
 import { startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../../harness/servers/twemproxy.ts'
-import { conforms, inRealTime } from './helpers/suite.ts'
+import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
 
 /** The cases that call `list`, which needs `SCAN`. */
 const LISTING = [
@@ -20,13 +20,17 @@ const LISTING = [
 const cluster = closeAfterFile(await startSingleNodeCluster())
 const twemproxy = isTwemproxyMissing() ? undefined : closeAfterFile(await startTwemproxy())
 
-conforms('a one-node Redis Cluster addressed as redis://', () =>
-  inRealTime(() => createBackendForUrl(cluster.server.url)),
+describeConformance('a one-node Redis Cluster addressed as redis://', () =>
+  createRealTimeFixture(() => createBackendForUrl(cluster.server.url)),
 )
 
 describe.skipIf(!twemproxy)('redis', () => {
   // twemproxy supports neither pub/sub nor SCAN.
-  conforms('through twemproxy', () => inRealTime(() => createBackendForUrl(twemproxy!.url)), {
-    skip: [...Object.keys(eventTests), ...LISTING],
-  })
+  describeConformance(
+    'through twemproxy',
+    () => createRealTimeFixture(() => createBackendForUrl(twemproxy!.url)),
+    {
+      skip: [...Object.keys(eventTests), ...LISTING],
+    },
+  )
 })

@@ -12,7 +12,7 @@ import { IS_MATRIX } from '../helpers/settings.ts'
 import { closeAfterFile } from '../helpers/cleanup.ts'
 import { ReplicaGroup } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { conforms, inRealTime } from './helpers/suite.ts'
+import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
 
 const server = closeAfterFile(await RedisServer.start())
 const group = closeAfterFile(await ReplicaGroup.start())
@@ -38,9 +38,11 @@ async function nodeRedis<T extends RedisLike & { connect(): Promise<unknown>; de
   return [client, () => client.destroy()] as const
 }
 
-conforms('redis at an address', () => inRealTime(() => createBackendForUrl(server.url)))
-conforms('redis at an address, through node-redis', () =>
-  inRealTime(
+describeConformance('redis with a URL', () =>
+  createRealTimeFixture(() => createBackendForUrl(server.url)),
+)
+describeConformance('redis with a URL, through node-redis', () =>
+  createRealTimeFixture(
     () =>
       new RedisBackend(
         createClientForLocation(parseRedisUrl(server.url), async () => ({
@@ -53,13 +55,13 @@ conforms('redis at an address, through node-redis', () =>
 // The matrix tests every client and version. Here it is the newest version of each client, and one of them with a replica.
 for (const [name, connect] of Object.entries(clients)) {
   if (IS_MATRIX || name.endsWith('6'))
-    conforms(`redis through ${name}`, async () => {
+    describeConformance(`redis through ${name}`, async () => {
       const [client, end] = await connect(server)
-      return inRealTime(() => redis(client), end)
+      return createRealTimeFixture(() => redis(client), end)
     })
   if (IS_MATRIX || name === 'ioredis 6')
-    conforms(`redis with a replica, through ${name}`, async () => {
+    describeConformance(`redis with a replica, through ${name}`, async () => {
       const [client, end] = await connect(group.primary)
-      return inRealTime(() => redis(client, { replicas: 1 }), end)
+      return createRealTimeFixture(() => redis(client, { replicas: 1 }), end)
     })
 }

@@ -1,17 +1,17 @@
 import { expect, test } from 'vitest'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
 
-test('timers fire in their order, and what they set off runs before the next one', async () => {
+test('timers fire in order, and their microtasks run before the next timer', async () => {
   const time = simulatedTime()
   const process = time.runtime()
-  const seen: string[] = []
-  process.after(20, () => seen.push('second'))
-  process.after(10, () => void Promise.resolve().then(() => seen.push('after the first')))
-  process.after(10, () => seen.push('first')).cancel()
+  const firings: string[] = []
+  process.after(20, () => firings.push('second'))
+  process.after(10, () => void Promise.resolve().then(() => firings.push('after the first')))
+  process.after(10, () => firings.push('first')).cancel()
   await time.advance(15)
-  expect(seen).toEqual(['after the first'])
+  expect(firings).toEqual(['after the first'])
   await time.advance(15)
-  expect(seen).toEqual(['after the first', 'second'])
+  expect(firings).toEqual(['after the first', 'second'])
   expect(time.now).toBe(30)
 })
 
@@ -40,7 +40,7 @@ test('clocks of several processes run at their own rates', async () => {
   expect(slow.monotonicMs() - slowFrom).toBeCloseTo(900)
 })
 
-test('while a machine sleeps its monotonic clock stands and its wall clock goes on', async () => {
+test('during a system suspend, the monotonic clock stops and the wall clock advances', async () => {
   const time = simulatedTime()
   const process = time.runtime()
   const [monotonic, wall] = [process.monotonicMs(), process.wallMs()]
@@ -55,24 +55,24 @@ test('while a machine sleeps its monotonic clock stands and its wall clock goes 
   expect(firedAt).toBe(1050)
 })
 
-test('a wall clock that is set changes nothing else', () => {
+test('setting the wall clock does not affect the monotonic clock', () => {
   const process = simulatedTime().runtime()
   const [monotonic, wall] = [process.monotonicMs(), process.wallMs()]
   process.shiftWallClock(-5000)
   expect([process.monotonicMs() - monotonic, process.wallMs() - wall]).toEqual([0, -5000])
 })
 
-test('the timers of a paused process fire late, when it goes on', async () => {
+test('the timers of a paused process fire late, when it resumes', async () => {
   const time = simulatedTime()
   const [paused, other] = [time.runtime(), time.runtime()]
-  const seen: string[] = []
-  paused.after(10, () => seen.push(`paused ${time.now}`))
-  other.after(20, () => seen.push(`other ${time.now}`))
+  const firings: string[] = []
+  paused.after(10, () => firings.push(`paused ${time.now}`))
+  other.after(20, () => firings.push(`other ${time.now}`))
   paused.pause()
   await time.advance(100)
   paused.resume()
   await time.advance(0)
-  expect(seen).toEqual(['other 20', 'paused 100'])
+  expect(firings).toEqual(['other 20', 'paused 100'])
 })
 
 test('a killed process fires no timer, neither an old nor a new one', async () => {
@@ -102,11 +102,11 @@ test('the same seed gives the same tokens and numbers, and another seed others',
     return [process.token(), process.token(), process.random()]
   }
   expect(draw(1)).toEqual(draw(1))
-  const all = [...draw(1), ...draw(2), ...draw(2 ** 40 + 1)]
-  expect(new Set(all).size).toBe(9)
+  const draws = [...draw(1), ...draw(2), ...draw(2 ** 40 + 1)]
+  expect(new Set(draws).size).toBe(9)
 })
 
-test('during moves the clock until a promise settles, and gives up in time', async () => {
+test('runUntilSettled advances the clock until a promise settles, or until its limit', async () => {
   const time = simulatedTime()
   const process = time.runtime()
   const after = (ms: number) =>

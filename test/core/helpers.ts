@@ -10,7 +10,7 @@ import type { FaultPlan, FaultPreset, CallKind } from '../../harness/proxies/fau
 import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
 import type { SimulatedRuntime, SimulatedTime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { viewOf } from '../conformance/helpers/view.ts'
+import { createBackendView } from '../conformance/helpers/backend-view.ts'
 import { connect } from '../../harness/connect.ts'
 
 export interface ProcessOptions extends ConnectOptions, InternalLimits {
@@ -53,7 +53,7 @@ export function createWorld(options: ProcessOptions = {}): World {
       calls.push(op)
       return typeof plan === 'string' ? undefined : plan(op, target, callIndex)
     }
-    const clientBackend = wrap(viewOf(sharedBackend))
+    const clientBackend = wrap(createBackendView(sharedBackend))
     const backend = createFaultyBackend(
       typeof plan === 'string' ? createFaultyBackend(clientBackend, plan, runtime) : clientBackend,
       recordingPlan,

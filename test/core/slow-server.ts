@@ -5,7 +5,7 @@ import type { Backend, Command, CommandResult } from '../../src/contract.ts'
 import type { Locks } from '../../src/locks.ts'
 import type { SimulatedTime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { viewOf } from '../conformance/helpers/view.ts'
+import { createBackendView } from '../conformance/helpers/backend-view.ts'
 import { connect } from '../../harness/connect.ts'
 
 export interface SlowServer {
@@ -27,7 +27,7 @@ export function createSlowServer(serviceMs: number, limits: InternalLimits = {})
   const time = simulatedTime()
   const runtime = time.runtime()
   const shared = memoryBackend({ clocks: time.runtime() })
-  const view = viewOf(shared)
+  const view = createBackendView(shared)
   let busyUntil = 0
   let inFlight = 0
   const execute = async <C extends Command>(command: C): Promise<CommandResult<C>> => {
@@ -54,7 +54,7 @@ export function createSlowServer(serviceMs: number, limits: InternalLimits = {})
   const server: SlowServer = {
     time,
     locks: connect(backend, { runtime, ...limits }),
-    peer: connect(viewOf(shared), { runtime: time.runtime() }),
+    peer: connect(createBackendView(shared), { runtime: time.runtime() }),
     serviceMs,
     getDelayMs: () => 0,
     log: [],

@@ -1,5 +1,5 @@
 /** The conformance suite on an in-memory store: healthy, slow, and with write conflicts. */
-import { conforms } from '../../conformance/helpers/suite.ts'
+import { describeConformance } from '../../conformance/helpers/suite.ts'
 import { StoreFixture } from './helpers.ts'
 
 let seed = 0
@@ -19,7 +19,7 @@ for (const [name, faults] of Object.entries({
     conflictRate: 1 / 3,
   },
 }))
-  conforms(
+  describeConformance(
     `cas: ${name}`,
     () => {
       const fixture = new StoreFixture((seed += 1))

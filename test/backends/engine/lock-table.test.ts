@@ -10,23 +10,23 @@ import type {
 import { LockTable } from '../../../src/backends/engine/lock-table.ts'
 import { Model } from './model.ts'
 
-const at = (monotonicMs: number, wallMs = 1_000_000 + monotonicMs): ClockReading => ({
+const clockAt = (monotonicMs: number, wallMs = 1_000_000 + monotonicMs): ClockReading => ({
   monotonicMs,
   wallMs,
 })
 
-const entry = (id: string, more: Partial<LockRequest> = {}): LockRequest => ({
+const createRequest = (ownerToken: string, overrides: Partial<LockRequest> = {}): LockRequest => ({
   name: 'a',
-  ownerToken: id,
+  ownerToken,
   weight: MAX_CAPACITY,
   capacity: MAX_CAPACITY,
   ttlMs: 100,
   waiterTtlMs: 50,
   blocking: true,
-  ...more,
+  ...overrides,
 })
 
-type Verb =
+type Operation =
   | { readonly op: 'acquire'; readonly request: LockRequest }
   | {
       readonly op: 'renew'
@@ -41,22 +41,22 @@ type Verb =
       readonly retainMs: number
       readonly tombstone: boolean
     }
-  | { readonly op: 'forceRelease'; readonly name: string; readonly place: number }
+  | { readonly op: 'forceRelease'; readonly name: string; readonly position: number }
 
-type Step = Verb & { readonly passMs: number }
+type Step = Operation & { readonly advanceMs: number }
 
 /**
- * An owner token belongs to one name. There are few tokens, and most entries live for a long time compared to the steps of time. Otherwise
- * hardly any command would find an entry.
+ * An owner token belongs to one name. There are few tokens, and most requests live long compared to
+ * the time steps. Otherwise hardly any command would find a request.
  */
-const claim = fc
+const refArbitrary = fc
   .tuple(fc.constantFrom('a', 'b'), fc.integer({ min: 1, max: 4 }))
   .map(([name, n]) => ({ name, ownerToken: `${name}${n}` }))
-const ms = fc.constantFrom(0, 10, 30, 50, 100, 300)
+const durationArbitrary = fc.constantFrom(0, 10, 30, 50, 100, 300)
 
-const entries: fc.Arbitrary<LockRequest> = fc
+const requestArbitrary: fc.Arbitrary<LockRequest> = fc
   .record({
-    claim,
+    claim: refArbitrary,
     weight: fc.integer({ min: 1, max: 4 }),
     capacity: fc.constantFrom(4, 4, 4, 5),
     ttlMs: fc.constantFrom(40, 100, 400, 1000),
@@ -65,23 +65,26 @@ const entries: fc.Arbitrary<LockRequest> = fc
     blocking: fc.constantFrom(true, true, true, false),
     detachment: fc.constantFrom({}, {}, {}, { detached: true as const }),
   })
-  .map(({ claim, detachment, ...rest }) => ({ ...rest, ...claim, ...detachment }))
+  .map(({ claim: ref, detachment, ...rest }) => ({ ...rest, ...ref, ...detachment }))
 
-const op: fc.Arbitrary<Verb> = fc.oneof(
-  { weight: 4, arbitrary: entries.map((entry) => ({ op: 'acquire' as const, request: entry })) },
+const operationArbitrary: fc.Arbitrary<Operation> = fc.oneof(
+  {
+    weight: 4,
+    arbitrary: requestArbitrary.map((request) => ({ op: 'acquire' as const, request })),
+  },
   {
     weight: 3,
     arbitrary: fc
-      .tuple(claim, ms)
-      .map(([claim, ttlMs]) => ({ op: 'renew' as const, ...claim, ttlMs })),
+      .tuple(refArbitrary, durationArbitrary)
+      .map(([refArbitrary, ttlMs]) => ({ op: 'renew' as const, ...refArbitrary, ttlMs })),
   },
   {
     weight: 2,
     arbitrary: fc
-      .tuple(claim, ms, fc.constantFrom(false, false, false, false, true))
-      .map(([claim, retainMs, tombstone]) => ({
+      .tuple(refArbitrary, durationArbitrary, fc.constantFrom(false, false, false, false, true))
+      .map(([ref, retainMs, tombstone]) => ({
         op: 'release' as const,
-        ...claim,
+        ...ref,
         retainMs,
         tombstone,
       })),
@@ -89,13 +92,13 @@ const op: fc.Arbitrary<Verb> = fc.oneof(
   {
     weight: 1,
     arbitrary: fc
-      .tuple(claim, fc.nat(3))
-      .map(([{ name }, place]) => ({ op: 'forceRelease' as const, name, place })),
+      .tuple(refArbitrary, fc.nat(3))
+      .map(([{ name }, position]) => ({ op: 'forceRelease' as const, name, position })),
   },
 )
 
-/** Mostly no time passes. Otherwise waiters would end before anything can happen to them. */
-const pass = fc.constantFrom(
+/** Usually no time passes. Otherwise waiters would expire before anything can happen to them. */
+const advanceArbitrary = fc.constantFrom(
   0,
   0,
   0,
@@ -118,34 +121,37 @@ const pass = fc.constantFrom(
   TOMBSTONE_TTL_MS,
 )
 
-const step: fc.Arbitrary<Step> = fc.tuple(op, pass).map(([each, passMs]) => ({ ...each, passMs }))
+const stepArbitrary: fc.Arbitrary<Step> = fc
+  .tuple(operationArbitrary, advanceArbitrary)
+  .map(([step, advanceMs]) => ({ ...step, advanceMs }))
 
 /** Without these settings, hardly any list would be longer than ten. */
-const steps = fc.array(step, { minLength: 1, maxLength: 60, size: 'max' })
+const stepsArbitrary = fc.array(stepArbitrary, { minLength: 1, maxLength: 60, size: 'max' })
 
-/** Carry out one command. @param fence the one that an `evict` names */
+/** Applies one command. `fencingToken` is the target of a `forceRelease`. */
 function apply(
   queue: LockTable | Model,
-  each: Verb,
+  step: Operation,
   now: ClockReading,
   fencingToken: number,
 ): unknown {
-  switch (each.op) {
+  switch (step.op) {
     case 'acquire':
-      return queue.acquire(each.request, now)
+      return queue.acquire(step.request, now)
     case 'renew':
-      return queue.renew(each, each.ttlMs, now)
+      return queue.renew(step, step.ttlMs, now)
     case 'release':
-      return queue.release(each, now, each.retainMs, each.tombstone)
+      return queue.release(step, now, step.retainMs, step.tombstone)
     case 'forceRelease':
-      return queue.forceRelease(each.name, fencingToken, now)
+      return queue.forceRelease(step.name, fencingToken, now)
   }
 }
 
-/** The fence of the entry at the place that an `evict` names, or 0. */
-function fencingTokenFor(each: Verb, table: LockTable): number {
+/** Returns the fencing token at the queue position that a `forceRelease` names, or 0. */
+function fencingTokenFor(step: Operation, table: LockTable): number {
   return (
-    (each.op === 'forceRelease' && table.getQueue(each.name)?.entries[each.place]?.fencingToken) ||
+    (step.op === 'forceRelease' &&
+      table.getQueue(step.name)?.entries[step.position]?.fencingToken) ||
     0
   )
 }
@@ -154,43 +160,43 @@ function fencingTokensOf(entries: readonly QueueEntry[]): number[] {
   return entries.map(({ fencingToken }) => fencingToken)
 }
 
-/** The fence of the entry right before this one, or 0. */
-function neighbourOf(
-  { holders, waiters }: ReturnType<Model['standing']>,
+/** Returns the fencing token of the request just ahead of this one, or 0. */
+function getPredecessor(
+  { holders, waiters }: ReturnType<Model['getQueueState']>,
   fencingToken: number,
 ): number {
   return [...holders, ...waiters].findLast((other) => other < fencingToken) ?? 0
 }
 
-/** Run steps on a table, and check it after each. */
-function run(
-  all: readonly Step[],
-  look: (
+/** Runs the steps on a table, and calls `check` after each. */
+function runSteps(
+  steps: readonly Step[],
+  check: (
     table: LockTable,
     now: ClockReading,
-    answer: unknown,
-    each: Step,
+    result: unknown,
+    step: Step,
     fencingToken: number,
   ) => void,
 ): LockTable {
   const table = new LockTable()
   let nowMs = 1000
-  for (const each of all) {
-    nowMs += each.passMs
-    const now = at(nowMs)
-    const fencingToken = fencingTokenFor(each, table)
-    look(table, now, apply(table, each, now, fencingToken), each, fencingToken)
+  for (const step of steps) {
+    nowMs += step.advanceMs
+    const now = clockAt(nowMs)
+    const fencingToken = fencingTokenFor(step, table)
+    check(table, now, apply(table, step, now, fencingToken), step, fencingToken)
   }
   return table
 }
 
-test('the table answers and stands as the plain model does, whatever is asked in whatever order', () => {
+test('the table has the same results and state as the naive model, for any sequence of commands', () => {
   fc.assert(
-    fc.property(steps, (all) => {
+    fc.property(stepsArbitrary, (steps) => {
       const model = new Model()
-      run(all, (table, now, answer, each, fencingToken) => {
-        expect(answer).toEqual(apply(model, each, now, fencingToken))
-        expect(table.list([''], now)).toEqual(model.view('', now))
+      runSteps(steps, (table, now, result, step, fencingToken) => {
+        expect(result).toEqual(apply(model, step, now, fencingToken))
+        expect(table.list([''], now)).toEqual(model.list('', now))
         // The table also prunes the abandoned queues of other names, which starts their tombstones.
         for (const name of ['a', 'b'])
           if (!table.getQueue(name)) model.release({ name, ownerToken: 'unknown' }, now)
@@ -200,50 +206,60 @@ test('the table answers and stands as the plain model does, whatever is asked in
   )
 })
 
-test('what is told is what has changed, as the plain model sees it', () => {
+test('the table reports exactly the changes that the naive model shows', () => {
   fc.assert(
-    fc.property(steps, (all) => {
+    fc.property(stepsArbitrary, (steps) => {
       const model = new Model()
-      run(all, (table, now, answer, each, fencingToken) => {
-        const before = ['a', 'b'].map((name) => model.standing(name))
-        const claimed = 'ownerToken' in each ? model.fencingTokenOf(each) : undefined
-        const done = apply(model, each, now, fencingToken) === true
-        // A new name makes the table look at others. The model looks when somebody asks.
+      runSteps(steps, (table, now, result, step, fencingToken) => {
+        const before = ['a', 'b'].map((name) => model.getQueueState(name))
+        const ownFencingToken = 'ownerToken' in step ? model.getFencingToken(step) : undefined
+        const hasSucceeded = apply(model, step, now, fencingToken) === true
+        // A new name makes the table prune other queues. The model prunes a queue only on a
+        // command.
         for (const name of ['a', 'b'])
           if (!table.getQueue(name)) model.renew({ name, ownerToken: 'nobody' }, 0, now)
         for (const [index, name] of ['a', 'b'].entries()) {
-          const was = before[index]!
-          const is = model.standing(name)
-          const told = (entries: readonly QueueEntry[]): number[] =>
-            fencingTokensOf(entries.filter((place) => place.name === name))
-          const holds = done && is.holders.some((fencingToken) => fencingToken === claimed)
-          const nobodys = [...model.view(name, now)].flatMap(({ holders }) =>
+          const previous = before[index]!
+          const current = model.getQueueState(name)
+          const tokensOnThisName = (entries: readonly QueueEntry[]): number[] =>
+            fencingTokensOf(entries.filter((entry) => entry.name === name))
+          const stillHolds =
+            hasSucceeded && current.holders.some((fencingToken) => fencingToken === ownFencingToken)
+          const retainedHolders = [...model.list(name, now)].flatMap(({ holders }) =>
             holders.filter(({ retained }) => retained),
           )
-          const left = new Set(nobodys.map(({ fencingToken }) => fencingToken))
-          const come = is.holders.filter(
-            (fencingToken) => !was.holders.includes(fencingToken) && !left.has(fencingToken),
+          const retainedTokens = new Set(retainedHolders.map(({ fencingToken }) => fencingToken))
+          const newHolders = current.holders.filter(
+            (fencingToken) =>
+              !previous.holders.includes(fencingToken) && !retainedTokens.has(fencingToken),
           )
-          expect(told(table.newlyGrantedEntries)).toEqual(come)
-          const stood = is.waiters.filter((fencingToken) => was.waiters.includes(fencingToken))
-          const moved = stood.filter(
-            (fencingToken) => neighbourOf(was, fencingToken) !== neighbourOf(is, fencingToken),
+          expect(tokensOnThisName(table.newlyGrantedEntries)).toEqual(newHolders)
+          const stillWaiting = current.waiters.filter((fencingToken) =>
+            previous.waiters.includes(fencingToken),
           )
-          expect(told(table.waitersWithNewPredecessor)).toEqual(expect.arrayContaining(moved))
-          const gone = [...was.holders, ...was.waiters].filter(
-            (fencingToken) => ![...is.holders, ...is.waiters].includes(fencingToken),
+          const moved = stillWaiting.filter(
+            (fencingToken) =>
+              getPredecessor(previous, fencingToken) !== getPredecessor(current, fencingToken),
           )
-          const woken = told(table.entriesToWake)
+          expect(tokensOnThisName(table.waitersWithNewPredecessor)).toEqual(
+            expect.arrayContaining(moved),
+          )
+          const removed = [...previous.holders, ...previous.waiters].filter(
+            (fencingToken) => ![...current.holders, ...current.waiters].includes(fencingToken),
+          )
+          const woken = tokensOnThisName(table.entriesToWake)
           const isDetachedGrant =
-            (answer as { status?: string }).status === 'held' &&
+            (result as { status?: string }).status === 'held' &&
             model.isDetached({
-              ...(each.op === 'acquire' ? each.request : (each as RequestRef)),
+              ...(step.op === 'acquire' ? step.request : (step as RequestRef)),
               name,
             })
-          if (each.op === 'forceRelease') expect(gone).toEqual(expect.arrayContaining(woken))
+          if (step.op === 'forceRelease') expect(removed).toEqual(expect.arrayContaining(woken))
           else
             expect(woken).toEqual(
-              (each.op === 'release' && holds) || isDetachedGrant ? is.waiters.slice(0, 1) : [],
+              (step.op === 'release' && stillHolds) || isDetachedGrant
+                ? current.waiters.slice(0, 1)
+                : [],
             )
         }
         for (const list of [
@@ -258,20 +274,22 @@ test('what is told is what has changed, as the plain model sees it', () => {
   )
 })
 
-test('a table that was dumped and loaded goes on like the one it came from', () => {
+test('a table that was dumped and loaded behaves like the original', () => {
   fc.assert(
-    fc.property(steps, steps, (before, after) => {
+    fc.property(stepsArbitrary, stepsArbitrary, (before, after) => {
       let nowMs = 0
-      const table = run(before, (_, { monotonicMs }) => (nowMs = monotonicMs))
+      const table = runSteps(before, (_, { monotonicMs }) => (nowMs = monotonicMs))
       const copy = LockTable.load(JSON.parse(JSON.stringify(table.dump())) as TableState)
       expect(copy.dump()).toEqual(table.dump())
       expect(copy.entryCount).toBe(table.entryCount)
-      for (const each of after) {
-        nowMs += each.passMs
-        const fencingToken = fencingTokenFor(each, table)
-        const answers = [table, copy].map((one) => apply(one, each, at(nowMs), fencingToken))
-        expect(answers[1]).toEqual(answers[0])
-        expect(copy.list([''], at(nowMs))).toEqual(table.list([''], at(nowMs)))
+      for (const step of after) {
+        nowMs += step.advanceMs
+        const fencingToken = fencingTokenFor(step, table)
+        const results = [table, copy].map((replica) =>
+          apply(replica, step, clockAt(nowMs), fencingToken),
+        )
+        expect(results[1]).toEqual(results[0])
+        expect(copy.list([''], clockAt(nowMs))).toEqual(table.list([''], clockAt(nowMs)))
       }
     }),
   )
@@ -280,131 +298,138 @@ test('a table that was dumped and loaded goes on like the one it came from', () 
 test('a dead holder expires although two readings of the server clock alternate', () => {
   const table = new LockTable()
   const read = (ms: number, aheadMs: number): ClockReading => ({
-    ...at(ms + aheadMs),
+    ...clockAt(ms + aheadMs),
     // As in a compare-and-swap store, the clock is not read atomically with the queue.
     lagMs: 0,
     // The client that reads the earlier time has a clock that is ahead.
     clientWallMs: 1_000_000 + ms + (aheadMs === 0 && ms > 0 ? 200 : 0),
   })
-  table.acquire(entry('dead'), read(0, 0))
+  table.acquire(createRequest('dead'), read(0, 0))
   for (let ms = 50; ms <= 1000; ms += 10) table.pruneAll(read(ms, ms % 20 === 0 ? 0 : 80))
   expect(table.entryCount).toBe(0)
 })
 
-test('a fence is the wall clock in microseconds, or one more than the last where that has not moved on', () => {
+test('a fencing token is the wall clock in microseconds, or the last token plus one if that is larger', () => {
   const table = new LockTable()
-  expect(table.acquire(entry('1'), at(0, 5))).toMatchObject({ fencingToken: 5000 })
-  expect(table.acquire(entry('2'), at(0, 5))).toMatchObject({ fencingToken: 5001 })
-  expect(table.acquire(entry('3'), at(0, 1))).toMatchObject({ fencingToken: 5002 })
-  expect(table.acquire(entry('4'), at(0, 6))).toMatchObject({ fencingToken: 6000 })
+  expect(table.acquire(createRequest('1'), clockAt(0, 5))).toMatchObject({ fencingToken: 5000 })
+  expect(table.acquire(createRequest('2'), clockAt(0, 5))).toMatchObject({ fencingToken: 5001 })
+  expect(table.acquire(createRequest('3'), clockAt(0, 1))).toMatchObject({ fencingToken: 5002 })
+  expect(table.acquire(createRequest('4'), clockAt(0, 6))).toMatchObject({ fencingToken: 6000 })
 })
 
 test('an owner token that is queued again while its old entry is retained keeps the new entry', () => {
   const table = new LockTable()
-  table.acquire(entry('1'), at(0))
-  table.release(entry('1'), at(0), 150)
-  const again = table.acquire(entry('1'), at(120))
-  expect(again).toMatchObject({ status: 'waiting', ahead: 1 })
-  expect(table.renew(entry('1'), 100, at(155))).toMatchObject({
+  table.acquire(createRequest('1'), clockAt(0))
+  table.release(createRequest('1'), clockAt(0), 150)
+  const requeued = table.acquire(createRequest('1'), clockAt(120))
+  expect(requeued).toMatchObject({ status: 'waiting', ahead: 1 })
+  expect(table.renew(createRequest('1'), 100, clockAt(155))).toMatchObject({
     status: 'held',
-    fencingToken: (again as WaitingResult).fencingToken,
+    fencingToken: (requeued as WaitingResult).fencingToken,
   })
-  expect(table.release(entry('1'), at(155))).toBe(true)
+  expect(table.release(createRequest('1'), clockAt(155))).toBe(true)
 })
 
 test('a retained entry is counted, even if its owner token has had another entry since', () => {
   const table = new LockTable()
-  table.acquire(entry('x'), at(0))
-  table.release({ name: 'a', ownerToken: 'x' }, at(0), 300)
-  table.acquire(entry('x'), at(0))
-  table.pruneAll(at(200))
+  table.acquire(createRequest('x'), clockAt(0))
+  table.release({ name: 'a', ownerToken: 'x' }, clockAt(0), 300)
+  table.acquire(createRequest('x'), clockAt(0))
+  table.pruneAll(clockAt(200))
   expect(table.entryCount).toBe(1)
   expect(LockTable.load(JSON.parse(JSON.stringify(table.dump())) as TableState).entryCount).toBe(1)
 })
 
 test('removeOwner removes all entries of the owner except retained ones', () => {
   const table = new LockTable()
-  table.acquire(entry('1'), at(0), 'dead')
-  table.acquire(entry('2'), at(0), 'dead')
-  table.acquire(entry('3'), at(0), 'alive')
-  table.acquire(entry('4', { name: 'b' }), at(0), 'dead')
-  table.release(entry('4', { name: 'b' }), at(0), 500)
-  table.removeOwner('dead', at(10))
+  table.acquire(createRequest('1'), clockAt(0), 'dead')
+  table.acquire(createRequest('2'), clockAt(0), 'dead')
+  table.acquire(createRequest('3'), clockAt(0), 'alive')
+  table.acquire(createRequest('4', { name: 'b' }), clockAt(0), 'dead')
+  table.release(createRequest('4', { name: 'b' }), clockAt(0), 500)
+  table.removeOwner('dead', clockAt(10))
   expect(table.getQueue('a')?.entries.map(({ ownerToken }) => ownerToken)).toEqual(['3'])
   expect(table.getEntry('3')).toMatchObject({ heldAt: 10 })
   expect(table.getEntry('4')?.retained).toBe(true)
   expect(table.getEntry('4')?.expiresAt).toBe(500)
-  table.pruneAll(at(500))
+  table.pruneAll(clockAt(500))
   expect(table.entryCount).toBe(0)
 })
 
 test('removeOwner keeps a detached holder only if a result has reported its grant', () => {
   const table = new LockTable()
   const acquire = (name: string): unknown =>
-    table.acquire(entry(name, { name, detached: true }), at(0), 'dead')
+    table.acquire(createRequest(name, { name, detached: true }), clockAt(0), 'dead')
   const promoted = ['unreported', 'renewed', 'repeated']
-  for (const name of [...promoted, 'waiting']) table.acquire(entry(`${name}0`, { name }), at(0))
+  for (const name of [...promoted, 'waiting'])
+    table.acquire(createRequest(`${name}0`, { name }), clockAt(0))
   for (const name of [...promoted, 'waiting', 'immediate']) acquire(name)
-  for (const name of promoted) table.release({ name, ownerToken: `${name}0` }, at(0))
-  table.renew({ name: 'renewed', ownerToken: 'renewed' }, 100, at(0))
+  for (const name of promoted) table.release({ name, ownerToken: `${name}0` }, clockAt(0))
+  table.renew({ name: 'renewed', ownerToken: 'renewed' }, 100, clockAt(0))
   expect(acquire('repeated')).toMatchObject({ status: 'held', ttlMs: 100 })
-  table.removeOwner('dead', at(10))
+  table.removeOwner('dead', clockAt(10))
   const kept = [...promoted, 'waiting', 'immediate'].filter((name) => table.getEntry(name))
   expect(kept).toEqual(['renewed', 'repeated', 'immediate'])
 })
 
-test('processes that the dead have started keep a lock for the rest of its lease, or for orphanGraceMs if that is less', () => {
-  for (const [more, isHeldUntil] of [
+test('the children of a dead holder keep its lock for the rest of the lease, or for orphanGraceMs if that is less', () => {
+  for (const [overrides, heldUntil] of [
     [{}, 100],
     [{ orphanGraceMs: 30 }, 40],
     [{ orphanGraceMs: 100 }, 100],
   ] as const) {
     const table = new LockTable()
-    table.acquire(entry('1', more), at(0), 'dead')
+    table.acquire(createRequest('1', overrides), clockAt(0), 'dead')
     table.setHasChildren('dead', true)
-    table.removeOwner('dead', at(10))
-    expect(table.acquire(entry('2', { blocking: false }), at(isHeldUntil - 1))).toMatchObject({
+    table.removeOwner('dead', clockAt(10))
+    expect(
+      table.acquire(createRequest('2', { blocking: false }), clockAt(heldUntil - 1)),
+    ).toMatchObject({
       status: 'rejected',
     })
-    expect(table.acquire(entry('2', { blocking: false }), at(isHeldUntil))).toMatchObject({
+    expect(
+      table.acquire(createRequest('2', { blocking: false }), clockAt(heldUntil)),
+    ).toMatchObject({
       status: 'held',
     })
   }
 })
 
-test('a retained entry ends by the clock that is ahead: after a sleep of the machine by the date, after a wrong date by the other', () => {
-  for (const over of [at(10, 1_000_300), at(300, 0)]) {
+test('a retained entry expires by whichever clock is ahead: the wall clock or the monotonic one', () => {
+  for (const expiredAt of [clockAt(10, 1_000_300), clockAt(300, 0)]) {
     const table = new LockTable()
-    table.acquire(entry('1'), at(0))
-    table.acquire(entry('2', { waiterTtlMs: 1000 }), at(0))
-    table.release(entry('1'), at(0), 300)
-    expect(table.inspect('a', at(9, 1_000_299))?.holders).toMatchObject([
+    table.acquire(createRequest('1'), clockAt(0))
+    table.acquire(createRequest('2', { waiterTtlMs: 1000 }), clockAt(0))
+    table.release(createRequest('1'), clockAt(0), 300)
+    expect(table.inspect('a', clockAt(9, 1_000_299))?.holders).toMatchObject([
       { retained: true, remainingMs: 1 },
     ])
-    expect(table.renew(entry('2'), 1000, at(9, 1_000_299))).toMatchObject({
+    expect(table.renew(createRequest('2'), 1000, clockAt(9, 1_000_299))).toMatchObject({
       status: 'waiting',
       retryAfterMs: 1,
     })
-    expect(LockTable.load(table.dump()).renew(entry('2'), 1000, over)).toMatchObject({
+    expect(LockTable.load(table.dump()).renew(createRequest('2'), 1000, expiredAt)).toMatchObject({
       status: 'held',
     })
-    expect(table.inspect('a', over)?.holders).toMatchObject([{ retained: false }])
-    expect(table.renew(entry('2'), 1000, over)).toMatchObject({ status: 'held' })
+    expect(table.inspect('a', expiredAt)?.holders).toMatchObject([{ retained: false }])
+    expect(table.renew(createRequest('2'), 1000, expiredAt)).toMatchObject({ status: 'held' })
   }
 })
 
-test('the date ends no lease, because two could hold then', () => {
+test('a jump of the wall clock expires no lease, because that could cause two holders', () => {
   const table = new LockTable()
-  table.acquire(entry('1'), at(0))
-  expect(table.acquire(entry('2', { blocking: false }), at(99, 1e12))).toMatchObject({
+  table.acquire(createRequest('1'), clockAt(0))
+  expect(table.acquire(createRequest('2', { blocking: false }), clockAt(99, 1e12))).toMatchObject({
     status: 'rejected',
   })
-  expect(table.acquire(entry('2', { blocking: false }), at(100))).toMatchObject({ status: 'held' })
+  expect(table.acquire(createRequest('2', { blocking: false }), clockAt(100))).toMatchObject({
+    status: 'held',
+  })
 })
 
-test('the fields of a later version stay: those of an entry, and those of the state', () => {
+test('the unknown fields of a later version are preserved, in entries and in the state', () => {
   const table = LockTable.load({ ...new LockTable().dump(), season: 'spring' } as TableState)
-  table.acquire({ ...entry('1'), colour: 'red' } as LockRequest, at(0))
+  table.acquire({ ...createRequest('1'), colour: 'red' } as LockRequest, clockAt(0))
   const entries = [expect.objectContaining({ ownerToken: '1', colour: 'red' })]
   expect(LockTable.load(table.dump()).dump()).toMatchObject({
     season: 'spring',
@@ -412,64 +437,67 @@ test('the fields of a later version stay: those of an entry, and those of the st
   })
 })
 
-test('names for which nobody asks again go as fast as new ones come', () => {
+test('abandoned names are pruned as fast as new ones are created', () => {
   const table = new LockTable()
   for (let n = 0; n < 3000; n += 1) {
-    const [lingers, dies] = [
-      entry(`${n}`, { name: `lingers ${n}` }),
-      entry(`-${n}`, { name: `dies ${n}` }),
+    const [retained, abandoned] = [
+      createRequest(`${n}`, { name: `lingers ${n}` }),
+      createRequest(`-${n}`, { name: `dies ${n}` }),
     ]
-    table.acquire(lingers, at(n))
-    table.release(lingers, at(n), 50)
-    table.acquire(dies, at(n))
+    table.acquire(retained, clockAt(n))
+    table.release(retained, clockAt(n), 50)
+    table.acquire(abandoned, clockAt(n))
   }
   // Each name is needed for 100 ms at most.
   expect(table.entryCount).toBeLessThan(1000)
-  expect(table.renew(entry('-2999', { name: 'dies 2999' }), 100, at(3000))).toMatchObject({
+  expect(
+    table.renew(createRequest('-2999', { name: 'dies 2999' }), 100, clockAt(3000)),
+  ).toMatchObject({
     status: 'held',
   })
 })
 
-test('replicas that look at other names agree, also when the date is set back', () => {
+test('replicas that prune different names agree, even if the wall clock is set back', () => {
   const table = new LockTable()
   for (const name of ['a', 'b', 'c']) {
-    table.acquire(entry(name, { name }), at(0))
-    table.release(entry(name, { name }), at(0), 300)
+    table.acquire(createRequest(name, { name }), clockAt(0))
+    table.release(createRequest(name, { name }), clockAt(0), 300)
   }
-  // The copy begins its round anew.
-  table.acquire(entry('d', { name: 'd' }), at(0))
+  // The copy restarts its pruning round.
+  table.acquire(createRequest('d', { name: 'd' }), clockAt(0))
   const copy = LockTable.load(table.dump())
-  for (const replica of [table, copy]) replica.acquire(entry('e', { name: 'e' }), at(1, 2_000_000))
+  for (const replica of [table, copy])
+    replica.acquire(createRequest('e', { name: 'e' }), clockAt(1, 2_000_000))
   for (const name of ['a', 'b', 'c'])
-    expect(table.acquire(entry('f', { name, blocking: false }), at(2))).toEqual(
-      copy.acquire(entry('f', { name, blocking: false }), at(2)),
+    expect(table.acquire(createRequest('f', { name, blocking: false }), clockAt(2))).toEqual(
+      copy.acquire(createRequest('f', { name, blocking: false }), clockAt(2)),
     )
 })
 
 test('a tombstone is removed once its acquire can no longer arrive', () => {
   const table = new LockTable()
-  table.release(entry('1'), at(0), 0, true)
-  table.pruneAll(at(TOMBSTONE_TTL_MS - 1))
+  table.release(createRequest('1'), clockAt(0), 0, true)
+  table.pruneAll(clockAt(TOMBSTONE_TTL_MS - 1))
   expect(table.dump().tombstones).toHaveLength(1)
-  table.pruneAll(at(TOMBSTONE_TTL_MS))
+  table.pruneAll(clockAt(TOMBSTONE_TTL_MS))
   expect(table.dump().tombstones).toEqual([])
 })
 
 test('expired tombstones do not accumulate in a table that is never pruned', () => {
   const table = new LockTable()
   for (let index = 0; index < 1000; index += 1)
-    table.release(entry(`${index}`), at((index * TOMBSTONE_TTL_MS) / 10), 0, true)
+    table.release(createRequest(`${index}`), clockAt((index * TOMBSTONE_TTL_MS) / 10), 0, true)
   expect(table.dump().tombstones.length).toBeLessThanOrEqual(20)
 })
 
 test('a repeated setHasChildren marks the locks that were granted since the previous one', () => {
   const table = new LockTable()
-  table.acquire(entry('other'), at(0), 'other')
-  table.acquire(entry('promoted'), at(0), 'parent')
+  table.acquire(createRequest('other'), clockAt(0), 'other')
+  table.acquire(createRequest('promoted'), clockAt(0), 'parent')
   table.setHasChildren('parent', true)
   expect(table.getEntry('promoted')?.hasChildren).toBe(false)
-  table.release(entry('other'), at(0))
-  table.acquire(entry('new', { name: 'b' }), at(0), 'parent')
+  table.release(createRequest('other'), clockAt(0))
+  table.acquire(createRequest('new', { name: 'b' }), clockAt(0), 'parent')
   const readFlags = (): unknown[] =>
     ['promoted', 'new'].map((ownerToken) => table.getEntry(ownerToken)?.hasChildren)
   for (const hasChildren of [true, false, true]) {

@@ -1,7 +1,7 @@
 /**
  * A naive model of the lock table: a single list that is scanned for every command.
  *
- * `src/backends/engine/lock-table.ts` must return the same results. With a mistake enabled, the
+ * `src/backends/engine/lock-table.ts` must return the same results. With a bug enabled, the
  * model is one of the faulty backends that the conformance suite must detect.
  */
 import type {
@@ -21,119 +21,121 @@ export interface Row extends LockRequest {
   readonly enqueuedAt: number
   weight: number
   metadata?: string
-  until: number
+  expiresAt: number
   /** When its lease was last started. */
   startedAt: number
-  /** Whether it has waited, and its owner has not been told of a grant since. */
+  /** Whether it has waited, and no result has reported its grant since. */
   isUnclaimed: boolean
   heldAt: number | undefined
   retained: boolean
-  dead: boolean
+  isRemoved: boolean
 }
 
-export type Mistake =
-  | 'last come, first served'
-  | 'whoever fits holds'
-  | 'a try overtakes waiters'
-  | 'a refused try stays'
-  | 'a repeated join adds an entry'
-  | 'a repeated join brings back what lapsed'
+export type QueueBug =
+  | 'waiters are served in LIFO order'
+  | 'any request that fits is granted'
+  | 'a non-blocking acquire overtakes waiters'
+  | 'a rejected acquire stays queued'
+  | 'a repeated acquire adds a request'
+  | 'a repeated acquire restores an expired request'
   | 'a renewal shortens'
   | 'renewals add up'
   | 'a renewal cannot lengthen'
-  | 'a renewal brings back what lapsed'
-  | 'a renewal brings back what left'
-  | 'what lingers is renewed'
-  | 'a waiter is kept like a holder'
-  | 'nothing lapses'
-  | 'everything lapses early'
-  | 'a leave needs no id'
-  | 'an id counts for every name'
-  | 'leaving does not linger'
-  | 'lingering ends with the ttl'
-  | 'a waiter lingers'
+  | 'a renewal restores an expired request'
+  | 'a renewal restores a released request'
+  | 'a retained request can be renewed'
+  | 'a waiter gets the TTL of a holder'
+  | 'nothing expires'
+  | 'everything expires early'
+  | 'a release needs no owner token'
+  | 'an owner token is valid for every name'
+  | 'a release ignores retainMs'
+  | 'retention ends with the TTL'
+  | 'a waiter is retained'
   | 'capacities are not compared'
-  | 'capacities are compared with the dead'
-  | 'fences begin anew in an empty queue'
-  | 'whoever holds is evicted'
-  | 'the owner of an evicted entry is not told'
-  | 'an evicted entry joins again'
-  | 'a late join takes a place'
+  | 'capacities are compared with removed requests'
+  | 'fencing tokens restart in an empty queue'
+  | 'a force release ignores the fencing token'
+  | 'a force release is not reported to the owner'
+  | 'a force-released request is queued again'
+  | 'a late acquire ignores its tombstone'
   | 'a promoted waiter ignores its claim timeout'
   | 'silent waiters are promoted one after another'
-  | 'a roll call removes waiters that have answered'
+  | 'a roll call removes waiters that have renewed'
 
 export class Model {
-  readonly #mistake: Mistake | undefined
+  readonly #bug: QueueBug | undefined
   #rows: Row[] = []
   #lastFencingToken = 0
 
   /** The tombstones of cancelled and force-released requests, by owner token. */
   readonly #tombstones = new Map<
     string,
-    { readonly until: number; readonly isForceReleased: boolean }
+    { readonly expiresAt: number; readonly isForceReleased: boolean }
   >()
 
-  constructor(mistake?: Mistake) {
-    this.#mistake = mistake
+  constructor(bug?: QueueBug) {
+    this.#bug = bug
   }
 
   acquire(request: LockRequest, now: ClockReading): AcquireResult {
     this.#prune(request.name, now, !request.blocking)
-    const known = this.#find(request)
-    if (known?.detached && this.#holds(known)) {
-      known.until = Math.max(known.until, now.monotonicMs + request.ttlMs)
-      known.isUnclaimed = false
+    const existing = this.#find(request)
+    if (existing?.detached && this.#isHolder(existing)) {
+      existing.expiresAt = Math.max(existing.expiresAt, now.monotonicMs + request.ttlMs)
+      existing.isUnclaimed = false
     }
-    if (known && !this.#hasMistake('a repeated join adds an entry'))
-      return this.#createStatusResult(known, now)
-    const back =
-      this.#hasMistake('a repeated join brings back what lapsed') && this.#revive(request, now)
-    if (back) return this.#createStatusResult(back, now)
+    if (existing && !this.#hasBug('a repeated acquire adds a request'))
+      return this.#createStatusResult(existing, now)
+    const revived =
+      this.#hasBug('a repeated acquire restores an expired request') && this.#revive(request, now)
+    if (revived) return this.#createStatusResult(revived, now)
     const tombstone = this.#tombstones.get(request.ownerToken)
-    const ignoresTombstone = this.#hasMistake(
-      tombstone?.isForceReleased ? 'an evicted entry joins again' : 'a late join takes a place',
+    const ignoresTombstone = this.#hasBug(
+      tombstone?.isForceReleased
+        ? 'a force-released request is queued again'
+        : 'a late acquire ignores its tombstone',
     )
-    if (tombstone && tombstone.until > now.monotonicMs && !ignoresTombstone)
+    if (tombstone && tombstone.expiresAt > now.monotonicMs && !ignoresTombstone)
       return this.#createNotFoundResult(request, now, { status: 'not-found' })
-    const rows = this.#queue(request.name)
-    const others = this.#hasMistake('capacities are compared with the dead')
+    const rows = this.#getQueue(request.name)
+    const comparedRows = this.#hasBug('capacities are compared with removed requests')
       ? this.#rows.filter(({ name }) => name === request.name)
       : rows
-    const capacity = others[0]?.capacity ?? request.capacity
-    if (capacity !== request.capacity && !this.#hasMistake('capacities are not compared'))
+    const capacity = comparedRows[0]?.capacity ?? request.capacity
+    if (capacity !== request.capacity && !this.#hasBug('capacities are not compared'))
       return { ...this.#createRejectedResult(rows, now), reason: 'capacity-mismatch', capacity }
     const row: Row = {
       ...request,
       fencingToken: this.#nextFencingToken(rows, now),
       enqueuedAt: now.monotonicMs,
-      until: 0,
+      expiresAt: 0,
       startedAt: now.monotonicMs,
       isUnclaimed: true,
       heldAt: undefined,
       retained: false,
-      dead: false,
+      isRemoved: false,
     }
-    const index = this.#hasMistake('last come, first served')
-      ? rows.findIndex((each) => !this.#holds(each))
+    const index = this.#hasBug('waiters are served in LIFO order')
+      ? rows.findIndex((other) => !this.#isHolder(other))
       : -1
     this.#rows.splice(index < 0 ? this.#rows.length : this.#rows.indexOf(rows[index]!), 0, row)
-    const holds = this.#holds(row)
-    if (!holds && !request.blocking && !this.#hasMistake('a refused try stays')) {
-      row.dead = true
+    const isHolder = this.#isHolder(row)
+    if (!isHolder && !request.blocking && !this.#hasBug('a rejected acquire stays queued')) {
+      row.isRemoved = true
       this.#lastFencingToken = Math.max(
         0,
-        ...this.#rows.filter((each) => each !== row).map(({ fencingToken }) => fencingToken),
+        ...this.#rows.filter((other) => other !== row).map(({ fencingToken }) => fencingToken),
       )
-      this.#rows = this.#rows.filter((each) => each !== row)
+      this.#rows = this.#rows.filter((other) => other !== row)
       return { ...this.#createRejectedResult(rows, now), reason: 'busy' }
     }
     this.#lastFencingToken = Math.max(this.#lastFencingToken, row.fencingToken)
-    row.until = now.monotonicMs + (holds ? request.ttlMs : request.waiterTtlMs)
-    if (holds) row.heldAt = now.monotonicMs
-    row.isUnclaimed = !holds
+    row.expiresAt = now.monotonicMs + (isHolder ? request.ttlMs : request.waiterTtlMs)
+    if (isHolder) row.heldAt = now.monotonicMs
+    row.isUnclaimed = !isHolder
     this.#grant(now)
-    if (!holds && !request.blocking)
+    if (!isHolder && !request.blocking)
       return { ...this.#createRejectedResult(rows, now), reason: 'busy' }
     return this.#createStatusResult(row, now)
   }
@@ -141,44 +143,48 @@ export class Model {
   renew(ref: RequestRef, ttlMs: number, now: ClockReading): RenewResult {
     this.#prune(ref.name, now)
     if (
-      this.#hasMistake('a renewal brings back what lapsed') ||
-      this.#hasMistake('a renewal brings back what left')
+      this.#hasBug('a renewal restores an expired request') ||
+      this.#hasBug('a renewal restores a released request')
     )
       this.#revive(ref, now)
     const row = this.#find(ref)
     if (!row) return this.#createNotFoundResult(ref, now, { status: 'not-found', passedOver: true })
-    if (this.#holds(row)) row.isUnclaimed = false
-    const most = this.#hasMistake('a waiter is kept like a holder') ? ttlMs : row.waiterTtlMs
-    let granted = this.#holds(row) ? ttlMs : most
-    if (this.#hasMistake('a renewal cannot lengthen')) granted = Math.min(granted, row.ttlMs)
-    const until = now.monotonicMs + granted
+    if (this.#isHolder(row)) row.isUnclaimed = false
+    const waiterTtlMs = this.#hasBug('a waiter gets the TTL of a holder') ? ttlMs : row.waiterTtlMs
+    let grantedMs = this.#isHolder(row) ? ttlMs : waiterTtlMs
+    if (this.#hasBug('a renewal cannot lengthen')) grantedMs = Math.min(grantedMs, row.ttlMs)
+    const expiresAt = now.monotonicMs + grantedMs
     // Outside a roll call, a waiter's renewal has no effect while three quarters of its lease remain.
-    const isFresh = row.until >= now.monotonicMs + 0.75 * granted
-    if (!this.#holds(row) && isFresh && !this.#isInRollCall(row, now))
+    const isFresh = row.expiresAt >= now.monotonicMs + 0.75 * grantedMs
+    if (!this.#isHolder(row) && isFresh && !this.#isInRollCall(row, now))
       return this.#createStatusResult(row, now)
     row.startedAt = now.monotonicMs
-    row.until = this.#hasMistake('a renewal shortens') ? until : Math.max(row.until, until)
-    if (this.#hasMistake('renewals add up')) row.until += granted
+    row.expiresAt = this.#hasBug('a renewal shortens')
+      ? expiresAt
+      : Math.max(row.expiresAt, expiresAt)
+    if (this.#hasBug('renewals add up')) row.expiresAt += grantedMs
     return this.#createStatusResult(row, now)
   }
 
   release(ref: RequestRef, now: ClockReading, retainMs = 0, tombstone = false): boolean {
     this.#prune(ref.name, now)
     if (tombstone) this.#addTombstone(ref.ownerToken, now, false)
-    const row = this.#hasMistake('a leave needs no id') ? this.#queue(ref.name)[0] : this.#find(ref)
+    const row = this.#hasBug('a release needs no owner token')
+      ? this.#getQueue(ref.name)[0]
+      : this.#find(ref)
     if (!row) return false
-    const stays = this.#holds(row) || this.#hasMistake('a waiter lingers')
-    const ms = this.#hasMistake('leaving does not linger') ? 0 : retainMs
-    if (stays && ms > 0) {
-      const until = now.monotonicMs + ms
-      row.until = this.#hasMistake('lingering ends with the ttl')
-        ? Math.min(until, row.until)
-        : until
+    const isRetainable = this.#isHolder(row) || this.#hasBug('a waiter is retained')
+    const ms = this.#hasBug('a release ignores retainMs') ? 0 : retainMs
+    if (isRetainable && ms > 0) {
+      const expiresAt = now.monotonicMs + ms
+      row.expiresAt = this.#hasBug('retention ends with the TTL')
+        ? Math.min(expiresAt, row.expiresAt)
+        : expiresAt
       row.retained = true
       row.isUnclaimed = false
       row.startedAt = now.monotonicMs
     } else {
-      row.dead = true
+      row.isRemoved = true
     }
     this.#grant(now)
     return true
@@ -186,18 +192,20 @@ export class Model {
 
   forceRelease(name: string, fencingToken: number, now: ClockReading): boolean {
     this.#prune(name, now)
-    const any = this.#hasMistake('whoever holds is evicted')
-    const row = this.#queue(name).find((each) => any || each.fencingToken === fencingToken)
-    if (row) row.dead = true
+    const ignoresToken = this.#hasBug('a force release ignores the fencing token')
+    const row = this.#getQueue(name).find(
+      (other) => ignoresToken || other.fencingToken === fencingToken,
+    )
+    if (row) row.isRemoved = true
     if (row && !row.retained) this.#addTombstone(row.ownerToken, now, true)
     this.#grant(now)
     return row !== undefined
   }
 
   /** Returns snapshots of the queues. Read-only, so expired entries are skipped but not removed. */
-  view(prefix: string, { monotonicMs }: ClockReading): QueueSnapshot[] {
+  list(prefix: string, { monotonicMs }: ClockReading): QueueSnapshot[] {
     const alive = this.#rows.filter(
-      (row) => !row.dead && (row.until > monotonicMs || this.#hasMistake('nothing lapses')),
+      (row) => !row.isRemoved && (row.expiresAt > monotonicMs || this.#hasBug('nothing expires')),
     )
     const names = new Set(alive.map(({ name }) => name).filter((name) => name.startsWith(prefix)))
     return [...names].sort().map((name) => {
@@ -206,26 +214,28 @@ export class Model {
         rows.slice(0, index + 1).reduce((sum, { weight }) => sum + weight, 0),
       )
       const { capacity } = rows[0]!
-      const views = rows.map((row, index) => view(row, monotonicMs, weights[index]! <= capacity))
+      const snapshots = rows.map((row, index) =>
+        toSnapshot(row, monotonicMs, weights[index]! <= capacity),
+      )
       return {
         name,
         capacity,
-        holders: views.filter((_, index) => weights[index]! <= capacity),
-        waiters: views.filter((_, index) => weights[index]! > capacity),
+        holders: snapshots.filter((_, index) => weights[index]! <= capacity),
+        waiters: snapshots.filter((_, index) => weights[index]! > capacity),
       }
     })
   }
 
-  ids(name: string): string[] {
-    return this.#queue(name).map(({ ownerToken }) => ownerToken)
+  getOwnerTokens(name: string): string[] {
+    return this.#getQueue(name).map(({ ownerToken }) => ownerToken)
   }
 
   /** Returns the fencing tokens of a lock's holders and waiters, as of its last command. */
-  standing(name: string): { readonly holders: number[]; readonly waiters: number[] } {
-    const rows = this.#queue(name)
+  getQueueState(name: string): { readonly holders: number[]; readonly waiters: number[] } {
+    const rows = this.#getQueue(name)
     return {
-      holders: rows.filter((row) => this.#holds(row)).map(({ fencingToken }) => fencingToken),
-      waiters: rows.filter((row) => !this.#holds(row)).map(({ fencingToken }) => fencingToken),
+      holders: rows.filter((row) => this.#isHolder(row)).map(({ fencingToken }) => fencingToken),
+      waiters: rows.filter((row) => !this.#isHolder(row)).map(({ fencingToken }) => fencingToken),
     }
   }
 
@@ -233,109 +243,109 @@ export class Model {
     return this.#find(ref)?.detached ?? false
   }
 
-  fencingTokenOf(ref: RequestRef): number | undefined {
+  getFencingToken(ref: RequestRef): number | undefined {
     return this.#find(ref)?.fencingToken
   }
 
   /** The live entries of `name`, in order. */
-  #queue(name: string): Row[] {
-    return this.#rows.filter((row) => row.name === name && !row.dead)
+  #getQueue(name: string): Row[] {
+    return this.#rows.filter((row) => row.name === name && !row.isRemoved)
   }
 
   /** A row holds if the weights of all rows up to it fit into the capacity. */
-  #holds(row: Row): boolean {
-    if (this.#hasMistake('whoever fits holds') && row.heldAt !== undefined) return true
-    const rows = this.#queue(row.name)
-    const skips =
-      this.#hasMistake('whoever fits holds') ||
-      (this.#hasMistake('a try overtakes waiters') && !row.blocking)
-    const before = rows
+  #isHolder(row: Row): boolean {
+    if (this.#hasBug('any request that fits is granted') && row.heldAt !== undefined) return true
+    const rows = this.#getQueue(row.name)
+    const skipsWaiters =
+      this.#hasBug('any request that fits is granted') ||
+      (this.#hasBug('a non-blocking acquire overtakes waiters') && !row.blocking)
+    const rowsAhead = rows
       .slice(0, rows.indexOf(row))
-      .filter((each) => !skips || each.heldAt !== undefined)
-    return before.reduce((sum, { weight }) => sum + weight, row.weight) <= row.capacity
+      .filter((other) => !skipsWaiters || other.heldAt !== undefined)
+    return rowsAhead.reduce((sum, { weight }) => sum + weight, row.weight) <= row.capacity
   }
 
   #grant(now: ClockReading): void {
     for (const row of this.#rows) {
-      if (row.dead || row.heldAt !== undefined || !this.#holds(row)) continue
+      if (row.isRemoved || row.heldAt !== undefined || !this.#isHolder(row)) continue
       row.heldAt = now.monotonicMs
       const { claimTimeoutMs, waiterTtlMs } = row
       const hasClaimTimeout =
-        claimTimeoutMs !== undefined &&
-        !this.#hasMistake('a promoted waiter ignores its claim timeout')
-      row.until =
+        claimTimeoutMs !== undefined && !this.#hasBug('a promoted waiter ignores its claim timeout')
+      row.expiresAt =
         now.monotonicMs + (hasClaimTimeout ? claimTimeoutMs * CLAIM_LEASE_FACTOR : waiterTtlMs)
     }
   }
 
   /** Removes the expired entries of one queue. A command never prunes other queues. */
   #prune(name: string, now: ClockReading, isTry = false): void {
-    if (this.#hasMistake('nothing lapses')) return
-    const rows = this.#queue(name)
+    if (this.#hasBug('nothing expires')) return
+    const rows = this.#getQueue(name)
     for (const row of rows) {
-      const until = this.#hasMistake('everything lapses early')
-        ? (row.until + row.enqueuedAt) / 2
-        : row.until
-      if (until <= now.monotonicMs) row.dead = true
+      const expiresAt = this.#hasBug('everything expires early')
+        ? (row.expiresAt + row.enqueuedAt) / 2
+        : row.expiresAt
+      if (expiresAt <= now.monotonicMs) row.isRemoved = true
     }
-    if (!this.#hasMistake('silent waiters are promoted one after another'))
+    if (!this.#hasBug('silent waiters are promoted one after another'))
       this.#endRollCall(rows, now.monotonicMs, isTry)
     for (const row of rows)
-      if (row.dead && row.isUnclaimed && row.claimTimeoutMs !== undefined)
+      if (row.isRemoved && row.isUnclaimed && row.claimTimeoutMs !== undefined)
         this.#addTombstone(row.ownerToken, now, false)
     this.#grant(now)
   }
 
   #endRollCall(rows: readonly Row[], nowMs: number, isTry: boolean): void {
-    const starts = rows.flatMap(({ dead, heldAt, retained, startedAt }) =>
-      dead && heldAt !== undefined ? [retained ? startedAt : heldAt] : [],
+    const rollCallStarts = rows.flatMap(({ isRemoved, heldAt, retained, startedAt }) =>
+      isRemoved && heldAt !== undefined ? [retained ? startedAt : heldAt] : [],
     )
-    if (starts.length === 0) return
+    if (rollCallStarts.length === 0) return
     const waiters = rows.filter(
       (row) => row.heldAt === undefined && row.claimTimeoutMs !== undefined,
     )
     const silent = waiters.filter(
       (row) =>
         row.startedAt <= nowMs - row.claimTimeoutMs! ||
-        this.#hasMistake('a roll call removes waiters that have answered'),
+        this.#hasBug('a roll call removes waiters that have renewed'),
     )
     const wasReachable = isTry || waiters.some((row) => row.startedAt > nowMs - row.claimTimeoutMs!)
     for (const row of silent) {
       const claimTimeoutMs = row.claimTimeoutMs!
-      if (wasReachable && Math.min(...starts) <= nowMs - claimTimeoutMs) row.dead = true
-      else if (row.until > nowMs + claimTimeoutMs)
-        Object.assign(row, { startedAt: nowMs, until: nowMs + claimTimeoutMs })
+      if (wasReachable && Math.min(...rollCallStarts) <= nowMs - claimTimeoutMs)
+        row.isRemoved = true
+      else if (row.expiresAt > nowMs + claimTimeoutMs)
+        Object.assign(row, { startedAt: nowMs, expiresAt: nowMs + claimTimeoutMs })
     }
   }
 
   #isInRollCall({ name, claimTimeoutMs = -Infinity }: Row, now: ClockReading): boolean {
-    return this.#firstEnd(this.#queue(name)) <= now.monotonicMs + claimTimeoutMs
+    return this.#getEarliestExpiry(this.#getQueue(name)) <= now.monotonicMs + claimTimeoutMs
   }
 
   #find(ref: RequestRef): Row | undefined {
     return this.#rows.find(
       (row) =>
         row.ownerToken === ref.ownerToken &&
-        (row.name === ref.name || this.#hasMistake('an id counts for every name')) &&
-        !row.dead &&
-        (!row.retained || this.#hasMistake('what lingers is renewed')),
+        (row.name === ref.name || this.#hasBug('an owner token is valid for every name')) &&
+        !row.isRemoved &&
+        (!row.retained || this.#hasBug('a retained request can be renewed')),
     )
   }
 
   #revive(ref: RequestRef, now: ClockReading): Row | undefined {
     const row = this.#rows.findLast(
-      (each) => each.ownerToken === ref.ownerToken && each.name === ref.name && each.dead,
+      (other) => other.ownerToken === ref.ownerToken && other.name === ref.name && other.isRemoved,
     )
     if (!row) return undefined
-    const left = row.until > now.monotonicMs
-    if (left !== this.#hasMistake('a renewal brings back what left')) return undefined
-    row.dead = false
-    row.until = now.monotonicMs + row.ttlMs
+    const wasReleased = row.expiresAt > now.monotonicMs
+    if (wasReleased !== this.#hasBug('a renewal restores a released request')) return undefined
+    row.isRemoved = false
+    row.expiresAt = now.monotonicMs + row.ttlMs
     return row
   }
 
   #nextFencingToken(rows: readonly Row[], now: ClockReading): number {
-    if (this.#hasMistake('fences begin anew in an empty queue'))
+    if (this.#hasBug('fencing tokens restart in an empty queue'))
       return Math.max(0, ...rows.map(({ fencingToken }) => fencingToken)) + 1
     this.#lastFencingToken = Math.max(this.#lastFencingToken + 1, Math.floor(now.wallMs * 1000))
     return this.#lastFencingToken
@@ -343,24 +353,26 @@ export class Model {
 
   #createStatusResult(row: Row, now: ClockReading): Exclude<AcquireResult, { status: 'rejected' }> {
     const { fencingToken } = row
-    const ttlMs = row.until - now.monotonicMs
-    if (this.#holds(row)) return { status: 'held', fencingToken, ttlMs }
-    const rows = this.#queue(row.name)
+    const ttlMs = row.expiresAt - now.monotonicMs
+    if (this.#isHolder(row)) return { status: 'held', fencingToken, ttlMs }
+    const rows = this.#getQueue(row.name)
     const ahead = rows.indexOf(row)
-    const first = !this.#holds(row) && (ahead === 0 || this.#holds(rows[ahead - 1]!))
+    const isFirstWaiter = !this.#isHolder(row) && (ahead === 0 || this.#isHolder(rows[ahead - 1]!))
     return {
       status: 'waiting',
       fencingToken,
       ttlMs,
       ahead,
       retryAfterMs:
-        first || this.#isInRollCall(row, now) ? this.#firstEnd(rows) - now.monotonicMs : ttlMs,
+        isFirstWaiter || this.#isInRollCall(row, now)
+          ? this.#getEarliestExpiry(rows) - now.monotonicMs
+          : ttlMs,
     }
   }
 
   #createRejectedResult(rows: readonly Row[], now: ClockReading) {
     const holder = rows[0]?.metadata
-    const retryAfterMs = this.#firstEnd(rows) - now.monotonicMs
+    const retryAfterMs = this.#getEarliestExpiry(rows) - now.monotonicMs
     return {
       status: 'rejected' as const,
       retryAfterMs,
@@ -368,8 +380,8 @@ export class Model {
     }
   }
 
-  #firstEnd(rows: readonly Row[]): number {
-    return Math.min(...rows.filter((row) => this.#holds(row)).map(({ until }) => until))
+  #getEarliestExpiry(rows: readonly Row[]): number {
+    return Math.min(...rows.filter((row) => this.#isHolder(row)).map(({ expiresAt }) => expiresAt))
   }
 
   /** @param ifTombstoned - The result for a tombstone that is not from a force release. */
@@ -378,30 +390,33 @@ export class Model {
     now: ClockReading,
     ifTombstoned: NotFoundResult,
   ): NotFoundResult {
-    const { until = 0, isForceReleased = false } = this.#tombstones.get(ownerToken) ?? {}
-    if (until <= now.monotonicMs) return { status: 'not-found' }
-    return isForceReleased && !this.#hasMistake('the owner of an evicted entry is not told')
+    const { expiresAt = 0, isForceReleased = false } = this.#tombstones.get(ownerToken) ?? {}
+    if (expiresAt <= now.monotonicMs) return { status: 'not-found' }
+    return isForceReleased && !this.#hasBug('a force release is not reported to the owner')
       ? { status: 'not-found', forceReleased: true }
       : ifTombstoned
   }
 
-  #addTombstone(id: string, now: ClockReading, isForceReleased: boolean): void {
-    this.#tombstones.set(id, { until: now.monotonicMs + TOMBSTONE_TTL_MS, isForceReleased })
+  #addTombstone(ownerToken: string, now: ClockReading, isForceReleased: boolean): void {
+    this.#tombstones.set(ownerToken, {
+      expiresAt: now.monotonicMs + TOMBSTONE_TTL_MS,
+      isForceReleased,
+    })
   }
 
-  #hasMistake(mistake: Mistake): boolean {
-    return this.#mistake === mistake
+  #hasBug(bug: QueueBug): boolean {
+    return this.#bug === bug
   }
 }
 
-function view(row: Row, nowMs: number, holds: boolean): RequestSnapshot {
+function toSnapshot(row: Row, nowMs: number, isHolder: boolean): RequestSnapshot {
   return {
     fencingToken: row.fencingToken,
     weight: row.weight,
     ageMs: nowMs - row.enqueuedAt,
-    remainingMs: row.until - nowMs,
+    remainingMs: row.expiresAt - nowMs,
     retained: row.retained,
-    ...(holds ? { heldMs: nowMs - (row.heldAt ?? nowMs) } : {}),
+    ...(isHolder ? { heldMs: nowMs - (row.heldAt ?? nowMs) } : {}),
     ...(row.metadata === undefined ? {} : { metadata: row.metadata }),
   }
 }

@@ -10,12 +10,12 @@ import type { Backend } from '../../../src/contract.ts'
 import { createBackend } from '../../../src/backends/cas/index.ts'
 import { connect } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { conforms, inRealTime } from '../../conformance/helpers/suite.ts'
+import { describeConformance, createRealTimeFixture } from '../../conformance/helpers/suite.ts'
 import { startWorkers, createTempDirectory } from '../../helpers/workers.ts'
 
 const DAY_MS = 86_400_000
 
-conforms('a drive', () => {
+describeConformance('a drive', () => {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-'))
   mkdirSync(join(directory, 'names'))
   // Here, all processes read one clock.
@@ -25,7 +25,7 @@ conforms('a drive', () => {
         maxClockSkewMs: 0,
       }),
     )
-  return inRealTime(open, () => rmSync(directory, { recursive: true }))
+  return createRealTimeFixture(open, () => rmSync(directory, { recursive: true }))
 })
 
 test('behind FUSE, processes exclude each other, and a client of the underlying disk is rejected', async ({

@@ -10,7 +10,7 @@ import { redis } from '../../../src/backends/redis/index.ts'
 import { createBackendForUrl } from '../../../src/connect.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../harness/connect.ts'
-import { conforms, inRealTime } from '../../conformance/helpers/suite.ts'
+import { describeConformance, createRealTimeFixture } from '../../conformance/helpers/suite.ts'
 import { readPage } from '../../../tools/docs/pages.ts'
 import { filterAclRules } from '../../../harness/servers/redis-compat.ts'
 import { IS_MATRIX } from '../../helpers/settings.ts'
@@ -28,13 +28,17 @@ const sentinels = closeAfterFile(await SentinelGroup.start())
 const cluster = closeAfterFile(await ClusterGroup.start())
 
 if (IS_MATRIX) {
-  conforms('a primary under sentinels', () => inRealTime(() => createBackendForUrl(sentinels.url)))
-  conforms('a cluster', () => inRealTime(() => createBackendForUrl(cluster.url)))
-  conforms('a cluster through node-redis', async () => {
+  describeConformance('a primary under sentinels', () =>
+    createRealTimeFixture(() => createBackendForUrl(sentinels.url)),
+  )
+  describeConformance('a cluster', () =>
+    createRealTimeFixture(() => createBackendForUrl(cluster.url)),
+  )
+  describeConformance('a cluster through node-redis', async () => {
     const client = createCluster({ rootNodes: cluster.servers.map(({ url }) => ({ url })) })
     client.on('error', () => {})
     await client.connect()
-    return inRealTime(
+    return createRealTimeFixture(
       () => redis(client),
       () => client.destroy(),
     )

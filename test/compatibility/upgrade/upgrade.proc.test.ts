@@ -21,7 +21,7 @@ import type { Backend, Command } from '../../../src/contract.ts'
 import { versionError } from '../../../src/backends/shared/errors.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import type { BackendFixture } from '../../../src/testing/index.ts'
-import { conforms, inRealTime } from '../../conformance/helpers/suite.ts'
+import { describeConformance, createRealTimeFixture } from '../../conformance/helpers/suite.ts'
 import type * as connecting from '../../../src/connect.ts'
 import {
   DatabaseServer,
@@ -240,12 +240,12 @@ describe.each(servers)('%s', (name, start) => {
         roots.map((root) => load(root, 'connect.ts')),
       )) as (typeof connecting)[]
       const url = server.url()
-      return inRealTime(() =>
+      return createRealTimeFixture(() =>
         inTurn(versions.map(({ createBackendForUrl }) => createBackendForUrl(url))),
       )
     }
     // etcd counts leases in seconds, and ends them late.
-    conforms(
+    describeConformance(
       'when each request goes to the other one',
       open,
       name === 'etcd' ? { ttlMs: 4000 } : {},

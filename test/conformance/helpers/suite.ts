@@ -11,7 +11,7 @@ import { conformance } from '../../../src/testing/index.ts'
  * @param createBackend - Creates a backend, as a separate process would.
  * @param teardown - Frees the resources that the backends share.
  */
-export function inRealTime(
+export function createRealTimeFixture(
   createBackend: () => Backend,
   teardown: () => unknown = () => {},
 ): BackendFixture {
@@ -26,18 +26,18 @@ interface Options {
   readonly skip?: readonly string[]
 }
 
-export function conforms(
+export function describeConformance(
   name: string,
-  make: () => Promise<BackendFixture> | BackendFixture,
+  createFixture: () => Promise<BackendFixture> | BackendFixture,
   { concurrent = true, skip = [], ...options }: Options = {},
 ): void {
-  const tests = conformance(async () => make(), options)
-  const unknown = skip.filter((skipped) => !tests.some((each) => each.name === skipped))
+  const tests = conformance(async () => createFixture(), options)
+  const unknown = skip.filter((skipped) => !tests.some((testCase) => testCase.name === skipped))
   if (unknown.length > 0)
     throw new Error(`the conformance suite has no such cases: ${unknown.join('; ')}`)
   describe.each([name])('%s', { concurrent }, () => {
-    test.for(tests)('$name', (each, context) =>
-      skip.includes(each.name) ? context.skip() : each.run(),
+    test.for(tests)('$name', (testCase, context) =>
+      skip.includes(testCase.name) ? context.skip() : testCase.run(),
     )
   })
 }

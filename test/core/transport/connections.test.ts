@@ -7,7 +7,7 @@ import type { ConnectOptions, Locks } from '../../../src/index.ts'
 import { connect } from '../../../src/index.ts'
 import type { SimulatedTime } from '../../../src/testing/simulated.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
-import { viewOf } from '../../conformance/helpers/view.ts'
+import { createBackendView } from '../../conformance/helpers/backend-view.ts'
 
 interface Fixture {
   readonly time: SimulatedTime
@@ -26,7 +26,7 @@ function setUp(options: ConnectOptions = {}): Fixture {
   const time = simulatedTime()
   const runtime = time.runtime()
   const sharedBackend = memoryBackend({ clocks: time.runtime() })
-  const view = viewOf(sharedBackend)
+  const view = createBackendView(sharedBackend)
   let lost: 'requests' | 'replies' | undefined
   let rejectInFlight: (error: Error) => void = () => {}
   const openConnection = (): Promise<never> => {
@@ -68,7 +68,7 @@ function setUp(options: ConnectOptions = {}): Fixture {
   const fixture = {
     time,
     locks: connect(backend, { runtime, ...options }),
-    peer: connect(viewOf(sharedBackend), { runtime: time.runtime() }),
+    peer: connect(createBackendView(sharedBackend), { runtime: time.runtime() }),
     drop: (direction: 'requests' | 'replies') => void (lost = direction),
     connectionCount: 1,
     replyMs: 1,
