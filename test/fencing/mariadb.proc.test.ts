@@ -7,8 +7,8 @@ import type { SqlRows } from '../../src/fencing/sql.ts'
 import { sqlGuard } from '../../src/fencing/index.ts'
 import { readSection } from '../../tools/docs/pages.ts'
 import { DatabaseServer, MARIADB } from '../../harness/servers/database.ts'
-import type { Cell, Found } from './helpers/cell.ts'
-import { everyGuard } from './helpers/cell.ts'
+import type { Register, AccessResult } from './helpers/guard-suite.ts'
+import { testGuard } from './helpers/guard-suite.ts'
 import { testPruning } from './helpers/pruning.ts'
 
 const guard = sqlGuard('mysql')
@@ -20,9 +20,9 @@ describe.skipIf(DatabaseServer.isMissing(MARIADB))('MariaDB', () => {
   beforeAll(async () => {
     server = await DatabaseServer.start(MARIADB)
     const login = { host: '127.0.0.1', port: server.port, user: 'root' }
-    const first = createPool(login)
-    await first.query('CREATE DATABASE app')
-    await first.end()
+    const bootstrapPool = createPool(login)
+    await bootstrapPool.query('CREATE DATABASE app')
+    await bootstrapPool.end()
     pool = createPool({ ...login, database: 'app', connectionLimit: 20 })
     await pool.query(guard.schema)
     await pool.query(
@@ -34,11 +34,11 @@ describe.skipIf(DatabaseServer.isMissing(MARIADB))('MariaDB', () => {
     await server.end()
   })
 
-  const through =
+  const queryWith =
     (connection: PoolConnection) =>
     async (sql: string, params: (string | bigint)[]): Promise<SqlRows> =>
       (await connection.query<RowDataPacket[]>(sql, params))[0]
-  const prepared =
+  const executeWith =
     (connection: PoolConnection) =>
     async (sql: string, params: (string | bigint)[]): Promise<SqlRows> =>
       (await connection.execute<RowDataPacket[]>(sql, params))[0]
@@ -58,23 +58,23 @@ describe.skipIf(DatabaseServer.isMissing(MARIADB))('MariaDB', () => {
     }
   }
 
-  async function touch(connection: PoolConnection, name: string): Promise<Found> {
+  async function touch(connection: PoolConnection, name: string): Promise<AccessResult> {
     await connection.query('UPDATE cell SET accesses = accesses + 1 WHERE name = ?', [name])
     const sql = 'SELECT version, accesses AS `order` FROM cell WHERE name = ? FOR UPDATE'
-    return (await connection.query<(Found & RowDataPacket)[]>(sql, [name]))[0][0]!
+    return (await connection.query<(AccessResult & RowDataPacket)[]>(sql, [name]))[0][0]!
   }
 
-  everyGuard(
-    async (name): Promise<Cell> => {
+  testGuard(
+    async (name): Promise<Register> => {
       await pool.query('INSERT INTO cell VALUES (?, 0, 0)', [name])
-      const access = (holder: Holder, version?: number): Promise<Found> =>
+      const access = (holder: Holder, version?: number): Promise<AccessResult> =>
         withRetries(() =>
           transaction(async (connection) => {
-            await guard.check(holder, through(connection))
-            const found = await touch(connection, name)
+            await guard.check(holder, queryWith(connection))
+            const result = await touch(connection, name)
             if (version !== undefined)
               await connection.query('UPDATE cell SET version = ? WHERE name = ?', [version, name])
-            return found
+            return result
           }),
         )
       return {
@@ -85,33 +85,36 @@ describe.skipIf(DatabaseServer.isMissing(MARIADB))('MariaDB', () => {
     { runs: 10 },
   )
 
-  test('a transaction that began to read before the new holder came does not take an old look for the present', async () => {
+  test('a transaction whose snapshot predates the new holder does not accept a stale token', async () => {
     await transaction((connection) =>
-      guard.check({ prefix: '', name: 'old', fencingToken: 1n }, through(connection)),
+      guard.check({ prefix: '', name: 'old', fencingToken: 1n }, queryWith(connection)),
     )
-    const late = transaction(async (connection) => {
+    const staleCheck = transaction(async (connection) => {
       await connection.query('SELECT * FROM holdfast_fencing_tokens')
       await transaction((other) =>
-        guard.check({ prefix: '', name: 'old', fencingToken: 2n }, through(other)),
+        guard.check({ prefix: '', name: 'old', fencingToken: 2n }, queryWith(other)),
       )
-      await guard.check({ prefix: '', name: 'old', fencingToken: 1n }, through(connection))
+      await guard.check({ prefix: '', name: 'old', fencingToken: 1n }, queryWith(connection))
     })
-    await expect(late).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN', latestToken: 2n })
+    await expect(staleCheck).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN', latestToken: 2n })
   })
 
-  test('prepared statements will do, and names that differ in their case are two', async () => {
+  test('prepared statements work, and names that differ in case are distinct', async () => {
     await transaction(async (connection) => {
       await guard.check(
         { prefix: '', name: 'Name', fencingToken: 2n ** 53n - 1n },
-        prepared(connection),
+        executeWith(connection),
       )
-      await guard.check({ prefix: '', name: 'name', fencingToken: 1n }, prepared(connection))
-      await guard.check({ prefix: '', name: 'name ', fencingToken: 1n }, prepared(connection))
+      await guard.check({ prefix: '', name: 'name', fencingToken: 1n }, executeWith(connection))
+      await guard.check({ prefix: '', name: 'name ', fencingToken: 1n }, executeWith(connection))
     })
-    const late = transaction((connection) =>
-      guard.check({ prefix: '', name: 'Name', fencingToken: 2n ** 53n - 2n }, prepared(connection)),
+    const staleCheck = transaction((connection) =>
+      guard.check(
+        { prefix: '', name: 'Name', fencingToken: 2n ** 53n - 2n },
+        executeWith(connection),
+      ),
     )
-    await expect(late).rejects.toMatchObject({
+    await expect(staleCheck).rejects.toMatchObject({
       code: 'STALE_FENCING_TOKEN',
       latestToken: 2n ** 53n - 1n,
     })
@@ -124,7 +127,7 @@ describe.skipIf(DatabaseServer.isMissing(MARIADB))('MariaDB', () => {
     const check = (lastCharacter: string, fencingToken: bigint): Promise<void> =>
       guard.check(
         { prefix: 'p'.repeat(512), name: 'n'.repeat(511) + lastCharacter, fencingToken },
-        through(connection),
+        queryWith(connection),
       )
     await check('a', 2n)
     await check('b', 1n)
@@ -147,9 +150,9 @@ describe.skipIf(DatabaseServer.isMissing(MARIADB))('MariaDB', () => {
       await connection.query(`SET SESSION default_storage_engine = ${engine}`)
       await connection.query(guard.schema)
       await connection.beginTransaction()
-      await guard.check({ prefix: '', name: 'a', fencingToken: 2n }, through(connection))
+      await guard.check({ prefix: '', name: 'a', fencingToken: 2n }, queryWith(connection))
       await connection.rollback()
-      await guard.check({ prefix: '', name: 'a', fencingToken: 1n }, through(connection))
+      await guard.check({ prefix: '', name: 'a', fencingToken: 1n }, queryWith(connection))
     },
   )
 
@@ -162,7 +165,7 @@ describe.skipIf(DatabaseServer.isMissing(MARIADB))('MariaDB', () => {
     await connection.query("/*M! SET SESSION sql_mode = 'ANSI' */")
     const newGuard = sqlGuard('mysql')
     const check = (): Promise<void> =>
-      newGuard.check({ prefix: '', name: 'a', fencingToken: 1n }, prepared(connection))
+      newGuard.check({ prefix: '', name: 'a', fencingToken: 1n }, executeWith(connection))
     await expect(check()).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
     const message = await check().catch(String)
     await connection.query(/ALTER TABLE .*/.exec(String(message))![0])
@@ -181,20 +184,20 @@ describe.skipIf(DatabaseServer.isMissing(MARIADB))('MariaDB', () => {
       // Even the first check of a guard must not start the transaction's snapshot.
       await sqlGuard('mysql').check(
         { prefix: '', name: first, fencingToken: 2n },
-        through(connection),
+        queryWith(connection),
       )
       await transaction(async (other) => {
-        await guard.check({ prefix: '', name: second, fencingToken: 1n }, through(other))
+        await guard.check({ prefix: '', name: second, fencingToken: 1n }, queryWith(other))
         await other.query('UPDATE cell SET version = 1 WHERE name = ?', [second])
       })
-      await guard.check({ prefix: '', name: second, fencingToken: 2n }, through(connection))
-      const rows = await through(connection)('SELECT version FROM cell WHERE name = ?', [second])
+      await guard.check({ prefix: '', name: second, fencingToken: 2n }, queryWith(connection))
+      const rows = await queryWith(connection)('SELECT version FROM cell WHERE name = ?', [second])
       expect(rows).toEqual([{ version: 1 }])
     },
   )
 
   testPruning('mysql', (sql, params) =>
-    transaction((connection) => through(connection)(sql, params)),
+    transaction((connection) => queryWith(connection)(sql, params)),
   )
 
   test.for(['MariaDB', 'MySQL'])(
@@ -208,29 +211,29 @@ describe.skipIf(DatabaseServer.isMissing(MARIADB))('MariaDB', () => {
       const idle = await pool.getConnection()
       onTestFinished(() => idle.destroy())
       await idle.beginTransaction()
-      await guard.check({ prefix: '', name: product, fencingToken: 2n }, through(idle))
+      await guard.check({ prefix: '', name: product, fencingToken: 2n }, queryWith(idle))
       // Set last, so that the timeout cannot elapse before the check on a busy machine.
       await idle.query(statement!.replace('30', '1'))
       // The lower token passes only if the idle transaction was rolled back.
       await transaction((next) =>
-        guard.check({ prefix: '', name: product, fencingToken: 1n }, through(next)),
+        guard.check({ prefix: '', name: product, fencingToken: 1n }, queryWith(next)),
       )
       await expect(idle.commit()).rejects.toBeInstanceOf(Error)
     },
   )
 
-  test('two connections with different charsets mean the same lock', async () => {
+  test('two connections with different charsets share the token of a name', async () => {
     const login = { host: '127.0.0.1', port: server.port, user: 'root', database: 'app' }
-    const old = createPool({ ...login, charset: 'latin1' })
-    onTestFinished(() => old.end())
+    const latin1Pool = createPool({ ...login, charset: 'latin1' })
+    onTestFinished(() => latin1Pool.end())
     await transaction((connection) =>
-      guard.check({ prefix: '', name: 'José', fencingToken: 2n }, through(connection)),
+      guard.check({ prefix: '', name: 'José', fencingToken: 2n }, queryWith(connection)),
     )
-    const late = guard.check(
+    const staleCheck = guard.check(
       { prefix: '', name: 'José', fencingToken: 1n },
-      through(await old.getConnection()),
+      queryWith(await latin1Pool.getConnection()),
     )
-    await expect(late).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN', latestToken: 2n })
+    await expect(staleCheck).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN', latestToken: 2n })
   })
 })
 

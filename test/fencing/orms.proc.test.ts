@@ -1,4 +1,7 @@
-/** The lines for ORMs in the documents, on a real PostgreSQL: `connect` with the database object, and a guard in a transaction. */
+/**
+ * The documented snippets for ORMs, on a real PostgreSQL: `connect` with the database object, and a
+ * guard in a transaction.
+ */
 import { execFileSync } from 'node:child_process'
 import { randomUUID } from 'node:crypto'
 import { existsSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
@@ -13,48 +16,48 @@ import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
 interface Orm {
   /** The code that creates the database object, and the code that closes it. */
-  readonly made: string
-  readonly ended: string
+  readonly setupCode: string
+  readonly teardownCode: string
   /** The line of docs/backends/postgres.md. */
-  readonly connected?: string
+  readonly connectCode?: string
   /** The method that runs a transaction, if docs/fencing-tokens.md has no complete program. */
   readonly transaction?: string
 }
 
 const ORMS: Readonly<Record<string, Orm>> = {
   Drizzle: {
-    made: `const { sql } = await import('drizzle-orm')
+    setupCode: `const { sql } = await import('drizzle-orm')
       const { drizzle } = await import('drizzle-orm/node-postgres')
       const db = drizzle(url)`,
-    connected: 'connect(db)',
-    ended: 'await db.$client.end()',
+    connectCode: 'connect(db)',
+    teardownCode: 'await db.$client.end()',
   },
   Kysely: {
-    made: `const { CompiledQuery, Kysely, PostgresDialect } = await import('kysely')
+    setupCode: `const { CompiledQuery, Kysely, PostgresDialect } = await import('kysely')
       const pool = new Pool({ connectionString: url })
       const db = new Kysely({ dialect: new PostgresDialect({ pool }) })`,
-    connected: 'connect(pool)',
-    ended: 'await db.destroy()',
+    connectCode: 'connect(pool)',
+    teardownCode: 'await db.destroy()',
   },
   Knex: {
-    made: `const { default: Knex } = await import('knex')
+    setupCode: `const { default: Knex } = await import('knex')
       const knex = Knex({ client: 'pg', connection: url })`,
-    connected: 'connect(new Pool(knex.client.connectionSettings))',
+    connectCode: 'connect(new Pool(knex.client.connectionSettings))',
     transaction: 'knex.transaction',
-    ended: 'await knex.destroy()',
+    teardownCode: 'await knex.destroy()',
   },
   TypeORM: {
-    made: `const { DataSource } = await import('typeorm')
+    setupCode: `const { DataSource } = await import('typeorm')
       const dataSource = await new DataSource({ type: 'postgres', url }).initialize()`,
-    connected: 'connect(dataSource.driver.master)',
+    connectCode: 'connect(dataSource.driver.master)',
     transaction: 'dataSource.transaction',
-    ended: 'await dataSource.destroy()',
+    teardownCode: 'await dataSource.destroy()',
   },
   Prisma: {
-    made: `const { PrismaPg } = await import('@prisma/adapter-pg')
+    setupCode: `const { PrismaPg } = await import('@prisma/adapter-pg')
       const { PrismaClient } = await import('./generated/client.js')
       const prisma = new PrismaClient({ adapter: new PrismaPg({ connectionString: url }) })`,
-    ended: 'await prisma.$disconnect()',
+    teardownCode: 'await prisma.$disconnect()',
   },
 }
 
@@ -79,17 +82,22 @@ beforeAll(async () => {
 afterAll(() => server?.end())
 
 /** @param cwd the folder from which the program imports packages */
-function run({ made, ended }: Orm, code: string, cwd: string = resolve('.')): string {
-  const from = (file: string): string => JSON.stringify(pathToFileURL(resolve('dist', file)).href)
+function runWithOrm(
+  { setupCode, teardownCode }: Orm,
+  code: string,
+  cwd: string = resolve('.'),
+): string {
+  const distUrl = (file: string): string =>
+    JSON.stringify(pathToFileURL(resolve('dist', file)).href)
   const program = `
     import pg from 'pg'
-    import { connect } from ${from('index.js')}
-    import { sqlGuard } from ${from('fencing/index.js')}
+    import { connect } from ${distUrl('index.js')}
+    import { sqlGuard } from ${distUrl('fencing/index.js')}
     const { Pool } = pg
     const url = 'postgres://test@127.0.0.1:${server.port}/postgres'
-    ${made}
+    ${setupCode}
     ${code}
-    ${ended}`
+    ${teardownCode}`
   return runProgram(program, cwd)
 }
 
@@ -110,7 +118,7 @@ function runProgram(program: string, cwd: string): string {
 }
 
 /** A new project in the folder of the loaders, with the client that Prisma generates. */
-function projectOfPrisma(): string {
+function createPrismaProject(): string {
   const folder = mkdtempSync(join(LOADERS, 'prisma-'))
   onTestFinished(() => rmSync(folder, { recursive: true, force: true }))
   const schema = BLOCKS.find(({ language }) => language === 'prisma')!.code
@@ -155,21 +163,21 @@ function findFencedTransaction(name: string, { transaction }: Orm): string {
   })`
 }
 
-const titled = Object.entries(ORMS)
+const ormEntries = Object.entries(ORMS)
 
-test.skipIf(isMissing).for(titled.filter(([, { connected }]) => connected))(
-  '%s: connect takes it',
+test.skipIf(isMissing).for(ormEntries.filter(([, { connectCode }]) => connectCode))(
+  '%s: connect accepts the documented argument',
   ([name, orm]) => {
-    expect(readPage('docs/backends/postgres.md')).toContain(`| ${name} | \`${orm.connected}\` |`)
-    const code = `const locks = ${orm.connected}
+    expect(readPage('docs/backends/postgres.md')).toContain(`| ${name} | \`${orm.connectCode}\` |`)
+    const code = `const locks = ${orm.connectCode}
     console.log(await locks.run('a', ({ fencingToken }) => typeof fencingToken))
     await locks.close()`
-    expect(run(orm, code)).toBe('bigint\n')
+    expect(runWithOrm(orm, code)).toBe('bigint\n')
   },
 )
 
-test.skipIf(isMissing).for(titled)(
-  '%s: a late holder is refused, in the transaction',
+test.skipIf(isMissing).for(ormEntries)(
+  '%s: a stale holder is rejected inside the transaction',
   ([name, orm], { skip }) => {
     if (name === 'Prisma' && !hasPrisma)
       return skip('Prisma is not installed: npm run test:matrix loaders brings it')
@@ -186,7 +194,7 @@ test.skipIf(isMissing).for(titled)(
     // A transaction that fails also takes back what the check remembered.
     await access(9n, () => { throw new Error('mine') }).catch(({ message }) => console.log(message))
     await access(3n)`
-    expect(run(orm, code, name === 'Prisma' ? projectOfPrisma() : undefined)).toBe(
+    expect(runWithOrm(orm, code, name === 'Prisma' ? createPrismaProject() : undefined)).toBe(
       'STALE_FENCING_TOKEN\nmine\n',
     )
   },
@@ -235,7 +243,7 @@ test.skipIf(isMissing).for(['pg', 'Drizzle', 'Kysely', 'Prisma'])(
       .replace(healthy, () => `${stalled}.catch(() => console.log('rejected'))\n${healthy}`)
       .replace('postgres://localhost', url)
       .replace('process.env.DATABASE_URL', `'${url}'`)
-    const cwd = name === 'Prisma' ? projectOfPrisma() : resolve('.')
+    const cwd = name === 'Prisma' ? createPrismaProject() : resolve('.')
     expect(runProgram(program, cwd)).toBe('rejected\n')
     expect((await admin.query('SELECT balance FROM account')).rows).toEqual([{ balance: 70 }])
   },

@@ -7,8 +7,8 @@ import type { SqlRows } from '../../src/fencing/sql.ts'
 import { sqlGuard } from '../../src/fencing/index.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
-import type { Cell, Found } from './helpers/cell.ts'
-import { everyGuard } from './helpers/cell.ts'
+import type { Register, AccessResult } from './helpers/guard-suite.ts'
+import { testGuard } from './helpers/guard-suite.ts'
 import { readPruneStatement, testPruning } from './helpers/pruning.ts'
 
 const guard = sqlGuard('postgres')
@@ -36,7 +36,7 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('PostgreSQL', () => {
     await server.end()
   })
 
-  const through =
+  const queryWith =
     (client: pg.ClientBase) =>
     async (sql: string, params: (string | bigint)[]): Promise<SqlRows> =>
       (await client.query(sql, params)).rows as object[]
@@ -59,30 +59,33 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('PostgreSQL', () => {
     }
   }
 
-  async function touch(client: pg.ClientBase, name: string): Promise<Found> {
+  async function touch(client: pg.ClientBase, name: string): Promise<AccessResult> {
     const sql =
       'UPDATE cell SET accesses = accesses + 1 WHERE name = $1 RETURNING version, accesses AS "order"'
-    return (await client.query<Found>(sql, [name])).rows[0]!
+    return (await client.query<AccessResult>(sql, [name])).rows[0]!
   }
 
   describe.each(['READ COMMITTED', 'SERIALIZABLE'])('%s', (isolation) => {
-    everyGuard(
-      async (short): Promise<Cell> => {
-        const name = `${short} ${isolation}`
+    testGuard(
+      async (shortName): Promise<Register> => {
+        const name = `${shortName} ${isolation}`
         await pool.query('INSERT INTO cell VALUES ($1, 0, 0)', [name])
-        const access = (holder: Holder, version?: number): Promise<Found> =>
+        const access = (holder: Holder, version?: number): Promise<AccessResult> =>
           withRetries(() =>
             transaction(async (client) => {
-              await guard.check({ ...holder, name: `${holder.name} ${isolation}` }, through(client))
-              const found = await touch(client, name)
+              await guard.check(
+                { ...holder, name: `${holder.name} ${isolation}` },
+                queryWith(client),
+              )
+              const result = await touch(client, name)
               if (version !== undefined)
                 await client.query('UPDATE cell SET version = $1 WHERE name = $2', [version, name])
-              return found
+              return result
             }, isolation),
           ).catch((error: unknown) => {
             // The lock of the test has a shorter name.
             if ((error as { lockName?: string }).lockName === name)
-              Object.assign(error as object, { lockName: short })
+              Object.assign(error as object, { lockName: shortName })
             throw error
           })
         return {
@@ -94,47 +97,47 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('PostgreSQL', () => {
     )
   })
 
-  test('between check and commit nobody else gets in', async () => {
-    const late = { prefix: '', name: 'gap', fencingToken: 1n }
+  test('no other holder is accepted between a check and its commit', async () => {
+    const staleHolder = { prefix: '', name: 'gap', fencingToken: 1n }
     let waiting: Promise<void> | undefined
-    const done: string[] = []
+    const events: string[] = []
     await transaction(async (client) => {
-      await guard.check(late, through(client))
+      await guard.check(staleHolder, queryWith(client))
       waiting = transaction(async (other) => {
-        await guard.check({ prefix: '', name: 'gap', fencingToken: 2n }, through(other))
-        done.push('the new holder is let in')
+        await guard.check({ prefix: '', name: 'gap', fencingToken: 2n }, queryWith(other))
+        events.push('the new holder is let in')
       })
       await expect
         .poll(async () => (await pool.query(`SELECT 1 FROM pg_locks WHERE NOT granted`)).rowCount)
         .toBe(1)
-      done.push('the old holder commits')
+      events.push('the old holder commits')
     })
     await waiting
-    expect(done).toEqual(['the old holder commits', 'the new holder is let in'])
-    await expect(transaction((client) => guard.check(late, through(client)))).rejects.toMatchObject(
-      {
-        code: 'STALE_FENCING_TOKEN',
-      },
-    )
+    expect(events).toEqual(['the old holder commits', 'the new holder is let in'])
+    await expect(
+      transaction((client) => guard.check(staleHolder, queryWith(client))),
+    ).rejects.toMatchObject({
+      code: 'STALE_FENCING_TOKEN',
+    })
   })
 
   test("the table depends on neither the search_path nor the database's collation", async () => {
     await transaction(async (client) => {
       await client.query("SET LOCAL search_path = ''")
       await client.query(guard.schema)
-      await guard.check({ prefix: '', name: 'path', fencingToken: 1n }, through(client))
+      await guard.check({ prefix: '', name: 'path', fencingToken: 1n }, queryWith(client))
     })
     const sql = 'SELECT pg_collation_for(name) AS name FROM holdfast.fencing_tokens LIMIT 1'
     expect((await pool.query(sql)).rows).toEqual([{ name: '"C"' }])
   })
 
-  testPruning('postgres', (sql, params) => transaction((client) => through(client)(sql, params)))
+  testPruning('postgres', (sql, params) => transaction((client) => queryWith(client)(sql, params)))
 
   test('pruning keeps an old row that an open transaction has checked', async () => {
     await pool.query(`INSERT INTO holdfast.fencing_tokens VALUES ('revived', 1, 1, '2001-01-01')`)
     let pruning: Promise<unknown> | undefined
     await transaction(async (client) => {
-      await guard.check({ prefix: '', name: 'revived', fencingToken: 2n }, through(client))
+      await guard.check({ prefix: '', name: 'revived', fencingToken: 2n }, queryWith(client))
       pruning = pool.query(readPruneStatement('postgres'))
       await expect
         .poll(async () => (await pool.query(`SELECT 1 FROM pg_locks WHERE NOT granted`)).rowCount)
@@ -143,32 +146,35 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('PostgreSQL', () => {
     await pruning
     await expect(
       transaction((client) =>
-        guard.check({ prefix: '', name: 'revived', fencingToken: 1n }, through(client)),
+        guard.check({ prefix: '', name: 'revived', fencingToken: 1n }, queryWith(client)),
       ),
     ).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN' })
   })
 
-  test('guards and locks share one schema, and programs that start at once create it together', async () => {
+  test('guards and locks share one schema, which concurrent clients can create together', async () => {
     await pool.query('CREATE DATABASE fresh')
     const url = `postgres://test@127.0.0.1:${server.port}/fresh`
-    const fresh = closeAfterTest(new pg.Pool({ connectionString: url, max: 20 }))
+    const freshPool = closeAfterTest(new pg.Pool({ connectionString: url, max: 20 }))
     const locks = Array.from({ length: 10 }, () =>
       closeAfterTest(connect(url, { requestTimeoutMs: 30_000 })),
     )
     await Promise.all(
-      locks.flatMap((each) => [fresh.query(guard.schema), each.run('a', { wait: '1m' }, () => {})]),
+      locks.flatMap((client) => [
+        freshPool.query(guard.schema),
+        client.run('a', { wait: '1m' }, () => {}),
+      ]),
     )
-    const { rows } = await fresh.query("SELECT FROM pg_tables WHERE schemaname = 'public'")
+    const { rows } = await freshPool.query("SELECT FROM pg_tables WHERE schemaname = 'public'")
     expect(rows).toEqual([])
   })
 
-  test('a program that may only read and write the table can also ask for it', async () => {
+  test('a role that may only read and write the table can still run the schema statement', async () => {
     await pool.query(`CREATE ROLE few LOGIN; GRANT USAGE ON SCHEMA holdfast TO few;
       GRANT SELECT, INSERT, UPDATE ON holdfast.fencing_tokens TO few`)
     await transaction(async (client) => {
       await client.query('SET LOCAL ROLE few')
       await client.query(guard.schema)
-      await guard.check({ prefix: '', name: 'few', fencingToken: 1n }, through(client))
+      await guard.check({ prefix: '', name: 'few', fencingToken: 1n }, queryWith(client))
     })
   })
 })

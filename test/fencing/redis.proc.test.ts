@@ -12,17 +12,17 @@ import { closeAfterFile, closeAfterTest } from '../helpers/cleanup.ts'
 import { ClusterGroup } from '../../harness/servers/redis-groups.ts'
 import { readPage } from '../../tools/docs/pages.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import type { Cell, Found } from './helpers/cell.ts'
-import { everyGuard } from './helpers/cell.ts'
+import type { Register, AccessResult } from './helpers/guard-suite.ts'
+import { testGuard } from './helpers/guard-suite.ts'
 
 const server = closeAfterFile(await RedisServer.start())
 const cluster = closeAfterFile(await ClusterGroup.start())
 const admin = closeAfterFile(new Redis(server.port))
-const ends: (() => void)[] = []
-afterAll(() => ends.forEach((end) => end()))
+const cleanups: (() => void)[] = []
+afterAll(() => cleanups.forEach((cleanup) => cleanup()))
 
 async function ioRedis<T extends Redis | Redis5 | Cluster>(client: T): Promise<T> {
-  ends.push(() => client.disconnect())
+  cleanups.push(() => client.disconnect())
   return client
 }
 
@@ -30,7 +30,7 @@ async function nodeRedis<T extends { connect(): Promise<unknown>; destroy(): voi
   client: T,
 ): Promise<T> {
   await client.connect()
-  ends.push(() => client.destroy())
+  cleanups.push(() => client.destroy())
   return client
 }
 
@@ -49,42 +49,43 @@ const clients: readonly (readonly [name: string, open: () => Promise<RedisLike>]
 
 describe.each(clients)('%s', (title, open) => {
   // Some clients share a server, so each has names of its own.
-  const own = title.replaceAll(/\W+/g, '-')
+  const suffix = title.replaceAll(/\W+/g, '-')
   let guard: RedisGuard
   beforeAll(async () => {
     guard = redisGuard(await open())
   })
 
-  everyGuard(async (name) => inRedis(guard, `{${name}}:${own}`), { runs: 15 })
+  testGuard(async (name) => createRedisRegister(guard, `{${name}}:${suffix}`), { runs: 15 })
 
   test('GET, SET and DEL, and any other command', async () => {
-    const name = `plain:${own}`
+    const name = `plain:${suffix}`
     const key = `{${name}}`
-    const [old, now] = [1n, 2n].map((fencingToken) => ({ prefix: '', name, fencingToken })) as [
-      Holder,
-      Holder,
-    ]
-    expect(await guard.get(old, key)).toBe(null)
-    expect(await guard.set(old, key, 5, 'PX', 60_000)).toBe('OK')
-    expect(await guard.get(now, key)).toBe('5')
-    expect(Number(await guard.call(now, 'INCRBY', key, 2n))).toBe(7)
-    for (const late of [
-      guard.get(old, key),
-      guard.set(old, key, 1),
-      guard.call(old, 'INCRBY', key, 1),
-      guard.check(old),
+    const [stale, current] = [1n, 2n].map((fencingToken) => ({
+      prefix: '',
+      name,
+      fencingToken,
+    })) as [Holder, Holder]
+    expect(await guard.get(stale, key)).toBe(null)
+    expect(await guard.set(stale, key, 5, 'PX', 60_000)).toBe('OK')
+    expect(await guard.get(current, key)).toBe('5')
+    expect(Number(await guard.call(current, 'INCRBY', key, 2n))).toBe(7)
+    for (const staleAccess of [
+      guard.get(stale, key),
+      guard.set(stale, key, 1),
+      guard.call(stale, 'INCRBY', key, 1),
+      guard.check(stale),
     ])
-      await expect(late).rejects.toMatchObject({
+      await expect(staleAccess).rejects.toMatchObject({
         code: 'STALE_FENCING_TOKEN',
         lockName: name,
         fencingToken: 1n,
         latestToken: 2n,
       })
-    expect(await guard.get(now, key)).toBe('7')
-    await guard.check(now)
+    expect(await guard.get(current, key)).toBe('7')
+    await guard.check(current)
   })
 
-  test('keys in braces lie with the fence of their name, and names may have braces', async () => {
+  test("a key with a hash tag shares the slot of its name's token, and names may have braces", async () => {
     expect(
       await guard.set({ prefix: '', name: 'acct:7', fencingToken: 1n }, '{acct:7}:balance', 'a'),
     ).toBe('OK')
@@ -98,7 +99,7 @@ describe.each(clients)('%s', (title, open) => {
   })
 
   test('one name under two prefixes has two records, each in the slot of its full name', async () => {
-    const name = `import:${own}`
+    const name = `import:${suffix}`
     await guard.set({ prefix: 'blog:', name, fencingToken: 2n }, `blog:${name}`, 'a')
     await guard.set({ prefix: 'shop:', name, fencingToken: 1n }, `{shop:${name}}:state`, 'b')
     await expect(guard.check({ prefix: 'blog:', name, fencingToken: 1n })).rejects.toMatchObject({
@@ -107,8 +108,8 @@ describe.each(clients)('%s', (title, open) => {
     })
   })
 
-  test('what the server says of the command passes through, and the fence has been seen', async () => {
-    const name = `w:${own}`
+  test("the server's error for the command passes through, and the token is still recorded", async () => {
+    const name = `w:${suffix}`
     await guard.set({ prefix: '', name, fencingToken: 1n }, name, 'text')
     await expect(guard.call({ prefix: '', name, fencingToken: 4n }, 'INCR', name)).rejects.toThrow(
       'not an integer',
@@ -120,24 +121,24 @@ describe.each(clients)('%s', (title, open) => {
   })
 })
 
-const TOUCH = `tonumber(redis.call('HGET', KEYS[1], 'version') or 0), redis.call('HINCRBY', KEYS[1], 'accesses', 1)`
+const TOUCH_LUA = `tonumber(redis.call('HGET', KEYS[1], 'version') or 0), redis.call('HINCRBY', KEYS[1], 'accesses', 1)`
 
-function inRedis(guard: RedisGuard, key: string): Cell {
-  const touch = guard.script(`return { ${TOUCH} }`)
+function createRedisRegister(guard: RedisGuard, key: string): Register {
+  const touch = guard.script(`return { ${TOUCH_LUA} }`)
   const put = guard.script(
-    `local found = { ${TOUCH} } redis.call('HSET', KEYS[1], 'version', ARGV[1]) return found`,
+    `local found = { ${TOUCH_LUA} } redis.call('HSET', KEYS[1], 'version', ARGV[1]) return found`,
   )
-  const found = async (reply: Promise<unknown>): Promise<Found> => {
+  const toResult = async (reply: Promise<unknown>): Promise<AccessResult> => {
     const [version, order] = ((await reply) as (number | string)[]).map(Number)
     return { version: version!, order: order! }
   }
   return {
-    read: (holder) => found(touch(holder, { keys: [key] })),
-    write: (holder, version) => found(put(holder, { keys: [key], args: [version] })),
+    read: (holder) => toResult(touch(holder, { keys: [key] })),
+    write: (holder, version) => toResult(put(holder, { keys: [key], args: [version] })),
   }
 }
 
-test('the fence does not expire unless that is asked for', async () => {
+test('a stored token does not expire without tokenTtl', async () => {
   const guard = redisGuard(admin)
   await guard.set({ prefix: '', name: 'kept', fencingToken: 3n }, 'kept', 'x', 'PX', 1)
   expect(await admin.ttl('holdfast:fencing:{kept}')).toBe(-1)
@@ -153,14 +154,16 @@ test('the fence does not expire unless that is asked for', async () => {
   await expect(guard.check({ prefix: '', name: 'gone', fencingToken: 1n })).resolves.toBeUndefined()
 })
 
-test('a guard that remembers forever does so, even if the last one did not', async () => {
+test('a guard without tokenTtl removes the expiry that an earlier guard has set', async () => {
   await redisGuard(admin, { tokenTtl: '10m' }).check({ prefix: '', name: 'both', fencingToken: 1n })
   await redisGuard(admin).check({ prefix: '', name: 'both', fencingToken: 2n })
   expect(await admin.ttl('holdfast:fencing:{both}')).toBe(-1)
 })
 
-test('the rights that the page names are enough', async () => {
-  const rights = /`(\+evalsha [+\w ]+)`/.exec(readPage('docs/fencing-tokens.md'))![1]!.split(' ')
+test('the documented permissions suffice', async () => {
+  const permissions = /`(\+evalsha [+\w ]+)`/
+    .exec(readPage('docs/fencing-tokens.md'))![1]!
+    .split(' ')
   await admin.call(
     'ACL',
     'SETUSER',
@@ -170,7 +173,7 @@ test('the rights that the page names are enough', async () => {
     '~holdfast:fencing:*',
     '~own',
     '-@all',
-    ...rights,
+    ...permissions,
     '+get',
     '+set',
   )
@@ -222,14 +225,14 @@ describe('a server that can evict keys', () => {
   })
 })
 
-test('a server that has forgotten the scripts is told them again', async () => {
+test('the scripts are loaded again after SCRIPT FLUSH', async () => {
   const guard = redisGuard(admin)
   await guard.check({ prefix: '', name: 'flushed', fencingToken: 1n })
   await admin.script('FLUSH')
   await guard.check({ prefix: '', name: 'flushed', fencingToken: 2n })
 })
 
-test('a fence that something else has overwritten lets nobody in', async () => {
+test('a stored token that another program has overwritten rejects every access', async () => {
   await admin.set('holdfast:fencing:{spoilt}', 'x')
   await expect(
     redisGuard(admin).get({ prefix: '', name: 'spoilt', fencingToken: 1n }, 'spoilt'),
@@ -240,7 +243,7 @@ test('a fence that something else has overwritten lets nobody in', async () => {
   ).rejects.toThrow('compare')
 })
 
-test('a lock on the same server: the lease ends, the next one writes, and the first can neither read nor write', async () => {
+test('with a lock on the same server, a force-released holder can neither read nor write after its successor', async () => {
   const locks = connect(admin)
   const guard = redisGuard(admin)
   const first = await locks.acquire('real')
@@ -260,7 +263,7 @@ test.each([
   ['a server', 'shop:', (options: object) => new Redis(server.port, options)],
   ['a cluster', '{shop}:', (options: object) => new Cluster([...cluster.addresses], options)],
 ])(
-  '%s: a keyPrefix of the client is in front of the data and its fences',
+  "%s: the client's keyPrefix applies to the data and to its stored tokens",
   async (_, keyPrefix, open) => {
     const client = await ioRedis(open({ keyPrefix }))
     const lease = await closeAfterTest(connect(client)).acquire('mine')
@@ -273,7 +276,7 @@ test.each([
   },
 )
 
-test('wrong arguments are errors that say what to give, and nothing is sent', async () => {
+test('invalid arguments are rejected with advice, and nothing is sent', async () => {
   expect(() => redisGuard({} as never)).toThrow(expect.objectContaining({ code: 'INVALID_CONFIG' }))
   expect(() => redisGuard(admin, { keyprefix: 'a' } as never)).toThrow("unknown option 'keyprefix'")
   expect(() => redisGuard(admin, { tokenTtl: 0 })).toThrow('tokenTtl is 0')
@@ -282,7 +285,7 @@ test('wrong arguments are errors that say what to give, and nothing is sent', as
   expect(() => guard.script('#!lua flags=no-writes\nreturn 1')).toThrow('leave that line out')
   expect(() => guard.script('')).toThrow('a script is')
   const holder = { prefix: '', name: 'args', fencingToken: 1n }
-  const wrong: readonly (readonly [promise: Promise<unknown>, message: string])[] = [
+  const invalidCalls: readonly (readonly [promise: Promise<unknown>, message: string])[] = [
     [guard.get(undefined as never, 'a'), 'the holder is undefined'],
     [guard.get(holder, undefined as never), 'a key is undefined'],
     [guard.get(holder, ''), 'a key is'],
@@ -292,6 +295,6 @@ test('wrong arguments are errors that say what to give, and nothing is sent', as
     [guard.script('return 1')(holder, { key: ['a'] } as never), "unknown option 'key'"],
     [guard.get({ ...holder, mode: 'semaphore' }, 'a'), 'a semaphore has several holders'],
   ]
-  for (const [promise, message] of wrong) await expect(promise).rejects.toThrow(message)
+  for (const [promise, message] of invalidCalls) await expect(promise).rejects.toThrow(message)
   expect(await admin.exists('holdfast:fencing:{args}')).toBe(0)
 })

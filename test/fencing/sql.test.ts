@@ -5,21 +5,21 @@ import { sqlGuard } from '../../src/fencing/index.ts'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
-import type { Cell } from './helpers/cell.ts'
-import { everyGuard } from './helpers/cell.ts'
+import type { Register } from './helpers/guard-suite.ts'
+import { testGuard } from './helpers/guard-suite.ts'
 import { testPruning } from './helpers/pruning.ts'
 
 const guard = sqlGuard('sqlite')
 
 describe('SQLite', () => {
-  everyGuard(async (name) => inSqlite(new DatabaseSync(':memory:'), name))
+  testGuard(async (name) => createSqliteRegister(new DatabaseSync(':memory:'), name))
 
   const database = new DatabaseSync(':memory:')
   database.exec(guard.schema)
   testPruning('sqlite', async (sql, params) => database.prepare(sql).all(...params))
 })
 
-function inSqlite(database: DatabaseSync, name: string): Cell {
+function createSqliteRegister(database: DatabaseSync, name: string): Register {
   database.exec(guard.schema)
   database.exec('CREATE TABLE cell (name TEXT PRIMARY KEY, version INTEGER, accesses INTEGER)')
   database.prepare('INSERT INTO cell VALUES (?, 0, 0)').run(name)
@@ -31,10 +31,10 @@ function inSqlite(database: DatabaseSync, name: string): Cell {
     database.exec('BEGIN IMMEDIATE')
     try {
       guard.check(holder, (sql, params) => database.prepare(sql).all(...params))
-      const found = touch.get(name) as { version: number; order: number }
+      const result = touch.get(name) as { version: number; order: number }
       if (version !== undefined) put.run(version, name)
       database.exec('COMMIT')
-      return found
+      return result
     } catch (error) {
       database.exec('ROLLBACK')
       throw error
@@ -101,22 +101,22 @@ describe('a client with a prefix', () => {
   })
 })
 
-test('a driver that gives bigints, text or promises will do', async () => {
+test('a driver may return bigints, strings or promises', async () => {
   const database = new DatabaseSync(':memory:')
   database.exec(guard.schema)
-  const rows = (sql: string, params: (string | bigint)[]): { x: bigint; s: bigint }[] => {
+  const queryBigInts = (sql: string, params: (string | bigint)[]): { x: bigint; s: bigint }[] => {
     const statement = database.prepare(sql)
     statement.setReadBigInts(true)
     return statement.all(...params) as { x: bigint; s: bigint }[]
   }
-  expect(guard.check({ prefix: '', name: 'a', fencingToken: 7n }, rows)).toBeUndefined()
-  const text = async (sql: string, params: (string | bigint)[]): Promise<object[]> =>
-    rows(sql, params).map(({ x, s }) => ({ x: String(x), s: String(s) }))
+  expect(guard.check({ prefix: '', name: 'a', fencingToken: 7n }, queryBigInts)).toBeUndefined()
+  const queryStrings = async (sql: string, params: (string | bigint)[]): Promise<object[]> =>
+    queryBigInts(sql, params).map(({ x, s }) => ({ x: String(x), s: String(s) }))
   await expect(
-    guard.check({ prefix: '', name: 'a', fencingToken: 8n }, text),
+    guard.check({ prefix: '', name: 'a', fencingToken: 8n }, queryStrings),
   ).resolves.toBeUndefined()
   await expect(
-    guard.check({ prefix: '', name: 'a', fencingToken: 7n }, text),
+    guard.check({ prefix: '', name: 'a', fencingToken: 7n }, queryStrings),
   ).rejects.toMatchObject({
     code: 'STALE_FENCING_TOKEN',
     latestToken: 8n,
@@ -135,13 +135,13 @@ test.each([
       { x: 1, s: 1 },
     ],
   ],
-])('an answer that is not the rows lets nobody in: %j', (answer) => {
+])('a query result that is not the rows rejects the access: %j', (result) => {
   expect(() =>
-    guard.check({ prefix: '', name: 'a', fencingToken: 1n }, () => answer as never),
+    guard.check({ prefix: '', name: 'a', fencingToken: 1n }, () => result as never),
   ).toThrow('query must return the rows of its statement')
 })
 
-test('wrong arguments are errors that say what to give', () => {
+test('invalid arguments are rejected with advice', () => {
   expect(() => sqlGuard('oracle' as never)).toThrow(
     "unknown dialect 'oracle'; expected one of: postgres, sqlite, mysql",
   )

@@ -2,7 +2,7 @@ import { expect, test } from 'vitest'
 import { validateHolder } from '../../src/fencing/token-rule.ts'
 import { connect } from '../../src/index.ts'
 
-test('every kind of lease is a holder, but permits are none', async () => {
+test('every kind of lease is a holder, except a permit', async () => {
   const locks = connect('memory:')
   await locks.run('a', async (lease) =>
     expect(validateHolder(lease)).toEqual({
@@ -18,11 +18,14 @@ test('every kind of lease is a holder, but permits are none', async () => {
   const writing = await locks.readWriteLock('a').writeLock().acquire()
   expect(validateHolder(writing).mode).toBe('exclusive')
   await locks.election('e').run((term) => expect(validateHolder(term).mode).toBe('exclusive'))
-  await locks.run(['b', 'c'], (set) => {
+  await locks.run(['b', 'c'], (multiLease) => {
     expect(
-      validateHolder({ prefix: '', name: 'b', fencingToken: set.fencingTokens.get('b')! }).mode,
+      validateHolder({ prefix: '', name: 'b', fencingToken: multiLease.fencingTokens.get('b')! })
+        .mode,
     ).toBe('exclusive')
-    expect(() => validateHolder(set as never)).toThrow('the lease has several names; check each')
+    expect(() => validateHolder(multiLease as never)).toThrow(
+      'the lease has several names; check each',
+    )
   })
   const permit = await locks.semaphore('s', 2).acquire()
   expect(() => validateHolder(permit)).toThrow(
@@ -50,7 +53,7 @@ test.each([
   [{ prefix: '', name: 'a', fencingToken: -1n }, 'fencingToken is -1'],
   [{ prefix: '', name: 'a', fencingToken: 2n ** 53n }, 'below 2^53'],
   [{ prefix: '', name: 'a', fencingToken: 1n, mode: 'write' }, "mode is 'write'"],
-])('%o is no holder', (holder, message) => {
+])('%o is not a holder', (holder, message) => {
   expect(() => validateHolder(holder as never)).toThrow(message)
   expect(() => validateHolder(holder as never)).toThrow(
     expect.objectContaining({ code: 'INVALID_ARGUMENT' }),
