@@ -1,6 +1,7 @@
 /**
- * Each way to install, build and test the package: in an empty folder outside of the clone, with only what the pages tell people to install.
- * The quickest two are part of `npm run test:all`, and `npm run test:matrix installed` runs all of them.
+ * Each way to install, build and test the package: in an empty directory outside the repository,
+ * with only what the docs tell users to install. The quickest two are part of `npm run test:all`,
+ * and `npm run test:matrix installed` runs all of them.
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -17,64 +18,73 @@ import { IS_MATRIX } from '../helpers/settings.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { pack } from '../helpers/package.ts'
 
-const place = mkdtempSync(join(tmpdir(), 'holdfast-installed-'))
+const workDirectory = mkdtempSync(join(tmpdir(), 'holdfast-installed-'))
 const servers = new Map<string, BackendServer>()
-let packed: string
+let tarball: string
 
 beforeAll(async () => {
-  packed = join(place, pack(place).filename)
+  tarball = join(workDirectory, pack(workDirectory).filename)
   for (const [name, start] of BACKEND_SERVERS)
     if (/redis|postgres|mysql|mongodb/.test(name)) servers.set(name, await start())
 })
 afterAll(async () => {
-  for (const each of servers.values()) await each.end()
-  rmSync(place, { recursive: true, force: true })
+  for (const server of servers.values()) await server.end()
+  rmSync(workDirectory, { recursive: true, force: true })
 })
 
-/** Returns the output of a command that must end with 0. */
+/** Returns the output of a command that must exit with 0. */
 async function run(
   cwd: string,
   env: object,
-  ...[file, ...words]: readonly string[]
+  ...[file, ...args]: readonly string[]
 ): Promise<string> {
-  // `npm` and `npx` tell their children the settings of the clone, and Next builds something else if it believes to be in a test.
-  const outer = Object.entries(process.env).filter(
+  // `npm` and `npx` pass the repository's settings to their children, and Next builds differently
+  // under a test runner.
+  const inheritedEnv = Object.entries(process.env).filter(
     ([name]) => !/^(?:npm_|NODE_ENV$|VITEST)/i.test(name),
   )
-  const own = { ...Object.fromEntries(outer), CI: '1', NEXT_TELEMETRY_DISABLED: '1', ...env }
-  const child = spawn(file!, words, { cwd, env: own, stdio: ['ignore', 'pipe', 'pipe'] })
+  const childEnv = {
+    ...Object.fromEntries(inheritedEnv),
+    CI: '1',
+    NEXT_TELEMETRY_DISABLED: '1',
+    ...env,
+  }
+  const child = spawn(file!, args, { cwd, env: childEnv, stdio: ['ignore', 'pipe', 'pipe'] })
   onTestFinished(() => void child.kill())
-  let said = ''
-  for (const output of [child.stdout, child.stderr])
-    output.on('data', (text: Buffer) => (said += String(text)))
+  let output = ''
+  for (const stream of [child.stdout, child.stderr])
+    stream.on('data', (text: Buffer) => (output += String(text)))
   const [code] = (await once(child, 'close')) as [number | null]
-  expect(code, said.slice(-4000)).toBe(0)
-  return said
+  expect(code, output.slice(-4000)).toBe(0)
+  return output
 }
 
-const npm = (cwd: string, ...words: readonly string[]): Promise<string> =>
-  run(cwd, {}, 'npm', 'install', '--prefer-offline', '--no-audit', '--no-fund', ...words)
+const npmInstall = (cwd: string, ...args: readonly string[]): Promise<string> =>
+  run(cwd, {}, 'npm', 'install', '--prefer-offline', '--no-audit', '--no-fund', ...args)
 
-/** A project that has holdfast and these packages. `command` runs one of their commands in its folder. */
-async function project(
+/**
+ * Creates a project with holdfast and these packages. `command` runs one of their commands in its
+ * directory.
+ */
+async function createProject(
   packages: string,
   files: Readonly<Record<string, string>>,
-): Promise<{ home: string; command(line: string, env?: object): Promise<string> }> {
-  const home = mkdtempSync(join(place, 'project-'))
-  onTestFinished(() => rmSync(home, { recursive: true, force: true }))
+): Promise<{ directory: string; command(line: string, env?: object): Promise<string> }> {
+  const directory = mkdtempSync(join(workDirectory, 'project-'))
+  onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
   for (const [name, text] of Object.entries({ 'package.json': '{ "private": true }', ...files })) {
-    mkdirSync(dirname(join(home, name)), { recursive: true })
-    writeFileSync(join(home, name), text)
+    mkdirSync(dirname(join(directory, name)), { recursive: true })
+    writeFileSync(join(directory, name), text)
   }
-  await npm(home, packed, ...packages.split(' '))
-  const PATH = `${home}/node_modules/.bin:${process.env['PATH']}`
-  return { home, command: (line, env) => run(home, { PATH, ...env }, ...line.split(' ')) }
+  await npmInstall(directory, tarball, ...packages.split(' '))
+  const PATH = `${directory}/node_modules/.bin:${process.env['PATH']}`
+  return { directory, command: (line, env) => run(directory, { PATH, ...env }, ...line.split(' ')) }
 }
 
 const urlOf = (name: string): string => servers.get(name)!.url
-const has = (kind: string): boolean => BACKEND_SERVERS.some(([name]) => name === kind)
+const hasServer = (kind: string): boolean => BACKEND_SERVERS.some(([name]) => name === kind)
 
-/** Somebody waits until the first one has released. */
+/** A program in which a second caller waits until the first has released. */
 const PROGRAM = `
 const main = async (url) => {
   const locks = connect(url)
@@ -91,22 +101,27 @@ const REQUIRES = `const { connect } = require('holdfast')${PROGRAM}`
 
 test('esbuild: a program with Redis needs no other client', async () => {
   const code = `${IMPORTS}\nmain(process.argv[2]).then(console.log)`
-  const { command } = await project('ioredis esbuild@0.28', { 'main.mjs': code })
+  const { command } = await createProject('ioredis esbuild@0.28', { 'main.mjs': code })
   await command(
     'esbuild main.mjs --bundle --platform=node --outfile=alone/main.js --log-level=error',
   )
   expect(await command(`node alone/main.js ${urlOf('redis')}`)).toBe('it ran\n')
 })
 
-test.runIf(has('mysql'))(
+test.runIf(hasServer('mysql'))(
   'npm install -g: the command finds a client that is installed in the same way',
   async () => {
-    const home = mkdtempSync(join(place, 'global-'))
-    await npm(home, '-g', '--prefix', home, packed, 'mysql2')
-    expect(existsSync(join(home, 'share/man/man1/holdfast.1'))).toBe(true)
-    const words = ['run', 'migrate', '--', 'echo', 'migrated']
+    const directory = mkdtempSync(join(workDirectory, 'global-'))
+    await npmInstall(directory, '-g', '--prefix', directory, tarball, 'mysql2')
+    expect(existsSync(join(directory, 'share/man/man1/holdfast.1'))).toBe(true)
+    const args = ['run', 'migrate', '--', 'echo', 'migrated']
     expect(
-      await run(tmpdir(), { HOLDFAST_URL: urlOf('mysql') }, join(home, 'bin/holdfast'), ...words),
+      await run(
+        tmpdir(),
+        { HOLDFAST_URL: urlOf('mysql') },
+        join(directory, 'bin/holdfast'),
+        ...args,
+      ),
     ).toBe('migrated\n')
   },
 )
@@ -117,7 +132,7 @@ test.each([
 ])(
   'version 3 of the package %s: the error says which one works, for a URL and for a client',
   async (name, client) => {
-    if (!has(name)) return
+    if (!hasServer(name)) return
     const program = `
     const { connect } = require('holdfast')
     const url = process.argv[2]
@@ -127,21 +142,21 @@ test.each([
       process.exit()
     }
     main()`
-    const { command } = await project(`${name}@3`, { 'a.js': program })
+    const { command } = await createProject(`${name}@3`, { 'a.js': program })
     const line = `INVALID_CONFIG ${name}: .* version 4 or later.*\n`
     expect(await command(`node a.js ${urlOf(name)}`)).toMatch(new RegExp(`^${line}${line}$`))
   },
 )
 
 // Each test installs hundreds of packages.
-describe.runIf(IS_MATRIX)('each in a place of its own:', { timeout: 900_000 }, () => {
+describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 }, () => {
   test.each(['--turbopack', '--webpack'])(
     'next build %s, with the route of docs/frameworks.md',
     async (bundler) => {
       const route = readCodeBlocks('docs/frameworks.md').find(({ code }) =>
         code.includes('export async function POST'),
       )!
-      const { home, command } = await project(
+      const { directory, command } = await createProject(
         'ioredis next@16 react@19 react-dom@19 typescript@5 @types/react@19 @types/node@24',
         {
           'app/layout.tsx': `export default ({ children }: { children: React.ReactNode }) => <html><body>{children}</body></html>`,
@@ -154,23 +169,23 @@ describe.runIf(IS_MATRIX)('each in a place of its own:', { timeout: 900_000 }, (
       )
       await command(`next build ${bundler}`)
       const port = await freePort()
-      const words = [
-        `${home}/node_modules/next/dist/bin/next`,
+      const args = [
+        `${directory}/node_modules/next/dist/bin/next`,
         'start',
         '-H',
         '127.0.0.1',
         '-p',
         String(port),
       ]
-      const server = spawn(process.execPath, words, {
-        cwd: home,
+      const server = spawn(process.execPath, args, {
+        cwd: directory,
         stdio: ['ignore', 'pipe', 'inherit'],
       })
       onTestFinished(() => void server.kill())
       for await (const line of createInterface({ input: server.stdout }))
         if (line.includes('Ready')) break
-      const answer = await fetch(`http://127.0.0.1:${port}/orders/7/pay`, { method: 'POST' })
-      expect(await answer.text()).toBe('"paid"')
+      const response = await fetch(`http://127.0.0.1:${port}/orders/7/pay`, { method: 'POST' })
+      expect(await response.text()).toBe('"paid"')
     },
   )
 
@@ -184,7 +199,7 @@ describe.runIf(IS_MATRIX)('each in a place of its own:', { timeout: 900_000 }, (
     const nest = ['common', 'core', 'platform-express', 'cli']
       .map((name) => `@nestjs/${name}@${version}`)
       .join(' ')
-    const { command } = await project(
+    const { command } = await createProject(
       `ioredis ${nest} ts-loader@9 @types/node@24 reflect-metadata rxjs ${tools}`,
       {
         'nest-cli.json': JSON.stringify({ sourceRoot: 'src', compilerOptions: { webpack: true } }),
@@ -232,11 +247,11 @@ describe.runIf(IS_MATRIX)('each in a place of its own:', { timeout: 900_000 }, (
   test("Yarn with Plug'n'Play: the error names the missing client, and its advice helps", async () => {
     const program = `${REQUIRES}\nmain(process.argv[2]).catch(({ message }) => message).then(console.log)`
     const files = { 'yarn/package.json': '{}', 'yarn/yarn.lock': '', 'yarn/a.js': program }
-    const { command } = await project('@yarnpkg/cli-dist@4', files)
-    await command(`yarn --cwd yarn add holdfast@file:${packed}`)
-    const said = await command(`yarn --cwd yarn node a.js ${urlOf('redis')}`)
-    const [, advice] = /: (yarn add \w+)\./.exec(said) ?? []
-    expect(advice, said).toBeDefined()
+    const { command } = await createProject('@yarnpkg/cli-dist@4', files)
+    await command(`yarn --cwd yarn add holdfast@file:${tarball}`)
+    const output = await command(`yarn --cwd yarn node a.js ${urlOf('redis')}`)
+    const [, advice] = /: (yarn add \w+)\./.exec(output) ?? []
+    expect(advice, output).toBeDefined()
     await command(advice!.replace('yarn', 'yarn --cwd yarn'))
     expect(await command(`yarn --cwd yarn node a.js ${urlOf('redis')}`)).toBe('it ran\n')
   })
@@ -251,7 +266,7 @@ describe.runIf(IS_MATRIX)('each in a place of its own:', { timeout: 900_000 }, (
       { 'a.test.js': `import { expect, test } from 'vitest'\n${IMPORTS}\n${spec}` },
     ],
   ])('%s, with a test on each server', async (line, mongodb, files) => {
-    const { command } = await project(
+    const { command } = await createProject(
       `ioredis pg mysql2 ${mongodb} ${line.split(' ', 1).join()}`,
       files,
     )
@@ -269,9 +284,9 @@ describe.runIf(IS_MATRIX)('each in a place of its own:', { timeout: 900_000 }, (
     // Old versions of Mongoose bring those between.
     ['mongodb', 'mongodb', 'latest', '7.0.0', '6.0.0', '5.9.2', '4.0.0'],
   ])('%s: each version of %s', async (server, name, ...versions) => {
-    if (!has(server)) return
+    if (!hasServer(server)) return
     for (const version of versions) {
-      const { command } = await project(`${name}@${version}`, {
+      const { command } = await createProject(`${name}@${version}`, {
         'a.mjs': `${IMPORTS}\nmain(process.argv[2]).then(console.log)`,
       })
       // Old MongoDB drivers load the deprecated `punycode` module (DEP0040).

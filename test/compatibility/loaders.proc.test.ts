@@ -1,6 +1,7 @@
 /**
- * Loads the package as users do: with compilers, test runners and bundlers. `npm run test:matrix loaders` installs them. Without them,
- * these tests are skipped. test/compatibility/installed.proc.test.ts installs the package from nothing.
+ * Loads the package as users do: with compilers, test runners and bundlers. `npm run test:matrix
+ * loaders` installs them. Without them, these tests are skipped.
+ * test/compatibility/installed.proc.test.ts installs the package from scratch.
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -36,11 +37,11 @@ export async function main(directory) {
 const IMPORTS = `import { connect } from 'holdfast'\nimport { memoryBackend } from 'holdfast/testing'\n`
 const REQUIRES = `const { connect } = require('holdfast')\nconst { memoryBackend } = require('holdfast/testing')\n`
 /** The expected output: one word for the store, `memory:`, and each other server. */
-const RIGHT = Array<string>(BACKEND_SERVERS.length + 2)
+const EXPECTED_OUTPUT = Array<string>(BACKEND_SERVERS.length + 2)
   .fill('bigint')
   .join()
 
-const TYPED = `${IMPORTS}
+const TYPED_PROGRAM = `${IMPORTS}
 export async function main(): Promise<bigint> {
   const locks = connect(memoryBackend(), { ttl: '30s' })
   // @ts-expect-error: a number is no name
@@ -62,51 +63,55 @@ const TOOLS_OF_PROJECT = [
 ]
 const CLIENTS = ['ioredis', 'mongodb', 'mysql2', 'pg', 'rolldown']
 
-/** The user's project. It is outside of the clone, which has every client. */
-let home: string
-let coordinators: readonly BackendServer[] = []
+/** The user's project. It is outside the repository, which has every driver. */
+let projectDirectory: string
+let servers: readonly BackendServer[] = []
 
 beforeAll(async () => {
   if (!existsSync(TOOLS)) return
-  home = mkdtempSync(join(tmpdir(), 'holdfast-loaders-'))
-  install(home, pack(home).filename)
+  projectDirectory = mkdtempSync(join(tmpdir(), 'holdfast-loaders-'))
+  install(projectDirectory, pack(projectDirectory).filename)
   const links = [
     ...TOOLS_OF_PROJECT.map((name) => join(TOOLS, name)),
     ...CLIENTS.map((name) => resolve('node_modules', name)),
   ]
-  for (const link of links) symlinkSync(link, join(home, 'node_modules', basename(link)))
-  coordinators = await Promise.all(BACKEND_SERVERS.map(([, start]) => start()))
-  process.env['HOLDFAST_URLS'] = ['memory:', ...coordinators.map(({ url }) => url)].join(' ')
+  for (const link of links)
+    symlinkSync(link, join(projectDirectory, 'node_modules', basename(link)))
+  servers = await Promise.all(BACKEND_SERVERS.map(([, start]) => start()))
+  process.env['HOLDFAST_URLS'] = ['memory:', ...servers.map(({ url }) => url)].join(' ')
 })
 
 afterAll(async () => {
-  if (home) rmSync(home, { recursive: true, force: true })
-  for (const each of coordinators) await each.end()
+  if (projectDirectory) rmSync(projectDirectory, { recursive: true, force: true })
+  for (const server of servers) await server.end()
 })
 
-function write(files: Readonly<Record<string, string>>): void {
+function writeFiles(files: Readonly<Record<string, string>>): void {
   for (const [name, text] of Object.entries(files)) {
-    mkdirSync(dirname(join(home, name)), { recursive: true })
-    writeFileSync(join(home, name), text)
+    mkdirSync(dirname(join(projectDirectory, name)), { recursive: true })
+    writeFileSync(join(projectDirectory, name), text)
   }
 }
 
-const node = (words: readonly string[], cwd?: string): Promise<void> =>
-  run([process.execPath, ...words], cwd)
+const runNode = (args: readonly string[], cwd?: string): Promise<void> =>
+  run([process.execPath, ...args], cwd)
 
 /** Runs a program without blocking this process, because some of the servers run here. */
-async function run([file, ...words]: readonly string[], cwd: string = home): Promise<void> {
-  const child = spawn(file!, words, { cwd, stdio: ['ignore', 'pipe', 'pipe'] })
-  let said = ''
-  for (const output of [child.stdout, child.stderr])
-    output.on('data', (text: Buffer) => (said += String(text)))
+async function run(
+  [file, ...args]: readonly string[],
+  cwd: string = projectDirectory,
+): Promise<void> {
+  const child = spawn(file!, args, { cwd, stdio: ['ignore', 'pipe', 'pipe'] })
+  let output = ''
+  for (const stream of [child.stdout, child.stderr])
+    stream.on('data', (text: Buffer) => (output += String(text)))
   const [code] = (await once(child, 'close')) as [number | null]
-  expect(said.slice(-4000) + code).toMatch(/0$/)
+  expect(output.slice(-4000) + code).toMatch(/0$/)
 }
 
 describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
-  const older = ['typescript-5.0', 'typescript', 'typescript-6']
-  const each = (
+  const olderCompilers = ['typescript-5.0', 'typescript', 'typescript-6']
+  const combine = (
     compilers: readonly string[],
     module: string,
     moduleResolution: string,
@@ -114,12 +119,12 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
   ) => compilers.map((compiler) => ({ compiler, module, moduleResolution, type }))
 
   test.each([
-    ...each(['typescript-5.0', 'typescript'], 'commonjs', 'node'),
-    ...each(older, 'node16', 'node16'),
-    ...each(older, 'node16', 'node16', 'module'),
-    ...each(older, 'esnext', 'bundler', 'module'),
-    ...each(['../../../node_modules/typescript'], 'nodenext', 'nodenext'),
-    ...each(['../../../node_modules/typescript'], 'esnext', 'bundler', 'module'),
+    ...combine(['typescript-5.0', 'typescript'], 'commonjs', 'node'),
+    ...combine(olderCompilers, 'node16', 'node16'),
+    ...combine(olderCompilers, 'node16', 'node16', 'module'),
+    ...combine(olderCompilers, 'esnext', 'bundler', 'module'),
+    ...combine(['../../../node_modules/typescript'], 'nodenext', 'nodenext'),
+    ...combine(['../../../node_modules/typescript'], 'esnext', 'bundler', 'module'),
   ])(
     '$compiler, module $module, resolution $moduleResolution, in a project of $type',
     async (settings) => {
@@ -132,40 +137,40 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
         strict: true,
         skipLibCheck: true,
       }
-      write({
+      writeFiles({
         'types/package.json': JSON.stringify({ type }),
         'types/tsconfig.json': JSON.stringify({
           compilerOptions: { ...options, noEmit: true },
           files: ['a.ts'],
         }),
-        'types/a.ts': TYPED,
+        'types/a.ts': TYPED_PROGRAM,
       })
-      await node([join(TOOLS, compiler, 'bin/tsc'), '-p', 'types'])
+      await runNode([join(TOOLS, compiler, 'bin/tsc'), '-p', 'types'])
     },
   )
 
-  const spec = `\ntest('it runs', async () => expect(await main(__dirname + '/store')).toBe('${RIGHT}'))\n`
-  const jest = (
+  const spec = `\ntest('it runs', async () => expect(await main(__dirname + '/store')).toBe('${EXPECTED_OUTPUT}'))\n`
+  const runJest = (
     folder: string,
     files: Record<string, string>,
     config: object,
     flags: readonly string[] = [],
   ) => {
-    write({ ...files, [`${folder}/package.json`]: JSON.stringify({ jest: config }) })
-    return node(
-      [...flags, join(TOOLS, 'jest/bin/jest.js'), '--rootDir', join(home, folder)],
-      join(home, folder),
+    writeFiles({ ...files, [`${folder}/package.json`]: JSON.stringify({ jest: config }) })
+    return runNode(
+      [...flags, join(TOOLS, 'jest/bin/jest.js'), '--rootDir', join(projectDirectory, folder)],
+      join(projectDirectory, folder),
     )
   }
 
   test('Jest, in CommonJS', async () => {
     const program = `${REQUIRES}${PROGRAM.replace('export ', '')}${spec}`
-    await jest('jest', { 'jest/a.test.js': program }, { transform: {} })
+    await runJest('jest', { 'jest/a.test.js': program }, { transform: {} })
   })
 
   test('Jest, with ES modules', async () => {
     const program = `${IMPORTS}const __dirname = import.meta.dirname${PROGRAM}${spec}`
-    await jest(
+    await runJest(
       'jest-esm',
       { 'jest-esm/a.test.mjs': program },
       { transform: {}, testMatch: ['**/*.mjs'] },
@@ -177,7 +182,7 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
     const globals = `import { expect, test } from '@jest/globals'\n`
     const program = `${globals}${IMPORTS}${PROGRAM.replace('directory', 'directory: string')}${spec}`
     const options = { tsconfig: { module: 'commonjs', target: 'es2022', types: ['node'] } }
-    await jest(
+    await runJest(
       'ts-jest',
       { 'ts-jest/a.test.ts': program },
       { transform: { '\\.ts$': ['ts-jest', options] } },
@@ -191,23 +196,29 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
         jest.useFakeTimers()
         expect(await locks.run('a', async () => 'ran')).toBe('ran')
       })`
-    await jest('jest-timers', { 'jest-timers/a.test.js': program }, { transform: {} })
+    await runJest('jest-timers', { 'jest-timers/a.test.js': program }, { transform: {} })
   })
 
   const MAIN = `${IMPORTS}${PROGRAM}
-    main('./store').then((said) => process.exit(said === '${RIGHT}' ? 0 : (console.log(said), 1)))`
+    main('./store').then((said) => process.exit(said === '${EXPECTED_OUTPUT}' ? 0 : (console.log(said), 1)))`
 
-  /** Runs a bundle in a folder without any packages. @param runtime `null`: the bundle is a program of its own */
-  const alone = async (file: string, runtime: string | null = process.execPath): Promise<void> => {
-    const place = mkdtempSync(join(tmpdir(), 'holdfast-bundle-'))
+  /**
+   * Runs a bundle in a directory without any packages. `runtime` is `null` if the bundle is an
+   * executable.
+   */
+  const runStandalone = async (
+    file: string,
+    runtime: string | null = process.execPath,
+  ): Promise<void> => {
+    const directory = mkdtempSync(join(tmpdir(), 'holdfast-bundle-'))
     try {
-      cpSync(join(home, dirname(file)), place, { recursive: true })
+      cpSync(join(projectDirectory, dirname(file)), directory, { recursive: true })
       await run(
-        [...(runtime === null ? [] : [runtime]), join(place, file.slice(dirname(file).length))],
-        place,
+        [...(runtime === null ? [] : [runtime]), join(directory, file.slice(dirname(file).length))],
+        directory,
       )
     } finally {
-      rmSync(place, { recursive: true, force: true })
+      rmSync(directory, { recursive: true, force: true })
     }
   }
 
@@ -222,13 +233,13 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
     }
     // mysql2 calls `require`, which an ES module lacks.
     const banner = `import { createRequire } from 'node:module'\nconst require = createRequire(import.meta.url)`
-    const all = { ...options, banner: { js: format === 'esm' ? banner : '' } }
-    write({
+    const buildOptions = { ...options, banner: { js: format === 'esm' ? banner : '' } }
+    writeFiles({
       'main.mjs': MAIN,
-      'esbuild.mjs': `import { build } from 'esbuild'\nawait build(${JSON.stringify(all)})`,
+      'esbuild.mjs': `import { build } from 'esbuild'\nawait build(${JSON.stringify(buildOptions)})`,
     })
-    await node(['esbuild.mjs'])
-    await alone(file)
+    await runNode(['esbuild.mjs'])
+    await runStandalone(file)
   })
 
   test('esbuild, into a tool that locks on one machine, and needs nothing else', async () => {
@@ -240,12 +251,12 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
       format: 'esm',
       outfile: 'tool/main.mjs',
     }
-    write({
+    writeFiles({
       'tool.mjs': tool,
       'esbuild.mjs': `import { build } from 'esbuild'\nawait build(${JSON.stringify(options)})`,
     })
-    await node(['esbuild.mjs'])
-    await alone('tool/main.mjs')
+    await runNode(['esbuild.mjs'])
+    await runStandalone('tool/main.mjs')
   })
 
   test('rolldown, into one file', async () => {
@@ -254,16 +265,16 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
       platform: 'node',
       output: { file: 'rolldown/main.mjs', codeSplitting: false },
     }
-    write({
+    writeFiles({
       'main.mjs': MAIN,
       'rolldown.mjs': `import { build } from 'rolldown'\nawait build(${JSON.stringify(options)})`,
     })
-    await node(['rolldown.mjs'])
-    await alone('rolldown/main.mjs')
+    await runNode(['rolldown.mjs'])
+    await runStandalone('rolldown/main.mjs')
   })
 
   test('Bun, compiled into one program', async () => {
-    write({ 'main.mjs': MAIN, 'bun/.keep': '' })
+    writeFiles({ 'main.mjs': MAIN, 'bun/.keep': '' })
     await run([
       join(TOOLS, '@oven/bun-linux-x64/bin/bun'),
       'build',
@@ -272,7 +283,7 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
       '--outfile',
       'bun/main',
     ])
-    await alone('bun/main', null)
+    await runStandalone('bun/main', null)
   })
 
   test('Rspack', async () => {
@@ -282,17 +293,17 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
       rspack({ ...${JSON.stringify(config)}, context: import.meta.dirname, output }, (error, stats) => {
         if (error || stats.hasErrors()) throw error ?? new Error(stats.toString())
       })`
-    write({ 'main.mjs': MAIN, 'rspack.mjs': script })
-    await node(['rspack.mjs'])
-    await alone('rspack/main.cjs')
+    writeFiles({ 'main.mjs': MAIN, 'rspack.mjs': script })
+    await runNode(['rspack.mjs'])
+    await runStandalone('rspack/main.cjs')
   })
 
   test('Vite, for a server', async () => {
     const script = `import { build } from 'vite'
       const rollupOptions = { output: { entryFileNames: 'main.mjs' } }
       await build({ root: import.meta.dirname, build: { ssr: 'main.mjs', outDir: 'vite', rollupOptions }, ssr: { noExternal: true } })`
-    write({ 'main.mjs': MAIN, 'vite.mjs': script })
-    await node(['vite.mjs'])
-    await alone('vite/main.mjs')
+    writeFiles({ 'main.mjs': MAIN, 'vite.mjs': script })
+    await runNode(['vite.mjs'])
+    await runStandalone('vite/main.mjs')
   })
 })

@@ -19,7 +19,10 @@ import { RedisServer } from '../../harness/servers/redis.ts'
 
 const TOOLS = resolve('tools/loaders/node_modules')
 
-/** How the tools call a database. The statement fails if it runs twice, and takes so long that the other replicas start meanwhile. */
+/**
+ * Each tool's names for a database. The statement fails if it runs twice, and takes so long that
+ * the other replicas start meanwhile.
+ */
 const DIALECTS = {
   postgres: {
     prisma: 'postgresql',
@@ -35,13 +38,13 @@ const DIALECTS = {
   },
 } as const
 
-/** The line of the page that keeps a tool away from the locks. */
-function lineFor(tool: string, database: string): string {
+/** Returns the documented line that excludes holdfast's tables from a tool. */
+function findExclusionLine(tool: string, database: string): string {
   return new RegExp(`^- \\*\\*${tool} on ${database}:\\*\\* \`(.+?)\``, 'm').exec(
     readPage('docs/database-migrations.md'),
   )![1]!
 }
-const EXTERNAL = lineFor('Prisma', 'MySQL, MariaDB')
+const PRISMA_EXCLUSION = findExclusionLine('Prisma', 'MySQL, MariaDB')
 
 type Files = Readonly<Record<string, string>>
 
@@ -55,7 +58,7 @@ const MIGRATORS: Readonly<
       'prisma.config.js': `export default {
         schema: 'prisma/schema.prisma',
         datasource: { url: process.env.DATABASE_URL },
-        ${dialect === 'mysql' ? EXTERNAL : ''}
+        ${dialect === 'mysql' ? PRISMA_EXCLUSION : ''}
       }`,
       'prisma/schema.prisma': `datasource db {\n  provider = "${DIALECTS[dialect].prisma}"\n}\n`,
       'prisma/migrations/migration_lock.toml': `provider = "${DIALECTS[dialect].prisma}"\n`,
@@ -118,7 +121,7 @@ const MIGRATORS: Readonly<
   ],
 }
 
-const MONGO: Files = {
+const MONGO_FILES: Files = {
   'migrate-mongo-config.js': `export default {
     mongodb: { url: process.env.DATABASE_URL, options: {} }, migrationsDir: 'migrations', changelogCollectionName: 'changelog', moduleSystem: 'esm' }`,
   'migrations/1-account.js': `export async function up(db) {
@@ -129,28 +132,35 @@ const MONGO: Files = {
 
 const isInstalled = existsSync(TOOLS)
 // Prisma reads tables of MariaDB that only a server with users has.
-const KINDS = { postgres: POSTGRES, mysql: SECURED_MARIADB, mongodb: MONGODB, redis: undefined }
-type Place = keyof typeof KINDS
-const isThere = (place: Place): boolean =>
-  isInstalled && !(KINDS[place] && DatabaseServer.isMissing(KINDS[place]))
+const SERVER_SPECS = {
+  postgres: POSTGRES,
+  mysql: SECURED_MARIADB,
+  mongodb: MONGODB,
+  redis: undefined,
+}
+type ServerName = keyof typeof SERVER_SPECS
+const isAvailable = (serverName: ServerName): boolean =>
+  isInstalled && !(SERVER_SPECS[serverName] && DatabaseServer.isMissing(SERVER_SPECS[serverName]))
 
-const servers = new Map<Place, DatabaseServer | RedisServer>()
+const servers = new Map<ServerName, DatabaseServer | RedisServer>()
 afterAll(async () => {
   for (const server of servers.values()) await server.end()
 })
 
-/** The address of a database at a server that runs from now on. */
-async function urlOf(place: Place, database: string): Promise<string> {
+/** Returns the URL of a database, and starts its server if necessary. */
+async function getDatabaseUrl(serverName: ServerName, database: string): Promise<string> {
   const server =
-    servers.get(place) ??
-    (await (KINDS[place] ? DatabaseServer.start(KINDS[place]) : RedisServer.start()))
-  servers.set(place, server)
-  const user = { postgres: 'test@', mysql: 'root@', mongodb: '', redis: '' }[place]
-  return `${place}://${user}127.0.0.1:${server.port}/${place === 'redis' ? '' : database}`
+    servers.get(serverName) ??
+    (await (SERVER_SPECS[serverName]
+      ? DatabaseServer.start(SERVER_SPECS[serverName])
+      : RedisServer.start()))
+  servers.set(serverName, server)
+  const user = { postgres: 'test@', mysql: 'root@', mongodb: '', redis: '' }[serverName]
+  return `${serverName}://${user}127.0.0.1:${server.port}/${serverName === 'redis' ? '' : database}`
 }
 
 /** Runs a statement, and returns the number of rows. */
-async function rowsOf(url: string, sql: string): Promise<number> {
+async function countRows(url: string, sql: string): Promise<number> {
   if (url.startsWith('mysql')) {
     const connection = await createConnection(url)
     const [rows] = await connection.query(sql)
@@ -177,13 +187,13 @@ async function deploy(
     tool,
   )
   const script = line.replace('holdfast', `node ${resolve('bin/holdfast.cjs')}`)
-  const replica = inProject(files, { DATABASE_URL: url, HOLDFAST_URL: lockUrl })
-  const ended = await Promise.all([replica(script), replica(script), replica(script)])
-  expect(ended.filter(({ error }) => error !== null)).toEqual([])
+  const runReplica = createProject(files, { DATABASE_URL: url, HOLDFAST_URL: lockUrl })
+  const results = await Promise.all([runReplica(script), runReplica(script), runReplica(script)])
+  expect(results.filter(({ error }) => error !== null)).toEqual([])
 }
 
 /** Makes a project with these files, and returns a function that runs a command in it. */
-function inProject(
+function createProject(
   files: Files,
   variables: Files,
 ): (script: string) => Promise<{ error: unknown; text: string }> {
@@ -199,9 +209,9 @@ function inProject(
   )
   const env = { ...process.env, PATH, ...variables, NODE_ENV: 'production' }
   return (script) =>
-    new Promise((done) =>
+    new Promise((resolve) =>
       execFile('sh', ['-c', script], { cwd: project, env }, (error, out, err) =>
-        done({ error, text: out + err }),
+        resolve({ error, text: out + err }),
       ),
     )
 }
@@ -210,23 +220,23 @@ describe.each([
   ['postgres', 'postgres'],
   ['postgres', 'redis'],
   ['mysql', 'mysql'],
-] as const)('a migration of %s at deploy, with the lock on %s', (place, where) => {
-  test.skipIf(!isThere(place)).each(Object.entries(MIGRATORS))(
+] as const)('a migration of %s at deploy, with the lock on %s', (serverName, lockServer) => {
+  test.skipIf(!isAvailable(serverName)).each(Object.entries(MIGRATORS))(
     '%s',
     async (tool, [command, files]) => {
-      const name = `${tool}_${where}`.toLowerCase()
-      await rowsOf(
-        await urlOf(place, place === 'mysql' ? '' : 'postgres'),
+      const name = `${tool}_${lockServer}`.toLowerCase()
+      await countRows(
+        await getDatabaseUrl(serverName, serverName === 'mysql' ? '' : 'postgres'),
         `CREATE DATABASE ${name}`,
       )
-      const url = await urlOf(place, name)
-      await deploy(tool, command, files(place), url, await urlOf(where, name))
-      expect(await rowsOf(url, 'SELECT * FROM account')).toBe(1)
+      const url = await getDatabaseUrl(serverName, name)
+      await deploy(tool, command, files(serverName), url, await getDatabaseUrl(lockServer, name))
+      expect(await countRows(url, 'SELECT * FROM account')).toBe(1)
     },
   )
 })
 
-/** Commands that make a database like its schema, and drop the rest. */
+/** Commands that make a database match its schema, and drop the rest. */
 const PUSHES: Readonly<
   Record<
     'Prisma' | 'Drizzle',
@@ -256,38 +266,43 @@ const PUSHES: Readonly<
 }
 
 describe.each([
-  ['Prisma', 'mysql', EXTERNAL],
-  ['Drizzle', 'mysql', lineFor('Drizzle', 'MySQL, MariaDB')],
+  ['Prisma', 'mysql', PRISMA_EXCLUSION],
+  ['Drizzle', 'mysql', findExclusionLine('Drizzle', 'MySQL, MariaDB')],
   ['Prisma', 'postgres', ''],
   ['Drizzle', 'postgres', ''],
-  ['Drizzle', 'postgres', lineFor('Drizzle 1.0', 'PostgreSQL')],
-] as const)('%s makes a database of %s like its schema', (tool, place, line) => {
-  test.skipIf(!isThere(place))(
-    `and leaves locks and fences alone${line && `, with ${line}`}`,
+  ['Drizzle', 'postgres', findExclusionLine('Drizzle 1.0', 'PostgreSQL')],
+] as const)('%s pushes its schema to %s', (tool, serverName, line) => {
+  test.skipIf(!isAvailable(serverName))(
+    `and leaves locks and fencing tokens alone${line && `, with ${line}`}`,
     async () => {
       const name = `push_${tool}_${line.length}`.toLowerCase()
-      await rowsOf(
-        await urlOf(place, place === 'mysql' ? '' : 'postgres'),
+      await countRows(
+        await getDatabaseUrl(serverName, serverName === 'mysql' ? '' : 'postgres'),
         `CREATE DATABASE ${name}`,
       )
-      const url = await urlOf(place, name)
-      await rowsOf(url, sqlGuard(place).schema)
+      const url = await getDatabaseUrl(serverName, name)
+      await countRows(url, sqlGuard(serverName).schema)
       await closeAfterTest(connect(url)).acquire('a', { ttl: '10m' })
       const [command, files] = PUSHES[tool]
-      expect(await inProject(files(place, line), { DATABASE_URL: url })(command)).toMatchObject({
+      expect(
+        await createProject(files(serverName, line), { DATABASE_URL: url })(command),
+      ).toMatchObject({
         error: null,
       })
-      expect(await rowsOf(url, 'SELECT * FROM account')).toBe(0)
+      expect(await countRows(url, 'SELECT * FROM account')).toBe(0)
       expect(await closeAfterTest(connect(url)).tryAcquire('a')).toBeUndefined()
-      await rowsOf(
+      await countRows(
         url,
-        `SELECT * FROM ${place === 'mysql' ? 'holdfast_fencing_tokens' : 'holdfast.fencing_tokens'}`,
+        `SELECT * FROM ${serverName === 'mysql' ? 'holdfast_fencing_tokens' : 'holdfast.fencing_tokens'}`,
       )
     },
   )
 })
 
-test.skipIf(!isThere('mongodb'))('a migration of MongoDB at deploy: migrate-mongo', async () => {
-  const url = await urlOf('mongodb', 'shop')
-  await deploy('migrate-mongo', 'npx migrate-mongo up', MONGO, url, url)
-})
+test.skipIf(!isAvailable('mongodb'))(
+  'a migration of MongoDB at deploy: migrate-mongo',
+  async () => {
+    const url = await getDatabaseUrl('mongodb', 'shop')
+    await deploy('migrate-mongo', 'npx migrate-mongo up', MONGO_FILES, url, url)
+  },
+)

@@ -16,21 +16,21 @@ import type { Tarball } from '../helpers/package.ts'
 import { install, pack } from '../helpers/package.ts'
 
 /** The folder of the user's project. */
-let home: string
+let projectDirectory: string
 let packed: Tarball
 
 beforeAll(() => {
-  home = mkdtempSync(join(tmpdir(), 'holdfast-package-'))
-  packed = pack(home)
-  install(home, packed.filename)
+  projectDirectory = mkdtempSync(join(tmpdir(), 'holdfast-package-'))
+  packed = pack(projectDirectory)
+  install(projectDirectory, packed.filename)
   // Some adapters need these packages of the user.
   for (const name of ['@opentelemetry', 'prom-client'])
-    symlinkSync(resolve('node_modules', name), join(home, 'node_modules', name))
+    symlinkSync(resolve('node_modules', name), join(projectDirectory, 'node_modules', name))
 })
 
-afterAll(() => rmSync(home, { recursive: true, force: true }))
+afterAll(() => rmSync(projectDirectory, { recursive: true, force: true }))
 
-test('the pages name the file that npm pack makes', () => {
+test('the docs name the file that npm pack creates', () => {
   const text = ['README.md', 'docs/getting-started.md']
     .map((page) => readFileSync(page, 'utf8'))
     .join('')
@@ -44,7 +44,7 @@ const subpaths = Object.keys(
   .filter((name) => !name.endsWith('.json'))
 
 test('holdfast loads none of the adapters', () => {
-  const loaded = inHome(
+  const loaded = runInProject(
     `require('holdfast'); console.log(Object.keys(require.cache).join('\\n'))`,
     'commonjs',
   )
@@ -58,31 +58,34 @@ test.each([
   ['redis://127.0.0.1:1', false],
   ['etcd://127.0.0.1:1', true],
 ])('only etcd loads the Protocol Buffers library: %s', (url, isLoaded) => {
-  const text = `const locks = require('holdfast').connect('${url}')
+  const program = `const locks = require('holdfast').connect('${url}')
     locks.inspect('a').catch(() => {}).then(() => console.log(Object.keys(require.cache).join()))`
-  expect(inHome(text, 'commonjs').includes('@bufbuild')).toBe(isLoaded)
+  expect(runInProject(program, 'commonjs').includes('@bufbuild')).toBe(isLoaded)
 })
 
-test('holdfast/file is two small files, and its first lock loads neither a server nor a module of Node that it can do without', () => {
+test('holdfast/file is two small files, and its first lock loads no server backend and no needless Node module', () => {
   const listed = `[Object.keys(require.cache).filter((path) => path.includes('dist')).length, process.moduleLoadList.join()]`
-  const text = `const { connect } = require('holdfast/file'); const locks = connect('file:./light')
+  const program = `const { connect } = require('holdfast/file'); const locks = connect('file:./light')
     locks.run('a', () => console.log(JSON.stringify(${listed}))).then(() => locks.close())`
-  const [files, modules] = JSON.parse(inHome(text, 'commonjs')) as [number, string]
+  const [files, modules] = JSON.parse(runInProject(program, 'commonjs')) as [number, string]
   expect(files).toBe(2)
   expect(modules).toContain('NativeModule net')
   expect(modules).not.toMatch(/NativeModule (?:zlib|http|worker_threads)\b/)
   const sizes = ['file.js', 'shared/core.js'].map(
-    (name) => statSync(join(home, 'node_modules/holdfast/dist', name)).size,
+    (name) => statSync(join(projectDirectory, 'node_modules/holdfast/dist', name)).size,
   )
   // A bundler makes about half of this.
   expect(sizes[0]! + sizes[1]!).toBeLessThan(320_000)
 })
 
 test.each(subpaths)('import and require of %s give the same names', (name) => {
-  const required = inHome(`console.log(Object.keys(require('${name}')).sort().join())`, 'commonjs')
+  const required = runInProject(
+    `console.log(Object.keys(require('${name}')).sort().join())`,
+    'commonjs',
+  )
   // `import` also returns the whole module, under two names.
   const names = `const { default: _, 'module.exports': __, ...names } = await import('${name}')`
-  const imported = inHome(`${names}; console.log(Object.keys(names).sort().join())`, 'module')
+  const imported = runInProject(`${names}; console.log(Object.keys(names).sort().join())`, 'module')
   expect(required).not.toBe('\n')
   expect(imported).toBe(required)
 })
@@ -91,7 +94,7 @@ test.each(subpaths)(
   'the classes of %s have their names, which frameworks write into logs',
   (name) => {
     const renamed = `Object.entries(require('${name}')).filter(([key, it]) => /^class\\b/.test(it) && it.name !== key)`
-    expect(inHome(`console.log(${renamed}.length)`, 'commonjs')).toBe('0\n')
+    expect(runInProject(`console.log(${renamed}.length)`, 'commonjs')).toBe('0\n')
   },
 )
 
@@ -108,7 +111,7 @@ test('the package holds what users need, and nothing else', () => {
     'man',
     'package.json',
   ])
-  expect(statSync(join(home, 'node_modules/holdfast/llms.txt')).size).toBeLessThan(8192)
+  expect(statSync(join(projectDirectory, 'node_modules/holdfast/llms.txt')).size).toBeLessThan(8192)
   expect(files.filter((file) => /\.tsbuildinfo$|\.d\.ts\.map$|(?<!\.d)\.ts$/.test(file))).toEqual(
     [],
   )
@@ -121,7 +124,7 @@ test('TypeScript reads the declarations without the package of any client', () =
   )
   const imports = declarations.flatMap((file) =>
     [
-      ...readFileSync(join(home, 'node_modules/holdfast', file), 'utf8').matchAll(
+      ...readFileSync(join(projectDirectory, 'node_modules/holdfast', file), 'utf8').matchAll(
         /^(?:im|ex)port .* from '(\w.+)'/gm,
       ),
     ].map(([, name]) => `${file}: ${name}`),
@@ -131,12 +134,14 @@ test('TypeScript reads the declarations without the package of any client', () =
 
 test('the two dependencies are pinned, and nothing installed has an install script', () => {
   const { dependencies, optionalDependencies } = JSON.parse(
-    readFileSync(join(home, 'node_modules/holdfast/package.json'), 'utf8'),
+    readFileSync(join(projectDirectory, 'node_modules/holdfast/package.json'), 'utf8'),
   ) as Record<string, unknown>
   expect({ dependencies, optionalDependencies }).toEqual({
     dependencies: { '@bufbuild/protobuf': '2.17.0', 'cross-spawn': '8.0.0' },
   })
-  expect(readFileSync(join(home, 'package-lock.json'), 'utf8')).not.toContain('hasInstallScript')
+  expect(readFileSync(join(projectDirectory, 'package-lock.json'), 'utf8')).not.toContain(
+    'hasInstallScript',
+  )
 })
 
 const CLIENTS = [
@@ -146,18 +151,23 @@ const CLIENTS = [
   ['mongodb', 'mongodb', 'mongodb'],
 ] as const
 
-/** Looks for locks on a server where nobody listens. */
-function look(scheme: string): ReturnType<typeof spawnSync> {
+/** Runs `holdfast ls` against a closed port. */
+function runLs(scheme: string): ReturnType<typeof spawnSync> {
   const url = `${scheme}://me:secret@127.0.0.1:1/${scheme === 'redis' ? '' : 'shop'}`
-  const command = [join(home, 'node_modules/holdfast/bin/holdfast.cjs'), 'ls', '--url', url]
-  return spawnSync(process.execPath, command, { cwd: home, encoding: 'utf8' })
+  const command = [
+    join(projectDirectory, 'node_modules/holdfast/bin/holdfast.cjs'),
+    'ls',
+    '--url',
+    url,
+  ]
+  return spawnSync(process.execPath, command, { cwd: projectDirectory, encoding: 'utf8' })
 }
 
 test.each(CLIENTS)(
   '%s: without its client, the error says how to install it',
-  (scheme, client, either) => {
-    const { status, stderr } = look(scheme)
-    expect(stderr).toContain(`the package ${either} is missing`)
+  (scheme, client, alternatives) => {
+    const { status, stderr } = runLs(scheme)
+    expect(stderr).toContain(`the package ${alternatives} is missing`)
     expect(stderr).toContain(`npm install ${client}, or npm install -g ${client} `)
     expect(stderr).not.toContain('secret')
     expect(status).toBe(78)
@@ -165,30 +175,33 @@ test.each(CLIENTS)(
 )
 
 test.each(CLIENTS)('%s: its client is found beside holdfast', (scheme, client) => {
-  const place = join(home, 'node_modules', client)
-  symlinkSync(resolve('node_modules', client), place)
-  onTestFinished(() => rmSync(place))
-  const { status, stderr } = look(scheme)
+  const clientPath = join(projectDirectory, 'node_modules', client)
+  symlinkSync(resolve('node_modules', client), clientPath)
+  onTestFinished(() => rmSync(clientPath))
+  const { status, stderr } = runLs(scheme)
   expect(stderr).not.toMatch(/missing|secret/)
   expect(status).toBe(69)
 })
 
-test.each(CLIENTS)('%s: a client that does not load is not called missing', (scheme, client) => {
-  const place = join(home, 'node_modules', client)
-  mkdirSync(place)
-  onTestFinished(() => rmSync(place, { recursive: true }))
-  for (const file of ['index.js', 'promise.js'])
-    writeFileSync(join(place, file), `require('its-own-part')`)
-  const { status, stderr } = look(scheme)
-  expect(stderr).toContain(
-    `the package ${client} failed to load: Cannot find module 'its-own-part'`,
-  )
-  expect(status).toBe(78)
-})
+test.each(CLIENTS)(
+  '%s: a client that fails to load is not reported as missing',
+  (scheme, client) => {
+    const clientPath = join(projectDirectory, 'node_modules', client)
+    mkdirSync(clientPath)
+    onTestFinished(() => rmSync(clientPath, { recursive: true }))
+    for (const file of ['index.js', 'promise.js'])
+      writeFileSync(join(clientPath, file), `require('its-own-part')`)
+    const { status, stderr } = runLs(scheme)
+    expect(stderr).toContain(
+      `the package ${client} failed to load: Cannot find module 'its-own-part'`,
+    )
+    expect(status).toBe(78)
+  },
+)
 
-function inHome(code: string, type: 'commonjs' | 'module'): string {
+function runInProject(code: string, type: 'commonjs' | 'module'): string {
   return execFileSync(process.execPath, [`--input-type=${type}`, '-e', code], {
-    cwd: home,
+    cwd: projectDirectory,
     encoding: 'utf8',
   })
 }

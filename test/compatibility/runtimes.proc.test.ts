@@ -17,23 +17,23 @@ import { createTempDirectory } from '../helpers/workers.ts'
 
 const LIBRARY = JSON.stringify(pathToFileURL(resolve('dist/index.js')).href)
 
-/** The output of a program. `before` runs before the library is loaded. */
-function printed(before: string, program: string): string {
-  const preload = `data:text/javascript,${encodeURIComponent(before)}`
-  const words = [
+/** Returns the output of a program. `preloadCode` runs before the library is loaded. */
+function runWithPreload(preloadCode: string, program: string): string {
+  const preload = `data:text/javascript,${encodeURIComponent(preloadCode)}`
+  const args = [
     '--import',
     preload,
     '--input-type=module',
     '-e',
     `import { connect } from ${LIBRARY}\n${program}`,
   ]
-  return execFileSync(process.execPath, words, { encoding: 'utf8' }).trim()
+  return execFileSync(process.execPath, args, { encoding: 'utf8' }).trim()
 }
 
 test.each([
   ['begins with the process, so its leases would end at once', 0],
   ['was faked and moved on by years, so it would see the leases of others as ended', 1e9],
-])('a process is refused whose clock %s', (_, aheadSeconds) => {
+])('a process is rejected if its clock %s', (_, aheadSeconds) => {
   const store = JSON.stringify(`file:${join(createTempDirectory(), 'store')}`)
   const clock = `
     const { hrtime } = process
@@ -42,12 +42,12 @@ test.each([
     const bigint = () => BigInt(fake()[0]) * 1000000000n + BigInt(fake()[1])
     process.hrtime = Object.assign(fake, { bigint, ${aheadSeconds > 0 ? 'clock: {}' : ''} })`
   const program = `console.log(await connect(${store}).acquire('a').then(() => 'held', ({ code, message }) => code + message))`
-  // With `enableGlobally`, Jest also holds back each tick from the start.
-  for (const before of [
+  // With `enableGlobally`, Jest also fakes `nextTick` from the start.
+  for (const preloadCode of [
     clock,
     `${clock}\nconst { nextTick } = process\nprocess.nextTick = Object.assign(nextTick, { bind: () => () => {} })`,
   ])
-    expect(printed(before, program)).toMatch(
+    expect(runWithPreload(preloadCode, program)).toMatch(
       /^INVALID_CONFIG.*cannot read the clock that all processes on the machine share/,
     )
 })
@@ -58,12 +58,12 @@ test('without /proc, as in a tight sandbox, the error says at once what is missi
     const files = process.getBuiltinModule('node:fs'), { readFileSync: read } = files
     files.readFileSync = (path, ...more) => read(String(path).startsWith('/proc/') ? '/none' + path : path, ...more)`
   const program = `console.log(await connect(${store}).acquire('a').then(() => 'held', ({ code, message }) => code + message))`
-  expect(printed(hidden, program)).toMatch(/^INVALID_CONFIG.*mount \/proc/)
+  expect(runWithPreload(hidden, program)).toMatch(/^INVALID_CONFIG.*mount \/proc/)
 })
 
 test('under the permission model of Node, the error says that file: cannot work', () => {
   const program = `require('./dist/index.js').connect('file:' + process.argv[1]).acquire('a').catch(({ code, message }) => console.log(code, message))`
-  const words = [
+  const args = [
     '--permission',
     '--allow-fs-read=*',
     '--allow-fs-write=*',
@@ -71,7 +71,7 @@ test('under the permission model of Node, the error says that file: cannot work'
     program,
     createTempDirectory(),
   ]
-  expect(String(spawnSync(process.execPath, words).stdout)).toMatch(
+  expect(String(spawnSync(process.execPath, args).stdout)).toMatch(
     /^PERMISSION_DENIED .*--permission/,
   )
 })
@@ -94,12 +94,14 @@ test('on a Mac, Bun and Deno read the clock that Node reads there', () => {
     processes.spawnSync = () => ({ status: 0, stdout: 'boot' })
     syncBuiltinESMExports()`
   const program = `console.log(await connect(${store}).run('a', () => 'held'))`
-  expect(printed(boot + runtime, program)).toBe('held')
+  expect(runWithPreload(boot + runtime, program)).toBe('held')
 })
 
 test('locks work if `AsyncResource.emitDestroy` returns nothing, as in Bun', () => {
   const bun = `process.getBuiltinModule('node:async_hooks').AsyncResource.prototype.emitDestroy = () => {}`
-  expect(printed(bun, `console.log(await connect('memory:').run('a', () => 'held'))`)).toBe('held')
+  expect(runWithPreload(bun, `console.log(await connect('memory:').run('a', () => 'held'))`)).toBe(
+    'held',
+  )
 })
 
 test('a date that is far in the future does not use up the fencing tokens', () => {
@@ -112,7 +114,7 @@ test('a date that is far in the future does not use up the fencing tokens', () =
       console.log(fences[0] < fences[1] && fences[1] < fences[2] && fences[2] < 2n ** 53n)
       await locks.close()
     }`
-  expect(printed('Date.now = () => Date.UTC(9999, 11, 31)', program)).toBe('true\ntrue')
+  expect(runWithPreload('Date.now = () => Date.UTC(9999, 11, 31)', program)).toBe('true\ntrue')
 })
 
 const ARM64 = resolve('tools/emulated/arm64-node')
@@ -130,11 +132,16 @@ const RUNTIMES = {
   ],
   'Node on arm64': [[ARM64, '--input-type=module', '-e'], [ARM64]],
 } as const
-const others = Object.entries(RUNTIMES).map(([name, [text, file]]) => ({ name, text, file }))
+const otherRuntimes = Object.entries(RUNTIMES).map(([name, [evalCommand, file]]) => ({
+  name,
+  evalCommand,
+  file,
+}))
 const isMissing = ([command]: readonly string[]): boolean =>
   spawnSync(command!, ['--version']).status !== 0
 
-// The ttl is longer than the time limit of a test, because the end of the other process must be noticed at once.
+// The TTL is longer than the test timeout, because the death of the other process must be detected
+// at once.
 const SANDBOX = [
   process.execPath,
   ...MAC,
@@ -143,66 +150,68 @@ const SANDBOX = [
 ]
 const sandbox = {
   name: 'Node as in a sandbox on a Mac',
-  text: [...SANDBOX, '--input-type=module', '-e'],
+  evalCommand: [...SANDBOX, '--input-type=module', '-e'],
   file: SANDBOX,
 }
 
-test.for([...others, sandbox])(
+test.for([...otherRuntimes, sandbox])(
   '$name and Node exclude each other',
-  async ({ name, text }, { skip }) => {
-    if (isMissing(text)) return skip(`${name} is not installed`)
+  async ({ name, evalCommand }, { skip }) => {
+    if (isMissing(evalCommand)) return skip(`${name} is not installed`)
     const url = `file:${join(createTempDirectory(), 'store')}`
     const program = `
     import { connect } from ${LIBRARY}
     const locks = connect(${JSON.stringify(url)}, { ttl: '10m' })
     for (const name of ['a', 'b']) console.log(String((await locks.acquire(name)).fencingToken))
     setInterval(() => {}, 1000)`
-    const other = spawn(text[0], [...text.slice(1), program], {
+    const other = spawn(evalCommand[0], [...evalCommand.slice(1), program], {
       stdio: ['ignore', 'pipe', 'inherit'],
     })
     onTestFinished(() => void other.kill('SIGKILL'))
     const lines = createInterface({ input: other.stdout })[Symbol.asyncIterator]()
     const locks = closeAfterTest(connect(url, { ttl: '10m' }))
-    const theirs = BigInt((await lines.next()).value as string)
+    const otherToken = BigInt((await lines.next()).value as string)
     expect(await locks.tryAcquire('a')).toBeUndefined()
     await lines.next()
     const next = locks.acquire('a')
     other.kill('SIGKILL')
-    expect((await next).fencingToken).toBeGreaterThan(theirs)
+    expect((await next).fencingToken).toBeGreaterThan(otherToken)
   },
 )
 
-describe.each(BACKEND_SERVERS)('at %s', (_, start) => {
-  test.for(others)(
-    '$name is refused, and then waits for Node',
-    async ({ name, text }, { skip }) => {
-      if (isMissing(text)) return skip(`${name} is not installed`)
+describe.each(BACKEND_SERVERS)('on %s', (_, start) => {
+  test.for(otherRuntimes)(
+    '$name is rejected, and then waits for Node',
+    async ({ name, evalCommand }, { skip }) => {
+      if (isMissing(evalCommand)) return skip(`${name} is not installed`)
       const server = await start()
       const { url } = server
       onTestFinished(() => void server.end())
       const locks = closeAfterTest(connect(url, { ttl: '10m' }))
-      const mine = await locks.acquire('a')
+      const lease = await locks.acquire('a')
       const program = `
       import { connect } from ${LIBRARY}
       const locks = connect(${JSON.stringify(url)}, { ttl: '10m' })
       console.log(String(await locks.tryAcquire('a')))
       console.log(String(await locks.run('a', ({ fencingToken }) => fencingToken)))
       await locks.close()`
-      const other = spawn(text[0], [...text.slice(1), program], {
+      const other = spawn(evalCommand[0], [...evalCommand.slice(1), program], {
         stdio: ['ignore', 'pipe', 'inherit'],
       })
       onTestFinished(() => void other.kill('SIGKILL'))
       const lines = createInterface({ input: other.stdout })[Symbol.asyncIterator]()
       expect((await lines.next()).value).toBe('undefined')
-      await mine.release()
-      expect(BigInt((await lines.next()).value as string)).toBeGreaterThan(mine.fencingToken)
+      await lease.release()
+      expect(BigInt((await lines.next()).value as string)).toBeGreaterThan(lease.fencingToken)
     },
   )
 })
 
-test.for(others)('$name takes turns at memory:', ({ name, text }, { skip }) => {
-  if (isMissing(text)) return skip(`${name} is not installed`)
-  const program = `
+test.for(otherRuntimes)(
+  '$name serializes callers on memory:',
+  ({ name, evalCommand }, { skip }) => {
+    if (isMissing(evalCommand)) return skip(`${name} is not installed`)
+    const program = `
     import { connect } from ${LIBRARY}
     const locks = connect('memory:')
     const order = []
@@ -212,15 +221,16 @@ test.for(others)('$name takes turns at memory:', ({ name, text }, { skip }) => {
     await first.release()
     await second
     console.log(order.join(' '))`
-  expect(execFileSync(text[0], [...text.slice(1), program], { encoding: 'utf8' })).toBe(
-    'first second\n',
-  )
-})
+    expect(
+      execFileSync(evalCommand[0], [...evalCommand.slice(1), program], { encoding: 'utf8' }),
+    ).toBe('first second\n')
+  },
+)
 
-test.for(others)(
-  '$name and Node: 500 sections each, one after the other, with growing fencing tokens',
-  async ({ name, text }, { skip }) => {
-    if (isMissing(text)) return skip(`${name} is not installed`)
+test.for(otherRuntimes)(
+  '$name and Node run 500 critical sections each, with increasing fencing tokens',
+  async ({ name, evalCommand }, { skip }) => {
+    if (isMissing(evalCommand)) return skip(`${name} is not installed`)
     const directory = createTempDirectory()
     const program = `
       import { connect } from ${LIBRARY}
@@ -237,12 +247,12 @@ test.for(others)(
       }
       await locks.close()`
     writeFileSync(join(directory, 'count'), '0')
-    const others = [text, [process.execPath, '--input-type=module', '-e']].map(
-      ([command, ...words]) => spawn(command, [...words, program], { stdio: 'inherit' }),
+    const children = [evalCommand, [process.execPath, '--input-type=module', '-e']].map(
+      ([command, ...args]) => spawn(command, [...args, program], { stdio: 'inherit' }),
     )
-    onTestFinished(() => others.forEach((each) => void each.kill('SIGKILL')))
+    onTestFinished(() => children.forEach((child) => void child.kill('SIGKILL')))
     const codes = await Promise.all(
-      others.map(async (each) => (await once(each, 'exit'))[0] as unknown),
+      children.map(async (child) => (await once(child, 'exit'))[0] as unknown),
     )
     expect(codes).toEqual([0, 0])
     expect(readFileSync(join(directory, 'count'), 'utf8')).toBe('1000')
@@ -251,20 +261,20 @@ test.for(others)(
   },
 )
 
-test.for([...others, sandbox])(
+test.for([...otherRuntimes, sandbox])(
   'holdfast run on $name: when it is killed, its command is gone before the next one starts',
-  async ({ name, text, file }, { skip }) => {
-    if (isMissing(text)) return skip(`${name} is not installed`)
-    const place = new CliSandbox()
-    const words = [...file.slice(1), BIN, 'run', '--url', place.url, 'x', '--', 'sh', '-c']
+  async ({ name, evalCommand, file }, { skip }) => {
+    if (isMissing(evalCommand)) return skip(`${name} is not installed`)
+    const cli = new CliSandbox()
+    const args = [...file.slice(1), BIN, 'run', '--url', cli.url, 'x', '--', 'sh', '-c']
     const script = 'sleep 1000 & echo $! > $DIR/pid; touch $DIR/up; wait'
-    const holder = spawn(file[0], [...words, script], {
-      env: { ...process.env, DIR: place.dir },
+    const holder = spawn(file[0], [...args, script], {
+      env: { ...process.env, DIR: cli.dir },
       stdio: 'ignore',
     })
     onTestFinished(() => void holder.kill('SIGKILL'))
-    await place.waitForFile('up')
-    const next = place.run(
+    await cli.waitForFile('up')
+    const next = cli.run(
       'x',
       '--',
       'sh',
@@ -279,16 +289,16 @@ test.for([...others, sandbox])(
 )
 
 test('on a Mac, a busy holder refuses connections, and keeps its lock until it is dead', async () => {
-  const place = createTempDirectory()
-  const url = JSON.stringify(`file:${place}`)
-  const [node, ...words] = RUNTIMES['Node as on a Mac'][0]
+  const directory = createTempDirectory()
+  const url = JSON.stringify(`file:${directory}`)
+  const [node, ...args] = RUNTIMES['Node as on a Mac'][0]
   const start = (
-    line: readonly string[],
+    command: readonly string[],
     program: string,
   ): AsyncIterator<string> & { readonly kill: () => void } => {
     const child = spawn(
-      line[0]!,
-      [...line.slice(1), `import { connect } from ${LIBRARY}\n${program}`],
+      command[0]!,
+      [...command.slice(1), `import { connect } from ${LIBRARY}\n${program}`],
       {
         stdio: ['ignore', 'pipe', 'inherit'],
       },
@@ -300,13 +310,13 @@ test('on a Mac, a busy holder refuses connections, and keeps its lock until it i
   const hold = `await connect(${url}).acquire('a'); console.log('holds'); setInterval(() => {}, 1000)`
   const holder = start([process.execPath, '--input-type=module', '-e'], hold)
   await holder.next()
-  // In place of a hundred connections that wait: a socket that refuses.
-  const [socket] = readdirSync(join(place, 's')).map((name) => join(place, 's', name))
-  const refuses = `require('net').createServer().listen(process.argv[1], () => process.kill(process.pid, 'SIGKILL'))`
-  spawnSync(process.execPath, ['-e', refuses, `${socket}~`])
+  // A socket that refuses connections stands in for a full backlog.
+  const [socket] = readdirSync(join(directory, 's')).map((name) => join(directory, 's', name))
+  const refusingServer = `require('net').createServer().listen(process.argv[1], () => process.kill(process.pid, 'SIGKILL'))`
+  spawnSync(process.execPath, ['-e', refusingServer, `${socket}~`])
   renameSync(`${socket}~`, socket!)
   const waiter = start(
-    [node, ...words],
+    [node, ...args],
     `const locks = connect(${url})
      console.log(String(await locks.tryAcquire('a')))
      console.log(await locks.run('a', () => 'next'))
@@ -319,9 +329,9 @@ test('on a Mac, a busy holder refuses connections, and keeps its lock until it i
 
 test('a store works on a Mac though its path is too long for a socket there', () => {
   const url = `file:${join(createTempDirectory(), 'long'.repeat(30))}`
-  const [node, ...words] = RUNTIMES['Node as on a Mac'][1]
-  const ran = spawnSync(node, [...words, BIN, 'run', '--url', url, 'x', '--', 'echo', 'held'], {
+  const [node, ...args] = RUNTIMES['Node as on a Mac'][1]
+  const result = spawnSync(node, [...args, BIN, 'run', '--url', url, 'x', '--', 'echo', 'held'], {
     encoding: 'utf8',
   })
-  expect(ran).toMatchObject({ stdout: 'held\n', stderr: '', status: 0 })
+  expect(result).toMatchObject({ stdout: 'held\n', stderr: '', status: 0 })
 })

@@ -25,36 +25,40 @@ const SETTINGS = {
   ...{ noImplicitOverride: true, verbatimModuleSyntax: true, noUncheckedSideEffectImports: true },
 }
 
-let home: string
+let projectDirectory: string
 
 beforeAll(() => {
-  home = mkdtempSync(join(tmpdir(), 'holdfast-types-'))
-  install(home, pack(home).filename, { type: 'module' })
+  projectDirectory = mkdtempSync(join(tmpdir(), 'holdfast-types-'))
+  install(projectDirectory, pack(projectDirectory).filename, { type: 'module' })
   // Another package of the workspace has a copy of its own, because it has another version of a client.
-  mkdirSync(join(home, 'orders/node_modules'), { recursive: true })
-  cpSync(join(home, 'node_modules/holdfast'), join(home, 'orders/node_modules/holdfast'), {
-    recursive: true,
-  })
+  mkdirSync(join(projectDirectory, 'orders/node_modules'), { recursive: true })
+  cpSync(
+    join(projectDirectory, 'node_modules/holdfast'),
+    join(projectDirectory, 'orders/node_modules/holdfast'),
+    {
+      recursive: true,
+    },
+  )
   for (const [folder, version] of Object.entries({ '.': '6.0.0', orders: '5.0.0' })) {
-    const client = join(home, folder, 'node_modules/ioredis/package.json')
+    const client = join(projectDirectory, folder, 'node_modules/ioredis/package.json')
     mkdirSync(dirname(client))
     writeFileSync(client, JSON.stringify({ name: 'ioredis', version }))
   }
   for (const name of ['@types', '@opentelemetry', 'prom-client', 'undici-types'])
-    symlinkSync(resolve('node_modules', name), join(home, 'node_modules', name))
+    symlinkSync(resolve('node_modules', name), join(projectDirectory, 'node_modules', name))
 })
 
-afterAll(() => rmSync(home, { recursive: true, force: true }))
+afterAll(() => rmSync(projectDirectory, { recursive: true, force: true }))
 
-/** @returns what the compiler says, without the place */
+/** Returns the compiler's errors, without their locations. */
 function compile(files: Readonly<Record<string, string>>): string {
   const config = { compilerOptions: SETTINGS, files: Object.keys(files) }
   for (const [name, text] of Object.entries({ ...files, 'tsconfig.json': JSON.stringify(config) }))
-    writeFileSync(join(home, name), text)
+    writeFileSync(join(projectDirectory, name), text)
   const { stdout } = spawnSync(process.execPath, [
     resolve('node_modules/typescript/bin/tsc'),
     '-p',
-    home,
+    projectDirectory,
   ])
   return String(stdout).replaceAll(/^\S+: error /gm, '')
 }
@@ -85,16 +89,16 @@ const CALLS = {
   "connect('memory:', { ttl: String(process.env['TTL']) as Duration, wait: 5 })": /^$/,
 }
 
-test.each(Object.entries(CALLS))('the compiler explains %s', (call, words) => {
+test.each(Object.entries(CALLS))('the compiler explains %s', (call, pattern) => {
   const text = `import { type Duration, connect } from 'holdfast'
 export const locks = connect('memory:')
 export const wait: Duration = '10s'
 export const call = () => ${call}\n`
-  expect(compile({ 'call.ts': text })).toMatch(words)
+  expect(compile({ 'call.ts': text })).toMatch(pattern)
 })
 
-test('two copies in one program fit together', async () => {
-  const said = compile({
+test('two copies of the package in one program are compatible', async () => {
+  const errors = compile({
     'orders/index.ts': `import type { Locks } from 'holdfast'
 import type { SimulatedTime } from 'holdfast/testing'
 export const pay = (locks: Locks, time: SimulatedTime) => locks.run('order', () => time.now)\n`,
@@ -103,20 +107,22 @@ import { simulatedTime } from 'holdfast/testing'
 import { pay } from './orders/index.js'
 export const paid: Promise<number> = pay(connect('memory:'), simulatedTime())\n`,
   })
-  expect(said).toBe('')
+  expect(errors).toBe('')
 
   const load = (folder: string): Promise<typeof Package> =>
-    import(pathToFileURL(join(home, folder, 'node_modules/holdfast/dist/index.js')).href)
-  const [{ connect }, other] = [await load('.'), await load('orders')]
+    import(
+      pathToFileURL(join(projectDirectory, folder, 'node_modules/holdfast/dist/index.js')).href
+    )
+  const [{ connect }, otherCopy] = [await load('.'), await load('orders')]
   const locks = connect('memory:')
   await locks.acquire('order')
   const error = await locks.acquire('order', { wait: 0 }).catch((thrown: unknown) => thrown)
-  const names = Object.entries(other).filter(
-    ([name, each]) => name.endsWith('Error') && error instanceof (each as never),
+  const names = Object.entries(otherCopy).filter(
+    ([name, errorClass]) => name.endsWith('Error') && error instanceof (errorClass as never),
   )
   expect(names.map(([name]) => name)).toEqual(['HoldfastError', 'LockHeldError'])
-  class Own extends other.LockHeldError {}
-  expect(error).not.toBeInstanceOf(Own)
-  expect(new Own('a', undefined)).toBeInstanceOf(Own)
+  class Subclass extends otherCopy.LockHeldError {}
+  expect(error).not.toBeInstanceOf(Subclass)
+  expect(new Subclass('a', undefined)).toBeInstanceOf(Subclass)
   await locks.close()
 })

@@ -32,17 +32,18 @@ const env = { ...process.env, WINEPREFIX: prefix, WINEDEBUG: '-all' }
 const isMissing = !isWindows && (!existsSync(NODE) || !existsSync('/usr/bin/wine'))
 
 /** In Wine, drive Z: is the root of this system. */
-const windows = (path: string): string => (isWindows ? path : `Z:${path.replaceAll('/', '\\')}`)
-const LIBRARY = JSON.stringify(windows(resolve('dist/index.js')))
-const BIN = windows(resolve('bin/holdfast.cjs'))
-const APPENDS = windows(resolve('test/helpers/atomic-appends.cjs'))
-const [COMMAND, ...FIRST] = isWindows
+const toWindowsPath = (path: string): string =>
+  isWindows ? path : `Z:${path.replaceAll('/', '\\')}`
+const LIBRARY = JSON.stringify(toWindowsPath(resolve('dist/index.js')))
+const BIN = toWindowsPath(resolve('bin/holdfast.cjs'))
+const APPENDS = toWindowsPath(resolve('test/helpers/atomic-appends.cjs'))
+const [COMMAND, ...LEADING_ARGS] = isWindows
   ? ([NODE] as const)
   : (['wine', NODE, '--require', APPENDS] as const)
 
 interface Running {
   /** The output so far. */
-  said(): string
+  readStdout(): string
   /** Kills the process at once. */
   kill(): void
   readonly ended: Promise<{
@@ -53,49 +54,57 @@ interface Running {
 }
 
 const random = createRandom(SEED)
-let count = 0
+let fileCount = 0
 
 /** Starts Node for Windows with these arguments. */
-function node(...words: readonly string[]): Running {
-  const files = ['out', 'err'].map((name) => join(prefix, `${(count += 1)}.${name}`))
-  const open = files.map((file) => openSync(file, 'w'))
-  const child = spawn(COMMAND, [...FIRST, ...words], { env, stdio: ['ignore', ...open] })
-  for (const file of open) closeSync(file)
+function startNode(...args: readonly string[]): Running {
+  const files = ['out', 'err'].map((name) => join(prefix, `${(fileCount += 1)}.${name}`))
+  const descriptors = files.map((file) => openSync(file, 'w'))
+  const child = spawn(COMMAND, [...LEADING_ARGS, ...args], {
+    env,
+    stdio: ['ignore', ...descriptors],
+  })
+  for (const file of descriptors) closeSync(file)
   const kill = (): void => void child.kill('SIGKILL')
   onTestFinished(kill)
-  const [said, complained] = files.map(
+  const [readStdout, readStderr] = files.map(
     (file) => () => readFileSync(file, 'utf8').replaceAll('\r\n', '\n'),
   ) as [() => string, () => string]
-  const exit = new Promise<number | null>((done) => child.once('exit', done))
+  const exit = new Promise<number | null>((resolve) => child.once('exit', resolve))
   return {
     kill,
-    said,
-    ended: exit.then((code) => ({ code, stdout: said(), stderr: complained() })),
+    readStdout,
+    ended: exit.then((code) => ({ code, stdout: readStdout(), stderr: readStderr() })),
   }
 }
 
 /** Runs a program that has `connect` and the functions of `node:fs`. */
-function program(text: string): Running {
-  const file = join(prefix, `${(count += 1)}.cjs`)
+function startProgram(text: string): Running {
+  const file = join(prefix, `${(fileCount += 1)}.cjs`)
   const head = `const { connect } = require(${LIBRARY})\nconst { appendFileSync, readFileSync, writeFileSync } = require('fs')`
   writeFileSync(file, `${head}\n;(async () => {\n${text}\n})()`)
-  return node(windows(file))
+  return startNode(toWindowsPath(file))
 }
 
-/** A new directory on drive C:, with its path for Node for Windows, and its path for this process. */
-function place(): { readonly there: string; readonly here: string } {
-  const name = `place${(count += 1)}`
-  const here = isWindows ? join(prefix, name) : join(prefix, 'drive_c', name)
-  mkdirSync(here)
-  return { there: isWindows ? here : `C:\\${name}`, here }
+/**
+ * Creates a directory on drive C:, and returns its path for Node for Windows and for this process.
+ */
+function createDirectory(): { readonly windowsPath: string; readonly hostPath: string } {
+  const name = `place${(fileCount += 1)}`
+  const hostPath = isWindows ? join(prefix, name) : join(prefix, 'drive_c', name)
+  mkdirSync(hostPath)
+  return { windowsPath: isWindows ? hostPath : `C:\\${name}`, hostPath }
 }
 
-/** A program that runs `many` critical sections under one lock. Each section writes a line when it begins and when it ends. */
-function sections(there: string, many: number): string {
+/**
+ * Returns a program that runs `sectionCount` critical sections under one lock. Each section logs
+ * its start and its end.
+ */
+function buildSectionsProgram(there: string, sectionCount: number): string {
   const [log, store] = [`${there}\\log`, `file:${there}\\store`].map((text) => JSON.stringify(text))
   return `
     const locks = connect(${store}, { ttl: '1m' })
-    for (let section = 0; section < ${many}; section += 1) {
+    for (let section = 0; section < ${sectionCount}; section += 1) {
       await locks.run('a', async ({ fencingToken }) => {
         appendFileSync(${log}, fencingToken + ' begins\\n')
         await new Promise((resolve) => setImmediate(resolve))
@@ -106,18 +115,21 @@ function sections(there: string, many: number): string {
     await locks.close()`
 }
 
-/** @returns the number of completed sections. Fails if two were open at once, or if a fence did not grow. */
-function checked(here: string): number {
-  let [open, last, ended] = [0, 0, 0]
-  for (const line of readFileSync(join(here, 'log'), 'utf8').trim().split('\n')) {
-    const [fencingToken, what] = line.split(' ')
-    if (what === 'begins') expect(Number(fencingToken)).toBeGreaterThan(last)
-    else expect(Number(fencingToken)).toBe(open)
-    last = Math.max(last, Number(fencingToken))
-    open = what === 'begins' ? Number(fencingToken) : 0
-    if (what === 'ends') ended += 1
+/**
+ * Returns the number of completed sections. Fails if two overlapped, or if a fencing token did not
+ * increase.
+ */
+function checkLog(here: string): number {
+  let [openToken, lastToken, completedCount] = [0, 0, 0]
+  for (const logLine of readFileSync(join(here, 'log'), 'utf8').trim().split('\n')) {
+    const [fencingToken, phase] = logLine.split(' ')
+    if (phase === 'begins') expect(Number(fencingToken)).toBeGreaterThan(lastToken)
+    else expect(Number(fencingToken)).toBe(openToken)
+    lastToken = Math.max(lastToken, Number(fencingToken))
+    openToken = phase === 'begins' ? Number(fencingToken) : 0
+    if (phase === 'ends') completedCount += 1
   }
-  return ended
+  return completedCount
 }
 
 describe.skipIf(isMissing)('Node for Windows', { timeout: 200_000 }, () => {
@@ -133,45 +145,50 @@ describe.skipIf(isMissing)('Node for Windows', { timeout: 200_000 }, () => {
   test.each([
     ['two processes: 500 sections each', 2, 500],
     ['eight processes that start at the same time at a new store', 8, 50],
-  ])('%s, one after the other, with growing fencing tokens', async (_, processes, many) => {
-    const { there, here } = place()
-    const all = Array.from({ length: processes }, () => program(sections(there, many)))
-    for (const { ended } of all) expect(await ended).toMatchObject({ code: 0, stderr: '' })
-    expect(checked(here)).toBe(processes * many)
-  })
+  ])(
+    '%s, without overlap and with increasing fencing tokens',
+    async (_, processes, sectionCount) => {
+      const { windowsPath, hostPath } = createDirectory()
+      const programs = Array.from({ length: processes }, () =>
+        startProgram(buildSectionsProgram(windowsPath, sectionCount)),
+      )
+      for (const { ended } of programs) expect(await ended).toMatchObject({ code: 0, stderr: '' })
+      expect(checkLog(hostPath)).toBe(processes * sectionCount)
+    },
+  )
 
   test('processes that are killed at any moment leave a store that works', async () => {
-    const { there, here } = place()
-    const others = [1, 2].map(() => program(sections(there, 500)))
+    const { windowsPath, hostPath } = createDirectory()
+    const others = [1, 2].map(() => startProgram(buildSectionsProgram(windowsPath, 500)))
     for (let kills = 0; kills < 12; kills += 1) {
-      const victim = program(sections(there, 1_000_000))
+      const victim = startProgram(buildSectionsProgram(windowsPath, 1_000_000))
       // Half of the victims are killed while they start, and half after their first section.
       if (kills % 2 === 0) await sleep(400)
-      else await until(() => victim.said() !== '', 'a section of the victim')
+      else await until(() => victim.readStdout() !== '', 'a section of the victim')
       await sleep(random() * 1000)
       victim.kill()
       await victim.ended
     }
     for (const { ended } of others) expect(await ended).toMatchObject({ code: 0, stderr: '' })
-    expect(checked(here)).toBeGreaterThan(1000)
+    expect(checkLog(hostPath)).toBeGreaterThan(1000)
   })
 
   test('a killed holder is succeeded at once', async () => {
-    const { there, here } = place()
-    const store = JSON.stringify(`file:${there}\\store`)
-    const line = (text: string): string =>
-      `appendFileSync(${JSON.stringify(`${there}\\log`)}, ${text} + '\\n')`
-    const wait = `const locks = connect(${store}, { ttl: '10m' })`
-    const holder = program(
-      `${wait}; const { fencingToken } = await locks.acquire('a'); ${line('fencingToken')}; setInterval(() => {}, 1000)`,
+    const { windowsPath, hostPath } = createDirectory()
+    const store = JSON.stringify(`file:${windowsPath}\\store`)
+    const logLine = (text: string): string =>
+      `appendFileSync(${JSON.stringify(`${windowsPath}\\log`)}, ${text} + '\\n')`
+    const connectCode = `const locks = connect(${store}, { ttl: '10m' })`
+    const holder = startProgram(
+      `${connectCode}; const { fencingToken } = await locks.acquire('a'); ${logLine('fencingToken')}; setInterval(() => {}, 1000)`,
     )
-    const read = (): string[] => readFileSync(join(here, 'log'), 'utf8').trim().split('\n')
-    await until(() => existsSync(join(here, 'log')), 'the first holder')
-    const next = program(`${wait}
+    const read = (): string[] => readFileSync(join(hostPath, 'log'), 'utf8').trim().split('\n')
+    await until(() => existsSync(join(hostPath, 'log')), 'the first holder')
+    const next = startProgram(`${connectCode}
       const second = locks.acquire('a')
       while ((await locks.inspect('a')).waiters.length === 0) await new Promise((resolve) => setTimeout(resolve, 10))
-      ${line("'waits'")}
-      ${line('(await second).fencingToken')}
+      ${logLine("'waits'")}
+      ${logLine('(await second).fencingToken')}
       await locks.close()`)
     await until(() => read().length === 2, 'a waiter')
     holder.kill()
@@ -181,11 +198,11 @@ describe.skipIf(isMissing)('Node for Windows', { timeout: 200_000 }, () => {
   })
 
   test('a path may have a drive letter, and be a URL', async () => {
-    const { there } = place()
-    const urls = [`file:${there}`, `file:///${there.replaceAll('\\', '/')}`].map((url) =>
-      JSON.stringify(url),
+    const { windowsPath } = createDirectory()
+    const urls = [`file:${windowsPath}`, `file:///${windowsPath.replaceAll('\\', '/')}`].map(
+      (url) => JSON.stringify(url),
     )
-    const { stdout } = await program(`
+    const { stdout } = await startProgram(`
       await connect(${urls[0]}).acquire('a')
       console.log(await connect(${urls[1]}).tryAcquire('a'), await connect().tryAcquire('a', { ttl: '5s' }) !== undefined)
       process.exit()`).ended
@@ -193,29 +210,29 @@ describe.skipIf(isMissing)('Node for Windows', { timeout: 200_000 }, () => {
   })
 
   test.skipIf(isWindows).each(BACKEND_SERVERS.filter(([scheme]) => scheme !== 'file'))(
-    'at %s it is refused, and then waits for Node on Linux',
+    'on %s it is rejected, and then waits for Node on Linux',
     async (_, start) => {
       const server = await start()
       const { url } = server
       onTestFinished(() => void server.end())
       const locks = connect(url, { ttl: '1m' })
       onTestFinished(() => locks.close())
-      const mine = await locks.acquire('a')
-      const other = program(`
+      const lease = await locks.acquire('a')
+      const other = startProgram(`
         const locks = connect(${JSON.stringify(url)}, { ttl: '1m' })
         console.log(await locks.tryAcquire('a'))
         console.log(String(await locks.run('a', ({ fencingToken }) => fencingToken)))
         await locks.close()`)
-      await until(() => other.said() !== '', 'a refusal')
-      await mine.release()
+      await until(() => other.readStdout() !== '', 'a refusal')
+      await lease.release()
       const { stdout } = await other.ended
       expect(stdout).toMatch(/^undefined\n\d+\n$/)
-      expect(BigInt(stdout.split('\n')[1]!)).toBeGreaterThan(mine.fencingToken)
+      expect(BigInt(stdout.split('\n')[1]!)).toBeGreaterThan(lease.fencingToken)
     },
   )
 
-  test('memory: takes turns', async () => {
-    const { stdout } = await program(`
+  test('memory: serializes callers', async () => {
+    const { stdout } = await startProgram(`
       const locks = connect('memory:')
       const lease = await locks.acquire('a')
       const next = locks.run('a', () => console.log('second'))
@@ -225,12 +242,12 @@ describe.skipIf(isMissing)('Node for Windows', { timeout: 200_000 }, () => {
     expect(stdout).toBe('undefined\nsecond\n')
   })
 
-  test('holdfast run finds commands as Windows does, and hands their exit code on', async () => {
-    const { there, here } = place()
-    writeFileSync(join(here, 'hello.cmd'), '@echo hello %1, %HOLDFAST_NAME%\r\n@exit /b 7\r\n')
-    const run = (...words: readonly string[]) =>
-      node(BIN, 'run', '--url', `file:${there}\\store`, 'x', ...words).ended
-    expect(await run('--', `${there}\\hello`, 'you & me')).toEqual({
+  test('holdfast run finds commands as Windows does, and passes their exit code on', async () => {
+    const { windowsPath, hostPath } = createDirectory()
+    writeFileSync(join(hostPath, 'hello.cmd'), '@echo hello %1, %HOLDFAST_NAME%\r\n@exit /b 7\r\n')
+    const run = (...args: readonly string[]) =>
+      startNode(BIN, 'run', '--url', `file:${windowsPath}\\store`, 'x', ...args).ended
+    expect(await run('--', `${windowsPath}\\hello`, 'you & me')).toEqual({
       code: 7,
       stdout: 'hello "you & me", x\n',
       stderr: '',
@@ -239,40 +256,54 @@ describe.skipIf(isMissing)('Node for Windows', { timeout: 200_000 }, () => {
     expect((await run('--', 'missing')).code).toBe(127)
   })
 
-  test('a batch file such as npx.cmd hands each argument on as it was', async () => {
-    const { there, here } = place()
-    const show = `@"${windows(NODE)}" -p "JSON.stringify(process.argv.slice(1))" -- %*\r\n`
-    writeFileSync(join(here, 'show.cmd'), show)
-    const words = ['a & echo b', 'say "hello" | more', 'a^b', 'C:\\dir\\', '']
+  test('a batch file such as npx.cmd receives each argument unchanged', async () => {
+    const { windowsPath, hostPath } = createDirectory()
+    const show = `@"${toWindowsPath(NODE)}" -p "JSON.stringify(process.argv.slice(1))" -- %*\r\n`
+    writeFileSync(join(hostPath, 'show.cmd'), show)
+    const args = ['a & echo b', 'say "hello" | more', 'a^b', 'C:\\dir\\', '']
     // Wine replaces variables by rules of its own.
-    if (isWindows) words.push('%PATH%', '100%')
-    const command = ['run', '--url', `file:${there}\\store`, 'x', '--', `${there}\\show.cmd`]
-    const { stdout, stderr } = await node(BIN, ...command, ...words).ended
+    if (isWindows) args.push('%PATH%', '100%')
+    const command = [
+      'run',
+      '--url',
+      `file:${windowsPath}\\store`,
+      'x',
+      '--',
+      `${windowsPath}\\show.cmd`,
+    ]
+    const { stdout, stderr } = await startNode(BIN, ...command, ...args).ended
     expect(stderr).toBe('')
-    expect(JSON.parse(stdout)).toEqual(words)
-    expect(await node(BIN, ...command, 'one\ntwo').ended).toMatchObject({
+    expect(JSON.parse(stdout)).toEqual(args)
+    expect(await startNode(BIN, ...command, 'one\ntwo').ended).toMatchObject({
       code: 126,
       stderr: expect.stringContaining('line break') as string,
     })
   })
 
   test('when holdfast run is killed, all that its command started is gone before the next one starts', async () => {
-    const { there, here } = place()
-    const beat = join(here, 'beat.cjs')
-    const file = JSON.stringify(`${there}\\beat`)
+    const { windowsPath, hostPath } = createDirectory()
+    const heartbeat = join(hostPath, 'beat.cjs')
+    const file = JSON.stringify(`${windowsPath}\\beat`)
     writeFileSync(
-      beat,
+      heartbeat,
       `setInterval(() => require('fs').writeFileSync(${file}, String(Date.now())), 10)`,
     )
-    const run = ['run', '--url', `file:${there}\\store`, '--ttl', '10m', 'x', '--']
+    const run = ['run', '--url', `file:${windowsPath}\\store`, '--ttl', '10m', 'x', '--']
     // `npx` also puts a shell between the test and the command.
-    const holder = node(BIN, ...run, 'cmd', '/c', windows(NODE), windows(beat))
-    await until(() => existsSync(join(here, 'beat')), 'the command')
-    const next = node(BIN, ...run, windows(NODE), '-p', 'Date.now()')
+    const holder = startNode(
+      BIN,
+      ...run,
+      'cmd',
+      '/c',
+      toWindowsPath(NODE),
+      toWindowsPath(heartbeat),
+    )
+    await until(() => existsSync(join(hostPath, 'beat')), 'the command')
+    const next = startNode(BIN, ...run, toWindowsPath(NODE), '-p', 'Date.now()')
     await sleep(2000)
     holder.kill()
     const { code, stdout } = await next.ended
     expect(code).toBe(0)
-    expect(Number(readFileSync(join(here, 'beat'), 'utf8'))).toBeLessThanOrEqual(Number(stdout))
+    expect(Number(readFileSync(join(hostPath, 'beat'), 'utf8'))).toBeLessThanOrEqual(Number(stdout))
   })
 })

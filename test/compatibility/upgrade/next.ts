@@ -5,19 +5,23 @@
 import type { Patch } from '../../simulation/mutant.ts'
 
 /** Defines all SQL functions, with a renamed main function that reads both formats. */
-const functions = (own: string, writes: number): string =>
-  `\${buildFunctionsSql(clock).replaceAll('execute_1', '${own}').replace('format <> 1', 'format > 2')` +
-  `.replace('head = queue.head WHERE', 'head = queue.head, format = ${writes} WHERE')}`
+const buildFunctions = (functionName: string, writtenFormat: number): string =>
+  `\${buildFunctionsSql(clock).replaceAll('execute_1', '${functionName}').replace('format <> 1', 'format > 2')` +
+  `.replace('head = queue.head WHERE', 'head = queue.head, format = ${writtenFormat} WHERE')}`
 
 /**
  * @param older - The functions of earlier versions, newest first. This version falls back to them
  *   if its role lacks permission to create or call its own.
  */
-const postgres = (own: string, older: readonly string[], writes: number): Patch[] => [
+const postgresPatches = (
+  functionName: string,
+  older: readonly string[],
+  writtenFormat: number,
+): Patch[] => [
   {
     file: 'backends/postgres/batch.ts',
     find: 'SELECT holdfast.execute_1',
-    replace: `SELECT holdfast.${own}`,
+    replace: `SELECT holdfast.${functionName}`,
   },
   {
     file: 'backends/postgres/batch.ts',
@@ -29,8 +33,8 @@ const postgres = (own: string, older: readonly string[], writes: number): Patch[
     find: 'await connection.query(prefix + buildInstallStatement())\n        return',
     replace: `let why: unknown
         try { await connection.query(prefix + buildInstallStatement()) } catch (denied) { why = denied }
-        for (const name of ${JSON.stringify([own, ...older])})
-          try { return await connection.query(sql.replace('${own}', name), values) } catch (other) {
+        for (const name of ${JSON.stringify([functionName, ...older])})
+          try { return await connection.query(sql.replace('${functionName}', name), values) } catch (other) {
             if (!isSchemaMissing(other)) throw other
             why ??= other
           }
@@ -43,11 +47,11 @@ const postgres = (own: string, older: readonly string[], writes: number): Patch[
   {
     file: 'backends/postgres/schema.ts',
     find: '${buildFunctionsSql(clock)}`',
-    replace: `\${buildFunctionsSql(clock)}${functions('execute_2', 1)}${own === 'execute_2' ? '' : functions(own, writes)}\``,
+    replace: `\${buildFunctionsSql(clock)}${buildFunctions('execute_2', 1)}${functionName === 'execute_2' ? '' : buildFunctions(functionName, writtenFormat)}\``,
   },
 ]
 
-const field: readonly Patch[] = [
+const NEW_FIELD: readonly Patch[] = [
   {
     file: 'core/wait/acquire-attempt.ts',
     find: "{ op: 'acquire', request: this.#request }",
@@ -69,13 +73,13 @@ const field: readonly Patch[] = [
  * A new command that does not change the holders. Only `file:` exposes one version's commands to
  * another.
  */
-const command: Patch = {
+const NEW_COMMAND: Patch = {
   file: 'backends/file/index.ts',
   find: 'const ops = batch.map(({ op }) => op)',
   replace: 'const ops = [...batch.map(({ op }) => op), { op: "paint", colour: "red" } as never]',
 }
 
-const reads: readonly Patch[] = [
+const READ_NEW_FORMAT: readonly Patch[] = [
   {
     file: 'backends/redis/queue.lua',
     find: 'if format ~= FORMAT',
@@ -98,7 +102,7 @@ const reads: readonly Patch[] = [
   },
 ]
 
-const writes: readonly Patch[] = [
+const WRITE_NEW_FORMAT: readonly Patch[] = [
   { file: 'backends/redis/queue.lua', find: 'local FORMAT = ', replace: 'local FORMAT = 1 + ' },
   {
     file: 'backends/cas/codec.ts',
@@ -118,15 +122,15 @@ const writes: readonly Patch[] = [
 ]
 
 export const NEXT: readonly Patch[] = [
-  ...field,
-  command,
-  ...reads,
-  ...postgres('execute_2', ['execute_1'], 1),
+  ...NEW_FIELD,
+  NEW_COMMAND,
+  ...READ_NEW_FORMAT,
+  ...postgresPatches('execute_2', ['execute_1'], 1),
 ]
 export const AFTER_NEXT: readonly Patch[] = [
-  ...field,
-  command,
-  ...reads,
-  ...writes,
-  ...postgres('execute_3', ['execute_2', 'execute_1'], 2),
+  ...NEW_FIELD,
+  NEW_COMMAND,
+  ...READ_NEW_FORMAT,
+  ...WRITE_NEW_FORMAT,
+  ...postgresPatches('execute_3', ['execute_2', 'execute_1'], 2),
 ]

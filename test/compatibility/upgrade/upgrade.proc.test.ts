@@ -1,8 +1,8 @@
 /**
- * Two versions of holdfast work in one queue: the last release beside the present version, and that one beside the next, which is planted.
- *
- * `npm run test:upgrade` tries all servers, and six replicas that are replaced one by one. `npm run test:upgrade COMMIT` takes that commit
- * for the last release.
+ * Two versions of holdfast share one queue: the last release with the current version, and the
+ * current version with a simulated next one. `npm run test:upgrade` tests all servers, with a
+ * rolling deploy of six replicas. `npm run test:upgrade COMMIT` uses that commit as the last
+ * release.
  */
 import { execFile } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -39,18 +39,22 @@ import { RedisServer } from '../../../harness/servers/redis.ts'
 import type { Worker } from '../../helpers/workers.ts'
 import { startWorker, createTempDirectory } from '../../helpers/workers.ts'
 import { AFTER_NEXT, NEXT } from './next.ts'
-import { before, planted } from './versions.ts'
+import { checkOutLastRelease, createPatchedVersion } from './versions.ts'
 
-const last = before()
-const present = fileURLToPath(new URL('../../..', import.meta.url))
-const next = planted('next', NEXT)
-const afterNext = planted('after next', AFTER_NEXT)
+const lastRelease = checkOutLastRelease()
+const currentVersion = fileURLToPath(new URL('../../..', import.meta.url))
+const nextVersion = createPatchedVersion('next', NEXT)
+const versionAfterNext = createPatchedVersion('after next', AFTER_NEXT)
 
 type Pair = readonly [older: string, newer: string]
 const PAIRS: readonly (readonly [what: string, ...Pair])[] = [
-  ['the last release and the present version', last, present],
-  ['the present version and the next one', present, next],
-  ['the next version and the one after it, which writes another format', next, afterNext],
+  ['the last release and the present version', lastRelease, currentVersion],
+  ['the present version and the next one', currentVersion, nextVersion],
+  [
+    'the next version and the one after it, which writes another format',
+    nextVersion,
+    versionAfterNext,
+  ],
 ]
 
 interface Server {
@@ -62,8 +66,8 @@ interface Server {
 const postgresUrl = (port: number, user = 'test'): string =>
   `postgres://${user}@127.0.0.1:${port}/postgres`
 
-/** In full: replicas are replaced one by one, in each pair. */
-const FULL: Readonly<Record<string, () => Promise<Server>>> = {
+/** The servers that also get a rolling deploy, for each pair. */
+const FULLY_TESTED: Readonly<Record<string, () => Promise<Server>>> = {
   redis: async () => {
     const server = await RedisServer.start()
     return { url: () => server.url, end: () => server.end() }
@@ -81,7 +85,7 @@ const FULL: Readonly<Record<string, () => Promise<Server>>> = {
     }
   },
 }
-const SHORT: typeof FULL = {
+const BRIEFLY_TESTED: typeof FULLY_TESTED = {
   mysql: async () => {
     const { server, url } = await startMariadb()
     return { url: () => url, end: () => server.end() }
@@ -103,31 +107,33 @@ const missing = new Set(
 
 const OPTIONS = { ttl: '30s', wait: '60s' } as const
 
-/** Waiters get the lock in the order in which they came. Each one gives it to a program of the other version. */
-async function takeTurns(workers: readonly Worker[]): Promise<void> {
+/** Expects FIFO order among waiters, each of which hands over to a process of the other version. */
+async function expectFifoOrder(workers: readonly Worker[]): Promise<void> {
   const [first, ...others] = workers as [Worker, ...Worker[]]
   const fencingTokens = [await first.evaluate((stage) => stage.acquire('turns'))]
   const order: number[] = []
-  const turns: Promise<unknown>[] = []
+  const grants: Promise<unknown>[] = []
   for (const [index, worker] of others.entries()) {
     const turn = worker.evaluate((stage) => stage.acquire('turns'))
-    turns.push(
+    grants.push(
       turn.then((fencingToken) => void (order.push(index), fencingTokens.push(fencingToken))),
     )
-    const waiting = (): Promise<number | undefined> =>
+    const countWaiters = (): Promise<number | undefined> =>
       first.evaluate(async ({ locks }) => (await locks.inspect('turns'))?.waiters.length)
-    await expect.poll(waiting).toBe(index + 1)
+    await expect.poll(countWaiters).toBe(index + 1)
   }
   for (const [index, worker] of workers.entries()) {
     await worker.evaluate((stage) => stage.release('turns'))
-    await turns[index]
+    await grants[index]
   }
   expect(order).toEqual([...others.keys()])
-  expect(fencingTokens).toEqual([...new Set(fencingTokens)].toSorted((one, other) => one - other))
+  expect(fencingTokens).toEqual([...new Set(fencingTokens)].toSorted((a, b) => a - b))
 }
 
-/** One program evicts the holder, which is told so. Another holder is killed, and its lock is free when its lease has ended. */
-async function lose(holder: Worker, other: Worker): Promise<void> {
+/**
+ * Expects a force-released holder to lose its lease, and the lock of a killed holder to be freed.
+ */
+async function expectLeaseLoss(holder: Worker, other: Worker): Promise<void> {
   await holder.evaluate((stage) => stage.acquire('evicted'))
   await other.evaluate(async ({ locks }) =>
     locks.forceRelease('evicted', (await locks.inspect('evicted'))!.holders[0]!.fencingToken),
@@ -145,8 +151,8 @@ async function lose(holder: Worker, other: Worker): Promise<void> {
   await other.evaluate((stage) => stage.release('killed'))
 }
 
-/** A rolling deploy, and the way back. Only the lock protects the counter. */
-async function deploy(url: string, [older, newer]: Pair, count: number): Promise<void> {
+/** Runs a rolling deploy and a rollback. Only the lock protects the counter. */
+async function runRollingDeploy(url: string, [older, newer]: Pair, count: number): Promise<void> {
   const counter = join(createTempDirectory(), 'counter')
   writeFileSync(counter, '0'.padStart(12))
   let sum = 0
@@ -158,8 +164,8 @@ async function deploy(url: string, [older, newer]: Pair, count: number): Promise
     )
     return async () => {
       await worker.evaluate((stage) => void (stage.shouldStop = true))
-      const done = await work
-      sum += done
+      const sectionCount = await work
+      sum += sectionCount
       await worker.kill()
     }
   }
@@ -175,33 +181,36 @@ async function deploy(url: string, [older, newer]: Pair, count: number): Promise
   expect(Number(readFileSync(counter, 'utf8'))).toBe(sum)
 }
 
-/** Asks two versions in turn. But a join is sent again only by the process that has sent it before. */
-function inTurn(versions: readonly Backend[]): Backend {
-  const joins = new Map<string, Backend>()
+/**
+ * Sends commands to two versions in turn. A repeated acquire goes to the version that sent it
+ * first.
+ */
+function alternateVersions(versions: readonly Backend[]): Backend {
+  const versionByOwnerToken = new Map<string, Backend>()
   let turn = 0
-  const next = (): Backend => versions[(turn += 1) % versions.length]!
+  const nextBackend = (): Backend => versions[(turn += 1) % versions.length]!
   return {
     kind: 'two versions',
     execute(commands) {
       const [first] = commands as readonly Command[]
-      const id = first?.op === 'acquire' ? first.request.ownerToken : ''
-      const version = joins.get(id) ?? next()
-      if (id !== '') joins.set(id, version)
+      const ownerToken = first?.op === 'acquire' ? first.request.ownerToken : ''
+      const version = versionByOwnerToken.get(ownerToken) ?? nextBackend()
+      if (ownerToken !== '') versionByOwnerToken.set(ownerToken, version)
       return version.execute(commands)
     },
-    subscribe(hear) {
-      const ends = versions.map((each) => each.subscribe(hear))
-      return () => ends.forEach((end) => end())
+    subscribe(listener) {
+      const unsubscribes = versions.map((version) => version.subscribe(listener))
+      return () => unsubscribes.forEach((unsubscribe) => unsubscribe())
     },
-    list: (...words) => next().list(...words),
-    diagnose: () => next().diagnose(),
-    close: async () => void (await Promise.all(versions.map((each) => each.close()))),
+    list: (...args) => nextBackend().list(...args),
+    diagnose: () => nextBackend().diagnose(),
+    close: async () => void (await Promise.all(versions.map((version) => version.close()))),
   }
 }
 
-const servers = Object.entries(IS_LONG ? { ...FULL, ...SHORT } : FULL).filter(
-  ([name]) => !missing.has(name),
-)
+const servers = Object.entries(
+  IS_LONG ? { ...FULLY_TESTED, ...BRIEFLY_TESTED } : FULLY_TESTED,
+).filter(([name]) => !missing.has(name))
 
 describe.each(servers)('%s', (name, start) => {
   let server: Server
@@ -214,10 +223,10 @@ describe.each(servers)('%s', (name, start) => {
       const url = server.url()
       const roots = [older, newer, older, newer]
       const workers = await Promise.all(roots.map((root) => startWorker(url, OPTIONS, { root })))
-      await takeTurns(workers)
-      await lose(workers[0]!, workers[1]!)
-      await lose(workers[3]!, workers[2]!)
-      if (name in FULL) await deploy(url, [older, newer], IS_LONG ? 6 : 2)
+      await expectFifoOrder(workers)
+      await expectLeaseLoss(workers[0]!, workers[1]!)
+      await expectLeaseLoss(workers[3]!, workers[2]!)
+      if (name in FULLY_TESTED) await runRollingDeploy(url, [older, newer], IS_LONG ? 6 : 2)
     },
   )
 
@@ -234,32 +243,35 @@ describe.each(servers)('%s', (name, start) => {
     }
   })
 
-  describe.each(IS_LONG ? PAIRS : PAIRS.slice(0, 1))('%s keep each promise', (_, ...roots) => {
-    const open = async (): Promise<BackendFixture> => {
-      const versions = (await Promise.all(
-        roots.map((root) => load(root, 'connect.ts')),
-      )) as (typeof connecting)[]
-      const url = server.url()
-      return createRealTimeFixture(() =>
-        inTurn(versions.map(({ createBackendForUrl }) => createBackendForUrl(url))),
+  describe.each(IS_LONG ? PAIRS : PAIRS.slice(0, 1))(
+    '%s pass the conformance suite',
+    (_, ...roots) => {
+      const open = async (): Promise<BackendFixture> => {
+        const versions = (await Promise.all(
+          roots.map((root) => load(root, 'connect.ts')),
+        )) as (typeof connecting)[]
+        const url = server.url()
+        return createRealTimeFixture(() =>
+          alternateVersions(versions.map(({ createBackendForUrl }) => createBackendForUrl(url))),
+        )
+      }
+      // etcd counts leases in seconds, and expires them late.
+      describeConformance(
+        'when each request goes to the other one',
+        open,
+        name === 'etcd' ? { ttlMs: 4000 } : {},
       )
-    }
-    // etcd counts leases in seconds, and ends them late.
-    describeConformance(
-      'when each request goes to the other one',
-      open,
-      name === 'etcd' ? { ttlMs: 4000 } : {},
-    )
-  })
+    },
+  )
 
-  test('a version that is two steps away is refused, and told which one to install first', async () => {
+  test('a version that is two formats away is rejected, and the error names the one to install first', async () => {
     const url = server.url()
-    const [far, here] = [
-      await startWorker(url, OPTIONS, { root: afterNext }),
+    const [distant, current] = [
+      await startWorker(url, OPTIONS, { root: versionAfterNext }),
       await startWorker(url, OPTIONS),
     ]
-    await far.evaluate((stage) => stage.acquire('far'))
-    await expect(here.evaluate((stage) => stage.tryAcquire('far'))).rejects.toMatchObject({
+    await distant.evaluate((stage) => stage.acquire('far'))
+    await expect(current.evaluate((stage) => stage.tryAcquire('far'))).rejects.toMatchObject({
       code: 'INCOMPATIBLE_VERSION',
       message: expect.stringMatching(
         /format (\d+), .* format (\d+)\. .* first install the last version that writes format \2/,
@@ -267,22 +279,22 @@ describe.each(servers)('%s', (name, start) => {
     })
     // The log of `file:` has one format for all locks.
     if (name === 'file') return
-    await here.evaluate((stage) => stage.acquire('near'))
-    const list = here.evaluate(async ({ locks }) => {
-      const seen: [string, boolean][] = []
-      for await (const each of locks.list()) seen.push([each.name, each.error === undefined])
-      return seen
+    await current.evaluate((stage) => stage.acquire('near'))
+    const list = current.evaluate(async ({ locks }) => {
+      const listed: [string, boolean][] = []
+      for await (const info of locks.list()) listed.push([info.name, info.error === undefined])
+      return listed
     })
     expect(Object.fromEntries(await list)).toMatchObject({ near: true, far: false })
   })
 })
 
-test('file: two versions that are far apart begin a new log at the same moment, and never hold at once', async () => {
+test('file: two distant versions that start a new log concurrently never both hold', async () => {
   const root = createTempDirectory()
-  const far = await startWorker('memory:', {}, { root: afterNext })
-  const workers = [far, await startWorker('memory:'), await startWorker('memory:')]
-  /** Returns whether it holds. */
-  const tries = (worker: Worker, url: string): Promise<boolean> =>
+  const distant = await startWorker('memory:', {}, { root: versionAfterNext })
+  const workers = [distant, await startWorker('memory:'), await startWorker('memory:')]
+  /** Returns whether the worker has acquired the lock. */
+  const tryAcquire = (worker: Worker, url: string): Promise<boolean> =>
     worker.evaluate(async ({ holdfast, state }, url) => {
       const locks = holdfast.connect(url)
       state.set('locks', locks)
@@ -296,13 +308,13 @@ test('file: two versions that are far apart begin a new log at the same moment, 
   const winners = new Set<number>()
   for (let round = 0; round < 100 * RUN_MULTIPLIER; round += 1) {
     const url = `file:${join(root, String(round))}`
-    // The log has the format of one side, and nobody uses it.
+    // The log has the format of one side, and no process uses it.
     const first = workers[round % 2]!
-    expect(await tries(first, url)).toBe(true)
+    expect(await tryAcquire(first, url)).toBe(true)
     await close(first)
-    const answers = await Promise.all(workers.map((worker) => tries(worker, url)))
-    expect(answers.filter((holds) => holds).length).toBeLessThanOrEqual(1)
-    winners.add(answers.indexOf(true))
+    const results = await Promise.all(workers.map((worker) => tryAcquire(worker, url)))
+    expect(results.filter((isHolder) => isHolder).length).toBeLessThanOrEqual(1)
+    winners.add(results.indexOf(true))
     await Promise.all(workers.map(close))
   }
   expect(winners.size).toBeGreaterThan(1)
@@ -314,26 +326,26 @@ test('if the format has changed twice, the version to install first is one that 
   )
 })
 
-test('redis: the fields of the next version stay when this version lets its entry hold', async () => {
+test('redis: the fields of the next version are preserved when this version promotes its request', async () => {
   const server = await RedisServer.start()
   const admin = new Redis(server.port)
   onTestFinished(async () => {
     await admin.quit()
     await server.end()
   })
-  const [here, there] = [
+  const [current, newer] = [
     await startWorker(server.url, OPTIONS),
-    await startWorker(server.url, OPTIONS, { root: next }),
+    await startWorker(server.url, OPTIONS, { root: nextVersion }),
   ]
-  await takeOver(here, there)
-  const [place] = await admin.hvalsBuffer('holdfast:{lock:a}:requests')
-  expect(place!.toString('latin1')).toMatch(/colour":"red/)
+  await expectHandover(current, newer)
+  const [stored] = await admin.hvalsBuffer('holdfast:{lock:a}:requests')
+  expect(stored!.toString('latin1')).toMatch(/colour":"red/)
 })
 
-test('if a version that is two steps away asks for the lock of a command, that one ends in time, and says why', async () => {
+test('if a version that is two formats away requests the lock of holdfast run, the command ends in time, and says why', async () => {
   const server = await RedisServer.start()
   onTestFinished(() => server.end())
-  const words = [
+  const args = [
     'bin/holdfast.cjs',
     'run',
     'a',
@@ -345,13 +357,13 @@ test('if a version that is two steps away asks for the lock of a command, that o
     'sleep',
     '60',
   ]
-  const command = promisify(execFile)(process.execPath, words)
-  const here = await startWorker(server.url, OPTIONS)
+  const command = promisify(execFile)(process.execPath, args)
+  const current = await startWorker(server.url, OPTIONS)
   await expect
-    .poll(() => here.evaluate(async ({ locks }) => (await locks.inspect('a'))?.holders.length))
+    .poll(() => current.evaluate(async ({ locks }) => (await locks.inspect('a'))?.holders.length))
     .toBe(1)
-  const far = await startWorker(server.url, OPTIONS, { root: afterNext })
-  const turn = far.evaluate((stage) => stage.acquire('a'))
+  const distant = await startWorker(server.url, OPTIONS, { root: versionAfterNext })
+  const turn = distant.evaluate((stage) => stage.acquire('a'))
   await expect(command).rejects.toMatchObject({
     code: 79,
     stderr: expect.stringMatching(/in time \(.* has format \d/) as string,
@@ -360,7 +372,7 @@ test('if a version that is two steps away asks for the lock of a command, that o
 })
 
 /** `next` waits until `first` releases. */
-async function takeOver(first: Worker, next: Worker): Promise<void> {
+async function expectHandover(first: Worker, next: Worker): Promise<void> {
   await first.evaluate((stage) => stage.acquire('a'))
   const turn = next.evaluate((stage) => stage.acquire('a'))
   await expect
@@ -371,81 +383,91 @@ async function takeOver(first: Worker, next: Worker): Promise<void> {
 }
 
 describe.skipIf(missing.has('postgres'))('the functions of PostgreSQL', () => {
-  test('without the right to add its functions, the next version uses the old ones, and its fields stay', async () => {
+  test('without permission to add its functions, the next version uses the old ones, and its fields are preserved', async () => {
     const server = await DatabaseServer.start(POSTGRES)
     const admin = new pg.Pool({ connectionString: postgresUrl(server.port) })
     onTestFinished(() => admin.end().then(() => server.end()))
-    const here = await startWorker(postgresUrl(server.port), OPTIONS)
-    // This makes the schema.
-    await here.evaluate(({ locks }) => locks.inspect('a'))
+    const current = await startWorker(postgresUrl(server.port), OPTIONS)
+    // This creates the schema.
+    await current.evaluate(({ locks }) => locks.inspect('a'))
     await admin.query('CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA holdfast TO app')
-    const there = await startWorker(postgresUrl(server.port, 'app'), OPTIONS, { root: next })
-    await takeOver(here, there)
+    const newer = await startWorker(postgresUrl(server.port, 'app'), OPTIONS, { root: nextVersion })
+    await expectHandover(current, newer)
     const { rows } = await admin.query(
       'SELECT (head).extensions AS more FROM holdfast.names WHERE request_count > 0',
     )
     expect(rows).toEqual([{ more: { colour: 'red' } }])
-    // Nobody has added functions for two versions.
-    const later = await startWorker(postgresUrl(server.port, 'app'), OPTIONS, { root: afterNext })
+    // The functions of both later versions are missing.
+    const later = await startWorker(postgresUrl(server.port, 'app'), OPTIONS, {
+      root: versionAfterNext,
+    })
     await later.evaluate((stage) => stage.acquire('b'))
   })
 
-  test('if nobody has granted the new functions, the next version uses the old ones', async () => {
+  test('without a grant for the new functions, the next version uses the old ones', async () => {
     const server = await DatabaseServer.start(POSTGRES)
     const admin = new pg.Pool({ connectionString: postgresUrl(server.port) })
     onTestFinished(() => admin.end().then(() => server.end()))
     await admin.query('ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC')
-    const here = await startWorker(postgresUrl(server.port), OPTIONS)
-    await here.evaluate(({ locks }) => locks.inspect('a'))
+    const current = await startWorker(postgresUrl(server.port), OPTIONS)
+    await current.evaluate(({ locks }) => locks.inspect('a'))
     await admin.query('CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA holdfast TO app')
     await admin.query('GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA holdfast TO app')
-    const owner = await startWorker(postgresUrl(server.port), OPTIONS, { root: next })
+    const owner = await startWorker(postgresUrl(server.port), OPTIONS, { root: nextVersion })
     // This adds the new functions.
     await owner.evaluate(({ locks }) => locks.inspect('a'))
-    await takeOver(
-      here,
-      await startWorker(postgresUrl(server.port, 'app'), OPTIONS, { root: next }),
+    await expectHandover(
+      current,
+      await startWorker(postgresUrl(server.port, 'app'), OPTIONS, { root: nextVersion }),
     )
   })
 
   test.each(PAIRS)(
     '%s: the newer one keeps the functions of the older one as they are',
     async (_, older, newer) => {
-      const [old, now] = await Promise.all([older, newer].map(functionsOf))
-      for (const [name, text] of old!) expect(now!.get(name)).toBe(text)
+      const [olderResult, newerResult] = await Promise.all([older, newer].map(readSqlFunctions))
+      for (const [name, text] of olderResult!) expect(newerResult!.get(name)).toBe(text)
     },
   )
 })
 
 const name = fc.constantFrom('a', 'b')
-const claim = fc.record({ name, ownerToken: fc.constantFrom('1', '2', '3', '4') })
-const ms = fc.constantFrom(0, 10, 30, 100, 300)
+const refArbitrary = fc.record({ name, ownerToken: fc.constantFrom('1', '2', '3', '4') })
+const durationArbitrary = fc.constantFrom(0, 10, 30, 100, 300)
 const instance = fc.constantFrom('x', 'y')
 /** The wall clock when the log begins. */
-const BEGAN_AT = 1e12
-type Written<V extends LogOp['op']> = fc.Arbitrary<Extract<LogOp, { readonly op: V }>>
-/** A new command belongs here as well: older versions skip it, and must still agree on all other answers. */
-const VERBS: { readonly [V in Exclude<LogOp['op'], 'seal'>]: Written<V> } = {
+const LOG_STARTED_AT = 1e12
+type OpArbitrary<V extends LogOp['op']> = fc.Arbitrary<Extract<LogOp, { readonly op: V }>>
+/**
+ * A new command belongs here as well: older versions skip it, and must still agree on all other
+ * results.
+ */
+const OP_ARBITRARIES: { readonly [V in Exclude<LogOp['op'], 'seal'>]: OpArbitrary<V> } = {
   acquire: fc
-    .record({ weight: fc.constantFrom(1, 2), ttlMs: ms, waiterTtlMs: ms, blocking: fc.boolean() })
+    .record({
+      weight: fc.constantFrom(1, 2),
+      ttlMs: durationArbitrary,
+      waiterTtlMs: durationArbitrary,
+      blocking: fc.boolean(),
+    })
     .chain((terms) =>
-      claim.map(
-        (each) => ({ op: 'acquire', request: { ...each, capacity: 2, ...terms } }) as const,
+      refArbitrary.map(
+        (ref) => ({ op: 'acquire', request: { ...ref, capacity: 2, ...terms } }) as const,
       ),
     ),
-  renew: fc.record({ op: fc.constant('renew'), ref: claim, ttlMs: ms }),
+  renew: fc.record({ op: fc.constant('renew'), ref: refArbitrary, ttlMs: durationArbitrary }),
   release: fc.record({
     op: fc.constant('release'),
-    ref: claim,
-    retainMs: ms,
+    ref: refArbitrary,
+    retainMs: durationArbitrary,
     tombstone: fc.boolean(),
   }),
-  // Often the fence of the first entry.
-  forceRelease: ms.chain((passMs) =>
+  // Often the fencing token of the first request.
+  forceRelease: durationArbitrary.chain((passMs) =>
     fc.record({
       op: fc.constant('forceRelease'),
       name,
-      fencingToken: fc.constant((BEGAN_AT + passMs) * 1000),
+      fencingToken: fc.constant((LOG_STARTED_AT + passMs) * 1000),
     }),
   ),
   removeOwner: fc.record({ op: fc.constant('removeOwner'), instance }),
@@ -455,32 +477,38 @@ const VERBS: { readonly [V in Exclude<LogOp['op'], 'seal'>]: Written<V> } = {
   requirePipes: fc.record({ op: fc.constant('requirePipes') }),
   reserveTokens: fc.record({ op: fc.constant('reserveTokens'), fencingToken: fc.constant(1) }),
 }
-const op = fc.oneof(...Object.values<fc.Arbitrary<LogOp>>(VERBS))
+const op = fc.oneof(...Object.values<fc.Arbitrary<LogOp>>(OP_ARBITRARIES))
 const lines = fc.array(
-  fc.record({ instance, passMs: ms, ops: fc.array(op, { minLength: 1, maxLength: 3 }) }),
+  fc.record({
+    instance,
+    advanceMs: durationArbitrary,
+    ops: fc.array(op, { minLength: 1, maxLength: 3 }),
+  }),
 )
 
-test('file: the last release and this version read the same answers in a log, because each goes by its own rules', async () => {
+test('file: the last release and this version compute the same results from a log, each by its own rules', async () => {
   const replicas = await Promise.all(
-    [last, present].map(
+    [lastRelease, currentVersion].map(
       async (root) => (await load(root, 'backends/file/replica.ts')) as { Replica: typeof Replica },
     ),
   )
   fc.assert(
     fc.property(lines, (log) => {
-      const [old, now] = replicas.map((module) => {
+      const [olderResult, newerResult] = replicas.map((module) => {
         const replica = new module.Replica()
-        let passedMs = 0
-        return log.flatMap(({ passMs, ...line }) => {
-          passedMs += passMs
+        let elapsedMs = 0
+        return log.flatMap(({ advanceMs, ...line }) => {
+          elapsedMs += advanceMs
           return replica.apply({
             ...line,
-            now: { monotonicMs: 1000 + passedMs, wallMs: BEGAN_AT + passedMs },
+            now: { monotonicMs: 1000 + elapsedMs, wallMs: LOG_STARTED_AT + elapsedMs },
           })
         })
       })
-      const known = now!.map((answer, index) => (old![index] === undefined ? undefined : answer))
-      expect(known).toEqual(old)
+      const known = newerResult!.map((result, index) =>
+        olderResult![index] === undefined ? undefined : result,
+      )
+      expect(known).toEqual(olderResult)
     }),
     { numRuns: 1000 * RUN_MULTIPLIER },
   )
@@ -488,7 +516,7 @@ test('file: the last release and this version read the same answers in a log, be
 
 test('file, mysql, mongodb: this version keeps the fields that a later one has added, wherever they are', () => {
   const replica = new Replica()
-  const entry = {
+  const request = {
     name: 'a',
     ownerToken: '1',
     weight: 1,
@@ -498,37 +526,37 @@ test('file, mysql, mongodb: this version keeps the fields that a later one has a
     blocking: true,
   }
   const now = { monotonicMs: 1, wallMs: 1 }
-  replica.apply({ instance: 'x', now, ops: [{ op: 'acquire', request: entry }] })
+  replica.apply({ instance: 'x', now, ops: [{ op: 'acquire', request }] })
   replica.apply({
     instance: 'x',
     now,
     ops: [{ op: 'release', ref: { name: 'b', ownerToken: '2' }, retainMs: 0, tombstone: true }],
   })
-  const painted = (_: string, value: unknown): unknown =>
+  const addUnknownField = (_: string, value: unknown): unknown =>
     typeof value === 'object' && value !== null && !Array.isArray(value)
       ? { ...value, colour: 'red' }
       : value
-  const state = JSON.parse(JSON.stringify(replica.dump()), painted) as ReplicaState
+  const state = JSON.parse(JSON.stringify(replica.dump()), addUnknownField) as ReplicaState
   expect(new Replica(state).dump()).toEqual(state)
 })
 
 test.each([
-  ['the last release', last],
-  ['the next version', next],
+  ['the last release', lastRelease],
+  ['the next version', nextVersion],
 ])(
   'one process has this version and %s, and each knows under which of its locks a function runs',
   async (_, root) => {
-    const [here, there] = await Promise.all([present, root].map(open))
+    const [current, newer] = await Promise.all([currentVersion, root].map(open))
     for (const [outer, inner] of [
-      [here!, there!],
-      [there!, here!],
+      [current!, newer!],
+      [newer!, current!],
     ] as const) {
       const names = outer.run('outer', () =>
         inner.run('inner', () => [outer, inner].map((locks) => (locks.current() as Lease).name)),
       )
       expect(await names).toEqual(['outer', 'inner'])
     }
-    await Promise.all([here!.close(), there!.close()])
+    await Promise.all([current!.close(), newer!.close()])
   },
 )
 
@@ -540,7 +568,7 @@ async function open(root: string): Promise<Locks> {
   return connect(memoryBackend())
 }
 
-async function functionsOf(root: string): Promise<ReadonlyMap<string, string>> {
+async function readSqlFunctions(root: string): Promise<ReadonlyMap<string, string>> {
   const { schema } = (await load(root, 'backends/postgres/schema.ts')) as { schema: () => string }
   const parts = schema().split('CREATE OR REPLACE FUNCTION ').slice(1)
   return new Map(

@@ -16,37 +16,37 @@ import type { Patch } from '../../simulation/mutant.ts'
  * functions may still change. If such a change fails a test here, set this to the commit that made
  * it.
  */
-const FIRST = '8bfbffa13dd7'
+const BASELINE_COMMIT = '8bfbffa13dd7'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 
-function git(...words: string[]): Buffer {
-  return execFileSync('git', words, { cwd: root, maxBuffer: 2 ** 28 })
+function git(...args: string[]): Buffer {
+  return execFileSync('git', args, { cwd: root, maxBuffer: 2 ** 28 })
 }
 
 /** Returns the directory of the last release, or of the commit passed to `npm run test:upgrade`. */
-export function before(): string {
-  const chosen = process.env['HOLDFAST_BEFORE']
+export function checkOutLastRelease(): string {
+  const requestedCommit = process.env['HOLDFAST_BEFORE']
   try {
     // Skip the tag that is being released, and sort a prerelease before its final version.
     const earlierTags = ['--merged', 'HEAD', '--no-contains', 'HEAD', '--list', 'v*']
     const [release] = git('-c', 'versionsort.suffix=-', 'tag', ...earlierTags, '--sort=-v:refname')
       .toString()
       .split('\n')
-    const source = git('archive', chosen || release || FIRST, 'src')
-    const folder = newFolder()
+    const source = git('archive', requestedCommit || release || BASELINE_COMMIT, 'src')
+    const folder = createVersionFolder()
     execFileSync('tar', ['-x', '-C', folder], { input: source })
     return folder
   } catch (error) {
-    if (chosen || process.env['HOLDFAST_REQUIRE_ALL'] === '1') throw error
+    if (requestedCommit || process.env['HOLDFAST_REQUIRE_ALL'] === '1') throw error
     console.warn('this copy has no history of git, so the last release is not tested')
-    return planted('the same', [])
+    return createPatchedVersion('the same', [])
   }
 }
 
 /** Returns a directory with the current version and these patches applied. */
-export function planted(name: string, patches: readonly Patch[]): string {
-  const folder = newFolder()
+export function createPatchedVersion(name: string, patches: readonly Patch[]): string {
+  const folder = createVersionFolder()
   const source = join(folder, 'src')
   cpSync(join(root, 'src'), source, { recursive: true })
   for (const [file, text] of applyPatches({ name, patches }, source))
@@ -55,7 +55,7 @@ export function planted(name: string, patches: readonly Patch[]): string {
 }
 
 /** Creates a directory in which `test/helpers/worker.ts` runs the version in its `src/`. */
-function newFolder(): string {
+function createVersionFolder(): string {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-version-'))
   afterAll(() => rmSync(folder, { recursive: true }))
   for (const file of ['package.json', 'test/helpers/worker.ts', 'harness/processes/serve.ts'])
