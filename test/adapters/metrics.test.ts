@@ -14,38 +14,41 @@ import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 
-/** Ten locks that are held for a second each, one refusal, one timeout, one loss, two terms, and one lock that stays held. */
-async function knownRun(): Promise<void> {
+/**
+ * Ten locks that are held for a second each, one refusal, one timeout, one loss, two terms, and one
+ * lock that stays held.
+ */
+async function runKnownWorkload(): Promise<void> {
   const time = simulatedTime()
   const store = memoryBackend({ clocks: time.runtime() })
-  const [one, two] = [1, 2].map(() => connect(store, { runtime: time.runtime() })) as [
+  const [client, peer] = [1, 2].map(() => connect(store, { runtime: time.runtime() })) as [
     ReturnType<typeof connect>,
     ReturnType<typeof connect>,
   ]
   for (let order = 0; order < 10; order += 1) {
-    const lease = await one.acquire(`order:${order}`)
+    const lease = await client.acquire(`order:${order}`)
     await time.advance(1000)
     await lease.release()
   }
-  const job = await one.acquire('job/nightly')
-  expect(await two.tryAcquire('job/nightly')).toBeUndefined()
+  const job = await client.acquire('job/nightly')
+  expect(await peer.tryAcquire('job/nightly')).toBeUndefined()
   await expect(
-    time.runUntilSettled(two.acquire('job/nightly', { wait: '5s' })),
+    time.runUntilSettled(peer.acquire('job/nightly', { wait: '5s' })),
   ).rejects.toMatchObject({
     code: 'WAIT_TIMEOUT',
   })
-  await two.forceRelease('job/nightly', job.fencingToken)
+  await peer.forceRelease('job/nightly', job.fencingToken)
   await time.advance(20_000)
   expect(job.state).toBe('lost')
   await job.release()
-  for (let term = 0; term < 2; term += 1) await one.election('leader').run(() => {})
-  await one.acquire('kept')
+  for (let term = 0; term < 2; term += 1) await client.election('leader').run(() => {})
+  await client.acquire('kept')
 }
 
 test('the numbers of a known run are exact in Prometheus, and a loss is counted once', async () => {
   const register = new Registry()
   onTestFinished(prometheus({ register }))
-  await knownRun()
+  await runKnownWorkload()
   const text = await register.metrics()
   const values = Object.fromEntries(
     text
@@ -99,21 +102,21 @@ test('OpenTelemetry has the same numbers, in seconds', async () => {
     metrics.disable()
     await reader.shutdown()
   })
-  await knownRun()
+  await runKnownWorkload()
   await reader.forceFlush()
-  const all = exporter
+  const exported = exporter
     .getMetrics()
     .flatMap(({ scopeMetrics }) => scopeMetrics.flatMap((scope) => scope.metrics))
-  const valueOf = (name: string, group: string): unknown => {
-    const { descriptor, dataPoints } = all.find((metric) => metric.descriptor.name === name)!
+  const readMetric = (name: string, group: string): unknown => {
+    const { descriptor, dataPoints } = exported.find((metric) => metric.descriptor.name === name)!
     const point = dataPoints.find(({ attributes }) => attributes['holdfast.lock.group'] === group)!
     const { value } = point as { value: number | { count: number } }
     return [descriptor.unit, typeof value === 'number' ? value : value.count]
   }
-  expect(valueOf('holdfast.lock.use_time', 'ORDER')).toEqual(['s', 10])
-  expect(valueOf('holdfast.lock.losses', 'JOB/NIGHTLY')).toEqual(['{loss}', 1])
-  expect(valueOf('holdfast.lock.held.count', 'KEPT')).toEqual(['{lock}', 1])
-  expect(valueOf('holdfast.leader.transitions', 'LEADER')).toEqual(['{transition}', 2])
+  expect(readMetric('holdfast.lock.use_time', 'ORDER')).toEqual(['s', 10])
+  expect(readMetric('holdfast.lock.losses', 'JOB/NIGHTLY')).toEqual(['{loss}', 1])
+  expect(readMetric('holdfast.lock.held.count', 'KEPT')).toEqual(['{lock}', 1])
+  expect(readMetric('holdfast.leader.transitions', 'LEADER')).toEqual(['{transition}', 2])
 })
 
 /**
@@ -193,7 +196,7 @@ test('jobs beyond the first thousand share a counter, and have no last success',
   expect(text).toContain('holdfast_job_overdue_reports_total{job_name="other"} 10\n')
 })
 
-test('a hundred groups are told apart, and no more', async () => {
+test('a hundred groups are distinguished, and no more', async () => {
   const register = new Registry()
   onTestFinished(prometheus({ register }))
   const locks = connect('memory:')
@@ -205,7 +208,7 @@ test('a hundred groups are told apart, and no more', async () => {
   expect(groups).toContain('other')
 })
 
-test('leases of two servers with the same name and fence are two', async () => {
+test('leases of two servers with the same name and fencing token are counted separately', async () => {
   const register = new Registry()
   onTestFinished(prometheus({ register }))
   const time = simulatedTime()
@@ -226,13 +229,13 @@ test('a caller that gives up by its signal is no error, and a group that throws 
   const locks = connect('memory:')
   const held = await locks.acquire('job')
   const abort = new AbortController()
-  const waits = locks.acquire('job', { signal: abort.signal })
+  const waiting = locks.acquire('job', { signal: abort.signal })
   // The call began before the metrics did, so its end is not counted.
   const before = locks.acquire('job', { signal: AbortSignal.timeout(50) })
   onTestFinished(prometheus({ register, group: (name) => (name === 'bad' ? expect.fail() : name) }))
   const after = locks.acquire('job', { signal: AbortSignal.timeout(50) })
   abort.abort()
-  const outcomes = await Promise.allSettled([waits, before, after])
+  const outcomes = await Promise.allSettled([waiting, before, after])
   expect(outcomes.map(({ status }) => status)).toEqual(['rejected', 'rejected', 'rejected'])
   await locks.run('bad', () => {})
   const text = await register.metrics()

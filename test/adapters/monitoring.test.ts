@@ -9,11 +9,11 @@ interface Panel {
   readonly targets: readonly { readonly expr: string }[]
 }
 
-test('the dashboard for Grafana and the alerts ask for metrics and labels that exist', async () => {
+test('the dashboard for Grafana and the alerts use only metrics and labels that exist', async () => {
   const register = new Registry()
   instrument({ register })()
   instrument({ register })
-  const known = new Map(
+  const labelsByMetric = new Map(
     (await register.getMetricsAsJSON()).map(({ name }) => [
       name,
       (register.getSingleMetric(name) as unknown as { labelNames: string[] }).labelNames,
@@ -34,14 +34,16 @@ test('the dashboard for Grafana and the alerts ask for metrics and labels that e
   )
   expect(
     used
-      .map((name) => name.replace(/_(bucket|count|sum)$/, (end) => (known.has(name) ? end : '')))
-      .filter((name) => !known.has(name)),
+      .map((name) =>
+        name.replace(/_(bucket|count|sum)$/, (suffix) => (labelsByMetric.has(name) ? suffix : '')),
+      )
+      .filter((name) => !labelsByMetric.has(name)),
   ).toEqual([])
-  const labels = new Set([...known.values()].flat())
-  const asked = expressions.flatMap((expr) =>
+  const labels = new Set([...labelsByMetric.values()].flat())
+  const usedLabels = expressions.flatMap((expr) =>
     [...expr.matchAll(/by \(([\w, ]+)\)/g)].flatMap(([, names]) => names!.split(', ')),
   )
-  expect(asked.filter((label) => label !== 'le' && !labels.has(label))).toEqual([])
+  expect(usedLabels.filter((label) => label !== 'le' && !labels.has(label))).toEqual([])
 })
 
 const promtool = spawnSync('promtool', ['test', 'rules', 'examples/monitoring/alerts.test.yml'], {

@@ -16,7 +16,7 @@ const getLinkedIds = (span: ReadableSpan | undefined): string[] | undefined =>
 /** Describes each span as `parent > name outcome`, in the order in which the spans ended. */
 function describeSpans(spans: ReadableSpan[]): string[] {
   return spans.map(({ name, attributes, parentSpanContext }) => {
-    const parent = spans.find((each) => getId(each) === parentSpanContext?.spanId)
+    const parent = spans.find((span) => getId(span) === parentSpanContext?.spanId)
     return `${parent?.name ?? ''} > ${name} ${String(attributes['holdfast.lock.outcome'] ?? '')}`.trim()
   })
 }
@@ -176,19 +176,22 @@ test.for([
   expect(spans.map(getLinkedIds)).toEqual([[], []])
 })
 
-test.for(['not sampled', 'spans: false'])('%s: no trace context is stored or read', async (why) => {
-  const spans = recordSpans(why === 'not sampled' ? new AlwaysOffSampler() : undefined)
-  if (why === 'spans: false') onTestFinished(instrument({ spans: false }))
-  const { time, locks, peer, calls, sharedBackend } = createWorld()
-  await peer.locks.acquire('a')
-  trackOutcome(locks.acquire('a'))
-  await time.advance(500)
-  const snapshot = await sharedBackend.execute([{ op: 'inspect', name: 'lock:a' }])[0]
-  expect(snapshot?.waiters).toHaveLength(1)
-  expect(JSON.stringify(snapshot)).not.toContain('traceparent')
-  expect(calls).not.toContain('inspect')
-  expect(spans).toEqual([])
-})
+test.for(['not sampled', 'spans: false'])(
+  '%s: no trace context is stored or read',
+  async (reason) => {
+    const spans = recordSpans(reason === 'not sampled' ? new AlwaysOffSampler() : undefined)
+    if (reason === 'spans: false') onTestFinished(instrument({ spans: false }))
+    const { time, locks, peer, calls, sharedBackend } = createWorld()
+    await peer.locks.acquire('a')
+    trackOutcome(locks.acquire('a'))
+    await time.advance(500)
+    const snapshot = await sharedBackend.execute([{ op: 'inspect', name: 'lock:a' }])[0]
+    expect(snapshot?.waiters).toHaveLength(1)
+    expect(JSON.stringify(snapshot)).not.toContain('traceparent')
+    expect(calls).not.toContain('inspect')
+    expect(spans).toEqual([])
+  },
+)
 
 test('a tracer that throws at the start of a span does not affect the lock', async () => {
   const sampler = new AlwaysOffSampler()
@@ -196,9 +199,9 @@ test('a tracer that throws at the start of a span does not affect the lock', asy
     throw new Error('the sampler is broken')
   })
   recordSpans(sampler)
-  const emitted = collectWarnings()
+  const warnings = collectWarnings()
   expect(await createWorld().locks.run('a', () => 'result')).toBe('result')
-  expect(emitted).toEqual([expect.stringMatching(/TRACING_FAILED: .*the sampler is broken/)])
+  expect(warnings).toEqual([expect.stringMatching(/TRACING_FAILED: .*the sampler is broken/)])
 })
 
 test('a span processor that throws does not affect the lock', async () => {

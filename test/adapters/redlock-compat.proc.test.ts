@@ -1,6 +1,6 @@
 /**
- * The differential test of `holdfast/redlock-compat`: every scenario runs against the real redlock 5
- * and against the built module, on a real Redis server. The observations must be equal, unless
+ * The differential test of `holdfast/redlock-compat`: every scenario runs against the real redlock
+ * 5 and against the built module, on a real Redis server. The observations must be equal, unless
  * `docs/migrating.md` lists the difference.
  */
 import { spawn } from 'node:child_process'
@@ -68,9 +68,9 @@ class Subject {
   }
 
   async startServer(...args: string[]): Promise<RedisServer> {
-    const own = await RedisServer.start(...args)
-    this.#context.onTestFinished(() => own.end())
-    return own
+    const ownServer = await RedisServer.start(...args)
+    this.#context.onTestFinished(() => ownServer.end())
+    return ownServer
   }
 
   /** Starts a cluster of one node, and returns its port. */
@@ -285,10 +285,10 @@ const EQUAL: Readonly<Record<string, Scenario>> = {
 
   async 'an attempt that loses a race for one resource frees the others'(subject) {
     const redlock = subject.create()
-    const other = subject.create()
+    const rival = subject.create()
     for (let round = 0; round < 20; round += 1) {
       const [a, b] = [`a${round}`, `b${round}`]
-      const calls = [redlock.acquire([a, b], MINUTE), other.acquire([b, `c${round}`], MINUTE)]
+      const calls = [redlock.acquire([a, b], MINUTE), rival.acquire([b, `c${round}`], MINUTE)]
       const outcomes = await Promise.all(calls.map(getOutcome))
       expect(outcomes.toSorted()).toEqual(['ExecutionError', 'resolved'])
       expect(await subject.isFree(outcomes[0] === 'resolved' ? `c${round}` : a)).toBe(true)
@@ -410,13 +410,13 @@ const EQUAL: Readonly<Record<string, Scenario>> = {
   },
 
   async 'a release that is in flight completes when the client quits'(subject) {
-    for (const closes of ['redlock', 'client']) {
+    for (const closedBy of ['redlock', 'client']) {
       const client = subject.createClient()
       const redlock = subject.create({}, client)
       // Redlock needs a second round trip the first time that it runs a script.
       await (await redlock.acquire(['a'], MINUTE)).release()
       const lock = await redlock.acquire(['a'], MINUTE)
-      await Promise.all([lock.release(), closes === 'client' ? client.quit() : redlock.quit()])
+      await Promise.all([lock.release(), closedBy === 'client' ? client.quit() : redlock.quit()])
       expect(await subject.isFree('a')).toBe(true)
     }
   },
@@ -435,16 +435,16 @@ const EQUAL: Readonly<Record<string, Scenario>> = {
   async 'neither instances nor closed clients leak connections'(subject) {
     const { port } = await subject.startServer()
     const admin = subject.createClient({ port })
-    const count = async () =>
+    const countConnections = async () =>
       String(await admin.client('LIST'))
         .trim()
         .split('\n').length
     const client = subject.createClient({ port })
     for (let request = 0; request < 30; request += 1)
       await subject.create({}, client).using(['a'], MINUTE, async () => {})
-    expect(await count()).toBeLessThanOrEqual(4)
+    expect(await countConnections()).toBeLessThanOrEqual(4)
     client.disconnect()
-    await waitUntil(async () => (await count()) === 1)
+    await waitUntil(async () => (await countConnections()) === 1)
   },
 
   async 'keyPrefix and db separate locks'(subject) {
@@ -636,13 +636,13 @@ const DIFFERENT: Readonly<Record<string, Difference>> = {
   },
   'Slow replies': {
     async run(subject) {
-      const own = await subject.startServer()
-      const redlock = subject.create({}, subject.createClient({ port: own.port }))
+      const ownServer = await subject.startServer()
+      const redlock = subject.create({}, subject.createClient({ port: ownServer.port }))
       await redlock.acquire(['warm-up'], MINUTE)
-      own.freeze()
+      ownServer.freeze()
       const outcome = getOutcome(redlock.acquire(['a'], 100))
       await sleep(1000)
-      own.thaw()
+      ownServer.thaw()
       return outcome
     },
     redlock: 'resolved',
@@ -699,12 +699,12 @@ const DIFFERENT: Readonly<Record<string, Difference>> = {
   },
   'Abort signal': {
     async run(subject) {
-      const own = await subject.startServer()
-      const observe = (redlock: Compat.Redlock, duration: number, disturb: () => unknown) =>
+      const ownServer = await subject.startServer()
+      const observe = (redlock: Compat.Redlock, duration: number, injectFault: () => unknown) =>
         new Promise((resolve, reject) => {
           const routine = async (signal: Compat.RedlockAbortSignal): Promise<void> => {
             const aborted = once(signal, 'abort').then(() => signal.error?.message)
-            await disturb()
+            await injectFault()
             resolve(await subject.orPending(aborted))
           }
           redlock.using(['a'], duration, RETRY_FOREVER, routine).catch(reject)
@@ -712,13 +712,13 @@ const DIFFERENT: Readonly<Record<string, Difference>> = {
       // Extend early. If its timer fires after the expiry, redlock aborts without a request.
       const frozen = subject.create(
         { automaticExtensionThreshold: 1900 },
-        subject.createClient({ port: own.port }),
+        subject.createClient({ port: ownServer.port }),
       )
       // The retry delay keeps redlock from extending in a busy loop.
       const lost = subject.create({ ...EXTEND_OFTEN, retryCount: 1, retryDelay: MINUTE })
       return Promise.all([
         observe(lost, MINUTE, () => subject.forceRelease('a')),
-        observe(frozen, 2000, () => own.freeze()),
+        observe(frozen, 2000, () => ownServer.freeze()),
       ])
     },
     redlock: ['pending', 'pending'],

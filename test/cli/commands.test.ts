@@ -81,7 +81,7 @@ test.each([
   ['ui --host ', '--host is empty; is its variable set?'],
   ['run x --label= -- true', '--label is empty'],
   ['doctor a', "unexpected argument 'a'; holdfast doctor takes no argument"],
-])('holdfast %s: 64, and a line that says why', async (line, text) => {
+])('holdfast %s exits with 64, and explains why', async (line, text) => {
   const [name = '', ...args] = line.replace('$T', `4711.${SECRET}`).split(' ')
   const error = await runCommand(`holdfast ${name}`, COMMANDS[name]!, args).catch(
     (reason: unknown) => reason,
@@ -107,43 +107,54 @@ test('-h fits on a terminal', () => {
   for (const line of formatProgramHelp(COMMANDS, TOP_LEVEL_OPTIONS).split('\n'))
     expect(line.length).toBeLessThan(80)
   for (const [name, command] of Object.entries(COMMANDS)) {
-    const lines = (isWhole: boolean) =>
-      formatCommandHelp(`holdfast ${name}`, command, isWhole).split('\n')
-    expect(lines(false).length).toBeLessThanOrEqual(21)
-    for (const line of [...lines(false), ...lines(true)])
+    const getHelpLines = (isFullHelp: boolean) =>
+      formatCommandHelp(`holdfast ${name}`, command, isFullHelp).split('\n')
+    expect(getHelpLines(false).length).toBeLessThanOrEqual(21)
+    for (const line of [...getHelpLines(false), ...getHelpLines(true)])
       if (!line.includes(' holdfast ')) expect(line.length).toBeLessThan(80)
   }
 })
 
 const owner = { host: 'web-2', pid: 4121, user: 'alice', label: '\u001B[2Jnightly' }
 
-function entry(fencingToken: bigint, more: Partial<Participant> = {}): Participant {
+function createParticipant(
+  fencingToken: bigint,
+  overrides: Partial<Participant> = {},
+): Participant {
   const times = { ageMs: 200_000, heldMs: 187_000, remainingMs: 24_000 }
-  return { fencingToken, owner, weight: 1, exclusive: true, retained: false, ...times, ...more }
+  return {
+    fencingToken,
+    owner,
+    weight: 1,
+    exclusive: true,
+    retained: false,
+    ...times,
+    ...overrides,
+  }
 }
 
-function view(more: Partial<LockStatus> = {}): LockStatus {
+function createStatus(overrides: Partial<LockStatus> = {}): LockStatus {
   return {
     name: 'deploy/api',
     kind: 'lock',
     capacity: 1,
-    holders: [entry(1n)],
-    waiters: [entry(2n)],
+    holders: [createParticipant(1n)],
+    waiters: [createParticipant(2n)],
     waiterCount: 3,
     mayHaveMoreWaiters: false,
-    ...more,
+    ...overrides,
   }
 }
 
-test('ls: a row for each holder, and a line for one that does not answer, with the command that takes the lock away', () => {
-  const late = entry(1n, { owner: { host: 'db', ttlMs: 60_000 } })
-  const permits = [entry(4n, { weight: 2 }), entry(5n, { retained: true })]
-  const views = [
-    view(),
-    view({ holders: [late], waiterCount: 0 }),
-    view({ kind: 'semaphore', capacity: 9, holders: permits }),
+test('ls: a row for each holder, and the force-release command for one that has stopped renewing', () => {
+  const overdue = createParticipant(1n, { owner: { host: 'db', ttlMs: 60_000 } })
+  const permits = [createParticipant(4n, { weight: 2 }), createParticipant(5n, { retained: true })]
+  const statuses = [
+    createStatus(),
+    createStatus({ holders: [overdue], waiterCount: 0 }),
+    createStatus({ kind: 'semaphore', capacity: 9, holders: permits }),
   ]
-  expect(formatLockTable(views)).toBe(
+  expect(formatLockTable(statuses)).toBe(
     [
       'NAME        HELD BY                                     FOR   WAITING  LEASE',
       'deploy/api  web-2 pid 4121 ([2Jnightly)                 3:07  3        0:24',
@@ -157,15 +168,15 @@ test('ls: a row for each holder, and a line for one that does not answer, with t
 })
 
 test('ls and show mark a waiter count that excludes the local queues of other clients', () => {
-  const crowded = view({ waiterCount: 32, mayHaveMoreWaiters: true })
+  const crowded = createStatus({ waiterCount: 32, mayHaveMoreWaiters: true })
   expect(formatLockTable([crowded])).toContain(' 32+ ')
   expect(formatLockDetails(crowded)).toContain('more callers may be waiting')
-  expect(formatLockDetails(view())).not.toContain('more callers')
+  expect(formatLockDetails(createStatus())).not.toContain('more callers')
 })
 
 test('ls and show say when a detached lease expires, and never that it missed a renewal', () => {
-  const holder = entry(1n, { owner: { host: 'ci', ttlMs: 600_000, detached: true } })
-  const lock = view({ holders: [holder], waiters: [], waiterCount: 0 })
+  const holder = createParticipant(1n, { owner: { host: 'ci', ttlMs: 600_000, detached: true } })
+  const lock = createStatus({ holders: [holder], waiters: [], waiterCount: 0 })
   expect(formatLockTable([lock])).toMatch(/ 3:07 +detached, expires in 0:24\n$/)
   expect(formatLockDetails(lock).replace(/\d\d:\d\d:\d\d/, 'TIME')).toBe(
     `  held by  ci
@@ -178,21 +189,21 @@ test('ls and show say when a detached lease expires, and never that it missed a 
 })
 
 test('show says why a holder whose lease has ended still blocks the lock', () => {
-  const stopping = entry(7n, { retained: true, remainingMs: 3000 })
-  expect(formatLockDetails(view({ holders: [stopping] }))).toMatch(
+  const stopping = createParticipant(7n, { retained: true, remainingMs: 3000 })
+  expect(formatLockDetails(createStatus({ holders: [stopping] }))).toMatch(
     /held by .*\n.*\n +its lease has ended; other clients wait 0:03 more, so that it can stop\n/,
   )
   // On PostgreSQL, a program froze in a transaction that began with `postgresCondition`.
-  const frozen = entry(7n, { retained: true, remainingMs: 50 })
-  expect(formatLockDetails(view({ holders: [frozen] }))).toMatch(
+  const frozen = createParticipant(7n, { retained: true, remainingMs: 50 })
+  expect(formatLockDetails(createStatus({ holders: [frozen] }))).toMatch(
     /held by .*\n.*\n +its open transaction blocks other clients\n/,
   )
 })
 
-test('show: a holder that renews is asked, and the lock is taken from one that does not, at the server that was typed', () => {
+test('show: suggests a release request for a live holder and a force release for a dead one, with the given URL', () => {
   onTestFinished(() => configureOutput({}))
   configureOutput({ url: 'redis://me:secret@my-redis/0' })
-  const text = formatLockDetails(view({ name: "it's" }))
+  const text = formatLockDetails(createStatus({ name: "it's" }))
   expect(text.replace(/\d\d:\d\d:\d\d/, 'TIME')).toBe(
     `  held by  web-2 pid 4121 ([2Jnightly)
   since    TIME (3:07), fencing token 1, lease 0:24
@@ -202,30 +213,30 @@ test('show: a holder that renews is asked, and the lock is taken from one that d
 `,
   )
   configureOutput({})
-  const late = entry(1n, { owner: { ttlMs: 60_000 } })
-  expect(formatLockDetails(view({ holders: [late] }))).toMatch(
+  const overdue = createParticipant(1n, { owner: { ttlMs: 60_000 } })
+  expect(formatLockDetails(createStatus({ holders: [overdue] }))).toMatch(
     / +release +holdfast release deploy\/api --force --fencing-token 1\n/,
   )
   // Where a lease lasts long because the end of a process is noticed at once.
-  const busy = entry(1n, {
+  const busy = createParticipant(1n, {
     remainingMs: 470_000,
     owner: { ttlMs: 600_000, ...{ renewalTtlMs: 30_000 } },
   })
-  expect(formatLockDetails(view({ holders: [busy] }))).toMatch(
+  expect(formatLockDetails(createStatus({ holders: [busy] }))).toMatch(
     /^ +has not renewed for 2:10: busy or stopped$[^]+ release deploy\/api --force --fencing-token 1$/m,
   )
 })
 
-test('text: its width in columns, and places as people say them', () => {
+test('text: its display width, and ordinal numbers', () => {
   expect(['abc', '漢字', 'e\u0301', '🔒', ''].map(getDisplayWidth)).toEqual([3, 4, 1, 2, 0])
   expect([1, 2, 3, 4, 11, 12, 21, 111].map(formatOrdinal).join(' ')).toBe(
     '1st 2nd 3rd 4th 11th 12th 21st 111th',
   )
 })
 
-test('ps tells the same as /proc', () => {
+test('ps reports the same as /proc', () => {
   const { pid, parentPid, processGroupId } = getProcessInfo(process.pid)!
-  expect(listProcessesWithPs().find((each) => each.pid === process.pid)).toMatchObject({
+  expect(listProcessesWithPs().find((info) => info.pid === process.pid)).toMatchObject({
     pid,
     parentPid,
     processGroupId,
@@ -233,7 +244,7 @@ test('ps tells the same as /proc', () => {
 })
 
 test.runIf(process.platform === 'linux')(
-  'a pid that another process has by now is left alone',
+  'a pid that another process has reused is not killed',
   async () => {
     const bystander = spawn('sleep', ['100'], { detached: true })
     const tree = new ProcessTree(process.pid)

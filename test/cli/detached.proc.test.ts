@@ -57,7 +57,7 @@ test.each([
   // The variable may end in a line break.
   const released = await cli('release deploy', { HOLDFAST_TOKEN: acquired.stdout }).ended
   expect(released).toMatchObject({ code: 0, stdout: 'deploy is released\n' })
-  for (const each of [renewed, listed, released]) expectNoToken(each, token)
+  for (const result of [renewed, listed, released]) expectNoToken(result, token)
   expect((await cli('show deploy').ended).stdout).toBe('deploy is free\n')
 })
 

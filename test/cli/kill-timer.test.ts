@@ -2,82 +2,87 @@ import { expect, test } from 'vitest'
 import { KillTimer } from '../../src/cli/supervisor/kill-timer.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 
-/** A machine, a countdown on it, and all that it did. `holdsFor` sets the deadline of a lease. */
+/** Creates a kill timer on simulated time, and records its actions. */
 function setUp() {
   const time = simulatedTime()
-  const machine = time.runtime()
-  const told: string[] = []
-  const killTimer = new KillTimer(machine, {
-    terminate: (killInMs) => void told.push(`ask ${Math.round(killInMs)}`),
-    kill: () => void told.push('kill'),
+  const runtime = time.runtime()
+  const actions: string[] = []
+  const killTimer = new KillTimer(runtime, {
+    terminate: (killInMs) => void actions.push(`terminate ${Math.round(killInMs)}`),
+    kill: () => void actions.push('kill'),
   })
-  const holdsFor = (ms: number): void => {
-    const killAt = machine.monotonicMs() + ms
+  const setLeaseRemaining = (ms: number): void => {
+    const killAt = runtime.monotonicMs() + ms
     killTimer.setDeadline({ terminateAt: killAt - 5000, killAt })
   }
-  const sleep = (ms: number): void => {
-    machine.suspend(ms)
+  const suspend = (ms: number): void => {
+    runtime.suspend(ms)
     time.block(ms)
   }
-  const check = (): string[] => {
+  const fireAndDrain = (): string[] => {
     killTimer.fireIfDue()
-    return told.splice(0)
+    return actions.splice(0)
   }
-  return { time, machine, killTimer, holdsFor, sleep, check }
+  return { time, runtime, killTimer, setLeaseRemaining, suspend, fireAndDrain }
 }
 
-test('the command is asked once, and then killed for as long as nobody says otherwise', () => {
-  const { time, killTimer, holdsFor, check } = setUp()
-  holdsFor(30_000)
+test('the command is terminated once, and then killed repeatedly until a new deadline is set', () => {
+  const { time, killTimer, setLeaseRemaining, fireAndDrain } = setUp()
+  setLeaseRemaining(30_000)
   time.block(24_900)
-  expect([check(), killTimer.isTerminationDue]).toEqual([[], false])
+  expect([fireAndDrain(), killTimer.isTerminationDue]).toEqual([[], false])
   time.block(100)
-  expect([check(), check(), killTimer.isTerminationDue]).toEqual([['ask 5000'], [], true])
+  expect([fireAndDrain(), fireAndDrain(), killTimer.isTerminationDue]).toEqual([
+    ['terminate 5000'],
+    [],
+    true,
+  ])
   time.block(5000)
-  expect([check(), check()]).toEqual([['kill'], ['kill']])
-  holdsFor(30_000)
-  expect([check(), killTimer.isTerminationDue]).toEqual([[], false])
+  expect([fireAndDrain(), fireAndDrain()]).toEqual([['kill'], ['kill']])
+  setLeaseRemaining(30_000)
+  expect([fireAndDrain(), killTimer.isTerminationDue]).toEqual([[], false])
 })
 
-test('sleeps and steps of the wall clock from before a deadline was heard do not count', () => {
-  const { time, machine, holdsFor, sleep, check } = setUp()
-  holdsFor(30_000)
-  sleep(3_600_000)
-  machine.shiftWallClock(60_000)
-  expect(check()).toEqual(['kill'])
-  holdsFor(30_000)
+test('suspends and wall clock jumps before a deadline was set do not count', () => {
+  const { time, runtime, setLeaseRemaining, suspend, fireAndDrain } = setUp()
+  setLeaseRemaining(30_000)
+  suspend(3_600_000)
+  runtime.shiftWallClock(60_000)
+  expect(fireAndDrain()).toEqual(['kill'])
+  setLeaseRemaining(30_000)
   time.block(24_000)
-  expect(check()).toEqual([])
+  expect(fireAndDrain()).toEqual([])
   time.block(6000)
-  expect(check()).toEqual(['kill'])
+  expect(fireAndDrain()).toEqual(['kill'])
 })
 
-test('those from after it count: the lease may have ended in them', () => {
-  for (const [ms, due] of [
+test('a suspend after a deadline was set counts, because the lease may have expired in it', () => {
+  for (const [ms, expectedActions] of [
     [20_000, []],
-    [27_000, ['ask 3000']],
+    [27_000, ['terminate 3000']],
     [31_000, ['kill']],
   ] as const) {
-    const { holdsFor, sleep, check, killTimer } = setUp()
-    holdsFor(30_000)
-    sleep(ms)
+    const { setLeaseRemaining, suspend, fireAndDrain, killTimer } = setUp()
+    setLeaseRemaining(30_000)
+    suspend(ms)
     // The clock decides, also before anything was done. So a renewal that comes now is too late.
-    expect(killTimer.isTerminationDue).toBe(due.length > 0)
-    expect(check()).toEqual(due)
+    expect(killTimer.isTerminationDue).toBe(expectedActions.length > 0)
+    expect(fireAndDrain()).toEqual(expectedActions)
   }
 })
 
-test('a deadline that passes while it is looked at is not slept over', () => {
-  // A timer may fire a fraction of a millisecond early, and each reading of the clock takes a moment.
-  for (let early = 0; early < 0.02; early += 0.001) {
-    let at = 0
+test('a deadline that passes during the check is not missed', () => {
+  // A timer may fire a fraction of a millisecond early, and each reading of the clock takes a
+  // moment.
+  for (let earlyMs = 0; earlyMs < 0.02; earlyMs += 0.001) {
+    let now = 0
     let isKilled = false
-    const clocks = { monotonicMs: () => (at += 0.003), wallMs: () => at }
+    const clocks = { monotonicMs: () => (now += 0.003), wallMs: () => now }
     const killTimer = new KillTimer(clocks, { terminate() {}, kill: () => void (isKilled = true) })
     killTimer.setDeadline({ terminateAt: 1000, killAt: 1000 })
-    at = 1000 - early
-    for (let pause = killTimer.fireIfDue(); !isKilled; pause = killTimer.fireIfDue())
-      at += Math.max(1, pause)
-    expect(at).toBeLessThan(1002)
+    now = 1000 - earlyMs
+    for (let delayMs = killTimer.fireIfDue(); !isKilled; delayMs = killTimer.fireIfDue())
+      now += Math.max(1, delayMs)
+    expect(now).toBeLessThan(1002)
   }
 })

@@ -1,41 +1,41 @@
-/** A command or a program that names no server says that only this machine takes part, unless one machine is meant. */
+/** Without a URL, the CLI and the library warn that locks are local to this machine. */
 import { resolve } from 'node:path'
 import { expect, test } from 'vitest'
 import { Host } from '../recipes/helpers/host.ts'
 import { BIN, CliSandbox } from './helpers/holdfast.ts'
 import { Terminal, hasTmux } from './helpers/terminal.ts'
 
-const ADVICE = 'locks only cover this machine'
+const LIBRARY_WARNING = 'locks only cover this machine'
 const CLI_WARNING = 'locks are local to this machine'
 /** Gives a program a home directory of its own, and so a store. */
-const ANOTHER_HOST = resolve('test/recipes/helpers/simulate-host.cjs')
+const SIMULATE_HOST = resolve('test/recipes/helpers/simulate-host.cjs')
 
 test.skipIf(!hasTmux)('on a terminal (needs tmux)', async () => {
-  const place = new CliSandbox()
-  const shell = new Terminal(place, 200)
-  shell.type(
-    `unset HOLDFAST_URL; export HOME=${place.dir} HOSTNAME=one NODE_OPTIONS=--require=${ANOTHER_HOST}; holdfast() { ${process.execPath} ${BIN} "$@"; }; clear`,
+  const sandbox = new CliSandbox()
+  const terminal = new Terminal(sandbox, 200)
+  terminal.type(
+    `unset HOLDFAST_URL; export HOME=${sandbox.dir} HOSTNAME=one NODE_OPTIONS=--require=${SIMULATE_HOST}; holdfast() { ${process.execPath} ${BIN} "$@"; }; clear`,
   )
-  await shell.waitForScreen(/^\$\s*$/)
+  await terminal.waitForScreen(/^\$\s*$/)
   for (const [url, count] of [
     ['', 1],
     ['--url file:', 0],
   ] as const) {
-    shell.type(`clear; holdfast show no''thing ${url}; echo "end""ed ${count}"`)
-    const screen = await shell.waitForScreen(new RegExp(`is free\\n(.*\\n)*ended ${count}`))
+    terminal.type(`clear; holdfast show no''thing ${url}; echo "end""ed ${count}"`)
+    const screen = await terminal.waitForScreen(new RegExp(`is free\\n(.*\\n)*ended ${count}`))
     expect(screen.split(CLI_WARNING).length - 1).toBe(count)
   }
 })
 
 test.each([['--url', 'memory:'], []])(
-  '78: memory: locks nobody out, as the address of a command (%s)',
+  '78: the CLI rejects memory:, which excludes no other process (%s)',
   async (...url) => {
-    const place = new CliSandbox()
-    for (const words of [
+    const sandbox = new CliSandbox()
+    for (const args of [
       ['run', 'job', ...url, '--', 'true'],
       ['ls', ...url],
     ]) {
-      const { code, stderr } = await place.start(words, { env: { HOLDFAST_URL: 'memory:' } }).ended
+      const { code, stderr } = await sandbox.start(args, { env: { HOLDFAST_URL: 'memory:' } }).ended
       expect({ code, stderr }).toEqual({
         code: 78,
         stderr: expect.stringContaining('omit --url') as string,
@@ -52,7 +52,7 @@ test('a job of cron prints nothing, because cron would send it by mail; a servic
     const locks = connect()
     for (const name of ['a', 'b']) await locks.job(name, { every: '1h' }, () => {}).run()
     await locks.close()`
-  expect((await host.runExample(program).ended).stderr.split(ADVICE).length).toBe(2)
+  expect((await host.runExample(program).ended).stderr.split(LIBRARY_WARNING).length).toBe(2)
   expect(await host.runExample(program, { HOLDFAST_URL: 'file:' }).ended).toMatchObject({
     code: 0,
     stderr: '',

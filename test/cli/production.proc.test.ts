@@ -12,7 +12,7 @@ import { createTempDirectory } from '../helpers/workers.ts'
 import { BIN, CliSandbox, until } from './helpers/holdfast.ts'
 
 test('a full stderr costs no lease, and its messages arrive when the reader resumes', async () => {
-  const place = new CliSandbox()
+  const sandbox = new CliSandbox()
   const fifo = join(createTempDirectory(), 'log')
   execFileSync('mkfifo', [fifo])
   const filler = openSync(fifo, constants.O_RDWR | constants.O_NONBLOCK)
@@ -20,13 +20,13 @@ test('a full stderr costs no lease, and its messages arrive when the reader resu
     for (;;) writeSync(filler, '\n'.repeat(4096))
   }).toThrow('EAGAIN')
   const stderr = openSync(fifo, 'w')
-  const args = [BIN, 'run', 'x', '--url', place.url, '--ttl', '3', '--json', '--', 'cat']
+  const args = [BIN, 'run', 'x', '--url', sandbox.url, '--ttl', '3', '--json', '--', 'cat']
   const child = spawn(process.execPath, args, { stdio: ['pipe', 'pipe', stderr] })
   onTestFinished(() => void child.kill('SIGKILL'))
   closeSync(stderr)
   child.stdin!.write('started')
   await once(child.stdout!, 'data')
-  const locks = closeAfterTest(connect(place.url))
+  const locks = closeAfterTest(connect(sandbox.url))
   const getHeldMs = async (): Promise<number> => (await locks.inspect('x'))!.holders[0]!.heldMs!
   await until(async () => (await getHeldMs()) > 4000, 'more than one TTL')
 
@@ -56,11 +56,11 @@ test('a probe that survives a signal says so before its timeout', async () => {
 })
 
 test('a name from an error of a client with a prefix is not called free', async () => {
-  const place = new CliSandbox()
-  const locks = closeAfterTest(connect(place.url, { prefix: 'shop:' }))
+  const sandbox = new CliSandbox()
+  const locks = closeAfterTest(connect(sandbox.url, { prefix: 'shop:' }))
   const lease = await locks.acquire('order:42')
   await locks.job('report', { every: '1mo' }, () => {}).run()
-  const run = (...args: string[]) => place.start([...args, '--url', place.url]).ended
+  const run = (...args: string[]) => sandbox.start([...args, '--url', sandbox.url]).ended
   const commands = [
     ['show', 'order:42'],
     ['show', 'order:42', '--json'],

@@ -8,99 +8,103 @@ import { SEED } from '../helpers/settings.ts'
 import { BIN, CliProcess, CliSandbox, DAILY, isProcessRunning, until } from './helpers/holdfast.ts'
 
 describe('exit codes', () => {
-  test('the code of the command is ours, and a signal that killed it kills us', async () => {
-    const place = new CliSandbox()
-    const ending = async (line: string) => {
-      const { code, signal, stderr } = await place.sh('x', line).ended
+  test('holdfast exits with the code of the command, or dies of the same signal', async () => {
+    const sandbox = new CliSandbox()
+    const runScript = async (line: string) => {
+      const { code, signal, stderr } = await sandbox.sh('x', line).ended
       return [code ?? signal, stderr]
     }
-    expect(await ending('exit 7')).toEqual([7, ''])
-    expect(await ending('kill -TERM $$')).toEqual(['SIGTERM', ''])
+    expect(await runScript('exit 7')).toEqual([7, ''])
+    expect(await runScript('kill -TERM $$')).toEqual(['SIGTERM', ''])
     // Our own core file would overwrite that of the command.
-    expect(await ending('ulimit -c 0; kill -SEGV $$')).toEqual([139, ''])
-    expect(await ending('kill -KILL $$')).toEqual([137, ''])
+    expect(await runScript('ulimit -c 0; kill -SEGV $$')).toEqual([139, ''])
+    expect(await runScript('kill -KILL $$')).toEqual([137, ''])
   })
 
-  test('75: held, and who holds it, unless nobody wants to know', async () => {
-    const place = new CliSandbox()
-    const holder = await place.startHolder('x', '--label', 'nightly')
-    const { code, stderr } = await place.run('x', '-w', '0.5', '--', 'true').ended
+  test('75: the lock is held, and the holder is named unless -q is set', async () => {
+    const sandbox = new CliSandbox()
+    const holder = await sandbox.startHolder('x', '--label', 'nightly')
+    const { code, stderr } = await sandbox.run('x', '-w', '0.5', '--', 'true').ended
     expect(code).toBe(75)
     expect(stderr).toMatch(
       new RegExp(
         `holdfast: "x" is held; timed out after 500 ms\n  held by  \\S+ pid ${holder.pid} \\(nightly\\)\n  since    .*\n` +
-          `  release  holdfast release x --request --url ${place.url}\n$`,
+          `  release  holdfast release x --request --url ${sandbox.url}\n$`,
       ),
     )
-    const busy = (...options: string[]) => place.run('x', '-n', ...options, '--', 'true').ended
-    expect(await busy('-q')).toMatchObject({ code: 75, stderr: '' })
-    expect(await busy('-E', '3')).toMatchObject({
+    const tryRun = (...options: string[]) => sandbox.run('x', '-n', ...options, '--', 'true').ended
+    expect(await tryRun('-q')).toMatchObject({ code: 75, stderr: '' })
+    expect(await tryRun('-E', '3')).toMatchObject({
       code: 3,
       stderr: expect.stringContaining('did not wait') as string,
     })
-    expect(await busy('-E', '0')).toMatchObject({ code: 0, stderr: '' })
-    place.finishHolder()
+    expect(await tryRun('-E', '0')).toMatchObject({ code: 0, stderr: '' })
+    sandbox.finishHolder()
     expect(await holder.ended).toMatchObject({ code: 0 })
   })
 
   test('69, 77 and 78: the store is full, belongs to another user, or is open to others', async () => {
-    const place = new CliSandbox()
-    const words = ['run', 'x', '--url', place.url, '--', 'touch', place.path('up')]
+    const sandbox = new CliSandbox()
+    const args = ['run', 'x', '--url', sandbox.url, '--', 'touch', sandbox.path('up')]
     const full = spawnSync('sh', [
       '-c',
       'ulimit -f 0; exec "$0" "$@"',
       process.execPath,
       BIN,
-      ...words,
+      ...args,
     ])
     expect(full.status).toBe(69)
-    expect(existsSync(place.path('up'))).toBe(false)
-    const at = (url: string) => place.start(['run', 'x', '--url', url, '--', 'true']).ended
-    mkdirSync(place.path('theirs'), { mode: 0o700 })
+    expect(existsSync(sandbox.path('up'))).toBe(false)
+    const runAt = (url: string) => sandbox.start(['run', 'x', '--url', url, '--', 'true']).ended
+    mkdirSync(sandbox.path('theirs'), { mode: 0o700 })
     const isRoot = process.getuid!() === 0
-    if (isRoot) chownSync(place.path('theirs'), 65_534, 65_534)
-    expect(await at(isRoot ? `file:${place.dir}/theirs` : 'file:/usr')).toMatchObject({
+    if (isRoot) chownSync(sandbox.path('theirs'), 65_534, 65_534)
+    expect(await runAt(isRoot ? `file:${sandbox.dir}/theirs` : 'file:/usr')).toMatchObject({
       code: 77,
       stdout: '',
     })
-    mkdirSync(place.path('open'))
-    chmodSync(place.path('open'), 0o777)
-    expect(await at(`file:${place.dir}/open`)).toMatchObject({ code: 78 })
-    expect(await at('foo:bar')).toMatchObject({ code: 78 })
+    mkdirSync(sandbox.path('open'))
+    chmodSync(sandbox.path('open'), 0o777)
+    expect(await runAt(`file:${sandbox.dir}/open`)).toMatchObject({ code: 78 })
+    expect(await runAt('foo:bar')).toMatchObject({ code: 78 })
   })
 
-  test('70: a bug of holdfast ends the command, and is said to be one', async () => {
-    const place = new CliSandbox()
-    const words = [
+  test('70: a bug in holdfast ends the command, and is reported as a bug', async () => {
+    const sandbox = new CliSandbox()
+    const args = [
       'run',
       'x',
       '--url',
-      place.url,
+      sandbox.url,
       '--',
       'sh',
       '-c',
       'echo $$ > $DIR/pid; touch $DIR/up; sleep 60',
     ]
-    const bug = `data:text/javascript,import fs from 'node:fs'; const look = setInterval(() => { if (fs.existsSync('${place.dir}/up')) { clearInterval(look); throw new Error('boom') } }, 20)`
-    const { code, stderr } = await place.start(words, { node: ['--import', bug] }).ended
+    const bug = `data:text/javascript,import fs from 'node:fs'; const look = setInterval(() => { if (fs.existsSync('${sandbox.dir}/up')) { clearInterval(look); throw new Error('boom') } }, 20)`
+    const { code, stderr } = await sandbox.start(args, { node: ['--import', bug] }).ended
     expect(stderr).toContain('holdfast: this is a bug in holdfast: Error: boom')
     expect(code).toBe(70)
-    await until(() => !isProcessRunning(Number(place.read('pid'))), 'the end of the command')
+    await until(() => !isProcessRunning(Number(sandbox.read('pid'))), 'the end of the command')
   })
 
   test('126 and 127: the command cannot be started, and a job that did not start is not done', async () => {
-    const place = new CliSandbox()
-    writeFileSync(place.path('script'), '#!/bin/sh\n')
-    writeFileSync(place.path('bad'), '#!/no/such/interpreter\n', { mode: 0o755 })
-    const code = async (file: string) => (await place.run('x', ...DAILY, '--', file).ended).code
-    expect([await code(place.path('script')), await code(place.path('bad'))]).toEqual([126, 127])
-    expect(await place.run('x', '-n', '--', 'no-such-command').ended).toMatchObject({
+    const sandbox = new CliSandbox()
+    writeFileSync(sandbox.path('script'), '#!/bin/sh\n')
+    writeFileSync(sandbox.path('bad'), '#!/no/such/interpreter\n', { mode: 0o755 })
+    const getExitCode = async (file: string) =>
+      (await sandbox.run('x', ...DAILY, '--', file).ended).code
+    expect([
+      await getExitCode(sandbox.path('script')),
+      await getExitCode(sandbox.path('bad')),
+    ]).toEqual([126, 127])
+    expect(await sandbox.run('x', '-n', '--', 'no-such-command').ended).toMatchObject({
       code: 127,
       stderr: 'holdfast: no-such-command: command not found, or its interpreter is missing\n',
     })
   })
 
-  test('a job that fails without a word is reported, for example in the mail of cron', async () => {
+  test('a job that fails without output is reported, for example in the mail of cron', async () => {
     const { code, stderr } = await new CliSandbox().run(
       'x',
       '--every',
@@ -116,16 +120,16 @@ describe('exit codes', () => {
     ])
   })
 
-  test('79: taken away, and killed at once; or only the answer to the release says so', async () => {
-    const place = new CliSandbox()
-    const holder = place.sh(
+  test('79: a force release kills the command immediately, or is detected by the release', async () => {
+    const sandbox = new CliSandbox()
+    const holder = sandbox.sh(
       'x',
       'trap "" TERM; echo $HOLDFAST_FENCING_TOKEN > $DIR/fence; touch $DIR/up; sleep 60',
       '--json',
     )
-    await place.waitForFile('up')
-    const locks = connect(place.url)
-    expect(await locks.forceRelease('x', BigInt(place.read('fence')))).toBe(true)
+    await sandbox.waitForFile('up')
+    const locks = connect(sandbox.url)
+    expect(await locks.forceRelease('x', BigInt(sandbox.read('fence')))).toBe(true)
     await locks.close()
     const { code, stderr } = await holder.ended
     expect(code).toBe(79)
@@ -138,8 +142,8 @@ describe('exit codes', () => {
       code: 79,
       message: expect.stringContaining('by an operator'),
     })
-    const release = `${process.execPath} ${BIN} release x --url ${place.url} --force --fencing-token $HOLDFAST_FENCING_TOKEN`
-    expect(await place.sh('x', release, '--ttl', '10m').ended).toMatchObject({
+    const release = `${process.execPath} ${BIN} release x --url ${sandbox.url} --force --fencing-token $HOLDFAST_FENCING_TOKEN`
+    expect(await sandbox.sh('x', release, '--ttl', '10m').ended).toMatchObject({
       code: 79,
       stderr: expect.stringContaining('"x" was lost before the command ended') as string,
     })
@@ -148,105 +152,111 @@ describe('exit codes', () => {
 
 describe('the command', () => {
   test('its stdin, stdout and stderr are untouched, byte for byte', async () => {
-    const place = new CliSandbox()
+    const sandbox = new CliSandbox()
     const random = createRandom(SEED)
     const input = Buffer.from(Array.from({ length: 3_000_000 }, () => 256 * random()))
-    const { stdout, code } = await place.start(['run', '--url', place.url, 'x', '--', 'cat'], {
+    const { stdout, code } = await sandbox.start(['run', '--url', sandbox.url, 'x', '--', 'cat'], {
       input,
     }).ended
     expect(Buffer.from(stdout, 'latin1').equals(input)).toBe(true)
     expect(code).toBe(0)
     // The command gets our own descriptors, and we did not make them non-blocking.
     const flags = 'grep flags /proc/self/fdinfo/0 /proc/self/fdinfo/1 /proc/self/fdinfo/2'
-    expect((await place.sh('x', flags, '-v').ended).stdout).not.toMatch(/:\s+0\d*[4567]\d{3}$/m)
+    expect((await sandbox.sh('x', flags, '-v').ended).stdout).not.toMatch(/:\s+0\d*[4567]\d{3}$/m)
   })
 
   test('it gets the open files of its shell, and also those with high numbers', async () => {
-    const place = new CliSandbox()
-    const numbers = [3, 9, 10, 14, 17, 18, 63]
-    const inner = numbers.map((fd) => `echo ${fd} >&${fd}`).join('; ')
-    const open = numbers.map((fd) => `${fd}>$DIR/log${fd}`).join(' ')
-    const run = `'${process.execPath}' '${BIN}' run y --url ${place.url} -- bash -c '${inner}'`
-    expect(await place.sh('x', `bash -c "exec ${open}; ${run}"`).ended).toMatchObject({ code: 0 })
-    expect(numbers.map((fd) => place.read(`log${fd}`).trim())).toEqual(numbers.map(String))
+    const sandbox = new CliSandbox()
+    const descriptors = [3, 9, 10, 14, 17, 18, 63]
+    const inner = descriptors.map((fd) => `echo ${fd} >&${fd}`).join('; ')
+    const redirections = descriptors.map((fd) => `${fd}>$DIR/log${fd}`).join(' ')
+    const run = `'${process.execPath}' '${BIN}' run y --url ${sandbox.url} -- bash -c '${inner}'`
+    expect(await sandbox.sh('x', `bash -c "exec ${redirections}; ${run}"`).ended).toMatchObject({
+      code: 0,
+    })
+    expect(descriptors.map((fd) => sandbox.read(`log${fd}`).trim())).toEqual(
+      descriptors.map(String),
+    )
   })
 
   test('it finds what it holds in its environment, and its name as it was typed', async () => {
-    const place = new CliSandbox()
+    const sandbox = new CliSandbox()
     const line =
       'echo $HOLDFAST_NAME $HOLDFAST_MODE $HOLDFAST_FENCING_TOKEN; tr "\\0" " " < /proc/$$/cmdline'
-    const { stdout } = await place.sh('a b', line).ended
+    const { stdout } = await sandbox.sh('a b', line).ended
     expect(stdout).toMatch(/^a b exclusive [1-9]\d*\nsh -c /)
   })
 
   test('shared holders run together, permits up to their number', async () => {
-    for (const [mode, other] of [
+    for (const [mode, conflictingMode] of [
       [['-s'], []],
       [
         ['-p', '1/2'],
         ['-p', '2/2'],
       ],
     ]) {
-      const place = new CliSandbox()
-      await place.startHolder('x', ...mode!)
-      expect(await place.run('x', ...mode!, '-n', '--', 'true').ended).toMatchObject({ code: 0 })
-      expect(await place.run('x', ...other!, '-n', '--', 'true').ended).toMatchObject({ code: 75 })
+      const sandbox = new CliSandbox()
+      await sandbox.startHolder('x', ...mode!)
+      expect(await sandbox.run('x', ...mode!, '-n', '--', 'true').ended).toMatchObject({ code: 0 })
+      expect(await sandbox.run('x', ...conflictingMode!, '-n', '--', 'true').ended).toMatchObject({
+        code: 75,
+      })
     }
   })
 
   test.each([[['x']], [['between', 'x']]])(
     'a job under its own lock is skipped, and does not count as done: %j',
     async (names) => {
-      const place = new CliSandbox()
-      const inner = `${names.map((name) => `'${process.execPath}' '${BIN}' run ${name} --every 1h --url ${place.url} -- `).join('')}true`
-      const { code, stderr } = await place.sh('x', inner, '--every', '1h').ended
+      const sandbox = new CliSandbox()
+      const inner = `${names.map((name) => `'${process.execPath}' '${BIN}' run ${name} --every 1h --url ${sandbox.url} -- `).join('')}true`
+      const { code, stderr } = await sandbox.sh('x', inner, '--every', '1h').ended
       expect({ code, stderr }).toMatchObject({
         code: 75,
         stderr: expect.stringMatching(/Acquire the lock only once/) as string,
       })
-      expect((await place.sh('x', 'echo ran', '--every', '1h').ended).stdout).toBe('ran\n')
+      expect((await sandbox.sh('x', 'echo ran', '--every', '1h').ended).stdout).toBe('ran\n')
     },
   )
 
   test('commands that wait for themselves or for each other are warned', async () => {
-    const place = new CliSandbox()
+    const sandbox = new CliSandbox()
     const nested = (...names: string[]): string =>
       names
-        .map((name) => `'${process.execPath}' '${BIN}' run ${name} --url ${place.url} -- `)
+        .map((name) => `'${process.execPath}' '${BIN}' run ${name} --url ${sandbox.url} -- `)
         .join('')
-    const [one, two] = [
-      place.sh('x', `${nested('x')} true`),
-      place.sh('a', `${nested('b', 'a')} true`),
+    const [selfNested, indirectlyNested] = [
+      sandbox.sh('x', `${nested('x')} true`),
+      sandbox.sh('a', `${nested('b', 'a')} true`),
     ]
-    // Both hold before they ask for the other one.
-    const meet = (mine: string, other: string): string =>
-      `touch $DIR/${mine}; while [ ! -e $DIR/${other} ]; do sleep 0.02; done`
-    const others = [['m', 'n'] as const, ['n', 'm'] as const].map(([mine, other]) =>
-      place.sh(mine, `${meet(mine, other)}; ${nested(other)} true`),
+    // Both hold before they acquire the other lock.
+    const rendezvous = (outer: string, inner: string): string =>
+      `touch $DIR/${outer}; while [ ! -e $DIR/${inner} ]; do sleep 0.02; done`
+    const deadlocked = [['m', 'n'] as const, ['n', 'm'] as const].map(([outer, inner]) =>
+      sandbox.sh(outer, `${rendezvous(outer, inner)}; ${nested(inner)} true`),
     )
-    await one.waitForStderr(
+    await selfNested.waitForStderr(
       /^"x" is held by .* pid \d+ .*, which has started this program.* Acquire the lock only once/m,
     )
-    await two.waitForStderr(/^"a" is held by .*, which has started this program/m)
-    for (const each of others)
-      await each.waitForStderr(
+    await indirectlyNested.waitForStderr(/^"a" is held by .*, which has started this program/m)
+    for (const command of deadlocked)
+      await command.waitForStderr(
         /^"[mn]" is held by a client that is waiting for "[mn]", which you hold/m,
       )
   })
 })
 
 /** Node starts the job, and closes the descriptors that a child would inherit. */
-const byNode = (options: string): string =>
+const spawnFromNode = (options: string): string =>
   `${process.execPath} -e 'child_process.spawn("sh", [process.env.DIR + "/job"], { stdio: "ignore", ${options} }).unref()'`
 
 describe('what the command leaves running', () => {
-  /** A place with a job that runs until the file `go` exists. */
-  const withJob = (): CliSandbox => {
-    const place = new CliSandbox()
+  /** Creates a sandbox with a job that runs until the file `go` exists. */
+  const createSandboxWithJob = (): CliSandbox => {
+    const sandbox = new CliSandbox()
     const job =
       'echo $$ > DIR/pid; touch DIR/up; while [ ! -e DIR/go ]; do sleep 0.02; done; echo job >> DIR/log'
-    writeFileSync(place.path('job'), job.replaceAll('DIR', place.dir))
-    return place
+    writeFileSync(sandbox.path('job'), job.replaceAll('DIR', sandbox.dir))
+    return sandbox
   }
 
   test.each([
@@ -255,84 +265,84 @@ describe('what the command leaves running', () => {
       'one in a session of its own, without its environment',
       '(env -i PATH=$PATH setsid sh $DIR/job &)',
     ],
-    ['one without the descriptors of its parent', byNode('')],
+    ['one without the descriptors of its parent', spawnFromNode('')],
   ])(
     '%s: the lock is held until it has ended, and the code is that of the command',
     async (_, start) => {
-      const place = withJob()
-      const holder = place.sh('x', `${start}\nexit 3`)
-      await place.waitForFile('up')
-      const next = await place.startWaiter('x', 'echo next >> $DIR/log')
+      const sandbox = createSandboxWithJob()
+      const holder = sandbox.sh('x', `${start}\nexit 3`)
+      await sandbox.waitForFile('up')
+      const next = await sandbox.startWaiter('x', 'echo next >> $DIR/log')
       await holder.waitForStderr(
         /the command exited, but left sh \(pid \d+\) .*running\. "x" stays held while descendants run/,
       )
-      place.finishHolder()
+      sandbox.finishHolder()
       expect(await holder.ended).toMatchObject({ code: 3 })
       await next.ended
-      expect(place.read('log')).toBe('job\nnext\n')
+      expect(sandbox.read('log')).toBe('job\nnext\n')
     },
   )
 
   test('TERM ends it, and leaves the code as it is', async () => {
-    const place = withJob()
-    const holder = place.sh('x', 'setsid sh $DIR/job & exit 3')
-    await place.waitForFile('up')
+    const sandbox = createSandboxWithJob()
+    const holder = sandbox.sh('x', 'setsid sh $DIR/job & exit 3')
+    await sandbox.waitForFile('up')
     await holder.waitForStderr(/left sh/)
     holder.kill('SIGTERM')
     expect(await holder.ended).toMatchObject({ code: 3 })
-    expect(isProcessRunning(Number(place.read('pid')))).toBe(false)
+    expect(isProcessRunning(Number(sandbox.read('pid')))).toBe(false)
   })
 
   test('TERM that came before the command had ended ends it, too, even in a session of its own', async () => {
-    const place = withJob()
-    const holder = place.sh('x', 'setsid sh $DIR/job & wait')
-    await place.waitForFile('up')
+    const sandbox = createSandboxWithJob()
+    const holder = sandbox.sh('x', 'setsid sh $DIR/job & wait')
+    await sandbox.waitForFile('up')
     holder.kill('SIGTERM')
     expect(await holder.ended).toMatchObject({ signal: 'SIGTERM' })
-    expect(isProcessRunning(Number(place.read('pid')))).toBe(false)
+    expect(isProcessRunning(Number(sandbox.read('pid')))).toBe(false)
   })
 
   test.each([
-    ['a daemon', [], byNode('detached: true')],
+    ['a daemon', [], spawnFromNode('detached: true')],
     [
       'anything, with --no-wait-children,',
       ['--no-wait-children'],
       'sh $DIR/job > /dev/null 2>&1 &',
     ],
   ])('%s does not keep the lock, and is left alone', async (_, options, start) => {
-    const place = withJob()
-    expect(await place.sh('x', start, ...options).ended).toMatchObject({ code: 0, stderr: '' })
-    expect(await place.run('x', '-n', '--', 'true').ended).toMatchObject({ code: 0 })
-    await place.waitForFile('up')
-    expect(isProcessRunning(Number(place.read('pid')))).toBe(true)
-    place.finishHolder()
-    await place.waitForFile('log')
+    const sandbox = createSandboxWithJob()
+    expect(await sandbox.sh('x', start, ...options).ended).toMatchObject({ code: 0, stderr: '' })
+    expect(await sandbox.run('x', '-n', '--', 'true').ended).toMatchObject({ code: 0 })
+    await sandbox.waitForFile('up')
+    expect(isProcessRunning(Number(sandbox.read('pid')))).toBe(true)
+    sandbox.finishHolder()
+    await sandbox.waitForFile('log')
   })
 })
 
-test('off a terminal, one line says who holds, the place and the lease; -v and --json say more', async () => {
-  const place = new CliSandbox()
-  const holder = await place.startHolder('x', '--label', 'a\u001B[2Jb')
-  const waiter = await place.startWaiter('x')
-  const program = place.run('x', '--json', '--', 'true')
-  await program.waitForStderr(/2,/)
-  const quiet = place.run('x', '-q', '--', 'true')
-  place.finishHolder()
+test('without a terminal, one line shows the holder, the position and the lease; -v and --json show more', async () => {
+  const sandbox = new CliSandbox()
+  const holder = await sandbox.startHolder('x', '--label', 'a\u001B[2Jb')
+  const waiter = await sandbox.startWaiter('x')
+  const jsonWaiter = sandbox.run('x', '--json', '--', 'true')
+  await jsonWaiter.waitForStderr(/2,/)
+  const quiet = sandbox.run('x', '-q', '--', 'true')
+  sandbox.finishHolder()
   expect((await waiter.ended).stderr).toMatch(
     new RegExp(
       `^holdfast: waiting for x: 1st of 1, 0:\\d\\d; held 0:\\d\\d by \\S+ pid ${holder.pid} \\(a\\[2Jb\\), lease \\d:\\d\\d\n$`,
     ),
   )
-  const lines = (await program.ended).stderr.trimEnd().split('\n')
+  const lines = (await jsonWaiter.ended).stderr.trimEnd().split('\n')
   const events = lines.map((line) => JSON.parse(line) as { type: string })
-  // On a busy machine, one of them says that it stood still.
+  // On a busy machine, one of them reports a stall.
   expect(events.filter(({ type }) => type !== 'note')).toMatchObject([
     { type: 'lock.waiting', name: 'x', position: 2, holders: [{ owner: { pid: holder.pid } }] },
     { type: 'lock.acquired', mode: 'exclusive' },
     { type: 'lock.released', outcome: 'released' },
   ])
   expect((await quiet.ended).stderr).toBe('')
-  expect((await place.run('x', '-v', '--', 'true').ended).stderr).toMatch(
+  expect((await sandbox.run('x', '-v', '--', 'true').ended).stderr).toMatch(
     /^holdfast: acquired .*\n[^]*released "x"\n$/,
   )
 })
@@ -352,9 +362,9 @@ test.skipIf(!canUnshare)(
 )
 
 test.skipIf(!canUnshare)(
-  'as the first process of a container: the end of the command is told by the code',
+  'as the first process of a container, the exit code reports the signal that killed the command',
   () => {
-    const place = new CliSandbox()
+    const sandbox = new CliSandbox()
     const container = [
       '--pid',
       '--fork',
@@ -365,31 +375,31 @@ test.skipIf(!canUnshare)(
       'run',
       'x',
     ]
-    const words = [...container, '--url', place.url, '--', 'sh', '-c', 'kill -TERM $$']
-    expect(spawnSync('unshare', words).status).toBe(143)
+    const args = [...container, '--url', sandbox.url, '--', 'sh', '-c', 'kill -TERM $$']
+    expect(spawnSync('unshare', args).status).toBe(143)
   },
 )
 
 test('an old Node gets one clear line', () => {
-  const as = (version: string) =>
+  const runWithNodeVersion = (version: string) =>
     spawnSync(process.execPath, [
       '-e',
       `Object.defineProperty(process.versions, 'node', { value: '${version}' }); require('${BIN}')`,
     ])
-  const { status, stderr } = as('22.12.0')
+  const { status, stderr } = runWithNodeVersion('22.12.0')
   expect([status, String(stderr)]).toEqual([
     78,
     expect.stringMatching(/^holdfast needs Node 22.13 .* is Node 22.12.0\./),
   ])
-  expect(String(as('22.13.0').stderr)).not.toContain('needs Node')
+  expect(String(runWithNodeVersion('22.13.0').stderr)).not.toContain('needs Node')
 })
 
-test('a start loads no client of a server, and writes no file but the store', async () => {
-  const place = new CliSandbox()
+test('startup loads no driver, and writes no file but the store', async () => {
+  const sandbox = new CliSandbox()
   const node = ['--import', new URL('record-loads.mjs', import.meta.url).href]
-  const env = { TMPDIR: place.dir }
-  await place.start(['run', '--url', place.url, 'x', '--', 'true'], { node, env }).ended
-  const loaded = place
+  const env = { TMPDIR: sandbox.dir }
+  await sandbox.start(['run', '--url', sandbox.url, 'x', '--', 'true'], { node, env }).ended
+  const loaded = sandbox
     .read('loaded')
     .split('\n')
     .filter((url) => /\/(dist|node_modules)\//.test(url))
@@ -400,15 +410,15 @@ test('a start loads no client of a server, and writes no file but the store', as
     'shared/format-url.js',
     'shared/rolldown-runtime.js',
   ])
-  expect(execFileSync('ls', [place.dir], { encoding: 'utf8' })).toBe('loaded\nstore\n')
+  expect(execFileSync('ls', [sandbox.dir], { encoding: 'utf8' })).toBe('loaded\nstore\n')
 })
 
-test('neither the words of a command nor its environment are written into the store', async () => {
-  const place = new CliSandbox()
-  const words = [
+test('neither the arguments of a command nor its environment are written into the store', async () => {
+  const sandbox = new CliSandbox()
+  const args = [
     'run',
     '--url',
-    place.url,
+    sandbox.url,
     'x',
     '--',
     'sh',
@@ -416,10 +426,11 @@ test('neither the words of a command nor its environment are written into the st
     'touch $DIR/up; sleep 60',
     '--password=hunter2',
   ]
-  const { pid } = place.start(words, { env: { API_TOKEN: 'swordfish' } })
-  await place.waitForFile('up')
-  const has = (text: string) => spawnSync('grep', ['-r', text, place.path('store')]).status === 0
-  expect([String(pid), 'hunter2', 'swordfish', 'touch'].map(has)).toEqual([
+  const { pid } = sandbox.start(args, { env: { API_TOKEN: 'swordfish' } })
+  await sandbox.waitForFile('up')
+  const storeContains = (text: string) =>
+    spawnSync('grep', ['-r', text, sandbox.path('store')]).status === 0
+  expect([String(pid), 'hunter2', 'swordfish', 'touch'].map(storeContains)).toEqual([
     true,
     false,
     false,
@@ -427,10 +438,10 @@ test('neither the words of a command nor its environment are written into the st
   ])
 })
 
-test('the rest of the command line: help, version, and JSON for a mistake', async () => {
-  const said = async (...words: string[]) => (await new CliProcess(words).ended).stdout
-  expect(await said('--version')).toMatch(/^\d+\.\d+\.\d+\n$/)
-  expect(await said('--help')).toContain('holdfast run NAME -- command')
+test('help, version, and JSON for a usage error', async () => {
+  const getStdout = async (...args: string[]) => (await new CliProcess(args).ended).stdout
+  expect(await getStdout('--version')).toMatch(/^\d+\.\d+\.\d+\n$/)
+  expect(await getStdout('--help')).toContain('holdfast run NAME -- command')
   const { code, stderr } = await new CliProcess(['run', 'x', '--wat', '--json', '--', 'true']).ended
   expect([code, JSON.parse(stderr)]).toMatchObject([64, { type: 'error', code: 64 }])
 })

@@ -1,44 +1,50 @@
-/** `holdfast run` with a server on the network. These tests cover what differs from a local store. */
+/**
+ * `holdfast run` with a server on the network. These tests cover what differs from a local store.
+ */
 import { beforeEach, expect, onTestFinished, test } from 'vitest'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { CliSandbox } from './helpers/holdfast.ts'
 
 let server: RedisServer
-let wire: TcpProxy
+let proxy: TcpProxy
 beforeEach(async () => {
   server = await RedisServer.start()
-  wire = await TcpProxy.start(server.port)
+  proxy = await TcpProxy.start(server.port)
   return async () => {
-    await wire.end()
+    await proxy.end()
     await server.end()
   }
 })
-const through = (): CliSandbox => new CliSandbox(`redis://127.0.0.1:${wire.port}`)
+const createProxiedSandbox = (): CliSandbox => new CliSandbox(`redis://127.0.0.1:${proxy.port}`)
 
-test('79: cut off from the server, and the command is gone before another holds', async () => {
-  const place = through()
-  const holder = await place.startHolder('cut', '--ttl', '6')
-  const next = await new CliSandbox(server.url).startWaiter('cut', `! kill -0 ${place.read('pid')}`)
-  wire.blackhole()
+test('79: after a partition, the command has ended before another client acquires the lock', async () => {
+  const sandbox = createProxiedSandbox()
+  const holder = await sandbox.startHolder('cut', '--ttl', '6')
+  const next = await new CliSandbox(server.url).startWaiter(
+    'cut',
+    `! kill -0 ${sandbox.read('pid')}`,
+  )
+  proxy.blackhole()
   expect(await next.ended).toMatchObject({ code: 0 })
   expect(await holder.ended).toMatchObject({ code: 79 })
 })
 
-test('at a server far away, a lock that is free is no reason for a message', async () => {
-  const place = through()
+test('a free lock on a distant server causes no message', async () => {
+  const sandbox = createProxiedSandbox()
   // From now on the server knows the script.
-  await place.run('x', '--', 'true').ended
-  // Messages begin after 400 ms. By then the server has granted the lock, and its answer is on the way.
-  wire.delay(300, 'down')
-  expect(await place.run('x', '--', 'true').ended).toMatchObject({ code: 0, stderr: '' })
+  await sandbox.run('x', '--', 'true').ended
+  // Messages begin after 400 ms. By then the server has granted the lock, and its reply is in
+  // flight.
+  proxy.delay(300, 'down')
+  expect(await sandbox.run('x', '--', 'true').ended).toMatchObject({ code: 0, stderr: '' })
 })
 
-test('a server that comes later is waited for, by those who said how long, and a line says why', async () => {
+test('callers with --wait and candidates wait for a server that starts late, and print why', async () => {
   await server.kill()
-  const place = new CliSandbox(server.url)
-  const patient = place.run('later', '--wait', '10m', '--', 'true')
-  const candidate = place.start([
+  const sandbox = new CliSandbox(server.url)
+  const waiter = sandbox.run('later', '--wait', '10m', '--', 'true')
+  const candidate = sandbox.start([
     'lead',
     'later',
     '--url',
@@ -48,13 +54,13 @@ test('a server that comes later is waited for, by those who said how long, and a
     '-c',
     'touch $DIR/led; sleep 600',
   ])
-  for (const command of [patient, candidate])
+  for (const command of [waiter, candidate])
     await command.waitForStderr(/waiting for later, .*ECONNREFUSED/)
-  const gone = { code: 69, stderr: expect.stringMatching(/ECONNREFUSED/) as string }
+  const unavailable = { code: 69, stderr: expect.stringMatching(/ECONNREFUSED/) as string }
   for (const options of [['--wait', '0.5'], ['-n', '-E', '0'], []])
-    expect(await place.run('later', ...options, '--', 'true').ended).toMatchObject(gone)
+    expect(await sandbox.run('later', ...options, '--', 'true').ended).toMatchObject(unavailable)
   await server.start()
   onTestFinished(() => candidate.kill('SIGTERM'))
-  expect(await patient.ended).toMatchObject({ code: 0 })
-  await place.waitForFile('led')
+  expect(await waiter.ended).toMatchObject({ code: 0 })
+  await sandbox.waitForFile('led')
 })

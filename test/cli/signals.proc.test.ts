@@ -1,4 +1,7 @@
-/** Signals to `holdfast run` in each phase: while it waits, while its command runs, and after its end. terminal.proc.test.ts has keys. */
+/**
+ * Signals to `holdfast run` in each phase: while it waits, while its command runs, and after its
+ * end. terminal.proc.test.ts has keys.
+ */
 import { spawn } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { constants } from 'node:os'
@@ -14,80 +17,83 @@ import { RedisServer } from '../../harness/servers/redis.ts'
 import { BIN, CliSandbox, DAILY, isProcessRunning, until } from './helpers/holdfast.ts'
 
 test.each(['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT'] as const)(
-  '%s while waiting gives the place up',
+  '%s while waiting cancels the request',
   async (signal) => {
-    const place = new CliSandbox()
-    await place.startHolder('x')
-    const waiter = await place.startWaiter('x')
+    const sandbox = new CliSandbox()
+    await sandbox.startHolder('x')
+    const waiter = await sandbox.startWaiter('x')
     waiter.kill(signal)
     const ended = await waiter.ended
     expect(ended.code ?? 128 + constants.signals[ended.signal!]).toBe(
       128 + constants.signals[signal],
     )
-    const locks = connect(place.url)
+    const locks = connect(sandbox.url)
     expect((await locks.inspect('x'))?.waiters).toEqual([])
     await locks.close()
   },
 )
 
 test.each(['INT', 'TERM', 'USR1'])(
-  '%s while the command runs goes to its whole group, and its code is ours',
+  '%s while the command runs reaches its whole group, and holdfast exits with its code',
   async (name) => {
-    const place = new CliSandbox()
+    const sandbox = new CliSandbox()
     // A shell lets background processes ignore INT, so the grandchild runs in the foreground.
-    const command = place.sh(
+    const command = sandbox.sh(
       'x',
       `trap 'echo child >> $DIR/got; exit 42' ${name}
         sh -c 'trap "echo grandchild >> $DIR/got; exit" ${name}; touch $DIR/up; while :; do sleep 0.02; done'
         while :; do sleep 0.02; done`,
     )
-    await place.waitForFile('up')
+    await sandbox.waitForFile('up')
     command.kill(`SIG${name}` as NodeJS.Signals)
     const { code, stderr } = await command.ended
     expect(code).toBe(42)
     expect(stderr).not.toContain('holdfast')
-    await until(() => place.read('got').includes('grandchild'), 'the grandchild')
+    await until(() => sandbox.read('got').includes('grandchild'), 'the grandchild')
   },
 )
 
 test.runIf(process.platform === 'linux').each(['the wrapper', 'the command'])(
   'systemd signals all processes of a service, %s first: the command gets it once, however long it takes to end',
   async (first) => {
-    const place = new CliSandbox()
-    const command = place.sh(
+    const sandbox = new CliSandbox()
+    const command = sandbox.sh(
       'x',
       `trap 'echo TERM >> $DIR/got' TERM; touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done`,
     )
-    await place.waitForFile('up')
+    await sandbox.waitForFile('up')
     // The watchdog, the command, and the one that notices it.
-    const children = (): number[] =>
+    const listChildren = (): number[] =>
       readFileSync(`/proc/${command.pid}/task/${command.pid}/children`, 'latin1')
         .trim()
         .split(' ')
         .map(Number)
-    await until(() => children().length === 3, 'all processes of the service')
-    const all =
-      first === 'the wrapper' ? [command.pid, ...children()] : [...children(), command.pid]
-    for (const pid of all) process.kill(pid, 'SIGTERM')
-    await place.waitForFile('got')
+    await until(() => listChildren().length === 3, 'all processes of the service')
+    const pids =
+      first === 'the wrapper' ? [command.pid, ...listChildren()] : [...listChildren(), command.pid]
+    for (const pid of pids) process.kill(pid, 'SIGTERM')
+    await sandbox.waitForFile('got')
     // It would be forwarded after a second.
     await sleep(1500)
-    place.finishHolder()
+    sandbox.finishHolder()
     expect(await command.ended).toMatchObject({ code: 0 })
-    expect(place.read('got')).toBe('TERM\n')
+    expect(sandbox.read('got')).toBe('TERM\n')
   },
 )
 
-test('a stopped wrapper stops the command, and both go on', async () => {
-  const place = new CliSandbox()
-  const command = await place.startHolder('x')
+test('a stopped supervisor stops the command, and both resume', async () => {
+  const sandbox = new CliSandbox()
+  const command = await sandbox.startHolder('x')
   command.kill('SIGTSTP')
   await command.waitForStderr(/stopping; "x" is held for \d+:\d\d more/)
-  // D: after vfork, the shell stands still until its stopped child runs exec.
-  const stands = (of: number) => / [TD] /.test(readFileSync(`/proc/${of}/stat`, 'latin1'))
-  await until(() => stands(Number(place.read('pid'))) && stands(command.pid), 'both to stop')
+  // D: after vfork, the shell is blocked until its stopped child runs exec.
+  const isStopped = (pid: number) => / [TD] /.test(readFileSync(`/proc/${pid}/stat`, 'latin1'))
+  await until(
+    () => isStopped(Number(sandbox.read('pid'))) && isStopped(command.pid),
+    'both to stop',
+  )
   command.kill('SIGCONT')
-  place.finishHolder()
+  sandbox.finishHolder()
   expect(await command.ended).toMatchObject({ code: 0 })
 })
 
@@ -101,46 +107,47 @@ test.for([
   ],
   ['exits with 0', 'trap "exit 0" TERM; touch $DIR/up; while :; do sleep 0.02; done', 'SIGTERM'],
 ] as const)('after SIGTERM, a job that %s is not done', async ([, line, status]) => {
-  const place = new CliSandbox()
-  const command = place.sh('x', line, ...DAILY)
-  await place.waitForFile('up')
+  const sandbox = new CliSandbox()
+  const command = sandbox.sh('x', line, ...DAILY)
+  await sandbox.waitForFile('up')
   command.kill('SIGTERM')
   const { code, signal, stderr } = await command.ended
   expect(code ?? signal).toBe(status)
   expect(stderr).toContain('"x" is not done (it was interrupted by SIGTERM)')
-  expect((await place.sh('x', 'echo ran', ...DAILY).ended).stdout).toBe('ran\n')
+  expect((await sandbox.sh('x', 'echo ran', ...DAILY).ended).stdout).toBe('ran\n')
 })
 
 test('only a job that exits with 0 is done', async () => {
-  const place = new CliSandbox()
+  const sandbox = new CliSandbox()
   const runsAgain = async (line: string): Promise<boolean> => {
-    await place.sh(line, line, ...DAILY).ended
-    return (await place.sh(line, 'echo ran', ...DAILY).ended).stdout === 'ran\n'
+    await sandbox.sh(line, line, ...DAILY).ended
+    return (await sandbox.sh(line, 'echo ran', ...DAILY).ended).stdout === 'ran\n'
   }
   const lines = ['exit 0', 'exit 3', 'kill -KILL $$']
   expect(await Promise.all(lines.map(runsAgain))).toEqual([false, true, true])
 })
 
-test('when the command has ended, a signal ends us though the server does not answer; the rest of the command is left alone', async () => {
+test('after the command has ended, a signal ends holdfast despite an unresponsive server, and spares its descendants', async () => {
   const server = closeAfterTest(await RedisServer.start())
-  const wire = closeAfterTest(await TcpProxy.start(server.port))
-  const leaving = wire.stall(/\r\nrelease\r\n/, 'up')
-  const place = new CliSandbox(`redis://127.0.0.1:${wire.port}`)
-  const command = place.sh(
+  const proxy = closeAfterTest(await TcpProxy.start(server.port))
+  const releaseStalled = proxy.stall(/\r\nrelease\r\n/, 'up')
+  const sandbox = new CliSandbox(`redis://127.0.0.1:${proxy.port}`)
+  const command = sandbox.sh(
     'x',
     'sleep 30 > /dev/null 2>&1 & echo $! > $DIR/pid; exit 7',
     '--no-wait-children',
   )
-  await leaving
+  await releaseStalled
   // Otherwise the client would replace the stalled connection, and release the lock on the new one.
-  wire.blackhole()
+  proxy.blackhole()
   // Long enough for the timer of the deadline, which must not treat the released lease as lost.
   await sleep(1500)
   expect(isProcessRunning(command.pid)).toBe(true)
   command.kill('SIGINT')
-  // Without the signal it takes the 5 s of the request timeout, and says that the lock could not be released.
+  // Without the signal it takes the 5 s of the request timeout, and says that the lock could not be
+  // released.
   expect(await command.ended).toMatchObject({ code: 7, stderr: '' })
-  const pid = Number(place.read('pid'))
+  const pid = Number(sandbox.read('pid'))
   expect(isProcessRunning(pid)).toBe(true)
   process.kill(pid, 'SIGKILL')
 })
@@ -148,27 +155,27 @@ test('when the command has ended, a signal ends us though the server does not an
 test('a signal right after the end of the command leaves time for the release, so a job that is done stays done', async () => {
   const { members } = closeAfterTest(await Etcd.start())
   // Recording the success of a job takes several requests here.
-  const wire = closeAfterTest(await TcpProxy.start(members[0]!.port))
-  const place = new CliSandbox(`etcd://127.0.0.1:${wire.port}`)
-  const command = await place.startHolder('x', ...DAILY, '--verbose', '--ttl', '10m')
-  wire.delay(30)
-  place.finishHolder()
+  const proxy = closeAfterTest(await TcpProxy.start(members[0]!.port))
+  const sandbox = new CliSandbox(`etcd://127.0.0.1:${proxy.port}`)
+  const command = await sandbox.startHolder('x', ...DAILY, '--verbose', '--ttl', '10m')
+  proxy.delay(30)
+  sandbox.finishHolder()
   // This renewal is the first step of recording. An earlier signal would count as an interruption.
   while (!command.stderr.includes('renewed')) await sleep(5)
   command.kill('SIGTERM')
   expect((await command.ended).code).toBe(0)
-  wire.heal()
-  const locks = closeAfterTest(connect(place.url))
+  proxy.heal()
+  const locks = closeAfterTest(connect(sandbox.url))
   expect((await locks.inspectJob('x'))?.lastSuccess?.owner.pid).toBe(command.pid)
 })
 
-test('a signal that comes twice at once, as from timeout or npm, was sent once: there is time to give the place up', async () => {
-  const killed = vi.spyOn(process, 'kill').mockReturnValue(true)
+test('a signal that arrives twice at once, as from timeout or npm, counts once and leaves time to cancel the request', async () => {
+  const killSpy = vi.spyOn(process, 'kill').mockReturnValue(true)
   let now = 0
   const clock = vi.spyOn(realRuntime, 'monotonicMs').mockImplementation(() => now)
   const signals = new SignalHandler()
   onTestFinished(() => {
-    killed.mockRestore()
+    killSpy.mockRestore()
     clock.mockRestore()
     for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT'] as const)
       process.removeAllListeners(signal)
@@ -177,24 +184,24 @@ test('a signal that comes twice at once, as from timeout or npm, was sent once: 
   send()
   expect(signals.abortSignal.reason).toBe('SIGTERM')
   send()
-  expect(killed).not.toHaveBeenCalled()
+  expect(killSpy).not.toHaveBeenCalled()
   now = 1000
-  const never = signals.enterCleanupAndAwait(new Promise(() => {}))
+  const cleanup = signals.enterCleanupAndAwait(new Promise(() => {}))
   send()
-  expect(await never).toBe(undefined)
+  expect(await cleanup).toBe(undefined)
 })
 
 test('under nohup, a hang-up of the terminal ends nothing', async () => {
-  const place = new CliSandbox()
+  const sandbox = new CliSandbox()
   const line =
     'echo $PPID > $DIR/pid; touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done; exit 5'
-  const words = [process.execPath, BIN, 'run', '--url', place.url, 'x', '--', 'sh', '-c', line]
-  const env = { ...process.env, DIR: place.dir }
-  const shell = spawn('bash', ['-c', 'nohup "$0" "$@"; exit', ...words], { env, stdio: 'ignore' })
-  const ended = new Promise((done) => shell.once('exit', done))
-  await place.waitForFile('up')
-  process.kill(Number(place.read('pid')), 'SIGHUP')
+  const args = [process.execPath, BIN, 'run', '--url', sandbox.url, 'x', '--', 'sh', '-c', line]
+  const env = { ...process.env, DIR: sandbox.dir }
+  const shell = spawn('bash', ['-c', 'nohup "$0" "$@"; exit', ...args], { env, stdio: 'ignore' })
+  const ended = new Promise((resolve) => shell.once('exit', resolve))
+  await sandbox.waitForFile('up')
+  process.kill(Number(sandbox.read('pid')), 'SIGHUP')
   await sleep(300)
-  place.finishHolder()
+  sandbox.finishHolder()
   expect(await ended).toBe(5)
 })

@@ -1,37 +1,40 @@
-/** `holdfast run` at a real terminal. Only tmux gives a test a terminal on every system. Without tmux, these tests are skipped. */
+/**
+ * `holdfast run` at a real terminal. Only tmux gives a test a terminal on every system. Without
+ * tmux, these tests are skipped.
+ */
 import { describe, expect, test } from 'vitest'
 import { CliSandbox, DAILY, until } from './helpers/holdfast.ts'
 import { Terminal, hasTmux } from './helpers/terminal.ts'
 
-const UNTIL_GO = 'touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done'
+const WAIT_SCRIPT = 'touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done'
 
 describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
-  test('a line for each change of the place, and then the command, which can read from the terminal', async () => {
-    const place = new CliSandbox()
-    const holder = await place.startHolder('x')
-    const ahead = await place.startWaiter('x')
-    const terminal = new Terminal(place, 100)
+  test('prints a line for each change of position, and then the command can read from the terminal', async () => {
+    const sandbox = new CliSandbox()
+    const holder = await sandbox.startHolder('x')
+    const ahead = await sandbox.startWaiter('x')
+    const terminal = new Terminal(sandbox, 100)
     terminal.type(`hf x -- sh -c 'read -r line < /dev/tty; echo "<$line>"'`)
     await terminal.waitForScreen(
       new RegExp(`waiting for x: 2nd of 2, 0:\\d\\d; held 0:\\d\\d by \\S+ pid ${holder.pid} \\(`),
     )
     ahead.kill('SIGTERM')
     await terminal.waitForScreen(/waiting for x: 1st of 1/)
-    place.finishHolder()
+    sandbox.finishHolder()
     await holder.ended
     terminal.type('hello')
     await terminal.waitForScreen(/^<hello>/m)
   })
 
-  test('Ctrl-C while waiting gives up, while the command runs it is the command’s', async () => {
-    const place = new CliSandbox()
-    const terminal = new Terminal(place, 100)
+  test('Ctrl-C cancels the wait, or goes to the command while that runs', async () => {
+    const sandbox = new CliSandbox()
+    const terminal = new Terminal(sandbox, 100)
     terminal.type(
-      `hf asked -- sh -c 'trap "echo asked once >> $DIR/got; exit 9" INT; ${UNTIL_GO}'; echo code $?`,
+      `hf asked -- sh -c 'trap "echo asked once >> $DIR/got; exit 9" INT; ${WAIT_SCRIPT}'; echo code $?`,
     )
-    await place.waitForFile('up')
+    await sandbox.waitForFile('up')
     const waiting = new Terminal(new CliSandbox(), 100)
-    waiting.type(`hf asked --url ${place.url} -- true`)
+    waiting.type(`hf asked --url ${sandbox.url} -- true`)
     await waiting.waitForScreen(/1st of 1/)
     waiting.press('C-c')
     // When a command dies of SIGINT, the shell also drops the rest of its own line.
@@ -43,7 +46,7 @@ describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
     await waiting.waitForScreen(/code 130/)
     terminal.press('C-c')
     await terminal.waitForScreen(/code 9/)
-    expect(place.read('got')).toBe('asked once\n')
+    expect(sandbox.read('got')).toBe('asked once\n')
   })
 
   test('a skip says who has done the job, when it is due, and how to run it now', async () => {
@@ -57,24 +60,24 @@ describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
   })
 
   test('the same signal by kill reaches the command as well', async () => {
-    const place = new CliSandbox()
-    const terminal = new Terminal(place, 100)
-    const line = `trap "echo asked once >> $DIR/got; exit 9" INT; echo $PPID > $DIR/wrapper; ${UNTIL_GO}`
+    const sandbox = new CliSandbox()
+    const terminal = new Terminal(sandbox, 100)
+    const line = `trap "echo asked once >> $DIR/got; exit 9" INT; echo $PPID > $DIR/wrapper; ${WAIT_SCRIPT}`
     terminal.type(`hf killed -- sh -c '${line}'; echo code $?`)
-    await place.waitForFile('up')
-    process.kill(Number(place.read('wrapper')), 'SIGINT')
+    await sandbox.waitForFile('up')
+    process.kill(Number(sandbox.read('wrapper')), 'SIGINT')
     await terminal.waitForScreen(/code 9/)
-    expect(place.read('got')).toBe('asked once\n')
+    expect(sandbox.read('got')).toBe('asked once\n')
   })
 
   test('Ctrl-Z stops both, fg continues both', async () => {
-    const place = new CliSandbox()
-    const terminal = new Terminal(place, 100)
-    terminal.type(`hf stopped -- sh -c '${UNTIL_GO}'; echo code $?`)
-    await place.waitForFile('up')
+    const sandbox = new CliSandbox()
+    const terminal = new Terminal(sandbox, 100)
+    terminal.type(`hf stopped -- sh -c '${WAIT_SCRIPT}'; echo code $?`)
+    await sandbox.waitForFile('up')
     terminal.press('C-z')
     await terminal.waitForScreen(/Stopped|Suspended/)
-    place.finishHolder()
+    sandbox.finishHolder()
     terminal.type('fg; echo code $?')
     await terminal.waitForScreen(/^code 0/m)
   })

@@ -1,4 +1,7 @@
-/** The promise under test: whatever happens to the `holdfast` process, its command is gone before anyone else can hold the lock. */
+/**
+ * The promise under test: whatever happens to the `holdfast` process, its command is gone before
+ * anyone else can hold the lock.
+ */
 import { spawn } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -10,8 +13,11 @@ import { BIN, CliSandbox, findWatchdog, isProcessRunning, until } from './helper
 /** How often each kill is repeated: `HOLDFAST_TRIALS=100 npx vitest run test/cli/watchdog`. */
 const trials = Number(process.env['HOLDFAST_TRIALS'] ?? (IS_MATRIX ? 3 : 1))
 
-/** Trees of processes. `note` writes down a pid. Each tree creates the file `up` when all of it runs. */
-const TREES = {
+/**
+ * Trees of processes. `note` writes down a pid. Each tree creates the file `up` when all of it
+ * runs.
+ */
+const PROCESS_TREES = {
   'a grandchild behind sh': 'sleep 1000 & note $!; touch $DIR/up; sleep 1000',
   'a daemon in its own session':
     'setsid sh -c "sleep 1000 & touch $DIR/up; sleep 1000" & note $!; sleep 1000',
@@ -22,16 +28,22 @@ const TREES = {
   'one that starts others without end': 'touch $DIR/up; while :; do sleep 0.01 & sleep 0.001; done',
 }
 
-/** The next command. It prints the processes of the tree that still run: those that were noted, and those with a mark in their environment. */
-const LOOK = `
+/**
+ * The next command. It prints the processes of the tree that still run: those that were noted, and
+ * those with a mark in their environment.
+ */
+const LIST_SURVIVORS = `
 while read -r pid; do
   { read -r a b state c < /proc/$pid/stat; } 2> /dev/null && [ "$state" != Z ] && echo $pid $state
 done < $DIR/pids
 grep -lsz "^HOLDFAST_TEST_TREE=$DIR$" /proc/[0-9]*/environ; exit 0`
 
-/** Starts a tree under the lock `x`. @param killSelf kills its wrapper at about the time when it starts its command: see kill-self.mjs */
-function plant(
-  place: CliSandbox,
+/**
+ * Starts a process tree under the lock `x`. With `killSelf`, its supervisor kills itself around the
+ * start of the command: see kill-self.mjs.
+ */
+function startTree(
+  sandbox: CliSandbox,
   tree: string,
   options: readonly string[] = [],
   killSelf?: string,
@@ -40,25 +52,25 @@ function plant(
   const node =
     killSelf === undefined ? [] : ['--import', new URL('kill-self.mjs', import.meta.url).href]
   const env = {
-    HOLDFAST_TEST_TREE: place.dir,
+    HOLDFAST_TEST_TREE: sandbox.dir,
     ...(killSelf === undefined ? {} : { KILL_SELF: killSelf }),
   }
-  writeFileSync(place.path('pids'), '')
-  return place.start(['run', 'x', '--url', place.url, ...options, '--', 'sh', '-c', line], {
+  writeFileSync(sandbox.path('pids'), '')
+  return sandbox.start(['run', 'x', '--url', sandbox.url, ...options, '--', 'sh', '-c', line], {
     node,
     env,
   })
 }
 
-describe('a wrapper that is killed -9', () => {
-  test.each(Object.entries(TREES))(
+describe('a supervisor that is killed with SIGKILL', () => {
+  test.each(Object.entries(PROCESS_TREES))(
     '%s: all of it is gone before the next one starts',
     async (_, tree) => {
-      for (let each = 0; each < trials; each += 1) {
-        const place = new CliSandbox()
-        const first = plant(place, tree)
-        await place.waitForFile('up')
-        const next = await place.startWaiter('x', LOOK)
+      for (let trial = 0; trial < trials; trial += 1) {
+        const sandbox = new CliSandbox()
+        const first = startTree(sandbox, tree)
+        await sandbox.waitForFile('up')
+        const next = await sandbox.startWaiter('x', LIST_SURVIVORS)
         first.kill('SIGKILL')
         expect(await next.ended).toMatchObject({ code: 0, stdout: '' })
       }
@@ -66,60 +78,60 @@ describe('a wrapper that is killed -9', () => {
   )
 
   test('at any moment from its start on, and before, in and after the start of its command', async () => {
-    const moments = ['before', 'after', 0, 300, 600, 1000, 2000, 4000].flatMap((when) =>
-      Array(trials).fill(String(when)),
+    const moments = ['before', 'after', 0, 300, 600, 1000, 2000, 4000].flatMap((moment) =>
+      Array(trials).fill(String(moment)),
     )
-    for (const [at, when] of (moments as string[]).entries()) {
-      for (const killSelf of [undefined, when]) {
-        const place = new CliSandbox()
-        const first = plant(place, TREES['a daemon in its own session'], [], killSelf)
+    for (const [index, moment] of (moments as string[]).entries()) {
+      for (const killSelf of [undefined, moment]) {
+        const sandbox = new CliSandbox()
+        const first = startTree(sandbox, PROCESS_TREES['a daemon in its own session'], [], killSelf)
         if (killSelf === undefined) {
-          await sleep(30 + 25 * (at % 12))
+          await sleep(30 + 25 * (index % 12))
           first.kill('SIGKILL')
         }
         expect(await first.ended).toMatchObject({ signal: 'SIGKILL' })
-        expect(await place.sh('x', LOOK).ended).toMatchObject({ code: 0, stdout: '' })
+        expect(await sandbox.sh('x', LIST_SURVIVORS).ended).toMatchObject({ code: 0, stdout: '' })
       }
     }
   })
 
   test('a run inside of a run ends with the outer one, and its own lock is free only then', async () => {
-    const place = new CliSandbox()
-    const inner = `'${process.execPath}' '${BIN}' run inner --url ${place.url} -- sh -c`
-    const outer = plant(
-      place,
+    const sandbox = new CliSandbox()
+    const inner = `'${process.execPath}' '${BIN}' run inner --url ${sandbox.url} -- sh -c`
+    const outer = startTree(
+      sandbox,
       `${inner} 'setsid sleep 1000 & echo $! >> $DIR/pids; touch $DIR/up; wait'`,
     )
-    await place.waitForFile('up')
-    const next = await place.startWaiter('inner', LOOK)
+    await sandbox.waitForFile('up')
+    const next = await sandbox.startWaiter('inner', LIST_SURVIVORS)
     outer.kill('SIGKILL')
     expect(await next.ended).toMatchObject({ code: 0, stdout: '' })
   })
 })
 
-test('a wrapper that is killed -9 together with its watchdog: the next one waits for the command', async () => {
-  const place = new CliSandbox()
-  const first = await place.startHolder('x')
-  const command = Number(place.read('pid'))
-  const next = await place.startWaiter('x', LOOK)
-  // A running wrapper could replace its watchdog between the two kills.
+test('a supervisor that is killed with SIGKILL together with its watchdog: the next one waits for the command', async () => {
+  const sandbox = new CliSandbox()
+  const first = await sandbox.startHolder('x')
+  const command = Number(sandbox.read('pid'))
+  const next = await sandbox.startWaiter('x', LIST_SURVIVORS)
+  // A running supervisor could replace its watchdog between the two kills.
   first.kill('SIGSTOP')
   for (const pid of [findWatchdog(first.pid)!, first.pid]) process.kill(pid, 'SIGKILL')
   await first.exited
-  expect(await place.sh('x', 'true', '-n').ended).toMatchObject({ code: 75 })
+  expect(await sandbox.sh('x', 'true', '-n').ended).toMatchObject({ code: 75 })
   expect(isProcessRunning(command)).toBe(true)
-  place.finishHolder()
+  sandbox.finishHolder()
   expect(await next.ended).toMatchObject({ code: 0 })
 })
 
-describe('a wrapper that is stopped', () => {
-  test('past its ttl: the command is dead before the next one starts, and it ends with 79 when it goes on', async () => {
-    const place = new CliSandbox()
-    const holder = plant(place, TREES['one that ignores TERM'], ['--ttl', '10'])
-    await place.waitForFile('up')
-    const next = await place.startWaiter('x', LOOK)
+describe('a supervisor that is stopped', () => {
+  test('past its ttl: the command is dead before the next one starts, and it exits with 79 when it resumes', async () => {
+    const sandbox = new CliSandbox()
+    const holder = startTree(sandbox, PROCESS_TREES['one that ignores TERM'], ['--ttl', '10'])
+    await sandbox.waitForFile('up')
+    const next = await sandbox.startWaiter('x', LIST_SURVIVORS)
     holder.kill('SIGSTOP')
-    // The wrapper lives, and has the mark, too.
+    // The supervisor lives, and has the mark, too.
     expect((await next.ended).stdout).toBe(`/proc/${holder.pid}/environ\n`)
     holder.kill('SIGCONT')
     expect(await holder.ended).toMatchObject({
@@ -128,34 +140,34 @@ describe('a wrapper that is stopped', () => {
     })
   })
 
-  test('a command that heeds TERM has the time to end by itself, and who reads its output reads on', async () => {
-    const place = new CliSandbox()
+  test('a command that handles TERM has time to exit, and its output stays readable', async () => {
+    const sandbox = new CliSandbox()
     const line = `trap 'echo asked; exit 0' TERM; echo $PPID > $DIR/pid; touch $DIR/up; while :; do sleep 0.02; done`
-    writeFileSync(place.path('line'), line)
-    const run = `exec '${process.execPath}' '${BIN}' run x --url ${place.url} --ttl 15 -- sh $DIR/line`
+    writeFileSync(sandbox.path('line'), line)
+    const run = `exec '${process.execPath}' '${BIN}' run x --url ${sandbox.url} --ttl 15 -- sh $DIR/line`
     const shell = `${run} > >(cat > $DIR/log; touch $DIR/read) 2>&1`
     const holder = spawn('bash', ['-c', shell], {
-      env: { ...process.env, DIR: place.dir },
+      env: { ...process.env, DIR: sandbox.dir },
       stdio: 'ignore',
     })
     onTestFinished(() => void holder.kill('SIGKILL'))
-    const ended = new Promise((done) => holder.once('exit', done))
-    await place.waitForFile('up')
+    const ended = new Promise((resolve) => holder.once('exit', resolve))
+    await sandbox.waitForFile('up')
     holder.kill('SIGSTOP')
-    await until(() => place.read('log').includes('asked'), 'the end of the command')
+    await until(() => sandbox.read('log').includes('asked'), 'the end of the command')
     holder.kill('SIGCONT')
     // The command exited with 0, but it may have left work undone.
     expect(await ended).toBe(79)
-    await place.waitForFile('read')
+    await sandbox.waitForFile('read')
     // The shell may write that its `sleep` was terminated, too.
-    expect(place.read('log')).toMatch(/^asked\n(.*\n)*.*the lease on "x"/m)
+    expect(sandbox.read('log')).toMatch(/^asked\n(.*\n)*.*the lease on "x"/m)
   })
 
-  test('and a machine that stands still past its ttl: its watchdog has its turn before the next one starts', async () => {
-    const place = new CliSandbox()
-    const holder = plant(place, TREES['one that ignores TERM'], ['--ttl', '10'])
-    await place.waitForFile('up')
-    const next = await place.startWaiter('x', LOOK, '-v')
+  test('and a machine that is paused past its ttl: its watchdog runs before the next holder starts', async () => {
+    const sandbox = new CliSandbox()
+    const holder = startTree(sandbox, PROCESS_TREES['one that ignores TERM'], ['--ttl', '10'])
+    await sandbox.waitForFile('up')
+    const next = await sandbox.startWaiter('x', LIST_SURVIVORS, '-v')
     const watchdog = findWatchdog(holder.pid)!
     holder.kill('SIGSTOP')
     next.kill('SIGSTOP')
@@ -172,15 +184,15 @@ describe('a wrapper that is stopped', () => {
 })
 
 test('a lease that is not renewed: the command is asked to end, in time and once, then killed, and the code is 79', async () => {
-  const place = new CliSandbox()
+  const sandbox = new CliSandbox()
   const line = `trap 'echo asked >> $DIR/log' TERM USR1; touch $DIR/up; while :; do sleep 0.02; done`
-  const words = ['run', '--url', place.url, 'x', '--ttl', '16', '--signal', 'USR1']
+  const args = ['run', '--url', sandbox.url, 'x', '--ttl', '16', '--signal', 'USR1']
   const node = ['--import', new URL('break-store.mjs', import.meta.url).href]
-  const holder = place.start([...words, '--', 'sh', '-c', line], { node })
-  await place.waitForFile('up')
-  writeFileSync(place.path('broken'), '')
+  const holder = sandbox.start([...args, '--', 'sh', '-c', line], { node })
+  await sandbox.waitForFile('up')
+  writeFileSync(sandbox.path('broken'), '')
   const { code, stderr } = await holder.ended
-  expect(place.read('log')).toBe('asked\n')
+  expect(sandbox.read('log')).toBe('asked\n')
   expect(stderr).toMatch(
     /"x" was not renewed in time \(.+\), and its lease expires in [\d.]+ m?s; sending SIGUSR1 to the command/,
   )
@@ -188,12 +200,13 @@ test('a lease that is not renewed: the command is asked to end, in time and once
 })
 
 test('a date that is corrected by an hour, or a sleep of the machine, ends no command that holds in a file: store', async () => {
-  const place = new CliSandbox()
-  // Only the wall clock shows either of them. The watchdog starts without this hook, so it reads the real clock.
-  const leap = `data:text/javascript,import fs from 'node:fs'; const now = Date.now; Date.now = () => now() + 3600000 * fs.existsSync('${place.dir}/up')`
+  const sandbox = new CliSandbox()
+  // Only the wall clock shows either of them. The watchdog starts without this hook, so it reads
+  // the real clock.
+  const clockJump = `data:text/javascript,import fs from 'node:fs'; const now = Date.now; Date.now = () => now() + 3600000 * fs.existsSync('${sandbox.dir}/up')`
   const line = 'touch $DIR/up; sleep 2.5; exit 5'
-  const words = ['run', '--url', place.url, 'x', '--', 'sh', '-c', line]
-  expect(await place.start(words, { node: ['--import', leap] }).ended).toMatchObject({
+  const args = ['run', '--url', sandbox.url, 'x', '--', 'sh', '-c', line]
+  expect(await sandbox.start(args, { node: ['--import', clockJump] }).ended).toMatchObject({
     code: 5,
     stderr: '',
   })
@@ -201,21 +214,21 @@ test('a date that is corrected by an hour, or a sleep of the machine, ends no co
 
 describe('a watchdog', () => {
   test('that is killed is replaced, and the new one does its work', async () => {
-    const place = new CliSandbox()
-    const holder = plant(place, TREES['a grandchild behind sh'], ['-v'])
-    await place.waitForFile('up')
+    const sandbox = new CliSandbox()
+    const holder = startTree(sandbox, PROCESS_TREES['a grandchild behind sh'], ['-v'])
+    await sandbox.waitForFile('up')
     const watchdog = findWatchdog(holder.pid)!
     process.kill(watchdog, 'SIGKILL')
     await until(() => ![undefined, watchdog].includes(findWatchdog(holder.pid)), 'another watchdog')
     await holder.waitForStderr(/the watchdog exited \(SIGKILL\); restarting it/)
-    const next = await place.startWaiter('x', LOOK)
+    const next = await sandbox.startWaiter('x', LIST_SURVIVORS)
     holder.kill('SIGKILL')
     expect(await next.ended).toMatchObject({ code: 0, stdout: '' })
   })
 
-  test('that stood still past the ttl ends nothing, nor does it heed a service manager; it goes with its wrapper', async () => {
-    const place = new CliSandbox()
-    const holder = await place.startHolder('x', '--ttl', '8', '-v')
+  test('that was paused past the ttl kills nothing, ignores a service manager, and exits with its supervisor', async () => {
+    const sandbox = new CliSandbox()
+    const holder = await sandbox.startHolder('x', '--ttl', '8', '-v')
     const watchdog = findWatchdog(holder.pid)!
     // The watchdog shows its code until it runs.
     await until(
@@ -228,22 +241,22 @@ describe('a watchdog', () => {
     for (const signal of ['SIGTERM', 'SIGHUP', 'SIGCONT'] as const) process.kill(watchdog, signal)
     await sleep(500)
     expect(findWatchdog(holder.pid)).toBe(watchdog)
-    place.finishHolder()
+    sandbox.finishHolder()
     expect(await holder.ended).toMatchObject({ code: 0 })
     await until(() => !isProcessRunning(watchdog), 'the end of the watchdog')
   })
 })
 
 test('what escapes, as docs/cli/run.md says: one that lost its parent, left its session and closed its descriptors', async () => {
-  const place = new CliSandbox()
-  const free = `(setsid bash -c 'exec 15<&- 16<&-; echo $$ > $DIR/free; exec sleep 60' &)`
-  const holder = plant(
-    place,
-    `${free}; while [ ! -s $DIR/free ]; do sleep 0.02; done; touch $DIR/up; sleep 1000`,
+  const sandbox = new CliSandbox()
+  const escapee = `(setsid bash -c 'exec 15<&- 16<&-; echo $$ > $DIR/free; exec sleep 60' &)`
+  const holder = startTree(
+    sandbox,
+    `${escapee}; while [ ! -s $DIR/free ]; do sleep 0.02; done; touch $DIR/up; sleep 1000`,
   )
-  await place.waitForFile('up')
-  const pid = place.read('free').trim()
+  await sandbox.waitForFile('up')
+  const pid = sandbox.read('free').trim()
   onTestFinished(() => void process.kill(Number(pid), 'SIGKILL'))
   holder.kill('SIGKILL')
-  expect((await place.sh('x', LOOK).ended).stdout).toBe(`/proc/${pid}/environ\n`)
+  expect((await sandbox.sh('x', LIST_SURVIVORS).ended).stdout).toBe(`/proc/${pid}/environ\n`)
 })

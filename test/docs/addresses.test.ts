@@ -13,7 +13,7 @@ test.each(rows.map(([, provider, address]) => [provider!, address!] as const))(
     const parse = address.startsWith('postgres') ? parsePostgresUrl : parseRedisUrl
     const folder = /\?host=(.+)/.exec(address)?.[1]
     const host = folder ?? new URL(address.replace(/^[a-z+]+/, 'http')).hostname
-    expect(parse(address).addresses.map((each) => each.host.toLowerCase())).toEqual([
+    expect(parse(address).addresses.map((parsed) => parsed.host.toLowerCase())).toEqual([
       host.toLowerCase(),
     ])
   },

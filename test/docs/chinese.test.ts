@@ -9,17 +9,17 @@ import { describe, expect, test } from 'vitest'
 import { readCodeBlocks, chinesePages, readPage } from '../../tools/docs/pages.ts'
 
 /**
- * The start of the name that git gives to a text. `git diff NAME FILE` shows what has changed
+ * Returns the abbreviated git blob hash of a text. `git diff HASH FILE` shows what has changed
  * since.
  */
-function gitNameOf(text: string): string {
+function getBlobHash(text: string): string {
   return createHash('sha1')
     .update(`blob ${Buffer.byteLength(text)}\0${text}`)
     .digest('hex')
     .slice(0, 12)
 }
 
-function getErrorCode(page: string): string[] {
+function readCodeWithoutComments(page: string): string[] {
   return readCodeBlocks(page).map(({ code }) => code.replace(/(?<=^|\s)\/\/ .*|^-- .*/gm, ''))
 }
 
@@ -28,32 +28,32 @@ describe.each(chinesePages)('%s', (page) => {
 
   test('is up to date with the English page, or tells the reader that it is not', () => {
     const link = relative(dirname(page), english)
-    const upToDate = `[English](${link}) <!-- ${gitNameOf(readPage(english))} -->`
-    const behind = `> [英文版](${link})比本页新。两者不一致时，以英文版为准。`
+    const upToDate = `[English](${link}) <!-- ${getBlobHash(readPage(english))} -->`
+    const outdatedNotice = `> [英文版](${link})比本页新。两者不一致时，以英文版为准。`
     const line = readPage(page).split('\n')[2]!
-    const old = /<!-- (\w+) -->/.exec(line)?.[1]
-    const help = `${english} has changed. \`git diff ${old} ${english}\` shows how.
+    const previousHash = /<!-- (\w+) -->/.exec(line)?.[1]
+    const help = `${english} has changed. \`git diff ${previousHash} ${english}\` shows how.
 Update ${page} if it needs that, and write this as its third line:
 ${upToDate}
 If you know no Chinese, write this line instead:
-${behind}
+${outdatedNotice}
 `
-    expect([upToDate, behind], help).toContain(line)
+    expect([upToDate, outdatedNotice], help).toContain(line)
   })
 
   test('has only code of the English page, whose tests run it. Comments may differ', () => {
-    const tested = getErrorCode(english)
-    expect(getErrorCode(page).filter((code) => !tested.includes(code))).toEqual([])
+    const tested = readCodeWithoutComments(english)
+    expect(readCodeWithoutComments(page).filter((code) => !tested.includes(code))).toEqual([])
   })
 })
 
 test.each(globSync('docs/images/*.zh.svg'))(
   '%s is the English drawing with other words',
   (drawing) => {
-    const linesOf = (file: string) =>
+    const readWithoutText = (file: string) =>
       readPage(file)
         .replace(' lang="zh-CN"', '')
         .replaceAll(/>[^<]+<\/(text|title)>/g, '></$1>')
-    expect(linesOf(drawing)).toBe(linesOf(drawing.replace('.zh', '')))
+    expect(readWithoutText(drawing)).toBe(readWithoutText(drawing.replace('.zh', '')))
   },
 )

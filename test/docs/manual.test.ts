@@ -10,9 +10,9 @@ test.each([...generateFiles()])(
 )
 
 test('no line of the man page begins with a command that was not meant', () => {
-  const words = /^\.(?:TH|SH|SS|TP|PP|B|br|\\")/
+  const knownMacros = /^\.(?:TH|SH|SS|TP|PP|B|br|\\")/
   const lines = generateManPage()
     .split('\n')
     .filter((line) => /^[.']/.test(line))
-  expect(lines.filter((line) => !words.test(line))).toEqual([])
+  expect(lines.filter((line) => !knownMacros.test(line))).toEqual([])
 })

@@ -15,9 +15,9 @@ import {
 } from '../../tools/docs/pages.ts'
 
 /** The names of all options: the error for an unknown option lists them. */
-async function optionsOf(use: (options: object) => unknown): Promise<string[]> {
+async function listAcceptedOptions(call: (options: object) => unknown): Promise<string[]> {
   const error = await Promise.resolve()
-    .then(() => use({ nonsense: 1 }))
+    .then(() => call({ nonsense: 1 }))
     .then(
       () => undefined,
       (reason: unknown) => reason,
@@ -29,7 +29,7 @@ async function optionsOf(use: (options: object) => unknown): Promise<string[]> {
 }
 
 function findAll(text: string, pattern: RegExp): string[] {
-  return [...new Set([...text.matchAll(pattern)].map(([, word]) => word!))]
+  return [...new Set([...text.matchAll(pattern)].map(([, match]) => match!))]
 }
 
 const errorCodes = findAll(readPage('src/errors.ts'), /'([A-Z][A-Z_]{3,})'/g)
@@ -47,12 +47,13 @@ const exportsByEntryPoint = new Map(
 
 // These check the committed pages. api-reference.proc.test.ts checks that they are up to date.
 describe('the API reference', () => {
-  const pageOf = (name: string): string => `docs/api/${name}.md`
+  const getApiPage = (name: string): string => `docs/api/${name}.md`
   const headings = globSync('docs/api/*.md').flatMap(readHeadings)
 
   test.each([...exportsByEntryPoint])('documents every export of %s', (entryPoint, names) => {
     // The main entry point has several pages. Each other one has a page that links its re-exports.
-    const page = entryPoint === 'holdfast' ? undefined : pageOf(entryPoint.replace('holdfast/', ''))
+    const page =
+      entryPoint === 'holdfast' ? undefined : getApiPage(entryPoint.replace('holdfast/', ''))
     const documented = [
       ...(page ? readHeadings(page) : headings).map((text) => text.replace(/^\w+ |\(\)$/, '')),
       ...(page ? findAll(readPage(page).split('## Re-exports')[1] ?? '', /\[`(\w+)`\]/g) : []),
@@ -68,15 +69,15 @@ describe('the API reference', () => {
     ['locks', 'SemaphoreOptions', (options) => memory.semaphore('a', 1).acquire(options)],
     ['elections', 'CampaignOptions', (options) => memory.election('a').campaign(options)],
     ['jobs', 'JobOptions', (options) => memory.job('a', { every: 1, ...options }, () => {})],
-  ])('%s.md has every option that a call accepts as %s', async (page, type, use) => {
-    const section = readSection(pageOf(page), `interface ${type}`)
+  ])('%s.md has every option that a call accepts as %s', async (page, type, call) => {
+    const section = readSection(getApiPage(page), `interface ${type}`)
     const documented = findAll(section, /(?:^### \w+\.|\[`)([a-z]\w*)/gm)
-    expect(documented.sort()).toEqual((await optionsOf(use)).sort())
+    expect(documented.sort()).toEqual((await listAcceptedOptions(call)).sort())
   })
 
   test('explains every error code in one list', () => {
     expect(errorCodes).toEqual(expect.arrayContaining(['LEASE_LOST', 'STORE_FULL']))
-    const list = readSection(pageOf('errors'), 'type HoldfastErrorCode')
+    const list = readSection(getApiPage('errors'), 'type HoldfastErrorCode')
     expect(findAll(list, /^- `(\w+)`/gm).sort()).toEqual(errorCodes.toSorted())
   })
 
@@ -84,12 +85,14 @@ describe('the API reference', () => {
     const source = globSync('src/**/*.ts').map(readPage).join('\n')
     const codes = findAll(source, /(?:\.warn(?:Sync)?\(\s*|code: (?='\w*DEADLOCK'))'([A-Z_]+)'/g)
     expect(codes).toEqual(expect.arrayContaining(['SLOW_ACQUIRE', 'SELF_DEADLOCK']))
-    const documented = findAll(readPage(pageOf('warnings')), /^- `HOLDFAST_(\w+)`/gm)
+    const documented = findAll(readPage(getApiPage('warnings')), /^- `HOLDFAST_(\w+)`/gm)
     expect(documented.sort()).toEqual(codes.sort())
   })
 
   test('has a heading for every event', () => {
-    const documented = readHeadings(pageOf('events')).filter((text) => text.startsWith('holdfast:'))
+    const documented = readHeadings(getApiPage('events')).filter((text) =>
+      text.startsWith('holdfast:'),
+    )
     expect(documented).toEqual([...Object.keys(channels), 'holdfast:job'])
   })
 
@@ -110,7 +113,9 @@ describe('llms.txt', () => {
 
   test('lists the options of acquire', async () => {
     const listed = findAll(readSection('llms.txt', 'Locks'), /^- `(\w+)`:/gm)
-    const accepted = await optionsOf((options) => connect('memory:').acquire('a', options))
+    const accepted = await listAcceptedOptions((options) =>
+      connect('memory:').acquire('a', options),
+    )
     expect(listed.sort()).toEqual(accepted.sort())
   })
 
@@ -145,8 +150,8 @@ describe('the pages of the backends', () => {
   test.each(globSync('docs/backends/*.md'))(
     '%s has the headings of all others, in their order',
     (page) => {
-      const own = readHeadings(page).slice(1)
-      expect(own).toEqual(headings.filter((heading) => own.includes(heading)))
+      const pageHeadings = readHeadings(page).slice(1)
+      expect(pageHeadings).toEqual(headings.filter((heading) => pageHeadings.includes(heading)))
     },
   )
 })
@@ -198,8 +203,8 @@ describe('the documents', () => {
   test('have only blocks that a test runs', () => {
     // Blocks for several machines, and those in JavaScript, have a test each in test/recipes, which
     // counts them.
-    const ofOneMachine = pages.flatMap(readCodeBlocks).filter(({ isMultiHost }) => !isMultiHost)
-    const languages = new Set(ofOneMachine.map(({ language }) => language))
+    const singleHostBlocks = pages.flatMap(readCodeBlocks).filter(({ isMultiHost }) => !isMultiHost)
+    const languages = new Set(singleHostBlocks.map(({ language }) => language))
     expect([...languages].sort()).toEqual([
       'go',
       'js',

@@ -3,10 +3,10 @@ import { cpSync, existsSync, globSync, mkdtempSync, readFileSync, rmSync } from 
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
-import { readmeFor } from './release.ts'
+import { createReleaseReadme } from './release.ts'
 
 test('on npm, each link of the README leads to a file of the release', () => {
-  const readme = readmeFor('me/holdfast', 'v1.2.3')
+  const readme = createReleaseReadme('me/holdfast', 'v1.2.3')
   const targets = [...readme.matchAll(/(?:\]\(|src(?:set)?=")([^)"]+)/g)].map(
     ([, target]) => target!,
   )
@@ -26,9 +26,11 @@ test('after the first release, every page installs the package from npm', () => 
   for (const page of pages) cpSync(page, join(copy, page))
   execFileSync(process.execPath, [resolve('tools/first-release.mjs')], { cwd: copy })
   const texts = pages.map((page) => readFileSync(join(copy, page), 'utf8'))
-  const old = /not on npm|on npm:|发布到 npm|no published version|holdfast-0/
+  const preReleasePattern = /not on npm|on npm:|发布到 npm|no published version|holdfast-0/
   // docs/releasing.md tells the owner how to release.
-  const stale = pages.filter((page, at) => page !== 'docs/releasing.md' && old.test(texts[at]!))
+  const stale = pages.filter(
+    (page, index) => page !== 'docs/releasing.md' && preReleasePattern.test(texts[index]!),
+  )
   expect(stale).toEqual([])
   expect(texts.filter((text) => text.includes('npm install holdfast')).length).toBeGreaterThan(5)
 })

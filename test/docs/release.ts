@@ -11,13 +11,13 @@ import { readPage } from '../../tools/docs/pages.ts'
  *
  * @param name - The GitHub repository, such as `owner/holdfast`.
  */
-export function readmeFor(name: string, tag: string): string {
+export function createReleaseReadme(name: string, tag: string): string {
   const pages = `https://github.com/${name}/blob/${tag}/`
   const images = `https://raw.githubusercontent.com/${name}/${tag}/`
   return readPage('README.md').replaceAll(
     /(!\[[^\]]*\]\(|\]\(|\bsrc(?:set)?=")(?!#|[a-z]+:)([^)\s"]+)/g,
-    (_, before: string, target: string) =>
-      `${before}${new URL(target, before === '](' ? pages : images).href}`,
+    (_, opening: string, target: string) =>
+      `${opening}${new URL(target, opening === '](' ? pages : images).href}`,
   )
 }
 
@@ -42,7 +42,7 @@ function release(name: string, tag: string): void {
     'package.json',
     `${JSON.stringify({ ...manifest, homepage, repository }, null, 2)}\n`,
   )
-  writeFileSync('README.md', readmeFor(name, tag))
+  writeFileSync('README.md', createReleaseReadme(name, tag))
   console.log(pack('.').filename)
 }
 

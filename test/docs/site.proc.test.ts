@@ -8,9 +8,11 @@ import { chromium } from 'playwright-core'
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
 import { BROWSER_SKIP_REASON, hasBrowser, findAccessibilityViolations } from '../helpers/browser.ts'
 
-const SITE = 'site/dist'
-/** Below a path, where many hosts put a site. No server listens there: the test serves the files. */
-const ADDRESS = 'http://site.test/below/a/path/'
+const SITE_DIR = 'site/dist'
+/**
+ * Below a path, where many hosts put a site. No server listens there: the test serves the files.
+ */
+const BASE_URL = 'http://site.test/below/a/path/'
 
 /** The page that a reader expects for each query. */
 const SEARCHES = {
@@ -47,43 +49,43 @@ if (isMissing) console.warn(BROWSER_SKIP_REASON)
 let pages: string[]
 beforeAll(() => {
   execFileSync('npm', ['run', '-s', 'docs:build'], { stdio: ['ignore', 'ignore', 'inherit'] })
-  pages = globSync('**/*.html', { cwd: SITE }).filter((page) => page !== '404.html')
+  pages = globSync('**/*.html', { cwd: SITE_DIR }).filter((page) => page !== '404.html')
   // A busy machine may take minutes for the build.
 }, 900_000)
 
-const fileOf = (url: URL) =>
-  join(SITE, decodeURI(url.pathname.slice(new URL(ADDRESS).pathname.length)) || 'index.html')
+const toFilePath = (url: URL) =>
+  join(SITE_DIR, decodeURI(url.pathname.slice(new URL(BASE_URL).pathname.length)) || 'index.html')
 
 test('no link leads to a missing page, or to a missing heading', () => {
   expect(pages).toContain('index.html')
   const texts = new Map(
-    pages.map((page) => [join(SITE, page), readFileSync(join(SITE, page), 'utf8')]),
+    pages.map((page) => [join(SITE_DIR, page), readFileSync(join(SITE_DIR, page), 'utf8')]),
   )
-  const dead = pages.flatMap((page) =>
-    [...texts.get(join(SITE, page))!.matchAll(/ (?:href|src)="([^"]+)"/g)]
-      .map(([, target]) => new URL(target!, ADDRESS + page))
-      .filter((url) => url.href.startsWith(ADDRESS))
+  const deadLinks = pages.flatMap((page) =>
+    [...texts.get(join(SITE_DIR, page))!.matchAll(/ (?:href|src)="([^"]+)"/g)]
+      .map(([, target]) => new URL(target!, BASE_URL + page))
+      .filter((url) => url.href.startsWith(BASE_URL))
       .filter((url) => {
-        const file = fileOf(url)
+        const file = toFilePath(url)
         const heading = decodeURIComponent(url.hash.slice(1))
         return (
           !existsSync(file) || (heading !== '' && !texts.get(file)?.includes(` id="${heading}"`))
         )
       })
-      .map((url) => `${page}: ${url.href.slice(ADDRESS.length)}`),
+      .map((url) => `${page}: ${url.href.slice(BASE_URL.length)}`),
   )
-  expect(dead).toEqual([])
-  const forAgents = [
-    ...readFileSync(join(SITE, 'llms.txt'), 'utf8').matchAll(/^- \[.*\]\((.*)\)$/gm),
+  expect(deadLinks).toEqual([])
+  const llmsLinks = [
+    ...readFileSync(join(SITE_DIR, 'llms.txt'), 'utf8').matchAll(/^- \[.*\]\((.*)\)$/gm),
   ]
-  expect(forAgents.length).toBeGreaterThan(20)
-  expect(forAgents.filter(([, page]) => !existsSync(join(SITE, page!)))).toEqual([])
+  expect(llmsLinks.length).toBeGreaterThan(20)
+  expect(llmsLinks.filter(([, page]) => !existsSync(join(SITE_DIR, page!)))).toEqual([])
 })
 
 describe.skipIf(isMissing)('in a browser', () => {
   let browser: Browser
   let page: Page
-  const foreign: string[] = []
+  const foreignRequests: string[] = []
   beforeAll(async () => {
     browser = await chromium.launch({ executablePath: '/usr/bin/chromium' })
     page = await browser.newPage()
@@ -91,8 +93,8 @@ describe.skipIf(isMissing)('in a browser', () => {
     page.on('pageerror', (error) => expect.fail(String(error)))
     await page.route('**', (route) => {
       const url = route.request().url()
-      if (url.startsWith(ADDRESS)) return route.fulfill({ path: fileOf(new URL(url)) })
-      foreign.push(url)
+      if (url.startsWith(BASE_URL)) return route.fulfill({ path: toFilePath(new URL(url)) })
+      foreignRequests.push(url)
       return route.abort()
     })
   })
@@ -103,7 +105,7 @@ describe.skipIf(isMissing)('in a browser', () => {
     const results = () => page.getByRole('option').getByRole('link')
 
     beforeAll(async () => {
-      await page.goto(ADDRESS)
+      await page.goto(BASE_URL)
       // A click is lost until the page's scripts have started.
       await vi.waitFor(async () => {
         await page
@@ -129,8 +131,8 @@ describe.skipIf(isMissing)('in a browser', () => {
         await search(query)
         const firstThree = (await results().all()).slice(0, 3)
         const links = await Promise.all(firstThree.map((link) => link.getAttribute('href')))
-        const paths = links.map((link) => new URL(link!, ADDRESS).pathname)
-        expect(paths).toContain(new URL(`${name}.html`, ADDRESS).pathname)
+        const paths = links.map((link) => new URL(link!, BASE_URL).pathname)
+        expect(paths).toContain(new URL(`${name}.html`, BASE_URL).pathname)
       },
     )
 
@@ -138,7 +140,7 @@ describe.skipIf(isMissing)('in a browser', () => {
       await search('paused holder')
       await page.getByRole('option', { name: 'A paused holder can still write' }).click()
       await page.waitForURL('**/guarantees.html#a-paused-holder-can-still-write')
-      expect(foreign).toEqual([])
+      expect(foreignRequests).toEqual([])
     })
   })
 
@@ -149,7 +151,7 @@ describe.skipIf(isMissing)('in a browser', () => {
       (request) => request.resourceType() === 'script' && scripts.add(request.url()),
     )
     await page.emulateMedia({ reducedMotion: 'no-preference' })
-    await page.goto(ADDRESS)
+    await page.goto(BASE_URL)
     // The scenario starts when it scrolls into view, and stops after both stale writes.
     await page
       .getByRole('button', { name: 'Pause the holder' })
@@ -161,49 +163,52 @@ describe.skipIf(isMissing)('in a browser', () => {
       await page.emulateMedia({ colorScheme, reducedMotion: 'no-preference' })
       expect(await findAccessibilityViolations(page)).toEqual([])
     }
-    const bytes = [...scripts].map((url) => gzipSync(readFileSync(fileOf(new URL(url)))).length)
-    expect(bytes.reduce((sum, each) => sum + each, 0)).toBeLessThan(150_000)
+    const bytes = [...scripts].map((url) => gzipSync(readFileSync(toFilePath(new URL(url)))).length)
+    expect(bytes.reduce((sum, size) => sum + size, 0)).toBeLessThan(150_000)
   })
 
-  /** Shows a page's body in the open page. All pages have the same head, and this is much faster. */
+  /**
+   * Shows a page's body in the open page. All pages have the same head, and this is much faster.
+   */
   async function showBody(file: string): Promise<void> {
-    const [, body] = /<body>([^]*)<\/body>/.exec(readFileSync(join(SITE, file), 'utf8'))!
+    const [, body] = /<body>([^]*)<\/body>/.exec(readFileSync(join(SITE_DIR, file), 'utf8'))!
     await page.evaluate(`document.body.innerHTML = ${JSON.stringify(body)}`)
   }
 
   test.each([390, 1280, 1440])('no table is cut off at a width of %i pixels', async (width) => {
     await page.setViewportSize({ width, height: 844 })
     await page.route('**/*.js', (route) => route.abort())
-    await page.goto(`${ADDRESS}fencing-tokens.html`)
+    await page.goto(`${BASE_URL}fencing-tokens.html`)
     const cutOff: string[] = []
-    for (const each of pages) {
-      if (!readFileSync(join(SITE, each), 'utf8').includes('<table')) continue
-      await showBody(each)
+    for (const file of pages) {
+      if (!readFileSync(join(SITE_DIR, file), 'utf8').includes('<table')) continue
+      await showBody(file)
       const hiddenPixels = await page.evaluate<number>(
         `Math.max(...[...document.querySelectorAll('table')].map((table) => table.scrollWidth - table.clientWidth))`,
       )
-      if (hiddenPixels > 0) cutOff.push(`${each}: ${hiddenPixels} pixels`)
+      if (hiddenPixels > 0) cutOff.push(`${file}: ${hiddenPixels} pixels`)
     }
     await page.unroute('**/*.js')
     expect(cutOff).toEqual([])
   })
 
   test('no page is wider than a phone, and an accessibility checker finds nothing', async () => {
-    const found: string[] = []
+    const problems: string[] = []
     await page.setViewportSize({ width: 390, height: 844 })
     // The text is there without them.
     await page.route('**/*.js', (route) => route.abort())
-    await page.goto(`${ADDRESS}fencing-tokens.html`)
-    found.push(...(await findAccessibilityViolations(page)))
-    for (const each of pages) {
-      await showBody(each)
+    await page.goto(`${BASE_URL}fencing-tokens.html`)
+    problems.push(...(await findAccessibilityViolations(page)))
+    for (const file of pages) {
+      await showBody(file)
       if (await page.evaluate('document.documentElement.scrollWidth > innerWidth'))
-        found.push(`${each} is too wide`)
-      // All pages have the same menu and the same colours, and a page of source code has nothing else.
-      if (!/\.\w+\.html$/.test(each))
-        found.push(
+        problems.push(`${file} is too wide`)
+      // All pages have the same menu and the same colours, and a page of source code has nothing
+      // else.
+      if (!/\.\w+\.html$/.test(file))
+        problems.push(
           ...(await findAccessibilityViolations(page, 'main', false)).map(
-            (text) => `${each}: ${text}`,
+            (text) => `${file}: ${text}`,
           ),
         )
     }
@@ -211,11 +216,11 @@ describe.skipIf(isMissing)('in a browser', () => {
     await page.setViewportSize({ width: 1280, height: 720 })
     for (const colorScheme of ['light', 'dark'] as const) {
       await page.emulateMedia({ colorScheme })
-      for (const each of ['fencing-tokens.html', 'monitoring.html', 'examples/cron.ts.html']) {
-        await page.goto(ADDRESS + each)
-        found.push(...(await findAccessibilityViolations(page)))
+      for (const file of ['fencing-tokens.html', 'monitoring.html', 'examples/cron.ts.html']) {
+        await page.goto(BASE_URL + file)
+        problems.push(...(await findAccessibilityViolations(page)))
       }
     }
-    expect(found).toEqual([])
+    expect(problems).toEqual([])
   })
 })

@@ -49,7 +49,7 @@ const MY_BACKEND = `
   }`.replaceAll(/\s+/g, ' ')
 
 /** Variables and functions that snippets use without declaring them. */
-const hidden: Record<string, string> = {
+const HIDDEN_DECLARATIONS: Record<string, string> = {
   connect: `import { connect } from 'holdfast'`,
   locks: `const locks = connect()`,
   request: `const request = { signal: new AbortController().signal }`,
@@ -67,25 +67,25 @@ const hidden: Record<string, string> = {
 const blocks = [...pages, 'llms.txt']
   .flatMap(readCodeBlocks)
   .filter(({ code }) => !code.includes(`from '@prisma/`))
-const inLanguage = (language: string): CodeBlock[] =>
+const getBlocks = (language: string): CodeBlock[] =>
   blocks.filter((block) => block.language === language)
 /**
  * The program of the first steps, and the commands of its two terminals: one test runs all three.
  */
-const ofTheTwoTerminals = blocks.filter(
+const twoTerminalBlocks = blocks.filter(
   ({ page, code }) => page === 'docs/getting-started.md' && /working|^node work|^npx/.test(code),
 )
 /** Snippets that run by themselves. Recipes for several machines run in test/recipes. */
-const runnable = (language: string): CodeBlock[] =>
-  inLanguage(language).filter((block) => !block.isMultiHost && !ofTheTwoTerminals.includes(block))
-const inJavaScript = runnable('js').filter(({ page }) => !RECIPE_PAGES.includes(page))
-const titled = (block: CodeBlock): [string, CodeBlock] => [`${block.page}:${block.line}`, block]
+const getRunnableBlocks = (language: string): CodeBlock[] =>
+  getBlocks(language).filter((block) => !block.isMultiHost && !twoTerminalBlocks.includes(block))
+const jsBlocks = getRunnableBlocks('js').filter(({ page }) => !RECIPE_PAGES.includes(page))
+const toTestCase = (block: CodeBlock): [string, CodeBlock] => [`${block.page}:${block.line}`, block]
 const examples = globSync('examples/*.ts').map((path) => basename(path))
 
 /** The folder of a user who has installed the package. Snippets are compiled and run there. */
 let home: string
-let complaints: string
-let runs = 0
+let compilerOutput: string
+let runCount = 0
 let redis: RedisServer
 let etcd: Etcd
 const hasPostgres = !DatabaseServer.isMissing(POSTGRES)
@@ -125,10 +125,10 @@ beforeAll(async () => {
     `export const charge = async (_options: { idempotencyKey: string }): Promise<string> => 'payment'
     export const queueRefund = async (_payment: string): Promise<void> => {}`,
   )
-  for (const block of [...inLanguage('ts'), ...inJavaScript])
-    writeFileSync(join(home, `${fileOf(block)}.${block.language}`), programOf(block))
+  for (const block of [...getBlocks('ts'), ...jsBlocks])
+    writeFileSync(join(home, `${getFileName(block)}.${block.language}`), toProgram(block))
   for (const example of examples)
-    writeFileSync(join(home, example), reachable(readPage(join('examples', example))))
+    writeFileSync(join(home, example), withTestServers(readPage(join('examples', example))))
   const compilerOptions = {
     target: 'es2023',
     module: 'nodenext',
@@ -141,8 +141,8 @@ beforeAll(async () => {
     lib: ['es2023', 'esnext.disposable'],
   }
   writeFileSync(join(home, 'tsconfig.json'), JSON.stringify({ compilerOptions, include: ['*.ts'] }))
-  const compiler = await program([resolve('node_modules/typescript/bin/tsc'), '-p', home], home)
-  complaints = compiler.stdout
+  const compiler = await runProgram([resolve('node_modules/typescript/bin/tsc'), '-p', home], home)
+  compilerOutput = compiler.stdout
 })
 
 afterAll(async () => {
@@ -152,44 +152,46 @@ afterAll(async () => {
 })
 
 test('every ts snippet and example has right types', () => {
-  expect(inLanguage('ts').length).toBeGreaterThan(10)
-  expect(complaints).toBe('')
+  expect(getBlocks('ts').length).toBeGreaterThan(10)
+  expect(compilerOutput).toBe('')
 })
 
-test.for([...runnable('ts'), ...inJavaScript].map(titled))(
+test.for([...getRunnableBlocks('ts'), ...jsBlocks].map(toTestCase))(
   '%s runs',
   async ([, block], { skip }) => {
     if (!hasPostgres && block.code.includes('postgres://'))
       return skip('PostgreSQL is not installed')
     if (!hasMariadb && block.code.includes('mysql://')) return skip('MariaDB is not installed')
     if (!hasMongo && block.code.includes('mongodb://')) return skip('MongoDB is not installed')
-    expect(await program([join(home, `${fileOf(block)}.js`)], fresh())).toMatchObject({
+    expect(
+      await runProgram([join(home, `${getFileName(block)}.js`)], createRunDirectory()),
+    ).toMatchObject({
       code: 0,
       stderr: '',
     })
   },
 )
 
-test.for(inLanguage('sql').map(titled))('%s runs', ([, block]) => {
+test.for(getBlocks('sql').map(toTestCase))('%s runs', ([, block]) => {
   const database = closeAfterTest(new DatabaseSync(':memory:'))
   expect(() => database.exec(block.code)).not.toThrow()
 })
 
-test.for(inLanguage('pgsql').map(titled))(
+test.for(getBlocks('pgsql').map(toTestCase))(
   '%s is enough for a lock',
   async ([, { code }], { skip }) => {
     if (!hasPostgres) return skip('PostgreSQL is not installed')
     const admin = closeAfterTest(
-      new pg.Client({ connectionString: reachable('postgres://localhost') }),
+      new pg.Client({ connectionString: withTestServers('postgres://localhost') }),
     )
     await admin.connect()
-    const [own, app] = [
-      connect(reachable('postgres://localhost')),
-      connect(reachable('postgres://localhost').replace('test@', 'app@')),
+    const [owner, app] = [
+      connect(withTestServers('postgres://localhost')),
+      connect(withTestServers('postgres://localhost').replace('test@', 'app@')),
     ]
-    onTestFinished(async () => void (await Promise.all([own.close(), app.close()])))
+    onTestFinished(async () => void (await Promise.all([owner.close(), app.close()])))
     // The first use creates the schema.
-    await own.run('x', () => {})
+    await owner.run('x', () => {})
     await admin.query(`CREATE ROLE app LOGIN; ${code}`)
     const holder = await app.acquire('x')
     const waiter = app.acquire('x')
@@ -199,7 +201,7 @@ test.for(inLanguage('pgsql').map(titled))(
   },
 )
 
-test.for(inLanguage('redis').map(titled))(
+test.for(getBlocks('redis').map(toTestCase))(
   '%s is enough for a lock and for an election',
   async ([, { code }]) => {
     const admin = new Redis(redis.port)
@@ -219,49 +221,49 @@ test.for(inLanguage('redis').map(titled))(
 )
 
 test.for(
-  runnable('sh')
+  getRunnableBlocks('sh')
     // The installation has a test of its own, this is one of the tests that `npm test` stands for,
     // and no test may publish anything.
     .filter(
       ({ page, code }) =>
         page !== 'docs/releasing.md' && !/npm (?:pack|test|install holdfast)/.test(code),
     )
-    .map(titled),
+    .map(toTestCase),
 )('%s runs', async ([, { code }]) => {
-  const { stdout, code: exitCode } = await shell(reachable(code), fresh())
+  const { stdout, code: exitCode } = await runShell(withTestServers(code), createRunDirectory())
   expect(exitCode).toBe(0)
-  for (const [, words] of code.matchAll(/echo "([\w ]+)"/g)) expect(stdout).toContain(words)
+  for (const [, text] of code.matchAll(/echo "([\w ]+)"/g)) expect(stdout).toContain(text)
 })
 
 test('the two terminals of the first steps: the second says who holds, and goes on when the first is killed', async () => {
-  const [work, first, second] = ofTheTwoTerminals
+  const [work, first, second] = twoTerminalBlocks
   expect([first?.code, second?.code]).toEqual([
     'node work.mjs',
     'npx holdfast run demo -- echo "my turn"',
   ])
-  const cwd = fresh()
-  const locks = closeAfterTest(connect(storeOf(cwd)))
+  const cwd = createRunDirectory()
+  const locks = closeAfterTest(connect(getStoreUrl(cwd)))
   writeFileSync(join(cwd, 'work.mjs'), work!.code)
-  const holding = terminal(first!.code, cwd)
+  const holding = startShell(first!.code, cwd)
   await until(async () => (await locks.inspect('demo'))?.holders.length === 1)
-  const waiting = terminal(second!.code, cwd)
-  let said = ''
-  waiting.stderr.on('data', (text: Buffer) => (said += String(text)))
-  await until(() => /holdfast: .*\n/.test(said))
+  const waiting = startShell(second!.code, cwd)
+  let stderr = ''
+  waiting.stderr.on('data', (text: Buffer) => (stderr += String(text)))
+  await until(() => /holdfast: .*\n/.test(stderr))
   const holder = (await locks.inspect('demo'))!.holders[0]!.owner.pid!
-  expect(said).toMatch(
+  expect(stderr).toMatch(
     new RegExp(`^holdfast: waiting for demo: 1st of 1, .*pid ${holder}.*lease 0:`, 'm'),
   )
-  let printed = ''
-  waiting.stdout.on('data', (text: Buffer) => (printed += String(text)))
+  let stdout = ''
+  waiting.stdout.on('data', (text: Buffer) => (stdout += String(text)))
   process.kill(holder, 'SIGKILL')
   await once(waiting, 'close')
-  expect(printed).toBe('my turn\n')
+  expect(stdout).toBe('my turn\n')
   if (holding.exitCode === null && holding.signalCode === null) await once(holding, 'close')
 })
 
 test('guarded-write: the late holder is refused', async () => {
-  const output = await example('guarded-write', fresh())
+  const output = await runExample('guarded-write', createRunDirectory())
   expect(output).toMatch(
     /^the first holder reads 100\nrefused: fencing token \d+ is older than the last one\nthe balance is 70\n$/,
   )
@@ -270,14 +272,14 @@ test('guarded-write: the late holder is refused', async () => {
 test.each([
   ['guarded-redis', 'the third holder has saved 20\n'],
   ['guarded-http', 'without a fencing token: 428\n'],
-])('%s: who wakes up late can neither write nor read', async (name, end) => {
-  expect(await example(name, fresh())).toBe(
+])('%s: a stale holder can neither write nor read', async (name, lastLine) => {
+  expect(await runExample(name, createRunDirectory())).toBe(
     'the first holder reads 100\nthe second holder leaves 70\nthe late write is refused\nthe late read is refused\n' +
-      end,
+      lastLine,
   )
 })
 
-function fileOf({ page, line }: CodeBlock): string {
+function getFileName({ page, line }: CodeBlock): string {
   return `${page.replaceAll('/', '.')}.${line}`
 }
 
@@ -285,24 +287,26 @@ function fileOf({ page, line }: CodeBlock): string {
  * The program of a snippet. Hidden declarations stand before its first line, on the same line, so
  * line numbers stay right.
  */
-function programOf({ code }: CodeBlock): string {
+function toProgram({ code }: CodeBlock): string {
   const text = code.replace(/(^|\s)\/\/.*$/gm, '')
-  const used = (name: string): boolean =>
+  const isUsed = (name: string): boolean =>
     new RegExp(`(?<![.\\w'/-])${name}(?![\\w'-])(?!:)`).test(text)
-  const declared = (name: string): boolean =>
+  const isDeclared = (name: string): boolean =>
     new RegExp(`(?:const|let|import) (?:\\{[^}]*)?\\b${name}\\b`).test(text)
-  const needed = Object.keys(hidden).filter((name) => used(name) && !declared(name))
+  const needed = Object.keys(HIDDEN_DECLARATIONS).filter(
+    (name) => isUsed(name) && !isDeclared(name),
+  )
   // The hidden `locks` needs `connect`.
-  if (needed.includes('locks') && !declared('connect')) needed.unshift('connect')
+  if (needed.includes('locks') && !isDeclared('connect')) needed.unshift('connect')
   // A program that runs until SIGTERM gets this signal.
-  const end = code.includes('SIGTERM')
+  const sigtermTimer = code.includes('SIGTERM')
     ? `setTimeout(() => process.kill(process.pid, 'SIGTERM'), 300); `
     : ''
-  return `${[...new Set(needed)].map((name) => hidden[name]).join('; ')}; export {}; ${end}${reachable(code)}\n`
+  return `${[...new Set(needed)].map((name) => HIDDEN_DECLARATIONS[name]).join('; ')}; export {}; ${sigtermTimer}${withTestServers(code)}\n`
 }
 
 /** Replaces the addresses of the reader's servers by those of the test servers. */
-function reachable(code: string): string {
+function withTestServers(code: string): string {
   return code
     .replace(RECIPE_SERVER, redis.url)
     .replace('new Redis()', `new Redis(${redis.port})`)
@@ -314,49 +318,51 @@ function reachable(code: string): string {
 }
 
 /** A new folder, with a store that no process has used. */
-function fresh(): string {
-  const folder = join(home, `run-${(runs += 1)}`)
+function createRunDirectory(): string {
+  const folder = join(home, `run-${(runCount += 1)}`)
   mkdirSync(folder)
   symlinkSync(join(home, 'node_modules'), join(folder, 'node_modules'))
   return folder
 }
 
-function storeOf(cwd: string): string {
+function getStoreUrl(cwd: string): string {
   return `file:${join(cwd, 'store')}`
 }
 
-function environment(cwd: string): NodeJS.ProcessEnv {
+function createEnv(cwd: string): NodeJS.ProcessEnv {
   const { NODE_OPTIONS: _, ...rest } = process.env
   const PATH = [dirname(process.execPath), process.env['PATH']].join(delimiter)
   const etcdctl = { ETCDCTL_API: '3', ETCDCTL_ENDPOINTS: etcd.endpoints.join() }
-  return { ...rest, ...etcdctl, PATH, HOME: cwd, NODE_NO_WARNINGS: '1', HOLDFAST_URL: storeOf(cwd) }
+  return {
+    ...rest,
+    ...etcdctl,
+    PATH,
+    HOME: cwd,
+    NODE_NO_WARNINGS: '1',
+    HOLDFAST_URL: getStoreUrl(cwd),
+  }
 }
 
-interface Outcome {
+interface ExitResult {
   readonly code: number | string
   readonly stdout: string
   readonly stderr: string
 }
 
-function program(
-  words: readonly string[],
+function runProgram(
+  args: readonly string[],
   cwd: string,
   file: string = process.execPath,
-): Promise<Outcome> {
-  return new Promise((done) => {
-    execFile(
-      file,
-      words,
-      { cwd, env: environment(cwd), timeout: 60_000 },
-      (error, stdout, stderr) => {
-        done({ code: error ? (error.code ?? error.signal ?? 'unknown') : 0, stdout, stderr })
-      },
-    )
+): Promise<ExitResult> {
+  return new Promise((resolve) => {
+    execFile(file, args, { cwd, env: createEnv(cwd), timeout: 60_000 }, (error, stdout, stderr) => {
+      resolve({ code: error ? (error.code ?? error.signal ?? 'unknown') : 0, stdout, stderr })
+    })
   })
 }
 
-async function example(name: string, cwd: string): Promise<string> {
-  const { code, stdout, stderr } = await program([join(home, `${name}.js`)], cwd)
+async function runExample(name: string, cwd: string): Promise<string> {
+  const { code, stdout, stderr } = await runProgram([join(home, `${name}.js`)], cwd)
   expect({ code, stderr }).toEqual({ code: 0, stderr: '' })
   return stdout
 }
@@ -366,12 +372,12 @@ function withoutSetUp(code: string): string {
   return code.replace('npm ci && npm run build && ', '')
 }
 
-function shell(code: string, cwd: string): Promise<Outcome> {
-  return program(['-ec', withoutSetUp(code)], cwd, '/bin/sh')
+function runShell(code: string, cwd: string): Promise<ExitResult> {
+  return runProgram(['-ec', withoutSetUp(code)], cwd, '/bin/sh')
 }
 
-function terminal(code: string, cwd: string): ChildProcessWithoutNullStreams {
-  const child = spawn('/bin/sh', ['-ec', code], { cwd, env: environment(cwd) })
+function startShell(code: string, cwd: string): ChildProcessWithoutNullStreams {
+  const child = spawn('/bin/sh', ['-ec', code], { cwd, env: createEnv(cwd) })
   onTestFinished(() => void child.kill('SIGKILL'))
   return child
 }

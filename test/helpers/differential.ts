@@ -383,8 +383,8 @@ export function testClockSkew(open: () => Promise<SystemUnderTest> | SystemUnder
       })) as [LockRequest, LockRequest, LockRequest]
 
       /**
-       * Sets up a lock that is held since `START_MS`. The returned `setTime` sets the time, and the skew
-       * of the server's and the clients' clocks.
+       * Sets up a lock that is held since `START_MS`. The returned `setTime` sets the time, and the
+       * skew of the server's and the clients' clocks.
        */
       async function setUpHeldLock() {
         const { backends, setClock, end } = await open()

@@ -16,8 +16,8 @@ function waitForUnavailableEvent(name: string): Promise<string> {
 }
 
 /**
- * Acquires `name` during an outage. Calls `restoreServer`, which must restore the server, once the waiter
- * has detected the outage.
+ * Acquires `name` during an outage. Calls `restoreServer`, which must restore the server, once the
+ * waiter has detected the outage.
  */
 export async function acquireDuringOutage(
   locks: Locks,

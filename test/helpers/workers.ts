@@ -1,9 +1,9 @@
 /**
  * Worker processes that a test can start, pause, resume and kill.
  *
- * `worker.evaluate(async ({ locks }) => ...)` runs a function in the worker, so that a test contains both
- * the work and its expected result. The function is sent as source text: it can use its two
- * parameters and Node's globals, but no variables from enclosing scopes.
+ * `worker.evaluate(async ({ locks }) => ...)` runs a function in the worker, so that a test
+ * contains both the work and its expected result. The function is sent as source text: it can use
+ * its two parameters and Node's globals, but no variables from enclosing scopes.
  */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'

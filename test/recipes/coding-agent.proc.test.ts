@@ -7,44 +7,44 @@ import { expect, onTestFinished, test } from 'vitest'
 import type { Program } from './helpers/host.ts'
 import { Host } from './helpers/host.ts'
 
-const COPIES = 10
-const TURNS = 10
+const COPY_COUNT = 10
+const TURN_COUNT = 10
 /** A login is good for this many turns. */
-const GOOD_FOR = 7
+const TURNS_PER_LOGIN = 7
 
 test('ten copies, one of them killed and one frozen: each refresh token is used once, and each turn is counted', async () => {
   const host = new Host('laptop')
   const programs: Program[] = []
-  let latest = 1
-  let left = GOOD_FOR
+  let latestToken = 1
+  let remainingTurns = TURNS_PER_LOGIN
   const misused: string[] = []
   let isKilled = false
 
-  /** Each copy has its own path, so the provider knows which one asks. */
+  /** Each copy has its own path, so the provider knows which one calls. */
   const provider = createServer(({ url, headers }, response) => {
-    const [, copy, what] = url!.split('/')
+    const [, copy, route] = url!.split('/')
     const program = programs[Number(copy)]!
     const token = headers.authorization
-    if (what === 'turn') {
-      const isGood = token === `a${latest}` && left > 0
-      if (isGood) left -= 1
-      return void response.writeHead(isGood ? 200 : 401).end()
+    if (route === 'turn') {
+      const isValid = token === `a${latestToken}` && remainingTurns > 0
+      if (isValid) remainingTurns -= 1
+      return void response.writeHead(isValid ? 200 : 401).end()
     }
-    if (token !== `r${latest}`) misused.push(`${token} after r${latest}`)
-    if (latest === 3 && !isKilled) {
+    if (token !== `r${latestToken}`) misused.push(`${token} after r${latestToken}`)
+    if (latestToken === 3 && !isKilled) {
       isKilled = true
       return program.kill('SIGKILL')
     }
-    const answer = (): void => {
-      latest += 1
-      left = GOOD_FOR
-      response.end(JSON.stringify({ access: `a${latest}`, refresh: `r${latest}` }))
+    const respond = (): void => {
+      latestToken += 1
+      remainingTurns = TURNS_PER_LOGIN
+      response.end(JSON.stringify({ access: `a${latestToken}`, refresh: `r${latestToken}` }))
     }
-    if (latest !== 5) return answer()
+    if (latestToken !== 5) return respond()
     program.kill('SIGSTOP')
     setTimeout(() => {
       program.kill('SIGCONT')
-      answer()
+      respond()
     }, 1000)
   })
   await once(provider.listen(0, '127.0.0.1'), 'listening')
@@ -53,25 +53,27 @@ test('ten copies, one of them killed and one frozen: each refresh token is used 
     provider.closeAllConnections()
   })
 
-  const own = `${host.home}/.my-agent`
-  mkdirSync(own)
+  const configDir = `${host.home}/.my-agent`
+  mkdirSync(configDir)
   host
     .writeFile('.my-agent/login.json', '{ "access": "a1", "refresh": "r1" }')
     .writeFile('.my-agent/settings.json', '{}')
   host.compile(readFileSync('examples/coding-agent.ts', 'utf8'))
   const { port } = provider.address() as AddressInfo
-  for (let copy = 0; copy < COPIES; copy += 1) {
+  for (let copy = 0; copy < COPY_COUNT; copy += 1) {
     const checkout = `checkout-${copy % 3}`
     mkdirSync(`${host.home}/${checkout}`, { recursive: true })
     // The programs of one project have locks of their own, which are none of the tool's business.
     const env = copy % 3 === 0 ? { HOLDFAST_URL: 'file:./.locks' } : {}
-    const line = `cd ${checkout} && exec node ../program.mjs http://127.0.0.1:${port}/${copy} ${TURNS}`
+    const line = `cd ${checkout} && exec node ../program.mjs http://127.0.0.1:${port}/${copy} ${TURN_COUNT}`
     programs.push(host.start(['/bin/sh', '-c', line], env))
   }
-  const ended = await Promise.all(programs.map(({ ended }) => ended))
+  const results = await Promise.all(programs.map(({ ended: results }) => results))
   expect(misused).toEqual([])
-  expect(ended.filter(({ code }) => code === null)).toHaveLength(1)
-  expect(ended.map(({ stderr }) => stderr).join('')).toBe('')
-  const { turns } = JSON.parse(readFileSync(`${own}/settings.json`, 'utf8')) as { turns: number }
-  expect(turns).toBeGreaterThanOrEqual((COPIES - 1) * TURNS)
+  expect(results.filter(({ code }) => code === null)).toHaveLength(1)
+  expect(results.map(({ stderr }) => stderr).join('')).toBe('')
+  const { turns } = JSON.parse(readFileSync(`${configDir}/settings.json`, 'utf8')) as {
+    turns: number
+  }
+  expect(turns).toBeGreaterThanOrEqual((COPY_COUNT - 1) * TURN_COUNT)
 })

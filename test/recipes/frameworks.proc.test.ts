@@ -19,12 +19,12 @@ import { NIGHTLY_JOB_RECIPES } from './helpers/schedulers.ts'
 import { NOON_TIME_ZONE } from '../helpers/jobs.ts'
 
 const blocks = readCodeBlocks('docs/frameworks.md').filter(({ isMultiHost }) => isMultiHost)
-const tried = new Set<string>()
+const tested = new Set<string>()
 
 /** The program of the page that contains this text. */
-function programWith(words: string): string {
-  const { code } = blocks.find((block) => block.code.includes(words))!
-  tried.add(code)
+function findProgram(text: string): string {
+  const { code } = blocks.find((block) => block.code.includes(text))!
+  tested.add(code)
   return code
 }
 
@@ -44,26 +44,26 @@ function withFastSchedule(code: string, url: string): string {
 }
 
 /** Most projects in TypeScript are ES modules, and their imports end in `.js`. */
-function inTypeScript(host: Host): Host {
+function useEsModules(host: Host): Host {
   return host.writeFile('package.json', '{ "type": "module" }')
 }
 
 /** @param files the modules that the program imports, by name */
-function start(
+function startReplicas(
   code: string,
   files: Readonly<Record<string, string>>,
-  env: (at: number) => NodeJS.ProcessEnv,
+  env: (index: number) => NodeJS.ProcessEnv,
 ): Program[] {
-  return createThreeHosts().map((host, at) => {
+  return createThreeHosts().map((host, index) => {
     for (const [name, text] of Object.entries(files)) host.writeFile(name, text)
-    return inTypeScript(host).runExample(code, env(at))
+    return useEsModules(host).runExample(code, env(index))
   })
 }
 
-const nest = programWith('@nestjs/schedule')
+const nestProgram = findProgram('@nestjs/schedule')
 
 /** A job that fails once in each replica, and then only ends when it is told to. */
-const WORK = `let isBroken = true
+const REPORT_MODULE = `let isBroken = true
   export async function makeReport({ signal }) {
     if (isBroken) {
       isBroken = false
@@ -77,19 +77,19 @@ test.each(Object.entries(NIGHTLY_JOB_RECIPES))(
   '%s: a job that fails is reported, and runs again; so does one that is killed or deployed away; without the server, all go on',
   async (_, code) => {
     const server = await startServer()
-    const replicas = start(
+    const replicas = startReplicas(
       `${withFastSchedule(code, server.url)}\nconsole.log('up')`,
-      { 'report.js': WORK, 'report.mjs': WORK },
+      { 'report.js': REPORT_MODULE, 'report.mjs': REPORT_MODULE },
       () => ({}),
     )
     for (const replica of replicas) await replica.waitForStdout('up')
-    const atWork = (): Program[] =>
+    const getWorkingReplicas = (): Program[] =>
       replicas.filter(({ isRunning, stdout }) => isRunning && stdout.includes('begins'))
-    await until(() => atWork().length > 0, 'a run')
-    const [first] = atWork()
+    await until(() => getWorkingReplicas().length > 0, 'a run')
+    const [first] = getWorkingReplicas()
     // Meanwhile the schedulers of the other processes fire some more times.
     await sleep(3000)
-    expect(atWork()).toEqual([first])
+    expect(getWorkingReplicas()).toEqual([first])
     expect(replicas.map(({ isRunning }) => isRunning)).toEqual([true, true, true])
     expect(first!.stderr).toContain('Error: no paper')
     // On a busy machine, a scheduler may warn that it fires late.
@@ -100,15 +100,15 @@ test.each(Object.entries(NIGHTLY_JOB_RECIPES))(
     ])
     first!.kill('SIGKILL')
     await first!.ended
-    await until(() => atWork().length > 0, 'a run of another replica')
-    const [second] = atWork()
+    await until(() => getWorkingReplicas().length > 0, 'a run of another replica')
+    const [second] = getWorkingReplicas()
     const stack = /^ +at /gm
     const failures = second!.stderr.match(stack)
     second!.kill('SIGTERM')
     await second!.ended
     expect(second!.stderr).toContain('HOLDFAST_JOB_INTERRUPTED')
     expect(second!.stderr.match(stack)).toEqual(failures)
-    const third = replicas.find((each) => each !== first && each !== second)!
+    const third = replicas.find((replica) => replica !== first && replica !== second)!
     await third.waitForStdout('begins')
     await server.kill()
     await until(() => third.stderr.includes('HOLDFAST_JOB_SKIPPED'), 'a warning')
@@ -122,7 +122,7 @@ test('NestJS: on SIGTERM, a job ends before a global module closes the database'
     class Database { onApplicationShutdown() { console.log('the database is closed') } }
     @Global() @Module({ providers: [Database], exports: [Database] }) class DatabaseModule {}
     @Module({ imports: [DatabaseModule, LocksModule,`
-  const code = withFastSchedule(nest, server.url).replace(
+  const code = withFastSchedule(nestProgram, server.url).replace(
     '@Module({ imports: [LocksModule,',
     database,
   )
@@ -132,7 +132,7 @@ test('NestJS: on SIGTERM, a job ends before a global module closes the database'
       await new Promise((done) => signal.addEventListener('abort', () => setTimeout(done, 500)))
       console.log('is saved')
     }`
-  const replica = inTypeScript(new Host('one')).writeFile('report.js', work).runExample(code)
+  const replica = useEsModules(new Host('one')).writeFile('report.js', work).runExample(code)
   await replica.waitForStdout('begins')
   replica.kill('SIGTERM')
   expect((await replica.ended).stdout.match(/begins|is saved|the database is closed/g)).toEqual([
@@ -153,59 +153,59 @@ const ROUTER = `
   }).listen(Number(process.env.PORT))`
 
 test.each([
-  ['Express', programWith("from 'express'")],
-  ['Fastify', programWith("from 'fastify'")],
-  ['Next.js', programWith('Response.json') + ROUTER],
+  ['Express', findProgram("from 'express'")],
+  ['Fastify', findProgram("from 'fastify'")],
+  ['Next.js', findProgram('Response.json') + ROUTER],
 ])('%s: one request at a time for each order', async (_, code) => {
   const server = await startServer()
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-go-'))
   onTestFinished(() => rmSync(folder, { recursive: true, force: true }))
-  const go = join(folder, 'go')
+  const finishFile = join(folder, 'go')
   const pay = `import { existsSync } from 'node:fs'
     export async function pay() {
       console.log('pays')
-      while (!existsSync(${JSON.stringify(go)})) await new Promise((done) => setTimeout(done, 20))
+      while (!existsSync(${JSON.stringify(finishFile)})) await new Promise((done) => setTimeout(done, 20))
       return { paid: true }
     }`
   const ports = await Promise.all([freePort(), freePort(), freePort()])
   const httpStatus = stripTypeScriptTypes(readPage('examples/orders-api/http-status.ts'))
   const files = { 'pay.js': pay, 'http-status.js': httpStatus }
-  const replicas = start(withFastSchedule(code, server.url), files, (at) => ({
-    PORT: String(ports[at]),
+  const replicas = startReplicas(withFastSchedule(code, server.url), files, (index) => ({
+    PORT: String(ports[index]),
   }))
-  const ask = (at: number, order: number, signal?: AbortSignal): Promise<Response> =>
-    fetch(`http://127.0.0.1:${ports[at]}/orders/${order}/pay`, {
+  const postPayment = (index: number, order: number, signal?: AbortSignal): Promise<Response> =>
+    fetch(`http://127.0.0.1:${ports[index]}/orders/${order}/pay`, {
       method: 'POST',
       ...(signal ? { signal } : {}),
     })
   for (const port of ports)
     await until(() => fetch(`http://127.0.0.1:${port}/`).then(Boolean, () => false), 'a web server')
 
-  const first = ask(0, 7)
+  const first = postPayment(0, 7)
   await replicas[0]!.waitForStdout('pays')
-  const refused = await ask(1, 7)
+  const refused = await postPayment(1, 7)
   expect(refused.status).toBe(409)
   expect(await refused.text()).not.toContain('pid')
   // The client disconnects, and the handler still works. So no other request may enter.
-  const gone = new AbortController()
-  const left = ask(2, 8, gone.signal).catch(() => 'left')
+  const disconnect = new AbortController()
+  const abandoned = postPayment(2, 8, disconnect.signal).catch(() => 'left')
   await replicas[2]!.waitForStdout('pays')
-  gone.abort()
-  expect(await left).toBe('left')
-  expect((await ask(1, 8)).status).toBe(409)
-  writeFileSync(go, '')
+  disconnect.abort()
+  expect(await abandoned).toBe('left')
+  expect((await postPayment(1, 8)).status).toBe(409)
+  writeFileSync(finishFile, '')
   expect(await (await first).json()).toEqual({ paid: true })
-  await until(async () => (await ask(1, 7)).ok, 'the next request')
-  await until(async () => (await ask(1, 8)).ok, 'the request after the one that was left')
+  await until(async () => (await postPayment(1, 7)).ok, 'the next request')
+  await until(async () => (await postPayment(1, 8)).ok, 'the request after the one that was left')
   await server.kill()
-  expect((await ask(1, 7)).status).toBe(503)
+  expect((await postPayment(1, 7)).status).toBe(503)
   expect(replicas[1]!.isRunning).toBe(true)
 })
 
-test('one conversation has one answer at a time, until its stream has ended or the client has left', async () => {
+test('one conversation has one response at a time, until its stream has ended or the client has disconnected', async () => {
   const server = await startServer()
   const agent = `export const answer = async () => new Blob(['hello']).stream()`
-  const drive = `
+  const driver = `
     const ask = () => POST(new Request('http://here/', { headers: { 'x-chat': '7' } }))
     const first = await ask()
     console.log(await ask().catch(({ code }) => code))
@@ -214,8 +214,8 @@ test('one conversation has one answer at a time, until its stream has ended or t
     await (await next()).body.cancel()
     console.log(await (await next()).text())
     process.exit()`
-  const code = programWith('./agent.js').replace(RECIPE_SERVER, server.url) + drive
-  const { stdout, stderr } = await inTypeScript(new Host('one'))
+  const code = findProgram('./agent.js').replace(RECIPE_SERVER, server.url) + driver
+  const { stdout, stderr } = await useEsModules(new Host('one'))
     .writeFile('agent.js', agent)
     .runExample(code).ended
   expect([stdout, stderr]).toEqual(['LOCK_HELD\nhello\nhello\n', ''])
@@ -223,6 +223,6 @@ test('one conversation has one answer at a time, until its stream has ended or t
 
 test('every program of the page has a test above', () => {
   expect(
-    blocks.filter(({ code }) => !tried.has(code)).map(({ page, line }) => `${page}:${line}`),
+    blocks.filter(({ code }) => !tested.has(code)).map(({ page, line }) => `${page}:${line}`),
   ).toEqual([])
 })

@@ -150,7 +150,7 @@ test('a committed payment is reported as a success, even if its lease was lost',
   expect(await reply).toEqual({ status: 200, body: 'paid' })
 })
 
-test('NestJS answers the requests in flight, including those that wait for a lock', async () => {
+test('NestJS completes the requests in flight, including those that wait for a lock', async () => {
   const port = await freePort()
   const program = new Host('one')
     .writeFile('package.json', '{ "type": "module" }')
@@ -164,12 +164,12 @@ test('NestJS answers the requests in flight, including those that wait for a loc
 })
 
 test('both NestJS programs close the locks in the same hook', () => {
-  const hookOf = (page: string) =>
+  const getClosingHook = (page: string) =>
     /async (\w+)\(.*\n *await this\.locks\.close/.exec(findProgram(page, '@nestjs/core'))![1]
-  expect(hookOf('docs/frameworks.md')).toBe(hookOf(PAGE))
+  expect(getClosingHook('docs/frameworks.md')).toBe(getClosingHook(PAGE))
 })
 
-test('the recipe for a web server answers the requests in flight', async () => {
+test('the recipe for a web server completes the requests in flight', async () => {
   const port = await freePort()
   const code = findProgram('docs/recipes.md', 'x-user')
   const program = new Host('one').runExample(code, { PORT: String(port) })

@@ -17,38 +17,38 @@ import { Host } from './helpers/host.ts'
 const blocks = RECIPE_PAGES.flatMap(readCodeBlocks).filter(
   ({ isMultiHost, language }) => !isMultiHost && ['js', 'sh'].includes(language),
 )
-const tried = new Set<string>()
+const tested = new Set<string>()
 
 /**
  * The recipe with this text. All calls come before the tests, so that the last test knows which
  * recipes have a test.
  */
-function recipe(words: string): string {
-  const found = blocks.find(({ code }) => code.includes(words))
-  if (!found) throw new Error(`there is no recipe for one machine with '${words}'`)
-  tried.add(found.code)
+function findRecipe(text: string): string {
+  const found = blocks.find(({ code }) => code.includes(text))
+  if (!found) throw new Error(`there is no recipe for one machine with '${text}'`)
+  tested.add(found.code)
   return found.code
 }
 
-const PROCESSES = 10
-const REFRESHES = 100 * RUN_MULTIPLIER
+const PROCESS_COUNT = 10
+const REFRESH_COUNT = 100 * RUN_MULTIPLIER
 /** In every tenth refresh, the process that asks for the new token is killed. */
 const KILL_EVERY = 10
 
 /** For a busy machine. The processes do everything one after the other. */
-const LIMIT_MS = 300_000 * RUN_MULTIPLIER
+const TIMEOUT_MS = 300_000 * RUN_MULTIPLIER
 
-const login = recipe('./provider.mjs')
+const loginRecipe = findRecipe('./provider.mjs')
 test(
-  `one login token: ${PROCESSES} processes refresh it ${REFRESHES} times, once each time, also if they are killed`,
-  { timeout: LIMIT_MS },
+  `one login token: ${PROCESS_COUNT} processes refresh it ${REFRESH_COUNT} times, once each time, also if they are killed`,
+  { timeout: TIMEOUT_MS },
   async () => {
     const host = new Host('laptop')
     const programs: Program[] = []
-    const uses: ServerResponse[] = []
+    const pendingResponses: ServerResponse[] = []
     const killedAt = new Set<number>()
     /** The provider gives out 1, 2, 3 as access tokens and as refresh tokens. */
-    let latest = 1
+    let latestToken = 1
     let isUsed = true
     let expired = 0
     let revoked = ''
@@ -58,37 +58,37 @@ test(
      * nobody has used the latest.
      */
     function refresh(token: number, program: number): number {
-      const isRepeat = token === latest - 1 && !isUsed
-      if (token !== latest && !isRepeat)
-        revoked ||= `refresh token ${token} was used again after ${latest}`
-      const dies = token % KILL_EVERY === 0 && !killedAt.has(token)
-      if (dies) {
+      const isRepeat = token === latestToken - 1 && !isUsed
+      if (token !== latestToken && !isRepeat)
+        revoked ||= `refresh token ${token} was used again after ${latestToken}`
+      const shouldKill = token % KILL_EVERY === 0 && !killedAt.has(token)
+      if (shouldKill) {
         killedAt.add(token)
         programs[program]!.kill('SIGKILL')
         start()
       }
       // Every other one dies before the provider has done anything.
-      if (isRepeat || (dies && token % (2 * KILL_EVERY) === 0)) return latest
+      if (isRepeat || (shouldKill && token % (2 * KILL_EVERY) === 0)) return latestToken
       isUsed = false
-      return (latest += 1)
+      return (latestToken += 1)
     }
 
     /**
      * When all processes use the latest access token, it expires for all of them at the same
      * moment.
      */
-    function use(token: number, response: ServerResponse): void {
-      if (token !== latest) return void response.writeHead(401).end()
+    function useToken(token: number, response: ServerResponse): void {
+      if (token !== latestToken) return void response.writeHead(401).end()
       isUsed = true
-      if (uses.push(response) < PROCESSES) return
-      const status = expired === REFRESHES ? 200 : 401
+      if (pendingResponses.push(response) < PROCESS_COUNT) return
+      const status = expired === REFRESH_COUNT ? 200 : 401
       if (status === 401) expired += 1
-      for (const each of uses.splice(0)) each.writeHead(status).end()
+      for (const pending of pendingResponses.splice(0)) pending.writeHead(status).end()
     }
 
     const provider = createServer(({ url }, response) => {
-      const [, what, token, program] = url!.split('/')
-      if (what === 'use') use(Number(token), response)
+      const [, route, token, program] = url!.split('/')
+      if (route === 'use') useToken(Number(token), response)
       else response.end(String(refresh(Number(token), Number(program))))
     })
     await once(provider.listen(0, '127.0.0.1'), 'listening')
@@ -105,7 +105,7 @@ test(
       const next = await (await ask('refresh', token, process.env.PROGRAM)).text()
       return { access: next, refresh: next }
     }`
-    const drive = `
+    const driver = `
     import { use } from './provider.mjs'
     let token = readToken()
     while ((await use(token)) === 401) token = await newToken(token)
@@ -114,31 +114,32 @@ test(
     host
       .writeFile('.my-tool/token.json', '{ "access": "1", "refresh": "1" }')
       .writeFile('provider.mjs', client)
-      .writeFile('tool.mjs', login + drive)
+      .writeFile('tool.mjs', loginRecipe + driver)
     function start(): void {
       programs.push(
         host.start([process.execPath, 'tool.mjs'], { PROGRAM: String(programs.length) }),
       )
     }
-    for (let count = 0; count < PROCESSES; count += 1) start()
+    for (let count = 0; count < PROCESS_COUNT; count += 1) start()
 
-    const isOver = (): boolean => revoked !== '' || programs.every(({ isRunning }) => !isRunning)
-    await until(isOver, 'the end of all processes', LIMIT_MS)
-    expect({ revoked, expired, latest }).toEqual({
+    const isFinished = (): boolean =>
+      revoked !== '' || programs.every(({ isRunning }) => !isRunning)
+    await until(isFinished, 'the end of all processes', TIMEOUT_MS)
+    expect({ revoked, expired, latest: latestToken }).toEqual({
       revoked: '',
-      expired: REFRESHES,
-      latest: REFRESHES + 1,
+      expired: REFRESH_COUNT,
+      latest: REFRESH_COUNT + 1,
     })
-    expect(killedAt.size).toBe(REFRESHES / KILL_EVERY)
+    expect(killedAt.size).toBe(REFRESH_COUNT / KILL_EVERY)
     expect(programs.map(({ stderr }) => stderr).join('')).toBe('')
   },
 )
 
-const settings = recipe('changeSettings')
+const settingsRecipe = findRecipe('changeSettings')
 test('one writer for a settings file: no change is lost, and nobody reads half a file', async () => {
   const host = new Host('laptop')
   const CHANGES = 100
-  const drive = `
+  const driver = `
     const own = process.env.PROGRAM
     for (let count = 1; count <= ${CHANGES}; count += 1) {
       await changeSettings((all) => {
@@ -147,27 +148,27 @@ test('one writer for a settings file: no change is lost, and nobody reads half a
       })
       if (JSON.parse(readFileSync(file, 'utf8'))[own] !== count) throw new Error('a change is lost')
     }`
-  host.writeFile('tool.mjs', settings + drive)
-  const programs = Array.from({ length: PROCESSES }, (_, program) =>
+  host.writeFile('tool.mjs', settingsRecipe + driver)
+  const programs = Array.from({ length: PROCESS_COUNT }, (_, program) =>
     host.start([process.execPath, 'tool.mjs'], { PROGRAM: String(program) }),
   )
-  const ended = await Promise.all(programs.map((program) => program.ended))
-  expect(ended).toEqual(ended.map(() => ({ code: 0, stdout: '', stderr: '' })))
+  const results = await Promise.all(programs.map((program) => program.ended))
+  expect(results).toEqual(results.map(() => ({ code: 0, stdout: '', stderr: '' })))
   const last = await host.start(['cat', '.my-tool/settings.json']).ended
   expect(JSON.parse(last.stdout)).toMatchObject({
-    sum: PROCESSES * CHANGES,
+    sum: PROCESS_COUNT * CHANGES,
     0: CHANGES,
     9: CHANGES,
   })
 })
 
-const checkout = recipe('git commit')
-const lineWith = (words: string): string =>
-  checkout.split('\n').find((line) => line.includes(words))!
+const checkoutRecipe = findRecipe('git commit')
+const findLine = (text: string): string =>
+  checkoutRecipe.split('\n').find((line) => line.includes(text))!
 
 test('one dev server for several agents: the second one is told who has it', async () => {
   const host = new Host('laptop')
-  const line = lineWith('port:3000').replace('echo "npx vite"', './dev.sh')
+  const line = findLine('port:3000').replace('echo "npx vite"', './dev.sh')
   const start = (): Program => host.start(['/bin/sh', '-c', line])
   host.writeScript('dev.sh', 'echo serves "$@"; exec sleep 600')
   const server = start()
@@ -186,12 +187,12 @@ test('one dev server for several agents: the second one is told who has it', asy
 test('several agents in one checkout: each commit has the files of one agent', async () => {
   const host = new Host('laptop')
   const [AGENTS, COMMITS] = [4, 3]
-  const real = lineWith('git commit')
+  const commitLine = findLine('git commit')
     // It takes as long to start as the rest.
     .replace('npx ', '')
     .replace('echo "git add a.ts"', 'git add $AGENT.$count')
     .replace('echo "git commit"', 'git commit --quiet --message $AGENT.$count')
-  expect(real).toContain('git add $AGENT.$count && git commit --quiet')
+  expect(commitLine).toContain('git add $AGENT.$count && git commit --quiet')
   const identity = {
     GIT_AUTHOR_NAME: 'a',
     GIT_AUTHOR_EMAIL: 'a@b',
@@ -201,13 +202,13 @@ test('several agents in one checkout: each commit has the files of one agent', a
   expect((await host.start(['git', 'init', '--quiet']).ended).code).toBe(0)
   host.writeScript(
     'agent.sh',
-    `for count in $(seq ${COMMITS}); do export count; echo > $AGENT.$count; ${real} || exit 1; done`,
+    `for count in $(seq ${COMMITS}); do export count; echo > $AGENT.$count; ${commitLine} || exit 1; done`,
   )
   const agents = Array.from({ length: AGENTS }, (_, agent) =>
     host.start(['./agent.sh'], { ...identity, AGENT: String(agent) }),
   )
-  const ended = await Promise.all(agents.map((agent) => agent.ended))
-  expect(ended.map(({ code }) => code)).toEqual(ended.map(() => 0))
+  const results = await Promise.all(agents.map((agent) => agent.ended))
+  expect(results.map(({ code }) => code)).toEqual(results.map(() => 0))
   const log = await host.start(['git', 'log', '--format=%s', '--name-only']).ended
   const commits = log.stdout
     .trim()
@@ -218,5 +219,5 @@ test('several agents in one checkout: each commit has the files of one agent', a
 })
 
 test('every program for one machine has a test above. Those in TypeScript run in test/docs', () => {
-  expect(blocks.filter(({ language, code }) => language === 'js' && !tried.has(code))).toEqual([])
+  expect(blocks.filter(({ language, code }) => language === 'js' && !tested.has(code))).toEqual([])
 })

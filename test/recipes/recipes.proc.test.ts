@@ -31,7 +31,7 @@ afterAll(async () => {
   await server.end()
 })
 
-const reachable = (text: string): string => text.replaceAll(RECIPE_SERVER, server.url)
+const withTestServer = (text: string): string => text.replaceAll(RECIPE_SERVER, server.url)
 
 /** The recipes for frameworks and for shutdown have tests of their own. */
 const blocks = pages
@@ -40,28 +40,29 @@ const blocks = pages
     ({ isMultiHost, page }) =>
       isMultiHost && !['docs/frameworks.md', 'docs/graceful-shutdown.md'].includes(page),
   )
-const tried = new Set<CodeBlock>()
+const tested = new Set<CodeBlock>()
 
 /**
  * The recipe of a page that contains this text. All calls come before the tests, so that the last
  * test knows which recipes have a test.
  */
-function recipe(page: string, words: string): string {
-  const found = blocks.find((block) => block.page === page && block.code.includes(words))
-  if (!found) throw new Error(`${page} has no recipe for several machines with '${words}'`)
-  tried.add(found)
-  return reachable(found.code)
+function findRecipe(page: string, phrase: string): string {
+  const found = blocks.find((block) => block.page === page && block.code.includes(phrase))
+  if (!found) throw new Error(`${page} has no recipe for several machines with '${phrase}'`)
+  tested.add(found)
+  return withTestServer(found.code)
 }
 
 /** The example of `holdfast COMMAND --help` whose description contains this text. */
-function helpLine(command: string, words: string): string {
-  return reachable(COMMANDS[command]!.examples.find(({ text }) => text.includes(words))!.line)
+function findHelpExample(command: string, phrase: string): string {
+  return withTestServer(COMMANDS[command]!.examples.find(({ text }) => text.includes(phrase))!.line)
 }
 
-const example = (name: string): string => reachable(readFileSync(`examples/${name}.ts`, 'utf8'))
+const readExample = (name: string): string =>
+  withTestServer(readFileSync(`examples/${name}.ts`, 'utf8'))
 
 /** Reads a crontab: its variables, and its only job. */
-function crontab(text: string): { readonly env: NodeJS.ProcessEnv; readonly job: string } {
+function parseCrontab(text: string): { readonly env: NodeJS.ProcessEnv; readonly job: string } {
   const variables = [...text.matchAll(/^(\w+)=(.*)$/gm)].map(
     ([, name, value]) => [name!, value!] as const,
   )
@@ -71,28 +72,28 @@ function crontab(text: string): { readonly env: NodeJS.ProcessEnv; readonly job:
 }
 
 /** The number of waiters on the server. */
-async function waiters(): Promise<number> {
+async function countWaiters(): Promise<number> {
   let count = 0
-  for await (const view of locks.list()) count += view.waiterCount
+  for await (const status of locks.list()) count += status.waiterCount
   return count
 }
 
 /** All hosts share this database, and nothing else. */
-const TELL = `${REDIS_CLI} -p ${server.port}`
+const REDIS_COMMAND = `${REDIS_CLI} -p ${server.port}`
 
 // test/recipes/scheduled-job.proc.test.ts runs it.
-recipe('docs/recipes.md', 'locks.job(')
+findRecipe('docs/recipes.md', 'locks.job(')
 
 describe('a cron job once on three hosts', () => {
   /** @param start the job on one host */
-  async function runsOnce(start: (host: Host) => Program): Promise<void> {
+  async function expectRunsOnce(start: (host: Host) => Program): Promise<void> {
     const hosts = createThreeHosts()
-    const report = `${TELL} rpush ran done > /dev/null`
+    const report = `${REDIS_COMMAND} rpush ran done > /dev/null`
     for (const host of hosts) host.writeScript('report.sh', report).writeScript('job.sh', report)
-    const ended = await Promise.all(hosts.map((host) => start(host).ended))
+    const results = await Promise.all(hosts.map((host) => start(host).ended))
     // The clock of one host is late, so its job starts after the first has ended.
-    ended.push(await start(hosts[1]).ended)
-    expect(ended).toEqual(ended.map(() => ({ code: 0, stdout: '', stderr: '' })))
+    results.push(await start(hosts[1]).ended)
+    expect(results).toEqual(results.map(() => ({ code: 0, stdout: '', stderr: '' })))
     expect(await database.llen('ran')).toBe(1)
   }
 
@@ -100,106 +101,118 @@ describe('a cron job once on three hosts', () => {
   const atNoon = (text: string): string =>
     text.replace(/--every 1d( --time-zone \S+)?/, `--every 1d --time-zone ${NOON_TIME_ZONE}`)
 
-  const { env, job } = crontab(atNoon(recipe('docs/recipes.md', 'holdfast run report')))
+  const { env, job } = parseCrontab(atNoon(findRecipe('docs/recipes.md', 'holdfast run report')))
   test('by a crontab', async () => {
-    await runsOnce((host) => host.sh(job, env))
+    await expectRunsOnce((host) => host.sh(job, env))
   })
 
   test('again if the first run fails, and on the next host if the first one dies', async () => {
-    const begins = `${TELL} incr begun > $HOME/count; test $(cat $HOME/count)`
+    const countStart = `${REDIS_COMMAND} incr begun > $HOME/count; test $(cat $HOME/count)`
     const [first, ...others] = createThreeHosts().map((host) =>
       host.writeScript(
         'report.sh',
-        `${begins} != 1 || exit 3; ${begins} != 3 || sleep 600; ${TELL} rpush ran done > /dev/null`,
+        `${countStart} != 1 || exit 3; ${countStart} != 3 || sleep 600; ${REDIS_COMMAND} rpush ran done > /dev/null`,
       ),
     )
     const line = job.replace('--every', '--ttl 5s --every')
     const mail = 'holdfast: "report" is not done (exit code 3), so the next call runs it again\n'
     expect(await first!.sh(line, env).ended).toEqual({ code: 3, stdout: '', stderr: mail })
-    const dies = first!.sh(line, env)
+    const doomed = first!.sh(line, env)
     await until(async () => (await database.get('begun')) === '3', 'the second report')
-    dies.kill('SIGKILL')
+    doomed.kill('SIGKILL')
     // The schedule fires again and again.
     await until(async () => {
-      const ended = await Promise.all(others.map((host) => host.sh(line, env).ended))
-      expect(ended).toEqual(ended.map(() => ({ code: 0, stdout: '', stderr: '' })))
+      const results = await Promise.all(others.map((host) => host.sh(line, env).ended))
+      expect(results).toEqual(results.map(() => ({ code: 0, stdout: '', stderr: '' })))
       return (await database.llen('ran')) > 0
     }, 'a report on another host')
     expect(await database.llen('ran')).toBe(1)
   })
 
   test('as --help has it', async () => {
-    await runsOnce((host) => host.sh(atNoon(helpLine('run', 'three hosts'))))
+    await expectRunsOnce((host) => host.sh(atNoon(findHelpExample('run', 'three hosts'))))
   })
 
   test('in the code of examples/cron.ts', async () => {
     const hosts = createThreeHosts()
-    const code = example('cron').replace('Europe/Berlin', NOON_TIME_ZONE)
-    const ended = await Promise.all(hosts.map((host) => host.runExample(code).ended))
-    ended.push(await hosts[1].runExample(code).ended)
-    expect(ended.map(({ stderr }) => stderr).join('')).toBe('')
-    expect(ended.filter(({ stdout }) => stdout.startsWith('this replica runs')).length).toBe(1)
-    expect(ended.filter(({ stdout }) => stdout.startsWith('skipped: the job is')).length).toBe(3)
+    const code = readExample('cron').replace('Europe/Berlin', NOON_TIME_ZONE)
+    const results = await Promise.all(hosts.map((host) => host.runExample(code).ended))
+    results.push(await hosts[1].runExample(code).ended)
+    expect(results.map(({ stderr }) => stderr).join('')).toBe('')
+    expect(results.filter(({ stdout }) => stdout.startsWith('this replica runs')).length).toBe(1)
+    expect(results.filter(({ stdout }) => stdout.startsWith('skipped: the job is')).length).toBe(3)
   })
 })
 
 test('a migration at deploy, in the code of examples/migrate.ts: one replica migrates, and the others find it done', async () => {
   const lease = await locks.acquire('migrate')
-  const replicas = createThreeHosts().map((host) => host.runExample(example('migrate')))
-  // A replica that does not ask the server never gets into the queue.
-  await until(async () => (await waiters()) === 3, 'three replicas in the queue')
+  const replicas = createThreeHosts().map((host) => host.runExample(readExample('migrate')))
+  // A replica that does not contact the server never gets into the queue.
+  await until(async () => (await countWaiters()) === 3, 'three replicas in the queue')
   expect(replicas.map(({ stdout }) => stdout)).toEqual(['', '', ''])
   await lease.release()
-  const ended = await Promise.all(replicas.map((replica) => replica.ended))
-  expect(ended.map(({ stderr }) => stderr).join('')).toBe('')
+  const results = await Promise.all(replicas.map((replica) => replica.ended))
+  expect(results.map(({ stderr }) => stderr).join('')).toBe('')
   const done = 'the schema is up to date\n'
-  expect(ended.map(({ stdout }) => stdout).sort()).toEqual(['migrating\n', done, done])
+  expect(results.map(({ stdout }) => stdout).sort()).toEqual(['migrating\n', done, done])
 })
 
 describe('one leader among three, and on SIGTERM the next one leads', () => {
-  /** Ends one leader after the other. @param ends the last words of a leader */
-  async function handOver(candidates: Program[], leads: string, ends: string): Promise<void> {
-    const left = new Set(candidates)
-    while (left.size > 0) {
+  /**
+   * Terminates one leader after another. A leader prints `leadingText` when its term starts, and
+   * `stoppedText` when it ends.
+   */
+  async function expectHandovers(
+    candidates: Program[],
+    leadingText: string,
+    stoppedText: string,
+  ): Promise<void> {
+    const remaining = new Set(candidates)
+    while (remaining.size > 0) {
       const leader = await Promise.any(
-        [...left].map((each) => each.waitForStdout(leads).then(() => each)),
+        [...remaining].map((candidate) =>
+          candidate.waitForStdout(leadingText).then(() => candidate),
+        ),
       )
       // Wait until the others are in the queue. Before that, a candidate is silent in any case.
-      await until(async () => (await waiters()) === left.size - 1, 'the others in the queue')
-      const others = [...left].filter((each) => each !== leader)
+      await until(
+        async () => (await countWaiters()) === remaining.size - 1,
+        'the others in the queue',
+      )
+      const others = [...remaining].filter((candidate) => candidate !== leader)
       expect(others.map(({ stdout }) => stdout)).toEqual(others.map(() => ''))
       leader.kill('SIGTERM')
-      expect((await leader.ended).stdout).toContain(ends)
-      left.delete(leader)
+      expect((await leader.ended).stdout).toContain(stoppedText)
+      remaining.delete(leader)
     }
   }
 
   const SCHEDULER = `trap 'echo ends; exit 0' TERM; echo leads; while :; do sleep 0.02; done`
 
-  const yaml = recipe('docs/recipes.md', 'kind: Deployment')
+  const yaml = findRecipe('docs/recipes.md', 'kind: Deployment')
   test('by a Deployment', async () => {
     const command = JSON.parse(/command: (\[.*\])/.exec(yaml)![1]!) as string[]
     const [, name, value] = /env: \[\{ name: "(\w+)", value: "(.*)" \}\]/.exec(yaml)!
     const pods = createThreeHosts().map((host) =>
       host.writeScript('scheduler.sh', SCHEDULER).start(command, { [name!]: value }),
     )
-    await handOver(pods, 'leads', 'ends')
+    await expectHandovers(pods, 'leads', 'ends')
   })
 
   test('as --help has it', async () => {
-    await handOver(
+    await expectHandovers(
       createThreeHosts().map((host) =>
-        host.writeScript('scheduler.sh', SCHEDULER).sh(helpLine('lead', 'pods')),
+        host.writeScript('scheduler.sh', SCHEDULER).sh(findHelpExample('lead', 'pods')),
       ),
       'leads',
       'ends',
     )
   })
 
-  const callbacks = recipe('docs/recipes.md', 'onStartedLeading')
+  const callbacks = findRecipe('docs/recipes.md', 'onStartedLeading')
   test('with callbacks', async () => {
     const scheduler = `export const scheduler = { start: () => console.log('leads'), stop: () => console.log('ends') }`
-    await handOver(
+    await expectHandovers(
       createThreeHosts().map((host) =>
         host.writeFile('scheduler.mjs', scheduler).runExample(callbacks),
       ),
@@ -209,37 +222,39 @@ describe('one leader among three, and on SIGTERM the next one leads', () => {
   })
 
   test('in the code of examples/leader.ts', async () => {
-    await handOver(
-      createThreeHosts().map((host) => host.runExample(example('leader'))),
+    await expectHandovers(
+      createThreeHosts().map((host) => host.runExample(readExample('leader'))),
       'leader of term',
       'resigned',
     )
   })
 })
 
-const webServer = recipe('docs/recipes.md', 'createServer')
+const webServer = findRecipe('docs/recipes.md', 'createServer')
 test('one request at a time for each user, in several web servers', async () => {
   const ports = await Promise.all([freePort(), freePort(), freePort()])
-  for (const [at, host] of createThreeHosts().entries())
-    host.runExample(webServer, { PORT: String(ports[at]) })
-  const points = async (port: number, user: string): Promise<number> => {
+  for (const [index, host] of createThreeHosts().entries())
+    host.runExample(webServer, { PORT: String(ports[index]) })
+  const addPoint = async (port: number, user: string): Promise<number> => {
     const response = await fetch(`http://127.0.0.1:${port}`, { headers: { 'x-user': user } })
     return Number(await response.text())
   }
-  const answers = (port: number): Promise<boolean> =>
-    points(port, 'first').then(Boolean, () => false)
-  for (const port of ports) await until(() => answers(port), 'a web server')
-  const asked = [1, 2, 3, 4].flatMap(() =>
-    ports.flatMap((port) => [points(port, 'ada'), points(port, 'bob')]),
+  const isResponding = (port: number): Promise<boolean> =>
+    addPoint(port, 'first').then(Boolean, () => false)
+  for (const port of ports) await until(() => isResponding(port), 'a web server')
+  const requests = [1, 2, 3, 4].flatMap(() =>
+    ports.flatMap((port) => [addPoint(port, 'ada'), addPoint(port, 'bob')]),
   )
-  const given = await Promise.all(asked)
+  const totals = await Promise.all(requests)
   // Two requests at once would read the same number, and one point would be lost.
-  const each = ports.flatMap((_, at) => [1, 2, 3, 4].map((more) => 4 * at + more))
-  expect(given.sort((a, b) => a - b)).toEqual(each.flatMap((number) => [number, number]))
+  const expectedTotals = ports.flatMap((_, index) =>
+    [1, 2, 3, 4].map((offset) => 4 * index + offset),
+  )
+  expect(totals.sort((a, b) => a - b)).toEqual(expectedTotals.flatMap((number) => [number, number]))
   // A later holder has written meanwhile, as if this server had been frozen.
   const later = { prefix: '', name: 'user:eve', fencingToken: BigInt(Number.MAX_SAFE_INTEGER) }
   await redisGuard(database).set(later, 'points:eve', 7)
-  expect(await points(ports[0], 'eve')).toBeNaN()
+  expect(await addPoint(ports[0], 'eve')).toBeNaN()
   expect(await database.get('points:eve')).toBe('7')
 })
 
@@ -264,7 +279,7 @@ test('a web server reports a committed write as a success, even if its lease was
   expect({ body, stored: await database.get('points:ada') }).toEqual({ body: '1', stored: '1' })
 })
 
-const reservation = recipe('docs/recipes.md', './orders.mjs')
+const reservation = findRecipe('docs/recipes.md', './orders.mjs')
 describe('a reservation across two requests', () => {
   /** The buyer `slow` stalls before its write, until the test pushes to the list `resume`. */
   const ORDERS = `
@@ -302,12 +317,12 @@ describe('a reservation across two requests', () => {
   }
 
   test('survives a redeploy, and sells the seat once', async () => {
-    const [one, two] = createThreeHosts()
-    const before = await startShop(one)
+    const [firstHost, secondHost] = createThreeHosts()
+    const before = await startShop(firstHost)
     const token = await before.reserve()
     before.program.kill('SIGKILL')
     await before.program.ended
-    const after = await startShop(two)
+    const after = await startShop(secondHost)
     expect(await after.reserve()).toBe('reserved')
     for (const invalid of [undefined, '', 'guess'])
       expect(await after.buy(invalid, 'eve')).toBe(400)
@@ -318,9 +333,9 @@ describe('a reservation across two requests', () => {
   })
 
   test('does not sell the seat twice after a reservation has expired', async () => {
-    const [one, two] = createThreeHosts()
-    const shortLived = await startShop(one, reservation.replaceAll(/'10?m'/g, "'2s'"))
-    const shop = await startShop(two)
+    const [firstHost, secondHost] = createThreeHosts()
+    const shortLived = await startShop(firstHost, reservation.replaceAll(/'10?m'/g, "'2s'"))
+    const shop = await startShop(secondHost)
     const expired = await shortLived.reserve()
     const stalledPurchase = shortLived.buy(expired, 'slow')
     await shortLived.program.waitForStdout('stalled')
@@ -335,18 +350,19 @@ describe('a reservation across two requests', () => {
   })
 })
 
-const workflow = recipe('docs/recipes.md', 'GITHUB_ENV')
+const workflow = findRecipe('docs/recipes.md', 'GITHUB_ENV')
 describe('a deploy lock across CI steps', () => {
   /** Runs each step in its own shell, as GitHub Actions does, and returns their results. */
   async function runPipeline(host: Host, deploy = 'true'): Promise<ExitResult[]> {
-    const record = (step: string): string => `${TELL} rpush steps "${step} $HOSTNAME" > /dev/null`
+    const record = (step: string): string =>
+      `${REDIS_COMMAND} rpush steps "${step} $HOSTNAME" > /dev/null`
     host
       .writeScript('migrate.sh', record('migrate'))
       .writeScript('deploy.sh', `${record('deploy')}; ${deploy}`)
       .writeFile('env', '')
     const jobEnv = { HOLDFAST_URL: /HOLDFAST_URL: "(.*)"/.exec(workflow)![1], GITHUB_ENV: 'env' }
     const results: ExitResult[] = []
-    for (const step of workflow.split(/^ +- /m).filter((each) => each.includes('run: '))) {
+    for (const step of workflow.split(/^ +- /m).filter((step) => step.includes('run: '))) {
       const exported = parseEnv(readFileSync(join(host.home, 'env'), 'utf8'))
       const shouldRun = step.startsWith("if: always() && env.HOLDFAST_TOKEN != ''")
         ? Boolean(exported['HOLDFAST_TOKEN'])
@@ -360,12 +376,12 @@ describe('a deploy lock across CI steps', () => {
   const getCodes = (results: readonly ExitResult[]) => results.map(({ code }) => code)
 
   test('pipelines take turns, and a failed one releases the lock', async () => {
-    const [one, two] = createThreeHosts()
+    const [firstHost, secondHost] = createThreeHosts()
     const blocker = await locks.acquire('deploy')
-    const failing = runPipeline(one, 'exit 1')
-    await until(async () => (await waiters()) === 1, 'the first pipeline in the queue')
-    const passing = runPipeline(two)
-    await until(async () => (await waiters()) === 2, 'the second pipeline in the queue')
+    const failing = runPipeline(firstHost, 'exit 1')
+    await until(async () => (await countWaiters()) === 1, 'the first pipeline in the queue')
+    const passing = runPipeline(secondHost)
+    await until(async () => (await countWaiters()) === 2, 'the second pipeline in the queue')
     await blocker.release()
     expect(getCodes(await failing)).toEqual([0, 0, 0, 1, 0])
     expect(getCodes(await passing)).toEqual([0, 0, 0, 0, 0])
@@ -391,9 +407,9 @@ describe('a deploy lock across CI steps', () => {
 })
 
 test('a throttle in a shell runs its command once', async () => {
-  const line = helpLine('acquire', 'one alert')
+  const line = findHelpExample('acquire', 'one alert')
   expect(readPage('docs/recipes.md')).toContain(line)
-  const ended = await Promise.all(
+  const results = await Promise.all(
     createThreeHosts().map(
       (host) =>
         host
@@ -401,12 +417,12 @@ test('a throttle in a shell runs its command once', async () => {
           .start(['/bin/sh', '-c', line], { HOLDFAST_URL: server.url }).ended,
     ),
   )
-  expect(ended.map(({ stdout, stderr }) => stdout + stderr).join('')).toBe('alert\n')
+  expect(results.map(({ stdout, stderr }) => stdout + stderr).join('')).toBe('alert\n')
 })
 
 describe('short recipes, on three hosts at the same time', () => {
   /** Returns how many processes work for `what` at this moment, including this one. */
-  const COUNTS = `
+  const COUNTER_MODULE = `
     import { Redis } from 'ioredis'
     const redis = new Redis('${server.url}')
     export async function work(what) {
@@ -416,77 +432,81 @@ describe('short recipes, on three hosts at the same time', () => {
       return count
     }`
 
-  /** @param drive the code that uses the recipe on each host */
-  async function printed(
+  /** @param driver the code that uses the recipe on each host */
+  async function runOnThreeHosts(
     code: string,
     module: string,
     text: string,
-    drive = '',
+    driver = '',
   ): Promise<string[]> {
     const programs = createThreeHosts().map((host) =>
       host
-        .writeFile('counts.mjs', COUNTS)
+        .writeFile('counts.mjs', COUNTER_MODULE)
         .writeFile(module, text)
-        .runExample(code + drive),
+        .runExample(code + driver),
     )
-    const ended = await Promise.all(programs.map((program) => program.ended))
-    expect(ended.map(({ code, stderr }) => ({ code, stderr }))).toEqual(
-      ended.map(() => ({ code: 0, stderr: '' })),
+    const results = await Promise.all(programs.map((program) => program.ended))
+    expect(results.map(({ code, stderr }) => ({ code, stderr }))).toEqual(
+      results.map(() => ({ code: 0, stderr: '' })),
     )
-    return ended.flatMap(({ stdout }) => stdout.split('\n').filter((line) => line !== ''))
+    return results.flatMap(({ stdout }) => stdout.split('\n').filter((line) => line !== ''))
   }
 
-  const payment = recipe('docs/recipes.md', './provider.mjs')
+  const payment = findRecipe('docs/recipes.md', './provider.mjs')
   test('a payment runs once', async () => {
     const provider = `export const charge = async ({ idempotencyKey }) => console.log(idempotencyKey)`
-    expect(await printed(payment, 'provider.mjs', provider)).toEqual(['invoice:42'])
+    expect(await runOnThreeHosts(payment, 'provider.mjs', provider)).toEqual(['invoice:42'])
   })
 
-  const cache = recipe('docs/recipes.md', './prices.mjs')
+  const cache = findRecipe('docs/recipes.md', './prices.mjs')
   test('a cache is filled once', async () => {
-    const made = `export async function makePrices() { console.log('makes'); await new Promise((done) => setTimeout(done, 200)); return 7 }`
-    const drive = `\nconst all = await Promise.all([prices(), prices()]); if (all.join() !== '7,7') throw all; process.exit()`
-    expect(await printed(cache, 'prices.mjs', made, drive)).toEqual(['makes'])
+    const pricesModule = `export async function makePrices() { console.log('makes'); await new Promise((done) => setTimeout(done, 200)); return 7 }`
+    const driver = `\nconst all = await Promise.all([prices(), prices()]); if (all.join() !== '7,7') throw all; process.exit()`
+    expect(await runOnThreeHosts(cache, 'prices.mjs', pricesModule, driver)).toEqual(['makes'])
   })
 
-  const throttle = recipe('docs/recipes.md', './webhooks.mjs')
+  const throttle = findRecipe('docs/recipes.md', './webhooks.mjs')
   test('a throttle sends one webhook for each customer, even after the sender has exited', async () => {
     const webhooks = `export const sendWebhook = async (customer) => console.log(customer)`
-    const drive = `\nfor (const each of ['ada', 'bob', 'ada']) await notify(each); await locks.close()`
-    expect((await printed(throttle, 'webhooks.mjs', webhooks, drive)).sort()).toEqual([
+    const driver = `\nfor (const each of ['ada', 'bob', 'ada']) await notify(each); await locks.close()`
+    expect((await runOnThreeHosts(throttle, 'webhooks.mjs', webhooks, driver)).sort()).toEqual([
       'ada',
       'bob',
     ])
     expect(await locks.tryAcquire('webhook:ada')).toBeUndefined()
   })
 
-  const paid = recipe('docs/recipes.md', './paid-api.mjs')
+  const paidApiRecipe = findRecipe('docs/recipes.md', './paid-api.mjs')
   test('two calls to a paid API at a time', async () => {
     const api = `import { work } from './counts.mjs'\nexport const ask = () => work('calls')`
-    const drive = `\nconsole.log(Math.max(...(await Promise.all([1, 2, 3, 4].map(askInTurn)))) <= 2); process.exit()`
-    expect(await printed(paid, 'paid-api.mjs', api, drive)).toEqual(['true', 'true', 'true'])
+    const driver = `\nconsole.log(Math.max(...(await Promise.all([1, 2, 3, 4].map(askInTurn)))) <= 2); process.exit()`
+    expect(await runOnThreeHosts(paidApiRecipe, 'paid-api.mjs', api, driver)).toEqual([
+      'true',
+      'true',
+      'true',
+    ])
   })
 
-  const tenants = recipe('docs/recipes.md', './mail.mjs')
+  const tenants = findRecipe('docs/recipes.md', './mail.mjs')
   test('one job at a time for each tenant', async () => {
     const mail = `import { work } from './counts.mjs'
       export const send = async ({ data }) => console.log('sent', data.tenant, await work(data.tenant))`
     const hosts = createThreeHosts().map((host) =>
-      host.writeFile('counts.mjs', COUNTS).writeFile('mail.mjs', mail).runExample(tenants),
+      host.writeFile('counts.mjs', COUNTER_MODULE).writeFile('mail.mjs', mail).runExample(tenants),
     )
     const queue = new Queue('mail', { connection: { url: server.url } })
     for (let job = 0; job < 12; job += 1)
       await queue.add('mail', { tenant: job % 3 === 0 ? 'small' : 'large' })
-    const sent = (): string[] =>
+    const getSentLines = (): string[] =>
       hosts.flatMap(({ stdout }) => stdout.split('\n').filter((line) => line !== ''))
-    await until(() => sent().length === 12, 'twelve mails')
+    await until(() => getSentLines().length === 12, 'twelve mails')
     await queue.close()
-    expect(new Set(sent())).toEqual(new Set(['sent small 1', 'sent large 1']))
+    expect(new Set(getSentLines())).toEqual(new Set(['sent small 1', 'sent large 1']))
   })
 })
 
 test('every recipe for several machines has a test above', () => {
   expect(
-    blocks.filter((block) => !tried.has(block)).map(({ page, line }) => `${page}:${line}`),
+    blocks.filter((block) => !tested.has(block)).map(({ page, line }) => `${page}:${line}`),
   ).toEqual([])
 })

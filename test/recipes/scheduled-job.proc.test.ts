@@ -1,4 +1,7 @@
-/** Three replicas run the recipe for a nightly job, as it is on the page. In each bad night, the report is made, and made once. */
+/**
+ * Three replicas run the recipe for a nightly job, as it is on the page. In each bad night, the
+ * report is made, and made once.
+ */
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -19,19 +22,19 @@ import { Host, createThreeHosts } from './helpers/host.ts'
 import { NIGHTLY_JOB_RECIPES } from './helpers/schedulers.ts'
 import { DAILY, NOON_TIME_ZONE } from '../helpers/jobs.ts'
 
-/** Somebody who reads the log at night should see no stack trace if nothing is wrong. */
-const STACK = /^\s+at /m
+/** An operator should see no stack trace in the log if nothing is wrong. */
+const STACK_TRACE = /^\s+at /m
 
 /** Our warnings, and errors. Other output is allowed: a scheduler may warn about a late tick. */
 const OWN_OUTPUT = /holdfast|Error\b/i
 
 /** Each night has names of its own. */
-let count = 0
+let scenarioCount = 0
 
-class Night {
+class NightlyScenario {
   readonly replicas: Program[] = []
   readonly #url: string
-  readonly #prefix = `${(count += 1)}:`
+  readonly #prefix = `${(scenarioCount += 1)}:`
   readonly #folder = mkdtempSync(join(tmpdir(), 'holdfast-night-'))
   readonly #hosts: readonly Host[]
 
@@ -39,16 +42,16 @@ class Night {
   constructor(url: string, scheduler: string, every = '1d') {
     this.#url = url
     onTestFinished(() => rmSync(this.#folder, { recursive: true, force: true }))
-    const one = new Host('one')
-    this.#hosts = url.startsWith('file:') ? [one, one, one] : createThreeHosts()
-    const code = programOf({ scheduler, url, prefix: this.#prefix, every })
+    const localHost = new Host('one')
+    this.#hosts = url.startsWith('file:') ? [localHost, localHost, localHost] : createThreeHosts()
+    const code = createProgram({ scheduler, url, prefix: this.#prefix, every })
     for (const host of new Set(this.#hosts))
       host.writeFile('package.json', '{ "type": "module" }').compile(code)
   }
 
   /** Lets the reports go on that wait for this. */
-  allow(what: 'paper' | 'end'): void {
-    writeFileSync(join(this.#folder, what), '')
+  allow(step: 'paper' | 'end'): void {
+    writeFileSync(join(this.#folder, step), '')
   }
 
   /** What the replicas have done, in order: `begins`, `made`. */
@@ -57,7 +60,7 @@ class Night {
     return existsSync(path) ? readFileSync(path, 'utf8').trim().split('\n') : []
   }
 
-  get said(): string {
+  get stderr(): string {
     return this.replicas.map(({ stderr }) => stderr).join('')
   }
 
@@ -75,25 +78,25 @@ class Night {
         }
         log('made')
       }`
-    for (const [at, host] of this.#hosts.entries()) {
+    for (const [index, host] of this.#hosts.entries()) {
       host.writeFile('report.mjs', report).writeFile('report.js', report)
-      this.replicas.push(host.start([process.execPath, 'program.mjs'], at === 2 ? env : {}))
+      this.replicas.push(host.start([process.execPath, 'program.mjs'], index === 2 ? env : {}))
     }
     return this
   }
 
   /** Waits until a living replica has begun the report. */
-  async begun(): Promise<Program> {
-    const atWork = (): Program | undefined =>
+  async waitForRun(): Promise<Program> {
+    const findWorkingReplica = (): Program | undefined =>
       this.replicas.find(({ isRunning, stdout }) => isRunning && stdout.includes('begins'))
-    await this.until(() => atWork() !== undefined)
-    return atWork()!
+    await this.until(() => findWorkingReplica() !== undefined)
+    return findWorkingReplica()!
   }
 
   until(condition: () => boolean): Promise<void> {
     return until(
       condition,
-      () => `the next step after ${this.log.join()}. The replicas say: ${this.said}`,
+      () => `the next step after ${this.log.join()}. The replicas say: ${this.stderr}`,
     )
   }
 
@@ -102,8 +105,11 @@ class Night {
   }
 }
 
-/** The recipe with a schedule that fires each second, and with a short lease, which shows soon that a process has died. */
-function programOf({
+/**
+ * The recipe with a schedule that fires each second, and with a short lease, which shows soon that
+ * a process has died.
+ */
+function createProgram({
   scheduler,
   url,
   prefix,
@@ -125,55 +131,55 @@ function programOf({
 }
 
 /** Lets the report end, and checks that nobody makes it again. */
-async function isMade(night: Night): Promise<void> {
-  night.allow('end')
-  await night.until(() => night.log.includes('made'))
-  const locks = night.connect()
+async function expectReportMadeOnce(scenario: NightlyScenario): Promise<void> {
+  scenario.allow('end')
+  await scenario.until(() => scenario.log.includes('made'))
+  const locks = scenario.connect()
   await until(
     async () => (await locks.inspectJob('report'))?.lastSuccess !== undefined,
     'the record of the success',
   )
   expect(await locks.job('report', DAILY, () => {}).run()).toMatchObject({ status: 'done' })
-  expect(night.log.filter((line) => line === 'made')).toHaveLength(1)
+  expect(scenario.log.filter((line) => line === 'made')).toHaveLength(1)
 }
 
-interface Place {
+interface TestServer {
   readonly url: string
-  /** Nobody reaches the server until `back`. */
-  readonly leave?: () => Promise<void>
-  readonly back?: () => void
+  /** Makes the server unreachable until `heal`. */
+  readonly partition?: () => Promise<void>
+  readonly heal?: () => void
   /** Kills the server, and starts it again. */
   readonly restart?: () => Promise<void>
   readonly end: () => Promise<unknown>
 }
 
-async function behindWire(
+async function startBehindProxy(
   server: { readonly port: number; end(): Promise<void> },
-  urlOf: (port: number) => string,
+  toUrl: (port: number) => string,
   restart: () => Promise<void>,
-): Promise<Place> {
-  const wire = await TcpProxy.start(server.port)
+): Promise<TestServer> {
+  const proxy = await TcpProxy.start(server.port)
   return {
-    url: urlOf(wire.port),
-    leave: async () => wire.redirect(await freePort()),
-    back: () => wire.redirect(server.port),
+    url: toUrl(proxy.port),
+    partition: async () => proxy.redirect(await freePort()),
+    heal: () => proxy.redirect(server.port),
     restart,
-    end: () => Promise.all([wire.end(), server.end()]),
+    end: () => Promise.all([proxy.end(), server.end()]),
   }
 }
 
-const PLACES: Readonly<Record<string, () => Promise<Place>>> = {
+const TEST_SERVERS: Readonly<Record<string, () => Promise<TestServer>>> = {
   async redis() {
     const server = await RedisServer.start('--appendonly', 'yes')
     const restart = async (): Promise<void> => {
       await server.kill()
       await server.start()
     }
-    return behindWire(server, (port) => `redis://127.0.0.1:${port}`, restart)
+    return startBehindProxy(server, (port) => `redis://127.0.0.1:${port}`, restart)
   },
   async postgres() {
     const server = await DatabaseServer.start(POSTGRES)
-    return behindWire(
+    return startBehindProxy(
       server,
       (port) => `postgres://test@127.0.0.1:${port}/postgres`,
       () => server.crash(),
@@ -187,7 +193,7 @@ const PLACES: Readonly<Record<string, () => Promise<Place>>> = {
     }
   },
 }
-const kinds = Object.keys(PLACES).filter(
+const kinds = Object.keys(TEST_SERVERS).filter(
   (kind) => kind !== 'postgres' || !DatabaseServer.isMissing(POSTGRES),
 )
 
@@ -198,106 +204,108 @@ const rows = [
 ] as const
 
 describe.each(rows)('%s, %s: the nightly report is made once,', (kind, scheduler) => {
-  let place: Place
+  let testServer: TestServer
   beforeAll(async () => {
-    place = await PLACES[kind]!()
+    testServer = await TEST_SERVERS[kind]!()
   })
-  afterAll(() => place.end())
-  const evening = (): Night => {
-    const night = new Night(place.url, scheduler)
-    night.allow('paper')
-    return night
+  afterAll(() => testServer.end())
+  const createScenario = (): NightlyScenario => {
+    const scenario = new NightlyScenario(testServer.url, scheduler)
+    scenario.allow('paper')
+    return scenario
   }
 
   test('and a clock that is an hour wrong changes nothing', async () => {
     const fakeClock = FakeClock.create()
     if (fakeClock) closeAfterTest(fakeClock).jump(3_600_000)
-    const night = evening().start(fakeClock?.env)
-    await night.begun()
-    await isMade(night)
-    expect(night.log).toEqual(['begins', 'made'])
-    expect(night.said).not.toMatch(OWN_OUTPUT)
+    const scenario = createScenario().start(fakeClock?.env)
+    await scenario.waitForRun()
+    await expectReportMadeOnce(scenario)
+    expect(scenario.log).toEqual(['begins', 'made'])
+    expect(scenario.stderr).not.toMatch(OWN_OUTPUT)
   })
 
   test('though its replica is killed', async () => {
-    const night = evening().start()
-    const first = await night.begun()
+    const scenario = createScenario().start()
+    const first = await scenario.waitForRun()
     first.kill('SIGKILL')
     await first.ended
-    await night.begun()
-    await isMade(night)
-    expect(night.said).not.toMatch(OWN_OUTPUT)
+    await scenario.waitForRun()
+    await expectReportMadeOnce(scenario)
+    expect(scenario.stderr).not.toMatch(OWN_OUTPUT)
   })
 
-  test('though its replica freezes, which is told when it wakes up', async () => {
-    const night = evening().start()
-    const first = await night.begun()
+  test('though its replica is paused, and learns of the loss when it resumes', async () => {
+    const scenario = createScenario().start()
+    const first = await scenario.waitForRun()
     first.kill('SIGSTOP')
-    await night.until(() => night.log.length === 2)
+    await scenario.until(() => scenario.log.length === 2)
     first.kill('SIGCONT')
-    await night.until(() => first.stderr.includes('HOLDFAST_LEASE_LOST'))
-    await isMade(night)
-    expect(night.said).not.toMatch(STACK)
+    await scenario.until(() => first.stderr.includes('HOLDFAST_LEASE_LOST'))
+    await expectReportMadeOnce(scenario)
+    expect(scenario.stderr).not.toMatch(STACK_TRACE)
   })
 
   test('though a deploy ends its replica, or all of them at once, and no log has a stack trace', async () => {
-    const night = evening().start()
-    const first = await night.begun()
+    const scenario = createScenario().start()
+    const first = await scenario.waitForRun()
     first.kill('SIGTERM')
     await first.ended
     expect(first.stderr).toContain('HOLDFAST_JOB_INTERRUPTED')
-    await night.begun()
-    for (const each of night.replicas) each.kill('SIGTERM')
-    await Promise.all(night.replicas.map(({ ended }) => ended))
-    night.start()
-    await night.begun()
-    await isMade(night)
-    expect(night.said).not.toMatch(STACK)
+    await scenario.waitForRun()
+    for (const replica of scenario.replicas) replica.kill('SIGTERM')
+    await Promise.all(scenario.replicas.map(({ ended }) => ended))
+    scenario.start()
+    await scenario.waitForRun()
+    await expectReportMadeOnce(scenario)
+    expect(scenario.stderr).not.toMatch(STACK_TRACE)
   })
 
   test('though it fails at first, and each failure is reported', async () => {
-    const night = new Night(place.url, scheduler).start()
-    await night.until(() => night.log.length >= 3)
-    night.allow('paper')
-    await isMade(night)
-    expect(night.replicas.map(({ isRunning }) => isRunning)).toEqual([true, true, true])
+    const scenario = new NightlyScenario(testServer.url, scheduler).start()
+    await scenario.until(() => scenario.log.length >= 3)
+    scenario.allow('paper')
+    await expectReportMadeOnce(scenario)
+    expect(scenario.replicas.map(({ isRunning }) => isRunning)).toEqual([true, true, true])
     // A replica reports its failure after it has released the lock.
-    await expect.poll(() => night.said.split('Error: no paper')).toHaveLength(night.log.length - 1)
+    await expect
+      .poll(() => scenario.stderr.split('Error: no paper'))
+      .toHaveLength(scenario.log.length - 1)
   })
 
   test('and a report that takes longer than its period is never made twice at the same time', async () => {
-    const night = new Night(place.url, scheduler, '1s')
-    night.allow('paper')
-    night.start()
-    await night.begun()
+    const scenario = new NightlyScenario(testServer.url, scheduler, '1s')
+    scenario.allow('paper')
+    scenario.start()
+    await scenario.waitForRun()
     // Meanwhile, the schedule fires again.
     await sleep(2000)
-    expect(night.log).toEqual(['begins'])
-    night.allow('end')
-    await night.until(() => night.log.length >= 6)
-    expect(night.log.slice(0, 6)).toEqual(['begins', 'made', 'begins', 'made', 'begins', 'made'])
+    expect(scenario.log).toEqual(['begins'])
+    scenario.allow('end')
+    await scenario.until(() => scenario.log.length >= 6)
+    expect(scenario.log.slice(0, 6)).toEqual(['begins', 'made', 'begins', 'made', 'begins', 'made'])
   })
 
   test.skipIf(kind === 'file')(
     'though the server of the locks restarts in the middle',
     async () => {
-      const night = evening().start()
-      await night.begun()
-      await place.restart!()
-      await isMade(night)
-      expect(night.said).not.toMatch(STACK)
+      const scenario = createScenario().start()
+      await scenario.waitForRun()
+      await testServer.restart!()
+      await expectReportMadeOnce(scenario)
+      expect(scenario.stderr).not.toMatch(STACK_TRACE)
     },
   )
 
-  test.skipIf(kind === 'file')('though nobody reaches that server at first', async () => {
-    await place.leave!()
-    const night = evening().start()
-    await night.until(() =>
-      night.replicas.every(({ stderr }) => stderr.includes('HOLDFAST_JOB_SKIPPED')),
+  test.skipIf(kind === 'file')('though that server is unreachable at first', async () => {
+    await testServer.partition!()
+    const scenario = createScenario().start()
+    await scenario.until(() =>
+      scenario.replicas.every(({ stderr }) => stderr.includes('HOLDFAST_JOB_SKIPPED')),
     )
-    place.back!()
-    await night.begun()
-    await isMade(night)
-    expect(night.said).not.toMatch(STACK)
+    testServer.heal!()
+    await scenario.waitForRun()
+    await expectReportMadeOnce(scenario)
+    expect(scenario.stderr).not.toMatch(STACK_TRACE)
   })
 })

@@ -10,26 +10,26 @@ import { History } from '../../src/ui/history.ts'
 import { DAY_MS, MINUTE_MS } from '../../src/util/time-units.ts'
 
 /** A client that appears to run on another host. */
-class Program {
+class DemoClient {
   readonly locks: Locks
   #isDead = false
 
   constructor(url: string, host: string, pid: number, label?: string) {
-    const after: typeof realRuntime.after = (ms, act) =>
-      realRuntime.after(ms, () => (this.#isDead ? undefined : act()))
+    const after: typeof realRuntime.after = (ms, fn) =>
+      realRuntime.after(ms, () => (this.#isDead ? undefined : fn()))
     const runtime = { ...realRuntime, after, identity: { host, pid, user: 'app' } }
     this.locks = connect(url, { runtime, ...(label === undefined ? {} : { label }) })
   }
 
   /** Simulates a crash by stopping all renewals. */
-  die(): void {
+  crash(): void {
     this.#isDead = true
   }
 }
 
-export class Evening {
+export class DemoWorkload {
   readonly #url: string
-  readonly #programs: Program[] = []
+  readonly #clients: DemoClient[] = []
   /** Keeps leases reachable, because a garbage-collected lease causes a warning. */
   readonly #leases: unknown[] = []
 
@@ -37,87 +37,97 @@ export class Evening {
     this.#url = url
   }
 
-  program(host: string, pid: number, label?: string): Program {
-    const program = new Program(this.#url, host, pid, label)
-    this.#programs.push(program)
-    return program
+  createClient(host: string, pid: number, label?: string): DemoClient {
+    const client = new DemoClient(this.#url, host, pid, label)
+    this.#clients.push(client)
+    return client
   }
 
   /** Starts the workload over 90 s. The last holder of `billing/month-end` crashes. */
-  async begin(): Promise<void> {
-    const hold = async ({ locks }: Program, name: string, ttl?: Duration): Promise<void> => {
+  async start(): Promise<void> {
+    const hold = async ({ locks }: DemoClient, name: string, ttl?: Duration): Promise<void> => {
       this.#leases.push(await locks.acquire(name, { wait: '10m', ...(ttl && { ttl }) }))
     }
     const [db, cron] = [
-      this.program('db-1', 912, 'pg_basebackup'),
-      this.program('cron-1', 5210, 'nightly'),
+      this.createClient('db-1', 912, 'pg_basebackup'),
+      this.createClient('cron-1', 5210, 'nightly'),
     ]
     await cron.locks.job('report/daily', { every: '1d' }, () => sleep(2000)).run()
     await hold(db, 'snapshot')
     void cron.locks
       .run('backup/main', () => cron.locks.run('snapshot', { wait: '10m' }, () => {}))
       .catch(() => {})
-    for (const [at, host] of ['web-3', 'web-1', 'web-2'].entries()) {
-      const election = this.program(host, 2040 + at).locks.election('scheduler')
+    for (const [index, host] of ['web-3', 'web-1', 'web-2'].entries()) {
+      const election = this.createClient(host, 2040 + index).locks.election('scheduler')
       void election.acquire().then((lease) => this.#leases.push(lease))
       await sleep(200)
     }
-    for (let at = 1; at <= 5; at += 1)
-      this.#repeat(this.program(`worker-${at}`, 4100 + at), () => 'ledger:close', 2500, 1500)
-    for (let at = 1; at <= 4; at += 1)
+    for (let index = 1; index <= 5; index += 1)
       this.#repeat(
-        this.program(`api-${at}`, 810 + at),
-        (turn) => `order:${(turn * 7 + at * 13) % 40}`,
+        this.createClient(`worker-${index}`, 4100 + index),
+        () => 'ledger:close',
+        2500,
+        1500,
+      )
+    for (let index = 1; index <= 4; index += 1)
+      this.#repeat(
+        this.createClient(`api-${index}`, 810 + index),
+        (iteration) => `order:${(iteration * 7 + index * 13) % 40}`,
         900,
         300,
       )
-    this.#repeat(this.program('vm-3', 77, 'reindex v12'), () => 'search/reindex', 30_000, 25_000)
-    for (const [at, version] of ['12.20-1', '12.20-2', '12.20-3'].entries())
+    this.#repeat(
+      this.createClient('vm-3', 77, 'reindex v12'),
+      () => 'search/reindex',
+      30_000,
+      25_000,
+    )
+    for (const [index, version] of ['12.20-1', '12.20-2', '12.20-3'].entries())
       this.#repeat(
-        this.program(`ci-${7 + at}`, 310 + at, `release ${version}`),
+        this.createClient(`ci-${7 + index}`, 310 + index, `release ${version}`),
         () => 'deploy/api',
         24_000,
         40_000,
       )
-    for (let at = 1; at <= 3; at += 1) {
-      const gpu = this.program(`gpu-${at}`, 6000 + at).locks.semaphore('gpu', 2)
-      void this.#during(() => gpu.run({ wait: '10m' }, () => sleep(17_000 + at * 3000)))
+    for (let index = 1; index <= 3; index += 1) {
+      const gpu = this.createClient(`gpu-${index}`, 6000 + index).locks.semaphore('gpu', 2)
+      void this.#runForever(() => gpu.run({ wait: '10m' }, () => sleep(17_000 + index * 3000)))
     }
-    const importing = this.program('ci-9', 4470, 'import')
+    const importing = this.createClient('ci-9', 4470, 'import')
     await hold(importing, 'import/customers', '15s')
     await sleep(20_000)
-    importing.die()
+    importing.crash()
     await sleep(5000)
-    this.#repeat(this.program('ci-4', 4471, 'import'), () => 'import/customers', 600_000, 0)
-    const closing = this.program('worker-7', 4121, 'month-end')
+    this.#repeat(this.createClient('ci-4', 4471, 'import'), () => 'import/customers', 600_000, 0)
+    const closing = this.createClient('worker-7', 4121, 'month-end')
     await hold(closing, 'billing/month-end', '40s')
     for (const name of ['payout:eu', 'mail:digest']) await hold(closing, name, '40s')
-    for (const [at, host] of ['worker-3', 'worker-9', 'api-2'].entries()) {
+    for (const [index, host] of ['worker-3', 'worker-9', 'api-2'].entries()) {
       await sleep(6000)
-      void hold(this.program(host, 5000 + at), 'billing/month-end').catch(() => {})
+      void hold(this.createClient(host, 5000 + index), 'billing/month-end').catch(() => {})
     }
     await sleep(25_000)
-    closing.die()
+    closing.crash()
   }
 
   /** Holds a name again and again. */
   #repeat(
-    { locks }: Program,
-    nameOf: (turn: number) => string,
+    { locks }: DemoClient,
+    getName: (iteration: number) => string,
     holdMs: number,
     pauseMs: number,
   ): void {
-    let turn = 0
-    void this.#during(async () => {
-      await locks.run(nameOf((turn += 1)), { wait: '10m' }, () =>
-        sleep(holdMs * (0.7 + ((turn * 37) % 60) / 100)),
+    let iteration = 0
+    void this.#runForever(async () => {
+      await locks.run(getName((iteration += 1)), { wait: '10m' }, () =>
+        sleep(holdMs * (0.7 + ((iteration * 37) % 60) / 100)),
       )
       await sleep(pauseMs)
     })
   }
 
-  async #during(act: () => Promise<unknown>): Promise<void> {
-    for (;;) await act().catch(() => sleep(1000))
+  async #runForever(fn: () => Promise<unknown>): Promise<void> {
+    for (;;) await fn().catch(() => sleep(1000))
   }
 }
 
@@ -125,14 +135,14 @@ export class Evening {
  * Writes a history file for the previous 24 hours: a quiet day, a backup at midnight, and one lost
  * lease.
  */
-export function dayBefore(file: string, now = Date.now()): void {
+export function writeDemoHistory(file: string, now = Date.now()): void {
   const history = new History(now - DAY_MS, file)
-  const [lost, process] = [now - 5 * 60 * MINUTE_MS, 'worker-2 pid 880 (import)']
+  const [lostAt, process] = [now - 5 * 60 * MINUTE_MS, 'worker-2 pid 880 (import)']
   // The last minutes are real.
   for (let at = now - DAY_MS + MINUTE_MS; at < now - 20 * MINUTE_MS; at += MINUTE_MS) {
     const minute = Math.floor(at / MINUTE_MS)
-    const crowd =
-      9 * Math.exp(-(((at - lost) / MINUTE_MS / 25) ** 2)) +
+    const waiterCount =
+      9 * Math.exp(-(((at - lostAt) / MINUTE_MS / 25) ** 2)) +
       4 * Math.exp(-(((at - now) / MINUTE_MS / 90) ** 2))
     for (const [index, key] of [
       'lock import/customers',
@@ -152,20 +162,20 @@ export function dayBefore(file: string, now = Date.now()): void {
     }
     history.recordPollAndFlush(
       at,
-      Math.round(crowd + 1.2 + Math.sin(minute / 70) + ((minute * 7) % 5) / 4),
+      Math.round(waiterCount + 1.2 + Math.sin(minute / 70) + ((minute * 7) % 5) / 4),
     )
   }
   const hold = {
     key: 'lock payout:eu',
     owner: process,
     fencingToken: '1',
-    from: lost - 9 * MINUTE_MS,
-    to: lost,
+    from: lostAt - 9 * MINUTE_MS,
+    to: lostAt,
   }
   history.add({ hold: { ...hold, waitedMs: 0, end: 'lost' } })
   history.add({
     event: {
-      at: lost,
+      at: lostAt,
       tag: 'lost',
       key: hold.key,
       text: `${process} did not renew for 30 s.`,

@@ -10,7 +10,7 @@ import { connect } from '../../src/index.ts'
 import type { Dashboard } from '../../src/ui/index.ts'
 import { ui } from '../../src/ui/index.ts'
 
-interface Answer {
+interface HttpResponse {
   readonly status: number
   readonly text: string
 }
@@ -18,27 +18,30 @@ interface Answer {
 const HEADERS = { 'x-holdfast': 'page' }
 const PATH = '/admin/locks'
 
-async function portOf(server: Server): Promise<number> {
+async function listen(server: Server): Promise<number> {
   onTestFinished(() => void server.close())
   if (!server.listening) await once(server.listen(0, '127.0.0.1'), 'listening')
   return (server.address() as AddressInfo).port
 }
 
-async function overHttp1(server: Server, method: string, path: string): Promise<Answer> {
-  const sent = request({
-    port: await portOf(server),
+async function requestHttp1(server: Server, method: string, path: string): Promise<HttpResponse> {
+  const outgoing = request({
+    port: await listen(server),
     host: '127.0.0.1',
     method,
     path,
     headers: HEADERS,
     agent: false,
   })
-  const [answer] = await once(sent.end(), 'response')
-  return { status: answer.statusCode, text: (await answer.setEncoding('utf8').toArray()).join('') }
+  const [response] = await once(outgoing.end(), 'response')
+  return {
+    status: response.statusCode,
+    text: (await response.setEncoding('utf8').toArray()).join(''),
+  }
 }
 
-async function overHttp2(server: Server, method: string, path: string): Promise<Answer> {
-  const origin = `http://127.0.0.1:${await portOf(server)}`
+async function requestHttp2(server: Server, method: string, path: string): Promise<HttpResponse> {
+  const origin = `http://127.0.0.1:${await listen(server)}`
   const client = http2.connect(origin)
   const stream = client
     .request({ ':method': method, ':path': path, origin, ...HEADERS })
@@ -49,48 +52,48 @@ async function overHttp2(server: Server, method: string, path: string): Promise<
   return { status: headers[':status'], text }
 }
 
-async function fastify(dashboard: Dashboard): Promise<Server> {
+async function serveWithFastify(dashboard: Dashboard): Promise<Server> {
   const app = Fastify()
   app.all(`${PATH}*`, ({ raw }, reply) => dashboard(raw, reply.raw))
   await app.ready()
   return app.server
 }
 
-async function fastify2(dashboard: Dashboard): Promise<Server> {
+async function serveWithFastifyHttp2(dashboard: Dashboard): Promise<Server> {
   const app = Fastify({ http2: true })
   app.all(`${PATH}*`, ({ raw }, reply) => dashboard(raw, reply.raw))
   await app.ready()
   return app.server
 }
 
-test.each<[string, typeof overHttp1, (dashboard: Dashboard) => Server | Promise<Server>]>([
-  ['node:http', overHttp1, (dashboard) => createServer((...both) => void dashboard(...both))],
+test.each<[string, typeof requestHttp1, (dashboard: Dashboard) => Server | Promise<Server>]>([
+  ['node:http', requestHttp1, (dashboard) => createServer((...args) => void dashboard(...args))],
   [
     'node:http2',
-    overHttp2,
-    (dashboard) => http2.createServer((...both) => void dashboard(...both)),
+    requestHttp2,
+    (dashboard) => http2.createServer((...args) => void dashboard(...args)),
   ],
   [
     'Express behind a parser',
-    overHttp1,
-    (all) => createServer(express().use(express.json()).use(PATH, all)),
+    requestHttp1,
+    (dashboard) => createServer(express().use(express.json()).use(PATH, dashboard)),
   ],
-  ['Fastify', overHttp1, fastify],
-  ['Fastify over HTTP/2', overHttp2, fastify2],
-])('%s', async (_, ask, serve) => {
+  ['Fastify', requestHttp1, serveWithFastify],
+  ['Fastify over HTTP/2', requestHttp2, serveWithFastifyHttp2],
+])('%s', async (_, send, serve) => {
   const locks = connect('memory:')
   const server = await serve(ui(locks, { allowRelease: true }))
-  expect((await ask(server, 'GET', PATH)).text).toContain('<script src="?asset=app.js">')
-  expect((await ask(server, 'GET', `${PATH}?asset=style.css`)).text).toContain('{')
-  expect((await ask(server, 'HEAD', `${PATH}?asset=style.css`)).status).toBe(200)
-  expect((await ask(server, 'PUT', PATH)).status).toBe(405)
+  expect((await send(server, 'GET', PATH)).text).toContain('<script src="?asset=app.js">')
+  expect((await send(server, 'GET', `${PATH}?asset=style.css`)).text).toContain('{')
+  expect((await send(server, 'HEAD', `${PATH}?asset=style.css`)).status).toBe(200)
+  expect((await send(server, 'PUT', PATH)).status).toBe(405)
   const lease = await locks.acquire('a b')
   lease.on('release-requested', () => void lease.release())
-  const release = (fencingToken: bigint, isAsked: boolean): Promise<Answer> =>
-    ask(
+  const release = (fencingToken: bigint, isRequest: boolean): Promise<HttpResponse> =>
+    send(
       server,
       'POST',
-      `${PATH}/release?name=a+b&kind=lock&fencingToken=${fencingToken}&request=${isAsked}`,
+      `${PATH}/release?name=a+b&kind=lock&fencingToken=${fencingToken}&request=${isRequest}`,
     )
   expect(await release(lease.fencingToken, true)).toEqual({
     status: 200,
@@ -104,8 +107,8 @@ test.each<[string, typeof overHttp1, (dashboard: Dashboard) => Server | Promise<
 
 test('no part of a request changes the page, or appears in an error', async () => {
   const dashboard = ui(connect('memory:'))
-  const server = createServer((...both) => void dashboard(...both))
-  const page = await overHttp1(server, 'GET', '/')
+  const server = createServer((...args) => void dashboard(...args))
+  const page = await requestHttp1(server, 'GET', '/')
   for (const path of [
     `${PATH}/..&sol;..&sol;uploads&sol;notes.txt&quest;`,
     `${PATH}/..%2f..%2fuploads%2fnotes.txt%3f`,
@@ -113,19 +116,19 @@ test('no part of a request changes the page, or appears in an error', async () =
     '//evil.example/',
     `${PATH}?asset=../notes.txt&text="><script>`,
   ])
-    expect(await overHttp1(server, 'GET', path)).toEqual(page)
+    expect(await requestHttp1(server, 'GET', path)).toEqual(page)
   const malformed = { status: 400, text: 'The request is malformed.' }
-  expect(await overHttp1(server, 'GET', '//call:us@evil.example/')).toEqual(malformed)
-  expect(await overHttp1(server, 'TRACE', PATH)).toEqual(malformed)
+  expect(await requestHttp1(server, 'GET', '//call:us@evil.example/')).toEqual(malformed)
+  expect(await requestHttp1(server, 'TRACE', PATH)).toEqual(malformed)
 })
 
 test.each(['', '&request=True', '&request=1', '&request=false&kind=evil'])(
   'a release with "%s" is rejected, and not forced',
-  async (rest) => {
+  async (query) => {
     const locks = connect('memory:')
     onTestFinished(() => locks.close())
     const { fencingToken } = await locks.acquire('a')
-    const url = `http://host/release?name=a&kind=lock&fencingToken=${fencingToken}${rest}`
+    const url = `http://host/release?name=a&kind=lock&fencingToken=${fencingToken}${query}`
     const dashboard = ui(locks, { allowRelease: true })
     const response = await dashboard(new Request(url, { method: 'POST', headers: HEADERS }))
     expect(response.status).toBe(400)
@@ -146,8 +149,9 @@ test.each([
   expect(() => ui(connect('memory:'), options as object)).toThrow(TypeError)
 })
 
-test('Next.js takes it for a route', async () => {
-  // `next build` checks the first argument of a route like this. TypeScript looks at the last signature.
+test('Next.js accepts it as a route handler', async () => {
+  // `next build` checks the first argument of a route like this. TypeScript looks at the last
+  // signature.
   type First<T> = T extends (first: infer First, ...rest: never[]) => unknown ? First : never
   const first: First<Dashboard> = new Request('http://localhost/admin/locks')
   // It also gets a second argument.

@@ -14,114 +14,121 @@ import type { TimelineBar, LockRow, DashboardSnapshot } from '../../src/ui/api-t
 import { History } from '../../src/ui/history.ts'
 import { ui } from '../../src/ui/index.ts'
 
-/** A server whose list of all names takes some time. It may be away, and lose its data. */
-function scene(listMs = 0) {
+/** A server whose listing takes `listMs`. It can be unavailable, and lose its data. */
+function setUp(listMs = 0) {
   const time = simulatedTime()
   const runtime = time.runtime()
   const clocks = time.runtime()
-  const store: { now: Backend; isAway: boolean } = { now: memoryBackend({ clocks }), isAway: false }
-  const hears = new Set<(hint: BackendEvent) => void>()
-  const counts = { lists: 0, jobLists: 0, looks: 0 }
+  const store: { backend: Backend; isDown: boolean } = {
+    backend: memoryBackend({ clocks }),
+    isDown: false,
+  }
+  const listeners = new Set<(event: BackendEvent) => void>()
+  const counts = { lists: 0, jobLists: 0, inspects: 0 }
   const list: Backend['list'] = async function* (prefixes, waiters) {
     counts[prefixes[0]?.startsWith('job:') ? 'jobLists' : 'lists'] += 1
     await new Promise<void>((resolve) => runtime.after(listMs, resolve))
-    if (store.isAway) throw new BackendError('UNAVAILABLE', 'nobody is there')
-    yield* store.now.list(prefixes, waiters)
+    if (store.isDown) throw new BackendError('UNAVAILABLE', 'nobody is there')
+    yield* store.backend.list(prefixes, waiters)
   }
   const execute: Backend['execute'] = (commands) => {
-    counts.looks += commands.filter(({ op }) => op === 'inspect').length
-    return store.isAway
+    counts.inspects += commands.filter(({ op }) => op === 'inspect').length
+    return store.isDown
       ? commands.map(() => Promise.reject(new BackendError('UNAVAILABLE', 'nobody is there')))
-      : store.now.execute(commands)
+      : store.backend.execute(commands)
   }
-  const slow: Backend = {
+  const slowBackend: Backend = {
     kind: 'slow',
     execute,
     list,
-    subscribe: (hear) => {
-      hears.add(hear)
-      return () => void hears.delete(hear)
+    subscribe: (listener) => {
+      listeners.add(listener)
+      return () => void listeners.delete(listener)
     },
     diagnose: async () => [],
     close: async () => {},
   }
-  const locks = connect(slow, { runtime, requestTimeoutMs: 60_000 })
-  const board = new LockPoller(locks, 'redis://a b', runtime)
+  const locks = connect(slowBackend, { runtime, requestTimeoutMs: 60_000 })
+  const poller = new LockPoller(locks, 'redis://a b', runtime)
   return {
     time,
     locks,
     counts,
     store,
-    board,
-    others: connect(store.now, { runtime: time.runtime() }),
+    poller,
+    peer: connect(store.backend, { runtime: time.runtime() }),
     /** Another process, which may die. */
-    program: (options: { readonly host?: string } = {}) => {
-      const own = time.runtime(options)
+    createProcess: (options: { readonly host?: string } = {}) => {
+      const processRuntime = time.runtime(options)
       let isDead = false
-      const line: Backend = {
-        ...slow,
+      const processBackend: Backend = {
+        ...slowBackend,
         execute: (commands) =>
-          isDead ? commands.map(() => new Promise(() => {})) : slow.execute(commands),
+          isDead ? commands.map(() => new Promise(() => {})) : slowBackend.execute(commands),
       }
       const kill = (): void => {
-        own.kill()
+        processRuntime.kill()
         isDead = true
       }
-      return { locks: connect(line, { runtime: own, requestTimeoutMs: 60_000 }), kill }
+      return {
+        locks: connect(processBackend, { runtime: processRuntime, requestTimeoutMs: 60_000 }),
+        kill,
+      }
     },
     loseData: () => {
-      store.now = memoryBackend({ clocks })
-      for (const hear of hears) hear({ type: 'resync' })
+      store.backend = memoryBackend({ clocks })
+      for (const listener of listeners) listener({ type: 'resync' })
     },
-    /** Somebody watches for `ms`. @returns what the page says then */
-    watch: async (seconds: number, query: PageQuery = {}): Promise<DashboardSnapshot> => {
+    /** Polls as an open page does, and returns the last snapshot. */
+    pollFor: async (seconds: number, query: PageQuery = {}): Promise<DashboardSnapshot> => {
       for (let second = 1; second < seconds; second += 1) {
-        await time.runUntilSettled(board.snapshot(query, false))
+        await time.runUntilSettled(poller.snapshot(query, false))
         await time.advance(1000)
       }
-      return time.runUntilSettled(board.snapshot(query, false))
+      return time.runUntilSettled(poller.snapshot(query, false))
     },
   }
 }
 
-const endsIn = ({ detail }: DashboardSnapshot): readonly string[] =>
+const getHoldEndings = ({ detail }: DashboardSnapshot): readonly string[] =>
   detail!.pastHolds.map(({ end }) => end)
-const tagsIn = ({ incidents }: DashboardSnapshot): readonly string[] =>
+const getIncidentTags = ({ incidents }: DashboardSnapshot): readonly string[] =>
   incidents.map(({ tag }) => tag)
 
-test('ten open pages cost what one does, and a long list is asked for seldom', async () => {
-  const { time, others, counts, board } = scene(1000)
-  await others.acquire('a')
+test('ten open pages cost as much as one, and a slow listing is requested rarely', async () => {
+  const { time, peer, counts, poller } = setUp(1000)
+  await peer.acquire('a')
   for (let second = 0; second < 100; second += 1) {
     await time.runUntilSettled(
-      Promise.all(Array.from({ length: 10 }, () => board.snapshot({}, false))),
+      Promise.all(Array.from({ length: 10 }, () => poller.snapshot({}, false))),
     )
     await time.advance(1000)
   }
-  // Each list takes a second, and the board pauses for five seconds after it, but not after the first one.
+  // Each list takes a second, and the poller pauses for five seconds after it, but not after the
+  // first one.
   expect(counts.lists).toBeLessThanOrEqual(18)
   expect(counts.jobLists).toBeLessThanOrEqual(6)
-  // The board reads the names on the pages each second, and what was taken away.
-  expect(counts.looks).toBeGreaterThan(140)
-  expect(counts.looks).toBeLessThanOrEqual(200)
+  // Each second, the poller reads the names on the pages, and the recent force releases.
+  expect(counts.inspects).toBeGreaterThan(140)
+  expect(counts.inspects).toBeLessThanOrEqual(200)
   const before = { ...counts }
   await time.advance(600_000)
   expect(counts).toEqual(before)
 })
 
 test('it says who holds, who waits, and what was before', async () => {
-  const { time, board, others } = scene()
-  const [one, two] = [
-    await others.acquire('deploy:a', { label: 'seven' }),
-    await others.acquire('deploy:b'),
+  const { time, poller, peer } = setUp()
+  const [first, second] = [
+    await peer.acquire('deploy:a', { label: 'seven' }),
+    await peer.acquire('deploy:b'),
   ]
-  await time.runUntilSettled(board.snapshot({}, false))
-  void others.acquire('deploy:b', { label: 'eight' })
-  void others.acquire('deploy:a').then((lease) => lease.release())
+  await time.runUntilSettled(poller.snapshot({}, false))
+  void peer.acquire('deploy:b', { label: 'eight' })
+  void peer.acquire('deploy:a').then((lease) => lease.release())
   await time.advance(1000)
   const open = { open: 'lock deploy:a' }
   const { title, rows, activeLockCount, waiterCount, detail } = await time.runUntilSettled(
-    board.snapshot(open, false),
+    poller.snapshot(open, false),
   )
   expect({ names: activeLockCount, waiting: waiterCount, title }).toEqual({
     names: 2,
@@ -135,7 +142,7 @@ test('it says who holds, who waits, and what was before', async () => {
   expect(detail).toMatchObject({
     holders: [
       {
-        fencingToken: String(one.fencingToken),
+        fencingToken: String(first.fencingToken),
         displayName: expect.stringContaining('(seven)') as string,
         retained: false,
         releaseCommand: "holdfast release deploy:a --request --url 'redis://a b'",
@@ -145,25 +152,25 @@ test('it says who holds, who waits, and what was before', async () => {
     otherLocks: [{ name: 'deploy:b' }],
     pastHolds: [],
   })
-  await two.release()
+  await second.release()
   await time.advance(1000)
   const later = await time.runUntilSettled(
-    board.snapshot({ text: 'DEPLOY:B', open: 'lock deploy:b' }, false),
+    poller.snapshot({ text: 'DEPLOY:B', open: 'lock deploy:b' }, false),
   )
-  const eight = expect.stringContaining('(eight)') as string
+  const eighthLabel = expect.stringContaining('(eight)') as string
   expect(later.rows).toMatchObject([
-    { name: 'deploy:b', holder: { displayName: eight }, bars: [{}, { owner: eight }] },
+    { name: 'deploy:b', holder: { displayName: eighthLabel }, bars: [{}, { owner: eighthLabel }] },
   ])
   expect(later.detail?.pastHolds).toMatchObject([{ key: 'lock deploy:b', end: 'released' }])
 })
 
 test('names that look alike share a row, unless one of them has a problem or is searched for', async () => {
-  const { time, board, others } = scene()
-  for (let order = 1; order <= 8; order += 1) await others.acquire(`order:${order}`)
-  await others.acquire('report')
+  const { time, poller, peer } = setUp()
+  for (let order = 1; order <= 8; order += 1) await peer.acquire(`order:${order}`)
+  await peer.acquire('report')
   const rows = async (text = ''): Promise<readonly unknown[]> => {
     await time.advance(1000)
-    return (await time.runUntilSettled(board.snapshot({ text }, false))).rows.map(
+    return (await time.runUntilSettled(poller.snapshot({ text }, false))).rows.map(
       ({ name, groupedLockCount }) => [name, groupedLockCount],
     )
   }
@@ -175,59 +182,59 @@ test('names that look alike share a row, unless one of them has a problem or is 
 })
 
 test('a row shows when more callers may be waiting locally', async () => {
-  const { time, board, others } = scene()
-  for (let count = 0; count < 50; count += 1) void others.acquire('hot')
+  const { time, poller, peer } = setUp()
+  for (let count = 0; count < 50; count += 1) void peer.acquire('hot')
   await time.flush()
-  const { rows, title } = await time.runUntilSettled(board.snapshot({}, false))
+  const { rows, title } = await time.runUntilSettled(poller.snapshot({}, false))
   expect(title).toContain('at least 32 callers are waiting')
   expect(rows).toMatchObject([{ waiterCount: 32, mayHaveMoreWaiters: true }])
 })
 
 test('a lock with a star in its name is no group of locks', async () => {
-  const { time, board, others } = scene()
-  for (const name of ['1', '2', '3', '4', '5', '*']) await others.acquire(`order:${name}`)
-  const { rows } = await time.runUntilSettled(board.snapshot({ text: 'order:' }, false))
-  const { rows: folded } = await time.runUntilSettled(board.snapshot({}, false))
+  const { time, poller, peer } = setUp()
+  for (const name of ['1', '2', '3', '4', '5', '*']) await peer.acquire(`order:${name}`)
+  const { rows } = await time.runUntilSettled(poller.snapshot({ text: 'order:' }, false))
+  const { rows: folded } = await time.runUntilSettled(poller.snapshot({}, false))
   expect(rows.map(({ key }) => key)).toContain('lock order:*')
   expect(folded).toMatchObject([{ key: 'lock* order:', name: 'order:*', groupedLockCount: 6 }])
 })
 
 test('invisible letters of a name are shown in sentences, too', async () => {
-  const { time, board, others } = scene()
+  const { time, poller, peer } = setUp()
   const name = 'pay\u202Eroll'
-  await others.acquire(name)
-  void others.acquire(name)
+  await peer.acquire(name)
+  void peer.acquire(name)
   await time.advance(61_000)
-  const { title, alerts, rows } = await time.runUntilSettled(board.snapshot({}, false))
+  const { title, alerts, rows } = await time.runUntilSettled(poller.snapshot({}, false))
   expect(title).toMatch(/^pay⟨202e⟩roll keeps .* waiting$/)
   expect(alerts[0]).toMatchObject({ lockKey: `lock ${name}`, subject: 'pay⟨202e⟩roll' })
   expect(rows[0]).toMatchObject({ key: `lock ${name}`, name: 'pay⟨202e⟩roll' })
 })
 
 test('it says who waits for whom, if a holder waits itself', async () => {
-  const { time, board, others } = scene()
-  const never = new Promise<void>(() => {})
+  const { time, poller, peer } = setUp()
+  const forever = new Promise<void>(() => {})
   const nested = (outer: string, inner: string): void =>
-    void others.run(outer, () => others.run(inner, () => never)).catch(() => {})
-  void others.run('c', () => never)
+    void peer.run(outer, () => peer.run(inner, () => forever)).catch(() => {})
+  void peer.run('c', () => forever)
   nested('b', 'c')
   await time.advance(100)
   nested('a', 'b')
   await time.advance(1000)
-  const sentences = async (): Promise<readonly string[]> =>
-    (await time.runUntilSettled(board.snapshot({}, false))).alerts.map(
+  const readAlerts = async (): Promise<readonly string[]> =>
+    (await time.runUntilSettled(poller.snapshot({}, false))).alerts.map(
       ({ subject, summary }) => `${subject} ${summary}`,
     )
-  expect(await sentences()).toEqual(['a waits for b.', 'b waits for c.'])
+  expect(await readAlerts()).toEqual(['a waits for b.', 'b waits for c.'])
   // Two holders, each of which waits for the lock of the other.
-  let go = (): void => {}
-  const both = new Promise<void>((resolve) => (go = resolve))
-  void others.run('x', () => both.then(() => others.run('y', () => never)))
-  void others.run('y', () => both.then(() => others.run('x', () => never)))
+  let proceed = (): void => {}
+  const barrier = new Promise<void>((resolve) => (proceed = resolve))
+  void peer.run('x', () => barrier.then(() => peer.run('y', () => forever)))
+  void peer.run('y', () => barrier.then(() => peer.run('x', () => forever)))
   await time.advance(100)
-  go()
+  proceed()
   await time.advance(1000)
-  expect(await sentences()).toEqual([
+  expect(await readAlerts()).toEqual([
     'x and y wait for each other.',
     'a waits for b.',
     'b waits for c.',
@@ -238,44 +245,44 @@ test('it says who waits for whom, if the program has a prefix and the page has n
   const time = simulatedTime()
   const shared = memoryBackend({ clocks: time.runtime() })
   const shop = connect(shared, { runtime: time.runtime(), prefix: 'shop:' })
-  const never = new Promise<void>(() => {})
-  void shop.run('inner', () => never)
+  const forever = new Promise<void>(() => {})
+  void shop.run('inner', () => forever)
   await time.advance(100)
-  void shop.run('outer', () => shop.run('inner', () => never))
+  void shop.run('outer', () => shop.run('inner', () => forever))
   await time.advance(1000)
-  const own = new LockPoller(
+  const poller = new LockPoller(
     connect(shared, { runtime: time.runtime() }),
     undefined,
     time.runtime(),
   )
-  const { alerts } = await time.runUntilSettled(own.snapshot({}, false))
+  const { alerts } = await time.runUntilSettled(poller.snapshot({}, false))
   expect(alerts).toMatchObject([{ subject: 'shop:outer', summary: 'waits for shop:inner.' }])
 })
 
 test('it names the frozen holder among thousands of healthy ones, and remembers the loss', async () => {
   const time = simulatedTime()
-  const dying = time.runtime()
+  const doomed = time.runtime()
   const shared = memoryBackend({ clocks: time.runtime() })
   const [healthy, frozen] = [
     connect(shared, { runtime: time.runtime() }),
-    connect(shared, { runtime: dying }),
+    connect(shared, { runtime: doomed }),
   ]
   await time.runUntilSettled(
     Promise.all(Array.from({ length: 3000 }, (_, index) => healthy.acquire(`user/${index}`))),
   )
   await frozen.acquire('ledger', { label: 'month end' })
   const waiting = healthy.acquire('ledger')
-  const own = new LockPoller(
+  const poller = new LockPoller(
     connect(shared, { runtime: time.runtime() }),
     undefined,
     time.runtime(),
   )
-  const look = async (): Promise<Awaited<ReturnType<LockPoller['snapshot']>>> =>
-    time.runUntilSettled(own.snapshot({}, false))
-  await look()
-  dying.kill()
+  const takeSnapshot = async (): Promise<Awaited<ReturnType<LockPoller['snapshot']>>> =>
+    time.runUntilSettled(poller.snapshot({}, false))
+  await takeSnapshot()
+  doomed.kill()
   await time.advance(16_000)
-  const { title, stuckLockCount, alerts } = await look()
+  const { title, stuckLockCount, alerts } = await takeSnapshot()
   expect(title).toMatch(/^host-\d+ pid \d+ \(month end\) has stopped renewing$/)
   expect(stuckLockCount).toBe(1)
   expect(alerts).toMatchObject([
@@ -283,32 +290,32 @@ test('it names the frozen holder among thousands of healthy ones, and remembers 
   ])
   for (let second = 0; second < 20; second += 1) {
     await time.advance(1000)
-    await look()
+    await takeSnapshot()
   }
   await waiting
-  const { incidents, title: after } = await look()
+  const { incidents, title: after } = await takeSnapshot()
   expect(incidents).toMatchObject([{ tag: 'lost', key: 'lock ledger' }])
   expect(after).toMatch(/^Recently, one lock was lost. Now 3,001 locks are held/)
 })
 
 test('a holder that stops at its maxHold is not frozen, and a release that nobody saw is no loss', async () => {
-  const { time, board, locks } = scene()
+  const { time, poller, locks } = setUp()
   const lease = await locks.acquire('job')
   void locks.acquire('short', { maxHold: '29s' })
   await time.advance(100)
-  await time.runUntilSettled(board.snapshot({}, false))
+  await time.runUntilSettled(poller.snapshot({}, false))
   await time.advance(20_000)
-  expect((await time.runUntilSettled(board.snapshot({}, false))).stuckLockCount).toBe(0)
+  expect((await time.runUntilSettled(poller.snapshot({}, false))).stuckLockCount).toBe(0)
   await lease.release()
   await time.advance(20_000)
-  expect((await time.runUntilSettled(board.snapshot({}, false))).incidents).toEqual([])
+  expect((await time.runUntilSettled(poller.snapshot({}, false))).incidents).toEqual([])
 })
 
 test('with a file, it reads without a page, and knows the night after a restart', async () => {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-ui-'))
   onTestFinished(() => rmSync(folder, { recursive: true }))
   const file = join(folder, 'night.jsonl')
-  const { time, locks } = scene()
+  const { time, locks } = setUp()
   const runtime = time.runtime()
   expect(() => new LockPoller(locks, undefined, runtime, join(folder, 'missing', 'file'))).toThrow(
     'ENOENT',
@@ -342,10 +349,10 @@ test('a night with a million holds stays within its bounds, and each loss is the
   let largest = 0
   for (let second = 0; second < 86_000; second += 1) {
     const now = start + second * 1000
-    for (let each = 0; each < 12; each += 1)
+    for (let index = 0; index < 12; index += 1)
       history.add({
         hold: {
-          key: `lock order:${each}`,
+          key: `lock order:${index}`,
           owner: 'web-1',
           fencingToken: String(now),
           from: now - 500,
@@ -363,9 +370,9 @@ test('a night with a million holds stays within its bounds, and each loss is the
   }
   expect(largest).toBeLessThan(20_000_000)
   const later = new History(start + 86_000_000, file)
-  for (const each of [history, later]) {
-    expect(each.events.filter(({ tag }) => tag === 'lost')).toHaveLength(86)
-    expect([...each.getHoldsBetween(0, Infinity).values()].flat().length).toBeLessThanOrEqual(
+  for (const instance of [history, later]) {
+    expect(instance.events.filter(({ tag }) => tag === 'lost')).toHaveLength(86)
+    expect([...instance.getHoldsBetween(0, Infinity).values()].flat().length).toBeLessThanOrEqual(
       50_000,
     )
   }
@@ -395,12 +402,12 @@ test('a file that holdfast ui did not write stays as it is, and so do those besi
   expect(readFileSync(`${file}.new`, 'utf8')).toBe('somebody else')
 })
 
-test('a record that was rotated or removed goes on, and one that belongs to somebody else now does not', () => {
+test('a history file that was rotated or removed is continued, but not one that another program has replaced', () => {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-ui-'))
   onTestFinished(() => rmSync(folder, { recursive: true }))
   const file = join(folder, 'night.jsonl')
   const history = new History(0, file)
-  const minutes = (): unknown => new History(0, file).polledPeriod
+  const readPolledPeriod = (): unknown => new History(0, file).polledPeriod
   for (const [minute, change] of [
     () => {},
     () => writeFileSync(file, ''),
@@ -408,7 +415,7 @@ test('a record that was rotated or removed goes on, and one that belongs to some
   ].entries()) {
     change()
     history.recordPollAndFlush(minute * 60_000, 0)
-    expect(minutes()).toEqual({ since: 0, until: minute * 60_000 })
+    expect(readPolledPeriod()).toEqual({ since: 0, until: minute * 60_000 })
   }
   writeFileSync(file, 'somebody else')
   history.recordPollAndFlush(180_000, 0)
@@ -416,7 +423,7 @@ test('a record that was rotated or removed goes on, and one that belongs to some
   expect(readFileSync(file, 'utf8')).toBe('somebody else')
 })
 
-test('a record never has more bytes than promised, whatever the names are', () => {
+test('a history file never exceeds its size limit, whatever the names are', () => {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-ui-'))
   onTestFinished(() => rmSync(folder, { recursive: true }))
   const file = join(folder, 'night.jsonl')
@@ -424,8 +431,8 @@ test('a record never has more bytes than promised, whatever the names are', () =
   let largest = 0
   for (let second = 0; second < 60; second += 1) {
     const at = second * 1000
-    for (let each = 0; each < 2000; each += 1) {
-      const key = `lock ${'订单'.repeat(80)}${each}`
+    for (let index = 0; index < 2000; index += 1) {
+      const key = `lock ${'订单'.repeat(80)}${index}`
       history.add({
         hold: {
           key,
@@ -449,36 +456,37 @@ test('a record never has more bytes than promised, whatever the names are', () =
   ).toHaveLength(2000)
 })
 
-test('many are one: a thousand locks of a dead process, and a leader that changes every second', async () => {
-  const { watch, program, time } = scene()
-  const dying = program()
-  for (let name = 0; name < 1000; name += 1) void dying.locks.acquire(`tenant-${name}`)
-  await watch(3)
-  dying.kill()
-  const dead = await watch(20)
+test('incidents are grouped: a thousand locks of a dead process, and a leader that changes every second', async () => {
+  const { pollFor, createProcess, time } = setUp()
+  const doomed = createProcess()
+  for (let name = 0; name < 1000; name += 1) void doomed.locks.acquire(`tenant-${name}`)
+  await pollFor(3)
+  doomed.kill()
+  const dead = await pollFor(20)
   expect(dead.alerts).toHaveLength(1)
   expect(dead.stuckLockCount).toBe(1000)
   expect(dead.rows).toMatchObject([{ groupedLockCount: 1000, state: 'stuck' }])
   // A click on the row searches for the process, and shows its locks.
   const [{ name: process }] = dead.rows as [LockRow]
-  expect((await watch(1, { text: process })).rows.length).toBeGreaterThan(50)
-  const after = await watch(20)
+  expect((await pollFor(1, { text: process })).rows.length).toBeGreaterThan(50)
+  const after = await pollFor(20)
   expect(after.lostLeaseCount).toBe(1000)
   expect(after.incidents).toMatchObject([{ tag: 'lost', others: 999 }])
-  // They are still one row when nobody holds them any more, and a search for the process finds them.
+  // They are still one row when nobody holds them any more, and a search for the process finds
+  // them.
   expect(after.rows).toMatchObject([
     { groupedLockCount: 1000, state: 'free', lastHold: { end: 'lost' } },
   ])
-  expect((await watch(1, { text: after.rows[0]!.name })).rows.length).toBeGreaterThan(50)
-  const candidates = [program(), program()]
+  expect((await pollFor(1, { text: after.rows[0]!.name })).rows.length).toBeGreaterThan(50)
+  const candidates = [createProcess(), createProcess()]
   for (let term = 0; term < 20; term += 1) {
     const lease = await time.runUntilSettled(
       candidates[term % 2]!.locks.election('scheduler').acquire(),
     )
-    await watch(2)
+    await pollFor(2)
     await lease.release()
   }
-  expect((await watch(2)).incidents).toMatchObject([
+  expect((await pollFor(2)).incidents).toMatchObject([
     { tag: 'new leader', times: 20 },
     { tag: 'lost' },
   ])
@@ -488,7 +496,7 @@ test('many long waits do not push a loss out of the list', async () => {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-ui-'))
   onTestFinished(() => rmSync(folder, { recursive: true }))
   const file = join(folder, 'night.jsonl')
-  const { time, locks } = scene()
+  const { time, locks } = setUp()
   const runtime = time.runtime()
   const history = new History(runtime.wallMs(), file)
   const at = runtime.wallMs()
@@ -504,15 +512,15 @@ test('many long waits do not push a loss out of the list', async () => {
 })
 
 test('a job stays visible with its last success, which is listed rarely', async () => {
-  const { time, program, counts, watch } = scene()
-  const { locks } = program({ host: 'cron-1' })
-  await watch(1)
+  const { time, createProcess, counts, pollFor } = setUp()
+  const { locks } = createProcess({ host: 'cron-1' })
+  await pollFor(1)
   let finish = (): void => {}
   const running = locks
     .job('report', { every: '1mo' }, () => new Promise<void>((resolve) => (finish = resolve)))
     .run()
   const owner = expect.stringContaining('cron-1') as string
-  expect((await watch(3)).jobs).toEqual([
+  expect((await pollFor(3)).jobs).toEqual([
     {
       key: 'lock report',
       name: 'report',
@@ -523,51 +531,56 @@ test('a job stays visible with its last success, which is listed rarely', async 
   const { period } = await time.runUntilSettled(running)
   const done = { name: 'report', lastSuccess: { owner, dueAt: period.end.getTime() } }
   // The end of a run is followed by a read of that job, without a listing.
-  expect((await watch(2)).jobs).toMatchObject([done])
+  expect((await pollFor(2)).jobs).toMatchObject([done])
   expect(counts.jobLists).toBe(1)
-  await watch(100)
+  await pollFor(100)
   expect(counts.jobLists).toBeLessThanOrEqual(11)
   await time.advance(2 * 3_600_000)
-  expect(await watch(1)).toMatchObject({ title: 'Nothing is locked', rows: [], jobs: [done] })
-  expect((await watch(1, { text: 'other' })).jobs).toEqual([])
+  expect(await pollFor(1)).toMatchObject({ title: 'Nothing is locked', rows: [], jobs: [done] })
+  expect((await pollFor(1, { text: 'other' })).jobs).toEqual([])
   await time.runUntilSettled(locks.resetJob('report'))
-  expect((await watch(12)).jobs).toEqual([])
+  expect((await pollFor(12)).jobs).toEqual([])
 })
 
 test('an overdue run is an alert and one incident, and sorts before other jobs', async () => {
-  const { time, program, watch } = scene()
-  const { locks } = program({ host: 'cron-1' })
+  const { time, createProcess, pollFor } = setUp()
+  const { locks } = createProcess({ host: 'cron-1' })
   await time.runUntilSettled(locks.job('backup', { every: '1m' }, () => {}).run())
   void locks.job('sync', { every: '1m' }, () => new Promise(() => {})).run()
-  expect((await watch(50)).title).toMatch(/^No problems/)
-  const snapshot = await watch(30)
+  expect((await pollFor(50)).title).toMatch(/^No problems/)
+  const snapshot = await pollFor(30)
   expect(snapshot).toMatchObject({
     title: 'sync is overdue',
     stuckLockCount: 1,
     alerts: [{ state: 'overdue', details: expect.stringContaining('cron-1') as string }],
     jobs: [{ name: 'sync', run: { isOverdue: true } }, { name: 'backup' }],
   })
-  expect(tagsIn(snapshot)).toEqual(['overdue'])
+  expect(getIncidentTags(snapshot)).toEqual(['overdue'])
 })
 
 const JOB = { open: 'lock job' }
 
-test('each end of a hold has the word for what was seen', async () => {
-  const { watch, program, store, time } = scene()
-  const [first, dying, taken, unseen] = [program(), program(), program(), program()]
-  const operator = program({ host: 'bastion-1' })
+test('the end of each hold is classified by what the poller observed', async () => {
+  const { pollFor, createProcess, store, time } = setUp()
+  const [first, doomed, forceReleased, unseen] = [
+    createProcess(),
+    createProcess(),
+    createProcess(),
+    createProcess(),
+  ]
+  const operator = createProcess({ host: 'bastion-1' })
   const lease = await first.locks.acquire('job')
-  await watch(3, JOB)
+  await pollFor(3, JOB)
   await lease.release()
-  expect(endsIn(await watch(3, JOB))).toEqual(['released'])
+  expect(getHoldEndings(await pollFor(3, JOB))).toEqual(['released'])
 
-  const lost = await dying.locks.acquire('job')
-  await watch(3, JOB)
-  dying.kill()
-  const next = taken.locks.acquire('job')
-  const after = await watch(40, JOB)
-  expect(endsIn(after)).toEqual(['lost', 'released'])
-  expect(tagsIn(after)).toEqual(['lost'])
+  const lost = await doomed.locks.acquire('job')
+  await pollFor(3, JOB)
+  doomed.kill()
+  const next = forceReleased.locks.acquire('job')
+  const after = await pollFor(40, JOB)
+  expect(getHoldEndings(after)).toEqual(['lost', 'released'])
+  expect(getIncidentTags(after)).toEqual(['lost'])
   expect(lost.fencingToken).toBe(BigInt(after.detail!.pastHolds[0]!.fencingToken))
   // An exclusive lock has one holder at a time.
   expect(after.detail!.pastHolds[0]!.to).toBeLessThanOrEqual(after.detail!.holders[0]!.since)
@@ -575,27 +588,34 @@ test('each end of a hold has the word for what was seen', async () => {
   expect(
     await time.runUntilSettled(operator.locks.forceRelease('job', (await next).fencingToken)),
   ).toBe(true)
-  const took = await watch(3, JOB)
-  expect(endsIn(took)).toEqual(['taken away', 'lost', 'released'])
-  const byWhom = expect.stringMatching(/^bastion-1 .* force-released it from /) as string
-  expect(took.incidents[0]).toMatchObject({ tag: 'taken away', key: 'lock job', text: byWhom })
+  const afterForceRelease = await pollFor(3, JOB)
+  expect(getHoldEndings(afterForceRelease)).toEqual(['taken away', 'lost', 'released'])
+  const operatorText = expect.stringMatching(/^bastion-1 .* force-released it from /) as string
+  expect(afterForceRelease.incidents[0]).toMatchObject({
+    tag: 'taken away',
+    key: 'lock job',
+    text: operatorText,
+  })
 
   // It is released while the page cannot reach the server.
   await time.runUntilSettled(unseen.locks.acquire('job'))
-  await watch(3, JOB)
+  await pollFor(3, JOB)
   unseen.kill()
-  store.isAway = true
-  expect(await watch(40, JOB)).toMatchObject({ title: 'The server is not responding', alerts: [] })
-  store.isAway = false
-  const back = await watch(3, JOB)
-  expect(endsIn(back)).toEqual(['not seen', 'taken away', 'lost', 'released'])
-  expect(tagsIn(back)).toEqual(['no answer', 'taken away', 'lost'])
+  store.isDown = true
+  expect(await pollFor(40, JOB)).toMatchObject({
+    title: 'The server is not responding',
+    alerts: [],
+  })
+  store.isDown = false
+  const afterRecovery = await pollFor(3, JOB)
+  expect(getHoldEndings(afterRecovery)).toEqual(['not seen', 'taken away', 'lost', 'released'])
+  expect(getIncidentTags(afterRecovery)).toEqual(['no answer', 'taken away', 'lost'])
 
   // Nobody held a lock meanwhile.
-  store.isAway = true
-  await watch(5, JOB)
-  store.isAway = false
-  expect((await watch(3, JOB)).incidents[0]).toMatchObject({
+  store.isDown = true
+  await pollFor(5, JOB)
+  store.isDown = false
+  expect((await pollFor(3, JOB)).incidents[0]).toMatchObject({
     tag: 'no answer',
     text: expect.stringMatching(/\w\.$/) as string,
   })
@@ -605,11 +625,11 @@ test('a frozen process and a dead one both lose their lock, and only one of them
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-ui-'))
   onTestFinished(() => rmSync(folder, { recursive: true }))
   const file = join(folder, 'night.jsonl')
-  const { time, store, others } = scene()
+  const { time, store, peer } = setUp()
   const [dead, frozen] = [time.runtime(), time.runtime()]
-  const shop = connect(store.now, { runtime: frozen })
-  const board = new LockPoller(others, undefined, time.runtime(), file)
-  await connect(store.now, { runtime: dead }).acquire('import')
+  const shop = connect(store.backend, { runtime: frozen })
+  const board = new LockPoller(peer, undefined, time.runtime(), file)
+  await connect(store.backend, { runtime: dead }).acquire('import')
   await shop.acquire('payout')
   await time.advance(2000)
   dead.kill()
@@ -633,7 +653,7 @@ test('a frozen process and a dead one both lose their lock, and only one of them
     ['lost', 'lock import', false],
     ['lost', 'lock payout', true],
   ])
-  void others.acquire('payout')
+  void peer.acquire('payout')
   await time.advance(70_000)
   const { title } = await time.runUntilSettled(board.snapshot({}, false))
   expect(title).toMatch(
@@ -642,35 +662,35 @@ test('a frozen process and a dead one both lose their lock, and only one of them
 })
 
 test('a hold that ends because the server restarts without its data is not shown as released', async () => {
-  const { watch, program, loseData, store } = scene()
-  await program().locks.acquire('job')
-  await watch(10, JOB)
-  store.isAway = true
-  await watch(3, JOB)
+  const { pollFor, createProcess, loseData, store } = setUp()
+  await createProcess().locks.acquire('job')
+  await pollFor(10, JOB)
+  store.isDown = true
+  await pollFor(3, JOB)
   loseData()
-  store.isAway = false
-  const after = await watch(10, JOB)
+  store.isDown = false
+  const after = await pollFor(10, JOB)
   expect(after.detail).toMatchObject({ holders: [] })
-  expect(endsIn(after)).toEqual(['not seen'])
+  expect(getHoldEndings(after)).toEqual(['not seen'])
 })
 
 test('two dead processes of one machine are one finding', async () => {
-  const { watch, program } = scene()
-  const both = [program({ host: 'db-1' }), program({ host: 'db-1' })]
-  for (const [index, { locks }] of both.entries()) await locks.acquire(`job-${index}`)
-  await watch(3)
-  for (const { kill } of both) kill()
-  expect((await watch(20)).title).toBe('2 processes of db-1 have stopped renewing')
+  const { pollFor, createProcess } = setUp()
+  const processes = [createProcess({ host: 'db-1' }), createProcess({ host: 'db-1' })]
+  for (const [index, { locks }] of processes.entries()) await locks.acquire(`job-${index}`)
+  await pollFor(3)
+  for (const { kill } of processes) kill()
+  expect((await pollFor(20)).title).toBe('2 processes of db-1 have stopped renewing')
 })
 
 test('a process with two labels has one name, and what it has lost shows since when it was silent', async () => {
-  const { watch, program } = scene()
-  const { locks, kill } = program({ host: 'shop-1' })
+  const { pollFor, createProcess } = setUp()
+  const { locks, kill } = createProcess({ host: 'shop-1' })
   for (const label of ['month end', 'cron']) await locks.acquire(label, { label })
-  await watch(3)
+  await pollFor(3)
   kill()
-  expect((await watch(20)).title).toMatch(/^shop-1 pid \d+ has stopped renewing$/)
-  const { incidents, rows, lockCountInWindow } = await watch(20)
+  expect((await pollFor(20)).title).toMatch(/^shop-1 pid \d+ has stopped renewing$/)
+  const { incidents, rows, lockCountInWindow } = await pollFor(20)
   // It also says which other locks are affected, and names the first one with its own label.
   const text = expect.stringMatching(/^shop-1 pid \d+ \(cron\) did not renew for 30 s/) as string
   expect(incidents).toMatchObject([{ key: 'lock cron', others: 1, text }])
@@ -684,39 +704,39 @@ test('a process with two labels has one name, and what it has lost shows since w
 })
 
 test('two processes that lose the same lock, one after the other, are two events', async () => {
-  const { watch, program } = scene()
+  const { pollFor, createProcess } = setUp()
   for (const host of ['shop-1', 'shop-2']) {
-    const { locks, kill } = program({ host })
+    const { locks, kill } = createProcess({ host })
     await locks.acquire('job')
-    await watch(3)
+    await pollFor(3)
     kill()
-    await watch(40)
+    await pollFor(40)
   }
-  const { incidents, title } = await watch(1)
+  const { incidents, title } = await pollFor(1)
   expect(title).toMatch(/^Recently, one lock was lost\. /)
   const lostBy = (host: string): unknown =>
     expect.stringMatching(new RegExp(`^${host} .* did not renew`))
   expect(incidents).toMatchObject([{ text: lostBy('shop-2') }, { text: lostBy('shop-1') }])
 })
 
-test('after the server has lost its data, a long wait is not told again', async () => {
-  const { watch, program, loseData } = scene()
-  const [holder, caller] = [program(), program()]
+test('after the server has lost its data, a long wait is not reported again', async () => {
+  const { pollFor, createProcess, loseData } = setUp()
+  const [holder, caller] = [createProcess(), createProcess()]
   await holder.locks.acquire('job')
   void caller.locks.acquire('job')
-  expect(tagsIn(await watch(70))).toEqual(['long wait'])
+  expect(getIncidentTags(await pollFor(70))).toEqual(['long wait'])
   loseData()
   await holder.locks.acquire('job')
-  const { incidents } = await watch(80)
+  const { incidents } = await pollFor(80)
   expect(incidents.map(({ tag, times = 1 }) => [tag, times])).toEqual([['long wait', 1]])
 })
 
-test('it says since when it watches, and when it did not', async () => {
-  const { watch, time, others } = scene()
-  await others.acquire('job')
-  const start = (await watch(2)).watchedSince
+test('it reports since when it has polled, and the gaps', async () => {
+  const { pollFor, time, peer } = setUp()
+  await peer.acquire('job')
+  const start = (await pollFor(2)).watchedSince
   await time.advance(3_600_000)
-  const later = await watch(1)
+  const later = await pollFor(1)
   expect(later.watchedSince).toBe(start)
   expect(later.incidents).toMatchObject([
     { tag: 'not watched', text: 'For 1h 0m, the dashboard did not poll the server.' },
@@ -724,69 +744,69 @@ test('it says since when it watches, and when it did not', async () => {
 })
 
 test('one caller that waits for over a minute is a finding, unless that is usual for the name, or it stands by', async () => {
-  const { watch, program, time } = scene()
-  const [holder, caller, standby] = [program(), program(), program()]
+  const { pollFor, createProcess, time } = setUp()
+  const [holder, caller, standby] = [createProcess(), createProcess(), createProcess()]
   const lease = await holder.locks.acquire('job')
   void holder.locks.election('leader').acquire()
   void standby.locks.election('leader').acquire()
   const stop = new AbortController()
   void caller.locks.acquire('job', { signal: stop.signal }).catch(() => {})
-  expect(await watch(50)).toMatchObject({ alerts: [], waiterCount: 1 })
-  const late = await watch(20)
+  expect(await pollFor(50)).toMatchObject({ alerts: [], waiterCount: 1 })
+  const late = await pollFor(20)
   expect(late.title).toMatch(/^job keeps .* waiting$/)
   expect(late.alerts).toHaveLength(1)
   // It gives up. That is in the list in the morning.
   stop.abort()
-  expect(tagsIn(await watch(3))).toEqual(['long wait'])
+  expect(getIncidentTags(await pollFor(3))).toEqual(['long wait'])
   await lease.release()
 
   // Each batch takes two minutes, and the next one always waits for it.
   const clock = time.runtime()
   const titles: string[] = []
   const run = () =>
-    void program().locks.run(
+    void createProcess().locks.run(
       'batch',
-      () => new Promise<void>((done) => void clock.after(120_000, done)),
+      () => new Promise<void>((resolve) => void clock.after(120_000, resolve)),
     )
   run()
   for (let batch = 0; batch < 5; batch += 1) {
     run()
-    titles.push((await watch(100)).title)
-    await watch(20)
+    titles.push((await pollFor(100)).title)
+    await pollFor(20)
   }
   expect(titles[0]).toMatch(/^batch keeps .* waiting$/)
   expect(titles[4]).toContain('one caller is waiting')
-  const { incidents } = await watch(1, { text: 'batch' })
+  const { incidents } = await pollFor(1, { text: 'batch' })
   expect(incidents).toMatchObject([
     { tag: 'long wait', text: expect.stringMatching(/^kept .* waiting/) as string },
   ])
 })
 
-test('callers that give up and ask again are kept waiting, too', async () => {
-  const { watch, program } = scene()
-  const [holder, caller] = [program(), program()]
+test('callers that time out and retry count as a long wait, too', async () => {
+  const { pollFor, createProcess } = setUp()
+  const [holder, caller] = [createProcess(), createProcess()]
   await holder.locks.acquire('page')
   let isOpen = true
-  const ask = async (): Promise<void> => {
+  const retryAcquire = async (): Promise<void> => {
     while (isOpen) await caller.locks.acquire('page', { wait: '10s' }).catch(() => {})
   }
-  void ask()
-  expect(await watch(50)).toMatchObject({ alerts: [], waiterCount: 1 })
-  const { title, alerts } = await watch(20)
+  void retryAcquire()
+  expect(await pollFor(50)).toMatchObject({ alerts: [], waiterCount: 1 })
+  const { title, alerts } = await pollFor(20)
   expect(title).toMatch(/^page keeps .* waiting$/)
   expect(alerts[0]!.details).toMatch(
     /^Callers have been waiting for 1:\d\d, and some have timed out or canceled\. /,
   )
   isOpen = false
-  await watch(20)
+  await pollFor(20)
 })
 
 test('if there are more names than the page reads, it does not say that all is well with them', async () => {
-  const { watch, locks } = scene()
+  const { pollFor, locks } = setUp()
   const leases = await Promise.all(
-    Array.from({ length: 10_001 }, (_, at) => locks.acquire(`order/${at}`)),
+    Array.from({ length: 10_001 }, (_, index) => locks.acquire(`order/${index}`)),
   )
-  expect(await watch(1)).toMatchObject({
+  expect(await pollFor(1)).toMatchObject({
     title:
       'No problems in the 10,000 names that this page reads: 10,000 locks are held, and no caller is waiting',
     isPartial: true,
@@ -827,9 +847,9 @@ test('the handler works below any path', async () => {
     url: 'postgres://u@h/db?password=abc&sslmode=require',
     allowRelease: true,
   })
-  const shows = async (path: string, init?: RequestInit): Promise<Response> =>
+  const getSecret = async (path: string, init?: RequestInit): Promise<Response> =>
     secret(new Request(`http://host${path}`, init))
-  expect(await (await shows('/data')).json()).toMatchObject({
+  expect(await (await getSecret('/data')).json()).toMatchObject({
     server: 'postgres://u@h/db?…&sslmode=require',
   })
   expect(() => ui(undefined as never)).toThrow('ui needs a lock client')
@@ -839,33 +859,33 @@ test('the handler works below any path', async () => {
 })
 
 test('the timeline is as short as what there is to show, and a chosen one has its usual length', async () => {
-  const { time, board, others } = scene()
-  await others.acquire('a')
-  const shown = async (query = {}): Promise<number> => {
-    const { from, to } = await time.runUntilSettled(board.snapshot(query, false))
+  const { time, poller, peer } = setUp()
+  await peer.acquire('a')
+  const getWindowSeconds = async (query = {}): Promise<number> => {
+    const { from, to } = await time.runUntilSettled(poller.snapshot(query, false))
     return Math.round((to - from) / 1000)
   }
-  const lengths = [await shown()]
+  const lengths = [await getWindowSeconds()]
   for (const seconds of [30, 60, 120, 3600]) {
     await time.advance(seconds * 1000)
-    lengths.push(await shown())
+    lengths.push(await getWindowSeconds())
   }
   expect(lengths).toEqual([20, 35, 103, 257, 900])
-  expect(await shown({ minutes: '60' })).toBe(3600)
+  expect(await getWindowSeconds({ minutes: '60' })).toBe(3600)
   // A click into the last 24 hours.
   await time.advance(1000)
-  expect(await shown({ to: '1000000' })).toBe(900)
+  expect(await getWindowSeconds({ to: '1000000' })).toBe(900)
 })
 
 test('a window in the past has the locks of that time, and a lost one comes first', async () => {
   const time = simulatedTime()
-  const dying = time.runtime()
+  const doomed = time.runtime()
   const shared = memoryBackend({ clocks: time.runtime() })
   const [healthy, frozen] = [
     connect(shared, { runtime: time.runtime() }),
-    connect(shared, { runtime: dying }),
+    connect(shared, { runtime: doomed }),
   ]
-  const own = new LockPoller(
+  const poller = new LockPoller(
     connect(shared, { runtime: time.runtime() }),
     undefined,
     time.runtime(),
@@ -874,13 +894,13 @@ test('a window in the past has the locks of that time, and a lost one comes firs
   await frozen.acquire('z')
   await healthy.acquire('a')
   await time.advance(2000)
-  dying.kill()
+  doomed.kill()
   await time.advance(60_000)
-  const { at } = await time.runUntilSettled(own.snapshot({}, false))
+  const { at } = await time.runUntilSettled(poller.snapshot({}, false))
   await time.advance(3_600_000)
   for (const name of ['later', 'z']) await healthy.acquire(name)
   await time.advance(2000)
-  const { rows } = await time.runUntilSettled(own.snapshot({ to: String(at) }, false))
+  const { rows } = await time.runUntilSettled(poller.snapshot({ to: String(at) }, false))
   expect(rows.map(({ name }) => name)).toEqual(['z', 'a'])
   // Somebody else holds it now.
   expect(rows[0]).toMatchObject({ state: 'free', lastHold: { end: 'lost' } })
@@ -888,14 +908,14 @@ test('a window in the past has the locks of that time, and a lost one comes firs
 })
 
 test('a detached lease raises no alert, and its expiry is not an incident', async () => {
-  const { time, program, watch } = scene()
-  const { locks, kill } = program()
+  const { time, createProcess, pollFor } = setUp()
+  const { locks, kill } = createProcess()
   await time.runUntilSettled(locks.acquire('seat', { detached: true, ttl: '10m' }))
   await time.runUntilSettled(locks.acquire('other', { detached: true, ttl: '10m' }))
   kill()
   const open = { open: 'lock seat' }
   await time.advance(500_000)
-  const { alerts, detail } = await watch(2, open)
+  const { alerts, detail } = await pollFor(2, open)
   expect(alerts).toEqual([])
   expect(detail).toMatchObject({ state: 'held', otherLocks: [] })
   expect(detail!.holders[0]).toMatchObject({
@@ -903,22 +923,26 @@ test('a detached lease raises no alert, and its expiry is not an incident', asyn
     releaseCommand: expect.stringContaining('--force'),
   })
   expect(detail!.holders[0]).not.toHaveProperty('livenessCommand')
-  const later = await watch(110, open)
-  expect([endsIn(later), tagsIn(later), later.lostLeaseCount]).toEqual([['expired'], [], 0])
+  const later = await pollFor(110, open)
+  expect([getHoldEndings(later), getIncidentTags(later), later.lostLeaseCount]).toEqual([
+    ['expired'],
+    [],
+    0,
+  ])
 })
 
 test('a long wait for a detached lease says when it expires, and blames no process', async () => {
-  const { time, program, watch } = scene()
-  const [holder, waiter] = [program().locks, program().locks]
+  const { time, createProcess, pollFor } = setUp()
+  const [holder, waiter] = [createProcess().locks, createProcess().locks]
   const { token } = await time.runUntilSettled(holder.acquire('a', { detached: true, ttl: '10m' }))
   await time.runUntilSettled(holder.acquire('b', { detached: true, ttl: '10m' }))
   for (const name of ['a', 'b']) void waiter.acquire(name)
-  const { alerts } = await watch(70)
+  const { alerts } = await pollFor(70)
   expect(alerts.map(({ subject, process }) => [subject, process])).toEqual([
     ['a', undefined],
     ['b', undefined],
   ])
   expect(alerts[0]!.details).toMatch(/The lease is detached, and expires in 8:5\d\./)
   await time.runUntilSettled(holder.release('a', token))
-  expect(endsIn(await watch(3, { open: 'lock a' }))).toEqual(['released'])
+  expect(getHoldEndings(await pollFor(3, { open: 'lock a' }))).toEqual(['released'])
 })

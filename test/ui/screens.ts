@@ -10,12 +10,12 @@ import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { chromium } from 'playwright-core'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { Evening, dayBefore } from './demo-workload.ts'
+import { DemoWorkload, writeDemoHistory } from './demo-workload.ts'
 
 const server = await RedisServer.start()
 const folder = mkdtempSync(join(tmpdir(), 'holdfast-screens-'))
 const file = join(folder, 'day')
-dayBefore(file)
+writeDemoHistory(file)
 const ui = spawn(
   process.execPath,
   ['bin/holdfast.cjs', 'ui', '--url', server.url, '--history-file', file],
@@ -24,7 +24,7 @@ const ui = spawn(
   },
 )
 const [address] = (await once(ui.stdout, 'data')) as [Buffer]
-await new Evening(server.url).begin()
+await new DemoWorkload(server.url).start()
 const browser = await chromium.launch({ executablePath: '/usr/bin/chromium' })
 const page = await browser.newPage({
   viewport: { width: 1200, height: 860 },

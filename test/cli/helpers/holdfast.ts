@@ -11,7 +11,9 @@ export { until }
 export const BIN: string = resolve('bin/holdfast.cjs')
 
 const hoursToNoon = 12 - new Date().getUTCHours()
-/** A time zone in which it is about noon. The sign of an `Etc` zone is the inverse of its offset. */
+/**
+ * A time zone in which it is about noon. The sign of an `Etc` zone is the inverse of its offset.
+ */
 export const NOON_ZONE: string = `Etc/GMT${hoursToNoon > 0 ? '-' : '+'}${Math.abs(hoursToNoon)}`
 /** The options of a daily job whose period does not end during a test. */
 export const DAILY: readonly string[] = ['--every', '1d', '--time-zone', NOON_ZONE]
@@ -114,8 +116,8 @@ export class CliSandbox {
   }
 
   /**
-   * Starts a holder that exits with 0 after `finishHolder()`. Resolves once it holds the lock and has written
-   * the files `fence` and `pid`.
+   * Starts a holder that exits with 0 after `finishHolder()`. Resolves once it holds the lock and
+   * has written the files `fence` and `pid`.
    */
   async startHolder(name: string, ...options: readonly string[]): Promise<CliProcess> {
     const command = this.sh(name, HOLDER_SCRIPT, ...options)

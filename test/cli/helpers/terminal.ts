@@ -20,12 +20,12 @@ export class Terminal {
     this.#tmux('-f', '/dev/null', 'new-session', '-d', '-x', String(columns), '-y', '24', shell)
     onTestFinished(() => void spawnSync('tmux', ['-S', this.#socket, 'kill-server']))
     // Wait for the first prompt, because the shell may drop earlier keys.
-    while (!this.screen.startsWith('.')) pause()
+    while (!this.screen.startsWith('.')) sleepSync()
     this.type(
       `hf() { ${process.execPath} ${BIN} run --url '${sandbox.url}' "$@"; }; PS1='$ '; clear`,
     )
     // Wait until the screen is cleared, because the clearing would also remove newer text.
-    while (!this.screen.startsWith('$')) pause()
+    while (!this.screen.startsWith('$')) sleepSync()
   }
 
   /** Type a line and press Enter. */
@@ -61,6 +61,6 @@ export class Terminal {
   }
 }
 
-function pause(): void {
+function sleepSync(): void {
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 20)
 }
