@@ -32,7 +32,7 @@ import { home } from './lib/home.ts'
 import { getLatency } from './lib/latency.ts'
 import { formatHead, formatNumber, formatRow, replaceRows, updatePage } from './lib/page.ts'
 import { cpuOfServers } from './lib/cpu.ts'
-import { ensurePeers, pinned } from './lib/peers.ts'
+import { ensurePeers, readPinnedVersions } from '../harness/peers.ts'
 import type { Worker } from './lib/processes.ts'
 import { median } from './lib/processes.ts'
 import { MAX_LOAD, measureScale } from './lib/scale.ts'
@@ -102,7 +102,7 @@ const CROWD_ROUNDS = Math.min(ROUNDS, 3)
 async function costOf(worker: Worker, all: Workers): Promise<number[]> {
   const pids = all.map(({ pid }) => pid)
   const before = cpuOfServers(pids)
-  const { pairs, us, cpuUs } = await worker.ask<Cost>('one', TURN)
+  const { pairs, us, cpuUs } = await worker.call<Cost>('one', TURN)
   return [us, cpuUs / pairs, (cpuOfServers(pids) - before) / pairs]
 }
 
@@ -111,11 +111,11 @@ async function costOf(worker: Worker, all: Workers): Promise<number[]> {
  * waiters each. Every waiter releases as soon as it is granted the lock.
  */
 async function handOvers([holder, ...others]: Workers, count: number): Promise<number> {
-  await holder!.ask('hold')
-  await Promise.all(others.map((worker) => worker.ask('wait', { count: count / others.length })))
+  await holder!.call('hold')
+  await Promise.all(others.map((worker) => worker.call('wait', { count: count / others.length })))
   await sleep(100 + count / 2)
-  const start = await holder!.ask<number>('release')
-  const served = await Promise.all(others.map((worker) => worker.ask<number>('served')))
+  const start = await holder!.call<number>('release')
+  const served = await Promise.all(others.map((worker) => worker.call<number>('served')))
   return (count / (Math.max(...served) - start)) * 1e9
 }
 
@@ -123,7 +123,7 @@ async function handOvers([holder, ...others]: Workers, count: number): Promise<n
 async function crowdOf(workers: Workers, callers: number): Promise<number> {
   const start = performance.now()
   await Promise.all(
-    workers.map((worker) => worker.ask('crowd', { count: callers / workers.length })),
+    workers.map((worker) => worker.call('crowd', { count: callers / workers.length })),
   )
   return (performance.now() - start) / 1000
 }
@@ -141,17 +141,17 @@ function compareOn(group: Group): Promise<string[]> {
       if (remote[0]) remoteWorkers.set(name, remote[0])
       // Warm up the waiting processes too. Each uses its own lock names.
       await Promise.all([
-        ...own.map((worker) => worker.ask('names', { ...WARM, count: NAMES })),
-        ...remote.map((worker) => worker.ask('names', { ...WARM, count: 8 })),
+        ...own.map((worker) => worker.call('names', { ...WARM, count: NAMES })),
+        ...remote.map((worker) => worker.call('names', { ...WARM, count: 8 })),
       ])
-      await Promise.all([own[0]!, ...remote].map((worker) => worker.ask('one', WARM)))
+      await Promise.all([own[0]!, ...remote].map((worker) => worker.call('one', WARM)))
     }
     const all = [...[...workers.values()].flat(), ...remoteWorkers.values()]
     const first = (name: string): Worker => workers.get(name)![0]!
     const measures = [
       (name: string) => costOf(first(name), all),
-      async (name: string) => [(await remoteWorkers.get(name)?.ask<Cost>('one', TURN))?.us ?? NaN],
-      async (name: string) => [await first(name).ask<number>('names', { ...TURN, count: NAMES })],
+      async (name: string) => [(await remoteWorkers.get(name)?.call<Cost>('one', TURN))?.us ?? NaN],
+      async (name: string) => [await first(name).call<number>('names', { ...TURN, count: NAMES })],
       // In-memory locks are not shared between processes.
       ...[10, 100].map((count) => async (name: string) => [
         group === 'memory' ? NaN : await handOvers(workers.get(name)!, count),
@@ -227,7 +227,7 @@ function printTable(columns: readonly string[], rows: readonly string[]): void {
 
 for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1))
 ensurePeers((text) => console.error(text))
-const versions = Object.entries(pinned()).map((pair) => pair.join(' '))
+const versions = Object.entries(readPinnedVersions()).map((pair) => pair.join(' '))
 console.log(`Node ${process.versions.node}, ${os.cpus().length} cores; ${versions.join(', ')}\n`)
 const named = groups.filter((group) => positionals.includes(group))
 if (positionals.includes('scale')) {

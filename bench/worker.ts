@@ -3,7 +3,7 @@ import { setImmediate as nextLoopIteration, setTimeout as sleep } from 'node:tim
 import type { Locker, Open, Location } from './lib/contestant.ts'
 import type { Group } from './lib/groups.ts'
 import { GROUPS } from './lib/groups.ts'
-import { median, now, serve } from './lib/processes.ts'
+import { median, now, serveJobs } from './lib/processes.ts'
 
 const [group, name = '', location = ''] = process.argv.slice(2)
 const contestants: Readonly<Record<string, Open>> = GROUPS[group as Group]
@@ -54,7 +54,7 @@ let nameCount = 0
 let held: unknown
 let waiting: readonly Promise<number>[] = []
 
-serve(
+serveJobs(
   {
     /** Runs sequential acquire/release pairs on an uncontended name. */
     async one({ ms }: Turn): Promise<Cost> {

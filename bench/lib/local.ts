@@ -2,7 +2,7 @@
 import { join } from 'node:path'
 import type { Open } from './contestant.ts'
 import { POLL_INTERVAL_MS, holdfast } from './contestant.ts'
-import { peers } from './peers.ts'
+import { peers } from '../../harness/peers.ts'
 
 function asyncMutex(): ReturnType<Open> {
   const { Mutex } = peers('async-mutex') as { Mutex: new () => { acquire(): Promise<() => void> } }

@@ -3,7 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { Redis } from 'ioredis'
 import type { Open, Location } from './contestant.ts'
 import { POLL_INTERVAL_MS, ACQUIRE_TIMEOUT_MS, TTL_MS, holdfast, hostsOf } from './contestant.ts'
-import { peers } from './peers.ts'
+import { peers } from '../../harness/peers.ts'
 
 async function clientOf({ ports: [port] }: Location): Promise<Redis> {
   const client = new Redis(port!, { lazyConnect: true })

@@ -101,9 +101,9 @@ function canFinish(load: number, previous: Point | undefined): boolean {
 
 async function measurePoint(worker: Worker, load: number): Promise<Point> {
   try {
-    await worker.ask('load', WARM_UP)
+    await worker.call('load', WARM_UP)
     const result = await Promise.race([
-      worker.ask<LoadResult>('load', { callers: load, minMs: MIN_MS, limitMs: LIMIT_MS }),
+      worker.call<LoadResult>('load', { callers: load, minMs: MIN_MS, limitMs: LIMIT_MS }),
       sleep(LIMIT_MS + REPORT_MS, undefined, { ref: false }),
     ])
     if (result === undefined) return { load, status: 'unresponsive' }

@@ -2,14 +2,15 @@
 import { mkdtempSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { createConnection } from 'mysql2/promise'
+import { queryMysql } from '../../harness/servers/admin.ts'
 import {
   DatabaseServer,
   MARIADB,
   MONGODB,
   SYNCED_POSTGRES,
+  withArgs,
 } from '../../harness/servers/database.ts'
-import { Etcd } from '../../harness/servers/etcd.ts'
+import { ETCD_DEFAULTS, Etcd } from '../../harness/servers/etcd.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { buildGoProgram } from './go.ts'
@@ -51,30 +52,22 @@ const SERVERS: Readonly<Record<Group, () => Promise<readonly Server[]>>> = {
   file: async () => [],
   redis: async () => [await RedisServer.start()],
   etcd: async () => {
-    // etcd's defaults. Shorter timeouts cause constant leader elections on a busy machine.
-    const etcd = await Etcd.start(3, {
-      args: ['--heartbeat-interval=100', '--election-timeout=1000'],
-    })
+    const etcd = await Etcd.start(3, ETCD_DEFAULTS)
     return etcd.members.map(({ port }, index) => ({
       port,
       end: async () => (index === 0 ? etcd.end() : undefined),
     }))
   },
-  postgres: async () => {
-    const args: typeof SYNCED_POSTGRES.args = (...location) => [
-      ...SYNCED_POSTGRES.args(...location),
-      `--max_connections=${CONNECTIONS}`,
-    ]
-    return [await DatabaseServer.start({ ...SYNCED_POSTGRES, args })]
-  },
+  postgres: async () => [
+    await DatabaseServer.start(withArgs(SYNCED_POSTGRES, `--max_connections=${CONNECTIONS}`)),
+  ],
   mysql: async () => {
-    const { server, url } = await startMariadb()
-    const connection = await createConnection(url)
+    const { server } = await startMariadb()
     // Undo the test helper's setting, which flushes every dirty page immediately.
-    await connection.query(
+    await queryMysql(
+      server.port,
       `SET GLOBAL max_connections = ${CONNECTIONS}, GLOBAL innodb_max_dirty_pages_pct = DEFAULT`,
     )
-    await connection.end()
     return [server]
   },
   mongodb: async () => [await DatabaseServer.start(MONGODB)],

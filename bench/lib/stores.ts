@@ -6,7 +6,7 @@ import { createConnection, createPool } from 'mysql2/promise'
 import pg from 'pg'
 import type { Open, Location } from './contestant.ts'
 import { POLL_INTERVAL_MS, TTL_MS, holdfast, hostsOf } from './contestant.ts'
-import { peers } from './peers.ts'
+import { peers } from '../../harness/peers.ts'
 import { verrou } from './redis.ts'
 
 const getPostgresUrl = (location: Location): string =>

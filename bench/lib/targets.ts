@@ -89,14 +89,14 @@ async function measureTarget(
   ].map((side) => ({ ...side, rates: [] as number[] }))
   // Many callers reach the thresholds of the JIT compiler sooner than one.
   const warmUp = { count: Math.max(callers, 64), ms: warmUpMs }
-  await Promise.all(sides.map(({ worker, job }) => worker.ask(job, warmUp)))
+  await Promise.all(sides.map(({ worker, job }) => worker.call(job, warmUp)))
   for (let round = 0; round < rounds; round += 1) {
     await compact()
     for (const { worker, job, rates } of round % 2 === 0 ? sides : sides.toReversed())
       rates.push(
         callers === 1
-          ? 1e6 / (await worker.ask<Cost>('one', { ms: turnMs })).us
-          : await worker.ask<number>(job, { count: callers, ms: turnMs }),
+          ? 1e6 / (await worker.call<Cost>('one', { ms: turnMs })).us
+          : await worker.call<number>(job, { count: callers, ms: turnMs }),
       )
   }
   await Promise.all(sides.map(({ worker }) => worker.end()))

@@ -25,7 +25,7 @@ import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
 import { updatePage } from '../lib/page.ts'
-import { ensurePeers, pinned } from '../lib/peers.ts'
+import { ensurePeers, readPinnedVersions } from '../../harness/peers.ts'
 import type { Library } from './libraries.ts'
 import { measure } from './measure.ts'
 import type { Row, Sample } from './results.ts'
@@ -186,7 +186,7 @@ function describeEnvironment(backend: string, hasPeers: boolean): string | undef
   if (error) return undefined
   return [
     `${/MariaDB|Valkey/.exec(stdout)?.[0] ?? title} ${/\d+\.\d+(\.\d+)?(?=[\s-])/.exec(stdout)?.[0]}`,
-    ...(hasPeers && peer ? [`${peer} ${pinned()[peer]}`] : []),
+    ...(hasPeers && peer ? [`${peer} ${readPinnedVersions()[peer]}`] : []),
     `Node.js ${process.versions.node} on ${availableParallelism()} cores`,
   ].join(', ')
 }

@@ -1,10 +1,8 @@
 /** Starts the servers on which events happen. */
-import { MongoClient } from 'mongodb'
-import type { RowDataPacket } from 'mysql2/promise'
-import { createConnection } from 'mysql2/promise'
-import { Client } from 'pg'
+import { commandMongodb, queryMysql, queryPostgres } from '../../harness/servers/admin.ts'
 import {
   DatabaseServer,
+  withArgs,
   SECURED_MARIADB,
   MONGODB_MEMBER,
   POSTGRES,
@@ -12,7 +10,7 @@ import {
   postgresStandby,
   initiateReplicaSet,
 } from '../../harness/servers/database.ts'
-import { Etcd } from '../../harness/servers/etcd.ts'
+import { ETCD_DEFAULTS, Etcd } from '../../harness/servers/etcd.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import {
@@ -61,21 +59,13 @@ export interface ReplicatedServer extends SingleServer {
   promote(): Promise<unknown>
 }
 
-type ServerSpec = typeof POSTGRES
-
 /** The time after which Sentinel and Redis Cluster fail over. MongoDB's helper uses the same. */
 const FAILURE_TIMEOUT_MS = 3000
-/** etcd's defaults, in place of the shorter timeouts of the tests. */
-const ETCD_DEFAULTS = { args: ['--heartbeat-interval=100', '--election-timeout=1000'] }
 /** By default, a member that shuts down refuses new connections for 15 s first. */
 const MONGOD = withArgs(
   MONGODB_MEMBER,
   '--setParameter=shutdownTimeoutMillisForSignaledShutdown=100',
 )
-
-function withArgs(spec: ServerSpec, ...args: string[]): ServerSpec {
-  return { ...spec, args: (directory, port) => [...spec.args(directory, port), ...args] }
-}
 
 function fromRedis(server: RedisServer): Server {
   return {
@@ -177,16 +167,6 @@ function describePostgres(port: number): Deployment {
   return { url, probes: [probePostgres(url)] }
 }
 
-export async function queryPostgres(port: number, database: string, sql: string): Promise<void> {
-  const client = new Client({ host: '127.0.0.1', port, user: 'test', database })
-  await client.connect()
-  try {
-    await client.query(sql)
-  } finally {
-    await client.end()
-  }
-}
-
 export async function startPostgres(own: Own): Promise<SingleServer> {
   const server = own(await DatabaseServer.start(POSTGRES))
   return addEndpoint(own, fromDatabase(server, 'SIGINT'), describePostgres)
@@ -196,7 +176,7 @@ export async function startReplicatedPostgres(own: Own): Promise<ReplicatedServe
   const primary = await startPostgres(own)
   const replication = own(await TcpProxy.start(primary.server.port))
   const { port } = own(await DatabaseServer.start(postgresStandby(replication.port)))
-  const promote = (): Promise<void> => queryPostgres(port, 'postgres', 'SELECT pg_promote()')
+  const promote = (): Promise<void> => queryPostgres(port, 'SELECT pg_promote()')
   return { ...primary, replication, replicaPort: port, promote }
 }
 
@@ -212,21 +192,6 @@ export async function startPgbouncer(own: Own): Promise<SingleServer> {
 function describeMysql(port: number): Deployment {
   const url = `mysql://root@127.0.0.1:${port}/shop`
   return { url, probes: [probeMysql(url)] }
-}
-
-/** Returns the first row of the last statement. */
-async function queryMysql(
-  port: number,
-  ...statements: string[]
-): Promise<RowDataPacket | undefined> {
-  const connection = await createConnection(`mysql://root@127.0.0.1:${port}`)
-  try {
-    let rows: RowDataPacket[] = []
-    for (const sql of statements) [rows] = await connection.query<RowDataPacket[]>(sql)
-    return rows[0]
-  } finally {
-    await connection.end()
-  }
 }
 
 const CREATE_PROBE_TABLE = 'CREATE TABLE shop.probe (value INT)'
@@ -274,18 +239,6 @@ export async function startReplicatedMysql(own: Own): Promise<ReplicatedServer> 
 }
 
 // MongoDB
-
-export async function commandMongodb(
-  port: number,
-  command: object,
-): Promise<Record<string, unknown>> {
-  const client = new MongoClient(`mongodb://127.0.0.1:${port}/?directConnection=true`)
-  try {
-    return await client.db('admin').command(command)
-  } finally {
-    await client.close()
-  }
-}
 
 export async function startMongodb(own: Own): Promise<SingleServer> {
   const server = own(await DatabaseServer.start({ ...MONGOD, afterStart: initiateReplicaSet }))

@@ -2,7 +2,7 @@
 import { subscribe } from 'node:diagnostics_channel'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type * as Holdfast from '../../src/index.ts'
-import { peers } from '../lib/peers.ts'
+import { peers } from '../../harness/peers.ts'
 import { getHashTag } from './workload.ts'
 
 export type Library = 'holdfast' | 'redis-semaphore' | 'etcd3'

@@ -1,7 +1,7 @@
 /** One process of the service. Its callers take their locks in a loop, and record each outcome. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { hostNow, until } from '../../harness/clocks/host-clock.ts'
-import { serve } from '../lib/processes.ts'
+import { serveJobs } from '../lib/processes.ts'
 import type { Library } from './libraries.ts'
 import { LIBRARIES } from './libraries.ts'
 import type { Workload } from './workload.ts'
@@ -73,7 +73,7 @@ function startCallers(count: number): void {
 }
 
 process.on('unhandledRejection', (error) => recordFailure('', error))
-serve(
+serveJobs(
   {
     start: () => startCallers(workload.callers),
     /** Starts `count` callers for each name, and returns when all of them wait. */

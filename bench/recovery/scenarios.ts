@@ -1,4 +1,5 @@
 /** The events that a service goes through on each backend. docs/recovery.md describes them. */
+import { commandMongodb, queryPostgres } from '../../harness/servers/admin.ts'
 import { ETCD, REDIS_SERVER } from '../../harness/servers/binaries.ts'
 import { MARIADB, MONGODB, POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
 import type { Etcd } from '../../harness/servers/etcd.ts'
@@ -80,7 +81,7 @@ async function restart({ server }: SingleServer, end: 'stop' | 'kill'): Promise<
 function defineDeadWaiter(
   start: Start<Deployment>,
   workload: Workload,
-  signal: NodeJS.Signals,
+  fault: 'kill' | 'pause',
 ): Scenario {
   return {
     workload,
@@ -88,7 +89,7 @@ function defineDeadWaiter(
       ...(await start(own)),
       async prepare(services) {
         const victims = await Promise.all(services.map((service) => service.addWaitingReplica()))
-        for (const victim of victims) victim.kill(signal)
+        await Promise.all(victims.map((victim) => victim[fault]()))
       },
       async inject(services) {
         await Promise.all(services.map((service) => service.resume()))
@@ -105,10 +106,10 @@ function defineSingleServerEvents(start: Start<SingleServer>): Record<string, Sc
     deploy: defineScenario(start, (_, services) =>
       repeat(REPLICA_COUNT, 500, () => replaceReplica(services)),
     ),
-    'waiter-killed': defineDeadWaiter(start, MUTEXES, 'SIGKILL'),
-    'waiter-paused': defineDeadWaiter(start, MUTEXES, 'SIGSTOP'),
-    'semaphore-waiter-killed': defineDeadWaiter(start, SEMAPHORE, 'SIGKILL'),
-    'semaphore-waiter-paused': defineDeadWaiter(start, SEMAPHORE, 'SIGSTOP'),
+    'waiter-killed': defineDeadWaiter(start, MUTEXES, 'kill'),
+    'waiter-paused': defineDeadWaiter(start, MUTEXES, 'pause'),
+    'semaphore-waiter-killed': defineDeadWaiter(start, SEMAPHORE, 'kill'),
+    'semaphore-waiter-paused': defineDeadWaiter(start, SEMAPHORE, 'pause'),
     reset: defineScenario(start, ({ endpoint }) => repeat(3, 1500, () => endpoint.reset())),
     'reset-distant': defineScenario(start, ({ endpoint }) => {
       endpoint.delay(5, 'down')
@@ -277,9 +278,9 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
     program: POSTGRES.program && pgbouncer(0).program,
     events: {
       pause: defineScenario(deployments.startPgbouncer, async ({ server }) => {
-        await deployments.queryPostgres(server.port, 'pgbouncer', 'PAUSE')
+        await queryPostgres(server.port, 'PAUSE', 'pgbouncer')
         await sleep(PAUSE_MS)
-        await deployments.queryPostgres(server.port, 'pgbouncer', 'RESUME')
+        await queryPostgres(server.port, 'RESUME', 'pgbouncer')
       }),
       restart: defineScenario(deployments.startPgbouncer, (deployment) =>
         restart(deployment, 'stop'),
@@ -300,7 +301,7 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
     events: {
       ...defineSingleServerEvents(deployments.startMongodb),
       failover: defineScenario(deployments.startReplicaSet, ({ primary }) =>
-        deployments.commandMongodb(primary.port, { replSetStepDown: 60 }),
+        commandMongodb(primary.port, { replSetStepDown: 60 }),
       ),
       kill: defineScenario(deployments.startReplicaSet, ({ primary }) => primary.kill()),
     },

@@ -57,9 +57,9 @@ export class Service {
   /** Shuts the oldest replica down gracefully, and starts a new one. */
   async replaceReplica(): Promise<void> {
     const { worker } = this.#replicas.shift()!
-    const timer = setTimeout(() => worker.kill('SIGKILL'), GRACE_PERIOD_MS)
+    const timer = setTimeout(() => void worker.kill(), GRACE_PERIOD_MS)
     // The calls of a killed replica are lost, which can only lengthen the measured stall.
-    this.#calls.push(...(await worker.ask<Call[]>('shutDown').catch(() => [])))
+    this.#calls.push(...(await worker.call<Call[]>('shutDown').catch(() => [])))
     clearTimeout(timer)
     await worker.end()
     await this.#addReplica()
@@ -74,7 +74,7 @@ export class Service {
     const worker = await this.#startWorker()
     const isFull = async (): Promise<boolean> => (await this.#hold(true)) === names.length * permits
     await until(isFull, 'a holder for every permit', 10_000, 50)
-    await worker.ask('enqueue', { count: WAITER_COUNT })
+    await worker.call('enqueue', { count: WAITER_COUNT })
     // A library that polls reports a waiter before its first attempt.
     await sleep(200)
     return worker
@@ -87,7 +87,7 @@ export class Service {
   /** Fetches the calls that were recorded since the last time. */
   async collect(): Promise<void> {
     for (const replica of this.#replicas) {
-      const calls = await replica.worker.ask<Call[]>('collect')
+      const calls = await replica.worker.call<Call[]>('collect')
       this.#calls.push(...calls)
       replica.lastGrantAt = calls.findLast(({ error }) => !error)?.at ?? replica.lastGrantAt
     }
@@ -120,19 +120,19 @@ export class Service {
 
   end(): void {
     this.#isEnded = true
-    for (const worker of this.#workers) worker.kill('SIGKILL')
+    for (const worker of this.#workers) void worker.kill()
   }
 
   async #hold(isHeld: boolean): Promise<number> {
     const counts = await Promise.all(
-      this.#replicas.map(({ worker }) => worker.ask<number>('hold', { isHeld })),
+      this.#replicas.map(({ worker }) => worker.call<number>('hold', { isHeld })),
     )
     return counts.reduce((sum, count) => sum + count)
   }
 
   async #addReplica(): Promise<void> {
     const worker = await this.#startWorker()
-    await worker.ask('start')
+    await worker.call('start')
     this.#replicas.push({ worker, lastGrantAt: 0 })
   }
 
@@ -140,7 +140,7 @@ export class Service {
     const args = ['--no-warnings', PROGRAM, JSON.stringify(this.#options)]
     const worker = await Worker.start(process.execPath, args)
     this.#workers.push(worker)
-    if (this.#isEnded) worker.kill('SIGKILL')
+    if (this.#isEnded) void worker.kill()
     return worker
   }
 }

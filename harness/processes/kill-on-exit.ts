@@ -1,4 +1,4 @@
-/** Kills a test's servers if the test process exits early. */
+/** Kills servers and workers if the process that started them exits early. */
 import type { ChildProcess } from 'node:child_process'
 
 const running = new Map<ChildProcess, NodeJS.Signals>()

@@ -8,6 +8,7 @@ import { readFileSync } from 'node:fs'
 import { createInterface } from 'node:readline'
 import type { Event } from '../history/history.ts'
 import { hostNow, until } from '../clocks/host-clock.ts'
+import { killOnExit } from './kill-on-exit.ts'
 import type { WorkerReply } from './serve.ts'
 
 export interface WorkerProcessOptions {
@@ -61,6 +62,7 @@ export class WorkerProcess {
       stdio: ['pipe', 'pipe', 'pipe'],
       env: env ?? process.env,
     })
+    killOnExit(this.#child)
     this.#child.stderr!.setEncoding('utf8').on('data', (text: string) => (this.#stderr += text))
     // Writing to a dying process fails. The `close` handler rejects the pending call.
     this.#child.stdin!.on('error', () => {})
@@ -90,7 +92,7 @@ export class WorkerProcess {
   }
 
   /** Runs a command in the worker. The argument and result are sent as JSON. */
-  call(command: string, argument?: unknown): Promise<unknown> {
+  call<T = unknown>(command: string, argument?: unknown): Promise<T> {
     const reply = new Promise<unknown>((resolve, reject) => {
       if (this.#hasExited) return reject(this.#createExitError())
       this.#callCount += 1
@@ -101,7 +103,7 @@ export class WorkerProcess {
     })
     // A caller that kills the worker need not handle the rejection of its pending requests.
     reply.catch(() => {})
-    return reply
+    return reply as Promise<T>
   }
 
   /** Sends SIGSTOP. Resolves when the kernel reports that the process is stopped. */

@@ -29,6 +29,7 @@ const execute = promisify(execFile)
 
 type Argv = readonly [program: string, ...args: string[]]
 
+/** How to start one kind of server. */
 export interface ServerSpec {
   /** The Debian package that contains the server. */
   readonly packageName: string
@@ -365,6 +366,11 @@ export async function initiateReplicaSet(...ports: number[]): Promise<void> {
 
 /** MongoDB as a replica set with one member. */
 export const MONGODB: ServerSpec = { ...MONGODB_MEMBER, afterStart: initiateReplicaSet }
+
+/** Returns `spec` with additional arguments for the server. */
+export function withArgs(spec: ServerSpec, ...args: string[]): ServerSpec {
+  return { ...spec, args: (directory, port) => [...spec.args(directory, port), ...args] }
+}
 
 /**
  * Returns `spec` with a fake clock. The clock's files are made accessible to all users,

@@ -40,6 +40,11 @@ export interface EtcdOptions {
   readonly args?: readonly string[]
 }
 
+/** etcd's default timeouts. The shorter ones of the tests cause elections under heavy load. */
+export const ETCD_DEFAULTS: EtcdOptions = {
+  args: ['--heartbeat-interval=100', '--election-timeout=1000'],
+}
+
 export class EtcdMember {
   readonly port: number
   readonly #scheme: string

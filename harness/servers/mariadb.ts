@@ -1,10 +1,11 @@
 /** A MariaDB server with an empty database. */
 import type { RowDataPacket } from 'mysql2/promise'
 import { createConnection } from 'mysql2/promise'
+import type { ServerSpec } from './database.ts'
 import { DatabaseServer, MARIADB } from './database.ts'
 
 export async function startMariadb(
-  spec: typeof MARIADB = MARIADB,
+  spec: ServerSpec = MARIADB,
 ): Promise<{ readonly server: DatabaseServer; readonly url: string }> {
   const server = await DatabaseServer.start(spec)
   const address = `mysql://test@127.0.0.1:${server.port}`

@@ -2,7 +2,7 @@
 import { describe, expect, test } from 'vitest'
 import { createSchedule } from '../../verify/soak/schedule.ts'
 import type { Hold, Metric } from '../../verify/soak/verdict.ts'
-import { compareWithBaseline, findOverlaps, findResidue } from '../../verify/soak/verdict.ts'
+import { compareWithBaseline, findOverlaps, findLeaks } from '../../verify/soak/verdict.ts'
 
 /** Fewer than one client acquires in a cycle of the default run. */
 const LOCKS_PER_CYCLE = 1000
@@ -62,8 +62,8 @@ describe('the comparison with the baseline', () => {
 
 test('after close(), only expiring keys and leases may remain, and only until they expire', () => {
   const readings = { connections: 0, watchers: 1, expiringKeys: 2, leases: 3 }
-  expect(Object.fromEntries(findResidue(readings, false))).toEqual({ watchers: 1 })
-  expect(findResidue(readings, true)).toHaveLength(3)
+  expect(Object.fromEntries(findLeaks(readings, false))).toEqual({ watchers: 1 })
+  expect(findLeaks(readings, true)).toHaveLength(3)
 })
 
 test('holders overlap if their weights exceed the capacity at the same time', () => {

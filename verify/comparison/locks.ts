@@ -7,7 +7,7 @@ import { connect } from '../../src/index.ts'
 import { Redis } from 'ioredis5'
 import { createConnection } from 'mysql2/promise'
 import pg from 'pg'
-import { peers } from '../../bench/lib/peers.ts'
+import { peers } from '../../harness/peers.ts'
 import type { ServerName } from './servers.ts'
 
 /** The TTL of all leases. It is the minimum that proper-lockfile documents. */

@@ -15,7 +15,7 @@
 import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { monitorEventLoopDelay } from 'node:perf_hooks'
-import { ensurePeers, pinned } from '../../bench/lib/peers.ts'
+import { ensurePeers, readPinnedVersions } from '../../harness/peers.ts'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
 import type { Round } from './cell.ts'
@@ -41,7 +41,11 @@ function versions(): Results['versions'] {
     version: string
     devDependencies: Record<string, string>
   }
-  const packages = Object.entries({ ...devDependencies, ...pinned(), holdfast: version })
+  const packages = Object.entries({
+    ...devDependencies,
+    ...readPinnedVersions(),
+    holdfast: version,
+  })
   const measured = new Set(Object.values(LOCKS).map(({ packageName }) => packageName))
   return Object.fromEntries([
     // An npm alias such as `npm:redlock@4.2.0` installs a second version of a package.

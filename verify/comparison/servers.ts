@@ -1,17 +1,18 @@
 /** The servers for `npm run compare` and their faults. All persist acknowledged writes. */
 import { readdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
-import { Redis } from 'ioredis5'
 import { MongoClient } from 'mongodb'
-import { createConnection } from 'mysql2/promise'
-import pg from 'pg'
+import { commandMongodb, queryMysql, queryPostgres } from '../../harness/servers/admin.ts'
 import { ETCD, REDIS_SERVER } from '../../harness/servers/binaries.ts'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
+import type { ServerSpec } from '../../harness/servers/database.ts'
 import {
   DatabaseServer,
   MARIADB,
+  MONGODB,
   MONGODB_MEMBER,
   POSTGRES,
+  withArgs,
   withFakeClock,
   postgresStandby,
   initiateReplicaSet,
@@ -19,7 +20,7 @@ import {
 import { waitForLeader } from '../../harness/servers/etcd-leader.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
-import { ReplicaGroup } from '../../harness/servers/redis-groups.ts'
+import { ReplicaGroup, sendCommand } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 
@@ -46,23 +47,9 @@ export interface Servers {
 }
 
 type Start = () => Promise<Servers>
-type ServerSpec = typeof POSTGRES
 
 /** An append-only file without fsync, which is enough to survive a process crash. */
 const DURABLE = ['--appendonly', 'yes', '--appendfsync', 'no']
-
-async function queryPostgres(port: number, text: string): Promise<void> {
-  const client = new pg.Client(`postgres://test@127.0.0.1:${port}/postgres`)
-  await client.connect()
-  await client.query(text)
-  await client.end()
-}
-
-async function queryMariadb(port: number, ...texts: readonly string[]): Promise<void> {
-  const connection = await createConnection(`mysql://test@127.0.0.1:${port}`)
-  for (const text of texts) await connection.query(text)
-  await connection.end()
-}
 
 async function dropMongodb(port: number): Promise<void> {
   const client = new MongoClient(`mongodb://127.0.0.1:${port}/shop?directConnection=true`)
@@ -72,7 +59,7 @@ async function dropMongodb(port: number): Promise<void> {
 
 function database(
   spec: ServerSpec,
-  drop: (port: number) => Promise<void>,
+  drop: (port: number) => Promise<unknown>,
   start = (own: ServerSpec) => DatabaseServer.start(own),
 ): Start {
   return async () => {
@@ -100,21 +87,19 @@ function database(
 
 /** Starts a semi-synchronous pair, in which a commit waits indefinitely for the replica. */
 async function mariadbPair(): Promise<Servers> {
-  const numbered = (id: number): ServerSpec => ({
-    ...MARIADB,
-    args: (...location) => [...MARIADB.args(...location), `--server-id=${id}`, '--log-bin=log'],
-  })
+  const numbered = (id: number): ServerSpec =>
+    withArgs(MARIADB, `--server-id=${id}`, '--log-bin=log')
   const { server: primary } = await startMariadb(numbered(1))
   const proxy = await TcpProxy.start(primary.port)
   const replica = await DatabaseServer.start(numbered(2))
   const source = `MASTER_HOST='127.0.0.1', MASTER_PORT=${proxy.port}, MASTER_USER='test', MASTER_USE_GTID=no`
-  await queryMariadb(
+  await queryMysql(
     replica.port,
     'SET GLOBAL rpl_semi_sync_slave_enabled = 1',
     `CHANGE MASTER TO ${source}`,
     'START SLAVE',
   )
-  await queryMariadb(
+  await queryMysql(
     primary.port,
     'SET GLOBAL rpl_semi_sync_master_timeout = 3600000',
     "SET GLOBAL rpl_semi_sync_master_wait_point = 'AFTER_SYNC'",
@@ -125,17 +110,11 @@ async function mariadbPair(): Promise<Servers> {
     stopReplication: () => proxy.blackhole(),
     async failOver() {
       await primary.kill()
-      await queryMariadb(replica.port, 'STOP SLAVE', 'RESET SLAVE ALL')
+      await queryMysql(replica.port, 'STOP SLAVE', 'RESET SLAVE ALL')
       return [replica.port]
     },
     end: () => Promise.all([proxy.end(), replica.end(), primary.end()]),
   }
-}
-
-async function flush(port: number): Promise<void> {
-  const client = new Redis(port)
-  await client.flushall()
-  await client.quit()
 }
 
 function redis(count: number): Start {
@@ -156,7 +135,7 @@ function redis(count: number): Start {
         await first.start('--appendonly', 'no')
         return ports
       },
-      deleteAll: () => Promise.all(ports.map(flush)),
+      deleteAll: () => Promise.all(ports.map((port) => sendCommand(port, 'FLUSHALL'))),
       failOver: () => first.kill().then(() => ports),
       end: () => Promise.all(all.map((server) => server.end())),
     }
@@ -203,9 +182,7 @@ async function mongodbTriple(): Promise<Servers> {
   return {
     ports,
     async failOver() {
-      const client = new MongoClient(`mongodb://127.0.0.1:${ports[0]}/?directConnection=true`)
-      const { primary } = await client.db('admin').command({ hello: 1 })
-      await client.close()
+      const { primary } = await commandMongodb(ports[0]!, { hello: 1 })
       await members.find(({ port }) => String(primary).endsWith(`:${port}`))!.kill()
       return ports
     },
@@ -271,15 +248,12 @@ export const SERVERS = {
   MariaDB: [
     database(
       MARIADB,
-      (port) => queryMariadb(port, 'DROP TABLE IF EXISTS shop.holdfast'),
+      (port) => queryMysql(port, 'DROP TABLE IF EXISTS shop.holdfast'),
       async (spec) => (await startMariadb(spec)).server,
     ),
     mariadbPair,
   ],
-  MongoDB: [
-    database({ ...MONGODB_MEMBER, afterStart: initiateReplicaSet }, dropMongodb),
-    mongodbTriple,
-  ],
+  MongoDB: [database(MONGODB, dropMongodb), mongodbTriple],
   etcd: [etcd],
   files: [files],
 } as const satisfies Readonly<Record<string, readonly [Start, failover?: Start]>>

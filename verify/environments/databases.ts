@@ -6,6 +6,7 @@ import { createProxiedEndpoint } from '../fault-injection/proxied-endpoint.ts'
 import type { Environment, Deployment } from '../fault-injection/run-test.ts'
 import { WORKLOADS } from '../fault-injection/workloads.ts'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
+import type { ServerSpec } from '../../harness/servers/database.ts'
 import {
   DatabaseServer,
   MARIADB,
@@ -70,8 +71,7 @@ const faults: readonly Fault<DatabaseDeployment>[] = [
 const isSupported = (kind: string, { name }: Fault<DatabaseDeployment>): boolean =>
   kind !== 'mongodb' || name !== 'clock-back'
 
-const KINDS = { postgres: POSTGRES, mysql: MARIADB, mongodb: MONGODB } as const
-type Kind = typeof POSTGRES
+const SPECS = { postgres: POSTGRES, mysql: MARIADB, mongodb: MONGODB } as const
 
 interface Started {
   readonly server: DatabaseServer
@@ -80,12 +80,12 @@ interface Started {
 
 /** Returns whether `name` is a database that is not installed, and prints a warning if so. */
 export function isMissing(name: string): boolean {
-  return name in KINDS && DatabaseServer.isMissing(KINDS[name as keyof typeof KINDS])
+  return name in SPECS && DatabaseServer.isMissing(SPECS[name as keyof typeof SPECS])
 }
 
 function createEnvironment(
-  name: keyof typeof KINDS,
-  start: (kind: Kind) => Promise<Started>,
+  name: keyof typeof SPECS,
+  start: (spec: ServerSpec) => Promise<Started>,
 ): Environment<DatabaseDeployment> {
   return {
     name,
@@ -95,19 +95,19 @@ function createEnvironment(
     prerequisites: new Set(['proxy']),
     faults: [...SLOW_CLOCKS, ...faults.filter((fault) => isSupported(name, fault))],
     open: async () => {
-      const kind = KINDS[name]
-      if (kind.program === undefined) throw new Error(`${kind.packageName} is not installed`)
+      const spec = SPECS[name]
+      if (spec.program === undefined) throw new Error(`${spec.packageName} is not installed`)
       const fakeClock = FakeClock.create()
       return new DatabaseDeployment(
-        await start(fakeClock ? withFakeClock(kind, fakeClock) : kind),
+        await start(fakeClock ? withFakeClock(spec, fakeClock) : spec),
         fakeClock,
       )
     },
   }
 }
 
-const at = (url: (port: number) => string) => async (kind: Kind) => {
-  const server = await DatabaseServer.start(kind)
+const at = (url: (port: number) => string) => async (spec: ServerSpec) => {
+  const server = await DatabaseServer.start(spec)
   return { server, url: url(server.port) }
 }
 

@@ -1,10 +1,8 @@
 /** Starts the servers of the soak test, and reads what they store, without using holdfast. */
-import { execFile } from 'node:child_process'
-import { promisify } from 'node:util'
 import { TOMBSTONE_PREFIX } from '../../src/backends/etcd/key-space.ts'
-import { REDIS_CLI } from '../../harness/servers/binaries.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
+import { sendCommand } from '../../harness/servers/redis-groups.ts'
 import type { Readings } from './verdict.ts'
 import { RETENTION_MS } from './verdict.ts'
 
@@ -33,17 +31,17 @@ const COUNT_REDIS_KEYS = `
 
 async function startRedis(): Promise<Server> {
   const redis = await RedisServer.start()
-  const call = async (...command: string[]): Promise<string[]> => {
-    const args = ['-p', String(redis.port), '--raw', ...command]
-    const { stdout } = await promisify(execFile)(REDIS_CLI, args)
-    return stdout.split('\n').filter((line) => line !== '')
-  }
   return {
     port: redis.port,
     async measure() {
-      const [keys, expiringKeys] = await call('EVAL', COUNT_REDIS_KEYS, '0')
-      const channels = await call('PUBSUB', 'CHANNELS')
-      return { keys: Number(keys), expiringKeys: Number(expiringKeys), channels: channels.length }
+      const [keys, expiringKeys] = (await sendCommand(
+        redis.port,
+        'EVAL',
+        COUNT_REDIS_KEYS,
+        '0',
+      )) as [number, number]
+      const channels = (await sendCommand(redis.port, 'PUBSUB', 'CHANNELS')) as string[]
+      return { keys, expiringKeys, channels: channels.length }
     },
     stop: () => redis.end(),
   }

@@ -9,7 +9,7 @@ import { SETTLE_MS } from './schedule.ts'
 import type { BackendName, Server } from './servers.ts'
 import { startServer } from './servers.ts'
 import type { Comparison, Readings, Sample } from './verdict.ts'
-import { RETENTION_MS, compareWithBaseline, findOverlaps, findResidue } from './verdict.ts'
+import { RETENTION_MS, compareWithBaseline, findOverlaps, findLeaks } from './verdict.ts'
 
 /** A step that takes this much longer than planned has hung, even on a busy machine. */
 const HANG_TIMEOUT_MS = 5 * 60_000
@@ -173,10 +173,10 @@ class SoakRun {
     for (;;) {
       const isLastAttempt = performance.now() > deadline
       this.#afterClose = await this.#withTimeout('reading the server', this.#measureServer())
-      const residue = findResidue(this.#afterClose, includesRetained)
-      if (residue.length === 0) return
+      const leaks = findLeaks(this.#afterClose, includesRetained)
+      if (leaks.length === 0) return
       if (isLastAttempt) {
-        const counts = residue.map(([metric, value]) => `${metric} ${value}`).join(', ')
+        const counts = leaks.map(([metric, value]) => `${metric} ${value}`).join(', ')
         throw new Error(`server: not empty ${timeoutMs / 1000} s after close(): ${counts}`)
       }
       await sleep(timeoutMs / 60, undefined, { signal: this.#options.signal })

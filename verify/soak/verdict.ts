@@ -85,7 +85,7 @@ export function compareWithBaseline(samples: readonly Sample[], cycleMs: number)
 }
 
 /** Returns the readings of a server that are not zero, although all clients have closed. */
-export function findResidue(readings: Readings, includesRetained: boolean): [Metric, number][] {
+export function findLeaks(readings: Readings, includesRetained: boolean): [Metric, number][] {
   return (Object.entries(readings) as [Metric, number][]).filter(([metric, value]) => {
     const rule: Rule = RULES[metric]
     return value !== 0 && (includesRetained || !rule.isRetained)

@@ -3,7 +3,7 @@
 // Usage: etcd-mutex HOST:PORT...
 //
 // It runs the jobs of bench/worker.ts that the comparison tables need, and uses the same protocol:
-// one JSON object per line on file descriptor 3. Any error ends the process.
+// one JSON object per line on stdin and stdout. Any error ends the process.
 package main
 
 import (
@@ -24,8 +24,9 @@ import (
 const ttlSeconds = 30
 
 type request struct {
-	Job     string
-	Options struct {
+	ID       int
+	Command  string
+	Argument struct {
 		Ms    int
 		Count int
 	}
@@ -45,31 +46,30 @@ func main() {
 	client, err := clientv3.New(clientv3.Config{Endpoints: os.Args[1:]})
 	check(err)
 	w := &worker{client: client}
-	channel := os.NewFile(3, "jobs")
-	requests, replies := json.NewDecoder(channel), json.NewEncoder(channel)
-	check(replies.Encode(struct{}{}))
+	requests, replies := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
+	check(replies.Encode(map[string]any{"pid": os.Getpid()}))
 	for {
 		var next request
 		if requests.Decode(&next) != nil {
 			return
 		}
-		check(replies.Encode(map[string]any{"answer": w.run(next)}))
+		check(replies.Encode(map[string]any{"id": next.ID, "value": w.run(next)}))
 	}
 }
 
 func (w *worker) run(r request) any {
-	duration := time.Duration(r.Options.Ms) * time.Millisecond
-	switch r.Job {
+	duration := time.Duration(r.Argument.Ms) * time.Millisecond
+	switch r.Command {
 	case "one":
 		return w.measureOneName(duration)
 	case "names":
-		return w.measureNames(r.Options.Count, duration)
+		return w.measureNames(r.Argument.Count, duration)
 	case "hold":
 		w.held = concurrency.NewMutex(w.getSessions(1)[0], "/go/queue")
 		check(w.held.Lock(context.Background()))
 		return nil
 	case "wait":
-		w.queueWaiters(r.Options.Count)
+		w.queueWaiters(r.Argument.Count)
 		return nil
 	case "release":
 		startedAt := now()
@@ -78,8 +78,10 @@ func (w *worker) run(r request) any {
 	case "served":
 		w.waiters.Wait()
 		return slices.Max(w.grantedAt)
+	case "close":
+		return nil
 	}
-	log.Fatalf("unknown job %q", r.Job)
+	log.Fatalf("unknown job %q", r.Command)
 	return nil
 }
 

@@ -1,25 +1,30 @@
-/** Installs the competing lock packages into bench/peers on demand. */
+/** Installs the competing lock packages into tools/peers on demand. */
 import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { fileURLToPath } from 'node:url'
 
-const folder = new URL('../peers/', import.meta.url)
+const folder = new URL('../tools/peers/', import.meta.url)
 
 /** Loads one of the packages. */
 export const peers: NodeJS.Require = createRequire(new URL('package.json', folder))
 
 /** Installs the pinned versions unless they are already installed. */
 export function ensurePeers(progress: (text: string) => void): void {
-  if (Object.entries(pinned()).every(([name, version]) => installed(name) === version)) return
-  progress('installing the peers into bench/peers')
+  if (
+    Object.entries(readPinnedVersions()).every(
+      ([name, version]) => readInstalledVersion(name) === version,
+    )
+  )
+    return
+  progress('installing the peers into tools/peers')
   // The install scripts are not needed here, and they write to the home directory.
   const args = ['ci', '--ignore-scripts', '--no-audit', '--no-fund']
   execFileSync('npm', args, { cwd: fileURLToPath(folder), stdio: ['ignore', 'ignore', 'inherit'] })
 }
 
 /** The pinned version of each package. */
-export function pinned(): Record<string, string> {
+export function readPinnedVersions(): Record<string, string> {
   const { dependencies } = readJson(new URL('package.json', folder)) as {
     dependencies: Record<string, string>
   }
@@ -31,7 +36,7 @@ export function pinned(): Record<string, string> {
   return Object.fromEntries(versions) as Record<string, string>
 }
 
-function installed(name: string): string | undefined {
+function readInstalledVersion(name: string): string | undefined {
   try {
     const { version } = readJson(new URL(`node_modules/${name}/package.json`, folder)) as {
       version: string
