@@ -1,5 +1,5 @@
 /**
- * The rules for imports in `src/`, which CONTRIBUTING.md explains. The linter has the rules for
+ * The rules for imports, which CONTRIBUTING.md explains. The linter has the rules for
  * clocks, timers and random numbers.
  *
  * This reads text, and not a syntax tree. The sources are formatted, so an import statement starts
@@ -137,4 +137,49 @@ test.each([
   ['core/lease/lease', 'ioredis'],
 ])('%s may not import %s', (file, target) => {
   expect(mayImport(file, target)).toBe(false)
+})
+
+const TEST_CODE = /^(test|verify|bench)\//
+
+/**
+ * The layers outside `src/`: shared test code belongs in `harness/`.
+ *
+ * @param file - Its path from the repository's root.
+ */
+function respectsLayers(file: string, target: string): boolean {
+  if (/^vitest\b/.test(target)) return !file.startsWith('harness/')
+  if (!target.startsWith('.')) return true
+  const [, folder] = TEST_CODE.exec(resolveImport(file, target)) ?? []
+  return folder === undefined || file.startsWith(`${folder}/`) || file.startsWith(`test/${folder}/`)
+}
+
+test('test/, verify/ and bench/ share code only through harness/, and nothing else imports them', () => {
+  const files = globSync(
+    [
+      '{harness,test,verify,bench,tools,examples,site,site/.vitepress}/**/*.{ts,tsx,mjs,vue}',
+      'rolldown.config.ts',
+    ],
+    { exclude: (path) => /\b(?:node_modules|dist)$/.test(path) },
+  ).map((path) => path.replaceAll('\\', '/'))
+  expect(files.length).toBeGreaterThan(300)
+  const broken = files.flatMap((file) =>
+    [...readFileSync(file, 'utf8').matchAll(IMPORTS)]
+      .map((found) => found.slice(1).join(''))
+      .filter((target) => !respectsLayers(file, target))
+      .map((target) => `${file} may not import ${target}`),
+  )
+  expect(broken).toEqual([])
+})
+
+test.each([
+  ['harness/servers/redis.ts', 'vitest'],
+  ['harness/servers/redis.ts', '../../test/helpers/seed.ts'],
+  ['verify/comparison/main.ts', '../../bench/lib/page.ts'],
+  ['bench/main.ts', '../test/helpers/seed.ts'],
+  ['test/simulation/run.ts', '../../verify/timeline.ts'],
+  ['test/verify/compare.test.ts', '../../bench/lib/page.ts'],
+  ['rolldown.config.ts', './test/docs/pages.ts'],
+  ['site/playground/world.ts', '../../test/helpers/seed.ts'],
+])('%s may not import %s', (file, target) => {
+  expect(respectsLayers(file, target)).toBe(false)
 })
