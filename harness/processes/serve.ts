@@ -17,7 +17,7 @@ export interface WorkerReply {
   }
 }
 
-interface WorkerRequest {
+export interface WorkerRequest {
   readonly id: number
   readonly command: string
   readonly argument: unknown

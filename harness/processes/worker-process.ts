@@ -9,7 +9,7 @@ import { createInterface } from 'node:readline'
 import type { Event } from '../history/history.ts'
 import { hostNow, until } from '../clocks/host-clock.ts'
 import { killOnExit } from './kill-on-exit.ts'
-import type { WorkerReply } from './serve.ts'
+import type { WorkerReply, WorkerRequest } from './serve.ts'
 
 export interface WorkerProcessOptions {
   /** Its name in the history. */
@@ -97,9 +97,8 @@ export class WorkerProcess {
       if (this.#hasExited) return reject(this.#createExitError())
       this.#callCount += 1
       this.#calls.set(this.#callCount, { resolve, reject })
-      this.#child.stdin!.write(
-        `${JSON.stringify({ id: this.#callCount, act: command, word: argument })}\n`,
-      )
+      const request: WorkerRequest = { id: this.#callCount, command, argument }
+      this.#child.stdin!.write(`${JSON.stringify(request)}\n`)
     })
     // A caller that kills the worker need not handle the rejection of its pending requests.
     reply.catch(() => {})
