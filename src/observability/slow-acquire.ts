@@ -52,7 +52,7 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
     return isNew
   }
   const reportWait = async (): Promise<void> => {
-    if (wait.deadline - client.timing.timeouts.now() < DEADLINE_MARGIN_MS) return
+    if (wait.progress.deadline - client.timing.timeouts.now() < DEADLINE_MARGIN_MS) return
     const hasSubscribers = channels['holdfast:slow-acquire'].hasSubscribers
     const subject = describeServerDelay(client, wait) ?? name
     // Do not warn about a waiting election candidate, for which it is normal to wait for days.
@@ -104,7 +104,7 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
 
 /** Describes an outage or overload. Returns `undefined` if the caller is waiting for a holder. */
 function describeServerDelay({ backend }: Client, wait: Acquisition): string | undefined {
-  if (wait.outageMessage !== undefined || !wait.isThrottled) return wait.outageMessage
+  if (wait.outageMessage !== undefined || !wait.progress.isThrottled) return wait.outageMessage
   return `the request is queued in this process, because the server (${backend.kind}) is still working on earlier ones`
 }
 

@@ -12,6 +12,7 @@ import type { LeaseHandle, InternalLease } from '../core/lease/lease.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
 import type { Client } from '../core/client.ts'
 import type { Caller } from '../core/wait/acquisition.ts'
+import { chooseError } from '../core/wait/choose-error.ts'
 import type { OwnerInfo } from '../core/request/owner-info.ts'
 import { traceChannel } from '../core/request/lock-trace.ts'
 import { traceAcquisition } from './trace-acquisition.ts'
@@ -154,9 +155,8 @@ function explainSelfDeadlock(
   if (ownLeases.length === 0 || !needsOwnPermits || (request.mode === 'shared' && !isQueued))
     return error
   const selfDeadlock = describeSelfDeadlock(request, ownLeases)
-  return error instanceof LockHeldError
-    ? new LockHeldError(request.name, error.holder, selfDeadlock)
-    : new WaitTimeoutError(request.name, error.waitedMs, error.ahead, error.holder, {
-        selfDeadlock,
-      })
+  const { holder } = error
+  if (error instanceof LockHeldError) return new LockHeldError(request.name, holder, selfDeadlock)
+  const { waitedMs, ahead } = error
+  return chooseError(request, { waitedMs, blockers: { ahead, holder, selfDeadlock } })
 }

@@ -15,10 +15,11 @@
  * An inspection is only a hint: every grant and every `LOCK_HELD` is the result of an `acquire`.
  */
 import { emitAcquireFailed } from '../core/wait/acquire.ts'
+import { chooseError } from '../core/wait/choose-error.ts'
 import type { Client } from '../core/client.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
-import { ForceReleasedError, LockHeldError, UnavailableError, WaitTimeoutError } from '../errors.ts'
+import { ForceReleasedError, LockHeldError, UnavailableError } from '../errors.ts'
 import type { TimerHandle } from '../runtime/timer-queue.ts'
 import { onAbort } from '../util/abort.ts'
 import { acquireWithEnclosingLocks, tryTentatively } from './acquire-in-context.ts'
@@ -151,10 +152,7 @@ export class MultiAcquisition {
     // If `wait` has run out, throw `WAIT_TIMEOUT` here. Requesting the next lock with no time left
     // would be a non-blocking attempt, which fails with `LOCK_HELD` instead.
     if (request.waitMs > 0 && waitMs <= 0)
-      this.#fail(
-        request,
-        new WaitTimeoutError(request.name, this.#now - this.#startedAt, undefined),
-      )
+      this.#fail(request, chooseError(request, { waitedMs: this.#now - this.#startedAt }))
     this.#keep(await acquireWithEnclosingLocks(this.#client, { ...request, waitMs }, this.#leases))
     this.#pending.splice(index, 1)
   }

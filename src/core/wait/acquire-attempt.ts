@@ -30,7 +30,7 @@ import type { TimerHandle } from '../../runtime/timer-queue.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { isPermanentError } from '../../util/backoff.ts'
 import { formatDuration } from '../../util/format.ts'
-import type { Acquisition } from './acquisition.ts'
+import type { Acquisition, Step } from './acquisition.ts'
 import type { Call, Dispatcher } from '../transport/dispatcher.ts'
 import type { LeaseDeps } from '../lease/lease.ts'
 import { LeaseHandle } from '../lease/lease.ts'
@@ -79,7 +79,7 @@ export type AttemptOutcome =
   | { readonly type: 'expired' | 'not-found' }
   | { readonly type: 'no-reply'; readonly cancelled: Promise<void> }
 
-export class AcquireAttempt implements Renewable {
+export class AcquireAttempt implements Renewable, Step {
   readonly ref: RequestRef
   readonly priority = 'background'
   readonly ttlMs: number
@@ -110,9 +110,14 @@ export class AcquireAttempt implements Renewable {
   /**
    * Submits the `acquire` command.
    *
-   * @param withinMs - How soon the caller needs a reply.
+   * @param lostPlaceCount - How often an earlier request or grant of the caller has expired.
    */
-  constructor(deps: AttemptDeps, acquisition: Acquisition, metadata: string, withinMs: number) {
+  constructor(
+    deps: AttemptDeps,
+    acquisition: Acquisition,
+    metadata: string,
+    lostPlaceCount: number,
+  ) {
     const { queueName, ttlMs, isDetached } = acquisition.options
     this.#deps = deps
     this.#acquisition = acquisition
@@ -121,7 +126,7 @@ export class AcquireAttempt implements Renewable {
     this.ref = { name: queueName, ownerToken }
     this.ttlMs = ttlMs
     const maxMs = Math.max(deps.claimTimeoutMs, Math.min(MAX_CLAIM_TIMEOUT_MS, deps.waiterTtlMs))
-    const doubledMs = deps.claimTimeoutMs * 2 ** acquisition.lostPlaceCount
+    const doubledMs = deps.claimTimeoutMs * 2 ** lostPlaceCount
     this.#claimTimeoutMs = Math.min(doubledMs, maxMs, ttlMs)
     this.outcome = new Promise((resolve, reject) => {
       this.#resolve = resolve
@@ -130,16 +135,15 @@ export class AcquireAttempt implements Renewable {
     const request = this.#createRequest(metadata)
     this.#request = isDetached ? { ...request, detached: true } : request
     this.#unroutedEventsAtStart = deps.renewer.unroutedEventCount
-    acquisition.onCancel = (error) => this.#fail(error)
-    if (acquisition.deadline < Infinity)
-      this.#timeout = deps.timing.timeouts.scheduleAt(acquisition.deadline, () =>
-        this.#handleCallerDeadline(),
-      )
+    acquisition.step = this
+    const { deadline, replyWithinMs } = acquisition.progress
+    if (deadline < Infinity)
+      this.#timeout = deps.timing.timeouts.scheduleAt(deadline, () => this.#handleCallerDeadline())
     this.#call = deps.dispatcher.submit(
       { op: 'acquire', request: this.#request },
       {
         priority: 'normal',
-        withinMs,
+        withinMs: replyWithinMs,
         onResult: (result, sentAt) => {
           this.#isCallPending = false
           this.handleRenewResult(result, sentAt)
@@ -196,7 +200,7 @@ export class AcquireAttempt implements Renewable {
       return
     }
     if (this.#request.detached && this.#call.wasInterrupted) return this.#replaceResentRequest()
-    const wasInOutage = this.#acquisition.isInOutage
+    const wasInOutage = this.#acquisition.progress.outage !== undefined
     this.#acquisition.recordReply()
     if (result.status === 'held') return this.#handleGranted(result, sentAt)
     if (result.status === 'waiting') return this.#handleQueued(result, sentAt)
@@ -247,13 +251,17 @@ export class AcquireAttempt implements Renewable {
     this.#deps.renewer.renewNow(this.#renewal, type === 'request-changed' ? 'urgent' : 'background')
   }
 
+  abort(reason: unknown): void {
+    this.#fail(reason)
+  }
+
   get #isActive(): boolean {
     return this.#state === 'sending' || this.#state === 'waiting'
   }
 
   #handleQueued(result: WaitingResult, sentAt: number): void {
     const { timing, renewer, requestTimeoutMs } = this.#deps
-    const { fencingToken, ahead, ttlMs, retryAfterMs } = result
+    const { fencingToken, ttlMs, retryAfterMs } = result
     const renewAt = Math.min(sentAt + this.intervalMs, timing.clock.now() + retryAfterMs)
     this.#queuedUntil = sentAt + Math.min(this.#request.waiterTtlMs, ttlMs)
     // The caller outlasts an outage equally long on every backend, even if its request does not.
@@ -270,7 +278,7 @@ export class AcquireAttempt implements Renewable {
       if (renewer.unroutedEventCount > this.#unroutedEventsAtStart)
         renewer.renewNow(this.#renewal, this.priority)
     }
-    this.#acquisition.recordPosition(fencingToken, ahead)
+    this.#acquisition.recordPosition(result)
   }
 
   #handleGranted(result: HeldResult, sentAt: number): void {
@@ -308,12 +316,12 @@ export class AcquireAttempt implements Renewable {
   /** Handles the caller's deadline while the `acquire` is pending. */
   #handleCallerDeadline(): void {
     const { dispatcher } = this.#deps
+    const { progress } = this.#acquisition
     if (dispatcher.isProgressing(this.#call))
-      this.#acquisition.recordProgress(dispatcher.getProgressAt(this.#call))
+      progress.recordProgress(dispatcher.getProgressAt(this.#call))
     // Without an explicit `wait`, progress has lifted the deadline.
-    if (this.#acquisition.deadline === Infinity) return
-    const error = this.#acquisition.createBusyError()
-    if (error) this.#fail(error)
+    if (progress.deadline === Infinity) return
+    if (progress.isServerWorking) this.#fail(this.#acquisition.createError())
     else this.#handleNoReply(undefined)
   }
 
@@ -332,9 +340,9 @@ export class AcquireAttempt implements Renewable {
    * its token is untrusted. If the next attempt is interrupted too, that counts as an outage.
    */
   #replaceResentRequest(): void {
-    if (this.#acquisition.isRetrying)
+    if (this.#acquisition.progress.isRetrying)
       return this.#handleNoReply(new BackendError('UNAVAILABLE', 'the connection keeps closing'))
-    this.#acquisition.recordProgress(this.#deps.timing.timeouts.now())
+    this.#acquisition.progress.recordProgress(this.#deps.timing.timeouts.now())
     this.#cancelAndRetry()
   }
 

@@ -40,12 +40,13 @@ export async function acquire(
       throw new LockHeldError(name, 'an earlier caller')
     const admission = waitMs > 0 ? acquisition.enterLocalQueue() : undefined
     if (admission) await admission
+    let lostPlaceCount = 0
     for (let isFirst = !admission; ; isFirst = false) {
       acquisition.checkBeforeAttempt()
       const metadata = encodeMetadata(deps.metadataEncoder, acquisition, isFirst)
-      const withinMs = acquisition.beginAttempt(isFirst)
-      const outcome = await new AcquireAttempt(deps.attempt, acquisition, metadata, withinMs)
-        .outcome
+      if (!isFirst) acquisition.progress.resetSilence()
+      const attempt = new AcquireAttempt(deps.attempt, acquisition, metadata, lostPlaceCount)
+      const outcome = await attempt.outcome
       if (outcome.type === 'no-reply') {
         await acquisition.backOff(outcome.cancelled)
         continue
@@ -57,7 +58,7 @@ export async function acquire(
         void outcome.lease.release()
       }
       if (outcome.type === 'not-found') await acquisition.awaitGracePeriod()
-      else acquisition.lostPlaceCount += 1
+      else lostPlaceCount += 1
       acquisition.checkAfterExpiry()
     }
   } catch (error) {

@@ -1,24 +1,26 @@
 /**
- * The state of one caller across all of its attempts: its deadline, its cancellation, its backoff
- * during an outage, and the error to report. All times are readings of the timeout clock.
+ * One caller across all of its attempts: its place in the queue, its cancellation, and its waits
+ * between attempts. All times are readings of the timeout clock.
  */
-import type { BackendPolicy, QueueSnapshot } from '../../contract.ts'
-import { ClosedError, UnavailableError, WaitTimeoutError } from '../../errors.ts'
+import type { BackendPolicy, QueueSnapshot, WaitingResult } from '../../contract.ts'
+import { ClosedError } from '../../errors.ts'
 import type { AsyncContext } from '../../runtime/async-context.ts'
 import { captureContext } from '../../runtime/async-context.ts'
 import type { TimerHandle } from '../../runtime/timer-queue.ts'
-import type { Timing } from '../../runtime/timing.ts'
 import { onAbort } from '../../util/abort.ts'
-import { getBackoffMs, isPermanentError, isServerError, withJitter } from '../../util/backoff.ts'
-import { getErrorMessage } from '../../util/error-info.ts'
+import { isServerError } from '../../util/backoff.ts'
 import { formatDuration } from '../../util/format.ts'
 import type { Log } from '../../util/log.ts'
 import { sampleBlockers } from './blocker-sampler.ts'
-import type { Call, Dispatcher } from '../transport/dispatcher.ts'
+import type { ProgressDeps } from './caller-progress.ts'
+import { CallerProgress } from './caller-progress.ts'
+import type { Blockers } from './choose-error.ts'
+import { chooseError, describeOutage } from './choose-error.ts'
+import type { Call } from '../transport/dispatcher.ts'
 import { emit } from '../lease/events.ts'
 import { DATA_LOSS_GRACE_MS } from '../lease/data-loss-monitor.ts'
 import type { LeaseHandle } from '../lease/lease.ts'
-import type { LocalQueue, LocalQueues, Outage, Waiter } from './local-queue.ts'
+import type { LocalQueue, LocalQueues, Waiter } from './local-queue.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 import type { OwnerMetadata, ParentLock } from '../request/owner-info.ts'
 import { decodeOwnerInfo, formatExpiryHint, formatOwner } from '../request/owner-info.ts'
@@ -47,16 +49,22 @@ export interface Caller {
   readonly hasProgress?: boolean
 }
 
-export interface AcquisitionDeps {
-  readonly timing: Timing
+/** What a caller is waiting for: an attempt, a waiter slot, or the end of a pause. */
+export interface Step {
+  /** Ends the step, because the caller has aborted or the client is closed. */
+  abort(reason: unknown): void
+}
+
+/** A caller's place in the server's queue. */
+type Position = Pick<WaitingResult, 'fencingToken' | 'ahead'>
+
+const NOT_QUEUED: Position = { fencingToken: 0, ahead: 0 }
+
+export interface AcquisitionDeps extends ProgressDeps {
   readonly log: Log
-  readonly dispatcher: Dispatcher
   readonly localQueues: LocalQueues
   readonly shutdown: Shutdown
   readonly backend: { readonly kind: string; readonly policy: BackendPolicy }
-  readonly requestTimeoutMs: number
-  /** See `LockRequest.waiterTtlMs`. */
-  readonly waiterTtlMs: number
   /** Called when a caller first has to wait. The returned handle is cancelled when it is done. */
   watchSlowAcquire(acquisition: Acquisition): TimerHandle
 }
@@ -67,27 +75,17 @@ export class Acquisition implements Waiter, Closable {
   /** The caller's async context, in which its events and warnings are emitted. */
   readonly context: AsyncContext = captureContext()
   readonly startedAt: number
-  /** The fencing token of its request on the server, or 0 if it has not been queued there. */
-  fencingToken = 0
+  readonly progress: CallerProgress
   /** Whether another holder may have come first. */
   waited = false
-  /** How often its request or its grant has expired. */
-  lostPlaceCount = 0
-  /** Ends the current step when the caller aborts or the client is closed. */
-  onCancel: ((error: unknown) => void) | undefined
+  step: Step | undefined
 
   readonly #deps: AcquisitionDeps
   readonly #allowExit: () => void
   readonly #unregister: () => void
   readonly #removeAbortListener: (() => void) | undefined
   #queue: LocalQueue | undefined
-  #call: Call | undefined
-  #aheadOnServer = 0
-  /** The last sign of progress, or the start of the current attempt if that is later. */
-  #progressAt: number
-  #hasProgress: boolean
-  #outage: Outage | undefined
-  #retryCount = 0
+  #position = NOT_QUEUED
   #slowAcquireWatch: TimerHandle | undefined
   #blockerSampler: TimerHandle | undefined
 
@@ -98,9 +96,8 @@ export class Acquisition implements Waiter, Closable {
     this.options = options
     this.caller = caller
     this.startedAt = deps.timing.timeouts.now()
-    this.#progressAt = this.startedAt
-    this.#hasProgress = caller.hasProgress ?? false
-    this.#removeAbortListener = signal && onAbort(signal, () => this.onCancel?.(signal.reason))
+    this.progress = new CallerProgress(deps, this, caller.hasProgress)
+    this.#removeAbortListener = signal && onAbort(signal, () => this.step?.abort(signal.reason))
     this.#allowExit = deps.timing.runtime.stayAlive()
     this.#unregister = deps.shutdown.register(this)
   }
@@ -115,7 +112,7 @@ export class Acquisition implements Waiter, Closable {
   }
 
   handleClose(): void {
-    this.onCancel?.(new ClosedError(this.options.name))
+    this.step?.abort(new ClosedError(this.options.name))
   }
 
   get weight(): number {
@@ -123,15 +120,20 @@ export class Acquisition implements Waiter, Closable {
   }
 
   get isUnsent(): boolean {
-    return this.#call === undefined
+    return this.progress.isUnsent
   }
 
   get parentLock(): ParentLock | undefined {
     return this.caller.metadata?.parentLock
   }
 
+  /** The fencing token of its request on the server, or 0 if it has not been queued there. */
+  get fencingToken(): number {
+    return this.#position.fencingToken
+  }
+
   get ahead(): number {
-    return this.#queue?.countAhead(this) ?? this.#aheadOnServer
+    return this.#queue?.countAhead(this) ?? this.#position.ahead
   }
 
   /** Whether this caller has taken the last waiter slot, so that later ones wait locally. */
@@ -143,39 +145,13 @@ export class Acquisition implements Waiter, Closable {
     return this.#now - this.startedAt
   }
 
-  /**
-   * When the caller gives up unless the server replies. An explicit `wait` also covers outages.
-   * Otherwise an outage may last for one request timeout, and a try gives up at once.
-   */
-  get deadline(): number {
-    const { waitMs, hasExplicitTimeout } = this.options
-    if (waitMs > 0 && hasExplicitTimeout) return this.startedAt + waitMs
-    if (!this.#outage) return Infinity
-    return this.#outage.since + (waitMs === 0 ? 0 : this.#deps.requestTimeoutMs)
-  }
-
   /** Describes the current outage, if there is one. */
   get outageMessage(): string | undefined {
-    const isLocalWaiter = this.#queue?.countAhead(this) !== undefined
-    const outage = isLocalWaiter ? this.#queue?.outage : this.#outage
-    const isStuck = this.#call?.isQueued && !this.#deps.dispatcher.isProgressing(this.#call)
-    if (!outage && !isStuck) return undefined
+    const { outage } = this.#queue?.isWaitingLocally(this) ? this.#queue.progress : this.progress
+    if (!outage && !this.progress.isStuck) return undefined
     const cause = outage?.cause
-    return isServerError(cause) ? cause.message : this.#describeOutage(cause, 'is not responding')
-  }
-
-  get isInOutage(): boolean {
-    return this.#outage !== undefined
-  }
-
-  /** Whether the previous attempt ended without a reply. */
-  get isRetrying(): boolean {
-    return this.#retryCount > 0
-  }
-
-  /** Whether the `acquire` command is waiting in the dispatcher's queue. */
-  get isThrottled(): boolean {
-    return this.#call?.isQueued === true
+    if (isServerError(cause)) return cause.message
+    return describeOutage(this.#deps.backend.kind, 'is not responding', cause)
   }
 
   // Local queue
@@ -203,65 +179,23 @@ export class Acquisition implements Waiter, Closable {
           this.leaveLocalQueue()
           reject(error)
         }
-        this.onCancel = fail
+        this.step = { abort: fail }
         timeout = this.options.hasExplicitTimeout
-          ? this.scheduleWaitTimeout(fail, () => this.#adoptOutage(queue, !queue.hasReply))
-          : this.#watchOutageLocally(queue, fail)
+          ? this.scheduleWaitTimeout(fail, () => this.progress.recordLocalTimeout(queue.progress))
+          : this.progress.watchLocalWait(queue.progress, () => fail(this.createError()))
         void admission.then(resolve)
-        if (queue.countAhead(this) !== undefined) this.#recordQueued(undefined)
+        if (queue.isWaitingLocally(this)) this.#recordQueued(undefined)
       })
     } finally {
       timeout?.cancel()
     }
-    this.#hasProgress ||= queue.hasReply || this.#getDispatcherProgressAt() !== undefined
-    // The caller's time without a reply started when it called, not when it was admitted.
-    if (queue.repliedAt < this.startedAt) this.#adoptOutage(queue, false)
+    this.progress.recordAdmission(queue.progress)
     // Local waiters observe the grace period after a data loss too. That includes those that called
     // after it, which would otherwise overtake the rest.
     const graceEndsAt = queue.dataLossAt + DATA_LOSS_GRACE_MS
     if (graceEndsAt <= this.#now) return
     await this.#sleepUntil(graceEndsAt)
     this.checkAfterExpiry()
-  }
-
-  /**
-   * Fails a local waiter without an explicit `wait` when a waiter on the server would fail: after
-   * one request timeout if the server has not replied since the call, and otherwise when its
-   * request would have expired.
-   */
-  #watchOutageLocally(queue: LocalQueue, fail: (error: unknown) => void): TimerHandle {
-    const { timing, requestTimeoutMs, waiterTtlMs } = this.#deps
-    const check = (): void => {
-      const expiresAt =
-        queue.repliedAt >= this.startedAt ? queue.repliedAt + waiterTtlMs : -Infinity
-      const outage = this.#now >= expiresAt ? this.#adoptOutage(queue, true) : undefined
-      if (outage && this.#now >= this.deadline) return fail(this.#createOutageError(outage))
-      this.#outage = undefined
-      timer = timing.timeouts.scheduleAt(Math.max(expiresAt, this.#now + requestTimeoutMs), check)
-    }
-    let timer = timing.timeouts.scheduleAt(this.startedAt + requestTimeoutMs, check)
-    return { cancel: () => timer.cancel() }
-  }
-
-  /**
-   * Gives a local waiter the outage of the admitted callers, if there is one.
-   *
-   * @param mayBeSilent - Whether the server may be unresponsive before any command has timed out.
-   */
-  #adoptOutage({ outage }: LocalQueue, mayBeSilent: boolean): Outage | undefined {
-    const progressAt = this.#getDispatcherProgressAt()
-    const isSilent =
-      mayBeSilent && this.#now - (progressAt ?? -Infinity) >= this.#deps.requestTimeoutMs
-    if (!outage && !isSilent) return undefined
-    const since = Math.max(outage?.since ?? progressAt ?? 0, this.startedAt)
-    // An error that a poll tolerates could be permanent for a new request, which should find out.
-    const cause = isPermanentError(outage?.cause) ? undefined : outage?.cause
-    this.#outage = { since, cause }
-    return this.#outage
-  }
-
-  #getDispatcherProgressAt(): number | undefined {
-    return this.#deps.dispatcher.getProgressSince(this.startedAt)
   }
 
   // Attempts
@@ -271,59 +205,26 @@ export class Acquisition implements Waiter, Closable {
     const { signal, name } = this.options
     signal?.throwIfAborted()
     if (this.#deps.shutdown.isClosed) throw new ClosedError(name)
-    const outage = this.#outage
-    if (!outage) return
-    // A new request would fail with this error at once.
-    if (isPermanentError(outage.cause)) throw outage.cause
-    if (this.#now >= this.deadline) throw this.#createOutageError(outage)
-  }
-
-  /** Returns how soon the new attempt needs a reply. */
-  beginAttempt(isFirst: boolean): number {
-    if (!isFirst) this.#progressAt = this.#now
-    return Math.min(this.#deps.requestTimeoutMs, this.deadline - this.#progressAt)
+    if (this.progress.mustGiveUp) throw this.createError()
   }
 
   recordSubmitted(call: Call): void {
-    this.#call = call
+    this.progress.recordSubmitted(call)
     if (call.isQueued) this.#slowAcquireWatch ??= this.#deps.watchSlowAcquire(this)
-  }
-
-  /** Returns the error for a caller whose `wait` ends while a healthy server is busy. */
-  createBusyError(): WaitTimeoutError | undefined {
-    if (!this.#hasProgress || this.#outage) return undefined
-    return new WaitTimeoutError(this.options.name, this.waitedMs, undefined)
   }
 
   /** Called when a request or its grant has expired. Throws if there is no time for another. */
   checkAfterExpiry(): void {
-    const { name, waitMs, ttlMs } = this.options
+    const { name, waitMs } = this.options
     this.waited = true
     if (this.waitedMs < waitMs) return
     if (this.#deps.shutdown.isClosed) throw new ClosedError(name)
-    if (waitMs > 0) throw new WaitTimeoutError(name, this.waitedMs, undefined)
-    const message = `"${name}": connecting and waiting for the reply used up the ttl of ${formatDuration(ttlMs)}; use a longer ttl, or set wait`
-    throw new UnavailableError(name, message)
+    throw chooseError(this.options, { waitedMs: this.waitedMs, hasExpired: true })
   }
 
   /** Records a reply to one of this caller's commands, which ends an outage. */
   recordReply(): void {
-    this.#hasProgress = true
-    this.#outage = undefined
-    this.#retryCount = 0
-    if (!this.#queue) return
-    this.#queue.hasReply = true
-    this.#queue.outage = undefined
-    if (this.#queue.localCount > 0) this.#queue.repliedAt = this.#now
-  }
-
-  /** Records that the server is working through the commands ahead of this caller's. */
-  recordProgress(at: number | undefined): void {
-    if (at === undefined) return
-    this.#progressAt = Math.max(this.#progressAt, at)
-    this.#hasProgress = true
-    // Progress on other commands says nothing about an error such as `STORE_FULL`.
-    if (this.#outage && !isServerError(this.#outage.cause)) this.#outage = undefined
+    this.progress.recordReply(this.#queue)
   }
 
   /**
@@ -332,12 +233,7 @@ export class Acquisition implements Waiter, Closable {
    * @param progressAt - The last progress while the command was pending.
    */
   recordFailure(cause: unknown, progressAt: number = -Infinity): void {
-    const since = this.#outage?.since ?? Math.max(this.#progressAt, progressAt)
-    this.#outage = { since, cause: cause ?? this.#outage?.cause }
-    // A caller with a short `wait` gives up before the silence amounts to an outage.
-    const isOutageOfQueue = cause !== undefined || this.#now - since >= this.#deps.requestTimeoutMs
-    if (this.#queue && isOutageOfQueue)
-      this.#queue.outage = { ...this.#outage, since: this.#queue.outage?.since ?? since }
+    const { since } = this.progress.recordFailure(cause, progressAt, this.#queue?.progress)
     const { name, kind } = this.options
     emit('holdfast:unavailable', this.context, () => ({
       lockName: name,
@@ -349,18 +245,18 @@ export class Acquisition implements Waiter, Closable {
   }
 
   /** Records the caller's place in the server's queue. */
-  recordPosition(fencingToken: number, ahead: number): void {
-    this.#progressAt = this.#now
-    this.#aheadOnServer = ahead
-    if (fencingToken === this.fencingToken) return
+  recordPosition(position: Position): void {
+    const previousToken = this.fencingToken
+    this.#position = position
+    this.progress.resetSilence()
+    if (position.fencingToken === previousToken) return
     // A caller that comes from the local queue has been reported already.
-    const isReported = this.waited && this.fencingToken === 0
-    this.fencingToken = fencingToken
+    const isReported = this.waited && previousToken === 0
     this.options.onQueued?.()
-    if (!isReported) this.#recordQueued(fencingToken)
+    if (!isReported) this.#recordQueued(BigInt(position.fencingToken))
   }
 
-  #recordQueued(fencingToken: number | undefined): void {
+  #recordQueued(fencingToken: bigint | undefined): void {
     const { name, kind, trace } = this.options
     this.waited = true
     if (trace?.traceparent)
@@ -369,7 +265,7 @@ export class Acquisition implements Waiter, Closable {
     emit('holdfast:queued', this.context, () => ({
       lockName: name,
       kind,
-      fencingToken: fencingToken === undefined ? undefined : BigInt(fencingToken),
+      fencingToken,
       ahead: this.ahead,
     }))
   }
@@ -379,11 +275,11 @@ export class Acquisition implements Waiter, Closable {
    * server. Each caller thus has only one command pending, however long an outage lasts.
    */
   async backOff(cancelled: Promise<void>): Promise<void> {
-    const { dispatcher, log, timing } = this.#deps
+    const { dispatcher, log } = this.#deps
     const name = this.options.queueName
-    const cause = this.#outage?.cause
+    const cause = this.progress.outage?.cause
     // A server whose memory is full confirms the cancellation at once, and rejects the next attempt.
-    const backoffMs = withJitter(getBackoffMs(this.#retryCount++), timing.runtime.random())
+    const backoffMs = this.progress.recordRetry()
     log.retry(`the acquisition of "${name}"`, backoffMs, cause)
     const backoff = dispatcher.recovery.sleep({ name, cause, delayMs: backoffMs })
     const isReady = Promise.all([cancelled, backoff])
@@ -399,11 +295,11 @@ export class Acquisition implements Waiter, Closable {
 
   /** Sleeps until `time`, `isReady`, the deadline or a cancellation, whichever comes first. */
   async #sleepUntil(time: number, isReady?: Promise<unknown>): Promise<void> {
-    const { deadline } = this
+    const { deadline } = this.progress
     if (deadline <= this.#now || this.#deps.shutdown.isClosed || this.options.signal?.aborted)
       return
     await this.#deps.timing.sleepUntil(Math.min(time, deadline), (wake) => {
-      this.onCancel = wake
+      this.step = { abort: wake }
       void isReady?.then(wake)
     })
   }
@@ -433,7 +329,7 @@ export class Acquisition implements Waiter, Closable {
     let snapshotAt = 0
     const timeOut = (): void => {
       beforeTimeout?.()
-      onTimeout(this.#createTimeoutError(snapshot, snapshotAt))
+      onTimeout(this.createError(this.#describeBlockers(snapshot, snapshotAt)))
     }
     let timer = timeouts.scheduleAt(timeoutAt - Math.min(HOLDER_LOOKUP_LEAD_MS, waitMs / 2), () => {
       this.inspect().then(
@@ -449,39 +345,24 @@ export class Acquisition implements Waiter, Closable {
     return { cancel: () => timer.cancel() }
   }
 
-  #createTimeoutError(snapshot: QueueSnapshot | null, snapshotAt: number): Error {
-    if (this.#outage) return this.#createOutageError(this.#outage)
+  /** Returns the error for a caller that gives up now. */
+  createError(blockers?: Blockers): Error {
+    const outage = this.progress.summarizeOutage()
+    return chooseError(this.options, { waitedMs: this.waitedMs, outage, blockers })
+  }
+
+  #describeBlockers(snapshot: QueueSnapshot | null, snapshotAt: number): Blockers {
     const holder = snapshot?.holders.find(({ fencingToken }) => fencingToken !== this.fencingToken)
     const owner = decodeOwnerInfo(holder?.metadata)
     const expiresInMs = holder && !holder.retained ? snapshotAt + holder.remainingMs - this.#now : 0
-    return new WaitTimeoutError(this.options.name, this.waitedMs, this.ahead, formatOwner(owner), {
+    return {
+      ahead: this.ahead,
+      holder: formatOwner(owner),
       expiryHint:
         expiresInMs > 0
           ? formatExpiryHint(owner, formatDuration(expiresInMs), this.#deps.backend.policy)
           : undefined,
-    })
-  }
-
-  #createOutageError(outage: Outage): Error {
-    const { name, waitMs, hasExplicitTimeout } = this.options
-    const { cause } = outage
-    const outageMs = this.#now - outage.since
-    // The wait has ended while a command was pending, which is normal for a healthy server.
-    if (this.#hasProgress && cause === undefined && outageMs < this.#deps.requestTimeoutMs)
-      return new WaitTimeoutError(name, this.waitedMs, undefined)
-    if (isServerError(cause)) return cause
-    const isRefused = cause !== undefined && outageMs < 1000
-    const problem = isRefused
-      ? 'cannot be reached'
-      : `did not respond within ${formatDuration(outageMs)}`
-    const advice = waitMs > 0 && !hasExplicitTimeout ? '. To retry during an outage, set wait' : ''
-    const message = `"${name}": ${this.#describeOutage(cause, problem)}${advice}`
-    return new UnavailableError(name, message, cause === undefined ? undefined : { cause })
-  }
-
-  #describeOutage(cause: unknown, problem: string): string {
-    const reason = cause === undefined ? '' : `: ${getErrorMessage(cause)}`
-    return `the server (${this.#deps.backend.kind}) ${problem}${reason}`
+    }
   }
 
   get #now(): number {

@@ -10,6 +10,7 @@ import type { QueueSnapshot } from '../../contract.ts'
 import type { HeapNode } from '../../util/heap.ts'
 import { Heap } from '../../util/heap.ts'
 import type { ParentLock } from '../request/owner-info.ts'
+import { SharedProgress } from './caller-progress.ts'
 
 /** A caller of a blocking acquisition. */
 export interface Waiter {
@@ -22,14 +23,6 @@ export interface Waiter {
   readonly isUnsent: boolean
   /** The innermost lock that the caller already holds. */
   readonly parentLock: ParentLock | undefined
-}
-
-/** A period in which the server has not executed a caller's commands. */
-export interface Outage {
-  /** A reading of the timeout clock. */
-  readonly since: number
-  /** The last error, or `undefined` if the commands only timed out. */
-  readonly cause: unknown
 }
 
 interface LocalWaiter {
@@ -47,12 +40,7 @@ interface Overflow {
 
 /** The blocking callers of one client for one name. */
 export class LocalQueue {
-  /** Whether the server has replied to any admitted caller. */
-  hasReply = false
-  /** The last such reply while callers were waiting locally, on the timeout clock. */
-  repliedAt: number = -Infinity
-  /** The outage that the admitted callers are in. Local waiters share it. */
-  outage: Outage | undefined
+  readonly progress: SharedProgress = new SharedProgress()
   /** When an admitted caller last noticed a data loss. A reading of the timeout clock. */
   dataLossAt: number = -Infinity
   /** An `inspect` in flight, which all waiters share for their reports and errors. */
@@ -84,6 +72,10 @@ export class LocalQueue {
     return this.#overflow?.nested ?? []
   }
 
+  isWaitingLocally(waiter: Waiter): boolean {
+    return this.#overflow?.nodes.has(waiter) === true
+  }
+
   isAdmitted(fencingToken: number): boolean {
     return this.#admitted.some((waiter) => waiter.fencingToken === fencingToken)
   }
@@ -100,11 +92,11 @@ export class LocalQueue {
 
   /** Estimates how many holders and waiters are ahead of a local waiter. */
   countAhead(waiter: Waiter): number | undefined {
-    const { fifo, nodes } = this.#overflow ?? {}
-    const node = nodes?.get(waiter)
-    if (!node || !fifo?.first) return undefined
+    const node = this.#overflow?.nodes.get(waiter)
+    const first = this.#overflow?.fifo.first
+    if (!node || !first) return undefined
     // The difference also counts callers that have since given up, so cap it at the queue's length.
-    const localAhead = Math.min(node.sequence - fifo.first.sequence, fifo.size - 1)
+    const localAhead = Math.min(node.sequence - first.sequence, this.localCount - 1)
     const onServer = this.#admitted.reduce((most, { ahead }) => Math.max(most, ahead + 1), 0)
     return Math.max(onServer, this.#admitted.length) + localAhead
   }

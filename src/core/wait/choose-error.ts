@@ -1,0 +1,83 @@
+/**
+ * Chooses the error of a caller whose time has run out: is the lock busy, or the server
+ * unavailable? Errors with only one explanation, such as an abort or a refused try, are thrown
+ * where they occur.
+ */
+import type { HoldfastError, WaitTimeoutAdvice } from '../../errors.ts'
+import { UnavailableError, WaitTimeoutError } from '../../errors.ts'
+import { isServerError } from '../../util/backoff.ts'
+import { getErrorMessage } from '../../util/error-info.ts'
+import { formatDuration } from '../../util/format.ts'
+import type { ResolvedOptions } from '../request/options.ts'
+
+/** What is known about a caller when it gives up. */
+export interface FailedWait {
+  readonly waitedMs: number
+  /** Set if the server has not executed the caller's latest commands. */
+  readonly outage?: OutageSummary | undefined
+  /** Set if the caller is queued, on the server or locally. */
+  readonly blockers?: Blockers | undefined
+  /** Whether its request or its grant has expired, and no time is left for another attempt. */
+  readonly hasExpired?: boolean
+}
+
+export interface OutageSummary {
+  readonly backendKind: string
+  /** The last error, or `undefined` if the commands only timed out. */
+  readonly cause: unknown
+  readonly durationMs: number
+  /** Whether the caller has seen progress before the outage. */
+  readonly hasProgress: boolean
+  /** How long a command may go without progress. */
+  readonly requestTimeoutMs: number
+}
+
+/** What a queued caller was waiting for. */
+export interface Blockers extends WaitTimeoutAdvice {
+  /** The number of holders and waiters ahead of the caller. */
+  readonly ahead: number | undefined
+  /** A description of the holder, if known. */
+  readonly holder: string | undefined
+}
+
+type CallerOptions = Pick<ResolvedOptions, 'name' | 'waitMs' | 'hasExplicitTimeout' | 'ttlMs'>
+
+/** Returns the error for a caller that gives up. A pure function. */
+export function chooseError(options: CallerOptions, wait: FailedWait): HoldfastError {
+  const { name, waitMs, ttlMs } = options
+  const { outage } = wait
+  if (outage && !isNormalSilence(outage)) return chooseOutageError(options, outage)
+  if (wait.hasExpired && waitMs === 0) {
+    const message = `"${name}": connecting and waiting for the reply used up the ttl of ${formatDuration(ttlMs)}; use a longer ttl, or set wait`
+    return new UnavailableError(name, message)
+  }
+  // Without a reply to the latest command, the caller's place in the queue may be stale.
+  const blockers = outage ? undefined : wait.blockers
+  return new WaitTimeoutError(name, wait.waitedMs, blockers?.ahead, blockers?.holder, blockers)
+}
+
+/** Whether the wait has merely ended while a command was pending, as it can on a healthy server. */
+function isNormalSilence(outage: OutageSummary): boolean {
+  const { hasProgress, cause, durationMs, requestTimeoutMs } = outage
+  return hasProgress && cause === undefined && durationMs < requestTimeoutMs
+}
+
+function chooseOutageError(
+  { name, waitMs, hasExplicitTimeout }: CallerOptions,
+  { backendKind, cause, durationMs }: OutageSummary,
+): HoldfastError {
+  if (isServerError(cause)) return cause
+  const isRefused = cause !== undefined && durationMs < 1000
+  const problem = isRefused
+    ? 'cannot be reached'
+    : `did not respond within ${formatDuration(durationMs)}`
+  const advice = waitMs > 0 && !hasExplicitTimeout ? '. To retry during an outage, set wait' : ''
+  const message = `"${name}": ${describeOutage(backendKind, problem, cause)}${advice}`
+  return new UnavailableError(name, message, cause === undefined ? undefined : { cause })
+}
+
+/** Describes an outage, as in `the server (redis) cannot be reached: connect ECONNREFUSED`. */
+export function describeOutage(backendKind: string, problem: string, cause: unknown): string {
+  const reason = cause === undefined ? '' : `: ${getErrorMessage(cause)}`
+  return `the server (${backendKind}) ${problem}${reason}`
+}

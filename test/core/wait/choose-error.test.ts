@@ -1,0 +1,117 @@
+import { expect, test } from 'vitest'
+import type { FailedWait, OutageSummary } from '../../../src/core/wait/choose-error.ts'
+import { chooseError } from '../../../src/core/wait/choose-error.ts'
+import { BackendError, UnavailableError, WaitTimeoutError } from '../../../src/errors.ts'
+
+const WITH_WAIT = { name: 'a', ttlMs: 30_000, waitMs: 8000, hasExplicitTimeout: true }
+const WITHOUT_WAIT = { ...WITH_WAIT, waitMs: Infinity, hasExplicitTimeout: false }
+const TRY = { ...WITH_WAIT, waitMs: 0, hasExplicitTimeout: false }
+
+const BLOCKERS = { ahead: 2, holder: 'web-1 pid 7' }
+const REFUSED = new BackendError('UNAVAILABLE', 'connection refused')
+const BARE_TIMEOUT = '"a" was not granted within 8.0 s. Try again, or set a longer wait.'
+
+interface Case {
+  readonly when: string
+  readonly options?: typeof WITH_WAIT
+  readonly wait: Omit<FailedWait, 'waitedMs'>
+  readonly message: string
+}
+
+/** Returns a silence after progress, just short of the request timeout, with `changes` applied. */
+function createOutage(changes: Partial<OutageSummary> = {}): OutageSummary {
+  return {
+    backendKind: 'redis',
+    cause: undefined,
+    durationMs: 4999,
+    hasProgress: true,
+    requestTimeoutMs: 5000,
+    ...changes,
+  }
+}
+
+test.each<Case & { readonly fields?: Partial<WaitTimeoutError> }>([
+  { when: 'the caller is not queued yet', wait: {}, message: BARE_TIMEOUT },
+  { when: 'its request has expired', wait: { hasExpired: true }, message: BARE_TIMEOUT },
+  {
+    when: 'it is queued',
+    wait: { blockers: { ...BLOCKERS, expiryHint: 'Its lease expires in 3 s.' } },
+    message:
+      '"a" was not granted within 8.0 s with 2 ahead, and is held by web-1 pid 7. Its lease expires in 3 s. Try again, or set a longer wait.',
+    fields: BLOCKERS,
+  },
+  {
+    when: 'it waits for itself',
+    wait: { blockers: { ...BLOCKERS, selfDeadlock: 'The caller holds it.' } },
+    message:
+      '"a" was not granted within 8.0 s with 2 ahead, and is held by web-1 pid 7. The caller holds it.',
+    fields: { ...BLOCKERS, isSelfDeadlock: true },
+  },
+  {
+    when: 'a command is pending on a server that has made progress',
+    wait: { outage: createOutage(), blockers: BLOCKERS },
+    message: BARE_TIMEOUT,
+  },
+])('the error is WAIT_TIMEOUT if $when', ({ wait, message, fields }) => {
+  const error = chooseError(WITH_WAIT, { waitedMs: 8000, ...wait })
+  expect(error).toBeInstanceOf(WaitTimeoutError)
+  const unknown = { ahead: undefined, holder: undefined, isSelfDeadlock: false }
+  expect(error).toMatchObject({ lockName: 'a', waitedMs: 8000, message, ...unknown, ...fields })
+})
+
+test.each<Case>([
+  {
+    when: 'a silence has lasted for the request timeout, even for a queued caller',
+    wait: { outage: createOutage({ durationMs: 5000 }), blockers: BLOCKERS },
+    message: '"a": the server (redis) did not respond within 5.0 s',
+  },
+  {
+    when: 'the server has never made progress',
+    wait: { outage: createOutage({ durationMs: 200, hasProgress: false }) },
+    message: '"a": the server (redis) did not respond within 200 ms',
+  },
+  {
+    when: 'connections have failed for less than a second',
+    wait: { outage: createOutage({ durationMs: 999, cause: REFUSED }) },
+    message: '"a": the server (redis) cannot be reached: connection refused',
+  },
+  {
+    when: 'connections have failed for a second',
+    wait: { outage: createOutage({ durationMs: 1000, cause: REFUSED }) },
+    message: '"a": the server (redis) did not respond within 1.0 s: connection refused',
+  },
+  {
+    when: 'a caller without a wait meets an outage',
+    options: WITHOUT_WAIT,
+    wait: { outage: createOutage({ durationMs: 5000 }) },
+    message:
+      '"a": the server (redis) did not respond within 5.0 s. To retry during an outage, set wait',
+  },
+  {
+    when: 'a try meets an outage',
+    options: TRY,
+    wait: { outage: createOutage({ durationMs: 0, cause: REFUSED }) },
+    message: '"a": the server (redis) cannot be reached: connection refused',
+  },
+  {
+    when: 'the grant of a try has expired',
+    options: TRY,
+    wait: { hasExpired: true },
+    message:
+      '"a": connecting and waiting for the reply used up the ttl of 30 s; use a longer ttl, or set wait',
+  },
+])('the error is UNAVAILABLE if $when', ({ options = WITH_WAIT, wait, message }) => {
+  const error = chooseError(options, { waitedMs: 8000, ...wait })
+  expect(error).toBeInstanceOf(UnavailableError)
+  expect(error).toMatchObject({ lockName: 'a', message })
+  expect(error.cause).toBe(wait.outage?.cause)
+})
+
+test.each(['STORE_FULL', 'NOT_REPLICATED', 'UNKNOWN'] as const)(
+  'the error %s of the server is passed on as it is',
+  (code) => {
+    const cause = new BackendError(code, 'the reason')
+    const wait = { waitedMs: 8000, outage: createOutage({ cause }), blockers: BLOCKERS }
+    expect(chooseError(WITH_WAIT, wait)).toBe(cause)
+  },
+)
