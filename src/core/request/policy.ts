@@ -7,7 +7,7 @@ const WAITER_TTL_MS = 120_000
  * How long a waiter may be silent, and so about how long crashed waiters block a lock. At 1 s, a live
  * client with event loop stalls of 1 s and a round trip of 150 ms lost its place in 4 of 25 calls.
  */
-const CLAIM_TIMEOUT_MS = 1500
+export const CLAIM_TIMEOUT_MS = 1500
 
 /** Completes the policy of a backend with the defaults. */
 export function resolvePolicy({

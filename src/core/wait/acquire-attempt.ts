@@ -42,16 +42,17 @@ import {
   readTraceparent,
 } from '../request/owner-info.ts'
 import { deriveOwnerToken } from '../request/owner-token.ts'
+import { CLAIM_TIMEOUT_MS } from '../request/policy.ts'
 import type { Releaser } from '../lease/releaser.ts'
 
 /** A waiter polls this often per claim timeout, so that it claims a lock even without an event. */
 const POLLS_PER_CLAIM_TIMEOUT = 3
 /** A caller that loses its place doubles its claim timeout up to this, so that it cannot starve. */
-const MAX_CLAIM_TIMEOUT_MS = 6000
+const MAX_CLAIM_TIMEOUT_MS = 4 * CLAIM_TIMEOUT_MS
 /** A client with more requests than this polls less often, which bounds the cost of idle waiters. */
 const MANY_REQUESTS = 1000
-/** The poll interval of such a client. Must stay below the default claim timeout. */
-const RELAXED_POLL_INTERVAL_MS = 1000
+/** Such a client stretches its interval by this factor, which keeps it below the claim timeout. */
+const RELAXED_POLL_FACTOR = POLLS_PER_CLAIM_TIMEOUT - 1
 
 export interface AttemptDeps {
   readonly timing: Timing
@@ -169,7 +170,9 @@ export class AcquireAttempt implements Renewable, Step {
   get intervalMs(): number {
     const intervalMs = this.#claimTimeoutMs / POLLS_PER_CLAIM_TIMEOUT
     if (this.#deps.renewer.size <= MANY_REQUESTS) return intervalMs
-    return Math.max(intervalMs, Math.min(2 * intervalMs, RELAXED_POLL_INTERVAL_MS))
+    // The polls for a claim timeout above the default are rare already, so they are stretched less.
+    const baseMs = Math.min(this.#claimTimeoutMs, CLAIM_TIMEOUT_MS) / POLLS_PER_CLAIM_TIMEOUT
+    return Math.max(intervalMs, RELAXED_POLL_FACTOR * baseMs)
   }
 
   #createRequest(metadata: string): LockRequest {
