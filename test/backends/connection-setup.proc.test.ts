@@ -141,8 +141,8 @@ const SERVER_SETUPS: Readonly<Record<ServerKind, ServerSetup>> = {
       const [withUsers, tlsArgs, withTxnLimit] = await Promise.all(
         clusterOptions.map((setting) => Etcd.start(1, setting)),
       )
-      for (const words of ['user add root:secret', 'user grant-role root root', 'auth enable'])
-        await withUsers!.etcdctl(words.split(' '))
+      for (const command of ['user add root:secret', 'user grant-role root root', 'auth enable'])
+        await withUsers!.etcdctl(command.split(' '))
       const getAuthority = (etcd: Etcd): string => `127.0.0.1:${etcd.members[0]!.port}`
       const untrusted = `etcds://${getAuthority(tlsArgs!)}?cert=${file('client.crt')}&key=${file('client.key')}`
       return {

@@ -47,7 +47,7 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
   test.runIf(kind in LIST_STORED)('a token that matches no request stores nothing', async () => {
     const locks = closeAfterTest(connect(server.url))
     await locks.acquire('taken', { detached: true, ttl: '10m' })
-    const before = await LIST_STORED[kind]!(server.url)
+    const storedBefore = await LIST_STORED[kind]!(server.url)
     const token = `1.${'A'.repeat(22)}`
     for (const name of ['taken', 'unused']) {
       expect(await locks.release(name, token)).toBe(false)
@@ -56,7 +56,7 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
         code: 'INVALID_ARGUMENT',
       })
     }
-    expect(await LIST_STORED[kind]!(server.url)).toEqual(before)
+    expect(await LIST_STORED[kind]!(server.url)).toEqual(storedBefore)
   })
 
   test("a token that imitates a job's record does not repeat the job", async () => {

@@ -220,7 +220,7 @@ async function expectNoUnreplicatedSuccess(
     onTestFinished(async () => void (await resource.end()))
     return resource
   }
-  const open = (url: string): Backend => {
+  const openBackend = (url: string): Backend => {
     const backend = createBackendForUrl(url)
     track({ end: () => backend.close() })
     return backend
@@ -238,7 +238,11 @@ async function expectNoUnreplicatedSuccess(
     { held: createRequest('warm-up'), command: { op: 'acquire', request: acquired } },
     { held: renewed, command: { op: 'renew', ref: renewed, ttlMs: HOUR_MS } },
     { held: retained, command: { op: 'release', ref: retained, retainMs: HOUR_MS } },
-  ].map(({ held, command }) => ({ held, command: command as Command, backend: open(topology.url) }))
+  ].map(({ held, command }) => ({
+    held,
+    command: command as Command,
+    backend: openBackend(topology.url),
+  }))
   for (const { backend, held } of cases)
     await expect
       .poll(() => executeSingle(backend, { op: 'acquire', request: held }))
@@ -271,7 +275,7 @@ async function expectNoUnreplicatedSuccess(
     await sleep(100)
   }
 
-  const successor = open(await topology.failOver())
+  const successor = openBackend(await topology.failOver())
   await expect
     .poll(() => executeSingle(successor, { op: 'inspect', name: renewed.name }))
     .not.toBeNull()

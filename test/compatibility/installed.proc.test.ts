@@ -81,7 +81,7 @@ async function createProject(
   return { directory, command: (line, env) => run(directory, { PATH, ...env }, ...line.split(' ')) }
 }
 
-const urlOf = (name: string): string => servers.get(name)!.url
+const getServerUrl = (name: string): string => servers.get(name)!.url
 const hasServer = (kind: string): boolean => BACKEND_SERVERS.some(([name]) => name === kind)
 
 /** A program in which a second caller waits until the first has released. */
@@ -105,7 +105,7 @@ test('esbuild: a program with Redis needs no other client', async () => {
   await command(
     'esbuild main.mjs --bundle --platform=node --outfile=alone/main.js --log-level=error',
   )
-  expect(await command(`node alone/main.js ${urlOf('redis')}`)).toBe('it ran\n')
+  expect(await command(`node alone/main.js ${getServerUrl('redis')}`)).toBe('it ran\n')
 })
 
 test.runIf(hasServer('mysql'))(
@@ -118,7 +118,7 @@ test.runIf(hasServer('mysql'))(
     expect(
       await run(
         tmpdir(),
-        { HOLDFAST_URL: urlOf('mysql') },
+        { HOLDFAST_URL: getServerUrl('mysql') },
         join(directory, 'bin/holdfast'),
         ...args,
       ),
@@ -144,7 +144,7 @@ test.each([
     main()`
     const { command } = await createProject(`${name}@3`, { 'a.js': program })
     const line = `INVALID_CONFIG ${name}: .* version 4 or later.*\n`
-    expect(await command(`node a.js ${urlOf(name)}`)).toMatch(new RegExp(`^${line}${line}$`))
+    expect(await command(`node a.js ${getServerUrl(name)}`)).toMatch(new RegExp(`^${line}${line}$`))
   },
 )
 
@@ -160,7 +160,7 @@ describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 },
         'ioredis next@16 react@19 react-dom@19 typescript@5 @types/react@19 @types/node@24',
         {
           'app/layout.tsx': `export default ({ children }: { children: React.ReactNode }) => <html><body>{children}</body></html>`,
-          'app/orders/[id]/pay/route.ts': route.code.replace(RECIPE_SERVER, urlOf('redis')),
+          'app/orders/[id]/pay/route.ts': route.code.replace(RECIPE_SERVER, getServerUrl('redis')),
           'app/orders/[id]/pay/http-status.js': stripTypeScriptTypes(
             readPage('examples/orders-api/http-status.ts'),
           ),
@@ -241,7 +241,7 @@ describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 },
       },
     )
     await command('nest build')
-    expect(await command(`node dist/main.js ${urlOf('redis')}`)).toBe('it ran\n')
+    expect(await command(`node dist/main.js ${getServerUrl('redis')}`)).toBe('it ran\n')
   })
 
   test("Yarn with Plug'n'Play: the error names the missing client, and its advice helps", async () => {
@@ -249,11 +249,11 @@ describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 },
     const files = { 'yarn/package.json': '{}', 'yarn/yarn.lock': '', 'yarn/a.js': program }
     const { command } = await createProject('@yarnpkg/cli-dist@4', files)
     await command(`yarn --cwd yarn add holdfast@file:${tarball}`)
-    const output = await command(`yarn --cwd yarn node a.js ${urlOf('redis')}`)
+    const output = await command(`yarn --cwd yarn node a.js ${getServerUrl('redis')}`)
     const [, advice] = /: (yarn add \w+)\./.exec(output) ?? []
     expect(advice, output).toBeDefined()
     await command(advice!.replace('yarn', 'yarn --cwd yarn'))
-    expect(await command(`yarn --cwd yarn node a.js ${urlOf('redis')}`)).toBe('it ran\n')
+    expect(await command(`yarn --cwd yarn node a.js ${getServerUrl('redis')}`)).toBe('it ran\n')
   })
 
   const spec = `test.each(process.env.URLS.split(' '))('%s', async (url) => expect(await main(url)).toBe('it ran'))`
@@ -290,7 +290,7 @@ describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 },
         'a.mjs': `${IMPORTS}\nmain(process.argv[2]).then(console.log)`,
       })
       // Old MongoDB drivers load the deprecated `punycode` module (DEP0040).
-      const line = `node --disable-warning=DEP0040 a.mjs ${urlOf(server)}`
+      const line = `node --disable-warning=DEP0040 a.mjs ${getServerUrl(server)}`
       expect(await command(line), version).toBe('it ran\n')
     }
   })

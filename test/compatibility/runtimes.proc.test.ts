@@ -307,8 +307,8 @@ test('on a Mac, a busy holder refuses connections, and keeps its lock until it i
     onTestFinished(kill)
     return Object.assign(createInterface({ input: child.stdout })[Symbol.asyncIterator](), { kill })
   }
-  const hold = `await connect(${url}).acquire('a'); console.log('holds'); setInterval(() => {}, 1000)`
-  const holder = start([process.execPath, '--input-type=module', '-e'], hold)
+  const holderProgram = `await connect(${url}).acquire('a'); console.log('holds'); setInterval(() => {}, 1000)`
+  const holder = start([process.execPath, '--input-type=module', '-e'], holderProgram)
   await holder.next()
   // A socket that refuses connections stands in for a full backlog.
   const [socket] = readdirSync(join(directory, 's')).map((name) => join(directory, 's', name))

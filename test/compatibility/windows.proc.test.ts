@@ -100,8 +100,10 @@ function createDirectory(): { readonly windowsPath: string; readonly hostPath: s
  * Returns a program that runs `sectionCount` critical sections under one lock. Each section logs
  * its start and its end.
  */
-function buildSectionsProgram(there: string, sectionCount: number): string {
-  const [log, store] = [`${there}\\log`, `file:${there}\\store`].map((text) => JSON.stringify(text))
+function buildSectionsProgram(windowsPath: string, sectionCount: number): string {
+  const [log, store] = [`${windowsPath}\\log`, `file:${windowsPath}\\store`].map((text) =>
+    JSON.stringify(text),
+  )
   return `
     const locks = connect(${store}, { ttl: '1m' })
     for (let section = 0; section < ${sectionCount}; section += 1) {
@@ -119,9 +121,9 @@ function buildSectionsProgram(there: string, sectionCount: number): string {
  * Returns the number of completed sections. Fails if two overlapped, or if a fencing token did not
  * increase.
  */
-function checkLog(here: string): number {
+function checkLog(hostPath: string): number {
   let [openToken, lastToken, completedCount] = [0, 0, 0]
-  for (const logLine of readFileSync(join(here, 'log'), 'utf8').trim().split('\n')) {
+  for (const logLine of readFileSync(join(hostPath, 'log'), 'utf8').trim().split('\n')) {
     const [fencingToken, phase] = logLine.split(' ')
     if (phase === 'begins') expect(Number(fencingToken)).toBeGreaterThan(lastToken)
     else expect(Number(fencingToken)).toBe(openToken)
@@ -159,7 +161,7 @@ describe.skipIf(isMissing)('Node for Windows', { timeout: 200_000 }, () => {
 
   test('processes that are killed at any moment leave a store that works', async () => {
     const { windowsPath, hostPath } = createDirectory()
-    const others = [1, 2].map(() => startProgram(buildSectionsProgram(windowsPath, 500)))
+    const survivors = [1, 2].map(() => startProgram(buildSectionsProgram(windowsPath, 500)))
     for (let kills = 0; kills < 12; kills += 1) {
       const victim = startProgram(buildSectionsProgram(windowsPath, 1_000_000))
       // Half of the victims are killed while they start, and half after their first section.
@@ -169,7 +171,7 @@ describe.skipIf(isMissing)('Node for Windows', { timeout: 200_000 }, () => {
       victim.kill()
       await victim.ended
     }
-    for (const { ended } of others) expect(await ended).toMatchObject({ code: 0, stderr: '' })
+    for (const { ended } of survivors) expect(await ended).toMatchObject({ code: 0, stderr: '' })
     expect(checkLog(hostPath)).toBeGreaterThan(1000)
   })
 

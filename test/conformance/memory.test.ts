@@ -25,7 +25,7 @@ describeConformance(
   () => {
     const time = new SimulatedTime(5)
     const shared = memoryBackend({ clocks: time.runtime() })
-    const open = (): Backend => {
+    const openBackend = (): Backend => {
       const runtime = time.runtime()
       const randomDelays = () => ({ requestMs: runtime.random(), replyMs: runtime.random() })
       return createFaultyBackend(
@@ -35,7 +35,7 @@ describeConformance(
       )
     }
     return {
-      createBackend: open,
+      createBackend: openBackend,
       advance: (ms) => time.advance(ms),
       runUntilSettled: (work) => time.runUntilSettled(work),
     }

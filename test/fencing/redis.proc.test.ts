@@ -268,9 +268,9 @@ test.each([
     const client = await ioRedis(open({ keyPrefix }))
     const lease = await closeAfterTest(connect(client)).acquire('mine')
     await redisGuard(client).set(lease, 'mine', 'x')
-    const plain = await ioRedis(open({}))
-    expect(await plain.get(`${keyPrefix}mine`)).toBe('x')
-    expect(await plain.hget(`${keyPrefix}holdfast:fencing:{mine}`, 'x')).toBe(
+    const unprefixedClient = await ioRedis(open({}))
+    expect(await unprefixedClient.get(`${keyPrefix}mine`)).toBe('x')
+    expect(await unprefixedClient.hget(`${keyPrefix}holdfast:fencing:{mine}`, 'x')).toBe(
       String(lease.fencingToken),
     )
   },

@@ -140,10 +140,10 @@ test('inspecting a long queue writes nothing', async () => {
   const reader = fixture.createBackend({}, () => ({
     compareAndSet: () => Promise.reject(new Error('a write')),
   }))
-  const view = await fixture.runUntilSettled(
+  const snapshot = await fixture.runUntilSettled(
     reader.execute([{ op: 'inspect', name: 'a' } as const])[0]!,
   )
-  expect([...view!.holders, ...view!.waiters].map(({ metadata }) => metadata)).toEqual([
+  expect([...snapshot!.holders, ...snapshot!.waiters].map(({ metadata }) => metadata)).toEqual([
     undefined,
     'y',
     'y',

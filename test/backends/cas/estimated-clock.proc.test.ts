@@ -65,10 +65,10 @@ describe.for([
   { kind: 'mysql', url: mariadb?.url },
   { kind: 'mongodb', url: mongodbUrl },
 ])('$kind', ({ url = '' }) => {
-  const open = (): Backend => closeAfterTest(createBackendForUrl(url))
+  const openBackend = (): Backend => closeAfterTest(createBackendForUrl(url))
 
   test.skipIf(!url)('a client whose clocks ran ahead does not expire a live holder', async () => {
-    const [holder, client] = [bindCommands(open()), bindCommands(open())]
+    const [holder, client] = [bindCommands(openBackend()), bindCommands(openBackend())]
     await holder.acquire(createRequest('ahead', 'holder'))
     for (const ownerToken of ['1', '2']) await client.acquire(createRequest('ahead', ownerToken))
     const result = await withClocksShifted(2 * TTL_MS, () =>
@@ -80,13 +80,15 @@ describe.for([
   test.skipIf(!url)(
     'a lease that a client acquires after its clocks were paused lasts for its ttl',
     async () => {
-      const paused = open()
+      const paused = openBackend()
       await warmUp(paused, 'behind')
       const result = await withClocksShifted(-2 * TTL_MS, () =>
         bindCommands(paused).acquire(createRequest('behind', 'holder')),
       )
       expect(result).toMatchObject({ status: 'held' })
-      expect(await bindCommands(open()).acquire(createRequest('behind', 'other'))).toMatchObject({
+      expect(
+        await bindCommands(openBackend()).acquire(createRequest('behind', 'other')),
+      ).toMatchObject({
         status: 'rejected',
       })
     },

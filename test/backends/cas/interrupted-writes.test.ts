@@ -9,14 +9,14 @@ function createDelayedClient(
   fixture: StoreFixture,
   hasReply = true,
 ): { readonly backend: Backend; readonly deliverWrite: () => Promise<boolean> } {
-  let arrive = async (): Promise<boolean> => false
+  let deliver = async (): Promise<boolean> => false
   const backend = fixture.createBackend(
     {},
     (store) => ({
       compareAndSet: (write: WriteRequest) =>
         new Promise((resolve, reject) => {
           if (!hasReply) reject(new Error('no answer'))
-          arrive = async () => {
+          deliver = async () => {
             const isWritten = await store.compareAndSet(write)
             resolve(isWritten)
             return isWritten
@@ -25,7 +25,7 @@ function createDelayedClient(
     }),
     { timeoutMs: 1e6 },
   )
-  return { backend, deliverWrite: () => arrive() }
+  return { backend, deliverWrite: () => deliver() }
 }
 
 test('a process that is paused between its read and its write grants nothing', async () => {

@@ -30,7 +30,7 @@ function renewAll(backend: Backend, requests: readonly LockRequest[]): Promise<u
 test('polls wait for the scheduler, also through a lazy backend, and only a few at a time', async () => {
   const fixture = new StoreFixture()
   const holder = fixture.createBackend()
-  const held = await acquireMany(fixture, holder, 100)
+  const heldRequests = await acquireMany(fixture, holder, 100)
   const waiter = new LazyBackend('memory-store', async () => fixture.createBackend())
   const woken: unknown[] = []
   let scheduledCount = 0
@@ -44,7 +44,7 @@ test('polls wait for the scheduler, also through a lazy backend, and only a few 
     },
   )
   await acquireMany(fixture, waiter, 100)
-  await fixture.release(holder, held[99]!)
+  await fixture.release(holder, heldRequests[99]!)
   await fixture.time.advance(1000)
   expect({ scheduledCount, woken }).toEqual({ scheduledCount: 8, woken: [] })
   open()
@@ -55,7 +55,7 @@ test('polls wait for the scheduler, also through a lazy backend, and only a few 
 test('a poll that the scheduler rejects is repeated', async () => {
   const fixture = new StoreFixture()
   const [holder, waiter] = [fixture.createBackend(), fixture.createBackend()]
-  const [held] = await acquireMany(fixture, holder, 1)
+  const [heldRequest] = await acquireMany(fixture, holder, 1)
   let isUnresponsive = true
   let isWoken = false
   waiter.subscribe(
@@ -63,7 +63,7 @@ test('a poll that the scheduler rejects is repeated', async () => {
     (task) => (isUnresponsive ? Promise.reject(new Error('unresponsive')) : task()),
   )
   await acquireMany(fixture, waiter, 1)
-  await fixture.release(holder, held!)
+  await fixture.release(holder, heldRequest!)
   await fixture.time.advance(2000)
   expect(isWoken).toBe(false)
   isUnresponsive = false
@@ -74,7 +74,7 @@ test('a poll that the scheduler rejects is repeated', async () => {
 test('a store that can read many summaries at once is polled in batches', async () => {
   const fixture = new StoreFixture()
   const holder = fixture.createBackend()
-  const held = await acquireMany(fixture, holder, 600)
+  const heldRequests = await acquireMany(fixture, holder, 600)
   let pollCount = 0
   const waiter = fixture.createBackend({}, (): Partial<PooledStore> => ({
     async readSummaries(names) {
@@ -85,7 +85,7 @@ test('a store that can read many summaries at once is polled in batches', async 
   const woken: unknown[] = []
   waiter.subscribe((event) => woken.push(event))
   await acquireMany(fixture, waiter, 600)
-  await fixture.release(holder, held[599]!)
+  await fixture.release(holder, heldRequests[599]!)
   await fixture.time.advance(100)
   expect(woken).toMatchObject([{ type: 'request-changed', name: 'name-599' }])
   expect(pollCount).toBeGreaterThan(0)
@@ -101,12 +101,12 @@ test('held locks are renewed without a read, however many other names were used'
       return store.read(name)
     },
   }))
-  const held = await acquireMany(fixture, backend, 1200)
+  const heldRequests = await acquireMany(fixture, backend, 1200)
   const inspect = (name: string): Promise<unknown> =>
     backend.execute([{ op: 'inspect', name } as const])[0]!
   for (let index = 0; index < 1200; index += 1) await inspect(`other-${index}`)
   readCount = 0
-  await fixture.runUntilSettled(renewAll(backend, held))
+  await fixture.runUntilSettled(renewAll(backend, heldRequests))
   expect(readCount).toBe(0)
 })
 
@@ -128,9 +128,9 @@ test('a renewal that queues for a pooled connection takes one request, and repor
     read: (name) => enqueue(() => store.read(name)),
     compareAndSet: (request) => enqueue(() => store.compareAndSet(request)),
   }))
-  const held = await acquireMany(fixture, backend, 100)
+  const heldRequests = await acquireMany(fixture, backend, 100)
   isSlow = true
-  const results = await fixture.runUntilSettled(renewAll(backend, held))
+  const results = await fixture.runUntilSettled(renewAll(backend, heldRequests))
   expect(requestCount).toBe(100)
   expect(results.at(-1)).toMatchObject({ status: 'held', ttlMs: 59_000 })
 })

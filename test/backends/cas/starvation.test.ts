@@ -139,7 +139,7 @@ test.each([
   { clientCount: 30, roundTripMs: 20 },
   { clientCount: 70, roundTripMs: 8 },
 ])(
-  '$clientCount clients $roundTripMs ms away and a distant one all answer a roll call',
+  '$clientCount clients $roundTripMs ms away and a distant one all renew during a roll call',
   async ({ clientCount, roundTripMs }) => {
     const fixture = new StoreFixture()
     const promoteDeadWaiter = await addDeadWaiter(fixture)

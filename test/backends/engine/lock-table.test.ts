@@ -156,7 +156,7 @@ function fencingTokenFor(step: Operation, table: LockTable): number {
   )
 }
 
-function fencingTokensOf(entries: readonly QueueEntry[]): number[] {
+function getFencingTokens(entries: readonly QueueEntry[]): number[] {
   return entries.map(({ fencingToken }) => fencingToken)
 }
 
@@ -211,7 +211,7 @@ test('the table reports exactly the changes that the naive model shows', () => {
     fc.property(stepsArbitrary, (steps) => {
       const model = new Model()
       runSteps(steps, (table, now, result, step, fencingToken) => {
-        const before = ['a', 'b'].map((name) => model.getQueueState(name))
+        const previousStates = ['a', 'b'].map((name) => model.getQueueState(name))
         const ownFencingToken = 'ownerToken' in step ? model.getFencingToken(step) : undefined
         const hasSucceeded = apply(model, step, now, fencingToken) === true
         // A new name makes the table prune other queues. The model prunes a queue only on a
@@ -219,10 +219,10 @@ test('the table reports exactly the changes that the naive model shows', () => {
         for (const name of ['a', 'b'])
           if (!table.getQueue(name)) model.renew({ name, ownerToken: 'nobody' }, 0, now)
         for (const [index, name] of ['a', 'b'].entries()) {
-          const previous = before[index]!
+          const previous = previousStates[index]!
           const current = model.getQueueState(name)
           const tokensOnThisName = (entries: readonly QueueEntry[]): number[] =>
-            fencingTokensOf(entries.filter((entry) => entry.name === name))
+            getFencingTokens(entries.filter((entry) => entry.name === name))
           const stillHolds =
             hasSucceeded && current.holders.some((fencingToken) => fencingToken === ownFencingToken)
           const retainedHolders = [...model.list(name, now)].flatMap(({ holders }) =>
@@ -276,13 +276,13 @@ test('the table reports exactly the changes that the naive model shows', () => {
 
 test('a table that was dumped and loaded behaves like the original', () => {
   fc.assert(
-    fc.property(stepsArbitrary, stepsArbitrary, (before, after) => {
+    fc.property(stepsArbitrary, stepsArbitrary, (stepsBefore, stepsAfter) => {
       let nowMs = 0
-      const table = runSteps(before, (_, { monotonicMs }) => (nowMs = monotonicMs))
+      const table = runSteps(stepsBefore, (_, { monotonicMs }) => (nowMs = monotonicMs))
       const copy = LockTable.load(JSON.parse(JSON.stringify(table.dump())) as TableState)
       expect(copy.dump()).toEqual(table.dump())
       expect(copy.entryCount).toBe(table.entryCount)
-      for (const step of after) {
+      for (const step of stepsAfter) {
         nowMs += step.advanceMs
         const fencingToken = fencingTokenFor(step, table)
         const results = [table, copy].map((replica) =>

@@ -32,7 +32,7 @@ const admin = closeAfterFile(new EtcdClient({ endpoints: etcd.endpoints }))
 /** Creates a client of the proxy that records the responses on its watch streams. */
 function createClient() {
   const responses: Message<'WatchResponse'>[] = []
-  const open: EtcdConnectionFactory = async (...options) => {
+  const connectionFactory: EtcdConnectionFactory = async (...options) => {
     const connection = await openConnection(...options)
     return {
       endpoint: connection.endpoint,
@@ -46,10 +46,7 @@ function createClient() {
   }
   return {
     client: closeAfterTest(
-      new EtcdClient(
-        { endpoints: [`http://127.0.0.1:${proxy.port}`] },
-        { connectionFactory: open },
-      ),
+      new EtcdClient({ endpoints: [`http://127.0.0.1:${proxy.port}`] }, { connectionFactory }),
     ),
     responses,
   }

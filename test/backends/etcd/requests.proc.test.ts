@@ -109,7 +109,7 @@ test('many waiters are renewed with a few calls, and without a Raft proposal', a
     const metrics = await (await fetch(`${member.endpoint}/metrics`)).text()
     return /^etcd_server_proposals_committed_total (\d+)$/m.exec(metrics)![1]
   }
-  const before = await readProposalCount()
+  const proposalsBefore = await readProposalCount()
   const calls = vi.spyOn(client, 'callStreaming')
   const renewals = requests.slice(1).map((ref) => ({ op: 'renew', ref, ttlMs: 60_000 }) as const)
   const results = await Promise.all(backend.execute(renewals))
@@ -117,7 +117,7 @@ test('many waiters are renewed with a few calls, and without a Raft proposal', a
     renewals.map((_, index) => ({ status: 'waiting', ahead: index + 1 })),
   )
   expect(calls.mock.calls.length).toBeLessThan(12)
-  expect(await readProposalCount()).toBe(before)
+  expect(await readProposalCount()).toBe(proposalsBefore)
   for (const request of requests) await release(request)
 })
 
@@ -194,9 +194,9 @@ test('concurrent tryAcquire calls that are rejected leave no leases behind', asy
   const held = await holder.acquire('tried')
   const countLeases = async (): Promise<number> =>
     (await cluster.etcdctl(['lease', 'list'])).split('\n').length
-  const before = await countLeases()
+  const leasesBefore = await countLeases()
   await Promise.all(Array.from({ length: 100 }, () => locks.tryAcquire('tried')))
-  expect((await countLeases()) - before).toBeLessThan(10)
+  expect((await countLeases()) - leasesBefore).toBeLessThan(10)
   await held.release()
 })
 

@@ -16,7 +16,12 @@ const { endpoints } = closeAfterFile(await Etcd.start())
 
 test('if the connection is lost in the tick in which a watch opens, the next one notifies the waiter', async () => {
   let watchCount = 0
-  const open: EtcdConnectionFactory = async (endpoint, tlsOptions, onLost, closing) => {
+  const connectionFactory: EtcdConnectionFactory = async (
+    endpoint,
+    tlsOptions,
+    onLost,
+    closing,
+  ) => {
     const connection = await openConnection(endpoint, tlsOptions, onLost, closing)
     return {
       endpoint,
@@ -31,7 +36,7 @@ test('if the connection is lost in the tick in which a watch opens, the next one
   }
   const holder = closeAfterTest(new EtcdBackend(new EtcdClient({ endpoints })))
   const waiter = closeAfterTest(
-    new EtcdBackend(new EtcdClient({ endpoints }, { connectionFactory: open })),
+    new EtcdBackend(new EtcdClient({ endpoints }, { connectionFactory })),
   )
   const events = recordBackendEvents(waiter)
   const request = {

@@ -42,7 +42,7 @@ async function forgeEvent(
 async function acquireAndWatch(request: LockRequest) {
   let inject: (...events: Message<'Event'>[]) => void = () => {}
   let reads = 0
-  const open: EtcdConnectionFactory = async (...options) => {
+  const connectionFactory: EtcdConnectionFactory = async (...options) => {
     const connection = await openConnection(...options)
     return {
       endpoint: connection.endpoint,
@@ -57,7 +57,7 @@ async function acquireAndWatch(request: LockRequest) {
         }),
     }
   }
-  const client = new EtcdClient({ endpoints }, { connectionFactory: open })
+  const client = new EtcdClient({ endpoints }, { connectionFactory })
   const backend = closeAfterTest(new EtcdBackend(client))
   const events = recordBackendEvents(backend)
   await bindCommands(backend).acquire(request)
@@ -103,15 +103,15 @@ test.each([
 ])(
   'another capacity is refused although the %s cached request is from another lock',
   async (position, isOnly) => {
-    const [own, foreign] = [
+    const [ownRequest, foreign] = [
       createRequest(`capacity ${position}`, 2),
       createRequest(`foreign ${position}`),
     ]
     await otherClient.acquire(foreign)
-    const { acquire, inject } = await acquireAndWatch(own)
-    const events = [await forgeEvent('delete', own), await forgeEvent('put', foreign)]
-    inject(...events, ...(isOnly ? [] : [await forgeEvent('put', own)]))
-    expect(await acquire(createRequest(own.name))).toMatchObject({
+    const { acquire, inject } = await acquireAndWatch(ownRequest)
+    const events = [await forgeEvent('delete', ownRequest), await forgeEvent('put', foreign)]
+    inject(...events, ...(isOnly ? [] : [await forgeEvent('put', ownRequest)]))
+    expect(await acquire(createRequest(ownRequest.name))).toMatchObject({
       status: 'rejected',
       reason: 'capacity-mismatch',
     })

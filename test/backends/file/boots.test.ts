@@ -25,12 +25,12 @@ describe('after a reboot', () => {
   test('the leases of the previous boot are gone, and fencing tokens keep increasing', async () => {
     const { clock, open } = createTestStore()
     const previousBoot = open()
-    const before = await acquireHeld(previousBoot)
+    const oldHolder = await acquireHeld(previousBoot)
     clock.reboot()
     const backend = open()
-    const after = await acquireHeld(backend)
-    expect(after.fencingToken).toBeGreaterThan(before.fencingToken)
-    expect((await bindCommands(backend).renew(before, TTL_MS)).status).toBe('not-found')
+    const newHolder = await acquireHeld(backend)
+    expect(newHolder.fencingToken).toBeGreaterThan(oldHolder.fencingToken)
+    expect((await bindCommands(backend).renew(oldHolder, TTL_MS)).status).toBe('not-found')
   })
 
   test('waiters of the old boot are gone, too', async () => {

@@ -62,10 +62,10 @@ function openSubjectWithEvents(): SystemUnderTest {
     `${process}: ${JSON.stringify(event)}`
   for (const [process, backend] of backends.entries())
     backend.subscribe((event) => void received.push(formatEvent(String(process), event)))
-  const compareWakeups = async (news: readonly Wakeup[]): Promise<void> => {
+  const compareWakeups = async (wakeups: readonly Wakeup[]): Promise<void> => {
     for (const backend of backends) await listAllQueues(backend)
     // A retained entry has no owner.
-    const expected = news.flatMap(({ owner, name, fencingToken }) =>
+    const expected = wakeups.flatMap(({ owner, name, fencingToken }) =>
       owner ? [formatEvent(owner, { type: 'request-changed', name, fencingToken })] : [],
     )
     assert.deepEqual(new Set(received.splice(0)), new Set(expected))

@@ -19,13 +19,13 @@ describeConformance('a drive', () => {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-'))
   mkdirSync(join(directory, 'names'))
   // Here, all processes read one clock.
-  const open = (): Backend =>
+  const openBackend = (): Backend =>
     createBackend(
       Object.assign(new NetworkFsStore(directory, () => ({ directory: 0o700, file: 0o600 })), {
         maxClockSkewMs: 0,
       }),
     )
-  return createRealTimeFixture(open, () => rmSync(directory, { recursive: true }))
+  return createRealTimeFixture(openBackend, () => rmSync(directory, { recursive: true }))
 })
 
 test('behind FUSE, processes exclude each other, and a client of the underlying disk is rejected', async ({
@@ -236,7 +236,7 @@ test('a drive without hard links does not grant the first lock of a name', async
 test('a version is flushed before it gets its name, and the name before the write succeeds', async () => {
   const { write, directory } = createDriveStore()
   const steps: string[] = []
-  const { link, open, rename, writeFile } = promises
+  const { link, open: openBackend, rename, writeFile } = promises
   vi.spyOn(promises, 'writeFile').mockImplementation(async (path, data, options) => {
     await writeFile(path, data, options)
     if ((options as { flush?: boolean } | undefined)?.flush) steps.push('flush file')
@@ -246,7 +246,7 @@ test('a version is flushed before it gets its name, and the name before the writ
     (...paths) => (steps.push('rename'), rename(...paths)),
   )
   vi.spyOn(promises, 'open').mockImplementation(async (path, flags) => {
-    const handle = await open(path, flags)
+    const handle = await openBackend(path, flags)
     const step = path === join(directory, 'names') ? 'sync names' : 'sync folder'
     vi.spyOn(handle, 'sync').mockImplementation(async () => void steps.push(step))
     return handle

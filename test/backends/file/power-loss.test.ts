@@ -35,7 +35,7 @@ class Disk {
   /** A file system may or may not have written the names of new files by itself. */
   losePower(unsyncedNames: string): void {
     const { directory, clock } = this.#store
-    for (const name of readdirSync(directory).filter((each) => each.startsWith('log.'))) {
+    for (const name of readdirSync(directory).filter((fileName) => fileName.startsWith('log.'))) {
       const path = join(directory, name)
       if (unsyncedNames === 'lost' && !this.#syncedNames.includes(name)) rmSync(path)
       else truncateSync(path, this.#syncedBytesByInode.get(statSync(path).ino) ?? 0)

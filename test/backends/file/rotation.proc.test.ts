@@ -29,8 +29,8 @@ function startCounterWorkload(workers: readonly Worker[], label?: string) {
   const readCounter = (): number => Number(readFileSync(counter, 'utf8'))
   return {
     async expectProgress(): Promise<void> {
-      const before = readCounter()
-      await until(() => readCounter() >= before + 20, 'others at work')
+      const countBefore = readCounter()
+      await until(() => readCounter() >= countBefore + 20, 'others at work')
     },
     /**
      * Stops the workers, and expects that no increment was lost, so no two of them held at once.

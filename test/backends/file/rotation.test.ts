@@ -211,7 +211,7 @@ test('a process that has missed many segments catches up, and reports the skip',
 test.each([
   ['another time namespace', (clock: FakeClock) => clock.inTimeNamespace('two').identity],
   ['another boot id', () => ({ boot: 'of a container', namespace: 'one' })],
-])('an acquire is not lost if %s takes over an idle store at the same moment', (_, identityOf) => {
+])('an acquire is not lost if %s takes over an idle store at the same moment', (_, getIdentity) => {
   // The foreign process reads its clock before each of its steps. In each round, the local one
   // acquires at one of them.
   for (let step = 1; step <= 6; step += 1) {
@@ -227,7 +227,7 @@ test.each([
       return store.clock.now()
     }
     const foreignOutcome = attempt(() => {
-      const log = store.open('stranger', {}, { now, identity: identityOf(store.clock) })
+      const log = store.open('stranger', {}, { now, identity: getIdentity(store.clock) })
       return log.commit([acquireOp('a', 'stranger', { blocking: false })])[0]
     })
     const outcomes = [localOutcome, foreignOutcome].map(

@@ -44,14 +44,14 @@ test('the directory of a user comes from the account, whatever the environment s
 
 test('a user without an account, as in some containers, must name a directory', ({ skip }) => {
   skip(!IS_ROOT, 'only root can become a user without an account')
-  const directoryOf = (options: string): string => {
+  const printDirectory = (options: string): string => {
     const program = `${IMPORT}
       process.setuid(54321)
       try { console.log(file(${options}).directory) } catch ({ message }) { console.log(message) }`
     return execFileSync(process.execPath, [...NODE_ARGS, program], { encoding: 'utf8' }).trim()
   }
-  expect(directoryOf(`{ directory: '/var/lib/app/locks' }`)).toBe('/var/lib/app/locks')
-  expect(directoryOf('')).toContain('use an absolute path: file:/var/lib/app/locks')
+  expect(printDirectory(`{ directory: '/var/lib/app/locks' }`)).toBe('/var/lib/app/locks')
+  expect(printDirectory('')).toContain('use an absolute path: file:/var/lib/app/locks')
 })
 
 test.each([
@@ -165,9 +165,9 @@ test('a directory of another user is refused, and so is a link of another user',
     message: expect.stringContaining('another user (uid 50001)'),
   })
   const link = join(root, 'link')
-  const own = join(root, 'own')
-  mkdirSync(own, 0o700)
-  symlinkSync(own, link)
+  const ownDirectory = join(root, 'own')
+  mkdirSync(ownDirectory, 0o700)
+  symlinkSync(ownDirectory, link)
   await file({ directory: link }).diagnose()
   execFileSync('chown', ['-h', '50001', link])
   await expect(file({ directory: link }).diagnose()).rejects.toMatchObject({

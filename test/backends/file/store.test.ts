@@ -55,14 +55,14 @@ test('the socket of a long-lived process is touched, so that a /tmp cleaner does
   const holder = await acquireHeld(backend)
   const [socket] = readdirSync(join(directory, 's'))
   const touchedAt = (): bigint => statSync(join(directory, 's', socket!), { bigint: true }).mtimeNs
-  const before = touchedAt()
+  const touchedBefore = touchedAt()
   await bindCommands(backend).renew(holder, TTL_MS)
-  expect(touchedAt()).toBe(before)
+  expect(touchedAt()).toBe(touchedBefore)
   const later = realRuntime.monotonicMs() + 3_600_000
   vi.spyOn(realRuntime, 'monotonicMs').mockReturnValue(later)
   onTestFinished(() => void vi.restoreAllMocks())
   await bindCommands(backend).renew(holder, TTL_MS)
-  expect(touchedAt()).not.toBe(before)
+  expect(touchedAt()).not.toBe(touchedBefore)
 })
 
 describe('under Jest', () => {
@@ -321,8 +321,8 @@ describe('foreign or damaged content in a store', () => {
 
   test('a segment whose state was truncated by a machine crash is replaced, with larger fencing tokens', async () => {
     const { open, directory, clock } = createTestStore()
-    const old = open()
-    const before = await acquireHeld(old)
+    const previousBoot = open()
+    const oldHolder = await acquireHeld(previousBoot)
     const path = newestSegment(directory)
     const [, header = ''] = readFileSync(path, 'utf8').split('\n')
     truncateSync(path, header.length + 40)
@@ -330,20 +330,20 @@ describe('foreign or damaged content in a store', () => {
       code: 'STORE_CORRUPT',
     })
     clock.reboot(-1000)
-    expect((await acquireHeld(open())).fencingToken).toBeGreaterThan(before.fencingToken)
+    expect((await acquireHeld(open())).fencingToken).toBeGreaterThan(oldHolder.fencingToken)
   })
 
   test.each([
     ['empties the log', () => ''],
-    ['cuts the log off', (old: string) => old.slice(0, 100)],
-    ['puts an old copy of the log back', (old: string) => old],
+    ['cuts the log off', (oldLog: string) => oldLog.slice(0, 100)],
+    ['puts an old copy of the log back', (oldLog: string) => oldLog],
   ])('if another program %s while it is in use, holders keep their locks', async (_, damage) => {
     const { open, directory } = createTestStore()
     const [backend, other] = [open(), open()]
     expect(await isFree(other)).toBe(true)
-    const old = readFileSync(newestSegment(directory), 'utf8')
+    const oldLog = readFileSync(newestSegment(directory), 'utf8')
     const holder = await acquireHeld(backend)
-    writeFileSync(newestSegment(directory), damage(old))
+    writeFileSync(newestSegment(directory), damage(oldLog))
     expect((await bindCommands(backend).renew(holder, TTL_MS)).status).toBe('held')
     expect(await isFree(other)).toBe(false)
     expect(await isFree(open())).toBe(false)
@@ -355,9 +355,9 @@ describe('foreign or damaged content in a store', () => {
       const { directory } = createTestStore()
       const [first, other] = [1, 2].map(() => closeAfterTest(connect(`file:${directory}`)))
       await first!.run('a', () => {})
-      const old = readFileSync(newestSegment(directory), 'utf8')
+      const oldLog = readFileSync(newestSegment(directory), 'utf8')
       const lease = await first!.acquire('a')
-      writeFileSync(newestSegment(directory), content === 'nothing' ? '' : old)
+      writeFileSync(newestSegment(directory), content === 'nothing' ? '' : oldLog)
       const next = await other!.acquire('a')
       await expect.poll(() => [lease, next].filter(({ signal }) => signal.aborted).length).toBe(1)
     },
@@ -482,10 +482,10 @@ describe('paths', () => {
   })
 
   test('a relative path is resolved when connect is called, despite a later chdir', async () => {
-    const before = process.cwd()
+    const originalCwd = process.cwd()
     const { directory } = createTestStore()
     mkdirSync(join(directory, 'elsewhere'), { recursive: true })
-    onTestFinished(() => process.chdir(before))
+    onTestFinished(() => process.chdir(originalCwd))
     process.chdir(directory)
     const [first, other] = [connect('file:./locks'), connect('file:./locks')]
     onTestFinished(async () => void (await Promise.all([first.close(), other.close()])))

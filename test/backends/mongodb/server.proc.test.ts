@@ -206,7 +206,7 @@ test.skipIf(DatabaseServer.isMissing(MONGODB_MEMBER))(
       else members[oldPrimary]!.thaw()
     }
     const failOverFourTimes = async (waitForProgress: () => Promise<void>): Promise<void> => {
-      for (let times = 0; times < 4; times += 1) await failOver().then(waitForProgress)
+      for (let round = 0; round < 4; round += 1) await failOver().then(waitForProgress)
     }
     await expectMutualExclusion(
       () => `mongodb://${hosts.join(',')}/shop?replicaSet=rs0`,

@@ -115,9 +115,9 @@ describe.skipIf(isMissing)('mysql', () => {
     await connectLocks().acquire('José')
     const readVersions = async (): Promise<unknown> =>
       (await admin.query('SELECT name, version FROM holdfast'))[0]
-    const before = await readVersions()
+    const versionsBefore = await readVersions()
     expect(await connectLocks().inspect('José')).toMatchObject({ name: 'José' })
-    expect(await readVersions()).toEqual(before)
+    expect(await readVersions()).toEqual(versionsBefore)
   })
 
   test('thousands of readers hold one lock', async () => {

@@ -52,9 +52,9 @@ const openSubject = (): SystemUnderTest => ({
     void (await admin.query('TRUNCATE holdfast.names, holdfast.requests, holdfast.tombstones')),
 })
 
-const terms = { weight: 1, capacity: 1, ttlMs: 1000, waiterTtlMs: 1000, blocking: true }
+const requestDefaults = { weight: 1, capacity: 1, ttlMs: 1000, waiterTtlMs: 1000, blocking: true }
 const acquires = [0, 1].map(
-  (n) => ({ op: 'acquire', name: 0, requestIndex: n, options: terms }) as const,
+  (n) => ({ op: 'acquire', name: 0, requestIndex: n, options: requestDefaults }) as const,
 )
 const renewCommand = (n: number, ttlMs: number) =>
   ({ op: 'renew', name: 0, requestIndex: n, ttlMs }) as const
@@ -116,13 +116,11 @@ describe.skipIf(isMissing)('postgres', () => {
         })
         await Promise.all(requests.map((request) => acquire(request)))
         // Some are released, some are retained, and some expire with a waiter behind them.
-        const waiters = requests
-          .slice(80)
-          .map((request) => ({
-            ...request,
-            ownerToken: `${request.ownerToken} waits`,
-            blocking: true,
-          }))
+        const waiters = requests.slice(80).map((request) => ({
+          ...request,
+          ownerToken: `${request.ownerToken} waits`,
+          blocking: true,
+        }))
         await Promise.all(waiters.map((request) => acquire(request)))
         await Promise.all(
           requests.slice(0, 80).map((request, index) => release(request, index < 40 ? 1000 : 0)),
@@ -141,7 +139,11 @@ describe.skipIf(isMissing)('postgres', () => {
   test('on the fast path, fencing tokens increase, leases expire, and a tombstone rejects a late acquire', async () => {
     const backend = closeAfterTest(createBackend())
     const { acquire, release } = bindCommands(backend)
-    const createRequest = (ownerToken: string) => ({ name: 'short', ownerToken, ...terms })
+    const createRequest = (ownerToken: string) => ({
+      name: 'short',
+      ownerToken,
+      ...requestDefaults,
+    })
     await setClock(START_MS)
     for (const [index, ownerToken] of ['first', 'second', 'third'].entries()) {
       expect(await acquire(createRequest(ownerToken))).toMatchObject({
@@ -149,7 +151,7 @@ describe.skipIf(isMissing)('postgres', () => {
         fencingToken: START_MS * 1000 + index,
       })
       expect(await release(createRequest('stranger'), 0)).toBe(false)
-      if (ownerToken === 'third') await setClock(START_MS + terms.ttlMs)
+      if (ownerToken === 'third') await setClock(START_MS + requestDefaults.ttlMs)
       expect(await release(createRequest(ownerToken), 0)).toBe(ownerToken !== 'third')
     }
     await backend.execute([
@@ -163,7 +165,7 @@ describe.skipIf(isMissing)('postgres', () => {
     const request = {
       name: 'full',
       ownerToken: 'holds',
-      ...terms,
+      ...requestDefaults,
       ttlMs: 30_000,
       waiterTtlMs: 120_000,
     }
@@ -176,13 +178,13 @@ describe.skipIf(isMissing)('postgres', () => {
     await setClock(START_MS)
     await acquire(request)
     await acquire(waiter)
-    const before = await getRowVersions()
+    const versionsBefore = await getRowVersions()
     await setClock(START_MS + 29_000)
     expect(await acquire({ ...request, ownerToken: 'tries', blocking: false })).toMatchObject({
       status: 'rejected',
     })
     expect(await renew(waiter, 120_000)).toMatchObject({ status: 'waiting' })
-    expect(await getRowVersions()).toEqual(before)
+    expect(await getRowVersions()).toEqual(versionsBefore)
   })
 
   test('inspecting an unused name writes nothing', async () => {

@@ -62,9 +62,9 @@ test('each name has its own call, and a burst is pipelined in parts of 32', asyn
     async open(...args) {
       const connection = await watchedClient.open(...args)
       const pipeline = (send: () => void): void => {
-        const before = calls
+        const callsBefore = calls
         connection.pipeline!(send)
-        pipelines.push(calls - before)
+        pipelines.push(calls - callsBefore)
       }
       // Deliver the replies of a pipeline together. If they arrive in parts, each part frees slots
       // for a smaller pipeline.

@@ -101,7 +101,7 @@ test.each(Object.keys(CLIENTS))(
     const client = (await CLIENTS[name]!()) as RedisLike & EventEmitter
     const getListenerCounts = (): unknown[] =>
       client.eventNames().map((name) => [name, client.listenerCount(name)])
-    const before = getListenerCounts()
+    const listenersBefore = getListenerCounts()
     const locks = connect(client)
     const first = await locks.acquire('x')
     expect(await locks.tryAcquire('x')).toBeUndefined()
@@ -113,7 +113,7 @@ test.each(Object.keys(CLIENTS))(
     await (await second).release()
     expect((await locks.diagnose()).find(({ check }) => check === 'version')).toBeDefined()
     await locks.close()
-    expect(getListenerCounts()).toEqual(before)
+    expect(getListenerCounts()).toEqual(listenersBefore)
   },
 )
 

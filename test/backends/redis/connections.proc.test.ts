@@ -87,9 +87,9 @@ test('during a password rotation, a waiter fetches the credentials again until t
   onTestFinished(() => admin.disconnect())
   await admin.config('SET', 'requirepass', 'new')
   await admin.call('CLIENT', 'KILL', 'TYPE', 'normal')
-  const before = fetchCount
+  const fetchesBefore = fetchCount
   const waiting = locks.run('a', { wait: '1m' }, () => 'ran')
-  await expect.poll(() => fetchCount).toBeGreaterThan(before + 1)
+  await expect.poll(() => fetchCount).toBeGreaterThan(fetchesBefore + 1)
   password = 'new'
   expect(await waiting).toBe('ran')
 })

@@ -7,7 +7,7 @@ import { RedisServer } from '../../../harness/servers/redis.ts'
 
 const WARNING = expect.stringMatching(/HOLDFAST_EVICTION_POLICY.*set it to noeviction/) as string
 
-function open(url: string) {
+function createClient(url: string) {
   const warnings: string[] = []
   const warn = (message: string): unknown => message.includes('EVICTION') && warnings.push(message)
   const locks = closeAfterTest(
@@ -34,7 +34,7 @@ test.each([
 ])('each client judges %s with maxmemory %s once', async (policy, maxMemory, expected) => {
   const server = closeAfterTest(await RedisServer.start())
   await configure(server, policy, maxMemory)
-  for (const { use: runLock, warnings } of [open(server.url), open(server.url)]) {
+  for (const { use: runLock, warnings } of [createClient(server.url), createClient(server.url)]) {
     await runLock()
     expect(warnings).toEqual(expected)
     await sendCommand(server.port, 'CLIENT', 'KILL', 'TYPE', 'normal')
@@ -45,7 +45,7 @@ test.each([
 
 test('a policy that is set later is reported', async () => {
   const server = closeAfterTest(await RedisServer.start())
-  const { use: runLock, warnings } = open(server.url)
+  const { use: runLock, warnings } = createClient(server.url)
   await runLock()
   await configure(server)
   await expect.poll(() => runLock().then(() => warnings), { timeout: 20_000 }).toEqual([WARNING])
@@ -55,7 +55,7 @@ test('locks work without the permission to run INFO or CONFIG', async () => {
   const server = closeAfterTest(await RedisServer.start())
   await configure(server)
   await sendCommand(server.port, 'ACL', 'SETUSER', 'default', '-info', '-config')
-  const { use: runLock, warnings } = open(server.url)
+  const { use: runLock, warnings } = createClient(server.url)
   await runLock()
   expect(warnings).toEqual([])
 })
@@ -64,7 +64,7 @@ test('the new primary under sentinels is checked after a failover', async () => 
   const group = closeAfterTest(await SentinelGroup.start())
   const primary = await group.primary()
   for (const server of group.servers) if (server !== primary) await configure(server)
-  const { use: runLock, warnings } = open(group.url)
+  const { use: runLock, warnings } = createClient(group.url)
   await runLock()
   await group.failOver()
   await runLock('b')
@@ -79,14 +79,14 @@ test('each primary of a cluster is checked, and so is its successor', async () =
   const ports = await group.primaryPorts()
   for (const server of group.servers.filter(({ port }) => ports.includes(port))) {
     await configure(server)
-    const { use: runLock, warnings } = open(group.url)
+    const { use: runLock, warnings } = createClient(group.url)
     await useAllShards(runLock)
     expect(warnings).toEqual([WARNING])
     await configure(server, 'noeviction')
   }
 
   for (const server of group.servers) if (!ports.includes(server.port)) await configure(server)
-  const { use: runLock, warnings } = open(group.url)
+  const { use: runLock, warnings } = createClient(group.url)
   await useAllShards(runLock)
   await group.failOver('any key')
   await useAllShards((name) => runLock(`new-${name}`))

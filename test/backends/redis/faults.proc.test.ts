@@ -102,13 +102,13 @@ test('a listing scans the keys once, and only as far as the caller iterates', as
   await Promise.all(names.map((name) => locks.acquire(name)))
   const countScans = async (): Promise<number> =>
     Number(/cmdstat_scan:calls=(\d+)/.exec(await admin.info('commandstats'))?.[1] ?? 0)
-  const before = await countScans()
+  const scansBefore = await countScans()
   const listed = new Set<string>()
   for await (const { name } of locks.list('job:')) listed.add(name)
   expect(listed).toEqual(new Set(names))
-  const fullScanCount = (await countScans()) - before
+  const fullScanCount = (await countScans()) - scansBefore
   for await (const { name } of locks.list()) if (name) break
-  expect((await countScans()) - before - fullScanCount).toBeLessThan(fullScanCount)
+  expect((await countScans()) - scansBefore - fullScanCount).toBeLessThan(fullScanCount)
   // The server returns about a thousand keys at a time.
   expect(fullScanCount).toBeLessThan(10)
 })

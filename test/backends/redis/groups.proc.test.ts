@@ -257,12 +257,12 @@ test('a paused primary of a cluster delays only the names in its slots', async (
       locks.run(name, async () => 'ran').catch((error: { code: string }) => error.code),
     )
   expect(await Promise.all(run())).toEqual(names.map(() => 'ran'))
-  const keyOf = (name: string): string => `holdfast:{lock:${name}}`
-  const healthyKeys = await group.freeze(keyOf('a'), names.map(keyOf))
+  const getKey = (name: string): string => `holdfast:{lock:${name}}`
+  const healthyKeys = await group.freeze(getKey('a'), names.map(getKey))
   expect(healthyKeys.length).toBeGreaterThan(0)
   const outcomes: string[] = []
   const calls = run().map((call, index) =>
-    call.then((outcome) => outcomes.push(`${keyOf(names[index]!)} ${outcome}`)),
+    call.then((outcome) => outcomes.push(`${getKey(names[index]!)} ${outcome}`)),
   )
   await Promise.all(calls)
   expect(outcomes.slice(0, healthyKeys.length).toSorted()).toEqual(
@@ -332,7 +332,7 @@ test('a failover under sentinels with replicas=1 continues with the remaining re
 async function setUpSwitchover(): Promise<{
   locks: Locks
   replace: () => Promise<void>
-  wire: TcpProxy
+  proxy: TcpProxy
 }> {
   const [oldPrimary, newPrimary] = [await RedisServer.start(), await RedisServer.start()]
   const proxy = await TcpProxy.start(oldPrimary.port)
@@ -348,7 +348,7 @@ async function setUpSwitchover(): Promise<{
     await locks.close()
     await Promise.all([proxy.end(), oldPrimary.end(), newPrimary.end()])
   })
-  return { locks, replace, wire: proxy }
+  return { locks, replace, proxy }
 }
 
 /** Retries after each error, as an application would. */
@@ -381,7 +381,7 @@ test('when the server behind an endpoint becomes a replica, the client reconnect
 })
 
 test('when the server behind an endpoint hangs and is replaced, the client reconnects', async () => {
-  const { locks, replace, wire: proxy } = await setUpSwitchover()
+  const { locks, replace, proxy } = await setUpSwitchover()
   await expectHandover(locks)
   proxy.blackholeOpen()
   await replace()

@@ -47,10 +47,10 @@ test('a burst of names works on a one-node cluster that is addressed as redis://
 
 describe.skipIf(!twemproxy)('behind twemproxy', () => {
   const { url = '', port = 0, shards = [] } = twemproxy ?? {}
-  const open = (query = ''): Locks => closeAfterTest(connect(url + query, LONG_TIMEOUT))
+  const connectLocks = (query = ''): Locks => closeAfterTest(connect(url + query, LONG_TIMEOUT))
 
   test('locks that are acquired in the same tick exclude another client', async () => {
-    await expectExclusiveBurst(open(), open(), 'order')
+    await expectExclusiveBurst(connectLocks(), connectLocks(), 'order')
     for (const shard of shards)
       expect(await closeAfterTest(new Redis(shard.port)).dbsize()).toBeGreaterThan(0)
   })
@@ -59,7 +59,11 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
     const client = nodeRedis.createClient({ url, RESP: 2, disableClientInfo: true })
     await client.connect()
     onTestFinished(() => client.destroy())
-    await expectExclusiveBurst(closeAfterTest(connect(client, LONG_TIMEOUT)), open(), 'invoice')
+    await expectExclusiveBurst(
+      closeAfterTest(connect(client, LONG_TIMEOUT)),
+      connectLocks(),
+      'invoice',
+    )
   })
 
   test('a URL works through node-redis 5', async () => {
@@ -72,7 +76,7 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
   })
 
   test('waiters poll, and are served in order', async () => {
-    const holder = open()
+    const holder = connectLocks()
     const lease = await holder.acquire('queue')
     const served: number[] = []
     const waiters: Promise<unknown>[] = []
@@ -96,11 +100,13 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
 
   test('replicas is refused at the first lock, and diagnose gives the same reason', async () => {
     const reason = expect.stringContaining('does not support WAIT') as string
-    await expect(open('?replicas=1').acquire('replicated', { wait: '10m' })).rejects.toMatchObject({
+    await expect(
+      connectLocks('?replicas=1').acquire('replicated', { wait: '10m' }),
+    ).rejects.toMatchObject({
       code: 'INVALID_CONFIG',
       message: reason,
     })
-    expect(await open('?replicas=1').diagnose()).toContainEqual({
+    expect(await connectLocks('?replicas=1').diagnose()).toContainEqual({
       severity: 'error',
       check: 'setup',
       message: reason,
@@ -108,7 +114,7 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
   })
 
   test('list names the missing command, and held locks stay held', async () => {
-    const locks = open()
+    const locks = connectLocks()
     const lease = await locks.acquire('listed')
     await expect(Array.fromAsync(locks.list())).rejects.toMatchObject({
       code: 'INVALID_CONFIG',
@@ -136,7 +142,7 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
 
   test('a new client acquires locks on one shard while the other is paused', async () => {
     const names = createNames('partial')
-    const locks = open()
+    const locks = connectLocks()
     for (const name of names) await locks.run(name, () => {})
     for (const healthy of shards) {
       const [key = ''] = await closeAfterTest(new Redis(healthy.port)).keys(
@@ -145,7 +151,9 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
       const paused = shards.filter((shard) => shard !== healthy)
       for (const shard of paused) shard.freeze()
       try {
-        expect(await open().run(key.slice('holdfast:{lock:'.length, -1), () => 'ran')).toBe('ran')
+        expect(await connectLocks().run(key.slice('holdfast:{lock:'.length, -1), () => 'ran')).toBe(
+          'ran',
+        )
       } finally {
         for (const shard of paused) shard.thaw()
       }

@@ -142,13 +142,13 @@ test('a waiter that is promoted while the replica is partitioned holds only afte
   await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
   const countWaitCalls = async (): Promise<number> =>
     Number(/cmdstat_wait:calls=(\d+)/.exec(await admin.info('commandstats'))?.[1] ?? 0)
-  const before = await countWaitCalls()
+  const waitsBefore = await countWaitCalls()
   group.proxies[0]!.blackhole()
   expect(await first.release()).toBe('released')
   // The primary promotes the waiter and notifies it. The waiter renews, and learns that the replica
   // lacks the grant. Since Redis 7.2, a blocking command is counted when it ends, here after a
   // second.
-  await expect.poll(countWaitCalls).toBeGreaterThan(before)
+  await expect.poll(countWaitCalls).toBeGreaterThan(waitsBefore)
   expect((await locks.inspect('x'))?.holders).toHaveLength(1)
   expect(isGranted()).toBe(false)
   group.proxies[0]!.heal()
@@ -201,13 +201,13 @@ test('a job waits until a replica has its record, and warns if none has confirme
   const locks = closeAfterTest(connect(createBackend(group.primary.url, 1, 500), { ttl: '10s' }))
   const runWithoutReplica = (name: string): Promise<unknown> =>
     locks.job(name, DAILY, () => group.proxies[0]!.blackhole()).run()
-  const late = runWithoutReplica('late')
-  const hasReturned = trackSettled(late)
+  const lateRun = runWithoutReplica('late')
+  const hasReturned = trackSettled(lateRun)
   const observer = closeAfterTest(connect(group.primary.url))
   await expect.poll(async () => (await observer.inspectJob('late'))?.lastSuccess).toBeDefined()
   expect(hasReturned()).toBe(false)
   group.proxies[0]!.heal()
-  expect(await late).toMatchObject({ status: 'ran' })
+  expect(await lateRun).toMatchObject({ status: 'ran' })
   expect(await runWithoutReplica('never')).toMatchObject({ status: 'ran' })
   await expect
     .poll(() => warnings)
@@ -225,8 +225,8 @@ test('a job does not run again if an idle connection still leads to the former p
   proxy.redirectNew(next.primary.port)
   const job = connectLocks(next.primary.url).job('report', DAILY, () => {})
   expect(await job.run()).toMatchObject({ status: 'ran' })
-  const again = locks.job('report', DAILY, () => expect.unreachable())
-  expect(await again.run()).toMatchObject({ status: 'done' })
+  const repeatedJob = locks.job('report', DAILY, () => expect.unreachable())
+  expect(await repeatedJob.run()).toMatchObject({ status: 'done' })
 })
 
 test('after a failover to a replica that lacks renewals, the holder is aborted before the next grant', async () => {

@@ -32,11 +32,11 @@ async function openSubject(): Promise<
   }
 }
 
-async function compareWakeups(news: readonly Wakeup[]): Promise<void> {
+async function compareWakeups(wakeups: readonly Wakeup[]): Promise<void> {
   const events = await admin.lrange('test:hints', 0, -1)
   await admin.del('test:hints')
   // A later command of the same batch may remove a request whose owner was notified.
-  const missing = news
+  const missing = wakeups
     .map(({ name, fencingToken }) => `${fencingToken} holdfast:{${name}}`)
     .filter((event) => !events.includes(event))
   assert.deepEqual(missing, [])

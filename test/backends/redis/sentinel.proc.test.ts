@@ -34,10 +34,11 @@ const PASSWORD = 'secret'
 
 type HasPort = Pick<RedisServer, 'port'>
 
-const addressOf = ({ port }: HasPort): Address => ({ host: '127.0.0.1', port })
-const loginOf = (username?: string): object => (username ? { username, password: PASSWORD } : {})
+const toAddress = ({ port }: HasPort): Address => ({ host: '127.0.0.1', port })
+const toCredentials = (username?: string): object =>
+  username ? { username, password: PASSWORD } : {}
 
-function urlOf(sentinels: readonly HasPort[], username?: string): string {
+function toSentinelUrl(sentinels: readonly HasPort[], username?: string): string {
   const hosts = sentinels.map(({ port }) => `127.0.0.1:${port}`).join(',')
   return `redis+sentinel://${username ? `${username}:${PASSWORD}@` : ''}${hosts}/main`
 }
@@ -45,9 +46,9 @@ function urlOf(sentinels: readonly HasPort[], username?: string): string {
 function ioRedisOptions(sentinels: readonly HasPort[], username?: string): object {
   return {
     name: 'main',
-    sentinels: sentinels.map(addressOf),
+    sentinels: sentinels.map(toAddress),
     lazyConnect: true,
-    ...loginOf(username),
+    ...toCredentials(username),
   }
 }
 
@@ -55,17 +56,20 @@ function ioRedisOptions(sentinels: readonly HasPort[], username?: string): objec
 const CLIENT_KINDS = Object.entries<
   (sentinels: readonly HasPort[], username?: string) => RedisConnectionFactory
 >({
-  'a URL through ioredis': (...args) => createClientForLocation(parseRedisUrl(urlOf(...args))),
+  'a URL through ioredis': (...args) =>
+    createClientForLocation(parseRedisUrl(toSentinelUrl(...args))),
   'a URL through node-redis': (...args) =>
-    createClientForLocation(parseRedisUrl(urlOf(...args)), async () => ({ redis: nodeRedis })),
+    createClientForLocation(parseRedisUrl(toSentinelUrl(...args)), async () => ({
+      redis: nodeRedis,
+    })),
   'an ioredis 6 client': (...args) => createClientFromTemplate(new Redis(ioRedisOptions(...args))),
   'an ioredis 5 client': (...args) => createClientFromTemplate(new Redis5(ioRedisOptions(...args))),
   'a createSentinel client': (sentinels, username) =>
     createClientFromTemplate(
       nodeRedis.createSentinel({
         name: 'main',
-        sentinelRootNodes: sentinels.map(addressOf),
-        nodeClientOptions: loginOf(username),
+        sentinelRootNodes: sentinels.map(toAddress),
+        nodeClientOptions: toCredentials(username),
         masterPoolSize: 4,
       }),
     ),
@@ -87,7 +91,7 @@ function createClient(sentinels: readonly HasPort[], runtime: Runtime): RedisCon
     createClientForLocation(parseRedisUrl(`redis://127.0.0.1:${port}`))
   const options = {
     name: 'main',
-    sentinels: sentinels.map(addressOf),
+    sentinels: sentinels.map(toAddress),
     createSentinelClient: direct,
     createPrimaryClient: direct,
   }
@@ -286,14 +290,14 @@ describe('the right primary is found although the first sentinel', () => {
 
   test('names a dead address', async () => {
     const primary = await startServer()
-    const [wrong, right] = [
+    const [misinformed, informed] = [
       await startSentinel({ port: await freePort() }),
       await startSentinel(primary),
     ]
     await expect
-      .poll(async () => String(await sendCommand(right.port, 'SENTINEL', 'MASTER', 'main')))
+      .poll(async () => String(await sendCommand(informed.port, 'SENTINEL', 'MASTER', 'main')))
       .toMatch('flags,master,link')
-    await expectPrimary(primary, [wrong, await delayReplies(right)])
+    await expectPrimary(primary, [misinformed, await delayReplies(informed)])
   })
 
   test('has the highest epoch, but names a server that is down', async () => {
@@ -503,8 +507,8 @@ test("the password, TLS options and address map of a user's client apply", async
   await sendCommand(sentinel.port, 'ACL', 'SETUSER', 'default', `>${PASSWORD}`)
   const tls = { ca: readFileSync(join(directory, 'ca.crt')) }
   const natMap = {
-    [`127.0.0.1:${oldPrimary.port}`]: addressOf({ port: oldTls }),
-    [`127.0.0.1:${newPrimary.port}`]: addressOf({ port: nextTls }),
+    [`127.0.0.1:${oldPrimary.port}`]: toAddress({ port: oldTls }),
+    [`127.0.0.1:${newPrimary.port}`]: toAddress({ port: nextTls }),
   }
   const options = {
     ...ioRedisOptions([{ port: sentinelTls }]),
@@ -515,7 +519,7 @@ test("the password, TLS options and address map of a user's client apply", async
     new Redis5({ ...options, natMap: (address) => natMap[address] ?? null }),
     nodeRedis.createSentinel({
       name: 'main',
-      sentinelRootNodes: [addressOf({ port: sentinelTls })],
+      sentinelRootNodes: [toAddress({ port: sentinelTls })],
       sentinelClientOptions: { password: PASSWORD, socket: { tls: true, ...tls } },
       nodeClientOptions: { socket: { tls: true, ...tls } },
       nodeAddressMap: natMap,
@@ -535,8 +539,8 @@ test('the connections to the sentinels do not keep a program alive', async () =>
   const program = `
     import { connect } from 'holdfast'
     import { createSentinel } from 'redis'
-    const sentinelRootNodes = ${JSON.stringify([hung, sentinel].map(addressOf))}
-    const targets = ['${urlOf([hung, sentinel])}', createSentinel({ name: 'main', sentinelRootNodes })]
+    const sentinelRootNodes = ${JSON.stringify([hung, sentinel].map(toAddress))}
+    const targets = ['${toSentinelUrl([hung, sentinel])}', createSentinel({ name: 'main', sentinelRootNodes })]
     await Promise.all(targets.map((target) => connect(target).run('a', { wait: '1m' }, () => {})))
     process.stdin.resume()`
   const child = spawn(process.execPath, ['--input-type=module', '-e', program], {

@@ -114,9 +114,9 @@ async function expectFifoOrder(workers: readonly Worker[]): Promise<void> {
   const order: number[] = []
   const grants: Promise<unknown>[] = []
   for (const [index, worker] of others.entries()) {
-    const turn = worker.evaluate((stage) => stage.acquire('turns'))
+    const grant = worker.evaluate((stage) => stage.acquire('turns'))
     grants.push(
-      turn.then((fencingToken) => void (order.push(index), fencingTokens.push(fencingToken))),
+      grant.then((fencingToken) => void (order.push(index), fencingTokens.push(fencingToken))),
     )
     const countWaiters = (): Promise<number | undefined> =>
       first.evaluate(async ({ locks }) => (await locks.inspect('turns'))?.waiters.length)
@@ -246,7 +246,7 @@ describe.each(servers)('%s', (name, start) => {
   describe.each(IS_LONG ? PAIRS : PAIRS.slice(0, 1))(
     '%s pass the conformance suite',
     (_, ...roots) => {
-      const open = async (): Promise<BackendFixture> => {
+      const createFixture = async (): Promise<BackendFixture> => {
         const versions = (await Promise.all(
           roots.map((root) => load(root, 'connect.ts')),
         )) as (typeof connecting)[]
@@ -258,7 +258,7 @@ describe.each(servers)('%s', (name, start) => {
       // etcd counts leases in seconds, and expires them late.
       describeConformance(
         'when each request goes to the other one',
-        open,
+        createFixture,
         name === 'etcd' ? { ttlMs: 4000 } : {},
       )
     },
@@ -363,23 +363,23 @@ test('if a version that is two formats away requests the lock of holdfast run, t
     .poll(() => current.evaluate(async ({ locks }) => (await locks.inspect('a'))?.holders.length))
     .toBe(1)
   const distant = await startWorker(server.url, OPTIONS, { root: versionAfterNext })
-  const turn = distant.evaluate((stage) => stage.acquire('a'))
+  const grant = distant.evaluate((stage) => stage.acquire('a'))
   await expect(command).rejects.toMatchObject({
     code: 79,
     stderr: expect.stringMatching(/in time \(.* has format \d/) as string,
   })
-  await turn
+  await grant
 })
 
 /** `next` waits until `first` releases. */
 async function expectHandover(first: Worker, next: Worker): Promise<void> {
   await first.evaluate((stage) => stage.acquire('a'))
-  const turn = next.evaluate((stage) => stage.acquire('a'))
+  const grant = next.evaluate((stage) => stage.acquire('a'))
   await expect
     .poll(() => first.evaluate(async ({ locks }) => (await locks.inspect('a'))?.waiters.length))
     .toBe(1)
   await first.evaluate((stage) => stage.release('a'))
-  await turn
+  await grant
 }
 
 describe.skipIf(missing.has('postgres'))('the functions of PostgreSQL', () => {
@@ -505,10 +505,10 @@ test('file: the last release and this version compute the same results from a lo
           })
         })
       })
-      const known = newerResult!.map((result, index) =>
+      const commonResults = newerResult!.map((result, index) =>
         olderResult![index] === undefined ? undefined : result,
       )
-      expect(known).toEqual(olderResult)
+      expect(commonResults).toEqual(olderResult)
     }),
     { numRuns: 1000 * RUN_MULTIPLIER },
   )
@@ -546,7 +546,7 @@ test.each([
 ])(
   'one process has this version and %s, and each knows under which of its locks a function runs',
   async (_, root) => {
-    const [current, newer] = await Promise.all([currentVersion, root].map(open))
+    const [current, newer] = await Promise.all([currentVersion, root].map(connectVersion))
     for (const [outer, inner] of [
       [current!, newer!],
       [newer!, current!],
@@ -560,7 +560,7 @@ test.each([
   },
 )
 
-async function open(root: string): Promise<Locks> {
+async function connectVersion(root: string): Promise<Locks> {
   const { connect } = (await load(root, 'index.ts')) as { connect: (backend: unknown) => Locks }
   const { memoryBackend } = (await load(root, 'testing/index.ts')) as {
     memoryBackend: () => unknown
