@@ -44,14 +44,16 @@ test('a waiter links to the trace of a holder in another process', async () => {
   await expect.poll(async () => (await locks.inspect('order:42'))?.waiterCount).toBe(1)
   // This read follows the waiter's own read of the holders, on the same connection.
   const status = await locks.inspect('order:42')
-  const shown = execFileSync(process.execPath, [
+  const showOutput = execFileSync(process.execPath, [
     'bin/holdfast.cjs',
     'show',
     'order:42',
     '--url',
     url,
   ])
-  expect(`${inspect([status, rejection], { depth: null })}${String(shown)}`).not.toContain(traceId)
+  expect(`${inspect([status, rejection], { depth: null })}${String(showOutput)}`).not.toContain(
+    traceId,
+  )
   holder.stdin.end()
   await waiting
 

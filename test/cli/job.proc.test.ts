@@ -64,11 +64,11 @@ describe('--every', () => {
     )
     // Scripts use `ls -q` to test whether anything is held.
     expect(await runCli(sandbox, 'ls', '-q')).toMatchObject(SILENT_SUCCESS)
-    const shown = (await runCli(sandbox, 'show', 'x')).stdout
-    expect(shown).toMatch(
+    const showOutput = (await runCli(sandbox, 'show', 'x')).stdout
+    expect(showOutput).toMatch(
       new RegExp(`^  last success  ${TIMESTAMP_PATTERN} .*\n  done by +${owner}$`, 'm'),
     )
-    const resetArgs = /^ +run again +holdfast (.+)$/m.exec(shown)![1]!.split(' ')
+    const resetArgs = /^ +run again +holdfast (.+)$/m.exec(showOutput)![1]!.split(' ')
     expect((await sandbox.start(resetArgs).ended).stdout).toBe(
       'x is reset; the next call runs it\n',
     )

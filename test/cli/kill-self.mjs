@@ -11,16 +11,19 @@ import { syncBuiltinESMExports } from 'node:module'
 import { Worker } from 'node:worker_threads'
 
 const killMoment = process.env.KILL_SELF
-const go = new Int32Array(new SharedArrayBuffer(4))
+const startFlag = new Int32Array(new SharedArrayBuffer(4))
 const KILLER_SOURCE = `
-  const { workerData: { go, delayUs } } = require('node:worker_threads')
-  Atomics.wait(go, 0, 0)
+  const { workerData: { startFlag, delayUs } } = require('node:worker_threads')
+  Atomics.wait(startFlag, 0, 0)
   const until = process.hrtime.bigint() + BigInt(delayUs * 1000)
   while (process.hrtime.bigint() < until);
   process.kill(process.pid, 'SIGKILL')
 `
 if (killMoment !== 'before' && killMoment !== 'after') {
-  new Worker(KILLER_SOURCE, { eval: true, workerData: { go, delayUs: Number(killMoment) } }).unref()
+  new Worker(KILLER_SOURCE, {
+    eval: true,
+    workerData: { startFlag, delayUs: Number(killMoment) },
+  }).unref()
 }
 
 const { spawn } = child_process
@@ -28,8 +31,8 @@ child_process.spawn = (file, ...rest) => {
   const isCommand = file !== process.execPath
   if (isCommand && killMoment === 'before') process.kill(process.pid, 'SIGKILL')
   if (isCommand && killMoment !== 'after') {
-    Atomics.store(go, 0, 1)
-    Atomics.notify(go, 0)
+    Atomics.store(startFlag, 0, 1)
+    Atomics.notify(startFlag, 0)
   }
   const child = spawn(file, ...rest)
   if (isCommand && killMoment === 'after') process.kill(process.pid, 'SIGKILL')

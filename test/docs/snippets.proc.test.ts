@@ -244,22 +244,23 @@ test('the two terminals of the first steps: the second says who holds, and goes 
   const cwd = createRunDirectory()
   const locks = closeAfterTest(connect(getStoreUrl(cwd)))
   writeFileSync(join(cwd, 'work.mjs'), work!.code)
-  const holding = startShell(first!.code, cwd)
+  const holderProcess = startShell(first!.code, cwd)
   await until(async () => (await locks.inspect('demo'))?.holders.length === 1)
-  const waiting = startShell(second!.code, cwd)
+  const waiterProcess = startShell(second!.code, cwd)
   let stderr = ''
-  waiting.stderr.on('data', (text: Buffer) => (stderr += String(text)))
+  waiterProcess.stderr.on('data', (text: Buffer) => (stderr += String(text)))
   await until(() => /holdfast: .*\n/.test(stderr))
   const holder = (await locks.inspect('demo'))!.holders[0]!.owner.pid!
   expect(stderr).toMatch(
     new RegExp(`^holdfast: waiting for demo: 1st of 1, .*pid ${holder}.*lease 0:`, 'm'),
   )
   let stdout = ''
-  waiting.stdout.on('data', (text: Buffer) => (stdout += String(text)))
+  waiterProcess.stdout.on('data', (text: Buffer) => (stdout += String(text)))
   process.kill(holder, 'SIGKILL')
-  await once(waiting, 'close')
+  await once(waiterProcess, 'close')
   expect(stdout).toBe('my turn\n')
-  if (holding.exitCode === null && holding.signalCode === null) await once(holding, 'close')
+  if (holderProcess.exitCode === null && holderProcess.signalCode === null)
+    await once(holderProcess, 'close')
 })
 
 test('guarded-write: the late holder is refused', async () => {

@@ -116,12 +116,12 @@ const otherCommand: fc.Arbitrary<GeneratedCommand> = fc.oneof(
   },
   { weight: 1, arbitrary: fc.record({ op: fc.constant('forceRelease' as const), ...selector }) },
 )
-const batchOf = (command: fc.Arbitrary<GeneratedCommand>): fc.Arbitrary<Step> =>
+const batchArbitrary = (command: fc.Arbitrary<GeneratedCommand>): fc.Arbitrary<Step> =>
   fc.record({ process: fc.nat(2), request: fc.array(command, { minLength: 1, maxLength: 6 }) })
 const step: fc.Arbitrary<Step> = fc.oneof(
-  { weight: 5, arbitrary: batchOf(acquire) },
-  { weight: 5, arbitrary: batchOf(otherCommand) },
-  { weight: 3, arbitrary: batchOf(fc.oneof(acquire, otherCommand)) },
+  { weight: 5, arbitrary: batchArbitrary(acquire) },
+  { weight: 5, arbitrary: batchArbitrary(otherCommand) },
+  { weight: 3, arbitrary: batchArbitrary(fc.oneof(acquire, otherCommand)) },
   { weight: 5, arbitrary: fc.record({ advanceMs: fc.constantFrom(1, 1, 1, 50, 100, 1000) }) },
   { weight: 3, arbitrary: fc.record({ isForeignRecordComplete: fc.boolean() }) },
   { weight: 1, arbitrary: fc.constant('inspect' as const) },
@@ -515,8 +515,8 @@ export function testClockSkew(open: () => Promise<SystemUnderTest> | SystemUnder
       claimTimeoutMs: 6000,
     }
     await setClock(START_MS, START_MS, START_MS)
-    for (let n = 0; n < 10; n += 1)
-      await acquire({ ...requestOptions, ownerToken: `dead ${n}`, blocking: true })
+    for (let index = 0; index < 10; index += 1)
+      await acquire({ ...requestOptions, ownerToken: `dead ${index}`, blocking: true })
     await acquire({ ...requestOptions, ownerToken: 'alive', blocking: true })
     let grantedAtMs = -1
     for (let elapsedMs = 0; grantedAtMs < 0 && elapsedMs < 120_000; elapsedMs += 2000) {

@@ -48,8 +48,8 @@ test.each(CYCLES)('%s are warned', async (_, pairs) => {
   for (const [outer, inner] of pairs) acquireNested(createProcess(), outer!, inner!)
   await time.advance(6000)
   expect(warnings.length).toBeGreaterThan(0)
-  for (const each of warnings)
-    expect(each).toMatch(
+  for (const warning of warnings)
+    expect(warning).toMatch(
       /^HOLDFAST_DEADLOCK: "[abc]" is held by a client that is waiting for "[0abc]", which you hold/,
     )
 })
@@ -61,7 +61,7 @@ test('a long wait alone is no deadlock', async () => {
   acquireNested(createProcess(), 'a', 'busy')
   acquireNested(createProcess(), 'b', 'a')
   await time.advance(12_000)
-  expect(warnings.map((each) => each.split(':')[0])).toEqual([
+  expect(warnings.map((warning) => warning.split(':')[0])).toEqual([
     'HOLDFAST_SLOW_ACQUIRE',
     'HOLDFAST_SLOW_ACQUIRE',
   ])
@@ -78,7 +78,9 @@ test('a waiter for a permit is warned only if all holders wait for it, because a
     void second.locks.run('a', () => getGpuSemaphore(second).acquire())
     await time.advance(12_000)
     expect(
-      warnings.some((each) => each.includes('"gpu" is held by a client that is waiting for "a"')),
+      warnings.some((warning) =>
+        warning.includes('"gpu" is held by a client that is waiting for "a"'),
+      ),
     ).toBe(permits === 1)
   }
 })

@@ -258,15 +258,15 @@ test('a leader that keeps running after a loss is reported', async () => {
 })
 
 test('close and a loss have abort reasons of their own', async () => {
-  const closing = createWorld()
-  const closed = await leadUntilFinished(closing)
-  void closing.locks.close()
+  const closingWorld = createWorld()
+  const closed = await leadUntilFinished(closingWorld)
+  void closingWorld.locks.close()
   expect(closed.signal.reason).toBeInstanceOf(ClosedError)
 
-  const losing = createWorld()
-  const lost = await leadUntilFinished(losing)
-  await losing.peer.locks.forceRelease('a', lost.terms[0]!.fencingToken, { kind: 'election' })
-  await losing.time.advance(1)
+  const losingWorld = createWorld()
+  const lost = await leadUntilFinished(losingWorld)
+  await losingWorld.peer.locks.forceRelease('a', lost.terms[0]!.fencingToken, { kind: 'election' })
+  await losingWorld.time.advance(1)
   expect(lost.signal.reason).toMatchObject({ code: 'LEASE_LOST', reason: 'force-released' })
 })
 

@@ -198,8 +198,8 @@ test.for<[what: string, timeZone: string, from: string, starts: string[]]>([
 
 test.for<[what: string, minutes: number[], skewMs: number]>([
   ['once a night', [0], 0],
-  ['every ten minutes between three and six', range(18).map((n) => 10 * n), 0],
-  ['the same, and one clock is an hour behind', range(18).map((n) => 10 * n), -HOUR],
+  ['every ten minutes between three and six', range(18).map((index) => 10 * index), 0],
+  ['the same, and one clock is an hour behind', range(18).map((index) => 10 * index), -HOUR],
 ])('a nightly job succeeds once each night, called %s', async ([, minutes, skewMs]) => {
   const nights = ['2026-03-15T12:00Z', '2026-10-10T12:00Z'].flatMap((from) =>
     findLocalTimes('Europe/Berlin', '03:00', from, 30),

@@ -36,7 +36,9 @@ const getStatus = async (...args: Parameters<typeof runJob>): Promise<string> =>
 test('of many concurrent calls one runs, and the job is done until the next period', async () => {
   const { time, createProcess, locks } = createWorld()
   await time.advance(40 * MINUTE)
-  const results = await Promise.all([0, 1, 2, 3].map((n) => runJob(createProcess().locks, () => n)))
+  const results = await Promise.all(
+    [0, 1, 2, 3].map((index) => runJob(createProcess().locks, () => index)),
+  )
   const period = { start: new Date('2026-01-01T00:00Z'), end: new Date('2026-01-01T01:00Z') }
   expect(results.filter(({ status }) => status === 'ran')).toEqual([
     { status: 'ran', period, value: 0 },

@@ -243,7 +243,7 @@ test('a deadlock is detected through the middle names of batches', async () => {
   acquireNested(locks, first, 'f')
   acquireNested(peer.locks, second, 'b')
   await time.advance(6000)
-  expect(warnings.filter((each) => each.startsWith('HOLDFAST_DEADLOCK'))).toHaveLength(2)
+  expect(warnings.filter((warning) => warning.startsWith('HOLDFAST_DEADLOCK'))).toHaveLength(2)
 })
 
 // A round trip of about half the TTL is fast enough for a grant, but too slow for its renewal.
@@ -267,10 +267,10 @@ test('a try fails if its first lease expires, and a waiter starts over', async (
   collectWarnings()
   let latency = { requestMs: 550, replyMs: 550 }
   const { time, locks } = createWorld({ plan: () => latency })
-  const tried = trackOutcome(locks.tryAcquire(['a', 'b'], { ttl: '2s' }))
+  const attempt = trackOutcome(locks.tryAcquire(['a', 'b'], { ttl: '2s' }))
   const waiting = trackOutcome(locks.acquire(['c', 'd'], { ttl: '2s' }))
   await time.advance(10_000)
-  expect(tried.error).toMatchObject({
+  expect(attempt.error).toMatchObject({
     code: 'UNAVAILABLE',
     lockName: 'a',
     message: expect.stringContaining('use a longer ttl, or set wait'),

@@ -91,11 +91,11 @@ test.each([
   })
   const held = await Promise.all(['a', 'b'].map((name) => peer.locks.acquire(name)))
   void locks.run(otherName, () => {})
-  const late = trackOutcome(locks.acquire('a'))
+  const waiter = trackOutcome(locks.acquire('a'))
   await time.advance(13_000)
   for (const lease of held) await lease.release()
   await time.advance(1000)
-  expect(late.error ?? late.value).toMatchObject(outcome)
+  expect(waiter.error ?? waiter.value).toMatchObject(outcome)
 })
 
 test('a wait that ends while the server is busy with other callers is a WAIT_TIMEOUT', async () => {
@@ -105,9 +105,9 @@ test('a wait that ends while the server is busy with other callers is a WAIT_TIM
   })
   await peer.locks.acquire('a')
   void locks.run('a', () => {})
-  const late = trackOutcome(locks.acquire('a', { wait: '7s' }))
+  const waiter = trackOutcome(locks.acquire('a', { wait: '7s' }))
   await time.advance(7100)
-  expect(late.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
+  expect(waiter.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
 })
 
 test('an event loop stall before the call does not count', async () => {
@@ -116,11 +116,11 @@ test('an event loop stall before the call does not count', async () => {
   void locks.run('a', () => {})
   await time.advance(900)
   time.block(900)
-  const late = trackOutcome(locks.acquire('a', { wait: 500 }))
+  const waiter = trackOutcome(locks.acquire('a', { wait: 500 }))
   await time.advance(400)
-  expect(late.settled).toBe(false)
+  expect(waiter.settled).toBe(false)
   await time.advance(200)
-  expect(late.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
+  expect(waiter.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
 })
 
 test('a server that refuses the tries of one tick one after another is only slow', async () => {

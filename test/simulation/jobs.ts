@@ -84,7 +84,7 @@ export class JobChecker {
   check(): Violation[] {
     return this.#calls.flatMap((succeeded) =>
       this.#calls
-        .filter((call) => isRepeatOf(call, succeeded))
+        .filter((call) => repeatsSuccess(call, succeeded))
         .map(({ hold }) => ({
           checker: 'job-period',
           text: `${hold} ran the job, although ${succeeded.hold} had succeeded for that period or a later one`,
@@ -94,7 +94,7 @@ export class JobChecker {
   }
 }
 
-function isRepeatOf(call: JobCall, succeeded: JobCall): boolean {
+function repeatsSuccess(call: JobCall, succeeded: JobCall): boolean {
   if (call === succeeded || !call.run || !succeeded.run || !succeeded.success) return false
   if (call.run.periodStart > succeeded.run.periodStart) return false
   // A record that arrives after the end of its lease only stops the calls that begin later.

@@ -93,10 +93,10 @@ async function runMutants(): Promise<boolean> {
       ),
   )
   if (selected.length === 0) throw new Error('no mutant matches; see the mutants.ts files')
-  let caught = 0
-  for (const [model, mutant] of selected) if (await isCaught(model, mutant)) caught += 1
-  console.log(`${caught} of ${selected.length} mutants caught`)
-  return caught === selected.length
+  let caughtCount = 0
+  for (const [model, mutant] of selected) if (await isCaught(model, mutant)) caughtCount += 1
+  console.log(`${caughtCount} of ${selected.length} mutants caught`)
+  return caughtCount === selected.length
 }
 
 async function isCaught(model: ModelName, mutant: Mutant): Promise<boolean> {

@@ -397,8 +397,8 @@ class Schedule {
     this.#world.networkRuntime.after(atMs - this.#time.now, callback)
   }
 
-  #record(process: string, note: Parameters<MemoryRecorder['record']>[1]): void {
-    this.#recorder.record(process, note)
+  #record(process: string, event: Parameters<MemoryRecorder['record']>[1]): void {
+    this.#recorder.record(process, event)
   }
 }
 

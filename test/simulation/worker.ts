@@ -103,7 +103,7 @@ export class Worker {
   callWithToken(handover: TokenHandover, { op, ttlMs }: TokenCallPlan): void {
     const caller: TokenCaller = {
       locks: this.locks,
-      record: (note, at) => this.#context.recorder.record(this.name, note, at),
+      record: (event, at) => this.#context.recorder.record(this.name, event, at),
       now: this.#context.now,
       wallMs: () => this.runtime.wallMs(),
       getMarginMs: getDriftMarginMs,
@@ -284,11 +284,11 @@ export class Worker {
     await this.#useLease(task, hold, lease)
     this.#record({ kind: 'released', hold })
     const released = lease.release()
-    const tried =
+    const attempt =
       task.triesAfterRelease &&
       this.#runTask({ ...task, waitMs: 0, triesAfterRelease: false }, hold + TRY_AFTER_RELEASE)
     this.#record({ kind: 'release-result', hold, outcome: await released })
-    if (tried) await tried
+    if (attempt) await attempt
   }
 
   #createOptions(task: TaskPlan, hold: string): AcquireOptions & { permits?: number } {
@@ -430,8 +430,8 @@ export class Worker {
     return this.#context.now() + remainingMs / (1 + this.#plan.drift)
   }
 
-  #record(note: Parameters<Recorder['record']>[1]): void {
-    this.#context.recorder.record(this.name, note)
+  #record(event: Parameters<Recorder['record']>[1]): void {
+    this.#context.recorder.record(this.name, event)
   }
 }
 

@@ -298,7 +298,7 @@ test('it names the frozen holder among thousands of healthy ones, and remembers 
   expect(after).toMatch(/^Recently, one lock was lost. Now 3,001 locks are held/)
 })
 
-test('a holder that stops at its maxHold is not frozen, and a release that nobody saw is no loss', async () => {
+test('a holder that stops at its maxHold is not stuck, and an unobserved release is no loss', async () => {
   const { time, poller, locks } = setUp()
   const lease = await locks.acquire('job')
   void locks.acquire('short', { maxHold: '29s' })
@@ -611,7 +611,7 @@ test('the end of each hold is classified by what the poller observed', async () 
   expect(getHoldEndings(afterRecovery)).toEqual(['not seen', 'taken away', 'lost', 'released'])
   expect(getIncidentTags(afterRecovery)).toEqual(['no answer', 'taken away', 'lost'])
 
-  // Nobody held a lock meanwhile.
+  // No lock was held meanwhile.
   store.isDown = true
   await pollFor(5, JOB)
   store.isDown = false
@@ -628,7 +628,7 @@ test('a frozen process and a dead one both lose their lock, and only one of them
   const { time, store, peer } = setUp()
   const [dead, frozen] = [time.runtime(), time.runtime()]
   const shop = connect(store.backend, { runtime: frozen })
-  const board = new LockPoller(peer, undefined, time.runtime(), file)
+  const poller = new LockPoller(peer, undefined, time.runtime(), file)
   await connect(store.backend, { runtime: dead }).acquire('import')
   await shop.acquire('payout')
   await time.advance(2000)
@@ -655,7 +655,7 @@ test('a frozen process and a dead one both lose their lock, and only one of them
   ])
   void peer.acquire('payout')
   await time.advance(70_000)
-  const { title } = await time.runUntilSettled(board.snapshot({}, false))
+  const { title } = await time.runUntilSettled(poller.snapshot({}, false))
   expect(title).toMatch(
     /^Recently, 2 locks were lost. Now payout keeps host-\d+ pid \d+.* waiting$/,
   )
@@ -752,9 +752,9 @@ test('one caller that waits for over a minute is a finding, unless that is usual
   const stop = new AbortController()
   void caller.locks.acquire('job', { signal: stop.signal }).catch(() => {})
   expect(await pollFor(50)).toMatchObject({ alerts: [], waiterCount: 1 })
-  const late = await pollFor(20)
-  expect(late.title).toMatch(/^job keeps .* waiting$/)
-  expect(late.alerts).toHaveLength(1)
+  const afterAMinute = await pollFor(20)
+  expect(afterAMinute.title).toMatch(/^job keeps .* waiting$/)
+  expect(afterAMinute.alerts).toHaveLength(1)
   // It gives up. That is in the list in the morning.
   stop.abort()
   expect(getIncidentTags(await pollFor(3))).toEqual(['long wait'])
@@ -902,7 +902,7 @@ test('a window in the past has the locks of that time, and a lost one comes firs
   await time.advance(2000)
   const { rows } = await time.runUntilSettled(poller.snapshot({ to: String(at) }, false))
   expect(rows.map(({ name }) => name)).toEqual(['z', 'a'])
-  // Somebody else holds it now.
+  // Another client holds it now.
   expect(rows[0]).toMatchObject({ state: 'free', lastHold: { end: 'lost' } })
   expect(rows[0]).not.toHaveProperty('holder')
 })

@@ -159,14 +159,14 @@ test.each([
     const time = simulatedTime()
     const { backend, flush } = createVolatileServer(time.runtime())
     const runtime = time.runtime()
-    const [busy, other] = [
+    const [busy, peer] = [
       connect(backend, { runtime }),
       connect(backend, { runtime: time.runtime() }),
     ]
     const lease = await busy.acquire('long')
     await time.advance(1200)
     flush()
-    await other.acquire('long')
+    await peer.acquire('long')
     const serve = async (name: string): Promise<void> => {
       while (lease.state === 'held') await busy.run(name, () => sleepFor(runtime, holdMs))
     }

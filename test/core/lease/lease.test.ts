@@ -134,8 +134,8 @@ test('after a blocked event loop assertHeld throws before any timer has fired', 
   const lease = await locks.acquire('a', { ttl: '30s' })
   time.block(60_000)
   expect(() => lease.assertHeld()).toThrow('ended 33 s ago')
-  const other = await createWorld().locks.acquire('a')
-  other.assertHeld()
+  const freshLease = await createWorld().locks.acquire('a')
+  freshLease.assertHeld()
 })
 
 test.each(['state', 'remainingMs', 'signal'] as const)(

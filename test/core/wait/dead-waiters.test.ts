@@ -135,7 +135,7 @@ test('a process that stalls for 4 s at each turn does not starve', async () => {
   const queued = collectEvents('holdfast:queued')
   let holder = await world.peer.locks.acquire('a')
   const slow = trackOutcome(world.locks.acquire('a'))
-  for (let turn = 0; turn < 3; turn += 1) {
+  for (let round = 0; round < 3; round += 1) {
     await world.time.advance(10)
     const next = trackOutcome(world.peer.locks.acquire('a'))
     await world.time.advance(10)

@@ -58,12 +58,12 @@ for (const [behavior, fault] of [
     `%s: a server that ${behavior} is waited for until the wait ends`,
     async (_, acquire) => {
       const world = createOutageWorld(fault)
-      const patient = trackOutcome(acquire(world.locks, { wait: '1m' }))
+      const waiter = trackOutcome(acquire(world.locks, { wait: '1m' }))
       await world.time.advance(55_000)
-      expect(patient.settled).toBe(false)
+      expect(waiter.settled).toBe(false)
       world.fault = undefined
       await world.time.advance(5000)
-      expect([patient.settled, patient.error]).toEqual([true, undefined])
+      expect([waiter.settled, waiter.error]).toEqual([true, undefined])
     },
   )
 

@@ -150,7 +150,9 @@ export class SimulatedStore implements SimulatedServer, RemoteNode {
   }
 
   async forceRelease(name: string, fencingToken: number): Promise<void> {
-    const observed = this.#observer.entries(name).find((each) => each.fencingToken === fencingToken)
+    const observed = this.#observer
+      .entries(name)
+      .find((request) => request.fencingToken === fencingToken)
     if (!observed) return
     this.#observer.recordForceRelease(name, observed)
     await this.#operator.execute([{ op: 'forceRelease', name, fencingToken }])[0]
