@@ -10,7 +10,7 @@ const [PROMPT, POLLED] = [10, 250]
 function addHandovers(
   to: HistoryBuilder,
   latencies: readonly number[],
-  { process = 'a', injections: faultCount = 1, roundTripMs = 5, intervalMs = 1000 } = {},
+  { process = 'a', faultCount = 1, roundTripMs = 5, intervalMs = 1000 } = {},
 ): HistoryBuilder {
   for (const [index, latencyMs] of latencies.entries())
     to.at(index * intervalMs, process, { kind: 'handover', faultCount, latencyMs, roundTripMs })
@@ -37,7 +37,7 @@ test('a poll that happens to follow a release does not count as a recovery', () 
 test('prompt handovers to another client, or after another fault, excuse nothing', () => {
   const builder = addHandovers(createHistory(), repeat(16, POLLED))
   addHandovers(builder, repeat(30, PROMPT), { process: 'b' })
-  addHandovers(builder, repeat(30, PROMPT), { injections: 2 })
+  addHandovers(builder, repeat(30, PROMPT), { faultCount: 2 })
   expect(handover(builder.history())).toHaveLength(1)
 })
 
