@@ -1,21 +1,21 @@
 /**
  * Compares holdfast with other locks for Node.js.
  *
- * `npm run bench -- [start crowd redis file …] [--rounds 15] [--quick] [--write]`
+ * `npm run bench -- [start contention redis file …] [--rounds 15] [--quick] [--write]`
  * `npm run bench -- targets [redis etcd …] [--rounds 15] [--write]`
  * `npm run bench -- scale [redis etcd …] [--max 100000] [--write]`
  * `npm run bench -- recovery [redis etcd …] [--event crash,…] [--write]`
  *
- * `start` measures the cold start of a program that takes one lock. `crowd` measures hundreds of
- * callers that contend for one lock. Prints one table for each kind of server; docs/benchmarks.md
- * explains them. Stores are created under TMPDIR.
+ * `start` measures the cold start of a program that takes one lock. `contention` measures hundreds
+ * of callers that contend for one lock. Prints one table for each kind of server;
+ * docs/benchmarks.md explains them. Stores are created under TMPDIR.
  *
  * `targets` measures only the ratios for which holdfast has a target. `scale` measures throughput
  * and peak memory for 1 to `--max` concurrent calls. `recovery` measures how long a service
  * stalls after a crash or a failover, and has its own `--help`. Each runs only when it is named.
  *
- * `--write` replaces the results of the measured servers in docs/benchmarks.md, except for `start` and
- * `crowd`.
+ * `--write` replaces the results of the measured servers in docs/benchmarks.md, except for `start`
+ * and `contention`.
  *
  * Each contestant has its own processes, and all share one server. Contestants alternate every half
  * second, so that a slow phase of the machine affects all of them. The ratio to holdfast is
@@ -58,7 +58,7 @@ const { values: options, positionals } = parseScriptArgs(import.meta.url, {
   },
 })
 const groups = Object.keys(GROUPS) as Group[]
-const known = ['start', 'crowd', 'scale', 'targets', ...groups]
+const known = ['start', 'contention', 'scale', 'targets', ...groups]
 const unknown = positionals.find((arg) => !known.includes(arg))
 if (unknown !== undefined) {
   console.error(
@@ -89,10 +89,10 @@ const COLUMNS = [
   '10 waiters, hand-overs/s',
   '100 waiters, hand-overs/s',
 ]
-const CROWD_PROCESSES = 50
-const CROWDS = [100, 500, 1000]
+const CONTENTION_PROCESSES = 50
+const CONTENTION_CALLERS = [100, 500, 1000]
 /** Limited, because each contention round takes up to a minute. */
-const CROWD_ROUNDS = Math.min(ROUNDS, 3)
+const CONTENTION_ROUNDS = Math.min(ROUNDS, 3)
 
 /**
  * Measures an uncontended lock: latency, client CPU time and server CPU time.
@@ -120,10 +120,10 @@ async function handOvers([holder, ...others]: Workers, count: number): Promise<n
 }
 
 /** Returns the seconds until all `callers` have acquired and released the same lock. */
-async function crowdOf(workers: Workers, callers: number): Promise<number> {
+async function measureContention(workers: Workers, callers: number): Promise<number> {
   const start = performance.now()
   await Promise.all(
-    workers.map((worker) => worker.call('crowd', { count: callers / workers.length })),
+    workers.map((worker) => worker.call('contention', { count: callers / workers.length })),
   )
   return (performance.now() - start) / 1000
 }
@@ -162,14 +162,14 @@ function compareOn(group: Group): Promise<string[]> {
 }
 
 /** Measures contention. The first round is a warm-up: it must complete, but does not count. */
-function crowdRowOf(group: Group): Promise<string> {
+function measureContentionRow(group: Group): Promise<string> {
   return withServers(group, async ({ start }) => {
-    const workers = await start(`${group}:`, CROWD_PROCESSES)
-    await bounded(crowdOf(workers, 500))
-    const seconds = CROWDS.map((): number[] => [])
-    for (let round = 0; round < CROWD_ROUNDS; round += 1)
-      for (const [index, callers] of CROWDS.entries())
-        seconds[index]!.push(await bounded(crowdOf(workers, callers)))
+    const workers = await start(`${group}:`, CONTENTION_PROCESSES)
+    await bounded(measureContention(workers, 500))
+    const seconds = CONTENTION_CALLERS.map((): number[] => [])
+    for (let round = 0; round < CONTENTION_ROUNDS; round += 1)
+      for (const [index, callers] of CONTENTION_CALLERS.entries())
+        seconds[index]!.push(await bounded(measureContention(workers, callers)))
     return formatRow([`\`${group}:\``, ...seconds.map((each) => formatNumber(median(each)))])
   })
 }
@@ -262,10 +262,12 @@ if (isWanted('start')) {
     printTable(start.columns, await compared('start', start.names, start.measures, start.columns))
   await server.end()
 }
-if (isWanted('crowd')) {
-  console.log(formatHead(CROWDS.map((callers) => `${formatNumber(callers)} callers, s`)))
+if (isWanted('contention')) {
+  console.log(
+    formatHead(CONTENTION_CALLERS.map((callers) => `${formatNumber(callers)} callers, s`)),
+  )
   for (const group of groups)
-    if (group !== 'memory' && isInstalled(group)) console.log(await crowdRowOf(group))
+    if (group !== 'memory' && isInstalled(group)) console.log(await measureContentionRow(group))
   console.log()
 }
 for (const group of groups) {

@@ -77,8 +77,8 @@ serveJobs(
     },
 
     /** Lets `count` concurrent callers acquire the same name once each. */
-    async crowd({ count }: { readonly count: number }) {
-      const locker = contestant.locker('crowd')
+    async contention({ count }: { readonly count: number }) {
+      const locker = contestant.locker('contention')
       await Promise.all(
         Array.from({ length: count }, async () => locker.release(await locker.acquire())),
       )

@@ -9,7 +9,11 @@ const LOCKS_PER_CYCLE = 1000
 const HEAP_BYTES = 9_000_000
 
 /** Returns the status of a metric that has the given reading after each cycle. */
-function judge(metric: Metric, read: (cycle: number) => number, minutes = 30): string | undefined {
+function getStatus(
+  metric: Metric,
+  read: (cycle: number) => number,
+  minutes = 30,
+): string | undefined {
   const { cycleCount, cycleMs } = createSchedule(minutes * 60_000, 10)
   const samples = Array.from({ length: cycleCount }, (_, index) => ({
     lockCount: (index + 1) * LOCKS_PER_CYCLE,
@@ -20,15 +24,17 @@ function judge(metric: Metric, read: (cycle: number) => number, minutes = 30): s
 
 describe('the comparison with the baseline', () => {
   test('detects a leak of 50 bytes per lock', () => {
-    expect(judge('heapBytes', (cycle) => HEAP_BYTES + 50 * cycle * LOCKS_PER_CYCLE)).toBe('grew')
+    expect(getStatus('heapBytes', (cycle) => HEAP_BYTES + 50 * cycle * LOCKS_PER_CYCLE)).toBe(
+      'grew',
+    )
   })
 
   test('ignores growth during the warm-up', () => {
-    expect(judge('heapBytes', (cycle) => HEAP_BYTES * Math.min(cycle, 7))).toBe('flat')
+    expect(getStatus('heapBytes', (cycle) => HEAP_BYTES * Math.min(cycle, 7))).toBe('flat')
   })
 
   test('ignores an outlier in the baseline or at the end', () => {
-    expect(judge('timers', (cycle) => ({ 9: 0, 30: 50 })[cycle] ?? 6)).toBe('flat')
+    expect(getStatus('timers', (cycle) => ({ 9: 0, 30: 50 })[cycle] ?? 6)).toBe('flat')
   })
 
   test.for([
@@ -39,24 +45,24 @@ describe('the comparison with the baseline', () => {
     'channels',
     'watchers',
   ] as const)('detects that %s grows by one in every fifth cycle', (metric) => {
-    expect(judge(metric, (cycle) => 20 + Math.floor(cycle / 5))).toBe('grew')
+    expect(getStatus(metric, (cycle) => 20 + Math.floor(cycle / 5))).toBe('grew')
   })
 
   test('detects a leak of one timer per cycle', () => {
-    expect(judge('timers', (cycle) => 6 + cycle)).toBe('grew')
+    expect(getStatus('timers', (cycle) => 6 + cycle)).toBe('grew')
   })
 
   test('accepts keys that expire after six minutes, but not keys that accumulate', () => {
-    expect(judge('expiringKeys', (cycle) => 1000 * Math.min(cycle, 6))).toBe('flat')
-    expect(judge('expiringKeys', (cycle) => 1000 * cycle)).toBe('grew')
+    expect(getStatus('expiringKeys', (cycle) => 1000 * Math.min(cycle, 6))).toBe('flat')
+    expect(getStatus('expiringKeys', (cycle) => 1000 * cycle)).toBe('grew')
   })
 
   test('skips expiring keys if the warm-up is shorter than their TTL', () => {
-    expect(judge('expiringKeys', (cycle) => 1000 * cycle, 5)).toBe('skipped')
+    expect(getStatus('expiringKeys', (cycle) => 1000 * cycle, 5)).toBe('skipped')
   })
 
   test('does not accept a reading that is not a number', () => {
-    expect(judge('watchers', () => Number.NaN)).toBe('grew')
+    expect(getStatus('watchers', () => Number.NaN)).toBe('grew')
   })
 })
 

@@ -119,7 +119,7 @@ export function frozenPicture(
   const head = layout.head.map(
     (text, index) => `<text class="head" x="18" y="${36 + 26 * index}">${text}</text>`,
   )
-  const words = layout.key.map(
+  const legend = layout.key.map(
     (text, index) => `<text class="quiet" x="22" y="${20 * index}">${text}</text>`,
   )
   return `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 ${width} ${height}" role="img" aria-labelledby="title" font-size="14">
@@ -137,7 +137,7 @@ export function frozenPicture(
 ${head.join('')}
 <text class="mark" x="${x(0) + right}" y="${top - 16}">A is paused</text><text class="mark" x="${x(WAKES) + right}" y="${top - 16}">A resumes</text>
 ${lines.join('\n')}
-<g transform="translate(18 ${key})"><path class="late" d="M7 -13l8 8-8 8-8-8z"/>${words.join('')}</g>
+<g transform="translate(18 ${key})"><path class="late" d="M7 -13l8 8-8 8-8-8z"/>${legend.join('')}</g>
 </svg>
 `
 }

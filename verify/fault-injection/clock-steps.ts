@@ -19,7 +19,7 @@ export class ClockSteps {
   /**
    * Ends each detached lease at the start of the first period that may have affected it.
    *
-   * @param events - Each `granted` event must follow its `ask`.
+   * @param events - Each `granted` event must follow its `invoked`.
    */
   limitDetachedLeases(events: readonly Event[]): Event[] {
     const askedAt = new Map<string, number>()
