@@ -123,7 +123,12 @@ const verify = {
 
 /** The tests of each backend, by the variable that selects its server. */
 const backendTests = {
-  REDIS_SERVER: ['test/conformance/redis', 'test/backends/redis', 'test/fencing/redis'],
+  REDIS_SERVER: [
+    'test/conformance/redis',
+    'test/backends/redis',
+    'test/core/transport/server-health/redis',
+    'test/fencing/redis',
+  ],
   ETCD: ['test/conformance/etcd', 'test/backends/etcd', ...faultTests, 'test/verify/proxies'],
   POSTGRES: ['test/conformance/postgres', 'test/backends/postgres', 'test/fencing/postgres'],
   MONGOD: [

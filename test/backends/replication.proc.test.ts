@@ -270,7 +270,7 @@ async function expectNoUnreplicatedSuccess(
       await topology.cancelWaits()
       await Promise.race([Promise.all(replies), sleep(ATTEMPT_MS)])
     }
-    for (const { backend } of cases) backend.resetConnections?.(0)
+    for (const { backend } of cases) backend.resetConnections?.(false)
     // A connection is not replaced during its reconnect backoff.
     await sleep(100)
   }

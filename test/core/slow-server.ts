@@ -21,6 +21,9 @@ export interface SlowServer {
   readonly log: { readonly command: Command; readonly at: number }[]
   peakInFlight: number
   resetCount: number
+  wasResetPartial?: boolean
+  /** By default, the server is not sharded. */
+  getShard: (name: string) => string | undefined
 }
 
 export function createSlowServer(serviceMs: number, limits: InternalLimits = {}): SlowServer {
@@ -45,7 +48,11 @@ export function createSlowServer(serviceMs: number, limits: InternalLimits = {})
   const backend: Backend = {
     kind: 'slow',
     execute: (commands) => commands.map(execute),
-    resetConnections: () => (server.resetCount += 1) > 0,
+    resetConnections(isPartial) {
+      server.resetCount += 1
+      server.wasResetPartial = isPartial
+    },
+    getShard: (name) => server.getShard(name),
     subscribe: (listener) => view.subscribe(listener),
     list: (prefixes) => view.list(prefixes),
     diagnose: () => view.diagnose(),
@@ -60,6 +67,7 @@ export function createSlowServer(serviceMs: number, limits: InternalLimits = {})
     log: [],
     peakInFlight: 0,
     resetCount: 0,
+    getShard: () => undefined,
   }
   return server
 }

@@ -130,7 +130,7 @@ test('a release by another client blocks a late duplicate of the acquire', async
     op === 'acquire' && callIndex === 1 ? { lose: 'reply', duplicateAfterMs: 10_000 } : undefined
   // The client only sends a command again if the backend has connections.
   const backend = Object.assign(createFaultyBackend(sharedBackend, plan, runtime), {
-    resetConnections: () => true,
+    resetConnections() {},
   })
   const locks = connect(backend, { runtime })
   const { token } = await time.runUntilSettled(locks.acquire('a', DETACHED_FOR_A_MINUTE))
@@ -144,7 +144,7 @@ test('a late duplicate of the acquire is refused, also after the lease has expir
   const plan: FaultPlan = (op, _, callIndex) =>
     op === 'acquire' && callIndex === 1 ? { lose: 'reply', duplicateAfterMs: 70_000 } : undefined
   const backend = Object.assign(createFaultyBackend(sharedBackend, plan, runtime), {
-    resetConnections: () => true,
+    resetConnections() {},
   })
   const locks = connect(backend, { runtime })
   const { token } = await time.runUntilSettled(locks.acquire('a', DETACHED_FOR_A_MINUTE))
@@ -173,7 +173,7 @@ test('a resent acquire that finds its request promoted still gets the full TTL',
       return { status: 'held', fencingToken: Number(fencingToken), ttlMs: remainingMs }
     },
   })
-  const locks = connect({ ...backend, resetConnections: () => true }, { runtime })
+  const locks = connect({ ...backend, resetConnections() {} }, { runtime })
   const { expiresAt } = await time.runUntilSettled(locks.acquire('a', DETACHED_FOR_A_MINUTE))
   expect(acquireCount).toBe(3)
   expect(expiresAt).toEqual(new Date(runtime.wallMs() + 60_000))
@@ -191,7 +191,7 @@ test.each([
         ? { lose: 'reply' }
         : undefined
     const backend = Object.assign(createFaultyBackend(sharedBackend, plan, runtime), {
-      resetConnections: () => true,
+      resetConnections() {},
     })
     const attempt = trackOutcome(
       connect(backend, { runtime }).tryAcquire('a', DETACHED_FOR_A_MINUTE),
@@ -206,7 +206,7 @@ test('a wait that ends while a resent acquire is replaced is a timeout, not an o
   const plan: FaultPlan = (op, _, callIndex) =>
     op === 'acquire' && callIndex === 1 ? { lose: 'reply' } : { replyMs: 100 }
   const backend = Object.assign(createFaultyBackend(sharedBackend, plan, runtime), {
-    resetConnections: () => true,
+    resetConnections() {},
   })
   const acquisition = connect(backend, { runtime }).acquire('a', {
     ...DETACHED_FOR_A_MINUTE,

@@ -130,7 +130,7 @@ export const flowControlMutants: readonly Mutant[] = [
       {
         file: DISPATCHER,
         find: 'push(call, call.handler.deadline)',
-        replace: 'push(call, call.handler.deadline ?? -call.submittedAt)',
+        replace: 'push(call, call.handler.deadline ?? -call.record.submittedAt)',
       },
     ],
     maxSeeds: 600,
@@ -153,9 +153,9 @@ export const flowControlMutants: readonly Mutant[] = [
     description: 'a queued command times out although the server is making progress',
     patches: [
       {
-        file: DISPATCHER,
-        find: 'Math.max(node.value.submittedAt, this.#liveness.progressAt)',
-        replace: 'node.value.submittedAt',
+        file: 'core/transport/server-health.ts',
+        find: 'Math.max(call.submittedAt, this.#progressAt)',
+        replace: 'call.submittedAt',
       },
     ],
     maxSeeds: 600,

@@ -92,10 +92,9 @@ export class SimulatedLink implements Backend {
   }
 
   /** In-flight commands still reach the server. */
-  resetConnections(): boolean {
+  resetConnections(): void {
     for (const reject of this.#inFlightRejections)
       reject(new BackendError('UNAVAILABLE', 'the connection was closed'))
-    return true
   }
 
   async close(): Promise<void> {

@@ -5,6 +5,7 @@ import type {
   Diagnostic,
   BackendEvent,
   CommandResult,
+  ConnectionActivity,
   QueueSnapshot,
   TaskScheduler,
 } from '../../contract.ts'
@@ -108,10 +109,12 @@ export class CasBackend implements Backend {
     ]
   }
 
-  resetConnections(idleMs: number): boolean {
-    const isDead = this.#requests.isStalled(idleMs) && !this.#store.isStallExpected?.(idleMs)
-    if (isDead) this.#store.reconnect?.()
-    return isDead
+  resetConnections(): void {
+    this.#store.reconnect?.()
+  }
+
+  getActivity(): ConnectionActivity {
+    return { ...this.#requests.getActivity(), ...this.#store.getPoolActivity?.() }
   }
 
   async close(): Promise<void> {

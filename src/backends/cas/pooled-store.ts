@@ -1,4 +1,7 @@
+import type { ConnectionActivity } from '../../contract.ts'
 import type { Store } from './store.ts'
+
+export type PoolActivity = Pick<ConnectionActivity, 'requests' | 'setup'>
 
 /** Internal extensions of `Store`, for the built-in stores that have a connection pool. */
 export interface PooledStore extends Store {
@@ -9,11 +12,6 @@ export interface PooledStore extends Store {
    */
   readSummaries?(names: readonly string[]): Promise<ReadonlyMap<string, string>>
 
-  /**
-   * Called before `reconnect`, when a request has been stalled for `idleMs`.
-   *
-   * @returns `true` if the store knows a cause that new connections would not remove, such as a
-   *   locked row. The connections are then kept.
-   */
-  isStallExpected?(idleMs: number): boolean
+  /** Reports what the pool is waiting for, such as a locked row or a new connection. */
+  getPoolActivity?(): PoolActivity
 }

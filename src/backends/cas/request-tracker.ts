@@ -1,7 +1,8 @@
+import type { ConnectionActivity } from '../../contract.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
 
-/** Tracks the requests in flight to a store, to tell a slow store from a dead connection. */
+/** Tracks the requests in flight to a store, and their replies. */
 export class RequestTracker {
   readonly #runtime: Runtime
   readonly #timeoutMs: number
@@ -39,18 +40,13 @@ export class RequestTracker {
     }
   }
 
-  /**
-   * Whether the store has not replied for `idleMs`, or has replied to requests that were sent much
-   * later than the oldest one in flight. A slow command alone does not indicate a dead connection:
-   * it may be retrying write conflicts, or be queued for a pooled connection.
-   */
-  isStalled(idleMs: number): boolean {
-    const [oldest] = this.#inFlight
-    if (!oldest) return false
-    const silentMs = this.#runtime.monotonicMs() - Math.max(oldest.sentAt, this.#lastReplyAt)
-    // Allow 10% slack, because the caller measures `idleMs` from when it issued a command, slightly
-    // before the store request was sent.
-    return silentMs >= 0.9 * idleMs || this.#latestRepliedSentAt - oldest.sentAt >= idleMs / 2
+  getActivity(): ConnectionActivity {
+    const now = this.#runtime.monotonicMs()
+    const [oldest = { sentAt: now }] = this.#inFlight
+    return {
+      silentMs: now - Math.max(oldest.sentAt, this.#lastReplyAt),
+      overtakenByMs: this.#latestRepliedSentAt - oldest.sentAt,
+    }
   }
 }
 

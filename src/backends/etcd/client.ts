@@ -5,6 +5,7 @@
  * The client never retries a call that got no reply. The member may have applied it, so the caller
  * decides.
  */
+import type { ConnectionActivity } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { connectToFirst } from '../shared/connect-to-first.ts'
 import { connectToHost } from '../shared/connect-to-host.ts'
@@ -143,16 +144,13 @@ export class EtcdClient {
     })
   }
 
-  /**
-   * Fails over to the next member, unless the current one has replied within `idleMs`, or is still
-   * working on a login.
-   */
-  resetConnection(idleMs: number): boolean {
-    if (this.#loginMonitor?.isMemberResponsive) return false
-    return this.#connectionManager.reset(
-      new BackendError('UNAVAILABLE', 'etcd: no reply from the server'),
-      idleMs,
-    )
+  /** Fails over to the next member. */
+  resetConnection(): void {
+    this.#connectionManager.reset(new BackendError('UNAVAILABLE', 'etcd: no reply from the server'))
+  }
+
+  getActivity(): ConnectionActivity {
+    return { silentMs: this.#connectionManager.silentMs, setup: this.#loginMonitor?.login }
   }
 
   close(): void {

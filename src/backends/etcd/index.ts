@@ -11,6 +11,7 @@ import type {
   Diagnostic,
   BackendEvent,
   CommandResult,
+  ConnectionActivity,
   QueueSnapshot,
 } from '../../contract.ts'
 import type { Log } from '../../util/log.ts'
@@ -110,8 +111,12 @@ export class EtcdBackend implements Backend {
     }
   }
 
-  resetConnections(idleMs: number): boolean {
-    return this.#client.resetConnection(idleMs)
+  resetConnections(): void {
+    this.#client.resetConnection()
+  }
+
+  getActivity(): ConnectionActivity {
+    return this.#client.getActivity()
   }
 
   async diagnose(): Promise<readonly Diagnostic[]> {

@@ -1,18 +1,19 @@
 /**
- * Distinguishes a slow login from a dead connection.
+ * Estimates how long a login takes, so that a slow one is not mistaken for a dead connection.
  *
  * A login costs etcd about 100 ms of CPU time, and etcd finishes it even if the client disconnects.
  * When many clients log in at once, each repeated login therefore slows down all others. So a
  * client waits for its login as long as the member replies to a probe that needs no login.
  */
+import type { PendingOperation } from '../../contract.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import { readClusterId } from './cluster-id.ts'
 import type { Connection } from './connection.ts'
 
 const PROBE_INTERVAL_MS = 500
-/** A member that has replied to no probe for this long is considered unresponsive. */
+/** A login is expected to last this much longer than the last reply to a probe. */
 const MAX_SILENCE_MS = 4000
-/** After this time, a login is considered stuck, even if the member replies to probes. */
+/** No login is expected to take longer, even if the member replies to probes. */
 const MAX_LOGIN_MS = 60_000
 
 export class LoginMonitor {
@@ -31,9 +32,11 @@ export class LoginMonitor {
     this.#scheduleProbe()
   }
 
-  get isMemberResponsive(): boolean {
-    const now = this.#runtime.monotonicMs()
-    return now - this.#lastReplyAt < MAX_SILENCE_MS && now - this.#startedAt < MAX_LOGIN_MS
+  get login(): PendingOperation {
+    return {
+      elapsedMs: this.#runtime.monotonicMs() - this.#startedAt,
+      expectedMs: Math.min(this.#lastReplyAt - this.#startedAt + MAX_SILENCE_MS, MAX_LOGIN_MS),
+    }
   }
 
   stop(): void {

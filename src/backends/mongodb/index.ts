@@ -31,7 +31,7 @@ import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { CasBackend } from '../cas/backend.ts'
 import { RequestBatcher } from '../cas/batch.ts'
 import { InterruptedBatchError } from '../cas/interrupted-batch-error.ts'
-import type { PooledStore } from '../cas/pooled-store.ts'
+import type { PoolActivity, PooledStore } from '../cas/pooled-store.ts'
 import { withReplyTimeout } from '../cas/request-tracker.ts'
 import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
 import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
@@ -521,8 +521,8 @@ class MongoStore implements PooledStore {
     })
   }
 
-  isStallExpected(): boolean {
-    return this.#connections.currentConnection?.poolGrowth.isInProgress ?? false
+  getPoolActivity(): PoolActivity {
+    return { setup: this.#connections.currentConnection?.poolGrowth.newestSetup }
   }
 
   reconnect(): void {

@@ -1,4 +1,5 @@
 import type { ConnectionCreatedEvent, MongoClient } from 'mongodb'
+import type { PendingOperation } from '../../contract.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 
 /** A new connection may take this many times as long to open as the previous one did. */
@@ -31,9 +32,11 @@ export class PoolGrowth {
       .on('connectionClosed', (event) => this.#createdAt.delete(toKey(event)))
   }
 
-  /** Whether a connection is being opened, and is not yet taking unusually long. */
-  get isInProgress(): boolean {
-    const earliestAt = realRuntime.monotonicMs() - SLOWDOWN_ALLOWANCE * this.#lastSetupMs
-    return [...this.#createdAt.values()].some((createdAt) => createdAt > earliestAt)
+  /** The connection that began to open last. If there is none, its `elapsedMs` is `Infinity`. */
+  get newestSetup(): PendingOperation {
+    return {
+      elapsedMs: realRuntime.monotonicMs() - Math.max(...this.#createdAt.values()),
+      expectedMs: SLOWDOWN_ALLOWANCE * this.#lastSetupMs,
+    }
   }
 }

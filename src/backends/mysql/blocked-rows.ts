@@ -1,12 +1,13 @@
 import { BackendError } from '../../errors.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { getErrorCode } from '../../util/error-info.ts'
+import { LOCK_WAIT_TIMEOUT_SECONDS } from './pool.ts'
 
 /** How long a row counts as blocked after a lock wait timeout, unless a statement on it succeeds. */
 const BLOCKED_TTL_MS = 30_000
 const MAX_BLOCKED_ROWS = 1000
-/** An upper bound on a lock wait. The limit is one second, but MySQL checks it once a second. */
-const MAX_LOCK_WAIT_MS = 3000
+/** An upper bound on a lock wait. MySQL checks the limit only once a second. */
+const MAX_LOCK_WAIT_MS = (LOCK_WAIT_TIMEOUT_SECONDS + 2) * 1000
 
 /** Sends a statement that is expected to wait for a row lock for up to `expectedWaitMs`. */
 type Send<T> = (expectedWaitMs: number) => Promise<T>

@@ -21,7 +21,7 @@ import { realRuntime } from '../../runtime/runtime.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { CasBackend } from '../cas/backend.ts'
 import { RequestBatcher } from '../cas/batch.ts'
-import type { PooledStore } from '../cas/pooled-store.ts'
+import type { PoolActivity, PooledStore } from '../cas/pooled-store.ts'
 import type { WriteRequest, ReadResult } from '../cas/store.ts'
 import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
 import { AbandonedThreads } from './abandoned-threads.ts'
@@ -393,13 +393,8 @@ class MysqlStore implements PooledStore {
     return diagnostics
   }
 
-  /**
-   * A request may be queued for a connection or be waiting for a locked row. Only a statement that
-   * was sent and is overdue suggests a dead connection.
-   */
-  isStallExpected(idleMs: number): boolean {
-    const pool = this.#connections.currentConnection
-    return pool !== undefined && !pool.hasOverdueStatement(0.9 * idleMs)
+  getPoolActivity(): PoolActivity {
+    return { requests: this.#connections.currentConnection?.listRunningStatements() }
   }
 
   reconnect(): void {

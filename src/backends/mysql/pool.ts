@@ -7,6 +7,7 @@ import { once } from 'node:events'
 import type { Socket } from 'node:net'
 import { connect } from 'node:net'
 import type { Connection, PoolOptions } from 'mysql2'
+import type { PendingOperation } from '../../contract.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { BackendError } from '../../errors.ts'
 import type { AddressOptions } from '../shared/connect-to-host.ts'
@@ -19,15 +20,15 @@ import {
 import { loadMysqlDriver } from '../shared/load-driver.ts'
 
 export const MAX_CONNECTIONS = 4
+/** The limit on the wait for a row lock. It is the minimum on MySQL. */
+export const LOCK_WAIT_TIMEOUT_SECONDS = 1
 /** The backoff after a failure to open an additional connection. */
 const GROWTH_BACKOFF_MS = 1000
 /**
  * Overrides settings that would leave writes uncommitted, silently truncate long values, or create
- * the table with another engine than InnoDB. It also limits the wait for a row lock to one second,
- * the minimum on MySQL.
+ * the table with another engine than InnoDB. It also limits the wait for a row lock.
  */
-const INIT_SESSION =
-  "SET SESSION autocommit = 1, sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', innodb_lock_wait_timeout = 1"
+const INIT_SESSION = `SET SESSION autocommit = 1, sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', innodb_lock_wait_timeout = ${LOCK_WAIT_TIMEOUT_SECONDS}`
 
 export interface Statement {
   readonly sql: string
@@ -117,12 +118,13 @@ export class ConnectionPool {
     })
   }
 
-  /** Whether a reply is at least `ms` overdue. Time in the pool's queue does not count. */
-  hasOverdueStatement(ms: number): boolean {
+  /** Lists the statements that have been sent. Time in the pool's queue does not count. */
+  listRunningStatements(): PendingOperation[] {
     const now = realRuntime.monotonicMs()
-    return [...this.#running.values()].some(
-      ({ statement, sentAt }) => now - sentAt >= Math.max(ms, statement.expectedWaitMs ?? 0),
-    )
+    return [...this.#running.values()].map(({ statement: { expectedWaitMs = 0 }, sentAt }) => ({
+      elapsedMs: now - sentAt,
+      expectedMs: expectedWaitMs,
+    }))
   }
 
   /**

@@ -173,34 +173,31 @@ export class ConnectionManager<Connection> {
     this.#lastReplyAt = this.#runtime.monotonicMs()
   }
 
-  hasRepliedWithin(ms: number): boolean {
-    return this.#runtime.monotonicMs() - this.#lastReplyAt < ms
+  /** The time since the last reply, or `Infinity` if there was none. */
+  get silentMs(): number {
+    return this.#runtime.monotonicMs() - this.#lastReplyAt
   }
 
   /**
-   * Gives up on an unresponsive server, unless it has replied within `idleMs`. Requests reject with
-   * `error`, an open connection is closed, and the next request starts a new set-up. A set-up in
-   * progress continues, because it may only be slow.
-   *
-   * @returns Whether the requests were rejected.
+   * Gives up on an unresponsive server. Requests reject with `error`, an open connection is closed,
+   * and the next request starts a new set-up. A set-up in progress continues, because it may only
+   * be slow.
    */
-  reset(error: BackendError, idleMs = 0): boolean {
-    if (this.hasRepliedWithin(idleMs)) return false
+  reset(error: BackendError): void {
     this.#closeAndRejectRequests(error)
-    return true
   }
 
   /**
    * Like `reset`, but the connection stays in use until its replacement is open. For a connection
    * to several shards, of which only some may be unresponsive.
+   *
+   * @param isPartial - Whether some shards are still replying.
    */
-  replace(error: BackendError, idleMs: number): boolean {
-    if (!this.#current) return this.reset(error)
+  replace(error: BackendError, isPartial: boolean): void {
     // If the previous replacement has not opened either, the whole server may be unresponsive.
-    if (this.isConnecting && this.reset(error, idleMs)) return true
+    if (!this.#current || (this.isConnecting && !isPartial)) return this.reset(error)
     this.#lastError = error
     this.#startSetup()
-    return true
   }
 
   /** Closes the connection and aborts all set-ups. The next request reconnects. */

@@ -4,7 +4,7 @@
  * - **Batching.** The commands of one tick are sent together.
  * - **Flow control.** An adaptive window limits the commands in flight. The rest is queued by
  *   {@link Priority}.
- * - **Timeouts.** One watchdog timer applies the rules in `liveness.ts` to all commands.
+ * - **Timeouts.** One watchdog timer applies the rules in `server-health.ts` to all commands.
  * - **Resending.** A command whose connection ends is resent once. It keeps its owner token, which
  *   makes the retry idempotent.
  * - **Validation.** A result that breaks the contract becomes an error.
@@ -34,11 +34,11 @@ import { LinkedList } from '../../util/linked-list.ts'
 import type { Log } from '../../util/log.ts'
 import { describeFailure } from '../../util/log.ts'
 import { AdaptiveWindow } from './adaptive-window.ts'
-import type { Transmission } from './liveness.ts'
-import { Liveness, MIN_SILENCE_MS } from './liveness.ts'
 import { RecoveryMonitor } from './recovery-monitor.ts'
 import { ReleaseBarrier } from './release-barrier.ts'
 import { createInvalidResultError, isValidResult, isValidSnapshot } from './result-check.ts'
+import type { CallRecord } from './server-health.ts'
+import { MIN_SILENCE_MS, ServerHealth } from './server-health.ts'
 
 /**
  * A batch of this size is sent without waiting for the end of the tick, so that the server can
@@ -47,8 +47,6 @@ import { createInvalidResultError, isValidResult, isValidSnapshot } from './resu
 const EAGER_BATCH_SIZE = 32
 /** The watchdog pauses for a millisecond per this many calls in flight, which bounds its CPU use. */
 const WATCHED_CALLS_PER_MS = 20
-/** Pings rotate through this many names, so that they reach different shards. */
-const PING_NAME_COUNT = 16
 
 /**
  * Keeping a lock comes before getting one. The first two priorities each have a window of their
@@ -103,14 +101,11 @@ export interface Call {
 
 type Work = Command | (() => Promise<unknown>)
 
-class PendingCall implements Call, Transmission {
+class PendingCall implements Call {
   readonly work: Work
   readonly command: Command | undefined
   readonly handler: CallHandler<unknown>
-  readonly submittedAt: number
-  progressAt: number
-  transmittedAt = Infinity
-  sequence = 0
+  readonly record: CallRecord
   /** When it was first sent, on the lease clock. */
   sentAt = Infinity
   /** Its places in the queue of its priority and in the backlog, if it had to wait. */
@@ -123,12 +118,16 @@ class PendingCall implements Call, Transmission {
   mayResend = true
   wasInterrupted = false
 
-  constructor(work: Work, handler: CallHandler<unknown>, submittedAt: number) {
+  constructor(
+    work: Work,
+    handler: CallHandler<unknown>,
+    health: ServerHealth,
+    submittedAt: number,
+  ) {
     this.work = work
     this.command = typeof work === 'function' ? undefined : work
     this.handler = handler
-    this.submittedAt = submittedAt
-    this.progressAt = submittedAt
+    this.record = health.createRecord(this.command, submittedAt)
   }
 
   get wasSent(): boolean {
@@ -148,7 +147,7 @@ export class Dispatcher {
   readonly #timing: Timing
   readonly #log: Log
   readonly #limits: DispatcherLimits
-  readonly #liveness: Liveness
+  readonly #health: ServerHealth
   readonly #barrier = new ReleaseBarrier<PendingCall>((call) => this.#enqueue(call))
   readonly #queues: Readonly<Record<Priority, Heap<PendingCall>>> = {
     renewal: new Heap(),
@@ -165,19 +164,17 @@ export class Dispatcher {
   /** The calls that have a slot, and are sent at the end of this tick. */
   #batch: PendingCall[] = []
   #isFlushScheduled = false
-  #nextSequence = 0
   #isBackgroundsTurn = false
   #watchdog: TimerHandle | undefined
   #watchdogAt = Infinity
   #watchdogPausedUntil = -Infinity
-  #pingedAt = -Infinity
 
   constructor(backend: Backend, timing: Timing, log: Log, limits: DispatcherLimits) {
     this.#backend = backend
     this.#timing = timing
     this.#log = log
     this.#limits = limits
-    this.#liveness = new Liveness(limits.requestTimeoutMs)
+    this.#health = new ServerHealth(backend, limits.requestTimeoutMs)
     this.#window = new AdaptiveWindow(limits.maxInFlight)
     this.recovery = new RecoveryMonitor(timing, async (name) => {
       const { status } = await this.sendInBackground({ op: 'inspect', name, maxWaiters: 0 })
@@ -221,30 +218,17 @@ export class Dispatcher {
 
   /** Returns the last progress for a call, or `undefined` if it has seen none. */
   getProgressAt(call: Call): number | undefined {
-    const pending = call as PendingCall
-    if (!pending.wasSent) return this.getProgressSince(pending.submittedAt)
-    const ageMs = this.#timing.timeouts.now() - pending.submittedAt
-    // Progress on its name takes up to three watchdog runs to be credited. Until then, a command
-    // that is queued behind others for the same name must not count as overtaken.
-    const limitMs = Math.min(Math.max(ageMs, 6 * MIN_SILENCE_MS), this.#limits.requestTimeoutMs)
-    const progressAt = this.#liveness.getProgressAt(pending, limitMs)
-    return progressAt > pending.submittedAt ? progressAt : undefined
+    return this.#health.getProgressAt((call as PendingCall).record, this.#timing.timeouts.now())
   }
 
   /** Whether a call has seen progress in the second half of its wait, or only a normal silence. */
   isProgressing(call: Call): boolean {
-    const now = this.#timing.timeouts.now()
-    const ageMs = now - (call as PendingCall).submittedAt
-    const silenceMs = now - (this.getProgressAt(call) ?? -Infinity)
-    return silenceMs < Math.max(ageMs / 2, this.#liveness.normalSilenceMs)
+    return this.#health.isProgressing((call as PendingCall).record, this.#timing.timeouts.now())
   }
 
   /** Returns the last progress for a caller that has been queued locally since `queuedAt`. */
   getProgressSince(queuedAt: number): number | undefined {
-    const { progressAt, normalSilenceMs } = this.#liveness
-    // A short wait can fall between two replies of a server that is working normally.
-    const isRecent = this.#timing.timeouts.now() - progressAt < normalSilenceMs
-    return progressAt > queuedAt || isRecent ? progressAt : undefined
+    return this.#health.getProgressSince(queuedAt, this.#timing.timeouts.now())
   }
 
   /**
@@ -393,7 +377,7 @@ export class Dispatcher {
     handler: CallHandler<unknown>,
     submittedAt = this.#timing.timeouts.now(),
   ): PendingCall {
-    const call = new PendingCall(work, handler, submittedAt)
+    const call = new PendingCall(work, handler, this.#health, submittedAt)
     const isBlocked = this.#barrier.add(call)
     this.#window.recordUsage(this.#usedSlots.total, submittedAt)
     if (!isBlocked && this.#canSkipQueue(handler.priority)) {
@@ -478,7 +462,7 @@ export class Dispatcher {
       const call = this.#selectNext()
       if (!call) break
       this.#dequeue(call)
-      call.progressAt = Math.max(call.progressAt, this.#liveness.progressAt)
+      this.#health.recordDequeue(call.record)
       this.#addToBatch(call)
     }
     runInBackground(this.#flush)
@@ -496,17 +480,22 @@ export class Dispatcher {
       if (call.isSettled) continue
       // The first copy of a resent command may have been executed, so leases count from then.
       call.sentAt = Math.min(call.sentAt, sentAt)
-      call.transmittedAt = now
-      call.sequence = this.#nextSequence++
+      this.#health.recordTransmission(call.record, now)
       call.inFlightNode = this.#inFlight.push(call)
       this.#scheduleWatchdog(
-        Math.min(now + MIN_SILENCE_MS, call.progressAt + this.#getTimeoutMs(call)),
+        Math.min(now + MIN_SILENCE_MS, call.record.progressAt + this.#getTimeoutMs(call)),
       )
       if (typeof call.work === 'function') {
         this.#observe(call, Promise.resolve().then(call.work))
-      } else {
+        continue
+      }
+      const hungShard = this.#health.admitToShard(call.work, call.record, now)
+      if (hungShard === undefined) {
         calls.push(call)
         commands.push(call.work)
+      } else {
+        const message = `${this.#backend.kind}: the cluster node ${hungShard} is unresponsive`
+        this.#observe(call, Promise.reject(new BackendError('UNAVAILABLE', message)))
       }
     }
     if (commands.length === 0) return
@@ -538,7 +527,7 @@ export class Dispatcher {
     this.#inFlight.remove(call.inFlightNode)
     if (call.command) {
       const now = this.#timing.timeouts.now()
-      const latencyMs = this.#liveness.recordReply(call.command, call, now)
+      const latencyMs = this.#health.recordReply(call.command, call.record, now)
       this.#window.recordUsage(this.#usedSlots.total, now)
       this.#window.recordLatency(call.command.op, latencyMs, this.#backlog.size > 0, now)
     }
@@ -554,6 +543,7 @@ export class Dispatcher {
 
   #handleError(call: PendingCall, error: unknown): void {
     this.#inFlight.remove(call.inFlightNode)
+    this.#health.recordEnd(call.record)
     const isConnectionError =
       call.command !== undefined &&
       this.#backend.resetConnections !== undefined &&
@@ -572,7 +562,7 @@ export class Dispatcher {
   }
 
   #handleContention(name: string): void {
-    this.#liveness.recordContention(name, this.#timing.timeouts.now())
+    this.#health.recordContention(name, this.#timing.timeouts.now())
     if (this.#backlog.size === 0) return
     // A waiter's renewal may be waiting for the holder, whose release must not wait for its slot.
     for (const call of this.#inFlight) {
@@ -583,14 +573,18 @@ export class Dispatcher {
   }
 
   #hasTimeToResend(call: PendingCall): boolean {
-    const withinMs = call.handler.withinMs ?? this.#getTimeoutMs(call)
-    return this.#liveness.hasTimeToResend(call, withinMs, this.#timing.timeouts.now())
+    const now = this.#timing.timeouts.now()
+    return this.#health.hasTimeToResend(call.record, this.#getWithinMs(call), now)
   }
 
   // Watchdog
 
   #getTimeoutMs(call: PendingCall): number {
     return call.handler.timeoutMs ?? this.#limits.requestTimeoutMs
+  }
+
+  #getWithinMs(call: PendingCall): number {
+    return call.handler.withinMs ?? this.#getTimeoutMs(call)
   }
 
   #scheduleWatchdog(dueAt: number): void {
@@ -607,7 +601,7 @@ export class Dispatcher {
     this.#watchdogAt = Infinity
     const pauseMs = Math.floor(this.#inFlight.size / WATCHED_CALLS_PER_MS)
     this.#watchdogPausedUntil = now + Math.min(pauseMs, MIN_SILENCE_MS)
-    this.#liveness.applyRecentProgress(this.#inFlight, now)
+    this.#health.applyRecentProgress(this.#inFlight, now)
     if (this.#inFlight.size + this.#backlog.size === 0) return
     this.#scheduleWatchdog(now + MIN_SILENCE_MS)
     this.#resetIfSilent(now)
@@ -626,30 +620,31 @@ export class Dispatcher {
 
   #resetIfSilent(now: number): void {
     if (!this.#backend.resetConnections) return
-    let cause: { readonly call: PendingCall; readonly idleMs: number } | undefined
+    let cause: CallRecord | undefined
+    let shortestIdleMs = Infinity
     for (const call of this.#inFlight) {
       if (!call.command) continue
-      const withinMs = call.handler.withinMs ?? this.#getTimeoutMs(call)
-      const idleMs = this.#liveness.getResetDelayMs(withinMs, now)
-      const isDue = this.#isDue(this.#liveness.getResetAt(call, idleMs), now)
-      if (isDue && idleMs < (cause?.idleMs ?? Infinity)) cause = { call, idleMs }
+      const idleMs = this.#health.getResetDelayMs(this.#getWithinMs(call), now)
+      const isDue = this.#isDue(this.#health.getResetAt(call.record, idleMs), now)
+      if (isDue && idleMs < shortestIdleMs) {
+        cause = call.record
+        shortestIdleMs = idleMs
+      }
     }
-    if (cause && this.#backend.resetConnections(cause.idleMs))
-      this.#liveness.recordReset(cause.call, now)
+    if (cause) this.#health.resetIfDead(cause, shortestIdleMs, now)
   }
 
   #expireInFlight(now: number): PendingCall[] {
     const timedOut: PendingCall[] = []
     for (const call of this.#inFlight) {
-      const timeoutMs = this.#getTimeoutMs(call)
+      const { record } = call
       if (call.isSettled) {
         // A call that has timed out is watched for a while, because it can still justify a reset.
-        if (now - call.transmittedAt > 2 * this.#limits.requestTimeoutMs)
-          this.#inFlight.remove(call.inFlightNode)
-      } else if (this.#isDue(this.#liveness.getProgressAt(call, timeoutMs) + timeoutMs, now)) {
+        if (this.#health.isObsolete(record, now)) this.#inFlight.remove(call.inFlightNode)
+      } else if (this.#isDue(this.#health.getTimeoutAt(record, this.#getTimeoutMs(call)), now)) {
         this.#settle(call)
         timedOut.push(call)
-      } else if (this.#liveness.isOvertaken(call, this.#liveness.normalSilenceMs)) {
+      } else if (this.#health.isStuck(record)) {
         // A hung shard or a blocked row must not use up the window.
         this.#freeSlot(call)
       }
@@ -660,25 +655,19 @@ export class Dispatcher {
   #expireBacklog(now: number): PendingCall[] {
     const timedOut: PendingCall[] = []
     for (let node = this.#backlog.first; node; node = this.#backlog.first) {
-      const progressAt = Math.max(node.value.submittedAt, this.#liveness.progressAt)
-      if (!this.#isDue(progressAt + this.#limits.requestTimeoutMs, now)) break
+      if (!this.#isDue(this.#health.getQueueTimeoutAt(node.value.record), now)) break
       this.#settle(node.value)
       timedOut.push(node.value)
     }
     return timedOut
   }
 
-  /**
-   * Sends a read outside the window if the server is silent while calls are queued. The window may
-   * be full of commands for one hung shard, and only a reply can tell that apart from an outage.
-   */
+  /** Sends a read outside the window if the server is silent while calls are queued. */
   #pingIfSilent(now: number): void {
     const oldest = this.#backlog.first?.value
     if (!oldest) return
-    const silenceMs = now - Math.max(oldest.submittedAt, this.#liveness.progressAt, this.#pingedAt)
-    if (silenceMs < MIN_SILENCE_MS) return
-    this.#pingedAt = now
-    const name = `diagnose:${this.#nextSequence % PING_NAME_COUNT}`
+    const ping = this.#health.takePing(oldest.record, now)
+    if (!ping) return
     const handler = {
       priority: 'urgent',
       // A dead connection must be replaced in time for the most urgent renewal.
@@ -688,7 +677,7 @@ export class Dispatcher {
       onError() {},
       onTimeout() {},
     } as const
-    this.#batch.push(new PendingCall({ op: 'inspect', name, maxWaiters: 0 }, handler, now))
+    this.#batch.push(new PendingCall(ping, handler, this.#health, now))
     this.#scheduleFlush()
   }
 }

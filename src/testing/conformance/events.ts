@@ -75,7 +75,7 @@ export const eventTests: TestCases = {
     const watching = await harness.createBackend()
     if (!watching.watch || !watching.resetConnections) return
     const watcher = await startWatcher(harness, watching)
-    watching.resetConnections(0)
+    watching.resetConnections(false)
     await harness.advanceByTtls(0.1)
     await harness.execute({ op: 'inspect', name: harness.lockName }, watching)
     await harness.advanceByTtls(0.2)

@@ -1,13 +1,7 @@
-/** The connections to MongoDB while the server blocks writes, or DNS is slow. */
-import type { LookupFunction } from 'node:net'
-import { lookup as lookUpNow } from 'node:dns'
+/** The connections to MongoDB while the server blocks writes. */
 import { MongoClient } from 'mongodb'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { MAX_BATCH_SIZE } from '../../../src/backends/cas/batch.ts'
-import {
-  createMongoBackend,
-  createMongoBackendFromClient,
-} from '../../../src/backends/mongodb/index.ts'
+import { createMongoBackend } from '../../../src/backends/mongodb/index.ts'
 import { acquireEach } from '../../helpers/acquire-each.ts'
 import { DatabaseServer, SINGLE_MONGODB } from '../../../harness/servers/database.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
@@ -33,29 +27,8 @@ describe.skipIf(isMissing)('mongodb', () => {
       (await admin.command({ currentOp: 1, ...filter }))['inprog'].length
     const results = Promise.allSettled(acquireEach(backend, 'backup', 4))
     await expect.poll(countWrites).toBeGreaterThan(0)
-    backend.resetConnections!(0)
+    backend.resetConnections!(false)
     await results
     await expect.poll(countWrites).toBe(0)
-  })
-
-  test('with slow DNS, a client is kept while its pool opens another connection', async () => {
-    let pendingLookups = 0
-    const lookup: LookupFunction = (_, options, callback) => {
-      pendingLookups += 1
-      setTimeout(() => {
-        pendingLookups -= 1
-        lookUpNow('127.0.0.1', options, callback)
-      }, 500)
-    }
-    const client = closeAfterTest(
-      new MongoClient(`mongodb://slow.test:${server.port}/shop`, { lookup }),
-    )
-    const backend = closeAfterTest(await createMongoBackendFromClient(client))
-    await acquireEach(backend, 'warm-up-dns', 1)[0]
-    await expect.poll(() => pendingLookups).toBe(0)
-    const results = Promise.all(acquireEach(backend, 'dns', 10 * MAX_BATCH_SIZE))
-    await expect.poll(() => pendingLookups, { interval: 1 }).toBeGreaterThan(0)
-    expect(backend.resetConnections!(0)).toBe(false)
-    expect(await results).toHaveLength(10 * MAX_BATCH_SIZE)
   })
 })

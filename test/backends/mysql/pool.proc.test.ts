@@ -1,6 +1,6 @@
 /** The connections to MySQL while the server blocks statements, or is slow to accept new ones. */
 import { connect as connectTo } from 'node:net'
-import type { Connection, RowDataPacket } from 'mysql2/promise'
+import type { Connection } from 'mysql2/promise'
 import { createConnection } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
@@ -13,6 +13,8 @@ import { DatabaseServer, MARIADB } from '../../../harness/servers/database.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { startMariadb } from '../../../harness/servers/mariadb.ts'
 import { acquireEach } from '../../helpers/acquire-each.ts'
+import { countStatements, readStatus } from '../../helpers/mysql-status.ts'
+import { resetIfDead } from '../../helpers/reset-if-dead.ts'
 
 const isMissing = DatabaseServer.isMissing(MARIADB)
 let server: DatabaseServer
@@ -38,21 +40,7 @@ async function openBackend(): Promise<Backend> {
   return backend
 }
 
-const countRunningStatements = (): Promise<number> => countStatementsInState('%')
-
-async function countStatementsInState(statePattern: string): Promise<number> {
-  const [rows] = await admin.query<RowDataPacket[]>(
-    `SELECT id FROM information_schema.processlist
-      WHERE id <> CONNECTION_ID() AND info LIKE '%holdfast%' AND coalesce(state, '') LIKE ?`,
-    [statePattern],
-  )
-  return rows.length
-}
-
-async function readStatus(name: string): Promise<number> {
-  const [[row]] = await admin.query<RowDataPacket[]>('SHOW GLOBAL STATUS LIKE ?', [name])
-  return Number(row!['Value'])
-}
+const countRunningStatements = (): Promise<number> => countStatements(admin)
 
 describe.skipIf(isMissing)('mysql', () => {
   test('a release that a failover has undone is sent again after the reconnect', async () => {
@@ -74,12 +62,12 @@ describe.skipIf(isMissing)('mysql', () => {
     onTestFinished(async () => void (await admin.query('UNLOCK TABLES')))
     const results = Promise.allSettled(acquireEach(backend, 'backup', 40 * MAX_BATCH_SIZE))
     await expect.poll(countRunningStatements).toBe(4)
-    const connectionsBefore = await readStatus('Connections')
-    expect(backend.resetConnections!(0)).toBe(true)
+    const connectionsBefore = await readStatus(admin, 'Connections')
+    expect(resetIfDead(backend, 0)).toBe(true)
     expect((await results).filter(({ status }) => status === 'fulfilled')).toEqual([])
     await admin.query('UNLOCK TABLES')
     await expect.poll(countRunningStatements).toBe(0)
-    expect(await readStatus('Connections')).toBe(connectionsBefore)
+    expect(await readStatus(admin, 'Connections')).toBe(connectionsBefore)
   })
 
   test.skipIf(process.env['MYSQLD'])(
@@ -96,44 +84,21 @@ describe.skipIf(isMissing)('mysql', () => {
           acquireEach(backend, `stalled-${expectedCount}`, 4 * MAX_BATCH_SIZE),
         )
         // A statement in any other state, such as a read, may still finish after the reset.
-        await expect.poll(() => countStatementsInState('%semi-sync%')).toBe(expectedCount)
-        backend.resetConnections!(0)
+        await expect.poll(() => countStatements(admin, '%semi-sync%')).toBe(expectedCount)
+        backend.resetConnections!(false)
         await results
       }
-      const selectsBefore = await readStatus('Com_select')
+      const selectsBefore = await readStatus(admin, 'Com_select')
       const refused = Promise.all(acquireEach(backend, 'refused', 4))
       // Wait for several checks, so that the client has read the result of the first.
-      await expect.poll(() => readStatus('Com_select')).toBeGreaterThan(selectsBefore + 4)
-      backend.resetConnections!(0)
+      await expect.poll(() => readStatus(admin, 'Com_select')).toBeGreaterThan(selectsBefore + 4)
+      backend.resetConnections!(false)
       await expect(refused).rejects.toThrow('still running on the server')
       await resume()
       await expect.poll(countRunningStatements).toBe(0)
       expect(await acquireEach(backend, 'resumed', 1)[0]).toMatchObject({ status: 'held' })
     },
   )
-
-  test('locked rows share one connection, and are served once they are unlocked', async () => {
-    const backend = await openBackend()
-    await Promise.all(acquireEach(backend, 'blocked', 4))
-    const transaction = closeAfterTest(await createConnection(url))
-    await transaction.query('BEGIN')
-    for (const index of [0, 1, 2, 3])
-      await transaction.query('SELECT 1 FROM holdfast WHERE name = ? FOR UPDATE', [
-        Buffer.from(`blocked-${index}`),
-      ])
-    const countLockWaits = (): Promise<number> => readStatus('Innodb_row_lock_waits')
-    const earlierWaits = await countLockWaits()
-    const blocked = Promise.all(acquireEach(backend, 'blocked', 4, { blocking: true }))
-    await expect.poll(countRunningStatements).toBe(4)
-    await Promise.all(acquireEach(backend, 'healthy', 20))
-    // Wait for the second retry. During the first, the client may not have read all four timeouts.
-    await expect.poll(countLockWaits).toBeGreaterThan(earlierWaits + 5)
-    await expect.poll(countRunningStatements).toBe(1)
-    // New connections would not unlock the rows.
-    expect(backend.resetConnections!(0)).toBe(false)
-    await transaction.query('ROLLBACK')
-    expect(await blocked).toHaveLength(4)
-  })
 
   test('a connection that is slow to open delays no statement while another is open', async () => {
     const silent = closeAfterTest(await TcpProxy.start(server.port))

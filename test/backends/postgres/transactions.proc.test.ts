@@ -207,7 +207,7 @@ describe.skipIf(isMissing)('postgres: concurrent transactions', () => {
     for (const count of [1, 2]) {
       const listing = list()
       await expect.poll(countBlocked).toBe(count)
-      backend.resetConnections(0)
+      backend.resetConnections()
       await listing
     }
     expect(await list()).toMatch('still waiting on the server (relation)')

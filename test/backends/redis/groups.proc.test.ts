@@ -1,7 +1,7 @@
 /** Sentinel and Cluster: a server crashes, or a slot migrates, during the test. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { Cluster, Redis } from 'ioredis'
+import { Redis } from 'ioredis'
 import { Cluster as Cluster5 } from 'ioredis5'
 import { createCluster } from 'redis'
 import { createCluster as createCluster5 } from 'redis5'
@@ -244,71 +244,6 @@ test('a node crashes, and the client has no offline queue: the lease continues o
       () => false,
     )
   await expect.poll(tryRenew).toBe(true)
-})
-
-test('a paused primary of a cluster delays only the names in its slots', async () => {
-  // With this limit, no replica takes over during the test.
-  const group = await ClusterGroup.start({ downMs: 600_000 })
-  const locks = connect(group.url)
-  onTestFinished(() => locks.close().then(() => group.end()))
-  const names = ['a', 'b', 'c', 'd', 'e', 'f', 'g', 'h']
-  const run = (): Promise<string>[] =>
-    names.map((name) =>
-      locks.run(name, async () => 'ran').catch((error: { code: string }) => error.code),
-    )
-  expect(await Promise.all(run())).toEqual(names.map(() => 'ran'))
-  const getKey = (name: string): string => `holdfast:{lock:${name}}`
-  const healthyKeys = await group.freeze(getKey('a'), names.map(getKey))
-  expect(healthyKeys.length).toBeGreaterThan(0)
-  const outcomes: string[] = []
-  const calls = run().map((call, index) =>
-    call.then((outcome) => outcomes.push(`${getKey(names[index]!)} ${outcome}`)),
-  )
-  await Promise.all(calls)
-  expect(outcomes.slice(0, healthyKeys.length).toSorted()).toEqual(
-    healthyKeys.map((key) => `${key} ran`).toSorted(),
-  )
-  expect(
-    outcomes.slice(healthyKeys.length).every((outcome) => outcome.endsWith(' UNAVAILABLE')),
-  ).toBe(true)
-})
-
-test('commands for a hung shard fail fast, and a reset does not disturb the other shards', async () => {
-  const group = closeAfterTest(await ClusterGroup.start({ downMs: 600_000 }))
-  const rootNodes = group.servers.map(({ url }) => ({ url }))
-  const names = ['a', 'b', 'c', 'd', 'e', 'f', 'g', 'h']
-  const [healthyKey] = await group.freeze(
-    '{a}',
-    names.map((name) => `{${name}}`),
-  )
-  const backends = [
-    new Cluster([...group.addresses], { lazyConnect: true }),
-    createCluster({ rootNodes }),
-  ].map((client) => closeAfterTest(redis(client)))
-  const check = async (backend: (typeof backends)[number]): Promise<void> => {
-    const inspect = (name: string): Promise<unknown> =>
-      backend.execute([{ op: 'inspect', name }])[0]!
-    const healthyName = healthyKey!.slice(1, -1)
-    const events: unknown[] = []
-    backend.subscribe((event) => events.push(event))
-    await inspect(healthyName)
-    const stalled = inspect('a').catch((error: unknown) => error)
-    let rejection = ''
-    const tryBothShards = async (): Promise<string> => {
-      inspect('a').catch((error: Error) => (rejection = error.message))
-      await inspect(healthyName)
-      return rejection
-    }
-    await expect.poll(tryBothShards, { timeout: 30_000 }).toMatch(/node \S+ is unresponsive/)
-    const inFlight = inspect(healthyName)
-    expect(backend.resetConnections(60_000)).toBe(true)
-    expect(await inFlight).toBeNull()
-    expect(await stalled).toMatchObject({ code: 'UNAVAILABLE' })
-    expect(await inspect(healthyName)).toBeNull()
-    // No `resync` renews the locks. The hung shard may fail over, so its releases are replayed.
-    for (const event of events) expect(event).toEqual({ type: 'failover', isPartial: true })
-  }
-  await Promise.all(backends.map(check))
 })
 
 test('the primary under sentinels crashes: a replica takes over, with larger fencing tokens', () =>

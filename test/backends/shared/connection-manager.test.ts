@@ -31,7 +31,7 @@ function createManager() {
     manager.use(async (index) => index).catch((error: unknown) => error)
   const requestAndReset = async (): Promise<void> => {
     const result = request()
-    expect(manager.reset(NO_REPLY)).toBe(true)
+    manager.reset(NO_REPLY)
     expect(await result).toBe(NO_REPLY)
   }
   const listLiveSetups = (): number[] =>
@@ -88,7 +88,7 @@ test('replace keeps the connection in use until its successor is open, then reje
   setups[0]!.finish()
   await first
   const stalled = manager.use(() => new Promise(() => {})).catch((error: unknown) => error)
-  manager.replace(NO_REPLY, 1000)
+  manager.replace(NO_REPLY, true)
   expect(await request()).toBe(0)
   setups[1]!.finish()
   expect(await time.runUntilSettled(stalled)).toBe(NO_REPLY)

@@ -20,3 +20,12 @@ test('a backend that could not be loaded is loaded at the next request', async (
   expect(loadCount).toBe(3)
   await locks.close()
 })
+
+test('the activity and the shards of a backend are reported once it is loaded', async () => {
+  const facts = { getActivity: () => ({ silentMs: 7 }), getShard: (name: string) => `of ${name}` }
+  const lazy = new LazyBackend('memory', async () => Object.assign(memoryBackend(), facts))
+  expect([lazy.getActivity(), lazy.getShard('a')]).toEqual([undefined, undefined])
+  await lazy.execute([{ op: 'inspect', name: 'a' }])[0]
+  expect([lazy.getActivity(), lazy.getShard('a')]).toEqual([{ silentMs: 7 }, 'of a'])
+  await lazy.close()
+})

@@ -218,7 +218,7 @@ test('the release of a resent acquire leaves a tombstone, even if the server has
     renew: (command) => executeSingle(store, command),
     release: (command) => (releases.push(command), executeSingle(store, command)),
   })
-  const locks = connect({ ...backend, resetConnections: () => true }, { runtime: time.runtime() })
+  const locks = connect({ ...backend, resetConnections() {} }, { runtime: time.runtime() })
   const lease = await time.runUntilSettled(locks.acquire('job'))
   store = memoryBackend({ clocks })
   expect(await time.runUntilSettled(lease.release())).toBe('lost')

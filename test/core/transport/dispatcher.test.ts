@@ -2,7 +2,7 @@
 import { describe, expect, test } from 'vitest'
 import type { Lease } from '../../../src/index.ts'
 import { getQueueName } from '../../../src/util/command.ts'
-import { collectEvents, trackOutcome, collectWarnings } from '../helpers.ts'
+import { collectEvents, trackOutcome } from '../helpers.ts'
 import { createSlowServer, countOutcomes } from '../slow-server.ts'
 
 describe('a burst that takes far longer than the request timeout', () => {
@@ -125,69 +125,6 @@ describe('a burst that takes far longer than the request timeout', () => {
     await time.runUntilSettled(locks.close())
     expect(await peer.list().next()).toMatchObject({ done: true })
   })
-})
-
-test('when the server makes no progress, all queued callers get UNAVAILABLE after one timeout', async () => {
-  const server = createSlowServer(0)
-  server.getDelayMs = () => Infinity
-  const longWait = countOutcomes(3000, (index) => server.locks.acquire(`a:${index}`))
-  const shortWait = countOutcomes(100, (index) =>
-    server.locks.acquire(`b:${index}`, { wait: '1s' }),
-  )
-  await server.time.advance(4999)
-  expect([longWait, shortWait]).toEqual([{}, { UNAVAILABLE: 100 }])
-  expect(server.log.length).toBeLessThan(100)
-  await server.time.advance(2)
-  expect(longWait).toEqual({ UNAVAILABLE: 3000 })
-})
-
-test('callers whose server stops replying early in their wait get an outage error', async () => {
-  const slow = collectEvents('holdfast:slow-acquire')
-  const server = createSlowServer(1)
-  const { time, locks } = server
-  const counts = countOutcomes(1000, (index) => locks.acquire(`a:${index}`, { wait: '1s' }))
-  countOutcomes(1, () => locks.acquire('patient', { wait: '1m' }))
-  server.getDelayMs = () => Infinity
-  await time.advance(5010)
-  expect(counts).toEqual({ ok: 32, UNAVAILABLE: 968 })
-  expect(slow.map(({ message }) => message)).toEqual([expect.stringContaining('not responding')])
-})
-
-test('a fast read does not make slow renewals look like a dead connection', async () => {
-  const server = createSlowServer(1)
-  const { time, locks } = server
-  server.getDelayMs = ({ op }) => (op === 'inspect' ? 0 : 600)
-  const held = await time.runUntilSettled(locks.acquire('held', { ttl: '5s' }))
-  for (let second = 0; second < 20; second += 1) {
-    await time.runUntilSettled(locks.inspect('other'))
-    await time.advance(1000)
-  }
-  expect([held.state, server.resetCount]).toEqual(['held', 0])
-})
-
-test('a hung shard fails only its own names, even if they fill the window', async () => {
-  const server = createSlowServer(1)
-  const { time, locks } = server
-  server.getDelayMs = (command) => (getQueueName(command).includes('hung') ? Infinity : 0)
-  const held = await time.runUntilSettled(locks.acquire('held', { ttl: '2s' }))
-  const hung = countOutcomes(700, (index) => locks.run(`hung:${index}`, () => {}))
-  const healthy = countOutcomes(1000, (index) => locks.run(`healthy:${index}`, () => {}))
-  await time.advance(15_000)
-  expect([hung, healthy, held.state]).toEqual([{ UNAVAILABLE: 700 }, { ok: 1000 }, 'held'])
-  expect(server.resetCount).toBeLessThanOrEqual(4)
-})
-
-test('close() does not wait for a release on a hung shard while other commands succeed', async () => {
-  collectWarnings()
-  const server = createSlowServer(1)
-  const { time, locks } = server
-  await time.runUntilSettled(locks.acquire('hung', { ttl: '1h' }))
-  countOutcomes(1, () => locks.run('endless', { ttl: '1h' }, () => new Promise(() => {})))
-  await time.advance(10)
-  server.getDelayMs = (command) => (getQueueName(command).includes('hung') ? Infinity : 0)
-  const closing = trackOutcome(locks.close())
-  await time.advance(11_000)
-  expect(closing.settled).toBe(true)
 })
 
 test('the window grows for a distant server', async () => {

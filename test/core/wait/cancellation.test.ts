@@ -142,7 +142,7 @@ test('a resent try that is refused blocks its first copy, which would hold the l
   const plan: FaultPlan = (op, _, callIndex) =>
     op === 'acquire' && callIndex === 1 ? { lose: 'reply', duplicateAfterMs: 2000 } : undefined
   const backend = Object.assign(createFaultyBackend(sharedBackend, plan, runtime), {
-    resetConnections: () => true,
+    resetConnections() {},
   })
   expect(await time.runUntilSettled(connect(backend, { runtime }).tryAcquire('a'))).toBeUndefined()
   await holder.release()

@@ -1,17 +1,7 @@
-/** Request timeouts, and when a connection to the store is replaced. */
+/** When the connections to a compare-and-swap store are replaced. */
 import { expect, test } from 'vitest'
-import { StoreFixture } from './helpers.ts'
-
-test('a command to an unresponsive store times out', async () => {
-  const fixture = new StoreFixture()
-  const backend = fixture.createBackend({}, () => ({ read: () => new Promise(() => {}) }), {
-    timeoutMs: 50,
-  })
-  await expect(fixture.acquire(backend)).rejects.toMatchObject({
-    code: 'UNAVAILABLE',
-    message: 'memory-store: no reply within 50 ms',
-  })
-})
+import { StoreFixture } from '../../../backends/cas/helpers.ts'
+import { resetIfDead } from '../../../helpers/reset-if-dead.ts'
 
 test.each([
   ['a contended name', true],
@@ -28,7 +18,7 @@ test.each([
   }))
   fixture.sendAcquire(backend).catch(() => {})
   for (let elapsedMs = 0; elapsedMs < 1000; elapsedMs += 10) await fixture.time.advance(10)
-  backend.resetConnections!(1000)
+  resetIfDead(backend, 1000)
   expect(connections).toBe(isResponsive ? 1 : 2)
 })
 
@@ -60,7 +50,7 @@ test.each([
         void fixture.sendAcquire(backend, fixture.createRequest({ name: `${count}` }))
       if (count % 10 === 0) await fixture.time.advance(10)
     }
-    backend.resetConnections!(1000)
+    resetIfDead(backend, 1000)
     expect(connections).toBe(expectedReconnects)
   },
 )
@@ -76,5 +66,5 @@ test.each([
   fixture.sendAcquire(backend).catch(() => {})
   await fixture.time.advance(700)
   if (repliesToOthers) await fixture.acquire(backend, fixture.createRequest({ name: 'b' }))
-  expect(backend.resetConnections!(1000)).toBe(repliesToOthers)
+  expect(resetIfDead(backend, 1000)).toBe(repliesToOthers)
 })

@@ -1,0 +1,392 @@
+/**
+ * Decides whether the server is slow or unresponsive. The dispatcher reports what it has sent and
+ * what was answered, and a backend adds what only it can see: `getActivity` and `getShard`.
+ *
+ * **Timeouts.** Slowness is never a failure: a command times out only after a period without
+ * progress, however long it has waited in total. Progress for a command is any of:
+ *
+ * - a reply to any other command, unless the command was overtaken (see {@link isOvertaken})
+ * - a reply to a command that was sent earlier, even if it was overtaken: a server may work through
+ *   a long queue of writes while it answers reads at once
+ * - for a limited time, contention on its name: a write conflict, after which the backend retries,
+ *   or for a blocking `acquire` any reply for that name
+ *
+ * **Resets.** A firewall can drop a connection silently, so connections are reset well before the
+ * timeout. That leaves time to resend the command.
+ *
+ * **Hung shards.** Their commands and retries would fill the window, and starve the locks on
+ * healthy shards. So each shard has a circuit breaker.
+ *
+ * All times are readings of the timeout clock.
+ */
+import type { Backend, Command, ConnectionActivity } from '../../contract.ts'
+import { getQueueName } from '../../util/command.ts'
+
+/** A silence shorter than this is normal for a busy server or a busy process. */
+export const MIN_SILENCE_MS = 250
+/** Connections are reset after this share of a command's time has passed without progress. */
+const RESET_FRACTION = 1 / 4
+/** The same for a new connection, whose set-up takes several round trips. */
+const NEW_CONNECTION_RESET_FRACTION = 0.9
+/** A backend's silence may be this much shorter than a command's, which was issued a bit earlier. */
+const BACKEND_SILENCE_FRACTION = 0.9
+/** Contention counts as progress for this long. A distant client might never win a conflict. */
+const MAX_CONTENTION_MS = 60_000
+/** The time constant with which a slow reply fades from the estimate of a normal silence. */
+const PEAK_LATENCY_DECAY_MS = 5000
+/** Progress on its name reaches a command within this many calls of `applyRecentProgress`. */
+const RUNS_UNTIL_CREDITED = 3
+
+/**
+ * The limit of a shard's silence, in request timeouts. Before a shard is overtaken by half of it,
+ * a silently dropped connection has normally been replaced.
+ */
+const SHARD_LIMIT_FACTOR = 1.2
+/** A hung shard may have recovered, so it may have this many commands in flight. */
+const MAX_TRIAL_COMMANDS = 8
+/** A hung shard gets one command in this interval anyway. If that stalls, it causes a reset. */
+const SHARD_PROBE_INTERVAL_MS = 1000
+/** Pings rotate through this many names, so that they reach different shards. */
+const PING_NAME_COUNT = 16
+
+interface Shard {
+  readonly address: string
+  inFlightCount: number
+  /** When the first and the last command since its last reply were sent. */
+  firstSentAt: number
+  lastSentAt: number
+}
+
+interface MutableCallRecord {
+  /** `undefined` for a task, such as a page of a listing. */
+  readonly command: Command | undefined
+  readonly submittedAt: number
+  /** When it was last handed to the backend, or `Infinity` if never. */
+  transmittedAt: number
+  /** Its position in the order of transmission. */
+  sequence: number
+  /** The last progress that counts for it even if it is overtaken. */
+  progressAt: number
+  /** Set while it is in flight to a known shard. */
+  shard: Shard | undefined
+}
+
+/** What {@link ServerHealth} knows about one call. Only that class changes it. */
+export type CallRecord = Readonly<MutableCallRecord>
+
+/**
+ * Whether something that is allowed `limitMs` without progress is stuck, because a request that was
+ * sent `overtakenByMs` later has been answered. That indicates a hung shard, a blocked row or one
+ * dead connection. Neither a full outage nor a stalled event loop can cause it.
+ */
+function isOvertaken(overtakenByMs: number, limitMs: number): boolean {
+  return overtakenByMs >= limitMs / 2
+}
+
+/**
+ * Whether new connections may help a command that has seen no progress for `idleMs`. The command
+ * alone does not show that: it may be retrying write conflicts, or be queued in the backend.
+ */
+export function isConnectionDead(
+  activity: ConnectionActivity | undefined,
+  idleMs: number,
+): boolean {
+  if (!activity) return true
+  const { silentMs, overtakenByMs = -Infinity, requests, setup } = activity
+  // A reset would only repeat the set-up.
+  if (setup && setup.elapsedMs < setup.expectedMs) return false
+  const minSilentMs = idleMs * BACKEND_SILENCE_FRACTION
+  if (requests?.every(({ elapsedMs, expectedMs }) => elapsedMs < Math.max(minSilentMs, expectedMs)))
+    return false
+  return silentMs >= minSilentMs || isOvertaken(overtakenByMs, idleMs)
+}
+
+type MonitoredBackend = Pick<Backend, 'getActivity' | 'getShard' | 'resetConnections'>
+
+export class ServerHealth {
+  readonly #backend: MonitoredBackend
+  readonly #requestTimeoutMs: number
+  readonly #maxResetDelayMs: number
+  /** An unanswered command is evidence for this long, even after it has timed out. */
+  readonly #forgetAfterMs: number
+  #nextSequence = 0
+  #repliedAt = -Infinity
+  #contendedAt = -Infinity
+  #pingedAt = -Infinity
+  /** When the most recently sent command that has been answered was sent. */
+  #answeredUpTo = -Infinity
+  /** The latency of the last reply, or `Infinity` if there was none since the last reset. */
+  #latencyMs = Infinity
+  #resetAt = -Infinity
+  /** The command that caused the last reset, until it has been answered. */
+  #resetCause: CallRecord | undefined
+  /**
+   * The highest recent latency as of the last reply, which a fast read must not hide. It rises at
+   * once and decays exponentially, like Finagle's peak EWMA.
+   */
+  #peakLatencyMs = 0
+  /** The earliest command that was answered since the last `applyRecentProgress`. */
+  readonly #earliestReply = { sequence: Infinity, at: -Infinity }
+  /** The last reply per name since the last `applyRecentProgress`. */
+  readonly #replyTimes = new Map<string, number>()
+  /** The last write conflict per name since the last `applyRecentProgress`. */
+  readonly #conflictTimes = new Map<string, number>()
+  /** Replies are recorded per name only while a command is slow, to keep the fast path cheap. */
+  #hasSlowCommands = false
+  readonly #shardsByAddress = new Map<string, Shard>()
+
+  constructor(backend: MonitoredBackend, requestTimeoutMs: number) {
+    this.#backend = backend
+    this.#requestTimeoutMs = requestTimeoutMs
+    this.#maxResetDelayMs = requestTimeoutMs * NEW_CONNECTION_RESET_FRACTION
+    this.#forgetAfterMs = 2 * requestTimeoutMs
+  }
+
+  /** The last progress on any command, which is what counts for commands that are still queued. */
+  get #progressAt(): number {
+    return Math.max(this.#repliedAt, this.#contendedAt)
+  }
+
+  /** The longest silence that recent latency explains. */
+  get #normalSilenceMs(): number {
+    return Math.max(MIN_SILENCE_MS, 2 * this.#peakLatencyMs)
+  }
+
+  // Facts
+
+  createRecord(command: Command | undefined, submittedAt: number): CallRecord {
+    return {
+      command,
+      submittedAt,
+      transmittedAt: Infinity,
+      sequence: 0,
+      progressAt: submittedAt,
+      shard: undefined,
+    }
+  }
+
+  /** Records that a call has left the client's queue, and credits the progress during its wait. */
+  recordDequeue(call: MutableCallRecord): void {
+    call.progressAt = Math.max(call.progressAt, this.#progressAt)
+  }
+
+  recordTransmission(call: MutableCallRecord, now: number): void {
+    call.transmittedAt = now
+    call.sequence = this.#nextSequence++
+  }
+
+  /** Records a successful reply, and returns its latency. */
+  recordReply(command: Command, call: CallRecord, now: number): number {
+    const { transmittedAt, sequence } = call
+    if (call === this.#resetCause) this.#resetCause = undefined
+    const latencyMs = now - transmittedAt
+    this.#peakLatencyMs = Math.max(latencyMs, this.#getPeakLatencyMs(now))
+    this.#repliedAt = now
+    this.#answeredUpTo = Math.max(this.#answeredUpTo, transmittedAt)
+    if (transmittedAt >= this.#resetAt) this.#latencyMs = latencyMs
+    if (sequence < this.#earliestReply.sequence) {
+      this.#earliestReply.sequence = sequence
+      this.#earliestReply.at = now
+    }
+    if (this.#hasSlowCommands) this.#replyTimes.set(getQueueName(command), now)
+    // The shard of a command that had to wait for a connection is only known now.
+    const shard = call.shard ?? this.#getShard(command)
+    if (shard) shard.lastSentAt = -Infinity
+    this.recordEnd(call)
+    return latencyMs
+  }
+
+  /** Records that the backend has settled a call. `recordReply` includes this. */
+  recordEnd(call: MutableCallRecord): void {
+    if (call.shard) call.shard.inFlightCount -= 1
+    call.shard = undefined
+  }
+
+  recordContention(name: string, now: number): void {
+    this.#contendedAt = now
+    this.#conflictTimes.set(name, now)
+  }
+
+  #getPeakLatencyMs(now: number): number {
+    return this.#peakLatencyMs * Math.exp((this.#repliedAt - now) / PEAK_LATENCY_DECAY_MS)
+  }
+
+  // Progress
+
+  /**
+   * Credits the progress since the last call to the commands that it concerns. Call it every
+   * {@link MIN_SILENCE_MS} while commands are in flight.
+   */
+  applyRecentProgress(
+    inFlight: Iterable<{ readonly record: MutableCallRecord }>,
+    now: number,
+  ): void {
+    this.#hasSlowCommands = false
+    for (const { record } of inFlight) {
+      const { command, sequence, transmittedAt } = record
+      if (now - transmittedAt >= MIN_SILENCE_MS) this.#hasSlowCommands = true
+      if (this.#earliestReply.sequence < sequence)
+        record.progressAt = Math.max(record.progressAt, this.#earliestReply.at)
+      if (command && now - transmittedAt < MAX_CONTENTION_MS)
+        record.progressAt = Math.max(record.progressAt, this.#getContendedAt(command))
+    }
+    this.#earliestReply.sequence = Infinity
+    this.#replyTimes.clear()
+    this.#conflictTimes.clear()
+  }
+
+  #getContendedAt(command: Command): number {
+    const name = getQueueName(command)
+    const conflictAt = this.#conflictTimes.get(name) ?? -Infinity
+    if (command.op !== 'acquire') return conflictAt
+    // A try must not wait for its competitors to finish.
+    if (!command.request.blocking) return -Infinity
+    return Math.max(conflictAt, this.#replyTimes.get(name) ?? -Infinity)
+  }
+
+  /** Returns the last progress for a call, or `undefined` if it has seen none. */
+  getProgressAt(call: CallRecord, now: number): number | undefined {
+    const { submittedAt, transmittedAt } = call
+    if (transmittedAt === Infinity) return this.getProgressSince(submittedAt, now)
+    // A command that is queued behind others for the same name must not count as overtaken before
+    // the progress on that name has been credited.
+    const minLimitMs = 2 * RUNS_UNTIL_CREDITED * MIN_SILENCE_MS
+    const limitMs = Math.min(Math.max(now - submittedAt, minLimitMs), this.#requestTimeoutMs)
+    const progressAt = this.#getProgressWithin(call, limitMs)
+    return progressAt > submittedAt ? progressAt : undefined
+  }
+
+  /** Returns the last progress for a caller that has been queued locally since `queuedAt`. */
+  getProgressSince(queuedAt: number, now: number): number | undefined {
+    const progressAt = this.#progressAt
+    // A short wait can fall between two replies of a server that is working normally.
+    const isRecent = now - progressAt < this.#normalSilenceMs
+    return progressAt > queuedAt || isRecent ? progressAt : undefined
+  }
+
+  /** Whether a call has seen progress in the second half of its wait, or only a normal silence. */
+  isProgressing(call: CallRecord, now: number): boolean {
+    const silenceMs = now - (this.getProgressAt(call, now) ?? -Infinity)
+    return silenceMs < Math.max((now - call.submittedAt) / 2, this.#normalSilenceMs)
+  }
+
+  /** Returns the last progress for a command in flight that is allowed `limitMs` without any. */
+  #getProgressWithin(call: CallRecord, limitMs: number): number {
+    const { progressAt } = call
+    return this.#isOvertaken(call, limitMs) ? progressAt : Math.max(progressAt, this.#repliedAt)
+  }
+
+  #isOvertaken({ progressAt, transmittedAt }: CallRecord, limitMs: number): boolean {
+    return isOvertaken(this.#answeredUpTo - Math.max(progressAt, transmittedAt), limitMs)
+  }
+
+  // Timeouts
+
+  /** Returns when a call in flight times out if it sees no further progress. */
+  getTimeoutAt(call: CallRecord, timeoutMs: number): number {
+    return this.#getProgressWithin(call, timeoutMs) + timeoutMs
+  }
+
+  /** Returns when a call in the client's queue times out if the server makes no further progress. */
+  getQueueTimeoutAt(call: CallRecord): number {
+    return Math.max(call.submittedAt, this.#progressAt) + this.#requestTimeoutMs
+  }
+
+  /** Whether a call in flight is held up for a reason that does not affect other calls. */
+  isStuck(call: CallRecord): boolean {
+    return this.#isOvertaken(call, this.#normalSilenceMs)
+  }
+
+  /** Whether a call that has timed out is too old to justify a reset. */
+  isObsolete(call: CallRecord, now: number): boolean {
+    return now - call.transmittedAt > this.#forgetAfterMs
+  }
+
+  /**
+   * Returns a read to send if the server is silent while calls are queued. The window may be full
+   * of commands for one hung shard, and only a reply can tell that apart from an outage.
+   */
+  takePing(oldestQueued: CallRecord, now: number): Command | undefined {
+    const silentSince = Math.max(oldestQueued.submittedAt, this.#progressAt, this.#pingedAt)
+    if (now - silentSince < MIN_SILENCE_MS) return undefined
+    this.#pingedAt = now
+    const name = `diagnose:${this.#nextSequence % PING_NAME_COUNT}`
+    return { op: 'inspect', name, maxWaiters: 0 }
+  }
+
+  // Resets
+
+  /** Returns the silence that justifies a reset, for a caller that needs a result in `withinMs`. */
+  getResetDelayMs(withinMs: number, now: number): number {
+    // A reset fails every command in flight, so a silence that latency explains must not cause one.
+    const explainedMs = 2 * Math.max(this.#latencyMs, this.#getPeakLatencyMs(now))
+    const slowReplyMs = Math.min(explainedMs, this.#maxResetDelayMs)
+    return Math.max(withinMs * RESET_FRACTION, slowReplyMs, MIN_SILENCE_MS)
+  }
+
+  /** Returns when to call `resetIfDead` if this command sees no further progress. */
+  getResetAt(call: CallRecord, delayMs: number): number {
+    const progressAt = this.#getProgressWithin(call, delayMs)
+    const resetAt = Math.max(progressAt, call.transmittedAt, this.#resetAt) + delayMs
+    // A reset interrupts healthy names too. If the last one has not helped, the cause is probably a
+    // hung shard or a slow write, so wait as long as for a new connection.
+    const isLimited = this.#resetCause !== undefined && this.#isOvertaken(call, delayMs)
+    return isLimited ? Math.max(resetAt, this.#resetAt + this.#maxResetDelayMs) : resetAt
+  }
+
+  /** Resets the connections, unless their activity explains why `cause` is idle for `idleMs`. */
+  resetIfDead(cause: CallRecord, idleMs: number, now: number): void {
+    if (!isConnectionDead(this.#backend.getActivity?.(), idleMs)) return
+    const isPartial = now < this.#repliedAt + idleMs
+    this.#backend.resetConnections?.(isPartial)
+    this.#resetCause = cause
+    this.#resetAt = now
+    this.#latencyMs = Infinity
+  }
+
+  /** Whether to resend an interrupted command, for a caller that needs a result in `withinMs`. */
+  hasTimeToResend(call: CallRecord, withinMs: number, now: number): boolean {
+    const { transmittedAt } = call
+    const silentSince = Math.max(this.#getProgressWithin(call, withinMs), transmittedAt)
+    // A slow reply can delay the client's own reset past the half, and a reset is meant to be
+    // followed by a resend. Only the latest reset leaves no time, and reports its cause instead.
+    return this.#resetAt > transmittedAt
+      ? now < silentSince + withinMs * NEW_CONNECTION_RESET_FRACTION
+      : now - silentSince <= withinMs / 2
+  }
+
+  // Shards
+
+  /**
+   * Passes a command through the circuit breaker of its shard.
+   *
+   * @returns The address of the shard if that is hung. The command must then not be sent.
+   */
+  admitToShard(command: Command, call: MutableCallRecord, now: number): string | undefined {
+    const shard = this.#getShard(command)
+    if (!shard) return undefined
+    const sinceLastSendMs = now - shard.lastSentAt
+    if (sinceLastSendMs >= this.#forgetAfterMs) shard.firstSentAt = now
+    const limitMs = this.#requestTimeoutMs * SHARD_LIMIT_FACTOR
+    const isHung = isOvertaken(this.#answeredUpTo - shard.firstSentAt, limitMs)
+    const isTrial =
+      shard.inFlightCount < MAX_TRIAL_COMMANDS || sinceLastSendMs >= SHARD_PROBE_INTERVAL_MS
+    if (isHung && !isTrial) return shard.address
+    shard.lastSentAt = now
+    shard.inFlightCount += 1
+    call.shard = shard
+    return undefined
+  }
+
+  #getShard(command: Command): Shard | undefined {
+    const address = this.#backend.getShard?.(getQueueName(command))
+    if (address === undefined) return undefined
+    return this.#shardsByAddress.get(address) ?? this.#addShard(address)
+  }
+
+  #addShard(address: string): Shard {
+    const shard = { address, inFlightCount: 0, firstSentAt: -Infinity, lastSentAt: -Infinity }
+    this.#shardsByAddress.set(address, shard)
+    return shard
+  }
+}

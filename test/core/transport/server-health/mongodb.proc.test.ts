@@ -1,0 +1,37 @@
+import type { LookupFunction } from 'node:net'
+import { lookup as lookUpNow } from 'node:dns'
+import { MongoClient } from 'mongodb'
+import { expect, test } from 'vitest'
+import { DatabaseServer, SINGLE_MONGODB } from '../../../../harness/servers/database.ts'
+import { MAX_BATCH_SIZE } from '../../../../src/backends/cas/batch.ts'
+import { createMongoBackendFromClient } from '../../../../src/backends/mongodb/index.ts'
+import { acquireEach } from '../../../helpers/acquire-each.ts'
+import { closeAfterTest } from '../../../helpers/cleanup.ts'
+import { resetIfDead } from '../../../helpers/reset-if-dead.ts'
+
+const isMissing = DatabaseServer.isMissing(SINGLE_MONGODB)
+
+test.skipIf(isMissing)(
+  'with slow DNS, a client is kept while its pool opens another connection',
+  async () => {
+    const server = closeAfterTest(await DatabaseServer.start(SINGLE_MONGODB))
+    let pendingLookups = 0
+    const lookup: LookupFunction = (_, options, callback) => {
+      pendingLookups += 1
+      setTimeout(() => {
+        pendingLookups -= 1
+        lookUpNow('127.0.0.1', options, callback)
+      }, 500)
+    }
+    const client = closeAfterTest(
+      new MongoClient(`mongodb://slow.test:${server.port}/shop`, { lookup }),
+    )
+    const backend = closeAfterTest(await createMongoBackendFromClient(client))
+    await acquireEach(backend, 'warm-up-dns', 1)[0]
+    await expect.poll(() => pendingLookups).toBe(0)
+    const results = Promise.all(acquireEach(backend, 'dns', 10 * MAX_BATCH_SIZE))
+    await expect.poll(() => pendingLookups, { interval: 1 }).toBeGreaterThan(0)
+    expect(resetIfDead(backend, 0)).toBe(false)
+    expect(await results).toHaveLength(10 * MAX_BATCH_SIZE)
+  },
+)
