@@ -28,7 +28,7 @@ export const MAX_SLEEP_MS = 1000
  * Returns the clocks by which a backend's leases expire. If the backend pauses during a suspend, the
  * wall clock is ignored: a suspend or a date correction would otherwise end a valid lease.
  */
-export function selectLeaseClocks(clocks: Clocks, pausesDuringSuspend: boolean): Clocks {
+export function selectLeaseClocks(clocks: Clocks, pausesDuringSuspend = false): Clocks {
   return pausesDuringSuspend ? { monotonicMs: () => clocks.monotonicMs(), wallMs: () => 0 } : clocks
 }
 

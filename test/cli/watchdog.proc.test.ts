@@ -213,6 +213,14 @@ test('a date that is corrected by an hour, or a sleep of the machine, ends no co
 })
 
 describe('a watchdog', () => {
+  test('counts a suspend against a lease on a network drive, where other hosts keep running', async () => {
+    const place = new CliSandbox()
+    const node = ['--import', new URL('suspend-on-network-fs.mjs', import.meta.url).href]
+    const script = 'touch $DIR/up; exec sleep 15'
+    const args = ['run', '--url', place.url, 'x', '--ttl', '1h', '--', 'sh', '-c', script]
+    expect(await place.start(args, { node }).ended).toMatchObject({ code: 128 + 9 })
+  })
+
   test('that is killed is replaced, and the new one does its work', async () => {
     const sandbox = new CliSandbox()
     const holder = startTree(sandbox, PROCESS_TREES['a grandchild behind sh'], ['-v'])

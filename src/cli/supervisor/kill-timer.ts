@@ -15,19 +15,6 @@ import { readMachineClockMs } from '../../runtime/runtime.ts'
 /** Clocks whose readings are comparable between processes on one machine. */
 export const machineClocks: Clocks = { monotonicMs: readMachineClockMs, wallMs: () => Date.now() }
 
-/**
- * Returns the clocks by which a backend's leases expire.
- *
- * A `file:` store uses only the monotonic clock, which stops during system suspend and cannot be
- * set. The wall clock is ignored there, because a suspend or a date correction would otherwise kill
- * a command whose lease is still valid.
- */
-export function selectClocks(backendKind: string): Clocks {
-  return backendKind === 'file'
-    ? { monotonicMs: readMachineClockMs, wallMs: () => 0 }
-    : machineClocks
-}
-
 /** When to send the termination signal and KILL, on the machine's monotonic clock. */
 export interface KillDeadline {
   readonly terminateAt: number

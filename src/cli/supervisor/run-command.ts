@@ -10,6 +10,7 @@ import type { LeaseHandle, Lease } from '../../core/lease/lease.ts'
 import { stripControlChars, formatDuration, formatElapsed } from '../../util/format.ts'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
 import { waitForPendingSignals } from '../../runtime/pending-signals.ts'
+import { selectLeaseClocks } from '../../runtime/lease-clock.ts'
 import { readMachineClockMs } from '../../runtime/runtime.ts'
 import type { ExitStatus } from '../exit.ts'
 import { EXIT_CODE, ExitError } from '../exit.ts'
@@ -18,7 +19,7 @@ import { flushLog, logDebug, logInfo, setLogBlocking } from '../output.ts'
 import { startWaitProgressReporter } from '../wait-progress.ts'
 import { ChildCommand } from './child.ts'
 import type { KillDeadline } from './kill-timer.ts'
-import { KillTimer, selectClocks } from './kill-timer.ts'
+import { KillTimer, machineClocks } from './kill-timer.ts'
 import { WatchdogClient } from './watchdog-client.ts'
 import { suspendSelf } from './signals.ts'
 import { startPauseDetector } from './pause-detector.ts'
@@ -112,7 +113,8 @@ async function superviseCommand(
     logInfo(`${reason}; sending ${stopSignal} to the command`, { ...eventFields, ...event })
     child.tree.sendSignal(stopSignal)
   }
-  const killTimer = new KillTimer(selectClocks(task.backend.kind), {
+  const clocks = selectLeaseClocks(machineClocks, task.backend.policy?.pausesDuringSuspend)
+  const killTimer = new KillTimer(clocks, {
     terminate(killInMs) {
       // The watchdog process would send the termination signal too. Postpone that to the kill time,
       // so that the command is signalled only once.

@@ -90,13 +90,14 @@ export class WatchdogClient {
     const { lockLivenessHandle } = this
     const startedAt = realRuntime.monotonicMs()
     const pipe = typeof lockLivenessHandle === 'string' ? lockLivenessHandle : ''
+    const pausesDuringSuspend = this.#backend.policy?.pausesDuringSuspend === true
     watchdogSource ??= readFileSync(new URL('./watchdog.js', import.meta.url), 'utf8')
     // Pass the supervisor's pid as an argument. With it, the watchdog can find the command by an
     // inherited descriptor (`DESCENDANT_MARKER_FD`), even if the supervisor is killed before it
     // reports the command's pid.
     const watchdog = spawn(
       process.execPath,
-      ['-e', watchdogSource, String(process.pid), this.#backend.kind, pipe],
+      ['-e', watchdogSource, String(process.pid), String(pausesDuringSuspend), pipe],
       {
         argv0: WATCHDOG_TITLE,
         cwd: '/',

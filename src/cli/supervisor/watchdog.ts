@@ -16,7 +16,8 @@
  * (`DESCENDANT_MARKER_FD`, which is inherited and identifies the processes of one supervisor).
  */
 import { closeSync, createReadStream } from 'node:fs'
-import { KillTimer, selectClocks } from './kill-timer.ts'
+import { selectLeaseClocks } from '../../runtime/lease-clock.ts'
+import { KillTimer, machineClocks } from './kill-timer.ts'
 import type { WatchdogState } from './watchdog-client.ts'
 import { WATCHDOG_TITLE } from './processes.ts'
 import { ProcessTree } from './process-tree.ts'
@@ -30,14 +31,14 @@ const LOCK_LIVENESS_FD = 3
 const SIGNAL_DELAY_MS = 1000
 
 // Take the arguments from the end, because Deno inserts a file name before them.
-const [supervisorPid, backendKind = '', pipe] = process.argv.slice(-3)
+const [supervisorPid, pausesDuringSuspend, pipe] = process.argv.slice(-3)
 // Without a title, `ps` would show the source code, which is passed as an argument.
 process.title = WATCHDOG_TITLE
 if (pipe) process.getBuiltinModule('node:net').createServer().listen(pipe)
 let partialLine = ''
 let stopSignal: NodeJS.Signals = 'SIGTERM'
 const processTree = new ProcessTree(Number(supervisorPid))
-const killTimer = new KillTimer(selectClocks(backendKind), {
+const killTimer = new KillTimer(selectLeaseClocks(machineClocks, pausesDuringSuspend === 'true'), {
   terminate: () => processTree.sendSignal(stopSignal),
   kill: () => void processTree.kill(),
 })
