@@ -1,6 +1,6 @@
 /** Compares the functions in the database with the reference. */
 import pg from 'pg'
-import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
 import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
@@ -89,6 +89,36 @@ describe.skipIf(isMissing)('postgres', () => {
       [JSON.stringify([{ name: 'a', commands }])],
     )
     expect(JSON.parse(rows[0]!.answers)).toEqual([[null, [0, 0, [], 0]]])
+  })
+
+  test('a commit is synchronous only if losing it would be unsafe', async () => {
+    const request = { weight: 1, capacity: 1, ttl_us: 1e9, waiter_ttl_us: 1e9, claim_timeout_us: 0 }
+    const acquire = { op: 'acquire', ...request, channel: '', blocking: true }
+    const renew = { op: 'renew', ttl_us: 1e9 }
+    const release = { op: 'release', retain_us: 0, tombstone: false, durable: false }
+    const steps: readonly (readonly [command: object, ownerToken: string, expected: string])[] = [
+      [acquire, 'holder', 'on'],
+      [acquire, 'waiter', 'on'],
+      [{ ...acquire, blocking: false }, 'try', 'off'],
+      [{ op: 'inspect' }, '', 'off'],
+      [renew, 'holder', 'on'],
+      [renew, 'waiter', 'off'],
+      [renew, 'unknown', 'on'],
+      [{ op: 'forceRelease', fencing_token: 1 }, '', 'on'],
+      [{ ...release, durable: true }, 'unknown', 'on'],
+      [{ ...release, tombstone: true }, 'unknown', 'on'],
+      [release, 'holder', 'off'],
+      [{ ...release, retain_us: 1 }, 'waiter', 'on'],
+    ]
+    await admin.query('BEGIN')
+    onTestFinished(async () => void (await admin.query('ROLLBACK')))
+    for (const [command, ownerToken, expected] of steps) {
+      const commands = [{ ...command, owner_token: ownerToken }]
+      const batch = JSON.stringify([{ name: 'durability', commands }])
+      await admin.query('SELECT holdfast.execute_1($1, false, 0)', [batch])
+      const { rows } = await admin.query('SHOW synchronous_commit')
+      expect(rows, batch).toEqual([{ synchronous_commit: expected }])
+    }
   })
 
   const countRows = async (source: string): Promise<number> => {
