@@ -4,7 +4,7 @@
  *
  * The result is only a warning, because it is unknown whether the enclosing code awaits the waiter.
  */
-import { readAncestorPids } from '../runtime/ancestors.ts'
+import { readAncestorPids } from '../runtime/procfs.ts'
 import { realRuntime } from '../runtime/runtime.ts'
 import { getEnclosingLocks } from '../core/lock-context.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'

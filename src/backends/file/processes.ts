@@ -5,7 +5,13 @@
  * hidden or foreign `/proc`, a sandbox that denies the call, or an unsupported system. Windows is
  * unsupported because it kills `cmd.exe` with its parent and leaves no trace of what that started.
  */
-import { readFileSync, readdirSync, readlinkSync } from 'node:fs'
+import type { ProcessStat } from '../../runtime/procfs.ts'
+import {
+  listPids,
+  readExecutablePath,
+  readPidNamespace,
+  readProcessStat,
+} from '../../runtime/procfs.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { IS_LINUX } from '../shared/platform.ts'
 
@@ -31,19 +37,10 @@ export interface ProcessRecord {
   readonly children: readonly ProcessIdentity[] | undefined
 }
 
-interface ProcessStat extends Required<ProcessIdentity> {
-  readonly parentPid: number
-  /** The process has exited, but its parent has not reaped it. */
-  readonly isZombie: boolean
-  readonly isKernelThread: boolean
-}
-
 type ProcessTable = ReadonlyMap<number, ProcessStat>
 
 /** A scan of `/proc` that still finds new pids after this many passes is inconclusive. */
 const SCAN_PASSES_MAX = 20
-/** The flag of kernel threads in `/proc/PID/stat`. */
-const PF_KTHREAD = 0x200000
 /**
  * Executables that do not adopt orphans. Linux does not show whether a process is a subreaper, so
  * any other program may be one.
@@ -59,7 +56,7 @@ let cachedSelf: OwnerProcessIdentity | undefined | null = null
 /** Identifies this process. Returns `undefined` on systems where pids cannot prove an exit. */
 export function identifySelf(): OwnerProcessIdentity | undefined {
   if (cachedSelf !== null) return cachedSelf
-  const namespace = readPidNamespace()
+  const namespace = process.platform === 'darwin' ? 'darwin' : readPidNamespace()
   const owner = identifyProcess(process.pid)
   cachedSelf = owner && namespace !== undefined ? { namespace, owner } : undefined
   return cachedSelf
@@ -68,8 +65,9 @@ export function identifySelf(): OwnerProcessIdentity | undefined {
 /** Identifies this process or one of its children. */
 export function identifyProcess(pid: number): ProcessIdentity | undefined {
   if (!IS_LINUX) return { pid }
-  const stat = readStat(pid)
-  return stat && { pid, startedAt: stat.startedAt, group: stat.group, session: stat.session }
+  const stat = readProcessStat(pid)
+  if (!stat) return undefined
+  return { pid, startedAt: stat.startedAt, group: stat.processGroupId, session: stat.sessionId }
 }
 
 /** Whether the process behind a record has certainly exited. */
@@ -85,7 +83,7 @@ export function haveChildrenExited({ namespace, owner, children }: ProcessRecord
 }
 
 function hasExited({ pid, startedAt }: ProcessIdentity): boolean {
-  const stat = IS_LINUX ? readStat(pid) : undefined
+  const stat = readProcessStat(pid)
   // A missing entry in /proc proves nothing: `hidepid` hides the processes of other users.
   return stat ? stat.isZombie || stat.startedAt !== startedAt : isPidOrGroupAbsent(pid)
 }
@@ -121,7 +119,7 @@ export function selectChildrenWithLiveDescendants(
     // have started a new session after it was recorded.
     const ancestor = exited.find(
       ({ pid, session, startedAt = 0 }) =>
-        (each.session === session || each.session === pid) && each.startedAt >= startedAt,
+        (each.sessionId === session || each.sessionId === pid) && each.startedAt >= startedAt,
     )
     if (ancestor && mayBeReparented(each, owner, all)) selected.add(ancestor)
   }
@@ -136,44 +134,37 @@ export function selectChildrenWithLiveDescendants(
 function mayBeReparented(stat: ProcessStat, owner: ProcessIdentity, all: ProcessTable): boolean {
   const parent = all.get(stat.parentPid)
   // A parent that is a zombie exited during the scan of /proc, so its child counts as an orphan.
-  if (!parent || parent.isZombie || parent.pid === 1 || parent.session !== stat.session) return true
+  if (!parent || parent.isZombie || parent.pid === 1 || parent.sessionId !== stat.sessionId)
+    return true
   const mayBeAncestor =
     parent.pid !== owner.pid && parent.startedAt <= (owner.startedAt ?? Infinity)
-  return mayBeAncestor && !NON_SUBREAPER_EXECUTABLES.test(readExecutablePath(parent.pid))
+  return mayBeAncestor && !NON_SUBREAPER_EXECUTABLES.test(readExecutablePath(parent.pid) ?? '')
 }
 
 /** Whether a group of this child exists although `/proc` shows no member, as with `hidepid`. */
 function hasHiddenGroup({ pid, group = pid }: ProcessIdentity, all: ProcessTable): boolean {
-  const isVisible = (id: number): boolean => [...all.values()].some((each) => each.group === id)
+  const isVisible = (id: number): boolean =>
+    [...all.values()].some((each) => each.processGroupId === id)
   // kill(2) gives 0 and -1 other meanings, so the groups 0 and 1 cannot be probed.
   return [group, pid].some((id) => id > 1 && !isPidOrGroupAbsent(-id) && !isVisible(id))
 }
 
-function readExecutablePath(pid: number): string {
-  try {
-    return readlinkSync(`/proc/${pid}/exe`)
-  } catch {
-    // The process is gone or belongs to another user, so it counts as an unknown program.
-    return ''
-  }
-}
-
-/** Reads all visible processes. It repeats, because a process may fork and exit during a pass. */
+/**
+ * Reads all visible processes. It repeats, because a process may fork and exit during a pass.
+ * Returns `undefined` if the scan is inconclusive.
+ */
 function scanProcesses(): ProcessTable | undefined {
   const all = new Map<number, ProcessStat>()
-  const seen = new Set<string>()
-  try {
-    for (let pass = 0; pass < SCAN_PASSES_MAX; pass += 1) {
-      const names = readdirSync('/proc').filter((name) => /^\d+$/.test(name) && !seen.has(name))
-      if (names.length === 0) return all
-      for (const name of names) {
-        seen.add(name)
-        const stat = readStat(Number(name))
-        if (stat) all.set(stat.pid, stat)
-      }
+  const seen = new Set<number>()
+  for (let pass = 0; pass < SCAN_PASSES_MAX; pass += 1) {
+    const newPids = listPids()?.filter((pid) => !seen.has(pid))
+    if (!newPids) return undefined
+    if (newPids.length === 0) return all
+    for (const pid of newPids) {
+      seen.add(pid)
+      const stat = readProcessStat(pid)
+      if (stat) all.set(pid, stat)
     }
-  } catch {
-    // The caller treats an inconclusive scan as "running".
   }
   return undefined
 }
@@ -185,46 +176,5 @@ function isPidOrGroupAbsent(pid: number): boolean {
     return false
   } catch (error) {
     return getErrorCode(error) === 'ESRCH'
-  }
-}
-
-function readPidNamespace(): string | undefined {
-  if (!IS_LINUX) return process.platform === 'darwin' ? 'darwin' : undefined
-  try {
-    // Several pids in the `NSpid` line mean that /proc belongs to an outer pid namespace, so its
-    // pids differ from the ones that this process uses.
-    const isOwnProc = /^NSpid:\s+\d+$/m.test(readFileSync('/proc/self/status', 'utf8'))
-    return isOwnProc ? readlinkSync('/proc/self/ns/pid') : undefined
-  } catch {
-    // The pid namespace is unknown, so this process neither records its pids in the log nor uses
-    // pids to decide that a peer has exited.
-    return undefined
-  }
-}
-
-/** Parses `/proc/PID/stat`. See proc_pid_stat(5) for the fields. */
-function readStat(pid: number): ProcessStat | undefined {
-  let text: string
-  try {
-    text = readFileSync(`/proc/${pid}/stat`, 'utf8')
-  } catch {
-    // The process is gone or hidden.
-    return undefined
-  }
-  // The command name before the third field may contain spaces and parentheses.
-  const fields = text.slice(text.lastIndexOf(')') + 2).split(' ')
-  const field = (number: number): number => Number(fields[number - 3])
-  if (!Number.isInteger(field(22))) return undefined
-  // A process whose main thread has exited is shown as a zombie while its other threads run.
-  const isZombie = fields[0] === 'Z' && field(20) <= 1
-  const isKernelThread = (field(9) & PF_KTHREAD) !== 0
-  return {
-    pid,
-    parentPid: field(4),
-    group: field(5),
-    session: field(6),
-    startedAt: field(22),
-    isZombie,
-    isKernelThread,
   }
 }

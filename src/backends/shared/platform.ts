@@ -6,9 +6,10 @@
  * - Windows has named pipes instead of Unix sockets, and no signals. A pipe exists only while a
  *   process listens on it. File access is controlled by ACLs, which the file mode does not reflect.
  */
-import { closeSync, fsyncSync, openSync, readFileSync, readlinkSync } from 'node:fs'
+import { closeSync, fsyncSync, openSync } from 'node:fs'
 import { hostname } from 'node:os'
 import { join } from 'node:path'
+import { getFdPath, readLinuxBootId, readLinuxTimeNamespace } from '../../runtime/procfs.ts'
 
 export const IS_LINUX: boolean = process.platform === 'linux'
 export const IS_WINDOWS: boolean = process.platform === 'win32'
@@ -40,7 +41,7 @@ const MAX_SOCKET_PATH_BYTES = 103
 /** Returns an ID that changes with every boot, or `NO_BOOT_ID` if it is unavailable. */
 export function readBootId(): string {
   if (IS_WINDOWS) return NO_BOOT_ID
-  if (IS_LINUX) return readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim()
+  if (IS_LINUX) return readLinuxBootId()
   const { spawnSync } = process.getBuiltinModule('node:child_process')
   // `sysctl` can fail in a sandbox, such as that of a coding agent. The boot ID is then unknown.
   const { status, stdout } = spawnSync('/usr/sbin/sysctl', ['-n', 'kern.bootsessionuuid'], {
@@ -58,7 +59,7 @@ export function readTimeNamespace(): string {
   // its processes cannot connect to those of another.
   if (IS_WINDOWS) return hostname()
   try {
-    return readlinkSync('/proc/self/ns/time')
+    return readLinuxTimeNamespace()
   } catch {
     // Time namespaces exist only on Linux 5.6 and later. Elsewhere all processes share one clock.
     return 'one'
@@ -75,7 +76,7 @@ export function resolveSocketPath(directory: string, directoryFd: number, name: 
   if (IS_WINDOWS) return `\\\\.\\pipe\\holdfast-${name}`
   const path = join(directory, name)
   if (Buffer.byteLength(path) <= MAX_SOCKET_PATH_BYTES) return path
-  return IS_LINUX ? `/proc/self/fd/${directoryFd}/${name}` : `/dev/null/${name}`
+  return IS_LINUX ? `${getFdPath('self', directoryFd)}/${name}` : `/dev/null/${name}`
 }
 
 /** Makes the creation of a file durable, so that it survives a machine crash. */

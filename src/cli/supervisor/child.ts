@@ -8,6 +8,7 @@ import type { ChildProcess, SpawnOptions } from 'node:child_process'
 import { closeSync, openSync } from 'node:fs'
 import type { Lease } from '../../core/lease/lease.ts'
 import { IS_WINDOWS } from '../../backends/shared/platform.ts'
+import { tryReadProc } from '../../runtime/procfs.ts'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
 import type { Period } from '../../util/calendar.ts'
 import { EXIT_CODE, ExitError } from '../exit.ts'
@@ -16,7 +17,6 @@ import { redactSecrets } from '../terminal.ts'
 import {
   DESCENDANT_MARKER_FD,
   CHILD_SHARES_TERMINAL,
-  tryReadProc,
   getDescendantMarkerPath,
   trySignal,
   getProcessStartTime,

@@ -4,9 +4,17 @@
  * Reads /proc on Linux. Runs PowerShell on Windows (see platform.ts for its limitations) and `ps`
  * elsewhere. Imports are kept minimal, so that the watchdog starts quickly.
  */
-import { lstatSync, readFileSync, readdirSync, readlinkSync } from 'node:fs'
 import { isatty } from 'node:tty'
 import { IS_LINUX, IS_WINDOWS } from '../../backends/shared/platform.ts'
+import type { OpenFd } from '../../runtime/procfs.ts'
+import {
+  getProcessStatPath,
+  listOpenFds,
+  listPids,
+  readFdTarget,
+  readProcessStat,
+  readProcessTitle,
+} from '../../runtime/procfs.ts'
 
 export interface ProcessInfo {
   readonly pid: number
@@ -28,21 +36,6 @@ export const WATCHDOG_TITLE = 'holdfast-watchdog'
  */
 export const CHILD_SHARES_TERMINAL: boolean = IS_WINDOWS || isatty(0)
 
-/** The flag in /proc/PID/stat that marks a kernel thread. */
-const KERNEL_THREAD_FLAG = 0x20_00_00
-
-/**
- * Runs a read of /proc. Returns `undefined` if there is no /proc, or if the process has exited or
- * belongs to another user.
- */
-export function tryReadProc<T>(read: () => T): T | undefined {
-  try {
-    return IS_LINUX ? read() : undefined
-  } catch {
-    return undefined
-  }
-}
-
 /**
  * Sends a signal, and returns false if the process is gone or permission is denied. Signal 0 only
  * performs that check.
@@ -62,10 +55,7 @@ export function trySignal(pid: number, signal: NodeJS.Signals | 0): boolean {
 export function listProcesses(): ProcessInfo[] {
   if (IS_WINDOWS) return listWindowsProcesses()
   if (!IS_LINUX) return listProcessesWithPs()
-  const entries = tryReadProc(() => readdirSync('/proc')) ?? []
-  return entries.flatMap((entry) =>
-    /^\d/.test(entry) ? (getProcessInfo(Number(entry)) ?? []) : [],
-  )
+  return (listPids() ?? []).flatMap((pid) => getProcessInfo(pid) ?? [])
 }
 
 /** Looks up a process by pid. Returns `undefined` if it is not running. */
@@ -75,13 +65,13 @@ export function getProcessInfo(pid: number): ProcessInfo | undefined {
     const all = listProcessesWithPs()
     return all.length > 0 ? all.find((each) => each.pid === pid) : probePid(pid)
   }
-  const found = readProcStat(pid)
-  return found && !found.isDead ? found : undefined
+  const stat = readProcessStat(pid)
+  return stat?.isZombie || stat?.isKernelThread ? undefined : stat
 }
 
 /** Returns the start time of a process, including a zombie, or 0 if it is unknown. */
 export function getProcessStartTime(pid: number): number {
-  return (IS_LINUX && readProcStat(pid)?.startedAt) || 0
+  return readProcessStat(pid)?.startedAt ?? 0
 }
 
 /**
@@ -104,22 +94,11 @@ export const DESCENDANT_MARKER_FD = 15
  * below every event queue was therefore inherited, even if both of its ends are open.
  */
 export function listInheritedFds(): number[] {
-  const openFds = (tryReadProc(() => readdirSync('/proc/self/fd')) ?? []).flatMap((entry) => {
-    const path = `/proc/self/fd/${entry}`
-    // The mode of a /proc/self/fd symlink tells the read end of a pipe from the write end. The
-    // listing includes the descriptor that `readdirSync` used, which is closed by now and skipped.
-    return (
-      tryReadProc(() => ({
-        fd: Number(entry),
-        target: readlinkSync(path),
-        mode: lstatSync(path).mode,
-      })) ?? []
-    )
-  })
+  const openFds = listOpenFds()
   const firstEventQueueFd = Math.min(
     ...openFds.flatMap(({ fd, target }) => (target.startsWith('anon_inode:') ? fd : [])),
   )
-  const isOpenedByNode = ({ fd, target, mode }: (typeof openFds)[number]): boolean =>
+  const isOpenedByNode = ({ fd, target, mode }: OpenFd): boolean =>
     target.startsWith('anon_inode:') ||
     (fd > firstEventQueueFd &&
       target.startsWith('pipe:') &&
@@ -137,7 +116,7 @@ export function listInheritedFds(): number[] {
  * open directory to escape a chroot.
  */
 export function getDescendantMarkerPath(supervisorPid: number): string {
-  return `/proc/${supervisorPid}/stat`
+  return getProcessStatPath(supervisorPid)
 }
 
 /**
@@ -145,42 +124,11 @@ export function getDescendantMarkerPath(supervisorPid: number): string {
  * it as a descendant of the given supervisor. Daemons close it.
  */
 export function hasDescendantMarkerFd(pid: number, supervisorPid: number): boolean {
-  // Ignore the " (deleted)" that the kernel may append to the link target once the supervisor has
-  // exited.
-  return (
-    tryReadProc(() => readlinkSync(`/proc/${pid}/fd/${DESCENDANT_MARKER_FD}`))?.split(' ')[0] ===
-    getDescendantMarkerPath(supervisorPid)
-  )
+  return readFdTarget(pid, DESCENDANT_MARKER_FD) === getDescendantMarkerPath(supervisorPid)
 }
 
 export function isWatchdog(pid: number): boolean {
-  return (
-    tryReadProc(() => readFileSync(`/proc/${pid}/cmdline`, 'latin1'))?.startsWith(
-      `${WATCHDOG_TITLE}\0`,
-    ) ?? false
-  )
-}
-
-/** Parses `pid (name) state parent group session …`. The name may contain any character. */
-function readProcStat(pid: number): (ProcessInfo & { readonly isDead: boolean }) | undefined {
-  const statLine = tryReadProc(() => readFileSync(`/proc/${pid}/stat`, 'latin1'))
-  if (statLine === undefined) return undefined
-  const nameEnd = statLine.lastIndexOf(')')
-  const name = statLine.slice(statLine.indexOf('(') + 1, nameEnd)
-  const [state, ...numbers] = statLine.slice(nameEnd + 2).split(' ')
-  const [parent = 0, group = 0, session = 0, , , flags = 0] = numbers.map(Number)
-  if ((flags & KERNEL_THREAD_FLAG) !== 0) return undefined
-  // The main thread can be a zombie while other threads are still running.
-  const isDead = (state === 'Z' || state === 'X') && Number(numbers[16]) <= 1
-  return {
-    pid,
-    name,
-    parentPid: parent,
-    processGroupId: group,
-    sessionId: session,
-    startedAt: Number(numbers[18]),
-    isDead,
-  }
+  return readProcessTitle(pid) === WATCHDOG_TITLE
 }
 
 /** Lists processes with `ps`, as on macOS. Exported for tests. */
