@@ -159,9 +159,9 @@ export const detachedMutants: readonly Mutant[] = [
     description: 'a release whose write got no reply claims the release of another process',
     patches: [
       {
-        file: 'backends/cas/queue-document.ts',
-        find: 'if (isDetachedRelease(command, copy))',
-        replace: 'if (false)',
+        file: 'backends/cas/unconfirmed-writes.ts',
+        find: "isShared ? 'ambiguous' : 'removed'",
+        replace: "'removed'",
       },
     ],
     maxSeeds: 600,

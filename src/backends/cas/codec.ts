@@ -32,6 +32,13 @@ export interface StoredQueue {
   readonly table: TableState
 }
 
+/** Stands for a document that does not exist. */
+export const EMPTY_QUEUE: StoredQueue = {
+  format: FORMAT_VERSION,
+  endsAt: 0,
+  table: new LockTable().dump(),
+}
+
 /** The types of the scalar fields of a stored object, as `typeof` reports them. */
 type FieldTypes<T> = { readonly [Field in keyof T]-?: 'number' | 'string' | 'boolean' }
 
@@ -174,15 +181,3 @@ function expandDeltas(requests: object[]): void {
     requests[index] = request
   }
 }
-
-/**
- * Returns the `table` part of a serialized document, for detecting changes to the queue. The fields
- * before it are left out, because they can change even if the queue does not.
- */
-export function extractTableJson(json: string): string {
-  return json.slice(json.indexOf('"table":'))
-}
-
-export const EMPTY_TABLE_JSON: string = extractTableJson(
-  encodeQueue({ format: 0, endsAt: 0, table: new LockTable().dump() }),
-)

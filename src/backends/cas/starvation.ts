@@ -11,14 +11,23 @@
  *
  * This affects only fairness, not safety.
  */
-import type { HeldResult } from '../../contract.ts'
-import type { ClockReading } from '../engine/lock-table.ts'
-import { LockTable } from '../engine/lock-table.ts'
+import type { Command } from '../../contract.ts'
+import type { ClockReading, LockTable } from '../engine/lock-table.ts'
+import { CAS_CLAIM_TIMEOUT_MS } from '../shared/cas-claim-timeout.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import type { StoredQueue, WriteSchedule } from './codec.ts'
-import { FORMAT_VERSION, assertFieldTypes, checkReadResult, encodeQueue } from './codec.ts'
+import {
+  EMPTY_QUEUE,
+  FORMAT_VERSION,
+  assertFieldTypes,
+  checkReadResult,
+  encodeQueue,
+} from './codec.ts'
+import type { AppliedCommand } from './commands.ts'
+import { isQueued } from './commands.ts'
 import type { RequestTracker } from './request-tracker.ts'
 import type { Store } from './store.ts'
+import { EMPTY_SUMMARY } from './summary.ts'
 
 /** The upper limit of a starving client's backoff, for which its reservation must allow. */
 export const BASE_BACKOFF_CAP_MS = 100
@@ -26,8 +35,8 @@ export const BASE_BACKOFF_CAP_MS = 100
 const FAIR_LATENCY_RATIO = 1.5
 /** A client is starving once its excess latency, summed over its attempts, reaches this. */
 const STARVATION_THRESHOLD_MS = 100
-/** The least that one attempt against a faster client counts towards that threshold. */
-const MIN_HANDICAP_MS = 5
+/** A slower client reaches that threshold within this many attempts, however small its excess. */
+const MAX_ATTEMPTS = 20
 /** Another client counts as a rival for this long after its last write. */
 const ACTIVE_RIVAL_MS = 2000
 /** How often the writers of a lock with several requests, one of which may expire, check. */
@@ -39,7 +48,10 @@ const QUIET_GAP_MS = 500
 const MARKER_TTL_MS = 2 * UNCONTENDED_CHECK_INTERVAL_MS
 /** A reservation covers the attempt that is in flight and the next one, of two round trips each. */
 const RESERVED_ROUND_TRIPS = 4
-const MAX_RESERVATION_MS = 1000
+/** A reservation can defer other clients' claims, so it must end well within their timeout. */
+const MAX_RESERVATION_MS = CAS_CLAIM_TIMEOUT_MS / 2
+/** A renewal waits for a starving client for at most this fraction of its TTL. */
+const MAX_DEFERRAL_FRACTION = 1 / 3
 
 /** A document with an empty queue, valid until its `endsAt`. */
 interface StarvationMarker extends StoredQueue {
@@ -100,12 +112,13 @@ export class StarvationGuard {
     const rival = this.#rival
     if (!rival || nowMs - rival.writtenAt > ACTIVE_RIVAL_MS) return false
     const handicapMs = this.#roundTripMs - FAIR_LATENCY_RATIO * rival.roundTripMs
-    const totalMs = (conflictCount + 1) * Math.max(handicapMs, MIN_HANDICAP_MS)
+    const totalMs =
+      (conflictCount + 1) * Math.max(handicapMs, STARVATION_THRESHOLD_MS / MAX_ATTEMPTS)
     return handicapMs > 0 && (this.#hasRequested || totalMs >= STARVATION_THRESHOLD_MS)
   }
 
-  /** Writes a marker for commands with these results, computed at the store's time `readAt`. */
-  async requestReservation(readAt: number, results: readonly unknown[]): Promise<void> {
+  /** Writes a marker for commands that were applied at the store's time `readAt`. */
+  async requestReservation(readAt: number, applied: readonly AppliedCommand[]): Promise<void> {
     this.#hasRequested = true
     if (this.#isWritingMarker) return
     this.#isWritingMarker = true
@@ -116,12 +129,14 @@ export class StarvationGuard {
       endsAt: readAt + MARKER_TTL_MS,
       readAt,
       reservationMs: BASE_BACKOFF_CAP_MS + RESERVED_ROUND_TRIPS * this.#roundTripMs,
-      fencingTokens: results.flatMap(
-        (result) => (Object(result) as Partial<HeldResult>).fencingToken ?? [],
-      ),
-      table: new LockTable().dump(),
+      fencingTokens: applied.flatMap(({ result }) => (isQueued(result) ? result.fencingToken : [])),
+      table: EMPTY_QUEUE.table,
     }
-    const content = { value: encodeQueue(marker), summary: '[]', ttlMs: MARKER_TTL_MS }
+    const content = {
+      value: encodeQueue(marker),
+      summary: EMPTY_SUMMARY.json,
+      ttlMs: MARKER_TTL_MS,
+    }
     const write = (expectedVersion: string): Promise<boolean> => {
       const version = runtime.token()
       this.#markerVersion = version
@@ -213,8 +228,20 @@ function decodeMarker(json: string): StarvationMarker {
   return marker
 }
 
+/** Whether the document is reserved for a starving client, and the commands can wait for it. */
+export function mustDefer(
+  commands: readonly Command[],
+  schedule: WriteSchedule | undefined,
+  nowMs: number,
+): boolean {
+  const reservedMs = getReservedUntil(schedule, nowMs) - nowMs
+  const canWait = (command: Command): boolean =>
+    command.op !== 'renew' || reservedMs <= command.ttlMs * MAX_DEFERRAL_FRACTION
+  return reservedMs > 0 && commands.every(canWait)
+}
+
 /** Returns the end of the last reservation, or 0 if the store's clock has since been set back. */
-export function getReservedUntil(schedule: WriteSchedule | undefined, nowMs: number): number {
+function getReservedUntil(schedule: WriteSchedule | undefined, nowMs: number): number {
   const reservedUntil = schedule?.reservedUntil ?? 0
   // The margin allows for a writer whose estimate of the clock was ahead.
   return reservedUntil <= nowMs + 2 * MAX_RESERVATION_MS ? reservedUntil : 0

@@ -258,7 +258,7 @@ class MongoStore implements PooledStore {
    * use a value that is up to a minute old.
    */
   #clockOffsetMs = 0
-  /** The watch callbacks by lock name. A name has at most one, that of its `QueueDocument`. */
+  /** The watch callbacks by lock name. A name has at most one, that of its `WaiterMonitor`. */
   readonly #watchers = new Map<string, (summary?: string) => void>()
   /** The most recent change stream that became active. */
   #stream: { close(): Promise<void> } | undefined

@@ -13,8 +13,8 @@ export const casMutants: readonly Mutant[] = [
     patches: [
       {
         file,
-        find: ': !(await this.#write(next, copy).catch(markUnconfirmed))',
-        replace: ': !(await this.#write(next, copy).catch(markUnconfirmed)) && false',
+        find: 'await this.#cache.write(copy, schedule).catch(',
+        replace: 'await this.#cache.write(copy, schedule).then(() => true, ',
       },
     ],
     maxSeeds: 400,
@@ -25,9 +25,9 @@ export const casMutants: readonly Mutant[] = [
     patches: [
       {
         file,
-        find: '(isRedundant || next.tableJson === copy.tableJson) &&',
+        find: 'if (batch.some(mustBeDurable)) return true',
         replace:
-          "batch.every(({ command }) => command.op === 'renew') || next.tableJson === copy.tableJson &&",
+          "if (commands.every(({ op }) => op === 'renew')) return false; if (batch.some(mustBeDurable)) return true",
       },
     ],
     maxSeeds: 400,

@@ -1,0 +1,214 @@
+import type { BackendEvent, HeldResult, WaitingResult } from '../../contract.ts'
+import type { Runtime, Timer } from '../../runtime/runtime.ts'
+import type { LockTable } from '../engine/lock-table.ts'
+import { CAS_CLAIM_TIMEOUT_MS } from '../shared/cas-claim-timeout.ts'
+import type { DocumentCache } from './document-cache.ts'
+import type { Poller, PollTarget } from './poller.ts'
+import type { Store } from './store.ts'
+import type { QueueSummary } from './summary.ts'
+import { EMPTY_SUMMARY, parseSummary, summarizeQueue } from './summary.ts'
+import { getEntries } from './table-state.ts'
+
+/** The poll interval of the first waiter. */
+const BASE_POLL_INTERVAL_MS = 20
+/** How much each waiter ahead in the queue adds to a client's poll interval and to its backoff. */
+export const DELAY_PER_WAITER_MS = 5
+/**
+ * Polling slows down while a queue is idle: the interval is at least this fraction of the time
+ * since the holders or the first waiter last changed.
+ */
+const IDLE_POLL_FRACTION = 1 / 50
+/** The longest poll interval, which must leave a promoted waiter the time to claim the lock. */
+const MAX_POLL_INTERVAL_MS = CAS_CLAIM_TIMEOUT_MS / 4
+/**
+ * A client watches a lock's document only if at most this many waiters are ahead of the client's
+ * own first waiter. Clients further back in the queue poll instead.
+ */
+const MAX_WATCH_POSITION = 20
+/** The poll interval while watching, as a fallback for lost notifications. */
+const POLL_WHILE_WATCHING_MS = 3000
+
+/** The round loop, through which a monitor has the whole document read. */
+export interface MonitoredDocument {
+  readonly name: string
+  /** Whether commands are being processed. */
+  readonly isRunning: boolean
+  /** Runs another round, even if no command is pending. */
+  requestRound(): void
+  /** Reads the document, and resolves when the monitor has been given its table. */
+  refresh(): Promise<unknown>
+}
+
+export interface WaiterMonitorOptions {
+  readonly store: Store
+  readonly runtime: Runtime
+  readonly poller: Poller
+  readonly emit: (event: BackendEvent) => void
+}
+
+/** Watches or polls one lock's document while this client has waiters in it, and wakes them. */
+export class WaiterMonitor implements PollTarget {
+  readonly name: string
+  readonly #options: WaiterMonitorOptions
+  readonly #document: MonitoredDocument
+  readonly #cache: DocumentCache
+  /** The fencing tokens of this client's waiters. */
+  readonly #waiters = new Set<number>()
+  #summary = EMPTY_SUMMARY
+  #summaryChangedAt = -Infinity
+  #basePollIntervalMs = BASE_POLL_INTERVAL_MS
+  #pollTimer: Timer | undefined
+  #unwatch: (() => void) | undefined
+  #isClosed = false
+
+  constructor(options: WaiterMonitorOptions, document: MonitoredDocument, cache: DocumentCache) {
+    this.name = document.name
+    this.#options = options
+    this.#document = document
+    this.#cache = cache
+  }
+
+  get hasWaiters(): boolean {
+    return !this.#isClosed && this.#waiters.size > 0
+  }
+
+  /**
+   * The number of waiters ahead of this client's first waiter, or of all waiters if it has none. A
+   * queue is never reordered, so this needs no read: it counts the entries of the cached queue,
+   * starting at the waiter that the latest poll showed at the front.
+   */
+  get waitersAheadCount(): number {
+    const front = this.#summary.entries.at(-1)?.[0] ?? 0
+    const own = Math.min(...this.#waiters)
+    return getEntries(this.#cache.table).filter(
+      ({ fencingToken }) => fencingToken >= front && fencingToken < own,
+    ).length
+  }
+
+  /** Whether this client was last told that the request with this fencing token is waiting. */
+  isWaiting(fencingToken: number): boolean {
+    return this.#waiters.has(fencingToken)
+  }
+
+  /** Starts or stops monitoring a request, whose status is being reported to its caller. */
+  recordResult({ status, fencingToken }: HeldResult | WaitingResult): void {
+    if (status === 'waiting') this.#waiters.add(fencingToken)
+    else this.#waiters.delete(fencingToken)
+  }
+
+  /** Slows polling down after a store error, until a round succeeds. */
+  recordFailure(): void {
+    this.#basePollIntervalMs = MAX_POLL_INTERVAL_MS
+  }
+
+  /** Wakes the waiters whose status has changed, given the table at the end of a round. */
+  handleTable(table: LockTable): void {
+    const { entries = [], holderCount = 0 } = table.getQueue(this.name) ?? {}
+    const holders = entries.slice(0, holderCount)
+    const hasChanged = this.#updateSummary(summarizeQueue(entries))
+    this.#basePollIntervalMs = BASE_POLL_INTERVAL_MS
+    for (const fencingToken of this.#waiters) {
+      const ahead = entries.findIndex((entry) => entry.fencingToken === fencingToken) - holderCount
+      const isWaiting = ahead >= 0
+      if (!isWaiting) this.#waiters.delete(fencingToken)
+      // The first waiter has scheduled its next poll for when the holder's lease expires. A holder
+      // that is detached, or was released with `retainMs`, may expire sooner, so wake that waiter.
+      const mayBeGrantedSooner =
+        hasChanged && ahead === 0 && holders.some(({ retained, detached }) => retained || detached)
+      if (!isWaiting || mayBeGrantedSooner) this.#wake(fencingToken)
+    }
+  }
+
+  /**
+   * Handles a polled or pushed summary. Has the whole document read only if one of this client's
+   * waiters is now in the summary, because reading a long queue is expensive.
+   */
+  handleSummary(json: string): void {
+    if (this.#document.isRunning) {
+      // The round's read may predate this change. Request another one, to avoid a lost wakeup.
+      if (json !== this.#summary.json) this.#document.requestRound()
+      return
+    }
+    if (!this.hasWaiters) return
+    if (json === this.#summary.json) return this.updatePolling()
+    const summary = parseSummary(json)
+    // The document may have been deleted, along with this client's requests.
+    if (!summary) return this.#options.poller.requestRefresh(this)
+    const own = summary.entries.filter(([fencingToken]) => this.#waiters.has(fencingToken))
+    const granted = own.filter(([, isHolder]) => isHolder).map(([fencingToken]) => fencingToken)
+    if (granted.length > 0) return this.#wakeGrantedWaiters(granted)
+    if (own.length > 0) return this.#options.poller.requestRefresh(this)
+    this.#updateSummary(summary)
+    this.updatePolling()
+  }
+
+  refresh(): Promise<unknown> {
+    return this.#document.refresh()
+  }
+
+  handlePollFailure(): void {
+    this.recordFailure()
+    this.updatePolling()
+  }
+
+  /** Keeps a watch or a poll timer active while this client has waiters, and otherwise neither. */
+  updatePolling(): void {
+    const { store, runtime, poller } = this.#options
+    this.#pollTimer?.cancel()
+    if (!this.hasWaiters) {
+      poller.cancel(this)
+      this.#unwatch?.()
+      this.#unwatch = undefined
+      return
+    }
+    const poll = (summary?: string): void => {
+      if (summary !== undefined) this.handleSummary(summary)
+      else if (this.hasWaiters) poller.requestSummary(this)
+    }
+    const aheadCount = this.waitersAheadCount
+    // Each change notification adds load on the store and on every watching client.
+    if (aheadCount <= MAX_WATCH_POSITION) this.#unwatch ??= store.watch?.(this.name, poll)
+    const isWatching = store.watch && this.#unwatch
+    const delayMs = isWatching ? POLL_WHILE_WATCHING_MS : this.#getPollIntervalMs(aheadCount)
+    this.#pollTimer = runtime.after(delayMs, () => poll())
+  }
+
+  close(): void {
+    this.#isClosed = true
+    this.updatePolling()
+  }
+
+  #getPollIntervalMs(aheadCount: number): number {
+    const idleMs = this.#options.runtime.monotonicMs() - this.#summaryChangedAt
+    const intervalMs = Math.max(
+      this.#basePollIntervalMs + DELAY_PER_WAITER_MS * aheadCount,
+      IDLE_POLL_FRACTION * idleMs,
+    )
+    return Math.min(intervalMs, MAX_POLL_INTERVAL_MS)
+  }
+
+  /** Stores the latest summary, and returns whether it differs from the previous one. */
+  #updateSummary(summary: QueueSummary): boolean {
+    if (summary.json === this.#summary.json) return false
+    this.#summary = summary
+    this.#summaryChangedAt = this.#options.runtime.monotonicMs()
+    return true
+  }
+
+  /**
+   * Wakes waiters that a summary shows as holders, without reading the document first. That read
+   * would have the low priority of a poll, and could outlast the claim timeout under load.
+   */
+  #wakeGrantedWaiters(fencingTokens: readonly number[]): void {
+    this.#cache.invalidate()
+    for (const fencingToken of fencingTokens) {
+      this.#waiters.delete(fencingToken)
+      this.#wake(fencingToken)
+    }
+    this.updatePolling()
+  }
+
+  #wake(fencingToken: number): void {
+    this.#options.emit({ type: 'request-changed', name: this.name, fencingToken })
+  }
+}
