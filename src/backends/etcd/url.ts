@@ -7,14 +7,14 @@
  */
 import { readFileSync } from 'node:fs'
 import { resolve } from 'node:path'
-import type { UrlErrorFactory } from '../shared/parse-url.ts'
+import type { UrlErrorFactory } from '../shared/url-error.ts'
 import {
   checkCertificatePath,
   parseHostList,
   parseQueryParameters,
   splitServerUrl,
-  createUrlErrorFactory,
 } from '../shared/parse-url.ts'
+import { createUrlErrorFactory } from '../shared/url-error.ts'
 import type { TlsOptions } from './connection.ts'
 import type { ClientOptions } from './client.ts'
 import type { KeyPrefixes } from './key-space.ts'

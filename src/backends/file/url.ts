@@ -1,5 +1,5 @@
 /** Parses `file:` URLs. */
-import { decodeUrlPart, createUrlErrorFactory } from '../shared/parse-url.ts'
+import { decodeUrlPart, createUrlErrorFactory } from '../shared/url-error.ts'
 import { IS_WINDOWS } from '../shared/platform.ts'
 
 /**

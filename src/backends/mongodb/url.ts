@@ -1,14 +1,14 @@
 /** Validates a MongoDB URL before the driver parses it. */
-import type { UrlErrorFactory } from '../shared/parse-url.ts'
+import type { UrlErrorFactory } from '../shared/url-error.ts'
 import {
   checkCertificatePath,
-  createUrlErrorFactory,
   getOnlyValue,
   isSecurityParameter,
   parseHostList,
   splitQuery,
   splitServerUrl,
 } from '../shared/parse-url.ts'
+import { createUrlErrorFactory } from '../shared/url-error.ts'
 
 /** The driver rejects the names that it does not know. They depend on its version. */
 const SECURITY_SYNTAX = { names: /^\w+$/, example: '?tls=true' }

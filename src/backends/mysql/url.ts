@@ -1,15 +1,14 @@
 /** Parses MySQL and MariaDB URLs, and declares the pool type without importing mysql2. */
 import { readFileSync } from 'node:fs'
-import type { UrlErrorFactory } from '../shared/parse-url.ts'
+import type { UrlErrorFactory } from '../shared/url-error.ts'
 import {
   checkCertificatePath,
   getOnlyValue,
   parseHostList,
   splitQuery,
-  decodeUrlPart,
   splitServerUrl,
-  createUrlErrorFactory,
 } from '../shared/parse-url.ts'
+import { decodeUrlPart, createUrlErrorFactory } from '../shared/url-error.ts'
 
 /** A mysql2 pool, with either the callback or the promise API. */
 export interface MysqlPool {

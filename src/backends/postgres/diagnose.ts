@@ -5,8 +5,8 @@ import {
   errorDiagnostic,
   diagnoseLatency,
   okDiagnostic,
-  diagnoseWithTrialLock,
 } from '../shared/diagnostics.ts'
+import { diagnoseWithTrialLock } from '../shared/trial-lock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { ResultRow } from './client.ts'
 import type { Notifications } from './notifications.ts'

@@ -4,16 +4,16 @@
  * may concern transport security.
  */
 import { resolve } from 'node:path'
-import type { Address, QueryParameter, UrlErrorFactory } from '../shared/parse-url.ts'
+import type { Address, QueryParameter } from '../shared/parse-url.ts'
+import type { UrlErrorFactory } from '../shared/url-error.ts'
 import {
   checkCertificatePath,
   getOnlyValue,
   parseHostList,
   splitQuery,
-  decodeUrlPart,
   splitServerUrl,
-  createUrlErrorFactory,
 } from '../shared/parse-url.ts'
+import { decodeUrlPart, createUrlErrorFactory } from '../shared/url-error.ts'
 
 export interface PostgresLocation {
   /** The servers to try, in order. A host that starts with a slash is a Unix socket directory. */

@@ -5,8 +5,8 @@ import {
   errorDiagnostic,
   diagnoseLatency,
   okDiagnostic,
-  diagnoseWithTrialLock,
 } from '../shared/diagnostics.ts'
+import { diagnoseWithTrialLock } from '../shared/trial-lock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { ConnectionManager } from '../shared/connection-manager.ts'
 import { checkEviction, getUnsafeServerReason } from './compatibility.ts'

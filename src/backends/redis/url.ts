@@ -9,13 +9,8 @@
  * All but the last take `?replicas=1`. With TLS, `?sslmode=require` accepts any certificate.
  */
 import type { Address } from '../shared/parse-url.ts'
-import {
-  parseHostList,
-  parseQueryParameters,
-  decodeUrlPart,
-  splitServerUrl,
-  createUrlErrorFactory,
-} from '../shared/parse-url.ts'
+import { parseHostList, parseQueryParameters, splitServerUrl } from '../shared/parse-url.ts'
+import { decodeUrlPart, createUrlErrorFactory } from '../shared/url-error.ts'
 
 /** A parsed Redis URL. */
 export interface ParsedRedisUrl {

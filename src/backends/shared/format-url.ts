@@ -1,5 +1,6 @@
 /** Formats a backend URL for the dashboard and for suggested commands. */
-import { createUrlErrorFactory, normalizeUrl, parseHostList, splitServerUrl } from './parse-url.ts'
+import { normalizeUrl, parseHostList, splitServerUrl } from './parse-url.ts'
+import { createUrlErrorFactory } from './url-error.ts'
 
 const SERVER_SCHEME_PATTERN = /^(?:redis|valkey|etcd|postgres|mysql|mariadb|mongodb)/
 /** The schemes in which a user without a password is a name. With Redis, it may be a password. */

@@ -1,13 +1,11 @@
 /** Parses server URLs. The standard `URL` class is not used, because it accepts only one host. */
-import { BackendError } from '../../errors.ts'
+import type { UrlErrorFactory } from './url-error.ts'
+import { decodeUrlPart } from './url-error.ts'
 
 export interface Address {
   readonly host: string
   readonly port: number
 }
-
-/** Creates the error for a malformed URL from a description of the problem. */
-export type UrlErrorFactory = (problem: string) => Error
 
 /** The parts of a URL. Only the user and the password are decoded. */
 export interface UrlParts {
@@ -21,18 +19,6 @@ export interface UrlParts {
   /** Begins with a slash. Empty if the URL has no path. */
   readonly path: string
   readonly query: string | undefined
-}
-
-/**
- * Returns a factory for errors about `url`. The errors show only its scheme.
- *
- * In a malformed URL, any part may belong to the password. For example, in
- * `redis://:p@ss/word@host`, `ss` would be parsed as the host and `word@host` as the database, so
- * quoting either would leak the password into logs.
- */
-export function createUrlErrorFactory(url: string): UrlErrorFactory {
-  const scheme = /^[a-z][a-z0-9+.-]*:(?:\/\/)?/.exec(url)?.[0] ?? ''
-  return (text) => new BackendError('INVALID_CONFIG', `${scheme}…: ${text}`)
 }
 
 /** Removes surrounding whitespace and quotes from a configured URL, and lowercases its scheme. */
@@ -79,15 +65,6 @@ export function splitServerUrl(url: string, createUrlError: UrlErrorFactory): Ur
     .slice(1)
     .map((text) => decodeUrlPart(text, createUrlError))
   return { scheme, credentials, user: user!, password: password!, hosts, path, query }
-}
-
-/** Percent-decodes one part of a URL. */
-export function decodeUrlPart(text: string, createUrlError: UrlErrorFactory): string {
-  try {
-    return decodeURIComponent(text)
-  } catch {
-    throw createUrlError('a % in the URL is not percent-encoded; write %25 for a percent sign')
-  }
 }
 
 /** Parses a comma-separated list of `host`, `host:port` and `[::1]:port`. */

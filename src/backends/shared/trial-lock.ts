@@ -1,0 +1,68 @@
+import type { Backend, Command, LockRequest, Diagnostic, CommandResult } from '../../contract.ts'
+import { MAX_CAPACITY } from '../../contract.ts'
+import { getErrorCode } from '../../util/error-info.ts'
+import type { Runtime } from '../../runtime/runtime.ts'
+import { sleepFor, realRuntime } from '../../runtime/runtime.ts'
+import { errorDiagnostic, okDiagnostic, warningDiagnostic } from './diagnostics.ts'
+
+/**
+ * Maps the error code of a failed test acquisition to the check name under which it is reported.
+ * The `holdfast doctor` command derives its exit code from that name.
+ */
+const CHECK_NAME_BY_ERROR_CODE: Readonly<Record<string, string>> = {
+  PERMISSION_DENIED: 'permissions',
+  UNAVAILABLE: 'reachability',
+}
+
+/**
+ * Checks the user's permissions and event delivery, by handing over a lock with a random name from
+ * a holder to a waiter.
+ */
+export async function diagnoseWithTrialLock(
+  backend: Backend,
+  runtime: Runtime = realRuntime,
+): Promise<Diagnostic> {
+  const name = `diagnose:${runtime.token()}`
+  const exclusiveOptions = {
+    weight: MAX_CAPACITY,
+    capacity: MAX_CAPACITY,
+    ttlMs: 1000,
+    waiterTtlMs: 1000,
+    blocking: true,
+  }
+  const createRequest = (): LockRequest => ({
+    name,
+    ownerToken: runtime.token(),
+    ...exclusiveOptions,
+  })
+  const [holder, waiter] = [createRequest(), createRequest()]
+  const send = <C extends Command>(command: C): Promise<CommandResult<C>> =>
+    backend.execute([command])[0]!
+  let wasNotified = false
+  const unsubscribe = backend.subscribe(
+    (event) => (wasNotified ||= event.type === 'request-changed' && event.name === name),
+  )
+  try {
+    await send({ op: 'acquire', request: holder })
+    await send({ op: 'acquire', request: waiter })
+    await send({ op: 'renew', ref: holder, ttlMs: 1000 })
+    await sleepFor(runtime, 10)
+    await send({ op: 'release', ref: holder, retainMs: 0 })
+    for (let attempt = 0; attempt < 20 && !wasNotified; attempt += 1) await sleepFor(runtime, 10)
+    await send({ op: 'release', ref: waiter, retainMs: 0 })
+    return wasNotified
+      ? okDiagnostic('permissions', 'this user has all permissions that locks need')
+      : warningDiagnostic(
+          'messages',
+          'no notification arrived, so each waiter polls up to 20 times a second; check whether a proxy drops notifications',
+        )
+  } catch (cause) {
+    const check = CHECK_NAME_BY_ERROR_CODE[getErrorCode(cause) ?? ''] ?? 'setup'
+    return errorDiagnostic(
+      check,
+      `a lock could not be acquired and released: ${(cause as Error).message}`,
+    )
+  } finally {
+    unsubscribe()
+  }
+}
