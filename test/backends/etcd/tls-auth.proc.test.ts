@@ -448,15 +448,15 @@ test.for(['without', 'with'])(
     }
     const locks = connect(new EtcdBackend(new EtcdClient(options, { runtime })), LONG_TIMEOUT)
     onTestFinished(() => locks.close())
-    const text = expect.stringContaining('2 different clusters') as string
+    const reason = expect.stringContaining('2 different clusters') as string
     await expect(locks.acquire('x', { wait: '1m' })).rejects.toMatchObject({
       code: 'INVALID_CONFIG',
-      message: text,
+      message: reason,
     })
     expect(await locks.diagnose()).toContainEqual({
       severity: 'error',
       check: 'setup',
-      message: text,
+      message: reason,
     })
   },
 )

@@ -67,7 +67,7 @@ async function acquireAndWatch(request: LockRequest) {
   return {
     ...bindCommands(backend),
     client,
-    hints: events,
+    events,
     inject: (...events: Message<'Event'>[]) => inject(...events),
   }
 }
@@ -90,7 +90,7 @@ test.each([1, 2])(
     const holders = Array.from({ length: capacity }, () => createRequest(name, capacity))
     for (const holder of holders) await otherClient.acquire(holder)
     const waiter = createRequest(name, capacity)
-    const { renew, inject, hints: events } = await acquireAndWatch(waiter)
+    const { renew, inject, events } = await acquireAndWatch(waiter)
     inject(await forgeEvent('delete', holders[0]!))
     expect(events).toHaveLength(1)
     expect(await renew(waiter, TTL_MS)).toMatchObject({ status: 'waiting', ahead: capacity })
@@ -120,7 +120,7 @@ test.each([
 
 test('a holder survives a false deletion event, and is still notified of a real one', async () => {
   const holder = createRequest('deleted')
-  const { renew, inject, hints: events } = await acquireAndWatch(holder)
+  const { renew, inject, events } = await acquireAndWatch(holder)
   inject(await forgeEvent('delete', holder))
   expect(events.splice(0)).toHaveLength(1)
   expect(await renew(holder, TTL_MS)).toMatchObject({ status: 'held' })
@@ -132,7 +132,7 @@ test('a holder survives a false deletion event, and is still notified of a real 
 test('with a correct cache, a mutex is handed over in one transaction', async () => {
   const [holder, waiter] = [createRequest('fast path'), createRequest('fast path')]
   await otherClient.acquire(holder)
-  const { renew, client, hints: events } = await acquireAndWatch(waiter)
+  const { renew, client, events } = await acquireAndWatch(waiter)
   await otherClient.release(holder)
   await expect.poll(() => events).toHaveLength(1)
   const calls = vi.spyOn(client, 'callStreaming')

@@ -24,7 +24,7 @@ const PID_NAMESPACE = ['unshare', '--pid', '--fork', '--kill-child', '--mount-pr
 const HAS_PID_NAMESPACES = spawnSync('unshare', [...PID_NAMESPACE.slice(1), 'true']).status === 0
 
 const tryLock = (worker: Worker): Promise<boolean> =>
-  worker.evaluate((stage) => stage.tryAcquire('a'))
+  worker.evaluate((context) => context.tryAcquire('a'))
 const isHeld = (worker: Worker): Promise<boolean> =>
   worker.evaluate(async ({ locks }) => (await locks.inspect('a')) !== undefined)
 
@@ -78,7 +78,7 @@ describe.runIf(IS_LINUX).each([
       conditions,
     )) as [Worker, Worker]
     const first = await spawnSleeper(holder)
-    await holder.evaluate((stage) => stage.acquire('a'))
+    await holder.evaluate((context) => context.acquire('a'))
     return { holder, other, first, last: await spawnSleeper(holder) }
   }
 
@@ -97,14 +97,14 @@ describe.runIf(IS_LINUX).each([
 
   test('is succeeded by a queued waiter when the last child has exited', async () => {
     const { holder, other, first, last } = await start()
-    const granted = other.evaluate((stage) => stage.acquire('a', { wait: '30s' }))
+    const granted = other.evaluate((context) => context.acquire('a', { wait: '30s' }))
     await until(() =>
       holder.evaluate(async ({ locks }) => (await locks.inspect('a'))?.waiters.length === 1),
     )
     await holder.kill()
     await killAndWait(first)
     await expect(
-      other.evaluate((stage) => stage.acquire('a', { wait: '500ms' })),
+      other.evaluate((context) => context.acquire('a', { wait: '500ms' })),
     ).rejects.toMatchObject({
       code: 'WAIT_TIMEOUT',
     })
@@ -143,7 +143,7 @@ describe.runIf(IS_LINUX)('the lock of a dead holder is kept until the exit of', 
       console.log(String(pid))
       process.exit()`)
     await expect(
-      other.evaluate((stage) => stage.acquire('a', { wait: '500ms' })),
+      other.evaluate((context) => context.acquire('a', { wait: '500ms' })),
     ).rejects.toMatchObject({
       code: 'WAIT_TIMEOUT',
     })
@@ -290,7 +290,7 @@ test.runIf(HAS_PID_NAMESPACES).each([
       startWorker(url, LONG_TTL),
       startWorker(url, LONG_TTL, { commandPrefix }),
     ])
-    await holder.evaluate((stage) => stage.acquire('a'))
+    await holder.evaluate((context) => context.acquire('a'))
     await spawnSleeper(holder)
     await holder.kill()
     expect(await tryLock(other)).toBe(false)

@@ -21,7 +21,7 @@ const LONG_TTL = { ttl: '10m' } as const
 
 /** Starts an acquire in the worker, and resolves when it is queued. */
 async function enqueue(worker: Worker): Promise<void> {
-  void worker.evaluate((stage) => stage.acquire('a'))
+  void worker.evaluate((context) => context.acquire('a'))
   await until(() =>
     worker.evaluate(async ({ locks }) => {
       const info = await locks.inspect('a')
@@ -33,10 +33,12 @@ const isHolder = (worker: Worker): Promise<boolean> =>
   worker.evaluate(({ leases }) => leases.has('a'))
 const waitForGrant = (worker: Worker): Promise<void> =>
   until(() => isHolder(worker), 'the grant', 60_000)
-const acquire = (worker: Worker): Promise<number> => worker.evaluate((stage) => stage.acquire('a'))
+const acquire = (worker: Worker): Promise<number> =>
+  worker.evaluate((context) => context.acquire('a'))
 const tryAcquire = (worker: Worker): Promise<boolean> =>
-  worker.evaluate((stage) => stage.tryAcquire('a'))
-const release = (worker: Worker): Promise<string> => worker.evaluate((stage) => stage.release('a'))
+  worker.evaluate((context) => context.tryAcquire('a'))
+const release = (worker: Worker): Promise<string> =>
+  worker.evaluate((context) => context.release('a'))
 
 /** Creates a store with two workers. */
 async function startTwoWorkers(): Promise<{ store: string; holder: Worker; other: Worker }> {
@@ -48,7 +50,7 @@ async function startTwoWorkers(): Promise<{ store: string; holder: Worker; other
 /** Expects the lock to stay held by another process, which may look dead. */
 async function expectBlocked(other: Worker): Promise<void> {
   expect(await tryAcquire(other)).toBe(false)
-  const acquiring = other.evaluate((stage) => stage.acquire('a', { wait: '1500ms' }))
+  const acquiring = other.evaluate((context) => context.acquire('a', { wait: '1500ms' }))
   await expect(acquiring).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
 }
 
@@ -163,8 +165,8 @@ test('a paused holder is not dead: it is succeeded when its TTL has elapsed, and
   )
   await holder!.pause()
   expect(await tryAcquire(other!)).toBe(false)
-  const heldAt = await other!.evaluate((stage) =>
-    stage.acquire('a').then(() => Number(process.hrtime.bigint()) / 1e6),
+  const heldAt = await other!.evaluate((context) =>
+    context.acquire('a').then(() => Number(process.hrtime.bigint()) / 1e6),
   )
   expect(heldAt).toBeGreaterThan(endsAt)
 })

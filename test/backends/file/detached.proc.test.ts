@@ -12,7 +12,7 @@ function acquireDetached(worker: Worker): Promise<string> {
 }
 
 const tryAcquire = (worker: Worker): Promise<boolean> =>
-  worker.evaluate((stage) => stage.tryAcquire('a'))
+  worker.evaluate((context) => context.tryAcquire('a'))
 
 const release = (worker: Worker, token: string): Promise<boolean> =>
   worker.evaluate(({ locks }, secret) => locks.release('a', secret), token)

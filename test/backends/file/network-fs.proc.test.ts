@@ -35,10 +35,10 @@ test('behind FUSE, processes exclude each other, and a client of the underlying 
   skip(spawnSync('bindfs', [disk, drive]).status !== 0, 'this needs bindfs, and the right to mount')
   onTestFinished(() => void spawnSync('umount', [drive]))
   const [first, second] = await startWorkers(2, `file:${drive}/locks`)
-  await first!.evaluate((stage) => stage.acquire('a'))
-  expect(await second!.evaluate((stage) => stage.tryAcquire('a'))).toBe(false)
-  const next = second!.evaluate((stage) => stage.acquire('a'))
-  await first!.evaluate((stage) => stage.release('a'))
+  await first!.evaluate((context) => context.acquire('a'))
+  expect(await second!.evaluate((context) => context.tryAcquire('a'))).toBe(false)
+  const next = second!.evaluate((context) => context.acquire('a'))
+  await first!.evaluate((context) => context.release('a'))
   await next
   await expect(connect(`file:${disk}/locks`).acquire('a')).rejects.toMatchObject({
     code: 'STORE_MISMATCH',

@@ -24,7 +24,7 @@ function startCounterWorkload(workers: readonly Worker[], label?: string) {
   writeFileSync(counter, '0'.padStart(12))
   const work = { name: 'counter', counterFile: counter, ...(label === undefined ? {} : { label }) }
   const running = workers.map((worker) =>
-    worker.evaluate((stage, work) => stage.runCriticalSections(work), work),
+    worker.evaluate((context, work) => context.runCriticalSections(work), work),
   )
   const readCounter = (): number => Number(readFileSync(counter, 'utf8'))
   return {
@@ -36,7 +36,7 @@ function startCounterWorkload(workers: readonly Worker[], label?: string) {
      * Stops the workers, and expects that no increment was lost, so no two of them held at once.
      */
     async stopAndCheck(): Promise<void> {
-      for (const worker of workers) void worker.evaluate((stage) => (stage.shouldStop = true))
+      for (const worker of workers) void worker.evaluate((context) => (context.shouldStop = true))
       const counts = await Promise.all(running)
       expect(readCounter()).toBe(counts.reduce((sum, count) => sum + count))
     },
@@ -72,7 +72,7 @@ test('a randomly paused process that holds no contended lock stalls no other pro
     ttl: '10m',
   })
   const workload = startCounterWorkload([first!, second!])
-  const busy = victim!.evaluate((stage) => stage.runCriticalSections({ name: 'its own' }))
+  const busy = victim!.evaluate((context) => context.runCriticalSections({ name: 'its own' }))
   for (let round = 0; round < 60 * RUN_MULTIPLIER; round += 1) {
     await sleep(20 * random())
     await victim!.pause()
@@ -80,7 +80,7 @@ test('a randomly paused process that holds no contended lock stalls no other pro
     victim!.resume()
   }
   await workload.stopAndCheck()
-  await victim!.evaluate((stage) => (stage.shouldStop = true))
+  await victim!.evaluate((context) => (context.shouldStop = true))
   await busy
 })
 
@@ -90,13 +90,13 @@ test('on a network drive, where each lock has a file, no increment is lost eithe
   const workers = await startWorkers(4, 'memory:')
   for (const worker of workers)
     await worker.evaluate(
-      async (stage, [directory, module]) => {
-        const { NetworkFsStore } = (await stage.importModule(module!)) as typeof networkFs
+      async (context, [directory, module]) => {
+        const { NetworkFsStore } = (await context.importModule(module!)) as typeof networkFs
         const store = new NetworkFsStore(directory!, () => ({ directory: 0o700, file: 0o600 }))
-        const { createBackend } = (await stage.importModule(
+        const { createBackend } = (await context.importModule(
           module!.replace('file/network-fs', 'cas/index'),
         )) as typeof cas
-        Object.assign(stage, { locks: stage.holdfast.connect(createBackend(store)) })
+        Object.assign(context, { locks: context.holdfast.connect(createBackend(store)) })
       },
       [directory, pathToFileURL('src/backends/file/network-fs.ts').href],
     )

@@ -16,10 +16,12 @@ import { startWorker, createTempDirectory } from '../../helpers/workers.ts'
 
 const BIN = resolve('bin/holdfast.cjs')
 const LONG_TTL = { ttl: '10m' } as const
-const acquire = (worker: Worker): Promise<number> => worker.evaluate((stage) => stage.acquire('a'))
+const acquire = (worker: Worker): Promise<number> =>
+  worker.evaluate((context) => context.acquire('a'))
 const tryAcquire = (worker: Worker): Promise<boolean> =>
-  worker.evaluate((stage) => stage.tryAcquire('a'))
-const release = (worker: Worker): Promise<string> => worker.evaluate((stage) => stage.release('a'))
+  worker.evaluate((context) => context.tryAcquire('a'))
+const release = (worker: Worker): Promise<string> =>
+  worker.evaluate((context) => context.release('a'))
 const isHolder = (worker: Worker): Promise<boolean> =>
   worker.evaluate(({ leases }) => leases.has('a'))
 
@@ -60,7 +62,9 @@ test.skipIf(!getSandboxPrefix('codex') || !getSandboxPrefix('claude')).each(PAIR
     expect(await tryAcquire(waiter!)).toBe(false)
     void acquire(waiter!)
     await expect(
-      waiter!.evaluate((stage) => stage.locks.acquire('a', { wait: '1500ms' }).then(() => 'held')),
+      waiter!.evaluate((context) =>
+        context.locks.acquire('a', { wait: '1500ms' }).then(() => 'held'),
+      ),
     ).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
     await holder!.kill()
     await until(() => isHolder(waiter!), 'the lock of the dead process', 30_000)
@@ -115,9 +119,9 @@ describe
     const { holder, inside } = await start()
     await acquire(holder)
     await holder.pause()
-    const granted = inside.evaluate((stage) => stage.acquire('a', { wait: '30s' }))
+    const granted = inside.evaluate((context) => context.acquire('a', { wait: '30s' }))
     await expect(
-      inside.evaluate((stage) => stage.acquire('a', { wait: '500ms' })),
+      inside.evaluate((context) => context.acquire('a', { wait: '500ms' })),
     ).rejects.toMatchObject({
       code: 'WAIT_TIMEOUT',
     })

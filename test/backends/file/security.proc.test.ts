@@ -66,7 +66,7 @@ test.each([
     const store = join(createTempDirectory(), 'store')
     const worker = await startWorker(`file:${store}${query}`)
     await worker.evaluate((_, umask) => void process.umask(umask), umask)
-    await worker.evaluate((stage) => stage.acquire('a'))
+    await worker.evaluate((context) => context.acquire('a'))
     const entries = statRecursively(store)
     expect(entries.length).toBeGreaterThanOrEqual(5)
     for (const [path, stat] of entries) {
@@ -107,20 +107,20 @@ test('two users of one group exclude each other in a shared store, and a dead on
       },
       { uid, gid },
     )
-  await expect(outsider!.evaluate((stage) => stage.tryAcquire('a'))).rejects.toMatchObject({
+  await expect(outsider!.evaluate((context) => context.tryAcquire('a'))).rejects.toMatchObject({
     code: 'PERMISSION_DENIED',
   })
-  await first!.evaluate((stage) => stage.acquire('a'))
-  expect(await second!.evaluate((stage) => stage.tryAcquire('a'))).toBe(false)
-  const granted = second!.evaluate((stage) => stage.acquire('a'))
+  await first!.evaluate((context) => context.acquire('a'))
+  expect(await second!.evaluate((context) => context.tryAcquire('a'))).toBe(false)
+  const granted = second!.evaluate((context) => context.acquire('a'))
   await first!.kill()
   await granted
   // Both users create segments.
   const third = await startWorker(...workerArgs)
-  await second!.evaluate((stage) => stage.release('a'))
+  await second!.evaluate((context) => context.release('a'))
   await Promise.all(
     [second!, third].map((worker) =>
-      worker.evaluate((stage) => stage.runCriticalSections({ name: 'b', count: 700 })),
+      worker.evaluate((context) => context.runCriticalSections({ name: 'b', count: 700 })),
     ),
   )
 })
@@ -221,7 +221,7 @@ test('a store holds no command line and no environment', async () => {
     {},
     { env, nodeArgs: ['--title=battery-staple'] },
   )
-  await worker.evaluate((stage) => stage.acquire('a'))
+  await worker.evaluate((context) => context.acquire('a'))
   const text = statRecursively(store)
     .filter(([, stat]) => stat.isFile())
     .map(([path]) => readFileSync(path, 'utf8'))

@@ -108,7 +108,7 @@ test('if a holder dies while the disk is full, the first waiter is promoted once
   if (!mounted) return skip(NO_SMALL_DISK)
   const { disk, store } = mounted
   const holder = await startWorker(`file:${store}`)
-  await holder.evaluate((stage) => stage.acquire('a'))
+  await holder.evaluate((context) => context.acquire('a'))
   // Renewals are minutes apart, so they don't help.
   const locks = closeAfterTest(connect(`file:${store}`, { ttl: '10m' }))
   const next = locks.acquire('a')
@@ -199,18 +199,18 @@ test('a death that one process could not record is still detected by the next', 
   const workerArgs = [`file:${store}`, { ttl: '10m' }] as const
   const [holder, other] = (await startWorkers(2, ...workerArgs)) as [Worker, Worker]
   const limited = await startWorker(...workerArgs, { commandPrefix: ['prlimit', '--fsize=20000'] })
-  await holder.evaluate((stage) => stage.acquire('a'))
-  const waiting = limited.evaluate((stage) => stage.acquire('a', { wait: '5s' }))
+  await holder.evaluate((context) => context.acquire('a'))
+  const waiting = limited.evaluate((context) => context.acquire('a', { wait: '5s' }))
   await expect
     .poll(() =>
       other.evaluate(({ locks }) => locks.inspect('a').then((info) => info?.waiters.length)),
     )
     .toBe(1)
-  await other.evaluate((stage) => stage.runCriticalSections({ name: 'b', count: 200 }))
+  await other.evaluate((context) => context.runCriticalSections({ name: 'b', count: 200 }))
   await holder.kill()
   await expect(waiting).rejects.toMatchObject({ code: 'STORE_FULL' })
   await limited.kill()
-  await other.evaluate((stage) => stage.acquire('a', { wait: '60s' }))
+  await other.evaluate((context) => context.acquire('a', { wait: '60s' }))
 })
 
 test('a process without permission for the store gets PERMISSION_DENIED', async ({ skip }) => {

@@ -242,18 +242,18 @@ test.skipIf(DatabaseServer.isMissing(MONGODB_MEMBER))(
     }
     await setFault('alwaysOn')
     const error = { code: 'NOT_REPLICATED' }
-    const text = expect.stringContaining('a majority of the members') as string
+    const reason = expect.stringContaining('a majority of the members') as string
     await Promise.all([
       expect(locks.tryAcquire('a')).rejects.toMatchObject(error),
       expect(locks.diagnose()).resolves.toContainEqual({
         severity: 'error',
         check: 'setup',
-        message: text,
+        message: reason,
       }),
       // Without a majority, the primary may be a former one, and cannot say that a lease is lost.
       expect(locks.renew('unknown', token, '1m')).rejects.toMatchObject({
         ...error,
-        message: text,
+        message: reason,
       }),
       // The primary alone has removed it.
       expect(lease.release()).resolves.toBe('released'),

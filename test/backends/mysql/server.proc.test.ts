@@ -330,11 +330,11 @@ describe.skipIf(isMissing)('mysql', () => {
       args: (...serverArgs) => [...MARIADB.args(...serverArgs), ...settings],
     })
     closeAfterTest(filtered.server)
-    const text = expect.stringContaining('binlog_do_db') as string
+    const reason = expect.stringContaining('binlog_do_db') as string
     expect(await connectLocks(filtered.url).diagnose()).toContainEqual({
       severity: 'error',
       check: 'replication',
-      message: text,
+      message: reason,
     })
     expect(await connectLocks(filtered.url).run('single server', () => 'ran')).toBe('ran')
   })
@@ -506,17 +506,17 @@ describe.skipIf(DatabaseServer.isMissing(GALERA))(
     }
 
     async function expectRefusal(getUrl: string, setting: string): Promise<void> {
-      const text = expect.stringContaining(setting) as string
+      const reason = expect.stringContaining(setting) as string
       const locks = connectLocks(getUrl)
       for (const name of ['first', 'second'])
         await expect(locks.acquire(name)).rejects.toMatchObject({
           code: 'INVALID_CONFIG',
-          message: text,
+          message: reason,
         })
       expect(await connectLocks(getUrl).diagnose()).toContainEqual({
         severity: 'error',
         check: 'setup',
-        message: text,
+        message: reason,
       })
     }
 

@@ -260,8 +260,8 @@ describe.skipIf(isMissing)('a URL', () => {
   })
 
   test('with channel_binding=require rejects an untrusted certificate', async () => {
-    const secured = 'postgres://secured:a%40b@127.0.0.1:TLS/postgres?sslmode=require'
-    expect(await probe(createUrlOpener(expandUrl(`${secured}&channel_binding=require`)))).toBe(
+    const securedUrl = 'postgres://secured:a%40b@127.0.0.1:TLS/postgres?sslmode=require'
+    expect(await probe(createUrlOpener(expandUrl(`${securedUrl}&channel_binding=require`)))).toBe(
       'refused',
     )
   })

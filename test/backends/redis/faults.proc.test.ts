@@ -261,11 +261,11 @@ test('without permission for channels, releases work and waiters poll', async ()
   await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(2)
   expect(await first.release()).toBe('released')
   for (const waiter of waiting) expect(await (await waiter).release()).toBe('released')
-  const text = expect.stringContaining('&holdfast:*') as string
+  const reason = expect.stringContaining('&holdfast:*') as string
   expect(await locks.diagnose()).toContainEqual({
     severity: 'warning',
     check: 'messages',
-    message: text,
+    message: reason,
   })
 })
 

@@ -110,11 +110,11 @@ const OPTIONS = { ttl: '30s', wait: '60s' } as const
 /** Expects FIFO order among waiters, each of which hands over to a process of the other version. */
 async function expectFifoOrder(workers: readonly Worker[]): Promise<void> {
   const [first, ...others] = workers as [Worker, ...Worker[]]
-  const fencingTokens = [await first.evaluate((stage) => stage.acquire('turns'))]
+  const fencingTokens = [await first.evaluate((context) => context.acquire('turns'))]
   const order: number[] = []
   const grants: Promise<unknown>[] = []
   for (const [index, worker] of others.entries()) {
-    const grant = worker.evaluate((stage) => stage.acquire('turns'))
+    const grant = worker.evaluate((context) => context.acquire('turns'))
     grants.push(
       grant.then((fencingToken) => void (order.push(index), fencingTokens.push(fencingToken))),
     )
@@ -123,7 +123,7 @@ async function expectFifoOrder(workers: readonly Worker[]): Promise<void> {
     await expect.poll(countWaiters).toBe(index + 1)
   }
   for (const [index, worker] of workers.entries()) {
-    await worker.evaluate((stage) => stage.release('turns'))
+    await worker.evaluate((context) => context.release('turns'))
     await grants[index]
   }
   expect(order).toEqual([...others.keys()])
@@ -134,7 +134,7 @@ async function expectFifoOrder(workers: readonly Worker[]): Promise<void> {
  * Expects a force-released holder to lose its lease, and the lock of a killed holder to be freed.
  */
 async function expectLeaseLoss(holder: Worker, other: Worker): Promise<void> {
-  await holder.evaluate((stage) => stage.acquire('evicted'))
+  await holder.evaluate((context) => context.acquire('evicted'))
   await other.evaluate(async ({ locks }) =>
     locks.forceRelease('evicted', (await locks.inspect('evicted'))!.holders[0]!.fencingToken),
   )
@@ -144,11 +144,11 @@ async function expectLeaseLoss(holder: Worker, other: Worker): Promise<void> {
     return (signal.reason as { reason: string }).reason
   })
   expect(await reason).toBe('force-released')
-  const fencingToken = await holder.evaluate((stage) => stage.acquire('killed', { ttl: '3s' }))
-  const later = other.evaluate((stage) => stage.acquire('killed'))
+  const fencingToken = await holder.evaluate((context) => context.acquire('killed', { ttl: '3s' }))
+  const later = other.evaluate((context) => context.acquire('killed'))
   await holder.kill()
   expect(await later).toBeGreaterThan(fencingToken)
-  await other.evaluate((stage) => stage.release('killed'))
+  await other.evaluate((context) => context.release('killed'))
 }
 
 /** Runs a rolling deploy and a rollback. Only the lock protects the counter. */
@@ -159,11 +159,11 @@ async function runRollingDeploy(url: string, [older, newer]: Pair, count: number
   const start = async (root: string): Promise<() => Promise<void>> => {
     const worker = await startWorker(url, OPTIONS, { root })
     const work = worker.evaluate(
-      (stage, file) => stage.runCriticalSections({ name: 'counter', counterFile: file }),
+      (context, file) => context.runCriticalSections({ name: 'counter', counterFile: file }),
       counter,
     )
     return async () => {
-      await worker.evaluate((stage) => void (stage.shouldStop = true))
+      await worker.evaluate((context) => void (context.shouldStop = true))
       const sectionCount = await work
       sum += sectionCount
       await worker.kill()
@@ -270,8 +270,8 @@ describe.each(servers)('%s', (name, start) => {
       await startWorker(url, OPTIONS, { root: versionAfterNext }),
       await startWorker(url, OPTIONS),
     ]
-    await distant.evaluate((stage) => stage.acquire('far'))
-    await expect(current.evaluate((stage) => stage.tryAcquire('far'))).rejects.toMatchObject({
+    await distant.evaluate((context) => context.acquire('far'))
+    await expect(current.evaluate((context) => context.tryAcquire('far'))).rejects.toMatchObject({
       code: 'INCOMPATIBLE_VERSION',
       message: expect.stringMatching(
         /format (\d+), .* format (\d+)\. .* first install the last version that writes format \2/,
@@ -279,7 +279,7 @@ describe.each(servers)('%s', (name, start) => {
     })
     // The log of `file:` has one format for all locks.
     if (name === 'file') return
-    await current.evaluate((stage) => stage.acquire('near'))
+    await current.evaluate((context) => context.acquire('near'))
     const list = current.evaluate(async ({ locks }) => {
       const listed: [string, boolean][] = []
       for await (const info of locks.list()) listed.push([info.name, info.error === undefined])
@@ -363,7 +363,7 @@ test('if a version that is two formats away requests the lock of holdfast run, t
     .poll(() => current.evaluate(async ({ locks }) => (await locks.inspect('a'))?.holders.length))
     .toBe(1)
   const distant = await startWorker(server.url, OPTIONS, { root: versionAfterNext })
-  const grant = distant.evaluate((stage) => stage.acquire('a'))
+  const grant = distant.evaluate((context) => context.acquire('a'))
   await expect(command).rejects.toMatchObject({
     code: 79,
     stderr: expect.stringMatching(/in time \(.* has format \d/) as string,
@@ -373,12 +373,12 @@ test('if a version that is two formats away requests the lock of holdfast run, t
 
 /** `next` waits until `first` releases. */
 async function expectHandover(first: Worker, next: Worker): Promise<void> {
-  await first.evaluate((stage) => stage.acquire('a'))
-  const grant = next.evaluate((stage) => stage.acquire('a'))
+  await first.evaluate((context) => context.acquire('a'))
+  const grant = next.evaluate((context) => context.acquire('a'))
   await expect
     .poll(() => first.evaluate(async ({ locks }) => (await locks.inspect('a'))?.waiters.length))
     .toBe(1)
-  await first.evaluate((stage) => stage.release('a'))
+  await first.evaluate((context) => context.release('a'))
   await grant
 }
 
@@ -401,7 +401,7 @@ describe.skipIf(missing.has('postgres'))('the functions of PostgreSQL', () => {
     const later = await startWorker(postgresUrl(server.port, 'app'), OPTIONS, {
       root: versionAfterNext,
     })
-    await later.evaluate((stage) => stage.acquire('b'))
+    await later.evaluate((context) => context.acquire('b'))
   })
 
   test('without a grant for the new functions, the next version uses the old ones', async () => {

@@ -22,13 +22,13 @@ import { createTempDirectory } from '../../../helpers/workers.ts'
 
 /** Runs in a worker: each holder waits until the test has opened the newest segment. */
 export function waitForCollector(
-  stage: WorkerContext,
+  context: WorkerContext,
   { store, progressFile }: { store: string; progressFile: string },
 ): void {
   const { readFileSync, readdirSync } = process.getBuiltinModule('node:fs')
   const getNewestSegment = (): number =>
     Math.max(...readdirSync(store).map((name) => Number(/^log\.(\d+)$/.exec(name)?.[1] ?? 0)))
-  stage.onCriticalSection = async () => {
+  context.onCriticalSection = async () => {
     while (getNewestSegment() > Number(readFileSync(progressFile, 'utf8')))
       await new Promise((resolve) => void setTimeout(resolve, 1))
   }
