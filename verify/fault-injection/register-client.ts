@@ -1,4 +1,4 @@
-/** The client of the registers in `registers.ts`. */
+/** The client of the registers in `register-server.ts`. */
 import { once } from 'node:events'
 import type { Socket } from 'node:net'
 import { connect } from 'node:net'
