@@ -4,6 +4,7 @@
  * no extra command for auditing.
  */
 import { MAX_CAPACITY } from '../contract.ts'
+import { addMs } from '../runtime/instant.ts'
 import { inspectQueue } from './inspect.ts'
 import type { Client } from '../core/client.ts'
 import type { OwnerInfo } from '../core/request/owner-info.ts'
@@ -46,7 +47,7 @@ export function forceRelease(
   // this process exits.
   void releaser.release(
     { op: 'release', ref, retainMs: AUDIT_RETENTION_MS },
-    timing.clock.now() + AUDIT_RETENTION_MS,
+    addMs(timing.clock.now(), AUDIT_RETENTION_MS),
   )
   return dispatcher.send(
     { op: 'forceRelease', name: queue, fencingToken: Number(fencingToken) },

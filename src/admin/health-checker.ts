@@ -1,6 +1,7 @@
 /** Implements `Locks.checkHealth`. */
 import type { Client } from '../core/client.ts'
 import { BackendError, HoldfastError, UnavailableError } from '../errors.ts'
+import { msBetween } from '../runtime/instant.ts'
 import type { Duration } from '../util/duration.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 import { formatDuration } from '../util/format.ts'
@@ -61,7 +62,7 @@ export class HealthChecker {
         this.#pendingChecks.delete(finish)
         timer.cancel()
         allowExit()
-        const latencyMs = timing.timeouts.now() - startedAt
+        const latencyMs = msBetween(startedAt, timing.timeouts.now())
         resolve(error ? { ok: false, error } : { ok: true, latencyMs })
       }
       const timer = timing.timeouts.scheduleAfter(timeoutMs, () =>

@@ -7,6 +7,7 @@
  */
 import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import { MAX_CAPACITY } from '../contract.ts'
+import { addMs, nextMultiple } from '../runtime/instant.ts'
 import { inspectQueue, pollQueueSnapshots } from './inspect.ts'
 import type { Client } from '../core/client.ts'
 import type { Call } from '../core/transport/dispatcher.ts'
@@ -46,8 +47,8 @@ export function watchReleaseRequests({ dispatcher, timing }: Client, lease: Leas
   }
   // Poll at multiples of the interval, so that the polls of all leases share a batch.
   const schedulePoll = (): void => {
-    const round = Math.floor(timing.clock.now() / HOLDER_POLL_INTERVAL_MS) + 1
-    timing.leaseTimers.scheduleAt(round * HOLDER_POLL_INTERVAL_MS, poll)
+    const pollAt = nextMultiple(timing.clock.now(), HOLDER_POLL_INTERVAL_MS)
+    timing.leaseTimers.scheduleAt(pollAt, poll)
   }
   schedulePoll()
 }
@@ -123,7 +124,7 @@ export async function requestRelease(
     // and could otherwise miss it if `waitMs` is short.
     void client.releaser.release(
       { op: 'release', ref, retainMs: 2 * HOLDER_POLL_INTERVAL_MS },
-      clock.now() + ttlMs,
+      addMs(clock.now(), ttlMs),
     )
   }
 }

@@ -2,6 +2,7 @@
  * Reports what a slow acquisition is waiting for: as an event, or as a process warning if the event
  * has no subscriber. An uncontended lock never runs this code.
  */
+import { addMs, msBetween } from '../runtime/instant.ts'
 import type { TimerHandle } from '../runtime/timer-queue.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { findDeadlock } from './deadlock-detector.ts'
@@ -52,7 +53,8 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
     return isNew
   }
   const reportWait = async (): Promise<void> => {
-    if (wait.progress.deadline - client.timing.timeouts.now() < DEADLINE_MARGIN_MS) return
+    const remainingMs = msBetween(client.timing.timeouts.now(), wait.progress.deadline)
+    if (remainingMs < DEADLINE_MARGIN_MS) return
     const hasSubscribers = channels['holdfast:slow-acquire'].hasSubscribers
     const subject = describeServerDelay(client, wait) ?? name
     // Do not warn about a waiting election candidate, for which it is normal to wait for days.
@@ -93,7 +95,8 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
       )
   }
   const startReport = (): void => void wait.context.runInAsyncScope(reportAndReschedule)
-  let timer = client.timing.timeouts.scheduleAt(wait.startedAt + slowAcquireAfterMs, startReport)
+  const reportAt = addMs(wait.startedAt, slowAcquireAfterMs)
+  let timer = client.timing.timeouts.scheduleAt(reportAt, startReport)
   return {
     cancel() {
       isStopped = true

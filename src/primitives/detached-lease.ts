@@ -10,6 +10,7 @@ import type { WaitOptions } from '../core/request/options.ts'
 import { EXCLUSIVE_LOCK_TYPE, formatQueueName, resolveOptions } from '../core/request/options.ts'
 import { deriveOwnerToken } from '../core/request/owner-token.ts'
 import { ArgumentRangeError, ArgumentTypeError, LeaseLostError } from '../errors.ts'
+import { msBetween } from '../runtime/instant.ts'
 import type { Duration } from '../util/duration.ts'
 import { describeValue } from '../util/format.ts'
 import { withToJson } from '../util/json.ts'
@@ -124,7 +125,7 @@ export async function acquireDetached(
     prefix: defaults.prefix,
     token: `${fencingToken}.${heldLock.secret}`,
     fencingToken,
-    expiresAt: new Date(runtime.wallMs() + (heldLock.deadline - clock.now())),
+    expiresAt: new Date(runtime.wallMs() + msBetween(clock.now(), heldLock.deadline)),
   })
 }
 

@@ -31,6 +31,8 @@ import {
   UnavailableError,
 } from '../errors.ts'
 import { isHeldByEnclosingCode } from '../observability/deadlock-detector.ts'
+import type { TimeoutInstant } from '../runtime/instant.ts'
+import { addMs, msBetween } from '../runtime/instant.ts'
 import { waitForPendingSignals } from '../runtime/pending-signals.ts'
 import { realRuntime } from '../runtime/runtime.ts'
 import {
@@ -405,8 +407,7 @@ function describeInterruption(name: string, cause: string): string {
 
 /** When a call stops waiting for the lock or the server. */
 interface WaitLimit {
-  /** A reading of the timeout clock. */
-  readonly deadline: number
+  readonly deadline: TimeoutInstant
   readonly signal: AbortSignal | undefined
 }
 
@@ -463,10 +464,10 @@ export class JobCoordinator {
 
   async #claimOrSkip(signal: AbortSignal | undefined): Promise<JobClaim | JobSkip> {
     const { timeouts } = this.#client.timing
-    const limit = { signal, deadline: timeouts.now() + this.#request.waitMs }
+    const limit = { signal, deadline: addMs(timeouts.now(), this.#request.waitMs) }
     let check = await this.#checkPeriod(limit)
     while (!check.skip) {
-      const waitMs = Math.max(0, limit.deadline - timeouts.now())
+      const waitMs = Math.max(0, msBetween(timeouts.now(), limit.deadline))
       const lease = await this.#acquire({ ...this.#request, waitMs, signal }, check.period)
       if (lease) return this.#claimUnderLock(lease, limit)
       // Read the holder first. If its run ends in between, the second read finds the record.
@@ -574,7 +575,7 @@ export class JobCoordinator {
       } catch (cause) {
         const isNotReplicated = getErrorCode(cause) === 'NOT_REPLICATED'
         if (getErrorCode(cause) !== 'UNAVAILABLE' && !isNotReplicated) throw cause
-        const remainingMs = deadline - timing.timeouts.now()
+        const remainingMs = msBetween(timing.timeouts.now(), deadline)
         if (remainingMs <= 0 && (isTimeout(cause) || isNotReplicated)) throw cause
         const message = `"${name}": the server (${backend.kind}) cannot be reached: ${getErrorMessage(cause)}`
         if (remainingMs <= 0) throw new UnavailableError(name, message, { cause })
@@ -621,7 +622,7 @@ export class JobCoordinator {
     }
     const options = { priority: 'urgent', lockName: name } as const
     // A full server refuses the record but renews the lease, so its end is not a sufficient limit.
-    const giveUpAt = timing.clock.now() + lease.remainingMs
+    const giveUpAt = addMs(timing.clock.now(), lease.remainingMs)
     // The lease's last renewal may reset the connection, which must not hide the server's answer.
     let refusal: string | undefined
     for (let retryCount = 0; ; retryCount += 1) {
@@ -656,7 +657,7 @@ export class JobCoordinator {
     for (const { period } of records)
       void releaser.release(
         { op: 'release', ref: getRecordRef(this.#recordQueue, period), retainMs: 0 },
-        timing.clock.now() + limits.requestTimeoutMs,
+        addMs(timing.clock.now(), limits.requestTimeoutMs),
       )
   }
 

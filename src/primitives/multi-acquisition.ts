@@ -20,6 +20,8 @@ import type { Client } from '../core/client.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
 import { ForceReleasedError, LockHeldError, UnavailableError } from '../errors.ts'
+import type { TimeoutInstant } from '../runtime/instant.ts'
+import { addMs, earliest, msBetween } from '../runtime/instant.ts'
 import type { TimerHandle } from '../runtime/timer-queue.ts'
 import { onAbort } from '../util/abort.ts'
 import { acquireWithEnclosingLocks, tryTentatively } from './acquire-in-context.ts'
@@ -45,9 +47,9 @@ export class MultiAcquisition {
   readonly #client: Client
   /** The options that all names share. */
   readonly #options: ResolvedOptions
-  readonly #startedAt: number
-  /** When `wait` ends, on the timeout clock. */
-  readonly #deadline: number
+  readonly #startedAt: TimeoutInstant
+  /** When `wait` ends. */
+  readonly #deadline: TimeoutInstant
   /** Aborts if the caller does, if the client is closed, or if an acquired lease is lost. */
   readonly #cancellation = new AbortController()
   readonly #cleanups: (() => void)[] = []
@@ -64,13 +66,13 @@ export class MultiAcquisition {
 
   /**
    * @param requests - At least one, sorted by name.
-   * @param startedAt - The start of the call, on the timeout clock.
+   * @param startedAt - The start of the call.
    */
-  constructor(client: Client, requests: readonly ResolvedOptions[], startedAt: number) {
+  constructor(client: Client, requests: readonly ResolvedOptions[], startedAt: TimeoutInstant) {
     this.#client = client
     this.#options = requests[0]!
     this.#startedAt = startedAt
-    this.#deadline = startedAt + (this.#options.waitMs || Infinity)
+    this.#deadline = addMs(startedAt, this.#options.waitMs || Infinity)
     // `maxHold` is applied after the last grant, so that waiting does not count as holding time.
     const { signal } = this.#cancellation
     this.#pending = requests.map((request) => ({ ...request, maxHoldMs: Infinity, signal }))
@@ -142,17 +144,18 @@ export class MultiAcquisition {
     if (this.#pending.length === 0) return
     // Two racing batches can each get a part of their common names. The one that has lost the first
     // of them rolls back the others. Allow it one round trip to do so, or both tries would fail.
-    await this.#waitUntil(this.#now + (this.#now - sentAt))
+    const roundTripMs = msBetween(sentAt, this.#now)
+    await this.#waitUntil(addMs(this.#now, roundTripMs))
   }
 
   /** Acquires one pending name like a single lock, with its errors, events and retries. */
   async #acquireOne(index: number): Promise<void> {
     const request = this.#pending[index]!
-    const waitMs = request.waitMs === 0 ? 0 : this.#deadline - this.#now
+    const waitMs = request.waitMs === 0 ? 0 : msBetween(this.#now, this.#deadline)
     // If `wait` has run out, throw `WAIT_TIMEOUT` here. Requesting the next lock with no time left
     // would be a non-blocking attempt, which fails with `LOCK_HELD` instead.
     if (request.waitMs > 0 && waitMs <= 0)
-      this.#fail(request, chooseError(request, { waitedMs: this.#now - this.#startedAt }))
+      this.#fail(request, chooseError(request, { waitedMs: this.#waitedMs }))
     this.#keep(await acquireWithEnclosingLocks(this.#client, { ...request, waitMs }, this.#leases))
     this.#pending.splice(index, 1)
   }
@@ -176,7 +179,7 @@ export class MultiAcquisition {
         )
         if (batch.signal.aborted) return void this.#rollbacks.push(lease.release())
         granted[index] = lease
-        stallMs ??= Math.max(MIN_STALL_MS, 2 * (this.#now - sentAt))
+        stallMs ??= Math.max(MIN_STALL_MS, 2 * msBetween(sentAt, this.#now))
         stallTimer?.cancel()
         stallTimer = this.#client.timing.timeouts.scheduleAfter(stallMs, () => batch.abort())
       })
@@ -224,7 +227,10 @@ export class MultiAcquisition {
     let timeout: { readonly request: ResolvedOptions; readonly error: unknown } | undefined
     const sends = requests.map((request, index) =>
       send(request, index).catch((error: unknown) => {
-        if (error instanceof UnavailableError && this.#now - sentAt >= limits.requestTimeoutMs)
+        if (
+          error instanceof UnavailableError &&
+          msBetween(sentAt, this.#now) >= limits.requestTimeoutMs
+        )
           timeout ??= { request, error }
       }),
     )
@@ -239,11 +245,11 @@ export class MultiAcquisition {
    */
   async #renewEarlierLeases(): Promise<void> {
     const { timing, limits } = this.#client
-    const freshSince = timing.clock.now() - this.#options.ttlMs * MAX_USED_TTL_SHARE
+    const freshSince = addMs(timing.clock.now(), -this.#options.ttlMs * MAX_USED_TTL_SHARE)
     const aged = this.#leases.slice(0, -1).filter(({ heldLock }) => heldLock.renewedAt < freshSince)
     if (aged.length > 0)
       await this.#waitUntil(
-        Math.min(this.#deadline, this.#now + limits.requestTimeoutMs),
+        earliest(this.#deadline, addMs(this.#now, limits.requestTimeoutMs)),
         Promise.allSettled(aged.map((lease) => lease.renew())),
       )
     this.#cancellation.signal.throwIfAborted()
@@ -257,21 +263,25 @@ export class MultiAcquisition {
   }
 
   #fail(request: ResolvedOptions, error: unknown): never {
-    emitAcquireFailed(request, this.#now - this.#startedAt, error)
+    emitAcquireFailed(request, this.#waitedMs, error)
     throw error
   }
 
-  /** Waits until `time` on the timeout clock, until `work` resolves, or until a cancellation. */
-  async #waitUntil(time: number, work?: Promise<unknown>): Promise<void> {
+  /** Waits until `time`, until `work` resolves, or until a cancellation. */
+  async #waitUntil(time: TimeoutInstant, work?: Promise<unknown>): Promise<void> {
     const { signal } = this.#cancellation
     if (signal.aborted) return
-    await this.#client.timing.sleep(time - this.#now, (wake) => {
+    await this.#client.timing.sleep(msBetween(this.#now, time), (wake) => {
       this.#cleanups.push(onAbort(signal, wake))
       void work?.then(wake)
     })
   }
 
-  get #now(): number {
+  get #waitedMs(): number {
+    return msBetween(this.#startedAt, this.#now)
+  }
+
+  get #now(): TimeoutInstant {
     return this.#client.timing.timeouts.now()
   }
 }

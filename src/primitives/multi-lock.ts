@@ -1,4 +1,5 @@
 /** Locks on several names, which are acquired all or nothing. See `multi-acquisition.ts`. */
+import { msBetween } from '../runtime/instant.ts'
 import type { Duration } from '../util/duration.ts'
 import type { LeaseLostError } from '../errors.ts'
 import { ArgumentTypeError } from '../errors.ts'
@@ -61,7 +62,7 @@ async function acquireSorted(
   const startedAt = timeouts.now()
   for (;;) {
     const leases = await new MultiAcquisition(client, requests, startedAt).run()
-    if (leases) return new MultiLeaseHandle(leases, prefix, timeouts.now() - startedAt)
+    if (leases) return new MultiLeaseHandle(leases, prefix, msBetween(startedAt, timeouts.now()))
   }
 }
 

@@ -9,6 +9,8 @@
  * - If the wall clock is set forward, leases expire early, which is safe.
  * - If it is set back, nothing is subtracted, and a later suspend is still counted.
  */
+import type { LeaseInstant } from './instant.ts'
+import { toInstant } from './instant.ts'
 import type { Clocks } from './runtime.ts'
 
 /**
@@ -51,25 +53,25 @@ export class LeaseClock {
   }
 
   /** Converts a monotonic time to this clock's scale, assuming no further wall clock jumps. */
-  fromMonotonic(monotonicMs: number): number {
+  fromMonotonic(monotonicMs: number): LeaseInstant {
     this.now()
-    return monotonicMs + this.#totalJumpMs
+    return toInstant(monotonicMs + this.#totalJumpMs)
   }
 
-  /** Returns non-decreasing milliseconds, comparable only with other readings of this clock. */
-  now(): number {
+  /** Returns the current time, which never decreases. */
+  now(): LeaseInstant {
     const monotonicMs = this.#clocks.monotonicMs()
     const jumpMs = this.#clocks.wallMs() - monotonicMs - this.#wallOffsetMs
     return Math.abs(jumpMs) > JUMP_TOLERANCE_MS
       ? this.#handleJump()
-      : monotonicMs + this.#totalJumpMs
+      : toInstant(monotonicMs + this.#totalJumpMs)
   }
 
   /**
    * Reads both clocks again, because a process pause between two readings looks like a jump, and
    * would be counted twice. Returns the current time.
    */
-  #handleJump(): number {
+  #handleJump(): LeaseInstant {
     const monotonicMs = this.#clocks.monotonicMs()
     const jumpMs = this.#clocks.wallMs() - monotonicMs - this.#wallOffsetMs
     if (Math.abs(jumpMs) > JUMP_TOLERANCE_MS) {
@@ -79,6 +81,6 @@ export class LeaseClock {
         this.#jumpListener()
       }
     }
-    return monotonicMs + this.#totalJumpMs
+    return toInstant(monotonicMs + this.#totalJumpMs)
   }
 }

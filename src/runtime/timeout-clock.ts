@@ -6,6 +6,8 @@
  * blamed. Wall clock changes do not count either. Leases use `LeaseClock` instead, because they
  * also expire while the process is paused.
  */
+import type { TimeoutInstant } from './instant.ts'
+import { msBetween, NEVER, toInstant } from './instant.ts'
 import { TimerQueue } from './timer-queue.ts'
 import type { Runtime } from './runtime.ts'
 
@@ -16,7 +18,7 @@ import type { Runtime } from './runtime.ts'
 const STALL_THRESHOLD_MS = 1000
 
 /** A timer queue whose deadlines exclude the time during which the process was stalled. */
-export class StallAwareTimerQueue extends TimerQueue {
+export class StallAwareTimerQueue extends TimerQueue<'timeout'> {
   constructor(runtime: Runtime) {
     super(runtime, new TimeoutClock(runtime))
   }
@@ -29,26 +31,31 @@ export class StallAwareTimerQueue extends TimerQueue {
 class TimeoutClock {
   readonly #runtime: Runtime
   #totalStalledMs = 0
-  #timerDueAt = Infinity
+  #timerDueAt: TimeoutInstant = NEVER
 
   constructor(runtime: Runtime) {
     this.#runtime = runtime
   }
 
-  now(): number {
-    const now = this.#runtime.monotonicMs() - this.#totalStalledMs
-    return now - this.#timerDueAt > STALL_THRESHOLD_MS ? this.#timerDueAt : now
+  now(): TimeoutInstant {
+    const now = this.#readUncapped()
+    return msBetween(this.#timerDueAt, now) > STALL_THRESHOLD_MS ? this.#timerDueAt : now
   }
 
-  onTimerSet(at: number): void {
+  onTimerSet(at: TimeoutInstant): void {
     this.#timerDueAt = at
   }
 
   /** Records that the timer has fired, and returns how late it was, in milliseconds. */
   onTimerFired(): number {
-    const lateMs = this.#runtime.monotonicMs() - this.#totalStalledMs - this.#timerDueAt
+    const lateMs = msBetween(this.#timerDueAt, this.#readUncapped())
     if (lateMs > STALL_THRESHOLD_MS) this.#totalStalledMs += lateMs
-    this.#timerDueAt = Infinity
+    this.#timerDueAt = NEVER
     return lateMs
+  }
+
+  /** Returns the time without the past stalls, but including the current one. */
+  #readUncapped(): TimeoutInstant {
+    return toInstant(this.#runtime.monotonicMs() - this.#totalStalledMs)
   }
 }

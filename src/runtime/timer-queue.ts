@@ -6,6 +6,8 @@
  * delayed.
  */
 import { Heap } from '../util/heap.ts'
+import type { Instant } from './instant.ts'
+import { addMs, earliest, latest, msBetween, NEVER } from './instant.ts'
 import { MAX_SLEEP_MS } from './lease-clock.ts'
 import type { Runtime, Timer } from './runtime.ts'
 
@@ -15,15 +17,15 @@ const STALL_THRESHOLD_MS = 50
 const STALL_GRACE_MS = 50
 
 /** The clock against which a timer queue measures its deadlines. */
-interface TimerQueueClock {
-  now(): number
+interface TimerQueueClock<Clock> {
+  now(): Instant<Clock>
   /** Registers a listener for forward jumps. Only for clocks that can jump. */
   onJump?(listener: () => void): void
   /**
    * Tells the clock when the queue's timer is due, so that it can detect a stall when the timer is
    * overdue. Only for clocks that exclude stalls.
    */
-  onTimerSet?(at: number): void
+  onTimerSet?(at: Instant<Clock>): void
   /** Reports that the timer has fired, and returns how late it was. Paired with `onTimerSet`. */
   onTimerFired?(): number
 }
@@ -33,31 +35,31 @@ export interface TimerHandle {
   cancel(): void
 }
 
-export class TimerQueue {
+export class TimerQueue<Clock> {
   readonly #runtime: Runtime
-  readonly #clock: TimerQueueClock
-  readonly #callbacks = new Heap<() => void>()
+  readonly #clock: TimerQueueClock<Clock>
+  readonly #callbacks = new Heap<() => void, Instant<Clock>>()
   #timer: Timer | undefined
-  #timerDueAt = Infinity
+  #timerDueAt: Instant<Clock> = NEVER
   #isInStallGrace = false
 
-  constructor(runtime: Runtime, clock: TimerQueueClock) {
+  constructor(runtime: Runtime, clock: TimerQueueClock<Clock>) {
     this.#runtime = runtime
     this.#clock = clock
     clock.onJump?.(() => this.#rearm())
   }
 
-  now(): number {
+  now(): Instant<Clock> {
     this.replaceUnreliableTimer()
     return this.#clock.now()
   }
 
   scheduleAfter(ms: number, callback: () => void): TimerHandle {
-    return this.scheduleAt(this.now() + ms, callback)
+    return this.scheduleAt(addMs(this.now(), ms), callback)
   }
 
   /** Calls `callback` once, as soon as the clock has reached `at`. */
-  scheduleAt(at: number, callback: () => void): TimerHandle {
+  scheduleAt(at: Instant<Clock>, callback: () => void): TimerHandle {
     this.replaceUnreliableTimer()
     const node = this.#callbacks.push(callback, at)
     this.#arm(at)
@@ -69,38 +71,38 @@ export class TimerQueue {
     if (!this.#timer?.mayBeDiscarded?.()) return
     this.#timer.cancel()
     this.#timer = undefined
-    this.#timerDueAt = Infinity
-    this.#clock.onTimerSet?.(Infinity)
-    this.#arm(this.#callbacks.first?.key ?? Infinity)
+    this.#timerDueAt = NEVER
+    this.#clock.onTimerSet?.(NEVER)
+    this.#arm(this.#callbacks.first?.key ?? NEVER)
   }
 
-  #arm(at: number): void {
+  #arm(at: Instant<Clock>): void {
     if (at >= this.#timerDueAt) return
     const now = this.#clock.now()
     this.#timer?.cancel()
     // Never set the due time in the past: `TimeoutClock` reads as the due time while the timer is
     // long overdue, so it would run backwards.
-    this.#timerDueAt = Math.min(Math.max(at, now), now + MAX_SLEEP_MS)
+    this.#timerDueAt = earliest(latest(at, now), addMs(now, MAX_SLEEP_MS))
     this.#clock.onTimerSet?.(this.#timerDueAt)
-    this.#timer = this.#runtime.after(this.#timerDueAt - now, () => this.#onTimer())
+    this.#timer = this.#runtime.after(msBetween(now, this.#timerDueAt), () => this.#onTimer())
   }
 
   /** Restarts the timer, which a wall clock jump or a system suspend has made late. */
   #rearm(): void {
     const at = this.#timerDueAt
     if (!this.#timer) return
-    this.#timerDueAt = Infinity
+    this.#timerDueAt = NEVER
     this.#arm(at)
   }
 
   #onTimer(): void {
     this.#timer = undefined
-    this.#timerDueAt = Infinity
+    this.#timerDueAt = NEVER
     const hasStalled =
       (this.#clock.onTimerFired?.() ?? 0) > STALL_THRESHOLD_MS && !this.#isInStallGrace
     this.#isInStallGrace = hasStalled
     const now = this.#clock.now()
-    if (hasStalled) return this.#arm(now + STALL_GRACE_MS)
+    if (hasStalled) return this.#arm(addMs(now, STALL_GRACE_MS))
     const callbacks = this.#callbacks
     // A deadline that a callback adds for the current instant waits for the next timer. Otherwise,
     // a chain of such callbacks would block the event loop.
@@ -112,6 +114,6 @@ export class TimerQueue {
       node = callbacks.first
     }
     callbacks.remove(endOfRound)
-    this.#arm(callbacks.first?.key ?? Infinity)
+    this.#arm(callbacks.first?.key ?? NEVER)
   }
 }

@@ -1,15 +1,16 @@
+import type { TimeoutInstant } from './instant.ts'
+import { addMs } from './instant.ts'
 import { LeaseClock, selectLeaseClocks } from './lease-clock.ts'
 import type { Runtime } from './runtime.ts'
 import { StallAwareTimerQueue } from './timeout-clock.ts'
 import { TimerQueue } from './timer-queue.ts'
 
-/** The clocks and timers of one client. Readings of its two clocks are not comparable. */
+/** The clocks and timers of one client. */
 export class Timing {
   readonly runtime: Runtime
   /** The clock for leases, which keeps running while the process is paused. */
   readonly clock: LeaseClock
-  /** Deadlines on `clock`. */
-  readonly leaseTimers: TimerQueue
+  readonly leaseTimers: TimerQueue<'lease'>
   /** The clock and timers for timeouts, which exclude pauses of the process. */
   readonly timeouts: StallAwareTimerQueue
 
@@ -28,11 +29,15 @@ export class Timing {
    * @param keepsAlive - Whether the sleep keeps the process alive.
    */
   sleep(ms: number, onStart?: (wake: () => void) => void, keepsAlive = true): Promise<void> {
-    return this.sleepUntil(this.timeouts.now() + ms, onStart, keepsAlive)
+    return this.sleepUntil(addMs(this.timeouts.now(), ms), onStart, keepsAlive)
   }
 
-  /** Like `sleep`, until a reading of the timeout clock. Sleeps with equal ends resolve in order. */
-  sleepUntil(time: number, onStart?: (wake: () => void) => void, keepsAlive = true): Promise<void> {
+  /** Like `sleep`, until `time`. Sleeps with equal ends resolve in order. */
+  sleepUntil(
+    time: TimeoutInstant,
+    onStart?: (wake: () => void) => void,
+    keepsAlive = true,
+  ): Promise<void> {
     return new Promise((resolve) => {
       const allowExit = keepsAlive ? this.runtime.stayAlive() : undefined
       const wake = (): void => {

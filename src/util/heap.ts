@@ -1,7 +1,7 @@
 /** A value in a {@link Heap}. Pass it to `remove` to take the value out early. */
-export interface HeapNode<T> {
+export interface HeapNode<T, Key = number> {
   readonly value: T
-  readonly key: number
+  readonly key: Key
   /** The insertion order, which breaks ties between equal keys. */
   readonly sequence: number
   /** The position in the heap's array, or -1 after removal. */
@@ -10,10 +10,10 @@ export interface HeapNode<T> {
 
 /**
  * A binary min-heap in which any node can be removed in O(log n). Values with equal keys leave in
- * insertion order, so a heap with a constant key is a FIFO queue.
+ * insertion order, so a heap with a constant key is a FIFO queue. Keys are compared with `<`.
  */
-export class Heap<T> {
-  readonly #nodes: HeapNode<T>[] = []
+export class Heap<T, Key = number> {
+  readonly #nodes: HeapNode<T, Key>[] = []
   #nextSequence = 0
 
   get size(): number {
@@ -21,18 +21,18 @@ export class Heap<T> {
   }
 
   /** The node with the smallest key. */
-  get first(): HeapNode<T> | undefined {
+  get first(): HeapNode<T, Key> | undefined {
     return this.#nodes[0]
   }
 
-  push(value: T, key = 0): HeapNode<T> {
+  push(value: T, key: Key): HeapNode<T, Key> {
     const node = { value, key, sequence: this.#nextSequence++, index: -1 }
     this.#settle(node, this.#nodes.length)
     return node
   }
 
   /** Removes a node. Has no effect if it was already removed. */
-  remove(node: HeapNode<T> | undefined): void {
+  remove(node: HeapNode<T, Key> | undefined): void {
     if (!node || node.index < 0) return
     const last = this.#nodes.pop()
     if (last && last !== node) this.#settle(last, node.index)
@@ -40,7 +40,7 @@ export class Heap<T> {
   }
 
   /** Places `node` into the gap at `index`, and moves it up or down to restore the heap order. */
-  #settle(node: HeapNode<T>, index: number): void {
+  #settle(node: HeapNode<T, Key>, index: number): void {
     const nodes = this.#nodes
     while (index > 0) {
       const parent = nodes[(index - 1) >> 1]
@@ -58,7 +58,7 @@ export class Heap<T> {
   }
 
   /** Moves a node to `index`, and returns its previous position. */
-  #move(node: HeapNode<T>, index: number): number {
+  #move(node: HeapNode<T, Key>, index: number): number {
     const previous = node.index
     node.index = index
     this.#nodes[index] = node
@@ -66,6 +66,6 @@ export class Heap<T> {
   }
 }
 
-function precedes(one: HeapNode<unknown>, other: HeapNode<unknown>): boolean {
+function precedes<Key>(one: HeapNode<unknown, Key>, other: HeapNode<unknown, Key>): boolean {
   return one.key === other.key ? one.sequence < other.sequence : one.key < other.key
 }

@@ -1,5 +1,7 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
+import type { LeaseInstant } from '../../src/runtime/instant.ts'
+import { addMs, msBetween, toInstant } from '../../src/runtime/instant.ts'
 import { TimerQueue } from '../../src/runtime/timer-queue.ts'
 import { LeaseClock } from '../../src/runtime/lease-clock.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
@@ -31,9 +33,9 @@ test('elapsed time never decreases, and is never less than that of the monotonic
         }
         if (kind === 'jump') runtime.shiftWallClock(ms)
         const now = clock.now()
-        const lowerBound = kind === 'sleep' && ms > 20 ? previous + ms - 20 : previous
-        expect(now).toBeGreaterThanOrEqual(lowerBound)
-        expect(now - from).toBeGreaterThanOrEqual(runtime.monotonicMs() - monotonicFrom)
+        const lowerBound = kind === 'sleep' && ms > 20 ? addMs(previous, ms - 20) : previous
+        expect(msBetween(lowerBound, now)).toBeGreaterThanOrEqual(0)
+        expect(msBetween(from, now)).toBeGreaterThanOrEqual(runtime.monotonicMs() - monotonicFrom)
         previous = now
       }
     }),
@@ -61,10 +63,10 @@ test('the wall clock counts when it jumps ahead by more than it is ever slewed, 
   const clock = new LeaseClock(runtime)
   let jumpCount = 0
   clock.onJump(() => (jumpCount += 1))
-  const from = runtime.monotonicMs()
+  const from: LeaseInstant = toInstant(runtime.monotonicMs())
   const readAfterJump = (jumpMs: number): number => {
     runtime.shiftWallClock(jumpMs)
-    return clock.now() - from
+    return msBetween(from, clock.now())
   }
   expect(readAfterJump(100)).toBe(100)
   expect(readAfterJump(10)).toBe(100)
@@ -79,7 +81,9 @@ test('timers fire in order, after any sequence of scheduling and cancellation', 
   const { time, timers, startedAt } = setUp()
   const fired: number[] = []
   const delaysMs = Array.from({ length: 2000 }, (_, index) => (index * 7919) % 2000)
-  const scheduled = delaysMs.map((ms) => timers.scheduleAt(startedAt + ms, () => fired.push(ms)))
+  const scheduled = delaysMs.map((ms) =>
+    timers.scheduleAt(addMs(startedAt, ms), () => fired.push(ms)),
+  )
   for (const [index, timer] of scheduled.entries()) if (index % 10 > 0) timer.cancel()
   await time.advance(3000)
   const expected = delaysMs.filter((_, index) => index % 10 === 0).sort((a, b) => a - b)
@@ -89,7 +93,7 @@ test('timers fire in order, after any sequence of scheduling and cancellation', 
 test('a timer fires on time after a system suspend that no timer has detected', async () => {
   const { time, runtime, clock, timers, startedAt } = setUp()
   let firedAt = 0
-  timers.scheduleAt(startedAt + 30_000, () => (firedAt = clock.now() - startedAt))
+  timers.scheduleAt(addMs(startedAt, 30_000), () => (firedAt = msBetween(startedAt, clock.now())))
   await time.advance(100)
   runtime.suspend(60_000)
   await time.advance(61_100)
@@ -101,7 +105,7 @@ test('a timer fires on time after a system suspend that no timer has detected', 
 test('a timer fires on time after a wall clock jump that any reading has detected', async () => {
   const { time, runtime, clock, timers, startedAt } = setUp()
   let firedAt = Infinity
-  timers.scheduleAt(startedAt + 100, () => (firedAt = time.now))
+  timers.scheduleAt(addMs(startedAt, 100), () => (firedAt = time.now))
   await time.advance(20)
   runtime.shiftWallClock(50)
   clock.now()
@@ -112,12 +116,12 @@ test('a timer fires on time after a wall clock jump that any reading has detecte
 test('a callback can schedule and cancel other timers', async () => {
   const { time, timers, startedAt } = setUp()
   const fired: string[] = []
-  const cancelled = timers.scheduleAt(startedAt + 20, () => fired.push('cancelled'))
-  timers.scheduleAt(startedAt + 10, () => {
+  const cancelled = timers.scheduleAt(addMs(startedAt, 20), () => fired.push('cancelled'))
+  timers.scheduleAt(addMs(startedAt, 10), () => {
     fired.push('first')
     cancelled.cancel()
     cancelled.cancel()
-    timers.scheduleAt(startedAt + 15, () => fired.push('second'))
+    timers.scheduleAt(addMs(startedAt, 15), () => fired.push('second'))
   })
   await time.advance(100)
   expect(fired).toEqual(['first', 'second'])
@@ -132,9 +136,9 @@ test('a converted monotonic reading excludes earlier suspends, and includes late
   sleep(3_600_000)
   const untilMs = runtime.monotonicMs() + 1000
   const until = clock.fromMonotonic(untilMs)
-  expect(until - clock.now()).toBeCloseTo(1000, 0)
+  expect(msBetween(clock.now(), until)).toBeCloseTo(1000, 0)
   time.block(400)
-  expect(until - clock.now()).toBeCloseTo(600, 0)
+  expect(msBetween(clock.now(), until)).toBeCloseTo(600, 0)
   sleep(10_000)
-  expect(until - clock.now()).toBeLessThan(0)
+  expect(msBetween(clock.now(), until)).toBeLessThan(0)
 })

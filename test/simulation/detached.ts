@@ -148,8 +148,8 @@ export const detachedMutants: readonly Mutant[] = [
     patches: [
       {
         file: 'core/lease/releaser.ts',
-        find: 'Infinity)\n      return existed',
-        replace: 'Infinity)\n      return true',
+        find: 'NEVER)\n      return existed',
+        replace: 'NEVER)\n      return true',
       },
     ],
     maxSeeds: 50,

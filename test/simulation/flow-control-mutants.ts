@@ -12,7 +12,7 @@ export const flowControlMutants: readonly Mutant[] = [
     patches: [
       {
         file: LOCAL_QUEUE,
-        find: 'fifo.push({ waiter, onAdmitted })',
+        find: 'fifo.push({ waiter, onAdmitted }, 0)',
         replace: 'fifo.push({ waiter, onAdmitted }, -nodes.size)',
       },
     ],
@@ -129,8 +129,8 @@ export const flowControlMutants: readonly Mutant[] = [
     patches: [
       {
         file: DISPATCHER,
-        find: 'push(call, call.handler.deadline)',
-        replace: 'push(call, call.handler.deadline ?? -call.record.submittedAt)',
+        find: 'const { deadline = DISTANT_PAST } = call.handler',
+        replace: 'const { deadline = -call.record.submittedAt } = call.handler',
       },
     ],
     maxSeeds: 600,
@@ -154,7 +154,7 @@ export const flowControlMutants: readonly Mutant[] = [
     patches: [
       {
         file: 'core/transport/server-health.ts',
-        find: 'Math.max(call.submittedAt, this.#progressAt)',
+        find: 'latest(call.submittedAt, this.#progressAt)',
         replace: 'call.submittedAt',
       },
     ],

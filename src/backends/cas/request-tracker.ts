@@ -57,7 +57,7 @@ export function withReplyTimeout<T>(
   timeouts: StallAwareTimerQueue,
 ): Promise<T> {
   return new Promise((resolve, reject) => {
-    const timer = timeouts.scheduleAt(timeouts.now() + timeoutMs, () =>
+    const timer = timeouts.scheduleAfter(timeoutMs, () =>
       reject(new Error(`no reply within ${timeoutMs} ms`)),
     )
     void work.then(resolve, reject).finally(() => timer.cancel())

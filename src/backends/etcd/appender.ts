@@ -15,6 +15,8 @@
  * fencing token.
  */
 import type { AcquireResult, LockRequest, RejectedResult, RenewResult } from '../../contract.ts'
+import type { LeaseInstant } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, msBetween } from '../../runtime/instant.ts'
 import type { LeaseClock } from '../../runtime/lease-clock.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import { hasNoKeyAfter, isAbsent } from './conditions.ts'
@@ -78,7 +80,7 @@ interface PendingAcquire {
   readonly request: LockRequest
   /** Numbers the acquires of one name in call order, from 1. */
   readonly sequence: number
-  readonly startedAt: number
+  readonly startedAt: LeaseInstant
   conflictCount: number
   readonly resolve: (result: AcquireResult | Promise<AcquireResult>) => void
   readonly reject: (error: unknown) => void
@@ -111,7 +113,7 @@ export class QueueAppender {
    */
   #knownRequests = new Map<number, StoredRequest>()
   #knownRevision = 0
-  #knownUntil = 0
+  #knownUntil: LeaseInstant = DISTANT_PAST
   /** The last acquire that was pending when an earlier one reached `MAX_CONFLICTS`. */
   #lastStarvedSequence = 0
   #maxGroupSize = MAX_GROUP_SIZE
@@ -221,7 +223,7 @@ export class QueueAppender {
   #recordRead({ requests, revision }: EtcdQueue, sequence: number): void {
     this.#knownRequests = new Map(requests.map((stored) => [stored.fencingToken, stored]))
     this.#knownRevision = revision
-    this.#knownUntil = this.#dependencies.clock.now() + KNOWN_QUEUE_TTL_MS
+    this.#knownUntil = addMs(this.#dependencies.clock.now(), KNOWN_QUEUE_TTL_MS)
     this.#sequenceAtRead = sequence
   }
 
@@ -299,7 +301,7 @@ export class QueueAppender {
     if (outcome.type !== 'appended') return this.#handleFailure(prepared, outcome, sequence)
     // etcd has verified that the queue has no other keys, so the known state is complete again.
     this.#knownRevision = outcome.requests[0]!.createRevision
-    this.#knownUntil = this.#dependencies.clock.now() + KNOWN_QUEUE_TTL_MS
+    this.#knownUntil = addMs(this.#dependencies.clock.now(), KNOWN_QUEUE_TTL_MS)
     for (const [index, stored] of outcome.requests.entries()) this.#grant(prepared[index]!, stored)
   }
 
@@ -497,7 +499,7 @@ function getWaiterTtlMs({ claimTimeoutMs, waiterTtlMs }: LockRequest): number {
 
 /** Returns the guaranteed lifetime of a new request, measured from the start of its acquire. */
 function getTtlMs({ acquire, lease, record }: PreparedAcquire): number {
-  return Math.min(record.leaseTtlMs, lease.validUntil - acquire.startedAt)
+  return Math.min(record.leaseTtlMs, msBetween(acquire.startedAt, lease.validUntil))
 }
 
 function getTotalWeight(requests: readonly StoredRequest[]): number {

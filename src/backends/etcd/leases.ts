@@ -7,6 +7,8 @@
  * A lease that can enter the pool is never revoked. If a bug gave it to two requests, a keep-alive
  * for one would only delay the expiry of the other, whereas a revocation would free its lock.
  */
+import type { LeaseInstant } from '../../runtime/instant.ts'
+import { addMs, latest, msBetween } from '../../runtime/instant.ts'
 import type { LeaseClock } from '../../runtime/lease-clock.ts'
 import type { EtcdClient } from './client.ts'
 import { EtcdError, GRPC_STATUS } from './errors.ts'
@@ -36,10 +38,10 @@ export interface EtcdLease {
   /** The TTL that etcd granted, which may be longer than requested. */
   readonly ttlMs: number
   /**
-   * A lower bound for the lease's expiry, on the lease clock. Measured from when the last
-   * acknowledged grant or keep-alive was sent.
+   * A lower bound for the lease's expiry. Measured from when the last acknowledged grant or
+   * keep-alive was sent.
    */
-  validUntil: number
+  validUntil: LeaseInstant
   /** Set by `grantUnpooled`. */
   readonly isUnpooled?: true
 }
@@ -76,7 +78,7 @@ export class EtcdLeases {
   async takePooledOrGrant(ttlMs: number): Promise<EtcdLease> {
     const pooled = this.#pool.get(toSeconds(ttlMs))
     for (let lease = pooled?.pop(); lease; lease = pooled?.pop()) {
-      const remainingMs = lease.validUntil - this.#clock.now()
+      const remainingMs = msBetween(this.#clock.now(), lease.validUntil)
       if (remainingMs >= MIN_REUSE_TTL_FRACTION * lease.ttlMs) return lease
       const result = remainingMs > 0 ? await this.keepAlive(lease) : 'expired'
       if (result === 'renewed') return lease
@@ -90,7 +92,8 @@ export class EtcdLeases {
     const seconds = toSeconds(ttlMs)
     const sentAt = this.#clock.now()
     const { id, ttl } = await this.#client.call('LeaseGrant', { ttl: seconds })
-    return { id, requestedTtlSeconds: seconds, ttlMs: ttl * 1000, validUntil: sentAt + ttl * 1000 }
+    const validUntil = addMs(sentAt, ttl * 1000)
+    return { id, requestedTtlSeconds: seconds, ttlMs: ttl * 1000, validUntil }
   }
 
   /**
@@ -135,7 +138,7 @@ export class EtcdLeases {
       id: stored.lease,
       requestedTtlSeconds: 0,
       ttlMs: stored.record.leaseTtlMs,
-      validUntil: now + (await this.readRemainingMs(stored)),
+      validUntil: addMs(now, await this.readRemainingMs(stored)),
     }
   }
 
@@ -184,7 +187,7 @@ export class EtcdLeases {
     try {
       const { ttl } = (await batch.responses)[index]!
       if (ttl <= 0) return 'expired'
-      lease.validUntil = Math.max(lease.validUntil, sentAt + ttl * 1000)
+      lease.validUntil = latest(lease.validUntil, addMs(sentAt, ttl * 1000))
       return 'renewed'
     } catch (error) {
       if (error instanceof EtcdError && error.grpcCode === GRPC_STATUS.canceled)

@@ -1,4 +1,5 @@
 import type { HeldResult, WaitingResult } from '../../contract.ts'
+import type { LeaseInstant } from '../../runtime/instant.ts'
 import type { EtcdLease } from './leases.ts'
 import type { WatchedRequest } from './notifications.ts'
 import type { StoredRequest } from './records.ts'
@@ -39,10 +40,10 @@ export interface LocalRequest extends WatchedRequest {
    */
   modRevisionBeforeLeaseChange?: number
   /**
-   * No result has promised the holder a lease beyond this time on the lease clock. The key must not
-   * move to a lease that expires sooner.
+   * No result has promised the holder a lease beyond this time. The key must not move to a lease
+   * that expires sooner.
    */
-  promisedUntil: number
+  promisedUntil: LeaseInstant
 }
 
 export function toHeldResult({ key, fencingToken }: LocalRequest, ttlMs: number): HeldResult {

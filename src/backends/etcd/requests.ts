@@ -23,6 +23,8 @@ import type {
   RequestRef,
   WaitingResult,
 } from '../../contract.ts'
+import type { LeaseInstant } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, latest, msBetween } from '../../runtime/instant.ts'
 import type { AppenderDependencies, RequestLifecycle } from './appender.ts'
 import { QueueAppender } from './appender.ts'
 import type { Condition } from './conditions.ts'
@@ -103,7 +105,7 @@ export class LocalRequests {
         createRevision: 0,
         fencingToken: 0,
         isHolder: false,
-        promisedUntil: -Infinity,
+        promisedUntil: DISTANT_PAST,
         isEnded: false,
         isDetached: request.detached === true,
       })
@@ -170,7 +172,7 @@ export class LocalRequests {
     if (local?.createRevision === 0) await this.#cancelUnacknowledgedAcquire(local)
     if (!local?.lease) return this.#forgetAndReadNotFoundResult(ref, local)
     if (local.detachedHolder) {
-      const remainingMs = local.lease.validUntil - startedAt
+      const remainingMs = msBetween(startedAt, local.lease.validUntil)
       const isRenewed = await this.#renewDetachedHolder(local.detachedHolder, ttlMs, remainingMs)
       return isRenewed ? toHeldResult(local, ttlMs) : this.#renewOnce(ref, ttlMs)
     }
@@ -198,7 +200,10 @@ export class LocalRequests {
     if (local.lease !== keptLease) return this.#renewOnce(ref, ttlMs)
     const stored = findOwnedRequest(local, requests)
     if (stored && stored.lease !== local.lease.id) {
-      local.promisedUntil = Math.max(local.promisedUntil, clock.now() + stored.record.leaseTtlMs)
+      local.promisedUntil = latest(
+        local.promisedUntil,
+        addMs(clock.now(), stored.record.leaseTtlMs),
+      )
       local.lease = await leases.adopt(stored)
       return this.#renewOnce(ref, ttlMs)
     }
@@ -209,7 +214,10 @@ export class LocalRequests {
       const lease = await leases.grant(stored.record.leaseTtlMs)
       if (!(await this.#attachKeyToLease(local, stored, lease))) return this.#renewOnce(ref, ttlMs)
     }
-    const remainingMs = Math.min(stored.record.leaseTtlMs, local.lease.validUntil - startedAt)
+    const remainingMs = Math.min(
+      stored.record.leaseTtlMs,
+      msBetween(startedAt, local.lease.validUntil),
+    )
     const waiting = toWaitingResult(
       { fencingToken: stored.fencingToken, ahead, ttlMs: remainingMs },
       requests,
@@ -249,7 +257,7 @@ export class LocalRequests {
 
   /** Returns the TTL that covers both this renewal and the earlier ones. */
   #getRequiredTtlMs({ promisedUntil }: LocalRequest, ttlMs: number): number {
-    return Math.max(ttlMs, Math.ceil(promisedUntil - this.#dependencies.clock.now()))
+    return Math.max(ttlMs, Math.ceil(msBetween(this.#dependencies.clock.now(), promisedUntil)))
   }
 
   /** Finds the local state of a request, or rebuilds it from etcd if another backend queued it. */
@@ -271,7 +279,7 @@ export class LocalRequests {
       createRevision,
       fencingToken,
       isHolder: record.heldAt !== undefined,
-      promisedUntil: clock.now() + record.leaseTtlMs,
+      promisedUntil: addMs(clock.now(), record.leaseTtlMs),
       isEnded: false,
       isDetached: record.detached === true,
     }
@@ -485,10 +493,10 @@ function promiseLease(
   local: LocalRequest,
   lease: EtcdLease,
   ttlMs: number,
-  startedAt: number,
+  startedAt: LeaseInstant,
 ): HeldResult {
-  const promisedMs = Math.min(ttlMs, lease.validUntil - startedAt)
-  local.promisedUntil = Math.max(local.promisedUntil, startedAt + promisedMs)
+  const promisedMs = Math.min(ttlMs, msBetween(startedAt, lease.validUntil))
+  local.promisedUntil = latest(local.promisedUntil, addMs(startedAt, promisedMs))
   return toHeldResult(local, promisedMs)
 }
 

@@ -8,6 +8,8 @@
  * watchdog that had been through a suspend would treat new deadlines as expired and kill a healthy
  * command.
  */
+import type { LeaseInstant } from '../../runtime/instant.ts'
+import { msBetween, NEVER } from '../../runtime/instant.ts'
 import { LeaseClock, MAX_SLEEP_MS } from '../../runtime/lease-clock.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
 import { readMachineClockMs } from '../../runtime/runtime.ts'
@@ -33,8 +35,8 @@ interface KillTimerCallbacks {
 export class KillTimer {
   readonly #clock: LeaseClock
   readonly #callbacks: KillTimerCallbacks
-  #terminateAt = Infinity
-  #killAt = Infinity
+  #terminateAt: LeaseInstant = NEVER
+  #killAt: LeaseInstant = NEVER
   #hasSentSignal = false
   #timer: NodeJS.Timeout | undefined
   #pendingCheck: NodeJS.Immediate | undefined
@@ -83,9 +85,10 @@ export class KillTimer {
     }
     if (now >= this.#terminateAt && !this.#hasSentSignal) {
       this.#hasSentSignal = true
-      this.#callbacks.terminate(this.#killAt - now)
+      this.#callbacks.terminate(msBetween(now, this.#killAt))
     }
-    return Math.min((this.#hasSentSignal ? this.#killAt : this.#terminateAt) - now, MAX_SLEEP_MS)
+    const dueAt = this.#hasSentSignal ? this.#killAt : this.#terminateAt
+    return Math.min(msBetween(now, dueAt), MAX_SLEEP_MS)
   }
 
   stop(): void {

@@ -8,6 +8,8 @@
  * from its own timer lag.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
+import type { LeaseInstant } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, msBetween } from '../../runtime/instant.ts'
 import { LeaseClock } from '../../runtime/lease-clock.ts'
 import { logDebug } from '../output.ts'
 import { machineClocks } from './kill-timer.ts'
@@ -36,10 +38,10 @@ export function startPauseDetector(): () => Promise<void> {
   // This clock includes time spent in system suspend.
   const clock = new LeaseClock(machineClocks)
   let lastTickAt = clock.now()
-  let resumedAt = -Infinity
+  let resumedAt: LeaseInstant = DISTANT_PAST
   const tick = (): void => {
     const now = clock.now()
-    if (now - lastTickAt > TICK_MS + PAUSE_THRESHOLD_MS) resumedAt = now
+    if (msBetween(lastTickAt, now) > TICK_MS + PAUSE_THRESHOLD_MS) resumedAt = now
     lastTickAt = now
   }
   const timer = setInterval(tick, TICK_MS).unref()
@@ -48,7 +50,7 @@ export function startPauseDetector(): () => Promise<void> {
     // Check for a pause once more. After a pause, the lock may have been acquired before the
     // overdue interval timer could fire and detect it.
     tick()
-    const delayMs = resumedAt + POST_PAUSE_DELAY_MS - clock.now()
+    const delayMs = msBetween(clock.now(), addMs(resumedAt, POST_PAUSE_DELAY_MS))
     if (delayMs <= 0) return
     logDebug("the machine was paused; waiting 1 s for the previous holder's command to be killed")
     await sleep(delayMs)

@@ -5,6 +5,8 @@
  */
 import type { RequestRef } from '../../contract.ts'
 import { DATA_LOSS_CHECK_INTERVAL_MS } from '../../contract.ts'
+import type { LeaseInstant } from '../../runtime/instant.ts'
+import { latest } from '../../runtime/instant.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import type { HeapNode } from '../../util/heap.ts'
 import { Heap } from '../../util/heap.ts'
@@ -27,14 +29,14 @@ const PROBES_PER_CHECK = 10
 
 interface MonitoredLock {
   readonly ref: Required<RequestRef>
-  /** When the last successful `acquire` or `renew` was sent, on the lease clock. */
-  readonly renewedAt: number
+  /** When the last successful `acquire` or `renew` was sent. */
+  readonly renewedAt: LeaseInstant
 }
 
 interface Entry {
   readonly lock: MonitoredLock
   /** `undefined` once the lock is no longer monitored. */
-  node: HeapNode<Entry> | undefined
+  node: HeapNode<Entry, LeaseInstant> | undefined
 }
 
 export class DataLossMonitor {
@@ -46,7 +48,7 @@ export class DataLossMonitor {
    * says nothing about older ones, so the least recently seen are probed. Keys are updated lazily,
    * to keep renewals cheap.
    */
-  readonly #locks = new Heap<Entry>()
+  readonly #locks = new Heap<Entry, LeaseInstant>()
   #probes: Call[] = []
   #isCheckScheduled = false
   /** The probes of one check report a loss only once, because each report renews all locks. */
@@ -69,7 +71,7 @@ export class DataLossMonitor {
     }
   }
 
-  #setSeenAt(entry: Entry, seenAt: number): void {
+  #setSeenAt(entry: Entry, seenAt: LeaseInstant): void {
     this.#locks.remove(entry.node)
     entry.node = this.#locks.push(entry, seenAt)
   }
@@ -85,7 +87,7 @@ export class DataLossMonitor {
     if (this.#locks.size === 0) return
     this.#scheduleCheck()
     if (this.#probes.some(({ isQueued }) => isQueued)) return
-    const selected: HeapNode<Entry>[] = []
+    const selected: HeapNode<Entry, LeaseInstant>[] = []
     for (let node = this.#locks.first; node; node = this.#locks.first) {
       if (selected.length === PROBES_PER_CHECK) break
       this.#locks.remove(node)
@@ -117,7 +119,7 @@ export class DataLossMonitor {
           if (!node) return
           if (!snapshot?.holders.some((holder) => holder.fencingToken === fencingToken))
             return this.#reportLoss()
-          this.#setSeenAt(entry, Math.max(node.key, sentAt))
+          this.#setSeenAt(entry, latest(node.key, sentAt))
         },
         onError: ignore,
         onTimeout: ignore,

@@ -25,6 +25,8 @@
 import type { HeldResult, ReleaseCommand, RenewResult, RequestRef } from '../../contract.ts'
 import type { LossReason } from '../../errors.ts'
 import { LeaseLostError, UnavailableError } from '../../errors.ts'
+import type { LeaseInstant } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, earliest, latest, msBetween, NEVER } from '../../runtime/instant.ts'
 import { isTimeout } from '../../util/backoff.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import { formatDuration } from '../../util/format.ts'
@@ -63,9 +65,9 @@ type LeaseConfig = Pick<
   'name' | 'ttlMs' | 'renewalTtlMs' | 'marginMs' | 'maxHoldMs'
 >
 
-/** The services that a held lock uses. All times are readings of `clock`. */
+/** The services that a held lock uses. */
 export interface HeldLockDeps {
-  readonly clock: { now(): number }
+  readonly clock: { now(): LeaseInstant }
   readonly renewer: Pick<LeaseRenewer, 'add' | 'remove' | 'schedule' | 'scheduleRetry' | 'renewNow'>
   readonly dispatcher: Pick<Dispatcher, 'send'>
   readonly releaser: Pick<Releaser, 'release'>
@@ -91,9 +93,9 @@ export interface Grant {
   readonly secret: string
   readonly result: HeldResult
   /** When the command that produced `result` was sent. */
-  readonly sentAt: number
+  readonly sentAt: LeaseInstant
   /** When `result` was received. */
-  readonly receivedAt: number
+  readonly receivedAt: LeaseInstant
   /** Whether a duplicate of the `acquire` may still arrive, which the release must block. */
   readonly needsTombstone: boolean
 }
@@ -111,14 +113,14 @@ export class HeldLock implements Renewable {
   /** The only record of the loss. A `released` lock has one if its work was not fully covered. */
   #lossError: LeaseLostError | undefined
   /** The lease is safe to rely on until this time (invariant 1). */
-  #validUntil: number
-  #renewedAt: number
+  #validUntil: LeaseInstant
+  #renewedAt: LeaseInstant
   /** When the application received the lease, and for how long it may hold it from then. */
-  #hold: { readonly since: number; readonly maxMs: number }
+  #hold: { readonly since: LeaseInstant; readonly maxMs: number }
   /** The longest TTL requested so far, which bounds the release retries. */
   #maxTtlMs: number
   /** The backend keeps blocking other owners until this time, even after the release. */
-  #retainUntil = -Infinity
+  #retainUntil: LeaseInstant = DISTANT_PAST
   #renewal: RenewalEntry | undefined
   #lastRenewError: unknown
   /** Set by `abandon`: creates the error for the coming expiry. */
@@ -133,7 +135,7 @@ export class HeldLock implements Renewable {
     this.#config = config
     this.#grant = grant
     this.#observer = observer
-    this.#validUntil = sentAt + this.#getValidityMs(Math.min(config.ttlMs, result.ttlMs))
+    this.#validUntil = addMs(sentAt, this.#getValidityMs(Math.min(config.ttlMs, result.ttlMs)))
     this.#renewedAt = sentAt
     this.#hold = { since: grant.receivedAt, maxMs: config.maxHoldMs }
     this.#maxTtlMs = config.ttlMs
@@ -149,16 +151,16 @@ export class HeldLock implements Renewable {
   }
 
   /** The time at which the lease is lost unless it is renewed first. */
-  get deadline(): number {
-    return Math.min(this.#validUntil, this.#maxHoldDeadline)
+  get deadline(): LeaseInstant {
+    return earliest(this.#validUntil, this.#maxHoldDeadline)
   }
 
-  get heldSince(): number {
+  get heldSince(): LeaseInstant {
     return this.#hold.since
   }
 
   /** When the last successful `acquire` or `renew` was sent. */
-  get renewedAt(): number {
+  get renewedAt(): LeaseInstant {
     return this.#renewedAt
   }
 
@@ -201,7 +203,7 @@ export class HeldLock implements Renewable {
    */
   get ttlMs(): number {
     const { ttlMs, marginMs } = this.#config
-    const remainingMs = this.#validUntil - this.#deps.clock.now()
+    const remainingMs = msBetween(this.#deps.clock.now(), this.#validUntil)
     return Math.max(ttlMs, Math.floor(getTtlForValidityMs(remainingMs, marginMs)))
   }
 
@@ -234,7 +236,7 @@ export class HeldLock implements Renewable {
     this.handleRenewResult(result, sentAt, ttlMs)
   }
 
-  handleRenewResult(result: RenewResult, sentAt: number, requestedTtlMs: number): void {
+  handleRenewResult(result: RenewResult, sentAt: LeaseInstant, requestedTtlMs: number): void {
     this.expireIfDue()
     if (!this.isActive) return
     // Compare the fencing token too. After a force release, a duplicate of the `acquire` can be
@@ -246,11 +248,11 @@ export class HeldLock implements Renewable {
           : this.createError('not-found', NOT_FOUND_DETAIL),
       )
     }
-    if (this.#createAbandonedError) return this.#deps.renewer.schedule(this.#renewal, Infinity)
+    if (this.#createAbandonedError) return this.#deps.renewer.schedule(this.#renewal, NEVER)
     const grantedTtlMs = Math.min(requestedTtlMs, result.ttlMs)
     // Replies can arrive out of order, so neither time may move backwards.
-    this.#validUntil = Math.max(this.#validUntil, sentAt + this.#getValidityMs(grantedTtlMs))
-    this.#renewedAt = Math.max(this.#renewedAt, sentAt)
+    this.#validUntil = latest(this.#validUntil, addMs(sentAt, this.#getValidityMs(grantedTtlMs)))
+    this.#renewedAt = latest(this.#renewedAt, sentAt)
     this.#lastRenewError = undefined
     this.#deps.renewer.schedule(this.#renewal, this.#getRenewAt(sentAt, grantedTtlMs))
     this.#transitionTo('held')
@@ -265,7 +267,7 @@ export class HeldLock implements Renewable {
     // an earlier, more specific error.
     if (this.#lastRenewError === undefined || !(error instanceof UnavailableError))
       this.#lastRenewError = error
-    if (this.#createAbandonedError) this.#deps.renewer.schedule(this.#renewal, Infinity)
+    if (this.#createAbandonedError) this.#deps.renewer.schedule(this.#renewal, NEVER)
     else this.#deps.renewer.scheduleRetry(this.#renewal, error)
     this.#transitionTo('suspended', error)
   }
@@ -280,10 +282,10 @@ export class HeldLock implements Renewable {
     else this.#deps.renewer.renewNow(this.#renewal, this.priority)
   }
 
-  /** Returns `Infinity` if the lease already lasts until `maxHold`. */
-  #getRenewAt(sentAt: number, grantedTtlMs: number): number {
-    if (this.#validUntil >= this.#maxHoldDeadline) return Infinity
-    return sentAt + this.#getIntervalMs(Math.min(this.#config.ttlMs, grantedTtlMs))
+  /** Returns `NEVER` if the lease already lasts until `maxHold`. */
+  #getRenewAt(sentAt: LeaseInstant, grantedTtlMs: number): LeaseInstant {
+    if (this.#validUntil >= this.#maxHoldDeadline) return NEVER
+    return addMs(sentAt, this.#getIntervalMs(Math.min(this.#config.ttlMs, grantedTtlMs)))
   }
 
   #getIntervalMs(ttlMs: number): number {
@@ -298,7 +300,7 @@ export class HeldLock implements Renewable {
   }
 
   /** Moves the lock to `lost` if its deadline has passed. Returns the loss, if there is one. */
-  expireIfDue(now: number = this.#deps.clock.now()): LeaseLostError | undefined {
+  expireIfDue(now: LeaseInstant = this.#deps.clock.now()): LeaseLostError | undefined {
     const error = this.#getLossErrorAt(now)
     if (!error || !this.isActive) return error
     if (error.reason !== 'max-hold') {
@@ -309,7 +311,7 @@ export class HeldLock implements Renewable {
     // first, because an abort listener may call `release()` synchronously.
     const { marginMs, ttlMs, renewalTtlMs = ttlMs } = this.#config
     const retainMs = getMarginMs(renewalTtlMs, marginMs)
-    this.#retainUntil = now + retainMs
+    this.#retainUntil = addMs(now, retainMs)
     this.markLost(error)
     void this.#sendRelease(retainMs, now)
     return error
@@ -336,13 +338,13 @@ export class HeldLock implements Renewable {
     const { renewalTtlMs } = this.#config
     if (renewalTtlMs !== undefined) {
       const now = this.#deps.clock.now()
-      this.#validUntil = Math.min(this.#validUntil, now + this.#getValidityMs(renewalTtlMs))
+      this.#validUntil = earliest(this.#validUntil, addMs(now, this.#getValidityMs(renewalTtlMs)))
       void this.#sendRelease(renewalTtlMs, now)
     }
-    this.#deps.renewer.schedule(this.#renewal, Infinity)
+    this.#deps.renewer.schedule(this.#renewal, NEVER)
   }
 
-  #getLossErrorAt(now: number): LeaseLostError | undefined {
+  #getLossErrorAt(now: LeaseInstant): LeaseLostError | undefined {
     // Cached, so that all callers see the same error instance.
     if (this.isActive && now >= this.deadline) this.#lossError ??= this.#createExpiryError()
     return this.#lossError
@@ -356,7 +358,7 @@ export class HeldLock implements Renewable {
     }
     if (this.#createAbandonedError) return this.#createAbandonedError()
     const cause = this.#lastRenewError
-    const elapsed = formatDuration(this.#deps.clock.now() - this.#validUntil)
+    const elapsed = formatDuration(msBetween(this.#validUntil, this.#deps.clock.now()))
     const reason = cause === undefined ? '' : ` (${getErrorMessage(cause)})`
     const detail = `ended ${elapsed} ago: no renewal succeeded within its ttl of ${formatDuration(this.#config.ttlMs)}${reason}.`
     return this.createError('expired', detail, cause)
@@ -384,9 +386,10 @@ export class HeldLock implements Renewable {
     return this.#releasePromise
   }
 
-  async #confirmRelease(wasActive: boolean, now: number): Promise<ReleaseOutcome> {
-    const heldMs = now - this.#hold.since
-    const reply = await this.#sendRelease(Math.max(0, this.#retainUntil - now), now)
+  async #confirmRelease(wasActive: boolean, now: LeaseInstant): Promise<ReleaseOutcome> {
+    const heldMs = msBetween(this.#hold.since, now)
+    const retainMs = Math.max(0, msBetween(now, this.#retainUntil))
+    const reply = await this.#sendRelease(retainMs, now)
     let outcome: ReleaseOutcome = 'lost'
     let lateLoss: LeaseLostError | undefined
     if (wasActive && reply === 'not-found') {
@@ -400,10 +403,11 @@ export class HeldLock implements Renewable {
     return outcome
   }
 
-  #sendRelease(retainMs: number, now: number): Promise<ReleaseReply> {
+  #sendRelease(retainMs: number, now: LeaseInstant): Promise<ReleaseReply> {
     const tombstone = this.#grant.needsTombstone
     const command: ReleaseCommand = { op: 'release', ref: this.ref, retainMs, tombstone }
-    return this.#deps.releaser.release(command, now + this.#maxTtlMs, { isReplayable: true })
+    const retryUntil = addMs(now, this.#maxTtlMs)
+    return this.#deps.releaser.release(command, retryUntil, { isReplayable: true })
   }
 
   // Helpers
@@ -415,8 +419,8 @@ export class HeldLock implements Renewable {
     return new LeaseLostError(this.#config.name, reason, fencingToken, detail, options)
   }
 
-  get #maxHoldDeadline(): number {
-    return this.#hold.since + this.#hold.maxMs
+  get #maxHoldDeadline(): LeaseInstant {
+    return addMs(this.#hold.since, this.#hold.maxMs)
   }
 
   #getValidityMs(ttlMs: number): number {

@@ -1,6 +1,6 @@
 /**
  * Schedules the renewals and deadlines of one client's holders and waiters, and routes backend
- * events to them. All times are readings of the lease clock.
+ * events to them.
  *
  * Each request has at most one automatic renewal outstanding, so a slow server is not sent
  * duplicates. The renewals of a few requests converge into one batch, and those of many are spread
@@ -8,6 +8,8 @@
  */
 import type { RenewResult, RequestRef } from '../../contract.ts'
 import { UnavailableError } from '../../errors.ts'
+import type { LeaseInstant } from '../../runtime/instant.ts'
+import { addMs, earliest, msBetween, NEVER } from '../../runtime/instant.ts'
 import type { TimerHandle } from '../../runtime/timer-queue.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { withJitter } from '../../util/backoff.ts'
@@ -39,8 +41,8 @@ export interface Renewable {
   /** The time between routine renewals. */
   readonly intervalMs: number
   /** When `handleDeadline` is called. */
-  readonly deadline: number
-  handleRenewResult(result: RenewResult, sentAt: number, ttlMs: number): void
+  readonly deadline: LeaseInstant
+  handleRenewResult(result: RenewResult, sentAt: LeaseInstant, ttlMs: number): void
   handleRenewError(error: unknown): void
   /** Must either remove the request from the renewer, or move its deadline and reschedule it. */
   handleDeadline(): void
@@ -52,18 +54,18 @@ export interface Renewable {
 export interface RenewalEntry {
   readonly request: Renewable
   readonly fencingToken: number
-  renewAt: number
+  renewAt: LeaseInstant
   listNode: ListNode<RenewalEntry> | undefined
-  node: HeapNode<RenewalEntry> | undefined
+  node: HeapNode<RenewalEntry, LeaseInstant> | undefined
   outstanding: OutstandingRenewal | undefined
   /** Set if an event arrived while a renewal was in flight, whose result may be older. */
   repeatPriority: Priority | undefined
 }
 
 interface OutstandingRenewal {
-  readonly submittedAt: number
+  readonly submittedAt: LeaseInstant
   /** When to report the renewal as failed, although the server is making progress. */
-  overdueAt: number
+  overdueAt: LeaseInstant
   call?: Call
 }
 
@@ -76,9 +78,9 @@ export class LeaseRenewer {
   /** The entries by `getIndexKey`. Built at the first event, so uncontended locks do not pay for it. */
   #index: Map<string, RenewalEntry> | undefined
   /** The entries by the time at which they next need attention. */
-  readonly #schedule = new Heap<RenewalEntry>()
+  readonly #schedule = new Heap<RenewalEntry, LeaseInstant>()
   #timer: TimerHandle | undefined
-  #timerAt = Infinity
+  #timerAt: LeaseInstant = NEVER
   #unroutedEventCount = 0
 
   constructor(dispatcher: Dispatcher, timing: Timing, log: Log, requestTimeoutMs: number) {
@@ -102,7 +104,7 @@ export class LeaseRenewer {
   }
 
   /** Starts to renew a request, for the first time at `renewAt`. */
-  add(request: Renewable, fencingToken: number, renewAt: number): RenewalEntry {
+  add(request: Renewable, fencingToken: number, renewAt: LeaseInstant): RenewalEntry {
     const entry: RenewalEntry = {
       request,
       fencingToken,
@@ -113,8 +115,10 @@ export class LeaseRenewer {
       repeatPriority: undefined,
     }
     // Locks that were acquired in one burst would otherwise be renewed in one burst forever.
-    if (this.#entries.size > JITTER_THRESHOLD)
-      entry.renewAt -= (this.#timing.runtime.random() * request.intervalMs) / 2
+    if (this.#entries.size > JITTER_THRESHOLD) {
+      const jitterMs = (this.#timing.runtime.random() * request.intervalMs) / 2
+      entry.renewAt = addMs(renewAt, -jitterMs)
+    }
     // `#setTimer` does not reach the timer queue while an earlier deadline is pending.
     this.#timing.leaseTimers.replaceUnreliableTimer()
     entry.listNode = this.#entries.push(entry)
@@ -136,7 +140,7 @@ export class LeaseRenewer {
   }
 
   /** Rereads the request's deadline, and sets the time of its next renewal if one is given. */
-  schedule(entry: RenewalEntry | undefined, renewAt?: number): void {
+  schedule(entry: RenewalEntry | undefined, renewAt?: LeaseInstant): void {
     if (!entry?.listNode?.isLinked) return
     entry.renewAt = renewAt ?? entry.renewAt
     this.#reschedule(entry)
@@ -146,11 +150,11 @@ export class LeaseRenewer {
   scheduleRetry(entry: RenewalEntry | undefined, cause: unknown): void {
     if (!entry) return
     const now = this.#timing.clock.now()
-    const delayMs = Math.min(MAX_RETRY_DELAY_MS, (entry.request.deadline - now) / 8)
+    const delayMs = Math.min(MAX_RETRY_DELAY_MS, msBetween(now, entry.request.deadline) / 8)
     const jitteredMs = withJitter(delayMs, this.#timing.runtime.random())
     const backoffMs = Math.max(MIN_RETRY_DELAY_MS, jitteredMs)
     const { name } = entry.request.ref
-    const retryAt = now + backoffMs
+    const retryAt = addMs(now, backoffMs)
     // The retry has its own timer on the lease clock, which keeps running during a pause.
     this.schedule(entry, retryAt)
     this.#log.retry(`the renewal of "${name}"`, backoffMs, cause)
@@ -191,13 +195,13 @@ export class LeaseRenewer {
   }
 
   #reschedule(entry: RenewalEntry): void {
-    const at = Math.min(entry.outstanding?.overdueAt ?? entry.renewAt, entry.request.deadline)
+    const at = earliest(entry.outstanding?.overdueAt ?? entry.renewAt, entry.request.deadline)
     this.#schedule.remove(entry.node)
     entry.node = this.#schedule.push(entry, at)
     this.#setTimer(at)
   }
 
-  #setTimer(at: number): void {
+  #setTimer(at: LeaseInstant): void {
     if (at >= this.#timerAt) return
     this.#timer?.cancel()
     this.#timerAt = at
@@ -211,22 +215,22 @@ export class LeaseRenewer {
       const entry = node.value
       const { request, outstanding } = entry
       if (node.key > now) {
-        const isNearlyDue = !outstanding && entry.renewAt - now <= request.intervalMs / 2
+        const isNearlyDue = !outstanding && msBetween(now, entry.renewAt) <= request.intervalMs / 2
         if (batchSize === 0 || batchSize >= TARGET_BATCH_SIZE || !isNearlyDue) break
       }
       this.#schedule.remove(node)
       if (request.deadline <= now) {
         request.handleDeadline()
       } else if (outstanding) {
-        outstanding.overdueAt = Infinity
-        request.handleRenewError(createTimeoutError(now - outstanding.submittedAt))
+        outstanding.overdueAt = NEVER
+        request.handleRenewError(createTimeoutError(msBetween(outstanding.submittedAt, now)))
       } else {
         this.#renew(entry, request.priority)
         batchSize += 1
       }
     }
-    this.#timerAt = Infinity
-    this.#setTimer(this.#schedule.first?.key ?? Infinity)
+    this.#timerAt = NEVER
+    this.#setTimer(this.#schedule.first?.key ?? NEVER)
   }
 
   #renew(entry: RenewalEntry, priority: Priority): void {
@@ -234,16 +238,17 @@ export class LeaseRenewer {
     const { ref, ttlMs, deadline } = request
     const now = this.#timing.clock.now()
     const isHolder = priority === 'renewal'
+    const remainingMs = msBetween(now, deadline)
     // Use at most half of the remaining time, which leaves the other half for a retry.
-    const timeoutMs = Math.min(this.#requestTimeoutMs, (deadline - now) / 2)
+    const timeoutMs = Math.min(this.#requestTimeoutMs, remainingMs / 2)
     const renewal: OutstandingRenewal = {
       submittedAt: now,
-      overdueAt: isHolder ? now + OVERDUE_FRACTION * (deadline - now) : Infinity,
+      overdueAt: isHolder ? addMs(now, OVERDUE_FRACTION * remainingMs) : NEVER,
     }
     // A claim must arrive within the claim timeout, which is longer than one interval.
-    const queueDeadlines: Partial<Record<Priority, number>> = {
+    const queueDeadlines: Partial<Record<Priority, LeaseInstant>> = {
       renewal: deadline,
-      urgent: now + request.intervalMs,
+      urgent: addMs(now, request.intervalMs),
     }
     const fail = (error: unknown): void => {
       if (entry.outstanding !== renewal) return

@@ -4,6 +4,7 @@ import { ArgumentTypeError } from '../../errors.ts'
 import type { LeaseLostError } from '../../errors.ts'
 import type { AsyncContext } from '../../runtime/async-context.ts'
 import { backgroundContext } from '../../runtime/async-context.ts'
+import { msBetween } from '../../runtime/instant.ts'
 import type { Duration } from '../../util/duration.ts'
 import { describeValue } from '../../util/format.ts'
 import { toJsonRecord } from '../../util/json.ts'
@@ -290,7 +291,8 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
   }
 
   get remainingMs(): number {
-    return this.#lock.isActive ? Math.max(0, this.#lock.deadline - this.#deps.clock.now()) : 0
+    if (!this.#lock.isActive) return 0
+    return Math.max(0, msBetween(this.#deps.clock.now(), this.#lock.deadline))
   }
 
   get signal(): AbortSignal {
@@ -449,7 +451,7 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
   #emitLoss({ reason }: LeaseLostError): void {
     this.#emit('holdfast:lost', () => ({
       ...this.#getEventFields(),
-      heldMs: this.#deps.clock.now() - this.#lock.heldSince,
+      heldMs: msBetween(this.#lock.heldSince, this.#deps.clock.now()),
       reason,
     }))
   }

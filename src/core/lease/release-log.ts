@@ -3,6 +3,8 @@
  * stored by column: objects that survive for seconds would cost the garbage collector microseconds.
  */
 import type { ReleaseCommand } from '../../contract.ts'
+import type { LeaseInstant } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, msBetween, NEVER } from '../../runtime/instant.ts'
 
 /**
  * The replication lag that is covered. It counts back from the last release, not from the failover,
@@ -14,12 +16,11 @@ export const MAX_AGE_MS = 60_000
 /** Bounds the memory, and the work after a reconnect. */
 export const MAX_RELEASES = 10_000
 
-/** Both times are readings of the lease clock. */
 export interface ConfirmedRelease {
   readonly command: ReleaseCommand
-  readonly confirmedAt: number
+  readonly confirmedAt: LeaseInstant
   /** When the request must have expired, even if the release was lost. */
-  readonly expiresAt: number
+  readonly expiresAt: LeaseInstant
 }
 
 class Segment {
@@ -28,8 +29,8 @@ class Segment {
   readonly fencingTokens: number[] = []
   readonly retentionsMs: number[] = []
   readonly tombstones: boolean[] = []
-  readonly confirmedAt: number[] = []
-  readonly expiresAt: number[] = []
+  readonly confirmedAt: LeaseInstant[] = []
+  readonly expiresAt: LeaseInstant[] = []
 
   read(): ConfirmedRelease[] {
     return this.names.map((name, index) => {
@@ -42,8 +43,8 @@ class Segment {
           retainMs: this.retentionsMs[index] as number,
           tombstone: this.tombstones[index] as boolean,
         },
-        confirmedAt: this.confirmedAt[index] as number,
-        expiresAt: this.expiresAt[index] as number,
+        confirmedAt: this.confirmedAt[index] as LeaseInstant,
+        expiresAt: this.expiresAt[index] as LeaseInstant,
       }
     })
   }
@@ -55,13 +56,17 @@ export class ReleaseLog {
   #previous = new Segment()
 
   /** When the last release was confirmed. */
-  get lastConfirmedAt(): number {
-    return this.#current.confirmedAt.at(-1) ?? -Infinity
+  get lastConfirmedAt(): LeaseInstant {
+    return this.#current.confirmedAt.at(-1) ?? DISTANT_PAST
   }
 
-  add({ ref, retainMs, tombstone }: ReleaseCommand, confirmedAt: number, expiresAt: number): void {
+  add(
+    { ref, retainMs, tombstone }: ReleaseCommand,
+    confirmedAt: LeaseInstant,
+    expiresAt: LeaseInstant,
+  ): void {
     const times = this.#current.confirmedAt
-    if (times.length === MAX_RELEASES || confirmedAt - (times[0] ?? Infinity) > MAX_AGE_MS) {
+    if (times.length === MAX_RELEASES || msBetween(times[0] ?? NEVER, confirmedAt) > MAX_AGE_MS) {
       this.#previous = this.#current
       this.#current = new Segment()
     }
@@ -77,7 +82,7 @@ export class ReleaseLog {
 
   /** Returns the releases within `lagMs` of the last one, newest first. */
   read(lagMs: number): ConfirmedRelease[] {
-    const oldestAt = this.lastConfirmedAt - lagMs
+    const oldestAt = addMs(this.lastConfirmedAt, -lagMs)
     return [...this.#previous.read(), ...this.#current.read()]
       .slice(-MAX_RELEASES)
       .filter(({ confirmedAt }) => confirmedAt >= oldestAt)

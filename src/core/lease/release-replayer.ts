@@ -3,9 +3,10 @@
  * one, and a request that it restores would block its queue for a whole TTL.
  *
  * A replay is idempotent, and cannot end a later hold, because its owner token is never used again.
- * All times are readings of the lease clock.
  */
 import type { ReleaseCommand } from '../../contract.ts'
+import type { LeaseInstant } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, msBetween } from '../../runtime/instant.ts'
 import type { TimerHandle } from '../../runtime/timer-queue.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { getBackoffMs, isPermanentError, withJitter } from '../../util/backoff.ts'
@@ -37,7 +38,7 @@ export class ReleaseReplayer {
   #isReplaying = false
   /** How far back from the last release the next replay reaches. */
   #lagMs = MAX_LAG_MS
-  #replayedAt = -Infinity
+  #replayedAt: LeaseInstant = DISTANT_PAST
 
   constructor(dispatcher: Dispatcher, timing: Timing, log: Log) {
     this.#dispatcher = dispatcher
@@ -47,11 +48,11 @@ export class ReleaseReplayer {
 
   /** Whether a release is so recent that it may not have been replicated. */
   get hasRecentRelease(): boolean {
-    return this.#timing.clock.now() - this.#recent.lastConfirmedAt < MAX_LAG_MS
+    return msBetween(this.#recent.lastConfirmedAt, this.#timing.clock.now()) < MAX_LAG_MS
   }
 
   /** Records a release that the server has just confirmed. */
-  record(command: ReleaseCommand, expiresAt: number): void {
+  record(command: ReleaseCommand, expiresAt: LeaseInstant): void {
     this.#recent.add(command, this.#timing.clock.now(), expiresAt)
   }
 
@@ -60,7 +61,7 @@ export class ReleaseReplayer {
     // The last release may have gone to a healthy shard, long after another one was lost.
     if (isPartial) this.#lagMs = MAX_AGE_MS
     const intervalMs = isPartial ? PARTIAL_REPLAY_INTERVAL_MS : 0
-    const dueInMs = this.#replayedAt + intervalMs - this.#timing.clock.now()
+    const dueInMs = msBetween(this.#timing.clock.now(), addMs(this.#replayedAt, intervalMs))
     this.#timer ??= this.#timing.timeouts.scheduleAfter(Math.max(REPLAY_DELAY_MS, dueInMs), () => {
       this.#addRecentToPending()
       if (!this.#isReplaying) void this.#replayUntilConfirmed()
@@ -77,7 +78,7 @@ export class ReleaseReplayer {
     this.#timer?.cancel()
     this.#timer = undefined
     this.#replayedAt = this.#timing.clock.now()
-    const oldestAt = this.#replayedAt - MAX_AGE_MS
+    const oldestAt = addMs(this.#replayedAt, -MAX_AGE_MS)
     // The newest release is the most likely to be lost.
     for (const release of this.#recent.read(this.#lagMs)) {
       const { ownerToken } = release.command.ref
@@ -108,7 +109,7 @@ export class ReleaseReplayer {
     const { ref, retainMs } = release.command
     const now = this.#timing.clock.now()
     if (now >= release.expiresAt) return void this.#pending.delete(ref.ownerToken)
-    const remainingMs = Math.max(0, retainMs - (now - release.confirmedAt))
+    const remainingMs = Math.max(0, retainMs - msBetween(release.confirmedAt, now))
     const command = { ...release.command, retainMs: remainingMs }
     const outcome = await this.#dispatcher.sendInBackground(command)
     this.#pending.delete(ref.ownerToken)

@@ -4,6 +4,8 @@
  * block its queue.
  */
 import type { ReleaseCommand } from '../../contract.ts'
+import type { LeaseInstant, TimeoutInstant } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, NEVER } from '../../runtime/instant.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { getBackoffMs, isPermanentError, withJitter } from '../../util/backoff.ts'
 import { getErrorCode } from '../../util/error-info.ts'
@@ -56,11 +58,11 @@ export class Releaser {
   /**
    * Removes a holder or waiter. Never rejects.
    *
-   * @param retryUntil - When the request must have expired on the server, on the lease clock.
+   * @param retryUntil - When the request must have expired on the server.
    */
   async release(
     command: ReleaseCommand,
-    retryUntil: number,
+    retryUntil: LeaseInstant,
     { onFinished, isDetached = false, isReplayable = false }: ReleaseOptions = {},
   ): Promise<ReleaseReply> {
     if (!this.#sendsPlainReleases && command.retainMs === 0 && !isDetached) {
@@ -104,7 +106,7 @@ export class Releaser {
       const existed = await this.#dispatcher.send(command, { priority: 'urgent', lockName })
       isConfirmed = true
       // Only the server knows the expiry. Made-up tokens must not displace real releases.
-      if (isReplayable && existed) this.#replayer.record(command, Infinity)
+      if (isReplayable && existed) this.#replayer.record(command, NEVER)
       return existed
     } finally {
       this.#finish(undefined, isConfirmed)
@@ -155,7 +157,7 @@ export class Releaser {
    * confirmed for a request timeout.
    */
   async waitUntilIdle(): Promise<void> {
-    let confirmedAt = -Infinity
+    let confirmedAt: TimeoutInstant = DISTANT_PAST
     const idle = new Promise<void>((resolve) => {
       this.#onPendingFinished = (isConfirmed) => {
         if (isConfirmed) confirmedAt = this.#timing.timeouts.now()
@@ -198,7 +200,7 @@ export class Releaser {
   /** Returns whether the server has confirmed the release. */
   async #retry(
     command: ReleaseCommand,
-    retryUntil: number,
+    retryUntil: LeaseInstant,
     isDetached: boolean,
     firstError: unknown,
   ): Promise<boolean> {
@@ -208,13 +210,13 @@ export class Releaser {
     const options: SendOptions = isHolder
       ? { priority: 'urgent', deadline: retryUntil }
       : { priority: 'background' }
-    const keepAliveUntil = isDetached ? clock.now() + DETACHED_EXIT_DELAY_MS : -Infinity
+    const keepAliveUntil = isDetached ? addMs(clock.now(), DETACHED_EXIT_DELAY_MS) : DISTANT_PAST
     const { name } = command.ref
     let cause = firstError
     for (let retryCount = 0; ; retryCount += 1) {
       if (!isHolder && !this.#retriesCancellations) break
       const backoffMs = getBackoffMs(retryCount)
-      if (clock.now() + backoffMs >= retryUntil) break
+      if (addMs(clock.now(), backoffMs) >= retryUntil) break
       const delayMs = withJitter(backoffMs, runtime.random())
       this.#log.retry(`the release of "${name}"`, delayMs)
       const keepsAlive = clock.now() < keepAliveUntil

@@ -6,6 +6,8 @@
  * busy, and the queue at a slow server stays short enough for a renewal to pass in time.
  */
 import type { Op } from '../../contract.ts'
+import type { TimeoutInstant } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, msBetween } from '../../runtime/instant.ts'
 
 const MIN_SIZE = 8
 const INITIAL_SIZE = 32
@@ -26,9 +28,9 @@ export class AdaptiveWindow {
    */
   readonly #baselinesMs: Partial<Record<Op, number>> = {}
   #size: number
-  #usedAt = -Infinity
+  #usedAt: TimeoutInstant = DISTANT_PAST
   /** One slow reply stops the growth for a round trip, even if other commands are fast. */
-  #congestedUntil = -Infinity
+  #congestedUntil: TimeoutInstant = DISTANT_PAST
 
   constructor(maxSize: number) {
     this.#minSize = Math.min(MIN_SIZE, maxSize)
@@ -41,9 +43,10 @@ export class AdaptiveWindow {
   }
 
   /** Call this before each submission and reply, with the number of slots that are in use. */
-  recordUsage(usedSlots: number, now: number): void {
+  recordUsage(usedSlots: number, now: TimeoutInstant): void {
     if (usedSlots >= this.#size / 2) this.#usedAt = now
-    else if (now - this.#usedAt > RESTART_AFTER_MS) this.#size = Math.min(this.#size, INITIAL_SIZE)
+    else if (msBetween(this.#usedAt, now) > RESTART_AFTER_MS)
+      this.#size = Math.min(this.#size, INITIAL_SIZE)
   }
 
   /**
@@ -52,7 +55,7 @@ export class AdaptiveWindow {
    * @param isSaturated - Whether commands are waiting for a slot. If not, the reply says nothing
    *   about the right size.
    */
-  recordLatency(op: Op, latencyMs: number, isSaturated: boolean, now: number): void {
+  recordLatency(op: Op, latencyMs: number, isSaturated: boolean, now: TimeoutInstant): void {
     const baselineMs = Math.min(this.#baselinesMs[op] ?? Infinity, latencyMs)
     this.#baselinesMs[op] = baselineMs
     if (!isSaturated) return
@@ -60,7 +63,7 @@ export class AdaptiveWindow {
       if (now >= this.#congestedUntil) this.#size = Math.min(this.#size + 1, this.#maxSize)
       return
     }
-    this.#congestedUntil = now + latencyMs
+    this.#congestedUntil = addMs(now, latencyMs)
     if (this.#size > this.#minSize) {
       this.#size -= 0.5
     } else {

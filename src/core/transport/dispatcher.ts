@@ -21,6 +21,8 @@ import type {
 } from '../../contract.ts'
 import { BackendError, HoldfastError, UnavailableError } from '../../errors.ts'
 import { runInBackground } from '../../runtime/async-context.ts'
+import type { LeaseInstant, TimeoutInstant } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, earliest, latest, msBetween, NEVER } from '../../runtime/instant.ts'
 import type { TimerHandle } from '../../runtime/timer-queue.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { getQueueName } from '../../util/command.ts'
@@ -68,8 +70,8 @@ export interface DispatcherLimits {
 
 export interface CallOptions {
   readonly priority: Priority
-  /** Orders the calls of one priority, earliest first. A reading of the lease clock. */
-  readonly deadline?: number | undefined
+  /** Orders the calls of one priority, earliest first. */
+  readonly deadline?: LeaseInstant | undefined
   /** How soon the result is needed. A silent connection is replaced after a part of this time. */
   readonly withinMs?: number | undefined
   /** A shorter timeout than `requestTimeoutMs`, which applies once the command is in flight. */
@@ -77,8 +79,8 @@ export interface CallOptions {
 }
 
 export interface CallHandler<R> extends CallOptions {
-  /** @param sentAt - When the command was first sent, on the lease clock. */
-  onResult(result: R, sentAt: number): void
+  /** @param sentAt - When the command was first sent. */
+  onResult(result: R, sentAt: LeaseInstant): void
   onError(error: unknown): void
   /** If the command was sent, `onResult` or `onError` may still follow. */
   onTimeout(): void
@@ -106,10 +108,10 @@ class PendingCall implements Call {
   readonly command: Command | undefined
   readonly handler: CallHandler<unknown>
   readonly record: CallRecord
-  /** When it was first sent, on the lease clock. */
-  sentAt = Infinity
+  /** When it was first sent. */
+  sentAt: LeaseInstant = NEVER
   /** Its places in the queue of its priority and in the backlog, if it had to wait. */
-  queueNode: HeapNode<PendingCall> | undefined
+  queueNode: HeapNode<PendingCall, LeaseInstant> | undefined
   backlogNode: ListNode<PendingCall> | undefined
   inFlightNode: ListNode<PendingCall> | undefined
   hasSlot = false
@@ -122,7 +124,7 @@ class PendingCall implements Call {
     work: Work,
     handler: CallHandler<unknown>,
     health: ServerHealth,
-    submittedAt: number,
+    submittedAt: TimeoutInstant,
   ) {
     this.work = work
     this.command = typeof work === 'function' ? undefined : work
@@ -131,7 +133,7 @@ class PendingCall implements Call {
   }
 
   get wasSent(): boolean {
-    return this.sentAt < Infinity
+    return this.sentAt < NEVER
   }
 
   get isQueued(): boolean {
@@ -149,7 +151,7 @@ export class Dispatcher {
   readonly #limits: DispatcherLimits
   readonly #health: ServerHealth
   readonly #barrier = new ReleaseBarrier<PendingCall>((call) => this.#enqueue(call))
-  readonly #queues: Readonly<Record<Priority, Heap<PendingCall>>> = {
+  readonly #queues: Readonly<Record<Priority, Heap<PendingCall, LeaseInstant>>> = {
     renewal: new Heap(),
     urgent: new Heap(),
     background: new Heap(),
@@ -166,8 +168,8 @@ export class Dispatcher {
   #isFlushScheduled = false
   #isBackgroundsTurn = false
   #watchdog: TimerHandle | undefined
-  #watchdogAt = Infinity
-  #watchdogPausedUntil = -Infinity
+  #watchdogAt: TimeoutInstant = NEVER
+  #watchdogPausedUntil: TimeoutInstant = DISTANT_PAST
 
   constructor(backend: Backend, timing: Timing, log: Log, limits: DispatcherLimits) {
     this.#backend = backend
@@ -217,7 +219,7 @@ export class Dispatcher {
   }
 
   /** Returns the last progress for a call, or `undefined` if it has seen none. */
-  getProgressAt(call: Call): number | undefined {
+  getProgressAt(call: Call): TimeoutInstant | undefined {
     return this.#health.getProgressAt((call as PendingCall).record, this.#timing.timeouts.now())
   }
 
@@ -227,18 +229,18 @@ export class Dispatcher {
   }
 
   /** Returns the last progress for a caller that has been queued locally since `queuedAt`. */
-  getProgressSince(queuedAt: number): number | undefined {
+  getProgressSince(queuedAt: TimeoutInstant): TimeoutInstant | undefined {
     return this.#health.getProgressSince(queuedAt, this.#timing.timeouts.now())
   }
 
   /**
    * Waits for `work`, but gives up after a request timeout without progress. Never rejects.
    *
-   * @param getProgressAt - Returns when `work` last made progress, on the timeout clock.
+   * @param getProgressAt - Returns when `work` last made progress.
    */
   async waitWhileProgressing(
     work: Promise<unknown>,
-    getProgressAt = (): number => -Infinity,
+    getProgressAt = (): TimeoutInstant => DISTANT_PAST,
   ): Promise<void> {
     const { requestTimeoutMs } = this.#limits
     let wake = (): void => {}
@@ -252,7 +254,8 @@ export class Dispatcher {
     while (remainingMs > 0) {
       await this.#timing.sleep(remainingMs, (endSleep) => (wake = endSleep))
       if (isDone) return
-      remainingMs = getProgressAt() + requestTimeoutMs - this.#timing.timeouts.now()
+      const giveUpAt = addMs(getProgressAt(), requestTimeoutMs)
+      remainingMs = msBetween(this.#timing.timeouts.now(), giveUpAt)
     }
   }
 
@@ -334,7 +337,7 @@ export class Dispatcher {
     return this.#submitAndWait(task, {}, silentSince)
   }
 
-  #submitAndWait<T>(work: Work, options: SendOptions, submittedAt?: number): Promise<T> {
+  #submitAndWait<T>(work: Work, options: SendOptions, submittedAt?: TimeoutInstant): Promise<T> {
     const allowExit = this.#timing.runtime.stayAlive()
     return new Promise((resolve, reject) => {
       const onError = (error: unknown): void => {
@@ -387,7 +390,7 @@ export class Dispatcher {
       return call
     }
     call.backlogNode = this.#backlog.push(call)
-    this.#scheduleWatchdog(submittedAt + MIN_SILENCE_MS)
+    this.#scheduleWatchdog(addMs(submittedAt, MIN_SILENCE_MS))
     if (!isBlocked) this.#enqueue(call)
     return call
   }
@@ -403,7 +406,8 @@ export class Dispatcher {
   }
 
   #enqueue(call: PendingCall): void {
-    call.queueNode = this.#queues[call.handler.priority].push(call, call.handler.deadline)
+    const { deadline = DISTANT_PAST } = call.handler
+    call.queueNode = this.#queues[call.handler.priority].push(call, deadline)
     this.#scheduleFlush()
   }
 
@@ -479,12 +483,11 @@ export class Dispatcher {
     for (const call of batch) {
       if (call.isSettled) continue
       // The first copy of a resent command may have been executed, so leases count from then.
-      call.sentAt = Math.min(call.sentAt, sentAt)
+      call.sentAt = earliest(call.sentAt, sentAt)
       this.#health.recordTransmission(call.record, now)
       call.inFlightNode = this.#inFlight.push(call)
-      this.#scheduleWatchdog(
-        Math.min(now + MIN_SILENCE_MS, call.record.progressAt + this.#getTimeoutMs(call)),
-      )
+      const timeoutAt = addMs(call.record.progressAt, this.#getTimeoutMs(call))
+      this.#scheduleWatchdog(earliest(addMs(now, MIN_SILENCE_MS), timeoutAt))
       if (typeof call.work === 'function') {
         this.#observe(call, Promise.resolve().then(call.work))
         continue
@@ -587,8 +590,8 @@ export class Dispatcher {
     return call.handler.withinMs ?? this.#getTimeoutMs(call)
   }
 
-  #scheduleWatchdog(dueAt: number): void {
-    const at = Math.max(dueAt, this.#watchdogPausedUntil)
+  #scheduleWatchdog(dueAt: TimeoutInstant): void {
+    const at = latest(dueAt, this.#watchdogPausedUntil)
     if (at >= this.#watchdogAt) return
     this.#watchdog?.cancel()
     this.#watchdogAt = at
@@ -598,12 +601,12 @@ export class Dispatcher {
   /** Visits only the calls in flight and the head of the backlog. */
   #runWatchdog(): void {
     const now = this.#timing.timeouts.now()
-    this.#watchdogAt = Infinity
+    this.#watchdogAt = NEVER
     const pauseMs = Math.floor(this.#inFlight.size / WATCHED_CALLS_PER_MS)
-    this.#watchdogPausedUntil = now + Math.min(pauseMs, MIN_SILENCE_MS)
+    this.#watchdogPausedUntil = addMs(now, Math.min(pauseMs, MIN_SILENCE_MS))
     this.#health.applyRecentProgress(this.#inFlight, now)
     if (this.#inFlight.size + this.#backlog.size === 0) return
-    this.#scheduleWatchdog(now + MIN_SILENCE_MS)
+    this.#scheduleWatchdog(addMs(now, MIN_SILENCE_MS))
     this.#resetIfSilent(now)
     const timedOut = [...this.#expireInFlight(now), ...this.#expireBacklog(now)]
     this.#pingIfSilent(now)
@@ -613,12 +616,12 @@ export class Dispatcher {
   }
 
   /** Whether `at` has been reached. If not, makes sure that the watchdog runs then. */
-  #isDue(at: number, now: number): boolean {
+  #isDue(at: TimeoutInstant, now: TimeoutInstant): boolean {
     if (at > now) this.#scheduleWatchdog(at)
     return at <= now
   }
 
-  #resetIfSilent(now: number): void {
+  #resetIfSilent(now: TimeoutInstant): void {
     if (!this.#backend.resetConnections) return
     let cause: CallRecord | undefined
     let shortestIdleMs = Infinity
@@ -634,7 +637,7 @@ export class Dispatcher {
     if (cause) this.#health.resetIfDead(cause, shortestIdleMs, now)
   }
 
-  #expireInFlight(now: number): PendingCall[] {
+  #expireInFlight(now: TimeoutInstant): PendingCall[] {
     const timedOut: PendingCall[] = []
     for (const call of this.#inFlight) {
       const { record } = call
@@ -652,7 +655,7 @@ export class Dispatcher {
     return timedOut
   }
 
-  #expireBacklog(now: number): PendingCall[] {
+  #expireBacklog(now: TimeoutInstant): PendingCall[] {
     const timedOut: PendingCall[] = []
     for (let node = this.#backlog.first; node; node = this.#backlog.first) {
       if (!this.#isDue(this.#health.getQueueTimeoutAt(node.value.record), now)) break
@@ -663,7 +666,7 @@ export class Dispatcher {
   }
 
   /** Sends a read outside the window if the server is silent while calls are queued. */
-  #pingIfSilent(now: number): void {
+  #pingIfSilent(now: TimeoutInstant): void {
     const oldest = this.#backlog.first?.value
     if (!oldest) return
     const ping = this.#health.takePing(oldest.record, now)

@@ -16,10 +16,10 @@
  *
  * **Hung shards.** Their commands and retries would fill the window, and starve the locks on
  * healthy shards. So each shard has a circuit breaker.
- *
- * All times are readings of the timeout clock.
  */
 import type { Backend, Command, ConnectionActivity } from '../../contract.ts'
+import type { TimeoutInstant } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, latest, msBetween, NEVER } from '../../runtime/instant.ts'
 import { getQueueName } from '../../util/command.ts'
 
 /** A silence shorter than this is normal for a busy server or a busy process. */
@@ -53,20 +53,20 @@ interface Shard {
   readonly address: string
   inFlightCount: number
   /** When the first and the last command since its last reply were sent. */
-  firstSentAt: number
-  lastSentAt: number
+  firstSentAt: TimeoutInstant
+  lastSentAt: TimeoutInstant
 }
 
 interface MutableCallRecord {
   /** `undefined` for a task, such as a page of a listing. */
   readonly command: Command | undefined
-  readonly submittedAt: number
-  /** When it was last handed to the backend, or `Infinity` if never. */
-  transmittedAt: number
+  readonly submittedAt: TimeoutInstant
+  /** When it was last handed to the backend, or `NEVER`. */
+  transmittedAt: TimeoutInstant
   /** Its position in the order of transmission. */
   sequence: number
   /** The last progress that counts for it even if it is overtaken. */
-  progressAt: number
+  progressAt: TimeoutInstant
   /** Set while it is in flight to a known shard. */
   shard: Shard | undefined
 }
@@ -110,14 +110,14 @@ export class ServerHealth {
   /** An unanswered command is evidence for this long, even after it has timed out. */
   readonly #forgetAfterMs: number
   #nextSequence = 0
-  #repliedAt = -Infinity
-  #contendedAt = -Infinity
-  #pingedAt = -Infinity
+  #repliedAt: TimeoutInstant = DISTANT_PAST
+  #contendedAt: TimeoutInstant = DISTANT_PAST
+  #pingedAt: TimeoutInstant = DISTANT_PAST
   /** When the most recently sent command that has been answered was sent. */
-  #answeredUpTo = -Infinity
+  #answeredUpTo: TimeoutInstant = DISTANT_PAST
   /** The latency of the last reply, or `Infinity` if there was none since the last reset. */
   #latencyMs = Infinity
-  #resetAt = -Infinity
+  #resetAt: TimeoutInstant = DISTANT_PAST
   /** The command that caused the last reset, until it has been answered. */
   #resetCause: CallRecord | undefined
   /**
@@ -126,11 +126,14 @@ export class ServerHealth {
    */
   #peakLatencyMs = 0
   /** The earliest command that was answered since the last `applyRecentProgress`. */
-  readonly #earliestReply = { sequence: Infinity, at: -Infinity }
+  readonly #earliestReply: { sequence: number; at: TimeoutInstant } = {
+    sequence: Infinity,
+    at: DISTANT_PAST,
+  }
   /** The last reply per name since the last `applyRecentProgress`. */
-  readonly #replyTimes = new Map<string, number>()
+  readonly #replyTimes = new Map<string, TimeoutInstant>()
   /** The last write conflict per name since the last `applyRecentProgress`. */
-  readonly #conflictTimes = new Map<string, number>()
+  readonly #conflictTimes = new Map<string, TimeoutInstant>()
   /** Replies are recorded per name only while a command is slow, to keep the fast path cheap. */
   #hasSlowCommands = false
   readonly #shardsByAddress = new Map<string, Shard>()
@@ -143,8 +146,8 @@ export class ServerHealth {
   }
 
   /** The last progress on any command, which is what counts for commands that are still queued. */
-  get #progressAt(): number {
-    return Math.max(this.#repliedAt, this.#contendedAt)
+  get #progressAt(): TimeoutInstant {
+    return latest(this.#repliedAt, this.#contendedAt)
   }
 
   /** The longest silence that recent latency explains. */
@@ -154,11 +157,11 @@ export class ServerHealth {
 
   // Facts
 
-  createRecord(command: Command | undefined, submittedAt: number): CallRecord {
+  createRecord(command: Command | undefined, submittedAt: TimeoutInstant): CallRecord {
     return {
       command,
       submittedAt,
-      transmittedAt: Infinity,
+      transmittedAt: NEVER,
       sequence: 0,
       progressAt: submittedAt,
       shard: undefined,
@@ -167,22 +170,22 @@ export class ServerHealth {
 
   /** Records that a call has left the client's queue, and credits the progress during its wait. */
   recordDequeue(call: MutableCallRecord): void {
-    call.progressAt = Math.max(call.progressAt, this.#progressAt)
+    call.progressAt = latest(call.progressAt, this.#progressAt)
   }
 
-  recordTransmission(call: MutableCallRecord, now: number): void {
+  recordTransmission(call: MutableCallRecord, now: TimeoutInstant): void {
     call.transmittedAt = now
     call.sequence = this.#nextSequence++
   }
 
   /** Records a successful reply, and returns its latency. */
-  recordReply(command: Command, call: CallRecord, now: number): number {
+  recordReply(command: Command, call: CallRecord, now: TimeoutInstant): number {
     const { transmittedAt, sequence } = call
     if (call === this.#resetCause) this.#resetCause = undefined
-    const latencyMs = now - transmittedAt
+    const latencyMs = msBetween(transmittedAt, now)
     this.#peakLatencyMs = Math.max(latencyMs, this.#getPeakLatencyMs(now))
     this.#repliedAt = now
-    this.#answeredUpTo = Math.max(this.#answeredUpTo, transmittedAt)
+    this.#answeredUpTo = latest(this.#answeredUpTo, transmittedAt)
     if (transmittedAt >= this.#resetAt) this.#latencyMs = latencyMs
     if (sequence < this.#earliestReply.sequence) {
       this.#earliestReply.sequence = sequence
@@ -191,7 +194,7 @@ export class ServerHealth {
     if (this.#hasSlowCommands) this.#replyTimes.set(getQueueName(command), now)
     // The shard of a command that had to wait for a connection is only known now.
     const shard = call.shard ?? this.#getShard(command)
-    if (shard) shard.lastSentAt = -Infinity
+    if (shard) shard.lastSentAt = DISTANT_PAST
     this.recordEnd(call)
     return latencyMs
   }
@@ -202,13 +205,13 @@ export class ServerHealth {
     call.shard = undefined
   }
 
-  recordContention(name: string, now: number): void {
+  recordContention(name: string, now: TimeoutInstant): void {
     this.#contendedAt = now
     this.#conflictTimes.set(name, now)
   }
 
-  #getPeakLatencyMs(now: number): number {
-    return this.#peakLatencyMs * Math.exp((this.#repliedAt - now) / PEAK_LATENCY_DECAY_MS)
+  #getPeakLatencyMs(now: TimeoutInstant): number {
+    return this.#peakLatencyMs * Math.exp(-msBetween(this.#repliedAt, now) / PEAK_LATENCY_DECAY_MS)
   }
 
   // Progress
@@ -219,77 +222,79 @@ export class ServerHealth {
    */
   applyRecentProgress(
     inFlight: Iterable<{ readonly record: MutableCallRecord }>,
-    now: number,
+    now: TimeoutInstant,
   ): void {
     this.#hasSlowCommands = false
     for (const { record } of inFlight) {
       const { command, sequence, transmittedAt } = record
-      if (now - transmittedAt >= MIN_SILENCE_MS) this.#hasSlowCommands = true
+      if (msBetween(transmittedAt, now) >= MIN_SILENCE_MS) this.#hasSlowCommands = true
       if (this.#earliestReply.sequence < sequence)
-        record.progressAt = Math.max(record.progressAt, this.#earliestReply.at)
-      if (command && now - transmittedAt < MAX_CONTENTION_MS)
-        record.progressAt = Math.max(record.progressAt, this.#getContendedAt(command))
+        record.progressAt = latest(record.progressAt, this.#earliestReply.at)
+      if (command && msBetween(transmittedAt, now) < MAX_CONTENTION_MS)
+        record.progressAt = latest(record.progressAt, this.#getContendedAt(command))
     }
     this.#earliestReply.sequence = Infinity
     this.#replyTimes.clear()
     this.#conflictTimes.clear()
   }
 
-  #getContendedAt(command: Command): number {
+  #getContendedAt(command: Command): TimeoutInstant {
     const name = getQueueName(command)
-    const conflictAt = this.#conflictTimes.get(name) ?? -Infinity
+    const conflictAt = this.#conflictTimes.get(name) ?? DISTANT_PAST
     if (command.op !== 'acquire') return conflictAt
     // A try must not wait for its competitors to finish.
-    if (!command.request.blocking) return -Infinity
-    return Math.max(conflictAt, this.#replyTimes.get(name) ?? -Infinity)
+    if (!command.request.blocking) return DISTANT_PAST
+    return latest(conflictAt, this.#replyTimes.get(name) ?? DISTANT_PAST)
   }
 
   /** Returns the last progress for a call, or `undefined` if it has seen none. */
-  getProgressAt(call: CallRecord, now: number): number | undefined {
+  getProgressAt(call: CallRecord, now: TimeoutInstant): TimeoutInstant | undefined {
     const { submittedAt, transmittedAt } = call
-    if (transmittedAt === Infinity) return this.getProgressSince(submittedAt, now)
+    if (transmittedAt === NEVER) return this.getProgressSince(submittedAt, now)
     // A command that is queued behind others for the same name must not count as overtaken before
     // the progress on that name has been credited.
     const minLimitMs = 2 * RUNS_UNTIL_CREDITED * MIN_SILENCE_MS
-    const limitMs = Math.min(Math.max(now - submittedAt, minLimitMs), this.#requestTimeoutMs)
+    const waitedMs = msBetween(submittedAt, now)
+    const limitMs = Math.min(Math.max(waitedMs, minLimitMs), this.#requestTimeoutMs)
     const progressAt = this.#getProgressWithin(call, limitMs)
     return progressAt > submittedAt ? progressAt : undefined
   }
 
   /** Returns the last progress for a caller that has been queued locally since `queuedAt`. */
-  getProgressSince(queuedAt: number, now: number): number | undefined {
+  getProgressSince(queuedAt: TimeoutInstant, now: TimeoutInstant): TimeoutInstant | undefined {
     const progressAt = this.#progressAt
     // A short wait can fall between two replies of a server that is working normally.
-    const isRecent = now - progressAt < this.#normalSilenceMs
+    const isRecent = msBetween(progressAt, now) < this.#normalSilenceMs
     return progressAt > queuedAt || isRecent ? progressAt : undefined
   }
 
   /** Whether a call has seen progress in the second half of its wait, or only a normal silence. */
-  isProgressing(call: CallRecord, now: number): boolean {
-    const silenceMs = now - (this.getProgressAt(call, now) ?? -Infinity)
-    return silenceMs < Math.max((now - call.submittedAt) / 2, this.#normalSilenceMs)
+  isProgressing(call: CallRecord, now: TimeoutInstant): boolean {
+    const silenceMs = msBetween(this.getProgressAt(call, now) ?? DISTANT_PAST, now)
+    return silenceMs < Math.max(msBetween(call.submittedAt, now) / 2, this.#normalSilenceMs)
   }
 
   /** Returns the last progress for a command in flight that is allowed `limitMs` without any. */
-  #getProgressWithin(call: CallRecord, limitMs: number): number {
+  #getProgressWithin(call: CallRecord, limitMs: number): TimeoutInstant {
     const { progressAt } = call
-    return this.#isOvertaken(call, limitMs) ? progressAt : Math.max(progressAt, this.#repliedAt)
+    return this.#isOvertaken(call, limitMs) ? progressAt : latest(progressAt, this.#repliedAt)
   }
 
   #isOvertaken({ progressAt, transmittedAt }: CallRecord, limitMs: number): boolean {
-    return isOvertaken(this.#answeredUpTo - Math.max(progressAt, transmittedAt), limitMs)
+    const silentSince = latest(progressAt, transmittedAt)
+    return isOvertaken(msBetween(silentSince, this.#answeredUpTo), limitMs)
   }
 
   // Timeouts
 
   /** Returns when a call in flight times out if it sees no further progress. */
-  getTimeoutAt(call: CallRecord, timeoutMs: number): number {
-    return this.#getProgressWithin(call, timeoutMs) + timeoutMs
+  getTimeoutAt(call: CallRecord, timeoutMs: number): TimeoutInstant {
+    return addMs(this.#getProgressWithin(call, timeoutMs), timeoutMs)
   }
 
   /** Returns when a call in the client's queue times out if the server makes no further progress. */
-  getQueueTimeoutAt(call: CallRecord): number {
-    return Math.max(call.submittedAt, this.#progressAt) + this.#requestTimeoutMs
+  getQueueTimeoutAt(call: CallRecord): TimeoutInstant {
+    return addMs(latest(call.submittedAt, this.#progressAt), this.#requestTimeoutMs)
   }
 
   /** Whether a call in flight is held up for a reason that does not affect other calls. */
@@ -298,17 +303,17 @@ export class ServerHealth {
   }
 
   /** Whether a call that has timed out is too old to justify a reset. */
-  isObsolete(call: CallRecord, now: number): boolean {
-    return now - call.transmittedAt > this.#forgetAfterMs
+  isObsolete(call: CallRecord, now: TimeoutInstant): boolean {
+    return msBetween(call.transmittedAt, now) > this.#forgetAfterMs
   }
 
   /**
    * Returns a read to send if the server is silent while calls are queued. The window may be full
    * of commands for one hung shard, and only a reply can tell that apart from an outage.
    */
-  takePing(oldestQueued: CallRecord, now: number): Command | undefined {
-    const silentSince = Math.max(oldestQueued.submittedAt, this.#progressAt, this.#pingedAt)
-    if (now - silentSince < MIN_SILENCE_MS) return undefined
+  takePing(oldestQueued: CallRecord, now: TimeoutInstant): Command | undefined {
+    const silentSince = latest(oldestQueued.submittedAt, this.#progressAt, this.#pingedAt)
+    if (msBetween(silentSince, now) < MIN_SILENCE_MS) return undefined
     this.#pingedAt = now
     const name = `diagnose:${this.#nextSequence % PING_NAME_COUNT}`
     return { op: 'inspect', name, maxWaiters: 0 }
@@ -317,7 +322,7 @@ export class ServerHealth {
   // Resets
 
   /** Returns the silence that justifies a reset, for a caller that needs a result in `withinMs`. */
-  getResetDelayMs(withinMs: number, now: number): number {
+  getResetDelayMs(withinMs: number, now: TimeoutInstant): number {
     // A reset fails every command in flight, so a silence that latency explains must not cause one.
     const explainedMs = 2 * Math.max(this.#latencyMs, this.#getPeakLatencyMs(now))
     const slowReplyMs = Math.min(explainedMs, this.#maxResetDelayMs)
@@ -325,19 +330,19 @@ export class ServerHealth {
   }
 
   /** Returns when to call `resetIfDead` if this command sees no further progress. */
-  getResetAt(call: CallRecord, delayMs: number): number {
+  getResetAt(call: CallRecord, delayMs: number): TimeoutInstant {
     const progressAt = this.#getProgressWithin(call, delayMs)
-    const resetAt = Math.max(progressAt, call.transmittedAt, this.#resetAt) + delayMs
+    const resetAt = addMs(latest(progressAt, call.transmittedAt, this.#resetAt), delayMs)
     // A reset interrupts healthy names too. If the last one has not helped, the cause is probably a
     // hung shard or a slow write, so wait as long as for a new connection.
     const isLimited = this.#resetCause !== undefined && this.#isOvertaken(call, delayMs)
-    return isLimited ? Math.max(resetAt, this.#resetAt + this.#maxResetDelayMs) : resetAt
+    return isLimited ? latest(resetAt, addMs(this.#resetAt, this.#maxResetDelayMs)) : resetAt
   }
 
   /** Resets the connections, unless their activity explains why `cause` is idle for `idleMs`. */
-  resetIfDead(cause: CallRecord, idleMs: number, now: number): void {
+  resetIfDead(cause: CallRecord, idleMs: number, now: TimeoutInstant): void {
     if (!isConnectionDead(this.#backend.getActivity?.(), idleMs)) return
-    const isPartial = now < this.#repliedAt + idleMs
+    const isPartial = now < addMs(this.#repliedAt, idleMs)
     this.#backend.resetConnections?.(isPartial)
     this.#resetCause = cause
     this.#resetAt = now
@@ -345,14 +350,14 @@ export class ServerHealth {
   }
 
   /** Whether to resend an interrupted command, for a caller that needs a result in `withinMs`. */
-  hasTimeToResend(call: CallRecord, withinMs: number, now: number): boolean {
+  hasTimeToResend(call: CallRecord, withinMs: number, now: TimeoutInstant): boolean {
     const { transmittedAt } = call
-    const silentSince = Math.max(this.#getProgressWithin(call, withinMs), transmittedAt)
+    const silentSince = latest(this.#getProgressWithin(call, withinMs), transmittedAt)
     // A slow reply can delay the client's own reset past the half, and a reset is meant to be
     // followed by a resend. Only the latest reset leaves no time, and reports its cause instead.
     return this.#resetAt > transmittedAt
-      ? now < silentSince + withinMs * NEW_CONNECTION_RESET_FRACTION
-      : now - silentSince <= withinMs / 2
+      ? now < addMs(silentSince, withinMs * NEW_CONNECTION_RESET_FRACTION)
+      : msBetween(silentSince, now) <= withinMs / 2
   }
 
   // Shards
@@ -362,13 +367,13 @@ export class ServerHealth {
    *
    * @returns The address of the shard if that is hung. The command must then not be sent.
    */
-  admitToShard(command: Command, call: MutableCallRecord, now: number): string | undefined {
+  admitToShard(command: Command, call: MutableCallRecord, now: TimeoutInstant): string | undefined {
     const shard = this.#getShard(command)
     if (!shard) return undefined
-    const sinceLastSendMs = now - shard.lastSentAt
+    const sinceLastSendMs = msBetween(shard.lastSentAt, now)
     if (sinceLastSendMs >= this.#forgetAfterMs) shard.firstSentAt = now
     const limitMs = this.#requestTimeoutMs * SHARD_LIMIT_FACTOR
-    const isHung = isOvertaken(this.#answeredUpTo - shard.firstSentAt, limitMs)
+    const isHung = isOvertaken(msBetween(shard.firstSentAt, this.#answeredUpTo), limitMs)
     const isTrial =
       shard.inFlightCount < MAX_TRIAL_COMMANDS || sinceLastSendMs >= SHARD_PROBE_INTERVAL_MS
     if (isHung && !isTrial) return shard.address
@@ -385,7 +390,7 @@ export class ServerHealth {
   }
 
   #addShard(address: string): Shard {
-    const shard = { address, inFlightCount: 0, firstSentAt: -Infinity, lastSentAt: -Infinity }
+    const shard = { address, inFlightCount: 0, firstSentAt: DISTANT_PAST, lastSentAt: DISTANT_PAST }
     this.#shardsByAddress.set(address, shard)
     return shard
   }

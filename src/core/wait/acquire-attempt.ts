@@ -26,6 +26,8 @@ import {
   LockHeldError,
   UnavailableError,
 } from '../../errors.ts'
+import type { LeaseInstant } from '../../runtime/instant.ts'
+import { addMs, earliest, msBetween, NEVER } from '../../runtime/instant.ts'
 import type { TimerHandle } from '../../runtime/timer-queue.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { isPermanentError } from '../../util/backoff.ts'
@@ -85,7 +87,7 @@ export class AcquireAttempt implements Renewable, Step {
   readonly priority = 'background'
   readonly ttlMs: number
   /** When to check whether the caller should give up on an unresponsive server. */
-  deadline: number = Infinity
+  deadline: LeaseInstant = NEVER
   /** Rejects with the error for the caller. */
   readonly outcome: Promise<AttemptOutcome>
 
@@ -101,8 +103,8 @@ export class AcquireAttempt implements Renewable, Step {
   /** Whether the dispatcher has yet to report any outcome of the `acquire`. */
   #isCallPending = true
   #onLateReply: (() => void) | undefined
-  /** The server keeps the waiter at least until this time on the lease clock. */
-  #queuedUntil = Infinity
+  /** The server keeps the waiter at least until this time. */
+  #queuedUntil: LeaseInstant = NEVER
   #renewal: RenewalEntry | undefined
   #timeout: TimerHandle | undefined
   #resolve!: (outcome: AttemptOutcome) => void
@@ -138,7 +140,7 @@ export class AcquireAttempt implements Renewable, Step {
     this.#unroutedEventsAtStart = deps.renewer.unroutedEventCount
     acquisition.step = this
     const { deadline, replyWithinMs } = acquisition.progress
-    if (deadline < Infinity)
+    if (deadline < NEVER)
       this.#timeout = deps.timing.timeouts.scheduleAt(deadline, () => this.#handleCallerDeadline())
     this.#call = deps.dispatcher.submit(
       { op: 'acquire', request: this.#request },
@@ -194,7 +196,7 @@ export class AcquireAttempt implements Renewable, Step {
   }
 
   /** Handles the result of the `acquire`, or of a renewal. */
-  handleRenewResult(result: AcquireResult, sentAt: number): void {
+  handleRenewResult(result: AcquireResult, sentAt: LeaseInstant): void {
     // A renewal that was sent before the grant may still report `waiting`.
     if (this.#state === 'granted') return
     if (this.#state === 'ended') {
@@ -242,7 +244,7 @@ export class AcquireAttempt implements Renewable, Step {
       return this.#fail(error)
     }
     const now = this.#deps.timing.clock.now()
-    this.deadline = now + this.#deps.requestTimeoutMs
+    this.deadline = addMs(now, this.#deps.requestTimeoutMs)
     this.#deps.renewer.schedule(this.#renewal, now)
   }
 
@@ -262,13 +264,17 @@ export class AcquireAttempt implements Renewable, Step {
     return this.#state === 'sending' || this.#state === 'waiting'
   }
 
-  #handleQueued(result: WaitingResult, sentAt: number): void {
+  #handleQueued(result: WaitingResult, sentAt: LeaseInstant): void {
     const { timing, renewer, requestTimeoutMs } = this.#deps
     const { fencingToken, ttlMs, retryAfterMs } = result
-    const renewAt = Math.min(sentAt + this.intervalMs, timing.clock.now() + retryAfterMs)
-    this.#queuedUntil = sentAt + Math.min(this.#request.waiterTtlMs, ttlMs)
+    const renewAt = earliest(
+      addMs(sentAt, this.intervalMs),
+      addMs(timing.clock.now(), retryAfterMs),
+    )
+    this.#queuedUntil = addMs(sentAt, Math.min(this.#request.waiterTtlMs, ttlMs))
     // The caller outlasts an outage equally long on every backend, even if its request does not.
-    this.deadline = sentAt + this.#request.waiterTtlMs + requestTimeoutMs
+    const waiterTtlEndsAt = addMs(sentAt, this.#request.waiterTtlMs)
+    this.deadline = addMs(waiterTtlEndsAt, requestTimeoutMs)
     if (this.#state === 'waiting' && fencingToken === this.#acquisition.fencingToken) {
       renewer.schedule(this.#renewal, renewAt)
     } else {
@@ -284,13 +290,13 @@ export class AcquireAttempt implements Renewable, Step {
     this.#acquisition.recordPosition(result)
   }
 
-  #handleGranted(result: HeldResult, sentAt: number): void {
+  #handleGranted(result: HeldResult, sentAt: LeaseInstant): void {
     const { timing, leaseDeps } = this.#deps
     const { options } = this.#acquisition
     const now = timing.clock.now()
     // Renew before returning the lease if less than half of it is left: the `acquire` was slow, or
     // it was resent and has found a promoted waiter.
-    const remainingMs = Math.min(this.ttlMs, result.ttlMs) - (now - sentAt)
+    const remainingMs = Math.min(this.ttlMs, result.ttlMs) - msBetween(sentAt, now)
     if (this.#state === 'sending' && options.waitMs > 0 && remainingMs < this.ttlMs / 2) {
       this.#handleQueued({ ...result, status: 'waiting', ahead: 0, retryAfterMs: 0 }, sentAt)
       return this.handleEvent('request-changed')
@@ -323,7 +329,7 @@ export class AcquireAttempt implements Renewable, Step {
     if (dispatcher.isProgressing(this.#call))
       progress.recordProgress(dispatcher.getProgressAt(this.#call))
     // Without an explicit `wait`, progress has lifted the deadline.
-    if (progress.deadline === Infinity) return
+    if (progress.deadline === NEVER) return
     if (progress.isServerWorking) this.#fail(this.#acquisition.createError())
     else this.#handleNoReply(undefined)
   }
@@ -382,7 +388,7 @@ export class AcquireAttempt implements Renewable, Step {
     const tombstone = this.#call.wasInterrupted
     void releaser.release(
       { op: 'release', ref: this.ref, retainMs: 0, tombstone },
-      timing.clock.now() + retryForMs,
+      addMs(timing.clock.now(), retryForMs),
       { onFinished: onCancelled, isDetached: this.#request.detached === true, isReplayable: true },
     )
     if (this.#isCallPending) this.#onLateReply ??= releaser.expectLateReply()

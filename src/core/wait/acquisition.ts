@@ -1,11 +1,13 @@
 /**
  * One caller across all of its attempts: its place in the queue, its cancellation, and its waits
- * between attempts. All times are readings of the timeout clock.
+ * between attempts.
  */
 import type { BackendPolicy, QueueSnapshot, WaitingResult } from '../../contract.ts'
 import { ClosedError } from '../../errors.ts'
 import type { AsyncContext } from '../../runtime/async-context.ts'
 import { captureContext } from '../../runtime/async-context.ts'
+import type { TimeoutInstant } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, earliest, msBetween } from '../../runtime/instant.ts'
 import type { TimerHandle } from '../../runtime/timer-queue.ts'
 import { onAbort } from '../../util/abort.ts'
 import { isServerError } from '../../util/backoff.ts'
@@ -74,7 +76,7 @@ export class Acquisition implements Waiter, Closable {
   readonly caller: Caller
   /** The caller's async context, in which its events and warnings are emitted. */
   readonly context: AsyncContext = captureContext()
-  readonly startedAt: number
+  readonly startedAt: TimeoutInstant
   readonly progress: CallerProgress
   /** Whether another holder may have come first. */
   waited = false
@@ -142,7 +144,7 @@ export class Acquisition implements Waiter, Closable {
   }
 
   get waitedMs(): number {
-    return this.#now - this.startedAt
+    return msBetween(this.startedAt, this.#now)
   }
 
   /** Describes the current outage, if there is one. */
@@ -192,7 +194,7 @@ export class Acquisition implements Waiter, Closable {
     this.progress.recordAdmission(queue.progress)
     // Local waiters observe the grace period after a data loss too. That includes those that called
     // after it, which would otherwise overtake the rest.
-    const graceEndsAt = queue.dataLossAt + DATA_LOSS_GRACE_MS
+    const graceEndsAt = addMs(queue.dataLossAt, DATA_LOSS_GRACE_MS)
     if (graceEndsAt <= this.#now) return
     await this.#sleepUntil(graceEndsAt)
     this.checkAfterExpiry()
@@ -232,13 +234,13 @@ export class Acquisition implements Waiter, Closable {
    *
    * @param progressAt - The last progress while the command was pending.
    */
-  recordFailure(cause: unknown, progressAt: number = -Infinity): void {
+  recordFailure(cause: unknown, progressAt: TimeoutInstant = DISTANT_PAST): void {
     const { since } = this.progress.recordFailure(cause, progressAt, this.#queue?.progress)
     const { name, kind } = this.options
     emit('holdfast:unavailable', this.context, () => ({
       lockName: name,
       kind,
-      unavailableMs: this.#now - since,
+      unavailableMs: msBetween(since, this.#now),
       message: `"${name}" has to wait: ${this.outageMessage}`,
     }))
     this.#slowAcquireWatch ??= this.#deps.watchSlowAcquire(this)
@@ -283,22 +285,23 @@ export class Acquisition implements Waiter, Closable {
     log.retry(`the acquisition of "${name}"`, backoffMs, cause)
     const backoff = dispatcher.recovery.sleep({ name, cause, delayMs: backoffMs })
     const isReady = Promise.all([cancelled, backoff])
-    await this.#sleepUntil(this.#now + backoffMs + this.options.ttlMs, isReady)
+    const backoffEndsAt = addMs(this.#now, backoffMs)
+    await this.#sleepUntil(addMs(backoffEndsAt, this.options.ttlMs), isReady)
   }
 
   /** Gives the previous holder time to stop after the server has lost the queue. */
   awaitGracePeriod(): Promise<void> {
     const now = this.#now
     if (this.#queue) this.#queue.dataLossAt = now
-    return this.#sleepUntil(now + DATA_LOSS_GRACE_MS)
+    return this.#sleepUntil(addMs(now, DATA_LOSS_GRACE_MS))
   }
 
   /** Sleeps until `time`, `isReady`, the deadline or a cancellation, whichever comes first. */
-  async #sleepUntil(time: number, isReady?: Promise<unknown>): Promise<void> {
+  async #sleepUntil(time: TimeoutInstant, isReady?: Promise<unknown>): Promise<void> {
     const { deadline } = this.progress
     if (deadline <= this.#now || this.#deps.shutdown.isClosed || this.options.signal?.aborted)
       return
-    await this.#deps.timing.sleepUntil(Math.min(time, deadline), (wake) => {
+    await this.#deps.timing.sleepUntil(earliest(time, deadline), (wake) => {
       this.step = { abort: wake }
       void isReady?.then(wake)
     })
@@ -324,14 +327,15 @@ export class Acquisition implements Waiter, Closable {
     const { waitMs } = this.options
     if (waitMs === Infinity) return undefined
     const { timeouts } = this.#deps.timing
-    const timeoutAt = this.startedAt + waitMs
+    const timeoutAt = addMs(this.startedAt, waitMs)
     let snapshot: QueueSnapshot | null = null
-    let snapshotAt = 0
+    let snapshotAt: TimeoutInstant = DISTANT_PAST
     const timeOut = (): void => {
       beforeTimeout?.()
       onTimeout(this.createError(this.#describeBlockers(snapshot, snapshotAt)))
     }
-    let timer = timeouts.scheduleAt(timeoutAt - Math.min(HOLDER_LOOKUP_LEAD_MS, waitMs / 2), () => {
+    const lookupAt = addMs(timeoutAt, -Math.min(HOLDER_LOOKUP_LEAD_MS, waitMs / 2))
+    let timer = timeouts.scheduleAt(lookupAt, () => {
       this.inspect().then(
         (result) => {
           snapshot = result
@@ -351,10 +355,11 @@ export class Acquisition implements Waiter, Closable {
     return chooseError(this.options, { waitedMs: this.waitedMs, outage, blockers })
   }
 
-  #describeBlockers(snapshot: QueueSnapshot | null, snapshotAt: number): Blockers {
+  #describeBlockers(snapshot: QueueSnapshot | null, snapshotAt: TimeoutInstant): Blockers {
     const holder = snapshot?.holders.find(({ fencingToken }) => fencingToken !== this.fencingToken)
     const owner = decodeOwnerInfo(holder?.metadata)
-    const expiresInMs = holder && !holder.retained ? snapshotAt + holder.remainingMs - this.#now : 0
+    const expiresInMs =
+      holder && !holder.retained ? msBetween(this.#now, addMs(snapshotAt, holder.remainingMs)) : 0
     return {
       ahead: this.ahead,
       holder: formatOwner(owner),
@@ -365,7 +370,7 @@ export class Acquisition implements Waiter, Closable {
     }
   }
 
-  get #now(): number {
+  get #now(): TimeoutInstant {
     return this.#deps.timing.timeouts.now()
   }
 }

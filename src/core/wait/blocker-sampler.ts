@@ -26,7 +26,7 @@ interface SampledWaiter {
 export function sampleBlockers(
   waiter: SampledWaiter,
   trace: LockTrace,
-  timers: TimerQueue,
+  timers: TimerQueue<'timeout'>,
 ): TimerHandle {
   let isStopped = false
   let timer: TimerHandle | undefined

@@ -4,9 +4,9 @@
  * The dispatcher reports the progress of single commands. A caller outlives them: it may make
  * several attempts, and it sends nothing while it waits in the local queue. There it relies on what
  * the admitted callers of its name have seen.
- *
- * All times are readings of the timeout clock.
  */
+import type { TimeoutInstant } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, latest, msBetween, NEVER } from '../../runtime/instant.ts'
 import type { TimerHandle } from '../../runtime/timer-queue.ts'
 import type { Timing } from '../../runtime/timing.ts'
 import { getBackoffMs, isPermanentError, isServerError, withJitter } from '../../util/backoff.ts'
@@ -16,7 +16,7 @@ import type { OutageSummary } from './choose-error.ts'
 
 /** A period in which the server has not executed a caller's commands. */
 export interface Outage {
-  readonly since: number
+  readonly since: TimeoutInstant
   /** The last error, or `undefined` if the commands only timed out. */
   readonly cause: unknown
 }
@@ -26,7 +26,7 @@ export class SharedProgress {
   /** Whether the server has replied to any admitted caller. */
   hasReply = false
   /** The last such reply while callers were waiting locally. */
-  repliedAt: number = -Infinity
+  repliedAt: TimeoutInstant = DISTANT_PAST
   /** The outage that the admitted callers are in. */
   outage: Outage | undefined
 }
@@ -42,7 +42,7 @@ export interface ProgressDeps {
 
 interface TrackedCaller {
   readonly options: Pick<ResolvedOptions, 'waitMs' | 'hasExplicitTimeout'>
-  readonly startedAt: number
+  readonly startedAt: TimeoutInstant
 }
 
 export class CallerProgress {
@@ -51,7 +51,7 @@ export class CallerProgress {
   /** The `acquire` of the latest attempt. */
   #call: Call | undefined
   /** The last sign of progress, or the start of the current attempt if that is later. */
-  #progressAt: number
+  #progressAt: TimeoutInstant
   #hasProgress: boolean
   #outage: Outage | undefined
   /** The number of attempts in a row that have ended without a reply. */
@@ -73,16 +73,16 @@ export class CallerProgress {
    * When the caller gives up unless the server replies. An explicit `wait` also covers outages.
    * Otherwise an outage may last for one request timeout, and a try gives up at once.
    */
-  get deadline(): number {
+  get deadline(): TimeoutInstant {
     const { waitMs, hasExplicitTimeout } = this.#caller.options
-    if (waitMs > 0 && hasExplicitTimeout) return this.#caller.startedAt + waitMs
-    if (!this.#outage) return Infinity
-    return this.#outage.since + (waitMs === 0 ? 0 : this.#deps.requestTimeoutMs)
+    if (waitMs > 0 && hasExplicitTimeout) return addMs(this.#caller.startedAt, waitMs)
+    if (!this.#outage) return NEVER
+    return addMs(this.#outage.since, waitMs === 0 ? 0 : this.#deps.requestTimeoutMs)
   }
 
   /** How soon a new attempt needs a reply. */
   get replyWithinMs(): number {
-    return Math.min(this.#deps.requestTimeoutMs, this.deadline - this.#progressAt)
+    return Math.min(this.#deps.requestTimeoutMs, msBetween(this.#progressAt, this.deadline))
   }
 
   /** Whether an outage has lasted until the deadline, or has a cause that no retry can fix. */
@@ -121,7 +121,7 @@ export class CallerProgress {
     return {
       backendKind: this.#deps.backend.kind,
       cause: this.#outage.cause,
-      durationMs: this.#now - this.#outage.since,
+      durationMs: msBetween(this.#outage.since, this.#now),
       hasProgress: this.#hasProgress,
       requestTimeoutMs: this.#deps.requestTimeoutMs,
     }
@@ -157,9 +157,9 @@ export class CallerProgress {
   }
 
   /** Records that the server is working through the commands ahead of this caller's. */
-  recordProgress(at: number | undefined): void {
+  recordProgress(at: TimeoutInstant | undefined): void {
     if (at === undefined) return
-    this.#progressAt = Math.max(this.#progressAt, at)
+    this.#progressAt = latest(this.#progressAt, at)
     this.#hasProgress = true
     // Progress on other commands says nothing about an error such as `STORE_FULL`.
     if (!isServerError(this.#outage?.cause)) this.#outage = undefined
@@ -171,11 +171,16 @@ export class CallerProgress {
    * @param progressAt - The last progress while the command was pending.
    * @returns The outage, which starts with the first failure in a row.
    */
-  recordFailure(cause: unknown, progressAt: number, shared: SharedProgress | undefined): Outage {
-    const since = this.#outage?.since ?? Math.max(this.#progressAt, progressAt)
+  recordFailure(
+    cause: unknown,
+    progressAt: TimeoutInstant,
+    shared: SharedProgress | undefined,
+  ): Outage {
+    const since = this.#outage?.since ?? latest(this.#progressAt, progressAt)
     this.#outage = { since, cause: cause ?? this.#outage?.cause }
     // A caller with a short `wait` gives up before the silence amounts to an outage.
-    const isOutageOfQueue = cause !== undefined || this.#now - since >= this.#deps.requestTimeoutMs
+    const isOutageOfQueue =
+      cause !== undefined || msBetween(since, this.#now) >= this.#deps.requestTimeoutMs
     if (shared && isOutageOfQueue)
       shared.outage = { ...this.#outage, since: shared.outage?.since ?? since }
     return this.#outage
@@ -197,13 +202,15 @@ export class CallerProgress {
     const { timing, requestTimeoutMs, waiterTtlMs } = this.#deps
     const { startedAt } = this.#caller
     const check = (): void => {
-      const expiresAt = shared.repliedAt >= startedAt ? shared.repliedAt + waiterTtlMs : -Infinity
+      const expiresAt =
+        shared.repliedAt >= startedAt ? addMs(shared.repliedAt, waiterTtlMs) : DISTANT_PAST
       if (this.#now >= expiresAt) this.#adoptOutage(shared, true)
       if (this.mustGiveUp) return onGiveUp()
       this.#outage = undefined
-      timer = timing.timeouts.scheduleAt(Math.max(expiresAt, this.#now + requestTimeoutMs), check)
+      const checkAt = latest(expiresAt, addMs(this.#now, requestTimeoutMs))
+      timer = timing.timeouts.scheduleAt(checkAt, check)
     }
-    let timer = timing.timeouts.scheduleAt(startedAt + requestTimeoutMs, check)
+    let timer = timing.timeouts.scheduleAt(addMs(startedAt, requestTimeoutMs), check)
     return { cancel: () => timer.cancel() }
   }
 
@@ -225,20 +232,20 @@ export class CallerProgress {
    * @param mayBeSilent - Whether the server may be unresponsive before any command has timed out.
    */
   #adoptOutage({ outage }: SharedProgress, mayBeSilent: boolean): void {
-    const progressAt = this.#getDispatcherProgressAt() ?? -Infinity
-    const isSilent = mayBeSilent && this.#now - progressAt >= this.#deps.requestTimeoutMs
+    const progressAt = this.#getDispatcherProgressAt() ?? DISTANT_PAST
+    const isSilent = mayBeSilent && msBetween(progressAt, this.#now) >= this.#deps.requestTimeoutMs
     if (!outage && !isSilent) return
-    const since = Math.max(outage?.since ?? progressAt, this.#caller.startedAt)
+    const since = latest(outage?.since ?? progressAt, this.#caller.startedAt)
     // An error that a poll tolerates could be permanent for a new request, which should find out.
     const cause = isPermanentError(outage?.cause) ? undefined : outage?.cause
     this.#outage = { since, cause }
   }
 
-  #getDispatcherProgressAt(): number | undefined {
+  #getDispatcherProgressAt(): TimeoutInstant | undefined {
     return this.#deps.dispatcher.getProgressSince(this.#caller.startedAt)
   }
 
-  get #now(): number {
+  get #now(): TimeoutInstant {
     return this.#deps.timing.timeouts.now()
   }
 }

@@ -7,6 +7,8 @@
  * readers still fill their capacity.
  */
 import type { QueueSnapshot } from '../../contract.ts'
+import type { TimeoutInstant } from '../../runtime/instant.ts'
+import { DISTANT_PAST } from '../../runtime/instant.ts'
 import type { HeapNode } from '../../util/heap.ts'
 import { Heap } from '../../util/heap.ts'
 import type { ParentLock } from '../request/owner-info.ts'
@@ -41,8 +43,8 @@ interface Overflow {
 /** The blocking callers of one client for one name. */
 export class LocalQueue {
   readonly progress: SharedProgress = new SharedProgress()
-  /** When an admitted caller last noticed a data loss. A reading of the timeout clock. */
-  dataLossAt: number = -Infinity
+  /** When an admitted caller last noticed a data loss. */
+  dataLossAt: TimeoutInstant = DISTANT_PAST
   /** An `inspect` in flight, which all waiters share for their reports and errors. */
   pendingSnapshot: Promise<QueueSnapshot | null> | undefined
 
@@ -112,7 +114,7 @@ export class LocalQueue {
     this.#overflow ??= { fifo: new Heap(), nodes: new Map(), nested: new Set() }
     const { fifo, nodes, nested } = this.#overflow
     if (waiter.parentLock) nested.add(waiter)
-    return new Promise((onAdmitted) => nodes.set(waiter, fifo.push({ waiter, onAdmitted })))
+    return new Promise((onAdmitted) => nodes.set(waiter, fifo.push({ waiter, onAdmitted }, 0)))
   }
 
   /** Removes a caller that holds the lock or has failed, and admits the next one. */

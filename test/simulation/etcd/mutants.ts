@@ -30,8 +30,8 @@ export const etcdMutants: readonly Mutant[] = [
     patches: [
       {
         file: leases,
-        find: 'Math.max(lease.validUntil, sentAt + ',
-        replace: 'Math.max(lease.validUntil, this.#clock.now() + ',
+        find: 'latest(lease.validUntil, addMs(sentAt, ',
+        replace: 'latest(lease.validUntil, addMs(this.#clock.now(), ',
       },
     ],
     maxSeeds: 5000,
@@ -88,7 +88,7 @@ export const etcdMutants: readonly Mutant[] = [
         file: entries,
         find: 'lease = await leases.takePooledOrGrant(leaseTtlMs)',
         replace:
-          'lease = { ...(await leases.grant(1)), validUntil: this.#dependencies.clock.now() + leaseTtlMs }',
+          'lease = { ...(await leases.grant(1)), validUntil: addMs(this.#dependencies.clock.now(), leaseTtlMs) }',
       },
     ],
     maxSeeds: 600,
@@ -201,7 +201,7 @@ export const etcdMutants: readonly Mutant[] = [
         file: leases,
         find: "if (error instanceof EtcdError && error.grpcCode === GRPC_STATUS.canceled)\n        return 'unsupported'",
         replace:
-          "lease.validUntil = sentAt + lease.ttlMs\n      if (error instanceof EtcdError && error.grpcCode === GRPC_STATUS.canceled) return 'renewed'",
+          "lease.validUntil = addMs(sentAt, lease.ttlMs)\n      if (error instanceof EtcdError && error.grpcCode === GRPC_STATUS.canceled) return 'renewed'",
       },
     ],
     maxSeeds: 600,

@@ -40,7 +40,7 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: renewer,
-        find: 'Math.min(entry.outstanding?.overdueAt ?? entry.renewAt, entry.request.deadline)',
+        find: 'earliest(entry.outstanding?.overdueAt ?? entry.renewAt, entry.request.deadline)',
         replace: 'entry.outstanding?.overdueAt ?? entry.renewAt',
       },
       {
