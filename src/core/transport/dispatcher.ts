@@ -546,7 +546,7 @@ export class Dispatcher {
 
   #handleError(call: PendingCall, error: unknown): void {
     this.#inFlight.remove(call.inFlightNode)
-    this.#health.recordEnd(call.record)
+    this.#health.recordError(call.record, error)
     const isConnectionError =
       call.command !== undefined &&
       this.#backend.resetConnections !== undefined &&

@@ -20,6 +20,7 @@
 import type { Backend, Command, ConnectionActivity } from '../../contract.ts'
 import type { TimeoutInstant } from '../../runtime/instant.ts'
 import { addMs, DISTANT_PAST, latest, msBetween, NEVER } from '../../runtime/instant.ts'
+import { isServerError } from '../../util/backoff.ts'
 import { getQueueName } from '../../util/command.ts'
 
 /** A silence shorter than this is normal for a busy server or a busy process. */
@@ -195,12 +196,17 @@ export class ServerHealth {
     // The shard of a command that had to wait for a connection is only known now.
     const shard = call.shard ?? this.#getShard(command)
     if (shard) shard.lastSentAt = DISTANT_PAST
-    this.recordEnd(call)
+    this.#leaveShard(call)
     return latencyMs
   }
 
-  /** Records that the backend has settled a call. `recordReply` includes this. */
-  recordEnd(call: MutableCallRecord): void {
+  /** Records a failed call. An error that the server has sent ends the silence of its shard. */
+  recordError(call: MutableCallRecord, error: unknown): void {
+    if (call.shard && isServerError(error)) call.shard.lastSentAt = DISTANT_PAST
+    this.#leaveShard(call)
+  }
+
+  #leaveShard(call: MutableCallRecord): void {
     if (call.shard) call.shard.inFlightCount -= 1
     call.shard = undefined
   }

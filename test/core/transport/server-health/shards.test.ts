@@ -1,5 +1,6 @@
 /** One shard hangs while the others reply. */
 import { describe, expect, test } from 'vitest'
+import { BackendError } from '../../../../src/errors.ts'
 import { getQueueName } from '../../../../src/util/command.ts'
 import { collectWarnings, trackOutcome } from '../../helpers.ts'
 import type { SlowServer } from '../../slow-server.ts'
@@ -87,6 +88,18 @@ describe('if the backend names its shards', () => {
     server.getShard = getShard
     await server.time.runUntilSettled(read)
     expect(await readBurst(server)).toEqual({ ok: 20 })
+  })
+
+  test('a shard that has replied with an error does not count as hung', async () => {
+    const server = createShardedServer()
+    server.getDelayMs = (command) => {
+      if (getQueueName(command).includes('corrupt')) throw new BackendError('STORE_CORRUPT', 'test')
+      return 1
+    }
+    const failed = countOutcomes(1, () => server.locks.inspect('a:corrupt'))
+    await server.time.advance(4000)
+    await server.time.runUntilSettled(server.locks.inspect('b:0'))
+    expect([failed, await readBurst(server)]).toEqual([{ STORE_CORRUPT: 1 }, { ok: 20 }])
   })
 
   test('a reset is partial only while another shard replies', async () => {
