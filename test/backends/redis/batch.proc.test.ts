@@ -267,3 +267,16 @@ test('a large batch is split into several calls, because a script blocks the ser
   expect(sizes).toEqual([500, 500, 100])
   await admin.flushall()
 })
+
+test('no hash slot is looked up for a server that is not a cluster', async () => {
+  const client = adaptClient(admin)
+  let lookupCount = 0
+  const getSlotOwner = (): undefined => void (lookupCount += 1)
+  const backend = new RedisBackend({
+    ...client,
+    open: async (...args) => ({ ...(await client.open(...args)), getSlotOwner }),
+  })
+  await closeAfterTest(connect(backend)).run('a', () => {})
+  expect(lookupCount).toBe(0)
+  await admin.flushall()
+})
