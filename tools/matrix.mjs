@@ -44,7 +44,7 @@ const randomTests = [
   'test/cli/secrets',
   'test/runtime/lease-clock',
   'test/util/duration',
-  'test/backends/etcd/proto',
+  'test/backends/etcd/rpc',
   'test/backends/file/differential',
   'test/fencing/mariadb',
   'test/fencing/postgres',

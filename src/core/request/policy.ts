@@ -1,6 +1,8 @@
 /** The default policy, which suits a remote server. */
 import type { BackendPolicy } from '../../contract.ts'
 import { DEFAULT_TTL_MS } from '../../contract.ts'
+import { ArgumentTypeError } from '../../errors.ts'
+import { describeValue } from '../../util/format.ts'
 
 const WAITER_TTL_MS = 120_000
 /**
@@ -9,25 +11,39 @@ const WAITER_TTL_MS = 120_000
  */
 export const CLAIM_TIMEOUT_MS = 1500
 
-/** Completes the policy of a backend with the defaults. */
-export function resolvePolicy({
-  ttlMs = DEFAULT_TTL_MS,
-  renewalTtlMs,
-  waiterTtlMs = WAITER_TTL_MS,
-  claimTimeoutMs = CLAIM_TIMEOUT_MS,
-  detectsProcessExit = false,
-  pausesDuringSuspend = false,
-  hasTransientOutages = true,
-  adaptRequest = (request) => request,
-}: Partial<BackendPolicy> = {}): BackendPolicy {
-  return {
-    ttlMs,
-    renewalTtlMs,
-    waiterTtlMs,
-    claimTimeoutMs,
-    detectsProcessExit,
-    pausesDuringSuspend,
-    hasTransientOutages,
-    adaptRequest,
-  }
+const DEFAULT_POLICY: BackendPolicy = {
+  ttlMs: DEFAULT_TTL_MS,
+  renewalTtlMs: undefined,
+  waiterTtlMs: WAITER_TTL_MS,
+  claimTimeoutMs: CLAIM_TIMEOUT_MS,
+  detectsProcessExit: false,
+  pausesDuringSuspend: false,
+  hasTransientOutages: true,
+  adaptRequest: (request) => request,
+}
+
+/**
+ * Completes the policy of a backend with the defaults.
+ *
+ * @throws ArgumentTypeError if a field is unknown or invalid.
+ */
+export function resolvePolicy(policy: Partial<BackendPolicy> = {}): BackendPolicy {
+  if (Object(policy) !== policy)
+    throw new ArgumentTypeError(`the backend's policy is ${describeValue(policy)}; use an object`)
+  const fields = Object.entries(policy).filter(([, value]) => value !== undefined)
+  for (const [name, value] of fields) checkField(name, value)
+  return { ...DEFAULT_POLICY, ...Object.fromEntries(fields) }
+}
+
+function checkField(name: string, value: unknown): void {
+  const subject = `policy.${name} of the backend`
+  if (!Object.hasOwn(DEFAULT_POLICY, name))
+    throw new ArgumentTypeError(
+      `${subject} is unknown; use only ${Object.keys(DEFAULT_POLICY).join(', ')}`,
+    )
+  const type = typeof DEFAULT_POLICY[name as keyof BackendPolicy]
+  const isDuration = name.endsWith('Ms')
+  if (isDuration ? Number.isFinite(value) && Number(value) > 0 : typeof value === type) return
+  const expected = isDuration ? 'positive number of milliseconds' : type
+  throw new ArgumentTypeError(`${subject} is ${describeValue(value)}; use a ${expected}`)
 }
