@@ -3,11 +3,11 @@ import { isatty } from 'node:tty'
 import { formatUrl } from '../backends/shared/format-url.ts'
 import { OPEN_TRANSACTION_RECHECK_MS } from '../contract.ts'
 import type { Participant } from '../core/request/owner-info.ts'
+import { formatReleaseCommand } from '../admin/release-command.ts'
 import { formatOrdinal, formatElapsed } from '../util/format.ts'
 import {
   isDetachedOwner,
   isForeignOwner,
-  formatReleaseCommand,
   describeOverdueHolder,
   formatOwner,
 } from '../core/request/owner-info.ts'

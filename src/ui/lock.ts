@@ -1,9 +1,9 @@
 /** Converts a lock's status into the form that the page displays. */
 import type { Participant } from '../core/request/owner-info.ts'
+import { formatReleaseCommand } from '../admin/release-command.ts'
 import { escapeControlChars } from '../util/format.ts'
 import {
   toSafeString,
-  formatReleaseCommand,
   isDetachedOwner,
   isForeignOwner,
   explainMissedRenewal,

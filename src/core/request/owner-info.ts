@@ -1,11 +1,6 @@
 /** Encodes, decodes and formats the metadata that describes the owner of a request. */
 import type { BackendPolicy } from '../../contract.ts'
-import {
-  MAX_LABEL_LENGTH,
-  stripControlChars,
-  quoteForShell,
-  formatElapsed,
-} from '../../util/format.ts'
+import { MAX_LABEL_LENGTH, stripControlChars, formatElapsed } from '../../util/format.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import type { ResolvedOptions } from './options.ts'
 
@@ -255,7 +250,7 @@ export function toSafeString(value: unknown): string {
 }
 
 /** The fields of a holder that show whether it is renewing its lease. */
-interface HolderRenewalInfo {
+export interface HolderRenewalInfo {
   readonly remainingMs: number
   readonly heldMs: number | undefined
   readonly retained: boolean
@@ -292,38 +287,4 @@ export function getSinceRenewalMsIfOverdue({
     sinceRenewalMs > Number(owner.renewalTtlMs ?? ttlMs) / 2 &&
     (heldMs ?? 0) + remainingMs < maxHoldMs
   return isOverdue ? sinceRenewalMs : undefined
-}
-
-/**
- * Formats a shell command that frees a lock. A holder that is still renewing gets a release
- * request, so that it can finish its work. Any other holder is force-released.
- *
- * @param url - The server's URL without its password, so that the command reaches the same server.
- * @param wasRequested - Whether the holder has already ignored a release request.
- * @returns `undefined` if the name has invisible characters, which cannot be copied, or if the
- *   holder is not a holdfast client.
- */
-export function formatReleaseCommand(
-  { name, kind }: { readonly name: string; readonly kind: string },
-  holder: HolderRenewalInfo & { readonly fencingToken: bigint },
-  url: string | undefined,
-  wasRequested = false,
-): string | undefined {
-  if (stripControlChars(name) !== name || isForeignOwner(holder.owner)) return undefined
-  const isRenewing =
-    !holder.retained &&
-    !isDetachedOwner(holder.owner) &&
-    getSinceRenewalMsIfOverdue(holder) === undefined
-  // A lock, a semaphore and an election may share a name. The CLI tries the lock first, so only the
-  // other two need `--kind`.
-  const kindFlag = kind === 'lock' ? '' : ` --kind ${kind}`
-  const actionFlags =
-    isRenewing && !wasRequested
-      ? ` --request${kindFlag}`
-      : ` --force --fencing-token ${holder.fencingToken}`
-  const options = `${actionFlags}${url === undefined ? '' : ` --url ${quoteForShell(url)}`}`
-  // A name that looks like an option must come last, after `--`.
-  return name.startsWith('-')
-    ? `holdfast release${options} -- ${quoteForShell(name)}`
-    : `holdfast release ${quoteForShell(name)}${options}`
 }
