@@ -46,7 +46,10 @@ const missing = (): never => {
 export {
   missing as hostname,
   missing as inspect,
+  missing as lstatSync,
   missing as readFileSync,
+  missing as readdirSync,
+  missing as readlinkSync,
   missing as setImmediate,
   missing as unsubscribe,
   missing as userInfo,
