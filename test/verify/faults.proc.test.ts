@@ -22,10 +22,14 @@ async function runMixedFaults(
   })
 }
 
-test.concurrent.for(environments)(
-  '$name: processes, connections and servers fail, and mutual exclusion holds',
-  (environment) => runMixedFaults(environment, 'mixed'),
-)
+// Beside two other busy servers on two cores, a round trip to MongoDB can take half of the TTL. A
+// multi-lock then loses its first lease before it has the second, so MongoDB runs alone.
+for (const environment of environments)
+  test(
+    `${environment.name}: processes, connections and servers fail, and mutual exclusion holds`,
+    { concurrent: environment.name !== 'mongodb' },
+    () => runMixedFaults(environment, 'mixed'),
+  )
 
 test.concurrent.for(environments)(
   '$name: servers lose data, and clocks run wrong: fencing tokens still increase, and fenced data is correct',
