@@ -407,7 +407,7 @@ test('startup loads no driver, and writes no file but the store', async () => {
     'bin/main.js',
     'shared/common.js',
     'shared/core.js',
-    'shared/format-url.js',
+    'shared/release-command.js',
     'shared/rolldown-runtime.js',
   ])
   expect(execFileSync('ls', [sandbox.dir], { encoding: 'utf8' })).toBe('loaded\nstore\n')
