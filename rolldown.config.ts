@@ -43,7 +43,9 @@ const files: Plugin = {
     code.replaceAll(FILE, (_, name: string) => {
       const text =
         name === 'page/app.js' ? page[0].code : readFileSync(join(dirname(id), name), 'utf8')
-      return `\`${text.replaceAll(/[\\`]|\$\{/g, String.raw`\$&`)}\``
+      // Redis never sees comment lines (see `script.ts`), and a minifier cannot remove them.
+      const needed = name.endsWith('.lua') ? text.replaceAll(/^\s*(?:--.*)?\n/gm, '') : text
+      return `\`${needed.replaceAll(/[\\`]|\$\{/g, String.raw`\$&`)}\``
     }),
 }
 
