@@ -96,25 +96,36 @@ const declarations: Plugin = {
 mkdirSync('man', { recursive: true })
 writeFileSync('man/holdfast.1', generateManPage())
 
-/**
- * The modules that `holdfast/file` needs at startup, and those it needs on a network drive. They
- * get separate chunks, because a user's bundler includes whole files and should not pull in the
- * server backends.
- */
-const light = new Set([join(import.meta.dirname, 'src/file.ts')])
-const onDrives = new Set<string>()
-const findLight: Plugin = {
-  name: 'light',
+/** The backends that have an entry point. */
+const backends = entries.flatMap((name) => /^entries\/(.+)/.exec(name)?.[1] ?? [])
+/** The modules that those entry points load at startup. */
+const startupModules = new Set<string>()
+const findStartupModules: Plugin = {
+  name: 'startup-modules',
   buildEnd() {
-    // The loops also visit the modules that they add.
-    for (const id of light)
-      for (const needed of this.getModuleInfo(id)!.importedIds) light.add(needed)
-    for (const id of light)
-      for (const needed of this.getModuleInfo(id)!.dynamicallyImportedIds) onDrives.add(needed)
-    for (const id of onDrives)
-      for (const needed of this.getModuleInfo(id)!.importedIds) onDrives.add(needed)
+    const addImports = (id: string): void => {
+      for (const imported of this.getModuleInfo(id)!.importedIds) startupModules.add(imported)
+    }
+    for (const backend of backends)
+      addImports(join(import.meta.dirname, `src/entries/${backend}.ts`))
+    // The loop also visits the modules that it adds.
+    for (const id of startupModules) addImports(id)
   },
 }
+const getBackendOf = (id: string): string | undefined =>
+  backends.find((backend) => id.startsWith(join(import.meta.dirname, `src/backends/${backend}/`)))
+/**
+ * A user's bundler includes whole CommonJS files, so no chunk may mix backends. At startup, the
+ * entry point of a backend loads `core` and one chunk of its own. Rolldown splits the remaining
+ * modules by who imports them.
+ */
+const startupChunks = [
+  { name: 'core', test: (id: string) => startupModules.has(id) && !getBackendOf(id), priority: 1 },
+  ...backends.map((backend) => ({
+    name: `${backend}-startup`,
+    test: (id: string) => startupModules.has(id) && getBackendOf(id) === backend,
+  })),
+]
 
 const common = { platform: 'node', external: /^(?!\w:)[@\w]/ } as const
 const output = {
@@ -126,20 +137,17 @@ const output = {
 export default defineConfig([
   {
     ...common,
-    plugins: [files, requires, plainExports, declarations, findLight],
+    plugins: [files, requires, plainExports, declarations, findStartupModules],
     input: {
       ...Object.fromEntries(entries.map((name) => [name, `src/${name}.ts`])),
       'bin/main': 'src/cli/main.ts',
     },
     output: {
-      ...{ ...output, format: 'cjs', dir: 'dist', cleanDir: true },
-      codeSplitting: {
-        groups: [
-          { name: 'core', test: (id) => light.has(id), priority: 2 },
-          { name: 'drive', test: (id) => onDrives.has(id), priority: 1 },
-          ...output.codeSplitting.groups,
-        ],
-      },
+      ...output,
+      format: 'cjs',
+      dir: 'dist',
+      cleanDir: true,
+      codeSplitting: { groups: startupChunks },
     },
   },
   // The watchdog starts alongside every command, and has few dependencies.

@@ -12,13 +12,4 @@
  * @module holdfast
  */
 export { connect } from './connect.ts'
-export * from './errors.ts'
-export { Locks } from './locks.ts'
-export { subscribe } from './subscribe.ts'
-export type { MongoLike } from './backends/mongodb/index.ts'
-export type { MysqlPool } from './backends/mysql/url.ts'
-export type { PostgresLike } from './backends/postgres/index.ts'
-export type { RedisLike } from './backends/redis/index.ts'
-export type { DrizzleLike, Target } from './connect.ts'
-export type { Backend } from './contract.ts'
-export type * from './public-types.ts'
+export * from './entries/api.ts'

@@ -12,10 +12,10 @@ import { expect, test } from 'vitest'
 const BASE = 'contract|errors|util/.*|runtime/.*'
 const SHARED = 'backends/shared/.*'
 const ENGINE = 'backends/engine/.*'
-/** Others import a backend by its index.ts, and the format of its URLs by its url.ts. */
-const BACKENDS = `${SHARED}|backends/\\w+/(?:index|url)`
+/** Others import a backend by its index.ts or definition.ts, and its URL format by its url.ts. */
+const BACKENDS = `${SHARED}|backends/\\w+/(?:index|definition|url)`
 const FEATURES = 'core/.*|admin/.*|observability/.*|primitives/.*'
-const LIBRARY = `${BASE}|${ENGINE}|${FEATURES}|${BACKENDS}|config|subscribe|connect|index|locks|public-types`
+const LIBRARY = `${BASE}|${ENGINE}|${FEATURES}|${BACKENDS}|config|subscribe|connect|index|locks|entries/(?:api|entry-point)`
 
 /**
  * What each folder or file may import, apart from its own folder. The first matching row counts.
@@ -36,7 +36,7 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^backends\//, `${BASE}|${ENGINE}|${SHARED}`],
   [/^fencing\//, `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection|backends/etcd/key-space`],
   [
-    /^(?:backend$|config|subscribe|connect|file|index|locks|public-types|adapters\/|testing\/|ui\/)/,
+    /^(?:backend$|config|subscribe|connect|index|locks|entries\/|adapters\/|testing\/|ui\/)/,
     LIBRARY,
   ],
   [/^cli\//, `${LIBRARY}|ui/.*`],
@@ -53,7 +53,10 @@ const PACKAGES: Readonly<Record<string, string>> = {
   'adapters/prometheus': 'prom-client',
   'backends/etcd/proto/etcd_pb': '@bufbuild/protobuf/wire',
   'backends/etcd/rpc': '@bufbuild/protobuf/wire',
-  'backends/shared/load-driver': 'ioredis|redis|pg|postgres|mysql2|mongodb',
+  'backends/mongodb/load-driver': 'mongodb',
+  'backends/mysql/load-driver': 'mysql2',
+  'backends/postgres/load-driver': 'pg|postgres',
+  'backends/redis/load-driver': 'ioredis|redis',
   'cli/supervisor/task': 'cross-spawn',
   'runtime/runtime': 'bun:ffi',
 }

@@ -134,6 +134,36 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     symbols: ['Runtime', 'Clocks', 'Timer', 'Identity'],
   },
   {
+    name: 'redis',
+    title: 'holdfast/redis',
+    summary: 'a smaller entry point with only the Redis and Valkey backend',
+    guide: 'backends/redis.md',
+  },
+  {
+    name: 'etcd',
+    title: 'holdfast/etcd',
+    summary: 'a smaller entry point with only the etcd backend',
+    guide: 'backends/etcd.md',
+  },
+  {
+    name: 'postgres',
+    title: 'holdfast/postgres',
+    summary: 'a smaller entry point with only the PostgreSQL backend',
+    guide: 'backends/postgres.md',
+  },
+  {
+    name: 'mysql',
+    title: 'holdfast/mysql',
+    summary: 'a smaller entry point with only the MySQL and MariaDB backend',
+    guide: 'backends/mysql.md',
+  },
+  {
+    name: 'mongodb',
+    title: 'holdfast/mongodb',
+    summary: 'a smaller entry point with only the MongoDB backend',
+    guide: 'backends/mongodb.md',
+  },
+  {
     name: 'file',
     title: 'holdfast/file',
     summary: 'a smaller entry point with only the `file:` backend',

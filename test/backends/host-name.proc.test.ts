@@ -5,7 +5,7 @@ import { createClient } from 'redis'
 import { Redis } from 'ioredis'
 import type { TestContext } from 'vitest'
 import { describe, expect, test } from 'vitest'
-import type { Target } from '../../src/connect.ts'
+import type { Target } from '../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
 import {
   DatabaseServer,

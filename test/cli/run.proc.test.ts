@@ -405,8 +405,14 @@ test('startup loads no driver, and writes no file but the store', async () => {
     .filter((url) => /\/(dist|node_modules)\//.test(url))
   expect(loaded.map((url) => url.replace(/.*\/dist\//, '')).sort()).toEqual([
     'bin/main.js',
-    'shared/common.js',
+    'shared/connect.js',
     'shared/core.js',
+    'shared/etcd-startup.js',
+    'shared/file-startup.js',
+    'shared/mongodb-startup.js',
+    'shared/mysql-startup.js',
+    'shared/postgres-startup.js',
+    'shared/redis-startup.js',
     'shared/release-command.js',
     'shared/rolldown-runtime.js',
   ])

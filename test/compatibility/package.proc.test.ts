@@ -11,7 +11,9 @@ import {
 } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
-import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import type { Bundle } from '../helpers/bundle.ts'
+import { bundle } from '../helpers/bundle.ts'
 import type { Tarball } from '../helpers/package.ts'
 import { install, pack } from '../helpers/package.ts'
 
@@ -63,20 +65,65 @@ test.each([
   expect(runInProject(program, 'commonjs').includes('@bufbuild')).toBe(isLoaded)
 })
 
-test('holdfast/file is two small files, and its first lock loads no server backend and no needless Node module', () => {
+test('holdfast/file is three files, and its first lock loads no server backend and no needless Node module', () => {
   const listed = `[Object.keys(require.cache).filter((path) => path.includes('dist')).length, process.moduleLoadList.join()]`
   const program = `const { connect } = require('holdfast/file'); const locks = connect('file:./light')
     locks.run('a', () => console.log(JSON.stringify(${listed}))).then(() => locks.close())`
   const [files, modules] = JSON.parse(runInProject(program, 'commonjs')) as [number, string]
-  expect(files).toBe(2)
+  expect(files).toBe(3)
   expect(modules).toContain('NativeModule net')
   expect(modules).not.toMatch(/NativeModule (?:zlib|http|worker_threads)\b/)
-  const sizes = ['file.js', 'shared/core.js'].map(
-    (name) => statSync(join(projectDirectory, 'node_modules/holdfast/dist', name)).size,
-  )
-  // A bundler makes about half of this.
-  expect(sizes[0]! + sizes[1]!).toBeLessThan(320_000)
 })
+
+/**
+ * For each entry point: the size in kB of its minified bundle without drivers, the folders of
+ * `src/backends/` that it needs beyond the common ones, and the packages that it imports.
+ */
+const BUNDLES = [
+  { backend: 'redis', recordedKb: 210, folders: [], packages: ['ioredis', 'redis'] },
+  { backend: 'etcd', recordedKb: 280, folders: [], packages: ['@bufbuild/protobuf/wire'] },
+  { backend: 'postgres', recordedKb: 210, folders: [], packages: ['pg', 'postgres'] },
+  { backend: 'mysql', recordedKb: 198, folders: ['cas'], packages: ['mysql2'] },
+  { backend: 'mongodb', recordedKb: 184, folders: ['cas'], packages: ['mongodb'] },
+  { backend: 'file', recordedKb: 206, folders: ['cas'], packages: [] },
+]
+
+describe.each(BUNDLES)(
+  'the entry point for $backend',
+  ({ backend, recordedKb, folders, packages }) => {
+    let result: Bundle
+    beforeAll(async () => {
+      result = await bundle(projectDirectory, `export { connect } from 'holdfast/${backend}'`)
+    })
+
+    test('is bundled without another backend', () => {
+      // The build starts the code of each source file with a comment that names the file.
+      const code = result.files.map((file) => readFileSync(file, 'utf8')).join('')
+      const included = code.match(/(?<=^\/\/ src\/backends\/)\w+/gm)
+      expect(new Set(included)).toEqual(
+        new Set([backend, ...folders, 'engine', 'memory', 'shared']),
+      )
+    })
+
+    test('makes a bundler look for no other driver, and causes no warning if its own is missing', () => {
+      expect(result.packages).toEqual(packages)
+      expect(result.warnings).toEqual([])
+    })
+
+    test('has a bundle within a tenth of its recorded size', () => {
+      const sizeKb = Buffer.byteLength(result.code) / 1000
+      expect(sizeKb).toBeLessThan(recordedKb * 1.1)
+      // Record a smaller size, too, or the bundle could grow back unnoticed.
+      expect(sizeKb).toBeGreaterThan(recordedKb * 0.9)
+    })
+
+    test('has the very same exports as holdfast, apart from connect', () => {
+      const program = `const main = require('holdfast'), entry = require('holdfast/${backend}')
+      console.log(Object.keys({ ...main, ...entry }).filter((name) => main[name] !== entry[name]).join())`
+      expect(runInProject(program, 'commonjs')).toBe('connect\n')
+    })
+  },
+)
 
 test.each(subpaths)('import and require of %s give the same names', (name) => {
   const required = runInProject(

@@ -71,15 +71,16 @@ export function generatePublicApi(): string {
     ),
   )
   const optionTypes = new Map(options)
+  const readApi = (file: string): Map<string, string> =>
+    addOptionTypes(readExports(file.replace('./dist/', '').replace('.js', '.ts')), optionTypes)
+  const main = readApi(exports['.']!)
   return Object.entries(exports)
     .filter(([, file]) => file.endsWith('.js'))
     .map(([path, file]) => {
-      const names = [
-        ...addOptionTypes(
-          readExports(file.replace('./dist/', '').replace('.js', '.ts')),
-          optionTypes,
-        ),
-      ].sort(([a], [b]) => (a < b ? -1 : 1))
+      // For the entry point of a backend, list only what differs from the main one.
+      const names = [...readApi(file)]
+        .filter(([name, text]) => !file.includes('/entries/') || main.get(name) !== text)
+        .sort(([a], [b]) => (a < b ? -1 : 1))
       return `== ${path.replace('.', 'holdfast')}\n\n${names.map(([, text]) => text).join('')}`
     })
     .join('\n')

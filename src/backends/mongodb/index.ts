@@ -15,7 +15,7 @@ import type {
   MongoClientOptions,
   TopologyDescriptionChangedEvent,
 } from 'mongodb'
-import { loadMongoDriver } from '../shared/load-driver.ts'
+import { loadMongoDriver } from './load-driver.ts'
 import type { Backend, Diagnostic } from '../../contract.ts'
 import { REQUEST_TIMEOUT_MS } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'

@@ -17,7 +17,7 @@ import {
   SETUP_TIMEOUT_MS,
   TCP_KEEP_ALIVE_MS,
 } from '../shared/connection-manager.ts'
-import { loadMysqlDriver } from '../shared/load-driver.ts'
+import { loadMysqlDriver } from './load-driver.ts'
 
 export const MAX_CONNECTIONS = 4
 /** The limit on the wait for a row lock. It is the minimum on MySQL. */

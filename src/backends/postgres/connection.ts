@@ -6,8 +6,8 @@
  */
 import { readFileSync } from 'node:fs'
 import { Socket } from 'node:net'
-import type { PostgresDriverModule } from '../shared/load-driver.ts'
-import { loadPostgresDriver } from '../shared/load-driver.ts'
+import type { PostgresDriverModule } from './load-driver.ts'
+import { loadPostgresDriver } from './load-driver.ts'
 import { REQUEST_TIMEOUT_MS } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { connectToFirst } from '../shared/connect-to-first.ts'

@@ -1,88 +1,20 @@
 /**
- * Loads database drivers. They are optional peer dependencies, so holdfast imports only the one
- * that a URL needs.
+ * Helpers for each backend's `load-driver.ts`. The drivers are optional peer dependencies, and only
+ * its own backend imports a driver, so that a bundler does not look for the others.
  *
  * Each `import()` must be directly inside a `try` block, which tells webpack, Turbopack, Rspack and
  * esbuild that the package is optional. With `.catch()` instead, bundling a program that uses Redis
  * would fail unless the MongoDB driver was installed too.
  */
-import type { Redis } from 'ioredis'
-import type * as mongodb from 'mongodb'
-import type * as mysql2 from 'mysql2'
-import type pg from 'pg'
-import type postgres from 'postgres'
-import type * as redis from 'redis'
 import { BackendError } from '../../errors.ts'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
 
-type OneOf<A, B> =
+export type OneOf<A, B> =
   | (A & { readonly [Name in keyof B]?: never })
   | (B & { readonly [Name in keyof A]?: never })
-export type RedisDriverModule = OneOf<
-  { readonly ioredis: typeof Redis },
-  { readonly redis: typeof redis }
->
-export type PostgresDriverModule = OneOf<
-  { readonly pg: typeof pg },
-  { readonly postgres: typeof postgres }
->
-
-export async function loadRedisDriver(): Promise<RedisDriverModule> {
-  const errors: unknown[] = []
-  try {
-    return { ioredis: getDefaultExport<unknown>(await import('ioredis')) as typeof Redis }
-  } catch (error) {
-    errors.push(error)
-  }
-  try {
-    return { redis: await import('redis') }
-  } catch (error) {
-    errors.push(error)
-  }
-  throw createLoadError('redis', ['ioredis', 'redis'], errors)
-}
-
-export async function loadNodeRedisDriver(): Promise<typeof redis> {
-  try {
-    return await import('redis')
-  } catch (error) {
-    throw createLoadError('redis', ['redis'], [error])
-  }
-}
-
-export async function loadPostgresDriver(): Promise<PostgresDriverModule> {
-  const errors: unknown[] = []
-  try {
-    return { pg: getDefaultExport(await import('pg')) }
-  } catch (error) {
-    errors.push(error)
-  }
-  try {
-    return { postgres: getDefaultExport(await import('postgres')) }
-  } catch (error) {
-    errors.push(error)
-  }
-  throw createLoadError('postgres', ['pg', 'postgres'], errors)
-}
-
-export async function loadMysqlDriver(): Promise<typeof mysql2> {
-  try {
-    return await import('mysql2')
-  } catch (error) {
-    throw createLoadError('mysql', ['mysql2'], [error])
-  }
-}
-
-export async function loadMongoDriver(): Promise<typeof mongodb> {
-  try {
-    return await import('mongodb')
-  } catch (error) {
-    throw createLoadError('mongodb', ['mongodb'], [error])
-  }
-}
 
 /** Returns a module's default export, or the module itself if `require` loaded it as CommonJS. */
-function getDefaultExport<T>(loaded: { readonly default: T }): T {
+export function getDefaultExport<T>(loaded: { readonly default: T }): T {
   return loaded.default ?? (loaded as T)
 }
 
@@ -91,7 +23,7 @@ function getDefaultExport<T>(loaded: { readonly default: T }): T {
  *
  * @param errors - The import error of each package, in the same order.
  */
-function createLoadError(
+export function createLoadError(
   kind: string,
   packages: readonly string[],
   errors: readonly unknown[],

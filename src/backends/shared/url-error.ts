@@ -1,4 +1,4 @@
-/** Reports malformed URLs. Separate from `parse-url.ts`, which `holdfast/file` does not load. */
+/** Reports malformed URLs. */
 import { BackendError } from '../../errors.ts'
 
 /** Creates the error for a malformed URL from a description of the problem. */

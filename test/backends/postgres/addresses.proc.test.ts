@@ -8,7 +8,7 @@ import { promisify } from 'node:util'
 import pg from 'pg'
 import postgresJs from 'postgres'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
-import type { PostgresDriverModule } from '../../../src/backends/shared/load-driver.ts'
+import type { PostgresDriverModule } from '../../../src/backends/postgres/load-driver.ts'
 import type { ConnectionOpener } from '../../../src/backends/postgres/connection.ts'
 import {
   connectToFirstWritableServer,

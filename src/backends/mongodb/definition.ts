@@ -1,0 +1,24 @@
+import type { BackendDefinition } from '../shared/backend-definition.ts'
+import { CAS_CLAIM_TIMEOUT_MS } from '../shared/cas-claim-timeout.ts'
+import { LazyBackend } from '../shared/lazy.ts'
+import type { MongoLike } from './index.ts'
+import { normalizeMongoUrl } from './url.ts'
+
+const POLICY = { claimTimeoutMs: CAS_CLAIM_TIMEOUT_MS }
+
+export const MONGODB: BackendDefinition = {
+  kind: 'mongodb',
+  drivers: ['MongoDB'],
+  fromUrl(url, { requestTimeoutMs, log }) {
+    const normalized = normalizeMongoUrl(url)
+    const load = async () =>
+      (await import('./index.ts')).createMongoBackend(normalized, requestTimeoutMs, log)
+    return new LazyBackend('mongodb', load, POLICY)
+  },
+  fromClient(client, { log }) {
+    if (!('startSession' in client)) return undefined
+    const load = async () =>
+      (await import('./index.ts')).createMongoBackendFromClient(client as MongoLike, log)
+    return new LazyBackend('mongodb', load, POLICY)
+  },
+}

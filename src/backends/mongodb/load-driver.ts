@@ -1,0 +1,11 @@
+/** Loads the driver. See `../shared/load-driver.ts` for the rule about `import()`. */
+import type * as mongodb from 'mongodb'
+import { createLoadError } from '../shared/load-driver.ts'
+
+export async function loadMongoDriver(): Promise<typeof mongodb> {
+  try {
+    return await import('mongodb')
+  } catch (error) {
+    throw createLoadError('mongodb', ['mongodb'], [error])
+  }
+}

@@ -1,0 +1,32 @@
+import { ArgumentRangeError } from '../../errors.ts'
+import { describeValue } from '../../util/format.ts'
+import type { BackendDefinition } from '../shared/backend-definition.ts'
+import { LazyBackend } from '../shared/lazy.ts'
+import type { RedisLike } from './index.ts'
+import { MAX_REPLICAS, parseRedisUrl } from './url.ts'
+
+export const REDIS: BackendDefinition = {
+  kind: 'redis',
+  drivers: ['ioredis', 'node-redis'],
+  fromUrl(url, { replicas, log }) {
+    checkReplicas(replicas)
+    const location = { ...parseRedisUrl(url), ...(replicas === undefined ? {} : { replicas }) }
+    return new LazyBackend('redis', async () =>
+      (await import('./index.ts')).createRedisBackendFromUrl(location, log),
+    )
+  },
+  fromClient(client, { replicas, log }) {
+    if (!('evalsha' in client || 'evalSha' in client)) return undefined
+    checkReplicas(replicas)
+    return new LazyBackend('redis', async () =>
+      (await import('./index.ts')).redis(client as RedisLike, { replicas }, log),
+    )
+  },
+}
+
+function checkReplicas(replicas = 0): void {
+  if (!Number.isInteger(replicas) || replicas < 0 || replicas > MAX_REPLICAS)
+    throw new ArgumentRangeError(
+      `replicas is ${describeValue(replicas)}; pass an integer from 0 to ${MAX_REPLICAS}`,
+    )
+}

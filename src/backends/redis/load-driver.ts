@@ -1,0 +1,33 @@
+/** Loads the driver. See `../shared/load-driver.ts` for the rule about `import()`. */
+import type { Redis } from 'ioredis'
+import type * as redis from 'redis'
+import type { OneOf } from '../shared/load-driver.ts'
+import { createLoadError, getDefaultExport } from '../shared/load-driver.ts'
+
+export type RedisDriverModule = OneOf<
+  { readonly ioredis: typeof Redis },
+  { readonly redis: typeof redis }
+>
+
+export async function loadRedisDriver(): Promise<RedisDriverModule> {
+  const errors: unknown[] = []
+  try {
+    return { ioredis: getDefaultExport<unknown>(await import('ioredis')) as typeof Redis }
+  } catch (error) {
+    errors.push(error)
+  }
+  try {
+    return { redis: await import('redis') }
+  } catch (error) {
+    errors.push(error)
+  }
+  throw createLoadError('redis', ['ioredis', 'redis'], errors)
+}
+
+export async function loadNodeRedisDriver(): Promise<typeof redis> {
+  try {
+    return await import('redis')
+  } catch (error) {
+    throw createLoadError('redis', ['redis'], [error])
+  }
+}

@@ -1,0 +1,48 @@
+/** What `holdfast` and the entry point of each backend export, apart from their own `connect`. */
+export * from '../errors.ts'
+export { Locks } from '../locks.ts'
+export { subscribe } from '../subscribe.ts'
+export type { MongoLike } from '../backends/mongodb/index.ts'
+export type { MysqlPool } from '../backends/mysql/url.ts'
+export type { PostgresLike } from '../backends/postgres/index.ts'
+export type { RedisLike } from '../backends/redis/index.ts'
+export type { DrizzleLike, Target } from './entry-point.ts'
+export type { Health, HealthOptions } from '../admin/health-checker.ts'
+export type { ConnectOptions } from '../config.ts'
+export type { Backend, Diagnostic } from '../contract.ts'
+export type { HoldfastEvents, LeaseEventFields, LockEventFields } from '../core/lease/events.ts'
+export type { LeaseState, ReleaseOutcome } from '../core/lease/held-lock.ts'
+export type { BaseLease, Lease } from '../core/lease/lease.ts'
+export type {
+  AcquireOptions,
+  LeaseOptions,
+  Mode,
+  QueueKind,
+  WaitOptions,
+} from '../core/request/options.ts'
+export type { OwnerInfo, ParentLock, Participant } from '../core/request/owner-info.ts'
+export type { ForceRelease, LockStatus, QueueOptions, RequestReleaseOptions } from '../locks.ts'
+export type { CampaignOptions, Candidate } from '../primitives/candidate.ts'
+export type { DetachedLease, DetachedOptions } from '../primitives/detached-lease.ts'
+export type { Election, ObserveOptions } from '../primitives/election.ts'
+export type {
+  Job,
+  JobContext,
+  JobEvent,
+  JobOptions,
+  JobResult,
+  JobRun,
+  JobSkip,
+  JobStatus,
+  JobSuccess,
+} from '../primitives/job.ts'
+export type { Leader } from '../primitives/leader.ts'
+export type { Lockable, TryOptions } from '../primitives/lockable.ts'
+export type { MultiLease } from '../primitives/multi-lock.ts'
+export type { ReadWriteLock } from '../primitives/mutex.ts'
+export type { Semaphore, SemaphoreOptions } from '../primitives/semaphore.ts'
+export type { Clocks, Identity, Runtime, Timer } from '../runtime/runtime.ts'
+export type { EventPayloads } from '../subscribe.ts'
+export type { Period, PeriodLength } from '../util/calendar.ts'
+export type { Duration } from '../util/duration.ts'
+export type { Logger } from '../util/log.ts'

@@ -1,0 +1,196 @@
+/** Implements `connect` for every entry point: selects the backend for a URL or a driver client. */
+import { memoryBackend } from '../backends/memory/index.ts'
+import type { MongoLike } from '../backends/mongodb/index.ts'
+import type { MysqlPool } from '../backends/mysql/url.ts'
+import type { PostgresLike } from '../backends/postgres/index.ts'
+import type { RedisLike } from '../backends/redis/index.ts'
+import type { BackendDefinition, BackendSettings } from '../backends/shared/backend-definition.ts'
+import { SCHEMES_BY_KIND } from '../backends/shared/backend-definition.ts'
+import { LazyBackend } from '../backends/shared/lazy.ts'
+import { normalizeUrl } from '../backends/shared/parse-url.ts'
+import type { ConnectOptions, InternalLimits } from '../config.ts'
+import { checkConnectOptions, createLocks, createLog, isConnectOptions } from '../config.ts'
+import type { Backend } from '../contract.ts'
+import { REQUEST_TIMEOUT_MS } from '../contract.ts'
+import { ArgumentTypeError, BackendError } from '../errors.ts'
+import type { Locks } from '../locks.ts'
+import { realRuntime } from '../runtime/runtime.ts'
+import { describeValue, didYouMean } from '../util/format.ts'
+import type { Log } from '../util/log.ts'
+
+/** A Drizzle database, which exposes its driver client as `$client`. */
+export interface DrizzleLike {
+  /** The driver's client or pool. */
+  readonly $client: unknown
+}
+
+/**
+ * Where the locks are stored: a URL, a backend, or an existing client of ioredis, node-redis, pg,
+ * postgres.js, PGlite, mysql2, mongodb or Drizzle.
+ *
+ * Given a driver client, holdfast opens its own connections to the same server, so that a busy pool
+ * does not delay renewals. PGlite, which runs in this process, is used directly.
+ */
+export type Target =
+  | string
+  | Backend
+  | RedisLike
+  | PostgresLike
+  | MysqlPool
+  | MongoLike
+  | DrizzleLike
+
+export type ConnectArguments = [targetOrOptions?: Target | ConnectOptions, options?: ConnectOptions]
+
+/** The backends that an entry point includes, apart from `memory:`, which all include for tests. */
+export type EntryPoint = readonly [BackendDefinition, ...BackendDefinition[]]
+
+/** Creates a lock client from the arguments of an entry point's `connect`. */
+export function connectWith(
+  entryPoint: EntryPoint,
+  args: ConnectArguments,
+  limits: InternalLimits = {},
+): Locks {
+  const [first, second = {}] = args
+  const hasOnlyOptions = args.length === 1 && isConnectOptions(first)
+  const isTargetOmitted = args.length === 0 || hasOnlyOptions
+  const target = isTargetOmitted ? getDefaultUrl(entryPoint) : first
+  const options = hasOnlyOptions ? first : second
+  checkConnectOptions(options)
+  const log = createLog(options)
+  const resolveBackend = (): Backend =>
+    createBackendForTarget(entryPoint, target, options, limits.requestTimeoutMs)
+  const backend: Backend = isBlankTarget(target)
+    ? createMissingUrlBackend(resolveBackend, log)
+    : resolveBackend()
+  // A backend object is already configured, so `replicas` cannot be applied to it.
+  if (
+    options.replicas !== undefined &&
+    (!/^(?:redis|none)$/.test(backend.kind) || backend === target)
+  )
+    throw new ArgumentTypeError('the option replicas is only for redis:')
+  const isUrlUnset = isTargetOmitted && process.env['HOLDFAST_URL'] === undefined
+  if (isUrlUnset) realRuntime.after(0, () => warnIfUrlSetAfterConnect(log))
+  return createLocks(backend, options, limits, isUrlUnset && backend.kind === 'file')
+}
+
+/** Returns `HOLDFAST_URL`, or else the URL of the local backend if the entry point includes it. */
+export function getDefaultUrl(entryPoint: EntryPoint): string | undefined {
+  const hasLocalBackend = entryPoint.some(({ kind }) => kind === 'file')
+  return process.env['HOLDFAST_URL'] ?? (hasLocalBackend ? 'file:' : undefined)
+}
+
+/**
+ * Warns if `HOLDFAST_URL` was set after `connect()`. That happens when an imported module connects,
+ * because imports run before the statement that loads the .env file.
+ */
+function warnIfUrlSetAfterConnect(log: Log): void {
+  if (process.env['HOLDFAST_URL'] !== undefined)
+    log.warn(
+      'URL_SET_AFTER_CONNECT',
+      'HOLDFAST_URL was set after connect(), so it has no effect. Start the program with node --env-file=.env',
+    )
+}
+
+function isBlankTarget(target: unknown): boolean {
+  return target === undefined || (typeof target === 'string' && /^[\s"']*$/.test(target))
+}
+
+/**
+ * Creates the backend for a missing URL, which fails on first use. `connect` itself must not throw,
+ * because build tools load all modules without secrets. It must not fall back to a default either,
+ * because locks stored elsewhere would not exclude the other clients.
+ */
+function createMissingUrlBackend(resolveBackend: () => Backend, log: Log): Backend {
+  log.warn(
+    'NO_URL',
+    'connect got no URL, so every lock will fail. Is an environment variable missing?',
+  )
+  return new LazyBackend('none', async () => resolveBackend())
+}
+
+export function createBackendForTarget(
+  entryPoint: EntryPoint,
+  rawTarget: unknown,
+  options: ConnectOptions,
+  requestTimeoutMs: number = REQUEST_TIMEOUT_MS,
+): Backend {
+  const target =
+    typeof rawTarget === 'string'
+      ? normalizeUrl(rawTarget)
+      : ((Object(rawTarget) as Partial<DrizzleLike>).$client ?? rawTarget)
+  if (isBlankTarget(target))
+    throw new BackendError(
+      'INVALID_CONFIG',
+      `the URL is ${describeValue(target)}; set the variable that it comes from, such as HOLDFAST_URL. To use only this machine, write file:`,
+    )
+  if (target === 'memory:') return memoryBackend({ clocks: options.runtime })
+  const settings = { requestTimeoutMs, replicas: options.replicas, log: createLog(options) }
+  if (typeof target === 'string') return createBackendByScheme(entryPoint, target, settings)
+  // Accept functions as well as objects, because a postgres.js client is a function.
+  if ((typeof target === 'object' && target !== null) || typeof target === 'function') {
+    // Recognize a `Backend` by two methods, because many database clients also have `execute`.
+    if ('execute' in target && 'diagnose' in target) return target as Backend
+    for (const definition of entryPoint) {
+      const backend = definition.fromClient?.(target, settings)
+      if (backend) return backend
+    }
+  }
+  throw unknownTargetError(entryPoint, target)
+}
+
+function createBackendByScheme(
+  entryPoint: EntryPoint,
+  url: string,
+  settings: BackendSettings,
+): Backend {
+  const scheme = /^([a-z][a-z0-9+.-]*):/.exec(url)?.[1]
+  const [kind] =
+    Object.entries(SCHEMES_BY_KIND).find(([, schemes]) => schemes.includes(scheme ?? '')) ?? []
+  if (kind === undefined) throw unknownUrlError(entryPoint, url, scheme)
+  const definition = entryPoint.find((included) => included.kind === kind)
+  if (definition) return definition.fromUrl(url, settings)
+  throw new BackendError(
+    'INVALID_CONFIG',
+    `holdfast/${entryPoint[0].kind} got a URL that starts with ${scheme}:; import connect from 'holdfast/${kind}', or from 'holdfast', which takes every URL`,
+  )
+}
+
+function unknownTargetError(entryPoint: EntryPoint, target: unknown): ArgumentTypeError {
+  const drivers = entryPoint.flatMap((definition) => definition.drivers).join(', ')
+  const accepted =
+    drivers === '' ? 'a URL or a backend' : `a URL, a backend, or a client of ${drivers}`
+  const alternative =
+    entryPoint.length === 1
+      ? `holdfast/${entryPoint[0].kind} has only one backend; for other clients, import connect from 'holdfast'`
+      : 'Or call connect() to use HOLDFAST_URL or only this machine'
+  return new ArgumentTypeError(
+    `connect got ${describeValue(target)}; pass ${accepted}. With an ORM, pass its URL. ${alternative}`,
+  )
+}
+
+function unknownUrlError(
+  [{ kind }]: EntryPoint,
+  url: string,
+  scheme: string | undefined,
+): BackendError {
+  if (scheme === 'memory')
+    return new BackendError(
+      'INVALID_CONFIG',
+      'memory: takes nothing after the colon; write memory:',
+    )
+  if (/^[\w.-]+:\d+$|^[\w-]+(?:\.[\w-]+)+$|^localhost$/.test(url))
+    return new BackendError(
+      'INVALID_CONFIG',
+      `${url} has no protocol; write ${kind}:${kind === 'file' ? '' : '//'}${url}, for example`,
+    )
+  if (scheme === 'jdbc')
+    return new BackendError('INVALID_CONFIG', 'the URL starts with jdbc:; remove that prefix')
+  const knownSchemes = ['memory', ...Object.values(SCHEMES_BY_KIND).flat()]
+  const problem = scheme === undefined ? 'this is not a URL' : `unknown scheme ${scheme}:`
+  const schemeList = `; expected one of: ${knownSchemes.map((each) => `${each}:`).join(', ')}`
+  return new BackendError(
+    'INVALID_CONFIG',
+    `${problem}${didYouMean(scheme ?? '', knownSchemes) || schemeList}`,
+  )
+}

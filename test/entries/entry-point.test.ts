@@ -1,0 +1,75 @@
+import { Redis } from 'ioredis'
+import pg from 'pg'
+import { afterEach, describe, expect, test, vi } from 'vitest'
+import { SCHEMES } from '../../src/backends/redis/url.ts'
+import { SCHEMES_BY_KIND } from '../../src/backends/shared/backend-definition.ts'
+import * as etcd from '../../src/entries/etcd.ts'
+import * as file from '../../src/entries/file.ts'
+import * as mongodb from '../../src/entries/mongodb.ts'
+import * as mysql from '../../src/entries/mysql.ts'
+import * as postgres from '../../src/entries/postgres.ts'
+import * as redis from '../../src/entries/redis.ts'
+import { memoryBackend } from '../../src/testing/index.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
+
+const ENTRY_POINTS = Object.entries<Pick<typeof etcd, 'connect'>>({
+  redis,
+  etcd,
+  postgres,
+  mysql,
+  mongodb,
+  file,
+})
+
+const getUrl = (kind: string): string =>
+  kind === 'file' ? 'file:' : `${kind}://me:SECRET@host${kind === 'mysql' ? '/locks' : ''}`
+
+afterEach(() => void vi.unstubAllEnvs())
+
+describe.each(ENTRY_POINTS)('holdfast/%s', (kind, { connect }) => {
+  test('takes memory: and a backend, for tests', async () => {
+    for (const target of ['memory:', memoryBackend()])
+      expect(await closeAfterTest(connect(target)).run('a', () => 'ran')).toBe('ran')
+  })
+
+  test('follows HOLDFAST_URL', () => {
+    vi.stubEnv('HOLDFAST_URL', getUrl(kind))
+    expect(closeAfterTest(connect()).backendKind).toBe(kind)
+  })
+
+  test("names the import for another backend's URL, and does not quote the URL", () => {
+    for (const [other] of ENTRY_POINTS.filter(([name]) => name !== kind))
+      expect(() => connect(getUrl(other))).toThrow(
+        expect.objectContaining({
+          code: 'INVALID_CONFIG',
+          message: `holdfast/${kind} got a URL that starts with ${other}:; import connect from 'holdfast/${other}', or from 'holdfast', which takes every URL`,
+        }),
+      )
+  })
+})
+
+test("without HOLDFAST_URL, a server's entry point does not fall back to local locks", async () => {
+  vi.stubEnv('HOLDFAST_URL', undefined)
+  const logger = { warn: vi.fn<() => void>(), debug() {} }
+  const locks = closeAfterTest(redis.connect({ logger }))
+  expect(JSON.stringify(logger.warn.mock.calls)).toContain('HOLDFAST_NO_URL')
+  await expect(locks.acquire('a')).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
+  expect(closeAfterTest(file.connect()).backendKind).toBe('file')
+})
+
+test('an entry point takes only the clients and options of its backend', () => {
+  const client = new Redis({ lazyConnect: true })
+  const pool = new pg.Pool()
+  expect(closeAfterTest(redis.connect(client, { replicas: 1 })).backendKind).toBe('redis')
+  expect(closeAfterTest(postgres.connect(pool)).backendKind).toBe('postgres')
+  // @ts-expect-error -- The types reject it, too.
+  expect(() => redis.connect(pool)).toThrow(/ioredis, node-redis\..*import connect from 'holdfast'/)
+  // @ts-expect-error -- The types reject it, too.
+  expect(() => etcd.connect(client)).toThrow('pass a URL or a backend')
+  // @ts-expect-error -- The types reject it, too.
+  expect(() => postgres.connect(pool, { replicas: 1 })).toThrow('only for redis:')
+})
+
+test('connect knows every scheme that the Redis backend parses', () => {
+  expect(SCHEMES_BY_KIND.redis).toEqual(Object.keys(SCHEMES))
+})
