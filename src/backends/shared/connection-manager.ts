@@ -145,27 +145,39 @@ export class ConnectionManager<Connection> {
    * Sends a request on the connection, synchronously if it is open, so that a caller can pipeline
    * requests. If the connection ends before the reply, this rejects with the reason.
    */
-  async use<T>(send: (connection: Connection) => Promise<T>): Promise<T> {
-    const open = this.#current ?? (await this.#waitForOpen())
-    let abortRequest: (error: unknown) => void = () => {}
-    try {
-      const reply = await new Promise<T>((resolve, reject) => {
-        // Reject the request explicitly on a disconnect. Some drivers would leave it pending
-        // forever, and so could a user-supplied client, which holdfast does not close.
+  use<T>(send: (connection: Connection) => Promise<T>): Promise<T> {
+    return this.#current
+      ? this.#sendOn(this.#current, send)
+      : this.#waitForOpen().then((open) => this.#sendOn(open, send))
+  }
+
+  /** Every command passes through here, so this is not an `async` function, which costs more. */
+  #sendOn<T>(
+    open: OpenConnection<Connection>,
+    send: (connection: Connection) => Promise<T>,
+  ): Promise<T> {
+    return new Promise((resolve, reject) => {
+      const fail = (error: unknown): void => {
+        open.inFlight.delete(fail)
+        reject(open.closing.signal.aborted ? this.#lastError : error)
+        if (open === this.#current && this.#isFatalConnectionError(error)) this.disconnect(error)
+      }
+      const succeed = (reply: T): void => {
+        if (!open.inFlight.delete(fail)) return
+        this.#hasRequestSucceeded = true
+        this.recordReply()
+        resolve(reply)
+      }
+      // Reject the request explicitly on a disconnect. Some drivers would leave it pending
+      // forever, and so could a user-supplied client, which holdfast does not close.
+      open.inFlight.add(fail)
+      try {
         open.closing.signal.throwIfAborted()
-        open.inFlight.add((abortRequest = reject))
-        send(open.connection).then(resolve, reject)
-      })
-      this.#hasRequestSucceeded = true
-      this.recordReply()
-      return reply
-    } catch (error) {
-      if (open.closing.signal.aborted) throw this.#lastError
-      if (open === this.#current && this.#isFatalConnectionError(error)) this.disconnect(error)
-      throw error
-    } finally {
-      open.inFlight.delete(abortRequest)
-    }
+        send(open.connection).then(succeed, fail)
+      } catch (error) {
+        fail(error)
+      }
+    })
   }
 
   /** Records that the server has replied. `use` does this for every successful request. */
