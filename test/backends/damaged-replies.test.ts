@@ -114,7 +114,9 @@ function createRedisClient(link: Link): RedisConnectionFactory {
       run(_script, [key], args, onSent) {
         onSent?.()
         link.emit(`1 ${key}`, (message) => typeof message === 'string' && events.message(message))
-        const ops = args.filter((arg) => /^(?:acquire|renew|inspect|(?:forceR|r)elease)$/.test(arg))
+        const ops = args.flatMap(
+          (arg) => /^(?:acquire|renew|inspect|(?:forceR|r)elease)$/m.exec(arg) ?? [],
+        )
         return link.reply(ops.length === 0 ? [info, info] : ops.map((op) => link.createReply(op)))
       },
       sendToPrimaries: async (name, subcommand) => [

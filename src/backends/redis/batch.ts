@@ -28,9 +28,12 @@ export interface ScriptSender {
   pipeline(send: () => void): void
 }
 
+/** Turns the script's reply to a command into its result. */
+type DecodeReply = (command: Command, reply: unknown) => unknown
+
 interface PendingCommand {
   readonly command: Command
-  readonly resolve: (reply: unknown) => void
+  readonly resolve: (result: unknown) => void
   readonly reject: (error: unknown) => void
 }
 
@@ -41,6 +44,7 @@ export class BatchSender {
   readonly #keyBuilder: KeyBuilder
   readonly #inboxChannel: string
   readonly #localClocks: Clocks
+  readonly #decodeReply: DecodeReply
   /**
    * Caches the last request metadata and its JSON encoding, because an application nearly always
    * sends the same metadata with every `acquire`.
@@ -56,15 +60,17 @@ export class BatchSender {
     keyBuilder: KeyBuilder,
     inbox: string,
     clocks: Clocks,
+    decodeReply: DecodeReply,
   ) {
     this.#sender = sender
     this.#scripts = scripts
     this.#keyBuilder = keyBuilder
     this.#inboxChannel = inbox
     this.#localClocks = clocks
+    this.#decodeReply = decodeReply
   }
 
-  /** Sends the commands, and returns one promise of the script's raw reply for each. */
+  /** Sends the commands, and returns one promise of the result for each. */
   send(commands: readonly Command[]): Promise<unknown>[] {
     const replies = commands.map(
       (command) =>
@@ -90,43 +96,29 @@ export class BatchSender {
         this.#callScript(name, group.slice(offset, offset + MAX_COMMANDS_PER_CALL))
   }
 
-  /** Encodes the arguments of a command for `queue.lua`. Trailing defaults are omitted. */
-  #encodeArguments(command: Command): readonly string[] {
+  /** Encodes a command for `queue.lua`, with one argument per line. Trailing defaults are omitted. */
+  #encodeCommand(command: Command): string {
     switch (command.op) {
       case 'acquire': {
-        const {
-          ownerToken,
-          ttlMs,
-          weight,
-          capacity,
-          waiterTtlMs,
-          claimTimeoutMs = 0,
-          blocking,
-          metadata,
-        } = command.request
-        return [
-          ownerToken,
-          formatMicros(ttlMs),
-          String(weight),
-          String(capacity),
-          this.#encodeOwner(metadata),
-          blocking ? formatMicros(waiterTtlMs) : '0',
-          blocking ? formatMicros(claimTimeoutMs) : '0',
-        ]
+        const { ttlMs, weight, capacity, metadata } = command.request
+        const { blocking, waiterTtlMs, claimTimeoutMs = 0 } = command.request
+        const owner = this.#encodeOwner(metadata)
+        const waiting = blocking ? `${toMicros(waiterTtlMs)}\n${toMicros(claimTimeoutMs)}` : '0\n0'
+        return `acquire\n${toMicros(ttlMs)}\n${weight}\n${capacity}\n${owner}\n${waiting}`
       }
       case 'renew':
-        return [command.ref.ownerToken, formatMicros(command.ttlMs)]
+        return `renew\n${toMicros(command.ttlMs)}`
       case 'release': {
-        const { ref, retainMs, tombstone = false, durable = false } = command
-        if (tombstone) return [ref.ownerToken, formatMicros(retainMs), '1']
-        return retainMs > 0 || durable ? [ref.ownerToken, formatMicros(retainMs)] : [ref.ownerToken]
+        const { retainMs, tombstone = false, durable = false } = command
+        if (tombstone) return `release\n${toMicros(retainMs)}\n1`
+        return retainMs > 0 || durable ? `release\n${toMicros(retainMs)}` : 'release'
       }
       case 'forceRelease':
-        return [String(command.fencingToken)]
+        return `forceRelease\n${command.fencingToken}`
       case 'inspect':
         if (command.linearizable)
-          return [String(command.maxWaiters ?? Number.MAX_SAFE_INTEGER), '1']
-        return command.maxWaiters === undefined ? [] : [String(command.maxWaiters)]
+          return `inspect\n${command.maxWaiters ?? Number.MAX_SAFE_INTEGER}\n1`
+        return command.maxWaiters === undefined ? 'inspect' : `inspect\n${command.maxWaiters}`
       default:
         return throwUnknownCommand(command)
     }
@@ -147,18 +139,12 @@ export class BatchSender {
     batch: readonly PendingCommand[],
     script = this.#scripts.standard,
   ): void {
-    const args = [formatMicros(this.#localClocks.wallMs())]
-    for (const { command } of batch) {
-      const commandArgs = this.#encodeArguments(command)
-      args.push(String(commandArgs.length + 1), command.op, ...commandArgs)
-    }
+    const args = [String(toMicros(this.#localClocks.wallMs()))]
+    for (const { command } of batch) args.push(getOwnerToken(command), this.#encodeCommand(command))
     this.#sender.run(script, this.#keyBuilder.getKeys(name), args).then(
-      (replies) => {
-        for (const [index, { resolve, reject }] of batch.entries()) {
-          const reply = (replies as readonly unknown[] | null)?.[index]
-          if (isFailedBatchEntry(reply)) reject(toRedisBackendError(reply[1]))
-          else resolve(reply)
-        }
+      (reply) => {
+        const replies = listReplies(reply)
+        batch.forEach((pending, index) => this.#settle(pending, replies[index]))
       },
       (cause: unknown) => {
         const error = toRedisBackendError(cause)
@@ -173,10 +159,33 @@ export class BatchSender {
       },
     )
   }
+
+  #settle({ command, resolve, reject }: PendingCommand, reply: unknown): void {
+    if (isFailedBatchEntry(reply)) return reject(toRedisBackendError(reply[1]))
+    try {
+      resolve(this.#decodeReply(command, expandBareReply(command, reply)))
+    } catch (error) {
+      reject(error)
+    }
+  }
 }
 
-function formatMicros(ms: number): string {
-  return String(toMicros(ms))
+function getOwnerToken(command: Command): string {
+  if (command.op === 'acquire') return command.request.ownerToken
+  return command.op === 'renew' || command.op === 'release' ? command.ref.ownerToken : ''
+}
+
+/** Returns one reply for each command of a call. The script's fast path returns a bare integer. */
+export function listReplies(reply: unknown): readonly unknown[] {
+  if (typeof reply === 'number') return [reply]
+  return Array.isArray(reply) ? reply : []
+}
+
+/** Expands the fencing token with which the fast path grants or renews a lease. */
+function expandBareReply(command: Command, reply: unknown): unknown {
+  if (typeof reply !== 'number') return reply
+  if (command.op === 'acquire') return ['held', reply, toMicros(command.request.ttlMs)]
+  return command.op === 'renew' ? ['held', reply, toMicros(command.ttlMs)] : reply
 }
 
 /** Whether a reply reports the failure of a single command within a batch. */

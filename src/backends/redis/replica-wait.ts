@@ -18,7 +18,7 @@ import type { CommandSupportGuard } from './compatibility.ts'
 import type { Connection, Script } from './connection.ts'
 import { toRedisBackendError } from './errors.ts'
 import type { ScriptSender } from './batch.ts'
-import { createPipelineFunction } from './batch.ts'
+import { createPipelineFunction, listReplies } from './batch.ts'
 
 export class ReplicaWaitSender implements ScriptSender {
   readonly pipeline: ScriptSender['pipeline']
@@ -66,7 +66,7 @@ export class ReplicaWaitSender implements ScriptSender {
         if (this.pendingReplicaWait === completion) this.pendingReplicaWait = undefined
       })
     this.pendingReplicaWait = completion
-    const replies = (await scriptReply) as unknown[]
+    const replies = listReplies(await scriptReply)
     if (!replies.some(replyRequiresReplication)) return replies
     const ackCount = await waitResult
     if (ackCount instanceof Error) throw ackCount

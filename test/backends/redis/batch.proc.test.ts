@@ -209,7 +209,7 @@ function createRecordingSender(
       run: async (...[script, keys, args]: Parameters<RunScript>) => {
         const names = keys.flatMap((key) => keyBuilder.parseName(key) ?? [])
         calls.push(names)
-        sizes.push(args.filter((arg) => arg === 'acquire').length)
+        sizes.push(args.filter((arg) => arg.startsWith('acquire')).length)
         await beforeRun(names)
         return run(script, keys, args)
       },
@@ -218,6 +218,7 @@ function createRecordingSender(
     keyBuilder,
     '',
     realRuntime,
+    (_, reply) => reply,
   )
   const acquire = (...names: string[]): Promise<unknown>[] =>
     batchSender.send(names.map((name) => ({ op: 'acquire', request: createRequest(name, 'id') })))

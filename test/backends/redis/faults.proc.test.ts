@@ -54,13 +54,19 @@ test('a queue with a deleted key counts as deleted', async () => {
   expect((await waiter).fencingToken).toBeGreaterThan(lease.fencingToken)
 })
 
-test('a queue in another format is rejected, and other queues still work', async () => {
-  const locks = connectLocks(server.port)
-  await admin.set('holdfast:{lock:x}', Buffer.from([0x02, 0x01]))
-  const [x, y] = await Promise.allSettled([locks.tryAcquire('x'), locks.tryAcquire('y')])
-  expect(x).toMatchObject({ status: 'rejected', reason: { code: 'INCOMPATIBLE_VERSION' } })
-  expect(y.status).toBe('fulfilled')
-})
+test.each([
+  ['general', '0201'],
+  ['compact', '02c10000000000000000'],
+])(
+  'a queue in the %s layout of another format is rejected, and other queues still work',
+  async (_, head) => {
+    const locks = connectLocks(server.port)
+    await admin.set('holdfast:{lock:x}', Buffer.from(head, 'hex'))
+    const [x, y] = await Promise.allSettled([locks.tryAcquire('x'), locks.tryAcquire('y')])
+    expect(x).toMatchObject({ status: 'rejected', reason: { code: 'INCOMPATIBLE_VERSION' } })
+    expect(y.status).toBe('fulfilled')
+  },
+)
 
 // Before Redis 7, scripts ignore min-replicas-to-write.
 test.skipIf(IS_BEFORE_REDIS_7)('nothing is granted while the server rejects writes', async () => {

@@ -8,8 +8,8 @@ import { QUEUE_LUA_SOURCE, createScriptVariants } from '../../../src/backends/re
 export const START_MS = 1_767_225_600_000
 
 export const INSTRUMENTED_SCRIPTS: ScriptVariants = createScriptVariants(
-  QUEUE_LUA_SOURCE.replace("redis.call('TIME')", "{ 0, redis.call('GET', 'test:now') }")
-    .replace('ARGV[1] + 0', "redis.call('GET', 'test:process') + 0")
+  QUEUE_LUA_SOURCE.replace("call('TIME')", "{ 0, redis.call('GET', 'test:now') }")
+    .replaceAll('ARGV[1] + 0', "redis.call('GET', 'test:process') + 0")
     .replace(
       "call('PUBLISH', cjson.decode(request.ownerJson).inbox,",
       "call('RPUSH', 'test:hints',",

@@ -8,7 +8,7 @@ import { adaptClient } from '../../../src/backends/redis/connection.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import type { Wakeup, Step, SystemUnderTest } from '../../helpers/differential.ts'
 import { START_MS, expectMatchesReference, testClockSkew } from '../../helpers/differential.ts'
-import { closeAfterFile } from '../../helpers/cleanup.ts'
+import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 import { setClock, INSTRUMENTED_SCRIPTS } from './instrumented-script.ts'
@@ -88,6 +88,76 @@ const examples: readonly Step[][] = [
 test('a batch has the same results, events and queues as on the reference', () =>
   expectMatchesReference(openSubject, { runs: 600, examples }))
 
+test('the fast path, and the expansion of its head, match the reference for every pair of steps', () => {
+  const [stranger, holder, next] = [0, 1, 2]
+  const alone = (command: Extract<Step, { process: number }>['request'][number]): Step => ({
+    process: 0,
+    request: [command],
+  })
+  const terms = { ...EXCLUSIVE, weight: 2, capacity: 3, metadata: 'two\nlines, ü' }
+  const steps: readonly Step[] = [
+    ...[holder, next].map((owner) => alone(acquireCommand(0, owner, terms))),
+    ...[50, 1000, 5000].map((ttlMs) =>
+      alone({ op: 'renew', name: 0, requestIndex: holder, ttlMs }),
+    ),
+    alone({ op: 'renew', name: 0, requestIndex: stranger, ttlMs: 1000 }),
+    alone({ op: 'release', name: 0, requestIndex: stranger, retainMs: 0 }),
+    alone({ op: 'release', name: 0, requestIndex: holder, retainMs: 0 }),
+    alone({ op: 'release', name: 0, requestIndex: holder, retainMs: 400 }),
+    alone({ op: 'release', name: 0, requestIndex: holder, retainMs: 0, tombstone: true }),
+    // With the steps of a millisecond around it, the lease ends exactly.
+    { advanceMs: 998 },
+    { clock: 'server', skewMs: -600 },
+    { clock: 'process', skewMs: -600 },
+  ]
+  // Time passes between the steps, because the fast path needs a time after the last fencing token.
+  const tick = { advanceMs: 1 }
+  // Once the lease has expired on the server, `inspect` shows what is left by the clients' clocks.
+  const checks: readonly Step[] = [
+    'inspect',
+    { clock: 'process', skewMs: 0 },
+    { clock: 'server', skewMs: 10_000 },
+  ]
+  const start = alone(acquireCommand(0, holder, terms))
+  return expectMatchesReference(openSubject, {
+    runs: steps.length ** 2 + 1,
+    examples: steps.flatMap((first) =>
+      steps.map((second) => [start, tick, first, tick, second, ...checks]),
+    ),
+  })
+})
+
+test('a lock uses the fast path until a second request arrives, and again once it is free', async () => {
+  const client = adaptClient(admin)
+  let lastReply: unknown
+  const backend = closeAfterTest(
+    new RedisBackend({
+      ...client,
+      async open(...args) {
+        const connection = await client.open(...args)
+        return {
+          ...connection,
+          run: async (...call) => (lastReply = await connection.run(...call)),
+        }
+      },
+    }),
+  )
+  const { acquire, renew, release } = bindCommands(backend)
+  const first = { ...EXCLUSIVE, name: 'paths', ownerToken: 'first', ttlMs: 60_000 }
+  const second = { ...first, ownerToken: 'second' }
+  const getPath = async (result: Promise<unknown>): Promise<string> => {
+    await result
+    return typeof lastReply === 'number' ? 'fast' : 'general'
+  }
+  expect(await getPath(acquire(first))).toBe('fast')
+  expect(await getPath(renew(first, 60_000))).toBe('fast')
+  expect(await getPath(acquire(second))).toBe('general')
+  expect(await getPath(release(first))).toBe('general')
+  expect(await getPath(release(second))).toBe('general')
+  expect(await getPath(acquire(first))).toBe('fast')
+  expect(await getPath(release(first))).toBe('fast')
+})
+
 testClockSkew(openSubject)
 
 test('after the clock is set back, the keys of a name outlive its last fencing token and its lease', async () => {
@@ -129,6 +199,10 @@ test.each(['has expired', 'was force-released'])(
     else await setClock(START_MS + 10_000, START_MS + 10_000)
     expect(await acquire(next)).toMatchObject({ status: 'held' })
     await release(next)
+    // An uncontended lock must not shorten that time.
+    await setClock(START_MS + 20_000, START_MS + 20_000)
+    await acquire(next)
+    await release(next)
     // Redis expires a key by its own clock.
     expect(await admin.pttl('holdfast:{paused}')).toBeGreaterThan(23 * 3_600_000)
     await setClock(START_MS - 3_600_000, START_MS)
@@ -138,24 +212,28 @@ test.each(['has expired', 'was force-released'])(
   },
 )
 
-test('the keys of a queue live as long as its leases', async () => {
-  const { backends, setClock, end } = await openSubject()
-  onTestFinished(async () => {
-    await backends[0].close()
-    await end()
-  })
-  const { acquire, renew } = bindCommands(backends[0])
-  const permits = ['first', 'second'].map((id) => ({
-    ...EXCLUSIVE,
-    name: 'long',
-    ownerToken: id,
-    weight: 1,
-    capacity: 2,
-  }))
-  await setClock(START_MS, START_MS)
-  for (const permit of permits) await acquire({ ...permit, ttlMs: 10_000 })
-  const ttlMs = 100 * 3_600_000
-  await renew(permits[0]!, ttlMs)
-  for (const key of await admin.keys('holdfast:*'))
-    expect(await admin.pttl(key), key).toBeGreaterThan(ttlMs)
-})
+test.each([1, 2])(
+  'the keys of a queue with %i holder(s) live as long as its leases',
+  async (count) => {
+    const { backends, setClock, end } = await openSubject()
+    onTestFinished(async () => {
+      await backends[0].close()
+      await end()
+    })
+    const { acquire, renew } = bindCommands(backends[0])
+    const permits = ['first', 'second'].slice(0, count).map((id) => ({
+      ...EXCLUSIVE,
+      name: 'long',
+      ownerToken: id,
+      weight: 1,
+      capacity: 2,
+    }))
+    await setClock(START_MS, START_MS)
+    for (const permit of permits) await acquire({ ...permit, ttlMs: 10_000 })
+    await setClock(START_MS + 1, START_MS + 1)
+    const ttlMs = 100 * 3_600_000
+    await renew(permits[0]!, ttlMs)
+    for (const key of await admin.keys('holdfast:*'))
+      expect(await admin.pttl(key), key).toBeGreaterThan(ttlMs)
+  },
+)
