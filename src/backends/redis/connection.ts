@@ -136,20 +136,26 @@ function isIoRedis(client: RedisLike): client is IoRedisConnection {
   )
 }
 
-/** Runs a script with EVALSHA, and falls back to EVAL if the node has not cached it. */
-function evalWithFallback(
-  bySha: (() => Promise<unknown>) | false,
-  bySource: () => Promise<unknown>,
-  onSent = (): void => {},
-): Promise<unknown> {
-  const reply = (bySha || bySource)()
-  onSent()
-  return reply.catch((error: unknown) => {
-    if (!getErrorMessage(error).startsWith('NOSCRIPT')) throw error
-    const retry = bySource()
-    onSent()
-    return retry
-  })
+/** Sends one command through a driver. `script` is the SHA-1 for EVALSHA, or the source for EVAL. */
+type SendEval = (
+  command: 'EVALSHA' | 'EVAL',
+  script: string,
+  keys: readonly string[],
+  args: readonly string[],
+) => Promise<unknown>
+
+/** Runs scripts with EVALSHA, and falls back to EVAL if the node has not cached them. */
+function createRunner(sendEval: SendEval): RunScript {
+  return ({ sha, source }, keys, args, onSent) => {
+    const reply = sendEval(sha === undefined ? 'EVAL' : 'EVALSHA', sha ?? source, keys, args)
+    onSent?.()
+    return reply.catch((error: unknown) => {
+      if (!getErrorMessage(error).startsWith('NOSCRIPT')) throw error
+      const retry = sendEval('EVAL', source, keys, args)
+      onSent?.()
+      return retry
+    })
+  }
 }
 
 /**
@@ -304,14 +310,10 @@ function adaptIoRedis(client: IoRedisConnection): RedisConnectionFactory {
   return { isCluster, open: isCluster ? openCluster : openServer }
 }
 
-const createIoRedisRunner =
-  (client: IoRedisLike): RunScript =>
-  ({ sha, source }, keys, args, onSent) =>
-    evalWithFallback(
-      sha !== undefined && (() => client.evalsha(sha, keys.length, ...keys, ...args)),
-      () => client.eval(source, keys.length, ...keys, ...args),
-      onSent,
-    )
+const createIoRedisRunner = (client: IoRedisLike): RunScript =>
+  createRunner((command, script, keys, args) =>
+    client[command === 'EVAL' ? 'eval' : 'evalsha'](script, keys.length, ...keys, ...args),
+  )
 
 /**
  * Selects the database of a new connection. This is not left to the client library: if the server
@@ -447,16 +449,13 @@ interface NodeRedisConnection extends NodeRedisLike {
   nodeClient?(node: unknown): NodeRedisConnection | Promise<NodeRedisConnection>
 }
 
-const createNodeRedisRunner =
-  (client: NodeRedisLike): RunScript =>
-  ({ sha, source }, keys, args, onSent) => {
-    const options = { keys: [...keys], arguments: [...args] }
-    return evalWithFallback(
-      sha !== undefined && (() => client.evalSha(sha, options)),
-      () => client.eval(source, options),
-      onSent,
-    )
-  }
+const createNodeRedisRunner = (client: NodeRedisLike): RunScript =>
+  createRunner((command, script, keys, args) =>
+    client[command === 'EVAL' ? 'eval' : 'evalSha'](script, {
+      keys: [...keys],
+      arguments: [...args],
+    }),
+  )
 
 function adaptNodeRedis(client: NodeRedisConnection): RedisConnectionFactory {
   const openServer = (events: ConnectionEvents, closing: AbortSignal): Promise<Connection> =>
@@ -571,7 +570,10 @@ async function openNodeRedis(
   return {
     run: connection.nodeClient
       ? withSlotMigrationRetry(createNodeRedisRunner(connection))
-      : createNodeRedisRunner(connection),
+      : // `sendCommand` skips the driver's argument parser, but cannot route by key.
+        createRunner((command, script, keys, args) =>
+          connection.sendCommand!([command, script, String(keys.length), ...keys, ...args]),
+        ),
     getSlotOwner: (slot) => connection.slots?.[slot]?.master.address,
     async sendToPrimaries(...args) {
       // Avoid `await` unless this is a cluster: the command may be a WAIT, which must be sent
