@@ -112,6 +112,7 @@ export class ReplicaWaitSender implements ScriptSender {
   }
 }
 
+/** A number is the reply to a release, or the fencing token of a lease from the fast path. */
 function replyRequiresReplication(reply: unknown): boolean {
   return (
     typeof reply === 'number' ||
