@@ -96,7 +96,7 @@ export class BatchSender {
         this.#callScript(name, group.slice(offset, offset + MAX_COMMANDS_PER_CALL))
   }
 
-  /** Encodes a command for `queue.lua`, with one argument per line. Trailing defaults are omitted. */
+  /** Encodes a command for `queue.lua`, one argument per line. Trailing defaults are omitted. */
   #encodeCommand(command: Command): string {
     switch (command.op) {
       case 'acquire': {

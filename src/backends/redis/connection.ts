@@ -136,7 +136,7 @@ function isIoRedis(client: RedisLike): client is IoRedisConnection {
   )
 }
 
-/** Sends one command through a driver. `script` is the SHA-1 for EVALSHA, or the source for EVAL. */
+/** Sends one command through a driver. `script` is a SHA-1 for EVALSHA, and the source for EVAL. */
 type SendEval = (
   command: 'EVALSHA' | 'EVAL',
   script: string,
