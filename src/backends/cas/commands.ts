@@ -23,7 +23,7 @@ export function applyCommand(
   { table, now, toleranceMs }: WorkingCopy,
   skewMs: number,
 ): CommandResult<Command> {
-  if (command.op === 'inspect') return table.inspect(command.name, now, command.maxWaiters)
+  if (command.op === 'inspect') return table.inspect(command.name, now, command)
   const result = table.apply(padTtlsForClockSkew(command, skewMs), now)
   if (!isQueued(result)) return result
   return { ...result, ttlMs: Math.max(0, result.ttlMs - (skewMs + toleranceMs)) }

@@ -21,6 +21,7 @@
 import type {
   RequestRef,
   Command,
+  InspectCommand,
   LockRequest,
   RequestSnapshot,
   HeldResult,
@@ -345,15 +346,22 @@ export class LockTable {
     const names = prefixes.flatMap((prefix) =>
       [...this.#queues.keys()].filter((each) => each.startsWith(prefix)).sort(),
     )
-    return names.flatMap((name) => this.inspect(name, now, maxWaiters) ?? [])
+    return names.flatMap((name) => this.inspect(name, now, { maxWaiters }) ?? [])
   }
 
   /** Returns a snapshot of one queue, or `null` if it has no live entries. Read-only. */
-  inspect(name: string, now: ClockReading, maxWaiters: number = Infinity): QueueSnapshot | null {
+  inspect(
+    name: string,
+    now: ClockReading,
+    { maxWaiters = Infinity, holder }: Pick<InspectCommand, 'maxWaiters' | 'holder'> = {},
+  ): QueueSnapshot | null {
     const queue = this.#queues.get(name)
     if (!queue) return null
     const { capacity } = queue
-    const live = queue.entries.filter((entry) => getRemainingMs(entry, now) > 0)
+    const entries = holder
+      ? [this.#findEntry(holder)].filter((each) => each !== undefined)
+      : queue.entries
+    const live = entries.filter((entry) => getRemainingMs(entry, now) > 0)
     if (live.length === 0) return null
     let weight = 0
     const holderCount = live.filter((entry) => (weight += entry.weight) <= capacity).length

@@ -27,6 +27,7 @@ import type { EtcdLeases } from './leases.ts'
 import type { LocalRequest } from './local-request.ts'
 import { toHeldResult, toWaitingResult } from './local-request.ts'
 import type { Notifications } from './notifications.ts'
+import { describeWaitBehind } from './positions.ts'
 import type { AppendOutcome, NewRequest, Queues } from './queues.ts'
 import type { EtcdQueue, StoredRequest } from './records.ts'
 import {
@@ -93,8 +94,8 @@ interface PreparedAcquire extends NewRequest {
 
 /** Appends the requests for one name. */
 export class QueueAppender {
-  /** The number of local requests for this name. The owner drops the appender when it is 0. */
-  requestCount = 0
+  /** The local requests for this name. The owner drops the appender when there are none. */
+  readonly requests: Set<LocalRequest> = new Set()
 
   readonly #name: string
   readonly #dependencies: AppenderDependencies
@@ -126,11 +127,7 @@ export class QueueAppender {
   }
 
   append(local: LocalRequest, request: LockRequest): Promise<AcquireResult> {
-    const { clock, leases } = this.#dependencies
-    // An exclusive request behind another one will probably become a waiter, so prefetch a waiter's
-    // lease while it awaits its turn.
-    if (request.blocking && request.weight === request.capacity && this.#pending.size > 0)
-      leases.prefetch(getWaiterTtlMs(request))
+    const { clock } = this.#dependencies
     return new Promise((resolve, reject) => {
       const sequence = (this.#lastSequence += 1)
       this.#pending.add({
@@ -207,7 +204,7 @@ export class QueueAppender {
     }
     const known = { requests: [...this.#knownRequests.values()], revision: this.#knownRevision }
     if (isRead) return { queue: known, source: 'read' }
-    const cached = notifications.getCachedQueue(this.#name)
+    const cached = notifications.predictQueue(first.request)
     if (!cached || (wouldHold(first.request, cached) && wouldHold(first.request, known.requests)))
       return { queue: known, source: 'known' }
     // The cached queue may be wrong, so pair it with revision 0. A transaction then grants the lock
@@ -336,31 +333,40 @@ export class QueueAppender {
   }
 
   async #appendWaiter(acquire: PendingAcquire, queue: EtcdQueue): Promise<void> {
-    const { layout, notifications, queues, runtime } = this.#dependencies
+    const { layout, leases, notifications, queues, runtime } = this.#dependencies
     const { local, request } = acquire
     const [waiter] = (await this.#prepare([acquire], 'waiter')) ?? []
     if (!waiter) return
+    // The next request will have to wait too, so get its lease during this transaction.
+    if (request.blocking && this.#pending.size > 1) leases.prefetch(getWaiterTtlMs(request))
     const sequence = this.#lastSequence
     const otherCapacities = layout.getOtherCapacityRanges(this.#name, request.capacity)
     const conditions = [
       isAbsent(waiter.key),
       ...otherCapacities.map((each) => hasNoKeyAfter(each, 0)),
     ]
-    const outcome = await queues.tryAppend(this.#name, [waiter], conditions, { countsAhead: true })
+    const blockerRanges = layout.getBlockerRanges(this.#name, request)
+    const options = { countsAhead: true, blockerRanges }
+    const outcome = await queues.tryAppend(this.#name, [waiter], conditions, options)
     if (outcome.type !== 'appended') return this.#handleFailure([waiter], outcome, sequence)
-    const { ahead } = outcome
+    const { ahead, blocker } = outcome
     const stored = outcome.requests[0]!
     if (!this.#recordAppended(waiter, stored)) return
-    notifications.watch(local)
+    local.ahead = ahead
+    notifications.watchWaiter(local, stored, blocker)
     // If the queue is shorter than predicted, the request may hold the lock already.
-    if (ahead === 0) local.snapshotAtQueueFront = stored
-    const mayHold =
-      ahead === 0 ||
-      wouldHold(request, queue.requests) ||
-      (request.weight < request.capacity && ahead < queue.requests.length)
-    if (mayHold) return this.#settle(acquire, this.#claim(request))
-    const position = { fencingToken: stored.fencingToken, ahead, ttlMs: getTtlMs(waiter) }
-    this.#settle(acquire, toWaitingResult(position, queue.requests, runtime.wallMs()))
+    const isUnblocked = blockerRanges ? !blocker : ahead === 0
+    if (isUnblocked) local.snapshotAtQueueFront = stored
+    const mayFit = blockerRanges
+      ? !request.blocking
+      : wouldHold(request, queue.requests) || ahead < queue.requests.length
+    if (isUnblocked || mayFit) return this.#settle(acquire, this.#claim(request))
+    const holders = selectHolders(queue.requests)
+    const position = blocker
+      ? describeWaitBehind(blocker, stored, ahead)
+      : { ahead, holders: ahead === holders.length ? holders : [] }
+    const result = toWaitingResult({ stored, ...position }, getTtlMs(waiter), runtime.wallMs())
+    this.#settle(acquire, result)
   }
 
   /**
@@ -457,7 +463,7 @@ export class QueueAppender {
     if (!this.#recordAppended(holder, stored)) return
     local.isHolder = true
     local.promisedUntil = holder.lease.validUntil
-    this.#dependencies.notifications.scheduleHolderWatch(local)
+    this.#dependencies.notifications.watchHolder(local, stored)
     this.#settle(holder.acquire, toHeldResult(local, getTtlMs(holder)))
   }
 

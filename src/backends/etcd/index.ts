@@ -62,7 +62,9 @@ export class EtcdBackend implements Backend {
     const clock = new LeaseClock(runtime)
     const leases = new EtcdLeases(client, clock)
     const queues = new Queues(client, layout, leases)
-    const notifications = new Notifications(client, layout, (name) => queues.readInBackground(name))
+    const notifications = new Notifications(client, layout, (name, key) =>
+      queues.readInBackground(name, key),
+    )
     this.#client = client
     this.#layout = layout
     this.#queues = queues
@@ -149,7 +151,7 @@ export class EtcdBackend implements Backend {
           return await this.#requests.release(command.ref, command.retainMs)
         case 'inspect':
           this.#layout.checkIsNotKeyPath(command.name)
-          return await this.#queues.inspect(command.name, command.maxWaiters)
+          return await this.#requests.inspect(command)
         case 'forceRelease':
           return await this.#queues.forceRelease(command.name, command.fencingToken)
         default:

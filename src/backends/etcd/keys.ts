@@ -145,6 +145,15 @@ export class KeyLayout {
     return subtractRange(getPrefixRange(path), getPrefixRange(path + READER_MARKER))
   }
 
+  /**
+   * Returns the ranges in which each earlier key blocks a request of this kind, while no other key
+   * does. There are no such ranges for permits.
+   */
+  getBlockerRanges(name: string, kind: RequestKind): readonly KeyRange[] | undefined {
+    if (kind.weight === kind.capacity) return [this.getQueueRange(name)]
+    return isReader(kind) && this.isRecipeQueue(name) ? this.getNonReaderRanges(name) : undefined
+  }
+
   /** Returns the ranges that contain the requests with another capacity, if there can be any. */
   getOtherCapacityRanges(name: string, capacity: number): readonly KeyRange[] {
     if (this.isRecipeQueue(name)) return []

@@ -2,8 +2,8 @@ import type { HeldResult, WaitingResult } from '../../contract.ts'
 import type { LeaseInstant } from '../../runtime/instant.ts'
 import type { EtcdLease } from './leases.ts'
 import type { WatchedRequest } from './notifications.ts'
-import type { StoredRequest } from './records.ts'
-import { getMsUntilEarliestExpiry, selectHolders } from './records.ts'
+import type { Position, StoredRequest } from './records.ts'
+import { getMsUntilEarliestExpiry } from './records.ts'
 
 /** The in-memory state of a request that this backend owns. */
 export interface LocalRequest extends WatchedRequest {
@@ -25,6 +25,8 @@ export interface LocalRequest extends WatchedRequest {
   createRevision: number
   fencingToken: number
   isHolder: boolean
+  /** The number of requests ahead of a waiter when they were last counted. */
+  ahead: number
   /** Whether this backend has dropped the request. Only a detached holder then still has a key. */
   isEnded: boolean
   readonly isDetached: boolean
@@ -55,11 +57,10 @@ export function toHeldResult({ key, fencingToken }: LocalRequest, ttlMs: number)
  * expire. Waiters further back only need to poll within their own TTL.
  */
 export function toWaitingResult(
-  { fencingToken, ahead, ttlMs }: Pick<WaitingResult, 'fencingToken' | 'ahead' | 'ttlMs'>,
-  requests: readonly StoredRequest[],
+  { stored: { fencingToken }, ahead, holders }: Omit<Position, 'isGranted'>,
+  ttlMs: number,
   wallMs: number,
 ): WaitingResult {
-  const holders = selectHolders(requests)
-  const retryAfterMs = ahead === holders.length ? getMsUntilEarliestExpiry(holders, wallMs) : ttlMs
+  const retryAfterMs = holders.length > 0 ? getMsUntilEarliestExpiry(holders, wallMs) : ttlMs
   return { status: 'waiting', fencingToken, ahead, ttlMs, retryAfterMs }
 }

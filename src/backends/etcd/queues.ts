@@ -23,10 +23,24 @@ import { SORT_TARGET, SORT_ORDER } from './rpc.ts'
 
 const FORCE_RELEASED_TOMBSTONE_VALUE = 'force-released'
 /**
- * The number of requests at the front of the queue that a waiter reads. Reading the whole queue
- * would make the total work quadratic in the number of waiters.
+ * The number of requests up to which a waiter reads its whole queue. Doing so at any length would
+ * make the total work quadratic in the number of waiters.
  */
-export const FRONT_READ_LIMIT = 16
+const SHORT_QUEUE_LENGTH = 16
+
+const FIRST_KEYS = { sortTarget: SORT_TARGET.create, sortOrder: SORT_ORDER.ascend } as const
+const LAST_KEY = {
+  sortTarget: SORT_TARGET.create,
+  sortOrder: SORT_ORDER.descend,
+  limit: 1,
+} as const
+
+/** The result of a read with a limit. */
+interface CountedQueue extends EtcdQueue {
+  /** The number of keys in the whole queue. */
+  readonly keyCount: number
+  readonly isTruncated: boolean
+}
 
 /** A request that is about to be appended. */
 export interface NewRequest {
@@ -38,6 +52,8 @@ export interface NewRequest {
 interface AppendOptions {
   /** Counts the requests ahead, which costs etcd another pass over the queue. */
   readonly countsAhead?: boolean
+  /** Also finds the last request in these ranges. Needs `countsAhead`. */
+  readonly blockerRanges?: readonly KeyRange[] | undefined
   /** Must be set if another append to the same queue may be pending. */
   readonly needsOwnRevision?: boolean
 }
@@ -48,6 +64,7 @@ export type AppendOutcome =
       readonly requests: readonly StoredRequest[]
       /** The number of requests that were in the queue before. 0 without `countsAhead`. */
       readonly ahead: number
+      readonly blocker: StoredRequest | undefined
     }
   | {
       readonly type: 'conflict'
@@ -70,7 +87,7 @@ export class Queues {
   readonly #backgroundBatcher: TransactionBatcher
   readonly #leases: EtcdLeases
   /** The queue reads started in the current tick, for deduplication. */
-  readonly #pendingReads = new Map<string, Promise<EtcdQueue>>()
+  readonly #pendingReads = new Map<string, Promise<CountedQueue>>()
 
   constructor(client: EtcdClient, layout: KeyLayout, leases: EtcdLeases) {
     this.#layout = layout
@@ -81,58 +98,60 @@ export class Queues {
     this.#leases = leases
   }
 
-  /**
-   * Reads a lock's queue. Callers in the same tick share one read, because etcd sorts the whole
-   * queue for each.
-   *
-   * @param limit - The maximum number of requests to read from the front, or 0 for all.
-   */
-  read(name: string, limit = 0): Promise<EtcdQueue> {
-    const readId = `${limit} ${name}`
-    const pendingRead = this.#pendingReads.get(readId)
-    if (pendingRead) return pendingRead
-    if (this.#pendingReads.size === 0) nextTick(() => this.#pendingReads.clear())
-    const reading = this.#readRange(name, {
-      ...toCreationOrderRangeRequest(this.#layout.getQueueRange(name)),
-      limit,
-    })
-    this.#pendingReads.set(readId, reading)
-    return reading
+  /** Reads a lock's whole queue. */
+  read(name: string): Promise<CountedQueue> {
+    return this.#readOncePerTick(name, {})
   }
 
-  /** Reads a lock's whole queue, without delaying the reads of commands. */
-  readInBackground(name: string): Promise<EtcdQueue> {
-    return this.#readRange(
-      name,
-      toCreationOrderRangeRequest(this.#layout.getQueueRange(name)),
-      this.#backgroundBatcher,
-    )
+  /** Counts the keys of a queue, and reads it if it is short. etcd sorts nothing for this. */
+  readIfShort(name: string): Promise<CountedQueue> {
+    return this.#readOncePerTick(name, { limit: SHORT_QUEUE_LENGTH })
   }
 
   /** Reads a single request, as a queue of at most one element. */
   readRequest(name: string, key: Buffer): Promise<EtcdQueue> {
-    return this.#readRange(name, { key })
+    return this.#readRange(name, { key }, this.#readBatcher)
+  }
+
+  /** Reads one request or the whole queue, without delaying the reads of commands. */
+  readInBackground(name: string, key?: Buffer): Promise<EtcdQueue> {
+    const range = key ? { key } : this.#layout.getQueueRange(name)
+    return this.#readRange(name, range, this.#backgroundBatcher)
   }
 
   /**
-   * Reads the front of a lock's queue, including all holders, and the waiter's own request. If the
-   * waiter is further back than `FRONT_READ_LIMIT`, the result may omit the requests in between.
+   * Reads the holders and at least the first `waiterCount` waiters. etcd sorts the whole queue for
+   * this, but sends only a part.
    */
-  async readFrontAndOwnRequest(name: string, key: Buffer): Promise<EtcdQueue> {
-    const [front, ownRequest] = await Promise.all([
-      this.read(name, FRONT_READ_LIMIT),
-      this.readRequest(name, key),
-    ])
-    if (front.requests.some((stored) => stored.key.equals(key))) return front
-    // Read the whole queue if the limited read returned only holders, because more may follow. Also
-    // do so if it returned fewer than `FRONT_READ_LIMIT` requests: expired retained requests are
-    // filtered out of the result, so a short result does not prove that the queue ends there.
-    if (
-      front.requests.length < FRONT_READ_LIMIT ||
-      selectHolders(front.requests).length === FRONT_READ_LIMIT
-    )
-      return this.read(name)
-    return { ...front, requests: [...front.requests, ...ownRequest.requests] }
+  async readFront(name: string, waiterCount: number): Promise<CountedQueue> {
+    if (waiterCount === Infinity) return this.read(name)
+    const limit = SHORT_QUEUE_LENGTH + waiterCount
+    const front = await this.#readOncePerTick(name, { limit, ...FIRST_KEYS })
+    const readWaiterCount = front.requests.length - selectHolders(front.requests).length
+    // Without a waiter, more holders may follow.
+    return front.isTruncated && readWaiterCount <= waiterCount ? this.read(name) : front
+  }
+
+  /** Reads when each key of a queue was created, without the values. */
+  async readCreateRevisions(name: string): Promise<number[]> {
+    const range = { ...this.#layout.getQueueRange(name), keysOnly: true }
+    return (await this.#client.call('Range', range)).kvs.map((kv) => kv.createRevision)
+  }
+
+  /** Reads the last request in the given ranges that was created before `request`. */
+  async readLastBefore(
+    name: string,
+    ranges: readonly KeyRange[],
+    request: StoredRequest,
+  ): Promise<StoredRequest | undefined> {
+    const success = ranges.map((range) => ({
+      requestRange: { ...range, ...LAST_KEY, maxCreateRevision: request.createRevision - 1 },
+    }))
+    const { responses } = await this.#client.call('Txn', { success })
+    const last = this.#decodeLast(name, responses)
+    if (!last || !this.#isExpired(last)) return last
+    await this.deleteRequest(last)
+    return this.readLastBefore(name, ranges, request)
   }
 
   /**
@@ -143,16 +162,19 @@ export class Queues {
     name: string,
     requests: readonly NewRequest[],
     conditions: readonly Condition[],
-    { countsAhead = false, needsOwnRevision = false }: AppendOptions = {},
+    { countsAhead = false, blockerRanges = [], needsOwnRevision = false }: AppendOptions = {},
   ): Promise<AppendOutcome> {
     const range = this.#layout.getQueueRange(name)
     const tombstoneKeys = requests.map(({ record }) => getTombstoneKey(record.ownerId))
     const puts = requests.map(({ key, record, lease }) => ({
       requestPut: { key, value: encodeRecord(record), lease: lease.id },
     }))
+    const reads = countsAhead
+      ? [{ ...range, countOnly: true }, ...blockerRanges.map((each) => ({ ...each, ...LAST_KEY }))]
+      : []
     const transaction: MessageInit<'TxnRequest'> = {
       compare: [...conditions, ...tombstoneKeys.map(isAbsent)],
-      success: countsAhead ? [{ requestRange: { ...range, countOnly: true } }, ...puts] : puts,
+      success: [...reads.map((requestRange) => ({ requestRange })), ...puts],
       failure: [range, ...tombstoneKeys.map((key) => ({ key }))].map((requestRange) => ({
         requestRange,
       })),
@@ -167,6 +189,7 @@ export class Queues {
         type: 'appended',
         requests: requests.map((request) => toStoredRequest(request, header!.revision)),
         ahead: responses[0]!.responseRange?.count ?? 0,
+        blocker: countsAhead ? this.#decodeLast(name, responses) : undefined,
       }
     const [queue, ...tombstones] = responses.map(({ responseRange }) => responseRange!)
     return {
@@ -253,8 +276,17 @@ export class Queues {
     return true
   }
 
-  async inspect(name: string, maxWaiters: number = Infinity): Promise<QueueSnapshot | null> {
-    const { requests } = await this.read(name)
+  /**
+   * Builds the snapshot of a queue that was read.
+   *
+   * @param remainingMs - The TTL of its requests, if known. Otherwise each costs a call.
+   */
+  async toQueueSnapshot(
+    name: string,
+    { requests, keyCount }: Pick<CountedQueue, 'requests' | 'keyCount'>,
+    maxWaiters: number,
+    remainingMs?: number,
+  ): Promise<QueueSnapshot | null> {
     if (requests.length === 0) return null
     const holderCount = selectHolders(requests).length
     const shown = requests.slice(0, holderCount + maxWaiters)
@@ -262,9 +294,11 @@ export class Queues {
       requests.find((stored) => !isForeign(stored))?.record.capacity ??
       (name.startsWith('election:') ? 1 : MAX_CAPACITY)
     const snapshots = await Promise.all(
-      shown.map((stored, index) => this.#toSnapshot(stored, capacity, index < holderCount)),
+      shown.map((stored, index) =>
+        this.#toSnapshot(stored, capacity, index < holderCount, remainingMs),
+      ),
     )
-    const omittedCount = requests.length - shown.length
+    const omittedCount = keyCount - shown.length
     return {
       name,
       capacity,
@@ -278,6 +312,7 @@ export class Queues {
     stored: StoredRequest,
     capacity: number,
     isHolder: boolean,
+    remainingMs: number | undefined,
   ): Promise<RequestSnapshot> {
     const { weight, enqueuedAt, heldAt, retainedUntil, metadata } = stored.record
     const now = this.#client.runtime.wallMs()
@@ -287,7 +322,7 @@ export class Queues {
       ageMs: Math.max(0, now - (enqueuedAt ?? now)),
       remainingMs:
         retainedUntil === undefined
-          ? await this.#leases.readRemainingMs(stored)
+          ? (remainingMs ?? (await this.#leases.readRemainingMs(stored)))
           : retainedUntil - now,
       retained: retainedUntil !== undefined,
       // A promoted waiter only writes `heldAt` at its next renewal, so it may still be unset.
@@ -296,15 +331,43 @@ export class Queues {
     }
   }
 
+  /** Reads a queue, or the part that `options` select. Callers in the same tick share one read. */
+  #readOncePerTick(name: string, options: MessageInit<'RangeRequest'>): Promise<CountedQueue> {
+    const readId = `${options.limit} ${options.sortOrder} ${name}`
+    const pendingRead = this.#pendingReads.get(readId)
+    if (pendingRead) return pendingRead
+    if (this.#pendingReads.size === 0) nextTick(() => this.#pendingReads.clear())
+    const range = { ...this.#layout.getQueueRange(name), ...options }
+    const reading = this.#readRange(name, range, this.#readBatcher)
+    this.#pendingReads.set(readId, reading)
+    return reading
+  }
+
   async #readRange(
     name: string,
     range: MessageInit<'RangeRequest'>,
-    batcher = this.#readBatcher,
-  ): Promise<EtcdQueue> {
-    const { responses, header } = (await batcher.send({
-      success: [{ requestRange: range }],
-    }))!
-    return this.#decodeQueueAndDeleteExpired(name, responses[0]!.responseRange!, header!)
+    batcher: TransactionBatcher,
+  ): Promise<CountedQueue> {
+    const { responses, header } = (await batcher.send({ success: [{ requestRange: range }] }))!
+    const response = responses[0]!.responseRange!
+    const queue = await this.#decodeQueueAndDeleteExpired(name, response, header!)
+    const expiredCount = response.kvs.length - queue.requests.length
+    return { ...queue, keyCount: response.count - expiredCount, isTruncated: response.more }
+  }
+
+  /** Returns the newest of the requests that the reads of a transaction have returned. */
+  #decodeLast(
+    name: string,
+    responses: Message<'TxnResponse'>['responses'],
+  ): StoredRequest | undefined {
+    const [last] = responses
+      .flatMap(({ responseRange }) => responseRange?.kvs ?? [])
+      .sort((a, b) => b.createRevision - a.createRevision)
+    return last && parseStoredRequest(last, name, this.#layout.getQueueRange(name))
+  }
+
+  #isExpired({ record }: StoredRequest): boolean {
+    return (record.retainedUntil ?? Infinity) <= this.#client.runtime.wallMs()
   }
 
   /** Decodes a range response. Expired retained requests are deleted from etcd and left out. */
@@ -314,12 +377,10 @@ export class Queues {
     { revision }: Message<'ResponseHeader'>,
   ): Promise<EtcdQueue> {
     const range = this.#layout.getQueueRange(name)
-    // etcd sorts by create revision, which leaves the order within a group undefined.
     const decoded = kvs
       .map((kv) => parseStoredRequest(kv, name, range))
       .sort((a, b) => a.fencingToken - b.fencingToken)
-    const now = this.#client.runtime.wallMs()
-    const expired = decoded.filter(({ record }) => (record.retainedUntil ?? Infinity) <= now)
+    const expired = decoded.filter((stored) => this.#isExpired(stored))
     if (expired.length === 0) return { requests: decoded, revision }
     await Promise.all(expired.map((stored) => this.deleteRequest(stored)))
     return { requests: decoded.filter((stored) => !expired.includes(stored)), revision }
@@ -341,10 +402,6 @@ function toNotFoundResult(tombstone: Message<'KeyValue'> | undefined): NotFoundR
   return tombstone?.value.toString() === FORCE_RELEASED_TOMBSTONE_VALUE
     ? { status: 'not-found', forceReleased: true }
     : { status: 'not-found' }
-}
-
-function toCreationOrderRangeRequest(range: KeyRange): MessageInit<'RangeRequest'> {
-  return { ...range, sortOrder: SORT_ORDER.ascend, sortTarget: SORT_TARGET.create }
 }
 
 function toStoredRequest({ key, record, lease }: NewRequest, revision: number): StoredRequest {

@@ -54,6 +54,19 @@ export interface EtcdQueue {
   readonly requests: readonly StoredRequest[]
 }
 
+/** Where a request stands in its queue. */
+export interface Position {
+  readonly stored: StoredRequest
+  /** Whether the request holds the lock, or may claim it. */
+  readonly isGranted: boolean
+  /** The number of requests ahead. In a long queue, this is an upper bound. */
+  readonly ahead: number
+  /** The holders, if the request is known to be the first waiter. Otherwise empty. */
+  readonly holders: readonly StoredRequest[]
+  /** See `positions.ts`. */
+  readonly blocker?: StoredRequest | undefined
+}
+
 /**
  * Returns a public identifier for an owner token: 128 bits of its SHA-256 hash. The token itself is
  * never stored, because tools such as `etcdctl elect --listen` print keys and values.
@@ -87,6 +100,20 @@ export function parseStoredRequest(
   const record = ownRecord ?? describeForeignKey(kv, name)
   const fencingToken = toFencingToken(key.toString(), createRevision, record.index)
   return { key, createRevision, modRevision, lease, fencingToken, record }
+}
+
+/**
+ * Like {@link parseStoredRequest}, but returns `undefined` for an unsupported format. The next read
+ * of this queue reports that, and the other names on the watch stream must not be affected.
+ */
+export function parseWatchedRequest(
+  ...args: Parameters<typeof parseStoredRequest>
+): StoredRequest | undefined {
+  try {
+    return parseStoredRequest(...args)
+  } catch {
+    return undefined
+  }
 }
 
 function decodeRecord(value: string): RequestRecord | undefined {
@@ -135,6 +162,11 @@ export function isForeign({ record }: StoredRequest): boolean {
   return record.ownerId === undefined
 }
 
+/** Whether the owner knows that it holds the lock. A foreign key never shows that. */
+export function hasClaimed({ record }: StoredRequest): boolean {
+  return record.heldAt !== undefined
+}
+
 /** Returns the holders: the longest prefix of the queue that fits the first request's capacity. */
 export function selectHolders(requests: readonly StoredRequest[]): readonly StoredRequest[] {
   let freeCapacity = requests[0]?.record.capacity ?? 0
@@ -150,7 +182,8 @@ export function getMsUntilEarliestExpiry(
   holders: readonly StoredRequest[],
   wallMs: number,
 ): number {
-  return Math.min(...holders.map(({ record }) => estimateRemainingMs(record, wallMs)))
+  const remainingMs = holders.map(({ record }) => estimateRemainingMs(record, wallMs))
+  return Math.max(0, Math.min(...remainingMs))
 }
 
 function estimateRemainingMs(record: RequestRecord, wallMs: number): number {

@@ -17,8 +17,10 @@
 import type {
   AcquireResult,
   HeldResult,
+  InspectCommand,
   LockRequest,
   NotFoundResult,
+  QueueSnapshot,
   RenewResult,
   RequestRef,
   WaitingResult,
@@ -35,9 +37,9 @@ import type { EtcdLease } from './leases.ts'
 import { toSeconds } from './leases.ts'
 import type { LocalRequest } from './local-request.ts'
 import { toHeldResult, toWaitingResult } from './local-request.ts'
-import { FRONT_READ_LIMIT } from './queues.ts'
-import type { EtcdQueue, RequestRecord, StoredRequest } from './records.ts'
-import { findOwnedRequest, selectHolders, toOwnerId } from './records.ts'
+import { Positions } from './positions.ts'
+import type { RequestRecord, StoredRequest } from './records.ts'
+import { findOwnedRequest, hasClaimed, selectHolders, toOwnerId } from './records.ts'
 
 /**
  * How long the first waiter sleeps before it rechecks a holder whose lease is overdue. etcd expires
@@ -68,6 +70,7 @@ export class LocalRequests {
   /** An appender for each name for which this backend owns a request. */
   readonly #appenders = new Map<string, QueueAppender>()
   readonly #keyIds: KeyIdPool
+  readonly #positions: Positions
   readonly #lifecycle: RequestLifecycle = {
     renew: async (request) => {
       const result = await this.#renewOnce(request, request.ttlMs)
@@ -81,6 +84,7 @@ export class LocalRequests {
 
   constructor(dependencies: AppenderDependencies) {
     this.#dependencies = dependencies
+    this.#positions = new Positions(dependencies.queues, dependencies.layout)
     this.#keyIds = new KeyIdPool(toOwnerId(dependencies.runtime.token()).slice(0, 20))
   }
 
@@ -105,6 +109,7 @@ export class LocalRequests {
         createRevision: 0,
         fencingToken: 0,
         isHolder: false,
+        ahead: 0,
         promisedUntil: DISTANT_PAST,
         isEnded: false,
         isDetached: request.detached === true,
@@ -164,8 +169,41 @@ export class LocalRequests {
     return existed
   }
 
+  async inspect(command: InspectCommand): Promise<QueueSnapshot | null> {
+    const { clock, queues } = this.#dependencies
+    const { name, maxWaiters = Infinity, holder } = command
+    if (!holder) {
+      const [queue] = await Promise.all([queues.readFront(name, maxWaiters), this.#recount(name)])
+      return queues.toQueueSnapshot(name, queue, maxWaiters)
+    }
+    const local = this.#requests.get(getRequestId(holder))
+    const { requests } = await (local ? queues.readRequest(name, local.key) : queues.read(name))
+    const stored = requests.find(({ fencingToken }) => fencingToken === holder.fencingToken)
+    const remainingMs = local?.lease && Math.max(0, msBetween(clock.now(), local.lease.validUntil))
+    const queue = { requests: stored ? [stored] : [], keyCount: 1 }
+    return queues.toQueueSnapshot(name, queue, 0, remainingMs)
+  }
+
+  /**
+   * Corrects the positions of the local waiters. A poll does not count the requests ahead in a long
+   * queue, and the client inspects a queue before it shows a position.
+   */
+  async #recount(name: string): Promise<void> {
+    const { notifications, queues } = this.#dependencies
+    const requests = this.#appenders.get(name)?.requests ?? []
+    const waiters = [...requests].filter(({ ahead }) => ahead > 1)
+    if (waiters.length === 0) return
+    const revisions = await queues.readCreateRevisions(name)
+    for (const waiter of waiters) {
+      const ahead = revisions.filter((revision) => revision < waiter.createRevision).length
+      if (ahead >= waiter.ahead) continue
+      waiter.ahead = ahead
+      notifications.reportChange(waiter)
+    }
+  }
+
   async #renewOnce(ref: RequestRef, ttlMs: number): Promise<RenewResult | OverdueHolder> {
-    const { clock, leases, notifications, queues, runtime } = this.#dependencies
+    const { clock, leases, notifications, runtime } = this.#dependencies
     const startedAt = clock.now()
     const local = await this.#findOrLoadRequest(ref)
     // Without a reply to its acquire, the caller has no position that a renewal could keep.
@@ -189,17 +227,16 @@ export class LocalRequests {
       return local.isEnded
         ? this.#renewOnce(ref, ttlMs)
         : promiseLease(local, local.lease, ttlMs, startedAt)
-    // A holder only reads its own key, because it holds the lock for as long as that key exists.
-    const read = (): Promise<EtcdQueue> =>
-      local.isHolder
-        ? queues.readRequest(local.name, local.key)
-        : queues.readFrontAndOwnRequest(ref.name, local.key)
     const keptLease = local.lease
-    const [keepAlive, { requests }] = await Promise.all([leases.keepAlive(keptLease), read()])
+    const [keepAlive, position] = await Promise.all([
+      leases.keepAlive(keptLease),
+      this.#positions.read(local, notifications.getRequestAhead(local)),
+    ])
     // A concurrent renewal has moved the key, and may have revoked the lease that was kept alive.
     if (local.lease !== keptLease) return this.#renewOnce(ref, ttlMs)
-    const stored = findOwnedRequest(local, requests)
-    if (stored && stored.lease !== local.lease.id) {
+    if (!position) return this.#forgetAndReadNotFoundResult(ref, local)
+    const { stored, isGranted, holders } = position
+    if (stored.lease !== local.lease.id) {
       local.promisedUntil = latest(
         local.promisedUntil,
         addMs(clock.now(), stored.record.leaseTtlMs),
@@ -207,10 +244,8 @@ export class LocalRequests {
       local.lease = await leases.adopt(stored)
       return this.#renewOnce(ref, ttlMs)
     }
-    if (!stored || keepAlive === 'expired') return this.#forgetAndReadNotFoundResult(ref, local)
-    const ahead = requests.indexOf(stored)
-    const holders = selectHolders(requests)
-    if (keepAlive === 'unsupported' && ahead >= holders.length) {
+    if (keepAlive === 'expired') return this.#forgetAndReadNotFoundResult(ref, local)
+    if (keepAlive === 'unsupported' && !isGranted) {
       const lease = await leases.grant(stored.record.leaseTtlMs)
       if (!(await this.#attachKeyToLease(local, stored, lease))) return this.#renewOnce(ref, ttlMs)
     }
@@ -218,20 +253,15 @@ export class LocalRequests {
       stored.record.leaseTtlMs,
       msBetween(startedAt, local.lease.validUntil),
     )
-    const waiting = toWaitingResult(
-      { fencingToken: stored.fencingToken, ahead, ttlMs: remainingMs },
-      requests,
-      runtime.wallMs(),
-    )
-    if (ahead > holders.length)
-      return ahead === FRONT_READ_LIMIT
-        ? { ...waiting, ahead: Math.max(ahead, notifications.countAhead(local)) }
-        : waiting
-    if (ahead === holders.length) {
-      if ((await leases.readRemainingMs(holders[0]!)) > 0) return waiting
+    const waiting = toWaitingResult(position, remainingMs, runtime.wallMs())
+    if (!isGranted) {
+      local.ahead = position.ahead
+      if (!local.isEnded && !local.isHolder)
+        notifications.watchWaiter(local, stored, position.blocker)
+      if (!holders[0] || (await leases.readRemainingMs(holders[0])) > 0) return waiting
       return { status: 'behind-overdue-holder', waiting }
     }
-    const isPromotion = stored.record.heldAt === undefined
+    const isPromotion = !hasClaimed(stored)
     // A promoted waiter is about to start its work, and needs a lease with the full TTL.
     const needsNewLease =
       isPromotion ||
@@ -251,7 +281,7 @@ export class LocalRequests {
       }
       if (local.isEnded) return this.#renewOnce(ref, ttlMs)
     }
-    local.isHolder = true
+    this.#markAsHolder(local, stored)
     return promiseLease(local, local.lease, ttlMs, startedAt)
   }
 
@@ -267,7 +297,8 @@ export class LocalRequests {
     if (known) return known
     const { name, ownerToken } = ref
     const ownerId = toOwnerId(ownerToken)
-    const stored = findOwnedRequest({ ownerId }, (await queues.read(name)).requests)
+    const { requests } = await queues.read(name)
+    const stored = findOwnedRequest({ ownerId }, requests)
     if (!stored) return undefined
     const { key, createRevision, fencingToken, record } = stored
     const loaded = {
@@ -278,7 +309,8 @@ export class LocalRequests {
       lease: await leases.adopt(stored),
       createRevision,
       fencingToken,
-      isHolder: record.heldAt !== undefined,
+      isHolder: hasClaimed(stored),
+      ahead: requests.indexOf(stored),
       promisedUntil: addMs(clock.now(), record.leaseTtlMs),
       isEnded: false,
       isDetached: record.detached === true,
@@ -330,18 +362,19 @@ export class LocalRequests {
       queues.readRequest(local.name, local.key),
       queues.readNotFoundResult(local.ownerId),
     ])
-    if (!findOwnedRequest(local, requests)) {
+    const stored = findOwnedRequest(local, requests)
+    if (!stored) {
       this.#forget(local)
       return notFound
     }
-    local.lastState = local.isHolder ? 'held' : 'waiting'
-    if (!local.isEnded) notifications.rebuildCacheAndRewatch(local)
+    local.lastState = 'waiting'
+    if (!local.isEnded) notifications.rewatch(local, stored)
     return undefined
   }
 
   /**
    * Fast path of a handoff: promotes a waiter without reading the queue. `cached` may be wrong, so
-   * etcd checks in the same transaction that the key is unchanged and first in its queue.
+   * etcd checks in the same transaction that the key is unchanged and that nothing blocks it.
    *
    * @returns `false` if the caller has to read the queue
    */
@@ -350,8 +383,10 @@ export class LocalRequests {
     cached: StoredRequest,
     ttlMs: number,
   ): Promise<boolean> {
-    const range = this.#dependencies.layout.getQueueRange(local.name)
-    const conditions = [hasNoKeyBefore(range, local.createRevision)]
+    const { layout } = this.#dependencies
+    const { name, createRevision } = local
+    const ranges = layout.getBlockerRanges(name, cached.record) ?? [layout.getQueueRange(name)]
+    const conditions = ranges.map((range) => hasNoKeyBefore(range, createRevision))
     try {
       if (!(await this.#moveHolderToNewLease(local, cached, ttlMs, conditions))) return false
     } catch (error) {
@@ -360,8 +395,15 @@ export class LocalRequests {
       if (isStoreFull(error)) return false
       throw error
     }
-    local.isHolder = true
+    this.#markAsHolder(local, cached)
     return true
+  }
+
+  #markAsHolder(local: LocalRequest, stored: StoredRequest): void {
+    if (local.isHolder) return
+    local.isHolder = true
+    local.ahead = 0
+    if (!local.isEnded) this.#dependencies.notifications.watchHolder(local, stored)
   }
 
   /**
@@ -376,7 +418,7 @@ export class LocalRequests {
     conditions?: readonly Condition[],
   ): Promise<boolean> {
     const { leases, runtime } = this.#dependencies
-    const isPromotion = stored.record.heldAt === undefined
+    const isPromotion = !hasClaimed(stored)
     // A renewal must never shorten what was promised, so it cannot use a partly used, pooled lease.
     const leaseTtlMs = isPromotion ? ttlMs : this.#getRequiredTtlMs(local, ttlMs)
     const isShorter = !isPromotion && isLeaseLongerThan(stored, leaseTtlMs)
@@ -456,7 +498,7 @@ export class LocalRequests {
       appender = new QueueAppender(local.name, this.#dependencies, this.#lifecycle)
       this.#appenders.set(local.name, appender)
     }
-    appender.requestCount += 1
+    appender.requests.add(local)
     return local
   }
 
@@ -475,8 +517,8 @@ export class LocalRequests {
     this.#requests.delete(id)
     if (lease) this.#dependencies.leases.returnToPool(lease)
     const appender = this.#appenders.get(local.name)!
-    appender.requestCount -= 1
-    if (appender.requestCount === 0) this.#appenders.delete(local.name)
+    appender.requests.delete(local)
+    if (appender.requests.size === 0) this.#appenders.delete(local.name)
   }
 
   /** Like `#forget`, for a request whose key certainly does not exist and can be reused. */

@@ -13,6 +13,8 @@ import { WatchRouter } from './watch-router.ts'
 /** The bounds of the exponential backoff before a failed stream is reopened. */
 const MIN_BACKOFF_MS = 20
 const MAX_BACKOFF_MS = 1000
+/** The delay before a caller restarts a watch that was rejected, or whose read has failed. */
+export const WATCH_RETRY_MS = 500
 
 export interface WatchHandlers {
   /** Called when the watch becomes active, and again whenever the stream has been reopened. */
@@ -48,6 +50,7 @@ export class Watches {
   readonly #client: EtcdClient
   readonly #watchers = new Map<number, Watcher>()
   #lastId = 0
+  #isClosed = false
   #state: StreamState = { type: 'idle' }
   #backoffMs = MIN_BACKOFF_MS
 
@@ -61,6 +64,7 @@ export class Watches {
    * @returns A function that cancels the watch.
    */
   watch(range: KeyRange, handlers: WatchHandlers): () => void {
+    if (this.#isClosed) return () => {}
     const id = (this.#lastId += 1)
     this.#watchers.set(id, { range, handlers })
     if (this.#state.type === 'open') this.#state.router.create(id, range)
@@ -69,6 +73,7 @@ export class Watches {
   }
 
   close(): void {
+    this.#isClosed = true
     this.#watchers.clear()
     this.#transitionTo({ type: 'idle' })
   }

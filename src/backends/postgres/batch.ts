@@ -246,8 +246,10 @@ function toCommandJson(command: Command, channel: string): CommandJson {
         durable,
       }
     }
-    case 'inspect':
-      return { op, max_waiters: command.maxWaiters, linearizable: command.linearizable }
+    case 'inspect': {
+      const { maxWaiters, linearizable, holder } = command
+      return { op, max_waiters: maxWaiters, linearizable, fencing_token: holder?.fencingToken }
+    }
     case 'forceRelease':
       return { op, fencing_token: command.fencingToken }
     default:

@@ -172,7 +172,8 @@ export class BatchSender {
 
 function getOwnerToken(command: Command): string {
   if (command.op === 'acquire') return command.request.ownerToken
-  return command.op === 'renew' || command.op === 'release' ? command.ref.ownerToken : ''
+  if (command.op === 'inspect') return command.holder?.ownerToken ?? ''
+  return command.op === 'forceRelease' ? '' : command.ref.ownerToken
 }
 
 /** Returns one reply for each command of a call. The script's fast path returns a bare integer. */

@@ -107,11 +107,12 @@ export class DataLossMonitor {
   }
 
   #probe(entry: Entry): Call {
-    const { name, fencingToken } = entry.lock.ref
+    const { ref } = entry.lock
+    const { name, fencingToken } = ref
     // A failed probe is ignored, because the renewals report an outage to the holder.
     const ignore = (): void => {}
     return this.#dispatcher.submit(
-      { op: 'inspect', name, maxWaiters: 0 },
+      { op: 'inspect', name, maxWaiters: 0, holder: ref },
       {
         priority: 'urgent',
         onResult: (snapshot, sentAt) => {

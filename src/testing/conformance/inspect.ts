@@ -1,7 +1,7 @@
 /** Conformance tests for `inspect`, `list`, `forceRelease`, `diagnose` and `close`. */
 import assert from 'node:assert/strict'
 import type { QueueSnapshot } from '../../contract.ts'
-import type { TestCases } from './harness.ts'
+import type { AcceptedRequest, TestCases } from './harness.ts'
 import { READ_LOCK_OVERRIDES, assertDurationInRange } from './harness.ts'
 
 /** Names with characters that are special in paths, glob patterns, SQL and shell scripts. */
@@ -60,6 +60,22 @@ export const inspectTests: TestCases = {
       [last.fencingToken, 1, undefined],
     ])
     assert.ok(snapshot.waiters.every(({ heldMs }) => heldMs === undefined))
+  },
+  'inspect of one holder returns only that holder, for as long as it exists': async (harness) => {
+    const shared = { ...READ_LOCK_OVERRIDES, ttlMs: 10 * harness.ttlMs }
+    const listTokens = async ({ name, ownerToken, fencingToken }: AcceptedRequest) => {
+      const holder = { name, ownerToken, fencingToken }
+      const snapshot = await harness.execute({ op: 'inspect', name, maxWaiters: 0, holder })
+      return snapshot?.holders.map((each) => each.fencingToken)
+    }
+    const first = await harness.acquireExpectingHeld(shared)
+    assert.deepEqual(await listTokens(first), [first.fencingToken])
+    const second = await harness.acquireExpectingHeld(shared)
+    await harness.acquireExpectingWaiting()
+    assert.deepEqual(await listTokens(first), [first.fencingToken])
+    await harness.forceRelease(first, await harness.createBackend())
+    assert.equal(await listTokens(first), undefined)
+    assert.deepEqual(await listTokens(second), [second.fencingToken])
   },
   'inspect returns the age and the remaining TTL of a request': async (harness) => {
     await harness.acquireExpectingHeld({ ttlMs: 2 * harness.ttlMs })

@@ -3,8 +3,8 @@
  * to notify.
  */
 import { expect, test } from 'vitest'
-import type { WatchedRequest } from '../../../src/backends/etcd/notifications.ts'
-import { QueueCache } from '../../../src/backends/etcd/notifications.ts'
+import type { NotifiedRequest } from '../../../src/backends/etcd/queue-cache.ts'
+import { QueueCache } from '../../../src/backends/etcd/queue-cache.ts'
 import { EtcdError, GRPC_STATUS } from '../../../src/backends/etcd/errors.ts'
 import { KeyLayout } from '../../../src/backends/etcd/keys.ts'
 import type { EtcdQueue } from '../../../src/backends/etcd/records.ts'
@@ -62,7 +62,7 @@ function setUp() {
     range: layout.getQueueRange('lock:q'),
     watches,
     runtime: time.runtime(),
-    readQueue: () => new Promise((resolve) => reads.push(resolve)),
+    read: () => new Promise((resolve) => reads.push(resolve)),
     emit: (event) =>
       void (event.type === 'request-changed' && notifiedTokens.push(event.fencingToken)),
     onIdle: () => (isIdle = true),
@@ -78,7 +78,7 @@ function setUp() {
       for (const read of reads.splice(0)) read(Promise.reject(new Error('no reply')))
       await new Promise((resolve) => setImmediate(resolve))
     },
-    createWatchedRequest: (id: string, fencingToken: number): WatchedRequest => ({
+    createWatchedRequest: (id: string, fencingToken: number): NotifiedRequest => ({
       name: 'lock:q',
       key: layout.getRequestKey('lock:q', id, { weight: MAX_CAPACITY, capacity: MAX_CAPACITY }),
       createRevision: fencingToken,

@@ -85,7 +85,7 @@ test.each(ACQUIRE_KINDS)(
   },
 )
 
-test('a waiter far behind reads only the front of the queue, but learns its position, its grant and its force release', async () => {
+test('a waiter far behind learns its position, its grant and its force release', async () => {
   const { acquire, renew, release, forceRelease } = createBackend()
   const requests = Array.from({ length: 30 }, () => createRequest('long'))
   for (const request of requests) await acquire(request)
@@ -165,6 +165,8 @@ test('a waiter far behind keeps its position when a retained request expires', a
   for (const request of requests) await acquire(request)
   await release(requests[0]!, 1)
   await sleep(10)
+  expect(await renew(last, 60_000)).toMatchObject({ status: 'waiting' })
+  expect(await renew(requests[1]!, 60_000)).toMatchObject({ status: 'held' })
   expect(await renew(last, 60_000)).toMatchObject({ status: 'waiting', ahead: 28 })
   for (const request of requests.slice(1)) await release(request)
 })

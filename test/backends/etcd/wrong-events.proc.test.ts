@@ -1,4 +1,4 @@
-/** Wrong watch events corrupt the cached queue. That may cost a round trip, but never a lock. */
+/** Wrong watch events may cost a round trip, but never a lock. */
 import { expect, test, vi } from 'vitest'
 import type { EtcdConnectionFactory } from '../../../src/backends/etcd/connection.ts'
 import { openConnection } from '../../../src/backends/etcd/connection.ts'
@@ -38,31 +38,51 @@ async function forgeEvent(
   return { type: EVENT_TYPE[type], kv: { ...kv, modRevision: header!.revision + 1000 } }
 }
 
-/** Sends `request` on a new backend, and waits until that backend has cached the queue. */
+/** Sends `request` on a new backend, and waits until its watches have caught up. */
 async function acquireAndWatch(request: LockRequest) {
   let inject: (...events: Message<'Event'>[]) => void = () => {}
-  let reads = 0
+  const keysByWatchId = new Map<number, Buffer | undefined>()
+  let createdCount = 0
+  let callsInFlight = 0
   const connectionFactory: EtcdConnectionFactory = async (...options) => {
     const connection = await openConnection(...options)
     return {
       endpoint: connection.endpoint,
-      call: (...request) => connection.call(...request).finally(() => (reads += 1)),
-      watch: (listener) =>
-        connection.watch((response) => {
-          if (response.created) {
-            reads = 0
-            inject = (...events) => listener({ ...response, created: false, events })
+      call(...request) {
+        callsInFlight += 1
+        return connection.call(...request).finally(() => (callsInFlight -= 1))
+      },
+      watch(listener) {
+        const stream = connection.watch((response) => {
+          if (response.created) createdCount += 1
+          // The watch of a queue receives every event, and that of a key only its own.
+          inject = (...all) => {
+            for (const [watchId, key] of keysByWatchId) {
+              const events = all.filter(({ kv }) => key?.equals(kv!.key) ?? true)
+              listener({ ...response, watchId, created: false, events })
+            }
           }
           listener(response)
-        }),
+        })
+        const send: typeof stream.send = (message) => {
+          const { watchId, key, rangeEnd } = message.createRequest ?? {}
+          if (watchId) keysByWatchId.set(watchId, rangeEnd?.length ? undefined : key)
+          stream.send(message)
+        }
+        return { ...stream, send }
+      },
     }
   }
   const client = new EtcdClient({ endpoints }, { connectionFactory })
   const backend = closeAfterTest(new EtcdBackend(client))
   const events = recordBackendEvents(backend)
   await bindCommands(backend).acquire(request)
-  reads = 0
-  await expect.poll(() => reads).toBe(1)
+  await vi.waitFor(async () => {
+    expect(createdCount).toBe(Math.max(1, keysByWatchId.size))
+    // Each new watch starts a read.
+    await new Promise(setImmediate)
+    expect(callsInFlight).toBe(0)
+  }, 10_000)
   await new Promise(setImmediate)
   return {
     ...bindCommands(backend),
@@ -73,9 +93,12 @@ async function acquireAndWatch(request: LockRequest) {
 }
 
 test('an acquire is refused although the cached queue lacks a holder', async () => {
-  const holder = createRequest('acquire', 2)
+  const [holder, other] = [createRequest('acquire', 2), createRequest('acquire', 2)]
   await otherClient.acquire(holder)
+  await otherClient.acquire(other)
+  // Only a waiter makes its client cache the queue.
   const { acquire, inject } = await acquireAndWatch(createRequest('acquire', 2))
+  inject(await forgeEvent('delete', other))
   inject(await forgeEvent('delete', holder))
   expect(await acquire(createRequest('acquire', 2, false))).toMatchObject({
     status: 'rejected',
@@ -108,8 +131,11 @@ test.each([
       createRequest(`foreign ${position}`),
     ]
     await otherClient.acquire(foreign)
+    const holders = [1, 2].map(() => createRequest(ownRequest.name, 2))
+    for (const holder of holders) await otherClient.acquire(holder)
     const { acquire, inject } = await acquireAndWatch(ownRequest)
-    const events = [await forgeEvent('delete', ownRequest), await forgeEvent('put', foreign)]
+    const deletions = [...holders, ownRequest].map((each) => forgeEvent('delete', each))
+    const events = [...(await Promise.all(deletions)), await forgeEvent('put', foreign)]
     inject(...events, ...(isOnly ? [] : [await forgeEvent('put', ownRequest)]))
     expect(await acquire(createRequest(ownRequest.name))).toMatchObject({
       status: 'rejected',
@@ -117,6 +143,17 @@ test.each([
     })
   },
 )
+
+test('a waiter is still notified of its turn after a false deletion of its blocker', async () => {
+  const [holder, waiter] = [createRequest('blocker'), createRequest('blocker')]
+  await otherClient.acquire(holder)
+  const { renew, inject, events } = await acquireAndWatch(waiter)
+  inject(await forgeEvent('delete', holder))
+  expect(events.splice(0)).toHaveLength(1)
+  expect(await renew(waiter, TTL_MS)).toMatchObject({ status: 'waiting' })
+  await otherClient.release(holder)
+  await expect.poll(() => events).toHaveLength(1)
+})
 
 test('a holder survives a false deletion event, and is still notified of a real one', async () => {
   const holder = createRequest('deleted')
@@ -129,7 +166,7 @@ test('a holder survives a false deletion event, and is still notified of a real 
   expect(await renew(holder, TTL_MS)).toEqual({ status: 'not-found' })
 })
 
-test('with a correct cache, a mutex is handed over in one transaction', async () => {
+test('with correct events, a mutex is handed over in one transaction', async () => {
   const [holder, waiter] = [createRequest('fast path'), createRequest('fast path')]
   await otherClient.acquire(holder)
   const { renew, client, events } = await acquireAndWatch(waiter)

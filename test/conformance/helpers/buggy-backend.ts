@@ -95,7 +95,10 @@ function createBuggyBackend(
         return model.release(command.ref, now, command.retainMs, command.tombstone)
       case 'inspect': {
         const snapshot = model.list(command.name, now).find(({ name }) => name === command.name)
-        return snapshot ? truncateWaiters(snapshot, command.maxWaiters) : null
+        const { holder, maxWaiters } = command
+        if (!snapshot || !holder) return snapshot ? truncateWaiters(snapshot, maxWaiters) : null
+        const holders = snapshot.holders.filter((each) => each.fencingToken === holder.fencingToken)
+        return holders.length > 0 ? { ...snapshot, holders, waiters: [] } : null
       }
       case 'forceRelease':
         return model.forceRelease(command.name, command.fencingToken, now)

@@ -109,12 +109,15 @@ export class KeyValueStore {
       sortOrder = SORT_ORDER.none,
       sortTarget = SORT_TARGET.key,
       countOnly,
+      maxCreateRevision = Infinity,
     } = request
-    const found = this.listInRange({ key, ...(rangeEnd ? { rangeEnd } : {}) })
-    if (sortOrder === SORT_ORDER.ascend && sortTarget === SORT_TARGET.create)
-      found.sort((a, b) => a.createRevision - b.createRevision)
+    const inRange = this.listInRange({ key, ...(rangeEnd ? { rangeEnd } : {}) })
+    const found = inRange.filter(({ createRevision }) => createRevision <= maxCreateRevision)
+    const direction = sortOrder === SORT_ORDER.descend ? -1 : 1
+    if (sortTarget === SORT_TARGET.create)
+      found.sort((a, b) => direction * (a.createRevision - b.createRevision))
     const kvs = countOnly ? [] : limit > 0 ? found.slice(0, limit) : found
-    return { kvs, count: found.length, more: kvs.length < found.length }
+    return { kvs, count: inRange.length, more: kvs.length < found.length }
   }
 
   listInRange(range: KeyRange): Message<'KeyValue'>[] {

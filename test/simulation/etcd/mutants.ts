@@ -1,7 +1,8 @@
 /** Mutants that only etcd's leases, leaders and watches expose. */
 import type { Mutant } from '../mutant.ts'
 
-const copy = 'backends/etcd/notifications.ts'
+const notifications = 'backends/etcd/notifications.ts'
+const keyWatch = 'backends/etcd/key-watch.ts'
 const entries = 'backends/etcd/requests.ts'
 const queues = 'backends/etcd/queues.ts'
 const appender = 'backends/etcd/appender.ts'
@@ -20,6 +21,14 @@ export const brokenPoolsMutant: Mutant = {
       replace: 'this.#freeIds.push(id, id)',
     },
   ],
+  maxSeeds: 100,
+}
+
+/** Not a fault: simulated queues are short, and would otherwise always be read completely. */
+export const longQueuesVariant: Mutant = {
+  name: 'long-queues',
+  description: 'a queue of three requests counts as long',
+  patches: [{ file: queues, find: 'SHORT_QUEUE_LENGTH = 16', replace: 'SHORT_QUEUE_LENGTH = 2' }],
   maxSeeds: 100,
 }
 
@@ -98,24 +107,56 @@ export const etcdMutants: readonly Mutant[] = [
     description: 'the watch does not notify a holder that its key was deleted',
     patches: [
       {
-        file: copy,
-        find: "if (hasChanged && state !== 'waiting')",
-        replace: "if (hasChanged && state !== 'waiting' && state !== 'deleted')",
+        file: notifications,
+        find: "request.lastState = 'deleted'\n      this.reportChange(request)",
+        replace: '',
       },
     ],
     maxSeeds: 600,
   },
   {
     name: 'waiter-not-woken',
-    description: 'a waiter gets no event for its promotion, and finds it with its next poll',
+    description: 'a waiter gets no event when its blocker goes, and finds that with its next poll',
     patches: [
       {
-        file: copy,
+        file: notifications,
+        find: 'request.snapshotAtQueueFront = stored\n    this.reportChange(request)',
+        replace: 'request.snapshotAtQueueFront = stored',
+      },
+    ],
+    maxSeeds: 200,
+  },
+  {
+    name: 'blocker-gone-before-watch',
+    description: 'a waiter misses a deletion that precedes its watch, or falls into a reconnect',
+    patches: [
+      { file: keyWatch, find: 'read(key).then(handleRead,', replace: 'read(key).then(() => {},' },
+    ],
+    maxSeeds: 600,
+  },
+  {
+    name: 'next-blocker-not-watched',
+    description: 'a waiter whose predecessor has given up watches no other',
+    patches: [
+      {
+        file: entries,
+        find: 'notifications.watchWaiter(local, stored, position.blocker)',
+        replace: 'void 0',
+      },
+    ],
+    maxSeeds: 600,
+  },
+  {
+    name: 'permit-waiter-not-woken',
+    description: 'a waiter for permits gets no event for its promotion',
+    patches: [
+      {
+        file: 'backends/etcd/queue-cache.ts',
         find: "if (hasChanged && state !== 'waiting')",
         replace: "if (hasChanged && state !== 'waiting' && state !== 'held')",
       },
     ],
-    maxSeeds: 200,
+    maxSeeds: 600,
   },
   {
     name: 'watches-lost-in-reconnect',
@@ -155,9 +196,13 @@ export const etcdMutants: readonly Mutant[] = [
   },
   {
     name: 'promotion-trusts-cache',
-    description: 'a waiter is promoted because it is first in the cached queue',
+    description: 'a waiter is promoted because a watch has reported that it is first',
     patches: [
-      { file: entries, find: '[hasNoKeyBefore(range, local.createRevision)]', replace: '[]' },
+      {
+        file: entries,
+        find: 'ranges.map((range) => hasNoKeyBefore(range, createRevision))',
+        replace: '[]',
+      },
     ],
     maxSeeds: 600,
   },

@@ -44,6 +44,8 @@ export interface RangeRequest {
   sortTarget: number;
   keysOnly: boolean;
   countOnly: boolean;
+  /** Leaves out the keys that were created later. `count` still includes them. */
+  maxCreateRevision: number;
 }
 
 export interface RangeResponse {
@@ -458,6 +460,7 @@ function createBaseRangeRequest(): RangeRequest {
     sortTarget: 0,
     keysOnly: false,
     countOnly: false,
+    maxCreateRevision: 0,
   };
 }
 
@@ -492,6 +495,14 @@ export const RangeRequest: MessageFns<RangeRequest> = {
     }
     if (message.countOnly !== false) {
       writer.uint32(72).bool(message.countOnly);
+    }
+    if (message.maxCreateRevision !== 0) {
+      if (BigInt.asIntN(64, BigInt(message.maxCreateRevision)) !== BigInt(message.maxCreateRevision)) {
+        throw new globalThis.Error(
+          "value provided for field BigInt(message.maxCreateRevision) of type int64 too large",
+        );
+      }
+      writer.uint32(104).int64(BigInt(message.maxCreateRevision));
     }
     return writer;
   },
@@ -573,6 +584,14 @@ export const RangeRequest: MessageFns<RangeRequest> = {
             message.countOnly = reader.bool();
             continue;
           }
+          case 13: {
+            if (tag !== 104) {
+              break;
+            }
+
+            message.maxCreateRevision = longToNumber(reader.int64());
+            continue;
+          }
         }
         if ((tag & 7) === 4 || tag === 0) {
           break;
@@ -598,6 +617,7 @@ export const RangeRequest: MessageFns<RangeRequest> = {
     message.sortTarget = object.sortTarget ?? 0;
     message.keysOnly = object.keysOnly ?? false;
     message.countOnly = object.countOnly ?? false;
+    message.maxCreateRevision = object.maxCreateRevision ?? 0;
     return message;
   },
 };
