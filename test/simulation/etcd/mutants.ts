@@ -180,7 +180,7 @@ export const etcdMutants: readonly Mutant[] = [
         replace: '',
       },
     ],
-    maxSeeds: 600,
+    maxSeeds: 3000,
   },
   {
     name: 'late-write',
