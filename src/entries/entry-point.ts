@@ -119,11 +119,7 @@ export function createBackendForTarget(
     typeof rawTarget === 'string'
       ? normalizeUrl(rawTarget)
       : ((Object(rawTarget) as Partial<DrizzleLike>).$client ?? rawTarget)
-  if (isBlankTarget(target))
-    throw new BackendError(
-      'INVALID_CONFIG',
-      `the URL is ${describeValue(target)}; set the variable that it comes from, such as HOLDFAST_URL. To use only this machine, write file:`,
-    )
+  if (isBlankTarget(target)) throw blankTargetError(entryPoint, target)
   if (target === 'memory:') return memoryBackend({ clocks: options.runtime })
   const settings = { requestTimeoutMs, replicas: options.replicas, log: createLog(options) }
   if (typeof target === 'string') return createBackendByScheme(entryPoint, target, settings)
@@ -156,6 +152,14 @@ function createBackendByScheme(
   )
 }
 
+function blankTargetError(entryPoint: EntryPoint, target: unknown): BackendError {
+  const hasFiles = entryPoint.some(({ kind }) => kind === 'file')
+  return new BackendError(
+    'INVALID_CONFIG',
+    `the URL is ${describeValue(target)}; set the variable that it comes from, such as HOLDFAST_URL${hasFiles ? '. To use only this machine, write file:' : ''}`,
+  )
+}
+
 function unknownTargetError(entryPoint: EntryPoint, target: unknown): ArgumentTypeError {
   const drivers = entryPoint.flatMap((definition) => definition.drivers).join(', ')
   const accepted =
@@ -170,10 +174,11 @@ function unknownTargetError(entryPoint: EntryPoint, target: unknown): ArgumentTy
 }
 
 function unknownUrlError(
-  [{ kind }]: EntryPoint,
+  entryPoint: EntryPoint,
   url: string,
   scheme: string | undefined,
 ): BackendError {
+  const [{ kind }] = entryPoint
   if (scheme === 'memory')
     return new BackendError(
       'INVALID_CONFIG',
@@ -186,7 +191,10 @@ function unknownUrlError(
     )
   if (scheme === 'jdbc')
     return new BackendError('INVALID_CONFIG', 'the URL starts with jdbc:; remove that prefix')
-  const knownSchemes = ['memory', ...Object.values(SCHEMES_BY_KIND).flat()]
+  const included = Object.entries(SCHEMES_BY_KIND).filter(([name]) =>
+    entryPoint.some((each) => each.kind === name),
+  )
+  const knownSchemes = ['memory', ...included.flatMap(([, schemes]) => schemes)]
   const problem = scheme === undefined ? 'this is not a URL' : `unknown scheme ${scheme}:`
   const schemeList = `; expected one of: ${knownSchemes.map((each) => `${each}:`).join(', ')}`
   return new BackendError(

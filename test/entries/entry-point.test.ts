@@ -48,6 +48,13 @@ describe.each(ENTRY_POINTS)('holdfast/%s', (kind, { connect }) => {
   })
 })
 
+test('an error suggests only URLs that its entry point takes', async () => {
+  expect(() => redis.connect('http://localhost')).toThrow(/expected one of: memory:, redis:/)
+  expect(() => redis.connect('http://localhost')).not.toThrow(/etcd/)
+  const locks = closeAfterTest(redis.connect('', { logger: { warn() {}, debug() {} } }))
+  await expect(locks.acquire('a')).rejects.toThrow(/such as HOLDFAST_URL$/)
+})
+
 test("without HOLDFAST_URL, a server's entry point does not fall back to local locks", async () => {
   vi.stubEnv('HOLDFAST_URL', undefined)
   const logger = { warn: vi.fn<() => void>(), debug() {} }

@@ -28,6 +28,12 @@ export function createLoadError(
   packages: readonly string[],
   errors: readonly unknown[],
 ): BackendError {
+  if (errors.some((error) => getErrorMessage(error).startsWith('Dynamic require of')))
+    return new BackendError(
+      'INVALID_CONFIG',
+      `${kind}: this ES module bundle cannot load ${packages.join(' or ')}, because it has no require. Set esbuild's banner.js to: import { createRequire } from 'node:module'; const require = createRequire(import.meta.url)`,
+      { cause: errors[0] },
+    )
   const brokenIndex = packages.findIndex(
     (name, index) => !isPackageMissingError(name, errors[index]),
   )
