@@ -94,8 +94,8 @@ interface PreparedAcquire extends NewRequest {
 
 /** Appends the requests for one name. */
 export class QueueAppender {
-  /** The local requests for this name. The owner drops the appender when there are none. */
-  readonly requests: Set<LocalRequest> = new Set()
+  /** The number of local requests for this name. The owner drops the appender when it is 0. */
+  requestCount = 0
 
   readonly #name: string
   readonly #dependencies: AppenderDependencies
@@ -355,12 +355,11 @@ export class QueueAppender {
     local.ahead = ahead
     notifications.watchWaiter(local, stored, blocker)
     // If the queue is shorter than predicted, the request may hold the lock already.
-    const isUnblocked = blockerRanges ? !blocker : ahead === 0
-    if (isUnblocked) local.snapshotAtQueueFront = stored
-    const mayFit = blockerRanges
-      ? !request.blocking
-      : wouldHold(request, queue.requests) || ahead < queue.requests.length
-    if (isUnblocked || mayFit) return this.#settle(acquire, this.#claim(request))
+    if (ahead === 0) local.snapshotAtQueueFront = stored
+    const mayHold = blockerRanges
+      ? !blocker || !request.blocking
+      : ahead === 0 || ahead < queue.requests.length || wouldHold(request, queue.requests)
+    if (mayHold) return this.#settle(acquire, this.#claim(request))
     const holders = selectHolders(queue.requests)
     const position = blocker
       ? describeWaitBehind(blocker, stored, ahead)

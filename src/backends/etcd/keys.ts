@@ -38,6 +38,11 @@ export function isReader({ weight, capacity }: RequestKind): boolean {
   return weight === 1 && capacity === MAX_CAPACITY
 }
 
+/** Whether a request takes the whole capacity of its queue. */
+export function isExclusive({ weight, capacity }: RequestKind): boolean {
+  return weight === capacity
+}
+
 /** Whether a key in this range has the form of a holdfast request for that very name. */
 export function isRequestKey(key: Buffer, queueRange: KeyRange): boolean {
   const suffix = key.toString('latin1', queueRange.key.length)
@@ -150,7 +155,7 @@ export class KeyLayout {
    * does. There are no such ranges for permits.
    */
   getBlockerRanges(name: string, kind: RequestKind): readonly KeyRange[] | undefined {
-    if (kind.weight === kind.capacity) return [this.getQueueRange(name)]
+    if (isExclusive(kind)) return [this.getQueueRange(name)]
     return isReader(kind) && this.isRecipeQueue(name) ? this.getNonReaderRanges(name) : undefined
   }
 

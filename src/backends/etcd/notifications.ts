@@ -17,6 +17,7 @@ import type { EtcdClient } from './client.ts'
 import type { QueueSource } from './key-watch.ts'
 import { KeyWatch } from './key-watch.ts'
 import type { KeyLayout } from './keys.ts'
+import { isExclusive } from './keys.ts'
 import type { NotifiedRequest } from './queue-cache.ts'
 import { QueueCache } from './queue-cache.ts'
 import type { EtcdQueue, StoredRequest } from './records.ts'
@@ -86,11 +87,6 @@ export class Notifications {
     return this.#caches
       .get(request.name)
       ?.queue?.findLast(({ fencingToken }) => fencingToken < request.fencingToken)
-  }
-
-  /** Makes the client poll a request. */
-  reportChange({ name, fencingToken }: WatchedRequest): void {
-    this.#listeners.emit({ type: 'request-changed', name, fencingToken })
   }
 
   /** Tells the client that a command for this name is slow although etcd is responding. */
@@ -168,7 +164,7 @@ export class Notifications {
     request.keyWatch = new KeyWatch(this.#getSource(request.name), stored, ({ isClosed }) => {
       if (!isClosed) return
       request.lastState = 'deleted'
-      this.reportChange(request)
+      this.#reportChange(request)
     })
   }
 
@@ -181,11 +177,19 @@ export class Notifications {
     // waiter polls to learn how long that is.
     if (!isClosed && blocker.record.retainedUntil === undefined) return
     if (isClosed) request.keyWatch = undefined
-    // A deleted waiter or reader may have had others ahead of it, so the poll must look for them.
-    const { weight, capacity } = blocker.record
-    if (isClosed && hasClaimed(blocker) && weight === capacity)
+    // Only a writer behind the sole holder is now first. Any other waiter has to read the queue.
+    if (
+      isClosed &&
+      hasClaimed(blocker) &&
+      isExclusive(blocker.record) &&
+      isExclusive(stored.record)
+    )
       request.snapshotAtQueueFront = stored
-    this.reportChange(request)
+    this.#reportChange(request)
+  }
+
+  #reportChange({ name, fencingToken }: WatchedRequest): void {
+    this.#listeners.emit({ type: 'request-changed', name, fencingToken })
   }
 
   #setRecentBlocker(name: string, blocker: StoredRequest | undefined): void {

@@ -8,6 +8,7 @@
  * A waiter for permits has no blocker, because the release of any holder may admit it.
  */
 import type { KeyLayout } from './keys.ts'
+import { isExclusive } from './keys.ts'
 import type { LocalRequest } from './local-request.ts'
 import type { Queues } from './queues.ts'
 import type { EtcdQueue, Position, StoredRequest } from './records.ts'
@@ -47,7 +48,8 @@ export class Positions {
     if (!ranges) {
       // Permits are granted in order. If the predecessor fits too, its claim is about to come.
       if (earlier && !hasClaimed(earlier)) return { ...waiting, holders: [] }
-      const front = await queues.readFront(name, 0)
+      const { capacity, weight } = stored.record
+      const front = await queues.readFront(name, 0, Math.floor(capacity / weight))
       if (!front.isTruncated || findOwnedRequest(local, front.requests))
         return this.#locate(local, front)
       return { ...waiting, holders: [] }
@@ -79,10 +81,12 @@ export function describeWaitBehind(
   { record }: StoredRequest,
   maxAhead: number,
 ): Pick<Position, 'ahead' | 'holders'> {
-  const isExclusive = record.weight === record.capacity
-  if (!hasClaimed(blocker) || !(isExclusive || maxAhead === 1))
+  const isNext = isExclusive(record) || maxAhead === 1
+  // A retained request is only removed by a poll, so each reader behind it must know its end.
+  if (!hasClaimed(blocker) || !(isNext || blocker.record.retainedUntil !== undefined))
     return { ahead: maxAhead, holders: [] }
-  return { ahead: blocker.record.weight >= record.capacity ? 1 : maxAhead, holders: [blocker] }
+  const isOnlyOneAhead = isNext && blocker.record.weight >= record.capacity
+  return { ahead: isOnlyOneAhead ? 1 : maxAhead, holders: [blocker] }
 }
 
 /** Keys are reused, so the key of a request that was ahead may now belong to a later one. */

@@ -122,20 +122,23 @@ export class Queues {
   /**
    * Reads the holders and at least the first `waiterCount` waiters. etcd sorts the whole queue for
    * this, but sends only a part.
+   *
+   * @param holderCount - How many holders to expect.
    */
-  async readFront(name: string, waiterCount: number): Promise<CountedQueue> {
+  async readFront(name: string, waiterCount: number, holderCount = 0): Promise<CountedQueue> {
     if (waiterCount === Infinity) return this.read(name)
-    const limit = SHORT_QUEUE_LENGTH + waiterCount
+    const limit = holderCount + waiterCount + SHORT_QUEUE_LENGTH
     const front = await this.#readOncePerTick(name, { limit, ...FIRST_KEYS })
     const readWaiterCount = front.requests.length - selectHolders(front.requests).length
     // Without a waiter, more holders may follow.
     return front.isTruncated && readWaiterCount <= waiterCount ? this.read(name) : front
   }
 
-  /** Reads when each key of a queue was created, without the values. */
-  async readCreateRevisions(name: string): Promise<number[]> {
+  /** Reads the fencing tokens of a queue without its values. Permits of a group share the first. */
+  async readFencingTokens(name: string): Promise<number[]> {
     const range = { ...this.#layout.getQueueRange(name), keysOnly: true }
-    return (await this.#client.call('Range', range)).kvs.map((kv) => kv.createRevision)
+    const { kvs } = await this.#client.call('Range', range)
+    return kvs.map(({ key, createRevision }) => toFencingToken(key.toString(), createRevision))
   }
 
   /** Reads the last request in the given ranges that was created before `request`. */

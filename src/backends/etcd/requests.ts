@@ -170,36 +170,25 @@ export class LocalRequests {
   }
 
   async inspect(command: InspectCommand): Promise<QueueSnapshot | null> {
-    const { clock, queues } = this.#dependencies
+    const { queues } = this.#dependencies
     const { name, maxWaiters = Infinity, holder } = command
-    if (!holder) {
-      const [queue] = await Promise.all([queues.readFront(name, maxWaiters), this.#recount(name)])
-      return queues.toQueueSnapshot(name, queue, maxWaiters)
-    }
+    if (holder) return this.#inspectHolder(holder)
+    const queue = await queues.readFront(name, maxWaiters)
+    const snapshot = await queues.toQueueSnapshot(name, queue, maxWaiters)
+    // Only a client with a request in this queue has a position to correct.
+    if (!snapshot || !queue.isTruncated || !this.#appenders.has(name)) return snapshot
+    return { ...snapshot, fencingTokens: await queues.readFencingTokens(name) }
+  }
+
+  async #inspectHolder(holder: Required<RequestRef>): Promise<QueueSnapshot | null> {
+    const { clock, queues } = this.#dependencies
+    const { name } = holder
     const local = this.#requests.get(getRequestId(holder))
     const { requests } = await (local ? queues.readRequest(name, local.key) : queues.read(name))
     const stored = requests.find(({ fencingToken }) => fencingToken === holder.fencingToken)
     const remainingMs = local?.lease && Math.max(0, msBetween(clock.now(), local.lease.validUntil))
     const queue = { requests: stored ? [stored] : [], keyCount: 1 }
     return queues.toQueueSnapshot(name, queue, 0, remainingMs)
-  }
-
-  /**
-   * Corrects the positions of the local waiters. A poll does not count the requests ahead in a long
-   * queue, and the client inspects a queue before it shows a position.
-   */
-  async #recount(name: string): Promise<void> {
-    const { notifications, queues } = this.#dependencies
-    const requests = this.#appenders.get(name)?.requests ?? []
-    const waiters = [...requests].filter(({ ahead }) => ahead > 1)
-    if (waiters.length === 0) return
-    const revisions = await queues.readCreateRevisions(name)
-    for (const waiter of waiters) {
-      const ahead = revisions.filter((revision) => revision < waiter.createRevision).length
-      if (ahead >= waiter.ahead) continue
-      waiter.ahead = ahead
-      notifications.reportChange(waiter)
-    }
   }
 
   async #renewOnce(ref: RequestRef, ttlMs: number): Promise<RenewResult | OverdueHolder> {
@@ -374,7 +363,7 @@ export class LocalRequests {
 
   /**
    * Fast path of a handoff: promotes a waiter without reading the queue. `cached` may be wrong, so
-   * etcd checks in the same transaction that the key is unchanged and that nothing blocks it.
+   * etcd checks in the same transaction that the key is unchanged and first in its queue.
    *
    * @returns `false` if the caller has to read the queue
    */
@@ -383,10 +372,8 @@ export class LocalRequests {
     cached: StoredRequest,
     ttlMs: number,
   ): Promise<boolean> {
-    const { layout } = this.#dependencies
-    const { name, createRevision } = local
-    const ranges = layout.getBlockerRanges(name, cached.record) ?? [layout.getQueueRange(name)]
-    const conditions = ranges.map((range) => hasNoKeyBefore(range, createRevision))
+    const range = this.#dependencies.layout.getQueueRange(local.name)
+    const conditions = [hasNoKeyBefore(range, local.createRevision)]
     try {
       if (!(await this.#moveHolderToNewLease(local, cached, ttlMs, conditions))) return false
     } catch (error) {
@@ -402,7 +389,6 @@ export class LocalRequests {
   #markAsHolder(local: LocalRequest, stored: StoredRequest): void {
     if (local.isHolder) return
     local.isHolder = true
-    local.ahead = 0
     if (!local.isEnded) this.#dependencies.notifications.watchHolder(local, stored)
   }
 
@@ -498,7 +484,7 @@ export class LocalRequests {
       appender = new QueueAppender(local.name, this.#dependencies, this.#lifecycle)
       this.#appenders.set(local.name, appender)
     }
-    appender.requests.add(local)
+    appender.requestCount += 1
     return local
   }
 
@@ -517,8 +503,8 @@ export class LocalRequests {
     this.#requests.delete(id)
     if (lease) this.#dependencies.leases.returnToPool(lease)
     const appender = this.#appenders.get(local.name)!
-    appender.requests.delete(local)
-    if (appender.requests.size === 0) this.#appenders.delete(local.name)
+    appender.requestCount -= 1
+    if (appender.requestCount === 0) this.#appenders.delete(local.name)
   }
 
   /** Like `#forget`, for a request whose key certainly does not exist and can be reused. */

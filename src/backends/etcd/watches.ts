@@ -13,6 +13,8 @@ import { WatchRouter } from './watch-router.ts'
 /** The bounds of the exponential backoff before a failed stream is reopened. */
 const MIN_BACKOFF_MS = 20
 const MAX_BACKOFF_MS = 1000
+/** How long a stream without watches stays open. Under contention, the next one follows soon. */
+const STREAM_IDLE_MS = 1000
 /** The delay before a caller restarts a watch that was rejected, or whose read has failed. */
 export const WATCH_RETRY_MS = 500
 
@@ -53,6 +55,7 @@ export class Watches {
   #isClosed = false
   #state: StreamState = { type: 'idle' }
   #backoffMs = MIN_BACKOFF_MS
+  #idleTimer: Timer | undefined
 
   constructor(client: EtcdClient) {
     this.#client = client
@@ -75,6 +78,7 @@ export class Watches {
   close(): void {
     this.#isClosed = true
     this.#watchers.clear()
+    this.#idleTimer?.cancel()
     this.#transitionTo({ type: 'idle' })
   }
 
@@ -87,9 +91,13 @@ export class Watches {
   }
 
   #remove(id: number): void {
-    this.#watchers.delete(id)
-    if (this.#watchers.size === 0) this.#transitionTo({ type: 'idle' })
-    else if (this.#state.type === 'open') this.#state.router.cancel(id)
+    if (!this.#watchers.delete(id)) return
+    if (this.#state.type === 'open') this.#state.router.cancel(id)
+    if (this.#watchers.size > 0) return
+    this.#idleTimer?.cancel()
+    this.#idleTimer = this.#client.runtime.after(STREAM_IDLE_MS, () => {
+      if (this.#watchers.size === 0) this.#transitionTo({ type: 'idle' })
+    })
   }
 
   async #openStream(): Promise<void> {
@@ -105,14 +113,17 @@ export class Watches {
       void stream.ended.then(() => this.#reopenAfterBackoff(open))
     } catch (error) {
       if (!(error instanceof EtcdError) || isTransient(error)) this.#reopenAfterBackoff(opening)
-      else if (this.#state === opening)
+      else if (this.#state === opening) {
+        this.#transitionTo({ type: 'idle' })
         for (const id of [...this.#watchers.keys()]) this.#failWatch(id, error)
+      }
     }
   }
 
   /** Does nothing if the state that has failed is no longer the current one. */
   #reopenAfterBackoff(failed: StreamState): void {
     if (this.#state !== failed) return
+    if (this.#watchers.size === 0) return this.#transitionTo({ type: 'idle' })
     const { runtime } = this.#client
     const delayMs = this.#backoffMs * (0.5 + runtime.random() / 2)
     this.#backoffMs = Math.min(2 * this.#backoffMs, MAX_BACKOFF_MS)

@@ -36,6 +36,7 @@ export function isValidSnapshot(snapshot: QueueSnapshot | undefined): boolean {
   return (
     typeof snapshot?.name === 'string' &&
     isNumber(snapshot.capacity) &&
+    Array.isArray(snapshot.fencingTokens ?? []) &&
     [snapshot.holders, snapshot.waiters].every(
       (requests) => Array.isArray(requests) && requests.every(isValidRequest),
     )

@@ -249,9 +249,11 @@ export class Acquisition implements Waiter, Closable {
   /** Records the caller's place in the server's queue. */
   recordPosition(position: Position): void {
     const previousToken = this.fencingToken
-    this.#position = position
+    const isSameRequest = position.fencingToken === previousToken
+    // An upper bound must not replace the position that `inspect` has counted.
+    if (!isSameRequest || position.ahead < this.#position.ahead) this.#position = position
     this.progress.resetSilence()
-    if (position.fencingToken === previousToken) return
+    if (isSameRequest) return
     // A caller that comes from the local queue has been reported already.
     const isReported = this.waited && previousToken === 0
     this.options.onQueued?.()
@@ -309,8 +311,18 @@ export class Acquisition implements Waiter, Closable {
 
   // Timeout
 
-  /** Reads the holders. Waiters for one name share a read, because there may be thousands. */
-  inspect(): Promise<QueueSnapshot | null> {
+  /** Reads the holders, and corrects this waiter's position if that was an estimate. */
+  async inspect(): Promise<QueueSnapshot | null> {
+    const snapshot = await this.#readSnapshot()
+    const { fencingToken } = this.#position
+    const ahead = snapshot?.fencingTokens?.filter((other) => other < fencingToken).length
+    if (ahead !== undefined && ahead < this.#position.ahead)
+      this.#position = { fencingToken, ahead }
+    return snapshot
+  }
+
+  /** Waiters for one name share a read, because there may be thousands. */
+  #readSnapshot(): Promise<QueueSnapshot | null> {
     const queue = this.#queue
     if (queue?.pendingSnapshot) return queue.pendingSnapshot
     const command = { op: 'inspect', name: this.options.queueName, maxWaiters: 0 } as const

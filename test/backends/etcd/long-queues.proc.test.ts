@@ -2,7 +2,7 @@
 import { expect, test, vi } from 'vitest'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import type { MessageInit } from '../../../src/backends/etcd/rpc.ts'
-import type { LockRequest } from '../../../src/contract.ts'
+import type { LockRequest, WaitingResult } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { connect } from '../../../harness/connect.ts'
@@ -133,15 +133,44 @@ test('a poll finds the grant in a long queue without any event', async () => {
   expect(await other.renew(request, TTL_MS)).toMatchObject({ status: 'held' })
 })
 
-test('inspecting a long queue corrects the positions of the local waiters', async () => {
-  const { others, own, ahead, request } = await queueBehindOthers('lock:position', WRITER)
-  for (const each of ahead.slice(0, 5)) {
-    await others.release(each)
-    await others.acquire(createRequest(request.name))
+test('a caller that times out in a long queue reports its exact position', async () => {
+  const [others, own] = [createBackend(), createBackend()]
+  const requests = Array.from({ length: 2 * QUEUE_LENGTH }, () => createRequest('lock:position'))
+  for (const each of requests.slice(0, QUEUE_LENGTH)) await others.acquire(each)
+  const locks = closeAfterTest(connect(own.backend, LONG_TIMEOUT))
+  const timedOut = locks.acquire('position', { wait: '3s' }).catch((error: unknown) => error)
+  await expect.poll(() => others.inspect('lock:position')).toHaveProperty('waiters.length', 24)
+  await Promise.all([
+    ...requests.slice(QUEUE_LENGTH).map((each) => others.acquire(each)),
+    ...requests.slice(1, 6).map((each) => others.release(each)),
+  ])
+  expect(await timedOut).toMatchObject({ ahead: QUEUE_LENGTH - 5 })
+})
+
+test('a reader in a long queue learns when a retained writer ends', async () => {
+  const { others, own, ahead, request } = await queueBehindOthers('lock:retained', READER)
+  for (let count = 0; count < QUEUE_LENGTH; count += 1)
+    await others.acquire(createRequest(request.name, READER))
+  const last = ahead.pop()!
+  for (const each of ahead) await others.release(each)
+  await others.renew(last, TTL_MS)
+  await others.release(last, TTL_MS / 2)
+  const { retryAfterMs } = (await own.renew(request, TTL_MS)) as WaitingResult
+  expect(retryAfterMs).toBeLessThanOrEqual(TTL_MS / 2)
+})
+
+test('a client that waits again and again keeps its watch stream', async () => {
+  // The stream is closed by a timer, which never fires here.
+  const runtime = { ...realRuntime, after: () => ({ cancel() {} }) }
+  const client = new EtcdClient({ endpoints }, { runtime })
+  const openStream = vi.spyOn(client, 'watch')
+  const own = bindCommands(closeAfterTest(new EtcdBackend(client)))
+  await createBackend().acquire(createRequest('lock:stream'))
+  for (const request of [1, 2, 3].map(() => createRequest('lock:stream'))) {
+    await own.acquire(request)
+    await own.release(request)
   }
-  await own.inspect(request.name)
-  expect(own.events).toHaveLength(1)
-  expect(await own.renew(request, TTL_MS)).toMatchObject({ ahead: QUEUE_LENGTH - 5 })
+  expect(openStream).toHaveBeenCalledTimes(1)
 })
 
 test('an idle holder reads and watches only its own key', async () => {

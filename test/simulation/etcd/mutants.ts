@@ -108,7 +108,7 @@ export const etcdMutants: readonly Mutant[] = [
     patches: [
       {
         file: notifications,
-        find: "request.lastState = 'deleted'\n      this.reportChange(request)",
+        find: "request.lastState = 'deleted'\n      this.#reportChange(request)",
         replace: '',
       },
     ],
@@ -120,7 +120,7 @@ export const etcdMutants: readonly Mutant[] = [
     patches: [
       {
         file: notifications,
-        find: 'request.snapshotAtQueueFront = stored\n    this.reportChange(request)',
+        find: 'request.snapshotAtQueueFront = stored\n    this.#reportChange(request)',
         replace: 'request.snapshotAtQueueFront = stored',
       },
     ],
@@ -200,7 +200,7 @@ export const etcdMutants: readonly Mutant[] = [
     patches: [
       {
         file: entries,
-        find: 'ranges.map((range) => hasNoKeyBefore(range, createRevision))',
+        find: '[hasNoKeyBefore(range, local.createRevision)]',
         replace: '[]',
       },
     ],
