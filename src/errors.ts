@@ -3,7 +3,7 @@
  * returns `undefined` for a busy lock, and `release` reports a lost lease in its result.
  */
 import { brandErrors } from './util/brand-errors.ts'
-import { formatDuration, formatElapsed } from './util/format.ts'
+import { formatDuration } from './util/format.ts'
 import { toJsonRecord } from './util/json.ts'
 
 /**
@@ -279,24 +279,6 @@ export class ReleaseRequestedError extends HoldfastError {
 }
 
 /**
- * A job's recorded success is from a period that has not begun by this machine's clock. One of the
- * two clocks is wrong, and the job would otherwise be skipped without notice until that period.
- */
-export class ClockSkewError extends HoldfastError {
-  override readonly name = 'ClockSkewError'
-  /** Always `'CLOCK_SKEW'`. */
-  declare readonly code: 'CLOCK_SKEW'
-
-  constructor(lockName: string, owner: string, aheadMs: number) {
-    super(
-      'CLOCK_SKEW',
-      lockName,
-      `"${lockName}": ${owner} has recorded a success that is ${formatElapsed(aheadMs)} in the future. Check the clocks of both machines. If that one was wrong, reset the job.`,
-    )
-  }
-}
-
-/**
  * The server did not respond in time, or cannot currently grant locks. `cause` is the last error
  * from the backend, if any.
  */
@@ -400,7 +382,6 @@ export class ArgumentRangeError extends RangeError {
 export type AnyHoldfastError =
   | BackendError
   | CapacityMismatchError
-  | ClockSkewError
   | ClosedError
   | ForceReleasedError
   | LeaseLostError
@@ -442,8 +423,6 @@ export type AnyHoldfastError =
  *   that was a mistake.
  * - `CAPACITY_MISMATCH` ({@link CapacityMismatchError}): other clients use the semaphore with
  *   another number of permits. To change the number, use a new name.
- * - `CLOCK_SKEW` ({@link ClockSkewError}): a job's last success is in a future period. Correct the
- *   clock, and reset the job.
  * - `INVALID_ARGUMENT` ({@link ArgumentTypeError}, {@link ArgumentRangeError}): an argument is
  *   invalid. Correct the call. These two are not `HoldfastError`s, so this type omits the code.
  *
@@ -473,7 +452,6 @@ export type AnyHoldfastError =
 export type HoldfastErrorCode =
   | BackendErrorCode
   | 'CAPACITY_MISMATCH'
-  | 'CLOCK_SKEW'
   | 'FORCE_RELEASED'
   | 'LEASE_LOST'
   | 'LOCK_HELD'
@@ -486,7 +464,6 @@ export type HoldfastErrorCode =
 const ERROR_CLASSES = {
   BackendError,
   CapacityMismatchError,
-  ClockSkewError,
   ClosedError,
   ForceReleasedError,
   LeaseLostError,

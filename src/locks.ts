@@ -40,8 +40,9 @@ import type { Lockable, LockClientDependencies, TryOptions } from './primitives/
 import { tryAcquireWith } from './primitives/lockable.ts'
 import type { ReadWriteLock } from './primitives/mutex.ts'
 import { createLock, createReadWriteLock } from './primitives/mutex.ts'
-import type { Job, JobContext, JobOptions, JobStatus } from './primitives/job.ts'
-import { createJob, inspectJob, listJobs, resetJob } from './primitives/job.ts'
+import { createJob } from './primitives/job/index.ts'
+import type { Job, JobContext, JobOptions, JobStatus } from './primitives/job/types.ts'
+import { inspectJob, listJobs, resetJob } from './primitives/job/status.ts'
 import type { Semaphore } from './primitives/semaphore.ts'
 import { createSemaphore } from './primitives/semaphore.ts'
 import type { MultiLease } from './primitives/multi-lock.ts'
@@ -680,32 +681,34 @@ export class Locks implements AsyncDisposable {
   }
 
   /**
-   * Defines a scheduled job. Its runs never overlap, and each calendar period has at most one
-   * recorded success, however often and from however many replicas it is called. Does not contact
-   * the server, and does not schedule anything: call `run` or `tick` more often than `every`.
+   * Defines a job that succeeds once for each occurrence of a cron expression, across all replicas,
+   * and whose runs never overlap. Call `start()` to let holdfast run it, or `run()` from an external
+   * trigger. Until then, it does not contact the server.
    *
-   * A run that crashes before its success is recorded is repeated, so use `period.start` as an
-   * idempotency key. Periods without a call are not made up for.
+   * A run that crashes before its success is recorded is repeated, so use `scheduledAt` as an
+   * idempotency key.
    *
    * Without a server URL, this only coordinates the processes of one machine.
    *
    * @param name - The job's name, which is also the name of its lock: 1 to 512 bytes of UTF-8,
    *   without control characters.
-   * @param options - The period, its time zone and the lease options. See {@link JobOptions}.
-   * @param fn - The work. It receives its period, and should stop when `signal` aborts.
+   * @param options - The cron expression, its time zone and the lease options. See
+   *   {@link JobOptions}.
+   * @param fn - The work. It receives its occurrence, and should stop when `signal` aborts.
    * @returns The job. See {@link Job}.
-   * @throws `TypeError` or `RangeError` if an argument is invalid, such as a period that cannot be
-   *   aligned to the calendar, or an unknown time zone.
+   * @throws `TypeError` or `RangeError` if an argument is invalid, such as the expression or the
+   *   time zone.
    *
    * @example
    * ```ts
    * import { connect } from 'holdfast'
    *
    * const locks = connect()
-   * const report = locks.job('report', { every: '1d', timeZone: 'Europe/Berlin' }, ({ period }) =>
-   *   console.log(`reporting for ${period.start.toISOString()}`),
-   * )
-   * const { status } = await report.run()
+   * const schedule = { cron: '30 2 * * 1-5', timeZone: 'Europe/Berlin' }
+   * const report = locks
+   *   .job('report', schedule, ({ scheduledAt }) => console.log(scheduledAt))
+   *   .start()
+   * await report.stop()
    * ```
    */
   job<T>(name: string, options: JobOptions, fn: (context: JobContext) => T | Promise<T>): Job<T> {
@@ -715,10 +718,10 @@ export class Locks implements AsyncDisposable {
   }
 
   /**
-   * Reads the last success and the current run of a job, for monitoring.
+   * Reads the schedule of a job, its last success and failure, and its current run, for monitoring.
    *
    * @param name - The job's name.
-   * @returns The status, or `undefined` if the job is not running and has no recorded success.
+   * @returns The status, or `undefined` if the server knows no such job.
    * @throws `UnavailableError` if the server did not respond in time.
    * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
    * @throws `ClosedError` if the client is closed.
@@ -729,7 +732,7 @@ export class Locks implements AsyncDisposable {
    *
    * const locks = connect()
    * const status = await locks.inspectJob('report')
-   * console.log(status?.lastSuccess?.finishedAt, status?.currentRun?.isOverdue)
+   * console.log(status?.nextAt, status?.lastSuccess?.finishedAt, status?.lastFailure?.error)
    * ```
    */
   inspectJob(name: string): Promise<JobStatus | undefined> {
@@ -737,7 +740,7 @@ export class Locks implements AsyncDisposable {
   }
 
   /**
-   * Lists the jobs that have a recorded success, in no particular order.
+   * Lists the jobs that have been started or run, in no particular order.
    *
    * @param prefix - Only names that start with this are listed. By default, all are.
    * @throws `UnavailableError` if the server did not respond in time.
@@ -758,11 +761,12 @@ export class Locks implements AsyncDisposable {
   }
 
   /**
-   * Removes the record of a job's last success, so that the next call runs it again. Intended for
-   * operators. Does not affect a run in progress.
+   * Removes the records of a job, so that its latest occurrence runs again: at the next `run()`, or
+   * within five minutes if the job is started. A job that no longer exists disappears from
+   * listings. Intended for operators. Does not affect a run in progress.
    *
    * @param name - The job's name.
-   * @returns `false` if the job had no recorded success.
+   * @returns `false` if the server knew no such job.
    * @throws `UnavailableError` if the server did not respond in time.
    * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
    * @throws `ClosedError` if the client is closed.

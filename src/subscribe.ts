@@ -3,12 +3,12 @@ import { channel } from 'node:diagnostics_channel'
 import type { HoldfastEvents } from './core/lease/events.ts'
 import { channels } from './core/lease/events.ts'
 import { ArgumentTypeError } from './errors.ts'
-import type { JobEvent } from './primitives/job.ts'
+import type { JobEvent } from './primitives/job/types.ts'
 import { describeValue } from './util/format.ts'
 
 /** The payload of each event that `subscribe` accepts, by event name. */
 export interface EventPayloads extends HoldfastEvents {
-  /** A job was started, succeeded, was skipped or is overdue. */
+  /** A job has started, succeeded or failed, was missed or skipped, or is overdue. */
   'holdfast:job': JobEvent
 }
 
@@ -24,7 +24,7 @@ export interface EventPayloads extends HoldfastEvents {
  *
  * - Events and warnings about a wait or a lease: the call that acquired the lock. A lease keeps
  *   that context in memory until it is released.
- * - `holdfast:job` and warnings about a job: the call of `run()` or `tick()`.
+ * - `holdfast:job` and warnings about a job: the call of `run()` or `start()`.
  * - A listener of `lease.on()`: the call of `on()`.
  * - An abort listener of `lease.signal`: the code that first read `lease.signal`.
  *

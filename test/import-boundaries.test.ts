@@ -58,6 +58,7 @@ const PACKAGES: Readonly<Record<string, string>> = {
   'backends/postgres/load-driver': 'pg|postgres',
   'backends/redis/load-driver': 'ioredis|redis',
   'cli/supervisor/task': 'cross-spawn',
+  'util/cron': 'croner',
   'runtime/runtime': 'bun:ffi',
 }
 

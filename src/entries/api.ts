@@ -27,15 +27,16 @@ export type { DetachedLease, DetachedOptions } from '../primitives/detached-leas
 export type { Election, ObserveOptions } from '../primitives/election.ts'
 export type {
   Job,
+  JobAttempt,
   JobContext,
   JobEvent,
   JobOptions,
   JobResult,
   JobRun,
-  JobSkip,
+  JobRunOptions,
+  JobStartOptions,
   JobStatus,
-  JobSuccess,
-} from '../primitives/job.ts'
+} from '../primitives/job/types.ts'
 export type { Leader } from '../primitives/leader.ts'
 export type { Lockable, TryOptions } from '../primitives/lockable.ts'
 export type { MultiLease } from '../primitives/multi-lock.ts'
@@ -43,6 +44,5 @@ export type { ReadWriteLock } from '../primitives/mutex.ts'
 export type { Semaphore, SemaphoreOptions } from '../primitives/semaphore.ts'
 export type { Clocks, Identity, Runtime, Timer } from '../runtime/runtime.ts'
 export type { EventPayloads } from '../subscribe.ts'
-export type { Period, PeriodLength } from '../util/calendar.ts'
 export type { Duration } from '../util/duration.ts'
 export type { Logger } from '../util/log.ts'

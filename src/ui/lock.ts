@@ -11,7 +11,7 @@ import {
   formatOwner,
 } from '../core/request/owner-info.ts'
 import type { LockStatus } from '../locks.ts'
-import { findJobRun } from '../primitives/job.ts'
+import { findJobRun } from '../primitives/job/status.ts'
 import type { WatchedLock, PageParticipant, LockDisplayState } from './api-types.ts'
 import { MAX_POLL_GAP_MS } from './poll-timing.ts'
 

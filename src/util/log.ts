@@ -12,12 +12,11 @@ import { formatDuration } from './format.ts'
  *
  * After these warnings, check whether the work was done, and done only once:
  *
- * - `HOLDFAST_LEASE_LOST`: a lease was lost or exceeded `maxHold`, and no rejection reports that,
- *   as under a job's `tick`.
+ * - `HOLDFAST_LEASE_LOST`: a lease was lost or exceeded `maxHold`, and no rejection reports that.
  * - `HOLDFAST_GRACE_PERIOD_EXCEEDED`: a function or a leader is still running `grace` after its
  *   signal aborted. Make it stop on the signal, or set a longer `grace`.
- * - `HOLDFAST_JOB_INTERRUPTED`: the client was closed or a release was requested during a `tick`.
- *   On a server backend, it is also emitted if the event loop empties during any run.
+ * - `HOLDFAST_JOB_FAILED`: an attempt of a started job threw or was interrupted, or the job cannot
+ *   reach the server. It is also emitted by the process that finds a crashed attempt.
  * - `HOLDFAST_JOB_COMPLETION_UNCONFIRMED`: a run succeeded, but the server did not confirm its
  *   record within one `ttl`. Another replica may repeat it.
  *
@@ -33,10 +32,14 @@ import { formatDuration } from './format.ts'
  *
  * These concern jobs and elections:
  *
- * - `HOLDFAST_JOB_SKIPPED`: a `tick` failed before the function started, usually in an outage. The
- *   next call tries again.
- * - `HOLDFAST_JOB_OVERDUE`: a run has lasted for 90% of a period. Check whether it hangs, and set
- *   `maxHold`.
+ * - `HOLDFAST_JOB_MISSED`: no attempt could start in time for an occurrence. Check for downtime, an
+ *   outage or a long run.
+ * - `HOLDFAST_JOB_OVERDUE`: a run has taken 90% of the time between two occurrences. Check whether
+ *   it hangs, and set `maxHold`.
+ * - `HOLDFAST_JOB_REPLACED`: a client has started a job of the same name again. Unless that is a hot
+ *   reload, give each job its own name.
+ * - `HOLDFAST_JOB_CLOCK_SKEW`: on etcd, another replica's clock is over 5 s ahead, so the job runs
+ *   early. Synchronize the clocks.
  * - `HOLDFAST_CAMPAIGN_FAILED`: a callback threw or the server reported a permanent error, so this
  *   process has left the election. Handle the rejection of `candidate.done`.
  * - `HOLDFAST_CAMPAIGN_RETRYING`: the server reported an unrecognized error, which the campaign

@@ -374,6 +374,7 @@ export class LockTable {
       capacity,
       holders: snapshots.slice(0, holderCount),
       waiters: snapshots.slice(holderCount),
+      nowMs: now.wallMs,
       ...(omittedWaiters > 0 ? { omittedWaiters } : {}),
     }
   }

@@ -90,6 +90,7 @@ type InspectReply = readonly [
   entries: readonly InspectReplyEntry[],
   /** The total number of entries in the queue, if `entries` may be truncated. */
   count?: Numeric,
+  now?: Numeric,
 ]
 type InspectReplyEntry = readonly [
   fencingToken: Numeric,
@@ -103,7 +104,7 @@ type InspectReplyEntry = readonly [
 
 function decodeSnapshot(
   name: string,
-  [capacity, holders, entries, count = 0]: InspectReply,
+  [capacity, holders, entries, count = 0, now]: InspectReply,
 ): QueueSnapshot | null {
   if (entries.length === 0) return null
   const snapshots = entries.map(([fencingToken, weight, age, held, ttl, retained, metadata]) => ({
@@ -120,6 +121,7 @@ function decodeSnapshot(
     capacity: Number(capacity),
     holders: snapshots.slice(0, Number(holders)),
     waiters: snapshots.slice(Number(holders)),
+    ...(now === undefined ? {} : { nowMs: toMillis(now) }),
     ...(Number(count) > snapshots.length
       ? { omittedWaiters: Number(count) - snapshots.length }
       : {}),

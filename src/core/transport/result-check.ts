@@ -35,7 +35,7 @@ function isValidStatus(op: Op, result: AcquireResult | undefined): boolean {
 export function isValidSnapshot(snapshot: QueueSnapshot | undefined): boolean {
   return (
     typeof snapshot?.name === 'string' &&
-    isNumber(snapshot.capacity) &&
+    [snapshot.capacity, snapshot.nowMs ?? 0].every(isNumber) &&
     Array.isArray(snapshot.fencingTokens ?? []) &&
     [snapshot.holders, snapshot.waiters].every(
       (requests) => Array.isArray(requests) && requests.every(isValidRequest),

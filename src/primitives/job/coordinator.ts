@@ -1,0 +1,454 @@
+/**
+ * Decides whether a job runs now. A job is a mutex, which keeps its runs from overlapping, and a
+ * short log of its attempts, which keeps an occurrence from running again. An attempt takes these
+ * steps:
+ *
+ * 1. Read the log, and skip if the occurrence is done. Checking only under the lock would make
+ *    concurrent callers report a run that does not exist.
+ * 2. Acquire the lock, and read the log again, because another run may have just ended.
+ * 3. Record the attempt, so that it counts even if it crashes the process.
+ * 4. Run the function, record the outcome, and only then release the lock (`claim.ts`).
+ *
+ * The time comes from the server. By their own clocks, the fastest replica would always win.
+ */
+import { channel } from 'node:diagnostics_channel'
+import type { Client } from '../../core/client.ts'
+import type { LeaseHandle } from '../../core/lease/lease.ts'
+import type { ResolvedOptions } from '../../core/request/options.ts'
+import { EXCLUSIVE_LOCK_TYPE, resolveOptions } from '../../core/request/options.ts'
+import type { Participant } from '../../core/request/owner-info.ts'
+import { LockHeldError, UnavailableError } from '../../errors.ts'
+import { isHeldByEnclosingCode } from '../../observability/deadlock-detector.ts'
+import type { TimeoutInstant } from '../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, msBetween } from '../../runtime/instant.ts'
+import { onAbort } from '../../util/abort.ts'
+import { getBackoffMs, isTimeout, withJitter } from '../../util/backoff.ts'
+import type { Calendar, Period, Schedule } from '../../util/cron.ts'
+import { createCalendar } from '../../util/cron.ts'
+import { getErrorCode, getErrorMessage, isLockBusyError } from '../../util/error-info.ts'
+import { formatElapsed } from '../../util/format.ts'
+import { DAY_MS } from '../../util/time-units.ts'
+import { checkOptionalBoolean } from '../../util/validate.ts'
+import { acquireWithEnclosingLocks } from '../acquire-in-context.ts'
+import type { LockClientDependencies } from '../lockable.ts'
+import { JobClaim } from './claim.ts'
+import type { LogSnapshot, NewRecord } from './log.ts'
+import { JobLog } from './log.ts'
+import type { Attempt, AttemptRecord, Entry, History, StoredRecord } from './records.ts'
+import {
+  findLatest,
+  hasSchedule,
+  MAX_CLOCK_SKEW_MS,
+  selectObsolete,
+  summarize,
+  toJobAttempt,
+  toJobError,
+} from './records.ts'
+import type { JobLockMetadata } from './status.ts'
+import { OVERDUE_SHARE, readHolder, toJobRun } from './status.ts'
+import type { JobEvent, JobOptions, JobSkip } from './types.ts'
+
+/** An external trigger that is this early waits for its occurrence, instead of skipping. */
+const MAX_EARLY_MS = 5000
+/** Limits `MAX_EARLY_MS` for short periods. */
+const MAX_EARLY_SHARE = 0.1
+/** A record outlives two periods by this much, so that operators can see it after an outage. */
+const RECORD_RETENTION_MS = 7 * DAY_MS
+const OPTION_NAMES: ReadonlySet<string> = new Set([
+  'cron',
+  'timeZone',
+  'storeErrorMessage',
+  'ttl',
+  'margin',
+  'maxHold',
+  'label',
+])
+
+const jobChannel = channel('holdfast:job')
+
+/** What one read of the log says about the current occurrence, which is `period.start`. */
+export interface JobState extends LogSnapshot, History {
+  readonly period: Period
+  /** The success of this occurrence. In a rolling deploy, it may be that of a later one. */
+  readonly success: AttemptRecord | undefined
+  /** The last attempt at this occurrence. */
+  readonly lastAttempt: AttemptRecord | undefined
+}
+
+/** When a call stops waiting for the lock or the server. */
+interface WaitLimit {
+  readonly deadline: TimeoutInstant
+  readonly signal: AbortSignal | undefined
+}
+
+const NO_WAIT: WaitLimit = { deadline: DISTANT_PAST, signal: undefined }
+
+/** Receives a message for the operator. The library and the CLI show them differently. */
+export type JobWarner = (
+  code: 'JOB_OVERDUE' | 'JOB_FAILED' | 'JOB_CLOCK_SKEW',
+  message: string,
+) => void
+
+/** The library and the CLI share this class. */
+export class JobCoordinator {
+  readonly name: string
+  readonly calendar: Calendar
+  readonly #scope: LockClientDependencies
+  readonly #client: Client
+  readonly #request: ResolvedOptions
+  readonly #schedule: Schedule
+  readonly #storesErrorMessage: boolean
+  readonly #log: JobLog
+  readonly #warn: JobWarner
+  /** The server's time minus the monotonic clock, as of the last read. */
+  #serverOffsetMs: number | undefined
+  /** What the next event reports. */
+  #times: { readonly lastSuccessAt?: number | undefined; readonly dueAt?: number } = {}
+  #emittedDueAt: number | undefined
+  /** The run and the occurrence of the last report of an overdue run. */
+  #lastOverdueReport = ''
+  #hasWarnedOfClockSkew = false
+
+  /** @throws `TypeError` or `RangeError` if an argument is invalid. */
+  constructor(scope: LockClientDependencies, name: string, options: JobOptions, warn: JobWarner) {
+    const defaults = { ...scope.defaults, waitMs: 0 }
+    this.#request = resolveOptions(name, EXCLUSIVE_LOCK_TYPE, options, defaults, OPTION_NAMES)
+    const { cron, timeZone = 'UTC', storeErrorMessage = false } = options
+    checkOptionalBoolean(storeErrorMessage, 'storeErrorMessage')
+    this.#schedule = { cron, timeZone }
+    this.calendar = createCalendar(this.#schedule)
+    this.name = name
+    this.#scope = scope
+    this.#client = scope.client
+    this.#storesErrorMessage = storeErrorMessage
+    this.#log = new JobLog(scope, name)
+    this.#warn = warn
+  }
+
+  // External triggers
+
+  /**
+   * Starts an attempt at the latest occurrence, unless that is running or done. See `Job.run` for
+   * the errors.
+   *
+   * @param signal - Cancels the wait.
+   */
+  async claim(waitMs: number, signal?: AbortSignal): Promise<JobClaim | JobSkip> {
+    let outcome: JobClaim | JobSkip | undefined
+    try {
+      const deadline = addMs(this.#client.timing.timeouts.now(), waitMs)
+      return (outcome = await this.#claimOrSkip({ deadline, signal }))
+    } finally {
+      if (outcome?.status !== 'claimed') this.emit('skipped')
+    }
+  }
+
+  async #claimOrSkip(limit: WaitLimit): Promise<JobClaim | JobSkip> {
+    let state = await this.#readAfterImminentOccurrence(limit)
+    while (!state.success) {
+      const lease = await this.#acquire(state, limit)
+      if (lease) {
+        const outcome = await this.#beginIfDue(lease, limit, ({ success }) => !success)
+        if (outcome instanceof JobClaim) return outcome
+        state = outcome
+        continue
+      }
+      // Read the holder first. If its run ends in between, the second read finds the record.
+      const holder = await this.readHolder(state)
+      state = await this.read(limit)
+      if (holder && !state.success) return this.#skipBehind(holder, state)
+    }
+    return { status: 'done', ...toJobAttempt(state.success), ...toDates(state.period) }
+  }
+
+  /** A trigger fires by this machine's clock, which may be a little ahead of the server's. */
+  async #readAfterImminentOccurrence(limit: WaitLimit): Promise<JobState> {
+    const { shutdown, timing } = this.#client
+    let state = await this.read(limit)
+    const { start, end } = state.period
+    const leadMs = timing.runtime.wallMs() - state.now
+    const triggeredAt = state.now + (leadMs > 0 && leadMs <= MAX_CLOCK_SKEW_MS ? leadMs : 0)
+    if (end - triggeredAt > Math.min(MAX_EARLY_MS, MAX_EARLY_SHARE * (end - start))) return state
+    // A clock that is set back meanwhile must not make the caller wait for longer.
+    for (let waitedMs = 0; state.now < end && waitedMs <= MAX_CLOCK_SKEW_MS;) {
+      const sleepMs = Math.min(end - state.now, MAX_EARLY_MS)
+      const cleanUps: (() => void)[] = []
+      await timing.sleep(sleepMs, (wake) => {
+        cleanUps.push(shutdown.register({ handleClose: wake }))
+        if (limit.signal) cleanUps.push(onAbort(limit.signal, wake))
+      })
+      for (const cleanUp of cleanUps) cleanUp()
+      waitedMs += sleepMs
+      state = await this.read(limit)
+    }
+    return state
+  }
+
+  #skipBehind(holder: Participant, { now, period }: JobState): JobSkip {
+    // If `holdfast run NAME --cron @daily` starts a program that skips the job NAME and exits with
+    // 0, the occurrence would count as done without a run.
+    if (isHeldByEnclosingCode(this.name, holder))
+      throw new LockHeldError(
+        this.name,
+        String(holder.owner),
+        'This job runs under that lock. Acquire the lock only once.',
+      )
+    const run = toJobRun(holder, now, period.end - period.start)
+    return { status: 'running', ...run, ...toDates(period) }
+  }
+
+  // Attempts
+
+  /**
+   * Tries the lock, and starts an attempt if one is still due under it. Records a crash that it
+   * finds there in any case.
+   *
+   * @returns `'busy'` if another caller has the lock.
+   */
+  async tryClaim(
+    state: JobState,
+    isDue: (state: JobState) => boolean,
+  ): Promise<JobClaim | 'busy' | 'not-due'> {
+    const lease = await this.#acquire(state, NO_WAIT)
+    if (!lease) return 'busy'
+    const outcome = await this.#beginIfDue(lease, NO_WAIT, isDue)
+    return outcome instanceof JobClaim ? outcome : 'not-due'
+  }
+
+  /** Returns the holder of the job's lock, and reports it if its run is overdue. */
+  async readHolder({ now, period }: JobState): Promise<Participant | undefined> {
+    const holder = await readHolder(this.#scope, this.name)
+    if (holder && toJobRun(holder, now, period.end - period.start).isOverdue)
+      this.#reportOverdue(holder.fencingToken, String(holder.owner), holder.heldMs ?? 0)
+    return holder
+  }
+
+  /** Returns `undefined` if the lock is busy. */
+  async #acquire({ period }: JobState, limit: WaitLimit): Promise<LeaseHandle | undefined> {
+    const waitMs = Math.max(0, msBetween(this.#client.timing.timeouts.now(), limit.deadline))
+    const request = { ...this.#request, waitMs, signal: limit.signal }
+    const metadata: JobLockMetadata = { jobPeriodMs: period.end - period.start }
+    try {
+      return await acquireWithEnclosingLocks(this.#client, request, [], metadata)
+    } catch (error) {
+      if (isLockBusyError(error)) return undefined
+      throw error
+    }
+  }
+
+  /** Returns the state in which no attempt was due. Releases the lease unless one begins. */
+  async #beginIfDue(
+    lease: LeaseHandle,
+    limit: WaitLimit,
+    isDue: (state: JobState) => boolean,
+  ): Promise<JobClaim | JobState> {
+    let state: JobState
+    try {
+      state = await this.read(limit)
+      // An attempt records its outcome under the lock, so this one has crashed or lost its lease.
+      if (state.unfinished && !lease.loss) {
+        await this.#recordCrash(state.unfinished, state, limit)
+        state = await this.read(limit)
+      }
+      if (isDue(state)) return await this.#begin(lease, state, limit)
+    } catch (error) {
+      void lease.release()
+      throw error
+    }
+    await lease.release()
+    return state
+  }
+
+  async #begin(lease: LeaseHandle, state: JobState, limit: WaitLimit): Promise<JobClaim> {
+    const { period, now, lastAttempt } = state
+    const attempt: Attempt = {
+      runId: String(lease.fencingToken),
+      scheduledAt: period.start,
+      attempt: (lastAttempt?.attempt ?? 0) + 1,
+      startedAt: now,
+      dueAt: Math.min(state.dueAt, period.start),
+    }
+    const start = this.#createRecord({ type: 'started', ...attempt })
+    throwIfLost(lease)
+    try {
+      await this.#retry(() => this.#log.append(start), limit)
+      throwIfLost(lease)
+    } catch (error) {
+      // The function has not started, so this must neither use up an attempt nor look like a crash.
+      this.#log.retract(start.stored)
+      throw error
+    }
+    this.#times = { ...this.#times, dueAt: attempt.dueAt }
+    this.#watchForOverdue(lease, period)
+    this.emit('started')
+    const finish = (outcome: Entry & Attempt) => ({
+      record: this.#createRecord(outcome),
+      discardObsolete: () =>
+        this.#log.discard([...selectObsolete(state.records, outcome), start.stored]),
+    })
+    return new JobClaim(this.#client, this.#log, lease, attempt, {
+      prepareSuccess: () => finish({ type: 'succeeded', ...attempt }),
+      prepareFailure: (thrown) =>
+        finish({ type: 'failed', ...attempt, error: toJobError(thrown, this.#storesErrorMessage) }),
+      onSucceeded: ({ at }: StoredRecord) => {
+        this.#times = { lastSuccessAt: at, dueAt: period.end }
+        this.emit('succeeded')
+      },
+      onFailed: () => this.emit('failed'),
+    })
+  }
+
+  async #recordCrash(crashed: AttemptRecord, state: JobState, limit: WaitLimit): Promise<void> {
+    const { runId, scheduledAt, attempt, startedAt, owner } = crashed
+    const dueAt = Math.min(state.dueAt, crashed.dueAt)
+    const failure = { type: 'failed', runId, scheduledAt, attempt, startedAt, dueAt } as const
+    const record = { ...this.#createRecord(failure), owner: { label: undefined, ...owner } }
+    await this.#retry(() => this.#log.append(record), limit)
+    this.#log.discard(selectObsolete(state.records, failure))
+    this.emit('failed')
+    this.#warn(
+      'JOB_FAILED',
+      `"${this.name}" failed in attempt ${attempt} for ${new Date(scheduledAt).toISOString()}: ${String(owner)} has crashed or lost the server.`,
+    )
+  }
+
+  // The log
+
+  /** Reads the state of the job. If the log has another schedule or none, it records this one. */
+  async read(limit: WaitLimit = NO_WAIT): Promise<JobState> {
+    const readLog = (): Promise<LogSnapshot> => this.#log.readConsistently()
+    let snapshot = await this.#retry(readLog, limit)
+    if (!hasSchedule(findLatest(snapshot.records), this.#schedule)) {
+      const definition = this.#createRecord({ type: 'defined' })
+      await this.#retry(() => this.#log.append(definition), limit)
+      this.#log.discard(snapshot.records.filter(({ type }) => type === 'defined'))
+      // An empty queue has no snapshot, so only this read may tell the server's time.
+      snapshot = await this.#retry(readLog, limit)
+    }
+    const { records, now, isServerTime } = snapshot
+    // The log was lost or reset in between, and this machine's clock must not stand in.
+    if (records.length === 0) throw new UnavailableError(this.name, `"${this.name}": its log was removed`)
+    const { runtime } = this.#client.timing
+    this.#serverOffsetMs = isServerTime ? now - runtime.monotonicMs() : undefined
+    if (!isServerTime) this.#warnOfClockSkew(snapshot)
+    const history = summarize(records, this.#schedule, this.calendar, now)
+    const { attempts, lastSuccess, dueAt } = history
+    const period = this.calendar(now)
+    this.#times = { lastSuccessAt: lastSuccess?.at, dueAt }
+    return {
+      ...snapshot,
+      ...history,
+      period,
+      success: lastSuccess && lastSuccess.scheduledAt >= period.start ? lastSuccess : undefined,
+      lastAttempt: attempts.findLast(({ scheduledAt }) => scheduledAt === period.start),
+    }
+  }
+
+  #createRecord(entry: Entry): NewRecord {
+    const at = this.#now
+    const secondOccurrenceAt = this.calendar(this.calendar(at).end).end
+    return {
+      stored: { ...entry, ...this.#schedule, id: this.#client.timing.runtime.token(), at },
+      ttlMs: secondOccurrenceAt - at + RECORD_RETENTION_MS,
+      owner: { label: this.#request.label },
+    }
+  }
+
+  /** Retries during an outage until `wait` ends, as an acquisition does. */
+  async #retry<T>(send: () => Promise<T>, { deadline, signal }: WaitLimit): Promise<T> {
+    const { backend, dispatcher, log, timing } = this.#client
+    const { name } = this
+    for (let retryCount = 0; ; retryCount += 1) {
+      signal?.throwIfAborted()
+      try {
+        return await send()
+      } catch (cause) {
+        const isNotReplicated = getErrorCode(cause) === 'NOT_REPLICATED'
+        if (getErrorCode(cause) !== 'UNAVAILABLE' && !isNotReplicated) throw cause
+        const remainingMs = msBetween(timing.timeouts.now(), deadline)
+        if (remainingMs <= 0 && (isTimeout(cause) || isNotReplicated)) throw cause
+        const message = `"${name}": the server (${backend.kind}) cannot be reached: ${getErrorMessage(cause)}`
+        if (remainingMs <= 0) throw new UnavailableError(name, message, { cause })
+        const backoffMs = withJitter(getBackoffMs(retryCount), timing.runtime.random())
+        log.retry(`the log of job "${name}"`, backoffMs, cause)
+        const delayMs = Math.min(backoffMs, remainingMs)
+        const backoff = { name: this.#log.queueName, cause, delayMs, keepsAlive: true }
+        await dispatcher.recovery.sleep(backoff)
+      }
+    }
+  }
+
+  // Reports
+
+  emit(type: JobEvent['type']): void {
+    const { lastSuccessAt, dueAt } = this.#times
+    this.#emittedDueAt = dueAt
+    const event: JobEvent = {
+      lockName: this.name,
+      type,
+      lastSuccessAt: lastSuccessAt === undefined ? undefined : new Date(lastSuccessAt),
+      dueAt: dueAt === undefined ? undefined : new Date(dueAt),
+    }
+    jobChannel.publish(event)
+  }
+
+  /** Keeps the metrics of a replica current while others run the job. */
+  emitIfDueAtChanged(): void {
+    if (this.#times.dueAt !== this.#emittedDueAt) this.emit('skipped')
+  }
+
+  /** Reports this process's own run, because no other call may come while it lasts. */
+  #watchForOverdue(lease: LeaseHandle, { start, end }: Period): void {
+    const overdueMs = OVERDUE_SHARE * (end - start)
+    const timer = this.#client.timing.timeouts.scheduleAfter(overdueMs, () =>
+      lease.runInContext(() => this.#reportOverdue(lease.fencingToken, 'this process', overdueMs)),
+    )
+    lease.addInternalListener('released', () => timer.cancel())
+    lease.addInternalListener('lost', () => timer.cancel())
+  }
+
+  #reportOverdue(fencingToken: bigint, owner: string, runningMs: number): void {
+    const report = `${fencingToken} ${this.calendar(this.#now).start}`
+    if (report === this.#lastOverdueReport) return
+    this.#lastOverdueReport = report
+    this.emit('overdue')
+    this.#warn(
+      'JOB_OVERDUE',
+      `"${this.name}" is overdue: ${owner} has been running it for ${formatElapsed(runningMs)}, and no other run can start until it ends.`,
+    )
+  }
+
+  /**
+   * etcd has no clock, but it counts down the TTL of a record. If a record is older by that than by
+   * its timestamp, its writer's clock is ahead. The opposite proves nothing, because a new leader
+   * restarts all TTLs.
+   */
+  #warnOfClockSkew({ records, now }: LogSnapshot): void {
+    if (this.#hasWarnedOfClockSkew) return
+    // Only the latest record, because the clock behind an older one may have been corrected.
+    const latest = findLatest(records)
+    const leadMs = latest ? latest.at + latest.elapsedTtlMs - now : 0
+    if (!latest || leadMs <= MAX_EARLY_MS) return
+    this.#hasWarnedOfClockSkew = true
+    this.#warn(
+      'JOB_CLOCK_SKEW',
+      `"${this.name}": the clock of ${String(latest.owner)} is ${formatElapsed(leadMs)} ahead of this machine's. The server (${this.#client.backend.kind}) has no clock, so the job runs by the fastest one. Synchronize the clocks.`,
+    )
+  }
+
+  /** The server's time, as far as it is known. */
+  get #now(): number {
+    const { runtime } = this.#client.timing
+    const offsetMs = this.#serverOffsetMs
+    return Math.floor(offsetMs === undefined ? runtime.wallMs() : runtime.monotonicMs() + offsetMs)
+  }
+}
+
+/** The function has not started, so a closed client must not be reported as a lost lease. */
+function throwIfLost({ loss }: LeaseHandle): void {
+  if (loss) throw loss.reason === 'closed' ? loss.cause : loss
+}
+
+function toDates({ start, end }: Period): { readonly scheduledAt: Date; readonly dueAt: Date } {
+  return { scheduledAt: new Date(start), dueAt: new Date(end) }
+}

@@ -1,0 +1,160 @@
+/**
+ * Scheduled jobs.
+ *
+ * | File             | Responsibility                                          |
+ * | ---------------- | ------------------------------------------------------- |
+ * | `scheduler.ts`   | when a started job makes an attempt                     |
+ * | `coordinator.ts` | whether an attempt may begin, for every kind of trigger |
+ * | `claim.ts`       | the outcome of one attempt                              |
+ * | `log.ts`         | the records on the server, which `records.ts` defines   |
+ * | `status.ts`      | what operators see                                      |
+ */
+import type { Client } from '../../core/client.ts'
+import { getEnclosingLocks } from '../../core/lock-context.ts'
+import { ClosedError, LeaseLostError, ReleaseRequestedError } from '../../errors.ts'
+import { parseDuration } from '../../util/duration.ts'
+import { checkFunction, checkOptionNames } from '../../util/validate.ts'
+import type { LockClientDependencies } from '../lockable.ts'
+import { runAndRelease } from '../lockable.ts'
+import type { JobClaim } from './claim.ts'
+import { wasRemovedEarly } from './claim.ts'
+import { JobCoordinator } from './coordinator.ts'
+import { JobScheduler, parseStartOptions } from './scheduler.ts'
+import type { Job, JobContext, JobOptions, JobResult, JobRunOptions } from './types.ts'
+
+const RUN_OPTION_NAMES: ReadonlySet<string> = new Set(['wait'])
+
+/** The schedulers of each client by job name, until they have ended. */
+const schedulersByClient = new WeakMap<Client, Map<string, JobScheduler>>()
+
+/** Implements `Locks.job`. */
+export function createJob<T>(
+  scope: LockClientDependencies,
+  name: string,
+  options: JobOptions,
+  fn: (context: JobContext) => T | Promise<T>,
+): Job<T> {
+  checkFunction(fn, 'a job')
+  const { client } = scope
+  const coordinator = new JobCoordinator(scope, name, options, (code, message) =>
+    client.log.warn(code, message),
+  )
+  const callsInProgress = new Set<Promise<unknown>>()
+  const leases = new WeakSet<object>()
+  let scheduler: JobScheduler | undefined
+
+  function runClaim(claim: JobClaim): Promise<JobResult<T>> {
+    leases.add(claim.lease)
+    return runClaimed(client, claim, fn)
+  }
+
+  async function claimAndRun(runOptions: JobRunOptions): Promise<JobResult<T>> {
+    checkOptionNames(runOptions, RUN_OPTION_NAMES)
+    const claim = await coordinator.claim(parseDuration(runOptions.wait ?? 0, 'wait'))
+    return claim.status === 'claimed' ? runClaim(claim) : claim
+  }
+
+  const job: Job<T> = {
+    start(startOptions = {}) {
+      const policy = parseStartOptions(startOptions)
+      if (client.shutdown.isClosed) throw new ClosedError(name)
+      scheduler = replaceScheduler(
+        client,
+        name,
+        (predecessor) => new JobScheduler(client, coordinator, policy, runClaim, predecessor),
+      )
+      return job
+    },
+    async stop() {
+      scheduler?.stop()
+      // The run is waiting for this call.
+      if (getEnclosingLocks().some(({ lease }) => leases.has(lease))) return
+      await scheduler?.ended
+      while (callsInProgress.size > 0) await Promise.allSettled(callsInProgress)
+    },
+    run(runOptions = {}) {
+      const call = claimAndRun(runOptions)
+      callsInProgress.add(call)
+      return call.finally(() => callsInProgress.delete(call))
+    },
+  }
+  return job
+}
+
+/** Starts a scheduler. The client's previous one for this name finishes its run, and ends. */
+function replaceScheduler(
+  client: Client,
+  name: string,
+  start: (predecessor: Promise<void> | undefined) => JobScheduler,
+): JobScheduler {
+  const schedulers = schedulersByClient.get(client) ?? new Map<string, JobScheduler>()
+  schedulersByClient.set(client, schedulers)
+  const previous = schedulers.get(name)
+  if (previous && !previous.isStopped)
+    client.log.warn(
+      'JOB_REPLACED',
+      `"${name}" was started again, and replaces its earlier version. That is normal after a hot reload. Otherwise, give each job its own name.`,
+    )
+  previous?.stop()
+  const scheduler = start(previous?.ended)
+  schedulers.set(name, scheduler)
+  void scheduler.ended.then(() => schedulers.get(name) === scheduler && schedulers.delete(name))
+  return scheduler
+}
+
+async function runClaimed<T>(
+  client: Client,
+  claim: JobClaim,
+  fn: (context: JobContext) => T | Promise<T>,
+): Promise<JobResult<T>> {
+  const { lease, attempt } = claim
+  const stopWatchingExit = lease.addInternalListener('exiting', () =>
+    client.log.warn('JOB_FAILED', `"${lease.name}" was interrupted, because the process is exiting.`),
+  )
+  const stopWatchingRequests = lease.on('release-requested', (requester) =>
+    lease.interrupt(new ReleaseRequestedError(lease.name, requester)),
+  )
+  let returned: { readonly result: T } | undefined
+  let result: JobResult<T> | undefined
+  let finishing: Promise<JobResult<T>> | undefined
+  const finish = async (value: T): Promise<JobResult<T>> => {
+    result = { status: 'ran', scheduledAt: claim.scheduledAt, value }
+    // Without this, a shutdown during a server restart would let another replica repeat the run.
+    client.shutdown.extendGracePeriod(Promise.allSettled([running]))
+    const problem = await claim.recordSuccess(claim.captureEnd())
+    // Synchronous, because many programs call `process.exit` as soon as the job has ended.
+    if (problem) client.log.warnSync('JOB_COMPLETION_UNCONFIRMED', problem)
+    return result
+  }
+  const work = async (): Promise<JobResult<T>> => {
+    const value = await fn({ scheduledAt: claim.scheduledAt, attempt, signal: lease.signal, lease })
+    returned = { result: value }
+    stopWatchingExit()
+    stopWatchingRequests()
+    // After a termination signal, the signals of the leases abort a moment later.
+    if (client.shutdown.isTerminating) lease.interrupt(new ClosedError())
+    // A function that was told to stop may have returned without finishing its work.
+    lease.signal.throwIfAborted()
+    lease.assertHeld()
+    finishing = finish(value)
+    return finishing
+  }
+  const running = runAndRelease(client, lease, () =>
+    work().catch(async (error: unknown) => {
+      // The next holder of the lock would take an attempt without an outcome for a crash.
+      await claim.recordFailure(error)
+      throw error
+    }),
+  )
+  try {
+    return await running
+  } catch (error) {
+    // With a short `grace`, a lost lease rejects `running` before the outcome is decided.
+    if (finishing) await Promise.allSettled([finishing])
+    // A lease that expired after the function had returned has still covered the whole run.
+    if (result && !wasRemovedEarly(lease)) return result
+    // The function has outlived its lease, or has never started.
+    await claim.recordFailure(error)
+    throw returned && error instanceof LeaseLostError ? error.withOutcome(returned) : error
+  }
+}

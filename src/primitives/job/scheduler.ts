@@ -1,0 +1,250 @@
+/**
+ * Implements `Job.start`. Each replica sleeps until an attempt is due by the log and the server's
+ * clock, and then tries the job's lock. No replica is special, so any of them can take over.
+ */
+import type { Client } from '../../core/client.ts'
+import { HoldfastError } from '../../errors.ts'
+import { getBackoffMs, isPermanentError, withJitter } from '../../util/backoff.ts'
+import { getErrorMessage } from '../../util/error-info.ts'
+import { formatDuration } from '../../util/format.ts'
+import {
+  checkFunction,
+  checkOptionNames,
+  parseFiniteDuration,
+  parsePermitCount,
+  parsePositiveDuration,
+} from '../../util/validate.ts'
+import type { JobClaim } from './claim.ts'
+import type { JobCoordinator, JobState } from './coordinator.ts'
+import { MAX_POLL_INTERVAL_MS } from './status.ts'
+import type { JobStartOptions } from './types.ts'
+
+/** How often a replica checks whether the run of another one has ended. */
+const RUNNING_POLL_INTERVAL_MS = 5000
+/**
+ * How long an attempt that has lost its lock gets to record its outcome, before it counts as
+ * crashed. After an outage, its process may need a request timeout and a backoff to reconnect.
+ */
+const LATE_OUTCOME_MS = 10_000
+const OPTION_NAMES: ReadonlySet<string> = new Set(['attempts', 'backoff', 'startWithin', 'onError'])
+
+export interface RetryPolicy {
+  readonly maxAttempts: number
+  readonly backoffMs: number
+  readonly startWithinMs: number
+  readonly onError: ((error: unknown) => unknown) | undefined
+}
+
+/** @throws `TypeError` or `RangeError` if an option is invalid. */
+export function parseStartOptions(options: JobStartOptions): RetryPolicy {
+  checkOptionNames(options, OPTION_NAMES)
+  const { attempts = 3, backoff = '1m', startWithin = Infinity, onError } = options
+  if (onError !== undefined) checkFunction(onError, 'onError')
+  return {
+    maxAttempts: parsePermitCount(attempts, 'attempts', 1),
+    backoffMs: parseFiniteDuration(backoff, 'backoff'),
+    startWithinMs: parsePositiveDuration(startWithin, 'startWithin'),
+    onError,
+  }
+}
+
+export class JobScheduler {
+  /** Resolves when the scheduler has stopped, and its run has ended. Never rejects. */
+  readonly ended: Promise<void>
+  readonly #client: Client
+  readonly #job: JobCoordinator
+  readonly #policy: RetryPolicy
+  readonly #run: (claim: JobClaim) => Promise<unknown>
+  /** On the monotonic clock. */
+  readonly #startedAt: number
+  readonly #allowExit: () => void
+  #isStopped = false
+  #wake = (): void => {}
+  /** The occurrence that needs no further attempt. This outlasts a loss of the server's data. */
+  #settledAt: number | undefined
+  /** The last occurrence that was reported as missed. */
+  #missedAt: number | undefined
+  /** The attempt that has neither an outcome nor the lock, and since when on the monotonic clock. */
+  #orphan: { readonly runId: string; readonly since: number } | undefined
+
+  /**
+   * @param run - Runs the function of a claim. Rejects if the attempt fails.
+   * @param predecessor - The end of the scheduler that this one replaces.
+   */
+  constructor(
+    client: Client,
+    job: JobCoordinator,
+    policy: RetryPolicy,
+    run: (claim: JobClaim) => Promise<unknown>,
+    predecessor: Promise<void> | undefined,
+  ) {
+    const { runtime } = client.timing
+    this.#client = client
+    this.#job = job
+    this.#policy = policy
+    this.#run = run
+    this.#startedAt = runtime.monotonicMs()
+    this.#allowExit = runtime.stayAlive()
+    const unregister = client.shutdown.register({ handleClose: () => this.stop() })
+    this.ended = Promise.resolve(predecessor)
+      .then(() => this.#loop())
+      .finally(unregister)
+  }
+
+  get isStopped(): boolean {
+    return this.#isStopped
+  }
+
+  stop(): void {
+    this.#isStopped = true
+    this.#allowExit()
+    this.#wake()
+  }
+
+  async #loop(): Promise<void> {
+    const { runtime } = this.#client.timing
+    let failureCount = 0
+    while (!this.#isStopped) {
+      let sleepMs: number
+      try {
+        sleepMs = await this.#step()
+        failureCount = 0
+      } catch (error) {
+        if (this.#isStopped) return
+        if (failureCount === 0) this.#report(error, 'cannot start, and keeps trying')
+        // The owner of an unfinished attempt could not reach the server either.
+        this.#orphan = undefined
+        const backoffMs = withJitter(getBackoffMs(failureCount++), runtime.random())
+        sleepMs = isPermanentError(error) ? RUNNING_POLL_INTERVAL_MS : backoffMs
+      }
+      // A timer notices neither a system suspend nor a step of the server's clock.
+      await this.#sleep(Math.min(sleepMs, MAX_POLL_INTERVAL_MS))
+    }
+  }
+
+  #sleep(ms: number): Promise<void> | undefined {
+    if (this.#isStopped) return undefined
+    return new Promise((resolve) => {
+      const timer = this.#client.timing.runtime.after(Math.ceil(ms), resolve)
+      this.#wake = () => {
+        timer.cancel()
+        resolve()
+      }
+    })
+  }
+
+  /** Does what is due now, and returns how long to sleep. */
+  async #step(): Promise<number> {
+    const job = this.#job
+    const state = await job.read()
+    const { now, period, unfinished } = state
+    const pollMs = Math.min(RUNNING_POLL_INTERVAL_MS, period.end - now)
+    const dueAt = this.#getDueAt(state)
+    this.#reportIfMissed(state)
+    job.emitIfDueAtChanged()
+    if (this.#isStopped) return 0
+    if (!unfinished && dueAt > now) return Math.min(dueAt, period.end) - now
+    if (unfinished && !(await this.#hasCrashed(unfinished.runId, state))) return pollMs
+    const claim = await job.tryClaim(state, (current) => this.#isDue(current))
+    if (claim === 'not-due') return 0
+    if (claim === 'busy') {
+      await job.readHolder(state)
+      return pollMs
+    }
+    await this.#runAttempt(claim)
+    return 0
+  }
+
+  #isDue(state: JobState): boolean {
+    return !this.#isStopped && this.#getDueAt(state) <= state.now
+  }
+
+  /** Returns when the next attempt at the current occurrence is due, or `Infinity` if none is. */
+  #getDueAt(state: JobState): number {
+    const { maxAttempts, backoffMs, startWithinMs } = this.#policy
+    const { now, period, success, lastAttempt, attempts, records } = state
+    const isReset = records.some(({ type }) => type === 'reset')
+    if (isReset) this.#settledAt = undefined
+    if (success || (lastAttempt?.attempt ?? 0) >= maxAttempts) this.#settledAt = period.start
+    // In a rolling deploy, another schedule may have moved on to a later occurrence.
+    const isSuperseded = (attempts.at(-1)?.scheduledAt ?? 0) > period.start
+    if (this.#settledAt === period.start || isSuperseded) return Infinity
+    if (!lastAttempt && isReset) return now
+    if (!lastAttempt && !this.#isOwed(period.start, state)) return Infinity
+    const dueAt = lastAttempt
+      ? lastAttempt.at + backoffMs * 2 ** Math.min(lastAttempt.attempt - 1, MAX_DOUBLINGS)
+      : period.start
+    return Math.max(dueAt, now) > period.start + startWithinMs ? Infinity : dueAt
+  }
+
+  /** Whether this schedule was in use at an occurrence. Those before its first deploy never run. */
+  #isOwed(occurrence: number, { now, dueAt }: JobState): boolean {
+    const runningMs = this.#client.timing.runtime.monotonicMs() - this.#startedAt
+    return Math.min(dueAt, now - runningMs) <= occurrence
+  }
+
+  /** Whether an attempt has been without its lock for long enough to have recorded an outcome. */
+  async #hasCrashed(runId: string, state: JobState): Promise<boolean> {
+    const holder = await this.#job.readHolder(state)
+    const now = this.#client.timing.runtime.monotonicMs()
+    if (String(holder?.fencingToken) === runId) return false
+    if (this.#orphan?.runId !== runId) this.#orphan = { runId, since: now }
+    return now - this.#orphan.since >= LATE_OUTCOME_MS
+  }
+
+  async #runAttempt(claim: JobClaim): Promise<void> {
+    const { attempt, scheduledAt } = claim
+    try {
+      await this.#run(claim)
+      this.#settledAt = scheduledAt.getTime()
+    } catch (error) {
+      const position = `attempt ${attempt} of ${this.#policy.maxAttempts}`
+      this.#report(error, `failed in ${position} for ${scheduledAt.toISOString()}`)
+    }
+  }
+
+  /** Reports the latest occurrence that had no attempt, and can no longer get one. */
+  #reportIfMissed(state: JobState): void {
+    const { now, period, attempts, dueAt } = state
+    const { startWithinMs } = this.#policy
+    const isTooLate = now > period.start + startWithinMs
+    // The log says what is owed, because after a data loss nothing is known about the past.
+    if (dueAt > period.start || (dueAt === period.start && !isTooLate)) return
+    const missedAt = isTooLate ? period.start : this.#job.calendar(period.start - 1).start
+    const isAttempted = (attempts.at(-1)?.scheduledAt ?? 0) >= missedAt
+    if (isAttempted || missedAt === this.#missedAt || missedAt === this.#settledAt) return
+    this.#missedAt = missedAt
+    this.#job.emit('missed')
+    const limit = isTooLate ? `within ${formatDuration(startWithinMs)}` : 'before the next one'
+    this.#client.log.warn(
+      'JOB_MISSED',
+      `"${this.#job.name}" has missed its occurrence of ${new Date(missedAt).toISOString()}: no attempt could start ${limit}. Check for downtime, an outage or a long run.`,
+    )
+  }
+
+  #report(error: unknown, what: string): void {
+    const { log, shutdown } = this.#client
+    const { name } = this.#job
+    const { onError } = this.#policy
+    const message = `"${name}" ${what}: ${getErrorMessage(error).replace(`"${name}": `, '')}`
+    // Many programs call `process.exit` as soon as `close` has resolved.
+    if (shutdown.isClosed) log.warnSync('JOB_FAILED', message)
+    else log.warn('JOB_FAILED', message, getStackFrames(error))
+    // Not awaited, so that a callback can neither delay the job nor deadlock with `stop`.
+    Promise.resolve()
+      .then(() => onError?.(error))
+      .catch((thrown: unknown) =>
+        log.warn('JOB_FAILED', `onError of "${name}" threw: ${getErrorMessage(thrown)}`),
+      )
+  }
+}
+
+/** Keeps a backoff finite. */
+const MAX_DOUBLINGS = 60
+
+/** Returns where an error was thrown, unless it is one of holdfast's, whose message says enough. */
+function getStackFrames(error: unknown): string | undefined {
+  const { stack } = Object(error) as Partial<Error>
+  if (typeof stack !== 'string' || error instanceof HoldfastError) return undefined
+  return stack.match(/^ +at .*$/gm)?.join('\n')
+}

@@ -1,0 +1,76 @@
+/** Divides time into periods, each from one occurrence of a cron expression to the next. */
+import { Cron } from 'croner'
+import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
+import { getErrorMessage } from './error-info.ts'
+import { describeValue } from './format.ts'
+
+/** Enough to list every second and minute. Each record of a job stores the expression. */
+const MAX_CRON_LENGTH = 512
+const CRON_ADVICE = "pass a cron expression, such as '30 2 * * 1-5', '*/15 * * * *' or '@daily'"
+const ZONE_ADVICE = "pass an IANA time zone, such as 'Europe/Berlin'"
+
+/** A cron expression and the IANA time zone in which it is read. */
+export interface Schedule {
+  readonly cron: string
+  readonly timeZone: string
+}
+
+/** Two successive occurrences, in Unix milliseconds. Each instant is in exactly one period. */
+export interface Period {
+  readonly start: number
+  readonly end: number
+}
+
+/** Returns the period that contains an instant, which is given in Unix milliseconds. */
+export type Calendar = (at: number) => Period
+
+/**
+ * Validates a schedule, and returns its calendar.
+ *
+ * @throws `ArgumentTypeError` or `ArgumentRangeError` if the expression or the zone is invalid.
+ */
+export function createCalendar({ cron, timeZone }: Schedule): Calendar {
+  checkTimeZone(timeZone)
+  const parsed = parseCron(cron, timeZone)
+  let period: Period = { start: 0, end: 0 }
+  return (at) => {
+    if (at >= period.start && at < period.end) return period
+    const next = parsed.nextRun(new Date(at))
+    const [previous] = next ? parsed.previousRuns(1, next) : []
+    if (!next || !previous)
+      throw new ArgumentRangeError(`cron ${describeValue(cron)} has no occurrence near that time`)
+    period = { start: previous.getTime(), end: next.getTime() }
+    return period
+  }
+}
+
+function parseCron(cron: unknown, timezone: string): Cron {
+  if (typeof cron !== 'string')
+    throw new ArgumentTypeError(`cron is ${describeValue(cron)}; ${CRON_ADVICE}`)
+  try {
+    // croner would take a string with a colon for a single date.
+    if (cron.includes(':')) throw new Error('it is a time')
+    if (cron.length > MAX_CRON_LENGTH) throw new Error('it is too long')
+    // With this rule, a change of summer time neither skips nor repeats a run of `30 2,14 * * *`.
+    const parsed = new Cron(cron, { timezone, mode: '5-or-6-parts', fixedTimeRule: 'no-wildcard' })
+    if (!parsed.nextRun(new Date(0))) throw new Error('it never occurs')
+    return parsed
+  } catch (cause) {
+    const reason = getErrorMessage(cause).replaceAll(/^CronPattern: |\.$/g, '')
+    throw new ArgumentRangeError(`cron is ${describeValue(cron)} (${reason}); ${CRON_ADVICE}`, {
+      cause,
+    })
+  }
+}
+
+function checkTimeZone(timeZone: unknown): void {
+  if (typeof timeZone !== 'string')
+    throw new ArgumentTypeError(`timeZone is ${describeValue(timeZone)}; ${ZONE_ADVICE}`)
+  try {
+    void new Intl.DateTimeFormat('en-US', { timeZone })
+  } catch (cause) {
+    throw new ArgumentRangeError(`unknown time zone ${describeValue(timeZone)}; ${ZONE_ADVICE}`, {
+      cause,
+    })
+  }
+}
