@@ -4,7 +4,6 @@
  */
 import { constants } from 'node:os'
 import { parseArgs } from 'node:util'
-import type { PeriodLength } from '../util/calendar.ts'
 import { parseDuration } from '../util/duration.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import { QUEUE_KINDS } from '../core/request/options.ts'
@@ -41,8 +40,8 @@ export interface Permits {
 interface ValueTypeByPlaceholder {
   /** In milliseconds. */
   readonly DURATION: number
-  /** Not validated yet, because the valid periods depend on the time zone. */
-  readonly PERIOD: PeriodLength
+  /** A cron expression. It is validated later, together with its time zone. */
+  readonly EXPR: string
   readonly N: number
   readonly SIG: NodeJS.Signals
   readonly 'K/N': Permits
@@ -167,8 +166,17 @@ const PARSERS: {
 } = {
   DURATION: (value, flag) =>
     SECONDS_PATTERN.test(value) ? Number(value) * 1000 : parseDuration(redactSecrets(value), flag),
-  PERIOD: (value) =>
-    SECONDS_PATTERN.test(value) ? `${Number(value)}s` : (redactSecrets(value) as PeriodLength),
+  EXPR(value, flag) {
+    const fields = value.trim().split(/\s+/)
+    // Of an unquoted expression, only the first field arrives here, or a file name in place of `*`.
+    if (fields.length === 1 && !value.startsWith('@'))
+      throw invalidValueError(
+        flag,
+        value,
+        `five fields in quotes, as in ${flag} '30 2 * * 1-5'. Without quotes, the shell splits them, and replaces * with file names`,
+      )
+    return redactSecrets(fields.join(' '))
+  },
   N(value, flag) {
     if (!/^\d{1,16}(\.\d{1,9})?$/.test(value)) throw invalidValueError(flag, value, 'a number')
     return Number(value)

@@ -40,8 +40,8 @@ export const EXIT_CODE_TABLE: readonly ExitCodeRow[] = [
   [EXIT_CODE.permissionDenied, 'authentication or authorization failed', 'PERMISSION_DENIED'],
   [
     EXIT_CODE.invalidConfig,
-    'invalid URL, unsafe server setting, unsupported Node.js version, or a job whose last success is in the future (clock skew)',
-    'INVALID_CONFIG INCOMPATIBLE_VERSION STORE_MISMATCH CLOCK_SKEW',
+    'invalid URL, unsafe server setting, or unsupported Node.js version',
+    'INVALID_CONFIG INCOMPATIBLE_VERSION STORE_MISMATCH',
   ],
   [
     EXIT_CODE.leaseLost,

@@ -1,5 +1,6 @@
-/** Formats jobs for operators: their last success, their current run, and the next step. */
-import type { JobRun, JobSkip, JobStatus } from '../primitives/job.ts'
+/** Formats jobs for operators: their schedule, their latest outcomes, and the next step. */
+import { describeJobFailure } from '../primitives/job/status.ts'
+import type { JobAttempt, JobRun, JobSkip, JobStatus } from '../primitives/job/types.ts'
 import { formatElapsed, quoteForShell, stripControlChars } from '../util/format.ts'
 import { formatParticipantOwner, getSuggestedUrl } from './format-lock.ts'
 import { formatColumns } from './terminal.ts'
@@ -9,11 +10,15 @@ function formatInstant(at: Date): string {
   return at.toISOString().replace(/\.\d+Z$/, 'Z')
 }
 
+/** Formats the distance to an instant, as in `3h 0m ago` or `in 2:30`. */
+function formatRelative(at: Date): string {
+  const ageMs = Date.now() - at.getTime()
+  return ageMs > -1000 ? `${formatElapsed(ageMs)} ago` : `in ${formatElapsed(-ageMs)}`
+}
+
 /** Formats an instant with its age, as in `2026-03-01T03:00:12Z (3h 0m ago)`. */
 function formatWithAge(at: Date): string {
-  const ageMs = Date.now() - at.getTime()
-  const age = ageMs > -1000 ? `${formatElapsed(ageMs)} ago` : `in ${formatElapsed(-ageMs)}`
-  return `${formatInstant(at)} (${age})`
+  return `${formatInstant(at)} (${formatRelative(at)})`
 }
 
 function formatRunTime({ startedAt }: JobRun): string {
@@ -40,7 +45,7 @@ export function describeSkip(name: string, skip: JobSkip): string {
   const command = suggestResetCommand(name)
   return (
     `${subject} is done: ${owner} finished it at ${formatWithAge(skip.finishedAt)}. ` +
-    `The next period starts at ${formatInstant(skip.period.end)}` +
+    `The next occurrence is at ${formatInstant(skip.dueAt)}` +
     (command === undefined ? '' : `. To run it again before then: ${command}`)
   )
 }
@@ -50,47 +55,73 @@ export function describeOverdueRun(name: string, run: JobRun): string {
   return `"${stripControlChars(name)}" is overdue: ${formatParticipantOwner(run)} has been running it for ${formatRunTime(run)}, and no other run can start until it ends`
 }
 
-/** Summarizes a job, as in `running for 3:07` or `done, due in 9h 0m`. */
-function describeState({ currentRun, lastSuccess }: JobStatus): string {
-  if (currentRun)
-    return `${currentRun.isOverdue ? 'overdue, ' : ''}running for ${formatRunTime(currentRun)}`
-  if (!lastSuccess) return 'due'
-  const dueInMs = lastSuccess.period.end.getTime() - Date.now()
-  return dueInMs > 0
-    ? `done, due in ${formatElapsed(dueInMs)}`
-    : `became due ${formatElapsed(-dueInMs)} ago`
+/** Returns what an operator must look into. Capitals stand out in a pipe or a mail, too. */
+function listProblems({ isFailing, isMissed, currentRun }: JobStatus): string[] {
+  const problems = { FAILING: isFailing, MISSED: isMissed, OVERDUE: currentRun?.isOverdue }
+  return Object.entries(problems).flatMap(([problem, isPresent]) => (isPresent ? problem : []))
+}
+
+/** Summarizes a job, as in `ok`, `MISSED` or `FAILING, running for 3:07`. */
+function describeState(job: JobStatus): string {
+  const parts = listProblems(job)
+  if (job.currentRun) parts.push(`running for ${formatRunTime(job.currentRun)}`)
+  return parts.join(', ') || 'ok'
+}
+
+/** Returns the rows of `holdfast show` for the last success or failure. */
+function describeAttempt(title: string, outcome: JobAttempt | undefined): string[][] {
+  if (!outcome) return [[title, 'none recorded']]
+  const { scheduledAt, attempt, startedAt, finishedAt } = outcome
+  return [
+    [title, formatWithAge(finishedAt)],
+    ['  run', `attempt ${attempt} for ${formatInstant(scheduledAt)}`],
+    ['  started', `${formatInstant(startedAt)} by ${formatParticipantOwner(outcome)}`],
+  ]
 }
 
 /** Formats a job for `holdfast show`, with the command that lets it run again. */
 export function formatJobDetails(job: JobStatus): string {
-  const { name, lastSuccess, currentRun } = job
+  const { name, schedule, nextAt, dueAt, lastSuccess, lastFailure, currentRun } = job
   const rows = [['state', describeState(job)]]
   if (currentRun?.isOverdue) rows.push(['note', 'no other run can start until this one ends'])
-  if (!lastSuccess) return formatColumns([...rows, ['last success', 'none recorded']])
-  const { period, startedAt, finishedAt } = lastSuccess
-  const duration = formatElapsed(finishedAt.getTime() - startedAt.getTime())
+  if (schedule && nextAt && dueAt) {
+    rows.push(['schedule', schedule], ['next', formatWithAge(nextAt)])
+    if (dueAt < nextAt) rows.push(['due since', formatWithAge(dueAt)])
+  }
   rows.push(
-    ['last success', `${formatWithAge(finishedAt)}, took ${duration}`],
-    ['done by', formatParticipantOwner(lastSuccess)],
-    ['period', `${formatInstant(period.start)} to ${formatInstant(period.end)}`],
+    ...describeAttempt('last success', lastSuccess),
+    ...describeAttempt('last failure', lastFailure),
   )
+  if (lastFailure) rows.push(['  cause', describeJobFailure(lastFailure)])
   const command = suggestResetCommand(name)
   if (command !== undefined && !currentRun) rows.push(['run again', command])
   return formatColumns(rows)
 }
 
-/** Formats the table of jobs for `holdfast ls`. */
+/** Formats the table of jobs for `holdfast ls`. Those with a problem come first. */
 export function formatJobTable(jobs: readonly JobStatus[]): string {
-  const rows = jobs.map((job) => [
-    stripControlChars(job.name),
-    describeState(job),
-    job.lastSuccess ? formatWithAge(job.lastSuccess.finishedAt) : 'none recorded',
-    job.lastSuccess ? formatParticipantOwner(job.lastSuccess) : '',
-  ])
-  return formatColumns([['JOB', 'STATE', 'LAST SUCCESS', 'DONE BY'], ...rows], '')
+  const hasProblem = (job: JobStatus): number => Number(listProblems(job).length > 0)
+  const rows = jobs
+    .toSorted((a, b) => hasProblem(b) - hasProblem(a))
+    .map((job) => {
+      const { name, schedule = '', nextAt, lastSuccess, lastFailure } = job
+      return [
+        stripControlChars(name),
+        describeState(job),
+        schedule,
+        nextAt ? formatRelative(nextAt) : '',
+        lastSuccess ? formatRelative(lastSuccess.finishedAt) : 'none',
+        lastFailure
+          ? `${formatRelative(lastFailure.finishedAt)}: ${describeJobFailure(lastFailure)}`
+          : 'none',
+      ]
+    })
+  const header = ['JOB', 'STATE', 'SCHEDULE', 'NEXT', 'LAST SUCCESS', 'LAST FAILURE']
+  return formatColumns([header, ...rows], '')
 }
 
 /** Converts a job for `--json`, where `kind` distinguishes it from the locks in the same array. */
-export function toJobJson({ name, lastSuccess, currentRun }: JobStatus): object {
-  return { name, kind: 'job', lastSuccess: lastSuccess ?? null, currentRun: currentRun ?? null }
+export function toJobJson({ name, ...status }: JobStatus): object {
+  const fields = Object.entries(status).map(([key, value]) => [key, value ?? null])
+  return { name, kind: 'job', ...Object.fromEntries(fields) }
 }

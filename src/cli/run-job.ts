@@ -1,14 +1,15 @@
-/** `holdfast run --every`: maps the decisions of `JobCoordinator` to messages and exit codes. */
+/** `holdfast run --cron`: maps the decisions of `JobCoordinator` to messages and exit codes. */
 import { getDependencies } from '../locks.ts'
-import type { JobOptions, JobSkip } from '../primitives/job.ts'
-import { JobCoordinator } from '../primitives/job.ts'
-import type { PeriodLength } from '../util/calendar.ts'
-import { createCalendar } from '../util/calendar.ts'
-import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
+import type { JobWarner } from '../primitives/job/coordinator.ts'
+import { JobCoordinator } from '../primitives/job/coordinator.ts'
+import type { JobSkip } from '../primitives/job/types.ts'
+import type { Schedule } from '../util/cron.ts'
+import { createCalendar } from '../util/cron.ts'
+import { getErrorMessage } from '../util/error-info.ts'
 import { stripControlChars } from '../util/format.ts'
 import type { ExitStatus } from './exit.ts'
 import { EXIT_CODE, ExitError, getExitCode, usageError } from './exit.ts'
-import { describeOverdueRun, describeSkip, suggestResetCommand } from './format-job.ts'
+import { describeOverdueRun, describeSkip } from './format-job.ts'
 import { formatLockDetails } from './format-lock.ts'
 import { logDebug, logInfo, logUnlessUnattended } from './output.ts'
 import type { Grant } from './supervisor/run-command.ts'
@@ -17,34 +18,38 @@ import type { Task } from './supervisor/task.ts'
 import { redactSecrets } from './terminal.ts'
 import type { WaitPolicy } from './wait-options.ts'
 
-export type Schedule = Pick<JobOptions, 'every' | 'timeZone'>
+const EVENT_TYPE_BY_WARNING = {
+  JOB_OVERDUE: 'job.overdue',
+  JOB_FAILED: 'job.crashed',
+  JOB_CLOCK_SKEW: 'note',
+} as const
 
 /**
- * Validates `--every` and `--time-zone`.
+ * Validates `--cron` and `--time-zone`.
  *
  * @returns `undefined` if the command is not a job.
- * @throws ExitError with code 64 if the period cannot be aligned, or the time zone is unknown.
+ * @throws ExitError with code 64 if the expression is invalid, or the time zone is unknown.
  */
 export function parseSchedule(
-  every: PeriodLength | undefined,
+  cron: string | undefined,
   timeZone: string | undefined,
 ): Schedule | undefined {
-  if (every === undefined) {
-    if (timeZone !== undefined) throw usageError('--time-zone requires --every')
+  if (cron === undefined) {
+    if (timeZone !== undefined) throw usageError('--time-zone requires --cron')
     return undefined
   }
+  const schedule = { cron, timeZone: redactSecrets(timeZone ?? 'UTC') }
   try {
-    createCalendar(every, timeZone && redactSecrets(timeZone))
+    createCalendar(schedule)
   } catch (error) {
     if (getExitCode(error) !== EXIT_CODE.usage) throw error
     throw usageError(
       stripControlChars(getErrorMessage(error))
-        .replace(/^every\b/, '--every')
-        .replace(/^timeZone\b/, '--time-zone')
+        .replace(/^cron\b/, '--cron')
         .replace(/^unknown time zone/, '--time-zone is the unknown zone'),
     )
   }
-  return { every, timeZone }
+  return schedule
 }
 
 /**
@@ -55,18 +60,17 @@ export function parseSchedule(
 export function runJob(task: Task, schedule: Schedule, policy: WaitPolicy): Promise<ExitStatus> {
   const { lockName: name, locks, signalHandler } = task
   let isRunning = false
-  const reportOverdue = (message: string): void => {
+  const warn: JobWarner = (code, message) => {
+    const event = { type: EVENT_TYPE_BY_WARNING[code], name }
+    if (code !== 'JOB_OVERDUE') return logInfo(stripControlChars(message), event)
     // The overdue run of another process is reported as the error of the skip.
     if (!isRunning) return
     const advice = task.maxHoldMs === Infinity ? ' To limit a run, use --max-hold' : ''
-    logInfo(stripControlChars(message) + advice, { type: 'job.overdue', name })
+    logInfo(stripControlChars(message) + advice, event)
   }
-  const options = { ...schedule, wait: policy.waitMs }
-  const job = new JobCoordinator(getDependencies(locks), name, options, reportOverdue)
+  const job = new JobCoordinator(getDependencies(locks), name, schedule, warn)
   const claimJob = async (): Promise<Grant> => {
-    const claim = await job.claim(signalHandler.abortSignal).catch((error: unknown) => {
-      throw getErrorCode(error) === 'CLOCK_SKEW' ? addResetCommand(name, error) : error
-    })
+    const claim = await job.claim(policy.waitMs ?? 0, signalHandler.abortSignal)
     if (claim.status !== 'claimed') {
       signalHandler.abortSignal.throwIfAborted()
       throw await reportSkip(task, claim, policy)
@@ -97,10 +101,4 @@ async function reportSkip(
     conflictCode || EXIT_CODE.lockHeld,
     `${describeOverdueRun(name, skip)}. If it hangs, stop it with holdfast release, and limit future runs with --max-hold${details}`,
   )
-}
-
-function addResetCommand(name: string, error: unknown): ExitError {
-  const message = stripControlChars(getErrorMessage(error)).replace(/\.$/, '')
-  const command = suggestResetCommand(name) ?? 'holdfast reset NAME'
-  return new ExitError(getExitCode(error), `${message}: ${command}`)
 }

@@ -16,7 +16,7 @@ export const WAIT_OPTIONS = {
   'conflict-exit-code': {
     short: 'E',
     value: 'N',
-    help: 'exit code if the lock is held; default: 75, or 0 with --every. 0 is silent in cron',
+    help: 'exit code if the lock is held; default: 75, or 0 with --cron. 0 is silent in cron',
   },
 } as const
 
@@ -31,7 +31,7 @@ export interface WaitPolicy {
 /**
  * Validates the wait options.
  *
- * @param isJob - Whether `--every` is set. By default, a job does not wait, and a skipped run is a success.
+ * @param isJob - Whether `--cron` is set. By default, a job does not wait, and a skipped run is a success.
  * @throws ExitError with code 64 if the options conflict or are out of range.
  */
 export function parseWaitPolicy(

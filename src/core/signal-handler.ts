@@ -3,9 +3,8 @@ import { constants } from 'node:os'
 import { inspect } from 'node:util'
 import { getErrorCode } from '../util/error-info.ts'
 import { onBeforeExit } from '../runtime/before-exit.ts'
-import { pollForSignals } from '../runtime/pending-signals.ts'
 import { sleepFor, realRuntime } from '../runtime/runtime.ts'
-import { nextTick, nextLoopIteration } from '../runtime/next-tick.ts'
+import { nextTick, nextLoopIteration, pollForSignals } from '../runtime/next-tick.ts'
 
 /** The signals that start a graceful shutdown, as sent by Ctrl-C, a service manager and nodemon. */
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGUSR2'] as const

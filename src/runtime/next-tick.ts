@@ -9,3 +9,8 @@ export const nextTick: (fn: () => void) => void = process.nextTick.bind(process)
 
 /** The real `setImmediate`: calls `fn` after this event loop iteration's timers and I/O. */
 export const nextLoopIteration: (fn: () => void) => void = setImmediate
+
+/** Waits until the event loop has polled for I/O, which is when it calls signal listeners. */
+export function pollForSignals(): Promise<void> {
+  return new Promise((resolve) => nextLoopIteration(() => nextLoopIteration(resolve)))
+}

@@ -107,17 +107,6 @@ export function sleepFor(runtime: Runtime, ms: number): Promise<void> {
   return new Promise((resolve) => runtime.after(ms, resolve, true))
 }
 
-/**
- * Resolves after `ms` milliseconds of real time, or immediately under a test's fake clock. A fake
- * timer might never fire, and a real one could span hours of fake time.
- */
-export async function sleepUnlessClockIsFake(ms: number): Promise<void> {
-  // Spies and instrumentation replace only the global function. `node:test` also replaces this one.
-  const timers = process.getBuiltinModule('node:timers')
-  if (isFaked(setTimeout) || timers.setTimeout.name !== 'setTimeout') return
-  await new Promise((resolve) => timers.setTimeout(resolve, ms))
-}
-
 /** Whether Jest, Vitest or Sinon has replaced a function. They attach a `clock` property to it. */
 function isFaked(timeFunction: object): boolean {
   return 'clock' in timeFunction

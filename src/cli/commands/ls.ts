@@ -8,8 +8,8 @@ import {
   getSinceRenewalMsIfOverdue,
 } from '../../core/request/owner-info.ts'
 import type { LockStatus, Locks } from '../../locks.ts'
-import type { JobStatus } from '../../primitives/job.ts'
-import { findJobRun } from '../../primitives/job.ts'
+import { findJobRun } from '../../primitives/job/status.ts'
+import type { JobStatus } from '../../primitives/job/types.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
@@ -30,7 +30,8 @@ export const ls: CliCommand = defineCommand({
   positional: '[PREFIX]',
   summary: 'list held locks, and jobs',
   description: [
-    'List each lock with its holders, how long they have held it, and the number of waiters. Then list each job with its last success. With PREFIX, list only the names that start with it.',
+    'List each lock with its holders, how long they have held it, and the number of waiters. With PREFIX, list only the names that start with it.',
+    'Then list each job with its schedule, next occurrence, last success and last failure. Jobs with a problem come first. A job is FAILING from a failed attempt until its next success, MISSED if an occurrence has had no attempt for a minute, and OVERDUE if its run has taken 90% of the time between two occurrences.',
   ],
   options: {
     quiet: { short: 'q', help: 'print only the names of the locks, one per line' },
@@ -71,25 +72,21 @@ export const ls: CliCommand = defineCommand({
   },
 })
 
-/** Returns the jobs by name, including those in `queues` that have no recorded success yet. */
+/** Returns the jobs, ordered by name. */
 async function listJobs(
   locks: Locks,
   prefix: string,
   queues: readonly LockStatus[],
 ): Promise<JobStatus[]> {
-  const jobsByName = new Map<string, JobStatus>()
-  for (const { name, holders } of queues) {
-    const currentRun = holders[0] && findJobRun(holders[0], Date.now())
-    if (currentRun) jobsByName.set(name, { name, lastSuccess: undefined, currentRun })
-  }
+  const jobs: JobStatus[] = []
   try {
-    for await (const job of locks.listJobs(prefix)) jobsByName.set(job.name, job)
+    for await (const job of locks.listJobs(prefix)) jobs.push(job)
   } catch (error) {
     // One unreadable lock fails the listing of jobs, and the table of locks shows which one.
     if (queues.every((queue) => queue.error === undefined)) throw error
     logInfo(`some jobs are not listed: ${stripControlChars(getErrorMessage(error))}`)
   }
-  return [...jobsByName.values()].sort((a, b) => (a.name < b.name ? -1 : 1))
+  return jobs.sort((a, b) => (a.name < b.name ? -1 : 1))
 }
 
 /** Whether any holder has missed a renewal. */

@@ -18,9 +18,9 @@ export const run: CliCommand = defineCommand({
     'Hold the lock NAME while the command runs. Without --url or HOLDFAST_URL, the lock is local to the current user on this machine.',
     'If the lease cannot be renewed, holdfast terminates the command and its descendants before another process can acquire the lock. It sends --signal, and then KILL after a quarter of --ttl (7.5 s by default).',
     'With --max-hold, holdfast terminates the command in the same way after that time, releases the lock, and exits with 79.',
-    'With --every, the command is a job that succeeds at most once per PERIOD. Periods are aligned to the calendar: a DURATION that divides a day, 1w (from Monday) or 1mo. The command receives their bounds in HOLDFAST_PERIOD_START and HOLDFAST_PERIOD_END, in ISO 8601.',
-    'A run succeeds if the command exits with 0 and holdfast has not signaled it to stop. Any other run does not count, so schedule the job more often than its period. If the job is running or done, holdfast exits with 0, and is silent in cron. With --wait, it first waits for a run in progress, and takes over if that run fails.',
-    'A run that has taken 90% of a period is overdue. Its own holdfast process reports that, and each skipped call prints it and exits with 75.',
+    'With --cron, the command is a job that succeeds at most once per occurrence of EXPR. holdfast does not wait for an occurrence: crontab or a Kubernetes CronJob calls it, and it runs the latest one. The command receives that time in HOLDFAST_SCHEDULED_AT, in ISO 8601, and the number of the attempt, from 1, in HOLDFAST_ATTEMPT.',
+    'A run succeeds if the command exits with 0 and holdfast has not signaled it to stop. Any other run is recorded as a failure, and the next call tries again. If the job is running or done, holdfast exits with 0, and is silent in cron. With --wait, it first waits for a run in progress, and takes over if that run fails.',
+    'A run that has taken 90% of the time between two occurrences is overdue. Its own holdfast process reports that, and each skipped call prints it and exits with 75.',
     CHILD_ENV_HELP_TEXT,
     DURATION_HELP,
   ],
@@ -28,14 +28,17 @@ export const run: CliCommand = defineCommand({
     ...WAIT_OPTIONS,
     wait: {
       ...WAIT_OPTIONS.wait,
-      help: 'how long to wait; default: forever, 5s if the server is unavailable, 0 with --every',
+      help: 'how long to wait; default: forever, 5s if the server is unavailable, 0 with --cron',
     },
     shared: { short: 's', help: 'acquire a shared (read) lock' },
     permits: { short: 'p', value: 'K/N', help: 'acquire K permits of a semaphore that has N' },
-    every: { value: 'PERIOD', help: 'run as a job that succeeds once per period, such as 1d' },
+    cron: {
+      value: 'EXPR',
+      help: "run as a job that succeeds once per occurrence, such as '30 2 * * 1-5' or @daily",
+    },
     'time-zone': {
       value: 'ZONE',
-      help: 'where the days, weeks and months of --every start, such as Europe/Berlin; default: UTC',
+      help: "the time zone of --cron, such as Europe/Berlin; default: UTC, not the host's",
     },
     ...TASK_OPTIONS,
     ...COMMON_OPTIONS,
@@ -44,11 +47,11 @@ export const run: CliCommand = defineCommand({
   examples: [
     {
       text: 'a cron job once on three hosts',
-      line: 'holdfast run job --url redis://my-redis --every 1d -- ./job.sh',
+      line: 'holdfast run job --url redis://my-redis --cron @daily -- ./job.sh',
     },
     {
-      text: 'once per local day, for at most an hour',
-      line: 'holdfast run report --every 1d --time-zone Europe/Berlin --max-hold 1h -- ./report.sh',
+      text: 'once for 2:30 local time on each weekday, for at most an hour',
+      line: "holdfast run report --cron '30 2 * * 1-5' --time-zone Europe/Berlin --max-hold 1h -- ./report.sh",
     },
     {
       text: 'in cron, skip this run if the last one is still running',
@@ -64,19 +67,19 @@ export const run: CliCommand = defineCommand({
     },
   ],
   async execute(args) {
-    const { url, shared, permits, every, 'time-zone': timeZone } = args.values
-    const schedule = parseSchedule(every, timeZone)
+    const { url, shared, permits, cron, 'time-zone': timeZone } = args.values
+    const schedule = parseSchedule(cron, timeZone)
     const isJob = schedule !== undefined
     const policy = parseWaitPolicy(args.values, isJob)
     const { waitMs } = policy
-    const modeFlags = [shared && '--shared', permits && '--permits', isJob && '--every'].filter(
+    const modeFlags = [shared && '--shared', permits && '--permits', isJob && '--cron'].filter(
       Boolean,
     )
     // A job needs an exclusive lock: concurrent holders would each run it.
     if (modeFlags.length > 1)
       throw usageError(`${modeFlags.join(' and ')} are mutually exclusive; use only one`)
-    // A periodic job (`--every`) is usually scheduled on several machines, so warn if no URL is set
-    // and the lock is local to this machine.
+    // A job is usually scheduled on several machines, so warn if no URL is set and the lock is
+    // local to this machine.
     if (isJob) warnIfDefaultBackend(url)
 
     // A non-blocking attempt prints no progress messages, even if it is slow.

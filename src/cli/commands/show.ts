@@ -1,4 +1,4 @@
-/** `holdfast show NAME`: prints a lock's holders and waiters, and a job's last success. */
+/** `holdfast show NAME`: prints a lock's holders and waiters, and a job's status. */
 import { stripControlChars } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
@@ -13,7 +13,7 @@ export const show: CliCommand = defineCommand({
   positional: 'NAME',
   summary: 'show holders and waiters',
   description: [
-    'Show the holders and waiters of NAME, and the command that releases it. For a job, also show its last success, whether its run is overdue, and the command that lets it run again.',
+    'Show the holders and waiters of NAME, and the command that releases it. For a job, also show its state as in holdfast ls, its schedule, next occurrence, last success and last failure, and the command that lets it run again.',
   ],
   options: COMMON_OPTIONS,
   examples: [{ text: 'find what is blocking the deploy', line: 'holdfast show deploy/api' }],

@@ -10,7 +10,7 @@ import type { Lease } from '../../core/lease/lease.ts'
 import { IS_WINDOWS } from '../../backends/shared/platform.ts'
 import { tryReadProc } from '../../runtime/procfs.ts'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
-import type { Period } from '../../util/calendar.ts'
+import type { JobClaim } from '../../primitives/job/claim.ts'
 import { EXIT_CODE, ExitError } from '../exit.ts'
 import type { ExitStatus } from '../exit.ts'
 import { redactSecrets } from '../terminal.ts'
@@ -45,7 +45,7 @@ export class ChildCommand {
   /**
    * Spawns the command.
    *
-   * @param period - The period of the run, if the command is a job.
+   * @param claim - The occurrence and the attempt, if the command is a job.
    * @param lockLivenessHandle - With the `file:` backend, the socket by which other clients tell
    *   that the holder is alive. The command inherits it, so that the lock stays held even if both
    *   the supervisor and the watchdog are killed.
@@ -54,7 +54,7 @@ export class ChildCommand {
   constructor(
     { command, inheritedFds, spawn }: Pick<Task, 'command' | 'inheritedFds' | 'spawn'>,
     lease: Lease,
-    period: Period | undefined,
+    claim: JobClaim | undefined,
     lockLivenessHandle: number | string | undefined,
     onSpawn: (identity: ProcessIdentity) => void,
   ) {
@@ -69,9 +69,9 @@ export class ChildCommand {
         HOLDFAST_NAME: lease.name,
         HOLDFAST_MODE: lease.mode,
         HOLDFAST_FENCING_TOKEN: String(lease.fencingToken),
-        // `undefined` removes the period of an enclosing job, which does not belong to this lock.
-        HOLDFAST_PERIOD_START: period?.start.toISOString(),
-        HOLDFAST_PERIOD_END: period?.end.toISOString(),
+        // `undefined` removes the values of an enclosing job, which do not belong to this lock.
+        HOLDFAST_SCHEDULED_AT: claim?.scheduledAt.toISOString(),
+        HOLDFAST_ATTEMPT: claim?.attempt.toString(),
       },
       stdio: Array.from(
         { length: Math.max(DESCENDANT_MARKER_FD + 1, ...inheritedFds) + 1 },

@@ -9,11 +9,10 @@ import type { JobClaim } from '../../primitives/job/claim.ts'
 import type { LeaseHandle, Lease } from '../../core/lease/lease.ts'
 import { stripControlChars, formatDuration, formatElapsed } from '../../util/format.ts'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
-import { waitForPendingSignals } from '../../runtime/pending-signals.ts'
 import { selectLeaseClocks } from '../../runtime/lease-clock.ts'
 import { readMachineClockMs } from '../../runtime/runtime.ts'
 import type { ExitStatus } from '../exit.ts'
-import { EXIT_CODE, ExitError } from '../exit.ts'
+import { EXIT_CODE, ExitError, getExitCode } from '../exit.ts'
 import type { CliEvent } from '../output.ts'
 import { flushLog, logDebug, logInfo, setLogBlocking } from '../output.ts'
 import { startWaitProgressReporter } from '../wait-progress.ts'
@@ -21,7 +20,7 @@ import { ChildCommand } from './child.ts'
 import type { KillDeadline } from './kill-timer.ts'
 import { KillTimer, machineClocks } from './kill-timer.ts'
 import { WatchdogClient } from './watchdog-client.ts'
-import { suspendSelf } from './signals.ts'
+import { suspendSelf, waitForPendingSignals } from './signals.ts'
 import { startPauseDetector } from './pause-detector.ts'
 import type { Task } from './task.ts'
 
@@ -31,6 +30,12 @@ const TREE_EXIT_POLL_MS = 20
 const LOG_FLUSH_MS = 100
 /** The delay before reporting processes that outlive the command. Most exit sooner. */
 const DESCENDANT_NOTICE_DELAY_MS = 2000
+/** The failure that a job records for an error, by the exit code of that error. */
+const FAILURE_BY_EXIT_CODE: Partial<Record<number, string>> = {
+  [EXIT_CODE.leaseLost]: 'LEASE_LOST',
+  [EXIT_CODE.notExecutable]: 'NOT_EXECUTABLE',
+  [EXIT_CODE.notFound]: 'NOT_FOUND',
+}
 
 /** The lease under which a command runs. `claim` is set if the command is a job. */
 export interface Grant {
@@ -58,9 +63,11 @@ export async function runUnderLock(
   const waitOutRecentPause = startPauseDetector()
   const watchdog = new WatchdogClient(backend)
   let lease: LeaseHandle | undefined
+  let claim: JobClaim | undefined
   try {
     const grant = await acquire().finally(stopProgress)
     lease = grant.lease as LeaseHandle
+    claim = grant.claim
     const { fencingToken, mode, waitedMs, remainingMs } = lease
     const event = {
       type: 'lock.acquired',
@@ -76,10 +83,14 @@ export async function runUnderLock(
     )
     await flushLog(LOG_FLUSH_MS)
     await waitOutRecentPause()
-    return await superviseCommand(task, lease, grant.claim, watchdog)
+    return await superviseCommand(task, lease, claim, watchdog)
   } catch (error) {
-    if (signalHandler.abortSignal.aborted && error === signalHandler.abortSignal.reason)
-      return { signal: error as NodeJS.Signals }
+    if (signalHandler.abortSignal.aborted && error === signalHandler.abortSignal.reason) {
+      const signal = error as NodeJS.Signals
+      await recordFailure(task, claim, signal)
+      return { signal }
+    }
+    await recordFailure(task, claim, FAILURE_BY_EXIT_CODE[getExitCode(error)] ?? 'SUPERVISOR_FAILED')
     if (getErrorCode(error) !== 'LEASE_LOST') throw error
     throw new ExitError(
       EXIT_CODE.unavailable,
@@ -169,7 +180,7 @@ async function superviseCommand(
   const child = new ChildCommand(
     task,
     lease,
-    claim?.period,
+    claim,
     watchdog.lockLivenessHandle,
     (identity) => watchdog.update({ child: identity }),
   )
@@ -228,14 +239,13 @@ async function superviseCommand(
       // Descendants get the same grace period as the command. The kill timer then kills the rest.
       await signalHandler.enterCleanupAndAwait(waitForTreeExit(child))
       await child.tree.kill()
-      if (claim) logJobFailure(lease, status, 'it was terminated')
+      if (claim) logJobFailure(claim, status, 'it was terminated')
       const reason = isMaxHoldFirst
         ? maxHoldReason
         : `the lease on "${stripControlChars(lockName)}" was not renewed in time`
-      throw new ExitError(
-        EXIT_CODE.leaseLost,
-        `${getLeaseLossMessage(lease) ?? reason}; the command was terminated`,
-      )
+      const message = `${getLeaseLossMessage(lease) ?? reason}; the command was terminated`
+      await recordFailure(task, claim, isMaxHoldFirst && !lease.loss ? 'MAX_HOLD' : 'LEASE_LOST')
+      throw new ExitError(EXIT_CODE.leaseLost, message)
     }
     stopSupervising()
     const finalStatus = claim ? await finishJob(task, claim, status, getSentSignal) : status
@@ -258,17 +268,18 @@ async function superviseCommand(
 }
 
 /**
- * Records a job's success, or reports why its run does not count.
+ * Records the outcome of a job whose command has ended under its lease.
  *
  * @param getSentSignal - Returns the signal by which holdfast told the command to stop, if any.
  * @returns The exit status for holdfast, which is 0 only after a success.
  */
 async function finishJob(
-  { lockName, signalHandler }: Task,
+  task: Task,
   claim: JobClaim,
   status: ExitStatus,
   getSentSignal: () => NodeJS.Signals | undefined,
 ): Promise<ExitStatus> {
+  const { lockName, signalHandler } = task
   const hasExitedWithZero = 'code' in status && status.code === 0
   const end = claim.captureEnd()
   await waitForPendingSignals()
@@ -276,15 +287,17 @@ async function finishJob(
   const sentSignal = getSentSignal()
   if (sentSignal) {
     // Many programs exit with 0 after a graceful shutdown, although their work is incomplete.
-    logJobFailure(claim.lease, status, `it was interrupted by ${sentSignal}`)
+    logJobFailure(claim, status, `it was interrupted by ${sentSignal}`)
+    await recordFailure(task, claim, signalHandler.terminationSignal ?? 'RELEASE_REQUESTED')
     return hasExitedWithZero ? { signal: sentSignal } : status
   }
   if (!hasExitedWithZero) {
-    logJobFailure(
-      claim.lease,
-      status,
-      'code' in status ? `exit code ${status.code}` : status.signal,
-    )
+    const [cause, code] =
+      'code' in status
+        ? [`exit code ${status.code}`, `EXIT_${status.code}`]
+        : [status.signal, status.signal]
+    logJobFailure(claim, status, cause)
+    await recordFailure(task, claim, code)
     return status
   }
   const recording = claim.recordSuccess(end).then(
@@ -294,26 +307,42 @@ async function finishJob(
     },
   )
   const { problem } = (await signalHandler.enterCleanupAndAwait(recording)) ?? {
-    problem: `"${lockName}" has succeeded, but holdfast was terminated before the server confirmed its record. It may run again in this period.`,
+    problem: `"${lockName}" has succeeded, but holdfast was terminated before the server confirmed its record. It may run again for this occurrence.`,
   }
-  const eventFields = { name: lockName, fencingToken: String(claim.lease.fencingToken) }
+  const eventFields = toJobEventFields(claim)
   if (problem) logInfo(stripControlChars(problem), { type: 'job.unconfirmed', ...eventFields })
   else
     logDebug(`recorded the success of "${stripControlChars(lockName)}"`, {
       type: 'job.succeeded',
       ...eventFields,
-      period: claim.period,
     })
   return status
 }
 
-function logJobFailure({ name, fencingToken }: Lease, status: ExitStatus, cause: string): void {
-  logInfo(`"${stripControlChars(name)}" is not done (${cause}), so the next call runs it again`, {
+/**
+ * Records why a job has failed, unless it has an outcome already. Call this before the release, or
+ * the next holder takes the attempt for a crash. The command line may contain secrets, so the
+ * record has only a code.
+ */
+async function recordFailure(
+  { signalHandler }: Task,
+  claim: JobClaim | undefined,
+  code: string,
+): Promise<void> {
+  if (claim) await signalHandler.enterCleanupAndAwait(claim.recordFailure({ name: 'Command', code }))
+}
+
+function logJobFailure(claim: JobClaim, status: ExitStatus, cause: string): void {
+  const name = stripControlChars(claim.lease.name)
+  logInfo(`"${name}" is not done (${cause}), so the next call runs it again`, {
     type: 'job.failed',
-    name,
-    fencingToken: String(fencingToken),
+    ...toJobEventFields(claim),
     ...status,
   })
+}
+
+function toJobEventFields({ lease, scheduledAt, attempt }: JobClaim): object {
+  return { name: lease.name, fencingToken: String(lease.fencingToken), scheduledAt, attempt }
 }
 
 function lostBeforeEndError(name: string): ExitError {

@@ -1,5 +1,7 @@
 /** Handles the signals that the supervisor receives. */
 import { basename } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { pollForSignals } from '../../runtime/next-tick.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { IS_WINDOWS } from '../../backends/shared/platform.ts'
 import { CHILD_SHARES_TERMINAL, trySignal } from './processes.ts'
@@ -21,6 +23,9 @@ const DEDUPE_WINDOW_MS = 200
  * record of a job that has just succeeded, and the job would run again.
  */
 const CLEANUP_GRACE_MS = 1000
+
+/** Several time slices of the scheduler. No API reports a signal whose handler has yet to run. */
+const SIGNAL_DELIVERY_MS = 50
 
 /** @param wasBroadcast - Whether the sender also delivered the signal to the command. */
 type SignalForwarder = (signal: NodeJS.Signals, wasBroadcast: boolean) => void
@@ -120,4 +125,16 @@ function isUnderNohup(): boolean {
 /** Stops this process, as TSTP would without a listener. Returns after CONT. */
 export function suspendSelf(): void {
   trySignal(process.pid, 'SIGSTOP')
+}
+
+/**
+ * Gives a signal that has already been sent to this process time to reach its listeners.
+ *
+ * A signal to the process group, such as Ctrl-C, can end the command before this process has
+ * handled the same signal. The kernel may deliver it to any thread, and that thread may not be
+ * scheduled until the event loop has already reported the exit of the command.
+ */
+export async function waitForPendingSignals(): Promise<void> {
+  await sleep(SIGNAL_DELIVERY_MS)
+  await pollForSignals()
 }

@@ -16,7 +16,6 @@ import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { file } from '../../../src/backends/file/index.ts'
 import { encodeLine } from '../../../src/backends/file/log-line.ts'
 import type { Lease } from '../../../src/index.ts'
-import { waitForPendingSignals } from '../../../src/runtime/pending-signals.ts'
 import { connect } from '../../../harness/connect.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { bindCommands } from '../../helpers/commands.ts'
@@ -138,9 +137,8 @@ test('close() does not wait for space on a full disk, also after a job has succe
   })
   const running = job.run()
   await finished
-  // The run succeeds after the same wait, which it has started by the next event loop iteration.
+  // The function has returned by the next event loop iteration.
   await new Promise(setImmediate)
-  await waitForPendingSignals()
   await locks.close()
   expect(await running).toMatchObject({ status: 'ran' })
 })
