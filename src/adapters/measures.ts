@@ -6,7 +6,7 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { checkFunction, checkOptionNames } from '../util/validate.ts'
 import type { HoldfastEvents, LockEventFields } from '../core/lease/events.ts'
 import { acquireTracingChannel } from '../core/lease/events.ts'
-import type { JobEvent } from '../primitives/job.ts'
+import type { JobEvent } from '../primitives/job/types.ts'
 
 /** Metric labels. The metrics of jobs have only `job_name`, and all others `group` and `kind`. */
 export interface Labels {
@@ -50,6 +50,20 @@ const METRICS = {
     'timestamp',
     's',
     'The Unix time of the latest success of a job that this process knows of, or 0',
+  ],
+  jobDue: [
+    'job.due.timestamp',
+    'timestamp',
+    's',
+    'The Unix time of the first occurrence of a job since its latest success',
+  ],
+  jobRunning: ['job.running', 'gauge', '{run}', 'Whether this process is running a job'],
+  jobFailures: ['job.failures', 'counter', '{attempt}', 'Attempts of a job that threw or crashed'],
+  jobMisses: [
+    'job.miss_reports',
+    'counter',
+    '{report}',
+    'How often this process found that a job had missed an occurrence',
   ],
   jobOverdue: [
     'job.overdue_reports',
@@ -116,12 +130,14 @@ export function startRecordingMetrics(
     kind,
   })
 
+  const jobs = new JobMetrics(meters)
   /** The IDs of held leases. A lost lease also emits `release`, and must not be counted twice. */
   const held = new Set<number>()
   const handleLeaseEnd = (event: HoldfastEvents['holdfast:release' | 'holdfast:lost']): void => {
     if (!held.delete(event.leaseId)) return
     meters.held(-1, getLabels(event))
     meters.useTime(event.heldMs / 1000, getLabels(event))
+    if (event.kind === 'lock') jobs.handleLeaseEnd(event.lockName)
   }
 
   const listeners: { [E in keyof HoldfastEvents]?: (event: HoldfastEvents[E]) => void } = {
@@ -160,7 +176,7 @@ export function startRecordingMetrics(
       if (waiting.delete(call)) meters.waiting(-1, getLabels(call))
     },
   }
-  const allListeners = { ...listeners, 'holdfast:job': createJobListener(meters) }
+  const allListeners = { ...listeners, 'holdfast:job': (event: JobEvent) => jobs.handleEvent(event) }
   const all = Object.entries(allListeners) as [string, (event: unknown) => void][]
   for (const [channel, listener] of all) subscribe(channel, listener)
   acquireTracingChannel.subscribe(acquisitionTracer as never)
@@ -171,19 +187,39 @@ export function startRecordingMetrics(
 }
 
 /** Jobs are labelled by name, because in a group one job's success would mask another's failure. */
-function createJobListener(meters: MetricRecorders): (event: JobEvent) => void {
-  const lastSuccessAtByName = new Map<string, number>()
-  return ({ lockName: name, type, lastSuccessAt }) => {
-    const knownAt = lastSuccessAtByName.get(name)
-    const isTracked = knownAt !== undefined || lastSuccessAtByName.size < MAX_JOBS
+class JobMetrics {
+  readonly #meters: MetricRecorders
+  readonly #lastSuccessAtByName = new Map<string, number>()
+  readonly #runningNames = new Set<string>()
+
+  constructor(meters: MetricRecorders) {
+    this.#meters = meters
+  }
+
+  handleEvent({ lockName: name, type, lastSuccessAt, dueAt }: JobEvent): void {
+    const meters = this.#meters
+    const knownAt = this.#lastSuccessAtByName.get(name)
+    const isTracked = knownAt !== undefined || this.#lastSuccessAtByName.size < MAX_JOBS
     const labels = { job_name: isTracked ? name : 'other' }
     // Adding 0 creates the series, so that the first report is an increase.
-    meters.jobOverdue(type === 'overdue' ? 1 : 0, labels)
+    meters.jobFailures(Number(type === 'failed'), labels)
+    meters.jobMisses(Number(type === 'missed'), labels)
+    meters.jobOverdue(Number(type === 'overdue'), labels)
     if (!isTracked) return
     // An event may know less than an earlier one: after a reset, or from another client.
     const latestAt = Math.max(knownAt ?? 0, lastSuccessAt?.getTime() ?? 0)
-    lastSuccessAtByName.set(name, latestAt)
+    this.#lastSuccessAtByName.set(name, latestAt)
     meters.jobLastSuccess(latestAt / 1000, labels)
+    // The due time may decrease, as after a change of the schedule.
+    if (dueAt) meters.jobDue(dueAt.getTime() / 1000, labels)
+    const isNewRun = type === 'started' && !this.#runningNames.has(name)
+    if (isNewRun) this.#runningNames.add(name)
+    meters.jobRunning(Number(isNewRun), labels)
+  }
+
+  /** A run ends with its lease, because a success that the server never confirms has no event. */
+  handleLeaseEnd(name: string): void {
+    if (this.#runningNames.delete(name)) this.#meters.jobRunning(-1, { job_name: name })
   }
 }
 

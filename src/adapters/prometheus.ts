@@ -34,8 +34,8 @@ const NAME_SUFFIX_BY_TYPE = {
 
 /**
  * Records Prometheus metrics for every lock in this process: wait time, hold time, held locks,
- * waiters, renewals, losses and leader transitions. For each job, records its last success and
- * its overdue runs.
+ * waiters, renewals, losses and leader transitions. For each job, records its last success, its
+ * due time, and its running, failed, missed and overdue runs.
  *
  * A second call with the same registry replaces the first.
  *
