@@ -1,6 +1,6 @@
-/** Detects problems with locks and describes them as alerts, most severe first. */
+/** Detects problems with locks and jobs, and describes them as alerts, most severe first. */
 import { formatCount, formatDuration, formatElapsed } from '../util/format.ts'
-import type { Alert, WatchedLock, PastHold, PageParticipant } from './api-types.ts'
+import type { Alert, JobRow, LockDisplayState, WatchedLock, PastHold, PageParticipant } from './api-types.ts'
 import { isStuck } from './api-types.ts'
 import { getHoldingProcess } from './lock.ts'
 
@@ -15,9 +15,13 @@ const LONG_WAIT_MS = 60_000
  */
 const MIN_MEDIAN_SAMPLES = 3
 const MAX_MEDIAN_SAMPLES = 20
+/** How many jobs an alert about several of them names. */
+const MAX_NAMED_JOBS = 5
+
+type LockAlert = Alert<LockDisplayState>
 
 /** Alerts by lock key. Locks with a common cause share one alert. */
-export type AlertsByLockKey = ReadonlyMap<string, Alert>
+export type AlertsByLockKey = ReadonlyMap<string, LockAlert>
 
 type PastHoldsByLock = ReadonlyMap<string, readonly PastHold[]>
 
@@ -31,9 +35,9 @@ export function detectAlerts(
   now: number,
   getPastHolds: () => PastHoldsByLock,
 ): AlertsByLockKey {
-  const alerts = new Map<string, Alert>()
+  const alerts = new Map<string, LockAlert>()
   /** Keeps only the first alert for each lock, so checks must run in order of severity. */
-  const raise = (all: readonly WatchedLock[], description: Omit<Alert, 'lockKey'>): void => {
+  const raise = (all: readonly WatchedLock[], description: Omit<LockAlert, 'lockKey'>): void => {
     const alert = { lockKey: all[0]!.key, ...description }
     for (const { key } of all) if (!alerts.has(key)) alerts.set(key, alert)
   }
@@ -145,6 +149,42 @@ export function detectAlerts(
         details: lock.error,
       })
   return alerts
+}
+
+/** How the alerts about jobs describe one job, and several. */
+const JOB_PROBLEMS = [
+  { state: 'missed', one: 'has missed a run.', many: 'have missed a run.', explain: explainMiss },
+  { state: 'failing', one: 'is failing.', many: 'are failing.', explain: explainFailure },
+] as const
+
+/** Returns one alert for all missed jobs and one for all failing ones, which often share a cause. */
+export function detectJobAlerts(jobs: readonly JobRow[], now: number): Alert[] {
+  return JOB_PROBLEMS.flatMap(({ state, one, many, explain }) => {
+    const affected = jobs.filter((job) => job.state === state)
+    const [first] = affected
+    if (!first) return []
+    const names = affected.slice(0, MAX_NAMED_JOBS).map(({ name }) => name)
+    const description =
+      affected.length === 1
+        ? { search: first.name, subject: first.name, summary: one, details: explain(first, now) }
+        : {
+            search: state,
+            subject: formatCount(affected.length, 'job'),
+            summary: many,
+            details: names.join(', ') + (affected.length > names.length ? ' and others.' : '.'),
+          }
+    return { state, lockKey: '', ...description }
+  })
+}
+
+function explainMiss({ dueAt = 0 }: JobRow, now: number): string {
+  return `It has been due for ${formatElapsed(now - dueAt)}. Check that a replica or a trigger starts it. If the job no longer exists, remove it with holdfast reset.`
+}
+
+function explainFailure({ lastFailure }: JobRow, now: number): string {
+  if (!lastFailure) return ''
+  const { attempt, finishedAt, owner, reason } = lastFailure
+  return `Attempt ${attempt} failed ${formatElapsed(now - finishedAt)} ago on ${owner}: ${reason}.`
 }
 
 function describeIfDetached({ isDetached, expiresAt }: PageParticipant, now: number): string {

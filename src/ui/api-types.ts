@@ -25,9 +25,25 @@ export const STATES_BY_SEVERITY = [
 ] as const
 export type LockDisplayState = (typeof STATES_BY_SEVERITY)[number]
 
+/**
+ * The states of a job, most severe first.
+ *
+ * - `overdue`: its run has taken 90% of the time between two occurrences, or longer.
+ * - `missed`: nothing was attempted for an occurrence.
+ * - `failing`: an attempt has failed since the latest success. A retry may be running.
+ */
+export const JOB_STATES_BY_SEVERITY = ['overdue', 'missed', 'failing', 'running', 'idle'] as const
+export type JobDisplayState = (typeof JOB_STATES_BY_SEVERITY)[number]
+
+export type DisplayState = LockDisplayState | JobDisplayState
+
+const STUCK_STATES: ReadonlySet<DisplayState> = new Set(
+  STATES_BY_SEVERITY.slice(0, STATES_BY_SEVERITY.indexOf('slow')),
+)
+
 /** Whether waiters make no progress in this state until a lease expires or an operator acts. */
-export function isStuck(state: LockDisplayState): boolean {
-  return STATES_BY_SEVERITY.indexOf(state) < STATES_BY_SEVERITY.indexOf('slow')
+export function isStuck(state: DisplayState): boolean {
+  return STUCK_STATES.has(state)
 }
 
 /** A holder or a waiter. */
@@ -168,10 +184,12 @@ export interface LockRow {
 }
 
 /** A current problem, displayed as the sentence `subject summary`, followed by `details`. */
-export interface Alert {
-  readonly state: LockDisplayState
-  /** The key of the affected lock. */
+export interface Alert<State extends DisplayState = DisplayState> {
+  readonly state: State
+  /** The key of the affected lock, or `''` if the alert is about jobs. */
   readonly lockKey: string
+  /** The search that finds the affected jobs. */
+  readonly search?: string
   readonly subject: string
   readonly summary: string
   readonly details: string
@@ -209,20 +227,30 @@ export interface Incident {
   readonly last?: number
 }
 
-/** A row of the table of jobs. */
+/** An attempt of a job that has ended. */
+export interface PageJobAttempt {
+  readonly owner: string
+  readonly attempt: number
+  readonly startedAt: number
+  readonly finishedAt: number
+}
+
+/** A row of the table of jobs. Except in `run`, its times are on the lock server's clock. */
 export interface JobRow {
   /** The key of the job's lock. */
   readonly key: string
   readonly name: string
+  readonly state: JobDisplayState
+  /** The expression and its time zone. It and the next two fields are absent after a reset. */
+  readonly schedule?: string | undefined
+  /** The next occurrence, as of the last read. */
+  readonly nextAt?: number | undefined
+  /** The first occurrence since the latest success. */
+  readonly dueAt?: number | undefined
   /** The run in progress, if there is one. */
-  readonly run?: { readonly owner: string; readonly since: number; readonly isOverdue: boolean }
-  readonly lastSuccess?: {
-    readonly owner: string
-    readonly startedAt: number
-    readonly finishedAt: number
-    /** The end of its period, when the job is due again. */
-    readonly dueAt: number
-  }
+  readonly run?: { readonly owner: string; readonly since: number }
+  readonly lastSuccess?: PageJobAttempt
+  readonly lastFailure?: PageJobAttempt & { readonly reason: string }
 }
 
 /** The contents of the detail panel for one lock. */
@@ -250,8 +278,8 @@ export interface DashboardSnapshot {
   /** The jobs that match the search, most urgent first, truncated. */
   readonly jobs: readonly JobRow[]
   readonly matchingJobCount: number
-  /** Why the last successes of the jobs could not be read. */
-  readonly jobError?: string
+  /** Why the jobs are stale or incomplete, as a sentence. */
+  readonly jobWarning?: string
   /** Whether the server has more locks than the dashboard reads. */
   readonly isPartial: boolean
   /** The number of locks that have holders or waiters now. */

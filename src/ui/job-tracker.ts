@@ -1,16 +1,24 @@
 /**
- * Tracks jobs for the dashboard. Runs are taken from the locks that the poller has read. Last
- * successes need their own listing, which is repeated rarely, because they rarely change.
+ * Tracks jobs for the dashboard. Runs are taken from the locks that the poller has read. Everything
+ * else needs its own listing, which is repeated rarely, because it rarely changes.
  */
 import { formatOwner } from '../core/request/owner-info.ts'
 import type { Locks } from '../locks.ts'
-import type { JobSuccess } from '../primitives/job.ts'
+import { describeJobFailure } from '../primitives/job/status.ts'
+import type { JobAttempt, JobStatus } from '../primitives/job/types.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { getErrorMessage } from '../util/error-info.ts'
-import type { JobRow, PageParticipant, WatchedLock } from './api-types.ts'
-import { parseLockName } from './api-types.ts'
+import { formatCount } from '../util/format.ts'
+import type {
+  JobDisplayState,
+  JobRow,
+  PageJobAttempt,
+  PageParticipant,
+  WatchedLock,
+} from './api-types.ts'
+import { JOB_STATES_BY_SEVERITY, parseLockName } from './api-types.ts'
 
-/** The maximum number of jobs whose last success is listed. */
+/** The maximum number of jobs that are listed. */
 const MAX_JOBS = 1000
 /** The minimum delay between listings. A run that no poll has seen appears this much later. */
 const MIN_LIST_DELAY_MS = 10_000
@@ -21,13 +29,13 @@ const MAX_LIST_DELAY_MS = 60_000
 const KEY_PREFIX = 'lock '
 
 export class JobTracker {
-  /** Why the last listing failed. The rows then keep the last known successes. */
-  error: string | undefined
+  /** Says that the last listing was truncated, or why it failed. The rows then stay as they were. */
+  warning: string | undefined
   readonly #client: Locks
   readonly #runtime: Runtime
-  #successesByKey = new Map<string, JobSuccess>()
+  #statusesByKey = new Map<string, JobStatus>()
   #runsByKey: ReadonlyMap<string, PageParticipant> = new Map()
-  /** The keys whose success was read after the current listing began, and so may be newer. */
+  /** The keys whose status was read after the current listing began, and so may be newer. */
   readonly #inspectedKeys = new Set<string>()
   #nextListAt = 0
 
@@ -36,17 +44,21 @@ export class JobTracker {
     this.#runtime = runtime
   }
 
-  /** All known jobs: overdue runs first, and then by the time at which they are due. */
+  /** All known jobs: the most severe state first, and then by their next occurrence. */
   get rows(): JobRow[] {
-    const keys = new Set([...this.#runsByKey.keys(), ...this.#successesByKey.keys()])
-    const getRank = ({ run, lastSuccess }: JobRow): number =>
-      run?.isOverdue ? -1 : (lastSuccess?.dueAt ?? 0)
+    const keys = new Set([...this.#runsByKey.keys(), ...this.#statusesByKey.keys()])
+    const getRank = ({ state }: JobRow): number => JOB_STATES_BY_SEVERITY.indexOf(state)
     return [...keys]
-      .map((key) => toJobRow(key, this.#runsByKey.get(key), this.#successesByKey.get(key)))
-      .sort((a, b) => getRank(a) - getRank(b) || (a.name < b.name ? -1 : 1))
+      .map((key) => toJobRow(key, this.#runsByKey.get(key), this.#statusesByKey.get(key)))
+      .sort(
+        (a, b) =>
+          getRank(a) - getRank(b) ||
+          (a.nextAt ?? 0) - (b.nextAt ?? 0) ||
+          (a.name < b.name ? -1 : 1),
+      )
   }
 
-  /** Takes the runs from a poll, and reads the successes that may have changed. Never rejects. */
+  /** Takes the runs from a poll, and reads the jobs that may have changed. Never rejects. */
   async update(locks: Iterable<WatchedLock>): Promise<void> {
     const runsByKey = new Map<string, PageParticipant>()
     for (const { key, holders } of locks) if (holders[0]?.jobRun) runsByKey.set(key, holders[0])
@@ -62,26 +74,30 @@ export class JobTracker {
     }
     // The next listing makes up for a failed read of one job.
     await Promise.allSettled(reads)
-    // Replace the runs last, so that a job does not appear due between its run and its success.
+    // Replace the runs last, so that a job does not appear missed between its run and its outcome.
     this.#runsByKey = runsByKey
   }
 
   async #list(): Promise<void> {
     const startedAt = this.#runtime.monotonicMs()
-    const successesByKey = new Map<string, JobSuccess>()
+    const statusesByKey = new Map<string, JobStatus>()
+    let warning: string | undefined
     this.#nextListAt = Infinity
     this.#inspectedKeys.clear()
     try {
-      for await (const { name, lastSuccess } of this.#client.listJobs()) {
-        if (lastSuccess) successesByKey.set(KEY_PREFIX + name, lastSuccess)
-        if (successesByKey.size === MAX_JOBS) break
+      for await (const status of this.#client.listJobs()) {
+        if (statusesByKey.size === MAX_JOBS) {
+          warning = `This page reads only ${formatCount(MAX_JOBS)} jobs. The others may have problems.`
+          break
+        }
+        statusesByKey.set(KEY_PREFIX + status.name, status)
       }
-      for (const [key, success] of this.#successesByKey)
-        if (this.#inspectedKeys.has(key)) successesByKey.set(key, success)
-      this.#successesByKey = successesByKey
-      this.error = undefined
+      for (const [key, status] of this.#statusesByKey)
+        if (this.#inspectedKeys.has(key)) statusesByKey.set(key, status)
+      this.#statusesByKey = statusesByKey
+      this.warning = warning
     } catch (error) {
-      this.error = getErrorMessage(error)
+      this.warning = `The jobs cannot be read: ${getErrorMessage(error)}`
     } finally {
       const now = this.#runtime.monotonicMs()
       const delayMs = Math.max(MIN_LIST_DELAY_MS, LIST_DELAY_FACTOR * (now - startedAt))
@@ -90,27 +106,43 @@ export class JobTracker {
   }
 
   async #inspect(key: string): Promise<void> {
-    const job = await this.#client.inspectJob(key.slice(KEY_PREFIX.length))
-    if (!job?.lastSuccess) return
-    this.#successesByKey.set(key, job.lastSuccess)
+    const status = await this.#client.inspectJob(key.slice(KEY_PREFIX.length))
+    if (!status) return
+    this.#statusesByKey.set(key, status)
     this.#inspectedKeys.add(key)
   }
 }
 
-function toJobRow(key: string, run?: PageParticipant, success?: JobSuccess): JobRow {
+function toJobRow(key: string, run?: PageParticipant, status?: JobStatus): JobRow {
+  const { schedule, nextAt, dueAt, lastSuccess, lastFailure }: Partial<JobStatus> = status ?? {}
   return {
     key,
     name: parseLockName(key),
-    ...(run && {
-      run: { owner: run.displayName, since: run.since, isOverdue: run.jobRun === 'overdue' },
+    state: getState(run, status),
+    schedule,
+    nextAt: nextAt?.getTime(),
+    dueAt: dueAt?.getTime(),
+    ...(run && { run: { owner: run.displayName, since: run.since } }),
+    ...(lastSuccess && { lastSuccess: toPageAttempt(lastSuccess) }),
+    ...(lastFailure && {
+      lastFailure: { ...toPageAttempt(lastFailure), reason: describeJobFailure(lastFailure) },
     }),
-    ...(success && {
-      lastSuccess: {
-        owner: formatOwner(success.owner) ?? 'an unknown client',
-        startedAt: success.startedAt.getTime(),
-        finishedAt: success.finishedAt.getTime(),
-        dueAt: success.period.end.getTime(),
-      },
-    }),
+  }
+}
+
+function getState(run?: PageParticipant, status?: JobStatus): JobDisplayState {
+  if (run?.jobRun === 'overdue') return 'overdue'
+  // The run may have begun after the status was read.
+  if (status?.isMissed && !run) return 'missed'
+  if (status?.isFailing) return 'failing'
+  return run ? 'running' : 'idle'
+}
+
+function toPageAttempt({ owner, attempt, startedAt, finishedAt }: JobAttempt): PageJobAttempt {
+  return {
+    owner: formatOwner(owner) ?? 'an unknown client',
+    attempt,
+    startedAt: startedAt.getTime(),
+    finishedAt: finishedAt.getTime(),
   }
 }

@@ -26,7 +26,7 @@ import type {
 } from './api-types.ts'
 import { isStuck, parseLockName } from './api-types.ts'
 import type { AlertsByLockKey } from './alerts.ts'
-import { detectAlerts, formatHeadline, countWaiters } from './alerts.ts'
+import { detectAlerts, detectJobAlerts, formatHeadline, countWaiters } from './alerts.ts'
 import { History, countOccurrences } from './history.ts'
 import { JobTracker } from './job-tracker.ts'
 import { getHoldingProcess, toWatchedLock } from './lock.ts'
@@ -177,10 +177,17 @@ export class LockPoller {
     const detail = this.#getDetail(open)
     const known = [...this.#activeLocksByKey.values()]
     const isPartial = known.length >= MAX_LOCKS
-    const alerts = [...new Set(this.#alerts.values())]
-    const jobs = this.#jobs.rows.filter(({ name, run, lastSuccess }) =>
-      anyContainsText([name, run?.owner ?? '', lastSuccess?.owner ?? ''], text),
-    )
+    const allJobs = this.#jobs.rows
+    const lockAlerts = [...new Set(this.#alerts.values())]
+    const alerts = [
+      ...lockAlerts.filter(({ state }) => isStuck(state)),
+      ...detectJobAlerts(allJobs, at),
+      ...lockAlerts.filter(({ state }) => !isStuck(state)),
+    ]
+    const jobs = allJobs.filter(({ name, state, run, lastSuccess, lastFailure }) => {
+      const owners = [run, lastSuccess, lastFailure].map((each) => each?.owner ?? '')
+      return anyContainsText([name, state, ...owners], text)
+    })
     const { writeError, events } = this.#history
     return {
       at,
@@ -196,7 +203,7 @@ export class LockPoller {
       matchingRowCount: rows.length,
       jobs: jobs.slice(0, MAX_ROWS),
       matchingJobCount: jobs.length,
-      ...(this.#jobs.error !== undefined && { jobError: this.#jobs.error }),
+      ...(this.#jobs.warning !== undefined && { jobWarning: this.#jobs.warning }),
       isPartial,
       activeLockCount: known.length,
       lockCountInWindow: all.length,

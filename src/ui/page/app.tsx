@@ -143,9 +143,9 @@ function Filters({
 function Alerts({ alerts, title }: DashboardSnapshot): JSX.Element {
   return (
     <ul class="alerts">
-      {alerts.map(({ state, lockKey: key, subject, summary, details, isResolved }) => (
+      {alerts.map(({ state, lockKey: key, search, subject, summary, details, isResolved }) => (
         <li key={`${state} ${key}`} class={isResolved ? 'quiet' : ''}>
-          <LockLink lockKey={key} class={state}>
+          <LockLink lockKey={key} search={search} class={state}>
             <StateIcon state={isResolved ? 'free' : state} />
             <span>
               {title.split('. Now ').at(-1) !== `${subject} ${summary.slice(0, -1)}` && (

@@ -1,6 +1,6 @@
 /** State and helpers shared by the whole page: the URL's query, the clock and small components. */
 import type { JSX } from 'preact'
-import type { LockDisplayState } from '../api-types.ts'
+import type { DisplayState } from '../api-types.ts'
 import { parseLockName } from '../api-types.ts'
 
 export const page = {
@@ -86,16 +86,17 @@ export const formatTime = (at: number): string =>
 
 interface LinkProps extends JSX.HTMLAttributes<HTMLAnchorElement> {
   readonly lockKey: string
+  /** Makes the link search for this text instead. */
+  readonly search?: string | undefined
 }
 
 /** A link that opens a lock's detail panel, or expands a group row. */
-export function LockLink({ lockKey, ...rest }: LinkProps): JSX.Element {
+export function LockLink({ lockKey, search, ...rest }: LinkProps): JSX.Element {
   // Recognize a row that groups several locks by the `*` after the kind in its key, as in
   // `lock* order:`. The key `lock order:*` would be ambiguous: `order:*` is a valid lock name.
   const isFold = /^\w+\* /.test(lockKey)
-  const changes = isFold
-    ? { text: parseLockName(lockKey) }
-    : { open: getParam('open') === lockKey ? '' : lockKey }
+  const text = isFold ? parseLockName(lockKey) : search
+  const changes = text === undefined ? { open: getParam('open') === lockKey ? '' : lockKey } : { text }
   return (
     <a
       {...rest}
@@ -122,15 +123,18 @@ export function LockName({ text }: { readonly text: string }): JSX.Element {
 
 /** SVG paths for the states: a triangle for problems, an hourglass, a ring and a dot. */
 const [TRIANGLE, DOT] = ['M6 .9 11.6 11H.4Z', 'M6 2a4 4 0 1 0 0 8 4 4 0 0 0 0-8Z']
+const CIRCLE = `${DOT}m0 1.2a2.8 2.8 0 1 1 0 5.6 2.8 2.8 0 0 1 0-5.6Z`
 const RING = 'M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1Zm0 2a3 3 0 1 1 0 6 3 3 0 0 1 0-6Z'
-const ICON_PATHS_BY_STATE: Readonly<Partial<Record<LockDisplayState, string>>> = {
+const ICON_PATHS_BY_STATE: Readonly<Partial<Record<DisplayState, string>>> = {
   slow: 'M2 1h8v1.6L7 6l3 3.4V11H2V9.4L5 6 2 2.6Z',
   blocked: RING,
   held: DOT,
-  free: `${DOT}m0 1.2a2.8 2.8 0 1 1 0 5.6 2.8 2.8 0 0 1 0-5.6Z`,
+  running: DOT,
+  free: CIRCLE,
+  idle: CIRCLE,
 }
 
-export function StateIcon({ state }: { readonly state: LockDisplayState }): JSX.Element {
+export function StateIcon({ state }: { readonly state: DisplayState }): JSX.Element {
   return (
     <svg class={`icon ${state}`} viewBox="0 0 12 12" role="img" aria-label={state}>
       <path d={ICON_PATHS_BY_STATE[state] ?? TRIANGLE} />
