@@ -1,21 +1,17 @@
-/** How often a job runs under realistic schedules, clocks and failures, in simulated time. */
+/** How often an externally triggered job runs under realistic schedules, clocks and failures, in simulated time. */
 import { expect, test } from 'vitest'
-import { memoryBackend } from '../../src/backends/memory/index.ts'
-import type { JobOptions } from '../../src/index.ts'
-import { simulatedTime } from '../../src/testing/simulated.ts'
-import { collectWarnings } from '../core/helpers.ts'
-import { connect } from '../../harness/connect.ts'
-
-const MINUTE = 60_000
-const HOUR = 60 * MINUTE
-const DAY = 24 * HOUR
-const EPOCH = Date.UTC(2026, 0, 1)
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
+import type { JobOptions, JobRunOptions } from '../../../src/index.ts'
+import { simulatedTime } from '../../../src/testing/simulated.ts'
+import { collectWarnings } from '../../core/helpers.ts'
+import { connect } from '../../../harness/connect.ts'
+import { DAY, EPOCH, HOUR, MINUTE } from './helpers.ts'
 
 interface Call {
   /** When the replica calls, in Unix milliseconds of true time. */
   readonly at: number
   readonly replica: number
-  readonly options: JobOptions
+  readonly options: JobOptions & JobRunOptions
 }
 
 interface Conditions {
@@ -27,9 +23,10 @@ interface Conditions {
 }
 
 /**
- * Makes the calls on three replicas, and asserts that no runs overlap and no period succeeds twice.
+ * Makes the calls on three replicas, and asserts that no run is early or overlaps another, and that
+ * no occurrence succeeds twice.
  *
- * @returns The start of the period of each success.
+ * @returns The occurrence of each success.
  */
 async function simulate(calls: readonly Call[], conditions: Conditions = {}): Promise<string[]> {
   collectWarnings()
@@ -48,15 +45,17 @@ async function simulate(calls: readonly Call[], conditions: Conditions = {}): Pr
     const replica = replicas[call.replica]!
     replica.runtime.shiftWallClock(getSkewMs(call) - replica.skewMs)
     replica.skewMs = getSkewMs(call)
-    const job = replica.locks.job('report', call.options, async ({ period }) => {
+    const { wait, ...options } = call.options
+    const job = replica.locks.job('report', options, async ({ scheduledAt }) => {
+      expect(EPOCH + time.now).toBeGreaterThanOrEqual(scheduledAt.getTime())
       const runIndex = runCount++
       peakCount = Math.max(peakCount, (activeCount += 1))
       await new Promise<void>((resolve) => replica.runtime.after(getDurationMs(runIndex), resolve))
       activeCount -= 1
       if (fails(runIndex)) throw new Error('planned failure')
-      successes.push(period.start.toISOString())
+      successes.push(scheduledAt.toISOString())
     })
-    job.run().catch((error: Error) => error.message === 'planned failure' || errors.push(error))
+    job.run({ wait }).catch((error: Error) => error.message === 'planned failure' || errors.push(error))
   }
   await time.advance(3 * HOUR)
   expect(errors).toEqual([])
@@ -73,7 +72,7 @@ function range(count: number): number[] {
 function schedule(
   count: number,
   getAt: (index: number, replica: number) => number,
-  options: JobOptions = { every: '1h' },
+  options: Call['options'] = { cron: '@hourly' },
 ): Call[] {
   return range(count).flatMap((index) =>
     range(3).map((replica) => ({ at: getAt(index, replica), replica, options })),
@@ -115,18 +114,18 @@ test('replicas that call at 03:00 in three time zones run every day once', async
   const hoursInUtc = [2, 8, 18]
   const getAt = (day: number, replica: number): number =>
     EPOCH + day * DAY + hoursInUtc[replica]! * HOUR
-  expect(await simulate(schedule(30, getAt, { every: '1d' }))).toHaveLength(30)
+  expect(await simulate(schedule(30, getAt, { cron: '@daily' }))).toHaveLength(30)
 })
 
 test('a shorter period applies at once', async () => {
-  const daily = schedule(3, (day) => EPOCH + day * DAY + MINUTE, { every: '1d' })
+  const daily = schedule(3, (day) => EPOCH + day * DAY + MINUTE, { cron: '@daily' })
   const hourly = schedule(12, (index) => getHourStart(index) + 2 * DAY + MINUTE)
   expect(await simulate([...daily, ...hourly])).toHaveLength(15)
 })
 
 test('a longer period counts the success of a shorter one within it', async () => {
   const hourly = schedule(3, getHourStart)
-  const daily = schedule(3, (day) => EPOCH + day * DAY + 12 * HOUR, { every: '1d' })
+  const daily = schedule(3, (day) => EPOCH + day * DAY + 12 * HOUR, { cron: '@daily' })
   expect(await simulate([...hourly, ...daily])).toHaveLength(5)
 })
 
@@ -135,7 +134,7 @@ test.for([
   ['30m', 12],
 ] as const)('a run outlasts its period: with wait %s, %i of 12 run', async ([wait, count]) => {
   const getDurationMs = (runIndex: number): number => (runIndex === 4 ? 70 * MINUTE : 1000)
-  const calls = schedule(12, getHourStart, { every: '1h', wait })
+  const calls = schedule(12, getHourStart, { cron: '@hourly', wait })
   expect(await simulate(calls, { getDurationMs })).toHaveLength(count)
 })
 
@@ -143,7 +142,7 @@ test.for([
   [0, 8],
   ['30m', 12],
 ] as const)('every third run fails: with wait %s, %i of 12 succeed', async ([wait, count]) => {
-  const calls = schedule(12, getHourStart, { every: '1h', wait })
+  const calls = schedule(12, getHourStart, { cron: '@hourly', wait })
   expect(await simulate(calls, { fails: (runIndex) => runIndex % 3 === 2 })).toHaveLength(count)
 })
 
@@ -152,23 +151,32 @@ test.for([
   ['America/New_York', 365],
 ] as const)('daily at 19:30 in New York, with days in %s, runs %i times', async ([zone, count]) => {
   const times = findLocalTimes('America/New_York', '19:30', '2026-01-01T05:00Z', 365)
-  const calls = schedule(365, (day) => times[day]!, { every: '1d', timeZone: zone })
+  const calls = schedule(365, (day) => times[day]!, { cron: '@daily', timeZone: zone })
   expect(await simulate(calls)).toHaveLength(count)
 })
 
-test('an external trigger with clocks a minute off needs to fire two minutes late', async () => {
+test('an external trigger runs every occurrence, although its clock is up to a minute off', async () => {
   // Each trigger reaches one replica, whose clock is between 60 s behind and 60 s ahead.
   const getSkewMs = ({ at }: Call): number => ((Math.floor(at / HOUR) * 7919) % 121) * 1000 - MINUTE
-  const countRuns = async (delayMs: number): Promise<number> => {
-    const calls = range(200).map((index) => ({
-      at: getHourStart(index) + delayMs,
-      replica: index % 3,
-      options: { every: '1h' } as const,
-    }))
-    return (await simulate(calls, { getSkewMs })).length
-  }
-  expect(await countRuns(0)).toBeLessThan(200)
-  expect(await countRuns(2 * MINUTE)).toBe(200)
+  const calls = range(200).map((index) => ({
+    at: getHourStart(index),
+    replica: index % 3,
+    options: { cron: '@hourly' },
+  }))
+  expect(await simulate(calls, { getSkewMs })).toHaveLength(200)
+  // A crontab on a machine whose clock is ahead fires early.
+  const early = calls.map((call) => ({ ...call, at: call.at - MINUTE }))
+  expect(await simulate(early, { getSkewMs: () => MINUTE })).toHaveLength(200)
+})
+
+test('a crontab with six-hourly calls in London skips none when summer time starts', async () => {
+  const times = ['00:00', '06:00', '12:00', '18:00'].flatMap((time) =>
+    findLocalTimes('Europe/London', time, '2026-03-28T00:00Z', 3),
+  )
+  const options = { cron: '0 */6 * * *', timeZone: 'Europe/London' }
+  expect(await simulate(schedule(times.length, (index) => times[index]!, options))).toHaveLength(
+    times.length,
+  )
 })
 
 test.for<[what: string, timeZone: string, from: string, starts: string[]]>([
@@ -192,7 +200,7 @@ test.for<[what: string, timeZone: string, from: string, starts: string[]]>([
   ],
 ])('a daily job runs once on each day around %s', async ([, timeZone, from, starts]) => {
   const getAt = (index: number): number => Date.parse(from) + index * 10 * MINUTE
-  const calls = schedule(3 * 144, getAt, { every: '1d', timeZone })
+  const calls = schedule(3 * 144, getAt, { cron: '@daily', timeZone })
   expect(await simulate(calls)).toEqual(starts.map((start) => new Date(start).toJSON()))
 })
 
@@ -205,7 +213,7 @@ test.for<[what: string, minutes: number[], skewMs: number]>([
     findLocalTimes('Europe/Berlin', '03:00', from, 30),
   )
   const getSkewMs = ({ replica }: Pick<Call, 'replica'>): number => (replica === 2 ? skewMs : 0)
-  const options = { every: '1d', timeZone: 'Europe/Berlin' } as const
+  const options = { cron: '@daily', timeZone: 'Europe/Berlin' } as const
   const calls = minutes.flatMap((minute) =>
     schedule(
       nights.length,

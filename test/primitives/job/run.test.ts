@@ -1,54 +1,62 @@
-import { subscribe, unsubscribe } from 'node:diagnostics_channel'
-import { expect, onTestFinished, test } from 'vitest'
-import { LOCAL_POLICY } from '../../src/backends/file/policy.ts'
-import { memoryBackend } from '../../src/backends/memory/index.ts'
-import type { JobContext, JobEvent, JobOptions, JobResult, Locks } from '../../src/index.ts'
-import { BackendError } from '../../src/index.ts'
-import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
-import { simulatedTime } from '../../src/testing/simulated.ts'
-import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
-import { connect } from '../../harness/connect.ts'
-
-// Simulated time starts at midnight UTC on 1 January 2026.
-const MINUTE = 60_000
-const HOUR = 60 * MINUTE
-const DAY = 24 * HOUR
-
-const hang = (): Promise<never> => new Promise(() => {})
-const sleep = (runtime: SimulatedRuntime, ms: number): Promise<void> =>
-  new Promise((resolve) => runtime.after(ms, resolve))
-/** Rejects when the job is told to stop. */
-const untilAborted = ({ signal }: JobContext): Promise<never> =>
-  new Promise((_, reject) => signal.addEventListener('abort', () => reject(signal.reason as Error)))
+/** `Job.run`, and what each kind of outcome leaves on the server. */
+import { expect, test } from 'vitest'
+import { LOCAL_POLICY } from '../../../src/backends/file/policy.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
+import type { JobContext, JobOptions, JobResult, JobRunOptions, Locks } from '../../../src/index.ts'
+import { BackendError } from '../../../src/index.ts'
+import { simulatedTime } from '../../../src/testing/simulated.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../../core/helpers.ts'
+import { connect } from '../../../harness/connect.ts'
+import { collectJobEvents, DAY, hang, HOUR, MINUTE, sleep, untilAborted, withoutServerClock } from './helpers.ts'
 
 /** Calls the job `report` once. It is hourly by default. */
 function runJob(
   locks: Locks,
   fn: (context: JobContext) => unknown = () => {},
-  options: Partial<JobOptions> = {},
+  { wait, ...options }: Partial<JobOptions> & JobRunOptions = {},
 ): Promise<JobResult<unknown>> {
-  return locks.job('report', { every: '1h', ...options }, fn).run()
+  return locks.job('report', { cron: '@hourly', ...options }, fn).run({ wait })
 }
 
 const getStatus = async (...args: Parameters<typeof runJob>): Promise<string> =>
   (await runJob(...args)).status
 
-test('of many concurrent calls one runs, and the job is done until the next period', async () => {
+test('of many concurrent calls one runs, and the job is done until the next occurrence', async () => {
   const { time, createProcess, locks } = createWorld()
   await time.advance(40 * MINUTE)
   const results = await Promise.all(
     [0, 1, 2, 3].map((index) => runJob(createProcess().locks, () => index)),
   )
-  const period = { start: new Date('2026-01-01T00:00Z'), end: new Date('2026-01-01T01:00Z') }
   expect(results.filter(({ status }) => status === 'ran')).toEqual([
-    { status: 'ran', period, value: 0 },
+    { status: 'ran', scheduledAt: new Date('2026-01-01T00:00Z'), value: 0 },
   ])
-  await time.advance(20 * MINUTE - 3000)
-  expect(await getStatus(locks)).toBe('done')
-  await time.advance(3000)
-  expect(await runJob(locks, (context) => context.period.start)).toMatchObject({
-    value: period.end,
-  })
+  const dueAt = new Date('2026-01-01T01:00Z')
+  await time.advance(20 * MINUTE - 6000)
+  expect(await runJob(locks)).toMatchObject({ status: 'done', dueAt })
+  await time.advance(6000)
+  expect(await runJob(locks, ({ scheduledAt }) => scheduledAt)).toMatchObject({ value: dueAt })
+})
+
+test.for([
+  ['2 s early', 2000, 0],
+  ['on time by a clock that is 40 s ahead', 40_000, 40_000],
+] as const)('a trigger that is %s waits for its occurrence', async ([, earlyMs, skewMs]) => {
+  const { time, locks, runtime } = createWorld()
+  await runJob(locks)
+  await time.advance(HOUR - earlyMs)
+  runtime.shiftWallClock(skewMs)
+  const result = await time.runUntilSettled(runJob(locks, () => time.now))
+  expect(result).toEqual({ status: 'ran', scheduledAt: new Date('2026-01-01T01:00Z'), value: HOUR })
+})
+
+test('close() ends the wait of an early trigger', async () => {
+  const { time, locks } = createWorld()
+  await time.advance(HOUR - 4000)
+  const run = trackOutcome(runJob(locks))
+  await time.flush()
+  await locks.close()
+  await time.flush()
+  expect(run.error).toMatchObject({ code: 'CLOSED' })
 })
 
 test('a skip says whether the job is running or done, by whom and since when', async () => {
@@ -73,16 +81,14 @@ test('a skip says whether the job is running or done, by whom and since when', a
   })
 })
 
-test('the last success outlives its process and its period, and only one record is kept', async () => {
-  const { time, locks, runtime, peer, sharedBackend } = createWorld()
+test('the last success outlives its process and its period', async () => {
+  const { time, locks, runtime, peer } = createWorld()
   await runJob(peer.locks)
   await time.advance(HOUR)
   await runJob(locks)
   await time.flush()
   runtime.kill()
   expect(await getStatus(peer.locks)).toBe('done')
-  const [records] = sharedBackend.execute([{ op: 'inspect', name: 'job:report' }])
-  expect((await records)?.holders).toHaveLength(1)
   await time.advance(7 * DAY)
   expect(await Array.fromAsync(peer.locks.listJobs('rep'))).toMatchObject([
     { name: 'report', lastSuccess: { startedAt: new Date('2026-01-01T01:00Z') } },
@@ -91,7 +97,60 @@ test('the last success outlives its process and its period, and only one record 
   expect(await peer.locks.inspectJob('report')).toBeUndefined()
 })
 
-test('a reset lets the job run again in the same period, and only under its own prefix', async () => {
+test('the log does not grow, whatever the outcomes', async () => {
+  const { time, locks, sharedBackend } = createWorld()
+  for (let hour = 0; hour < 30; hour += 1) {
+    await runJob(locks, () => Promise.reject(new Error('no paper'))).catch(() => {})
+    if (hour < 10) await runJob(locks)
+    await time.advance(HOUR)
+  }
+  const [records] = sharedBackend.execute([{ op: 'inspect', name: 'job:report' }])
+  expect((await records)?.holders).toHaveLength(6)
+  expect(await locks.inspectJob('report')).toMatchObject({
+    lastSuccess: { scheduledAt: new Date('2026-01-01T09:00Z'), attempt: 2 },
+    lastFailure: { scheduledAt: new Date('2026-01-02T05:00Z'), attempt: 1 },
+    dueAt: new Date('2026-01-01T10:00Z'),
+  })
+})
+
+test('an external trigger runs a failed job at once, however often it has failed', async () => {
+  const { locks } = createWorld()
+  const attempts: number[] = []
+  const fail = ({ attempt }: JobContext): never => {
+    attempts.push(attempt)
+    throw new Error('no paper')
+  }
+  for (let count = 0; count < 5; count += 1) await expect(runJob(locks, fail)).rejects.toThrow('paper')
+  expect(attempts).toEqual([1, 2, 3, 4, 5])
+  expect(await getStatus(locks)).toBe('ran')
+})
+
+test('a run whose function has returned counts, even if the client is closed right after', async () => {
+  const { time, locks, runtime, peer } = createWorld({ plan: () => ({ replyMs: 5 }) })
+  const run = getStatus(locks, () => void runtime.after(1, () => void locks.close()))
+  expect(await time.runUntilSettled(run)).toBe('ran')
+  expect(await getStatus(peer.locks)).toBe('done')
+})
+
+test('the function does not start unless its attempt is recorded, and that then does not count', async () => {
+  let isLosing = true
+  const { time, locks, peer } = createWorld({
+    plan: (op, { name }) =>
+      isLosing && op === 'acquire' && name === 'job:report' ? { lose: 'reply' } : undefined,
+  })
+  await runJob(peer.locks)
+  await time.advance(HOUR)
+  let hasStarted = false
+  const run = runJob(locks, () => (hasStarted = true))
+  await expect(time.runUntilSettled(run)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  isLosing = false
+  await time.advance(1000)
+  expect(hasStarted).toBe(false)
+  expect(await peer.locks.inspectJob('report')).toMatchObject({ lastFailure: undefined })
+  expect(await runJob(locks, ({ attempt }) => attempt)).toMatchObject({ value: 1 })
+})
+
+test('a reset lets the job run again for the same occurrence, and only under its own prefix', async () => {
   const { locks, createProcess } = createWorld()
   const tenant = createProcess({ prefix: 'tenant:' }).locks
   expect(await locks.resetJob('report')).toBe(false)
@@ -130,6 +189,8 @@ test.for<[how: string, message: string, run: (locks: Locks) => Promise<unknown>]
   const { time, locks, peer } = createWorld()
   await expect(time.runUntilSettled(run(locks))).rejects.toThrow(message)
   await time.advance(10_000)
+  const { lastFailure } = (await peer.locks.inspectJob('report'))!
+  expect(lastFailure).toMatchObject({ attempt: 1, error: { name: expect.stringMatching(/Error$/) } })
   expect(await getStatus(peer.locks)).toBe('ran')
 })
 
@@ -145,13 +206,15 @@ test('a run is not a success if its lock was removed without a notification', as
 })
 
 test('a run that was killed keeps others out until its lease expires', async () => {
+  const warnings = collectWarnings()
   const { time, locks, runtime, peer } = createWorld()
   void runJob(locks, hang).catch(() => {})
   await time.flush()
   runtime.kill()
   expect(await getStatus(peer.locks)).toBe('running')
   await time.advance(31_000)
-  expect(await getStatus(peer.locks)).toBe('ran')
+  expect(await runJob(peer.locks, ({ attempt }) => attempt)).toMatchObject({ value: 2 })
+  expect(warnings).toEqual([expect.stringMatching(/JOB_FAILED: .* attempt 1 .* has crashed/)])
 })
 
 test('a caller that has waited reads the record again', async () => {
@@ -192,11 +255,11 @@ test('close() waits beyond its grace period until a success is recorded', async 
 
 test('a server that renews the lease but refuses the record does not block a shutdown', async () => {
   const warnings = collectWarnings()
-  const fail = new BackendError('STORE_FULL', 'out of memory')
+  let fail: BackendError | undefined
   const { time, locks } = createWorld({
-    plan: (op, { name }) => (op === 'acquire' && name === 'job:report' ? { fail } : undefined),
+    plan: (op, { name }) => (fail && op === 'acquire' && name === 'job:report' ? { fail } : undefined),
   })
-  const run = trackOutcome(runJob(locks))
+  const run = trackOutcome(runJob(locks, () => (fail = new BackendError('STORE_FULL', 'out of memory'))))
   await time.advance(100)
   await time.runUntilSettled(locks.close())
   expect(run.value).toMatchObject({ status: 'ran' })
@@ -205,38 +268,38 @@ test('a server that renews the lease but refuses the record does not block a shu
 
 test('a lost connection does not hide why the server has refused the record', async () => {
   const warnings = collectWarnings()
-  let fail = new BackendError('NOT_REPLICATED', 'only 0 of 1 replicas')
+  let fail: BackendError | undefined
   const { time, locks } = createWorld({
-    plan: (op, { name }) => (op === 'acquire' && name === 'job:report' ? { fail } : undefined),
+    plan: (op, { name }) => (fail && op === 'acquire' && name === 'job:report' ? { fail } : undefined),
   })
-  const running = runJob(locks)
+  const running = runJob(locks, () => (fail = new BackendError('NOT_REPLICATED', 'only 0 of 1 replicas')))
   await time.advance(1000)
   fail = new BackendError('UNAVAILABLE', 'the connection was lost')
   expect(await time.runUntilSettled(running)).toMatchObject({ status: 'ran' })
   expect(warnings).toEqual([expect.stringMatching(/UNCONFIRMED: .*only 0 of 1 replicas/)])
 })
 
-test('close() before the function has started is not reported as a lost lease', async () => {
+// The lock is granted after 400 ms, and the function would start after 600 ms.
+test.for([450, 550])('close() %i ms after the call is not reported as a lost lease', async (ms) => {
   const { time, locks, peer } = createWorld({ plan: () => ({ replyMs: 100 }) })
   const run = trackOutcome(runJob(locks))
-  await time.advance(250)
+  await time.advance(ms)
   expect(await peer.locks.inspect('report')).toBeDefined()
   await time.runUntilSettled(locks.close())
   expect(run.error).toMatchObject({ code: 'CLOSED' })
+  expect(await peer.locks.inspectJob('report')).toMatchObject({ lastFailure: undefined })
 })
 
 test('a release request stops a run that hangs', async () => {
-  const warnings = collectWarnings()
   const { time, locks, peer } = createWorld()
-  const tick = trackOutcome(locks.job('report', { every: '1h' }, untilAborted).tick())
+  const run = trackOutcome(runJob(locks, untilAborted))
   await time.flush()
   expect(await time.runUntilSettled(peer.locks.requestRelease('report'))).toBe(true)
-  expect(tick).toEqual({ settled: true, value: undefined })
-  expect(warnings).toEqual([expect.stringMatching(/INTERRUPTED: .* its release was requested/)])
+  expect(run.error).toMatchObject({ code: 'RELEASE_REQUESTED' })
   expect(await getStatus(peer.locks)).toBe('ran')
 })
 
-test('after an outage at the end of a run, the job runs again only if there was a warning', async () => {
+test('after an outage at the end of a run, the success is recorded, with a warning if that is late', async () => {
   const warnings = collectWarnings()
   const outcomes = new Set<string>()
   for (let outageSeconds = 1; outageSeconds < 40; outageSeconds += 2) {
@@ -254,30 +317,31 @@ test('after an outage at the end of a run, the job runs again only if there was 
     const wasWarned = warnings.some((text) => text.includes('JOB_COMPLETION_UNCONFIRMED'))
     outcomes.add(`${await getStatus(peer.locks)}, ${wasWarned ? 'warned' : 'silent'}`)
   }
-  expect([...outcomes]).toEqual(['done, silent', 'ran, warned'])
+  expect([...outcomes]).toEqual(['done, silent', 'done, warned'])
 })
 
-test('a record that arrives after that of the next holder does not become a second one', async () => {
+test('a success that arrives after that of the next holder refutes the presumed crash', async () => {
   collectWarnings()
   let isPartitioned = false
-  const { time, locks, peer, sharedBackend } = createWorld({
+  const { time, locks, peer } = createWorld({
     plan: () => (isPartitioned ? { requestMs: 5 * MINUTE } : undefined),
   })
   await time.runUntilSettled(runJob(locks, () => (isPartitioned = true)))
   await time.advance(MINUTE)
   expect(await getStatus(peer.locks)).toBe('ran')
+  expect(await peer.locks.inspectJob('report')).toMatchObject({ lastFailure: { attempt: 1 } })
   await time.advance(10 * MINUTE)
-  const [records] = sharedBackend.execute([{ op: 'inspect', name: 'job:report' }])
-  expect((await records)?.holders).toHaveLength(1)
-  const { lastSuccess } = (await peer.locks.inspectJob('report'))!
-  expect(lastSuccess?.owner.host).toBe(peer.runtime.identity.host)
+  expect(await peer.locks.inspectJob('report')).toMatchObject({
+    lastSuccess: { attempt: 2, owner: { host: peer.runtime.identity.host } },
+    lastFailure: undefined,
+  })
 })
 
 test('an overdue run is reported once per period, by its own process and by callers', async () => {
   const warnings = collectWarnings()
   const { time, locks, peer } = createWorld()
   void runJob(locks, hang).catch(() => {})
-  const job = peer.locks.job('report', { every: '1h' }, () => {})
+  const job = peer.locks.job('report', { cron: '@hourly' }, () => {})
   await time.advance(50 * MINUTE)
   expect(await job.run()).toMatchObject({ status: 'running', isOverdue: false })
   expect(warnings).toEqual([])
@@ -293,35 +357,44 @@ test('an overdue run is reported once per period, by its own process and by call
   expect((await peer.locks.inspectJob('report'))?.currentRun?.isOverdue).toBe(true)
 })
 
-test('a success in a future period is an error until the job is reset', async () => {
-  const { locks, peer } = createWorld()
-  peer.runtime.shiftWallClock(3 * DAY)
-  await runJob(peer.locks)
-  await expect(runJob(locks)).rejects.toMatchObject({
-    code: 'CLOCK_SKEW',
-    message: expect.stringContaining('3d 0h in the future'),
-  })
-  await locks.resetJob('report')
+test.for([3 * DAY, -3 * DAY])('a clock that is %i ms ahead has no effect', async (skewMs) => {
+  const { time, locks, peer } = createWorld()
+  peer.runtime.shiftWallClock(skewMs)
+  const scheduledAt = new Date('2026-01-01T00:00Z')
+  expect(await runJob(peer.locks)).toMatchObject({ status: 'ran', scheduledAt })
+  expect(await runJob(locks)).toMatchObject({ status: 'done', finishedAt: scheduledAt })
+  await time.advance(HOUR)
   expect(await getStatus(locks)).toBe('ran')
 })
 
-test('a clock that is ahead within the period, or by less than five minutes, is tolerated', async () => {
-  const { time, locks, peer } = createWorld()
-  peer.runtime.shiftWallClock(4 * MINUTE)
+test('without a server clock, a success in the distant future does not stop the job', async () => {
+  const warnings = collectWarnings()
+  const { time, locks, createProcess } = createWorld({ wrap: withoutServerClock })
+  const wrong = createProcess({ wrap: withoutServerClock })
+  wrong.runtime.shiftWallClock(3 * DAY)
+  await runJob(wrong.locks)
+  for (let hour = 0; hour < 3; hour += 1) {
+    expect([await getStatus(locks), await getStatus(locks)]).toEqual(['ran', 'done'])
+    await time.advance(HOUR)
+  }
+  expect(warnings).toEqual([expect.stringMatching(/JOB_CLOCK_SKEW: .* is 3d 0h ahead/)])
+})
+
+test('without a server clock, a clock that is four minutes ahead repeats no occurrence', async () => {
+  collectWarnings()
+  const { time, locks, createProcess } = createWorld({ wrap: withoutServerClock })
+  const ahead = createProcess({ wrap: withoutServerClock })
+  ahead.runtime.shiftWallClock(4 * MINUTE)
   await time.advance(57 * MINUTE)
-  await runJob(peer.locks)
+  await runJob(ahead.locks)
   expect(await getStatus(locks)).toBe('done')
-  await locks.resetJob('report')
-  peer.runtime.shiftWallClock(HOUR)
-  await runJob(peer.locks, undefined, { every: '1d' })
-  expect(await getStatus(locks, undefined, { every: '1d' })).toBe('done')
 })
 
 test('a laptop that slept during a run does the job again the next day', async () => {
   const time = simulatedTime()
   const runtime = time.runtime()
   const backend = Object.assign(memoryBackend({ clocks: runtime }), { policy: LOCAL_POLICY })
-  const job = connect(backend, { runtime }).job('report', { every: '1d' }, () =>
+  const job = connect(backend, { runtime }).job('report', { cron: '@daily' }, () =>
     sleep(runtime, 1000),
   )
   const first = job.run()
@@ -350,11 +423,8 @@ test('a job is the lock of its name, and ignores the default wait', async () => 
   expect(await isFree('report')).toBe(true)
 })
 
-test('events carry the last success, also in a process that has never succeeded', async () => {
-  const events: JobEvent[] = []
-  const listener = (event: unknown): void => void events.push(event as JobEvent)
-  subscribe('holdfast:job', listener)
-  onTestFinished(() => void unsubscribe('holdfast:job', listener))
+test('events carry the last success and the due time, also in a process without a success', async () => {
+  const events = collectJobEvents()
   const { time, locks, peer } = createWorld()
   await runJob(peer.locks)
   await runJob(locks)
@@ -362,28 +432,24 @@ test('events carry the last success, also in a process that has never succeeded'
   await expect(runJob(locks, () => Promise.reject(new Error('no paper')))).rejects.toThrow(
     'no paper',
   )
-  const lastSuccessAt = new Date('2026-01-01T00:00Z')
+  const [lastSuccessAt, dueAt] = [new Date('2026-01-01T00:00Z'), new Date('2026-01-01T01:00Z')]
   expect(events).toEqual([
-    { lockName: 'report', type: 'started', lastSuccessAt: undefined },
-    { lockName: 'report', type: 'succeeded', lastSuccessAt },
-    { lockName: 'report', type: 'skipped', lastSuccessAt },
-    { lockName: 'report', type: 'started', lastSuccessAt },
+    { lockName: 'report', type: 'started', lastSuccessAt: undefined, dueAt: lastSuccessAt },
+    { lockName: 'report', type: 'succeeded', lastSuccessAt, dueAt },
+    { lockName: 'report', type: 'skipped', lastSuccessAt, dueAt },
+    { lockName: 'report', type: 'started', lastSuccessAt, dueAt },
+    { lockName: 'report', type: 'failed', lastSuccessAt, dueAt },
   ])
 })
 
 test.for<[options: object, message: string]>([
-  [{}, 'every is undefined'],
-  [{ every: '7h' }, 'cannot be aligned'],
-  [{ every: '7d' }, "or use '1w'"],
-  [{ every: '30d' }, 'cannot be aligned'],
-  [{ every: '2w' }, 'cannot be aligned'],
-  [{ every: 0 }, 'cannot be aligned'],
-  [{ every: 0.5 }, 'cannot be aligned'],
-  [{ every: Infinity }, 'cannot be aligned'],
-  [{ every: '1d', timeZone: 'Europe/Atlantis' }, "unknown time zone 'Europe/Atlantis'"],
-  [{ every: '1d', timeZone: '' }, 'unknown time zone'],
-  [{ every: '1d', timeZone: null }, 'timeZone is null'],
-  [{ every: '1h', timeZone: 'Europe/Berlin' }, "timeZone is only for '1d', '1w' and '1mo'"],
+  [{}, "cron is undefined; pass a cron expression, such as '30 2 * * 1-5'"],
+  [{ cron: '15m' }, "such as '30 2 * * 1-5'"],
+  [{ cron: '@daily', timeZone: 'Europe/Atlantis' }, "unknown time zone 'Europe/Atlantis'"],
+  [{ cron: '@daily', timeZone: null }, 'timeZone is null'],
+  [{ cron: '@daily', storeErrorMessage: 'no' }, 'pass true or false'],
+  [{ cron: '@daily', wait: 0 }, "unknown option 'wait'"],
+  [{ every: '1d' }, "unknown option 'every'"],
 ])('%j is rejected when the job is defined', ([options, message]) => {
   expect(() => createWorld().locks.job('report', options as never, () => {})).toThrow(
     expect.objectContaining({
@@ -391,4 +457,13 @@ test.for<[options: object, message: string]>([
       message: expect.stringContaining(message),
     }),
   )
+})
+
+test('an invalid name, function or wait is rejected', async () => {
+  const { locks } = createWorld()
+  expect(() => locks.job('', { cron: '@daily' }, () => {})).toThrow('a name is empty')
+  expect(() => locks.job('a', { cron: '@daily' }, 'a' as never)).toThrow('needs a function')
+  const { run } = locks.job('a', { cron: '@daily' }, () => {})
+  await expect(run({ waits: 0 } as never)).rejects.toThrow("unknown option 'waits'")
+  await expect(run({ wait: 'long' as never })).rejects.toThrow('wait')
 })

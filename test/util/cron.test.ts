@@ -1,0 +1,136 @@
+import fc from 'fast-check'
+import { expect, test } from 'vitest'
+import { createCalendar } from '../../src/util/cron.ts'
+import { SEED } from '../helpers/settings.ts'
+
+const format = (at: number): string => new Date(at).toISOString().slice(0, 16)
+
+/** Lists `count` successive occurrences, from the one at or before `from`. */
+function listOccurrences(cron: string, timeZone: string, from: string, count: number): string[] {
+  const calendar = createCalendar({ cron, timeZone })
+  const occurrences = [calendar(Date.parse(from)).start]
+  while (occurrences.length < count) occurrences.push(calendar(occurrences.at(-1)!).end)
+  return occurrences.map(format)
+}
+
+test.for<[what: string, cron: string, timeZone: string, occurrences: string[]]>([
+  ['a weekend', '30 2 * * 1-5', 'UTC', ['2026-01-02T02:30', '2026-01-05T02:30']],
+  ['a leap day', '0 0 29 2 *', 'UTC', ['2024-02-29T00:00', '2028-02-29T00:00']],
+  ['the end of a year', '@monthly', 'Asia/Kathmandu', ['2025-11-30T18:15', '2025-12-31T18:15']],
+  [
+    'a time that is skipped',
+    '30 2 * * *',
+    'Europe/Berlin',
+    ['2026-03-28T01:30', '2026-03-29T01:00', '2026-03-30T00:30'],
+  ],
+  [
+    'a time that is repeated',
+    '30 2 * * *',
+    'Europe/Berlin',
+    ['2026-10-24T00:30', '2026-10-25T00:30', '2026-10-26T01:30'],
+  ],
+  [
+    'an hour that is repeated',
+    '@hourly',
+    'Europe/Berlin',
+    ['2026-10-24T23:00', '2026-10-25T00:00', '2026-10-25T01:00', '2026-10-25T02:00'],
+  ],
+  [
+    'a midnight that is skipped',
+    '@daily',
+    'America/Santiago',
+    ['2026-09-05T04:00', '2026-09-06T04:00', '2026-09-07T03:00'],
+  ],
+])('occurrences around %s', ([, cron, timeZone, occurrences]) => {
+  const from = `${occurrences[0]}Z`
+  expect(listOccurrences(cron, timeZone, from, occurrences.length)).toEqual(occurrences)
+})
+
+test('every instant around a clock change is in one period, whichever instant is asked for', () => {
+  const changes = [
+    ['Europe/Berlin', '2026-03-29T01:00Z'],
+    ['Europe/Berlin', '2026-10-25T01:00Z'],
+    ['America/Santiago', '2026-04-05T03:00Z'],
+    ['America/Santiago', '2026-09-06T04:00Z'],
+    ['America/Havana', '2026-11-01T05:00Z'],
+    ['Australia/Lord_Howe', '2026-04-04T15:00Z'],
+    ['Australia/Lord_Howe', '2026-10-03T15:30Z'],
+  ] as const
+  const crons = ['@daily', '@hourly', '30 2 * * *', '0,30 0-3 * * *', '*/20 * * * *', '0 */6 * * *', '15 * * * * *', '30 23 * * *', '* 2 * * *']
+  const offsetMs = fc.integer({ min: -2 * 3_600_000, max: 2 * 3_600_000 })
+  const property = fc.property(
+    fc.constantFrom(...changes),
+    fc.constantFrom(...crons),
+    offsetMs,
+    ([timeZone, change], cron, ms) => {
+      const getPeriod = (at: number) => createCalendar({ cron, timeZone })(at)
+      const at = Date.parse(change) + ms
+      const period = getPeriod(at)
+      expect(at).toSatisfy(() => period.start <= at && at < period.end)
+      expect([getPeriod(period.start), getPeriod(period.end - 1)]).toEqual([period, period])
+      expect(getPeriod(period.end).start).toBe(period.end)
+    },
+  )
+  fc.assert(property, { seed: SEED, numRuns: 300 })
+})
+
+test.for<[cron: unknown, message: string]>([
+  ['', "cron is ''"],
+  ['* * *', 'cron is'],
+  ['61 * * * *', '61'],
+  ['0 0 0 1 1 * 2030', 'cron is'],
+  ['0 0 31 2 *', 'it never occurs'],
+  ['2030-01-01T00:00:00', 'it is a time'],
+  ['@reboot', 'cron is'],
+  [`${'1,'.repeat(300)}1 * * * *`, 'it is too long'],
+  [3_600_000, 'cron is 3600000'],
+])('%j is rejected, with an example that works', ([cron, message]) => {
+  const create = () => createCalendar({ cron: cron as string, timeZone: 'UTC' })
+  expect(create).toThrow(message)
+  expect(create).toThrow(/such as '30 2 \* \* 1-5'/)
+  expect(create).toThrow(expect.objectContaining({ code: 'INVALID_ARGUMENT' }))
+})
+
+test.for(['Europe/Atlantis', '', 2])('the time zone %j is rejected, with an example', (timeZone) => {
+  expect(() => createCalendar({ cron: '@daily', timeZone: timeZone as string })).toThrow(
+    "such as 'Europe/Berlin'",
+  )
+})
+
+test.for<[cron: string, timeZone: string, at: string, start: string, end: string]>([
+  ['*/15 * * * *', 'UTC', '2026-05-05T10:29:59.999Z', '2026-05-05T10:15Z', '2026-05-05T10:30Z'],
+  ['0 0 * * 1', 'America/New_York', '2026-03-08T12:00Z', '2026-03-02T05:00Z', '2026-03-09T04:00Z'],
+  ['@monthly', 'Asia/Tokyo', '2026-12-31T15:00Z', '2026-12-31T15:00Z', '2027-01-31T15:00Z'],
+  // Midnight occurs twice.
+  ['@daily', 'America/Havana', '2026-11-01T05:30Z', '2026-11-01T04:00Z', '2026-11-02T05:00Z'],
+  // The clocks go back from 00:01 to 23:01 of the previous day.
+  ['@daily', 'America/St_Johns', '2010-11-07T03:00Z', '2010-11-07T02:30Z', '2010-11-08T03:30Z'],
+  // The next day is skipped.
+  ['@daily', 'Pacific/Apia', '2011-12-29T12:00Z', '2011-12-29T10:00Z', '2011-12-30T10:00Z'],
+])('the period of %s in %s at %s', ([cron, timeZone, at, start, end]) => {
+  expect(createCalendar({ cron, timeZone })(Date.parse(at))).toEqual({
+    start: Date.parse(start),
+    end: Date.parse(end),
+  })
+})
+
+test.for([
+  'Europe/Berlin',
+  'America/Santiago',
+  'America/Nuuk',
+  'Africa/Cairo',
+  'Asia/Beirut',
+  'Australia/Lord_Howe',
+  'Pacific/Kiritimati',
+])('@daily in %s is due whenever the date changes in a leap year', (timeZone) => {
+  const calendar = createCalendar({ cron: '@daily', timeZone })
+  const dateFormat = new Intl.DateTimeFormat('en-CA', { timeZone })
+  let at = calendar(Date.UTC(2028, 0, 1)).start
+  for (let day = 0; day < 366; day += 1) {
+    const { start, end } = calendar(at)
+    expect(start).toBe(at)
+    expect(dateFormat.format(at - 1)).not.toBe(dateFormat.format(at))
+    expect(dateFormat.format(end - 1)).toBe(dateFormat.format(at))
+    at = end
+  }
+})
