@@ -29,5 +29,9 @@ export function getErrorMessage(thrown: unknown): string {
   }
   if (Array.isArray(errors) && errors.length > 0)
     return [...new Set(errors.map(getErrorMessage))].join('; ')
-  return typeof message === 'string' ? message : String(thrown)
+  if (typeof message === 'string') return message
+  // `String` throws for an object without a prototype.
+  return typeof thrown === 'object' && thrown && !('toString' in thrown)
+    ? '[object]'
+    : String(thrown)
 }

@@ -56,7 +56,17 @@ test('every instant around a clock change is in one period, whichever instant is
     ['Australia/Lord_Howe', '2026-04-04T15:00Z'],
     ['Australia/Lord_Howe', '2026-10-03T15:30Z'],
   ] as const
-  const crons = ['@daily', '@hourly', '30 2 * * *', '0,30 0-3 * * *', '*/20 * * * *', '0 */6 * * *', '15 * * * * *', '30 23 * * *', '* 2 * * *']
+  const crons = [
+    '@daily',
+    '@hourly',
+    '30 2 * * *',
+    '0,30 0-3 * * *',
+    '*/20 * * * *',
+    '0 */6 * * *',
+    '15 * * * * *',
+    '30 23 * * *',
+    '* 2 * * *',
+  ]
   const offsetMs = fc.integer({ min: -2 * 3_600_000, max: 2 * 3_600_000 })
   const property = fc.property(
     fc.constantFrom(...changes),
@@ -91,11 +101,14 @@ test.for<[cron: unknown, message: string]>([
   expect(create).toThrow(expect.objectContaining({ code: 'INVALID_ARGUMENT' }))
 })
 
-test.for(['Europe/Atlantis', '', 2])('the time zone %j is rejected, with an example', (timeZone) => {
-  expect(() => createCalendar({ cron: '@daily', timeZone: timeZone as string })).toThrow(
-    "such as 'Europe/Berlin'",
-  )
-})
+test.for(['Europe/Atlantis', '', 2])(
+  'the time zone %j is rejected, with an example',
+  (timeZone) => {
+    expect(() => createCalendar({ cron: '@daily', timeZone: timeZone as string })).toThrow(
+      "such as 'Europe/Berlin'",
+    )
+  },
+)
 
 test.for<[cron: string, timeZone: string, at: string, start: string, end: string]>([
   ['*/15 * * * *', 'UTC', '2026-05-05T10:29:59.999Z', '2026-05-05T10:15Z', '2026-05-05T10:30Z'],

@@ -40,7 +40,13 @@ export class JobClaim {
   readonly #hooks: ClaimHooks
   #hasOutcome = false
 
-  constructor(client: Client, log: JobLog, lease: LeaseHandle, attempt: Attempt, hooks: ClaimHooks) {
+  constructor(
+    client: Client,
+    log: JobLog,
+    lease: LeaseHandle,
+    attempt: Attempt,
+    hooks: ClaimHooks,
+  ) {
     this.#client = client
     this.#log = log
     this.lease = lease
@@ -108,7 +114,10 @@ export class JobClaim {
    *   keep the process alive, and gives up when the client is closed.
    * @returns Why it has given up, or `undefined` after a success.
    */
-  async #write(outcome: Outcome, limit: 'background' | (() => boolean)): Promise<string | undefined> {
+  async #write(
+    outcome: Outcome,
+    limit: 'background' | (() => boolean),
+  ): Promise<string | undefined> {
     const { dispatcher, log, shutdown, timing } = this.#client
     const { record } = outcome
     const { name } = this.lease

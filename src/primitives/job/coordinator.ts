@@ -327,7 +327,8 @@ export class JobCoordinator {
     }
     const { records, now, isServerTime } = snapshot
     // The log was lost or reset in between, and this machine's clock must not stand in.
-    if (records.length === 0) throw new UnavailableError(this.name, `"${this.name}": its log was removed`)
+    if (records.length === 0)
+      throw new UnavailableError(this.name, `"${this.name}": its log was removed`)
     const { runtime } = this.#client.timing
     this.#serverOffsetMs = isServerTime ? now - runtime.monotonicMs() : undefined
     if (!isServerTime) this.#warnOfClockSkew(snapshot)

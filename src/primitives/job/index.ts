@@ -109,7 +109,10 @@ async function runClaimed<T>(
 ): Promise<JobResult<T>> {
   const { lease, attempt } = claim
   const stopWatchingExit = lease.addInternalListener('exiting', () =>
-    client.log.warn('JOB_FAILED', `"${lease.name}" was interrupted, because the process is exiting.`),
+    client.log.warn(
+      'JOB_FAILED',
+      `"${lease.name}" was interrupted, because the process is exiting.`,
+    ),
   )
   const stopWatchingRequests = lease.on('release-requested', (requester) =>
     lease.interrupt(new ReleaseRequestedError(lease.name, requester)),

@@ -61,7 +61,11 @@ export class JobLog {
 
   parse(snapshot: QueueSnapshot | undefined): LogSnapshot {
     const now = Math.floor(snapshot?.nowMs ?? this.#client.timing.runtime.wallMs())
-    return { records: parseRecords(snapshot, now), now, isServerTime: snapshot?.nowMs !== undefined }
+    return {
+      records: parseRecords(snapshot, now),
+      now,
+      isServerTime: snapshot?.nowMs !== undefined,
+    }
   }
 
   /** @throws The error of the server, after which the record may or may not exist. */
@@ -88,12 +92,22 @@ export class JobLog {
   /** Takes back a record in the background, even if its write is still in flight. */
   retract(record: StoredRecord): void {
     const { releaser, timing, limits } = this.#client
-    const command = { op: 'release', ref: this.#getRef(record), retainMs: 0, tombstone: true } as const
+    const command = {
+      op: 'release',
+      ref: this.#getRef(record),
+      retainMs: 0,
+      tombstone: true,
+    } as const
     void releaser.release(command, addMs(timing.clock.now(), limits.waiterTtlMs))
   }
 
   async removeDurably(record: StoredRecord): Promise<void> {
-    const command = { op: 'release', ref: this.#getRef(record), retainMs: 0, durable: true } as const
+    const command = {
+      op: 'release',
+      ref: this.#getRef(record),
+      retainMs: 0,
+      durable: true,
+    } as const
     await this.#client.releaser.releaseOrThrow(command, this.#name)
   }
 

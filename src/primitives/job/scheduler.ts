@@ -6,7 +6,7 @@ import type { Client } from '../../core/client.ts'
 import { HoldfastError } from '../../errors.ts'
 import { getBackoffMs, isPermanentError, withJitter } from '../../util/backoff.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
-import { formatDuration } from '../../util/format.ts'
+import { formatElapsed } from '../../util/format.ts'
 import {
   checkFunction,
   checkOptionNames,
@@ -26,6 +26,8 @@ const RUNNING_POLL_INTERVAL_MS = 5000
  * crashed. After an outage, its process may need a request timeout and a backoff to reconnect.
  */
 const LATE_OUTCOME_MS = 10_000
+/** Keeps a backoff finite. */
+const MAX_DOUBLINGS = 60
 const OPTION_NAMES: ReadonlySet<string> = new Set(['attempts', 'backoff', 'startWithin', 'onError'])
 
 export interface RetryPolicy {
@@ -215,7 +217,7 @@ export class JobScheduler {
     if (isAttempted || missedAt === this.#missedAt || missedAt === this.#settledAt) return
     this.#missedAt = missedAt
     this.#job.emit('missed')
-    const limit = isTooLate ? `within ${formatDuration(startWithinMs)}` : 'before the next one'
+    const limit = isTooLate ? `within ${formatElapsed(startWithinMs)}` : 'before the next one'
     this.#client.log.warn(
       'JOB_MISSED',
       `"${this.#job.name}" has missed its occurrence of ${new Date(missedAt).toISOString()}: no attempt could start ${limit}. Check for downtime, an outage or a long run.`,
@@ -238,9 +240,6 @@ export class JobScheduler {
       )
   }
 }
-
-/** Keeps a backoff finite. */
-const MAX_DOUBLINGS = 60
 
 /** Returns where an error was thrown, unless it is one of holdfast's, whose message says enough. */
 function getStackFrames(error: unknown): string | undefined {

@@ -7,7 +7,16 @@ import { BackendError } from '../../../src/index.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../../core/helpers.ts'
 import { connect } from '../../../harness/connect.ts'
-import { collectJobEvents, DAY, hang, HOUR, MINUTE, sleep, untilAborted, withoutServerClock } from './helpers.ts'
+import {
+  collectJobEvents,
+  DAY,
+  hang,
+  HOUR,
+  MINUTE,
+  sleep,
+  untilAborted,
+  withoutServerClock,
+} from './helpers.ts'
 
 /** Calls the job `report` once. It is hourly by default. */
 function runJob(
@@ -120,7 +129,8 @@ test('an external trigger runs a failed job at once, however often it has failed
     attempts.push(attempt)
     throw new Error('no paper')
   }
-  for (let count = 0; count < 5; count += 1) await expect(runJob(locks, fail)).rejects.toThrow('paper')
+  for (let count = 0; count < 5; count += 1)
+    await expect(runJob(locks, fail)).rejects.toThrow('paper')
   expect(attempts).toEqual([1, 2, 3, 4, 5])
   expect(await getStatus(locks)).toBe('ran')
 })
@@ -190,7 +200,10 @@ test.for<[how: string, message: string, run: (locks: Locks) => Promise<unknown>]
   await expect(time.runUntilSettled(run(locks))).rejects.toThrow(message)
   await time.advance(10_000)
   const { lastFailure } = (await peer.locks.inspectJob('report'))!
-  expect(lastFailure).toMatchObject({ attempt: 1, error: { name: expect.stringMatching(/Error$/) } })
+  expect(lastFailure).toMatchObject({
+    attempt: 1,
+    error: { name: expect.stringMatching(/Error$/) },
+  })
   expect(await getStatus(peer.locks)).toBe('ran')
 })
 
@@ -257,9 +270,12 @@ test('a server that renews the lease but refuses the record does not block a shu
   const warnings = collectWarnings()
   let fail: BackendError | undefined
   const { time, locks } = createWorld({
-    plan: (op, { name }) => (fail && op === 'acquire' && name === 'job:report' ? { fail } : undefined),
+    plan: (op, { name }) =>
+      fail && op === 'acquire' && name === 'job:report' ? { fail } : undefined,
   })
-  const run = trackOutcome(runJob(locks, () => (fail = new BackendError('STORE_FULL', 'out of memory'))))
+  const run = trackOutcome(
+    runJob(locks, () => (fail = new BackendError('STORE_FULL', 'out of memory'))),
+  )
   await time.advance(100)
   await time.runUntilSettled(locks.close())
   expect(run.value).toMatchObject({ status: 'ran' })
@@ -270,9 +286,13 @@ test('a lost connection does not hide why the server has refused the record', as
   const warnings = collectWarnings()
   let fail: BackendError | undefined
   const { time, locks } = createWorld({
-    plan: (op, { name }) => (fail && op === 'acquire' && name === 'job:report' ? { fail } : undefined),
+    plan: (op, { name }) =>
+      fail && op === 'acquire' && name === 'job:report' ? { fail } : undefined,
   })
-  const running = runJob(locks, () => (fail = new BackendError('NOT_REPLICATED', 'only 0 of 1 replicas')))
+  const running = runJob(
+    locks,
+    () => (fail = new BackendError('NOT_REPLICATED', 'only 0 of 1 replicas')),
+  )
   await time.advance(1000)
   fail = new BackendError('UNAVAILABLE', 'the connection was lost')
   expect(await time.runUntilSettled(running)).toMatchObject({ status: 'ran' })
@@ -417,7 +437,7 @@ test('a job is the lock of its name, and ignores the default wait', async () => 
   const { locks, peer, isFree } = createWorld({ wait: '1h' })
   const lease = await peer.locks.acquire('report')
   expect(await getStatus(locks)).toBe('running')
-  expect(await locks.inspectJob('report')).toBeUndefined()
+  expect(await locks.inspectJob('report')).toMatchObject({ currentRun: undefined })
   await lease.release()
   expect(await runJob(locks, () => isFree('report'))).toMatchObject({ value: false })
   expect(await isFree('report')).toBe(true)

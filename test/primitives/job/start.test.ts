@@ -103,15 +103,20 @@ test.for([
   [4 * MINUTE, 1],
   [-4 * MINUTE, 1],
   [2000, 0],
-] as const)('without a server clock, a skew of %i ms causes %i warnings', async ([skewMs, count]) => {
-  const { deploy, until, starts, warnings } = await createCluster()
-  const process = { wrap: withoutServerClock }
-  deploy({ process })
-  deploy({ process, skewMs })
-  await until(4, '12:00')
-  expect(starts).toHaveLength(3)
-  expect(warnings).toEqual(Array(count).fill(expect.stringMatching(/JOB_CLOCK_SKEW: .*4:00 ahead/)))
-})
+] as const)(
+  'without a server clock, a skew of %i ms causes %i warnings',
+  async ([skewMs, count]) => {
+    const { deploy, until, starts, warnings } = await createCluster()
+    const process = { wrap: withoutServerClock }
+    deploy({ process })
+    deploy({ process, skewMs })
+    await until(4, '12:00')
+    expect(starts).toHaveLength(3)
+    expect(warnings).toEqual(
+      Array(count).fill(expect.stringMatching(/JOB_CLOCK_SKEW: .*4:00 ahead/)),
+    )
+  },
+)
 
 test('a failing job is retried with backoff, and then waits for its next occurrence', async () => {
   const { deployThree, until, starts, warnings, inspect } = await createCluster()
@@ -148,7 +153,10 @@ test.for<[what: string, thrown: unknown]>([
   ['a string', 'hunter2'],
   ['undefined', undefined],
   ['an object without a prototype', Object.create(null)],
-  ['an error that is its own cause', ((error) => Object.assign(error, { cause: error }))(new Error('x'))],
+  [
+    'an error that is its own cause',
+    ((error) => Object.assign(error, { cause: error }))(new Error('x')),
+  ],
 ])('a function that throws %s is retried like any other', async ([, thrown]) => {
   const { deploy, until, starts, inspect } = await createCluster()
   const onError = vi.fn<(error: unknown) => void>()
@@ -318,20 +326,23 @@ test('a run that outlasts two occurrences is followed by the latest one', async 
 test.for([
   [5 * MINUTE, ['02 02:30', '03 04:00']],
   [7 * HOUR, ['02 02:30', '03 02:30', '03 04:00']],
-] as const)('a rolling deploy of %i ms per replica changes the expression', async ([ms, wanted]) => {
-  const { deploy, deployThree, until, starts, time, inspect, warnings } = await createCluster()
-  const replicas = deployThree()
-  await until(2, '15:00')
-  for (const replica of replicas) {
-    deploy({ cron: '0 4 * * *' })
-    kill([replica])
-    await time.advance(ms)
-  }
-  await until(3, '14:00')
-  expect(starts).toEqual(wanted)
-  expect(await inspect()).toMatchObject({ schedule: '0 4 * * * (UTC)', isMissed: false })
-  expect(warnings).toEqual([])
-})
+] as const)(
+  'a rolling deploy of %i ms per replica changes the expression',
+  async ([ms, wanted]) => {
+    const { deploy, deployThree, until, starts, time, inspect, warnings } = await createCluster()
+    const replicas = deployThree()
+    await until(2, '15:00')
+    for (const replica of replicas) {
+      deploy({ cron: '0 4 * * *' })
+      kill([replica])
+      await time.advance(ms)
+    }
+    await until(3, '14:00')
+    expect(starts).toEqual(wanted)
+    expect(await inspect()).toMatchObject({ schedule: '0 4 * * * (UTC)', isMissed: false })
+    expect(warnings).toEqual([])
+  },
+)
 
 test('a return to an earlier expression runs nothing at once', async () => {
   const { deploy, until, starts } = await createCluster()

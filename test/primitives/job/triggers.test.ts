@@ -55,7 +55,9 @@ async function simulate(calls: readonly Call[], conditions: Conditions = {}): Pr
       if (fails(runIndex)) throw new Error('planned failure')
       successes.push(scheduledAt.toISOString())
     })
-    job.run({ wait }).catch((error: Error) => error.message === 'planned failure' || errors.push(error))
+    job
+      .run({ wait })
+      .catch((error: Error) => error.message === 'planned failure' || errors.push(error))
   }
   await time.advance(3 * HOUR)
   expect(errors).toEqual([])
