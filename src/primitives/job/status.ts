@@ -4,7 +4,7 @@ import { formatQueueName } from '../../core/request/options.ts'
 import type { Participant } from '../../core/request/owner-info.ts'
 import { toSafeString } from '../../core/request/owner-info.ts'
 import type { Calendar, Schedule } from '../../util/cron.ts'
-import { createCalendar } from '../../util/cron.ts'
+import { createCachedCalendar } from '../../util/cron.ts'
 import { checkName } from '../../util/validate.ts'
 import type { LockClientDependencies } from '../lockable.ts'
 import type { LogSnapshot } from './log.ts'
@@ -152,7 +152,7 @@ const EMPTY_STATUS = {
 /** A record with a schedule that this version cannot read must not break a listing. */
 function tryCreateCalendar(schedule: Schedule): Calendar | undefined {
   try {
-    return createCalendar(schedule)
+    return createCachedCalendar(schedule)
   } catch {
     return undefined
   }
