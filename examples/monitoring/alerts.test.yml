@@ -76,23 +76,96 @@ tests:
       - eval_time: 190m
         alertname: JobOverdue
         exp_alerts: []
-  - name: a job whose process is gone alerts, and one with a stale replica does not
+  - name: a weekday job is quiet from Friday to Monday, even with a stale replica, and alerts if its process is gone by then
     interval: 1h
     input_series:
-      - series: 'holdfast_job_last_success_timestamp_seconds{job_name="report",instance="a"}'
-        values: '60x3'
-      - series: 'holdfast_job_last_success_timestamp_seconds{job_name="healthy",instance="a"}'
-        values: '60x30'
-      - series: 'holdfast_job_last_success_timestamp_seconds{job_name="healthy",instance="b"}'
-        values: '60x23 86400x6'
+      - series: 'holdfast_job_due_timestamp_seconds{job_name="healthy",instance="a"}'
+        values: '0x80'
+      - series: 'holdfast_job_due_timestamp_seconds{job_name="healthy",instance="b"}'
+        values: '259200x71 345600x8'
+      - series: 'holdfast_job_due_timestamp_seconds{job_name="report",instance="a"}'
+        values: '259200x3'
     alert_rule_test:
-      - eval_time: 25h
+      - eval_time: 50h
         alertname: JobNotSucceeding
         exp_alerts: []
-      - eval_time: 28h
+      - eval_time: 72h10m
+        alertname: JobNotSucceeding
+        exp_alerts: []
+      - eval_time: 72h20m
         alertname: JobNotSucceeding
         exp_alerts:
           - exp_labels: { severity: warning, job_name: report }
             exp_annotations:
-              summary: 'report has not succeeded for more than a day'
-              description: 'Its runs fail or hang, or its scheduler has stopped. holdfast show NAME prints its last success.'
+              summary: 'report is due, and has not succeeded'
+              description: 'Its runs fail or hang, or no replica starts it. holdfast show NAME prints its last success and failure.'
+  - name: a run may take three hours, but not more than a day
+    interval: 1m
+    input_series:
+      - series: 'holdfast_job_due_timestamp_seconds{job_name="backup",instance="a"}'
+        values: '0x180 86400x1259 172800x100'
+      - series: 'holdfast_job_running{job_name="backup",instance="a"}'
+        values: '1x180 0x1360'
+      - series: 'holdfast_job_running{job_name="backup",instance="b"}'
+        values: '0x1540'
+      - series: 'holdfast_job_due_timestamp_seconds{job_name="hung",instance="a"}'
+        values: '0x1540'
+      - series: 'holdfast_job_running{job_name="hung",instance="a"}'
+        values: '1x1540'
+    alert_rule_test:
+      - eval_time: 3h
+        alertname: JobNotSucceeding
+        exp_alerts: []
+      - eval_time: 4h
+        alertname: JobNotSucceeding
+        exp_alerts: []
+      - eval_time: 25h
+        alertname: JobNotSucceeding
+        exp_alerts:
+          - exp_labels: { severity: warning, job_name: hung }
+            exp_annotations:
+              summary: 'hung is due, and has not succeeded'
+              description: 'Its runs fail or hang, or no replica starts it. holdfast show NAME prints its last success and failure.'
+  - name: a job that runs every minute is quiet, although each scrape finds it due
+    interval: 1m
+    input_series:
+      - series: 'holdfast_job_due_timestamp_seconds{job_name="poll",instance="a"}'
+        values: '-30+60x60'
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: JobNotSucceeding
+        exp_alerts: []
+  - name: a job that keeps running and failing alerts, in a new process too, and one whose retry succeeds does not
+    interval: 1m
+    input_series:
+      - series: 'holdfast_job_due_timestamp_seconds{job_name="sync",instance="a"}'
+        values: '0x60'
+      - series: 'holdfast_job_running{job_name="sync",instance="a"}'
+        values: '1x60'
+      - series: 'holdfast_job_failures_total{job_name="sync",instance="a"}'
+        values: '0+1x60'
+      - series: 'holdfast_job_due_timestamp_seconds{job_name="report",instance="b"}'
+        values: '_x10 0x50'
+      - series: 'holdfast_job_running{job_name="report",instance="b"}'
+        values: '_x10 1x50'
+      - series: 'holdfast_job_failures_total{job_name="report",instance="b"}'
+        values: '_x10 1x50'
+      - series: 'holdfast_job_due_timestamp_seconds{job_name="retried",instance="a"}'
+        values: '0x3 86400x56'
+      - series: 'holdfast_job_failures_total{job_name="retried",instance="a"}'
+        values: '0 1x59'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: JobFailing
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: JobFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, job_name: sync }
+            exp_annotations:
+              summary: 'sync has failed, and has not succeeded since'
+              description: 'holdfast show NAME prints the error and the process, whose log has the details.'
+          - exp_labels: { severity: warning, job_name: report }
+            exp_annotations:
+              summary: 'report has failed, and has not succeeded since'
+              description: 'holdfast show NAME prints the error and the process, whose log has the details.'

@@ -25,13 +25,23 @@ groups:
         annotations:
           summary: 'A run of {{ $labels.job_name }} is overdue'
           description: 'No other run can start until it ends. holdfast show NAME prints its process, and the command that stops it.'
+      # The seconds since a job became due: negative from a success until the next occurrence, whatever its schedule.
+      # max takes the replica that knows the latest success. last_over_time remembers a process that is gone for a week.
+      - record: job_name:due_for_seconds:min
+        expr: time() - max by (job_name) (last_over_time(holdfast_job_due_timestamp_seconds[7d]))
       - alert: JobNotSucceeding
-        # For daily jobs. Copy the rule for each period, with a job_name selector and a threshold above that period.
-        # max takes the replica that knows the latest success. max_over_time keeps the value after a restart, until the job's next call.
-        expr: time() - max by (job_name) (max_over_time(holdfast_job_last_success_timestamp_seconds[7d])) > 26 * 3600
-        # The value is 0 during the first run of a new job.
-        for: 1h
+        # A run in progress gets a day. The threshold covers the scrape interval, and for covers the backoff between attempts.
+        expr: (job_name:due_for_seconds:min > 5 * 60 unless sum by (job_name) (holdfast_job_running) > 0) or job_name:due_for_seconds:min > 24 * 3600
+        for: 10m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $labels.job_name }} has not succeeded for more than a day'
-          description: 'Its runs fail or hang, or its scheduler has stopped. holdfast show NAME prints its last success.'
+          summary: '{{ $labels.job_name }} is due, and has not succeeded'
+          description: 'Its runs fail or hang, or no replica starts it. holdfast show NAME prints its last success and failure.'
+      - alert: JobFailing
+        # Covers a job that keeps running and failing, but not one whose retry succeeds within 15 minutes of its occurrence.
+        # The second part covers a new process, whose series starts at 1 and so has no increase.
+        expr: (sum by (job_name) (increase(holdfast_job_failures_total[1h])) > 0 or sum by (job_name) (holdfast_job_failures_total unless holdfast_job_failures_total offset 1h) > 0) and job_name:due_for_seconds:min > 15 * 60
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.job_name }} has failed, and has not succeeded since'
+          description: 'holdfast show NAME prints the error and the process, whose log has the details.'

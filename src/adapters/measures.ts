@@ -176,7 +176,10 @@ export function startRecordingMetrics(
       if (waiting.delete(call)) meters.waiting(-1, getLabels(call))
     },
   }
-  const allListeners = { ...listeners, 'holdfast:job': (event: JobEvent) => jobs.handleEvent(event) }
+  const allListeners = {
+    ...listeners,
+    'holdfast:job': (event: JobEvent) => jobs.handleEvent(event),
+  }
   const all = Object.entries(allListeners) as [string, (event: unknown) => void][]
   for (const [channel, listener] of all) subscribe(channel, listener)
   acquireTracingChannel.subscribe(acquisitionTracer as never)

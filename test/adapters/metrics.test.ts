@@ -120,44 +120,81 @@ test('OpenTelemetry has the same numbers, in seconds', async () => {
 })
 
 /**
- * `report:a` succeeds and is reset, `report:b` succeeds an hour later, and the first run of `sync`
- * hangs for a period.
+ * `report:a` succeeds, is reset and fails. `report:b` succeeds an hour later. The first run of
+ * `sync` hangs for that hour.
  *
- * @returns The Unix times of the two successes, in seconds.
+ * @returns In Unix seconds: the two successes, and the start of the day.
  */
-async function runJobs(): Promise<readonly [number, number]> {
+async function runJobs(): Promise<readonly [number, number, number]> {
   const time = simulatedTime()
   const runtime = time.runtime()
   const locks = connect(memoryBackend({ clocks: time.runtime() }), { runtime })
   const succeed = async (name: string): Promise<number> => {
-    await time.runUntilSettled(locks.job(name, { every: '1d' }, () => {}).run())
+    await time.runUntilSettled(locks.job(name, { cron: '@daily' }, () => {}).run())
     return (await locks.inspectJob(name))!.lastSuccess!.finishedAt.getTime() / 1000
   }
   const first = await succeed('report:a')
   await locks.resetJob('report:a')
   await expect(
-    locks.job('report:a', { every: '1d' }, () => expect.fail('no data')).run(),
+    locks.job('report:a', { cron: '@daily' }, () => expect.fail('no data')).run(),
   ).rejects.toThrow('no data')
-  void locks.job('sync', { every: '1h' }, () => new Promise(() => {})).run()
+  void locks.job('sync', { cron: '@hourly' }, () => new Promise(() => {})).run()
   await time.advance(3_600_000)
-  return [first, await succeed('report:b')]
+  return [first, await succeed('report:b'), first - (first % 86_400)]
 }
 
-test('Prometheus has the last success of each job, which never goes back, and its overdue reports', async () => {
+/** Returns the values of the metric `holdfast_job_NAME` by job. */
+async function readJobMetric(register: Registry, name: string): Promise<object> {
+  const { values } = await register.getSingleMetric(`holdfast_job_${name}`)!.get()
+  return Object.fromEntries(values.map(({ labels, value }) => [String(labels['job_name']), value]))
+}
+
+test('Prometheus has the state of each job, and its last success never goes back', async () => {
   const register = new Registry()
   onTestFinished(prometheus({ register }))
-  const [first, second] = await runJobs()
-  expect((await register.metrics()).match(/^holdfast_job_.*/gm)).toEqual([
-    `holdfast_job_last_success_timestamp_seconds{job_name="report:a"} ${first}`,
-    'holdfast_job_last_success_timestamp_seconds{job_name="sync"} 0',
-    `holdfast_job_last_success_timestamp_seconds{job_name="report:b"} ${second}`,
-    'holdfast_job_overdue_reports_total{job_name="report:a"} 0',
-    'holdfast_job_overdue_reports_total{job_name="sync"} 1',
-    'holdfast_job_overdue_reports_total{job_name="report:b"} 0',
-  ])
+  const [first, second, today] = await runJobs()
+  const read = (name: string): Promise<object> => readJobMetric(register, name)
+  const zeros = { 'report:a': 0, 'report:b': 0, sync: 0 }
+  expect(await read('last_success_timestamp_seconds')).toEqual({
+    'report:a': first,
+    'report:b': second,
+    sync: 0,
+  })
+  expect(await read('due_timestamp_seconds')).toMatchObject({
+    'report:a': today,
+    'report:b': today + 86_400,
+  })
+  expect(await read('running')).toEqual({ ...zeros, sync: 1 })
+  expect(await read('failures_total')).toEqual({ ...zeros, 'report:a': 1 })
+  expect(await read('miss_reports_total')).toEqual(zeros)
+  expect(await read('overdue_reports_total')).toEqual({ ...zeros, sync: 1 })
 })
 
-test('OpenTelemetry has the same metrics of jobs, and repeats the last success at each export', async () => {
+test('a started job has its metrics before its first run, and counts a miss after downtime', async () => {
+  const register = new Registry()
+  onTestFinished(prometheus({ register }))
+  const read = (name: string): Promise<object> => readJobMetric(register, name)
+  const time = simulatedTime()
+  const locks = connect(memoryBackend({ clocks: time.runtime() }), {
+    runtime: time.runtime(),
+    logger: { warn: () => {}, debug: () => {} },
+  })
+  const job = locks.job('sync', { cron: '@hourly' }, () => {}).start()
+  await time.advance(1000)
+  expect(await read('failures_total')).toEqual({ sync: 0 })
+  expect(await read('miss_reports_total')).toEqual({ sync: 0 })
+  expect(await read('due_timestamp_seconds')).toEqual({
+    sync: (await locks.inspectJob('sync'))!.nextAt!.getTime() / 1000,
+  })
+  await time.runUntilSettled(job.stop())
+  await time.advance(3 * 3_600_000)
+  job.start()
+  await time.advance(1000)
+  expect(await read('miss_reports_total')).toEqual({ sync: 1 })
+  await time.runUntilSettled(job.stop())
+})
+
+test('OpenTelemetry has the same metrics of jobs, and repeats the timestamps at each export', async () => {
   const exporter = new InMemoryMetricExporter(AggregationTemporality.DELTA)
   const reader = new PeriodicExportingMetricReader({ exporter, exportIntervalMillis: 3_600_000 })
   metrics.setGlobalMeterProvider(new MeterProvider({ readers: [reader] }))
@@ -167,23 +204,36 @@ test('OpenTelemetry has the same metrics of jobs, and repeats the last success a
     metrics.disable()
     await reader.shutdown()
   })
-  const collect = async (name: string): Promise<object> => {
+  /** Returns the values by metric and job. */
+  const collect = async (): Promise<Record<string, object>> => {
     const { scopeMetrics } = (await reader.collect()).resourceMetrics
-    const metric = scopeMetrics[0]?.metrics.find(({ descriptor }) => descriptor.name === name)
-    const points = metric?.dataPoints ?? []
     return Object.fromEntries(
-      points.map(({ attributes, value }) => [String(attributes['holdfast.job.name']), value]),
+      (scopeMetrics[0]?.metrics ?? []).map(({ descriptor, dataPoints }) => [
+        descriptor.name,
+        Object.fromEntries(
+          dataPoints.map(({ attributes, value }) => [
+            String(attributes['holdfast.job.name']),
+            value,
+          ]),
+        ),
+      ]),
     )
   }
-  const [first, second] = await runJobs()
-  expect(await collect('holdfast.job.overdue_reports')).toMatchObject({ 'report:a': 0, sync: 1 })
-  expect(await collect('holdfast.job.last_success.timestamp')).toEqual({
-    'report:a': first,
-    'report:b': second,
-    sync: 0,
+  const [first, second, today] = await runJobs()
+  const timestamps = {
+    'holdfast.job.last_success.timestamp': { 'report:a': first, 'report:b': second, sync: 0 },
+    'holdfast.job.due.timestamp': { 'report:a': today, 'report:b': today + 86_400 },
+  }
+  expect(await collect()).toMatchObject({
+    ...timestamps,
+    'holdfast.job.running': { 'report:a': 0, sync: 1 },
+    'holdfast.job.failures': { 'report:a': 1, sync: 0 },
+    'holdfast.job.miss_reports': { sync: 0 },
+    'holdfast.job.overdue_reports': { 'report:a': 0, sync: 1 },
   })
+  expect(await collect()).toMatchObject(timestamps)
   stop()
-  expect(await collect('holdfast.job.last_success.timestamp')).toEqual({})
+  expect(await collect()).toEqual({})
 })
 
 test('jobs beyond the first thousand share a counter, and have no last success', async () => {

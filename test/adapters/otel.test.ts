@@ -133,7 +133,7 @@ test('a multi-lock has one pair of spans, which a caller of any of its names lin
 test('the work of a job is a child of its hold span, and that of a campaign is not', async () => {
   const spans = recordSpans()
   const { time, locks } = createWorld()
-  const job = locks.job('report', { every: '1d' }, () => inSpan('job', () => {}))
+  const job = locks.job('report', { cron: '@daily' }, () => inSpan('job', () => {}))
   await time.runUntilSettled(job.run())
   const candidate = locks
     .election('leader')
