@@ -1,6 +1,13 @@
 /** Detects problems with locks and jobs, and describes them as alerts, most severe first. */
 import { formatCount, formatDuration, formatElapsed } from '../util/format.ts'
-import type { Alert, JobRow, LockDisplayState, WatchedLock, PastHold, PageParticipant } from './api-types.ts'
+import type {
+  Alert,
+  JobRow,
+  LockDisplayState,
+  WatchedLock,
+  PastHold,
+  PageParticipant,
+} from './api-types.ts'
 import { isStuck } from './api-types.ts'
 import { getHoldingProcess } from './lock.ts'
 

@@ -52,7 +52,8 @@ export class DemoWorkload {
       this.createClient('db-1', 912, 'pg_basebackup'),
       this.createClient('cron-1', 5210, 'nightly'),
     ]
-    await cron.locks.job('report/daily', { every: '1d' }, () => sleep(2000)).run()
+    const weekdays = { cron: '30 2 * * 1-5', timeZone: 'Europe/Berlin' }
+    await cron.locks.job('report/daily', weekdays, () => sleep(2000)).run()
     await hold(db, 'snapshot')
     void cron.locks
       .run('backup/main', () => cron.locks.run('snapshot', { wait: '10m' }, () => {}))

@@ -13,6 +13,7 @@ import { LockPoller } from '../../src/ui/poller.ts'
 import type { TimelineBar, LockRow, DashboardSnapshot } from '../../src/ui/api-types.ts'
 import { History } from '../../src/ui/history.ts'
 import { ui } from '../../src/ui/index.ts'
+import { DAY_MS } from '../../src/util/time-units.ts'
 
 /** A server whose listing takes `listMs`. It can be unavailable, and lose its data. */
 function setUp(listMs = 0) {
@@ -517,19 +518,27 @@ test('a job stays visible with its last success, which is listed rarely', async 
   await pollFor(1)
   let finish = (): void => {}
   const running = locks
-    .job('report', { every: '1mo' }, () => new Promise<void>((resolve) => (finish = resolve)))
+    .job('report', { cron: '@monthly' }, () => new Promise<void>((resolve) => (finish = resolve)))
     .run()
   const owner = expect.stringContaining('cron-1') as string
   expect((await pollFor(3)).jobs).toEqual([
     {
       key: 'lock report',
       name: 'report',
-      run: expect.objectContaining({ owner, isOverdue: false }),
+      state: 'running',
+      run: expect.objectContaining({ owner }),
     },
   ])
   finish()
-  const { period } = await time.runUntilSettled(running)
-  const done = { name: 'report', lastSuccess: { owner, dueAt: period.end.getTime() } }
+  await time.runUntilSettled(running)
+  const { nextAt } = (await time.runUntilSettled(locks.inspectJob('report')))!
+  const done = {
+    name: 'report',
+    state: 'idle',
+    schedule: '@monthly (UTC)',
+    nextAt: nextAt!.getTime(),
+    lastSuccess: { owner },
+  }
   // The end of a run is followed by a read of that job, without a listing.
   expect((await pollFor(2)).jobs).toMatchObject([done])
   expect(counts.jobLists).toBe(1)
@@ -545,17 +554,89 @@ test('a job stays visible with its last success, which is listed rarely', async 
 test('an overdue run is an alert and one incident, and sorts before other jobs', async () => {
   const { time, createProcess, pollFor } = setUp()
   const { locks } = createProcess({ host: 'cron-1' })
-  await time.runUntilSettled(locks.job('backup', { every: '1m' }, () => {}).run())
-  void locks.job('sync', { every: '1m' }, () => new Promise(() => {})).run()
+  await time.runUntilSettled(locks.job('backup', { cron: '@monthly' }, () => {}).run())
+  void locks.job('sync', { cron: '* * * * *' }, () => new Promise(() => {})).run()
   expect((await pollFor(50)).title).toMatch(/^No problems/)
   const snapshot = await pollFor(30)
   expect(snapshot).toMatchObject({
     title: 'sync is overdue',
     stuckLockCount: 1,
     alerts: [{ state: 'overdue', details: expect.stringContaining('cron-1') as string }],
-    jobs: [{ name: 'sync', run: { isOverdue: true } }, { name: 'backup' }],
+    jobs: [{ name: 'sync', state: 'overdue' }, { name: 'backup' }],
   })
   expect(getIncidentTags(snapshot)).toEqual(['overdue'])
+})
+
+test('a failing and a missed job reach the headline and sort first, until they succeed', async () => {
+  const { time, createProcess, pollFor } = setUp()
+  const { locks } = createProcess({ host: 'cron-1' })
+  const succeed = (name: string, cron: string) =>
+    time.runUntilSettled(locks.job(name, { cron }, () => {}).run())
+  await succeed('sync', '@hourly')
+  await time.advance(3_600_000 + 120_000)
+  await succeed('backup', '@daily')
+  const error = Object.assign(new TypeError('a secret'), { code: 'ECONNREFUSED' })
+  const report = locks.job('report', { cron: '@monthly' }, () => Promise.reject(error))
+  await expect(time.runUntilSettled(report.run())).rejects.toBe(error)
+  const snapshot = await pollFor(1)
+  expect(snapshot).toMatchObject({
+    title: 'sync has missed a run, and report is failing',
+    alerts: [
+      { state: 'missed', search: 'sync' },
+      { state: 'failing', details: expect.stringMatching(/^Attempt 1 .* on cron-1 /) as string },
+    ],
+    jobs: [
+      { name: 'sync', state: 'missed' },
+      { name: 'report', state: 'failing', lastFailure: { reason: 'TypeError ECONNREFUSED' } },
+      { name: 'backup', state: 'idle' },
+    ],
+  })
+  expect((await pollFor(1, { text: 'backup' })).title).toBe(snapshot.title)
+  await succeed('sync', '@hourly')
+  await succeed('report', '@monthly')
+  const recovered = await pollFor(12, { text: 'report' })
+  expect(recovered).toMatchObject({
+    title: 'Nothing is locked',
+    jobs: [{ state: 'idle', lastSuccess: { attempt: 2 }, lastFailure: { attempt: 1 } }],
+  })
+})
+
+test('a healthy weekday job is no problem on Sunday, and is missed on Monday', async () => {
+  const { time, peer, pollFor } = setUp()
+  const friday = Date.parse('2026-01-02T03:00Z')
+  await time.advance(friday - time.runtime().wallMs())
+  await time.runUntilSettled(peer.job('report', { cron: '30 2 * * 1-5' }, () => {}).run())
+  await time.advance(2.5 * DAY_MS)
+  expect(await pollFor(1)).toMatchObject({
+    title: 'Nothing is locked',
+    jobs: [{ state: 'idle', nextAt: friday + 3 * DAY_MS - 1_800_000 }],
+  })
+  await time.advance(DAY_MS / 2)
+  expect((await pollFor(2)).title).toBe('report has missed a run')
+})
+
+test('many failing jobs share one alert, whose search finds them', async () => {
+  const { time, peer, pollFor } = setUp()
+  for (const name of 'abcdefgh') {
+    const job = peer.job(name, { cron: '@monthly' }, () => name === 'h' || expect.fail())
+    await time.runUntilSettled(Promise.allSettled([job.run()]))
+  }
+  const { title, alerts } = await pollFor(1)
+  expect(title).toBe('7 jobs are failing')
+  expect(alerts).toMatchObject([{ details: 'a, b, c, d, e and others.' }])
+  expect((await pollFor(1, { text: alerts[0]!.search! })).matchingJobCount).toBe(7)
+})
+
+test('the page says when the server has more jobs than it reads', async () => {
+  const { time, peer, pollFor } = setUp()
+  const runs = Array.from({ length: 1001 }, (_, tenant) =>
+    peer.job(`sync:${tenant}`, { cron: '@monthly' }, () => {}).run(),
+  )
+  await time.runUntilSettled(Promise.all(runs))
+  expect(await pollFor(1)).toMatchObject({
+    matchingJobCount: 1000,
+    jobWarning: 'This page reads only 1,000 jobs. The others may have problems.',
+  })
 })
 
 const JOB = { open: 'lock job' }

@@ -44,7 +44,7 @@ function LastSuccess({ lastSuccess }: JobRow): JSX.Element {
   return (
     <div>
       <p title={formatDate(finishedAt)}>succeeded {formatAge(finishedAt)}</p>
-      <small title={owner}>
+      <small>
         took {formatElapsed(finishedAt - startedAt)} on <bdi>{owner}</bdi>
       </small>
     </div>
@@ -74,7 +74,7 @@ function JobList({ jobs }: Pick<DashboardSnapshot, 'jobs'>): JSX.Element {
         return (
           <li key={key}>
             <div>
-              <p title={name}>
+              <p>
                 <StateIcon state={state} />{' '}
                 {run ? (
                   <LockLink lockKey={key}>
@@ -84,9 +84,7 @@ function JobList({ jobs }: Pick<DashboardSnapshot, 'jobs'>): JSX.Element {
                   <LockName text={name} />
                 )}
               </p>
-              <small class="schedule" title={schedule}>
-                {schedule}
-              </small>
+              <small class="schedule">{schedule}</small>
             </div>
             <State {...job} />
             <LastSuccess {...job} />
@@ -98,7 +96,11 @@ function JobList({ jobs }: Pick<DashboardSnapshot, 'jobs'>): JSX.Element {
   )
 }
 
-export function Jobs({ jobs, matchingJobCount, jobWarning }: DashboardSnapshot): JSX.Element | null {
+export function Jobs({
+  jobs,
+  matchingJobCount,
+  jobWarning,
+}: DashboardSnapshot): JSX.Element | null {
   if (jobs.length === 0 && jobWarning === undefined) return null
   const rest = jobs.slice(COLLAPSED_JOB_COUNT)
   return (

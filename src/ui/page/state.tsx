@@ -96,7 +96,8 @@ export function LockLink({ lockKey, search, ...rest }: LinkProps): JSX.Element {
   // `lock* order:`. The key `lock order:*` would be ambiguous: `order:*` is a valid lock name.
   const isFold = /^\w+\* /.test(lockKey)
   const text = isFold ? parseLockName(lockKey) : search
-  const changes = text === undefined ? { open: getParam('open') === lockKey ? '' : lockKey } : { text }
+  const changes =
+    text === undefined ? { open: getParam('open') === lockKey ? '' : lockKey } : { text }
   return (
     <a
       {...rest}
