@@ -1,17 +1,17 @@
 /**
- * For several machines that share the Redis server `redis://my-redis`. A scheduler starts this
- * program on each of them every ten minutes, and the job succeeds once per calendar day. If a run
- * fails, the next call runs the job again.
+ * A job with an external trigger, for several machines that share the Redis server
+ * `redis://my-redis`. The crontab of each machine starts this program at 03:00, and one of them runs
+ * the job. A later start retries it if it has failed.
  *
- * Replace the URL with that of your server, and run this from the crontab of each machine.
+ * A process that keeps running needs no crontab: it calls `report.start()` instead of `run()`.
  */
 import { connect } from 'holdfast'
 
 const locks = connect('redis://my-redis', { handleSignals: true })
 
-const schedule = { every: '1d', timeZone: 'Europe/Berlin' } as const
-const report = locks.job('daily-report', schedule, async ({ period, signal }) => {
-  console.log(`this replica runs the job for ${period.start.toISOString()}`)
+const schedule = { cron: '0 3 * * *', timeZone: 'Europe/Berlin' }
+const report = locks.job('daily-report', schedule, async ({ scheduledAt, signal }) => {
+  console.log(`this replica runs the job for ${scheduledAt.toISOString()}`)
   await makeReport(signal)
 })
 

@@ -8,7 +8,7 @@ import { logger } from './telemetry.ts'
 interface Tables {
   orders: { id: string; item_count: number }
   items: { order_id: string; id: string; status: 'new' | 'queued' | 'reserved' }
-  reports: { period_start: Date; order_count: number }
+  reports: { scheduled_at: Date; order_count: number }
 }
 
 const pool = new Pool({ connectionString: process.env['DATABASE_URL'] })
@@ -41,6 +41,6 @@ export async function migrate(): Promise<void> {
     CREATE TABLE IF NOT EXISTS items (
       order_id text, id text, status text NOT NULL, PRIMARY KEY (order_id, id)
     );
-    CREATE TABLE IF NOT EXISTS reports (period_start timestamptz PRIMARY KEY, order_count int)
+    CREATE TABLE IF NOT EXISTS reports (scheduled_at timestamptz PRIMARY KEY, order_count int)
   `.execute(db)
 }

@@ -19,7 +19,6 @@ const HTTP_STATUSES: Record<HoldfastErrorCode, number> = {
   STALE_FENCING_TOKEN: 504,
   // A bug or a misconfiguration. A retry does not help.
   CAPACITY_MISMATCH: 500,
-  CLOCK_SKEW: 500,
   INCOMPATIBLE_VERSION: 500,
   INVALID_CONFIG: 500,
   PERMISSION_DENIED: 500,

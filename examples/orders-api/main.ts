@@ -36,10 +36,8 @@ const worker = new Worker<ItemKey>('items', (job) => reserveItem(job.data), { co
 queue.on('error', logError)
 worker.on('error', logError).on('failed', (_job, error) => logError(error))
 
-const report = locks.job('report', { every: '1d', maxHold: '10m' }, writeReport)
-const runReport = (): void => void report.tick().catch(logError)
-const reportTimer = setInterval(runReport, 600_000)
-runReport()
+const report = locks.job('report', { cron: '@daily', maxHold: '10m' }, writeReport)
+report.start({ onError: logError })
 
 const candidate = locks.election('relay').campaign({
   async onStartedLeading({ signal }) {
@@ -64,11 +62,10 @@ await sleep(Number(SHUTDOWN_DELAY_MS))
 
 // 1. Stop intake.
 server.close()
-clearInterval(reportTimer)
 const drained = Promise.allSettled([
   once(server, 'close'),
   worker.close(),
-  report.waitUntilIdle(),
+  report.stop(),
   candidate.stop(),
 ])
 // 2. Drain.

@@ -66,12 +66,12 @@ export async function relayNewItems(enqueue: (item: ItemKey) => Promise<unknown>
   }
 }
 
-/** The scheduled job. The period is its idempotency key. */
-export async function writeReport({ period }: JobContext): Promise<void> {
+/** The scheduled job. The occurrence is its idempotency key. */
+export async function writeReport({ scheduledAt }: JobContext): Promise<void> {
   const orderCount = db.selectFrom('orders').select(({ fn }) => fn.countAll<number>().as('count'))
   await db
     .insertInto('reports')
-    .values({ period_start: period.start, order_count: orderCount })
+    .values({ scheduled_at: scheduledAt, order_count: orderCount })
     .onConflict((conflict) => conflict.doNothing())
     .execute()
 }

@@ -72,7 +72,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     title: 'Job types',
     summary: 'job options, results and status',
     guide: 'scheduled-jobs.md',
-    symbols: ['Job', 'JobOptions', 'JobContext', 'JobResult', 'Job*', 'Period*'],
+    symbols: ['Job', 'JobOptions', 'JobStartOptions', 'JobContext', 'JobResult', 'Job*'],
   },
   {
     name: 'inspection',

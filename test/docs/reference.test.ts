@@ -63,12 +63,15 @@ describe('the API reference', () => {
   })
 
   const memory = connect('memory:')
+  const job = memory.job('a', { cron: '@daily' }, () => {})
   test.each<[string, string, (options: object) => unknown]>([
     ['connect', 'ConnectOptions', (options) => connect('memory:', options)],
     ['locks', 'AcquireOptions', (options) => memory.acquire('a', options)],
     ['locks', 'SemaphoreOptions', (options) => memory.semaphore('a', 1).acquire(options)],
     ['elections', 'CampaignOptions', (options) => memory.election('a').campaign(options)],
-    ['jobs', 'JobOptions', (options) => memory.job('a', { every: 1, ...options }, () => {})],
+    ['jobs', 'JobOptions', (options) => memory.job('a', { cron: '@daily', ...options }, () => {})],
+    ['jobs', 'JobStartOptions', (options) => job.start(options)],
+    ['jobs', 'JobRunOptions', (options) => job.run(options)],
   ])('%s.md has every option that a call accepts as %s', async (page, type, call) => {
     const section = readSection(getApiPage(page), `interface ${type}`)
     const documented = findAll(section, /(?:^### \w+\.|\[`)([a-z]\w*)/gm)

@@ -36,6 +36,8 @@ const SEARCHES = {
   'split brain': 'guarantees',
   singleton: 'leader-election',
   cron: 'scheduled-jobs',
+  CronJob: 'scheduled-jobs',
+  ShedLock: 'comparison',
   'leader election': 'leader-election',
   'unit test': 'testing',
   serverless: 'frameworks',

@@ -57,6 +57,7 @@ const HIDDEN_DECLARATIONS: Record<string, string> = {
   count: `const count = (options: { signal: AbortSignal }): Promise<number> => new Promise((done) => setTimeout(done, 10, Number(options.signal.aborted)))`,
   download: `const download = async (): Promise<string> => 'the prices'`,
   save: `const save = async (_what: unknown, _how?: { fencingToken?: bigint; fencingTokens?: bigint[]; signal?: AbortSignal }): Promise<void> => new Promise((done) => setTimeout(done, 1))`,
+  writeReport: `const writeReport = async (_at: Date, _how: { signal: AbortSignal }): Promise<void> => {}`,
   lead: `const lead = async (term: { signal: AbortSignal }): Promise<void> => { if (!term.signal.aborted) await new Promise((done) => setTimeout(done, 200)) }`,
   myBackend: MY_BACKEND,
 }

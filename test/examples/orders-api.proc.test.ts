@@ -2,6 +2,7 @@
 import { spawn } from 'node:child_process'
 import { Pool } from 'pg'
 import { expect, onTestFinished, test } from 'vitest'
+import { connect } from '../../src/index.ts'
 import { until } from '../cli/helpers/until.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
@@ -9,6 +10,7 @@ import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { Program } from '../recipes/helpers/host.ts'
 import { type Reply, send } from '../recipes/helpers/load.ts'
+import { makeReportDue } from '../recipes/helpers/nightly-job.ts'
 import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
 const isPostgresMissing = DatabaseServer.isMissing(POSTGRES)
@@ -56,6 +58,9 @@ test.skipIf(isPostgresMissing)(
   async () => {
     const postgres = closeAfterTest(await DatabaseServer.start(POSTGRES))
     const redis = closeAfterTest(await RedisServer.start())
+    const locks = closeAfterTest(connect(redis.url))
+    await makeReportDue(locks)
+    await locks.close()
     const DATABASE_URL = `postgres://test@127.0.0.1:${postgres.port}/postgres`
     const pool = new Pool({ connectionString: DATABASE_URL })
     onTestFinished(() => pool.end())

@@ -1,13 +1,13 @@
 /**
- * Runs each line for a scheduler or a framework in three processes that share a server, with the
- * real packages and the code of the pages.
+ * Runs the program for each framework in three processes that share a server, with the real
+ * packages and the code of the page.
  */
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { stripTypeScriptTypes } from 'node:module'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, test } from 'vitest'
+import { connect } from '../../src/index.ts'
 import { until } from '../cli/helpers/until.ts'
 import { RECIPE_SERVER, readCodeBlocks, readPage } from '../../tools/docs/pages.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
@@ -15,8 +15,7 @@ import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import type { Program } from './helpers/host.ts'
 import { Host, createThreeHosts } from './helpers/host.ts'
-import { NIGHTLY_JOB_RECIPES } from './helpers/schedulers.ts'
-import { NOON_TIME_ZONE } from '../helpers/jobs.ts'
+import { adaptNightlyJob, makeReportDue } from './helpers/nightly-job.ts'
 
 const blocks = readCodeBlocks('docs/frameworks.md').filter(({ isMultiHost }) => isMultiHost)
 const tested = new Set<string>()
@@ -30,17 +29,6 @@ function findProgram(text: string): string {
 
 async function startServer(): Promise<RedisServer> {
   return closeAfterTest(await RedisServer.start())
-}
-
-/**
- * The same program with a schedule that fires each second, and with a short lease, so that the
- * death of a process is noticed soon.
- */
-function withFastSchedule(code: string, url: string): string {
-  return code
-    .replace('*/10 3-5 * * *', '* * * * * *')
-    .replace('Europe/Berlin', NOON_TIME_ZONE)
-    .replace(new RegExp(`'${RECIPE_SERVER}'(?:, \\{(.*?)\\})?`), `'${url}', { ttl: '10s',$1 }`)
 }
 
 /** Most projects in TypeScript are ES modules, and their imports end in `.js`. */
@@ -60,72 +48,39 @@ function startReplicas(
   })
 }
 
-const nestProgram = findProgram('@nestjs/schedule')
+const nestProgram = findProgram('@nestjs/core')
 
-/** A job that fails once in each replica, and then only ends when it is told to. */
-const REPORT_MODULE = `let isBroken = true
-  export async function makeReport({ signal }) {
-    if (isBroken) {
-      isBroken = false
-      throw new Error('no paper')
-    }
-    console.log('begins')
-    await new Promise((_, reject) => signal.addEventListener('abort', () => reject(signal.reason)))
-  }`
+/** Returns the NestJS program for a new server, on which its job is due. */
+async function prepareNestProgram(): Promise<string> {
+  const { url } = await startServer()
+  await makeReportDue(closeAfterTest(connect(url)))
+  return adaptNightlyJob(nestProgram).replace(RECIPE_SERVER, url)
+}
 
-test.each(Object.entries(NIGHTLY_JOB_RECIPES))(
-  '%s: a job that fails is reported, and runs again; so does one that is killed or deployed away; without the server, all go on',
-  async (_, code) => {
-    const server = await startServer()
-    const replicas = startReplicas(
-      `${withFastSchedule(code, server.url)}\nconsole.log('up')`,
-      { 'report.js': REPORT_MODULE, 'report.mjs': REPORT_MODULE },
-      () => ({}),
-    )
-    for (const replica of replicas) await replica.waitForStdout('up')
-    const getWorkingReplicas = (): Program[] =>
-      replicas.filter(({ isRunning, stdout }) => isRunning && stdout.includes('begins'))
-    await until(() => getWorkingReplicas().length > 0, 'a run')
-    const [first] = getWorkingReplicas()
-    // Meanwhile the schedulers of the other processes fire some more times.
-    await sleep(3000)
-    expect(getWorkingReplicas()).toEqual([first])
-    expect(replicas.map(({ isRunning }) => isRunning)).toEqual([true, true, true])
-    expect(first!.stderr).toContain('Error: no paper')
-    // On a busy machine, a scheduler may warn that it fires late.
-    expect(replicas.map(({ stderr }) => stderr.match(/HOLDFAST\w*|[A-Z]\w*Error/g))).toEqual([
-      null,
-      null,
-      null,
-    ])
-    first!.kill('SIGKILL')
-    await first!.ended
-    await until(() => getWorkingReplicas().length > 0, 'a run of another replica')
-    const [second] = getWorkingReplicas()
-    const stack = /^ +at /gm
-    const failures = second!.stderr.match(stack)
-    second!.kill('SIGTERM')
-    await second!.ended
-    expect(second!.stderr).toContain('HOLDFAST_JOB_INTERRUPTED')
-    expect(second!.stderr.match(stack)).toEqual(failures)
-    const third = replicas.find((replica) => replica !== first && replica !== second)!
-    await third.waitForStdout('begins')
-    await server.kill()
-    await until(() => third.stderr.includes('HOLDFAST_JOB_SKIPPED'), 'a warning')
-    expect(third.isRunning).toBe(true)
-  },
-)
+test('NestJS: one replica runs the job, and another one retries it after a deploy', async () => {
+  const report = `export async function makeReport({ attempt, signal }) {
+      console.log('attempt', attempt)
+      await new Promise((_, reject) => signal.addEventListener('abort', () => reject(signal.reason)))
+    }`
+  const replicas = startReplicas(await prepareNestProgram(), { 'report.js': report }, () => ({}))
+  const findReplicas = (attempt: number): Program[] =>
+    replicas.filter(({ stdout }) => stdout.includes(`attempt ${attempt}`))
+  await until(() => findReplicas(1).length > 0, 'a run')
+  const [first] = findReplicas(1)
+  first!.kill('SIGTERM')
+  const { stderr } = await first!.ended
+  expect(stderr).toContain('HOLDFAST_JOB_FAILED')
+  expect(stderr).not.toMatch(/^ +at /m)
+  await until(() => findReplicas(2).length > 0, 'a run of another replica')
+  expect([findReplicas(1).length, findReplicas(2).length]).toEqual([1, 1])
+})
 
 test('NestJS: on SIGTERM, a job ends before a global module closes the database', async () => {
-  const server = await startServer()
   const database = `
     class Database { onApplicationShutdown() { console.log('the database is closed') } }
     @Global() @Module({ providers: [Database], exports: [Database] }) class DatabaseModule {}
-    @Module({ imports: [DatabaseModule, LocksModule,`
-  const code = withFastSchedule(nestProgram, server.url).replace(
-    '@Module({ imports: [LocksModule,',
-    database,
-  )
+    @Module({ imports: [DatabaseModule, LocksModule`
+  const code = (await prepareNestProgram()).replace('@Module({ imports: [LocksModule', database)
   expect(code).toContain('class DatabaseModule')
   const work = `export async function makeReport({ signal }) {
       console.log('begins')
@@ -170,7 +125,7 @@ test.each([
   const ports = await Promise.all([freePort(), freePort(), freePort()])
   const httpStatus = stripTypeScriptTypes(readPage('examples/orders-api/http-status.ts'))
   const files = { 'pay.js': pay, 'http-status.js': httpStatus }
-  const replicas = startReplicas(withFastSchedule(code, server.url), files, (index) => ({
+  const replicas = startReplicas(code.replace(RECIPE_SERVER, server.url), files, (index) => ({
     PORT: String(ports[index]),
   }))
   const postPayment = (index: number, order: number, signal?: AbortSignal): Promise<Response> =>

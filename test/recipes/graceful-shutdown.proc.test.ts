@@ -9,6 +9,7 @@ import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import type { Program } from './helpers/host.ts'
 import { Host } from './helpers/host.ts'
+import { makeReportDue } from './helpers/nightly-job.ts'
 import { send, startLoad } from './helpers/load.ts'
 
 const PAGE = 'docs/graceful-shutdown.md'
@@ -92,7 +93,8 @@ async function terminateUnderLoad(program: Program, port: number) {
 test('requests, queue jobs, a scheduled job and a leader all finish', async () => {
   await addJobs()
   const port = await freePort()
-  const code = findProgram(PAGE, 'bullmq').replace('*/10 * * * *', '* * * * * *')
+  await makeReportDue(locks)
+  const code = findProgram(PAGE, 'bullmq')
   const program = new Host('one').writeFile('app.mjs', APP).runExample(code, { PORT: String(port) })
   for (const text of ['reporting', 'leading', 'mail finished']) await program.waitForStdout(text)
 
@@ -111,16 +113,15 @@ test('after the drain deadline, a job is interrupted before the database is clos
     "once(process, 'SIGTERM')",
     "once(signal, 'abort')",
   )
-  const code = findProgram(PAGE, 'bullmq')
-    .replace('*/10 * * * *', '* * * * * *')
-    .replace('20_000', '100')
+  await makeReportDue(locks)
+  const code = findProgram(PAGE, 'bullmq').replace('20_000', '100')
   const program = new Host('one').writeFile('app.mjs', app).runExample(code, { PORT: '0' })
   await program.waitForStdout('reporting')
   program.kill('SIGTERM')
 
   expect((await program.ended).code).toBe(0)
   expect(program.stdout).toContain('report finished')
-  expect(program.stderr).toContain('HOLDFAST_JOB_INTERRUPTED')
+  expect(program.stderr).toContain('HOLDFAST_JOB_FAILED')
   expect(await locks.inspect('report')).toBeUndefined()
 })
 

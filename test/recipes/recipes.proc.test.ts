@@ -97,13 +97,39 @@ describe('a cron job once on three hosts', () => {
     expect(await database.llen('ran')).toBe(1)
   }
 
-  /** Keeps the end of the period away from the test. */
+  /** Keeps the next occurrence away from the test. */
   const atNoon = (text: string): string =>
-    text.replace(/--every 1d( --time-zone \S+)?/, `--every 1d --time-zone ${NOON_TIME_ZONE}`)
+    text.replace(
+      /--cron ('.*?'|\S+)( --time-zone \S+)?/,
+      `--cron @daily --time-zone ${NOON_TIME_ZONE}`,
+    )
 
   const { env, job } = parseCrontab(atNoon(findRecipe('docs/recipes.md', 'holdfast run report')))
   test('by a crontab', async () => {
     await expectRunsOnce((host) => host.sh(job, env))
+  })
+
+  const hourly = parseCrontab(atNoon(findRecipe('docs/scheduled-jobs.md', 'holdfast run sync')))
+  test('by the crontab of the guide', async () => {
+    await expectRunsOnce((host) => host.sh(hourly.job.replace('sync.sh', 'job.sh'), hourly.env))
+  })
+
+  const cronJob = findRecipe('docs/scheduled-jobs.md', 'kind: CronJob')
+  test('by a Kubernetes CronJob, whose retry waits for the lease of a crashed pod', async () => {
+    const parseList = (key: string): string[] =>
+      JSON.parse(new RegExp(`${key}: (\\[.*\\])`).exec(cronJob)![1]!) as string[]
+    const [, name, value] = /env: \[\{ name: "(\w+)", value: "(.*)" \}\]/.exec(cronJob)!
+    expect(cronJob).toContain(`schedule: "${parseList('command').at(-1)}"`)
+    const flags = ['--ttl', '5s', '--time-zone', NOON_TIME_ZONE]
+    const command = [...parseList('command'), ...flags, ...parseList('args')]
+    const startPod = (host: Host, script: string): Program =>
+      host.writeScript('report.sh', script).start(command, { [name!]: value })
+    const [first, second, third] = createThreeHosts()
+    const doomed = startPod(first, 'echo begins; sleep 600')
+    await doomed.waitForStdout('begins')
+    doomed.kill('SIGKILL')
+    expect(await startPod(second, 'echo made').ended).toMatchObject({ code: 0, stdout: 'made\n' })
+    expect(await startPod(third, 'echo made').ended).toMatchObject({ code: 0, stdout: '' })
   })
 
   test('again if the first run fails, and on the next host if the first one dies', async () => {
@@ -114,18 +140,21 @@ describe('a cron job once on three hosts', () => {
         `${countStart} != 1 || exit 3; ${countStart} != 3 || sleep 600; ${REDIS_COMMAND} rpush ran done > /dev/null`,
       ),
     )
-    const line = job.replace('--every', '--ttl 5s --every')
+    const line = job.replace('--cron', '--ttl 5s --cron')
     const mail = 'holdfast: "report" is not done (exit code 3), so the next call runs it again\n'
     expect(await first!.sh(line, env).ended).toEqual({ code: 3, stdout: '', stderr: mail })
     const doomed = first!.sh(line, env)
     await until(async () => (await database.get('begun')) === '3', 'the second report')
     doomed.kill('SIGKILL')
+    let laterMail = ''
     // The schedule fires again and again.
     await until(async () => {
       const results = await Promise.all(others.map((host) => host.sh(line, env).ended))
-      expect(results).toEqual(results.map(() => ({ code: 0, stdout: '', stderr: '' })))
+      expect(results).toMatchObject(results.map(() => ({ code: 0, stdout: '' })))
+      laterMail += results.map(({ stderr }) => stderr).join('')
       return (await database.llen('ran')) > 0
     }, 'a report on another host')
+    expect(laterMail).toMatch(/^holdfast: "report" failed in attempt 2 .* has crashed .*\n$/)
     expect(await database.llen('ran')).toBe(1)
   })
 

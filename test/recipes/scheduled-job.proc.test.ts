@@ -11,7 +11,7 @@ import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { until } from '../cli/helpers/until.ts'
-import { RECIPE_SERVER } from '../../tools/docs/pages.ts'
+import { RECIPE_SERVER, readCodeBlocks } from '../../tools/docs/pages.ts'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
@@ -19,14 +19,12 @@ import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import type { Program } from './helpers/host.ts'
 import { Host, createThreeHosts } from './helpers/host.ts'
-import { NIGHTLY_JOB_RECIPES } from './helpers/schedulers.ts'
-import { DAILY, NOON_TIME_ZONE } from '../helpers/jobs.ts'
+import { NIGHTLY, adaptNightlyJob, makeReportDue } from './helpers/nightly-job.ts'
+
+const RECIPE = readCodeBlocks('docs/recipes.md').find(({ code }) => code.includes('locks.job('))!
 
 /** An operator should see no stack trace in the log if nothing is wrong. */
 const STACK_TRACE = /^\s+at /m
-
-/** Our warnings, and errors. Other output is allowed: a scheduler may warn about a late tick. */
-const OWN_OUTPUT = /holdfast|Error\b/i
 
 /** Each night has names of its own. */
 let scenarioCount = 0
@@ -38,15 +36,16 @@ class NightlyScenario {
   readonly #folder = mkdtempSync(join(tmpdir(), 'holdfast-night-'))
   readonly #hosts: readonly Host[]
 
-  /** @param every how often the report is due */
-  constructor(url: string, scheduler: string, every = '1d') {
+  constructor(url: string, cron: string = NIGHTLY.cron) {
     this.#url = url
     onTestFinished(() => rmSync(this.#folder, { recursive: true, force: true }))
     const localHost = new Host('one')
     this.#hosts = url.startsWith('file:') ? [localHost, localHost, localHost] : createThreeHosts()
-    const code = createProgram({ scheduler, url, prefix: this.#prefix, every })
-    for (const host of new Set(this.#hosts))
-      host.writeFile('package.json', '{ "type": "module" }').compile(code)
+    // A short lease shows soon that a process has died.
+    const code = adaptNightlyJob(RECIPE.code)
+      .replace(`'${RECIPE_SERVER}', {`, `'${url}', { ttl: '5s', prefix: '${this.#prefix}',`)
+      .replace(NIGHTLY.cron, cron)
+    for (const host of new Set(this.#hosts)) host.writeFile('program.mjs', code)
   }
 
   /** Lets the reports go on that wait for this. */
@@ -79,7 +78,7 @@ class NightlyScenario {
         log('made')
       }`
     for (const [index, host] of this.#hosts.entries()) {
-      host.writeFile('report.mjs', report).writeFile('report.js', report)
+      host.writeFile('report.mjs', report)
       this.replicas.push(host.start([process.execPath, 'program.mjs'], index === 2 ? env : {}))
     }
     return this
@@ -105,31 +104,6 @@ class NightlyScenario {
   }
 }
 
-/**
- * The recipe with a schedule that fires each second, and with a short lease, which shows soon that
- * a process has died.
- */
-function createProgram({
-  scheduler,
-  url,
-  prefix,
-  every,
-}: Readonly<Record<'scheduler' | 'url' | 'prefix' | 'every', string>>): string {
-  const changes = [
-    [
-      new RegExp(`'${RECIPE_SERVER}'(?:, \\{(.*?)\\})?`),
-      `'${url}', { ttl: '5s', prefix: '${prefix}',$1 }`,
-    ],
-    ["'*/10 3-5 * * *'", "'* * * * * *'"],
-    ["every: '1d'", `every: '${every}'`],
-    ['Europe/Berlin', every === '1d' ? NOON_TIME_ZONE : 'UTC'],
-  ] as const
-  return changes.reduce((code, [from, to]) => {
-    expect(code).toMatch(from)
-    return code.replace(from, to)
-  }, NIGHTLY_JOB_RECIPES[scheduler]!)
-}
-
 /** Lets the report end, and checks that nobody makes it again. */
 async function expectReportMadeOnce(scenario: NightlyScenario): Promise<void> {
   scenario.allow('end')
@@ -139,7 +113,7 @@ async function expectReportMadeOnce(scenario: NightlyScenario): Promise<void> {
     async () => (await locks.inspectJob('report'))?.lastSuccess !== undefined,
     'the record of the success',
   )
-  expect(await locks.job('report', DAILY, () => {}).run()).toMatchObject({ status: 'done' })
+  expect(await locks.job('report', NIGHTLY, () => {}).run()).toMatchObject({ status: 'done' })
   expect(scenario.log.filter((line) => line === 'made')).toHaveLength(1)
 }
 
@@ -197,61 +171,56 @@ const kinds = Object.keys(TEST_SERVERS).filter(
   (kind) => kind !== 'postgres' || !DatabaseServer.isMissing(POSTGRES),
 )
 
-const rows = [
-  ...kinds.map((kind) => [kind, 'croner'] as const),
-  ['redis', 'node-cron'],
-  ['redis', 'NestJS'],
-] as const
-
-describe.each(rows)('%s, %s: the nightly report is made once,', (kind, scheduler) => {
+describe.each(kinds)('%s: the nightly report is made once,', (kind) => {
   let testServer: TestServer
   beforeAll(async () => {
     testServer = await TEST_SERVERS[kind]!()
   })
   afterAll(() => testServer.end())
-  const createScenario = (): NightlyScenario => {
-    const scenario = new NightlyScenario(testServer.url, scheduler)
-    scenario.allow('paper')
+  async function createScenario({ hasPaper = true } = {}): Promise<NightlyScenario> {
+    const scenario = new NightlyScenario(testServer.url)
+    if (hasPaper) scenario.allow('paper')
+    await makeReportDue(scenario.connect())
     return scenario
   }
 
   test('and a clock that is an hour wrong changes nothing', async () => {
     const fakeClock = FakeClock.create()
     if (fakeClock) closeAfterTest(fakeClock).jump(3_600_000)
-    const scenario = createScenario().start(fakeClock?.env)
+    const scenario = (await createScenario()).start(fakeClock?.env)
     await scenario.waitForRun()
     await expectReportMadeOnce(scenario)
     expect(scenario.log).toEqual(['begins', 'made'])
-    expect(scenario.stderr).not.toMatch(OWN_OUTPUT)
+    expect(scenario.stderr).toBe('')
   })
 
   test('though its replica is killed', async () => {
-    const scenario = createScenario().start()
+    const scenario = (await createScenario()).start()
     const first = await scenario.waitForRun()
     first.kill('SIGKILL')
     await first.ended
     await scenario.waitForRun()
     await expectReportMadeOnce(scenario)
-    expect(scenario.stderr).not.toMatch(OWN_OUTPUT)
+    expect(scenario.stderr.match(/HOLDFAST_.*/g)).toEqual([expect.stringContaining('has crashed')])
   })
 
   test('though its replica is paused, and learns of the loss when it resumes', async () => {
-    const scenario = createScenario().start()
+    const scenario = (await createScenario()).start()
     const first = await scenario.waitForRun()
     first.kill('SIGSTOP')
     await scenario.until(() => scenario.log.length === 2)
     first.kill('SIGCONT')
-    await scenario.until(() => first.stderr.includes('HOLDFAST_LEASE_LOST'))
+    await scenario.until(() => first.stderr.includes('failed in attempt 1'))
     await expectReportMadeOnce(scenario)
     expect(scenario.stderr).not.toMatch(STACK_TRACE)
   })
 
   test('though a deploy ends its replica, or all of them at once, and no log has a stack trace', async () => {
-    const scenario = createScenario().start()
+    const scenario = (await createScenario()).start()
     const first = await scenario.waitForRun()
     first.kill('SIGTERM')
     await first.ended
-    expect(first.stderr).toContain('HOLDFAST_JOB_INTERRUPTED')
+    expect(first.stderr).toContain('HOLDFAST_JOB_FAILED')
     await scenario.waitForRun()
     for (const replica of scenario.replicas) replica.kill('SIGTERM')
     await Promise.all(scenario.replicas.map(({ ended }) => ended))
@@ -262,23 +231,23 @@ describe.each(rows)('%s, %s: the nightly report is made once,', (kind, scheduler
   })
 
   test('though it fails at first, and each failure is reported', async () => {
-    const scenario = new NightlyScenario(testServer.url, scheduler).start()
+    const scenario = (await createScenario({ hasPaper: false })).start()
     await scenario.until(() => scenario.log.length >= 3)
     scenario.allow('paper')
     await expectReportMadeOnce(scenario)
     expect(scenario.replicas.map(({ isRunning }) => isRunning)).toEqual([true, true, true])
     // A replica reports its failure after it has released the lock.
     await expect
-      .poll(() => scenario.stderr.split('Error: no paper'))
+      .poll(() => scenario.stderr.split(': no paper'))
       .toHaveLength(scenario.log.length - 1)
   })
 
-  test('and a report that takes longer than its period is never made twice at the same time', async () => {
-    const scenario = new NightlyScenario(testServer.url, scheduler, '1s')
+  test('and a report that outlasts the next occurrence is never made twice at the same time', async () => {
+    const scenario = new NightlyScenario(testServer.url, '* * * * * *')
     scenario.allow('paper')
     scenario.start()
     await scenario.waitForRun()
-    // Meanwhile, the schedule fires again.
+    // Meanwhile, the job is due again.
     await sleep(2000)
     expect(scenario.log).toEqual(['begins'])
     scenario.allow('end')
@@ -289,7 +258,7 @@ describe.each(rows)('%s, %s: the nightly report is made once,', (kind, scheduler
   test.skipIf(kind === 'file')(
     'though the server of the locks restarts in the middle',
     async () => {
-      const scenario = createScenario().start()
+      const scenario = (await createScenario()).start()
       await scenario.waitForRun()
       await testServer.restart!()
       await expectReportMadeOnce(scenario)
@@ -298,10 +267,11 @@ describe.each(rows)('%s, %s: the nightly report is made once,', (kind, scheduler
   )
 
   test.skipIf(kind === 'file')('though that server is unreachable at first', async () => {
+    const scenario = await createScenario()
     await testServer.partition!()
-    const scenario = createScenario().start()
+    scenario.start()
     await scenario.until(() =>
-      scenario.replicas.every(({ stderr }) => stderr.includes('HOLDFAST_JOB_SKIPPED')),
+      scenario.replicas.every(({ stderr }) => stderr.includes('HOLDFAST_JOB_FAILED')),
     )
     testServer.heal!()
     await scenario.waitForRun()
