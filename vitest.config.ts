@@ -22,7 +22,11 @@ const quick = [
  * These start no process, but would take `npm test` past three minutes on two slow cores. They are
  * part of `npm run test:all`.
  */
-const cpuHeavy = ['test/simulation/simulation.test.ts', 'test/ui/poller.test.ts']
+const cpuHeavy = [
+  'test/simulation/simulation.test.ts',
+  'test/primitives/job/year.test.ts',
+  'test/ui/poller.test.ts',
+]
 /** Saturates the machine, so it runs last and alone. */
 const overload = 'test/verify/overload.proc.test.ts'
 /** The conformance suite, run against real servers. */

@@ -81,7 +81,8 @@ export class SimulatedTime {
   /** Simulation time: milliseconds since the simulation started. */
   now = 0
   readonly #seed: number
-  readonly #processes: SimulatedProcess[] = []
+  #processes: SimulatedProcess[] = []
+  #processCount = 0
 
   /**
    * @param seed - Determines all owner tokens and random numbers.
@@ -100,7 +101,7 @@ export class SimulatedTime {
    *   `memoryBackend()`.
    */
   runtime(options: SimulatedRuntimeOptions = {}): SimulatedRuntime {
-    const number = this.#processes.length + 1
+    const number = (this.#processCount += 1)
     const { host = `host-${number}`, drift = 0 } = options
     const process = new SimulatedProcess(
       this,
@@ -109,7 +110,8 @@ export class SimulatedTime {
       host,
       drift,
     )
-    this.#processes.push(process)
+    // Each timer scans the processes, and a long simulation kills hundreds.
+    this.#processes = [...this.#processes.filter(({ isDead }) => !isDead), process]
     return process
   }
 
@@ -276,6 +278,10 @@ class SimulatedProcess implements SimulatedRuntime {
 
   resume(): void {
     this.#isPaused = false
+  }
+
+  get isDead(): boolean {
+    return this.#isDead
   }
 
   kill(): void {
