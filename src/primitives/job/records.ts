@@ -15,6 +15,8 @@ import type { JobAttempt } from './types.ts'
 export const MAX_CLOCK_SKEW_MS: number = 5 * 60_000
 /** How many successes, and how many failures, the log keeps. Two schedules may be in use. */
 const KEPT_OUTCOME_COUNT = 3
+/** The length up to which the name, the code and the message of an error are stored. */
+const MAX_ERROR_FIELD_LENGTH = 200
 /** The end of the year 9999, beyond which no calendar reaches. */
 const MAX_INSTANT = 253_402_300_800_000
 
@@ -67,8 +69,9 @@ function isValid(record: StoredRecord): boolean {
     ? [record.at, record.scheduledAt, record.attempt, record.startedAt, record.dueAt]
     : [record.at]
   return (
-    [record.id, record.cron, record.timeZone].every((text) => typeof text === 'string') &&
-    numbers.every((value) => typeof value === 'number' && value >= 0 && value < MAX_INSTANT)
+    [record.id, record.cron, record.timeZone, isAttempt(record) ? record.runId : ''].every(
+      (text) => typeof text === 'string',
+    ) && numbers.every((value) => typeof value === 'number' && value >= 0 && value < MAX_INSTANT)
   )
 }
 
@@ -152,9 +155,6 @@ export function toJobAttempt(record: AttemptRecord): JobAttempt {
     ...(error && { error: toJobError(error, true) }),
   }
 }
-
-/** The length up to which the name, the code and the message of an error are stored. */
-const MAX_ERROR_FIELD_LENGTH = 200
 
 /** Describes a thrown value for the log. It may be anything, and so may a stored description. */
 export function toJobError(

@@ -227,17 +227,22 @@ export class JobScheduler {
   #report(error: unknown, what: string): void {
     const { log, shutdown } = this.#client
     const { name } = this.#job
-    const { onError } = this.#policy
     const message = `"${name}" ${what}: ${getErrorMessage(error).replace(`"${name}": `, '')}`
     // Many programs call `process.exit` as soon as `close` has resolved.
     if (shutdown.isClosed) log.warnSync('JOB_FAILED', message)
     else log.warn('JOB_FAILED', message, getStackFrames(error))
     // Not awaited, so that a callback can neither delay the job nor deadlock with `stop`.
-    Promise.resolve()
-      .then(() => onError?.(error))
-      .catch((thrown: unknown) =>
-        log.warn('JOB_FAILED', `onError of "${name}" threw: ${getErrorMessage(thrown)}`),
-      )
+    void this.#callOnError(error)
+  }
+
+  async #callOnError(thrown: unknown): Promise<void> {
+    const { onError } = this.#policy
+    try {
+      await onError?.(thrown)
+    } catch (error) {
+      const message = `onError of "${this.#job.name}" threw: ${getErrorMessage(error)}`
+      this.#client.log.warn('JOB_FAILED', message)
+    }
   }
 }
 

@@ -124,7 +124,9 @@ test('a failing job is retried with backoff, and then waits for its next occurre
   deployThree({ work: fail, start: { attempts: 4, backoff: '2m', onError } })
   await until(3, '02:31')
   expect(starts).toEqual(['02 02:30', '02 02:32 #2', '02 02:36 #3', '02 02:44 #4', '03 02:30'])
-  expect(onError.mock.calls).toEqual(Array(5).fill([expect.objectContaining({ code: 'E_LOGIN' })]))
+  expect(onError.mock.calls.map(([error]) => (error as Error).name)).toEqual(
+    Array(5).fill('TypeError'),
+  )
   expect(warnings).toHaveLength(5)
   expect(warnings[1]).toBe(
     'HOLDFAST_JOB_FAILED: "report" failed in attempt 2 of 4 for 2026-01-02T02:30:00.000Z: the password hunter2 was refused',
@@ -160,7 +162,7 @@ test.for<[what: string, thrown: unknown]>([
 ])('a function that throws %s is retried like any other', async ([, thrown]) => {
   const { deploy, until, starts, inspect } = await createCluster()
   const onError = vi.fn<(error: unknown) => void>()
-  deploy({ work: () => Promise.reject(thrown as Error), start: { onError } })
+  deploy({ work: () => Promise.reject(thrown), start: { onError } })
   await until(2, '12:00')
   expect(starts).toHaveLength(3)
   expect(onError.mock.calls).toEqual([[thrown], [thrown], [thrown]])

@@ -1,11 +1,12 @@
 /** How often an externally triggered job runs under realistic schedules, clocks and failures, in simulated time. */
 import { expect, test } from 'vitest'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
-import type { JobOptions, JobRunOptions } from '../../../src/index.ts'
+import type { Job, JobOptions, JobRunOptions } from '../../../src/index.ts'
+import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 import { collectWarnings } from '../../core/helpers.ts'
 import { connect } from '../../../harness/connect.ts'
-import { DAY, EPOCH, HOUR, MINUTE } from './helpers.ts'
+import { DAY, EPOCH, HOUR, MINUTE, sleep } from './helpers.ts'
 
 interface Call {
   /** When the replica calls, in Unix milliseconds of true time. */
@@ -40,21 +41,28 @@ async function simulate(calls: readonly Call[], conditions: Conditions = {}): Pr
   const successes: string[] = []
   const errors: unknown[] = []
   let [runCount, activeCount, peakCount] = [0, 0, 0]
+  const work = async (runtime: SimulatedRuntime, scheduledAt: Date): Promise<void> => {
+    expect(EPOCH + time.now).toBeGreaterThanOrEqual(scheduledAt.getTime())
+    const runIndex = runCount++
+    peakCount = Math.max(peakCount, (activeCount += 1))
+    await sleep(runtime, getDurationMs(runIndex))
+    activeCount -= 1
+    if (fails(runIndex)) throw new Error('planned failure')
+    successes.push(scheduledAt.toISOString())
+  }
+  // Defining a job takes longer than a call.
+  const jobs = new Map<string, Job<void>>()
   for (const call of calls.toSorted((a, b) => a.at - b.at)) {
     await time.advance(call.at - EPOCH - time.now)
     const replica = replicas[call.replica]!
-    replica.runtime.shiftWallClock(getSkewMs(call) - replica.skewMs)
+    const { locks, runtime } = replica
+    runtime.shiftWallClock(getSkewMs(call) - replica.skewMs)
     replica.skewMs = getSkewMs(call)
     const { wait, ...options } = call.options
-    const job = replica.locks.job('report', options, async ({ scheduledAt }) => {
-      expect(EPOCH + time.now).toBeGreaterThanOrEqual(scheduledAt.getTime())
-      const runIndex = runCount++
-      peakCount = Math.max(peakCount, (activeCount += 1))
-      await new Promise<void>((resolve) => replica.runtime.after(getDurationMs(runIndex), resolve))
-      activeCount -= 1
-      if (fails(runIndex)) throw new Error('planned failure')
-      successes.push(scheduledAt.toISOString())
-    })
+    const key = `${call.replica} ${options.cron}`
+    const job =
+      jobs.get(key) ?? locks.job('report', options, ({ scheduledAt }) => work(runtime, scheduledAt))
+    jobs.set(key, job)
     job
       .run({ wait })
       .catch((error: Error) => error.message === 'planned failure' || errors.push(error))
