@@ -26,7 +26,7 @@ function formatRunTime({ startedAt }: JobRun): string {
 }
 
 /** Builds the `holdfast reset` command, or `undefined` if the name has invisible characters. */
-export function suggestResetCommand(name: string): string | undefined {
+function suggestResetCommand(name: string): string | undefined {
   if (stripControlChars(name) !== name) return undefined
   const url = getSuggestedUrl()
   const options = url === undefined ? '' : ` --url ${quoteForShell(url)}`

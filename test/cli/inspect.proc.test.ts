@@ -147,6 +147,7 @@ test('a job that exits with 0 after a release request is not done', async () => 
     signal: 'SIGTERM',
     stderr: expect.stringContaining('"x" is not done (it was interrupted by SIGTERM)') as string,
   })
+  expect(await sandbox.readFailure('x')).toBe('Command RELEASE_REQUESTED')
   expect((await sandbox.sh('x', 'echo ran', ...DAILY).ended).stdout).toBe('ran\n')
 })
 

@@ -1,8 +1,7 @@
-/** `holdfast run --every`, `--max-hold` and `holdfast reset`, and jobs in `ls` and `show`. */
+/** `holdfast run --cron`, `--max-hold` and `holdfast reset`, and jobs in `ls` and `show`. */
 import { existsSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { realRuntime } from '../../src/runtime/runtime.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
@@ -12,6 +11,8 @@ import { BIN, CliSandbox, DAILY, NOON_ZONE, isProcessRunning, until } from './he
 const DAY_MS = 86_400_000
 const TIMESTAMP_PATTERN = String.raw`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ`
 const SILENT_SUCCESS = { code: 0, stdout: '', stderr: '' }
+const DAILY_OPTIONS = { cron: '@daily', timeZone: NOON_ZONE }
+const EVERY_SECOND = ['--cron', '* * * * * *']
 const ENDLESS_SCRIPT = 'touch $DIR/up; while :; do sleep 0.02; done'
 
 const runCli = (sandbox: CliSandbox, command: string, ...args: string[]): Promise<ExitResult> =>
@@ -21,6 +22,14 @@ const runCli = (sandbox: CliSandbox, command: string, ...args: string[]): Promis
 const callJob = (sandbox: CliSandbox, ...options: string[]): Promise<ExitResult> =>
   sandbox.sh('x', 'echo ran', ...DAILY, ...options).ended
 
+/** Lets the daily job `x` succeed at another time. A `file:` store has only its clients' clock. */
+async function succeedAt(sandbox: CliSandbox, offsetMs: number): Promise<void> {
+  const node = ['--import', new URL('shift-clock.mjs', import.meta.url).href]
+  const args = ['run', 'x', '--url', sandbox.url, ...DAILY, '--', 'true']
+  const env = { CLOCK_OFFSET_MS: String(offsetMs) }
+  expect(await sandbox.start(args, { node, env }).ended).toMatchObject(SILENT_SUCCESS)
+}
+
 /** Omits diagnostic notes, of which a busy machine produces more. */
 const parseEvents = (stderr: string): { readonly type: string }[] =>
   stderr
@@ -29,16 +38,17 @@ const parseEvents = (stderr: string): { readonly type: string }[] =>
     .map((line) => JSON.parse(line) as { readonly type: string })
     .filter(({ type }) => type !== 'note')
 
-describe('--every', () => {
-  test('a job runs once per period, and again after the reset that show prints', async () => {
+describe('--cron', () => {
+  test('a job runs once per occurrence, and again after the reset that show prints', async () => {
     const sandbox = new CliSandbox()
-    const first = sandbox.sh('x', 'echo $HOLDFAST_PERIOD_START $HOLDFAST_PERIOD_END', ...DAILY)
+    const first = sandbox.sh('x', 'echo $HOLDFAST_SCHEDULED_AT $HOLDFAST_ATTEMPT', ...DAILY)
     const { stdout, stderr } = await first.ended
     expect(stderr).toBe('')
-    const [start = '', end = ''] = stdout.trim().split(' ')
-    expect(new Date(start).toISOString()).toBe(start)
-    expect(new Date(start).toLocaleTimeString('en-GB', { timeZone: NOON_ZONE })).toBe('00:00:00')
-    expect(Date.parse(end) - Date.parse(start)).toBe(DAY_MS)
+    const [scheduledAt = '', attempt] = stdout.trim().split(' ')
+    const occurrence = new Date(scheduledAt)
+    const dueAt = new Date(occurrence.getTime() + DAY_MS).toISOString()
+    expect([occurrence.toISOString(), attempt]).toEqual([scheduledAt, '1'])
+    expect(occurrence.toLocaleTimeString('en-GB', { timeZone: NOON_ZONE })).toBe('00:00:00')
 
     expect(await callJob(sandbox)).toMatchObject(SILENT_SUCCESS)
     const owner = String.raw`\S+ pid ${first.pid} \S+`
@@ -49,53 +59,65 @@ describe('--every', () => {
       ),
     })
     expect(parseEvents((await callJob(sandbox, '--json')).stderr)).toMatchObject([
-      { type: 'job.skipped', status: 'done', period: { start, end }, owner: { pid: first.pid } },
+      { type: 'job.skipped', status: 'done', scheduledAt, dueAt, owner: { pid: first.pid } },
     ])
 
-    const status = { name: 'x', kind: 'job', lastSuccess: { period: { start } }, currentRun: null }
+    const status = {
+      name: 'x',
+      kind: 'job',
+      schedule: `@daily (${NOON_ZONE})`,
+      nextAt: dueAt,
+      dueAt,
+      isFailing: false,
+      isMissed: false,
+      lastSuccess: { scheduledAt, attempt: 1 },
+      lastFailure: null,
+      currentRun: null,
+    }
     expect(JSON.parse((await runCli(sandbox, 'ls', '--json')).stdout)).toMatchObject([status])
     expect(JSON.parse((await runCli(sandbox, 'show', 'x', '--json')).stdout)).toMatchObject([
       status,
     ])
     expect((await runCli(sandbox, 'ls')).stdout).toMatch(
-      new RegExp(
-        `^nothing is held\n\nJOB .*\nx +done, due in .* ${TIMESTAMP_PATTERN} .* ${owner}\n$`,
-      ),
+      /^nothing is held\n\nJOB .*\nx +ok +@daily \(Etc\S+\) +in \d+h \d+m +\S+ ago +none\n$/,
     )
     // Scripts use `ls -q` to test whether anything is held.
     expect(await runCli(sandbox, 'ls', '-q')).toMatchObject(SILENT_SUCCESS)
     const showOutput = (await runCli(sandbox, 'show', 'x')).stdout
     expect(showOutput).toMatch(
-      new RegExp(`^  last success  ${TIMESTAMP_PATTERN} .*\n  done by +${owner}$`, 'm'),
+      new RegExp(`^  last success  ${TIMESTAMP_PATTERN} .*\n.*\n +started .* by ${owner}$`, 'm'),
     )
+    expect(showOutput).toContain(`  schedule      @daily (${NOON_ZONE})\n`)
+    expect(showOutput).toContain(`  next          ${dueAt.replace('.000', '')} (in `)
     const resetArgs = /^ +run again +holdfast (.+)$/m.exec(showOutput)![1]!.split(' ')
     expect((await sandbox.start(resetArgs).ended).stdout).toBe(
-      'x is reset; the next call runs it\n',
+      'x is reset; it runs at its next trigger, or within 5 minutes if a program has started it\n',
     )
     expect(await sandbox.start(resetArgs).ended).toMatchObject({
       code: 0,
-      stdout: 'x has no recorded success; nothing was changed\n',
+      stdout: 'x has no job records; nothing was changed\n',
     })
     expect(await callJob(sandbox)).toMatchObject({ code: 0, stdout: 'ran\n' })
   })
 
   test.for([
-    ['1w', [7 * DAY_MS]],
-    ['1mo', [28, 29, 30, 31].map((days) => days * DAY_MS)],
-    ['900', [900_000]],
-  ] as const)('--every %s has periods of that length', async ([every, lengthsMs]) => {
-    const line = 'echo $HOLDFAST_PERIOD_START $HOLDFAST_PERIOD_END'
-    const { stdout } = await new CliSandbox().sh('x', line, '--every', every).ended
-    const [startAt = 0, endAt = 0] = stdout.trim().split(' ').map(Date.parse)
-    expect(lengthsMs).toContain(endAt - startAt)
+    ['@weekly', /^Sun, .* 00:00:00/],
+    ['0 0 1 * *', /^\w+, 01 .* 00:00:00/],
+    ['*/15 * * * *', /:(00|15|30|45):00 /],
+  ] as const)('%s is read in UTC, whatever the zone of the host', async ([cron, pattern]) => {
+    const sandbox = new CliSandbox()
+    const command = ['--', 'printenv', 'HOLDFAST_SCHEDULED_AT']
+    const args = ['run', 'x', '--url', sandbox.url, '--cron', cron, ...command]
+    const { stdout } = await sandbox.start(args, { env: { TZ: 'Asia/Tokyo' } }).ended
+    expect(new Date(stdout.trim()).toUTCString()).toMatch(pattern)
   })
 
-  test('a nested run without --every does not inherit the period', async () => {
+  test('a nested run without --cron inherits neither the occurrence nor the attempt', async () => {
     const sandbox = new CliSandbox()
     const inner = `'${process.execPath}' '${BIN}' run y --url ${sandbox.url} -- env | grep ^HOLDFAST_`
     const { stdout } = await sandbox.sh('x', inner, ...DAILY).ended
     expect(stdout).toContain('HOLDFAST_NAME=y\n')
-    expect(stdout).not.toContain('HOLDFAST_PERIOD')
+    expect(stdout).not.toMatch(/HOLDFAST_(SCHEDULED_AT|ATTEMPT)/)
   })
 
   test('a call skips a run in progress, or waits for it and takes over if it fails', async () => {
@@ -123,7 +145,7 @@ describe('--every', () => {
 
   test('an overdue run is reported by its own process, by each skip, and by ls and show', async () => {
     const sandbox = new CliSandbox()
-    const holder = await sandbox.startHolder('x', '--every', '1')
+    const holder = await sandbox.startHolder('x', ...EVERY_SECOND)
     await holder.waitForStderr(/"x" is overdue: this process .* use --max-hold\n/)
     const locks = closeAfterTest(connect(sandbox.url))
     await until(
@@ -132,35 +154,42 @@ describe('--every', () => {
     )
     const overdue = `"x" is overdue: \\S+ pid ${holder.pid} `
     const release = `holdfast release x --request --url ${sandbox.url}\n`
-    const skip = await sandbox.sh('x', 'echo ran', '--every', '1', '-q', '-E', '0').ended
+    const skip = await sandbox.sh('x', 'echo ran', ...EVERY_SECOND, '-q', '-E', '0').ended
     expect(skip).toMatchObject({ code: 75, stdout: '' })
     expect(skip.stderr).toMatch(new RegExp(`^holdfast: ${overdue}[^]*${release}$`))
     expect(skip.stderr.match(/is overdue/g)).toHaveLength(1)
     expect((await runCli(sandbox, 'ls')).stdout).toMatch(
-      new RegExp(`${overdue}.*${release}\nJOB .*\nx +overdue, running for .* none recorded\n$`),
+      new RegExp(`${overdue}.*${release}\nJOB .*\nx +OVERDUE, running for .* none +none\n$`),
     )
-    expect((await runCli(sandbox, 'show', 'x')).stdout).toMatch(/^ +state +overdue, running for /m)
+    expect((await runCli(sandbox, 'show', 'x')).stdout).toMatch(/^ +state +OVERDUE, running for /m)
     expect(JSON.parse((await runCli(sandbox, 'ls', '--json')).stdout)).toMatchObject([
       { kind: 'lock' },
       { kind: 'job', lastSuccess: null, currentRun: { isOverdue: true } },
     ])
   })
 
-  test('a success in the future exits with 78, and names the command that resets it', async () => {
+  test('a reset during a run says that the run continues', async () => {
     const sandbox = new CliSandbox()
-    const runtime = { ...realRuntime, wallMs: () => Date.now() + 3 * DAY_MS }
-    const locks = closeAfterTest(connect(sandbox.url, { runtime }))
-    await locks.job('x', { every: '1d' }, () => {}).run()
-    const { code, stdout, stderr } = await callJob(sandbox)
-    expect({ code, stdout }).toEqual({ code: 78, stdout: '' })
-    await sandbox.start(/in the future.*: holdfast (.+)\n$/.exec(stderr)![1]!.split(' ')).ended
+    const holder = await sandbox.startHolder('x', ...DAILY)
+    expect((await runCli(sandbox, 'reset', 'x')).stdout).toContain('its run in progress continues')
+    expect((await runCli(sandbox, 'ls')).stdout).toMatch(/^x +running for /m)
+    expect((await runCli(sandbox, 'show', 'x')).stdout).toMatch(/^ +state +running for /m)
+    sandbox.finishHolder()
+    await holder.ended
+    expect(await callJob(sandbox)).toMatchObject(SILENT_SUCCESS)
+  })
+
+  test('a success that a wrong clock has recorded for the future does not stop the job', async () => {
+    const sandbox = new CliSandbox()
+    await succeedAt(sandbox, 3 * DAY_MS)
     expect(await callJob(sandbox)).toMatchObject({ code: 0, stdout: 'ran\n' })
   })
 
-  test('a run whose lock was force-released is not recorded', async () => {
+  test('a run whose lock was force-released is a failure', async () => {
     const sandbox = new CliSandbox()
     const line = `'${process.execPath}' '${BIN}' release x --url ${sandbox.url} --force --fencing-token $HOLDFAST_FENCING_TOKEN`
     expect((await sandbox.sh('x', line, ...DAILY).ended).code).toBe(79)
+    expect(await sandbox.readFailure('x')).toBe('Command LEASE_LOST')
     expect((await callJob(sandbox)).stdout).toBe('ran\n')
   })
 
@@ -169,14 +198,121 @@ describe('--every', () => {
     const proxy = closeAfterTest(await TcpProxy.start(server.port))
     const sandbox = new CliSandbox(`redis://127.0.0.1:${proxy.port}`)
     const holder = await sandbox.startHolder('x', ...DAILY)
-    const recording = proxy.stall(/jobSuccess/, 'up')
+    const recording = proxy.stall(/jobRecord.*succeeded/, 'up')
     sandbox.finishHolder()
     await recording
     holder.kill('SIGTERM')
     expect(await holder.ended).toMatchObject({
       code: 0,
-      stderr: expect.stringContaining('It may run again in this period'),
+      stderr: expect.stringContaining('It may run again for this occurrence'),
     })
+  })
+})
+
+describe('failures', () => {
+  test('a job that has only failed is listed first, until a retry succeeds', async () => {
+    const sandbox = new CliSandbox()
+    await closeAfterTest(connect(sandbox.url))
+      .job('healthy', DAILY_OPTIONS, () => {})
+      .run()
+    const failed = sandbox.sh('x', 'exit 3', ...DAILY, '--json')
+    expect(parseEvents((await failed.ended).stderr)).toContainEqual(
+      expect.objectContaining({ type: 'job.failed', attempt: 1, code: 3 }),
+    )
+    expect((await runCli(sandbox, 'ls')).stdout).toMatch(
+      /^x +FAILING .* none +\S+ ago: Command EXIT_3\nhealthy +ok /m,
+    )
+    const { stdout } = await runCli(sandbox, 'show', 'x')
+    expect(stdout).toMatch(/^ +state +FAILING\n[^]*^ +due since /m)
+    expect(stdout).toMatch(new RegExp(`attempt 1 for .*\n.* pid ${failed.pid} .*\n +cause `))
+    const lastFailure = { attempt: 1, error: { name: 'Command', code: 'EXIT_3' } }
+    expect(JSON.parse((await runCli(sandbox, 'show', 'x', '--json')).stdout)).toMatchObject([
+      { isFailing: true, lastSuccess: null, lastFailure },
+    ])
+    const retry = await sandbox.sh('x', 'echo $HOLDFAST_ATTEMPT', ...DAILY).ended
+    expect(retry).toMatchObject({ code: 0, stdout: '2\n', stderr: '' })
+    expect((await runCli(sandbox, 'ls', 'x')).stdout).toMatch(/^x +ok .*: Command EXIT_3$/m)
+  })
+
+  test('a job without an attempt at an occurrence is listed as missed', async () => {
+    const sandbox = new CliSandbox()
+    await succeedAt(sandbox, -2 * DAY_MS)
+    expect((await runCli(sandbox, 'ls')).stdout).toMatch(/^x +MISSED +@daily /m)
+    expect((await runCli(sandbox, 'show', 'x')).stdout).toMatch(/^ +state +MISSED\n[^]*due since /m)
+    expect(JSON.parse((await runCli(sandbox, 'ls', '--json')).stdout)).toMatchObject([
+      { isMissed: true, isFailing: false },
+    ])
+  })
+
+  test('a command that is killed records the signal', async () => {
+    const sandbox = new CliSandbox()
+    await sandbox.sh('x', 'kill -KILL $$', ...DAILY).ended
+    expect(await sandbox.readFailure('x')).toBe('Command SIGKILL')
+  })
+
+  test('a signal between the start of the attempt and that of the command is recorded', async () => {
+    const sandbox = new CliSandbox()
+    const preload = `import { subscribe } from 'node:diagnostics_channel'; subscribe('holdfast:job', ({ type }) => type === 'started' && process.emit('SIGTERM', 'SIGTERM'))`
+    const node = ['--import', `data:text/javascript,${preload}`]
+    const args = ['run', 'x', '--url', sandbox.url, ...DAILY, '--', 'echo', 'ran']
+    const result = await sandbox.start(args, { node }).ended
+    expect(result).toMatchObject({ signal: 'SIGTERM', stdout: '' })
+    expect(await sandbox.readFailure('x')).toBe('Command SIGTERM')
+  })
+
+  test('a watchdog that cannot start is a failure, and not a crash', async () => {
+    const sandbox = new CliSandbox()
+    const node = ['--import', new URL('break-watchdog.mjs', import.meta.url).href]
+    const args = ['run', 'x', '--url', sandbox.url, ...DAILY, '--', 'echo', 'ran']
+    expect(await sandbox.start(args, { node }).ended).toMatchObject({ code: 70, stdout: '' })
+    expect(await sandbox.readFailure('x')).toBe('Command SUPERVISOR_FAILED')
+  })
+
+  test('a lease that expires while holdfast is stopped is a failure, and not a crash', async () => {
+    const server = closeAfterTest(await RedisServer.start())
+    const sandbox = new CliSandbox(`redis://127.0.0.1:${server.port}`)
+    const holder = await sandbox.startHolder('x', ...DAILY, '--ttl', '2')
+    holder.kill('SIGSTOP')
+    const locks = closeAfterTest(connect(sandbox.url))
+    await until(async () => !(await locks.inspect('x')), 'the expiry of the lease')
+    holder.kill('SIGCONT')
+    expect((await holder.ended).code).toBe(79)
+    expect(await sandbox.readFailure('x')).toBe('Command LEASE_LOST')
+  })
+
+  test('the next call reports a holdfast process that was killed', async () => {
+    const sandbox = new CliSandbox()
+    const holder = await sandbox.startHolder('x', ...DAILY)
+    holder.kill('SIGKILL')
+    const { stdout, stderr } = await callJob(sandbox, '--wait', '1m', '--json')
+    expect(stdout).toBe('ran\n')
+    expect(parseEvents(stderr)).toContainEqual(expect.objectContaining({ type: 'job.crashed' }))
+    expect(await sandbox.readFailure('x')).toBe('its process crashed or lost the server')
+  })
+
+  test('ls and show print no secret of a failure, and a stored message without escapes', async () => {
+    const sandbox = new CliSandbox()
+    const locks = closeAfterTest(connect(sandbox.url))
+    const fail = (name: string, message: string, storeErrorMessage: boolean): Promise<void> => {
+      const error = Object.assign(new Error(message), { code: 'EAUTH' })
+      const job = locks.job(name, { ...DAILY_OPTIONS, storeErrorMessage }, () => {
+        throw error
+      })
+      return expect(job.run()).rejects.toBe(error)
+    }
+    await fail('library', 'password hunter2', false)
+    await fail('stored', 'disk\u001B[2J\nfull', true)
+    await sandbox.sh('command', 'echo hunter2; echo hunter2 >&2; exit 1', ...DAILY).ended
+    const calls = [['ls'], ['ls', '--json'], ['show', 'library'], ['show', 'command']] as const
+    const results = await Promise.all(
+      calls.map(([name, ...args]) => runCli(sandbox, name, ...args)),
+    )
+    for (const { stdout, stderr } of results) {
+      expect(stdout).toMatch(/EAUTH|EXIT_1/)
+      expect(stdout + stderr).not.toContain('hunter2')
+      expect(stdout).not.toContain('\u001B')
+    }
+    expect(results[0]?.stdout).toMatch(/^stored .*: Error EAUTH: disk.*full$/m)
   })
 })
 
@@ -193,6 +329,7 @@ describe('--max-hold', () => {
       { type: 'job.failed' },
       { message: '"x" was held for its --max-hold of 1.0 s; the command was terminated' },
     ])
+    expect(await sandbox.readFailure('x')).toBe('Command MAX_HOLD')
     expect((await callJob(sandbox)).stdout).toBe('ran\n')
   })
 

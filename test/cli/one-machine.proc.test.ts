@@ -47,10 +47,10 @@ test.each([['--url', 'memory:'], []])(
 test('a job of cron prints nothing, because cron would send it by mail; a service and a program say it once', async () => {
   const host = new Host('one')
   const silent = { code: 0, stdout: '', stderr: '' }
-  expect(await host.sh('holdfast run job --every 1h -- true').ended).toEqual(silent)
+  expect(await host.sh('holdfast run job --cron @hourly -- true').ended).toEqual(silent)
   const program = `import { connect } from 'holdfast'
     const locks = connect()
-    for (const name of ['a', 'b']) await locks.job(name, { every: '1h' }, () => {}).run()
+    for (const name of ['a', 'b']) await locks.job(name, { cron: '@hourly' }, () => {}).run()
     await locks.close()`
   expect((await host.runExample(program).ended).stderr.split(LIBRARY_WARNING).length).toBe(2)
   expect(await host.runExample(program, { HOLDFAST_URL: 'file:' }).ended).toMatchObject({

@@ -59,7 +59,7 @@ test('a name from an error of a client with a prefix is not called free', async 
   const sandbox = new CliSandbox()
   const locks = closeAfterTest(connect(sandbox.url, { prefix: 'shop:' }))
   const lease = await locks.acquire('order:42')
-  await locks.job('report', { every: '1mo' }, () => {}).run()
+  await locks.job('report', { cron: '@monthly' }, () => {}).run()
   const run = (...args: string[]) => sandbox.start([...args, '--url', sandbox.url]).ended
   const commands = [
     ['show', 'order:42'],

@@ -92,12 +92,12 @@ describe('exit codes', () => {
     const sandbox = new CliSandbox()
     writeFileSync(sandbox.path('script'), '#!/bin/sh\n')
     writeFileSync(sandbox.path('bad'), '#!/no/such/interpreter\n', { mode: 0o755 })
-    const getExitCode = async (file: string) =>
-      (await sandbox.run('x', ...DAILY, '--', file).ended).code
-    expect([
-      await getExitCode(sandbox.path('script')),
-      await getExitCode(sandbox.path('bad')),
-    ]).toEqual([126, 127])
+    const getOutcome = async (file: string) => [
+      (await sandbox.run('x', ...DAILY, '--', sandbox.path(file)).ended).code,
+      await sandbox.readFailure('x'),
+    ]
+    expect(await getOutcome('script')).toEqual([126, 'Command NOT_EXECUTABLE'])
+    expect(await getOutcome('bad')).toEqual([127, 'Command NOT_FOUND'])
     expect(await sandbox.run('x', '-n', '--', 'no-such-command').ended).toMatchObject({
       code: 127,
       stderr: 'holdfast: no-such-command: command not found, or its interpreter is missing\n',
@@ -105,15 +105,8 @@ describe('exit codes', () => {
   })
 
   test('a job that fails without output is reported, for example in the mail of cron', async () => {
-    const { code, stderr } = await new CliSandbox().run(
-      'x',
-      '--every',
-      '60',
-      '--',
-      'sh',
-      '-c',
-      'exit 3',
-    ).ended
+    const { code, stderr } = await new CliSandbox().run('x', ...DAILY, '--', 'sh', '-c', 'exit 3')
+      .ended
     expect([code, stderr]).toEqual([
       3,
       'holdfast: "x" is not done (exit code 3), so the next call runs it again\n',
@@ -208,13 +201,13 @@ describe('the command', () => {
     'a job under its own lock is skipped, and does not count as done: %j',
     async (names) => {
       const sandbox = new CliSandbox()
-      const inner = `${names.map((name) => `'${process.execPath}' '${BIN}' run ${name} --every 1h --url ${sandbox.url} -- `).join('')}true`
-      const { code, stderr } = await sandbox.sh('x', inner, '--every', '1h').ended
+      const inner = `${names.map((name) => `'${process.execPath}' '${BIN}' run ${name} ${DAILY.join(' ')} --url ${sandbox.url} -- `).join('')}true`
+      const { code, stderr } = await sandbox.sh('x', inner, ...DAILY).ended
       expect({ code, stderr }).toMatchObject({
         code: 75,
         stderr: expect.stringMatching(/Acquire the lock only once/) as string,
       })
-      expect((await sandbox.sh('x', 'echo ran', '--every', '1h').ended).stdout).toBe('ran\n')
+      expect((await sandbox.sh('x', 'echo ran', ...DAILY).ended).stdout).toBe('ran\n')
     },
   )
 
@@ -405,6 +398,7 @@ test('startup loads no driver, and writes no file but the store', async () => {
     .filter((url) => /\/(dist|node_modules)\//.test(url))
   expect(loaded.map((url) => url.replace(/.*\/dist\//, '')).sort()).toEqual([
     'bin/main.js',
+    'croner.cjs',
     'shared/connect.js',
     'shared/core.js',
     'shared/etcd-startup.js',

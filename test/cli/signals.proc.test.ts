@@ -114,6 +114,7 @@ test.for([
   const { code, signal, stderr } = await command.ended
   expect(code ?? signal).toBe(status)
   expect(stderr).toContain('"x" is not done (it was interrupted by SIGTERM)')
+  expect(await sandbox.readFailure('x')).toBe('Command SIGTERM')
   expect((await sandbox.sh('x', 'echo ran', ...DAILY).ended).stdout).toBe('ran\n')
 })
 
@@ -150,6 +151,26 @@ test('after the command has ended, a signal ends holdfast despite an unresponsiv
   const pid = Number(sandbox.read('pid'))
   expect(isProcessRunning(pid)).toBe(true)
   process.kill(pid, 'SIGKILL')
+})
+
+test('a second Ctrl-C ends holdfast while an unresponsive server delays the record of a failure', async () => {
+  const server = closeAfterTest(await RedisServer.start())
+  const proxy = closeAfterTest(await TcpProxy.start(server.port))
+  const sandbox = new CliSandbox(`redis://127.0.0.1:${proxy.port}`)
+  const command = await sandbox.startHolder('x', ...DAILY)
+  const recordStalled = proxy.stall(/jobRecord.*failed/, 'up')
+  command.kill('SIGINT')
+  await recordStalled
+  proxy.blackhole()
+  // A repeated signal counts only after the window in which duplicates are ignored.
+  await sleep(250)
+  command.kill('SIGINT')
+  // Without the second signal, it takes two request timeouts, and says that the lock is not released.
+  expect(await command.ended).toMatchObject({
+    signal: 'SIGINT',
+    stderr:
+      'holdfast: "x" is not done (it was interrupted by SIGINT), so the next call runs it again\n',
+  })
 })
 
 test('a signal right after the end of the command leaves time for the release, so a job that is done stays done', async () => {

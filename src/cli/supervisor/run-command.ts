@@ -90,7 +90,11 @@ export async function runUnderLock(
       await recordFailure(task, claim, signal)
       return { signal }
     }
-    await recordFailure(task, claim, FAILURE_BY_EXIT_CODE[getExitCode(error)] ?? 'SUPERVISOR_FAILED')
+    await recordFailure(
+      task,
+      claim,
+      FAILURE_BY_EXIT_CODE[getExitCode(error)] ?? 'SUPERVISOR_FAILED',
+    )
     if (getErrorCode(error) !== 'LEASE_LOST') throw error
     throw new ExitError(
       EXIT_CODE.unavailable,
@@ -177,12 +181,8 @@ async function superviseCommand(
     if (received !== 'SIGCONT' || !killTimer.isTerminationDue)
       child.forwardSignal(received, wasBroadcast)
   })
-  const child = new ChildCommand(
-    task,
-    lease,
-    claim,
-    watchdog.lockLivenessHandle,
-    (identity) => watchdog.update({ child: identity }),
+  const child = new ChildCommand(task, lease, claim, watchdog.lockLivenessHandle, (identity) =>
+    watchdog.update({ child: identity }),
   )
   killTimer.schedule()
 
@@ -329,7 +329,8 @@ async function recordFailure(
   claim: JobClaim | undefined,
   code: string,
 ): Promise<void> {
-  if (claim) await signalHandler.enterCleanupAndAwait(claim.recordFailure({ name: 'Command', code }))
+  if (claim)
+    await signalHandler.enterCleanupAndAwait(claim.recordFailure({ name: 'Command', code }))
 }
 
 function logJobFailure(claim: JobClaim, status: ExitStatus, cause: string): void {

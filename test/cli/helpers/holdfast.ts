@@ -15,8 +15,8 @@ const hoursToNoon = 12 - new Date().getUTCHours()
  * A time zone in which it is about noon. The sign of an `Etc` zone is the inverse of its offset.
  */
 export const NOON_ZONE: string = `Etc/GMT${hoursToNoon > 0 ? '-' : '+'}${Math.abs(hoursToNoon)}`
-/** The options of a daily job whose period does not end during a test. */
-export const DAILY: readonly string[] = ['--every', '1d', '--time-zone', NOON_ZONE]
+/** The options of a daily job whose next occurrence does not come during a test. */
+export const DAILY: readonly string[] = ['--cron', '@daily', '--time-zone', NOON_ZONE]
 
 export interface ExitResult {
   /** The exit code, or `null` if a signal killed the process. */
@@ -144,6 +144,12 @@ export class CliSandbox {
     const command = new CliProcess(args, { ...options, env: { DIR: this.dir, ...options.env } })
     this.#commands.push(command)
     return command
+  }
+
+  /** Returns the cause of a job's last failure as `holdfast show` prints it. */
+  async readFailure(name: string): Promise<string | undefined> {
+    const { stdout } = await this.start(['show', name, '--url', this.url]).ended
+    return /^ +cause +(.+)$/m.exec(stdout)?.[1]
   }
 
   path(file: string): string {
