@@ -62,6 +62,15 @@ const requires: Plugin = {
       .replaceAll(/\brequire\((?="node:)/g, 'process.getBuiltinModule('),
 }
 
+/** Loads croner when the first job is defined. It would add 4 ms to the start of every program. */
+const lazyCroner: Plugin = {
+  name: 'lazy-croner',
+  renderChunk: (code) =>
+    code
+      .replace('let croner = require("croner");\n', '')
+      .replace('new croner.Cron(', 'new (require("croner").Cron)('),
+}
+
 const EXPORT_GETTER =
   /^Object\.defineProperty\(exports, "([\w$]+)", \{\s+enumerable: true,\s+get: function \(\) \{\s+return ([\w$]+);\s+\}\s+\}\);?\n?/gm
 /**
@@ -137,7 +146,7 @@ const output = {
 export default defineConfig([
   {
     ...common,
-    plugins: [files, requires, plainExports, declarations, findStartupModules],
+    plugins: [files, requires, lazyCroner, plainExports, declarations, findStartupModules],
     input: {
       ...Object.fromEntries(entries.map((name) => [name, `src/${name}.ts`])),
       'bin/main': 'src/cli/main.ts',

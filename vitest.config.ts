@@ -25,6 +25,7 @@ const quick = [
 const cpuHeavy = [
   'test/simulation/simulation.test.ts',
   'test/primitives/job/year.test.ts',
+  'test/primitives/job/triggers.test.ts',
   'test/ui/poller.test.ts',
 ]
 /** Saturates the machine, so it runs last and alone. */

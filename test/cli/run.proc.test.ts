@@ -398,7 +398,6 @@ test('startup loads no driver, and writes no file but the store', async () => {
     .filter((url) => /\/(dist|node_modules)\//.test(url))
   expect(loaded.map((url) => url.replace(/.*\/dist\//, '')).sort()).toEqual([
     'bin/main.js',
-    'croner.cjs',
     'shared/connect.js',
     'shared/core.js',
     'shared/etcd-startup.js',
