@@ -132,6 +132,14 @@ const DETECTED_BY: [QueueBug | BackendBug, string][] = [
     'a snapshot lacks the number of omitted waiters',
     'a truncated snapshot has the first waiters and the number of omitted ones',
   ],
+  [
+    'a snapshot has the time in seconds',
+    'the time in a snapshot is absent, or Unix milliseconds that advance',
+  ],
+  [
+    'a snapshot has a constant time',
+    'the time in a snapshot is absent, or Unix milliseconds that advance',
+  ],
   ['diagnose reports an error', 'diagnose reports no error for a healthy server'],
   ['closing changes nothing', 'a closed backend rejects with CLOSED, and close is idempotent'],
   ['closing twice fails', 'a closed backend rejects with CLOSED, and close is idempotent'],

@@ -92,6 +92,26 @@ export const inspectTests: TestCases = {
     )
     assert.equal(holder.retained, false)
   },
+  'the time in a snapshot is absent, or Unix milliseconds that advance': async (harness) => {
+    await harness.acquireExpectingHeld({ ttlMs: 10 * harness.ttlMs })
+    const beforeMs = (await harness.inspect())?.nowMs
+    await harness.advanceByTtls(0.5)
+    for (const snapshot of [await harness.inspect(), ...(await harness.list(harness.lockName))]) {
+      const nowMs = snapshot?.nowMs
+      assert.equal(typeof nowMs, typeof beforeMs, 'nowMs must be in all snapshots, or in none')
+      if (nowMs === undefined || beforeMs === undefined) continue
+      assert.ok(
+        nowMs > Date.UTC(2020, 0) && nowMs < Date.UTC(2200, 0),
+        `nowMs must be in Unix milliseconds, but is ${nowMs}`,
+      )
+      assertDurationInRange(
+        nowMs - beforeMs,
+        0.4 * harness.ttlMs,
+        harness.ttlMs,
+        'the advance of nowMs',
+      )
+    }
+  },
   'list never exposes owner tokens': async (harness) => {
     const holder = await harness.acquireExpectingHeld({ metadata: 'holder' })
     const { request } = await harness.acquire({ metadata: 'other' })

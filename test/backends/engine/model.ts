@@ -203,7 +203,7 @@ export class Model {
   }
 
   /** Returns snapshots of the queues. Read-only, so expired entries are skipped but not removed. */
-  list(prefix: string, { monotonicMs }: ClockReading): QueueSnapshot[] {
+  list(prefix: string, { monotonicMs, wallMs }: ClockReading): QueueSnapshot[] {
     const alive = this.#rows.filter(
       (row) => !row.isRemoved && (row.expiresAt > monotonicMs || this.#hasBug('nothing expires')),
     )
@@ -222,6 +222,7 @@ export class Model {
         capacity,
         holders: snapshots.filter((_, index) => weights[index]! <= capacity),
         waiters: snapshots.filter((_, index) => weights[index]! > capacity),
+        nowMs: wallMs,
       }
     })
   }

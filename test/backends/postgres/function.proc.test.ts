@@ -88,7 +88,7 @@ describe.skipIf(isMissing)('postgres', () => {
       'SELECT holdfast.execute_1($1, true, 0) AS answers',
       [JSON.stringify([{ name: 'a', commands }])],
     )
-    expect(JSON.parse(rows[0]!.answers)).toEqual([[null, [0, 0, [], 0]]])
+    expect(JSON.parse(rows[0]!.answers)).toEqual([[null, [0, 0, [], 0, expect.any(Number)]]])
   })
 
   test('a commit is synchronous only if losing it would be unsafe', async () => {

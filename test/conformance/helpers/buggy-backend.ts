@@ -25,6 +25,8 @@ export type BackendBug =
   | 'list shows every name'
   | 'list uses only the first prefix'
   | 'a snapshot lacks the number of omitted waiters'
+  | 'a snapshot has the time in seconds'
+  | 'a snapshot has a constant time'
   | 'a rejection lacks the metadata of the holder'
   | 'diagnose reports an error'
   | 'closing changes nothing'
@@ -172,7 +174,13 @@ function createBuggyBackend(
       omittedCount > 0 && !hasBug('a snapshot lacks the number of omitted waiters')
         ? { omittedWaiters: omittedCount }
         : {}
-    return { ...snapshot, waiters: snapshot.waiters.slice(0, maxWaiters), ...rest }
+    const waiters = snapshot.waiters.slice(0, maxWaiters)
+    return { ...snapshot, waiters, nowMs: getReportedTime(), ...rest }
+  }
+
+  function getReportedTime(): number {
+    if (hasBug('a snapshot has a constant time')) return Date.UTC(2026, 0)
+    return clocks.wallMs() / (hasBug('a snapshot has the time in seconds') ? 1000 : 1)
   }
 }
 
