@@ -59,7 +59,7 @@ function toDetached(random: Random, task: TaskPlan): TaskPlan {
       caller: random.integer(0, 59),
     }
   })
-  return { ...task, primitive: 'mutex', everyMs: 0, holdMs: 0, accesses: 0, tokenCalls }
+  return { ...task, primitive: 'mutex', jobPeriodMs: 0, holdMs: 0, accesses: 0, tokenCalls }
 }
 
 /** Creates a process that acquires one detached lease and exits, like a step of a CI pipeline. */

@@ -1,11 +1,11 @@
 /**
- * Plans in which the processes call one scheduled job, and the check that no period runs again
- * after its success. The ordinary checkers verify that runs do not overlap.
+ * Plans in which the processes call one scheduled job, and the checks that no occurrence runs early
+ * or again after its success, and that every attempt counts. The ordinary checkers verify that runs do not overlap.
  */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { subscribe } from 'node:diagnostics_channel'
 import type { Lease } from '../../src/core/lease/lease.ts'
-import type { JobContext, JobEvent } from '../../src/primitives/job.ts'
+import type { JobContext, JobEvent } from '../../src/primitives/job/types.ts'
 import type { Violation } from '../../harness/history/history.ts'
 import { generateCasPlan } from './cas/plan.ts'
 import { generateEtcdPlan } from './etcd/plan.ts'
@@ -22,12 +22,12 @@ export const RECORD_LIFETIME_MS = 8 * 86_400_000
 
 export function generateJobPlan(seed: number): Plan {
   const plan = GENERATORS[seed % GENERATORS.length]!(Math.ceil(seed / GENERATORS.length))
-  const everyMs = new Random(seed, STREAM_ID).pick([100, 500, 2000])
+  const jobPeriodMs = new Random(seed, STREAM_ID).pick([1000, 1000, 2000])
   const processes = plan.processes.map((process) => {
     const random = new Random(seed, STREAM_ID, process.stream)
     const maybeToJob = (task: TaskPlan): TaskPlan =>
       random.chance(0.8)
-        ? { ...task, primitive: 'mutex', name: 'job', everyMs, throws: random.chance(0.15) }
+        ? { ...task, primitive: 'mutex', name: 'job', jobPeriodMs, throws: random.chance(0.4) }
         : task
     return { ...process, lanes: process.lanes.map((lane) => lane.map(maybeToJob)) }
   })
@@ -39,7 +39,14 @@ export function generateJobPlan(seed: number): Plan {
 interface JobCall {
   readonly hold: string
   readonly calledAt: number
-  run?: { readonly lease: Lease; readonly periodStart: number; readonly startedAt: number }
+  run?: {
+    readonly lease: Lease
+    /** In Unix milliseconds. */
+    readonly scheduledAt: number
+    readonly attempt: number
+    readonly startedAt: number
+    readonly isEarly: boolean
+  }
   returnedAt?: number
   /** When the server confirmed the record, and whether the lease had lasted until then. */
   success?: { readonly confirmedAt: number; readonly isUnderLock: boolean }
@@ -56,16 +63,19 @@ type JobFunction = (context: JobContext) => Promise<void>
 /** Records the calls of one schedule. */
 export class JobChecker {
   readonly #now: () => number
+  readonly #readServerClock: () => number
+  /** The calls whose function has started, in that order. */
   readonly #calls: JobCall[] = []
 
-  constructor(now: () => number) {
+  /** @param readServerClock - Returns the latest time that the server can have reported so far. */
+  constructor(now: () => number, readServerClock: () => number) {
     this.#now = now
+    this.#readServerClock = readServerClock
   }
 
   /** Passes an instrumented `work` to `runJob`. */
   record<T>(hold: string, work: JobFunction, runJob: (fn: JobFunction) => Promise<T>): Promise<T> {
     const call: JobCall = { hold, calledAt: this.#now() }
-    this.#calls.push(call)
     const onSuccess = (): void => {
       const { remainingMs, state } = call.run!.lease
       const isUnderLock = remainingMs > 0 || state === 'released'
@@ -73,8 +83,11 @@ export class JobChecker {
     }
     return successListeners.run(onSuccess, () =>
       runJob(async (context) => {
-        const { lease, period } = context
-        call.run = { lease, periodStart: period.start.getTime(), startedAt: this.#now() }
+        const { lease, attempt } = context
+        const scheduledAt = context.scheduledAt.getTime()
+        const isEarly = scheduledAt > this.#readServerClock()
+        call.run = { lease, scheduledAt, attempt, isEarly, startedAt: this.#now() }
+        this.#calls.push(call)
         await work(context)
         call.returnedAt = this.#now()
       }),
@@ -82,37 +95,48 @@ export class JobChecker {
   }
 
   check(): Violation[] {
-    return this.#calls.flatMap((succeeded) =>
-      this.#calls
-        .filter((call) => repeatsSuccess(call, succeeded))
-        .map(({ hold }) => ({
-          checker: 'job-period',
-          text: `${hold} ran the job, although ${succeeded.hold} had succeeded for that period or a later one`,
-          events: [],
-        })),
-    )
+    const violations: Violation[] = []
+    for (const [index, call] of this.#calls.entries()) {
+      const report = (checker: string, text: string): void =>
+        void violations.push({ checker, text: `${call.hold} ran the job ${text}`, events: [] })
+      const succeeded = this.#calls.find((other) => repeatsSuccess(call, other))
+      if (succeeded)
+        report(
+          'job-repeat',
+          `after ${succeeded.hold} had succeeded for that occurrence or a later one`,
+        )
+      if (call.run?.isEarly) report('job-early', "before its occurrence, by the server's clock")
+      const previous = this.#calls[index - 1]
+      if (previous && ignoresAttempt(call, previous))
+        report('job-attempt', `without counting the attempt of ${previous.hold}`)
+    }
+    return violations
   }
+}
+
+/** A call that began earlier may have read the log before a force release let `previous` start. */
+function ignoresAttempt({ run, calledAt }: JobCall, { run: previous }: JobCall): boolean {
+  if (!run || run.scheduledAt !== previous?.scheduledAt) return false
+  return calledAt > previous.startedAt && run.attempt <= previous.attempt
 }
 
 function repeatsSuccess(call: JobCall, succeeded: JobCall): boolean {
   if (call === succeeded || !call.run || !succeeded.run || !succeeded.success) return false
-  if (call.run.periodStart > succeeded.run.periodStart) return false
+  if (call.run.scheduledAt > succeeded.run.scheduledAt) return false
   // A record that arrives after the end of its lease only stops the calls that begin later.
   return succeeded.success.isUnderLock
     ? call.run.startedAt >= succeeded.returnedAt!
     : call.calledAt > succeeded.success.confirmedAt
 }
 
-const file = 'primitives/job.ts'
+const COORDINATOR = 'primitives/job/coordinator.ts'
+const CLAIM = 'primitives/job/claim.ts'
 
 export const jobMutants: readonly Mutant[] = [
   {
     name: 'job-ignores-second-read',
     description: 'a job relies on the read before the lock, and repeats a run that has just ended',
-    patches: [
-      { file, find: 'if (skip || lease.loss)', replace: 'if (lease.loss)' },
-      { file, find: 'if (skip) return skip', replace: '' },
-    ],
+    patches: [{ file: COORDINATOR, find: '({ success }) => !success)', replace: '() => true)' }],
     maxSeeds: 50,
   },
   {
@@ -120,9 +144,9 @@ export const jobMutants: readonly Mutant[] = [
     description: 'a job releases its lock before it writes the record',
     patches: [
       {
-        file,
-        find: 'const problem = await this.#writeRecord(',
-        replace: 'await lease.release()\n      const problem = await this.#writeRecord(',
+        file: CLAIM,
+        find: 'const problem = await this.#write(',
+        replace: 'await lease.release()\n    const problem = await this.#write(',
       },
     ],
     maxSeeds: 600,
@@ -131,11 +155,7 @@ export const jobMutants: readonly Mutant[] = [
     name: 'job-assumes-record',
     description: 'a job reports a success although the write of its record has failed',
     patches: [
-      {
-        file,
-        find: 'if (isPermanentError(error, true)) return describeUnconfirmedRun(name, reason)',
-        replace: 'return undefined',
-      },
+      { file: CLAIM, find: 'if (isPermanentError(cause, true)) return reason', replace: 'break' },
     ],
     maxSeeds: 600,
   },
@@ -144,11 +164,29 @@ export const jobMutants: readonly Mutant[] = [
     description: 'the record of a job only lasts as long as a lease',
     patches: [
       {
-        file,
-        find: '2 * getLengthMs(period) + RECORD_RETENTION_MS',
+        file: COORDINATOR,
+        find: 'secondOccurrenceAt - at + RECORD_RETENTION_MS',
         replace: 'this.#request.ttlMs',
       },
     ],
+    maxSeeds: 200,
+  },
+  {
+    name: 'job-starts-unrecorded',
+    description: 'an attempt is not recorded before it starts, so a crash does not count',
+    patches: [
+      {
+        file: COORDINATOR,
+        find: 'await this.#retry(() => this.#log.append(start), limit)',
+        replace: '',
+      },
+    ],
+    maxSeeds: 200,
+  },
+  {
+    name: 'job-uses-local-clock',
+    description: "a job goes by the clock of its process instead of the server's",
+    patches: [{ file: 'primitives/job/log.ts', find: 'snapshot?.nowMs ?? ', replace: '' }],
     maxSeeds: 200,
   },
 ]

@@ -98,7 +98,7 @@ function withSharedBursts(plan: Plan): Plan {
         holdMs: random.between(0, 30),
         accesses: random.integer(0, 1),
         thinkMs: 10,
-        everyMs: 0,
+        jobPeriodMs: 0,
       }),
     )
     const burst = { afterMs: (atMs - process.startAtMs) * (1 + process.drift), tasks }
@@ -137,7 +137,7 @@ function createBurst(random: Random, plan: Plan, process: ProcessPlan, id: strin
     if (isShared)
       return random.chance(0.3) ? { ...task, repeatWaitMs: random.pick([0, Infinity]) } : task
     if (random.chance(0.5)) return task
-    return { ...task, primitive: 'mutex', api: 'acquire', everyMs: 0, triesAfterRelease: true }
+    return { ...task, primitive: 'mutex', api: 'acquire', jobPeriodMs: 0, triesAfterRelease: true }
   })
   return { afterMs, tasks }
 }

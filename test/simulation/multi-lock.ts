@@ -30,7 +30,13 @@ function toMultiLock(random: Random, process: string, task: TaskPlan): TaskPlan 
     random.pick(['a', `0-${process}`]),
     ...NAMES.slice(1).filter(() => random.chance(0.7)),
   ]
-  return { ...task, primitive: 'mutex', names, everyMs: 0, accesses: Math.min(task.accesses, 1) }
+  return {
+    ...task,
+    primitive: 'mutex',
+    names,
+    jobPeriodMs: 0,
+    accesses: Math.min(task.accesses, 1),
+  }
 }
 
 const acquisition = 'primitives/multi-acquisition.ts'

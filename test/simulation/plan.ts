@@ -136,8 +136,8 @@ export interface TaskPlan {
   readonly api: 'run' | 'acquire'
   /** The task renews its lease manually, for this fraction of its TTL. 0 disables this. */
   readonly renewalFraction: number
-  /** If nonzero, the task calls a job with this period. */
-  readonly everyMs: number
+  /** If nonzero, the task calls a job with this period, which is whole seconds. */
+  readonly jobPeriodMs: number
   /** Whether the task campaigns for one term of an election. */
   readonly isCandidate?: boolean
   /** Whether the job's function throws. */
@@ -359,7 +359,7 @@ function generateTask(
     assertsHeld: random.chance(0.5),
     api: random.chance(0.25) ? 'run' : 'acquire',
     renewalFraction: random.chance(0.15) ? random.pick([0.3, 0.6, 1]) : 0,
-    everyMs: 0,
+    jobPeriodMs: 0,
   }
   const retainMs = random.chance(0.15) ? ttlMs * random.between(0.05, 0.3) : undefined
   const maxHoldMs = random.chance(0.08) ? random.between(10, ttlMs) : undefined

@@ -86,7 +86,10 @@ class Schedule {
   readonly #world: World
   readonly #server: SimulatedServer
   readonly #context: WorkerContext
-  readonly #jobs = new JobChecker(() => this.#time.now)
+  readonly #jobs = new JobChecker(
+    () => this.#time.now,
+    () => this.#server.getLatestWallMs?.() ?? Infinity,
+  )
   readonly #workers: Worker[] = []
   /** The workers whose client is closing or closed. */
   readonly #closed = new Set<Worker>()
@@ -223,7 +226,7 @@ class Schedule {
     await this.#runUntilSettled(Promise.all(alive.map(({ locks }) => locks.close())), 60_000)
     const longest = Math.max(
       ...listTasks(this.#plan).map(
-        ({ ttlMs, everyMs }) => ttlMs + (everyMs > 0 ? RECORD_LIFETIME_MS : 0),
+        ({ ttlMs, jobPeriodMs }) => ttlMs + (jobPeriodMs > 0 ? RECORD_LIFETIME_MS : 0),
       ),
       // A session's last timer is for a waiter that has been unresponsive for this long.
       ...this.#plan.processes.map(
@@ -462,10 +465,13 @@ function computeTimeBounds(plan: Plan, fencedRegisters: ReadonlySet<string>): Ch
     (allowance.requestRoundTrips ?? (plan.server.kind === 'etcd' ? 4 : 2)) * roundTripMs
   const timeoutMs = maxWithDrift(processes.map(({ requestTimeoutMs }) => requestTimeoutMs))
   const ttlMs = maxWithDrift(tasks.map((task) => task.ttlMs))
-  const workMs = tasks.reduce((sum, { holdMs, everyMs, accesses, thinkMs, tokenCalls = [] }) => {
-    const detachedMs = maxWithDrift(tokenCalls.map((call) => call.afterMs + call.ttlMs))
-    return sum + holdMs + detachedMs + everyMs + (thinkMs + 40) * accesses + 500
-  }, 0)
+  const workMs = tasks.reduce(
+    (sum, { holdMs, jobPeriodMs, accesses, thinkMs, tokenCalls = [] }) => {
+      const detachedMs = maxWithDrift(tokenCalls.map((call) => call.afterMs + call.ttlMs))
+      return sum + holdMs + detachedMs + jobPeriodMs + (thinkMs + 40) * accesses + 500
+    },
+    0,
+  )
   // With a tiny window, a release may have to wait for one command of each concurrent caller.
   const windowTurns = Math.max(
     1,

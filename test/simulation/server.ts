@@ -11,6 +11,8 @@ export interface SimulatedServer {
   connect(caller: ClientContext): ClientConnection
   injectFault(fault: ServerFault): void
   readonly subscriptions: SubscriptionCounter
+  /** Returns the latest time that a snapshot can have reported, if the server has a clock. */
+  getLatestWallMs?(): number
   /** Returns the current number of requests. */
   countRequests(): Promise<number>
   /** Violations that were detected here and are not visible in the history. */

@@ -5,7 +5,7 @@
 import type { InternalLease, Lease } from '../../src/core/lease/lease.ts'
 import type { AcquireOptions } from '../../src/core/request/options.ts'
 import type { Locks } from '../../src/locks.ts'
-import type { JobContext } from '../../src/primitives/job.ts'
+import type { JobContext } from '../../src/primitives/job/types.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import type { Mode, Recorder } from '../../harness/history/history.ts'
 import type { Register } from '../../harness/history/register.ts'
@@ -114,7 +114,7 @@ export class Worker {
   async #runLane(lane: readonly TaskPlan[]): Promise<void> {
     for (const task of lane) {
       await this.#sleep(task.gapMs)
-      if (task.everyMs > 0) await this.#callJob(task)
+      if (task.jobPeriodMs > 0) await this.#callJob(task)
       else if (task.isCandidate) await this.#campaign(task)
       else await (task.names ? this.#runMultiLockTask(task, task.names) : this.#runTask(task))
     }
@@ -156,7 +156,8 @@ export class Worker {
    */
   async #callJob(task: TaskPlan): Promise<void> {
     const hold = `${this.name}.${(this.#holdCount += 1)}`
-    const { label: _, signal: __, ...options } = this.#createOptions(task, hold)
+    const { label: _, signal: __, wait, ...options } = this.#createOptions(task, hold)
+    const cron = `*/${task.jobPeriodMs / 1000} * * * * *`
     let hasStarted = false
     const work = async ({ lease }: JobContext): Promise<void> => {
       hasStarted = true
@@ -167,9 +168,7 @@ export class Worker {
     }
     this.#record({ kind: 'invoked', hold, name: getTaskQueueName(task), waits: true })
     const code = await this.#context.jobs
-      .record(hold, work, (fn) =>
-        this.locks.job(task.name, { ...options, every: task.everyMs }, fn).run(),
-      )
+      .record(hold, work, (fn) => this.locks.job(task.name, { ...options, cron }, fn).run({ wait }))
       .then(
         () => 'LOCK_HELD',
         (error: Error & { code?: string }) => error.code ?? error.name,

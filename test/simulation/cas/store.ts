@@ -136,6 +136,10 @@ export class SimulatedStore implements SimulatedServer, RemoteNode {
     return { backend, wires: [wire] }
   }
 
+  getLatestWallMs(): number {
+    return this.#clocks.wallMs() + this.#setBackMs + (this.#plan.maxClockSkewMs ?? 0)
+  }
+
   injectFault(fault: ServerFault): void {
     if (fault.kind === 'clock') {
       this.#recorder.record('store', { kind: 'fault', description: `clock jumps by ${fault.byMs}` })

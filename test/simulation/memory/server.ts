@@ -82,6 +82,10 @@ export class MemoryServer implements SimulatedServer, RemoteBackend {
     return { backend: new SimulatedLink(wire, this, caller), wires: [wire] }
   }
 
+  getLatestWallMs(): number {
+    return this.#clocks.wallMs() + this.#setBackMs
+  }
+
   injectFault(fault: ServerFault): void {
     if (fault.kind === 'forget') return void this.loseData()
     if (fault.kind === 'clock') {
