@@ -66,7 +66,7 @@ test.each([
 })
 
 test('holdfast/file is three files, and its first lock loads no server backend and no needless Node module', () => {
-  const listed = `[Object.keys(require.cache).filter((path) => path.includes('dist')).length, process.moduleLoadList.join()]`
+  const listed = `[Object.keys(require.cache).filter((path) => /holdfast.dist/.test(path)).length, process.moduleLoadList.join()]`
   const program = `const { connect } = require('holdfast/file'); const locks = connect('file:./light')
     locks.run('a', () => console.log(JSON.stringify(${listed}))).then(() => locks.close())`
   const [files, modules] = JSON.parse(runInProject(program, 'commonjs')) as [number, string]
@@ -77,15 +77,16 @@ test('holdfast/file is three files, and its first lock loads no server backend a
 
 /**
  * For each entry point: the size in kB of its minified bundle without drivers, the folders of
- * `src/backends/` that it needs beyond the common ones, and the packages that it imports.
+ * `src/backends/` that it needs beyond the common ones, and the packages that it imports besides
+ * croner.
  */
 const BUNDLES = [
-  { backend: 'redis', recordedKb: 210, folders: [], packages: ['ioredis', 'redis'] },
-  { backend: 'etcd', recordedKb: 280, folders: [], packages: ['@bufbuild/protobuf/wire'] },
-  { backend: 'postgres', recordedKb: 210, folders: [], packages: ['pg', 'postgres'] },
-  { backend: 'mysql', recordedKb: 198, folders: ['cas'], packages: ['mysql2'] },
-  { backend: 'mongodb', recordedKb: 184, folders: ['cas'], packages: ['mongodb'] },
-  { backend: 'file', recordedKb: 206, folders: ['cas'], packages: [] },
+  { backend: 'redis', recordedKb: 261, folders: [], packages: ['ioredis', 'redis'] },
+  { backend: 'etcd', recordedKb: 335, folders: [], packages: ['@bufbuild/protobuf/wire'] },
+  { backend: 'postgres', recordedKb: 261, folders: [], packages: ['pg', 'postgres'] },
+  { backend: 'mysql', recordedKb: 248, folders: ['cas'], packages: ['mysql2'] },
+  { backend: 'mongodb', recordedKb: 234, folders: ['cas'], packages: ['mongodb'] },
+  { backend: 'file', recordedKb: 256, folders: ['cas'], packages: [] },
 ]
 
 describe.each(BUNDLES)(
@@ -106,7 +107,7 @@ describe.each(BUNDLES)(
     })
 
     test('makes a bundler look for no other driver, and causes no warning if its own is missing', () => {
-      expect(result.packages).toEqual(packages)
+      expect(result.packages).toEqual([...packages, 'croner'].sort())
       expect(result.warnings).toEqual([])
     })
 
@@ -147,7 +148,7 @@ test.each(subpaths)(
 
 test('the package holds what users need, and nothing else', () => {
   const { files, size } = packed
-  expect(size).toBeLessThan(380_000)
+  expect(size).toBeLessThan(400_000)
   const folders = new Set(files.map((file) => file.split('/', 1).join()))
   expect([...folders].sort()).toEqual([
     'LICENSE',
@@ -179,12 +180,12 @@ test('TypeScript reads the declarations without the package of any client', () =
   expect(imports.filter((line) => !line.includes(': node:'))).toEqual([])
 })
 
-test('the two dependencies are pinned, and nothing installed has an install script', () => {
+test('the three dependencies are pinned, and nothing installed has an install script', () => {
   const { dependencies, optionalDependencies } = JSON.parse(
     readFileSync(join(projectDirectory, 'node_modules/holdfast/package.json'), 'utf8'),
   ) as Record<string, unknown>
   expect({ dependencies, optionalDependencies }).toEqual({
-    dependencies: { '@bufbuild/protobuf': '2.17.0', 'cross-spawn': '8.0.0' },
+    dependencies: { '@bufbuild/protobuf': '2.17.0', croner: '11.1.0', 'cross-spawn': '8.0.0' },
   })
   expect(readFileSync(join(projectDirectory, 'package-lock.json'), 'utf8')).not.toContain(
     'hasInstallScript',

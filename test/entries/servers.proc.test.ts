@@ -18,7 +18,7 @@ const PACKAGES: Readonly<Record<string, readonly string[]>> = {
   mongodb: ['mongodb'],
 }
 
-/** Creates a project that has only holdfast and one other package. */
+/** Creates a project that has only holdfast, croner and one other package. */
 function createProject(packageName: string | undefined): string {
   const project = createTempDirectory()
   const installed = join(project, 'node_modules/holdfast')
@@ -26,8 +26,8 @@ function createProject(packageName: string | undefined): string {
   // Through a link, holdfast would find the drivers of this repository.
   for (const name of ['dist', 'package.json'])
     cpSync(name, join(installed, name), { recursive: true })
-  if (packageName !== undefined)
-    symlinkSync(resolve('node_modules', packageName), join(project, 'node_modules', packageName))
+  for (const name of packageName === undefined ? ['croner'] : ['croner', packageName])
+    symlinkSync(resolve('node_modules', name), join(project, 'node_modules', name))
   return project
 }
 
