@@ -20,7 +20,7 @@ test('job events are included', async () => {
   const { time, locks } = createWorld()
   const types: string[] = []
   onTestFinished(subscribe('holdfast:job', ({ type }) => types.push(type)))
-  await time.runUntilSettled(locks.job('report', { every: '1d' }, () => {}).run())
+  await time.runUntilSettled(locks.job('report', { cron: '@daily' }, () => {}).run())
   expect(types).toEqual(['started', 'succeeded'])
 })
 

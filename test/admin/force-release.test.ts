@@ -32,7 +32,7 @@ const PRIMITIVES: [string, Kind, (locks: Locks, work: Work) => Promise<unknown>]
 const JOB: (typeof PRIMITIVES)[number] = [
   'a job',
   'lock',
-  (locks, work) => locks.job('a', { every: '1h' }, work).run(),
+  (locks, work) => locks.job('a', { cron: '@hourly' }, work).run(),
 ]
 
 test.each(PRIMITIVES)(

@@ -1,5 +1,4 @@
 /** The token of a detached lease often comes from an HTTP request, so it is untrusted input. */
-import { createHash } from 'node:crypto'
 import { Redis } from 'ioredis'
 import { MongoClient } from 'mongodb'
 import { createConnection } from 'mysql2/promise'
@@ -7,10 +6,15 @@ import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { EtcdClient } from '../../src/backends/etcd/index.ts'
 import { getPrefixRange } from '../../src/backends/etcd/keys.ts'
+import { createBackendForUrl } from '../../src/connect.ts'
+import { decodeOwnerInfo } from '../../src/core/request/owner-info.ts'
+import { deriveOwnerToken } from '../../src/core/request/owner-token.ts'
 import { connect } from '../../src/index.ts'
+import type { StoredRecord } from '../../src/primitives/job/records.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
+import { bindCommands } from '../helpers/commands.ts'
 import { DAILY } from '../helpers/jobs.ts'
 
 /** Returns the names of everything that a server stores. The file store has a log instead. */
@@ -61,14 +65,20 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
 
   test("a token that imitates a job's record does not repeat the job", async () => {
     const locks = closeAfterTest(connect(server.url))
-    const { start: from, end } = (await locks.job('other', DAILY, () => {}).run()).period
-    const hash = createHash('sha256').update(`${from.getTime()} ${end.getTime()} job:billing`)
-    const token = `1.${hash.digest().toString('base64url', 0, 16)}`
     const job = locks.job('billing', DAILY, () => {})
-    for (const status of ['ran', 'done']) {
-      for (const name of ['seat', 'billing'])
-        await Promise.allSettled([locks.release(name, token), locks.release(name, `${token}.t`)])
-      expect(await job.run()).toMatchObject({ status })
-    }
+    expect(await job.run()).toMatchObject({ status: 'ran' })
+    const { inspect } = bindCommands(closeAfterTest(createBackendForUrl(server.url)))
+    const tokens = (await inspect('job:billing'))!.holders.flatMap(({ fencingToken, metadata }) => {
+      const { id } = (decodeOwnerInfo(metadata) as { jobRecord: StoredRecord }).jobRecord
+      return [id, deriveOwnerToken('job:billing', id)].map((secret) => `${fencingToken}.${secret}`)
+    })
+    for (const token of tokens)
+      for (const name of ['seat', 'billing', 'job:billing']) {
+        expect(await locks.release(name, token)).toBe(false)
+        await expect(locks.release(name, `${token}.t`)).rejects.toMatchObject({
+          code: 'INVALID_ARGUMENT',
+        })
+      }
+    expect(await job.run()).toMatchObject({ status: 'done' })
   })
 })

@@ -1,25 +1,30 @@
 /** Scheduled jobs on every backend, with one client per replica. */
+import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import type { Locks } from '../../src/index.ts'
+import type { JobContext, Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import { createBackendForUrl } from '../../src/connect.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import { collectWarnings } from '../core/helpers.ts'
 import { bindCommands } from '../helpers/commands.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 import { DAILY } from '../helpers/jobs.ts'
 
 const DAY_MS = 86_400_000
+const EVERY_SECOND = { cron: '* * * * * *' }
+const KEPT_SUCCESS_COUNT = 3
 
-describe.each(BACKEND_SERVERS)('%s', (_, start) => {
+describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
+  const hasClock = kind !== 'etcd'
   let server: BackendServer
   beforeAll(async () => void (server = await start()))
   afterAll(() => server.end())
 
   /** Only the client's date is shifted. The backend has the real clock. */
-  function connectReplica(dayOffset = 0): Locks {
-    const runtime = { ...realRuntime, wallMs: () => Date.now() + dayOffset * DAY_MS }
+  function connectReplica(skewMs = 0): Locks {
+    const runtime = { ...realRuntime, wallMs: () => Date.now() + skewMs }
     return closeAfterTest(connect(createBackendForUrl(server.url), { runtime }))
   }
 
@@ -54,17 +59,81 @@ describe.each(BACKEND_SERVERS)('%s', (_, start) => {
     expect(await callJob(second, 'retry')).toBe('ran')
   })
 
-  test('the success of the next period replaces the record', async () => {
-    const [yesterday, today] = [connectReplica(-1), connectReplica()]
-    expect(await callJob(yesterday, 'daily')).toBe('ran')
-    const { period, status } = await today.job('daily', DAILY, () => {}).run()
-    expect(status).toBe('ran')
+  test('a started job runs each occurrence on one replica, retries, and prunes its log', async () => {
+    collectWarnings()
+    const runs: { scheduledAt: number; attempt: number; hasFailed: boolean }[] = []
+    const log: string[] = []
+    const work = async ({ scheduledAt, attempt }: JobContext): Promise<void> => {
+      // On a busy machine, the next occurrence may come before the retry. Then fail again.
+      const hasFailed = attempt === 1 && runs.every((run) => run.hasFailed)
+      runs.push({ scheduledAt: scheduledAt.getTime(), attempt, hasFailed })
+      log.push(scheduledAt.getTime() <= Date.now() ? 'start' : 'early start')
+      await sleep(20)
+      log.push('end')
+      if (hasFailed) throw new RangeError('no paper')
+    }
+    const replicas = [connectReplica(), connectReplica(), connectReplica()]
+    const jobs = replicas.map((locks) =>
+      locks.job('started', EVERY_SECOND, work).start({ backoff: 10 }),
+    )
+    const getSuccesses = (): typeof runs => runs.filter(({ hasFailed }) => !hasFailed)
+    await expect.poll(() => getSuccesses().length).toBeGreaterThan(KEPT_SUCCESS_COUNT)
+    await Promise.all(jobs.map((job) => job.stop()))
+
+    expect(log).toEqual(runs.flatMap(() => ['start', 'end']))
+    const [retry, ...later] = getSuccesses()
+    const failures = runs.filter(({ hasFailed }) => hasFailed)
+    expect(retry).toMatchObject({ scheduledAt: failures.at(-1)?.scheduledAt, attempt: 2 })
+    expect(later.map(({ attempt }) => attempt)).toEqual(later.map(() => 1))
+    const occurrences = [...failures, ...later].map(({ scheduledAt }) => scheduledAt)
+    expect(occurrences).toEqual([...new Set(occurrences)].sort((a, b) => a - b))
+    expect(await connectReplica().inspectJob('started')).toMatchObject({
+      isFailing: false,
+      lastFailure: { scheduledAt: new Date(retry!.scheduledAt), error: { name: 'RangeError' } },
+      lastSuccess: { scheduledAt: new Date(occurrences.at(-1)!) },
+    })
     const { inspect } = bindCommands(closeAfterTest(createBackendForUrl(server.url)))
-    await expect.poll(async () => (await inspect('job:daily'))?.holders).toHaveLength(1)
-    expect((await today.inspectJob('daily'))?.lastSuccess?.period).toEqual(period)
+    const countRecords = async (type: string): Promise<number> =>
+      (await inspect('job:started'))!.holders.filter(({ metadata }) =>
+        metadata?.includes(`"type":"${type}"`),
+      ).length
+    await expect
+      .poll(() => Promise.all(['defined', 'started', 'succeeded'].map(countRecords)))
+      .toEqual([0, 0, KEPT_SUCCESS_COUNT])
   })
 
-  test('resetJob lets any replica run the same period again', async () => {
+  test.runIf(hasClock)(
+    'a replica whose clock is a day ahead neither runs a job early nor stops it',
+    async () => {
+      collectWarnings()
+      const runs: { scheduledAt: number; startedAt: number }[] = []
+      const work = ({ scheduledAt }: JobContext): void =>
+        void runs.push({ scheduledAt: scheduledAt.getTime(), startedAt: Date.now() })
+      for (const locks of [connectReplica(DAY_MS), connectReplica()]) {
+        const runCount = runs.length
+        const job = locks.job('skewed', EVERY_SECOND, work).start()
+        await expect.poll(() => runs.length).toBeGreaterThan(runCount)
+        await job.stop()
+      }
+      expect(runs.filter(({ scheduledAt, startedAt }) => startedAt < scheduledAt)).toEqual([])
+      expect(await callJob(connectReplica(DAY_MS), 'skewed-daily')).toBe('ran')
+      expect(await callJob(connectReplica(), 'skewed-daily')).toBe('done')
+    },
+  )
+
+  test.for([0, 60_000])(
+    'only a server without a clock warns of a replica that is ahead: by %i ms',
+    async (skewMs) => {
+      const warnings = collectWarnings()
+      expect(await callJob(connectReplica(skewMs), `ahead-${skewMs}`)).toBe('ran')
+      expect(await callJob(connectReplica(), `ahead-${skewMs}`)).toBe('done')
+      expect(
+        warnings.filter((warning) => warning.includes('HOLDFAST_JOB_CLOCK_SKEW')),
+      ).toHaveLength(!hasClock && skewMs > 0 ? 1 : 0)
+    },
+  )
+
+  test('resetJob lets any replica run the same occurrence again', async () => {
     const [first, second] = [connectReplica(), connectReplica()]
     for (const locks of [first, first, second, first]) {
       expect(await callJob(locks, 'reset')).toBe('ran')

@@ -80,7 +80,8 @@ const CALLS = {
   "locks.acquire('a', { wait: '10sec' })":
     /last overload.*\n.*'"10sec"' is not assignable to type 'Duration \| undefined'/,
   "locks.tryAcquire('a', { wait: '10s' })": /last overload.*\n.*'wait' does not exist/,
-  "locks.job('a', { evry: '1h' }, () => 1)": /^TS2561: .*Did you mean to write 'every'/,
+  "locks.job('a', { cron: '@daily', timezone: 'UTC' }, () => 1)":
+    /^TS2561: .*Did you mean to write 'timeZone'/,
   "connect('memory:', { ttl: '30' })": /^TS2322: Type '"30"' is not assignable/,
   "connect('memory:', { ttl: String(process.env['TTL']) })":
     /^TS2322: Type 'string' is not assignable to type 'Duration/,

@@ -63,7 +63,7 @@ const INVALID_NAMES: [description: string, name: unknown, message: string][] = [
 
 test.each(CALLS)('%s rejects an invalid name, with the reason', async (callName, call) => {
   const { locks } = createWorld()
-  const options = callName === 'job' ? { every: '1h' } : {}
+  const options = callName === 'job' ? { cron: '@hourly' } : {}
   for (const [description, name, message] of INVALID_NAMES) {
     const result = (async () => call(locks, name as never, options as never))()
     await expect(result, description).rejects.toThrow(message)
@@ -129,7 +129,7 @@ test('tryAcquire has no wait option', async () => {
 })
 
 test('a job has no signal option', () => {
-  const options = { every: '1h', signal: undefined } as const
+  const options = { cron: '@hourly', signal: undefined } as const
   expect(() => createWorld().locks.job('a', options, () => {})).toThrow("unknown option 'signal'")
 })
 
@@ -222,12 +222,12 @@ test('functions, values and fencing tokens are validated', async () => {
   const invalidArgument = { code: 'INVALID_ARGUMENT' }
   await expect(locks.run('a', {} as never)).rejects.toMatchObject(invalidArgument)
   await expect(locks.run('a', {}, undefined as never)).rejects.toThrow('run needs a function')
-  expect(() => locks.job('a', { every: '1h' }, 5 as never)).toThrow(
+  expect(() => locks.job('a', { cron: '@hourly' }, 5 as never)).toThrow(
     expect.objectContaining(invalidArgument),
   )
-  expect(() => locks.job('a', { every: 0 }, () => {})).toThrow('every is 0')
-  expect(() => locks.job('a', { every: '400d' }, () => {})).toThrow('cannot be aligned')
-  expect(() => locks.job('a', {} as never, () => {})).toThrow('every is undefined')
+  expect(() => locks.job('a', { cron: '' }, () => {})).toThrow("cron is ''")
+  expect(() => locks.job('a', { cron: '0 0 30 2 *' }, () => {})).toThrow('it never occurs')
+  expect(() => locks.job('a', {} as never, () => {})).toThrow('cron is undefined')
   await expect(locks.election('a').acquire({ label: 5 as never })).rejects.toThrow('label is 5')
   await expect(locks.forceRelease('a', 5 as never)).rejects.toThrow(
     'fencingToken is 5; pass a bigint',
@@ -304,7 +304,7 @@ test.each([undefined, '', ' ', '""'])(
     const calls = [
       locks.acquire('a'),
       locks.tryAcquire('a'),
-      locks.job('a', { every: '1h' }, () => {}).run(),
+      locks.job('a', { cron: '@hourly' }, () => {}).run(),
       locks.inspect('a'),
     ]
     for (const call of calls) await expect(call).rejects.toMatchObject({ code: 'INVALID_CONFIG' })

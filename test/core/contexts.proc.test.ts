@@ -7,6 +7,7 @@ import type { Locks } from '../../src/index.ts'
 import { connect, subscribe } from '../../src/index.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
+import { DAILY } from '../helpers/jobs.ts'
 
 setFlagsFromString('--expose-gc')
 const collectGarbage = runInNewContext('gc') as () => void
@@ -55,7 +56,7 @@ test.for(BACKEND_SERVERS)(
       await leaders.next()
       await leaders.return?.()
     })
-    await handleRequest('job', () => locks.job('report', { every: '1d' }, () => {}).run())
+    await handleRequest('job', () => locks.job('report', DAILY, () => {}).run())
     // Renewals and data-loss checks continue for this lease, which belongs to no request.
     await locks.acquire('kept')
     await handleRequest('timeout', () => locks.acquire('kept', { wait: 200 }).catch(() => {}))

@@ -92,7 +92,9 @@ test('the warnings about one call run in its context', async () => {
   const contexts = recordContexts('job')
   const hang = (): Promise<void> => new Promise(() => {})
   trackOutcome(requestContext.run('waiter', () => locks.acquire('busy')))
-  trackOutcome(requestContext.run('tick', () => locks.job('report', { every: '1m' }, hang).run()))
+  trackOutcome(
+    requestContext.run('tick', () => locks.job('report', { cron: '* * * * *' }, hang).run()),
+  )
   const candidate = requestContext.run('candidate', () =>
     locks.election('leader').campaign({ onStartedLeading: hang }),
   )

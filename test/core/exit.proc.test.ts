@@ -11,6 +11,7 @@ import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { closeAfterFile, closeAfterTest } from '../helpers/cleanup.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { createTempDirectory } from '../helpers/workers.ts'
+import { DAILY } from '../helpers/jobs.ts'
 
 const redis = closeAfterFile(await RedisServer.start())
 
@@ -289,15 +290,18 @@ describe('when the event loop runs empty', () => {
     const program = start(`${PRELUDE}
       const locks = open()
       await locks.acquire(name + 'plain')
-      await locks.job(name + 'done', { every: '1h' }, () => {}).run()
-      void locks.job(name + 'report', { every: '1h' }, () => new Promise(() => {})).run()`)
+      await locks.job(name + 'done', ${JSON.stringify(DAILY)}, () => {}).run()
+      void locks.job(name + 'report', ${JSON.stringify(DAILY)}, () => new Promise(() => {})).run()`)
     expect(await program.ended).toBe(0)
     expect(program.output.stderr.match(/\[HOLDFAST.*/g)).toEqual([
-      expect.stringMatching(/JOB_INTERRUPTED.*report" was interrupted/),
+      expect.stringMatching(/JOB_FAILED.*report" was interrupted/),
     ])
     expect(await listLocks(program)).toEqual([])
     const jobs = await Array.fromAsync(closeAfterTest(connect(redis.url)).listJobs(program.name))
-    expect(jobs.map(({ name }) => name)).toEqual([`${program.name}done`])
+    expect(jobs.sort((a, b) => a.name.localeCompare(b.name))).toMatchObject([
+      { name: `${program.name}done`, isFailing: false, lastSuccess: { attempt: 1 } },
+      { name: `${program.name}report`, isFailing: true, lastSuccess: undefined },
+    ])
   })
 })
 

@@ -98,7 +98,7 @@ test('failures in the background cause no unhandled rejection', async () => {
           quietly(locks.run('a', { wait: 100 }, () => { throw new Error('broken') })),
           quietly(locks.run(['a', 'b'], { wait: 50 }, () => new Promise(() => {}))),
           quietly(locks.acquire('a', { wait: 100, maxHold: 50 })),
-          quietly(locks.job('d', { every: 10 }, () => {}).run()),
+          quietly(locks.job('d', { cron: '* * * * * *' }, () => {}).run()),
           quietly(locks.election('e').acquire({ wait: 20 })),
         )
       }

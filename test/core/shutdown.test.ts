@@ -51,12 +51,12 @@ test('a job that succeeded during an outage does not run again, even if the clie
   const { time, locks, peer } = createWorld({
     plan: () => (hasRun && time.now < 15_000 ? { lose: 'request' } : undefined),
   })
-  const job = trackOutcome(locks.job('job', { every: '1d' }, () => (hasRun = true)).run())
+  const job = trackOutcome(locks.job('job', { cron: '@daily' }, () => (hasRun = true)).run())
   await time.flush()
   await time.runUntilSettled(locks.close())
   await time.advance(60_000)
   expect(job.value).toMatchObject({ status: 'ran', value: true })
-  const rerun = peer.locks.job('job', { every: '1d' }, () => {}).run()
+  const rerun = peer.locks.job('job', { cron: '@daily' }, () => {}).run()
   expect(await time.runUntilSettled(rerun)).toMatchObject({ status: 'done' })
 })
 
@@ -74,10 +74,13 @@ test('a job that never started is not recorded as done', async () => {
   const { time, locks, peer, isFree } = createWorld()
   const close = () => queueMicrotask(() => void locks.close())
   subscribe('holdfast:acquire', close)
-  const job = trackOutcome(locks.job('job', { every: '1h' }, () => 'ran').run())
+  const job = trackOutcome(locks.job('job', { cron: '@hourly' }, () => 'ran').run())
   await time.flush()
   unsubscribe('holdfast:acquire', close)
   expect(job.error).toMatchObject({ code: 'CLOSED' })
-  expect(await peer.locks.inspectJob('job')).toBeUndefined()
+  expect(await peer.locks.inspectJob('job')).toMatchObject({
+    lastSuccess: undefined,
+    lastFailure: undefined,
+  })
   expect(await isFree('job')).toBe(true)
 })

@@ -8,6 +8,7 @@ import { closeAfterTest } from '../helpers/cleanup.ts'
 import type { Register } from './helpers/guard-suite.ts'
 import { testGuard } from './helpers/guard-suite.ts'
 import { testPruning } from './helpers/pruning.ts'
+import { DAILY } from '../helpers/jobs.ts'
 
 const guard = sqlGuard('sqlite')
 
@@ -67,7 +68,7 @@ describe('a client with a prefix', () => {
     [
       'the lease of a job',
       async (locks) => {
-        const result = await locks.job('a', { every: '1d' }, ({ lease }) => lease).run()
+        const result = await locks.job('a', DAILY, ({ lease }) => lease).run()
         return (result as { value: Holder }).value
       },
     ],

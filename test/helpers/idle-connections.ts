@@ -2,6 +2,7 @@
 import { expect } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import type { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { DAILY } from './jobs.ts'
 
 /** Checks that `tryAcquire`, a waiter and a scheduled job all succeed after a connection drop. */
 export async function expectSurvivesDroppedConnections(
@@ -17,6 +18,6 @@ export async function expectSurvivesDroppedConnections(
   await first.release()
   const next = await second
   proxy.blackholeOpen()
-  expect(await locks.job(jobName, { every: '1h' }, () => {}).run()).toMatchObject({ status: 'ran' })
+  expect(await locks.job(jobName, DAILY, () => {}).run()).toMatchObject({ status: 'ran' })
   expect(await next.release()).toBe('released')
 }

@@ -6,5 +6,5 @@ const noonOffset = 12 - new Date().getUTCHours()
 /** A time zone in which it is about noon. The `Etc/GMT` zones have inverted signs. */
 export const NOON_TIME_ZONE = `Etc/GMT${noonOffset > 0 ? '-' : '+'}${Math.abs(noonOffset)}`
 
-/** A daily period that neither starts nor ends during a test. */
-export const DAILY = { every: '1d', timeZone: NOON_TIME_ZONE } as const
+/** A daily schedule that has no occurrence during a test. */
+export const DAILY = { cron: '@daily', timeZone: NOON_TIME_ZONE } as const

@@ -87,7 +87,7 @@ test('behind a holder that has just exited, the warning and the error say when i
 test('a job that has succeeded does not block its lock', async () => {
   const events = collectSlowAcquires()
   const { time, locks, peer } = createWorld()
-  await peer.locks.job('a', { every: '1d' }, () => {}).run()
+  await peer.locks.job('a', { cron: '@daily' }, () => {}).run()
   expect((await locks.acquire('a')).waited).toBe(false)
   await time.advance(6000)
   expect(events).toEqual([])

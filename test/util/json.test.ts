@@ -95,10 +95,10 @@ test('an inspection, diagnostics and the result of a job can be serialized', asy
   })
   expect(serialize(await locks.diagnose())).toMatchObject([{ severity: 'ok' }])
   const job = locks.job('b', DAILY, () => 7)
-  const period = { start: expect.any(String) as string, end: expect.any(String) as string }
-  expect(serialize(await job.run())).toEqual({ status: 'ran', period, value: 7 })
-  expect(serialize(await job.run())).toMatchObject({ status: 'done', period })
-  expect(serialize(await locks.inspectJob('b'))).toMatchObject({ lastSuccess: { period } })
+  const scheduledAt = expect.any(String) as string
+  expect(serialize(await job.run())).toEqual({ status: 'ran', scheduledAt, value: 7 })
+  expect(serialize(await job.run())).toMatchObject({ status: 'done', scheduledAt })
+  expect(serialize(await locks.inspectJob('b'))).toMatchObject({ lastSuccess: { scheduledAt } })
 })
 
 test('an error is serialized with its fencing tokens as strings', async () => {

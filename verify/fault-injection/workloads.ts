@@ -8,7 +8,7 @@
 import type { AcquireOptions, WaitOptions } from '../../src/core/request/options.ts'
 import type { Lease } from '../../src/core/lease/lease.ts'
 import type { Locks } from '../../src/locks.ts'
-import type { JobContext } from '../../src/primitives/job.ts'
+import type { JobContext } from '../../src/primitives/job/types.ts'
 import type { Accessor } from '../../harness/history/register.ts'
 import type { TokenHandover, TokenCaller } from '../../harness/history/token-calls.ts'
 import { releaseByToken, renewByToken } from '../../harness/history/token-calls.ts'
@@ -136,12 +136,14 @@ const ITERATIONS: Record<Workload, (context: WorkloadContext) => Promise<void>> 
     let ran: Promise<void> | undefined
     const take = (label: string): Promise<JobLease | undefined> =>
       new Promise((resolve, reject) => {
-        const work = ({ lease }: JobContext): Promise<void> => {
+        const work = async ({ lease }: JobContext): Promise<void> => {
           resolve(new JobLease(lease))
-          return finished
+          await finished
+          // A success ends the runs for a second, which is the shortest period.
+          if (context.random() < 0.9) throw new Error('the job has failed')
         }
         ran = context.locks
-          .job(name, { every: 20, label }, work)
+          .job(name, { cron: '* * * * * *', label }, work)
           .run()
           .then(() => resolve(undefined), reject)
       })

@@ -108,17 +108,18 @@ test('a job does not run again if the plain read lacks its record', async () => 
   const statuses: string[] = []
   for (const client of [locks, laggingLocks])
     statuses.push(
-      (await fixture.runUntilSettled(client.job('report', { every: '1d' }, () => {}).run())).status,
+      (await fixture.runUntilSettled(client.job('report', { cron: '@daily' }, () => {}).run()))
+        .status,
     )
   expect(statuses).toEqual(['ran', 'done'])
 })
 
 test('a job runs after a reset that the plain read lacks', async () => {
   const { scene: fixture, locks, laggingLocks, catchUp } = setUp()
-  await fixture.runUntilSettled(locks.job('report', { every: '1d' }, () => {}).run())
+  await fixture.runUntilSettled(locks.job('report', { cron: '@daily' }, () => {}).run())
   catchUp()
   await fixture.runUntilSettled(locks.resetJob('report'))
-  const job = laggingLocks.job('report', { every: '1d' }, () => {})
+  const job = laggingLocks.job('report', { cron: '@daily' }, () => {})
   expect(await fixture.runUntilSettled(job.run())).toMatchObject({ status: 'ran' })
 })
 
@@ -129,13 +130,13 @@ test('a job waits until a majority can confirm the read of its record', async ()
     readConsistent: (name) => (errors.length > 0 ? Promise.reject(errors.pop()) : store.read(name)),
   }))
   const locks = connect(backend, { runtime: fixture.time.runtime() })
-  const job = locks.job('report', { every: '1d', wait: '1m' }, () => {})
-  expect(await fixture.runUntilSettled(job.run())).toMatchObject({ status: 'ran' })
+  const job = locks.job('report', { cron: '@daily' }, () => {})
+  expect(await fixture.runUntilSettled(job.run({ wait: '1m' }))).toMatchObject({ status: 'ran' })
 })
 
 test('a reset removes a record that the plain read lacks', async () => {
   const { scene: fixture, locks, laggingLocks } = setUp()
-  await fixture.runUntilSettled(locks.job('report', { every: '1d' }, () => {}).run())
+  await fixture.runUntilSettled(locks.job('report', { cron: '@daily' }, () => {}).run())
   expect(await fixture.runUntilSettled(laggingLocks.resetJob('report'))).toBe(true)
 })
 

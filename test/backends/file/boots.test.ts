@@ -266,7 +266,7 @@ describe('a daily job', () => {
   async function callJob({ clock, open }: ReturnType<typeof createTestStore>): Promise<string> {
     const runtime = { ...realRuntime, wallMs: () => clock.now().wallMs }
     await using locks = connect(open(), { runtime })
-    return (await locks.job('backup', { every: '1d' }, () => {}).run()).status
+    return (await locks.job('backup', { cron: '@daily' }, () => {}).run()).status
   }
 
   test('runs on each day, although the machine sleeps at night', async () => {
@@ -280,7 +280,7 @@ describe('a daily job', () => {
     }
   })
 
-  test('stays done after a reboot, until its period ends', async () => {
+  test('stays done after a reboot, until its next occurrence', async () => {
     const store = createTestStore()
     expect(await callJob(store)).toBe('ran')
     store.clock.reboot(23 * HOUR_MS)

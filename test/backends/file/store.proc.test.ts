@@ -22,6 +22,7 @@ import { bindCommands } from '../../helpers/commands.ts'
 import { NO_SMALL_DISK, SmallDisk } from '../../../harness/servers/small-disk.ts'
 import type { Worker } from '../../helpers/workers.ts'
 import { startWorker, startWorkers, createTempDirectory } from '../../helpers/workers.ts'
+import { DAILY } from '../../helpers/jobs.ts'
 
 const IS_ROOT = process.getuid?.() === 0
 const NOBODY_UID = 65_534
@@ -130,7 +131,7 @@ test('close() does not wait for space on a full disk, also after a job has succe
   const locks = connect(`file:${mounted.store}`, { ttl: '10m' })
   let finish = (): void => {}
   const finished = new Promise<void>((resolve) => (finish = resolve))
-  const job = locks.job('a', { every: '1h' }, async () => {
+  const job = locks.job('a', DAILY, async () => {
     mounted.disk.fill()
     await repeatUntilError(async () => (await locks.tryAcquire('b'))?.release())
     finish()

@@ -16,6 +16,7 @@ import { CliProcess } from '../../cli/helpers/holdfast.ts'
 import { DatabaseServer, SYNCED_POSTGRES } from '../../../harness/servers/database.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { admin, connectLocks, setRoleParameter, serverUrl, useServer } from './helpers.ts'
+import { DAILY } from '../../helpers/jobs.ts'
 
 const isMissing = DatabaseServer.isMissing(SYNCED_POSTGRES)
 useServer(SYNCED_POSTGRES)
@@ -138,15 +139,15 @@ describe.skipIf(isMissing)('postgres: guarded transactions', () => {
         await new Promise(() => {})
       }
       void first
-        .job('job', { every: '1h' }, work)
+        .job('job', DAILY, work)
         .run()
         .catch(() => {})
     })
     await first.forceRelease('job', fencingToken)
-    const runAgain = second.job('job', { every: '1h' }, () => 'done').run
+    const runAgain = second.job('job', DAILY, () => 'done').run
     expect(await runAgain()).toMatchObject({ status: 'running' })
     await client.query('ROLLBACK')
-    await expect.poll(runAgain).toMatchObject({ status: 'ran', value: 'done' })
+    await expect.poll(() => runAgain()).toMatchObject({ status: 'ran', value: 'done' })
   })
 })
 

@@ -109,7 +109,7 @@ test('after close everything rejects with CLOSED', async () => {
     () => locks.election('a').leader(),
     () => locks.election('a').observe().next(),
     () => locks.elect('a').next(),
-    () => locks.job('a', { every: '1h' }, () => {}).run(),
+    () => locks.job('a', { cron: '@hourly' }, () => {}).run(),
     () => locks.inspectJob('a'),
     () => locks.listJobs().next(),
     () => locks.resetJob('a'),

@@ -34,7 +34,7 @@ const CASES = Object.entries<(world: World, fail: () => void) => Promise<() => u
   },
   async 'the read of a job'({ locks }, fail) {
     fail()
-    const outcome = trackOutcome(locks.job('a', { ...DAILY, wait: '1h' }, () => {}).run())
+    const outcome = trackOutcome(locks.job('a', DAILY, () => {}).run({ wait: '1h' }))
     return () => outcome.value
   },
   async 'the record of a job'({ locks }, fail) {

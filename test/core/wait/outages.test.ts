@@ -122,7 +122,7 @@ test('a try fails immediately, and so does any call with a permanent error', asy
     locks.acquire('a', { wait: 0 }),
     locks.tryAcquire(['a', 'b']),
   ]
-  const job = locks.job('a', { every: '1h' }, () => {}).run()
+  const job = locks.job('a', { cron: '@hourly' }, () => {}).run()
   for (const attempt of [...tries, job])
     await expect(attempt).rejects.toMatchObject({
       code: 'UNAVAILABLE',

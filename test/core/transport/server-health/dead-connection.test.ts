@@ -78,7 +78,7 @@ function setUp(options: ConnectOptions = {}): Fixture {
 describe.each(['requests', 'replies'] as const)('a connection that loses all %s', (lost) => {
   test.each<[string, (locks: Locks) => Promise<unknown>]>([
     ['tryAcquire', (locks) => locks.tryAcquire('a')],
-    ['a job', (locks) => locks.job('a', { every: '1h' }, () => 'ran').run()],
+    ['a job', (locks) => locks.job('a', { cron: '@hourly' }, () => 'ran').run()],
     ['a short wait', (locks) => locks.acquire('a', { wait: '1s' })],
     ['several names', (locks) => locks.acquire(['a', 'b'], { wait: 0 })],
     ['a reader', (locks) => locks.readWriteLock('a').readLock().acquire({ wait: 0 })],
