@@ -17,7 +17,8 @@ export const claimTimeoutTests: TestCases = {
     const [silent] = await addWaiters(harness, 4)
     const [live] = await addWaiters(harness, 1)
     await harness.release(holder)
-    await renewRepeatedly(harness, [live!], 3, 0.5)
+    // A backend may rely on a renewal soon after the holder's expiry, as `retryAfterMs` requests.
+    await renewRepeatedly(harness, [live!], 7, 0.2)
     await harness.renewExpectingStatus(live!, 'held')
     await harness.renewExpectingStatus(silent!, 'not-found')
   },
