@@ -41,6 +41,12 @@ export function runInLockContext<T>(client: Client, lease: InternalLease, fn: ()
   return storage.run([{ clientContext: client, lease }, ...outer], fn)
 }
 
+/** Calls `fn` outside of all critical sections, and keeps the rest of the async context. */
+export function runWithoutLocks<T>(fn: () => T): T {
+  const storage = globals[ASYNC_LOCAL_STORAGE_KEY]
+  return storage ? storage.run([], fn) : fn()
+}
+
 /**
  * Returns the enclosing critical sections whose lease is held or lost, innermost first.
  *

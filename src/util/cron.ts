@@ -83,7 +83,9 @@ function parseCron(cron: unknown, timezone: string): Cron {
     if (!parsed.nextRun(new Date(0))) throw new Error('it never occurs')
     return parsed
   } catch (cause) {
-    const reason = getErrorMessage(cause).replaceAll(/^CronPattern: |\.$/g, '')
+    const reason = getErrorMessage(cause)
+      .replace(/.*\bparts\b.*/, 'it needs five or six fields, or a known name')
+      .replaceAll(/^CronPattern: |\.$/g, '')
     throw new ArgumentRangeError(`cron is ${describeValue(cron)} (${reason}); ${CRON_ADVICE}`, {
       cause,
     })

@@ -89,6 +89,11 @@ interface DebugPrinter {
   readonly enabled: boolean
 }
 
+/** Creates a warning in the form that Node passes to the listeners of `warning`. */
+export function createWarning(code: string, message: string): Error {
+  return Object.assign(new Error(message), { name: WARNING_TYPE, code: `HOLDFAST_${code}` })
+}
+
 /** The log of one client. Its methods never throw. */
 export class Log {
   readonly #logger: Logger | undefined
@@ -108,9 +113,8 @@ export class Log {
 
   /** Like `warn`, but synchronous, because the caller may exit the process before the next tick. */
   warnSync(code: string, message: string): void {
-    const fields = { code: `HOLDFAST_${code}` }
-    if (!this.#warnThroughLogger(message, fields))
-      process.emit('warning', Object.assign(new Error(message), { name: WARNING_TYPE, ...fields }))
+    if (!this.#warnThroughLogger(message, { code: `HOLDFAST_${code}` }))
+      process.emit('warning', createWarning(code, message))
   }
 
   /** Logs at debug level. `createMessage` is only called with a logger or `NODE_DEBUG`. */

@@ -31,6 +31,8 @@ export interface World extends Process {
   readonly time: SimulatedTime
   /** The shared backend, without fault injection. */
   readonly sharedBackend: Backend
+  /** The clocks of the shared backend. */
+  readonly serverRuntime: SimulatedRuntime
   /** A second process, without faults. */
   readonly peer: Process
   readonly createProcess: (options?: ProcessOptions) => Process
@@ -41,7 +43,8 @@ export interface World extends Process {
 /** Creates two processes on one backend. `options` apply to the process under test. */
 export function createWorld(options: ProcessOptions = {}): World {
   const time = simulatedTime()
-  const sharedBackend = memoryBackend({ clocks: time.runtime() })
+  const serverRuntime = time.runtime()
+  const sharedBackend = memoryBackend({ clocks: serverRuntime })
   const createProcess = ({
     plan = () => undefined,
     wrap = (backend) => backend,
@@ -67,7 +70,15 @@ export function createWorld(options: ProcessOptions = {}): World {
     await lease?.release()
     return lease !== undefined
   }
-  return { time, sharedBackend, createProcess, peer, isFree, ...createProcess(options) }
+  return {
+    time,
+    sharedBackend,
+    serverRuntime,
+    createProcess,
+    peer,
+    isFree,
+    ...createProcess(options),
+  }
 }
 
 /** Returns an object that is updated when the promise settles, for synchronous assertions. */

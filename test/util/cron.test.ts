@@ -86,9 +86,10 @@ test('every instant around a clock change is in one period, whichever instant is
 
 test.for<[cron: unknown, message: string]>([
   ['', "cron is ''"],
-  ['* * *', 'cron is'],
+  ['* * *', 'five or six fields'],
+  ['@dialy', 'a known name'],
   ['61 * * * *', '61'],
-  ['0 0 0 1 1 * 2030', 'cron is'],
+  ['0 0 0 1 1 * 2030', 'five or six fields'],
   ['0 0 31 2 *', 'it never occurs'],
   ['2030-01-01T00:00:00', 'it is a time'],
   ['@reboot', 'cron is'],

@@ -32,9 +32,16 @@ import { checkOptionalBoolean } from '../../util/validate.ts'
 import { acquireWithEnclosingLocks } from '../acquire-in-context.ts'
 import type { LockClientDependencies } from '../lockable.ts'
 import { JobClaim } from './claim.ts'
-import type { LogSnapshot, NewRecord } from './log.ts'
+import type { NewRecord } from './log.ts'
 import { JobLog } from './log.ts'
-import type { Attempt, AttemptRecord, Entry, History, StoredRecord } from './records.ts'
+import type {
+  Attempt,
+  AttemptRecord,
+  Entry,
+  History,
+  LogSnapshot,
+  StoredRecord,
+} from './records.ts'
 import {
   findLatest,
   hasSchedule,
@@ -73,6 +80,8 @@ export interface JobState extends LogSnapshot, History {
   readonly success: AttemptRecord | undefined
   /** The last attempt at this occurrence. */
   readonly lastAttempt: AttemptRecord | undefined
+  /** Whether an operator wants this occurrence to run again. */
+  readonly isReset: boolean
 }
 
 /** When a call stops waiting for the lock or the server. */
@@ -300,7 +309,9 @@ export class JobCoordinator {
 
   async #recordCrash(crashed: AttemptRecord, state: JobState, limit: WaitLimit): Promise<void> {
     const { runId, scheduledAt, attempt, startedAt, owner } = crashed
-    const dueAt = Math.min(state.dueAt, crashed.dueAt)
+    // The record gets this schedule, for which nothing is due because of another one's crash.
+    const isSameSchedule = hasSchedule(crashed, this.#schedule)
+    const dueAt = Math.min(state.dueAt, isSameSchedule ? crashed.dueAt : Infinity)
     const failure = { type: 'failed', runId, scheduledAt, attempt, startedAt, dueAt } as const
     const record = { ...this.#createRecord(failure), owner: { label: undefined, ...owner } }
     await this.#retry(() => this.#log.append(record), limit)
@@ -332,7 +343,7 @@ export class JobCoordinator {
     const { runtime } = this.#client.timing
     this.#serverOffsetMs = isServerTime ? now - runtime.monotonicMs() : undefined
     if (!isServerTime) this.#warnOfClockSkew(snapshot)
-    const history = summarize(records, this.#schedule, this.calendar, now)
+    const history = summarize(snapshot, this.#schedule, this.calendar)
     const { attempts, lastSuccess, dueAt } = history
     const period = this.calendar(now)
     this.#times = { lastSuccessAt: lastSuccess?.at, dueAt }
@@ -342,6 +353,7 @@ export class JobCoordinator {
       period,
       success: lastSuccess && lastSuccess.scheduledAt >= period.start ? lastSuccess : undefined,
       lastAttempt: attempts.findLast(({ scheduledAt }) => scheduledAt === period.start),
+      isReset: records.some((each) => each.type === 'reset' && hasSchedule(each, this.#schedule)),
     }
   }
 

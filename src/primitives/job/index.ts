@@ -10,7 +10,7 @@
  * | `status.ts`      | what operators see                                      |
  */
 import type { Client } from '../../core/client.ts'
-import { getEnclosingLocks } from '../../core/lock-context.ts'
+import { getEnclosingLocksOfClient } from '../../core/lock-context.ts'
 import { ClosedError, LeaseLostError, ReleaseRequestedError } from '../../errors.ts'
 import { parseDuration } from '../../util/duration.ts'
 import { checkFunction, checkOptionNames } from '../../util/validate.ts'
@@ -36,17 +36,14 @@ export function createJob<T>(
 ): Job<T> {
   checkFunction(fn, 'a job')
   const { client } = scope
-  const coordinator = new JobCoordinator(scope, name, options, (code, message) =>
-    client.log.warn(code, message),
-  )
-  const callsInProgress = new Set<Promise<unknown>>()
-  const leases = new WeakSet<object>()
   let scheduler: JobScheduler | undefined
+  const coordinator = new JobCoordinator(scope, name, options, (code, message) => {
+    client.log.warn(code, message)
+    if (code === 'JOB_FAILED') scheduler?.forwardWarning(code, message)
+  })
+  const callsInProgress = new Set<Promise<unknown>>()
 
-  function runClaim(claim: JobClaim): Promise<JobResult<T>> {
-    leases.add(claim.lease)
-    return runClaimed(client, claim, fn)
-  }
+  const runClaim = (claim: JobClaim): Promise<JobResult<T>> => runClaimed(client, claim, fn)
 
   async function claimAndRun(runOptions: JobRunOptions): Promise<JobResult<T>> {
     checkOptionNames(runOptions, RUN_OPTION_NAMES)
@@ -67,8 +64,9 @@ export function createJob<T>(
     },
     async stop() {
       scheduler?.stop()
-      // The run is waiting for this call.
-      if (getEnclosingLocks().some(({ lease }) => leases.has(lease))) return
+      // A run of this job, or of the one that it replaces, is waiting for this call.
+      const enclosing = getEnclosingLocksOfClient(client).flatMap(({ lease }) => lease.parts)
+      if (enclosing.some((lease) => lease.name === name)) return
       await scheduler?.ended
       while (callsInProgress.size > 0) await Promise.allSettled(callsInProgress)
     },

@@ -11,7 +11,7 @@ import { deriveOwnerToken } from '../../core/request/owner-token.ts'
 import { UnavailableError } from '../../errors.ts'
 import { addMs } from '../../runtime/instant.ts'
 import type { LockClientDependencies } from '../lockable.ts'
-import type { JobRecord, StoredRecord } from './records.ts'
+import type { LogSnapshot, StoredRecord } from './records.ts'
 import { parseRecords } from './records.ts'
 
 const QUEUE_PREFIX = 'job:'
@@ -24,14 +24,6 @@ export interface NewRecord {
   readonly owner?: Partial<Pick<OwnerInfo, 'host' | 'pid' | 'user'>> & {
     readonly label?: string | undefined
   }
-}
-
-/** The records of a job, at the time `now`. */
-export interface LogSnapshot {
-  readonly records: readonly JobRecord[]
-  readonly now: number
-  /** Whether `now` is the server's time. An empty log and etcd report none. */
-  readonly isServerTime: boolean
 }
 
 export function getLogQueueName({ defaults }: LockClientDependencies, name: string): string {

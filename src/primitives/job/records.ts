@@ -13,6 +13,11 @@ import type { JobAttempt } from './types.ts'
 
 /** How far another clock may be ahead without being wrong. The default of Kerberos. */
 export const MAX_CLOCK_SKEW_MS: number = 5 * 60_000
+/**
+ * If the server's clock is set back by less than this, no occurrence runs again. As in Vixie cron, a
+ * larger step counts as the correction of a wrong clock.
+ */
+const MAX_CLOCK_STEP_MS = 3 * 60 * 60_000
 /** How many successes, and how many failures, the log keeps. Two schedules may be in use. */
 const KEPT_OUTCOME_COUNT = 3
 /** The length up to which the name, the code and the message of an error are stored. */
@@ -51,6 +56,14 @@ export type JobRecord = StoredRecord & {
 }
 
 export type AttemptRecord = JobRecord & Attempt
+
+/** The records of a job, at the time `now`. */
+export interface LogSnapshot {
+  readonly records: readonly JobRecord[]
+  readonly now: number
+  /** Whether `now` is the server's time. An empty log and etcd report none. */
+  readonly isServerTime: boolean
+}
 
 /** Returns the valid records of a job's queue, oldest first. Another version may have written them. */
 export function parseRecords(snapshot: QueueSnapshot | undefined, now: number): JobRecord[] {
@@ -100,13 +113,13 @@ export interface History {
 }
 
 export function summarize(
-  records: readonly JobRecord[],
+  { records, now, isServerTime }: LogSnapshot,
   schedule: Schedule,
   calendar: Calendar,
-  now: number,
 ): History {
   // What a wrong clock has recorded for the distant future must not stop the job until then.
-  const horizon = Math.max(calendar(now).end, now + MAX_CLOCK_SKEW_MS)
+  const toleranceMs = isServerTime ? MAX_CLOCK_STEP_MS : MAX_CLOCK_SKEW_MS
+  const horizon = Math.max(calendar(now).end, now + toleranceMs)
   const credible = records.filter((record) => !isAttempt(record) || record.scheduledAt < horizon)
   const attempts = selectOutcomes(credible).sort(
     (a, b) => a.scheduledAt - b.scheduledAt || a.attempt - b.attempt,

@@ -3,10 +3,12 @@
  * clock, and then tries the job's lock. No replica is special, so any of them can take over.
  */
 import type { Client } from '../../core/client.ts'
+import { runWithoutLocks } from '../../core/lock-context.ts'
 import { HoldfastError } from '../../errors.ts'
 import { getBackoffMs, isPermanentError, withJitter } from '../../util/backoff.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import { formatElapsed } from '../../util/format.ts'
+import { createWarning } from '../../util/log.ts'
 import {
   checkFunction,
   checkOptionNames,
@@ -64,6 +66,9 @@ export class JobScheduler {
   #wake = (): void => {}
   /** The occurrence that needs no further attempt. This outlasts a loss of the server's data. */
   #settledAt: number | undefined
+  /** The last success of this process, whose record may not have reached the server. */
+  #succeededRunId: string | undefined
+  #hasReadLog = false
   /** The last occurrence that was reported as missed. */
   #missedAt: number | undefined
   /** The attempt that has neither an outcome nor the lock, and since when on the monotonic clock. */
@@ -89,7 +94,8 @@ export class JobScheduler {
     this.#allowExit = runtime.stayAlive()
     const unregister = client.shutdown.register({ handleClose: () => this.stop() })
     this.ended = Promise.resolve(predecessor)
-      .then(() => this.#loop())
+      // The runs are not part of the critical section that has called `start`.
+      .then(() => runWithoutLocks(() => this.#loop()))
       .finally(unregister)
   }
 
@@ -101,6 +107,11 @@ export class JobScheduler {
     this.#isStopped = true
     this.#allowExit()
     this.#wake()
+  }
+
+  /** Tells `onError` of a failure that has no error of its own. */
+  forwardWarning(code: 'JOB_FAILED' | 'JOB_MISSED', message: string): void {
+    if (!this.#isStopped) void this.#callOnError(createWarning(code, message))
   }
 
   async #loop(): Promise<void> {
@@ -164,25 +175,26 @@ export class JobScheduler {
   /** Returns when the next attempt at the current occurrence is due, or `Infinity` if none is. */
   #getDueAt(state: JobState): number {
     const { maxAttempts, backoffMs, startWithinMs } = this.#policy
-    const { now, period, success, lastAttempt, attempts, records } = state
-    const isReset = records.some(({ type }) => type === 'reset')
-    if (isReset) this.#settledAt = undefined
-    if (success || (lastAttempt?.attempt ?? 0) >= maxAttempts) this.#settledAt = period.start
+    const { now, period, success, lastAttempt, attempts, isReset } = state
     // In a rolling deploy, another schedule may have moved on to a later occurrence.
     const isSuperseded = (attempts.at(-1)?.scheduledAt ?? 0) > period.start
-    if (this.#settledAt === period.start || isSuperseded) return Infinity
+    const hasSucceeded = success || (lastAttempt && lastAttempt.runId === this.#succeededRunId)
+    if (hasSucceeded || isSuperseded || (lastAttempt?.attempt ?? 0) >= maxAttempts) {
+      this.#settledAt = period.start
+      return Infinity
+    }
     if (!lastAttempt && isReset) return now
-    if (!lastAttempt && !this.#isOwed(period.start, state)) return Infinity
+    const isOwed = Math.min(state.dueAt, this.#getStartTime(state)) <= period.start
+    if (!lastAttempt && (!isOwed || this.#settledAt === period.start)) return Infinity
     const dueAt = lastAttempt
       ? lastAttempt.at + backoffMs * 2 ** Math.min(lastAttempt.attempt - 1, MAX_DOUBLINGS)
       : period.start
     return Math.max(dueAt, now) > period.start + startWithinMs ? Infinity : dueAt
   }
 
-  /** Whether this schedule was in use at an occurrence. Those before its first deploy never run. */
-  #isOwed(occurrence: number, { now, dueAt }: JobState): boolean {
-    const runningMs = this.#client.timing.runtime.monotonicMs() - this.#startedAt
-    return Math.min(dueAt, now - runningMs) <= occurrence
+  /** When `start` was called, by the server's clock. The log may not know, as after an outage. */
+  #getStartTime({ now }: JobState): number {
+    return now - (this.#client.timing.runtime.monotonicMs() - this.#startedAt)
   }
 
   /** Whether an attempt has been without its lock for long enough to have recorded an outcome. */
@@ -199,6 +211,7 @@ export class JobScheduler {
     try {
       await this.#run(claim)
       this.#settledAt = scheduledAt.getTime()
+      this.#succeededRunId = String(claim.lease.fencingToken)
     } catch (error) {
       const position = `attempt ${attempt} of ${this.#policy.maxAttempts}`
       this.#report(error, `failed in ${position} for ${scheduledAt.toISOString()}`)
@@ -207,10 +220,14 @@ export class JobScheduler {
 
   /** Reports the latest occurrence that had no attempt, and can no longer get one. */
   #reportIfMissed(state: JobState): void {
-    const { now, period, attempts, dueAt } = state
+    const { now, period, attempts } = state
     const { startWithinMs } = this.#policy
     const isTooLate = now > period.start + startWithinMs
-    // The log says what is owed, because after a data loss nothing is known about the past.
+    // Before the first read, only this process knows since when it has waited. Later, only the log
+    // counts, because after a data loss nothing is known about the past.
+    const firstAt = this.#hasReadLog ? Infinity : this.#job.calendar(this.#getStartTime(state)).end
+    const dueAt = Math.min(state.dueAt, firstAt)
+    this.#hasReadLog = true
     if (dueAt > period.start || (dueAt === period.start && !isTooLate)) return
     const missedAt = isTooLate ? period.start : this.#job.calendar(period.start - 1).start
     const isAttempted = (attempts.at(-1)?.scheduledAt ?? 0) >= missedAt
@@ -218,10 +235,9 @@ export class JobScheduler {
     this.#missedAt = missedAt
     this.#job.emit('missed')
     const limit = isTooLate ? `within ${formatElapsed(startWithinMs)}` : 'before the next one'
-    this.#client.log.warn(
-      'JOB_MISSED',
-      `"${this.#job.name}" has missed its occurrence of ${new Date(missedAt).toISOString()}: no attempt could start ${limit}. Check for downtime, an outage or a long run.`,
-    )
+    const message = `"${this.#job.name}" has missed its occurrence of ${new Date(missedAt).toISOString()}: no attempt could start ${limit}. Check for downtime, an outage or a long run.`
+    this.#client.log.warn('JOB_MISSED', message)
+    this.forwardWarning('JOB_MISSED', message)
   }
 
   #report(error: unknown, what: string): void {

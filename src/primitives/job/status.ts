@@ -7,8 +7,8 @@ import type { Calendar, Schedule } from '../../util/cron.ts'
 import { createCachedCalendar } from '../../util/cron.ts'
 import { checkName } from '../../util/validate.ts'
 import type { LockClientDependencies } from '../lockable.ts'
-import type { LogSnapshot } from './log.ts'
 import { getLogQueueName, JobLog } from './log.ts'
+import type { LogSnapshot } from './records.ts'
 import { findLatest, summarize, toJobAttempt } from './records.ts'
 import type { JobAttempt, JobRun, JobStatus } from './types.ts'
 
@@ -111,12 +111,13 @@ async function readStatus(
   const mayHaveCrashed = snapshot.records.some(
     (record) => record.type === 'started' && record.runId !== runId,
   )
-  const { records, now } = mayHaveCrashed ? await log.readForMonitoring() : snapshot
+  const current = mayHaveCrashed ? await log.readForMonitoring() : snapshot
+  const { records, now } = current
   const currentRun = holder && findJobRun(holder, now)
   const latest = findLatest(records)
   const calendar = latest && tryCreateCalendar(latest)
   if (!latest || !calendar) return currentRun && { ...EMPTY_STATUS, name, currentRun }
-  const { attempts, lastSuccess, dueAt } = summarize(records, latest, calendar, now)
+  const { attempts, lastSuccess, dueAt } = summarize(current, latest, calendar)
   const lastFailure = attempts.findLast(
     (attempt) =>
       attempt.type === 'failed' ||

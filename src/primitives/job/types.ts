@@ -54,7 +54,9 @@ export interface JobStartOptions {
   readonly startWithin?: Duration | undefined
   /**
    * Receives the error of each attempt that fails in this process, and once that of a server which
-   * keeps the job from starting. The warning `HOLDFAST_JOB_FAILED` is logged as well.
+   * keeps the job from starting. For a crash that this process finds, and for a missed occurrence,
+   * it receives an error with the code `HOLDFAST_JOB_FAILED` or `HOLDFAST_JOB_MISSED`. All of them
+   * are logged as well.
    *
    * @defaultValue none
    */
@@ -160,7 +162,8 @@ export interface Job<T> {
   readonly start: (options?: JobStartOptions) => Job<T>
   /**
    * Undoes {@link start}, and waits for this job's runs in progress, which `locks.close()` would
-   * interrupt. Inside the job's own function, it does not wait.
+   * interrupt. Like `run`, it waits for at most `grace` after a lease was lost. Inside the job's
+   * own function, it does not wait.
    *
    * @returns A promise that never rejects.
    *

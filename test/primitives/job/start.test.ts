@@ -192,8 +192,9 @@ test('another replica retries after the one that has failed is gone, and the job
 test.for([1, 3])('a job that crashes its process starts %i times', async (attempts) => {
   const { deploy, deployThree, until, starts, inspect, runtime } = await createCluster()
   const events = collectJobEvents()
+  const onError = vi.fn<(error: unknown) => void>()
   const options: ReplicaOptions = {
-    start: { attempts },
+    start: { attempts, onError },
     work(_, process) {
       kill([process])
       runtime.after(5000, () => deploy(options))
@@ -204,6 +205,8 @@ test.for([1, 3])('a job that crashes its process starts %i times', async (attemp
   await until(2, '23:00')
   expect(starts).toHaveLength(attempts)
   expect(events.filter(({ type }) => type === 'failed')).toHaveLength(attempts)
+  expect(onError).toHaveBeenCalledTimes(attempts)
+  expect(onError.mock.lastCall).toMatchObject([{ code: 'HOLDFAST_JOB_FAILED' }])
   const { lastFailure, isFailing } = (await inspect())!
   expect([lastFailure?.attempt, lastFailure?.error, isFailing]).toEqual([attempts, undefined, true])
 })
@@ -345,6 +348,81 @@ test.for([
     expect(warnings).toEqual([])
   },
 )
+
+test('a changed expression runs nothing at once, even after a crash or a reset', async () => {
+  const { deploy, until, starts, locks } = await createCluster()
+  const first = deploy({ work: hang })
+  await until(2, '02:31')
+  kill([first])
+  await until(2, '03:30')
+  const second = deploy({ cron: '0 3 * * *' })
+  await until(2, '12:00')
+  kill([second])
+  await locks.resetJob('report')
+  deploy({ cron: '@yearly' })
+  await until(2, '13:00')
+  expect(starts).toEqual(['02 02:30'])
+})
+
+test.for([
+  [2.5, ['01 16:00', '01 17:00', '01 18:00', '01 21:30']],
+  [24, ['01 16:00', '01 17:00', '01 18:00', '01 18:10', '01 19:00', '01 20:00', '01 21:00']],
+] as const)("the server's clock is set back by %d hours", async ([hours, wanted]) => {
+  const { deploy, until, starts, serverRuntime } = await createCluster()
+  await until(1, '15:10')
+  deploy({ cron: '@hourly' })
+  await until(1, '18:10')
+  serverRuntime.shiftWallClock(-hours * HOUR)
+  await until(1, '21:50')
+  expect(starts).toEqual(wanted)
+})
+
+test('an outage from before the first start reports the occurrences that it has cost', async () => {
+  const { deploy, until, server, warnings } = await createCluster()
+  await until(2, '02:00')
+  server.isDown = true
+  const onError = vi.fn<(error: unknown) => void>()
+  deploy({ start: { startWithin: '5m', onError } })
+  await until(2, '02:40')
+  server.isDown = false
+  await until(2, '03:00')
+  expect(warnings.slice(1)).toEqual([expect.stringMatching(/JOB_MISSED: .* 2026-01-02T02:30/)])
+  expect(onError.mock.lastCall).toMatchObject([{ code: 'HOLDFAST_JOB_MISSED' }])
+})
+
+test('a replica that has not seen a reset retries the run that follows it', async () => {
+  const { deploy, until, starts, locks } = await createCluster()
+  deploy()
+  await until(2, '12:01')
+  await locks.resetJob('report')
+  const other = deploy({ work: fail })
+  await until(2, '12:01:01')
+  kill([other])
+  await until(2, '13:00')
+  expect(starts).toEqual(['02 02:30', '02 12:01', expect.stringMatching(/#2$/)])
+})
+
+test('a job does not run under the lock of the code that has started it', async () => {
+  const { locks, peer, until } = await createCluster()
+  const enclosingNames: unknown[] = []
+  const job = locks.job('report', { cron: '@daily' }, () => enclosingNames.push(locks.current()))
+  const leading = locks.run('leader', ({ fencingToken }) => {
+    job.start()
+    return peer.locks.forceRelease('leader', fencingToken).then(hang)
+  })
+  trackOutcome(leading)
+  await until(2, '12:00')
+  expect(enclosingNames).toMatchObject([{ name: 'report' }])
+})
+
+test('a run can stop the job that has replaced it', async () => {
+  const { deploy, until, inspect } = await createCluster()
+  const replace: ReplicaOptions['work'] = (_, { locks }) =>
+    locks.job('report', { cron: '30 2 * * *' }, hang).start().stop()
+  deploy({ work: replace })
+  await until(2, '02:31')
+  expect(await inspect()).toMatchObject({ lastSuccess: { attempt: 1 }, currentRun: undefined })
+})
 
 test('a return to an earlier expression runs nothing at once', async () => {
   const { deploy, until, starts } = await createCluster()
