@@ -118,7 +118,10 @@ function checkTryOptions(options: unknown): void {
     throw new ArgumentTypeError("tryAcquire has no option 'wait': it never waits")
 }
 
-/** Calls `fn` under a held lease, releases the lease, and throws if it was lost. */
+/**
+ * Calls `fn` under a held lease, and releases the lease. Throws if it was lost, unless the last
+ * guarded transaction has committed.
+ */
 export async function runAndRelease<L extends InternalLease, T>(
   client: Client,
   lease: L,
@@ -131,6 +134,7 @@ export async function runAndRelease<L extends InternalLease, T>(
   }
   let isRunning = true
   let isAbandoned = false
+  let isCommitted = false
   const work = async (): Promise<T> => {
     try {
       // Do not start `fn` if the lease has ended since the grant, for example through `close()`.
@@ -149,6 +153,10 @@ export async function runAndRelease<L extends InternalLease, T>(
       // The result of a nested `run` is not that of `fn`, which the error has interrupted.
       throw error instanceof LeaseLostError && error.hasResult ? error.withOutcome({}) : error
     } finally {
+      // The function may not have awaited a transaction, as after a failure in `Promise.all`.
+      const transactions = lease.refuseTransactions()
+      if (transactions?.isOpen) await transactions.waitUntilIdle()
+      isCommitted = transactions?.hasLastCommitted === true
       isRunning = false
       if (isAbandoned) void releaseAndEndRun()
     }
@@ -179,7 +187,13 @@ export async function runAndRelease<L extends InternalLease, T>(
   // Release before checking for a lost lease, because the server's reply to the release may be the
   // first sign of the loss.
   await releaseAndEndRun()
-  if (lease.loss) throw lease.loss.withOutcome({ result: value })
+  const { loss } = lease
+  if (!loss) return value
+  if (!isCommitted) throw loss.withOutcome({ result: value })
+  client.log.warn(
+    'LEASE_LOST',
+    `the lease on "${loss.lockName}" was lost (${loss.reason}), but its guarded transaction has committed. Work outside of that transaction may have overlapped with another holder.`,
+  )
   return value
 }
 
@@ -201,20 +215,26 @@ export function isCausedByAbort(thrown: unknown, { aborted, reason }: AbortSigna
   return aborted && (isAbortError(Object(thrown)) || isAbortError(Object(cause)))
 }
 
-/** Awaits `work`, but rejects with the loss if it is still running `grace` after a lease loss. */
+/**
+ * Awaits `work`, but rejects with the loss if it is still running `grace` after a lease loss. A
+ * guarded transaction that is open then may still commit, so `grace` starts again when it ends.
+ */
 async function runWithLossGracePeriod<T>(
   client: Client,
   lease: InternalLease,
   work: () => Promise<T>,
 ): Promise<T> {
   const cleanups: (() => void)[] = []
+  let isSettled = false
   const abandoned = new Promise<never>((_, reject) => {
     const startGracePeriod = (): void => {
       const { loss } = lease
-      if (!loss) return
-      const graceTimer = client.timing.timeouts.scheduleAfter(client.limits.graceMs, () =>
-        reject(loss),
-      )
+      if (!loss || isSettled) return
+      const graceTimer = client.timing.timeouts.scheduleAfter(client.limits.graceMs, () => {
+        const transactions = lease.refuseTransactions()
+        if (transactions?.isOpen) void transactions.waitUntilIdle().then(startGracePeriod)
+        else reject(loss)
+      })
       cleanups.push(client.timing.runtime.stayAlive(), () => graceTimer.cancel())
     }
     for (const each of lease.parts)
@@ -224,6 +244,7 @@ async function runWithLossGracePeriod<T>(
   try {
     return await Promise.race([work(), abandoned])
   } finally {
+    isSettled = true
     for (const cleanUp of cleanups) cleanUp()
   }
 }

@@ -18,6 +18,7 @@ import type {
   LeaseState,
   ReleaseOutcome,
 } from './held-lock.ts'
+import { GuardedTransactions } from './guarded-transactions.ts'
 import { HeldLock } from './held-lock.ts'
 import type { LockTrace } from '../request/lock-trace.ts'
 import type { Mode, ResolvedOptions } from '../request/options.ts'
@@ -158,7 +159,30 @@ const SERIALIZED_LEASE_KEYS = [
  * token and anything that cannot be cloned in private fields.
  */
 export abstract class BaseLeaseHandle implements AsyncDisposable {
+  abstract readonly parts: readonly LeaseHandle[]
+  abstract readonly loss: LeaseLostError | undefined
+  #transactions: GuardedTransactions | undefined
+  #refusesTransactions = false
+
   abstract release(): Promise<ReleaseOutcome>
+
+  /** See {@link InternalLease.beginTransaction}. */
+  beginTransaction(): (hasCommitted: boolean) => void {
+    const transactions = (this.#transactions ??= new GuardedTransactions())
+    const end = transactions.begin()
+    const { loss, parts } = this
+    const isOver = this.#refusesTransactions || parts.some(({ releaseCalled }) => releaseCalled)
+    // After a commit, the database knows better than the lease whether another holder has written.
+    if (!isOver && (!loss || transactions.hasAnyCommitted)) return end
+    end(false)
+    throw loss ?? parts[0]!.heldLock.createError('released', 'was released before this call.')
+  }
+
+  /** See {@link InternalLease.refuseTransactions}. */
+  refuseTransactions(): GuardedTransactions | undefined {
+    this.#refusesTransactions = true
+    return this.#transactions
+  }
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.release()
@@ -179,6 +203,16 @@ export interface InternalLease extends BaseLease {
   readonly releaseCalled: boolean
   /** Set if a tracer follows the lease. */
   readonly trace: LockTrace | undefined
+  /**
+   * Tells `run` that a guarded transaction begins. A guard calls it before its first `await`.
+   *
+   * @returns A function to call once, when the transaction has ended.
+   * @throws `LeaseLostError` if the lease was released, if its `run` is ending, or if it was lost
+   *   before any transaction had committed.
+   */
+  beginTransaction(): (hasCommitted: boolean) => void
+  /** Lets no further guarded transaction begin. Returns the earlier ones, if there were any. */
+  refuseTransactions(): GuardedTransactions | undefined
 }
 
 type LeaseEventListener = (detail?: string) => void
