@@ -67,7 +67,7 @@ console.log(`the first holder reads ${stale}`)
 
 // The first holder is paused or partitioned for longer than its TTL. Its lease expires, and another
 // client gets the lock.
-await locks.forceRelease('account:7', first.fencingToken)
+await locks.admin.forceRelease('account:7', first.fencingToken)
 await locks.run('account:7', async (lease) => {
   await write(lease, (await send(lease)) - 30)
   console.log(`the second holder leaves ${await send(lease)}`)

@@ -17,7 +17,7 @@ console.log(`the first holder reads ${await guard.get(first, 'account:7')}`)
 
 // The first holder is paused or partitioned for longer than its TTL. Its lease expires, and another
 // client gets the lock.
-await locks.forceRelease('account:7', first.fencingToken)
+await locks.admin.forceRelease('account:7', first.fencingToken)
 await locks.run('account:7', async (lease) => {
   console.log(
     `the second holder leaves ${await guard.call<number>(lease, 'DECRBY', 'account:7', 30)}`,

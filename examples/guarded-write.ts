@@ -20,7 +20,7 @@ console.log(`the first holder reads ${read(late.fencingToken)}`)
 
 // The first holder is paused or partitioned for longer than its TTL. Its lease expires, and another
 // client gets the lock.
-await locks.forceRelease('account:7', late.fencingToken)
+await locks.admin.forceRelease('account:7', late.fencingToken)
 
 await locks.run('account:7', async (lease) => {
   write(read(lease.fencingToken) - 30, lease.fencingToken)

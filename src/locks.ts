@@ -1,23 +1,12 @@
 /** The client that `connect` returns, with a method for each primitive. */
-import type { Diagnostic, QueueSnapshot } from './contract.ts'
-import { requestRelease } from './admin/request-release.ts'
+import { Admin } from './admin/admin.ts'
 import { getEnclosingLocksOfClient } from './core/lock-context.ts'
 import type { Duration } from './util/duration.ts'
 import type { Log } from './util/log.ts'
-import { forceRelease, listForceReleases } from './admin/force-release.ts'
 import type { Health, HealthOptions } from './admin/health-checker.ts'
 import { HealthChecker } from './admin/health-checker.ts'
 import type { BaseLease, Lease } from './core/lease/lease.ts'
-import type { Participant } from './core/request/owner-info.ts'
-import {
-  MAX_LISTED_WAITERS,
-  countWaiters,
-  toParticipant,
-  inspectQueue,
-  listQueues,
-} from './admin/inspect.ts'
-import type { AcquireOptions, QueueKind } from './core/request/options.ts'
-import { QUEUE_KINDS, formatQueueName } from './core/request/options.ts'
+import type { AcquireOptions } from './core/request/options.ts'
 import {
   checkOptionNames,
   checkName,
@@ -25,7 +14,6 @@ import {
   parsePositiveDuration,
 } from './util/validate.ts'
 import type { Client } from './core/client.ts'
-import type { OwnerInfo } from './core/request/owner-info.ts'
 import type { DetachedLease, DetachedOptions } from './primitives/detached-lease.ts'
 import {
   acquireDetached,
@@ -41,14 +29,11 @@ import { tryAcquireWith } from './primitives/lockable.ts'
 import type { ReadWriteLock } from './primitives/mutex.ts'
 import { createLock, createReadWriteLock } from './primitives/mutex.ts'
 import { createJob } from './primitives/job/index.ts'
-import type { Job, JobContext, JobOptions, JobStatus } from './primitives/job/types.ts'
-import { inspectJob, listJobs, resetJob } from './primitives/job/status.ts'
+import type { Job, JobContext, JobOptions } from './primitives/job/types.ts'
 import type { Semaphore } from './primitives/semaphore.ts'
 import { createSemaphore } from './primitives/semaphore.ts'
 import type { MultiLease } from './primitives/multi-lock.ts'
 import { createMultiLock } from './primitives/multi-lock.ts'
-import { ArgumentTypeError } from './errors.ts'
-import { describeValue } from './util/format.ts'
 
 /** One lock name, or several that are acquired together. */
 type LockNames = string | readonly string[]
@@ -65,97 +50,11 @@ type RunArguments<T, L> =
   | [fn: (lease: L) => T | Promise<T>]
   | [options: AcquireOptions, fn: (lease: L) => T | Promise<T>]
 
-/** Selects whether a name refers to a lock, a semaphore or an election. */
-export interface QueueOptions {
-  /**
-   * The kind of primitive. A lock, a semaphore and an election with the same name are independent.
-   *
-   * @defaultValue `'lock'`
-   */
-  readonly kind?: QueueKind | undefined
-}
-
-const QUEUE_OPTION_NAMES = new Set(['kind'])
-
-/** Options for {@link Locks.requestRelease}. */
-export interface RequestReleaseOptions extends QueueOptions {
-  /**
-   * Targets only the holder with this fencing token, as returned by `inspect`.
-   *
-   * @defaultValue all current holders
-   */
-  readonly fencingToken?: bigint | undefined
-  /**
-   * The maximum time to wait for the release, above 0. Numbers are milliseconds.
-   *
-   * @defaultValue `'30s'`
-   */
-  readonly wait?: Duration | undefined
-}
-
-const REQUEST_RELEASE_OPTION_NAMES = new Set(['kind', 'fencingToken', 'wait'])
-
-/**
- * A snapshot of the holders and waiters of a lock. It may already be stale, so use it for
- * monitoring, and never for mutual exclusion.
- */
-export interface LockStatus {
-  /** The lock name, without the client's prefix. */
-  readonly name: string
-  /** The kind of primitive. */
-  readonly kind: QueueKind
-  /** The permits of a semaphore, 1 for an election, or 2^31 - 1 for a lock. */
-  readonly capacity: number
-  /** The holders, in queue order. */
-  readonly holders: readonly Participant[]
-  /** The first 100 waiters on the server, in queue order. */
-  readonly waiters: readonly Participant[]
-  /**
-   * The number of waiters on the server, including those that are not in {@link waiters}, plus the
-   * callers in this client's local queue.
-   */
-  readonly waiterCount: number
-  /**
-   * Whether {@link waiterCount} is only a lower bound. A client keeps at most 32 waiters for a name
-   * on the server, and the local queues of other clients cannot be counted.
-   */
-  readonly mayHaveMoreWaiters: boolean
-  /** Set if the queue could not be read. Both lists are then empty. */
-  readonly error?: string
-}
-
-/** The audit record of a force release. */
-export interface ForceRelease {
-  /** The lock name, without the client's prefix. */
-  readonly name: string
-  /** The kind of primitive. */
-  readonly kind: QueueKind
-  /** The fencing token of the targeted holder or waiter. */
-  readonly fencingToken: bigint
-  /** The process that performed the force release. */
-  readonly owner: Partial<OwnerInfo>
-}
-
 const dependenciesByLocks = new WeakMap<Locks, LockClientDependencies>()
 
 /** Returns the services behind a `Locks` object, for the CLI. Not part of the public API. */
 export function getDependencies(locks: Locks): LockClientDependencies {
   return dependenciesByLocks.get(locks) as LockClientDependencies
-}
-
-/** Like `Locks.inspect`, for a caller that acts on the result. Not part of the public API. */
-export async function inspectConsistently(
-  locks: Locks,
-  name: string,
-  kind: QueueKind,
-): Promise<LockStatus | undefined> {
-  const dependencies = getDependencies(locks)
-  checkName(name)
-  const queue = formatQueueName(kind, dependencies.defaults.prefix, name)
-  const snapshot = await inspectQueue(dependencies.client, name, queue, MAX_LISTED_WAITERS, {
-    linearizable: true,
-  })
-  return snapshot && toLockStatus(dependencies.client, { name, kind }, snapshot)
 }
 
 const HEALTH_OPTION_NAMES: ReadonlySet<string> = new Set(['timeout'])
@@ -190,6 +89,19 @@ function warnOfLocalBackend(log: Log): void {
  * ```
  */
 export class Locks implements AsyncDisposable {
+  /**
+   * Methods for operators and tools: inspect and list locks and jobs, release the locks of other
+   * processes, and diagnose the server. See {@link Admin}.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * for await (const { name, waiterCount } of locks.admin.list()) console.log(name, waiterCount)
+   * ```
+   */
+  readonly admin: Admin
   readonly #client: Client
   readonly #dependencies: LockClientDependencies
   readonly #isImplicitLocalBackend: boolean
@@ -201,20 +113,11 @@ export class Locks implements AsyncDisposable {
    * @hidden
    */
   constructor(scope: LockClientDependencies, isDefaultTarget = false) {
+    this.admin = new Admin(scope)
     this.#client = scope.client
     dependenciesByLocks.set(this, scope)
     this.#dependencies = scope
     this.#isImplicitLocalBackend = isDefaultTarget
-  }
-
-  /** The kind of backend, such as `'redis'`, `'file'` or `'memory'`. */
-  get backendKind(): string {
-    return this.#client.backend.kind
-  }
-
-  /** The `prefix` option of `connect()`, which is prepended to every lock name. */
-  get prefix(): string {
-    return this.#dependencies.defaults.prefix
   }
 
   /**
@@ -718,72 +621,6 @@ export class Locks implements AsyncDisposable {
   }
 
   /**
-   * Reads the schedule of a job, its last success and failure, and its current run, for monitoring.
-   *
-   * @param name - The job's name.
-   * @returns The status, or `undefined` if the server knows no such job.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
-   *
-   * @example
-   * ```ts
-   * import { connect } from 'holdfast'
-   *
-   * const locks = connect()
-   * const status = await locks.inspectJob('report')
-   * console.log(status?.nextAt, status?.lastSuccess?.finishedAt, status?.lastFailure?.error)
-   * ```
-   */
-  inspectJob(name: string): Promise<JobStatus | undefined> {
-    return inspectJob(this.#dependencies, name)
-  }
-
-  /**
-   * Lists the jobs that have been started or run, in no particular order.
-   *
-   * @param prefix - Only names that start with this are listed. By default, all are.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
-   *
-   * @example
-   * ```ts
-   * import { connect } from 'holdfast'
-   *
-   * const locks = connect()
-   * for await (const { name, lastSuccess } of locks.listJobs()) console.log(name, lastSuccess)
-   * ```
-   */
-  listJobs(prefix = ''): AsyncIterableIterator<JobStatus> {
-    checkPrefix(prefix)
-    return listJobs(this.#dependencies, prefix)
-  }
-
-  /**
-   * Removes the records of a job, so that its latest occurrence runs again: at the next `run()`, or
-   * within five minutes if the job is started. A job that no longer exists disappears from
-   * listings. Intended for operators. Does not affect a run in progress.
-   *
-   * @param name - The job's name.
-   * @returns `false` if the server knew no such job.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
-   *
-   * @example
-   * ```ts
-   * import { connect } from 'holdfast'
-   *
-   * const locks = connect()
-   * await locks.resetJob('report')
-   * ```
-   */
-  resetJob(name: string): Promise<boolean> {
-    return resetJob(this.#dependencies, name)
-  }
-
-  /**
    * Returns the lease of this client's innermost enclosing `run` or job, for code to which the
    * lease is not passed. If any enclosing lease was lost, returns that one instead, because all
    * work under it should stop. Code under a lost lease that requests the same lock fails with
@@ -805,153 +642,6 @@ export class Locks implements AsyncDisposable {
     const frames = getEnclosingLocksOfClient(this.#client)
     const frame = frames.find(({ lease }) => lease.loss) ?? frames[0]
     return frame?.lease as Lease | MultiLease | undefined
-  }
-
-  /**
-   * Reads the holders and waiters of a lock, for monitoring.
-   *
-   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
-   * @param options - The kind of primitive, if it is not a lock.
-   * @returns The status, or `undefined` if there are no holders or waiters.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
-   *
-   * @example
-   * ```ts
-   * import { connect } from 'holdfast'
-   *
-   * const locks = connect()
-   * const status = await locks.inspect('deploy')
-   * for (const holder of status?.holders ?? []) console.log(String(holder.owner))
-   * ```
-   */
-  async inspect(name: string, options: QueueOptions = {}): Promise<LockStatus | undefined> {
-    const snapshot = await inspectQueue(
-      this.#client,
-      name,
-      this.#resolveQueueName(name, options),
-      MAX_LISTED_WAITERS,
-    )
-    return snapshot && this.#toLockStatus(snapshot)
-  }
-
-  /**
-   * Lists the locks, semaphores and elections that have a holder or waiter, in no particular order.
-   * Pages are fetched on demand, so it is cheap to leave the loop early.
-   *
-   * @param prefix - Only names that start with this are listed. By default, all are.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
-   *
-   * @example
-   * ```ts
-   * import { connect } from 'holdfast'
-   *
-   * const locks = connect()
-   * for await (const status of locks.list('orders:')) console.log(status.name, status.waiterCount)
-   * ```
-   */
-  list(prefix = ''): AsyncIterableIterator<LockStatus> {
-    checkPrefix(prefix)
-    return this.#list(prefix)
-  }
-
-  /**
-   * Asks the holders of a lock to release it, and waits until they do. This is cooperative: a
-   * holder receives the `'release-requested'` event, and a command under `holdfast run` receives a
-   * signal. A holder without a listener keeps the lock. See also {@link Locks.forceRelease}.
-   *
-   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
-   * @param options - The holder to target, and how long to wait.
-   * @returns `true` if all targeted holders released within `wait`, or the lock was free. `false`
-   *   if one still holds, is retained or is detached, or if no holder has the given `fencingToken`.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
-   *
-   * @example
-   * ```ts
-   * import { connect } from 'holdfast'
-   *
-   * const locks = connect()
-   * const isReleased = await locks.requestRelease('deploy', { wait: '1m' })
-   * ```
-   */
-  async requestRelease(name: string, options: RequestReleaseOptions = {}): Promise<boolean> {
-    checkName(name)
-    checkOptionNames(options, REQUEST_RELEASE_OPTION_NAMES)
-    const { fencingToken, wait = '30s', ...rest } = options
-    if (fencingToken !== undefined) checkFencingToken(fencingToken)
-    const { label } = this.#dependencies.defaults
-    return requestRelease(this.#client, {
-      name,
-      queue: this.#resolveQueueName(name, rest),
-      waitMs: parsePositiveDuration(wait, 'wait', parseFiniteDuration),
-      fencingToken,
-      label,
-    })
-  }
-
-  /**
-   * Removes a holder or waiter without its consent. Intended for operators.
-   *
-   * This can briefly cause two holders: the owner keeps working until it notices, usually within a
-   * second and at the latest at its next renewal. Only a resource that checks fencing tokens rejects
-   * its writes. The lock goes to the next waiter, not to the caller. A candidate of an election
-   * campaigns again, from the back of the queue, until its process is stopped.
-   *
-   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
-   * @param fencingToken - Identifies the holder or waiter, as returned by {@link Locks.inspect}.
-   * @param options - The kind of primitive, if it is not a lock.
-   * @returns `false` if no holder or waiter has that fencing token.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
-   *
-   * @example
-   * ```ts
-   * import { connect } from 'holdfast'
-   *
-   * const locks = connect()
-   * const holder = (await locks.inspect('deploy'))?.holders[0]
-   * if (holder) await locks.forceRelease('deploy', holder.fencingToken)
-   * ```
-   */
-  async forceRelease(
-    name: string,
-    fencingToken: bigint,
-    options: QueueOptions = {},
-  ): Promise<boolean> {
-    const queue = this.#resolveQueueName(name, options)
-    checkFencingToken(fencingToken)
-    return forceRelease(this.#client, name, queue, fencingToken)
-  }
-
-  /**
-   * Returns the force releases of the last minute, whether made through the API, the CLI or the
-   * dashboard.
-   *
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
-   *
-   * @example
-   * ```ts
-   * import { connect } from 'holdfast'
-   *
-   * const locks = connect()
-   * for (const { name, owner } of await locks.recentForceReleases()) console.log(name, owner.host)
-   * ```
-   */
-  async recentForceReleases(): Promise<readonly ForceRelease[]> {
-    const records = await listForceReleases(this.#client)
-    return records.map(({ owner, fencingToken, queue }) => ({
-      ...this.#parseQueueName(queue),
-      fencingToken: BigInt(fencingToken),
-      owner,
-    }))
   }
 
   /**
@@ -978,27 +668,6 @@ export class Locks implements AsyncDisposable {
     const timeoutMs = parsePositiveDuration(timeout, 'timeout', parseFiniteDuration)
     this.#healthChecker ??= new HealthChecker(this.#client)
     return this.#healthChecker.check(timeoutMs)
-  }
-
-  /**
-   * Checks whether the server's state and settings weaken the locking guarantees.
-   *
-   * @returns One result per check, as printed by `holdfast doctor`.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
-   *
-   * @example
-   * ```ts
-   * import { connect } from 'holdfast'
-   *
-   * const locks = connect()
-   * for (const { severity, message } of await locks.diagnose()) console.log(severity, message)
-   * ```
-   */
-  async diagnose(): Promise<readonly Diagnostic[]> {
-    const { shutdown, dispatcher } = this.#client
-    return shutdown.isClosed ? shutdown.rejectClosed() : dispatcher.diagnose()
   }
 
   /**
@@ -1044,61 +713,4 @@ export class Locks implements AsyncDisposable {
         : createLock(this.#dependencies, names as string)
     ) as Lockable<AcquireOptions, BaseLease>
   }
-
-  async *#list(prefix: string): AsyncGenerator<LockStatus> {
-    const prefixes = QUEUE_KINDS.map((kind) =>
-      formatQueueName(kind, this.#dependencies.defaults.prefix, prefix),
-    )
-    for await (const page of listQueues(this.#client, prefixes, MAX_LISTED_WAITERS))
-      for (const snapshot of page) yield this.#toLockStatus(snapshot)
-  }
-
-  /** Validates the arguments, and returns the backend's name for the queue. */
-  #resolveQueueName(name: string, options: QueueOptions): string {
-    checkName(name)
-    checkOptionNames(options, QUEUE_OPTION_NAMES)
-    const { kind = 'lock' } = options
-    if (!QUEUE_KINDS.includes(kind))
-      throw new ArgumentTypeError(
-        `unknown kind ${describeValue(kind)}; expected one of: ${QUEUE_KINDS.join(', ')}`,
-      )
-    return formatQueueName(kind, this.#dependencies.defaults.prefix, name)
-  }
-
-  #parseQueueName(queue: string): { readonly name: string; readonly kind: QueueKind } {
-    const colon = queue.indexOf(':')
-    const name = queue.slice(colon + 1 + this.#dependencies.defaults.prefix.length)
-    return { name, kind: queue.slice(0, colon) as QueueKind }
-  }
-
-  #toLockStatus(snapshot: QueueSnapshot): LockStatus {
-    return toLockStatus(this.#client, this.#parseQueueName(snapshot.name), snapshot)
-  }
-}
-
-function toLockStatus(
-  client: Client,
-  lock: Pick<LockStatus, 'name' | 'kind'>,
-  snapshot: QueueSnapshot,
-): LockStatus {
-  return {
-    ...lock,
-    capacity: snapshot.capacity,
-    holders: snapshot.holders.map((request) => toParticipant(request, snapshot.capacity)),
-    waiters: snapshot.waiters.map((request) => toParticipant(request, snapshot.capacity)),
-    ...countWaiters(client, snapshot),
-    ...(snapshot.error === undefined ? {} : { error: snapshot.error }),
-  }
-}
-
-function checkPrefix(prefix: unknown): void {
-  if (typeof prefix !== 'string')
-    throw new ArgumentTypeError(`prefix is ${describeValue(prefix)}; pass a string`)
-}
-
-function checkFencingToken(fencingToken: unknown): void {
-  if (typeof fencingToken !== 'bigint')
-    throw new ArgumentTypeError(
-      `fencingToken is ${describeValue(fencingToken)}; pass a bigint, as returned by inspect()`,
-    )
 }

@@ -11,7 +11,7 @@ import {
   describeOverdueHolder,
   formatOwner,
 } from '../core/request/owner-info.ts'
-import type { LockStatus } from '../locks.ts'
+import type { LockStatus } from '../admin/admin.ts'
 import { formatColumns } from './terminal.ts'
 import { getUrlOption } from './output.ts'
 

@@ -6,7 +6,8 @@ import type { ConnectOptions } from '../config.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import { QUEUE_KINDS } from '../core/request/options.ts'
 import { stripControlChars } from '../util/format.ts'
-import type { LockStatus, Locks } from '../locks.ts'
+import type { LockStatus } from '../admin/admin.ts'
+import type { Locks } from '../locks.ts'
 import { EXIT_CODE, ExitError } from './exit.ts'
 import type { SignalHandler } from './supervisor/signals.ts'
 import { isInteractive, logInfo } from './output.ts'
@@ -99,6 +100,6 @@ export async function inspectQueuesByName(
   name: string,
   kinds: readonly QueueKind[] = QUEUE_KINDS,
 ): Promise<LockStatus[]> {
-  const queues = await Promise.all(kinds.map((kind) => locks.inspect(name, { kind })))
+  const queues = await Promise.all(kinds.map((kind) => locks.admin.inspect(name, { kind })))
   return queues.filter((queue) => queue !== undefined)
 }

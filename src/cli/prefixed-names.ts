@@ -32,7 +32,7 @@ export async function describePrefixedNames(
   }
   // A user may lack the permission to list, which only makes the search incomplete.
   const isComplete = await (async () =>
-    (await search(locks.list())) && search(locks.listJobs()))().catch(() => false)
+    (await search(locks.admin.list())) && search(locks.admin.listJobs()))().catch(() => false)
   const advice = 'If the application sets a prefix, pass the full name'
   if (matches.size === 0) return isComplete ? undefined : advice
   const fullNames = [...matches].sort().map((each) => quoteForShell(stripControlChars(each)))

@@ -95,7 +95,7 @@ async function reportSkip(
   }
   logDebug(describeSkip(name, skip), event)
   // The holder's details are optional, so a failed lookup must not change the exit code.
-  const lock = await locks.inspect(name).catch(() => undefined)
+  const lock = await locks.admin.inspect(name).catch(() => undefined)
   const details = lock ? `\n${formatLockDetails({ ...lock, waiters: [] }).trimEnd()}` : ''
   return new ExitError(
     conflictCode || EXIT_CODE.lockHeld,

@@ -1,5 +1,5 @@
 /** The options that `run` and `acquire` share for a busy lock, and the error that reports it. */
-import type { LockStatus } from '../locks.ts'
+import type { LockStatus } from '../admin/admin.ts'
 import { formatDuration, stripControlChars } from '../util/format.ts'
 import type { ParsedArgs } from './args.ts'
 import { EXIT_CODE, ExitError, usageError } from './exit.ts'

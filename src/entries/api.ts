@@ -21,7 +21,7 @@ export type {
   WaitOptions,
 } from '../core/request/options.ts'
 export type { OwnerInfo, ParentLock, Participant } from '../core/request/owner-info.ts'
-export type { ForceRelease, LockStatus, QueueOptions, RequestReleaseOptions } from '../locks.ts'
+export type { Admin, LockStatus, QueueOptions, RequestReleaseOptions } from '../admin/admin.ts'
 export type { CampaignOptions, Candidate } from '../primitives/candidate.ts'
 export type { DetachedLease, DetachedOptions } from '../primitives/detached-lease.ts'
 export type { Election, ObserveOptions } from '../primitives/election.ts'

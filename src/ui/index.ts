@@ -109,7 +109,7 @@ const HEADERS = {
  */
 export function ui(locks: Locks, options: UiOptions = {}): Dashboard {
   checkOptionNames(options, new Set(['allowRelease', 'url', 'history']))
-  if (typeof (locks as Partial<Locks> | undefined)?.list !== 'function')
+  if (typeof (locks as Partial<Locks> | undefined)?.admin?.list !== 'function')
     throw new ArgumentTypeError('ui needs a lock client: ui(connect(url))')
   const { allowRelease = false, url, history = false } = options
   checkOptionalBoolean(allowRelease, 'allowRelease')

@@ -85,7 +85,7 @@ export class JobTracker {
     this.#nextListAt = Infinity
     this.#inspectedKeys.clear()
     try {
-      for await (const status of this.#client.listJobs()) {
+      for await (const status of this.#client.admin.listJobs()) {
         if (statusesByKey.size === MAX_JOBS) {
           warning = `This page reads only ${formatCount(MAX_JOBS)} jobs. The others may have problems.`
           break
@@ -106,7 +106,7 @@ export class JobTracker {
   }
 
   async #inspect(key: string): Promise<void> {
-    const status = await this.#client.inspectJob(key.slice(KEY_PREFIX.length))
+    const status = await this.#client.admin.inspectJob(key.slice(KEY_PREFIX.length))
     if (!status) return
     this.#statusesByKey.set(key, status)
     this.#inspectedKeys.add(key)

@@ -10,7 +10,7 @@ import {
   getSinceRenewalMsIfOverdue,
   formatOwner,
 } from '../core/request/owner-info.ts'
-import type { LockStatus } from '../locks.ts'
+import type { LockStatus } from '../admin/admin.ts'
 import { findJobRun } from '../primitives/job/status.ts'
 import type { WatchedLock, PageParticipant, LockDisplayState } from './api-types.ts'
 import { MAX_POLL_GAP_MS } from './poll-timing.ts'

@@ -5,11 +5,13 @@
  * the delay is 20 times the read time, up to 5 s. With no page open, nothing is polled unless
  * `history` is set.
  */
+import { listRecentForceReleases } from '../admin/admin.ts'
 import { DEFAULT_TTL_MS } from '../contract.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import { formatCount, formatDuration, formatElapsed } from '../util/format.ts'
 import { formatOwner } from '../core/request/owner-info.ts'
-import type { ForceRelease, LockStatus, Locks } from '../locks.ts'
+import type { ForceRelease, LockStatus } from '../admin/admin.ts'
+import type { Locks } from '../locks.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { realRuntime } from '../runtime/runtime.ts'
@@ -191,7 +193,7 @@ export class LockPoller {
     const { writeError, events } = this.#history
     return {
       at,
-      server: this.#url ?? this.#client.backendKind,
+      server: this.#url ?? this.#client.admin.backendKind,
       ...(this.#outage && { outage: this.#outage }),
       ...(writeError !== undefined && { historyError: writeError }),
       title: this.#outage
@@ -291,13 +293,13 @@ export class LockPoller {
       this.#lastListDurationMs = elapsedMs
     }
     // Read force releases after the holders, so that they explain any holder that has vanished.
-    this.#applyPoll(statuses, isFullList, await this.#client.recentForceReleases())
+    this.#applyPoll(statuses, isFullList, await listRecentForceReleases(this.#client.admin))
     await this.#jobs.update(this.#activeLocksByKey.values())
   }
 
   async #list(): Promise<LockStatusByKey> {
     const statuses = new Map<string, LockStatus>()
-    for await (const status of this.#client.list()) {
+    for await (const status of this.#client.admin.list()) {
       if (statuses.size === MAX_LOCKS) break
       statuses.set(`${status.kind} ${status.name}`, status)
     }
@@ -315,7 +317,7 @@ export class LockPoller {
     ])
     const locks = [...keys].flatMap((key) => this.#activeLocksByKey.get(key) ?? [])
     const statuses = locks.map(async ({ key, kind }) => {
-      const status = await this.#client.inspect(key.slice(kind.length + 1), {
+      const status = await this.#client.admin.inspect(key.slice(kind.length + 1), {
         kind: kind as QueueKind,
       })
       return [key, status] as const
@@ -335,7 +337,7 @@ export class LockPoller {
   ): void {
     const at = this.#runtime.wallMs()
     this.#endOutageOrRecordGap(at)
-    const context = { at, prefix: this.#client.prefix, url: this.#url }
+    const context = { at, prefix: this.#client.admin.prefix, url: this.#url }
     const before = this.#activeLocksByKey
     const known = new Map(isFullList ? [] : before)
     for (const [key, status] of statuses) {
@@ -502,7 +504,7 @@ export class LockPoller {
     kind: QueueKind,
     isRequest: boolean,
   ): Promise<boolean> {
-    if (!isRequest) return this.#client.forceRelease(name, fencingToken, { kind })
+    if (!isRequest) return this.#client.admin.forceRelease(name, fencingToken, { kind })
     const key = `${kind} ${name}`
     const holder = this.#activeLocksByKey
       .get(key)
@@ -514,7 +516,7 @@ export class LockPoller {
       `An operator used the dashboard to request a release from ${holderText}.`,
       this.#runtime.wallMs(),
     )
-    return this.#client.requestRelease(name, { kind, fencingToken, wait: '10s' })
+    return this.#client.admin.requestRelease(name, { kind, fencingToken, wait: '10s' })
   }
 
   #getLockWithAlertState(key: string): WatchedLock {

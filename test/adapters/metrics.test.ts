@@ -37,7 +37,7 @@ async function runKnownWorkload(): Promise<void> {
   ).rejects.toMatchObject({
     code: 'WAIT_TIMEOUT',
   })
-  await peer.forceRelease('job/nightly', job.fencingToken)
+  await peer.admin.forceRelease('job/nightly', job.fencingToken)
   await time.advance(20_000)
   expect(job.state).toBe('lost')
   await job.release()
@@ -131,10 +131,10 @@ async function runJobs(): Promise<readonly [number, number, number]> {
   const locks = connect(memoryBackend({ clocks: time.runtime() }), { runtime })
   const succeed = async (name: string): Promise<number> => {
     await time.runUntilSettled(locks.job(name, { cron: '@daily' }, () => {}).run())
-    return (await locks.inspectJob(name))!.lastSuccess!.finishedAt.getTime() / 1000
+    return (await locks.admin.inspectJob(name))!.lastSuccess!.finishedAt.getTime() / 1000
   }
   const first = await succeed('report:a')
-  await locks.resetJob('report:a')
+  await locks.admin.resetJob('report:a')
   await expect(
     locks.job('report:a', { cron: '@daily' }, () => expect.fail('no data')).run(),
   ).rejects.toThrow('no data')
@@ -184,7 +184,7 @@ test('a started job has its metrics before its first run, and counts a miss afte
   expect(await read('failures_total')).toEqual({ sync: 0 })
   expect(await read('miss_reports_total')).toEqual({ sync: 0 })
   expect(await read('due_timestamp_seconds')).toEqual({
-    sync: (await locks.inspectJob('sync'))!.nextAt!.getTime() / 1000,
+    sync: (await locks.admin.inspectJob('sync'))!.nextAt!.getTime() / 1000,
   })
   await time.runUntilSettled(job.stop())
   await time.advance(3 * 3_600_000)

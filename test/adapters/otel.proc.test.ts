@@ -41,9 +41,9 @@ test('a waiter links to the trace of a holder in another process', async () => {
   const locks = closeAfterTest(connect(url))
   const rejection = await locks.acquire('order:42', { wait: 0 }).catch((error: unknown) => error)
   const waiting = locks.run('order:42', () => {})
-  await expect.poll(async () => (await locks.inspect('order:42'))?.waiterCount).toBe(1)
+  await expect.poll(async () => (await locks.admin.inspect('order:42'))?.waiterCount).toBe(1)
   // This read follows the waiter's own read of the holders, on the same connection.
-  const status = await locks.inspect('order:42')
+  const status = await locks.admin.inspect('order:42')
   const showOutput = execFileSync(process.execPath, [
     'bin/holdfast.cjs',
     'show',

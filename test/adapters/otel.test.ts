@@ -100,7 +100,7 @@ test('the hold span ends with the loss, once', async () => {
   const spans = recordSpans()
   const { time, locks, peer } = createWorld()
   const lease = await locks.acquire('a')
-  await peer.locks.forceRelease('a', lease.fencingToken)
+  await peer.locks.admin.forceRelease('a', lease.fencingToken)
   await time.advance(20_000)
   expect(describeSpans(spans)).toEqual([
     '> holdfast.wait acquired',

@@ -98,7 +98,7 @@ class Subject {
     const ttlMs =
       this.#kind === 'redlock'
         ? await this.createClient().pttl(resource)
-        : ((await locks.inspect(this.keyPrefix + resource))?.holders[0]?.remainingMs ?? 0)
+        : ((await locks.admin.inspect(this.keyPrefix + resource))?.holders[0]?.remainingMs ?? 0)
     return Math.ceil(Math.max(0, ttlMs) / (10 * MINUTE)) * 10
   }
 
@@ -106,7 +106,10 @@ class Subject {
   async forceRelease(resource: string): Promise<unknown> {
     if (this.#kind === 'redlock') return this.createClient().del(resource)
     const name = this.keyPrefix + resource
-    return locks.forceRelease(name, (await locks.inspect(name))!.holders[0]!.fencingToken)
+    return locks.admin.forceRelease(
+      name,
+      (await locks.admin.inspect(name))!.holders[0]!.fencingToken,
+    )
   }
 
   /**

@@ -16,8 +16,10 @@ async function forceReleaseFirst(
   name: string,
   kind: Kind,
 ): Promise<void> {
-  const status = await peer.locks.inspect(name, { kind })
-  expect(await peer.locks.forceRelease(name, status![role][0]!.fencingToken, { kind })).toBe(true)
+  const status = await peer.locks.admin.inspect(name, { kind })
+  expect(await peer.locks.admin.forceRelease(name, status![role][0]!.fencingToken, { kind })).toBe(
+    true,
+  )
   await time.flush()
 }
 
@@ -47,7 +49,7 @@ test.each(PRIMITIVES)(
     await forceReleaseFirst(world, 'waiters', 'a', kind)
     expect(waiting.error).toMatchObject({ code: 'FORCE_RELEASED', lockName: 'a' })
     await holder.release()
-    expect(await world.locks.inspect('a', { kind })).toBeUndefined()
+    expect(await world.locks.admin.inspect('a', { kind })).toBeUndefined()
   },
 )
 
@@ -68,7 +70,7 @@ test.each([...PRIMITIVES, JOB])(
       reason: 'force-released',
       lockName: 'a',
     })
-    expect(await world.locks.inspect('a', { kind })).toBeUndefined()
+    expect(await world.locks.admin.inspect('a', { kind })).toBeUndefined()
   },
 )
 
@@ -79,10 +81,10 @@ test('several names: a caller that holds the first and waits for the second is r
   await world.time.flush()
   await forceReleaseFirst(world, 'holders', 'a', 'lock')
   expect(multiLock.error).toMatchObject({ code: 'FORCE_RELEASED', lockName: 'a' })
-  expect([await world.locks.inspect('a'), (await world.locks.inspect('b'))?.waiters]).toEqual([
-    undefined,
-    [],
-  ])
+  expect([
+    await world.locks.admin.inspect('a'),
+    (await world.locks.admin.inspect('b'))?.waiters,
+  ]).toEqual([undefined, []])
 })
 
 test('elect: a force-released candidate or leader campaigns again at the end of the queue, with a warning', async () => {
@@ -104,7 +106,7 @@ test('elect: a force-released candidate or leader campaigns again at the end of 
   await time.flush()
   const third = trackOutcome(createProcess().locks.election('a').acquire({ label: 'third' }))
   const listLabels = async (): Promise<unknown[]> => {
-    const { holders, waiters } = (await peer.locks.inspect('a', { kind: 'election' }))!
+    const { holders, waiters } = (await peer.locks.admin.inspect('a', { kind: 'election' }))!
     return [...holders, ...waiters].map(({ owner }) => owner.label)
   }
   await time.flush()

@@ -1,4 +1,5 @@
 import { expect, test } from 'vitest'
+import { listRecentForceReleases } from '../../src/admin/admin.ts'
 import { bindCommands } from '../helpers/commands.ts'
 import { trackOutcome, createWorld } from '../core/helpers.ts'
 
@@ -10,7 +11,7 @@ test('inspect shows who holds, since when, and who waits, in order', async () =>
   await time.flush()
   void createProcess().locks.acquire('a', { label: 'third' })
   await time.advance(500)
-  const status = (await locks.inspect('a'))!
+  const status = (await locks.admin.inspect('a'))!
   expect(status).toMatchObject({ name: 'a', kind: 'lock' })
   expect(status.holders).toMatchObject([
     {
@@ -31,15 +32,15 @@ test('inspect shows who holds, since when, and who waits, in order', async () =>
 
 test('a free lock has no status, and each kind has its own queue', async () => {
   const { locks } = createWorld()
-  expect(await locks.inspect('a')).toBeUndefined()
+  expect(await locks.admin.inspect('a')).toBeUndefined()
   await locks.semaphore('a', 3).acquire({ permits: 2 })
-  expect(await locks.inspect('a')).toBeUndefined()
-  expect(await locks.inspect('a', { kind: 'semaphore' })).toMatchObject({
+  expect(await locks.admin.inspect('a')).toBeUndefined()
+  expect(await locks.admin.inspect('a', { kind: 'semaphore' })).toMatchObject({
     capacity: 3,
     holders: [{ weight: 2, exclusive: false }],
   })
   await locks.acquire('ab')
-  expect(await locks.inspect('a')).toBeUndefined()
+  expect(await locks.admin.inspect('a')).toBeUndefined()
 })
 
 test('foreign metadata is shown as far as it can be parsed', async () => {
@@ -54,7 +55,7 @@ test('foreign metadata is shown as far as it can be parsed', async () => {
       metadata,
     })
   await bindCommands(sharedBackend).acquire({ ...request, name: 'lock:a', ownerToken: 'none' })
-  const status = await locks.inspect('a')
+  const status = await locks.admin.inspect('a')
   expect(status?.holders.map(({ owner }) => owner)).toMatchObject([
     { label: 'plain text' },
     {},
@@ -72,7 +73,7 @@ test('list shows the names of all kinds that start with a prefix', async () => {
   await locks.election('orders').acquire()
   const list = async (prefix?: string) => {
     const listed: string[] = []
-    for await (const { kind, name } of locks.list(prefix)) listed.push(`${kind} ${name}`)
+    for await (const { kind, name } of locks.admin.list(prefix)) listed.push(`${kind} ${name}`)
     return listed
   }
   expect(await list()).toEqual([
@@ -91,10 +92,10 @@ test('forceRelease ends a lease by its fencing token, and its holder detects tha
   const lease = await locks.acquire('a', { ttl: '30s' })
   const next = trackOutcome(peer.locks.acquire('a'))
   await time.flush()
-  expect(await peer.locks.forceRelease('a', lease.fencingToken - 1n)).toBe(false)
-  expect(await peer.locks.forceRelease('a', lease.fencingToken)).toBe(true)
-  expect(await peer.locks.forceRelease('a', lease.fencingToken)).toBe(false)
-  const [forceRelease] = (await locks.recentForceReleases()).filter(
+  expect(await peer.locks.admin.forceRelease('a', lease.fencingToken - 1n)).toBe(false)
+  expect(await peer.locks.admin.forceRelease('a', lease.fencingToken)).toBe(true)
+  expect(await peer.locks.admin.forceRelease('a', lease.fencingToken)).toBe(false)
+  const [forceRelease] = (await listRecentForceReleases(locks.admin)).filter(
     ({ fencingToken }) => fencingToken === lease.fencingToken,
   )
   expect(forceRelease).toMatchObject({
@@ -106,16 +107,18 @@ test('forceRelease ends a lease by its fencing token, and its holder detects tha
   expect(lease.state).toBe('lost')
   expect(next.value?.state).toBe('held')
   await time.advance(60_000)
-  expect(await locks.recentForceReleases()).toEqual([])
+  expect(await listRecentForceReleases(locks.admin)).toEqual([])
 })
 
 test('every read times out on an unresponsive server', async () => {
   const { time, locks } = createWorld({ plan: 'silent' })
   const unavailable = { code: 'UNAVAILABLE' }
-  await expect(time.runUntilSettled(locks.inspect('a'))).rejects.toMatchObject(unavailable)
-  await expect(time.runUntilSettled(locks.list().next())).rejects.toMatchObject(unavailable)
-  await expect(time.runUntilSettled(locks.forceRelease('a', 1n))).rejects.toMatchObject(unavailable)
-  await expect(time.runUntilSettled(locks.diagnose())).rejects.toMatchObject(unavailable)
+  await expect(time.runUntilSettled(locks.admin.inspect('a'))).rejects.toMatchObject(unavailable)
+  await expect(time.runUntilSettled(locks.admin.list().next())).rejects.toMatchObject(unavailable)
+  await expect(time.runUntilSettled(locks.admin.forceRelease('a', 1n))).rejects.toMatchObject(
+    unavailable,
+  )
+  await expect(time.runUntilSettled(locks.admin.diagnose())).rejects.toMatchObject(unavailable)
   await expect(time.runUntilSettled(locks.election('a').leader())).rejects.toMatchObject(
     unavailable,
   )

@@ -23,14 +23,16 @@ test('a holder is notified once, with the requester, and the operator is notifie
     // The holder finishes its work first.
     time.runtime().after(10_000, () => void lease.release())
   })
-  expect(await time.runUntilSettled(operator.requestRelease('leader'))).toBe(true)
+  expect(await time.runUntilSettled(operator.admin.requestRelease('leader'))).toBe(true)
   expect(requesters).toEqual([expect.stringContaining('deploy 7')])
 })
 
 test('a holder that does not release within the wait is left alone', async () => {
   const { time, holder, operator } = setUp()
   const lease = await holder.acquire('leader')
-  expect(await time.runUntilSettled(operator.requestRelease('leader', { wait: '1m' }))).toBe(false)
+  expect(await time.runUntilSettled(operator.admin.requestRelease('leader', { wait: '1m' }))).toBe(
+    false,
+  )
   expect(lease.state).toBe('held')
 })
 
@@ -38,8 +40,8 @@ test('a holder that has released receives no more requests', async () => {
   const { time, holder, operator } = setUp()
   const lease = await holder.acquire('leader')
   const requests = Promise.all([
-    operator.requestRelease('leader'),
-    operator.requestRelease('leader'),
+    operator.admin.requestRelease('leader'),
+    operator.admin.requestRelease('leader'),
   ])
   await time.advance(1000)
   let requestCount = 0
@@ -55,7 +57,7 @@ test('the next holder is not notified, even while the request is pending', async
   const { time, holder, operator } = setUp()
   const semaphore = holder.semaphore('gpu', 2)
   const first = await semaphore.acquire()
-  const released = operator.requestRelease('gpu', { kind: 'semaphore', wait: '1h' })
+  const released = operator.admin.requestRelease('gpu', { kind: 'semaphore', wait: '1h' })
   await time.advance(1000)
   let requestCount = 0
   const next = await semaphore.acquire()
@@ -72,17 +74,17 @@ test('a retained lock is not reported as free', async () => {
   const { time, holder, operator } = setUp()
   const lease = await holder.acquire('report', { ttl: '1h', margin: '9m', maxHold: '1s' })
   lease.on('release-requested', () => {})
-  const request = trackOutcome(operator.requestRelease('report', { wait: '5m' }))
+  const request = trackOutcome(operator.admin.requestRelease('report', { wait: '5m' }))
   await time.advance(3000)
   // The retention lasts for minutes, so there is nothing to wait for.
   expect(request.value).toBe(false)
-  expect(await time.runUntilSettled(operator.requestRelease('report'))).toBe(false)
+  expect(await time.runUntilSettled(operator.admin.requestRelease('report'))).toBe(false)
 })
 
 test('a request for an unknown fencing token returns false', async () => {
   const { holder, operator } = setUp()
   await holder.acquire('leader')
-  expect(await operator.requestRelease('leader', { fencingToken: 1n })).toBe(false)
+  expect(await operator.admin.requestRelease('leader', { fencingToken: 1n })).toBe(false)
 })
 
 test('a holder receives a request whose sender no longer waits', async () => {
@@ -90,7 +92,9 @@ test('a holder receives a request whose sender no longer waits', async () => {
   const lease = await holder.acquire('leader')
   lease.on('release-requested', () => void lease.release())
   await time.advance(100)
-  expect(await time.runUntilSettled(operator.requestRelease('leader', { wait: 1 }))).toBe(false)
+  expect(await time.runUntilSettled(operator.admin.requestRelease('leader', { wait: 1 }))).toBe(
+    false,
+  )
   await time.advance(1000)
   expect(lease.state).toBe('released')
 })
@@ -98,7 +102,7 @@ test('a holder receives a request whose sender no longer waits', async () => {
 test('a holder that adds its listener late still receives the request', async () => {
   const { time, holder, operator } = setUp()
   const lease = await holder.acquire('leader')
-  const released = operator.requestRelease('leader')
+  const released = operator.admin.requestRelease('leader')
   await time.advance(1000)
   lease.on('release-requested', () => void lease.release())
   expect(await time.runUntilSettled(released)).toBe(true)
@@ -111,7 +115,10 @@ test('only the holder with the given fencing token receives the request', async 
   for (const lease of [first, second]) lease.on('release-requested', () => void lease.release())
   expect(
     await time.runUntilSettled(
-      operator.requestRelease('gpu', { kind: 'semaphore', fencingToken: second.fencingToken }),
+      operator.admin.requestRelease('gpu', {
+        kind: 'semaphore',
+        fencingToken: second.fencingToken,
+      }),
     ),
   ).toBe(true)
   expect([first.state, second.state]).toEqual(['held', 'released'])
@@ -119,7 +126,7 @@ test('only the holder with the given fencing token receives the request', async 
 
 test('a request for a free lock returns true immediately', async () => {
   const { operator } = setUp()
-  expect(await operator.requestRelease('leader')).toBe(true)
+  expect(await operator.admin.requestRelease('leader')).toBe(true)
 })
 
 test('the wait ends on time, even if the server is unresponsive', async () => {
@@ -128,7 +135,7 @@ test('the wait ends on time, even if the server is unresponsive', async () => {
     plan: () => (isUnresponsive ? { lose: 'request', silent: true } : undefined),
   })
   await peer.locks.acquire('leader')
-  const released = trackOutcome(locks.requestRelease('leader', { wait: 1000 }))
+  const released = trackOutcome(locks.admin.requestRelease('leader', { wait: 1000 }))
   await time.advance(500)
   isUnresponsive = true
   await time.advance(600)
@@ -137,11 +144,11 @@ test('the wait ends on time, even if the server is unresponsive', async () => {
 
 test('an invalid fencing token, wait or option is rejected', async () => {
   const { operator } = setUp()
-  await expect(operator.requestRelease('a', { fencingToken: 1 as never })).rejects.toThrow(
+  await expect(operator.admin.requestRelease('a', { fencingToken: 1 as never })).rejects.toThrow(
     'pass a bigint',
   )
-  await expect(operator.requestRelease('a', { wait: Infinity })).rejects.toThrow('wait')
-  await expect(operator.requestRelease('a', { until: 1 } as object)).rejects.toThrow(
+  await expect(operator.admin.requestRelease('a', { wait: Infinity })).rejects.toThrow('wait')
+  await expect(operator.admin.requestRelease('a', { until: 1 } as object)).rejects.toThrow(
     "unknown option 'until'",
   )
 })

@@ -16,8 +16,8 @@ test.for(BACKEND_SERVERS.filter(([kind]) => kind === 'etcd' || kind === 'postgre
     await Promise.all(
       Array.from({ length: LOCK_COUNT }, (_, index) => locks.acquire(`burst/${index}`)),
     )
-    expect(await Array.fromAsync(operator.list('burst/'))).toHaveLength(LOCK_COUNT)
+    expect(await Array.fromAsync(operator.admin.list('burst/'))).toHaveLength(LOCK_COUNT)
     await locks.close()
-    expect(await Array.fromAsync(operator.list('burst/'))).toEqual([])
+    expect(await Array.fromAsync(operator.admin.list('burst/'))).toEqual([])
   },
 )

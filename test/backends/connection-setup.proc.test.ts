@@ -315,7 +315,7 @@ for (const [kind, { isMissing, start }] of Object.entries(SERVER_SETUPS))
       const name = 'n'.repeat(512)
       const lease = await leader!.election(name).acquire()
       lease.on('release-requested', () => void lease.release())
-      expect(await other!.requestRelease(name, { kind: 'election' })).toBe(true)
+      expect(await other!.admin.requestRelease(name, { kind: 'election' })).toBe(true)
     })
 
     test('a client whose connections are all busy gets a lock, and keeps it', async () => {

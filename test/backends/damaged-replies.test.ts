@@ -363,7 +363,7 @@ test('an owner in the log of file: cannot name a file outside the store', async 
   const request = { name: 'lock:a', ownerToken: 'x', weight: 1, capacity: 1, ttlMs: 60_000 }
   const line = ['../../victim', 0, 0, [{ op: 'acquire', request }]]
   appendFileSync(`${root}/store/log.1`, encodeChecksummed(JSON.stringify(line)))
-  await locks.inspect('a')
+  await locks.admin.inspect('a')
   expect(existsSync(`${root}/victim`)).toBe(true)
 })
 

@@ -98,7 +98,7 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
       const [holder, waiter, newcomer] = [1, 2, 3].map(() => closeAfterTest(connect(server.url)))
       const lease = await holder!.acquire('job', LONG_TTL)
       const waiting = waiter!.acquire('job')
-      await expect.poll(async () => (await holder!.inspect('job'))?.waiters.length).toBe(1)
+      await expect.poll(async () => (await holder!.admin.inspect('job'))?.waiters.length).toBe(1)
       await deleteData(server.url)
       const newcomerLease = await newcomer!.tryAcquire('job')
       await expect.poll(() => lease.signal.aborted).toBe(true)

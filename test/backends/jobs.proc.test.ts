@@ -39,7 +39,7 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
     await Promise.all(replicas.map((locks) => locks.close()))
     const later = connectReplica()
     expect(await callJob(later, 'race')).toBe('done')
-    expect(await later.inspect('race')).toBeUndefined()
+    expect(await later.admin.inspect('race')).toBeUndefined()
   })
 
   test('a call skips a run in progress, and repeats a run that has failed', async () => {
@@ -50,7 +50,7 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
       .run()
     await expect.poll(() => fail).toBeDefined()
     expect(await callJob(second, 'retry')).toBe('running')
-    expect(await second.inspectJob('retry')).toMatchObject({
+    expect(await second.admin.inspectJob('retry')).toMatchObject({
       lastSuccess: undefined,
       currentRun: { owner: { pid: process.pid }, isOverdue: false },
     })
@@ -87,7 +87,7 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
     expect(later.map(({ attempt }) => attempt)).toEqual(later.map(() => 1))
     const occurrences = [...failures, ...later].map(({ scheduledAt }) => scheduledAt)
     expect(occurrences).toEqual([...new Set(occurrences)].sort((a, b) => a - b))
-    expect(await connectReplica().inspectJob('started')).toMatchObject({
+    expect(await connectReplica().admin.inspectJob('started')).toMatchObject({
       isFailing: false,
       lastFailure: { scheduledAt: new Date(retry!.scheduledAt), error: { name: 'RangeError' } },
       lastSuccess: { scheduledAt: new Date(occurrences.at(-1)!) },
@@ -138,16 +138,16 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
     for (const locks of [first, first, second, first]) {
       expect(await callJob(locks, 'reset')).toBe('ran')
       expect(await callJob(second, 'reset')).toBe('done')
-      expect(await second.resetJob('reset')).toBe(true)
+      expect(await second.admin.resetJob('reset')).toBe(true)
     }
-    expect(await first.resetJob('reset')).toBe(false)
+    expect(await first.admin.resetJob('reset')).toBe(false)
   })
 
   test('listJobs returns the jobs with a prefix, and list omits their records', async () => {
     const locks = connectReplica()
     for (const name of ['listed/a', 'listed/b', 'unlisted']) await callJob(locks, name)
-    const jobs = await Array.fromAsync(connectReplica().listJobs('listed/'))
+    const jobs = await Array.fromAsync(connectReplica().admin.listJobs('listed/'))
     expect(jobs.map(({ name }) => name).sort()).toEqual(['listed/a', 'listed/b'])
-    expect(await Array.fromAsync(locks.list('listed/'))).toEqual([])
+    expect(await Array.fromAsync(locks.admin.list('listed/'))).toEqual([])
   })
 })

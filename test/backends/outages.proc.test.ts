@@ -26,7 +26,7 @@ test.for(servers)('%s: an outage does not change the order', async ([, start]) =
   const observer = closeAfterTest(connect(server.url))
   const holder = await closeAfterTest(connect(server.url)).acquire('till', { ttl: '10m' })
   const isWaiting = async (count: number): Promise<boolean> =>
-    (await observer.inspect('till'))?.waiterCount === count
+    (await observer.admin.inspect('till'))?.waiterCount === count
   const served: number[] = []
   const runs: Promise<unknown>[] = []
   for (let position = 1; position <= WAITER_COUNT; position += 1) {

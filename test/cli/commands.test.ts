@@ -17,7 +17,7 @@ import { getDisplayWidth } from '../../src/cli/terminal.ts'
 import { configureOutput } from '../../src/cli/output.ts'
 import type { Participant } from '../../src/core/request/owner-info.ts'
 import { formatOrdinal } from '../../src/util/format.ts'
-import type { LockStatus } from '../../src/locks.ts'
+import type { LockStatus } from '../../src/admin/admin.ts'
 import { getErrorMessage } from '../../src/util/error-info.ts'
 import { isProcessRunning } from './helpers/holdfast.ts'
 

@@ -28,7 +28,8 @@ function createCli(url?: string) {
 
 const reserve = (name: string, ttl: '1h' | '100ms' = '1h') =>
   locks.acquire(name, { detached: true, ttl })
-const getHolder = async (name: string) => (await locks.inspect(name))?.holders[0]?.fencingToken
+const getHolder = async (name: string) =>
+  (await locks.admin.inspect(name))?.holders[0]?.fencingToken
 
 function expectNoToken({ stdout, stderr }: ExitResult, token: string): void {
   expect(stdout + stderr).not.toContain(token.split('.')[1])
@@ -95,7 +96,7 @@ describe('acquire', () => {
     await waiter.waitForStderr(/1st of 1/)
     waiter.kill('SIGINT')
     expect(await waiter.ended).toMatchObject({ signal: 'SIGINT', stdout: '' })
-    expect((await locks.inspect('cancel'))?.waiterCount).toBe(0)
+    expect((await locks.admin.inspect('cancel'))?.waiterCount).toBe(0)
   })
 
   test('releases the lock if a signal arrives between the grant and the output', async () => {

@@ -132,7 +132,7 @@ describe('--cron', () => {
     const first = await sandbox.startWaiter('x', 'echo ran', ...DAILY, '--wait', '1m', '-v')
     const unattended = sandbox.sh('x', 'echo ran', ...DAILY, '--wait', '1m')
     const locks = closeAfterTest(connect(sandbox.url))
-    await until(async () => (await locks.inspect('x'))?.waiterCount === 2, 'two waiters')
+    await until(async () => (await locks.admin.inspect('x'))?.waiterCount === 2, 'two waiters')
     // This call starts later, so once it reports its wait, the second has also waited that long.
     const last = sandbox.sh('x', 'echo ran', ...DAILY, '--wait', '1m', '-v')
     await last.waitForStderr(/3rd of 3/)
@@ -149,7 +149,7 @@ describe('--cron', () => {
     await holder.waitForStderr(/"x" is overdue: this process .* use --max-hold\n/)
     const locks = closeAfterTest(connect(sandbox.url))
     await until(
-      async () => (await locks.inspectJob('x'))?.currentRun?.isOverdue === true,
+      async () => (await locks.admin.inspectJob('x'))?.currentRun?.isOverdue === true,
       'overdue',
     )
     const overdue = `"x" is overdue: \\S+ pid ${holder.pid} `
@@ -274,7 +274,7 @@ describe('failures', () => {
     const holder = await sandbox.startHolder('x', ...DAILY, '--ttl', '2')
     holder.kill('SIGSTOP')
     const locks = closeAfterTest(connect(sandbox.url))
-    await until(async () => !(await locks.inspect('x')), 'the expiry of the lease')
+    await until(async () => !(await locks.admin.inspect('x')), 'the expiry of the lease')
     holder.kill('SIGCONT')
     expect((await holder.ended).code).toBe(79)
     expect(await sandbox.readFailure('x')).toBe('Command LEASE_LOST')

@@ -57,7 +57,7 @@ test('after TERM, the leader has released the election by the time it exits', as
   expect(await leader.ended).toMatchObject({ code: 0 })
   expect(readLog(sandbox)).toBe('it leads\nit ends\n')
   expect(
-    await closeAfterTest(connect(sandbox.url)).inspect('job', { kind: 'election' }),
+    await closeAfterTest(connect(sandbox.url)).admin.inspect('job', { kind: 'election' }),
   ).toBeUndefined()
 })
 
@@ -95,9 +95,9 @@ test('a loss ends the term and not the campaign', async () => {
   const leader = startCandidate(sandbox, 'it', LEADER_SCRIPT)
   await until(() => readLog(sandbox) === 'it leads\n', 'a leader')
   const locks = connect(sandbox.url)
-  const status = await locks.inspect('job', { kind: 'election' })
+  const status = await locks.admin.inspect('job', { kind: 'election' })
   expect(
-    await locks.forceRelease('job', status!.holders[0]!.fencingToken, { kind: 'election' }),
+    await locks.admin.forceRelease('job', status!.holders[0]!.fencingToken, { kind: 'election' }),
   ).toBe(true)
   await locks.close()
   // The lease is gone, so the command gets no time to end by itself.
@@ -113,9 +113,9 @@ test('a force-released candidate campaigns again', async () => {
   await second.waitForStderr(/waiting for job: 1st of 1/)
   const locks = connect(sandbox.url)
   const getWaiterToken = async (): Promise<bigint | undefined> =>
-    (await locks.inspect('job', { kind: 'election' }))?.waiters[0]?.fencingToken
+    (await locks.admin.inspect('job', { kind: 'election' }))?.waiters[0]?.fencingToken
   const removedToken = (await getWaiterToken())!
-  expect(await locks.forceRelease('job', removedToken, { kind: 'election' })).toBe(true)
+  expect(await locks.admin.forceRelease('job', removedToken, { kind: 'election' })).toBe(true)
   await second.waitForStderr(/an operator removed this candidate from "job"; campaigning again/)
   let requeuedToken: bigint | undefined
   await until(

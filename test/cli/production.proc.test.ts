@@ -27,7 +27,8 @@ test('a full stderr costs no lease, and its messages arrive when the reader resu
   child.stdin!.write('started')
   await once(child.stdout!, 'data')
   const locks = closeAfterTest(connect(sandbox.url))
-  const getHeldMs = async (): Promise<number> => (await locks.inspect('x'))!.holders[0]!.heldMs!
+  const getHeldMs = async (): Promise<number> =>
+    (await locks.admin.inspect('x'))!.holders[0]!.heldMs!
   await until(async () => (await getHeldMs()) > 4000, 'more than one TTL')
 
   const log = createReadStream('', { fd: openSync(fifo, 'r') })

@@ -122,7 +122,7 @@ describe('exit codes', () => {
     )
     await sandbox.waitForFile('up')
     const locks = connect(sandbox.url)
-    expect(await locks.forceRelease('x', BigInt(sandbox.read('fence')))).toBe(true)
+    expect(await locks.admin.forceRelease('x', BigInt(sandbox.read('fence')))).toBe(true)
     await locks.close()
     const { code, stderr } = await holder.ended
     expect(code).toBe(79)

@@ -28,7 +28,7 @@ test.each(['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT'] as const)(
       128 + constants.signals[signal],
     )
     const locks = connect(sandbox.url)
-    expect((await locks.inspect('x'))?.waiters).toEqual([])
+    expect((await locks.admin.inspect('x'))?.waiters).toEqual([])
     await locks.close()
   },
 )
@@ -187,7 +187,7 @@ test('a signal right after the end of the command leaves time for the release, s
   expect((await command.ended).code).toBe(0)
   proxy.heal()
   const locks = closeAfterTest(connect(sandbox.url))
-  expect((await locks.inspectJob('x'))?.lastSuccess?.owner.pid).toBe(command.pid)
+  expect((await locks.admin.inspectJob('x'))?.lastSuccess?.owner.pid).toBe(command.pid)
 })
 
 test('a signal that arrives twice at once, as from timeout or npm, counts once and leaves time to cancel the request', async () => {

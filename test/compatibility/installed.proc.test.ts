@@ -90,7 +90,7 @@ const main = async (url) => {
   const locks = connect(url)
   const first = await locks.acquire('a')
   const second = locks.acquire('a')
-  while ((await locks.inspect('a')).waiters.length === 0);
+  while ((await locks.admin.inspect('a')).waiters.length === 0);
   await first.release()
   await (await second).release()
   await locks.close()

@@ -61,7 +61,7 @@ test.each([
   ['etcd://127.0.0.1:1', true],
 ])('only etcd loads the Protocol Buffers library: %s', (url, isLoaded) => {
   const program = `const locks = require('holdfast').connect('${url}')
-    locks.inspect('a').catch(() => {}).then(() => console.log(Object.keys(require.cache).join()))`
+    locks.admin.inspect('a').catch(() => {}).then(() => console.log(Object.keys(require.cache).join()))`
   expect(runInProject(program, 'commonjs').includes('@bufbuild')).toBe(isLoaded)
 })
 

@@ -188,7 +188,7 @@ describe.skipIf(isMissing)('Node for Windows', { timeout: 200_000 }, () => {
     await until(() => existsSync(join(hostPath, 'log')), 'the first holder')
     const next = startProgram(`${connectCode}
       const second = locks.acquire('a')
-      while ((await locks.inspect('a')).waiters.length === 0) await new Promise((resolve) => setTimeout(resolve, 10))
+      while ((await locks.admin.inspect('a')).waiters.length === 0) await new Promise((resolve) => setTimeout(resolve, 10))
       ${logLine("'waits'")}
       ${logLine('(await second).fencingToken')}
       await locks.close()`)

@@ -41,8 +41,8 @@ const CALLS: [callName: string, call: Call][] = [
   ['observe', (locks, name, options) => locks.election(name).observe(options).next()],
   ['elect', (locks, name, options) => locks.elect(name, options).next()],
   ['job', (locks, name, options) => locks.job(name, options, () => {})],
-  ['inspect', (locks, name, options) => locks.inspect(name, options)],
-  ['forceRelease', (locks, name, options) => locks.forceRelease(name, 1n, options)],
+  ['inspect', (locks, name, options) => locks.admin.inspect(name, options)],
+  ['forceRelease', (locks, name, options) => locks.admin.forceRelease(name, 1n, options)],
 ]
 
 const INVALID_NAMES: [description: string, name: unknown, message: string][] = [
@@ -140,7 +140,7 @@ test('calls that return no promise throw synchronously', () => {
   expect(() => locks.election('a').observe({ signal: 'x' as never })).toThrow(
     "signal is 'x'; pass an AbortSignal",
   )
-  expect(() => locks.list(null as never)).toThrow('prefix is null; pass a string')
+  expect(() => locks.admin.list(null as never)).toThrow('prefix is null; pass a string')
 })
 
 test.each(['permits', 'constructor', '', null, 5])(
@@ -148,8 +148,8 @@ test.each(['permits', 'constructor', '', null, 5])(
   async (kind) => {
     const { locks, calls } = createWorld()
     for (const result of [
-      locks.inspect('a', { kind: kind as never }),
-      locks.forceRelease('a', 1n, { kind: kind as never }),
+      locks.admin.inspect('a', { kind: kind as never }),
+      locks.admin.forceRelease('a', 1n, { kind: kind as never }),
     ]) {
       await expect(result).rejects.toThrow(
         /^unknown kind .*; expected one of: lock, semaphore, election$/,
@@ -229,7 +229,7 @@ test('functions, values and fencing tokens are validated', async () => {
   expect(() => locks.job('a', { cron: '0 0 30 2 *' }, () => {})).toThrow('it never occurs')
   expect(() => locks.job('a', {} as never, () => {})).toThrow('cron is undefined')
   await expect(locks.election('a').acquire({ label: 5 as never })).rejects.toThrow('label is 5')
-  await expect(locks.forceRelease('a', 5 as never)).rejects.toThrow(
+  await expect(locks.admin.forceRelease('a', 5 as never)).rejects.toThrow(
     'fencingToken is 5; pass a bigint',
   )
   await expect(locks.acquire([])).rejects.toThrow('the list of names is empty')
@@ -242,7 +242,7 @@ test('functions, values and fencing tokens are validated', async () => {
   await expect(lease.renew(150)).rejects.toThrow('use 200 ms or more')
   expect(lease.state).toBe('held')
   await lease.release()
-  expect(await locks.inspect('a')).toBeUndefined()
+  expect(await locks.admin.inspect('a')).toBeUndefined()
 })
 
 afterEach(() => void vi.unstubAllEnvs())
@@ -289,7 +289,7 @@ test.each(['"memory:"', "'memory:'", 'memory:\n', ' memory: ', 'MEMORY:'])(
   async (url) => {
     vi.stubEnv('HOLDFAST_URL', url)
     for (const locks of [connect(url), connect()]) {
-      expect(locks.backendKind).toBe('memory')
+      expect(locks.admin.backendKind).toBe('memory')
       await locks.close()
     }
   },
@@ -305,7 +305,7 @@ test.each([undefined, '', ' ', '""'])(
       locks.acquire('a'),
       locks.tryAcquire('a'),
       locks.job('a', { cron: '@hourly' }, () => {}).run(),
-      locks.inspect('a'),
+      locks.admin.inspect('a'),
     ]
     for (const call of calls) await expect(call).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
     await locks.close()
@@ -328,7 +328,7 @@ test('an empty HOLDFAST_URL is rejected, and a non-empty one is used', async () 
   expect(() => connect()).toThrow('unknown scheme nowhere:')
   vi.stubEnv('HOLDFAST_URL', 'memory:')
   const locks = connect()
-  expect(locks.backendKind).toBe('memory')
+  expect(locks.admin.backendKind).toBe('memory')
   await locks.close()
 })
 

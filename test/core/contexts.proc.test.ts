@@ -61,7 +61,7 @@ test.for(BACKEND_SERVERS)(
     await locks.acquire('kept')
     await handleRequest('timeout', () => locks.acquire('kept', { wait: 200 }).catch(() => {}))
     await handleRequest('list', async () => {
-      for await (const lock of locks.list()) void lock
+      for await (const lock of locks.admin.list()) void lock
     })
 
     const findRetained = (): string[] => {

@@ -81,7 +81,7 @@ async function startUntilReady(
 
 /** Returns the locks that start with the program's name, and have a holder or a waiter. */
 async function listLocks({ name }: Program, url = redis.url): Promise<string[]> {
-  const locks = await Array.fromAsync(closeAfterTest(connect(url)).list(name))
+  const locks = await Array.fromAsync(closeAfterTest(connect(url)).admin.list(name))
   return locks.map((lock) => lock.name.slice(name.length))
 }
 
@@ -187,12 +187,12 @@ describe.each(BACKEND_SERVERS)('%s', (kind, startServer) => {
       await Promise.all([locks.acquire('awaited'), locks.run(name + 'b', workUntilAborted)])`,
       server.url,
     )
-    await expect.poll(async () => (await blocker.inspect('awaited'))?.waiterCount).toBe(1)
+    await expect.poll(async () => (await blocker.admin.inspect('awaited'))?.waiterCount).toBe(1)
     program.child.kill('SIGINT')
     expect(await program.ended).toBe('SIGINT')
     expect(program.output.stderr).toBe('')
     expect(await listLocks(program, server.url)).toEqual([])
-    expect((await blocker.inspect('awaited'))?.waiterCount).toBe(0)
+    expect((await blocker.admin.inspect('awaited'))?.waiterCount).toBe(0)
   })
 })
 
@@ -297,7 +297,9 @@ describe('when the event loop runs empty', () => {
       expect.stringMatching(/JOB_FAILED.*report" was interrupted/),
     ])
     expect(await listLocks(program)).toEqual([])
-    const jobs = await Array.fromAsync(closeAfterTest(connect(redis.url)).listJobs(program.name))
+    const jobs = await Array.fromAsync(
+      closeAfterTest(connect(redis.url)).admin.listJobs(program.name),
+    )
     expect(jobs.sort((a, b) => a.name.localeCompare(b.name))).toMatchObject([
       { name: `${program.name}done`, isFailing: false, lastSuccess: { attempt: 1 } },
       { name: `${program.name}report`, isFailing: true, lastSuccess: undefined },

@@ -65,9 +65,9 @@ test('a prefix isolates applications that share a server', async () => {
   expect(lease.name).toBe('a')
   await blog.acquire('a')
   await shop.semaphore('s', 2).acquire()
-  expect((await shop.inspect('a'))?.name).toBe('a')
+  expect((await shop.admin.inspect('a'))?.name).toBe('a')
   const listed = []
-  for await (const { name, kind } of shop.list()) listed.push([kind, name])
+  for await (const { name, kind } of shop.admin.list()) listed.push([kind, name])
   expect(listed).toEqual([
     ['lock', 'a'],
     ['semaphore', 's'],

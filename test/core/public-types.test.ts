@@ -31,13 +31,13 @@ test('optional options accept undefined', async () => {
     .semaphore('a', 2)
     .acquire({ ...unset, signal: undefined, permits: undefined })
   expect(lease.state).toBe('held')
-  expect(await locks.requestRelease('a', { kind: undefined, wait: undefined })).toBe(true)
+  expect(await locks.admin.requestRelease('a', { kind: undefined, wait: undefined })).toBe(true)
 })
 
 test('options alone apply to the default target', async () => {
   setDefaultUrl('memory:')
   await using locks = connect({ prefix: 'shop:' })
-  expect([locks.backendKind, locks.prefix]).toEqual(['memory', 'shop:'])
+  expect([locks.admin.backendKind, locks.admin.prefix]).toEqual(['memory', 'shop:'])
 })
 
 test('an invalid target never selects the default target', async () => {

@@ -78,7 +78,7 @@ test('a job that never started is not recorded as done', async () => {
   await time.flush()
   unsubscribe('holdfast:acquire', close)
   expect(job.error).toMatchObject({ code: 'CLOSED' })
-  expect(await peer.locks.inspectJob('job')).toMatchObject({
+  expect(await peer.locks.admin.inspectJob('job')).toMatchObject({
     lastSuccess: undefined,
     lastFailure: undefined,
   })

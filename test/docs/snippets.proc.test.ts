@@ -246,12 +246,12 @@ test('the two terminals of the first steps: the second says who holds, and goes 
   const locks = closeAfterTest(connect(getStoreUrl(cwd)))
   writeFileSync(join(cwd, 'work.mjs'), work!.code)
   const holderProcess = startShell(first!.code, cwd)
-  await until(async () => (await locks.inspect('demo'))?.holders.length === 1)
+  await until(async () => (await locks.admin.inspect('demo'))?.holders.length === 1)
   const waiterProcess = startShell(second!.code, cwd)
   let stderr = ''
   waiterProcess.stderr.on('data', (text: Buffer) => (stderr += String(text)))
   await until(() => /holdfast: .*\n/.test(stderr))
-  const holder = (await locks.inspect('demo'))!.holders[0]!.owner.pid!
+  const holder = (await locks.admin.inspect('demo'))!.holders[0]!.owner.pid!
   expect(stderr).toMatch(
     new RegExp(`^holdfast: waiting for demo: 1st of 1, .*pid ${holder}.*lease 0:`, 'm'),
   )

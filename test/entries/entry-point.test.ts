@@ -34,7 +34,7 @@ describe.each(ENTRY_POINTS)('holdfast/%s', (kind, { connect }) => {
 
   test('follows HOLDFAST_URL', () => {
     vi.stubEnv('HOLDFAST_URL', getUrl(kind))
-    expect(closeAfterTest(connect()).backendKind).toBe(kind)
+    expect(closeAfterTest(connect()).admin.backendKind).toBe(kind)
   })
 
   test("names the import for another backend's URL, and does not quote the URL", () => {
@@ -61,14 +61,14 @@ test("without HOLDFAST_URL, a server's entry point does not fall back to local l
   const locks = closeAfterTest(redis.connect({ logger }))
   expect(JSON.stringify(logger.warn.mock.calls)).toContain('HOLDFAST_NO_URL')
   await expect(locks.acquire('a')).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
-  expect(closeAfterTest(file.connect()).backendKind).toBe('file')
+  expect(closeAfterTest(file.connect()).admin.backendKind).toBe('file')
 })
 
 test('an entry point takes only the clients and options of its backend', () => {
   const client = new Redis({ lazyConnect: true })
   const pool = new pg.Pool()
-  expect(closeAfterTest(redis.connect(client, { replicas: 1 })).backendKind).toBe('redis')
-  expect(closeAfterTest(postgres.connect(pool)).backendKind).toBe('postgres')
+  expect(closeAfterTest(redis.connect(client, { replicas: 1 })).admin.backendKind).toBe('redis')
+  expect(closeAfterTest(postgres.connect(pool)).admin.backendKind).toBe('postgres')
   // @ts-expect-error -- The types reject it, too.
   expect(() => redis.connect(pool)).toThrow(/ioredis, node-redis\..*import connect from 'holdfast'/)
   // @ts-expect-error -- The types reject it, too.

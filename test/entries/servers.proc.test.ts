@@ -38,7 +38,7 @@ test.for(BACKEND_SERVERS)(
     const program = `import { LockHeldError, connect } from 'holdfast/${kind}'
     const [first, second] = [connect(process.argv[2]), connect(process.argv[2])]
     const error = await first.run('a', () => second.acquire('a', { wait: 0 }).catch((error) => error))
-    console.log(first.backendKind, error instanceof LockHeldError)
+    console.log(first.admin.backendKind, error instanceof LockHeldError)
     await Promise.all([first.close(), second.close()])`
     for (const packageName of PACKAGES[kind] ?? [undefined]) {
       const project = createProject(packageName)

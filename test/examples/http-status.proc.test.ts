@@ -7,7 +7,7 @@ import { closeAfterTest } from '../helpers/cleanup.ts'
 test('a function that returned after losing its lease yields its result, not a 504', async () => {
   const locks = closeAfterTest(connect('memory:'))
   const running = locks.run('order', async ({ fencingToken }) => {
-    await locks.forceRelease('order', fencingToken)
+    await locks.admin.forceRelease('order', fencingToken)
     return 'committed'
   })
   await expect(running).rejects.toMatchObject({ code: 'LEASE_LOST' })
@@ -17,7 +17,7 @@ test('a function that returned after losing its lease yields its result, not a 5
 test('a function that the loss interrupted yields a 504', async () => {
   const locks = closeAfterTest(connect('memory:'))
   const running = locks.run('order', async (lease) => {
-    await locks.forceRelease('order', lease.fencingToken)
+    await locks.admin.forceRelease('order', lease.fencingToken)
     await lease.renew()
     lease.assertHeld()
   })

@@ -248,7 +248,7 @@ test('with a lock on the same server, a force-released holder can neither read n
   const guard = redisGuard(admin)
   const first = await locks.acquire('real')
   expect(await guard.get(first, 'real')).toBe(null)
-  await locks.forceRelease('real', first.fencingToken)
+  await locks.admin.forceRelease('real', first.fencingToken)
   await locks.run('real', async (lease) => void (await guard.set(lease, 'real', 'second')))
   await expect(guard.set(first, 'real', 'first')).rejects.toMatchObject({
     code: 'STALE_FENCING_TOKEN',

@@ -1,6 +1,7 @@
 /** Corrupts replies, and runs a workload in which only results and holdfast's errors may occur. */
 import { inspect } from 'node:util'
 import { expect } from 'vitest'
+import { listRecentForceReleases } from '../../src/admin/admin.ts'
 import { HoldfastError } from '../../src/errors.ts'
 import type { Locks } from '../../src/locks.ts'
 
@@ -61,28 +62,28 @@ function corruptText(text: string, random: Random): string {
 
 /** Calls each kind of operation concurrently. Vitest fails the run for any uncaught exception. */
 export async function expectResultsOrHoldfastErrors(locks: Locks, wait: number): Promise<void> {
-  const list = async (): Promise<unknown> => (await Array.fromAsync(locks.list())).length
+  const list = async (): Promise<unknown> => (await Array.fromAsync(locks.admin.list())).length
   const useDetachedLease = async (): Promise<unknown> => {
     const { token } = await locks.acquire('b', { detached: true, ttl: '10s', wait })
     await locks.renew('b', token, '10s')
     return locks.release('b', token)
   }
   const inspectAndForceRelease = async (): Promise<unknown> => {
-    const holder = (await locks.inspect('a'))?.holders[0]
-    return holder && locks.forceRelease('a', holder.fencingToken)
+    const holder = (await locks.admin.inspect('a'))?.holders[0]
+    return holder && locks.admin.forceRelease('a', holder.fencingToken)
   }
   const outcomes = await Promise.allSettled([
     ...[1, 2, 3].map(() =>
-      locks.run('a', { wait }, () => Promise.all([locks.inspect('a'), list()])),
+      locks.run('a', { wait }, () => Promise.all([locks.admin.inspect('a'), list()])),
     ),
     locks.run('a', { wait: 0 }, () => {}),
     locks.semaphore('c', 2).run({ wait }, () => {}),
     useDetachedLease(),
     inspectAndForceRelease(),
-    locks.recentForceReleases(),
-    locks.inspectJob('a'),
+    listRecentForceReleases(locks.admin),
+    locks.admin.inspectJob('a'),
     locks.checkHealth(),
-    locks.diagnose(),
+    locks.admin.diagnose(),
   ])
   const errors = outcomes.flatMap((outcome) =>
     outcome.status === 'rejected' ? [outcome.reason] : [],

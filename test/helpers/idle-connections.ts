@@ -12,7 +12,7 @@ export async function expectSurvivesDroppedConnections(
 ): Promise<void> {
   const first = await locks.acquire('a')
   const second = locks.acquire('a')
-  await expect.poll(async () => (await locks.inspect('a'))?.waiters.length).toBe(1)
+  await expect.poll(async () => (await locks.admin.inspect('a'))?.waiters.length).toBe(1)
   proxy.blackholeOpen()
   expect(await locks.tryAcquire('a')).toBeUndefined()
   await first.release()

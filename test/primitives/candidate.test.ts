@@ -123,7 +123,7 @@ test.for(['onStartedLeading', 'onStoppedLeading', 'onNewLeader'] as const)(
     // Nothing handles `done` during this time, and the test runner fails on unhandled rejections.
     await world.time.advance(60_000)
     expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_CAMPAIGN_FAILED: .*"a".*broken/)])
-    expect(await world.peer.locks.inspect('a', { kind: 'election' })).toBeUndefined()
+    expect(await world.peer.locks.admin.inspect('a', { kind: 'election' })).toBeUndefined()
     expect(log.includes('one stopped: STOP_REQUESTED')).toBe(callback !== 'onStoppedLeading')
     await expect(candidate.done).rejects.toBe(error)
     await candidate.stop()
@@ -142,7 +142,7 @@ test.for(['a pause', 'a force release', 'a pause, in a wrapped error'])(
       async onStartedLeading(term) {
         if (log.length > 0) return
         if (fault === 'a force release')
-          await world.peer.locks.forceRelease('a', term.fencingToken, { kind: 'election' })
+          await world.peer.locks.admin.forceRelease('a', term.fencingToken, { kind: 'election' })
         else await sleep(world, 1000)
         const cause = staleTokenError(term)
         throw fault.includes('wrapped') ? new Error('the transaction failed', { cause }) : cause
@@ -233,7 +233,7 @@ test('a stopped waiter leaves the queue, and an aborted signal starts nothing', 
   await world.time.advance(1)
   await world.time.runUntilSettled(waiter.stop())
   await world.time.advance(1)
-  expect((await world.locks.inspect('a', { kind: 'election' }))?.waiterCount).toBe(0)
+  expect((await world.locks.admin.inspect('a', { kind: 'election' }))?.waiterCount).toBe(0)
   expect(log).toEqual([])
 })
 

@@ -17,7 +17,10 @@ test.for(BACKEND_SERVERS)(
       const lease = await context.locks.acquire('seat', { detached: true, ttl: '10m' })
       return lease.token
     })
-    await eventually(async () => (await locks.inspect('seat'))?.waiterCount === 1, 'the waiter')
+    await eventually(
+      async () => (await locks.admin.inspect('seat'))?.waiterCount === 1,
+      'the waiter',
+    )
     await first.release()
     const token = await granted
     await owner!.kill()
@@ -26,7 +29,7 @@ test.for(BACKEND_SERVERS)(
       code: 'WAIT_TIMEOUT',
     })
     const { fencingToken } = await locks.renew('seat', token, '20m')
-    const holder = (await locks.inspect('seat'))?.holders[0]
+    const holder = (await locks.admin.inspect('seat'))?.holders[0]
     expect(holder).toMatchObject({ fencingToken, owner: { detached: true } })
     expect(holder?.remainingMs).toBeGreaterThan(15 * 60_000)
 

@@ -120,7 +120,7 @@ test('an expired or foreign token does not affect the holder', async () => {
 test('a renewal reports a force release', async () => {
   const { locks, peer } = createWorld()
   const { token, fencingToken } = await locks.acquire('a', DETACHED_FOR_A_MINUTE)
-  await peer.locks.forceRelease('a', fencingToken)
+  await peer.locks.admin.forceRelease('a', fencingToken)
   await expect(locks.renew('a', token, '1m')).rejects.toMatchObject({ reason: 'force-released' })
 })
 
@@ -169,7 +169,7 @@ test('a resent acquire that finds its request promoted still gets the full TTL',
       }
       if (acquireCount > 2) return executeSingle(sharedBackend, command)
       // Redis and PostgreSQL ignore `detached`, and report the request as it is.
-      const { fencingToken, remainingMs } = (await peer.locks.inspect('a'))!.holders[0]!
+      const { fencingToken, remainingMs } = (await peer.locks.admin.inspect('a'))!.holders[0]!
       return { status: 'held', fencingToken: Number(fencingToken), ttlMs: remainingMs }
     },
   })
@@ -247,7 +247,7 @@ test('a token with a changed fencing token is not renewed', async () => {
 test('the token of one lock reveals nothing about it under another name', async () => {
   const { locks } = createWorld()
   const { token, fencingToken } = await locks.acquire('a', DETACHED_FOR_A_MINUTE)
-  await locks.forceRelease('a', fencingToken)
+  await locks.admin.forceRelease('a', fencingToken)
   await expect(locks.renew('b', token, '1m')).rejects.toMatchObject({ reason: 'not-found' })
 })
 
@@ -347,7 +347,10 @@ test('the token appears in no error, event, warning or listing', async () => {
     output.push(outcome)
   }
   const failures = [locks.renew('b', token, '1m'), peer.locks.acquire('a', { wait: '10s' })]
-  output.push(await time.runUntilSettled(Promise.allSettled(failures)), await locks.inspect('a'))
+  output.push(
+    await time.runUntilSettled(Promise.allSettled(failures)),
+    await locks.admin.inspect('a'),
+  )
   expect(inspect(output, { depth: null })).not.toContain(token.slice(-20, -1))
 })
 
@@ -362,13 +365,13 @@ test('a blocked caller is told that the holder is detached, and not that it has 
   await expect(time.runUntilSettled(waiting)).rejects.toThrow(hint)
   expect(warnings).toEqual([expect.stringMatching(hint)])
   expect(warnings.join()).not.toMatch(/not renewed|crashed/)
-  expect((await peer.locks.inspect('a'))?.holders[0]?.owner.detached).toBe(true)
+  expect((await peer.locks.admin.inspect('a'))?.holders[0]?.owner.detached).toBe(true)
 })
 
 test('a release request does not wait for a detached holder', async () => {
   const { locks, peer, time } = createWorld()
   await locks.acquire('a', DETACHED_FOR_A_MINUTE)
-  const request = trackOutcome(peer.locks.requestRelease('a', { wait: '30s' }))
+  const request = trackOutcome(peer.locks.admin.requestRelease('a', { wait: '30s' }))
   await time.advance(100)
   expect(request.value).toBe(false)
 })

@@ -105,7 +105,7 @@ describe.for(BACKEND_SERVERS.filter(([kind]) => NOTIFYING_BACKENDS.has(kind)))(
         const readLog = (): string => (existsSync(sandbox.path('log')) ? sandbox.read('log') : '')
         const waitForLog = (line: string) => until(() => readLog().includes(line), line)
         const readQueue = async (): Promise<unknown[]> => {
-          const status = await locks.inspect(name, { kind: 'election' })
+          const status = await locks.admin.inspect(name, { kind: 'election' })
           return [...(status?.holders ?? []), ...(status?.waiters ?? [])].map(
             ({ owner }) => owner.pid,
           )
@@ -162,7 +162,7 @@ describe.for(BACKEND_SERVERS.filter(([kind]) => NOTIFYING_BACKENDS.has(kind)))(
       const leaders = observer.election('observed').observe()
       const nextLabel = async (): Promise<unknown> => (await leaders.next()).value?.owner.label
       expect(await nextLabel()).toBe('one')
-      expect((await locks.inspect('observed', { kind: 'election' }))?.waiterCount).toBe(0)
+      expect((await locks.admin.inspect('observed', { kind: 'election' }))?.waiterCount).toBe(0)
       await first.release()
       expect(await nextLabel()).toBeUndefined()
       for (const label of ['two', 'three']) {

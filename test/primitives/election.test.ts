@@ -252,7 +252,7 @@ test('a leader that keeps running after a loss is reported', async () => {
   const warnings = collectWarnings()
   const world = createWorld()
   const { terms } = await leadUntilFinished(world)
-  await world.peer.locks.forceRelease('a', terms[0]!.fencingToken, { kind: 'election' })
+  await world.peer.locks.admin.forceRelease('a', terms[0]!.fencingToken, { kind: 'election' })
   await world.time.advance(60_000)
   expect(warnings).toEqual([expect.stringMatching(/GRACE_PERIOD_EXCEEDED: .* is not a candidate/)])
 })
@@ -265,7 +265,9 @@ test('close and a loss have abort reasons of their own', async () => {
 
   const losingWorld = createWorld()
   const lost = await leadUntilFinished(losingWorld)
-  await losingWorld.peer.locks.forceRelease('a', lost.terms[0]!.fencingToken, { kind: 'election' })
+  await losingWorld.peer.locks.admin.forceRelease('a', lost.terms[0]!.fencingToken, {
+    kind: 'election',
+  })
   await losingWorld.time.advance(1)
   expect(lost.signal.reason).toMatchObject({ code: 'LEASE_LOST', reason: 'force-released' })
 })

@@ -29,7 +29,7 @@ test('the CLI: a subprocess that exits with 0 on a SIGTERM to the group is not a
     await once(child.stdout, 'data')
     process.kill(-child.pid!, 'SIGTERM')
     await once(child, 'exit')
-    expect((await locks.inspectJob('export'))?.lastSuccess).toBeUndefined()
+    expect((await locks.admin.inspectJob('export'))?.lastSuccess).toBeUndefined()
   }
 })
 
@@ -46,7 +46,7 @@ test('a function that returns because of a signal is not a success', async () =>
   const child = spawn(process.execPath, ['--input-type=module', '-e', program])
   onTestFinished(() => void child.kill('SIGKILL'))
   expect(await once(child, 'exit')).toEqual([null, 'SIGTERM'])
-  expect(await closeAfterTest(connect(url)).inspectJob('export')).toMatchObject({
+  expect(await closeAfterTest(connect(url)).admin.inspectJob('export')).toMatchObject({
     isFailing: true,
     lastSuccess: undefined,
   })
@@ -85,7 +85,7 @@ test.for([0, 10_000])(
       })
     })
     expect(await job.run()).toMatchObject({ status: 'ran' })
-    const status = await locks.inspectJob('export')
+    const status = await locks.admin.inspectJob('export')
     expect(status?.lastSuccess?.finishedAt.getTime()).toBeLessThanOrEqual(pausedAt)
   },
 )
@@ -104,11 +104,11 @@ test('a removal during the run is noticed although maxHold elapses right after i
   // Without events, only a renewal reveals the removal.
   const locks = closeAfterTest(connect(createFaultyBackend(backend, 'no-events')))
   const job = locks.job('export', { ...DAILY, maxHold: 2000 }, async ({ lease }) => {
-    await closeAfterTest(connect(backend)).forceRelease('export', lease.fencingToken)
+    await closeAfterTest(connect(backend)).admin.forceRelease('export', lease.fencingToken)
     setImmediate(() => blockPastDeadline(lease))
   })
   await expect(job.run()).rejects.toMatchObject({ reason: 'force-released' })
-  expect((await locks.inspectJob('export'))?.lastSuccess).toBeUndefined()
+  expect((await locks.admin.inspectJob('export'))?.lastSuccess).toBeUndefined()
 })
 
 /** Delays replies, so that a run is still recording its outcome after its function has returned. */

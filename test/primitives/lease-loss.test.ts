@@ -14,8 +14,8 @@ async function forceReleaseHolder(
   name: string,
   kind: 'lock' | 'semaphore' = 'lock',
 ): Promise<void> {
-  const [holder] = (await operator.locks.inspect(name, { kind }))!.holders
-  await operator.locks.forceRelease(name, holder!.fencingToken, { kind })
+  const [holder] = (await operator.locks.admin.inspect(name, { kind }))!.holders
+  await operator.locks.admin.forceRelease(name, holder!.fencingToken, { kind })
   await new Promise((resolve) => setImmediate(resolve))
 }
 
@@ -70,7 +70,7 @@ test('a timer of a function that has lost its lease may begin the next run, and 
     await locks.run('a', async (lease) => {
       isCurrentByRun.push(locks.current() === lease)
       runtime.after(1000, () => void runNext().catch(() => {}))
-      await peer.locks.forceRelease('a', lease.fencingToken)
+      await peer.locks.admin.forceRelease('a', lease.fencingToken)
       await time.flush()
       expect(lease.state).toBe('lost')
     })
@@ -121,7 +121,7 @@ test('a listener runs in the async context of its own request, whichever code ca
     })
   })
   await time.flush()
-  const releaseRequest = peer.locks.requestRelease('b', { wait: '1s' })
+  const releaseRequest = peer.locks.admin.requestRelease('b', { wait: '1s' })
   await time.advance(2000)
   expect(await releaseRequest).toBe(false)
   const closing = user.run('carol', () => locks.close())
@@ -135,7 +135,7 @@ test.for([['a'], ['a', 'b']])(
     const { time, locks, peer } = createWorld()
     const order = { card: 'secret' }
     const run = locks.run(names, async ({ fencingTokens }) => {
-      await peer.locks.forceRelease('a', fencingTokens.get('a')!)
+      await peer.locks.admin.forceRelease('a', fencingTokens.get('a')!)
       return order
     })
     const error = await time.runUntilSettled(run).catch((thrown: unknown) => thrown)
@@ -155,7 +155,7 @@ test('the loss has no result if the function did not return', async () => {
 test('the result of a nested run is not reported as that of the enclosing one', async () => {
   const { time, locks, peer } = createWorld()
   const inner = (): Promise<boolean> =>
-    locks.run('b', ({ fencingToken }) => peer.locks.forceRelease('b', fencingToken))
+    locks.run('b', ({ fencingToken }) => peer.locks.admin.forceRelease('b', fencingToken))
   await expect(time.runUntilSettled(locks.run('a', inner))).rejects.toMatchObject({
     lockName: 'b',
     hasResult: false,

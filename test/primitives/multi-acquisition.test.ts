@@ -18,7 +18,7 @@ async function countRoundTrips({ time }: World, work: Promise<unknown>): Promise
 }
 
 const getHeldNames = async ({ peer }: World, names: readonly string[]): Promise<string[]> => {
-  const queues = await Promise.all(names.map((name) => peer.locks.inspect(name)))
+  const queues = await Promise.all(names.map((name) => peer.locks.admin.inspect(name)))
   return names.filter((_, index) => queues[index] !== undefined)
 }
 

@@ -91,8 +91,8 @@ test('if one name is lost during the wait for another, all are acquired again', 
   expect(waiting.settled).toBe(false)
   // The lock starts again with the first name. While it waits for that, it has no place in the
   // queue of the second.
-  expect((await locks.inspect('a'))?.waiters).toHaveLength(1)
-  expect((await locks.inspect('b'))?.waiters).toHaveLength(0)
+  expect((await locks.admin.inspect('a'))?.waiters).toHaveLength(1)
+  expect((await locks.admin.inspect('b'))?.waiters).toHaveLength(0)
   await last.release()
   await time.advance(10)
   expect(waiting.settled).toBe(false)
@@ -105,7 +105,7 @@ test('if one name is lost during the wait for another, all are acquired again', 
 test('if one name is lost, the multi-lock is lost', async () => {
   const { time, locks, peer } = createWorld()
   const multiLease = await locks.acquire(['a', 'b'])
-  await peer.locks.forceRelease('b', multiLease.fencingTokens.get('b')!)
+  await peer.locks.admin.forceRelease('b', multiLease.fencingTokens.get('b')!)
   await time.advance(11_000)
   expect(multiLease.signal.aborted).toBe(true)
   expect(multiLease.signal.reason).toMatchObject({ code: 'LEASE_LOST', lockName: 'b' })
@@ -119,7 +119,7 @@ test('one name in an array is a multi-lock', async () => {
   const multiLease = await locks.acquire(['a'])
   expect([multiLease.names, multiLease.waited, multiLease.waitedMs]).toEqual([['a'], false, 0])
   await multiLease[Symbol.asyncDispose]()
-  expect(await locks.inspect('a')).toBeUndefined()
+  expect(await locks.admin.inspect('a')).toBeUndefined()
 })
 
 test.each(['request', 'reply'] as const)(

@@ -188,7 +188,7 @@ async function runScenario({ kind, options, isHeld = false, ending = 'releases' 
       lease.signal.addEventListener('abort', () =>
         record((lease.signal.reason as { reason: string }).reason),
       )
-      const status = await peer.locks.inspect('a', {
+      const status = await peer.locks.admin.inspect('a', {
         kind: kind === 'permit' ? 'semaphore' : 'lock',
       })
       label = status?.holders.find((holder) => holder.fencingToken === fencingToken)?.owner.label

@@ -177,7 +177,7 @@ test('when the release finds the lease lost, run rejects with the loss', async (
   const { locks, peer } = createWorld()
   let peerLease: unknown
   const running = locks.run('a', async (lease) => {
-    await peer.locks.forceRelease('a', lease.fencingToken)
+    await peer.locks.admin.forceRelease('a', lease.fencingToken)
     peerLease = await peer.locks.tryAcquire('a')
     return 'done'
   })

@@ -86,7 +86,7 @@ async function terminateUnderLoad(program: Program, port: number) {
   program.kill('SIGTERM')
   await Promise.all([ended, program.ended])
   expect(program.stderr).toBe('')
-  expect(await Array.fromAsync(locks.list())).toEqual([])
+  expect(await Array.fromAsync(locks.admin.list())).toEqual([])
   return { statuses: [...new Set(replies.map(({ status }) => status))], count: replies.length + 1 }
 }
 
@@ -103,7 +103,7 @@ test('requests, queue jobs, a scheduled job and a leader all finish', async () =
   expect(statuses).toEqual([200])
   expect(program.stdout.match(/payment started/g)).toHaveLength(count)
   await expectNoFailedJob(program)
-  expect((await locks.inspectJob('report'))?.lastSuccess).toBeDefined()
+  expect((await locks.admin.inspectJob('report'))?.lastSuccess).toBeDefined()
   expect(program.stdout).toContain('last poll finished')
   expect((await program.ended).code).toBe(0)
 })
@@ -122,7 +122,7 @@ test('after the drain deadline, a job is interrupted before the database is clos
   expect((await program.ended).code).toBe(0)
   expect(program.stdout).toContain('report finished')
   expect(program.stderr).toContain('HOLDFAST_JOB_FAILED')
-  expect(await locks.inspect('report')).toBeUndefined()
+  expect(await locks.admin.inspect('report')).toBeUndefined()
 })
 
 test('a committed payment is reported as a success, even if its lease was lost', async () => {
@@ -143,8 +143,8 @@ test('a committed payment is reported as a success, even if its lease was lost',
   await program.waitForStdout('leading')
   const reply = send('POST', port, '/7')
   await program.waitForStdout('paying')
-  const [holder] = (await locks.inspect('order:/7'))!.holders
-  await locks.forceRelease('order:/7', holder!.fencingToken)
+  const [holder] = (await locks.admin.inspect('order:/7'))!.holders
+  await locks.admin.forceRelease('order:/7', holder!.fencingToken)
   await program.waitForStdout('lost')
   program.kill('SIGHUP')
 

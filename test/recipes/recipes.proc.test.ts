@@ -74,7 +74,7 @@ function parseCrontab(text: string): { readonly env: NodeJS.ProcessEnv; readonly
 /** The number of waiters on the server. */
 async function countWaiters(): Promise<number> {
   let count = 0
-  for await (const status of locks.list()) count += status.waiterCount
+  for await (const status of locks.admin.list()) count += status.waiterCount
   return count
 }
 
@@ -301,8 +301,8 @@ test('a web server reports a committed write as a success, even if its lease was
   await program.waitForStdout('listening')
   const response = fetch(`http://127.0.0.1:${port}`, { headers: { 'x-user': 'ada' } })
   await program.waitForStdout('stalled')
-  const [holder] = (await locks.inspect('user:ada'))!.holders
-  await locks.forceRelease('user:ada', holder!.fencingToken)
+  const [holder] = (await locks.admin.inspect('user:ada'))!.holders
+  await locks.admin.forceRelease('user:ada', holder!.fencingToken)
   const body = await (await response).text()
   // No later holder has used the guard, so it has accepted the write.
   expect({ body, stored: await database.get('points:ada') }).toEqual({ body: '1', stored: '1' })
@@ -368,7 +368,7 @@ describe('a reservation across two requests', () => {
     const expired = await shortLived.reserve()
     const stalledPurchase = shortLived.buy(expired, 'slow')
     await shortLived.program.waitForStdout('stalled')
-    await until(async () => !(await locks.inspect('seat:12')), 'the expiry')
+    await until(async () => !(await locks.admin.inspect('seat:12')), 'the expiry')
     const token = await shop.reserve()
     expect(await shop.buy(expired, 'ada')).toBe(410)
     expect(await shop.reserve()).toBe('reserved')
@@ -421,7 +421,7 @@ describe('a deploy lock across CI steps', () => {
       'migrate two',
       'deploy two',
     ])
-    expect(await locks.inspect('deploy')).toBeUndefined()
+    expect(await locks.admin.inspect('deploy')).toBeUndefined()
   })
 
   test('a step that has lost its token cannot release the lock of another pipeline', async () => {

@@ -110,7 +110,7 @@ async function expectReportMadeOnce(scenario: NightlyScenario): Promise<void> {
   await scenario.until(() => scenario.log.includes('made'))
   const locks = scenario.connect()
   await until(
-    async () => (await locks.inspectJob('report'))?.lastSuccess !== undefined,
+    async () => (await locks.admin.inspectJob('report'))?.lastSuccess !== undefined,
     'the record of the success',
   )
   expect(await locks.job('report', NIGHTLY, () => {}).run()).toMatchObject({ status: 'done' })

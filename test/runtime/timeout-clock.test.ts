@@ -13,8 +13,8 @@ test('a change of the date ends no wait, no request and no grace', async () => {
   const outcomes = [
     locks.acquire('a', { wait: '10m' }),
     locks.acquire(['a', 'b'], { wait: '10m' }),
-    locks.inspect('a').then(() => new Promise(() => {})),
-    locks.requestRelease('a', { wait: '10m' }),
+    locks.admin.inspect('a').then(() => new Promise(() => {})),
+    locks.admin.requestRelease('a', { wait: '10m' }),
   ].map(trackOutcome)
   await time.advance(1000)
   runtime.shiftWallClock(HOUR_MS)

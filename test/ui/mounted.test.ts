@@ -133,7 +133,7 @@ test.each(['', '&request=True', '&request=1', '&request=false&kind=evil'])(
     const response = await dashboard(new Request(url, { method: 'POST', headers: HEADERS }))
     expect(response.status).toBe(400)
     expect(await response.text()).not.toContain('evil')
-    expect((await locks.inspect('a'))?.holders).toHaveLength(1)
+    expect((await locks.admin.inspect('a'))?.holders).toHaveLength(1)
   },
 )
 

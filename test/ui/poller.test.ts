@@ -531,7 +531,7 @@ test('a job stays visible with its last success, which is listed rarely', async 
   ])
   finish()
   await time.runUntilSettled(running)
-  const { nextAt } = (await time.runUntilSettled(locks.inspectJob('report')))!
+  const { nextAt } = (await time.runUntilSettled(locks.admin.inspectJob('report')))!
   const done = {
     name: 'report',
     state: 'idle',
@@ -547,7 +547,7 @@ test('a job stays visible with its last success, which is listed rarely', async 
   await time.advance(2 * 3_600_000)
   expect(await pollFor(1)).toMatchObject({ title: 'Nothing is locked', rows: [], jobs: [done] })
   expect((await pollFor(1, { text: 'other' })).jobs).toEqual([])
-  await time.runUntilSettled(locks.resetJob('report'))
+  await time.runUntilSettled(locks.admin.resetJob('report'))
   expect((await pollFor(12)).jobs).toEqual([])
 })
 
@@ -667,7 +667,7 @@ test('the end of each hold is classified by what the poller observed', async () 
   expect(after.detail!.pastHolds[0]!.to).toBeLessThanOrEqual(after.detail!.holders[0]!.since)
 
   expect(
-    await time.runUntilSettled(operator.locks.forceRelease('job', (await next).fencingToken)),
+    await time.runUntilSettled(operator.locks.admin.forceRelease('job', (await next).fencingToken)),
   ).toBe(true)
   const afterForceRelease = await pollFor(3, JOB)
   expect(getHoldEndings(afterForceRelease)).toEqual(['taken away', 'lost', 'released'])

@@ -88,17 +88,19 @@ test('an inspection, diagnostics and the result of a job can be serialized', asy
     owner: { label: 'nightly' },
     retained: false,
   }
-  expect(serialize(await locks.inspect('a'))).toMatchObject({
+  expect(serialize(await locks.admin.inspect('a'))).toMatchObject({
     name: 'a',
     holders: [holder],
     waiters: [],
   })
-  expect(serialize(await locks.diagnose())).toMatchObject([{ severity: 'ok' }])
+  expect(serialize(await locks.admin.diagnose())).toMatchObject([{ severity: 'ok' }])
   const job = locks.job('b', DAILY, () => 7)
   const scheduledAt = expect.any(String) as string
   expect(serialize(await job.run())).toEqual({ status: 'ran', scheduledAt, value: 7 })
   expect(serialize(await job.run())).toMatchObject({ status: 'done', scheduledAt })
-  expect(serialize(await locks.inspectJob('b'))).toMatchObject({ lastSuccess: { scheduledAt } })
+  expect(serialize(await locks.admin.inspectJob('b'))).toMatchObject({
+    lastSuccess: { scheduledAt },
+  })
 })
 
 test('an error is serialized with its fencing tokens as strings', async () => {

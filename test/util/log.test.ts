@@ -141,7 +141,7 @@ test('a logger alone is recognised as options, and is validated', () => {
   vi.stubEnv('HOLDFAST_URL', 'memory:')
   onTestFinished(() => void vi.unstubAllEnvs())
   for (const logger of [console, pino(), winston.createLogger()])
-    expect(connect({ logger }).backendKind).toBe('memory')
+    expect(connect({ logger }).admin.backendKind).toBe('memory')
   for (const logger of [null, true, { warn() {} }])
     expect(() => connect({ logger: logger as never })).toThrow('the methods warn and debug')
 })

@@ -33,7 +33,7 @@ export class QueueObserver {
     const locks = connect(url, options)
     for (; !this.#isStopped; await sleep(EVERY_MS)) {
       const at = hostNow()
-      const queues = Promise.all(names.map((name) => locks.inspect(name)))
+      const queues = Promise.all(names.map((name) => locks.admin.inspect(name)))
       // `inspect` fails while the server is down. Skip this poll.
       const snapshots = await queues.catch(() => [])
       const until = hostNow()

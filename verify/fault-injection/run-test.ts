@@ -276,7 +276,7 @@ async function classifyError(
 async function ping(url: string): Promise<void> {
   const locks = connect(url)
   try {
-    await locks.inspect('verify')
+    await locks.admin.inspect('verify')
   } finally {
     await locks.close()
   }
@@ -288,7 +288,7 @@ async function countLeaks(url: string, prefix: string): Promise<Event> {
   let entries = NaN
   const countRequests = async (): Promise<number> => {
     entries = 0
-    for await (const { holders, waiters } of locks.list(prefix))
+    for await (const { holders, waiters } of locks.admin.list(prefix))
       entries += holders.length + waiters.length
     return entries
   }

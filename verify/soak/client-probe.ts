@@ -32,7 +32,7 @@ export class ClientProbe {
       await readPrivateField<{ size: number }>(timing.timeouts, '#callbacks'),
     ]
     const keyCache: KeyCache =
-      locks.backendKind === 'redis'
+      locks.admin.backendKind === 'redis'
         ? await readPrivateField(dispatcher, '#backend', '#loaded', '#keyBuilder', '#cache')
         : new Map()
     return new ClientProbe(timerQueues, keyCache)

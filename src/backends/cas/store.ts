@@ -223,7 +223,7 @@ export interface Store {
   /**
    * Checks the store for settings that weaken the locking guarantees.
    *
-   * @returns Diagnostics to include in `locks.diagnose()` and `holdfast doctor`.
+   * @returns Diagnostics to include in `locks.admin.diagnose()` and `holdfast doctor`.
    */
   diagnose?(): Promise<readonly Diagnostic[]>
 

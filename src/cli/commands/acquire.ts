@@ -70,7 +70,7 @@ export const acquire: CliCommand = defineCommand({
     } catch (error) {
       if (signal.aborted && error === signal.reason) return { signal: error as NodeJS.Signals }
       if (!isLockBusyError(error)) throw error
-      throw await createConflictError(name, policy, () => locks.inspect(name))
+      throw await createConflictError(name, policy, () => locks.admin.inspect(name))
     } finally {
       await closeClient(locks, signalHandler)
     }

@@ -22,8 +22,8 @@ export const doctor: CliCommand = defineCommand({
   examples: [{ text: 'check a Redis server', line: 'holdfast doctor --url redis://127.0.0.1' }],
   async execute({ values: { url } }) {
     const { backendKind, diagnostics } = await withLockClient(url, async (locks) => ({
-      backendKind: locks.backendKind,
-      diagnostics: [...(await locks.diagnose().catch(toOutageDiagnosticsOrThrow))],
+      backendKind: locks.admin.backendKind,
+      diagnostics: [...(await locks.admin.diagnose().catch(toOutageDiagnosticsOrThrow))],
     }))
     if (isDefaultBackend(url))
       diagnostics.push({ severity: 'warning', check: 'server', message: LOCAL_BACKEND_WARNING })

@@ -7,7 +7,8 @@ import {
   isForeignOwner,
   getSinceRenewalMsIfOverdue,
 } from '../../core/request/owner-info.ts'
-import type { LockStatus, Locks } from '../../locks.ts'
+import type { LockStatus } from '../../admin/admin.ts'
+import type { Locks } from '../../locks.ts'
 import { findJobRun } from '../../primitives/job/status.ts'
 import type { JobStatus } from '../../primitives/job/types.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
@@ -43,7 +44,7 @@ export const ls: CliCommand = defineCommand({
   ],
   async execute({ values: { url, quiet }, positional: prefix }) {
     const { queues, jobs, prefixHint } = await withLockClient(url, async (locks) => {
-      const queues = await Array.fromAsync(locks.list(prefix))
+      const queues = await Array.fromAsync(locks.admin.list(prefix))
       const jobs = quiet ? [] : await listJobs(locks, prefix, queues)
       const isUnknown = prefix !== '' && !quiet && queues.length === 0 && jobs.length === 0
       return {
@@ -80,7 +81,7 @@ async function listJobs(
 ): Promise<JobStatus[]> {
   const jobs: JobStatus[] = []
   try {
-    for await (const job of locks.listJobs(prefix)) jobs.push(job)
+    for await (const job of locks.admin.listJobs(prefix)) jobs.push(job)
   } catch (error) {
     // One unreadable lock fails the listing of jobs, and the table of locks shows which one.
     if (queues.every((queue) => queue.error === undefined)) throw error

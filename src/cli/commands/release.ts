@@ -3,8 +3,10 @@ import type { QueueKind } from '../../core/request/options.ts'
 import { QUEUE_KINDS } from '../../core/request/options.ts'
 import type { Participant } from '../../core/request/owner-info.ts'
 import { isDetachedOwner, isForeignOwner } from '../../core/request/owner-info.ts'
-import type { LockStatus, Locks } from '../../locks.ts'
-import { inspectConsistently } from '../../locks.ts'
+import type { LockStatus } from '../../admin/admin.ts'
+import type { Locks } from '../../locks.ts'
+import { inspectConsistently } from '../../admin/admin.ts'
+import { getDependencies } from '../../locks.ts'
 import { stripControlChars, formatDuration } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
@@ -82,7 +84,7 @@ export const release: CliCommand = defineCommand({
     const kinds = kind ? [kind] : QUEUE_KINDS
     return withLockClient(url, async (locks) => {
       const statuses = await Promise.all(
-        kinds.map((each) => inspectConsistently(locks, name, each)),
+        kinds.map((each) => inspectConsistently(getDependencies(locks), name, each)),
       )
       const queues = statuses.filter((status) => status !== undefined)
       if (queues.length === 0) {
@@ -127,7 +129,7 @@ async function releaseByRequest(target: ReleaseTarget, waitMs: number): Promise<
   // A retained holder does not answer a release request. Wait for it only if its retention ends
   // within `waitMs`.
   const canRelease = queue.holders.some((holder) => !holder.retained || holder.remainingMs < waitMs)
-  if (canRelease && (await locks.requestRelease(name, { kind: queue.kind, wait: waitMs })))
+  if (canRelease && (await locks.admin.requestRelease(name, { kind: queue.kind, wait: waitMs })))
     return void printResult(`${stripControlChars(name)} is released\n`, { name, released: true })
   const current = await inspectQueuesByName(locks, name, kinds)
   const isRetained = current.some(
@@ -142,7 +144,9 @@ async function releaseByRequest(target: ReleaseTarget, waitMs: number): Promise<
 async function releaseByForce(target: ReleaseTarget, fencingToken: number): Promise<void> {
   const { locks, name, kinds, queues } = target
   const results = await Promise.all(
-    queues.map(({ kind }) => locks.forceRelease(name, BigInt(Math.trunc(fencingToken)), { kind })),
+    queues.map(({ kind }) =>
+      locks.admin.forceRelease(name, BigInt(Math.trunc(fencingToken)), { kind }),
+    ),
   )
   if (!results.includes(true)) {
     const reason = `no holder or waiter has fencing token ${fencingToken}, so nothing was changed`
@@ -160,7 +164,10 @@ async function releaseByForce(target: ReleaseTarget, fencingToken: number): Prom
     )
   // On PostgreSQL, a force-released holder still blocks other clients while it has an open
   // transaction that checked its lease with `postgresCondition`. Report that as a failure.
-  if (locks.backendKind === 'postgres' && findHolder(await inspectQueuesByName(locks, name, kinds)))
+  if (
+    locks.admin.backendKind === 'postgres' &&
+    findHolder(await inspectQueuesByName(locks, name, kinds))
+  )
     throw new ExitError(
       EXIT_CODE.lockHeld,
       `"${stripControlChars(name)}" was force-released, but an open transaction of its holder blocks other ` +

@@ -19,10 +19,10 @@ export const reset: CliCommand = defineCommand({
   examples: [{ text: "repeat today's report", line: 'holdfast reset report' }],
   async execute({ values: { url }, positional: name }) {
     const { isReset, isRunning, prefixHint } = await withLockClient(url, async (locks) => {
-      const isReset = await locks.resetJob(name)
+      const isReset = await locks.admin.resetJob(name)
       if (!isReset) return { isReset, prefixHint: await describePrefixedNames(locks, name) }
       // Only the advice depends on this, so a failed lookup must not change the exit code.
-      const job = await locks.inspectJob(name).catch(() => undefined)
+      const job = await locks.admin.inspectJob(name).catch(() => undefined)
       return { isReset, isRunning: job?.currentRun !== undefined }
     })
     if (!isReset) {

@@ -1,6 +1,6 @@
 /** `holdfast run NAME -- command…`: holds a lock while a command runs. */
 import type { Lease } from '../../core/lease/lease.ts'
-import type { LockStatus } from '../../locks.ts'
+import type { LockStatus } from '../../admin/admin.ts'
 import { isLockBusyError } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
@@ -106,7 +106,7 @@ export const run: CliCommand = defineCommand({
       // A busy lock is an error for a job only if the job runs under that lock itself.
       if (isJob || !isLockBusyError(error)) throw error
       const inspect = (): Promise<LockStatus | undefined> =>
-        locks.inspect(lockName, { kind: permits ? 'semaphore' : 'lock' })
+        locks.admin.inspect(lockName, { kind: permits ? 'semaphore' : 'lock' })
       throw await createConflictError(lockName, policy, inspect)
     } finally {
       await closeClient(locks, signalHandler)

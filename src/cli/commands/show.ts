@@ -21,7 +21,7 @@ export const show: CliCommand = defineCommand({
     const { queues, job, prefixHint } = await withLockClient(url, async (locks) => {
       const [queues, job] = await Promise.all([
         inspectQueuesByName(locks, name),
-        locks.inspectJob(name),
+        locks.admin.inspectJob(name),
       ])
       const isUnknown = queues.length === 0 && !job
       return {

@@ -131,7 +131,7 @@ export interface Lease extends BaseLease {
    */
   on(event: LeaseState, listener: () => void): () => void
   /**
-   * Calls `listener` when another client requests a release, with `locks.requestRelease()` or
+   * Calls `listener` when another client requests a release, with `locks.admin.requestRelease()` or
    * `holdfast release NAME --request`. The holder decides whether and when to release.
    *
    * @param listener - Receives a description of the requesting process, if known.

@@ -24,7 +24,7 @@ export interface JobLockMetadata {
   readonly jobPeriodMs?: number
 }
 
-/** Implements `Locks.inspectJob`. */
+/** Implements `Admin.inspectJob`. */
 export async function inspectJob(
   scope: LockClientDependencies,
   name: string,
@@ -34,7 +34,7 @@ export async function inspectJob(
   return readStatus(scope, name, log, await log.readForMonitoring())
 }
 
-/** Implements `Locks.listJobs`. */
+/** Implements `Admin.listJobs`. */
 export async function* listJobs(
   scope: LockClientDependencies,
   prefix: string,
@@ -50,7 +50,7 @@ export async function* listJobs(
   }
 }
 
-/** Implements `Locks.resetJob`. */
+/** Implements `Admin.resetJob`. */
 export async function resetJob(scope: LockClientDependencies, name: string): Promise<boolean> {
   checkName(name)
   const log = new JobLog(scope, name)

@@ -118,7 +118,7 @@ test('a job runs after a reset that the plain read lacks', async () => {
   const { scene: fixture, locks, laggingLocks, catchUp } = setUp()
   await fixture.runUntilSettled(locks.job('report', { cron: '@daily' }, () => {}).run())
   catchUp()
-  await fixture.runUntilSettled(locks.resetJob('report'))
+  await fixture.runUntilSettled(locks.admin.resetJob('report'))
   const job = laggingLocks.job('report', { cron: '@daily' }, () => {})
   expect(await fixture.runUntilSettled(job.run())).toMatchObject({ status: 'ran' })
 })
@@ -137,15 +137,15 @@ test('a job waits until a majority can confirm the read of its record', async ()
 test('a reset removes a record that the plain read lacks', async () => {
   const { scene: fixture, locks, laggingLocks } = setUp()
   await fixture.runUntilSettled(locks.job('report', { cron: '@daily' }, () => {}).run())
-  expect(await fixture.runUntilSettled(laggingLocks.resetJob('report'))).toBe(true)
+  expect(await fixture.runUntilSettled(laggingLocks.admin.resetJob('report'))).toBe(true)
 })
 
 test('a release request does not report a lock as free that the plain read lacks', async () => {
   const { scene: fixture, locks, laggingLocks } = setUp()
   await fixture.runUntilSettled(locks.acquire('a'))
-  expect(await fixture.runUntilSettled(laggingLocks.requestRelease('a', { wait: '1s' }))).toBe(
-    false,
-  )
+  expect(
+    await fixture.runUntilSettled(laggingLocks.admin.requestRelease('a', { wait: '1s' })),
+  ).toBe(false)
 })
 
 test('a release request does not take a poll that predates the grant for a release', async () => {
@@ -160,7 +160,9 @@ test('a release request does not take a poll that predates the grant for a relea
     readConsistent: (name) => store.read(name),
   }))
   const requester = connect(backend, { runtime: fixture.time.runtime() })
-  expect(await fixture.runUntilSettled(requester.requestRelease('a', { wait: '1s' }))).toBe(false)
+  expect(await fixture.runUntilSettled(requester.admin.requestRelease('a', { wait: '1s' }))).toBe(
+    false,
+  )
 })
 
 test('the release of a force-released lease returns false, despite a cached document', async () => {

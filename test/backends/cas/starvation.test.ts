@@ -221,7 +221,7 @@ test('renewing the waiter of a starving client does not claim the lock for it', 
   void starving.locks.acquire('a')
   await fixture.time.advance(100)
   starving.runtime.kill()
-  const info = await fixture.time.runUntilSettled(holder.locks.inspect('a'))
+  const info = await fixture.time.runUntilSettled(holder.locks.admin.inspect('a'))
   await fixture.time.runUntilSettled(lease.release())
   await fixture.time.advance(100)
   const readAt = fixture.clock.wallMs()

@@ -6,7 +6,7 @@ import { Etcd, connectWithLongTimeout } from '../../../harness/servers/etcd.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 
 async function diagnose(url: string, check: string) {
-  return (await closeAfterTest(connectWithLongTimeout(url)).diagnose()).filter(
+  return (await closeAfterTest(connectWithLongTimeout(url)).admin.diagnose()).filter(
     (finding) => finding.check === check,
   )
 }
@@ -34,7 +34,7 @@ test('a lost quorum is named by the diagnosis, and by the error of a new client'
   await expect.poll(async () => (await survivor.call('Status', {})).leader).toBe(0n)
   const url = `etcd://${members.map(({ port }) => `127.0.0.1:${port}`).join(',')}`
 
-  const diagnostics = await closeAfterTest(connect(url)).diagnose()
+  const diagnostics = await closeAfterTest(connect(url)).admin.diagnose()
   expect(diagnostics.filter(({ severity }) => severity === 'error')).toMatchObject([
     { check: 'leader reachability', message: expect.stringContaining('quorum') },
   ])
@@ -58,7 +58,7 @@ test('a missing permission for lockPrefix is reported with the command that gran
   const [problem, ...otherFindings] = await diagnose(url, 'permissions')
   expect([problem, ...otherFindings]).toMatchObject([{ severity: 'error' }])
   const unauthorized = closeAfterTest(connectWithLongTimeout(url.replace('/locks/', '/other/')))
-  await expect(Array.fromAsync(unauthorized.list())).rejects.toMatchObject({
+  await expect(Array.fromAsync(unauthorized.admin.list())).rejects.toMatchObject({
     code: 'PERMISSION_DENIED',
   })
   const command = problem!.message.split('run: etcdctl ')[1]!.replace('ROLE', 'app')

@@ -79,7 +79,7 @@ describe('etcdctl', () => {
     await waitForQueueLength('/locks/deploy', 3)
     await first.release()
     const key = await etcdctl.readLine()
-    expect((await locks.inspect('deploy'))?.holders).toMatchObject([
+    expect((await locks.admin.inspect('deploy'))?.holders).toMatchObject([
       { exclusive: true, owner: { foreignKey: key } },
     ])
     expect(third).toBeUndefined()
@@ -113,14 +113,14 @@ describe('etcdctl', () => {
     const locks = connect()
     await locks.acquire('listed:own')
     const key = await startEtcdctl('lock', '/locks/listed:foreign').readLine()
-    const listed = (await Array.fromAsync(locks.list())).map(({ name }) => name)
+    const listed = (await Array.fromAsync(locks.admin.list())).map(({ name }) => name)
     expect(listed).toEqual(expect.arrayContaining(['listed:foreign', 'listed:own']))
     await expect(locks.acquire('listed:foreign', { wait: 0 })).rejects.toMatchObject({
       code: 'LOCK_HELD',
       holder: `etcd key ${key}`,
     })
-    const { fencingToken } = (await locks.inspect('listed:foreign'))!.holders[0]!
-    await expect(locks.forceRelease('listed:foreign', fencingToken)).rejects.toMatchObject({
+    const { fencingToken } = (await locks.admin.inspect('listed:foreign'))!.holders[0]!
+    await expect(locks.admin.forceRelease('listed:foreign', fencingToken)).rejects.toMatchObject({
       code: 'PERMISSION_DENIED',
       message: expect.stringContaining(`etcdctl lease revoke ${key.split('/').at(-1)}`),
     })
@@ -148,7 +148,7 @@ test('a key without a lease blocks its lock until it is deleted', async () => {
   )
   const acquired = locks.acquire('data')
   await waitForQueueLength('/locks/data', 2)
-  expect((await locks.inspect('data'))?.waiters).toHaveLength(1)
+  expect((await locks.admin.inspect('data'))?.waiters).toHaveLength(1)
   await admin.call('DeleteRange', { key })
   expect(await (await acquired).release()).toBe('released')
 })
@@ -162,7 +162,7 @@ test('a reader under a longer prefix is a foreign key for the name above it', as
 test('a path that repeats the prefix is rejected with the name to use', async () => {
   const locks = connect()
   await expect(locks.acquire('/locks/deploy')).rejects.toThrow('use "deploy"')
-  await expect(locks.inspect('/locks/deploy')).rejects.toThrow('use "deploy"')
+  await expect(locks.admin.inspect('/locks/deploy')).rejects.toThrow('use "deploy"')
 })
 
 test('a name is rejected only if it is stored under a custom prefix', async () => {
@@ -248,7 +248,7 @@ describe.skipIf(!hasGo)("Go's concurrency package", () => {
         callers.push(call())
         await waitForQueueLength(`${prefix}/fifo`, callers.length + 1)
       }
-      const { waiters } = (await locks.inspect('fifo', {
+      const { waiters } = (await locks.admin.inspect('fifo', {
         kind: command === 'run' ? 'lock' : 'election',
       }))!
       expect(served).toEqual([])

@@ -417,9 +417,9 @@ test('detached leases leave no etcd lease behind, also after refusals and racing
     expect(await locks.tryAcquire('detached', options)).toBeUndefined()
   await Promise.all([1, 2, 3, 4].map(() => locks.renew('detached', token, '31d')))
   const next = locks.acquire('detached', options)
-  await vi.waitFor(async () => expect((await locks.inspect('detached'))?.waiterCount).toBe(1))
+  await vi.waitFor(async () => expect((await locks.admin.inspect('detached'))?.waiterCount).toBe(1))
   await locks.release('detached', token)
-  await locks.forceRelease('detached', (await next).fencingToken)
+  await locks.admin.forceRelease('detached', (await next).fencingToken)
 
   const grants = call.mock.results.filter((_, index) => call.mock.calls[index]![0] === 'LeaseGrant')
   const ids = await Promise.all(

@@ -61,7 +61,10 @@ async function startEtcd(
 async function expectHandover(locks: Locks, name = 'x'): Promise<void> {
   const first = await locks.acquire(name)
   const second = locks.acquire(name)
-  await vi.waitUntil(async () => (await locks.inspect(name))?.waiters.length === 1, POLL_OPTIONS)
+  await vi.waitUntil(
+    async () => (await locks.admin.inspect(name))?.waiters.length === 1,
+    POLL_OPTIONS,
+  )
   expect(await first.release()).toBe('released')
   expect(await (await second).release()).toBe('released')
 }
@@ -102,7 +105,7 @@ async function enqueueRequest(backend: Backend, name: string): Promise<LockReque
 }
 
 function filterFindings(
-  findings: Awaited<ReturnType<Locks['diagnose']>>,
+  findings: Awaited<ReturnType<Locks['admin']['diagnose']>>,
   severity: string,
 ): string[] {
   return findings
@@ -154,7 +157,7 @@ describe.concurrent('authentication', () => {
     const locks = connectLocks(`etcd://holdfast:secret@${host}`, onTestFinished)
     await expectHandover(locks)
     await locks.run(['a', 'b'], async () => {})
-    const findings = await locks.diagnose()
+    const findings = await locks.admin.diagnose()
     expect(filterFindings(findings, 'error')).toEqual([])
     expect(findings.map(({ check }) => check)).toEqual(
       expect.arrayContaining(['latency', 'version', 'leader', 'permissions']),
@@ -189,7 +192,7 @@ describe.concurrent('authentication', () => {
     await renewUntilSuccess(lease)
     await expectHandover(locks)
     await expectReleaseOnExit(url, onTestFinished)
-    expect(filterFindings(await locks.diagnose(), 'error')).toEqual([])
+    expect(filterFindings(await locks.admin.diagnose(), 'error')).toEqual([])
     const wrongPassword = connectLocks(url.replace('secret', 'mistyped'), onTestFinished)
     await expect(wrongPassword.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
   })
@@ -204,7 +207,7 @@ describe.concurrent('authentication', () => {
     await runAsRoot(etcd, 'user add other:secret')
     const other = connectLocks(`etcd://other:secret@${host}`, onTestFinished)
     await expect(other.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
-    expect(filterFindings(await other.diagnose(), 'error')).toEqual([
+    expect(filterFindings(await other.admin.diagnose(), 'error')).toEqual([
       expect.stringContaining('permissions'),
     ])
   })
@@ -297,7 +300,7 @@ describe.concurrent('the auth token of a connected client is invalidated', () =>
       const lease = await holder.acquire('x')
       const waiting = waiter.acquire('x')
       await vi.waitUntil(
-        async () => (await holder.inspect('x'))?.waiters.length === 1,
+        async () => (await holder.admin.inspect('x'))?.waiters.length === 1,
         POLL_OPTIONS,
       )
       await invalidate(etcd)
@@ -387,13 +390,13 @@ describe.concurrent('diagnose', () => {
     const etcd = await startEtcd(onTestFinished, 3)
     const hosts = etcd.endpoints.map((endpoint) => endpoint.replace('http://', ''))
     const locks = connectLocks(`etcd://${hosts.join(',')}`, onTestFinished)
-    expect(filterFindings(await locks.diagnose(), 'ok')).toContain(
+    expect(filterFindings(await locks.admin.diagnose(), 'ok')).toContain(
       'leader: this member has a leader',
     )
     await etcd.members[1]!.kill()
     // If that member was the leader, the others elect a new one soon.
     await vi.waitFor(
-      async () => expect(filterFindings(await locks.diagnose(), 'error')).toEqual([]),
+      async () => expect(filterFindings(await locks.admin.diagnose(), 'error')).toEqual([]),
       POLL_OPTIONS,
     )
   })
@@ -404,12 +407,12 @@ describe.concurrent('diagnose', () => {
     })
     const host = etcd.endpoints[0]!.replace('http://', '')
     const locks = connectLocks(`etcd://${host}`, onTestFinished)
-    const { message } = (await locks.diagnose()).find(({ check }) => check === 'version')!
+    const { message } = (await locks.admin.diagnose()).find(({ check }) => check === 'version')!
     expect(message).toContain(`version ${versionOf(ETCD)}`)
     const held = await locks.acquire('held', { ttl: '8s' })
     await etcd.etcdctl(['put', 'filler', 'x'.repeat(100_000)]).catch(() => {})
     await expect(locks.acquire('new', { wait: '5s' })).rejects.toMatchObject({ code: 'STORE_FULL' })
-    expect(filterFindings(await locks.diagnose(), 'error').join('\n')).toContain('NOSPACE')
+    expect(filterFindings(await locks.admin.diagnose(), 'error').join('\n')).toContain('NOSPACE')
     await sleep(9000)
     // The lease is still renewed and released.
     expect(held.state).toBe('held')
@@ -453,7 +456,7 @@ test.for(['without', 'with'])(
       code: 'INVALID_CONFIG',
       message: reason,
     })
-    expect(await locks.diagnose()).toContainEqual({
+    expect(await locks.admin.diagnose()).toContainEqual({
       severity: 'error',
       check: 'setup',
       message: reason,

@@ -42,7 +42,7 @@ function createMachine() {
 }
 
 async function countWaiters(locks: Locks): Promise<number | undefined> {
-  return (await locks.inspect('job'))?.waiterCount
+  return (await locks.admin.inspect('job'))?.waiterCount
 }
 
 test('a paused holder keeps its lock, and a paused waiter keeps its position', async () => {
@@ -71,7 +71,7 @@ test('other clients see within seconds that a holder is unresponsive, and never 
   const [holder, other] = [start(), start()]
   await holder.locks.acquire('job')
   const getOverdueMs = async (): Promise<number | undefined> =>
-    getSinceRenewalMsIfOverdue((await other.locks.inspect('job'))!.holders[0]!)
+    getSinceRenewalMsIfOverdue((await other.locks.admin.inspect('job'))!.holders[0]!)
   for (let second = 0; second < 60; second += 1) {
     await time.advance(1000)
     expect(await getOverdueMs()).toBeUndefined()
@@ -80,7 +80,7 @@ test('other clients see within seconds that a holder is unresponsive, and never 
   await time.advance(20_000)
   expect(await getOverdueMs()).toBeGreaterThan(10_000)
   await time.advance(10 * MINUTE_MS)
-  expect(await other.locks.inspect('job')).toBeUndefined()
+  expect(await other.locks.admin.inspect('job')).toBeUndefined()
 })
 
 test('a system suspend of an hour loses no lock', async () => {
@@ -104,7 +104,7 @@ test('after close(), a function that still runs keeps its lock for seconds, and 
     lease.assertHeld()
   })
   job.catch(() => {})
-  await expect.poll(async () => (await other.locks.inspect('job'))?.holders.length).toBe(1)
+  await expect.poll(async () => (await other.locks.admin.inspect('job'))?.holders.length).toBe(1)
   const next = trackOutcome(other.locks.acquire('job'))
   await time.runUntilSettled(holder.locks.close())
   await time.advance(20_000)

@@ -26,7 +26,7 @@ const HAS_PID_NAMESPACES = spawnSync('unshare', [...PID_NAMESPACE.slice(1), 'tru
 const tryLock = (worker: Worker): Promise<boolean> =>
   worker.evaluate((context) => context.tryAcquire('a'))
 const isHeld = (worker: Worker): Promise<boolean> =>
-  worker.evaluate(async ({ locks }) => (await locks.inspect('a')) !== undefined)
+  worker.evaluate(async ({ locks }) => (await locks.admin.inspect('a')) !== undefined)
 
 function kill(pid: number): void {
   spawnSync('kill', ['-9', String(pid)])
@@ -99,7 +99,7 @@ describe.runIf(IS_LINUX).each([
     const { holder, other, first, last } = await start()
     const granted = other.evaluate((context) => context.acquire('a', { wait: '30s' }))
     await until(() =>
-      holder.evaluate(async ({ locks }) => (await locks.inspect('a'))?.waiters.length === 1),
+      holder.evaluate(async ({ locks }) => (await locks.admin.inspect('a'))?.waiters.length === 1),
     )
     await holder.kill()
     await killAndWait(first)

@@ -24,7 +24,7 @@ async function enqueue(worker: Worker): Promise<void> {
   void worker.evaluate((context) => context.acquire('a'))
   await until(() =>
     worker.evaluate(async ({ locks }) => {
-      const info = await locks.inspect('a')
+      const info = await locks.admin.inspect('a')
       return info?.waiters.some(({ owner }) => owner.pid === process.pid) ?? false
     }),
   )
@@ -109,7 +109,9 @@ test('tryAcquire and inspect never report a dead process as the holder', async (
   expect(await tryAcquire(other)).toBe(false)
   await holder.kill()
   expect(
-    await other.evaluate(({ locks }) => locks.inspect('a').then((info) => info === undefined)),
+    await other.evaluate(({ locks }) =>
+      locks.admin.inspect('a').then((info) => info === undefined),
+    ),
   ).toBe(true)
   expect(await tryAcquire(other)).toBe(true)
 })

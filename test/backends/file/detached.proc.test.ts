@@ -19,7 +19,7 @@ const release = (worker: Worker, token: string): Promise<boolean> =>
 
 function waitForWaiters(worker: Worker, count: number): Promise<void> {
   const countWaiters = (): Promise<number | undefined> =>
-    worker.evaluate(async ({ locks }) => (await locks.inspect('a'))?.waiters.length)
+    worker.evaluate(async ({ locks }) => (await locks.admin.inspect('a'))?.waiters.length)
   return until(async () => (await countWaiters()) === count)
 }
 

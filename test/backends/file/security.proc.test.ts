@@ -197,7 +197,7 @@ test('a hostile lock name is never used as a path', async () => {
   const other = connect(`file:${store}`)
   for (const name of names) expect(await other.tryAcquire(name)).toBeUndefined()
   const listed: string[] = []
-  for await (const { name } of other.list()) listed.push(name)
+  for await (const { name } of other.admin.list()) listed.push(name)
   expect(listed.sort()).toEqual([...names].sort())
   for (const name of ['a\0b', 'a\nb', 'x'.repeat(513)])
     await expect(locks.acquire(name)).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })

@@ -112,13 +112,13 @@ test('if a holder dies while the disk is full, the first waiter is promoted once
   // Renewals are minutes apart, so they don't help.
   const locks = closeAfterTest(connect(`file:${store}`, { ttl: '10m' }))
   const next = locks.acquire('a')
-  await expect.poll(() => locks.inspect('a').then((info) => info?.waiters.length)).toBe(1)
+  await expect.poll(() => locks.admin.inspect('a').then((info) => info?.waiters.length)).toBe(1)
   disk.fill()
   await repeatUntilError(async () => (await locks.tryAcquire('b'))?.release())
   await holder.kill()
   // Each inspect checks the holder's liveness. By now the waiter has checked it too, and could not
   // record the death.
-  for (let count = 0; count < 20; count += 1) await locks.inspect('a')
+  for (let count = 0; count < 20; count += 1) await locks.admin.inspect('a')
   disk.free()
   expect((await next).waited).toBe(true)
 })
@@ -202,7 +202,7 @@ test('a death that one process could not record is still detected by the next', 
   const waiting = limited.evaluate((context) => context.acquire('a', { wait: '5s' }))
   await expect
     .poll(() =>
-      other.evaluate(({ locks }) => locks.inspect('a').then((info) => info?.waiters.length)),
+      other.evaluate(({ locks }) => locks.admin.inspect('a').then((info) => info?.waiters.length)),
     )
     .toBe(1)
   await other.evaluate((context) => context.runCriticalSections({ name: 'b', count: 200 }))

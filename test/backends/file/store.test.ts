@@ -215,7 +215,7 @@ describe('foreign or damaged content in a store', () => {
       const store = createTestStore()
       writeStoreInFormat(store, format)
       const [firstBackend, secondBackend] = [store.open(), store.open()]
-      expect(await connect(store.open()).inspect('a')).toBeUndefined()
+      expect(await connect(store.open()).admin.inspect('a')).toBeUndefined()
       const [first, second] = await Promise.all(
         [firstBackend, secondBackend].map((backend) =>
           bindCommands(backend).acquire(createRequest()),

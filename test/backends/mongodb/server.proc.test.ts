@@ -150,7 +150,7 @@ describe.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB))('change streams', () =
     for (const name of ['a', 'b']) {
       const held = await otherLocks.acquire(name)
       const waiting = streamClient.locks.acquire(name)
-      await expect.poll(async () => (await otherLocks.inspect(name))?.waiters.length).toBe(1)
+      await expect.poll(async () => (await otherLocks.admin.inspect(name))?.waiters.length).toBe(1)
       await held.release()
       await waiting
     }
@@ -245,7 +245,7 @@ test.skipIf(DatabaseServer.isMissing(MONGODB_MEMBER))(
     const reason = expect.stringContaining('a majority of the members') as string
     await Promise.all([
       expect(locks.tryAcquire('a')).rejects.toMatchObject(error),
-      expect(locks.diagnose()).resolves.toContainEqual({
+      expect(locks.admin.diagnose()).resolves.toContainEqual({
         severity: 'error',
         check: 'setup',
         message: reason,
@@ -257,7 +257,9 @@ test.skipIf(DatabaseServer.isMissing(MONGODB_MEMBER))(
       }),
       // The primary alone has removed it.
       expect(lease.release()).resolves.toBe('released'),
-      expect(locks.forceRelease('c', forceReleased.fencingToken)).rejects.toMatchObject(error),
+      expect(locks.admin.forceRelease('c', forceReleased.fencingToken)).rejects.toMatchObject(
+        error,
+      ),
     ])
     await setFault('off')
     expect(await forceReleased.release()).toBe('lost')
@@ -356,7 +358,7 @@ describe.skipIf(DatabaseServer.isMissing(MONGODB))("a user's settings", () => {
     await client.db().command({ profile: 2 })
     const locks = connectLocks(url)
     const { token } = await locks.acquire('a', { detached: true, ttl: '1m' })
-    await locks.inspect('a')
+    await locks.admin.inspect('a')
     expect(await countLinearizableReads()).toBe(0)
     expect(await locks.release('unknown', token)).toBe(false)
     expect(await countLinearizableReads()).toBe(1)

@@ -78,7 +78,7 @@ describe.skipIf(isMissing)('mysql', () => {
       await connectLocks().acquire(name, { label: name })
       await admin.query("SET GLOBAL init_connect = ''")
       expect(await connectLocks().tryAcquire(name)).toBeUndefined()
-      expect((await connectLocks().inspect(name))?.holders).toMatchObject([
+      expect((await connectLocks().admin.inspect(name))?.holders).toMatchObject([
         { owner: { label: name } },
       ])
       await admin.query("SET GLOBAL init_connect = 'SET NAMES latin1'")
@@ -222,6 +222,6 @@ describe.skipIf(isMissing)('mysql', () => {
     await enableGlobal('read_only')
     const error = 'use the URL of the primary'
     await expect(connectLocks().tryAcquire('c')).rejects.toThrow(error)
-    await expect(connectLocks().diagnose()).rejects.toThrow(error)
+    await expect(connectLocks().admin.diagnose()).rejects.toThrow(error)
   })
 })

@@ -116,14 +116,14 @@ describe.skipIf(isMissing)('mysql', () => {
     const readVersions = async (): Promise<unknown> =>
       (await admin.query('SELECT name, version FROM holdfast'))[0]
     const versionsBefore = await readVersions()
-    expect(await connectLocks().inspect('José')).toMatchObject({ name: 'José' })
+    expect(await connectLocks().admin.inspect('José')).toMatchObject({ name: 'José' })
     expect(await readVersions()).toEqual(versionsBefore)
   })
 
   test('thousands of readers hold one lock', async () => {
     const lock = connectLocks().readWriteLock('read by all').readLock()
     const leases = await Promise.all(Array.from({ length: 3000 }, () => lock.acquire()))
-    expect((await connectLocks().inspect('read by all'))?.holders).toHaveLength(leases.length)
+    expect((await connectLocks().admin.inspect('read by all'))?.holders).toHaveLength(leases.length)
     await Promise.all(leases.map((lease) => lease.release()))
   })
 
@@ -215,7 +215,7 @@ describe.skipIf(isMissing)('mysql', () => {
           connectLocks(url.replace('shop', database)).run('a', { wait: '1m' }, () => {}),
         ),
       )
-      return (await connectLocks(url.replace('shop', database)).diagnose()).map(
+      return (await connectLocks(url.replace('shop', database)).admin.diagnose()).map(
         ({ check }) => check,
       )
     }
@@ -292,7 +292,7 @@ describe.skipIf(isMissing)('mysql', () => {
     await expect
       .poll(() => lease.renew().catch((error: unknown) => error))
       .toMatchObject({ code: 'UNAVAILABLE' })
-    expect(await connectLocks().diagnose()).toContainEqual({
+    expect(await connectLocks().admin.diagnose()).toContainEqual({
       severity: 'error',
       check: 'replica',
       message: readOnlyError,
@@ -331,7 +331,7 @@ describe.skipIf(isMissing)('mysql', () => {
     })
     closeAfterTest(filtered.server)
     const reason = expect.stringContaining('binlog_do_db') as string
-    expect(await connectLocks(filtered.url).diagnose()).toContainEqual({
+    expect(await connectLocks(filtered.url).admin.diagnose()).toContainEqual({
       severity: 'error',
       check: 'replication',
       message: reason,
@@ -358,7 +358,7 @@ describe.skipIf(isMissing)('mysql', () => {
         message: expect.stringContaining('binlog_do_db') as string,
       }
       await expect(connectLocks(filtered.url).acquire('x')).rejects.toMatchObject(refusal)
-      await expect(connectLocks(filtered.url).diagnose()).rejects.toMatchObject(refusal)
+      await expect(connectLocks(filtered.url).admin.diagnose()).rejects.toMatchObject(refusal)
     },
   )
 
@@ -513,7 +513,7 @@ describe.skipIf(DatabaseServer.isMissing(GALERA))(
           code: 'INVALID_CONFIG',
           message: reason,
         })
-      expect(await connectLocks(getUrl).diagnose()).toContainEqual({
+      expect(await connectLocks(getUrl).admin.diagnose()).toContainEqual({
         severity: 'error',
         check: 'setup',
         message: reason,

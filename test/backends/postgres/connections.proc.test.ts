@@ -132,7 +132,7 @@ test('a waiter fails with CLOSED if the database is closed before the locks', as
   onTestFinished(async () => void (await Promise.all([locks.close(), otherLocks.close()])))
   await otherLocks.acquire('a')
   const waiting = locks.acquire('a', { ttl: '3s' })
-  await expect.poll(async () => (await otherLocks.inspect('a'))?.waiters.length).toBe(1)
+  await expect.poll(async () => (await otherLocks.admin.inspect('a'))?.waiters.length).toBe(1)
   await database.close()
   await expect(waiting).rejects.toMatchObject({
     code: 'CLOSED',
@@ -146,7 +146,7 @@ describe.skipIf(isMissing)('postgres: pools, poolers and sessions', () => {
     const backend = new PostgresBackend((events, closing) =>
       connectToFirstWritableServer(location, { ...events, onNotification: () => {} }, closing),
     )
-    expect(await closeAfterTest(connect(backend)).diagnose()).toContainEqual({
+    expect(await closeAfterTest(connect(backend)).admin.diagnose()).toContainEqual({
       severity: 'warning',
       check: 'messages',
       message: expect.stringContaining('connect directly to the database') as string,
@@ -166,7 +166,7 @@ describe.skipIf(isMissing)('postgres: pools, poolers and sessions', () => {
     const [locks, otherLocks] = [connectLocks(), connectLocks()]
     const lease = await locks.acquire('cut')
     const next = otherLocks.acquire('cut')
-    await expect.poll(async () => (await locks.inspect('cut'))?.waiters.length).toBe(1)
+    await expect.poll(async () => (await locks.admin.inspect('cut'))?.waiters.length).toBe(1)
     await admin.query(
       "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'holdfast'",
     )
@@ -202,7 +202,7 @@ describe.skipIf(isMissing)('postgres: pools, poolers and sessions', () => {
     const order: number[] = []
     await Promise.all(clients.map((locks, index) => locks.run('pooled', () => order.push(index))))
     expect(order).toHaveLength(5)
-    expect(await clients[0]!.diagnose()).toContainEqual({
+    expect(await clients[0]!.admin.diagnose()).toContainEqual({
       severity: 'warning',
       check: 'messages',
       message: expect.stringContaining('connect directly to the database') as string,

@@ -75,7 +75,9 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('a failover of postgres', ()
     await expect.poll(() => runQuery(standby.port, 'TABLE holdfast.names')).toHaveLength(1)
     replicationProxy.blackhole()
     await locks.acquire('unseen')
-    await expect(onStandby.requestRelease('unseen')).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+    await expect(onStandby.admin.requestRelease('unseen')).rejects.toMatchObject({
+      code: 'UNAVAILABLE',
+    })
   })
 
   test('to a synchronous standby, under load: mutual exclusion holds, and all clients continue', async () => {
@@ -97,7 +99,7 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('a failover of postgres', ()
     ]
     const acquiring = waiter.acquire('import', { wait: '10m' })
     const electing = candidate.elect('poller').next()
-    await expect.poll(async () => (await holder.inspect('import'))?.waiters.length).toBe(1)
+    await expect.poll(async () => (await holder.admin.inspect('import'))?.waiters.length).toBe(1)
     await crashPrimary()
     // By then, each client has sent a command to the standby.
     await sleep(5000)

@@ -156,7 +156,7 @@ describe.skipIf(isMissing)('postgres', () => {
       code: 'INVALID_CONFIG',
       message: reason,
     })
-    expect(await locks.diagnose()).toContainEqual({
+    expect(await locks.admin.diagnose()).toContainEqual({
       severity: 'error',
       check: 'setup',
       message: reason,
@@ -215,7 +215,7 @@ describe.skipIf(isMissing)('postgres', () => {
       code: 'INVALID_CONFIG',
       message: reason,
     })
-    expect(await locks.diagnose()).toContainEqual({
+    expect(await locks.admin.diagnose()).toContainEqual({
       severity: 'error',
       check: 'setup',
       message: reason,

@@ -103,7 +103,7 @@ describe.skipIf(isMissing)('postgres: schema', () => {
 
   test('diagnose reports an error for an encoding other than UTF8', async () => {
     await admin.query("CREATE DATABASE old ENCODING 'SQL_ASCII' TEMPLATE template0")
-    const findings = await connectLocks(serverUrl().replace('/postgres', '/old')).diagnose()
+    const findings = await connectLocks(serverUrl().replace('/postgres', '/old')).admin.diagnose()
     expect(findings).toContainEqual(
       expect.objectContaining({ severity: 'error', check: 'encoding' }),
     )

@@ -91,13 +91,13 @@ describe.skipIf(isMissing)('postgres: guarded transactions', () => {
     onTestFinished(() => client.release())
     await client.query('BEGIN')
     await client.query(postgresCondition(lease))
-    await locks.forceRelease('quiet', lease.fencingToken)
+    await locks.admin.forceRelease('quiet', lease.fencingToken)
     await sleep(4 * OPEN_TRANSACTION_RECHECK_MS)
-    expect((await locks.inspect('quiet'))?.holders).toMatchObject([
+    expect((await locks.admin.inspect('quiet'))?.holders).toMatchObject([
       { fencingToken: lease.fencingToken },
     ])
     await client.query('COMMIT')
-    expect(await locks.inspect('quiet')).toBeUndefined()
+    expect(await locks.admin.inspect('quiet')).toBeUndefined()
   })
 
   test('the dashboard names a holder that is paused in a guarded transaction as the blocker', async () => {
@@ -143,7 +143,7 @@ describe.skipIf(isMissing)('postgres: guarded transactions', () => {
         .run()
         .catch(() => {})
     })
-    await first.forceRelease('job', fencingToken)
+    await first.admin.forceRelease('job', fencingToken)
     const runAgain = second.job('job', DAILY, () => 'done').run
     expect(await runAgain()).toMatchObject({ status: 'running' })
     await client.query('ROLLBACK')

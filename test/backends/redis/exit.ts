@@ -18,5 +18,5 @@ export async function expectReleasedBeforeExit(
     for (const name of ${JSON.stringify(names)}) await locks.acquire(name, { wait: '1m' })`
   await promisify(execFile)(process.execPath, ['--input-type=module', '-e', program])
   const locks = closeAfterTest(connect(url))
-  for (const name of names) await expect.poll(() => locks.inspect(name)).toBeUndefined()
+  for (const name of names) await expect.poll(() => locks.admin.inspect(name)).toBeUndefined()
 }

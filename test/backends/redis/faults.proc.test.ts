@@ -48,7 +48,7 @@ test('a queue with a deleted key counts as deleted', async () => {
   const locks = connectLocks(server.port)
   const lease = await locks.acquire('x', { ttl: '3s' })
   const waiter = locks.acquire('x', { ttl: '3s' })
-  await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
+  await expect.poll(async () => (await locks.admin.inspect('x'))?.waiters.length).toBe(1)
   await admin.del('holdfast:{lock:x}:order')
   expect(await waitForLossReason(lease)).toBe('not-found')
   expect((await waiter).fencingToken).toBeGreaterThan(lease.fencingToken)
@@ -85,7 +85,7 @@ test('a damaged key hides no other name from a list', async () => {
   await admin.rpush('holdfast:{lock:b}', 'something else')
   await admin.set('holdfast:{lock:c}', Buffer.from([0x02, 0x01]))
   const listed = []
-  for await (const info of locks.list()) listed.push(info)
+  for await (const info of locks.admin.list()) listed.push(info)
   expect(listed.sort((a, b) => (a.name < b.name ? -1 : 1))).toMatchObject([
     { name: 'a', holders: [{ fencingToken: lease.fencingToken }] },
     { name: 'b', holders: [], waiters: [], error: expect.stringContaining('overwritten') },
@@ -98,7 +98,7 @@ test('a damaged key hides no other name from a list', async () => {
     server.url,
   ])
   expect(ls.stdout).toMatch(/^b +cannot be read: redis: .*a key of a lock was overwritten/m)
-  await expect(locks.inspect('b')).rejects.toThrow('overwritten')
+  await expect(locks.admin.inspect('b')).rejects.toThrow('overwritten')
 })
 
 test('a listing scans the keys once, and only as far as the caller iterates', async () => {
@@ -110,10 +110,10 @@ test('a listing scans the keys once, and only as far as the caller iterates', as
     Number(/cmdstat_scan:calls=(\d+)/.exec(await admin.info('commandstats'))?.[1] ?? 0)
   const scansBefore = await countScans()
   const listed = new Set<string>()
-  for await (const { name } of locks.list('job:')) listed.add(name)
+  for await (const { name } of locks.admin.list('job:')) listed.add(name)
   expect(listed).toEqual(new Set(names))
   const fullScanCount = (await countScans()) - scansBefore
-  for await (const { name } of locks.list()) if (name) break
+  for await (const { name } of locks.admin.list()) if (name) break
   expect((await countScans()) - scansBefore - fullScanCount).toBeLessThan(fullScanCount)
   // The server returns about a thousand keys at a time.
   expect(fullScanCount).toBeLessThan(10)
@@ -125,7 +125,7 @@ test('an acquire succeeds although its connection is lost before the reply', asy
   proxy.blackhole('down')
   const outcome = locks.tryAcquire('x').catch((error: unknown) => error)
   const otherLocks = connectLocks(server.port)
-  await expect.poll(async () => (await otherLocks.inspect('x'))?.holders.length).toBe(1)
+  await expect.poll(async () => (await otherLocks.admin.inspect('x'))?.holders.length).toBe(1)
   proxy.reset()
   proxy.heal()
   expect(await outcome).toMatchObject({ state: 'held' })
@@ -156,7 +156,7 @@ test('a release that the driver resends after a lost reply does not fail the fin
     return 'done'
   })
   await expect.poll(() => lease.state).toBe('released')
-  await expect.poll(() => otherLocks.inspect('x')).toBeUndefined()
+  await expect.poll(() => otherLocks.admin.inspect('x')).toBeUndefined()
   proxy.reset()
   proxy.heal()
   expect(await running).toBe('done')
@@ -171,7 +171,7 @@ test("a killed subscriber connection is replaced, with the client's current pass
   const expectHandover = async (): Promise<void> => {
     const lease = await locks.acquire('x')
     const next = locks.acquire('x')
-    await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
+    await expect.poll(async () => (await locks.admin.inspect('x'))?.waiters.length).toBe(1)
     await lease.release()
     await (await next).release()
   }
@@ -191,7 +191,7 @@ test('inspecting one name does not scan the keyspace', async () => {
   const locks = connectLocks(server.port)
   const lease = await locks.acquire('x')
   await admin.call('CONFIG', 'RESETSTAT')
-  expect((await locks.inspect('x'))?.holders).toHaveLength(1)
+  expect((await locks.admin.inspect('x'))?.holders).toHaveLength(1)
   expect(await locks.election('x').leader()).toBeUndefined()
   expect(await admin.info('commandstats')).not.toContain('cmdstat_scan')
   await lease.release()
@@ -212,7 +212,7 @@ test('a user without permission for INFO can lock, and diagnose says what it did
     ...filterAclRules([...PERMISSIONS, '-info']),
   )
   const locks = closeAfterTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
-  const severities = (await locks.diagnose()).map(({ severity, check }) => [severity, check])
+  const severities = (await locks.admin.diagnose()).map(({ severity, check }) => [severity, check])
   expect(severities).toEqual([
     ['warning', 'settings'],
     ['ok', 'permissions'],
@@ -233,7 +233,7 @@ test('behind a proxy that hangs up on INFO, as twemproxy does, diagnose says tha
   const locks = closeAfterTest(
     connect(`redis://127.0.0.1:${(proxy.address() as AddressInfo).port}`),
   )
-  expect((await locks.diagnose()).map(({ severity, check }) => [severity, check])).toEqual([
+  expect((await locks.admin.diagnose()).map(({ severity, check }) => [severity, check])).toEqual([
     ['warning', 'settings'],
     ['ok', 'permissions'],
   ])
@@ -250,7 +250,7 @@ test.each([
     await admin.call('ACL', 'SETUSER', 'poor', 'on', '>secret', ...filterAclRules(permissions))
     const locks = closeAfterTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
     await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
-    expect(await locks.diagnose()).toContainEqual(
+    expect(await locks.admin.diagnose()).toContainEqual(
       expect.objectContaining({ severity: 'error', check: 'permissions' }),
     )
   },
@@ -264,11 +264,11 @@ test('without permission for channels, releases work and waiters poll', async ()
   )
   const first = await locks.acquire('x')
   const waiting = [locks.acquire('x'), locks.acquire('x')]
-  await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(2)
+  await expect.poll(async () => (await locks.admin.inspect('x'))?.waiters.length).toBe(2)
   expect(await first.release()).toBe('released')
   for (const waiter of waiting) expect(await (await waiter).release()).toBe('released')
   const reason = expect.stringContaining('&holdfast:*') as string
-  expect(await locks.diagnose()).toContainEqual({
+  expect(await locks.admin.diagnose()).toContainEqual({
     severity: 'warning',
     check: 'messages',
     message: reason,
@@ -309,10 +309,10 @@ test('out of memory: holders renew and waiters are promoted, but new requests ar
   const [locks, otherLocks] = [connectLocks(server.port), connectLocks(server.port)]
   const lease = await locks.acquire('x')
   const next = otherLocks.acquire('x')
-  await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
+  await expect.poll(async () => (await locks.admin.inspect('x'))?.waiters.length).toBe(1)
   await admin.config('SET', 'maxmemory', '1gb')
   await admin.config('SET', 'maxmemory-policy', 'allkeys-lru')
-  expect(await locks.diagnose()).toContainEqual(
+  expect(await locks.admin.diagnose()).toContainEqual(
     expect.objectContaining({ severity: 'error', check: 'eviction' }),
   )
   await admin.config('SET', 'maxmemory-policy', 'noeviction')
@@ -333,7 +333,7 @@ test('the documented permissions suffice', async () => {
   for (const waiter of waiters) expect(await (await waiter).release()).toBe('released')
   const job = locks.job('job', DAILY, () => {})
   expect([(await job.run()).status, (await job.run()).status]).toEqual(['ran', 'done'])
-  expect(await locks.resetJob('job')).toBe(true)
+  expect(await locks.admin.resetJob('job')).toBe(true)
   expect(await locks.tryAcquire('y')).toMatchObject({ state: 'held' })
   expect(await locks.tryAcquire('y')).toBeUndefined()
 })

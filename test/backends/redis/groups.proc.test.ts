@@ -49,10 +49,12 @@ test('a client that only inspects a cluster sees its locks', async () => {
   const [locks, observer] = [connect(cluster.url), connect(cluster.url)]
   onTestFinished(() => Promise.all([locks.close(), observer.close()]).then(() => {}))
   await locks.acquire('seen')
-  expect((await observer.inspect('seen'))?.holders).toHaveLength(1)
+  expect((await observer.admin.inspect('seen'))?.holders).toHaveLength(1)
   const diagnosed = closeAfterTest(connect(cluster.url))
-  expect((await diagnosed.diagnose()).filter(({ check }) => check === 'version')).toHaveLength(3)
-  for await (const { name } of observer.list()) expect(name).toBe('seen')
+  expect(
+    (await diagnosed.admin.diagnose()).filter(({ check }) => check === 'version'),
+  ).toHaveLength(3)
+  for await (const { name } of observer.admin.list()) expect(name).toBe('seen')
   for (const { port } of cluster.servers) {
     const admin = closeAfterTest(new Redis(port))
     expect(await admin.info('errorstats')).not.toContain('CROSSSLOT')
@@ -183,7 +185,7 @@ test('an unresponsive target of a slot migration causes no unhandled rejection',
     target.freeze()
     await Promise.all(
       clients.map((locks) =>
-        expect(locks.inspect('x')).rejects.toMatchObject({ code: 'UNAVAILABLE' }),
+        expect(locks.admin.inspect('x')).rejects.toMatchObject({ code: 'UNAVAILABLE' }),
       ),
     )
     target.thaw()
@@ -199,11 +201,11 @@ test('a command that fails while a slot is migrating leaves the queue intact', a
   ]
   const lease = await locks.acquire('migrating')
   const waiting = locks.acquire('migrating').catch(() => undefined)
-  await expect.poll(async () => (await locks.inspect('migrating'))?.waiters.length).toBe(1)
-  const { fencingToken } = (await locks.inspect('migrating'))!.waiters[0]!
+  await expect.poll(async () => (await locks.admin.inspect('migrating'))?.waiters.length).toBe(1)
+  const { fencingToken } = (await locks.admin.inspect('migrating'))!.waiters[0]!
   // The tombstone needs a key that neither node has.
   await cluster.migrate('holdfast:{lock:migrating}', () =>
-    expect(other.forceRelease('migrating', fencingToken)).rejects.toThrow('moving'),
+    expect(other.admin.forceRelease('migrating', fencingToken)).rejects.toThrow('moving'),
   )
   expect(await other.tryAcquire('migrating')).toBeUndefined()
   expect(await lease.release()).toBe('released')
@@ -297,7 +299,7 @@ async function expectRecovery(locks: Locks): Promise<void> {
 async function expectHandover(locks: Locks): Promise<void> {
   const first = await locks.acquire('next')
   const second = locks.acquire('next')
-  await expect.poll(async () => (await locks.inspect('next'))?.waiters.length).toBe(1)
+  await expect.poll(async () => (await locks.admin.inspect('next'))?.waiters.length).toBe(1)
   await first.release()
   await (await second).release()
 }
@@ -306,7 +308,7 @@ test('when the server behind an endpoint becomes a replica, the client reconnect
   const { locks, replace } = await setUpSwitchover()
   const lease = await locks.acquire('before')
   const waiting = locks.acquire('before').catch(String)
-  await expect.poll(async () => (await locks.inspect('before'))?.waiters.length).toBe(1)
+  await expect.poll(async () => (await locks.admin.inspect('before'))?.waiters.length).toBe(1)
   await replace()
   await expectRecovery(locks)
   await expectHandover(locks)

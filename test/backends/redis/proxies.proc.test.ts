@@ -91,7 +91,9 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
         }),
       )
       waiters.push(waiter.run('queue', () => served.push(index)))
-      await expect.poll(async () => (await holder.inspect('queue'))?.waiters.length).toBe(index)
+      await expect
+        .poll(async () => (await holder.admin.inspect('queue'))?.waiters.length)
+        .toBe(index)
     }
     await lease.release()
     await Promise.all(waiters)
@@ -106,7 +108,7 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
       code: 'INVALID_CONFIG',
       message: reason,
     })
-    expect(await connectLocks('?replicas=1').diagnose()).toContainEqual({
+    expect(await connectLocks('?replicas=1').admin.diagnose()).toContainEqual({
       severity: 'error',
       check: 'setup',
       message: reason,
@@ -116,7 +118,7 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
   test('list names the missing command, and held locks stay held', async () => {
     const locks = connectLocks()
     const lease = await locks.acquire('listed')
-    await expect(Array.fromAsync(locks.list())).rejects.toMatchObject({
+    await expect(Array.fromAsync(locks.admin.list())).rejects.toMatchObject({
       code: 'INVALID_CONFIG',
       message: expect.stringContaining('does not support SCAN') as string,
     })

@@ -114,7 +114,8 @@ describe.each([
     )
     // A rejection needs no replica.
     expect(await locks.tryAcquire('kept')).toBeUndefined()
-    for (const name of ['x', 'y']) await expect.poll(() => locks.inspect(name)).toBeUndefined()
+    for (const name of ['x', 'y'])
+      await expect.poll(() => locks.admin.inspect(name)).toBeUndefined()
     replica!.thaw()
     await lease.renew()
     expect(await lease.release()).toBe('released')
@@ -139,7 +140,7 @@ test('a waiter that is promoted while the replica is partitioned holds only afte
   const first = await locks.acquire('x')
   const next = locks.acquire('x')
   const isGranted = trackSettled(next)
-  await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
+  await expect.poll(async () => (await locks.admin.inspect('x'))?.waiters.length).toBe(1)
   const countWaitCalls = async (): Promise<number> =>
     Number(/cmdstat_wait:calls=(\d+)/.exec(await admin.info('commandstats'))?.[1] ?? 0)
   const waitsBefore = await countWaitCalls()
@@ -149,7 +150,7 @@ test('a waiter that is promoted while the replica is partitioned holds only afte
   // lacks the grant. Since Redis 7.2, a blocking command is counted when it ends, here after a
   // second.
   await expect.poll(countWaitCalls).toBeGreaterThan(waitsBefore)
-  expect((await locks.inspect('x'))?.holders).toHaveLength(1)
+  expect((await locks.admin.inspect('x'))?.holders).toHaveLength(1)
   expect(isGranted()).toBe(false)
   group.proxies[0]!.heal()
   expect(await (await next).release()).toBe('released')
@@ -183,9 +184,9 @@ test('releases and renewals continue while an acquire waits for replicas', async
   group.proxies[0]!.blackhole()
   const acquiring = locks.acquire('x')
   const isGranted = trackSettled(acquiring)
-  await expect.poll(async () => (await locks.inspect('x'))?.holders.length).toBe(1)
+  await expect.poll(async () => (await locks.admin.inspect('x'))?.holders.length).toBe(1)
   expect(await kept.release()).toBe('released')
-  expect(await locks.forceRelease('evicted', forceReleased.fencingToken)).toBe(true)
+  expect(await locks.admin.forceRelease('evicted', forceReleased.fencingToken)).toBe(true)
   await expect(forceReleased.renew()).rejects.toMatchObject({ code: 'LEASE_LOST' })
   expect(isGranted()).toBe(false)
   group.proxies[0]!.heal()
@@ -204,7 +205,9 @@ test('a job waits until a replica has its record, and warns if none has confirme
   const lateRun = runWithoutReplica('late')
   const hasReturned = trackSettled(lateRun)
   const observer = closeAfterTest(connect(group.primary.url))
-  await expect.poll(async () => (await observer.inspectJob('late'))?.lastSuccess).toBeDefined()
+  await expect
+    .poll(async () => (await observer.admin.inspectJob('late'))?.lastSuccess)
+    .toBeDefined()
   expect(hasReturned()).toBe(false)
   group.proxies[0]!.heal()
   expect(await lateRun).toMatchObject({ status: 'ran' })
@@ -220,7 +223,7 @@ test('a job does not run again if an idle connection still leads to the former p
   const group = closeAfterTest(await ReplicaGroup.start())
   const proxy = closeAfterTest(await TcpProxy.start(group.primary.port))
   const locks = connectLocks(`redis://127.0.0.1:${proxy.port}?replicas=1`)
-  expect(await locks.inspectJob('report')).toBeUndefined()
+  expect(await locks.admin.inspectJob('report')).toBeUndefined()
   const next = closeAfterTest(await ReplicaGroup.start())
   proxy.redirectNew(next.primary.port)
   const job = connectLocks(next.primary.url).job('report', DAILY, () => {})
@@ -332,7 +335,7 @@ test('a writable replica is refused at the first lock, and by diagnose', async (
     code: 'INVALID_CONFIG',
     message: reason,
   })
-  expect(await locks.diagnose()).toContainEqual({
+  expect(await locks.admin.diagnose()).toContainEqual({
     severity: 'error',
     check: 'setup',
     message: reason,
@@ -405,6 +408,6 @@ test('a replica that lags does not report a valid lease as missing', async () =>
   const unavailable = { code: 'UNAVAILABLE' }
   await expect(onReplica.renew('unseen', token, '1m')).rejects.toMatchObject(unavailable)
   await expect(onReplica.release('unseen', token)).rejects.toMatchObject(unavailable)
-  await expect(onReplica.requestRelease('unseen')).rejects.toMatchObject(unavailable)
-  expect(await onReplica.inspect('unseen')).toBeUndefined()
+  await expect(onReplica.admin.requestRelease('unseen')).rejects.toMatchObject(unavailable)
+  expect(await onReplica.admin.inspect('unseen')).toBeUndefined()
 })

@@ -215,7 +215,7 @@ test('a client that closes before the promotion is announced releases on the new
   await locks.close()
   await switching
   expect(
-    await closeAfterTest(connect((await group.primary()).url)).inspect('orders'),
+    await closeAfterTest(connect((await group.primary()).url)).admin.inspect('orders'),
   ).toBeUndefined()
 })
 

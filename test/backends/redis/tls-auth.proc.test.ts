@@ -70,7 +70,7 @@ function tlsArgs(port: number, folder = '.'): string[] {
 async function expectHandover(locks: Locks): Promise<void> {
   const first = await locks.acquire('x')
   const second = locks.acquire('x')
-  await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
+  await expect.poll(async () => (await locks.admin.inspect('x'))?.waiters.length).toBe(1)
   expect(await first.release()).toBe('released')
   expect(await (await second).release()).toBe('released')
 }
@@ -92,7 +92,7 @@ function lockWithTrustedCa(url: string, folder?: string): Promise<string> {
   const program = `
     const locks = connect('${url}')
     try {
-      await locks.diagnose()
+      await locks.admin.diagnose()
       const first = await locks.acquire('z')
       setTimeout(() => void first.release(), 100)
       await (await locks.acquire('z')).release()
@@ -158,7 +158,7 @@ describe('TLS', () => {
       const locks = connect(${target}, { ttl: '5m', wait: '60s' })
       await Promise.all(Array.from({ length: 1000 }, (_, n) => locks.acquire('ended ' + n)))`)
     const locks = connectLocks(`redis://127.0.0.1:${server.port}`)
-    await expect.poll(async () => (await Array.fromAsync(locks.list('ended'))).length).toBe(0)
+    await expect.poll(async () => (await Array.fromAsync(locks.admin.list('ended'))).length).toBe(0)
   })
 
   test('the error for an unknown CA names NODE_EXTRA_CA_CERTS', async () => {
@@ -259,7 +259,7 @@ test('sentinels work with servers that require a password', async () => {
   onTestFinished(() => client.destroy())
   const locks = connectLocks(client)
   await expectHandover(locks)
-  expect((await locks.diagnose()).find(({ check }) => check === 'version')).toBeDefined()
+  expect((await locks.admin.diagnose()).find(({ check }) => check === 'version')).toBeDefined()
 })
 
 test('every kind of URL works through node-redis, without ioredis', async () => {

@@ -103,7 +103,7 @@ test.for([
       code: 'INVALID_CONFIG',
       message: reason,
     })
-    expect(await locks.diagnose()).toContainEqual({
+    expect(await locks.admin.diagnose()).toContainEqual({
       severity: 'error',
       check: 'setup',
       message: reason,

@@ -119,7 +119,7 @@ async function expectFifoOrder(workers: readonly Worker[]): Promise<void> {
       grant.then((fencingToken) => void (order.push(index), fencingTokens.push(fencingToken))),
     )
     const countWaiters = (): Promise<number | undefined> =>
-      first.evaluate(async ({ locks }) => (await locks.inspect('turns'))?.waiters.length)
+      first.evaluate(async ({ locks }) => (await locks.admin.inspect('turns'))?.waiters.length)
     await expect.poll(countWaiters).toBe(index + 1)
   }
   for (const [index, worker] of workers.entries()) {
@@ -136,7 +136,10 @@ async function expectFifoOrder(workers: readonly Worker[]): Promise<void> {
 async function expectLeaseLoss(holder: Worker, other: Worker): Promise<void> {
   await holder.evaluate((context) => context.acquire('evicted'))
   await other.evaluate(async ({ locks }) =>
-    locks.forceRelease('evicted', (await locks.inspect('evicted'))!.holders[0]!.fencingToken),
+    locks.admin.forceRelease(
+      'evicted',
+      (await locks.admin.inspect('evicted'))!.holders[0]!.fencingToken,
+    ),
   )
   const reason = holder.evaluate(async ({ leases }) => {
     const { signal } = leases.get('evicted')!
@@ -239,7 +242,7 @@ describe.each(servers)('%s', (name, start) => {
     for (const [writer, reader] of [clients, clients.toReversed()] as [Locks, Locks][]) {
       expect(await writer.job('report', DAILY, () => {}).run()).toMatchObject({ status: 'ran' })
       expect(await reader.job('report', DAILY, () => {}).run()).toMatchObject({ status: 'done' })
-      expect(await reader.resetJob('report')).toBe(true)
+      expect(await reader.admin.resetJob('report')).toBe(true)
     }
   })
 
@@ -282,7 +285,8 @@ describe.each(servers)('%s', (name, start) => {
     await current.evaluate((context) => context.acquire('near'))
     const list = current.evaluate(async ({ locks }) => {
       const listed: [string, boolean][] = []
-      for await (const info of locks.list()) listed.push([info.name, info.error === undefined])
+      for await (const info of locks.admin.list())
+        listed.push([info.name, info.error === undefined])
       return listed
     })
     expect(Object.fromEntries(await list)).toMatchObject({ near: true, far: false })
@@ -360,7 +364,9 @@ test('if a version that is two formats away requests the lock of holdfast run, t
   const command = promisify(execFile)(process.execPath, args)
   const current = await startWorker(server.url, OPTIONS)
   await expect
-    .poll(() => current.evaluate(async ({ locks }) => (await locks.inspect('a'))?.holders.length))
+    .poll(() =>
+      current.evaluate(async ({ locks }) => (await locks.admin.inspect('a'))?.holders.length),
+    )
     .toBe(1)
   const distant = await startWorker(server.url, OPTIONS, { root: versionAfterNext })
   const grant = distant.evaluate((context) => context.acquire('a'))
@@ -376,7 +382,9 @@ async function expectHandover(first: Worker, next: Worker): Promise<void> {
   await first.evaluate((context) => context.acquire('a'))
   const grant = next.evaluate((context) => context.acquire('a'))
   await expect
-    .poll(() => first.evaluate(async ({ locks }) => (await locks.inspect('a'))?.waiters.length))
+    .poll(() =>
+      first.evaluate(async ({ locks }) => (await locks.admin.inspect('a'))?.waiters.length),
+    )
     .toBe(1)
   await first.evaluate((context) => context.release('a'))
   await grant
@@ -389,7 +397,7 @@ describe.skipIf(missing.has('postgres'))('the functions of PostgreSQL', () => {
     onTestFinished(() => admin.end().then(() => server.end()))
     const current = await startWorker(postgresUrl(server.port), OPTIONS)
     // This creates the schema.
-    await current.evaluate(({ locks }) => locks.inspect('a'))
+    await current.evaluate(({ locks }) => locks.admin.inspect('a'))
     await admin.query('CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA holdfast TO app')
     const newer = await startWorker(postgresUrl(server.port, 'app'), OPTIONS, { root: nextVersion })
     await expectHandover(current, newer)
@@ -410,12 +418,12 @@ describe.skipIf(missing.has('postgres'))('the functions of PostgreSQL', () => {
     onTestFinished(() => admin.end().then(() => server.end()))
     await admin.query('ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC')
     const current = await startWorker(postgresUrl(server.port), OPTIONS)
-    await current.evaluate(({ locks }) => locks.inspect('a'))
+    await current.evaluate(({ locks }) => locks.admin.inspect('a'))
     await admin.query('CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA holdfast TO app')
     await admin.query('GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA holdfast TO app')
     const owner = await startWorker(postgresUrl(server.port), OPTIONS, { root: nextVersion })
     // This adds the new functions.
-    await owner.evaluate(({ locks }) => locks.inspect('a'))
+    await owner.evaluate(({ locks }) => locks.admin.inspect('a'))
     await expectHandover(
       current,
       await startWorker(postgresUrl(server.port, 'app'), OPTIONS, { root: nextVersion }),

@@ -113,7 +113,7 @@ test('the age of a waiter includes the time that it waited before the data loss'
   restart()
   await time.runUntilSettled(first.acquire('job'))
   await time.advance(30_000)
-  const { waiters } = (await time.runUntilSettled(first.inspect('job')))!
+  const { waiters } = (await time.runUntilSettled(first.admin.inspect('job')))!
   expect(waiters.map(({ ageMs }) => Math.round(ageMs / 1000))).toEqual([90])
   expect(waiters[0]!.owner).toMatchObject({ maxHoldMs: 3_600_000 })
 })

@@ -120,11 +120,11 @@ test('a holder detects a force release immediately, even if it never renews or a
     await locks.acquire('a', { maxHold: '5s' }),
     await locks.acquire('b', { ttl: '30s' }),
   ]
-  await peer.locks.forceRelease('a', short.fencingToken)
+  await peer.locks.admin.forceRelease('a', short.fencingToken)
   await time.advance(1000)
   expect(short.state).toBe('lost')
   await time.advance(9100)
-  await peer.locks.forceRelease('b', long.fencingToken)
+  await peer.locks.admin.forceRelease('b', long.fencingToken)
   await time.advance(1000)
   expect(long.state).toBe('lost')
 })
@@ -185,7 +185,7 @@ test('renew sets the TTL from now on, even to a longer one', async () => {
 test('renew rejects if the lease is lost, or if the server does not reply', async () => {
   const { time, locks, peer } = createWorld({ plan: dropRenewals(2) })
   const lease = await locks.acquire('a', { ttl: '30s' })
-  await peer.locks.forceRelease('a', lease.fencingToken)
+  await peer.locks.admin.forceRelease('a', lease.fencingToken)
   await expect(lease.renew()).rejects.toMatchObject({
     code: 'LEASE_LOST',
     reason: 'force-released',

@@ -72,9 +72,9 @@ test('a release is replayed by a client that has nothing else to do', async () =
   // TCP keep-alive needs this long to detect a lost machine.
   await time.advance(20_000)
   failOver(restore)
-  expect(await peer.inspect('a')).toBeDefined()
+  expect(await peer.admin.inspect('a')).toBeDefined()
   await time.advance(100)
-  expect(await peer.inspect('a')).toBeUndefined()
+  expect(await peer.admin.inspect('a')).toBeUndefined()
 })
 
 test('a cancellation is replayed', async () => {
@@ -86,9 +86,9 @@ test('a cancellation is replayed', async () => {
   await time.advance(600)
   expect(waiting.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
   failOver(restore)
-  expect((await peer.inspect('a'))?.waiters).toHaveLength(1)
+  expect((await peer.admin.inspect('a'))?.waiters).toHaveLength(1)
   await time.advance(100)
-  expect((await peer.inspect('a'))?.waiters).toEqual([])
+  expect((await peer.admin.inspect('a'))?.waiters).toEqual([])
 })
 
 test('a release by token is durable, and is replayed', async () => {
@@ -99,7 +99,7 @@ test('a release by token is durable, and is replayed', async () => {
   expect(releases()).toMatchObject([{ durable: true }])
   failOver(restore)
   await time.advance(100)
-  expect(await peer.inspect('a')).toBeUndefined()
+  expect(await peer.admin.inspect('a')).toBeUndefined()
 })
 
 test('a release that only a retry has confirmed is replayed', async () => {
@@ -112,7 +112,7 @@ test('a release that only a retry has confirmed is replayed', async () => {
   await time.advance(100)
   failOver(restore)
   await time.advance(100)
-  expect(await peer.inspect('a')).toBeUndefined()
+  expect(await peer.admin.inspect('a')).toBeUndefined()
 })
 
 test('a retention ends when it would have without the failover', async () => {
@@ -122,7 +122,7 @@ test('a retention ends when it would have without the failover', async () => {
   await time.advance(2000)
   failOver(restore)
   await time.advance(1000)
-  const [holder] = (await peer.inspect('a'))?.holders ?? []
+  const [holder] = (await peer.admin.inspect('a'))?.holders ?? []
   expect(holder).toMatchObject({ retained: true, remainingMs: expect.closeTo(2000, -1) })
 })
 
@@ -139,7 +139,7 @@ test('the removal of a job record is not replayed, because it may have been writ
   const { time, locks, peer, failOver } = setUp()
   const job = locks.job('report', DAILY, () => {})
   await time.runUntilSettled(job.run())
-  await locks.resetJob('report')
+  await locks.admin.resetJob('report')
   await time.runUntilSettled(peer.job('report', DAILY, () => {}).run())
   failOver()
   await time.advance(1000)
@@ -156,10 +156,10 @@ test('a replay outlasts an outage, and a second failover', async () => {
   await time.advance(120_000)
   network.isDown = false
   await time.advance(300)
-  expect(await peer.inspect('a')).toBeUndefined()
+  expect(await peer.admin.inspect('a')).toBeUndefined()
   failOver(restore)
   await time.advance(100)
-  expect(await peer.inspect('a')).toBeUndefined()
+  expect(await peer.admin.inspect('a')).toBeUndefined()
 })
 
 test('the events of one reconnect cause one replay, behind the renewals', async () => {
@@ -229,7 +229,7 @@ describe('close()', () => {
     await lease.release()
     failOver(restore)
     await time.runUntilSettled(locks.close())
-    expect(await peer.inspect('a')).toBeUndefined()
+    expect(await peer.admin.inspect('a')).toBeUndefined()
   })
 
   test('waits for the replication of its releases, and repeats them after a failover', async () => {
@@ -246,7 +246,7 @@ describe('close()', () => {
     isReplicated = true
     await time.advance(500)
     expect(closing.settled).toBe(true)
-    expect(await peer.inspect('a')).toBeUndefined()
+    expect(await peer.admin.inspect('a')).toBeUndefined()
   })
 
   test('waits for the replication of a replay that has not started yet', async () => {

@@ -80,8 +80,8 @@ test('close cancels all waiters, and removes their requests', async () => {
   await time.flush()
   await locks.close()
   expect([waiting.error, multiLock.error]).toMatchObject([{ code: 'CLOSED' }, { code: 'CLOSED' }])
-  expect((await peer.locks.inspect('a'))?.waiters).toEqual([])
-  expect(await peer.locks.inspect('0')).toBeUndefined()
+  expect((await peer.locks.admin.inspect('a'))?.waiters).toEqual([])
+  expect(await peer.locks.admin.inspect('0')).toBeUndefined()
 })
 
 test('close times out if the server is unresponsive', async () => {
@@ -110,13 +110,13 @@ test('after close everything rejects with CLOSED', async () => {
     () => locks.election('a').observe().next(),
     () => locks.elect('a').next(),
     () => locks.job('a', { cron: '@hourly' }, () => {}).run(),
-    () => locks.inspectJob('a'),
-    () => locks.listJobs().next(),
-    () => locks.resetJob('a'),
-    () => locks.inspect('a'),
-    () => locks.list().next(),
-    () => locks.forceRelease('a', 1n),
-    () => locks.diagnose(),
+    () => locks.admin.inspectJob('a'),
+    () => locks.admin.listJobs().next(),
+    () => locks.admin.resetJob('a'),
+    () => locks.admin.inspect('a'),
+    () => locks.admin.list().next(),
+    () => locks.admin.forceRelease('a', 1n),
+    () => locks.admin.diagnose(),
   ]
   for (const operation of operations)
     await expect(operation(), String(operation)).rejects.toMatchObject({ code: 'CLOSED' })

@@ -55,7 +55,7 @@ describe('a burst that takes far longer than the request timeout', () => {
 
   test('of reads ends with CLOSED when the client is closed', async () => {
     const { time, locks, log } = createSlowServer(10)
-    const counts = countOutcomes(1000, (index) => locks.inspect(`order:${index}`))
+    const counts = countOutcomes(1000, (index) => locks.admin.inspect(`order:${index}`))
     await time.runUntilSettled(locks.close())
     await time.advance(1000)
     expect(counts).toEqual({ CLOSED: 1000 })
@@ -98,7 +98,7 @@ describe('a burst that takes far longer than the request timeout', () => {
   test('delays a listing, and does not fail it', async () => {
     const { time, locks } = createSlowServer(10)
     countOutcomes(1000, (index) => locks.acquire(`order:${index}`, { ttl: '10m' }))
-    const page = trackOutcome(locks.list().next())
+    const page = trackOutcome(locks.admin.list().next())
     await time.advance(6000)
     expect(page.settled).toBe(false)
     await time.advance(6000)
@@ -123,7 +123,7 @@ describe('a burst that takes far longer than the request timeout', () => {
     await time.advance(10_000)
     expect(held.state).toBe('held')
     await time.runUntilSettled(locks.close())
-    expect(await peer.list().next()).toMatchObject({ done: true })
+    expect(await peer.admin.list().next()).toMatchObject({ done: true })
   })
 })
 
@@ -186,7 +186,7 @@ describe('after a release that is not awaited, and slower than later commands', 
 
   test('inspect finds it free', async () => {
     const { time, locks } = await setUp()
-    expect(await time.runUntilSettled(locks.inspect('a'))).toBeUndefined()
+    expect(await time.runUntilSettled(locks.admin.inspect('a'))).toBeUndefined()
   })
 
   test('a later acquire does not overtake the try', async () => {

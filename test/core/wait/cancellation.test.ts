@@ -32,7 +32,7 @@ test('when the wait ends, the request is cancelled, and the error reports its po
     lockName: 'a',
   })
   expect(time.now).toBeCloseTo(10_000, 0)
-  expect((await peer.locks.inspect('a'))?.waiters).toHaveLength(1)
+  expect((await peer.locks.admin.inspect('a'))?.waiters).toHaveLength(1)
   await first.release()
   await time.advance(1)
   expect(behind.value?.state).toBe('held')

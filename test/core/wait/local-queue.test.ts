@@ -15,7 +15,7 @@ test('callers are served in call order, with at most 32 waiting on the server', 
     locks.run('a', async () => {
       order.push(index)
       await new Promise<void>((resolve) => void time.runtime().after(1, resolve))
-      peakWaiters = Math.max(peakWaiters, (await peer.locks.inspect('a'))!.waiterCount)
+      peakWaiters = Math.max(peakWaiters, (await peer.locks.admin.inspect('a'))!.waiterCount)
     }),
   )
   await time.flush()
@@ -44,14 +44,17 @@ test('inspect counts its own local waiters, and flags those of other clients', a
   await peer.locks.acquire('a')
   countOutcomes(31, () => locks.acquire('a'))
   await time.flush()
-  expect(await peer.locks.inspect('a')).toMatchObject({
+  expect(await peer.locks.admin.inspect('a')).toMatchObject({
     waiterCount: 31,
     mayHaveMoreWaiters: false,
   })
   countOutcomes(169, () => locks.acquire('a'))
   await time.flush()
-  expect(await locks.inspect('a')).toMatchObject({ waiterCount: 200, mayHaveMoreWaiters: false })
-  expect(await peer.locks.inspect('a')).toMatchObject({
+  expect(await locks.admin.inspect('a')).toMatchObject({
+    waiterCount: 200,
+    mayHaveMoreWaiters: false,
+  })
+  expect(await peer.locks.admin.inspect('a')).toMatchObject({
     waiterCount: 32,
     mayHaveMoreWaiters: true,
   })
@@ -63,7 +66,7 @@ test('semaphores and readers fill their capacity', async () => {
   const permits = countOutcomes(150, () => locks.semaphore('pool', 100).acquire())
   const readers = countOutcomes(500, () => locks.readWriteLock('file').readLock().acquire())
   await time.advance(100)
-  expect((await peer.locks.inspect('file'))?.waiterCount).toBe(32)
+  expect((await peer.locks.admin.inspect('file'))?.waiterCount).toBe(32)
   await writer.release()
   await time.advance(100)
   expect([permits, readers]).toEqual([{ ok: 100 }, { ok: 500 }])
@@ -100,10 +103,10 @@ test('local waiters time out, abort and end on close like any other', async () =
   await time.flush()
   expect(aborted).toEqual({ AbortError: 50 })
   expect(getEventListeners(controller.signal, 'abort')).toHaveLength(0)
-  expect((await locks.inspect('a'))?.waiterCount).toBe(40)
+  expect((await locks.admin.inspect('a'))?.waiterCount).toBe(40)
   await time.runUntilSettled(locks.close())
   expect(first).toEqual({ CLOSED: 40 })
-  expect((await peer.locks.inspect('a'))?.waiterCount).toBe(0)
+  expect((await peer.locks.admin.inspect('a'))?.waiterCount).toBe(0)
 })
 
 test('local waiters share an outage, instead of each group needing its own timeout', async () => {

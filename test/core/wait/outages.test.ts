@@ -99,11 +99,11 @@ test('the error reports the duration and the cause of the outage', async () => {
 })
 
 test.each<[string, (locks: Locks, token: string) => Promise<unknown>]>([
-  ['inspect', (locks) => locks.inspect('a')],
-  ['inspectJob', (locks) => locks.inspectJob('a')],
+  ['inspect', (locks) => locks.admin.inspect('a')],
+  ['inspectJob', (locks) => locks.admin.inspectJob('a')],
   ['leader', (locks) => locks.election('a').leader()],
-  ['forceRelease', (locks) => locks.forceRelease('a', 1n)],
-  ['requestRelease', (locks) => locks.requestRelease('a')],
+  ['forceRelease', (locks) => locks.admin.forceRelease('a', 1n)],
+  ['requestRelease', (locks) => locks.admin.requestRelease('a')],
   ['renew', (locks, token) => locks.renew('a', token, '1m')],
   ['release', (locks, token) => locks.release('a', token)],
 ])('%s rejects with an UnavailableError if the connection is refused', async (_, call) => {
@@ -204,7 +204,7 @@ test('a waiter that was queued before the outage keeps waiting, with a new reque
   expect(defaultWait.error).toMatchObject({ code: 'UNAVAILABLE' })
   world.fault = undefined
   await world.time.advance(3000)
-  expect((await world.locks.inspect('a'))?.waiters).toHaveLength(1)
+  expect((await world.locks.admin.inspect('a'))?.waiters).toHaveLength(1)
   await first.release()
   await world.time.advance(1)
   expect(waiting.value).toMatchObject({ state: 'held', waited: true })

@@ -65,14 +65,14 @@ test('a waiter that is force-released is notified, and is not queued again', asy
   const holder = await peer.locks.acquire('a')
   const waiting = trackOutcome(locks.acquire('a'))
   await time.flush()
-  const [waiter] = (await locks.inspect('a'))!.waiters
+  const [waiter] = (await locks.admin.inspect('a'))!.waiters
   calls.length = 0
-  expect(await peer.locks.forceRelease('a', waiter!.fencingToken)).toBe(true)
+  expect(await peer.locks.admin.forceRelease('a', waiter!.fencingToken)).toBe(true)
   await time.flush()
   expect(waiting.error).toMatchObject({ code: 'FORCE_RELEASED', lockName: 'a' })
   expect(calls).not.toContain('acquire')
   await holder.release()
-  expect(await locks.inspect('a')).toBeUndefined()
+  expect(await locks.admin.inspect('a')).toBeUndefined()
 })
 
 test('a waiter keeps its place for as long as it waits', async () => {

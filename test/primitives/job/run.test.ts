@@ -77,14 +77,14 @@ test('a skip says whether the job is running or done, by whom and since when', a
   const owner = { host: runtime.identity.host, label: 'blue' }
   const currentRun = { owner, startedAt, isOverdue: false }
   expect(await runJob(peer.locks)).toMatchObject({ status: 'running', ...currentRun })
-  expect(await peer.locks.inspectJob('report')).toMatchObject({
+  expect(await peer.locks.admin.inspectJob('report')).toMatchObject({
     lastSuccess: undefined,
     currentRun,
   })
   await time.runUntilSettled(run)
   const lastSuccess = { owner, startedAt, finishedAt: new Date('2026-01-01T00:03Z') }
   expect(await runJob(peer.locks)).toMatchObject({ status: 'done', ...lastSuccess })
-  expect(await peer.locks.inspectJob('report')).toMatchObject({
+  expect(await peer.locks.admin.inspectJob('report')).toMatchObject({
     lastSuccess,
     currentRun: undefined,
   })
@@ -99,11 +99,11 @@ test('the last success outlives its process and its period', async () => {
   runtime.kill()
   expect(await getStatus(peer.locks)).toBe('done')
   await time.advance(7 * DAY)
-  expect(await Array.fromAsync(peer.locks.listJobs('rep'))).toMatchObject([
+  expect(await Array.fromAsync(peer.locks.admin.listJobs('rep'))).toMatchObject([
     { name: 'report', lastSuccess: { startedAt: new Date('2026-01-01T01:00Z') } },
   ])
   await time.advance(3 * HOUR)
-  expect(await peer.locks.inspectJob('report')).toBeUndefined()
+  expect(await peer.locks.admin.inspectJob('report')).toBeUndefined()
 })
 
 test('the log does not grow, whatever the outcomes', async () => {
@@ -115,7 +115,7 @@ test('the log does not grow, whatever the outcomes', async () => {
   }
   const [records] = sharedBackend.execute([{ op: 'inspect', name: 'job:report' }])
   expect((await records)?.holders).toHaveLength(6)
-  expect(await locks.inspectJob('report')).toMatchObject({
+  expect(await locks.admin.inspectJob('report')).toMatchObject({
     lastSuccess: { scheduledAt: new Date('2026-01-01T09:00Z'), attempt: 2 },
     lastFailure: { scheduledAt: new Date('2026-01-02T05:00Z'), attempt: 1 },
     dueAt: new Date('2026-01-01T10:00Z'),
@@ -156,17 +156,17 @@ test('the function does not start unless its attempt is recorded, and that then 
   isLosing = false
   await time.advance(1000)
   expect(hasStarted).toBe(false)
-  expect(await peer.locks.inspectJob('report')).toMatchObject({ lastFailure: undefined })
+  expect(await peer.locks.admin.inspectJob('report')).toMatchObject({ lastFailure: undefined })
   expect(await runJob(locks, ({ attempt }) => attempt)).toMatchObject({ value: 1 })
 })
 
 test('a reset lets the job run again for the same occurrence, and only under its own prefix', async () => {
   const { locks, createProcess } = createWorld()
   const tenant = createProcess({ prefix: 'tenant:' }).locks
-  expect(await locks.resetJob('report')).toBe(false)
+  expect(await locks.admin.resetJob('report')).toBe(false)
   expect([await getStatus(locks), await getStatus(tenant)]).toEqual(['ran', 'ran'])
-  expect(await Array.fromAsync(tenant.listJobs())).toMatchObject([{ name: 'report' }])
-  expect(await locks.resetJob('report')).toBe(true)
+  expect(await Array.fromAsync(tenant.admin.listJobs())).toMatchObject([{ name: 'report' }])
+  expect(await locks.admin.resetJob('report')).toBe(true)
   expect([await getStatus(locks), await getStatus(tenant)]).toEqual(['ran', 'done'])
   expect(await getStatus(locks)).toBe('done')
 })
@@ -188,7 +188,7 @@ test.for<[how: string, message: string, run: (locks: Locks) => Promise<unknown>]
   [
     'loses its lock, and returns as if nothing had happened',
     'operator',
-    (locks) => runJob(locks, ({ lease }) => locks.forceRelease('report', lease.fencingToken)),
+    (locks) => runJob(locks, ({ lease }) => locks.admin.forceRelease('report', lease.fencingToken)),
   ],
   [
     'releases its own lease',
@@ -199,7 +199,7 @@ test.for<[how: string, message: string, run: (locks: Locks) => Promise<unknown>]
   const { time, locks, peer } = createWorld()
   await expect(time.runUntilSettled(run(locks))).rejects.toThrow(message)
   await time.advance(10_000)
-  const { lastFailure } = (await peer.locks.inspectJob('report'))!
+  const { lastFailure } = (await peer.locks.admin.inspectJob('report'))!
   expect(lastFailure).toMatchObject({
     attempt: 1,
     error: { name: expect.stringMatching(/Error$/) },
@@ -209,7 +209,9 @@ test.for<[how: string, message: string, run: (locks: Locks) => Promise<unknown>]
 
 test('a run is not a success if its lock was removed without a notification', async () => {
   const { time, locks, peer } = createWorld({ plan: 'no-events' })
-  const run = runJob(locks, ({ lease }) => peer.locks.forceRelease('report', lease.fencingToken))
+  const run = runJob(locks, ({ lease }) =>
+    peer.locks.admin.forceRelease('report', lease.fencingToken),
+  )
   await expect(time.runUntilSettled(run)).rejects.toMatchObject({
     reason: 'force-released',
     hasResult: true,
@@ -304,17 +306,17 @@ test.for([450, 550])('close() %i ms after the call is not reported as a lost lea
   const { time, locks, peer } = createWorld({ plan: () => ({ replyMs: 100 }) })
   const run = trackOutcome(runJob(locks))
   await time.advance(ms)
-  expect(await peer.locks.inspect('report')).toBeDefined()
+  expect(await peer.locks.admin.inspect('report')).toBeDefined()
   await time.runUntilSettled(locks.close())
   expect(run.error).toMatchObject({ code: 'CLOSED' })
-  expect(await peer.locks.inspectJob('report')).toMatchObject({ lastFailure: undefined })
+  expect(await peer.locks.admin.inspectJob('report')).toMatchObject({ lastFailure: undefined })
 })
 
 test('a release request stops a run that hangs', async () => {
   const { time, locks, peer } = createWorld()
   const run = trackOutcome(runJob(locks, untilAborted))
   await time.flush()
-  expect(await time.runUntilSettled(peer.locks.requestRelease('report'))).toBe(true)
+  expect(await time.runUntilSettled(peer.locks.admin.requestRelease('report'))).toBe(true)
   expect(run.error).toMatchObject({ code: 'RELEASE_REQUESTED' })
   expect(await getStatus(peer.locks)).toBe('ran')
 })
@@ -349,9 +351,9 @@ test('a success that arrives after that of the next holder refutes the presumed 
   await time.runUntilSettled(runJob(locks, () => (isPartitioned = true)))
   await time.advance(MINUTE)
   expect(await getStatus(peer.locks)).toBe('ran')
-  expect(await peer.locks.inspectJob('report')).toMatchObject({ lastFailure: { attempt: 1 } })
+  expect(await peer.locks.admin.inspectJob('report')).toMatchObject({ lastFailure: { attempt: 1 } })
   await time.advance(10 * MINUTE)
-  expect(await peer.locks.inspectJob('report')).toMatchObject({
+  expect(await peer.locks.admin.inspectJob('report')).toMatchObject({
     lastSuccess: { attempt: 2, owner: { host: peer.runtime.identity.host } },
     lastFailure: undefined,
   })
@@ -374,7 +376,7 @@ test('an overdue run is reported once per period, by its own process and by call
     await time.advance(15 * MINUTE)
   }
   expect(warnings).toEqual(Array(3).fill(expect.stringMatching(/JOB_OVERDUE: .*host-\d+ pid/)))
-  expect((await peer.locks.inspectJob('report'))?.currentRun?.isOverdue).toBe(true)
+  expect((await peer.locks.admin.inspectJob('report'))?.currentRun?.isOverdue).toBe(true)
 })
 
 test.for([3 * DAY, -3 * DAY])('a clock that is %i ms ahead has no effect', async (skewMs) => {
@@ -437,7 +439,7 @@ test('a job is the lock of its name, and ignores the default wait', async () => 
   const { locks, peer, isFree } = createWorld({ wait: '1h' })
   const lease = await peer.locks.acquire('report')
   expect(await getStatus(locks)).toBe('running')
-  expect(await locks.inspectJob('report')).toMatchObject({ currentRun: undefined })
+  expect(await locks.admin.inspectJob('report')).toMatchObject({ currentRun: undefined })
   await lease.release()
   expect(await runJob(locks, () => isFree('report'))).toMatchObject({ value: false })
   expect(await isFree('report')).toBe(true)

@@ -58,7 +58,7 @@ async function createCluster() {
     deploy,
     until,
     deployThree: (options?: ReplicaOptions) => [0, 1, 2].map(() => deploy(options)),
-    inspect: () => world.locks.inspectJob('report'),
+    inspect: () => world.locks.admin.inspectJob('report'),
   }
 }
 
@@ -358,7 +358,7 @@ test('a changed expression runs nothing at once, even after a crash or a reset',
   const second = deploy({ cron: '0 3 * * *' })
   await until(2, '12:00')
   kill([second])
-  await locks.resetJob('report')
+  await locks.admin.resetJob('report')
   deploy({ cron: '@yearly' })
   await until(2, '13:00')
   expect(starts).toEqual(['02 02:30'])
@@ -394,7 +394,7 @@ test('a replica that has not seen a reset retries the run that follows it', asyn
   const { deploy, until, starts, locks } = await createCluster()
   deploy()
   await until(2, '12:01')
-  await locks.resetJob('report')
+  await locks.admin.resetJob('report')
   const other = deploy({ work: fail })
   await until(2, '12:01:01')
   kill([other])
@@ -408,7 +408,7 @@ test('a job does not run under the lock of the code that has started it', async 
   const job = locks.job('report', { cron: '@daily' }, () => enclosingNames.push(locks.current()))
   const leading = locks.run('leader', ({ fencingToken }) => {
     job.start()
-    return peer.locks.forceRelease('leader', fencingToken).then(hang)
+    return peer.locks.admin.forceRelease('leader', fencingToken).then(hang)
   })
   trackOutcome(leading)
   await until(2, '12:00')
@@ -459,15 +459,15 @@ test('a reset runs a started job again once, and removes a job that is gone', as
   const { deployThree, until, starts, locks, inspect } = await createCluster()
   const replicas = deployThree({ start: { startWithin: '1h' } })
   await until(2, '12:00')
-  await locks.resetJob('report')
+  await locks.admin.resetJob('report')
   await until(2, '12:05:01')
   expect(starts).toHaveLength(2)
   await until(2, '18:00')
   expect(starts).toHaveLength(2)
   kill(replicas)
-  await locks.resetJob('report')
+  await locks.admin.resetJob('report')
   expect(await inspect()).toBeUndefined()
-  expect(await Array.fromAsync(locks.listJobs())).toEqual([])
+  expect(await Array.fromAsync(locks.admin.listJobs())).toEqual([])
 })
 
 test('a started job skips an occurrence that an external trigger has run', async () => {

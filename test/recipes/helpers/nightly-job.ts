@@ -27,5 +27,5 @@ export function adaptNightlyJob(code: string): string {
 /** A first deploy waits for the next occurrence. After a reset, a job runs as soon as it starts. */
 export async function makeReportDue(locks: Locks): Promise<void> {
   await locks.job('report', NIGHTLY, () => {}).run()
-  await locks.resetJob('report')
+  await locks.admin.resetJob('report')
 }

@@ -118,13 +118,13 @@ describe.each(['requests', 'replies'] as const)('a connection that loses all %s'
     const fixture = setUp()
     await fixture.time.runUntilSettled(fixture.locks.acquire('a'))
     fixture.drop(lost)
-    expect(await fixture.time.runUntilSettled(fixture.locks.inspect('a'))).toBeDefined()
+    expect(await fixture.time.runUntilSettled(fixture.locks.admin.inspect('a'))).toBeDefined()
     fixture.drop(lost)
-    expect(await fixture.time.runUntilSettled(fixture.locks.list().next())).toMatchObject({
+    expect(await fixture.time.runUntilSettled(fixture.locks.admin.list().next())).toMatchObject({
       value: { name: 'a' },
     })
     fixture.drop(lost)
-    expect(await fixture.time.runUntilSettled(fixture.locks.diagnose())).not.toEqual([])
+    expect(await fixture.time.runUntilSettled(fixture.locks.admin.diagnose())).not.toEqual([])
   })
 })
 
@@ -161,7 +161,7 @@ test.for([1000, 1300, 2000])(
   async (latencyMs) => {
     const fixture = setUp()
     fixture.replyMs = latencyMs
-    await fixture.time.runUntilSettled(fixture.locks.inspect('slow'))
+    await fixture.time.runUntilSettled(fixture.locks.admin.inspect('slow'))
     fixture.replyMs = 1
     fixture.drop('requests')
     expect(await fixture.time.runUntilSettled(fixture.locks.tryAcquire('a'))).toBeDefined()

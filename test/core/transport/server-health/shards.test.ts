@@ -44,14 +44,14 @@ describe('if the backend names its shards', () => {
     server.getDelayMs = (command) =>
       hungShards.includes(server.getShard(getQueueName(command))!) ? Infinity : 1
     for (let elapsedMs = 0; elapsedMs < durationMs; elapsedMs += 100) {
-      countOutcomes(2, (index) => server.locks.inspect(index === 0 ? 'a:0' : 'b:0'))
+      countOutcomes(2, (index) => server.locks.admin.inspect(index === 0 ? 'a:0' : 'b:0'))
       await server.time.advance(100)
     }
   }
 
   /** Starts 20 reads on the shard `a`, and counts the outcomes that they have after 50 ms. */
   async function readBurst({ locks, time }: SlowServer): Promise<Record<string, number>> {
-    const counts = countOutcomes(20, (index) => locks.inspect(`a:${index}`))
+    const counts = countOutcomes(20, (index) => locks.admin.inspect(`a:${index}`))
     await time.advance(50)
     return { ...counts }
   }
@@ -83,7 +83,7 @@ describe('if the backend names its shards', () => {
     const { getShard } = server
     server.getShard = () => undefined
     server.getDelayMs = () => 10
-    const read = server.locks.inspect('a:0')
+    const read = server.locks.admin.inspect('a:0')
     await server.time.advance(1)
     server.getShard = getShard
     await server.time.runUntilSettled(read)
@@ -96,15 +96,16 @@ describe('if the backend names its shards', () => {
       if (getQueueName(command).includes('corrupt')) throw new BackendError('STORE_CORRUPT', 'test')
       return 1
     }
-    const failed = countOutcomes(1, () => server.locks.inspect('a:corrupt'))
+    const failed = countOutcomes(1, () => server.locks.admin.inspect('a:corrupt'))
     await server.time.advance(4000)
-    await server.time.runUntilSettled(server.locks.inspect('b:0'))
+    await server.time.runUntilSettled(server.locks.admin.inspect('b:0'))
     expect([failed, await readBurst(server)]).toEqual([{ STORE_CORRUPT: 1 }, { ok: 20 }])
   })
 
   test('a reset is partial only while another shard replies', async () => {
     const [partial, total] = [createShardedServer(), createShardedServer()]
-    for (const { time, locks } of [partial, total]) await time.runUntilSettled(locks.inspect('a:0'))
+    for (const { time, locks } of [partial, total])
+      await time.runUntilSettled(locks.admin.inspect('a:0'))
     await hang(partial, ['a'], 2000)
     await hang(total, ['a', 'b'], 2000)
     expect([partial.resetCount, partial.wasResetPartial]).toEqual([1, true])

@@ -35,7 +35,7 @@ test('a fast read does not make slow renewals look like a dead connection', asyn
   server.getDelayMs = ({ op }) => (op === 'inspect' ? 0 : 600)
   const held = await time.runUntilSettled(locks.acquire('held', { ttl: '5s' }))
   for (let second = 0; second < 20; second += 1) {
-    await time.runUntilSettled(locks.inspect('other'))
+    await time.runUntilSettled(locks.admin.inspect('other'))
     await time.advance(1000)
   }
   expect([held.state, server.resetCount]).toEqual(['held', 0])

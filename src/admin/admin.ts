@@ -1,0 +1,452 @@
+/** The methods for operators and tools, which a client has as `locks.admin`. */
+import type { Diagnostic, QueueSnapshot } from '../contract.ts'
+import type { Client } from '../core/client.ts'
+import type { QueueKind } from '../core/request/options.ts'
+import { QUEUE_KINDS, formatQueueName } from '../core/request/options.ts'
+import type { OwnerInfo, Participant } from '../core/request/owner-info.ts'
+import { ArgumentTypeError } from '../errors.ts'
+import { inspectJob, listJobs, resetJob } from '../primitives/job/status.ts'
+import type { JobStatus } from '../primitives/job/types.ts'
+import type { LockClientDependencies } from '../primitives/lockable.ts'
+import type { Duration } from '../util/duration.ts'
+import { describeValue } from '../util/format.ts'
+import {
+  checkName,
+  checkOptionNames,
+  parseFiniteDuration,
+  parsePositiveDuration,
+} from '../util/validate.ts'
+import { forceRelease, listForceReleases } from './force-release.ts'
+import {
+  MAX_LISTED_WAITERS,
+  countWaiters,
+  inspectQueue,
+  listQueues,
+  toParticipant,
+} from './inspect.ts'
+import { requestRelease } from './request-release.ts'
+
+/** Selects whether a name refers to a lock, a semaphore or an election. */
+export interface QueueOptions {
+  /**
+   * The kind of primitive. A lock, a semaphore and an election with the same name are independent.
+   *
+   * @defaultValue `'lock'`
+   */
+  readonly kind?: QueueKind | undefined
+}
+
+const QUEUE_OPTION_NAMES = new Set(['kind'])
+
+/** Options for {@link Admin.requestRelease}. */
+export interface RequestReleaseOptions extends QueueOptions {
+  /**
+   * Targets only the holder with this fencing token, as returned by `inspect`.
+   *
+   * @defaultValue all current holders
+   */
+  readonly fencingToken?: bigint | undefined
+  /**
+   * The maximum time to wait for the release, above 0. Numbers are milliseconds.
+   *
+   * @defaultValue `'30s'`
+   */
+  readonly wait?: Duration | undefined
+}
+
+const REQUEST_RELEASE_OPTION_NAMES = new Set(['kind', 'fencingToken', 'wait'])
+
+/**
+ * A snapshot of the holders and waiters of a lock. It may already be stale, so use it for
+ * monitoring, and never for mutual exclusion.
+ */
+export interface LockStatus {
+  /** The lock name, without the client's prefix. */
+  readonly name: string
+  /** The kind of primitive. */
+  readonly kind: QueueKind
+  /** The permits of a semaphore, 1 for an election, or 2^31 - 1 for a lock. */
+  readonly capacity: number
+  /** The holders, in queue order. */
+  readonly holders: readonly Participant[]
+  /** The first 100 waiters on the server, in queue order. */
+  readonly waiters: readonly Participant[]
+  /**
+   * The number of waiters on the server, including those that are not in {@link waiters}, plus the
+   * callers in this client's local queue.
+   */
+  readonly waiterCount: number
+  /**
+   * Whether {@link waiterCount} is only a lower bound. A client keeps at most 32 waiters for a name
+   * on the server, and the local queues of other clients cannot be counted.
+   */
+  readonly mayHaveMoreWaiters: boolean
+  /** Set if the queue could not be read. Both lists are then empty. */
+  readonly error?: string
+}
+
+/** The audit record of a force release. */
+export interface ForceRelease {
+  /** The lock name, without the client's prefix. */
+  readonly name: string
+  /** The kind of primitive. */
+  readonly kind: QueueKind
+  /** The fencing token of the targeted holder or waiter. */
+  readonly fencingToken: bigint
+  /** The process that performed the force release. */
+  readonly owner: Partial<OwnerInfo>
+}
+
+/** Registered, because a bundler may give the dashboard and the client a copy of this module each. */
+const LIST_FORCE_RELEASES = Symbol.for('holdfast.listForceReleases')
+
+/**
+ * Methods for operators and tools, available as `locks.admin`. They read the state of locks and
+ * jobs, and intervene in those of other processes. The CLI and the dashboard are built on them.
+ *
+ * @example
+ * ```ts
+ * import { connect } from 'holdfast'
+ *
+ * const locks = connect()
+ * const status = await locks.admin.inspect('deploy')
+ * if (status) await locks.admin.requestRelease('deploy')
+ * ```
+ */
+export class Admin {
+  readonly #client: Client
+  readonly #dependencies: LockClientDependencies
+
+  /**
+   * Not part of the public API. Use `locks.admin`.
+   *
+   * @hidden
+   */
+  constructor(dependencies: LockClientDependencies) {
+    this.#client = dependencies.client
+    this.#dependencies = dependencies
+    Object.defineProperty(this, LIST_FORCE_RELEASES, { value: () => this.#listForceReleases() })
+  }
+
+  /**
+   * The kind of backend, such as `'redis'`, `'file'` or `'memory'`.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * console.log(connect('memory:').admin.backendKind) // memory
+   * ```
+   */
+  get backendKind(): string {
+    return this.#client.backend.kind
+  }
+
+  /**
+   * The `prefix` option of `connect()`, which is prepended to every lock name.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * console.log(connect({ prefix: 'shop:' }).admin.prefix) // shop:
+   * ```
+   */
+  get prefix(): string {
+    return this.#dependencies.defaults.prefix
+  }
+
+  /**
+   * Reads the holders and waiters of a lock, for monitoring.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param options - The kind of primitive, if it is not a lock.
+   * @returns The status, or `undefined` if there are no holders or waiters.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const status = await locks.admin.inspect('deploy')
+   * for (const holder of status?.holders ?? []) console.log(String(holder.owner))
+   * ```
+   */
+  async inspect(name: string, options: QueueOptions = {}): Promise<LockStatus | undefined> {
+    const snapshot = await inspectQueue(
+      this.#client,
+      name,
+      this.#resolveQueueName(name, options),
+      MAX_LISTED_WAITERS,
+    )
+    return snapshot && this.#toLockStatus(snapshot)
+  }
+
+  /**
+   * Lists the locks, semaphores and elections that have a holder or waiter, in no particular order.
+   * Pages are fetched on demand, so it is cheap to leave the loop early.
+   *
+   * @param prefix - Only names that start with this are listed. By default, all are.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * for await (const { name, holders } of locks.admin.list('orders:')) console.log(name, holders)
+   * ```
+   */
+  list(prefix = ''): AsyncIterableIterator<LockStatus> {
+    checkPrefix(prefix)
+    return this.#list(prefix)
+  }
+
+  /**
+   * Asks the holders of a lock to release it, and waits until they do. This is cooperative: a
+   * holder receives the `'release-requested'` event, and a command under `holdfast run` receives a
+   * signal. A holder without a listener keeps the lock. See also {@link Admin.forceRelease}.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param options - The holder to target, and how long to wait.
+   * @returns `true` if all targeted holders released within `wait`, or the lock was free. `false`
+   *   if one still holds, is retained or is detached, or if no holder has the given `fencingToken`.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const isReleased = await locks.admin.requestRelease('deploy', { wait: '1m' })
+   * ```
+   */
+  async requestRelease(name: string, options: RequestReleaseOptions = {}): Promise<boolean> {
+    checkName(name)
+    checkOptionNames(options, REQUEST_RELEASE_OPTION_NAMES)
+    const { fencingToken, wait = '30s', ...rest } = options
+    if (fencingToken !== undefined) checkFencingToken(fencingToken)
+    const { label } = this.#dependencies.defaults
+    return requestRelease(this.#client, {
+      name,
+      queue: this.#resolveQueueName(name, rest),
+      waitMs: parsePositiveDuration(wait, 'wait', parseFiniteDuration),
+      fencingToken,
+      label,
+    })
+  }
+
+  /**
+   * Removes a holder or waiter without its consent. Intended for operators.
+   *
+   * This can briefly cause two holders: the owner keeps working until it notices, usually within a
+   * second and at the latest at its next renewal. Only a resource that checks fencing tokens rejects
+   * its writes. The lock goes to the next waiter, not to the caller. A candidate of an election
+   * campaigns again, from the back of the queue, until its process is stopped.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param fencingToken - Identifies the holder or waiter, as returned by {@link Admin.inspect}.
+   * @param options - The kind of primitive, if it is not a lock.
+   * @returns `false` if no holder or waiter has that fencing token.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const holder = (await locks.admin.inspect('deploy'))?.holders[0]
+   * if (holder) await locks.admin.forceRelease('deploy', holder.fencingToken)
+   * ```
+   */
+  async forceRelease(
+    name: string,
+    fencingToken: bigint,
+    options: QueueOptions = {},
+  ): Promise<boolean> {
+    const queue = this.#resolveQueueName(name, options)
+    checkFencingToken(fencingToken)
+    return forceRelease(this.#client, name, queue, fencingToken)
+  }
+
+  /**
+   * Reads the schedule of a job, its last success and failure, and its current run, for monitoring.
+   *
+   * @param name - The job's name.
+   * @returns The status, or `undefined` if the server knows no such job.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const status = await locks.admin.inspectJob('report')
+   * console.log(status?.nextAt, status?.lastSuccess?.finishedAt, status?.lastFailure?.error)
+   * ```
+   */
+  inspectJob(name: string): Promise<JobStatus | undefined> {
+    return inspectJob(this.#dependencies, name)
+  }
+
+  /**
+   * Lists the jobs that have been started or run, in no particular order.
+   *
+   * @param prefix - Only names that start with this are listed. By default, all are.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * for await (const { name, nextAt } of locks.admin.listJobs()) console.log(name, nextAt)
+   * ```
+   */
+  listJobs(prefix = ''): AsyncIterableIterator<JobStatus> {
+    checkPrefix(prefix)
+    return listJobs(this.#dependencies, prefix)
+  }
+
+  /**
+   * Removes the records of a job, so that its latest occurrence runs again: at the next `run()`, or
+   * within five minutes if the job is started. A job that no longer exists disappears from
+   * listings. Intended for operators. Does not affect a run in progress.
+   *
+   * @param name - The job's name.
+   * @returns `false` if the server knew no such job.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * await locks.admin.resetJob('report')
+   * ```
+   */
+  resetJob(name: string): Promise<boolean> {
+    return resetJob(this.#dependencies, name)
+  }
+
+  /**
+   * Checks whether the server's state and settings weaken the locking guarantees.
+   *
+   * @returns One result per check, as printed by `holdfast doctor`.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * for (const { severity, message } of await locks.admin.diagnose()) console.log(severity, message)
+   * ```
+   */
+  async diagnose(): Promise<readonly Diagnostic[]> {
+    const { shutdown, dispatcher } = this.#client
+    return shutdown.isClosed ? shutdown.rejectClosed() : dispatcher.diagnose()
+  }
+
+  async *#list(prefix: string): AsyncGenerator<LockStatus> {
+    const prefixes = QUEUE_KINDS.map((kind) =>
+      formatQueueName(kind, this.#dependencies.defaults.prefix, prefix),
+    )
+    for await (const page of listQueues(this.#client, prefixes, MAX_LISTED_WAITERS))
+      for (const snapshot of page) yield this.#toLockStatus(snapshot)
+  }
+
+  async #listForceReleases(): Promise<readonly ForceRelease[]> {
+    const records = await listForceReleases(this.#client)
+    return records.map(({ owner, fencingToken, queue }) => ({
+      ...this.#parseQueueName(queue),
+      fencingToken: BigInt(fencingToken),
+      owner,
+    }))
+  }
+
+  /** Validates the arguments, and returns the backend's name for the queue. */
+  #resolveQueueName(name: string, options: QueueOptions): string {
+    checkName(name)
+    checkOptionNames(options, QUEUE_OPTION_NAMES)
+    const { kind = 'lock' } = options
+    if (!QUEUE_KINDS.includes(kind))
+      throw new ArgumentTypeError(
+        `unknown kind ${describeValue(kind)}; expected one of: ${QUEUE_KINDS.join(', ')}`,
+      )
+    return formatQueueName(kind, this.#dependencies.defaults.prefix, name)
+  }
+
+  #parseQueueName(queue: string): { readonly name: string; readonly kind: QueueKind } {
+    const colon = queue.indexOf(':')
+    const name = queue.slice(colon + 1 + this.#dependencies.defaults.prefix.length)
+    return { name, kind: queue.slice(0, colon) as QueueKind }
+  }
+
+  #toLockStatus(snapshot: QueueSnapshot): LockStatus {
+    return toLockStatus(this.#client, this.#parseQueueName(snapshot.name), snapshot)
+  }
+}
+
+/** Returns the force releases of the last minute, for the dashboard. Not part of the public API. */
+export function listRecentForceReleases(admin: Admin): Promise<readonly ForceRelease[]> {
+  return (Reflect.get(admin, LIST_FORCE_RELEASES) as () => Promise<readonly ForceRelease[]>)()
+}
+
+/** Like `Admin.inspect`, for a caller that acts on the result. Not part of the public API. */
+export async function inspectConsistently(
+  dependencies: LockClientDependencies,
+  name: string,
+  kind: QueueKind,
+): Promise<LockStatus | undefined> {
+  checkName(name)
+  const queue = formatQueueName(kind, dependencies.defaults.prefix, name)
+  const snapshot = await inspectQueue(dependencies.client, name, queue, MAX_LISTED_WAITERS, {
+    linearizable: true,
+  })
+  return snapshot && toLockStatus(dependencies.client, { name, kind }, snapshot)
+}
+
+function toLockStatus(
+  client: Client,
+  lock: Pick<LockStatus, 'name' | 'kind'>,
+  snapshot: QueueSnapshot,
+): LockStatus {
+  return {
+    ...lock,
+    capacity: snapshot.capacity,
+    holders: snapshot.holders.map((request) => toParticipant(request, snapshot.capacity)),
+    waiters: snapshot.waiters.map((request) => toParticipant(request, snapshot.capacity)),
+    ...countWaiters(client, snapshot),
+    ...(snapshot.error === undefined ? {} : { error: snapshot.error }),
+  }
+}
+
+function checkPrefix(prefix: unknown): void {
+  if (typeof prefix !== 'string')
+    throw new ArgumentTypeError(`prefix is ${describeValue(prefix)}; pass a string`)
+}
+
+function checkFencingToken(fencingToken: unknown): void {
+  if (typeof fencingToken !== 'bigint')
+    throw new ArgumentTypeError(
+      `fencingToken is ${describeValue(fencingToken)}; pass a bigint, as returned by inspect()`,
+    )
+}
