@@ -1,6 +1,9 @@
 /**
- * The error classes. Each has a stable `code`. Expected outcomes are values instead: `tryAcquire`
- * returns `undefined` for a busy lock, and `release` reports a lost lease in its result.
+ * The errors. Each has a stable `code`. Expected outcomes are values instead: `tryAcquire` returns
+ * `undefined` for a busy lock, and `release` reports a lost lease in its result.
+ *
+ * A class is public only if it has fields of its own. The others exist for `instanceof` inside
+ * holdfast, and users see them as their base class.
  */
 import { brandErrors } from './util/brand-errors.ts'
 import { formatDuration } from './util/format.ts'
@@ -9,6 +12,18 @@ import { toJsonRecord } from './util/json.ts'
 /**
  * The base class of all holdfast errors, except those for invalid arguments. To narrow an error by
  * its `code` in TypeScript, use {@link isHoldfastError}.
+ *
+ * @example
+ * ```ts
+ * import { HoldfastError, connect } from 'holdfast'
+ *
+ * try {
+ *   await connect().run('report', () => console.log('reporting'))
+ * } catch (error) {
+ *   if (!(error instanceof HoldfastError)) throw error
+ *   console.error(error.code, error.lockName, error.message)
+ * }
+ * ```
  */
 export class HoldfastError extends Error {
   override readonly name: string = 'HoldfastError'
@@ -36,76 +51,74 @@ export class HoldfastError extends Error {
   }
 }
 
-/** The lock is busy, and `wait` was 0. It is safe to retry. */
-export class LockHeldError extends HoldfastError {
-  override readonly name = 'LockHeldError'
-  /** Always `'LOCK_HELD'`. */
-  declare readonly code: 'LOCK_HELD'
+/**
+ * The lock was not granted within `wait`, or was not free if `wait` is 0. The work has not started,
+ * so it is safe to retry.
+ *
+ * @example
+ * ```ts
+ * import { LockBusyError, connect } from 'holdfast'
+ *
+ * try {
+ *   await connect().run('report', { wait: '1s' }, () => console.log('reporting'))
+ * } catch (error) {
+ *   if (!(error instanceof LockBusyError)) throw error
+ *   console.log(`still held by ${error.holder} after ${error.waitedMs} ms`)
+ * }
+ * ```
+ */
+export class LockBusyError extends HoldfastError {
+  override readonly name = 'LockBusyError'
+  /** Always `'LOCK_BUSY'`. */
+  declare readonly code: 'LOCK_BUSY'
   /** A description of the holder, if known. */
   readonly holder: string | undefined
-
-  constructor(lockName: string, holder: string | undefined, advice = 'To wait for it, set wait.') {
-    super(
-      'LOCK_HELD',
-      lockName,
-      `"${lockName}" is held by ${holder ?? 'another client'}. ${advice}`,
-    )
-    this.holder = holder
-  }
-}
-
-/** Sentences for the message of a {@link WaitTimeoutError}. */
-export interface WaitTimeoutAdvice {
-  /** Says when the holder's lease expires. */
-  readonly expiryHint?: string | undefined
-  /** Explains that the caller waits for itself. Replaces the advice to try again. */
-  readonly selfDeadlock?: string | undefined
-}
-
-/** The lock was not granted within `wait`. It is safe to retry. */
-export class WaitTimeoutError extends HoldfastError {
-  override readonly name = 'WaitTimeoutError'
-  /** Always `'WAIT_TIMEOUT'`. */
-  declare readonly code: 'WAIT_TIMEOUT'
-  /** How long the caller waited, in milliseconds. */
+  /** How long the caller waited, in milliseconds. It is 0 if the call was refused without a wait. */
   readonly waitedMs: number
   /** The number of holders and waiters still ahead, or `undefined` if the caller was not queued. */
   readonly ahead: number | undefined
-  /** A description of the holder, if known. */
-  readonly holder: string | undefined
   /** Whether the code around the call holds the lock, in which case a retry fails too. */
   readonly isSelfDeadlock: boolean
 
   constructor(
     lockName: string,
-    waitedMs: number,
-    ahead?: number,
-    holder?: string,
-    { expiryHint, selfDeadlock }: WaitTimeoutAdvice = {},
+    details: {
+      readonly holder?: string | undefined
+      readonly waitedMs?: number | undefined
+      readonly ahead?: number | undefined
+      /** A sentence that says when the holder's lease expires. */
+      readonly expiryHint?: string | undefined
+      /** Sentences that explain that the caller waits for itself. They replace the usual advice. */
+      readonly selfDeadlock?: string | undefined
+    } = {},
   ) {
-    const advice =
-      selfDeadlock ??
-      `${expiryHint === undefined ? '' : `${expiryHint} `}Try again, or set a longer wait.`
+    const { holder, waitedMs = 0, ahead, expiryHint, selfDeadlock } = details
     const position = ahead === undefined ? '' : ` with ${ahead} ahead`
     const held = holder === undefined ? '' : `, and is held by ${holder}`
-    super(
-      'WAIT_TIMEOUT',
-      lockName,
-      `"${lockName}" was not granted within ${formatDuration(waitedMs)}${position}${held}. ${advice}`,
-    )
+    const [problem, ...advice] =
+      waitedMs === 0
+        ? [`is held by ${holder ?? 'another client'}`, 'To wait for it, set wait.', expiryHint]
+        : [
+            `was not granted within ${formatDuration(waitedMs)}${position}${held}`,
+            expiryHint,
+            'Try again, or set a longer wait.',
+          ]
+    const nextStep = selfDeadlock ?? advice.filter(Boolean).join(' ')
+    super('LOCK_BUSY', lockName, `"${lockName}" ${problem}. ${nextStep}`)
+    this.holder = holder
     this.waitedMs = waitedMs
     this.ahead = ahead
     this.isSelfDeadlock = selfDeadlock !== undefined
-    this.holder = holder
   }
+}
+
+/** Whether a call with `wait: 0` has found its lock busy, as opposed to a wait that timed out. */
+export function isRefusedTry(error: unknown): error is LockBusyError {
+  return error instanceof LockBusyError && error.waitedMs === 0
 }
 
 /** An operator removed the caller from the queue while it was waiting. */
 export class ForceReleasedError extends HoldfastError {
-  override readonly name = 'ForceReleasedError'
-  /** Always `'FORCE_RELEASED'`. */
-  declare readonly code: 'FORCE_RELEASED'
-
   constructor(lockName: string) {
     super(
       'FORCE_RELEASED',
@@ -136,6 +149,18 @@ export type LossReason =
 /**
  * The lease ended before it was released. Work done after the loss may have overlapped with another
  * holder, so check its effects before retrying.
+ *
+ * @example
+ * ```ts
+ * import { LeaseLostError, connect } from 'holdfast'
+ *
+ * try {
+ *   await connect().run('report', ({ signal }) => fetch('https://example.com', { signal }))
+ * } catch (error) {
+ *   if (!(error instanceof LeaseLostError)) throw error
+ *   console.error(`the report may be incomplete: ${error.reason}`)
+ * }
+ * ```
  */
 export class LeaseLostError extends HoldfastError {
   override readonly name = 'LeaseLostError'
@@ -184,6 +209,7 @@ export class LeaseLostError extends HoldfastError {
    * Returns a copy of this error with another outcome of the function.
    *
    * @param outcome - `{ result }` if the function returned despite the loss, and otherwise `{}`.
+   * @internal
    */
   withOutcome(outcome: { readonly result?: unknown }): LeaseLostError {
     const { lockName = '', reason, fencingToken, cause } = this
@@ -193,34 +219,18 @@ export class LeaseLostError extends HoldfastError {
 }
 
 /**
- * The abort reason of `term.signal` when the leader itself ends its term. Unlike after a
- * `LeaseLostError`, the lease was still valid at that moment.
- */
-export class TermEndedError extends HoldfastError {
-  override readonly name = 'TermEndedError'
-  /**
-   * Why the term ends.
-   *
-   * - `'RESIGNED'`: the leader released the term, or its loop body or function ended.
-   * - `'STOP_REQUESTED'`: the `signal` of `elect` or `campaign` aborted, with `cause` as its reason,
-   *   or `candidate.stop()` was called. The lease is held until the leader's work has ended.
-   */
-  declare readonly code: 'RESIGNED' | 'STOP_REQUESTED'
-
-  constructor(code: TermEndedError['code'], lockName: string, options?: { cause?: unknown }) {
-    const event = code === 'RESIGNED' ? 'has resigned' : 'was asked to stop'
-    super(
-      code,
-      lockName,
-      `the leader of "${lockName}" ${event}. Stop the work of this term.`,
-      options,
-    )
-  }
-}
-
-/**
  * A resource rejected an access, because it has already seen the fencing token of a later holder.
  * Nothing was read or written.
+ *
+ * @example
+ * ```ts
+ * import { StaleFencingTokenError } from 'holdfast'
+ *
+ * function logRejectedWrite(error: unknown): void {
+ *   if (!(error instanceof StaleFencingTokenError)) throw error
+ *   console.warn(`token ${error.fencingToken} is older than ${error.latestToken}`)
+ * }
+ * ```
  */
 export class StaleFencingTokenError extends HoldfastError {
   override readonly name = 'StaleFencingTokenError'
@@ -263,30 +273,11 @@ export class CapacityMismatchError extends HoldfastError {
   }
 }
 
-/** The reason of a job's `signal` when an operator has asked its process to release the lock. */
-export class ReleaseRequestedError extends HoldfastError {
-  override readonly name = 'ReleaseRequestedError'
-  /** Always `'RELEASE_REQUESTED'`. */
-  declare readonly code: 'RELEASE_REQUESTED'
-
-  constructor(lockName: string, requester = 'another client') {
-    super(
-      'RELEASE_REQUESTED',
-      lockName,
-      `${requester} has requested the release of "${lockName}". Stop; the next call runs the job again.`,
-    )
-  }
-}
-
 /**
  * The server did not respond in time, or cannot currently grant locks. `cause` is the last error
  * from the backend, if any.
  */
 export class UnavailableError extends HoldfastError {
-  override readonly name = 'UnavailableError'
-  /** Always `'UNAVAILABLE'`. */
-  declare readonly code: 'UNAVAILABLE'
-
   constructor(lockName: string | undefined, message: string, options?: { cause?: unknown }) {
     super('UNAVAILABLE', lockName, message, options)
   }
@@ -294,10 +285,6 @@ export class UnavailableError extends HoldfastError {
 
 /** The client was closed before or during the operation. */
 export class ClosedError extends HoldfastError {
-  override readonly name = 'ClosedError'
-  /** Always `'CLOSED'`. */
-  declare readonly code: 'CLOSED'
-
   constructor(lockName?: string) {
     super('CLOSED', lockName, 'close() was called. Stop, or call connect() again.')
   }
@@ -345,6 +332,17 @@ export class BackendError extends HoldfastError {
   }
 }
 
+/** The directory of `file:` was removed while in use. The backend retries once in a new one. */
+export class StoreRemovedError extends BackendError {
+  constructor(directory: string, options?: { cause?: unknown }) {
+    super(
+      'INVALID_CONFIG',
+      `the lock store ${directory} was removed or moved while in use; check for cleanup jobs that delete it`,
+      options,
+    )
+  }
+}
+
 /**
  * The `code` of a {@link BackendError}. {@link HoldfastErrorCode} explains each one.
  *
@@ -356,53 +354,49 @@ export type BackendErrorCode =
   | 'NOT_REPLICATED'
   | 'PERMISSION_DENIED'
   | 'INVALID_CONFIG'
-  | 'STORE_NOT_FOUND'
   | 'STORE_FULL'
   | 'STORE_CORRUPT'
   | 'INCOMPATIBLE_VERSION'
-  | 'STORE_MISMATCH'
   | 'CLOSED'
   | 'UNKNOWN'
 
 /** An argument has the wrong type or format. This is a `TypeError`, not a `HoldfastError`. */
 export class ArgumentTypeError extends TypeError {
-  override readonly name = 'ArgumentTypeError'
   /** Always `'INVALID_ARGUMENT'`. */
   readonly code = 'INVALID_ARGUMENT'
 }
 
 /** An argument is out of range. This is a `RangeError`, not a `HoldfastError`. */
 export class ArgumentRangeError extends RangeError {
-  override readonly name = 'ArgumentRangeError'
   /** Always `'INVALID_ARGUMENT'`. */
   readonly code = 'INVALID_ARGUMENT'
 }
 
-/** The union of holdfast's error classes, discriminated by `code`. */
+/** What {@link isHoldfastError} narrows to: a union of errors that `code` discriminates. */
 export type AnyHoldfastError =
-  | BackendError
-  | CapacityMismatchError
-  | ClosedError
-  | ForceReleasedError
+  | LockBusyError
   | LeaseLostError
-  | LockHeldError
-  | ReleaseRequestedError
   | StaleFencingTokenError
-  | TermEndedError
-  | UnavailableError
-  | WaitTimeoutError
+  | (HoldfastError & {
+      readonly code: Exclude<HoldfastErrorCode, 'LOCK_BUSY' | 'LEASE_LOST' | 'STALE_FENCING_TOKEN'>
+    })
 
 /**
  * The `code` of any {@link HoldfastError}. holdfast never causes an unhandled rejection.
  *
- * The call got no lock, so the work has not started, and it is safe to retry. After `UNAVAILABLE`, the
- * server may still have granted, renewed or released a detached lease:
+ * The call got no lock, so the work has not started:
  *
- * - `LOCK_HELD` ({@link LockHeldError}): the lock is busy, and `wait` is 0. Retry, or set `wait`.
- * - `WAIT_TIMEOUT` ({@link WaitTimeoutError}): `wait` elapsed while the lock was busy, or while the
- *   request was queued under overload. Retry, or set a longer `wait`.
- * - `UNAVAILABLE` ({@link UnavailableError}): the server did not respond in time, has no free
- *   connection, or is a replica. Check `cause`, and retry.
+ * - `LOCK_BUSY` ({@link LockBusyError}): the lock was not granted within `wait`, because it has
+ *   another holder, or the request was queued under overload. Retry, or set a longer `wait`.
+ * - `UNAVAILABLE`: the server did not respond in time, has no free connection, or is a replica.
+ *   Check `cause`, and retry. The server may still have granted, renewed or released a detached
+ *   lease.
+ * - `NOT_REPLICATED`: until `wait` ended, too few replicas acknowledged the command, so it might
+ *   not survive a failover, and a grant does not count. Check the replicas.
+ * - `STORE_FULL`: until `wait` ended, the server was out of memory or disk space. Free some: except
+ *   on Redis and etcd, held locks are lost when their TTL expires.
+ * - `FORCE_RELEASED`: an operator removed the waiter. Retry only if that was a mistake.
+ * - `CAPACITY_MISMATCH`: other clients use the semaphore with another number of permits.
  *
  * The work must stop:
  *
@@ -410,70 +404,48 @@ export type AnyHoldfastError =
  *   {@link LossReason}. Check how far the work got before retrying.
  * - `STALE_FENCING_TOKEN` ({@link StaleFencingTokenError}): a guard has seen a later holder, and
  *   rejected the access. Check your earlier writes.
- * - `RELEASE_REQUESTED` ({@link ReleaseRequestedError}): an operator stopped a run of a job. The
- *   next call runs the job again.
- * - `RESIGNED` ({@link TermEndedError}): the leader ended its term. This is not a failure.
- * - `STOP_REQUESTED` ({@link TermEndedError}): the campaign was stopped. This is not a failure.
- * - `CLOSED` ({@link ClosedError}): `close()` was called, or the driver client was closed first.
- *   Stop, or call `connect()` again.
+ * - `STOPPED`: a leader resigned, its campaign was stopped, or an operator stopped a run of a job.
+ *   The lease was still valid. If a `signal` stopped the campaign, `cause` is its reason.
+ * - `CLOSED`: `close()` was called, or the driver client was closed first. Stop, or call
+ *   `connect()` again.
  *
- * The call was refused:
- *
- * - `FORCE_RELEASED` ({@link ForceReleasedError}): an operator removed the waiter. Retry only if
- *   that was a mistake.
- * - `CAPACITY_MISMATCH` ({@link CapacityMismatchError}): other clients use the semaphore with
- *   another number of permits. To change the number, use a new name.
- * - `INVALID_ARGUMENT` ({@link ArgumentTypeError}, {@link ArgumentRangeError}): an argument is
- *   invalid. Correct the call. These two are not `HoldfastError`s, so this type omits the code.
- *
- * A transient {@link BackendError}, which the client retries during `wait` before it reports it:
- *
- * - `NOT_REPLICATED`: too few replicas acknowledged the command, so it might not survive a
- *   failover, and a grant does not count. Check the replicas.
- * - `STORE_FULL`: the server is out of memory or disk space. Free some: except on Redis and etcd,
- *   held locks are lost when their TTL expires.
- *
- * Any other {@link BackendError}:
+ * A retry does not help:
  *
  * - `PERMISSION_DENIED`: authentication or authorization failed. Check the password, and the
  *   permissions on the page of your backend.
- * - `INVALID_CONFIG`: the URL or a server setting is unusable for locks, or the driver is not
- *   installed. The message says what to change.
+ * - `INVALID_CONFIG`: the URL, a server setting or the directory of `file:` is unusable for locks,
+ *   or the driver is not installed. The message says what to change.
  * - `INCOMPATIBLE_VERSION`: another client runs a version of holdfast that is too old or too new.
  *   Upgrade in steps.
  * - `STORE_CORRUPT`: other software has overwritten lock data. When the lock has no holder, remove
  *   the document or directory that the message names, or on Redis the keys `holdfast:*NAME}*`.
- * - `STORE_NOT_FOUND`: the directory of `file:` keeps being removed. Stop the process that removes
- *   it, or use another directory.
- * - `STORE_MISMATCH`: the directory of `file:` is shared with processes that use a different clock,
- *   or that disagree on whether it is on a network file system. Give them their own directory.
  * - `UNKNOWN`: the server returned an error that the backend does not recognize. Check `cause`.
+ *
+ * An invalid argument is not a `HoldfastError`, but a `TypeError` or a `RangeError` with the code
+ * `INVALID_ARGUMENT`. Correct the call.
  */
 export type HoldfastErrorCode =
-  | BackendErrorCode
-  | 'CAPACITY_MISMATCH'
+  | 'LOCK_BUSY'
+  | 'UNAVAILABLE'
+  | 'NOT_REPLICATED'
+  | 'STORE_FULL'
   | 'FORCE_RELEASED'
+  | 'CAPACITY_MISMATCH'
   | 'LEASE_LOST'
-  | 'LOCK_HELD'
-  | 'RELEASE_REQUESTED'
-  | 'RESIGNED'
   | 'STALE_FENCING_TOKEN'
-  | 'STOP_REQUESTED'
-  | 'WAIT_TIMEOUT'
+  | 'STOPPED'
+  | 'CLOSED'
+  | 'PERMISSION_DENIED'
+  | 'INVALID_CONFIG'
+  | 'INCOMPATIBLE_VERSION'
+  | 'STORE_CORRUPT'
+  | 'UNKNOWN'
 
-const ERROR_CLASSES = {
-  BackendError,
-  CapacityMismatchError,
-  ClosedError,
-  ForceReleasedError,
-  LeaseLostError,
-  LockHeldError,
-  ReleaseRequestedError,
-  StaleFencingTokenError,
-  TermEndedError,
-  UnavailableError,
-  WaitTimeoutError,
-}
+const CLASSES_BY_CODE = new Map<HoldfastErrorCode, Function>([
+  ['LOCK_BUSY', LockBusyError],
+  ['LEASE_LOST', LeaseLostError],
+  ['STALE_FENCING_TOKEN', StaleFencingTokenError],
+])
 
 /**
  * Checks whether a value is one of holdfast's errors, and narrows it to a union that its `code`
@@ -489,15 +461,28 @@ const ERROR_CLASSES = {
  * try {
  *   await connect().run('report', { wait: '1s' }, () => console.log('reporting'))
  * } catch (error) {
- *   if (!isHoldfastError(error) || error.code !== 'WAIT_TIMEOUT') throw error
+ *   if (!isHoldfastError(error) || error.code !== 'LOCK_BUSY') throw error
  *   console.log(`still held by ${error.holder} after ${error.waitedMs} ms`)
  * }
  * ```
  */
 export function isHoldfastError(error: unknown): error is AnyHoldfastError {
-  // `instanceof HoldfastError` would also match an application's own subclass, which can reuse an
-  // error code without having the fields that TypeScript would infer from it.
-  return Object.values(ERROR_CLASSES).some((errorClass) => error instanceof errorClass)
+  if (!(error instanceof HoldfastError)) return false
+  // An application's own subclass can reuse a code without having the fields that TypeScript would
+  // infer from it.
+  return error instanceof (CLASSES_BY_CODE.get(error.code) ?? HoldfastError)
 }
 
-brandErrors({ HoldfastError, ...ERROR_CLASSES })
+brandErrors({ HoldfastError, LockBusyError, LeaseLostError, StaleFencingTokenError, BackendError })
+
+// `console.log` and loggers print the name of an error's class, so give each class that users cannot
+// import the name of its base class.
+for (const errorClass of [
+  ArgumentRangeError,
+  ArgumentTypeError,
+  ClosedError,
+  ForceReleasedError,
+  StoreRemovedError,
+  UnavailableError,
+])
+  Object.defineProperty(errorClass, 'name', { value: Object.getPrototypeOf(errorClass).name })

@@ -267,12 +267,11 @@ export class Locks implements AsyncDisposable {
    *   prevents deadlock between callers.
    * @param options - See {@link AcquireOptions}. `wait` covers all names together.
    * @returns The lease. Release it with `await using` or `lease.release()`.
-   * @throws `LockHeldError` if the lock is busy and `wait` is 0.
-   * @throws `WaitTimeoutError` if the lock is still busy after `wait`.
-   * @throws `ForceReleasedError` if an operator removed this waiter.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `LockBusyError` if the lock is still busy after `wait`.
+   * @throws `FORCE_RELEASED` if an operator removed this waiter.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    * @throws `signal.reason` if `options.signal` aborted.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
    *
@@ -295,12 +294,11 @@ export class Locks implements AsyncDisposable {
    * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
    * @param options - `detached: true` and the TTL. See {@link DetachedOptions}.
    * @returns The lease. Pass its `token` to {@link Locks.renew} and {@link Locks.release}.
-   * @throws `LockHeldError` if the lock is busy and `wait` is 0.
-   * @throws `WaitTimeoutError` if the lock is still busy after `wait`.
-   * @throws `ForceReleasedError` if an operator removed this waiter.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `LockBusyError` if the lock is still busy after `wait`.
+   * @throws `FORCE_RELEASED` if an operator removed this waiter.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    * @throws `signal.reason` if `options.signal` aborted.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
    *
@@ -323,12 +321,11 @@ export class Locks implements AsyncDisposable {
    * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
    * @param options - Timeout, TTL and cancellation. See {@link AcquireOptions}.
    * @returns The lease. Release it with `await using` or `lease.release()`.
-   * @throws `LockHeldError` if the lock is busy and `wait` is 0.
-   * @throws `WaitTimeoutError` if the lock is still busy after `wait`.
-   * @throws `ForceReleasedError` if an operator removed this waiter.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `LockBusyError` if the lock is still busy after `wait`.
+   * @throws `FORCE_RELEASED` if an operator removed this waiter.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    * @throws `signal.reason` if `options.signal` aborted.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
    *
@@ -354,9 +351,9 @@ export class Locks implements AsyncDisposable {
    *   prevents deadlock between callers.
    * @param options - The options of `acquire`, except `wait`.
    * @returns The lease, or `undefined` if it could not be granted immediately.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    *
    * @example
    * ```ts
@@ -378,9 +375,9 @@ export class Locks implements AsyncDisposable {
    * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
    * @param options - `detached: true` and the TTL. See {@link DetachedOptions}.
    * @returns The lease, or `undefined` if it could not be granted immediately.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
    *
    * @example
@@ -399,9 +396,9 @@ export class Locks implements AsyncDisposable {
    * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
    * @param options - The options of `acquire`, except `wait`.
    * @returns The lease, or `undefined` if it could not be granted immediately.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    *
    * @example
    * ```ts
@@ -437,9 +434,9 @@ export class Locks implements AsyncDisposable {
    * @throws `LeaseLostError` if the lease has ended, or if the token is not for this lock. Its
    *   `reason` is `'force-released'` for five minutes after a force release, and otherwise
    *   `'not-found'`.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    * @throws `TypeError` or `RangeError` if the token is malformed, or another argument is invalid.
    *
    * @example
@@ -466,9 +463,9 @@ export class Locks implements AsyncDisposable {
    * @param name - The lock name with which the lease was acquired.
    * @param token - The {@link DetachedLease.token}.
    * @returns `false` if the lease had already ended, or if the token is not for this lock.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    * @throws `TypeError` or `RangeError` if the token is malformed, or the name is invalid.
    *
    * @example
@@ -672,7 +669,7 @@ export class Locks implements AsyncDisposable {
 
   /**
    * Shuts the client down gracefully: cancels all waiters, releases all locks, and closes the
-   * connections. Later calls reject with `ClosedError`. As with a connection pool, first stop
+   * connections. Later calls reject with `CLOSED`. As with a connection pool, first stop
    * accepting requests and queue jobs, and wait for those in flight.
    *
    * A running critical section (`run`, a job, or the body of an `elect` loop) has its `signal`

@@ -3,17 +3,14 @@ import { type HoldfastErrorCode, LeaseLostError, isHoldfastError } from 'holdfas
 
 const HTTP_STATUSES: Record<HoldfastErrorCode, number> = {
   // The lock is busy, and the work has not started. The client can retry.
-  LOCK_HELD: 409,
-  WAIT_TIMEOUT: 409,
+  LOCK_BUSY: 409,
   // An outage, a shutdown or an operator stopped the call. The client can retry later.
   UNAVAILABLE: 503,
   NOT_REPLICATED: 503,
   STORE_FULL: 503,
   CLOSED: 503,
   FORCE_RELEASED: 503,
-  RELEASE_REQUESTED: 503,
-  RESIGNED: 503,
-  STOP_REQUESTED: 503,
+  STOPPED: 503,
   // The lock was lost during the work, which may be partly done. Retry only idempotent requests.
   LEASE_LOST: 504,
   STALE_FENCING_TOKEN: 504,
@@ -23,8 +20,6 @@ const HTTP_STATUSES: Record<HoldfastErrorCode, number> = {
   INVALID_CONFIG: 500,
   PERMISSION_DENIED: 500,
   STORE_CORRUPT: 500,
-  STORE_MISMATCH: 500,
-  STORE_NOT_FOUND: 500,
   UNKNOWN: 500,
 }
 

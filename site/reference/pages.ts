@@ -99,11 +99,11 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     symbols: [
       'HoldfastErrorCode',
       'isHoldfastError',
+      'httpStatus',
       'HoldfastError',
       '*Error',
       'BackendErrorCode',
       'LossReason',
-      'WaitTimeoutAdvice',
     ],
   },
   {

@@ -103,17 +103,6 @@ const MAX_GROUPS = 100
 const MAX_JOBS = 1000
 
 /**
- * Maps a failed acquisition to the `outcome` label.
- *
- * @param code - The error's code or, if the call was aborted, the code or name of the abort reason.
- */
-export function classifyFailure(code: string): NonNullable<Labels['outcome']> {
-  if (code === 'LOCK_HELD') return 'busy'
-  if (code === 'WAIT_TIMEOUT') return 'timeout'
-  return /^(?:abort|timeout|closed)/i.test(code) ? 'aborted' : 'error'
-}
-
-/**
  * Records every lock and job event of this process in `meters`.
  *
  * @returns A function that stops recording.
@@ -151,7 +140,7 @@ export function startRecordingMetrics(
       if (event.kind === 'election') meters.leaders(1, labels)
     },
     'holdfast:acquire-failed': (event) => {
-      const outcome = classifyFailure(event.code)
+      const { outcome } = event
       const error = outcome === 'error' ? { error: event.code } : {}
       meters.waitTime(event.waitedMs / 1000, { ...getLabels(event), outcome, ...error })
     },

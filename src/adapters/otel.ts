@@ -13,13 +13,13 @@ import type {
   Tracer,
 } from '@opentelemetry/api'
 import { context, isSpanContextValid, metrics, SpanStatusCode, trace } from '@opentelemetry/api'
-import type { Blocker, LockTrace, TracedCall } from '../core/request/lock-trace.ts'
+import type { AcquireFailure, Blocker, LockTrace, TracedCall } from '../core/request/lock-trace.ts'
 import { traceChannel } from '../core/request/lock-trace.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import { describeValue } from '../util/format.ts'
 import { checkOptionNames } from '../util/validate.ts'
 import type { Labels, MeasureOptions } from './measures.ts'
-import { classifyFailure, startRecordingMetrics, createMetricRecorders } from './measures.ts'
+import { startRecordingMetrics, createMetricRecorders } from './measures.ts'
 
 export type { MeasureOptions } from './measures.ts'
 
@@ -191,8 +191,7 @@ class LockSpans implements LockTrace {
     this.#waitSpan.addLink?.({ context: holder, attributes })
   }
 
-  onFailed(code: string): void {
-    const outcome = classifyFailure(code)
+  onFailed({ code, outcome }: AcquireFailure): void {
     this.#waitSpan.setAttribute('holdfast.lock.outcome', outcome)
     // A busy try and a cancellation are expected results.
     if (outcome === 'timeout' || outcome === 'error') markFailed(this.#waitSpan, code)

@@ -162,9 +162,9 @@ export class Admin {
    * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
    * @param options - The kind of primitive, if it is not a lock.
    * @returns The status, or `undefined` if there are no holders or waiters.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    *
    * @example
    * ```ts
@@ -190,9 +190,9 @@ export class Admin {
    * Pages are fetched on demand, so it is cheap to leave the loop early.
    *
    * @param prefix - Only names that start with this are listed. By default, all are.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    *
    * @example
    * ```ts
@@ -216,9 +216,9 @@ export class Admin {
    * @param options - The holder to target, and how long to wait.
    * @returns `true` if all targeted holders released within `wait`, or the lock was free. `false`
    *   if one still holds, is retained or is detached, or if no holder has the given `fencingToken`.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    *
    * @example
    * ```ts
@@ -255,9 +255,9 @@ export class Admin {
    * @param fencingToken - Identifies the holder or waiter, as returned by {@link Admin.inspect}.
    * @param options - The kind of primitive, if it is not a lock.
    * @returns `false` if no holder or waiter has that fencing token.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    *
    * @example
    * ```ts
@@ -283,9 +283,9 @@ export class Admin {
    *
    * @param name - The job's name.
    * @returns The status, or `undefined` if the server knows no such job.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    *
    * @example
    * ```ts
@@ -304,9 +304,9 @@ export class Admin {
    * Lists the jobs that have been started or run, in no particular order.
    *
    * @param prefix - Only names that start with this are listed. By default, all are.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    *
    * @example
    * ```ts
@@ -328,9 +328,9 @@ export class Admin {
    *
    * @param name - The job's name.
    * @returns `false` if the server knew no such job.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    *
    * @example
    * ```ts
@@ -348,9 +348,9 @@ export class Admin {
    * Checks whether the server's state and settings weaken the locking guarantees.
    *
    * @returns One result per check, as printed by `holdfast doctor`.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    *
    * @example
    * ```ts

@@ -1,5 +1,6 @@
 /** Exit codes, and process termination with a code or by a signal. */
 import { constants } from 'node:os'
+import { StoreRemovedError } from '../errors.ts'
 import { getErrorCode } from '../util/error-info.ts'
 
 /** The CLI's exit codes. 64 to 78 follow sysexits(3), and 126 and 127 follow the shell. */
@@ -28,20 +29,20 @@ export const EXIT_CODE_TABLE: readonly ExitCodeRow[] = [
   [
     EXIT_CODE.unavailable,
     'the backend is unavailable or unusable',
-    'UNAVAILABLE NOT_REPLICATED STORE_NOT_FOUND STORE_FULL STORE_CORRUPT UNKNOWN',
+    'UNAVAILABLE NOT_REPLICATED STORE_FULL STORE_CORRUPT UNKNOWN',
   ],
   [EXIT_CODE.internalError, 'internal error (a bug in holdfast)'],
   [EXIT_CODE.outputFailed, 'acquire could not write the token, and released the lock'],
   [
     EXIT_CODE.lockHeld,
     'the lock is held by another process, or a run of the job is overdue; -E changes this code for run and acquire',
-    'LOCK_HELD WAIT_TIMEOUT FORCE_RELEASED',
+    'LOCK_BUSY FORCE_RELEASED',
   ],
   [EXIT_CODE.permissionDenied, 'authentication or authorization failed', 'PERMISSION_DENIED'],
   [
     EXIT_CODE.invalidConfig,
     'invalid URL, unsafe server setting, or unsupported Node.js version',
-    'INVALID_CONFIG INCOMPATIBLE_VERSION STORE_MISMATCH',
+    'INVALID_CONFIG INCOMPATIBLE_VERSION',
   ],
   [
     EXIT_CODE.leaseLost,
@@ -73,6 +74,8 @@ export function usageError(message: string): ExitError {
 /** Maps an error to an exit code. An unrecognized error counts as an internal error (70). */
 export function getExitCode(error: unknown): number {
   if (error instanceof ExitError) return error.exitCode
+  // Unlike after other configuration errors, the next attempt may succeed.
+  if (error instanceof StoreRemovedError) return EXIT_CODE.unavailable
   const libraryCode = getErrorCode(error) ?? '-'
   const row = EXIT_CODE_TABLE.find(([, , errorCodes]) =>
     errorCodes?.split(' ').includes(libraryCode),

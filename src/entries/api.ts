@@ -1,5 +1,12 @@
 /** What `holdfast` and the entry point of each backend export, apart from their own `connect`. */
-export * from '../errors.ts'
+export {
+  HoldfastError,
+  LeaseLostError,
+  LockBusyError,
+  StaleFencingTokenError,
+  isHoldfastError,
+} from '../errors.ts'
+export { httpStatus } from '../http-status.ts'
 export { Locks } from '../locks.ts'
 export { subscribe } from '../subscribe.ts'
 export type { MongoLike } from '../backends/mongodb/index.ts'
@@ -22,6 +29,7 @@ export type {
 } from '../core/request/options.ts'
 export type { OwnerInfo, ParentLock, Participant } from '../core/request/owner-info.ts'
 export type { Admin, LockStatus, QueueOptions, RequestReleaseOptions } from '../admin/admin.ts'
+export type { AnyHoldfastError, HoldfastErrorCode, LossReason } from '../errors.ts'
 export type { CampaignOptions, Candidate } from '../primitives/candidate.ts'
 export type { DetachedLease, DetachedOptions } from '../primitives/detached-lease.ts'
 export type { Election, ObserveOptions } from '../primitives/election.ts'

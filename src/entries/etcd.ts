@@ -18,7 +18,7 @@ export * from './api.ts'
  * the warning `HOLDFAST_NO_URL`, and every operation fails.
  *
  * @param options - A plain object with at least one option.
- * @throws `BackendError` with the code `INVALID_CONFIG` if the URL is invalid, or is for another
+ * @throws `INVALID_CONFIG` if the URL is invalid, or is for another
  *   backend.
  * @throws `TypeError` or `RangeError` if an option is invalid.
  *
@@ -36,7 +36,7 @@ export function connect(options?: Omit<ConnectOptions, 'replicas'>): Locks
  *
  * @param target - A URL such as `'etcd://localhost'` or `'memory:'`, or a backend.
  * @param options - The name prefix, and defaults for all locks.
- * @throws `BackendError` with the code `INVALID_CONFIG` if the URL is invalid, or is for another
+ * @throws `INVALID_CONFIG` if the URL is invalid, or is for another
  *   backend.
  * @throws `TypeError` or `RangeError` if the target or an option is invalid.
  *

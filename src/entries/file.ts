@@ -18,7 +18,7 @@ export * from './api.ts'
  * stored in files that only cover the current user's processes on this machine.
  *
  * @param options - A plain object with at least one option.
- * @throws `BackendError` with the code `INVALID_CONFIG` if the URL is invalid, or is for another
+ * @throws `INVALID_CONFIG` if the URL is invalid, or is for another
  *   backend.
  * @throws `TypeError` or `RangeError` if an option is invalid.
  *
@@ -36,7 +36,7 @@ export function connect(options?: Omit<ConnectOptions, 'replicas'>): Locks
  *
  * @param target - A URL such as `'file:~/.my-tool/locks'` or `'memory:'`, or a backend.
  * @param options - The name prefix, and defaults for all locks.
- * @throws `BackendError` with the code `INVALID_CONFIG` if the URL is invalid, or is for another
+ * @throws `INVALID_CONFIG` if the URL is invalid, or is for another
  *   backend.
  * @throws `TypeError` or `RangeError` if the target or an option is invalid.
  *

@@ -77,7 +77,7 @@ export type GuardedScript<Reply = unknown> = (
  * @param client - A connected ioredis or node-redis client or cluster. It is not modified.
  * @param options - See {@link RedisGuardOptions}.
  * @returns The guard.
- * @throws `BackendError` with code `INVALID_CONFIG` if `client` is not a Redis client.
+ * @throws `INVALID_CONFIG` if `client` is not a Redis client.
  * @throws `TypeError` or `RangeError` if an option is invalid.
  *
  * @example

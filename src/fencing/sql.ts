@@ -284,7 +284,7 @@ export class SqlGuard {
    * @param query - Runs a statement in that transaction, and returns a promise of its rows.
    * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
-   * @throws `BackendError` with code `INVALID_CONFIG` if the MySQL table does not use InnoDB. The
+   * @throws `INVALID_CONFIG` if the MySQL table does not use InnoDB. The
    *   guard looks that up until its first success, so use one guard for each database.
    * @throws Any error of `query`.
    *

@@ -3,7 +3,7 @@
  * enclosing lease on the same lock was lost. If that lease is still held, the wait is reported as a
  * possible self-deadlock.
  */
-import { LockHeldError, WaitTimeoutError } from '../errors.ts'
+import { LockBusyError } from '../errors.ts'
 import { describeSelfDeadlock } from '../observability/deadlock-detector.ts'
 import type { LockFrame } from '../core/lock-context.ts'
 import { getEnclosingLocks } from '../core/lock-context.ts'
@@ -12,7 +12,6 @@ import type { LeaseHandle, InternalLease } from '../core/lease/lease.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
 import type { Client } from '../core/client.ts'
 import type { Caller } from '../core/wait/acquisition.ts'
-import { chooseError } from '../core/wait/choose-error.ts'
 import type { OwnerInfo } from '../core/request/owner-info.ts'
 import { traceChannel } from '../core/request/lock-trace.ts'
 import { traceAcquisition } from './trace-acquisition.ts'
@@ -142,7 +141,8 @@ function explainSelfDeadlock(
   request: ResolvedOptions,
   enclosingLeases: readonly InternalLease[],
 ): unknown {
-  if (!(error instanceof WaitTimeoutError || error instanceof LockHeldError)) return error
+  if (!(error instanceof LockBusyError)) return error
+  const { holder, waitedMs, ahead } = error
   const ownLeases = enclosingLeases
     .flatMap(({ parts }) => parts)
     .filter(({ heldLock }) => heldLock.isActive && heldLock.ref.name === request.queueName)
@@ -151,12 +151,9 @@ function explainSelfDeadlock(
   // beside the caller's own can come from other holders.
   const needsOwnPermits =
     request.mode !== 'semaphore' || ownWeight + request.weight > request.capacity
-  const isQueued = error instanceof LockHeldError || error.ahead !== undefined
+  const isQueued = waitedMs === 0 || ahead !== undefined
   if (ownLeases.length === 0 || !needsOwnPermits || (request.mode === 'shared' && !isQueued))
     return error
   const selfDeadlock = describeSelfDeadlock(request, ownLeases)
-  const { holder } = error
-  if (error instanceof LockHeldError) return new LockHeldError(request.name, holder, selfDeadlock)
-  const { waitedMs, ahead } = error
-  return chooseError(request, { waitedMs, blockers: { ahead, holder, selfDeadlock } })
+  return new LockBusyError(request.name, { holder, waitedMs, ahead, selfDeadlock })
 }

@@ -3,7 +3,7 @@ import { AsyncLocalStorage } from 'node:async_hooks'
 import type { Client } from '../core/client.ts'
 import type { Lease, LeaseHandle } from '../core/lease/lease.ts'
 import type { LeaseOptions } from '../core/request/options.ts'
-import type { ClosedError, LeaseLostError, TermEndedError } from '../errors.ts'
+import type { HoldfastError, LeaseLostError } from '../errors.ts'
 import { onAbort } from '../util/abort.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import type { Leader } from './leader.ts'
@@ -27,11 +27,12 @@ export interface CampaignOptions extends LeaseOptions {
    * Called once for each term, when `term.signal` has aborted and `onStartedLeading` has settled.
    * Unless the lease was lost or released, no other candidate leads until this callback settles.
    *
-   * @param reason - The abort reason of `term.signal`: `LEASE_LOST`, `RESIGNED`, `STOP_REQUESTED`
-   *   or `CLOSED`.
+   * @param reason - The abort reason of `term.signal`: `LEASE_LOST`, `STOPPED` or `CLOSED`.
    */
   readonly onStoppedLeading?:
-    | ((reason: ClosedError | LeaseLostError | TermEndedError) => unknown)
+    | ((
+        reason: LeaseLostError | (HoldfastError & { readonly code: 'STOPPED' | 'CLOSED' }),
+      ) => unknown)
     | undefined
   /**
    * Called with the current leader and then with each new one, which may be this process. It is not

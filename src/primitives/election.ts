@@ -1,5 +1,5 @@
 /** Leader election: candidates wait in a FIFO queue, and the first one is the leader. */
-import { ClosedError, ForceReleasedError, TermEndedError } from '../errors.ts'
+import { ClosedError, ForceReleasedError, HoldfastError } from '../errors.ts'
 import { onAbort } from '../util/abort.ts'
 import { getBackoffMs, withJitter } from '../util/backoff.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
@@ -66,9 +66,9 @@ export interface Election extends Lockable {
    * exclusion.
    *
    * @returns The leader, or `undefined` if there is none.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    */
   leader(): Promise<Leader | undefined>
   /**
@@ -125,7 +125,7 @@ export function createElection(scope: LockClientDependencies, name: string): Ele
 async function acquireTerm(client: Client, request: ResolvedOptions): Promise<LeaseHandle> {
   const term = await acquireWithEnclosingLocks(client, request)
   term.addInternalListener('releasing', () =>
-    term.interrupt(new TermEndedError('RESIGNED', term.name)),
+    term.interrupt(createStoppedError(term.name, 'has resigned')),
   )
   const announce = (): void => client.dispatcher.announce(request.queueName)
   term.addInternalListener('release-completed', announce)
@@ -217,7 +217,9 @@ function superviseTerm(
   }
   cleanups.push(onAbort(term.signal, startGracePeriod))
   const requestStop = (): void =>
-    term.interrupt(new TermEndedError('STOP_REQUESTED', term.name, { cause: stopSignal?.reason }))
+    term.interrupt(
+      createStoppedError(term.name, 'was asked to stop', { cause: stopSignal?.reason }),
+    )
   if (stopSignal) cleanups.push(onAbort(stopSignal, requestStop))
   return () => {
     for (const cleanUp of cleanups) cleanUp()
@@ -277,4 +279,14 @@ async function backOff(
   await sleep
   unregister()
   removeAbortListener?.()
+}
+
+/** Creates the abort reason of `term.signal` for a term that ends while its lease is valid. */
+function createStoppedError(
+  name: string,
+  event: 'has resigned' | 'was asked to stop',
+  options?: { cause?: unknown },
+): HoldfastError {
+  const message = `the leader of "${name}" ${event}. Stop the work of this term.`
+  return new HoldfastError('STOPPED', name, message, options)
 }

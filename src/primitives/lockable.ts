@@ -1,6 +1,6 @@
 /** Implements `run`, `acquire` and `tryAcquire` for all primitives. */
 import { runInLockContext } from '../core/lock-context.ts'
-import { ArgumentTypeError, LeaseLostError, LockHeldError } from '../errors.ts'
+import { ArgumentTypeError, LeaseLostError, isRefusedTry } from '../errors.ts'
 import type { BaseLease, InternalLease, Lease } from '../core/lease/lease.ts'
 import type { AcquireOptions, OptionDefaults } from '../core/request/options.ts'
 import { checkFunction, checkOptionsObject } from '../util/validate.ts'
@@ -56,12 +56,11 @@ export interface Lockable<O extends AcquireOptions = AcquireOptions, L extends B
    *
    * @param options - Timeout, TTL and cancellation. See {@link AcquireOptions}.
    * @returns The lease. Release it with `await using` or `lease.release()`.
-   * @throws `LockHeldError` if the lock is busy and `wait` is 0.
-   * @throws `WaitTimeoutError` if the lock is still busy after `wait`.
-   * @throws `ForceReleasedError` if an operator removed this waiter.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `LockBusyError` if the lock is still busy after `wait`.
+   * @throws `FORCE_RELEASED` if an operator removed this waiter.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    * @throws `signal.reason` if `options.signal` aborted.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
    */
@@ -71,9 +70,9 @@ export interface Lockable<O extends AcquireOptions = AcquireOptions, L extends B
    *
    * @param options - The options of `acquire`, except `wait`.
    * @returns The lease, or `undefined` if it could not be granted immediately.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
    */
   tryAcquire(options?: TryOptions<O>): Promise<L | undefined>
 }
@@ -106,7 +105,7 @@ export async function tryAcquireWith<O extends AcquireOptions, L>(
   try {
     return await acquireLease({ ...options, wait: 0 } as O)
   } catch (error) {
-    if (error instanceof LockHeldError) return undefined
+    if (isRefusedTry(error)) return undefined
     throw error
   }
 }

@@ -12,14 +12,14 @@
  * 4. One name is acquired alone before each batch. Callers with the same first name thus queue in
  *    FIFO order, and do not split the other names between them.
  *
- * An inspection is only a hint: every grant and every `LOCK_HELD` is the result of an `acquire`.
+ * An inspection is only a hint: every grant and every `LOCK_BUSY` is the result of an `acquire`.
  */
 import { emitAcquireFailed } from '../core/wait/acquire.ts'
 import { chooseError } from '../core/wait/choose-error.ts'
 import type { Client } from '../core/client.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
-import { ForceReleasedError, LockHeldError, UnavailableError } from '../errors.ts'
+import { ForceReleasedError, UnavailableError, isRefusedTry } from '../errors.ts'
 import type { TimeoutInstant } from '../runtime/instant.ts'
 import { addMs, earliest, msBetween } from '../runtime/instant.ts'
 import type { TimerHandle } from '../runtime/timer-queue.ts'
@@ -102,7 +102,7 @@ export class MultiAcquisition {
       const released = Promise.all([...leases.map((lease) => lease.release()), ...this.#rollbacks])
       // A failed `tryAcquire` returns only after releasing everything. Other errors are thrown
       // immediately, because the server may be unresponsive.
-      if (error instanceof LockHeldError) await released
+      if (isRefusedTry(error)) await released
       const lost = leases.find(({ loss }) => loss && loss === error)
       // If an earlier lock was lost while waiting for a later one, do not throw `LeaseLostError`,
       // because the caller never received a lease. Fail as a waiter would, or start over.
@@ -152,8 +152,8 @@ export class MultiAcquisition {
   async #acquireOne(index: number): Promise<void> {
     const request = this.#pending[index]!
     const waitMs = request.waitMs === 0 ? 0 : msBetween(this.#now, this.#deadline)
-    // If `wait` has run out, throw `WAIT_TIMEOUT` here. Requesting the next lock with no time left
-    // would be a non-blocking attempt, which fails with `LOCK_HELD` instead.
+    // If `wait` has run out, time out here. Requesting the next lock with no time left would be a
+    // non-blocking attempt, whose error tells the caller to set `wait`.
     if (request.waitMs > 0 && waitMs <= 0)
       this.#fail(request, chooseError(request, { waitedMs: this.#waitedMs }))
     this.#keep(await acquireWithEnclosingLocks(this.#client, { ...request, waitMs }, this.#leases))
@@ -212,7 +212,7 @@ export class MultiAcquisition {
    * Runs `send` for all requests at once, until all have settled, `wait` ends or the call is
    * cancelled. Leaves failures to the next `#acquireOne`, which retries or reports them.
    *
-   * @throws `UnavailableError` if the server has been unresponsive for a request timeout, and the
+   * @throws `UNAVAILABLE` if the server has been unresponsive for a request timeout, and the
    *   caller has not set `wait`. Another request would double the time until the call fails.
    */
   async #runOptimistically(

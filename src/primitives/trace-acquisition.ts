@@ -1,5 +1,5 @@
 /** Reports one call, on one or several names, to a tracer. Only runs if a tracer has subscribed. */
-import { getFailureCode } from '../core/wait/acquire.ts'
+import { classifyFailure } from '../core/wait/acquire.ts'
 import type { InternalLease } from '../core/lease/lease.ts'
 import type { LockTrace, TracedCall } from '../core/request/lock-trace.ts'
 import { traceChannel } from '../core/request/lock-trace.ts'
@@ -29,7 +29,7 @@ export async function traceAcquisition<L extends InternalLease>(
   try {
     lease = await acquire(trace)
   } catch (error) {
-    notify(log, () => trace.onFailed(getFailureCode(error)))
+    notify(log, () => trace.onFailed(classifyFailure(error)))
     throw error
   }
   const fencingTokens = lease.parts.map(({ fencingToken }) => fencingToken)

@@ -51,7 +51,7 @@ export class History {
   /** Why the last write to the file failed, if it did. */
   writeError: string | undefined
 
-  /** @throws `ArgumentTypeError` if `file` is not writable or is not a history file. */
+  /** @throws `TypeError` if `file` is not writable or is not a history file. */
   constructor(now: number, file?: string) {
     this.#file = file
     if (file === undefined) return

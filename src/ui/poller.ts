@@ -117,7 +117,7 @@ export class LockPoller {
   /**
    * @param history - Whether to poll continuously, even with no page open. A string is the path of
    *   the history file.
-   * @throws `ArgumentTypeError` if the history file is not writable.
+   * @throws `TypeError` if the history file is not writable.
    */
   constructor(
     locks: Locks,

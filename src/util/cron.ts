@@ -27,7 +27,7 @@ export type Calendar = (at: number) => Period
 /**
  * Validates a schedule, and returns its calendar.
  *
- * @throws `ArgumentTypeError` or `ArgumentRangeError` if the expression or the zone is invalid.
+ * @throws `TypeError` or `RangeError` if the expression or the zone is invalid.
  */
 export function createCalendar({ cron, timeZone }: Schedule): Calendar {
   checkTimeZone(timeZone)

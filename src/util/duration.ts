@@ -16,8 +16,8 @@ export type Duration = number | `${number}${keyof typeof UNIT_MS}`
  *
  * @param optionName - The name to use in error messages, such as `ttl`.
  * @returns A non-negative number. It is `Infinity` only if that number was passed.
- * @throws `ArgumentTypeError` if the value is not a duration.
- * @throws `ArgumentRangeError` if it is negative or `NaN`.
+ * @throws `TypeError` if the value is not a duration.
+ * @throws `RangeError` if it is negative or `NaN`.
  */
 export function parseDuration(value: number | string, optionName: string): number {
   if (typeof value === 'string') return parseDurationString(value, optionName)

@@ -11,11 +11,9 @@ export function getErrorCode(thrown: unknown): string | undefined {
   return typeof code === 'string' ? code : undefined
 }
 
-const BUSY_CODES: ReadonlySet<string | undefined> = new Set(['LOCK_HELD', 'WAIT_TIMEOUT'])
-
 /** Whether an error means that another client holds the lock. */
 export function isLockBusyError(thrown: unknown): boolean {
-  return BUSY_CODES.has(getErrorCode(thrown))
+  return getErrorCode(thrown) === 'LOCK_BUSY'
 }
 
 /**

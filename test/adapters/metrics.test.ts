@@ -13,6 +13,7 @@ import { instrument as prometheus } from '../../src/adapters/prometheus.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
+import { TIMED_OUT } from '../helpers/busy-errors.ts'
 
 /**
  * Ten locks that are held for a second each, one refusal, one timeout, one loss, two terms, and one
@@ -34,9 +35,7 @@ async function runKnownWorkload(): Promise<void> {
   expect(await peer.tryAcquire('job/nightly')).toBeUndefined()
   await expect(
     time.runUntilSettled(peer.acquire('job/nightly', { wait: '5s' })),
-  ).rejects.toMatchObject({
-    code: 'WAIT_TIMEOUT',
-  })
+  ).rejects.toMatchObject(TIMED_OUT)
   await peer.admin.forceRelease('job/nightly', job.fencingToken)
   await time.advance(20_000)
   expect(job.state).toBe('lost')

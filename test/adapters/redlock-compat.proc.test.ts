@@ -604,7 +604,7 @@ const DIFFERENT: Readonly<Record<string, Difference>> = {
     compat: [
       expect.stringMatching(/callback for acquire.* redlock 4.* use the returned promise/),
       expect.stringMatching(/clientError.* redlock 4.* use the error event/),
-      'ArgumentTypeError',
+      'TypeError',
     ],
   },
   'Lock value': {
@@ -745,7 +745,7 @@ const DIFFERENT: Readonly<Record<string, Difference>> = {
       return [cause?.name, await getOutcome(redlock.acquire(['a'], 0.5)), eventCount]
     },
     redlock: [undefined, 'Error', 2],
-    compat: ['ResourceLockedError', 'ArgumentTypeError', 1],
+    compat: ['ResourceLockedError', 'TypeError', 1],
   },
 }
 

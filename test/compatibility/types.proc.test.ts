@@ -121,9 +121,9 @@ export const paid: Promise<number> = pay(connect('memory:'), simulatedTime())\n`
   const names = Object.entries(otherCopy).filter(
     ([name, errorClass]) => name.endsWith('Error') && error instanceof (errorClass as never),
   )
-  expect(names.map(([name]) => name)).toEqual(['HoldfastError', 'LockHeldError'])
-  class Subclass extends otherCopy.LockHeldError {}
+  expect(names.map(([name]) => name)).toEqual(['HoldfastError', 'LockBusyError'])
+  class Subclass extends otherCopy.LockBusyError {}
   expect(error).not.toBeInstanceOf(Subclass)
-  expect(new Subclass('a', undefined)).toBeInstanceOf(Subclass)
+  expect(new Subclass('a')).toBeInstanceOf(Subclass)
   await locks.close()
 })

@@ -155,7 +155,7 @@ test.each(['permits', 'constructor', '', null, 5])(
         /^unknown kind .*; expected one of: lock, semaphore, election$/,
       )
       await expect(result).rejects.toMatchObject({
-        name: 'ArgumentTypeError',
+        name: 'TypeError',
         code: 'INVALID_ARGUMENT',
       })
     }

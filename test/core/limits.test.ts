@@ -2,6 +2,7 @@ import { expect, test } from 'vitest'
 import { bindCommands } from '../helpers/commands.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
 import { createWorld } from './helpers.ts'
+import { REFUSED, TIMED_OUT } from '../helpers/busy-errors.ts'
 
 test('the error about a holder contains no terminal control characters', async () => {
   const { locks, sharedBackend } = createWorld()
@@ -25,7 +26,7 @@ test('the error about a holder contains no terminal control characters', async (
     metadata,
   })
   const refused = locks.acquire('a', { wait: 0 })
-  await expect(refused).rejects.toMatchObject({ code: 'LOCK_HELD', holder: 'ab (]0;ownedjob)' })
+  await expect(refused).rejects.toMatchObject({ ...REFUSED, holder: 'ab (]0;ownedjob)' })
   await expect(refused).rejects.toThrow('"a" is held by ab (]0;ownedjob).')
   await bindCommands(sharedBackend).acquire({
     ...request,
@@ -51,9 +52,7 @@ test('the defaults of the client apply to options that a call omits', async () =
   const lease = await locks.acquire('a')
   expect(lease.remainingMs).toBeCloseTo(3000, 0)
   await peer.locks.acquire('b')
-  await expect(time.runUntilSettled(locks.acquire('b'))).rejects.toMatchObject({
-    code: 'WAIT_TIMEOUT',
-  })
+  await expect(time.runUntilSettled(locks.acquire('b'))).rejects.toMatchObject(TIMED_OUT)
   expect(time.now).toBeCloseTo(2000, 0)
 })
 

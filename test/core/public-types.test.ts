@@ -1,6 +1,7 @@
 import { expect, expectTypeOf, onTestFinished, test, vi } from 'vitest'
 import type { LossReason, OwnerInfo } from '../../src/index.ts'
-import { BackendError, HoldfastError, connect, isHoldfastError } from '../../src/index.ts'
+import { BackendError } from '../../src/backend.ts'
+import { HoldfastError, connect, isHoldfastError } from '../../src/index.ts'
 import { collectWarnings, createWorld } from './helpers.ts'
 
 function setDefaultUrl(url: string): void {

@@ -17,7 +17,7 @@ test('close releases a name only when its function has ended, and renews it unti
       // The function may still save its work.
       lease.assertHeld()
       await lease.renew()
-      return (lease.signal.reason as Error).name
+      return (lease.signal.reason as { code: string }).code
     }),
   )
   await time.flush()
@@ -26,7 +26,7 @@ test('close releases a name only when its function has ended, and renews it unti
   expect([closing.settled, await isFree('job')]).toEqual([false, false])
   resolve()
   await time.flush()
-  expect(job.value).toBe('ClosedError')
+  expect(job.value).toBe('CLOSED')
   expect([closing.settled, await isFree('job')]).toEqual([true, true])
 })
 

@@ -35,10 +35,10 @@ test.for(BACKEND_SERVERS)(
   'holdfast/%s locks with one driver installed, and from a bundle',
   async ([kind, start]) => {
     const { url } = closeAfterTest(await start())
-    const program = `import { LockHeldError, connect } from 'holdfast/${kind}'
+    const program = `import { LockBusyError, connect } from 'holdfast/${kind}'
     const [first, second] = [connect(process.argv[2]), connect(process.argv[2])]
     const error = await first.run('a', () => second.acquire('a', { wait: 0 }).catch((error) => error))
-    console.log(first.admin.backendKind, error instanceof LockHeldError)
+    console.log(first.admin.backendKind, error instanceof LockBusyError)
     await Promise.all([first.close(), second.close()])`
     for (const packageName of PACKAGES[kind] ?? [undefined]) {
       const project = createProject(packageName)

@@ -16,7 +16,7 @@ test('each excerpt is part of the example', () => {
 
 test('the HTTP status table has exactly the codes of HoldfastErrorCode', () => {
   const unions = readPage('src/errors.ts').matchAll(
-    /^export type (?:Holdfast|Backend)ErrorCode =(?:\n +\|.*)+/gm,
+    /^export type HoldfastErrorCode =(?:\n +\|.*)+/gm,
   )
   const codes = [...unions].flatMap(([union]) => union.match(/(?<=')[A-Z_]+(?=')/g) ?? [])
   expect(codes).toEqual(expect.arrayContaining(['LEASE_LOST', 'STORE_FULL']))
@@ -24,7 +24,7 @@ test('the HTTP status table has exactly the codes of HoldfastErrorCode', () => {
 })
 
 test('no other page has a status table of its own', () => {
-  const withTable = pages.filter((page) => /LOCK_HELD: \d{3}/.test(readPage(page)))
+  const withTable = pages.filter((page) => /LOCK_BUSY: \d{3}/.test(readPage(page)))
   expect(withTable).toEqual(['docs/production.md'])
 })
 

@@ -3,6 +3,7 @@ import { expect, test } from 'vitest'
 import type { Locks, Semaphore } from '../../src/index.ts'
 import type { Process } from '../core/helpers.ts'
 import { collectWarnings, createWorld } from '../core/helpers.ts'
+import { TIMED_OUT } from '../helpers/busy-errors.ts'
 
 /** Holds `outer`, and acquires `inner` a moment later. */
 function acquireNested(
@@ -117,7 +118,7 @@ test.for(nestedCalls)(
     const warnings = collectWarnings()
     const { time, locks } = createWorld()
     await expect(time.runUntilSettled(call(locks, 100))).rejects.toMatchObject({
-      code: 'WAIT_TIMEOUT',
+      ...TIMED_OUT,
       isSelfDeadlock: true,
       message: expect.stringMatching(advice),
     })

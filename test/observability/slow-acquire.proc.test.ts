@@ -10,6 +10,7 @@ import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 import { STRIP_TYPES } from '../helpers/strip-types.ts'
+import { TIMED_OUT } from '../helpers/busy-errors.ts'
 
 const CHILD_PROGRAM = `import { connectWithTimeouts } from '${new URL('../../src/connect.ts', import.meta.url).href}'
 const locks = connectWithTimeouts({ slowAcquireAfterMs: 200, slowAcquireIntervalMs: 500 }, process.env.URL)
@@ -31,7 +32,7 @@ test.for(BACKEND_SERVERS)('%s: a waiter is told who holds the lock', async ([, s
   const lease = await holder!.acquire('build')
   const holderText = expect.stringContaining(`pid ${process.pid} (the build)`) as string
   await expect(waiter!.acquire('build', { wait: '3s' })).rejects.toMatchObject({
-    code: 'WAIT_TIMEOUT',
+    ...TIMED_OUT,
     message: holderText,
   })
   expect(await report).toEqual(holderText)

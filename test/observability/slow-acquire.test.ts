@@ -3,6 +3,7 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test } from 'vitest'
 import type { HoldfastEvents } from '../../src/index.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
+import { TIMED_OUT } from '../helpers/busy-errors.ts'
 
 type SlowAcquireEvent = HoldfastEvents['holdfast:slow-acquire']
 
@@ -32,7 +33,7 @@ test('a hundred waiters get one warning, which names the holder, and the error a
   ])
   const holder = expect.stringContaining(`pid ${pid}`) as string
   for (const { error } of waiting)
-    expect(error).toMatchObject({ code: 'WAIT_TIMEOUT', holder, message: holder })
+    expect(error).toMatchObject({ ...TIMED_OUT, holder, message: holder })
 })
 
 test('a subscriber gets an event every minute instead, with the position in the queue', async () => {

@@ -1,7 +1,8 @@
 /** `election.campaign()`: callbacks, `isLeader`, and how a campaign ends. */
 import { expect, test } from 'vitest'
 import type { CampaignOptions, Lease } from '../../src/index.ts'
-import { BackendError, StaleFencingTokenError } from '../../src/index.ts'
+import { BackendError } from '../../src/backend.ts'
+import { StaleFencingTokenError } from '../../src/index.ts'
 import type { Process } from '../core/helpers.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
 
@@ -13,17 +14,17 @@ function campaign(process: Process, label: string, log: string[], options: Campa
   return process.locks.election('a').campaign({
     label,
     onStartedLeading: () => log.push(`${label} started`),
-    async onStoppedLeading({ code }) {
+    async onStoppedLeading({ code, message }) {
       await sleep(process, 1000)
-      log.push(`${label} stopped: ${code}`)
+      log.push(`${label} stopped: ${code}${message.includes('has resigned') ? ', resigned' : ''}`)
     },
     ...options,
   })
 }
 
 test.for([
-  ['stop', 'STOP_REQUESTED'],
-  ['signal', 'STOP_REQUESTED'],
+  ['stop', 'STOPPED'],
+  ['signal', 'STOPPED'],
   ['close', 'CLOSED'],
 ] as const)('%s hands over only after onStoppedLeading has settled', async ([trigger, code]) => {
   const world = createWorld()
@@ -82,7 +83,7 @@ test('onStoppedLeading waits for onStartedLeading, whose AbortError is not a fai
   await world.time.advance(1)
   await world.time.runUntilSettled(candidate.stop())
   await candidate.done
-  expect([log, warnings]).toEqual([['aborted', 'one stopped: STOP_REQUESTED'], []])
+  expect([log, warnings]).toEqual([['aborted', 'one stopped: STOPPED'], []])
 })
 
 test('a cleanup in onStoppedLeading that is aborted by its own timeout is a failure', async () => {
@@ -106,7 +107,11 @@ test('a released term is followed by the next one', async () => {
   void terms[0]!.release()
   expect(candidate.isLeader).toBe(false)
   await world.time.advance(2000)
-  expect([log, terms.length, candidate.isLeader]).toEqual([['one stopped: RESIGNED'], 2, true])
+  expect([log, terms.length, candidate.isLeader]).toEqual([
+    ['one stopped: STOPPED, resigned'],
+    2,
+    true,
+  ])
 })
 
 test.for(['onStartedLeading', 'onStoppedLeading', 'onNewLeader'] as const)(
@@ -124,7 +129,7 @@ test.for(['onStartedLeading', 'onStoppedLeading', 'onNewLeader'] as const)(
     await world.time.advance(60_000)
     expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_CAMPAIGN_FAILED: .*"a".*broken/)])
     expect(await world.peer.locks.admin.inspect('a', { kind: 'election' })).toBeUndefined()
-    expect(log.includes('one stopped: STOP_REQUESTED')).toBe(callback !== 'onStoppedLeading')
+    expect(log.includes('one stopped: STOPPED')).toBe(callback !== 'onStoppedLeading')
     await expect(candidate.done).rejects.toBe(error)
     await candidate.stop()
   },

@@ -5,6 +5,7 @@ import { eventually } from '../../harness/clocks/host-clock.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 import { startWorkers } from '../helpers/workers.ts'
+import { TIMED_OUT } from '../helpers/busy-errors.ts'
 
 test.for(BACKEND_SERVERS)(
   '%s: a detached lease outlives its killed owner, and one of the racing releases frees it',
@@ -25,9 +26,7 @@ test.for(BACKEND_SERVERS)(
     const token = await granted
     await owner!.kill()
 
-    await expect(locks.acquire('seat', { wait: '500ms' })).rejects.toMatchObject({
-      code: 'WAIT_TIMEOUT',
-    })
+    await expect(locks.acquire('seat', { wait: '500ms' })).rejects.toMatchObject(TIMED_OUT)
     const { fencingToken } = await locks.renew('seat', token, '20m')
     const holder = (await locks.admin.inspect('seat'))?.holders[0]
     expect(holder).toMatchObject({ fencingToken, owner: { detached: true } })

@@ -7,12 +7,14 @@ import { instrument } from '../../src/adapters/prometheus.ts'
 import type { Command } from '../../src/contract.ts'
 import { channels } from '../../src/core/lease/events.ts'
 import type { DetachedLease, HoldfastEvents, Lease } from '../../src/index.ts'
-import { BackendError, connect } from '../../src/index.ts'
+import { BackendError } from '../../src/backend.ts'
+import { connect } from '../../src/index.ts'
 import { getDependencies } from '../../src/locks.ts'
 import { executeSingle, interceptCommands } from '../helpers/commands.ts'
 import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
 import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
 import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
+import { TIMED_OUT } from '../helpers/busy-errors.ts'
 
 const DETACHED_FOR_A_MINUTE = { detached: true, ttl: '1m' } as const
 
@@ -212,7 +214,7 @@ test('a wait that ends while a resent acquire is replaced is a timeout, not an o
     ...DETACHED_FOR_A_MINUTE,
     wait: 150,
   })
-  await expect(time.runUntilSettled(acquisition)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+  await expect(time.runUntilSettled(acquisition)).rejects.toMatchObject(TIMED_OUT)
 })
 
 test('nothing that the server receives can be used as a token', async () => {

@@ -1,9 +1,10 @@
 import { expect, test } from 'vitest'
 import type { Lease } from '../../src/index.ts'
-import { ClosedError, LeaseLostError, TermEndedError } from '../../src/index.ts'
+import { HoldfastError, LeaseLostError } from '../../src/index.ts'
 import { interceptCommands } from '../helpers/commands.ts'
 import type { World } from '../core/helpers.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
+import { TIMED_OUT } from '../helpers/busy-errors.ts'
 
 test('the first candidate leads, and the next one when it resigns', async () => {
   const { time, locks, peer } = createWorld()
@@ -90,9 +91,7 @@ test('other errors end the loop', async () => {
   const { time, locks, peer } = createWorld()
   await peer.locks.election('a').acquire()
   await expect(time.runUntilSettled(locks.elect('a', { wait: '1s' }).next())).rejects.toMatchObject(
-    {
-      code: 'WAIT_TIMEOUT',
-    },
+    TIMED_OUT,
   )
   expect(await locks.election('a').tryAcquire()).toBeUndefined()
 })
@@ -177,8 +176,12 @@ test.for<[string, (locks: World['locks'], callback: (term: Lease) => void) => Pr
     }),
   )
   expect(order).toEqual(['abort while held', 'release'])
-  expect(reason).toBeInstanceOf(TermEndedError)
-  expect(reason).toMatchObject({ code: 'RESIGNED', lockName: 'a' })
+  expect(reason).toBeInstanceOf(HoldfastError)
+  expect(reason).toMatchObject({
+    code: 'STOPPED',
+    message: expect.stringContaining('has resigned'),
+    lockName: 'a',
+  })
 })
 
 test('a release aborts the signal of a term, but not that of a lock', async () => {
@@ -225,8 +228,12 @@ test('the signal of elect stops the leader, which holds the lease until its body
   const world = createWorld()
   const { stop, terms, loop, next, signal, finish } = await leadUntilFinished(world)
   stop.abort('SIGTERM')
-  expect(signal.reason).toBeInstanceOf(TermEndedError)
-  expect(signal.reason).toMatchObject({ code: 'STOP_REQUESTED', cause: 'SIGTERM' })
+  expect(signal.reason).toBeInstanceOf(HoldfastError)
+  expect(signal.reason).toMatchObject({
+    code: 'STOPPED',
+    message: expect.stringContaining('was asked to stop'),
+    cause: 'SIGTERM',
+  })
   await world.time.advance(4000)
   expect([terms[0]!.state, next.settled]).toEqual(['held', false])
   finish()
@@ -261,7 +268,7 @@ test('close and a loss have abort reasons of their own', async () => {
   const closingWorld = createWorld()
   const closed = await leadUntilFinished(closingWorld)
   void closingWorld.locks.close()
-  expect(closed.signal.reason).toBeInstanceOf(ClosedError)
+  expect(closed.signal.reason).toMatchObject({ code: 'CLOSED' })
 
   const losingWorld = createWorld()
   const lost = await leadUntilFinished(losingWorld)

@@ -3,6 +3,7 @@ import { BackendError } from '../../src/errors.ts'
 import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
 import type { World } from '../core/helpers.ts'
 import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
+import { REFUSED, TIMED_OUT } from '../helpers/busy-errors.ts'
 
 const ROUND_TRIP_MS = 30
 const LATENCY = { requestMs: ROUND_TRIP_MS / 2, replyMs: ROUND_TRIP_MS / 2 }
@@ -165,8 +166,8 @@ test('a lost race rolls back the later names, without events', async () => {
 test('a try that loses a race fails once, and leaves nothing', async () => {
   const failed = collectEvents('holdfast:acquire-failed')
   const { place: world, outcome } = await loseRace(0)
-  expect(outcome.error).toMatchObject({ code: 'LOCK_HELD', lockName: 'c' })
-  expect(failed).toMatchObject([{ lockName: 'c', code: 'LOCK_HELD' }])
+  expect(outcome.error).toMatchObject({ ...REFUSED, lockName: 'c' })
+  expect(failed).toMatchObject([{ lockName: 'c', code: 'LOCK_BUSY', outcome: 'busy' }])
   expect(await getHeldNames(world, ['a', 'b', 'c', 'd'])).toEqual(['c'])
 })
 
@@ -175,11 +176,11 @@ test.each([
   ['batch', 70],
 ])('abort, close and wait end a call during its %s, and leave nothing', async (_, atMs) => {
   const names = createNames(5)
-  for (const code of ['ABORTED', 'CLOSED', 'WAIT_TIMEOUT']) {
+  for (const code of ['ABORTED', 'CLOSED', 'LOCK_BUSY']) {
     const failed = collectEvents('holdfast:acquire-failed')
     const world = createWorld({ plan: withLatency })
     const controller = new AbortController()
-    const wait = code === 'WAIT_TIMEOUT' ? atMs : Infinity
+    const wait = code === 'LOCK_BUSY' ? atMs : Infinity
     const outcome = trackOutcome(world.locks.acquire(names, { wait, signal: controller.signal }))
     await world.time.advance(atMs)
     if (code === 'ABORTED') controller.abort({ code })
@@ -196,7 +197,7 @@ test('a wait that ends while a later name is in flight is a timeout, not an outa
   const { time, locks } = createWorld({ plan: withLatency })
   const outcome = trackOutcome(locks.acquire(['a', 'b'], { wait: 1.5 * ROUND_TRIP_MS }))
   await time.advance(2 * ROUND_TRIP_MS)
-  expect(outcome.error).toMatchObject({ code: 'WAIT_TIMEOUT', lockName: 'b' })
+  expect(outcome.error).toMatchObject({ ...TIMED_OUT, lockName: 'b' })
 })
 
 test.each(['inspect', 'acquire'])(

@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest'
 import { trackOutcome, createWorld } from '../core/helpers.ts'
+import { TIMED_OUT } from '../helpers/busy-errors.ts'
 
 test('several names are held together, in the order of their names', async () => {
   const { locks, isFree } = createWorld()
@@ -42,7 +43,7 @@ test('one deadline applies to all names, and a timeout releases those that were 
   await time.advance(3900)
   expect([waiting.settled, await isFree('a')]).toEqual([false, false])
   await time.advance(200)
-  expect(waiting.error).toMatchObject({ code: 'WAIT_TIMEOUT', lockName: 'b' })
+  expect(waiting.error).toMatchObject({ ...TIMED_OUT, lockName: 'b' })
   expect(await isFree('a')).toBe(true)
 })
 

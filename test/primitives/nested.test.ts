@@ -4,6 +4,7 @@ import { expect, test, vi } from 'vitest'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
 import { collectWarnings, createWorld } from '../core/helpers.ts'
+import { REFUSED, TIMED_OUT } from '../helpers/busy-errors.ts'
 
 test('code that waits for itself gets a warning that shows the call', async () => {
   const emitWarning = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
@@ -11,7 +12,7 @@ test('code that waits for itself gets a warning that shows the call', async () =
   const nested = locks.run('a', () =>
     locks.run('b', async () => locks.acquire('a', { wait: '1m' })),
   )
-  await expect(time.runUntilSettled(nested)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+  await expect(time.runUntilSettled(nested)).rejects.toMatchObject(TIMED_OUT)
   expect(emitWarning.mock.calls).toMatchObject([
     [
       expect.stringMatching(
@@ -30,7 +31,7 @@ test('code that holds a name learns at once that it is not free, if it does not 
   const { locks } = createWorld()
   await locks.run('a', async () => {
     expect(await locks.tryAcquire('a')).toBeUndefined()
-    await expect(locks.acquire('a', { wait: 0 })).rejects.toMatchObject({ code: 'LOCK_HELD' })
+    await expect(locks.acquire('a', { wait: 0 })).rejects.toMatchObject(REFUSED)
     expect(await locks.tryAcquire(['0', 'a'])).toBeUndefined()
   })
 })
@@ -72,7 +73,7 @@ test('acquiring a held name through another client causes a warning, if both use
     expect(warnings).toEqual([expect.stringContaining('HOLDFAST_SLOW_ACQUIRE')])
     await peer.locks.run('a', { wait: '1m' }, () => {})
   })
-  await expect(time.runUntilSettled(nested)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+  await expect(time.runUntilSettled(nested)).rejects.toMatchObject(TIMED_OUT)
   expect(warnings.slice(1)).toEqual([expect.stringContaining('HOLDFAST_SELF_DEADLOCK')])
 })
 
@@ -82,7 +83,7 @@ test('acquiring a held name through another copy of the package causes a warning
   vi.resetModules()
   const copy = (await import('../../src/index.ts')).connect(sharedBackend, { runtime })
   const nested = locks.run('a', () => copy.run('a', { wait: '1m' }, () => {}))
-  await expect(time.runUntilSettled(nested)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+  await expect(time.runUntilSettled(nested)).rejects.toMatchObject(TIMED_OUT)
   expect(warnings).toEqual([expect.stringContaining('HOLDFAST_SELF_DEADLOCK')])
 })
 
@@ -125,7 +126,7 @@ test('a reader that wants to write waits for itself', async () => {
   const lock = locks.readWriteLock('a')
   await lock.readLock().run(async () => {
     const writing = lock.writeLock().acquire({ wait: '1s' })
-    await expect(time.runUntilSettled(writing)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+    await expect(time.runUntilSettled(writing)).rejects.toMatchObject(TIMED_OUT)
   })
 })
 

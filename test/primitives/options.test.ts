@@ -150,10 +150,10 @@ function getMarginMs({ ttl = 30_000, margin = ttl / 10 }: Options): number {
 function predictAcquisition({ options, isHeld = false }: Scenario): Observation {
   const { wait = Infinity, abortAfter = Infinity } = options
   if (!isHeld) return ['granted', 0]
-  if (wait === 0) return ['LOCK_HELD', 0]
+  if (wait === 0) return ['LOCK_BUSY', 0]
   const candidates: Observation[] = [
     ['granted', FREE_AT],
-    ['WAIT_TIMEOUT', wait],
+    ['LOCK_BUSY', wait],
     ['aborted', abortAfter],
   ]
   return candidates.reduce((first, candidate) => (candidate[1] < first[1] ? candidate : first))

@@ -4,6 +4,7 @@ import { expect, test } from 'vitest'
 import type { LeaseLostError } from '../../src/index.ts'
 import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld, collectWarnings } from '../core/helpers.ts'
+import { REFUSED, TIMED_OUT } from '../helpers/busy-errors.ts'
 
 const dropRenewals: FaultPlan = (op) => (op === 'renew' ? { lose: 'request' } : undefined)
 
@@ -162,14 +163,10 @@ test('run rejects with the error of the acquisition, and does not call its funct
   const { time, locks, peer } = createWorld()
   await peer.locks.acquire('a')
   const unreachable = () => expect.unreachable()
-  await expect(locks.run('a', { wait: 0 }, unreachable)).rejects.toMatchObject({
-    code: 'LOCK_HELD',
-  })
+  await expect(locks.run('a', { wait: 0 }, unreachable)).rejects.toMatchObject(REFUSED)
   await expect(
     time.runUntilSettled(locks.run('a', { wait: '1s' }, unreachable)),
-  ).rejects.toMatchObject({
-    code: 'WAIT_TIMEOUT',
-  })
+  ).rejects.toMatchObject(TIMED_OUT)
   await expect(locks.run('a', { signal: AbortSignal.abort('no') }, unreachable)).rejects.toBe('no')
 })
 

@@ -173,7 +173,7 @@ test('one conversation has one response at a time, until its stream has ended or
   const { stdout, stderr } = await useEsModules(new Host('one'))
     .writeFile('agent.js', agent)
     .runExample(code).ended
-  expect([stdout, stderr]).toEqual(['LOCK_HELD\nhello\nhello\n', ''])
+  expect([stdout, stderr]).toEqual(['LOCK_BUSY\nhello\nhello\n', ''])
 })
 
 test('every program of the page has a test above', () => {

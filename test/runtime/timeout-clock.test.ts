@@ -1,6 +1,7 @@
 /** The timeouts of callers count only the time in which their process runs. */
 import { expect, test } from 'vitest'
 import { trackOutcome, createWorld } from '../core/helpers.ts'
+import { TIMED_OUT } from '../helpers/busy-errors.ts'
 
 const HOUR_MS = 3_600_000
 
@@ -66,9 +67,9 @@ test('a wait ends in time, also if many short waits end a little late', async ()
     await time.advance(4)
     time.block(20)
     await time.advance(4)
-    expect(short.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
+    expect(short.error).toMatchObject(TIMED_OUT)
   }
-  expect(outcome.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
+  expect(outcome.error).toMatchObject(TIMED_OUT)
 })
 
 test('an unresponsive server is reported after the timeout, even with a busy event loop', async () => {
@@ -98,7 +99,7 @@ test.each([
   expect(waiter.error ?? waiter.value).toMatchObject(outcome)
 })
 
-test('a wait that ends while the server is busy with other callers is a WAIT_TIMEOUT', async () => {
+test('a wait that ends while the server is busy with other callers is a LOCK_BUSY', async () => {
   const { time, peer, locks } = createWorld({
     plan: (op, __, callIndex) =>
       op === 'acquire' && callIndex === 2 ? { replyMs: 12_000 } : undefined,
@@ -107,7 +108,7 @@ test('a wait that ends while the server is busy with other callers is a WAIT_TIM
   void locks.run('a', () => {})
   const waiter = trackOutcome(locks.acquire('a', { wait: '7s' }))
   await time.advance(7100)
-  expect(waiter.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
+  expect(waiter.error).toMatchObject(TIMED_OUT)
 })
 
 test('an event loop stall before the call does not count', async () => {
@@ -120,7 +121,7 @@ test('an event loop stall before the call does not count', async () => {
   await time.advance(400)
   expect(waiter.settled).toBe(false)
   await time.advance(200)
-  expect(waiter.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
+  expect(waiter.error).toMatchObject(TIMED_OUT)
 })
 
 test('a server that refuses the tries of one tick one after another is only slow', async () => {

@@ -4,6 +4,7 @@ import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { trackOutcome } from '../core/helpers.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
+import { TIMED_OUT } from '../helpers/busy-errors.ts'
 
 afterEach(() => void vi.useRealTimers())
 
@@ -20,7 +21,7 @@ test('timeouts and leases work after the real timers are restored', async () => 
   const lease = await locks.acquire('a', { maxHold: 300 })
   const lost = new Promise<void>((resolve) => void lease.on('lost', resolve))
   await locks.acquire('b')
-  await expect(locks.acquire('b', { wait: 20 })).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+  await expect(locks.acquire('b', { wait: 20 })).rejects.toMatchObject(TIMED_OUT)
   await lost
 })
 
@@ -33,6 +34,6 @@ test.each([
   const lease = await locks.acquire('a')
   const waiter = trackOutcome(locks.acquire('a', { wait: '4s' }))
   await vi.advanceTimersByTimeAsync(60_000)
-  expect(waiter.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
+  expect(waiter.error).toMatchObject(TIMED_OUT)
   expect(lease.state).toBe('held')
 })

@@ -98,7 +98,7 @@ function checkTriesAfterRelease(holds: readonly Hold[]): Violation[] {
   return holds.flatMap((released) => {
     const next = byId.get(released.id + TRY_AFTER_RELEASE)
     // A lease that has reached `maxHold` stays on the server for a grace period.
-    if (released.lost || next?.failed?.code !== 'LOCK_HELD') return []
+    if (released.lost || next?.failed?.code !== 'LOCK_BUSY') return []
     const text = `${next.id} was refused because it overtook the release of ${released.id}`
     return { checker: 'call-order', text, events: evidence(released, next) }
   })

@@ -170,7 +170,7 @@ export class Worker {
     const code = await this.#context.jobs
       .record(hold, work, (fn) => this.locks.job(task.name, { ...options, cron }, fn).run({ wait }))
       .then(
-        () => 'LOCK_HELD',
+        () => 'LOCK_BUSY',
         (error: Error & { code?: string }) => error.code ?? error.name,
       )
     if (!hasStarted) this.#record({ kind: 'acquire-failed', hold, code })
@@ -200,7 +200,7 @@ export class Worker {
       },
     })
     const code = await candidate.done.then(
-      () => 'STOP_REQUESTED',
+      () => 'STOPPED',
       (error: Error & { code?: string }) => error.code ?? error.name,
     )
     waitTimer.cancel()
@@ -247,7 +247,7 @@ export class Worker {
     const lease = await (waitMs === 0
       ? this.locks.tryAcquire(name, options)
       : this.locks.acquire(name, { ...options, wait: waitMs }))
-    if (!lease) return this.#record({ kind: 'acquire-failed', hold, code: 'LOCK_HELD' })
+    if (!lease) return this.#record({ kind: 'acquire-failed', hold, code: 'LOCK_BUSY' })
     const fencingToken = Number(lease.fencingToken)
     const marginMs = getDriftMarginMs(ttlMs)
     this.#record({
@@ -279,7 +279,7 @@ export class Worker {
     const { wait: _, ...tryOptions } = options
     const lease =
       task.waitMs === 0 ? await lockable.tryAcquire(tryOptions) : await lockable.acquire(options)
-    if (!lease) return this.#record({ kind: 'acquire-failed', hold, code: 'LOCK_HELD' })
+    if (!lease) return this.#record({ kind: 'acquire-failed', hold, code: 'LOCK_BUSY' })
     await this.#useLease(task, hold, lease)
     this.#record({ kind: 'released', hold })
     const released = lease.release()

@@ -15,7 +15,7 @@ test('the records of several processes are read in the order of time, without th
   const [a, b] = paths.map((path) => new FileRecorder(path, () => now))
   a!.record('a', { kind: 'invoked', hold: 'a', name: 'n', waits: true })
   now = 2
-  a!.record('a', { kind: 'acquire-failed', hold: 'a', code: 'LOCK_HELD' })
+  a!.record('a', { kind: 'acquire-failed', hold: 'a', code: 'LOCK_BUSY' })
   now = 1
   b!.record('b', { kind: 'crash' })
   a!.close()

@@ -67,7 +67,7 @@ const faults: readonly Fault<FileDeployment>[] = [
       await sleep(pool.ttlMs * random())
       await pool.removeWorker(foreign)
     },
-    hasEffect: failedWith('STORE_MISMATCH'),
+    hasEffect: failedWith('INVALID_CONFIG'),
   },
   {
     name: 'store-removed',

@@ -133,7 +133,7 @@ export class LeaseRecorder {
       throw error
     }
     if (!lease) {
-      recordFailure('LOCK_HELD')
+      recordFailure('LOCK_BUSY')
       return undefined
     }
     return { lease, id, parts }

@@ -294,7 +294,7 @@ async function withRandomWait<T>(
 /** Errors that also happen without a fault. */
 function isExpected(error: unknown): boolean {
   const { code } = error as { readonly code?: unknown }
-  return code === 'LOCK_HELD' || code === 'WAIT_TIMEOUT'
+  return code === 'LOCK_BUSY'
 }
 
 /** Runs a critical section: reads, waits, writes and releases. */

@@ -67,7 +67,7 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
         () => assert.fail('a held lock was granted'),
         (error: HoldfastError) => {
           // On a busy machine, the wait can end before the server's first reply.
-          if (error.code !== 'WAIT_TIMEOUT' && error.code !== 'UNAVAILABLE') throw error
+          if (error.code !== 'LOCK_BUSY' && error.code !== 'UNAVAILABLE') throw error
         },
       )
     await hold(ownName, { work })

@@ -150,7 +150,7 @@ function assertNoLocalNetworkMismatch(directory: string, subdirectory: 's' | 'na
   )
     return
   throw new BackendError(
-    'STORE_MISMATCH',
+    'INVALID_CONFIG',
     `the lock store ${directory} is on a network file system for some processes and on a local disk for others; use a separate directory for each group`,
   )
 }

@@ -39,7 +39,7 @@ import {
 } from 'node:fs'
 import { join } from 'node:path'
 import type { BackendErrorCode } from '../../errors.ts'
-import { BackendError } from '../../errors.ts'
+import { BackendError, StoreRemovedError } from '../../errors.ts'
 import { versionError } from '../shared/errors.ts'
 import type { ClockReading } from '../engine/lock-table.ts'
 import { isOwnerless } from '../engine/lock-table.ts'
@@ -306,7 +306,8 @@ export class Log {
   #advanceSegment(): void {
     const { number, fd } = this.#segment
     // The directory was replaced. The new one has a different log and lacks this instance's socket.
-    if (getInode(this.#directory) !== this.#directoryInode) throw this.#createRemovedError()
+    if (getInode(this.#directory) !== this.#directoryInode)
+      throw new StoreRemovedError(this.#directory)
     if (fstatSync(fd).nlink > 0 && this.#findHighestSegmentNumber() === number)
       this.#createSegment(number + 1, this.#replica.dump())
     this.#segment = this.#openCurrentSegment()
@@ -417,7 +418,7 @@ export class Log {
    * Checks that a segment written under a different clock is no longer in use.
    *
    * @returns The time of the segment's last line.
-   * @throws `STORE_MISMATCH` if a process that uses the segment may still be alive.
+   * @throws `INVALID_CONFIG` if a process that uses the segment may still be alive.
    */
   #assertNotInUseUnderOtherClock(
     segment: Segment,
@@ -437,7 +438,7 @@ export class Log {
       if (last.table.entryCount === 0) return last.now
       throw this.#closeSegmentWithError(
         segment,
-        'STORE_MISMATCH',
+        'INVALID_CONFIG',
         'is in use by processes with a different clock (a container with its own time namespace, or another operating system); use a separate directory for each',
       )
     }
@@ -449,7 +450,7 @@ export class Log {
     if (!last.pruneAndCheckInUse(isOurNamespace ? now : estimatedNow)) return last.now
     throw this.#closeSegmentWithError(
       segment,
-      'STORE_MISMATCH',
+      'INVALID_CONFIG',
       'is in use by processes with a different boot id, probably in a container; use a separate directory for each',
     )
   }
@@ -574,7 +575,7 @@ export class Log {
   }
 
   /**
-   * Throws `STORE_NOT_FOUND` if the store was removed or moved. Such a store no longer provides
+   * Throws `StoreRemovedError` if the store was removed or moved. Such a store no longer provides
    * mutual exclusion, because new processes create another one.
    *
    * The check costs as much as appending a line, so it is rate-limited. A lock that is granted
@@ -588,7 +589,7 @@ export class Log {
     // A segment file that is gone may just have been rotated away, in which case the open file
     // contains a seal. Without a seal, the store itself was removed.
     if (getInode(path) !== inode && !this.#replayAndDetectRotation())
-      throw this.#createRemovedError()
+      throw new StoreRemovedError(this.#directory)
   }
 
   /** Applies new lines, and returns whether they led to another segment. */
@@ -596,11 +597,6 @@ export class Log {
     const previousSegment = this.#segment
     this.#replay()
     return this.#segment !== previousSegment
-  }
-
-  #createRemovedError(): BackendError {
-    const message = `the lock store ${this.#directory} was removed or moved while in use; check for cleanup jobs that delete it`
-    return new BackendError('STORE_NOT_FOUND', message)
   }
 
   /** Closes an unusable segment, and returns the error to throw. */

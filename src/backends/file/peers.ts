@@ -30,7 +30,7 @@ import {
 import type { Server, Socket } from 'node:net'
 import { connect, createServer } from 'node:net'
 import { basename, dirname, join } from 'node:path'
-import { BackendError } from '../../errors.ts'
+import { BackendError, StoreRemovedError } from '../../errors.ts'
 import {
   DEAD_SOCKET_ERROR_CODE,
   REFUSES_WHEN_BACKLOG_FULL,
@@ -155,7 +155,7 @@ export class Peers {
         // Socket setup has failed. Close the server, which would otherwise keep this process alive.
         server.close()
         if (!existsSync(this.#socketDirectory))
-          throw new BackendError('STORE_NOT_FOUND', 'the directory was removed', { cause: error })
+          throw new StoreRemovedError(this.#socketDirectory, { cause: error })
         this.#lacksSocket = true
         return
       }

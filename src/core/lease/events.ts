@@ -73,8 +73,15 @@ export interface HoldfastEvents {
   }
   /** The lock was granted. No further events follow for a `detached` lease. */
   'holdfast:acquire': LeaseEventFields & { readonly waitedMs: number; readonly detached?: true }
-  /** An acquisition failed. `code` is the error's code, or the name of the abort reason. */
-  'holdfast:acquire-failed': LockEventFields & { readonly waitedMs: number; readonly code: string }
+  /**
+   * An acquisition failed. `code` is the error's code, or the name of the abort reason. For
+   * `LOCK_BUSY`, `outcome` is `'busy'` if the call did not wait, and `'timeout'` if it did.
+   */
+  'holdfast:acquire-failed': LockEventFields & {
+    readonly waitedMs: number
+    readonly code: string
+    readonly outcome: 'busy' | 'timeout' | 'aborted' | 'error'
+  }
   /** A renewal succeeded. */
   'holdfast:renew': LeaseEventFields & { readonly remainingMs: number }
   /** A renewal failed. The lease is lost after `remainingMs`, unless a retry succeeds. */

@@ -215,7 +215,7 @@ export class HeldLock implements Renewable {
    * Renews the lease immediately, in addition to the automatic renewals.
    *
    * @throws `LeaseLostError` if the renewal failed and the lease has expired.
-   * @throws `UnavailableError` if the renewal failed.
+   * @throws `UNAVAILABLE` if the renewal failed.
    */
   async renew(ttlMs: number = this.ttlMs): Promise<void> {
     const { name } = this.#config

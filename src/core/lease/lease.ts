@@ -52,11 +52,11 @@ export interface BaseLease extends AsyncDisposable {
    * Aborts with a `LeaseLostError` when the lease is lost. For an expiry, that happens before the
    * server can grant the lock to another client.
    *
-   * Also aborts with a `ClosedError` if the client is closed during a critical section. The lease
+   * Also aborts with the code `CLOSED` if the client is closed during a critical section. The lease
    * is then still held, so that the function can save its work.
    *
    * A release does not abort it, unless the lease is the term of an election. That signal aborts
-   * whenever the term ends, with a `TermEndedError` if the leader ends it.
+   * whenever the term ends, with the code `STOPPED` if the leader ends it.
    */
   readonly signal: AbortSignal
   /** The milliseconds for which the lease stays valid without a renewal, or 0 if it has ended. */
@@ -81,7 +81,7 @@ export interface BaseLease extends AsyncDisposable {
    *
    * @param ttl - The lifetime from now on. Numbers are milliseconds. Defaults to the lease's TTL.
    * @throws `LeaseLostError` if the lease was lost or released.
-   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
    */
   renew(ttl?: Duration): Promise<void>
   /**

@@ -41,8 +41,7 @@ export interface LockTrace {
   readonly traceparent: string | undefined
   /** May be called repeatedly for the same holder. */
   onBlocked(blocker: Blocker): void
-  /** @param code - As in the event `holdfast:acquire-failed`. */
-  onFailed(code: string): void
+  onFailed(failure: AcquireFailure): void
   /** @param fencingTokens - In the order of {@link TracedCall.lockNames}. */
   onGranted(fencingTokens: readonly bigint[], hasWaited: boolean): void
   /**
@@ -54,4 +53,10 @@ export interface LockTrace {
   onEnded(outcome: string, lossReason?: string): void
   /** Calls the critical section, with the span of the lease as the active span. */
   runCriticalSection<T>(fn: () => T): T
+}
+
+/** Why a call got no lock, as in the event `holdfast:acquire-failed`. */
+export interface AcquireFailure {
+  readonly code: string
+  readonly outcome: 'busy' | 'timeout' | 'aborted' | 'error'
 }

@@ -192,7 +192,7 @@ export class Dispatcher {
   /**
    * Executes a command.
    *
-   * @throws `UnavailableError` if the server is unreachable, or after `requestTimeoutMs` without
+   * @throws `UNAVAILABLE` if the server is unreachable, or after `requestTimeoutMs` without
    *   progress. Any other `HoldfastError` of the backend is thrown as it is.
    */
   send<C extends Command>(command: C, options: SendOptions = {}): Promise<CommandResult<C>> {

@@ -23,7 +23,7 @@ import {
   BackendError,
   CapacityMismatchError,
   ForceReleasedError,
-  LockHeldError,
+  LockBusyError,
   UnavailableError,
 } from '../../errors.ts'
 import type { LeaseInstant } from '../../runtime/instant.ts'
@@ -224,9 +224,8 @@ export class AcquireAttempt implements Renewable, Step {
     if (traceparent) trace.onBlocked({ lockName: name, traceparent })
     const holder = decodeOwnerInfo(result.holderMetadata)
     const remaining = formatDuration(result.retryAfterMs)
-    const hint = formatExpiryHint(holder, remaining, this.#deps.policy)
-    const advice = hint && `To wait for it, set wait. ${hint}`
-    this.#reject(new LockHeldError(name, formatOwner(holder), advice))
+    const expiryHint = formatExpiryHint(holder, remaining, this.#deps.policy)
+    this.#reject(new LockBusyError(name, { holder: formatOwner(holder), expiryHint }))
   }
 
   handleRenewError(error: unknown): void {

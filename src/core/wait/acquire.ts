@@ -5,7 +5,7 @@
  * command stays unknown, the loop starts a new attempt with a new owner token. Within an attempt,
  * the dispatcher may resend the command once with the same token.
  */
-import { LockHeldError } from '../../errors.ts'
+import { LockBusyError, isRefusedTry } from '../../errors.ts'
 import { captureContext } from '../../runtime/async-context.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import type { AttemptDeps } from './acquire-attempt.ts'
@@ -16,6 +16,7 @@ import { emit } from '../lease/events.ts'
 import type { LeaseHandle } from '../lease/lease.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 import type { MetadataEncoder } from '../request/owner-info.ts'
+import type { AcquireFailure } from '../request/lock-trace.ts'
 
 export interface AcquireDeps {
   readonly acquisition: AcquisitionDeps
@@ -37,7 +38,7 @@ export async function acquire(
     options.signal?.throwIfAborted()
     // A try never waits on the server, so it needs no waiter slot.
     if (waitMs === 0 && localQueues.get(queueName)?.blocksTry(weight, capacity))
-      throw new LockHeldError(name, 'an earlier caller')
+      throw new LockBusyError(name, { holder: 'an earlier caller' })
     const admission = waitMs > 0 ? acquisition.enterLocalQueue() : undefined
     if (admission) await admission
     let lostPlaceCount = 0
@@ -79,13 +80,16 @@ export function emitAcquireFailed(
     lockName: name,
     kind,
     waitedMs,
-    code: getFailureCode(error),
+    ...classifyFailure(error),
   }))
 }
 
-/** Returns the code of an error, or the name of an abort reason, whose code is numeric. */
-export function getFailureCode(error: unknown): string {
-  return getErrorCode(error) ?? (error instanceof Error ? error.name : 'ABORTED')
+/** Describes a failed acquisition for events, metrics and traces. */
+export function classifyFailure(error: unknown): AcquireFailure {
+  // The code of an abort reason is numeric, so use its name.
+  const code = getErrorCode(error) ?? (error instanceof Error ? error.name : 'ABORTED')
+  if (code === 'LOCK_BUSY') return { code, outcome: isRefusedTry(error) ? 'busy' : 'timeout' }
+  return { code, outcome: /^(?:abort|timeout|closed)/i.test(code) ? 'aborted' : 'error' }
 }
 
 /** A request that is not sent right away records how long its caller has already waited. */

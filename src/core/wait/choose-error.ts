@@ -3,8 +3,8 @@
  * unavailable? Errors with only one explanation, such as an abort or a refused try, are thrown
  * where they occur.
  */
-import type { HoldfastError, WaitTimeoutAdvice } from '../../errors.ts'
-import { UnavailableError, WaitTimeoutError } from '../../errors.ts'
+import type { HoldfastError } from '../../errors.ts'
+import { LockBusyError, UnavailableError } from '../../errors.ts'
 import { isServerError } from '../../util/backoff.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import { formatDuration } from '../../util/format.ts'
@@ -33,11 +33,15 @@ export interface OutageSummary {
 }
 
 /** What a queued caller was waiting for. */
-export interface Blockers extends WaitTimeoutAdvice {
+export interface Blockers {
   /** The number of holders and waiters ahead of the caller. */
   readonly ahead: number | undefined
   /** A description of the holder, if known. */
   readonly holder: string | undefined
+  /** A sentence that says when the holder's lease expires. */
+  readonly expiryHint?: string | undefined
+  /** Sentences that explain that the caller waits for itself. */
+  readonly selfDeadlock?: string | undefined
 }
 
 type CallerOptions = Pick<ResolvedOptions, 'name' | 'waitMs' | 'hasExplicitTimeout' | 'ttlMs'>
@@ -53,7 +57,7 @@ export function chooseError(options: CallerOptions, wait: FailedWait): HoldfastE
   }
   // Without a reply to the latest command, the caller's place in the queue may be stale.
   const blockers = outage ? undefined : wait.blockers
-  return new WaitTimeoutError(name, wait.waitedMs, blockers?.ahead, blockers?.holder, blockers)
+  return new LockBusyError(name, { ...blockers, waitedMs: wait.waitedMs })
 }
 
 /** Whether the wait has merely ended while a command was pending, as it can on a healthy server. */

@@ -17,7 +17,7 @@ import type { LeaseHandle } from '../../core/lease/lease.ts'
 import type { ResolvedOptions } from '../../core/request/options.ts'
 import { EXCLUSIVE_LOCK_TYPE, resolveOptions } from '../../core/request/options.ts'
 import type { Participant } from '../../core/request/owner-info.ts'
-import { LockHeldError, UnavailableError } from '../../errors.ts'
+import { LockBusyError, UnavailableError } from '../../errors.ts'
 import { isHeldByEnclosingCode } from '../../observability/deadlock-detector.ts'
 import type { TimeoutInstant } from '../../runtime/instant.ts'
 import { addMs, DISTANT_PAST, msBetween } from '../../runtime/instant.ts'
@@ -197,11 +197,10 @@ export class JobCoordinator {
     // If `holdfast run NAME --cron @daily` starts a program that skips the job NAME and exits with
     // 0, the occurrence would count as done without a run.
     if (isHeldByEnclosingCode(this.name, holder))
-      throw new LockHeldError(
-        this.name,
-        String(holder.owner),
-        'This job runs under that lock. Acquire the lock only once.',
-      )
+      throw new LockBusyError(this.name, {
+        holder: String(holder.owner),
+        selfDeadlock: 'This job runs under that lock. Acquire the lock only once.',
+      })
     const run = toJobRun(holder, now, period.end - period.start)
     return { status: 'running', ...run, ...toDates(period) }
   }

@@ -11,7 +11,7 @@
  */
 import type { Client } from '../../core/client.ts'
 import { getEnclosingLocksOfClient } from '../../core/lock-context.ts'
-import { ClosedError, LeaseLostError, ReleaseRequestedError } from '../../errors.ts'
+import { ClosedError, HoldfastError, LeaseLostError } from '../../errors.ts'
 import { parseDuration } from '../../util/duration.ts'
 import { checkFunction, checkOptionNames } from '../../util/validate.ts'
 import type { LockClientDependencies } from '../lockable.ts'
@@ -113,7 +113,7 @@ async function runClaimed<T>(
     ),
   )
   const stopWatchingRequests = lease.on('release-requested', (requester) =>
-    lease.interrupt(new ReleaseRequestedError(lease.name, requester)),
+    lease.interrupt(createStoppedError(lease.name, requester)),
   )
   let returned: { readonly result: T } | undefined
   let result: JobResult<T> | undefined
@@ -158,4 +158,10 @@ async function runClaimed<T>(
     await claim.recordFailure(error)
     throw returned && error instanceof LeaseLostError ? error.withOutcome(returned) : error
   }
+}
+
+/** Creates the abort reason of a job's `signal` for an operator's request to release its lock. */
+function createStoppedError(name: string, requester = 'another client'): HoldfastError {
+  const message = `${requester} has requested the release of "${name}". Stop; the next call runs the job again.`
+  return new HoldfastError('STOPPED', name, message)
 }

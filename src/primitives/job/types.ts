@@ -148,7 +148,7 @@ export interface Job<T> {
    * @param options - Retries and error handling. See {@link JobStartOptions}.
    * @returns This job.
    * @throws `TypeError` or `RangeError` if an option is invalid.
-   * @throws `ClosedError` if the client is closed.
+   * @throws `CLOSED` if the client is closed.
    *
    * @example
    * ```ts
@@ -189,11 +189,11 @@ export interface Job<T> {
    * @returns What happened. See {@link JobResult}.
    * @throws Any error thrown by the function.
    * @throws `LeaseLostError` if the lease may have been lost before the function returned.
-   * @throws `ClosedError` if the client was closed before the function returned.
-   * @throws `ReleaseRequestedError` if a release was requested before the function returned.
-   * @throws `LockHeldError` if the calling code or its parent process holds the job's lock.
-   * @throws `UnavailableError` if the server did not respond in time.
-   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client was closed before the function returned.
+   * @throws `STOPPED` if a release was requested before the function returned.
+   * @throws `LockBusyError` if the calling code or its parent process holds the job's lock.
+   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
    *
    * @example
    * ```ts

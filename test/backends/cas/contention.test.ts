@@ -8,6 +8,7 @@ import type { Locks } from '../../../src/index.ts'
 import { trackOutcome } from '../../core/helpers.ts'
 import { connect } from '../../../harness/connect.ts'
 import { StoreFixture } from './helpers.ts'
+import { TIMED_OUT } from '../../helpers/busy-errors.ts'
 
 const connectLocks = (fixture: StoreFixture, backend: Backend): Locks =>
   connect(backend, { runtime: fixture.time.runtime(), slowAcquireAfterMs: 3_600_000 })
@@ -44,7 +45,7 @@ test('half a minute of write conflicts is not reported as an unavailable server'
   const unbounded = trackOutcome(locks.run('a', () => 'ran'))
   const bounded = trackOutcome(locks.run('a', { wait: '7s' }, () => {}))
   await fixture.time.advance(8000)
-  expect(bounded.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
+  expect(bounded.error).toMatchObject(TIMED_OUT)
   await fixture.time.advance(25_000)
   expect(unbounded).toMatchObject({ value: 'ran' })
 })

@@ -17,6 +17,7 @@ import type { TestOptions } from '../../../harness/connect.ts'
 import { Etcd, connectWithLongTimeout } from '../../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import { killOnExit } from '../../../harness/processes/kill-on-exit.ts'
+import { REFUSED } from '../../helpers/busy-errors.ts'
 
 const cluster = closeAfterFile(await Etcd.start())
 const endpoint = cluster.endpoints[0]!
@@ -116,7 +117,7 @@ describe('etcdctl', () => {
     const listed = (await Array.fromAsync(locks.admin.list())).map(({ name }) => name)
     expect(listed).toEqual(expect.arrayContaining(['listed:foreign', 'listed:own']))
     await expect(locks.acquire('listed:foreign', { wait: 0 })).rejects.toMatchObject({
-      code: 'LOCK_HELD',
+      ...REFUSED,
       holder: `etcd key ${key}`,
     })
     const { fencingToken } = (await locks.admin.inspect('listed:foreign'))!.holders[0]!

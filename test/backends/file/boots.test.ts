@@ -133,7 +133,7 @@ describe.each(FOREIGN_CLOCKS)(
       const backend = open()
       const holder = await acquireHeld(backend)
       const mismatchError = {
-        code: 'STORE_MISMATCH',
+        code: 'INVALID_CONFIG',
         message: expect.stringMatching(message) as string,
       }
       const foreign = open({ clock: createForeignClock(clock) })
@@ -155,7 +155,8 @@ describe.each(FOREIGN_CLOCKS)(
         lastToken = holder.fencingToken
         const other = backend === local ? foreign : local
         await expect(bindCommands(other).acquire(createRequest())).rejects.toMatchObject({
-          code: 'STORE_MISMATCH',
+          code: 'INVALID_CONFIG',
+          message: expect.stringContaining('is in use by processes with a different'),
         })
         await bindCommands(backend).release(holder)
       }
@@ -235,7 +236,8 @@ describe('on Windows, which has no boot id', () => {
     await expect(
       bindCommands(open(onWindows(clock))).acquire(createRequest()),
     ).rejects.toMatchObject({
-      code: 'STORE_MISMATCH',
+      code: 'INVALID_CONFIG',
+      message: expect.stringContaining('is in use by processes with a different'),
     })
   })
 })

@@ -14,6 +14,7 @@ import {
 import { until } from '../../../harness/clocks/host-clock.ts'
 import type { Worker } from '../../helpers/workers.ts'
 import { startWorker, startWorkers, createTempDirectory } from '../../helpers/workers.ts'
+import { TIMED_OUT } from '../../helpers/busy-errors.ts'
 
 const IMPORT = `import { connect } from '${pathToFileURL('dist/index.js').href}'
   import { spawn } from 'node:child_process'`
@@ -105,9 +106,7 @@ describe.runIf(IS_LINUX).each([
     await killAndWait(first)
     await expect(
       other.evaluate((context) => context.acquire('a', { wait: '500ms' })),
-    ).rejects.toMatchObject({
-      code: 'WAIT_TIMEOUT',
-    })
+    ).rejects.toMatchObject(TIMED_OUT)
     expect(await other.evaluate(({ leases }) => leases.has('a'))).toBe(false)
     kill(last)
     await granted
@@ -144,9 +143,7 @@ describe.runIf(IS_LINUX)('the lock of a dead holder is kept until the exit of', 
       process.exit()`)
     await expect(
       other.evaluate((context) => context.acquire('a', { wait: '500ms' })),
-    ).rejects.toMatchObject({
-      code: 'WAIT_TIMEOUT',
-    })
+    ).rejects.toMatchObject(TIMED_OUT)
     await killAndWait(pid)
     expect(await tryLock(other)).toBe(true)
   })

@@ -14,6 +14,7 @@ import type * as fileBackend from '../../../src/backends/file/index.ts'
 import { until } from '../../../harness/clocks/host-clock.ts'
 import type { Worker } from '../../helpers/workers.ts'
 import { startWorker, startWorkers, createTempDirectory } from '../../helpers/workers.ts'
+import { TIMED_OUT } from '../../helpers/busy-errors.ts'
 
 const DIST_URL = pathToFileURL('dist/index.js').href
 const FILE_BACKEND_URL = pathToFileURL('src/backends/file/index.ts').href
@@ -51,7 +52,7 @@ async function startTwoWorkers(): Promise<{ store: string; holder: Worker; other
 async function expectBlocked(other: Worker): Promise<void> {
   expect(await tryAcquire(other)).toBe(false)
   const acquiring = other.evaluate((context) => context.acquire('a', { wait: '1500ms' }))
-  await expect(acquiring).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+  await expect(acquiring).rejects.toMatchObject(TIMED_OUT)
 }
 
 test.each([

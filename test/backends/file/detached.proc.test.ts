@@ -4,6 +4,7 @@ import { until } from '../../../harness/clocks/host-clock.ts'
 import { getSandboxPrefix } from '../../helpers/sandbox.ts'
 import type { Worker } from '../../helpers/workers.ts'
 import { startWorker, startWorkers, createTempDirectory } from '../../helpers/workers.ts'
+import { TIMED_OUT } from '../../helpers/busy-errors.ts'
 
 function acquireDetached(worker: Worker): Promise<string> {
   return worker.evaluate(
@@ -30,7 +31,7 @@ test('a detached lease survives kill -9 of a process that had a child', async ()
   const token = await acquireDetached(owner!)
   await owner!.kill()
   const waiting = other!.evaluate(({ locks }) => locks.acquire('a', { wait: '500ms' }))
-  await expect(waiting).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+  await expect(waiting).rejects.toMatchObject(TIMED_OUT)
   expect(await tryAcquire(other!)).toBe(false)
   expect(await release(other!, token)).toBe(true)
   expect(await tryAcquire(other!)).toBe(true)

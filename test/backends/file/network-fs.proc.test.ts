@@ -41,12 +41,14 @@ test('behind FUSE, processes exclude each other, and a client of the underlying 
   await first!.evaluate((context) => context.release('a'))
   await next
   await expect(connect(`file:${disk}/locks`).acquire('a')).rejects.toMatchObject({
-    code: 'STORE_MISMATCH',
+    code: 'INVALID_CONFIG',
+    message: expect.stringContaining('on a network file system for some processes'),
   })
   // The other way round.
   await connect(`file:${disk}/own`).acquire('a')
   await expect(connect(`file:${drive}/own`).acquire('a')).rejects.toMatchObject({
-    code: 'STORE_MISMATCH',
+    code: 'INVALID_CONFIG',
+    message: expect.stringContaining('on a network file system for some processes'),
   })
 })
 

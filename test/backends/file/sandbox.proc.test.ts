@@ -13,6 +13,7 @@ import type { Sandbox } from '../../helpers/sandbox.ts'
 import { getSandboxPrefix } from '../../helpers/sandbox.ts'
 import type { Worker } from '../../helpers/workers.ts'
 import { startWorker, createTempDirectory } from '../../helpers/workers.ts'
+import { TIMED_OUT } from '../../helpers/busy-errors.ts'
 
 const BIN = resolve('bin/holdfast.cjs')
 const LONG_TTL = { ttl: '10m' } as const
@@ -65,7 +66,7 @@ test.skipIf(!getSandboxPrefix('codex') || !getSandboxPrefix('claude')).each(PAIR
       waiter!.evaluate((context) =>
         context.locks.acquire('a', { wait: '1500ms' }).then(() => 'held'),
       ),
-    ).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+    ).rejects.toMatchObject(TIMED_OUT)
     await holder!.kill()
     await until(() => isHolder(waiter!), 'the lock of the dead process', 30_000)
   },
@@ -122,9 +123,7 @@ describe
     const granted = inside.evaluate((context) => context.acquire('a', { wait: '30s' }))
     await expect(
       inside.evaluate((context) => context.acquire('a', { wait: '500ms' })),
-    ).rejects.toMatchObject({
-      code: 'WAIT_TIMEOUT',
-    })
+    ).rejects.toMatchObject(TIMED_OUT)
     expect(await isHolder(inside)).toBe(false)
     await holder.kill()
     await granted

@@ -63,6 +63,12 @@ test('a failed acquisition emits an event with its error code', async () => {
   await time.runUntilSettled(locks.acquire('a', { wait: 10 })).catch(() => {})
   await locks.acquire('a', { signal: AbortSignal.abort() }).catch(() => {})
   await locks.acquire('a', { signal: AbortSignal.abort('text') }).catch(() => {})
-  const codes = events.filter(([event]) => event === 'acquire-failed').map(([, { code }]) => code)
-  expect(codes).toEqual(['LOCK_HELD', 'WAIT_TIMEOUT', expect.anything(), 'ABORTED'])
+  expect(
+    events.filter(([event]) => event === 'acquire-failed').map(([, fields]) => fields),
+  ).toMatchObject([
+    { code: 'LOCK_BUSY', outcome: 'busy' },
+    { code: 'LOCK_BUSY', outcome: 'timeout' },
+    { code: 'AbortError', outcome: 'aborted' },
+    { code: 'ABORTED', outcome: 'aborted' },
+  ])
 })

@@ -9,6 +9,7 @@ import { simulatedTime } from '../../../src/testing/simulated.ts'
 import { connect } from '../../../harness/connect.ts'
 import { DAILY } from '../../helpers/jobs.ts'
 import { trackOutcome } from '../helpers.ts'
+import { TIMED_OUT } from '../../helpers/busy-errors.ts'
 
 class RestorableServer extends MemoryBackend {
   protected override table = new LockTable()
@@ -84,7 +85,7 @@ test('a cancellation is replayed', async () => {
   await time.advance(500)
   const restore = server.snapshot()
   await time.advance(600)
-  expect(waiting.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
+  expect(waiting.error).toMatchObject(TIMED_OUT)
   failOver(restore)
   expect((await peer.admin.inspect('a'))?.waiters).toHaveLength(1)
   await time.advance(100)

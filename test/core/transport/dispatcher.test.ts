@@ -4,6 +4,7 @@ import type { Lease } from '../../../src/index.ts'
 import { getQueueName } from '../../../src/util/command.ts'
 import { collectEvents, trackOutcome } from '../helpers.ts'
 import { createSlowServer, countOutcomes } from '../slow-server.ts'
+import { TIMED_OUT } from '../../helpers/busy-errors.ts'
 
 describe('a burst that takes far longer than the request timeout', () => {
   test('fails no call, loses no held lock, and resets no connection', async () => {
@@ -62,23 +63,23 @@ describe('a burst that takes far longer than the request timeout', () => {
     expect(log.length).toBeLessThan(100)
   })
 
-  test('ends a wait with WAIT_TIMEOUT, and sends nothing for callers that were still queued', async () => {
+  test('ends a wait with LOCK_BUSY, and sends nothing for callers that were still queued', async () => {
     const { time, locks, log } = createSlowServer(10)
     const counts = countOutcomes(2000, (index) => locks.acquire(`order:${index}`, { wait: '1s' }))
     await time.advance(1001)
-    expect(Object.keys(counts)).toEqual(['ok', 'WAIT_TIMEOUT'])
-    expect(counts['ok']! + counts['WAIT_TIMEOUT']!).toBe(2000)
+    expect(Object.keys(counts)).toEqual(['ok', 'LOCK_BUSY'])
+    expect(counts['ok']! + counts['LOCK_BUSY']!).toBe(2000)
     await time.advance(5000)
     expect(log.length).toBeLessThan(400)
   })
 
-  test('reports WAIT_TIMEOUT for a wait that falls between two replies', async () => {
+  test('reports LOCK_BUSY for a wait that falls between two replies', async () => {
     const { time, locks } = createSlowServer(100)
     countOutcomes(200, (index) => locks.acquire(`order:${index}`))
     await time.advance(1010)
     const short = trackOutcome(locks.acquire('short', { wait: 20 }))
     await time.advance(21)
-    expect(short.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
+    expect(short.error).toMatchObject(TIMED_OUT)
   })
 
   test('makes a try wait for a slot, unless its signal aborts', async () => {

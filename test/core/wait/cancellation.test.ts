@@ -3,6 +3,7 @@ import { connect } from '../../../src/index.ts'
 import type { FaultPlan } from '../../../harness/proxies/faulty-backend.ts'
 import { createFaultyBackend } from '../../../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld } from '../helpers.ts'
+import { REFUSED, TIMED_OUT } from '../../helpers/busy-errors.ts'
 
 const failFirstAcquire: (fault: ReturnType<FaultPlan>) => FaultPlan =
   (fault) => (op, _, callIndex) =>
@@ -12,7 +13,7 @@ test('a caller that does not wait is immediately told who holds the lock', async
   const { peer, locks, calls } = createWorld()
   await peer.locks.acquire('a', { label: 'nightly report' })
   const refused = locks.acquire('a', { wait: 0 })
-  await expect(refused).rejects.toMatchObject({ code: 'LOCK_HELD', lockName: 'a' })
+  await expect(refused).rejects.toMatchObject({ ...REFUSED, lockName: 'a' })
   await expect(refused).rejects.toThrow(
     /"a" is held by host-2 pid 1002 \(nightly report\)\. To wait for it, set wait/,
   )
@@ -27,7 +28,7 @@ test('when the wait ends, the request is cancelled, and the error reports its po
   await time.flush()
   const behind = trackOutcome(createProcess().locks.acquire('a'))
   await expect(time.runUntilSettled(impatient)).rejects.toMatchObject({
-    code: 'WAIT_TIMEOUT',
+    ...TIMED_OUT,
     ahead: 1,
     lockName: 'a',
   })
@@ -131,9 +132,9 @@ test('a waiter that times out reports no outage because an expiring lease has sh
   const { time, peer, locks } = createWorld({ plan, waiterTtlMs: 300 })
   await peer.locks.acquire('a')
   await time.runUntilSettled(locks.acquire('ends soon', { ttl: 300 }))
-  await expect(time.runUntilSettled(locks.acquire('a', { wait: 250 }))).rejects.toMatchObject({
-    code: 'WAIT_TIMEOUT',
-  })
+  await expect(time.runUntilSettled(locks.acquire('a', { wait: 250 }))).rejects.toMatchObject(
+    TIMED_OUT,
+  )
 })
 
 test('a resent try that is refused blocks its first copy, which would hold the lock', async () => {

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import type { FailedWait, OutageSummary } from '../../../src/core/wait/choose-error.ts'
 import { chooseError } from '../../../src/core/wait/choose-error.ts'
-import { BackendError, UnavailableError, WaitTimeoutError } from '../../../src/errors.ts'
+import { BackendError, UnavailableError, LockBusyError } from '../../../src/errors.ts'
 
 const WITH_WAIT = { name: 'a', ttlMs: 30_000, waitMs: 8000, hasExplicitTimeout: true }
 const WITHOUT_WAIT = { ...WITH_WAIT, waitMs: Infinity, hasExplicitTimeout: false }
@@ -30,7 +30,7 @@ function createOutage(changes: Partial<OutageSummary> = {}): OutageSummary {
   }
 }
 
-test.each<Case & { readonly fields?: Partial<WaitTimeoutError> }>([
+test.each<Case & { readonly fields?: Partial<LockBusyError> }>([
   { when: 'the caller is not queued yet', wait: {}, message: BARE_TIMEOUT },
   { when: 'its request has expired', wait: { hasExpired: true }, message: BARE_TIMEOUT },
   {
@@ -52,9 +52,9 @@ test.each<Case & { readonly fields?: Partial<WaitTimeoutError> }>([
     wait: { outage: createOutage(), blockers: BLOCKERS },
     message: BARE_TIMEOUT,
   },
-])('the error is WAIT_TIMEOUT if $when', ({ wait, message, fields }) => {
+])('the error is LOCK_BUSY if $when', ({ wait, message, fields }) => {
   const error = chooseError(WITH_WAIT, { waitedMs: 8000, ...wait })
-  expect(error).toBeInstanceOf(WaitTimeoutError)
+  expect(error).toBeInstanceOf(LockBusyError)
   const unknown = { ahead: undefined, holder: undefined, isSelfDeadlock: false }
   expect(error).toMatchObject({ lockName: 'a', waitedMs: 8000, message, ...unknown, ...fields })
 })

@@ -4,6 +4,7 @@ import type { Locks } from '../../../src/index.ts'
 import type { FaultPlan } from '../../../harness/proxies/faulty-backend.ts'
 import type { Process, World } from '../helpers.ts'
 import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../helpers.ts'
+import { TIMED_OUT } from '../../helpers/busy-errors.ts'
 
 const MAX_STALL_MS = 2000
 /** Delivers events by a timer of their process, so that they wait while it is paused or dead. */
@@ -85,10 +86,7 @@ test('callers with a short wait fail only once behind many dead waiters', async 
     outcomes.push(trackOutcome(world.locks.acquire('a', { wait: '500ms' })))
   }
   await world.time.advance(1000)
-  expect(outcomes).toMatchObject([
-    { error: { code: 'WAIT_TIMEOUT' } },
-    { value: { state: 'held' } },
-  ])
+  expect(outcomes).toMatchObject([{ error: TIMED_OUT }, { value: { state: 'held' } }])
 })
 
 test.each([0, 100, 200, 300, 400, 490, 700, 1200])(

@@ -5,6 +5,7 @@ import { BackendError } from '../../../src/errors.ts'
 import { interceptCommands } from '../../helpers/commands.ts'
 import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../helpers.ts'
 import { createSlowServer, countOutcomes } from '../slow-server.ts'
+import { TIMED_OUT } from '../../helpers/busy-errors.ts'
 
 test('callers are served in call order, with at most 32 waiting on the server', async () => {
   const { time, locks, peer } = createWorld()
@@ -97,7 +98,7 @@ test('local waiters time out, abort and end on close like any other', async () =
   const timed = trackOutcome(locks.acquire('a', { wait: '1s' }))
   const aborted = countOutcomes(50, () => locks.acquire('a', { signal: controller.signal }))
   await time.advance(1001)
-  expect(timed.error).toMatchObject({ code: 'WAIT_TIMEOUT', ahead: 41, holder: /backup/ })
+  expect(timed.error).toMatchObject({ ...TIMED_OUT, ahead: 41, holder: /backup/ })
   expect(getEventListeners(controller.signal, 'abort')).toHaveLength(1)
   controller.abort()
   await time.flush()
@@ -202,7 +203,7 @@ test('a try does not overtake a local waiter that has just been admitted', async
   expect(next.value).toBeDefined()
 })
 
-test('callers that reach the server just before their deadline get WAIT_TIMEOUT', async () => {
+test('callers that reach the server just before their deadline get LOCK_BUSY', async () => {
   const { time, locks, peer } = createSlowServer(3)
   await peer.acquire('a')
   const counts: Record<string, number>[] = []
@@ -211,7 +212,7 @@ test('callers that reach the server just before their deadline get WAIT_TIMEOUT'
     await time.advance(1)
   }
   await time.advance(1000)
-  expect(counts.filter((outcomes) => outcomes['WAIT_TIMEOUT'] !== 1)).toEqual([])
+  expect(counts.filter((outcomes) => outcomes['LOCK_BUSY'] !== 1)).toEqual([])
 })
 
 test('each caller emits one queued event and its slow-acquire reports', async () => {

@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import { LOCAL_POLICY } from '../../../src/backends/file/policy.ts'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import type { JobContext, JobOptions, JobResult, JobRunOptions, Locks } from '../../../src/index.ts'
-import { BackendError } from '../../../src/index.ts'
+import { BackendError } from '../../../src/backend.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../../core/helpers.ts'
 import { connect } from '../../../harness/connect.ts'
@@ -317,7 +317,10 @@ test('a release request stops a run that hangs', async () => {
   const run = trackOutcome(runJob(locks, untilAborted))
   await time.flush()
   expect(await time.runUntilSettled(peer.locks.admin.requestRelease('report'))).toBe(true)
-  expect(run.error).toMatchObject({ code: 'RELEASE_REQUESTED' })
+  expect(run.error).toMatchObject({
+    code: 'STOPPED',
+    message: expect.stringContaining('has requested the release'),
+  })
   expect(await getStatus(peer.locks)).toBe('ran')
 })
 

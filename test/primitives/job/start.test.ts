@@ -1,7 +1,7 @@
 /** `Job.start` and `Job.stop`, and what operators see of a started job. */
 import { expect, test, vi } from 'vitest'
 import type { JobContext, JobOptions, JobStartOptions } from '../../../src/index.ts'
-import { BackendError } from '../../../src/index.ts'
+import { BackendError } from '../../../src/backend.ts'
 import type { Process, ProcessOptions } from '../../core/helpers.ts'
 import { collectWarnings, createWorld, trackOutcome } from '../../core/helpers.ts'
 import { listAllQueues } from '../../helpers/commands.ts'

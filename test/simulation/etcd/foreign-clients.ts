@@ -69,9 +69,7 @@ export class ForeignClients {
     this.#requests.delete(request)
     this.#recorder.record(
       PROCESS,
-      isGranted
-        ? { kind: 'released', hold }
-        : { kind: 'acquire-failed', hold, code: 'WAIT_TIMEOUT' },
+      isGranted ? { kind: 'released', hold } : { kind: 'acquire-failed', hold, code: 'LOCK_BUSY' },
     )
     this.#keys.delete({ key })
   }
