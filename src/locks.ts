@@ -5,7 +5,7 @@ import type { Duration } from './util/duration.ts'
 import type { Log } from './util/log.ts'
 import type { Health, HealthOptions } from './admin/health-checker.ts'
 import { HealthChecker } from './admin/health-checker.ts'
-import type { BaseLease, Lease } from './core/lease/lease.ts'
+import type { BaseLease, Lease, MultiLease } from './core/lease/lease.ts'
 import type { AcquireOptions } from './core/request/options.ts'
 import {
   checkOptionNames,
@@ -32,7 +32,6 @@ import { createJob } from './primitives/job/index.ts'
 import type { Job, JobContext, JobOptions } from './primitives/job/types.ts'
 import type { Semaphore } from './primitives/semaphore.ts'
 import { createSemaphore } from './primitives/semaphore.ts'
-import type { MultiLease } from './primitives/multi-lock.ts'
 import { createMultiLock } from './primitives/multi-lock.ts'
 
 /** One lock name, or several that are acquired together. */

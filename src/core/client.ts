@@ -88,6 +88,7 @@ export function createClient(
     dispatcher,
     renewer,
     releaser,
+    log,
     onStart(lease) {
       const unregister = shutdown.addLease(lease)
       const stopMonitoring = dataLossMonitor.add(lease.heldLock)

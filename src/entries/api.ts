@@ -19,7 +19,7 @@ export type { ConnectOptions } from '../config.ts'
 export type { Backend, Diagnostic } from '../contract.ts'
 export type { HoldfastEvents, LeaseEventFields, LockEventFields } from '../core/lease/events.ts'
 export type { LeaseState, ReleaseOutcome } from '../core/lease/held-lock.ts'
-export type { BaseLease, Lease } from '../core/lease/lease.ts'
+export type { BaseLease, Lease, MultiLease } from '../core/lease/lease.ts'
 export type {
   AcquireOptions,
   LeaseOptions,
@@ -47,7 +47,6 @@ export type {
 } from '../primitives/job/types.ts'
 export type { Leader } from '../primitives/leader.ts'
 export type { Lockable, TryOptions } from '../primitives/lockable.ts'
-export type { MultiLease } from '../primitives/multi-lock.ts'
 export type { ReadWriteLock } from '../primitives/mutex.ts'
 export type { Semaphore, SemaphoreOptions } from '../primitives/semaphore.ts'
 export type { Clocks, Identity, Runtime, Timer } from '../runtime/runtime.ts'

@@ -1,7 +1,7 @@
 /**
- * Fencing for the resources that a lock protects. A guard, such as `redisGuard`, rejects the reads
- * and writes of a holder whose fencing token is stale. A condition, such as `etcdCondition`, makes
- * a transaction on the lock's own server succeed only until that server frees the lock.
+ * Fencing for the resources that a lock protects. A guard, such as `postgresGuard`, rejects the
+ * reads and writes of a holder whose fencing token is stale. A condition, such as `etcdCondition`,
+ * makes a transaction on the lock's own server succeed only until that server frees the lock.
  *
  * @module holdfast/fencing
  */
@@ -17,4 +17,7 @@ export type { GuardedScript, GuardedScriptInput } from './redis.ts'
 export type { RedisGuard, RedisGuardOptions, RedisValue } from './redis.ts'
 export { sqlGuard } from './sql.ts'
 export type { SqlDialect, SqlGuard, SqlQuery, SqlRows } from './sql.ts'
+export { mysqlGuard, postgresGuard } from './transaction/guard.ts'
+export type { GuardedDatabase, TransactionGuard } from './transaction/guard.ts'
+export type { TransactionGuardOptions } from './transaction/guard.ts'
 export type { Holder } from './token-rule.ts'

@@ -3,7 +3,7 @@ import { msBetween } from '../runtime/instant.ts'
 import type { Duration } from '../util/duration.ts'
 import type { LeaseLostError } from '../errors.ts'
 import { ArgumentTypeError } from '../errors.ts'
-import type { BaseLease, LeaseHandle, InternalLease } from '../core/lease/lease.ts'
+import type { LeaseHandle, InternalLease, MultiLease } from '../core/lease/lease.ts'
 import { BaseLeaseHandle } from '../core/lease/lease.ts'
 import type { LockTrace } from '../core/request/lock-trace.ts'
 import { traceChannel } from '../core/request/lock-trace.ts'
@@ -14,14 +14,6 @@ import type { Lockable, LockClientDependencies } from './lockable.ts'
 import { createLockable } from './lockable.ts'
 import { MultiAcquisition } from './multi-acquisition.ts'
 import { traceAcquisition } from './trace-acquisition.ts'
-
-/** Exclusive locks on several names, which are held, lost and released together. */
-export interface MultiLease extends BaseLease {
-  /** The lock names, sorted. */
-  readonly names: readonly string[]
-  /** The fencing token for each name. */
-  readonly fencingTokens: ReadonlyMap<string, bigint>
-}
 
 export function createMultiLock(
   scope: LockClientDependencies,

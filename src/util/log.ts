@@ -19,6 +19,8 @@ import { formatDuration } from './format.ts'
  *   reach the server. It is also emitted by the process that finds a crashed attempt.
  * - `HOLDFAST_JOB_COMPLETION_UNCONFIRMED`: a run succeeded, but the server did not confirm its
  *   record within one `ttl`. Another replica may repeat it.
+ * - `HOLDFAST_FENCING_TABLE_CREATED`: a guard has created its missing table. That is normal on first
+ *   use. If the table was dropped, the guard has forgotten its tokens, and may accept a stale holder.
  *
  * These report a long wait. If `holdfast:slow-acquire` has a subscriber, it gets the message
  * instead:

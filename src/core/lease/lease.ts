@@ -8,6 +8,7 @@ import { msBetween } from '../../runtime/instant.ts'
 import type { Duration } from '../../util/duration.ts'
 import { describeValue } from '../../util/format.ts'
 import { toJsonRecord } from '../../util/json.ts'
+import type { Log } from '../../util/log.ts'
 import { parseFiniteDuration } from '../../util/validate.ts'
 import type { HoldfastEvents, LeaseEventFields } from './events.ts'
 import { emit } from './events.ts'
@@ -38,6 +39,7 @@ type InternalLeaseEvent = LeaseEvent | 'exiting' | 'releasing' | 'release-comple
 
 /** Connects a lease to the modules that act on it from outside. */
 export interface LeaseDeps extends HeldLockDeps {
+  readonly log: Log
   /** Returns a function that is called when the lease is lost or released, before its listeners. */
   onStart(lease: LeaseHandle): () => void
   /** Called when the application first listens for `release-requested`. */
@@ -138,6 +140,14 @@ export interface Lease extends BaseLease {
    * @returns A function that removes the listener.
    */
   on(event: 'release-requested', listener: (requester?: string) => void): () => void
+}
+
+/** Exclusive locks on several names, which are held, lost and released together. */
+export interface MultiLease extends BaseLease {
+  /** The lock names, sorted. */
+  readonly names: readonly string[]
+  /** The fencing token for each name. */
+  readonly fencingTokens: ReadonlyMap<string, bigint>
 }
 
 /** The properties of a lease that `JSON.stringify` includes, if present. */
@@ -279,6 +289,11 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
 
   get heldLock(): HeldLock {
     return this.#lock
+  }
+
+  /** The client's log, for the warnings of a guard. */
+  get log(): Log {
+    return this.#deps.log
   }
 
   /** Whether a critical section runs under this lease, and will release it. Set by `Shutdown`. */
