@@ -258,21 +258,6 @@ export class StaleFencingTokenError extends HoldfastError {
   }
 }
 
-/** The semaphore is currently in use with a different total number of permits. */
-export class CapacityMismatchError extends HoldfastError {
-  override readonly name = 'CapacityMismatchError'
-  /** Always `'CAPACITY_MISMATCH'`. */
-  declare readonly code: 'CAPACITY_MISMATCH'
-
-  constructor(lockName: string, permits: number, actualPermits: number) {
-    super(
-      'CAPACITY_MISMATCH',
-      lockName,
-      `"${lockName}" is in use with ${actualPermits} permits, not ${permits}; all clients must use the same number.`,
-    )
-  }
-}
-
 /**
  * The server did not respond in time, or cannot currently grant locks. `cause` is the last error
  * from the backend, if any.
@@ -396,7 +381,6 @@ export type AnyHoldfastError =
  * - `STORE_FULL`: until `wait` ended, the server was out of memory or disk space. Free some: except
  *   on Redis and etcd, held locks are lost when their TTL expires.
  * - `FORCE_RELEASED`: an operator removed the waiter. Retry only if that was a mistake.
- * - `CAPACITY_MISMATCH`: other clients use the semaphore with another number of permits.
  *
  * The work must stop:
  *
@@ -430,7 +414,6 @@ export type HoldfastErrorCode =
   | 'NOT_REPLICATED'
   | 'STORE_FULL'
   | 'FORCE_RELEASED'
-  | 'CAPACITY_MISMATCH'
   | 'LEASE_LOST'
   | 'STALE_FENCING_TOKEN'
   | 'STOPPED'

@@ -505,8 +505,9 @@ export class Locks implements AsyncDisposable {
    * Returns a counting semaphore. Does not contact the server.
    *
    * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
-   * @param permits - The total number of permits, a positive integer. All clients must agree on it,
-   *   or acquisition fails with `CapacityMismatchError`.
+   * @param limit - How many permits can be held at a time: an integer from 1 to 46,340. It can
+   *   change in a rolling deploy. Each permit takes `1 / limit` of the semaphore, so the holders
+   *   never exceed the highest limit in use.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
    *
    * @example
@@ -517,8 +518,8 @@ export class Locks implements AsyncDisposable {
    * await locks.semaphore('exports', 4).run({ permits: 2 }, () => console.log('exporting'))
    * ```
    */
-  semaphore(name: string, permits: number): Semaphore {
-    return createSemaphore(this.#dependencies, name, permits)
+  semaphore(name: string, limit: number): Semaphore {
+    return createSemaphore(this.#dependencies, name, limit)
   }
 
   /**

@@ -15,7 +15,6 @@ const HTTP_STATUSES: Record<HoldfastErrorCode, number> = {
   LEASE_LOST: 504,
   STALE_FENCING_TOKEN: 504,
   // A bug or a misconfiguration. A retry does not help.
-  CAPACITY_MISMATCH: 500,
   INCOMPATIBLE_VERSION: 500,
   INVALID_CONFIG: 500,
   PERMISSION_DENIED: 500,

@@ -65,8 +65,11 @@ export interface LockStatus {
   readonly name: string
   /** The kind of primitive. */
   readonly kind: QueueKind
-  /** The permits of a semaphore, 1 for an election, or 2^31 - 1 for a lock. */
-  readonly capacity: number
+  /**
+   * The limits that the listed holders and waiters of a semaphore have declared, in ascending order.
+   * More than one means that a deploy is changing the limit, or a typo. Empty for other kinds.
+   */
+  readonly limits: readonly number[]
   /** The holders, in queue order. */
   readonly holders: readonly Participant[]
   /** The first 100 waiters on the server, in queue order. */
@@ -429,11 +432,14 @@ function toLockStatus(
   lock: Pick<LockStatus, 'name' | 'kind'>,
   snapshot: QueueSnapshot,
 ): LockStatus {
+  const holders = snapshot.holders.map((request) => toParticipant(request, snapshot.capacity))
+  const waiters = snapshot.waiters.map((request) => toParticipant(request, snapshot.capacity))
+  const limits = new Set([...holders, ...waiters].flatMap(({ limit }) => limit ?? []))
   return {
     ...lock,
-    capacity: snapshot.capacity,
-    holders: snapshot.holders.map((request) => toParticipant(request, snapshot.capacity)),
-    waiters: snapshot.waiters.map((request) => toParticipant(request, snapshot.capacity)),
+    limits: [...limits].sort((a, b) => a - b),
+    holders,
+    waiters,
     ...countWaiters(client, snapshot),
     ...(snapshot.error === undefined ? {} : { error: snapshot.error }),
   }

@@ -5,7 +5,7 @@ import { withToJson } from '../util/json.ts'
 import type { Client } from '../core/client.ts'
 import { isPermanentError } from '../util/backoff.ts'
 import type { Participant } from '../core/request/owner-info.ts'
-import { decodeOwnerInfo, sanitizeDurationMs } from '../core/request/owner-info.ts'
+import { decodeOwnerInfo, readPermits, sanitizeDurationMs } from '../core/request/owner-info.ts'
 
 const POLL_INTERVAL_MS = 1000
 
@@ -19,7 +19,7 @@ export function toParticipant(request: RequestSnapshot, capacity: number): Parti
   return withToJson({
     fencingToken: BigInt(request.fencingToken),
     owner,
-    weight: request.weight,
+    ...readPermits(owner),
     exclusive: request.weight === capacity,
     ageMs: request.ageMs + sanitizeDurationMs(owner.waitedMs),
     heldMs: request.heldMs,

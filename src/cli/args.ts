@@ -6,7 +6,7 @@ import { constants } from 'node:os'
 import { parseArgs } from 'node:util'
 import { parseDuration } from '../util/duration.ts'
 import type { QueueKind } from '../core/request/options.ts'
-import { QUEUE_KINDS } from '../core/request/options.ts'
+import { MAX_SEMAPHORE_LIMIT, QUEUE_KINDS } from '../core/request/options.ts'
 import { didYouMean } from '../util/format.ts'
 import type { ExitStatus } from './exit.ts'
 import { usageError } from './exit.ts'
@@ -27,10 +27,10 @@ export function formatFlag(name: string): string {
   return `--${name}`
 }
 
-/** The value of `--permits`: `1/4` acquires one permit of a semaphore that has four. */
+/** The value of `--permits`: `1/4` acquires one permit of a semaphore with a limit of four. */
 export interface Permits {
   readonly count: number
-  readonly capacity: number
+  readonly limit: number
 }
 
 /**
@@ -188,10 +188,14 @@ const PARSERS: {
     return name as NodeJS.Signals
   },
   'K/N'(value, flag) {
-    const [, count, capacity] = (/^(\d{1,9})\/(\d{1,9})$/.exec(value) ?? []).map(Number)
-    if (!count || !capacity || count > capacity)
-      throw invalidValueError(flag, value, 'two numbers: 1/4 for one permit of four')
-    return { count, capacity }
+    const [, count, limit] = (/^(\d{1,9})\/(\d{1,9})$/.exec(value) ?? []).map(Number)
+    if (!count || !limit || count > limit || limit > MAX_SEMAPHORE_LIMIT)
+      throw invalidValueError(
+        flag,
+        value,
+        `two numbers up to ${MAX_SEMAPHORE_LIMIT}: 1/4 for one permit of four`,
+      )
+    return { count, limit }
   },
   KIND(value, flag) {
     const kind = QUEUE_KINDS.find((each) => each === value)

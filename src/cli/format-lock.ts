@@ -4,7 +4,7 @@ import { formatUrl } from '../backends/shared/format-url.ts'
 import { OPEN_TRANSACTION_RECHECK_MS } from '../contract.ts'
 import type { Participant } from '../core/request/owner-info.ts'
 import { formatReleaseCommand } from '../admin/release-command.ts'
-import { formatOrdinal, formatElapsed } from '../util/format.ts'
+import { formatOrdinal, formatElapsed, formatPermits } from '../util/format.ts'
 import {
   isDetachedOwner,
   isForeignOwner,
@@ -87,7 +87,7 @@ export function formatLockDetails(lock: LockStatus, isAlreadyRequested = false):
     ...holders.flatMap(createHolderRows),
     ...waiters.map((waiter, index) => [
       formatOrdinal(index + 1),
-      `${formatParticipantOwner(waiter)}${isForeignOwner(waiter.owner) ? '' : ` for ${formatElapsed(waiter.ageMs)}`}, fencing token ${waiter.fencingToken}`,
+      `${formatParticipantOwner(waiter)}${isForeignOwner(waiter.owner) ? '' : ` for ${formatElapsed(waiter.ageMs)}`}, fencing token ${waiter.fencingToken}${formatPermitsSuffix(waiter)}`,
     ]),
     ['queue', omittedWaiters > 0 ? omittedSummary : ''],
     [
@@ -121,10 +121,18 @@ function createHolderRows(holder: Participant): string[][] {
       ['note', 'the lease outlives that process; its token renews or releases it'],
     ]
   return [
-    [holder.exclusive ? 'held by' : 'shared by', formatParticipantOwner(holder)],
+    [
+      holder.exclusive ? 'held by' : 'shared by',
+      formatParticipantOwner(holder) + formatPermitsSuffix(holder),
+    ],
     ['since', `${startTime} (${elapsed}), ${token}, lease ${remaining}`],
     ['', holder.retained ? describeRetainedHolder(holder) : (describeOverdueHolder(holder) ?? '')],
   ]
+}
+
+function formatPermitsSuffix(participant: Participant): string {
+  const permits = formatPermits(participant)
+  return permits && `, ${permits} permits`
 }
 
 /** A backend reports a short retention for as long as a guarded transaction stays open. */

@@ -12,6 +12,7 @@ import type { DispatcherLimits } from './transport/dispatcher.ts'
 import { Dispatcher } from './transport/dispatcher.ts'
 import type { LeaseDeps, LeaseHandle } from './lease/lease.ts'
 import { LeaseRenewer } from './lease/lease-renewer.ts'
+import { LimitMonitor } from './wait/limit-monitor.ts'
 import { LocalQueues } from './wait/local-queue.ts'
 import type { ResolvedOptions } from './request/options.ts'
 import { MetadataEncoder } from './request/owner-info.ts'
@@ -71,6 +72,7 @@ export function createClient(
   const renewer = new LeaseRenewer(dispatcher, timing, log, requestTimeoutMs)
   const dataLossMonitor = new DataLossMonitor(dispatcher, timing, () => renewer.resync())
   const localQueues = new LocalQueues(limits.maxWaitersPerName)
+  const limitMonitor = new LimitMonitor(log)
   const metadataEncoder = new MetadataEncoder(runtime)
   const unsubscribe = dispatcher.subscribe((event) => {
     if (event.type === 'resync') renewer.resync()
@@ -106,6 +108,7 @@ export function createClient(
       log,
       dispatcher,
       localQueues,
+      limitMonitor,
       shutdown,
       backend: description,
       requestTimeoutMs,
@@ -118,6 +121,7 @@ export function createClient(
       renewer,
       releaser,
       leaseDeps,
+      limitMonitor,
       policy,
       requestTimeoutMs,
       waiterTtlMs,

@@ -1,17 +1,21 @@
-/** Counting semaphores: each holder takes one or more of a fixed number of permits. */
+/** Counting semaphores: each holder takes one or more of a limited number of permits. */
 import type { LeaseHandle } from '../core/lease/lease.ts'
-import type { AcquireOptions, LockType } from '../core/request/options.ts'
-import { ACQUIRE_OPTION_NAMES, resolveOptions } from '../core/request/options.ts'
-import { checkName, parsePermitCount } from '../util/validate.ts'
+import type { AcquireOptions } from '../core/request/options.ts'
+import {
+  ACQUIRE_OPTION_NAMES,
+  createSemaphoreLockType,
+  MAX_SEMAPHORE_LIMIT,
+  resolveOptions,
+} from '../core/request/options.ts'
+import { checkName, parseCount } from '../util/validate.ts'
 import type { Lockable, LockClientDependencies } from './lockable.ts'
 import { createLockable } from './lockable.ts'
 import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
-import { ArgumentRangeError } from '../errors.ts'
 
 /** Options for acquiring permits from a semaphore. */
 export interface SemaphoreOptions extends AcquireOptions {
   /**
-   * The number of permits to acquire, from 1 to the semaphore's total.
+   * The number of permits to acquire, from 1 to the semaphore's limit.
    *
    * @defaultValue `1`
    */
@@ -21,7 +25,7 @@ export interface SemaphoreOptions extends AcquireOptions {
 const SEMAPHORE_OPTION_NAMES = new Set(['permits', ...ACQUIRE_OPTION_NAMES])
 
 /**
- * A counting semaphore. All clients that use its name must agree on the number of permits.
+ * A counting semaphore, which limits how many permits are held at a time across all processes.
  *
  * Acquire all permits in one call: two callers that each hold some and wait for more can deadlock.
  * The fencing tokens of concurrent holders cannot be ordered, so a resource cannot check them.
@@ -31,11 +35,11 @@ export interface Semaphore extends Lockable<SemaphoreOptions> {}
 export function createSemaphore(
   scope: LockClientDependencies,
   name: string,
-  permits: number,
+  limit: number,
 ): Semaphore {
   checkName(name)
-  const capacity = parsePermitCount(permits, 'permits', 1)
-  const singlePermit: LockType = { kind: 'semaphore', mode: 'semaphore', weight: 1, capacity }
+  parseCount(limit, 'limit', MAX_SEMAPHORE_LIMIT)
+  const singlePermit = createSemaphoreLockType(1, limit)
   const acquireLease = (options: SemaphoreOptions): Promise<LeaseHandle> => {
     const request = resolveOptions(
       name,
@@ -44,13 +48,9 @@ export function createSemaphore(
       scope.defaults,
       SEMAPHORE_OPTION_NAMES,
     )
-    const weight =
-      options.permits === undefined ? 1 : parsePermitCount(options.permits, 'permits', 1)
-    if (weight > capacity)
-      throw new ArgumentRangeError(
-        `permits is ${weight}, but "${name}" has only ${capacity}; take ${capacity} or fewer`,
-      )
-    return acquireWithEnclosingLocks(scope.client, { ...request, weight })
+    if (options.permits === undefined) return acquireWithEnclosingLocks(scope.client, request)
+    const lockType = createSemaphoreLockType(parseCount(options.permits, 'permits', limit), limit)
+    return acquireWithEnclosingLocks(scope.client, { ...request, ...lockType })
   }
   return createLockable<SemaphoreOptions, LeaseHandle>(scope, acquireLease)
 }

@@ -62,6 +62,10 @@ export interface PageParticipant {
   /** The start of the hold, or of the wait. */
   readonly since: number
   readonly isExclusive: boolean
+  /** For a semaphore, the permits that the participant holds or waits for. */
+  readonly permits?: number
+  /** For a semaphore, the limit that the participant's client has declared. */
+  readonly limit?: number
   /** True for an election candidate, whose waiting is expected and raises no alert. */
   readonly isCandidate: boolean
   /** The time spent waiting: so far for a waiter, or until the grant for a holder. */
@@ -98,6 +102,8 @@ export interface WatchedLock {
   readonly name: string
   readonly kind: string
   readonly state: LockDisplayState
+  /** The limits in use for a semaphore, in ascending order. */
+  readonly limits: readonly number[]
   readonly holders: readonly PageParticipant[]
   /** The first waiters or election candidates. The list may be truncated. */
   readonly waiters: readonly PageParticipant[]
@@ -162,6 +168,8 @@ export interface LockRow {
   readonly state: LockDisplayState
   /** The number of locks in the row. Set only for a group. */
   readonly groupedLockCount?: number
+  /** The limits of a semaphore. Set only if its clients disagree, and never for a group. */
+  readonly mixedLimits?: readonly number[]
   /** The number of locks in the row that are held. */
   readonly heldLockCount: number
   /** A holder that has missed a renewal, or else the oldest holder. */

@@ -9,6 +9,7 @@ import {
   explainMissedRenewal,
   getSinceRenewalMsIfOverdue,
   formatOwner,
+  readPermits,
 } from '../core/request/owner-info.ts'
 import type { LockStatus } from '../admin/admin.ts'
 import { findJobRun } from '../primitives/job/status.ts'
@@ -41,7 +42,7 @@ export function toWatchedLock(
   context: PollContext,
   before?: WatchedLock,
 ): WatchedLock {
-  const { name, kind, error } = status
+  const { name, kind, limits, error } = status
   const { at } = context
   const holders = status.holders.map((each) => toPageParticipant(status, each, context, before))
   const waiters = status.waiters.map((each) => toPageParticipant(status, each, context, before))
@@ -58,6 +59,7 @@ export function toWatchedLock(
     name: escapeControlChars(name),
     kind,
     state: getState(status),
+    limits,
     holders,
     waiters,
     waiterCount: status.waiterCount - standby,
@@ -105,6 +107,7 @@ function toPageParticipant(
     requestedAt,
     since,
     isExclusive: exclusive,
+    ...readPermits(participant),
     isCandidate: kind === 'election',
     waitedMs: (heldMs === undefined ? at : since) - requestedAt,
     expiresAt: at + remainingMs,

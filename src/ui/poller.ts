@@ -522,6 +522,7 @@ export class LockPoller {
   #getLockWithAlertState(key: string): WatchedLock {
     const kind = key.slice(0, key.indexOf(' '))
     const empty = {
+      limits: [],
       holders: [],
       waiters: [],
       waiterCount: 0,

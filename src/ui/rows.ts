@@ -118,7 +118,7 @@ function buildRow(
   ended: ReadonlyMap<string, readonly PastHold[]>,
   { from, to, now }: RowBuildContext,
 ): LockRow {
-  const [{ key, name, kind }] = group as [WatchedLock]
+  const [{ key, name, kind, limits }] = group as [WatchedLock]
   const past = group.flatMap((lock) => ended.get(lock.key) ?? [])
   const holders = group.flatMap((lock) => lock.holders)
   const waiters = group.flatMap((lock) => lock.waiters)
@@ -157,6 +157,7 @@ function buildRow(
     name,
     kind,
     state: STATES_BY_SEVERITY.find((state) => group.some((lock) => lock.state === state))!,
+    ...(group.length === 1 && limits.length > 1 && { mixedLimits: limits }),
     heldLockCount: group.filter((lock) => lock.holders.length > 0).length,
     waiterCount: group.reduce((sum, lock) => sum + lock.waiterCount, 0),
     candidateCount: group.reduce((sum, lock) => sum + lock.candidateCount, 0),

@@ -105,3 +105,25 @@ export function describeValue(value: unknown): string {
   if (Array.isArray(value)) return 'an array'
   return typeof value === 'object' ? 'an object' : `a ${typeof value}`
 }
+
+/** Formats the limits in use for a semaphore, as in `limit 5` or `limits 5 and 8`. */
+export function formatLimits(limits: readonly number[]): string {
+  return `${limits.length > 1 ? 'limits' : 'limit'} ${limits.join(' and ') || 'unknown'}`
+}
+
+/** Summarizes a semaphore, as in `3 permits held, limit 5`. */
+export function formatPermitUsage(semaphore: {
+  readonly holders: readonly { readonly permits?: number }[]
+  readonly limits: readonly number[]
+}): string {
+  const heldCount = semaphore.holders.reduce((sum, { permits = 0 }) => sum + permits, 0)
+  return `${formatCount(heldCount, 'permit')} held, ${formatLimits(semaphore.limits)}`
+}
+
+/** Formats the permits of a participant, as in `2 of 5`. Returns `''` if it has none. */
+export function formatPermits(participant: {
+  readonly permits?: number
+  readonly limit?: number
+}): string {
+  return participant.limit === undefined ? '' : `${participant.permits} of ${participant.limit}`
+}

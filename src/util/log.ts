@@ -61,6 +61,9 @@ import { formatDuration } from './format.ts'
  *   where a migration tool may drop it. Give the locks their own database, or exclude the table.
  * - `HOLDFAST_EVICTION_POLICY`: Redis evicts keys when its memory is full, and can then grant a lock
  *   twice. Set `maxmemory-policy noeviction`, or give the locks their own server.
+ * - `HOLDFAST_SEMAPHORE_LIMIT_MISMATCH`: a caller found a semaphore busy, and a holder has another
+ *   limit. Unless a deploy is changing the limit, set the same one everywhere. It is emitted once
+ *   for each of the first 100 names.
  * - `HOLDFAST_TRACING_FAILED`: the tracer or a span processor threw, so a span is missing. The lock
  *   is not affected.
  *

@@ -1,5 +1,4 @@
 /** Validates the arguments of public entry points. */
-import { MAX_CAPACITY } from '../contract.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
 import type { Duration } from './duration.ts'
 import { parseDuration } from './duration.ts'
@@ -85,14 +84,12 @@ export function checkFunction(fn: unknown, methodName: string): void {
     throw new ArgumentTypeError(`${methodName} needs a function, but got ${describeValue(fn)}`)
 }
 
-/** Returns `value` if it is an integer from `min` to `MAX_CAPACITY - 1`, and otherwise throws. */
-export function parsePermitCount(value: unknown, argumentName: string, min: number): number {
+/** Returns `value` if it is an integer from 1 to `max`, and otherwise throws. */
+export function parseCount(value: unknown, argumentName: string, max: number): number {
   if (typeof value !== 'number' || !Number.isInteger(value))
     throw new ArgumentTypeError(`${argumentName} is ${describeValue(value)}; pass an integer`)
-  if (value < min || value >= MAX_CAPACITY)
-    throw new ArgumentRangeError(
-      `${argumentName} is ${value}; pass an integer from ${min} to ${MAX_CAPACITY - 1}`,
-    )
+  if (value < 1 || value > max)
+    throw new ArgumentRangeError(`${argumentName} is ${value}; pass an integer from 1 to ${max}`)
   return value
 }
 

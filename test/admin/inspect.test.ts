@@ -36,8 +36,8 @@ test('a free lock has no status, and each kind has its own queue', async () => {
   await locks.semaphore('a', 3).acquire({ permits: 2 })
   expect(await locks.admin.inspect('a')).toBeUndefined()
   expect(await locks.admin.inspect('a', { kind: 'semaphore' })).toMatchObject({
-    capacity: 3,
-    holders: [{ weight: 2, exclusive: false }],
+    limits: [3],
+    holders: [{ permits: 2, limit: 3, exclusive: false }],
   })
   await locks.acquire('ab')
   expect(await locks.admin.inspect('a')).toBeUndefined()

@@ -51,6 +51,7 @@ test.each([
   ['run x -s --cron @daily -- true', '--shared and --cron are mutually exclusive'],
   ['run x -p 1/2 --cron @daily -- true', '--permits and --cron are mutually exclusive'],
   ['run x -p 5/4 -- true', '1/4 for one permit of four'],
+  ['run x -p 1/46341 -- true', 'two numbers up to 46340'],
   ['run x -E 256 -- true', 'from 0 to 255'],
   ['run x --signal NONE -- true', 'use a termination signal'],
   ['run redis://:secret@host', 'holdfast run redis://… -- command'],
@@ -127,7 +128,6 @@ function createParticipant(
   return {
     fencingToken,
     owner,
-    weight: 1,
     exclusive: true,
     retained: false,
     ...times,
@@ -139,7 +139,7 @@ function createStatus(overrides: Partial<LockStatus> = {}): LockStatus {
   return {
     name: 'deploy/api',
     kind: 'lock',
-    capacity: 1,
+    limits: [],
     holders: [createParticipant(1n)],
     waiters: [createParticipant(2n)],
     waiterCount: 3,
@@ -150,11 +150,14 @@ function createStatus(overrides: Partial<LockStatus> = {}): LockStatus {
 
 test('ls: a row for each holder, and the force-release command for one that has stopped renewing', () => {
   const overdue = createParticipant(1n, { owner: { host: 'db', ttlMs: 60_000 } })
-  const permits = [createParticipant(4n, { weight: 2 }), createParticipant(5n, { retained: true })]
+  const permits = [
+    createParticipant(4n, { permits: 2, limit: 9 }),
+    createParticipant(5n, { permits: 1, limit: 9, retained: true }),
+  ]
   const statuses = [
     createStatus(),
     createStatus({ holders: [overdue], waiterCount: 0 }),
-    createStatus({ kind: 'semaphore', capacity: 9, holders: permits }),
+    createStatus({ kind: 'semaphore', limits: [9], holders: permits }),
   ]
   expect(formatLockTable(statuses)).toBe(
     [
@@ -167,6 +170,18 @@ test('ls: a row for each holder, and the force-release command for one that has 
       '',
     ].join('\n'),
   )
+})
+
+test('ls and show name each limit of a semaphore, also that of a waiter', () => {
+  const semaphore = createStatus({
+    kind: 'semaphore',
+    limits: [5, 80],
+    holders: [createParticipant(1n, { permits: 5, limit: 5 })],
+    waiters: [createParticipant(2n, { permits: 2, limit: 80 })],
+  })
+  expect(formatLockTable([semaphore])).toContain('"deploy/api" is in use with limits 5 and 80.')
+  expect(formatLockDetails(semaphore)).toMatch(/held by .*, 5 of 5 permits\n/)
+  expect(formatLockDetails(semaphore)).toMatch(/1st .*, 2 of 80 permits\n/)
 })
 
 test('ls and show mark a waiter count that excludes the local queues of other clients', () => {

@@ -67,9 +67,9 @@ test('a missing directory is reported, and inspection does not create it', async
 test('the command that show prints requests a release, for any kind of lock', async () => {
   const sandbox = new CliSandbox()
   const holder = await sandbox.startHolder('some', '--permits', '1/2')
-  const line = /^ +release +holdfast (.+)$/m.exec(
-    (await runCli(sandbox, 'show', 'some')).stdout,
-  )![1]!
+  const { stdout } = await runCli(sandbox, 'show', 'some')
+  expect(stdout).toContain('some: semaphore, one permit held, limit 2\n')
+  const line = /^ +release +holdfast (.+)$/m.exec(stdout)![1]!
   expect(await sandbox.start(line.split(' ')).ended).toMatchObject({
     code: 0,
     stdout: 'some is released\n',

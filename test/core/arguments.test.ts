@@ -164,15 +164,15 @@ test.each(['permits', 'constructor', '', null, 5])(
 )
 
 test.each([
-  [0, 'permits is 0; pass an integer from 1'],
-  [1.5, 'permits is 1.5; pass an integer'],
-  [2 ** 31, 'permits is 2147483648'],
-])('a semaphore of %j permits is rejected', (permits, message) => {
-  expect(() => createWorld().locks.semaphore('a', permits)).toThrow(message)
+  [0, 'limit is 0; pass an integer from 1'],
+  [1.5, 'limit is 1.5; pass an integer'],
+  [46_341, 'limit is 46341; pass an integer from 1 to 46340'],
+])('a semaphore with a limit of %j is rejected', (limit, message) => {
+  expect(() => createWorld().locks.semaphore('a', limit)).toThrow(message)
 })
 
 test.each([
-  [5, '"a" has only 4; take 4 or fewer'],
+  [5, 'permits is 5; pass an integer from 1 to 4'],
   [0, 'permits is 0'],
 ])('a request for %j of four permits is rejected', async (permits, message) => {
   await expect(createWorld().locks.semaphore('a', 4).acquire({ permits })).rejects.toThrow(message)

@@ -191,6 +191,22 @@ test('a row shows when more callers may be waiting locally', async () => {
   expect(rows).toMatchObject([{ waiterCount: 32, mayHaveMoreWaiters: true }])
 })
 
+test('a semaphore shows its permits, and its row the limits on which clients disagree', async () => {
+  const { time, pollFor, peer } = setUp()
+  await time.runUntilSettled(peer.semaphore('gpu', 8).acquire({ permits: 2 }))
+  expect((await pollFor(2)).rows[0]).not.toHaveProperty('mixedLimits')
+  await time.runUntilSettled(peer.semaphore('gpu', 5).acquire())
+  const { rows, detail } = await pollFor(2, { open: 'semaphore gpu' })
+  expect(rows).toMatchObject([{ mixedLimits: [5, 8] }])
+  expect(detail).toMatchObject({
+    limits: [5, 8],
+    holders: [
+      { permits: 2, limit: 8 },
+      { permits: 1, limit: 5 },
+    ],
+  })
+})
+
 test('a lock with a star in its name is no group of locks', async () => {
   const { time, poller, peer } = setUp()
   for (const name of ['1', '2', '3', '4', '5', '*']) await peer.acquire(`order:${name}`)

@@ -37,14 +37,13 @@ function excludes(one: HoldInterval, other: HoldInterval): boolean {
 }
 
 /**
- * Whether the intervals exceed the lock's capacity. The newest interval's capacity applies to all,
- * because a different capacity is granted only after all other holders are gone.
+ * Whether the intervals exceed the lock's capacity. For a semaphore, that is the highest limit that
+ * one of them has declared.
  */
 function exceedsCapacity(interval: HoldInterval, others: readonly HoldInterval[]): boolean {
   if (interval.mode !== 'semaphore' || others.some(({ mode }) => mode === 'exclusive'))
     return others.length > 0
-  return (
-    others.reduce((sum, { weight }) => sum + weight, interval.weight) >
-    interval.hold.granted!.capacity
-  )
+  const all = [interval, ...others]
+  const limit = Math.max(...all.map(({ hold }) => hold.granted!.capacity))
+  return all.reduce((sum, { weight }) => sum + weight, 0) > limit
 }

@@ -1,6 +1,6 @@
 /** `holdfast ls [PREFIX]`: prints the locks that have holders or waiters, and the jobs. */
 import { styleText } from 'node:util'
-import { stripControlChars, formatElapsed } from '../../util/format.ts'
+import { stripControlChars, formatElapsed, formatLimits, formatPermits } from '../../util/format.ts'
 import type { Participant } from '../../core/request/owner-info.ts'
 import {
   isDetachedOwner,
@@ -95,13 +95,14 @@ function hasOverdueHolder({ holders }: LockStatus): boolean {
   return holders.some((holder) => getSinceRenewalMsIfOverdue(holder) !== undefined)
 }
 
-/** Formats the table of `holdfast ls`, and one line for each unresponsive holder or overdue run. */
+/** Formats the table of `holdfast ls`, and one line for each problem. */
 export function formatLockTable(queues: readonly LockStatus[]): string {
   const header = ['NAME', 'HELD BY', 'FOR', 'WAITING', 'LEASE']
   const table = formatColumns([header, ...queues.flatMap(createRows)], '')
   const notes = [
     ...queues.flatMap(describeUnresponsiveHolders),
     ...queues.flatMap(describeOverdueRuns),
+    ...queues.flatMap(describeMixedLimits),
   ]
   return [table, ...notes.map((line) => `${line}\n`)].join('')
 }
@@ -113,6 +114,14 @@ function describeOverdueRuns(queue: LockStatus): string[] {
     const command = suggestReleaseCommand(queue, holder)
     return `${describeOverdueRun(queue.name, run)}${command ? `. To stop it: ${command}` : ''}`
   })
+}
+
+function describeMixedLimits({ name, limits }: LockStatus): string[] {
+  return limits.length > 1
+    ? [
+        `"${stripControlChars(name)}" is in use with ${formatLimits(limits)}. Unless a deploy is changing the limit, set the same one everywhere`,
+      ]
+    : []
 }
 
 function createRows(queue: LockStatus): string[][] {
@@ -142,11 +151,10 @@ function formatLeaseCell(holder: Participant): string {
 }
 
 /** Returns tags such as `shared`, `2 of 9` or `ended`. The holder of a plain mutex has none. */
-function getHolderTags({ kind, capacity }: LockStatus, holder: Participant): string[] {
-  const { exclusive, weight } = holder
+function getHolderTags({ kind }: LockStatus, holder: Participant): string[] {
   const tags = {
-    lock: exclusive ? [] : ['shared'],
-    semaphore: [`${weight} of ${capacity}`],
+    lock: holder.exclusive ? [] : ['shared'],
+    semaphore: [formatPermits(holder) || 'semaphore'],
     election: ['leader'],
   }[kind]
   return holder.retained ? [...tags, 'ended'] : tags

@@ -31,7 +31,7 @@ export const run: CliCommand = defineCommand({
       help: 'how long to wait; default: forever, 5s if the server is unavailable, 0 with --cron',
     },
     shared: { short: 's', help: 'acquire a shared (read) lock' },
-    permits: { short: 'p', value: 'K/N', help: 'acquire K permits of a semaphore that has N' },
+    permits: { short: 'p', value: 'K/N', help: 'acquire K permits of a semaphore with limit N' },
     cron: {
       value: 'EXPR',
       help: "run as a job that succeeds once per occurrence, such as '30 2 * * 1-5' or @daily",
@@ -93,7 +93,7 @@ export const run: CliCommand = defineCommand({
       }
       if (permits)
         return locks
-          .semaphore(lockName, permits.capacity)
+          .semaphore(lockName, permits.limit)
           .acquire({ ...options, permits: permits.count })
       return (shared ? locks.readWriteLock(lockName).readLock() : locks.mutex(lockName)).acquire(
         options,

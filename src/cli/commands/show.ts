@@ -1,5 +1,5 @@
 /** `holdfast show NAME`: prints a lock's holders and waiters, and a job's status. */
-import { stripControlChars } from '../../util/format.ts'
+import { formatPermitUsage, stripControlChars } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { inspectQueuesByName, warnIfDefaultBackend, withLockClient } from '../open-client.ts'
@@ -35,8 +35,8 @@ export const show: CliCommand = defineCommand({
       warnIfDefaultBackend(url)
     }
     const sections = queues.map((queue) => {
-      const capacity = queue.kind === 'semaphore' ? `, ${queue.capacity} permits` : ''
-      return `${stripControlChars(name)}: ${queue.kind}${capacity}\n${formatLockDetails(queue)}`
+      const usage = queue.kind === 'semaphore' ? `, ${formatPermitUsage(queue)}` : ''
+      return `${stripControlChars(name)}: ${queue.kind}${usage}\n${formatLockDetails(queue)}`
     })
     if (job) sections.push(`${stripControlChars(name)}: job\n${formatJobDetails(job)}`)
     const text = sections.join('\n') || `${describeUnheldName(name, prefixHint)}\n`

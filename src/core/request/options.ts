@@ -81,6 +81,10 @@ export interface LockType {
   readonly mode: Mode
   readonly weight: number
   readonly capacity: number
+  /** Set for a semaphore: the permits that `weight` stands for. */
+  readonly permits?: number | undefined
+  /** Set for a semaphore: the limit that the caller has declared. */
+  readonly limit?: number | undefined
 }
 
 /**
@@ -111,6 +115,21 @@ export const SHARED_LOCK_TYPE: LockType = {
   mode: 'shared',
   weight: 1,
   capacity: MAX_CAPACITY,
+}
+
+/**
+ * The highest limit of a semaphore: the square root of `MAX_CAPACITY`, rounded down. Weights are
+ * rounded down too, and up to this limit, the capacity that remains is less than one permit.
+ */
+export const MAX_SEMAPHORE_LIMIT = 46_340
+
+/**
+ * Returns the type of a request for permits. All semaphores have the same capacity, of which each
+ * permit takes `1 / limit`, so that clients with different limits can share a queue.
+ */
+export function createSemaphoreLockType(permits: number, limit: number): LockType {
+  const weight = Math.floor((permits * MAX_CAPACITY) / limit)
+  return { kind: 'semaphore', mode: 'semaphore', weight, capacity: MAX_CAPACITY, permits, limit }
 }
 
 /** The validated options of one acquisition, with defaults applied. */
@@ -203,6 +222,8 @@ export function resolveOptions(
     mode: lockType.mode,
     weight: lockType.weight,
     capacity: lockType.capacity,
+    permits: lockType.permits,
+    limit: lockType.limit,
     name,
     prefix: defaults.prefix,
     queueName: formatQueueName(lockType.kind, defaults.prefix, name),

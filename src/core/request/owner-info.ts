@@ -2,7 +2,7 @@
 import type { BackendPolicy } from '../../contract.ts'
 import { MAX_LABEL_LENGTH, stripControlChars, formatElapsed } from '../../util/format.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
-import type { ResolvedOptions } from './options.ts'
+import type { LockType, ResolvedOptions } from './options.ts'
 
 /**
  * Describes the process that made a request. Every client of the server can read it, so it has no
@@ -49,12 +49,11 @@ export interface Participant {
   readonly fencingToken: bigint
   /** The process that made the request. */
   readonly owner: Partial<OwnerInfo>
-  /**
-   * The participant's share of the lock's capacity: 1 for a reader, the number of permits for a
-   * semaphore, or the whole capacity for an exclusive lock.
-   */
-  readonly weight: number
-  /** Whether the participant takes the lock's whole capacity, which excludes all other holders. */
+  /** For a semaphore, the number of permits that the participant holds or waits for. */
+  readonly permits?: number
+  /** For a semaphore, the limit that the participant's client has declared. */
+  readonly limit?: number
+  /** Whether the participant excludes all others: a writer, a leader, or one with all permits. */
   readonly exclusive: boolean
   /** The time since the caller began to wait, including earlier attempts. */
   readonly ageMs: number
@@ -93,6 +92,10 @@ export interface OwnerMetadata extends OwnerInfo {
    * `parentLock`, which cannot name a lock whose fencing token is not known yet.
    */
   readonly previousInBatch?: string | undefined
+  /** See {@link Participant.permits}. The server only knows the weight of a request. */
+  readonly permits?: number
+  /** See {@link Participant.limit}. */
+  readonly limit?: number
 }
 
 /** A lock that the owner of a request already held. It shows who is waiting for whom. */
@@ -121,7 +124,14 @@ export class MetadataEncoder {
     this.#runtime = runtime
   }
 
-  encode({ label, ttlMs, renewalTtlMs }: DescribedOptions, extra?: object): string {
+  encode(options: DescribedOptions & Pick<LockType, 'permits' | 'limit'>, extra?: object): string {
+    const json = this.#encodeOwner(options, extra)
+    if (options.limit === undefined) return json
+    // Appending the fields lets locks and semaphores share the cached result.
+    return `${json.slice(0, -1)},"permits":${options.permits},"limit":${options.limit}}`
+  }
+
+  #encodeOwner({ label, ttlMs, renewalTtlMs }: DescribedOptions, extra?: object): string {
     const cached = this.#cached
     const isCached =
       cached?.ttlMs === ttlMs && cached.label === label && cached.renewalTtlMs === renewalTtlMs
@@ -150,6 +160,14 @@ export function decodeOwnerInfo(metadata: string = '{}'): Partial<OwnerMetadata>
 export function readTraceparent(metadata: string = '{}'): string | undefined {
   const { traceparent } = parseMetadata(metadata)
   return typeof traceparent === 'string' ? traceparent : undefined
+}
+
+type Permits = Pick<Participant, 'permits' | 'limit'>
+
+/** Returns the permits and the limit of a semaphore's request, or neither if one is invalid. */
+export function readPermits({ permits = 0, limit = 0 }: Permits): Permits {
+  const isValid = [permits, limit].every((count) => Number.isInteger(count) && count > 0)
+  return isValid ? { permits, limit } : {}
 }
 
 const OWNER_TO_STRING_DESCRIPTOR = {

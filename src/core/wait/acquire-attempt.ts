@@ -19,13 +19,7 @@ import type {
   RequestRef,
   WaitingResult,
 } from '../../contract.ts'
-import {
-  BackendError,
-  CapacityMismatchError,
-  ForceReleasedError,
-  LockBusyError,
-  UnavailableError,
-} from '../../errors.ts'
+import { BackendError, ForceReleasedError, LockBusyError, UnavailableError } from '../../errors.ts'
 import type { LeaseInstant } from '../../runtime/instant.ts'
 import { addMs, earliest, msBetween, NEVER } from '../../runtime/instant.ts'
 import type { TimerHandle } from '../../runtime/timer-queue.ts'
@@ -33,6 +27,7 @@ import type { Timing } from '../../runtime/timing.ts'
 import { isPermanentError } from '../../util/backoff.ts'
 import { formatDuration } from '../../util/format.ts'
 import type { Acquisition, Step } from './acquisition.ts'
+import type { LimitMonitor } from './limit-monitor.ts'
 import type { Call, Dispatcher } from '../transport/dispatcher.ts'
 import type { LeaseDeps } from '../lease/lease.ts'
 import { LeaseHandle } from '../lease/lease.ts'
@@ -62,6 +57,7 @@ export interface AttemptDeps {
   readonly renewer: LeaseRenewer
   readonly releaser: Releaser
   readonly leaseDeps: LeaseDeps
+  readonly limitMonitor: LimitMonitor
   readonly policy: BackendPolicy
   readonly requestTimeoutMs: number
   /** See `LockRequest.waiterTtlMs`. */
@@ -212,14 +208,17 @@ export class AcquireAttempt implements Renewable, Step {
     this.#end('ended')
     // The first copy of a resent `acquire` may still arrive, and would become an orphaned holder.
     if (this.#call.wasInterrupted) this.#cancelRequest()
-    const { name, capacity, trace } = this.#acquisition.options
+    const { name, kind, trace } = this.#acquisition.options
     if (result.status === 'not-found') {
       if (result.forceReleased) return this.#reject(new ForceReleasedError(name))
       const isUnexpected = wasInOutage || this.#deps.timing.clock.now() < this.#queuedUntil
       return this.#resolve({ type: isUnexpected && !result.passedOver ? 'not-found' : 'expired' })
     }
-    if (result.reason === 'capacity-mismatch')
-      return this.#reject(new CapacityMismatchError(name, capacity, result.capacity ?? capacity))
+    if (result.reason === 'capacity-mismatch') {
+      const message = `the ${kind} "${name}" has requests that this version of holdfast did not write. Stop the program that wrote them, or use another name.`
+      return this.#reject(new BackendError('STORE_CORRUPT', message))
+    }
+    this.#deps.limitMonitor.checkHolder(this.#acquisition.options, result.holderMetadata)
     const traceparent = trace && readTraceparent(result.holderMetadata)
     if (traceparent) trace.onBlocked({ lockName: name, traceparent })
     const holder = decodeOwnerInfo(result.holderMetadata)

@@ -22,6 +22,7 @@ import type { Call } from '../transport/dispatcher.ts'
 import { emit } from '../lease/events.ts'
 import { DATA_LOSS_GRACE_MS } from '../lease/data-loss-monitor.ts'
 import type { LeaseHandle } from '../lease/lease.ts'
+import type { LimitMonitor } from './limit-monitor.ts'
 import type { LocalQueue, LocalQueues, Waiter } from './local-queue.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 import type { OwnerMetadata, ParentLock } from '../request/owner-info.ts'
@@ -65,6 +66,7 @@ const NOT_QUEUED: Position = { fencingToken: 0, ahead: 0 }
 export interface AcquisitionDeps extends ProgressDeps {
   readonly log: Log
   readonly localQueues: LocalQueues
+  readonly limitMonitor: LimitMonitor
   readonly shutdown: Shutdown
   readonly backend: { readonly kind: string; readonly policy: BackendPolicy }
   /** Called when a caller first has to wait. The returned handle is cancelled when it is done. */
@@ -257,6 +259,8 @@ export class Acquisition implements Waiter, Closable {
     // A caller that comes from the local queue has been reported already.
     const isReported = this.waited && previousToken === 0
     this.options.onQueued?.()
+    // A failed read only delays a warning. The waiter's own commands report the outage.
+    if (this.#deps.limitMonitor.claimRead(this.options, this.#now)) this.inspect().catch(() => {})
     if (!isReported) this.#recordQueued(BigInt(position.fencingToken))
   }
 
@@ -326,7 +330,12 @@ export class Acquisition implements Waiter, Closable {
     const queue = this.#queue
     if (queue?.pendingSnapshot) return queue.pendingSnapshot
     const command = { op: 'inspect', name: this.options.queueName, maxWaiters: 0 } as const
-    const snapshot = this.#deps.dispatcher.send(command, { priority: 'background' })
+    const { dispatcher, limitMonitor } = this.#deps
+    const snapshot = dispatcher.send(command, { priority: 'background' }).then((result) => {
+      for (const { metadata } of result?.holders ?? [])
+        limitMonitor.checkHolder(this.options, metadata)
+      return result
+    })
     if (!queue) return snapshot
     return (queue.pendingSnapshot = snapshot.finally(() => (queue.pendingSnapshot = undefined)))
   }

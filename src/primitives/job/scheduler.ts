@@ -12,8 +12,8 @@ import { createWarning } from '../../util/log.ts'
 import {
   checkFunction,
   checkOptionNames,
+  parseCount,
   parseFiniteDuration,
-  parsePermitCount,
   parsePositiveDuration,
 } from '../../util/validate.ts'
 import type { JobClaim } from './claim.ts'
@@ -45,7 +45,7 @@ export function parseStartOptions(options: JobStartOptions): RetryPolicy {
   const { attempts = 3, backoff = '1m', startWithin = Infinity, onError } = options
   if (onError !== undefined) checkFunction(onError, 'onError')
   return {
-    maxAttempts: parsePermitCount(attempts, 'attempts', 1),
+    maxAttempts: parseCount(attempts, 'attempts', Number.MAX_SAFE_INTEGER),
     backoffMs: parseFiniteDuration(backoff, 'backoff'),
     startWithinMs: parsePositiveDuration(startWithin, 'startWithin'),
     onError,

@@ -1,6 +1,6 @@
 /** The detail panel of one lock: advice, holders, waiters and previous holders. */
 import type { JSX } from 'preact'
-import { formatCount, formatElapsed } from '../../util/format.ts'
+import { formatCount, formatElapsed, formatPermits, formatPermitUsage } from '../../util/format.ts'
 import type { LockDetail as Lock, PageParticipant, LockDisplayState } from '../api-types.ts'
 import {
   StateIcon,
@@ -183,11 +183,13 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
   const hasMissedRenewal = sinceRenewalMs !== undefined
   const remaining = formatElapsed(remainingMs)
   const leaseText = isDetached ? `detached, expires in ${remaining}` : `${remaining} left`
+  const permits = formatPermits(participant)
   const facts = {
     [isDetached ? 'Acquired by' : 'Process']: displayName,
     ...(user && { User: user }),
     [isForeign ? 'First seen' : 'Since']:
       `${formatTime(since)}${waitedMs > 1000 ? `, after waiting ${formatElapsed(waitedMs)}` : ''}`,
+    ...(permits && { Permits: permits }),
     'Fencing token': fencingToken,
   }
   return (
@@ -301,6 +303,7 @@ export function Detail({ lock, allowsRelease, isStale }: DetailProps): JSX.Eleme
           {alert?.details} {getAdvice(lock)}
         </p>
       )}
+      {lock.limits.length > 0 && <p class="does">{formatPermitUsage(lock)}</p>}
       {holders.every(({ fencingToken }) => fencingToken !== page.feedback.to) && (
         <Feedback feedbackKey={page.feedback.to} />
       )}

@@ -3,7 +3,7 @@
  * overview above it.
  */
 import type { JSX } from 'preact'
-import { formatCount, formatElapsed } from '../../util/format.ts'
+import { formatCount, formatElapsed, formatLimits } from '../../util/format.ts'
 import { HOUR_MS } from '../../util/time-units.ts'
 import type { LockRow, DashboardSnapshot } from '../api-types.ts'
 import {
@@ -172,6 +172,7 @@ function TimelineRow({
     oldestWaiter,
     holder,
   } = row
+  const kindLabel = row.mixedLimits ? formatLimits(row.mixedLimits) : kind
   const plus = row.mayHaveMoreWaiters ? '+' : ''
   const waits = [
     waiterCount > 0 && `${formatCount(waiterCount)}${plus} waiting`,
@@ -204,7 +205,7 @@ function TimelineRow({
             <StateIcon state={state} /> <LockName text={name} />{' '}
             <small>
               {groupedLockCount === undefined
-                ? kind !== 'lock' && kind
+                ? kind !== 'lock' && kindLabel
                 : `${formatCount(groupedLockCount)} names`}
             </small>
           </span>
