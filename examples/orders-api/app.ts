@@ -1,7 +1,7 @@
 /** The HTTP routes: two probes, and the orders API. */
 import { SpanKind, trace } from '@opentelemetry/api'
 import express, { type ErrorRequestHandler } from 'express'
-import { recoverResult, toHttpError } from './http-status.ts'
+import { httpStatus } from 'holdfast'
 import { locks } from './locks.ts'
 import { addItem } from './orders.ts'
 import { logger } from './telemetry.ts'
@@ -34,8 +34,8 @@ export function createApp(stopping: AbortSignal): express.Express {
 
   app.put('/orders/:orderId/items/:itemId', async ({ params }, response) => {
     if (!ID_PATTERN.test(params.orderId) || !ID_PATTERN.test(params.itemId))
-      return response.status(400).json({ code: 'INVALID_ID' })
-    return response.json(await addItem(params).catch(recoverResult))
+      return response.sendStatus(400)
+    return response.json(await addItem(params))
   })
 
   app.use(handleError)
@@ -43,7 +43,7 @@ export function createApp(stopping: AbortSignal): express.Express {
 }
 
 const handleError: ErrorRequestHandler = (error, _request, response, _next) => {
-  const { status, code } = toHttpError(error) ?? { status: 500, code: 'INTERNAL' }
+  const status = httpStatus(error)
   logger[status < 500 ? 'info' : 'error'](error, 'request failed')
-  response.status(status).json({ code })
+  response.sendStatus(status)
 }

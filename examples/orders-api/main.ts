@@ -48,7 +48,7 @@ const candidate = locks.election('relay').campaign({
     }
   },
 })
-// A campaign fails only on a permanent error. Exit then, so that the replica is restarted.
+// A campaign fails only on a permanent error. Exit, to be restarted.
 candidate.done.catch((error: unknown) => {
   logError(error)
   process.exitCode = 1

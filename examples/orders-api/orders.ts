@@ -1,6 +1,7 @@
 /** The business logic. Each change to an order runs under that order's lock. */
+import { setTimeout as sleep } from 'node:timers/promises'
 import type { JobContext } from 'holdfast'
-import { db, fencedTransaction } from './database.ts'
+import { db, guard } from './database.ts'
 import { locks } from './locks.ts'
 
 export interface ItemKey {
@@ -8,37 +9,40 @@ export interface ItemKey {
   readonly itemId: string
 }
 
-/** Adds an item to an order. It is idempotent, so a client can retry after any error. */
-export function addItem({ orderId, itemId }: ItemKey): Promise<{ itemCount: number }> {
-  return locks.run(`order:${orderId}`, (lease) =>
-    fencedTransaction(lease, async (tx) => {
-      const order = await tx
-        .selectFrom('orders')
-        .select('item_count')
-        .where('id', '=', orderId)
-        .executeTakeFirst()
-      const inserted = await tx
+/** Stands in for a slow call to a pricing service. */
+function fetchQuote(itemIds: ReadonlySet<string>, signal: AbortSignal): Promise<number> {
+  return sleep(20, 5 * itemIds.size, { signal })
+}
+
+/** Adds an item and prices the order. It is idempotent, so a client can retry after any error. */
+export function addItem({ orderId, itemId }: ItemKey): Promise<{ total: number }> {
+  return locks.run(`order:${orderId}`, async (lease) => {
+    const items = await guard.transaction(lease, (tx) =>
+      tx.selectFrom('items').select('id').where('order_id', '=', orderId).execute(),
+    )
+    // The lock keeps the items unchanged, and no transaction is open.
+    const itemIds = new Set(items.map(({ id }) => id)).add(itemId)
+    const total = await fetchQuote(itemIds, lease.signal)
+    await guard.transaction(lease, async (tx) => {
+      await tx
         .insertInto('items')
         .values({ order_id: orderId, id: itemId, status: 'new' })
         .onConflict((conflict) => conflict.doNothing())
-        .returning('id')
         .execute()
-      // A read-modify-write: without the lock, concurrent requests would lose updates.
-      const itemCount = (order?.item_count ?? 0) + inserted.length
       await tx
         .insertInto('orders')
-        .values({ id: orderId, item_count: itemCount })
-        .onConflict((conflict) => conflict.column('id').doUpdateSet({ item_count: itemCount }))
+        .values({ id: orderId, total })
+        .onConflict((conflict) => conflict.column('id').doUpdateSet({ total }))
         .execute()
-      return { itemCount }
-    }),
-  )
+    })
+    return { total }
+  })
 }
 
 /** The queue worker's task. */
 export async function reserveItem({ orderId, itemId }: ItemKey): Promise<void> {
   await locks.run(`order:${orderId}`, (lease) =>
-    fencedTransaction(lease, (tx) =>
+    guard.transaction(lease, (tx) =>
       tx
         .updateTable('items')
         .set({ status: 'reserved' })

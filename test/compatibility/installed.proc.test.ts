@@ -6,14 +6,13 @@
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { stripTypeScriptTypes } from 'node:module'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
-import { RECIPE_SERVER, readCodeBlocks, readPage } from '../../tools/docs/pages.ts'
+import { RECIPE_SERVER, readCodeBlocks } from '../../tools/docs/pages.ts'
 import { IS_MATRIX } from '../helpers/settings.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { pack } from '../helpers/package.ts'
@@ -161,10 +160,7 @@ describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 },
         {
           'app/layout.tsx': `export default ({ children }: { children: React.ReactNode }) => <html><body>{children}</body></html>`,
           'app/orders/[id]/pay/route.ts': route.code.replace(RECIPE_SERVER, getServerUrl('redis')),
-          'app/orders/[id]/pay/http-status.js': stripTypeScriptTypes(
-            readPage('examples/orders-api/http-status.ts'),
-          ),
-          'app/orders/[id]/pay/pay.js': `export const pay = (_id) => 'paid'`,
+          'app/orders/[id]/pay/pay.js': `export const pay = (_id, _lease) => 'paid'`,
         },
       )
       await command(`next build ${bundler}`)

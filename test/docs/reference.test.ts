@@ -213,7 +213,6 @@ describe('the documents', () => {
       'js',
       'mysql',
       'pgsql',
-      'prisma',
       'redis',
       'sh',
       'sql',

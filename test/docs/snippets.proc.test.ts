@@ -113,13 +113,16 @@ beforeAll(async () => {
     JSON.stringify({ name: 'reader', private: true, type: 'module' }),
   )
   writeFileSync(join(home, 'report.ts'), 'export async function makeReport(): Promise<void> {}\n')
-  writeFileSync(join(home, 'http-status.ts'), readPage('examples/orders-api/http-status.ts'))
   const agent =
     'export const answer = async (_asked: Request, _signal: AbortSignal) => new Blob(["hi"]).stream()\n'
   writeFileSync(join(home, 'agent.ts'), agent)
   writeFileSync(
+    join(home, 'model.ts'),
+    'export const continueChat = async (chat: string, message: string) => chat + message\n',
+  )
+  writeFileSync(
     join(home, 'pay.ts'),
-    'export const pay = async (_order: string): Promise<object> => ({ paid: true })\n',
+    'export const pay = async (_order: string, _lease: object): Promise<object> => ({ paid: true })\n',
   )
   writeFileSync(
     join(home, 'payments.ts'),

@@ -130,16 +130,16 @@ test.skipIf(isPostgresMissing)(
 
     // SIGSTOP: the next holder gets through while the replica is still paused.
     const paused = await signalInTransaction(second, 'two', 'SIGSTOP')
-    expect(await addItem(third, 'SIGSTOP')).toEqual({ status: 200, body: '{"itemCount":2}' })
+    expect(await addItem(third, 'SIGSTOP')).toEqual({ status: 200, body: '{"total":10}' })
     second.program.kill('SIGCONT')
-    expect(await paused.replies).toMatchObject([{ status: expect.toBeOneOf([500, 504]) }])
+    expect(await paused.replies).toMatchObject([{ status: 503 }])
     await waitForProgress(second)
     await second.program.waitForStdout('"msg":"lock lost"')
     expect(new Set(statuses.get(third))).toEqual(new Set([200]))
 
     // SIGKILL: the remaining replica takes over the locks and the leadership.
     await signalInTransaction(third, 'three', 'SIGKILL')
-    expect(await addItem(second, 'SIGKILL')).toEqual({ status: 200, body: '{"itemCount":2}' })
+    expect(await addItem(second, 'SIGKILL')).toEqual({ status: 200, body: '{"total":10}' })
     await waitForProgress(second)
     isLoadRunning = false
     await Promise.all(clients)
@@ -148,9 +148,9 @@ test.skipIf(isPostgresMissing)(
       `SELECT order_id || '/items/' || id AS item FROM items`,
     )
     expect(rows.map(({ item }) => item)).toEqual(expect.arrayContaining(acknowledged))
-    const miscounted =
-      'orders WHERE item_count <> (SELECT count(*) FROM items WHERE order_id = orders.id)'
-    expect(await count(miscounted)).toBe(0)
+    const mispriced =
+      'orders WHERE total <> (SELECT 5 * count(*) FROM items WHERE order_id = orders.id)'
+    expect(await count(mispriced)).toBe(0)
     await until(async () => (await count(`items WHERE status = 'new'`)) === 0, 'the relay')
     expect(await count(`items WHERE status = 'reserved'`)).toBeGreaterThan(0)
     expect(await count('reports')).toBeGreaterThan(0)
@@ -175,7 +175,7 @@ test.skipIf(isPostgresMissing)(
 
 test.skipIf(isPostgresMissing)('npm run example starts its own servers', async () => {
   const { port, program } = await startReplica('tools/orders-api.ts')
-  const reply = { status: 200, body: '{"itemCount":1}' }
+  const reply = { status: 200, body: '{"total":5}' }
   expect(await send('PUT', port, '/orders/7/items/book')).toEqual(reply)
   expect(await send('PUT', port, '/orders/7/items/book')).toEqual(reply)
   expect((await send('PUT', port, '/orders/%0A/items/book')).status).toBe(400)

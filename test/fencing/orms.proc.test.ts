@@ -20,20 +20,19 @@ interface Orm {
   readonly teardownCode: string
   /** The line of docs/backends/postgres.md. */
   readonly connectCode?: string
-  /** The method that runs a transaction, if docs/fencing-tokens.md has no complete program. */
+  /** The method that runs a transaction, for an ORM that `postgresGuard` does not accept. */
   readonly transaction?: string
 }
 
 const ORMS: Readonly<Record<string, Orm>> = {
   Drizzle: {
-    setupCode: `const { sql } = await import('drizzle-orm')
-      const { drizzle } = await import('drizzle-orm/node-postgres')
+    setupCode: `const { drizzle } = await import('drizzle-orm/node-postgres')
       const db = drizzle(url)`,
     connectCode: 'connect(db)',
     teardownCode: 'await db.$client.end()',
   },
   Kysely: {
-    setupCode: `const { CompiledQuery, Kysely, PostgresDialect } = await import('kysely')
+    setupCode: `const { Kysely, PostgresDialect } = await import('kysely')
       const pool = new Pool({ connectionString: url })
       const db = new Kysely({ dialect: new PostgresDialect({ pool }) })`,
     connectCode: 'connect(pool)',
@@ -53,10 +52,24 @@ const ORMS: Readonly<Record<string, Orm>> = {
     transaction: 'dataSource.transaction',
     teardownCode: 'await dataSource.destroy()',
   },
+  'postgres.js': {
+    setupCode: `const { default: postgres } = await import('postgres')
+      const client = postgres(url)`,
+    transaction: 'client.begin',
+    teardownCode: 'await client.end()',
+  },
+  'Drizzle on postgres.js': {
+    setupCode: `const { sql } = await import('drizzle-orm')
+      const { drizzle } = await import('drizzle-orm/postgres-js')
+      const db = drizzle(url)`,
+    transaction: 'db.transaction',
+    teardownCode: 'await db.$client.end()',
+  },
   Prisma: {
     setupCode: `const { PrismaPg } = await import('@prisma/adapter-pg')
       const { PrismaClient } = await import('./generated/client.js')
       const prisma = new PrismaClient({ adapter: new PrismaPg({ connectionString: url }) })`,
+    transaction: 'prisma.$transaction',
     teardownCode: 'await prisma.$disconnect()',
   },
 }
@@ -67,12 +80,20 @@ const hasPrisma = existsSync(join(LOADERS, 'node_modules/@prisma/client'))
 
 const BLOCKS = readCodeBlocks('docs/fencing-tokens.md')
 
-/** Returns the complete program for an ORM from docs/fencing-tokens.md. */
-function findExample(name: string): string {
-  return BLOCKS.find(
-    ({ code }) => code.includes('fencedTransaction') && code.includes(name.toLowerCase()),
-  )!.code
-}
+const PRISMA_EXAMPLE = BLOCKS.find(({ code }) => code.includes('PrismaClient'))!.code
+const PRISMA_SCHEMA = `
+  generator client {
+    provider = "prisma-client"
+    output   = "./generated"
+  }
+  datasource db {
+    provider = "postgresql"
+  }
+  model Account {
+    id      Int @id
+    balance Int
+    @@map("account")
+  }`
 
 const isMissing = DatabaseServer.isMissing(POSTGRES)
 let server: DatabaseServer
@@ -121,7 +142,6 @@ function runProgram(program: string, cwd: string): string {
 function createPrismaProject(): string {
   const folder = mkdtempSync(join(LOADERS, 'prisma-'))
   onTestFinished(() => rmSync(folder, { recursive: true, force: true }))
-  const schema = BLOCKS.find(({ language }) => language === 'prisma')!.code
   const compilerOptions = {
     target: 'es2023',
     module: 'nodenext',
@@ -131,11 +151,11 @@ function createPrismaProject(): string {
     lib: ['es2023', 'esnext.disposable'],
   }
   writeFileSync(join(folder, 'tsconfig.json'), JSON.stringify({ compilerOptions }))
-  writeFileSync(join(folder, 'example.ts'), findExample('Prisma'))
+  writeFileSync(join(folder, 'example.ts'), PRISMA_EXAMPLE)
   mkdirSync(join(folder, 'node_modules'))
   symlinkSync(resolve('.'), join(folder, 'node_modules/holdfast'))
   writeFileSync(join(folder, 'package.json'), '{ "type": "module" }')
-  writeFileSync(join(folder, 'schema.prisma'), schema)
+  writeFileSync(join(folder, 'schema.prisma'), PRISMA_SCHEMA)
   const command = join(LOADERS, 'node_modules/prisma/build/index.js')
   execFileSync(process.execPath, [command, 'generate', '--schema', 'schema.prisma'], {
     cwd: folder,
@@ -148,19 +168,13 @@ function createPrismaProject(): string {
   return folder
 }
 
-/**
- * Returns the code of `fencedTransaction` for an ORM, from docs/fencing-tokens.md. The page has either
- * a complete program, or only the second argument of `check`.
- */
-function findFencedTransaction(name: string, { transaction }: Orm): string {
-  if (!transaction) return /^function fencedTransaction[\s\S]*?^\}$/m.exec(findExample(name))![0]
+/** Returns the documented call of `guard.check` for an ORM. */
+function findCheck(name: string): string {
+  if (name === 'Prisma') return /guard\.check\(.*?^ +\)$/ms.exec(PRISMA_EXAMPLE)![0]
   const [, query] = new RegExp(`^- \\*\\*${name}:\\*\\* \`(.+)\`$`, 'm').exec(
     readPage('docs/fencing-tokens.md'),
   )!
-  return `const fencedTransaction = (holder, work) => ${transaction}(async (tx) => {
-    await guard.check(holder, ${query})
-    return work(tx)
-  })`
+  return `guard.check(lease, ${query})`
 }
 
 const ormEntries = Object.entries(ORMS)
@@ -176,7 +190,7 @@ test.skipIf(isMissing).for(ormEntries.filter(([, { connectCode }]) => connectCod
   },
 )
 
-test.skipIf(isMissing).for(ormEntries)(
+test.skipIf(isMissing).for(ormEntries.filter(([, { transaction }]) => transaction))(
   '%s: a stale holder is rejected inside the transaction',
   ([name, orm], { skip }) => {
     if (name === 'Prisma' && !hasPrisma)
@@ -186,9 +200,11 @@ test.skipIf(isMissing).for(ormEntries)(
     const pool2 = new Pool({ connectionString: url })
     await pool2.query(guard.schema)
     await pool2.end()
-    ${findFencedTransaction(name, orm)}
-    const access = (fencingToken, end) =>
-      fencedTransaction({ prefix: '', name: '${name}', fencingToken }, async () => end?.())
+    const access = (fencingToken, end) => ${orm.transaction}(async (tx) => {
+      const lease = { prefix: '', name: '${name}', fencingToken }
+      await ${findCheck(name)}
+      end?.()
+    })
     await access(2n)
     await access(1n).catch(({ code }) => console.log(code))
     // A transaction that fails also takes back what the check remembered.
@@ -220,7 +236,7 @@ function findCriticalSection(example: string): string {
   return /^await locks\.run\([\s\S]*?^\}?\)$/m.exec(example)![0]
 }
 
-test.skipIf(isMissing).for(['pg', 'Drizzle', 'Kysely', 'Prisma'])(
+test.skipIf(isMissing).for(['pg', 'Prisma'])(
   '%s: in the example, an idle transaction rejects and commits nothing, and the next one commits',
   async (name, { skip }) => {
     if (name === 'Prisma' && !hasPrisma)
@@ -233,7 +249,7 @@ test.skipIf(isMissing).for(['pg', 'Drizzle', 'Kysely', 'Prisma'])(
     const example =
       name === 'pg'
         ? BLOCKS.find(({ code }) => code.includes('postgresCondition(lease)'))!.code
-        : findExample(name)
+        : PRISMA_EXAMPLE
     const healthy = findCriticalSection(example)
     // Stall after the write, with a short TTL. Renewals continue, so the holder stays healthy.
     const stalled = healthy

@@ -3,13 +3,12 @@
  * packages and the code of the page.
  */
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { stripTypeScriptTypes } from 'node:module'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { until } from '../cli/helpers/until.ts'
-import { RECIPE_SERVER, readCodeBlocks, readPage } from '../../tools/docs/pages.ts'
+import { RECIPE_SERVER, readCodeBlocks } from '../../tools/docs/pages.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
@@ -123,8 +122,7 @@ test.each([
       return { paid: true }
     }`
   const ports = await Promise.all([freePort(), freePort(), freePort()])
-  const httpStatus = stripTypeScriptTypes(readPage('examples/orders-api/http-status.ts'))
-  const files = { 'pay.js': pay, 'http-status.js': httpStatus }
+  const files = { 'pay.js': pay }
   const replicas = startReplicas(code.replace(RECIPE_SERVER, server.url), files, (index) => ({
     PORT: String(ports[index]),
   }))

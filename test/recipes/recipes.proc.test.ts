@@ -33,13 +33,10 @@ afterAll(async () => {
 
 const withTestServer = (text: string): string => text.replaceAll(RECIPE_SERVER, server.url)
 
-/** The recipes for frameworks and for shutdown have tests of their own. */
+const PAGES_WITH_OWN_TESTS = ['README.md', 'docs/frameworks.md', 'docs/graceful-shutdown.md']
 const blocks = pages
   .flatMap(readCodeBlocks)
-  .filter(
-    ({ isMultiHost, page }) =>
-      isMultiHost && !['docs/frameworks.md', 'docs/graceful-shutdown.md'].includes(page),
-  )
+  .filter(({ isMultiHost, page }) => isMultiHost && !PAGES_WITH_OWN_TESTS.includes(page))
 const tested = new Set<CodeBlock>()
 
 /**

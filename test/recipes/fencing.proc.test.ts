@@ -1,0 +1,125 @@
+/** Runs the README's fenced handler and the guide's checkout, and takes their locks away. */
+import { Pool } from 'pg'
+import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { postgresGuard } from '../../src/fencing/index.ts'
+import { type Locks, connect } from '../../src/index.ts'
+import { until } from '../cli/helpers/until.ts'
+import { readCodeBlocks } from '../../tools/docs/pages.ts'
+import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
+import { freePort } from '../../harness/servers/free-port.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
+import { Host, type Program } from './helpers/host.ts'
+
+/** Defines `stall`, which stands in for a slow call. It returns on SIGUSR2. */
+const STALL = `
+  const stall = () => new Promise((resume) => {
+    process.once('SIGUSR2', resume)
+    setInterval(() => {}, 1000) // A signal listener does not keep the process alive.
+    console.log('stalled')
+  })`
+
+function findExample(page: string): string {
+  return readCodeBlocks(page).find(({ code }) => code.includes('postgresGuard(pool)'))!.code
+}
+
+describe.skipIf(DatabaseServer.isMissing(POSTGRES))('with PostgreSQL', () => {
+  let postgres: DatabaseServer
+  let redis: RedisServer
+  let databaseUrl: string
+  let pool: Pool
+  let locks: Locks
+
+  beforeAll(async () => {
+    postgres = await DatabaseServer.start(POSTGRES)
+    redis = await RedisServer.start()
+    databaseUrl = `postgres://test@127.0.0.1:${postgres.port}/postgres`
+    pool = new Pool({ connectionString: databaseUrl })
+    locks = connect(redis.url)
+    await pool.query(postgresGuard(pool).schema)
+    await pool.query(`CREATE TABLE chats (id text PRIMARY KEY, text text);
+      CREATE TABLE sale (seat text PRIMARY KEY, buyer text)`)
+  })
+
+  afterAll(async () => {
+    await Promise.all([locks.close(), pool.end()])
+    await Promise.all([postgres.end(), redis.end()])
+  })
+
+  async function forceReleaseOnceStalled(program: Program, name: string): Promise<void> {
+    await program.waitForStdout('stalled')
+    const [holder] = (await locks.admin.inspect(name))!.holders
+    await locks.admin.forceRelease(name, holder!.fencingToken)
+  }
+
+  async function startChat(id: string) {
+    await pool.query(`INSERT INTO chats VALUES ($1, 'hello')`, [id])
+    const model = `${STALL}
+      export async function continueChat(chat, message) {
+        if (message === 'slow') await stall()
+        return chat + ' ' + message
+      }`
+    const port = await freePort()
+    const program = new Host('one')
+      .writeFile('package.json', '{ "type": "module" }')
+      .writeFile('model.js', model)
+      .runExample(findExample('README.md'), {
+        PORT: String(port),
+        REDIS_URL: redis.url,
+        PGHOST: '127.0.0.1',
+        PGPORT: String(postgres.port),
+        PGUSER: 'test',
+        PGDATABASE: 'postgres',
+      })
+    const url = `http://127.0.0.1:${port}/chats/${id}`
+    await until(() => fetch(url).then(Boolean, () => false), 'the web server')
+    return {
+      program,
+      post: async (body: string) => (await fetch(url, { method: 'POST', body })).status,
+      read: async () => (await pool.query('SELECT text FROM chats WHERE id = $1', [id])).rows,
+    }
+  }
+
+  test('the handler answers 500 and writes nothing after a takeover', async () => {
+    const { program, post, read } = await startChat('taken')
+    const stale = post('slow')
+    await forceReleaseOnceStalled(program, 'chat:taken')
+    expect(await post('fast')).toBe(200)
+    program.kill('SIGUSR2')
+    expect(await stale).toBe(500)
+    expect(await read()).toEqual([{ text: 'hello fast' }])
+  })
+
+  test('the handler answers 200 if its write commits after a lost lease', async () => {
+    const { program, post, read } = await startChat('lost')
+    const lost = post('slow')
+    await forceReleaseOnceStalled(program, 'chat:lost')
+    program.kill('SIGUSR2')
+    expect(await lost).toBe(200)
+    expect(await read()).toEqual([{ text: 'hello slow' }])
+  })
+
+  test('the checkout sells a seat once, and refunds the buyer who lost the lock', async () => {
+    const payments = `${STALL}
+      export async function charge({ idempotencyKey }) {
+        if (idempotencyKey === '12:ada') await stall()
+        return idempotencyKey
+      }
+      export const queueRefund = async (payment) => console.log('refund', payment)`
+    const code = findExample('docs/fencing-tokens.md')
+      .replace('redis://localhost', redis.url)
+      .replace('postgres://localhost', databaseUrl)
+    const host = new Host('one')
+      .writeFile('package.json', '{ "type": "module" }')
+      .writeFile('payments.js', payments)
+    host.compile(`${code}\nconsole.log(await buy('12', process.env.BUYER).catch(() => 'failed'))`)
+    const buy = (BUYER: string): Program => host.start([process.execPath, 'program.mjs'], { BUYER })
+
+    const stale = buy('ada')
+    await forceReleaseOnceStalled(stale, 'seat:12')
+    await buy('bob').waitForStdout('bought')
+    stale.kill('SIGUSR2')
+    await stale.waitForStdout('refund 12:ada')
+    await stale.waitForStdout('failed')
+    expect((await pool.query('SELECT buyer FROM sale')).rows).toEqual([{ buyer: 'bob' }])
+  })
+})
