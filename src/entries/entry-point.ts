@@ -40,7 +40,10 @@ export type Target =
   | MongoLike
   | DrizzleLike
 
-export type ConnectArguments = [targetOrOptions?: Target | ConnectOptions, options?: ConnectOptions]
+export type ConnectArguments = [
+  targetOrOptions?: Target | ConnectOptions | undefined,
+  options?: ConnectOptions,
+]
 
 /** The backends that an entry point includes, apart from `memory:`, which all include for tests. */
 export type EntryPoint = readonly [BackendDefinition, ...BackendDefinition[]]

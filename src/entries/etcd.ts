@@ -35,6 +35,7 @@ export function connect(options?: Omit<ConnectOptions, 'replicas'>): Locks
  * creates for the same target. Nothing is opened until the first use.
  *
  * @param target - A URL such as `'etcd://localhost'` or `'memory:'`, or a backend.
+ *   With `undefined` or `''`, as from an unset variable, every operation fails.
  * @param options - The name prefix, and defaults for all locks.
  * @throws `INVALID_CONFIG` if the URL is invalid, or is for another
  *   backend.
@@ -47,7 +48,10 @@ export function connect(options?: Omit<ConnectOptions, 'replicas'>): Locks
  * const locks = connect('etcd://localhost', { wait: '10s' })
  * ```
  */
-export function connect(target: string | Backend, options?: Omit<ConnectOptions, 'replicas'>): Locks
+export function connect(
+  target: string | Backend | undefined,
+  options?: Omit<ConnectOptions, 'replicas'>,
+): Locks
 export function connect(...args: ConnectArguments): Locks {
   return connectWith([ETCD], args)
 }

@@ -37,6 +37,7 @@ export function connect(options?: Omit<ConnectOptions, 'replicas'>): Locks
  *
  * @param target - A URL such as `'postgres://localhost/shop'` or `'memory:'`, a pool of pg, a
  *   client of postgres.js, PGlite or Drizzle, or a backend.
+ *   With `undefined` or `''`, as from an unset variable, every operation fails.
  * @param options - The name prefix, and defaults for all locks.
  * @throws `INVALID_CONFIG` if the URL is invalid, or is for another
  *   backend.
@@ -50,7 +51,7 @@ export function connect(options?: Omit<ConnectOptions, 'replicas'>): Locks
  * ```
  */
 export function connect(
-  target: string | Backend | PostgresLike | DrizzleLike,
+  target: string | Backend | PostgresLike | DrizzleLike | undefined,
   options?: Omit<ConnectOptions, 'replicas'>,
 ): Locks
 export function connect(...args: ConnectArguments): Locks {

@@ -37,6 +37,7 @@ export function connect(options?: ConnectOptions): Locks
  *
  * @param target - A URL such as `'redis://localhost'` or `'memory:'`, a client of ioredis or node-
  *   redis, or a backend.
+ *   With `undefined` or `''`, as from an unset variable, every operation fails.
  * @param options - The name prefix, and defaults for all locks.
  * @throws `INVALID_CONFIG` if the URL is invalid, or is for another
  *   backend.
@@ -49,7 +50,10 @@ export function connect(options?: ConnectOptions): Locks
  * const locks = connect('redis://localhost', { wait: '10s' })
  * ```
  */
-export function connect(target: string | Backend | RedisLike, options?: ConnectOptions): Locks
+export function connect(
+  target: string | Backend | RedisLike | undefined,
+  options?: ConnectOptions,
+): Locks
 export function connect(...args: ConnectArguments): Locks {
   return connectWith([REDIS], args)
 }

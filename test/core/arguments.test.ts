@@ -299,7 +299,7 @@ test.each([undefined, '', ' ', '""'])(
   'connect(%j) can be loaded by a build, but never locks anything',
   async (url) => {
     const warning = once(process, 'warning')
-    const locks = connect(url as never, { replicas: 1 })
+    const locks = connect(url, { replicas: 1 })
     expect(await warning).toMatchObject([{ code: 'HOLDFAST_NO_URL' }])
     const calls = [
       locks.acquire('a'),

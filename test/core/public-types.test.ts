@@ -47,7 +47,7 @@ test('an invalid target never selects the default target', async () => {
   expect(() => connect({ host: 'db', prefix: 'a' } as never)).toThrow("unknown option 'host'")
   expect(() => connect({ prefix: 'a', query() {} } as never)).toThrow('connect got an object')
   expect(() => connect({ prefix: 'a' } as never, {})).toThrow('connect got an object')
-  await using locks = connect(undefined as never, { prefix: 'a' })
+  await using locks = connect(undefined, { prefix: 'a' })
   await expect(locks.acquire('a')).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
 })
 

@@ -32,6 +32,12 @@ describe.each(ENTRY_POINTS)('holdfast/%s', (kind, { connect }) => {
       expect(await closeAfterTest(connect(target)).run('a', () => 'ran')).toBe('ran')
   })
 
+  test('takes an environment variable, without a cast', async () => {
+    vi.stubEnv('LOCKS_URL', 'memory:')
+    const locks = closeAfterTest(connect(process.env['LOCKS_URL'], { prefix: 'shop:' }))
+    expect(await locks.run('a', () => 'ran')).toBe('ran')
+  })
+
   test('follows HOLDFAST_URL', () => {
     vi.stubEnv('HOLDFAST_URL', getUrl(kind))
     expect(closeAfterTest(connect()).admin.backendKind).toBe(kind)
