@@ -1,15 +1,16 @@
 /** The client that `connect` returns, with a method for each primitive. */
 import { Admin } from './admin/admin.ts'
 import { getEnclosingLocksOfClient } from './core/lock-context.ts'
+import { overrideDefaults } from './core/request/options.ts'
+import { checkArguments } from './util/check-arguments.ts'
 import type { Duration } from './util/duration.ts'
 import type { Log } from './util/log.ts'
 import type { Health, HealthOptions } from './admin/health-checker.ts'
 import { HealthChecker } from './admin/health-checker.ts'
-import type { BaseLease, Lease, MultiLease } from './core/lease/lease.ts'
+import type { BaseLease, InternalLease, Lease, MultiLease } from './core/lease/lease.ts'
 import type { AcquireOptions } from './core/request/options.ts'
 import {
   checkOptionNames,
-  checkName,
   parseFiniteDuration,
   parsePositiveDuration,
 } from './util/validate.ts'
@@ -24,15 +25,26 @@ import {
 } from './primitives/detached-lease.ts'
 import type { Election } from './primitives/election.ts'
 import { elect, createElection } from './primitives/election.ts'
-import type { Lockable, LockClientDependencies, TryOptions } from './primitives/lockable.ts'
-import { tryAcquireWith } from './primitives/lockable.ts'
+import type {
+  Lockable,
+  LockClientDependencies,
+  RunArguments,
+  TryOptions,
+  TryRunResult,
+} from './primitives/lockable.ts'
+import {
+  runAndRelease,
+  splitRunArguments,
+  tryAcquireWith,
+  tryRunWith,
+} from './primitives/lockable.ts'
 import type { ReadWriteLock } from './primitives/mutex.ts'
-import { createLock, createReadWriteLock } from './primitives/mutex.ts'
+import { acquireLock, createLock, createReadWriteLock } from './primitives/mutex.ts'
 import { createJob } from './primitives/job/index.ts'
 import type { Job, JobContext, JobOptions } from './primitives/job/types.ts'
 import type { Semaphore } from './primitives/semaphore.ts'
 import { createSemaphore } from './primitives/semaphore.ts'
-import { createMultiLock } from './primitives/multi-lock.ts'
+import { acquireAll } from './primitives/multi-lock.ts'
 
 /** One lock name, or several that are acquired together. */
 type LockNames = string | readonly string[]
@@ -44,10 +56,12 @@ type LockNames = string | readonly string[]
  */
 type Attached<O> = O & { readonly detached?: never }
 
-/** The arguments of `run` after the name. Its overloads select the lease type `L`. */
-type RunArguments<T, L> =
-  | [fn: (lease: L) => T | Promise<T>]
-  | [options: AcquireOptions, fn: (lease: L) => T | Promise<T>]
+/**
+ * The default options of a lock object.
+ *
+ * @inline
+ */
+type LockDefaults = Omit<AcquireOptions, 'signal'>
 
 const dependenciesByLocks = new WeakMap<Locks, LockClientDependencies>()
 
@@ -124,20 +138,22 @@ export class Locks implements AsyncDisposable {
    * contact the server.
    *
    * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
-   * @throws `TypeError` or `RangeError` if the name is invalid.
+   * @param defaults - Options for every call, which override those of `connect()`. A call's own
+   *   options win, unless they are `undefined`. `tryRun` and `tryAcquire` ignore `wait`.
+   * @throws `TypeError` or `RangeError` if an argument is invalid.
    *
    * @example
    * ```ts
    * import { connect } from 'holdfast'
    *
    * const locks = connect()
-   * const migrations = locks.mutex('migrations')
+   * const migrations = locks.mutex('migrations', { wait: '1m' })
    * await migrations.run(() => console.log('migrating'))
    * ```
    */
-  mutex(name: string): Lockable {
-    checkName(name)
-    return createLock(this.#dependencies, name)
+  mutex(name: string, defaults?: LockDefaults): Lockable {
+    checkArguments(arguments, ['name', 'options'], "mutex(name, { wait: '10s' }).run(fn)")
+    return createLock(this.#withDefaults(name, defaults), name)
   }
 
   /**
@@ -250,13 +266,118 @@ export class Locks implements AsyncDisposable {
    */
   run<T>(name: string, options: AcquireOptions, fn: (lease: Lease) => T | Promise<T>): Promise<T>
   // The single-name overloads are last, because TypeScript reports errors against the last one.
-  async run<T>(names: LockNames, ...rest: RunArguments<T, never>): Promise<T> {
-    // If the caller wrote `run(fn)`, throw an error about the missing lock name, and not a
-    // misleading one about a missing function.
-    if (typeof names === 'function') checkName(names)
-    return this.#createLockable(names).run(
-      ...(rest as [AcquireOptions, (lease: BaseLease) => T | Promise<T>]),
-    )
+  async run<T>(names: LockNames, ...rest: RunArguments<AcquireOptions, never, T>): Promise<T> {
+    const usage = "run(name, fn) or run(name, { wait: '10s' }, fn)"
+    checkArguments(arguments, rest.length < 2 ? ['names', 'fn'] : ['names', 'options', 'fn'], usage)
+    const { options, fn } = splitRunArguments(rest as RunArguments<AcquireOptions, BaseLease, T>)
+    return runAndRelease(this.#client, await this.#acquire(names, options), fn)
+  }
+
+  /**
+   * Like {@link Locks.run}, but calls `fn` only if none of the locks has a holder or waiter. Never
+   * waits for a holder.
+   *
+   * @param names - One or more distinct lock names.
+   * @param fn - The critical section. It should stop when `lease.signal` aborts.
+   * @returns `{ status: 'ran', value }` with the value returned by `fn`, or `{ status: 'busy' }` if
+   *   `fn` was not called.
+   * @throws Any error of `run`, except that this lock is busy. If `fn` fails because another lock
+   *   is busy, that error is rethrown.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const { status } = await locks.tryRun(['account:1', 'account:2'], () => console.log('moving'))
+   * if (status === 'busy') console.log('an account is busy')
+   * ```
+   */
+  tryRun<T>(
+    names: readonly string[],
+    fn: (lease: MultiLease) => T | Promise<T>,
+  ): Promise<TryRunResult<T>>
+  /**
+   * Like {@link Locks.run}, but calls `fn` only if none of the locks has a holder or waiter. Never
+   * waits for a holder.
+   *
+   * @param names - One or more distinct lock names.
+   * @param options - The options of `run`, except `wait`.
+   * @param fn - The critical section. It should stop when `lease.signal` aborts.
+   * @returns `{ status: 'ran', value }` with the value returned by `fn`, or `{ status: 'busy' }` if
+   *   `fn` was not called.
+   * @throws Any error of `run`, except that this lock is busy. If `fn` fails because another lock
+   *   is busy, that error is rethrown.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const result = await locks.tryRun(['account:1', 'account:2'], { maxHold: '1m' }, () => 42)
+   * if (result.status === 'ran') console.log(result.value)
+   * ```
+   */
+  tryRun<T>(
+    names: readonly string[],
+    options: TryOptions,
+    fn: (lease: MultiLease) => T | Promise<T>,
+  ): Promise<TryRunResult<T>>
+  /**
+   * Like {@link Locks.run}, but calls `fn` only if the lock has no holder or waiter. Never waits for
+   * a holder.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param fn - The critical section. It should stop when `lease.signal` aborts.
+   * @returns `{ status: 'ran', value }` with the value returned by `fn`, or `{ status: 'busy' }` if
+   *   `fn` was not called.
+   * @throws Any error of `run`, except that this lock is busy. If `fn` fails because another lock
+   *   is busy, that error is rethrown.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const { status } = await locks.tryRun('cleanup', () => console.log('cleaning up'))
+   * if (status === 'busy') console.log('another process is cleaning up')
+   * ```
+   */
+  tryRun<T>(name: string, fn: (lease: Lease) => T | Promise<T>): Promise<TryRunResult<T>>
+  /**
+   * Like {@link Locks.run}, but calls `fn` only if the lock has no holder or waiter. Never waits for
+   * a holder.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param options - The options of `run`, except `wait`.
+   * @param fn - The critical section. It should stop when `lease.signal` aborts.
+   * @returns `{ status: 'ran', value }` with the value returned by `fn`, or `{ status: 'busy' }` if
+   *   `fn` was not called.
+   * @throws Any error of `run`, except that this lock is busy. If `fn` fails because another lock
+   *   is busy, that error is rethrown.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const result = await locks.tryRun('cleanup', { maxHold: '5m' }, () => 42)
+   * if (result.status === 'ran') console.log(result.value)
+   * ```
+   */
+  tryRun<T>(
+    name: string,
+    options: TryOptions,
+    fn: (lease: Lease) => T | Promise<T>,
+  ): Promise<TryRunResult<T>>
+  async tryRun<T>(
+    names: LockNames,
+    ...rest: RunArguments<TryOptions, never, T>
+  ): Promise<TryRunResult<T>> {
+    const usage = "tryRun(name, fn) or tryRun(name, { ttl: '10s' }, fn)"
+    checkArguments(arguments, rest.length < 2 ? ['names', 'fn'] : ['names', 'options', 'fn'], usage)
+    const args = rest as RunArguments<TryOptions, BaseLease, T>
+    return tryRunWith(this.#client, (options) => this.#acquire(names, options), args)
   }
 
   /**
@@ -338,9 +459,13 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   acquire(name: string, options?: Attached<AcquireOptions>): Promise<Lease>
-  acquire(names: LockNames, options?: AcquireOptions): Promise<BaseLease | DetachedLease> {
-    if (isDetachedRequest(options)) return acquireDetached(this.#dependencies, names, options)
-    return this.#createLockable(names).acquire(omitDetached(options))
+  async acquire(
+    names: LockNames,
+    options: AcquireOptions = {},
+  ): Promise<BaseLease | DetachedLease> {
+    const usage = "acquire(name, { wait: '10s' }) or run(name, fn)"
+    checkArguments(arguments, ['names', 'options'], usage)
+    return this.#acquireAttachedOrDetached(names, options)
   }
 
   /**
@@ -390,7 +515,8 @@ export class Locks implements AsyncDisposable {
    */
   tryAcquire(name: string, options: TryOptions<DetachedOptions>): Promise<DetachedLease | undefined>
   /**
-   * Acquires an exclusive lock if it has no holder or waiter. Never waits for a holder.
+   * Acquires an exclusive lock if it has no holder or waiter. Never waits for a holder. Prefer
+   * {@link Locks.tryRun}, which always releases the lock, and reports a lost lease as an error.
    *
    * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
    * @param options - The options of `acquire`, except `wait`.
@@ -409,15 +535,16 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   tryAcquire(name: string, options?: Attached<TryOptions>): Promise<Lease | undefined>
-  tryAcquire(
+  async tryAcquire(
     names: LockNames,
-    options?: TryOptions,
+    options: TryOptions = {},
   ): Promise<BaseLease | DetachedLease | undefined> {
-    if (!isDetachedRequest(options))
-      return this.#createLockable(names).tryAcquire(omitDetached(options))
+    const usage = "tryAcquire(name, { ttl: '10s' }) or tryRun(name, fn)"
+    checkArguments(arguments, ['names', 'options'], usage)
     return tryAcquireWith(
-      (each: DetachedOptions) => acquireDetached(this.#dependencies, names, each),
+      (each) => this.#acquireAttachedOrDetached(names, each),
       options,
+      'tryAcquire',
     )
   }
 
@@ -447,7 +574,8 @@ export class Locks implements AsyncDisposable {
    * const { expiresAt } = await locks.renew('seat:12', token, '15m')
    * ```
    */
-  renew(name: string, token: string, ttl: Duration): Promise<DetachedLease> {
+  async renew(name: string, token: string, ttl: Duration): Promise<DetachedLease> {
+    checkArguments(arguments, ['name', 'any', 'any'], "renew(name, token, '5m')")
     return renewDetached(this.#dependencies, name, token, ttl)
   }
 
@@ -476,7 +604,8 @@ export class Locks implements AsyncDisposable {
    * if (!(await locks.release('seat:12', token))) console.log('the reservation had expired')
    * ```
    */
-  release(name: string, token: string): Promise<boolean> {
+  async release(name: string, token: string): Promise<boolean> {
+    checkArguments(arguments, ['name', 'any'], 'release(name, token) or lease.release()')
     return releaseDetached(this.#dependencies, name, token)
   }
 
@@ -484,21 +613,24 @@ export class Locks implements AsyncDisposable {
    * Returns a lock that admits many readers or one writer. Does not contact the server.
    *
    * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
-   * @throws `TypeError` or `RangeError` if the name is invalid.
+   * @param defaults - Options for every call, which override those of `connect()`. A call's own
+   *   options win, unless they are `undefined`. `tryRun` and `tryAcquire` ignore `wait`.
+   * @throws `TypeError` or `RangeError` if an argument is invalid.
    *
    * @example
    * ```ts
    * import { connect } from 'holdfast'
    *
    * const locks = connect()
-   * const catalog = locks.readWriteLock('catalog')
+   * const catalog = locks.readWriteLock('catalog', { wait: '10s' })
    * await catalog.readLock().run(() => console.log('reading'))
    * await catalog.writeLock().run(() => console.log('writing'))
    * ```
    */
-  readWriteLock(name: string): ReadWriteLock {
-    checkName(name)
-    return createReadWriteLock(this.#dependencies, name)
+  readWriteLock(name: string, defaults?: LockDefaults): ReadWriteLock {
+    const usage = "readWriteLock(name, { wait: '10s' }).readLock().run(fn)"
+    checkArguments(arguments, ['name', 'options'], usage)
+    return createReadWriteLock(this.#withDefaults(name, defaults), name)
   }
 
   /**
@@ -508,6 +640,9 @@ export class Locks implements AsyncDisposable {
    * @param limit - How many permits can be held at a time: an integer from 1 to 46,340. It can
    *   change in a rolling deploy. Each permit takes `1 / limit` of the semaphore, so the holders
    *   never exceed the highest limit in use.
+   * @param defaults - Options for every call, which override those of `connect()`. A call's own
+   *   options win, unless they are `undefined`. `tryRun` and `tryAcquire` ignore `wait`. Only a call
+   *   can set `permits`.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
    *
    * @example
@@ -518,8 +653,9 @@ export class Locks implements AsyncDisposable {
    * await locks.semaphore('exports', 4).run({ permits: 2 }, () => console.log('exporting'))
    * ```
    */
-  semaphore(name: string, limit: number): Semaphore {
-    return createSemaphore(this.#dependencies, name, limit)
+  semaphore(name: string, limit: number, defaults?: LockDefaults): Semaphore {
+    checkArguments(arguments, ['name', 'limit', 'options'], "semaphore(name, 4, { wait: '10s' })")
+    return createSemaphore(this.#withDefaults(name, defaults), name, limit)
   }
 
   /**
@@ -541,6 +677,7 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   election(name: string): Election {
+    checkArguments(arguments, ['name'], "election(name).campaign({ ttl: '10s', onStartedLeading })")
     if (this.#isImplicitLocalBackend) warnOfLocalBackend(this.#client.log)
     return createElection(this.#dependencies, name)
   }
@@ -612,6 +749,7 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   job<T>(name: string, options: JobOptions, fn: (context: JobContext) => T | Promise<T>): Job<T> {
+    checkArguments(arguments, ['name', 'options', 'fn'], "job(name, { cron: '@daily' }, fn)")
     const job = createJob(this.#dependencies, name, options, fn)
     if (this.#isImplicitLocalBackend) warnOfLocalBackend(this.#client.log)
     return job
@@ -636,6 +774,7 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   current(): Lease | MultiLease | undefined {
+    checkArguments(arguments, [], 'current(), which returns the innermost lease')
     const frames = getEnclosingLocksOfClient(this.#client)
     const frame = frames.find(({ lease }) => lease.loss) ?? frames[0]
     return frame?.lease as Lease | MultiLease | undefined
@@ -660,6 +799,7 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   async checkHealth(options: HealthOptions = {}): Promise<Health> {
+    checkArguments(arguments, ['options'], "checkHealth({ timeout: '1s' })")
     checkOptionNames(options, HEALTH_OPTION_NAMES)
     const { timeout = '1s' } = options
     const timeoutMs = parsePositiveDuration(timeout, 'timeout', parseFiniteDuration)
@@ -698,16 +838,39 @@ export class Locks implements AsyncDisposable {
     return this.#client.shutdown.close(callerLeases)
   }
 
-  /** Calls {@link Locks.close} at the end of an `await using` block. */
+  /**
+   * Calls {@link Locks.close} at the end of an `await using` block.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * await using locks = connect()
+   * await locks.run('migrations', () => console.log('migrating'))
+   * ```
+   */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.close()
   }
 
-  #createLockable(names: LockNames): Lockable<AcquireOptions, BaseLease> {
-    return (
-      Array.isArray(names)
-        ? createMultiLock(this.#dependencies, names)
-        : createLock(this.#dependencies, names as string)
-    ) as Lockable<AcquireOptions, BaseLease>
+  #acquire(names: LockNames, options: AcquireOptions): Promise<InternalLease> {
+    return typeof names === 'string'
+      ? acquireLock(this.#dependencies, names, options)
+      : acquireAll(this.#dependencies, names, options)
+  }
+
+  #acquireAttachedOrDetached(
+    names: LockNames,
+    options: AcquireOptions,
+  ): Promise<BaseLease | DetachedLease> {
+    return isDetachedRequest(options)
+      ? acquireDetached(this.#dependencies, names, options)
+      : this.#acquire(names, omitDetached(options))
+  }
+
+  /** Validates the arguments of a lock object, and returns the dependencies with its defaults. */
+  #withDefaults(name: string, options: LockDefaults = {}): LockClientDependencies {
+    const { client, defaults } = this.#dependencies
+    return { client, defaults: overrideDefaults(name, defaults, options) }
   }
 }

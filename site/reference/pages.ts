@@ -40,6 +40,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
       'WaitOptions',
       'LeaseOptions',
       'TryOptions',
+      'TryRunResult',
       'Lockable',
       'ReadWriteLock',
       'Semaphore*',

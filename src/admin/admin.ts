@@ -8,6 +8,7 @@ import { ArgumentTypeError } from '../errors.ts'
 import { inspectJob, listJobs, resetJob } from '../primitives/job/status.ts'
 import type { JobStatus } from '../primitives/job/types.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
+import { checkArguments } from '../util/check-arguments.ts'
 import type { Duration } from '../util/duration.ts'
 import { describeValue } from '../util/format.ts'
 import {
@@ -179,6 +180,7 @@ export class Admin {
    * ```
    */
   async inspect(name: string, options: QueueOptions = {}): Promise<LockStatus | undefined> {
+    checkArguments(arguments, ['name', 'options'], "inspect(name, { kind: 'semaphore' })")
     const snapshot = await inspectQueue(
       this.#client,
       name,
@@ -206,6 +208,7 @@ export class Admin {
    * ```
    */
   list(prefix = ''): AsyncIterableIterator<LockStatus> {
+    checkArguments(arguments, ['any'], 'list(prefix)')
     checkPrefix(prefix)
     return this.#list(prefix)
   }
@@ -232,6 +235,7 @@ export class Admin {
    * ```
    */
   async requestRelease(name: string, options: RequestReleaseOptions = {}): Promise<boolean> {
+    checkArguments(arguments, ['name', 'options'], 'requestRelease(name, { fencingToken })')
     checkName(name)
     checkOptionNames(options, REQUEST_RELEASE_OPTION_NAMES)
     const { fencingToken, wait = '30s', ...rest } = options
@@ -276,6 +280,11 @@ export class Admin {
     fencingToken: bigint,
     options: QueueOptions = {},
   ): Promise<boolean> {
+    checkArguments(
+      arguments,
+      ['name', 'any', 'options'],
+      "forceRelease(name, fencingToken, { kind: 'semaphore' })",
+    )
     const queue = this.#resolveQueueName(name, options)
     checkFencingToken(fencingToken)
     return forceRelease(this.#client, name, queue, fencingToken)
@@ -299,7 +308,8 @@ export class Admin {
    * console.log(status?.nextAt, status?.lastSuccess?.finishedAt, status?.lastFailure?.error)
    * ```
    */
-  inspectJob(name: string): Promise<JobStatus | undefined> {
+  async inspectJob(name: string): Promise<JobStatus | undefined> {
+    checkArguments(arguments, ['name'], 'inspectJob(name)')
     return inspectJob(this.#dependencies, name)
   }
 
@@ -320,6 +330,7 @@ export class Admin {
    * ```
    */
   listJobs(prefix = ''): AsyncIterableIterator<JobStatus> {
+    checkArguments(arguments, ['any'], 'listJobs(prefix)')
     checkPrefix(prefix)
     return listJobs(this.#dependencies, prefix)
   }
@@ -343,7 +354,8 @@ export class Admin {
    * await locks.admin.resetJob('report')
    * ```
    */
-  resetJob(name: string): Promise<boolean> {
+  async resetJob(name: string): Promise<boolean> {
+    checkArguments(arguments, ['name'], 'resetJob(name)')
     return resetJob(this.#dependencies, name)
   }
 

@@ -46,7 +46,7 @@ export type {
   JobStatus,
 } from '../primitives/job/types.ts'
 export type { Leader } from '../primitives/leader.ts'
-export type { Lockable, TryOptions } from '../primitives/lockable.ts'
+export type { Lockable, TryOptions, TryRunResult } from '../primitives/lockable.ts'
 export type { ReadWriteLock } from '../primitives/mutex.ts'
 export type { Semaphore, SemaphoreOptions } from '../primitives/semaphore.ts'
 export type { Clocks, Identity, Runtime, Timer } from '../runtime/runtime.ts'

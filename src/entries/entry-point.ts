@@ -15,6 +15,7 @@ import { REQUEST_TIMEOUT_MS } from '../contract.ts'
 import { ArgumentTypeError, BackendError } from '../errors.ts'
 import type { Locks } from '../locks.ts'
 import { realRuntime } from '../runtime/runtime.ts'
+import { checkArguments } from '../util/check-arguments.ts'
 import { describeValue, didYouMean } from '../util/format.ts'
 import type { Log } from '../util/log.ts'
 
@@ -54,6 +55,7 @@ export function connectWith(
   args: ConnectArguments,
   limits: InternalLimits = {},
 ): Locks {
+  checkArguments(args, ['any', 'options'], "connect(url, { prefix: 'shop:' })")
   const [first, second = {}] = args
   const hasOnlyOptions = args.length === 1 && isConnectOptions(first)
   const isTargetOmitted = args.length === 0 || hasOnlyOptions

@@ -88,13 +88,13 @@ const OPTION_NAMES: ReadonlySet<string> = new Set(['detached', 'ttl', 'label', '
 const TOKEN_PATTERN = /^([1-9]\d{0,15})\.([\w-]{22})$/
 
 /** Whether the options of `acquire` or `tryAcquire` ask for a detached lease. */
-export function isDetachedRequest(options: unknown): options is DetachedOptions {
-  return (options as Partial<DetachedOptions> | null | undefined)?.detached !== undefined
+export function isDetachedRequest(options: object): options is DetachedOptions {
+  return (options as Partial<DetachedOptions>).detached !== undefined
 }
 
 /** Removes `detached: undefined`, which other primitives would reject as an unknown option. */
-export function omitDetached<O>(options: O): O {
-  if (typeof options !== 'object' || options === null || !('detached' in options)) return options
+export function omitDetached<O extends object>(options: O): O {
+  if (!('detached' in options)) return options
   const { detached: _, ...rest } = options
   return rest as O
 }

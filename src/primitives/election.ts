@@ -2,6 +2,7 @@
 import { ClosedError, ForceReleasedError, HoldfastError } from '../errors.ts'
 import { onAbort } from '../util/abort.ts'
 import { getBackoffMs, withJitter } from '../util/backoff.ts'
+import { checkArguments } from '../util/check-arguments.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import { formatDuration } from '../util/format.ts'
 import type { LeaseHandle, Lease } from '../core/lease/lease.ts'
@@ -94,6 +95,7 @@ export function createElection(scope: LockClientDependencies, name: string): Ele
   const queue = formatQueueName('election', defaults.prefix, name)
 
   function campaign(options: CampaignOptions = {}): Candidate {
+    checkArguments(arguments, ['options'], 'campaign({ onStartedLeading })')
     const request = resolveOptions(name, LEADER_LOCK_TYPE, options, defaults, CAMPAIGN_OPTION_NAMES)
     for (const callback of CALLBACK_NAMES)
       if (options[callback] !== undefined) checkFunction(options[callback], callback)
@@ -106,8 +108,12 @@ export function createElection(scope: LockClientDependencies, name: string): Ele
 
   return {
     campaign,
-    leader: () => readLeader(client, name, queue),
-    observe: (options = {}) => {
+    async leader() {
+      checkArguments(arguments, [], 'await leader()')
+      return readLeader(client, name, queue)
+    },
+    observe(options = {}) {
+      checkArguments(arguments, ['options'], 'for await (const leader of observe({ signal }))')
       checkOptionNames(options, OBSERVE_OPTION_NAMES)
       checkAbortSignal(options.signal)
       return observeLeader(client, name, queue, { signal: options.signal })

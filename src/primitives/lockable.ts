@@ -1,9 +1,9 @@
-/** Implements `run`, `acquire` and `tryAcquire` for all primitives. */
+/** Implements `run`, `tryRun`, `acquire` and `tryAcquire` for all primitives. */
 import { runInLockContext } from '../core/lock-context.ts'
 import { ArgumentTypeError, LeaseLostError, isRefusedTry } from '../errors.ts'
 import type { BaseLease, InternalLease, Lease } from '../core/lease/lease.ts'
 import type { AcquireOptions, OptionDefaults } from '../core/request/options.ts'
-import { checkFunction, checkOptionsObject } from '../util/validate.ts'
+import { checkArguments } from '../util/check-arguments.ts'
 import type { Client } from '../core/client.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 
@@ -13,8 +13,29 @@ export interface LockClientDependencies {
   readonly defaults: OptionDefaults
 }
 
-/** Options for `tryAcquire`: those of `acquire`, except `wait`. */
+/** Options for `tryRun` and `tryAcquire`: those of `acquire`, except `wait`. */
 export type TryOptions<O extends AcquireOptions = AcquireOptions> = Omit<O, 'wait'>
+
+/**
+ * The outcome of `tryRun`: `'ran'` with the `value` that the function returned, or `'busy'` if the
+ * lock could not be granted immediately, and the function was not called.
+ *
+ * @example
+ * ```ts
+ * import { connect } from 'holdfast'
+ *
+ * const result = await connect().tryRun('cleanup', () => 42)
+ * console.log(result.status === 'ran' ? result.value : 'another process is cleaning up')
+ * ```
+ */
+export type TryRunResult<T> =
+  | { readonly status: 'ran'; readonly value: T }
+  | { readonly status: 'busy' }
+
+/** The arguments of `run` and `tryRun`, without the lock name. */
+export type RunArguments<O, L, T> =
+  | [fn: (lease: L) => T | Promise<T>]
+  | [options: O | undefined, fn: (lease: L) => T | Promise<T>]
 
 /**
  * A primitive that can be acquired: a mutex, one side of a read-write lock, a semaphore or an
@@ -52,6 +73,47 @@ export interface Lockable<O extends AcquireOptions = AcquireOptions, L extends B
    */
   run<T>(options: O, fn: (lease: L) => T | Promise<T>): Promise<T>
   /**
+   * Like `run`, but calls `fn` only if the lock is available and has no waiters. Never waits for a
+   * holder.
+   *
+   * @param fn - The critical section. It should stop when `lease.signal` aborts.
+   * @returns `{ status: 'ran', value }` with the value returned by `fn`, or `{ status: 'busy' }` if
+   *   `fn` was not called.
+   * @throws Any error of `run`, except that this lock is busy. If `fn` fails because another lock
+   *   is busy, that error is rethrown.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const { status } = await locks.semaphore('exports', 4).tryRun(() => console.log('exporting'))
+   * if (status === 'busy') console.log('four exports are running')
+   * ```
+   */
+  tryRun<T>(fn: (lease: L) => T | Promise<T>): Promise<TryRunResult<T>>
+  /**
+   * Like `run`, but calls `fn` only if the lock is available and has no waiters. Never waits for a
+   * holder.
+   *
+   * @param options - The options of `run`, except `wait`.
+   * @param fn - The critical section. It should stop when `lease.signal` aborts.
+   * @returns `{ status: 'ran', value }` with the value returned by `fn`, or `{ status: 'busy' }` if
+   *   `fn` was not called.
+   * @throws Any error of `run`, except that this lock is busy. If `fn` fails because another lock
+   *   is busy, that error is rethrown.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const result = await locks.mutex('cleanup').tryRun({ maxHold: '5m' }, () => 42)
+   * if (result.status === 'ran') console.log(result.value)
+   * ```
+   */
+  tryRun<T>(options: TryOptions<O>, fn: (lease: L) => T | Promise<T>): Promise<TryRunResult<T>>
+  /**
    * Acquires the lock. The lease is renewed until you release it.
    *
    * @param options - Timeout, TTL and cancellation. See {@link AcquireOptions}.
@@ -83,38 +145,62 @@ export function createLockable<O extends AcquireOptions, L extends InternalLease
   acquireLease: (options: O) => Promise<L>,
 ): Lockable<O, L> {
   return {
-    async run<T>(
-      ...args: [fn: (lease: L) => T | Promise<T>] | [options: O, fn: (lease: L) => T | Promise<T>]
-    ): Promise<T> {
-      const [options, fn] = args.length === 1 ? [{} as O, args[0]] : args
-      checkFunction(fn, 'run')
-      const lease = await acquireLease(options)
-      return runAndRelease(scope.client, lease, fn)
+    async run<T>(...args: RunArguments<O, L, T>): Promise<T> {
+      const usage = "run(fn) or run({ wait: '10s' }, fn)"
+      checkArguments(args, args.length < 2 ? ['fn'] : ['options', 'fn'], usage)
+      const { options, fn } = splitRunArguments(args)
+      return runAndRelease(scope.client, await acquireLease(options), fn)
     },
-    acquire: async (options = {} as O) => acquireLease(options),
-    tryAcquire: (options = {} as O) => tryAcquireWith(acquireLease, options),
+    async tryRun<T>(...args: RunArguments<TryOptions<O>, L, T>): Promise<TryRunResult<T>> {
+      const usage = "tryRun(fn) or tryRun({ ttl: '10s' }, fn)"
+      checkArguments(args, args.length < 2 ? ['fn'] : ['options', 'fn'], usage)
+      return tryRunWith(scope.client, acquireLease, args)
+    },
+    async acquire(options = {} as O) {
+      checkArguments(arguments, ['options'], "acquire({ wait: '10s' }) or run(fn)")
+      return acquireLease(options)
+    },
+    async tryAcquire(options = {} as O) {
+      checkArguments(arguments, ['options'], "tryAcquire({ ttl: '10s' }) or tryRun(fn)")
+      return tryAcquireWith(acquireLease, options, 'tryAcquire')
+    },
   }
+}
+
+export function splitRunArguments<O, L, T>(
+  args: RunArguments<O, L, T>,
+): { readonly options: O; readonly fn: (lease: L) => T | Promise<T> } {
+  return args.length === 1
+    ? { options: {} as O, fn: args[0] }
+    : { options: args[0] ?? ({} as O), fn: args[1] }
+}
+
+/** Calls the function under a lease from `acquireLease`, unless the lock is busy. */
+export async function tryRunWith<O extends AcquireOptions, L extends InternalLease, T>(
+  client: Client,
+  acquireLease: (options: O) => Promise<L>,
+  args: RunArguments<TryOptions<O>, L, T>,
+): Promise<TryRunResult<T>> {
+  const { options, fn } = splitRunArguments(args)
+  const lease = await tryAcquireWith(acquireLease, options, 'tryRun')
+  if (!lease) return { status: 'busy' }
+  return { status: 'ran', value: await runAndRelease(client, lease, fn) }
 }
 
 /** Calls `acquireLease` with `wait: 0`, and returns `undefined` if the lock is busy. */
 export async function tryAcquireWith<O extends AcquireOptions, L>(
   acquireLease: (options: O) => Promise<L>,
   options: TryOptions<O>,
+  methodName: 'tryAcquire' | 'tryRun',
 ): Promise<L | undefined> {
-  checkTryOptions(options)
+  if ('wait' in options)
+    throw new ArgumentTypeError(`${methodName} has no option 'wait': it never waits`)
   try {
     return await acquireLease({ ...options, wait: 0 } as O)
   } catch (error) {
     if (isRefusedTry(error)) return undefined
     throw error
   }
-}
-
-/** Validates the options before they are spread, which would turn `null` into an object. */
-function checkTryOptions(options: unknown): void {
-  checkOptionsObject(options)
-  if ('wait' in options)
-    throw new ArgumentTypeError("tryAcquire has no option 'wait': it never waits")
 }
 
 /**

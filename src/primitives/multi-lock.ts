@@ -1,5 +1,6 @@
 /** Locks on several names, which are acquired all or nothing. See `multi-acquisition.ts`. */
 import { msBetween } from '../runtime/instant.ts'
+import { checkArguments } from '../util/check-arguments.ts'
 import type { Duration } from '../util/duration.ts'
 import type { LeaseLostError } from '../errors.ts'
 import { ArgumentTypeError } from '../errors.ts'
@@ -10,25 +11,16 @@ import { traceChannel } from '../core/request/lock-trace.ts'
 import type { AcquireOptions, ResolvedOptions } from '../core/request/options.ts'
 import { EXCLUSIVE_LOCK_TYPE, resolveOptions } from '../core/request/options.ts'
 import type { ReleaseOutcome } from '../core/lease/held-lock.ts'
-import type { Lockable, LockClientDependencies } from './lockable.ts'
-import { createLockable } from './lockable.ts'
+import type { LockClientDependencies } from './lockable.ts'
 import { MultiAcquisition } from './multi-acquisition.ts'
 import { traceAcquisition } from './trace-acquisition.ts'
 
-export function createMultiLock(
-  scope: LockClientDependencies,
-  names: readonly string[],
-): Lockable<AcquireOptions, MultiLease> {
-  return createLockable<AcquireOptions, MultiLeaseHandle>(scope, (options) =>
-    acquireAll(scope, names, options),
-  )
-}
-
-async function acquireAll(
+/** Acquires exclusive locks on all `names`, or on none of them. */
+export async function acquireAll(
   scope: LockClientDependencies,
   names: readonly string[],
   options: AcquireOptions,
-): Promise<MultiLeaseHandle> {
+): Promise<MultiLease & InternalLease> {
   if (names.length === 0)
     throw new ArgumentTypeError('the list of names is empty; pass at least one')
   if (new Set(names).size < names.length)
@@ -117,6 +109,7 @@ class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLe
   }
 
   async renew(ttl?: Duration): Promise<void> {
+    checkArguments(arguments, ['any'], "lease.renew('30s')")
     await Promise.all(this.#leases.map((lease) => lease.renew(ttl)))
   }
 

@@ -2,19 +2,27 @@
 import type { LeaseHandle } from '../core/lease/lease.ts'
 import type { AcquireOptions, LockType } from '../core/request/options.ts'
 import { EXCLUSIVE_LOCK_TYPE, SHARED_LOCK_TYPE, resolveOptions } from '../core/request/options.ts'
+import { checkArguments } from '../util/check-arguments.ts'
 import type { LockClientDependencies, Lockable } from './lockable.ts'
 import { createLockable } from './lockable.ts'
 import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
 
-/** Creates a lock on one name, which is a mutex unless `lockType` says otherwise. */
+/** Acquires a lock on one name, which is a mutex unless `lockType` says otherwise. */
+export function acquireLock(
+  { client, defaults }: LockClientDependencies,
+  name: string,
+  options: AcquireOptions,
+  lockType: LockType = EXCLUSIVE_LOCK_TYPE,
+): Promise<LeaseHandle> {
+  return acquireWithEnclosingLocks(client, resolveOptions(name, lockType, options, defaults))
+}
+
 export function createLock(
   scope: LockClientDependencies,
   name: string,
-  lockType: LockType = EXCLUSIVE_LOCK_TYPE,
-): Lockable<AcquireOptions, LeaseHandle> {
-  const acquireLease = (options: AcquireOptions): Promise<LeaseHandle> =>
-    acquireWithEnclosingLocks(scope.client, resolveOptions(name, lockType, options, scope.defaults))
-  return createLockable(scope, acquireLease)
+  lockType?: LockType,
+): Lockable {
+  return createLockable(scope, (options) => acquireLock(scope, name, options, lockType))
 }
 
 /**
@@ -31,7 +39,13 @@ export interface ReadWriteLock {
 
 export function createReadWriteLock(scope: LockClientDependencies, name: string): ReadWriteLock {
   return {
-    readLock: () => createLock(scope, name, SHARED_LOCK_TYPE),
-    writeLock: () => createLock(scope, name),
+    readLock() {
+      checkArguments(arguments, [], "readLock().run({ wait: '10s' }, fn)")
+      return createLock(scope, name, SHARED_LOCK_TYPE)
+    },
+    writeLock() {
+      checkArguments(arguments, [], "writeLock().run({ wait: '10s' }, fn)")
+      return createLock(scope, name)
+    },
   }
 }

@@ -41,8 +41,12 @@ test.each(PRIMITIVES)(
   '%s: a force-released waiter gets FORCE_RELEASED, and is not queued again',
   async (_, kind, run) => {
     const world = createWorld()
-    const { semaphore, election, mutex } = world.peer.locks
-    const lock = { lock: mutex, semaphore, election }[kind].call(world.peer.locks, 'a', 1)
+    const { locks } = world.peer
+    const lock = {
+      lock: locks.mutex('a'),
+      semaphore: locks.semaphore('a', 1),
+      election: locks.election('a'),
+    }[kind]
     const holder = await lock.acquire()
     const waiting = trackOutcome(run(world.locks, () => expect.unreachable()))
     await world.time.flush()

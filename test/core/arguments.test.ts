@@ -25,11 +25,16 @@ const CALLS: [callName: string, call: Call][] = [
   ['acquire', (locks, name, options) => locks.acquire(name, options)],
   ['tryAcquire', (locks, name, options) => locks.tryAcquire(name, options)],
   ['run', (locks, name, options) => locks.run(name, options, () => {})],
+  ['tryRun', (locks, name, options) => locks.tryRun(name, options, () => {})],
   ['acquire of several', (locks, name, options) => locks.acquire(['fine', name], options)],
   ['tryAcquire of several', (locks, name, options) => locks.tryAcquire(['fine', name], options)],
   ['mutex acquire', (locks, name, options) => locks.mutex(name).acquire(options)],
   ['mutex tryAcquire', (locks, name, options) => locks.mutex(name).tryAcquire(options)],
   ['mutex run', (locks, name, options) => locks.mutex(name).run(options, () => {})],
+  ['mutex tryRun', (locks, name, options) => locks.mutex(name).tryRun(options, () => {})],
+  ['mutex', (locks, name, options) => locks.mutex(name, options)],
+  ['readWriteLock', (locks, name, options) => locks.readWriteLock(name, options)],
+  ['semaphore', (locks, name, options) => locks.semaphore(name, 2, options)],
   ['read', (locks, name, options) => locks.readWriteLock(name).readLock().acquire(options)],
   ['write', (locks, name, options) => locks.readWriteLock(name).writeLock().tryAcquire(options)],
   ['semaphore acquire', (locks, name, options) => locks.semaphore(name, 2).acquire(options)],
@@ -221,7 +226,9 @@ test('functions, values and fencing tokens are validated', async () => {
   const { locks } = createWorld()
   const invalidArgument = { code: 'INVALID_ARGUMENT' }
   await expect(locks.run('a', {} as never)).rejects.toMatchObject(invalidArgument)
-  await expect(locks.run('a', {}, undefined as never)).rejects.toThrow('run needs a function')
+  await expect(locks.run('a', {}, undefined as never)).rejects.toThrow(
+    'fn is undefined; pass a function',
+  )
   expect(() => locks.job('a', { cron: '@hourly' }, 5 as never)).toThrow(
     expect.objectContaining(invalidArgument),
   )
@@ -236,7 +243,7 @@ test('functions, values and fencing tokens are validated', async () => {
   await expect(locks.acquire(['a', 'a'])).rejects.toThrow('a name is given twice')
   await expect(locks.acquire({} as never)).rejects.toMatchObject(invalidArgument)
   const lease = await locks.acquire('a')
-  expect(() => lease.on('lost', 5 as never)).toThrow('listener is 5; pass a function')
+  expect(() => lease.on('lost', 5 as never)).toThrow('fn is 5; pass a function')
   await expect(lease.renew('soon' as '1s')).rejects.toThrow("ttl is 'soon'")
   await expect(lease.renew(0)).rejects.toThrow('ttl is 0')
   await expect(lease.renew(150)).rejects.toThrow('use 200 ms or more')

@@ -5,6 +5,7 @@ import type { LeaseLostError } from '../../errors.ts'
 import type { AsyncContext } from '../../runtime/async-context.ts'
 import { backgroundContext } from '../../runtime/async-context.ts'
 import { msBetween } from '../../runtime/instant.ts'
+import { checkArguments } from '../../util/check-arguments.ts'
 import type { Duration } from '../../util/duration.ts'
 import { describeValue } from '../../util/format.ts'
 import { toJsonRecord } from '../../util/json.ts'
@@ -368,6 +369,7 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
   }
 
   async renew(ttl?: Duration): Promise<void> {
+    checkArguments(arguments, ['any'], "lease.renew('30s')")
     this.assertHeld()
     const ttlMs = ttl === undefined ? this.#lock.ttlMs : parseFiniteDuration(ttl, 'ttl')
     checkTtl(ttlMs, this.#options.marginMs)
@@ -376,8 +378,7 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
   }
 
   on(event: LeaseEvent, listener: LeaseEventListener): () => void {
-    if (typeof listener !== 'function')
-      throw new ArgumentTypeError(`listener is ${describeValue(listener)}; pass a function`)
+    checkArguments(arguments, ['any', 'fn'], "lease.on('lost', fn)")
     if (!LEASE_EVENTS.has(event))
       throw new ArgumentTypeError(
         `unknown event ${describeValue(event)}; expected one of: ${[...LEASE_EVENTS].join(', ')}`,

@@ -2,7 +2,7 @@
 import { MAX_CAPACITY } from '../../contract.ts'
 import type { Duration } from '../../util/duration.ts'
 import { parseDuration } from '../../util/duration.ts'
-import { ArgumentRangeError } from '../../errors.ts'
+import { ArgumentRangeError, ArgumentTypeError } from '../../errors.ts'
 import {
   checkOptionNames,
   checkName,
@@ -163,7 +163,7 @@ export interface ResolvedOptions extends LockType {
   readonly onQueued?: () => void
 }
 
-/** The client-wide defaults for acquisition options. */
+/** The defaults for acquisition options: those of a client, or those of one lock object. */
 export interface OptionDefaults {
   readonly prefix: string
   readonly ttlMs: number
@@ -174,6 +174,7 @@ export interface OptionDefaults {
    */
   readonly waitMs: number | undefined
   readonly marginMs: number | undefined
+  readonly maxHoldMs?: number | undefined
   readonly label: string | undefined
 }
 
@@ -238,11 +239,34 @@ export function resolveOptions(
     waitMs: waitMs ?? Infinity,
     hasExplicitTimeout: waitMs !== undefined,
     maxHoldMs:
-      options.maxHold === undefined ? Infinity : parsePositiveDuration(options.maxHold, 'maxHold'),
+      options.maxHold === undefined
+        ? (defaults.maxHoldMs ?? Infinity)
+        : parsePositiveDuration(options.maxHold, 'maxHold'),
     signal: options.signal,
     label: options.label ?? defaults.label,
     isDetached: false,
   }
+}
+
+/** Options that belong to one call. A default `signal` would abort all later calls. */
+const PER_CALL_OPTION_NAMES = ['signal', 'permits']
+
+/** Validates the name and the default options of a lock object, which override its client's. */
+export function overrideDefaults(
+  name: string,
+  clientDefaults: OptionDefaults,
+  options: Omit<AcquireOptions, 'signal'>,
+): OptionDefaults {
+  const perCall = PER_CALL_OPTION_NAMES.find((option) => option in options)
+  if (perCall !== undefined)
+    throw new ArgumentTypeError(
+      `${perCall} cannot be a default of "${name}"; pass it to each call, as in run({ ${perCall} }, fn)`,
+    )
+  const resolved = resolveOptions(name, EXCLUSIVE_LOCK_TYPE, options, clientDefaults)
+  const { prefix, ttlMs, marginMs, maxHoldMs, label } = resolved
+  const waitMs = resolved.hasExplicitTimeout ? resolved.waitMs : undefined
+  const renewalTtlMs = options.ttl === undefined ? clientDefaults.renewalTtlMs : undefined
+  return { prefix, ttlMs, renewalTtlMs, waitMs, marginMs, maxHoldMs, label }
 }
 
 export function formatQueueName(kind: QueueKind, prefix: string, name: string): string {

@@ -12,8 +12,9 @@
 import type { Client } from '../../core/client.ts'
 import { getEnclosingLocksOfClient } from '../../core/lock-context.ts'
 import { ClosedError, HoldfastError, LeaseLostError } from '../../errors.ts'
+import { checkArguments } from '../../util/check-arguments.ts'
 import { parseDuration } from '../../util/duration.ts'
-import { checkFunction, checkOptionNames } from '../../util/validate.ts'
+import { checkOptionNames } from '../../util/validate.ts'
 import type { LockClientDependencies } from '../lockable.ts'
 import { runAndRelease } from '../lockable.ts'
 import type { JobClaim } from './claim.ts'
@@ -34,7 +35,6 @@ export function createJob<T>(
   options: JobOptions,
   fn: (context: JobContext) => T | Promise<T>,
 ): Job<T> {
-  checkFunction(fn, 'a job')
   const { client } = scope
   let scheduler: JobScheduler | undefined
   const coordinator = new JobCoordinator(scope, name, options, (code, message) => {
@@ -45,7 +45,8 @@ export function createJob<T>(
 
   const runClaim = (claim: JobClaim): Promise<JobResult<T>> => runClaimed(client, claim, fn)
 
-  async function claimAndRun(runOptions: JobRunOptions): Promise<JobResult<T>> {
+  async function claimAndRun(runOptions: JobRunOptions = {}): Promise<JobResult<T>> {
+    checkArguments(arguments, ['options'], "run({ wait: '10s' })")
     checkOptionNames(runOptions, RUN_OPTION_NAMES)
     const claim = await coordinator.claim(parseDuration(runOptions.wait ?? 0, 'wait'))
     return claim.status === 'claimed' ? runClaim(claim) : claim
@@ -53,6 +54,7 @@ export function createJob<T>(
 
   const job: Job<T> = {
     start(startOptions = {}) {
+      checkArguments(arguments, ['options'], 'start({ attempts: 3, onError })')
       const policy = parseStartOptions(startOptions)
       if (client.shutdown.isClosed) throw new ClosedError(name)
       scheduler = replaceScheduler(
@@ -70,8 +72,8 @@ export function createJob<T>(
       await scheduler?.ended
       while (callsInProgress.size > 0) await Promise.allSettled(callsInProgress)
     },
-    run(runOptions = {}) {
-      const call = claimAndRun(runOptions)
+    run(...args) {
+      const call = claimAndRun(...args)
       callsInProgress.add(call)
       return call.finally(() => callsInProgress.delete(call))
     },

@@ -487,7 +487,7 @@ test.for<[options: object, message: string]>([
 test('an invalid name, function or wait is rejected', async () => {
   const { locks } = createWorld()
   expect(() => locks.job('', { cron: '@daily' }, () => {})).toThrow('a name is empty')
-  expect(() => locks.job('a', { cron: '@daily' }, 'a' as never)).toThrow('needs a function')
+  expect(() => locks.job('a', { cron: '@daily' }, 'a' as never)).toThrow('pass a function')
   const { run } = locks.job('a', { cron: '@daily' }, () => {})
   await expect(run({ waits: 0 } as never)).rejects.toThrow("unknown option 'waits'")
   await expect(run({ wait: 'long' as never })).rejects.toThrow('wait')

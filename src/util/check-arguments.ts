@@ -1,0 +1,75 @@
+/** Detects swapped and surplus arguments of public methods, which JavaScript does not report. */
+import { ArgumentTypeError } from '../errors.ts'
+import { describeValue } from './format.ts'
+
+/** What a parameter takes. `'any'` leaves the check of the argument to the method. */
+type Parameter = 'name' | 'names' | 'limit' | 'options' | 'fn' | 'any'
+
+const DESCRIPTIONS = {
+  name: { subject: 'a name is', expected: 'a string' },
+  names: { subject: 'a name is', expected: 'a string' },
+  limit: { subject: 'limit is', expected: 'an integer' },
+  options: { subject: 'options are', expected: 'an object' },
+  fn: { subject: 'fn is', expected: 'a function' },
+} as const
+
+/**
+ * Throws unless each argument has the type of its parameter. It does not check their values.
+ *
+ * Do not call it in a method that is often passed as a listener, such as `close`, `stop` or
+ * `release`: that must ignore the arguments of the event.
+ *
+ * @param usage - A correct call, for the error message.
+ */
+export function checkArguments(
+  args: ArrayLike<unknown>,
+  parameters: readonly Parameter[],
+  usage: string,
+): void {
+  const count = Math.max(args.length, parameters.length)
+  for (let index = 0; index < count; index += 1)
+    if (!accepts(parameters[index], args[index]))
+      throw createUsageError(Array.from(args), parameters, usage)
+}
+
+function accepts(parameter: Parameter | undefined, value: unknown): boolean {
+  switch (parameter) {
+    case 'name':
+      return typeof value === 'string'
+    case 'names':
+      return typeof value === 'string' || Array.isArray(value)
+    case 'limit':
+      return typeof value === 'number'
+    case 'options':
+      return value === undefined || getType(value) === 'object'
+    case 'fn':
+      return typeof value === 'function'
+    case 'any':
+      return true
+    // A wrapper may forward an argument that its own caller has omitted.
+    case undefined:
+      return value === undefined
+  }
+}
+
+function createUsageError(
+  args: readonly unknown[],
+  parameters: readonly Parameter[],
+  usage: string,
+): ArgumentTypeError {
+  const [problem, ...otherProblems] = parameters.flatMap((parameter, index) => {
+    if (parameter === 'any' || accepts(parameter, args[index])) return []
+    const { subject, expected } = DESCRIPTIONS[parameter]
+    return `${subject} ${describeValue(args[index])}; pass ${expected}, as in ${usage}`
+  })
+  if (problem !== undefined && otherProblems.length === 0) return new ArgumentTypeError(problem)
+  // Show only the types, because one of the arguments may be the token of a detached lease.
+  return new ArgumentTypeError(
+    `unexpected arguments (${args.map(getType).join(', ')}); write ${usage}`,
+  )
+}
+
+function getType(value: unknown): string {
+  if (value === null) return 'null'
+  return Array.isArray(value) ? 'array' : typeof value
+}
