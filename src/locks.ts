@@ -9,11 +9,7 @@ import type { Health, HealthOptions } from './admin/health-checker.ts'
 import { HealthChecker } from './admin/health-checker.ts'
 import type { BaseLease, InternalLease, Lease, MultiLease } from './core/lease/lease.ts'
 import type { AcquireOptions } from './core/request/options.ts'
-import {
-  checkOptionNames,
-  parseFiniteDuration,
-  parsePositiveDuration,
-} from './util/validate.ts'
+import { checkOptionNames, parseFiniteDuration, parsePositiveDuration } from './util/validate.ts'
 import type { Client } from './core/client.ts'
 import type { DetachedLease, DetachedOptions } from './primitives/detached-lease.ts'
 import {

@@ -16,12 +16,16 @@ import { expect, onTestFinished, test } from 'vitest'
 interface Declaration {
   readonly name: string
   readonly file: string
-  /** The statement, with each doc comment replaced by `DOC`. */
+  /** The statement, with each doc comment replaced by `DOC` or `DOC_WITH_EXAMPLE`. */
   readonly text: string
   readonly hasDocComment: boolean
+  readonly hasExample: boolean
+  /** Whether it is a function or a class that is exported as a value, and not only as a type. */
+  readonly isCallable: boolean
 }
 
 const DOC = '/** */'
+const DOC_WITH_EXAMPLE = '/** @example */'
 const DECLARATION =
   /^export (?:default |declare |abstract )*(?:class|const|function|interface|type) (\w+)/
 const EXPORT_LIST = /^export (?:type )?(?:\{([^}]*)\}|\*)(?: from '(.+)\.ts')?/
@@ -40,12 +44,17 @@ const entryPoints = new Map(
 /** Returns the declarations that a file exports, one per overload, following re-exports. */
 function readExports(file: string): Declaration[] {
   const statements = readFileSync(file, 'utf8')
-    .replaceAll(/\/\*\*[^]*?\*\//g, DOC)
+    .replaceAll(/\/\*\*[^]*?\*\//g, (doc) =>
+      /^ *\* @example\b/m.test(doc) ? DOC_WITH_EXAMPLE : DOC,
+    )
     .split(/^(?=[a-z])/m)
   return statements.flatMap((text, index) => {
-    const hasDocComment = statements[index - 1]?.endsWith(`${DOC}\n`) ?? false
+    const previous = statements[index - 1] ?? ''
+    const hasExample = previous.endsWith(`${DOC_WITH_EXAMPLE}\n`)
+    const hasDocComment = hasExample || previous.endsWith(`${DOC}\n`)
     const name = DECLARATION.exec(text)?.[1]
-    if (name !== undefined) return { name, file, text, hasDocComment }
+    const isCallable = /^export (?:default |declare |abstract )*(?:class|function) /.test(text)
+    if (name !== undefined) return { name, file, text, hasDocComment, hasExample, isCallable }
     const [, list, from] = EXPORT_LIST.exec(text) ?? []
     if (from === undefined) return []
     const available = readExports(join(dirname(file), `${from}.d.ts`))
@@ -53,17 +62,21 @@ function readExports(file: string): Declaration[] {
     return [...list.matchAll(/(?:type )?(\w+)(?: as (\w+))?/g)].flatMap(([, original, alias]) => {
       const matches = available.filter((declaration) => declaration.name === original)
       if (matches.length === 0) throw new Error(`${file}: found no declaration of ${original}`)
-      return matches.map((declaration) => ({ ...declaration, name: alias ?? declaration.name }))
+      return matches.map((declaration) => ({
+        ...declaration,
+        name: alias ?? declaration.name,
+        isCallable: declaration.isCallable && !text.startsWith('export type '),
+      }))
     })
   })
 }
 
-/** Returns the members without a doc comment, apart from constructors and an error's `name`. */
-function findUndocumentedMembers({ name, text }: Declaration): string[] {
+/** Returns the members without one of `docs`, apart from constructors and an error's `name`. */
+function findMembersWithout(docs: readonly string[], { name, text }: Declaration): string[] {
   if (!/^export (?:declare )?(?:class|interface) /.test(text)) return []
   const lines = text.split('\n')
   return lines
-    .filter((line, index) => /^ {4}[\w'[$]/.test(line) && lines[index - 1]?.trim() !== DOC)
+    .filter((line, index) => /^ {4}[\w'[$]/.test(line) && !docs.includes(lines[index - 1]!.trim()))
     .filter((line) => !line.startsWith('    constructor('))
     .filter((line) => !(name.endsWith('Error') && line.startsWith('    readonly name')))
     .map((line) => `${name}: ${line.trim()}`)
@@ -98,9 +111,22 @@ test.each(['holdfast', 'holdfast/file', 'holdfast/backend'])(
     const declarations = readExports(entryPoints.get(entryPoint)!).filter(
       ({ file }) => !STRUCTURAL_TYPES.test(file),
     )
-    expect(declarations.flatMap(findUndocumentedMembers)).toEqual([])
+    expect(
+      declarations.flatMap((each) => findMembersWithout([DOC, DOC_WITH_EXAMPLE], each)),
+    ).toEqual([])
   },
 )
+
+test.each([...entryPoints])('every function and class of %s has an example', (_, file) => {
+  const callables = readExports(file).filter(({ isCallable }) => isCallable)
+  expect(callables.filter(({ hasExample }) => !hasExample).map(({ name }) => name)).toEqual([])
+})
+
+test('every member and overload of Locks has an example', () => {
+  const locks = readExports(entryPoints.get('holdfast')!).find(({ name }) => name === 'Locks')!
+  expect(locks.text).toContain('    run<T>(')
+  expect(findMembersWithout([DOC_WITH_EXAMPLE], locks)).toEqual([])
+})
 
 test('every @example compiles on its own', () => {
   const project = mkdtempSync(join(tmpdir(), 'holdfast-examples-'))
