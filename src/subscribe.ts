@@ -1,16 +1,8 @@
 /** Typed access to the events that holdfast publishes on `node:diagnostics_channel`. */
-import { channel } from 'node:diagnostics_channel'
 import type { HoldfastEvents } from './core/lease/events.ts'
 import { channels } from './core/lease/events.ts'
 import { ArgumentTypeError } from './errors.ts'
-import type { JobEvent } from './primitives/job/types.ts'
 import { describeValue } from './util/format.ts'
-
-/** The payload of each event that `subscribe` accepts, by event name. */
-export interface EventPayloads extends HoldfastEvents {
-  /** A job has started, succeeded or failed, was missed or skipped, or is overdue. */
-  'holdfast:job': JobEvent
-}
 
 /**
  * Calls `listener` for each event of one kind, from all clients in this process. Each event is also
@@ -46,11 +38,11 @@ export interface EventPayloads extends HoldfastEvents {
  * unsubscribe()
  * ```
  */
-export function subscribe<K extends keyof EventPayloads>(
+export function subscribe<K extends keyof HoldfastEvents>(
   eventName: K,
-  listener: (event: EventPayloads[K]) => void,
+  listener: (event: HoldfastEvents[K]) => void,
 ): () => void {
-  const eventNames = [...Object.keys(channels), 'holdfast:job']
+  const eventNames = Object.keys(channels)
   if (!eventNames.includes(eventName))
     throw new ArgumentTypeError(
       `unknown event ${describeValue(eventName)}; expected one of: ${eventNames.join(', ')}`,
@@ -59,8 +51,8 @@ export function subscribe<K extends keyof EventPayloads>(
     throw new ArgumentTypeError(`listener is ${describeValue(listener)}; pass a function`)
   // The wrapper gives each subscription its own identity. It also drops the channel's second
   // argument, which a logger's method would take for the message.
-  const handleMessage = (event: unknown): void => listener(event as EventPayloads[K])
-  const source = channel(eventName)
+  const handleMessage = (event: unknown): void => listener(event as HoldfastEvents[K])
+  const source = channels[eventName]
   source.subscribe(handleMessage)
   return () => source.unsubscribe(handleMessage)
 }

@@ -15,7 +15,7 @@ const ENGINE = 'backends/engine/.*'
 /** Others import a backend by its index.ts or definition.ts, and its URL format by its url.ts. */
 const BACKENDS = `${SHARED}|backends/\\w+/(?:index|definition|url)`
 const FEATURES = 'core/.*|admin/.*|observability/.*|primitives/.*'
-const LIBRARY = `${BASE}|${ENGINE}|${FEATURES}|${BACKENDS}|config|subscribe|connect|index|locks|entries/(?:api|entry-point)`
+const LIBRARY = `${BASE}|${ENGINE}|${FEATURES}|${BACKENDS}|config|subscribe|http-status|connect|index|locks|entries/(?:api|entry-point)`
 
 /**
  * What each folder or file may import, apart from its own folder. The first matching row counts.
@@ -36,7 +36,7 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^backends\//, `${BASE}|${ENGINE}|${SHARED}`],
   [/^fencing\//, `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection|backends/etcd/key-space`],
   [
-    /^(?:backend$|config|subscribe|connect|index|locks|entries\/|adapters\/|testing\/|ui\/)/,
+    /^(?:backend$|config|subscribe|http-status|connect|index|locks|entries\/|adapters\/|testing\/|ui\/)/,
     LIBRARY,
   ],
   [/^cli\//, `${LIBRARY}|ui/.*`],

@@ -44,14 +44,15 @@ const options: TypeDocOptions & PluginOptions = {
     'UNIT_MS',
     'AnyCommand',
     'ResultByOp',
-    'PgPool',
-    'PostgresJs',
-    'Pglite',
+    'DrizzleLike',
+    'MongoLike',
+    'MysqlPool',
+    'PostgresLike',
   ],
 }
 
 /** The members of these types only describe a driver's client to the compiler. */
-const DRIVER_SHAPE = /^(?:\w+Like|MysqlPool)\./
+const DRIVER_SHAPE = /^\w+Like\./
 
 /** Splits the main entry point into topics, so that the project has one module for each page. */
 function arrangePages(project: ProjectReflection): void {

@@ -21,7 +21,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     title: 'connect() and its options',
     summary: 'URLs, driver clients and client-wide defaults',
     guide: 'connection-urls.md',
-    symbols: ['connect', 'ConnectOptions', 'Duration', 'Target', '*Like', 'MysqlPool'],
+    symbols: ['connect', 'ConnectOptions', 'Duration', 'Target'],
   },
   {
     name: 'client',
@@ -73,7 +73,16 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     title: 'Job types',
     summary: 'job options, results and status',
     guide: 'scheduled-jobs.md',
-    symbols: ['Job', 'JobOptions', 'JobStartOptions', 'JobContext', 'JobResult', 'Job*'],
+    symbols: [
+      'Job',
+      'JobOptions',
+      'JobStartOptions',
+      'JobContext',
+      'JobResult',
+      'JobRun*',
+      'JobAttempt',
+      'JobStatus',
+    ],
   },
   {
     name: 'inspection',
@@ -103,7 +112,6 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
       'httpStatus',
       'HoldfastError',
       '*Error',
-      'BackendErrorCode',
       'LossReason',
     ],
   },
@@ -119,7 +127,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     title: 'Event payloads',
     summary: '`subscribe()` and every event',
     guide: 'monitoring.md',
-    symbols: ['subscribe', 'HoldfastEvents', 'EventPayloads', '*EventFields'],
+    symbols: ['subscribe', 'HoldfastEvents', 'JobEvent', '*EventFields'],
   },
   {
     name: 'fencing',
@@ -132,7 +140,6 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     title: 'holdfast/testing',
     summary: 'an in-memory backend, simulated time and the conformance suite',
     guide: 'testing.md',
-    symbols: ['Runtime', 'Clocks', 'Timer', 'Identity'],
   },
   {
     name: 'redis',
@@ -200,6 +207,5 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     title: 'holdfast/backend',
     summary: 'the contract for a custom backend',
     guide: 'writing-a-backend.md',
-    symbols: ['Backend'],
   },
 ]

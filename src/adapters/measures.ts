@@ -4,9 +4,8 @@
  */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { checkFunction, checkOptionNames } from '../util/validate.ts'
-import type { HoldfastEvents, LockEventFields } from '../core/lease/events.ts'
+import type { HoldfastEvents, JobEvent, LockEventFields } from '../core/lease/events.ts'
 import { acquireTracingChannel } from '../core/lease/events.ts'
-import type { JobEvent } from '../primitives/job/types.ts'
 
 /** Metric labels. The metrics of jobs have only `job_name`, and all others `group` and `kind`. */
 export interface Labels {
@@ -150,6 +149,7 @@ export function startRecordingMetrics(
       handleLeaseEnd(event)
     },
     'holdfast:release': handleLeaseEnd,
+    'holdfast:job': (event) => jobs.handleEvent(event),
   }
   /**
    * The pending acquisitions that the `waiting` gauge has counted. Only these decrement it when
@@ -165,11 +165,7 @@ export function startRecordingMetrics(
       if (waiting.delete(call)) meters.waiting(-1, getLabels(call))
     },
   }
-  const allListeners = {
-    ...listeners,
-    'holdfast:job': (event: JobEvent) => jobs.handleEvent(event),
-  }
-  const all = Object.entries(allListeners) as [string, (event: unknown) => void][]
+  const all = Object.entries(listeners) as [string, (event: unknown) => void][]
   for (const [channel, listener] of all) subscribe(channel, listener)
   acquireTracingChannel.subscribe(acquisitionTracer as never)
   return () => {

@@ -9,15 +9,16 @@ export {
 export { httpStatus } from '../http-status.ts'
 export { Locks } from '../locks.ts'
 export { subscribe } from '../subscribe.ts'
-export type { MongoLike } from '../backends/mongodb/index.ts'
-export type { MysqlPool } from '../backends/mysql/url.ts'
-export type { PostgresLike } from '../backends/postgres/index.ts'
-export type { RedisLike } from '../backends/redis/index.ts'
-export type { DrizzleLike, Target } from './entry-point.ts'
+export type { Target } from './entry-point.ts'
 export type { Health, HealthOptions } from '../admin/health-checker.ts'
 export type { ConnectOptions } from '../config.ts'
-export type { Backend, Diagnostic } from '../contract.ts'
-export type { HoldfastEvents, LeaseEventFields, LockEventFields } from '../core/lease/events.ts'
+export type { Diagnostic } from '../contract.ts'
+export type {
+  HoldfastEvents,
+  JobEvent,
+  LeaseEventFields,
+  LockEventFields,
+} from '../core/lease/events.ts'
 export type { LeaseState, ReleaseOutcome } from '../core/lease/held-lock.ts'
 export type { BaseLease, Lease, MultiLease } from '../core/lease/lease.ts'
 export type {
@@ -37,7 +38,6 @@ export type {
   Job,
   JobAttempt,
   JobContext,
-  JobEvent,
   JobOptions,
   JobResult,
   JobRun,
@@ -49,7 +49,5 @@ export type { Leader } from '../primitives/leader.ts'
 export type { Lockable, TryOptions, TryRunResult } from '../primitives/lockable.ts'
 export type { ReadWriteLock } from '../primitives/mutex.ts'
 export type { Semaphore, SemaphoreOptions } from '../primitives/semaphore.ts'
-export type { Clocks, Identity, Runtime, Timer } from '../runtime/runtime.ts'
-export type { EventPayloads } from '../subscribe.ts'
 export type { Duration } from '../util/duration.ts'
 export type { Logger } from '../util/log.ts'

@@ -47,7 +47,7 @@ export interface ConformanceTest {
  * ```ts
  * import { test } from 'node:test'
  * import { setTimeout } from 'node:timers/promises'
- * import type { Backend } from 'holdfast'
+ * import type { Backend } from 'holdfast/backend'
  * import { conformance } from 'holdfast/testing'
  *
  * export function testBackend(createBackend: () => Backend): void {

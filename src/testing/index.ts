@@ -5,6 +5,7 @@
  * @module holdfast/testing
  */
 export { memoryBackend } from '../backends/memory/index.ts'
+export type { Backend } from '../contract.ts'
 export { conformance } from './conformance.ts'
 export type { ConformanceOptions, ConformanceTest } from './conformance.ts'
 export type { BackendFixture } from './conformance/harness.ts'

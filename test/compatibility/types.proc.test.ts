@@ -51,8 +51,8 @@ beforeAll(() => {
 afterAll(() => rmSync(projectDirectory, { recursive: true, force: true }))
 
 /** Returns the compiler's errors, without their locations. */
-function compile(files: Readonly<Record<string, string>>): string {
-  const config = { compilerOptions: SETTINGS, files: Object.keys(files) }
+function compile(files: Readonly<Record<string, string>>, settings: object = {}): string {
+  const config = { compilerOptions: { ...SETTINGS, ...settings }, files: Object.keys(files) }
   for (const [name, text] of Object.entries({ ...files, 'tsconfig.json': JSON.stringify(config) }))
     writeFileSync(join(projectDirectory, name), text)
   const { stdout } = spawnSync(process.execPath, [
@@ -72,6 +72,20 @@ test('all parts of the package compile with all strict settings', () => {
         .join(''),
     }),
   ).toBe('')
+})
+
+test('a library can emit declarations for the types that it infers', () => {
+  const text = `import { type Target, connect, isHoldfastError } from 'holdfast'
+import { memoryBackend, simulatedTime } from 'holdfast/testing'
+export const backend = memoryBackend()
+export const runtime = simulatedTime().runtime()
+export const locks = connect(backend)
+export const { admin } = locks
+export const orDefault = (target?: Target) => target ?? 'memory:'
+export const narrow = (error: unknown) => (isHoldfastError(error) ? error : undefined)
+export const unlessBusy = (error: unknown) =>
+  isHoldfastError(error) && error.code !== 'LOCK_BUSY' ? error : undefined\n`
+  expect(compile({ 'library.ts': text }, { declaration: true })).toBe('')
 })
 
 const CALLS = {

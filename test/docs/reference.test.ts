@@ -96,7 +96,7 @@ describe('the API reference', () => {
     const documented = readHeadings(getApiPage('events')).filter((text) =>
       text.startsWith('holdfast:'),
     )
-    expect(documented).toEqual([...Object.keys(channels), 'holdfast:job'])
+    expect(documented).toEqual(Object.keys(channels))
   })
 
   test.each(globSync('docs/api/*.md'))('%s has no two headings with the same anchor', (page) => {

@@ -30,7 +30,7 @@ import {
 
 /** A custom backend and its server's clock. On one line, like every hidden declaration. */
 const MY_BACKEND = `
-  import type { Backend } from 'holdfast'
+  import type { Backend } from 'holdfast/backend'
   ; import { memoryBackend, simulatedTime } from 'holdfast/testing'
   ; const time = simulatedTime()
   ; const advance = (ms: number): Promise<void> => time.advance(ms)

@@ -9,6 +9,7 @@ import * as mongodb from '../../src/entries/mongodb.ts'
 import * as mysql from '../../src/entries/mysql.ts'
 import * as postgres from '../../src/entries/postgres.ts'
 import * as redis from '../../src/entries/redis.ts'
+import * as main from '../../src/index.ts'
 import { memoryBackend } from '../../src/testing/index.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 
@@ -25,6 +26,23 @@ const getUrl = (kind: string): string =>
   kind === 'file' ? 'file:' : `${kind}://me:SECRET@host${kind === 'mysql' ? '/locks' : ''}`
 
 afterEach(() => void vi.unstubAllEnvs())
+
+test.each([['main', main] as const, ...ENTRY_POINTS])(
+  'the %s entry point has nine values',
+  (_, entry) => {
+    expect(Object.keys(entry).sort()).toEqual([
+      'HoldfastError',
+      'LeaseLostError',
+      'LockBusyError',
+      'Locks',
+      'StaleFencingTokenError',
+      'connect',
+      'httpStatus',
+      'isHoldfastError',
+      'subscribe',
+    ])
+  },
+)
 
 describe.each(ENTRY_POINTS)('holdfast/%s', (kind, { connect }) => {
   test('takes memory: and a backend, for tests', async () => {

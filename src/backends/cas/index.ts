@@ -10,6 +10,7 @@ import { describeValue } from '../../util/format.ts'
 import { CasBackend } from './backend.ts'
 import type { Store } from './store.ts'
 
+export type { Backend } from '../../contract.ts'
 export type { WriteRequest, ReadResult, Store } from './store.ts'
 
 /**

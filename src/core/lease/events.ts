@@ -26,8 +26,30 @@ export interface LeaseEventFields extends LockEventFields {
   readonly leaseId: number
 }
 
+/** The payload of the event `holdfast:job`. */
+export interface JobEvent {
+  /** The job's name, which is also the name of its lock, without the client's prefix. */
+  readonly lockName: string
+  /**
+   * What happened in this process.
+   *
+   * - `'started'`, `'succeeded'`, `'failed'`: an attempt. A crash is reported as `'failed'` by the
+   *   one replica that records it.
+   * - `'missed'`: a started job has found an occurrence without any attempt, for which it is now
+   *   too late. Several replicas may report the same one.
+   * - `'skipped'`: `run()` did not start the function, or a started job has learned a new `dueAt`,
+   *   as when it starts and after another replica's success.
+   * - `'overdue'`: see {@link JobRun.isOverdue}. At most once per run and occurrence.
+   */
+  readonly type: 'started' | 'succeeded' | 'failed' | 'missed' | 'skipped' | 'overdue'
+  /** When the latest success of any replica finished, as far as this process knows. */
+  readonly lastSuccessAt: Date | undefined
+  /** See {@link JobStatus.dueAt}. `undefined` until this process has reached the server. */
+  readonly dueAt: Date | undefined
+}
+
 /**
- * The payload of each `node:diagnostics_channel` channel, by channel name.
+ * The payload of each event, by the name that `subscribe` and `node:diagnostics_channel` take.
  *
  * @example
  * ```ts
@@ -93,6 +115,8 @@ export interface HoldfastEvents {
     readonly heldMs: number
     readonly outcome: ReleaseOutcome
   }
+  /** A job has started, succeeded or failed, was missed or skipped, or is overdue. */
+  'holdfast:job': JobEvent
 }
 
 export const channels: { readonly [K in keyof HoldfastEvents]: Channel } = {
@@ -105,6 +129,7 @@ export const channels: { readonly [K in keyof HoldfastEvents]: Channel } = {
   'holdfast:suspended': channel('holdfast:suspended'),
   'holdfast:lost': channel('holdfast:lost'),
   'holdfast:release': channel('holdfast:release'),
+  'holdfast:job': channel('holdfast:job'),
 }
 
 /**

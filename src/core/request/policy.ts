@@ -25,7 +25,7 @@ const DEFAULT_POLICY: BackendPolicy = {
 /**
  * Completes the policy of a backend with the defaults.
  *
- * @throws ArgumentTypeError if a field is unknown or invalid.
+ * @throws `TypeError` if a field is unknown or invalid.
  */
 export function resolvePolicy(policy: Partial<BackendPolicy> = {}): BackendPolicy {
   if (Object(policy) !== policy)

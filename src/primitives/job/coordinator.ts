@@ -11,7 +11,8 @@
  *
  * The time comes from the server. By their own clocks, the fastest replica would always win.
  */
-import { channel } from 'node:diagnostics_channel'
+import type { JobEvent } from '../../core/lease/events.ts'
+import { channels } from '../../core/lease/events.ts'
 import type { Client } from '../../core/client.ts'
 import type { LeaseHandle } from '../../core/lease/lease.ts'
 import type { ResolvedOptions } from '../../core/request/options.ts'
@@ -53,7 +54,7 @@ import {
 } from './records.ts'
 import type { JobLockMetadata } from './status.ts'
 import { OVERDUE_SHARE, readHolder, toJobRun } from './status.ts'
-import type { JobEvent, JobOptions, JobSkip } from './types.ts'
+import type { JobOptions, JobSkip } from './types.ts'
 
 /** An external trigger that is this early waits for its occurrence, instead of skipping. */
 const MAX_EARLY_MS = 5000
@@ -71,7 +72,7 @@ const OPTION_NAMES: ReadonlySet<string> = new Set([
   'label',
 ])
 
-const jobChannel = channel('holdfast:job')
+const jobChannel = channels['holdfast:job']
 
 /** What one read of the log says about the current occurrence, which is `period.start`. */
 export interface JobState extends LogSnapshot, History {

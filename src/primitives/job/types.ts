@@ -233,25 +233,3 @@ export interface JobStatus {
   /** The run in progress, if there is one. */
   readonly currentRun: JobRun | undefined
 }
-
-/** The payload of the `holdfast:job` channel of `node:diagnostics_channel`. */
-export interface JobEvent {
-  /** The job's name, which is also the name of its lock, without the client's prefix. */
-  readonly lockName: string
-  /**
-   * What happened in this process.
-   *
-   * - `'started'`, `'succeeded'`, `'failed'`: an attempt. A crash is reported as `'failed'` by the
-   *   one replica that records it.
-   * - `'missed'`: a started job has found an occurrence without any attempt, for which it is now
-   *   too late. Several replicas may report the same one.
-   * - `'skipped'`: `run()` did not start the function, or a started job has learned a new `dueAt`,
-   *   as when it starts and after another replica's success.
-   * - `'overdue'`: see {@link JobRun.isOverdue}. At most once per run and occurrence.
-   */
-  readonly type: 'started' | 'succeeded' | 'failed' | 'missed' | 'skipped' | 'overdue'
-  /** When the latest success of any replica finished, as far as this process knows. */
-  readonly lastSuccessAt: Date | undefined
-  /** See {@link JobStatus.dueAt}. `undefined` until this process has reached the server. */
-  readonly dueAt: Date | undefined
-}
