@@ -404,9 +404,8 @@ export type AnyHoldfastError =
  * - `STORE_CORRUPT`: other software has overwritten lock data. When the lock has no holder, remove
  *   the document or directory that the message names, or on Redis the keys `holdfast:*NAME}*`.
  * - `UNKNOWN`: the server returned an error that the backend does not recognize. Check `cause`.
- *
- * An invalid argument is not a `HoldfastError`, but a `TypeError` or a `RangeError` with the code
- * `INVALID_ARGUMENT`. Correct the call.
+ * - `INVALID_ARGUMENT`: correct the call. The error is a `TypeError` or a `RangeError`, and not a
+ *   `HoldfastError`, so this type omits the code.
  */
 export type HoldfastErrorCode =
   | 'LOCK_BUSY'

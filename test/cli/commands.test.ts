@@ -10,6 +10,7 @@ import {
   getProcessStartTime,
 } from '../../src/cli/supervisor/processes.ts'
 import { ProcessTree } from '../../src/cli/supervisor/process-tree.ts'
+import { BackendError, StoreRemovedError } from '../../src/errors.ts'
 import { formatLockDetails } from '../../src/cli/format-lock.ts'
 import { runCommand } from '../../src/cli/program.ts'
 import { COMMANDS, TOP_LEVEL_OPTIONS } from '../../src/cli/commands/index.ts'
@@ -91,6 +92,14 @@ test.each([
   )
   expect([getExitCode(error), getErrorMessage(error)]).toEqual([64, expect.stringContaining(text)])
   expect(getErrorMessage(error)).not.toContain('QJXZ')
+})
+
+test('a removed lock store exits with 69, unlike other configuration errors', () => {
+  const errors = [new StoreRemovedError('/locks'), new BackendError('INVALID_CONFIG', 'bad URL')]
+  expect(errors.map((error) => [error.code, getExitCode(error)])).toEqual([
+    ['INVALID_CONFIG', 69],
+    ['INVALID_CONFIG', 78],
+  ])
 })
 
 test.each(['release a', 'renew a --ttl 1m'])(

@@ -155,7 +155,7 @@ export class Peers {
         // Socket setup has failed. Close the server, which would otherwise keep this process alive.
         server.close()
         if (!existsSync(this.#socketDirectory))
-          throw new StoreRemovedError(this.#socketDirectory, { cause: error })
+          throw new StoreRemovedError(dirname(this.#socketDirectory), { cause: error })
         this.#lacksSocket = true
         return
       }
