@@ -1,0 +1,156 @@
+/** What `run` reports when its function uses guarded transactions, in simulated time. */
+import { describe, expect, test } from 'vitest'
+import type { BaseLease, InternalLease } from '../../../src/core/lease/lease.ts'
+import { sleepFor } from '../../../src/runtime/runtime.ts'
+import { collectEvents, collectWarnings, createWorld, trackOutcome } from '../helpers.ts'
+
+const GRACE_MS = 5000
+
+function setUp() {
+  const warnings = collectWarnings()
+  const world = createWorld({ grace: GRACE_MS })
+  const sleep = (ms: number): Promise<void> => sleepFor(world.runtime, ms)
+  /** When each transaction has committed. */
+  const commits: number[] = []
+  /** Does what a guard does, with a database that replies after `ms`. */
+  const transact = async (lease: BaseLease, ms: number, commitsAtEnd = true): Promise<void> => {
+    const end = (lease as InternalLease).beginTransaction()
+    await sleep(ms)
+    if (commitsAtEnd) commits.push(world.time.now)
+    end(commitsAtEnd)
+    if (!commitsAtEnd) throw new Error('rolled back')
+  }
+  const loseLease = async (): Promise<void> => {
+    const holder = (await world.peer.locks.admin.inspect('a'))?.holders[0]
+    await world.peer.locks.admin.forceRelease('a', holder!.fencingToken)
+    await sleep(1)
+  }
+  return { ...world, warnings, sleep, commits, transact, loseLease }
+}
+
+describe.each([[['a']], [['a', 'b']]])('with the names %j', (names) => {
+  const getRun =
+    ({ locks }: ReturnType<typeof setUp>) =>
+    <T>(fn: (lease: BaseLease) => Promise<T>): Promise<T> =>
+      names.length === 1 ? locks.run('a', fn) : locks.run(names, fn)
+
+  test.each([100, 10 * GRACE_MS])(
+    'a commit %i ms after the loss resolves, with an event and a warning',
+    async (ms) => {
+      const world = setUp()
+      const losses = collectEvents('holdfast:lost')
+      const running = getRun(world)(async (lease) => {
+        await Promise.all([world.transact(lease, ms), world.loseLease()])
+        return 'paid'
+      })
+      expect(await world.time.runUntilSettled(running)).toBe('paid')
+      expect(losses).toHaveLength(1)
+      expect(world.warnings).toEqual([expect.stringMatching(/LEASE_LOST: .*"a".* has committed/)])
+    },
+  )
+
+  test('a lease that is lost cannot begin its first transaction', async () => {
+    const world = setUp()
+    const running = getRun(world)((lease) => world.loseLease().then(() => world.transact(lease, 1)))
+    await expect(world.time.runUntilSettled(running)).rejects.toMatchObject({ code: 'LEASE_LOST' })
+    expect(world.commits).toEqual([])
+  })
+
+  test.each([true, false])(
+    'a later transaction is left to the database, and decides (commits: %s)',
+    async (commitsAtEnd) => {
+      const world = setUp()
+      const run = trackOutcome(
+        getRun(world)(async (lease) => {
+          await world.transact(lease, 1)
+          await world.loseLease()
+          await world.transact(lease, 1, commitsAtEnd).catch(() => {})
+        }),
+      )
+      await world.time.advance(100)
+      expect(run).toMatchObject(
+        commitsAtEnd ? { settled: true, value: undefined } : { error: { code: 'LEASE_LOST' } },
+      )
+      expect('error' in run).toBe(!commitsAtEnd)
+    },
+  )
+
+  test('no transaction begins after run has rejected', async () => {
+    const world = setUp()
+    let late: Promise<void> | undefined
+    const run = trackOutcome(
+      getRun(world)(async (lease) => {
+        await world.transact(lease, 1)
+        await world.loseLease()
+        await world.sleep(2 * GRACE_MS)
+        await (late = world.transact(lease, 1))
+      }),
+    )
+    await world.time.advance(GRACE_MS + 100)
+    expect(run.error).toMatchObject({ code: 'LEASE_LOST' })
+    await world.time.advance(2 * GRACE_MS)
+    await expect(late).rejects.toMatchObject({ code: 'LEASE_LOST' })
+    expect(world.commits).toHaveLength(1)
+  })
+
+  test('a series of transactions cannot put off the grace period', async () => {
+    const world = setUp()
+    const run = trackOutcome(
+      getRun(world)(async (lease) => {
+        await world.transact(lease, 1)
+        await world.loseLease()
+        for (;;) await world.transact(lease, 3000)
+      }),
+    )
+    await world.time.advance(GRACE_MS + 500)
+    expect(run.settled).toBe(false)
+    await world.time.advance(1000)
+    expect(run.error).toMatchObject({ code: 'LEASE_LOST' })
+    expect(world.commits).toHaveLength(3)
+  })
+
+  test('the grace period applies again after a slow transaction', async () => {
+    const world = setUp()
+    const run = trackOutcome(
+      getRun(world)(async (lease) => {
+        await Promise.all([world.transact(lease, 60_000), world.loseLease()])
+        await new Promise(() => {})
+      }),
+    )
+    await world.time.advance(60_000 + GRACE_MS - 100)
+    expect(run.settled).toBe(false)
+    await world.time.advance(200)
+    expect(run.error).toMatchObject({ code: 'LEASE_LOST' })
+  })
+
+  test('a function that throws beside an open transaction keeps its lock until that ends', async () => {
+    const world = setUp()
+    const run = trackOutcome(
+      getRun(world)((lease) =>
+        Promise.all([world.transact(lease, 60_000), Promise.reject(new Error('no paper'))]),
+      ),
+    )
+    await world.time.advance(59_000)
+    expect([run.settled, await world.isFree('a')]).toEqual([false, false])
+    await world.time.advance(2000)
+    expect([run.error, await world.isFree('a')]).toMatchObject([{ message: 'no paper' }, true])
+  })
+
+  test('a lease that was released begins no transaction', async () => {
+    const world = setUp()
+    const running = getRun(world)((lease) => world.transact(lease, 1).then(() => lease))
+    const lease = await world.time.runUntilSettled(running)
+    await expect(world.transact(lease, 1)).rejects.toMatchObject({ reason: 'released' })
+    expect(world.warnings).toEqual([])
+  })
+})
+
+test('a job whose signal has aborted is no success, although its transaction has committed', async () => {
+  const { locks, time, transact, loseLease, commits } = setUp()
+  const job = locks.job('a', { cron: '@daily' }, ({ lease }) =>
+    Promise.all([transact(lease, 60_000), loseLease()]),
+  )
+  await expect(time.runUntilSettled(job.run())).rejects.toMatchObject({ code: 'LEASE_LOST' })
+  expect(commits).toHaveLength(1)
+  expect(await locks.admin.inspectJob('a')).toMatchObject({ lastSuccess: undefined })
+})
