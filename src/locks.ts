@@ -160,8 +160,9 @@ export class Locks implements AsyncDisposable {
    *   prevents deadlock between callers.
    * @param fn - The critical section. It should stop when `lease.signal` aborts.
    * @returns The value returned by `fn`.
-   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
-   *   overlapped with another holder. If `fn` returned, the error has its value as `result`.
+   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded, unless its last
+   *   `guard.transaction` has committed. The work may have overlapped with another holder. If `fn`
+   *   returned, the error has its value as `result`.
    * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
    *   property.
    * @throws Any error of `acquire`, in which case `fn` has not been called.
@@ -184,8 +185,9 @@ export class Locks implements AsyncDisposable {
    * @param options - See {@link AcquireOptions}. `wait` covers all names together.
    * @param fn - The critical section. It should stop when `lease.signal` aborts.
    * @returns The value returned by `fn`.
-   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
-   *   overlapped with another holder. If `fn` returned, the error has its value as `result`.
+   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded, unless its last
+   *   `guard.transaction` has committed. The work may have overlapped with another holder. If `fn`
+   *   returned, the error has its value as `result`.
    * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
    *   property.
    * @throws Any error of `acquire`, in which case `fn` has not been called.
@@ -211,13 +213,15 @@ export class Locks implements AsyncDisposable {
    *
    * The lease is renewed while `fn` runs. If it is lost, `lease.signal` aborts, but `fn` is not
    * interrupted: pass the signal to your I/O, and call `lease.assertHeld()` before each side
-   * effect. If `fn` is still running `grace` (default 5 s) after the loss, `run` rejects anyway.
+   * effect. If `fn` is still running `grace` (default 5 s) after the loss, `run` rejects anyway,
+   * but never during a `guard.transaction`. A function that stops early must throw.
    *
    * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
    * @param fn - The critical section. It should stop when `lease.signal` aborts.
    * @returns The value returned by `fn`.
-   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
-   *   overlapped with another holder. If `fn` returned, the error has its value as `result`.
+   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded, unless its last
+   *   `guard.transaction` has committed. The work may have overlapped with another holder. If `fn`
+   *   returned, the error has its value as `result`.
    * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
    *   property.
    * @throws Any error of `acquire`, in which case `fn` has not been called.
@@ -237,14 +241,16 @@ export class Locks implements AsyncDisposable {
    *
    * The lease is renewed while `fn` runs. If it is lost, `lease.signal` aborts, but `fn` is not
    * interrupted: pass the signal to your I/O, and call `lease.assertHeld()` before each side
-   * effect. If `fn` is still running `grace` (default 5 s) after the loss, `run` rejects anyway.
+   * effect. If `fn` is still running `grace` (default 5 s) after the loss, `run` rejects anyway,
+   * but never during a `guard.transaction`. A function that stops early must throw.
    *
    * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
    * @param options - Timeout, TTL and cancellation. See {@link AcquireOptions}.
    * @param fn - The critical section. It should stop when `lease.signal` aborts.
    * @returns The value returned by `fn`.
-   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
-   *   overlapped with another holder. If `fn` returned, the error has its value as `result`.
+   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded, unless its last
+   *   `guard.transaction` has committed. The work may have overlapped with another holder. If `fn`
+   *   returned, the error has its value as `result`.
    * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
    *   property.
    * @throws Any error of `acquire`, in which case `fn` has not been called.

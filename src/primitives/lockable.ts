@@ -48,8 +48,9 @@ export interface Lockable<O extends AcquireOptions = AcquireOptions, L extends B
    *
    * @param fn - The critical section. It should stop when `lease.signal` aborts.
    * @returns The value returned by `fn`.
-   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
-   *   overlapped with another holder. If `fn` returned, the error has its value as `result`.
+   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded, unless its last
+   *   `guard.transaction` has committed. The work may have overlapped with another holder. If `fn`
+   *   returned, the error has its value as `result`.
    * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
    *   property.
    * @throws Any error of `acquire`, in which case `fn` has not been called.
@@ -60,13 +61,15 @@ export interface Lockable<O extends AcquireOptions = AcquireOptions, L extends B
    *
    * The lease is renewed while `fn` runs. If it is lost, `lease.signal` aborts, but `fn` is not
    * interrupted: pass the signal to your I/O, and call `lease.assertHeld()` before each side
-   * effect. If `fn` is still running `grace` (default 5 s) after the loss, `run` rejects anyway.
+   * effect. If `fn` is still running `grace` (default 5 s) after the loss, `run` rejects anyway,
+   * but never during a `guard.transaction`. A function that stops early must throw.
    *
    * @param options - Timeout, TTL and cancellation. See {@link AcquireOptions}.
    * @param fn - The critical section. It should stop when `lease.signal` aborts.
    * @returns The value returned by `fn`.
-   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
-   *   overlapped with another holder. If `fn` returned, the error has its value as `result`.
+   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded, unless its last
+   *   `guard.transaction` has committed. The work may have overlapped with another holder. If `fn`
+   *   returned, the error has its value as `result`.
    * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
    *   property.
    * @throws Any error of `acquire`, in which case `fn` has not been called.
