@@ -375,7 +375,7 @@ export type AnyHoldfastError =
  *   another holder, or the request was queued under overload. Retry, or set a longer `wait`.
  * - `UNAVAILABLE`: the server did not respond in time, has no free connection, or is a replica.
  *   Check `cause`, and retry. The server may still have granted, renewed or released a detached
- *   lease.
+ *   lease. From a guard: the transaction lost its connection, and wrote nothing.
  * - `NOT_REPLICATED`: until `wait` ended, too few replicas acknowledged the command, so it might
  *   not survive a failover, and a grant does not count. Check the replicas.
  * - `STORE_FULL`: until `wait` ended, the server was out of memory or disk space. Free some: except
@@ -388,6 +388,8 @@ export type AnyHoldfastError =
  *   {@link LossReason}. Check how far the work got before retrying.
  * - `STALE_FENCING_TOKEN` ({@link StaleFencingTokenError}): a guard has seen a later holder, and
  *   rejected the access. Check your earlier writes.
+ * - `ROLLED_BACK`: the database rolled back a guarded transaction after an error that its function
+ *   caught, which is the `cause`. Nothing was written. Rethrow the error, or retry the transaction.
  * - `STOPPED`: a leader resigned, its campaign was stopped, or an operator stopped a run of a job.
  *   The lease was still valid. If a `signal` stopped the campaign, `cause` is its reason.
  * - `CLOSED`: `close()` was called, or the driver client was closed first. Stop, or call
@@ -403,7 +405,8 @@ export type AnyHoldfastError =
  *   Upgrade in steps.
  * - `STORE_CORRUPT`: other software has overwritten lock data. When the lock has no holder, remove
  *   the document or directory that the message names, or on Redis the keys `holdfast:*NAME}*`.
- * - `UNKNOWN`: the server returned an error that the backend does not recognize. Check `cause`.
+ * - `UNKNOWN`: the server returned an error that the backend does not recognize, or the outcome of
+ *   a guarded transaction is unknown. Check `cause`.
  * - `INVALID_ARGUMENT`: correct the call. The error is a `TypeError` or a `RangeError`, and not a
  *   `HoldfastError`, so this type omits the code.
  */
@@ -415,6 +418,7 @@ export type HoldfastErrorCode =
   | 'FORCE_RELEASED'
   | 'LEASE_LOST'
   | 'STALE_FENCING_TOKEN'
+  | 'ROLLED_BACK'
   | 'STOPPED'
   | 'CLOSED'
   | 'PERMISSION_DENIED'

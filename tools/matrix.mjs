@@ -130,7 +130,12 @@ const backendTests = {
     'test/fencing/redis',
   ],
   ETCD: ['test/conformance/etcd', 'test/backends/etcd', ...faultTests, 'test/verify/proxies'],
-  POSTGRES: ['test/conformance/postgres', 'test/backends/postgres', 'test/fencing/postgres'],
+  POSTGRES: [
+    'test/conformance/postgres',
+    'test/backends/postgres',
+    'test/fencing/postgres',
+    'test/fencing/transaction',
+  ],
   MONGOD: [
     'test/conformance/mongodb',
     'test/backends/mongodb/server',
@@ -140,6 +145,7 @@ const backendTests = {
     'test/conformance/mysql',
     'test/backends/mysql/server',
     'test/fencing/mariadb',
+    'test/fencing/transaction',
     'test/backends/mysql/permissions',
   ],
 }

@@ -40,6 +40,9 @@ export type SqlQuery<Result> = (sql: string, params: (string | bigint)[]) => Res
  * Creates a guard that checks a holder's fencing token inside an SQL transaction, and rejects a
  * stale one. The lock itself may be on any backend.
  *
+ * Use it for SQLite, and for ORMs such as Prisma, Knex and TypeORM. With `pg`, `mysql2`, Drizzle or
+ * Kysely, prefer `postgresGuard` or `mysqlGuard`, which also run the transaction.
+ *
  * @param dialect - The database. `'mysql'` also covers MariaDB, and is tested with MariaDB.
  * @param options - For `'postgres'` only. See {@link PostgresFencingOptions}.
  * @returns The guard. Run its `schema` statement once before the first check.

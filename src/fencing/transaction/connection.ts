@@ -46,7 +46,7 @@ interface DrizzleSession {
 }
 
 interface KyselyConnection {
-  executeQuery(query: object): Promise<{ readonly rows: SqlRows }>
+  readonly executeQuery: (query: object) => Promise<{ readonly rows: SqlRows }>
 }
 
 interface Kysely {
@@ -62,17 +62,14 @@ interface Kysely {
 
 /** The protocol layer of a `pg` client. */
 interface PgWire {
-  emit(event: string, ...args: unknown[]): boolean
+  emit: (event: string, ...args: unknown[]) => boolean
 }
 
 const DRIVERS = { postgres: 'pg', mysql: 'mysql2' }
 
 /** @throws `TypeError` unless `db` is a pool of the dialect's driver, or an ORM on such a pool. */
 export function createConnectionProvider(dialect: ServerDialect, db: unknown): ConnectionProvider {
-  const { _: drizzle, getExecutor } = Object(db) as Partial<Kysely> & {
-    readonly _?: { readonly session?: DrizzleSession }
-  }
-  const session = drizzle?.session
+  const { session, getExecutor } = Object(db) as Partial<Kysely> & { session?: DrizzleSession }
   const pool = Object(session?.client ?? db) as Pool
   const actual = getExecutor ? detectKyselyDialect(db as Kysely) : detectPoolDialect(pool)
   if (actual === undefined) throw createUnsupportedError(dialect, db)

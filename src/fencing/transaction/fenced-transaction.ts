@@ -43,7 +43,9 @@ export class FencedTransaction {
       // PostgreSQL would answer COMMIT with a silent rollback, and MySQL would commit whatever
       // followed its rollback. The gate is closed, so no statement can come between these two.
       await this.#execute(dialect.assertMarkSql).catch((cause: unknown) => {
-        throw this.#createEndedEarlyError(cause)
+        throw gate.lastFailure
+          ? this.#createRolledBackError(gate.lastFailure)
+          : this.#createEndedEarlyError(cause)
       })
       gate.assertNothingRefused()
       isCommitSent = true
@@ -121,12 +123,20 @@ export class FencedTransaction {
     )
   }
 
+  #createRolledBackError(cause: unknown): Error {
+    return this.#createError(
+      'ROLLED_BACK',
+      'was rolled back by the database, after an error that its function caught ' +
+        `(${getErrorMessage(cause)}). Rethrow such errors, or retry the whole transaction.`,
+      cause,
+    )
+  }
+
   #createEndedEarlyError(cause: unknown): Error {
     return this.#createError(
       'UNKNOWN',
-      'did not commit, because it had already ended when its function returned. Usually a ' +
-        'statement failed, the function caught the error, and the server rolled back. Rethrow ' +
-        'such errors. If a procedure or a script has committed instead, move it out of the function.',
+      'ended before its function returned, and may be partly committed. Check the data, and ' +
+        'remove the script or procedure that commits or rolls back.',
       cause,
     )
   }

@@ -1,5 +1,7 @@
 /** Fenced transactions on the application's own PostgreSQL or MySQL pool. */
+import { AsyncLocalStorage } from 'node:async_hooks'
 import type { InternalLease, Lease, MultiLease } from '../../core/lease/lease.ts'
+import { ArgumentTypeError } from '../../errors.ts'
 import type { Duration } from '../../util/duration.ts'
 import { Log } from '../../util/log.ts'
 import { checkFunction } from '../../util/validate.ts'
@@ -40,11 +42,12 @@ export interface TransactionGuard<Tx> {
    *   as after `idleTimeout`. Nothing was written.
    * @throws `HoldfastError` with code `ROLLED_BACK` if the database has rolled back after an error
    *   that `fn` caught.
-   * @throws `HoldfastError` with code `UNKNOWN` if the reply to the commit was lost. The
-   *   transaction may have committed.
+   * @throws `HoldfastError` with code `UNKNOWN` if the reply to the commit was lost, or a script
+   *   or procedure in `fn` has ended the transaction. It may have committed.
    * @throws `HoldfastError` with code `PERMISSION_DENIED` if the guard cannot create or use its
    *   table. The message has the SQL.
-   * @throws `TypeError` if an argument is invalid, or if `fn` tries to end the transaction.
+   * @throws `TypeError` if an argument is invalid, if `fn` tries to end the transaction, or if
+   *   the call is nested in a transaction of the same lock.
    * @throws Any error of `fn` or of the driver.
    *
    * @example
@@ -177,6 +180,7 @@ function createGuard<Tx>(
   const configuredMs = parseIdleTimeout(options)
   // On PostgreSQL, the check of the token also sets the idle timeout.
   const tokenGuard = sqlGuard(dialect, dialect === 'postgres' ? options : {})
+  const enclosingTransactions = new AsyncLocalStorage<readonly TransactionScope[]>()
   return {
     schema: tokenGuard.schema,
     async transaction(lease, fn) {
@@ -186,7 +190,9 @@ function createGuard<Tx>(
       const holders = internal.parts?.toSorted((a, b) => (a.name < b.name ? -1 : 1)) ?? [
         lease as Holder,
       ]
-      holders.forEach(validateHolder)
+      const fullNames = holders.map((holder) => validateHolder(holder).fullName)
+      const enclosing = enclosingTransactions.getStore() ?? []
+      assertNotNested(fullNames, enclosing)
       const [first] = holders as [Holder]
       const plan = {
         dialect: TRANSACTION_DIALECTS[dialect],
@@ -198,16 +204,43 @@ function createGuard<Tx>(
         log: internal.parts?.[0]?.log ?? new Log(),
       }
       const end = internal.beginTransaction?.()
+      const scope = { fullNames, isOpen: true }
       let hasCommitted = false
       try {
         const value = await provideConnection((connection) =>
-          new FencedTransaction(connection, plan).run((tx) => fn(tx as Tx)),
+          new FencedTransaction(connection, plan).run((tx) =>
+            enclosingTransactions.run(
+              [...enclosing.filter(({ isOpen }) => isOpen), scope],
+              fn,
+              tx as Tx,
+            ),
+          ),
         )
         hasCommitted = true
         return value
       } finally {
+        scope.isOpen = false
         end?.(hasCommitted)
       }
     },
   }
+}
+
+interface TransactionScope {
+  readonly fullNames: readonly string[]
+  readonly isOpen: boolean
+}
+
+/** A nested transaction would wait for the row lock of the enclosing one, which waits for it. */
+function assertNotNested(
+  fullNames: readonly string[],
+  enclosing: readonly TransactionScope[],
+): void {
+  const lockedNames = enclosing.flatMap((scope) => (scope.isOpen ? scope.fullNames : []))
+  const name = fullNames.find((fullName) => lockedNames.includes(fullName))
+  if (name !== undefined)
+    throw new ArgumentTypeError(
+      `a guarded transaction of "${name}" is already open around this call, so another one ` +
+        'would deadlock; pass its tx down instead',
+    )
 }

@@ -1,4 +1,5 @@
 import { ArgumentTypeError } from '../../errors.ts'
+import { getErrorCode } from '../../util/error-info.ts'
 
 /** The methods of `pg`, `mysql2` and Kysely connections whose first argument is a statement. */
 const STATEMENT_METHODS: ReadonlySet<unknown> = new Set([
@@ -28,6 +29,9 @@ const CONTROL_STATEMENT =
 export const MYSQL_IMPLICIT_COMMIT: RegExp =
   /^\s*(alter|create|drop|lock|rename|truncate)\b(?!\s+(or\s+replace\s+)?temporary\b)/i
 
+/** The code with which PostgreSQL fails each statement after the one that caused the rollback. */
+const IN_FAILED_TRANSACTION = '25P02'
+
 /**
  * Stands between the caller's function and its connection, and refuses what would run unfenced: a
  * statement that ends the transaction, and any statement after the function has settled, when the
@@ -40,10 +44,16 @@ export class StatementGate {
   readonly #implicitCommit: RegExp | undefined
   #isOpen = false
   #refusal: Error | undefined
+  #lastFailure: unknown
 
   constructor(lockName: string, implicitCommit: RegExp | undefined) {
     this.#lockName = lockName
     this.#implicitCommit = implicitCommit
+  }
+
+  /** The server's last error, which the caller may have caught. */
+  get lastFailure(): unknown {
+    return this.#lastFailure
   }
 
   /** Lets statements pass until `fn` has settled. */
@@ -69,7 +79,7 @@ export class StatementGate {
         if (typeof value !== 'function' || key === 'constructor') return value
         const method = value.bind(target) as (...args: unknown[]) => unknown
         if (STATEMENT_METHODS.has(key))
-          return (...args: unknown[]) => this.#intercept(args[0]) ?? method(...args)
+          return (...args: unknown[]) => this.#intercept(args[0]) ?? this.#observe(method(...args))
         if (!CONTROL_METHODS.has(key)) return method
         return () => {
           throw this.#refuseControl(`${String(key)}()`)
@@ -89,8 +99,21 @@ export class StatementGate {
         this.#refuse('was used after its function had ended; await each statement in the function'),
       )
     }
+    // MySQL has rolled back, and would run this statement without the lock on the token's row.
+    if (getErrorCode(this.#lastFailure) === 'ER_LOCK_DEADLOCK')
+      return Promise.reject(this.#lastFailure)
     const keyword = control ?? this.#implicitCommit?.exec(String(sql))?.[1]
     return keyword ? Promise.reject(this.#refuseControl(keyword.toUpperCase())) : undefined
+  }
+
+  #observe(result: unknown): unknown {
+    // A cursor, or a call with a callback, returns no promise.
+    if (typeof (result as Partial<Promise<unknown>> | undefined)?.finally !== 'function')
+      return result
+    return (result as Promise<unknown>).catch((error: unknown) => {
+      if (getErrorCode(error) !== IN_FAILED_TRANSACTION) this.#lastFailure = error
+      throw error
+    })
   }
 
   #refuseControl(action: string): Error {
