@@ -20,7 +20,7 @@ import {
   renewDetached,
 } from './primitives/detached-lease.ts'
 import type { Election } from './primitives/election.ts'
-import { elect, createElection } from './primitives/election.ts'
+import { createElection } from './primitives/election.ts'
 import type {
   Lockable,
   LockClientDependencies,
@@ -661,8 +661,8 @@ export class Locks implements AsyncDisposable {
   }
 
   /**
-   * Returns an election, in which this process can campaign or observe the leader. To campaign
-   * continuously, use {@link Election.campaign} or {@link Locks.elect}.
+   * Returns a leader election. Call {@link Election.campaign} to lead whenever this process is
+   * elected, or {@link Election.leader} to find the leader. Does not contact the server.
    *
    * Without a server URL, this only coordinates the processes of one machine.
    *
@@ -674,49 +674,17 @@ export class Locks implements AsyncDisposable {
    * import { connect } from 'holdfast'
    *
    * const locks = connect()
-   * const leader = await locks.election('scheduler').leader()
-   * console.log(leader?.owner.host)
+   * const candidate = locks.election('scheduler').campaign({
+   *   onStartedLeading: () => console.log('leading'),
+   *   onStoppedLeading: () => console.log('no longer leading'),
+   * })
+   * await candidate.stop()
    * ```
    */
   election(name: string): Election {
     checkArguments(arguments, ['name'], "election(name).campaign({ ttl: '10s', onStartedLeading })")
     if (this.#isImplicitLocalBackend) warnOfLocalBackend(this.#client.log)
     return createElection(this.#dependencies, name)
-  }
-
-  /**
-   * Campaigns for leadership repeatedly. The loop body runs each time this process is elected, and
-   * leadership is released when the body ends.
-   *
-   * `term.signal` aborts whenever the term ends. When `options.signal` aborts or the client is
-   * closed, the lease stays held until the body has ended, and then the loop ends. A lost lease only
-   * ends the current term. The loop continues through server outages, and after an operator has
-   * force-released this candidate.
-   *
-   * An error of the body leaves the loop, even an `AbortError` that `term.signal` caused. For
-   * callbacks instead of a loop, see {@link Election.campaign}.
-   *
-   * Without a server URL, this only coordinates the processes of one machine.
-   *
-   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
-   * @param options - See {@link AcquireOptions}. `wait` limits each campaign, after which the loop
-   *   throws. The default `wait` of `connect()` does not apply.
-   * @returns An iterator with one lease per term.
-   *
-   * @example
-   * ```ts
-   * import { setTimeout } from 'node:timers/promises'
-   * import { connect } from 'holdfast'
-   *
-   * const locks = connect()
-   * for await (const term of locks.elect('scheduler')) {
-   *   while (!term.signal.aborted) await setTimeout(1000)
-   * }
-   * ```
-   */
-  elect(name: string, options?: AcquireOptions): AsyncIterableIterator<Lease> {
-    if (this.#isImplicitLocalBackend) warnOfLocalBackend(this.#client.log)
-    return elect(this.#dependencies, name, options)
   }
 
   /**
@@ -814,11 +782,10 @@ export class Locks implements AsyncDisposable {
    * connections. Later calls reject with `CLOSED`. As with a connection pool, first stop
    * accepting requests and queue jobs, and wait for those in flight.
    *
-   * A running critical section (`run`, a job, or the body of an `elect` loop) has its `signal`
-   * aborted, but keeps its lease so that it can save its work. `close` waits up to `grace` (default
-   * 5 s) for it; after that, its lock is left to expire. `close` does not wait for the critical
-   * section that calls it, unless that is the body of an `elect` loop. Leases from `acquire` are
-   * released immediately, except detached ones.
+   * A running critical section (`run`, a job, or the term of a campaign) has its `signal` aborted,
+   * but keeps its lease so that it can save its work. `close` waits up to `grace` (default 5 s) for
+   * it; after that, its lock is left to expire. `close` does not wait for the critical section that
+   * calls it. Leases from `acquire` are released immediately, except detached ones.
    *
    * If the server is unavailable just after a job has succeeded, `close` waits until the success is
    * recorded or the job's lease expires. Even without `close`, that keeps the process alive for up

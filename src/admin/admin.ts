@@ -101,7 +101,7 @@ export interface ForceRelease {
   readonly owner: Partial<OwnerInfo>
 }
 
-/** Registered, because a bundler may give the dashboard and the client a copy of this module each. */
+/** Registered, because a bundler may give the dashboard its own copy of this module. */
 const LIST_FORCE_RELEASES = Symbol.for('holdfast.listForceReleases')
 
 /**
@@ -372,7 +372,8 @@ export class Admin {
    * import { connect } from 'holdfast'
    *
    * const locks = connect()
-   * for (const { severity, message } of await locks.admin.diagnose()) console.log(severity, message)
+   * const diagnostics = await locks.admin.diagnose()
+   * for (const { severity, message } of diagnostics) console.log(severity, message)
    * ```
    */
   async diagnose(): Promise<readonly Diagnostic[]> {

@@ -6,6 +6,8 @@ import type { LeaseOptions } from '../core/request/options.ts'
 import type { HoldfastError, LeaseLostError } from '../errors.ts'
 import { onAbort } from '../util/abort.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
+import type { BackgroundTask } from './background-task.ts'
+import { replaceTask } from './background-task.ts'
 import type { Leader } from './leader.ts'
 import { runInLockContext } from '../core/lock-context.ts'
 import { isCausedByAbort } from './lockable.ts'
@@ -49,9 +51,9 @@ export interface Candidate {
    */
   readonly isLeader: boolean
   /**
-   * Resolves when the campaign has stopped, and its last term is released. Rejects with the error
-   * of a callback, or a permanent error of the server. That error is also emitted as the warning
-   * `HOLDFAST_CAMPAIGN_FAILED`, and never causes an unhandled rejection.
+   * Resolves when the campaign was stopped or replaced, and its last term is released. Rejects with
+   * the error of a callback, or a permanent error of the server. That error is also emitted as the
+   * warning `HOLDFAST_CAMPAIGN_FAILED`, and never causes an unhandled rejection.
    */
   readonly done: Promise<void>
   /**
@@ -65,22 +67,51 @@ export interface Candidate {
 
 /** The iterations that a candidate consumes. Each ends when `signal` aborts or the client closes. */
 export interface CampaignSources {
-  terms(signal: AbortSignal): AsyncIterable<LeaseHandle>
+  terms(signal: AbortSignal, predecessor: Promise<void> | undefined): AsyncIterable<LeaseHandle>
   leaders(signal: AbortSignal): AsyncIterable<Leader | undefined>
 }
 
-/** Identifies the call of a callback from which the running code descends. */
-const currentCall = new AsyncLocalStorage<object>()
+interface CampaignTask extends BackgroundTask {
+  readonly candidate: Candidate
+}
 
+/** One call of `onStartedLeading` or `onStoppedLeading`. */
+interface CallbackCall {
+  readonly client: Client
+  readonly name: string
+  isRunning: boolean
+}
+
+/** The call of a callback from which the running code descends. */
+const currentCall = new AsyncLocalStorage<CallbackCall>()
+
+/** Starts a campaign, which replaces the client's previous one in this election. */
 export function startCampaign(
   client: Client,
   name: string,
   sources: CampaignSources,
-  { signal, onStartedLeading, onStoppedLeading, onNewLeader }: CampaignOptions,
+  options: CampaignOptions,
 ): Candidate {
+  return replaceTask(client, {
+    key: `election:${name}`,
+    start: (predecessor) => createCampaignTask(client, name, sources, options, predecessor),
+    warn: () =>
+      client.log.warn(
+        'CAMPAIGN_REPLACED',
+        `this client campaigns in the election "${name}" again, which stops its earlier campaign. That is normal after a hot reload. Otherwise, give each election its own name, or each candidate its own client.`,
+      ),
+  }).candidate
+}
+
+function createCampaignTask(
+  client: Client,
+  name: string,
+  sources: CampaignSources,
+  { signal, onStartedLeading, onStoppedLeading, onNewLeader }: CampaignOptions,
+  predecessor: Promise<void> | undefined,
+): CampaignTask {
   const stopController = new AbortController()
   let currentTerm: LeaseHandle | undefined
-  let runningCall: object | undefined
   const errors: unknown[] = []
 
   function fail(error: unknown): void {
@@ -97,9 +128,9 @@ export function startCampaign(
   }
 
   async function invokeCallback(term: LeaseHandle, callback: () => unknown): Promise<void> {
-    runningCall = {}
+    const call: CallbackCall = { client, name, isRunning: true }
     try {
-      await currentCall.run(runningCall, () => runInLockContext(client, term, callback))
+      await currentCall.run(call, () => runInLockContext(client, term, callback))
     } catch (error) {
       if (isStaleTokenError(error)) {
         // A resource can see the next leader before this process has detected its loss, so ask the
@@ -109,7 +140,7 @@ export function startCampaign(
         if (!term.signal.aborted) fail(error)
       } else if (!isCausedByAbort(error, term.signal)) fail(error)
     } finally {
-      runningCall = undefined
+      call.isRunning = false
     }
   }
 
@@ -135,7 +166,7 @@ export function startCampaign(
     // Not awaited, so that a slow `onNewLeader` cannot delay the end of the campaign.
     if (onNewLeader) reportLeaders().catch(fail)
     try {
-      for await (const term of sources.terms(stopController.signal)) await lead(term)
+      for await (const term of sources.terms(stopController.signal, predecessor)) await lead(term)
     } catch (error) {
       fail(error)
     }
@@ -146,16 +177,26 @@ export function startCampaign(
   const done = campaign()
   // `fail` has reported the error, so the application need not handle the rejection.
   const ended = done.catch(() => {})
-  return {
+  const candidate: Candidate = {
     get isLeader() {
       return currentTerm?.signal.aborted === false
     },
     done,
     async stop() {
-      const isInCallback = runningCall !== undefined && currentCall.getStore() === runningCall
+      // A callback of this campaign, or of one that it replaces, may be waiting for this call.
+      const call = currentCall.getStore()
+      const isInCallback = call?.isRunning && call.client === client && call.name === name
       stopController.abort()
       if (!isInCallback) await ended
     },
+  }
+  return {
+    candidate,
+    ended,
+    get isStopped() {
+      return stopController.signal.aborted
+    },
+    stop: () => stopController.abort(),
   }
 }
 

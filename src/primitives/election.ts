@@ -5,7 +5,7 @@ import { getBackoffMs, withJitter } from '../util/backoff.ts'
 import { checkArguments } from '../util/check-arguments.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import { formatDuration } from '../util/format.ts'
-import type { LeaseHandle, Lease } from '../core/lease/lease.ts'
+import type { LeaseHandle } from '../core/lease/lease.ts'
 import type { AcquireOptions, ResolvedOptions, LockType } from '../core/request/options.ts'
 import { checkFunction, checkOptionNames, checkName, checkAbortSignal } from '../util/validate.ts'
 import { ACQUIRE_OPTION_NAMES, formatQueueName, resolveOptions } from '../core/request/options.ts'
@@ -28,6 +28,9 @@ const CAMPAIGN_OPTION_NAMES = new Set([
   ...CALLBACK_NAMES,
 ])
 
+/** The request for each term of a campaign. Its `signal` stops the campaign. */
+type CampaignRequest = ResolvedOptions & { readonly signal: AbortSignal }
+
 /** Options for {@link Election.observe}. */
 export interface ObserveOptions {
   /** Ends the iteration when it aborts. */
@@ -35,13 +38,18 @@ export interface ObserveOptions {
 }
 
 /**
- * A leader election. Acquiring it campaigns for one term, and releasing it resigns. Unlike that of
- * an ordinary lease, the `signal` of a term also aborts on a release, before the release is sent.
+ * A leader election. {@link Election.campaign} is the way to lead. For a single term, use `run` or
+ * `acquire`: they wait to be elected, and the release resigns. Unlike that of an ordinary lease,
+ * the `signal` of a term also aborts on a release, before the release is sent.
  */
 export interface Election extends Lockable {
   /**
    * Campaigns in the background, term after term and through server outages, until it is stopped or
    * the client is closed.
+   *
+   * A client has one campaign in each election. A second call, as after a hot reload, stops the
+   * first campaign with the warning `HOLDFAST_CAMPAIGN_REPLACED`, and joins the back of the queue
+   * when the callbacks of the first have settled.
    *
    * @param options - The callbacks, and the options of each term. See {@link CampaignOptions}.
    * @returns The candidate, which is not the leader yet.
@@ -100,7 +108,8 @@ export function createElection(scope: LockClientDependencies, name: string): Ele
     for (const callback of CALLBACK_NAMES)
       if (options[callback] !== undefined) checkFunction(options[callback], callback)
     const sources: CampaignSources = {
-      terms: (signal) => campaignRepeatedly(scope, { ...request, ...WAIT_INDEFINITELY, signal }),
+      terms: (signal, predecessor) =>
+        campaignRepeatedly(client, { ...request, ...WAIT_INDEFINITELY, signal }, predecessor),
       leaders: (signal) => observeLeader(client, name, queue, { signal, waitsForServer: true }),
     }
     return startCampaign(client, name, sources, options)
@@ -139,30 +148,25 @@ async function acquireTerm(client: Client, request: ResolvedOptions): Promise<Le
   return term
 }
 
-/** Implements `Locks.elect`: yields a lease for each term that this process wins. */
-export function elect(
-  scope: LockClientDependencies,
-  name: string,
-  options: AcquireOptions = {},
-): AsyncGenerator<Lease> {
-  const request = resolveOptions(name, LEADER_LOCK_TYPE, options, scope.defaults)
-  return campaignRepeatedly(
-    scope,
-    options.wait === undefined ? { ...request, ...WAIT_INDEFINITELY } : request,
-  )
-}
-
+/**
+ * Yields a lease for each term that this process wins, and releases it when the consumer resumes.
+ *
+ * @param predecessor - The end of the campaign that this one replaces.
+ */
 async function* campaignRepeatedly(
-  { client }: LockClientDependencies,
-  request: ResolvedOptions,
+  client: Client,
+  request: CampaignRequest,
+  predecessor: Promise<void> | undefined,
 ): AsyncGenerator<LeaseHandle> {
   if (client.shutdown.isClosed) throw new ClosedError(request.name)
-  const isStopped = (): boolean => request.signal?.aborted === true || client.shutdown.isClosed
+  // The lock alone would not keep the two apart, because the old leader may have lost its lease.
+  if (predecessor) await predecessor
+  const isStopped = (): boolean => request.signal.aborted || client.shutdown.isClosed
   const waitForTerm = createTermWaiter(client, request)
   let wasForceReleased = false
   while (!isStopped()) {
-    // A force release ends a campaign or term, but not the loop. Otherwise this replica could never
-    // become the leader again.
+    // A force release ends a wait or a term, but not the campaign. Otherwise this replica could
+    // never become the leader again.
     if (wasForceReleased) {
       const message = `an operator has removed this process from the election "${request.name}". It campaigns again, from the back of the queue.`
       client.log.warn('FORCE_RELEASED', `${message} To keep it out, stop the program.`)
@@ -170,7 +174,7 @@ async function* campaignRepeatedly(
     const current = await waitForTerm()
     if (!current) return
     if (current !== 'force-released') {
-      // Register the loop body as a critical section, so that `close` waits for it.
+      // Register the term as a critical section, so that `close` waits for it.
       const endRun = client.shutdown.enterCriticalSection([current])
       const stopSupervising = superviseTerm(client, current, request.signal)
       try {
@@ -198,7 +202,7 @@ async function* campaignRepeatedly(
 function superviseTerm(
   { timing, limits, shutdown, log }: Client,
   term: LeaseHandle,
-  stopSignal: AbortSignal | undefined,
+  stopSignal: AbortSignal,
 ): () => void {
   const allowExit = timing.runtime.stayAlive()
   const cleanups = [allowExit, onAbort(term.signal, allowExit)]
@@ -223,10 +227,8 @@ function superviseTerm(
   }
   cleanups.push(onAbort(term.signal, startGracePeriod))
   const requestStop = (): void =>
-    term.interrupt(
-      createStoppedError(term.name, 'was asked to stop', { cause: stopSignal?.reason }),
-    )
-  if (stopSignal) cleanups.push(onAbort(stopSignal, requestStop))
+    term.interrupt(createStoppedError(term.name, 'was asked to stop', { cause: stopSignal.reason }))
+  cleanups.push(onAbort(stopSignal, requestStop))
   return () => {
     for (const cleanUp of cleanups) cleanUp()
   }
@@ -236,14 +238,14 @@ function superviseTerm(
  * Returns a function that waits to be elected. That function returns `undefined` if the signal
  * aborted or the client was closed.
  *
- * Once the server has queued or elected this candidate, the configuration is known to work. A
- * campaign without a time limit then retries an unrecognized error without end, like an outage.
+ * Once the server has queued or elected this candidate, the configuration is known to work. The
+ * campaign then retries an unrecognized error without end, like an outage.
  */
 function createTermWaiter(
   client: Client,
-  options: ResolvedOptions,
+  options: CampaignRequest,
 ): () => Promise<LeaseHandle | 'force-released' | undefined> {
-  const { name, signal, waitMs } = options
+  const { name, signal } = options
   let hasSucceeded = false
   const request = { ...options, onQueued: () => void (hasSucceeded = true) }
   return async () => {
@@ -254,9 +256,9 @@ function createTermWaiter(
         return term
       } catch (error) {
         if (error instanceof ForceReleasedError) return 'force-released'
-        if (error instanceof ClosedError || (signal?.aborted && error === signal.reason))
+        if (error instanceof ClosedError || (signal.aborted && error === signal.reason))
           return undefined
-        if (!hasSucceeded || waitMs < Infinity || getErrorCode(error) !== 'UNKNOWN') throw error
+        if (!hasSucceeded || getErrorCode(error) !== 'UNKNOWN') throw error
         if (retryCount === 0)
           client.log.warn(
             'CAMPAIGN_RETRYING',
@@ -272,7 +274,7 @@ function createTermWaiter(
 /** Sleeps before a retry. Ends early if the campaign is stopped, which the retry then reports. */
 async function backOff(
   { log, shutdown, timing }: Client,
-  { queueName, signal }: ResolvedOptions,
+  { queueName, signal }: CampaignRequest,
   retryCount: number,
   cause: unknown,
 ): Promise<void> {
@@ -281,10 +283,10 @@ async function backOff(
   let wake = (): void => {}
   const sleep = timing.sleep(delayMs, (endSleep) => (wake = endSleep))
   const unregister = shutdown.register({ handleClose: wake })
-  const removeAbortListener = signal && onAbort(signal, wake)
+  const removeAbortListener = onAbort(signal, wake)
   await sleep
   unregister()
-  removeAbortListener?.()
+  removeAbortListener()
 }
 
 /** Creates the abort reason of `term.signal` for a term that ends while its lease is valid. */

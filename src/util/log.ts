@@ -44,6 +44,8 @@ import { formatDuration } from './format.ts'
  *   early. Synchronize the clocks.
  * - `HOLDFAST_CAMPAIGN_FAILED`: a callback threw or the server reported a permanent error, so this
  *   process has left the election. Handle the rejection of `candidate.done`.
+ * - `HOLDFAST_CAMPAIGN_REPLACED`: a client has campaigned in the same election again, which stops
+ *   its earlier campaign. Unless that is a hot reload, give each election its own name.
  * - `HOLDFAST_CAMPAIGN_RETRYING`: the server reported an unrecognized error, which the campaign
  *   retries without end. If this process does not rejoin the election, check the server's log.
  * - `HOLDFAST_FORCE_RELEASED`: an operator removed this candidate, and it campaigns again. To keep

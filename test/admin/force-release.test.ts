@@ -91,22 +91,17 @@ test('several names: a caller that holds the first and waits for the second is r
   ]).toEqual([undefined, []])
 })
 
-test('elect: a force-released candidate or leader campaigns again at the end of the queue, with a warning', async () => {
+test('campaign: a force-released candidate or leader campaigns again at the end of the queue, with a warning', async () => {
   const warnings = collectWarnings()
   const world = createWorld()
   const { time, locks, peer, createProcess } = world
   const leader = await peer.locks.election('a').acquire({ label: 'first' })
   const terms: bigint[] = []
-  const loop = trackOutcome(
-    (async () => {
-      for await (const term of locks.elect('a', { label: 'second' })) {
-        terms.push(term.fencingToken)
-        await new Promise((resolve) => {
-          term.signal.addEventListener('abort', resolve)
-        })
-      }
-    })(),
-  )
+  const candidate = locks.election('a').campaign({
+    label: 'second',
+    onStartedLeading: (term) => terms.push(term.fencingToken),
+  })
+  const done = trackOutcome(candidate.done)
   await time.flush()
   const third = trackOutcome(createProcess().locks.election('a').acquire({ label: 'third' }))
   const listLabels = async (): Promise<unknown[]> => {
@@ -123,7 +118,7 @@ test('elect: a force-released candidate or leader campaigns again at the end of 
   await time.flush()
   expect(terms).toHaveLength(1)
   await forceReleaseFirst(world, 'holders', 'a', 'election')
-  expect([terms.length, loop.settled]).toEqual([2, false])
+  expect([terms.length, done.settled]).toEqual([2, false])
   expect(warnings).toEqual(
     Array(2).fill(expect.stringMatching(/^HOLDFAST_FORCE_RELEASED: .*"a".*campaigns again/)),
   )

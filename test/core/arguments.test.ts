@@ -44,7 +44,7 @@ const CALLS: [callName: string, call: Call][] = [
   ['election tryAcquire', (locks, name, options) => locks.election(name).tryAcquire(options)],
   ['election run', (locks, name, options) => locks.election(name).run(options, () => {})],
   ['observe', (locks, name, options) => locks.election(name).observe(options).next()],
-  ['elect', (locks, name, options) => locks.elect(name, options).next()],
+  ['campaign', (locks, name, options) => locks.election(name).campaign(options).done],
   ['job', (locks, name, options) => locks.job(name, options, () => {})],
   ['inspect', (locks, name, options) => locks.admin.inspect(name, options)],
   ['forceRelease', (locks, name, options) => locks.admin.forceRelease(name, 1n, options)],
@@ -140,8 +140,10 @@ test('a job has no signal option', () => {
 
 test('calls that return no promise throw synchronously', () => {
   const { locks } = createWorld()
-  expect(() => locks.elect('a', { ttl: 'soon' as '1s' })).toThrow("ttl is 'soon'")
-  expect(() => locks.elect('a', { label: 5 as never })).toThrow('label is 5; pass a string')
+  expect(() => locks.election('a').campaign({ ttl: 'soon' as '1s' })).toThrow("ttl is 'soon'")
+  expect(() => locks.election('a').campaign({ label: 5 as never })).toThrow(
+    'label is 5; pass a string',
+  )
   expect(() => locks.election('a').observe({ signal: 'x' as never })).toThrow(
     "signal is 'x'; pass an AbortSignal",
   )

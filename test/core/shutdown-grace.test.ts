@@ -70,17 +70,16 @@ test('close does not wait for the function that calls it, but for the others', a
   expect(await isFree('closer')).toBe(true)
 })
 
-test('a leader keeps its term during close() until its loop body ends, and then the loop ends', async () => {
+test('a leader keeps its term during close() until its callback ends, and then the campaign ends', async () => {
   const { time, locks, peer } = createWorld()
   const { promise, resolve } = createDeferred()
-  const leading = trackOutcome(
-    (async () => {
-      for await (const term of locks.elect('leader')) {
-        await promise
-        term.assertHeld()
-      }
-    })(),
-  )
+  const candidate = locks.election('leader').campaign({
+    async onStartedLeading(term) {
+      await promise
+      term.assertHeld()
+    },
+  })
+  const leading = trackOutcome(candidate.done)
   await time.flush()
   const next = trackOutcome(peer.locks.election('leader').acquire())
   void locks.close()
@@ -88,6 +87,6 @@ test('a leader keeps its term during close() until its loop body ends, and then 
   expect(next.settled).toBe(false)
   resolve()
   await time.flush()
-  expect(leading.error).toBeUndefined()
+  expect([leading.settled, leading.error]).toEqual([true, undefined])
   expect(next.value?.state).toBe('held')
 })

@@ -217,10 +217,7 @@ test.for(getBlocks('redis').map(toTestCase))(
     await holder.renew()
     await holder.release()
     await (await waiter).release()
-    for await (const term of locks.elect('y')) {
-      await term.release()
-      break
-    }
+    await locks.election('y').run(() => {})
   },
 )
 

@@ -152,11 +152,11 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('PostgreSQL', () => {
 
   test('the term of an election gets its TTL', async () => {
     const client = await openClient()
-    for await (const term of closeAfterTest(connect(url)).elect('leader', { ttl: '45s' })) {
+    const election = closeAfterTest(connect(url)).election('leader')
+    await election.run({ ttl: '45s' }, async (term) => {
       await client.query('BEGIN')
       await checkGuard(client, term)
       expect(await readTimeout(client)).toBe('45s')
-      break
-    }
+    })
   })
 })

@@ -242,6 +242,133 @@ test('a stopped waiter leaves the queue, and an aborted signal starts nothing', 
   expect(log).toEqual([])
 })
 
+const REPLACED = expect.stringMatching(/^HOLDFAST_CAMPAIGN_REPLACED: .*"a"/)
+
+test('a second campaign of a client replaces the first, after its term has ended', async () => {
+  const warnings = collectWarnings()
+  const world = createWorld()
+  const log: string[] = []
+  const first = campaign(world, 'old', log)
+  const unrelated = world.locks.election('b').campaign()
+  await world.time.advance(1)
+  const second = campaign(world, 'new', log)
+  expect(first.isLeader).toBe(false)
+  await world.time.advance(60_000)
+  await first.done
+  expect(log).toEqual(['old started', 'old stopped: STOPPED', 'new started'])
+  expect([second.isLeader, unrelated.isLeader, warnings]).toEqual([true, true, [REPLACED]])
+})
+
+test('a replaced follower leaves the queue', async () => {
+  collectWarnings()
+  const world = createWorld()
+  await world.peer.locks.election('a').acquire()
+  for (const label of ['old', 'new']) {
+    campaign(world, label, [])
+    await world.time.advance(1)
+  }
+  const status = await world.locks.admin.inspect('a', { kind: 'election' })
+  expect(status?.waiters.map(({ owner }) => owner.label)).toEqual(['new'])
+})
+
+test('the last of several campaigns waits for the work of the first, which has lost its lease', async () => {
+  collectWarnings()
+  const world = createWorld()
+  const log: string[] = []
+  campaign(world, 'one', log)
+  await world.time.advance(1)
+  const leader = await world.locks.election('a').leader()
+  await world.peer.locks.admin.forceRelease('a', leader!.fencingToken, { kind: 'election' })
+  for (const label of ['two', 'three']) {
+    await world.time.advance(100)
+    campaign(world, label, log)
+  }
+  await world.time.advance(60_000)
+  expect(log).toEqual(['one started', 'one stopped: LEASE_LOST', 'three started'])
+})
+
+test('a campaign after a stop waits for the old term without a warning', async () => {
+  const warnings = collectWarnings()
+  const world = createWorld()
+  const log: string[] = []
+  const first = campaign(world, 'old', log)
+  await world.time.advance(1)
+  void first.stop()
+  campaign(world, 'new', log)
+  await world.time.advance(60_000)
+  expect(log).toEqual(['old started', 'old stopped: STOPPED', 'new started'])
+  expect(warnings).toEqual([])
+})
+
+test.for(['stop', 'close'] as const)(
+  '%s ends a campaign that waits for the one it replaces, once that has ended',
+  async (trigger) => {
+    const warnings = collectWarnings()
+    const world = createWorld()
+    const log: string[] = []
+    campaign(world, 'old', log)
+    await world.time.advance(1)
+    const second = campaign(world, 'new', log)
+    await world.time.runUntilSettled(trigger === 'stop' ? second.stop() : world.locks.close())
+    expect(log).toEqual(['old started', 'old stopped: STOPPED'])
+    await second.done
+    expect(warnings).toEqual([REPLACED])
+  },
+)
+
+test.for(['onStartedLeading', 'onStoppedLeading'] as const)(
+  '%s can start another campaign and await its stop() without a deadlock',
+  async (callback) => {
+    collectWarnings()
+    const world = createWorld()
+    const first = campaign(world, 'old', [], {
+      maxHold: '10s',
+      [callback]: () => campaign(world, 'new', []).stop(),
+    })
+    await world.time.runUntilSettled(first.done, 60_000)
+    await world.time.advance(60_000)
+    expect(await world.locks.admin.inspect('a', { kind: 'election' })).toBeUndefined()
+  },
+)
+
+test('a campaign that a deposed leader starts in its callback waits like any follower', async () => {
+  const warnings = collectWarnings()
+  const world = createWorld()
+  const log: string[] = []
+  campaign(world, 'old', [], { onStoppedLeading: () => void campaign(world, 'new', log) })
+  await world.time.advance(1)
+  const rival = world.peer.locks.election('a').acquire()
+  const leader = await world.locks.election('a').leader()
+  await world.peer.locks.admin.forceRelease('a', leader!.fencingToken, { kind: 'election' })
+  await world.time.advance(60_000)
+  await (await rival).release()
+  await world.time.advance(1)
+  expect([log, warnings]).toEqual([['new started'], [REPLACED]])
+})
+
+test('a campaign that an abort listener starts during a replacement is the only one left', async () => {
+  collectWarnings()
+  const world = createWorld()
+  const log: string[] = []
+  campaign(world, 'one', [], {
+    onStartedLeading: ({ signal }) =>
+      signal.addEventListener('abort', () => campaign(world, 'three', log)),
+  })
+  await world.time.advance(1)
+  const second = campaign(world, 'two', log)
+  await world.time.runUntilSettled(second.done, 60_000)
+  await world.time.advance(60_000)
+  expect(log).toEqual(['three started'])
+})
+
+test('a campaign with invalid options does not replace the running one', async () => {
+  const world = createWorld()
+  const candidate = campaign(world, 'one', [])
+  await world.time.advance(1)
+  expect(() => campaign(world, 'two', [], { ttl: 0 })).toThrow('ttl is 0')
+  expect(candidate.isLeader).toBe(true)
+})
+
 test('invalid options throw synchronously', () => {
   const election = createWorld().locks.election('a')
   expect(() => election.campaign({ onStarted() {} } as never)).toThrow("unknown option 'onStarted'")

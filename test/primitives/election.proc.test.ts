@@ -42,14 +42,14 @@ const PRELUDE = `import { once } from 'node:events'
 
 /** Each leader logs `leads`, on SIGTERM `stops`, and `ends` when the test lets it finish. */
 const PROGRAMS = {
-  'the signal of elect': `const locks = connect(URL, { ttl: '1h', grace: '1h' })
+  'a signal': `const locks = connect(URL, { ttl: '1h', grace: '1h' })
     const stop = new AbortController()
     process.once('SIGTERM', () => stop.abort())
-    for await (const term of locks.elect('a', { signal: stop.signal })) await lead(term)
+    await locks.election('a').campaign({ signal: stop.signal, onStartedLeading: lead }).done
     await locks.close()`,
   handleSignals: `const locks = connect(URL, { ttl: '1h', grace: '1h', handleSignals: true })
-    for await (const term of locks.elect('a')) await lead(term)`,
-  campaign: `const locks = connect(URL, { ttl: '1h', grace: '1h' })
+    await locks.election('a').campaign({ onStartedLeading: lead }).done`,
+  stop: `const locks = connect(URL, { ttl: '1h', grace: '1h' })
     const candidate = locks.election('a').campaign({
       onStartedLeading: () => log('leads'),
       onStoppedLeading: stopWork,

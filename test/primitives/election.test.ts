@@ -36,63 +36,52 @@ test('there is no leader during the margin after the maxHold of a leader', async
   expect(next.settled).toBe(true)
 })
 
-test('each iteration of the loop is one term, and resigns when it ends', async () => {
-  const { locks, peer } = createWorld()
+test('each term of a campaign has its own fencing token, and a stop resigns', async () => {
+  const { time, locks, peer } = createWorld()
   const fencingTokens: bigint[] = []
-  for await (const term of locks.elect('a')) {
-    fencingTokens.push(term.fencingToken)
-    expect((await peer.locks.election('a').leader())?.fencingToken).toBe(term.fencingToken)
-    if (fencingTokens.length === 3) break
-  }
+  const candidate = locks.election('a').campaign({
+    async onStartedLeading(term) {
+      fencingTokens.push(term.fencingToken)
+      expect((await peer.locks.election('a').leader())?.fencingToken).toBe(term.fencingToken)
+      await (fencingTokens.length === 3 ? candidate.stop() : term.release())
+    },
+  })
+  await time.runUntilSettled(candidate.done)
   expect(new Set(fencingTokens).size).toBe(3)
   expect(await peer.locks.election('a').leader()).toBeUndefined()
 })
 
-test('leaving the loop by an error resigns, too', async () => {
-  const { locks, peer } = createWorld()
-  const lead = async () => {
-    for await (const term of locks.elect('a')) throw new Error(`broken in ${term.name}`)
-  }
-  await expect(lead()).rejects.toThrow('broken in a')
-  expect(await peer.locks.election('a').tryAcquire()).toBeDefined()
-})
-
-test('terms end when the signal aborts, also while campaigning', async () => {
+test('a campaign ends when its signal aborts, both in a term and in the queue', async () => {
   const { time, locks, peer } = createWorld()
   const leader = await peer.locks.election('a').acquire()
   const controller = new AbortController()
-  let terms = 0
-  const campaign = trackOutcome(
-    (async () => {
-      for await (const term of locks.elect('a', { signal: controller.signal })) {
-        terms += 1
-        expect(term.state).toBe('held')
-        controller.abort()
-      }
-    })(),
-  )
+  const states: string[] = []
+  const candidate = locks.election('a').campaign({
+    signal: controller.signal,
+    onStartedLeading(term) {
+      states.push(term.state)
+      controller.abort()
+    },
+  })
+  const done = trackOutcome(candidate.done)
   await time.advance(1000)
   await leader.release()
   await time.advance(10)
-  expect([campaign.settled, campaign.error, terms]).toEqual([true, undefined, 1])
+  expect([done.settled, done.error, states]).toEqual([true, undefined, ['held']])
   const secondController = new AbortController()
   await peer.locks.election('a').acquire()
-  const waiting = locks.elect('a', { signal: secondController.signal }).next()
+  const waiter = locks.election('a').campaign({ signal: secondController.signal })
   await time.flush()
   secondController.abort('enough')
-  expect(await waiting).toEqual({ done: true, value: undefined })
-  expect(await locks.elect('a', { signal: AbortSignal.abort() }).next()).toEqual({
-    done: true,
-    value: undefined,
-  })
+  await expect(waiter.done).resolves.toBeUndefined()
 })
 
-test('other errors end the loop', async () => {
+test('wait limits the wait for a single term', async () => {
   const { time, locks, peer } = createWorld()
   await peer.locks.election('a').acquire()
-  await expect(time.runUntilSettled(locks.elect('a', { wait: '1s' }).next())).rejects.toMatchObject(
-    TIMED_OUT,
-  )
+  await expect(
+    time.runUntilSettled(locks.election('a').acquire({ wait: '1s' })),
+  ).rejects.toMatchObject(TIMED_OUT)
   expect(await locks.election('a').tryAcquire()).toBeUndefined()
 })
 
@@ -152,9 +141,16 @@ test.for<[string, (locks: World['locks'], callback: (term: Lease) => void) => Pr
     },
   ],
   [
-    'elect',
-    async (locks, callback) => {
-      for await (const term of locks.elect('a')) return callback(term)
+    'campaign',
+    (locks, callback) => {
+      const candidate = locks.election('a').campaign({
+        onStartedLeading(term) {
+          callback(term)
+          return term.release()
+        },
+        onStoppedLeading: () => candidate.stop(),
+      })
+      return candidate.done
     },
   ],
 ])('%s: a resignation aborts the signal before the release is sent', async ([, lead]) => {
@@ -204,29 +200,29 @@ test('a release after the deadline reports the loss, even before the expiry time
   expect(signal.reason).toBeInstanceOf(LeaseLostError)
 })
 
-/** Leads in a loop whose body runs until `finish` is called, with a second candidate waiting. */
+/** Leads with a callback that runs until `finish` is called, with a second candidate waiting. */
 async function leadUntilFinished({ time, locks, peer }: World) {
   const stop = new AbortController()
   const terms: Lease[] = []
   let finish = (): void => {}
-  const loop = trackOutcome(
-    (async () => {
-      for await (const term of locks.elect('a', { signal: stop.signal })) {
-        terms.push(term)
-        await new Promise<void>((resolve) => (finish = resolve))
-      }
-    })(),
-  )
+  const candidate = locks.election('a').campaign({
+    signal: stop.signal,
+    onStartedLeading(term) {
+      terms.push(term)
+      return new Promise<void>((resolve) => (finish = resolve))
+    },
+  })
+  const done = trackOutcome(candidate.done)
   await time.advance(1)
   const next = trackOutcome(peer.locks.election('a').acquire())
   await time.advance(1)
-  return { stop, terms, loop, next, signal: terms[0]!.signal, finish: () => finish() }
+  return { stop, terms, done, next, signal: terms[0]!.signal, finish: () => finish() }
 }
 
-test('the signal of elect stops the leader, which holds the lease until its body has ended', async () => {
+test('the signal of a campaign stops the leader, which holds the lease until its work has ended', async () => {
   const warnings = collectWarnings()
   const world = createWorld()
-  const { stop, terms, loop, next, signal, finish } = await leadUntilFinished(world)
+  const { stop, terms, done, next, signal, finish } = await leadUntilFinished(world)
   stop.abort('SIGTERM')
   expect(signal.reason).toBeInstanceOf(HoldfastError)
   expect(signal.reason).toMatchObject({
@@ -238,7 +234,7 @@ test('the signal of elect stops the leader, which holds the lease until its body
   expect([terms[0]!.state, next.settled]).toEqual(['held', false])
   finish()
   await world.time.advance(1)
-  expect([loop.settled, loop.error, next.settled, terms.length]).toEqual([true, undefined, true, 1])
+  expect([done.settled, done.error, next.settled, terms.length]).toEqual([true, undefined, true, 1])
   await world.time.advance(60_000)
   expect(warnings).toEqual([])
 })
@@ -279,17 +275,14 @@ test('close and a loss have abort reasons of their own', async () => {
   expect(lost.signal.reason).toMatchObject({ code: 'LEASE_LOST', reason: 'force-released' })
 })
 
-test('a stop at any moment around the grant never yields a term that cannot be stopped', async () => {
+test('a stop at any moment around the grant never starts a term that cannot be stopped', async () => {
   for (let microtasks = 0; microtasks < 60; microtasks += 1) {
     const { time, locks, peer } = createWorld()
     const stop = new AbortController()
-    const terms = locks.elect('a', { signal: stop.signal })
-    const first = terms.next()
+    const { done } = locks.election('a').campaign({ signal: stop.signal })
     for (let step = 0; step < microtasks; step += 1) await Promise.resolve()
     stop.abort()
-    const { value } = await time.runUntilSettled(first)
-    expect((value as Lease | undefined)?.signal.aborted).not.toBe(false)
-    await terms.next()
+    await time.runUntilSettled(done, 1)
     await time.advance(1)
     expect(await peer.locks.election('a').leader()).toBeUndefined()
   }

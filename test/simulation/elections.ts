@@ -1,6 +1,7 @@
 /**
  * Plans in which the processes are candidates of one election, and each leader is told to stop in
  * the middle of its work. The ordinary checkers verify that the work of two leaders never overlaps.
+ * The lanes of a process share its client, so their campaigns also replace each other.
  */
 import { generateCasPlan } from './cas/plan.ts'
 import { generateEtcdPlan } from './etcd/plan.ts'

@@ -15,6 +15,7 @@ import { ClosedError, HoldfastError, LeaseLostError } from '../../errors.ts'
 import { checkArguments } from '../../util/check-arguments.ts'
 import { parseDuration } from '../../util/duration.ts'
 import { checkOptionNames } from '../../util/validate.ts'
+import { replaceTask } from '../background-task.ts'
 import type { LockClientDependencies } from '../lockable.ts'
 import { runAndRelease } from '../lockable.ts'
 import type { JobClaim } from './claim.ts'
@@ -24,9 +25,6 @@ import { JobScheduler, parseStartOptions } from './scheduler.ts'
 import type { Job, JobContext, JobOptions, JobResult, JobRunOptions } from './types.ts'
 
 const RUN_OPTION_NAMES: ReadonlySet<string> = new Set(['wait'])
-
-/** The schedulers of each client by job name, until they have ended. */
-const schedulersByClient = new WeakMap<Client, Map<string, JobScheduler>>()
 
 /** Implements `Locks.job`. */
 export function createJob<T>(
@@ -57,11 +55,16 @@ export function createJob<T>(
       checkArguments(arguments, ['options'], 'start({ attempts: 3, onError })')
       const policy = parseStartOptions(startOptions)
       if (client.shutdown.isClosed) throw new ClosedError(name)
-      scheduler = replaceScheduler(
-        client,
-        name,
-        (predecessor) => new JobScheduler(client, coordinator, policy, runClaim, predecessor),
-      )
+      scheduler = replaceTask(client, {
+        key: `job:${name}`,
+        start: (predecessor) =>
+          new JobScheduler(client, coordinator, policy, runClaim, predecessor),
+        warn: () =>
+          client.log.warn(
+            'JOB_REPLACED',
+            `"${name}" was started again, and replaces its earlier version. That is normal after a hot reload. Otherwise, give each job its own name.`,
+          ),
+      })
       return job
     },
     async stop() {
@@ -79,27 +82,6 @@ export function createJob<T>(
     },
   }
   return job
-}
-
-/** Starts a scheduler. The client's previous one for this name finishes its run, and ends. */
-function replaceScheduler(
-  client: Client,
-  name: string,
-  start: (predecessor: Promise<void> | undefined) => JobScheduler,
-): JobScheduler {
-  const schedulers = schedulersByClient.get(client) ?? new Map<string, JobScheduler>()
-  schedulersByClient.set(client, schedulers)
-  const previous = schedulers.get(name)
-  if (previous && !previous.isStopped)
-    client.log.warn(
-      'JOB_REPLACED',
-      `"${name}" was started again, and replaces its earlier version. That is normal after a hot reload. Otherwise, give each job its own name.`,
-    )
-  previous?.stop()
-  const scheduler = start(previous?.ended)
-  schedulers.set(name, scheduler)
-  void scheduler.ended.then(() => schedulers.get(name) === scheduler && schedulers.delete(name))
-  return scheduler
 }
 
 async function runClaimed<T>(

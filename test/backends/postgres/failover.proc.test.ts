@@ -98,7 +98,10 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('a failover of postgres', ()
       await holder.election('poller').acquire(),
     ]
     const acquiring = waiter.acquire('import', { wait: '10m' })
-    const electing = candidate.elect('poller').next()
+    const electing = new Promise((resolve, reject) => {
+      const election = candidate.election('poller')
+      election.campaign({ onStartedLeading: (term) => resolve(term.state) }).done.catch(reject)
+    })
     await expect.poll(async () => (await holder.admin.inspect('import'))?.waiters.length).toBe(1)
     await crashPrimary()
     // By then, each client has sent a command to the standby.
@@ -107,7 +110,7 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('a failover of postgres', ()
     await lease.release()
     await leadership.release()
     expect((await acquiring).state).toBe('held')
-    expect((await electing).value?.state).toBe('held')
+    expect(await electing).toBe('held')
   })
 
   test('to a standby that lacks a release: the client replays it', async () => {

@@ -133,7 +133,9 @@ test('a try fails immediately, and so does any call with a permanent error', asy
     await expect(acquire(denied.locks, { wait: '1m' })).rejects.toMatchObject({
       code: 'PERMISSION_DENIED',
     })
-  await expect(denied.locks.elect('a').next()).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
+  await expect(denied.locks.election('a').campaign().done).rejects.toMatchObject({
+    code: 'PERMISSION_DENIED',
+  })
   expect([time.now, denied.time.now]).toEqual([0, 0])
 })
 
@@ -266,14 +268,11 @@ test('elections outlast an outage: candidates, the previous leader, and observer
   const controller = new AbortController()
   const terms: bigint[] = []
   const observedTokens: (bigint | undefined)[] = []
-  const leading = trackOutcome(
-    (async () => {
-      for await (const term of world.locks.elect('a', { signal: controller.signal })) {
-        terms.push(term.fencingToken)
-        await new Promise((resolve) => term.signal.addEventListener('abort', resolve))
-      }
-    })(),
-  )
+  const candidate = world.locks.election('a').campaign({
+    signal: controller.signal,
+    onStartedLeading: (term) => terms.push(term.fencingToken),
+  })
+  const leading = trackOutcome(candidate.done)
   const observing = trackOutcome(
     (async () => {
       for await (const leader of world.locks.election('a').observe({ signal: controller.signal }))

@@ -1,0 +1,42 @@
+/**
+ * A client runs one started job or campaign of each name. A second one replaces the first, which
+ * would otherwise keep running the old code after a hot reload.
+ */
+import type { Client } from '../core/client.ts'
+
+/** A started job or a campaign. */
+export interface BackgroundTask {
+  readonly isStopped: boolean
+  /** Resolves when the task and its predecessor have finished their work. Never rejects. */
+  readonly ended: Promise<void>
+  stop(): void
+}
+
+export interface ReplaceOptions<T> {
+  /** The kind and the name of the task, such as `job:report`. */
+  readonly key: string
+  /** Creates the task, which must not begin its work until `predecessor` has resolved. */
+  start(predecessor: Promise<void> | undefined): T
+  /** Called if the previous task had not been stopped. */
+  warn(): void
+}
+
+/** The latest tasks of each client by key, until they have ended. */
+const tasksByClient = new WeakMap<Client, Map<string, BackgroundTask>>()
+
+/** Starts a task, and stops the client's previous task with the same key. */
+export function replaceTask<T extends BackgroundTask>(
+  client: Client,
+  { key, start, warn }: ReplaceOptions<T>,
+): T {
+  const tasks = tasksByClient.get(client) ?? new Map<string, BackgroundTask>()
+  tasksByClient.set(client, tasks)
+  const previous = tasks.get(key)
+  const task = start(previous?.ended)
+  // Register first: `stop` runs the application's abort listeners, which may start another task.
+  tasks.set(key, task)
+  void task.ended.then(() => tasks.get(key) === task && tasks.delete(key))
+  if (previous && !previous.isStopped) warn()
+  previous?.stop()
+  return task
+}
