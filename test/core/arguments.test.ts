@@ -206,7 +206,7 @@ const EXPORTED_FUNCTIONS = Object.entries(ENTRY_POINTS).flatMap(([entry, exports
     .filter(
       ([name, value]) =>
         typeof value === 'function' &&
-        /^(?!simulatedTime|isHoldfastError)[a-z]|^Redlock$/.test(name),
+        /^(?!simulatedTime|isHoldfastError|httpStatus)[a-z]|^Redlock$/.test(name),
     )
     .map(
       ([name, value]) =>
