@@ -144,7 +144,7 @@ for (const { dialect, spec, clients, adminUser, initialDatabase, table, ...sql }
       await admin.query('INSERT INTO account VALUES (1, 100), (2, 100)')
     })
 
-    describe.each(Object.entries(clients))('%s', (_, open) => {
+    describe.each(Object.entries(clients))('%s', (clientName, open) => {
       test('commits, returns the result, and leaves the connection as it was', async () => {
         const { guard, query, countListeners } = open(getUrl())
         const before = [await query(sql.settingsSql), countListeners()]
@@ -320,6 +320,34 @@ for (const { dialect, spec, clients, adminUser, initialDatabase, table, ...sql }
         })
         expect(await readWrites()).toEqual([])
       })
+
+      test.runIf(isPostgres)(
+        'an error after a hidden commit is not called a rollback',
+        async () => {
+          const transacting = open(getUrl()).guard.transaction(holder(1n), async (execute) => {
+            await execute(sql.hiddenCommitSql)
+            await execute('SELECT 1 / 0').catch(ignore)
+          })
+          await expect(transacting).rejects.toMatchObject({ code: 'UNKNOWN' })
+        },
+      )
+
+      // Kysely does not report the end of a connection to MySQL.
+      test.runIf(isPostgres || !/kysely/i.test(clientName))(
+        'after the idle timeout, run does not wait for a function that hangs',
+        async () => {
+          const { guard } = open(getUrl(), { idleTimeout: 100 })
+          let endHang!: () => void
+          const hanging = new Promise<void>((resolve) => (endHang = resolve))
+          let transacting!: Promise<void>
+          const running = locks.run(name, (lease) => {
+            return (transacting = guard.transaction(lease, () => lose(lease).then(() => hanging)))
+          })
+          await expect(running).rejects.toMatchObject({ code: 'LEASE_LOST' })
+          endHang()
+          await expect(transacting).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+        },
+      )
 
       test('tx cannot write after its end, not even into the next transaction', async () => {
         const { guard } = open(getUrl())
@@ -506,6 +534,35 @@ for (const { dialect, spec, clients, adminUser, initialDatabase, table, ...sql }
         )
       })
 
+      test('a query with a callback gets its refusal through that callback', async () => {
+        const tx = await postgresGuard(openPool()).transaction(holder(1n), (client) => client)
+        const error = await new Promise((resolve) => tx.query('SELECT 1', resolve))
+        expect(error).toMatchObject({ message: expect.stringContaining('after its function') })
+      })
+
+      test('a commit that times out in the client is reported as an unknown outcome', async () => {
+        const proxy = closeAfterTest(await TcpProxy.start(server.port))
+        const pool = openPool({
+          connectionString: getUrl({ port: proxy.port }),
+          query_timeout: 2000,
+        })
+        // The connection heals as soon as the guard has given up on its commit.
+        pool.on('connect', (client) => {
+          const query = client.query.bind(client) as (...args: unknown[]) => never
+          vi.spyOn(client, 'query').mockImplementation((...args: unknown[]) => {
+            if (args[0] === 'ROLLBACK') proxy.heal()
+            return query(...args)
+          })
+        })
+        void proxy.stall(/COMMIT/, 'up')
+        await expect(
+          postgresGuard(pool).transaction(holder(1n), (tx) =>
+            tx.query('INSERT INTO writes VALUES (1)'),
+          ),
+        ).rejects.toMatchObject({ code: 'UNKNOWN' })
+        expect(await readWrites()).toEqual([1])
+      })
+
       test('runs on Drizzle, with relational queries and nested transactions', async () => {
         const account = pgTable('account', {
           id: integer().primaryKey(),
@@ -576,6 +633,17 @@ for (const { dialect, spec, clients, adminUser, initialDatabase, table, ...sql }
         await expect(guard.transaction(holder(1n), (tx) => tx.commit())).rejects.toThrow(
           'does not allow commit()',
         )
+      })
+
+      test('a prepared statement works only until the function has ended', async () => {
+        const guard = mysqlGuard(closeAfterTest(createPool(getUrl())))
+        const statement = await guard.transaction(holder(1n), async (tx) => {
+          const prepared = await tx.prepare('INSERT INTO writes VALUES (LENGTH(?))')
+          await prepared.execute(['commit'])
+          return prepared
+        })
+        await expect(statement.execute(['late'])).rejects.toThrow('after its function had ended')
+        expect(await readWrites()).toEqual([6])
       })
 
       test('runs on a callback pool, whatever the shape of its rows', async () => {

@@ -217,7 +217,7 @@ export interface InternalLease extends BaseLease {
   /**
    * Tells `run` that a guarded transaction begins. A guard calls it before its first `await`.
    *
-   * @returns A function to call once, when the transaction has ended.
+   * @returns A function to call when the transaction has ended.
    * @throws `LeaseLostError` if the lease was released, if its `run` is ending, or if it was lost
    *   before any transaction had committed.
    */

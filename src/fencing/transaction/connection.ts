@@ -18,6 +18,8 @@ export interface Connection {
   lend<T>(gate: StatementGate, fn: (tx: unknown) => Promise<T>): Promise<T>
   /** Keeps the pool from using the connection again. */
   discard(): void
+  /** Sets the listener for the end of the connection. Kysely on `mysql2` does not report that. */
+  onClosed(listener: () => void): void
 }
 
 /** Checks out a connection, calls `use`, and returns the connection to the pool. */
@@ -112,7 +114,9 @@ function provideFromPool(
     const client = await (isPostgres ? pool.connect() : pool.getConnection())
     let isDiscarded = false
     // Without a listener, a closed connection ends the process. The next statement reports it.
-    client.on('error', ignore)
+    let onClosed = ignore
+    const handleError = (): void => onClosed()
+    client.on('error', handleError)
     try {
       return await use({
         async query(sql, params) {
@@ -126,9 +130,10 @@ function provideFromPool(
           return (session as DrizzleSession).transaction(fn)
         },
         discard: () => void (isDiscarded = true),
+        onClosed: (listener) => void (onClosed = listener),
       })
     } finally {
-      client.off('error', ignore)
+      client.off('error', handleError)
       if (isDiscarded && !isPostgres) client.destroy()
       else client.release(isDiscarded)
     }
@@ -147,7 +152,8 @@ function provideFromKysely(dialect: ServerDialect, db: Kysely): ConnectionProvid
     db.getExecutor().provideConnection(async (connection) => {
       // `mysql2` listens for the errors of its pooled connections, and removes a closed one.
       const wire = dialect === 'postgres' ? await findPgWire(connection) : undefined
-      const stopCatching = wire && catchConnectionErrors(wire)
+      let onClosed = ignore
+      const stopCatching = wire && catchConnectionErrors(wire, () => onClosed())
       try {
         return await use({
           query: async (sql, params) =>
@@ -159,6 +165,7 @@ function provideFromKysely(dialect: ServerDialect, db: Kysely): ConnectionProvid
             return copy.transaction().execute(fn)
           },
           discard: () => void wire?.emit('error', new Error('the connection is unusable')),
+          onClosed: (listener) => void (onClosed = listener),
         })
       } finally {
         stopCatching?.()
@@ -210,9 +217,10 @@ const PG_FAILURE_EVENTS: ReadonlySet<string> = new Set(['error', 'errorMessage',
  *
  * @returns A function that stops catching.
  */
-function catchConnectionErrors(wire: PgWire): () => void {
+function catchConnectionErrors(wire: PgWire, onClosed: () => void): () => void {
   const { emit } = wire
   wire.emit = (event, ...args) => {
+    if (event === 'end') onClosed()
     try {
       return emit.call(wire, event, ...args)
     } catch (error) {

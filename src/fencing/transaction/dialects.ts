@@ -1,6 +1,6 @@
 /** How a guard begins a transaction on each server, and proves that it is still the same one. */
 import type { Connection, ServerDialect } from './connection.ts'
-import { MYSQL_IMPLICIT_COMMIT } from './statement-gate.ts'
+import { IN_FAILED_TRANSACTION, MYSQL_IMPLICIT_COMMIT } from './statement-gate.ts'
 
 export interface TransactionDialect {
   /** Changes the session's settings, and returns the statement that restores them. */
@@ -9,6 +9,8 @@ export interface TransactionDialect {
   readonly markSql: string
   /** Fails unless the mark exists and the transaction can commit. */
   readonly assertMarkSql: string
+  /** The code with which that fails after a rollback, if it differs from that after a commit. */
+  readonly rolledBackCode?: string
   readonly implicitCommit?: RegExp
   readonly missingTableCode: string
   readonly deniedCode: string
@@ -20,6 +22,7 @@ export const TRANSACTION_DIALECTS: Readonly<Record<ServerDialect, TransactionDia
   postgres: {
     markSql: `SET LOCAL holdfast.is_fenced = 'true'`,
     assertMarkSql: `SELECT current_setting('holdfast.is_fenced')::boolean`,
+    rolledBackCode: IN_FAILED_TRANSACTION,
     missingTableCode: '42P01',
     deniedCode: '42501',
   },

@@ -17,6 +17,8 @@ interface TransactionPlan {
   readonly lockName: string
   readonly idleTimeoutMs: number
   readonly log: Log
+  /** Called if the transaction has ended while its function is still running. */
+  readonly onAborted: () => void
 }
 
 /** One call of `guard.transaction`, on one connection. */
@@ -34,6 +36,7 @@ export class FencedTransaction {
     const { dialect, lockName, idleTimeoutMs } = this.#plan
     const connection = this.#connection
     const gate = new StatementGate(lockName, dialect.implicitCommit)
+    connection.onClosed(() => gate.isOpen && this.#plan.onAborted())
     let restoreSql = await dialect.configureSession?.(connection.query, idleTimeoutMs)
     let isCommitSent = false
     try {
@@ -43,7 +46,8 @@ export class FencedTransaction {
       // PostgreSQL would answer COMMIT with a silent rollback, and MySQL would commit whatever
       // followed its rollback. The gate is closed, so no statement can come between these two.
       await this.#execute(dialect.assertMarkSql).catch((cause: unknown) => {
-        throw gate.lastFailure
+        const { rolledBackCode = getErrorCode(cause) } = dialect
+        throw gate.lastFailure && getErrorCode(cause) === rolledBackCode
           ? this.#createRolledBackError(gate.lastFailure)
           : this.#createEndedEarlyError(cause)
       })
@@ -52,7 +56,9 @@ export class FencedTransaction {
       await this.#execute('COMMIT')
       return value
     } catch (error) {
-      if (await this.#tryCleanUp('ROLLBACK')) throw error
+      // A commit that has only timed out in the client may still succeed.
+      if (await this.#tryCleanUp('ROLLBACK'))
+        throw isCommitSent && !isFromServer(error) ? this.#createUnconfirmedError(error) : error
       // Restoring autocommit would commit the transaction, if it is still open.
       restoreSql = undefined
       throw isCommitSent ? this.#createUnconfirmedError(error) : this.#createClosedError(error)
@@ -155,7 +161,7 @@ export class FencedTransaction {
   #createUnconfirmedError(cause: unknown): Error {
     return this.#createError(
       'UNKNOWN',
-      'may or may not have committed, because its connection was closed during the commit. ' +
+      'may or may not have committed, because the reply to its commit did not arrive. ' +
         'Check the data before you retry.',
       cause,
     )
@@ -166,4 +172,10 @@ export class FencedTransaction {
     const message = `the guarded transaction of "${lockName}" ${problem}`
     return new HoldfastError(code, lockName, message, { cause })
   }
+}
+
+/** `pg` gives the server's errors a `severity`, and `mysql2` an `sqlState`. */
+function isFromServer(error: unknown): boolean {
+  const { severity, sqlState } = Object(error) as Partial<Record<'severity' | 'sqlState', unknown>>
+  return Boolean(severity ?? sqlState)
 }

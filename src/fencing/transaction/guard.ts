@@ -26,8 +26,8 @@ export interface TransactionGuard<Tx> {
    * Begins a transaction, checks the lease's fencing tokens, calls `fn`, and commits. If `fn`
    * throws, it rolls back. No later holder passes the check until the transaction has ended.
    *
-   * An enclosing `run` waits for the transaction. If that is its last one and commits, `run`
-   * resolves even if the lease was lost.
+   * The `run` of this lease waits for the transaction. If that is its last one and commits, `run`
+   * resolves even if the lease was lost. The `run` of another lock around it does neither.
    *
    * Only statements on `tx` are fenced. Do not commit, roll back or release `tx`, and do not nest
    * these calls: pass `tx` down. On MySQL, do not run DDL, which commits implicitly.
@@ -194,6 +194,7 @@ function createGuard<Tx>(
       const enclosing = enclosingTransactions.getStore() ?? []
       assertNotNested(fullNames, enclosing)
       const [first] = holders as [Holder]
+      const end = internal.beginTransaction?.()
       const plan = {
         dialect: TRANSACTION_DIALECTS[dialect],
         tokenGuard,
@@ -202,8 +203,9 @@ function createGuard<Tx>(
         idleTimeoutMs:
           configuredMs === Infinity ? Infinity : resolveIdleTimeoutMs(first, configuredMs),
         log: internal.parts?.[0]?.log ?? new Log(),
+        // Nothing can commit any more, so `run` need not wait for a function that hangs.
+        onAborted: () => end?.(false),
       }
-      const end = internal.beginTransaction?.()
       const scope = { fullNames, isOpen: true }
       let hasCommitted = false
       try {

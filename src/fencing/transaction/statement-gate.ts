@@ -1,3 +1,4 @@
+import { callbackify } from 'node:util'
 import { ArgumentTypeError } from '../../errors.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 
@@ -30,7 +31,7 @@ export const MYSQL_IMPLICIT_COMMIT: RegExp =
   /^\s*(alter|create|drop|lock|rename|truncate)\b(?!\s+(or\s+replace\s+)?temporary\b)/i
 
 /** The code with which PostgreSQL fails each statement after the one that caused the rollback. */
-const IN_FAILED_TRANSACTION = '25P02'
+export const IN_FAILED_TRANSACTION = '25P02'
 
 /**
  * Stands between the caller's function and its connection, and refuses what would run unfenced: a
@@ -49,6 +50,10 @@ export class StatementGate {
   constructor(lockName: string, implicitCommit: RegExp | undefined) {
     this.#lockName = lockName
     this.#implicitCommit = implicitCommit
+  }
+
+  get isOpen(): boolean {
+    return this.#isOpen
   }
 
   /** The server's last error, which the caller may have caught. */
@@ -71,15 +76,25 @@ export class StatementGate {
     if (this.#refusal) throw this.#refusal
   }
 
-  /** Returns a view of `connection` whose statements pass through this gate. */
-  wrap<C extends object>(connection: C): C {
+  /**
+   * Returns a view of `connection` whose statements pass through this gate.
+   *
+   * @param preparedSql - Set if it is a prepared statement of `mysql2`, whose calls have no SQL.
+   */
+  wrap<C extends object>(connection: C, preparedSql?: unknown): C {
     return new Proxy(connection, {
       get: (target, key) => {
         const value: unknown = Reflect.get(target, key)
         if (typeof value !== 'function' || key === 'constructor') return value
         const method = value.bind(target) as (...args: unknown[]) => unknown
         if (STATEMENT_METHODS.has(key))
-          return (...args: unknown[]) => this.#intercept(args[0]) ?? this.#observe(method(...args))
+          return (...args: unknown[]) => {
+            const intercepted = this.#intercept(preparedSql ?? args[0])
+            if (intercepted) return passToCallback(intercepted, args.at(-1))
+            const result = this.#observe(method(...args))
+            if (key !== 'prepare') return result
+            return (result as Promise<object>).then((prepared) => this.wrap(prepared, args[0]))
+          }
         if (!CONTROL_METHODS.has(key)) return method
         return () => {
           throw this.#refuseControl(`${String(key)}()`)
@@ -128,4 +143,10 @@ export class StatementGate {
     this.#refusal ??= error
     return error
   }
+}
+
+/** A caller that passes a callback would leave a rejection unhandled, which ends the process. */
+function passToCallback(result: Promise<unknown>, lastArgument: unknown): unknown {
+  if (typeof lastArgument !== 'function') return result
+  return callbackify(() => result)(lastArgument as () => void)
 }
