@@ -59,7 +59,7 @@ test.skipIf(isPostgresMissing)(
     const postgres = closeAfterTest(await DatabaseServer.start(POSTGRES))
     const redis = closeAfterTest(await RedisServer.start())
     const locks = closeAfterTest(connect(redis.url))
-    await makeReportDue(locks)
+    await makeReportDue(locks, { cron: '@daily' })
     await locks.close()
     const DATABASE_URL = `postgres://test@127.0.0.1:${postgres.port}/postgres`
     const pool = new Pool({ connectionString: DATABASE_URL })

@@ -93,7 +93,7 @@ async function terminateUnderLoad(program: Program, port: number) {
 test('requests, queue jobs, a scheduled job and a leader all finish', async () => {
   await addJobs()
   const port = await freePort()
-  await makeReportDue(locks)
+  await makeReportDue(locks, { cron: '@daily' })
   const code = findProgram(PAGE, 'bullmq')
   const program = new Host('one').writeFile('app.mjs', APP).runExample(code, { PORT: String(port) })
   for (const text of ['reporting', 'leading', 'mail finished']) await program.waitForStdout(text)
@@ -113,7 +113,7 @@ test('after the drain deadline, a job is interrupted before the database is clos
     "once(process, 'SIGTERM')",
     "once(signal, 'abort')",
   )
-  await makeReportDue(locks)
+  await makeReportDue(locks, { cron: '@daily' })
   const code = findProgram(PAGE, 'bullmq').replace('20_000', '100')
   const program = new Host('one').writeFile('app.mjs', app).runExample(code, { PORT: '0' })
   await program.waitForStdout('reporting')

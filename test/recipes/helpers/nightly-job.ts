@@ -24,8 +24,15 @@ export function adaptNightlyJob(code: string): string {
   }, code)
 }
 
-/** A first deploy waits for the next occurrence. After a reset, a job runs as soon as it starts. */
-export async function makeReportDue(locks: Locks): Promise<void> {
-  await locks.job('report', NIGHTLY, () => {}).run()
+/**
+ * A first deploy waits for the next occurrence. After a reset, a job runs as soon as it starts.
+ *
+ * @param schedule - That of the program, because a reset applies to one schedule.
+ */
+export async function makeReportDue(
+  locks: Locks,
+  schedule: { readonly cron: string } = NIGHTLY,
+): Promise<void> {
+  await locks.job('report', schedule, () => {}).run()
   await locks.admin.resetJob('report')
 }
