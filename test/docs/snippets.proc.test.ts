@@ -122,7 +122,7 @@ beforeAll(async () => {
   )
   writeFileSync(
     join(home, 'pay.ts'),
-    'export const pay = async (_order: string, _lease: object): Promise<object> => ({ paid: true })\n',
+    'export const pay = async (_order: string, _lease?: object): Promise<object> => ({ paid: true })\n',
   )
   writeFileSync(
     join(home, 'payments.ts'),
