@@ -16,9 +16,9 @@ export interface ReplaceOptions<T> {
   /** The kind and the name of the task, such as `job:report`. */
   readonly key: string
   /** Creates the task, which must not begin its work until `predecessor` has resolved. */
-  start(predecessor: Promise<void> | undefined): T
+  readonly start: (predecessor: Promise<void> | undefined) => T
   /** Called if the previous task had not been stopped. */
-  warn(): void
+  readonly warn: () => void
 }
 
 /** The latest tasks of each client by key, until they have ended. */
