@@ -19,8 +19,9 @@ const UNAVAILABLE_CODES: ReadonlySet<HoldfastErrorCode> = new Set([
  *   the `AbortError` of a call that `lease.signal` has interrupted.
  * @returns 409 for `LOCK_BUSY`: the work has not started, and the client can retry.
  *
- *   503 for an outage, a shutdown or an operator's intervention: `UNAVAILABLE`, `NOT_REPLICATED`,
- *   `STORE_FULL`, `FORCE_RELEASED`, `STOPPED` and `CLOSED`. The last two can interrupt the work.
+ *   503 for an outage, a shutdown or a waiter that an operator has removed: `UNAVAILABLE`,
+ *   `NOT_REPLICATED`, `STORE_FULL`, `FORCE_RELEASED`, `STOPPED` and `CLOSED`. The last two can
+ *   interrupt the work.
  *
  *   500 for everything else. That includes a self-deadlock, which is a bug, and `LEASE_LOST` and
  *   `STALE_FENCING_TOKEN`, after which a blind retry could repeat a part of the work.
