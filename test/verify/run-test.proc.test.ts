@@ -132,13 +132,14 @@ describe.concurrent('on the file backend', () => {
 })
 
 test('a client that only polls after a reconnect is caught', async ({ onTestFinished }) => {
-  // Events reach only the watches that were created on the current stream.
+  // Once a stream has failed, new watches receive no events.
   const worker = buildMutantWorker(
     createTempDirectory(onTestFinished),
     'src/backends/etcd/watches.ts',
     'if (this.#state !== failed) return\n',
     `if (this.#state !== failed) return
-    for (const { handlers } of this.#watchers.values()) handlers.onEvents = () => {}
+    const watch = this.watch.bind(this)
+    this.watch = (range, handlers) => watch(range, { ...handlers, onEvents() {} })
     `,
   )
   // A busy machine can hide the bug once. The test ends as soon as it is caught.
