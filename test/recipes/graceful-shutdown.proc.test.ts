@@ -5,6 +5,8 @@ import { afterAll, beforeEach, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { until } from '../cli/helpers/until.ts'
 import { RECIPE_SERVER, readCodeBlocks } from '../../tools/docs/pages.ts'
+import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import type { Program } from './helpers/host.ts'
@@ -125,16 +127,23 @@ test('after the drain deadline, a job is interrupted before the database is clos
   expect(await locks.admin.inspect('report')).toBeUndefined()
 })
 
-test('a committed payment is reported as a success, even if its lease was lost', async () => {
+test('a committed payment is reported as a success, even if its lease was lost', async ({
+  skip,
+}) => {
+  skip(DatabaseServer.isMissing(POSTGRES))
+  const database = closeAfterTest(await DatabaseServer.start(POSTGRES))
   const port = await freePort()
-  const app = APP.replace(
+  const imports = `import { postgresGuard } from 'holdfast/fencing'
+    import pg from 'pg'
+    const pool = new pg.Pool({ connectionString: 'postgres://test@127.0.0.1:${database.port}/postgres' })`
+  const app = `${imports}\n${APP}`.replace(
     "() => work('payment', 30)",
-    `async () => {
+    `(_, lease) => postgresGuard(pool).transaction(lease, async () => {
       const resumed = once(process, 'SIGHUP')
       console.log('paying')
       await resumed
       return 'paid'
-    }`,
+    })`,
   )
   const logLoss = `import { subscribe } from 'holdfast'
     subscribe('holdfast:lost', () => console.log('lost'))`
