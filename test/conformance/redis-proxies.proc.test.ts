@@ -9,6 +9,7 @@ import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
 
 /** The cases that call `list`, which needs `SCAN`. */
 const LISTING = [
+  'the time in a snapshot is absent, or Unix milliseconds that advance',
   'list never exposes owner tokens',
   'list includes a lease that is close to expiry, whenever it started',
   'list returns only the names that start with the literal prefix',
