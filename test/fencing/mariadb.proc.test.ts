@@ -206,7 +206,10 @@ describe.skipIf(DatabaseServer.isMissing(MARIADB))('MariaDB', () => {
       const [versions] = await pool.query<RowDataPacket[]>('SELECT version() AS version')
       if (product === 'MariaDB' && !String(versions[0]!['version']).includes('MariaDB'))
         return skip('MySQL does not have this setting')
-      const section = readSection('docs/fencing-tokens.md', 'Idle transactions on MySQL and MariaDB')
+      const section = readSection(
+        'docs/fencing-tokens.md',
+        'Idle transactions on MySQL and MariaDB',
+      )
       const [, statement] = new RegExp(`^- \\*\\*${product}:\\*\\* \`(.+?)\``, 'm').exec(section)!
       const idle = await pool.getConnection()
       onTestFinished(() => idle.destroy())
