@@ -2,7 +2,7 @@
  * Measures which Node.js locks keep mutual exclusion under faults. docs/fault-comparison.md
  * describes the method.
  *
- *   npm run compare                          every lock and fault, three times; takes 45 minutes
+ *   npm run compare                          every lock and fault, three times; takes 30 minutes
  *   npm run compare -- --lock redlock --fault pause
  *                                            filter by substring; both options can be repeated
  *   npm run compare -- --rounds 1 --jobs 8   measure each cell once, 8 at a time instead of 4

@@ -22,7 +22,10 @@ export function cellName(lock: string, fault: string): string {
   return `${lock}, ${fault}`
 }
 
-const longest = (times: readonly number[]): string => `${(Math.max(...times) / 1000).toFixed(1)} s`
+function longest(times: readonly number[]): string {
+  const seconds = (Math.max(...times) / 1000).toFixed(1)
+  return seconds === '0.0' ? 'under 0.1 s' : `${seconds} s`
+}
 
 /** Summarizes whether A and B overlapped, and the longest overlap. */
 function summarize(rounds: readonly Round[]): string {
