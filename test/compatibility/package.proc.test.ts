@@ -143,6 +143,16 @@ test('holdfast/kubernetes loads its client at the first use, and says how to ins
   )
 })
 
+test('if that client throws while it loads, the error says why, and which Node.js it needs', () => {
+  const scope = join(projectDirectory, 'node_modules/@kubernetes')
+  onTestFinished(() => rmSync(scope, { recursive: true }))
+  mkdirSync(join(scope, 'client-node'), { recursive: true })
+  writeFileSync(join(scope, 'client-node/index.js'), `throw new TypeError('no zstd')`)
+  const program = `const locks = require('holdfast/kubernetes').connect('kubernetes://')
+    locks.acquire('a').catch(({ code, message }) => console.log(code, message))`
+  expect(runInProject(program, 'commonjs')).toMatch(/^INVALID_CONFIG .*no zstd.*Node\.js 22\.19/)
+})
+
 test('only holdfast/kubernetes includes the Kubernetes store', async () => {
   const includesStore = async (names: readonly string[]): Promise<boolean> => {
     const program = names.map((name, index) => `export * as entry${index} from '${name}'`)

@@ -12,7 +12,7 @@ import { connect as connectTcp } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
-import { KubeConfig, loadAllYaml } from '@kubernetes/client-node'
+import type * as Client from '@kubernetes/client-node'
 import type { TestContext } from 'vitest'
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
@@ -39,10 +39,12 @@ const SERVICE_ACCOUNT_DIRECTORY = '/var/run/secrets/kubernetes.io/serviceaccount
 const hasMountNamespaces = spawnSync('unshare', ['-rm', 'true']).status === 0
 
 const isMissing = KubernetesServer.isMissing()
+let driver: typeof Client
 let server: KubernetesServer
 let shared: KubernetesAccount
 beforeAll(async () => {
   if (isMissing) return
+  driver = await import('@kubernetes/client-node')
   server = await KubernetesServer.start()
   shared = await server.createAccount()
 })
@@ -451,8 +453,8 @@ describe.skipIf(isMissing)('kubernetes, one test at a time', () => {
   })
 })
 
-function loadConfig(account: Account, port = server.port): KubeConfig {
-  const config = new KubeConfig()
+function loadConfig(account: Account, port = server.port): Client.KubeConfig {
+  const config = new driver.KubeConfig()
   config.loadFromFile(server.writeKubeconfig(account, { port }))
   return config
 }
@@ -544,7 +546,7 @@ async function grantAllVerbs(account: KubernetesAccount, missingVerb: string): P
 async function applyDocumentedManifests(): Promise<KubernetesAccount> {
   const namespace = await server.createNamespace()
   const { code } = DOCUMENTED_BLOCKS.find(({ language }) => language === 'yaml')!
-  for (const manifest of loadAllYaml(code) as { apiVersion: string; kind: string }[]) {
+  for (const manifest of driver.loadAllYaml(code) as { apiVersion: string; kind: string }[]) {
     const group = manifest.apiVersion === 'v1' ? '/api/v1' : `/apis/${manifest.apiVersion}`
     const path = `${group}/namespaces/${namespace}/${manifest.kind.toLowerCase()}s`
     await server.admin('POST', `${path}?fieldValidation=Strict`, manifest)

@@ -3,8 +3,8 @@ import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { inspect } from 'node:util'
-import { KubeConfig } from '@kubernetes/client-node'
 import { afterEach, expect, onTestFinished, test, vi } from 'vitest'
+import { IS_CLIENT_SUPPORTED } from '../../harness/servers/kubernetes.ts'
 import * as kit from '../../src/store.ts'
 import * as kubernetes from '../../src/stores/kubernetes/index.ts'
 import { createKubernetesStore } from '../../src/stores/kubernetes/store.ts'
@@ -59,7 +59,7 @@ test('without a URL, warns and fails on first use', async () => {
   await expect(locks.acquire('a')).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
 })
 
-test.each([
+test.skipIf(!IS_CLIENT_SUPPORTED).each([
   ['is missing', undefined, 'cannot be loaded'],
   ['is malformed', 'users: [{ token: SECRET', 'cannot be loaded'],
   ['has no context', 'clusters: []', 'select a context'],
@@ -74,12 +74,12 @@ test.each([
   })
 })
 
-test.each([
+test.skipIf(!IS_CLIENT_SUPPORTED).each([
   ['the output of a plugin', '', { command: process.execPath, args: ['-p', '"SECRET"'] }, 'JSON'],
   ['the arguments of a plugin', '', { command: 'missing-plugin', args: ['SECRET'] }, 'ENOENT'],
   ["the password in the server's URL", 'me:SECRET@', undefined, 'ECONNREFUSED'],
 ])('a logged error does not contain %s', async (_, login, exec, reason) => {
-  const config = new KubeConfig()
+  const config = new (await import('@kubernetes/client-node')).KubeConfig()
   const cluster = { name: 'test', server: `https://${login}127.0.0.1:1`, skipTLSVerify: false }
   config.loadFromClusterAndUser(cluster, { name: 'test', exec })
   const store = createKubernetesStore({ config })
@@ -89,7 +89,9 @@ test.each([
   expect(logged).not.toContain('SECRET')
 })
 
-test.skipIf(process.platform === 'win32' || existsSync('/var/run/secrets/kubernetes.io'))(
+const isInPod = existsSync('/var/run/secrets/kubernetes.io')
+
+test.skipIf(!IS_CLIENT_SUPPORTED || process.platform === 'win32' || isInPod)(
   'outside a pod and without a kubeconfig, the error names both',
   async () => {
     vi.stubEnv('KUBECONFIG', undefined)

@@ -105,7 +105,9 @@ async function load(context: string | undefined): Promise<KubeConfigLike> {
   try {
     config = new (await import('@kubernetes/client-node')).KubeConfig()
   } catch (cause) {
-    throw configError(`${name} is missing or failed to load; run npm install ${name}`, cause)
+    const reason = String(cause).split('\n')[0]
+    const advice = `Run npm install ${name}, and use Node.js 22.19 or later, which it needs`
+    throw configError(`${name} is missing or failed to load (${reason}). ${advice}`, cause)
   }
   try {
     config.loadFromDefault()
