@@ -371,7 +371,8 @@ describe.skipIf(isMissing).concurrent('kubernetes', () => {
         server: await listen(context, proxy),
         skipTLSVerify: true,
       })
-      await open(context, config).run(`rejected-${status}`, () => {})
+      // Without `wait`, the call gives up after 5 s, of which `Retry-After` alone takes 2 s.
+      await open(context, config).run(`rejected-${status}`, { wait: '1m' }, () => {})
       expect(createCount).toBeGreaterThan(2)
     })
 
