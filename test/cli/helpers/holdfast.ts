@@ -3,7 +3,7 @@ import { spawn } from 'node:child_process'
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
-import { onTestFinished } from 'vitest'
+import { onTestFinished, vi } from 'vitest'
 import { until } from './until.ts'
 
 export { until }
@@ -100,8 +100,9 @@ export class CliSandbox {
       for (const command of this.#commands) command.kill('SIGKILL')
       // The watchdogs kill the child commands.
       await Promise.all(this.#commands.map((command) => command.exited))
-      // Retry, because a command in a terminal may still be releasing its lock.
-      rmSync(this.dir, { recursive: true, force: true, maxRetries: 10 })
+      // A nested command, or one in a terminal, may still be writing to the store. `maxRetries` does
+      // not help on Node 22, which lists a directory only once.
+      await vi.waitFor(() => rmSync(this.dir, { recursive: true, force: true }), 30_000)
     })
   }
 
