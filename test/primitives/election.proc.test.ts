@@ -4,8 +4,9 @@
  */
 import { existsSync, writeFileSync } from 'node:fs'
 import { resolve } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { pathToFileURL } from 'node:url'
-import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import type { Runtime } from '../../src/testing/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
@@ -85,6 +86,29 @@ function startCandidate(
   return sandbox.start([], { ...options, bin })
 }
 
+/**
+ * Renews every lease of an etcd server until the test ends. A waiter's lease lasts only 3 s there,
+ * and is renewed by the polls that these tests disable. A keep-alive notifies no client.
+ */
+function keepEtcdLeasesAlive(url: string): void {
+  const post = async (method: string, request: object): Promise<unknown> => {
+    const endpoint = `http://${new URL(url).host}/v3/lease/${method}`
+    return (await fetch(endpoint, { method: 'POST', body: JSON.stringify(request) })).json()
+  }
+  let isRunning = true
+  const loop = (async () => {
+    while (isRunning) {
+      const { leases = [] } = (await post('leases', {})) as { leases?: object[] }
+      await Promise.all(leases.map((lease) => post('keepalive', lease)))
+      await sleep(LONGEST_TIMER_MS)
+    }
+  })()
+  onTestFinished(() => {
+    isRunning = false
+    return loop
+  })
+}
+
 const NOTIFYING_BACKENDS = new Set(['file', 'redis', 'etcd', 'postgres'])
 
 describe.for(BACKEND_SERVERS.filter(([kind]) => NOTIFYING_BACKENDS.has(kind)))(
@@ -99,6 +123,7 @@ describe.for(BACKEND_SERVERS.filter(([kind]) => NOTIFYING_BACKENDS.has(kind)))(
       .for([...(Object.keys(PROGRAMS) as Variant[]), 'holdfast lead' as const])(
       'with %s, a rolling restart hands over on each release, and not before',
       async (variant) => {
+        if (kind === 'etcd') keepEtcdLeasesAlive(server.url)
         const sandbox = new CliSandbox(server.url)
         const locks = closeAfterTest(connect(server.url))
         const name = variant.replaceAll(' ', '-')
