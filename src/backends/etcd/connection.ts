@@ -102,7 +102,9 @@ export const openConnection: EtcdConnectionFactory = async (
   session.on('error', (error) => (closeReason = error))
   closing.addEventListener('abort', () => session.destroy())
   await new Promise<void>((resolve, reject) => {
-    session.once('connect', () => {
+    session.once('connect', (_, socket) => {
+      // Node 22.13 ends the streams before the session, so calls would fail without the reason.
+      socket.once('close', () => session.destroy())
       if (!session.destroyed) session.setLocalWindowSize(RECEIVE_WINDOW_BYTES)
       resolve()
     })
