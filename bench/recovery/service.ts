@@ -137,7 +137,7 @@ export class Service {
   }
 
   async #startWorker(): Promise<Worker> {
-    const args = ['--no-warnings', PROGRAM, JSON.stringify(this.#options)]
+    const args = [...process.execArgv, '--no-warnings', PROGRAM, JSON.stringify(this.#options)]
     const worker = await Worker.start(process.execPath, args)
     this.#workers.push(worker)
     if (this.#isEnded) void worker.kill()
