@@ -12,14 +12,20 @@ import { STRIP_TYPES } from '../helpers/strip-types.ts'
 vi.setConfig({ testTimeout: 1_800_000 })
 
 // The exit code is 1 if a guarantee was violated or a mutant survived. The error includes the
-// output.
-const simulate = (...args: string[]) =>
-  promisify(execFile)(process.execPath, [...STRIP_TYPES, 'test/simulation/main.ts', ...args])
+// output. `signal` ends the process if the test times out.
+const simulate = (signal: AbortSignal, ...args: string[]) =>
+  promisify(execFile)(process.execPath, [...STRIP_TYPES, 'test/simulation/main.ts', ...args], {
+    signal,
+  })
 
-test('a thousand schedules violate no guarantee, although their faults cause lost updates without fencing', async () => {
-  expect((await simulate('--seeds', '1..1000')).stdout).toContain('1000 schedules')
+test('a thousand schedules violate no guarantee, although their faults cause lost updates without fencing', async ({
+  signal,
+}) => {
+  expect((await simulate(signal, '--seeds', '1..1000')).stdout).toContain('1000 schedules')
 })
 
-test('every mutant is caught within its number of seeds; slow ones only with HOLDFAST_LONG', async () => {
-  await simulate('--mutants', ...(IS_LONG ? [] : ['--within', '600']))
+test('every mutant is caught within its number of seeds; slow ones only with HOLDFAST_LONG', async ({
+  signal,
+}) => {
+  await simulate(signal, '--mutants', ...(IS_LONG ? [] : ['--within', '600']))
 })
