@@ -353,6 +353,10 @@ function ignoreAskingErrors(node: { asking(): Promise<unknown> }): void {
   node.asking = () => sendAsking().catch(() => {})
 }
 
+function createUnreachableNodeError(cause: unknown): Error {
+  return new Error(`a node that the cluster announces is unreachable: ${getErrorMessage(cause)}`)
+}
+
 async function openIoRedis(
   connection: IoRedisConnection,
   events: ConnectionEvents,
@@ -402,9 +406,7 @@ async function openIoRedis(
    */
   const rethrowWithNodeError = (error: unknown): never => {
     const isGenericError = nodeError && getErrorMessage(error).includes('Connection is closed')
-    throw isGenericError
-      ? new Error(`a node that the cluster announces is unreachable: ${getErrorMessage(nodeError)}`)
-      : error
+    throw isGenericError ? createUnreachableNodeError(nodeError) : error
   }
   const runInCluster = withSlotMigrationRetry(createIoRedisRunner(connection))
   return {
@@ -522,6 +524,28 @@ async function openNodeRedisCluster(
   }
 }
 
+/**
+ * Ends the connection if every primary fails before any has accepted the client, as with wrong TLS
+ * options in `defaults`. node-redis would retry indefinitely, and calls would time out without a
+ * cause. One failure is not enough, because it must not disturb the calls to other nodes.
+ */
+function failIfNoNodeConnects(cluster: NodeRedisConnection, events: ConnectionEvents): void {
+  const failedAddresses = new Set<string>()
+  let hasConnected = false
+  cluster.on('node-ready', () => (hasConnected = true))
+  cluster.on('node-error', (cause: Error, { host, port }: { host: string; port: number }) => {
+    if (hasConnected || !cluster.isOpen) return
+    if (failedAddresses.add(`${host}:${port}`).size >= cluster.masters!.length)
+      events.lost(toRedisBackendError(createUnreachableNodeError(cause)))
+    // The other primaries report their outcome through the same events.
+    else connectToPrimaries(cluster).catch(() => {})
+  })
+}
+
+function connectToPrimaries(cluster: NodeRedisConnection): Promise<NodeRedisConnection[]> {
+  return Promise.all(cluster.masters!.map(async (node) => cluster.nodeClient!(node)))
+}
+
 async function openNodeRedis(
   client: NodeRedisConnection,
   events: ConnectionEvents,
@@ -554,9 +578,11 @@ async function openNodeRedis(
     // An error of an open client is ignored, because a cluster reconnects to its nodes by itself.
     if (isReady && !connection.isOpen && !closing.aborted) events.lost(toRedisBackendError(error))
   })
-  // Before version 5, a cluster client reports the failure of a node as its own error.
-  if (connection.nodeClient)
+  if (connection.nodeClient) {
+    // Before version 5, a cluster client reports the failure of a node as its own error.
     for (const event of ['node-error', 'error']) connection.on(event, () => events.nodeLost?.())
+    failIfNoNodeConnects(connection, events)
+  }
   closing.addEventListener('abort', () => connection.isOpen && close())
   // Pending calls keep the process alive. An idle connection must not.
   connection.unref?.()
@@ -570,9 +596,7 @@ async function openNodeRedis(
   // Reuse one listener, because node-redis calls every listener that was added for a channel.
   const onMessage = (payload: string): void => events.message(payload)
   const getPrimaries = async (): Promise<NodeRedisConnection[]> =>
-    connection.nodeClient
-      ? Promise.all(connection.masters!.map(async (node) => connection.nodeClient!(node)))
-      : [connection]
+    connection.nodeClient ? connectToPrimaries(connection) : [connection]
   return {
     run: connection.nodeClient
       ? withSlotMigrationRetry(createNodeRedisRunner(connection))

@@ -5,7 +5,7 @@ import { Redis } from 'ioredis'
 import { Cluster as Cluster5 } from 'ioredis5'
 import { createCluster } from 'redis'
 import { createCluster as createCluster5 } from 'redis5'
-import { expect, onTestFinished, test } from 'vitest'
+import { describe, expect, onTestFinished, test } from 'vitest'
 import { redis } from '../../../src/backends/redis/index.ts'
 import { createBackendForUrl } from '../../../src/connect.ts'
 import type { Locks } from '../../../src/index.ts'
@@ -147,6 +147,33 @@ test('if a cluster announces an unreachable address, as in Docker, the error nam
   )
   const locks = closeAfterTest(connect(cluster.url))
   await expect(locks.tryAcquire('a')).rejects.toThrow('127.0.0.77')
+})
+
+describe.each([
+  ['node-redis 6', createCluster],
+  ['node-redis 5', createCluster5 as unknown as typeof createCluster],
+])('a cluster through %s', (version, create) => {
+  /** Connects as if the nodes on `ports` announced an address on which nothing listens. */
+  function connectWithUnreachable(ports: readonly number[]): Locks {
+    const client = create({
+      rootNodes: cluster.servers.map(({ url }) => ({ url })),
+      nodeAddressMap: Object.fromEntries(
+        ports.map((port) => [`127.0.0.1:${port}`, { host: '127.0.0.77', port }]),
+      ),
+    })
+    return closeAfterTest(connect(client))
+  }
+
+  test('if no primary is reachable, the error names an address', async () => {
+    const locks = connectWithUnreachable(await cluster.primaryPorts())
+    await expect(locks.tryAcquire('a')).rejects.toThrow('127.0.0.77')
+  })
+
+  test('a primary that is unreachable from the start does not disturb the others', async () => {
+    const locks = connectWithUnreachable((await cluster.primaryPorts()).slice(0, 1))
+    const names = Array.from({ length: 12 }, (_, index) => `${version} ${index}`)
+    await Promise.any(names.map((name) => locks.admin.inspect(name)))
+  })
 })
 
 test('a slot migrates while its lock is in use: no critical section is lost', () =>

@@ -32,7 +32,7 @@ import { RedisServer } from '../../../harness/servers/redis.ts'
 const directory = mkdtempSync(join(tmpdir(), 'holdfast-ways-'))
 const file = (name: string): string => join(directory, name)
 
-const { createClient, createSentinel } = nodeRedis
+const { createClient, createCluster, createSentinel } = nodeRedis
 
 let server: RedisServer
 let tlsPort: number
@@ -163,6 +163,18 @@ describe('TLS', () => {
       message: expect.stringContaining('servername'),
     })
     await expectHandover(connectCluster({ ca, servername: 'localhost' }))
+    const connectNodeRedis = (tls: object): Locks =>
+      connectLocks(
+        createCluster({
+          rootNodes: [{ url: `rediss://localhost:${port}` }],
+          defaults: { socket: { tls: true, ca, ...tls } },
+        }),
+      )
+    await expect(connectNodeRedis({}).tryAcquire('x')).rejects.toMatchObject({
+      code: 'INVALID_CONFIG',
+      message: expect.stringContaining('servername'),
+    })
+    await expectHandover(connectNodeRedis({ servername: 'localhost' }))
   })
 
   test.for([
