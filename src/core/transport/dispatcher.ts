@@ -49,6 +49,8 @@ import { MIN_SILENCE_MS, ServerHealth } from './server-health.ts'
 const EAGER_BATCH_SIZE = 32
 /** The watchdog pauses for a millisecond per this many calls in flight, which bounds its CPU use. */
 const WATCHED_CALLS_PER_MS = 20
+/** The sequential requests that `Backend.diagnose` may need. MySQL has the most, about 25. */
+const DIAGNOSE_ROUND_TRIPS = 40
 
 /**
  * Keeping a lock comes before getting one. The first two priorities each have a window of their
@@ -74,7 +76,7 @@ export interface CallOptions {
   readonly deadline?: LeaseInstant | undefined
   /** How soon the result is needed. A silent connection is replaced after a part of this time. */
   readonly withinMs?: number | undefined
-  /** A shorter timeout than `requestTimeoutMs`, which applies once the command is in flight. */
+  /** Replaces `requestTimeoutMs` once the call is in flight. */
   readonly timeoutMs?: number
 }
 
@@ -305,7 +307,7 @@ export class Dispatcher {
   }
 
   diagnose(): Promise<readonly Diagnostic[]> {
-    return this.#runAfterPing(() => this.#backend.diagnose())
+    return this.#runAfterPing(() => this.#backend.diagnose(), DIAGNOSE_ROUND_TRIPS)
   }
 
   /** Runs `Backend.checkWritable`, and reports to `handler`. Does not keep the process alive. */
@@ -329,20 +331,34 @@ export class Dispatcher {
     return this.waitWhileProgressing(this.#backend.close())
   }
 
-  /** Runs a task. A task cannot be resent, so a command first replaces a dead connection. */
-  async #runAfterPing<T>(task: () => Promise<T>): Promise<T> {
-    let silentSince = this.#timing.timeouts.now()
+  /**
+   * Runs a task. A task cannot be resent, so a command first replaces a dead connection.
+   *
+   * @param roundTrips - Extends the timeout by this many times the server's latency, because the
+   *   replies within a task are not seen as progress.
+   */
+  async #runAfterPing<T>(task: () => Promise<T>, roundTrips = 0): Promise<T> {
+    const { timeouts } = this.#timing
+    const ping = (): Promise<unknown> => this.send({ op: 'inspect', name: 'diagnose:' })
+    let silentSince = timeouts.now()
+    let timeoutMs = this.#limits.requestTimeoutMs
     try {
-      if (this.#backend.resetConnections) await this.send({ op: 'inspect', name: 'diagnose:' })
-      silentSince = this.#timing.timeouts.now()
+      if (this.#backend.resetConnections) await ping()
+      silentSince = timeouts.now()
+      if (roundTrips > 0) {
+        // The first ping may have included connecting.
+        await ping()
+        timeoutMs += roundTrips * msBetween(silentSince, timeouts.now())
+      }
     } catch (error) {
       // Unless the ping timed out, run the task anyway, because its own error is more specific.
       if (isTimeout(error)) throw error
     }
-    return this.#submitAndWait(task, {}, silentSince)
+    return this.#submitAndWait(task, { timeoutMs }, silentSince)
   }
 
   #submitAndWait<T>(work: Work, options: SendOptions, submittedAt?: TimeoutInstant): Promise<T> {
+    const { timeoutMs = this.#limits.requestTimeoutMs } = options
     const allowExit = this.#timing.runtime.stayAlive()
     return new Promise((resolve, reject) => {
       const onError = (error: unknown): void => {
@@ -361,19 +377,23 @@ export class Dispatcher {
       const handler: CallHandler<T> = {
         priority: options.priority ?? 'normal',
         deadline: options.deadline,
+        timeoutMs,
         onResult(result) {
           allowExit()
           resolve(result)
         },
         onError,
-        onTimeout: () => onError(this.#createTimeoutError(options.lockName)),
+        onTimeout: () => onError(this.#createTimeoutError(options.lockName, timeoutMs)),
       }
       this.#submit(work, handler, submittedAt)
     })
   }
 
-  #createTimeoutError(lockName?: string): UnavailableError {
-    const timeout = formatDuration(this.#limits.requestTimeoutMs)
+  #createTimeoutError(
+    lockName?: string,
+    timeoutMs = this.#limits.requestTimeoutMs,
+  ): UnavailableError {
+    const timeout = formatDuration(timeoutMs)
     const message = `the server (${this.#backend.kind}) did not respond within ${timeout}`
     return new UnavailableError(lockName, message)
   }
