@@ -169,7 +169,7 @@ export async function releaseDetached(
   if (shutdown.isDisconnected) return shutdown.rejectClosed(name)
   // The caller is often a short-lived process, which is gone before a failover is noticed.
   const command = { op: 'release', ref, retainMs: 0, durable: true } as const
-  return releaser.releaseOrThrow(command, name, { isReplayable: true })
+  return releaser.releaseOrThrow(command, name)
 }
 
 function parseTtl(ttl: Duration | undefined): number {

@@ -403,7 +403,7 @@ export class HeldLock implements Renewable {
     const tombstone = this.#grant.needsTombstone
     const command: ReleaseCommand = { op: 'release', ref: this.ref, retainMs, tombstone }
     const retryUntil = addMs(now, this.#maxTtlMs)
-    return this.#deps.releaser.release(command, retryUntil, { isReplayable: true })
+    return this.#deps.releaser.release(command, retryUntil)
   }
 
   // Helpers

@@ -20,15 +20,7 @@ export type ReleaseReply = 'removed' | 'not-found' | 'unconfirmed'
 const DETACHED_EXIT_DELAY_MS = 5000
 const FLUSH_RETRY_MS = 250
 
-interface ReplayOptions {
-  /**
-   * Whether to send the release again after a failover. Only for an owner token that is never used
-   * again, unlike that of a job record: the replay could otherwise remove a later request.
-   */
-  readonly isReplayable?: boolean
-}
-
-interface ReleaseOptions extends ReplayOptions {
+interface ReleaseOptions {
   /** Called when the release has succeeded, or its retries have ended. */
   readonly onFinished?: (() => void) | undefined
   /**
@@ -58,12 +50,12 @@ export class Releaser {
   /**
    * Removes a holder or waiter. Never rejects.
    *
-   * @param retryUntil - When the request must have expired on the server.
+   * @param retryUntil - When retries and replays end, normally because the request must have expired.
    */
   async release(
     command: ReleaseCommand,
     retryUntil: LeaseInstant,
-    { onFinished, isDetached = false, isReplayable = false }: ReleaseOptions = {},
+    { onFinished, isDetached = false }: ReleaseOptions = {},
   ): Promise<ReleaseReply> {
     if (!this.#sendsPlainReleases && command.retainMs === 0 && !isDetached) {
       onFinished?.()
@@ -76,14 +68,14 @@ export class Releaser {
         priority: 'urgent',
         deadline: retryUntil,
       })
-      if (isReplayable) this.#replayer.record(command, retryUntil)
+      this.#replayer.record(command, retryUntil)
       this.#finish(onFinished, true)
       return existed ? 'removed' : 'not-found'
     } catch (error) {
       if (isPermanentError(error, true)) this.#finish(onFinished)
       else
         void this.#retry(command, retryUntil, isDetached, error).then((isConfirmed) => {
-          if (isConfirmed && isReplayable) this.#replayer.record(command, retryUntil)
+          if (isConfirmed) this.#replayer.record(command, retryUntil)
           this.#finish(onFinished)
         })
       // The request was removed, but a failover could restore it, so the retries still run.
@@ -95,18 +87,14 @@ export class Releaser {
    * Sends a release without retrying it in the background, for a caller that has to learn of a
    * failure. Returns whether the request existed.
    */
-  async releaseOrThrow(
-    command: ReleaseCommand,
-    lockName: string,
-    { isReplayable = false }: ReplayOptions = {},
-  ): Promise<boolean> {
+  async releaseOrThrow(command: ReleaseCommand, lockName: string): Promise<boolean> {
     this.#pendingCount += 1
     let isConfirmed = false
     try {
       const existed = await this.#dispatcher.send(command, { priority: 'urgent', lockName })
       isConfirmed = true
       // Only the server knows the expiry. Made-up tokens must not displace real releases.
-      if (isReplayable && existed) this.#replayer.record(command, NEVER)
+      if (existed) this.#replayer.record(command, NEVER)
       return existed
     } finally {
       this.#finish(undefined, isConfirmed)

@@ -389,7 +389,7 @@ export class AcquireAttempt implements Renewable, Step {
     void releaser.release(
       { op: 'release', ref: this.ref, retainMs: 0, tombstone },
       addMs(timing.clock.now(), retryForMs),
-      { onFinished: onCancelled, isDetached: this.#request.detached === true, isReplayable: true },
+      { onFinished: onCancelled, isDetached: this.#request.detached === true },
     )
     if (this.#isCallPending) this.#onLateReply ??= releaser.expectLateReply()
   }

@@ -73,10 +73,14 @@ export class JobLog {
     if (outcome.status === 'rejected') throw outcome.reason
   }
 
-  /** Removes records in the background. One that stays is harmless, because all of them expire. */
+  /**
+   * Removes records that a later one supersedes, in the background. One that stays is harmless,
+   * because all of them expire.
+   */
   discard(records: readonly StoredRecord[]): void {
-    const { releaser, timing, limits } = this.#client
-    const until = addMs(timing.clock.now(), limits.requestTimeoutMs)
+    const { releaser, timing } = this.#client
+    // A retry or a replay could reach a new primary that has lost the later record.
+    const until = timing.clock.now()
     for (const record of records)
       void releaser.release({ op: 'release', ref: this.#getRef(record), retainMs: 0 }, until)
   }

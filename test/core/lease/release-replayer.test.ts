@@ -136,15 +136,29 @@ test('a replay does not end a later hold of the same client', async () => {
   expect(await lease.release()).toBe('released')
 })
 
-test('the removal of a job record is not replayed, because it may have been written again', async () => {
-  const { time, locks, peer, failOver } = setUp()
-  const job = locks.job('report', DAILY, () => {})
+test("the removal of a job's records is replayed, and spares the records of a later run", async () => {
+  const { time, server, locks, peer, failOver } = setUp()
+  const job = peer.job('report', DAILY, () => {})
   await time.runUntilSettled(job.run())
+  const restore = server.snapshot()
   await locks.admin.resetJob('report')
-  await time.runUntilSettled(peer.job('report', DAILY, () => {}).run())
+  failOver(restore)
+  await time.advance(100)
+  expect(await time.runUntilSettled(job.run())).toMatchObject({ status: 'ran' })
   failOver()
-  await time.advance(1000)
+  await time.advance(100)
   expect(await time.runUntilSettled(job.run())).toMatchObject({ status: 'done' })
+})
+
+test("a job's start stays in its log if a failover loses the outcome that had replaced it", async () => {
+  const { time, server, locks, peer, failOver } = setUp()
+  let restore = (): void => {}
+  await time.runUntilSettled(locks.job('report', DAILY, () => (restore = server.snapshot())).run())
+  await time.advance(10)
+  failOver(restore)
+  await time.advance(200)
+  const rerun = peer.job('report', DAILY, ({ attempt }) => attempt).run()
+  expect(await time.runUntilSettled(rerun)).toMatchObject({ status: 'ran', value: 2 })
 })
 
 test('a replay outlasts an outage, and a second failover', async () => {
