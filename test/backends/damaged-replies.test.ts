@@ -329,6 +329,10 @@ test('no field of the metadata makes the description of a holder throw', () => {
   }
 })
 
+test.each(['toString', String.raw`\u0074oString`])('metadata loses its field %s', (key) => {
+  expect(decodeOwnerInfo(`{ "host": { "${key}": 1 } }`).host).toEqual({})
+})
+
 test('damaged lines in the log of file: only fail calls', async () => {
   const { random } = new SimulatedTime(SEED).runtime()
   const root = mkdtempSync(join(tmpdir(), 'holdfast-damage-'))

@@ -176,12 +176,16 @@ const OWNER_TO_STRING_DESCRIPTOR = {
   },
 }
 
+/** An object with a `toString` field would throw when it is converted to a string or a number. */
+function omitToString(key: string, field: unknown): unknown {
+  return key === 'toString' ? undefined : field
+}
+
 function parseMetadata(metadata: string): Partial<OwnerMetadata> & { traceparent?: unknown } {
   try {
-    // An object with a `toString` field would throw when it is converted to a string or a number.
-    const value: unknown = JSON.parse(metadata, (key, field: unknown) =>
-      key === 'toString' ? undefined : field,
-    )
+    // A reviver makes the parser ten times slower, so it is used only if the key may occur.
+    const mayHaveKey = /toString|\\u/.test(metadata)
+    const value: unknown = JSON.parse(metadata, mayHaveKey ? omitToString : undefined)
     return typeof value === 'object' && value !== null ? value : {}
   } catch {
     // Metadata that is not JSON is shown as a label.
