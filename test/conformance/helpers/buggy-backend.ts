@@ -111,8 +111,11 @@ function createBuggyBackend(
 
   const notifyPromoted = (): void => {
     if (hasBug('promotions are not notified')) return
+    // The model is slow, so compute each queue once, and not for each of its waiters.
+    const names = new Set([...waiting.values()].map(({ name }) => name))
+    const queues = new Map([...names].map((name) => [name, model.getQueueState(name)]))
     for (const ref of waiting.values()) {
-      if (!model.getQueueState(ref.name).holders.includes(ref.fencingToken)) continue
+      if (!queues.get(ref.name)!.holders.includes(ref.fencingToken)) continue
       waiting.delete(ref.ownerToken)
       emit({
         type: 'request-changed',
