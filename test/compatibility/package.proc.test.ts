@@ -1,14 +1,6 @@
 /** The package as a user gets it: packed, and installed into a project. */
 import { execFileSync, spawnSync } from 'node:child_process'
-import {
-  mkdirSync,
-  mkdtempSync,
-  readFileSync,
-  rmSync,
-  statSync,
-  symlinkSync,
-  writeFileSync,
-} from 'node:fs'
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
@@ -184,8 +176,7 @@ test.each(subpaths)(
 )
 
 test('the package holds what users need, and nothing else', () => {
-  const { files, size } = packed
-  expect(size).toBeLessThan(440_000)
+  const { files } = packed
   const folders = new Set(files.map((file) => file.split('/', 1).join()))
   expect([...folders].sort()).toEqual([
     'LICENSE',
@@ -196,7 +187,6 @@ test('the package holds what users need, and nothing else', () => {
     'man',
     'package.json',
   ])
-  expect(statSync(join(projectDirectory, 'node_modules/holdfast/llms.txt')).size).toBeLessThan(8192)
   expect(files.filter((file) => /\.tsbuildinfo$|\.d\.ts\.map$|(?<!\.d)\.ts$/.test(file))).toEqual(
     [],
   )

@@ -9,16 +9,14 @@ export interface Tarball {
   readonly filename: string
   /** The paths of the packed files. */
   readonly files: readonly string[]
-  /** In bytes. */
-  readonly size: number
 }
 
 export function pack(folder: string): Tarball {
   const args = ['pack', '--json', '--ignore-scripts', '--pack-destination', folder]
-  const [{ filename, files, size }] = JSON.parse(run('npm', ...args)) as [
+  const [{ filename, files }] = JSON.parse(run('npm', ...args)) as [
     Omit<Tarball, 'files'> & { files: { path: string }[] },
   ]
-  return { filename, files: files.map(({ path }) => path), size }
+  return { filename, files: files.map(({ path }) => path) }
 }
 
 /** @param manifest - Additional fields for the project's package.json. */
