@@ -103,7 +103,10 @@ describe.concurrent('on the file backend', () => {
     async ([, path, find, replace, fault, checker], { onTestFinished }) => {
       const root = createTempDirectory(onTestFinished)
       const worker = buildMutantWorker(root, path, find, replace)
-      const [caught] = await verify([toAnyEnvironment(file)], optionsFor(worker, [fault], 1))
+      // The last mutant also renews a detached lease, so one whose token is lost would never expire.
+      const workloads = file.workloads.filter((workload) => workload !== 'detached')
+      const environment = toAnyEnvironment({ ...file, workloads })
+      const [caught] = await verify([environment], optionsFor(worker, [fault], 1))
       expect(caught!.verdict).toBe('invalid')
       expect(new Set(caught!.violations.map((violation) => violation.checker))).toContain(checker)
     },

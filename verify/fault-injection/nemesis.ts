@@ -109,7 +109,7 @@ async function takeOverAfterExit(
   const [acquirer, successor] = pool.pickWorkers(random, 2) as [Worker, Worker]
   const name = pick(random, exclusiveNames(pool.prefix))
   // Its other acquisitions would wait for the detached lease, and delay a graceful shutdown.
-  await acquirer.call('stopWorkloads')
+  await acquirer.stopWorkloads()
   const handover = await acquirer
     .call('acquireDetached', { name, ttlMs: 3 * pool.ttlMs })
     // The previous fault may still make this acquisition fail. The worker then exits without a

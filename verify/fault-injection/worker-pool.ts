@@ -105,6 +105,19 @@ export class Worker {
   ): Promise<ReturnType<Commands[A]>> {
     return this.process.call(command, args[0]) as Promise<ReturnType<Commands[A]>>
   }
+
+  /**
+   * Stops the workloads, and returns the error codes of their failed acquisitions.
+   *
+   * @throws If an acquisition does not end, which violates liveness.
+   */
+  async stopWorkloads(): Promise<readonly string[]> {
+    let hasStopped = false
+    const stopping = this.call('stopWorkloads')
+    void Promise.allSettled([stopping]).then(() => (hasStopped = true))
+    await eventually(() => hasStopped, `${NO_PROGRESS_MESSAGE}${this.name}`)
+    return stopping
+  }
 }
 
 export class WorkerPool {
@@ -222,7 +235,7 @@ export class WorkerPool {
 
   /** Stops the worker's workloads, closes its client, and waits for it to exit. */
   async removeWorker(worker: Worker): Promise<void> {
-    await worker.call('stopWorkloads')
+    await worker.stopWorkloads()
     await worker.call('close')
     await worker.process.waitForExit()
   }
@@ -362,7 +375,7 @@ export class WorkerPool {
    * Shuts all workers down gracefully. Returns the error codes of all their failed acquisitions.
    */
   async shutDown(): Promise<ReadonlySet<string>> {
-    const codes = await Promise.all(this.workers.map((worker) => worker.call('stopWorkloads')))
+    const codes = await Promise.all(this.workers.map((worker) => worker.stopWorkloads()))
     const closing = this.workers
     await Promise.all(closing.map((worker) => worker.call('close')))
     await Promise.all(closing.map(({ process }) => process.waitForExit()))
