@@ -35,8 +35,8 @@ export const lead: CliCommand = defineCommand({
   ],
   async execute(args) {
     const { url } = args.values
-    warnIfDefaultBackend(url, true)
     const task = await createTaskAndOpenClient(url, args)
+    warnIfDefaultBackend(url, true)
     const { locks, signalHandler } = task
     const election = locks.election(task.lockName)
     try {
