@@ -1,67 +1,64 @@
+import type { Plugin } from 'vitest/config'
 import { configDefaults, defineConfig } from 'vitest/config'
 import { BaseSequencer } from 'vitest/node'
+import { listLinks } from './tools/packages.mjs'
 
-// Tests that start processes are named *.proc.test.ts. Most of them need dist/, so build first.
-// `npm test` runs them one at a time.
-//
-// `npm test` runs the projects `unit` and `processes`, and `redis` and `etcd` if those servers are
-// installed. `npm run test:all` runs `long`, `background` and `overload`, and `redis` and `etcd`
-// again. tools/test.mjs starts them.
+// `npm test` runs the project `unit`, and `npm run test:all` runs `long`, `background` and
+// `overload`. tools/test.mjs starts them. Only the matrix runs `exhaustive`.
+
+/** The tests that start processes. Most of them need dist/, so build first. */
 const startsProcesses = 'test/**/*.proc.test.ts'
-
-/**
- * The process tests of `npm test`: they need no server, no root and no system package, and take
- * seconds.
- */
-const quick = [
-  'test/compatibility/package.proc.test.ts',
-  'test/core/process-liveness.proc.test.ts',
-  'test/backends/file/rotation.proc.test.ts',
+/** These start no process, but import a package of tools/integrations. */
+const integrations = [
+  'test/adapters/metrics.test.ts',
+  'test/adapters/otel.test.ts',
+  'test/stores/kubernetes.test.ts',
+  'test/subscribe.test.ts',
+  'test/ui/mounted.test.ts',
+  'test/util/log.test.ts',
 ]
+/** Starts no process, but is too slow for `npm test`. */
+const poller = 'test/ui/poller.test.ts'
 /**
  * CPU-bound files that do not depend on real time. They run at the lowest priority, on the CPU
  * time that the other long tests leave while they wait.
  */
 const background = [
-  'test/verify/models.proc.test.ts',
-  'test/simulation/mutants.proc.test.ts',
   'test/simulation/simulation.test.ts',
+  'test/simulation/command.proc.test.ts',
   'test/primitives/job/year.test.ts',
   'test/primitives/job/triggers.test.ts',
   'test/compatibility/types.proc.test.ts',
 ]
-/** Starts no process, but would take `npm test` past three minutes on two slow cores. */
-const poller = 'test/ui/poller.test.ts'
 /** Saturates the machine, so it runs last and alone. */
 const overload = 'test/verify/overload.proc.test.ts'
-/** The conformance suite, run against real servers. */
-const conformance = ['redis', 'etcd'].map((name) => ({
-  name,
-  include: [`test/conformance/${name}.proc.test.ts`],
-}))
+/** Searches that take minutes of CPU time, and reproduce no known bug. */
+const exhaustive = ['test/verify/models.proc.test.ts', 'test/simulation/exhaustive.proc.test.ts']
 
 /** Slow files, in the order in which they start. */
 const slowFiles = [
   'verify/faults',
-  'recipes/scheduled-job',
-  'backends/redis/replicas',
-  'verify/proxies',
   'docs/site',
-  'recipes/frameworks',
   'compatibility/upgrade/upgrade',
-  'core/exit',
-  'verify/run-test',
+  'recipes/scheduled-job',
   'backends/mongodb/server',
-  'cli/watchdog',
-  'conformance/postgres',
   'ui/page',
-  'conformance/mongodb',
-  'stores/kubernetes',
+  'backends/redis/replicas',
+  'core/exit',
+  'cli/watchdog',
+  'backends/mysql/server',
+  'verify/run-test',
+  'verify/proxies',
+  'recipes/recipes',
+  'backends/jobs',
+  'conformance/postgres',
+  'backends/postgres/connections',
+  'backends/redis/groups',
   'backends/external-deletion',
+  'backends/connection-setup',
   'backends/outages',
-  'observability/slow-acquire',
 ].map((name) => `/test/${name}.proc.test.ts`)
-const startOrder = [...slowFiles, poller, 'test/conformance/buggy-backends.test.ts']
+const startOrder = [...slowFiles, poller]
 
 /** Starts slow files first, so that no worker idles at the end. Vitest would go by file size. */
 class LongestFirst extends BaseSequencer {
@@ -76,17 +73,32 @@ class LongestFirst extends BaseSequencer {
   }
 }
 
+const optionalPackages = (['checks', 'integrations', 'site'] as const).flatMap(listLinks)
+
+/** Makes a fast test fail in every clone if it needs more than the root's packages. */
+const rejectOptionalPackages: Plugin = {
+  name: 'reject-optional-packages',
+  enforce: 'pre',
+  resolveId(id, importer) {
+    if (!optionalPackages.some((name) => `${id}/`.startsWith(`${name}/`))) return
+    throw new Error(
+      `${importer} imports ${id}, which \`npm test\` does not install. Add the test to \`integrations\` in vitest.config.ts, which moves it to \`npm run test:all\`.`,
+    )
+  },
+}
+
 const common = {
-  setupFiles: 'test/helpers/seed.ts',
+  setupFiles: ['test/helpers/seed.ts', 'test/helpers/collect-warnings.ts'],
   // The default is one second, in which a busy machine may not complete a single poll.
   expect: { poll: { timeout: 30_000 } },
-} as const
+}
 
 const processes = {
   ...common,
+  globalSetup: 'test/helpers/install-integrations.ts',
   pool: 'forks',
   fileParallelism: false,
-  // The conformance suite mostly waits for leases to expire, and runs alongside another project.
+  // The conformance suite mostly waits for leases to expire.
   maxConcurrency: 12,
   // Waits inside tests have their own timeouts. This one should end only hung tests, never slow
   // ones.
@@ -94,42 +106,52 @@ const processes = {
   hookTimeout: 120_000,
 } as const
 
-const project = (name: string, include: readonly string[], exclude: readonly string[] = []) => ({
-  test: {
-    ...processes,
-    name,
-    include: [...include],
-    exclude: [...configDefaults.exclude, ...exclude],
-  },
-})
-
 export default defineConfig({
   test: {
     sequence: { sequencer: LongestFirst },
     reporters: ['default', './test/helpers/closing-line.ts'],
     projects: [
       {
+        plugins: [rejectOptionalPackages],
         test: {
           ...common,
           name: 'unit',
           include: ['test/**/*.test.ts'],
-          exclude: [...configDefaults.exclude, startsProcesses, ...background, poller],
+          exclude: [
+            ...configDefaults.exclude,
+            startsProcesses,
+            ...integrations,
+            poller,
+            ...background,
+          ],
           // For speed, each worker runs all its files in one process, so tests must not leak state.
           isolate: false,
           // Some tests are CPU-bound, and share the machine with others.
           testTimeout: 600_000,
         },
       },
-      project('processes', quick),
-      ...conformance.map(({ name, include }) => project(name, include)),
-      project(
-        'long',
-        [startsProcesses, poller],
-        [...quick, ...background, overload, ...conformance.flatMap(({ include }) => include)],
-      ),
+      {
+        test: {
+          ...processes,
+          name: 'long',
+          include: [startsProcesses, ...integrations, poller],
+          exclude: [...configDefaults.exclude, ...background, overload, ...exhaustive],
+        },
+      },
       // At the lowest priority, a test may get little CPU time for many minutes.
-      { test: { ...project('background', background).test, testTimeout: 1_800_000 } },
-      { test: { ...project('overload', [overload]).test, sequence: { groupOrder: 1 } } },
+      { test: { ...processes, name: 'background', include: background, testTimeout: 1_800_000 } },
+      {
+        test: { ...processes, name: 'overload', include: [overload], sequence: { groupOrder: 1 } },
+      },
+      {
+        test: {
+          ...processes,
+          name: 'exhaustive',
+          include: exhaustive,
+          globalSetup: [],
+          testTimeout: 1_800_000,
+        },
+      },
     ],
   },
 })

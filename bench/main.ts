@@ -32,7 +32,8 @@ import { home } from './lib/home.ts'
 import { getLatency } from './lib/latency.ts'
 import { formatHead, formatNumber, formatRow, replaceRows, updatePage } from './lib/page.ts'
 import { cpuOfServers } from './lib/cpu.ts'
-import { ensurePeers, readPinnedVersions } from '../harness/peers.ts'
+import { readPinnedVersions } from '../harness/peers.ts'
+import { installPackages } from '../tools/packages.mjs'
 import type { Worker } from './lib/processes.ts'
 import { median } from './lib/processes.ts'
 import { MAX_LOAD, measureScale } from './lib/scale.ts'
@@ -226,7 +227,7 @@ function printTable(columns: readonly string[], rows: readonly string[]): void {
 }
 
 for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1))
-ensurePeers((text) => console.error(text))
+await installPackages('peers')
 const versions = Object.entries(readPinnedVersions()).map((pair) => pair.join(' '))
 console.log(`Node ${process.versions.node}, ${os.cpus().length} cores; ${versions.join(', ')}\n`)
 const named = groups.filter((group) => positionals.includes(group))

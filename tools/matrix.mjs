@@ -1,27 +1,20 @@
 /**
- * Runs all tests on many versions and systems, and prints a table:
+ * Tests what `.ci/run` leaves out: other versions, other systems, and the exhaustive checks. Each
+ * row runs only the tests that its difference can affect. Ends with a table.
  *
- * - all tests, on every Node.js version in tools/nodes
- * - the package in the compilers, test runners and bundlers of tools/loaders
- * - each installation method, in an empty directory
- * - the fault tests of each kind of server, ten times as often, and those of Redis with each client
- * - each backend's tests on each server of tools/servers.mjs, from the oldest supported version
- * - fault injection on every backend, also checked by Porcupine
- * - every mutant of the simulation
- * - the last release, this version and the next one in one queue
- * - the randomized tests, ten times
+ *   npm run test:matrix                 all rows, in about 90 minutes on two cores
+ *   npm run test:matrix node- redis     the rows whose name contains one of these words
+ *   npm run test:matrix -- --list       the names of the rows
+ *   npm run test:matrix -- --install    first installs the rows' Debian packages, as root
  *
  * Each row picks a random seed. If it fails, the last lines show how to rerun it with that seed.
- *
- * Expects a built dist/. Arguments select the rows whose name contains one of them.
- * HOLDFAST_MATRIX=1 allows the tests to take longer.
  *
  * A row that passed is not rerun until a project file or a server version changes. Passed rows are
  * cached in .matrix.json, keyed by a hash of everything that git would commit now. Delete that file
  * to clear the cache.
  *
  * Rows use the current servers of tools/servers.mjs unless they name another one. A row whose
- * server cannot be installed is skipped, and fails the run.
+ * server or package cannot be installed is skipped, and fails the run. Expects a built dist/.
  */
 import { execFileSync, spawnSync } from 'node:child_process'
 import { randomInt } from 'node:crypto'
@@ -29,18 +22,42 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'no
 import { tmpdir } from 'node:os'
 import { delimiter, dirname, join, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { SERVERS, describeServers, installCurrentServers, installServer } from './servers.mjs'
+import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
+import { installDebianPackages } from './debian.mjs'
+import { installPackages, readDependencies } from './packages.mjs'
+import {
+  SERVERS,
+  describeServers,
+  installCurrentServers,
+  installServer,
+  isCurrent,
+} from './servers.mjs'
 
 const root = fileURLToPath(new URL('..', import.meta.url))
-const nodes = join(root, 'tools/nodes')
 const memory = join(root, '.matrix.json')
-const names = Object.keys(
-  JSON.parse(readFileSync(join(nodes, 'package.json'), 'utf8')).dependencies,
-)
-const binary = (name) => join(nodes, 'node_modules', name, 'bin/node')
+
+/** Makes the randomized tests ten times as long. */
+const LONG = { HOLDFAST_LONG: '1' }
+/** Selects the short form of each test, as in `.ci/run`. */
+const SHORT = { HOLDFAST_MATRIX: '0' }
+
+const FAULT_TESTS = ['test/verify/faults', 'test/verify/overload']
+
+/** The tests that depend on how Node.js starts, signals, ends and loads things. */
+const PROCESS_TESTS = [
+  'test/backends/file',
+  'test/cli',
+  ...['installed', 'loaders', 'package', 'types', 'upgrade'].map(
+    (name) => `test/compatibility/${name}`,
+  ),
+  'test/core',
+  'test/entries',
+  'test/primitives/job-signals',
+  'test/util',
+]
 
 /** The tests that compare thousands of random cases with a rule, or with another implementation. */
-const randomTests = [
+const RANDOM_TESTS = [
   'test/cli/secrets',
   'test/runtime/lease-clock',
   'test/util/duration',
@@ -56,88 +73,16 @@ const randomTests = [
   'test/verify/checkers',
   'test/verify/porcupine',
 ]
-const faultTests = ['test/verify/faults', 'test/verify/overload']
-const clients = ['ioredis5', 'ioredis', 'redis', 'redis5']
-const faults = [
-  ...clients.map((client) => ({
-    name: `faults: a client of ${client}`,
-    env: { HOLDFAST_REDIS_CLIENT: client },
-    files: faultTests,
-  })),
-  {
-    name: 'faults: ten times as long',
-    env: { HOLDFAST_LONG: '1' },
-    files: [...faultTests, 'test/backends/file/rotation'],
-  },
-  {
-    name: 'upgrade: beside the last release and the next one',
-    env: { HOLDFAST_LONG: '1' },
-    files: ['test/compatibility/upgrade'],
-  },
-  {
-    name: 'simulation: every planted mistake',
-    env: { HOLDFAST_LONG: '1' },
-    files: ['test/simulation/mutants'],
-  },
-  ...Array.from({ length: 10 }, (_, index) => ({
-    name: `random cases, ${index + 1} of 10`,
-    env: {},
-    files: randomTests,
-  })),
-]
-
-const runtimes = ['@oven/bun-linux-x64/bin', '@deno/linux-x64-glibc'].map((folder) =>
-  join(root, 'tools/loaders/node_modules', folder),
-)
-/**
- * Compilers, test runners, bundlers, runtimes and systems. Two of them need Debian's wine,
- * qemu-user-static and libstdc++6-arm64-cross.
- */
-const loaders = {
-  name: 'loaders',
-  node: () => process.execPath,
-  env: {},
-  files: [
-    'test/compatibility/loaders',
-    'test/compatibility/migrators',
-    'test/fencing/orms',
-    'test/compatibility/runtimes',
-    'test/compatibility/windows',
-  ],
-}
-
-/** Each test installs the package, a client and a framework from npm. */
-const installed = {
-  name: 'installed: in empty folders, with older clients',
-  node: () => process.execPath,
-  env: {},
-  files: ['test/compatibility/installed'],
-}
-
-const verify = {
-  name: 'verify: every backend, with Porcupine',
-  node: () => process.execPath,
-  env: {},
-  files: [...faultTests, 'test/verify/command', 'test/verify/proxies', 'test/verify/porcupine'],
-}
-
-const verifyKubernetes = {
-  name: 'verify: kubernetes',
-  node: () => process.execPath,
-  env: { HOLDFAST_BACKEND: 'kubernetes' },
-  files: faultTests,
-  server: 'kubernetes-1.34',
-}
 
 /** The tests of each backend, by the variable that selects its server. */
-const backendTests = {
+const BACKEND_TESTS = {
   REDIS_SERVER: [
     'test/conformance/redis',
     'test/backends/redis',
     'test/core/transport/server-health/redis',
     'test/fencing/redis',
   ],
-  ETCD: ['test/conformance/etcd', 'test/backends/etcd', ...faultTests, 'test/verify/proxies'],
+  ETCD: ['test/conformance/etcd', 'test/backends/etcd', ...FAULT_TESTS, 'test/verify/proxies'],
   POSTGRES: [
     'test/conformance/postgres',
     'test/backends/postgres',
@@ -156,42 +101,112 @@ const backendTests = {
     'test/fencing/transaction',
     'test/backends/mysql/permissions',
   ],
-  KUBE_APISERVER: ['kubernetes'],
 }
 
-const serverRows = Object.entries(SERVERS).map(([server, { variable }]) => ({
-  name: `server: ${server}`,
-  // The `verify` row injects faults into the other backends, whose servers are the same here.
-  env: variable === 'ETCD' ? { HOLDFAST_BACKEND: 'etcd' } : {},
-  // The build of MySQL 5.7 has no TLS, which the tests of permissions need.
-  files: backendTests[variable].filter(
-    (file) => server !== 'mysql-5.7' || file !== 'test/backends/mysql/permissions',
-  ),
-  server,
-}))
+/**
+ * A row has a `name`, and the `files` to test, as parts of their paths. It may also have:
+ *
+ * - `env`: more variables. `HOLDFAST_MATRIX=1` is the default, which selects every client, topology
+ *   and fault in a test
+ * - `node`: a Node.js of tools/nodes. The row then begins with the tests of `npm test`
+ * - `server`: a server of tools/servers.mjs
+ * - `packages`: those of tools/packages.mjs that it needs
+ * - `debian`: the Debian packages that it needs, beyond those of tools/debian.mjs
+ * - `isOnRequest`: it runs only if an argument selects it
+ */
+const ROWS = [
+  ...Object.keys(readDependencies('nodes')).map((node) => ({
+    name: node,
+    node,
+    packages: ['nodes', 'loaders'],
+    env: SHORT,
+    files: ['test/conformance', ...PROCESS_TESTS],
+  })),
+  ...Object.entries(SERVERS)
+    .filter(([server]) => !isCurrent(server))
+    .map(([server, { variable }]) => ({
+      name: `server: ${server}`,
+      server,
+      env: { ...SHORT, ...(variable === 'ETCD' && { HOLDFAST_BACKEND: 'etcd' }) },
+      // The build of MySQL 5.7 has no TLS, which the tests of permissions need.
+      files: BACKEND_TESTS[variable].filter(
+        (file) => server !== 'mysql-5.7' || file !== 'test/backends/mysql/permissions',
+      ),
+    })),
+  {
+    name: 'topologies: every client and cluster, on the current servers',
+    files: [
+      'test/backends/redis/groups',
+      'test/cli/watchdog',
+      'test/conformance/etcd',
+      'test/conformance/redis',
+    ],
+  },
+  {
+    name: 'loaders: compilers, test runners, bundlers, runtimes and systems',
+    packages: ['loaders', 'emulated'],
+    debian: ['libstdc++6-arm64-cross', 'qemu-user-static', 'wine', 'wine64'],
+    files: [
+      'test/compatibility/loaders',
+      'test/compatibility/migrators',
+      'test/fencing/orms',
+      'test/compatibility/runtimes',
+      'test/compatibility/windows',
+    ],
+  },
+  {
+    name: 'installed: in empty folders, with older clients',
+    files: ['test/compatibility/installed'],
+  },
+  {
+    name: 'upgrade: beside the last release and the next one',
+    env: LONG,
+    files: ['test/compatibility/upgrade'],
+  },
+  ...[1, 2, 3].map((number) => ({ name: `random cases, ${number} of 3`, files: RANDOM_TESTS })),
+  {
+    name: 'exhaustive: mutants, new schedules and TLA+ models',
+    debian: ['default-jre-headless', 'python3-pip'],
+    env: LONG,
+    files: ['test/simulation/exhaustive', 'test/verify/models'],
+  },
+  {
+    name: 'faults: every backend, with Porcupine',
+    files: [...FAULT_TESTS, 'test/verify/proxies'],
+  },
+  { name: 'faults: kubernetes', env: { HOLDFAST_BACKEND: 'kubernetes' }, files: FAULT_TESTS },
+  ...['ioredis5', 'ioredis', 'redis', 'redis5'].map((client) => ({
+    name: `faults: a client of ${client}`,
+    env: { HOLDFAST_REDIS_CLIENT: client },
+    files: FAULT_TESTS,
+  })),
+  {
+    // This takes longer than all other rows together. The nightly workflow runs it.
+    name: 'endurance: each fault ten times',
+    isOnRequest: true,
+    env: LONG,
+    files: [...FAULT_TESTS, 'test/backends/file/rotation'],
+  },
+]
 
-const rowsOfNodes = names.map((name) => ({ name, node: () => binary(name), env: {}, files: [] }))
-const rowsOfFaults = [...faults, ...serverRows].map((row) => ({
-  ...row,
-  node: () => process.execPath,
-}))
-const chosen = process.argv.slice(2)
-const rows = [...rowsOfNodes, loaders, installed, verify, verifyKubernetes, ...rowsOfFaults]
-const wanted = rows.filter(
-  ({ name }) => chosen.length === 0 || chosen.some((word) => name.includes(word)),
+const { values, positionals: words } = parseScriptArgs(import.meta.url, {
+  allowPositionals: true,
+  options: { list: { type: 'boolean' }, install: { type: 'boolean' } },
+})
+const wanted = ROWS.filter(({ name, isOnRequest }) =>
+  words.length === 0 ? !isOnRequest : words.some((word) => name.includes(word)),
 )
-
+const rowNames = ROWS.map(({ name }) => name).join('\n')
+if (values.list) {
+  console.log(rowNames)
+  process.exit()
+}
 if (wanted.length === 0) {
-  const all = rows.map(({ name }) => name).join(', ')
-  console.error(`no row has ${chosen.join(' or ')} in its name; the rows are: ${all}`)
+  console.error(`No row has ${words.join(' or ')} in its name. The rows are:\n${rowNames}`)
   process.exit(64)
 }
 
-const isMissing = ({ name }) => names.includes(name) && !existsSync(binary(name))
-if (wanted.some(isMissing)) installIn(nodes)
-if (wanted.includes(loaders))
-  for (const folder of ['tools/loaders', 'tools/emulated']) installIn(join(root, folder))
-
+if (values.install) await installDebianPackages(wanted.flatMap(({ debian = [] }) => debian))
 await installCurrentServers()
 
 const tree = treeHash()
@@ -205,42 +220,38 @@ for (const { name, result, seed } of results)
     console.log(`to reproduce: HOLDFAST_SEED=${seed} npm run test:matrix '${name}'`)
 process.exitCode = results.every(({ result }) => result.startsWith('passed')) ? 0 : 1
 
-async function runRow({ name, node, env, files, server }) {
-  const version = execFileSync(node(), ['-v'], { encoding: 'utf8' }).trim()
-  const rowEnv = { ...env }
+async function runRow({ name, files, env, node, server, packages = [] }) {
+  const rowEnv = { ...process.env, HOLDFAST_MATRIX: '1', ...env }
   try {
+    await installPackages(...packages)
     if (server !== undefined) rowEnv[SERVERS[server].variable] = await installServer(server)
   } catch (error) {
     console.error(error.message)
-    return { name, version, result: `skipped: cannot install ${server}` }
+    return { name, result: 'skipped: an installation failed' }
   }
-  const key = [`${name} ${version}`, ...describeServers({ ...process.env, ...rowEnv })].join('\n')
+  const program = node ? join(root, 'tools/nodes/node_modules', node, 'bin/node') : process.execPath
+  const version = execFileSync(program, ['-v'], { encoding: 'utf8' }).trim()
+  const key = [`${name} ${version}`, ...describeServers(rowEnv)].join('\n')
   if (green().includes(key)) return { name, version, result: 'passed (cached)' }
-  console.log(`\n== ${key}`)
+  console.log(`\n== ${name}, on Node.js ${version}`)
   const startedAt = performance.now()
   const seed = process.env.HOLDFAST_SEED ?? String(randomInt(2 ** 31))
-  const passed = runTests(node(), { ...rowEnv, HOLDFAST_SEED: seed }, files)
+  const commands = node ? [[], ['--all', ...files]] : [['--any', ...files]]
+  const passed = commands.every((args) =>
+    runTests(program, args, { ...rowEnv, HOLDFAST_SEED: seed }),
+  )
   if (passed) remember(key)
   const seconds = Math.round((performance.now() - startedAt) / 1000)
   return { name, version, result: passed ? 'passed' : 'failed', seconds, seed }
 }
 
-function installIn(folder) {
-  execFileSync('npm', ['ci', '--prefix', folder, '--ignore-scripts', '--no-audit', '--no-fund'], {
-    cwd: folder,
-    stdio: 'inherit',
-  })
-}
-
-function runTests(node, more, files) {
-  const all = join(root, 'tools/test.mjs')
-  const vitest = join(root, 'node_modules/vitest/vitest.mjs')
-  const PATH = [dirname(node), ...runtimes, process.env.PATH].join(delimiter)
-  const env = { ...process.env, HOLDFAST_MATRIX: '1', ...more, PATH }
-  const runs = files.length === 0 ? [[all], [all, '--all']] : [[vitest, 'run', ...files]]
-  return runs.every(
-    (words) => spawnSync(node, words, { cwd: root, stdio: 'inherit', env }).status === 0,
+function runTests(node, args, env) {
+  const runtimes = ['@oven/bun-linux-x64/bin', '@deno/linux-x64-glibc'].map((folder) =>
+    join(root, 'tools/loaders/node_modules', folder),
   )
+  const PATH = [dirname(node), ...runtimes, process.env.PATH].join(delimiter)
+  const options = { cwd: root, stdio: 'inherit', env: { ...env, PATH } }
+  return spawnSync(node, [join(root, 'tools/test.mjs'), ...args], options).status === 0
 }
 
 function green() {

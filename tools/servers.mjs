@@ -14,6 +14,7 @@ import { homedir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
+import { installPackages } from './packages.mjs'
 
 /**
  * Where servers are installed. It is outside the clone, because `npm ci` empties node_modules.
@@ -81,6 +82,11 @@ export function findServer(variable, env = process.env) {
   return current !== undefined && isInstalled(current) ? programPath(current) : system()
 }
 
+/** Returns whether a server of `SERVERS` is the default of the tests. */
+export function isCurrent(name) {
+  return ROLES[SERVERS[name].variable].current === name
+}
+
 /** Returns the version that a server reports, or `undefined` if it cannot be started. */
 export function versionOf(program) {
   const { error, stdout } = spawnSync(program, ['--version'], { encoding: 'utf8' })
@@ -108,11 +114,14 @@ export function describeServers(env = process.env) {
  */
 export async function installServer(name) {
   const { installer, install, isIncremental } = SERVERS[name]
-  const hasInstaller = spawnSync(installer, ['--help']).error === undefined
+  const hasInstaller = hasProgram(installer)
   if (isInstalled(name) && !(isIncremental && hasInstaller)) return programPath(name)
   if (!hasInstaller) throw new Error(`${installer} is not installed`)
   const prefix = join(CACHE, name)
-  if (!isInstalled(name)) rmSync(prefix, { recursive: true, force: true })
+  if (!isInstalled(name)) {
+    console.error(`installing ${name} with ${installer}`)
+    rmSync(prefix, { recursive: true, force: true })
+  }
   mkdirSync(CACHE, { recursive: true })
   await install(prefix)
   if (!versionOf(programPath(name))) throw new Error(`${programPath(name)} does not start`)
@@ -125,7 +134,9 @@ export async function installServer(name) {
 
 /**
  * Installs the emulators, and the current version of each server that no variable overrides. A
- * failure is a warning.
+ * server is left out if its installer is missing.
+ *
+ * @throws If an installer fails.
  */
 export async function installCurrentServers() {
   const names = Object.entries(ROLES).flatMap(([variable, { current }]) =>
@@ -133,25 +144,19 @@ export async function installCurrentServers() {
   )
   // Different installers run concurrently. Runs of one installer share its cache, so they queue.
   const queues = Map.groupBy(names, (name) => SERVERS[name].installer)
-  await Promise.all([...[...queues.values()].map(installInOrder), installEmulators()])
-}
-
-/** Installs the packages of tools/emulators, unless `npm ls` finds their pinned versions. */
-async function installEmulators() {
-  const directory = fileURLToPath(new URL('emulators', import.meta.url))
-  await run('npm', ['ls'], directory)
-    .catch(() => run('npm', ['ci', '--ignore-scripts', '--no-audit', '--no-fund'], directory))
-    .catch((error) => console.warn(`Cannot install tools/emulators: ${error.message}`))
+  await Promise.all([...[...queues.values()].map(installInOrder), installPackages('emulators')])
 }
 
 async function installInOrder(names) {
   for (const name of names) {
-    try {
-      await installServer(name)
-    } catch (error) {
-      console.warn(`Cannot install ${name}, falling back to what is installed: ${error.message}`)
-    }
+    const { installer } = SERVERS[name]
+    if (isInstalled(name) || hasProgram(installer)) await installServer(name)
+    else console.warn(`${name} needs ${installer}, so the tests use what the system has instead.`)
   }
+}
+
+function hasProgram(program) {
+  return spawnSync(program, ['--help']).error === undefined
 }
 
 function programPath(name) {
@@ -163,7 +168,7 @@ function isInstalled(name) {
 }
 
 function run(program, args, cwd) {
-  // The timeout turns a stalled download into a fallback.
+  // The timeout turns a stalled download into an error.
   return promisify(execFile)(program, args, { cwd, timeout: 600_000, maxBuffer: Infinity })
 }
 

@@ -2,74 +2,66 @@
  * Runs the tests, several files at a time, and ends with the line `N passed, N failed`. Expects a
  * built dist/.
  *
- *   npm test                         fast tests that need no server, and the conformance suite of
- *                                    Redis and etcd where they are installed
- *   npm run test:all                 everything that `npm test` omits, with real servers
+ *   npm test                         the fast tests, which need only the root's packages
+ *   npm run test:all                 the long tests, with processes and real servers
  *   npm run test:all -- --install    the same, after installing Debian's packages (as root) and
  *                                    the current servers (tools/servers.mjs)
+ *   node tools/test.mjs --any PATH   the tests below these paths, in any project. For the matrix
  *
- * With HOLDFAST_REQUIRE_ALL=1, `test:all` fails if a server, Go or Java is missing, instead of
- * skipping their tests. The release workflow sets it.
+ * With HOLDFAST_REQUIRE_ALL=1, `test:all` fails if a server or Go is missing, instead of skipping
+ * their tests. The workflows set it.
  *
- * Other arguments go to vitest: `npm test -- -t 'a holder'`. vitest.config.ts defines the projects.
+ * Other arguments go to vitest: `npm test -- -t 'a holder'`, or `npm run test:all test/cli`.
+ * vitest.config.ts defines the projects.
  */
 import { spawn, spawnSync } from 'node:child_process'
-import { once } from 'node:events'
-import { availableParallelism, constants, setPriority } from 'node:os'
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
+import { availableParallelism, constants, setPriority, tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { fileURLToPath } from 'node:url'
+import { installDebianPackages, NEEDED } from './debian.mjs'
+import { installPackages } from './packages.mjs'
 import { describeServers, findServer, installCurrentServers, versionOf } from './servers.mjs'
 
 const vitest = fileURLToPath(new URL('../node_modules/vitest/vitest.mjs', import.meta.url))
 /** The last line of a run, printed by test/helpers/closing-line.ts. */
 const CLOSING = /^(\d+) passed, \d+ failed$/
 const FAILURE = 'FAILED '
-
-/** The Debian packages that `test:all` needs. Its servers are the fallback for the current ones. */
-const NEEDED = ['redis-server', 'etcd-server', 'etcd-client', 'openssl']
-/** Packages that some tests need. Without them, these tests are skipped. */
-const USEFUL = [
-  'chromium',
-  'default-jre-headless',
-  'galera-4',
-  'gcc',
-  'libc6-dev',
-  'mariadb-server-core',
-  'nutcracker',
-  'pgbouncer',
-  'pgpool2',
-  'postgresql',
-  'python3-pip',
-  'tmux',
+/** Together, they print the details of failures, the progress and the closing line. */
+const REPORTERS = [
+  'minimal',
+  './test/helpers/progress-reporter.ts',
+  './test/helpers/closing-line.ts',
 ]
 
-/**
- * The long tests mostly wait for leases to expire and servers to restart, so they use more workers
- * than there are cores.
- */
-const TOGETHER = ['--fileParallelism', '--maxWorkers', '3']
-/** Vitest's default is one worker on two cores, which leaves a core idle for most of the run. */
-const UNIT_WORKERS = ['--maxWorkers', String(Math.max(2, availableParallelism() - 1))]
+/** Each lane is one Vitest process. Those of a command run concurrently. */
+const FAST_LANES = [
+  // Vitest's default is one worker on two cores, which leaves a core idle for most of the run.
+  { projects: ['unit'], workers: Math.max(2, availableParallelism() - 1) },
+]
+const LONG_LANES = [
+  // These tests mostly wait for leases to expire and servers to restart.
+  { projects: ['long', 'overload'], workers: 4 },
+  { projects: ['background'], workers: 1, priority: constants.priority.PRIORITY_LOW },
+]
+const ANY_LANES = [{ projects: ['*'], workers: LONG_LANES[0].workers }]
 
 const words = process.argv.slice(2)
-const [all, install] = ['--all', '--install'].map((flag) => takes(flag))
-if (all && install) await Promise.all([installPackages(), installCurrentServers()])
-const servers = { redis: findServer('REDIS_SERVER'), etcd: findServer('ETCD') }
-const found = Object.keys(servers).filter((name) => versionOf(servers[name]) !== undefined)
-
-if (all) requirePrograms()
-if (all && process.env.HOLDFAST_REQUIRE_ALL === '1') requireOptionalPrograms()
-const lanes = all
-  ? [
-      { projects: ['long', 'redis', 'etcd', 'overload'], flags: TOGETHER },
-      { projects: ['background'], priority: constants.priority.PRIORITY_LOW },
-    ]
-  : [{ projects: ['unit'], flags: UNIT_WORKERS }, { projects: ['processes', ...found] }]
+if (takes('--help')) {
+  const [, comment] = /^\/\*\*(.*?)\*\//s.exec(readFileSync(import.meta.filename, 'utf8'))
+  console.log(comment.replaceAll(/^ \* ?/gm, '').trim())
+  process.exit()
+}
+const isInstalling = takes('--install')
+const lanes = chooseLanes()
+if (lanes !== FAST_LANES) await prepareLongTests().catch((error) => stop(error.message))
 const ended = await Promise.all(lanes.map(run))
-console.log(all ? describeServers().join('\n') : leftOut())
 const passed = ended.reduce((total, each) => total + each.passed, 0)
 const failures = ended.flatMap((each) => each.failures)
+if (passed === 0 && failures.length === 0) failures.push(`${FAILURE}no test ran`)
+if (lanes === FAST_LANES)
+  console.log('npm run test:all runs the other tests, with processes and real servers')
 for (const line of failures) console.log(line)
 console.log(`${passed} passed, ${failures.length} failed`)
 process.exitCode = failures.length === 0 ? 0 : 1
@@ -81,71 +73,66 @@ function takes(flag) {
   return at !== -1
 }
 
-function leftOut() {
-  const missing = ['Redis', 'etcd'].filter((name) => !found.includes(name.toLowerCase()))
-  const why = missing.length === 0 ? '' : ` (${missing.join(' and ')} not installed)`
-  return `left out: the long tests with real servers${why}; npm run test:all runs them`
+function chooseLanes() {
+  if (takes('--all')) return LONG_LANES
+  return takes('--any') ? ANY_LANES : FAST_LANES
 }
 
-/**
- * Installs Debian's packages and the model checker. `requirePrograms` reports what is still
- * missing.
- */
-async function installPackages() {
-  const env = { ...process.env, DEBIAN_FRONTEND: 'noninteractive' }
-  const succeeds = (program, ...args) =>
-    once(spawn(program, args, { stdio: ['ignore', 'ignore', 'inherit'], env }), 'close').then(
-      ([code]) => code === 0,
-      () => false,
-    )
-  const packages = [...NEEDED, ...USEFUL]
-  console.log(`installing the current servers, and ${packages.join(', ')}`)
-  const isInstalled =
-    (await succeeds('apt-get', 'update', '-qq')) &&
-    (await succeeds('apt-get', 'install', '-y', '-qq', '--no-install-recommends', ...packages))
-  if (!isInstalled) console.warn('apt-get failed. Tests that need a missing package are skipped.')
-  await succeeds('npm', 'run', '-s', 'model', '--', '--install')
+function stop(message) {
+  console.error(message)
+  process.exit(1)
+}
+
+async function prepareLongTests() {
+  // Many tests start workers from the sources. With this cache, a start takes 0.2 s instead of 0.6.
+  const compileCache = mkdtempSync(join(tmpdir(), 'holdfast-compile-cache-'))
+  process.env.NODE_COMPILE_CACHE = compileCache
+  process.once('exit', () => rmSync(compileCache, { recursive: true, force: true }))
+  // Tests install these themselves, but two of them must not do so at the same time.
+  await installPackages('checks', 'integrations', 'site')
+  if (isInstalling) await Promise.all([installDebianPackages(), installCurrentServers()])
+  requirePrograms()
+  if (process.env.HOLDFAST_REQUIRE_ALL === '1') requireOptionalPrograms()
 }
 
 /** Prints the servers in use, and exits if a program that the long tests need is missing. */
 function requirePrograms() {
   console.log(describeServers().join('\n'))
+  const [redis, etcd] = [findServer('REDIS_SERVER'), findServer('ETCD')]
   const isMissing = (program) => spawnSync(program, ['--version']).error !== undefined
-  const missing = [...Object.values(servers), 'openssl'].filter(isMissing)
-  if ([join(dirname(servers.etcd), 'etcdctl'), 'etcdctl'].every(isMissing)) missing.push('etcdctl')
+  const missing = [redis, etcd, 'openssl'].filter(isMissing)
+  if ([join(dirname(etcd), 'etcdctl'), 'etcdctl'].every(isMissing)) missing.push('etcdctl')
   if (missing.length === 0) return
-  console.error(`These tests need ${missing.join(', ')}. On Debian or Ubuntu:
+  stop(`These tests need ${missing.join(', ')}. On Debian or Ubuntu:
 
   sudo apt-get install ${NEEDED.join(' ')}
 
 or, as root: npm run test:all -- --install`)
-  process.exit(1)
 }
 
-/** Exits if the tests of a backend, the Porcupine checks or the model checks would be skipped. */
+/** Exits if the tests of a backend, or those with Go, would be skipped. */
 function requireOptionalPrograms() {
   const isServerMissing = (variable) => {
     const program = findServer(variable)
     return !program || versionOf(program) === undefined
   }
-  const missing = [
-    ...['POSTGRES', 'MYSQLD', 'MONGOD', 'KUBE_APISERVER'].filter(isServerMissing),
-    ...['go', 'java'].filter((program) => spawnSync(program, ['version']).error !== undefined),
-  ]
+  const missing = ['POSTGRES', 'MYSQLD', 'MONGOD', 'KUBE_APISERVER'].filter(isServerMissing)
+  if (spawnSync('go', ['version']).error) missing.push('go')
   if (missing.length === 0) return
-  console.error(
+  stop(
     `HOLDFAST_REQUIRE_ALL is set, but these are missing: ${missing.join(', ')}. See tools/README.md.`,
   )
-  process.exit(1)
 }
 
 /** Runs one vitest process. Output is line-buffered, so that two concurrent runs stay readable. */
-function run({ projects, flags = [], priority }) {
+function run({ projects, workers, priority }) {
   const args = [
     'run',
-    ...projects.flatMap((name) => ['--project', name]),
+    ...projects.map((name) => `--project=${name}`),
+    ...REPORTERS.map((name) => `--reporter=${name}`),
     '--passWithNoTests',
-    ...flags,
+    '--fileParallelism',
+    `--maxWorkers=${workers}`,
     ...words,
   ]
   const lane = spawn(process.execPath, [vitest, ...args], { stdio: ['ignore', 'pipe', 'pipe'] })

@@ -24,6 +24,7 @@ import { verify } from './fault-injection/verify.ts'
 import { describePrerequisite } from './environments/prerequisites.ts'
 import { ENVIRONMENTS, isMissing } from './environments/index.ts'
 import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
+import { installPackages } from '../tools/packages.mjs'
 
 const WORKER = resolve('verify/dist/worker.js')
 
@@ -53,6 +54,7 @@ async function main(): Promise<number> {
   for (const fault of faults)
     if (!known.has(fault))
       throw new UsageError(`unknown fault ${fault}; expected one of: ${[...known].join(', ')}`)
+  if (environments.some(({ name }) => name === 'kubernetes')) await installPackages('integrations')
   const ending = new AbortController()
   for (const signal of ['SIGINT', 'SIGTERM'] as const)
     process.once(signal, () => {

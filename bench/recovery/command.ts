@@ -25,7 +25,8 @@ import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
 import { updatePage } from '../lib/page.ts'
-import { ensurePeers, readPinnedVersions } from '../../harness/peers.ts'
+import { readPinnedVersions } from '../../harness/peers.ts'
+import { installPackages } from '../../tools/packages.mjs'
 import type { Library } from './libraries.ts'
 import { measure } from './measure.ts'
 import type { Row, Sample } from './results.ts'
@@ -64,7 +65,7 @@ export async function runRecovery(args: string[]): Promise<number> {
     else console.error(`skipping ${backend}, which is not installed: see tools/README.md`)
   }
   const cells = options.cells.filter(({ backend }) => environments.has(backend))
-  if (cells.some((cell) => getLibraries(cell, options).length > 1)) ensurePeers(console.error)
+  if (cells.some((cell) => getLibraries(cell, options).length > 1)) await installPackages('peers')
 
   const samples = new Map<Cell, Sample[]>()
   const failed: string[] = []

@@ -1,8 +1,9 @@
 /**
- * `npm run docs:api [-- DIRECTORY]`: generates docs/api from the doc comments, with TypeDoc. Any
- * warning fails the run. test/docs/api-reference.proc.test.ts fails if the pages are out of date.
+ * `npm run generate api`: generates docs/api from the doc comments, with TypeDoc. An argument
+ * selects another directory. Any warning fails the run. test/docs/api-reference.proc.test.ts fails
+ * if the pages are out of date.
  *
- * TypeDoc needs the compiler API of TypeScript 6, which is why this workspace has its own copy.
+ * TypeDoc needs the compiler API of TypeScript 6, which is why this package has its own copy.
  */
 import { globSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -25,7 +26,7 @@ const options: TypeDocOptions & PluginOptions = {
   sortEntryPoints: false,
   sort: ['source-order'],
   tsconfig: 'tsconfig.build.json',
-  // `npm run typecheck` does this, with the project's own compiler.
+  // `npm run check` does this, with the project's own compiler.
   skipErrorChecking: true,
   plugin: [import.meta.resolve('typedoc-plugin-markdown')],
   out: outDir,

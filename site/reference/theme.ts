@@ -19,7 +19,7 @@ import type { ReferencePage } from './pages.ts'
 import { REFERENCE_PAGES } from './pages.ts'
 
 const NOTICE =
-  '<!-- Generated from the doc comments in src/ by `npm run docs:api`. Do not edit. -->'
+  '<!-- Generated from the doc comments in src/ by `npm run generate`. Do not edit. -->'
 const KEYWORDS = new Map([
   [ReflectionKind.Class, 'class'],
   [ReflectionKind.Interface, 'interface'],

@@ -1,5 +1,5 @@
 /**
- * `npm run screens`: types commands into real terminals (tmux), and saves the screens as pictures
+ * `npm run generate screens`: types commands into real terminals (tmux), and saves the screens as pictures
  * for the documents.
  */
 import { execFileSync } from 'node:child_process'

@@ -7,9 +7,12 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { readPage } from '../../tools/docs/pages.ts'
+import { installPackages } from '../../tools/packages.mjs'
 import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
-test('docs/api is up to date, and TypeDoc has no warning. If not, run: npm run docs:api', () => {
+await installPackages('site', 'checks')
+
+test('docs/api is up to date, and TypeDoc has no warning. If not, run: npm run generate', () => {
   const generated = mkdtempSync(join(tmpdir(), 'holdfast-api-'))
   onTestFinished(() => rmSync(generated, { recursive: true, force: true }))
   const { status, stdout, stderr } = spawnSync(

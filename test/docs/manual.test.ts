@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import { generateFiles, generateManPage } from '../../tools/docs/manual.ts'
 
 test.each([...generateFiles()])(
-  '%s says what the table of commands says; npm run manual writes it',
+  '%s says what the table of commands says; npm run generate writes it',
   (path, text) => {
     expect(readFileSync(path, 'utf8')).toBe(text)
   },

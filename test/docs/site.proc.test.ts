@@ -55,7 +55,7 @@ if (isMissing) console.warn(BROWSER_SKIP_REASON)
 
 let pages: string[]
 beforeAll(() => {
-  execFileSync('npm', ['run', '-s', 'docs:build'], { stdio: ['ignore', 'ignore', 'inherit'] })
+  execFileSync('npm', ['run', '-s', 'docs:build'], { stdio: 'pipe' })
   pages = globSync('**/*.html', { cwd: SITE_DIR }).filter((page) => page !== '404.html')
   // A busy machine may take minutes for the build.
 }, 900_000)

@@ -1,6 +1,6 @@
-/** How much to test. `npm test` runs each suite and each fault once. The matrix runs more. */
+/** How much to test. `.ci/run` runs the short form of each test, and the matrix the long one. */
 
-/** Whether to test every client, version and topology. `npm run test:matrix` sets it. */
+/** Whether to test every client, topology and fault. `npm run test:matrix` sets it. */
 export const IS_MATRIX = process.env['HOLDFAST_MATRIX'] === '1'
 
 /** Whether to run randomized tests for longer, and to include tests that take minutes. */

@@ -6,7 +6,6 @@
  *   npm run simulate -- --model etcd            uses another model than the in-memory one (see
  *                                               models.ts). Each model has its own seeds
  *   npm run simulate -- --mutants               runs each mutant (or a model's) until detected
- *   npm run simulate -- --mutants --within 400  only mutants to be detected within 400 seeds
  *   npm run simulate -- --mutant NAME           one mutant, in its smallest failing schedule
  *
  * Exits with 0 if there was no violation or, for mutants, if all were detected. Otherwise exits
@@ -28,7 +27,6 @@ const { values } = parseScriptArgs(import.meta.url, {
     model: { type: 'string' },
     mutant: { type: 'string' },
     mutants: { type: 'boolean', default: false },
-    within: { type: 'string', default: 'Infinity' },
   },
 })
 
@@ -84,10 +82,7 @@ async function runMutants(): Promise<boolean> {
   const selectedModel = values.model === undefined ? undefined : parseModelName(values.model)
   const selected = Object.entries(MODELS).flatMap(([model, { mutants }]) =>
     mutants
-      .filter(
-        ({ name, maxSeeds }) =>
-          (values.mutant ?? name) === name && maxSeeds <= Number(values.within),
-      )
+      .filter(({ name }) => (values.mutant ?? name) === name)
       .flatMap((mutant) =>
         (selectedModel ?? model) === model ? [[model as ModelName, mutant] as const] : [],
       ),

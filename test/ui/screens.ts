@@ -1,5 +1,5 @@
 /**
- * `npm run screens`: creates the light and dark dashboard screenshots in docs/images, and the
+ * `npm run generate screens`: creates the light and dark dashboard screenshots in docs/images, and the
  * site's preview image. Needs Chromium, and takes two minutes.
  */
 import { spawn } from 'node:child_process'

@@ -1,4 +1,7 @@
-/** Injects each fault of `npm run verify` once on each backend, and checks every guarantee. */
+/**
+ * Injects the faults of `npm run verify` on each backend, and checks every guarantee. On the slow
+ * backends, `.ci/run` injects only a sample of them, and the matrix each one.
+ */
 import { test, vi } from 'vitest'
 import type { AnyEnvironment } from '../../verify/fault-injection/verify.ts'
 import { IS_MATRIX, RUN_MULTIPLIER } from '../helpers/settings.ts'
@@ -6,6 +9,11 @@ import { environments, expectValidUnderFault } from './environments.ts'
 
 // Tests mostly wait. Each has a server of its own, so some of them run at a time.
 vi.setConfig({ testTimeout: 900_000 * RUN_MULTIPLIER, maxConcurrency: 3 })
+
+/** On the others, some faults are the regression tests of bugs in verify/BUGS.md. */
+const SAMPLED_BACKENDS = IS_MATRIX ? [] : ['postgres', 'mysql', 'mongodb']
+/** The seed and the backend's name select the sample. */
+const SAMPLE_SIZE = 8
 
 /** @param mixture `mixed` has the faults that break no assumption, `mixed-broken` has the others */
 async function runMixedFaults(
@@ -17,7 +25,9 @@ async function runMixedFaults(
       !name.startsWith('mixed') && !isIsolated && (breaks === undefined) === (mixture === 'mixed'),
   )
   await expectValidUnderFault(environment, mixture, {
-    injections: faults.length * RUN_MULTIPLIER,
+    injections: SAMPLED_BACKENDS.includes(environment.name)
+      ? Math.min(faults.length, SAMPLE_SIZE)
+      : faults.length * RUN_MULTIPLIER,
     usesPorcupine: IS_MATRIX,
   })
 }

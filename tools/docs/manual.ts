@@ -1,5 +1,5 @@
 /**
- * `npm run manual`: generates the command reference in docs/cli.md and docs/cli/run.md from the
+ * `npm run generate`: generates the command reference in docs/cli.md and docs/cli/run.md from the
  * command table. The build generates the man page.
  *
  * Also generates test/public-api.txt, which lists each public export with its type, so that API
@@ -7,7 +7,7 @@
  *
  * A test fails if any of these files is out of date.
  */
-import { readFileSync, writeFileSync } from 'node:fs'
+import { readFileSync } from 'node:fs'
 import type { CliCommand, OptionSpec } from '../../src/cli/args.ts'
 import { formatFlag } from '../../src/cli/args.ts'
 import { EXIT_CODE_TABLE } from '../../src/cli/exit.ts'
@@ -19,8 +19,8 @@ const PUBLIC_API = 'test/public-api.txt'
 const RUN_PAGE = 'docs/cli/run.md'
 const CLI_PAGE = 'docs/cli.md'
 /** The rest of each page is written by hand. */
-const END_MARKER = '<!-- npm run manual writes everything above this line -->'
-const START_MARKER = '<!-- npm run manual writes everything below this line -->'
+const END_MARKER = '<!-- npm run generate writes everything above this line -->'
+const START_MARKER = '<!-- npm run generate writes everything below this line -->'
 
 /** Shared options. The first part of docs/cli.md lists the commands that accept them. */
 const SHARED_OPTIONS: ReadonlySet<string> = new Set(['url', 'json', 'help'])
@@ -212,6 +212,3 @@ function escapeRoff(text: string): string {
     .replaceAll('…', '...')
   return /^[.']/.test(escaped) ? String.raw`\&${escaped}` : escaped
 }
-
-if (process.argv[1] === import.meta.filename)
-  for (const [path, text] of generateFiles()) writeFileSync(path, text)

@@ -4,7 +4,7 @@
  */
 import { join } from 'node:path'
 import { connect } from '../../src/index.ts'
-import { Redis } from 'ioredis5'
+import type { Redis } from 'ioredis5'
 import { createConnection } from 'mysql2/promise'
 import pg from 'pg'
 import { peers } from '../../harness/peers.ts'
@@ -83,7 +83,8 @@ function renewed(
 
 /** Creates clients with a command timeout, so that a dead connection cannot hide a lost lock. */
 function clientsOf({ ports }: Location, commandTimeout = TTL_MS / 10): Redis[] {
-  return ports.map((port) => new Redis(port, { commandTimeout }).on('error', () => {}))
+  const ioredis = peers('ioredis5') as { Redis: typeof Redis }
+  return ports.map((port) => new ioredis.Redis(port, { commandTimeout }).on('error', () => {}))
 }
 
 interface RedlockLock {

@@ -15,7 +15,8 @@
 import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { monitorEventLoopDelay } from 'node:perf_hooks'
-import { ensurePeers, readPinnedVersions } from '../../harness/peers.ts'
+import { readPinnedVersions } from '../../harness/peers.ts'
+import { installPackages } from '../../tools/packages.mjs'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
 import type { Round } from './cell.ts'
@@ -48,10 +49,7 @@ function versions(): Results['versions'] {
   })
   const measured = new Set(Object.values(LOCKS).map(({ packageName }) => packageName))
   return Object.fromEntries([
-    // An npm alias such as `npm:redlock@4.2.0` installs a second version of a package.
-    ...packages
-      .filter(([name]) => measured.has(name))
-      .map(([name, text]) => [name, text.replace(/^npm:.*@/, '')]),
+    ...packages.filter(([name]) => measured.has(name)),
     ...Object.entries(servers),
   ])
 }
@@ -136,7 +134,7 @@ async function measure(): Promise<void> {
 if (!FakeClock.isSupported) console.error('clocks cannot jump here: that takes a C compiler')
 // Use a tmpfs, because a busy disk could make requests exceed the libraries' timeouts.
 if (existsSync('/dev/shm')) process.env['TMPDIR'] = '/dev/shm'
-ensurePeers((text) => console.error(text))
+await installPackages('peers')
 await Promise.all(Array.from({ length: Number(values.jobs) }, measure))
 const results = { versions: versions(), cells }
 if (Number(values.rounds) > 1)

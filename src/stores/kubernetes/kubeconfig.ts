@@ -17,6 +17,13 @@ export interface KubeConfigLike {
   applyToHTTPSOptions(options: object): Promise<void>
 }
 
+/** The further methods of a `KubeConfig` with which holdfast loads one itself. */
+interface LoadableKubeConfig extends KubeConfigLike {
+  loadFromDefault(): void
+  getCurrentUser(): { readonly name: string } | null
+  setCurrentContext(context: string): void
+}
+
 export interface KubernetesTarget {
   /** Defaults to the configuration of `kubectl`, or else that of the pod. */
   readonly config?: KubeConfigLike
@@ -103,7 +110,7 @@ async function load(context: string | undefined): Promise<KubeConfigLike> {
   let config
   // An `import()` directly inside `try` tells bundlers that the package is optional.
   try {
-    config = new (await import('@kubernetes/client-node')).KubeConfig()
+    config = new (await import('@kubernetes/client-node')).KubeConfig() as LoadableKubeConfig
   } catch (cause) {
     const reason = String(cause).split('\n')[0]
     const advice = `Run npm install ${name}, and use Node.js 22.19 or later, which it needs`

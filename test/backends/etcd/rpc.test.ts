@@ -1,26 +1,7 @@
-/** The encoding of etcd's messages, and the code that is generated for it. */
-import { execSync } from 'node:child_process'
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { delimiter, join, resolve } from 'node:path'
-import { expect, onTestFinished, test } from 'vitest'
+/** The encoding of etcd's messages. */
+import { expect, test } from 'vitest'
 import { isAbsent } from '../../../src/backends/etcd/conditions.ts'
 import { decodeResponse, encodeFrame } from '../../../src/backends/etcd/rpc.ts'
-
-test('the generated code is current', () => {
-  const folder = mkdtempSync(join(tmpdir(), 'holdfast-proto-'))
-  onTestFinished(() => rmSync(folder, { recursive: true }))
-  const { scripts } = JSON.parse(readFileSync('package.json', 'utf8')) as {
-    scripts: { proto: string }
-  }
-  const PATH = `${resolve('node_modules/.bin')}${delimiter}${process.env['PATH']}`
-  execSync(scripts.proto.replace(/(?<=--ts_proto_out=)\S+/, JSON.stringify(folder)), {
-    env: { ...process.env, PATH },
-  })
-  expect(readFileSync('src/backends/etcd/proto/etcd_pb.ts', 'utf8'), 'run: npm run proto').toBe(
-    readFileSync(join(folder, 'etcd_pb.ts'), 'utf8'),
-  )
-})
 
 test('a comparison with revision 0 is sent, because it selects the member of a oneof', () => {
   const frame = encodeFrame('Txn', { compare: [isAbsent(Buffer.from('k'))] })

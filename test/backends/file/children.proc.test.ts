@@ -43,11 +43,15 @@ async function killAndWait(pid: number): Promise<void> {
 
 /** Runs a program that prints a pid and then dies. That pid is killed after the test. */
 async function runHolder(program: string): Promise<number> {
-  const holder = spawn(process.execPath, ['--input-type=module', '-e', `${IMPORT}\n${program}`], {
-    stdio: ['ignore', 'pipe', 'inherit'],
-    // In a shared session, the orphans of other test files would count as its descendants.
-    detached: true,
-  })
+  const holder = spawn(
+    process.execPath,
+    ['--disable-warning=HoldfastWarning', '--input-type=module', '-e', `${IMPORT}\n${program}`],
+    {
+      stdio: ['ignore', 'pipe', 'inherit'],
+      // In a shared session, the orphans of other test files would count as its descendants.
+      detached: true,
+    },
+  )
   const exited = once(holder, 'exit')
   const pid = Number(await once(holder.stdout, 'data'))
   onTestFinished(() => kill(pid))

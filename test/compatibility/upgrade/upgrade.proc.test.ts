@@ -1,8 +1,7 @@
 /**
  * Two versions of holdfast share one queue: the last release with the current version, and the
- * current version with a simulated next one. `npm run test:upgrade` tests all servers, with a
- * rolling deploy of six replicas. `npm run test:upgrade COMMIT` uses that commit as the last
- * release.
+ * current version with a simulated next one. `npm run test:matrix upgrade` tests all servers, with
+ * a rolling deploy of six replicas. With `HOLDFAST_BEFORE=COMMIT`, that commit is the last release.
  */
 import { execFile } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'

@@ -24,7 +24,7 @@ function git(...args: string[]): Buffer {
   return execFileSync('git', args, { cwd: root, maxBuffer: 2 ** 28 })
 }
 
-/** Returns the directory of the last release, or of the commit passed to `npm run test:upgrade`. */
+/** Returns the directory of the last release, or of the commit in `HOLDFAST_BEFORE`. */
 export function checkOutLastRelease(): string {
   const requestedCommit = process.env['HOLDFAST_BEFORE']
   try {

@@ -13,10 +13,7 @@ export interface ExitResult {
   readonly stderr: string
 }
 
-/**
- * The packages that recipes import besides holdfast. knip.json lists those that only the docs
- * import.
- */
+/** The packages that recipes import besides holdfast. */
 export const PACKAGES: readonly string[] = [
   '@aws-sdk',
   '@keyv',

@@ -6,7 +6,7 @@ import { BinaryReader, BinaryWriter } from "@bufbuild/protobuf/wire";
 
 /**
  * The messages of etcd's gRPC API, limited to the fields that holdfast uses. After a change, run
- * `npm run proto`.
+ * `npm run generate`.
  *
  * Field numbers are those of api/etcdserverpb/rpc.proto, api/mvccpb/kv.proto and
  * api/authpb/auth.proto in etcd 3.4, 3.5 and 3.6. Enums are declared as int32, and the members of a

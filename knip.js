@@ -1,0 +1,38 @@
+import { listLinks } from './tools/packages.mjs'
+
+/** tools/packages.mjs links these into the root, whose package.json does not list them. */
+const linked = ['checks', 'integrations', 'site'].flatMap(listLinks)
+
+export default {
+  ignoreBinaries: [
+    ...['bindfs', 'umount', 'mkfifo', 'java', 'wine', 'wineserver', 'go', 'make', 'cc'],
+    ...['promtool', 'unshare', 'dpkg-query', 'apt-get'],
+    ...['attw', 'knip', 'oxfmt', 'oxlint', 'publint', 'vitepress'],
+  ],
+  ignoreExportsUsedInFile: { interface: true, type: true },
+  workspaces: {
+    '.': {
+      entry: [
+        'src/{index,entries/{redis,etcd,postgres,mysql,mongodb,file},backend,store,fencing/index,testing/index,{backends,stores}/*/index,adapters/{otel,prometheus,redlock-compat}}.ts',
+        'bin/*.cjs',
+        'bench/*.ts',
+        'bench/recovery/replica.ts',
+        'examples/*.ts',
+        'examples/workers/*.ts',
+        'examples/orders-api/main.ts',
+        'test/**/*.test.ts',
+        'test/{cli,ui}/screens.ts',
+        'test/helpers/progress-reporter.ts',
+        'test/verify/redis-client-worker.ts',
+        'verify/{fault-injection,comparison,soak}/worker.ts',
+      ],
+      project: ['{src,harness,test,bench,examples,verify}/**/*.ts', 'bin/*.cjs'],
+      ignoreDependencies: ['cloudflare', new RegExp(`^(?:${linked.join('|')})$`)],
+    },
+    site: {
+      entry: ['*.paths.ts', 'playground/node.ts', 'reference/main.ts'],
+      ignoreDependencies: ['vue'],
+    },
+    tools: { entry: ['*.mjs'], project: ['*.mjs'] },
+  },
+}

@@ -1,0 +1,27 @@
+/** The long runs of the simulation, for `npm run test:matrix exhaustive`. */
+import { expect, test, vi } from 'vitest'
+import { RUN_MULTIPLIER, SEED } from '../helpers/settings.ts'
+import { MODELS } from './models.ts'
+import { simulate } from './simulate.ts'
+
+// Each test needs one core.
+vi.setConfig({ maxConcurrency: 2 })
+
+const SCHEDULES = 50 * RUN_MULTIPLIER
+const models = Object.entries(MODELS).map(([name, { mutants }]) => ({ name, mutants }))
+
+test.concurrent.for(models.filter(({ mutants }) => mutants.length > 0))(
+  '$name: every mutant is caught within its number of seeds',
+  async ({ name, mutants: { length } }, { signal }) => {
+    const output = await simulate(signal, '--model', name, '--mutants')
+    expect(output).toContain(`${length} of ${length} mutants caught`)
+  },
+)
+
+test.concurrent.for(models)(
+  '$name: new schedules violate no guarantee',
+  async ({ name }, { signal }) => {
+    const seeds = `${SEED}..${SEED + SCHEDULES - 1}`
+    expect(await simulate(signal, '--model', name, '--seeds', seeds)).toContain('no violation')
+  },
+)

@@ -1,0 +1,14 @@
+import { execFile } from 'node:child_process'
+import { promisify } from 'node:util'
+import { STRIP_TYPES } from '../helpers/strip-types.ts'
+
+/**
+ * Runs `npm run simulate`, and returns its output.
+ *
+ * @param signal - The test's signal, which ends the process if the test times out.
+ * @throws If a guarantee was violated or a mutant survived. The error includes the output.
+ */
+export async function simulate(signal: AbortSignal, ...args: string[]): Promise<string> {
+  const command = [...STRIP_TYPES, 'test/simulation/main.ts', ...args]
+  return (await promisify(execFile)(process.execPath, command, { signal })).stdout
+}

@@ -1,0 +1,52 @@
+/**
+ * Regenerates the committed files that derive from the sources.
+ *
+ *   npm run generate            all but the screens
+ *   npm run generate proto      etcd's messages, from src/backends/etcd/proto/etcd.proto
+ *   npm run generate manual     the CLI reference in docs/, and test/public-api.txt
+ *   npm run generate api        docs/api, from the doc comments
+ *   npm run generate screens    the images of the terminal and the dashboard in docs/images. Needs
+ *                               tmux, Chromium and Redis, and takes two minutes
+ */
+import { execFileSync } from 'node:child_process'
+import { writeFileSync } from 'node:fs'
+import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
+import { generateFiles } from './docs/manual.ts'
+import { installPackages } from './packages.mjs'
+import { generateProto, PROTO_DIRECTORY } from './proto.ts'
+
+function runScript(path: string): void {
+  execFileSync(process.execPath, [path], { stdio: 'inherit' })
+}
+
+const GENERATORS: Readonly<Record<string, () => Promise<void>>> = {
+  async proto() {
+    await installPackages('checks')
+    generateProto(PROTO_DIRECTORY)
+  },
+  async manual() {
+    for (const [path, text] of generateFiles()) writeFileSync(path, text)
+  },
+  async api() {
+    // The formatter wraps the code of the reference.
+    await installPackages('site', 'checks')
+    runScript('site/reference/main.ts')
+  },
+  async screens() {
+    await installPackages('integrations')
+    runScript('test/cli/screens.ts')
+    runScript('test/ui/screens.ts')
+  },
+}
+
+const { positionals } = parseScriptArgs(import.meta.url, { allowPositionals: true })
+const unknown = positionals.find((name) => !Object.hasOwn(GENERATORS, name))
+if (unknown !== undefined) {
+  console.error(`Cannot generate '${unknown}'. Choose from: ${Object.keys(GENERATORS).join(', ')}`)
+  process.exit(64)
+}
+// The screens differ in every run, so they are only taken on request.
+for (const name of positionals.length > 0 ? positionals : ['proto', 'manual', 'api']) {
+  console.log(`generating: ${name}`)
+  await GENERATORS[name]!()
+}

@@ -1,0 +1,7 @@
+/** The part of packages.mjs that TypeScript files use. */
+
+type PackageName = 'checks' | 'integrations' | 'site' | 'peers'
+
+export function installPackages(...names: readonly PackageName[]): Promise<void>
+export function readDependencies(name: PackageName): Readonly<Record<string, string>>
+export function listLinks(name: PackageName): string[]
