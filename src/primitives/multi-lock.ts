@@ -1,5 +1,6 @@
 /** Locks on several names, which are acquired all or nothing. See `multi-acquisition.ts`. */
 import { msBetween } from '../runtime/instant.ts'
+import { DeadlineController, onAbort } from '../util/abort.ts'
 import { checkArguments } from '../util/check-arguments.ts'
 import type { Duration } from '../util/duration.ts'
 import type { LeaseLostError } from '../errors.ts'
@@ -95,7 +96,7 @@ class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLe
     // Create the combined signal on first access, because a lease's abort listeners run in the
     // async context that first read its `signal`.
     const signals = this.#leases.map(({ signal }) => signal)
-    this.#signal ??= AbortSignal.any(signals)
+    this.#signal ??= combineSignals(signals)
     // A lease may have expired by the clock before its timer has aborted the combined signal.
     return signals.find(({ aborted }) => aborted) ?? this.#signal
   }
@@ -118,4 +119,11 @@ class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLe
     if (outcomes.includes('lost')) return 'lost'
     return outcomes.includes('unconfirmed') ? 'unconfirmed' : 'released'
   }
+}
+
+/** Like `AbortSignal.any`, whose getters would call the listeners if a source has a due abort. */
+function combineSignals(signals: readonly AbortSignal[]): AbortSignal {
+  const controller = new DeadlineController(() => signals.find(({ aborted }) => aborted)?.reason)
+  for (const signal of signals) onAbort(signal, () => controller.abort(signal.reason))
+  return controller.signal
 }

@@ -908,6 +908,18 @@ test('a routine keeps its lock after its client was closed, and the process then
   for (const name of '01234') expect(await subject.isFree(name)).toBe(true)
 })
 
+test('the signal of using is aborted right after a stall that outlasts the lock', async (context) => {
+  const { output } = await new Subject('compat', context).runProcess(`
+    await redlock.using(['warm-up'], ${MINUTE}, async () => {})
+    await redlock.using(['a'], 3000, async (signal) => {
+      const before = signal.aborted
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 3000)
+      print([before, signal.aborted, signal.error?.name])
+    }).catch(() => {})
+    await redlock.quit()`)
+  expect(JSON.parse(output)).toEqual([false, true, 'ExecutionError'])
+})
+
 test('the connection of a closed client ends with its last routine, and after a late release', async (context) => {
   const subject = new Subject('compat', context)
   const client = subject.createClient({ db: 9 })

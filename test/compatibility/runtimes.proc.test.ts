@@ -9,10 +9,12 @@ import { join, resolve } from 'node:path'
 import { createInterface } from 'node:readline'
 import { pathToFileURL } from 'node:url'
 import { describe, expect, onTestFinished, test } from 'vitest'
+import { Workerd } from '../../harness/servers/workerd.ts'
 import { connect } from '../../src/index.ts'
 import { BIN, CliSandbox } from '../cli/helpers/holdfast.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
+import { PROBE_STALLED_SIGNAL, STALLED_SIGNAL_REPORT } from '../helpers/stalled-signal.ts'
 import { createTempDirectory } from '../helpers/workers.ts'
 
 const LIBRARY = JSON.stringify(pathToFileURL(resolve('dist/index.js')).href)
@@ -178,6 +180,44 @@ test.for([...otherRuntimes, sandbox])(
     expect((await next).fencingToken).toBeGreaterThan(otherToken)
   },
 )
+
+const STALL = '(ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms)'
+
+test.for([
+  { name: 'Node', evalCommand: [process.execPath, '--input-type=module', '-e'] },
+  ...otherRuntimes.filter(({ name }) => !name.startsWith('Node')),
+])('in $name, a saved signal notices a stall', ({ name, evalCommand }, { skip }) => {
+  if (isMissing(evalCommand)) return skip(`${name} is not installed`)
+  const program = `import { connect } from ${LIBRARY}
+    const locks = connect('memory:', { logger: { warn() {}, debug() {} } })
+    console.log(JSON.stringify(await (${PROBE_STALLED_SIGNAL})(locks, ${STALL})))`
+  const output = execFileSync(evalCommand[0], [...evalCommand.slice(1), program], {
+    timeout: 120_000,
+  })
+  expect(JSON.parse(String(output))).toEqual(STALLED_SIGNAL_REPORT)
+})
+
+test.skipIf(Workerd.isMissing())('in workerd, a saved signal notices a stall', async () => {
+  // The clock of a Worker need not advance during a computation, so this moves it.
+  const code = `import { connect } from 'holdfast/store'
+    const { now } = Date
+    const stall = (ms) => (Date.now = () => now() + ms)
+    export default {
+      fetch: async () => Response.json(await (${PROBE_STALLED_SIGNAL})(connect('memory:'), stall)),
+    }`
+  const config = { main: 'index.js', compatibility_date: '2026-08-04' }
+  const worker = closeAfterTest(await Workerd.start({ config, files: { 'index.js': code } }))
+  expect(await (await fetch(worker.url)).json()).toEqual(STALLED_SIGNAL_REPORT)
+})
+
+test('after a stall, execFile kills its command before any timer has fired', () => {
+  const program = `import { execFile } from 'node:child_process'
+    const { signal } = await connect('memory:').acquire('a', { ttl: '1s' })
+    void (${STALL})(1000)
+    const command = execFile('sleep', ['60'], { signal }, (error) => console.log(error.cause.code))
+    process.nextTick(() => process.nextTick(() => console.log(command.killed)))`
+  expect(runWithPreload('', program).split('\n').sort()).toEqual(['LEASE_LOST', 'true'])
+})
 
 describe.each(BACKEND_SERVERS)('on %s', (_, start) => {
   test.for(otherRuntimes)(

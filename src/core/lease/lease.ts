@@ -5,6 +5,7 @@ import type { LeaseLostError } from '../../errors.ts'
 import type { AsyncContext } from '../../runtime/async-context.ts'
 import { backgroundContext } from '../../runtime/async-context.ts'
 import { msBetween } from '../../runtime/instant.ts'
+import { DeadlineController } from '../../util/abort.ts'
 import { checkArguments } from '../../util/check-arguments.ts'
 import type { Duration } from '../../util/duration.ts'
 import { describeValue } from '../../util/format.ts'
@@ -53,7 +54,8 @@ export interface BaseLease extends AsyncDisposable {
   readonly prefix: string
   /**
    * Aborts with a `LeaseLostError` when the lease is lost. For an expiry, that happens before the
-   * server can grant the lock to another client.
+   * server can grant the lock to another client. `aborted`, `reason` and `throwIfAborted()` read the
+   * clock, so they also report an expiry right after an event loop stall, before any listener runs.
    *
    * Also aborts with the code `CLOSED` if the client is closed during a critical section. The lease
    * is then still held, so that the function can save its work.
@@ -260,7 +262,7 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
     readonly event: InternalLeaseEvent
     readonly listener: LeaseEventListener
   }[] = []
-  #signal: AbortSignal | undefined
+  #controller: DeadlineController | undefined
   #abort: ((reason: unknown) => void) | undefined
   /** Set if the signal was aborted although the lease was not lost. */
   #interruption: unknown
@@ -348,18 +350,21 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
 
   get signal(): AbortSignal {
     const reason = this.loss ?? this.#interruption
-    if (!this.#signal) {
-      const controller = new AbortController()
+    if (!this.#controller) {
+      // A loss that only the reply to the release has revealed does not abort the signal.
+      const controller = new DeadlineController(() =>
+        this.#lock.state === 'released' ? undefined : this.loss,
+      )
       // Run abort listeners in the async context that first read `lease.signal`, so that they see
       // its `AsyncLocalStorage` values and not those of whatever triggered the abort.
       const runInContext = AsyncLocalStorage.snapshot()
       this.#abort = (abortReason) => runInContext(() => controller.abort(abortReason))
-      this.#signal = controller.signal
+      this.#controller = controller
       if (reason) controller.abort(reason)
     }
-    // The lease may have expired before the expiry timer has fired and aborted `#signal`. In that
-    // case, return a new signal that is already aborted.
-    return reason && !this.#signal.aborted ? AbortSignal.abort(reason) : this.#signal
+    // The native code of Bun and workerd ignores a due abort, so return a new signal for it.
+    const { hasAborted, signal } = this.#controller
+    return reason && !hasAborted ? AbortSignal.abort(reason) : signal
   }
 
   assertHeld(): void {
