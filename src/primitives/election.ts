@@ -1,5 +1,6 @@
 /** Leader election: candidates wait in a FIFO queue, and the first one is the leader. */
 import { ClosedError, ForceReleasedError, HoldfastError } from '../errors.ts'
+import { msBetween } from '../runtime/instant.ts'
 import { onAbort } from '../util/abort.ts'
 import { getBackoffMs, withJitter } from '../util/backoff.ts'
 import { checkArguments } from '../util/check-arguments.ts'
@@ -21,6 +22,8 @@ import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
 const LEADER_LOCK_TYPE: LockType = { kind: 'election', mode: 'leader', weight: 1, capacity: 1 }
 /** Overrides the client's default `wait`, which would end a campaign while another candidate leads. */
 const WAIT_INDEFINITELY = { waitMs: Infinity, hasExplicitTimeout: true } as const
+/** A campaign backs off if its terms keep ending within this time. */
+const SHORT_TERM_MS = 1000
 const OBSERVE_OPTION_NAMES = new Set(['signal'])
 const CALLBACK_NAMES = ['onStartedLeading', 'onStoppedLeading', 'onNewLeader'] as const
 const CAMPAIGN_OPTION_NAMES = new Set([
@@ -163,7 +166,9 @@ async function* campaignRepeatedly(
   if (predecessor) await predecessor
   const isStopped = (): boolean => request.signal.aborted || client.shutdown.isClosed
   const waitForTerm = createTermWaiter(client, request)
+  const { clock } = client.timing
   let wasForceReleased = false
+  let shortTermCount = 0
   while (!isStopped()) {
     // A force release ends a wait or a term, but not the campaign. Otherwise this replica could
     // never become the leader again.
@@ -185,6 +190,10 @@ async function* campaignRepeatedly(
         await current.release()
         endRun()
       }
+      // A lone leader that resigns because it is unhealthy would be elected again at once, forever.
+      const isShort = msBetween(current.heldLock.heldSince, clock.now()) < SHORT_TERM_MS
+      shortTermCount = isShort ? shortTermCount + 1 : 0
+      if (shortTermCount > 1 && !isStopped()) await backOff(client, request, shortTermCount - 2)
     }
     wasForceReleased = current === 'force-released' || current.loss?.reason === 'force-released'
   }
@@ -276,7 +285,7 @@ async function backOff(
   { log, shutdown, timing }: Client,
   { queueName, signal }: CampaignRequest,
   retryCount: number,
-  cause: unknown,
+  cause?: unknown,
 ): Promise<void> {
   const delayMs = withJitter(getBackoffMs(retryCount), timing.runtime.random())
   log.retry(`the campaign for "${queueName}"`, delayMs, cause)

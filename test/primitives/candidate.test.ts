@@ -464,3 +464,35 @@ test('an unrecognized error fails a campaign that has never succeeded', async ()
   const { done } = world.locks.election('a').campaign()
   await expect(world.time.runUntilSettled(done)).rejects.toBe(UNRECOGNIZED.fail)
 })
+
+test('a campaign backs off while its terms end at once, and not after a longer one', async () => {
+  const world = createWorld()
+  const terms: Lease[] = []
+  let isHealthy = false
+  const candidate = world.locks.election('a').campaign({
+    onStartedLeading: (term) => (
+      terms.push(term),
+      isHealthy || terms.length > 100 || term.release()
+    ),
+  })
+  await world.time.advance(20_000)
+  expect(terms.length).toBeGreaterThan(10)
+  expect(terms.length).toBeLessThan(30)
+  isHealthy = true
+  await world.time.advance(5000)
+  await terms.at(-1)!.release()
+  await world.time.advance(1)
+  expect(candidate.isLeader).toBe(true)
+})
+
+test('a campaign that is backing off stops at once', async () => {
+  const { time, locks } = createWorld()
+  let termCount = 0
+  const candidate = locks.election('a').campaign({
+    onStartedLeading: (term) => (termCount += 1) > 100 || term.release(),
+  })
+  await time.advance(10_000)
+  const stopping = trackOutcome(candidate.stop())
+  await time.advance(1)
+  expect(stopping.settled).toBe(true)
+})
