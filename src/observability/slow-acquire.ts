@@ -15,7 +15,6 @@ import { stripControlChars, formatOrdinal, formatElapsed } from '../util/format.
 import type { Acquisition } from '../core/wait/acquisition.ts'
 import {
   PARENT_PROCESS_LOCK,
-  formatExpiryHint,
   isDetachedOwner,
   isForeignOwner,
   describeOverdueHolder,
@@ -81,8 +80,7 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
     isStopped = deadlock !== undefined
     if (deadlock && markWarned(deadlock.message))
       client.log.warn(deadlock.code, deadlock.message, caller.stack)
-    else if (!deadlock && shouldWarn)
-      client.log.warn('SLOW_ACQUIRE', message + formatExpiryLine(client, report.holders))
+    else if (!deadlock && shouldWarn) client.log.warn('SLOW_ACQUIRE', message)
   }
   const reportAndReschedule = async (): Promise<void> => {
     // A failed slow-acquire report can be ignored: it is only diagnostic, and if the server is
@@ -133,18 +131,6 @@ async function fetchWaitReport(client: Client, wait: Acquisition): Promise<WaitR
   })
   const summary = `${heading}: ${formatOrdinal(position)} of ${waiters}, ${formatElapsed(wait.waitedMs)}${formatHolders(holders)}`
   return { message: summary + overdueLines.join(''), position, waiters, holders }
-}
-
-/**
- * Returns a line for the `SLOW_ACQUIRE` warning that says when the holder's lease expires if it has
- * crashed. The warning is emitted only once per lock name, usually before a missed renewal could
- * reveal the crash, so the line is added for holders that look healthy.
- */
-function formatExpiryLine({ backend, timing }: Client, [holder]: readonly Participant[]): string {
-  if (!holder || holder.retained || describeOverdueHolder(holder)) return ''
-  const remaining = formatElapsed(holder.remainingMs)
-  const hint = formatExpiryHint(holder.owner, remaining, backend.policy, timing.runtime.identity)
-  return hint === undefined ? '' : `\n${hint}`
 }
 
 function formatHolders([holder, ...others]: readonly Participant[]): string {

@@ -26,7 +26,7 @@ import { formatDuration } from './format.ts'
  * instead:
  *
  * - `HOLDFAST_SLOW_ACQUIRE`: a caller has waited for 5 s. The message names the holder, and when
- *   its lease expires if it has crashed. It is emitted once for each of the first 100 names.
+ *   its lease expires. It is emitted once for each of the first 100 names.
  * - `HOLDFAST_DEADLOCK`: two clients each hold a lock that the other waits for. Acquire the locks
  *   in the same order everywhere, or all in one call.
  * - `HOLDFAST_SELF_DEADLOCK`: the enclosing code or a parent process holds the lock. Acquire it

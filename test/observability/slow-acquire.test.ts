@@ -77,26 +77,27 @@ test('behind a holder that has just exited, the warning and the error say when i
   peer.runtime.kill()
   const timeout = locks.acquire('a', { wait: '10s' }).catch((error: Error) => error.message)
   await time.advance(10_000)
-  const hint = 'If that process has crashed or exited without close(), its lease expires in'
-  expect(warnings).toEqual([expect.stringContaining(`${hint} 0:25.`)])
-  expect(await timeout).toContain(`${hint} 20 s.`)
-  await expect(time.runUntilSettled(locks.acquire('a', { wait: 0 }))).rejects.toThrow(
-    `${hint} 20 s.`,
-  )
+  const hint = 'Its lease expires in 20 s unless it is renewed.'
+  expect(warnings).toEqual([expect.stringContaining('lease 0:25')])
+  expect(await timeout).toContain(hint)
+  await expect(time.runUntilSettled(locks.acquire('a', { wait: 0 }))).rejects.toThrow(hint)
 })
 
-test('a process that waits for its own lock is told to look for a missing release', async () => {
-  const warnings = collectWarnings()
-  const { time, locks } = createWorld()
-  await locks.acquire('a')
-  const getMessage = (wait: number) =>
-    locks.acquire('a', { wait }).catch((error: Error) => error.message)
-  const errors = Promise.all([getMessage(0), getMessage(10_000)])
-  await time.advance(10_000)
-  const messages = [...(await errors), ...warnings]
-  expect(messages).toEqual(Array(3).fill(expect.stringContaining('a release() is missing')))
-  expect(messages).not.toContainEqual(expect.stringContaining('crashed'))
-})
+test.for(['locks', 'peer'] as const)(
+  'ordinary contention with %s is blamed on neither a crash nor a missing release',
+  async (holder) => {
+    const warnings = collectWarnings()
+    const { time, locks, peer } = createWorld()
+    await (holder === 'peer' ? peer.locks : locks).acquire('a')
+    const getMessage = (wait: number) =>
+      locks.acquire('a', { wait }).catch((error: Error) => error.message)
+    const errors = Promise.all([getMessage(0), getMessage(10_000)])
+    await time.advance(10_000)
+    const messages = [...(await errors), ...warnings]
+    expect(messages).toHaveLength(3)
+    expect(messages).not.toContainEqual(expect.stringMatching(/crash|missing|restart/))
+  },
+)
 
 test('a job that has succeeded does not block its lock', async () => {
   const events = collectSlowAcquires()

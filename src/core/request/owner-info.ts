@@ -1,7 +1,7 @@
 /** Encodes, decodes and formats the metadata that describes the owner of a request. */
 import type { BackendPolicy } from '../../contract.ts'
 import { MAX_LABEL_LENGTH, stripControlChars, formatElapsed } from '../../util/format.ts'
-import type { Identity, Runtime } from '../../runtime/runtime.ts'
+import type { Runtime } from '../../runtime/runtime.ts'
 import type { LockType, ResolvedOptions } from './options.ts'
 
 /**
@@ -236,22 +236,17 @@ export function describeOverdueHolder(holder: HolderRenewalInfo): string | undef
  * Tells a blocked caller when the holder's lease expires, if that is useful to know.
  *
  * @param remaining - The formatted time until the expiry.
- * @param caller - The process that is blocked.
  */
 export function formatExpiryHint(
   holder: Partial<OwnerInfo>,
   remaining: string,
   { detectsProcessExit }: Pick<BackendPolicy, 'detectsProcessExit'>,
-  caller: Identity,
 ): string | undefined {
   if (isDetachedOwner(holder))
     return `Its lease is detached, and expires in ${remaining} unless it is renewed or released.`
   // The lock of a crashed holder would already be free. A foreign key may never expire.
   if (detectsProcessExit || isForeignOwner(holder)) return undefined
-  // A restarted container has the same host name and PID as its predecessor.
-  if (holder.pid === caller.pid && holder.host === caller.host)
-    return `This process has that host and PID: if its work under the lock is done, a release() is missing. If the lease predates a restart, it expires in ${remaining}.`
-  return `If that process has crashed or exited without close(), its lease expires in ${remaining}.`
+  return `Its lease expires in ${remaining} unless it is renewed.`
 }
 
 /** Whether the request is for a detached lease. See {@link OwnerInfo.detached}. */

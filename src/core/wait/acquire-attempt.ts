@@ -224,8 +224,7 @@ export class AcquireAttempt implements Renewable, Step {
     if (traceparent) trace.onBlocked({ lockName: name, traceparent })
     const holder = decodeOwnerInfo(result.holderMetadata)
     const remaining = formatDuration(result.retryAfterMs)
-    const { policy, timing } = this.#deps
-    const expiryHint = formatExpiryHint(holder, remaining, policy, timing.runtime.identity)
+    const expiryHint = formatExpiryHint(holder, remaining, this.#deps.policy)
     this.#reject(new LockBusyError(name, { holder: formatOwner(holder), expiryHint }))
   }
 

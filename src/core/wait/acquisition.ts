@@ -378,7 +378,6 @@ export class Acquisition implements Waiter, Closable {
   }
 
   #describeBlockers(snapshot: QueueSnapshot | null, snapshotAt: TimeoutInstant): Blockers {
-    const { backend, timing } = this.#deps
     const holder = snapshot?.holders.find(({ fencingToken }) => fencingToken !== this.fencingToken)
     const owner = decodeOwnerInfo(holder?.metadata)
     const expiresInMs =
@@ -388,12 +387,7 @@ export class Acquisition implements Waiter, Closable {
       holder: formatOwner(owner),
       expiryHint:
         expiresInMs > 0
-          ? formatExpiryHint(
-              owner,
-              formatDuration(expiresInMs),
-              backend.policy,
-              timing.runtime.identity,
-            )
+          ? formatExpiryHint(owner, formatDuration(expiresInMs), this.#deps.backend.policy)
           : undefined,
     }
   }
