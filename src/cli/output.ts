@@ -1,5 +1,6 @@
 /** Writes log messages to stderr and results to stdout, as text or, with `--json`, as JSON. */
 import { isatty } from 'node:tty'
+import { stripControlChars, toPrintableJson } from '../util/format.ts'
 import { LogWriter } from './log-writer.ts'
 import { print } from './terminal.ts'
 
@@ -47,8 +48,8 @@ export function logInfo(message: string, event: CliEvent = { type: 'note' }): vo
 
 function formatLog(message: string, event: CliEvent): string {
   return options.json
-    ? `${JSON.stringify({ ...event, message, at: new Date().toISOString() })}\n`
-    : `holdfast: ${message}\n`
+    ? `${toPrintableJson({ ...event, message, at: new Date().toISOString() })}\n`
+    : `holdfast: ${stripEachLine(message)}\n`
 }
 
 function writeLog(text: string): void {
@@ -82,7 +83,8 @@ export function logUnlessUnattended(message: string, event?: CliEvent): void {
 
 /** Overwrites the terminal's progress line. A long message is truncated instead of wrapped. */
 export function updateProgressLine(message: string): void {
-  if (!options.quiet) writeLog(`\r\u001B[K\u001B[?7lholdfast: ${message}\u001B[?7h`)
+  if (!options.quiet)
+    writeLog(`\r\u001B[K\u001B[?7lholdfast: ${stripControlChars(message)}\u001B[?7h`)
   hasProgressLine = !options.quiet
 }
 
@@ -98,5 +100,10 @@ export function endProgressLine(): void {
  * @returns Whether all of it was written.
  */
 export function printResult(text: string, value: unknown): boolean {
-  return print(1, options.json ? `${JSON.stringify(value, undefined, 2)}\n` : text)
+  return print(1, options.json ? `${toPrintableJson(value, 2)}\n` : text)
+}
+
+/** A message may quote a server or another client, which must not control the terminal. */
+function stripEachLine(text: string): string {
+  return text.split('\n').map(stripControlChars).join('\n')
 }

@@ -25,9 +25,7 @@ export async function runProgram(
   })
   // Log process warnings as plain messages. Node's default handler prints a stack trace of
   // holdfast's internals, which does not help a CLI user.
-  process
-    .removeAllListeners('warning')
-    .on('warning', ({ message }) => logInfo(message.split('\n').map(stripControlChars).join('\n')))
+  process.removeAllListeners('warning').on('warning', ({ message }) => logInfo(message))
   let status: ExitStatus
   try {
     status = await main(process.argv.slice(2))

@@ -26,6 +26,15 @@ export function escapeControlChars(text: string): string {
   return text.replace(createInvisiblePattern(), (each) => `⟨${each.codePointAt(0)!.toString(16)}⟩`)
 }
 
+/** Like `JSON.stringify`, but also escapes the invisible characters above U+001F. */
+export function toPrintableJson(value: unknown, indent?: number): string {
+  const escape = (unit: string): string => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`
+  // A line break in a string is escaped already, so each one that is left is indentation.
+  return JSON.stringify(value, undefined, indent).replace(createInvisiblePattern(), (each) =>
+    each === '\n' ? each : each.split('').map(escape).join(''),
+  )
+}
+
 /** Quotes a string for a POSIX shell. */
 export function quoteForShell(name: string): string {
   const text = stripControlChars(name)

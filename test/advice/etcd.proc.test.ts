@@ -122,6 +122,10 @@ test.concurrent('TLS: the right CA file, and a client certificate', async (conte
   const trusting = `${url}?ca=${certificates}/ca.crt`
   await readError(trusting, 'it may require a client certificate')
   const login = `cert=${certificates}/client.crt&key=${certificates}/client.key`
+  await readError(
+    `${trusting}&${login.replace('client.key', 'server.key')}`,
+    'use the key for which',
+  )
   await readFinding(`${url}?sslmode=require&${login}`, 'replace sslmode=require with ca=')
   await expectFixed(`${trusting}&${login}`, 'any certificate')
 })

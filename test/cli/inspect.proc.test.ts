@@ -222,3 +222,17 @@ test('schema takes the namespace from the URL, and rejects the URL of another ba
   expect(mysql.stdout).toContain('`shop_locks`')
   expect(mismatch).toMatchObject({ code: 64, stdout: '' })
 })
+
+test('JSON escapes the control characters of a label, and keeps its value', async () => {
+  const sandbox = new CliSandbox()
+  const label = 'order \u009D0;title\u009C\u009B2J \u202E\u{E0001}\u007F'
+  await sandbox.startHolder('x', '--label', label)
+  const outputs = await Promise.all([
+    runCli(sandbox, 'ls', '--json'),
+    runCli(sandbox, 'show', 'x', '--json'),
+    runCli(sandbox, 'show', `${label}y`, '--json'),
+    runCli(sandbox, 'run', '--json', `${label}z`, '--', 'true'),
+  ])
+  for (const { stdout, stderr } of outputs) expect(stdout + stderr).toMatch(/^[ -~\n]+$/)
+  expect(JSON.parse(outputs[0].stdout)).toMatchObject([{ holders: [{ owner: { label } }] }])
+})

@@ -218,7 +218,7 @@ interface IoRedisConnection extends IoRedisLike {
     readonly Connector?: unknown
     readonly slotsRefreshTimeout?: number
     /** The options for each node. Only on a cluster client. */
-    readonly redisOptions?: object
+    readonly redisOptions?: { readonly username?: string; readonly password?: string }
   }
   /** The node addresses of each slot, the primary first. Only on a cluster client. */
   readonly slots?: readonly (readonly string[] | undefined)[]
@@ -305,8 +305,9 @@ function adaptIoRedis(client: IoRedisConnection): RedisConnectionFactory {
           ...IO_REDIS_CLUSTER_OVERRIDES,
           slotsRefreshTimeout: timeoutMs,
           redisOptions: { ...options.redisOptions, ...nodeOptions },
-        })
-        return await openIoRedis(connection as IoRedisConnection, events, closing, options.db)
+        }) as IoRedisConnection
+        connection.on('+node', (node: IoRedisConnection) => followCredentials(node, client))
+        return await openIoRedis(connection, events, closing, options.db)
       } catch (error) {
         const isTimeout = /\btimeout\b/.test(getErrorMessage(error))
         if (!isTimeout || closing.aborted || timeoutMs >= SETUP_TIMEOUT_MS) throw error
@@ -314,6 +315,18 @@ function adaptIoRedis(client: IoRedisConnection): RedisConnectionFactory {
     }
   }
   return { isCluster, open: isCluster ? openCluster : openServer }
+}
+
+/**
+ * Makes a node log in with the credentials that the application's cluster client has at that time.
+ * A node connects at its first command, which may be long after a password has been replaced.
+ */
+function followCredentials(node: IoRedisConnection, template: IoRedisConnection): void {
+  for (const field of ['username', 'password'] as const) {
+    const get = (): string | undefined => template.options?.redisOptions?.[field]
+    // Otherwise the node may have credentials of its own, from the URL of a startup node.
+    if (get()) Object.defineProperty(node.options, field, { get, enumerable: true })
+  }
 }
 
 const createIoRedisRunner = (client: IoRedisLike): RunScript =>

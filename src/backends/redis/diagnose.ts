@@ -44,6 +44,8 @@ interface ReplicationConfig {
   /** The number of replicas that must acknowledge each grant. */
   readonly replicas: number
   readonly sentinels: SentinelClient | undefined
+  /** Whether the client is one for a cluster, which refuses the option `replicas`. */
+  readonly isCluster: boolean
 }
 
 export async function diagnose(
@@ -65,12 +67,15 @@ export async function diagnose(
       code === 'PERMISSION_DENIED'
         ? 'grant this user +info +time'
         : 'if this is a proxy, run doctor against each server behind it'
+    const failover = config.isCluster
+      ? ''
+      : ' and, if a replica can be promoted, replicas in the URL'
     diagnostics = [
       warningDiagnostic(
         'settings',
         `the server settings could not be checked (${getErrorMessage(cause)}). A lock can be ` +
-          'granted twice without maxmemory-policy noeviction, appendonly yes and, if a replica ' +
-          `can be promoted, replicas in the URL. Check those by hand, or ${advice}`,
+          `granted twice without maxmemory-policy noeviction, appendonly yes${failover}. ` +
+          `Check those by hand, or ${advice}`,
       ),
     ]
   }
@@ -175,7 +180,7 @@ function checkPersistence(fields: InfoFields): Diagnostic[] {
 
 function checkReplication(
   fields: InfoFields,
-  { replicas: requiredCount }: ReplicationConfig,
+  { replicas: requiredCount, isCluster }: ReplicationConfig,
 ): Diagnostic {
   const connectedCount = Number(fields.get('connected_slaves') ?? 0)
   if (fields.get('role') === 'slave')
@@ -188,6 +193,12 @@ function checkReplication(
     )
   if (connectedCount === 0)
     return okDiagnostic('replication', 'there are no replicas, so no failover can lose a lock')
+  if (isCluster)
+    return warningDiagnostic(
+      'replication',
+      'after a failover, a lock that is held can be granted again, which a cluster cannot ' +
+        'prevent; protect your data with fencing tokens',
+    )
   if (requiredCount === 0)
     return warningDiagnostic(
       'replication',

@@ -12,13 +12,18 @@
  * If the script is not cached on the server and a replica is down, a call takes two timeouts,
  * because WAIT also follows the NOSCRIPT error.
  */
+import type { PendingOperation } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
+import type { Clocks } from '../../runtime/runtime.ts'
 import type { ConnectionManager } from '../shared/connection-manager.ts'
 import type { CommandSupportGuard } from './compatibility.ts'
 import type { Connection, Script } from './connection.ts'
 import { toRedisBackendError } from './errors.ts'
 import type { ScriptSender } from './batch.ts'
 import { createPipelineFunction, listReplies } from './batch.ts'
+
+/** The server checks the timeout of WAIT only periodically, and its reply has to travel. */
+const WAIT_TOLERANCE_FACTOR = 1.5
 
 export class ReplicaWaitSender implements ScriptSender {
   readonly pipeline: ScriptSender['pipeline']
@@ -28,6 +33,9 @@ export class ReplicaWaitSender implements ScriptSender {
   readonly #waitSupportGuard: CommandSupportGuard
   readonly #requiredReplicaCount: number
   readonly #timeoutMs: number
+  readonly #clocks: Clocks
+  /** When the calls in flight began or last got a reply, and how long the next one should take. */
+  #step = { startedAt: 0, expectedMs: 0 }
   /** The WAIT that is scheduled on a connection but not sent yet. */
   readonly #unsentWaits = new Map<Connection, Promise<unknown>>()
 
@@ -37,12 +45,22 @@ export class ReplicaWaitSender implements ScriptSender {
     waitCommand: CommandSupportGuard,
     replicas: number,
     timeoutMs: number,
+    clocks: Clocks,
   ) {
+    this.#clocks = clocks
     this.#dedicatedConnection = server
     this.pipeline = createPipelineFunction(server)
     this.#waitSupportGuard = waitCommand
     this.#requiredReplicaCount = replicas
     this.#timeoutMs = timeoutMs
+  }
+
+  /** What the connection is waiting for. The silence during a WAIT is no sign of a failure. */
+  get pendingOperation(): PendingOperation | undefined {
+    const { startedAt, expectedMs } = this.#step
+    return (
+      this.pendingReplicaWait && { elapsedMs: this.#clocks.monotonicMs() - startedAt, expectedMs }
+    )
   }
 
   run(script: Script, keys: readonly string[], args: readonly string[]): Promise<unknown> {
@@ -55,8 +73,12 @@ export class ReplicaWaitSender implements ScriptSender {
     args: readonly string[],
   ): Promise<unknown> {
     let waitResult: Promise<unknown> | undefined
+    const recordScriptReply = (): void => this.#startStep(this.#timeoutMs * WAIT_TOLERANCE_FACTOR)
+    if (!this.pendingReplicaWait) this.#startStep(0)
     const scriptReply = this.#dedicatedConnection.use((connection) =>
       connection.run(script, keys, args, () => {
+        // A second transmission follows a NOSCRIPT reply, and is queued behind the first WAIT.
+        if (waitResult) recordScriptReply()
         waitResult = this.#scheduleWait(connection)
       }),
     )
@@ -67,6 +89,7 @@ export class ReplicaWaitSender implements ScriptSender {
       })
     this.pendingReplicaWait = completion
     const replies = listReplies(await scriptReply)
+    recordScriptReply()
     if (!replies.some(replyRequiresReplication)) return replies
     const ackCount = await waitResult
     if (ackCount instanceof Error) throw ackCount
@@ -76,6 +99,10 @@ export class ReplicaWaitSender implements ScriptSender {
         ? ['error', this.#createReplicationError(Number(ackCount), reply)]
         : reply,
     )
+  }
+
+  #startStep(expectedMs: number): void {
+    this.#step = { startedAt: this.#clocks.monotonicMs(), expectedMs }
   }
 
   /** Schedules a WAIT behind the scripts that the current tick sends on this connection. */
@@ -92,10 +119,15 @@ export class ReplicaWaitSender implements ScriptSender {
 
   /** Resolves with the number of replicas that acknowledged, or with the error. Never rejects. */
   #sendWait(connection: Connection): Promise<unknown> {
-    return connection
-      .sendToPrimaries('WAIT', String(this.#requiredReplicaCount), String(this.#timeoutMs))
+    const args = [this.#requiredReplicaCount, this.#timeoutMs].map(String)
+    // If the client closes the connection, `use` rejects with the reason for that.
+    return this.#dedicatedConnection
+      .use(() => connection.sendToPrimaries('WAIT', ...args))
       .then(
-        ([count]) => count,
+        ([count]) => {
+          this.#startStep(0)
+          return count
+        },
         (error: unknown) => toRedisBackendError(error),
       )
   }

@@ -121,9 +121,10 @@ export class SentinelClient implements RedisConnectionFactory {
         `redis: no sentinel names the primary ${this.#options.name}`,
       )
     tracked.address = primary
+    // A lost machine does not refuse the connection, so a failover must also end the attempt.
+    for (const monitor of this.#monitors) monitor.start()
     const connection = await this.#options.createPrimaryClient(primary).open(events, closing)
     closing.throwIfAborted()
-    for (const monitor of this.#monitors) monitor.start()
     return connection
   }
 

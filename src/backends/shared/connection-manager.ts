@@ -127,6 +127,11 @@ export class ConnectionManager<Connection> {
     return this.#current?.connection
   }
 
+  /** Whether a request is waiting for its reply, or for a connection. */
+  get hasPendingRequest(): boolean {
+    return this.#pendingOpen !== undefined || (this.#current?.inFlight.size ?? 0) > 1
+  }
+
   /** Whether a set-up is in progress. */
   get isConnecting(): boolean {
     return this.#setups.length > 0

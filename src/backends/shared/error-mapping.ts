@@ -47,10 +47,22 @@ const PERMANENT_RULES: readonly ErrorRule[] = [
     "the server's certificate has expired or is not valid yet; renew it, or check the clock of this machine",
   ],
   [
-    /certificate|SSL routines/i,
+    /key values mismatch/i,
+    'INVALID_CONFIG',
+    "this client's certificate and key do not belong together; use the key for which the certificate was issued",
+  ],
+  [
+    /(?:PEM|DECODER|asn1 encoding) routines|bad decrypt/,
+    'INVALID_CONFIG',
+    "this client's certificate or key cannot be decoded; use PEM files, and a key without a passphrase",
+  ],
+  [
+    /self.signed certificate|unable to (?:get|verify) .*certificate|certificate (?:signature failure|is not trusted)/,
     'INVALID_CONFIG',
     "the server's certificate is not trusted; if it comes from your own certificate authority, correct the CA file in the URL, or if it has none, set NODE_EXTRA_CA_CERTS",
   ],
+  // The cause of any other TLS error is unknown, so its own message stands alone.
+  [/certificate|SSL routines/i, 'INVALID_CONFIG'],
   [/, open '/, 'INVALID_CONFIG', 'a file cannot be read'],
 ]
 

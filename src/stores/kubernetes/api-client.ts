@@ -130,7 +130,11 @@ function toBackendError(verb: string, error: Error): BackendError {
     [/replied 403/, 'PERMISSION_DENIED', addVerb],
     [/ 413 |Too long/, 'STORE_FULL', 'a Lease holds 256 kB; use fewer waiters or shorter values'],
     [/replied \d/, 'UNKNOWN', 'check the admission policies of the cluster'],
-    [/ certificate/, 'INVALID_CONFIG', 'correct the certificate-authority of the kubeconfig'],
+    [
+      /self.signed certificate|unable to (?:get|verify) .*certificate/,
+      'INVALID_CONFIG',
+      'correct the certificate-authority of the kubeconfig',
+    ],
   ])
 }
 

@@ -1,7 +1,7 @@
 /** Sentinel and Cluster: a server crashes, or a slot migrates, during the test. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { Redis } from 'ioredis'
+import { Cluster, Redis } from 'ioredis'
 import { Cluster as Cluster5 } from 'ioredis5'
 import { createCluster } from 'redis'
 import { createCluster as createCluster5 } from 'redis5'
@@ -55,6 +55,14 @@ test('doctor warns about a primary without a replica, until it has one again', a
   await expectNoSpare(locks, 'nodes of the smallest shard: 1 available, 1 needed')
   await cluster.heal()
   await expectNoSpare(locks)
+})
+
+test('doctor warns about a failover, and does not advise the option that a cluster refuses', async () => {
+  const diagnostics = await closeAfterTest(connect(cluster.url)).admin.diagnose()
+  const { severity, message } = diagnostics.find(({ check }) => check === 'replication')!
+  expect(severity).toBe('warning')
+  expect(message).toContain('fencing tokens')
+  expect(message).not.toContain('replicas')
 })
 
 test('a health check covers every shard', async () => {
@@ -221,6 +229,34 @@ test('the documented permissions suffice on a cluster, also during a migration',
     expect(await locks.run('permitted', () => 'ran')).toBe('ran')
   })
 })
+
+test.for([
+  ['ioredis 5', Cluster5],
+  ['ioredis 6', Cluster],
+] as const)(
+  'each node of %s logs in with the current password of the application',
+  async ([, Client]) => {
+    const username = `rotating-${Client === Cluster5 ? 5 : 6}`
+    const sendToAll = (command: string, ...args: string[]): Promise<unknown> =>
+      Promise.all(cluster.servers.map(({ port }) => sendCommand(port, command, ...args)))
+    const acceptOnly = (password: string): Promise<unknown> =>
+      sendToAll('ACL', 'SETUSER', username, 'on', 'resetpass', `>${password}`, '~*', '&*', '+@all')
+    await acceptOnly('first')
+    const redisOptions = { username, password: 'first' }
+    const client = new Client([...cluster.addresses], { lazyConnect: true, redisOptions })
+    const locks = closeAfterTest(connect(client, { wait: '30s' }))
+    const lease = await locks.acquire(username)
+
+    await acceptOnly('second')
+    client.options.redisOptions!.password = 'second'
+    // These reach the shards to which the client has not connected yet.
+    const names = Array.from({ length: 12 }, (_, index) => `${username}:${index}`)
+    await Promise.all(names.map((name) => locks.run(name, () => {})))
+    await sendToAll('CLIENT', 'KILL', 'USER', username)
+    await Promise.all(names.map((name) => locks.run(name, () => {})))
+    expect(await lease.release()).toBe('released')
+  },
+)
 
 test('an unresponsive target of a slot migration causes no unhandled rejection', async () => {
   const rejections: unknown[] = []

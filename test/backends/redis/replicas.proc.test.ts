@@ -4,7 +4,7 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
 import { Cluster, Redis } from 'ioredis'
 import { createClient } from 'redis'
-import { afterEach, describe, expect, onTestFinished, test } from 'vitest'
+import { afterEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import { adaptClient } from '../../../src/backends/redis/connection.ts'
 import { createClientForLocation } from '../../../src/backends/redis/driver.ts'
@@ -133,6 +133,30 @@ describe.each([
       code: expect.stringMatching(/UNAVAILABLE|NOT_REPLICATED/),
     })
   })
+})
+
+test('the silence during a WAIT causes no reset, so the caller learns of the replica', async () => {
+  const backend = createBackend(group.primary.url, 1, REPLICA_TIMEOUT.replicaTimeoutMs)
+  // Without a reason, the client resets its connections after a quarter of the request timeout.
+  const locks = closeAfterTest(connect(backend, { requestTimeoutMs: 8000 }))
+  await locks.run('x', () => {})
+  const reset = vi.spyOn(backend, 'resetConnections')
+  group.replicas[0]!.freeze()
+  await expect(locks.tryAcquire('x')).rejects.toMatchObject(unreplicated)
+  expect(reset).not.toHaveBeenCalled()
+})
+
+test('a WAIT that the client has given up fails with the reason for that', async () => {
+  const backend = closeAfterTest(createBackend(group.primary.url, 1, 600_000))
+  const request = { name: 'lock:given-up', ownerToken: 'a', weight: 1, capacity: 1 }
+  const terms = { ttlMs: 1000, waiterTtlMs: 1000, blocking: false }
+  const acquire = () => backend.execute([{ op: 'acquire', request: { ...request, ...terms } }])[0]!
+  await acquire()
+  group.replicas[0]!.freeze()
+  const outcome = acquire()
+  await expect.poll(() => backend.getActivity()?.requests?.[0]?.expectedMs).toBeGreaterThan(0)
+  backend.resetConnections(false)
+  await expect(outcome).rejects.toThrow('the server did not reply')
 })
 
 test('a waiter that is promoted while the replica is partitioned holds only after replication', async () => {

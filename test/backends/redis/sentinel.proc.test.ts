@@ -269,6 +269,32 @@ test('a client that receives no events follows a failover by polling', async () 
   for (const locks of clients) await expect.poll(() => isGrantedBy(newPrimary, locks)).toBe(true)
 })
 
+test('a failover ends the attempt to connect to a primary that is silent', async () => {
+  const [oldPrimary, newPrimary] = [await startServer(), await startServer()]
+  const sentinel = await startSentinel(oldPrimary)
+  await refuseReconfiguration(oldPrimary)
+  let hasDialed = false
+  const client = new SentinelClient({
+    name: 'main',
+    sentinels: [toAddress(sentinel)],
+    createSentinelClient: () => createClientForLocation(parseRedisUrl(sentinel.url)),
+    createPrimaryClient() {
+      hasDialed = true
+      return createClientForLocation(parseRedisUrl(oldPrimary.url))
+    },
+  })
+  oldPrimary.freeze()
+  const closing = new AbortController()
+  onTestFinished(() => closing.abort())
+  const errors: string[] = []
+  const events = { message() {}, lost: ({ message }: Error) => void errors.push(message) }
+  // The attempt rejects when the test closes it.
+  client.open(events, closing.signal).catch(() => {})
+  await expect.poll(() => hasDialed).toBe(true)
+  await announce(sentinel, newPrimary, 1)
+  await expect.poll(() => errors[0]).toContain(`to 127.0.0.1:${newPrimary.port}`)
+})
+
 describe('the right primary is found although the first sentinel', () => {
   async function expectPrimary(primary: HasPort, sentinels: readonly HasPort[]): Promise<void> {
     const results = CLIENT_KINDS.map(async ([clientKind, open]) => [

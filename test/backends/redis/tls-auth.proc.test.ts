@@ -267,6 +267,17 @@ test("holdfast's own connection uses the credentials provider of a user's client
   await expectHandover(connectLocks(client))
 })
 
+test('a new connection uses the password that an ioredis client has by then', async () => {
+  const secured = closeAfterTest(await RedisServer.start('--requirepass', 'first'))
+  const client = closeAfterTest(new Redis(secured.port, { password: 'first' }))
+  const locks = connectLocks(client)
+  await locks.run('a', () => {})
+  await client.config('SET', 'requirepass', 'second')
+  client.options.password = 'second'
+  await client.call('CLIENT', 'KILL', 'TYPE', 'normal')
+  await expectHandover(locks)
+})
+
 test('a Unix socket with a database number works', async () => {
   const locks = connectLocks(`redis+unix://${file('redis.sock')}?db=3`)
   await expectHandover(locks)
