@@ -39,7 +39,7 @@ export interface ConnectOptions {
   /**
    * The default time for which a lock survives without a renewal. See {@link LeaseOptions.ttl}.
    *
-   * @defaultValue `'30s'`, or `'10m'` with the local `file:` backend
+   * @defaultValue `'15s'`, or `'10m'` with the local `file:` backend
    */
   readonly ttl?: Duration | undefined
   /**

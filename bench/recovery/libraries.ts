@@ -31,7 +31,7 @@ const ETCD3_RETRY_MS = 200
 async function openHoldfast({ url, permits, onWait }: ClientOptions): Promise<LockClient> {
   const built = new URL('../../dist/index.js', import.meta.url).href
   const { connect } = (await import(built)) as typeof Holdfast
-  const locks = connect(url, { logger: { warn() {}, debug() {} } })
+  const locks = connect(url, { ttl: TTL_MS, logger: { warn() {}, debug() {} } })
   subscribe('holdfast:queued', onWait)
   const getLock = (name: string) =>
     permits === 1 ? locks.mutex(name) : locks.semaphore(name, permits)

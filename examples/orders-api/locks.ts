@@ -4,7 +4,7 @@ import { logger } from './telemetry.ts'
 
 export const redisUrl = process.env['REDIS_URL'] ?? 'redis://localhost'
 
-// `wait` exceeds `ttl`, so a waiter outlasts a crashed or paused holder.
-export const locks = connect(redisUrl, { logger, ttl: '5s', wait: '15s' })
+// `wait` exceeds the default `ttl`, so a waiter outlasts a crashed or paused holder.
+export const locks = connect(redisUrl, { logger, wait: '20s' })
 
 subscribe('holdfast:lost', (event) => logger.error(event, 'lock lost'))

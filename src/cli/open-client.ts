@@ -18,6 +18,12 @@ const PROGRESS_DELAY_MS = 400
 /** How often the "waiting for" line is refreshed in a terminal. */
 const PROGRESS_INTERVAL_MS = 1000
 
+/**
+ * The TTL without `--ttl`. It is longer than the library's, because a command gets a share of it to
+ * stop before it is killed.
+ */
+export const COMMAND_TTL_MS = 30_000
+
 export interface CliClient {
   readonly backend: Backend
   readonly locks: Locks
@@ -50,7 +56,8 @@ export async function openClient(
       ? { slowAcquireAfterMs: PROGRESS_DELAY_MS, slowAcquireIntervalMs: PROGRESS_INTERVAL_MS }
       : { slowAcquireAfterMs: PROGRESS_DELAY_MS },
     backend,
-    options,
+    // A backend with a TTL of its own keeps it.
+    backend.policy?.ttlMs === undefined ? { ttl: COMMAND_TTL_MS, ...options } : options,
   )
   return { backend, locks }
 }

@@ -21,7 +21,7 @@ export interface PostgresFencingOptions {
    * the server closes the connection.
    *
    * @defaultValue The lease's TTL. For a holder without one, such as a detached lease or
-   *   `{ prefix, name, fencingToken }`, 30 seconds.
+   *   `{ prefix, name, fencingToken }`, 15 seconds.
    */
   readonly idleTimeout?: Duration | undefined
 }

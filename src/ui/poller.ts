@@ -58,9 +58,9 @@ const LIST_DELAY_FACTOR = 20
 /**
  * The maximum delay between listings of all locks. A crashed holder appears overdue only for the
  * last half of its TTL. If no listing falls in that period, the lost lease goes undetected, so
- * there are three with the default TTL.
+ * the delay is shorter than that period with the default TTL.
  */
-const MAX_LIST_DELAY_MS = DEFAULT_TTL_MS / 2 / 3
+const MAX_LIST_DELAY_MS = DEFAULT_TTL_MS / 3
 const MAX_ROWS = 60
 const MAX_WAITERS_SHOWN = 20
 const MAX_PAST_HOLDS = 12

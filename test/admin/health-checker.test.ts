@@ -145,7 +145,11 @@ test.for([
 })
 
 test('a check overtakes the backlog of an overloaded client', async () => {
-  const { time, locks } = createWorld({ maxInFlight: 4, plan: () => ({ replyMs: 100 }) })
+  const { time, locks } = createWorld({
+    ttl: '30s',
+    maxInFlight: 4,
+    plan: () => ({ replyMs: 100 }),
+  })
   const names = Array.from({ length: 200 }, (_, index) => `name-${index}`)
   const leases = Promise.all(names.map((name) => locks.acquire(name)))
   expect(await time.runUntilSettled(locks.checkHealth())).toMatchObject({ ok: true })

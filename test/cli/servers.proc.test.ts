@@ -64,3 +64,10 @@ test('callers with --wait and candidates wait for a server that starts late, and
   expect(await waiter.ended).toMatchObject({ code: 0 })
   await sandbox.waitForFile('led')
 })
+
+test("a command's lease lasts 30 s by default, although the library's is shorter", async () => {
+  const sandbox = new CliSandbox(server.url)
+  await sandbox.startHolder('default')
+  const { stdout } = await sandbox.start(['show', 'default', '--json', '--url', server.url]).ended
+  expect(JSON.parse(stdout)).toMatchObject([{ holders: [{ owner: { ttlMs: 30_000 } }] }])
+})

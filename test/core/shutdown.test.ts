@@ -49,6 +49,7 @@ test.each([['a'], [['a', 'b']]])(
 test('a job that succeeded during an outage does not run again, even if the client was closed meanwhile', async () => {
   let hasRun = false
   const { time, locks, peer } = createWorld({
+    ttl: '30s',
     plan: () => (hasRun && time.now < 15_000 ? { lose: 'request' } : undefined),
   })
   const job = trackOutcome(locks.job('job', { cron: '@daily' }, () => (hasRun = true)).run())

@@ -135,7 +135,7 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('PostgreSQL', () => {
     )
   })
 
-  test('a holder without a TTL gets 30 seconds, and a second check does not extend them', async () => {
+  test('a holder without a TTL gets 15 seconds, and a second check does not extend them', async () => {
     const client = await openClient()
     const detached = await closeAfterTest(connect(url)).acquire('seat', {
       detached: true,
@@ -145,7 +145,7 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('PostgreSQL', () => {
       await client.query('BEGIN')
       await checkGuard(client, holder)
       await checkGuard(client, holder, { idleTimeout: '1h' })
-      expect(await readTimeout(client)).toBe('30s')
+      expect(await readTimeout(client)).toBe('15s')
       await client.query('COMMIT')
     }
   })

@@ -365,7 +365,7 @@ test('a blocked caller is told that the holder is detached, and not that it has 
   await expect(peer.locks.acquire('a', { wait: 0 })).rejects.toThrow(hint)
   const waiting = peer.locks.acquire('a', { wait: '10s' })
   await expect(time.runUntilSettled(waiting)).rejects.toThrow(hint)
-  expect(warnings).toEqual([expect.stringMatching(hint)])
+  expect(warnings).toEqual([expect.stringMatching(/detached, expires in \S+/)])
   expect(warnings.join()).not.toMatch(/not renewed|crashed/)
   expect((await peer.locks.admin.inspect('a'))?.holders[0]?.owner.detached).toBe(true)
 })

@@ -118,7 +118,7 @@ test('an observer ends when the locks are closed', async () => {
 })
 
 test('run leads while its function runs', async () => {
-  const { locks, peer } = createWorld()
+  const { locks, peer } = createWorld({ ttl: '30s' })
   const value = await locks.election('a').run({ label: 'here' }, async (term) => {
     term.assertHeld()
     await term.renew()

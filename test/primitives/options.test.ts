@@ -117,7 +117,7 @@ function predict(scenario: Scenario): Expectation {
   const freeAt = scenario.isHeld ? FREE_AT : 0
   if (outcome !== 'granted') return { observations: [[outcome, at]], nextGrantFrom: freeAt }
 
-  const { ttl = 30_000, maxHold = Infinity, label } = options
+  const { ttl = 15_000, maxHold = Infinity, label } = options
   const endsAt = ending === 'stays' ? Infinity : at + HOLD_MS
   const lostAt = at + maxHold
   const observations: Observation[] = [['granted', at]]
@@ -142,7 +142,7 @@ function predict(scenario: Scenario): Expectation {
   return ending === 'stays' ? expectNextGrant(Infinity) : expectNextGrant(at + ttl, endsAt + ttl)
 }
 
-function getMarginMs({ ttl = 30_000, margin = ttl / 10 }: Options): number {
+function getMarginMs({ ttl = 15_000, margin = ttl / 10 }: Options): number {
   return margin
 }
 

@@ -203,6 +203,24 @@ test('the recipe for BullMQ leaves the jobs that it has not fetched in the queue
   await expectNoFailedJob(program)
 })
 
+test.each([
+  ['an uncaught exception', 'throw error'],
+  ['an unhandled rejection', 'void Promise.reject(error)'],
+])('after %s, the leader finishes its work and resigns', async (_, crash) => {
+  const app = `${APP}\nconst error = new Error('a bug')\nprocess.on('SIGHUP', () => { ${crash} })`
+  const code = findProgram(PAGE, 'uncaughtException')
+  const program = new Host('one').writeFile('app.mjs', app).runExample(code)
+  await program.waitForStdout('leading')
+  program.kill('SIGHUP')
+
+  expect(await program.ended).toMatchObject({
+    code: 1,
+    stdout: expect.stringContaining('last poll finished'),
+    stderr: expect.stringContaining('a bug'),
+  })
+  expect(await locks.election('poller').leader()).toBeUndefined()
+})
+
 test('the page has no program without a test above', () => {
-  expect(readCodeBlocks(PAGE).filter(({ isMultiHost }) => isMultiHost)).toHaveLength(2)
+  expect(readCodeBlocks(PAGE).filter(({ isMultiHost }) => isMultiHost)).toHaveLength(3)
 })

@@ -49,7 +49,7 @@ function setUp(listMs = 0) {
     diagnose: async () => [],
     close: async () => {},
   }
-  const locks = connect(slowBackend, { runtime, requestTimeoutMs: 60_000 })
+  const locks = connect(slowBackend, { runtime, ttl: '30s', requestTimeoutMs: 60_000 })
   const poller = new LockPoller(locks, 'redis://a b', runtime)
   return {
     time,
@@ -57,7 +57,7 @@ function setUp(listMs = 0) {
     counts,
     store,
     poller,
-    peer: connect(store.backend, { runtime: time.runtime() }),
+    peer: connect(store.backend, { runtime: time.runtime(), ttl: '30s' }),
     /** Another process, which may die. */
     createProcess: (options: { readonly host?: string } = {}) => {
       const processRuntime = time.runtime(options)
@@ -72,7 +72,11 @@ function setUp(listMs = 0) {
         isDead = true
       }
       return {
-        locks: connect(processBackend, { runtime: processRuntime, requestTimeoutMs: 60_000 }),
+        locks: connect(processBackend, {
+          runtime: processRuntime,
+          ttl: '30s',
+          requestTimeoutMs: 60_000,
+        }),
         kill,
       }
     },
@@ -302,7 +306,7 @@ test('it names the frozen holder among thousands of healthy ones, and remembers 
     time.runUntilSettled(poller.snapshot({}, false))
   await takeSnapshot()
   doomed.kill()
-  await time.advance(16_000)
+  await time.advance(8500)
   const { title, stuckLockCount, alerts } = await takeSnapshot()
   expect(title).toMatch(/^host-\d+ pid \d+ \(month end\) has stopped renewing$/)
   expect(stuckLockCount).toBe(1)

@@ -1,5 +1,4 @@
 import type { BackendPolicy } from '../../contract.ts'
-import { DEFAULT_TTL_MS } from '../../contract.ts'
 
 /**
  * The TTL of holders and waiters. A process that misses renewals is alive but busy, and some tools
@@ -7,10 +6,16 @@ import { DEFAULT_TTL_MS } from '../../contract.ts'
  */
 const LOCAL_TTL_MS = 600_000
 
+/**
+ * The TTL on a network drive, where a pause of the server can take this long. On a local disk, it sets
+ * the rate of renewals, and how long child processes keep the lock of a dead holder.
+ */
+export const FILE_TTL_MS = 30_000
+
 /** The policy of a store on a local disk, which shares a kernel and a clock with its clients. */
 export const LOCAL_POLICY: BackendPolicy = {
   ttlMs: LOCAL_TTL_MS,
-  renewalTtlMs: DEFAULT_TTL_MS,
+  renewalTtlMs: FILE_TTL_MS,
   waiterTtlMs: LOCAL_TTL_MS,
   // Only sets the poll rate, because `adaptRequest` removes it from the request.
   claimTimeoutMs: 6000,

@@ -1,11 +1,10 @@
 /** The options that `run` and `lead` share, and the task that is built from them. */
 import { spawn } from 'node:child_process'
 import { IS_WINDOWS } from '../../backends/shared/platform.ts'
-import { DEFAULT_TTL_MS } from '../../contract.ts'
 import type { ParsedArgs } from '../args.ts'
 import { usageError } from '../exit.ts'
 import type { CliClient } from '../open-client.ts'
-import { openClient } from '../open-client.ts'
+import { COMMAND_TTL_MS, openClient } from '../open-client.ts'
 import { listInheritedFds } from './processes.ts'
 import { SignalHandler } from './signals.ts'
 
@@ -67,7 +66,7 @@ export async function createTaskAndOpenClient(
     command: childCommand,
     spawn: IS_WINDOWS ? (await import('cross-spawn')).spawn : spawn,
     // The grace period does not grow on a backend whose default lease is longer.
-    ttlMs: ttl ?? DEFAULT_TTL_MS,
+    ttlMs: ttl ?? COMMAND_TTL_MS,
     maxHoldMs,
     stopSignal: signal,
     // On Windows, never wait for the command's descendants, because listing processes is too slow.

@@ -23,7 +23,7 @@ export interface LeaseOptions {
    * outages and event-loop stalls. It must exceed {@link margin} by at least 100 ms, and be at most
    * 366 days.
    *
-   * @defaultValue `'30s'`, or `'10m'` with the local `file:` backend, which detects crashes itself
+   * @defaultValue `'15s'`, or `'10m'` with the local `file:` backend, which detects crashes itself
    */
   readonly ttl?: Duration | undefined
   /**

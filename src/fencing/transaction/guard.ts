@@ -86,7 +86,7 @@ export interface TransactionGuardOptions {
    * are milliseconds, above 0. MySQL rounds up to seconds. `Infinity` sets no timeout, and a
    * shorter timeout of the server stays in effect.
    *
-   * @defaultValue The lease's TTL. For a holder without one, such as a detached lease, 30 seconds.
+   * @defaultValue The lease's TTL. For a holder without one, such as a detached lease, 15 seconds.
    */
   readonly idleTimeout?: Duration | undefined
   /**

@@ -111,7 +111,7 @@ describe.each<StoreOptions & { maxClockSkewMs: number; minPollIntervalMs: number
   test('live waiters keep their order behind a crashed holder and crashed waiters', async () => {
     const fixture = new StoreFixture()
     const dead = addClient(fixture, options)
-    await fixture.runUntilSettled(dead.locks.acquire('a'))
+    await fixture.runUntilSettled(dead.locks.acquire('a', { ttl: '30s' }))
     for (let count = 0; count < 3; count += 1) void dead.locks.acquire('a', { wait: '1d' })
     const order: number[] = []
     for (let index = 0; index < 4; index += 1) {

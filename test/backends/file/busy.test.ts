@@ -116,7 +116,7 @@ test('after close(), a function that still runs keeps its lock for seconds, and 
 test.each([
   ['by default', LOCAL_POLICY, {}, { ttlMs: 600_000, waiterTtlMs: 600_000, orphanGraceMs: 30_000 }],
   ['with a ttl', LOCAL_POLICY, { ttl: '5m' }, { ttlMs: 300_000, waiterTtlMs: 300_000 }],
-  ['on a server', undefined, {}, { ttlMs: 30_000, waiterTtlMs: 120_000 }],
+  ['on a server', undefined, {}, { ttlMs: 15_000, waiterTtlMs: 120_000 }],
 ] as const)('the TTLs of a request %s', async (_, policy, options, expected) => {
   const requests: LockRequest[] = []
   const backend = interceptCommands(memoryBackend(), {

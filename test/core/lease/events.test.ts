@@ -17,7 +17,7 @@ afterEach(() => {
 })
 
 test('queueing, acquiring, renewing and releasing emit events', async () => {
-  const { time, locks, peer } = createWorld()
+  const { time, locks, peer } = createWorld({ ttl: '30s' })
   const first = await peer.locks.acquire('a')
   const waiting = trackOutcome(locks.acquire('a'))
   await time.advance(1000)

@@ -31,7 +31,7 @@ function setUp(renew?: Parameters<typeof interceptCommands>[1]['renew']): Fixtur
       return intercepted.execute(commands)
     },
   }
-  const locks = closeAfterTest(connect(recording, { runtime: time.runtime() }))
+  const locks = closeAfterTest(connect(recording, { runtime: time.runtime(), ttl: '30s' }))
   return { time, locks, backend, batchSizes }
 }
 

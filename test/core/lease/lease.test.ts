@@ -272,6 +272,7 @@ test('a margin can be nearly as long as the ttl, and others wait for it after a 
 
 test('a lease that reaches its maxHold does not shorten the timeout of other renewals in its batch', async () => {
   const { time, locks } = createWorld({
+    ttl: '30s',
     plan: (op) => (op === 'renew' ? { requestMs: 10, replyMs: 10 } : undefined),
   })
   const states: string[] = []

@@ -5,7 +5,7 @@ import { connect } from '../../../src/index.ts'
 
 test('a field that is missing or undefined keeps its default', () => {
   const policy = resolvePolicy({ claimTimeoutMs: 3000, ttlMs: undefined as never })
-  expect(policy).toMatchObject({ claimTimeoutMs: 3000, ttlMs: 30_000, waiterTtlMs: 120_000 })
+  expect(policy).toMatchObject({ claimTimeoutMs: 3000, ttlMs: 15_000, waiterTtlMs: 120_000 })
 })
 
 test.each([

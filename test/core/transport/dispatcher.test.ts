@@ -148,7 +148,9 @@ test('many held locks survive a lasting rise in latency', async () => {
 
 test('renewals of locks that were acquired together are spread over time', async () => {
   const { time, locks, log } = createSlowServer(0)
-  const acquiring = Array.from({ length: 3000 }, (_, index) => locks.acquire(`order:${index}`))
+  const acquiring = Array.from({ length: 3000 }, (_, index) =>
+    locks.acquire(`order:${index}`, { ttl: '30s' }),
+  )
   await time.runUntilSettled(Promise.all(acquiring))
   await time.advance(20_000)
   const renewals = log.filter(({ command }) => command.op === 'renew')

@@ -4,7 +4,7 @@ import { BackendError } from '../../../src/errors.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../helpers.ts'
 
 test('a waiter that receives a wakeup renews to its full ttl before it gets the lease', async () => {
-  const { time, peer, locks, calls } = createWorld()
+  const { time, peer, locks, calls } = createWorld({ ttl: '30s' })
   const first = await peer.locks.acquire('a')
   const waiting = trackOutcome(locks.acquire('a'))
   await time.advance(5900)
