@@ -89,11 +89,11 @@ export function conformance(
 /** The maximum number of runs of a test that keeps failing on an overloaded machine. */
 const MAX_ATTEMPTS = 4
 
-async function runTestWithRetries(
+export async function runTestWithRetries(
   test: TestCases[string],
   createFixture: () => Promise<BackendFixture>,
   ttlMs: number,
-  attemptsLeft = MAX_ATTEMPTS,
+  attemptsLeft: number = MAX_ATTEMPTS,
 ): Promise<Harness['outcome']> {
   const fixture = await createFixture()
   const harness = new Harness(fixture, await fixture.createBackend(), ttlMs)

@@ -97,7 +97,7 @@ const DETECTED_BY: [QueueBug | BackendBug, string][] = [
   ],
   [
     'silent waiters are promoted one after another',
-    'silent waiters block the queue for one claim timeout in total',
+    'silent waiters block the queue for two claim timeouts in total',
   ],
   [
     'a roll call removes waiters that have renewed',

@@ -5,7 +5,11 @@ import { createBackendForUrl } from '../../src/connect.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { IS_MATRIX } from '../helpers/settings.ts'
-import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
+import {
+  describeConformance,
+  describeOneClaimTimeout,
+  createRealTimeFixture,
+} from './helpers/suite.ts'
 
 let singleMember: Etcd
 let threeMembers: Etcd | undefined
@@ -36,6 +40,7 @@ function createFixture(cluster: Etcd): BackendFixture {
 const OPTIONS = { ttlMs: 4000 }
 
 describeConformance('etcd with one member', () => createFixture(singleMember), OPTIONS)
+describeOneClaimTimeout('etcd with one member', () => createFixture(singleMember), OPTIONS)
 if (IS_MATRIX) {
   describeConformance('etcd of three members', () => createFixture(threeMembers!), OPTIONS)
   describeConformance(

@@ -1,20 +1,20 @@
 import { expect, test } from 'vitest'
 import type { Backend } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
+import type { BackendFixture } from '../../src/testing/index.ts'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
 import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
-import { describeConformance } from './helpers/suite.ts'
+import { describeConformance, describeOneClaimTimeout } from './helpers/suite.ts'
 import { createBackendView } from './helpers/backend-view.ts'
 
-describeConformance(
-  'memory',
-  () => {
-    const time = simulatedTime()
-    const shared = memoryBackend({ clocks: time.runtime() })
-    return { createBackend: () => createBackendView(shared), advance: (ms) => time.advance(ms) }
-  },
-  { concurrent: false },
-)
+function createFixture(): BackendFixture {
+  const time = simulatedTime()
+  const shared = memoryBackend({ clocks: time.runtime() })
+  return { createBackend: () => createBackendView(shared), advance: (ms) => time.advance(ms) }
+}
+
+describeConformance('memory', createFixture, { concurrent: false })
+describeOneClaimTimeout('memory', createFixture)
 
 /**
  * Several processes share one in-memory backend. Each has its own network, which is slow and

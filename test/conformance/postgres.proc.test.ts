@@ -13,7 +13,11 @@ import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
 import { DatabaseServer, SYNCED_POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
-import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
+import {
+  describeConformance,
+  describeOneClaimTimeout,
+  createRealTimeFixture,
+} from './helpers/suite.ts'
 
 const isMissing = DatabaseServer.isMissing(SYNCED_POSTGRES)
 const hasNoPooler = isMissing || DatabaseServer.isMissing(pgbouncer(0))
@@ -45,6 +49,10 @@ describe.skipIf(isMissing)('postgres', () => {
         })),
       )
     }),
+  )
+
+  describeOneClaimTimeout('with a URL', () =>
+    createRealTimeFixture(() => createPostgresBackendForLocation(parsePostgresUrl(url()))),
   )
 
   describeConformance('through a pool of pg', () => {

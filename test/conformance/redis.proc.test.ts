@@ -12,7 +12,11 @@ import { IS_MATRIX } from '../helpers/settings.ts'
 import { closeAfterFile } from '../helpers/cleanup.ts'
 import { ReplicaGroup } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
+import {
+  describeConformance,
+  describeOneClaimTimeout,
+  createRealTimeFixture,
+} from './helpers/suite.ts'
 
 const server = closeAfterFile(await RedisServer.start())
 const group = closeAfterFile(await ReplicaGroup.start())
@@ -39,6 +43,9 @@ async function nodeRedis<T extends RedisLike & { connect(): Promise<unknown>; de
 }
 
 describeConformance('redis with a URL', () =>
+  createRealTimeFixture(() => createBackendForUrl(server.url)),
+)
+describeOneClaimTimeout('redis with a URL', () =>
   createRealTimeFixture(() => createBackendForUrl(server.url)),
 )
 describeConformance('redis with a URL, through node-redis', () =>

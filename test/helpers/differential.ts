@@ -364,7 +364,10 @@ function assertSame(
 }
 
 /** Registers the tests for behaviour under clock skew, which apply to every server. */
-export function testClockSkew(open: () => Promise<SystemUnderTest> | SystemUnderTest): void {
+export function testClockSkew(
+  open: () => Promise<SystemUnderTest> | SystemUnderTest,
+  { hasRollCall = true } = {},
+): void {
   describe.each([false, true])(
     'clock skew while a lock is held (with a waiter: %s)',
     (hasWaiter) => {
@@ -498,7 +501,7 @@ export function testClockSkew(open: () => Promise<SystemUnderTest> | SystemUnder
     },
   )
 
-  test('waiters that died with their holder do not delay the next one', async () => {
+  test('waiters that died with their holder delay the next one only without a roll call, and once', async () => {
     const { backends, setClock, end } = await open()
     const [backend] = backends as [Backend]
     onTestFinished(async () => {
@@ -524,6 +527,7 @@ export function testClockSkew(open: () => Promise<SystemUnderTest> | SystemUnder
       if ((await renew({ name: 'dead', ownerToken: 'alive' }, 30_000)).status === 'held')
         grantedAtMs = elapsedMs
     }
-    expect(grantedAtMs).toBe(30_000)
+    // Without a roll call, the first of them is promoted, and the others expire meanwhile.
+    expect(grantedAtMs).toBe(hasRollCall ? 30_000 : 38_000)
   })
 }

@@ -4,6 +4,9 @@
    holder expires, the silent waiters are removed with it. The server acts only when it receives a
    command, and may be unreachable for a while.
 
+   A compare-and-swap store has no roll call. It shortens the leases of the silent waiters when a
+   holder expires, as the others do after an outage, so crashed waiters may block the lock twice.
+
    queue.tla covers the clocks, and handover.tla the messages. Here a poll is one step.
 
    Rules is the set of rules in force. Without any one of them, TLC finds a violation of a
@@ -13,6 +16,7 @@ EXTENDS Integers, Sequences
 CONSTANTS Count, Claim, Ttl, MaxOutage, Rules
 
 VARIABLES
+  hasRollCall, \* the kind of backend, which never changes
   queue,    \* the processes with a request, in FIFO order. The first one holds the lock
   lease,    \* the remaining ticks of the first request
   isHeld,   \* whether the first request has been claimed
@@ -24,7 +28,7 @@ VARIABLES
   outageLength,
   stall,    \* the ticks for which crashed waiters have blocked the lock since the last disruption
   wronged   \* the live waiters that were removed without being promoted
-vars == <<queue, lease, isHeld, age, limit, silence, dead, outage, outageLength, stall, wronged>>
+vars == <<hasRollCall, queue, lease, isHeld, age, limit, silence, dead, outage, outageLength, stall, wronged>>
 
 Processes == 1..Count
 None == -1
@@ -36,6 +40,7 @@ Members(requests) == {requests[i] : i \in DOMAIN requests}
 Live == Members(queue) \ dead
 
 Init ==
+  /\ hasRollCall \in BOOLEAN
   /\ queue = [p \in Processes |-> p] /\ lease = Ttl /\ isHeld = TRUE
   /\ age \in [Processes -> {0, Claim}]
   /\ limit = [p \in Processes |-> None] /\ silence = [p \in Processes |-> 0]
@@ -58,18 +63,20 @@ Tick ==
   /\ limit' = [p \in Processes |-> Decrement(limit[p])]
   /\ UNCHANGED <<queue, isHeld, dead, outage, wronged>>
 
-(* A poll, a claim or a renewal. The server first prunes the queue. *)
-Poll(p) ==
+(* A poll, a claim or a renewal. The server first prunes the queue. It also records a poll if the
+   waiter's own lease is due for renewal, which can happen at any time. *)
+Poll(p, isDue) ==
   LET hasExpired == lease = 0
       waiters == Members(Tail(queue))
       silent == IF hasExpired THEN {q \in waiters : age[q] >= Claim} ELSE {}
-      wasReachable == silent # waiters \/ ~Enforces("no waiter is removed if none has answered")
+      wasReachable == /\ hasRollCall \/ ~Enforces("without a roll call, silent waiters get a second chance")
+                      /\ silent # waiters \/ ~Enforces("no waiter is removed if none has answered")
       isPurged == wasReachable /\ Enforces("silent waiters are removed with an expired holder")
       removed == (IF isPurged THEN silent ELSE {}) \cup {q \in waiters : limit[q] = 0}
       remaining == SelectSeq(IF hasExpired THEN Tail(queue) ELSE queue, LAMBDA q : q \notin removed)
       isFirst == remaining # <<>> /\ Head(remaining) = p
-      isRecorded == \/ lease' <= Claim /\ Enforces("a poll is recorded during a roll call")
-                    \/ limit[p] # None \/ p \in silent
+      isRecorded == \/ hasRollCall /\ lease' <= Claim /\ Enforces("a poll is recorded during a roll call")
+                    \/ isDue \/ limit[p] # None \/ p \in silent
       isShortened(q) == q \in silent /\ limit[q] = None /\ ~wasReachable
   IN
   /\ p \in Live /\ outage # "during"
@@ -96,19 +103,22 @@ Crash ==
   /\ UNCHANGED <<queue, lease, isHeld, age, limit, silence, outage, outageLength, stall, wronged>>
 
 (* The outage covers the whole roll call, if there is one. A waiter that misses a part of a roll
-   call has not kept its promise, and may be removed. *)
+   call has not kept its promise, and may be removed. A second chance counts as a roll call. *)
 StartOutage ==
   /\ outage = "before" /\ lease > Claim /\ outage' = "during"
+  /\ \A p \in Processes : limit[p] = None
   /\ UNCHANGED <<queue, lease, isHeld, age, limit, silence, dead, outageLength, stall, wronged>>
 EndOutage ==
   /\ outage = "during" /\ lease = 0 /\ \A p \in Processes : age[p] = Claim
   /\ outage' = "after" /\ stall' = 0
   /\ UNCHANGED <<queue, lease, isHeld, age, limit, silence, dead, outageLength, wronged>>
 
-Next == Tick \/ Release \/ Crash \/ StartOutage \/ EndOutage \/ \E p \in Processes : Poll(p)
+Next == /\ \/ Tick \/ Release \/ Crash \/ StartOutage \/ EndOutage
+           \/ \E p \in Processes, isDue \in BOOLEAN : Poll(p, isDue)
+        /\ UNCHANGED hasRollCall
 Spec == Init /\ [][Next]_vars
 
 -----------------------------------------------------------------------------
 LiveWaitersKeepTheirPlace == wronged = {}
-OneShortStall == stall <= ClaimLease
+OneShortStall == stall <= IF hasRollCall THEN ClaimLease ELSE 2 * ClaimLease
 =============================================================================

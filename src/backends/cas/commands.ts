@@ -1,11 +1,8 @@
 /** Applies commands to a working copy, and classifies them and their results. Performs no I/O. */
 import type { Command, CommandResult, HeldResult, WaitingResult } from '../../contract.ts'
 import type { LockTable, QueueCommand, QueueEntry, TableState } from '../engine/lock-table.ts'
-import { getEntries, hasAnyExpiredBy } from './table-state.ts'
+import { getEntries } from './table-state.ts'
 import type { WorkingCopy } from './working-copy.ts'
-
-/** How long after a holder's expiry the first write may read the document, and end a roll call. */
-const ROLL_CALL_MARGIN_MS = 250
 
 /** A command and its result on a working copy, which may not have been written yet. */
 export interface AppliedCommand {
@@ -102,23 +99,4 @@ export function getShortestTtlMs(command: Command): number {
   if (command.op === 'renew') return command.ttlMs
   if (command.op !== 'acquire') return Infinity
   return Math.min(command.request.ttlMs, command.request.waiterTtlMs)
-}
-
-/** Whether commands only renew waiters whose stored renewals will count when a holder expires. */
-export function hasAnsweredRollCall(
-  commands: readonly Command[],
-  { base, now }: WorkingCopy,
-): boolean {
-  if (hasAnyExpiredBy(base.table, now.monotonicMs)) return false
-  const rollCallEndsAt = getEntries(base.table).reduce(
-    (earliest, { heldAt, expiresAt }) =>
-      heldAt === undefined ? earliest : Math.min(earliest, expiresAt),
-    Infinity,
-  )
-  return commands.every((command) => {
-    const waiter = findPolledWaiter(command, base.table)
-    if (waiter?.claimTimeoutMs === undefined) return false
-    const silentAt = waiter.expiresAt - waiter.leaseMs + waiter.claimTimeoutMs
-    return silentAt > rollCallEndsAt + ROLL_CALL_MARGIN_MS
-  })
 }

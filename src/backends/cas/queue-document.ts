@@ -12,7 +12,7 @@ import { getErrorMessage, isProgrammingError } from '../../util/error-info.ts'
 import { closedError } from '../shared/errors.ts'
 import type { WriteSchedule } from './codec.ts'
 import type { AppliedCommand } from './commands.ts'
-import { applyCommand, hasAnsweredRollCall, isClaim, isQueued, mustBeDurable } from './commands.ts'
+import { applyCommand, isClaim, isQueued, mustBeDurable } from './commands.ts'
 import { ConflictBackoff } from './conflict-backoff.ts'
 import { DocumentCache } from './document-cache.ts'
 import { InterruptedBatchError } from './interrupted-batch-error.ts'
@@ -221,8 +221,6 @@ export class QueueDocument implements MonitoredDocument {
     // An inspection must not store its pruning, which promotes waiters that a try would presume
     // dead.
     if (commands.every(({ op }) => op === 'inspect')) return false
-    // Under contention, repeated answers to a roll call would crowd out others' first ones.
-    if (this.#backoff.conflictCount > 0 && hasAnsweredRollCall(commands, copy)) return false
     return !isSameTable(copy.base.table, copy.table.dump())
   }
 

@@ -25,7 +25,8 @@ export interface WorkingCopy {
  * @param hasTry - Whether a non-blocking `acquire` will be applied to the copy.
  */
 export function createWorkingCopy(origin: Omit<WorkingCopy, 'table'>, hasTry = false): WorkingCopy {
-  const table = LockTable.load(origin.base.table)
+  // A roll call would turn each poll into a write, which competes with the claim of a slow handover.
+  const table = LockTable.load(origin.base.table, { hasRollCall: false })
   table.pruneAll(origin.now, hasTry)
   return { ...origin, table }
 }

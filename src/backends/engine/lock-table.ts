@@ -164,6 +164,16 @@ const NOT_FOUND = { status: 'not-found' } as const
 const PASSED_OVER = { status: 'not-found', passedOver: true } as const
 const FORCE_RELEASED = { status: 'not-found', forceReleased: true } as const
 
+export interface LockTableOptions {
+  /**
+   * Whether the polls of waiters are recorded before a holder expires. Without that, silent waiters
+   * are only suspected at the expiry, and removed one claim timeout later.
+   *
+   * @defaultValue `true`
+   */
+  readonly hasRollCall?: boolean
+}
+
 export class LockTable {
   /** Entries that were granted the lock. The caller drains this list. */
   readonly newlyGrantedEntries: QueueEntry[] = []
@@ -180,6 +190,7 @@ export class LockTable {
   /** Whether a detached lease was granted, renewed or released. The caller resets this flag. */
   hasDetachedLeaseChanged = false
 
+  readonly #hasRollCall: boolean
   #lastFencingToken = 0
   readonly #queues = new Map<string, Queue>()
   readonly #entriesByOwnerToken = new Map<string, QueueEntry>()
@@ -193,6 +204,10 @@ export class LockTable {
   readonly #newHoldersByOwner = new Map<string | undefined, QueueEntry[]>()
   /** Fields written by a later version of holdfast, preserved unchanged. */
   #unknownFields: object = {}
+
+  constructor({ hasRollCall = true }: LockTableOptions = {}) {
+    this.#hasRollCall = hasRollCall
+  }
 
   get lastFencingToken(): number {
     return this.#lastFencingToken
@@ -249,7 +264,8 @@ export class LockTable {
     const queue = this.#getPrunedQueue(ref.name, now)
     const entry = this.#findEntry(ref)
     if (!queue || !entry) return this.#createNotFoundResult(ref, now)
-    if (entry.heldAt === undefined) renewWaiter(queue, entry, now)
+    if (entry.heldAt === undefined)
+      renewWaiter(entry, now, this.#hasRollCall && isInRollCall(queue, entry, now))
     else if (entry.detached) this.#renewDetached(queue, entry, ttlMs, now)
     else renewHolder(entry, ttlMs, now)
     return createStatusResult(queue, entry, now)
@@ -396,8 +412,11 @@ export class LockTable {
     }
   }
 
-  static load({ lastFencingToken, queues, tombstones, ...unknownFields }: TableState): LockTable {
-    const table = new LockTable()
+  static load(
+    { lastFencingToken, queues, tombstones, ...unknownFields }: TableState,
+    options?: LockTableOptions,
+  ): LockTable {
+    const table = new LockTable(options)
     table.#lastFencingToken = lastFencingToken
     for (const tombstone of tombstones) table.#tombstones.set(tombstone.ownerToken, tombstone)
     table.#unknownFields = unknownFields
@@ -558,7 +577,9 @@ export class LockTable {
     queue.lastCommandAt = now.monotonicMs
     if (now.monotonicMs < queue.earliestExpiryAt && !wasSetBack) return
     const expired = queue.entries.filter((each) => getRemainingMs(each, now) <= 0)
-    const { dead, suspected } = findSilentWaiters(queue, expired, now, isTry)
+    const silent = findSilentWaiters(queue, expired, now, isTry)
+    const { suspected } = silent
+    const dead = this.#hasRollCall ? silent.dead : findAbsentWaiters(suspected, expired, now, isTry)
     for (const entry of new Set([...expired, ...dead])) {
       this.#detach(queue, entry)
       // If the owner is alive, the tombstone tells it that the server has not lost its data.
@@ -729,12 +750,29 @@ function findSilentWaiters(
   return { dead, suspected }
 }
 
-function renewWaiter(queue: Queue, entry: QueueEntry, now: ClockReading): void {
+/**
+ * Returns the suspected waiters that a try may remove if there was no roll call. A live waiter would
+ * have removed an expired holder within its claim timeout.
+ */
+function findAbsentWaiters(
+  suspected: ReadonlyMap<QueueEntry, number>,
+  expired: readonly QueueEntry[],
+  now: ClockReading,
+  isTry: boolean,
+): QueueEntry[] {
+  const holders = isTry ? expired.filter(({ heldAt }) => heldAt !== undefined) : []
+  const overdueMs = Math.max(0, ...holders.map((holder) => -getRemainingMs(holder, now)))
+  return [...suspected].flatMap(([waiter, claimTimeoutMs]) =>
+    claimTimeoutMs <= overdueMs ? [waiter] : [],
+  )
+}
+
+function renewWaiter(entry: QueueEntry, now: ClockReading, mustRecord: boolean): void {
   const { skewMs = 0 } = now
   const isDue =
     getRemainingMs(entry, now) - skewMs <
     (entry.waiterTtlMs - skewMs) * (1 - WAITER_RENEWAL_FRACTION)
-  if (isDue || isInRollCall(queue, entry, now)) startLease(entry, entry.waiterTtlMs, now)
+  if (isDue || mustRecord) startLease(entry, entry.waiterTtlMs, now)
 }
 
 function renewHolder(entry: QueueEntry, ttlMs: number, now: ClockReading): void {

@@ -12,16 +12,8 @@ export const claimTimeoutTests: TestCases = {
     await harness.advancePastExpiry(0.85)
     await harness.acquireExpectingHeld()
   },
-  'silent waiters block the queue for one claim timeout in total': async (harness) => {
-    const holder = await harness.acquireExpectingHeld()
-    const [silent] = await addWaiters(harness, 4)
-    const [live] = await addWaiters(harness, 1)
-    await harness.release(holder)
-    // A backend may rely on a renewal soon after the holder's expiry, as `retryAfterMs` requests.
-    await renewPastExpiry(harness, [live!], 7, 0.2)
-    await harness.renewExpectingStatus(live!, 'held')
-    await harness.renewExpectingStatus(silent!, 'not-found')
-  },
+  'silent waiters block the queue for two claim timeouts in total': (harness) =>
+    checkSilentWaiters(harness, 2),
   'waiters that renew within their claim timeout keep their order': async (harness) => {
     const holder = await harness.acquireExpectingHeld()
     await addWaiters(harness, 1)
@@ -34,12 +26,30 @@ export const claimTimeoutTests: TestCases = {
       'the waiters that have renewed must stay in the queue',
     )
   },
-  'a try is not refused because of waiters that crashed with the holder': async (harness) => {
-    await harness.acquireExpectingHeld()
-    await addWaiters(harness, 3)
-    await harness.advancePastExpiry(1.45)
-    await harness.acquireExpectingHeld({ blocking: false })
-  },
+  'a try is not refused for long because of waiters that crashed with the holder': (harness) =>
+    checkTryAfterCrash(harness, 2),
+}
+
+/** @param stallCount - For how many claim timeouts the silent waiters may block the queue. */
+export async function checkSilentWaiters(harness: Harness, stallCount: number): Promise<void> {
+  const holder = await harness.acquireExpectingHeld()
+  const [silent] = await addWaiters(harness, 4 * stallCount)
+  const [live] = await addWaiters(harness, 1)
+  await harness.release(holder)
+  // A backend may rely on a renewal soon after the holder's expiry, as `retryAfterMs` requests.
+  for (let stall = 0; stall < stallCount; stall += 1)
+    await renewPastExpiry(harness, [live!], 7, 0.2)
+  await harness.renewExpectingStatus(live!, 'held')
+  await harness.renewExpectingStatus(silent!, 'not-found')
+}
+
+/** @param stallCount - 1 if the waiters must be gone with the holder, or 2 for a claim timeout more. */
+export async function checkTryAfterCrash(harness: Harness, stallCount: number): Promise<void> {
+  await harness.acquireExpectingHeld()
+  await addWaiters(harness, 3)
+  await harness.advancePastExpiry(1.45)
+  for (let stall = 1; stall < stallCount; stall += 1) await harness.advancePastExpiry(1)
+  await harness.acquireExpectingHeld({ blocking: false })
 }
 
 /** The claim timeout is one TTL of the harness, and much shorter than the request's other times. */

@@ -7,47 +7,53 @@ import { testClockSkew } from '../../helpers/differential.ts'
 import type { Backend, AcquireResult } from '../../../src/contract.ts'
 import { StoreFixture } from './helpers.ts'
 
-testClockSkew(() => {
-  const documents = new Map<string, { version: string; value: string }>()
-  const clocks = { serverMs: 0, processMs: 0, trueMs: 0 }
-  const store = {
-    kind: 'map',
-    checksDeadline: true,
-    read: async (name: string) => ({
-      version: '',
-      value: '',
-      ...documents.get(name),
-      nowMs: clocks.serverMs,
-    }),
-    async compareAndSet({
-      name,
-      expectedVersion,
-      version,
-      value,
-      deadlineAt = Infinity,
-    }: WriteRequest) {
-      if ((documents.get(name)?.version ?? '') !== expectedVersion || clocks.serverMs > deadlineAt)
-        return false
-      documents.set(name, { version, value })
-      return true
-    },
-    close: async () => {},
-  }
-  return {
-    backends: [
-      new CasBackend(store, {
-        runtime: {
-          ...realRuntime,
-          wallMs: () => clocks.processMs,
-          monotonicMs: () => clocks.trueMs,
-        },
+testClockSkew(
+  () => {
+    const documents = new Map<string, { version: string; value: string }>()
+    const clocks = { serverMs: 0, processMs: 0, trueMs: 0 }
+    const store = {
+      kind: 'map',
+      checksDeadline: true,
+      read: async (name: string) => ({
+        version: '',
+        value: '',
+        ...documents.get(name),
+        nowMs: clocks.serverMs,
       }),
-    ],
-    setClock: async (serverMs, processMs, trueMs) =>
-      void Object.assign(clocks, { serverMs, processMs, trueMs }),
-    end: async () => {},
-  }
-})
+      async compareAndSet({
+        name,
+        expectedVersion,
+        version,
+        value,
+        deadlineAt = Infinity,
+      }: WriteRequest) {
+        if (
+          (documents.get(name)?.version ?? '') !== expectedVersion ||
+          clocks.serverMs > deadlineAt
+        )
+          return false
+        documents.set(name, { version, value })
+        return true
+      },
+      close: async () => {},
+    }
+    return {
+      backends: [
+        new CasBackend(store, {
+          runtime: {
+            ...realRuntime,
+            wallMs: () => clocks.processMs,
+            monotonicMs: () => clocks.trueMs,
+          },
+        }),
+      ],
+      setClock: async (serverMs, processMs, trueMs) =>
+        void Object.assign(clocks, { serverMs, processMs, trueMs }),
+      end: async () => {},
+    }
+  },
+  { hasRollCall: false },
+)
 
 test('without a store clock, a client whose clock is ahead does not become a second holder', async () => {
   const fixture = new StoreFixture()

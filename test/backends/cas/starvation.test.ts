@@ -56,8 +56,13 @@ function addClient(fixture: StoreFixture, roundTripMs: number): Client {
   return { backend, locks: connect(backend, { runtime, logger }), runtime, counts }
 }
 
-/** Starts three callers that take the lock again and again. */
-function compete({ locks, runtime, counts }: Client, permits: number, holdMs: number): void {
+/** Starts callers that take the lock again and again. */
+function compete(
+  { locks, runtime, counts }: Client,
+  permits: number,
+  holdMs: number,
+  callerCount = 3,
+): void {
   const lock = permits === 1 ? locks.mutex('a') : locks.semaphore('a', permits)
   const call = async (): Promise<void> => {
     for (;;) {
@@ -65,7 +70,7 @@ function compete({ locks, runtime, counts }: Client, permits: number, holdMs: nu
       counts.grants += 1
     }
   }
-  for (let caller = 0; caller < 3; caller += 1) void call()
+  for (let caller = 0; caller < callerCount; caller += 1) void call()
 }
 
 async function stall(fixture: StoreFixture, { runtime }: Client, ms: number): Promise<void> {
@@ -139,7 +144,7 @@ test.each([
   { clientCount: 30, roundTripMs: 20 },
   { clientCount: 70, roundTripMs: 8 },
 ])(
-  '$clientCount clients $roundTripMs ms away and a distant one all renew during a roll call',
+  '$clientCount clients $roundTripMs ms away and a distant one all keep their places behind a crashed waiter',
   async ({ clientCount, roundTripMs }) => {
     const fixture = new StoreFixture()
     const promoteDeadWaiter = await addDeadWaiter(fixture)
@@ -152,12 +157,53 @@ test.each([
     }
     await fixture.time.advance(2000)
     await promoteDeadWaiter()
-    await fixture.time.advance(2500)
+    await fixture.time.advance(5000)
     expect(outcomes[0]?.value?.state).toBe('held')
     await fixture.time.advance(1000)
     expect(clients.filter(({ counts }) => counts.lostPlaces > 0)).toHaveLength(0)
   },
 )
+
+test('a slow handover does not turn the polls of 30 healthy clients into writes', async () => {
+  const fixture = new StoreFixture()
+  const clients = Array.from({ length: 30 }, () => addClient(fixture, DISTANT_MS))
+  for (const client of clients) {
+    compete(client, 1, 20, 1)
+    await fixture.time.advance(2 * DISTANT_MS)
+  }
+  await fixture.time.advance(45_000)
+  expect(clients.filter(({ counts }) => counts.grants === 0)).toHaveLength(0)
+  expect(clients.filter(({ counts }) => counts.lostPlaces > 0)).toHaveLength(0)
+})
+
+test('any number of crashed waiters cost two claim timeouts', async () => {
+  const fixture = new StoreFixture()
+  const promoteDeadWaiter = await addDeadWaiter(fixture)
+  const dead = addClient(fixture, 2)
+  for (let count = 0; count < 20; count += 1) void dead.locks.acquire('a')
+  await fixture.time.advance(100)
+  dead.runtime.kill()
+  const waiter = trackOutcome(addClient(fixture, 20).locks.acquire('a'))
+  await fixture.time.advance(100)
+  await promoteDeadWaiter()
+  await fixture.time.advance(5000)
+  expect(waiter.value?.state).toBe('held')
+})
+
+test('a try right after the expiry of a holder does not overtake a waiter that has only read', async () => {
+  const fixture = new StoreFixture()
+  const [holder, waiter] = [addClient(fixture, 2), addClient(fixture, 2)]
+  await fixture.runUntilSettled(holder.locks.acquire('a', { ttl: '10s' }))
+  holder.runtime.kill()
+  const outcome = trackOutcome(waiter.locks.acquire('a'))
+  await fixture.time.advance(9900)
+  waiter.runtime.pause()
+  await fixture.time.advance(1000)
+  expect(await fixture.runUntilSettled(addClient(fixture, 2).locks.tryAcquire('a'))).toBeUndefined()
+  waiter.runtime.resume()
+  await fixture.time.advance(500)
+  expect([outcome.value?.state, waiter.counts.lostPlaces]).toEqual(['held', 0])
+})
 
 test('a stall during a release does not use up the claim timeout of the next waiter', async () => {
   const fixture = new StoreFixture()
@@ -232,7 +278,7 @@ test('renewing the waiter of a starving client does not claim the lock for it', 
     void holder.locks.acquire('a')
     await fixture.time.advance(40)
   }
-  // A holder without a claim timeout would no longer start a roll call of the waiters behind it.
+  // A holder without a claim timeout would count as claimed, and block the waiters behind it.
   const { schedule, table } = JSON.parse(fixture.documents.byName.get('lock:a')?.value ?? '')
   expect(schedule.reservedUntil).toBeGreaterThan(readAt)
   expect(table.queues[0].entries[0]).toHaveProperty('claimTimeoutMs')

@@ -2,6 +2,11 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, test } from 'vitest'
 import type { Backend } from '../../../src/contract.ts'
+import { runTestWithRetries } from '../../../src/testing/conformance.ts'
+import {
+  checkSilentWaiters,
+  checkTryAfterCrash,
+} from '../../../src/testing/conformance/claim-timeout.ts'
 import type { BackendFixture } from '../../../src/testing/index.ts'
 import { conformance } from '../../../src/testing/index.ts'
 
@@ -43,6 +48,27 @@ export function describeConformance(
       const outcome = await testCase.run()
       if (!canList && outcome === 'skipped') context.skip()
       expect(outcome).toBe('passed')
+    })
+  })
+}
+
+/** Tests a bound that is tighter than the contract's, which all but compare-and-swap stores keep. */
+export function describeOneClaimTimeout(
+  name: string,
+  createFixture: () => Promise<BackendFixture> | BackendFixture,
+  { ttlMs = 1000 }: Pick<Options, 'ttlMs'> = {},
+): void {
+  describe.each([name])('%s', { concurrent: true }, () => {
+    test.for([
+      ['silent waiters block the queue for one claim timeout in total', checkSilentWaiters],
+      ['a try is not refused because of waiters that crashed with the holder', checkTryAfterCrash],
+    ] as const)('%s', async ([, check]) => {
+      const run = runTestWithRetries(
+        (harness) => check(harness, 1),
+        async () => createFixture(),
+        ttlMs,
+      )
+      expect(await run).toBe('passed')
     })
   })
 }
