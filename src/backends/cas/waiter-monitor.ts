@@ -18,10 +18,7 @@ export const DELAY_PER_WAITER_MS = 5
  * since the holders or the first waiter last changed.
  */
 const IDLE_POLL_FRACTION = 1 / 50
-/**
- * The longest poll interval, which must leave a promoted waiter the time to claim the lock. A longer
- * `Store.minPollIntervalMs` raises the claim timeout with it.
- */
+/** The longest poll interval of the first waiter, and the interval after an error. */
 const MAX_POLL_INTERVAL_MS = CAS_CLAIM_TIMEOUT_MS / 4
 /**
  * A client watches a lock's document only if at most this many waiters are ahead of the client's
@@ -191,7 +188,8 @@ export class WaiterMonitor implements PollTarget {
       this.#basePollIntervalMs + DELAY_PER_WAITER_MS * aheadCount,
       IDLE_POLL_FRACTION * idleMs,
     )
-    return Math.min(intervalMs, MAX_POLL_INTERVAL_MS)
+    // Behind the first waiter, the client's own renewals suffice to claim the lock in time.
+    return aheadCount === 0 ? Math.min(intervalMs, MAX_POLL_INTERVAL_MS) : intervalMs
   }
 
   /** Stores the latest summary, and returns whether it differs from the previous one. */

@@ -115,7 +115,7 @@ export class AcquireAttempt implements Renewable, Step {
     metadata: string,
     lostPlaceCount: number,
   ) {
-    const { queueName, ttlMs, isDetached } = acquisition.options
+    const { queueName, ttlMs, isDetached, kind } = acquisition.options
     this.#deps = deps
     this.#acquisition = acquisition
     this.#secret = deps.timing.runtime.token()
@@ -123,7 +123,8 @@ export class AcquireAttempt implements Renewable, Step {
     this.ref = { name: queueName, ownerToken }
     this.ttlMs = ttlMs
     const maxMs = Math.max(deps.claimTimeoutMs, Math.min(MAX_CLAIM_TIMEOUT_MS, deps.waiterTtlMs))
-    const doubledMs = deps.claimTimeoutMs * 2 ** lostPlaceCount
+    // A candidate stands by for months, and some servers bill each of its polls.
+    const doubledMs = kind === 'election' ? maxMs : deps.claimTimeoutMs * 2 ** lostPlaceCount
     this.#claimTimeoutMs = roundUpToMultiple(
       Math.min(doubledMs, maxMs, ttlMs),
       POLLS_PER_CLAIM_TIMEOUT * deps.policy.minPollIntervalMs,
