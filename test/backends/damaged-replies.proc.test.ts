@@ -1,9 +1,13 @@
 /**
  * Like `damaged-replies.test.ts`, but damages the replies that the drivers get from real servers.
  */
+import { KubeConfig } from '@kubernetes/client-node'
 import { Collection, Db, FindCursor } from 'mongodb'
 import { afterEach, test, vi } from 'vitest'
 import { ConnectionPool } from '../../src/backends/mysql/pool.ts'
+import { createBackend } from '../../src/store.ts'
+import { ApiClient } from '../../src/stores/kubernetes/api-client.ts'
+import { createKubernetesStore } from '../../src/stores/kubernetes/store.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
 import { connect } from '../../harness/connect.ts'
 import {
@@ -13,6 +17,7 @@ import {
   pick,
 } from '../helpers/corruption.ts'
 import { DatabaseServer, MARIADB, MONGODB } from '../../harness/servers/database.ts'
+import { KubernetesServer } from '../../harness/servers/kubernetes.ts'
 import { SEED, RUN_MULTIPLIER } from '../helpers/settings.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
@@ -32,10 +37,10 @@ function damageReplies(prototype: object, method: string): void {
   })
 }
 
-async function fuzz(url: string): Promise<void> {
+async function fuzz(createTarget: () => Parameters<typeof connect>[0]): Promise<void> {
   for (let round = 0; round < 3 * RUN_MULTIPLIER; round += 1) {
     const runs = Array.from({ length: 8 }, async (_, index) => {
-      await using locks = connect(url, {
+      await using locks = connect(createTarget(), {
         prefix: `${round}-${index}:`,
         logger: { debug() {}, warn() {} },
         requestTimeoutMs: 1000,
@@ -52,7 +57,7 @@ test.skipIf(DatabaseServer.isMissing(MARIADB))(
     const { server, url } = await startMariadb()
     closeAfterTest(server)
     damageReplies(ConnectionPool.prototype, 'query')
-    await fuzz(url)
+    await fuzz(() => url)
   },
 )
 
@@ -63,6 +68,17 @@ test.skipIf(DatabaseServer.isMissing(MONGODB))(
     damageReplies(Db.prototype, 'command')
     damageReplies(FindCursor.prototype, 'toArray')
     for (const method of ['findOne', 'updateOne']) damageReplies(Collection.prototype, method)
-    await fuzz(`mongodb://127.0.0.1:${port}/shop`)
+    await fuzz(() => `mongodb://127.0.0.1:${port}/shop`)
+  },
+)
+
+test.skipIf(KubernetesServer.isMissing())(
+  'damaged objects of Kubernetes only fail calls',
+  async () => {
+    const server = closeAfterTest(await KubernetesServer.start())
+    const config = new KubeConfig()
+    config.loadFromFile(server.writeKubeconfig(await server.createAccount()))
+    damageReplies(ApiClient.prototype, 'call')
+    await fuzz(() => createBackend(createKubernetesStore({ config })))
   },
 )

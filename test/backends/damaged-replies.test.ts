@@ -3,7 +3,8 @@
  * its replies, events and errors. A call may only return a result or throw a `HoldfastError`, and
  * nothing may be thrown in the background.
  *
- * MySQL and MongoDB are in `damaged-replies.proc.test.ts`, and gRPC in `etcd/connection.test.ts`.
+ * MySQL, MongoDB and Kubernetes are in `damaged-replies.proc.test.ts`, and gRPC in
+ * `etcd/connection.test.ts`.
  */
 import {
   appendFileSync,
@@ -36,6 +37,7 @@ import { RedisBackend } from '../../src/backends/redis/index.ts'
 import { SentinelClient } from '../../src/backends/redis/sentinel.ts'
 import type { Backend, Command } from '../../src/contract.ts'
 import { decodeOwnerInfo, describeOverdueHolder } from '../../src/core/request/owner-info.ts'
+import { LockBusyError } from '../../src/errors.ts'
 import type { Runtime } from '../../src/runtime/runtime.ts'
 import { sleepFor } from '../../src/runtime/runtime.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
@@ -44,6 +46,7 @@ import {
   HOSTILE_STRINGS,
   corrupt,
   corruptBytes,
+  expectOnlyHoldfastErrors,
   expectResultsOrHoldfastErrors,
   pick,
 } from '../helpers/corruption.ts'
@@ -98,19 +101,25 @@ class Link {
   }
 }
 
-function createRedisClient(link: Link): RedisConnectionFactory {
-  const info = 'redis_version:8.0.0\r\nrole:master\r\nmaxmemory_policy:noeviction\r\n'
+function createRedisClient(link: Link, isCluster = false): RedisConnectionFactory {
+  const info = [
+    ...['redis_version:8.0.0', 'role:master', 'maxmemory_policy:noeviction'],
+    ...['connected_slaves:1', 'min_slaves_good_slaves:1', `cluster_enabled:${Number(isCluster)}`],
+  ].join('\r\n')
+  const getSlotOwner = (): string => link.damageSometimes('primary:6379')
   const replies: Record<string, unknown> = {
     INFO: info,
     TIME: ['1767225600', '0'],
     WAIT: 1,
+    'CONFIG GET': ['min-replicas-to-write', '1'],
     'SENTINEL REPLICAS': [['ip', 'replica', 'port', '6379']],
     'SENTINEL MASTER': ['config-epoch', '1', 'flags', 'master'],
     'SENTINEL GET-MASTER-ADDR-BY-NAME': ['primary', '6379'],
   }
   return {
-    isCluster: false,
+    isCluster,
     open: async (events) => ({
+      ...(isCluster && { getSlotOwner }),
       run(_script, [key], args, onSent) {
         onSent?.()
         link.emit(`1 ${key}`, (message) => typeof message === 'string' && events.message(message))
@@ -286,11 +295,20 @@ function createEtcdBackend(link: Link): Backend {
 
 /** A correct backend, whose requests have the metadata of a hostile client. */
 function createBackendWithDamagedMetadata({ runtime }: Link): Backend {
+  return createBackendWithMetadata(runtime, () =>
+    JSON.stringify(corrupt(JSON.parse(METADATA), runtime.random)),
+  )
+}
+
+function createBackendWithMetadata(
+  runtime: Runtime,
+  replace: (original: string) => string,
+): Backend {
   const backend = memoryBackend({ clocks: runtime })
   const execute = backend.execute.bind(backend)
   const withDamage = <C extends Command>(command: C): C => {
     if (command.op !== 'acquire') return command
-    const metadata = JSON.stringify(corrupt(JSON.parse(METADATA), runtime.random))
+    const metadata = replace(command.request.metadata ?? '{}')
     return { ...command, request: { ...command.request, metadata } }
   }
   backend.execute = (commands) => execute(commands.map(withDamage))
@@ -299,6 +317,10 @@ function createBackendWithDamagedMetadata({ runtime }: Link): Backend {
 
 test.each<[string, (link: Link) => Backend]>([
   ['Redis', (link) => new RedisBackend(createRedisClient(link), {}, { runtime: link.runtime })],
+  [
+    'Redis Cluster',
+    (link) => new RedisBackend(createRedisClient(link, true), {}, { runtime: link.runtime }),
+  ],
   ['Redis Sentinel with WAIT', createSentinelBackend],
   ['PostgreSQL', createPostgresBackend],
   ['a compare-and-swap store', createCasBackend],
@@ -315,6 +337,34 @@ test.each<[string, (link: Link) => Backend]>([
       slowAcquireAfterMs: 100,
     })
     await time.runUntilSettled(expectResultsOrHoldfastErrors(locks, 500))
+    await time.runUntilSettled(locks.close())
+    runtime.kill()
+  }
+})
+
+test("damaged records in a job's log only fail calls", async () => {
+  for (let run = 0; run < 40 * RUN_MULTIPLIER; run += 1) {
+    const time = new SimulatedTime(SEED * 10_000 + run, () => setImmediate())
+    const runtime = time.runtime()
+    const damageRecord = (metadata: string): string => {
+      const { jobRecord, ...owner } = JSON.parse(metadata) as { jobRecord?: unknown }
+      if (!jobRecord || runtime.random() < 0.5) return metadata
+      return JSON.stringify({ ...owner, jobRecord: corrupt(jobRecord, runtime.random) })
+    }
+    const backend = createBackendWithMetadata(runtime, damageRecord)
+    const locks = connect(backend, { ...QUIET, runtime })
+    // An error of the function is stored too.
+    const job = locks.job('a', { cron: '* * * * *' }, ({ attempt }) => {
+      if (attempt === 1) throw new LockBusyError('b', {})
+    })
+    job.start()
+    for (let minute = 0; minute < 5; minute += 1) {
+      await time.advance(60_000)
+      const { admin } = locks
+      const calls = [job.run(), admin.inspectJob('a'), Array.fromAsync(admin.listJobs())]
+      await time.runUntilSettled(expectOnlyHoldfastErrors(calls))
+    }
+    await time.runUntilSettled(expectOnlyHoldfastErrors([locks.admin.resetJob('a')]))
     await time.runUntilSettled(locks.close())
     runtime.kill()
   }

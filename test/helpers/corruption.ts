@@ -72,7 +72,7 @@ export async function expectResultsOrHoldfastErrors(locks: Locks, wait: number):
     const holder = (await locks.admin.inspect('a'))?.holders[0]
     return holder && locks.admin.forceRelease('a', holder.fencingToken)
   }
-  const outcomes = await Promise.allSettled([
+  await expectOnlyHoldfastErrors([
     ...[1, 2, 3].map(() =>
       locks.run('a', { wait }, () => Promise.all([locks.admin.inspect('a'), list()])),
     ),
@@ -85,6 +85,10 @@ export async function expectResultsOrHoldfastErrors(locks: Locks, wait: number):
     locks.checkHealth(),
     locks.admin.diagnose(),
   ])
+}
+
+export async function expectOnlyHoldfastErrors(calls: readonly Promise<unknown>[]): Promise<void> {
+  const outcomes = await Promise.allSettled(calls)
   const errors = outcomes.flatMap((outcome) =>
     outcome.status === 'rejected' ? [outcome.reason] : [],
   )
