@@ -136,10 +136,14 @@ describe('exit codes', () => {
       message: expect.stringContaining('by an operator'),
     })
     const release = `${process.execPath} ${BIN} release x --url ${sandbox.url} --force --fencing-token $HOLDFAST_FENCING_TOKEN`
-    expect(await sandbox.sh('x', release, '--ttl', '10m').ended).toMatchObject({
-      code: 79,
-      stderr: expect.stringContaining('"x" was lost before the command ended') as string,
-    })
+    // On a busy machine, the supervisor may notice the loss while the command is still exiting.
+    const runUntilCommandEndsFirst = async (): Promise<string> => {
+      const result = await sandbox.sh('x', release, '--ttl', '10m').ended
+      expect(result.code).toBe(79)
+      const wasTerminated = result.stderr.includes('the command was terminated')
+      return wasTerminated ? runUntilCommandEndsFirst() : result.stderr
+    }
+    expect(await runUntilCommandEndsFirst()).toContain('"x" was lost before the command ended')
   })
 })
 
