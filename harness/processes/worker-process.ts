@@ -150,6 +150,11 @@ export class WorkerProcess {
       throw new WorkerExitedError(`${this.name} did not exit by itself: ${this.#stderr}`)
   }
 
+  /** @throws If the process has exited although nobody ended it. The error has its stderr. */
+  checkNotCrashed(): void {
+    if (this.#hasExited && !this.#isKilled) throw this.#createExitError()
+  }
+
   #signal(signal: NodeJS.Signals): void {
     // A command prefix may have started Node as its child, so signal both processes.
     for (const pid of new Set([this.#pid, this.#child.pid])) {

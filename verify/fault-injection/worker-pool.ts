@@ -349,6 +349,8 @@ export class WorkerPool {
 
   /** Waits until each live worker has completed `more` workload iterations. */
   async waitForProgress(more = 2): Promise<void> {
+    // A worker that exits between two calls would otherwise leave the pool unnoticed.
+    for (const { process } of this.#workers) process.checkNotCrashed()
     const before = await Promise.all(
       this.workers.map(async (worker) => [worker, await worker.call('countIterations')] as const),
     )
