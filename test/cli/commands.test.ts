@@ -1,6 +1,6 @@
 /** The parts of the command line that need no process of their own: arguments, help, tables. */
 import { spawn } from 'node:child_process'
-import { expect, onTestFinished, test, vi } from 'vitest'
+import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { formatLockTable } from '../../src/cli/commands/ls.ts'
 import { getExitCode } from '../../src/cli/exit.ts'
 import { formatCommandHelp, formatProgramHelp } from '../../src/cli/help.ts'
@@ -8,6 +8,9 @@ import {
   listProcessesWithPs,
   getProcessInfo,
   getProcessStartTime,
+  parseWindowsListing,
+  runLister,
+  UNKNOWN_START_TIME,
 } from '../../src/cli/supervisor/processes.ts'
 import { ProcessTree } from '../../src/cli/supervisor/process-tree.ts'
 import { BackendError, StoreRemovedError } from '../../src/errors.ts'
@@ -280,3 +283,57 @@ test.runIf(process.platform === 'linux')(
     bystander.kill('SIGKILL')
   },
 )
+
+test.runIf(process.platform === 'linux').each([
+  ['is killed if the supervisor started it', process.pid, false],
+  ['is spared if another process started it', process.ppid, true],
+])('a command whose start time is unknown, as on Windows, %s', async (_, supervisor, survives) => {
+  const child = spawn('sleep', ['100'], { detached: true })
+  const tree = new ProcessTree(supervisor)
+  tree.addRoot({ pid: child.pid!, startedAt: UNKNOWN_START_TIME })
+  await tree.kill()
+  expect(isProcessRunning(child.pid!)).toBe(survives)
+  child.kill('SIGKILL')
+})
+
+test('a process lister that hangs is killed, and its partial output is not used', () => {
+  const script = "process.on('SIGTERM', () => {}); console.log('1 2'); setInterval(() => {}, 1000)"
+  const { text, listerPid } = runLister(process.execPath, ['-e', script], 500)
+  expect(text).toBe('')
+  expect(isProcessRunning(listerPid)).toBe(false)
+})
+
+describe.each([
+  ['PowerShell, with start times', true],
+  ['wmic, without start times', false],
+])('the process list of %s', (_, hasStartTimes) => {
+  const [SELF, COMMAND] = [process.pid, 1]
+  const [SERVICE, ORPHAN, CONSOLE_HOST, LISTER] = [1, 2, 3, 4].map((n) => process.pid + n) as [
+    number,
+    number,
+    number,
+    number,
+  ]
+  /** Takes the rows oldest first, and returns the parent of each listed process. */
+  const parseParents = (listerPid: number, ...rows: [parent: number, pid: number][]) => {
+    const lines = rows.map((row, index) => `${row.join(' ')} ${hasStartTimes ? 1000 + index : ''}`)
+    const processes = parseWindowsListing({ text: lines.join('\r\n'), listerPid })
+    expect(processes[0]!.startedAt).toBe(hasStartTimes ? 1000 : UNKNOWN_START_TIME)
+    return Object.fromEntries(processes.map(({ pid, parentPid }) => [pid, parentPid]))
+  }
+
+  test('does not make an old process a child of the command that reused its parent pid', () => {
+    expect(parseParents(LISTER, [COMMAND, SERVICE], [0, SELF], [SELF, COMMAND])).toEqual({
+      [SERVICE]: 0,
+      [SELF]: 0,
+      [COMMAND]: SELF,
+    })
+    expect(parseParents(LISTER, [COMMAND, SERVICE], [0, SELF])).toMatchObject({ [SERVICE]: 0 })
+  })
+
+  test("shows the command's orphan, but not the lister that reused the command's pid", () => {
+    expect(
+      parseParents(COMMAND, [0, SELF], [COMMAND, ORPHAN], [SELF, COMMAND], [COMMAND, CONSOLE_HOST]),
+    ).toEqual({ [SELF]: 0, [ORPHAN]: COMMAND })
+  })
+})

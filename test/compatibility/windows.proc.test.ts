@@ -16,7 +16,7 @@ import {
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import { afterAll, beforeAll, describe, expect, onTestFailed, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { createRandom } from '../../harness/random.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
@@ -44,6 +44,7 @@ const [COMMAND, ...LEADING_ARGS] = isWindows
 interface Running {
   /** The output so far. */
   readStdout(): string
+  readStderr(): string
   /** Kills the process at once. */
   kill(): void
   readonly ended: Promise<{
@@ -74,6 +75,7 @@ function startNode(...args: readonly string[]): Running {
   return {
     kill,
     readStdout,
+    readStderr,
     ended: exit.then((code) => ({ code, stdout: readStdout(), stderr: readStderr() })),
   }
 }
@@ -304,6 +306,7 @@ describe.skipIf(isMissing)('Node for Windows', { timeout: 200_000 }, () => {
     const next = startNode(BIN, ...run, toWindowsPath(NODE), '-p', 'Date.now()')
     await sleep(2000)
     holder.kill()
+    onTestFailed(() => console.error(`stderr of the waiter:\n${next.readStderr()}`))
     const { code, stdout } = await next.ended
     expect(code).toBe(0)
     expect(Number(readFileSync(join(hostPath, 'beat'), 'utf8'))).toBeLessThanOrEqual(Number(stdout))

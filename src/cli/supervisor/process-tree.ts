@@ -14,6 +14,7 @@
  */
 import type { ProcessInfo } from './processes.ts'
 import {
+  UNKNOWN_START_TIME,
   hasDescendantMarkerFd,
   isWatchdog,
   probePid,
@@ -32,6 +33,11 @@ export interface ProcessIdentity {
 const MAX_KILL_POLL_MS = 50
 /** The maximum polling interval while waiting for descendants that are still working. */
 const MAX_WAIT_POLL_MS = 200
+/**
+ * The number of polls after which all processes are listed again. On Windows, a poll only shows
+ * that a pid exists, so it would wait for an unrelated process that has reused the pid.
+ */
+const MAX_POLL_COUNT = 50
 
 export class ProcessTree {
   readonly #supervisorPid: number
@@ -135,12 +141,15 @@ export class ProcessTree {
     const processes = allProcesses.filter(
       ({ pid }) => pid !== process.pid && pid !== this.#supervisorPid,
     )
-    for (const { pid, startedAt } of processes) {
+    for (const { pid, parentPid, startedAt } of processes) {
+      // On Windows, the command's start time is unknown until it is first listed.
+      const knownStartTime = this.#startTimeByPid.get(pid)
+      if (knownStartTime === UNKNOWN_START_TIME && parentPid === this.#supervisorPid)
+        this.#startTimeByPid.set(pid, startedAt)
       // Forget a tracked pid whose start time has changed: an unrelated process has reused it. Pids
       // of exited members stay tracked, because the kernel does not reuse a pid while it is the id
       // of a live session or process group.
-      if (this.#startTimeByPid.has(pid) && this.#startTimeByPid.get(pid) !== startedAt)
-        this.#startTimeByPid.delete(pid)
+      else if (!mayHaveStartedAt(startedAt, knownStartTime)) this.#startTimeByPid.delete(pid)
       if (hasDescendantMarkerFd(pid, this.#supervisorPid)) this.#startTimeByPid.set(pid, startedAt)
     }
     for (let previousSize = -1; previousSize !== this.#startTimeByPid.size;) {
@@ -153,8 +162,13 @@ export class ProcessTree {
   }
 }
 
+/** Whether a process with the `observed` start time may be the one that started at `known`. */
+function mayHaveStartedAt(observed: number, known: number | undefined): boolean {
+  return observed === known || observed === UNKNOWN_START_TIME
+}
+
 /**
- * Polls with exponential backoff until the given processes have exited.
+ * Polls with exponential backoff until the given processes have exited, or `MAX_POLL_COUNT` times.
  *
  * @param shouldWaitFor - Returns false for a running process that no longer needs to be awaited.
  */
@@ -164,11 +178,13 @@ async function waitForExit(
   shouldWaitFor: (process: ProcessInfo) => boolean = () => true,
 ): Promise<void> {
   let remaining = targets
-  for (let delayMs = 1; remaining.length > 0; delayMs = Math.min(delayMs * 1.5, maxDelayMs)) {
-    await new Promise((resolve) => setTimeout(resolve, delayMs))
+  for (let poll = 0; remaining.length > 0 && poll < MAX_POLL_COUNT; poll += 1) {
+    await new Promise((resolve) => setTimeout(resolve, Math.min(1.5 ** poll, maxDelayMs)))
     remaining = remaining.filter((each) => {
       const current = getProcessInfo(each.pid)
-      return current?.startedAt === each.startedAt && shouldWaitFor(current)
+      return (
+        current && mayHaveStartedAt(current.startedAt, each.startedAt) && shouldWaitFor(current)
+      )
     })
   }
 }

@@ -23,9 +23,11 @@ export interface ProcessInfo {
   readonly parentPid: number
   readonly processGroupId: number
   readonly sessionId: number
-  /** The start time in clock ticks since boot, or 0 if unknown. Guards against pid reuse. */
+  /** The start time in the system's own unit, or `UNKNOWN_START_TIME`. Guards against pid reuse. */
   readonly startedAt: number
 }
+
+export const UNKNOWN_START_TIME = 0
 
 /** The watchdog's process title, by which an outer run recognizes the watchdog of a nested run. */
 export const WATCHDOG_TITLE = 'holdfast-watchdog'
@@ -69,9 +71,9 @@ export function getProcessInfo(pid: number): ProcessInfo | undefined {
   return stat?.isZombie || stat?.isKernelThread ? undefined : stat
 }
 
-/** Returns the start time of a process, including a zombie, or 0 if it is unknown. */
+/** Returns the start time of a process, including a zombie. It is known only on Linux. */
 export function getProcessStartTime(pid: number): number {
-  return readProcessStat(pid)?.startedAt ?? 0
+  return readProcessStat(pid)?.startedAt ?? UNKNOWN_START_TIME
 }
 
 /**
@@ -131,13 +133,38 @@ export function isWatchdog(pid: number): boolean {
   return readProcessTitle(pid) === WATCHDOG_TITLE
 }
 
+/** Long enough for PowerShell to start on an overloaded machine. */
+const LIST_TIMEOUT_MS = 30_000
+
+/** What a command that lists processes has printed, and its own pid. */
+interface Listing {
+  readonly text: string
+  readonly listerPid: number
+}
+
+/**
+ * Runs a command that lists processes. The lock stays held during a kill, so a command that hangs
+ * is killed, and its partial output is discarded. Exported for tests.
+ */
+export function runLister(
+  command: string,
+  args: string[],
+  timeoutMs: number = LIST_TIMEOUT_MS,
+): Listing {
+  const { spawnSync } = process.getBuiltinModule('node:child_process')
+  const { stdout, pid, error } = spawnSync(command, args, {
+    encoding: 'utf8',
+    timeout: timeoutMs,
+    killSignal: 'SIGKILL',
+    windowsHide: true,
+  })
+  return { text: error ? '' : stdout, listerPid: pid }
+}
+
 /** Lists processes with `ps`, as on macOS. Exported for tests. */
 export function listProcessesWithPs(): ProcessInfo[] {
-  const { spawnSync } = process.getBuiltinModule('node:child_process')
-  const { stdout } = spawnSync('ps', ['-A', '-o', 'pid=,ppid=,pgid=,stat=,comm='], {
-    encoding: 'utf8',
-  })
-  return (stdout ?? '').split('\n').flatMap((line) => {
+  const { text } = runLister('ps', ['-A', '-o', 'pid=,ppid=,pgid=,stat=,comm='])
+  return text.split('\n').flatMap((line) => {
     const [pid, parent, group, state, ...name] = line.trim().split(/\s+/)
     if (!pid || state === undefined || state.startsWith('Z')) return []
     return {
@@ -146,7 +173,7 @@ export function listProcessesWithPs(): ProcessInfo[] {
       parentPid: Number(parent),
       processGroupId: Number(group),
       sessionId: Number(group),
-      startedAt: 0,
+      startedAt: UNKNOWN_START_TIME,
     }
   })
 }
@@ -165,29 +192,45 @@ const WINDOWS_LIST_COMMANDS = {
   wmic: ['path', 'Win32_Process', 'get', 'ParentProcessId,ProcessId'],
 }
 
-/**
- * Lists processes on Windows, which keeps reporting a dead parent's pid even after that pid is
- * reused. A process that is older than its reported parent is therefore treated as having none. If
- * the parent is gone, the start time of the current process is used for the comparison.
- */
 function listWindowsProcesses(): ProcessInfo[] {
-  const { spawnSync } = process.getBuiltinModule('node:child_process')
   for (const [command, args] of Object.entries(WINDOWS_LIST_COMMANDS)) {
-    const { stdout } = spawnSync(command, args, { encoding: 'latin1', windowsHide: true })
-    const found = [...(stdout ?? '').replaceAll('\0', '').matchAll(/^(\d+) +(\d+) *(\d*)/gm)].map(
-      ([, ...each]) => each.map(Number),
-    )
-    const startTimeByPid = new Map(found.map(([, pid, startTime]) => [pid, startTime]))
-    const selfStartTime = startTimeByPid.get(process.pid) ?? 0
-    if (found.length > 0)
-      return found.map(([parent = 0, pid = 0, startTime = 0]) =>
-        createMinimalProcessInfo(
-          pid,
-          startTime < (startTimeByPid.get(parent) ?? selfStartTime) ? 0 : parent,
-        ),
-      )
+    const processes = parseWindowsListing(runLister(command, args))
+    if (processes.length > 0) return processes
   }
   return []
+}
+
+/**
+ * Parses the output of `WINDOWS_LIST_COMMANDS`. Exported for tests.
+ *
+ * Windows keeps reporting a dead parent's pid even after that pid is reused. A process that is
+ * older than its reported parent is therefore treated as having none. If the parent is gone, the
+ * current process is used for the comparison. Without start times, the order of the rows decides,
+ * because Windows lists the oldest process first.
+ */
+export function parseWindowsListing({ text, listerPid }: Listing): ProcessInfo[] {
+  const rows = [...text.replaceAll('\0', '').matchAll(/^(\d+) +(\d+) *(\d*)/gm)].map(
+    ([, parentPid, pid, startTime], index) => ({
+      pid: Number(pid),
+      parentPid: Number(parentPid),
+      startedAt: Number(startTime),
+      startOrder: Number(startTime) || index,
+    }),
+  )
+  // The lister may have reused the pid of a command that has just exited. It must then neither
+  // count as that command, with its console host as a descendant, nor hide the command's orphans.
+  const listerOrder = rows.find(({ pid }) => pid === listerPid)?.startOrder ?? Infinity
+  const others = rows.filter(
+    ({ pid, parentPid, startOrder }) =>
+      startOrder < listerOrder || (pid !== listerPid && parentPid !== listerPid),
+  )
+  const startOrderByPid = new Map(others.map(({ pid, startOrder }) => [pid, startOrder]))
+  const ownOrder = startOrderByPid.get(process.pid) ?? 0
+  return others.map(({ pid, parentPid, startedAt, startOrder }) => ({
+    ...createMinimalProcessInfo(pid),
+    parentPid: startOrder < (startOrderByPid.get(parentPid) ?? ownOrder) ? 0 : parentPid,
+    startedAt,
+  }))
 }
 
 /**
@@ -196,10 +239,11 @@ function listWindowsProcesses(): ProcessInfo[] {
  */
 export function probePid(pid: number): ProcessInfo | undefined {
   return trySignal(pid, 0)
-    ? { ...createMinimalProcessInfo(pid, 0), name: 'a process', sessionId: Math.abs(pid) }
+    ? { ...createMinimalProcessInfo(pid), name: 'a process', sessionId: Math.abs(pid) }
     : undefined
 }
 
-function createMinimalProcessInfo(pid: number, parent: number): ProcessInfo {
-  return { pid, name: '', parentPid: parent, processGroupId: pid, sessionId: pid, startedAt: 0 }
+function createMinimalProcessInfo(pid: number): ProcessInfo {
+  const startedAt = UNKNOWN_START_TIME
+  return { pid, name: '', parentPid: 0, processGroupId: pid, sessionId: pid, startedAt }
 }
