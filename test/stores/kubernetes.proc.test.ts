@@ -143,6 +143,15 @@ describe.skipIf(isMissing).concurrent('kubernetes', () => {
       },
     )
 
+    test('a request without credentials is denied, and no Role is blamed', async (context) => {
+      const config = loadConfig(shared)
+      config.users = [{ name: 'test' }]
+      await expect(open(context, config).acquire('a')).rejects.toMatchObject({
+        code: 'PERMISSION_DENIED',
+        message: expect.stringMatching(/^(?!.*Role).*"system:anonymous"/),
+      })
+    })
+
     test('an invalid token is denied, and the error does not contain it', async (context) => {
       const locks = open(context, loadConfig({ ...shared, token: 'SECRET' }))
       await expect(locks.acquire('a')).rejects.toMatchObject({
@@ -326,6 +335,57 @@ describe.skipIf(isMissing).concurrent('kubernetes', () => {
       proxy.blackholeOpen()
       await holder.release()
       await waiting
+    })
+
+    test('a request that the client gives up on is reported as a timeout', async (context) => {
+      const proxy = await TcpProxy.start(server.port)
+      context.onTestFinished(() => proxy.end())
+      proxy.blackhole()
+      await expect(
+        open(context, loadConfig(shared, proxy.port)).acquire('a'),
+      ).rejects.toMatchObject({
+        code: 'UNAVAILABLE',
+        message: expect.stringMatching(/did not (?:reply|respond)/),
+      })
+    })
+
+    test('a reply that stalls after its headers is reported as a timeout', async (context) => {
+      const proxy = createServer((_, response) => void response.write('{'))
+      const config = loadConfig(shared)
+      Object.assign(config.clusters[0]!, {
+        server: await listen(context, proxy),
+        skipTLSVerify: true,
+      })
+      const store = createKubernetesStore({ config })
+      const resetAfterHeaders = (message: unknown): void => {
+        const { request } = message as { request: ClientRequest }
+        if (request.path.endsWith(toLeaseName('stalled'))) setImmediate(() => store.reconnect!())
+      }
+      subscribe('http.client.response.finish', resetAfterHeaders)
+      context.onTestFinished(
+        () => void unsubscribe('http.client.response.finish', resetAfterHeaders),
+      )
+      await expect(store.read('stalled')).rejects.toThrow('the server did not reply')
+    })
+
+    test.for([
+      { status: 502, readyz: 502, code: 'UNAVAILABLE', reply: 'replied 502' },
+      { status: 403, readyz: 500, code: 'UNAVAILABLE', reply: 'is not ready, and replied 403' },
+      { status: 403, readyz: 200, code: 'PERMISSION_DENIED', reply: 'replied 403' },
+      { status: 400, readyz: 200, code: 'UNKNOWN', reply: 'replied 400' },
+    ])('a proxy that $reply gets no guess', async ({ status, readyz, code, reply }, context) => {
+      const proxy = createServer((request, response) => {
+        response.writeHead(request.url === '/readyz' ? readyz : status).end('No route')
+      })
+      const config = loadConfig(shared)
+      const url = await listen(context, proxy)
+      Object.assign(config.clusters[0]!, { server: url, skipTLSVerify: true })
+      const store = createKubernetesStore({ config })
+      context.onTestFinished(() => store.close!())
+      await expect(store.read('a')).rejects.toMatchObject({
+        code,
+        message: `kubernetes: ${url} ${reply} No route`,
+      })
     })
 
     test("uses the kubeconfig's proxy, and runs its credential plugin once", async (context) => {

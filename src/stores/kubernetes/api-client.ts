@@ -13,6 +13,8 @@ export const WATCH_DURATION_MS = 60_000
 const SILENCE_TIMEOUT_MS = 10_000
 /** Limits `Retry-After`, which can be as long as a whole lease. */
 const MAX_RETRY_AFTER_MS = 3000
+const NO_REPLY_MESSAGE = 'the server did not reply'
+const CLOSED_MESSAGE = 'the client was closed'
 const DENIALS = new Set<number | undefined>([401, 403])
 const METHODS: Record<string, string> = { create: 'POST', update: 'PUT', delete: 'DELETE' }
 
@@ -67,31 +69,32 @@ export class ApiClient {
       return { isOk: true, body: body as Body, nowMs }
     }
     const failure = parseStatus(await text(response))
-    const status = isStarting && DENIALS.has(statusCode) ? 503 : statusCode
-    if (status < 500 && request.expected?.includes(failure.reason))
+    isStarting &&= DENIALS.has(statusCode)
+    if (!isStarting && statusCode < 500 && request.expected?.includes(failure.reason))
       return { isOk: false, body: failure as Body, nowMs }
     // The next request for this lock waits until this one has failed.
     const retryAfterMs = Math.min(1000 * Number(headers['retry-after']), MAX_RETRY_AFTER_MS)
     if (retryAfterMs > 0) await sleep(retryAfterMs)
     const { server } = await this.#credentials.get()
-    throw toBackendError(request.verb, new Error(`${server} replied ${status} ${failure.message}`))
+    const reply = `${isStarting ? 'is not ready, and ' : ''}replied ${statusCode} ${failure.message}`
+    throw toBackendError(request.verb, new Error(`${server} ${reply}`))
   }
 
-  /** Rejects the requests in flight, and closes all connections. */
-  reconnect(): void {
-    for (const request of this.#inFlight) request.destroy(new Error('the connection was reset'))
+  /** Rejects the requests in flight with `reason`, and closes all connections. */
+  reconnect(reason: string = NO_REPLY_MESSAGE): void {
+    for (const request of this.#inFlight) request.destroy(new Error(reason))
     this.#agent.destroy()
     this.#credentials.abandonPending()
   }
 
   close(): void {
     this.#isClosed = true
-    this.reconnect()
+    this.reconnect(CLOSED_MESSAGE)
   }
 
   async #send({ verb, path, body, signal }: ApiRequest): Promise<IncomingMessage> {
     const { server, namespace, isDirectTls, options } = await this.#credentials.get()
-    if (this.#isClosed) throw new Error('the client was closed')
+    if (this.#isClosed) throw new Error(CLOSED_MESSAGE)
     const isWatch = verb === 'watch'
     const payload = Buffer.from(JSON.stringify(body) ?? '')
     const content = { 'content-type': 'application/json', 'content-length': payload.length }
@@ -107,14 +110,18 @@ export class ApiClient {
     })
     this.#inFlight.add(request)
     request.on('close', () => this.#inFlight.delete(request))
-    request.on('timeout', () => request.destroy(new Error('the connection is unresponsive')))
+    request.on('timeout', () => request.destroy(new Error(NO_REPLY_MESSAGE)))
     if (isWatch) request.on('socket', (socket) => socket.unref())
     return new Promise((resolve, reject) => {
+      let response: IncomingMessage | undefined
       request.on('error', (cause: NodeJS.ErrnoException) => {
-        const error = new Error(`${server}: ${cause.message || cause.code}`, { cause })
-        reject(toBackendError(verb, error))
+        const message = `${server}: ${cause.message || cause.code}`
+        const error = toBackendError(verb, new Error(message, { cause }))
+        // Node would fail an incomplete body with "aborted", whatever the cause.
+        response?.destroy(error)
+        reject(error)
       })
-      request.on('response', resolve).end(payload)
+      request.on('response', (received) => resolve((response = received))).end(payload)
     })
   }
 }
@@ -123,13 +130,15 @@ export class ApiClient {
 function toBackendError(verb: string, error: Error): BackendError {
   const addVerb = `add the verb "${verb}" to its Role, which needs get, create, update, list, watch and delete on leases. If it has none, apply the Role and RoleBinding in docs/backends/kubernetes.md`
   return classifyError('kubernetes', error, [
-    [/replied (?:408|410|429|5)/, 'UNAVAILABLE', 'check the health of the API server'],
+    [/replied (?:408|410|429|5)|is not ready, and replied/, 'UNAVAILABLE'],
     [/replied 401/, 'PERMISSION_DENIED', 'renew the credentials of this account'],
     [/ 404 namespaces|being terminated/, 'INVALID_CONFIG', 'create the namespace, or use another'],
     [/(?:exceeded|unknown for) quota/, 'STORE_FULL', 'raise the ResourceQuota for Leases'],
-    [/replied 403/, 'PERMISSION_DENIED', addVerb],
+    // The authorizer's own words. An admission policy can deny with 403 too.
+    [/(?<!"system:anonymous") cannot \w+ resource "leases"/, 'PERMISSION_DENIED', addVerb],
+    [/replied 403/, 'PERMISSION_DENIED'],
     [/ 413 |Too long/, 'STORE_FULL', 'a Lease holds 256 kB; use fewer waiters or shorter values'],
-    [/replied \d/, 'UNKNOWN', 'check the admission policies of the cluster'],
+    [/replied \d/, 'UNKNOWN'],
     [
       /self.signed certificate|unable to (?:get|verify) .*certificate/,
       'INVALID_CONFIG',
