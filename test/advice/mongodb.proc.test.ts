@@ -31,6 +31,27 @@ describe.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB)).concurrent('mongodb', 
     await expectLock(url)
   })
 
+  test('a replica set without a majority is not told to initiate', async ({ onTestFinished }) => {
+    const members = await Promise.all([1, 2].map(() => DatabaseServer.start(MONGODB_MEMBER)))
+    onTestFinished(async () => void (await Promise.all(members.map((member) => member.end()))))
+    const { port } = members[0]!
+    await initiateReplicaSet(port, members[1]!.port)
+    await members[1]!.end()
+    while ((await commandMongodb(port, { hello: 1 }))['isWritablePrimary']) await sleep(100)
+    const message = await readError(`mongodb://127.0.0.1:${port}/shop`, 'there is no primary')
+    expect(message).not.toContain('initiated')
+  })
+
+  test("Atlas's general error code is not blamed on the password", async ({ onTestFinished }) => {
+    const spec = withArgs(SINGLE_MONGODB, '--setParameter=enableTestCommands=1')
+    const server = await DatabaseServer.start(spec)
+    onTestFinished(() => server.end())
+    const data = { errorCode: 8000, failCommands: ['find'] }
+    await commandMongodb(server.port, { configureFailPoint: 'failCommand', mode: 'alwaysOn', data })
+    const message = await readError(`mongodb://127.0.0.1:${server.port}/shop`, 'failpoint')
+    expect(message).not.toContain('password')
+  })
+
   test('a single server becomes a replica set, with a secondary', async ({ onTestFinished }) => {
     let spec: ServerSpec = SINGLE_MONGODB
     const [first, second] = await Promise.all([

@@ -62,6 +62,17 @@ export function createUnreachableError(
   return isHostFromUrl ? error : new Error(message, { cause: error })
 }
 
+/**
+ * Explains why the driver has found no primary, or returns `undefined` if no server has replied.
+ *
+ * @param serverTypes - The driver's type of each server. An `RSGhost` is in no replica set yet.
+ */
+export function createNoPrimaryError(serverTypes: readonly string[]): Error | undefined {
+  if (serverTypes.every((type) => type === 'Unknown')) return undefined
+  const question = serverTypes.includes('RSGhost') ? '; has the replica set been initiated?' : ''
+  return new Error(`there is no primary${question}`)
+}
+
 export function getServerErrorCode(thrown: unknown): number | undefined {
   const { code } = Object(thrown) as { readonly code?: unknown }
   return typeof code === 'number' ? code : undefined
@@ -76,7 +87,11 @@ function createPermissionRules(collectionName: string): ErrorRule[] {
   return [
     // The second pattern is Atlas's message.
     [/^\w+ (?:13 |8000 .*not allowed to do action)/, 'PERMISSION_DENIED', advice],
-    [/^\w+ 8000 /, 'PERMISSION_DENIED', 'check the password, and the permissions of this user'],
+    [
+      /^\w+ 8000 .*(?:bad auth|authentication failed)/i,
+      'PERMISSION_DENIED',
+      'check the user and the password',
+    ],
   ]
 }
 

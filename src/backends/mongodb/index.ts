@@ -41,6 +41,7 @@ import { BatchWriter, DUPLICATE_KEY, toWriteConcernTimeoutMs } from './batch.ts'
 import {
   AUTHENTICATION_FAILED,
   MAX_TIME_EXPIRED,
+  createNoPrimaryError,
   createUnreachableError,
   getServerErrorCode,
   isUnsupportedOptionError,
@@ -323,7 +324,7 @@ class MongoStore implements PooledStore {
         const isUnreachable = errors.every(Boolean)
         if (!isUnreachable) {
           this.#topologyError = NO_PRIMARY_TOPOLOGY_TYPES.has(type)
-            ? new Error('there is no primary; has the replica set been initiated?')
+            ? createNoPrimaryError([...servers.values()].map((server) => server.type))
             : undefined
           return
         }
