@@ -1,7 +1,4 @@
-/**
- * An outage that lasts longer than a waiter's TTL. Afterwards, the waiters are served in their
- * original order.
- */
+/** Outages in which the server is silent: the order of the waiters, and the caller's error. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
@@ -45,3 +42,18 @@ test.for(servers)('%s: an outage does not change the order', async ([, start]) =
   await Promise.all(runs)
   expect(served).toEqual([1, 2, 3, 4, 5, 6])
 })
+
+test.for(BACKEND_SERVERS.filter(([kind]) => kind !== 'file'))(
+  '%s: a connection that the client resets is reported as a timeout, without a guess',
+  async ([kind, start]) => {
+    const url = new URL(closeAfterTest(await start()).url)
+    const proxy = closeAfterTest(await TcpProxy.start(Number(url.port)))
+    url.port = String(proxy.port)
+    proxy.blackhole()
+    const acquiring = closeAfterTest(connect(url.href)).acquire('till')
+    const { message, cause } = (await acquiring.catch((error: unknown) => error)) as Error
+    // On a busy machine, the caller's own timeout can come before the reset.
+    if (cause === undefined) expect(message).toContain('did not respond within')
+    else expect(cause).toMatchObject({ message: `${kind}: the server did not reply` })
+  },
+)

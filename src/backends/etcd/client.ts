@@ -166,7 +166,7 @@ export class EtcdClient {
 
   /** Fails over to the next member. */
   resetConnection(): void {
-    this.#connectionManager.reset(new BackendError('UNAVAILABLE', 'etcd: no reply from the server'))
+    this.#connectionManager.reset(new BackendError('UNAVAILABLE', 'etcd: the server did not reply'))
   }
 
   getActivity(): ConnectionActivity {
