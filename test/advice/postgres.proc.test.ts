@@ -19,6 +19,7 @@ import {
   readError,
   readFinding,
   readFindings,
+  withLocks,
 } from './helpers.ts'
 
 // A setting on the command line would override ALTER SYSTEM.
@@ -43,6 +44,27 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('postgres', () => {
     await admin.query((await new CliProcess(command!.split(' ').slice(1)).ended).stdout)
     await admin.query(grants!.replaceAll('role_name', 'app'))
     await expectLock(getUrl('postgres', 'app'))
+  })
+
+  test('a role that may not connect gets no advice about schemas', async () => {
+    await admin.query('CREATE ROLE outsider LOGIN')
+    await admin.query('CREATE DATABASE private')
+    await admin.query('REVOKE CONNECT ON DATABASE private FROM PUBLIC')
+    const acquiring = withLocks(getUrl('private', 'outsider'), (locks) => locks.acquire('a'))
+    await expect(acquiring).rejects.toMatchObject({
+      code: 'PERMISSION_DENIED',
+      message: 'postgres: permission denied for database "private"',
+    })
+  })
+
+  test("a table of the application in the way is not blamed on the server's version", async () => {
+    await admin.query(`CREATE SCHEMA taken; CREATE TABLE taken.holdfast_names ();
+      CREATE TABLE taken.holdfast_requests (); CREATE TABLE taken.holdfast_tombstones ()`)
+    const acquiring = withLocks(serverUrl('?lockSchema=taken'), (locks) => locks.acquire('a'))
+    await expect(acquiring).rejects.toMatchObject({
+      code: 'INVALID_CONFIG',
+      message: expect.not.stringContaining('PostgreSQL 12'),
+    })
   })
 
   test('a missing password', async () => {

@@ -85,7 +85,7 @@ export async function diagnose(
   }
   const permissions = await diagnoseWithTrialLock(backend)
   const message =
-    'the pooler does not deliver notifications, so waiters poll every 50 ms; connect directly to the database'
+    'notifications do not arrive, so waiters poll every 50 ms; if the URL points to a pooler, connect directly to the database'
   const lacksNotifications =
     permissions.check === 'messages' ||
     (notifications.isUnavailable && permissions.severity !== 'error')

@@ -47,7 +47,7 @@ const ERROR_RULES: readonly ErrorRule[] = [
     'the pooler does not know this database',
   ],
   [/^PGlite is closed/, 'CLOSED', 'close the locks before their client'],
-  [/^28|^08P01 .*authentication failed/, 'PERMISSION_DENIED'],
+  [/^28|^42501|^08P01 .*authentication failed/, 'PERMISSION_DENIED'],
   [/^3D000/, 'INVALID_CONFIG', 'create it first, or lock in another database, such as postgres'],
   [
     /^25006/,
@@ -64,9 +64,10 @@ const ERROR_RULES: readonly ErrorRule[] = [
     'INVALID_CONFIG',
     `the database encoding must be UTF8; ${UTF8_DATABASE_ADVICE}`,
   ],
-  // SQLSTATE classes 0A (feature not supported) and 42 (syntax error or undefined object) mean that
-  // the server cannot create or run holdfast's SQL functions.
-  [/^(?:0A|42)/, 'INVALID_CONFIG', UNSUPPORTED_SERVER_MESSAGE],
+  // The server cannot parse holdfast's SQL functions, or lacks their language.
+  [/^42601|^(?:0A000|42704) .*plpgsql/, 'INVALID_CONFIG', UNSUPPORTED_SERVER_MESSAGE],
+  // An unsupported feature, or an object that is missing or not what holdfast has created.
+  [/^(?:0A|42)/, 'INVALID_CONFIG'],
   [/^53100/, 'STORE_FULL'],
   // Connection failure, transaction rollback, insufficient resources, unavailable database lock,
   // operator intervention, I/O error and internal error.
@@ -102,6 +103,12 @@ export function requiresReconnect(error: unknown): boolean {
   return !isServerError(error) || getErrorCode(error) === '25006'
 }
 
+/**
+ * A missing privilege, except at login, where no schema or grant on it helps. The server quotes the
+ * database only if the role lacks CONNECT.
+ */
+const SCHEMA_DENIAL_PATTERN = /^42501 (?!permission denied (?:for database "|to set ))/
+
 function formatPermissionAdvice(schemaName: string): string {
   // Another schema may have functions of the application, which the grant must not include.
   const [option, functions] =
@@ -118,7 +125,10 @@ export function toPostgresBackendError(
   schemaName: string = DEFAULT_SCHEMA,
 ): BackendError {
   return toBackendError('postgres', cause, {
-    rules: [[/^42501/, 'PERMISSION_DENIED', formatPermissionAdvice(schemaName)], ...ERROR_RULES],
+    rules: [
+      [SCHEMA_DENIAL_PATTERN, 'PERMISSION_DENIED', formatPermissionAdvice(schemaName)],
+      ...ERROR_RULES,
+    ],
     code: getErrorCode(cause),
     isServerReply: isServerError(cause),
   })

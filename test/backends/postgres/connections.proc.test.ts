@@ -149,7 +149,9 @@ describe.skipIf(isMissing)('postgres: pools, poolers and sessions', () => {
     expect(await closeAfterTest(connect(backend)).admin.diagnose()).toContainEqual({
       severity: 'warning',
       check: 'messages',
-      message: expect.stringContaining('connect directly to the database') as string,
+      message: expect.stringMatching(
+        /^notifications do not arrive.*connect directly to the database/,
+      ) as string,
     })
   })
 
