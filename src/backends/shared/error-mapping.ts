@@ -30,9 +30,11 @@ const PERMANENT_RULES: readonly ErrorRule[] = [
     'INVALID_CONFIG',
     'this server does not support TLS on this port; check the port, or connect without TLS if the network is safe',
   ],
-  // A TLS alert is sent by the server, so the server's certificate is not the problem.
+  // A TLS alert is sent by the server, so the server's certificate is not the problem. These four
+  // may not name their cause: handshake failure, bad certificate, internal error and certificate
+  // required (RFC 8446, section 6).
   [
-    /SSL alert number/,
+    /SSL alert number (?:40|42|80|116)\b/,
     'INVALID_CONFIG',
     'the server rejected the TLS handshake; it may require a client certificate, or allow only some IP addresses, as MongoDB Atlas does',
   ],

@@ -228,6 +228,17 @@ describe('TLS', () => {
     expect(await lockWithTrustedCa(`rediss://127.0.0.1:${port}`)).toBe('done')
   })
 
+  test('a mismatch of TLS versions is not blamed on a client certificate', async () => {
+    const [modern, port] = await startWithTls('--tls-protocols', 'TLSv1.3')
+    closeAfterTest(modern)
+    const tls = { ca: readFileSync(file('ca.crt')), maxVersion: 'TLSv1.2' } as const
+    const client = new Redis(port, '127.0.0.1', { tls, lazyConnect: true })
+    await expect(connectLocks(client).acquire('x')).rejects.toMatchObject({
+      code: 'INVALID_CONFIG',
+      message: expect.stringMatching(/^(?!.*client certificate).*alert protocol version/),
+    })
+  })
+
   test('a plaintext connection to a TLS port is closed by the server', async () => {
     const acquiring = connectLocks(`redis://127.0.0.1:${tlsPort}`).acquire('x')
     await expect(acquiring).rejects.toMatchObject({ code: 'UNAVAILABLE' })
