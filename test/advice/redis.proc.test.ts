@@ -36,6 +36,15 @@ describe.concurrent('settings', () => {
     await expectLock(full.url)
   })
 
+  test('doctor calls a full server unavailable, and not unsafe', async ({ onTestFinished }) => {
+    const full = await RedisServer.start('--maxmemory', '1')
+    onTestFinished(() => full.end())
+    expect(await new CliProcess(['doctor', '--url', full.url]).ended).toMatchObject({
+      code: 69,
+      stdout: expect.stringContaining('redis: locks are unavailable'),
+    })
+  })
+
   test.for(['0', '1gb'])('an eviction policy, with maxmemory %s', async (maxMemory, context) => {
     const args = ['--maxmemory', maxMemory, '--maxmemory-policy', 'volatile-lru']
     const evicting = await RedisServer.start(...args)

@@ -7,11 +7,13 @@ import { errorDiagnostic, okDiagnostic, warningDiagnostic } from './diagnostics.
 
 /**
  * Maps the error code of a failed test acquisition to the check name under which it is reported.
- * The `holdfast doctor` command derives its exit code from that name.
+ * The `holdfast doctor` command derives its verdict and its exit code from that name. Any other
+ * failure, such as a full store, shows only that locks are unavailable.
  */
 const CHECK_NAME_BY_ERROR_CODE: Readonly<Record<string, string>> = {
   PERMISSION_DENIED: 'permissions',
-  UNAVAILABLE: 'availability',
+  INVALID_CONFIG: 'setup',
+  INCOMPATIBLE_VERSION: 'setup',
 }
 
 /**
@@ -62,7 +64,7 @@ export async function diagnoseWithTrialLock(
           'no notification arrived, so each waiter polls up to 20 times a second; check whether a proxy drops notifications',
         )
   } catch (cause) {
-    const check = CHECK_NAME_BY_ERROR_CODE[getErrorCode(cause) ?? ''] ?? 'setup'
+    const check = CHECK_NAME_BY_ERROR_CODE[getErrorCode(cause) ?? ''] ?? 'availability'
     return errorDiagnostic(
       check,
       `a lock could not be acquired and released: ${(cause as Error).message}`,

@@ -249,7 +249,7 @@ test.skipIf(DatabaseServer.isMissing(MONGODB_MEMBER))(
       expect(locks.tryAcquire('a')).rejects.toMatchObject(error),
       expect(locks.admin.diagnose()).resolves.toContainEqual({
         severity: 'error',
-        check: 'setup',
+        check: 'availability',
         message: reason,
       }),
       // Without a majority, the primary may be a former one, and cannot say that a lease is lost.
