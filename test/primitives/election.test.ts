@@ -76,6 +76,19 @@ test('a campaign ends when its signal aborts, both in a term and in the queue', 
   await expect(waiter.done).resolves.toBeUndefined()
 })
 
+test('an idle election of three candidates sends fewer than three commands a second', async () => {
+  const { time, createProcess } = createWorld()
+  const processes = [createProcess(), createProcess(), createProcess()]
+  const candidates = processes.map(({ locks }) => locks.election('a').campaign())
+  const countCommands = (): number => processes.flatMap(({ calls }) => calls).length
+  await time.advance(10_000)
+  const countBefore = countCommands()
+  await time.advance(60_000)
+  expect(candidates.map(({ isLeader }) => isLeader)).toEqual([true, false, false])
+  // It sends 2.2, and 5.2 if the standbys poll like the waiters of a lock.
+  expect((countCommands() - countBefore) / 60).toBeLessThan(3)
+})
+
 test('wait limits the wait for a single term', async () => {
   const { time, locks, peer } = createWorld()
   await peer.locks.election('a').acquire()

@@ -31,6 +31,24 @@ test('a waiter reads 50 times a second at first, and twice a second while the sa
   expect(isNotified).toBe(true)
 })
 
+test('a waiter behind another one reads less than once a second while the same holder stays', async () => {
+  const fixture = new StoreFixture()
+  let reads = 0
+  const waiter = fixture.createBackend({}, (store) => ({
+    read: (name) => {
+      reads += 1
+      return store.read(name)
+    },
+  }))
+  const longLease = { ttlMs: 3_600_000, waiterTtlMs: 3_600_000, blocking: true }
+  for (const client of [fixture.createBackend(), fixture.createBackend(), waiter])
+    await fixture.acquire(client, fixture.createRequest(longLease))
+  await fixture.time.advance(60_000)
+  const readsBefore = reads
+  await fixture.time.advance(10_000)
+  expect(reads - readsBefore).toBeLessThan(10)
+})
+
 test('the first waiter behind 100 holders watches the store, and a waiter behind 100 waiters does not', async () => {
   const fixture = new StoreFixture()
   const watchedNames: string[] = []
