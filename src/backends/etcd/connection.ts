@@ -106,7 +106,10 @@ export const openConnection: EtcdConnectionFactory = async (
       // Node 22.13 ends the streams before the session, so calls would fail without the reason.
       socket.once('close', () => session.destroy())
       if (!session.destroyed) session.setLocalWindowSize(RECEIVE_WINDOW_BYTES)
-      resolve()
+      // The kernel of a hung member, or a proxy in front of a lost one, still accepts connections.
+      // Only a TLS handshake or the HTTP/2 settings show that the member itself answers.
+      if (session.encrypted) resolve()
+      else session.once('remoteSettings', () => resolve())
     })
     session.once('close', () => reject(closeReason))
   })

@@ -2,6 +2,7 @@
 import { expect, test } from 'vitest'
 import { EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
 import { waitForLeader } from '../../../harness/servers/etcd-leader.ts'
 import { Etcd } from '../../../harness/servers/etcd.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
@@ -43,6 +44,17 @@ test('a call moves on from members that have no leader', async () => {
   await expect.poll(() => admin.call('Status', {})).toMatchObject({ leader: 0n })
   const client = new EtcdClient(
     { endpoints: [endpoint, endpoint, ...healthy.endpoints] },
+    { runtime: { ...realRuntime, random: () => 0 } },
+  )
+  await expect(closeAfterTest(client).call('Put', PUT)).resolves.toBeDefined()
+})
+
+test('a call moves on from a member that accepts connections but never answers', async () => {
+  const etcd = closeAfterTest(await Etcd.start())
+  const hung = closeAfterTest(await TcpProxy.start(etcd.members[0]!.port))
+  hung.blackhole()
+  const client = new EtcdClient(
+    { endpoints: [`http://127.0.0.1:${hung.port}`, ...etcd.endpoints] },
     { runtime: { ...realRuntime, random: () => 0 } },
   )
   await expect(closeAfterTest(client).call('Put', PUT)).resolves.toBeDefined()
