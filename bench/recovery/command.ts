@@ -33,6 +33,7 @@ import type { Row, Sample } from './results.ts'
 import { formatSample, formatTables, mergeRows, summarize } from './results.ts'
 import type { Scenario } from './scenarios.ts'
 import { BACKENDS } from './scenarios.ts'
+import { MUTEXES, SEMAPHORE } from './workload.ts'
 
 interface Cell {
   readonly backend: string
@@ -80,7 +81,15 @@ export async function runRecovery(args: string[]): Promise<number> {
     const all = [...(samples.get(cell) ?? []), sample]
     samples.set(cell, all)
     const environment = environments.get(backend)!
-    const row = { backend, event, rounds: all.length, environment, ...summarize(all) }
+    const row: Row = {
+      backend,
+      event,
+      rounds: all.length,
+      environment,
+      ttlMs: scenario.workload.ttlMs,
+      ...(scenario.waitsForExpiry && { waitsForExpiry: true }),
+      ...summarize(all),
+    }
     rows = mergeRows(rows, [row], CELLS)
     if (options.write) publish(row)
     return formatSample(sample)
@@ -170,8 +179,10 @@ function interleave(cells: readonly Cell[]): Cell[] {
 
 function getLibraries({ backend, scenario }: Cell, { hasPeers }: Options): Library[] {
   const { peer } = BACKENDS[backend]!
-  // etcd3 has no semaphore.
-  const isSupported = peer !== 'etcd3' || scenario.workload.permits === 1
+  // The peers take no part in the events that measure holdfast's default TTL. etcd3 has no
+  // semaphore.
+  const { workload } = scenario
+  const isSupported = workload === MUTEXES || (workload === SEMAPHORE && peer !== 'etcd3')
   return hasPeers && peer && isSupported ? ['holdfast', peer] : ['holdfast']
 }
 

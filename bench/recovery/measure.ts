@@ -84,7 +84,7 @@ async function awaitRecovery(
     await service.collect()
     const since = now - STABLE_MS
     const hasRecovered =
-      service.isEveryReplicaActive(since) &&
+      service.isActive(since) &&
       service.getLongestStallMs(since, now) < MAX_STABLE_GAP_MS &&
       Object.keys(service.countFailures(since, now)).length === 0
     if (hasRecovered || now >= timeoutAt) {

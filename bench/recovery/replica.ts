@@ -13,7 +13,7 @@ export interface ReplicaOptions {
   readonly workload: Workload
 }
 
-/** A caller was granted its lock, or its call failed. */
+/** A caller was granted its lock, a leader started a unit of work, or a call failed. */
 export interface Call {
   readonly name: string
   readonly at: number
@@ -35,7 +35,7 @@ let heldCount = 0
 
 const client = await LIBRARIES[library]({
   url,
-  permits: workload.permits,
+  workload,
   signal: shutdown.signal,
   onWait: () => (waitCount += 1),
 })
@@ -86,6 +86,7 @@ serveJobs(
       isHeld = options.isHeld
       return heldCount
     },
+    resign: () => client.resign?.(),
     collect: () => calls.splice(0),
     async shutDown() {
       shutdown.abort()

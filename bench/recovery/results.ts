@@ -2,7 +2,7 @@
 import { formatRow } from '../lib/page.ts'
 import { median } from '../lib/processes.ts'
 
-/** A stall that outlasts the server's outage by more than this is shown in bold. */
+/** A stall is bold if it exceeds the server's outage plus a dead holder's TTL by more than this. */
 const TARGET_MS = 2000
 
 /** What one library's service went through. */
@@ -31,6 +31,9 @@ export interface Row extends Sample {
   readonly rounds: number
   /** The versions of the server, the peer and Node.js, and the machine's size. */
   readonly environment: string
+  readonly ttlMs: number
+  /** Whether the lease of a dead holder had to expire, so that the stall includes the TTL. */
+  readonly waitsForExpiry?: boolean
 }
 
 /** Returns the longest interval between `from` and `to` that contains none of `times`. */
@@ -102,18 +105,20 @@ function formatTable(rows: readonly Row[]): string {
     ...new Set(rows.flatMap(({ outcomes }) => outcomes.map(({ library }) => library))),
   ]
   const columns = [
+    'TTL',
     'server unavailable',
     ...libraries.flatMap((name) => [`${name}: stall`, 'failed calls']),
   ]
-  const lines = rows.map(({ event, unavailableMs, outcomes }) => {
+  const lines = rows.map(({ event, ttlMs, waitsForExpiry, unavailableMs, outcomes }) => {
+    const limitMs = unavailableMs + (waitsForExpiry ? ttlMs : 0) + TARGET_MS
     const cells = libraries.flatMap((name) => {
       const outcome = outcomes.find(({ library }) => library === name)
       if (!outcome) return ['', '']
-      const isLate = !outcome.hasRecovered || outcome.stallMs > unavailableMs + TARGET_MS
+      const isLate = !outcome.hasRecovered || outcome.stallMs > limitMs
       const stall = formatStall(outcome)
       return [isLate ? `**${stall}**` : stall, String(countFailures(outcome))]
     })
-    return formatRow([`\`${event}\``, formatSeconds(unavailableMs), ...cells])
+    return formatRow([`\`${event}\``, `${ttlMs / 1000} s`, formatSeconds(unavailableMs), ...cells])
   })
   return [
     formatRow(['event', ...columns]),

@@ -7,13 +7,21 @@ import { waitForLeader } from '../../harness/servers/etcd-leader.ts'
 import type { SentinelGroup } from '../../harness/servers/redis-groups.ts'
 import { sendCommand } from '../../harness/servers/redis-groups.ts'
 import { eventually, sleep } from '../../harness/clocks/host-clock.ts'
+import type { Worker } from '../lib/processes.ts'
 import type { Deployment, Own, ReplicatedServer, SingleServer } from './deployments.ts'
 import * as deployments from './deployments.ts'
 import type { Library } from './libraries.ts'
 import type { Service } from './service.ts'
 import { REPLICA_COUNT } from './service.ts'
 import type { Workload } from './workload.ts'
-import { MUTEXES, SEMAPHORE, WORK_MS, getHashTag } from './workload.ts'
+import {
+  DEFAULT_TTL_MUTEXES,
+  ELECTION,
+  MUTEXES,
+  SEMAPHORE,
+  WORK_MS,
+  getHashTag,
+} from './workload.ts'
 
 /** The steps of an event on running servers. */
 interface Nemesis {
@@ -25,6 +33,8 @@ interface Nemesis {
 
 export interface Scenario {
   readonly workload: Workload
+  /** Whether the event leaves a lease behind that must expire before the service can continue. */
+  readonly waitsForExpiry?: boolean
   start(own: Own): Promise<Deployment & Nemesis>
 }
 
@@ -100,6 +110,43 @@ function defineDeadWaiter(
   }
 }
 
+function defineKilledHolder(start: Start<Deployment>, workload: Workload): Scenario {
+  return {
+    workload,
+    waitsForExpiry: true,
+    async start(own) {
+      let victims: Worker[] = []
+      return {
+        ...(await start(own)),
+        async prepare(services) {
+          victims = await Promise.all(services.map((service) => service.takeHolder()))
+        },
+        async inject(services) {
+          await Promise.all(victims.map((victim) => victim.kill()))
+          await Promise.all(services.map((service) => service.resume()))
+        },
+      }
+    },
+  }
+}
+
+/**
+ * @param pausePrimary - Pauses the primary until the measurement ends. A paused server neither
+ *   answers nor refuses a connection, so clients and other nodes notice the loss only by timeouts.
+ */
+function defineLostMachine<D extends Deployment>(
+  start: Start<D>,
+  pausePrimary: (deployment: D, own: Own) => unknown,
+): Scenario {
+  return {
+    workload: DEFAULT_TTL_MUTEXES,
+    async start(own) {
+      const deployment = await start(own)
+      return { ...deployment, inject: () => pausePrimary(deployment, own) }
+    },
+  }
+}
+
 function defineSingleServerEvents(start: Start<SingleServer>): Record<string, Scenario> {
   return {
     none: defineScenario(start, () => {}),
@@ -110,6 +157,8 @@ function defineSingleServerEvents(start: Start<SingleServer>): Record<string, Sc
     'waiter-paused': defineDeadWaiter(start, MUTEXES, 'pause'),
     'semaphore-waiter-killed': defineDeadWaiter(start, SEMAPHORE, 'kill'),
     'semaphore-waiter-paused': defineDeadWaiter(start, SEMAPHORE, 'pause'),
+    'holder-killed': defineKilledHolder(start, DEFAULT_TTL_MUTEXES),
+    'leader-killed': defineKilledHolder(start, ELECTION),
     reset: defineScenario(start, ({ endpoint }) => repeat(3, 1500, () => endpoint.reset())),
     'reset-distant': defineScenario(start, ({ endpoint }) => {
       endpoint.delay(5, 'down')
@@ -149,6 +198,13 @@ function defineReplicationEvents(start: Start<ReplicatedServer>): Record<string,
       deployment.replication.blackhole()
       await sleep(TURN_MS)
       await failOver(deployment, 'kill')
+    }),
+    'machine-lost': defineLostMachine(start, async (deployment, own) => {
+      deployment.server.pause()
+      // A paused database would never shut down.
+      own({ end: () => deployment.server.resume() })
+      await deployment.promote()
+      deployment.endpoint.redirectNew(deployment.replicaPort)
     }),
   }
 }
@@ -227,6 +283,9 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
         ])
       }),
       kill: defineScenario(deployments.startSentinel, ({ group }) => group.failOver()),
+      'machine-lost': defineLostMachine(deployments.startSentinel, async ({ group }) =>
+        (await group.primary()).freeze(),
+      ),
     },
   },
   cluster: {
@@ -238,6 +297,9 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
         group.switchOver(FIRST_KEY),
       ),
       kill: defineScenario(deployments.startCluster, ({ group }) => group.failOver(FIRST_KEY)),
+      'machine-lost': defineLostMachine(deployments.startCluster, ({ group }) =>
+        group.freeze(FIRST_KEY, []),
+      ),
       reshard: defineScenario(deployments.startCluster, async ({ group }) => {
         for (const name of MUTEXES.names) await group.migrate(getHashTag(name))
       }),
@@ -262,6 +324,9 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
       ),
       kill: defineScenario(deployments.startEtcdCluster, async ({ etcd }) =>
         etcd.members[await waitForLeader(etcd)]!.kill(),
+      ),
+      'machine-lost': defineLostMachine(deployments.startEtcdCluster, async ({ etcd }) =>
+        etcd.members[await waitForLeader(etcd)]!.freeze(),
       ),
     },
   },
@@ -304,6 +369,11 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
         commandMongodb(primary.port, { replSetStepDown: 60 }),
       ),
       kill: defineScenario(deployments.startReplicaSet, ({ primary }) => primary.kill()),
+      'machine-lost': defineLostMachine(deployments.startReplicaSet, ({ primary }, own) => {
+        primary.freeze()
+        // A paused database would never shut down.
+        own({ end: () => primary.thaw() })
+      }),
     },
   },
 }

@@ -7,6 +7,7 @@ import { Worker } from '../lib/processes.ts'
 import type { Library } from './libraries.ts'
 import type { Call, ReplicaOptions } from './replica.ts'
 import { getLongestGap } from './results.ts'
+import { WORK_MS } from './workload.ts'
 
 export const REPLICA_COUNT = 3
 
@@ -41,12 +42,12 @@ export class Service {
     return this.#options.library
   }
 
-  /** Starts the replicas, and resolves when each has been granted a lock. */
+  /** Starts the replicas, and resolves when the service is active. */
   async start(): Promise<void> {
     await Promise.all(Array.from({ length: REPLICA_COUNT }, () => this.#addReplica()))
     const isReady = async (): Promise<boolean> => {
       await this.collect()
-      return this.isEveryReplicaActive(0)
+      return this.isActive(0)
     }
     await until(isReady, `the first calls of ${this.library}`, 30_000, 100).catch((cause) => {
       const errors = Object.keys(this.countFailures(0, Infinity)).join(', ') || 'none'
@@ -72,12 +73,32 @@ export class Service {
   async addWaitingReplica(): Promise<Worker> {
     const { names, permits } = this.#options.workload
     const worker = await this.#startWorker()
-    const isFull = async (): Promise<boolean> => (await this.#hold(true)) === names.length * permits
+    const isFull = async (): Promise<boolean> =>
+      (await this.#hold(true)).reduce((sum, count) => sum + count) === names.length * permits
     await until(isFull, 'a holder for every permit', 10_000, 50)
     await worker.call('enqueue', { count: WAITER_COUNT })
     // A library that polls reports a waiter before its first attempt.
     await sleep(200)
     return worker
+  }
+
+  /**
+   * Removes a replica from the service that has just been granted a lock or been elected, so that
+   * nearly all of its TTL is left. All holders stay in their critical sections until `resume`.
+   */
+  async takeHolder(): Promise<Worker> {
+    if (this.#options.workload.kind === 'election') {
+      await Promise.all(this.#replicas.map(({ worker }) => worker.call('resign')))
+      // Until its last unit of work has ended, the old leader would count as a holder.
+      await sleep(2 * WORK_MS)
+    }
+    let index = -1
+    const hasHolder = async (): Promise<boolean> => {
+      index = (await this.#hold(true)).findIndex((count) => count > 0)
+      return index >= 0
+    }
+    await until(hasHolder, 'a holder', 10_000, 20)
+    return this.#replicas.splice(index, 1)[0]!.worker
   }
 
   async resume(): Promise<void> {
@@ -93,8 +114,10 @@ export class Service {
     }
   }
 
-  isEveryReplicaActive(since: number): boolean {
-    return this.#replicas.every(({ lastGrantAt }) => lastGrantAt > since)
+  /** Whether every replica has got a lock after `since`. In an election, a leader suffices. */
+  isActive(since: number): boolean {
+    const activeCount = this.#replicas.filter(({ lastGrantAt }) => lastGrantAt > since).length
+    return activeCount >= (this.#options.workload.kind === 'election' ? 1 : this.#replicas.length)
   }
 
   /** Returns the longest time in which one of the locks was granted to no replica. */
@@ -123,11 +146,9 @@ export class Service {
     for (const worker of this.#workers) void worker.kill()
   }
 
-  async #hold(isHeld: boolean): Promise<number> {
-    const counts = await Promise.all(
-      this.#replicas.map(({ worker }) => worker.call<number>('hold', { isHeld })),
-    )
-    return counts.reduce((sum, count) => sum + count)
+  /** Returns, for each replica, the number of holders that stay in their critical section. */
+  #hold(isHeld: boolean): Promise<number[]> {
+    return Promise.all(this.#replicas.map(({ worker }) => worker.call<number>('hold', { isHeld })))
   }
 
   async #addReplica(): Promise<void> {

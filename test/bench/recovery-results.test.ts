@@ -13,6 +13,7 @@ function createRow(event: string, ...outcomes: Outcome[]): Row {
     event,
     rounds: 3,
     environment: 'Redis 8',
+    ttlMs: 15_000,
     unavailableMs: 1000,
     outcomes,
   }
@@ -65,12 +66,23 @@ test('the table marks long stalls, and leaves the cells of a missing peer empty'
   expect(formatTables(rows, () => 'Redis').split('\n')).toEqual([
     '### Redis',
     '',
-    '| event | server unavailable | holdfast: stall | failed calls | peer: stall | failed calls |',
-    '|---|---:|---:|---:|---:|---:|',
-    '| `crash` | 1.0 s | 3.0 s | 0 | **0.2 s, not recovered** | 3 |',
-    '| `drop` | 1.0 s | **3.1 s** | 0 |  |  |',
+    '| event | TTL | server unavailable | holdfast: stall | failed calls | peer: stall | failed calls |',
+    '|---|---:|---:|---:|---:|---:|---:|',
+    '| `crash` | 15 s | 1.0 s | 3.0 s | 0 | **0.2 s, not recovered** | 3 |',
+    '| `drop` | 15 s | 1.0 s | **3.1 s** | 0 |  |  |',
     '',
     'Medians of 3 rounds. Measured with Redis 8.',
+  ])
+})
+
+test('the stall after a dead holder is marked only if it is long apart from the TTL', () => {
+  const rows = [18_000, 18_100].map((stallMs) => ({
+    ...createRow('holder-killed', createOutcome(stallMs)),
+    waitsForExpiry: true,
+  }))
+  expect(formatTables(rows, () => 'Redis').match(/\S*18\.\d s\S*/g)).toEqual([
+    '18.0 s',
+    '**18.1 s**',
   ])
 })
 
