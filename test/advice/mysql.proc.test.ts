@@ -89,7 +89,7 @@ describe.skipIf(DatabaseServer.isMissing(SECURED_MARIADB))('mysql', () => {
     await query("GRANT ALL ON shop.* TO app IDENTIFIED BY 'secret'")
     await expectLock(getUrl('shop', 'app:secret'))
 
-    await readError(getUrl('shop', 'app:wrong'), 'the password is wrong')
+    await readError(getUrl('shop', 'app:wrong'), 'check the user and the password')
     await query('SET GLOBAL max_password_errors = 1')
     await readError(getUrl('shop', 'app:secret'), 'unlock this user')
     await query('ALTER USER app ACCOUNT UNLOCK')

@@ -85,17 +85,7 @@ export function isLeaderMissing(error: unknown): boolean {
 
 /** Whether etcd has exceeded its space quota and rejects new data. */
 export function isStoreFull(error: unknown): boolean {
-  return (
-    error instanceof EtcdError &&
-    error.grpcCode === GRPC_STATUS.resourceExhausted &&
-    !isTransient(error) &&
-    !isMessageTooLarge(error)
-  )
-}
-
-/** Detects an oversized message, which has the same gRPC code as an exceeded space quota. */
-function isMessageTooLarge({ message }: EtcdError): boolean {
-  return message.includes('message larger than max')
+  return error instanceof EtcdError && error.message.includes('database space exceeded')
 }
 
 /** Whether the same request may succeed on a retry. */
@@ -155,7 +145,9 @@ const ERROR_RULES: readonly ErrorRule[] = [
     'this member does not vote yet. If this persists, add the voting members to the URL',
   ],
   [/^16 |^3 .*authentication failed/, 'PERMISSION_DENIED', 'check the user and the password'],
-  [/^8 (?!.*message larger than max)/, 'STORE_FULL', STORE_FULL_ADVICE],
+  [/database space exceeded/, 'STORE_FULL', STORE_FULL_ADVICE],
+  // Any other exhausted resource, such as the rate limit of a proxy, unless a retry is as large.
+  [/^8 (?!.*message larger than max)/, 'UNAVAILABLE'],
 ]
 
 /** What an etcd URL offers against a TLS error, in addition to the advice for all backends. */

@@ -126,7 +126,7 @@ const ERROR_RULES: readonly ErrorRule[] = [
   [
     /^ER_ACCESS_DENIED_ERROR /,
     'PERMISSION_DENIED',
-    'the password is wrong, or the server requires TLS: add ?ssl=true to the URL',
+    'check the user and the password. If the server requires TLS and the URL has none, add ?ssl=true',
   ],
   // Socket authentication, as for `root` on Debian and Ubuntu.
   [

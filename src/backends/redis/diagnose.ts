@@ -37,6 +37,7 @@ const UNTESTED_SERVERS = {
 const SAFE_SETTINGS = {
   maxmemory_policy: 'maxmemory-policy noeviction',
   aof_enabled: 'appendonly yes',
+  connected_slaves: 'replicas in the URL, if a replica can be promoted',
 }
 
 /** The client's replication settings. */
@@ -115,7 +116,7 @@ async function checkSettings(
       ...checkEviction(info),
       ...checkPersistence(fields),
       ...checkMissingFields(fields),
-      checkReplication(fields, config),
+      ...(fields.has('connected_slaves') ? [checkReplication(fields, config)] : []),
     ]
   })
   const groups = await countMembers(connection, infos.map(parseInfo), config.replicas)
@@ -182,7 +183,7 @@ function checkReplication(
   fields: InfoFields,
   { replicas: requiredCount, isCluster }: ReplicationConfig,
 ): Diagnostic {
-  const connectedCount = Number(fields.get('connected_slaves') ?? 0)
+  const connectedCount = Number(fields.get('connected_slaves'))
   if (fields.get('role') === 'slave')
     return errorDiagnostic('replication', 'this server is a replica; connect to the primary')
   if (connectedCount < requiredCount)

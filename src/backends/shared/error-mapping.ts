@@ -63,8 +63,9 @@ const PERMANENT_RULES: readonly ErrorRule[] = [
     'INVALID_CONFIG',
     "the server's certificate is not trusted; if it comes from your own certificate authority, correct the CA file in the URL, or if it has none, set NODE_EXTRA_CA_CERTS",
   ],
-  // The cause of any other TLS error is unknown, so its own message stands alone.
-  [/certificate|SSL routines/i, 'INVALID_CONFIG'],
+  // The cause of any other TLS error is unknown, so its own message stands alone. The word may
+  // also be part of a host name.
+  [/(?<![\w.-])certificate(?![\w-]|\.\w)|SSL routines/i, 'INVALID_CONFIG'],
   [/, open '/, 'INVALID_CONFIG', 'a file cannot be read'],
 ]
 

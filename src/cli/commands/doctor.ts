@@ -53,9 +53,12 @@ function toOutageDiagnosticsOrThrow(error: unknown): readonly Diagnostic[] {
 
 /** A warning may concern a setting that is unsafe or could not be read, so it rules out "safe". */
 function formatVerdict(failure: Diagnostic | undefined, hasWarnings: boolean): string {
-  if (!failure) return hasWarnings ? 'a lock was granted, but see the warnings above' : 'safe'
-  const isUnsafe = getFailureExitCode(failure) === EXIT_CODE.invalidConfig
-  return styleText('red', isUnsafe ? 'not safe' : 'locks are unavailable')
+  if (!failure) return hasWarnings ? 'no errors, but see the warnings above' : 'safe'
+  const isMisconfigured = getFailureExitCode(failure) === EXIT_CODE.invalidConfig
+  return styleText(
+    'red',
+    isMisconfigured ? 'unsafe or unusable; see the errors above' : 'locks are unavailable',
+  )
 }
 
 function getFailureExitCode(failure: Diagnostic): number {

@@ -137,6 +137,14 @@ test.each([
   })
 })
 
+test('the rate limit of a proxy is not reported as a full store', () => {
+  const error = grpcStatusToError(GRPC_STATUS.resourceExhausted, 'local_rate_limited')
+  expect(toEtcdBackendError(error)).toMatchObject({
+    code: 'UNAVAILABLE',
+    message: 'etcd: local_rate_limited',
+  })
+})
+
 test('a holder and a waiter outlive their first leases, and the waiter is served', async () => {
   const [locks, other] = [
     closeAfterTest(connectWithLongTimeout(proxy.url)),

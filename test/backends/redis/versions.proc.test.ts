@@ -148,3 +148,25 @@ test('a cluster that identifies as Garnet is refused even if its first request f
     message: expect.stringContaining('Garnet') as string,
   })
 })
+
+test('doctor does not assume that there are no replicas if INFO omits them', async () => {
+  const proxy = createServer((client) => {
+    const server = connectTo(admin.options.port!, '127.0.0.1')
+    for (const socket of [client, server]) socket.on('error', () => {})
+    client.pipe(server)
+    server.on('data', (bytes: Buffer) =>
+      client.write(
+        bytes.toString('latin1').replace('connected_slaves', 'an_unknown_field'),
+        'latin1',
+      ),
+    )
+  }).listen(0, '127.0.0.1')
+  onTestFinished(() => void proxy.close())
+  await once(proxy, 'listening')
+  const locks = closeAfterTest(
+    connect(`redis://127.0.0.1:${(proxy.address() as AddressInfo).port}`),
+  )
+  const messages = (await locks.admin.diagnose()).map(({ message }) => message).join('\n')
+  expect(messages).toContain('INFO omits connected_slaves')
+  expect(messages).not.toContain('there are no replicas')
+})
