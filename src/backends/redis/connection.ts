@@ -15,7 +15,12 @@ import { SETUP_TIMEOUT_MS, TCP_KEEP_ALIVE_MS } from '../shared/connection-manage
 import { rejectUnsupportedClient } from '../shared/unsupported-clients.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { SelectRejectedError, mayBeProxyRejection, toRedisBackendError } from './errors.ts'
+import {
+  SelectRejectedError,
+  isLoginError,
+  mayBeProxyRejection,
+  toRedisBackendError,
+} from './errors.ts'
 import { SocketConnector } from './socket.ts'
 
 /** A Lua script and its SHA-1 for EVALSHA. Without `sha`, it is always sent with EVAL. */
@@ -587,13 +592,22 @@ async function openNodeRedis(
   const close = (): unknown =>
     connection.destroy ? connection.destroy() : connection.disconnect!()
   let isReady = false
+  /** A cluster that cannot log in rejects `connect` only with "All the root nodes are unavailable". */
+  let loginError: Error | undefined
   connection.on('error', (error: Error) => {
     // An error of an open client is ignored, because a cluster reconnects to its nodes by itself.
     if (isReady && !connection.isOpen && !closing.aborted) events.lost(toRedisBackendError(error))
   })
   if (connection.nodeClient) {
+    const handleNodeError = (error: Error): void => {
+      events.nodeLost?.()
+      if (!isLoginError(error)) return
+      loginError = error
+      // node-redis would repeat the login forever, and send commands as `default` each time.
+      if (isReady) events.lost(toRedisBackendError(error))
+    }
     // Before version 5, a cluster client reports the failure of a node as its own error.
-    for (const event of ['node-error', 'error']) connection.on(event, () => events.nodeLost?.())
+    for (const event of ['node-error', 'error']) connection.on(event, handleNodeError)
     failIfNoNodeConnects(connection, events)
   }
   closing.addEventListener('abort', () => connection.isOpen && close())
@@ -604,7 +618,7 @@ async function openNodeRedis(
     if (database !== 0) await selectDatabase(database, (...args) => connection.sendCommand!(args))
     isReady = true
   } catch (error) {
-    throw toRedisBackendError(error)
+    throw toRedisBackendError(loginError ?? error)
   }
   // Reuse one listener, because node-redis calls every listener that was added for a channel.
   const onMessage = (payload: string): void => events.message(payload)

@@ -289,6 +289,47 @@ test('a new connection uses the password that an ioredis client has by then', as
   await expectHandover(locks)
 })
 
+test.for([
+  ['ioredis', 'off'],
+  ['node-redis', 'off'],
+  ['node-redis', 'on'],
+] as const)(
+  'a wrong password is an outage once a cluster client has worked (%s, default user %s)',
+  async ([driver, defaultUser]) => {
+    const { port } = closeAfterTest(await startSingleNodeCluster()).server
+    const admin = closeAfterTest(new Redis(port))
+    const setUser = (...rules: string[]) => admin.call('ACL', 'SETUSER', ...rules)
+    await setUser('app', 'on', '>first', '~*', '&*', '+@all')
+    await setUser('default', defaultUser)
+    const login = { username: 'app', password: 'first' }
+    const root = { host: '127.0.0.1', port }
+    const client =
+      driver === 'ioredis'
+        ? new Cluster([root], { lazyConnect: true, redisOptions: login })
+        : createCluster({ rootNodes: [{ socket: root }], defaults: login })
+    const locks = connectLocks(client)
+    const lease = await locks.acquire('a')
+    const waiting = locks.acquire('a', { wait: '1m' })
+    await expect.poll(async () => (await locks.admin.inspect('a'))?.waiters.length).toBe(1)
+
+    await setUser('app', 'resetpass', '>second')
+    await admin.call('CLIENT', 'KILL', 'USER', 'app')
+    await expect(locks.acquire('b', { wait: '2s' })).rejects.toMatchObject({
+      code: 'UNAVAILABLE',
+      message: expect.stringContaining('check the password'),
+    })
+    await expect(connectLocks(client).acquire('b')).rejects.toMatchObject({
+      code: 'PERMISSION_DENIED',
+    })
+    await setUser('app', '>first')
+    await lease.release()
+    await (await waiting).release()
+
+    await setUser('app', 'resetkeys')
+    await expect(locks.acquire('c')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
+  },
+)
+
 test('a Unix socket with a database number works', async () => {
   const locks = connectLocks(`redis+unix://${file('redis.sock')}?db=3`)
   await expectHandover(locks)
