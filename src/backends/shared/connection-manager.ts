@@ -43,7 +43,9 @@ export const SERVER_SOCKET_OPTIONS: object = {
 
 /** Errors that suggest a protocol mismatch: the port accepts connections, but then drops them. */
 const PROTOCOL_MISMATCH_PATTERN =
-  /ECONNRESET|EPIPE|no (?:answer|reply|response)|is closed|connection was closed|to \S+ closed|terminated|disconnected|RESP type|an SSL connection/
+  /ECONNRESET|EPIPE|no reply$|is closed|connection was closed|to \S+ closed|terminated|disconnected|RESP type|an SSL connection/
+/** Errors that get no advice: a failed lookup, whatever the host's name, and one that has it. */
+const EXPLAINED_ERROR_PATTERN = /getaddrinfo |whether it needs TLS/
 
 /**
  * Opens a connection. Two calls may be in progress at the same time.
@@ -320,8 +322,10 @@ export class ConnectionManager<Connection> {
 }
 
 function addProtocolMismatchAdvice(error: unknown): unknown {
-  if (!PROTOCOL_MISMATCH_PATTERN.test(getErrorMessage(error))) return error
+  const message = getErrorMessage(error)
+  if (!PROTOCOL_MISMATCH_PATTERN.test(message) || EXPLAINED_ERROR_PATTERN.test(message))
+    return error
   const advice =
-    'check the port, whether it needs TLS, and whether the server has too many connections or has lost its quorum'
-  return new BackendError('UNAVAILABLE', `${getErrorMessage(error)}; ${advice}`, { cause: error })
+    'check the port, whether it needs TLS, and whether the server has too many connections'
+  return new BackendError('UNAVAILABLE', `${message}; ${advice}`, { cause: error })
 }

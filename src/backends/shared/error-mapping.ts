@@ -91,7 +91,12 @@ interface ErrorMappingOptions {
 
 /** Whether a connection error message indicates a failure that a retry cannot fix. */
 export function isPermanentConnectionError(message: string): boolean {
-  return PERMANENT_RULES.some(([pattern]) => pattern.test(message))
+  return getPermanentRules(message).some(([pattern]) => pattern.test(message))
+}
+
+/** Returns the rules that can apply to a message. In a failed lookup, only a host name could match. */
+function getPermanentRules(message: string): readonly ErrorRule[] {
+  return message.includes('getaddrinfo ') ? [] : PERMANENT_RULES
 }
 
 /** Converts a driver error to a `BackendError`. A `BackendError` is returned unchanged. */
@@ -108,7 +113,7 @@ export function toBackendError(
     (isServerReply && !TRANSIENT_MESSAGE_PATTERN.test(detail)) || isProgrammingError(cause)
   const fallbackRule: ErrorRule = [/^/, isPermanent ? 'UNKNOWN' : 'UNAVAILABLE']
   const codeAndMessage = `${code} ${detail}`.trim()
-  const rule = [...rules, ...PERMANENT_RULES, fallbackRule].find(([pattern]) =>
+  const rule = [...rules, ...getPermanentRules(detail), fallbackRule].find(([pattern]) =>
     pattern.test(codeAndMessage),
   )!
   const [, errorCode, advice] = rule

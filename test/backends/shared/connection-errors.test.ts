@@ -1,6 +1,6 @@
-/** A server that rejects a client during the TLS handshake. */
+/** The advice in the error of a connection that cannot be opened. */
 import { once } from 'node:events'
-import type { AddressInfo } from 'node:net'
+import type { AddressInfo, Socket } from 'node:net'
 import { createServer } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
@@ -25,4 +25,24 @@ test.each([
   await expect(closeAfterTest(connect(address)).tryAcquire('a')).rejects.toThrow(
     'the server rejected the TLS handshake',
   )
+})
+
+const dropConnection = (socket: Socket): unknown => socket.once('data', () => socket.end())
+const staySilent = (socket: Socket): unknown => socket.resume()
+
+test.each([
+  ['a port that drops connections', 'redis://HOST', dropConnection, 1],
+  ['a sentinel that drops connections', 'redis+sentinel://HOST/main', dropConnection, 1],
+  ['a silent sentinel', 'redis+sentinel://HOST/main', staySilent, 0],
+  ['a failed lookup', 'redis://disconnected.invalid', staySilent, 0],
+])('the error for %s neither guesses nor repeats itself', async (_, url, serve, adviceCount) => {
+  const server = createServer((socket) => serve(socket.on('error', () => {})))
+  onTestFinished(() => void server.close())
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  const address = url.replace('HOST', `127.0.0.1:${(server.address() as AddressInfo).port}`)
+  const acquiring = closeAfterTest(connect(address)).acquire('a', { wait: '4s' })
+  const message = await acquiring.then(String, String)
+  expect(message).toContain('has been unavailable')
+  expect(message.match(/check the port/g) ?? []).toHaveLength(adviceCount)
+  expect(message).not.toMatch(/quorum|closed; the connection was lost/)
 })

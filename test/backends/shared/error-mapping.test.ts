@@ -31,9 +31,13 @@ test.each(['certificate revoked', 'error:0A00018F:SSL routines::ee key too small
   },
 )
 
-test.each(['certificate-db', 'certificate.internal', 'db.certificate', 'certificates'])(
-  'a failed lookup of the host %s is not a TLS error',
-  (host) => {
-    expect(mapError(`getaddrinfo EAI_AGAIN ${host}`)).toMatchObject({ code: 'UNAVAILABLE' })
-  },
-)
+test.each([
+  'certificate-db',
+  'certificate.internal',
+  'db.certificate',
+  'certificates',
+  'certificate',
+  'altnames.invalid',
+])('a failed lookup of the host %s is not a TLS error', (host) => {
+  expect(mapError(`getaddrinfo EAI_AGAIN ${host}`)).toMatchObject({ code: 'UNAVAILABLE' })
+})
