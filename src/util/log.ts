@@ -1,7 +1,7 @@
 /** Routes a client's warnings and debug messages to its logger, to `NODE_DEBUG`, or to Node. */
 import { HoldfastError } from '../errors.ts'
 import { getErrorCode } from './error-info.ts'
-import { formatDuration } from './format.ts'
+import { escapeControlChars, formatDuration } from './format.ts'
 
 /**
  * A logger, such as pino, winston or `console`. pino and winston also get structured fields. Any
@@ -132,7 +132,7 @@ export class Log {
   debug(createMessage: () => string): void {
     if (!this.#logger && !this.#printDebug?.enabled) return
     const message = createMessage()
-    this.#printDebug?.('%s', message)
+    this.#print(message)
     this.#write('debug', message, {})
   }
 
@@ -144,9 +144,14 @@ export class Log {
     })
   }
 
+  /** Prints one line for `NODE_DEBUG`. The text may quote a server, so it is untrusted. */
+  #print(text: string): void {
+    this.#printDebug?.('%s', escapeControlChars(text))
+  }
+
   #warnThroughLogger(message: string, fields: LogFields): boolean {
     const isLogged = this.#write('warn', message, fields)
-    if (isLogged) this.#printDebug?.('%s', formatLine(message, fields))
+    if (isLogged) this.#print(formatLine(message, fields))
     return isLogged
   }
 

@@ -7,9 +7,9 @@ const PROGRAM = `
   const locks = connect('redis://:secret@127.0.0.1:1')
   locks.checkHealth({ timeout: '1m' }).then(() => locks.close())`
 
-function getStderr(nodeDebug: string): string {
+function getStderr(nodeDebug: string, program = PROGRAM): string {
   const env = { ...process.env, NODE_DEBUG: nodeDebug }
-  return spawnSync(process.execPath, ['-e', PROGRAM], { env, encoding: 'utf8' }).stderr
+  return spawnSync(process.execPath, ['-e', program], { env, encoding: 'utf8' }).stderr
 }
 
 test('NODE_DEBUG=holdfast prints warnings and debug messages', () => {
@@ -18,4 +18,14 @@ test('NODE_DEBUG=holdfast prints warnings and debug messages', () => {
   expect(stderr).toMatch(/^HOLDFAST \d+: could not connect: redis: .*ECONNREFUSED/m)
   expect(stderr).not.toContain('secret')
   expect(getStderr('')).not.toContain('HOLDFAST')
+})
+
+test("NODE_DEBUG=holdfast escapes the control characters in a server's reply", () => {
+  const program = String.raw`
+    const server = require('node:net').createServer((socket) =>
+      socket.on('data', () => socket.write('-ERR \x1b[2J\nforged\r\n')))
+    server.listen(0, '127.0.0.1', () =>
+      require('holdfast').connect('redis://127.0.0.1:' + server.address().port)
+        .tryAcquire('a').catch(() => process.exit()))`
+  expect(getStderr('holdfast', program)).toContain('ERR ⟨1b⟩[2J⟨a⟩forged')
 })
