@@ -93,7 +93,7 @@ export class LockBusyError extends HoldfastError {
     } = {},
   ) {
     const { holder, waitedMs = 0, ahead, expiryHint, selfDeadlock } = details
-    const position = ahead === undefined ? '' : ` with ${ahead} ahead`
+    const position = ahead === undefined ? '' : ` (holders and waiters ahead: ${ahead})`
     const held = holder === undefined ? '' : `, and is held by ${holder}`
     const [problem, ...advice] =
       waitedMs === 0

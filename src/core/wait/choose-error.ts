@@ -74,7 +74,10 @@ function chooseOutageError(
   const duration = formatDuration(durationMs)
   const unavailable = durationMs < 1000 ? 'is unavailable' : `has been unavailable for ${duration}`
   const problem = isSilence(cause) ? `did not respond within ${duration}` : unavailable
-  const advice = waitMs > 0 && !hasExplicitTimeout ? '. To retry during an outage, set wait' : ''
+  const advice =
+    waitMs > 0 && !hasExplicitTimeout
+      ? '. Check the server and its address. To retry during an outage, set wait'
+      : ''
   const message = `"${name}": ${describeOutage(backendKind, problem, cause)}${advice}`
   return new UnavailableError(name, message, cause === undefined ? undefined : { cause })
 }

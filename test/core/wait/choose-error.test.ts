@@ -37,14 +37,14 @@ test.each<Case & { readonly fields?: Partial<LockBusyError> }>([
     when: 'it is queued',
     wait: { blockers: { ...BLOCKERS, expiryHint: 'Its lease expires in 3 s.' } },
     message:
-      '"a" was not granted within 8.0 s with 2 ahead, and is held by web-1 pid 7. Its lease expires in 3 s. Try again, or set a longer wait.',
+      '"a" was not granted within 8.0 s (holders and waiters ahead: 2), and is held by web-1 pid 7. Its lease expires in 3 s. Try again, or set a longer wait.',
     fields: BLOCKERS,
   },
   {
     when: 'it waits for itself',
     wait: { blockers: { ...BLOCKERS, selfDeadlock: 'The caller holds it.' } },
     message:
-      '"a" was not granted within 8.0 s with 2 ahead, and is held by web-1 pid 7. The caller holds it.',
+      '"a" was not granted within 8.0 s (holders and waiters ahead: 2), and is held by web-1 pid 7. The caller holds it.',
     fields: { ...BLOCKERS, isSelfDeadlock: true },
   },
   {
@@ -85,7 +85,7 @@ test.each<Case>([
     options: WITHOUT_WAIT,
     wait: { outage: createOutage({ durationMs: 5000 }) },
     message:
-      '"a": the server (redis) did not respond within 5.0 s. To retry during an outage, set wait',
+      '"a": the server (redis) did not respond within 5.0 s. Check the server and its address. To retry during an outage, set wait',
   },
   {
     when: 'a try meets an outage',
