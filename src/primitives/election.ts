@@ -22,7 +22,7 @@ import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
 const LEADER_LOCK_TYPE: LockType = { kind: 'election', mode: 'leader', weight: 1, capacity: 1 }
 /** Overrides the client's default `wait`, which would end a campaign while another candidate leads. */
 const WAIT_INDEFINITELY = { waitMs: Infinity, hasExplicitTimeout: true } as const
-/** A campaign backs off if its terms keep ending within this time. */
+/** A campaign backs off if its terms keep ending within this time of joining the queue. */
 const SHORT_TERM_MS = 1000
 const OBSERVE_OPTION_NAMES = new Set(['signal'])
 const CALLBACK_NAMES = ['onStartedLeading', 'onStoppedLeading', 'onNewLeader'] as const
@@ -176,6 +176,7 @@ async function* campaignRepeatedly(
       const message = `an operator has removed this process from the election "${request.name}". It campaigns again, from the back of the queue.`
       client.log.warn('FORCE_RELEASED', `${message} To keep it out, stop the program.`)
     }
+    const queuedAt = clock.now()
     const current = await waitForTerm()
     if (!current) return
     if (current !== 'force-released') {
@@ -191,7 +192,8 @@ async function* campaignRepeatedly(
         endRun()
       }
       // A lone leader that resigns because it is unhealthy would be elected again at once, forever.
-      const isShort = msBetween(current.heldLock.heldSince, clock.now()) < SHORT_TERM_MS
+      // The wait counts too, because candidates that take turns are not spinning.
+      const isShort = msBetween(queuedAt, clock.now()) < SHORT_TERM_MS
       shortTermCount = isShort ? shortTermCount + 1 : 0
       if (shortTermCount > 1 && !isStopped()) await backOff(client, request, shortTermCount - 2)
     }

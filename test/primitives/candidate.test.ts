@@ -485,6 +485,20 @@ test('a campaign backs off while its terms end at once, and not after a longer o
   expect(candidate.isLeader).toBe(true)
 })
 
+test('candidates that take turns with short terms leave no time without a leader', async () => {
+  const world = createWorld()
+  let termCount = 0
+  for (const { locks, runtime } of [world, world.peer])
+    locks.election('a').campaign({
+      onStartedLeading(term) {
+        termCount += 1
+        runtime.after(700, () => void term.release())
+      },
+    })
+  await world.time.advance(30 * 700 - 100)
+  expect(termCount).toBe(30)
+})
+
 test('a campaign that is backing off stops at once', async () => {
   const { time, locks } = createWorld()
   let termCount = 0
