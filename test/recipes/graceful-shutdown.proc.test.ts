@@ -208,9 +208,13 @@ test.each([
   ['an unhandled rejection', 'void Promise.reject(error)'],
 ])('after %s, the leader finishes its work and resigns', async (_, crash) => {
   const app = `${APP}\nconst error = new Error('a bug')\nprocess.on('SIGHUP', () => { ${crash} })`
-  const code = findProgram(PAGE, 'uncaughtException')
+  // `close()` makes this call reject, which is a second uncaught error.
+  const code = `${findProgram(PAGE, 'uncaughtException')}
+    const { setTimeout: sleep } = await import('node:timers/promises')
+    await locks.run('import', ({ signal }) => (console.log('importing'), sleep(1e6, 0, { signal })))`
   const program = new Host('one').writeFile('app.mjs', app).runExample(code)
   await program.waitForStdout('leading')
+  await program.waitForStdout('importing')
   program.kill('SIGHUP')
 
   expect(await program.ended).toMatchObject({
