@@ -22,6 +22,7 @@ import { createCertificates } from '../../../harness/servers/certificates.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 import { CliSandbox } from '../../cli/helpers/holdfast.ts'
 import {
+  ClusterGroup,
   SentinelGroup,
   sendCommand,
   startSingleNodeCluster,
@@ -329,6 +330,30 @@ test.for([
     await expect(locks.acquire('c')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
   },
 )
+
+test('a failed login to one node of an ioredis cluster is an outage', async () => {
+  const { addresses } = closeAfterTest(await ClusterGroup.start({ downMs: 60_000 }))
+  const setUser = (...rules: string[]) =>
+    Promise.all(addresses.map(({ port }) => sendCommand(port, 'ACL', 'SETUSER', 'app', ...rules)))
+  await setUser('on', '>first', '~*', '&*', '+@all')
+  const redisOptions = { username: 'app', password: 'first' }
+  const locks = connectLocks(new Cluster([...addresses], { lazyConnect: true, redisOptions }))
+  // Connects to every primary, so that the loss of one does not end the whole connection.
+  await locks.admin.diagnose()
+  await locks.run('a', () => {})
+
+  await setUser('resetpass', '>second')
+  for (const { port } of addresses)
+    // Only the key's primary replies without a redirection.
+    if (await sendCommand(port, 'TYPE', 'holdfast:{lock:a}').catch(() => false))
+      await sendCommand(port, 'CLIENT', 'KILL', 'USER', 'app')
+  await expect(locks.acquire('a', { wait: '2s' })).rejects.toMatchObject({
+    code: 'UNAVAILABLE',
+    message: expect.stringContaining('check the password'),
+  })
+  await setUser('>first')
+  await locks.run('a', { wait: '10s' }, () => {})
+})
 
 test('a Unix socket with a database number works', async () => {
   const locks = connectLocks(`redis+unix://${file('redis.sock')}?db=3`)
