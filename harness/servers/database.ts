@@ -244,6 +244,8 @@ export const SECURED_MARIADB: ServerSpec = {
       '--no-defaults',
       '--bootstrap',
       `--datadir=${directory}`,
+      // Each server deletes the temporary tables that it finds there when it starts.
+      `--tmpdir=${directory}`,
     ]
   },
   args: (directory, port) => [
