@@ -39,6 +39,7 @@ const exhaustive = ['test/verify/models.proc.test.ts', 'test/simulation/exhausti
 const slowFiles = [
   'verify/faults',
   'docs/site',
+  'fencing/promises',
   'compatibility/upgrade/upgrade',
   'recipes/scheduled-job',
   'backends/mongodb/server',

@@ -393,7 +393,8 @@ export type AnyHoldfastError =
  * - `STALE_FENCING_TOKEN` ({@link StaleFencingTokenError}): a guard has seen a higher token, and
  *   rejected the access. Check your earlier writes.
  * - `ROLLED_BACK`: the database rolled back a guarded transaction after an error that its function
- *   caught, which is the `cause`. Nothing was written. Rethrow the error, or retry the transaction.
+ *   caught, which is the `cause`, or the function exceeded its `timeout`. Nothing was written.
+ *   Rethrow the error, or retry the transaction.
  * - `STOPPED`: a leader resigned, its campaign was stopped or replaced, or an operator stopped a run
  *   of a job. The lease was still valid. If a `signal` stopped the campaign, `cause` is its reason.
  * - `CLOSED`: `close()` was called, or the driver client was closed first. Stop, or call

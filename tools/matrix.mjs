@@ -87,6 +87,7 @@ const BACKEND_TESTS = {
     'test/conformance/postgres',
     'test/backends/postgres',
     'test/fencing/postgres',
+    'test/fencing/promises',
     'test/fencing/transaction',
   ],
   MONGOD: [
@@ -98,9 +99,28 @@ const BACKEND_TESTS = {
     'test/conformance/mysql',
     'test/backends/mysql/server',
     'test/fencing/mariadb',
+    'test/fencing/promises',
     'test/fencing/transaction',
     'test/backends/mysql/permissions',
   ],
+}
+
+const withPrisma = (version, ...others) => [
+  ...['prisma', '@prisma/client', '@prisma/adapter-pg', '@prisma/adapter-mariadb'].map(
+    (name) => `${name}@${version}`,
+  ),
+  ...others.flatMap((line) => line.split(' ')),
+]
+
+/** What `guard.transaction` supports. docs/fencing-tokens.md lists the oldest versions. */
+const SQL_CLIENTS = {
+  oldest: withPrisma(
+    '7.0.0',
+    'pg@8.10.0 mysql2@2.3.3 drizzle-orm@0.29.0 kysely@0.26.0',
+    'knex@3.0.1 typeorm@0.3.20 postgres@3.4.7',
+  ),
+  // Version 8 of `prisma` is the CLI of another ORM, which has no `PrismaClient`.
+  latest: withPrisma('7', 'pg mysql2 drizzle-orm kysely knex typeorm postgres'),
 }
 
 /**
@@ -111,6 +131,7 @@ const BACKEND_TESTS = {
  * - `node`: a Node.js of tools/nodes. The row then begins with the tests of `npm test`
  * - `server`: a server of tools/servers.mjs
  * - `packages`: those of tools/packages.mjs that it needs
+ * - `sqlClients`: packages that replace the pinned SQL clients in the tests of guards
  * - `debian`: the Debian packages that it needs, beyond those of tools/debian.mjs
  * - `isOnRequest`: it runs only if an argument selects it
  */
@@ -154,6 +175,11 @@ const ROWS = [
       'test/compatibility/windows',
     ],
   },
+  ...Object.entries(SQL_CLIENTS).map(([age, sqlClients]) => ({
+    name: `guards: the ${age} SQL clients`,
+    sqlClients,
+    files: ['test/fencing/promises'],
+  })),
   {
     name: 'installed: in empty folders, with older clients',
     files: ['test/compatibility/installed'],
@@ -220,10 +246,11 @@ for (const { name, result, seed } of results)
     console.log(`to reproduce: HOLDFAST_SEED=${seed} npm run test:matrix '${name}'`)
 process.exitCode = results.every(({ result }) => result.startsWith('passed')) ? 0 : 1
 
-async function runRow({ name, files, env, node, server, packages = [] }) {
+async function runRow({ name, files, env, node, server, packages = [], sqlClients }) {
   const rowEnv = { ...process.env, HOLDFAST_MATRIX: '1', ...env }
   try {
     await installPackages(...packages)
+    if (sqlClients) rowEnv.HOLDFAST_SQL_CLIENTS = installTemporarily(sqlClients)
     if (server !== undefined) rowEnv[SERVERS[server].variable] = await installServer(server)
   } catch (error) {
     console.error(error.message)
@@ -243,6 +270,16 @@ async function runRow({ name, files, env, node, server, packages = [] }) {
   if (passed) remember(key)
   const seconds = Math.round((performance.now() - startedAt) / 1000)
   return { name, version, result: passed ? 'passed' : 'failed', seconds, seed }
+}
+
+/** Installs packages into a folder that is removed when this process exits, and returns it. */
+function installTemporarily(packages) {
+  const folder = mkdtempSync(join(tmpdir(), 'holdfast-packages-'))
+  process.once('exit', () => rmSync(folder, { recursive: true, force: true }))
+  writeFileSync(join(folder, 'package.json'), '{ "type": "module" }')
+  const flags = ['--ignore-scripts', '--legacy-peer-deps', '--no-audit', '--loglevel=error']
+  execFileSync('npm', ['install', '--prefix', folder, ...flags, ...packages], { cwd: folder })
+  return folder
 }
 
 function runTests(node, args, env) {

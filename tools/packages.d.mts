@@ -1,6 +1,6 @@
 /** The part of packages.mjs that TypeScript files use. */
 
-type PackageName = 'checks' | 'integrations' | 'site' | 'peers'
+type PackageName = 'checks' | 'integrations' | 'site' | 'peers' | 'prisma'
 
 export function installPackages(...names: readonly PackageName[]): Promise<void>
 export function readDependencies(name: PackageName): Readonly<Record<string, string>>

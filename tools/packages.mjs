@@ -37,6 +37,7 @@ const PACKAGES = {
   loaders: { folder: 'tools/loaders' },
   nodes: { folder: 'tools/nodes' },
   peers: { folder: 'tools/peers' },
+  prisma: { folder: 'tools/prisma' },
 }
 
 /** A copy of the lock file, which only a complete installation has. */

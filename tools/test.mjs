@@ -89,7 +89,7 @@ async function prepareLongTests() {
   process.env.NODE_COMPILE_CACHE = compileCache
   process.once('exit', () => rmSync(compileCache, { recursive: true, force: true }))
   // Tests install these themselves, but two of them must not do so at the same time.
-  await installPackages('checks', 'integrations', 'site')
+  await installPackages('checks', 'integrations', 'prisma', 'site')
   if (isInstalling) await Promise.all([installDebianPackages(), installCurrentServers()])
   requirePrograms()
   if (process.env.HOLDFAST_REQUIRE_ALL === '1') requireOptionalPrograms()

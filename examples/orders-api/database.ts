@@ -15,7 +15,7 @@ const pool = new Pool({ connectionString: process.env['DATABASE_URL'] })
 pool.on('error', (error) => logger.warn(error, 'database connection lost'))
 
 export const db = new Kysely<Tables>({ dialect: new PostgresDialect({ pool }) })
-export const guard = postgresGuard(db)
+export const guard = postgresGuard(db, { pool })
 
 export async function migrate(): Promise<void> {
   await sql.raw(guard.schema).execute(db)

@@ -77,8 +77,8 @@ export type SqlQuery<Result> = (sql: string, params: (string | bigint)[]) => Res
  * Creates a guard that checks a holder's fencing token inside an SQL transaction, and rejects a
  * stale one. The lock itself may be on any backend.
  *
- * Use it for SQLite, and for ORMs such as Prisma, Knex and TypeORM. With `pg`, `mysql2`, Drizzle or
- * Kysely, prefer `postgresGuard` or `mysqlGuard`, which also run the transaction.
+ * Use it for SQLite, and for transactions that a framework opens. Otherwise prefer `postgresGuard`
+ * or `mysqlGuard`, which also run the transaction.
  *
  * @param dialect - The database. `'mysql'` also covers MariaDB, and is tested with MariaDB.
  * @param options - For `'postgres'` only. See {@link SqlGuardOptions}.

@@ -113,7 +113,7 @@ function isFaked(timeFunction: object): boolean {
 }
 
 /** The maximum delay of `setTimeout`. A larger one overflows an int32 and fires immediately. */
-const MAX_TIMER_MS: number = 2 ** 31 - 1
+export const MAX_TIMER_MS: number = 2 ** 31 - 1
 
 const tokenPool = new TokenPool()
 

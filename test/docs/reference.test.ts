@@ -221,6 +221,7 @@ describe('the documents', () => {
       'js',
       'mysql',
       'pgsql',
+      'prisma',
       'redis',
       'sh',
       'sql',

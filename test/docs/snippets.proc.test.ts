@@ -130,8 +130,8 @@ beforeAll(async () => {
   )
   writeFileSync(
     join(home, 'payments.ts'),
-    `export const charge = async (_options: { idempotencyKey: string }): Promise<string> => 'payment'
-    export const queueRefund = async (_payment: string): Promise<void> => {}`,
+    `export const authorize = async (_buyer: string): Promise<string> => 'payment'
+    export const capture = async (_payment: string, _options: { idempotencyKey: string }): Promise<void> => {}`,
   )
   for (const block of [...getBlocks('ts'), ...jsBlocks])
     writeFileSync(join(home, `${getFileName(block)}.${block.language}`), toProgram(block))

@@ -4,15 +4,20 @@
  */
 import { execFileSync } from 'node:child_process'
 import { randomUUID } from 'node:crypto'
-import { existsSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { mkdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
+import { createPool } from 'mysql2/promise'
 import pg from 'pg'
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
+import { mysqlGuard, sqlGuard } from '../../src/fencing/index.ts'
 import { readCodeBlocks, readPage } from '../../tools/docs/pages.ts'
-import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
+import { DatabaseServer, POSTGRES, SECURED_MARIADB } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
+import { IS_MATRIX } from '../helpers/settings.ts'
 import { STRIP_TYPES } from '../helpers/strip-types.ts'
+import type { PrismaProject } from './helpers/prisma.ts'
+import { createPrismaProject } from './helpers/prisma.ts'
 
 interface Orm {
   /** The code that creates the database object, and the code that closes it. */
@@ -20,7 +25,7 @@ interface Orm {
   readonly teardownCode: string
   /** The line of docs/backends/postgres.md. */
   readonly connectCode?: string
-  /** The method that runs a transaction, for an ORM that `postgresGuard` does not accept. */
+  /** The method that runs a transaction, for an ORM whose `sqlGuard` check is documented. */
   readonly transaction?: string
 }
 
@@ -74,33 +79,42 @@ const ORMS: Readonly<Record<string, Orm>> = {
   },
 }
 
-/** Prisma has an install script, so only `npm run test:matrix loaders` installs it. */
-const LOADERS = resolve('tools/loaders')
-const hasPrisma = existsSync(join(LOADERS, 'node_modules/@prisma/client'))
-
 const BLOCKS = readCodeBlocks('docs/fencing-other-stores.md')
+const GUIDE_BLOCKS = readCodeBlocks('docs/fencing-tokens.md')
+const PRISMA_EXAMPLE = GUIDE_BLOCKS.find(({ code }) => code.includes('PrismaClient'))!.code
 
-const PRISMA_EXAMPLE = BLOCKS.find(({ code }) => code.includes('PrismaClient'))!.code
-const PRISMA_SCHEMA = `
-  generator client {
-    provider = "prisma-client"
-    output   = "./generated"
-  }
-  datasource db {
-    provider = "postgresql"
-  }
-  model Account {
-    id      Int @id
-    balance Int
-    @@map("account")
-  }`
+/** Must compile: `tx` is inferred, also for an extended client. */
+const PRISMA_TYPES = `
+  import type { Holder } from 'holdfast/fencing'
+  import { postgresGuard } from 'holdfast/fencing'
+  import type { Prisma, PrismaClient } from './generated/client.js'
+
+  declare const [prisma, holder]: [PrismaClient, Holder]
+  const count = (tx: Prisma.TransactionClient) => tx.account.count()
+  const guard = postgresGuard(prisma)
+  const options = { isolationLevel: 'Serializable', timeout: 1, maxWait: 1 } as const
+  export const total: number = await guard.transaction(holder, count, options)
+  // @ts-expect-error There is no such model.
+  await guard.transaction(holder, (tx) => tx.acount)
+  // @ts-expect-error A transaction cannot connect.
+  await guard.transaction(holder, (tx) => tx.$connect())
+
+  const label = { needs: { id: true }, compute: () => 'label' } as const
+  const extended = prisma.$extends({ result: { account: { label } } })
+  export const row: { label: string } = await postgresGuard(extended).transaction(holder, (tx) =>
+    tx.account.findFirstOrThrow(),
+  )`
 
 const isMissing = DatabaseServer.isMissing(POSTGRES)
 let server: DatabaseServer
 beforeAll(async () => {
   if (!isMissing) server = await DatabaseServer.start(POSTGRES)
 })
-afterAll(() => server?.end())
+let prismaProject: PrismaProject | undefined
+afterAll(async () => {
+  prismaProject?.end()
+  await server?.end()
+})
 
 /** @param cwd the folder from which the program imports packages */
 function runWithOrm(
@@ -138,10 +152,11 @@ function runProgram(program: string, cwd: string): string {
   }
 }
 
-/** A new project in the folder of the loaders, with the client that Prisma generates. */
-function createPrismaProject(): string {
-  const folder = mkdtempSync(join(LOADERS, 'prisma-'))
-  onTestFinished(() => rmSync(folder, { recursive: true, force: true }))
+/** Returns the folder of a project with a generated client, in which the example has compiled. */
+async function getPrismaFolder(): Promise<string> {
+  if (prismaProject) return prismaProject.folder
+  prismaProject = await createPrismaProject('postgres')
+  const { folder } = prismaProject
   const compilerOptions = {
     target: 'es2023',
     module: 'nodenext',
@@ -152,16 +167,9 @@ function createPrismaProject(): string {
   }
   writeFileSync(join(folder, 'tsconfig.json'), JSON.stringify({ compilerOptions }))
   writeFileSync(join(folder, 'example.ts'), PRISMA_EXAMPLE)
+  writeFileSync(join(folder, 'types.ts'), PRISMA_TYPES)
   mkdirSync(join(folder, 'node_modules'))
   symlinkSync(resolve('.'), join(folder, 'node_modules/holdfast'))
-  writeFileSync(join(folder, 'package.json'), '{ "type": "module" }')
-  writeFileSync(join(folder, 'schema.prisma'), PRISMA_SCHEMA)
-  const command = join(LOADERS, 'node_modules/prisma/build/index.js')
-  execFileSync(process.execPath, [command, 'generate', '--schema', 'schema.prisma'], {
-    cwd: folder,
-    stdio: 'ignore',
-  })
-  // Compiles the client, and type-checks the example.
   execFileSync(process.execPath, [resolve('node_modules/typescript/bin/tsc'), '-p', folder], {
     stdio: 'inherit',
   })
@@ -170,7 +178,6 @@ function createPrismaProject(): string {
 
 /** Returns the documented call of `guard.check` for an ORM. */
 function findCheck(name: string): string {
-  if (name === 'Prisma') return /guard\.check\(.*?^ +\)$/ms.exec(PRISMA_EXAMPLE)![0]
   const [, query] = new RegExp(`^- \\*\\*${name}:\\*\\* \`(.+)\`$`, 'm').exec(
     readPage('docs/fencing-other-stores.md'),
   )!
@@ -192,9 +199,7 @@ test.skipIf(isMissing).for(ormEntries.filter(([, { connectCode }]) => connectCod
 
 test.skipIf(isMissing).for(ormEntries.filter(([, { transaction }]) => transaction))(
   '%s: a stale holder is rejected inside the transaction',
-  ([name, orm], { skip }) => {
-    if (name === 'Prisma' && !hasPrisma)
-      return skip('Prisma is not installed: npm run test:matrix loaders brings it')
+  async ([name, orm]) => {
     const code = `
     const guard = sqlGuard('postgres')
     const pool2 = new Pool({ connectionString: url })
@@ -210,7 +215,7 @@ test.skipIf(isMissing).for(ormEntries.filter(([, { transaction }]) => transactio
     // A transaction that fails also takes back what the check remembered.
     await access(9n, () => { throw new Error('mine') }).catch(({ message }) => console.log(message))
     await access(3n)`
-    expect(runWithOrm(orm, code, name === 'Prisma' ? createPrismaProject() : undefined)).toBe(
+    expect(runWithOrm(orm, code, name === 'Prisma' ? await getPrismaFolder() : undefined)).toBe(
       'STALE_FENCING_TOKEN\nmine\n',
     )
   },
@@ -238,9 +243,7 @@ function findCriticalSection(example: string): string {
 
 test.skipIf(isMissing).for(['pg', 'Prisma'])(
   '%s: in the example, an idle transaction rejects and commits nothing, and the next one commits',
-  async (name, { skip }) => {
-    if (name === 'Prisma' && !hasPrisma)
-      return skip('Prisma is not installed: npm run test:matrix loaders brings it')
+  async (name) => {
     const url = `postgres://test@127.0.0.1:${server.port}/postgres`
     const admin = closeAfterTest(new pg.Pool({ connectionString: url }))
     await admin.query(`DROP TABLE IF EXISTS account;
@@ -259,8 +262,38 @@ test.skipIf(isMissing).for(['pg', 'Prisma'])(
       .replace(healthy, () => `${stalled}.catch(() => console.log('rejected'))\n${healthy}`)
       .replace('postgres://localhost', url)
       .replace('process.env.DATABASE_URL', `'${url}'`)
-    const cwd = name === 'Prisma' ? createPrismaProject() : resolve('.')
+    const cwd = name === 'Prisma' ? await getPrismaFolder() : resolve('.')
     expect(runProgram(program, cwd)).toBe('rejected\n')
     expect((await admin.query('SELECT balance FROM account')).rows).toEqual([{ balance: 70 }])
+  },
+)
+
+// Only in the matrix, because Prisma downloads its engine for migrations.
+test.runIf(IS_MATRIX && !DatabaseServer.isMissing(SECURED_MARIADB))(
+  "Prisma on MariaDB: the documented model creates the guard's table, and keeps prisma migrate quiet",
+  async () => {
+    const mariadb = closeAfterTest(await DatabaseServer.start(SECURED_MARIADB))
+    const getUrl = (database: string) => `mysql://root@127.0.0.1:${mariadb.port}/${database}`
+    const admin = closeAfterTest(createPool(getUrl('mysql')))
+    await admin.query('CREATE DATABASE app')
+    const model = GUIDE_BLOCKS.find(({ language }) => language === 'prisma')!.code
+    const project = await createPrismaProject('mysql', model)
+    onTestFinished(() => project.end())
+    const config = { schema: 'schema.prisma', datasource: { url: getUrl('app') } }
+    writeFileSync(
+      join(project.folder, 'prisma.config.js'),
+      `export default ${JSON.stringify(config)}`,
+    )
+    await project.prisma('migrate', 'dev', '--name', 'first')
+
+    const pool = closeAfterTest(createPool(getUrl('app')))
+    const check = (fencingToken: bigint) =>
+      mysqlGuard(pool).transaction({ prefix: '', name: 'a', fencingToken }, () => {})
+    await check(2n)
+    await expect(check(1n)).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN' })
+    // The table that the guard creates must match the model too.
+    await pool.query('DROP TABLE holdfast_fencing_tokens')
+    await pool.query(sqlGuard('mysql').schema)
+    expect(await project.prisma('migrate', 'dev', '--name', 'second')).toContain('Already in sync')
   },
 )

@@ -1,7 +1,6 @@
 /**
- * `postgresGuard` and `mysqlGuard` with each client, on a real PostgreSQL and MariaDB. Each pool has
- * one connection, so a leak or a second checkout hangs the test. An `error` event without a listener
- * fails the run.
+ * What is special to each client of `postgresGuard` and `mysqlGuard`: its types, its own API, and
+ * its ways around the guard. promises.proc.test.ts has what all of them share.
  */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { once } from 'node:events'
@@ -13,477 +12,64 @@ import { drizzle as drizzleMysql } from 'drizzle-orm/mysql2'
 import { drizzle } from 'drizzle-orm/node-postgres'
 import { integer, pgTable } from 'drizzle-orm/pg-core'
 import express from 'express'
+import createKnex from 'knex'
+import type { Knex } from 'knex'
 import type { Transaction } from 'kysely'
-import { CamelCasePlugin, Kysely, MysqlDialect, PostgresDialect } from 'kysely'
+import { CamelCasePlugin, CompiledQuery, Kysely, MysqlDialect, PostgresDialect } from 'kysely'
 import mysql from 'mysql2'
 import type { PoolConnection, RowDataPacket } from 'mysql2/promise'
-import { createConnection, createPool } from 'mysql2/promise'
+import { createPool } from 'mysql2/promise'
 import pg from 'pg'
-import { afterAll, beforeAll, beforeEach, describe, expect, expectTypeOf } from 'vitest'
+import postgres from 'postgres'
+import type { EntityManager } from 'typeorm'
+import { DataSource, EntitySchema } from 'typeorm'
+import { afterAll, beforeEach, describe, expect, expectTypeOf } from 'vitest'
 import { onTestFinished, test, vi } from 'vitest'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
-import { DatabaseServer, POSTGRES, SECURED_MARIADB } from '../../harness/servers/database.ts'
 import type { Holder, TransactionGuard } from '../../src/fencing/index.ts'
-import { mysqlGuard, postgresGuard, sqlGuard } from '../../src/fencing/index.ts'
-import type { Lease, Locks } from '../../src/index.ts'
+import { mysqlGuard, postgresGuard } from '../../src/fencing/index.ts'
+import type { Locks } from '../../src/index.ts'
 import { connect, httpStatus } from '../../src/index.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
-import type { Execute } from './helpers/clients.ts'
-import { MYSQL_CLIENTS, POSTGRES_CLIENTS } from './helpers/clients.ts'
+import type { PrismaClient } from './helpers/clients.ts'
+import { openPrisma, removePrismaClients } from './helpers/clients.ts'
+import { TestDatabase } from './helpers/database.ts'
 
-const GRACE_MS = 10
-const POLLING = { timeout: 20_000, interval: 20 }
-
-const SERVERS = [
-  {
-    dialect: 'postgres' as const,
-    spec: POSTGRES,
-    clients: POSTGRES_CLIENTS,
-    adminUser: 'test',
-    initialDatabase: 'postgres',
-    table: 'holdfast.fencing_tokens',
-    dropSql: 'DROP SCHEMA holdfast CASCADE',
-    setupSql: ['CREATE ROLE limited LOGIN', 'GRANT ALL ON writes TO limited'],
-    grantSql: [
-      'GRANT USAGE ON SCHEMA holdfast TO limited',
-      'GRANT SELECT, INSERT, UPDATE ON holdfast.fencing_tokens TO limited',
-    ],
-    openTransactionsSql: `SELECT 1 FROM pg_stat_activity WHERE state LIKE 'idle in transaction%'`,
-    settingsSql: 'SHOW idle_in_transaction_session_timeout',
-    hiddenCommitSql: 'SELECT 1; COMMIT',
-  },
-  {
-    dialect: 'mysql' as const,
-    spec: SECURED_MARIADB,
-    clients: MYSQL_CLIENTS,
-    adminUser: 'root',
-    initialDatabase: 'mysql',
-    table: 'holdfast_fencing_tokens',
-    dropSql: 'DROP TABLE holdfast_fencing_tokens',
-    setupSql: [
-      'CREATE USER limited',
-      'GRANT SELECT, INSERT, UPDATE ON app.* TO limited',
-      'CREATE PROCEDURE commit_now() COMMIT',
-    ],
-    grantSql: [],
-    openTransactionsSql: `SELECT 1 FROM information_schema.processlist WHERE db = 'app' AND id <> CONNECTION_ID()`,
-    settingsSql: 'SELECT @@autocommit, @@wait_timeout',
-    hiddenCommitSql: 'CALL commit_now()',
-  },
-]
+/** The part of the generated client that these tests use. */
+interface Prisma extends PrismaClient {
+  readonly write: { create(args: object): PromiseLike<unknown> }
+  readonly account: Record<
+    'findUniqueOrThrow' | 'update',
+    (args: object) => PromiseLike<{ balance: number }>
+  >
+  $executeRaw(strings: TemplateStringsArray): PromiseLike<unknown>
+  $extends(extension: object): Prisma
+  $transaction<T>(fn: (tx: Prisma) => Promise<T>): Promise<T>
+}
 
 let lockCount = 0
 let name: string
 let locks: Locks
-let warnings: string[]
 
 beforeEach(() => {
   name = `lock:${(lockCount += 1)}`
-  warnings = []
-  const logger = { warn: (message: string) => warnings.push(message), debug() {} }
-  locks = closeAfterTest(connect('memory:', { grace: GRACE_MS, logger }))
+  locks = closeAfterTest(connect('memory:'))
 })
+afterAll(removePrismaClients)
 
-function holder(fencingToken: bigint, lockName = name): Holder {
-  return { prefix: '', name: lockName, fencingToken }
+function holder(fencingToken: bigint): Holder {
+  return { prefix: '', name, fencingToken }
 }
-
-async function lose(lease: Lease): Promise<void> {
-  await locks.admin.forceRelease(lease.name, lease.fencingToken)
-  await lease.renew().catch(() => {})
-  expect(lease.signal.aborted).toBe(true)
-}
-
-const write = (execute: Execute, id = 1): Promise<unknown> =>
-  execute(`INSERT INTO writes VALUES (${id})`)
 
 const ignore = (): void => {}
+const LATE = 'after its function had ended'
 
-for (const { dialect, spec, clients, adminUser, initialDatabase, table, ...sql } of SERVERS)
-  describe.skipIf(DatabaseServer.isMissing(spec))(`on ${dialect}`, () => {
+for (const dialect of ['postgres', 'mysql'] as const)
+  describe.skipIf(TestDatabase.isMissing(dialect))(`on ${dialect}`, () => {
     const isPostgres = dialect === 'postgres'
-    let server: DatabaseServer
-    let admin: { query(sql: string): Promise<unknown>; end(): Promise<void> }
-
-    const getUrl = ({ user = adminUser, port = server.port, database = 'app' } = {}): string =>
-      `${dialect}://${user}@127.0.0.1:${port}/${database}`
-
-    async function openAdmin(url = getUrl()): Promise<typeof admin> {
-      if (!isPostgres) return createConnection(url)
-      const client = new pg.Client(url)
-      await client.connect()
-      return client
-    }
-
-    async function readRows(statement: string): Promise<Record<string, unknown>[]> {
-      const result = await admin.query(statement)
-      return isPostgres ? (result as pg.QueryResult).rows : (result as [RowDataPacket[]])[0]
-    }
-
-    const readWrites = async (): Promise<unknown[]> =>
-      (await readRows('SELECT id FROM writes ORDER BY id')).map(({ id }) => id)
-
-    beforeAll(async () => {
-      server = await DatabaseServer.start(spec)
-      const bootstrap = await openAdmin(getUrl({ database: initialDatabase }))
-      await bootstrap.query('CREATE DATABASE app')
-      await bootstrap.end()
-      admin = await openAdmin()
-      await admin.query('CREATE TABLE writes (id int PRIMARY KEY)')
-      await admin.query('CREATE TABLE account (id int PRIMARY KEY, balance int NOT NULL)')
-      for (const statement of sql.setupSql) await admin.query(statement)
-    })
-    afterAll(async () => {
-      await admin.end()
-      await server.end()
-    })
-    beforeEach(async () => {
-      await admin.query(sqlGuard(dialect).schema)
-      await admin.query('DELETE FROM writes')
-      await admin.query('DELETE FROM account')
-      await admin.query('INSERT INTO account VALUES (1, 100), (2, 100)')
-    })
-
-    describe.each(Object.entries(clients))('%s', (clientName, open) => {
-      test('commits, returns the result, and leaves the connection as it was', async () => {
-        const { guard, query, countListeners } = open(getUrl())
-        const before = [await query(sql.settingsSql), countListeners()]
-        const result = await locks.run(name, (lease) =>
-          guard.transaction(lease, (execute) => write(execute).then(() => 'done')),
-        )
-        expect([result, await readWrites(), warnings]).toEqual(['done', [1], []])
-        expect([await query(sql.settingsSql), countListeners()]).toEqual(before)
-      })
-
-      test('rolls back if the function throws, and leaves the connection as it was', async () => {
-        const { guard, query, countListeners } = open(getUrl())
-        const before = [await query(sql.settingsSql), countListeners()]
-        const error = new Error('declined')
-        await expect(
-          guard.transaction(holder(1n), (execute) =>
-            write(execute).then(() => Promise.reject(error)),
-          ),
-        ).rejects.toBe(error)
-        expect([await query(sql.settingsSql), countListeners()]).toEqual(before)
-        expect(await readWrites()).toEqual([])
-      })
-
-      test('rejects a multi-lease with one stale token, and does not call the function', async () => {
-        const { guard } = open(getUrl())
-        const fn = vi.fn<() => void>()
-        await locks.run([`${name}:b`, `${name}:a`], async (lease) => {
-          await guard.transaction(lease, write)
-          await guard.transaction(holder(2n ** 53n - 1n, `${name}:b`), ignore)
-          await expect(guard.transaction(lease, fn)).rejects.toMatchObject({
-            code: 'STALE_FENCING_TOKEN',
-            lockName: `${name}:b`,
-          })
-        })
-        expect([fn.mock.calls, await readWrites()]).toEqual([[], [1]])
-      })
-
-      test('creates its table whenever it is missing, and warns', async () => {
-        const { guard } = open(getUrl())
-        for (const id of [1, 2]) {
-          await admin.query(sql.dropSql)
-          await locks.run(name, (lease) => guard.transaction(lease, (tx) => write(tx, id)))
-        }
-        expect(await readWrites()).toEqual([1, 2])
-        expect(warnings).toEqual(Array(2).fill(expect.stringContaining('FENCING_TABLE_CREATED')))
-      })
-
-      test('the table outlives a rollback, and a holder warns through the process', async () => {
-        const emitWarning = vi.spyOn(process, 'emitWarning').mockImplementation(ignore)
-        onTestFinished(() => emitWarning.mockRestore())
-        await admin.query(sql.dropSql)
-        const failure = open(getUrl()).guard.transaction(holder(1n), (execute) => execute('typo'))
-        await expect(failure).rejects.toThrow(/typo/)
-        expect(await readRows(`SELECT x FROM ${table}`)).toEqual([])
-        expect(emitWarning.mock.calls).toMatchObject([
-          [expect.any(String), { code: 'HOLDFAST_FENCING_TABLE_CREATED' }],
-        ])
-      })
-
-      test('several pools may race to create the table', async () => {
-        const racers = [1, 2, 3, 4].map((id) => ({ id, ...open(getUrl()) }))
-        await Promise.all(racers.map(({ query }) => query('SELECT 1')))
-        await admin.query(sql.dropSql)
-        await Promise.all(
-          racers.map(({ id, guard }) =>
-            locks.run(`${name}:${id}`, (lease) => guard.transaction(lease, (tx) => write(tx, id))),
-          ),
-        )
-        expect(await readWrites()).toEqual([1, 2, 3, 4])
-      })
-
-      test('without the permission to create the table, the error has SQL that is enough', async () => {
-        await admin.query(sql.dropSql)
-        const { guard } = open(getUrl({ user: 'limited' }))
-        const error = await guard.transaction(holder(1n), write).catch((thrown: Error) => thrown)
-        expect(error).toMatchObject({
-          code: 'PERMISSION_DENIED',
-          message: expect.stringContaining(sqlGuard(dialect).schema),
-        })
-        for (const statement of [guard.schema, ...sql.grantSql]) await admin.query(statement)
-        await guard.transaction(holder(1n), write)
-        expect(await readWrites()).toEqual([1])
-      })
-
-      test.for(['returns', 'runs a statement'])(
-        'an idle timeout gives an error if the function then %s, and the pool recovers',
-        async (next) => {
-          const { guard } = open(getUrl(), { idleTimeout: 300 })
-          const idle = guard.transaction(holder(1n), async (execute) => {
-            await write(execute)
-            await expect.poll(() => readRows(sql.openTransactionsSql), POLLING).toEqual([])
-            if (next !== 'returns') await write(execute, 2)
-          })
-          await expect(idle).rejects.toMatchObject({
-            code: 'UNAVAILABLE',
-            message: expect.stringMatching(/rolled back.*idleTimeout \(300 ?ms\)/),
-            cause: expect.not.objectContaining({ code: 'UNKNOWN' }),
-          })
-          await guard.transaction(holder(1n), (execute) => write(execute, 3))
-          expect(await readWrites()).toEqual([3])
-        },
-      )
-
-      test.runIf(isPostgres)('a caught error is not reported as a commit', async () => {
-        const swallowing = open(getUrl()).guard.transaction(holder(1n), async (execute) => {
-          for (const id of [1, 1, 2]) await write(execute, id).catch(ignore)
-        })
-        await expect(swallowing).rejects.toMatchObject({
-          code: 'ROLLED_BACK',
-          cause: { code: '23505' },
-        })
-        expect(await readWrites()).toEqual([])
-      })
-
-      test('a caught error that leaves the transaction intact does not stop the commit', async () => {
-        await open(getUrl()).guard.transaction(holder(1n), async (execute) => {
-          await write(execute)
-          await execute('SAVEPOINT attempt')
-          await write(execute).catch(() => execute('ROLLBACK TO SAVEPOINT attempt'))
-          await write(execute, 2)
-        })
-        expect(await readWrites()).toEqual([1, 2])
-      })
-
-      test.runIf(!isPostgres)(
-        'after a caught deadlock, later statements do not commit',
-        async () => {
-          const rival = closeAfterTest(await openAdmin())
-          await rival.query('BEGIN')
-          // InnoDB rolls back the transaction that has written less.
-          const rows = Array.from({ length: 50 }, (_row, index) => `(${index + 10}, 0)`)
-          await rival.query(`INSERT INTO account VALUES ${rows.join()}`)
-          await rival.query('UPDATE account SET balance = 0 WHERE id = 2')
-          const swallowing = open(getUrl()).guard.transaction(holder(1n), async (execute) => {
-            await write(execute)
-            await execute('UPDATE account SET balance = 1 WHERE id = 1')
-            await Promise.all([
-              rival.query('UPDATE account SET balance = 0 WHERE id = 1'),
-              execute('UPDATE account SET balance = 1 WHERE id = 2').catch(ignore),
-              // A driver may have queued this one before the deadlock is known.
-              write(execute, 2).catch(ignore),
-            ])
-            await expect(write(execute, 3)).rejects.toThrow(/./)
-          })
-          await expect(swallowing).rejects.toMatchObject({
-            code: 'ROLLED_BACK',
-            cause: { code: 'ER_LOCK_DEADLOCK' },
-          })
-          expect(await readWrites()).toEqual([])
-        },
-      )
-
-      test.for(['COMMIT', ' rollback', 'BEGIN', ...(isPostgres ? [] : ['TRUNCATE account'])])(
-        'refuses %s in the function, and rolls back even if that error is caught',
-        async (statement) => {
-          const ending = open(getUrl()).guard.transaction(holder(1n), async (execute) => {
-            await write(execute)
-            await execute(statement).catch(ignore)
-            await write(execute, 2)
-          })
-          await expect(ending).rejects.toThrow(/does not allow [A-Z]+, after which/)
-          expect(await readWrites()).toEqual([])
-        },
-      )
-
-      test('a commit by a script or a procedure is reported', async () => {
-        const ending = open(getUrl()).guard.transaction(holder(1n), async (execute) => {
-          await execute(sql.hiddenCommitSql)
-          if (!isPostgres) await write(execute)
-        })
-        await expect(ending).rejects.toMatchObject({
-          code: 'UNKNOWN',
-          message: expect.stringContaining('partly committed'),
-        })
-        expect(await readWrites()).toEqual([])
-      })
-
-      test.runIf(isPostgres)(
-        'an error after a hidden commit is not called a rollback',
-        async () => {
-          const transacting = open(getUrl()).guard.transaction(holder(1n), async (execute) => {
-            await execute(sql.hiddenCommitSql)
-            await execute('SELECT 1 / 0').catch(ignore)
-          })
-          await expect(transacting).rejects.toMatchObject({ code: 'UNKNOWN' })
-        },
-      )
-
-      // Kysely does not report the end of a connection to MySQL.
-      test.runIf(isPostgres || !/kysely/i.test(clientName))(
-        'after the idle timeout, run does not wait for a function that hangs',
-        async () => {
-          const { guard } = open(getUrl(), { idleTimeout: 100 })
-          let endHang!: () => void
-          const hanging = new Promise<void>((resolve) => (endHang = resolve))
-          let transacting!: Promise<void>
-          const running = locks.run(name, (lease) => {
-            return (transacting = guard.transaction(lease, () => lose(lease).then(() => hanging)))
-          })
-          await expect(running).rejects.toMatchObject({ code: 'LEASE_LOST' })
-          endHang()
-          await expect(transacting).rejects.toMatchObject({ code: 'UNAVAILABLE' })
-        },
-      )
-
-      test('tx cannot write after its end, not even into the next transaction', async () => {
-        const { guard } = open(getUrl())
-        const leaked = await guard.transaction(holder(1n), (execute) => execute)
-        await expect(write(leaked)).rejects.toThrow(/./)
-        await guard.transaction(holder(2n), () => expect(write(leaked)).rejects.toThrow(/./))
-        expect(await readWrites()).toEqual([])
-      })
-
-      test('refuses a nested transaction of the same lock, but not a later one', async () => {
-        const { guard } = open(getUrl())
-        const runInContext = await guard.transaction(holder(1n), async () => {
-          await expect(guard.transaction(holder(1n), write)).rejects.toThrow('would deadlock')
-          return AsyncLocalStorage.snapshot()
-        })
-        await runInContext(() => guard.transaction(holder(1n), write))
-        expect(await readWrites()).toEqual([1])
-      })
-
-      test('a lost reply to the commit is reported as an unknown outcome', async () => {
-        const proxy = closeAfterTest(await TcpProxy.start(server.port))
-        proxy.resetWhen = (text) => text.includes('COMMIT')
-        const { guard } = open(getUrl({ port: proxy.port }))
-        await expect(guard.transaction(holder(1n), write)).rejects.toMatchObject({
-          code: 'UNKNOWN',
-          message: expect.stringContaining('may or may not have committed'),
-        })
-        proxy.heal()
-        await expect.poll(() => readRows(sql.openTransactionsSql), POLLING).toEqual([])
-      })
-
-      describe.each([
-        { duration: 'briefly', outlast: () => Promise.resolve() },
-        // Timers fire in order, so this one outlasts `grace` on a busy machine too.
-        { duration: 'for longer than grace', outlast: () => sleep(3 * GRACE_MS) },
-      ])('if the lease is lost $duration', ({ duration, outlast }) => {
-        /** Returns what the caller of `run` is told, and what is written once all work has ended. */
-        async function observe(fn: (lease: Lease) => Promise<unknown>): Promise<unknown[]> {
-          let work: Promise<unknown> | undefined
-          const outcome = await locks
-            .run(name, (lease) => (work = fn(lease)))
-            .then(
-              () => 'success',
-              (error: { code: string }) => error.code,
-            )
-          await work?.catch(ignore)
-          return [outcome, await readWrites()]
-        }
-
-        test('before the transaction, run rejects and nothing is written', async () => {
-          const { guard } = open(getUrl())
-          const observed = await observe(async (lease) => {
-            await lose(lease).then(outlast)
-            await guard.transaction(lease, write)
-          })
-          expect(observed).toEqual(['LEASE_LOST', []])
-        })
-
-        test('while it waits for a connection, and a successor commits, run rejects', async () => {
-          const { guard } = open(getUrl())
-          const observed = await observe(async (lease) => {
-            const blocker = guard.transaction(holder(1n, `${name}:other`), async () => {
-              await lose(lease).then(outlast)
-              await open(getUrl()).guard.transaction(holder(lease.fencingToken + 1n), ignore)
-            })
-            await Promise.all([blocker, guard.transaction(lease, write)])
-          })
-          expect(observed).toEqual([expect.stringMatching(/STALE_FENCING_TOKEN|LEASE_LOST/), []])
-        })
-
-        test('in the transaction, run resolves and the row is written', async () => {
-          const { guard } = open(getUrl())
-          const observed = await observe((lease) =>
-            guard.transaction(lease, async (execute) => {
-              await lose(lease).then(outlast)
-              await write(execute)
-            }),
-          )
-          expect(observed).toEqual(['success', [1]])
-          expect(warnings.join()).toContain('HOLDFAST_LEASE_LOST')
-        })
-
-        test('in a transaction that then fails, run rejects and nothing is written', async () => {
-          const { guard } = open(getUrl())
-          const observed = await observe((lease) =>
-            guard.transaction(lease, async (execute) => {
-              await write(execute)
-              await lose(lease).then(outlast)
-              lease.assertHeld()
-            }),
-          )
-          expect(observed).toEqual(['LEASE_LOST', []])
-        })
-
-        test('during the commit, run resolves and the row is written', async () => {
-          const proxy = closeAfterTest(await TcpProxy.start(server.port))
-          const { guard } = open(getUrl({ port: proxy.port }))
-          const observed = await observe((lease) => {
-            void proxy.stall(/COMMIT/, 'up').then(async () => {
-              await lose(lease).then(outlast)
-              proxy.heal()
-            })
-            return guard.transaction(lease, write)
-          })
-          expect(observed).toEqual(['success', [1]])
-          expect(warnings.join()).toContain('HOLDFAST_LEASE_LOST')
-        })
-
-        test('between the commit and its reply, run resolves and the row is written', async () => {
-          const proxy = closeAfterTest(await TcpProxy.start(server.port))
-          proxy.resetWhen = (text) => {
-            if (text.includes('COMMIT')) proxy.blackhole('down')
-            return false
-          }
-          const { guard } = open(getUrl({ port: proxy.port }))
-          const observed = await observe(async (lease) => {
-            const committing = guard.transaction(lease, write)
-            await expect.poll(readWrites, POLLING).toEqual([1])
-            await lose(lease).then(outlast)
-            proxy.heal()
-            await committing
-          })
-          expect(observed).toEqual(['success', [1]])
-        })
-
-        test('after the commit, run resolves unless the function goes on past grace', async () => {
-          const { guard } = open(getUrl())
-          const observed = await observe(async (lease) => {
-            await guard.transaction(lease, write)
-            await lose(lease).then(outlast)
-          })
-          expect(observed).toEqual([duration === 'briefly' ? 'success' : 'LEASE_LOST', [1]])
-        })
-      })
-    })
+    const createGuard = isPostgres ? postgresGuard : mysqlGuard
+    const db = new TestDatabase(dialect)
+    const { getUrl, readRows, readWrites } = db
 
     /** Serves `withdraw` over HTTP, and checks that concurrent requests lose no update. */
     async function expectService<Tx>(
@@ -542,7 +128,7 @@ for (const { dialect, spec, clients, adminUser, initialDatabase, table, ...sql }
       })
 
       test('a commit that times out in the client is reported as an unknown outcome', async () => {
-        const proxy = closeAfterTest(await TcpProxy.start(server.port))
+        const proxy = closeAfterTest(await TcpProxy.start(db.port))
         const pool = openPool({
           connectionString: getUrl({ port: proxy.port }),
           query_timeout: 2000,
@@ -583,6 +169,63 @@ for (const { dialect, spec, clients, adminUser, initialDatabase, table, ...sql }
         })
       })
 
+      test('no query of Drizzle outlives the function, not even in a nested transaction', async () => {
+        const writes = pgTable('writes', { id: integer() })
+        const guard = postgresGuard(drizzle(openPool()))
+        let late!: Promise<unknown[]>
+        const failing = guard.transaction(holder(1n), async (tx) => {
+          const lazy = tx.insert(writes).values({ id: 1 })
+          const ended = sleep(0).then(() => failing.catch(ignore))
+          late = Promise.allSettled([
+            ended.then(() => lazy),
+            tx.transaction((nested) => ended.then(() => nested.insert(writes).values({ id: 2 }))),
+          ])
+          throw new Error('declined')
+        })
+        await expect(failing).rejects.toThrow('declined')
+        expect(await late).toMatchObject([{ status: 'rejected' }, { status: 'rejected' }])
+        expect(await readWrites()).toEqual([])
+      })
+
+      test("a version of Drizzle whose session's client cannot be replaced gets a clear error", async () => {
+        const pool = openPool()
+        const withSession = (session: object) =>
+          Object.create(drizzle(pool), { session: { value: session } })
+        expect(() => postgresGuard(withSession({}))).toThrow('no replaceable client')
+        const fn = vi.fn<() => void>()
+        const guard = postgresGuard(
+          withSession({
+            client: pool,
+            transaction: (use: () => Promise<void>) => drizzle(pool).transaction(use),
+          }),
+        )
+        await expect(guard.transaction(holder(1n), fn)).rejects.toThrow('no replaceable client')
+        expect(fn).not.toHaveBeenCalled()
+      })
+
+      test('all guards share one AsyncLocalStorage', async () => {
+        const pool = openPool()
+        const run = vi.spyOn(AsyncLocalStorage.prototype, 'run')
+        onTestFinished(() => run.mockRestore())
+        for (const token of [1n, 2n, 3n])
+          await postgresGuard(pool).transaction(holder(token), ignore)
+        expect(new Set(run.mock.contexts).size).toBe(1)
+      })
+
+      test('a transaction that succeeds sends five statements of the guard', async () => {
+        const pool = openPool()
+        const statements: string[] = []
+        pool.on('connect', (client) => {
+          const query = client.query.bind(client) as (...args: unknown[]) => never
+          vi.spyOn(client, 'query').mockImplementation((...args: unknown[]) => {
+            statements.push(String(args[0]).split(' ', 1).join())
+            return query(...args)
+          })
+        })
+        await postgresGuard(pool).transaction(holder(1n), ignore)
+        expect(statements).toEqual(['BEGIN', 'INSERT', 'SAVEPOINT', 'RELEASE', 'COMMIT'])
+      })
+
       test('runs on Kysely, with plugins, a query log and a query timeout', async () => {
         const logged = new Set<string>()
         const db = new Kysely<Tables>({
@@ -591,7 +234,7 @@ for (const { dialect, spec, clients, adminUser, initialDatabase, table, ...sql }
           log: ({ query }) => void logged.add(typeof query.sql),
         })
         const pool = openPool({ query_timeout: 60_000 })
-        const guard = postgresGuard(db)
+        const guard = postgresGuard(db, { pool })
         expectTypeOf(guard).toEqualTypeOf<TransactionGuard<Transaction<Tables>>>()
         await expectService(guard, withdrawWithKysely)
         expect([...logged]).toEqual(['string'])
@@ -601,13 +244,15 @@ for (const { dialect, spec, clients, adminUser, initialDatabase, table, ...sql }
         const pool = openPool()
         const kysely = new Kysely<Tables>({ dialect: new PostgresDialect({ pool }) })
         const expectRefused = async (db: unknown): Promise<void> =>
-          expect(() => postgresGuard(db as never)).toThrow(/needs a pool of pg.*use sqlGuard/)
-        for (const db of [admin, drizzle(admin as pg.Client), getUrl(), undefined])
-          await expectRefused(db)
+          expect(() => postgresGuard(db as never)).toThrow(/needs a pool of pg.*pass an adapter/)
+        for (const wrong of [db.admin, drizzle(db.admin as pg.Client), getUrl(), undefined])
+          await expectRefused(wrong)
         await drizzle(pool).transaction(expectRefused)
         await kysely.transaction().execute(expectRefused)
         for (const db of [pool, drizzle(pool), kysely])
           expect(() => mysqlGuard<unknown>(db)).toThrow('use postgresGuard')
+        expect(() => postgresGuard(kysely)).toThrow('call postgresGuard(db, { pool })')
+        expect(() => postgresGuard(pool, { pool })).toThrow('only for Kysely')
         const { transaction } = postgresGuard(pool)
         await expect(transaction(ignore as never, ignore)).rejects.toThrow('pass a lease')
         await expect(transaction(holder(1n), undefined as never)).rejects.toThrow('a function')
@@ -647,6 +292,15 @@ for (const { dialect, spec, clients, adminUser, initialDatabase, table, ...sql }
         expect(await readWrites()).toEqual([6])
       })
 
+      test('no probe comes between a long statement and the next one', async () => {
+        const guard = mysqlGuard(closeAfterTest(createPool(getUrl())), { idleTimeout: '2s' })
+        const [rows] = await guard.transaction(holder(1n), async (tx) => {
+          await tx.query('UPDATE account SET balance = SLEEP(4.5) WHERE id = 1')
+          return tx.query('SELECT ROW_COUNT() AS count')
+        })
+        expect(rows).toEqual([{ count: 1 }])
+      })
+
       test('runs on a callback pool, whatever the shape of its rows', async () => {
         const guard = mysqlGuard(openCallbackPool({ rowsAsArray: true }))
         expectTypeOf(guard).toEqualTypeOf<TransactionGuard<PoolConnection>>()
@@ -677,12 +331,330 @@ for (const { dialect, spec, clients, adminUser, initialDatabase, table, ...sql }
         const pool = openCallbackPool()
         const kysely = new Kysely<Tables>({ dialect: new MysqlDialect({ pool }) })
         const expectRefused = async (db: unknown): Promise<void> =>
-          expect(() => mysqlGuard(db as never)).toThrow(/needs a pool of mysql2.*use sqlGuard/)
-        await expectRefused(admin)
+          expect(() => mysqlGuard(db as never)).toThrow(/needs a pool of mysql2.*pass an adapter/)
+        await expectRefused(db.admin)
         await drizzleMysql(pool).transaction(expectRefused)
         await kysely.transaction().execute(expectRefused)
         for (const db of [pool, drizzleMysql(pool), kysely])
           expect(() => postgresGuard<unknown>(db)).toThrow('use mysqlGuard')
+      })
+    })
+
+    describe('Prisma', () => {
+      const open = (clientOptions?: object): Promise<Prisma> =>
+        openPrisma({ dialect, url: getUrl(), poolSize: 2, isTextProtocol: true }, clientOptions)
+      const write = (tx: Prisma, id = 1) => tx.write.create({ data: { id } })
+
+      test("runs a service, with the application's own extension", async () => {
+        const models = new Set<unknown>()
+        const $allOperations = ({
+          model,
+          args,
+          query,
+        }: {
+          model: string
+          args: object
+          query(args: object): unknown
+        }) => {
+          models.add(model)
+          return query(args)
+        }
+        const prisma = (await open()).$extends({ query: { $allModels: { $allOperations } } })
+        await expectService(createGuard(prisma), async (tx, id) => {
+          const { balance } = await tx.account.findUniqueOrThrow({ where: { id } })
+          await tx.account.update({ where: { id }, data: { balance: balance - 1 } })
+        })
+        expect([...models]).toEqual(['Account'])
+      })
+
+      test("the client's timeout does not end a guarded transaction", async () => {
+        const guard = createGuard(
+          await open({ transactionOptions: { timeout: 50, maxWait: 60_000 } }),
+        )
+        await guard.transaction(holder(1n), (tx) => sleep(200).then(() => write(tx)))
+        expect(await readWrites()).toEqual([1])
+      })
+
+      test('an explicit timeout rolls back a function that hangs', async () => {
+        const prisma = await open()
+        const guard = createGuard(prisma)
+        const hanging = guard.transaction(
+          holder(1n),
+          (tx) => write(tx).then(() => new Promise(ignore)),
+          { timeout: 200 },
+        )
+        await expect(hanging).rejects.toMatchObject({
+          code: 'ROLLED_BACK',
+          message: expect.stringMatching(/timeout \(200 ?ms\)/),
+        })
+        await Promise.all([write(prisma, 2), write(prisma, 3)])
+        expect(await readWrites()).toEqual([2, 3])
+      })
+
+      test('maxWait limits the wait for a connection', async () => {
+        const prisma = await open()
+        const guard = createGuard(prisma)
+        await prisma.$transaction(() =>
+          prisma.$transaction(() =>
+            expect(guard.transaction(holder(1n), ignore, { maxWait: 50 })).rejects.toMatchObject({
+              code: 'P2028',
+            }),
+          ),
+        )
+      })
+
+      test('an operation of several statements is not committed with the check of a failed function', async () => {
+        // On MySQL, `update` reads the row, writes it, and reads it again.
+        const failing = createGuard(await open()).transaction(holder(1n), async (tx) => {
+          for (const id of [1, 2])
+            tx.account.update({ where: { id }, data: { balance: 0 } }).then(ignore, ignore)
+          await sleep(0)
+          throw new Error('declined')
+        })
+        await expect(failing).rejects.toThrow('declined')
+        expect(await readRows('SELECT 1 FROM account WHERE balance = 0')).toEqual([])
+      })
+
+      test('a lazy operation cannot start after the function, and raw SQL cannot commit', async () => {
+        const guard = createGuard(await open())
+        const { lazy } = await guard.transaction(holder(1n), (tx) => ({ lazy: write(tx) }))
+        await expect(async () => lazy).rejects.toThrow(LATE)
+        await expect(guard.transaction(holder(1n), (tx) => tx.$executeRaw`COMMIT`)).rejects.toThrow(
+          'does not allow COMMIT',
+        )
+        expect(await readWrites()).toEqual([])
+      })
+
+      test('an unfinished nested transaction is undone, and does not hide the error of the function', async () => {
+        const guard = createGuard(await open())
+        const failing = guard.transaction(holder(2n), (tx) =>
+          Promise.all([
+            tx.$transaction((nested) => sleep(50).then(() => write(nested))),
+            sleep(10).then(() => Promise.reject(new Error('declined'))),
+          ]),
+        )
+        await expect(failing).rejects.toThrow(/^declined$/)
+        await expect(guard.transaction(holder(1n), write)).rejects.toMatchObject({
+          code: 'STALE_FENCING_TOKEN',
+        })
+        await guard.transaction(holder(2n), (tx) =>
+          tx.$transaction(async (nested) => write(nested, 2)),
+        )
+        expect(await readWrites()).toEqual([2])
+      })
+
+      test('an extension may add a comment to raw SQL', async () => {
+        const $queryRawUnsafe = ({
+          args,
+          query,
+        }: {
+          args: string[]
+          query(args: object): unknown
+        }) => query([`${args[0]} /* app */`, ...args.slice(1)])
+        const prisma = (await open()).$extends({ query: { $queryRawUnsafe } })
+        await createGuard(prisma).transaction(holder(1n), write)
+        expect(await readWrites()).toEqual([1])
+      })
+
+      test('a transaction client is refused', async () => {
+        await (
+          await open()
+        ).$transaction(async (tx) =>
+          expect(() => createGuard(tx)).toThrow('not a single connection or a transaction'),
+        )
+      })
+    })
+
+    describe('Kysely', () => {
+      function openGuard(): TransactionGuard<Transaction<Tables>> {
+        if (!isPostgres) {
+          const pool = mysql.createPool({ uri: getUrl() })
+          onTestFinished(() => pool.promise().end())
+          return mysqlGuard(new Kysely<Tables>({ dialect: new MysqlDialect({ pool }) }))
+        }
+        const pool = closeAfterTest(new pg.Pool({ connectionString: getUrl() }))
+        return postgresGuard(new Kysely<Tables>({ dialect: new PostgresDialect({ pool }) }), {
+          pool,
+        })
+      }
+
+      test('no view of tx can commit, or write after the function', async () => {
+        const guard = openGuard()
+        const commit = CompiledQuery.raw('COMMIT')
+        await expect(
+          guard.transaction(holder(1n), (tx) => tx.withoutPlugins().executeQuery(commit)),
+        ).rejects.toThrow('does not allow COMMIT')
+        const { lazy } = await guard.transaction(holder(1n), async (tx) => {
+          await tx.selectFrom('account').select(tx.fn.countAll().as('count')).execute()
+          return { lazy: tx.withoutPlugins().deleteFrom('account') }
+        })
+        await expect(lazy.execute()).rejects.toThrow(LATE)
+      })
+
+      test.runIf(!isPostgres)('refuses DDL, except for a temporary table', async () => {
+        const guard = openGuard()
+        const create = (tx: Transaction<Tables>) =>
+          tx.schema.createTable('t').addColumn('id', 'integer')
+        await expect(guard.transaction(holder(1n), (tx) => create(tx).execute())).rejects.toThrow(
+          'does not allow CREATE',
+        )
+        await guard.transaction(holder(1n), (tx) => create(tx).temporary().execute())
+      })
+    })
+
+    describe('an adapter', () => {
+      function openKnex(): Knex {
+        const knex = createKnex({
+          client: isPostgres ? 'pg' : 'mysql2',
+          connection: getUrl(),
+          pool: { min: 0, max: 1 },
+        })
+        onTestFinished(() => knex.destroy())
+        return knex
+      }
+      const query = (tx: Knex, sql: string) =>
+        tx.raw(sql).then((result) => result.rows ?? result[0])
+
+      test('runs on Knex, whose tx cannot commit or be called later', async () => {
+        const knex = openKnex()
+        const guard = createGuard<Knex.Transaction>({
+          transact: (fn) => knex.transaction(fn),
+          query,
+        })
+        await expectService(guard, async (tx, id) => {
+          const { balance } = await tx('account').where({ id }).first()
+          await tx.transaction((nested) =>
+            nested('account')
+              .where({ id })
+              .update({ balance: balance - 1 }),
+          )
+        })
+        await expect(guard.transaction(holder(1n), (tx) => tx.commit())).rejects.toThrow(
+          'does not allow commit()',
+        )
+        const { tx } = await guard.transaction(holder(1n), (lent) => ({ tx: lent }))
+        expect(() => tx('account')).toThrow(LATE)
+      })
+
+      test.runIf(!isPostgres)(
+        "a write that escapes the guard fails until the client's transaction has ended",
+        async () => {
+          const knex = openKnex()
+          let id = 0
+          // Tries to write after each of the guard's statements that follow the function.
+          let hasEnded = false
+          const guard = mysqlGuard<Knex.Transaction>({
+            transact: (fn) => knex.transaction(fn),
+            async query(tx, sql) {
+              const rows = await query(tx, sql)
+              hasEnded ||= sql === 'COMMIT'
+              if (hasEnded)
+                await tx('writes')
+                  .insert({ id: (id += 1) })
+                  .catch(ignore)
+              return rows
+            },
+          })
+          await guard.transaction(holder(1n), ignore)
+          await knex('writes').insert({ id: 0 })
+          expect([id > 1, await readWrites()]).toEqual([true, [0]])
+        },
+      )
+
+      test("TypeORM: a repository's operation does not outlast a function that throws", async () => {
+        const entity = new EntitySchema<{ id: number }>({
+          name: 'writes',
+          columns: { id: { type: Number, primary: true } },
+        })
+        const dataSource = await new DataSource({
+          type: dialect,
+          url: getUrl(),
+          entities: [entity],
+        }).initialize()
+        onTestFinished(() => dataSource.destroy())
+        const guard = createGuard<EntityManager>({
+          transact: (fn) => dataSource.transaction(fn),
+          query: (tx, sql) => tx.query(sql),
+        })
+        let saving!: Promise<unknown>
+        const failing = guard.transaction(holder(1n), async (tx) => {
+          // `save` reads first, and then inserts.
+          saving = tx.getRepository(entity).save({ id: 1 }).catch(ignore)
+          await sleep(0)
+          throw new Error('declined')
+        })
+        await expect(failing).rejects.toThrow('declined')
+        await saving
+        expect(await readWrites()).toEqual([])
+      })
+
+      test('TypeORM: a query builder does not outlast a function that throws', async () => {
+        const dataSource = await new DataSource({ type: dialect, url: getUrl() }).initialize()
+        onTestFinished(() => dataSource.destroy())
+        const guard = createGuard<EntityManager>({
+          transact: (fn) => dataSource.transaction(fn),
+          query: (tx, sql) => tx.query(sql),
+        })
+        let loop!: Promise<unknown>
+        const failing = guard.transaction(holder(1n), (tx) => {
+          const builder = tx.createQueryBuilder()
+          loop = (async () => {
+            for (let id = 1; ; id += 1)
+              await builder.insert().into('writes', ['id']).values({ id }).execute()
+          })()
+          return Promise.all([loop, Promise.reject(new Error('declined'))])
+        })
+        await expect(failing).rejects.toThrow('declined')
+        await expect(loop).rejects.toThrow(/./)
+        expect(await readWrites()).toEqual([])
+      })
+
+      test.runIf(isPostgres)('a late statement that fails does not fake a commit', async () => {
+        const knex = openKnex()
+        const guard = postgresGuard<Knex.Transaction>({
+          transact: (fn) => knex.transaction(fn),
+          async query(tx, sql) {
+            const rows = await query(tx, sql)
+            if (sql.startsWith('RELEASE')) await tx.raw('SELECT 1 / 0').catch(ignore)
+            return rows
+          },
+        })
+        await expect(
+          guard.transaction(holder(1n), (tx) => tx('writes').insert({ id: 1 })),
+        ).rejects.toThrow('aborted')
+        expect(await readWrites()).toEqual([])
+      })
+
+      test.runIf(isPostgres)(
+        'postgres.js: the function may return an array of queries',
+        async () => {
+          const client = closeAfterTest(postgres(getUrl()))
+          const guard = postgresGuard<postgres.TransactionSql>({
+            transact: (fn) => client.begin(fn),
+            query: (tx, sql) => tx.unsafe(sql),
+          })
+          await guard.transaction(holder(1n), (tx) =>
+            [1, 2].map((id) => tx`INSERT INTO writes VALUES (${id})`),
+          )
+          expect(await readWrites()).toEqual([1, 2])
+        },
+      )
+
+      test('a faulty adapter gets a clear error, and does not run the function', async () => {
+        const knex = openKnex()
+        const fn = vi.fn<() => void>()
+        const transact = (use: (tx: Knex) => Promise<void>) => knex.transaction(use)
+        expect(() => createGuard({ transact } as never)).toThrow('transact(fn) and query(tx, sql)')
+        await expect(
+          createGuard<Knex>({ transact: async () => {}, query }).transaction(holder(1n), fn),
+        ).rejects.toThrow('return the promise')
+        await expect(
+          createGuard<Knex>({ transact, query: (tx, sql) => tx.raw(sql) }).transaction(
+            holder(1n),
+            fn,
+          ),
+        ).rejects.toThrow('must return the rows')
+        expect(fn).not.toHaveBeenCalled()
       })
     })
   })

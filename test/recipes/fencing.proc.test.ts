@@ -42,7 +42,7 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('with PostgreSQL', () => {
     locks = connect(redis.url)
     await pool.query(postgresGuard(pool).schema)
     await pool.query(`CREATE TABLE chats (id text PRIMARY KEY, text text);
-      CREATE TABLE sale (seat text PRIMARY KEY, buyer text)`)
+      CREATE TABLE sale (seat text PRIMARY KEY, buyer text, payment text)`)
   })
 
   afterAll(async () => {
@@ -135,28 +135,69 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('with PostgreSQL', () => {
     expect(await read()).toEqual([{ text: 'hello slow' }])
   })
 
-  test('the checkout sells a seat once, and refunds the buyer who lost the lock', async () => {
+  /** Returns a function that buys the seat in a new process, and stalls in the given step. */
+  function prepareCheckout(seat: string): (buyer: string, stallIn?: string) => Program {
     const payments = `${STALL}
-      export async function charge({ idempotencyKey }) {
-        if (idempotencyKey === '12:ada') await stall()
-        return idempotencyKey
+      export async function authorize(buyer) {
+        if (process.env.STALL_IN === 'authorize') await stall()
+        return buyer + ':' + process.pid
       }
-      export const queueRefund = async (payment) => console.log('refund', payment)`
-    const code = findExample('queueRefund')
+      export async function capture(payment) {
+        if (process.env.STALL_IN === 'capture') await stall()
+        console.log('captured', payment)
+      }`
+    const code = findExample('authorize(')
       .replace('redis://localhost', redis.url)
       .replace('postgres://localhost', databaseUrl)
     const host = new Host('one')
       .writeFile('package.json', '{ "type": "module" }')
       .writeFile('payments.js', payments)
-    host.compile(`${code}\nconsole.log(await buy('12', process.env.BUYER).catch(() => 'failed'))`)
-    const buy = (BUYER: string): Program => host.start([process.execPath, 'program.mjs'], { BUYER })
+    host.compile(
+      `${code}\nconsole.log(await buy('${seat}', process.env.BUYER).catch(() => 'failed'))`,
+    )
+    return (BUYER, STALL_IN = '') =>
+      host.start([process.execPath, 'program.mjs'], { BUYER, STALL_IN })
+  }
 
-    const stale = buy('ada')
+  const readSales = async (seat: string): Promise<{ buyer: string; payment: string }[]> =>
+    (await pool.query('SELECT buyer, payment FROM sale WHERE seat = $1', [seat])).rows
+
+  test('the checkout sells a seat once, and takes no money from the buyer who lost the lock', async () => {
+    const buy = prepareCheckout('12')
+    const stale = buy('ada', 'authorize')
     await forceReleaseOnceStalled(stale, 'seat:12')
     await buy('bob').waitForStdout('bought')
     stale.kill('SIGUSR2')
-    await stale.waitForStdout('refund 12:ada')
     await stale.waitForStdout('failed')
-    expect((await pool.query('SELECT buyer FROM sale')).rows).toEqual([{ buyer: 'bob' }])
+    const retry = buy('ada')
+    await retry.waitForStdout('sold out')
+    expect(stale.stdout + retry.stdout).not.toContain('captured')
+    expect(await readSales('12')).toMatchObject([{ buyer: 'bob' }])
+  })
+
+  test('a retry of a rejected checkout pays for the seat with a new payment', async () => {
+    const buy = prepareCheckout('13')
+    const stale = buy('ada', 'authorize')
+    await forceReleaseOnceStalled(stale, 'seat:13')
+    await locks.run('seat:13', (lease) => postgresGuard(pool).transaction(lease, () => {}))
+    stale.kill('SIGUSR2')
+    await stale.waitForStdout('failed')
+    const retry = buy('ada')
+    await retry.waitForStdout('bought')
+    const [sale] = await readSales('13')
+    expect(stale.stdout).not.toContain('captured')
+    expect(retry.stdout).toBe(`captured ${sale!.payment}\nbought\n`)
+  })
+
+  test('a retry after a crash captures the payment that the sale has stored', async () => {
+    const buy = prepareCheckout('14')
+    const crashed = buy('ada', 'capture')
+    await forceReleaseOnceStalled(crashed, 'seat:14')
+    crashed.kill('SIGKILL')
+    const sales = await readSales('14')
+    const retry = buy('ada')
+    await retry.waitForStdout('bought')
+    expect(retry.stdout).toBe(`captured ${sales[0]!.payment}\nbought\n`)
+    expect(await readSales('14')).toEqual(sales)
   })
 })

@@ -22,14 +22,11 @@ export class GuardedTransactions {
     return this.#hasLastCommitted
   }
 
-  /** Returns a function to call when the transaction has ended. Only its first call counts. */
+  /** Returns a function to call when the transaction has ended. */
   begin(): (hasCommitted: boolean) => void {
     this.#openCount += 1
     this.#hasLastCommitted = false
-    let hasEnded = false
     return (hasCommitted) => {
-      if (hasEnded) return
-      hasEnded = true
       this.#openCount -= 1
       this.#hasLastCommitted = hasCommitted
       this.#hasAnyCommitted ||= hasCommitted

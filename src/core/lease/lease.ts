@@ -184,12 +184,25 @@ export abstract class BaseLeaseHandle implements AsyncDisposable {
   beginTransaction(): (hasCommitted: boolean) => void {
     const transactions = (this.#transactions ??= new GuardedTransactions())
     const end = transactions.begin()
-    const { loss, parts } = this
-    const isOver = this.#refusesTransactions || parts.some(({ releaseCalled }) => releaseCalled)
-    // After a commit, the database knows better than the lease whether another holder has written.
-    if (!isOver && (!loss || transactions.hasAnyCommitted)) return end
+    if (!this.#refusesTransactions && this.#allowsTransaction()) return end
     end(false)
-    throw loss ?? parts[0]!.heldLock.createError('released', 'was released before this call.')
+    throw this.#createRefusal()
+  }
+
+  /** See {@link InternalLease.assertAllowsTransaction}. */
+  assertAllowsTransaction(): void {
+    if (!this.#allowsTransaction()) throw this.#createRefusal()
+  }
+
+  #allowsTransaction(): boolean {
+    if (this.parts.some(({ releaseCalled }) => releaseCalled)) return false
+    // After a commit, the database knows better than the lease whether another holder has written.
+    return !this.loss || this.#transactions?.hasAnyCommitted === true
+  }
+
+  #createRefusal(): LeaseLostError {
+    const { loss, parts } = this
+    return loss ?? parts[0]!.heldLock.createError('released', 'was released before this call.')
   }
 
   /** See {@link InternalLease.refuseTransactions}. */
@@ -225,6 +238,12 @@ export interface InternalLease extends BaseLease {
    *   before any transaction had committed.
    */
   beginTransaction(): (hasCommitted: boolean) => void
+  /**
+   * Repeats the check of `beginTransaction` for a transaction that has had to wait.
+   *
+   * @throws `LeaseLostError` if the lease was released, or lost before any transaction had committed.
+   */
+  assertAllowsTransaction(): void
   /** Lets no further guarded transaction begin. Returns the earlier ones, if there were any. */
   refuseTransactions(): GuardedTransactions | undefined
 }

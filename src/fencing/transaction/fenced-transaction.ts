@@ -1,14 +1,36 @@
+/**
+ * One call of `guard.transaction`. Inside the client's own transaction, the guard:
+ *
+ * 1. checks the tokens, which locks their rows;
+ * 2. sets a savepoint;
+ * 3. calls the function;
+ * 4. releases the savepoint, or rolls back to it if the function has thrown.
+ *
+ * The last step fails unless the checked transaction is still open and can commit. Without it,
+ * PostgreSQL would answer COMMIT with a silent rollback, and MySQL would commit whatever followed
+ * its own rollback.
+ */
+import { DEFAULT_TTL_MS } from '../../contract.ts'
 import { HoldfastError } from '../../errors.ts'
-import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
-import { formatDuration } from '../../util/format.ts'
+import type { Timer } from '../../runtime/runtime.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
+import { isProgrammingError } from '../../util/error-info.ts'
 import type { Log } from '../../util/log.ts'
 import type { SqlGuard } from '../sql.ts'
 import type { Holder } from '../token-rule.ts'
-import type { Connection } from './connection.ts'
-import type { TransactionDialect } from './dialects.ts'
+import type { Adapter, OpenTransaction } from './adapters/adapter.ts'
+import type { Execute, TransactionDialect } from './dialects.ts'
+import { TransactionErrors } from './errors.ts'
+import type { TransactionScope } from './nesting.ts'
+import { assertNotNestedInDatabase, runInScopes } from './nesting.ts'
+import type { TransactionSettings } from './options.ts'
+import { getSqlState, isConflict, isDisconnected } from './sql-state.ts'
+import { isInFailedTransaction, explainsRollback } from './sql-state.ts'
 import { StatementGate } from './statement-gate.ts'
 
 interface TransactionPlan {
+  readonly adapter: Adapter
+  readonly settings: TransactionSettings
   readonly dialect: TransactionDialect
   readonly tokenGuard: SqlGuard
   /** In the order in which their rows are locked. */
@@ -17,170 +39,261 @@ interface TransactionPlan {
   readonly lockName: string
   readonly idleTimeoutMs: number
   readonly log: Log
-  /** Called if the transaction has ended while its function is still running. */
-  readonly onAborted: () => void
+  readonly scope: TransactionScope
+  readonly enclosingScopes: readonly TransactionScope[]
+  /** Throws if the lease no longer allows a transaction. */
+  readonly assertLeaseUsable: () => void
 }
 
-/** One call of `guard.transaction`, on one connection. */
-export class FencedTransaction {
-  readonly #connection: Connection
+type Progress<T> =
+  | { readonly phase: 'checking' | 'running' | 'abandoned' }
+  | { readonly phase: 'committing' | 'committed'; readonly result: PromiseSettledResult<T> }
+
+interface Failure {
+  readonly error: unknown
+  /** Whether only the client has failed, and none of the guard's steps. */
+  readonly isFromClient: boolean
+}
+
+const SAVEPOINT = 'SAVEPOINT holdfast_fenced'
+/** The number of MySQL's ER_UNSUPPORTED_PS. */
+const UNSUPPORTED_PREPARED_STATEMENT = '1295'
+/** Each conflict means that another check has passed, so this is only reached in a large crowd. */
+const MAX_CHECK_COUNT = 100
+/** Keeps probes further apart than the idle timeout, which MySQL rounds up to seconds. */
+const PROBE_MARGIN_MS = 2000
+
+export class FencedTransaction<T> {
   readonly #plan: TransactionPlan
+  readonly #fn: (tx: unknown) => T | PromiseLike<T>
+  readonly #gate: StatementGate
+  readonly #errors: TransactionErrors
+  #progress: Progress<T> = { phase: 'checking' }
+  #probeTimer: Timer | undefined
 
-  constructor(connection: Connection, plan: TransactionPlan) {
-    this.#connection = connection
+  constructor(plan: TransactionPlan, fn: (tx: unknown) => T | PromiseLike<T>) {
     this.#plan = plan
+    this.#fn = fn
+    this.#gate = new StatementGate(plan.lockName, plan.dialect.implicitCommit)
+    this.#errors = new TransactionErrors(plan.lockName, plan.idleTimeoutMs)
   }
 
-  /** Resolves only if the server has confirmed the commit of the transaction that was checked. */
-  async run<T>(fn: (tx: unknown) => T | PromiseLike<T>): Promise<T> {
-    const { dialect, lockName, idleTimeoutMs } = this.#plan
-    const connection = this.#connection
-    const gate = new StatementGate(lockName, dialect.implicitCommit)
-    connection.onClosed(() => gate.isOpen && this.#plan.onAborted())
-    let restoreSql = await dialect.configureSession?.(connection.query, idleTimeoutMs)
-    let isCommitSent = false
-    let markError: unknown
-    try {
-      await this.#beginOrCreateTable()
-      await this.#execute(dialect.markSql)
-      const value = await connection.lend(gate, (tx) => gate.openDuring(() => fn(tx)))
-      // PostgreSQL would answer COMMIT with a silent rollback, and MySQL would commit whatever
-      // followed its rollback. The gate is closed, so no statement can come between these two.
-      await this.#execute(dialect.assertMarkSql).catch((cause: unknown) => {
-        markError = cause
-        const { rolledBackCode = getErrorCode(cause) } = dialect
-        throw gate.lastFailure && getErrorCode(cause) === rolledBackCode
-          ? this.#createRolledBackError(gate.lastFailure)
-          : this.#createEndedEarlyError(cause)
+  /**
+   * Resolves only if the server has confirmed the commit of the transaction that was checked.
+   * Repeats a failed check where that can help, but calls the function at most once.
+   */
+  async run(): Promise<T> {
+    const { dialect, tokenGuard } = this.#plan
+    let creation: { readonly error?: unknown } | undefined
+    for (let checkCount = 1; ; checkCount += 1)
+      try {
+        return await this.#attempt()
+      } catch (error) {
+        if (this.#progress.phase !== 'checking') throw error
+        const state = getSqlState(error)
+        if (state === dialect.missingTableState && !creation) creation = await this.#createTable()
+        else if (state === dialect.missingTableState || state === dialect.deniedState)
+          throw this.#errors.denied(tokenGuard.schema, creation?.error ?? error)
+        else if (state === UNSUPPORTED_PREPARED_STATEMENT)
+          throw this.#errors.needsTextProtocol(error)
+        else if (!isConflict(error) || checkCount >= MAX_CHECK_COUNT) throw error
+      }
+  }
+
+  async #attempt(): Promise<T> {
+    const { adapter, settings } = this.#plan
+    let failure: Failure | undefined
+    const use = (transaction: OpenTransaction): Promise<void> =>
+      this.#fence(transaction).catch((error: unknown) => {
+        failure = { error, isFromClient: false }
+        throw error
       })
-      gate.assertNothingRefused()
-      isCommitSent = true
-      await this.#execute('COMMIT')
-      return value
+    try {
+      await adapter.transact(use, this.#gate, settings)
     } catch (error) {
-      // A commit that has only timed out in the client may still succeed.
-      if (await this.#tryCleanUp('ROLLBACK'))
-        throw isCommitSent && !isFromServer(error) ? this.#createUnconfirmedError(error) : error
-      // Restoring autocommit would commit the transaction, if it is still open.
-      restoreSql = undefined
-      throw isCommitSent
-        ? this.#createUnconfirmedError(error)
-        : this.#createClosedError(markError ?? error)
+      // Some clients replace the guard's error with that of their rollback.
+      failure ??= { error, isFromClient: true }
+    }
+    return this.#conclude(failure)
+  }
+
+  /** Returns the function's result, or throws, once the client has ended its transaction. */
+  #conclude(failure: Failure | undefined): T {
+    const progress = this.#progress
+    if (progress.phase === 'committing' && failure) {
+      if (!isDisconnected(failure.error)) throw failure.error
+      // Only the check was left to commit, so nothing of the function is written in any case.
+      if (progress.result.status === 'rejected')
+        throw this.#errors.closed(failure.error, progress.result.reason)
+      throw this.#errors.unconfirmed(failure.error)
+    }
+    if (progress.phase === 'committing' || progress.phase === 'committed') {
+      if (progress.result.status === 'rejected') throw progress.result.reason
+      return progress.result.value
+    }
+    if (failure && (!failure.isFromClient || progress.phase === 'checking')) throw failure.error
+    // The client has given up the connection while the guard is still using it. postgres.js does
+    // that as soon as the connection is closed.
+    this.#progress = { phase: 'abandoned' }
+    this.#endFunction()
+    throw failure ? this.#errors.closed(failure.error) : this.#errors.notAwaited()
+  }
+
+  async #fence(transaction: OpenTransaction): Promise<void> {
+    const { adapter, dialect, settings, idleTimeoutMs } = this.#plan
+    const execute: Execute = (sql, params) => this.#execute(transaction, sql, params)
+    const identify = async (): Promise<string> => JSON.stringify(await execute(dialect.identitySql))
+    if (settings.isolationLevel)
+      for (const sql of dialect.formatIsolation(settings.isolationLevel)) await execute(sql)
+    const expectsLateStatements = !adapter.isFullyGated
+    const sessionPlan = { idleTimeoutMs, expectsLateStatements }
+    const restoreSqls = await dialect.configureSession?.(execute, sessionPlan)
+    try {
+      const { scope, enclosingScopes, holders, tokenGuard } = this.#plan
+      await assertNotNestedInDatabase(scope, enclosingScopes, identify)
+      for (const holder of holders) await tokenGuard.check(holder, execute)
+      await execute(SAVEPOINT)
+      // The lease may have been lost during the wait for a connection, or for the previous holder.
+      this.#plan.assertLeaseUsable()
+      scope.identify = identify
+      const result = await this.#callFunction(transaction, execute)
+      if (result.status === 'fulfilled') await this.#keepWrites(execute)
+      else await this.#undoWrites(execute, result.reason)
+      this.#progress = { phase: 'committing', result }
+      const commitSql = dialect.getCommitSql(expectsLateStatements)
+      if (!commitSql) return
+      await transaction.query(commitSql, [])
+      this.#progress = { phase: 'committed', result }
     } finally {
-      if (restoreSql) await this.#tryCleanUp(restoreSql)
+      if (restoreSqls) await this.#restoreSession(execute, restoreSqls)
     }
   }
 
-  #execute(sql: string): Promise<unknown> {
-    return this.#connection.query(sql, [])
-  }
-
-  /** Returns whether the connection is still usable. A failure does not change the outcome. */
-  async #tryCleanUp(sql: string): Promise<boolean> {
+  async #execute(transaction: OpenTransaction, sql: string, params: (string | bigint)[] = []) {
+    // The connection serves another caller by now. Even a rejection would make the client roll back.
+    if (this.#progress.phase === 'abandoned') return new Promise<never>(() => {})
     try {
-      await this.#execute(sql)
-      return true
-    } catch {
-      this.#connection.discard()
-      return false
-    }
-  }
-
-  async #begin(): Promise<void> {
-    const { tokenGuard, holders } = this.#plan
-    await this.#execute('BEGIN')
-    for (const holder of holders) await tokenGuard.check(holder, this.#connection.query)
-  }
-
-  /** Creates a missing table on the same connection, because the pool may have no other. */
-  async #beginOrCreateTable(): Promise<void> {
-    const { dialect, tokenGuard, lockName, log } = this.#plan
-    try {
-      return await this.#begin()
+      return await transaction.query(sql, params)
     } catch (error) {
-      if (getErrorCode(error) === dialect.deniedCode) throw this.#createDeniedError(error)
-      if (getErrorCode(error) !== dialect.missingTableCode) throw error
+      throw isDisconnected(error) && !isProgrammingError(error) ? this.#errors.closed(error) : error
     }
-    await this.#execute('ROLLBACK')
-    // If another process has won the race to create the table, the second check still succeeds.
-    const creationError = await this.#execute(tokenGuard.schema).then(
-      () =>
-        log.warn(
-          'FENCING_TABLE_CREATED',
-          `the table of fencing tokens was missing, so the guard created it for "${lockName}". ` +
-            'That is normal on first use. If the table was dropped, the guard has forgotten its ' +
-            'tokens, and may accept a stale holder. Add guard.schema to your migrations.',
-        ),
-      (error: unknown) => error,
-    )
-    await this.#begin().catch((error: unknown) => {
-      const isUnusable = [dialect.missingTableCode, dialect.deniedCode].includes(
-        getErrorCode(error) ?? '',
-      )
-      throw isUnusable ? this.#createDeniedError(creationError ?? error) : error
+  }
+
+  /**
+   * Resolves with the outcome of the function. Rejects if the connection is closed, without waiting
+   * for the function, so that the connection's place in the pool is freed.
+   */
+  async #callFunction(
+    transaction: OpenTransaction,
+    execute: Execute,
+  ): Promise<PromiseSettledResult<T>> {
+    const { scope, enclosingScopes, settings } = this.#plan
+    this.#progress = { phase: 'running' }
+    let timeout: Timer | undefined
+    const running = new Promise<T>((resolve, reject) => {
+      const { timeoutMs } = settings
+      if (timeoutMs !== undefined)
+        timeout = realRuntime.after(timeoutMs, () => reject(this.#errors.timedOut(timeoutMs)))
+      const call = (tx: unknown) => runInScopes([...enclosingScopes, scope], () => this.#fn(tx))
+      transaction.lend((tx) => this.#gate.openDuring(() => call(tx))).then(resolve, reject)
+    })
+    const ended = Promise.allSettled([running]).then(async ([result]) => {
+      await this.#gate.close()
+      return result
+    })
+    try {
+      return await Promise.race([ended, this.#probeUntilClosed(execute)])
+    } finally {
+      timeout?.cancel()
+      this.#endFunction()
+    }
+  }
+
+  #endFunction(): void {
+    this.#plan.scope.identify = undefined
+    this.#probeTimer?.cancel()
+    this.#probeTimer = undefined
+    void this.#gate.close()
+  }
+
+  /**
+   * Rejects when the connection is closed, which not every client reports. A probe resets the idle
+   * timeout, and MySQL's `ROW_COUNT()`. So it is sent only after the function has been idle for
+   * longer than that timeout. If the guard has set none, the interval doubles until it exceeds that
+   * of the server.
+   */
+  #probeUntilClosed(execute: Execute): Promise<never> {
+    const maxDelayMs = this.#plan.idleTimeoutMs + PROBE_MARGIN_MS
+    return new Promise((_resolve, reject) => {
+      const schedule = (delayMs: number): void => {
+        const probe = async (): Promise<void> => {
+          try {
+            if (this.#gate.idleMs >= delayMs - PROBE_MARGIN_MS) await execute('SELECT 1')
+          } catch (error) {
+            // Any other error is a reply, as in a transaction that has failed.
+            if (error instanceof HoldfastError) return reject(error)
+          }
+          if (this.#probeTimer) schedule(Math.min(2 * delayMs, maxDelayMs))
+        }
+        this.#probeTimer = realRuntime.after(delayMs, () => void probe(), true)
+      }
+      schedule(maxDelayMs === Infinity ? DEFAULT_TTL_MS : maxDelayMs)
     })
   }
 
-  #createDeniedError(cause: unknown): Error {
-    const { lockName, tokenGuard } = this.#plan
-    return new HoldfastError(
-      'PERMISSION_DENIED',
-      lockName,
-      `the guard of "${lockName}" cannot create or use its table (${getErrorMessage(cause)}). ` +
-        'Run this statement in a migration, and grant SELECT, INSERT and UPDATE on the table ' +
-        `(on PostgreSQL, also USAGE on its schema, or set the option schema to one that this role owns):\n${tokenGuard.schema}`,
-      { cause },
+  async #keepWrites(execute: Execute): Promise<void> {
+    await execute(`RELEASE ${SAVEPOINT}`).catch((error: unknown) => {
+      if (error instanceof HoldfastError) throw error
+      const { lastFailure } = this.#gate
+      throw isInFailedTransaction(error) || explainsRollback(lastFailure)
+        ? this.#errors.rolledBack(lastFailure ?? error)
+        : this.#errors.endedEarly(error)
+    })
+    this.#gate.assertNothingRefused()
+  }
+
+  /**
+   * Leaves only the check to commit. The function may have read data, and its caller may act on the
+   * error, such as "not found". So earlier holders must be rejected from now on.
+   *
+   * @throws If the whole transaction must be rolled back.
+   */
+  async #undoWrites(execute: Execute, reason: unknown): Promise<void> {
+    await execute(`ROLLBACK TO ${SAVEPOINT}`).catch((error: unknown) => {
+      if (error instanceof HoldfastError) throw this.#errors.closed(error.cause, reason)
+      throw [reason, this.#gate.lastFailure].some(explainsRollback)
+        ? reason
+        : this.#errors.endedEarly(reason)
+    })
+    // An unknown client might add a late statement to the commit, or run its commit hooks.
+    if (!this.#plan.adapter.isFullyGated) throw reason
+  }
+
+  async #restoreSession(execute: Execute, restoreSqls: readonly string[]): Promise<void> {
+    try {
+      // Restoring autocommit would commit a transaction that is still open.
+      if (this.#progress.phase !== 'committed') await execute('ROLLBACK')
+      for (const sql of restoreSqls) await execute(sql)
+    } catch {
+      // The connection is closed, so its session no longer matters. The outcome does not change.
+    }
+  }
+
+  /** If another process has won the race to create the table, the next check still succeeds. */
+  async #createTable(): Promise<{ readonly error?: unknown }> {
+    const { adapter, settings, tokenGuard, lockName, log } = this.#plan
+    const create = async ({ query }: OpenTransaction) => void (await query(tokenGuard.schema, []))
+    try {
+      await adapter.transact(create, this.#gate, settings)
+    } catch (error) {
+      return { error }
+    }
+    log.warn(
+      'FENCING_TABLE_CREATED',
+      `the table of fencing tokens was missing, so the guard created it for "${lockName}". ` +
+        'That is normal on first use. If the table was dropped, the guard has forgotten its ' +
+        'tokens, and may accept a stale holder. Add guard.schema to your migrations.',
     )
+    return {}
   }
-
-  #createRolledBackError(cause: unknown): Error {
-    return this.#createError(
-      'ROLLED_BACK',
-      'was rolled back by the database, after an error that its function caught ' +
-        `(${getErrorMessage(cause)}). Rethrow such errors, or retry the whole transaction.`,
-      cause,
-    )
-  }
-
-  #createEndedEarlyError(cause: unknown): Error {
-    return this.#createError(
-      'UNKNOWN',
-      'ended before its function returned, and may be partly committed. Check the data, and ' +
-        'remove the script or procedure that commits or rolls back.',
-      cause,
-    )
-  }
-
-  #createClosedError(cause: unknown): Error {
-    const { idleTimeoutMs } = this.#plan
-    const limit = idleTimeoutMs === Infinity ? '' : ` (${formatDuration(idleTimeoutMs)})`
-    return this.#createError(
-      'UNAVAILABLE',
-      'was rolled back, because its connection was closed. A pause of this process or a slow ' +
-        `call may have exceeded idleTimeout${limit}: move slow calls out of the transaction, or ` +
-        "raise that limit. Otherwise check the database's log.",
-      cause,
-    )
-  }
-
-  #createUnconfirmedError(cause: unknown): Error {
-    return this.#createError(
-      'UNKNOWN',
-      'may or may not have committed, because the reply to its commit did not arrive. ' +
-        'Check the data before you retry.',
-      cause,
-    )
-  }
-
-  #createError(code: HoldfastError['code'], problem: string, cause: unknown): Error {
-    const { lockName } = this.#plan
-    const message = `the guarded transaction of "${lockName}" ${problem}`
-    return new HoldfastError(code, lockName, message, { cause })
-  }
-}
-
-/** `pg` gives the server's errors a `severity`, and `mysql2` an `sqlState`. */
-function isFromServer(error: unknown): boolean {
-  const { severity, sqlState } = Object(error) as Partial<Record<'severity' | 'sqlState', unknown>>
-  return Boolean(severity ?? sqlState)
 }

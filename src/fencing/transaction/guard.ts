@@ -1,30 +1,36 @@
 /** Fenced transactions on the application's own PostgreSQL or MySQL pool. */
-import { AsyncLocalStorage } from 'node:async_hooks'
 import type { InternalLease, Lease, MultiLease } from '../../core/lease/lease.ts'
-import { ArgumentTypeError } from '../../errors.ts'
 import type { Duration } from '../../util/duration.ts'
 import { Log } from '../../util/log.ts'
-import { checkFunction } from '../../util/validate.ts'
+import { checkFunction, checkOptionNames } from '../../util/validate.ts'
 import { resolveIdleTimeoutMs } from '../idle-timeout.ts'
 import { parseGuardOptions, sqlGuard } from '../sql.ts'
 import type { Holder } from '../token-rule.ts'
 import { validateHolder } from '../token-rule.ts'
-import type { ServerDialect } from './connection.ts'
-import { createConnectionProvider } from './connection.ts'
+import type { SqlAdapter } from './adapters/custom.ts'
+import { createAdapter } from './adapters/index.ts'
+import type { ServerDialect } from './dialects.ts'
 import { TRANSACTION_DIALECTS } from './dialects.ts'
 import { FencedTransaction } from './fenced-transaction.ts'
+import { assertNotNestedInSource, getEnclosingScopes } from './nesting.ts'
+import type { TransactionOptions } from './options.ts'
+import { parseTransactionOptions } from './options.ts'
 
 /**
  * Runs transactions that reject a stale lock holder. Create one with {@link postgresGuard} or
  * {@link mysqlGuard}.
  *
- * @typeParam Tx - What the function of a transaction receives: a connection of the pool, or a
- *   transaction of Drizzle or Kysely.
+ * @typeParam Tx - What the function of a transaction receives: a connection of the pool, or the
+ *   transaction object of an ORM.
  */
 export interface TransactionGuard<Tx> {
   /**
-   * Begins a transaction, checks the lease's fencing tokens, calls `fn`, and commits. If `fn`
-   * throws, it rolls back. No later holder passes the check until the transaction has ended.
+   * Begins a transaction, checks the lease's fencing tokens, calls `fn`, and commits. No later
+   * holder passes the check until the transaction has ended.
+   *
+   * If `fn` throws, its writes are rolled back, but the check is kept, so what it has read is still
+   * protected. With an {@link SqlAdapter}, and after a deadlock on MySQL, the check is rolled back
+   * too. To fence first, call `await guard.transaction(lease, () => {})`.
    *
    * The `run` of this lease waits for the transaction. If that is its last one and commits, `run`
    * resolves even if the lease was lost. The `run` of another lock around it does neither.
@@ -34,20 +40,22 @@ export interface TransactionGuard<Tx> {
    *
    * @param lease - A lease on one or several names, or a {@link Holder} from another process.
    * @param fn - Reads and writes through `tx`, which works only until `fn` has settled.
+   * @param options - See {@link TransactionOptions}.
    * @returns The result of `fn`, once the database has confirmed the commit.
    * @throws `StaleFencingTokenError` if a later holder has committed. `fn` is not called.
    * @throws `LeaseLostError` if the lease was released, or lost before its first commit. `fn` is
    *   not called.
    * @throws `HoldfastError` with code `UNAVAILABLE` if the connection was closed before the commit,
-   *   as after `idleTimeout`. Nothing was written.
+   *   as after `idleTimeout`, even if `fn` is still running. Nothing was written.
    * @throws `HoldfastError` with code `ROLLED_BACK` if the database has rolled back after an error
-   *   that `fn` caught.
+   *   that `fn` caught, or if `fn` has exceeded `timeout`.
    * @throws `HoldfastError` with code `UNKNOWN` if the reply to the commit was lost, or a script
    *   or procedure in `fn` has ended the transaction. It may have committed.
    * @throws `HoldfastError` with code `PERMISSION_DENIED` if the guard cannot create or use its
    *   table. The message has the SQL.
-   * @throws `TypeError` if an argument is invalid, if `fn` tries to end the transaction, or if
-   *   the call is nested in a transaction of the same lock.
+   * @throws `TypeError` or `RangeError` if an argument is invalid.
+   * @throws `TypeError` if `fn` tries to end the transaction, or if the call is nested in a
+   *   transaction of the same lock on the same database.
    * @throws Any error of `fn` or of the driver.
    *
    * @example
@@ -69,6 +77,7 @@ export interface TransactionGuard<Tx> {
     this: void,
     lease: Lease | MultiLease | Holder,
     fn: (tx: Tx) => T | PromiseLike<T>,
+    options?: TransactionOptions,
   ): Promise<T>
   /**
    * The idempotent statement that creates the guard's table. If the table is missing, the guard
@@ -96,14 +105,24 @@ export interface TransactionGuardOptions {
    * @defaultValue `'holdfast'`
    */
   readonly schema?: string | undefined
+  /**
+   * Required for Kysely on `pg`: the pool of its dialect. The guard listens for the errors of its
+   * checked-out clients, because a closed connection would otherwise end the process.
+   *
+   * @defaultValue None.
+   */
+  readonly pool?: { readonly totalCount: number } | undefined
 }
 
 /**
- * A pool of `pg` or `mysql2`, or a Drizzle database or a Kysely instance on such a pool.
+ * A pool of `pg` or `mysql2`, Drizzle or Kysely on such a pool, a Prisma client, or an
+ * {@link SqlAdapter} for another client.
  *
  * @typeParam Tx - The type of its connections or transactions, which is inferred.
  */
 export type GuardedDatabase<Tx> =
+  | SqlAdapter<Tx>
+  | { $transaction(fn: (tx: Tx) => Promise<never>): Promise<unknown> }
   | { readonly totalCount: number; connect(): Promise<Tx>; connect(callback: never): void }
   | { getConnection(): Promise<Tx> }
   | { promise(): { getConnection(): Promise<Tx> } }
@@ -115,8 +134,8 @@ export type GuardedDatabase<Tx> =
  * itself may be on any backend. The guard stores its tokens in the table `holdfast.fencing_tokens`,
  * which it creates if it is missing.
  *
- * @param db - A pool of `pg`, or Drizzle or Kysely on such a pool. For other drivers and ORMs, use
- *   {@link sqlGuard}.
+ * @param db - A pool of `pg`, Drizzle or Kysely on such a pool, a Prisma client, or an
+ *   {@link SqlAdapter}. Kysely also needs the option `pool`.
  * @param options - See {@link TransactionGuardOptions}.
  * @returns The guard. It does not connect until its first transaction.
  * @throws `TypeError` if `db` is a single client, a transaction, or uses another driver.
@@ -149,8 +168,8 @@ export function postgresGuard<Tx>(
  * lock holder. The lock itself may be on any backend. The guard stores its tokens in the table
  * `holdfast_fencing_tokens`, which it creates if it is missing.
  *
- * @param db - A pool of `mysql2`, or Drizzle or Kysely on such a pool. The connections of a callback
- *   pool are passed on with their promise API. For other drivers and ORMs, use {@link sqlGuard}.
+ * @param db - A pool of `mysql2`, Drizzle or Kysely on such a pool, a Prisma client, or an
+ *   {@link SqlAdapter}. The connections of a callback pool are passed on with their promise API.
  * @param options - See {@link TransactionGuardOptions}.
  * @returns The guard. It does not connect until its first transaction.
  * @throws `TypeError` if `db` is a single connection, a transaction, or uses another driver.
@@ -178,31 +197,38 @@ export function mysqlGuard<Tx>(
   return createGuard('mysql', db, options)
 }
 
+const OPTION_NAMES: ReadonlySet<string> = new Set(['idleTimeout', 'schema', 'pool'])
+
 function createGuard<Tx>(
   dialect: ServerDialect,
   db: unknown,
-  options: TransactionGuardOptions,
+  guardOptions: TransactionGuardOptions,
 ): TransactionGuard<Tx> {
-  const provideConnection = createConnectionProvider(dialect, db)
-  const configuredMs = parseGuardOptions(dialect, options).idleTimeoutMs
+  checkOptionNames(guardOptions, OPTION_NAMES)
+  const { pool, ...sqlOptions } = guardOptions
+  const adapter = createAdapter(dialect, db, pool)
+  const configuredMs = parseGuardOptions(dialect, sqlOptions).idleTimeoutMs
   // On PostgreSQL, the check of the token also sets the idle timeout.
-  const tokenGuard = sqlGuard(dialect, dialect === 'postgres' ? options : {})
-  const enclosingTransactions = new AsyncLocalStorage<readonly TransactionScope[]>()
+  const tokenGuard = sqlGuard(dialect, dialect === 'postgres' ? sqlOptions : {})
+  const { schema } = tokenGuard
   return {
-    schema: tokenGuard.schema,
-    async transaction(lease, fn) {
+    schema,
+    async transaction(lease, fn, options = {}) {
       checkFunction(fn, 'transaction(lease, fn)')
+      const settings = parseTransactionOptions(options, adapter.optionNames)
       const internal = Object(lease) as Partial<InternalLease>
       // One order for all transactions keeps them from deadlocking on the rows of the tokens.
       const holders = internal.parts?.toSorted((a, b) => (a.name < b.name ? -1 : 1)) ?? [
         lease as Holder,
       ]
       const fullNames = holders.map((holder) => validateHolder(holder).fullName)
-      const enclosing = enclosingTransactions.getStore() ?? []
-      assertNotNested(fullNames, enclosing)
+      const scope = { fullNames, schema, source: adapter.source, identify: undefined }
+      const enclosingScopes = getEnclosingScopes()
+      assertNotNestedInSource(scope, enclosingScopes)
       const [first] = holders as [Holder]
-      const end = internal.beginTransaction?.()
       const plan = {
+        adapter,
+        settings,
         dialect: TRANSACTION_DIALECTS[dialect],
         tokenGuard,
         holders,
@@ -210,46 +236,19 @@ function createGuard<Tx>(
         idleTimeoutMs:
           configuredMs === Infinity ? Infinity : resolveIdleTimeoutMs(first, configuredMs),
         log: internal.parts?.[0]?.log ?? new Log(),
-        // Nothing can commit any more, so `run` need not wait for a function that hangs.
-        onAborted: () => end?.(false),
+        scope,
+        enclosingScopes,
+        assertLeaseUsable: () => internal.assertAllowsTransaction?.(),
       }
-      const scope = { fullNames, isOpen: true }
+      const end = internal.beginTransaction?.()
       let hasCommitted = false
       try {
-        const value = await provideConnection((connection) =>
-          new FencedTransaction(connection, plan).run((tx) =>
-            enclosingTransactions.run(
-              [...enclosing.filter(({ isOpen }) => isOpen), scope],
-              fn,
-              tx as Tx,
-            ),
-          ),
-        )
+        const value = await new FencedTransaction(plan, (tx) => fn(tx as Tx)).run()
         hasCommitted = true
         return value
       } finally {
-        scope.isOpen = false
         end?.(hasCommitted)
       }
     },
   }
-}
-
-interface TransactionScope {
-  readonly fullNames: readonly string[]
-  readonly isOpen: boolean
-}
-
-/** A nested transaction would wait for the row lock of the enclosing one, which waits for it. */
-function assertNotNested(
-  fullNames: readonly string[],
-  enclosing: readonly TransactionScope[],
-): void {
-  const lockedNames = enclosing.flatMap((scope) => (scope.isOpen ? scope.fullNames : []))
-  const name = fullNames.find((fullName) => lockedNames.includes(fullName))
-  if (name !== undefined)
-    throw new ArgumentTypeError(
-      `a guarded transaction of "${name}" is already open around this call, so another one ` +
-        'would deadlock; pass its tx down instead',
-    )
 }

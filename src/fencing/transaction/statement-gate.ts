@@ -1,14 +1,10 @@
 import { callbackify } from 'node:util'
 import { ArgumentTypeError } from '../../errors.ts'
-import { getErrorCode } from '../../util/error-info.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
+import { isInFailedTransaction, isMysqlRollback, isReadOnlyError } from './sql-state.ts'
 
-/** The methods of `pg`, `mysql2` and Kysely connections whose first argument is a statement. */
-const STATEMENT_METHODS: ReadonlySet<unknown> = new Set([
-  'query',
-  'execute',
-  'prepare',
-  'executeQuery',
-])
+/** The methods of `pg` and `mysql2` connections whose first argument is a statement. */
+const STATEMENT_METHODS: ReadonlySet<unknown> = new Set(['query', 'execute', 'prepare'])
 
 /** The methods that end a transaction, or give up its connection. */
 const CONTROL_METHODS: ReadonlySet<unknown> = new Set([
@@ -26,12 +22,7 @@ const CONTROL_METHODS: ReadonlySet<unknown> = new Set([
 const CONTROL_STATEMENT =
   /^\s*(begin(?!\s+not\b)|start\s+transaction|commit|end|abort|rollback(?!(\s+\w+)?\s+to\b))\b/i
 
-/** The common statements before which MySQL commits implicitly. */
-export const MYSQL_IMPLICIT_COMMIT: RegExp =
-  /^\s*(alter|create|drop|lock|rename|truncate)\b(?!\s+(or\s+replace\s+)?temporary\b)/i
-
-/** The code with which PostgreSQL fails each statement after the one that caused the rollback. */
-export const IN_FAILED_TRANSACTION = '25P02'
+type Method = (...args: unknown[]) => unknown
 
 /**
  * Stands between the caller's function and its connection, and refuses what would run unfenced: a
@@ -43,6 +34,10 @@ export const IN_FAILED_TRANSACTION = '25P02'
 export class StatementGate {
   readonly #lockName: string
   readonly #implicitCommit: RegExp | undefined
+  /** Statements, and calls that may run the caller's code, such as a nested transaction. */
+  readonly #inFlight = new Map<Promise<unknown>, 'statement' | 'call'>()
+  /** When a statement or a call last began or ended, on the monotonic clock. */
+  #lastActiveAt = -Infinity
   #isOpen = false
   #refusal: Error | undefined
   #lastFailure: unknown
@@ -56,7 +51,13 @@ export class StatementGate {
     return this.#isOpen
   }
 
-  /** The server's last error, which the caller may have caught. */
+  /** How long the function has run no statement, as far as the gate can tell. */
+  get idleMs(): number {
+    const isBusy = [...this.#inFlight.values()].includes('statement')
+    return isBusy ? 0 : realRuntime.monotonicMs() - this.#lastActiveAt
+  }
+
+  /** The last error of a statement, which the caller may have caught. */
   get lastFailure(): unknown {
     return this.#lastFailure
   }
@@ -71,64 +72,113 @@ export class StatementGate {
     }
   }
 
+  /**
+   * Refuses further statements, and resolves when those in flight have ended. An operation of an
+   * ORM may consist of several statements, which must not interleave with the guard's last ones.
+   */
+  async close(): Promise<void> {
+    this.#isOpen = false
+    await Promise.allSettled(this.#inFlight.keys())
+  }
+
   /** Throws the first refusal, even if the caller has caught it, because its work is incomplete. */
   assertNothingRefused(): void {
     if (this.#refusal) throw this.#refusal
   }
 
+  /** Throws if a statement must not reach the server. */
+  assertAllowed(statement: unknown): void {
+    if (!this.#isOpen)
+      throw this.#refuse(
+        'was used after its function had ended; await each statement in the function',
+      )
+    this.#lastActiveAt = realRuntime.monotonicMs()
+    // MySQL would run this statement without the lock on the token's row.
+    if (isMysqlRollback(this.#lastFailure)) throw this.#lastFailure
+    const sql = getStatementText(statement)
+    const [, keyword] = CONTROL_STATEMENT.exec(sql) ?? this.#implicitCommit?.exec(sql) ?? []
+    if (keyword) throw this.#refuseControl(keyword.toUpperCase())
+  }
+
+  /** Returns the result of `send`, or a rejected promise if the statement is refused. */
+  pass(statement: unknown, send: () => unknown, callback?: unknown): unknown {
+    try {
+      this.assertAllowed(statement)
+    } catch (error) {
+      // A caller that passes a callback would leave a rejection unhandled, which ends the process.
+      const reject = (): Promise<never> => Promise.reject(error)
+      return typeof callback === 'function' ? callbackify(reject)(callback as () => void) : reject()
+    }
+    return this.#track(send(), 'statement')
+  }
+
+  /** Like `pass`, for a call that is not a single statement. Throws if it is refused. */
+  passCall(call: () => unknown): unknown {
+    this.assertAllowed('')
+    return this.#track(call(), 'call')
+  }
+
   /**
-   * Returns a view of `connection` whose statements pass through this gate.
+   * Returns a view of a `pg` or `mysql2` connection whose statements pass through this gate.
    *
    * @param preparedSql - Set if it is a prepared statement of `mysql2`, whose calls have no SQL.
    */
-  wrap<C extends object>(connection: C, preparedSql?: unknown): C {
-    return new Proxy(connection, {
-      get: (target, key) => {
+  wrapConnection<C extends object>(connection: C, preparedSql?: unknown): C {
+    return this.interceptMethods(connection, (key, call, args) => {
+      if (!STATEMENT_METHODS.has(key)) return call()
+      const result = this.pass(preparedSql ?? args[0], call, args.at(-1))
+      if (key !== 'prepare') return result
+      return (result as Promise<object>).then((prepared) => this.wrapConnection(prepared, args[0]))
+    })
+  }
+
+  /**
+   * Returns a view of the transaction object of an unknown client. Any call may send a statement,
+   * so all of them end with the function. Their SQL is not known.
+   */
+  wrapUnknown<C extends object>(tx: C): C {
+    return this.interceptMethods(tx, (_key, call) => {
+      const result = this.passCall(call)
+      return isViewOf(tx, result) ? this.wrapUnknown(result) : result
+    })
+  }
+
+  /** Refuses the methods that end a transaction, and passes all other calls to `intercept`. */
+  interceptMethods<C extends object>(
+    object: C,
+    intercept: (key: unknown, call: () => unknown, args: unknown[]) => unknown,
+  ): C {
+    const createHandler = (key?: unknown): ProxyHandler<Method> => ({
+      apply: (method, _this, args: unknown[]) => {
+        if (CONTROL_METHODS.has(key)) throw this.#refuseControl(`${String(key)}()`)
+        return intercept(key, () => Reflect.apply(method, object, args), args)
+      },
+    })
+    // In Knex and postgres.js, the transaction is itself a function.
+    return new Proxy<C>(object, {
+      ...(createHandler() as ProxyHandler<object>),
+      get(target, key) {
         const value: unknown = Reflect.get(target, key)
-        if (typeof value !== 'function' || key === 'constructor') return value
-        const method = value.bind(target) as (...args: unknown[]) => unknown
-        if (STATEMENT_METHODS.has(key))
-          return (...args: unknown[]) => {
-            const intercepted = this.#intercept(preparedSql ?? args[0])
-            if (intercepted) return passToCallback(intercepted, args.at(-1))
-            const result = this.#observe(method(...args))
-            if (key !== 'prepare') return result
-            return (result as Promise<object>).then((prepared) => this.wrap(prepared, args[0]))
-          }
-        if (!CONTROL_METHODS.has(key)) return method
-        return () => {
-          throw this.#refuseControl(`${String(key)}()`)
-        }
+        const isMethod = typeof value === 'function' && key !== 'constructor'
+        return isMethod ? new Proxy(value as Method, createHandler(key)) : value
       },
     })
   }
 
-  /** Returns the result of a statement that must not reach the server. */
-  #intercept(statement: unknown): Promise<unknown> | undefined {
-    const { text, sql = text ?? statement } = Object(statement) as { text?: string; sql?: unknown }
-    const [, control] = CONTROL_STATEMENT.exec(String(sql)) ?? []
-    if (!this.#isOpen) {
-      // An ORM sends its own BEGIN and COMMIT around the function.
-      if (control) return Promise.resolve(Object.assign([{}], { rows: [] }))
-      return Promise.reject(
-        this.#refuse('was used after its function had ended; await each statement in the function'),
-      )
-    }
-    // MySQL has rolled back, and would run this statement without the lock on the token's row.
-    if (getErrorCode(this.#lastFailure) === 'ER_LOCK_DEADLOCK')
-      return Promise.reject(this.#lastFailure)
-    const keyword = control ?? this.#implicitCommit?.exec(String(sql))?.[1]
-    return keyword ? Promise.reject(this.#refuseControl(keyword.toUpperCase())) : undefined
-  }
-
-  #observe(result: unknown): unknown {
-    // A cursor, or a call with a callback, returns no promise.
-    if (typeof (result as Partial<Promise<unknown>> | undefined)?.finally !== 'function')
-      return result
-    return (result as Promise<unknown>).catch((error: unknown) => {
-      if (getErrorCode(error) !== IN_FAILED_TRANSACTION) this.#lastFailure = error
-      throw error
-    })
+  #track(result: unknown, kind: 'statement' | 'call'): unknown {
+    // A cursor or a call with a callback returns no promise, and `then` would start a lazy query.
+    if (!isEagerPromise(result)) return result
+    this.#inFlight.set(result, kind)
+    return result
+      .catch((error: unknown) => {
+        const isConsequence = isInFailedTransaction(error) || isReadOnlyError(error)
+        if (!isConsequence) this.#lastFailure = error
+        throw error
+      })
+      .finally(() => {
+        this.#inFlight.delete(result)
+        this.#lastActiveAt = realRuntime.monotonicMs()
+      })
   }
 
   #refuseControl(action: string): Error {
@@ -145,8 +195,28 @@ export class StatementGate {
   }
 }
 
-/** A caller that passes a callback would leave a rejection unhandled, which ends the process. */
-function passToCallback(result: Promise<unknown>, lastArgument: unknown): unknown {
-  if (typeof lastArgument !== 'function') return result
-  return callbackify(() => result)(lastArgument as () => void)
+/** Returns the SQL of a statement in the form of any built-in client, or `''` if it has none. */
+export function getStatementText(statement: unknown): string {
+  const { text, sql = text ?? statement } = Object(statement) as { text?: unknown; sql?: unknown }
+  return typeof sql === 'string' ? sql : ''
+}
+
+/**
+ * Whether an object could bypass the gate, because it refers to `tx` or to one of its parts, as the
+ * repositories and query builders of TypeORM do. A lazy query is left alone, because its `then` must
+ * not throw.
+ */
+function isViewOf(tx: object, value: unknown): value is object {
+  if (!isObject(value) || 'then' in value) return false
+  const parts = new Set([tx, ...Object.values(tx).filter(isObject)])
+  return value === tx || Object.values(value).some((each) => parts.has(each))
+}
+
+function isObject(value: unknown): value is object {
+  return typeof value === 'object' && value !== null
+}
+
+/** Goes by the name, because Jest and `pg`'s option `Promise` bring other classes. */
+function isEagerPromise(value: unknown): value is Promise<unknown> {
+  return (value as object | null | undefined)?.constructor?.name === 'Promise'
 }

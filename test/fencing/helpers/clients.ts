@@ -1,98 +1,281 @@
-/** The clients that a transaction guard supports, behind one interface. */
-import { sql as drizzleSql } from 'drizzle-orm'
-import { drizzle as drizzleMysql } from 'drizzle-orm/mysql2'
-import { drizzle as drizzlePostgres } from 'drizzle-orm/node-postgres'
-import { CompiledQuery, Kysely, MysqlDialect, PostgresDialect } from 'kysely'
-import mysql from 'mysql2'
-import pg from 'pg'
+/** The built-in clients of a transaction guard and the documented adapters, behind one interface. */
+import { createRequire } from 'node:module'
+import { join, resolve } from 'node:path'
+import { pathToFileURL } from 'node:url'
+import { runInThisContext } from 'node:vm'
+import type * as Drizzle from 'drizzle-orm'
+import type * as Knex from 'knex'
+import type * as Kysely from 'kysely'
+import type * as Mysql from 'mysql2'
+import type * as Pg from 'pg'
+import type * as TypeOrm from 'typeorm'
 import { onTestFinished } from 'vitest'
-import type { TransactionGuard, TransactionGuardOptions } from '../../../src/fencing/index.ts'
+import type { SqlAdapter, TransactionGuard } from '../../../src/fencing/index.ts'
+import type { TransactionGuardOptions } from '../../../src/fencing/index.ts'
 import { mysqlGuard, postgresGuard } from '../../../src/fencing/index.ts'
+import { readCodeBlocks } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
+import type { PrismaProject } from './prisma.ts'
+import { OTHER_CLIENTS, PRISMA_FOLDER, createPrismaProject } from './prisma.ts'
 
+export type Dialect = 'postgres' | 'mysql'
+/** Runs a statement, and returns its rows. */
 export type Execute = (sql: string) => Promise<unknown>
 
 export interface Client {
   /** Passes its function the means to run a statement on `tx`. */
   readonly guard: TransactionGuard<Execute>
-  /** Runs a statement on the pool, and returns its rows. */
-  query(sql: string): Promise<unknown>
-  /** Counts the `error` listeners of the pool and its connections. */
+  /** Creates another guard on the same pool. */
+  createGuard(): TransactionGuard<Execute>
+  /** Runs a statement on the pool. */
+  readonly query: Execute
+  /** Counts the `error` listeners of the pool and its connections, if the test has created it. */
   countListeners(): number
 }
 
-/** Opens a pool of one connection, without any `error` listener. */
-export type OpenClient = (url: string, options?: TransactionGuardOptions) => Client
+export interface OpenOptions extends TransactionGuardOptions {
+  /** The size of the pool. The default is 1. */
+  readonly poolSize?: number
+  /** Sends each statement as text, for a proxy that looks for it. */
+  readonly isTextProtocol?: boolean
+}
 
-function adapt<Tx>(
-  { transaction, schema }: TransactionGuard<Tx>,
-  execute: (tx: Tx, sql: string) => PromiseLike<unknown>,
-): TransactionGuard<Execute> {
+export interface ClientKind {
+  readonly dialects: readonly Dialect[]
+  /** Whether the guard sees the text of each statement. */
+  readonly isBuiltIn: boolean
+  /** Whether the guard sees the error of a statement, even if the function catches it. */
+  readonly showsErrors: boolean
+  /** Opens a pool without any `error` listener. */
+  open(dialect: Dialect, url: string, options?: OpenOptions): Promise<Client>
+}
+
+const requireClient = createRequire(join(OTHER_CLIENTS ?? resolve('.'), 'package.json'))
+const requirePrisma = createRequire(join(PRISMA_FOLDER, 'package.json'))
+const pg = requireClient('pg') as typeof Pg
+const mysql = requireClient('mysql2') as typeof Mysql
+const kysely = requireClient('kysely') as typeof Kysely
+const drizzleOrm = requireClient('drizzle-orm') as typeof Drizzle
+
+/** What one client is made of. */
+interface Parts<Tx> {
+  /** Returns the argument of the guard. */
+  getDatabase(): unknown
+  readonly guardOptions?: TransactionGuardOptions
+  /** Runs a statement outside a transaction, if it is passed to `execute`. */
+  readonly root: Tx
+  execute(this: void, tx: Tx, sql: string): PromiseLike<unknown>
+  readonly emitters?: readonly NodeJS.EventEmitter[]
+}
+
+interface Target {
+  readonly dialect: Dialect
+  readonly url: string
+  readonly poolSize: number
+  readonly isTextProtocol: boolean
+}
+
+function defineClient<Tx>(
+  traits: Partial<Omit<ClientKind, 'open'>>,
+  build: (target: Target) => Parts<Tx> | Promise<Parts<Tx>>,
+): ClientKind {
   return {
-    schema,
-    transaction: (lease, fn) => transaction(lease, (tx) => fn(async (sql) => execute(tx, sql))),
+    dialects: ['postgres', 'mysql'],
+    isBuiltIn: true,
+    showsErrors: true,
+    ...traits,
+    async open(dialect, url, { poolSize = 1, isTextProtocol = false, ...options } = {}) {
+      const parts = await build({ dialect, url, poolSize, isTextProtocol })
+      const { execute, emitters = [] } = parts
+      const createGuard = (): TransactionGuard<Execute> => {
+        const create = dialect === 'postgres' ? postgresGuard<Tx> : mysqlGuard<Tx>
+        const guard = create(parts.getDatabase() as never, { ...parts.guardOptions, ...options })
+        return {
+          schema: guard.schema,
+          transaction: (lease, fn, transactionOptions) =>
+            guard.transaction(
+              lease,
+              (tx) => fn(async (sql) => execute(tx, sql)),
+              transactionOptions,
+            ),
+        }
+      }
+      return {
+        guard: createGuard(),
+        createGuard,
+        query: async (sql) => execute(parts.root, sql),
+        countListeners: () =>
+          emitters.reduce((sum, emitter) => sum + emitter.listenerCount('error'), 0),
+      }
+    },
   }
 }
 
-function sumListeners(emitters: NodeJS.EventEmitter[]): number {
-  return emitters.reduce((sum, emitter) => sum + emitter.listenerCount('error'), 0)
+function openPgPool({ url, poolSize }: Target) {
+  const pool = closeAfterTest(new pg.Pool({ connectionString: url, max: poolSize }))
+  const emitters: NodeJS.EventEmitter[] = [pool]
+  pool.on('connect', (client) => emitters.push(client))
+  return { pool, emitters }
 }
 
-type CreateGuard<Pool> = (pool: Pool, options?: TransactionGuardOptions) => Client['guard']
+function openMysqlPool({ url, poolSize }: Target) {
+  const pool = mysql.createPool({ uri: url, connectionLimit: poolSize })
+  onTestFinished(() => pool.promise().end())
+  const emitters: NodeJS.EventEmitter[] = [pool]
+  pool.on('connection', (connection) => emitters.push(connection))
+  return { pool, emitters }
+}
 
-function onPg(createGuard: CreateGuard<pg.Pool>): OpenClient {
-  return (url, options) => {
-    const pool = closeAfterTest(new pg.Pool({ connectionString: url, max: 1 }))
-    const emitters: NodeJS.EventEmitter[] = [pool]
-    pool.on('connect', (client) => emitters.push(client))
+/** Takes the result of `pg` or `mysql2`. */
+const getRows = (result: unknown): unknown =>
+  (result as { rows?: unknown }).rows ?? (result as unknown[])[0]
+
+/** Evaluates the adapter in the docs whose client has this name. */
+function readDocumentedAdapter(variable: string, client: unknown): SqlAdapter<unknown> {
+  const { code } = readCodeBlocks('docs/fencing-other-stores.md').find((block) =>
+    block.code.includes(`createGuard = (${variable}:`),
+  )!
+  const [, literal] = />\((\{.*\})\)/s.exec(code)!
+  return runInThisContext(`(${variable}) => (${literal})`)(client) as SqlAdapter<unknown>
+}
+
+export interface PrismaClient {
+  $queryRawUnsafe(sql: string): PromiseLike<unknown>
+  $disconnect(): Promise<void>
+}
+
+const prismaProjects = new Map<Dialect, Promise<PrismaProject>>()
+
+/** Removes the clients that were generated. Call it after all tests. */
+export async function removePrismaClients(): Promise<void> {
+  for (const project of prismaProjects.values()) (await project).end()
+}
+
+export async function openPrisma<Client extends PrismaClient = PrismaClient>(
+  { dialect, url, poolSize, isTextProtocol }: Target,
+  clientOptions?: object,
+): Promise<Client> {
+  if (!prismaProjects.has(dialect)) prismaProjects.set(dialect, createPrismaProject(dialect))
+  const { folder } = await prismaProjects.get(dialect)!
+  const { PrismaClient } = await import(pathToFileURL(join(folder, 'generated/client.ts')).href)
+  const { hostname, port, username, pathname } = new URL(url)
+  const mysqlConfig = { host: hostname, port: Number(port), user: username }
+  const adapter =
+    dialect === 'postgres'
+      ? new (requirePrisma('@prisma/adapter-pg').PrismaPg)({ connectionString: url, max: poolSize })
+      : new (requirePrisma('@prisma/adapter-mariadb').PrismaMariaDb)(
+          { ...mysqlConfig, database: pathname.slice(1), connectionLimit: poolSize },
+          { useTextProtocol: isTextProtocol },
+        )
+  // Prisma's default of 2 s to get a connection is too short for a busy machine.
+  const transactionOptions = { maxWait: 60_000 }
+  const prisma = new PrismaClient({ adapter, transactionOptions, ...clientOptions }) as Client
+  onTestFinished(() => prisma.$disconnect())
+  return prisma
+}
+
+const ADAPTER = { isBuiltIn: false, showsErrors: false }
+
+export const CLIENTS: Readonly<Record<string, ClientKind>> = {
+  pg: defineClient<{ query(sql: string): Promise<unknown> }>(
+    { dialects: ['postgres'] },
+    (target) => {
+      const { pool, emitters } = openPgPool(target)
+      return {
+        getDatabase: () => pool,
+        root: pool,
+        execute: (tx, sql) => tx.query(sql).then(getRows),
+        emitters,
+      }
+    },
+  ),
+
+  mysql2: defineClient<{ query(sql: string): Promise<unknown> }>(
+    { dialects: ['mysql'] },
+    (target) => {
+      const { pool, emitters } = openMysqlPool(target)
+      return {
+        getDatabase: () => pool.promise(),
+        root: pool.promise(),
+        execute: (tx, sql) => tx.query(sql).then(getRows),
+        emitters,
+      }
+    },
+  ),
+
+  Drizzle: defineClient<{ execute(sql: unknown): Promise<unknown> }>({}, (target) => {
+    const isPostgres = target.dialect === 'postgres'
+    const { pool, emitters } = isPostgres ? openPgPool(target) : openMysqlPool(target)
+    const { drizzle } = requireClient(`drizzle-orm/${isPostgres ? 'node-postgres' : 'mysql2'}`)
     return {
-      guard: createGuard(pool, options),
-      query: async (sql) => (await pool.query(sql)).rows,
-      countListeners: () => sumListeners(emitters),
+      getDatabase: () => drizzle(pool),
+      root: drizzle(pool),
+      execute: (tx, sql) => tx.execute(drizzleOrm.sql.raw(sql)).then(getRows),
+      emitters,
     }
-  }
-}
+  }),
 
-function onMysql2(createGuard: CreateGuard<mysql.Pool>): OpenClient {
-  return (url, options) => {
-    const pool = mysql.createPool({ uri: url, connectionLimit: 1 })
-    onTestFinished(() => pool.promise().end())
-    const emitters: NodeJS.EventEmitter[] = [pool]
-    pool.on('connection', (connection) => emitters.push(connection))
+  Kysely: defineClient({ showsErrors: false }, (target) => {
+    const execute = async (tx: Kysely.Kysely<object>, sql: string) =>
+      (await kysely.sql.raw(sql).execute(tx)).rows
+    if (target.dialect === 'mysql') {
+      const { pool, emitters } = openMysqlPool(target)
+      const db = new kysely.Kysely<object>({ dialect: new kysely.MysqlDialect({ pool }) })
+      return { getDatabase: () => db, root: db, execute, emitters }
+    }
+    const { pool, emitters } = openPgPool(target)
+    const db = new kysely.Kysely<object>({ dialect: new kysely.PostgresDialect({ pool }) })
+    return { getDatabase: () => db, guardOptions: { pool }, root: db, execute, emitters }
+  }),
+
+  Prisma: defineClient<PrismaClient>({}, async (target) => {
+    // MySQL cannot prepare the guard's statements.
+    const isTextProtocol = target.isTextProtocol || process.env['MYSQLD'] !== undefined
+    const prisma = await openPrisma({ ...target, isTextProtocol })
     return {
-      guard: createGuard(pool, options),
-      query: async (sql) => (await pool.promise().query(sql))[0],
-      countListeners: () => sumListeners(emitters),
+      getDatabase: () => prisma,
+      root: prisma,
+      execute: (tx, sql) => tx.$queryRawUnsafe(sql),
     }
-  }
-}
+  }),
 
-export const POSTGRES_CLIENTS: Readonly<Record<string, OpenClient>> = {
-  pg: onPg((pool, options) => adapt(postgresGuard(pool, options), (tx, sql) => tx.query(sql))),
-  Drizzle: onPg((pool, options) =>
-    adapt(postgresGuard(drizzlePostgres(pool), options), (tx, sql) =>
-      tx.execute(drizzleSql.raw(sql)),
-    ),
-  ),
-  Kysely: onPg((pool, options) =>
-    adapt(
-      postgresGuard(new Kysely<object>({ dialect: new PostgresDialect({ pool }) }), options),
-      (tx, sql) => tx.executeQuery(CompiledQuery.raw(sql)),
-    ),
-  ),
-}
+  Knex: defineClient<Knex.Knex>(ADAPTER, ({ dialect, url, poolSize }) => {
+    const knex = (requireClient('knex') as typeof Knex).knex({
+      client: dialect === 'postgres' ? 'pg' : 'mysql2',
+      connection: url,
+      pool: { min: 0, max: poolSize },
+      log: { warn() {} },
+    })
+    onTestFinished(() => knex.destroy())
+    const adapter = readDocumentedAdapter('knex', knex)
+    return {
+      getDatabase: () => adapter,
+      root: knex,
+      execute: (tx, sql) => tx.raw(sql).then(getRows),
+    }
+  }),
 
-export const MYSQL_CLIENTS: Readonly<Record<string, OpenClient>> = {
-  mysql2: onMysql2((pool, options) =>
-    adapt(mysqlGuard(pool.promise(), options), (tx, sql) => tx.query(sql)),
-  ),
-  Drizzle: onMysql2((pool, options) =>
-    adapt(mysqlGuard(drizzleMysql(pool), options), (tx, sql) => tx.execute(drizzleSql.raw(sql))),
-  ),
-  Kysely: onMysql2((pool, options) =>
-    adapt(
-      mysqlGuard(new Kysely<object>({ dialect: new MysqlDialect({ pool }) }), options),
-      (tx, sql) => tx.executeQuery(CompiledQuery.raw(sql)),
-    ),
+  TypeORM: defineClient<{ query: Execute }>({ isBuiltIn: false }, async (target) => {
+    const { DataSource } = requireClient('typeorm') as typeof TypeOrm
+    const { dialect: type, url, poolSize } = target
+    const dataSource = await new DataSource({ type, url, poolSize }).initialize()
+    onTestFinished(() => dataSource.destroy())
+    const adapter = readDocumentedAdapter('dataSource', dataSource)
+    return { getDatabase: () => adapter, root: dataSource, execute: (tx, sql) => tx.query(sql) }
+  }),
+
+  'postgres.js': defineClient<{ unsafe: Execute }>(
+    { ...ADAPTER, dialects: ['postgres'] },
+    ({ url, poolSize }) => {
+      const loaded = requireClient('postgres')
+      const client = (loaded.default ?? loaded)(url, { max: poolSize, onnotice() {} })
+      onTestFinished(() => client.end({ timeout: 0 }))
+      const adapter = readDocumentedAdapter('client', client)
+      return {
+        getDatabase: () => adapter,
+        root: client,
+        execute: async (tx, sql) => [...((await tx.unsafe(sql)) as unknown[])],
+      }
+    },
   ),
 }

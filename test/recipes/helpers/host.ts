@@ -24,13 +24,16 @@ export const PACKAGES: readonly string[] = [
   'fastify',
   'ioredis',
   'keyv',
+  'knex',
   'kysely',
   'mongodb',
   'mysql2',
   'pg',
   'pino',
+  'postgres',
   'reflect-metadata',
   'rxjs',
+  'typeorm',
 ]
 
 const TSC = resolve('node_modules/typescript/bin/tsc')

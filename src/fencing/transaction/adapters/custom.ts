@@ -1,0 +1,74 @@
+/** Transactions of a client that the application has adapted. */
+import { ArgumentTypeError } from '../../../errors.ts'
+import type { SqlRows } from '../../sql.ts'
+import type { ServerDialect } from '../dialects.ts'
+import { TRANSACTION_DIALECTS } from '../dialects.ts'
+import type { Adapter } from './adapter.ts'
+
+/**
+ * Lets {@link postgresGuard} or {@link mysqlGuard} use an SQL client that is not built in, such as
+ * Knex, TypeORM or postgres.js.
+ *
+ * The client must keep the connection until the function that `transact` receives has settled.
+ * Sequelize does not after a deadlock on MySQL, so use {@link sqlGuard} with it.
+ *
+ * @typeParam Tx - The client's transaction object.
+ *
+ * @example
+ * ```ts
+ * import { postgresGuard } from 'holdfast/fencing'
+ * import type { DataSource, EntityManager } from 'typeorm'
+ *
+ * export const createGuard = (dataSource: DataSource) =>
+ *   postgresGuard<EntityManager>({
+ *     transact: (fn) => dataSource.transaction(fn),
+ *     query: (tx, sql) => tx.query(sql),
+ *   })
+ * ```
+ */
+export interface SqlAdapter<Tx> {
+  /**
+   * Calls `fn` in a new transaction. Commits if it resolves, and rolls back if it rejects.
+   *
+   * @param fn - Takes the client's transaction object.
+   * @returns A promise that settles when the transaction has ended.
+   */
+  transact(fn: (tx: Tx) => Promise<void>): PromiseLike<unknown>
+  /**
+   * Runs one of the guard's statements in a transaction.
+   *
+   * @param tx - What `transact` has passed to its function.
+   * @param sql - SQL without placeholders. On PostgreSQL, it may consist of several statements.
+   * @returns The rows, as an array of objects, if the statement has any.
+   */
+  query(tx: Tx, sql: string): PromiseLike<unknown>
+}
+
+export function adaptCustom(dialect: ServerDialect, adapter: SqlAdapter<object>): Adapter {
+  if (typeof adapter.transact !== 'function' || typeof adapter.query !== 'function')
+    throw new ArgumentTypeError('an adapter needs two functions: transact(fn) and query(tx, sql)')
+  const { formatName } = TRANSACTION_DIALECTS[dialect]
+  // Clients disagree on placeholders. The check has only a name and integers, in order.
+  const inline = (sql: string, params: readonly (string | bigint)[]): string =>
+    params.reduce<string>(
+      (text, param) =>
+        text.replace(/\$\d|\?/, typeof param === 'string' ? formatName(param) : String(param)),
+      sql,
+    )
+  return {
+    source: adapter,
+    isFullyGated: false,
+    transact: (use, gate) =>
+      adapter.transact((tx) =>
+        use({
+          query: (sql, params) => adapter.query(tx, inline(sql, params)) as PromiseLike<SqlRows>,
+          async lend(fn) {
+            const result = await fn(gate.wrapUnknown(tx))
+            // postgres.js runs an array of lazy queries that the function returns.
+            if (Array.isArray(result)) await Promise.all(result)
+            return result
+          },
+        }),
+      ),
+  }
+}

@@ -1,0 +1,52 @@
+/** Recognizes an SQL client by its shape, so that holdfast imports none of them. */
+import { ArgumentTypeError } from '../../../errors.ts'
+import { describeValue } from '../../../util/format.ts'
+import type { ServerDialect } from '../dialects.ts'
+import type { Adapter } from './adapter.ts'
+import type { SqlAdapter } from './custom.ts'
+import { adaptCustom } from './custom.ts'
+import type { Drizzle } from './drizzle.ts'
+import { adaptDrizzle, getDrizzlePool } from './drizzle.ts'
+import type { Kysely } from './kysely.ts'
+import { adaptKysely, detectKyselyDialect } from './kysely.ts'
+import type { Pool } from './pool.ts'
+import { adaptPool, detectPoolDialect } from './pool.ts'
+import type { Prisma } from './prisma.ts'
+import { adaptPrisma } from './prisma.ts'
+
+const DRIVERS = { postgres: 'pg', mysql: 'mysql2' }
+
+/**
+ * @param kyselyPool - The guard's option `pool`.
+ * @throws `TypeError` unless `db` is an `SqlAdapter`, or a built-in client of the dialect.
+ */
+export function createAdapter(dialect: ServerDialect, db: unknown, kyselyPool: unknown): Adapter {
+  const members = Object(db) as Partial<SqlAdapter<object> & Prisma & Kysely & Drizzle>
+  const isKysely = members.isTransaction === false && members.withPlugin !== undefined
+  if (kyselyPool !== undefined && !isKysely)
+    throw new ArgumentTypeError('the option pool is only for Kysely; remove it')
+  if (members.transact) return adaptCustom(dialect, db as SqlAdapter<object>)
+  // A transaction of Prisma lacks `$extends`.
+  if (members.$extends) return adaptPrisma(db as Prisma)
+  if (isKysely) {
+    checkDialect(dialect, detectKyselyDialect(db as Kysely), db)
+    return adaptKysely(dialect, db as Kysely, kyselyPool)
+  }
+  const isDrizzle = members._ !== undefined && members.select !== undefined
+  const pool = Object(isDrizzle ? getDrizzlePool(db as Drizzle) : db) as Pool
+  checkDialect(dialect, detectPoolDialect(pool), db)
+  return isDrizzle ? adaptDrizzle(dialect, pool, db as Drizzle) : adaptPool(dialect, pool)
+}
+
+function checkDialect(expected: ServerDialect, actual: ServerDialect | undefined, db: unknown) {
+  if (actual === undefined)
+    throw new ArgumentTypeError(
+      `${expected}Guard needs a pool of ${DRIVERS[expected]}, Drizzle or Kysely on such a pool, ` +
+        `or Prisma, but got ${describeValue(db)}. Pass the pool or the database, not a single ` +
+        'connection or a transaction. For another client, pass an adapter: { transact, query }.',
+    )
+  if (actual !== expected)
+    throw new ArgumentTypeError(
+      `${expected}Guard got a database on ${DRIVERS[actual]}; use ${actual}Guard`,
+    )
+}

@@ -1,0 +1,55 @@
+/** Classifies the errors of PostgreSQL and MySQL, whichever driver or ORM reports them. */
+
+/** The fields that lead to the driver's error in the errors of Prisma and other ORMs. */
+const WRAPPER_KEYS = ['meta', 'driverAdapterError', 'cause']
+/** Bounds the search, because causes may form a cycle. */
+const MAX_WRAPPER_DEPTH = 6
+
+/** Returns PostgreSQL's SQLSTATE or MySQL's error number, or `''` if the error has none. */
+export function getSqlState(thrown: unknown): string {
+  let error = thrown
+  for (let depth = 0; error && depth < MAX_WRAPPER_DEPTH; depth += 1) {
+    const fields = error as Readonly<Record<string, unknown>>
+    // In this order: Prisma, the drivers of PostgreSQL, and those of MySQL.
+    const state = fields['originalCode'] ?? (fields['severity'] ? fields['code'] : fields['errno'])
+    if (/^\w{4,5}$/.test(String(state))) return String(state)
+    error = WRAPPER_KEYS.map((key) => fields[key]).find(Boolean)
+  }
+  return ''
+}
+
+/**
+ * No state, or one with which a session ends: a connection exception, a shutdown, an idle timeout,
+ * a kill, or an error of MariaDB's own connector (45xxx).
+ */
+const DISCONNECTED_STATE = /^(|08...|57P..|25P0[34]|1053|115[2-9]|116[01]|1927|4031|450\d\d)$/
+
+/** Whether a statement got no regular reply, so that its connection is unusable. */
+export function isDisconnected(error: unknown): boolean {
+  return DISCONNECTED_STATE.test(getSqlState(error))
+}
+
+/** Whether the server has failed a transaction in favor of a concurrent one. */
+export function isConflict(error: unknown): boolean {
+  return /^(40001|40P01|1213|1020)$/.test(getSqlState(error))
+}
+
+/** Whether MySQL has rolled back the whole transaction, after a deadlock or a write conflict. */
+export function isMysqlRollback(error: unknown): boolean {
+  return /^(1213|1020)$/.test(getSqlState(error))
+}
+
+/** Whether an error explains why a MySQL transaction is gone: also `innodb_rollback_on_timeout`. */
+export function explainsRollback(error: unknown): boolean {
+  return isMysqlRollback(error) || getSqlState(error) === '1205'
+}
+
+/** Whether PostgreSQL refuses a statement because an earlier one has failed. */
+export function isInFailedTransaction(error: unknown): boolean {
+  return getSqlState(error) === '25P02'
+}
+
+/** Whether MySQL refuses a write because the session is read-only. */
+export function isReadOnlyError(error: unknown): boolean {
+  return getSqlState(error) === '1792'
+}
