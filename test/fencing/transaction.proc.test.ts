@@ -634,7 +634,7 @@ for (const dialect of ['postgres', 'mysql'] as const)
             query: (tx, sql) => tx.unsafe(sql),
           })
           await guard.transaction(holder(1n), (tx) =>
-            [1, 2].map((id) => tx`INSERT INTO writes VALUES (${id})`),
+            [1, 2].map((id): unknown => tx`INSERT INTO writes VALUES (${id})`),
           )
           expect(await readWrites()).toEqual([1, 2])
         },
