@@ -408,6 +408,7 @@ export type AnyHoldfastError =
  *   or the driver is not installed. The message says what to change.
  * - `INCOMPATIBLE_VERSION`: another client runs a version of holdfast that is too old or too new.
  *   Upgrade in steps.
+ * - `JOB_NOT_FOUND`: the server knows no job of that name. Check the name, the `prefix` and the URL.
  * - `STORE_CORRUPT`: other software has overwritten lock data. When the lock has no holder, remove
  *   the document or directory that the message names, or on Redis the keys `holdfast:*NAME}*`
  *   (after any `lockKeyPrefix`).
@@ -430,6 +431,7 @@ export type HoldfastErrorCode =
   | 'PERMISSION_DENIED'
   | 'INVALID_CONFIG'
   | 'INCOMPATIBLE_VERSION'
+  | 'JOB_NOT_FOUND'
   | 'STORE_CORRUPT'
   | 'UNKNOWN'
 

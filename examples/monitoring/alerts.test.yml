@@ -169,3 +169,21 @@ tests:
             exp_annotations:
               summary: 'report has failed, and has not succeeded since'
               description: 'holdfast show NAME prints the error and the process, whose log has the details.'
+  - name: a forgotten pause alerts, and a job that is not paused does not
+    interval: 1m
+    input_series:
+      - series: 'holdfast_job_paused_timestamp_seconds{job_name="invoices",instance="a"}'
+        values: '60x1500'
+      - series: 'holdfast_job_paused_timestamp_seconds{job_name="report",instance="a"}'
+        values: '0x1500'
+    alert_rule_test:
+      - eval_time: 23h
+        alertname: JobPaused
+        exp_alerts: []
+      - eval_time: 25h
+        alertname: JobPaused
+        exp_alerts:
+          - exp_labels: { severity: warning, job_name: invoices }
+            exp_annotations:
+              summary: 'invoices has been paused for a day'
+              description: 'holdfast show NAME prints who paused it and why. holdfast job resume NAME ends the pause.'

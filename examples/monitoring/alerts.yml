@@ -18,6 +18,13 @@ groups:
         annotations:
           summary: 'Callers are waiting for {{ $labels.group }}, and none has acquired it for ten minutes'
           description: 'holdfast ls shows who holds it, and holdfast release NAME --request asks the holder to release it.'
+      - alert: JobPaused
+        # 0 means that the job is not paused. A process that has not seen a resume yet does not count.
+        expr: time() - (min by (job_name) (holdfast_job_paused_timestamp_seconds) > 0) > 24 * 3600
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.job_name }} has been paused for a day'
+          description: 'holdfast show NAME prints who paused it and why. holdfast job resume NAME ends the pause.'
       - alert: JobOverdue
         # The second half covers a new process, whose series starts at 1 and so has no increase.
         expr: sum by (job_name) (increase(holdfast_job_overdue_reports_total[1h])) > 0 or sum by (job_name) (holdfast_job_overdue_reports_total unless holdfast_job_overdue_reports_total offset 1h) > 0

@@ -82,6 +82,8 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
       'JobRun*',
       'JobAttempt',
       'JobStatus',
+      'JobRetry',
+      'JobOperation*',
     ],
   },
   {

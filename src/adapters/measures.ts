@@ -56,6 +56,12 @@ const METRICS = {
     's',
     'The Unix time of the first occurrence of a job since its latest success',
   ],
+  jobPaused: [
+    'job.paused.timestamp',
+    'timestamp',
+    's',
+    'The Unix time at which an operator paused a job, or 0 if it is not paused',
+  ],
   jobRunning: ['job.running', 'gauge', '{run}', 'Whether this process is running a job'],
   jobFailures: ['job.failures', 'counter', '{attempt}', 'Attempts of a job that threw or crashed'],
   jobMisses: [
@@ -184,7 +190,7 @@ class JobMetrics {
     this.#meters = meters
   }
 
-  handleEvent({ lockName: name, type, lastSuccessAt, dueAt }: JobEvent): void {
+  handleEvent({ lockName: name, type, lastSuccessAt, dueAt, pausedAt }: JobEvent): void {
     const meters = this.#meters
     const knownAt = this.#lastSuccessAtByName.get(name)
     const isTracked = knownAt !== undefined || this.#lastSuccessAtByName.size < MAX_JOBS
@@ -194,12 +200,15 @@ class JobMetrics {
     meters.jobMisses(Number(type === 'missed'), labels)
     meters.jobOverdue(Number(type === 'overdue'), labels)
     if (!isTracked) return
-    // An event may know less than an earlier one: after a reset, or from another client.
+    // An event may know less than an earlier one: after a removal, or from another client.
     const latestAt = Math.max(knownAt ?? 0, lastSuccessAt?.getTime() ?? 0)
     this.#lastSuccessAtByName.set(name, latestAt)
     meters.jobLastSuccess(latestAt / 1000, labels)
     // The due time may decrease, as after a change of the schedule.
-    if (dueAt) meters.jobDue(dueAt.getTime() / 1000, labels)
+    if (dueAt) {
+      meters.jobDue(dueAt.getTime() / 1000, labels)
+      meters.jobPaused((pausedAt?.getTime() ?? 0) / 1000, labels)
+    }
     const isNewRun = type === 'started' && !this.#runningNames.has(name)
     if (isNewRun) this.#runningNames.add(name)
     meters.jobRunning(Number(isNewRun), labels)

@@ -5,8 +5,9 @@ import type { QueueKind } from '../core/request/options.ts'
 import { QUEUE_KINDS, formatQueueName } from '../core/request/options.ts'
 import type { OwnerInfo, Participant } from '../core/request/owner-info.ts'
 import { ArgumentTypeError } from '../errors.ts'
-import { inspectJob, listJobs, resetJob } from '../primitives/job/status.ts'
-import type { JobStatus } from '../primitives/job/types.ts'
+import { pauseJob, removeJob, resumeJob, triggerJob } from '../primitives/job/operations.ts'
+import { inspectJob, listJobs } from '../primitives/job/status.ts'
+import type { JobOperationOptions, JobStatus } from '../primitives/job/types.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
 import { checkArguments } from '../util/check-arguments.ts'
 import type { Duration } from '../util/duration.ts'
@@ -350,13 +351,18 @@ export class Admin {
   }
 
   /**
-   * Removes the records of a job, so that its latest occurrence runs again: at the next `run()`, or
-   * within five minutes if the job is started. A job that no longer exists disappears from
-   * listings. Intended for operators. Does not affect a run in progress.
+   * Pauses a job on all replicas, until {@link Admin.resumeJob}. No further attempt starts, neither
+   * a retry nor one of `run()`, unless {@link Admin.triggerJob} is called later. A pending trigger
+   * is canceled. A run that already holds the job's lock continues.
+   *
+   * The pause survives deploys and schedule changes, but not a loss of the server's data. Pausing
+   * again replaces its reason.
    *
    * @param name - The job's name.
-   * @returns `false` if the server knew no such job.
-   * @throws `UNAVAILABLE` if the server did not respond in time.
+   * @param options - Why, and on whose behalf. See {@link JobOperationOptions}.
+   * @returns A promise that resolves when the server has stored the pause.
+   * @throws `JOB_NOT_FOUND` if the server knows no such job. The message names a close match.
+   * @throws `UNAVAILABLE` if the server did not respond in time. The change may have been made.
    * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
    * @throws `CLOSED` if the client is closed.
    *
@@ -364,13 +370,96 @@ export class Admin {
    * ```ts
    * import { connect } from 'holdfast'
    *
-   * const locks = connect()
-   * await locks.admin.resetJob('report')
+   * const locks = connect('memory:')
+   * await locks.job('report', { cron: '@daily' }, () => {}).run()
+   * await locks.admin.pauseJob('report', { reason: 'provider outage' })
    * ```
    */
-  async resetJob(name: string): Promise<boolean> {
-    checkArguments(arguments, ['name'], 'resetJob(name)')
-    return resetJob(this.#dependencies, name)
+  async pauseJob(name: string, options: JobOperationOptions = {}): Promise<void> {
+    checkArguments(arguments, ['name', 'options'], 'pauseJob(name, { reason })')
+    await pauseJob(this.#dependencies, name, options)
+  }
+
+  /**
+   * Ends the pause of a job. The occurrences during the pause are skipped. A retry that the pause
+   * has held back is made if its occurrence is still the latest one.
+   *
+   * @param name - The job's name.
+   * @returns `false` if the job was not paused.
+   * @throws `JOB_NOT_FOUND` if the server knows no such job. The message names a close match.
+   * @throws `UNAVAILABLE` if the server did not respond in time. The change may have been made.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect('memory:')
+   * await locks.job('report', { cron: '@daily' }, () => {}).run()
+   * await locks.admin.resumeJob('report')
+   * ```
+   */
+  async resumeJob(name: string): Promise<boolean> {
+    checkArguments(arguments, ['name'], 'resumeJob(name)')
+    return resumeJob(this.#dependencies, name)
+  }
+
+  /**
+   * Asks for one more attempt at the latest occurrence of a job, even if that has succeeded or the
+   * job is paused. The attempt has the same `scheduledAt`, and `isTriggered` is set. It follows a
+   * run in progress, and serves all triggers that are pending by then.
+   *
+   * A started job begins within about a second, or about 20 s if the server has no notifications.
+   * Otherwise the trigger stays pending until a replica starts, or until the next `run()`. See
+   * {@link JobStatus.pendingTrigger}.
+   *
+   * @param name - The job's name.
+   * @param options - Why, and on whose behalf. See {@link JobOperationOptions}.
+   * @returns A promise that resolves when the server has stored the trigger, before the attempt.
+   * @throws `JOB_NOT_FOUND` if the server knows no such job. The message names a close match.
+   * @throws `UNAVAILABLE` if the server did not respond in time. The change may have been made.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect('memory:')
+   * await locks.job('report', { cron: '@daily' }, () => {}).run()
+   * await locks.admin.triggerJob('report')
+   * ```
+   */
+  async triggerJob(name: string, options: JobOperationOptions = {}): Promise<void> {
+    checkArguments(arguments, ['name', 'options'], 'triggerJob(name, { reason })')
+    await triggerJob(this.#dependencies, name, options)
+  }
+
+  /**
+   * Deletes the records of a job, including a pause and pending triggers, so that a job which no
+   * longer exists disappears from listings. A job that is still started comes back, and `run()`
+   * runs its latest occurrence again. A run in progress is not affected.
+   *
+   * @param name - The job's name.
+   * @returns A promise that resolves when the records are deleted.
+   * @throws `JOB_NOT_FOUND` if the server knows no such job. The message names a close match.
+   * @throws `UNAVAILABLE` if the server did not respond in time. The change may have been made.
+   * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `CLOSED` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect('memory:')
+   * await locks.job('report', { cron: '@daily' }, () => {}).run()
+   * await locks.admin.removeJob('report')
+   * ```
+   */
+  async removeJob(name: string): Promise<void> {
+    checkArguments(arguments, ['name'], 'removeJob(name)')
+    await removeJob(this.#dependencies, name)
   }
 
   /**

@@ -25,7 +25,7 @@ export const EXIT_CODE_TABLE: readonly ExitCodeRow[] = [
     '0',
     'success; run propagates the exit code or signal of the command, as does lead after TERM or INT',
   ],
-  [EXIT_CODE.usage, 'invalid arguments', 'INVALID_ARGUMENT'],
+  [EXIT_CODE.usage, 'invalid arguments, or an unknown job', 'INVALID_ARGUMENT JOB_NOT_FOUND'],
   [
     EXIT_CODE.unavailable,
     'the backend is unavailable or unusable',

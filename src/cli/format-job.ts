@@ -1,12 +1,13 @@
 /** Formats jobs for operators: their schedule, their latest outcomes, and the next step. */
 import { describeJobFailure } from '../primitives/job/status.ts'
-import type { JobAttempt, JobRun, JobSkip, JobStatus } from '../primitives/job/types.ts'
+import type { JobAttempt, JobOperation, JobRun } from '../primitives/job/types.ts'
+import type { JobSkip, JobStatus } from '../primitives/job/types.ts'
 import { formatElapsed, quoteForShell, stripControlChars } from '../util/format.ts'
 import { formatParticipantOwner, getSuggestedUrl } from './format-lock.ts'
 import { formatColumns } from './terminal.ts'
 
 /** Formats an instant in UTC, because the reader of a cron mail may be in another time zone. */
-function formatInstant(at: Date): string {
+export function formatInstant(at: Date): string {
   return at.toISOString().replace(/\.\d+Z$/, 'Z')
 }
 
@@ -25,15 +26,35 @@ function formatRunTime({ startedAt }: JobRun): string {
   return formatElapsed(Date.now() - startedAt.getTime())
 }
 
-/** Builds the `holdfast reset` command, or `undefined` if the name has invisible characters. */
-function suggestResetCommand(name: string): string | undefined {
+/** Builds a `holdfast job` command, or `undefined` if the name has invisible characters. */
+export function suggestJobCommand(verb: 'resume' | 'trigger', name: string): string | undefined {
   if (stripControlChars(name) !== name) return undefined
   const url = getSuggestedUrl()
   const options = url === undefined ? '' : ` --url ${quoteForShell(url)}`
   // A name that looks like an option must come last, after `--`.
   return name.startsWith('-')
-    ? `holdfast reset${options} -- ${quoteForShell(name)}`
-    : `holdfast reset ${quoteForShell(name)}${options}`
+    ? `holdfast job ${verb}${options} -- ${quoteForShell(name)}`
+    : `holdfast job ${verb} ${quoteForShell(name)}${options}`
+}
+
+/** Formats a pause or a trigger, as in `at … (2:10 ago) by web-1 pid 7 (ann): provider outage`. */
+function describeOperation(operation: JobOperation): string {
+  const { requestedAt, reason } = operation
+  const why = reason === undefined ? '' : `: ${reason}`
+  return `at ${formatWithAge(requestedAt)} by ${formatParticipantOwner(operation)}${why}`
+}
+
+/** Says what a job does next, as in `attempt 2 of 3 at …`, `gave up until …` or `paused`. */
+export function describeNextStep(job: JobStatus, isShort = false): string {
+  const { pendingTrigger, pause, nextRetry, hasGivenUp, nextAt } = job
+  const format = isShort ? formatRelative : (at: Date) => `at ${formatWithAge(at)}`
+  if (pendingTrigger) return 'triggered, not started yet'
+  if (pause) return 'paused'
+  if (nextRetry)
+    return `attempt ${nextRetry.attempt} of ${nextRetry.maxAttempts} ${format(nextRetry.at)}`
+  if (!nextAt) return ''
+  if (!hasGivenUp) return isShort ? format(nextAt) : formatWithAge(nextAt)
+  return isShort ? `gave up; next ${format(nextAt)}` : `gave up until ${formatWithAge(nextAt)}`
 }
 
 /** Says why a call did not run its command. */
@@ -42,11 +63,13 @@ export function describeSkip(name: string, skip: JobSkip): string {
   const owner = formatParticipantOwner(skip)
   if (skip.status === 'running')
     return `${subject} is running: ${owner} started it at ${formatWithAge(skip.startedAt)}`
-  const command = suggestResetCommand(name)
+  const command = suggestJobCommand(skip.status === 'paused' ? 'resume' : 'trigger', name)
+  if (skip.status === 'paused')
+    return `${subject} was paused ${describeOperation(skip)}${command ? `. To resume it: ${command}` : ''}`
   return (
     `${subject} is done: ${owner} finished it at ${formatWithAge(skip.finishedAt)}. ` +
     `The next occurrence is at ${formatInstant(skip.dueAt)}` +
-    (command === undefined ? '' : `. To run it again before then: ${command}`)
+    (command === undefined ? '' : `. To allow one more run before then: ${command}`)
   )
 }
 
@@ -64,6 +87,7 @@ function listProblems({ isFailing, isMissed, currentRun }: JobStatus): string[] 
 /** Summarizes a job, as in `ok`, `MISSED` or `FAILING, running for 3:07`. */
 function describeState(job: JobStatus): string {
   const parts = listProblems(job)
+  if (job.pause) parts.push('PAUSED')
   if (job.currentRun) parts.push(`running for ${formatRunTime(job.currentRun)}`)
   return parts.join(', ') || 'ok'
 }
@@ -71,21 +95,27 @@ function describeState(job: JobStatus): string {
 /** Returns the rows of `holdfast show` for the last success or failure. */
 function describeAttempt(title: string, outcome: JobAttempt | undefined): string[][] {
   if (!outcome) return [[title, 'none recorded']]
-  const { scheduledAt, attempt, startedAt, finishedAt } = outcome
+  const { scheduledAt, attempt, isTriggered, startedAt, finishedAt } = outcome
   return [
     [title, formatWithAge(finishedAt)],
-    ['  run', `attempt ${attempt} for ${formatInstant(scheduledAt)}`],
+    [
+      '  run',
+      `attempt ${attempt} for ${formatInstant(scheduledAt)}${isTriggered ? ', triggered' : ''}`,
+    ],
     ['  started', `${formatInstant(startedAt)} by ${formatParticipantOwner(outcome)}`],
   ]
 }
 
-/** Formats a job for `holdfast show`, with the command that lets it run again. */
+/** Formats a job for `holdfast show`, with the command that resumes or triggers it. */
 export function formatJobDetails(job: JobStatus): string {
   const { name, schedule, nextAt, dueAt, lastSuccess, lastFailure, currentRun } = job
+  const { pause, pendingTrigger } = job
   const rows = [['state', describeState(job)]]
+  if (pause) rows.push(['paused', describeOperation(pause)])
+  if (pendingTrigger) rows.push(['triggered', describeOperation(pendingTrigger)])
   if (currentRun?.isOverdue) rows.push(['note', 'no other run can start until this one ends'])
   if (schedule && nextAt && dueAt) {
-    rows.push(['schedule', schedule], ['next', formatWithAge(nextAt)])
+    rows.push(['schedule', schedule], ['next', describeNextStep(job)])
     if (dueAt < nextAt) rows.push(['due since', formatWithAge(dueAt)])
   }
   rows.push(
@@ -93,8 +123,8 @@ export function formatJobDetails(job: JobStatus): string {
     ...describeAttempt('last failure', lastFailure),
   )
   if (lastFailure) rows.push(['  cause', describeJobFailure(lastFailure)])
-  const command = suggestResetCommand(name)
-  if (command !== undefined && !currentRun) rows.push(['run again', command])
+  const command = suggestJobCommand(pause ? 'resume' : 'trigger', name)
+  if (command !== undefined) rows.push([pause ? 'resume' : 'run now', command])
   return formatColumns(rows)
 }
 
@@ -104,12 +134,12 @@ export function formatJobTable(jobs: readonly JobStatus[]): string {
   const rows = jobs
     .toSorted((a, b) => hasProblem(b) - hasProblem(a))
     .map((job) => {
-      const { name, schedule = '', nextAt, lastSuccess, lastFailure } = job
+      const { name, schedule = '', lastSuccess, lastFailure } = job
       return [
         stripControlChars(name),
         describeState(job),
         schedule,
-        nextAt ? formatRelative(nextAt) : '',
+        describeNextStep(job, true),
         lastSuccess ? formatRelative(lastSuccess.finishedAt) : 'none',
         lastFailure
           ? `${formatRelative(lastFailure.finishedAt)}: ${describeJobFailure(lastFailure)}`

@@ -14,14 +14,19 @@ void runProgram(dispatch)
 async function dispatch(args: readonly string[]): Promise<ExitStatus> {
   const [firstArg = '', ...rest] = args
   // `holdfast help COMMAND` works as in git, docker and npm.
-  if (firstArg === 'help') return dispatch([...rest.slice(0, 1), '--help'])
+  if (firstArg === 'help') return dispatch([...rest.slice(0, rest[0] === 'job' ? 2 : 1), '--help'])
   const command = Object.hasOwn(COMMANDS, firstArg) ? COMMANDS[firstArg] : undefined
   if (command) return runCommand(`holdfast ${firstArg}`, command, rest)
+  if (firstArg === 'job') return dispatchJobCommand(rest)
   if (firstArg !== '' && !firstArg.startsWith('-')) {
-    const hint = didYouMean(firstArg, Object.keys(COMMANDS)) || '; see holdfast --help'
+    const hint = Object.hasOwn(COMMANDS, `job ${firstArg}`)
+      ? `; did you mean job ${firstArg}?`
+      : didYouMean(firstArg, ['job', ...Object.keys(COMMANDS)]) || '; see holdfast --help'
     throw usageError(`unknown command '${redactSecrets(firstArg)}'${hint}`)
   }
-  const misplacedCommand = rest.find((arg) => Object.hasOwn(COMMANDS, arg))
+  const misplacedCommand = rest
+    .map((arg, index) => (arg === 'job' ? `job ${rest[index + 1]}` : arg))
+    .find((arg) => Object.hasOwn(COMMANDS, arg))
   if (misplacedCommand !== undefined && !/^--?(?:h|help|version)$/.test(firstArg))
     throw usageError(
       `options come after the command; write holdfast ${misplacedCommand} ${redactSecrets(firstArg)}`,
@@ -29,6 +34,19 @@ async function dispatch(args: readonly string[]): Promise<ExitStatus> {
   const { values } = parseOptions(TOP_LEVEL_OPTIONS, args)
   print(1, values.version ? `${readVersion()}\n` : formatProgramHelp(COMMANDS, TOP_LEVEL_OPTIONS))
   return { code: 0 }
+}
+
+async function dispatchJobCommand([verb = '--help', ...rest]: string[]): Promise<ExitStatus> {
+  const group = Object.entries(COMMANDS).filter(([name]) => name.startsWith('job '))
+  const command = COMMANDS[`job ${verb}`]
+  if (command) return runCommand(`holdfast job ${verb}`, command, rest)
+  if (verb === '--help' || verb === '-h') {
+    print(1, formatProgramHelp(Object.fromEntries(group), { help: TOP_LEVEL_OPTIONS.help }))
+    return { code: 0 }
+  }
+  const verbs = group.map(([name]) => name.slice('job '.length))
+  const hint = didYouMean(verb, verbs) || `; write holdfast job ${verbs.join('|')} NAME`
+  throw usageError(`unknown command 'job ${redactSecrets(verb)}'${hint}`)
 }
 
 function readVersion(): string {

@@ -53,7 +53,7 @@ export function parseSchedule(
 }
 
 /**
- * Runs the task's command, unless the job is running or done.
+ * Runs the task's command, unless the job is running, done or paused.
  *
  * @throws ExitError with the exit code of a skip. See also `runUnderLock`.
  */
@@ -88,7 +88,7 @@ async function reportSkip(
   { conflictCode }: WaitPolicy,
 ): Promise<ExitError> {
   const event = { type: 'job.skipped', name, ...skip }
-  if (skip.status === 'done' || !skip.isOverdue) {
+  if (skip.status !== 'running' || !skip.isOverdue) {
     const log = conflictCode === 0 ? logUnlessUnattended : logInfo
     log(describeSkip(name, skip), event)
     return new ExitError(conflictCode, '')

@@ -46,25 +46,25 @@ export function createCalendar({ cron, timeZone }: Schedule): Calendar {
 
 /** Twice the jobs that the dashboard lists, each of which may have its own schedule. */
 const MAX_CACHED_SCHEDULES = 2000
-/** The status of a job needs the current period, the previous one, and that of its last success. */
-const CACHED_PERIOD_COUNT = 3
+/** A job needs the current period, those around it, and those of the records in its log. */
+const CACHED_PERIOD_COUNT = 8
 /** Holds periods and not calendars, because a parsed expression takes 84 KB. */
 const recentPeriodsBySchedule = new Map<string, readonly Period[]>()
 
 /**
- * Like {@link createCalendar}, but shares recent results with all callers, and parses the schedule
- * only on a cache miss. That takes 0.6 ms, which a listing would spend on every job.
+ * Like {@link createCalendar}, but keeps no parsed expression. It shares recent results with all
+ * callers, and parses the schedule again on a cache miss, which takes 0.6 ms.
  */
 export function createCachedCalendar(schedule: Schedule): Calendar {
-  const key = JSON.stringify([schedule.cron, schedule.timeZone])
+  const isText = [schedule.cron, schedule.timeZone].every((each) => typeof each === 'string')
+  const key = isText ? JSON.stringify([schedule.cron, schedule.timeZone]) : ''
   // A schedule with a cached period is valid.
-  let calendar = recentPeriodsBySchedule.has(key) ? undefined : createCalendar(schedule)
+  if (!recentPeriodsBySchedule.has(key)) createCalendar(schedule)
   return (at) => {
     const recent = recentPeriodsBySchedule.get(key) ?? []
     const cached = recent.find(({ start, end }) => at >= start && at < end)
     if (cached) return cached
-    calendar ??= createCalendar(schedule)
-    const period = calendar(at)
+    const period = createCalendar(schedule)(at)
     if (recentPeriodsBySchedule.size >= MAX_CACHED_SCHEDULES) recentPeriodsBySchedule.clear()
     recentPeriodsBySchedule.set(key, [period, ...recent].slice(0, CACHED_PERIOD_COUNT))
     return period

@@ -133,7 +133,7 @@ async function runJobs(): Promise<readonly [number, number, number]> {
     return (await locks.admin.inspectJob(name))!.lastSuccess!.finishedAt.getTime() / 1000
   }
   const first = await succeed('report:a')
-  await locks.admin.resetJob('report:a')
+  await locks.admin.removeJob('report:a')
   await expect(
     locks.job('report:a', { cron: '@daily' }, () => expect.fail('no data')).run(),
   ).rejects.toThrow('no data')

@@ -361,10 +361,16 @@ test("damaged records in a job's log only fail calls", async () => {
     for (let minute = 0; minute < 5; minute += 1) {
       await time.advance(60_000)
       const { admin } = locks
-      const calls = [job.run(), admin.inspectJob('a'), Array.fromAsync(admin.listJobs())]
+      const operation = (['pauseJob', 'triggerJob', 'resumeJob'] as const)[minute - 1]
+      const calls = [
+        job.run(),
+        admin.inspectJob('a'),
+        Array.fromAsync(admin.listJobs()),
+        ...(operation ? [admin[operation]('a')] : []),
+      ]
       await time.runUntilSettled(expectOnlyHoldfastErrors(calls))
     }
-    await time.runUntilSettled(expectOnlyHoldfastErrors([locks.admin.resetJob('a')]))
+    await time.runUntilSettled(expectOnlyHoldfastErrors([locks.admin.removeJob('a')]))
     await time.runUntilSettled(locks.close())
     runtime.kill()
   }

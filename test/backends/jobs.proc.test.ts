@@ -133,15 +133,63 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
     },
   )
 
-  test('resetJob lets any replica run the same occurrence again', async () => {
+  test('removeJob lets any replica run the same occurrence again', async () => {
     const [first, second] = [connectReplica(), connectReplica()]
     for (const locks of [first, first, second, first]) {
       expect(await callJob(locks, 'reset')).toBe('ran')
       expect(await callJob(second, 'reset')).toBe('done')
-      expect(await second.admin.resetJob('reset')).toBe(true)
+      await second.admin.removeJob('reset')
     }
-    expect(await first.admin.resetJob('reset')).toBe(false)
+    await expect(first.admin.removeJob('reset')).rejects.toMatchObject({ code: 'JOB_NOT_FOUND' })
   })
+
+  test('a paused job runs only when it is triggered, on one of its replicas', async () => {
+    const runs: JobContext[] = []
+    const { admin } = connectReplica()
+    expect(await callJob(connectReplica(), 'operated')).toBe('ran')
+    await admin.pauseJob('operated', { reason: 'provider outage' })
+    for (const locks of [connectReplica(), connectReplica()])
+      locks.job('operated', EVERY_SECOND, (context) => runs.push(context)).start()
+    await expect
+      .poll(() => admin.inspectJob('operated'))
+      .toMatchObject({
+        schedule: '* * * * * * (UTC)',
+        pause: { reason: 'provider outage', owner: { pid: process.pid } },
+      })
+    await admin.triggerJob('operated')
+    await expect
+      .poll(() => admin.inspectJob('operated'))
+      .toMatchObject({
+        pendingTrigger: undefined,
+        lastSuccess: { isTriggered: true },
+      })
+    expect(runs).toMatchObject([{ isTriggered: true }])
+    expect(await admin.resumeJob('operated')).toBe(true)
+    await expect.poll(() => runs[1]).toMatchObject({ isTriggered: false })
+  })
+
+  test.runIf(!/mysql|mongodb/.test(kind))(
+    'a notification wakes an idle job before its next poll',
+    async () => {
+      // Only timers of the length of a poll never fire.
+      const after: typeof realRuntime.after = (ms, ...rest) =>
+        realRuntime.after(ms === 15_000 ? DAY_MS : ms, ...rest)
+      const locks = closeAfterTest(
+        connect(createBackendForUrl(server.url), { runtime: { ...realRuntime, after } }),
+      )
+      let runCount = 0
+      locks.job('idle', DAILY, () => (runCount += 1)).start()
+      const { admin } = connectReplica()
+      await expect.poll(() => admin.inspectJob('idle')).toBeDefined()
+      for (const count of [1, 2]) {
+        await admin.triggerJob('idle')
+        await expect
+          .poll(() => admin.inspectJob('idle'))
+          .toMatchObject({ lastSuccess: { attempt: count }, currentRun: undefined })
+      }
+      expect(runCount).toBe(2)
+    },
+  )
 
   test('listJobs returns the jobs with a prefix, and list omits their records', async () => {
     const locks = connectReplica()

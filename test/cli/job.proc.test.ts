@@ -1,4 +1,4 @@
-/** `holdfast run --cron`, `--max-hold` and `holdfast reset`, and jobs in `ls` and `show`. */
+/** `holdfast run --cron`, `--max-hold` and `holdfast job`, and jobs in `ls` and `show`. */
 import { existsSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
@@ -16,7 +16,7 @@ const EVERY_SECOND = ['--cron', '* * * * * *']
 const ENDLESS_SCRIPT = 'touch $DIR/up; while :; do sleep 0.02; done'
 
 const runCli = (sandbox: CliSandbox, command: string, ...args: string[]): Promise<ExitResult> =>
-  sandbox.start([command, '--url', sandbox.url, ...args]).ended
+  sandbox.start([...command.split(' '), '--url', sandbox.url, ...args]).ended
 
 /** Calls the daily job `x`, whose command prints `ran`. */
 const callJob = (sandbox: CliSandbox, ...options: string[]): Promise<ExitResult> =>
@@ -39,7 +39,7 @@ const parseEvents = (stderr: string): { readonly type: string }[] =>
     .filter(({ type }) => type !== 'note')
 
 describe('--cron', () => {
-  test('a job runs once per occurrence, and again after the reset that show prints', async () => {
+  test('a job runs once per occurrence, and again after the trigger that show prints', async () => {
     const sandbox = new CliSandbox()
     const first = sandbox.sh('x', 'echo $HOLDFAST_SCHEDULED_AT $HOLDFAST_ATTEMPT', ...DAILY)
     const { stdout, stderr } = await first.ended
@@ -89,15 +89,59 @@ describe('--cron', () => {
     )
     expect(showOutput).toContain(`  schedule      @daily (${NOON_ZONE})\n`)
     expect(showOutput).toContain(`  next          ${dueAt.replace('.000', '')} (in `)
-    const resetArgs = /^ +run again +holdfast (.+)$/m.exec(showOutput)![1]!.split(' ')
-    expect((await sandbox.start(resetArgs).ended).stdout).toBe(
-      'x is reset; it runs at its next trigger, or within 5 minutes if a program has started it\n',
-    )
-    expect(await sandbox.start(resetArgs).ended).toMatchObject({
+    const triggerArgs = /^ +run now +holdfast (.+)$/m.exec(showOutput)![1]!.split(' ')
+    expect(await sandbox.start([...triggerArgs, '--wait', '0.1']).ended).toMatchObject({
       code: 0,
-      stdout: 'x has no job records; nothing was changed\n',
+      stdout:
+        'x is triggered, but has not started. It stays pending until a replica or holdfast run --cron serves it\n',
     })
+    expect((await runCli(sandbox, 'ls')).stdout).toMatch(/^x +ok .* triggered, not started yet /m)
+    const triggered = sandbox.sh('x', 'echo $HOLDFAST_SCHEDULED_AT $HOLDFAST_TRIGGERED', ...DAILY)
+    expect(await triggered.ended).toMatchObject({ code: 0, stdout: `${scheduledAt} 1\n` })
+    expect(await callJob(sandbox)).toMatchObject(SILENT_SUCCESS)
+  })
+
+  test('a paused job is skipped, until the resume that the pause prints', async () => {
+    const sandbox = new CliSandbox()
+    await sandbox.sh('x', 'exit 1', ...DAILY).ended
+    const { stdout } = await runCli(sandbox, 'job pause', 'x', '--reason', 'provider\u001b outage')
+    expect(await callJob(sandbox)).toMatchObject(SILENT_SUCCESS)
+    const pause = String.raw`at ${TIMESTAMP_PATTERN} .* by \S+ pid \d+ \S+: provider[^\u001b]* outage`
+    expect(await callJob(sandbox, '-E', '3')).toMatchObject({
+      code: 3,
+      stderr: expect.stringMatching(`^holdfast: "x" was paused ${pause}. To resume it: `),
+    })
+    expect((await runCli(sandbox, 'ls')).stdout).toMatch(
+      /^x +FAILING, PAUSED +@daily \S+ +paused /m,
+    )
+    expect((await runCli(sandbox, 'show', 'x')).stdout).toMatch(
+      new RegExp(`^ +paused +${pause}$`, 'm'),
+    )
+    const resumeArgs = /^x is paused. To resume it: holdfast (.+)$/m.exec(stdout)![1]!.split(' ')
+    expect((await sandbox.start(resumeArgs).ended).stdout).toMatch(/^x is resumed; next: \d{4}-/)
+    expect(JSON.parse((await sandbox.start([...resumeArgs, '--json']).ended).stdout)).toMatchObject(
+      {
+        name: 'x',
+        wasPaused: false,
+        pause: null,
+      },
+    )
     expect(await callJob(sandbox)).toMatchObject({ code: 0, stdout: 'ran\n' })
+  })
+
+  test.for([
+    [['job', 'pause', 'invoice'], 'there is no job "invoice"; did you mean invoices?'],
+    [['job', 'pase', 'invoices'], "unknown command 'job pase'; did you mean pause?"],
+    [['job', 'invoices'], 'write holdfast job pause|resume|trigger|remove NAME'],
+    [['job', 'pause'], 'NAME is missing; write holdfast job pause NAME'],
+    [['pause', 'invoices'], 'did you mean job pause?'],
+  ] as const)('holdfast %j exits with 64', async ([args, message]) => {
+    const sandbox = new CliSandbox()
+    await sandbox.sh('invoices', 'true', ...DAILY).ended
+    expect(await sandbox.start([...args, '--url', sandbox.url]).ended).toMatchObject({
+      code: 64,
+      stderr: expect.stringContaining(message),
+    })
   })
 
   test.for([
@@ -168,11 +212,12 @@ describe('--cron', () => {
     ])
   })
 
-  test('a reset during a run says that the run continues', async () => {
+  test('a removal during a run does not affect the run', async () => {
     const sandbox = new CliSandbox()
     const holder = await sandbox.startHolder('x', ...DAILY)
-    expect((await runCli(sandbox, 'reset', 'x')).stdout).toContain('its run in progress continues')
-    expect((await runCli(sandbox, 'ls')).stdout).toMatch(/^x +running for /m)
+    expect((await runCli(sandbox, 'job remove', 'x')).stdout).toBe('x is removed\n')
+    // Only its lock is left.
+    expect((await runCli(sandbox, 'ls')).stdout).toMatch(/^NAME .*\nx .*\n$/)
     expect((await runCli(sandbox, 'show', 'x')).stdout).toMatch(/^ +state +running for /m)
     sandbox.finishHolder()
     await holder.ended

@@ -75,7 +75,7 @@ test('a name from an error of a client with a prefix is not called free', async 
     expect(stdout + stderr).not.toContain('free')
     expect(code).toBe(args[0] === 'release' ? 75 : 0)
   }
-  expect((await run('reset', 'report')).stdout).toContain('pass the full name: shop:report')
+  expect((await run('job', 'remove', 'report')).stderr).toContain('did you mean shop:report?')
   expect((await run('show', '2')).stdout).toBe('2 is free\n')
   expect((await run('show', 'order:43')).stdout).toBe('order:43 is free\n')
 })

@@ -54,7 +54,7 @@ describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
     const job = `hf report ${DAILY.join(' ')} --`
     terminal.type(`${job} true; ${job} echo again; echo code $?`)
     await terminal.waitForScreen(
-      /"report" is done: .* finished it at .* The next occurrence is at .*: holdfast reset report/,
+      /"report" is done: .* finished it at .* The next occurrence is at .*: holdfast job trigger report/,
     )
     await terminal.waitForScreen(/code 0/)
   })

@@ -13,6 +13,8 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vit
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { RECIPE_SERVER, readCodeBlocks } from '../../tools/docs/pages.ts'
+import { connect } from '../../src/index.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { IS_MATRIX } from '../helpers/settings.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { pack } from '../helpers/package.ts'
@@ -150,20 +152,30 @@ test.each([
 // Each test installs hundreds of packages.
 describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 }, () => {
   test.each(['--turbopack', '--webpack'])(
-    'next build %s, with the route of docs/frameworks.md',
+    'next build %s, with the route and the job of docs/frameworks.md',
     async (bundler) => {
       const route = readCodeBlocks('docs/frameworks.md').find(({ code }) =>
         code.includes('export async function POST'),
       )!
+      const instrumentation = readCodeBlocks('docs/frameworks.md').find(({ code }) =>
+        code.includes('NEXT_RUNTIME'),
+      )!
+      const prefix = `${bundler}:`
+      const { admin } = closeAfterTest(connect(getServerUrl('redis'), { prefix }))
       const { directory, command } = await createProject(
         'ioredis next@16 react@19 react-dom@19 typescript@5 @types/react@19 @types/node@24',
         {
           'app/layout.tsx': `export default ({ children }: { children: React.ReactNode }) => <html><body>{children}</body></html>`,
+          'instrumentation.ts': instrumentation.code.replace(
+            `'${RECIPE_SERVER}'`,
+            `'${getServerUrl('redis')}', { prefix: '${prefix}' }`,
+          ),
           'app/orders/[id]/pay/route.ts': route.code.replace(RECIPE_SERVER, getServerUrl('redis')),
           'app/orders/[id]/pay/pay.js': `export const pay = (_id, _lease) => 'paid'`,
         },
       )
       await command(`next build ${bundler}`)
+      expect(await admin.inspectJob('sync')).toBeUndefined()
       const port = await freePort()
       const args = [
         `${directory}/node_modules/next/dist/bin/next`,
@@ -182,6 +194,7 @@ describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 },
         if (line.includes('Ready')) break
       const response = await fetch(`http://127.0.0.1:${port}/orders/7/pay`, { method: 'POST' })
       expect(await response.text()).toBe('"paid"')
+      await expect.poll(() => admin.inspectJob('sync')).toBeDefined()
     },
   )
 

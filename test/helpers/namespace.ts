@@ -82,7 +82,7 @@ async function expectAdminWorks(locks: Locks, operator: Locks): Promise<void> {
   await operator.admin.forceRelease('stuck', lease.fencingToken)
   await expect(lease.renew()).rejects.toMatchObject({ code: 'LEASE_LOST' })
   expect(await Array.fromAsync(operator.admin.listJobs())).toMatchObject([{ name: 'job' }])
-  expect(await operator.admin.resetJob('job')).toBe(true)
+  await operator.admin.removeJob('job')
   expect(await operator.checkHealth({ timeout: '1m' })).toMatchObject({ ok: true })
 }
 

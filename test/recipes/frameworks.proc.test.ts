@@ -47,6 +47,18 @@ function startReplicas(
   })
 }
 
+const instrumentation = findProgram('NEXT_RUNTIME')
+
+test('Next.js: register starts the job', async () => {
+  const { url } = await startServer()
+  const code = `${instrumentation.replace(RECIPE_SERVER, url)}\nawait register()`
+  const program = useEsModules(new Host('one')).runExample(code, { NEXT_RUNTIME: 'nodejs' })
+  const { admin } = closeAfterTest(connect(url))
+  await expect.poll(() => admin.inspectJob('sync')).toBeDefined()
+  await admin.triggerJob('sync')
+  await program.waitForStdout('syncing')
+})
+
 const nestProgram = findProgram('@nestjs/core')
 
 /** Returns the NestJS program for a new server, on which its job is due. */

@@ -5,7 +5,7 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { parseEnv } from 'node:util'
-import { afterAll, beforeEach, describe, expect, test } from 'vitest'
+import { afterAll, beforeEach, describe, expect, onTestFinished, test } from 'vitest'
 import { Queue } from 'bullmq'
 import { Redis } from 'ioredis'
 import { COMMANDS } from '../../src/cli/commands/index.ts'
@@ -572,6 +572,40 @@ describe('short recipes, on three hosts at the same time', () => {
     await until(() => getSentLines().length === 12, 'twelve mails')
     await queue.close()
     expect(new Set(getSentLines())).toEqual(new Set(['sent small 1', 'sent large 1']))
+  })
+})
+
+describe('operating and testing a job', () => {
+  const commands = findRecipe('docs/scheduled-jobs.md', 'holdfast job pause')
+  test('each command works', async () => {
+    const [host] = createThreeHosts()
+    const job = locks.job('invoices', { cron: '@yearly' }, () => {}).start()
+    onTestFinished(job.stop)
+    await until(() => locks.admin.inspectJob('invoices').then(Boolean), 'the job')
+    const outputs: string[] = []
+    for (const line of commands.trim().split('\n'))
+      outputs.push((await host.sh(line, { HOLDFAST_URL: server.url }).ended).stdout)
+    expect(outputs).toEqual(
+      ['is paused', 'is resumed', 'has started on', 'is removed'].map((text) =>
+        expect.stringMatching(`^invoices ${text}`),
+      ),
+    )
+  })
+
+  const unitTest = findRecipe('docs/scheduled-jobs.md', 'useFakeTimers')
+  test('the unit test passes', async () => {
+    const [host] = createThreeHosts()
+    host.writeFile('job.test.mts', unitTest)
+    const vitest = [
+      process.execPath,
+      'node_modules/vitest/vitest.mjs',
+      'run',
+      '--testTimeout=60000',
+    ]
+    expect(await host.start(vitest).ended).toMatchObject({
+      code: 0,
+      stdout: expect.stringContaining('1 passed'),
+    })
   })
 })
 

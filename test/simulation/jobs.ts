@@ -137,7 +137,9 @@ export const jobMutants: readonly Mutant[] = [
   {
     name: 'job-ignores-second-read',
     description: 'a job relies on the read before the lock, and repeats a run that has just ended',
-    patches: [{ file: COORDINATOR, find: '({ success }) => !success)', replace: '() => true)' }],
+    patches: [
+      { file: COORDINATOR, find: 'limit, RUN_RULES)', replace: 'limit, { isDue: () => true })' },
+    ],
     maxSeeds: 50,
   },
   {
@@ -166,7 +168,7 @@ export const jobMutants: readonly Mutant[] = [
     patches: [
       {
         file: COORDINATOR,
-        find: 'secondOccurrenceAt - at + RECORD_RETENTION_MS',
+        find: 'getRecordTtlMs(this.calendar, at)',
         replace: 'this.#request.ttlMs',
       },
     ],

@@ -111,7 +111,7 @@ function formatInlineCode(text: string): string {
   return text
     .replaceAll(/(?<![\w`])(--?[a-zA-Z][\w-]*(?: 0\b)?)/g, '`$1`')
     .replaceAll(
-      /\b(HOLDFAST_[A-Z_]+|NAME|PREFIX|DURATION|holdfast (?:run|show|lead|acquire|renew|release)\b)/g,
+      /\b(HOLDFAST_[A-Z_]+|NAME|PREFIX|DURATION|holdfast (?:job (?:pause|resume|trigger|remove)|run|show|lead|acquire|renew|release)\b)/g,
       '`$1`',
     )
     .replaceAll('*', String.raw`\*`)
@@ -141,7 +141,10 @@ const ENVIRONMENT_VARIABLES: readonly ManEntry[] = [
     "the cluster and credentials for kubernetes://; default: ~/.kube/config, or else the pod's service account",
   ],
   ['HOLDFAST_NAME, HOLDFAST_MODE, HOLDFAST_FENCING_TOKEN', 'set for the command of run and lead'],
-  ['HOLDFAST_SCHEDULED_AT, HOLDFAST_ATTEMPT', 'set for the command of run --cron'],
+  [
+    'HOLDFAST_SCHEDULED_AT, HOLDFAST_ATTEMPT, HOLDFAST_TRIGGERED',
+    'set for the command of run --cron',
+  ],
 ]
 
 export function generateManPage(): string {

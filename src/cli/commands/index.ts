@@ -1,12 +1,12 @@
-/** All commands, by name. */
+/** All commands, by name. A name of two words belongs to a group, as in `holdfast job pause`. */
 import type { CliCommand } from '../args.ts'
 import { acquire } from './acquire.ts'
 import { doctor } from './doctor.ts'
+import { jobPause, jobRemove, jobResume, jobTrigger } from './job.ts'
 import { lead } from './lead.ts'
 import { ls } from './ls.ts'
 import { release } from './release.ts'
 import { renew } from './renew.ts'
-import { reset } from './reset.ts'
 import { run } from './run.ts'
 import { schema } from './schema.ts'
 import { show } from './show.ts'
@@ -18,7 +18,10 @@ export const COMMANDS: Readonly<Record<string, CliCommand>> = {
   acquire,
   renew,
   release,
-  reset,
+  'job pause': jobPause,
+  'job resume': jobResume,
+  'job trigger': jobTrigger,
+  'job remove': jobRemove,
   ls,
   show,
   ui,

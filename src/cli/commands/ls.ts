@@ -32,7 +32,7 @@ export const ls: CliCommand = defineCommand({
   summary: 'list held locks, and jobs',
   description: [
     'List each lock with its holders, how long they have held it, and the number of waiters. With PREFIX, list only the names that start with it.',
-    'Then list each job with its schedule, next occurrence, last success and last failure. Jobs with a problem come first. A job is FAILING from a failed attempt until its next success, MISSED if an occurrence has had no attempt for a minute, and OVERDUE if its run has taken 90% of the time between two occurrences.',
+    'Then list each job with its schedule, next attempt, last success and last failure. Jobs with a problem come first. A job is FAILING from a failed attempt until its next success, MISSED if an occurrence has had no attempt for a minute, and OVERDUE if its run has taken 90% of the time between two occurrences. It is PAUSED after holdfast job pause.',
   ],
   options: {
     quiet: { short: 'q', help: 'print only the names of the locks, one per line' },

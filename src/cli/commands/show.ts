@@ -13,7 +13,7 @@ export const show: CliCommand = defineCommand({
   positional: 'NAME',
   summary: 'show holders and waiters',
   description: [
-    'Show the holders and waiters of NAME, and the command that releases it. For a job, also show its state as in holdfast ls, its schedule, next occurrence, last success and last failure, and the command that lets it run again.',
+    'Show the holders and waiters of NAME, and the command that releases it. For a job, also show its state as in holdfast ls, its schedule, what it does next, its last success and last failure, and who has paused or triggered it.',
   ],
   options: COMMON_OPTIONS,
   examples: [{ text: 'find what is blocking the deploy', line: 'holdfast show deploy/api' }],

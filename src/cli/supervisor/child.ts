@@ -72,6 +72,7 @@ export class ChildCommand {
         // `undefined` removes the values of an enclosing job, which do not belong to this lock.
         HOLDFAST_SCHEDULED_AT: claim?.scheduledAt.toISOString(),
         HOLDFAST_ATTEMPT: claim?.attempt.toString(),
+        HOLDFAST_TRIGGERED: claim?.isTriggered ? '1' : undefined,
       },
       stdio: Array.from(
         { length: Math.max(DESCENDANT_MARKER_FD + 1, ...inheritedFds) + 1 },

@@ -37,8 +37,8 @@ export interface JobEvent {
    *   one replica that records it.
    * - `'missed'`: a started job has found an occurrence without any attempt, for which it is now
    *   too late. Several replicas may report the same one.
-   * - `'skipped'`: `run()` did not start the function, or a started job has learned a new `dueAt`,
-   *   as when it starts and after another replica's success.
+   * - `'skipped'`: `run()` did not start the function, or a started job has learned a new `dueAt`
+   *   or `pausedAt`, as when it starts and after another replica's success.
    * - `'overdue'`: see {@link JobRun.isOverdue}. At most once per run and occurrence.
    */
   readonly type: 'started' | 'succeeded' | 'failed' | 'missed' | 'skipped' | 'overdue'
@@ -46,6 +46,8 @@ export interface JobEvent {
   readonly lastSuccessAt: Date | undefined
   /** See {@link JobStatus.dueAt}. `undefined` until this process has reached the server. */
   readonly dueAt: Date | undefined
+  /** When an operator paused the job, or `undefined` if it is not paused. */
+  readonly pausedAt: Date | undefined
 }
 
 /**

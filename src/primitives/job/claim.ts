@@ -13,9 +13,16 @@ interface Outcome {
   discardObsolete(): void
 }
 
+/** Why a run's signal was aborted. It has no secrets, so its message is always stored. */
+interface Interruption {
+  readonly name: 'Interrupted'
+  readonly code: string
+  readonly message: string
+}
+
 export interface ClaimHooks {
   prepareSuccess(): Outcome
-  prepareFailure(thrown: unknown): Outcome
+  prepareFailure(thrown: unknown, interruption: Interruption | undefined): Outcome
   onSucceeded(record: StoredRecord): void
   onFailed(): void
 }
@@ -34,6 +41,10 @@ export class JobClaim {
   readonly lease: LeaseHandle
   /** 1 for the first attempt at this occurrence. */
   readonly attempt: number
+  /** Whether an operator has asked for this attempt. */
+  readonly isTriggered: boolean
+  /** Set once a failure has been recorded for a run that was interrupted. */
+  interruption: Interruption | undefined
   readonly #scheduledAt: number
   readonly #client: Client
   readonly #log: JobLog
@@ -51,6 +62,7 @@ export class JobClaim {
     this.#log = log
     this.lease = lease
     this.attempt = attempt.attempt
+    this.isTriggered = attempt.triggerIds !== undefined
     this.#scheduledAt = attempt.scheduledAt
     this.#hooks = hooks
   }
@@ -95,11 +107,14 @@ export class JobClaim {
   /**
    * Records the run as a failure, unless it has an outcome already. Tries once while the caller
    * waits, if the lease is still held, and then continues in the background. Never rejects.
+   *
+   * @param signal - The function's signal. Its reason says more than the `AbortError` of Node's I/O.
    */
-  async recordFailure(thrown: unknown): Promise<void> {
+  async recordFailure(thrown: unknown, signal?: AbortSignal): Promise<void> {
     if (this.#hasOutcome) return
     this.#hasOutcome = true
-    const failure = this.#hooks.prepareFailure(thrown)
+    if (signal?.aborted) this.interruption = toInterruption(signal.reason)
+    const failure = this.#hooks.prepareFailure(thrown, this.interruption)
     this.#hooks.onFailed()
     // After an expiry, the server is probably unavailable.
     const mayWait = this.lease.loss?.reason !== 'expired'
@@ -143,6 +158,22 @@ export class JobClaim {
     if (record.stored.type === 'succeeded') this.#hooks.onSucceeded(record.stored)
     return undefined
   }
+}
+
+const INTERRUPTION_MESSAGES: Readonly<Record<string, string>> = {
+  CLOSED: 'its client was closed, as in a shutdown',
+  closed: 'its client was closed, as in a shutdown',
+  STOPPED: 'an operator requested its release',
+  'force-released': 'an operator forced its release',
+  'max-hold': 'it exceeded maxHold',
+  expired: 'its lease expired',
+  'not-found': 'the server no longer had its lease',
+  released: 'it released its own lease',
+}
+
+function toInterruption(abortReason: unknown): Interruption {
+  const { code, reason = code } = abortReason as { code: string; reason?: string }
+  return { name: 'Interrupted', code, message: INTERRUPTION_MESSAGES[reason] ?? reason }
 }
 
 /** Whether the server has removed a lease before its deadline, at an unknown time. */

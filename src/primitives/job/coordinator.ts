@@ -3,8 +3,8 @@
  * short log of its attempts, which keeps an occurrence from running again. An attempt takes these
  * steps:
  *
- * 1. Read the log, and skip if the occurrence is done. Checking only under the lock would make
- *    concurrent callers report a run that does not exist.
+ * 1. Read the log, and skip if the occurrence is done or the job is paused. Checking only under
+ *    the lock would make concurrent callers report a run that does not exist.
  * 2. Acquire the lock, and read the log again, because another run may have just ended.
  * 3. Record the attempt, so that it counts even if it crashes the process.
  * 4. Run the function, record the outcome, and only then release the lock (`claim.ts`).
@@ -25,10 +25,9 @@ import { addMs, DISTANT_PAST, msBetween } from '../../runtime/instant.ts'
 import { onAbort } from '../../util/abort.ts'
 import { getBackoffMs, isTimeout, withJitter } from '../../util/backoff.ts'
 import type { Calendar, Period, Schedule } from '../../util/cron.ts'
-import { createCalendar } from '../../util/cron.ts'
+import { createCachedCalendar } from '../../util/cron.ts'
 import { getErrorCode, getErrorMessage, isLockBusyError } from '../../util/error-info.ts'
 import { formatElapsed } from '../../util/format.ts'
-import { DAY_MS } from '../../util/time-units.ts'
 import { checkOptionalBoolean } from '../../util/validate.ts'
 import { acquireWithEnclosingLocks } from '../acquire-in-context.ts'
 import type { LockClientDependencies } from '../lockable.ts'
@@ -41,16 +40,19 @@ import type {
   Entry,
   History,
   LogSnapshot,
+  RetryLimits,
   StoredRecord,
 } from './records.ts'
 import {
   findLatest,
+  getRecordTtlMs,
   hasSchedule,
   MAX_CLOCK_SKEW_MS,
   selectObsolete,
   summarize,
   toJobAttempt,
   toJobError,
+  toJobOperation,
 } from './records.ts'
 import type { JobLockMetadata } from './status.ts'
 import { OVERDUE_SHARE, readHolder, toJobRun } from './status.ts'
@@ -60,8 +62,8 @@ import type { JobOptions, JobSkip } from './types.ts'
 const MAX_EARLY_MS = 5000
 /** Limits `MAX_EARLY_MS` for short periods. */
 const MAX_EARLY_SHARE = 0.1
-/** A record outlives two periods by this much, so that operators can see it after an outage. */
-const RECORD_RETENTION_MS = 7 * DAY_MS
+/** Bounds the size of a record. Further triggers, which are concurrent ones, get the next attempt. */
+const MAX_SERVED_TRIGGERS = 20
 const OPTION_NAMES: ReadonlySet<string> = new Set([
   'cron',
   'timeZone',
@@ -81,8 +83,19 @@ export interface JobState extends LogSnapshot, History {
   readonly success: AttemptRecord | undefined
   /** The last attempt at this occurrence. */
   readonly lastAttempt: AttemptRecord | undefined
-  /** Whether an operator wants this occurrence to run again. */
-  readonly isReset: boolean
+}
+
+type JobTimes = { readonly [K in 'lastSuccessAt' | 'dueAt' | 'pausedAt']?: number | undefined }
+
+/** What a started job requires of an attempt. */
+export interface AttemptRules {
+  readonly isDue: (state: JobState) => boolean
+  readonly retryLimits?: RetryLimits
+}
+
+/** `run` starts an attempt if an operator wants one, or if the job is neither done nor paused. */
+const RUN_RULES: AttemptRules = {
+  isDue: ({ triggers, success, pause }) => triggers.length > 0 || !(success ?? pause),
 }
 
 /** When a call stops waiting for the lock or the server. */
@@ -113,8 +126,8 @@ export class JobCoordinator {
   /** The server's time minus the monotonic clock, as of the last read. */
   #serverOffsetMs: number | undefined
   /** What the next event reports. */
-  #times: { readonly lastSuccessAt?: number | undefined; readonly dueAt?: number } = {}
-  #emittedDueAt: number | undefined
+  #times: JobTimes = {}
+  #emittedTimes: JobTimes = {}
   /** The run and the occurrence of the last report of an overdue run. */
   #lastOverdueReport = ''
   #hasWarnedOfClockSkew = false
@@ -126,7 +139,7 @@ export class JobCoordinator {
     const { cron, timeZone = 'UTC', storeErrorMessage = false } = options
     checkOptionalBoolean(storeErrorMessage, 'storeErrorMessage')
     this.#schedule = { cron, timeZone }
-    this.calendar = createCalendar(this.#schedule)
+    this.calendar = createCachedCalendar(this.#schedule)
     this.name = name
     this.#scope = scope
     this.#client = scope.client
@@ -135,10 +148,14 @@ export class JobCoordinator {
     this.#warn = warn
   }
 
+  get logQueueName(): string {
+    return this.#log.queueName
+  }
+
   // External triggers
 
   /**
-   * Starts an attempt at the latest occurrence, unless that is running or done. See `Job.run` for
+   * Starts an attempt at the latest occurrence, unless that is running, done or paused. See `Job.run` for
    * the errors.
    *
    * @param signal - Cancels the wait.
@@ -155,10 +172,10 @@ export class JobCoordinator {
 
   async #claimOrSkip(limit: WaitLimit): Promise<JobClaim | JobSkip> {
     let state = await this.#readAfterImminentOccurrence(limit)
-    while (!state.success) {
+    while (RUN_RULES.isDue(state)) {
       const lease = await this.#acquire(state, limit)
       if (lease) {
-        const outcome = await this.#beginIfDue(lease, limit, ({ success }) => !success)
+        const outcome = await this.#beginIfDue(lease, limit, RUN_RULES)
         if (outcome instanceof JobClaim) return outcome
         state = outcome
         continue
@@ -166,9 +183,12 @@ export class JobCoordinator {
       // Read the holder first. If its run ends in between, the second read finds the record.
       const holder = await this.readHolder(state)
       state = await this.read(limit)
-      if (holder && !state.success) return this.#skipBehind(holder, state)
+      if (holder && RUN_RULES.isDue(state)) return this.#skipBehind(holder, state)
     }
-    return { status: 'done', ...toJobAttempt(state.success), ...toDates(state.period) }
+    const { pause, success, period } = state
+    return pause
+      ? { status: 'paused', ...toJobOperation(pause), ...toDates(period) }
+      : { status: 'done', ...toJobAttempt(success!), ...toDates(period) }
   }
 
   /** A trigger fires by this machine's clock, which may be a little ahead of the server's. */
@@ -214,13 +234,10 @@ export class JobCoordinator {
    *
    * @returns `'busy'` if another caller has the lock.
    */
-  async tryClaim(
-    state: JobState,
-    isDue: (state: JobState) => boolean,
-  ): Promise<JobClaim | 'busy' | 'not-due'> {
+  async tryClaim(state: JobState, rules: AttemptRules): Promise<JobClaim | 'busy' | 'not-due'> {
     const lease = await this.#acquire(state, NO_WAIT)
     if (!lease) return 'busy'
-    const outcome = await this.#beginIfDue(lease, NO_WAIT, isDue)
+    const outcome = await this.#beginIfDue(lease, NO_WAIT, rules)
     return outcome instanceof JobClaim ? outcome : 'not-due'
   }
 
@@ -249,7 +266,7 @@ export class JobCoordinator {
   async #beginIfDue(
     lease: LeaseHandle,
     limit: WaitLimit,
-    isDue: (state: JobState) => boolean,
+    { isDue, retryLimits }: AttemptRules,
   ): Promise<JobClaim | JobState> {
     let state: JobState
     try {
@@ -259,7 +276,7 @@ export class JobCoordinator {
         await this.#recordCrash(state.unfinished, state, limit)
         state = await this.read(limit)
       }
-      if (isDue(state)) return await this.#begin(lease, state, limit)
+      if (isDue(state)) return await this.#begin(lease, state, limit, retryLimits)
     } catch (error) {
       void lease.release()
       throw error
@@ -268,14 +285,22 @@ export class JobCoordinator {
     return state
   }
 
-  async #begin(lease: LeaseHandle, state: JobState, limit: WaitLimit): Promise<JobClaim> {
-    const { period, now, lastAttempt } = state
+  async #begin(
+    lease: LeaseHandle,
+    state: JobState,
+    limit: WaitLimit,
+    retryLimits: RetryLimits | undefined,
+  ): Promise<JobClaim> {
+    const { period, now, lastAttempt, success, triggers } = state
+    const triggerIds = triggers.slice(0, MAX_SERVED_TRIGGERS).map(({ id }) => id)
     const attempt: Attempt = {
       runId: String(lease.fencingToken),
       scheduledAt: period.start,
       attempt: (lastAttempt?.attempt ?? 0) + 1,
       startedAt: now,
-      dueAt: Math.min(state.dueAt, period.start),
+      dueAt: success ? state.dueAt : Math.min(state.dueAt, period.start),
+      triggerIds: triggerIds.length > 0 ? triggerIds : undefined,
+      retryLimits,
     }
     const start = this.#createRecord({ type: 'started', ...attempt })
     throwIfLost(lease)
@@ -297,10 +322,12 @@ export class JobCoordinator {
     })
     return new JobClaim(this.#client, this.#log, lease, attempt, {
       prepareSuccess: () => finish({ type: 'succeeded', ...attempt }),
-      prepareFailure: (thrown) =>
-        finish({ type: 'failed', ...attempt, error: toJobError(thrown, this.#storesErrorMessage) }),
+      prepareFailure: (thrown, interruption) => {
+        const error = toJobError(thrown, this.#storesErrorMessage)
+        return finish({ type: 'failed', ...attempt, error: { ...error, ...interruption } })
+      },
       onSucceeded: ({ at }: StoredRecord) => {
-        this.#times = { lastSuccessAt: at, dueAt: period.end }
+        this.#times = { ...this.#times, lastSuccessAt: at, dueAt: period.end }
         this.emit('succeeded')
       },
       onFailed: () => this.emit('failed'),
@@ -308,11 +335,13 @@ export class JobCoordinator {
   }
 
   async #recordCrash(crashed: AttemptRecord, state: JobState, limit: WaitLimit): Promise<void> {
-    const { runId, scheduledAt, attempt, startedAt, owner } = crashed
+    const { runId, scheduledAt, attempt, startedAt, owner, triggerIds, retryLimits } = crashed
     // The record gets this schedule, for which nothing is due because of another one's crash.
     const isSameSchedule = hasSchedule(crashed, this.#schedule)
     const dueAt = Math.min(state.dueAt, isSameSchedule ? crashed.dueAt : Infinity)
-    const failure = { type: 'failed', runId, scheduledAt, attempt, startedAt, dueAt } as const
+    // Without the IDs, the triggers of the crashed attempt would be pending again.
+    const copy = { runId, scheduledAt, attempt, startedAt, triggerIds, retryLimits }
+    const failure = { type: 'failed', ...copy, dueAt } as const
     const record = { ...this.#createRecord(failure), owner: { label: undefined, ...owner } }
     await this.#retry(() => this.#log.append(record), limit)
     this.#log.discard(selectObsolete(state.records, failure))
@@ -337,32 +366,30 @@ export class JobCoordinator {
       snapshot = await this.#retry(readLog, limit)
     }
     const { records, now, isServerTime } = snapshot
-    // The log was lost or reset in between, and this machine's clock must not stand in.
+    // The log was lost or removed in between, and this machine's clock must not stand in.
     if (records.length === 0)
       throw new UnavailableError(this.name, `"${this.name}": its log was removed`)
     const { runtime } = this.#client.timing
     this.#serverOffsetMs = isServerTime ? now - runtime.monotonicMs() : undefined
     if (!isServerTime) this.#warnOfClockSkew(snapshot)
     const history = summarize(snapshot, this.#schedule, this.calendar)
-    const { attempts, lastSuccess, dueAt } = history
+    const { attempts, lastSuccess, dueAt, pause } = history
     const period = this.calendar(now)
-    this.#times = { lastSuccessAt: lastSuccess?.at, dueAt }
+    this.#times = { lastSuccessAt: lastSuccess?.at, dueAt, pausedAt: pause?.at }
     return {
       ...snapshot,
       ...history,
       period,
       success: lastSuccess && lastSuccess.scheduledAt >= period.start ? lastSuccess : undefined,
       lastAttempt: attempts.findLast(({ scheduledAt }) => scheduledAt === period.start),
-      isReset: records.some((each) => each.type === 'reset' && hasSchedule(each, this.#schedule)),
     }
   }
 
   #createRecord(entry: Entry): NewRecord {
     const at = this.#now
-    const secondOccurrenceAt = this.calendar(this.calendar(at).end).end
     return {
       stored: { ...entry, ...this.#schedule, id: this.#client.timing.runtime.token(), at },
-      ttlMs: secondOccurrenceAt - at + RECORD_RETENTION_MS,
+      ttlMs: getRecordTtlMs(this.calendar, at),
       owner: { label: this.#request.label },
     }
   }
@@ -394,20 +421,23 @@ export class JobCoordinator {
   // Reports
 
   emit(type: JobEvent['type']): void {
-    const { lastSuccessAt, dueAt } = this.#times
-    this.#emittedDueAt = dueAt
+    const { lastSuccessAt, dueAt, pausedAt } = this.#times
+    this.#emittedTimes = this.#times
+    const toDate = (at: number | undefined) => (at === undefined ? undefined : new Date(at))
     const event: JobEvent = {
       lockName: this.name,
       type,
-      lastSuccessAt: lastSuccessAt === undefined ? undefined : new Date(lastSuccessAt),
-      dueAt: dueAt === undefined ? undefined : new Date(dueAt),
+      lastSuccessAt: toDate(lastSuccessAt),
+      dueAt: toDate(dueAt),
+      pausedAt: toDate(pausedAt),
     }
     jobChannel.publish(event)
   }
 
   /** Keeps the metrics of a replica current while others run the job. */
-  emitIfDueAtChanged(): void {
-    if (this.#times.dueAt !== this.#emittedDueAt) this.emit('skipped')
+  emitIfChanged(): void {
+    const { dueAt, pausedAt } = this.#emittedTimes
+    if (this.#times.dueAt !== dueAt || this.#times.pausedAt !== pausedAt) this.emit('skipped')
   }
 
   /** Reports this process's own run, because no other call may come while it lasts. */
@@ -439,7 +469,8 @@ export class JobCoordinator {
   #warnOfClockSkew({ records, now }: LogSnapshot): void {
     if (this.#hasWarnedOfClockSkew) return
     // Only the latest record, because the clock behind an older one may have been corrected.
-    const latest = findLatest(records)
+    // An operator's clock does not decide when the job runs.
+    const latest = findLatest(records.filter(({ type }) => type !== 'paused' && type !== 'resumed'))
     const leadMs = latest ? latest.at + latest.elapsedTtlMs - now : 0
     if (!latest || leadMs <= MAX_EARLY_MS) return
     this.#hasWarnedOfClockSkew = true

@@ -8,6 +8,8 @@
  * | `claim.ts`       | the outcome of one attempt                              |
  * | `log.ts`         | the records on the server, which `records.ts` defines   |
  * | `status.ts`      | what operators see                                      |
+ * | `operations.ts`  | what operators do                                       |
+ * | `wake-ups.ts`    | how idle replicas learn of that                         |
  */
 import type { Client } from '../../core/client.ts'
 import { getEnclosingLocksOfClient } from '../../core/lock-context.ts'
@@ -89,7 +91,7 @@ async function runClaimed<T>(
   claim: JobClaim,
   fn: (context: JobContext) => T | Promise<T>,
 ): Promise<JobResult<T>> {
-  const { lease, attempt } = claim
+  const { lease, attempt, isTriggered } = claim
   const stopWatchingExit = lease.addInternalListener('exiting', () =>
     client.log.warn(
       'JOB_FAILED',
@@ -112,7 +114,8 @@ async function runClaimed<T>(
     return result
   }
   const work = async (): Promise<JobResult<T>> => {
-    const value = await fn({ scheduledAt: claim.scheduledAt, attempt, signal: lease.signal, lease })
+    const { scheduledAt } = claim
+    const value = await fn({ scheduledAt, attempt, isTriggered, signal: lease.signal, lease })
     returned = { result: value }
     stopWatchingExit()
     stopWatchingRequests()
@@ -127,7 +130,7 @@ async function runClaimed<T>(
   const running = runAndRelease(client, lease, () =>
     work().catch(async (error: unknown) => {
       // The next holder of the lock would take an attempt without an outcome for a crash.
-      await claim.recordFailure(error)
+      await claim.recordFailure(error, lease.signal)
       throw error
     }),
   )
@@ -139,7 +142,7 @@ async function runClaimed<T>(
     // A lease that expired after the function had returned has still covered the whole run.
     if (result && !wasRemovedEarly(lease)) return result
     // The function has outlived its lease, or has never started.
-    await claim.recordFailure(error)
+    await claim.recordFailure(error, lease.signal)
     throw returned && error instanceof LeaseLostError ? error.withOutcome(returned) : error
   }
 }

@@ -21,9 +21,7 @@ export interface NewRecord {
   readonly stored: StoredRecord
   readonly ttlMs: number
   /** Replaces these fields of the description of this process. */
-  readonly owner?: Partial<Pick<OwnerInfo, 'host' | 'pid' | 'user'>> & {
-    readonly label?: string | undefined
-  }
+  readonly owner?: { readonly [K in 'host' | 'pid' | 'user' | 'label']?: OwnerInfo[K] | undefined }
 }
 
 export function getLogQueueName({ defaults }: LockClientDependencies, name: string): string {
@@ -41,7 +39,7 @@ export class JobLog {
     this.queueName = getLogQueueName(scope, name)
   }
 
-  /** A stale result would repeat a run, skip one after a reset, or make a reset miss a record. */
+  /** A stale result would repeat a run, ignore a pause, or make an operation miss a record. */
   async readConsistently(): Promise<LogSnapshot> {
     const options = { linearizable: true }
     return this.parse(await inspectQueue(this.#client, this.#name, this.queueName, 0, options))

@@ -9,7 +9,9 @@ import type { QueueSnapshot } from '../../contract.ts'
 import type { OwnerInfo } from '../../core/request/owner-info.ts'
 import { decodeOwnerInfo, toSafeString } from '../../core/request/owner-info.ts'
 import type { Calendar, Schedule } from '../../util/cron.ts'
-import type { JobAttempt } from './types.ts'
+import { createCachedCalendar } from '../../util/cron.ts'
+import { DAY_MS } from '../../util/time-units.ts'
+import type { JobAttempt, JobOperation } from './types.ts'
 
 /** How far another clock may be ahead without being wrong. The default of Kerberos. */
 export const MAX_CLOCK_SKEW_MS: number = 5 * 60_000
@@ -23,7 +25,11 @@ const KEPT_OUTCOME_COUNT = 3
 /** The length up to which the name, the code and the message of an error are stored. */
 const MAX_ERROR_FIELD_LENGTH = 200
 /** The end of the year 9999, beyond which no calendar reaches. */
-const MAX_INSTANT = 253_402_300_800_000
+export const MAX_INSTANT = 253_402_300_800_000
+/** A record outlives two periods by this much, so that operators can see it after an outage. */
+const RECORD_RETENTION_MS = 7 * DAY_MS
+/** Keeps a backoff finite. */
+const MAX_DOUBLINGS = 60
 
 /** One start of a job's function. */
 export interface Attempt {
@@ -34,14 +40,35 @@ export interface Attempt {
   readonly startedAt: number
   /** The first occurrence since the latest success, so that older records are not needed. */
   readonly dueAt: number
+  /** The IDs of the triggers that it serves. So one write both starts it and consumes them. */
+  readonly triggerIds?: readonly string[] | undefined
+  /** The options of `start`, for the status. An attempt of `run` has none. */
+  readonly retryLimits?: RetryLimits | undefined
+}
+
+/** All numbers are finite, because JSON has no `Infinity`. */
+export interface RetryLimits {
+  readonly maxAttempts: number
+  readonly backoffMs: number
+  readonly startWithinMs: number
 }
 
 /**
- * - `defined`: a schedule is in use from now on. Its earlier occurrences were not missed.
- * - `reset`: an operator wants the current occurrence to run again.
+ * What an operator has done.
+ *
+ * - `paused`: only a trigger starts an attempt, until this record is removed.
+ * - `resumed`: no replica catches up on an earlier occurrence, even if it has not seen the pause.
+ * - `triggered`: one more attempt at the latest occurrence is due.
  */
+export interface Operation {
+  readonly type: 'paused' | 'resumed' | 'triggered'
+  readonly reason?: string | undefined
+}
+
+/** `defined` says that a schedule is in use from now on. Its earlier occurrences were not missed. */
 export type Entry =
-  | { readonly type: 'defined' | 'reset' }
+  | { readonly type: 'defined' }
+  | Operation
   | (Attempt & Pick<JobAttempt, 'error'> & { readonly type: 'started' | 'succeeded' | 'failed' })
 
 /** What the metadata of a record stores as `jobRecord`. `at` is when the event happened. */
@@ -92,9 +119,26 @@ function isAttempt<R extends Entry>(record: R): record is R & Attempt {
   return record.type === 'started' || record.type === 'succeeded' || record.type === 'failed'
 }
 
-/** Returns the latest record that names a schedule. */
+/** The records that say which schedule is in use, and since when an occurrence is due. */
+const SCHEDULE_TYPES = ['defined', 'paused', 'resumed', 'started', 'succeeded', 'failed']
+
+/** Returns the latest record that names a schedule. A long pause outlasts all other records. */
 export function findLatest(records: readonly JobRecord[]): JobRecord | undefined {
-  return records.findLast((record) => record.type === 'defined' || isAttempt(record))
+  return records.findLast(({ type }) => SCHEDULE_TYPES.includes(type))
+}
+
+/** A record with a schedule that this version cannot read must not break a listing. */
+export function tryCreateCalendar(schedule: Schedule): Calendar | undefined {
+  try {
+    return createCachedCalendar(schedule)
+  } catch {
+    return undefined
+  }
+}
+
+export function getRecordTtlMs(calendar: Calendar, at: number): number {
+  const secondOccurrenceAt = calendar(calendar(at).end).end
+  return secondOccurrenceAt - at + RECORD_RETENTION_MS
 }
 
 export function hasSchedule(record: Schedule | undefined, { cron, timeZone }: Schedule): boolean {
@@ -110,6 +154,11 @@ export interface History {
   readonly unfinished: AttemptRecord | undefined
   /** The first occurrence since the latest success, or since the schedule came into use. */
   readonly dueAt: number
+  readonly pause: JobRecord | undefined
+  /** The end of the last pause, or `Infinity` during one. Earlier occurrences are skipped. */
+  readonly skipsUntil: number
+  /** The triggers that no attempt has served yet. */
+  readonly triggers: readonly JobRecord[]
 }
 
 export function summarize(
@@ -126,12 +175,47 @@ export function summarize(
   )
   const lastSuccess = attempts.findLast(({ type }) => type === 'succeeded')
   const latest = findLatest(credible.filter((record) => hasSchedule(record, schedule)))
+  const pause = records.findLast(({ type }) => type === 'paused')
+  const resumed = records.findLast(({ type }) => type === 'resumed')
+  // On etcd, `writtenAt` is by the operator's clock, which must not prolong the pause if it is ahead.
+  const resumedAt = resumed ? Math.min(resumed.writtenAt, now - resumed.elapsedTtlMs) : 0
   const dueAt = Math.max(
+    pause ? calendar(now).end : 0,
     latest && isAttempt(latest) ? latest.dueAt : calendar(latest?.writtenAt ?? now).end,
     lastSuccess ? calendar(lastSuccess.scheduledAt).end : 0,
   )
   const unfinished = attempts.findLast(({ type }) => type === 'started')
-  return { attempts, lastSuccess, unfinished, dueAt }
+  const skipsUntil = pause ? Infinity : resumedAt
+  const triggers = selectPendingTriggers(records)
+  return { attempts, lastSuccess, unfinished, dueAt, pause, skipsUntil, triggers }
+}
+
+export function findAttemptOfTrigger(
+  records: readonly JobRecord[],
+  triggerId: string,
+): AttemptRecord | undefined {
+  return records.filter(isAttempt).find((attempt) => serves(attempt, triggerId))
+}
+
+function serves({ triggerIds }: Attempt, triggerId: string): boolean {
+  return Array.isArray(triggerIds) && triggerIds.includes(triggerId)
+}
+
+export function selectPendingTriggers(records: readonly JobRecord[]): JobRecord[] {
+  return records.filter(
+    ({ type, id }) => type === 'triggered' && !findAttemptOfTrigger(records, id),
+  )
+}
+
+/** Returns when the attempt after a failed one is due, or `Infinity` if the limits allow none. */
+export function getRetryAt(
+  { attempt, at, scheduledAt }: Pick<AttemptRecord, 'attempt' | 'at' | 'scheduledAt'>,
+  { maxAttempts, backoffMs, startWithinMs }: RetryLimits,
+  now: number,
+): number {
+  const dueAt = at + backoffMs * 2 ** Math.min(attempt - 1, MAX_DOUBLINGS)
+  const isAllowed = attempt < maxAttempts && Math.max(dueAt, now) <= scheduledAt + startWithinMs
+  return isAllowed ? dueAt : Infinity
 }
 
 /** Returns one record for each attempt. A late success refutes the crash that was presumed. */
@@ -143,7 +227,10 @@ function selectOutcomes(records: readonly JobRecord[]): AttemptRecord[] {
   return [...new Map(byRank.map((record) => [record.runId, record])).values()]
 }
 
-/** Returns the records that are no longer needed once the log also has this outcome. */
+/**
+ * Returns the records that are no longer needed once the log also has this outcome. A record of an
+ * unknown type is kept, because a later version may depend on it.
+ */
 export function selectObsolete(
   records: readonly JobRecord[],
   outcome: Entry & Attempt,
@@ -153,7 +240,11 @@ export function selectObsolete(
   const keepLast = (type: Entry['type']): JobRecord[] =>
     select(type).slice(Number(type === outcome.type) - KEPT_OUTCOME_COUNT)
   const kept = new Set([...select('started'), ...keepLast('succeeded'), ...keepLast('failed')])
-  return records.filter((record) => !kept.has(record))
+  return records.filter((record) => {
+    if (record.type === 'triggered')
+      return serves(outcome, record.id) || findAttemptOfTrigger(records, record.id)
+    return isAttempt(record) ? !kept.has(record) : ['defined', 'resumed'].includes(record.type)
+  })
 }
 
 export function toJobAttempt(record: AttemptRecord): JobAttempt {
@@ -162,11 +253,17 @@ export function toJobAttempt(record: AttemptRecord): JobAttempt {
   return {
     scheduledAt: new Date(scheduledAt),
     attempt,
+    isTriggered: record.triggerIds !== undefined,
     owner,
     startedAt: new Date(startedAt),
     finishedAt: new Date(Math.max(at, startedAt)),
     ...(error && { error: toJobError(error, true) }),
   }
+}
+
+export function toJobOperation(record: JobRecord): JobOperation {
+  const { owner, at, reason } = record as JobRecord & Operation
+  return { owner, requestedAt: new Date(at), reason: toSafeString(reason) || undefined }
 }
 
 /** Describes a thrown value for the log. It may be anything, and so may a stored description. */

@@ -18,9 +18,14 @@ import {
 } from '../../util/validate.ts'
 import type { JobClaim } from './claim.ts'
 import type { JobCoordinator, JobState } from './coordinator.ts'
-import { MAX_POLL_INTERVAL_MS } from './status.ts'
+import type { RetryLimits } from './records.ts'
+import { getRetryAt, MAX_INSTANT } from './records.ts'
+import { Sleeper } from './sleeper.ts'
 import type { JobStartOptions } from './types.ts'
+import { listenForWakeUps } from './wake-ups.ts'
 
+/** A started job reads its log at least this often, even if a wake-up is lost. */
+const MAX_POLL_INTERVAL_MS = 5 * 60_000
 /** How often a replica checks whether the run of another one has ended. */
 const RUNNING_POLL_INTERVAL_MS = 5000
 /**
@@ -28,14 +33,10 @@ const RUNNING_POLL_INTERVAL_MS = 5000
  * crashed. After an outage, its process may need a request timeout and a backoff to reconnect.
  */
 const LATE_OUTCOME_MS = 10_000
-/** Keeps a backoff finite. */
-const MAX_DOUBLINGS = 60
 const OPTION_NAMES: ReadonlySet<string> = new Set(['attempts', 'backoff', 'startWithin', 'onError'])
 
 export interface RetryPolicy {
-  readonly maxAttempts: number
-  readonly backoffMs: number
-  readonly startWithinMs: number
+  readonly limits: RetryLimits
   readonly onError: ((error: unknown) => unknown) | undefined
 }
 
@@ -44,12 +45,12 @@ export function parseStartOptions(options: JobStartOptions): RetryPolicy {
   checkOptionNames(options, OPTION_NAMES)
   const { attempts = 3, backoff = '1m', startWithin = Infinity, onError } = options
   if (onError !== undefined) checkFunction(onError, 'onError')
-  return {
+  const limits = {
     maxAttempts: parseCount(attempts, 'attempts', Number.MAX_SAFE_INTEGER),
     backoffMs: parseFiniteDuration(backoff, 'backoff'),
-    startWithinMs: parsePositiveDuration(startWithin, 'startWithin'),
-    onError,
+    startWithinMs: Math.min(parsePositiveDuration(startWithin, 'startWithin'), MAX_INSTANT),
   }
+  return { limits, onError }
 }
 
 export class JobScheduler {
@@ -62,8 +63,8 @@ export class JobScheduler {
   /** On the monotonic clock. */
   readonly #startedAt: number
   readonly #allowExit: () => void
+  readonly #sleeper: Sleeper
   #isStopped = false
-  #wake = (): void => {}
   /** The occurrence that needs no further attempt. This outlasts a loss of the server's data. */
   #settledAt: number | undefined
   /** The last success of this process, whose record may not have reached the server. */
@@ -92,11 +93,14 @@ export class JobScheduler {
     this.#run = run
     this.#startedAt = runtime.monotonicMs()
     this.#allowExit = runtime.stayAlive()
+    this.#sleeper = new Sleeper(runtime)
+    const stopListening = listenForWakeUps(client, job.logQueueName, () => this.#sleeper.wake())
     const unregister = client.shutdown.register({ handleClose: () => this.stop() })
     this.ended = Promise.resolve(predecessor)
       // The runs are not part of the critical section that has called `start`.
       .then(() => runWithoutLocks(() => this.#loop()))
       .finally(unregister)
+      .finally(stopListening)
   }
 
   get isStopped(): boolean {
@@ -106,7 +110,7 @@ export class JobScheduler {
   stop(): void {
     this.#isStopped = true
     this.#allowExit()
-    this.#wake()
+    this.#sleeper.wake()
   }
 
   /** Tells `onError` of a failure that has no error of its own. */
@@ -131,19 +135,8 @@ export class JobScheduler {
         sleepMs = isPermanentError(error) ? RUNNING_POLL_INTERVAL_MS : backoffMs
       }
       // A timer notices neither a system suspend nor a step of the server's clock.
-      await this.#sleep(Math.min(sleepMs, MAX_POLL_INTERVAL_MS))
+      await this.#sleeper.sleep(Math.min(sleepMs, MAX_POLL_INTERVAL_MS))
     }
-  }
-
-  #sleep(ms: number): Promise<void> | undefined {
-    if (this.#isStopped) return undefined
-    return new Promise((resolve) => {
-      const timer = this.#client.timing.runtime.after(Math.ceil(ms), resolve)
-      this.#wake = () => {
-        timer.cancel()
-        resolve()
-      }
-    })
   }
 
   /** Does what is due now, and returns how long to sleep. */
@@ -154,11 +147,16 @@ export class JobScheduler {
     const pollMs = Math.min(RUNNING_POLL_INTERVAL_MS, period.end - now)
     const dueAt = this.#getDueAt(state)
     this.#reportIfMissed(state)
-    job.emitIfDueAtChanged()
+    job.emitIfChanged()
     if (this.#isStopped) return 0
     if (!unfinished && dueAt > now) return Math.min(dueAt, period.end) - now
-    if (unfinished && !(await this.#hasCrashed(unfinished.runId, state))) return pollMs
-    const claim = await job.tryClaim(state, (current) => this.#isDue(current))
+    // The wait for a late outcome prevents a repeat. A later occurrence repeats nothing.
+    const mayRepeat = unfinished && (unfinished.scheduledAt >= period.start || dueAt > now)
+    if (mayRepeat && !(await this.#hasCrashed(unfinished.runId, state))) return pollMs
+    const claim = await job.tryClaim(state, {
+      isDue: (current) => this.#isDue(current),
+      retryLimits: this.#policy.limits,
+    })
     if (claim === 'not-due') return 0
     if (claim === 'busy') {
       await job.readHolder(state)
@@ -174,22 +172,22 @@ export class JobScheduler {
 
   /** Returns when the next attempt at the current occurrence is due, or `Infinity` if none is. */
   #getDueAt(state: JobState): number {
-    const { maxAttempts, backoffMs, startWithinMs } = this.#policy
-    const { now, period, success, lastAttempt, attempts, isReset } = state
+    const { limits } = this.#policy
+    const { now, period, success, lastAttempt, attempts, pause, skipsUntil, triggers } = state
+    if (triggers.length > 0) return now
     // In a rolling deploy, another schedule may have moved on to a later occurrence.
     const isSuperseded = (attempts.at(-1)?.scheduledAt ?? 0) > period.start
     const hasSucceeded = success || (lastAttempt && lastAttempt.runId === this.#succeededRunId)
-    if (hasSucceeded || isSuperseded || (lastAttempt?.attempt ?? 0) >= maxAttempts) {
+    const isSkipped = lastAttempt ? pause : period.start < skipsUntil
+    const isExhausted = (lastAttempt?.attempt ?? 0) >= limits.maxAttempts
+    if (hasSucceeded || isSuperseded || isSkipped || isExhausted) {
       this.#settledAt = period.start
       return Infinity
     }
-    if (!lastAttempt && isReset) return now
+    if (lastAttempt) return getRetryAt(lastAttempt, limits, now)
     const isOwed = Math.min(state.dueAt, this.#getStartTime(state)) <= period.start
-    if (!lastAttempt && (!isOwed || this.#settledAt === period.start)) return Infinity
-    const dueAt = lastAttempt
-      ? lastAttempt.at + backoffMs * 2 ** Math.min(lastAttempt.attempt - 1, MAX_DOUBLINGS)
-      : period.start
-    return Math.max(dueAt, now) > period.start + startWithinMs ? Infinity : dueAt
+    if (!isOwed || this.#settledAt === period.start) return Infinity
+    return now > period.start + limits.startWithinMs ? Infinity : period.start
   }
 
   /** When `start` was called, by the server's clock. The log may not know, as after an outage. */
@@ -213,15 +211,21 @@ export class JobScheduler {
       this.#settledAt = scheduledAt.getTime()
       this.#succeededRunId = String(claim.lease.fencingToken)
     } catch (error) {
-      const position = `attempt ${attempt} of ${this.#policy.maxAttempts}`
-      this.#report(error, `failed in ${position} for ${scheduledAt.toISOString()}`)
+      const position = claim.isTriggered
+        ? `triggered attempt ${attempt}`
+        : `attempt ${attempt} of ${this.#policy.limits.maxAttempts}`
+      // The abort reason explains itself.
+      const { interruption } = claim
+      const isExplained = !interruption || error instanceof HoldfastError
+      const cause = isExplained ? '' : `, and was interrupted because ${interruption.message}`
+      this.#report(error, `failed in ${position} for ${scheduledAt.toISOString()}${cause}`)
     }
   }
 
   /** Reports the latest occurrence that had no attempt, and can no longer get one. */
   #reportIfMissed(state: JobState): void {
     const { now, period, attempts } = state
-    const { startWithinMs } = this.#policy
+    const { startWithinMs } = this.#policy.limits
     const isTooLate = now > period.start + startWithinMs
     // Before the first read, only this process knows since when it has waited. Later, only the log
     // counts, because after a data loss nothing is known about the past.
@@ -231,7 +235,8 @@ export class JobScheduler {
     if (dueAt > period.start || (dueAt === period.start && !isTooLate)) return
     const missedAt = isTooLate ? period.start : this.#job.calendar(period.start - 1).start
     const isAttempted = (attempts.at(-1)?.scheduledAt ?? 0) >= missedAt
-    if (isAttempted || missedAt === this.#missedAt || missedAt === this.#settledAt) return
+    if (isAttempted || missedAt < state.skipsUntil) return
+    if (missedAt === this.#missedAt || missedAt === this.#settledAt) return
     this.#missedAt = missedAt
     this.#job.emit('missed')
     const limit = isTooLate ? `within ${formatElapsed(startWithinMs)}` : 'before the next one'

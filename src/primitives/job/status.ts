@@ -1,21 +1,19 @@
-/** Monitoring and administration of jobs. */
+/** What operators see of a job. */
 import { inspectQueue, listQueues, toParticipant } from '../../admin/inspect.ts'
 import { formatQueueName } from '../../core/request/options.ts'
 import type { Participant } from '../../core/request/owner-info.ts'
 import { toSafeString } from '../../core/request/owner-info.ts'
-import type { Calendar, Schedule } from '../../util/cron.ts'
-import { createCachedCalendar } from '../../util/cron.ts'
+import type { Period } from '../../util/cron.ts'
 import { checkName } from '../../util/validate.ts'
 import type { LockClientDependencies } from '../lockable.ts'
 import { getLogQueueName, JobLog } from './log.ts'
-import type { LogSnapshot } from './records.ts'
-import { findLatest, summarize, toJobAttempt } from './records.ts'
+import type { AttemptRecord, LogSnapshot } from './records.ts'
+import { findLatest, getRetryAt, summarize, tryCreateCalendar } from './records.ts'
+import { toJobAttempt, toJobOperation } from './records.ts'
 import type { JobAttempt, JobRun, JobStatus } from './types.ts'
 
 /** A run is overdue just before it has taken a whole period, so that the next call reports it. */
 export const OVERDUE_SHARE = 0.9
-/** A started job reads its log at least this often, and so notices a reset. */
-export const MAX_POLL_INTERVAL_MS: number = 5 * 60_000
 /** An occurrence without an attempt counts as missed after this time. A pod needs some to start. */
 const MISSED_AFTER_MS = 60_000
 
@@ -50,22 +48,6 @@ export async function* listJobs(
   }
 }
 
-/** Implements `Admin.resetJob`. */
-export async function resetJob(scope: LockClientDependencies, name: string): Promise<boolean> {
-  checkName(name)
-  const log = new JobLog(scope, name)
-  const { records, now } = await log.readConsistently()
-  const latest = findLatest(records)
-  if (!latest) return false
-  for (const record of records) await log.removeDurably(record)
-  // A started job would take an empty log for a data loss, and would not run again.
-  const { cron, timeZone } = latest
-  const id = scope.client.timing.runtime.token()
-  const stored = { type: 'reset', id, cron, timeZone, at: now } as const
-  await log.append({ stored, ttlMs: 3 * MAX_POLL_INTERVAL_MS })
-  return true
-}
-
 /** Returns the holder of a job's lock. */
 export async function readHolder(
   { client, defaults }: LockClientDependencies,
@@ -93,6 +75,7 @@ export function toJobRun(holder: Participant, now: number, periodMs: number): Jo
 /** Says why an attempt failed, as in `Error ECONNREFUSED`. */
 export function describeJobFailure({ error }: Pick<JobAttempt, 'error'>): string {
   if (!error) return 'its process crashed, stalled or lost the server'
+  if (error.name === 'Interrupted' && error.message) return `interrupted: ${error.message}`
   const kind = [error.name, error.code].filter(Boolean).join(' ')
   return error.message === undefined ? kind : `${kind}: ${error.message}`
 }
@@ -117,7 +100,7 @@ async function readStatus(
   const latest = findLatest(records)
   const calendar = latest && tryCreateCalendar(latest)
   if (!latest || !calendar) return currentRun && { ...EMPTY_STATUS, name, currentRun }
-  const { attempts, lastSuccess, dueAt } = summarize(current, latest, calendar)
+  const { attempts, lastSuccess, dueAt, pause, triggers } = summarize(current, latest, calendar)
   const lastFailure = attempts.findLast(
     (attempt) =>
       attempt.type === 'failed' ||
@@ -127,16 +110,53 @@ async function readStatus(
   )
   const expectedAt = calendar(now - MISSED_AFTER_MS).start
   const isAttempted = (attempts.at(-1)?.scheduledAt ?? 0) >= expectedAt
+  const period = calendar(now)
+  const hasFailedLast = lastFailure?.scheduledAt === period.start && lastFailure === attempts.at(-1)
+  const mayRetry = lastFailure && hasFailedLast && !pause && !currentRun
   return {
     name,
     schedule: `${toSafeString(latest.cron)} (${toSafeString(latest.timeZone)})`,
-    nextAt: new Date(calendar(now).end),
+    nextAt: new Date(period.end),
     dueAt: new Date(dueAt),
-    isFailing: (lastFailure?.scheduledAt ?? 0) > (lastSuccess?.scheduledAt ?? 0),
+    isFailing: lastFailure !== undefined && isAfter(lastFailure, lastSuccess),
     isMissed: dueAt <= expectedAt && !isAttempted && !currentRun,
     lastSuccess: lastSuccess && toJobAttempt(lastSuccess),
     lastFailure: lastFailure && toJobAttempt(lastFailure),
     currentRun,
+    pause: pause && toJobOperation(pause),
+    pendingTrigger: triggers[0] && toJobOperation(triggers[0]),
+    ...(mayRetry ? predictRetry(lastFailure, lastSuccess, period, now) : NO_RETRY),
+  }
+}
+
+/** A retry that fails after a late success does not count, but a triggered rerun does. */
+function isAfter(failure: AttemptRecord, success: AttemptRecord | undefined): boolean {
+  if (failure.scheduledAt !== success?.scheduledAt)
+    return failure.scheduledAt > (success?.scheduledAt ?? 0)
+  return failure.triggerIds !== undefined && failure.attempt > success.attempt
+}
+
+const NO_RETRY = { nextRetry: undefined, hasGivenUp: false } as const
+
+/** Says what follows the failure of the current occurrence's last attempt. */
+function predictRetry(
+  failure: AttemptRecord,
+  success: AttemptRecord | undefined,
+  period: Period,
+  now: number,
+): Pick<JobStatus, 'nextRetry' | 'hasGivenUp'> {
+  const { retryLimits, attempt, scheduledAt } = failure
+  // Without limits, an external scheduler decides. An occurrence that has succeeded is not retried.
+  if (typeof retryLimits?.maxAttempts !== 'number' || success?.scheduledAt === scheduledAt)
+    return NO_RETRY
+  // The backoff after a crash starts when a replica notices it, which is now at the earliest.
+  const at = failure.type === 'failed' ? failure.at : now
+  const retryAt = getRetryAt({ attempt, scheduledAt, at }, retryLimits, now)
+  if (!(retryAt >= 0 && retryAt < period.end)) return { nextRetry: undefined, hasGivenUp: true }
+  const { maxAttempts } = retryLimits
+  return {
+    nextRetry: { at: new Date(retryAt), attempt: attempt + 1, maxAttempts },
+    hasGivenUp: false,
   }
 }
 
@@ -148,13 +168,7 @@ const EMPTY_STATUS = {
   isMissed: false,
   lastSuccess: undefined,
   lastFailure: undefined,
+  pause: undefined,
+  pendingTrigger: undefined,
+  ...NO_RETRY,
 } as const
-
-/** A record with a schedule that this version cannot read must not break a listing. */
-function tryCreateCalendar(schedule: Schedule): Calendar | undefined {
-  try {
-    return createCachedCalendar(schedule)
-  } catch {
-    return undefined
-  }
-}

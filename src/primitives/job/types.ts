@@ -81,6 +81,8 @@ export interface JobContext {
   readonly scheduledAt: Date
   /** 1 for the first attempt at this occurrence. */
   readonly attempt: number
+  /** Whether an operator has triggered this attempt. The occurrence may have succeeded before. */
+  readonly isTriggered: boolean
   /**
    * Aborts if the lease is lost, `maxHold` has elapsed, the client is closed, or an operator has
    * requested a release. The run then does not count as a success, even if the function returns.
@@ -88,6 +90,43 @@ export interface JobContext {
   readonly signal: AbortSignal
   /** The lease on the job's lock, with its fencing token. Do not release it. */
   readonly lease: Lease
+}
+
+/** Options for {@link Admin.pauseJob} and {@link Admin.triggerJob}. Every client can read them. */
+export interface JobOperationOptions {
+  /**
+   * Why, in up to 1,000 characters.
+   *
+   * @defaultValue none
+   */
+  readonly reason?: string | undefined
+  /**
+   * Who asks for it, in up to 1,000 characters. Set it if this process acts for a user, as an admin
+   * page does. It becomes the only field of {@link JobOperation.owner}, `label`.
+   *
+   * @defaultValue the host, the pid and the user of this process
+   */
+  readonly operator?: string | undefined
+}
+
+/** An operator's pause or trigger. */
+export interface JobOperation {
+  /** Who has asked for it. */
+  readonly owner: Partial<OwnerInfo>
+  /** When, by the server's clock, or on etcd by the operator's. */
+  readonly requestedAt: Date
+  /** Why, if the operator has given a reason. */
+  readonly reason: string | undefined
+}
+
+/** The retry that a started job makes after a failure, if a replica is running. */
+export interface JobRetry {
+  /** When it is due. After a crash that no replica has noticed yet, this is the earliest time. */
+  readonly at: Date
+  /** Its number, from 2. */
+  readonly attempt: number
+  /** The option `attempts` of the replica whose attempt has failed. */
+  readonly maxAttempts: number
 }
 
 /** A run that is in progress. */
@@ -106,6 +145,8 @@ export interface JobAttempt {
   readonly scheduledAt: Date
   /** 1 for the first attempt at that occurrence. */
   readonly attempt: number
+  /** Whether an operator has triggered it. */
+  readonly isTriggered: boolean
   /** The process that ran it. */
   readonly owner: Partial<OwnerInfo>
   /** When the function started. */
@@ -115,6 +156,9 @@ export interface JobAttempt {
   /**
    * What a failed attempt threw. `message` needs the option `storeErrorMessage`. Absent from a
    * success, and from a failure whose process crashed or could not reach the server.
+   *
+   * If the attempt's signal was aborted, `name` is `'Interrupted'`, `code` is that of the abort
+   * reason, and `message` names the cause, such as a shutdown or `maxHold`.
    */
   readonly error?: { readonly name: string; readonly code?: string; readonly message?: string }
 }
@@ -125,17 +169,19 @@ export interface JobAttempt {
  * - `'ran'`: the function has returned `value`.
  * - `'running'`: another call holds the job's lock.
  * - `'done'`: the job has already succeeded for this occurrence.
+ * - `'paused'`: an operator has paused the job.
  */
 export type JobResult<T> = { readonly scheduledAt: Date } & (
   | { readonly status: 'ran'; readonly value: T }
   | ({ readonly status: 'running'; readonly dueAt: Date } & JobRun)
   | ({ readonly status: 'done'; readonly dueAt: Date } & JobAttempt)
+  | ({ readonly status: 'paused'; readonly dueAt: Date } & JobOperation)
 )
 
 /** The result of a call that did not run the function. */
 export type JobSkip = Exclude<JobResult<never>, { readonly status: 'ran' }>
 
-/** A function that succeeds at most once per occurrence, and never overlaps, across all replicas. */
+/** A function that runs once per occurrence, and never overlaps, across all replicas. */
 export interface Job<T> {
   /**
    * Runs the job at each occurrence from now on, on one of the replicas that have started it. A
@@ -181,9 +227,10 @@ export interface Job<T> {
    */
   readonly stop: () => Promise<void>
   /**
-   * Runs the function now for the latest occurrence, unless that is running or done. It is for an
-   * external trigger, such as a Kubernetes CronJob, which also decides about retries. A call up to
-   * 5 s before an occurrence waits for it.
+   * Runs the function now for the latest occurrence, unless that is running or done, or the job is
+   * paused. It is for an external scheduler, such as a Kubernetes CronJob, which also decides about
+   * retries. A call up to 5 s before an occurrence waits for it. It also serves a pending
+   * {@link Admin.triggerJob}.
    *
    * @param options - How long to wait. See {@link JobRunOptions}.
    * @returns What happened. See {@link JobResult}.
@@ -215,14 +262,14 @@ export interface JobStatus {
   readonly name: string
   /**
    * The expression that was last in use, as in `30 2 * * 1-5 (Europe/Berlin)`. It and the next two
-   * fields are `undefined` only if the job was reset during its current run.
+   * fields are `undefined` only if the job was removed during its current run.
    */
   readonly schedule: string | undefined
-  /** The next occurrence from now. */
+  /** The next occurrence from now, even if the job is paused. */
   readonly nextAt: Date | undefined
-  /** The first occurrence since the latest success. Alert if it is long past. */
+  /** The first occurrence since the latest success. Alert if it is long past. A pause moves it on. */
   readonly dueAt: Date | undefined
-  /** Whether an attempt has failed for a later occurrence than the latest success. */
+  /** Whether an attempt has failed since the latest success. */
   readonly isFailing: boolean
   /** Whether an occurrence is over a minute old, and nothing is running or was attempted since. */
   readonly isMissed: boolean
@@ -232,4 +279,12 @@ export interface JobStatus {
   readonly lastFailure: JobAttempt | undefined
   /** The run in progress, if there is one. */
   readonly currentRun: JobRun | undefined
+  /** Set while the job is paused. */
+  readonly pause: JobOperation | undefined
+  /** A trigger for which no attempt has started yet. */
+  readonly pendingTrigger: JobOperation | undefined
+  /** The retry that is coming, as in "attempt 2 of 3". Only a started job retries by itself. */
+  readonly nextRetry: JobRetry | undefined
+  /** Whether a started job has failed, and makes no further attempt until {@link nextAt}. */
+  readonly hasGivenUp: boolean
 }

@@ -114,11 +114,11 @@ test('a job does not run again if the plain read lacks its record', async () => 
   expect(statuses).toEqual(['ran', 'done'])
 })
 
-test('a job runs after a reset that the plain read lacks', async () => {
+test('a job runs after a removal that the plain read lacks', async () => {
   const { scene: fixture, locks, laggingLocks, catchUp } = setUp()
   await fixture.runUntilSettled(locks.job('report', { cron: '@daily' }, () => {}).run())
   catchUp()
-  await fixture.runUntilSettled(locks.admin.resetJob('report'))
+  await fixture.runUntilSettled(locks.admin.removeJob('report'))
   const job = laggingLocks.job('report', { cron: '@daily' }, () => {})
   expect(await fixture.runUntilSettled(job.run())).toMatchObject({ status: 'ran' })
 })
@@ -134,10 +134,11 @@ test('a job waits until a majority can confirm the read of its record', async ()
   expect(await fixture.runUntilSettled(job.run({ wait: '1m' }))).toMatchObject({ status: 'ran' })
 })
 
-test('a reset removes a record that the plain read lacks', async () => {
+test('removeJob deletes a record that the plain read lacks', async () => {
   const { scene: fixture, locks, laggingLocks } = setUp()
   await fixture.runUntilSettled(locks.job('report', { cron: '@daily' }, () => {}).run())
-  expect(await fixture.runUntilSettled(laggingLocks.admin.resetJob('report'))).toBe(true)
+  await fixture.runUntilSettled(laggingLocks.admin.removeJob('report'))
+  expect(await fixture.runUntilSettled(locks.admin.inspectJob('report'))).toBeUndefined()
 })
 
 test('a release request does not report a lock as free that the plain read lacks', async () => {

@@ -141,7 +141,7 @@ test("the removal of a job's records is replayed, and spares the records of a la
   const job = peer.job('report', DAILY, () => {})
   await time.runUntilSettled(job.run())
   const restore = server.snapshot()
-  await locks.admin.resetJob('report')
+  await locks.admin.removeJob('report')
   failOver(restore)
   await time.advance(100)
   expect(await time.runUntilSettled(job.run())).toMatchObject({ status: 'ran' })

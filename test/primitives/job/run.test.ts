@@ -160,13 +160,13 @@ test('the function does not start unless its attempt is recorded, and that then 
   expect(await runJob(locks, ({ attempt }) => attempt)).toMatchObject({ value: 1 })
 })
 
-test('a reset lets the job run again for the same occurrence, and only under its own prefix', async () => {
+test('removeJob lets the job run again for the same occurrence, and only under its own prefix', async () => {
   const { locks, createProcess } = createWorld()
   const tenant = createProcess({ prefix: 'tenant:' }).locks
-  expect(await locks.admin.resetJob('report')).toBe(false)
+  await expect(locks.admin.removeJob('report')).rejects.toMatchObject({ code: 'JOB_NOT_FOUND' })
   expect([await getStatus(locks), await getStatus(tenant)]).toEqual(['ran', 'ran'])
   expect(await Array.fromAsync(tenant.admin.listJobs())).toMatchObject([{ name: 'report' }])
-  expect(await locks.admin.resetJob('report')).toBe(true)
+  await locks.admin.removeJob('report')
   expect([await getStatus(locks), await getStatus(tenant)]).toEqual(['ran', 'done'])
   expect(await getStatus(locks)).toBe('done')
 })
@@ -195,14 +195,16 @@ test.for<[how: string, message: string, run: (locks: Locks) => Promise<unknown>]
     'was released',
     (locks) => runJob(locks, ({ lease }) => lease.release()),
   ],
-])('a run that %s rejects, and is not a success', async ([, message, run]) => {
+])('a run that %s rejects, and is not a success', async ([how, message, run]) => {
   const { time, locks, peer } = createWorld()
   await expect(time.runUntilSettled(run(locks))).rejects.toThrow(message)
   await time.advance(10_000)
   const { lastFailure } = (await peer.locks.admin.inspectJob('report'))!
   expect(lastFailure).toMatchObject({
     attempt: 1,
-    error: { name: expect.stringMatching(/Error$/) },
+    error: {
+      name: expect.stringMatching(/throws|releases/.test(how) ? /Error$/ : /^Interrupted$/),
+    },
   })
   expect(await getStatus(peer.locks)).toBe('ran')
 })

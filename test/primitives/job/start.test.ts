@@ -1,14 +1,13 @@
 /** `Job.start` and `Job.stop`, and what operators see of a started job. */
 import { expect, test, vi } from 'vitest'
-import type { JobContext, JobOptions, JobStartOptions } from '../../../src/index.ts'
 import { BackendError } from '../../../src/backend.ts'
-import type { Process, ProcessOptions } from '../../core/helpers.ts'
-import { collectWarnings, createWorld, trackOutcome } from '../../core/helpers.ts'
+import { trackOutcome } from '../../core/helpers.ts'
 import { listAllQueues } from '../../helpers/commands.ts'
+import type { ReplicaOptions } from './cluster.ts'
+import { createCluster, fail, kill } from './cluster.ts'
 import {
   collectJobEvents,
   DAY,
-  EPOCH,
   hang,
   HOUR,
   MINUTE,
@@ -16,55 +15,6 @@ import {
   untilAborted,
   withoutServerClock,
 } from './helpers.ts'
-
-interface ReplicaOptions extends Partial<JobOptions> {
-  readonly work?: (context: JobContext, process: Process) => unknown
-  readonly start?: JobStartOptions
-  readonly process?: ProcessOptions
-  readonly skewMs?: number
-}
-
-const fail = (): never => {
-  throw Object.assign(new TypeError('the password hunter2 was refused'), { code: 'E_LOGIN' })
-}
-
-/** Starts at 15:00 on 1 January. By default, the job is due at 02:30 each night. */
-async function createCluster() {
-  const warnings = collectWarnings()
-  const world = createWorld()
-  const { time } = world
-  /** When each run started, as in `02 02:30` for the second day, and `#2` for a second attempt. */
-  const starts: string[] = []
-  const server = { isDown: false }
-  const deploy = ({ work, start, process, skewMs = 0, ...options }: ReplicaOptions = {}) => {
-    const plan = () => (server.isDown ? ({ lose: 'request' } as const) : undefined)
-    const replica = world.createProcess({ plan, ...process })
-    replica.runtime.shiftWallClock(skewMs)
-    const job = replica.locks.job('report', { cron: '30 2 * * *', ...options }, (context) => {
-      const at = new Date(EPOCH + time.now).toISOString().slice(8, 16).replace('T', ' ')
-      starts.push(context.attempt === 1 ? at : `${at} #${context.attempt}`)
-      return work?.(context, replica)
-    })
-    return { ...replica, job: job.start(start) }
-  }
-  const until = (day: number, clock: string): Promise<void> =>
-    time.advance(Date.parse(`2026-01-01T${clock}Z`) + (day - 1) * DAY - EPOCH - time.now)
-  await until(1, '15:00')
-  return {
-    ...world,
-    warnings,
-    starts,
-    server,
-    deploy,
-    until,
-    deployThree: (options?: ReplicaOptions) => [0, 1, 2].map(() => deploy(options)),
-    inspect: () => world.locks.admin.inspectJob('report'),
-  }
-}
-
-function kill(replicas: readonly Process[]): void {
-  for (const { runtime } of replicas) runtime.kill()
-}
 
 test('each occurrence runs on one replica, and a first deploy runs nothing at once', async () => {
   const { deployThree, until, starts, warnings, inspect } = await createCluster()
@@ -81,6 +31,10 @@ test('each occurrence runs on one replica, and a first deploy runs nothing at on
     lastSuccess: undefined,
     lastFailure: undefined,
     currentRun: undefined,
+    pause: undefined,
+    pendingTrigger: undefined,
+    nextRetry: undefined,
+    hasGivenUp: false,
   })
   await until(4, '12:00')
   expect(starts).toEqual(['02 02:30', '03 02:30', '04 02:30'])
@@ -349,7 +303,7 @@ test.for([
   },
 )
 
-test('a changed expression runs nothing at once, even after a crash or a reset', async () => {
+test('a changed expression runs nothing at once, even after a crash or a removal', async () => {
   const { deploy, until, starts, locks } = await createCluster()
   const first = deploy({ work: hang })
   await until(2, '02:31')
@@ -358,7 +312,7 @@ test('a changed expression runs nothing at once, even after a crash or a reset',
   const second = deploy({ cron: '0 3 * * *' })
   await until(2, '12:00')
   kill([second])
-  await locks.admin.resetJob('report')
+  await locks.admin.removeJob('report')
   deploy({ cron: '@yearly' })
   await until(2, '13:00')
   expect(starts).toEqual(['02 02:30'])
@@ -390,13 +344,14 @@ test('an outage from before the first start reports the occurrences that it has 
   expect(onError.mock.lastCall).toMatchObject([{ code: 'HOLDFAST_JOB_MISSED' }])
 })
 
-test('a replica that has not seen a reset retries the run that follows it', async () => {
+test('a replica that has not seen a removal retries the run that follows it', async () => {
   const { deploy, until, starts, locks } = await createCluster()
   deploy()
   await until(2, '12:01')
-  await locks.admin.resetJob('report')
-  const other = deploy({ work: fail })
+  await locks.admin.removeJob('report')
+  const other = deploy({ work: fail, start: { attempts: 1 } })
   await until(2, '12:01:01')
+  await expect(other.job.run()).rejects.toThrow('refused')
   kill([other])
   await until(2, '13:00')
   expect(starts).toEqual(['02 02:30', '02 12:01', expect.stringMatching(/#2$/)])
@@ -455,17 +410,15 @@ test('a loss of data neither repeats nor skips an occurrence', async () => {
   expect(warnings).toEqual([])
 })
 
-test('a reset runs a started job again once, and removes a job that is gone', async () => {
+test('removeJob does not run a started job again, and removes a job that is gone', async () => {
   const { deployThree, until, starts, locks, inspect } = await createCluster()
-  const replicas = deployThree({ start: { startWithin: '1h' } })
+  const replicas = deployThree()
   await until(2, '12:00')
-  await locks.admin.resetJob('report')
-  await until(2, '12:05:01')
-  expect(starts).toHaveLength(2)
+  await locks.admin.removeJob('report')
   await until(2, '18:00')
-  expect(starts).toHaveLength(2)
+  expect(starts).toHaveLength(1)
   kill(replicas)
-  await locks.admin.resetJob('report')
+  await locks.admin.removeJob('report')
   expect(await inspect()).toBeUndefined()
   expect(await Array.fromAsync(locks.admin.listJobs())).toEqual([])
 })

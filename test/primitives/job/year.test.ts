@@ -1,6 +1,6 @@
 /**
  * Runs a started job on three replicas for the year 2026, with crashes, pauses, outages, deploys,
- * downtime and wrong clocks, and compares its runs with a calendar that is written by hand.
+ * downtime and wrong clocks, while an operator pauses and triggers it. Compares its runs with a calendar that is written by hand.
  */
 import { expect, test } from 'vitest'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
@@ -37,6 +37,7 @@ function listOccurrences(): number[] {
 interface Run {
   readonly scheduledAt: number
   readonly attempt: number
+  readonly isTriggered: boolean
   readonly startedAt: number
   endedAt?: number
   /** A paused process can outlive its lease, so only its signal protects the next run. */
@@ -59,6 +60,8 @@ class Service {
   readonly time = new SimulatedTime(SEED)
   readonly nemesis = this.time.runtime()
   readonly #server = memoryBackend({ clocks: this.nemesis })
+  readonly warnings: string[] = []
+  readonly admin = connect(createBackendView(this.#server), { runtime: this.time.runtime() }).admin
   readonly #replicas = new Map<number, Replica>()
   #isServerDown = false
 
@@ -79,7 +82,8 @@ class Service {
     runtime.shiftWallClock(SKEWS_MS[index]!)
     const plan = () => (this.#isServerDown ? ({ lose: 'request' } as const) : undefined)
     const backend = createFaultyBackend(createBackendView(this.#server), plan, runtime)
-    const locks = connect(backend, { runtime, logger: { warn() {}, debug() {} } })
+    const logger = { warn: (message: string) => void this.warnings.push(message), debug() {} }
+    const locks = connect(backend, { runtime, logger })
     const replica = { index, runtime, locks }
     this.#replicas.set(index, replica)
     const schedule = { cron: '30 2,14 * * *', timeZone: 'Europe/Berlin' }
@@ -89,8 +93,13 @@ class Service {
   }
 
   async #run(replica: Replica, context: JobContext): Promise<void> {
-    const { scheduledAt, attempt, signal, lease } = context
-    const run: Run = { scheduledAt: scheduledAt.getTime(), attempt, startedAt: this.now }
+    const { scheduledAt, attempt, isTriggered, signal, lease } = context
+    const run: Run = {
+      scheduledAt: scheduledAt.getTime(),
+      attempt,
+      isTriggered,
+      startedAt: this.now,
+    }
     this.runs.push(run)
     const aborted = untilAborted(context)
     const work = (ms: number): Promise<void> => Promise.race([sleep(replica.runtime, ms), aborted])
@@ -132,25 +141,56 @@ class Service {
   }
 }
 
-test('in a year of faults, no occurrence is missed, repeated or early', async () => {
+test('in a year of faults, pauses and triggers, no occurrence is missed, repeated or early', async () => {
   const service = new Service()
-  const { time, runs, faults } = service
+  const { time, runs, faults, admin, nemesis } = service
   const until = (at: number): Promise<void> => time.advance(at - service.now)
-  const occurrences = listOccurrences()
+  const occurrences: number[] = []
+  const triggers: { readonly scheduledAt: number; readonly startedAt: number }[] = []
+  let isPaused = false
   const downtimes = new Set<number>()
   service.startAll()
-  for (const at of occurrences) {
-    if (service.nemesis.random() > 0.03) continue
-    await until(at - 5 * MINUTE)
-    service.killAll()
-    await until(at + 40 * MINUTE)
-    service.startAll()
-    faults.push('downtime')
-    downtimes.add(at)
+  for (const [index, at] of listOccurrences().entries()) {
+    if (!isPaused) occurrences.push(at)
+    if (nemesis.random() < 0.03) {
+      await until(at - 5 * MINUTE)
+      service.killAll()
+      await until(at + 40 * MINUTE)
+      service.startAll()
+      faults.push('downtime')
+      downtimes.add(at)
+    }
+    await until(at + 2 * HOUR)
+    const status = await admin.inspectJob('report')
+    expect([status?.isMissed, status?.pause !== undefined]).toEqual([false, isPaused])
+    // One pause lasts for 30 days, far longer than any other record, and ends before summer time.
+    const isLongPause = index >= 100 && index < 160
+    const mayPause = index < 100 || index > 180
+    const wantsPause: boolean =
+      isLongPause || (mayPause && nemesis.random() < (isPaused ? 0.7 : 0.04))
+    const hasAttempt = occurrences.at(-1) === at
+    if (wantsPause !== isPaused)
+      await (wantsPause ? admin.pauseJob('report') : admin.resumeJob('report'))
+    isPaused = wantsPause
+    // Otherwise, a triggered attempt that fails is retried, like any other.
+    const isSettled = isPaused || (hasAttempt && status?.isFailing === false)
+    if (isSettled && !isLongPause && nemesis.random() < 0.1) {
+      await until(at + 4 * HOUR)
+      await admin.triggerJob('report')
+      triggers.push({ scheduledAt: at, startedAt: service.now })
+    }
   }
   await until(EPOCH + 365 * DAY)
 
-  const runsByOccurrence = Map.groupBy(runs, ({ scheduledAt }) => scheduledAt)
+  expect(runs.filter(({ isTriggered }) => isTriggered)).toMatchObject(
+    triggers.map(({ scheduledAt, startedAt }) => ({
+      scheduledAt,
+      startedAt: expect.toSatisfy((at: number) => at - startedAt < 1000) as unknown,
+    })),
+  )
+  expect(service.warnings.filter((warning) => warning.includes('JOB_MISSED'))).toEqual([])
+  const scheduledRuns = runs.filter(({ isTriggered }) => !isTriggered)
+  const runsByOccurrence = Map.groupBy(scheduledRuns, ({ scheduledAt }) => scheduledAt)
   expect([...runsByOccurrence.keys()]).toEqual(occurrences)
   for (const [at, attempts] of runsByOccurrence) {
     const outcomes = attempts.map((run) => [run.attempt, run.hasSucceeded === true])
@@ -171,4 +211,6 @@ test('in a year of faults, no occurrence is missed, repeated or early', async ()
   ).toEqual([])
   expect(occurrences).toContain(SUMMER_START)
   expect(new Set(faults).size).toBe(6)
+  expect(triggers.length).toBeGreaterThan(10)
+  expect(occurrences.length).toSatisfy((count: number) => count > 400 && count < 670)
 })

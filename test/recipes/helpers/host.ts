@@ -34,6 +34,7 @@ export const PACKAGES: readonly string[] = [
   'reflect-metadata',
   'rxjs',
   'typeorm',
+  'vitest',
 ]
 
 const TSC = resolve('node_modules/typescript/bin/tsc')

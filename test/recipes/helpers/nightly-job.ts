@@ -24,15 +24,14 @@ export function adaptNightlyJob(code: string): string {
   }, code)
 }
 
-/**
- * A first deploy waits for the next occurrence. After a reset, a job runs as soon as it starts.
- *
- * @param schedule - That of the program, because a reset applies to one schedule.
- */
+/** A first deploy waits for the next occurrence. After a trigger, a job runs as soon as it starts. */
 export async function makeReportDue(
   locks: Locks,
   schedule: { readonly cron: string } = NIGHTLY,
 ): Promise<void> {
-  await locks.job('report', schedule, () => {}).run()
-  await locks.admin.resetJob('report')
+  // Unlike a run, this leaves no attempt in the log.
+  const job = locks.job('report', schedule, () => {}).start()
+  await expect.poll(() => locks.admin.inspectJob('report')).toBeDefined()
+  await job.stop()
+  await locks.admin.triggerJob('report')
 }
