@@ -186,7 +186,7 @@ export function detectJobAlerts(jobs: readonly JobRow[], now: number): Alert[] {
 }
 
 function explainMiss({ dueAt = 0 }: JobRow, now: number): string {
-  return `It has been due for ${formatElapsed(now - dueAt)}. Check that a replica or a trigger starts it. If the job no longer exists, remove it with holdfast reset.`
+  return `It has been due for ${formatElapsed(now - dueAt)}. Check that a replica or an external scheduler starts it. If the job no longer exists, remove it with holdfast job remove.`
 }
 
 function explainFailure({ lastFailure }: JobRow, now: number): string {

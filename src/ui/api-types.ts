@@ -30,9 +30,17 @@ export type LockDisplayState = (typeof STATES_BY_SEVERITY)[number]
  *
  * - `overdue`: its run has taken 90% of the time between two occurrences, or longer.
  * - `missed`: nothing was attempted for an occurrence.
- * - `failing`: an attempt has failed since the latest success. A retry may be running.
+ * - `failing`: an attempt has failed since the latest success. A retry may be running, or the job
+ *   may be paused.
  */
-export const JOB_STATES_BY_SEVERITY = ['overdue', 'missed', 'failing', 'running', 'idle'] as const
+export const JOB_STATES_BY_SEVERITY = [
+  'overdue',
+  'missed',
+  'failing',
+  'running',
+  'paused',
+  'idle',
+] as const
 export type JobDisplayState = (typeof JOB_STATES_BY_SEVERITY)[number]
 
 export type DisplayState = LockDisplayState | JobDisplayState
@@ -248,13 +256,24 @@ export interface PageJobAttempt {
   readonly finishedAt: number
 }
 
-/** A row of the table of jobs. Except in `run`, its times are on the lock server's clock. */
+/** What the page's buttons do to a job. */
+export const JOB_ACTIONS = ['pause', 'resume', 'trigger'] as const
+export type JobAction = (typeof JOB_ACTIONS)[number]
+
+/** An operator's pause or trigger. */
+export interface PageJobOperation {
+  readonly owner: string
+  readonly requestedAt: number
+  readonly reason?: string | undefined
+}
+
+/** The state of a job. Except in `run`, its times are on the lock server's clock. */
 export interface JobRow {
   /** The key of the job's lock. */
   readonly key: string
   readonly name: string
   readonly state: JobDisplayState
-  /** The expression and its time zone. It and the next two fields are absent after a reset. */
+  /** The expression and its time zone. It and the next two fields are absent after a removal. */
   readonly schedule?: string | undefined
   /** The next occurrence, as of the last read. */
   readonly nextAt?: number | undefined
@@ -264,11 +283,28 @@ export interface JobRow {
   readonly run?: { readonly owner: string; readonly since: number }
   readonly lastSuccess?: PageJobAttempt
   readonly lastFailure?: PageJobAttempt & { readonly reason: string }
+  readonly pause?: PageJobOperation
+  /** A trigger for which no attempt has started yet. */
+  readonly pendingTrigger?: PageJobOperation
+  readonly nextRetry?: {
+    readonly at: number
+    readonly attempt: number
+    readonly maxAttempts: number
+  }
+  /** Whether the job has failed, and makes no further attempt until `nextAt`. */
+  readonly hasGivenUp?: boolean | undefined
+}
+
+/** A job in the timeline, where it replaces the row of its lock. */
+export interface TimelineJob extends JobRow {
+  readonly lock: LockRow
 }
 
 /** The contents of the detail panel for one lock. */
 export interface LockDetail extends WatchedLock {
   readonly alert?: Alert
+  /** Set if this is the lock of a job. */
+  readonly job?: JobRow | undefined
   /** Other locks held by the same process. */
   readonly otherLocks: readonly Pick<WatchedLock, 'key' | 'name' | 'state'>[]
   /** Previous holds, most recent first. */
@@ -288,8 +324,8 @@ export interface DashboardSnapshot {
   /** The rows that match the query, truncated. `matchingRowCount` is their total. */
   readonly rows: readonly LockRow[]
   readonly matchingRowCount: number
-  /** The jobs that match the search, most urgent first, truncated. */
-  readonly jobs: readonly JobRow[]
+  /** The jobs that match the query, most urgent first, truncated. Empty for a past window. */
+  readonly jobs: readonly TimelineJob[]
   readonly matchingJobCount: number
   /** Why the jobs are stale or incomplete, as a sentence. */
   readonly jobWarning?: string
@@ -299,6 +335,7 @@ export interface DashboardSnapshot {
   readonly activeLockCount: number
   /**
    * The number of locks that have holders or waiters now, or were held in the timeline's window.
+   * Each job counts as one.
    */
   readonly lockCountInWindow: number
   readonly waiterCount: number

@@ -12,6 +12,7 @@ import type { Locks } from '../locks.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 import { describeValue } from '../util/format.ts'
+import { JOB_ACTIONS } from './api-types.ts'
 import { ASSETS } from './assets.ts'
 import { LockPoller } from './poller.ts'
 import { LOGO_DATA_URL } from './icon.ts'
@@ -19,7 +20,7 @@ import { LOGO_DATA_URL } from './icon.ts'
 /** Options for {@link ui}. */
 export interface UiOptions {
   /**
-   * Lets visitors request or force the release of a lock.
+   * Lets visitors request or force the release of a lock, and pause, resume or run a job.
    *
    * @defaultValue `false`
    */
@@ -88,11 +89,20 @@ const HEADERS = {
 }
 
 /**
+ * The endpoints that change something. Their parameters are in the query string, because many
+ * frameworks consume the body first.
+ */
+const CHANGE_HANDLERS = new Map([
+  ['release', handleReleaseRequest],
+  ['job-action', handleJobRequest],
+])
+
+/**
  * Creates a request handler that serves the dashboard. Mount it at any path, including all paths
  * below it. The handler does no authentication, so put it behind your own.
  *
  * @param locks - The client whose locks are shown.
- * @param options - Release permission and history. See {@link UiOptions}.
+ * @param options - Permission to make changes, and history. See {@link UiOptions}.
  * @returns A handler for Node.js and Fetch API requests.
  * @throws `TypeError` if an argument is invalid, or if the history file is not writable or has
  *   other content.
@@ -131,10 +141,15 @@ export function ui(locks: Locks, options: UiOptions = {}): Dashboard {
   const handle = async (request: Request): Promise<Response> => {
     const { pathname, searchParams } = new URL(request.url)
     const file = pathname.slice(pathname.lastIndexOf('/') + 1)
-    if (file === 'release')
-      return allowRelease
-        ? handleReleaseRequest(poller, request)
-        : createResponse(403, 'This dashboard is read-only.')
+    const change = CHANGE_HANDLERS.get(file)
+    if (change) {
+      if (!allowRelease) return createResponse(403, 'This dashboard is read-only.')
+      if (!isPostFromOwnPage(request))
+        return createResponse(403, 'Only the dashboard itself can change a lock or a job.')
+      return change(poller, searchParams).catch((error) =>
+        createResponse(400, getErrorMessage(error)),
+      )
+    }
     if (request.method !== 'GET' && request.method !== 'HEAD')
       return createResponse(405, 'Only GET is allowed.')
     const [type, read] = ASSETS.get(searchParams.get('asset') ?? '') ?? []
@@ -199,26 +214,36 @@ function createJsonResponse(value: unknown): Response {
 }
 
 /**
- * Handles `POST release`. The required `x-holdfast` header prevents CSRF: a cross-origin request
- * with it needs a CORS preflight, which this handler never approves.
- *
- * Parameters are in the query string, because many frameworks consume the body first.
+ * Checks a request against CSRF. A cross-origin request with the required `x-holdfast` header needs
+ * a CORS preflight, which the dashboard never approves.
  */
-async function handleReleaseRequest(
-  poller: LockPoller,
-  { method, headers, url }: Request,
-): Promise<Response> {
-  const { host: ownHost, searchParams } = new URL(url)
+function isPostFromOwnPage({ method, headers, url }: Request): boolean {
   const origin = headers.get('origin')
-  const host = headers.get('host') ?? ownHost
+  const host = headers.get('host') ?? new URL(url).host
   // For the same-origin check, prefer `Sec-Fetch-Site` to comparing `Origin` with `Host`: behind a
   // proxy, `Host` may name the upstream server.
   const site = headers.get('sec-fetch-site')
   const isSameOrigin = site
     ? site === 'same-origin'
     : !origin || (URL.canParse(origin) && new URL(origin).host === host)
-  if (method !== 'POST' || !isSameOrigin || !headers.has('x-holdfast'))
-    return createResponse(403, 'Only the dashboard itself can release a lock.')
+  return method === 'POST' && isSameOrigin && headers.has('x-holdfast')
+}
+
+async function handleJobRequest(
+  poller: LockPoller,
+  searchParams: URLSearchParams,
+): Promise<Response> {
+  const { name = '', reason, ...rest } = Object.fromEntries(searchParams)
+  const action = JOB_ACTIONS.find((each) => each === rest['action'])
+  if (!action) return createResponse(400, 'A job needs name, and action=pause, resume or trigger.')
+  await poller.operateJob(action, name, reason)
+  return createJsonResponse({})
+}
+
+async function handleReleaseRequest(
+  poller: LockPoller,
+  searchParams: URLSearchParams,
+): Promise<Response> {
   const { name = '', fencingToken = '', request, ...rest } = Object.fromEntries(searchParams)
   const kind = QUEUE_KINDS.find((each) => each === rest['kind'])
   // Only an explicit `request=false` forces the release.
@@ -227,16 +252,12 @@ async function handleReleaseRequest(
       400,
       'A release needs name, kind, fencingToken, and request=true or false.',
     )
-  try {
-    return createJsonResponse({
-      released: await poller.requestOrForceRelease(
-        name,
-        BigInt(fencingToken),
-        kind,
-        request === 'true',
-      ),
-    })
-  } catch (error) {
-    return createResponse(400, getErrorMessage(error))
-  }
+  return createJsonResponse({
+    released: await poller.requestOrForceRelease(
+      name,
+      BigInt(fencingToken),
+      kind,
+      request === 'true',
+    ),
+  })
 }

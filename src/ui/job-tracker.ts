@@ -5,14 +5,16 @@
 import { formatOwner } from '../core/request/owner-info.ts'
 import type { Locks } from '../locks.ts'
 import { describeJobFailure } from '../primitives/job/status.ts'
-import type { JobAttempt, JobStatus } from '../primitives/job/types.ts'
+import type { JobAttempt, JobOperation, JobStatus } from '../primitives/job/types.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 import { formatCount } from '../util/format.ts'
 import type {
+  JobAction,
   JobDisplayState,
   JobRow,
   PageJobAttempt,
+  PageJobOperation,
   PageParticipant,
   WatchedLock,
 } from './api-types.ts'
@@ -25,6 +27,10 @@ const MIN_LIST_DELAY_MS = 10_000
 /** The delay after a slow listing, as a multiple of the time that it took. */
 const LIST_DELAY_FACTOR = 20
 const MAX_LIST_DELAY_MS = 60_000
+/** How many jobs with a pending trigger each poll reads. The others wait for the next listing. */
+const MAX_POLLED_TRIGGERS = 5
+/** Recorded as the operator. The dashboard does not know its user, and its process is not one. */
+const OPERATOR = 'a dashboard user'
 /** The start of the lock key of every job, which is a mutex. */
 const KEY_PREFIX = 'lock '
 
@@ -65,7 +71,12 @@ export class JobTracker {
     const endedKeys = [...this.#runsByKey].flatMap(([key, { fencingToken }]) =>
       runsByKey.get(key)?.fencingToken === fencingToken ? [] : key,
     )
-    const reads = endedKeys.map((key) => this.#inspect(key))
+    // A triggered run may be too short for a poll to see, and an operator is waiting for it.
+    const triggeredKeys = [...this.#statusesByKey]
+      .filter(([, status]) => status.pendingTrigger)
+      .slice(0, MAX_POLLED_TRIGGERS)
+      .map(([key]) => key)
+    const reads = [...new Set([...endedKeys, ...triggeredKeys])].map((key) => this.#inspect(key))
     const isFirstListing = this.#nextListAt === 0
     if (this.#runtime.monotonicMs() >= this.#nextListAt) {
       // Only the first listing delays the poll, so that a new page shows the jobs at once.
@@ -76,6 +87,15 @@ export class JobTracker {
     await Promise.allSettled(reads)
     // Replace the runs last, so that a job does not appear missed between its run and its outcome.
     this.#runsByKey = runsByKey
+  }
+
+  /** Pauses, resumes or triggers a job, and reads it again, so that the page shows the result. */
+  async operate(action: JobAction, name: string, reason: string | undefined): Promise<void> {
+    const { admin } = this.#client
+    if (action === 'resume') await admin.resumeJob(name)
+    else await admin[`${action}Job`](name, { reason, operator: OPERATOR })
+    // The action has succeeded, and the next listing makes up for a failed read.
+    await this.#inspect(KEY_PREFIX + name).catch(() => {})
   }
 
   async #list(): Promise<void> {
@@ -114,7 +134,9 @@ export class JobTracker {
 }
 
 function toJobRow(key: string, run?: PageParticipant, status?: JobStatus): JobRow {
-  const { schedule, nextAt, dueAt, lastSuccess, lastFailure }: Partial<JobStatus> = status ?? {}
+  const known: Partial<JobStatus> = status ?? {}
+  const { schedule, nextAt, dueAt, lastSuccess, lastFailure } = known
+  const { pause, pendingTrigger, nextRetry, hasGivenUp } = known
   return {
     key,
     name: parseLockName(key),
@@ -127,6 +149,11 @@ function toJobRow(key: string, run?: PageParticipant, status?: JobStatus): JobRo
     ...(lastFailure && {
       lastFailure: { ...toPageAttempt(lastFailure), reason: describeJobFailure(lastFailure) },
     }),
+    ...(pause && { pause: toPageOperation(pause) }),
+    ...(pendingTrigger && { pendingTrigger: toPageOperation(pendingTrigger) }),
+    // A run that began after the status was read is that retry.
+    ...(nextRetry && !run && { nextRetry: { ...nextRetry, at: nextRetry.at.getTime() } }),
+    hasGivenUp,
   }
 }
 
@@ -135,12 +162,21 @@ function getState(run?: PageParticipant, status?: JobStatus): JobDisplayState {
   // The run may have begun after the status was read.
   if (status?.isMissed && !run) return 'missed'
   if (status?.isFailing) return 'failing'
-  return run ? 'running' : 'idle'
+  if (run) return 'running'
+  return status?.pause ? 'paused' : 'idle'
+}
+
+function toPageOperation({ owner, requestedAt, reason }: JobOperation): PageJobOperation {
+  return { owner: describeOwner(owner), requestedAt: requestedAt.getTime(), reason }
+}
+
+function describeOwner(owner: JobAttempt['owner']): string {
+  return formatOwner(owner) ?? 'an unknown client'
 }
 
 function toPageAttempt({ owner, attempt, startedAt, finishedAt }: JobAttempt): PageJobAttempt {
   return {
-    owner: formatOwner(owner) ?? 'an unknown client',
+    owner: describeOwner(owner),
     attempt,
     startedAt: startedAt.getTime(),
     finishedAt: finishedAt.getTime(),

@@ -24,6 +24,8 @@ import type {
   DashboardSnapshot,
   LockDisplayState,
   Incident,
+  JobAction,
+  JobRow,
   WatchedLock,
 } from './api-types.ts'
 import { isStuck, parseLockName } from './api-types.ts'
@@ -40,7 +42,7 @@ import { History, countOccurrences } from './history.ts'
 import { JobTracker } from './job-tracker.ts'
 import { getHoldingProcess, toWatchedLock } from './lock.ts'
 import { MAX_POLL_GAP_MS, POLL_INTERVAL_MS } from './poll-timing.ts'
-import { MAX_AUTO_WINDOW_MS, buildRows, chooseWindowMs } from './rows.ts'
+import { MAX_AUTO_WINDOW_MS, buildRow, buildRows, chooseWindowMs } from './rows.ts'
 
 /** The maximum number of locks that are read, and therefore searchable. */
 const MAX_LOCKS = 10_000
@@ -169,39 +171,51 @@ export class LockPoller {
     const from =
       to - Math.min(Math.max(Number(query.minutes) * MINUTE_MS || defaultWindowMs, 1000), DAY_MS)
     const past = this.#history.getHoldsBetween(from, to)
+    const allJobs = this.#jobs.rows
+    // The state of a job is known only for the present. A past window shows its lock instead.
+    const liveJobs = query.to ? [] : allJobs
+    const jobKeys = new Set(liveJobs.map(({ key }) => key))
     // Collect the active locks, plus those that are free now but were held in the timeline's
     // window.
-    const all = [...new Set([...this.#activeLocksByKey.keys(), ...past.keys()])].map((key) =>
-      this.#getLockWithAlertState(key),
-    )
+    const all = [...new Set([...this.#activeLocksByKey.keys(), ...past.keys()])]
+      .filter((key) => !jobKeys.has(key))
+      .map((key) => this.#getLockWithAlertState(key))
     const locks =
       to === latest
         ? all
         : all
             .map((lock) => rewindLock(lock, to))
             .filter(({ key, state }) => state === 'held' || past.has(key))
+    const view = { from, to, now: at, search: text, alerts: this.#alerts }
     const rows = buildRows(
       locks.filter((lock) => matchesQuery(lock, past.get(lock.key) ?? [], query)),
       past,
-      { from, to, now: at, search: text, alerts: this.#alerts },
+      view,
+    )
+    const jobs = liveJobs.filter((job) =>
+      matchesQuery(
+        this.#getLockWithAlertState(job.key),
+        past.get(job.key) ?? [],
+        query,
+        listSearchTerms(job),
+      ),
     )
     const shown = rows.slice(0, MAX_ROWS)
-    for (const { key } of shown)
+    const shownJobs = jobs.slice(0, MAX_ROWS).map((job) => ({
+      ...job,
+      lock: buildRow([this.#getLockWithAlertState(job.key)], past, view),
+    }))
+    for (const { key } of [...shown, ...shownJobs])
       if (this.#activeLocksByKey.has(key)) this.#visibleKeys.set(key, this.#runtime.monotonicMs())
-    const detail = this.#getDetail(open)
+    const detail = this.#getDetail(open, allJobs)
     const known = [...this.#activeLocksByKey.values()]
     const isPartial = known.length >= MAX_LOCKS
-    const allJobs = this.#jobs.rows
     const lockAlerts = [...new Set(this.#alerts.values())]
     const alerts = [
       ...lockAlerts.filter(({ state }) => isStuck(state)),
       ...detectJobAlerts(allJobs, at),
       ...lockAlerts.filter(({ state }) => !isStuck(state)),
     ]
-    const jobs = allJobs.filter(({ name, state, run, lastSuccess, lastFailure }) => {
-      const owners = [run, lastSuccess, lastFailure].map((each) => each?.owner ?? '')
-      return anyContainsText([name, state, ...owners], text)
-    })
     const { writeError, events } = this.#history
     return {
       at,
@@ -215,12 +229,12 @@ export class LockPoller {
       alerts: this.#outage ? [] : alerts.slice(0, MAX_ALERTS),
       rows: shown,
       matchingRowCount: rows.length,
-      jobs: jobs.slice(0, MAX_ROWS),
+      jobs: shownJobs,
       matchingJobCount: jobs.length,
       ...(this.#jobs.warning !== undefined && { jobWarning: this.#jobs.warning }),
       isPartial,
       activeLockCount: known.length,
-      lockCountInWindow: all.length,
+      lockCountInWindow: all.length + liveJobs.length,
       waiterCount: countWaiters(known),
       stuckLockCount: [...this.#alerts.values()].filter(({ state }) => isStuck(state)).length,
       lostLeaseCount: countOccurrences(events.filter(({ tag }) => tag === 'lost')),
@@ -542,6 +556,11 @@ export class LockPoller {
     return this.#client.admin.requestRelease(name, { kind, fencingToken, wait: '10s' })
   }
 
+  /** Pauses, resumes or triggers a job on behalf of an operator who uses the page. */
+  operateJob(action: JobAction, name: string, reason?: string): Promise<void> {
+    return this.#jobs.operate(action, name, reason)
+  }
+
   #getLockWithAlertState(key: string): WatchedLock {
     const kind = key.slice(0, key.indexOf(' '))
     const empty = {
@@ -557,9 +576,10 @@ export class LockPoller {
     return { ...lock, state: this.#alerts.get(key)?.state ?? lock.state }
   }
 
-  #getDetail(key: string): LockDetail | undefined {
+  #getDetail(key: string, jobs: readonly JobRow[]): LockDetail | undefined {
+    const job = jobs.find((each) => each.key === key)
     const past = this.#history.getHoldsForLock(key)
-    if (!this.#activeLocksByKey.has(key) && past.length === 0) return undefined
+    if (!job && !this.#activeLocksByKey.has(key) && past.length === 0) return undefined
     const lock = this.#getLockWithAlertState(key)
     const alert = this.#alerts.get(key)
     const process = getHoldingProcess(lock.holders[0])
@@ -567,6 +587,7 @@ export class LockPoller {
       ...lock,
       waiters: lock.waiters.slice(0, MAX_WAITERS_SHOWN),
       ...(alert && { alert }),
+      job,
       otherLocks: [...this.#activeLocksByKey.values()]
         .filter(
           (other) =>
@@ -622,12 +643,20 @@ function matchesQuery(
   lock: WatchedLock,
   past: readonly PastHold[],
   { only = '', text = '' }: PageQuery,
+  otherTerms: readonly string[] = [],
 ): boolean {
   const { name, kind, state, holders, waiters, waiterCount } = lock
   if ((only === 'waiting' && waiterCount === 0) || (only === 'stuck' && !isStuck(state)))
     return false
   const participants = [...holders, ...waiters].flatMap((each) => [each.displayName, each.user])
-  return anyContainsText([name, kind, ...participants, ...past.map(({ owner }) => owner)], text)
+  const owners = past.map(({ owner }) => owner)
+  return anyContainsText([name, kind, ...participants, ...owners, ...otherTerms], text)
+}
+
+/** Returns the texts by which a search finds a job, apart from those of its lock. */
+function listSearchTerms({ state, pause, lastSuccess, lastFailure }: JobRow): string[] {
+  const terms = ['job', state, pause && 'paused', lastSuccess?.owner, lastFailure?.owner]
+  return terms.filter((term) => term !== undefined)
 }
 
 function anyContainsText(texts: readonly string[], search: string): boolean {

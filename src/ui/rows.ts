@@ -113,7 +113,8 @@ function getStateRank({ state, waiterCount }: Pick<WatchedLock, 'state' | 'waite
 
 type Period = readonly [from: number, to: number]
 
-function buildRow(
+/** Builds the row of one lock, or of a group. */
+export function buildRow(
   group: readonly WatchedLock[],
   ended: ReadonlyMap<string, readonly PastHold[]>,
   { from, to, now }: RowBuildContext,

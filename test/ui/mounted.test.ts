@@ -149,6 +149,58 @@ test.each([
   expect(() => ui(connect('memory:'), options as object)).toThrow(TypeError)
 })
 
+const POST = { method: 'POST', headers: HEADERS }
+const postWith = (headers: Record<string, string>) => ({
+  ...POST,
+  headers: { ...HEADERS, ...headers },
+})
+
+test.for(['pause', 'resume', 'trigger'])(
+  'the job action %s needs the opt-in, and a POST from the page itself',
+  async (action) => {
+    const locks = connect('memory:')
+    onTestFinished(() => locks.close())
+    await locks.job('a b', { cron: '@yearly' }, () => {}).run()
+    await locks.admin.pauseJob('a b', { reason: 'before' })
+    const readOperations = async () => {
+      const status = await locks.admin.inspectJob('a b')
+      return [status?.pause, status?.pendingTrigger].filter((each) => each !== undefined)
+    }
+    const before = await readOperations()
+    const url = `http://host/job-action?name=a+b&action=${action}&reason=why`
+    expect((await ui(locks)(new Request(url, POST))).status).toBe(403)
+    const dashboard = ui(locks, { allowRelease: true })
+    for (const forged of [
+      { headers: HEADERS },
+      { method: 'POST' },
+      postWith({ origin: 'http://evil.example' }),
+      postWith({ 'sec-fetch-site': 'cross-site' }),
+    ])
+      expect((await dashboard(new Request(url, forged))).status).toBe(403)
+    expect(await readOperations()).toEqual(before)
+
+    expect((await dashboard(new Request(url, POST))).status).toBe(200)
+    const latest = (await readOperations()).at(-1)
+    const { host, pid, user, label } = latest?.owner ?? {}
+    expect({ host, pid, user, label, reason: latest?.reason }).toEqual(
+      action === 'resume' ? {} : { label: 'a dashboard user', reason: 'why' },
+    )
+  },
+)
+
+test.for([
+  ['name=report&action=remove', 'action=pause, resume or trigger'],
+  ['name=reprot&action=pause', 'did you mean report?'],
+] as const)('the job action "%s" is rejected with its cause', async ([query, cause]) => {
+  const locks = connect('memory:')
+  onTestFinished(() => locks.close())
+  await locks.job('report', { cron: '@yearly' }, () => {}).run()
+  const dashboard = ui(locks, { allowRelease: true })
+  const response = await dashboard(new Request(`http://host/job-action?${query}`, POST))
+  expect(response.status).toBe(400)
+  expect(await response.text()).toContain(cause)
+})
+
 test('Next.js accepts it as a route handler', async () => {
   // `next build` checks the first argument of a route like this. TypeScript looks at the last
   // signature.

@@ -551,6 +551,7 @@ test('a job stays visible with its last success, which is listed rarely', async 
       name: 'report',
       state: 'running',
       run: expect.objectContaining({ owner }),
+      lock: expect.objectContaining({ bars: [expect.objectContaining({ owner })] }),
     },
   ])
   finish()
@@ -571,7 +572,7 @@ test('a job stays visible with its last success, which is listed rarely', async 
   await time.advance(2 * 3_600_000)
   expect(await pollFor(1)).toMatchObject({ title: 'Nothing is locked', rows: [], jobs: [done] })
   expect((await pollFor(1, { text: 'other' })).jobs).toEqual([])
-  await time.runUntilSettled(locks.admin.resetJob('report'))
+  await time.runUntilSettled(locks.admin.removeJob('report'))
   expect((await pollFor(12)).jobs).toEqual([])
 })
 
@@ -637,6 +638,38 @@ test('a healthy weekday job is no problem on Sunday, and is missed on Monday', a
   })
   await time.advance(DAY_MS / 2)
   expect((await pollFor(2)).title).toBe('report has missed a run')
+})
+
+test('a job replaces the row of its lock, except in a past window', async () => {
+  const { time, peer, pollFor } = setUp()
+  await peer.acquire('other')
+  void peer.job('sync', { cron: '* * * * *' }, () => new Promise(() => {})).run()
+  const [jobs, rows] = [[{ name: 'sync' }], [{ name: 'other' }]]
+  expect(await pollFor(3)).toMatchObject({ jobs, rows, lockCountInWindow: 2 })
+  expect(await pollFor(1, { only: 'stuck' })).toMatchObject({ jobs: [], rows: [] })
+  expect(await pollFor(60, { only: 'stuck' })).toMatchObject({ jobs, rows: [] })
+  const to = String(time.runtime().wallMs() - 5000)
+  expect(await pollFor(1, { to })).toMatchObject({ jobs: [], rows: [...rows, ...jobs] })
+})
+
+test('a paused job misses no run, and an action shows before the next listing', async () => {
+  const { time, peer, poller, counts, pollFor } = setUp()
+  const job = peer.job('sync', { cron: '@hourly' }, () => {})
+  await time.runUntilSettled(job.run())
+  await pollFor(1)
+  await time.runUntilSettled(poller.operateJob('pause', 'sync', 'outage'))
+  const paused = { state: 'paused', pause: { owner: 'a dashboard user', reason: 'outage' } }
+  expect((await pollFor(1, { open: 'lock sync' })).detail?.job).toMatchObject(paused)
+  await time.runUntilSettled(poller.operateJob('trigger', 'sync'))
+  expect((await pollFor(1)).jobs).toMatchObject([{ pendingTrigger: { owner: 'a dashboard user' } }])
+  // No poll sees this run.
+  await time.runUntilSettled(job.run())
+  const [served] = (await pollFor(2)).jobs
+  expect(served?.lastSuccess?.attempt).toBe(2)
+  expect(served?.pendingTrigger).toBeUndefined()
+  expect(counts.jobLists).toBe(1)
+  await time.advance(DAY_MS)
+  expect(await pollFor(2)).toMatchObject({ alerts: [], jobs: [paused] })
 })
 
 test('many failing jobs share one alert, whose search finds them', async () => {

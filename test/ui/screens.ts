@@ -34,7 +34,7 @@ await page.goto(String(address).trim())
 await page.getByRole('heading').getByText('has stopped renewing').waitFor()
 await page.locator('.server').evaluate((text) => (text.textContent = 'redis://my-redis'))
 // The picture ends between two rows.
-const { y: height } = (await page.locator('.rows > li').nth(5).boundingBox())!
+const { y: height } = (await page.locator('.timeline > .rows > li').nth(5).boundingBox())!
 // The picture of the site is light, so that comes last.
 for (const colorScheme of ['dark', 'light'] as const) {
   await page.emulateMedia({ colorScheme })

@@ -27,7 +27,7 @@ export const ui: CliCommand = defineCommand({
   options: {
     port: { short: 'p', value: 'N', help: 'the port to listen on; default: any free port' },
     host: { value: 'ADDRESS', help: 'the address to listen on; default: 127.0.0.1' },
-    'allow-release': { help: 'allow release requests and force releases from the dashboard' },
+    'allow-release': { help: 'let the dashboard release locks, and pause, resume and run jobs' },
     'history-file': {
       value: 'FILE',
       help: 'persist the 24-hour history in this file (at most 20 MB) across restarts',

@@ -48,7 +48,7 @@ const LEGEND = {
   'bar calm': 'held',
   waits: 'queue',
   'late-bar': 'not renewed',
-  cross: 'lost or force-released',
+  cross: 'lost, force-released or failed',
 }
 
 /** The last HTTP error from the dashboard's server, or `''`. */
@@ -123,7 +123,7 @@ function Filters({
   const counts = [lockCountInWindow, waiterCount, stuckLockCount]
   return (
     <div class="filters">
-      <h2>Locks</h2>
+      <h2>Locks and jobs</h2>
       {Object.entries(FILTERS).map(([value, label], index) => (
         <Chip key={value} queryParams={{ only: value }}>
           {label} <b>{formatCount(counts[index]!)}</b>
@@ -286,7 +286,7 @@ function App(): JSX.Element {
           <IncidentLog {...snapshot} />
           <Overview {...snapshot} />
         </div>
-        {isNow && <Jobs {...snapshot} />}
+        {snapshot.jobWarning && <p class="banner">{snapshot.jobWarning}</p>}
         {lockCountInWindow === 0 && isNow ? (
           <p class="empty">
             Acquire a lock, and it appears here{server.includes(':') && ':'}{' '}
@@ -297,7 +297,9 @@ function App(): JSX.Element {
         ) : (
           <>
             <Filters {...snapshot} />
-            <Timeline {...snapshot} />
+            <Timeline {...snapshot}>
+              <Jobs {...snapshot} />
+            </Timeline>
             <div class="foot">
               {matchingRowCount > rows.length && (
                 <p>{`The first ${rows.length} of ${formatCount(matchingRowCount)} rows.`}</p>
@@ -344,7 +346,7 @@ function draw(): void {
 
 /** Moves the focus by the given number of timeline rows. */
 function moveRowFocus(by: number): void {
-  const rows = [...root.querySelectorAll<HTMLElement>('.row')]
+  const rows = [...root.querySelectorAll<HTMLElement>('.row:not(details:not([open]) *)')]
   const at = rows.indexOf(document.activeElement as HTMLElement)
   rows[Math.min(Math.max(at + by, 0), rows.length - 1)]?.focus()
 }

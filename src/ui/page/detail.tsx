@@ -1,7 +1,8 @@
-/** The detail panel of one lock: advice, holders, waiters and previous holders. */
+/** The detail panel of one lock or job: advice, holders, waiters and previous holders. */
 import type { JSX } from 'preact'
 import { formatCount, formatElapsed, formatPermits, formatPermitUsage } from '../../util/format.ts'
 import type { LockDetail as Lock, PageParticipant, LockDisplayState } from '../api-types.ts'
+import { JobDetail } from './job-detail.tsx'
 import {
   StateIcon,
   LockLink,
@@ -10,6 +11,7 @@ import {
   closeDetailPanel,
   serverNow,
   page,
+  post,
   getFeedback,
   showFeedback,
 } from './state.tsx'
@@ -66,17 +68,14 @@ async function submitRelease(
       ? `Requested ${formatElapsed(serverNow() - at)} ago. The holder may finish its work first.`
       : `Force-releasing ${name} from ${displayName}…`,
   )
-  const params = new URLSearchParams({
+  const params = {
     name: key.slice(kind.length + 1),
     kind,
     fencingToken,
     request: String(isRequest),
-  })
+  }
   try {
-    const response = await fetch(page.resolveUrl(`release?${params}`), {
-      method: 'POST',
-      headers: { 'x-holdfast': 'page' },
-    })
+    const response = await post('release', params)
     const reason = response.ok
       ? `its holder ${isRequest ? 'did not respond within 10 s' : 'no longer held it'}`
       : await response.text()
@@ -284,6 +283,7 @@ export function Detail({ lock, allowsRelease, isStale }: DetailProps): JSX.Eleme
     candidateCount,
     otherLocks,
     pastHolds,
+    job,
   } = lock
   const more = waiterCount + candidateCount - waiters.length
   const longest = Math.max(1, ...waiters.map(({ since }) => serverNow() - since))
@@ -297,12 +297,14 @@ export function Detail({ lock, allowsRelease, isStale }: DetailProps): JSX.Eleme
           Close
         </button>
       </div>
-      {!isStale && (
+      {/* A free or healthy lock says nothing about its job, which may be failing. */}
+      {!isStale && (!job || alert) && (
         <p class={`say ${state}`}>
           {alert && <b>{`${alert.subject} ${alert.summary} `}</b>}
           {alert?.details} {getAdvice(lock)}
         </p>
       )}
+      {job && <JobDetail job={job} allowsChanges={allowsRelease} />}
       {lock.limits.length > 0 && <p class="does">{formatPermitUsage(lock)}</p>}
       {holders.every(({ fencingToken }) => fencingToken !== page.feedback.to) && (
         <Feedback feedbackKey={page.feedback.to} />

@@ -1,120 +1,84 @@
-/** The table of jobs, with the schedule, the state, the last success and last failure of each. */
+/** The timeline's rows for jobs, with the schedule, the runs and the next step of each. */
 import type { JSX } from 'preact'
-import { formatCount, formatElapsed } from '../../util/format.ts'
-import { MINUTE_MS } from '../../util/time-units.ts'
-import type { DashboardSnapshot, JobDisplayState, JobRow } from '../api-types.ts'
-import { LockLink, LockName, StateIcon, serverNow } from './state.tsx'
+import { formatCount } from '../../util/format.ts'
+import type { DashboardSnapshot, JobRow, TimelineJob } from '../api-types.ts'
+import { isStuck } from '../api-types.ts'
+import { describeNextStep, describeOperation, formatAge, formatRunTime } from './job-text.tsx'
+import { LockName, StateIcon } from './state.tsx'
+import { HolderSummary, RowLink, createRowMarks } from './timeline.tsx'
+import type { TimelineMark, TimeWindow } from './track.tsx'
+import { Track } from './track.tsx'
 
-/** The number of jobs shown before the table is expanded. */
+/** The number of jobs shown before the list is expanded. */
 const COLLAPSED_JOB_COUNT = 6
-const PROBLEM_STATES: readonly JobDisplayState[] = ['overdue', 'missed', 'failing']
 
-const formatDate = (at: number): string => new Date(at).toString()
-
-/** Formats the time of a past event. It is in the future if a clock is wrong. */
-function formatAge(at: number): string {
-  const ageMs = serverNow() - at
-  return ageMs > -MINUTE_MS
-    ? `${formatElapsed(ageMs)} ago`
-    : `${formatElapsed(-ageMs)} in the future`
+/** Describes the pause, or else the attempt that explains the job's state. */
+function describeLatest({ state, pause, lastSuccess, lastFailure }: JobRow): string {
+  if (pause) return `paused ${describeOperation(pause)}`
+  if (state === 'failing' && lastFailure)
+    return `attempt ${lastFailure.attempt} failed ${formatAge(lastFailure.finishedAt)}: ${lastFailure.reason}`
+  if (!lastSuccess) return 'no recorded success'
+  return `succeeded ${formatAge(lastSuccess.finishedAt)}, took ${formatRunTime(lastSuccess)} on ${lastSuccess.owner}`
 }
 
-function State({ state, run, nextAt }: JobRow): JSX.Element {
-  const hasProblem = PROBLEM_STATES.includes(state)
-  const activity = run && `running for ${formatElapsed(serverNow() - run.since)}`
+/** Marks the last success and the last failure, which may have been too short for a poll to see. */
+function createAttemptMarks({ lastSuccess, lastFailure }: JobRow): TimelineMark[] {
+  const marks: TimelineMark[] = []
+  if (lastSuccess)
+    marks.push({ class: 'bar calm', from: lastSuccess.startedAt, to: lastSuccess.finishedAt })
+  if (lastFailure)
+    marks.push({ class: 'cross at-end', from: lastFailure.finishedAt, title: lastFailure.reason })
+  return marks
+}
+
+interface JobItemProps {
+  readonly job: TimelineJob
+  readonly window: TimeWindow
+}
+
+function JobItem({ job, window }: JobItemProps): JSX.Element {
+  const { name, state, schedule, lock } = job
+  const marks = [...createAttemptMarks(job), ...createRowMarks(lock, window)]
   return (
-    <div>
-      <p title={run?.owner}>
-        {hasProblem && <em class="bad">{state}</em>}
-        {hasProblem && run && ', '}
-        {state === 'idle' ? state : activity}
-      </p>
-      {nextAt !== undefined && (
-        <small title={formatDate(nextAt)}>
-          {nextAt > serverNow() ? `next in ${formatElapsed(nextAt - serverNow())}` : 'due now'}
-        </small>
-      )}
-    </div>
+    <li>
+      <RowLink row={lock}>
+        <span class="who">
+          <span>
+            <StateIcon state={isStuck(lock.state) ? lock.state : state} /> <LockName text={name} />{' '}
+            <small>
+              <span class={state}>{state}</span> job
+            </small>
+          </span>
+          {lock.holder ? <HolderSummary {...lock} /> : <small class="schedule">{schedule}</small>}
+        </span>
+        <span class="runs">
+          <Track marks={marks} holdsPerBucket={lock.holdsPerBucket} window={window} />
+          <small>
+            <bdi>{describeLatest(job)}</bdi>
+          </small>
+        </span>
+        <span class="next">
+          <span>{describeNextStep(job)}</span>
+          {lock.waiterCount > 0 && <b>{formatCount(lock.waiterCount)} waiting</b>}
+        </span>
+      </RowLink>
+    </li>
   )
 }
 
-function LastSuccess({ lastSuccess }: JobRow): JSX.Element {
-  if (!lastSuccess) return <div class="quiet">no recorded success</div>
-  const { owner, startedAt, finishedAt } = lastSuccess
+export function Jobs({ jobs, matchingJobCount, from, to }: DashboardSnapshot): JSX.Element | null {
+  if (jobs.length === 0) return null
+  const items = jobs.map((job) => <JobItem key={job.key} job={job} window={{ from, to }} />)
   return (
-    <div>
-      <p title={formatDate(finishedAt)}>succeeded {formatAge(finishedAt)}</p>
-      <small>
-        took {formatElapsed(finishedAt - startedAt)} on <bdi>{owner}</bdi>
-      </small>
-    </div>
-  )
-}
-
-function LastFailure({ state, lastFailure }: JobRow): JSX.Element | null {
-  if (!lastFailure) return null
-  const { owner, attempt, finishedAt, reason } = lastFailure
-  return (
-    <div class={state === 'failing' ? '' : 'quiet'}>
-      <p title={formatDate(finishedAt)}>
-        attempt {attempt} failed {formatAge(finishedAt)} on <bdi>{owner}</bdi>
-      </p>
-      <small class={state === 'failing' ? 'bad' : ''}>
-        <bdi>{reason}</bdi>
-      </small>
-    </div>
-  )
-}
-
-function JobList({ jobs }: Pick<DashboardSnapshot, 'jobs'>): JSX.Element {
-  return (
-    <ul>
-      {jobs.map((job) => {
-        const { key, name, state, schedule, run } = job
-        return (
-          <li key={key}>
-            <div>
-              <p>
-                <StateIcon state={state} />{' '}
-                {run ? (
-                  <LockLink lockKey={key}>
-                    <LockName text={name} />
-                  </LockLink>
-                ) : (
-                  <LockName text={name} />
-                )}
-              </p>
-              <small class="schedule">{schedule}</small>
-            </div>
-            <State {...job} />
-            <LastSuccess {...job} />
-            <LastFailure {...job} />
-          </li>
-        )
-      })}
-    </ul>
-  )
-}
-
-export function Jobs({
-  jobs,
-  matchingJobCount,
-  jobWarning,
-}: DashboardSnapshot): JSX.Element | null {
-  if (jobs.length === 0 && jobWarning === undefined) return null
-  const rest = jobs.slice(COLLAPSED_JOB_COUNT)
-  return (
-    <section class="jobs">
-      <h2>Jobs</h2>
-      {jobWarning !== undefined && <p class="bad">{jobWarning}</p>}
-      <JobList jobs={jobs.slice(0, COLLAPSED_JOB_COUNT)} />
-      {rest.length > 0 && (
+    <div class="jobs">
+      <ul class="rows">{items.slice(0, COLLAPSED_JOB_COUNT)}</ul>
+      {jobs.length > COLLAPSED_JOB_COUNT && (
         <details>
           <summary>{formatCount(matchingJobCount - COLLAPSED_JOB_COUNT)} more</summary>
-          <JobList jobs={rest} />
+          <ul class="rows">{items.slice(COLLAPSED_JOB_COUNT)}</ul>
           {matchingJobCount > jobs.length && <p>Search to find the other jobs.</p>}
         </details>
       )}
-    </section>
+    </div>
   )
 }

@@ -27,6 +27,13 @@ export const page = {
     `${location.origin}${location.pathname.replace(/\/?$/, '/')}${endpoint}`,
 }
 
+/** Asks the dashboard's server for a change. The header shows that the request is not forged. */
+export const post = (endpoint: string, params: Record<string, string>): Promise<Response> =>
+  fetch(page.resolveUrl(`${endpoint}?${new URLSearchParams(params)}`), {
+    method: 'POST',
+    headers: { 'x-holdfast': 'page' },
+  })
+
 /** Returns the current time on the server's clock. */
 export const serverNow = (): number => page.stoppedAt ?? Date.now() + page.clockOffsetMs
 
@@ -122,7 +129,7 @@ export function LockName({ text }: { readonly text: string }): JSX.Element {
   )
 }
 
-/** SVG paths for the states: a triangle for problems, an hourglass, a ring and a dot. */
+/** SVG paths for the states: a triangle for problems, an hourglass, a pause sign, a ring, a dot. */
 const [TRIANGLE, DOT] = ['M6 .9 11.6 11H.4Z', 'M6 2a4 4 0 1 0 0 8 4 4 0 0 0 0-8Z']
 const CIRCLE = `${DOT}m0 1.2a2.8 2.8 0 1 1 0 5.6 2.8 2.8 0 0 1 0-5.6Z`
 const RING = 'M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1Zm0 2a3 3 0 1 1 0 6 3 3 0 0 1 0-6Z'
@@ -131,6 +138,7 @@ const ICON_PATHS_BY_STATE: Readonly<Partial<Record<DisplayState, string>>> = {
   blocked: RING,
   held: DOT,
   running: DOT,
+  paused: 'M2 1.5h3v9H2Zm5 0h3v9H7Z',
   free: CIRCLE,
   idle: CIRCLE,
 }

@@ -38,19 +38,25 @@ export function stabilizeLayout(fresh: DashboardSnapshot): DashboardSnapshot {
     now - pointerMovedAt < POINTER_IDLE_MS &&
     document.querySelector('.rows:hover, .alerts:hover') !== null
   if (!isHovering || !frozenSnapshot) return (frozenSnapshot = { ...fresh, alerts })
-  const positionByKey = new Map(frozenSnapshot.rows.map(({ key }, position) => [key, position]))
   return {
     ...fresh,
     alerts: frozenSnapshot.alerts.map(
       (each) => alerts.find((other) => getAlertKey(other) === getAlertKey(each)) ?? each,
     ),
     incidents: frozenSnapshot.incidents,
-    rows: fresh.rows.toSorted(
-      (a, b) =>
-        (positionByKey.get(a.key) ?? positionByKey.size) -
-        (positionByKey.get(b.key) ?? positionByKey.size),
-    ),
+    rows: keepOrder(fresh.rows, frozenSnapshot.rows),
+    jobs: keepOrder(fresh.jobs, frozenSnapshot.jobs),
   }
+}
+
+/** Sorts `rows` as they were in `before`. New rows come last. */
+function keepOrder<Row extends { readonly key: string }>(
+  rows: readonly Row[],
+  before: readonly Row[],
+): Row[] {
+  const positionByKey = new Map(before.map(({ key }, position) => [key, position]))
+  const getPosition = ({ key }: Row): number => positionByKey.get(key) ?? positionByKey.size
+  return rows.toSorted((a, b) => getPosition(a) - getPosition(b))
 }
 
 function addResolvedAlerts(

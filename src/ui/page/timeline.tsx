@@ -2,7 +2,7 @@
  * The timeline, with one row per lock that shows its holds and its queue length, and the 24-hour
  * overview above it.
  */
-import type { JSX } from 'preact'
+import type { ComponentChildren, JSX } from 'preact'
 import { formatCount, formatElapsed, formatLimits } from '../../util/format.ts'
 import { HOUR_MS } from '../../util/time-units.ts'
 import type { LockRow, DashboardSnapshot } from '../api-types.ts'
@@ -16,7 +16,7 @@ import {
   page,
   setTimelineEnd,
 } from './state.tsx'
-import type { TimeWindow } from './track.tsx'
+import type { TimelineMark, TimeWindow } from './track.tsx'
 import { AreaChart, Ticks, Track, ProcessName, createMarks, toWindowPercent } from './track.tsx'
 
 const formatHourMinute = (at: number): string => formatTime(at).slice(0, 5)
@@ -112,7 +112,7 @@ const OUTCOME_LABELS = {
 const isLiveWindow = (): boolean => getParam('to') === ''
 
 /** A one-line summary of a row's holder. */
-function HolderSummary({
+export function HolderSummary({
   holder,
   groupedLockCount,
   heldLockCount,
@@ -154,6 +154,39 @@ function HolderSummary({
   )
 }
 
+interface RowLinkProps {
+  readonly row: LockRow
+  readonly children: ComponentChildren
+}
+
+/** The frame of a row, which opens its detail panel. */
+export function RowLink({ row: { key, name, state }, children }: RowLinkProps): JSX.Element {
+  return (
+    <LockLink
+      lockKey={key}
+      title={name}
+      class={`row ${state}`}
+      aria-current={getParam('open') === key ? 'true' : undefined}
+    >
+      {children}
+    </LockLink>
+  )
+}
+
+/** Creates the marks for the holds of a row. */
+export function createRowMarks(row: LockRow, window: TimeWindow): TimelineMark[] {
+  const { holder } = row
+  const marks = createMarks(row.bars, window.to, ({ owner, from, to, end }) => {
+    const held = formatElapsed((to ?? window.to) - from)
+    return `${owner}: ${formatTime(from)} to ${to === undefined ? 'now' : formatTime(to)}, held ${held}${end ? `, ${end === 'taken away' ? 'force-released' : end}` : ''}`
+  })
+  if (row.holdsPerBucket && holder?.sinceRenewalMs !== undefined && isLiveWindow())
+    marks.push({ class: 'late-bar', from: serverNow() - holder.sinceRenewalMs, to: window.to })
+  if (row.holdsPerBucket && row.lostAt !== undefined)
+    marks.push({ class: 'cross', from: row.lostAt })
+  return marks
+}
+
 function TimelineRow({
   row,
   window,
@@ -161,17 +194,8 @@ function TimelineRow({
   readonly row: LockRow
   readonly window: TimeWindow
 }): JSX.Element {
-  const {
-    key,
-    name,
-    kind,
-    state,
-    groupedLockCount,
-    waiterCount,
-    candidateCount,
-    oldestWaiter,
-    holder,
-  } = row
+  const { name, kind, state, groupedLockCount, waiterCount, candidateCount, oldestWaiter, holder } =
+    row
   const kindLabel = row.mixedLimits ? formatLimits(row.mixedLimits) : kind
   const plus = row.mayHaveMoreWaiters ? '+' : ''
   const waits = [
@@ -184,22 +208,9 @@ function TimelineRow({
     holder?.sinceRenewalMs === undefined
       ? formatElapsed(oldestWaiter ? serverNow() - oldestWaiter.since : 0)
       : `in ${formatElapsed(holder.expiresAt - serverNow())}`
-  const marks = createMarks(row.bars, window.to, ({ owner, from, to, end }) => {
-    const held = formatElapsed((to ?? window.to) - from)
-    return `${owner}: ${formatTime(from)} to ${to === undefined ? 'now' : formatTime(to)}, held ${held}${end ? `, ${end === 'taken away' ? 'force-released' : end}` : ''}`
-  })
-  if (row.holdsPerBucket && holder?.sinceRenewalMs !== undefined && isLiveWindow())
-    marks.push({ class: 'late-bar', from: serverNow() - holder.sinceRenewalMs, to: window.to })
-  if (row.holdsPerBucket && row.lostAt !== undefined)
-    marks.push({ class: 'cross', from: row.lostAt })
   return (
     <li>
-      <LockLink
-        lockKey={key}
-        title={name}
-        class={`row ${state}`}
-        aria-current={getParam('open') === key ? 'true' : undefined}
-      >
+      <RowLink row={row}>
         <span class="who">
           <span>
             <StateIcon state={state} /> <LockName text={name} />{' '}
@@ -211,7 +222,7 @@ function TimelineRow({
           </span>
           <HolderSummary {...row} />
         </span>
-        <Track {...row} marks={marks} window={window} />
+        <Track {...row} marks={createRowMarks(row, window)} window={window} />
         <span class="next">
           {waits === '' ? (
             <small>{isLiveWindow() && 'no waiters'}</small>
@@ -226,17 +237,25 @@ function TimelineRow({
             </>
           )}
         </span>
-      </LockLink>
+      </RowLink>
     </li>
   )
 }
 
-export function Timeline({ rows, from, to }: DashboardSnapshot): JSX.Element {
+/** The time axis and the rows of the locks. `children` come between the two. */
+export function Timeline({
+  rows,
+  jobs,
+  from,
+  to,
+  children,
+}: DashboardSnapshot & { readonly children: ComponentChildren }): JSX.Element {
   const window = { from, to }
-  if (rows.length === 0) return <p class="empty">No lock matches.</p>
+  if (rows.length + jobs.length === 0) return <p class="empty">No lock matches.</p>
   return (
     <div class="timeline">
       <TimeAxis {...window} />
+      {children}
       <ul class="rows">
         {rows.map((row) => (
           <TimelineRow key={row.key} row={row} window={window} />

@@ -1,0 +1,47 @@
+/** Describes a job in words, for its row and for its panel. */
+import { formatDuration, formatElapsed } from '../../util/format.ts'
+import { MINUTE_MS } from '../../util/time-units.ts'
+import type { JobRow, PageJobAttempt, PageJobOperation } from '../api-types.ts'
+import { serverNow } from './state.tsx'
+
+/** Formats the time of a past event. It is in the future if a clock is wrong. */
+export function formatAge(at: number): string {
+  const ageMs = serverNow() - at
+  return ageMs > -MINUTE_MS
+    ? `${formatElapsed(ageMs)} ago`
+    : `${formatElapsed(-ageMs)} in the future`
+}
+
+/**
+ * Formats a time in the browser's time zone, as `14:05`, or on another day as `Mar 2, 14:05`. It is
+ * not adjusted to the browser's clock, which could turn an occurrence at 15:00 into 14:59.
+ */
+export function formatDayAndTime(at: number): string {
+  const date = new Date(at)
+  const time = date.toTimeString().slice(0, 5)
+  if (date.toDateString() === new Date(serverNow()).toDateString()) return time
+  return `${date.toLocaleDateString('en', { month: 'short', day: 'numeric' })}, ${time}`
+}
+
+/** Formats the length of an attempt, as `300 ms`, `1.2 s` or `2:10`. */
+export function formatRunTime({ startedAt, finishedAt }: PageJobAttempt): string {
+  const ms = Math.max(0, finishedAt - startedAt)
+  return ms < MINUTE_MS ? formatDuration(ms) : formatElapsed(ms)
+}
+
+/** Says when, by whom and why, as in `2:10 ago by web-1 pid 7 (ann): provider outage`. */
+export function describeOperation({ requestedAt, owner, reason }: PageJobOperation): string {
+  return [`${formatAge(requestedAt)} by ${owner}`, reason].filter(Boolean).join(': ')
+}
+
+/** Says what a job does next, as in `attempt 2 of 3 at 14:05`, `gave up until 15:00` or `paused`. */
+export function describeNextStep(job: JobRow): string {
+  const { pendingTrigger, pause, nextRetry, hasGivenUp, nextAt } = job
+  if (pendingTrigger) return 'triggered, not started yet'
+  if (pause) return 'paused'
+  if (nextRetry)
+    return `attempt ${nextRetry.attempt} of ${nextRetry.maxAttempts} at ${formatDayAndTime(nextRetry.at)}`
+  if (nextAt === undefined) return ''
+  if (hasGivenUp) return `gave up until ${formatDayAndTime(nextAt)}`
+  return nextAt > serverNow() ? `next in ${formatElapsed(nextAt - serverNow())}` : 'due now'
+}
