@@ -356,11 +356,11 @@ export class Admin {
    * is canceled. A run that already holds the job's lock continues.
    *
    * The pause survives deploys and schedule changes, but not a loss of the server's data. Pausing
-   * again replaces its reason.
+   * again with a `reason` replaces the earlier one.
    *
    * @param name - The job's name.
    * @param options - Why, and on whose behalf. See {@link JobOperationOptions}.
-   * @returns A promise that resolves when the server has stored the pause.
+   * @returns `false` if the job was already paused.
    * @throws `JOB_NOT_FOUND` if the server knows no such job. The message names a close match.
    * @throws `UNAVAILABLE` if the server did not respond in time. The change may have been made.
    * @throws `HoldfastError` if the server reported an error, such as `PERMISSION_DENIED`.
@@ -375,9 +375,9 @@ export class Admin {
    * await locks.admin.pauseJob('report', { reason: 'provider outage' })
    * ```
    */
-  async pauseJob(name: string, options: JobOperationOptions = {}): Promise<void> {
+  async pauseJob(name: string, options: JobOperationOptions = {}): Promise<boolean> {
     checkArguments(arguments, ['name', 'options'], 'pauseJob(name, { reason })')
-    await pauseJob(this.#dependencies, name, options)
+    return pauseJob(this.#dependencies, name, options)
   }
 
   /**

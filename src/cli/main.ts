@@ -45,7 +45,9 @@ async function dispatchJobCommand([verb = '--help', ...rest]: string[]): Promise
     return { code: 0 }
   }
   const verbs = group.map(([name]) => name.slice('job '.length))
-  const hint = didYouMean(verb, verbs) || `; write holdfast job ${verbs.join('|')} NAME`
+  const hint =
+    didYouMean(verb, verbs) ||
+    `; write holdfast job ${verbs.join('|')} NAME. To see jobs, use holdfast ls or holdfast show NAME`
   throw usageError(`unknown command 'job ${redactSecrets(verb)}'${hint}`)
 }
 

@@ -96,8 +96,16 @@ describe('--cron', () => {
         'x is triggered, but has not started. It stays pending until a replica or holdfast run --cron serves it\n',
     })
     expect((await runCli(sandbox, 'ls')).stdout).toMatch(/^x +ok .* triggered, not started yet /m)
-    const triggered = sandbox.sh('x', 'echo $HOLDFAST_SCHEDULED_AT $HOLDFAST_TRIGGERED', ...DAILY)
-    expect(await triggered.ended).toMatchObject({ code: 0, stdout: `${scheduledAt} 1\n` })
+    const triggered = sandbox.sh(
+      'x',
+      'echo $HOLDFAST_SCHEDULED_AT $HOLDFAST_TRIGGERED; exit 3',
+      ...DAILY,
+    )
+    expect(await triggered.ended).toMatchObject({
+      code: 3,
+      stdout: `${scheduledAt} 1\n`,
+      stderr: 'holdfast: the triggered run of "x" has failed (exit code 3)\n',
+    })
     expect(await callJob(sandbox)).toMatchObject(SILENT_SUCCESS)
   })
 

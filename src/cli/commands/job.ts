@@ -4,6 +4,7 @@ import type { Locks } from '../../locks.ts'
 import { getDependencies } from '../../locks.ts'
 import { triggerJob, waitForTriggeredAttempt } from '../../primitives/job/operations.ts'
 import { toJobAttempt } from '../../primitives/job/records.ts'
+import { describeJobFailure } from '../../primitives/job/status.ts'
 import type { JobStatus } from '../../primitives/job/types.ts'
 import { MAX_TIMER_MS } from '../../runtime/runtime.ts'
 import { getErrorCode } from '../../util/error-info.ts'
@@ -21,6 +22,8 @@ const DEFAULT_TRIGGER_WAIT_MS = 20_000
 /** Most triggers have started by then, and need no progress message. */
 const PROGRESS_DELAY_MS = 2000
 
+const PAUSE_JSON_HELP =
+  'With --json, the output is the status of the job, as in holdfast show, and wasPaused.'
 const REASON_OPTION = {
   reason: { value: 'TEXT', help: 'why, for holdfast show and the dashboard' },
 } as const
@@ -31,6 +34,7 @@ export const jobPause: CliCommand = defineCommand({
   description: [
     'Start no further attempt of the job NAME, until holdfast job resume. That includes retries and holdfast run --cron. Only a later holdfast job trigger overrides the pause.',
     'A run in progress continues. To stop it, use holdfast release --request.',
+    PAUSE_JSON_HELP,
   ],
   options: { ...REASON_OPTION, ...COMMON_OPTIONS },
   examples: [
@@ -38,11 +42,12 @@ export const jobPause: CliCommand = defineCommand({
   ],
   execute: ({ values: { url, reason }, positional: name }) =>
     operate(url, name, async (locks) => {
-      await locks.admin.pauseJob(name, { reason })
+      const wasPaused = !(await locks.admin.pauseJob(name, { reason }))
       const job = await tryInspect(locks, name)
       const command = suggestJobCommand('resume', name)
       const advice = command ? `. To resume it: ${command}` : ''
-      return { text: `is paused${describeCurrentRun(job, 'continues')}${advice}`, job }
+      const state = wasPaused ? 'was already paused' : 'is paused'
+      return { text: `${state}${describeCurrentRun(job, 'continues')}${advice}`, job, wasPaused }
     }),
 })
 
@@ -51,6 +56,7 @@ export const jobResume: CliCommand = defineCommand({
   summary: 'resume a paused job',
   description: [
     'End the pause of the job NAME. The occurrences during the pause are skipped. To catch up on the latest one, use holdfast job trigger.',
+    PAUSE_JSON_HELP,
   ],
   options: COMMON_OPTIONS,
   examples: [{ text: 'after the outage', line: 'holdfast job resume invoices' }],
@@ -69,6 +75,7 @@ export const jobTrigger: CliCommand = defineCommand({
   description: [
     'Ask for one more attempt at the latest occurrence of the job NAME, even if that has succeeded or the job is paused. Then wait until a replica has started it, and print which one. The attempt follows a run in progress.',
     'If no replica starts it in time, the trigger stays pending, and the exit code is still 0. The next replica that starts serves it, or the next holdfast run --cron. holdfast job pause cancels it.',
+    'With --json, the output is the status of the job, as in holdfast show, and started: the attempt, or null.',
     DURATION_HELP,
   ],
   options: {
@@ -91,10 +98,12 @@ export const jobTrigger: CliCommand = defineCommand({
       clearTimeout(progress)
       const job = await tryInspect(locks, name)
       if (!record) return { text: describeUnstartedTrigger(job), job, started: null }
-      const { finishedAt: _, error: __, ...started } = toJobAttempt(record)
+      const { finishedAt: _, error, ...started } = toJobAttempt(record)
       const where = formatOwner(started.owner) ?? 'an unknown client'
       const run = `attempt ${started.attempt} for ${formatInstant(started.scheduledAt)}`
-      return { text: `has started on ${where}: ${run}`, job, started }
+      const failure =
+        record.type === 'failed' ? `, and has failed (${describeJobFailure({ error })})` : ''
+      return { text: `has started on ${where}: ${run}${failure}`, job, started }
     }),
 })
 
@@ -102,7 +111,7 @@ export const jobRemove: CliCommand = defineCommand({
   positional: 'NAME',
   summary: 'delete the records of a job',
   description: [
-    'Delete the history of the job NAME, and any pause or pending trigger. Use it for a job that you have removed from the code, which would otherwise be listed as missed. A job that is still started comes back, and is not paused.',
+    'Delete the history of the job NAME, and any pause or pending trigger. Use it for a job that you have removed from the code, which would otherwise be listed as missed. A job that is still started comes back at once, and is not paused.',
   ],
   options: COMMON_OPTIONS,
   examples: [{ text: 'after its code is gone', line: 'holdfast job remove old-report' }],

@@ -335,7 +335,11 @@ async function recordFailure(
 
 function logJobFailure(claim: JobClaim, status: ExitStatus, cause: string): void {
   const name = stripControlChars(claim.lease.name)
-  logInfo(`"${name}" is not done (${cause}), so the next call runs it again`, {
+  // A triggered run may repeat an occurrence that is done, or belong to a paused job.
+  const message = claim.isTriggered
+    ? `the triggered run of "${name}" has failed (${cause})`
+    : `"${name}" is not done (${cause}), so the next call runs it again`
+  logInfo(message, {
     type: 'job.failed',
     ...toJobEventFields(claim),
     ...status,

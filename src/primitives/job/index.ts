@@ -149,6 +149,6 @@ async function runClaimed<T>(
 
 /** Creates the abort reason of a job's `signal` for an operator's request to release its lock. */
 function createStoppedError(name: string, requester = 'another client'): HoldfastError {
-  const message = `${requester} has requested the release of "${name}". Stop; the next call runs the job again.`
+  const message = `${requester} has requested the release of "${name}". Stop; this attempt counts as failed.`
   return new HoldfastError('STOPPED', name, message)
 }

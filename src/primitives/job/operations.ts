@@ -23,19 +23,25 @@ export async function pauseJob(
   scope: LockClientDependencies,
   name: string,
   options: JobOperationOptions,
-): Promise<void> {
+): Promise<boolean> {
   const job = await readKnownJob(scope, name, options)
-  await append(job, 'paused')
+  const wasPaused = isPaused(job)
+  // A second operator without a reason must not erase that of the first.
+  if (!wasPaused || options.reason !== undefined) {
+    await append(job, 'paused')
+    await remove(job, ['paused'])
+  }
   // A trigger from before the pause must not override it.
-  await remove(job, ['paused', 'triggered'])
+  await remove(job, ['triggered'])
   await wakeReplicas(scope.client, job.log.queueName)
+  return !wasPaused
 }
 
 /** Implements `Admin.resumeJob`. */
 export async function resumeJob(scope: LockClientDependencies, name: string): Promise<boolean> {
   const job = await readKnownJob(scope, name)
   // The record would skip an occurrence that is due, or hide one that was missed.
-  if (!job.records.some(({ type }) => type === 'paused')) return false
+  if (!isPaused(job)) return false
   await append(job, 'resumed')
   await remove(job, ['paused', 'resumed'])
   await wakeReplicas(scope.client, job.log.queueName)
@@ -59,6 +65,8 @@ export async function triggerJob(
 export async function removeJob(scope: LockClientDependencies, name: string): Promise<void> {
   const { log, records } = await readKnownJob(scope, name)
   for (const record of records) await log.removeDurably(record)
+  // A job that is still started then comes back at once, and can be operated again.
+  await wakeReplicas(scope.client, log.queueName)
 }
 
 /** Returns the attempt that serves a trigger, or `undefined` if none starts until `signal` aborts. */
@@ -117,6 +125,10 @@ async function suggestName(scope: LockClientDependencies, name: string): Promise
   const others = names.filter((each) => each !== name)
   const prefixed = others.find((each) => each.endsWith(name))
   return didYouMean(name, others) || (prefixed ? `; did you mean ${prefixed}?` : '')
+}
+
+function isPaused({ records }: KnownJob): boolean {
+  return records.some(({ type }) => type === 'paused')
 }
 
 /** Returns the ID of the new record. */

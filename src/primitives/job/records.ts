@@ -194,7 +194,7 @@ export function findAttemptOfTrigger(
   records: readonly JobRecord[],
   triggerId: string,
 ): AttemptRecord | undefined {
-  return records.filter(isAttempt).find((attempt) => serves(attempt, triggerId))
+  return records.filter(isAttempt).findLast((attempt) => serves(attempt, triggerId))
 }
 
 function serves({ triggerIds }: Attempt, triggerId: string): boolean {

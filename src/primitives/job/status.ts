@@ -73,7 +73,7 @@ export function toJobRun(holder: Participant, now: number, periodMs: number): Jo
 }
 
 /** Says why an attempt failed, as in `Error ECONNREFUSED`. */
-export function describeJobFailure({ error }: Pick<JobAttempt, 'error'>): string {
+export function describeJobFailure({ error }: { readonly error?: JobAttempt['error'] }): string {
   if (!error) return 'its process crashed, stalled or lost the server'
   if (error.name === 'Interrupted' && error.message) return `interrupted: ${error.message}`
   const kind = [error.name, error.code].filter(Boolean).join(' ')
@@ -100,8 +100,12 @@ async function readStatus(
   const latest = findLatest(records)
   const calendar = latest && tryCreateCalendar(latest)
   if (!latest || !calendar) return currentRun && { ...EMPTY_STATUS, name, currentRun }
-  const { attempts, lastSuccess, dueAt, pause, triggers } = summarize(current, latest, calendar)
-  const lastFailure = attempts.findLast(
+  const history = summarize(current, latest, calendar)
+  const { attempts, dueAt, pause, triggers } = history
+  // In the order in which they ran. After a schedule change, a later run may have an earlier occurrence.
+  const runs = attempts.toSorted((a, b) => Number(a.runId) - Number(b.runId))
+  const lastSuccess = runs.findLast(({ type }) => type === 'succeeded')
+  const lastFailure = runs.findLast(
     (attempt) =>
       attempt.type === 'failed' ||
       (attempt.type === 'started' &&
@@ -125,15 +129,15 @@ async function readStatus(
     currentRun,
     pause: pause && toJobOperation(pause),
     pendingTrigger: triggers[0] && toJobOperation(triggers[0]),
-    ...(mayRetry ? predictRetry(lastFailure, lastSuccess, period, now) : NO_RETRY),
+    ...(mayRetry ? predictRetry(lastFailure, history.lastSuccess, period, now) : NO_RETRY),
   }
 }
 
 /** A retry that fails after a late success does not count, but a triggered rerun does. */
 function isAfter(failure: AttemptRecord, success: AttemptRecord | undefined): boolean {
-  if (failure.scheduledAt !== success?.scheduledAt)
-    return failure.scheduledAt > (success?.scheduledAt ?? 0)
-  return failure.triggerIds !== undefined && failure.attempt > success.attempt
+  if (!success) return true
+  const isNeedlessRetry = failure.scheduledAt === success.scheduledAt && !failure.triggerIds
+  return !isNeedlessRetry && Number(failure.runId) > Number(success.runId)
 }
 
 const NO_RETRY = { nextRetry: undefined, hasGivenUp: false } as const

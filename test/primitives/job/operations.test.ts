@@ -1,6 +1,6 @@
 /** Pausing, resuming and triggering a job, and what its status says about the next step. */
 import { setTimeout as realSleep } from 'node:timers/promises'
-import { describe, expect, test } from 'vitest'
+import { assert, describe, expect, test } from 'vitest'
 import type { Backend } from '../../../src/contract.ts'
 import type { JobContext } from '../../../src/index.ts'
 import { listAllQueues } from '../../helpers/commands.ts'
@@ -125,6 +125,16 @@ describe('a pause', () => {
     await locks.admin.resumeJob('report')
     await until(1, '16:00:02')
     expect(events.at(-1)?.pausedAt).toBeUndefined()
+  })
+
+  test('keeps its reason if another operator pauses the job without one', async () => {
+    const { locks, inspect } = await createCluster()
+    await locks.job('report', { cron: '@daily' }, () => {}).run()
+    expect(await locks.admin.pauseJob('report', { reason: 'outage', operator: 'ann' })).toBe(true)
+    expect(await locks.admin.pauseJob('report')).toBe(false)
+    expect(await inspect()).toMatchObject({ pause: { reason: 'outage', owner: { label: 'ann' } } })
+    await locks.admin.pauseJob('report', { reason: 'audit' })
+    expect(await inspect()).toMatchObject({ pause: { reason: 'audit' } })
   })
 
   test('resuming a job that is not paused hides no missed occurrence', async () => {
@@ -288,6 +298,24 @@ describe('the status', () => {
     await until(2, '03:01')
     expect(await inspect()).toMatchObject({ nextRetry: undefined, hasGivenUp: true })
     expect(starts).toEqual(['02 02:30', '02 02:40 #2', '02 03:00 #3'])
+  })
+
+  test('goes by the order of the runs after a schedule change', async () => {
+    const { locks, inspect } = await createCluster()
+    const run = (cron: string, fn: () => void) =>
+      locks
+        .job('report', { cron }, fn)
+        .run()
+        .catch(() => {})
+    await run('* * * * *', fail)
+    await run('@daily', () => {})
+    expect(await inspect()).toMatchObject({ isFailing: false })
+    await locks.admin.triggerJob('report')
+    await run('@weekly', () => assert.fail())
+    expect(await inspect()).toMatchObject({
+      isFailing: true,
+      lastFailure: { error: { name: 'AssertionError' } },
+    })
   })
 
   test('promises no retry after the next occurrence, and none for run()', async () => {

@@ -415,6 +415,8 @@ test('removeJob does not run a started job again, and removes a job that is gone
   const replicas = deployThree()
   await until(2, '12:00')
   await locks.admin.removeJob('report')
+  await until(2, '12:00:01')
+  expect(await inspect()).toMatchObject({ lastSuccess: undefined })
   await until(2, '18:00')
   expect(starts).toHaveLength(1)
   kill(replicas)
