@@ -411,8 +411,8 @@ export class Admin {
    * run in progress, and serves all triggers that are pending by then.
    *
    * A started job begins within about a second, or about 20 s if the server has no notifications.
-   * Otherwise the trigger stays pending until a replica starts, or until the next `run()`. See
-   * {@link JobStatus.pendingTrigger}.
+   * Otherwise the trigger stays pending for up to a week, until a replica starts or `run()` is
+   * called. See {@link JobStatus.pendingTrigger}.
    *
    * @param name - The job's name.
    * @param options - Why, and on whose behalf. See {@link JobOperationOptions}.

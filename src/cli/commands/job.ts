@@ -74,7 +74,7 @@ export const jobTrigger: CliCommand = defineCommand({
   summary: 'run a job now',
   description: [
     'Ask for one more attempt at the latest occurrence of the job NAME, even if that has succeeded or the job is paused. Then wait until a replica has started it, and print which one. The attempt follows a run in progress.',
-    'If no replica starts it in time, the trigger stays pending, and the exit code is still 0. The next replica that starts serves it, or the next holdfast run --cron. holdfast job pause cancels it.',
+    'If no replica starts it in time, the trigger stays pending for up to a week, and the exit code is still 0. The next replica that starts serves it, or the next holdfast run --cron. holdfast job pause cancels it.',
     'With --json, the output is the status of the job, as in holdfast show, and started: the attempt, or null.',
     DURATION_HELP,
   ],

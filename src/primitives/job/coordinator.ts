@@ -300,7 +300,8 @@ export class JobCoordinator {
       startedAt: now,
       dueAt: success ? state.dueAt : Math.min(state.dueAt, period.start),
       triggerIds: triggerIds.length > 0 ? triggerIds : undefined,
-      retryLimits,
+      // A started replica also retries an attempt of `run`.
+      retryLimits: retryLimits ?? lastAttempt?.retryLimits,
     }
     const start = this.#createRecord({ type: 'started', ...attempt })
     throwIfLost(lease)

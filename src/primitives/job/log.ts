@@ -101,6 +101,8 @@ export class JobLog {
       ref: this.#getRef(record),
       retainMs: 0,
       durable: true,
+      // A delayed copy of its write must not restore it.
+      tombstone: true,
     } as const
     await this.#client.releaser.releaseOrThrow(command, this.#name)
   }

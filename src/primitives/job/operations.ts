@@ -8,7 +8,7 @@ import type { LockClientDependencies } from '../lockable.ts'
 import { getLogQueueName, JobLog } from './log.ts'
 import type { AttemptRecord, JobRecord, LogSnapshot, Operation } from './records.ts'
 import { findAttemptOfTrigger, findLatest, getRecordTtlMs } from './records.ts'
-import { selectPendingTriggers, tryCreateCalendar } from './records.ts'
+import { RECORD_RETENTION_MS, tryCreateCalendar } from './records.ts'
 import type { JobOperationOptions } from './types.ts'
 import { wakeReplicas } from './wake-ups.ts'
 
@@ -55,8 +55,9 @@ export async function triggerJob(
   options: JobOperationOptions,
 ): Promise<string> {
   const job = await readKnownJob(scope, name, options)
-  // The attempt of a pending trigger starts after this read, so it serves this call too.
-  const id = selectPendingTriggers(job.records)[0]?.id ?? (await append(job, 'triggered'))
+  const id = await append(job, 'triggered')
+  // The new trigger replaces those that are pending, so that the log does not grow.
+  await remove(job, ['triggered'])
   await wakeReplicas(scope.client, job.log.queueName)
   return id
 }
@@ -136,16 +137,24 @@ async function append(job: KnownJob, type: Operation['type']): Promise<string> {
   const { scope, log, latest, now, options } = job
   const { cron, timeZone } = latest
   const id = scope.client.timing.runtime.token()
-  // A trigger expires before the record of its attempt, so it cannot become pending again.
-  const calendar = type === 'paused' ? undefined : tryCreateCalendar(latest)
-  await log.append({
-    stored: { type, id, cron, timeZone, at: now, reason: options.reason },
-    ttlMs: calendar ? getRecordTtlMs(calendar, now) : PAUSE_TTL_MS,
-    ...(options.operator && {
-      owner: { host: undefined, pid: undefined, user: undefined, label: options.operator },
-    }),
-  })
+  const stored = { type, id, cron, timeZone, at: now, reason: options.reason }
+  const operator = { host: undefined, pid: undefined, user: undefined, label: options.operator }
+  try {
+    const ttlMs = getTtlMs(type, job)
+    await log.append({ stored, ttlMs, ...(options.operator && { owner: operator }) })
+  } catch (error) {
+    // A write that is only delayed could undo the operator's next call.
+    log.retract(stored)
+    throw error
+  }
   return id
+}
+
+function getTtlMs(type: Operation['type'], { latest, now }: KnownJob): number {
+  if (type === 'paused') return PAUSE_TTL_MS
+  // A trigger expires before the record of any attempt, so it cannot become pending again.
+  const calendar = type === 'resumed' && tryCreateCalendar(latest)
+  return calendar ? getRecordTtlMs(calendar, now) : RECORD_RETENTION_MS
 }
 
 async function remove({ log, records }: KnownJob, types: readonly string[]): Promise<void> {

@@ -27,7 +27,7 @@ const MAX_ERROR_FIELD_LENGTH = 200
 /** The end of the year 9999, beyond which no calendar reaches. */
 export const MAX_INSTANT = 253_402_300_800_000
 /** A record outlives two periods by this much, so that operators can see it after an outage. */
-const RECORD_RETENTION_MS = 7 * DAY_MS
+export const RECORD_RETENTION_MS: number = 7 * DAY_MS
 /** Keeps a backoff finite. */
 const MAX_DOUBLINGS = 60
 
@@ -181,6 +181,7 @@ export function summarize(
   const resumedAt = resumed ? Math.min(resumed.writtenAt, now - resumed.elapsedTtlMs) : 0
   const dueAt = Math.max(
     pause ? calendar(now).end : 0,
+    resumed ? calendar(resumedAt).end : 0,
     latest && isAttempt(latest) ? latest.dueAt : calendar(latest?.writtenAt ?? now).end,
     lastSuccess ? calendar(lastSuccess.scheduledAt).end : 0,
   )
@@ -201,7 +202,7 @@ function serves({ triggerIds }: Attempt, triggerId: string): boolean {
   return Array.isArray(triggerIds) && triggerIds.includes(triggerId)
 }
 
-export function selectPendingTriggers(records: readonly JobRecord[]): JobRecord[] {
+function selectPendingTriggers(records: readonly JobRecord[]): JobRecord[] {
   return records.filter(
     ({ type, id }) => type === 'triggered' && !findAttemptOfTrigger(records, id),
   )
@@ -243,7 +244,7 @@ export function selectObsolete(
   return records.filter((record) => {
     if (record.type === 'triggered')
       return serves(outcome, record.id) || findAttemptOfTrigger(records, record.id)
-    return isAttempt(record) ? !kept.has(record) : ['defined', 'resumed'].includes(record.type)
+    return isAttempt(record) ? !kept.has(record) : record.type === 'defined'
   })
 }
 

@@ -98,6 +98,50 @@ describe('a pause', () => {
     expect(starts).toEqual(['03 02:30'])
   })
 
+  test('is not caught up after a crash that was recorded only after the resume', async () => {
+    const { deploy, until, starts, warnings, locks, inspect } = await createCluster()
+    const crashed = deploy({ work: hang })
+    await until(2, '02:31')
+    kill([crashed])
+    await locks.admin.pauseJob('report')
+    await until(5, '12:00')
+    await locks.admin.resumeJob('report')
+    for (const clock of ['12:05', '13:00']) {
+      deploy()
+      await until(5, clock)
+    }
+    expect([starts, findMisses(warnings)]).toEqual([['02 02:30'], []])
+    expect(await inspect()).toMatchObject({ isMissed: false })
+  })
+
+  test('raises no alarm if a triggered run spans the skipped occurrence and the resume', async () => {
+    const { deploy, until, locks, inspect } = await createCluster()
+    deploy({ work: (_, { runtime }) => sleep(runtime, 20 * MINUTE) })
+    await until(2, '02:20')
+    await locks.admin.pauseJob('report')
+    await locks.admin.triggerJob('report')
+    await until(2, '02:35')
+    await locks.admin.resumeJob('report')
+    await until(2, '20:00')
+    expect(await inspect()).toMatchObject({ isMissed: false, lastSuccess: { isTriggered: true } })
+  })
+
+  test.for([{ requestMs: MINUTE }, { duplicateAfterMs: MINUTE }])(
+    'does not come back after a resume, if its write arrives late: %o',
+    async (fault) => {
+      const { locks, time, createProcess, inspect } = await createCluster()
+      await locks.job('report', { cron: '@daily' }, () => {}).run()
+      const operator = createProcess({
+        plan: (op, { name }) => (op === 'acquire' && name === 'job:report' ? fault : undefined),
+      })
+      await time.runUntilSettled(operator.locks.admin.pauseJob('report').catch(() => {}))
+      await locks.admin.pauseJob('report')
+      await locks.admin.resumeJob('report')
+      await time.advance(2 * MINUTE)
+      expect(await inspect()).toMatchObject({ pause: undefined })
+    },
+  )
+
   test('stops run(), except after a trigger', async () => {
     const { locks, until } = await createCluster()
     const job = locks.job('report', { cron: '@daily' }, ({ isTriggered }) => isTriggered)
@@ -195,6 +239,33 @@ describe('a trigger', () => {
     deploy()
     await until(1, '22:00')
     expect(starts).toEqual(['01 20:00 #2'])
+  })
+
+  test('stays pending for a week after the last one', async () => {
+    const { deploy, until, starts, locks } = await createCluster()
+    await locks.job('report', { cron: '30 2 * * *' }, () => {}).run()
+    await locks.admin.pauseJob('report')
+    await locks.admin.triggerJob('report')
+    await until(7, '12:00')
+    await locks.admin.triggerJob('report')
+    await until(13, '12:00')
+    deploy()
+    await until(13, '13:00')
+    expect(starts).toEqual(['13 12:00'])
+  })
+
+  test('does not run again after a crash under a more frequent schedule', async () => {
+    const { deploy, until, starts, locks } = await createCluster()
+    await locks.job('report', { cron: '@monthly' }, () => {}).run()
+    await locks.admin.triggerJob('report')
+    const crashed = deploy({ cron: '@hourly', work: hang })
+    await until(1, '15:01')
+    kill([crashed])
+    await until(12, '12:10')
+    const triggers: boolean[] = []
+    deploy({ cron: '@hourly', work: ({ isTriggered }) => triggers.push(isTriggered) })
+    await until(12, '13:10')
+    expect([starts[0], triggers.includes(true)]).toEqual(['01 15:00', false])
   })
 
   test('is used up by an attempt that crashes, which shows as a failure', async () => {
