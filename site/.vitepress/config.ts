@@ -178,7 +178,18 @@ export default defineConfig({
     sidebar: menu(),
     // The methods in the API reference are third-level headings.
     outline: [2, 3],
-    // Tolerate one typo. With two, a search for ShedLock finds Redlock first.
-    search: { provider: 'local', options: { miniSearch: { searchOptions: { maxFuzzy: 1 } } } },
+    search: {
+      provider: 'local',
+      options: {
+        miniSearch: {
+          searchOptions: {
+            // Tolerate one typo. With two, a search for ShedLock finds Redlock first.
+            maxFuzzy: 1,
+            // The reference has a short heading for each option, which would outrank the guides.
+            boostDocument: (id: string) => (id.includes('/api/') ? 0.5 : 1),
+          },
+        },
+      },
+    },
   },
 })
