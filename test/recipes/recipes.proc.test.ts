@@ -23,7 +23,8 @@ import { NOON_TIME_ZONE } from '../helpers/jobs.ts'
 
 const server = await RedisServer.start()
 const database = new Redis(server.port)
-const locks = connect(server.url)
+// The compiler blocks the event loop while a test holds a lease.
+const locks = connect(server.url, { ttl: '5m' })
 beforeEach(() => database.flushall())
 afterAll(async () => {
   await locks.close()

@@ -212,7 +212,7 @@ describe.each(kinds)('%s: the nightly report is made once,', (kind) => {
     first.kill('SIGSTOP')
     await scenario.until(() => scenario.log.length === 2)
     first.kill('SIGCONT')
-    await scenario.until(() => first.stderr.includes('failed in attempt 1'))
+    await scenario.until(() => first.stderr.includes('failed in triggered attempt 1'))
     await expectReportMadeOnce(scenario)
     expect(scenario.stderr).not.toMatch(STACK_TRACE)
   })

@@ -241,7 +241,7 @@ describe.each(servers)('%s', (name, start) => {
     for (const [writer, reader] of [clients, clients.toReversed()] as [Locks, Locks][]) {
       expect(await writer.job('report', DAILY, () => {}).run()).toMatchObject({ status: 'ran' })
       expect(await reader.job('report', DAILY, () => {}).run()).toMatchObject({ status: 'done' })
-      await reader.admin.removeJob('report')
+      await clients[1]!.admin.removeJob('report')
     }
   })
 
