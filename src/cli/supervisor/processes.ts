@@ -158,7 +158,7 @@ export function runLister(
     killSignal: 'SIGKILL',
     windowsHide: true,
   })
-  return { text: error ? '' : stdout, listerPid: pid }
+  return { text: (!error && stdout) || '', listerPid: pid }
 }
 
 /** Lists processes with `ps`, as on macOS. Exported for tests. */
