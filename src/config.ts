@@ -114,6 +114,19 @@ export interface ConnectOptions {
    * @defaultValue `0`
    */
   readonly replicas?: number | undefined
+  /**
+   * Redis only: makes each exclusive lock also hold a plain key, so that it excludes clients that
+   * lock with `SET key value NX PX`, and they exclude it. The value is that key, with one `*` for
+   * the lock's full name: `'*'` for redlock, redsync and redis-py, and `'mutex:*'` for
+   * redis-semaphore. It can also be set in the URL, as in `redis://host?plainKeys=*`.
+   *
+   * The `keyPrefix` of a driver client precedes the key, unless the pattern or `prefix` already
+   * begins with it. `locks.admin.diagnose()` shows the result. Read locks are rejected, and
+   * semaphores and elections are not shared.
+   *
+   * @defaultValue none: locks exclude only holdfast's clients
+   */
+  readonly plainKeys?: string | undefined
 }
 
 /** Overrides the internal timeouts and limits of a client, for tests and simulations. */
@@ -142,6 +155,7 @@ const CONNECT_OPTION_NAMES: ReadonlySet<string> = new Set([
   'logger',
   'runtime',
   'replicas',
+  'plainKeys',
 ])
 
 interface EntryPointSettings {

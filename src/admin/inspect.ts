@@ -17,7 +17,7 @@ type ReadOptions = Pick<InspectCommand, 'linearizable'>
 export function toParticipant(request: RequestSnapshot, capacity: number): Participant {
   const owner = decodeOwnerInfo(request.metadata)
   return withToJson({
-    fencingToken: BigInt(request.fencingToken),
+    fencingToken: owner.isPlainKey ? 0n : BigInt(request.fencingToken),
     owner,
     ...readPermits(owner),
     exclusive: request.weight === capacity,

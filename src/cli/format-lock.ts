@@ -105,6 +105,14 @@ function createHolderRows(holder: Participant): string[][] {
   const elapsed = formatElapsed(elapsedMs)
   const remaining = formatElapsed(holder.remainingMs)
   const token = `fencing token ${holder.fencingToken}`
+  if (holder.owner.isPlainKey)
+    return [
+      ['held by', formatParticipantOwner(holder)],
+      [
+        'note',
+        'another Redis client wrote this key, so holdfast cannot release it; stop that program, or delete the key',
+      ],
+    ]
   if (isForeignOwner(holder.owner))
     return [
       ['held by', `${formatParticipantOwner(holder)}, ${token}`],

@@ -60,7 +60,7 @@ export interface Connect<Client = never> {
    * @throws `INVALID_CONFIG` if the URL is invalid, or is for another backend.
    * @throws `TypeError` or `RangeError` if an option is invalid.
    */
-  (options?: Omit<ConnectOptions, 'replicas'>): Locks
+  (options?: Omit<ConnectOptions, 'replicas' | 'plainKeys'>): Locks
   /**
    * Creates a lock client. Nothing is opened until the first use.
    *
@@ -70,7 +70,10 @@ export interface Connect<Client = never> {
    * @throws `INVALID_CONFIG` if the URL is invalid, or is for another backend.
    * @throws `TypeError` or `RangeError` if the target or an option is invalid.
    */
-  (target: string | Client | Backend | undefined, options?: Omit<ConnectOptions, 'replicas'>): Locks
+  (
+    target: string | Client | Backend | undefined,
+    options?: Omit<ConnectOptions, 'replicas' | 'plainKeys'>,
+  ): Locks
 }
 
 /**

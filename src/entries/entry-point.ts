@@ -81,12 +81,10 @@ export function connectWith(
   const backend: Backend = isBlankTarget(target)
     ? createMissingUrlBackend(resolveBackend, log)
     : resolveBackend()
-  // A backend object is already configured, so `replicas` cannot be applied to it.
-  if (
-    options.replicas !== undefined &&
-    (!/^(?:redis|none)$/.test(backend.kind) || backend === target)
-  )
-    throw new ArgumentTypeError('the option replicas is only for redis:')
+  // A backend object is already configured, so these options cannot be applied to it.
+  const redisOption = (['replicas', 'plainKeys'] as const).find((key) => options[key] !== undefined)
+  if (redisOption && (!/^(?:redis|none)$/.test(backend.kind) || backend === target))
+    throw new ArgumentTypeError(`the option ${redisOption} is only for redis:`)
   const isUrlUnset = isTargetOmitted && process.env['HOLDFAST_URL'] === undefined
   if (isUrlUnset) realRuntime.after(0, () => warnIfUrlSetAfterConnect(log))
   let countClosed: (() => void) | undefined
@@ -168,7 +166,8 @@ export function createBackendForTarget(
   const target = unwrapTarget(rawTarget)
   if (isBlankTarget(target)) throw blankTargetError(entryPoint, target)
   if (target === 'memory:') return memoryBackend({ clocks: options.runtime })
-  const settings = { requestTimeoutMs, replicas: options.replicas, log: createLog(options) }
+  const { replicas, plainKeys, prefix } = options
+  const settings = { requestTimeoutMs, replicas, plainKeys, prefix, log: createLog(options) }
   if (typeof target === 'string') return createBackendByScheme(entryPoint, target, settings)
   if (isBackend(target)) return target
   // Accept functions as well as objects, because a postgres.js client is a function.

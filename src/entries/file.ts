@@ -29,7 +29,7 @@ export * from './api.ts'
  * const locks = connect({ prefix: 'shop:' })
  * ```
  */
-export function connect(options?: Omit<ConnectOptions, 'replicas'>): Locks
+export function connect(options?: Omit<ConnectOptions, 'replicas' | 'plainKeys'>): Locks
 /**
  * Creates a lock client for the `file:` backend. It shares its locks with clients that `holdfast`
  * creates for the same target. Nothing is opened until the first use.
@@ -50,7 +50,7 @@ export function connect(options?: Omit<ConnectOptions, 'replicas'>): Locks
  */
 export function connect(
   target: string | Backend | undefined,
-  options?: Omit<ConnectOptions, 'replicas'>,
+  options?: Omit<ConnectOptions, 'replicas' | 'plainKeys'>,
 ): Locks
 export function connect(...args: ConnectArguments): Locks {
   return connectWith([FILE], args)

@@ -97,7 +97,7 @@ export interface PageParticipant {
   readonly releaseCommand?: string
   /** The shell command that checks whether the participant's process is still running. */
   readonly livenessCommand?: string
-  /** Set for another etcd client. `since` is then the time when the dashboard first saw it. */
+  /** Set for a client of another library. `since` is then when the dashboard first saw it. */
   readonly isForeign?: true
 }
 

@@ -11,7 +11,7 @@ import { getQueueName, throwUnknownCommand } from '../../util/command.ts'
 import { toMicros } from '../engine/reply-decoder.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
 import type { ConnectionManager } from '../shared/connection-manager.ts'
-import type { Connection, RunScript } from './connection.ts'
+import type { Connection, RunScript, Script } from './connection.ts'
 import { toRedisBackendError } from './errors.ts'
 import type { KeyBuilder } from './keys.ts'
 import type { ScriptVariants } from './script.ts'
@@ -78,6 +78,15 @@ export class BatchSender {
     )
     this.#flush()
     return replies
+  }
+
+  /** Runs another script with one key on the same connection, and returns its only reply. */
+  async runScript(script: Script, key: string, args: readonly string[]): Promise<unknown> {
+    const [reply] = await this.#sender
+      .run(script, [key], args)
+      .then(listReplies, (cause: unknown) => [['error', cause]])
+    if (isFailedBatchEntry(reply)) throw toRedisBackendError(reply[1])
+    return reply
   }
 
   #flush(): void {

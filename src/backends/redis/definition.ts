@@ -1,17 +1,17 @@
-import { ArgumentRangeError } from '../../errors.ts'
+import { ArgumentRangeError, ArgumentTypeError } from '../../errors.ts'
 import { describeValue } from '../../util/format.ts'
-import type { BackendDefinition } from '../shared/backend-definition.ts'
+import type { BackendDefinition, BackendSettings } from '../shared/backend-definition.ts'
 import { LazyBackend } from '../shared/lazy.ts'
 import { diagnoseCertificateCheck } from '../shared/parse-url.ts'
-import type { RedisLike } from './index.ts'
-import { MAX_REPLICAS, parseRedisUrl } from './url.ts'
+import type { RedisLike, RedisOptions } from './index.ts'
+import { MAX_REPLICAS, PLAIN_KEYS_ADVICE, isPlainKeyPattern, parseRedisUrl } from './url.ts'
 
 export const REDIS: BackendDefinition = {
   kind: 'redis',
   drivers: ['ioredis', 'node-redis'],
-  fromUrl(url, { replicas, log }) {
-    checkReplicas(replicas)
-    const location = { ...parseRedisUrl(url), ...(replicas === undefined ? {} : { replicas }) }
+  fromUrl(url, { log, ...settings }) {
+    const options = parseOptions(settings)
+    const location = { ...parseRedisUrl(url), ...options }
     const load = async () => (await import('./index.ts')).createRedisBackendFromUrl(location, log)
     const diagnostics = diagnoseCertificateCheck(
       location.skipCertificateCheck === true,
@@ -19,13 +19,21 @@ export const REDIS: BackendDefinition = {
     )
     return new LazyBackend('redis', load, undefined, diagnostics)
   },
-  fromClient(client, { replicas, log }) {
+  fromClient(client, { log, ...settings }) {
     if (!('evalsha' in client || 'evalSha' in client)) return undefined
-    checkReplicas(replicas)
+    const options = parseOptions(settings)
     return new LazyBackend('redis', async () =>
-      (await import('./index.ts')).redis(client as RedisLike, { replicas }, log),
+      (await import('./index.ts')).redis(client as RedisLike, options, log),
     )
   },
+}
+
+/** Leaves out what is not set, so that the parameters of a URL apply. */
+function parseOptions({ replicas, plainKeys, prefix }: Omit<BackendSettings, 'log'>): RedisOptions {
+  checkReplicas(replicas)
+  if (plainKeys !== undefined && !isPlainKeyPattern(plainKeys))
+    throw new ArgumentTypeError(`plainKeys is ${describeValue(plainKeys)}; ${PLAIN_KEYS_ADVICE}`)
+  return { prefix, ...(replicas !== undefined && { replicas }), ...(plainKeys && { plainKeys }) }
 }
 
 function checkReplicas(replicas = 0): void {

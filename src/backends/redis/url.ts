@@ -6,8 +6,9 @@
  * - `redis+sentinel://:password@host:26379,host:26379/master-name/0`
  * - `redis+cluster://host:7000,host:7001`
  *
- * All take `?lockKeyPrefix=shop:`, and all but the last `?replicas=1`. With TLS, `?sslmode=require`
- * accepts any certificate. `sentinelUsername` and `sentinelPassword` are named as in ioredis.
+ * All take `?lockKeyPrefix=shop:` and `?plainKeys=*`, and all but the last `?replicas=1`. With TLS,
+ * `?sslmode=require` accepts any certificate.
+ * `sentinelUsername` and `sentinelPassword` are named as in ioredis.
  *
  * The prefix is not named `keyPrefix`, because ioredis would take that for its own option, which
  * holdfast ignores. A URL and a client that is made from it would then not exclude each other.
@@ -36,6 +37,39 @@ interface DriverOptions {
   readonly url?: string | URL
   readonly rootNodes?: readonly DriverOptions[]
   readonly lockKeyPrefix?: string
+  readonly plainKeys?: string
+  /** The driver's own option. */
+  readonly keyPrefix?: string
+  readonly redisOptions?: DriverOptions
+}
+
+/** What surrounds the full name of a lock in its plain key. */
+export interface PlainKeyFormat {
+  readonly before: string
+  readonly after: string
+}
+
+/** How to write the option `plainKeys`. */
+export const PLAIN_KEYS_ADVICE =
+  'it is the key of the other clients, with one * for the lock name: * for redlock, or mutex:* for redis-semaphore'
+
+export function isPlainKeyPattern(pattern: unknown): pattern is string {
+  return typeof pattern === 'string' && pattern.split('*').length === 2
+}
+
+/**
+ * @param lockPrefix - The option `prefix`, which is part of each full name.
+ * @param clientKeyPrefix - The driver's `keyPrefix`, which precedes the keys of other libraries. An
+ *   application that shares its URL with the CLI has it in the pattern already, or in `prefix`.
+ */
+export function toPlainKeyFormat(
+  pattern: string,
+  lockPrefix: string,
+  clientKeyPrefix = '',
+): PlainKeyFormat {
+  const [before = '', after = ''] = pattern.split('*')
+  const isIncluded = `${before}${lockPrefix}`.startsWith(clientKeyPrefix)
+  return { before: isIncluded ? before : `${clientKeyPrefix}${before}`, after }
 }
 
 /** A parsed Redis URL. */
@@ -56,6 +90,8 @@ export interface ParsedRedisUrl {
   readonly database: number
   /** Precedes every key and channel. */
   readonly keyPrefix?: string | undefined
+  /** The pattern of the keys that locks share with other libraries. */
+  readonly plainKeys?: string | undefined
   /** The number of replicas that must acknowledge each grant and renewal. */
   readonly replicas?: number
 }
@@ -112,7 +148,7 @@ export function parseRedisUrl(url: string): ParsedRedisUrl {
   // Node tries all address families by itself.
   const parameters = parseQueryParameters(
     query,
-    { ...schemeParameters, replicas: '1', family: '0', lockKeyPrefix: 'shop:' },
+    { ...schemeParameters, replicas: '1', family: '0', lockKeyPrefix: 'shop:', plainKeys: '*' },
     `${kind === 'sentinel' || kind === 'cluster' ? `rediss+${kind}` : 'rediss'}://, and set NODE_EXTRA_CA_CERTS for a custom CA. To accept any certificate, add ?sslmode=require`,
     urlError,
   )
@@ -128,6 +164,7 @@ export function parseRedisUrl(url: string): ParsedRedisUrl {
     ...credentials,
     ...(isCertificateCheckSkipped(parameters, urlError) && { skipCertificateCheck: true as const }),
     ...(keyPrefix && { keyPrefix }),
+    ...parsePlainKeys(parameters, urlError),
     ...(replicas === undefined ? {} : { replicas: Number(replicas) }),
   }
   if (kind === 'unix') {
@@ -173,8 +210,13 @@ export function parseRedisUrl(url: string): ParsedRedisUrl {
   }
 }
 
-/** Returns the `lockKeyPrefix` of the URL from which an ioredis or node-redis client was made. */
-export function findKeyPrefix(client: object): string | undefined {
+/**
+ * Returns `lockKeyPrefix` and `plainKeys` of the URL from which an ioredis or node-redis client was
+ * made, and the client's own `keyPrefix`.
+ */
+export function findKeySettings(
+  client: object,
+): Pick<ParsedRedisUrl, 'keyPrefix' | 'plainKeys'> & { clientKeyPrefix: string | undefined } {
   const { startupNodes, _options, options = _options ?? {} } = client as DriverClient
   // A plain ioredis client keeps only the parameters, among its options.
   const queries = [options, ...(startupNodes ?? options.rootNodes ?? [])].map((node) =>
@@ -182,7 +224,23 @@ export function findKeyPrefix(client: object): string | undefined {
   )
   const parameters = new Map(queries.flatMap((query) => [...new URLSearchParams(query)]))
   if (options.lockKeyPrefix) parameters.set('lockKeyPrefix', options.lockKeyPrefix)
-  return parseLockKeyPrefix(parameters, createUrlErrorFactory('redis://'))
+  if (options.plainKeys !== undefined) parameters.set('plainKeys', options.plainKeys)
+  const urlError = createUrlErrorFactory('redis://')
+  return {
+    keyPrefix: parseLockKeyPrefix(parameters, urlError),
+    ...parsePlainKeys(parameters, urlError),
+    clientKeyPrefix: options.keyPrefix || options.redisOptions?.keyPrefix,
+  }
+}
+
+function parsePlainKeys(
+  parameters: ReadonlyMap<string, string>,
+  urlError: UrlErrorFactory,
+): Pick<ParsedRedisUrl, 'plainKeys'> {
+  const plainKeys = parameters.get('plainKeys')
+  if (plainKeys === undefined) return {}
+  if (!isPlainKeyPattern(plainKeys)) throw urlError(`plainKeys is invalid; ${PLAIN_KEYS_ADVICE}`)
+  return { plainKeys }
 }
 
 function parseLockKeyPrefix(

@@ -37,6 +37,9 @@ export interface BackendSettings {
   readonly requestTimeoutMs: number
   /** The option `replicas`, not yet validated. */
   readonly replicas: number | undefined
+  /** The option `plainKeys`, not yet validated. */
+  readonly plainKeys?: string | undefined
+  readonly prefix?: string | undefined
   readonly log: Log
 }
 

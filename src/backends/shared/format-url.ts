@@ -6,7 +6,7 @@ const SERVER_SCHEME_PATTERN = /^(?:redis|valkey|etcd|postgres|mysql|mariadb|mong
 /** The schemes in which a user without a password is a name. With Redis, it may be a password. */
 const NAMED_USER_SCHEME_PATTERN = /^(?:postgres|mysql|mariadb)/
 /** Matches a name, a number, a path or a list, but neither JSON nor a key in PEM format. */
-const PLAIN_TEXT_PATTERN = /^(?:[\w.,:/\\~[\]\u00A0-\uFFFF-]|%(?:2F|3A|2C|[89A-F][\dA-F]))*$/i
+const PLAIN_TEXT_PATTERN = /^(?:[\w*.,:/\\~[\]\u00A0-\uFFFF-]|%(?:2F|3A|2C|[89A-F][\dA-F]))*$/i
 
 /** The parameters whose plain values are not secret, in lowercase and without `-` and `_`. */
 const PUBLIC_PARAMETERS: ReadonlySet<string> = new Set(
@@ -14,7 +14,7 @@ const PUBLIC_PARAMETERS: ReadonlySet<string> = new Set(
     // Where the locks are.
     'host port user db dbname schema socket socketpath unixsocket family replicas',
     'keyprefix lockprefix electionprefix replicaset directconnection authsource authmechanism',
-    'lockkeyprefix lockschema locktable lockcollection',
+    'lockkeyprefix plainkeys lockschema locktable lockcollection',
     // TLS modes, and the paths of certificates.
     'ssl tls usessl sslmode sslaccept sslnegotiation channelbinding servername',
     'ca cert key sslca sslcert sslkey sslrootcert tlscafile tlscertificatekeyfile',

@@ -34,18 +34,23 @@ export interface OwnerInfo {
   /** The innermost lock that the caller held when it made the request. */
   readonly parentLock?: ParentLock
   /**
-   * Set if another etcd client, such as a Go program, made the request: its etcd key. In an
-   * election, `label` is then the proposed value. Its process and its age are unknown, and holdfast
-   * cannot release it.
+   * Set if a client of another library, such as a Go program, made the request: its key in etcd,
+   * or with `plainKeys` in Redis. In an election, `label` is then the proposed value. Its process
+   * and its age are unknown, and holdfast cannot release it.
    */
   readonly foreignKey?: string
+  /** Set if {@link foreignKey} is a plain Redis key, whose holder has no fencing token. */
+  readonly isPlainKey?: true
   /** Formats the owner for messages, as in `web-2 pid 4121 (nightly report)`. */
   toString(): string
 }
 
 /** A holder or waiter, as reported for monitoring. Durations are in milliseconds. */
 export interface Participant {
-  /** The fencing token, which also identifies the participant for `forceRelease`. */
+  /**
+   * The fencing token, which also identifies the participant for `forceRelease`. It is 0 for the
+   * holder of a plain Redis key, which has none.
+   */
   readonly fencingToken: bigint
   /** The process that made the request. */
   readonly owner: Partial<OwnerInfo>
@@ -254,7 +259,7 @@ export function isDetachedOwner({ detached }: HolderRenewalInfo['owner']): boole
   return detached === true
 }
 
-/** Whether another etcd client made the request. See {@link OwnerInfo.foreignKey}. */
+/** Whether a client of another library made the request. See {@link OwnerInfo.foreignKey}. */
 export function isForeignOwner({ foreignKey }: HolderRenewalInfo['owner']): boolean {
   return foreignKey !== undefined
 }

@@ -164,8 +164,9 @@ export class Harness {
   async renewExpectingStatus(
     request: AcceptedRequest,
     status: RenewResult['status'],
+    on?: Backend,
   ): Promise<void> {
-    const renewal = await this.renew(request)
+    const renewal = await this.renew(request, request.ttlMs, on)
     assert.equal(renewal.status, status, `the request must be ${status}`)
     if (renewal.status !== 'not-found')
       assert.equal(
@@ -252,7 +253,7 @@ export class Harness {
     await this.eventually('each waiter must be notified of its grant', () =>
       waiters.every(isNotified),
     )
-    for (const each of waiters) await this.renewExpectingStatus(each, 'held')
+    for (const each of waiters) await this.renewExpectingStatus(each, 'held', on)
   }
 
   /** Polls `check`, and fails with `message` if it is still false after one TTL and one poll. */

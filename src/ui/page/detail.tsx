@@ -189,7 +189,8 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
     [isForeign ? 'First seen' : 'Since']:
       `${formatTime(since)}${waitedMs > 1000 ? `, after waiting ${formatElapsed(waitedMs)}` : ''}`,
     ...(permits && { Permits: permits }),
-    'Fencing token': fencingToken,
+    // The holder of a plain Redis key has none.
+    ...(fencingToken !== '0' && { 'Fencing token': fencingToken }),
   }
   return (
     <section>
@@ -217,7 +218,9 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
           feedbackKey={fencingToken}
         />
       )}
-      {isForeign && <p class="does">This is another etcd client, which holdfast cannot release.</p>}
+      {isForeign && (
+        <p class="does">This is a client of another library, which holdfast cannot release.</p>
+      )}
       {allowsRelease && !isForeign ? (
         <p class="acts">
           {!hasMissedRenewal && !retained && !isDetached && (

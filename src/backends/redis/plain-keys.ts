@@ -1,0 +1,322 @@
+/**
+ * The option `plainKeys`: the holder of an exclusive lock also holds the key that clients such as
+ * redlock take with `SET key value NX PX`.
+ *
+ * The queue grants first, so it alone decides the order and the fencing tokens. Its holder is
+ * reported as `waiting` until it has the plain key too. That key needs a script call of its own,
+ * because it may be on another shard. It is written after the call has begun, and so outlasts the
+ * reported TTL.
+ */
+import type { AcquireCommand, AcquireResult, Command, Diagnostic } from '../../contract.ts'
+import type { InspectCommand, QueueSnapshot, ReleaseCommand } from '../../contract.ts'
+import type { RenewCommand, RequestRef } from '../../contract.ts'
+import { DEFAULT_TTL_MS, MAX_CAPACITY } from '../../contract.ts'
+import { BackendError } from '../../errors.ts'
+import { getQueueName } from '../../util/command.ts'
+import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
+import { errorDiagnostic, okDiagnostic } from '../shared/diagnostics.ts'
+import type { Script } from './connection.ts'
+import { createScript } from './connection.ts'
+import type { PlainKeyFormat } from './url.ts'
+
+/** Other clients announce no release, so the first waiter of a name polls. */
+const POLL_INTERVAL_MS = 20
+/**
+ * The longest TTL of a request that has not been granted, in case its process crashes, or its
+ * command reaches the server after its release.
+ */
+const MAX_PROVISIONAL_TTL_MS = DEFAULT_TTL_MS
+/**
+ * Other clients wait invisibly, and a busy queue would leave them no gap. So waiters leave the key
+ * free for this long in every 2 s. By default, redlock tries for 2 s, and at most 300 ms apart.
+ */
+const GAP_MS = 350
+/** Reported for a key without a TTL, as on etcd. */
+const UNKNOWN_TTL_MS = 60_000
+
+/**
+ * - `take` sets a free key, and `claim` does so except in a gap. Both extend the caller's key.
+ * - `extend` and `check` never set a key.
+ * - `release` deletes the caller's key, or leaves it without an owner for the given time.
+ * - `force` deletes the key of the holder with the given fencing token.
+ */
+type KeyOperation = 'take' | 'claim' | 'extend' | 'check' | 'release' | 'force'
+
+/**
+ * Returns 1 if the key is, or was, the caller's. Otherwise returns its PTTL, which is -2 if it is
+ * free, and the fencing token in its value, which is 0 if another library has written it.
+ */
+const SCRIPT = createScript(`
+local key, op, owner, token, ttl = KEYS[1], ARGV[1], redis.sha1hex(ARGV[2]), ARGV[3], ARGV[4]
+local remaining = redis.call('PTTL', key)
+local value = redis.pcall('GET', key)
+if type(value) == 'table' and not string.find(value.err, 'WRONGTYPE') then return value end
+local keyToken, keyOwner = string.match(tostring(value), '^holdfast:(%d+):(%x*)$')
+local time = redis.call('TIME')
+local isGap = time[1] % 2 == 0 and time[2] + 0 < ARGV[5] * 1000
+if not value and (op == 'take' or op == 'claim' and not isGap) then
+  redis.call('PSETEX', key, ttl, 'holdfast:' .. token .. ':' .. owner)
+elseif keyOwner ~= owner and not (op == 'force' and keyToken == token) then
+  return { { remaining, keyToken or 0 } }
+elseif op == 'release' or op == 'force' then
+  redis.call('DEL', key)
+  if ttl + 0 > 0 then redis.call('PSETEX', key, ttl, 'holdfast:' .. keyToken .. ':') end
+elseif op ~= 'check' then
+  redis.call('PEXPIRE', key, remaining > ttl + 0 and string.format('%d', remaining) or ttl)
+end
+return 1`)
+
+/** A plain key that is not the caller's. */
+interface OtherKey {
+  readonly isFree: boolean
+  /** That of the holdfast client which has written the key, or 0. */
+  readonly fencingToken: number
+  readonly remainingMs: number
+  readonly metadata: string
+}
+
+export interface PlainKeyTransport {
+  executeOnQueue(commands: readonly Command[]): readonly Promise<unknown>[]
+  /** Runs a script on the connection that `command` would use, and returns its only reply. */
+  run(command: Command, script: Script, key: string, args: readonly string[]): Promise<unknown>
+}
+
+/** For the conformance suite, which has its own names, and expects a handover to be immediate. */
+export interface PlainKeyOverrides {
+  /** Precedes the name of each queue that is shared. */
+  readonly queuePrefix?: string
+  readonly gapMs?: number
+}
+
+export class PlainKeys {
+  readonly #format: PlainKeyFormat
+  readonly #transport: PlainKeyTransport
+  readonly #queuePrefix: string
+  readonly #gapMs: number
+  /**
+   * The owner tokens of the requests that have not been reported as held. Only these may set a
+   * missing key. A holder must not, because another client may have held the lock in between.
+   */
+  readonly #ungranted = new Set<string>()
+  /** The commands of those requests that are in flight, and may still set the key. */
+  readonly #takesInFlight = new Map<string, Promise<unknown>>()
+
+  constructor(format: PlainKeyFormat, transport: PlainKeyTransport, overrides?: PlainKeyOverrides) {
+    this.#format = format
+    this.#transport = transport
+    this.#queuePrefix = overrides?.queuePrefix ?? 'lock:'
+    this.#gapMs = overrides?.gapMs ?? GAP_MS
+  }
+
+  /** Passes the whole batch to the queue, which keeps its order and its pipelining. */
+  execute(commands: readonly Command[]): Promise<unknown>[] {
+    const adapted = commands.map((command) => this.#adaptForQueue(command))
+    return this.#transport.executeOnQueue(adapted).map((onQueue, index) => {
+      const command = commands[index]!
+      return this.#isShared(command) ? this.#executeOnKey(command, onQueue) : onQueue
+    })
+  }
+
+  /** A wrong key excludes nothing and causes no error, so an operator has to compare it. */
+  async diagnose(lockPrefix: string): Promise<Diagnostic> {
+    const name = `${this.#queuePrefix}${lockPrefix}example`
+    try {
+      await this.#check({ name, ownerToken: '' })
+    } catch (error) {
+      const check = getErrorCode(error) === 'PERMISSION_DENIED' ? 'permissions' : 'availability'
+      return errorDiagnostic(check, getErrorMessage(error))
+    }
+    return okDiagnostic(
+      'plain keys',
+      `the lock "example" also holds the key "${this.#getKey(name)}"; ` +
+        'it excludes only the clients that use exactly that key',
+    )
+  }
+
+  #isShared(command: Command): boolean {
+    return getQueueName(command).startsWith(this.#queuePrefix)
+  }
+
+  #adaptForQueue(command: Command): Command {
+    if (!this.#isShared(command)) return command
+    if (command.op === 'acquire') {
+      const { request } = command
+      // A read lock is rejected, and must not block others meanwhile.
+      if (isReader(command)) return { op: 'inspect', name: request.name, maxWaiters: 0 }
+      this.#ungranted.add(request.ownerToken)
+      const ttlMs = Math.min(request.ttlMs, MAX_PROVISIONAL_TTL_MS)
+      return { ...command, request: { ...request, ttlMs } }
+    }
+    if (command.op !== 'renew' || !this.#ungranted.has(command.ref.ownerToken)) return command
+    return { ...command, ttlMs: Math.min(command.ttlMs, MAX_PROVISIONAL_TTL_MS) }
+  }
+
+  async #executeOnKey(command: Command, onQueue: Promise<unknown>): Promise<unknown> {
+    switch (command.op) {
+      case 'acquire':
+        if (!isReader(command)) return this.#track(command.request, this.#hold(command, onQueue))
+        await onQueue
+        throw new BackendError(
+          'INVALID_CONFIG',
+          'redis: with plainKeys, a lock is exclusive, so there is no read lock; use the write lock, or a client without plainKeys',
+        )
+      case 'renew':
+        return this.#track(command.ref, this.#hold(command, onQueue))
+      case 'release':
+        return this.#release(command, onQueue)
+      case 'inspect':
+        return this.#inspect(command, onQueue as Promise<QueueSnapshot | null>)
+      case 'forceRelease': {
+        // The key goes last. Without it, the holder's renewal could not name the cause of the loss.
+        const wasQueued = await onQueue
+        const other = await this.#run(command, 'force', { ...command, ownerToken: '' })
+        return wasQueued || !other
+      }
+    }
+  }
+
+  #track({ ownerToken }: RequestRef, result: Promise<AcquireResult>): Promise<AcquireResult> {
+    if (!this.#ungranted.has(ownerToken)) return result
+    const settled = Promise.allSettled([this.#takesInFlight.get(ownerToken), result]).then(() => {
+      if (this.#takesInFlight.get(ownerToken) === settled) this.#takesInFlight.delete(ownerToken)
+    })
+    this.#takesInFlight.set(ownerToken, settled)
+    return result.then((value) => {
+      if (value.status !== 'waiting') this.#ungranted.delete(ownerToken)
+      return value
+    })
+  }
+
+  /** Takes or extends the key of a request that holds the queue. */
+  async #hold(
+    command: AcquireCommand | RenewCommand,
+    onQueue: Promise<unknown>,
+  ): Promise<AcquireResult> {
+    const isAcquire = command.op === 'acquire'
+    const { name, ownerToken } = isAcquire ? command.request : command.ref
+    const { ttlMs } = isAcquire ? command.request : command
+    const ref = { name, ownerToken }
+    const isProvisional = this.#ungranted.has(ownerToken) && ttlMs > MAX_PROVISIONAL_TTL_MS
+    const result = (await onQueue) as AcquireResult
+    if (result.status === 'waiting') return result
+    if (result.status === 'not-found') return this.#abandon(ref).then(() => result)
+    if (result.status === 'rejected') {
+      // The holder of the queue may itself be waiting for the key.
+      const other = await this.#check(ref)
+      return other && !other.isFree && other.fencingToken === 0 ? toRejection(other) : result
+    }
+    const mayTake = this.#ungranted.has(ownerToken)
+    const operation = mayTake ? (isAcquire ? 'take' : 'claim') : 'extend'
+    const { fencingToken } = result
+    const keyTtlMs = Math.max(isProvisional ? 0 : ttlMs, result.ttlMs)
+    const other = await this.#run(command, operation, { ...ref, fencingToken }, keyTtlMs)
+    if (!other && isProvisional) {
+      this.#ungranted.delete(ownerToken)
+      const renewal = { op: 'renew', ref, ttlMs } as const
+      return this.#hold(renewal, this.#sendToQueue(renewal))
+    }
+    if (!other) return result
+    if (mayTake && (!isAcquire || command.request.blocking))
+      return { ...result, status: 'waiting', ahead: 1, retryAfterMs: POLL_INTERVAL_MS }
+    await this.#abandon(ref)
+    return mayTake ? toRejection(other) : { status: 'not-found' }
+  }
+
+  /** Removes what is left of a request that has only the queue or only the key. */
+  async #abandon(ref: RequestRef): Promise<void> {
+    const command = { op: 'release', ref, retainMs: 0 } as const
+    // Both parts expire, so a failure must not hide the result.
+    await Promise.allSettled([this.#run(command, 'release', ref), this.#sendToQueue(command)])
+  }
+
+  async #release(command: ReleaseCommand, onQueue: Promise<unknown>): Promise<unknown> {
+    const { ref, retainMs } = command
+    const wasUngranted = this.#ungranted.delete(ref.ownerToken)
+    const release = () => this.#run(command, 'release', ref, retainMs)
+    const onKey = this.#takesInFlight.get(ref.ownerToken)?.then(release) ?? release()
+    const [other, wasQueued] = await Promise.all([onKey, onQueue])
+    return wasQueued && (wasUngranted || !other)
+  }
+
+  async #inspect(
+    { name, holder }: InspectCommand,
+    onQueue: Promise<QueueSnapshot | null>,
+  ): Promise<QueueSnapshot | null> {
+    const checking = this.#check(holder ?? { name, ownerToken: '' })
+    const [other, snapshot] = await Promise.all([checking, onQueue])
+    if (holder) return other ? null : snapshot
+    const { holders = [], waiters = [] } = snapshot ?? {}
+    if (!other || other.isFree || other.fencingToken === holders[0]?.fencingToken) return snapshot
+    // The contract needs a fencing token. `isPlainKey` in the metadata keeps it from being shown.
+    const { remainingMs, metadata } = other
+    const keyHolder = {
+      fencingToken: 1,
+      weight: MAX_CAPACITY,
+      ageMs: 0,
+      heldMs: 0,
+      retained: false,
+    }
+    return {
+      ...snapshot,
+      name,
+      capacity: MAX_CAPACITY,
+      holders: [{ ...keyHolder, remainingMs, metadata }],
+      waiters: [...holders.map(({ heldMs: _, ...waiter }) => waiter), ...waiters],
+    }
+  }
+
+  #sendToQueue(command: Command): Promise<unknown> {
+    return this.#transport.executeOnQueue([command])[0]!
+  }
+
+  #check(ref: RequestRef): Promise<OtherKey | undefined> {
+    return this.#run({ op: 'inspect', name: ref.name }, 'check', ref)
+  }
+
+  #getKey(queueName: string): string {
+    const { before, after } = this.#format
+    return `${before}${queueName.slice(this.#queuePrefix.length)}${after}`
+  }
+
+  /** Resolves with `undefined` if the key is the caller's. */
+  async #run(
+    command: Command,
+    operation: KeyOperation,
+    { name, ownerToken, fencingToken = 0 }: RequestRef,
+    ttlMs = 0,
+  ): Promise<OtherKey | undefined> {
+    const key = this.#getKey(name)
+    const args = [operation, ownerToken, fencingToken, Math.ceil(ttlMs), this.#gapMs].map(String)
+    const reply = await this.#transport.run(command, SCRIPT, key, args).catch((error: unknown) => {
+      throw this.#explainDenial(error, key)
+    })
+    if (reply === 1) return undefined
+    // Any other reply is no grant. The client checks the numbers.
+    const [pttl = NaN, keyToken = NaN] = [reply].flat().map(Number)
+    return {
+      isFree: pttl === -2,
+      fencingToken: keyToken,
+      remainingMs: pttl < 0 ? UNKNOWN_TTL_MS : pttl,
+      metadata: JSON.stringify({ label: `Redis key ${key}`, foreignKey: key, isPlainKey: true }),
+    }
+  }
+
+  #explainDenial(error: unknown, key: string): unknown {
+    const { cause } = error as Partial<Error>
+    if (!/\bNOPERM .*\bkeys?\b/.test(getErrorMessage(cause))) return error
+    const { before, after } = this.#format
+    return new BackendError(
+      'PERMISSION_DENIED',
+      `redis: this user may not access the plain key "${key}"; grant ~${before}*${after} in its ACL`,
+      { cause },
+    )
+  }
+}
+
+function isReader({ request }: AcquireCommand): boolean {
+  return request.weight !== request.capacity
+}
+
+function toRejection({ remainingMs, metadata }: OtherKey): AcquireResult {
+  return { status: 'rejected', reason: 'busy', retryAfterMs: remainingMs, holderMetadata: metadata }
+}
