@@ -13,7 +13,7 @@ export default {
   workspaces: {
     '.': {
       entry: [
-        'src/{index,entries/{redis,etcd,postgres,mysql,mongodb,file},backend,store,fencing/index,testing/index,{backends,stores}/*/index,adapters/{otel,prometheus,redlock-compat}}.ts',
+        'src/{index,entries/{redis,etcd,postgres,mysql,mongodb,file},backend,store,fencing/index,testing/index,{backends,stores}/*/index,adapters/{otel,prometheus}}.ts',
         'bin/*.cjs',
         'bench/*.ts',
         'bench/recovery/replica.ts',

@@ -445,8 +445,7 @@ const CLASSES_BY_CODE = new Map<HoldfastErrorCode, Function>([
  * Checks whether a value is one of holdfast's errors, and narrows it to a union that its `code`
  * discriminates. Also recognizes errors from other copies of this package.
  *
- * @returns `false` for other values, including argument errors and the errors of
- *   `holdfast/redlock-compat`.
+ * @returns `false` for other values, including argument errors.
  *
  * @example
  * ```ts

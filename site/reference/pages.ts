@@ -199,12 +199,6 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     guide: 'monitoring.md',
   },
   {
-    name: 'redlock-compat',
-    title: 'holdfast/redlock-compat',
-    summary: 'the API of redlock 5',
-    guide: 'migrating.md',
-  },
-  {
     name: 'store',
     title: 'holdfast/store',
     summary: 'a backend on any compare-and-swap store',

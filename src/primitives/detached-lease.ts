@@ -78,7 +78,7 @@ export interface DetachedLease {
 }
 
 /** A shorter lease could expire before the reply that grants it arrives, in every attempt. */
-export const MIN_DETACHED_TTL_MS = 100
+const MIN_DETACHED_TTL_MS = 100
 const OPTION_NAMES: ReadonlySet<string> = new Set(['detached', 'ttl', 'label', 'wait', 'signal'])
 
 /**

@@ -64,7 +64,7 @@ function compile(files: Readonly<Record<string, string>>, settings: object = {})
 }
 
 test('all parts of the package compile with all strict settings', () => {
-  const parts = ['store', 'fencing', 'testing', 'redlock-compat', 'otel', 'prometheus', 'ui']
+  const parts = ['store', 'fencing', 'testing', 'otel', 'prometheus', 'ui']
   expect(
     compile({
       'all.ts': ['', ...parts.map((part) => `/${part}`)]

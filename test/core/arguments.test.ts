@@ -9,7 +9,6 @@ import * as holdfast from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import * as otel from '../../src/adapters/otel.ts'
 import * as prometheus from '../../src/adapters/prometheus.ts'
-import * as redlockCompat from '../../src/adapters/redlock-compat.ts'
 import * as store from '../../src/store.ts'
 import * as light from '../../src/entries/file.ts'
 import * as guards from '../../src/fencing/index.ts'
@@ -191,37 +190,30 @@ const ENTRY_POINTS: Readonly<Record<string, Readonly<Record<string, unknown>>>> 
   guards,
   otel,
   prometheus,
-  'redlock-compat': redlockCompat,
   store,
   testing,
   ui,
 }
 
 /**
- * The functions that each entry point exports, except those without options to validate and classes
- * that are exported only for their type or for `instanceof`.
+ * The functions that each entry point exports, except classes and those without options.
  */
 const EXPORTED_FUNCTIONS = Object.entries(ENTRY_POINTS).flatMap(([entry, exports]) =>
   Object.entries(exports)
     .filter(
       ([name, value]) =>
         typeof value === 'function' &&
-        /^(?!simulatedTime|isHoldfastError|httpStatus)[a-z]|^Redlock$/.test(name),
+        /^(?!simulatedTime|isHoldfastError|httpStatus)[a-z]/.test(name),
     )
     .map(
-      ([name, value]) =>
-        [`${entry}: ${name}`, value as new (...args: unknown[]) => unknown] as const,
+      ([name, value]) => [`${entry}: ${name}`, value as (argument: unknown) => unknown] as const,
     ),
 )
 
 test.each(EXPORTED_FUNCTIONS)('%s(null) is rejected, with the reason', (_, exported) => {
-  const isClass = String(exported).startsWith('class')
-  const call = exported as unknown as (...args: unknown[]) => unknown
   // A user's client is validated by the backend, which reports INVALID_CONFIG.
   const code = expect.stringMatching(/^(?:INVALID_ARGUMENT|INVALID_CONFIG)$/) as string
-  expect(() => (isClass ? new exported(null) : call(null))).toThrow(
-    expect.objectContaining({ code }),
-  )
+  expect(() => exported(null)).toThrow(expect.objectContaining({ code }))
 })
 
 test('functions, values and fencing tokens are validated', async () => {

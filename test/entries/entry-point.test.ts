@@ -1,7 +1,6 @@
 import { Redis } from 'ioredis'
 import pg from 'pg'
 import { afterEach, describe, expect, test, vi } from 'vitest'
-import { Redlock } from '../../src/adapters/redlock-compat.ts'
 import { SCHEMES } from '../../src/backends/redis/url.ts'
 import { SCHEMES_BY_KIND } from '../../src/backends/shared/backend-definition.ts'
 import * as etcd from '../../src/entries/etcd.ts'
@@ -129,7 +128,6 @@ test.each([
   })
   expect(() => main.connect(client)).toThrow(error)
   expect(() => redisGuard(client)).toThrow(error)
-  expect(() => new Redlock([client])).toThrow(error)
 })
 
 test('only node-redis 3 and older are called too old', () => {

@@ -6,7 +6,6 @@ import pg from 'pg'
 import postgres from 'postgres'
 import { createClient } from 'redis'
 import { afterEach, expect, test, vi } from 'vitest'
-import { Redlock } from '../../src/adapters/redlock-compat.ts'
 import { connect as connectToRedis } from '../../src/entries/redis.ts'
 import type { Locks, Target } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
@@ -89,9 +88,6 @@ test('different servers, and clients that share a connection or have none, cause
   const pglite = { query: async () => ({ rows: [] }), exec() {}, listen() {} } as never
   open(10, () => connect(`redis://${randomUUID()}`))
   for (const target of ['memory:', backend, pglite]) open(10, () => connect(target))
-  // The connection of redlock-compat closes with the application's client.
-  for (let request = 0; request < 10; request += 1)
-    void new Redlock([new Redis({ lazyConnect: true })])
   expect(warnings).toEqual([])
 })
 

@@ -6,7 +6,6 @@ import { connect } from '../../../harness/connect.ts'
 import { filterAclRules } from '../../../harness/servers/redis-compat.ts'
 import { sendCommand, startSingleNodeCluster } from '../../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
-import { Redlock } from '../../../src/adapters/redlock-compat.ts'
 import { redisGuard } from '../../../src/fencing/index.ts'
 import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import { expectEverythingWorks, expectSeparateNamespaces } from '../../helpers/namespace.ts'
@@ -52,11 +51,6 @@ test('a driver client that is made from a URL shares its locks with that URL', a
   await closeAfterTest(connect(url, LONG_TIMEOUT)).acquire('a')
   for (const client of [new Redis(url, { lazyConnect: true }), createClient({ url })])
     expect(await closeAfterTest(connect(client, LONG_TIMEOUT)).tryAcquire('a')).toBeUndefined()
-})
-
-test('redlock-compat works within the namespace', async () => {
-  const redlock = new Redlock([closeAfterTest(new Redis(`${SHOP_URL}?lockKeyPrefix=shop:`))])
-  await (await redlock.acquire(['redlock'], 60_000)).release()
 })
 
 test('the channel permission that diagnose names is that of the namespace', async () => {
