@@ -35,6 +35,7 @@ afterAll(async () => {
 const withTestServer = (text: string): string => text.replaceAll(RECIPE_SERVER, server.url)
 
 const PAGES_WITH_OWN_TESTS = [
+  'docs/migrating.md',
   'docs/fencing-tokens.md',
   'docs/frameworks.md',
   'docs/graceful-shutdown.md',
