@@ -110,7 +110,7 @@ function createHolderRows(holder: Participant): string[][] {
       ['held by', formatParticipantOwner(holder)],
       [
         'note',
-        'another Redis client wrote this key, so holdfast cannot release it; stop that program, or delete the key',
+        'another Redis client wrote this key, so holdfast cannot release it; the lock is busy while the key exists',
       ],
     ]
   if (isForeignOwner(holder.owner))

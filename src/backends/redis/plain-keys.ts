@@ -31,6 +31,8 @@ const MAX_PROVISIONAL_TTL_MS = DEFAULT_TTL_MS
  * free for this long in every 2 s. By default, redlock tries for 2 s, and at most 300 ms apart.
  */
 const GAP_MS = 350
+/** How long the queue waits for a holder that has lost its key to stop, as after a data loss. */
+const LOSS_GRACE_MS = 1500
 /** Reported for a key without a TTL, as on etcd. */
 const UNKNOWN_TTL_MS = 60_000
 
@@ -133,6 +135,11 @@ export class PlainKeys {
     )
   }
 
+  /** Returns the plain key of a queue, if it has one. */
+  findKey(queueName: string): string | undefined {
+    return queueName.startsWith(this.#queuePrefix) ? this.#getKey(queueName) : undefined
+  }
+
   #isShared(command: Command): boolean {
     return getQueueName(command).startsWith(this.#queuePrefix)
   }
@@ -218,13 +225,13 @@ export class PlainKeys {
     if (!other) return result
     if (mayTake && (!isAcquire || command.request.blocking))
       return { ...result, status: 'waiting', ahead: 1, retryAfterMs: POLL_INTERVAL_MS }
-    await this.#abandon(ref)
+    await this.#abandon(ref, mayTake ? 0 : LOSS_GRACE_MS)
     return mayTake ? toRejection(other) : { status: 'not-found' }
   }
 
   /** Removes what is left of a request that has only the queue or only the key. */
-  async #abandon(ref: RequestRef): Promise<void> {
-    const command = { op: 'release', ref, retainMs: 0 } as const
+  async #abandon(ref: RequestRef, retainMs = 0): Promise<void> {
+    const command = { op: 'release', ref, retainMs } as const
     // Both parts expire, so a failure must not hide the result.
     await Promise.allSettled([this.#run(command, 'release', ref), this.#sendToQueue(command)])
   }
@@ -247,14 +254,15 @@ export class PlainKeys {
     if (holder) return other ? null : snapshot
     const { holders = [], waiters = [] } = snapshot ?? {}
     if (!other || other.isFree || other.fencingToken === holders[0]?.fencingToken) return snapshot
-    // The contract needs a fencing token. `isPlainKey` in the metadata keeps it from being shown.
-    const { remainingMs, metadata } = other
+    const { remainingMs, metadata, fencingToken } = other
     const keyHolder = {
-      fencingToken: 1,
+      // The contract needs a fencing token. `isPlainKey` in the metadata keeps it from being shown.
+      fencingToken: fencingToken || 1,
       weight: MAX_CAPACITY,
       ageMs: 0,
       heldMs: 0,
-      retained: false,
+      // A key of ours without a request, as after a forced release by a client without the option.
+      retained: fencingToken > 0,
     }
     return {
       ...snapshot,
@@ -293,11 +301,12 @@ export class PlainKeys {
     if (reply === 1) return undefined
     // Any other reply is no grant. The client checks the numbers.
     const [pttl = NaN, keyToken = NaN] = [reply].flat().map(Number)
+    const foreignOwner = keyToken === 0 && { foreignKey: key, isPlainKey: true }
     return {
       isFree: pttl === -2,
       fencingToken: keyToken,
       remainingMs: pttl < 0 ? UNKNOWN_TTL_MS : pttl,
-      metadata: JSON.stringify({ label: `Redis key ${key}`, foreignKey: key, isPlainKey: true }),
+      metadata: JSON.stringify({ label: `Redis key ${key}`, ...foreignOwner }),
     }
   }
 

@@ -9,6 +9,8 @@ import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
 import { ClusterGroup, ReplicaGroup, SentinelGroup } from '../../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../../../harness/servers/twemproxy.ts'
+import { createRedisBackendFromUrl } from '../../../src/backends/redis/index.ts'
+import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import type { Locks } from '../../../src/index.ts'
 import { CliSandbox } from '../../cli/helpers/holdfast.ts'
 import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
@@ -104,6 +106,16 @@ test.for(Object.keys(topologies))('each kind of lock is shared: %s', async (topo
   expect(refused).toMatchObject({ code: 75, stderr: expect.stringContaining('Redis key deploy') })
 })
 
+test('in a cluster, the health of a lock is tracked by both of its shards', async () => {
+  const { url } = closeAfterTest(await ClusterGroup.start())
+  const backend = closeAfterTest(
+    createRedisBackendFromUrl({ ...parseRedisUrl(url), plainKeys: '*' }),
+  )
+  await backend.execute([{ op: 'inspect', name: 'lock:a' }])[0]
+  const shards = Array.from({ length: 200 }, (_, index) => backend.getShard(`lock:${index}`))
+  expect(new Set(shards).size).toBeGreaterThan(3)
+})
+
 test('waiters keep their order and fencing tokens behind another client', async () => {
   await tryTake('fifo')
   const tokens: bigint[] = []
@@ -196,6 +208,24 @@ describe('the lease', () => {
     await expect(locks.renew(name, token, '1m')).rejects.toMatchObject({ code: 'LEASE_LOST' })
     expect(await locks.release(name, token)).toBe(false)
     expect(await other.type(name)).toBe(type)
+  })
+
+  test('keeps the next waiter back for a moment after its key is lost', async () => {
+    const locks = connectLocks()
+    const lease = await locks.acquire('grace')
+    await other.del('grace')
+    await expect(lease.renew()).rejects.toMatchObject({ code: 'LEASE_LOST' })
+    expect((await locks.admin.inspect('grace'))?.holders).toMatchObject([{ retained: true }])
+  })
+
+  test('shows its key as its own after a forced release without the option', async () => {
+    const locks = connectLocks()
+    const { fencingToken } = await locks.acquire('orphan', { detached: true, ttl: '1h' })
+    await closeAfterTest(connect(server.url)).admin.forceRelease('orphan', fencingToken)
+    const [holder] = (await locks.admin.inspect('orphan'))!.holders
+    expect([holder!.fencingToken, holder!.owner.foreignKey]).toEqual([fencingToken, undefined])
+    await locks.admin.forceRelease('orphan', fencingToken)
+    await expectNothingLeft('orphan')
   })
 
   test("a forced release deletes the holder's key, and no other", async () => {
