@@ -201,6 +201,7 @@ const ROWS = [
     files: [...FAULT_TESTS, 'test/verify/proxies'],
   },
   { name: 'faults: kubernetes', env: { HOLDFAST_BACKEND: 'kubernetes' }, files: FAULT_TESTS },
+  { name: 'faults: plain keys', env: { HOLDFAST_PLAIN_KEYS: '1' }, files: ['test/verify/faults'] },
   ...['ioredis5', 'ioredis', 'redis', 'redis5'].map((client) => ({
     name: `faults: a client of ${client}`,
     env: { HOLDFAST_REDIS_CLIENT: client },

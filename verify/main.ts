@@ -8,6 +8,9 @@
  *   npm run verify -- --backend etcd --fault leader-frozen --injections 20
  *   npm run verify -- --long --out proof     each fault separately, 20 times; takes hours. Skips
  *                                            tests with results in proof/, so it can be resumed
+ *   npm run verify -- --plain-keys           Redis, Sentinel and Cluster with the option plainKeys,
+ *                                            beside a client that locks with SET NX. For one of
+ *                                            them: --backend cluster+plain-keys
  *   npm run verify -- --list                 list the faults of each backend
  *
  * Exit codes: 0 (valid) if the guarantees held, 1 (invalid) if one was violated, and 2 (unknown) if
@@ -22,7 +25,7 @@ import { EXIT_CODES, formatSummary, createReporter } from './fault-injection/rep
 import type { AnyEnvironment, TestCase } from './fault-injection/verify.ts'
 import { verify } from './fault-injection/verify.ts'
 import { describePrerequisite } from './environments/prerequisites.ts'
-import { ENVIRONMENTS, isMissing } from './environments/index.ts'
+import { ENVIRONMENTS, PLAIN_KEYS_ENVIRONMENTS, isMissing } from './environments/index.ts'
 import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
 import { installPackages } from '../tools/packages.mjs'
 
@@ -37,6 +40,7 @@ const { values } = parseScriptArgs(import.meta.url, {
     seed: { type: 'string' },
     long: { type: 'boolean', default: false },
     out: { type: 'string', default: 'verify-report' },
+    'plain-keys': { type: 'boolean', default: false },
     list: { type: 'boolean', default: false },
   },
 })
@@ -44,7 +48,7 @@ const { values } = parseScriptArgs(import.meta.url, {
 class UsageError extends Error {}
 
 async function main(): Promise<number> {
-  const environments = select('backend', values.backend, ENVIRONMENTS)
+  const environments = selectEnvironments()
   printSkippedFaults(environments)
   if (values.list) return list(environments)
   const faults = values.fault?.split(',') ?? []
@@ -156,6 +160,12 @@ function list(environments: typeof ENVIRONMENTS): number {
       )
   }
   return 0
+}
+
+function selectEnvironments(): AnyEnvironment[] {
+  if (values['plain-keys']) return select('backend', values.backend, PLAIN_KEYS_ENVIRONMENTS)
+  const onRequest = values.backend === undefined ? [] : PLAIN_KEYS_ENVIRONMENTS
+  return select('backend', values.backend, [...ENVIRONMENTS, ...onRequest])
 }
 
 function select<T extends { readonly name: string }>(

@@ -3,10 +3,15 @@
  *
  * - `HOLDFAST_BACKEND=etcd` tests only that backend. Kubernetes is tested only this way, in a
  *   row of the matrix.
+ * - `HOLDFAST_PLAIN_KEYS=1` tests the environments of `--plain-keys` instead.
  * - `HOLDFAST_REDIS_CLIENT=redis5` tests only Redis, through a client of that package.
  */
 import { resolve } from 'node:path'
-import { ENVIRONMENTS, isMissing } from '../../verify/environments/index.ts'
+import {
+  ENVIRONMENTS,
+  PLAIN_KEYS_ENVIRONMENTS,
+  isMissing,
+} from '../../verify/environments/index.ts'
 import { createReporter } from '../../verify/fault-injection/reporter.ts'
 import type { AnyEnvironment } from '../../verify/fault-injection/verify.ts'
 import { verify } from '../../verify/fault-injection/verify.ts'
@@ -23,8 +28,11 @@ const onlyBackend = client === undefined ? process.env['HOLDFAST_BACKEND'] : 're
 
 const omitted = IS_MATRIX ? ['kubernetes'] : ['kubernetes', 'sentinel', 'cluster']
 
+const candidates =
+  process.env['HOLDFAST_PLAIN_KEYS'] === '1' ? PLAIN_KEYS_ENVIRONMENTS : ENVIRONMENTS
+
 /** The backends that are selected and installed. */
-export const environments = ENVIRONMENTS.filter(({ name }) =>
+export const environments = candidates.filter(({ name }) =>
   onlyBackend === undefined ? !omitted.includes(name) && !isMissing(name) : name === onlyBackend,
 )
 

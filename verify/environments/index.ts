@@ -9,6 +9,7 @@ import { isDatabaseMissing, mongodb, mysql, postgres } from './databases.ts'
 import { etcd } from './etcd.ts'
 import { file } from './file.ts'
 import { kubernetes } from './kubernetes.ts'
+import { withPlainKeys } from './plain-keys.ts'
 import { cluster, sentinel } from './redis-groups.ts'
 import { redis } from './redis.ts'
 
@@ -42,6 +43,13 @@ export const ENVIRONMENTS: readonly AnyEnvironment[] = [
   withHostPrerequisites(mysql),
   withHostPrerequisites(mongodb),
   withHostPrerequisites(kubernetes),
+]
+
+/** These run only on request. */
+export const PLAIN_KEYS_ENVIRONMENTS: readonly AnyEnvironment[] = [
+  withHostPrerequisites(withPlainKeys(redis)),
+  withHostPrerequisites(withPlainKeys(sentinel)),
+  withHostPrerequisites(withPlainKeys(cluster)),
 ]
 
 /** Returns whether the server of an environment is not installed, and prints a warning if so. */

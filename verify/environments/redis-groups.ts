@@ -1,6 +1,7 @@
 /** Redis servers with failover: a primary with sentinels, and a cluster. */
+import { sleep } from '../../harness/clocks/host-clock.ts'
 import type { Fault } from '../fault-injection/nemesis.ts'
-import { loseData } from '../fault-injection/nemesis.ts'
+import { loseData, whileHolding } from '../fault-injection/nemesis.ts'
 import { pick } from '../../harness/random.ts'
 import type { Environment, Deployment } from '../fault-injection/run-test.ts'
 import { WORKLOADS, exclusiveNames } from '../fault-injection/workloads.ts'
@@ -64,9 +65,18 @@ const ofCluster: readonly Fault<GroupDeployment<ClusterGroup>>[] = [
   {
     name: 'slot-migrated',
     description: 'the slot of a lock moves to another primary while it is in use',
-    inject: async ({ pool, deployment, random }) => {
+    inject: async (context) => {
+      const { pool, deployment, random } = context
+      const names = exclusiveNames(pool.prefix)
       pool.recordFault('migrate a slot')
-      await deployment.group.migrate(keyOf(pick(random, exclusiveNames(pool.prefix))))
+      await deployment.group.migrate(keyOf(pick(random, names)))
+      if (!pool.hasPlainClient) return
+      // Plain keys have slots of their own. One key moves while it is held and renewed, and the
+      // other one is taken and released in a slot that is migrating.
+      await whileHolding(context, async () => {
+        pool.recordFault('migrate the slots of the plain keys')
+        for (const name of names) await deployment.group.migrate(name, () => sleep(pool.ttlMs / 2))
+      })
     },
   },
 ]

@@ -4,12 +4,14 @@
  */
 import { once } from 'node:events'
 import { Worker, parentPort, workerData } from 'node:worker_threads'
+import { exclusion } from '../../harness/history/checkers/exclusion.ts'
 import type { CheckOptions } from '../../harness/history/checkers/index.ts'
 import { check } from '../../harness/history/checkers/index.ts'
 import type { Event, History, Violation } from '../../harness/history/history.ts'
 import { buildHistory } from '../../harness/history/history.ts'
 import type { PorcupineResult } from '../operations.ts'
 import { checkWithPorcupine } from '../operations.ts'
+import { PLAIN_PROCESS } from './plain-client.ts'
 
 interface CheckRequest {
   readonly events: readonly Event[]
@@ -37,8 +39,23 @@ export async function checkInThread(checkRequest: CheckRequest): Promise<CheckRe
 
 function runCheckers({ events, options, usesPorcupine }: CheckRequest): CheckResult {
   const history = buildHistory(events)
-  const violations = check(history, options)
-  return { history, violations, porcupine: usesPorcupine ? checkWithPorcupine(history) : undefined }
+  // A plain client has no fencing tokens and no place in the queue, so only exclusion applies.
+  const hasPlainClient = events.some(isOfPlainClient)
+  const ofWorkers = hasPlainClient
+    ? buildHistory(events.filter((event) => !isOfPlainClient(event)))
+    : history
+  const overlaps = hasPlainClient
+    ? exclusion(history).filter((overlap) => overlap.events.some(isOfPlainClient))
+    : []
+  return {
+    history,
+    violations: [...overlaps, ...check(ofWorkers, options)],
+    porcupine: usesPorcupine ? checkWithPorcupine(ofWorkers) : undefined,
+  }
+}
+
+function isOfPlainClient({ process }: Event): boolean {
+  return process === PLAIN_PROCESS
 }
 
 const request = (workerData as { readonly checkRequest?: CheckRequest } | null)?.checkRequest

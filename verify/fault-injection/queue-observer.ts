@@ -42,7 +42,7 @@ export class QueueObserver {
           ...(queue?.holders ?? []),
           ...(queue?.waiters ?? []),
         ])
-          if (!retained)
+          if (!retained && !owner.isPlainKey)
             record({
               kind: 'observed',
               process: 'operator',

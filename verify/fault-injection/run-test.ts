@@ -33,6 +33,10 @@ export interface Environment<P extends Deployment = Deployment> {
   readonly clock?: ((rate?: number) => WorkerClock) | undefined
   /** Whether the workers' wall clocks stand for that of one host, which also expires the leases. */
   readonly isLocal?: boolean
+  /** The workers' option `plainKeys`. */
+  readonly plainKeys?: string | undefined
+  /** Whether a client that locks with `SET NX` contends with the workers. */
+  readonly hasPlainClient?: boolean
   /** The server-specific faults, in addition to the process and network faults. */
   readonly faults: readonly Fault<P>[]
   open(fault: Pick<Fault, 'requires'>): Promise<P>
@@ -196,13 +200,15 @@ async function recordHistory<P extends Deployment>(
   try {
     deployment = await environment.open(fault)
     const { ttlMs, lateExpiryMs, workloads, clock, isLocal = false } = environment
+    const { plainKeys, hasPlainClient = false } = environment
     const createEndpoint = deployment.createEndpoint.bind(deployment)
     pool = await WorkerPool.start(WORKERS, {
       program,
       createEndpoint,
       clock,
       isLocal,
-      options: { ttl: ttlMs },
+      hasPlainClient,
+      options: { ttl: ttlMs, plainKeys },
       ttlMs,
       lateExpiryMs,
       prefix,

@@ -10,6 +10,7 @@ import type { Event, Fault } from '../../harness/history/history.ts'
 import { readEvents } from '../../harness/history/history.ts'
 import { eventually, hostNow, convertToHostTime } from '../../harness/clocks/host-clock.ts'
 import { ClockSteps } from './clock-steps.ts'
+import { PlainClient } from './plain-client.ts'
 import { QueueObserver } from './queue-observer.ts'
 import { SETUP_ENV, WorkerProcess } from '../../harness/processes/worker-process.ts'
 import type { Random } from '../../harness/random.ts'
@@ -19,7 +20,7 @@ import { TokenRelay } from './token-relay.ts'
 import type { Direction, FaultProxy } from '../../harness/proxies/tcp-proxy.ts'
 import type { Commands, SectionOutcome, ClientSetup } from './client.ts'
 import type { Workload } from './workloads.ts'
-import { allNames } from './workloads.ts'
+import { allNames, exclusiveNames } from './workloads.ts'
 
 /** A worker's connection to the server. */
 export interface Endpoint {
@@ -58,6 +59,8 @@ export interface WorkerPoolOptions {
   readonly clock?: ((rate?: number) => WorkerClock) | undefined
   /** See `Environment.isLocal`. */
   readonly isLocal?: boolean
+  /** See `Environment.hasPlainClient`. */
+  readonly hasPlainClient?: boolean
   /** See `Environment.lateExpiryMs`. */
   readonly lateExpiryMs?: number | undefined
   readonly options: Omit<ConnectOptions, 'runtime'>
@@ -130,6 +133,7 @@ export class WorkerPool {
   readonly #events: Event[] = []
   readonly #clockSteps = new ClockSteps()
   #observer: QueueObserver | undefined
+  #plainClient: PlainClient | undefined
   #count = 0
 
   private constructor(
@@ -162,6 +166,14 @@ export class WorkerPool {
       pool.#observer = new QueueObserver(url, options.options, allNames(options.prefix), (event) =>
         pool.#events.push(event),
       )
+      if (options.hasPlainClient)
+        pool.#plainClient = new PlainClient({
+          url,
+          names: exclusiveNames(options.prefix),
+          ttlMs: options.ttlMs,
+          random: createRandom(options.seed, 'plain'),
+          record: (event) => pool.#events.push(event),
+        })
     } catch (error) {
       await pool.end()
       throw error
@@ -175,6 +187,10 @@ export class WorkerPool {
 
   get ttlMs(): number {
     return this.#options.ttlMs
+  }
+
+  get hasPlainClient(): boolean {
+    return this.#plainClient !== undefined
   }
 
   /** Returns a duration after which the server has expired a lease, plus `extraTtls` TTLs. */
@@ -347,7 +363,7 @@ export class WorkerPool {
 
   // Progress of the workers
 
-  /** Waits until each live worker has completed `more` workload iterations. */
+  /** Waits until each live worker has completed `more` iterations, and the plain client one. */
   async waitForProgress(more = 2): Promise<void> {
     // A worker that exits between two calls would otherwise leave the pool unnoticed.
     for (const { process } of this.#workers) process.checkNotCrashed()
@@ -363,6 +379,7 @@ export class WorkerPool {
         ),
       ),
     )
+    await this.#plainClient?.waitForGrant()
   }
 
   record(events: readonly Event[]): void {
@@ -404,6 +421,7 @@ export class WorkerPool {
 
   async end(): Promise<void> {
     await this.#observer?.end()
+    await this.#plainClient?.end()
     await Promise.all(this.#workers.map(({ process }) => process.kill()))
     for (const { clock } of this.#workers) clock?.end()
     await Promise.all(this.#proxies.map((proxy) => proxy.end()))
