@@ -185,6 +185,11 @@ const ROWS = [
     files: ['test/compatibility/installed'],
   },
   {
+    name: 'interop: a lock shared with redsync and redis-py',
+    debian: ['python3-pip'],
+    files: ['test/backends/redis/interop'],
+  },
+  {
     name: 'upgrade: beside the last release and the next one',
     env: LONG,
     files: ['test/compatibility/upgrade'],
