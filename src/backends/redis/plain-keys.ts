@@ -10,7 +10,7 @@
 import type { AcquireCommand, AcquireResult, Command, Diagnostic } from '../../contract.ts'
 import type { InspectCommand, QueueSnapshot, ReleaseCommand } from '../../contract.ts'
 import type { RenewCommand, RequestRef } from '../../contract.ts'
-import { DEFAULT_TTL_MS, MAX_CAPACITY } from '../../contract.ts'
+import { DATA_LOSS_CHECK_INTERVAL_MS, DEFAULT_TTL_MS, MAX_CAPACITY } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { getQueueName } from '../../util/command.ts'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
@@ -32,7 +32,7 @@ const MAX_PROVISIONAL_TTL_MS = DEFAULT_TTL_MS
  */
 const GAP_MS = 350
 /** How long the queue waits for a holder that has lost its key to stop, as after a data loss. */
-const LOSS_GRACE_MS = 1500
+const LOSS_GRACE_MS = 2 * DATA_LOSS_CHECK_INTERVAL_MS
 /** Reported for a key without a TTL, as on etcd. */
 const UNKNOWN_TTL_MS = 60_000
 
