@@ -380,7 +380,9 @@ export class LockPoller {
       for (const each of excludeParticipants(held, holds)) {
         const forced = forceReleases.find(
           ({ kind, name, fencingToken }) =>
-            String(fencingToken) === each.fencingToken && `${kind} ${name}` === key,
+            !each.isForeign &&
+            String(fencingToken) === each.fencingToken &&
+            `${kind} ${name}` === key,
         )
         this.#recordHoldEnd(was!, each, holds, at, forced)
       }

@@ -165,7 +165,7 @@ export class PlainKeys {
         await onQueue
         throw new BackendError(
           'INVALID_CONFIG',
-          'redis: with plainKeys, a lock is exclusive, so there is no read lock; use the write lock, or a client without plainKeys',
+          'redis: with plainKeys, a lock is exclusive, so there is no read lock; use the write lock',
         )
       case 'renew':
         return this.#track(command.ref, this.#hold(command, onQueue))
@@ -301,12 +301,14 @@ export class PlainKeys {
     if (reply === 1) return undefined
     // Any other reply is no grant. The client checks the numbers.
     const [pttl = NaN, keyToken = NaN] = [reply].flat().map(Number)
+    // Such a key may be application data that happens to have the name of the lock.
+    const label = `Redis key ${key}${pttl === -1 ? ', which never expires' : ''}`
     const foreignOwner = keyToken === 0 && { foreignKey: key, isPlainKey: true }
     return {
       isFree: pttl === -2,
       fencingToken: keyToken,
       remainingMs: pttl < 0 ? UNKNOWN_TTL_MS : pttl,
-      metadata: JSON.stringify({ label: `Redis key ${key}`, ...foreignOwner }),
+      metadata: JSON.stringify({ label, ...foreignOwner }),
     }
   }
 

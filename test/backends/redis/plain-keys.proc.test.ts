@@ -168,7 +168,7 @@ test('a read lock is rejected, and semaphores and elections are not shared', asy
   expect(await lock.writeLock().run(() => tryTake('kinds'))).toBe(false)
   await tryTake('kinds')
   expect(await locks.semaphore('kinds', 1).tryAcquire()).toBeDefined()
-  expect(await locks.election('kinds').campaign()).toBeDefined()
+  await new Promise((onStartedLeading) => locks.election('kinds').campaign({ onStartedLeading }))
 })
 
 describe('the lease', () => {
@@ -199,7 +199,8 @@ describe('the lease', () => {
     expect(await other.type(name)).toBe(type)
 
     await other.del(name)
-    await expect(locks.run(name, () => change(name))).rejects.toMatchObject({ code: 'LEASE_LOST' })
+    const running = locks.run(name, async () => void (await change(name)))
+    await expect(running).rejects.toMatchObject({ code: 'LEASE_LOST' })
     expect(await other.type(name)).toBe(type)
 
     await other.del(name)
@@ -361,9 +362,9 @@ describe('the key', () => {
     await tryTake('foreign')
     const locks = connectLocks()
     for (const wait of [0, 100]) {
-      const error = await locks.acquire('foreign', { wait }).catch((reason: Error) => reason)
-      expect(String(error)).toContain('Redis key foreign')
-      expect(String(error)).not.toContain('fencing token')
+      const message = await locks.acquire('foreign', { wait }).catch(String)
+      expect(message).toContain('Redis key foreign')
+      expect(message).not.toContain('fencing token')
     }
     expect((await locks.admin.inspect('foreign'))?.holders).toMatchObject([
       { fencingToken: 0n, owner: { foreignKey: 'foreign' } },
@@ -374,13 +375,22 @@ describe('the key', () => {
     expect(stdout).not.toContain('fencing token')
   })
 
+  test('is not touched if it is data, which the error suggests', async () => {
+    await other.hset('user:1', 'name', 'Ada')
+    await expect(connectLocks().acquire('user:1', { wait: 0 })).rejects.toThrow('never expires')
+    expect(await other.hget('user:1', 'name')).toBe('Ada')
+  })
+
   test('needs a permission, which the error names', async () => {
     await other.acl('SETUSER', 'app', 'on', '>secret', '~holdfast:*', '+@all', 'allchannels')
     const url = `redis://app:secret@127.0.0.1:${server.port}`
     const locks = connectLocks({ plainKeys: 'mutex:*' }, url)
     const message = expect.stringContaining('grant ~mutex:*') as string
     await expect(locks.acquire('acl')).rejects.toMatchObject({ code: 'PERMISSION_DENIED', message })
-    expect((await locks.admin.diagnose()).at(-1)).toMatchObject({ severity: 'error', message })
+    const diagnostics = await locks.admin.diagnose()
+    expect(diagnostics.filter(({ check }) => check === 'permissions')).toMatchObject([
+      { severity: 'error', message },
+    ])
     await other.acl('SETUSER', 'app', '~mutex:*')
     expect(await locks.run('acl', { wait: '5s' }, () => other.exists('mutex:acl'))).toBe(1)
   })
