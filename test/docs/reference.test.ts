@@ -140,6 +140,7 @@ describe('llms.txt', () => {
 describe('the pages of the backends', () => {
   const headings = [
     'URL and options',
+    'Sharing locks with other libraries',
     'Sentinel',
     'Permissions and settings',
     'Proxies',
