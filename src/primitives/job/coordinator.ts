@@ -196,11 +196,14 @@ export class JobCoordinator {
     const { shutdown, timing } = this.#client
     let state = await this.read(limit)
     const { start, end } = state.period
-    const leadMs = timing.runtime.wallMs() - state.now
-    const triggeredAt = state.now + (leadMs > 0 && leadMs <= MAX_CLOCK_SKEW_MS ? leadMs : 0)
-    if (end - triggeredAt > Math.min(MAX_EARLY_MS, MAX_EARLY_SHARE * (end - start))) return state
-    // A clock that is set back meanwhile must not make the caller wait for longer.
-    for (let waitedMs = 0; state.now < end && waitedMs <= MAX_CLOCK_SKEW_MS;) {
+    const maxEarlyMs = Math.min(MAX_EARLY_MS, MAX_EARLY_SHARE * (end - start))
+    // Checked after each read, because the server's clock may be set back during the wait.
+    const isImminent = ({ now, period }: JobState): boolean => {
+      const leadMs = timing.runtime.wallMs() - now
+      const triggeredAt = now + (leadMs > 0 && leadMs <= MAX_CLOCK_SKEW_MS ? leadMs : 0)
+      return period.end === end && end - triggeredAt <= maxEarlyMs
+    }
+    for (let waitedMs = 0; isImminent(state) && waitedMs <= MAX_CLOCK_SKEW_MS;) {
       const sleepMs = Math.min(end - state.now, MAX_EARLY_MS)
       const cleanUps: (() => void)[] = []
       await timing.sleep(sleepMs, (wake) => {

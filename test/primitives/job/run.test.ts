@@ -58,6 +58,24 @@ test.for([
   expect(result).toEqual({ status: 'ran', scheduledAt: new Date('2026-01-01T01:00Z'), value: HOUR })
 })
 
+test.for([
+  ['* * * * * *', HOUR, 50],
+  ['* * * * * *', MINUTE, 50],
+  ['@daily', HOUR, 50],
+  ['@daily', MINUTE, MINUTE + 50],
+] as const)(
+  "an early trigger of %s does not wait in vain if the server's clock is set back by %d ms",
+  async ([cron, stepMs, waitMs]) => {
+    const { time, locks, serverRuntime } = createWorld()
+    await time.advance(DAY - 50)
+    const run = getStatus(locks, () => {}, { cron })
+    await time.flush()
+    serverRuntime.shiftWallClock(-stepMs)
+    expect(await time.runUntilSettled(run)).toBe('ran')
+    expect(time.now - (DAY - 50)).toBe(waitMs)
+  },
+)
+
 test('close() ends the wait of an early trigger', async () => {
   const { time, locks } = createWorld()
   await time.advance(HOUR - 4000)
