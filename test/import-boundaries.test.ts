@@ -14,6 +14,7 @@ const SHARED = 'backends/shared/.*'
 const ENGINE = 'backends/engine/.*'
 /** Others import a backend by its index.ts or definition.ts, and its URL format by its url.ts. */
 const BACKENDS = `${SHARED}|backends/\\w+/(?:index|definition|url)`
+const ETCD_BASE = `${BASE}|${SHARED}|backends/etcd/key-space`
 const FEATURES = 'core/.*|admin/.*|observability/.*|primitives/.*'
 const LIBRARY = `${BASE}|${ENGINE}|${FEATURES}|${BACKENDS}|config|subscribe|http-status|connect|index|locks|entries/(?:api|create-connect|entry-point)`
 
@@ -34,6 +35,11 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^observability\//, `${BASE}|core/.*|admin/inspect`],
   [/^primitives\//, `${BASE}|${FEATURES}`],
   [/^backends\/(?:mysql\/|mongodb\/|file\/network-fs)/, `${BASE}|backends/(?:shared|cas)/.*`],
+  [/^backends\/etcd\/key-space$/, 'nothing'],
+  [/^backends\/etcd\/grpc\//, ETCD_BASE],
+  [/^backends\/etcd\/queue\//, `${ETCD_BASE}|backends/etcd/grpc/.*`],
+  [/^backends\/etcd\/notifications\//, `${ETCD_BASE}|backends/etcd/(?:url|(?:queue|grpc)/.*)`],
+  [/^backends\/etcd\/requests\//, `${ETCD_BASE}|backends/etcd/(?:notifications|queue|grpc)/.*`],
   [/^backends\//, `${BASE}|${ENGINE}|${SHARED}`],
   [/^fencing\//, `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection|backends/etcd/key-space`],
   [
@@ -55,8 +61,8 @@ const WITHOUT_NODE = /^(?:contract|errors|util\/|backends\/engine\/|backends\/sh
 const PACKAGES: Readonly<Record<string, string>> = {
   'adapters/otel': '@opentelemetry/api',
   'adapters/prometheus': 'prom-client',
-  'backends/etcd/proto/etcd_pb': '@bufbuild/protobuf/wire',
-  'backends/etcd/rpc': '@bufbuild/protobuf/wire',
+  'backends/etcd/grpc/proto/etcd_pb': '@bufbuild/protobuf/wire',
+  'backends/etcd/grpc/rpc': '@bufbuild/protobuf/wire',
   'backends/mongodb/load-driver': 'mongodb',
   'backends/mysql/load-driver': 'mysql2',
   'backends/postgres/load-driver': 'pg|postgres',
@@ -79,7 +85,7 @@ function mayImport(file: string, target: string): boolean {
   if (target.startsWith('node:')) return !WITHOUT_NODE.test(file)
   if (!target.startsWith('.')) return PACKAGES[file]?.split('|').includes(target) ?? false
   const path = resolveImport(file, target)
-  const [ownFolder] = /^(?:backends\/|stores\/|core\/|(?!core\/))\w+\//.exec(file) ?? []
+  const [ownFolder] = /^(?:backends\/(?:etcd\/)?|stores\/|core\/|(?!core\/))\w+\//.exec(file) ?? []
   const [, imports] = RULES.find(([files]) => files.test(file))!
   return (
     (ownFolder !== undefined && path.startsWith(ownFolder)) ||
@@ -140,6 +146,10 @@ test.each([
   ['core/transport/dispatcher', '../lease/releaser.ts'],
   ['core/shutdown', './wait/acquire.ts'],
   ['observability/deadlock-detector', '../primitives/mutex.ts'],
+  ['backends/etcd/grpc/watches', '../queue/keys.ts'],
+  ['backends/etcd/queue/queues', '../notifications/key-watch.ts'],
+  ['backends/etcd/notifications/key-watch', '../requests/positions.ts'],
+  ['backends/etcd/requests/appender', '../index.ts'],
   ['backends/file/index', '../memory/index.ts'],
   ['fencing/redis', '../backends/redis/notifications.ts'],
   ['backends/engine/lock-table', 'node:path'],

@@ -2,7 +2,7 @@
  * Regenerates the committed files that derive from the sources.
  *
  *   npm run generate            all but the screens
- *   npm run generate proto      etcd's messages, from src/backends/etcd/proto/etcd.proto
+ *   npm run generate proto      etcd's messages, from src/backends/etcd/grpc/proto/etcd.proto
  *   npm run generate manual     the CLI reference in docs/, and test/public-api.txt
  *   npm run generate api        docs/api, from the doc comments
  *   npm run generate screens    the images of the terminal and the dashboard in docs/images. Needs

@@ -61,7 +61,7 @@ const RANDOM_TESTS = [
   'test/cli/secrets',
   'test/runtime/lease-clock',
   'test/util/duration',
-  'test/backends/etcd/rpc',
+  'test/backends/etcd/grpc/rpc',
   'test/backends/file/differential',
   'test/fencing/mariadb',
   'test/fencing/postgres',

@@ -2,7 +2,7 @@
 import { execSync } from 'node:child_process'
 import { delimiter, resolve } from 'node:path'
 
-export const PROTO_DIRECTORY = 'src/backends/etcd/proto'
+export const PROTO_DIRECTORY = 'src/backends/etcd/grpc/proto'
 
 const OPTIONS = [
   'env=node',

@@ -245,7 +245,7 @@ describe('the documents', () => {
     const files = [
       'redis/queue.lua',
       'postgres/schema.ts',
-      'etcd/records.ts',
+      'etcd/queue/records.ts',
       'cas/codec.ts',
       'file/log.ts',
     ]

@@ -105,7 +105,7 @@ function duplicateAcquire(random: Random, plan: Plan, process: ProcessPlan): Fau
   ]
 }
 
-const requests = 'backends/etcd/requests.ts'
+const requests = 'backends/etcd/requests/requests.ts'
 const attempt = 'core/wait/acquire-attempt.ts'
 const primitive = 'primitives/detached-lease.ts'
 
@@ -190,7 +190,7 @@ export const detachedMutants: readonly Mutant[] = [
         replace: 'if (isShorter) lease =',
       },
       {
-        file: 'backends/etcd/appender.ts',
+        file: 'backends/etcd/requests/appender.ts',
         find: "request.detached && role === 'holder'",
         replace: 'false',
       },

@@ -5,7 +5,7 @@ import type * as cas from '../../src/backends/cas/backend.ts'
 import type * as casBatch from '../../src/backends/cas/batch.ts'
 import type * as casBatchError from '../../src/backends/cas/interrupted-batch-error.ts'
 import type * as lockTable from '../../src/backends/engine/lock-table.ts'
-import type * as etcdErrors from '../../src/backends/etcd/errors.ts'
+import type * as etcdErrors from '../../src/backends/etcd/grpc/errors.ts'
 import type * as etcd from '../../src/backends/etcd/index.ts'
 import type * as memory from '../../src/backends/memory/index.ts'
 import type * as connect from '../../src/connect.ts'
@@ -37,7 +37,7 @@ const FILES = [
   'backends/cas/batch.ts',
   'backends/cas/interrupted-batch-error.ts',
   'backends/etcd/index.ts',
-  'backends/etcd/errors.ts',
+  'backends/etcd/grpc/errors.ts',
   'backends/engine/lock-table.ts',
   REGISTER_PATH,
 ]

@@ -138,7 +138,7 @@ test('a client that only polls after a reconnect is caught', async ({ onTestFini
   // Once a stream has failed, new watches receive no events.
   const worker = buildMutantWorker(
     createTempDirectory(onTestFinished),
-    'src/backends/etcd/watches.ts',
+    'src/backends/etcd/grpc/watches.ts',
     'if (this.#state !== failed) return\n',
     `if (this.#state !== failed) return
     const watch = this.watch.bind(this)

@@ -11,11 +11,11 @@ import {
 import { diagnoseRedundancy, getMajority } from '../shared/redundancy.ts'
 import { diagnoseWithTrialLock } from '../shared/trial-lock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import type { EtcdClient } from './client.ts'
-import { MixedClustersError } from './cluster-id.ts'
-import { EtcdError, GRPC_STATUS, ROOT_ADVICE, STORE_FULL_ADVICE } from './errors.ts'
-import type { KeyLayout } from './keys.ts'
-import { getPrefixRange } from './keys.ts'
+import type { EtcdClient } from './grpc/client.ts'
+import { MixedClustersError } from './grpc/cluster-id.ts'
+import { EtcdError, GRPC_STATUS, ROOT_ADVICE, STORE_FULL_ADVICE } from './grpc/errors.ts'
+import type { KeyLayout } from './queue/keys.ts'
+import { getPrefixRange } from './queue/keys.ts'
 
 /**
  * The first patch release without known lock-related bugs, by minor version of etcd 3. Older

@@ -1,9 +1,9 @@
 /**
  * The etcd backend, for a single member or a cluster.
  *
- * Each request is a key with its own etcd lease (`requests.ts`), and a lock's queue is its keys in
- * order of creation (`queues.ts`). Every result comes from etcd; watches only tell the client when
- * to poll (`notifications.ts`).
+ * Each request is a key with its own etcd lease (`requests/`), and a lock's queue is its keys in
+ * order of creation (`queue/`). Every result comes from etcd (`grpc/`); watches only tell the client
+ * when to poll (`notifications/`).
  */
 import type {
   Backend,
@@ -20,21 +20,21 @@ import { throwUnknownCommand } from '../../util/command.ts'
 import { executeInOrder } from '../engine/command-ordering.ts'
 import { LeaseClock } from '../../runtime/lease-clock.ts'
 import { inspectMany } from '../shared/inspect-many.ts'
-import { EtcdClient } from './client.ts'
+import { EtcdClient } from './grpc/client.ts'
 import { checkWritable, diagnose } from './diagnose.ts'
-import { LocalRequests } from './requests.ts'
-import { toEtcdBackendError } from './errors.ts'
+import { LocalRequests } from './requests/requests.ts'
+import { toEtcdBackendError } from './grpc/errors.ts'
 import type { KeyPrefixes } from './key-space.ts'
-import { KeyLayout } from './keys.ts'
-import { EtcdLeases } from './leases.ts'
-import { Notifications } from './notifications.ts'
-import { Queues } from './queues.ts'
-import { toOwnerId } from './records.ts'
-import type { MessageInit } from './rpc.ts'
+import { KeyLayout } from './queue/keys.ts'
+import { EtcdLeases } from './queue/leases.ts'
+import { Notifications } from './notifications/notifications.ts'
+import { Queues } from './queue/queues.ts'
+import { toOwnerId } from './queue/records.ts'
+import type { MessageInit } from './grpc/rpc.ts'
 import type { EtcdOptions } from './url.ts'
 import { ETCD_CLAIM_TIMEOUT_MS } from './url.ts'
 
-export { EtcdClient } from './client.ts'
+export { EtcdClient } from './grpc/client.ts'
 
 /** Creates a backend from a parsed `etcd:` URL. */
 export function createEtcdBackend(options: EtcdOptions, log?: Log): EtcdBackend {

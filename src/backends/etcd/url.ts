@@ -20,8 +20,8 @@ import {
   splitServerUrl,
 } from '../shared/parse-url.ts'
 import { createUrlErrorFactory } from '../shared/url-error.ts'
-import type { TlsOptions } from './connection.ts'
-import type { ClientOptions } from './client.ts'
+import type { TlsOptions } from './grpc/connection.ts'
+import type { ClientOptions } from './grpc/client.ts'
 import type { KeyPrefixes } from './key-space.ts'
 import { resolveKeySpace } from './key-space.ts'
 

@@ -1,17 +1,17 @@
 /** Locks through `etcd grpc-proxy`, which differs from a member in watches, leases and errors. */
 import { expect, test, vi } from 'vitest'
-import type { EtcdConnectionFactory } from '../../../src/backends/etcd/connection.ts'
-import { openConnection } from '../../../src/backends/etcd/connection.ts'
+import type { EtcdConnectionFactory } from '../../../src/backends/etcd/grpc/connection.ts'
+import { openConnection } from '../../../src/backends/etcd/grpc/connection.ts'
 import {
   EtcdError,
   GRPC_STATUS,
   toEtcdBackendError,
   grpcStatusToError,
-} from '../../../src/backends/etcd/errors.ts'
+} from '../../../src/backends/etcd/grpc/errors.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
-import { getPrefixRange } from '../../../src/backends/etcd/keys.ts'
-import type { Message, MessageInit } from '../../../src/backends/etcd/rpc.ts'
-import { Watches } from '../../../src/backends/etcd/watches.ts'
+import { getPrefixRange } from '../../../src/backends/etcd/queue/keys.ts'
+import type { Message, MessageInit } from '../../../src/backends/etcd/grpc/rpc.ts'
+import { Watches } from '../../../src/backends/etcd/grpc/watches.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { connect } from '../../../harness/connect.ts'

@@ -14,7 +14,7 @@ import {
   GRPC_STATUS,
   toEtcdBackendError,
   grpcStatusToError,
-} from '../../../src/backends/etcd/errors.ts'
+} from '../../../src/backends/etcd/grpc/errors.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import type { Backend, LockRequest } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'

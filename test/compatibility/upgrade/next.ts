@@ -63,7 +63,7 @@ const NEW_FIELD: readonly Patch[] = [
     replace: 'inbox: this.#inboxChannel, colour: "red" })',
   },
   {
-    file: 'backends/etcd/queues.ts',
+    file: 'backends/etcd/queue/queues.ts',
     find: 'encodeRecord(record)',
     replace: 'encodeRecord({ ...record, colour: "red" })',
   },
@@ -91,7 +91,7 @@ const READ_NEW_FORMAT: readonly Patch[] = [
     replace: 'stored.format! <= FORMAT_VERSION + 1',
   },
   {
-    file: 'backends/etcd/records.ts',
+    file: 'backends/etcd/queue/records.ts',
     find: 'holdfast !== RECORD_FORMAT_VERSION',
     replace: 'holdfast > RECORD_FORMAT_VERSION + 1',
   },
@@ -110,7 +110,7 @@ const WRITE_NEW_FORMAT: readonly Patch[] = [
     replace: 'const FORMAT_VERSION = 1 + ',
   },
   {
-    file: 'backends/etcd/records.ts',
+    file: 'backends/etcd/queue/records.ts',
     find: 'const RECORD_FORMAT_VERSION = ',
     replace: 'const RECORD_FORMAT_VERSION = 1 + ',
   },

@@ -7,13 +7,17 @@
  * assumed: each call is applied at most once, atomically, and is visible to every member. A write
  * for a leader that is gone is dropped. The observer records the keys.
  */
-import type { EtcdConnectionFactory } from '../../../src/backends/etcd/connection.ts'
-import { GRPC_STATUS } from '../../../src/backends/etcd/errors.ts'
-import { KeyLayout } from '../../../src/backends/etcd/keys.ts'
-import type { StoredRequest } from '../../../src/backends/etcd/records.ts'
-import { isForeign, parseStoredRequest, selectHolders } from '../../../src/backends/etcd/records.ts'
-import type { Message, MessageInit } from '../../../src/backends/etcd/rpc.ts'
-import { EVENT_TYPE } from '../../../src/backends/etcd/rpc.ts'
+import type { EtcdConnectionFactory } from '../../../src/backends/etcd/grpc/connection.ts'
+import { GRPC_STATUS } from '../../../src/backends/etcd/grpc/errors.ts'
+import { KeyLayout } from '../../../src/backends/etcd/queue/keys.ts'
+import type { StoredRequest } from '../../../src/backends/etcd/queue/records.ts'
+import {
+  isForeign,
+  parseStoredRequest,
+  selectHolders,
+} from '../../../src/backends/etcd/queue/records.ts'
+import type { Message, MessageInit } from '../../../src/backends/etcd/grpc/rpc.ts'
+import { EVENT_TYPE } from '../../../src/backends/etcd/grpc/rpc.ts'
 import type { Timer } from '../../../src/runtime/runtime.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { Recorder, Violation } from '../../../harness/history/history.ts'

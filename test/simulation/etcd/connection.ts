@@ -1,23 +1,23 @@
 /**
  * A simulated connection from one process to one etcd member, replacing
- * `src/backends/etcd/connection.ts`. Its calls and streams all end when it closes.
+ * `src/backends/etcd/grpc/connection.ts`. Its calls and streams all end when it closes.
  *
  * Messages arrive in FIFO order across all streams. A lost message closes the connection or makes
  * it unresponsive.
  */
-import type { EtcdError } from '../../../src/backends/etcd/errors.ts'
-import { GRPC_STATUS } from '../../../src/backends/etcd/errors.ts'
+import type { EtcdError } from '../../../src/backends/etcd/grpc/errors.ts'
+import { GRPC_STATUS } from '../../../src/backends/etcd/grpc/errors.ts'
 import type {
   Connection,
   WatchListener,
   WatchStream,
-} from '../../../src/backends/etcd/connection.ts'
+} from '../../../src/backends/etcd/grpc/connection.ts'
 import type {
   Method,
   RpcRequest,
   RpcResponse,
   MessageInit,
-} from '../../../src/backends/etcd/rpc.ts'
+} from '../../../src/backends/etcd/grpc/rpc.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { MessageKind } from '../plan.ts'
 import type { Delivery, Wire } from '../wire.ts'

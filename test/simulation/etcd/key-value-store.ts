@@ -3,15 +3,15 @@
  * range requests, and reports the changes since a revision. Fields that the backend omits take
  * their defaults.
  */
-import { GRPC_STATUS } from '../../../src/backends/etcd/errors.ts'
-import type { Message, MessageInit } from '../../../src/backends/etcd/rpc.ts'
+import { GRPC_STATUS } from '../../../src/backends/etcd/grpc/errors.ts'
+import type { Message, MessageInit } from '../../../src/backends/etcd/grpc/rpc.ts'
 import {
   SORT_TARGET,
   EVENT_TYPE,
   COMPARE_RESULT,
   COMPARE_TARGET,
   SORT_ORDER,
-} from '../../../src/backends/etcd/rpc.ts'
+} from '../../../src/backends/etcd/grpc/rpc.ts'
 
 const NO_BYTES = Buffer.alloc(0)
 const NO_KEY: Message<'KeyValue'> = {

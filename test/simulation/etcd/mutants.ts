@@ -1,13 +1,13 @@
 /** Mutants that only etcd's leases, leaders and watches expose. */
 import type { Mutant } from '../mutant.ts'
 
-const notifications = 'backends/etcd/notifications.ts'
-const keyWatch = 'backends/etcd/key-watch.ts'
-const entries = 'backends/etcd/requests.ts'
-const queues = 'backends/etcd/queues.ts'
-const appender = 'backends/etcd/appender.ts'
-const watches = 'backends/etcd/watches.ts'
-const leases = 'backends/etcd/leases.ts'
+const notifications = 'backends/etcd/notifications/notifications.ts'
+const keyWatch = 'backends/etcd/notifications/key-watch.ts'
+const entries = 'backends/etcd/requests/requests.ts'
+const queues = 'backends/etcd/queue/queues.ts'
+const appender = 'backends/etcd/requests/appender.ts'
+const watches = 'backends/etcd/grpc/watches.ts'
+const leases = 'backends/etcd/queue/leases.ts'
 
 /** Pools every lease and every key ID twice. That may delay a lock, but must never free one. */
 export const brokenPoolsMutant: Mutant = {
@@ -16,7 +16,7 @@ export const brokenPoolsMutant: Mutant = {
   patches: [
     { file: leases, find: 'pooled.push(lease)', replace: 'pooled.push(lease, lease)' },
     {
-      file: 'backends/etcd/keys.ts',
+      file: 'backends/etcd/queue/keys.ts',
       find: 'this.#freeIds.push(id)',
       replace: 'this.#freeIds.push(id, id)',
     },
@@ -151,7 +151,7 @@ export const etcdMutants: readonly Mutant[] = [
     description: 'a waiter for permits gets no event for its promotion',
     patches: [
       {
-        file: 'backends/etcd/queue-cache.ts',
+        file: 'backends/etcd/notifications/queue-cache.ts',
         find: "if (hasChanged && state !== 'waiting')",
         replace: "if (hasChanged && state !== 'waiting' && state !== 'held')",
       },
@@ -175,7 +175,7 @@ export const etcdMutants: readonly Mutant[] = [
     description: 'the client waits for the reply to a write that a change of leader has dropped',
     patches: [
       {
-        file: 'backends/etcd/leader-change-monitor.ts',
+        file: 'backends/etcd/grpc/leader-change-monitor.ts',
         find: 'for (const reject of calls) reject(error)',
         replace: '',
       },
@@ -228,7 +228,11 @@ export const etcdMutants: readonly Mutant[] = [
     name: 'foreign-key-ignored',
     description: "the key of a client of etcd's own recipe does not block later requests",
     patches: [
-      { file: 'backends/etcd/records.ts', find: 'weight: MAX_CAPACITY,', replace: 'weight: 0,' },
+      {
+        file: 'backends/etcd/queue/records.ts',
+        find: 'weight: MAX_CAPACITY,',
+        replace: 'weight: 0,',
+      },
     ],
     maxSeeds: 600,
   },

@@ -1,0 +1,338 @@
+/**
+ * A client of an etcd cluster. It is connected to one member at a time, and fails over to another
+ * when that member is unresponsive, is down, or has no leader.
+ *
+ * The client never retries a call that got no reply. The member may have applied it, so the caller
+ * decides.
+ */
+import type { ConnectionActivity } from '../../../contract.ts'
+import { BackendError } from '../../../errors.ts'
+import { connectToFirst } from '../../shared/connect-to-first.ts'
+import { connectToHost } from '../../shared/connect-to-host.ts'
+import { closedError } from '../../shared/errors.ts'
+import { isPermanentConnectionError } from '../../shared/error-mapping.ts'
+import { ConnectionManager } from '../../shared/connection-manager.ts'
+import { getErrorMessage } from '../../../util/error-info.ts'
+import type { HostResolver } from '../../../runtime/dns.ts'
+import { resolveHost } from '../../../runtime/dns.ts'
+import type { Runtime } from '../../../runtime/runtime.ts'
+import { realRuntime, sleepFor } from '../../../runtime/runtime.ts'
+import type { Log } from '../../../util/log.ts'
+import { assertOneCluster, readHeader } from './cluster-id.ts'
+import type {
+  Connection,
+  WatchListener,
+  EtcdConnectionFactory,
+  TlsOptions,
+  WatchStream,
+} from './connection.ts'
+import { openConnection } from './connection.ts'
+import { Endpoint } from './endpoint.ts'
+import { EtcdError, GRPC_STATUS, isAuthTokenRejected, isLeaderMissing } from './errors.ts'
+import { LeaderChangeMonitor } from './leader-change-monitor.ts'
+import { LoginMonitor } from './login-monitor.ts'
+import type { Method, RpcRequest, RpcResponse } from './rpc.ts'
+
+/** How long an endpoint may take to accept a connection, before the next one is tried as well. */
+const ENDPOINT_STAGGER_MS = 1000
+/** The same for each IP address of an endpoint. */
+const MEMBER_STAGGER_MS = 500
+/** The delays before a call tries the next member for a leader. They add up to a normal election. */
+const NO_LEADER_BACKOFFS_MS = [10, 40, 100, 200, 400, 400, 400]
+
+export interface ClientOptions {
+  /** The URLs of one or more members: `http://host:port` or `https://host:port`. */
+  readonly endpoints: readonly string[]
+  /** Called for each new connection, so that rotated certificates are picked up. */
+  readonly readTlsOptions?: () => TlsOptions
+  readonly user?: string | undefined
+  readonly password?: string | undefined
+}
+
+/** Dependencies that a simulation replaces: time, randomness and the network. */
+export interface ClientDependencies {
+  readonly log?: Log | undefined
+  readonly runtime?: Runtime
+  readonly connectionFactory?: EtcdConnectionFactory
+  readonly resolveHost?: HostResolver
+}
+
+export interface AuthenticatedWatchStream extends WatchStream {
+  /** Ends a stream whose auth token was rejected. The client logs in again for the next stream. */
+  endAndReauthenticate(): void
+}
+
+type AuthTokenPromise = Promise<string | undefined>
+
+export class EtcdClient {
+  /** Clocks, timers and randomness, shared with the code that uses this client. */
+  readonly runtime: Runtime
+  readonly #openConnection: EtcdConnectionFactory
+  readonly #options: ClientOptions
+  readonly #endpoints: readonly Endpoint[]
+  readonly #connectionManager: ConnectionManager<Connection>
+  readonly #leaderChangeMonitor: LeaderChangeMonitor
+  /** Set while a login is in flight. */
+  #loginMonitor: LoginMonitor | undefined
+  /** The index of the endpoint that the next connection attempt uses. */
+  #nextEndpointIndex: number
+  /** Resolves with the auth token, or with `undefined` while authentication is disabled. */
+  #authTokenPromise: AuthTokenPromise | undefined
+  /**
+   * Whether the members have been checked to report the same cluster ID. The check is skipped on a
+   * reconnect, which usually means that a member is unresponsive and would delay the check.
+   */
+  #hasComparedClusters = false
+
+  constructor(options: ClientOptions, dependencies: ClientDependencies = {}) {
+    this.#options = options
+    this.#openConnection = dependencies.connectionFactory ?? openConnection
+    this.runtime = dependencies.runtime ?? realRuntime
+    this.#leaderChangeMonitor = new LeaderChangeMonitor(this.runtime)
+    this.#endpoints = options.endpoints.map(
+      (url) => new Endpoint(url, dependencies.resolveHost ?? resolveHost),
+    )
+    // Start at a random endpoint, to spread clients across the members.
+    this.#nextEndpointIndex = Math.floor(this.runtime.random() * options.endpoints.length)
+    const isUnavailable = (error: unknown): boolean =>
+      error instanceof EtcdError && error.grpcCode === GRPC_STATUS.unavailable
+    this.#connectionManager = new ConnectionManager(
+      this.runtime,
+      (onLost, closing) => this.#connect(onLost, closing),
+      isUnavailable,
+      dependencies.log,
+    )
+  }
+
+  /**
+   * Makes a unary gRPC call.
+   *
+   * @throws EtcdError or BackendError. If the code is "unavailable", the call may or may not have
+   *   been applied. With any other code, it was not applied.
+   */
+  async call<M extends Method>(method: M, request: RpcRequest<M>): Promise<RpcResponse<M>> {
+    return (await this.callStreaming(method, [request]))[0]!
+  }
+
+  /** Makes a streaming gRPC call, and returns one response per request. Throws like `call`. */
+  async callStreaming<M extends Method>(
+    method: M,
+    requests: readonly RpcRequest<M>[],
+  ): Promise<RpcResponse<M>[]> {
+    const send = (): Promise<RpcResponse<M>[]> =>
+      this.#withConnection((connection, token) =>
+        this.#leaderChangeMonitor.track(connection.call(method, requests, token)),
+      )
+    return send().catch((error: unknown) => {
+      if (isAuthTokenRejected(error)) return send()
+      throw error
+    })
+  }
+
+  /**
+   * Opens a watch stream to the current member. The stream ends with the connection, and the caller
+   * must then open a new one.
+   */
+  watch(listener: WatchListener): Promise<AuthenticatedWatchStream> {
+    return this.#withConnection(async (connection, token, login) => {
+      const stream = connection.watch(listener, token)
+      const endAndReauthenticate = (): void => {
+        stream.end()
+        this.#invalidateAuthToken(login)
+      }
+      return { ...stream, endAndReauthenticate }
+    })
+  }
+
+  /**
+   * Returns the IDs of the members that reply in time and have a leader.
+   *
+   * @param urls - Where to look, in addition to the client's endpoints. No password is sent there.
+   */
+  async findLiveMembers(urls: readonly string[], timeoutMs: number): Promise<ReadonlySet<bigint>> {
+    const done = new AbortController()
+    const ids = new Set<bigint>()
+    const queries = [...new Set([...urls, ...this.#options.endpoints])].map(async (url) => {
+      const header = await readHeader(
+        await this.#openConnection(url, this.#readTlsOptions(), () => {}, done.signal),
+      )
+      if (header) ids.add(header.memberId)
+    })
+    const timeout = new Promise<void>((resolve) => void this.runtime.after(timeoutMs, resolve))
+    await Promise.race([Promise.allSettled(queries), timeout])
+    done.abort()
+    return ids
+  }
+
+  /** Fails over to the next member. */
+  resetConnection(): void {
+    this.#connectionManager.reset(new BackendError('UNAVAILABLE', 'etcd: the server did not reply'))
+  }
+
+  getActivity(): ConnectionActivity {
+    return { silentMs: this.#connectionManager.silentMs, setup: this.#loginMonitor?.login }
+  }
+
+  close(): void {
+    this.#connectionManager.close(closedError('etcd'))
+  }
+
+  #readTlsOptions(): TlsOptions {
+    return this.#options.readTlsOptions?.() ?? {}
+  }
+
+  async #connect(onLost: (error: BackendError) => void, closing: AbortSignal): Promise<Connection> {
+    if (this.#hasComparedClusters)
+      return this.#connectToAnyMember((endpoint) => endpoint.resolve(), onLost, closing)
+    // The connection and the check share one lookup for each endpoint, so that the check covers the
+    // member that is used.
+    const lookups = new Map(this.#endpoints.map((endpoint) => [endpoint, endpoint.resolve()]))
+    const open = (url: string, ip: string, signal: AbortSignal): Promise<Connection> =>
+      this.#openConnection(url, this.#readTlsOptions(), () => {}, signal, ip)
+    const [connection] = await Promise.all([
+      this.#connectToAnyMember((endpoint) => lookups.get(endpoint)!, onLost, closing),
+      assertOneCluster(lookups, open, this.runtime, closing),
+    ])
+    this.#hasComparedClusters = !closing.aborted
+    return connection
+  }
+
+  /** Connects to the first member that accepts a connection. */
+  async #connectToAnyMember(
+    getIps: (endpoint: Endpoint) => Promise<readonly string[]>,
+    onLost: (error: BackendError) => void,
+    closing: AbortSignal,
+  ): Promise<Connection> {
+    const endpoints = this.#endpoints
+    const failures: string[] = []
+    const connect = async (index: number, signal: AbortSignal): Promise<Connection> => {
+      const endpoint = endpoints[index]!
+      this.#nextEndpointIndex = (index + 1) % endpoints.length
+      try {
+        const ips = await getIps(endpoint)
+        const connection = await this.#connectToEndpoint(endpoint, ips, onLost, signal)
+        this.#nextEndpointIndex = (index + 1) % endpoints.length
+        return connection
+      } catch (error) {
+        failures.push(`${endpoint.url}: ${getErrorMessage(error)}`)
+        throw error
+      }
+    }
+    try {
+      return await connectToFirst({
+        servers: endpoints.map(
+          (_, offset) => (this.#nextEndpointIndex + offset) % endpoints.length,
+        ),
+        connect,
+        staggerMs: ENDPOINT_STAGGER_MS,
+        runtime: this.runtime,
+        closing,
+      })
+    } catch {
+      closing.throwIfAborted()
+    }
+    const message = `cannot connect to any member: ${failures.join('; ')}`
+    // A member that is down may recover, so the failure counts as permanent only if every member
+    // failed with a permanent connection error.
+    throw failures.every(isPermanentConnectionError)
+      ? new EtcdError(GRPC_STATUS.unavailable, message)
+      : new BackendError('UNAVAILABLE', `etcd: ${message}`)
+  }
+
+  #connectToEndpoint(
+    endpoint: Endpoint,
+    ips: readonly string[],
+    onLost: (error: BackendError) => void,
+    closing: AbortSignal,
+  ): Promise<Connection> {
+    const connect = async (ip: string, signal: AbortSignal): Promise<Connection> => {
+      const handleClose = (error: Error): void => {
+        if (!signal.aborted) onLost(new BackendError('UNAVAILABLE', `etcd: ${error.message}`))
+      }
+      endpoint.markTried(ip)
+      const tlsOptions = this.#readTlsOptions()
+      const connection = await this.#openConnection(
+        endpoint.url,
+        tlsOptions,
+        handleClose,
+        signal,
+        ip,
+      )
+      // A slow attempt can win after later ones have started.
+      endpoint.markTried(ip)
+      return connection
+    }
+    return connectToHost({
+      servers: ips,
+      connect,
+      isPermanent: (error) => isPermanentConnectionError(getErrorMessage(error)),
+      staggerMs: MEMBER_STAGGER_MS,
+      runtime: this.runtime,
+      closing,
+    })
+  }
+
+  /**
+   * Runs `send` with the current connection and auth token, and logs in first if necessary. If the
+   * member has no leader, `send` runs again on the next one.
+   */
+  #withConnection<T>(
+    send: (
+      connection: Connection,
+      token: string | undefined,
+      login: AuthTokenPromise,
+    ) => Promise<T>,
+    retryCount = 0,
+  ): Promise<T> {
+    // The error of `use` may be that of another call, which has ended the connection. This call may
+    // then have been applied, so only its own refusal allows a retry.
+    let isRefused = false
+    const result = this.#connectionManager.use(async (connection) => {
+      const login = (this.#authTokenPromise ??= this.#logIn(connection))
+      try {
+        return await send(connection, await login, login)
+      } catch (error) {
+        if (isAuthTokenRejected(error)) this.#invalidateAuthToken(login)
+        isRefused = isLeaderMissing(error)
+        throw error
+      }
+    })
+    return result.catch(async (error: unknown) => {
+      const backoffMs = NO_LEADER_BACKOFFS_MS[retryCount]
+      if (!isRefused || backoffMs === undefined) throw error
+      await sleepFor(this.runtime, backoffMs)
+      return this.#withConnection(send, retryCount + 1)
+    })
+  }
+
+  async #logIn(connection: Connection): Promise<string | undefined> {
+    const { user: name, password = '' } = this.#options
+    if (name === undefined) return undefined
+    const monitor = (this.#loginMonitor = new LoginMonitor(connection, this.runtime))
+    try {
+      return (await connection.call('Authenticate', [{ name, password }]))[0]!.token
+    } catch (error) {
+      // If the server has authentication disabled, continue without a token. Operators typically
+      // deploy the credentials first, and enable authentication afterwards.
+      if (error instanceof EtcdError && /authentication is not enabled/.test(error.message))
+        return undefined
+      this.#authTokenPromise = undefined
+      // If an earlier request has succeeded, the failed login is probably due to a password
+      // rotation in progress, so report it as a transient error.
+      if (error instanceof EtcdError && this.#connectionManager.hasRequestSucceeded)
+        throw new EtcdError(GRPC_STATUS.unavailable, error.message)
+      throw error
+    } finally {
+      monitor.stop()
+      this.#loginMonitor = undefined
+    }
+  }
+
+  /**
+   * Discards a rejected auth token, unless another request has already replaced it. The server
+   * rejects many requests at once, and each login costs it about 100 ms.
+   */
+  #invalidateAuthToken(login: AuthTokenPromise): void {
+    if (this.#authTokenPromise === login) this.#authTokenPromise = undefined
+  }
+}

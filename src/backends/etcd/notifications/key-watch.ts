@@ -1,0 +1,95 @@
+/** Watches the key of one request, until that request is deleted. */
+import type { Runtime, Timer } from '../../../runtime/runtime.ts'
+import type { EtcdQueue, StoredRequest } from '../queue/records.ts'
+import { parseWatchedRequest } from '../queue/records.ts'
+import type { KeyRange, Message } from '../grpc/rpc.ts'
+import { EVENT_TYPE } from '../grpc/rpc.ts'
+import type { Watches } from '../grpc/watches.ts'
+import { WATCH_RETRY_MS } from '../grpc/watches.ts'
+
+/** An empty end selects a single key. */
+const NO_RANGE_END = Buffer.alloc(0)
+
+/** The access to one queue in etcd. */
+export interface QueueSource {
+  readonly name: string
+  readonly range: KeyRange
+  readonly watches: Pick<Watches, 'watch'>
+  readonly runtime: Runtime
+  /** Reads one key, or the whole queue. */
+  readonly read: (key?: Buffer) => Promise<EtcdQueue>
+}
+
+export class KeyWatch {
+  readonly #source: QueueSource
+  readonly #onChange: (watch: KeyWatch) => void
+  #request: StoredRequest
+  #isClosed = false
+  #stopWatch = (): void => {}
+  #retryTimer: Timer | undefined
+
+  /** @param onChange - Called after each write to the request, and after its deletion. */
+  constructor(source: QueueSource, request: StoredRequest, onChange: (watch: KeyWatch) => void) {
+    this.#source = source
+    this.#request = request
+    this.#onChange = onChange
+    this.#start()
+  }
+
+  /** The last state in which the request was seen. */
+  get request(): StoredRequest {
+    return this.#request
+  }
+
+  /** Whether the request was reported as deleted, or `close` was called. */
+  get isClosed(): boolean {
+    return this.#isClosed
+  }
+
+  close(): void {
+    this.#isClosed = true
+    this.#stopWatch()
+    this.#retryTimer?.cancel()
+  }
+
+  /**
+   * The key is read once the watch is active, which covers the changes before. A watch with a start
+   * revision would need no read, but etcd catches such watches up only every 100 ms.
+   */
+  #start(): void {
+    const { watches, read } = this.#source
+    const { key } = this.#request
+    const handleRead = ({ requests: [current] }: EtcdQueue): void => this.#update(current)
+    this.#stopWatch = watches.watch(
+      { key, rangeEnd: NO_RANGE_END },
+      {
+        onCreated: () => void read(key).then(handleRead, () => this.#scheduleRetry()),
+        onEvents: (events) => events.forEach((event) => this.#handleEvent(event)),
+        onRejected: () => this.#scheduleRetry(),
+      },
+    )
+  }
+
+  /** The error is safe to ignore: without watch events, the client still polls. */
+  #scheduleRetry(): void {
+    if (this.#isClosed) return
+    this.#stopWatch()
+    this.#retryTimer?.cancel()
+    this.#retryTimer = this.#source.runtime.after(WATCH_RETRY_MS, () => this.#start())
+  }
+
+  #handleEvent({ type, kv }: Message<'Event'>): void {
+    // Keys are reused, so a member that lags can report the deletion of an earlier request.
+    if (!kv || kv.modRevision <= this.#request.modRevision) return
+    const { name, range } = this.#source
+    this.#update(type === EVENT_TYPE.delete ? undefined : parseWatchedRequest(kv, name, range))
+  }
+
+  #update(current: StoredRequest | undefined): void {
+    if (this.#isClosed) return
+    if (current?.createRevision !== this.#request.createRevision) this.close()
+    else if (current.modRevision > this.#request.modRevision) this.#request = current
+    else return
+    this.#onChange(this)
+  }
+}

@@ -1,0 +1,541 @@
+/**
+ * The lifecycle of this backend's lock requests, modelled on etcd's own lock recipe. Each request
+ * is a key with its own lease.
+ *
+ * 1. `acquire` puts the key (`appender.ts`). A holder gets a lease with the full TTL, a waiter a
+ *    shorter one.
+ * 2. `renew` keeps the lease alive and reads the key. A promoted waiter first moves to a lease with
+ *    the full TTL. A lease's TTL is fixed, so a holder also moves when it needs a longer or a
+ *    shorter one. Behind `etcd grpc-proxy`, every renewal moves the key (see `KeepAliveResult`).
+ * 3. `release` deletes the key. If the acquire may still be in flight, a tombstone key makes etcd
+ *    reject it.
+ * 4. If the process crashes, the lease expires and etcd deletes the key.
+ *
+ * A detached holder has no local state, because other backends renew and release it. Its lease is
+ * never pooled or kept alive, and each renewal moves its key to a new lease.
+ */
+import type {
+  AcquireResult,
+  HeldResult,
+  InspectCommand,
+  LockRequest,
+  NotFoundResult,
+  QueueSnapshot,
+  RenewResult,
+  RequestRef,
+  WaitingResult,
+} from '../../../contract.ts'
+import type { LeaseInstant } from '../../../runtime/instant.ts'
+import { addMs, DISTANT_PAST, latest, msBetween } from '../../../runtime/instant.ts'
+import type { AppenderDependencies, RequestLifecycle } from './appender.ts'
+import { QueueAppender } from './appender.ts'
+import type { Condition } from '../queue/conditions.ts'
+import { hasNoKeyBefore } from '../queue/conditions.ts'
+import { isStoreFull } from '../grpc/errors.ts'
+import { KeyIdPool } from '../queue/keys.ts'
+import type { EtcdLease } from '../queue/leases.ts'
+import { toSeconds } from '../queue/leases.ts'
+import type { LocalRequest } from './local-request.ts'
+import { toHeldResult, toWaitingResult } from './local-request.ts'
+import { Positions } from './positions.ts'
+import type { RequestRecord, StoredRequest } from '../queue/records.ts'
+import { findOwnedRequest, hasClaimed, selectHolders, toOwnerId } from '../queue/records.ts'
+
+/**
+ * How long the first waiter sleeps before it rechecks a holder whose lease is overdue. etcd expires
+ * leases up to 500 ms late.
+ */
+const EXPIRED_HOLDER_RECHECK_MS = 100
+/**
+ * The number of renewals that may sleep at the same time. Each occupies a slot of the client's
+ * window, and a crashed process can leave thousands of overdue leases. Further waiters poll.
+ */
+const MAX_SLEEPING_RENEWALS = 4
+/** The polling interval of those waiters. Their watch normally reports the expiry sooner. */
+const OVERDUE_POLL_MS = 500
+
+/** etcd rounds the remaining TTL of a lease down to whole seconds. */
+const TTL_RESOLUTION_MS = 1000
+
+/** The first holder's lease has run out, but etcd has not deleted its key yet. */
+interface OverdueHolder {
+  readonly status: 'behind-overdue-holder'
+  readonly waiting: WaitingResult
+}
+
+export class LocalRequests {
+  readonly #dependencies: AppenderDependencies
+  /** The requests that this backend owns. See `getRequestId`. */
+  readonly #requests = new Map<string, LocalRequest>()
+  /** An appender for each name for which this backend owns a request. */
+  readonly #appenders = new Map<string, QueueAppender>()
+  readonly #keyIds: KeyIdPool
+  readonly #positions: Positions
+  readonly #lifecycle: RequestLifecycle = {
+    renew: async (request) => {
+      const result = await this.#renewOnce(request, request.ttlMs)
+      return result.status === 'behind-overdue-holder' ? toPollingResult(result) : result
+    },
+    release: (request) => this.release(request, 0),
+    discard: (local) => this.#forgetDeleted(local),
+    replaceKey: (local, request) => Object.assign(local, this.#takeKey(request)),
+  }
+  #sleepingRenewalCount = 0
+
+  constructor(dependencies: AppenderDependencies) {
+    this.#dependencies = dependencies
+    this.#positions = new Positions(dependencies.queues, dependencies.layout)
+    this.#keyIds = new KeyIdPool(toOwnerId(dependencies.runtime.token()).slice(0, 20))
+  }
+
+  acquire(request: LockRequest): Promise<AcquireResult> {
+    const { name, ownerToken } = request
+    const { layout } = this.#dependencies
+    layout.checkName(name)
+    let local = this.#requests.get(getRequestId(request))
+    if (!local) {
+      const ownerId = toOwnerId(ownerToken)
+      // Other backends may send the same detached request. With the same key, their writes conflict.
+      const { key, keyId } = request.detached
+        ? { key: layout.getRequestKey(name, ownerId, request), keyId: undefined }
+        : this.#takeKey(request)
+      local = this.#remember({
+        name,
+        ownerToken,
+        ownerId,
+        key,
+        keyId,
+        lease: undefined,
+        createRevision: 0,
+        fencingToken: 0,
+        isHolder: false,
+        ahead: 0,
+        promisedUntil: DISTANT_PAST,
+        isEnded: false,
+        isDetached: request.detached === true,
+      })
+    }
+    const result = this.#appenders.get(name)!.append(local, request)
+    return request.detached ? result.then((each) => this.#detachIfHeld(request, each)) : result
+  }
+
+  async renew(ref: RequestRef, ttlMs: number): Promise<RenewResult> {
+    const { notifications } = this.#dependencies
+    for (;;) {
+      const result = await this.#renewOnce(ref, ttlMs)
+      if (result.status !== 'behind-overdue-holder') return this.#detachIfHeld(ref, result)
+      // Check again shortly, because the lock is about to become free.
+      notifications.reportContention(ref.name)
+      if (this.#sleepingRenewalCount >= MAX_SLEEPING_RENEWALS) return toPollingResult(result)
+      this.#sleepingRenewalCount += 1
+      await notifications.waitForChange(ref.name, EXPIRED_HOLDER_RECHECK_MS)
+      this.#sleepingRenewalCount -= 1
+    }
+  }
+
+  async release(ref: RequestRef, retainMs: number): Promise<boolean> {
+    const { leases, queues, runtime } = this.#dependencies
+    const local = await this.#findOrLoadRequest(ref)
+    if (!local) return false
+    if (local.createRevision === 0) return this.#cancelUnacknowledgedAcquire(local)
+    if (retainMs > 0) {
+      const { requests } = await queues.read(ref.name)
+      const stored = requests.find(({ record }) => record.ownerId === local.ownerId)
+      // This is a retry: an earlier release was applied, but its reply was lost.
+      if (stored?.record.retainedUntil !== undefined) {
+        this.#forget(local)
+        return true
+      }
+      if (stored && selectHolders(requests).includes(stored)) {
+        // The lock stays retained until `retainedUntil`, which readers of the queue enforce. The
+        // lease only garbage-collects the key afterwards, so its TTL can exceed `retainMs`.
+        const lease = await leases.grant(2 * retainMs)
+        const retainedUntil = runtime.wallMs() + retainMs
+        if (
+          !(await queues.updateRequestIfUnchanged(
+            stored,
+            { retainedUntil, leaseTtlMs: retainMs },
+            lease,
+          ))
+        )
+          return this.release(ref, retainMs)
+        this.#forget(local, local.lease)
+        return true
+      }
+    }
+    const existed = await queues.deleteRequest(local)
+    this.#forgetDeleted(local, existed ? local.lease : undefined)
+    if (existed && local.detachedHolder) await leases.revokeIfDetached(local.detachedHolder)
+    return existed
+  }
+
+  async inspect(command: InspectCommand): Promise<QueueSnapshot | null> {
+    const { queues } = this.#dependencies
+    const { name, maxWaiters = Infinity, holder } = command
+    if (holder) return this.#inspectHolder(holder)
+    const queue = await queues.readFront(name, maxWaiters)
+    const snapshot = await queues.toQueueSnapshot(name, queue, maxWaiters)
+    // Only a client with a request in this queue has a position to correct.
+    if (!snapshot || !queue.isTruncated || !this.#appenders.has(name)) return snapshot
+    return { ...snapshot, fencingTokens: await queues.readFencingTokens(name) }
+  }
+
+  async #inspectHolder(holder: Required<RequestRef>): Promise<QueueSnapshot | null> {
+    const { clock, queues } = this.#dependencies
+    const { name } = holder
+    const local = this.#requests.get(getRequestId(holder))
+    const { requests } = await (local ? queues.readRequest(name, local.key) : queues.read(name))
+    const stored = requests.find(({ fencingToken }) => fencingToken === holder.fencingToken)
+    const remainingMs = local?.lease && Math.max(0, msBetween(clock.now(), local.lease.validUntil))
+    const queue = { requests: stored ? [stored] : [], keyCount: 1 }
+    return queues.toQueueSnapshot(name, queue, 0, remainingMs)
+  }
+
+  async #renewOnce(ref: RequestRef, ttlMs: number): Promise<RenewResult | OverdueHolder> {
+    const { clock, leases, notifications, runtime } = this.#dependencies
+    const startedAt = clock.now()
+    const local = await this.#findOrLoadRequest(ref)
+    // Without a reply to its acquire, the caller has no position that a renewal could keep.
+    if (local?.createRevision === 0) await this.#cancelUnacknowledgedAcquire(local)
+    if (!local?.lease) return this.#forgetAndReadNotFoundResult(ref, local)
+    if (local.detachedHolder) {
+      const remainingMs = msBetween(startedAt, local.lease.validUntil)
+      const isRenewed = await this.#renewDetachedHolder(local.detachedHolder, ttlMs, remainingMs)
+      return isRenewed ? toHeldResult(local, ttlMs) : this.#renewOnce(ref, ttlMs)
+    }
+    if (local.lastState === 'deleted') {
+      const notFound = await this.#confirmLossOrResync(local)
+      if (notFound) return notFound
+    }
+    const cached =
+      local.snapshotAtQueueFront && !local.isHolder
+        ? findOwnedRequest(local, [local.snapshotAtQueueFront])
+        : undefined
+    local.snapshotAtQueueFront = undefined
+    if (cached?.lease === local.lease.id && (await this.#promoteIfFirst(local, cached, ttlMs)))
+      return local.isEnded
+        ? this.#renewOnce(ref, ttlMs)
+        : promiseLease(local, local.lease, ttlMs, startedAt)
+    const keptLease = local.lease
+    const [keepAlive, position] = await Promise.all([
+      leases.keepAlive(keptLease),
+      this.#positions.read(local, notifications.getRequestAhead(local)),
+    ])
+    // A concurrent renewal has moved the key, and may have revoked the lease that was kept alive.
+    if (local.lease !== keptLease) return this.#renewOnce(ref, ttlMs)
+    if (!position) return this.#forgetAndReadNotFoundResult(ref, local)
+    const { stored, isGranted, holders } = position
+    if (stored.lease !== local.lease.id) {
+      local.promisedUntil = latest(
+        local.promisedUntil,
+        addMs(clock.now(), stored.record.leaseTtlMs),
+      )
+      local.lease = await leases.adopt(stored)
+      return this.#renewOnce(ref, ttlMs)
+    }
+    if (keepAlive === 'expired') return this.#forgetAndReadNotFoundResult(ref, local)
+    if (keepAlive === 'unsupported' && !isGranted) {
+      const lease = await leases.grant(stored.record.leaseTtlMs)
+      if (!(await this.#attachKeyToLease(local, stored, lease))) return this.#renewOnce(ref, ttlMs)
+    }
+    const remainingMs = Math.min(
+      stored.record.leaseTtlMs,
+      msBetween(startedAt, local.lease.validUntil),
+    )
+    const waiting = toWaitingResult(position, remainingMs, runtime.wallMs())
+    if (!isGranted) {
+      local.ahead = position.ahead
+      if (!local.isEnded && !local.isHolder)
+        notifications.watchWaiter(local, stored, position.blocker)
+      if (!holders[0] || (await leases.readRemainingMs(holders[0])) > 0) return waiting
+      return { status: 'behind-overdue-holder', waiting }
+    }
+    const isPromotion = !hasClaimed(stored)
+    // A promoted waiter is about to start its work, and needs a lease with the full TTL.
+    const needsNewLease =
+      isPromotion ||
+      local.lease.ttlMs < ttlMs ||
+      keepAlive === 'unsupported' ||
+      local.modRevisionBeforeLeaseChange === stored.modRevision
+    // Each keep-alive restarts the whole TTL, so one long renewal would otherwise last forever.
+    if (needsNewLease || isLeaseLongerThan(stored, this.#getRequiredTtlMs(local, ttlMs))) {
+      try {
+        if (!(await this.#moveHolderToNewLease(local, stored, ttlMs)))
+          return await this.#renewOnce(ref, ttlMs)
+      } catch (error) {
+        if (!isStoreFull(error)) throw error
+        // Until there is space again, a waiter keeps its position, and a holder its longer lease.
+        if (isPromotion) return waiting
+        if (needsNewLease || local.modRevisionBeforeLeaseChange === stored.modRevision) throw error
+      }
+      if (local.isEnded) return this.#renewOnce(ref, ttlMs)
+    }
+    this.#markAsHolder(local, stored)
+    return promiseLease(local, local.lease, ttlMs, startedAt)
+  }
+
+  /** Returns the TTL that covers both this renewal and the earlier ones. */
+  #getRequiredTtlMs({ promisedUntil }: LocalRequest, ttlMs: number): number {
+    return Math.max(ttlMs, Math.ceil(msBetween(this.#dependencies.clock.now(), promisedUntil)))
+  }
+
+  /** Finds the local state of a request, or rebuilds it from etcd if another backend queued it. */
+  async #findOrLoadRequest(ref: RequestRef): Promise<LocalRequest | undefined> {
+    const { clock, leases, queues } = this.#dependencies
+    const known = this.#requests.get(getRequestId(ref))
+    if (known) return known
+    const { name, ownerToken } = ref
+    const ownerId = toOwnerId(ownerToken)
+    const { requests } = await queues.read(name)
+    const stored = findOwnedRequest({ ownerId }, requests)
+    if (!stored) return undefined
+    const { key, createRevision, fencingToken, record } = stored
+    const loaded = {
+      name,
+      ownerToken,
+      ownerId,
+      key,
+      lease: await leases.adopt(stored),
+      createRevision,
+      fencingToken,
+      isHolder: hasClaimed(stored),
+      ahead: requests.indexOf(stored),
+      promisedUntil: addMs(clock.now(), record.leaseTtlMs),
+      isEnded: false,
+      isDetached: record.detached === true,
+    }
+    if (loaded.isDetached && loaded.isHolder) return { ...loaded, detachedHolder: stored }
+    return this.#requests.get(getRequestId(ref)) ?? this.#remember(loaded)
+  }
+
+  /** Drops the local state of a detached request when its grant is reported. */
+  #detachIfHeld<R extends AcquireResult>(ref: RequestRef, result: R): R {
+    const local = result.status === 'held' ? this.#requests.get(getRequestId(ref)) : undefined
+    if (local?.isDetached) this.#forget(local)
+    return result
+  }
+
+  /**
+   * Moves a detached holder to a new lease. A keep-alive would restart the original TTL, which may
+   * be much longer than the requested one.
+   *
+   * @param remainingMs - The remaining TTL of its current lease, as reported by etcd.
+   * @returns `false` if the key has changed since it was read
+   */
+  async #renewDetachedHolder(
+    stored: StoredRequest,
+    ttlMs: number,
+    remainingMs: number,
+  ): Promise<boolean> {
+    const { leases, queues, runtime } = this.#dependencies
+    // An earlier renewal may have promised more than `ttlMs`, but never more than its own TTL.
+    const reportedMs = Math.floor(remainingMs / TTL_RESOLUTION_MS) * TTL_RESOLUTION_MS
+    const promisedMs = Math.min(reportedMs + TTL_RESOLUTION_MS, stored.record.leaseTtlMs)
+    const changes = { leaseTtlMs: Math.max(ttlMs, promisedMs), renewedAt: runtime.wallMs() }
+    const lease = await leases.grantUnpooled(changes.leaseTtlMs)
+    if (!(await queues.updateRequestIfUnchanged(stored, changes, lease))) return false
+    await leases.revokeIfDetached(stored)
+    return true
+  }
+
+  /**
+   * Checks a deletion that the watch reported against a linearizable read.
+   *
+   * @returns `undefined` if the key still exists
+   */
+  async #confirmLossOrResync(local: LocalRequest): Promise<NotFoundResult | undefined> {
+    const { notifications, queues } = this.#dependencies
+    // Read the key and its tombstone in parallel, so that a holder that has really lost the lock
+    // learns of it, and of the reason, after one round trip.
+    const [{ requests }, notFound] = await Promise.all([
+      queues.readRequest(local.name, local.key),
+      queues.readNotFoundResult(local.ownerId),
+    ])
+    const stored = findOwnedRequest(local, requests)
+    if (!stored) {
+      this.#forget(local)
+      return notFound
+    }
+    local.lastState = 'waiting'
+    if (!local.isEnded) notifications.rewatch(local, stored)
+    return undefined
+  }
+
+  /**
+   * Fast path of a handoff: promotes a waiter without reading the queue. `cached` may be wrong, so
+   * etcd checks in the same transaction that the key is unchanged and first in its queue.
+   *
+   * @returns `false` if the caller has to read the queue
+   */
+  async #promoteIfFirst(
+    local: LocalRequest,
+    cached: StoredRequest,
+    ttlMs: number,
+  ): Promise<boolean> {
+    const range = this.#dependencies.layout.getQueueRange(local.name)
+    const conditions = [hasNoKeyBefore(range, local.createRevision)]
+    try {
+      if (!(await this.#moveHolderToNewLease(local, cached, ttlMs, conditions))) return false
+    } catch (error) {
+      // etcd is out of space. The caller falls back to reading the queue, which keeps the waiter's
+      // lease alive until there is space again.
+      if (isStoreFull(error)) return false
+      throw error
+    }
+    this.#markAsHolder(local, cached)
+    return true
+  }
+
+  #markAsHolder(local: LocalRequest, stored: StoredRequest): void {
+    if (local.isHolder) return
+    local.isHolder = true
+    if (!local.isEnded) this.#dependencies.notifications.watchHolder(local, stored)
+  }
+
+  /**
+   * Moves a holder to a new lease with a TTL of at least `ttlMs`.
+   *
+   * @returns `false` if the request has changed since it was read, or a condition is false
+   */
+  async #moveHolderToNewLease(
+    local: LocalRequest,
+    stored: StoredRequest,
+    ttlMs: number,
+    conditions?: readonly Condition[],
+  ): Promise<boolean> {
+    const { leases, runtime } = this.#dependencies
+    const isPromotion = !hasClaimed(stored)
+    // A renewal must never shorten what was promised, so it cannot use a partly used, pooled lease.
+    const leaseTtlMs = isPromotion ? ttlMs : this.#getRequiredTtlMs(local, ttlMs)
+    const isShorter = !isPromotion && isLeaseLongerThan(stored, leaseTtlMs)
+    let lease: EtcdLease
+    if (local.isDetached || isShorter) lease = await leases.grantUnpooled(leaseTtlMs)
+    else if (isPromotion) lease = await leases.takePooledOrGrant(leaseTtlMs)
+    else lease = await leases.grant(leaseTtlMs)
+    // A concurrent renewal may have promised more while the lease was granted.
+    if (!isPromotion && lease.validUntil < local.promisedUntil) {
+      leases.returnToPool(lease)
+      return false
+    }
+    const heldAt = stored.record.heldAt ?? runtime.wallMs()
+    return this.#attachKeyToLease(local, stored, lease, { heldAt, leaseTtlMs }, conditions)
+  }
+
+  /**
+   * Attaches the key to `lease`, and returns its previous lease to the pool.
+   *
+   * @returns `false` if the key has changed since it was read, or a condition is false
+   */
+  async #attachKeyToLease(
+    local: LocalRequest,
+    stored: StoredRequest,
+    lease: EtcdLease,
+    changes: Partial<RequestRecord> = {},
+    conditions?: readonly Condition[],
+  ): Promise<boolean> {
+    const { leases, queues } = this.#dependencies
+    // A renewal that read the key earlier must not hide a later write whose outcome is unknown.
+    local.modRevisionBeforeLeaseChange = Math.max(
+      local.modRevisionBeforeLeaseChange ?? 0,
+      stored.modRevision,
+    )
+    if (!(await queues.updateRequestIfUnchanged(stored, changes, lease, conditions))) return false
+    // If the request was released during the write, do not pool its old lease a second time:
+    // another request may already be using it.
+    if (local.isEnded) return true
+    // Pool the current lease only if it is the one that this write detached. A concurrent renewal
+    // may have replaced `local.lease` with another lease, which may still be in use.
+    if (local.lease?.id === stored.lease) leases.returnToPool(local.lease)
+    local.lease = lease
+    return true
+  }
+
+  /**
+   * Cancels a request whose acquire got no reply. If that write is applied later, the appender
+   * deletes the key when it receives the reply. Without a reply, the client sends a tombstone.
+   */
+  async #cancelUnacknowledgedAcquire(local: LocalRequest): Promise<boolean> {
+    local.isEnded = true
+    const { leases, queues } = this.#dependencies
+    const existed = await queues.deleteIfOwned(local.key, local.ownerId)
+    await leases.revokeIfUnpooled(local.leaseToRevoke)
+    this.#forget(local)
+    return existed
+  }
+
+  #forgetAndReadNotFoundResult(
+    { ownerToken }: RequestRef,
+    local: LocalRequest | undefined,
+  ): Promise<NotFoundResult> {
+    if (local) this.#forget(local)
+    return this.#dependencies.queues.readNotFoundResult(toOwnerId(ownerToken))
+  }
+
+  #takeKey(request: LockRequest): { key: Buffer; keyId: string } {
+    const keyId = this.#keyIds.take()
+    const key = this.#dependencies.layout.getRequestKey(request.name, keyId, request)
+    return { key, keyId }
+  }
+
+  #remember(local: LocalRequest): LocalRequest {
+    this.#requests.set(getRequestId(local), local)
+    let appender = this.#appenders.get(local.name)
+    if (!appender) {
+      appender = new QueueAppender(local.name, this.#dependencies, this.#lifecycle)
+      this.#appenders.set(local.name, appender)
+    }
+    appender.requestCount += 1
+    return local
+  }
+
+  /**
+   * Drops the local state of a request that has ended.
+   *
+   * @param lease - A lease to return to the pool. It must have no key, and no in-flight write may
+   *   attach one.
+   */
+  #forget(local: LocalRequest, lease?: EtcdLease): void {
+    local.isEnded = true
+    this.#dependencies.notifications.unwatch(local)
+    const id = getRequestId(local)
+    // Concurrent commands may both find that the request has ended. Only the first owns its lease.
+    if (this.#requests.get(id) !== local) return
+    this.#requests.delete(id)
+    if (lease) this.#dependencies.leases.returnToPool(lease)
+    const appender = this.#appenders.get(local.name)!
+    appender.requestCount -= 1
+    if (appender.requestCount === 0) this.#appenders.delete(local.name)
+  }
+
+  /** Like `#forget`, for a request whose key certainly does not exist and can be reused. */
+  #forgetDeleted(local: LocalRequest, lease?: EtcdLease): void {
+    if (local.keyId !== undefined) this.#keyIds.returnToPool(local.keyId)
+    local.keyId = undefined
+    this.#appenders.get(local.name)?.recordDeletion(local.fencingToken)
+    this.#forget(local, lease)
+  }
+}
+
+/** Builds the result of a holder's renewal, and records what it promises. */
+function promiseLease(
+  local: LocalRequest,
+  lease: EtcdLease,
+  ttlMs: number,
+  startedAt: LeaseInstant,
+): HeldResult {
+  const promisedMs = Math.min(ttlMs, msBetween(startedAt, lease.validUntil))
+  local.promisedUntil = latest(local.promisedUntil, addMs(startedAt, promisedMs))
+  return toHeldResult(local, promisedMs)
+}
+
+function isLeaseLongerThan({ record }: StoredRequest, ttlMs: number): boolean {
+  return toSeconds(record.leaseTtlMs) > toSeconds(ttlMs)
+}
+
+function toPollingResult({ waiting }: OverdueHolder): WaitingResult {
+  return { ...waiting, retryAfterMs: Math.min(waiting.retryAfterMs, OVERDUE_POLL_MS) }
+}
+
+function getRequestId({ name, ownerToken }: RequestRef): string {
+  return `${ownerToken} ${name}`
+}

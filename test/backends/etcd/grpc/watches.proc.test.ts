@@ -1,0 +1,81 @@
+/** Watches on a real server, whose connection fails at a critical moment. */
+import { expect, test, vi } from 'vitest'
+import type { WaitingResult } from '../../../../src/contract.ts'
+import { MAX_CAPACITY } from '../../../../src/contract.ts'
+import type { EtcdConnectionFactory } from '../../../../src/backends/etcd/grpc/connection.ts'
+import { openConnection } from '../../../../src/backends/etcd/grpc/connection.ts'
+import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
+import { getPrefixRange } from '../../../../src/backends/etcd/queue/keys.ts'
+import { Watches } from '../../../../src/backends/etcd/grpc/watches.ts'
+import { sleepFor } from '../../../../src/runtime/runtime.ts'
+import { Etcd } from '../../../../harness/servers/etcd.ts'
+import { closeAfterFile, closeAfterTest } from '../../../helpers/cleanup.ts'
+import { recordBackendEvents, bindCommands } from '../../../helpers/commands.ts'
+
+const { endpoints } = closeAfterFile(await Etcd.start())
+
+test('if the connection is lost in the tick in which a watch opens, the next one notifies the waiter', async () => {
+  let watchCount = 0
+  const connectionFactory: EtcdConnectionFactory = async (
+    endpoint,
+    tlsOptions,
+    onLost,
+    closing,
+  ) => {
+    const connection = await openConnection(endpoint, tlsOptions, onLost, closing)
+    return {
+      endpoint,
+      call: (...args) => connection.call(...args),
+      watch(...args) {
+        const stream = connection.watch(...args)
+        watchCount += 1
+        if (watchCount === 1) onLost(new Error('the connection was lost'))
+        return stream
+      },
+    }
+  }
+  const holder = closeAfterTest(new EtcdBackend(new EtcdClient({ endpoints })))
+  const waiter = closeAfterTest(
+    new EtcdBackend(new EtcdClient({ endpoints }, { connectionFactory })),
+  )
+  const events = recordBackendEvents(waiter)
+  const request = {
+    name: 'a',
+    weight: MAX_CAPACITY,
+    capacity: MAX_CAPACITY,
+    ttlMs: 60_000,
+    waiterTtlMs: 60_000,
+    blocking: true,
+  }
+  await bindCommands(holder).acquire({ ...request, ownerToken: 'first' })
+  const { fencingToken } = (await bindCommands(waiter).acquire({
+    ...request,
+    ownerToken: 'second',
+  })) as WaitingResult
+  await expect.poll(() => watchCount).toBe(2)
+  await bindCommands(holder).release({ ...request, ownerToken: 'first' })
+  await expect.poll(() => events).toEqual([{ type: 'request-changed', name: 'a', fencingToken }])
+})
+
+test('a watch that starts during the backoff of a failed stream does not cause a second stream', async () => {
+  const client = closeAfterTest(new EtcdClient({ endpoints }))
+  const openStream = vi.spyOn(client, 'watch')
+  const watches = closeAfterTest(new Watches(client))
+  const created: string[] = []
+  const watch = (prefix: string): void =>
+    void watches.watch(getPrefixRange(prefix), {
+      onCreated: () => created.push(prefix),
+      onEvents() {},
+      onRejected() {},
+    })
+  watch('old/')
+  await expect.poll(() => created).toEqual(['old/'])
+  const stream = await (openStream.mock.results[0]!.value as ReturnType<EtcdClient['watch']>)
+  stream.end()
+  await stream.ended
+  watch('new/')
+  // This timer fires after that of the first backoff.
+  await sleepFor(client.runtime, 50)
+  expect(openStream).toHaveBeenCalledTimes(2)
+  await expect.poll(() => created).toEqual(['old/', 'old/', 'new/'])
+})
