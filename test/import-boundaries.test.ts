@@ -38,7 +38,7 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^backends\/etcd\/key-space$/, 'nothing'],
   [/^backends\/etcd\/grpc\//, ETCD_BASE],
   [/^backends\/etcd\/queue\//, `${ETCD_BASE}|backends/etcd/grpc/.*`],
-  [/^backends\/etcd\/notifications\//, `${ETCD_BASE}|backends/etcd/(?:url|(?:queue|grpc)/.*)`],
+  [/^backends\/etcd\/notifications\//, `${ETCD_BASE}|backends/etcd/(?:queue|grpc)/.*`],
   [/^backends\/etcd\/requests\//, `${ETCD_BASE}|backends/etcd/(?:notifications|queue|grpc)/.*`],
   [/^backends\//, `${BASE}|${ENGINE}|${SHARED}`],
   [/^fencing\//, `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection|backends/etcd/key-space`],

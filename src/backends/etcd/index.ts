@@ -22,6 +22,7 @@ import { LeaseClock } from '../../runtime/lease-clock.ts'
 import { inspectMany } from '../shared/inspect-many.ts'
 import { EtcdClient } from './grpc/client.ts'
 import { checkWritable, diagnose } from './diagnose.ts'
+import { ContendedNames } from './requests/contended-names.ts'
 import { LocalRequests } from './requests/requests.ts'
 import { toEtcdBackendError } from './grpc/errors.ts'
 import type { KeyPrefixes } from './key-space.ts'
@@ -69,7 +70,9 @@ export class EtcdBackend implements Backend {
     this.#layout = layout
     this.#queues = queues
     this.#notifications = notifications
-    this.#requests = new LocalRequests({ layout, queues, leases, notifications, clock, runtime })
+    const contendedNames = new ContendedNames(clock)
+    const services = { layout, queues, leases, notifications, contendedNames }
+    this.#requests = new LocalRequests({ ...services, clock, runtime })
   }
 
   execute<C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] {

@@ -48,7 +48,9 @@ export const etcdMutants: readonly Mutant[] = [
   {
     name: 'late-append-not-undone',
     description: 'a key that is appended after its cancellation stays in the queue',
-    patches: [{ file: appender, find: 'local.keyToUndo = stored', replace: '' }],
+    patches: [
+      { file: appender, find: 'await queues.deleteRequestIfUnchanged(stored)', replace: 'false' },
+    ],
     maxSeeds: 600,
   },
   {
@@ -79,11 +81,11 @@ export const etcdMutants: readonly Mutant[] = [
   },
   {
     name: 'newcomers-overlooked',
-    description: 'a request is granted, although others were queued since it read the queue',
+    description: 'an exclusive request is granted without a check that the queue is empty',
     patches: [
       {
         file: appender,
-        find: '[hasNoKeyAfter(layout.getQueueRange(this.#name), revision)]',
+        find: '[isQueueEmpty]',
         replace: '[]',
       },
     ],
@@ -180,7 +182,7 @@ export const etcdMutants: readonly Mutant[] = [
         replace: '',
       },
     ],
-    maxSeeds: 3000,
+    maxSeeds: 7000,
   },
   {
     name: 'late-write',
@@ -221,8 +223,29 @@ export const etcdMutants: readonly Mutant[] = [
   {
     name: 'group-exceeds-capacity',
     description: 'a group of permits is granted although only its first member fits',
-    patches: [{ file: appender, find: ' || totalWeight > request.capacity', replace: '' }],
+    patches: [{ file: appender, find: 'fits[index]!', replace: 'fits[0]!' }],
+    maxSeeds: 2000,
+  },
+  {
+    name: 'permit-ignores-holders',
+    description: 'a permit is granted without a look at the requests ahead of it',
+    patches: [{ file: appender, find: '{ sumsWeights: true }', replace: '{}' }],
     maxSeeds: 600,
+  },
+  {
+    name: 'other-weights-ignored',
+    description: 'a permit is granted without a look at the requests of another weight',
+    patches: [{ file: queues, find: ' + getTotalWeight(otherRequests)', replace: '' }],
+    maxSeeds: 2000,
+  },
+  {
+    name: 'surplus-permit-granted-on-retry',
+    description: 'after a lost reply, a permit that did not fit counts as a holder',
+    patches: [
+      { file: appender, find: '!selectHolders(queue).includes(stored)', replace: 'false' },
+      { file: entries, find: ' && selectHolders(queue).includes(stored)', replace: '' },
+    ],
+    maxSeeds: 2000,
   },
   {
     name: 'foreign-key-ignored',

@@ -10,7 +10,7 @@
  * A watch may be wrong, so it only decides which request polls. A grant or a loss must rest on a
  * linearizable read, or on a comparison that etcd evaluates in a transaction.
  */
-import type { BackendEvent, LockRequest } from '../../../contract.ts'
+import type { BackendEvent } from '../../../contract.ts'
 import type { Runtime, Timer } from '../../../runtime/runtime.ts'
 import { Listeners } from '../../shared/listeners.ts'
 import type { EtcdClient } from '../grpc/client.ts'
@@ -22,7 +22,6 @@ import type { NotifiedRequest } from './queue-cache.ts'
 import { QueueCache } from './queue-cache.ts'
 import type { EtcdQueue, StoredRequest } from '../queue/records.ts'
 import { hasClaimed } from '../queue/records.ts'
-import { ETCD_CLAIM_TIMEOUT_MS } from '../url.ts'
 import { Watches } from '../grpc/watches.ts'
 
 /** A holder starts to watch its key after this time, to detect an early lease revocation. */
@@ -45,8 +44,6 @@ export class Notifications {
   readonly #watches: Watches
   readonly #listeners = new Listeners()
   readonly #caches = new Map<string, QueueCache>()
-  /** For each name, the blocker that a local waiter has seen within its last few polls. */
-  readonly #recentBlockers = new Map<string, { blocker: StoredRequest; timer: Timer }>()
   #isClosed = false
 
   /** @param read - Reads one key of a queue, or all of them. */
@@ -69,15 +66,6 @@ export class Notifications {
       // The caller also polls, and its read reports a missing permission.
       onRejected: () => {},
     })
-  }
-
-  /**
-   * Returns requests that a new one will probably find in its queue. They may be gone, so there is
-   * no revision: a transaction must not grant the lock because nothing changed since then.
-   */
-  predictQueue({ name, blocking }: LockRequest): readonly StoredRequest[] | undefined {
-    const recent = blocking ? this.#recentBlockers.get(name) : undefined
-    return this.#caches.get(name)?.queue ?? (recent && [recent.blocker])
   }
 
   /** Returns the blocker of a waiter, or its cached predecessor while it waits for permits. */
@@ -122,7 +110,6 @@ export class Notifications {
     const { name, keyWatch } = request
     if (!this.#layout.getBlockerRanges(name, stored.record))
       return this.#getOrCreateCache(name).watchRequest(request)
-    this.#setRecentBlocker(name, blocker)
     if (!blocker || keyWatch?.request.fencingToken === blocker.fencingToken) return
     keyWatch?.close()
     request.keyWatch = new KeyWatch(this.#getSource(name), blocker, (watch) =>
@@ -154,7 +141,6 @@ export class Notifications {
   close(): void {
     this.#isClosed = true
     for (const cache of this.#caches.values()) cache.close()
-    for (const { timer } of this.#recentBlockers.values()) timer.cancel()
     this.#listeners.clear()
     this.#watches.close()
   }
@@ -190,14 +176,6 @@ export class Notifications {
 
   #reportChange({ name, fencingToken }: WatchedRequest): void {
     this.#listeners.emit({ type: 'request-changed', name, fencingToken })
-  }
-
-  #setRecentBlocker(name: string, blocker: StoredRequest | undefined): void {
-    const forget = (): void => void this.#recentBlockers.delete(name)
-    this.#recentBlockers.get(name)?.timer.cancel()
-    if (!blocker) return forget()
-    const timer = this.#runtime.after(ETCD_CLAIM_TIMEOUT_MS, forget)
-    this.#recentBlockers.set(name, { blocker, timer })
   }
 
   #getSource(name: string): QueueSource {

@@ -35,10 +35,10 @@ export function isUnchanged({ key, modRevision }: StoredRequest): Condition {
   return { key, target: COMPARE_TARGET.mod, result: COMPARE_RESULT.equal, modRevision }
 }
 
-/** No key in the range was created after `revision`. With revision 0, the range is empty. */
-export function hasNoKeyAfter({ key, rangeEnd }: KeyRange, revision: number): Condition {
+/** The range contains no key. */
+export function isEmpty({ key, rangeEnd }: KeyRange): Condition {
   const { create: target } = COMPARE_TARGET
-  return { key, rangeEnd, target, result: COMPARE_RESULT.less, createRevision: revision + 1 }
+  return { key, rangeEnd, target, result: COMPARE_RESULT.less, createRevision: 1 }
 }
 
 /** No key in the range was created before `revision`. */

@@ -14,9 +14,9 @@ import { resolveKeySpace } from '../key-space.ts'
 // The suffix of a key states the kind of its request, so that a transaction can check for requests
 // of other kinds without reading any value:
 //
-//   holdfast-ID               a writer or candidate
-//   holdfast-read-ID          a reader
-//   holdfast-capacity-100-ID  a request in a private queue with this capacity
+//   holdfast-ID                        a writer or candidate
+//   holdfast-read-ID                   a reader
+//   holdfast-capacity-100-weight-1-ID  a request in a private queue
 const OWN_MARKER = 'holdfast-'
 const READER_MARKER = 'holdfast-read-'
 const CAPACITY_MARKER = 'holdfast-capacity-'
@@ -135,7 +135,7 @@ export class KeyLayout {
   /** Returns the key of a request. `id` must be hexadecimal, and unique within the queue. */
   getRequestKey(name: string, id: string, kind: RequestKind): Buffer {
     const recipeMarker = isReader(kind) ? READER_MARKER : OWN_MARKER
-    const marker = this.isRecipeQueue(name) ? recipeMarker : `${CAPACITY_MARKER}${kind.capacity}-`
+    const marker = this.isRecipeQueue(name) ? recipeMarker : getPrivateMarker(kind)
     return Buffer.from(`${this.#getPath(name)}/${marker}${id}`)
   }
 
@@ -174,6 +174,12 @@ export class KeyLayout {
     return subtractRange(getPrefixRange(start), getPrefixRange(`${start}${capacity}-`))
   }
 
+  /** Splits a private queue into the requests of this kind, and all other keys. */
+  splitByKind(name: string, kind: RequestKind): readonly [same: KeyRange, ...others: KeyRange[]] {
+    const same = getPrefixRange(`${this.#getPath(name)}/${getPrivateMarker(kind)}`)
+    return [same, ...subtractRange(this.getQueueRange(name), same)]
+  }
+
   /** Returns the ranges that contain the requests for all names that start with `prefix`. */
   getListRanges(prefix: string): KeyRange[] {
     const wholeNamespaces = this.#recipeNamespaces.filter(
@@ -208,6 +214,10 @@ export class KeyLayout {
       if (name.startsWith(namespace.namePrefix)) return namespace
     return this.#privateNamespace
   }
+}
+
+function getPrivateMarker({ capacity, weight }: RequestKind): string {
+  return `${CAPACITY_MARKER}${capacity}-weight-${weight}-`
 }
 
 /** Escapes slashes, so that no name's range contains another's. */

@@ -16,7 +16,13 @@ import type { KeyLayout } from './keys.ts'
 import type { EtcdLease, EtcdLeases } from './leases.ts'
 import { TransactionBatcher } from '../grpc/transaction-batcher.ts'
 import type { EtcdQueue, RequestRecord, StoredRequest } from './records.ts'
-import { encodeRecord, isForeign, parseStoredRequest, selectHolders } from './records.ts'
+import {
+  encodeRecord,
+  getTotalWeight,
+  isForeign,
+  parseStoredRequest,
+  selectHolders,
+} from './records.ts'
 import type { KeyRange, Message, MessageInit } from '../grpc/rpc.ts'
 import { SORT_TARGET, SORT_ORDER } from '../grpc/rpc.ts'
 
@@ -48,11 +54,14 @@ export interface NewRequest {
   readonly lease: EtcdLease
 }
 
-interface AppendOptions {
-  /** Counts the requests ahead, which costs etcd another pass over the queue. */
-  readonly countsAhead?: boolean
-  /** Also finds the last request in these ranges. Needs `countsAhead`. */
-  readonly blockerRanges?: readonly KeyRange[] | undefined
+/** At most one of the first three. Each makes the transaction read the queue before it writes. */
+export interface AppendOptions {
+  /** Adds up the weights ahead. */
+  readonly sumsWeights?: boolean
+  /** Counts the requests ahead, and reads the last one in these ranges. */
+  readonly blockerRanges?: readonly KeyRange[]
+  /** Counts the requests ahead, and reads this many from the front. */
+  readonly frontLength?: number
   /** Must be set if another append to the same queue may be pending. */
   readonly needsOwnRevision?: boolean
 }
@@ -61,9 +70,11 @@ export type AppendOutcome =
   | {
       readonly type: 'appended'
       readonly requests: readonly StoredRequest[]
-      /** The number of requests that were in the queue before. 0 without `countsAhead`. */
+      /** The number of requests that were in the queue before, if they were counted. */
       readonly ahead: number
       readonly blocker: StoredRequest | undefined
+      readonly front: readonly StoredRequest[]
+      readonly weightAhead: number
     }
   | {
       readonly type: 'conflict'
@@ -164,19 +175,21 @@ export class Queues {
     name: string,
     requests: readonly NewRequest[],
     conditions: readonly Condition[],
-    { countsAhead = false, blockerRanges = [], needsOwnRevision = false }: AppendOptions = {},
+    options: AppendOptions = {},
   ): Promise<AppendOutcome> {
+    const { sumsWeights, blockerRanges, frontLength, needsOwnRevision } = options
+    const kind = requests[0]!.record
     const range = this.#layout.getQueueRange(name)
     const tombstoneKeys = requests.map(({ record }) => this.#layout.getTombstoneKey(record.ownerId))
     const puts = requests.map(({ key, record, lease }) => ({
       requestPut: { key, value: encodeRecord(record), lease: lease.id },
     }))
-    const reads = countsAhead
-      ? [{ ...range, countOnly: true }, ...blockerRanges.map((each) => ({ ...each, ...LAST_KEY }))]
-      : []
     const transaction: MessageInit<'TxnRequest'> = {
       compare: [...conditions, ...tombstoneKeys.map(isAbsent)],
-      success: [...reads.map((requestRange) => ({ requestRange })), ...puts],
+      success: [
+        ...this.#getAppendReads(name, kind, options).map((requestRange) => ({ requestRange })),
+        ...puts,
+      ],
       failure: [range, ...tombstoneKeys.map((key) => ({ key }))].map((requestRange) => ({
         requestRange,
       })),
@@ -186,19 +199,57 @@ export class Queues {
       : this.#writeBatcher.send(transaction))
     if (!response) return { type: 'lease-expired' }
     const { succeeded, header, responses } = response
-    if (succeeded)
+    if (succeeded) {
+      const read = responses[0]!.responseRange
       return {
         type: 'appended',
         requests: requests.map((request) => toStoredRequest(name, request, header!.revision)),
-        ahead: responses[0]!.responseRange?.count ?? 0,
-        blocker: countsAhead ? this.#decodeLast(name, responses) : undefined,
+        ahead: read?.count ?? 0,
+        blocker: blockerRanges && this.#decodeLast(name, responses),
+        front: frontLength
+          ? (await this.#decodeQueueAndDeleteExpired(name, read!, header!)).requests
+          : [],
+        weightAhead: sumsWeights ? this.#sumWeights(name, kind, responses) : 0,
       }
+    }
     const [queue, ...tombstones] = responses.map(({ responseRange }) => responseRange!)
     return {
       type: 'conflict',
       queue: await this.#decodeQueueAndDeleteExpired(name, queue!, header!),
       tombstones: tombstones.map(({ kvs: [kv] }) => kv && toNotFoundResult(kv)),
     }
+  }
+
+  #getAppendReads(
+    name: string,
+    kind: RequestRecord,
+    { sumsWeights, blockerRanges, frontLength }: AppendOptions,
+  ): MessageInit<'RangeRequest'>[] {
+    if (sumsWeights) {
+      // Most permits have the same weight. Counting them keeps the cost independent of their number.
+      const [same, ...others] = this.#layout.splitByKind(name, kind)
+      return [{ ...same, countOnly: true }, ...others]
+    }
+    const range = this.#layout.getQueueRange(name)
+    if (frontLength) return [{ ...range, limit: frontLength, ...FIRST_KEYS }]
+    if (!blockerRanges) return []
+    return [
+      { ...range, countOnly: true },
+      ...blockerRanges.map((each) => ({ ...each, ...LAST_KEY })),
+    ]
+  }
+
+  /** Includes retained requests that have ended. The next read of the queue deletes them. */
+  #sumWeights(
+    name: string,
+    { weight }: RequestRecord,
+    [counted, ...others]: Message<'TxnResponse'>['responses'],
+  ): number {
+    const range = this.#layout.getQueueRange(name)
+    const otherRequests = others
+      .flatMap(({ responseRange }) => responseRange?.kvs ?? [])
+      .map((kv) => parseStoredRequest(kv, name, range))
+    return counted!.responseRange!.count * weight + getTotalWeight(otherRequests)
   }
 
   /**
@@ -228,6 +279,11 @@ export class Queues {
   /** Deletes a request, and returns whether it existed. A later request with its key is kept. */
   deleteRequest(request: Pick<StoredRequest, 'key' | 'createRevision'>): Promise<boolean> {
     return this.#deleteIf(request.key, [stillExists(request)])
+  }
+
+  /** Like `deleteRequest`, unless the request has been written since. */
+  deleteRequestIfUnchanged(stored: StoredRequest): Promise<boolean> {
+    return this.#deleteIf(stored.key, [isUnchanged(stored)])
   }
 
   /** Like `deleteRequest`, for a request whose create revision is not known. */

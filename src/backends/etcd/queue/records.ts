@@ -176,6 +176,10 @@ export function selectHolders(requests: readonly StoredRequest[]): readonly Stor
   return requests
 }
 
+export function getTotalWeight(requests: readonly StoredRequest[]): number {
+  return requests.reduce((sum, { record }) => sum + record.weight, 0)
+}
+
 /** Estimates the time until the earliest holder expires, unless it renews. */
 export function getMsUntilEarliestExpiry(
   holders: readonly StoredRequest[],

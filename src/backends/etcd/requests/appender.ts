@@ -1,38 +1,42 @@
 /**
  * Appends this backend's requests to their queues, in call order for each name.
  *
- * A client does not read a queue before it appends. It predicts the outcome from what it knows, and
- * writes a transaction that makes etcd verify the prediction. If the prediction was wrong, the same
- * transaction returns the queue for the next attempt.
+ * A client does not read a queue before it appends. It puts a request as a holder, unless the last
+ * one for that name had to wait (`contended-names.ts`). If a condition fails, the same transaction
+ * returns the queue for the next attempt.
  *
- * | Prediction           | Transactions          | What etcd verifies                       |
- * | -------------------- | --------------------- | ---------------------------------------- |
- * | holders              | one for a whole group | no key was created since the known state |
- * | readers of a lock    | one each, concurrent  | the queue contains only readers          |
- * | a waiter             | one                   | the queue has the same capacity          |
+ * | Requests          | Transactions          | Why they hold the lock                      |
+ * | ----------------- | --------------------- | ------------------------------------------- |
+ * | an exclusive one  | one                   | etcd verifies that the queue is empty       |
+ * | readers of a lock | one each, concurrent  | etcd verifies that it contains only readers |
+ * | permits           | one for a whole group | the transaction adds up the weights ahead   |
+ * | a waiter          | one                   | it does not, until a renewal has checked    |
  *
- * The readers of a lock cannot share a transaction, because each needs a revision of its own as its
- * fencing token.
+ * A condition cannot depend on that sum, so a permit that does not fit is deleted again (`#undo`).
  */
 import type { AcquireResult, LockRequest, RejectedResult, RenewResult } from '../../../contract.ts'
 import type { LeaseInstant } from '../../../runtime/instant.ts'
-import { addMs, DISTANT_PAST, msBetween } from '../../../runtime/instant.ts'
+import { msBetween } from '../../../runtime/instant.ts'
 import type { LeaseClock } from '../../../runtime/lease-clock.ts'
 import type { Runtime } from '../../../runtime/runtime.ts'
-import { hasNoKeyAfter, isAbsent } from '../queue/conditions.ts'
+import type { Condition } from '../queue/conditions.ts'
+import { isAbsent, isEmpty } from '../queue/conditions.ts'
 import { isTransient } from '../grpc/errors.ts'
 import type { KeyLayout } from '../queue/keys.ts'
-import { isReader } from '../queue/keys.ts'
+import { isExclusive, isReader } from '../queue/keys.ts'
 import type { EtcdLeases } from '../queue/leases.ts'
+import type { ContendedNames } from './contended-names.ts'
 import type { LocalRequest } from './local-request.ts'
 import { toHeldResult, toWaitingResult } from './local-request.ts'
 import type { Notifications } from '../notifications/notifications.ts'
 import { describeWaitBehind } from './positions.ts'
-import type { AppendOutcome, NewRequest, Queues } from '../queue/queues.ts'
-import type { EtcdQueue, StoredRequest } from '../queue/records.ts'
+import type { AppendOptions, AppendOutcome, NewRequest, Queues } from '../queue/queues.ts'
+import type { StoredRequest } from '../queue/records.ts'
 import {
   findOwnedRequest,
   getMsUntilEarliestExpiry,
+  getTotalWeight,
+  hasClaimed,
   isForeign,
   parseLabel,
   selectHolders,
@@ -40,27 +44,17 @@ import {
 
 /**
  * The maximum number of holders that are appended together. etcd's default `--max-txn-ops` allows
- * 128 conditions in a transaction, and each holder needs up to two.
+ * 128 conditions in a transaction, and each holder needs two.
  */
 const MAX_GROUP_SIZE = 60
-/**
- * After this many conflicts, the pending requests join as waiters, which cannot conflict,
- * and then claim the lock. Otherwise, clients with a lower latency could starve them although
- * permits are free.
- */
-const MAX_CONFLICTS = 3
-/**
- * How long a known state of a queue is used. Its revision is meaningless after the cluster has been
- * restored from a backup, which takes longer than this.
- */
-const KNOWN_QUEUE_TTL_MS = 1000
 
 const CANCELLED_RESULT = { status: 'rejected', reason: 'busy', retryAfterMs: 0 } as const
 
 /** The operations on local requests that the appender needs from their owner. */
 export interface RequestLifecycle {
   renew(request: LockRequest): Promise<RenewResult>
-  release(request: LockRequest): Promise<boolean>
+  /** Continues with a key that an earlier attempt has written. */
+  adopt(local: LocalRequest, stored: StoredRequest, queue: readonly StoredRequest[]): Promise<void>
   /** Drops the state of a request that has no key in etcd. */
   discard(local: LocalRequest): void
   /** Gives the request another key, because its key exists already. */
@@ -72,6 +66,7 @@ export interface AppenderDependencies {
   readonly queues: Queues
   readonly leases: EtcdLeases
   readonly notifications: Notifications
+  readonly contendedNames: ContendedNames
   readonly clock: LeaseClock
   readonly runtime: Runtime
 }
@@ -82,7 +77,6 @@ interface PendingAcquire {
   /** Numbers the acquires of one name in call order, from 1. */
   readonly sequence: number
   readonly startedAt: LeaseInstant
-  conflictCount: number
   readonly resolve: (result: AcquireResult | Promise<AcquireResult>) => void
   readonly reject: (error: unknown) => void
 }
@@ -104,19 +98,10 @@ export class QueueAppender {
   readonly #pending = new Set<PendingAcquire>()
   #lastSequence = 0
   /**
-   * The last acquire that was made before the known queue was read, or 0 if a request has been
-   * appended since. Later acquires must not be rejected: the queue may have been free for them.
+   * The queue, if it has been read since the last write. It counts only for the acquires up to
+   * `sequence`. A later one must not be rejected, because the queue may have been free for it.
    */
-  #sequenceAtRead = 0
-  /**
-   * The requests in the queue by fencing token. Includes each key that was created up to
-   * `#knownRevision` and still exists, and may include keys that other clients have deleted.
-   */
-  #knownRequests = new Map<number, StoredRequest>()
-  #knownRevision = 0
-  #knownUntil: LeaseInstant = DISTANT_PAST
-  /** The last acquire that was pending when an earlier one reached `MAX_CONFLICTS`. */
-  #lastStarvedSequence = 0
+  #lastRead: { readonly requests: readonly StoredRequest[]; readonly sequence: number } | undefined
   #maxGroupSize = MAX_GROUP_SIZE
   #isRunning = false
 
@@ -127,25 +112,12 @@ export class QueueAppender {
   }
 
   append(local: LocalRequest, request: LockRequest): Promise<AcquireResult> {
-    const { clock } = this.#dependencies
+    const startedAt = this.#dependencies.clock.now()
+    const sequence = (this.#lastSequence += 1)
     return new Promise((resolve, reject) => {
-      const sequence = (this.#lastSequence += 1)
-      this.#pending.add({
-        local,
-        request,
-        sequence,
-        startedAt: clock.now(),
-        conflictCount: 0,
-        resolve,
-        reject,
-      })
+      this.#pending.add({ local, request, sequence, startedAt, resolve, reject })
       if (!this.#isRunning) void this.#run()
     })
-  }
-
-  /** Records that etcd has confirmed the deletion of a request. */
-  recordDeletion(fencingToken: number): void {
-    this.#knownRequests.delete(fencingToken)
   }
 
   async #run(): Promise<void> {
@@ -165,95 +137,73 @@ export class QueueAppender {
 
   /** Makes at most one attempt to append the first pending request, and others along with it. */
   #step(first: PendingAcquire): Promise<void> | void {
+    const { contendedNames, runtime } = this.#dependencies
     const { local, request } = first
-    if (needsUndo(local)) return this.#undoAppends()
+    if (local.leaseToRevoke) return this.#revokeUnusedLease(local)
     if (local.isEnded) return this.#settle(first, CANCELLED_RESULT)
     // Idempotent retry: the request is already queued.
-    if (local.createRevision !== 0) return this.#settle(first, this.#claim(request))
+    if (local.createRevision !== 0) return this.#settle(first, this.#lifecycle.renew(request))
 
-    const { queue, source } = this.#predictQueue(first)
-    // Idempotent retry of a detached request, or of a write whose reply was lost.
-    if (findOwnedRequest(local, queue.requests)) {
-      if (source !== 'read') return this.#readQueue()
-      this.#lifecycle.discard(local)
-      return this.#settle(first, this.#claim(request))
+    if (!this.#lastRead || first.sequence > this.#lastRead.sequence) {
+      if (request.blocking && contendedNames.has(this.#name)) return this.#appendWaiter(first)
+      return this.#mayPutUnread(request) ? this.#appendHolders(first) : this.#readQueue()
     }
-    const rejection = getRejection(request, queue.requests, this.#dependencies.runtime.wallMs())
-    if (rejection && source === 'read') {
+    const { requests } = this.#lastRead
+    // Idempotent retry of a detached request, or of a write whose reply was lost.
+    const stored = findOwnedRequest(local, requests)
+    if (stored) return this.#resume(first, stored, requests)
+    const rejection = getRejection(request, requests, runtime.wallMs())
+    if (rejection) {
       this.#lifecycle.discard(local)
       return this.#settle(first, rejection)
     }
-    if (rejection) return this.#readQueue()
-    if (wouldHold(request, queue.requests)) {
-      const isStarved = first.sequence <= this.#lastStarvedSequence
-      return isStarved ? this.#appendWaiter(first, queue) : this.#appendHolders(first, queue)
-    }
-    // Other clients may have released since. Waiters are appended one at a time, so make sure that
-    // a request that could be part of a group really has to wait.
-    if (source === 'known' && request.weight < request.capacity) return this.#readQueue()
-    return this.#appendWaiter(first, queue)
+    return wouldHold(request, requests)
+      ? this.#appendHolders(first, requests)
+      : this.#appendWaiter(first)
   }
 
-  /** Returns the best estimate of the queue, without a round trip. */
-  #predictQueue(first: PendingAcquire): { queue: EtcdQueue; source: 'read' | 'known' | 'cache' } {
-    const { clock, notifications } = this.#dependencies
-    const isRead = first.sequence <= this.#sequenceAtRead
-    if (!isRead && this.#knownRequests.size > 0 && clock.now() > this.#knownUntil) {
-      this.#knownRequests.clear()
-      this.#knownRevision = 0
-    }
-    const known = { requests: [...this.#knownRequests.values()], revision: this.#knownRevision }
-    if (isRead) return { queue: known, source: 'read' }
-    const cached = notifications.predictQueue(first.request)
-    if (!cached || (wouldHold(first.request, cached) && wouldHold(first.request, known.requests)))
-      return { queue: known, source: 'known' }
-    // The cached queue may be wrong, so pair it with revision 0. A transaction then grants the lock
-    // only if the queue in etcd is empty.
-    return { queue: { requests: cached, revision: 0 }, source: 'cache' }
+  /** A `tryAcquire` of permits reads first, so that polling a full semaphore writes nothing. */
+  #mayPutUnread(request: LockRequest): boolean {
+    return request.blocking || !!this.#dependencies.layout.getBlockerRanges(this.#name, request)
   }
 
   async #readQueue(): Promise<void> {
     const sequence = this.#lastSequence
-    this.#recordRead(await this.#dependencies.queues.read(this.#name), sequence)
+    const { requests } = await this.#dependencies.queues.read(this.#name)
+    this.#lastRead = { requests, sequence }
   }
 
-  #recordRead({ requests, revision }: EtcdQueue, sequence: number): void {
-    this.#knownRequests = new Map(requests.map((stored) => [stored.fencingToken, stored]))
-    this.#knownRevision = revision
-    this.#knownUntil = addMs(this.#dependencies.clock.now(), KNOWN_QUEUE_TTL_MS)
-    this.#sequenceAtRead = sequence
+  async #revokeUnusedLease(local: LocalRequest): Promise<void> {
+    await this.#dependencies.leases.revokeIfUnpooled(local.leaseToRevoke)
+    local.leaseToRevoke = undefined
+    this.#lastRead = undefined
   }
 
-  /** Deletes the keys whose callers have not learned their position, and must not keep it. */
-  async #undoAppends(): Promise<void> {
-    const { leases, queues } = this.#dependencies
-    const deletions = [...this.#pending].map(async (acquire) => {
-      const { local } = acquire
-      try {
-        if (local.keyToUndo) await queues.deleteRequest(local.keyToUndo)
-        local.keyToUndo = undefined
-        await leases.revokeIfUnpooled(local.leaseToRevoke)
-        local.leaseToRevoke = undefined
-      } catch (error) {
-        this.#fail(acquire, error)
-      }
-    })
-    await Promise.all(deletions)
-    this.#sequenceAtRead = 0
+  /** Continues with the key of an earlier attempt, unless that attempt would have deleted it. */
+  async #resume(
+    acquire: PendingAcquire,
+    stored: StoredRequest,
+    queue: readonly StoredRequest[],
+  ): Promise<void> {
+    if (hasClaimed(stored) && !selectHolders(queue).includes(stored)) {
+      this.#lastRead = undefined
+      return void (await this.#dependencies.queues.deleteRequestIfUnchanged(stored))
+    }
+    await this.#lifecycle.adopt(acquire.local, stored, queue)
+    this.#settle(acquire, this.#lifecycle.renew(acquire.request))
   }
 
-  async #appendHolders(first: PendingAcquire, queue: EtcdQueue): Promise<void> {
-    const { layout } = this.#dependencies
-    const isRecipeQueue = layout.isRecipeQueue(this.#name)
-    const hasOnlyReaders =
-      isReader(first.request) && queue.requests.every(({ record }) => isReader(record))
-    if (isRecipeQueue && hasOnlyReaders)
-      return this.#appendReaders(this.#takeGroup(queue, isReader))
-    const group = isRecipeQueue
-      ? [first]
-      : this.#takeGroup(queue, ({ capacity }) => capacity === first.request.capacity)
+  /** @param seen - The queue, if it has just been read. */
+  async #appendHolders(first: PendingAcquire, seen?: readonly StoredRequest[]): Promise<void> {
+    const { request } = first
+    const isRecipeQueue = this.#dependencies.layout.isRecipeQueue(this.#name)
+    if (isRecipeQueue && isReader(request) && !seen?.some(({ record }) => !isReader(record)))
+      return this.#appendReaders(this.#takeGroup(seen, isReader))
+    const canJoin = (other: LockRequest): boolean =>
+      other.capacity === request.capacity && (!!seen || this.#mayPutUnread(other))
+    const group = isRecipeQueue ? [first] : this.#takeGroup(seen, canJoin)
     try {
-      await this.#appendGroup(group, queue)
+      await (isExclusive(request) ? this.#appendExclusive(first) : this.#appendPermits(group))
     } catch (error) {
       if (group.length === 1 || isTransient(error))
         for (const acquire of group) this.#fail(acquire, error)
@@ -265,7 +215,7 @@ export class QueueAppender {
 
   /** Returns the first pending requests that would all hold the lock behind this queue. */
   #takeGroup(
-    { requests }: EtcdQueue,
+    requests: readonly StoredRequest[] = [],
     canJoin: (request: LockRequest) => boolean,
   ): PendingAcquire[] {
     const group: PendingAcquire[] = []
@@ -275,7 +225,7 @@ export class QueueAppender {
       totalWeight += request.weight
       const isNew =
         !local.lease &&
-        !needsUndo(local) &&
+        !local.leaseToRevoke &&
         !local.isEnded &&
         group.every((member) => member.local !== local) &&
         !(local.keyId === undefined && findOwnedRequest(local, requests))
@@ -285,82 +235,80 @@ export class QueueAppender {
     return group
   }
 
-  async #appendGroup(group: readonly PendingAcquire[], queue: EtcdQueue): Promise<void> {
-    const { layout, queues } = this.#dependencies
-    const prepared = await this.#prepare(group, 'holder')
-    if (!prepared) return
-    const sequence = this.#lastSequence
-    const revision = queue.requests.length === 0 ? 0 : queue.revision
-    const conditions = [hasNoKeyAfter(layout.getQueueRange(this.#name), revision)]
-    // Overwriting the key of a known holder would grant its permit twice.
-    if (revision > 0) conditions.push(...prepared.map(({ key }) => isAbsent(key)))
-    const outcome = await queues.tryAppend(this.#name, prepared, conditions)
-    if (outcome.type !== 'appended') return this.#handleFailure(prepared, outcome, sequence)
-    // etcd has verified that the queue has no other keys, so the known state is complete again.
-    this.#knownRevision = outcome.requests[0]!.createRevision
-    this.#knownUntil = addMs(this.#dependencies.clock.now(), KNOWN_QUEUE_TTL_MS)
-    for (const [index, stored] of outcome.requests.entries()) this.#grant(prepared[index]!, stored)
+  async #appendExclusive(acquire: PendingAcquire): Promise<void> {
+    const [holder] = await this.#prepare([acquire], 'holder')
+    if (!holder) return
+    const isQueueEmpty = isEmpty(this.#dependencies.layout.getQueueRange(this.#name))
+    const appended = await this.#tryAppend([holder], [isQueueEmpty])
+    if (appended) await this.#grantOrUndo(holder, appended.requests[0]!, true)
+  }
+
+  /** Compares no revisions, because the clients of one semaphore would all conflict. */
+  async #appendPermits(group: readonly PendingAcquire[]): Promise<void> {
+    const permits = await this.#prepare(group, 'holder')
+    if (permits.length === 0) return
+    const conditions = this.#getJoinConditions(permits)
+    const appended = await this.#tryAppend(permits, conditions, { sumsWeights: true })
+    if (!appended) return
+    let totalWeight = appended.weightAhead
+    const fits = permits.map(({ record }) => (totalWeight += record.weight) <= record.capacity)
+    this.#dependencies.contendedNames.set(this.#name, fits.includes(false))
+    await Promise.all(
+      permits.map((permit, index) =>
+        this.#grantOrUndo(permit, appended.requests[index]!, fits[index]!),
+      ),
+    )
   }
 
   /**
-   * Appends readers with concurrent transactions, which etcd may reorder. If a writer gets between
-   * two of them, a later reader must not overtake an earlier one that has to wait. So after the
-   * first failure, the following readers stay pending, and their writes are undone.
+   * Each reader needs a revision of its own as its fencing token, so their transactions are
+   * concurrent, and etcd may reorder them. If a writer gets between two of them, a later reader must
+   * not overtake an earlier one that has to wait. So the writes after the first failure are undone.
    */
   async #appendReaders(group: readonly PendingAcquire[]): Promise<void> {
-    const { layout, queues } = this.#dependencies
-    const prepared = await this.#prepare(group, 'holder')
-    if (!prepared) return
-    const sequence = this.#lastSequence
-    const onlyReaders = layout.getNonReaderRanges(this.#name).map((each) => hasNoKeyAfter(each, 0))
+    const readers = await this.#prepare(group, 'holder')
+    const onlyReaders = this.#dependencies.layout.getNonReaderRanges(this.#name).map(isEmpty)
     const outcomes = await Promise.allSettled(
-      prepared.map((reader, index) =>
-        queues.tryAppend(this.#name, [reader], [...onlyReaders, isAbsent(reader.key)], {
+      readers.map((reader, index) =>
+        this.#tryAppend([reader], [...onlyReaders, isAbsent(reader.key)], {
           needsOwnRevision: index > 0,
         }),
       ),
     )
     let isInOrder = true
-    for (const [index, outcome] of outcomes.entries()) {
-      const reader = prepared[index]!
-      if (outcome.status === 'rejected') this.#fail(reader.acquire, outcome.reason)
-      else if (outcome.value.type !== 'appended') {
+    await Promise.all(
+      outcomes.map((outcome, index) => {
+        const reader = readers[index]!
+        if (outcome.status === 'rejected') return this.#fail(reader.acquire, outcome.reason)
+        if (outcome.value) return this.#grantOrUndo(reader, outcome.value.requests[0]!, isInOrder)
         isInOrder = false
-        this.#handleFailure([reader], outcome.value, sequence)
-      } else if (isInOrder) this.#grant(reader, outcome.value.requests[0]!)
-      else reader.acquire.local.keyToUndo = outcome.value.requests[0]
-    }
+      }),
+    )
   }
 
-  async #appendWaiter(acquire: PendingAcquire, queue: EtcdQueue): Promise<void> {
-    const { layout, leases, notifications, queues, runtime } = this.#dependencies
+  async #appendWaiter(acquire: PendingAcquire): Promise<void> {
+    const { contendedNames, layout, leases, notifications, runtime } = this.#dependencies
     const { local, request } = acquire
-    const [waiter] = (await this.#prepare([acquire], 'waiter')) ?? []
+    const [waiter] = await this.#prepare([acquire], 'waiter')
     if (!waiter) return
     // The next request will have to wait too, so get its lease during this transaction.
-    if (request.blocking && this.#pending.size > 1) leases.prefetch(getWaiterTtlMs(request))
-    const sequence = this.#lastSequence
-    const otherCapacities = layout.getOtherCapacityRanges(this.#name, request.capacity)
-    const conditions = [
-      isAbsent(waiter.key),
-      ...otherCapacities.map((each) => hasNoKeyAfter(each, 0)),
-    ]
+    if (this.#pending.size > 1) leases.prefetch(getWaiterTtlMs(request))
     const blockerRanges = layout.getBlockerRanges(this.#name, request)
-    const options = { countsAhead: true, blockerRanges }
-    const outcome = await queues.tryAppend(this.#name, [waiter], conditions, options)
-    if (outcome.type !== 'appended') return this.#handleFailure([waiter], outcome, sequence)
-    const { ahead, blocker } = outcome
-    const stored = outcome.requests[0]!
-    if (!this.#recordAppended(waiter, stored)) return
+    const frontLength = Math.floor(request.capacity / request.weight)
+    const reads = blockerRanges ? { blockerRanges } : { frontLength }
+    const appended = await this.#tryAppend([waiter], this.#getJoinConditions([waiter]), reads)
+    if (!appended) return
+    const { ahead, blocker, front } = appended
+    const stored = appended.requests[0]!
+    if (local.isEnded) return this.#undo(waiter, stored)
+    recordAppended(waiter, stored)
     local.ahead = ahead
     notifications.watchWaiter(local, stored, blocker)
-    // If the queue is shorter than predicted, the request may hold the lock already.
     if (ahead === 0) local.snapshotAtQueueFront = stored
-    const mayHold = blockerRanges
-      ? !blocker || !request.blocking
-      : ahead === 0 || ahead < queue.requests.length || wouldHold(request, queue.requests)
-    if (mayHold) return this.#settle(acquire, this.#claim(request))
-    const holders = selectHolders(queue.requests)
+    const mayHold = !blocker && wouldHold(request, front)
+    contendedNames.set(this.#name, !mayHold)
+    if (mayHold) return this.#settle(acquire, this.#lifecycle.renew(request))
+    const holders = selectHolders(front)
     const position = blocker
       ? describeWaitBehind(blocker, stored, ahead)
       : { ahead, holders: ahead === holders.length ? holders : [] }
@@ -368,26 +316,24 @@ export class QueueAppender {
     this.#settle(acquire, result)
   }
 
-  /**
-   * Finds out whether a request that has joined as a waiter holds the lock. If a non-blocking
-   * request does not, it leaves the queue again.
-   */
-  async #claim(request: LockRequest): Promise<AcquireResult> {
-    const result = await this.#lifecycle.renew(request)
-    if (request.blocking || result.status !== 'waiting') return result
-    await this.#lifecycle.release(request)
-    return { status: 'rejected', reason: 'busy', retryAfterMs: result.retryAfterMs }
+  /** Returns the conditions that the keys are unused, and that the queue has the same capacity. */
+  #getJoinConditions(prepared: readonly PreparedAcquire[]): Condition[] {
+    const { capacity } = prepared[0]!.record
+    return [
+      ...prepared.map(({ key }) => isAbsent(key)),
+      ...this.#dependencies.layout.getOtherCapacityRanges(this.#name, capacity).map(isEmpty),
+    ]
   }
 
   /**
    * Obtains a lease and builds the value for each request.
    *
-   * @returns `undefined` if a request was cancelled in the meantime.
+   * @returns Nothing if a request was cancelled in the meantime.
    */
   async #prepare(
     group: readonly PendingAcquire[],
     role: 'holder' | 'waiter',
-  ): Promise<PreparedAcquire[] | undefined> {
+  ): Promise<PreparedAcquire[]> {
     const { leases, runtime } = this.#dependencies
     // A waiter gets a short lease, because a crashed waiter that reaches the front blocks the queue
     // until its lease expires.
@@ -403,7 +349,7 @@ export class QueueAppender {
     )
     if (group.some(({ local }) => local.isEnded)) {
       for (const lease of taken) leases.returnToPool(lease)
-      return undefined
+      return []
     }
     const now = runtime.wallMs()
     return group.map((acquire, index) => {
@@ -427,13 +373,27 @@ export class QueueAppender {
     })
   }
 
+  /** @returns `undefined` if nothing was written. */
+  async #tryAppend(
+    prepared: readonly PreparedAcquire[],
+    conditions: readonly Condition[],
+    options?: AppendOptions,
+  ): Promise<Extract<AppendOutcome, { type: 'appended' }> | undefined> {
+    const sequence = this.#lastSequence
+    this.#lastRead = undefined
+    const { queues } = this.#dependencies
+    const outcome = await queues.tryAppend(this.#name, prepared, conditions, options)
+    if (outcome.type === 'appended') return outcome
+    if (outcome.type === 'conflict') this.#lastRead = { requests: outcome.queue.requests, sequence }
+    this.#handleFailure(prepared, outcome)
+    return undefined
+  }
+
   /** Handles a transaction that wrote nothing. The requests stay pending, unless cancelled. */
   #handleFailure(
     prepared: readonly PreparedAcquire[],
     outcome: Exclude<AppendOutcome, { type: 'appended' }>,
-    sequence: number,
   ): void {
-    if (outcome.type === 'conflict') this.#recordRead(outcome.queue, sequence)
     for (const [index, { acquire, key, lease }] of prepared.entries()) {
       const { local, request } = acquire
       local.leaseToRevoke = undefined
@@ -441,7 +401,6 @@ export class QueueAppender {
       if (outcome.type === 'lease-expired') continue
       this.#dependencies.leases.returnToPool(lease)
       if (local.isEnded) continue
-      if ((acquire.conflictCount += 1) >= MAX_CONFLICTS) this.#lastStarvedSequence = sequence
       const tombstone = outcome.tombstones[index]
       if (tombstone) {
         this.#lifecycle.discard(local)
@@ -457,28 +416,35 @@ export class QueueAppender {
     }
   }
 
-  #grant(holder: PreparedAcquire, stored: StoredRequest): void {
+  #grantOrUndo(
+    holder: PreparedAcquire,
+    stored: StoredRequest,
+    mayHold: boolean,
+  ): Promise<void> | void {
     const { local } = holder.acquire
-    if (!this.#recordAppended(holder, stored)) return
+    if (local.isEnded || !mayHold) return this.#undo(holder, stored)
+    recordAppended(holder, stored)
     local.isHolder = true
     local.promisedUntil = holder.lease.validUntil
     this.#dependencies.notifications.watchHolder(local, stored)
     this.#settle(holder.acquire, toHeldResult(local, getTtlMs(holder)))
   }
 
-  /** @returns `false` if the request was cancelled. The next step deletes its key again. */
-  #recordAppended({ acquire: { local }, lease }: PreparedAcquire, stored: StoredRequest): boolean {
-    this.#knownRequests.set(stored.fencingToken, stored)
-    this.#sequenceAtRead = 0
-    if (local.isEnded) {
-      local.keyToUndo = stored
-      return false
+  /**
+   * Deletes a key of which its caller has not been told. The request stays pending.
+   *
+   * A retry or another instance may find the key first, and report it as held. They write to the key
+   * before they do (`LocalRequest.contestedModRevision`), so this deletion then has no effect.
+   */
+  async #undo({ acquire, lease }: PreparedAcquire, stored: StoredRequest): Promise<void> {
+    const { leases, queues } = this.#dependencies
+    this.#lastRead = undefined
+    try {
+      const isDeleted = await queues.deleteRequestIfUnchanged(stored)
+      if (isDeleted && !lease.isUnpooled) leases.returnToPool(lease)
+    } catch (error) {
+      this.#fail(acquire, error)
     }
-    local.lease = lease
-    local.leaseToRevoke = undefined
-    local.createRevision = stored.createRevision
-    local.fencingToken = stored.fencingToken
-    return true
   }
 
   #settle(acquire: PendingAcquire, result: AcquireResult | Promise<AcquireResult>): void {
@@ -494,8 +460,14 @@ export class QueueAppender {
   }
 }
 
-function needsUndo({ keyToUndo, leaseToRevoke }: LocalRequest): boolean {
-  return keyToUndo !== undefined || leaseToRevoke !== undefined
+function recordAppended(
+  { acquire: { local }, lease }: PreparedAcquire,
+  stored: StoredRequest,
+): void {
+  local.lease = lease
+  local.leaseToRevoke = undefined
+  local.createRevision = stored.createRevision
+  local.fencingToken = stored.fencingToken
 }
 
 function getWaiterTtlMs({ claimTimeoutMs, waiterTtlMs }: LockRequest): number {
@@ -505,10 +477,6 @@ function getWaiterTtlMs({ claimTimeoutMs, waiterTtlMs }: LockRequest): number {
 /** Returns the guaranteed lifetime of a new request, measured from the start of its acquire. */
 function getTtlMs({ acquire, lease, record }: PreparedAcquire): number {
   return Math.min(record.leaseTtlMs, msBetween(acquire.startedAt, lease.validUntil))
-}
-
-function getTotalWeight(requests: readonly StoredRequest[]): number {
-  return requests.reduce((sum, { record }) => sum + record.weight, 0)
 }
 
 /** Whether the request would hold the lock if it were appended to this queue. */

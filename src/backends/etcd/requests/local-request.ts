@@ -17,8 +17,6 @@ export interface LocalRequest extends WatchedRequest {
   keyId?: string | undefined
   /** The etcd lease of the request's key. Set when the acquire transaction is acknowledged. */
   lease?: EtcdLease | undefined
-  /** A key that was appended out of order, or after a cancellation, and has to be deleted again. */
-  keyToUndo?: StoredRequest | undefined
   /** The unpooled lease of a write without a reply. It may last for months, so it is revoked. */
   leaseToRevoke?: EtcdLease | undefined
   /** 0 until the acquire transaction has been acknowledged. */
@@ -36,11 +34,11 @@ export interface LocalRequest extends WatchedRequest {
    */
   readonly detachedHolder?: StoredRequest
   /**
-   * The mod revision that the latest transaction to move the key to another lease was conditional
-   * on. While the key still has this revision, that transaction may be in flight and may yet
-   * replace the current lease, so a keep-alive of the current lease is not a safe renewal.
+   * A write that is conditional on this mod revision may be in flight: a move to another lease, or
+   * the undo of an append. While the key still has this revision, a keep-alive is no safe renewal,
+   * and the holder has to write the key.
    */
-  modRevisionBeforeLeaseChange?: number
+  contestedModRevision?: number
   /**
    * No result has promised the holder a lease beyond this time. The key must not move to a lease
    * that expires sooner.

@@ -76,7 +76,11 @@ export class LocalRequests {
       const result = await this.#renewOnce(request, request.ttlMs)
       return result.status === 'behind-overdue-holder' ? toPollingResult(result) : result
     },
-    release: (request) => this.release(request, 0),
+    adopt: async (local, stored, queue) => {
+      // Each command reads the key of a detached holder again.
+      if (local.isDetached) this.#forget(local)
+      else Object.assign(local, await this.#loadState(stored, queue))
+    },
     discard: (local) => this.#forgetDeleted(local),
     replaceKey: (local, request) => Object.assign(local, this.#takeKey(request)),
   }
@@ -256,7 +260,7 @@ export class LocalRequests {
       isPromotion ||
       local.lease.ttlMs < ttlMs ||
       keepAlive === 'unsupported' ||
-      local.modRevisionBeforeLeaseChange === stored.modRevision
+      local.contestedModRevision === stored.modRevision
     // Each keep-alive restarts the whole TTL, so one long renewal would otherwise last forever.
     if (needsNewLease || isLeaseLongerThan(stored, this.#getRequiredTtlMs(local, ttlMs))) {
       try {
@@ -266,7 +270,7 @@ export class LocalRequests {
         if (!isStoreFull(error)) throw error
         // Until there is space again, a waiter keeps its position, and a holder its longer lease.
         if (isPromotion) return waiting
-        if (needsNewLease || local.modRevisionBeforeLeaseChange === stored.modRevision) throw error
+        if (needsNewLease || local.contestedModRevision === stored.modRevision) throw error
       }
       if (local.isEnded) return this.#renewOnce(ref, ttlMs)
     }
@@ -281,31 +285,38 @@ export class LocalRequests {
 
   /** Finds the local state of a request, or rebuilds it from etcd if another backend queued it. */
   async #findOrLoadRequest(ref: RequestRef): Promise<LocalRequest | undefined> {
-    const { clock, leases, queues } = this.#dependencies
     const known = this.#requests.get(getRequestId(ref))
     if (known) return known
     const { name, ownerToken } = ref
     const ownerId = toOwnerId(ownerToken)
-    const { requests } = await queues.read(name)
+    const { requests } = await this.#dependencies.queues.read(name)
     const stored = findOwnedRequest({ ownerId }, requests)
     if (!stored) return undefined
-    const { key, createRevision, fencingToken, record } = stored
-    const loaded = {
-      name,
-      ownerToken,
-      ownerId,
+    const state = await this.#loadState(stored, requests)
+    const loaded = { name, ownerToken, ownerId, isEnded: false, ...state }
+    if (loaded.isDetached && loaded.isHolder) return { ...loaded, detachedHolder: stored }
+    return this.#requests.get(getRequestId(ref)) ?? this.#remember(loaded)
+  }
+
+  /** Builds the state of a request whose append this backend has not seen succeed. */
+  async #loadState(
+    stored: StoredRequest,
+    queue: readonly StoredRequest[],
+  ): Promise<Omit<LocalRequest, 'name' | 'ownerToken' | 'ownerId' | 'isEnded'>> {
+    const { clock, leases } = this.#dependencies
+    const { key, createRevision, modRevision, fencingToken, record } = stored
+    return {
       key,
       lease: await leases.adopt(stored),
       createRevision,
+      contestedModRevision: modRevision,
       fencingToken,
-      isHolder: hasClaimed(stored),
-      ahead: requests.indexOf(stored),
+      // A permit that does not fit looks like a holder, until its append is undone.
+      isHolder: hasClaimed(stored) && selectHolders(queue).includes(stored),
+      ahead: queue.indexOf(stored),
       promisedUntil: addMs(clock.now(), record.leaseTtlMs),
-      isEnded: false,
       isDetached: record.detached === true,
     }
-    if (loaded.isDetached && loaded.isHolder) return { ...loaded, detachedHolder: stored }
-    return this.#requests.get(getRequestId(ref)) ?? this.#remember(loaded)
   }
 
   /** Drops the local state of a detached request when its grant is reported. */
@@ -435,10 +446,7 @@ export class LocalRequests {
   ): Promise<boolean> {
     const { leases, queues } = this.#dependencies
     // A renewal that read the key earlier must not hide a later write whose outcome is unknown.
-    local.modRevisionBeforeLeaseChange = Math.max(
-      local.modRevisionBeforeLeaseChange ?? 0,
-      stored.modRevision,
-    )
+    local.contestedModRevision = Math.max(local.contestedModRevision ?? 0, stored.modRevision)
     if (!(await queues.updateRequestIfUnchanged(stored, changes, lease, conditions))) return false
     // If the request was released during the write, do not pool its old lease a second time:
     // another request may already be using it.
@@ -511,7 +519,6 @@ export class LocalRequests {
   #forgetDeleted(local: LocalRequest, lease?: EtcdLease): void {
     if (local.keyId !== undefined) this.#keyIds.returnToPool(local.keyId)
     local.keyId = undefined
-    this.#appenders.get(local.name)?.recordDeletion(local.fencingToken)
     this.#forget(local, lease)
   }
 }

@@ -80,7 +80,7 @@ describe('with custom prefixes', () => {
     expect(keys).toEqual([
       '/locks/deploy/holdfast-1',
       '/elections/cron/holdfast-1',
-      'holdfast/queue/semaphore:api/holdfast-capacity-5-1',
+      'holdfast/queue/semaphore:api/holdfast-capacity-5-weight-1-1',
     ])
   })
 

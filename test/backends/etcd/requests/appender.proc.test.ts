@@ -116,16 +116,41 @@ test.each([true, false])(
   },
 )
 
-test('a starved tryAcquire that finds the last permit taken removes its request', async () => {
-  const name = 'semaphore:last'
-  const permit = { weight: 1, capacity: 4 }
+test('a permit takes one transaction, whatever other clients have done since the last one', async () => {
+  const name = 'semaphore:shared'
   const otherClient = createBackend()
-  const { acquire, inspect } = createBackend(
-    (_, index) => index < 4 && otherClient.acquire(createRequest(name, permit)),
-  )
-  const result = await acquire(createRequest(name, { ...permit, blocking: false }))
-  expect(result).toMatchObject({ status: 'rejected', reason: 'busy' })
-  expect((await inspect(name))?.waiters).toEqual([])
+  const { acquire, counts } = createBackend(() => otherClient.acquire(createRequest(name, PERMIT)))
+  for (const request of createRequests(5, name, PERMIT))
+    expect(await acquire(request)).toMatchObject({ status: 'held' })
+  expect(counts.transactions).toBe(5)
+})
+
+test('permits of different weights add up', async () => {
+  const name = 'semaphore:weights'
+  const acquire = (weight: number) =>
+    createBackend().acquire(createRequest(name, { ...PERMIT, weight }))
+  for (const weight of [1, 10, 10, 75, 1]) await acquire(weight)
+  expect(await acquire(3)).toMatchObject({ status: 'held' })
+  expect(await acquire(1)).toMatchObject({ status: 'waiting', ahead: 6 })
+})
+
+test('a tryAcquire on a full semaphore writes nothing', async () => {
+  await createBackend().acquireAll(createRequests(100, 'semaphore:tried', PERMIT))
+  const { acquire, counts } = createBackend()
+  const request = createRequest('semaphore:tried', { ...PERMIT, blocking: false })
+  expect(await acquire(request)).toMatchObject({ status: 'rejected', reason: 'busy' })
+  expect(counts.transactions).toBe(0)
+})
+
+test('after a request had to wait, the next one joins as a waiter in one transaction', async () => {
+  await createBackend().acquire(createRequest('lock:contended'))
+  const { acquire, release, counts } = createBackend()
+  const first = createRequest('lock:contended')
+  await acquire(first)
+  await release(first)
+  counts.transactions = 0
+  expect(await acquire(createRequest('lock:contended'))).toMatchObject({ status: 'waiting' })
+  expect(counts.transactions).toBe(1)
 })
 
 test('a waiter is queued although every request that it has seen is gone by then', async () => {

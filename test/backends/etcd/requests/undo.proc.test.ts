@@ -1,0 +1,169 @@
+/**
+ * Requests that are put as holders and deleted again: a permit that does not fit, or a reader that
+ * has overtaken another. Nobody may be told that such a request holds the lock and then lose it.
+ */
+import { expect, test, vi } from 'vitest'
+import { Etcd } from '../../../../harness/servers/etcd.ts'
+import { EtcdError, GRPC_STATUS } from '../../../../src/backends/etcd/grpc/errors.ts'
+import type { MessageInit, Method } from '../../../../src/backends/etcd/grpc/rpc.ts'
+import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
+import type { LockRequest } from '../../../../src/contract.ts'
+import { MAX_CAPACITY } from '../../../../src/contract.ts'
+import { realRuntime } from '../../../../src/runtime/runtime.ts'
+import { closeAfterFile, closeAfterTest } from '../../../helpers/cleanup.ts'
+import { bindCommands } from '../../../helpers/commands.ts'
+
+const { endpoints } = closeAfterFile(await Etcd.start())
+
+const TTL_MS = 60_000
+const PERMIT = { weight: 1, capacity: 2 }
+
+function createRequest(name: string, overrides: Partial<LockRequest> = {}): LockRequest {
+  const weights = { weight: MAX_CAPACITY, capacity: MAX_CAPACITY }
+  const times = { ttlMs: TTL_MS, waiterTtlMs: 10_000 }
+  return {
+    name,
+    ownerToken: realRuntime.token(),
+    blocking: true,
+    ...weights,
+    ...times,
+    ...overrides,
+  }
+}
+
+/** Takes the place of one call to etcd. `send` makes that call, and may be called later. */
+type Interceptor = (send: () => Promise<unknown>) => Promise<unknown>
+type Kind = 'put' | 'delete' | 'LeaseTimeToLive'
+
+function getKind(method: Method, message: unknown): string {
+  const { success = [] } = message as MessageInit<'TxnRequest'>
+  if (success.some(({ requestPut }) => requestPut)) return 'put'
+  return success.some(({ requestDeleteRange }) => requestDeleteRange) ? 'delete' : method
+}
+
+/** Creates a backend whose first calls of each kind pass through these interceptors. */
+function createBackend(interceptors: Partial<Record<Kind, Interceptor[]>> = {}) {
+  const client = new EtcdClient({ endpoints })
+  const call = client.call.bind(client)
+  vi.spyOn(client, 'call').mockImplementation((method, message) => {
+    const send = () => call<Method>(method, message)
+    const intercept = interceptors[getKind(method, message) as Kind]?.shift()
+    return (intercept?.(send) ?? send()) as never
+  })
+  const backend = closeAfterTest(new EtcdBackend(client))
+  return { ...bindCommands(backend), backend }
+}
+
+const disconnect = (): Promise<never> =>
+  Promise.reject(new EtcdError(GRPC_STATUS.unavailable, 'the connection was reset'))
+const loseReply: Interceptor = (send) => send().then(disconnect)
+const after =
+  (action: () => Promise<unknown>): Interceptor =>
+  (send) =>
+    action().then(send)
+
+/** Takes both permits of a semaphore. */
+async function fill(name: string): Promise<{ releaseOne: () => Promise<boolean> }> {
+  const { acquire, release } = createBackend()
+  const holders = [createRequest(name, PERMIT), createRequest(name, PERMIT)]
+  for (const holder of holders) await acquire(holder)
+  return { releaseOne: () => release(holders[0]!) }
+}
+
+test('a permit that does not fit waits with the lease of a waiter, even if a reply is lost', async () => {
+  const request = createRequest('semaphore:lost reply', PERMIT)
+  await fill(request.name)
+  const { acquire, inspect } = createBackend({ put: [loseReply] })
+  await acquire(request).catch(() => {})
+  expect(await acquire(request)).toMatchObject({ status: 'waiting', ahead: 2 })
+  const { waiters } = (await inspect(request.name))!
+  expect(waiters).toHaveLength(1)
+  expect(waiters[0]!.remainingMs).toBeLessThanOrEqual(request.waiterTtlMs)
+})
+
+test.each([
+  ['arrives', (send) => send()],
+  ['is lost', loseReply],
+] satisfies [string, Interceptor][])(
+  'a tryAcquire that loses the race for the last permit leaves no request, if the reply %s',
+  async (title, reply) => {
+    const request = createRequest(`semaphore:${title}`, { ...PERMIT, blocking: false })
+    const { acquire, inspect } = createBackend({
+      put: [(send) => fill(request.name).then(() => reply(send))],
+    })
+    const result = await acquire(request).catch(() => acquire(request))
+    expect(result).toMatchObject({ status: 'rejected', reason: 'busy' })
+    expect((await inspect(request.name))!.waiters).toEqual([])
+  },
+)
+
+test('another instance does not report a permit that does not fit as held', async () => {
+  const request = createRequest('semaphore:other instance', { ...PERMIT, detached: true })
+  await fill(request.name)
+  await createBackend({ put: [loseReply] })
+    .acquire(request)
+    .catch(() => {})
+  expect(await createBackend().renew(request, TTL_MS)).not.toMatchObject({ status: 'held' })
+})
+
+test('a delayed deletion does not remove a permit that the retry has granted', async () => {
+  const request = createRequest('semaphore:delayed deletion', PERMIT)
+  const { releaseOne } = await fill(request.name)
+  let deliver = async (): Promise<unknown> => undefined
+  const { acquire, renew } = createBackend({
+    delete: [(send) => ((deliver = send), disconnect())],
+  })
+  await acquire(request).catch(() => {})
+  await releaseOne()
+  expect(await acquire(request)).toMatchObject({ status: 'held' })
+  await deliver()
+  expect(await renew(request, TTL_MS)).toMatchObject({ status: 'held' })
+})
+
+test('a detached permit is not deleted after another instance has reported it as held', async () => {
+  const request = createRequest('semaphore:detached', { ...PERMIT, detached: true })
+  const { releaseOne } = await fill(request.name)
+  const other = createBackend()
+  let reported: unknown
+  const report = async () => (reported = await releaseOne().then(() => other.acquire(request)))
+  const result = await createBackend({ delete: [after(report)] }).acquire(request)
+  expect(reported).toMatchObject({ status: 'held' })
+  expect(result).toEqual(reported)
+})
+
+test('a detached reader is not deleted after another instance has reported it as held', async () => {
+  const name = 'lock:detached reader'
+  const requests = [
+    createRequest(name, { weight: 1 }),
+    createRequest(name, { weight: 1, detached: true }),
+  ]
+  const other = createBackend()
+  let reported: { status: string; fencingToken?: number } | undefined
+  const { backend } = createBackend({
+    // The second reader is sent first, on its own. A writer then gets ahead of the first one.
+    put: [
+      (send) => send(),
+      after(async () => {
+        await expect.poll(() => other.inspect(name)).not.toBeNull()
+        await other.acquire(createRequest(name))
+        reported = await other.acquire(requests[1]!)
+      }),
+    ],
+  })
+  await Promise.all(
+    backend.execute(requests.map((request) => ({ op: 'acquire', request }) as const)),
+  )
+  expect(reported).toMatchObject({ status: 'held' })
+  expect((await other.inspect(name))!.holders).toMatchObject([
+    { fencingToken: reported!.fencingToken },
+  ])
+})
+
+test('a request keeps its one key if its reply is lost, and its first retry fails too', async () => {
+  const request = createRequest('lock:two failures', { weight: 1 })
+  const { acquire, inspect } = createBackend({ put: [loseReply], LeaseTimeToLive: [disconnect] })
+  await expect(acquire(request)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  await expect(acquire(request)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  expect(await acquire(request)).toMatchObject({ status: 'held' })
+  expect((await inspect(request.name))!.holders).toHaveLength(1)
+})
