@@ -17,7 +17,7 @@ import type {
 import type { Log } from '../../util/log.ts'
 import { closedError } from '../shared/errors.ts'
 import { throwUnknownCommand } from '../../util/command.ts'
-import { executeInOrder } from '../engine/command-ordering.ts'
+import { CommandOrdering } from '../engine/command-ordering.ts'
 import { LeaseClock } from '../../runtime/lease-clock.ts'
 import { inspectMany } from '../shared/inspect-many.ts'
 import { EtcdClient } from './grpc/client.ts'
@@ -54,6 +54,7 @@ export class EtcdBackend implements Backend {
   readonly #queues: Queues
   readonly #requests: LocalRequests
   readonly #notifications: Notifications
+  readonly #ordering = new CommandOrdering()
   #isClosed = false
 
   /** @param client - Owned by the backend: `close()` closes it. */
@@ -78,7 +79,7 @@ export class EtcdBackend implements Backend {
   execute<C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] {
     // `Backend.execute` must apply the commands for one lock in batch order. Concurrent etcd calls
     // can be reordered, so the client enforces that order.
-    return executeInOrder(commands, (command) => this.#executeCommand(command)) as Promise<
+    return this.#ordering.execute(commands, (command) => this.#executeCommand(command)) as Promise<
       CommandResult<C>
     >[]
   }
