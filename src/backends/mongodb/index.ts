@@ -21,7 +21,6 @@ import type { Backend, Diagnostic } from '../../contract.ts'
 import { REQUEST_TIMEOUT_MS } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { closedError } from '../shared/errors.ts'
-import { warningDiagnostic, namespaceDiagnostic, okDiagnostic } from '../shared/diagnostics.ts'
 import type { ConnectionFactory } from '../shared/connection-manager.ts'
 import { ConnectionManager, SETUP_TIMEOUT_MS } from '../shared/connection-manager.ts'
 import { getErrorCode } from '../../util/error-info.ts'
@@ -38,6 +37,8 @@ import { paginate } from '../cas/paginate.ts'
 import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
 import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
 import { BatchWriter, DUPLICATE_KEY, toWriteConcernTimeoutMs } from './batch.ts'
+import type { Topology } from './diagnose.ts'
+import { diagnose } from './diagnose.ts'
 import {
   AUTHENTICATION_FAILED,
   MAX_TIME_EXPIRED,
@@ -48,8 +49,6 @@ import {
   toMongoError,
 } from './errors.ts'
 import { PoolGrowth } from './pool-growth.ts'
-import type { ReplicaSetMembers } from './redundancy.ts'
-import { diagnoseReplicaSet } from './redundancy.ts'
 import { DEFAULT_COLLECTION, getVerificationOptions } from './url.ts'
 
 /** A `MongoClient`, a Mongoose instance, or a Mongoose connection. */
@@ -76,11 +75,8 @@ interface StoredDocument {
 }
 
 /** The fields of the `hello` reply that this backend uses. */
-interface HelloReply extends ReplicaSetMembers {
+interface HelloReply extends Topology {
   readonly localTime: Date
-  /** `'isdbgrid'` if the server is a mongos router of a sharded cluster. */
-  readonly msg?: string
-  readonly setName?: string
   readonly isWritablePrimary: boolean
 }
 
@@ -536,29 +532,10 @@ class MongoStore implements PooledStore {
     return () => void this.#watchers.delete(name)
   }
 
-  async diagnose(): Promise<Diagnostic[]> {
-    const namespace = await this.#withConnection(async (documents) => documents.namespace)
-    return [
-      namespaceDiagnostic(`the collection "${namespace}"`),
-      ...(await this.#diagnoseTopology()),
-    ]
-  }
-
-  #diagnoseTopology(): Promise<Diagnostic[]> {
-    return this.#withConnection(async (_, db) => {
-      const { msg, setName, ...members } = await this.#sendHelloAndUpdateClockOffset(db)
-      if (msg === 'isdbgrid') return [okDiagnostic('cluster', 'sharded; each lock is on one shard')]
-      return setName === undefined
-        ? [
-            warningDiagnostic(
-              'failover',
-              'this is a single server; its locks are lost if it fails. Use a replica set',
-            ),
-          ]
-        : [
-            okDiagnostic('replica set', setName),
-            ...(await diagnoseReplicaSet(members, (address) => this.#servers.get(address))),
-          ]
+  diagnose(): Promise<Diagnostic[]> {
+    return this.#withConnection(async ({ namespace }, db) => {
+      const hello = await this.#sendHelloAndUpdateClockOffset(db)
+      return diagnose(namespace, hello, (address) => this.#servers.get(address))
     })
   }
 

@@ -2,11 +2,7 @@
 import { BackendError } from '../../errors.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-
-type QueryFunction = (
-  sql: string,
-  values?: unknown[],
-) => Promise<readonly Readonly<Record<string, unknown>>[]>
+import type { Query } from './table.ts'
 
 /** Reads Galera's provider options with SELECT, because `SHOW VARIABLES` may truncate them. */
 const PROVIDER_OPTIONS_SQL = 'SELECT @@GLOBAL.wsrep_provider_options AS options'
@@ -50,7 +46,7 @@ const PROBE_UNSUPPORTED_ERROR_CODES: ReadonlySet<unknown> = new Set([
  *
  * @throws BackendError `INVALID_CONFIG` if the node is unsafe
  */
-export async function assertGaleraIsSafe(query: QueryFunction, table: string): Promise<void> {
+export async function assertGaleraIsSafe(query: Query, table: string): Promise<void> {
   const [row] = await query(PROVIDER_OPTIONS_SQL)
   const options = row?.['options']
   // With `wsrep_provider = none`, the server is not part of a cluster.
@@ -75,7 +71,7 @@ export async function assertGaleraIsSafe(query: QueryFunction, table: string): P
  * Whether a test write shows that Galera does not replicate `table`. Returns `false`
  * if the server cannot run the test.
  */
-async function probeForUnreplicatedWrites(query: QueryFunction, table: string): Promise<boolean> {
+async function probeForUnreplicatedWrites(query: Query, table: string): Promise<boolean> {
   const name = `probe:${realRuntime.token()}`
   try {
     await query(toReplicationProbeSql(table), [name, name])

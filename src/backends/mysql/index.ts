@@ -13,12 +13,6 @@ import { BackendError } from '../../errors.ts'
 import { closedError } from '../shared/errors.ts'
 import type { ErrorRule } from '../shared/error-mapping.ts'
 import { toBackendError } from '../shared/error-mapping.ts'
-import {
-  warningDiagnostic,
-  errorDiagnostic,
-  namespaceDiagnostic,
-  okDiagnostic,
-} from '../shared/diagnostics.ts'
 import { ConnectionManager } from '../shared/connection-manager.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { Log } from '../../util/log.ts'
@@ -33,13 +27,22 @@ import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
 import { AbandonedThreads } from './abandoned-threads.ts'
 import { BatchExecutor } from './batch.ts'
 import { BlockedRows, isLockWaitTimeout } from './blocked-rows.ts'
+import { diagnose } from './diagnose.ts'
 import { assertGaleraIsSafe } from './galera.ts'
 import type { SessionSetting, Statement } from './pool.ts'
 import { ConnectionPool, MAX_CONNECTIONS } from './pool.ts'
-import { assertLocksAreReplicated, diagnoseReplication } from './replication.ts'
+import { READ_ONLY_MESSAGE, assertLocksAreReplicated } from './replication.ts'
 import type { ReadRow } from './statements.ts'
 import { toReadResult, toReadSql, toWriteStatement, wrapSqlToFailIfKilled } from './statements.ts'
-import { NO_TABLE_ERROR_CODE, assertOwnTable, formatCreateTable, formatTable } from './table.ts'
+import type { Query } from './table.ts'
+import {
+  NO_TABLE_ERROR_CODE,
+  assertOwnTable,
+  formatCreateTable,
+  formatSharedDatabaseWarning,
+  formatTable,
+  hasOtherTables,
+} from './table.ts'
 import type { MysqlLocation, MysqlPool } from './url.ts'
 import { DEFAULT_TABLE } from './url.ts'
 
@@ -62,18 +65,6 @@ const toDeleteExpiredSql = (table: string): string =>
  * short-lived process would never reach a counter's threshold.
  */
 const WRITES_PER_CLEANUP = 500
-const SHOW_SETTINGS_SQL = `SHOW GLOBAL VARIABLES
-  WHERE Variable_name IN ('version', 'read_only', 'innodb_flush_log_at_trx_commit')`
-/**
- * Returns a row if the database has other tables. Migration tools such as `drizzle-kit push` drop
- * unknown tables, so a migration could delete the very lock that protects it.
- */
-const FIND_OTHER_TABLES = `SELECT 1 FROM information_schema.tables
-  WHERE table_schema = DATABASE() AND table_name <> ? LIMIT 1`
-const formatSharedDatabaseWarning = (tableName: string): string =>
-  `the table \`${tableName}\` shares a database with your application. Some migration tools drop ` +
-  'unknown tables, and a lock can then be granted twice. Give the locks a database of their ' +
-  'own, or exclude the table in your Prisma or Drizzle configuration'
 /**
  * Returns a row for each kind of synchronous replication that is in use. The statement omits
  * `GLOBAL`, because `wsrep_on` has only session scope in Percona XtraDB Cluster.
@@ -110,8 +101,6 @@ const WRITE_CONFLICT_CODES: ReadonlySet<unknown> = new Set([
   'ER_CHECKREAD',
 ])
 
-const READ_ONLY_MESSAGE =
-  'this server is a replica, or read-only. If this persists, use the URL of the primary. If this is the primary, turn off read_only'
 const ABANDONED_THREADS_MESSAGE =
   'earlier statements of this client are still running on the server; check SHOW PROCESSLIST for a stalled replica or disk'
 /** Errors that a new connection may fix, after a failover or a password change. */
@@ -282,6 +271,8 @@ class MysqlStore implements PooledStore {
     },
     realRuntime,
   )
+  readonly #queryRows: Query = (sql, values) =>
+    this.#queryWithTableCreation<RowDataPacket[]>(sql, values)
   readonly #batches: BatchExecutor
   readonly #blockedRows: BlockedRows
   readonly #abandonedThreads = new AbandonedThreads()
@@ -370,28 +361,8 @@ class MysqlStore implements PooledStore {
     return rows.map((row) => String(row['name']))
   }
 
-  async diagnose(): Promise<Diagnostic[]> {
-    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(SHOW_SETTINGS_SQL)
-    const settings = new Map(rows.map((row) => [row['Variable_name'], String(row['Value'])]))
-    const diagnostics = [
-      okDiagnostic('version', settings.get('version')!),
-      namespaceDiagnostic(`the table "${this.#tableName}"`),
-    ]
-    if (settings.get('read_only') !== 'OFF')
-      diagnostics.push(errorDiagnostic('replica', READ_ONLY_MESSAGE))
-    if (settings.get('innodb_flush_log_at_trx_commit') !== '1')
-      diagnostics.push(
-        errorDiagnostic(
-          'disk',
-          'a lock can be granted twice after a crash; set innodb_flush_log_at_trx_commit to 1, its default',
-        ),
-      )
-    diagnostics.push(
-      ...(await diagnoseReplication((sql) => this.#queryWithTableCreation<RowDataPacket[]>(sql))),
-    )
-    if (await this.#hasOtherTables())
-      diagnostics.push(warningDiagnostic('table', formatSharedDatabaseWarning(this.#tableName)))
-    return diagnostics
+  diagnose(): Promise<Diagnostic[]> {
+    return diagnose(this.#queryRows, this.#tableName)
   }
 
   async checkWritable(): Promise<void> {
@@ -594,8 +565,7 @@ class MysqlStore implements PooledStore {
     )
     // Check binary log filters only if synchronous replication is in use. A standalone server may
     // filter its binary log for backups without losing any locks.
-    if (rows && rows.length > 0)
-      await assertLocksAreReplicated((sql) => this.#queryWithTableCreation<RowDataPacket[]>(sql))
+    if (rows && rows.length > 0) await assertLocksAreReplicated(this.#queryRows)
     const isMultiPrimary = rows?.some((row) =>
       MULTI_PRIMARY_SETTINGS.includes(`${row['Variable_name']}=${row['Value']}`),
     )
@@ -607,21 +577,13 @@ class MysqlStore implements PooledStore {
   }
 
   #checkGalera(): Promise<void> {
-    this.#galeraCheck ??= assertGaleraIsSafe(
-      (sql, values) => this.#queryWithTableCreation<RowDataPacket[]>(sql, values),
-      this.#table,
-    ).catch((thrown: unknown) => {
-      this.#galeraCheck = undefined
-      throw thrown
-    })
-    return this.#galeraCheck
-  }
-
-  async #hasOtherTables(): Promise<boolean> {
-    return (
-      (await this.#queryWithTableCreation<RowDataPacket[]>(FIND_OTHER_TABLES, [this.#tableName]))
-        .length > 0
+    this.#galeraCheck ??= assertGaleraIsSafe(this.#queryRows, this.#table).catch(
+      (thrown: unknown) => {
+        this.#galeraCheck = undefined
+        throw thrown
+      },
     )
+    return this.#galeraCheck
   }
 
   /** Runs a statement that locks the row of `name`. */
@@ -655,7 +617,7 @@ class MysqlStore implements PooledStore {
       // `CREATE TABLE IF NOT EXISTS` raises no SQL warning only if it created the table. Report the
       // shared database only in that case, so that the operator is told once, not on every cron
       // run.
-      if (warningStatus === 0 && (await this.#hasOtherTables()))
+      if (warningStatus === 0 && (await hasOtherTables(this.#queryRows, this.#tableName)))
         this.#log.warn('SHARED_DATABASE', `mysql: ${formatSharedDatabaseWarning(this.#tableName)}`)
       return await this.#send<T>(statement)
     } catch (thrown) {

@@ -4,9 +4,9 @@ import { BackendError } from '../../errors.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { warningDiagnostic, errorDiagnostic } from '../shared/diagnostics.ts'
 import { diagnoseRedundancy, getMajority } from '../shared/redundancy.ts'
+import type { Query } from './table.ts'
 
 type Row = Readonly<Record<string, unknown>>
-type Query = (sql: string) => Promise<readonly Row[]>
 
 const SEMI_SYNC_VARIABLES_SQL = "SHOW GLOBAL VARIABLES LIKE 'rpl\\_semi\\_sync\\_%'"
 const MEMBER_COUNTS_SQL = `SHOW GLOBAL STATUS WHERE Variable_name IN
@@ -22,6 +22,8 @@ const PROCESS_PRIVILEGE_SQL = 'SELECT COUNT(*) FROM information_schema.innodb_tr
  */
 const MIN_SEMI_SYNC_TIMEOUT_MS = 3_600_000
 
+export const READ_ONLY_MESSAGE =
+  'this server is a replica, or read-only. If this persists, use the URL of the primary. If this is the primary, turn off read_only'
 const HIDDEN_REPLICAS_MESSAGE =
   'this user cannot see whether there are replicas, and a failover to an asynchronous one can lose the newest locks; check by hand, or run doctor as a user with the privilege PROCESS'
 const BINLOG_EXCLUDES_DATABASE_MESSAGE =

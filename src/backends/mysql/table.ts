@@ -4,7 +4,16 @@ import { getErrorCode } from '../../util/error-info.ts'
 import type { ConnectionPool } from './pool.ts'
 import { DEFAULT_TABLE } from './url.ts'
 
+/** Runs a statement, and returns its rows. */
+export type Query = (
+  sql: string,
+  values?: unknown[],
+) => Promise<readonly Readonly<Record<string, unknown>>[]>
+
 export const NO_TABLE_ERROR_CODE = 'ER_NO_SUCH_TABLE'
+
+const FIND_OTHER_TABLES_SQL = `SELECT 1 FROM information_schema.tables
+  WHERE table_schema = DATABASE() AND table_name <> ? LIMIT 1`
 
 /** The beginning of each column's name and type, by which a table is recognized as holdfast's. */
 const COLUMNS = ['name varbinary', 'version varchar', 'value ', 'summary ', 'expires_at datetime']
@@ -51,5 +60,21 @@ export async function assertOwnTable(pool: ConnectionPool, tableName: string): P
   throw new BackendError(
     'INVALID_CONFIG',
     `mysql: the table \`${tableName}\` was not created for holdfast; set lockTable to an unused name`,
+  )
+}
+
+/**
+ * Whether the database has other tables. Migration tools such as `drizzle-kit push` drop unknown
+ * tables, so a migration could delete the very lock that protects it.
+ */
+export async function hasOtherTables(query: Query, tableName: string): Promise<boolean> {
+  return (await query(FIND_OTHER_TABLES_SQL, [tableName])).length > 0
+}
+
+export function formatSharedDatabaseWarning(tableName: string): string {
+  return (
+    `the table \`${tableName}\` shares a database with your application. Some migration tools drop ` +
+    'unknown tables, and a lock can then be granted twice. Give the locks a database of their ' +
+    'own, or exclude the table in your Prisma or Drizzle configuration'
   )
 }

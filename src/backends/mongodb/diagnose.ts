@@ -1,0 +1,37 @@
+/** Checks whether the locks on a MongoDB deployment survive the failure of a server. */
+import type { ServerDescription } from 'mongodb'
+import type { Diagnostic } from '../../contract.ts'
+import { warningDiagnostic, namespaceDiagnostic, okDiagnostic } from '../shared/diagnostics.ts'
+import type { ReplicaSetMembers } from './redundancy.ts'
+import { diagnoseReplicaSet } from './redundancy.ts'
+
+/** The fields of the `hello` reply that describe the deployment. */
+export interface Topology extends ReplicaSetMembers {
+  /** `'isdbgrid'` if the server is a mongos router of a sharded cluster. */
+  readonly msg?: string
+  readonly setName?: string
+}
+
+const SINGLE_SERVER_MESSAGE =
+  'this is a single server; its locks are lost if it fails. Use a replica set'
+
+/**
+ * @param namespace - The collection's full name, as `database.collection`.
+ * @param getServer - Returns the driver's view of a member.
+ */
+export async function diagnose(
+  namespace: string,
+  { msg, setName, ...members }: Topology,
+  getServer: (address: string) => ServerDescription | undefined,
+): Promise<Diagnostic[]> {
+  const collection = namespaceDiagnostic(`the collection "${namespace}"`)
+  if (msg === 'isdbgrid')
+    return [collection, okDiagnostic('cluster', 'sharded; each lock is on one shard')]
+  if (setName === undefined)
+    return [collection, warningDiagnostic('failover', SINGLE_SERVER_MESSAGE)]
+  return [
+    collection,
+    okDiagnostic('replica set', setName),
+    ...(await diagnoseReplicaSet(members, getServer)),
+  ]
+}

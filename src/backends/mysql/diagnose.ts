@@ -1,0 +1,36 @@
+/** Checks a MySQL or MariaDB server for settings that weaken the locking guarantees. */
+import type { Diagnostic } from '../../contract.ts'
+import {
+  warningDiagnostic,
+  errorDiagnostic,
+  namespaceDiagnostic,
+  okDiagnostic,
+} from '../shared/diagnostics.ts'
+import { READ_ONLY_MESSAGE, diagnoseReplication } from './replication.ts'
+import type { Query } from './table.ts'
+import { formatSharedDatabaseWarning, hasOtherTables } from './table.ts'
+
+const SHOW_SETTINGS_SQL = `SHOW GLOBAL VARIABLES
+  WHERE Variable_name IN ('version', 'read_only', 'innodb_flush_log_at_trx_commit')`
+
+export async function diagnose(query: Query, tableName: string): Promise<Diagnostic[]> {
+  const rows = await query(SHOW_SETTINGS_SQL)
+  const settings = new Map(rows.map((row) => [row['Variable_name'], String(row['Value'])]))
+  const diagnostics = [
+    okDiagnostic('version', settings.get('version')!),
+    namespaceDiagnostic(`the table "${tableName}"`),
+  ]
+  if (settings.get('read_only') !== 'OFF')
+    diagnostics.push(errorDiagnostic('replica', READ_ONLY_MESSAGE))
+  if (settings.get('innodb_flush_log_at_trx_commit') !== '1')
+    diagnostics.push(
+      errorDiagnostic(
+        'disk',
+        'a lock can be granted twice after a crash; set innodb_flush_log_at_trx_commit to 1, its default',
+      ),
+    )
+  diagnostics.push(...(await diagnoseReplication(query)))
+  if (await hasOtherTables(query, tableName))
+    diagnostics.push(warningDiagnostic('table', formatSharedDatabaseWarning(tableName)))
+  return diagnostics
+}
