@@ -32,8 +32,8 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^core\//, `${BASE}|core/.*`],
   [/^admin\/admin$/, `${BASE}|${FEATURES}`],
   [/^admin\//, `${BASE}|core/.*`],
-  [/^observability\//, `${BASE}|core/.*|admin/inspect`],
-  [/^primitives\//, `${BASE}|${FEATURES}`],
+  [/^observability\//, `${BASE}|core/.*`],
+  [/^primitives\//, `${BASE}|core/.*|observability/.*`],
   [/^backends\/(?:mysql\/|mongodb\/|file\/network-fs)/, `${BASE}|backends/(?:shared|cas)/.*`],
   [/^backends\/etcd\/key-space$/, 'nothing'],
   [/^backends\/etcd\/grpc\//, ETCD_BASE],
@@ -94,15 +94,15 @@ function mayImport(file: string, target: string): boolean {
 }
 
 /**
- * Returns each import in `src/` as the importing file, without its extension, and the specifier.
+ * Returns each import in a folder as the importing file, without its extension, and the specifier.
  */
-function readImports(): (readonly [file: string, target: string])[] {
-  const files = globSync('**/*.ts', { cwd: 'src' }).map((path) =>
+function readImports(folder: string): (readonly [file: string, target: string])[] {
+  const files = globSync('**/*.ts', { cwd: folder }).map((path) =>
     path.replaceAll('\\', '/').replace(/\.ts$/, ''),
   )
   return files.flatMap((file) => {
     // Importing the types of a package loads nothing.
-    const text = readFileSync(`src/${file}.ts`, 'utf8').replaceAll(
+    const text = readFileSync(`${folder}/${file}.ts`, 'utf8').replaceAll(
       /^import type (?:\{[^}]*\}|.*) from '(?!\.|node:).*'$/gm,
       '',
     )
@@ -114,8 +114,8 @@ function readImports(): (readonly [file: string, target: string])[] {
  * Returns the imports that are part of a cycle, including imports of types. Each has the form `a >
  * b`.
  */
-function findCyclicImports(): string[] {
-  const edges = readImports()
+function findCyclicImports(folder: string): string[] {
+  const edges = readImports(folder)
     .filter(([, target]) => target.startsWith('.'))
     .map(([from, target]) => ({ from, to: resolveImport(from, target) }))
   const edgesByFile = Map.groupBy(edges, ({ from }) => from)
@@ -129,12 +129,12 @@ function findCyclicImports(): string[] {
   return [...new Set(cyclic.map(({ from, to }) => `${from} > ${to}`))]
 }
 
-test('src/ has no import cycles', () => {
-  expect(findCyclicImports()).toEqual([])
+test.each(['src', 'harness', 'verify', 'bench'])('%s/ has no import cycles', (folder) => {
+  expect(findCyclicImports(folder)).toEqual([])
 })
 
 test('every import in src/ keeps the rules of its folder', () => {
-  const imports = readImports()
+  const imports = readImports('src')
   expect(imports.length).toBeGreaterThan(500)
   const violations = imports.filter(([file, target]) => !mayImport(file, target))
   expect(violations.map(([file, target]) => `src/${file}.ts may not import ${target}`)).toEqual([])
@@ -150,6 +150,8 @@ test.each([
   ['backends/etcd/queue/queues', '../notifications/key-watch.ts'],
   ['backends/etcd/notifications/key-watch', '../requests/positions.ts'],
   ['backends/etcd/requests/appender', '../index.ts'],
+  ['observability/slow-acquire', '../admin/admin.ts'],
+  ['primitives/job/status', '../../admin/force-release.ts'],
   ['backends/file/index', '../memory/index.ts'],
   ['fencing/redis', '../backends/redis/notifications.ts'],
   ['backends/engine/lock-table', 'node:path'],

@@ -1,6 +1,13 @@
 /** The methods for operators and tools, which a client has as `locks.admin`. */
 import type { Diagnostic, QueueSnapshot } from '../contract.ts'
 import type { Client } from '../core/client.ts'
+import {
+  MAX_LISTED_WAITERS,
+  countWaiters,
+  inspectQueue,
+  listQueues,
+  toParticipant,
+} from '../core/inspect.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import { QUEUE_KINDS, formatQueueName } from '../core/request/options.ts'
 import type { OwnerInfo, Participant } from '../core/request/owner-info.ts'
@@ -20,13 +27,6 @@ import {
 } from '../util/validate.ts'
 import { forceRelease, listForceReleases } from './force-release.ts'
 import { HealthChecker } from './health-checker.ts'
-import {
-  MAX_LISTED_WAITERS,
-  countWaiters,
-  inspectQueue,
-  listQueues,
-  toParticipant,
-} from './inspect.ts'
 import { requestRelease } from './request-release.ts'
 
 /** Selects whether a name refers to a lock, a semaphore or an election. */

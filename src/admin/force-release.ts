@@ -5,7 +5,7 @@
  */
 import { MAX_CAPACITY } from '../contract.ts'
 import { addMs } from '../runtime/instant.ts'
-import { inspectQueue } from './inspect.ts'
+import { inspectQueue } from '../core/inspect.ts'
 import type { Client } from '../core/client.ts'
 import type { OwnerInfo } from '../core/request/owner-info.ts'
 import { decodeOwnerInfo } from '../core/request/owner-info.ts'

@@ -8,7 +8,7 @@
 import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import { MAX_CAPACITY } from '../contract.ts'
 import { addMs, nextMultiple } from '../runtime/instant.ts'
-import { inspectQueue, pollQueueSnapshots } from './inspect.ts'
+import { inspectQueue, pollQueueSnapshots } from '../core/inspect.ts'
 import type { Client } from '../core/client.ts'
 import type { Call } from '../core/transport/dispatcher.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'

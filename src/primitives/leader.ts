@@ -1,6 +1,6 @@
 /** Reads and observes the leader of an election, without becoming a candidate. */
-import type { PollOptions } from '../admin/inspect.ts'
-import { inspectQueue, pollQueueSnapshots } from '../admin/inspect.ts'
+import type { PollOptions } from '../core/inspect.ts'
+import { inspectQueue, pollQueueSnapshots } from '../core/inspect.ts'
 import type { QueueSnapshot } from '../contract.ts'
 import type { Client } from '../core/client.ts'
 import type { OwnerInfo } from '../core/request/owner-info.ts'

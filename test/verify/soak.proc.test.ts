@@ -2,7 +2,7 @@
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, test } from 'vitest'
-import type { SoakResult } from '../../verify/soak/soak.ts'
+import type { SoakResult } from '../../verify/soak/result.ts'
 import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
 interface Exit {

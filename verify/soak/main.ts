@@ -16,10 +16,10 @@
 import { parseDuration } from '../../src/util/duration.ts'
 import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
 import { formatResult } from './report.ts'
+import type { SoakResult } from './result.ts'
 import { MIN_DURATION_MS, createSchedule } from './schedule.ts'
 import type { BackendName } from './servers.ts'
 import { BACKEND_NAMES } from './servers.ts'
-import type { SoakResult } from './soak.ts'
 import { soak } from './soak.ts'
 
 const MAX_RATE = 1000

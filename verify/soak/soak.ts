@@ -4,11 +4,12 @@ import { getErrorMessage } from '../../src/util/error-info.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { ClientProcess } from './client-process.ts'
 import { formatGrowth, formatProgress } from './report.ts'
+import type { Series, SoakResult } from './result.ts'
 import type { Schedule } from './schedule.ts'
 import { SETTLE_MS } from './schedule.ts'
 import type { BackendName, Server } from './servers.ts'
 import { startServer } from './servers.ts'
-import type { Comparison, Readings, Sample } from './verdict.ts'
+import type { Readings } from './verdict.ts'
 import { RETENTION_MS, compareWithBaseline, findOverlaps, findLeaks } from './verdict.ts'
 
 /** A step that takes this much longer than planned has hung, even on a busy machine. */
@@ -22,22 +23,6 @@ export interface SoakOptions {
   readonly waitsForExpiry: boolean
   readonly signal: AbortSignal
   readonly log: (line: string) => void
-}
-
-/** The measurements of one client process, or of the server. */
-export interface Series {
-  readonly source: string
-  readonly samples: Sample[]
-  comparisons: readonly Comparison[]
-}
-
-export interface SoakResult {
-  readonly backend: BackendName
-  readonly outcome: 'passed' | 'failed' | 'interrupted' | 'not started'
-  readonly failures: readonly string[]
-  readonly series: readonly Series[]
-  /** The server's last readings after all clients have closed. */
-  readonly afterClose?: Readings | undefined
 }
 
 interface Client {

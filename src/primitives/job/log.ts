@@ -2,7 +2,7 @@
  * Reads and writes the log of one job. A record is a shared, detached request in the queue
  * `job:NAME`, so backends need no extra command.
  */
-import { inspectQueue } from '../../admin/inspect.ts'
+import { inspectQueue } from '../../core/inspect.ts'
 import type { Command, QueueSnapshot, RequestRef } from '../../contract.ts'
 import { MAX_CAPACITY } from '../../contract.ts'
 import type { Client } from '../../core/client.ts'

@@ -1,5 +1,5 @@
 /** What operators do to a job: pause, resume, trigger and remove it. */
-import { listQueues, pollQueueSnapshots } from '../../admin/inspect.ts'
+import { listQueues, pollQueueSnapshots } from '../../core/inspect.ts'
 import { HoldfastError } from '../../errors.ts'
 import { didYouMean } from '../../util/format.ts'
 import { DAY_MS } from '../../util/time-units.ts'

@@ -1,5 +1,5 @@
 /** What operators see of a job. */
-import { inspectQueue, listQueues, toParticipant } from '../../admin/inspect.ts'
+import { inspectQueue, listQueues, toParticipant } from '../../core/inspect.ts'
 import { formatQueueName } from '../../core/request/options.ts'
 import type { Participant } from '../../core/request/owner-info.ts'
 import { toSafeString } from '../../core/request/owner-info.ts'

@@ -3,7 +3,7 @@
  * records, which each client watches and polls once, so the cost does not grow with its jobs. A
  * wake-up is only a hint: if it is lost, the job's own, slower poll finds the change.
  */
-import { inspectQueue } from '../../admin/inspect.ts'
+import { inspectQueue } from '../../core/inspect.ts'
 import { MAX_CAPACITY } from '../../contract.ts'
 import type { Client } from '../../core/client.ts'
 import { runWithoutLocks } from '../../core/lock-context.ts'

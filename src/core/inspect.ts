@@ -2,10 +2,10 @@
 import type { InspectCommand, RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import { ClosedError } from '../errors.ts'
 import { withToJson } from '../util/json.ts'
-import type { Client } from '../core/client.ts'
+import type { Client } from './client.ts'
 import { isPermanentError } from '../util/backoff.ts'
-import type { Participant } from '../core/request/owner-info.ts'
-import { decodeOwnerInfo, readPermits, sanitizeDurationMs } from '../core/request/owner-info.ts'
+import type { Participant } from './request/owner-info.ts'
+import { decodeOwnerInfo, readPermits, sanitizeDurationMs } from './request/owner-info.ts'
 
 const POLL_INTERVAL_MS = 1000
 
