@@ -12,6 +12,8 @@ import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import type { Plugin } from 'rolldown'
 import { build, defineConfig } from 'rolldown'
+import type { Replacement } from './src/util/checked-replacer.ts'
+import { CheckedReplacer } from './src/util/checked-replacer.ts'
 import { generateManPage } from './tools/docs/manual.ts'
 import { selectDeclarations } from './tools/declarations.ts'
 
@@ -34,42 +36,70 @@ const { output: page } = await build({
   },
 })
 
-const FILE =
-  /readFileSync\(new URL\('(page\/app\.js|[\w./]+\.(?:lua|css))', import\.meta\.url\), 'utf8'\)/g
-/** Inlines files into the code that reads them, because a user's bundler would not copy them. */
-const files: Plugin = {
-  name: 'files',
-  transform: (code, id) =>
-    code.replaceAll(FILE, (_, name: string) => {
-      const text =
-        name === 'page/app.js' ? page[0].code : readFileSync(join(dirname(id), name), 'utf8')
-      // Redis never sees comment lines (see `script.ts`), and a minifier cannot remove them.
-      const needed = name.endsWith('.lua') ? text.replaceAll(/^\s*(?:--.*)?\n/gm, '') : text
-      return `\`${needed.replaceAll(/[\\`]|\$\{/g, String.raw`\$&`)}\``
-    }),
+/** Creates a plugin that rewrites code, and fails the build if one of its patterns never matches. */
+function createRewritePlugin(
+  name: string,
+  createHooks: (replacer: CheckedReplacer) => Pick<Plugin, 'transform' | 'renderChunk'>,
+): Plugin {
+  const replacer = new CheckedReplacer(`the plugin ${name} in rolldown.config.ts`)
+  return { name, ...createHooks(replacer), generateBundle: () => replacer.assertAllMatched() }
 }
+
+/**
+ * Inlines files into the code that reads them, because a user's bundler would not copy them.
+ *
+ * @param names - Match the files' relative paths. The build must read a file for each of them.
+ */
+function inlineFiles(...names: readonly RegExp[]): Plugin {
+  const calls = names.map(
+    ({ source }) =>
+      new RegExp(
+        String.raw`readFileSync\(new URL\('(${source})', import\.meta\.url\), 'utf8'\)`,
+        'g',
+      ),
+  )
+  return createRewritePlugin('files', (replacer) => ({
+    transform(code, id) {
+      const toLiteral = (_: string, name: string): string => {
+        const text =
+          name === 'page/app.js' ? page[0].code : readFileSync(join(dirname(id), name), 'utf8')
+        // Redis never sees comment lines (see `script.ts`), and a minifier cannot remove them.
+        const needed = name.endsWith('.lua')
+          ? replacer.replaceAll(text, [/^\s*(?:--.*)?\n/gm, ''])
+          : text
+        return `\`${needed.replaceAll(/[\\`]|\$\{/g, String.raw`\$&`)}\``
+      }
+      return replacer.replaceAll(code, ...calls.map((call): Replacement => [call, toLiteral]))
+    },
+  }))
+}
+const LUA_SCRIPT = /[\w./]+\.lua/
+const STYLE_SHEET = /[\w./]+\.css/
+const PAGE_SCRIPT = /page\/app\.js/
 
 /**
  * Replaces dynamic imports with `require`, which Jest supports. ES modules lack `require`, so
  * Node.js built-ins use `getBuiltinModule`, which still works if esbuild converts this package to
  * ESM.
  */
-const requires: Plugin = {
-  name: 'requires',
+const requires = createRewritePlugin('requires', (replacer) => ({
   renderChunk: (code) =>
-    code
-      .replaceAll(/\bimport\((?="[a-z])/g, 'require(')
-      .replaceAll(/\brequire\((?="node:)/g, 'process.getBuiltinModule('),
-}
+    replacer.replaceAll(
+      code,
+      [/\bimport\((?="[a-z])/g, 'require('],
+      [/\brequire\((?="node:)/g, 'process.getBuiltinModule('],
+    ),
+}))
 
 /** Loads croner when the first job is defined. It would add 4 ms to the start of every program. */
-const lazyCroner: Plugin = {
-  name: 'lazy-croner',
+const lazyCroner = createRewritePlugin('lazy-croner', (replacer) => ({
   renderChunk: (code) =>
-    code
-      .replace('let croner = require("croner");\n', '')
-      .replace('new croner.Cron(', 'new (require("croner").Cron)('),
-}
+    replacer.replaceAll(
+      code,
+      ['let croner = require("croner");\n', ''],
+      ['new croner.Cron(', 'new (require("croner").Cron)('],
+    ),
+}))
 
 const EXPORT_GETTER =
   /^Object\.defineProperty\(exports, "([\w$]+)", \{\s+enumerable: true,\s+get: function \(\) \{\s+return ([\w$]+);\s+\}\s+\}\);?\n?/gm
@@ -77,20 +107,20 @@ const EXPORT_GETTER =
  * Exports constants from shared chunks as plain properties. Rolldown emits a six-line getter for
  * each export in case it is reassigned, which adds 10 kB to `holdfast/file`.
  */
-const plainExports: Plugin = {
-  name: 'plain-exports',
+const plainExports = createRewritePlugin('plain-exports', (replacer) => ({
   renderChunk(code, { isEntry }) {
     if (isEntry) return null
     const properties: string[] = []
-    const rest = code.replaceAll(EXPORT_GETTER, (getter, name: string, local: string) => {
+    const collectConstant = (getter: string, name: string, local: string): string => {
       if (code.includes(`\nlet ${local}`)) return getter
       properties.push(name === local ? name : `${name}: ${local}`)
       return ''
-    })
+    }
+    const rest = replacer.replaceAll(code, [EXPORT_GETTER, collectConstant])
     if (properties.length === 0) return null
     return `${rest}Object.assign(exports, { ${properties.join(', ')} });\n`
   },
-}
+}))
 
 const declarations: Plugin = {
   name: 'declarations',
@@ -119,6 +149,12 @@ const findStartupModules: Plugin = {
       addImports(join(import.meta.dirname, `src/entries/${backend}.ts`))
     // The loop also visits the modules that it adds.
     for (const id of startupModules) addImports(id)
+    const foundBackends = new Set([...startupModules].map(getBackendOf))
+    for (const backend of backends)
+      if (!foundBackends.has(backend))
+        this.error(
+          `src/entries/${backend}.ts loads nothing from src/backends/${backend}/; update getBackendOf`,
+        )
   },
 }
 const getBackendOf = (id: string): string | undefined =>
@@ -146,7 +182,14 @@ const output = {
 export default defineConfig([
   {
     ...common,
-    plugins: [files, requires, lazyCroner, plainExports, declarations, findStartupModules],
+    plugins: [
+      inlineFiles(LUA_SCRIPT, STYLE_SHEET, PAGE_SCRIPT),
+      requires,
+      lazyCroner,
+      plainExports,
+      declarations,
+      findStartupModules,
+    ],
     input: {
       ...Object.fromEntries(entries.map((name) => [name, `src/${name}.ts`])),
       'bin/main': 'src/cli/main.ts',
@@ -167,7 +210,7 @@ export default defineConfig([
   },
   {
     ...common,
-    plugins: [files],
+    plugins: [inlineFiles(LUA_SCRIPT)],
     input: { worker: 'verify/fault-injection/worker.ts' },
     output: { ...output, dir: 'verify/dist', cleanDir: true },
   },

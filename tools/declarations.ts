@@ -7,6 +7,7 @@
  */
 import { readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path/posix'
+import { CheckedReplacer } from '../src/util/checked-replacer.ts'
 
 /** A top-level statement, with its doc comment. */
 const STATEMENT = /^(?:\/\*\*(?:(?!\*\/)[^])*\*\/\n)?\w.*\n(?:[ \]})>].*\n)*/gm
@@ -14,6 +15,7 @@ const NAMED_BINDINGS = /^((?:import|export)(?: type)?) \{(.*)\} from ['"](.+)['"
 const DECLARED_NAME =
   /^(?:export )?(?:declare )?(?:abstract )?(?:class|const|function|interface|type) ([\w$]+)/m
 const MODULE_REFERENCE = /['"](\.[^'"]+)\.ts['"]/g
+const PRIVATE_FIELDS = /^ +#private;\r?\n/gm
 const COMMENT = /\/\*[^]*?\*\//g
 
 interface Statement {
@@ -35,10 +37,18 @@ export function selectDeclarations(
 ): Map<string, string> {
   const modules = new Map<string, readonly Statement[]>()
   const kept = new Set<Statement>()
+  const replacer = new CheckedReplacer('selectDeclarations')
+
+  function readModule(module: string): Statement[] {
+    const source = readFileSync(`${directory}/${module}.d.ts`, 'utf8')
+    // Private fields make a class nominally typed, and a monorepo may have two copies of the
+    // package.
+    return parseModule(module, replacer.replaceAll(source, [PRIVATE_FIELDS, '']))
+  }
 
   /** Keeps the statements of a module that provide `name`, or all of them. */
   function keep(module: string, name?: string): void {
-    if (!modules.has(module)) modules.set(module, parseModule(directory, module))
+    if (!modules.has(module)) modules.set(module, readModule(module))
     for (const statement of modules.get(module)!) {
       const isNeeded = name === undefined || (statement.name ?? name) === name
       if (!isNeeded || kept.has(statement)) continue
@@ -54,6 +64,7 @@ export function selectDeclarations(
   }
 
   for (const entry of entries) keep(entry)
+  replacer.assertAllMatched()
   return new Map(
     [...modules].map(([module, statements]) => [
       module,
@@ -62,12 +73,7 @@ export function selectDeclarations(
   )
 }
 
-function parseModule(directory: string, module: string): Statement[] {
-  // Private fields make a class nominally typed, and a monorepo may have two copies of the package.
-  const source = readFileSync(`${directory}/${module}.d.ts`, 'utf8').replaceAll(
-    /^ +#private;\r?\n/gm,
-    '',
-  )
+function parseModule(module: string, source: string): Statement[] {
   return (source.replaceAll('\r\n', '\n').match(STATEMENT) ?? []).flatMap((text): Statement[] => {
     const [, keywords, bindings, path = ''] = NAMED_BINDINGS.exec(text) ?? []
     if (bindings === undefined) return [{ text, name: DECLARED_NAME.exec(text)?.[1] }]

@@ -1,4 +1,5 @@
 /** Places the tables and functions of `schema.ts` in the schema that a client uses. */
+import { CheckedReplacer } from '../../util/checked-replacer.ts'
 import {
   DEFAULT_SCHEMA,
   formatCreateSchema,
@@ -23,10 +24,15 @@ export function formatEntryFunctions(schemaName: string): string {
 export function buildMigration(schemaName: string, objectsSql: string = schema()): string {
   const createSchemaSql = `DO $$ BEGIN\n  ${formatCreateSchema(schemaName)}\nEND $$;\n\n`
   if (schemaName === DEFAULT_SCHEMA) return createSchemaSql + objectsSql
-  const movedSql = objectsSql
-    .replaceAll(/\bholdfast\.(?=\w)/g, getPostgresNamespace(schemaName).qualifier)
+  const replacer = new CheckedReplacer(`postgres: moving the SQL to the schema "${schemaName}"`)
+  const movedSql = replacer.replaceAll(
+    objectsSql,
+    [/\bholdfast\.(?=\w)/g, getPostgresNamespace(schemaName).qualifier],
     // A column or a parameter is qualified with the bare name of its table or function.
-    .replaceAll(/\b(?:names|assert_held)\.(?=\w)/g, 'holdfast_$&')
+    [/\bnames\.(?=\w)/g, 'holdfast_$&'],
+    [/\bassert_held\.(?=\w)/g, 'holdfast_$&'],
+  )
+  replacer.assertAllMatched()
   return `${createSchemaSql}${movedSql}
 -- Other roles may use this schema for its other tables, and must not get access to the locks.
 REVOKE EXECUTE ON FUNCTION ${formatEntryFunctions(schemaName)} FROM PUBLIC;
