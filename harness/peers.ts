@@ -1,4 +1,5 @@
 /** The competing lock packages of tools/peers. `installPackages('peers')` installs them. */
+import { existsSync, readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { readDependencies } from '../tools/packages.mjs'
 
@@ -14,4 +15,16 @@ export function readPinnedVersions(): Record<string, string> {
     ([name, version]) => [name, version.replace(/^npm:.*@/, '')] as const,
   )
   return Object.fromEntries(versions)
+}
+
+/**
+ * The version of syncguard, or `undefined` if it is not installed. It is not in the lock file, so
+ * each comparison leaves it out until you run:
+ *
+ *     npm install --no-save --prefix tools/peers syncguard@2.5.2
+ */
+export function findSyncguardVersion(): string | undefined {
+  const manifest = new URL('../tools/peers/node_modules/syncguard/package.json', import.meta.url)
+  if (!existsSync(manifest)) return undefined
+  return (JSON.parse(readFileSync(manifest, 'utf8')) as { version: string }).version
 }
