@@ -11,7 +11,7 @@ interface CommandGroup {
 }
 
 export class CommandOrdering {
-  /** For each name, the turn of the last blocking `acquire`, for as long as it waits for that. */
+  /** For each name, the turn of the last `acquire`, for as long as it waits for that. */
   readonly #acquireTurns = new Map<string, Promise<unknown>>()
 
   /**
@@ -34,8 +34,8 @@ export class CommandOrdering {
         }
         groupsByName.set(name, group)
       }
-      const isWaiter = command.op === 'acquire' && command.request.blocking
-      const turn = isWaiter ? this.#getAcquireTurn(name, group) : group.previousSettled
+      const turn =
+        command.op === 'acquire' ? this.#getAcquireTurn(name, group) : group.previousSettled
       const result = turn ? turn.then(() => execute(command)) : execute(command)
       group.results.push(result)
       return result

@@ -4,8 +4,8 @@ import type { Command } from '../../../src/contract.ts'
 
 const TIMES = { ttlMs: 1000, waiterTtlMs: 1000 }
 
-function acquire(name: string, ownerToken: string): Command {
-  const request = { name, ownerToken, weight: 1, capacity: 1, blocking: true, ...TIMES }
+function acquire(name: string, ownerToken: string, blocking = true): Command {
+  const request = { name, ownerToken, weight: 1, capacity: 1, blocking, ...TIMES }
   return { op: 'acquire', request }
 }
 
@@ -21,7 +21,7 @@ test('an acquire that waits for a release in its batch is not overtaken by a lat
   }
   const ref = { name: 'a', ownerToken: 'holder' }
   void ordering.execute([{ op: 'release', ref, retainMs: 0 }, acquire('a', 'first')], execute)
-  void ordering.execute([acquire('a', 'second'), acquire('b', 'other name')], execute)
+  void ordering.execute([acquire('a', 'second', false), acquire('b', 'other name')], execute)
   finishRelease()
   await expect.poll(() => started).toEqual(['other name', 'first', 'second'])
   void ordering.execute([acquire('a', 'third')], execute)

@@ -139,9 +139,13 @@ export class Queues {
     if (waiterCount === Infinity) return this.read(name)
     const limit = holderCount + waiterCount + SHORT_QUEUE_LENGTH
     const front = await this.#readOncePerTick(name, { limit, ...FIRST_KEYS })
-    const readWaiterCount = front.requests.length - selectHolders(front.requests).length
+    if (!front.isTruncated) return front
+    // The limit may have cut a group, whose keys etcd returns in any order.
+    const lastRevision = front.requests.at(-1)?.createRevision
+    const requests = front.requests.filter(({ createRevision }) => createRevision !== lastRevision)
+    const readWaiterCount = requests.length - selectHolders(requests).length
     // Without a waiter, more holders may follow.
-    return front.isTruncated && readWaiterCount <= waiterCount ? this.read(name) : front
+    return readWaiterCount <= waiterCount ? this.read(name) : { ...front, requests }
   }
 
   /** Reads the fencing tokens of a queue without its values. Permits of a group share the first. */

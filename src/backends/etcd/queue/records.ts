@@ -7,6 +7,7 @@ import { toFencingToken } from '../key-space.ts'
 import { isRequestKey } from './keys.ts'
 import type { KeyRange, Message } from '../grpc/rpc.ts'
 
+/** A new format also needs a new key marker, because permits of one kind are counted, not read. */
 const RECORD_FORMAT_VERSION = 1
 /** How often a waiter polls at least, behind a foreign key whose TTL is unknown. */
 const FOREIGN_TTL_MS = 60_000

@@ -145,8 +145,9 @@ export class QueueAppender {
     if (local.createRevision !== 0) return this.#settle(first, this.#lifecycle.renew(request))
 
     if (!this.#lastRead || first.sequence > this.#lastRead.sequence) {
-      if (request.blocking && contendedNames.has(this.#name)) return this.#appendWaiter(first)
-      return this.#mayPutUnread(request) ? this.#appendHolders(first) : this.#readQueue()
+      if (!this.#mayPutUnread(request)) return this.#readQueue()
+      const expectsWait = request.blocking && contendedNames.has(this.#name)
+      return expectsWait ? this.#appendWaiter(first) : this.#appendHolders(first)
     }
     const { requests } = this.#lastRead
     // Idempotent retry of a detached request, or of a write whose reply was lost.
@@ -162,9 +163,13 @@ export class QueueAppender {
       : this.#appendWaiter(first)
   }
 
-  /** A `tryAcquire` of permits reads first, so that polling a full semaphore writes nothing. */
+  /**
+   * A `tryAcquire` of permits reads first, so that polling a full semaphore writes nothing. So does a
+   * detached permit, which another instance may have queued under another key.
+   */
   #mayPutUnread(request: LockRequest): boolean {
-    return request.blocking || !!this.#dependencies.layout.getBlockerRanges(this.#name, request)
+    if (request.blocking && !request.detached) return true
+    return !!this.#dependencies.layout.getBlockerRanges(this.#name, request)
   }
 
   async #readQueue(): Promise<void> {
@@ -306,7 +311,9 @@ export class QueueAppender {
     notifications.watchWaiter(local, stored, blocker)
     if (ahead === 0) local.snapshotAtQueueFront = stored
     const mayHold = !blocker && wouldHold(request, front)
-    contendedNames.set(this.#name, !mayHold)
+    // A part of the queue cannot show that the request fits.
+    const isCertain = !mayHold || !!blockerRanges || ahead <= front.length
+    if (isCertain) contendedNames.set(this.#name, !mayHold)
     if (mayHold) return this.#settle(acquire, this.#lifecycle.renew(request))
     const holders = selectHolders(front)
     const position = blocker

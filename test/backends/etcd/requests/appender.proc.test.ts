@@ -134,6 +134,17 @@ test('permits of different weights add up', async () => {
   expect(await acquire(1)).toMatchObject({ status: 'waiting', ahead: 6 })
 })
 
+test('heavy waiters behind light holders are each put as a holder only once', async () => {
+  const name = 'semaphore:heavy'
+  await createBackend().acquireAll(createRequests(100, name, PERMIT))
+  let putCount = 0
+  const { acquireAll } = createBackend(
+    (transaction) => (putCount += toJson(transaction).split('requestPut').length - 1),
+  )
+  await acquireAll(createRequests(20, name, { ...PERMIT, weight: 2 }))
+  expect(putCount).toBe(40)
+})
+
 test('a tryAcquire on a full semaphore writes nothing', async () => {
   await createBackend().acquireAll(createRequests(100, 'semaphore:tried', PERMIT))
   const { acquire, counts } = createBackend()

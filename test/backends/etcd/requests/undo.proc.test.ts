@@ -2,12 +2,13 @@
  * Requests that are put as holders and deleted again: a permit that does not fit, or a reader that
  * has overtaken another. Nobody may be told that such a request holds the lock and then lose it.
  */
-import { expect, test, vi } from 'vitest'
+import { expect, onTestFinished, test, vi } from 'vitest'
 import { Etcd } from '../../../../harness/servers/etcd.ts'
 import { EtcdError, GRPC_STATUS } from '../../../../src/backends/etcd/grpc/errors.ts'
 import type { MessageInit, Method } from '../../../../src/backends/etcd/grpc/rpc.ts'
 import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
-import type { LockRequest } from '../../../../src/contract.ts'
+import { KeyIdPool } from '../../../../src/backends/etcd/queue/keys.ts'
+import type { Command, HeldResult, LockRequest, QueueSnapshot } from '../../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../../src/contract.ts'
 import { realRuntime } from '../../../../src/runtime/runtime.ts'
 import { closeAfterFile, closeAfterTest } from '../../../helpers/cleanup.ts'
@@ -36,7 +37,8 @@ type Interceptor = (send: () => Promise<unknown>) => Promise<unknown>
 type Kind = 'put' | 'delete' | 'LeaseTimeToLive'
 
 function getKind(method: Method, message: unknown): string {
-  const { success = [] } = message as MessageInit<'TxnRequest'>
+  const { success: batch = [] } = message as MessageInit<'TxnRequest'>
+  const success = batch.flatMap((operation) => operation.requestTxn?.success ?? operation)
   if (success.some(({ requestPut }) => requestPut)) return 'put'
   return success.some(({ requestDeleteRange }) => requestDeleteRange) ? 'delete' : method
 }
@@ -99,8 +101,7 @@ test.each([
 
 test('another instance does not report a permit that does not fit as held', async () => {
   const request = createRequest('semaphore:other instance', { ...PERMIT, detached: true })
-  await fill(request.name)
-  await createBackend({ put: [loseReply] })
+  await createBackend({ put: [(send) => fill(request.name).then(() => loseReply(send))] })
     .acquire(request)
     .catch(() => {})
   expect(await createBackend().renew(request, TTL_MS)).not.toMatchObject({ status: 'held' })
@@ -122,11 +123,14 @@ test('a delayed deletion does not remove a permit that the retry has granted', a
 
 test('a detached permit is not deleted after another instance has reported it as held', async () => {
   const request = createRequest('semaphore:detached', { ...PERMIT, detached: true })
-  const { releaseOne } = await fill(request.name)
+  let releaseOne = async (): Promise<boolean> => false
+  const loseRace = async () => ({ releaseOne } = await fill(request.name))
   const other = createBackend()
   let reported: unknown
   const report = async () => (reported = await releaseOne().then(() => other.acquire(request)))
-  const result = await createBackend({ delete: [after(report)] }).acquire(request)
+  const result = await createBackend({ put: [after(loseRace)], delete: [after(report)] }).acquire(
+    request,
+  )
   expect(reported).toMatchObject({ status: 'held' })
   expect(result).toEqual(reported)
 })
@@ -157,6 +161,27 @@ test('a detached reader is not deleted after another instance has reported it as
   expect((await other.inspect(name))!.holders).toMatchObject([
     { fencingToken: reported!.fencingToken },
   ])
+})
+
+test('a read of the front does not take a surplus permit for a holder of the same group', async () => {
+  const name = 'semaphore:cut group'
+  const createGroup = (count: number): Command<'acquire'>[] =>
+    Array.from({ length: count }, () => ({
+      op: 'acquire',
+      request: createRequest(name, { weight: 1, capacity: 15 }),
+    }))
+  const other = createBackend().backend
+  await Promise.all(other.execute(createGroup(14)))
+  let snapshot: QueueSnapshot | null | undefined
+  const inspect = async () => ([snapshot] = await Promise.all(other.execute([inspectHolders])))
+  const inspectHolders = { op: 'inspect', name, maxWaiters: 0 } as const
+  const { backend } = createBackend({ delete: [after(inspect)] })
+  // etcd returns the keys of one revision by name. This puts the group's only holder last.
+  const take = vi.spyOn(KeyIdPool.prototype, 'take')
+  for (let id = 99; id > 84; id -= 1) take.mockReturnValueOnce(String(id))
+  onTestFinished(() => take.mockRestore())
+  const [granted] = await Promise.all(backend.execute(createGroup(15)))
+  expect(snapshot!.holders.at(-1)!.fencingToken).toBe((granted as HeldResult).fencingToken)
 })
 
 test('a request keeps its one key if its reply is lost, and its first retry fails too', async () => {
