@@ -7,14 +7,14 @@ import { QUEUE_LUA_SOURCE, createScriptVariants } from '../../../src/backends/re
 /** 1 January 2026. */
 export const START_MS = 1_767_225_600_000
 
-export const INSTRUMENTED_SCRIPTS: ScriptVariants = createScriptVariants(
-  QUEUE_LUA_SOURCE.replace("call('TIME')", "{ 0, redis.call('GET', 'test:now') }")
-    .replaceAll('ARGV[1] + 0', "redis.call('GET', 'test:process') + 0")
-    .replace(
-      "call('PUBLISH', cjson.decode(request.ownerJson).inbox,",
-      "call('RPUSH', 'test:hints',",
-    ),
+export const INSTRUMENTED_SOURCE: string = QUEUE_LUA_SOURCE.replace(
+  "call('TIME')",
+  "{ 0, redis.call('GET', 'test:now') }",
 )
+  .replaceAll('ARGV[1] + 0', "redis.call('GET', 'test:process') + 0")
+  .replaceAll(/call\('PUBLISH', cjson\.decode\([\w.]+\)\.inbox,/g, "call('RPUSH', 'test:hints',")
+
+export const INSTRUMENTED_SCRIPTS: ScriptVariants = createScriptVariants(INSTRUMENTED_SOURCE)
 
 /** Wraps a client so that `onScript` is called before each script that it runs. */
 export function withScriptListener(

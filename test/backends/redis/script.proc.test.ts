@@ -1,4 +1,5 @@
 /** Compares the script on a real server with the reference. */
+import fc from 'fast-check'
 import { Redis } from 'ioredis'
 import assert from 'node:assert/strict'
 import { expect, onTestFinished, test } from 'vitest'
@@ -6,22 +7,23 @@ import type { LockRequest, HeldResult } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { adaptClient } from '../../../src/backends/redis/connection.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
+import { createScriptVariants } from '../../../src/backends/redis/script.ts'
 import type { Wakeup, Step, SystemUnderTest } from '../../helpers/differential.ts'
 import { START_MS, expectMatchesReference, testClockSkew } from '../../helpers/differential.ts'
 import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import { RedisServer } from '../../../harness/servers/redis.ts'
 import { bindCommands } from '../../helpers/commands.ts'
-import { setClock, INSTRUMENTED_SCRIPTS } from './instrumented-script.ts'
+import { setClock, INSTRUMENTED_SCRIPTS, INSTRUMENTED_SOURCE } from './instrumented-script.ts'
 
 const admin = closeAfterFile(new Redis(closeAfterFile(await RedisServer.start()).port))
 
-async function openSubject(): Promise<
-  SystemUnderTest & { readonly backends: readonly [RedisBackend] }
-> {
+async function openSubject(
+  scripts = INSTRUMENTED_SCRIPTS,
+): Promise<SystemUnderTest & { readonly backends: readonly [RedisBackend] }> {
   // A failed run leaves keys behind.
   await admin.flushall()
   return {
-    backends: [new RedisBackend(adaptClient(admin), {}, { scripts: INSTRUMENTED_SCRIPTS })],
+    backends: [new RedisBackend(adaptClient(admin), {}, { scripts })],
     setClock: (serverMs, processMs) => setClock(admin, serverMs, processMs),
     compareWakeups,
     async end() {
@@ -41,6 +43,21 @@ async function compareWakeups(wakeups: readonly Wakeup[]): Promise<void> {
     .filter((event) => !events.includes(event))
   assert.deepEqual(missing, [])
 }
+
+/** Returns a digest of all queues, without the random name of the backend's inbox. */
+const DUMP_LUA = `
+  local parts = {}
+  for _, key in ipairs(redis.call('KEYS', 'holdfast:*')) do
+    local kind = redis.call('TYPE', key).ok
+    local values = kind == 'string' and { redis.call('GET', key) }
+      or kind == 'hash' and redis.call('HVALS', key)
+      or redis.call('ZRANGE', key, 0, -1, 'WITHSCORES')
+    for _, value in ipairs(values) do
+      parts[#parts + 1] = redis.sha1hex(key .. string.gsub(value, '"inbox":".-"', ''))
+    end
+  end
+  table.sort(parts)
+  return table.concat(parts, ' ')`
 
 const EXCLUSIVE = {
   weight: MAX_CAPACITY,
@@ -127,7 +144,7 @@ test('the fast path, and the expansion of its head, match the reference for ever
   })
 })
 
-test('a lock uses the fast path until a second request arrives, and again once it is free', async () => {
+test('a lock uses a fast path unless it is about to get, or lose, its queue of waiters', async () => {
   const client = adaptClient(admin)
   let lastReply: unknown
   const backend = closeAfterTest(
@@ -152,10 +169,68 @@ test('a lock uses the fast path until a second request arrives, and again once i
   expect(await getPath(acquire(first))).toBe('fast')
   expect(await getPath(renew(first, 60_000))).toBe('fast')
   expect(await getPath(acquire(second))).toBe('general')
-  expect(await getPath(release(first))).toBe('general')
+  expect(await getPath(release(first))).toBe('fast')
+  expect(await getPath(renew(second, 60_000))).toBe('fast')
   expect(await getPath(release(second))).toBe('general')
   expect(await getPath(acquire(first))).toBe('fast')
   expect(await getPath(release(first))).toBe('fast')
+})
+
+/** Single commands on one contended lock, of which most can take the fast path of a handover. */
+const handoverStep: fc.Arbitrary<Step> = (() => {
+  const selector = { name: fc.constant(0), requestIndex: fc.nat(7) }
+  const durationMs = fc.constantFrom(250, 1000, 5000, 5000)
+  const options = fc.record({
+    weight: fc.constantFrom(3, 3, 3, 3, 3, 1),
+    capacity: fc.constantFrom(3, 3, 3, 3, 3, 3, 3, 4),
+    ttlMs: durationMs,
+    waiterTtlMs: durationMs,
+    claimTimeoutMs: fc.constantFrom(8, 100, 1000, 1000),
+    blocking: fc.constantFrom(true, true, true, true, false),
+    metadata: fc.constantFrom('a', 'two\n1\n2'),
+  })
+  const rarely = fc.constantFrom(false, false, false, false, false, false, true)
+  const acquire = fc.record({ op: fc.constant('acquire' as const), ...selector, options })
+  const command = fc.oneof(
+    acquire,
+    acquire,
+    fc.record({ op: fc.constant('renew' as const), ...selector, ttlMs: durationMs }),
+    fc.record({
+      op: fc.constant('release' as const),
+      ...selector,
+      retainMs: rarely.map((isRetained) => (isRetained ? 80 : 0)),
+      tombstone: rarely,
+    }),
+  )
+  const clock = fc.constantFrom('server' as const, 'process' as const)
+  return fc.oneof(
+    { weight: 16, arbitrary: command.map((each) => ({ process: 0, request: [each] })) },
+    { weight: 4, arbitrary: fc.record({ advanceMs: fc.constantFrom(1, 1, 50, 249, 900) }) },
+    { weight: 1, arbitrary: fc.record({ clock, skewMs: fc.constantFrom(0, 600, -600) }) },
+  )
+})()
+
+test('the fast path of a handover matches the reference, and stores what the general path would', async () => {
+  const generalPathOnly = createScriptVariants(
+    INSTRUMENTED_SOURCE.replace('if head and not lastToken and', 'if false and'),
+  )
+  expect(generalPathOnly).not.toEqual(INSTRUMENTED_SCRIPTS)
+  const sequences = fc.array(handoverStep, { minLength: 40, maxLength: 40 })
+  const examples = fc.sample(sequences, 100)
+  const states: string[][] = []
+  for (const scripts of [INSTRUMENTED_SCRIPTS, generalPathOnly]) {
+    const dumps: string[] = []
+    states.push(dumps)
+    const open = async (): Promise<SystemUnderTest> => ({
+      ...(await openSubject(scripts)),
+      async compareWakeups(wakeups) {
+        dumps.push(String(await admin.eval(DUMP_LUA, 0)))
+        await compareWakeups(wakeups)
+      },
+    })
+    await expectMatchesReference(open, { runs: examples.length + 1, examples })
+  }
+  expect(states[0]).toEqual(states[1])
 })
 
 testClockSkew(openSubject)
