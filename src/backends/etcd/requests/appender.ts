@@ -282,7 +282,7 @@ export class QueueAppender {
     )
     let isInOrder = true
     await Promise.all(
-      outcomes.map((outcome, index) => {
+      outcomes.map(async (outcome, index) => {
         const reader = readers[index]!
         if (outcome.status === 'rejected') return this.#fail(reader.acquire, outcome.reason)
         if (outcome.value) return this.#grantOrUndo(reader, outcome.value.requests[0]!, isInOrder)
@@ -423,11 +423,11 @@ export class QueueAppender {
     }
   }
 
-  #grantOrUndo(
+  async #grantOrUndo(
     holder: PreparedAcquire,
     stored: StoredRequest,
     mayHold: boolean,
-  ): Promise<void> | void {
+  ): Promise<void> {
     const { local } = holder.acquire
     if (local.isEnded || !mayHold) return this.#undo(holder, stored)
     recordAppended(holder, stored)
