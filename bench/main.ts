@@ -1,47 +1,50 @@
 /**
- * Compares holdfast with other locks for Node.js.
+ * Compares holdfast with other locks for Node.js. docs/benchmarks.md explains the results.
  *
- * `npm run bench -- [start contention redis file …] [--rounds 15] [--quick] [--write]`
- * `npm run bench -- targets [redis etcd …] [--rounds 15] [--write]`
- * `npm run bench -- scale [redis etcd …] [--max 100000] [--write]`
- * `npm run bench -- recovery [redis etcd …] [--event crash,…] [--write]`
+ * `npm run bench -- [BENCHMARK …] [redis etcd file …] [--rounds N] [--quick] [--write]`
  *
- * `start` measures the cold start of a program that takes one lock. `contention` measures hundreds
- * of callers that contend for one lock. Prints one table for each kind of server;
- * docs/benchmarks.md explains them. Stores are created under TMPDIR.
+ * - `contention`: the rate and the waits of callers that loop on one lock (3 rounds).
+ * - `uncontended`: the latency, CPU time and throughput of locks that are free (5 rounds).
+ * - `crowd`: hundreds of callers that each acquire the same lock once (3 rounds).
+ * - `scale`: throughput and peak memory for 1 to `--max` concurrent calls.
+ * - `start`: the cold start of a program that takes one lock (15 rounds).
+ * - `recovery`: stalls after a crash or a failover. It must come first, and has its own `--help`.
  *
- * `targets` measures only the ratios for which holdfast has a target. `scale` measures throughput
- * and peak memory for 1 to `--max` concurrent calls. `recovery` measures how long a service
- * stalls after a crash or a failover, and has its own `--help`. Each runs only when it is named.
+ * The default is the first two, on every server. Stores are created under TMPDIR.
  *
- * `--write` replaces the results of the measured servers in docs/benchmarks.md, except for `start`
- * and `contention`.
- *
- * Each contestant has its own processes, and all share one server. Contestants alternate every half
- * second, so that a slow phase of the machine affects all of them. The ratio to holdfast is
- * computed within each round, before medians are taken.
+ * `--quick` runs one short round, which only shows that every contestant works. `--write` replaces
+ * the results of each measured server in docs/benchmarks.md, except for `crowd` and `start`.
  */
-import os from 'node:os'
-import { setTimeout as sleep } from 'node:timers/promises'
-import { RedisServer } from '../harness/servers/redis.ts'
+import { findSyncguardVersion, readPinnedVersions } from '../harness/peers.ts'
 import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
+import { installPackages } from '../tools/packages.mjs'
+import { RIVALS, measureContention } from './lib/contention.ts'
+import { formatContentionTable, writeContentionPage } from './lib/contention-page.ts'
+import { cpuOfServers } from './lib/cpu.ts'
 import { hasGo } from './lib/go.ts'
 import type { Group } from './lib/groups.ts'
 import { GO_MUTEX, GROUPS } from './lib/groups.ts'
 import { home } from './lib/home.ts'
 import { getLatency } from './lib/latency.ts'
-import { formatHead, formatNumber, formatRow, replaceRows, updatePage } from './lib/page.ts'
-import { cpuOfServers } from './lib/cpu.ts'
-import { readPinnedVersions } from '../harness/peers.ts'
-import { installPackages } from '../tools/packages.mjs'
+import {
+  formatCell,
+  formatHead,
+  formatName,
+  formatNumber,
+  formatRow,
+  replaceRows,
+  updatePage,
+} from './lib/page.ts'
 import type { Worker } from './lib/processes.ts'
 import { median } from './lib/processes.ts'
+import type { Schedule } from './lib/rounds.ts'
+import { bounded, runRounds } from './lib/rounds.ts'
 import { MAX_LOAD, measureScale } from './lib/scale.ts'
 import { formatScaleTable, writeScalePage } from './lib/scale-page.ts'
 import type { Workers } from './lib/servers.ts'
-import { isInstalled, withServers } from './lib/servers.ts'
+import { MACHINE, isAvailable, isInstalled, withServers } from './lib/servers.ts'
 import { onOneMachine, onRedis, starts } from './lib/starts.ts'
-import { TARGETS, TARGETS_HEAD, measureTargets } from './lib/targets.ts'
 import type { Cost } from './worker.ts'
 
 if (process.argv[2] === 'recovery') {
@@ -52,14 +55,15 @@ if (process.argv[2] === 'recovery') {
 const { values: options, positionals } = parseScriptArgs(import.meta.url, {
   allowPositionals: true,
   options: {
-    rounds: { type: 'string', default: '15' },
+    rounds: { type: 'string' },
     quick: { type: 'boolean', default: false },
     max: { type: 'string', default: String(MAX_LOAD) },
     write: { type: 'boolean', default: false },
   },
 })
+const BENCHMARKS = ['contention', 'uncontended', 'crowd', 'scale', 'start']
 const groups = Object.keys(GROUPS) as Group[]
-const known = ['start', 'contention', 'scale', 'targets', ...groups]
+const known = [...BENCHMARKS, ...groups]
 const unknown = positionals.find((arg) => !known.includes(arg))
 if (unknown !== undefined) {
   console.error(
@@ -71,15 +75,12 @@ if (!(Number(options.max) >= 1)) {
   console.error(`--max is '${options.max}'; use a number of at least 1`)
   process.exit(64)
 }
-const isWanted = (arg: string): boolean => positionals.length === 0 || positionals.includes(arg)
 
-const ROUNDS = options.quick ? 1 : Number(options.rounds)
-const TURN = { ms: 500 }
-/** The warm-up before the first round, which lets the JIT compiler finish. */
-const WARM = { ms: Math.min(8000, 500 * ROUNDS) }
+const WINDOW_MS = options.quick ? 400 : 3000
+const TURN = { ms: options.quick ? 50 : 400 }
+/** Each of the two warm-ups before the first round, which let the JIT compiler finish. */
+const WARM = { ms: 4 * TURN.ms }
 const NAMES = 64
-/** The timeout of one measurement. */
-const LIMIT_MS = 120_000
 
 const COLUMNS = [
   'one lock at a time, µs',
@@ -87,13 +88,19 @@ const COLUMNS = [
   'in the server, µs',
   'with 0.5 ms of latency, µs',
   `${NAMES} names at once, locks/s`,
-  '10 waiters, hand-overs/s',
-  '100 waiters, hand-overs/s',
 ]
-const CONTENTION_PROCESSES = 50
-const CONTENTION_CALLERS = [100, 500, 1000]
-/** Limited, because each contention round takes up to a minute. */
-const CONTENTION_ROUNDS = Math.min(ROUNDS, 3)
+const CROWD_PROCESSES = 50
+const CROWD_CALLERS = [100, 500, 1000]
+
+function getRounds(defaultRounds: number): number {
+  return options.quick ? 1 : Number(options.rounds ?? defaultRounds)
+}
+
+/** Returns the choices that the command line names, or else the defaults. */
+function select<T extends string>(choices: readonly T[], defaults: readonly T[]): readonly T[] {
+  const named = choices.filter((choice) => positionals.includes(choice))
+  return named.length > 0 ? named : defaults
+}
 
 /**
  * Measures an uncontended lock: latency, client CPU time and server CPU time.
@@ -107,119 +114,78 @@ async function costOf(worker: Worker, all: Workers): Promise<number[]> {
   return [us, cpuUs / pairs, (cpuOfServers(pids) - before) / pairs]
 }
 
-/**
- * Measures handovers per second. One process holds the lock, and two others queue half of the
- * waiters each. Every waiter releases as soon as it is granted the lock.
- */
-async function handOvers([holder, ...others]: Workers, count: number): Promise<number> {
-  await holder!.call('hold')
-  await Promise.all(others.map((worker) => worker.call('wait', { count: count / others.length })))
-  await sleep(100 + count / 2)
-  const start = await holder!.call<number>('release')
-  const served = await Promise.all(others.map((worker) => worker.call<number>('served')))
-  return (count / (Math.max(...served) - start)) * 1e9
-}
-
-/** Returns the seconds until all `callers` have acquired and released the same lock. */
-async function measureContention(workers: Workers, callers: number): Promise<number> {
-  const start = performance.now()
-  await Promise.all(
-    workers.map((worker) => worker.call('contention', { count: callers / workers.length })),
-  )
-  return (performance.now() - start) / 1000
-}
-
-function compareOn(group: Group): Promise<string[]> {
+function measureUncontended(group: Group): Promise<string[]> {
   return withServers(group, async ({ start, startRemote, compact }) => {
-    const names = [...Object.keys(GROUPS[group]), ...(group === 'etcd' && hasGo ? [GO_MUTEX] : [])]
+    const names = Object.keys(GROUPS[group])
+      .concat(group === 'etcd' ? [GO_MUTEX] : [])
+      .filter(isAvailable)
     const hasLatency = hasGo && group !== 'memory' && group !== 'file'
-    const workers = new Map<string, Workers>()
+    const workers = new Map<string, Worker>()
     const remoteWorkers = new Map<string, Worker>()
     for (const name of names) {
-      const own = await start(name, 3)
-      workers.set(name, own)
+      const local = (await start(name, 1))[0]!
+      workers.set(name, local)
       const remote = hasLatency ? [await startRemote(name)] : []
       if (remote[0]) remoteWorkers.set(name, remote[0])
-      // Warm up the waiting processes too. Each uses its own lock names.
       await Promise.all([
-        ...own.map((worker) => worker.call('names', { ...WARM, count: NAMES })),
+        local.call('names', { ...WARM, count: NAMES }),
         ...remote.map((worker) => worker.call('names', { ...WARM, count: 8 })),
       ])
-      await Promise.all([own[0]!, ...remote].map((worker) => worker.call('one', WARM)))
+      await Promise.all([local, ...remote].map((worker) => worker.call('one', WARM)))
     }
-    const all = [...[...workers.values()].flat(), ...remoteWorkers.values()]
-    const first = (name: string): Worker => workers.get(name)![0]!
-    const measures = [
-      (name: string) => costOf(first(name), all),
-      async (name: string) => [(await remoteWorkers.get(name)?.call<Cost>('one', TURN))?.us ?? NaN],
-      async (name: string) => [await first(name).call<number>('names', { ...TURN, count: NAMES })],
-      // In-memory locks are not shared between processes.
-      ...[10, 100].map((count) => async (name: string) => [
-        group === 'memory' ? NaN : await handOvers(workers.get(name)!, count),
-      ]),
-    ]
-    return compared(group, names, measures, COLUMNS, compact)
+    const all = [...workers.values(), ...remoteWorkers.values()]
+    return compare({
+      title: `${group}, uncontended`,
+      names,
+      measures: [
+        (name) => costOf(workers.get(name)!, all),
+        async (name) => [(await remoteWorkers.get(name)?.call<Cost>('one', TURN))?.us ?? NaN],
+        async (name) => [await workers.get(name)!.call<number>('names', { ...TURN, count: NAMES })],
+      ],
+      rounds: getRounds(5),
+      beforeRound: compact,
+    })
   })
 }
 
-/** Measures contention. The first round is a warm-up: it must complete, but does not count. */
-function measureContentionRow(group: Group): Promise<string> {
+/** Returns a table row with the seconds until each crowd has acquired and released one lock. */
+function measureCrowds(group: Group): Promise<string> {
   return withServers(group, async ({ start }) => {
-    const workers = await start(`${group}:`, CONTENTION_PROCESSES)
-    await bounded(measureContention(workers, 500))
-    const seconds = CONTENTION_CALLERS.map((): number[] => [])
-    for (let round = 0; round < CONTENTION_ROUNDS; round += 1)
-      for (const [index, callers] of CONTENTION_CALLERS.entries())
-        seconds[index]!.push(await bounded(measureContention(workers, callers)))
-    return formatRow([`\`${group}:\``, ...seconds.map((each) => formatNumber(median(each)))])
+    const workers = await start(`${group}:`, CROWD_PROCESSES)
+    const measure = async (callers: number): Promise<number> => {
+      const startedAt = performance.now()
+      const count = callers / workers.length
+      await Promise.all(workers.map((worker) => worker.call('crowd', { count })))
+      return (performance.now() - startedAt) / 1000
+    }
+    // The warm-up must complete, but does not count.
+    await bounded(measure(500))
+    const [seconds] = await runRounds({
+      title: `${group}, crowd`,
+      names: [`${group}:`],
+      measures: CROWD_CALLERS.map((callers) => () => measure(callers)),
+      rounds: getRounds(3),
+    })
+    return formatRow([`\`${group}:\``, ...seconds!.map((each) => formatNumber(median(each)))])
   })
-}
-
-function bounded<T>(work: Promise<T>): Promise<T> {
-  const late = sleep(LIMIT_MS, undefined, { ref: false }).then(() => {
-    throw new Error(`a measurement took more than ${LIMIT_MS / 1000} s`)
-  })
-  return Promise.race([work, late])
 }
 
 /**
- * Returns one table row for each contestant.
- *
- * @param measures - Each returns one contestant's values for some of the columns, or `NaN` for
- *   an empty cell.
+ * Returns one table row of medians for each contestant. Each measure returns the values of some of
+ * the columns, with `NaN` for an empty cell.
  */
-async function compared(
-  title: string,
-  names: readonly string[],
-  measures: readonly ((name: string) => Promise<readonly number[]>)[],
-  columns: readonly string[],
-  beforeRound?: () => Promise<void>,
-): Promise<string[]> {
-  /** The values of each contestant, by round. */
-  const samples: (readonly number[])[][] = []
-  for (let round = 0; round < ROUNDS; round += 1) {
-    console.error(`${title}: round ${round + 1} of ${ROUNDS}`)
-    await beforeRound?.()
-    const own = names.map((): number[] => [])
-    for (const measure of measures)
-      for (let turn = 0; turn < names.length; turn += 1) {
-        const index = (round + turn) % names.length
-        own[index]!.push(...(await bounded(measure(names[index]!))))
-      }
-    samples.push(own)
-  }
-  const rows = names.map((name, index) => {
-    const cells = columns.map((column, at) => {
-      const middle = median(samples.map((own) => own[index]![at]!))
-      if (Number.isNaN(middle)) return ''
-      const value = formatNumber(middle)
-      const quotients = samples.map((own) => own[index]![at]! / own[0]![at]!)
-      const times = median(column.endsWith('/s') ? quotients.map((each) => 1 / each) : quotients)
-      return index === 0 || Number.isNaN(times) ? value : `${value} (${formatNumber(times)}×)`
-    })
-    return [index === 0 ? `**\`${name}\`**` : name, ...cells]
+async function compare(schedule: Schedule<readonly number[]>): Promise<string[]> {
+  const medians = (await runRounds(schedule)).map((measures) =>
+    measures.flatMap((rounds) =>
+      rounds[0]!.map((_, column) => median(rounds.map((values) => values[column]!))),
+    ),
+  )
+  return schedule.names.map((name, index) => {
+    const cells = medians[index]!.map((value, column) =>
+      formatCell(value, index === 0 ? undefined : medians[0]![column]),
+    )
+    return formatRow([formatName(name, index), ...cells])
   })
-  return rows.map(formatRow)
 }
 
 function printTable(columns: readonly string[], rows: readonly string[]): void {
@@ -228,53 +194,51 @@ function printTable(columns: readonly string[], rows: readonly string[]): void {
 
 for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1))
 await installPackages('peers')
-const versions = Object.entries(readPinnedVersions()).map((pair) => pair.join(' '))
-console.log(`Node ${process.versions.node}, ${os.cpus().length} cores; ${versions.join(', ')}\n`)
-const named = groups.filter((group) => positionals.includes(group))
-if (positionals.includes('scale')) {
-  const servers = groups.filter((group) => group !== 'memory' && group !== 'file')
+const syncguard = findSyncguardVersion()
+const versions = Object.entries({ ...readPinnedVersions(), ...(syncguard && { syncguard }) })
+console.log(`${MACHINE}; ${versions.map((pair) => pair.join(' ')).join(', ')}\n`)
+if (syncguard === undefined)
+  console.log('Skipping syncguard: npm install --no-save --prefix tools/peers syncguard@2.5.2\n')
+if (!hasGo) console.log(`Skipping ${GO_MUTEX} and the latency, which need Go on Linux.\n`)
+
+const benchmarks = select(BENCHMARKS, ['contention', 'uncontended'])
+const servers = groups.filter((group) => group !== 'memory' && group !== 'file')
+const selectedGroups = select(groups, [...servers, 'file']).filter(isInstalled)
+if (benchmarks.includes('contention'))
+  for (const group of selectedGroups.filter((each) => RIVALS[each])) {
+    const result = await measureContention(group, { rounds: getRounds(3), windowMs: WINDOW_MS })
+    console.log(`${formatContentionTable([result])}\n`)
+    if (options.write) writeContentionPage(result)
+  }
+if (benchmarks.includes('uncontended')) {
+  if (hasGo) console.log(`The latency adds ${(await getLatency()).addedUs} µs to a round trip.\n`)
+  for (const group of selectedGroups) {
+    const rows = await measureUncontended(group)
+    printTable(COLUMNS, rows)
+    if (options.write && group !== 'memory')
+      updatePage('uncontended --write', (table) => replaceRows(table, rows))
+  }
+}
+if (benchmarks.includes('crowd')) {
+  console.log(formatHead(CROWD_CALLERS.map((callers) => `${formatNumber(callers)} callers, s`)))
+  for (const group of selectedGroups)
+    if (group !== 'memory') console.log(await measureCrowds(group))
+  console.log()
+}
+if (benchmarks.includes('scale')) {
   const results = await measureScale(
-    (named.length > 0 ? named : servers).filter(isInstalled),
+    select(groups, servers).filter(isInstalled),
     Number(options.max),
   )
   console.log(formatScaleTable(results))
   if (options.write) writeScalePage(results)
-  process.exit(0)
 }
-if (hasGo) console.log(`The latency adds ${(await getLatency()).addedUs} µs to a round trip.\n`)
-else console.log(`Skipping ${GO_MUTEX} and the latency, which need Go on Linux.\n`)
-if (positionals.includes('targets')) {
-  const schedule = { rounds: ROUNDS, turnMs: TURN.ms, warmUpMs: WARM.ms }
-  console.log(TARGETS_HEAD)
-  for (const group of named.length > 0 ? named : groups) {
-    if (!TARGETS[group] || !isInstalled(group)) continue
-    const rows = await measureTargets(group, schedule)
-    console.log(rows.join('\n'))
-    if (options.write) updatePage('targets --write', (table) => replaceRows(table, rows))
-  }
-  process.exit(0)
-}
-if (isWanted('start')) {
+if (benchmarks.includes('start')) {
   const server = await RedisServer.start()
-  for (const start of [
+  for (const { columns, names, measures } of [
     await starts(home, onOneMachine()),
     await starts(home, onRedis(server.port), 'ioredis'),
   ])
-    printTable(start.columns, await compared('start', start.names, start.measures, start.columns))
+    printTable(columns, await compare({ title: 'start', names, measures, rounds: getRounds(15) }))
   await server.end()
-}
-if (isWanted('contention')) {
-  console.log(
-    formatHead(CONTENTION_CALLERS.map((callers) => `${formatNumber(callers)} callers, s`)),
-  )
-  for (const group of groups)
-    if (group !== 'memory' && isInstalled(group)) console.log(await measureContentionRow(group))
-  console.log()
-}
-for (const group of groups) {
-  if (!isWanted(group) || !isInstalled(group)) continue
-  const rows = await compareOn(group)
-  printTable(COLUMNS, rows)
-  if (options.write && group !== 'memory')
-    updatePage('--write', (table) => replaceRows(table, rows))
 }

@@ -3,14 +3,14 @@ import { setImmediate as nextLoopIteration, setTimeout as sleep } from 'node:tim
 import type { Locker, Open, Location } from './lib/contestant.ts'
 import type { Group } from './lib/groups.ts'
 import { GROUPS } from './lib/groups.ts'
-import { median, now, serveJobs } from './lib/processes.ts'
+import type { Loop } from './lib/loop.ts'
+import { runLoop } from './lib/loop.ts'
+import { median, serveJobs } from './lib/processes.ts'
 
 const [group, name = '', location = ''] = process.argv.slice(2)
 const contestants: Readonly<Record<string, Open>> = GROUPS[group as Group]
 const contestant = await contestants[name]!(JSON.parse(location) as Location)
 
-/** The capacity of the semaphore in the `permits` job. */
-const PERMITS = 100
 /**
  * Operations between event loop ticks. A synchronous store would otherwise starve timers and I/O.
  */
@@ -51,8 +51,6 @@ interface Load {
 }
 
 let nameCount = 0
-let held: unknown
-let waiting: readonly Promise<number>[] = []
 
 serveJobs(
   {
@@ -70,15 +68,12 @@ serveJobs(
       return tasksFor(lockers, ms)
     },
 
-    /** Runs concurrent callers, each with sequential pairs on one permit of the same semaphore. */
-    permits({ count, ms }: ConcurrentTurn) {
-      const lockers = Array.from({ length: count }, () => contestant.semaphore!('pool', PERMITS))
-      return tasksFor(lockers, ms)
-    },
+    /** Runs concurrent callers that loop on a name which other processes use too. */
+    loop: (loop: Loop & { readonly name: string }) => runLoop(contestant.locker(loop.name), loop),
 
     /** Lets `count` concurrent callers acquire the same name once each. */
-    async contention({ count }: { readonly count: number }) {
-      const locker = contestant.locker('contention')
+    async crowd({ count }: { readonly count: number }) {
+      const locker = contestant.locker('crowd')
       await Promise.all(
         Array.from({ length: count }, async () => locker.release(await locker.acquire())),
       )
@@ -98,29 +93,6 @@ serveJobs(
       const elapsedMs = performance.now() - startedAt
       return { ...counts, elapsedMs, peakMb: process.resourceUsage().maxRSS / 1024, isCutOff }
     },
-
-    /** Acquires the contended name. */
-    async hold() {
-      held = await contestant.locker('queue').acquire()
-    },
-    /** Queues waiters for the contended name. Each releases as soon as it is granted. */
-    wait({ count }: { readonly count: number }) {
-      const locker = contestant.locker('queue')
-      waiting = Array.from({ length: count }, async () => {
-        const lock = await locker.acquire()
-        const at = now()
-        await locker.release(lock)
-        return at
-      })
-    },
-    /** Releases the contended name. Returns the time at which the release started. */
-    async release() {
-      const at = now()
-      await contestant.locker('queue').release(held)
-      return at
-    },
-    /** Returns the time at which the last waiter was granted the lock. */
-    served: async () => Math.max(...(await Promise.all(waiting))),
   },
   () => contestant.close(),
 )

@@ -10,8 +10,6 @@ export interface Locker {
 
 export interface Contestant {
   locker(name: string): Locker
-  /** Returns a locker for one permit. Only holdfast implements it. */
-  semaphore?(name: string, permits: number): Locker
   close(): unknown
 }
 
@@ -23,12 +21,23 @@ export interface Location {
 
 export type Open = (location: Location) => Contestant | Promise<Contestant>
 
-/** The lease TTL, for libraries that have one. */
+/** The lease TTL, for locks that have no default. */
 export const TTL_MS = 30_000
-/** The polling interval of libraries that cannot block. Their defaults are 100 to 300 ms. */
+/** The polling interval, for locks that do not retry by default. It is that of redis-semaphore. */
 export const POLL_INTERVAL_MS = 10
-/** The acquire timeout, for libraries that require one. */
-export const ACQUIRE_TIMEOUT_MS = 600_000
+
+/** Calls `acquire` again whenever the library gives up, so a wait counts from the first call. */
+export async function callUntilAcquired<T>(
+  acquire: () => Promise<T>,
+  hasGivenUp: (error: unknown) => boolean,
+): Promise<T> {
+  for (;;)
+    try {
+      return await acquire()
+    } catch (error) {
+      if (!hasGivenUp(error)) throw error
+    }
+}
 
 /** holdfast with its default settings: queueing, fencing tokens, leases and renewal. */
 export function holdfast(urlOf: (location: Location) => string): Open {
@@ -37,15 +46,13 @@ export function holdfast(urlOf: (location: Location) => string): Open {
     // Connect before measuring, because the other contestants get a connected client.
     await locks.run('first', () => {})
     return {
-      locker: (name) => toLocker(locks.mutex(name)),
-      semaphore: (name, permits) => toLocker(locks.semaphore(name, permits)),
+      locker(name) {
+        const mutex = locks.mutex(name)
+        return { acquire: () => mutex.acquire(), release: (held) => (held as Lease).release() }
+      },
       close: () => locks.close(),
     }
   }
-}
-
-function toLocker(lock: { acquire(): Promise<Lease> }): Locker {
-  return { acquire: () => lock.acquire(), release: (held) => (held as Lease).release() }
 }
 
 /** `127.0.0.1:1,127.0.0.1:2` */

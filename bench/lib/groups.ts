@@ -18,3 +18,5 @@ export type Group = keyof typeof GROUPS
 
 /** The contestant on etcd that is a Go program: bench/go/etcd-mutex. */
 export const GO_MUTEX = "Go's `concurrency.Mutex`"
+/** The contestant that is not in the lock file of tools/peers, and may be missing. */
+export const SYNCGUARD = 'syncguard'

@@ -41,6 +41,23 @@ export function formatRow(cells: readonly string[]): string {
   return `| ${cells.join(' | ')} |`
 }
 
+/** Formats the name of a contestant. The first one is holdfast, and starts a server's rows. */
+export function formatName(name: string, index: number): string {
+  return index === 0 ? `**\`${name}\`**` : name
+}
+
+/**
+ * Formats a value, and its ratio to holdfast's value. The ratio is that of the rounded numbers, so
+ * a reader who divides them gets the same result. `NaN` gives an empty cell.
+ */
+export function formatCell(value: number, holdfastValue?: number): string {
+  if (Number.isNaN(value)) return ''
+  if (!holdfastValue) return formatNumber(value)
+  const round = (each: number): number => Number(formatNumber(each).replaceAll(',', ''))
+  const ratio = round(value) / round(holdfastValue)
+  return `${formatNumber(value)} (${ratio.toLocaleString('en', { minimumSignificantDigits: 2, maximumSignificantDigits: 2 })}×)`
+}
+
 /** Three significant digits: `0.0312`, `4.56`, `12,300`. */
 export function formatNumber(value: number): string {
   return value.toLocaleString('en', { maximumSignificantDigits: 3 })

@@ -6,11 +6,6 @@ import { WorkerProcess } from '../../harness/processes/worker-process.ts'
 /** A worker that takes longer to close its client is killed. */
 const CLOSE_TIMEOUT_MS = 10_000
 
-/** Returns nanoseconds on the monotonic clock that all processes on this host share. */
-export function now(): number {
-  return Number(process.hrtime.bigint())
-}
-
 export function median(samples: readonly number[]): number {
   const sorted = samples.filter((each) => !Number.isNaN(each)).sort((a, b) => a - b)
   return sorted[Math.floor(sorted.length / 2)] ?? Number.NaN

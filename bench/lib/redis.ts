@@ -2,8 +2,9 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Redis } from 'ioredis'
 import type { Open, Location } from './contestant.ts'
-import { POLL_INTERVAL_MS, ACQUIRE_TIMEOUT_MS, TTL_MS, holdfast, hostsOf } from './contestant.ts'
+import { POLL_INTERVAL_MS, TTL_MS, callUntilAcquired, holdfast, hostsOf } from './contestant.ts'
 import { peers } from '../../harness/peers.ts'
+import { openSyncguard } from './syncguard.ts'
 
 async function clientOf({ ports: [port] }: Location): Promise<Redis> {
   const client = new Redis(port!, { lazyConnect: true })
@@ -19,19 +20,17 @@ const redlock5: Open = async (location) => {
     acquire(names: string[], ttl: number): Promise<Lock>
     on(event: string, listener: () => void): void
   }
-  const { default: Redlock } = peers('redlock') as {
-    default: new (clients: Redis[], options: object) => Redlock
+  const { default: Redlock, ExecutionError } = peers('redlock') as {
+    default: new (clients: Redis[]) => Redlock
+    ExecutionError: new () => Error
   }
+  const hasGivenUp = (error: unknown): boolean => error instanceof ExecutionError
   const client = await clientOf(location)
-  const locks = new Redlock([client], {
-    retryCount: -1,
-    retryDelay: POLL_INTERVAL_MS,
-    retryJitter: 0,
-  })
+  const locks = new Redlock([client])
   locks.on('error', () => {})
   return {
     locker: (name) => ({
-      acquire: () => locks.acquire([name], TTL_MS),
+      acquire: () => callUntilAcquired(() => locks.acquire([name], TTL_MS), hasGivenUp),
       release: (held) => (held as Lock).release(),
     }),
     close: () => client.disconnect(),
@@ -40,7 +39,7 @@ const redlock5: Open = async (location) => {
 
 const redisSemaphore: Open = async (location) => {
   interface Mutex {
-    acquire(): Promise<void>
+    tryAcquire(): Promise<boolean>
     release(): Promise<void>
   }
   const { Mutex } = peers('redis-semaphore') as {
@@ -48,17 +47,13 @@ const redisSemaphore: Open = async (location) => {
   }
   const client = await clientOf(location)
   // Without `onLockLost`, a lost lock causes an unhandled rejection.
-  const options = {
-    lockTimeout: TTL_MS,
-    acquireTimeout: ACQUIRE_TIMEOUT_MS,
-    retryInterval: POLL_INTERVAL_MS,
-    onLockLost() {},
-  }
+  const options = { onLockLost() {} }
   return {
     locker: (name) => ({
       acquire: async () => {
         const mutex = new Mutex(client, name, options)
-        await mutex.acquire()
+        // `tryAcquire` polls as `acquire` does, but returns false where that one throws.
+        while (!(await mutex.tryAcquire()));
         return mutex
       },
       release: (held) => (held as Mutex).release(),
@@ -99,16 +94,7 @@ const redlockUniversal: Open = async (location) => {
   }
   const { createLock, IoredisAdapter } = peers('redlock-universal') as Universal
   const client = await clientOf(location)
-  const retries = {
-    retryAttempts: ACQUIRE_TIMEOUT_MS / POLL_INTERVAL_MS,
-    retryDelay: POLL_INTERVAL_MS,
-  }
-  const options = {
-    adapter: new IoredisAdapter(client),
-    ttl: TTL_MS,
-    performance: 'lean',
-    ...retries,
-  }
+  const options = { adapter: new IoredisAdapter(client), performance: 'lean' }
   return {
     locker(name) {
       const lock = createLock({ ...options, key: name })
@@ -127,19 +113,16 @@ export function verrou(
     release(): Promise<void>
   }
   interface Core {
-    LockFactory: new (
-      store: unknown,
-      options: object,
-    ) => { createLock(name: string, ttl: number): Lock }
+    LockFactory: new (store: unknown) => { createLock(name: string): Lock }
   }
   return async (location) => {
     const { LockFactory } = (await import(peers.resolve('@verrou/core'))) as Core
     const [store, close] = await storeOf(location)
-    const locks = new LockFactory(store, { retry: { delay: POLL_INTERVAL_MS } })
+    const locks = new LockFactory(store)
     return {
       locker: (name) => ({
         acquire: async () => {
-          const lock = locks.createLock(name, TTL_MS)
+          const lock = locks.createLock(name)
           await lock.acquire()
           return lock
         },
@@ -155,6 +138,10 @@ export const REDIS: Readonly<Record<string, Open>> = {
   '`SET NX`': setNx,
   'redlock 5': redlock5,
   'redis-semaphore': redisSemaphore,
+  syncguard: async (location) => {
+    const client = await clientOf(location)
+    return openSyncguard('redis', client, () => client.disconnect())
+  },
   'redlock-universal': redlockUniversal,
   verrou: verrou(async (location) => {
     const { RedisStore } = (await import(peers.resolve('@verrou/core/drivers/redis'))) as {

@@ -15,11 +15,11 @@ export function formatScaleTable(results: readonly ScaleResult[]): string {
   const loads = [...new Set(allLoads)].sort((a, b) => a - b)
   const formatSeries = (title: string, series: Series): string => {
     const cells = loads.map((load) => formatPoint(series.points.find((each) => each.load === load)))
-    return `| ${[title, ...cells, formatRatio(series)].join(' | ')} |`
+    return `| ${[title, ...cells].join(' | ')} |`
   }
   return [
-    `| concurrent calls | ${loads.map((load) => load.toLocaleString('en')).join(' | ')} | highest load ÷ peak |`,
-    `|---|${'---:|'.repeat(loads.length + 1)}`,
+    `| concurrent calls | ${loads.map((load) => load.toLocaleString('en')).join(' | ')} |`,
+    `|---|${'---:|'.repeat(loads.length)}`,
     ...results.flatMap(({ holdfast, peer }) => [
       formatSeries(`**\`${holdfast.library}\`**`, holdfast),
       formatSeries(peer.library, peer),
@@ -55,11 +55,4 @@ function formatPoint(point: Point | undefined): string {
     ...(point.failed > 0 ? [`**${point.failed.toLocaleString('en')} failed**`] : []),
     ...(point.status === 'cut off' ? ['**cut off**'] : []),
   ].join('<br>')
-}
-
-/** Formats the throughput at the highest load that finished, as a fraction of the peak. */
-function formatRatio({ points }: Series): string {
-  const throughputs = points.flatMap((each) => (each.status === 'finished' ? each.throughput : []))
-  const ratio = (throughputs.at(-1) ?? Number.NaN) / Math.max(...throughputs)
-  return Number.isNaN(ratio) ? '' : ratio.toFixed(2)
 }

@@ -1,17 +1,7 @@
 /** Draws the results of `npm run bench -- scale`: one row for each server, with two panels. */
-import type { Group } from './groups.ts'
+import { THEME, TITLES } from './plot.ts'
 import type { MeasuredPoint, ScaleResult, Series } from './scale.ts'
 import { isMeasured } from './scale.ts'
-
-const TITLES: Readonly<Record<Group, string>> = {
-  memory: 'In memory',
-  file: 'Files',
-  redis: 'Redis',
-  etcd: 'etcd',
-  postgres: 'PostgreSQL',
-  mysql: 'MariaDB',
-  mongodb: 'MongoDB',
-}
 
 /** The layout, in pixels. */
 const WIDTH = 720
@@ -48,10 +38,7 @@ export function drawScalePlot(results: readonly ScaleResult[]): string {
   return `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 ${WIDTH} ${height}" role="img" aria-labelledby="title" font-size="14">
 <title id="title">Throughput and peak memory by the number of concurrent calls, for holdfast and one other library on each server</title>
 <style>
-  svg { --paper: #fff; --ink: #24292f; --quiet: #57606a; --grid: #e1e4e8; --holdfast: #1c7387; --peer: #a15c00; --bad: #c4231e; font-family: system-ui, sans-serif }
-  @media (prefers-color-scheme: dark) { svg { --paper: #1b1b1f; --ink: #e6e8ec; --quiet: #a0a7b1; --grid: #33373e; --holdfast: #56c2d9; --peer: #f0b45c; --bad: #ff7b72 } }
-  text { fill: var(--ink) } .heading { font-size: 16px; font-weight: 700; text-anchor: middle } .server { font-weight: 700 }
-  .axis, .value, .note { fill: var(--quiet); font-size: 12px } .axis { text-anchor: middle } .value { text-anchor: end } .grid { stroke: var(--grid) }
+${THEME}
   .holdfast { color: var(--holdfast) } .peer { color: var(--peer) } .peer polyline { stroke-dasharray: 5 4 }
   polyline { fill: none; stroke: currentColor; stroke-width: 2 } circle, .legend { fill: currentColor } .failed { fill: none; stroke: var(--bad); stroke-width: 2 }
 </style>

@@ -1,10 +1,9 @@
 /** Measures throughput and peak memory as the number of concurrent calls grows. */
-import os from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { LoadResult } from '../worker.ts'
 import type { Group } from './groups.ts'
 import type { Worker } from './processes.ts'
-import { withServers } from './servers.ts'
+import { MACHINE, withServers } from './servers.ts'
 
 export const MAX_LOAD = 100_000
 const LIMIT_MS = 60_000
@@ -67,7 +66,7 @@ export async function measureScale(
   for (const group of groups)
     results.push({
       group,
-      machine: `Node ${process.versions.node} on ${os.cpus().length} cores`,
+      machine: MACHINE,
       holdfast: await measureSeries(group, `${group}:`, loads),
       peer: await measureSeries(group, PEERS[group], loads),
     })

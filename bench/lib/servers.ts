@@ -1,7 +1,9 @@
 /** Starts the servers and the worker processes of a benchmark. */
 import { mkdtempSync, rmSync } from 'node:fs'
+import { cpus } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
+import { findSyncguardVersion } from '../../harness/peers.ts'
 import { queryMysql } from '../../harness/servers/admin.ts'
 import {
   DatabaseServer,
@@ -13,9 +15,9 @@ import {
 import { ETCD_DEFAULTS, Etcd } from '../../harness/servers/etcd.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import { buildGoProgram } from './go.ts'
+import { buildGoProgram, hasGo } from './go.ts'
 import type { Group } from './groups.ts'
-import { GO_MUTEX } from './groups.ts'
+import { GO_MUTEX, SYNCGUARD } from './groups.ts'
 import { home } from './home.ts'
 import type { DelayProxy } from './latency.ts'
 import { getLatency } from './latency.ts'
@@ -26,7 +28,7 @@ interface Server {
   end(): Promise<void>
 }
 
-/** One contestant's processes. The first runs the uncontended jobs, or holds while others wait. */
+/** One contestant's processes. */
 export type Workers = readonly Worker[]
 
 /** The running servers of one group. */
@@ -41,6 +43,8 @@ export interface Testbed {
    */
   readonly compact: () => Promise<void>
 }
+
+export const MACHINE = `Node ${process.versions.node} on ${cpus().length} cores`
 
 const WORKER = fileURLToPath(new URL('../worker.ts', import.meta.url))
 
@@ -135,6 +139,12 @@ async function compactEtcd(port: number): Promise<void> {
   }
   const { header } = (await post('range', { key: btoa('any') })) as { header: { revision: string } }
   await post('compaction', { revision: header.revision, physical: true })
+}
+
+/** Whether a contestant can run on this machine. */
+export function isAvailable(name: string): boolean {
+  if (name === SYNCGUARD) return findSyncguardVersion() !== undefined
+  return name !== GO_MUTEX || hasGo
 }
 
 export function isInstalled(group: Group): boolean {

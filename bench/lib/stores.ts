@@ -5,9 +5,10 @@ import type { Connection, ResultSetHeader } from 'mysql2/promise'
 import { createConnection, createPool } from 'mysql2/promise'
 import pg from 'pg'
 import type { Open, Location } from './contestant.ts'
-import { POLL_INTERVAL_MS, TTL_MS, holdfast, hostsOf } from './contestant.ts'
+import { POLL_INTERVAL_MS, holdfast, hostsOf } from './contestant.ts'
 import { peers } from '../../harness/peers.ts'
 import { verrou } from './redis.ts'
+import { openSyncguard } from './syncguard.ts'
 
 const getPostgresUrl = (location: Location): string =>
   `postgres://test@${hostsOf(location)}/postgres`
@@ -31,7 +32,6 @@ async function pollUntilAcquired<T>(tryAcquire: () => Promise<T | undefined>): P
 
 const etcd3: Open = ({ ports }) => {
   interface Lock {
-    ttl(seconds: number): Lock
     acquire(): Promise<Lock>
     release(): Promise<void>
   }
@@ -43,10 +43,7 @@ const etcd3: Open = ({ ports }) => {
   const client = new Etcd3({ hosts: ports.map((port) => `http://127.0.0.1:${port}`) })
   const tryAcquire = async (name: string): Promise<Lock | undefined> => {
     try {
-      return await client
-        .lock(name)
-        .ttl(TTL_MS / 1000)
-        .acquire()
+      return await client.lock(name).acquire()
     } catch (error) {
       if (error instanceof EtcdLockFailedError) return undefined
       throw error
@@ -106,6 +103,12 @@ const getLock = connections<Connection>(
   (connection, text, name) => connection.query(text, [name]),
   (connection) => connection.end(),
 )
+
+const syncguardInPostgres: Open = async (location) => {
+  const { default: postgres } = await import('postgres')
+  const sql = postgres(getPostgresUrl(location), { onnotice() {} })
+  return openSyncguard('postgres', sql, () => sql.end())
+}
 
 const mongoLocks: Open = async (location) => {
   interface Lock {
@@ -231,6 +234,7 @@ export const POSTGRES: Readonly<Record<string, Open>> = {
   'postgres:': holdfast(getPostgresUrl),
   '`INSERT`, `DELETE`': rowInPostgres,
   '`pg_advisory_lock`': advisoryLock,
+  syncguard: syncguardInPostgres,
   verrou: verrouIn('pg', getPostgresUrl),
 }
 export const MYSQL: Readonly<Record<string, Open>> = {

@@ -21,14 +21,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const ttlSeconds = 30
-
 type request struct {
 	ID       int
 	Command  string
 	Argument struct {
-		Ms    int
-		Count int
+		Ms     int
+		Count  int
+		HoldMs int
+		Name   string
 	}
 }
 
@@ -36,10 +36,7 @@ type worker struct {
 	client *clientv3.Client
 	// A mutex's key is derived from its session's lease, so callers that share a session do not
 	// exclude each other. Each concurrent caller has its own, and reuses it in later jobs.
-	sessions  []*concurrency.Session
-	held      *concurrency.Mutex
-	waiters   sync.WaitGroup
-	grantedAt []int64
+	sessions []*concurrency.Session
 }
 
 func main() {
@@ -64,20 +61,9 @@ func (w *worker) run(r request) any {
 		return w.measureOneName(duration)
 	case "names":
 		return w.measureNames(r.Argument.Count, duration)
-	case "hold":
-		w.held = concurrency.NewMutex(w.getSessions(1)[0], "/go/queue")
-		check(w.held.Lock(context.Background()))
-		return nil
-	case "wait":
-		w.queueWaiters(r.Argument.Count)
-		return nil
-	case "release":
-		startedAt := now()
-		check(w.held.Unlock(context.Background()))
-		return startedAt
-	case "served":
-		w.waiters.Wait()
-		return slices.Max(w.grantedAt)
+	case "loop":
+		hold := time.Duration(r.Argument.HoldMs) * time.Millisecond
+		return w.runLoop(r.Argument.Name, r.Argument.Count, hold, duration)
 	case "close":
 		return nil
 	}
@@ -117,22 +103,40 @@ func (w *worker) measureNames(count int, duration time.Duration) float64 {
 	return float64(total) / time.Since(startedAt).Seconds()
 }
 
-// queueWaiters starts waiters for the contended name. Each releases as soon as it is granted.
-func (w *worker) queueWaiters(count int) {
-	w.grantedAt = make([]int64, count)
-	for index, session := range w.getSessions(count) {
-		w.waiters.Go(func() {
-			mutex := concurrency.NewMutex(session, "/go/queue")
-			check(mutex.Lock(context.Background()))
-			w.grantedAt[index] = now()
-			check(mutex.Unlock(context.Background()))
+// runLoop returns the Waits of bench/lib/loop.ts.
+func (w *worker) runLoop(name string, count int, hold, window time.Duration) map[string][]float64 {
+	sessions := w.getSessions(count)
+	waits := map[string][]float64{"grantedMs": {}, "openMs": {}}
+	var waitsMutex sync.Mutex
+	record := func(kind string, wait time.Duration) {
+		waitsMutex.Lock()
+		defer waitsMutex.Unlock()
+		waits[kind] = append(waits[kind], wait.Seconds()*1000)
+	}
+	endAt := time.Now().Add(window)
+	var callers sync.WaitGroup
+	for _, session := range sessions {
+		callers.Go(func() {
+			mutex := concurrency.NewMutex(session, "/go/"+name)
+			for calledAt := time.Now(); calledAt.Before(endAt); calledAt = time.Now() {
+				check(mutex.Lock(context.Background()))
+				if grantedAt := time.Now(); grantedAt.Before(endAt) {
+					record("grantedMs", grantedAt.Sub(calledAt))
+					time.Sleep(hold)
+				} else {
+					record("openMs", endAt.Sub(calledAt))
+				}
+				check(mutex.Unlock(context.Background()))
+			}
 		})
 	}
+	callers.Wait()
+	return waits
 }
 
 func (w *worker) getSessions(count int) []*concurrency.Session {
 	for len(w.sessions) < count {
-		session, err := concurrency.NewSession(w.client, concurrency.WithTTL(ttlSeconds))
+		session, err := concurrency.NewSession(w.client)
 		check(err)
 		w.sessions = append(w.sessions, session)
 	}
@@ -150,13 +154,6 @@ func lockRepeatedly(session *concurrency.Session, name string, until time.Time) 
 		latencies = append(latencies, time.Since(startedAt))
 	}
 	return latencies
-}
-
-// now returns nanoseconds on the clock of Node's process.hrtime.
-func now() int64 {
-	var at unix.Timespec
-	check(unix.ClockGettime(unix.CLOCK_MONOTONIC, &at))
-	return at.Nano()
 }
 
 func cpuTime() time.Duration {

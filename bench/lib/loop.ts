@@ -1,0 +1,70 @@
+/** The workload of the contention benchmark: callers that acquire, hold and release in a loop. */
+import { setTimeout as sleep } from 'node:timers/promises'
+import type { Locker } from './contestant.ts'
+
+/**
+ * How long the remaining waiters have to leave after the window. A caller that is in a longer
+ * backoff takes the lock once during the next turn, which uses another name.
+ */
+const DRAIN_MS = 300
+
+export interface Loop {
+  /** The number of concurrent callers. */
+  readonly count: number
+  readonly holdMs: number
+  /** The length of the window. */
+  readonly ms: number
+}
+
+export interface Waits {
+  /** The wait of each call that was granted the lock within the window. */
+  readonly grantedMs: readonly number[]
+  /** How long the other calls had waited when the window ended. */
+  readonly openMs: readonly number[]
+}
+
+/** The result of one window, for all processes. */
+export interface Sample {
+  /** Grants per second. */
+  readonly rate: number
+  readonly p50Ms: number
+  readonly p99Ms: number
+  readonly longestMs: number
+}
+
+/** Runs the callers of one process. bench/go/etcd-mutex does the same in Go. */
+export async function runLoop(locker: Locker, { count, holdMs, ms }: Loop): Promise<Waits> {
+  const endAt = performance.now() + ms
+  const grantedMs: number[] = []
+  const waitingSince = new Map<number, number>()
+  const callers = Array.from({ length: count }, async (_, caller) => {
+    for (let calledAt = performance.now(); calledAt < endAt; calledAt = performance.now()) {
+      waitingSince.set(caller, calledAt)
+      const held = await locker.acquire()
+      const grantedAt = performance.now()
+      if (grantedAt < endAt) {
+        waitingSince.delete(caller)
+        grantedMs.push(grantedAt - calledAt)
+        if (holdMs > 0) await sleep(holdMs)
+      }
+      await locker.release(held)
+    }
+  })
+  await Promise.race([Promise.all(callers), sleep(ms + DRAIN_MS)])
+  return { grantedMs, openMs: [...waitingSince.values()].map((calledAt) => endAt - calledAt) }
+}
+
+/** Open waits count towards the percentiles, because a starved caller has no other wait. */
+export function summarizeWaits(processes: readonly Waits[], windowMs: number): Sample {
+  const granted = processes.flatMap(({ grantedMs }) => grantedMs)
+  const sorted = [...granted, ...processes.flatMap(({ openMs }) => openMs)].sort((a, b) => a - b)
+  const round = (value: number): number => Number(value.toPrecision(4))
+  const getPercentile = (percent: number): number =>
+    round(sorted[Math.ceil((sorted.length * percent) / 100) - 1]!)
+  return {
+    rate: round((granted.length / windowMs) * 1000),
+    p50Ms: getPercentile(50),
+    p99Ms: getPercentile(99),
+    longestMs: getPercentile(100),
+  }
+}

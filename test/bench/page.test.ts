@@ -1,0 +1,49 @@
+/** The published docs/benchmarks.md. */
+import { readFileSync } from 'node:fs'
+import { expect, test } from 'vitest'
+import { formatContentionTable } from '../../bench/lib/contention-page.ts'
+import { drawContentionPlot } from '../../bench/lib/contention-plot.ts'
+import type { ContentionResult } from '../../bench/lib/contention-result.ts'
+import { formatCell } from '../../bench/lib/page.ts'
+
+const page = readFileSync('docs/benchmarks.md', 'utf8')
+const results = JSON.parse(readFileSync('bench/contention.json', 'utf8')) as ContentionResult[]
+
+function parseNumber(text: string): number {
+  return Number.parseFloat(text.replaceAll(',', ''))
+}
+
+test('a ratio is that of the rounded numbers', () => {
+  expect(formatCell(104.6, 99.9)).toBe('105 (1.1×)')
+})
+
+test("each ratio is the number before it, divided by holdfast's number in that column", () => {
+  let holdfastCells: string[] = []
+  let checked = 0
+  for (const row of page.split('\n').filter((line) => line.startsWith('|'))) {
+    const cells = row.split('|').map((cell) => cell.trim())
+    if (row.startsWith('| **')) holdfastCells = cells
+    for (const [column, cell] of cells.entries()) {
+      const ratio = /\((.+)×\)/.exec(cell)?.[1]
+      if (ratio === undefined) continue
+      const quotient = parseNumber(cell) / parseNumber(holdfastCells[column]!)
+      const halfOfLastDigit = 10 ** (Math.floor(Math.log10(quotient)) - 1) / 2
+      expect(Math.abs(parseNumber(ratio) - quotient), row).toBeLessThanOrEqual(
+        halfOfLastDigit * 1.001,
+      )
+      checked += 1
+    }
+  }
+  expect(checked).toBeGreaterThan(0)
+  expect(checked).toBe(page.split('×').length - 1)
+})
+
+test.skipIf(results.length === 0)('the table and the plot show the published results', () => {
+  expect(page).toContain(formatContentionTable(results))
+  expect(readFileSync('docs/images/contention.svg', 'utf8')).toBe(drawContentionPlot(results))
+})
+
+test('each published result of the contention benchmark has at least three rounds', () => {
+  const libraries = results.flatMap(({ holds }) => holds.flatMap((hold) => hold.libraries))
+  expect(libraries.filter(({ rounds }) => rounds.length < 3).map(({ name }) => name)).toEqual([])
+})
