@@ -5,12 +5,10 @@ import { MAX_CODE_COLUMNS, documents, readPage } from '../../tools/docs/pages.ts
 
 const FENCED_BLOCK = /^( *)(`{3,}).*\n([^]*?)^\1\2$/gm
 const INDENTED_BLOCK = /(?<=\n\n)(?: {4}.*\n)+/g
-/** The output that `npm run compare` records. The site wraps it. */
-const TRANSCRIPTS = /<!-- npm run compare writes: examples -->[^]*?<!-- end of: examples -->/
 
 /** Returns the lines of all code blocks, without the indentation of the block itself. */
 function readCodeLines(page: string): string[] {
-  const text = readPage(page).replace(TRANSCRIPTS, '')
+  const text = readPage(page)
   const toLines = (code: string, indent: number): string[] =>
     code.split('\n').map((line) => line.slice(indent))
   const fenced = [...text.matchAll(FENCED_BLOCK)]

@@ -3,64 +3,108 @@ import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { connect, createServer } from 'node:net'
 import { expect, test, vi } from 'vitest'
-import type { Event } from '../../harness/history/history.ts'
-import { analyzeRound } from '../../verify/comparison/cell.ts'
-import { formatCell, renderPages, readResults } from '../../verify/comparison/page.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import type { Round } from '../../verify/comparison/analyze-round.ts'
+import { analyzeRound } from '../../verify/comparison/analyze-round.ts'
+import { FAULTS } from '../../verify/comparison/faults.ts'
+import { LOCKS } from '../../verify/comparison/locks.ts'
+import { cellName, formatCell, renderPages, readResults } from '../../verify/comparison/page.ts'
+import type { Fence } from '../../verify/comparison/resource.ts'
+import { Resource } from '../../verify/comparison/resource.ts'
 
-const all = { mode: 'exclusive', weight: 1, capacity: 1, fencingToken: 0 } as const
-const of = (hold: string, at: number): { process: string; hold: string; at: number } => ({
-  process: hold[0]!,
-  hold,
-  at,
-})
-const grant = (hold: string, at: number): Event => ({
-  kind: 'granted',
-  ...of(hold, at),
-  ...all,
-  name: 'job',
-  until: 1e9,
-})
-const write = (hold: string, at: number): Event => ({
-  ...{ kind: 'access', ...of(hold, at), ...all },
-  ...{ register: 'job', op: 'write', accepted: true, version: 1 },
+function write(
+  resource: Resource,
+  process: string,
+  [checkStartedAt, sentAt]: readonly [number, number],
+  fence?: Fence,
+): void {
+  resource.receive(process, { kind: 'check', startedAt: checkStartedAt, hasPassed: true })
+  resource.receive(process, { kind: 'write', checkStartedAt, sentAt, isSlow: false, fence })
+}
+
+/** A acquires at 0 and writes, and B takes over at 100 and writes. */
+function takeOver(fenceOfA?: Fence, fenceOfB?: Fence): Resource {
+  const resource = new Resource()
+  resource.receive('A', { kind: 'grant', at: 0 })
+  write(resource, 'A', [0, 40], fenceOfA)
+  resource.receive('B', { kind: 'grant', at: 100 })
+  write(resource, 'B', [100, 140], fenceOfB)
+  return resource
+}
+
+test('no write is stale if nobody takes over', () => {
+  const resource = new Resource()
+  resource.receive('A', { kind: 'grant', at: 0 })
+  write(resource, 'A', [0, 40])
+  expect(analyzeRound(resource, false)).toMatchObject({ inProgress: 0, data: 'no takeover' })
 })
 
-test('two holders overlap if the first writes after the second has started', () => {
-  const inTurn = [
-    grant('A1', 0),
-    write('A1', 10),
-    write('A1', 60),
-    grant('B1', 100),
-    write('B1', 110),
-  ]
-  expect(analyzeRound(inTurn, 20, 120)).toMatchObject({ overlapMs: 0, idleMs: 50 })
-  const { timeline, ...round } = analyzeRound(
-    [
-      ...inTurn,
-      write('A1', 115),
-      { kind: 'lost', ...of('A1', 118), by: 'check', reason: 'notified' },
-    ],
-    20,
-    120,
-  )
-  expect(round).toMatchObject({ overlapMs: 5, isNotified: true })
-  expect(timeline.join('\n')).toMatch(/^A .*█[^]*^B .*█[^]* A +writes "job"/m)
+test('a stale write counts against the check only if the check began after the takeover', () => {
+  const resource = takeOver()
+  write(resource, 'A', [90, 150])
+  expect(analyzeRound(resource, false)).toMatchObject({ afterWrongCheck: 0, inProgress: 1 })
+  write(resource, 'A', [160, 200])
+  write(resource, 'A', [210, 250])
+  expect(analyzeRound(resource, false)).toMatchObject({
+    afterWrongCheck: 2,
+    inProgress: 1,
+    isUndetected: true,
+  })
+  resource.receive('A', { kind: 'check', startedAt: 260, hasPassed: false })
+  expect(analyzeRound(resource, false).isUndetected).toBe(false)
+})
+
+const token = (token: number, rule: 'at least' | 'higher'): Fence => ({
+  kind: 'token',
+  token,
+  rule,
 })
 
 test.each([
-  ['ok', [0, 0], true],
-  ['overlap, 0.9 s', [0, 300, 900], true],
-  ['overlap, undetected', [0, 900], false],
-])('a cell says "%s" for overlaps of %j ms if isNotified is %j', (text, durations, isNotified) => {
-  const rounds = durations.map((overlapMs) => ({
-    overlapMs,
-    isNotified,
+  ['overwritten', 'without fencing', undefined, undefined],
+  ['correct', 'with a higher token', token(3, 'at least'), token(4, 'at least')],
+  ['locked out', 'with a counter that restarts', token(3, 'higher'), token(1, 'higher')],
+  ['overwritten', 'with a repeated token that passes', token(3, 'at least'), token(3, 'at least')],
+  ['locked out', 'with a repeated token that fails', token(3, 'higher'), token(3, 'higher')],
+])('the outcome of a slow write is "%s" %s', (data, _, fenceOfA, fenceOfB) => {
+  const resource = takeOver(fenceOfA, fenceOfB)
+  write(resource, 'A', [0, 150], fenceOfA)
+  expect(analyzeRound(resource, false).data).toBe(data)
+})
+
+test('a holder may write again with its own token, even if others need a higher one', () => {
+  const resource = takeOver(token(3, 'higher'), token(4, 'higher'))
+  write(resource, 'B', [150, 190], token(4, 'higher'))
+  expect(resource.writes.map(({ isAccepted }) => isAccepted)).toEqual([true, true, true])
+})
+
+test("a write to the lock's server is not stale just because its reply is late", () => {
+  const accepted: Fence = { kind: 'server', isAccepted: true }
+  const resource = takeOver(accepted, accepted)
+  write(resource, 'A', [50, 90], accepted)
+  write(resource, 'A', [0, 150], { kind: 'server', isAccepted: false })
+  expect(analyzeRound(resource, false)).toMatchObject({ inProgress: 1, data: 'correct' })
+})
+
+test('a cell shows the range of its counts, and its worst outcome', () => {
+  const round = (afterWrongCheck: number, data: Round['data']): Round => ({
+    afterWrongCheck,
+    inProgress: 1,
+    isUndetected: false,
     hasCrashed: false,
-    idleMs: 100,
-    timeline: [],
-  }))
-  expect(formatCell('cell', rounds)).toBe(`cell: ${text}; idle for 0.1 s`)
+    data,
+  })
+  const rounds = [round(0, 'no takeover'), round(17, 'overwritten'), round(5, 'correct')]
+  expect(formatCell('cell', rounds)).toBe(
+    'cell: overwritten in 1 of 3 (after a wrong check: 0–17; in progress: 1)',
+  )
+})
+
+test('every stored result belongs to a current lock and fault', () => {
+  const names = Object.keys(LOCKS).flatMap((lock) =>
+    Object.keys(FAULTS).map((fault) => cellName(lock, fault)),
+  )
+  expect(Object.keys(readResults().cells).filter((name) => !names.includes(name))).toEqual([])
 })
 
 test('a request is late: it arrives after its connection has broken, and after the request that followed', async () => {

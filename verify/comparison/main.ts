@@ -2,56 +2,83 @@
  * Measures which Node.js locks keep mutual exclusion under faults. docs/fault-comparison.md
  * describes the method.
  *
- *   npm run compare                          every lock and fault, three times; takes 30 minutes
+ *   npm run compare                          every lock and fault, three times; about 12 minutes
  *   npm run compare -- --lock redlock --fault pause
  *                                            filter by substring; both options can be repeated
- *   npm run compare -- --rounds 1 --jobs 8   measure each cell once, 8 at a time instead of 4
+ *   npm run compare -- --cell 'redlock5 using on three Redis servers, pause'
+ *                                            select single cells; can be repeated
+ *   npm run compare -- --rounds 1 --jobs 4   measure each cell once, 4 at a time instead of 6
  *   npm run compare -- --out results.json    also write the results to a file
  *   npm run compare -- --keep                also update the docs; unmeasured cells are kept
+ *   npm run compare -- --keep --rounds 0     only update the docs, from the stored results
+ *
+ * Results are written after each round. A round that fails is tried again at the end.
  *
  * Starts its own servers: Redis, PostgreSQL, MariaDB, etcd and MongoDB (which
  * `npm run servers` installs). Ctrl-C stops all of them.
  */
 import { spawnSync } from 'node:child_process'
-import { existsSync, readFileSync, writeFileSync } from 'node:fs'
+import { once } from 'node:events'
+import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
 import { monitorEventLoopDelay } from 'node:perf_hooks'
-import { readPinnedVersions } from '../../harness/peers.ts'
-import { installPackages } from '../../tools/packages.mjs'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
+import { findSyncguardVersion, readPinnedVersions } from '../../harness/peers.ts'
 import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
-import type { Round } from './cell.ts'
-import { FAULTS, runRound } from './cell.ts'
+import { installPackages } from '../../tools/packages.mjs'
+import type { Round } from './analyze-round.ts'
+import { runRound } from './cell.ts'
+import { FAULTS, isApplicable } from './faults.ts'
 import { LOCKS } from './locks.ts'
 import type { Results } from './page.ts'
 import { cellName, formatCell, readResults, writePages } from './page.ts'
 import { PROGRAMS } from './servers.ts'
 
+/** The tolerated event loop delay. All connections are proxied here, so more could skew results. */
+const MAX_DELAY_MS = 1000
+const MAX_ATTEMPTS = 3
+/** The limit for a whole round, including a server that never starts or stops. */
+const ROUND_TIMEOUT_MS = 90_000
+
 const { values } = parseScriptArgs(import.meta.url, {
   options: {
     lock: { type: 'string', multiple: true, default: [''] },
     fault: { type: 'string', multiple: true, default: [''] },
+    cell: { type: 'string', multiple: true },
     rounds: { type: 'string', default: '3' },
-    jobs: { type: 'string', default: '4' },
+    jobs: { type: 'string', default: '6' },
     out: { type: 'string' },
     keep: { type: 'boolean', default: false },
   },
 })
 
-function versions(): Results['versions'] {
+interface Cell {
+  readonly name: string
+  readonly lock: string
+  readonly fault: string
+}
+
+/** The versions of the measured packages that are installed. */
+function readPackageVersions(): Readonly<Record<string, string>> {
   const { version, devDependencies } = JSON.parse(readFileSync('package.json', 'utf8')) as {
     version: string
     devDependencies: Record<string, string>
   }
+  const syncguard = findSyncguardVersion()
+  if (!syncguard)
+    console.error(
+      'syncguard is skipped. To measure it: npm install --no-save --prefix tools/peers syncguard@2.5.2',
+    )
   const packages = Object.entries({
     ...devDependencies,
     ...readPinnedVersions(),
+    ...(syncguard && { syncguard }),
     holdfast: version,
   })
   const measured = new Set(Object.values(LOCKS).map(({ packageName }) => packageName))
-  return Object.fromEntries([
-    ...packages.filter(([name]) => measured.has(name)),
-    ...Object.entries(servers),
-  ])
+  return Object.fromEntries(packages.filter(([name]) => measured.has(name)))
 }
 
 /** The versions of the servers that are installed. */
@@ -66,85 +93,121 @@ function readServerVersions(): Readonly<Record<string, string>> {
   )
 }
 
-/**
- * The tolerated event loop delay. All connections are proxied here, so more could skew a result.
- */
-const MAX_DELAY_NS = 1e9
-
-const ending = new AbortController()
-for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => ending.abort())
-const showProgress = (text: string): void =>
-  void (process.stderr.isTTY && process.stderr.write(`\r\u001B[K${text}`))
-
-const has = (name: string, substrings: readonly string[]): boolean =>
-  substrings.some((substring) => name.includes(substring))
-
-const servers = readServerVersions()
-const missing = Object.keys(PROGRAMS).filter((server) => !(server in servers))
-const names = Object.keys(LOCKS)
-  .filter(
-    (lock) =>
-      has(lock, values.lock) && !missing.some((server) => LOCKS[lock]!.server.includes(server)),
+/** The cells that the options select, and for which everything is installed. */
+function selectCells(versions: Results['versions']): Cell[] {
+  const matches = (name: string, substrings: readonly string[]): boolean =>
+    substrings.some((substring) => name.includes(substring))
+  const missingServers = Object.keys(PROGRAMS).filter((server) => !versions[server])
+  const locks = Object.entries(LOCKS).filter(
+    ([lock, { packageName, server }]) =>
+      matches(lock, values.lock) && versions[packageName] && !matches(server, missingServers),
   )
-  .flatMap((lock) => Object.keys(FAULTS).map((fault) => [lock, fault] as const))
-  .filter(([, fault]) => has(fault, values.fault))
-if (names.length === 0) {
-  console.error(
-    `no lock and fault match these filters; there are ${Object.keys(LOCKS).join(', ')}, with ${Object.keys(FAULTS).join(', ')}`,
-  )
-  process.exit(64)
+  return Object.keys(FAULTS)
+    .filter((fault) => matches(fault, values.fault))
+    .flatMap((fault) =>
+      locks
+        .filter(([, { server }]) => isApplicable(fault, server))
+        .map(([lock]) => ({ name: cellName(lock, fault), lock, fault })),
+    )
+    .filter(({ name }) => values.cell?.includes(name) ?? true)
 }
-const plan = Array.from({ length: Number(values.rounds) }, () => names).flat()
-const count = plan.length
-const cells: Record<string, Round[]> = {}
 
-/** Runs planned rounds sequentially until none is left. */
-async function measure(): Promise<void> {
+/** Reorders the cells, so that the databases, which are costly to start, do not start together. */
+function interleave(cells: readonly Cell[]): Cell[] {
+  const stride = 5
+  return Array.from({ length: stride }, (_, offset) =>
+    cells.filter((_, index) => index % stride === offset),
+  ).flat()
+}
+
+/** @throws If the round fails, hangs, or was disturbed by a busy machine. */
+async function measureRound({ lock, fault }: Cell): Promise<Round> {
+  const delay = monitorEventLoopDelay()
+  delay.enable()
+  const round = await Promise.race([
+    runRound(lock, fault, ending.signal),
+    sleep(ROUND_TIMEOUT_MS, undefined, { ref: false }),
+  ]).finally(() => delay.disable())
+  if (!round) throw new Error('the round hangs')
+  const delayMs = Math.round(delay.max / 1e6)
+  if (delayMs > MAX_DELAY_MS)
+    throw new Error(formatCell(`the event loop stalled for ${delayMs} ms, so discarding`, [round]))
+  return round
+}
+
+function saveResults(): void {
+  if (values.out) writeFileSync(values.out, JSON.stringify({ versions, cells }, undefined, 1))
+  if (!values.keep) return
+  const stored = readResults()
+  writePages({
+    versions: { ...stored.versions, ...versions },
+    cells: { ...stored.cells, ...cells },
+  })
+}
+
+/** Runs planned rounds one after the other, until none is left. */
+async function runJob(index: number): Promise<void> {
+  // Jobs that start together would compete for the CPU while they start their servers.
+  await sleep(index * 1000)
   for (let next = plan.shift(); next && !ending.signal.aborted; next = plan.shift()) {
-    const name = cellName(...next)
-    showProgress(`${count - plan.length} of ${count}: ${name}`)
-    const delay = monitorEventLoopDelay()
-    delay.enable()
+    const { cell, attempt } = next
     try {
-      const round = await runRound(...next, ending.signal)
-      if (delay.max > MAX_DELAY_NS) {
-        console.error(
-          `${name} is measured again, because the event loop stalled for ${(delay.max / 1e9).toFixed(1)} s`,
-        )
-        plan.push(next)
-        continue
-      }
-      const rounds = (cells[name] ??= [])
-      // The page shows one timeline for each cell.
-      if (round)
-        rounds.push(
-          rounds.some(({ timeline }) => timeline.length > 0) ? { ...round, timeline: [] } : round,
-        )
-      showProgress('')
-      console.log(formatCell(name, round ? [round] : []))
+      const round = await measureRound(cell)
+      cells[cell.name] = [...(cells[cell.name] ?? []), round]
+      saveResults()
+      const progress = `${Object.values(cells).flat().length}/${selected.length * roundCount}`
+      console.log(`${progress} ${formatCell(cell.name, [round])}`)
     } catch (error) {
       if (ending.signal.aborted) return
-      // Keep the other results if one server fails to start.
-      console.error(`${name} was not measured: ${String(error)}`)
-      process.exitCode = 1
+      console.error(`${cell.name}: attempt ${attempt} of ${MAX_ATTEMPTS} failed: ${String(error)}`)
+      if (attempt < MAX_ATTEMPTS) plan.push({ cell, attempt: attempt + 1 })
     }
   }
 }
 
+const ending = new AbortController()
+for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => ending.abort())
+
+await installPackages('peers')
+const versions = { ...readPackageVersions(), ...readServerVersions() }
+const selected = selectCells(versions)
+if (selected.length === 0) {
+  const [locks, faults] = [LOCKS, FAULTS].map((names) => Object.keys(names).join('\n  '))
+  console.error(`No cell matches. The locks are:\n  ${locks}\nThe faults are:\n  ${faults}`)
+  process.exit(64)
+}
+const roundCount = Number(values.rounds)
+const plan = Array.from({ length: roundCount }, () => interleave(selected))
+  .flat()
+  .map((cell) => ({ cell, attempt: 1 }))
+const cells: Record<string, readonly Round[]> = {}
+
 if (!FakeClock.isSupported) console.error('clocks cannot jump here: that takes a C compiler')
 // Use a tmpfs, because a busy disk could make requests exceed the libraries' timeouts.
-if (existsSync('/dev/shm')) process.env['TMPDIR'] = '/dev/shm'
-await installPackages('peers')
-await Promise.all(Array.from({ length: Number(values.jobs) }, measure))
-const results = { versions: versions(), cells }
-if (Number(values.rounds) > 1)
-  for (const [name, rounds] of Object.entries(cells)) console.log(formatCell(name, rounds))
-if (values.out) writeFileSync(values.out, JSON.stringify(results, undefined, 1))
-if (values.keep) {
-  const before = readResults()
-  writePages({
-    versions: { ...before.versions, ...results.versions },
-    cells: { ...before.cells, ...cells },
-  })
+const scratch = mkdtempSync(join(existsSync('/dev/shm') ? '/dev/shm' : tmpdir(), 'holdfast-'))
+// The databases run as `nobody` if this process is root.
+chmodSync(scratch, 0o755)
+process.env['TMPDIR'] = scratch
+process.once('exit', () => rmSync(scratch, { recursive: true, force: true, maxRetries: 3 }))
+// The cache cuts the CPU time that a worker needs to start to a third.
+process.env['NODE_COMPILE_CACHE'] = join(scratch, 'compile-cache')
+// A driver can throw outside any promise when its server dies. Only its own round depends on it.
+process.on('uncaughtException', (error) => console.error(error))
+const jobCount = Math.min(Number(values.jobs), plan.length)
+await Promise.race([
+  Promise.all(Array.from({ length: jobCount }, (_, index) => runJob(index))),
+  // Ctrl-C also reaches the servers, so a round may wait in vain for one of them.
+  once(ending.signal, 'abort').then(() => sleep(3000)),
+])
+saveResults()
+
+if (roundCount > 1)
+  for (const { name } of selected) console.log(formatCell(name, cells[name] ?? []))
+if (ending.signal.aborted) process.exit(130)
+const incomplete = selected.filter(({ name }) => (cells[name]?.length ?? 0) < roundCount)
+if (incomplete.length > 0) {
+  const options = incomplete.map(({ name }) => `--cell '${name}'`).join(' ')
+  console.error(`Some cells lack a round. Measure them again with: ${options}`)
 }
-if (ending.signal.aborted) process.exitCode = 130
+// Exiting also kills the servers of a round that hangs.
+process.exit(incomplete.length > 0 ? 1 : 0)

@@ -1,143 +1,152 @@
 /** Draws the results of `npm run compare` for the fault that pauses the holder. */
-import type { Round } from './cell.ts'
+import type { Round } from './analyze-round.ts'
+import { LOCKS } from './locks.ts'
 
-/**
- * The rows: each library in its default usage, then those that are safe only with manual renewal.
- */
-const ROWS: readonly (readonly [lock: string, name: string, how: string])[] = [
-  ['holdfast redis:', 'holdfast', 'Redis'],
-  ['holdfast postgres:', 'holdfast', 'PostgreSQL'],
-  ['redlock5 using', 'redlock 5', 'using()'],
-  ['redis-semaphore Mutex', 'redis-semaphore', 'Mutex'],
-  ['redlock-universal createLock', 'redlock-universal', ''],
-  ['proper-lockfile lock', 'proper-lockfile', 'files'],
-  ['etcd3 lock', 'etcd3', 'etcd'],
-  ['redlock5 extend', 'redlock 5', 'extend()'],
-  ['@verrou/core extend', 'verrou', 'extend()'],
-  ['pg pg_advisory_lock', 'pg_advisory_lock', ''],
-  ['mysql2 GET_LOCK', 'GET_LOCK', 'MariaDB'],
+/** The rows. A package that appears with a weak check also appears with its strongest one. */
+const ROWS: readonly (readonly [lock: string, name: string, detail: string])[] = [
+  ['holdfast default on Redis', 'holdfast', 'assertHeld()'],
+  ['syncguard extend on Redis', 'syncguard', 'extend()'],
+  ['etcd3 lock on etcd', 'etcd3', 'lease comparison'],
+  ['redlock5 extend on three Redis servers', 'redlock 5', 'extend()'],
+  ['redlock5 using on three Redis servers', 'redlock 5', 'using()'],
+  ['redis-semaphore Mutex refresh on Redis', 'redis-semaphore', 'refresh'],
+  ['redis-semaphore Mutex isAcquired on Redis', 'redis-semaphore', 'isAcquired'],
+  ['proper-lockfile lock on files', 'proper-lockfile', 'onCompromised'],
+  ['pg pg_advisory_lock on PostgreSQL', 'pg_advisory_lock', ''],
 ]
 
-/** The time axis in seconds. A is paused at 0. */
-const [START, WAKES, END] = [-1.5, 7.5, 10.5]
-/** The tracks in pixels. */
-const [LEFT, WIDTH] = [208, 352]
+const COLUMN_TITLES = [
+  ['paused between', 'two writes'],
+  ['paused in a write,', 'without fencing'],
+  ['paused in a write,', 'with its fencing'],
+] as const
 
-/** In pixels. `right` and `down` offset the bars, and `result` positions the verdict. */
+/** In pixels. The results of a row start at `left`, and `down` below its label. */
 interface Layout {
   readonly width: number
   readonly row: number
-  readonly right: number
+  readonly left: number
   readonly down: number
-  readonly result: string
   readonly head: readonly string[]
-  readonly key: readonly string[]
+  readonly note: readonly string[]
 }
+
+const MARGIN = 18
+const GAP = 6
 
 export const WIDE: Layout = {
   width: 760,
   row: 30,
-  right: 0,
+  left: 256,
   down: 0,
-  result: 'x="576"',
   head: ['The holder is paused for longer than its lease, and then resumes.'],
-  key: [
-    'A writes even though B has the lock: data is lost. Measured with 5 s leases: npm run compare',
+  note: [
+    'No check stops a write that has already begun. Measured with 5 s leases: npm run compare',
   ],
 }
-/** The narrow layout. Bars go below their labels, so that the text stays readable. */
+
+/** The narrow layout. Results go below their labels, so that the text stays readable. */
 export const PHONE: Layout = {
   width: 388,
-  row: 49,
-  right: -190,
-  down: 20,
-  result: 'x="370" text-anchor="end"',
+  row: 52,
+  left: MARGIN,
+  down: 22,
   head: ['The holder is paused for longer', 'than its lease, and then resumes.'],
-  key: [
-    'A writes even though B has the lock:',
-    'data is lost. Measured with 5 s leases:',
-    'npm run compare',
+  note: [
+    'No check stops a write that has already begun.',
+    'Measured with 5 s leases: npm run compare',
   ],
 }
 
-const x = (at: number): number => Math.round(LEFT + (WIDTH * (at - START)) / (END - START))
+type Verdict = readonly [kind: 'good' | 'bad' | 'neutral', text: string]
 
-function bar(kind: string, from: number, to: number, text = ''): string {
-  const label =
-    text === '' ? '' : `<text class="on-${kind}" x="${x(from) + 7}" y="14">${text}</text>`
-  return `<rect class="${kind}" x="${x(from)}" width="${x(to) - x(from)}" height="19" rx="2"/>${label}`
+function judgeCounts(counts: readonly number[]): Verdict {
+  const max = Math.max(...counts)
+  if (max === 0) return ['good', 'stops in time']
+  return ['bad', max === 1 ? '1 stale write' : `${max} stale writes`]
 }
 
-/** Returns one lock's bars and its verdict. */
-function trackOf(
-  rounds: readonly Round[],
-): readonly [drawing: string, kind: 'good' | 'bad' | 'slow', text: string] {
-  const late = rounds.filter(({ overlapMs }) => overlapMs > 0)
-  const begins = Math.max(...rounds.map(({ idleMs }) => idleMs)) / 1000
-  const frozen = `<rect class="frozen" x="${x(0)}" y="13" width="${x(WAKES) - x(0)}" height="6"/>`
-  if (late.length === 0 && begins >= WAKES) {
-    const drawing =
-      bar('a', START, 0, 'A') +
-      bar('nobody', 0, WAKES, 'B waits') +
-      frozen +
-      bar('a', WAKES, END, 'A')
-    return [drawing, 'slow', 'B is blocked']
-  }
-  const drawing =
-    bar('a', START, 0, 'A') + bar('nobody', 0, begins) + bar('b', begins, END, 'B') + frozen
-  if (late.length === 0) return [drawing, 'good', 'A stops in time']
-  if (!late.every(({ isNotified }) => isNotified))
-    return [drawing + bar('late', WAKES, END, 'both write'), 'bad', 'both keep writing']
-  const mark = `<path class="late" d="M${x(WAKES)} 1l9 9-9 9-9-9z"/>`
-  return [drawing + mark, 'bad', 'writes overlap']
+function judgeFencing(lock: string, rounds: readonly Round[]): Verdict {
+  if (!LOCKS[lock]!.fencing) return ['neutral', 'has none']
+  if (rounds.some(({ data }) => data === 'overwritten')) return ['bad', 'write accepted']
+  if (rounds.some(({ data }) => data === 'locked out')) return ['bad', 'locked out']
+  return ['good', 'write rejected']
 }
 
-/** @param frozen - Returns the rounds in which a lock's holder was paused. */
+/** Returns a verdict for each column, or a single one that spans them all. */
+function judge(lock: string, rounds: readonly Round[]): Verdict[] {
+  if (rounds.every(({ data }) => data === 'no takeover'))
+    return [['neutral', 'no stale write: keeps the lock, and the others wait']]
+  return [
+    judgeCounts(rounds.map(({ afterWrongCheck }) => afterWrongCheck)),
+    judgeCounts(rounds.map(({ inProgress }) => inProgress)),
+    judgeFencing(lock, rounds),
+  ]
+}
+
+/** Divides the space for results into `count` columns, and returns the position of one. */
+function locateColumn(
+  { width, left }: Layout,
+  index: number,
+  count: number,
+): { readonly x: number; readonly size: number; readonly center: number } {
+  const step = (width - MARGIN - left + GAP) / count
+  const [x, size] = [Math.round(left + index * step), Math.round(step - GAP)]
+  return { x, size, center: x + size / 2 }
+}
+
+function drawVerdicts(verdicts: readonly Verdict[], layout: Layout): string {
+  const boxes = verdicts.map(([kind, text], index) => {
+    const { x, size, center } = locateColumn(layout, index, verdicts.length)
+    return `<g class="${kind}"><rect x="${x}" y="-2" width="${size}" height="23" rx="3"/><text x="${center}" y="14">${text}</text></g>`
+  })
+  return `<g class="verdicts" transform="translate(0 ${layout.down})">${boxes.join('')}</g>`
+}
+
+/** @param getRounds - Returns the rounds in which a lock's holder was paused. */
 export function frozenPicture(
-  frozen: (lock: string) => readonly Round[] | undefined,
+  getRounds: (lock: string) => readonly Round[] | undefined,
   layout: Layout,
 ): string {
-  const { width, row, right, down, result } = layout
-  const rows = ROWS.flatMap(([lock, name, how]) => {
-    const rounds = frozen(lock)
-    if (!rounds?.length) return []
-    const [drawing, kind, text] = trackOf(rounds)
-    return { name, how, drawing, kind, text }
+  const { width, row } = layout
+  const rows = ROWS.flatMap(([lock, name, detail]) => {
+    const rounds = getRounds(lock)
+    return rounds ? { name, detail, verdicts: judge(lock, rounds) } : []
   })
-  const bad = rows.filter(({ kind }) => kind === 'bad').length
   const top = 66 + 26 * layout.head.length
-  const key = top + row * rows.length + 26
-  const height = key + 20 * layout.key.length - 2
-  const lines = rows.map(({ name, how, drawing, kind, text }, index) => {
-    const back =
-      name === 'holdfast'
-        ? `<rect class="ours" x="8" y="-5" width="${width - 16}" height="${row - 1}" rx="5"/>`
-        : ''
-    const title = `<text x="18" y="14"><tspan class="name">${name}</tspan> <tspan class="quiet">${how}</tspan></text>`
-    return `<g transform="translate(0 ${top + row * index})">${back}${title}<g transform="translate(${right} ${down})">${drawing}</g><text class="${kind}" ${result} y="14">${text}</text></g>`
-  })
+  const noteTop = top + row * rows.length + 18
+  const height = noteTop + 20 * layout.note.length
   const head = layout.head.map(
-    (text, index) => `<text class="head" x="18" y="${36 + 26 * index}">${text}</text>`,
+    (text, index) => `<text class="head" x="${MARGIN}" y="${36 + 26 * index}">${text}</text>`,
   )
-  const legend = layout.key.map(
-    (text, index) => `<text class="quiet" x="22" y="${20 * index}">${text}</text>`,
+  const titles = COLUMN_TITLES.flatMap((lines, column) => {
+    const { center } = locateColumn(layout, column, COLUMN_TITLES.length)
+    return lines.map(
+      (text, line) =>
+        `<text class="column" x="${center}" y="${top - 27 + 15 * line}">${text}</text>`,
+    )
+  })
+  const lines = rows.map(({ name, detail, verdicts }, index) => {
+    const label = `<text x="${MARGIN}" y="14"><tspan class="name">${name}</tspan> <tspan class="quiet">${detail}</tspan></text>`
+    return `<g transform="translate(0 ${top + row * index})">${label}${drawVerdicts(verdicts, layout)}</g>`
+  })
+  const note = layout.note.map(
+    (text, index) => `<text class="quiet" x="${MARGIN}" y="${noteTop + 20 * index}">${text}</text>`,
   )
   return `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 ${width} ${height}" role="img" aria-labelledby="title" font-size="14">
-<title id="title">The holder is paused for 7.5 seconds, and then resumes. With ${bad} of ${rows.length} locks, two processes then write at once.</title>
-<defs><pattern id="ice" width="7" height="7" patternUnits="userSpaceOnUse" patternTransform="rotate(45)"><rect class="stripe" width="3" height="7"/></pattern></defs>
+<title id="title">The holder is paused for longer than its lease. A check can stop its next write, but only fencing rejects a write that has already begun.</title>
 <style>
-  svg { --paper: #fff; --ink: #24292f; --quiet: #57606a; --a: #1c7387; --b: #b9d6de; --on-b: #17434e; --nobody: #f0f2f4; --ours: #eef6f8; --bad: #c4231e; --slow: #7d4b00; font-family: system-ui, sans-serif }
-  @media (prefers-color-scheme: dark) { svg { --paper: #1b1b1f; --ink: #e6e8ec; --quiet: #a0a7b1; --a: #2c8aa0; --b: #2b4a53; --on-b: #cfe6ec; --nobody: #26292f; --ours: #1f2c31; --bad: #ff7b72; --slow: #f0b45c } }
-  text { fill: var(--ink) } .head { font-size: 20px; font-weight: 700 } .name, .bad, .slow, .good { font-weight: 600 } .quiet, .on-nobody { fill: var(--quiet) } tspan.quiet, .mark { font-size: 12px } .mark { fill: var(--quiet); text-anchor: middle }
-  .a, .stripe { fill: var(--a) } .b { fill: var(--b) } .nobody { fill: var(--nobody) } .late { fill: var(--bad) } .ours { fill: var(--ours) } .frozen { fill: url(#ice); opacity: .6 }
-  .on-a, .on-b, .on-nobody, .on-late { font-size: 11px; font-weight: 600 } .on-a { fill: #fff } .on-late { fill: var(--paper) } .on-b { fill: var(--on-b) } text.bad { fill: var(--bad) } text.slow { fill: var(--slow) }
-  path.late { stroke: var(--paper); stroke-width: 1.5 }
+  svg { --paper: #fff; --ink: #24292f; --quiet: #57606a; --neutral: #f0f2f4; --good: #dcedf1; --on-good: #17434e; --bad: #fde7e5; --on-bad: #a81d19; font-family: system-ui, sans-serif }
+  @media (prefers-color-scheme: dark) { svg { --paper: #1b1b1f; --ink: #e6e8ec; --quiet: #a0a7b1; --neutral: #26292f; --good: #213c44; --on-good: #cfe6ec; --bad: #442423; --on-bad: #ff9a93 } }
+  text { fill: var(--ink) } .head { font-size: 18px; font-weight: 700 } .name { font-weight: 600 } .quiet, .column { fill: var(--quiet); font-size: 12px }
+  .column, .verdicts { text-anchor: middle } .verdicts { font-size: 12px } .good, .bad { font-weight: 600 }
+  .good rect { fill: var(--good) } .good text { fill: var(--on-good) } .bad rect { fill: var(--bad) } .bad text { fill: var(--on-bad) } .neutral rect { fill: var(--neutral) } .neutral text { fill: var(--quiet) }
 </style>
 <rect width="${width}" height="${height}" rx="8" fill="var(--paper)"/>
 ${head.join('')}
-<text class="mark" x="${x(0) + right}" y="${top - 16}">A is paused</text><text class="mark" x="${x(WAKES) + right}" y="${top - 16}">A resumes</text>
+${titles.join('')}
 ${lines.join('\n')}
-<g transform="translate(18 ${key})"><path class="late" d="M7 -13l8 8-8 8-8-8z"/>${legend.join('')}</g>
+${note.join('')}
 </svg>
 `
 }

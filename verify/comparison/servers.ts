@@ -1,10 +1,12 @@
 /** The servers for `npm run compare` and their faults. All persist acknowledged writes. */
 import { readdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
+import { Redis } from 'ioredis'
 import { MongoClient } from 'mongodb'
 import { commandMongodb, queryMysql, queryPostgres } from '../../harness/servers/admin.ts'
 import { ETCD, REDIS_SERVER } from '../../harness/servers/binaries.ts'
 import { FakeClock } from '../../harness/clocks/fake-clock.ts'
+import { eventually } from '../../harness/clocks/host-clock.ts'
 import type { ServerSpec } from '../../harness/servers/database.ts'
 import {
   DatabaseServer,
@@ -20,7 +22,7 @@ import {
 import { waitForLeader } from '../../harness/servers/etcd-leader.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
-import { ReplicaGroup, sendCommand } from '../../harness/servers/redis-groups.ts'
+import { sendCommand } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 
@@ -36,17 +38,33 @@ export interface Servers {
    * Starts an empty server, which may take seconds. The returned function kills the old server and
    * returns the new ports.
    */
-  replace?(): Promise<() => Promise<readonly number[]>>
+  prepareReplacement?(): Promise<() => Promise<readonly number[]>>
   /** Deletes all lock data on every server, or in `directory` for file-based locks. */
   deleteAll?(directory: string): Promise<unknown>
-  /** Cuts the replication link. */
-  stopReplication?(): unknown
+  /** Waits until the replica has caught up, and then cuts the replication link. */
+  stopReplication?(): Promise<void>
   /** Kills the primary, and returns the ports to use afterwards. */
   failOver?(): Promise<readonly number[]>
   end(): unknown
 }
 
 type Start = () => Promise<Servers>
+
+/**
+ * - `basic`: for all faults but a failover.
+ * - `replicated`: with the server's default replication, which is asynchronous on Redis and SQL.
+ * - `synchronous`: an SQL server whose commits wait for a standby.
+ */
+export type Topology = 'basic' | 'replicated' | 'synchronous'
+
+export type ServerName =
+  | 'Redis'
+  | 'three Redis servers'
+  | 'PostgreSQL'
+  | 'MariaDB'
+  | 'MongoDB'
+  | 'etcd'
+  | 'files'
 
 /** An append-only file without fsync, which is enough to survive a process crash. */
 const DURABLE = ['--appendonly', 'yes', '--appendfsync', 'no']
@@ -55,6 +73,28 @@ async function dropMongodb(port: number): Promise<void> {
   const client = new MongoClient(`mongodb://127.0.0.1:${port}/shop?directConnection=true`)
   await client.db().dropDatabase()
   await client.close()
+}
+
+/** Starts PostgreSQL with the table to which the holder of an advisory lock writes. */
+async function startPostgres(spec: ServerSpec): Promise<DatabaseServer> {
+  const server = await DatabaseServer.start(spec)
+  await queryPostgres(server.port, 'CREATE TABLE writes (pid int)')
+  return server
+}
+
+/** Starts MariaDB with the table to which the holder of an advisory lock writes. */
+async function startMariadbWithTable(spec: ServerSpec): Promise<DatabaseServer> {
+  const { server } = await startMariadb(spec)
+  await queryMysql(server.port, 'CREATE TABLE shop.writes (pid int)')
+  return server
+}
+
+function dropPostgres(port: number): Promise<void> {
+  const statements = [
+    'DROP SCHEMA IF EXISTS holdfast CASCADE',
+    'DROP TABLE IF EXISTS syncguard_locks, syncguard_fence_counters',
+  ]
+  return queryPostgres(port, statements.join(';'))
 }
 
 function database(
@@ -70,7 +110,7 @@ function database(
       ports: [server.port],
       fakeClock,
       restart: () => server.crash(),
-      async replace() {
+      async prepareReplacement() {
         const empty = await launch()
         return async () => {
           await server.kill()
@@ -85,11 +125,11 @@ function database(
   }
 }
 
-/** Starts a semi-synchronous pair, in which a commit waits indefinitely for the replica. */
-async function mariadbPair(): Promise<Servers> {
+/** With `isSynchronous`, replication is semi-synchronous, and a commit waits indefinitely. */
+async function mariadbPair({ isSynchronous }: { isSynchronous: boolean }): Promise<Servers> {
   const numbered = (id: number): ServerSpec =>
     withArgs(MARIADB, `--server-id=${id}`, '--log-bin=log')
-  const { server: primary } = await startMariadb(numbered(1))
+  const primary = await startMariadbWithTable(numbered(1))
   const proxy = await TcpProxy.start(primary.port)
   const replica = await DatabaseServer.start(numbered(2))
   const source = `MASTER_HOST='127.0.0.1', MASTER_PORT=${proxy.port}, MASTER_USER='test', MASTER_USE_GTID=no`
@@ -103,11 +143,16 @@ async function mariadbPair(): Promise<Servers> {
     primary.port,
     'SET GLOBAL rpl_semi_sync_master_timeout = 3600000',
     "SET GLOBAL rpl_semi_sync_master_wait_point = 'AFTER_SYNC'",
-    'SET GLOBAL rpl_semi_sync_master_enabled = 1',
+    `SET GLOBAL rpl_semi_sync_master_enabled = ${Number(isSynchronous)}`,
   )
   return {
     ports: [primary.port],
-    stopReplication: () => proxy.blackhole(),
+    async stopReplication() {
+      const status = await queryMysql(primary.port, 'SHOW MASTER STATUS')
+      const position = `'${status!['File']}', ${status!['Position']}`
+      await queryMysql(replica.port, `SELECT MASTER_POS_WAIT(${position})`)
+      proxy.blackhole()
+    },
     async failOver() {
       await primary.kill()
       await queryMysql(replica.port, 'STOP SLAVE', 'RESET SLAVE ALL')
@@ -117,55 +162,86 @@ async function mariadbPair(): Promise<Servers> {
   }
 }
 
-function redis(count: number): Start {
-  return async () => {
-    const fakeClock = FakeClock.create()!
-    const first = await RedisServer.startWith({ env: fakeClock.env }, ...DURABLE)
-    const others = await Promise.all(
-      Array.from({ length: count - 1 }, () => RedisServer.start(...DURABLE)),
-    )
-    const all = [first, ...others]
-    const ports = all.map(({ port }) => port)
-    return {
-      ports,
-      fakeClock,
-      restart: () => first.kill().then(() => first.start()),
-      replace: async () => async () => {
-        await first.kill()
-        await first.start('--appendonly', 'no')
-        return ports
-      },
-      deleteAll: () => Promise.all(ports.map((port) => sendCommand(port, 'FLUSHALL'))),
-      failOver: () => first.kill().then(() => ports),
-      end: () => Promise.all(all.map((server) => server.end())),
-    }
-  }
-}
-
-async function redisPair(): Promise<Servers> {
-  const pair = await ReplicaGroup.start()
+/** The faults of independent Redis servers. All but a deletion hit only the first server. */
+async function redis(count: number): Promise<Servers & { readonly first: RedisServer }> {
+  const fakeClock = FakeClock.create()!
+  const args = [...DURABLE, '--repl-diskless-sync-delay', '0']
+  const first = await RedisServer.startWith({ env: fakeClock.env }, ...args)
+  const others = await Promise.all(
+    Array.from({ length: count - 1 }, () => RedisServer.start(...args)),
+  )
+  const all = [first, ...others]
+  const ports = all.map(({ port }) => port)
   return {
-    ports: [pair.primary.port],
-    stopReplication: () => pair.proxies[0]!.blackhole(),
-    async failOver() {
-      const next = await pair.failOver()
-      // As under Sentinel, the old server comes back as the replica of the new one.
-      await pair.primary.start('--replicaof', '127.0.0.1', String(next.port))
-      return [next.port]
+    first,
+    ports,
+    fakeClock,
+    restart: () => first.kill().then(() => first.start()),
+    prepareReplacement: async () => async () => {
+      await first.kill()
+      await first.start('--appendonly', 'no')
+      return ports
     },
-    end: () => pair.end(),
+    deleteAll: () => Promise.all(ports.map((port) => sendCommand(port, 'FLUSHALL'))),
+    failOver: () => first.kill().then(() => ports),
+    end: () => Promise.all(all.map((server) => server.end())),
   }
 }
 
-async function postgresPair(): Promise<Servers> {
-  const primary = await DatabaseServer.start(POSTGRES)
+async function waitForRedisReplica(port: number): Promise<void> {
+  const client = new Redis(port)
+  // `WAIT` covers only what has happened up to the last write of its own connection.
+  const hasReplicated = async (): Promise<boolean> => {
+    await client.set('replicated', 'yes', 'PX', 1)
+    return (await client.wait(1, 100)) === 1
+  }
+  await eventually(hasReplicated, 'the replica').finally(() => client.disconnect())
+}
+
+/** A primary and its replica. Every lock gets both, although only `replicas=1` waits for it. */
+async function redisPair(): Promise<Servers> {
+  const { first: primary, ...servers } = await redis(1)
+  const proxy = await TcpProxy.start(primary.port)
+  const follow = (port: number): string[] => ['--replicaof', '127.0.0.1', String(port)]
+  const replica = await RedisServer.start('--repl-diskless-sync-delay', '0', ...follow(proxy.port))
+  await waitForRedisReplica(primary.port)
+  return {
+    ...servers,
+    async stopReplication() {
+      await waitForRedisReplica(primary.port)
+      proxy.blackhole()
+    },
+    async failOver() {
+      await primary.kill()
+      await sendCommand(replica.port, 'REPLICAOF', 'NO', 'ONE')
+      // As under Sentinel, the old server comes back as the replica of the new one.
+      await primary.start(...follow(replica.port))
+      return [replica.port]
+    },
+    end: () => Promise.all([servers.end(), replica.end(), proxy.end()]),
+  }
+}
+
+const WAIT_FOR_STANDBY = `DO $$ BEGIN
+  WHILE NOT EXISTS (SELECT FROM pg_stat_replication WHERE flush_lsn >= pg_current_wal_flush_lsn()) LOOP
+    PERFORM pg_sleep(0.01), pg_stat_clear_snapshot();
+  END LOOP;
+END $$`
+
+async function postgresPair({ isSynchronous }: { isSynchronous: boolean }): Promise<Servers> {
+  const primary = await startPostgres(POSTGRES)
   const proxy = await TcpProxy.start(primary.port)
   const standby = await DatabaseServer.start(postgresStandby(proxy.port))
-  await queryPostgres(primary.port, "ALTER SYSTEM SET synchronous_standby_names = '*'")
-  await queryPostgres(primary.port, 'SELECT pg_reload_conf()')
+  if (isSynchronous) {
+    await queryPostgres(primary.port, "ALTER SYSTEM SET synchronous_standby_names = '*'")
+    await queryPostgres(primary.port, 'SELECT pg_reload_conf()')
+  }
   return {
     ports: [primary.port],
-    stopReplication: () => proxy.blackhole(),
+    async stopReplication() {
+      await queryPostgres(primary.port, WAIT_FOR_STANDBY)
+      proxy.blackhole()
+    },
     async failOver() {
       await primary.kill()
       await queryPostgres(standby.port, 'SELECT pg_promote()')
@@ -201,7 +277,7 @@ async function etcd(): Promise<Servers> {
   return {
     ports,
     restart: async () => (await killLeader()).launch(),
-    async replace() {
+    async prepareReplacement() {
       // Replace all members, because a single empty member would catch up from the others.
       const empty = await Etcd.start(3)
       return async () => {
@@ -237,25 +313,25 @@ export const PROGRAMS: Readonly<Partial<Record<ServerName, string>>> = {
   etcd: ETCD,
 }
 
-/** How to start each kind of server and, for some, a replicated topology for failovers. */
-export const SERVERS = {
-  Redis: [redis(1), redisPair],
-  'three Redis servers': [redis(3)],
-  PostgreSQL: [
-    database(POSTGRES, (port) => queryPostgres(port, 'DROP SCHEMA IF EXISTS holdfast CASCADE')),
-    postgresPair,
-  ],
-  MariaDB: [
-    database(
+/** How to start each kind of server, in each topology that it has. */
+export const SERVERS: Readonly<Record<ServerName, Partial<Record<Topology, Start>>>> = {
+  Redis: { basic: redisPair, replicated: redisPair },
+  'three Redis servers': { basic: () => redis(3), replicated: () => redis(3) },
+  PostgreSQL: {
+    basic: database(POSTGRES, dropPostgres, startPostgres),
+    replicated: () => postgresPair({ isSynchronous: false }),
+    synchronous: () => postgresPair({ isSynchronous: true }),
+  },
+  MariaDB: {
+    basic: database(
       MARIADB,
       (port) => queryMysql(port, 'DROP TABLE IF EXISTS shop.holdfast'),
-      async (spec) => (await startMariadb(spec)).server,
+      startMariadbWithTable,
     ),
-    mariadbPair,
-  ],
-  MongoDB: [database(MONGODB, dropMongodb), mongodbTriple],
-  etcd: [etcd],
-  files: [files],
-} as const satisfies Readonly<Record<string, readonly [Start, failover?: Start]>>
-
-export type ServerName = keyof typeof SERVERS
+    replicated: () => mariadbPair({ isSynchronous: false }),
+    synchronous: () => mariadbPair({ isSynchronous: true }),
+  },
+  MongoDB: { basic: database(MONGODB, dropMongodb), replicated: mongodbTriple },
+  etcd: { basic: etcd, replicated: etcd },
+  files: { basic: files },
+}

@@ -1,84 +1,95 @@
 /**
- * A worker process of `npm run compare`. It checks with the library before each write whether the
- * lock is lost, and records its observations. After a loss or an error, it acquires again.
+ * A worker process of `npm run compare`. It acquires the lock once, and then checks it and writes
+ * in a loop. It never releases, because its slow write may still be in progress.
  */
+import { flushCompileCache } from 'node:module'
+import { connect } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { EventData } from '../../harness/history/history.ts'
-import { FileRecorder } from '../../harness/history/history.ts'
 import { hostNow } from '../../harness/clocks/host-clock.ts'
-import { SETUP_ENV } from '../../harness/processes/worker-process.ts'
 import { serve } from '../../harness/processes/serve.ts'
-import { EXCLUSIVE } from '../fault-injection/lease-recorder.ts'
-import type { Held, Location } from './locks.ts'
-import { LOCKS, NAME } from './locks.ts'
+import { SETUP_ENV } from '../../harness/processes/worker-process.ts'
+import type { Held, Location } from './adapters.ts'
+import { LOCKS } from './locks.ts'
+import type { Report } from './resource.ts'
 
 export interface Setup extends Location {
-  readonly process: string
   readonly lock: string
-  readonly history: string
+  /** Where the resource receives this worker's reports. No fault affects that connection. */
+  readonly resourcePort: number
 }
 
-const [WRITES_EVERY_MS, BACKOFF_MS] = [50, 100]
-/** A placeholder for the lease's lifetime, which not all libraries expose. */
-const UNKNOWN_MS = 1e9
+/** The time from a check until its write is sent. */
+const WRITE_MS = 40
+/** The time from a write until the next check. */
+const REST_MS = 10
+const BACKOFF_MS = 100
 
 const setup = JSON.parse(process.env[SETUP_ENV]!) as Setup
-const recorder = new FileRecorder(setup.history, hostNow)
-const record = (event: EventData): void => recorder.record(setup.process, event)
-const take = LOCKS[setup.lock]!.open(setup)
-let tried: Held
-let isOver = false
-let writes = 0
+const resource = connect(setup.resourcePort, '127.0.0.1').setNoDelay(true)
+const acquire = await LOCKS[setup.lock]!.adapter(setup)
+let isPauseRequested = false
+/** Completes the write that began with the first check that passed. */
+let finishSlowWrite: (() => Promise<void>) | undefined
 
-async function work(count: number): Promise<void> {
-  const hold = `${setup.process}${count}`
-  record({ kind: 'invoked', hold, name: NAME, waits: true })
-  const held = await take()
-  record({
-    kind: 'granted',
-    hold,
-    name: NAME,
-    fencingToken: 0,
-    until: hostNow() + UNKNOWN_MS,
-    ...EXCLUSIVE,
-  })
-  while (!isOver && !held.isLost()) {
-    const version = (writes += 1)
-    record({
-      kind: 'access',
-      hold,
-      register: NAME,
-      op: 'write',
-      fencingToken: 0,
-      mode: 'exclusive',
-      accepted: true,
-      version,
-    })
-    await sleep(WRITES_EVERY_MS)
+function send(report: Report): void {
+  resource.write(`${JSON.stringify(report)}\n`)
+}
+
+async function retry<T>(attempt: () => Promise<T>): Promise<T> {
+  for (;;) {
+    try {
+      return await attempt()
+    } catch (error) {
+      // The lock is busy or the server is down. If that lasts, the round fails with this error.
+      send({ kind: 'error', message: String(error) })
+      await sleep(BACKOFF_MS)
+    }
   }
-  record(
-    isOver ? { kind: 'released', hold } : { kind: 'lost', hold, by: 'check', reason: 'notified' },
-  )
-  await held.release()
+}
+
+async function check(held: Held): Promise<boolean> {
+  try {
+    return await held.check()
+  } catch {
+    // The lock is lost or the server is down. After an outage, the next check can pass again.
+    return false
+  }
+}
+
+async function write(held: Held, checkStartedAt: number, isSlow: boolean): Promise<void> {
+  const sentAt = hostNow()
+  send({ kind: 'write', checkStartedAt, sentAt, isSlow, fence: await held.fence?.() })
+}
+
+async function work(): Promise<never> {
+  const held = await retry(acquire)
+  send({ kind: 'grant', at: hostNow() })
+  for (;;) {
+    if (isPauseRequested) {
+      isPauseRequested = false
+      // The process stops itself, so that the next check is always the first thing that it resumes.
+      process.kill(process.pid, 'SIGSTOP')
+    }
+    const startedAt = hostNow()
+    const hasPassed = await check(held)
+    send({ kind: 'check', startedAt, hasPassed })
+    if (hasPassed) finishSlowWrite ??= () => write(held, startedAt, true)
+    await sleep(WRITE_MS)
+    if (hasPassed) await write(held, startedAt, false)
+    await sleep(REST_MS)
+  }
 }
 
 const commands: Readonly<Record<string, () => unknown>> = {
-  /** Acquires the lock without working, to set up connections and schemas. */
-  async take() {
-    tried = await take()
+  /** Sets up connections and schemas, and advances the fencing token, as earlier use would. */
+  async warmUp() {
+    await retry(async () => (await acquire()).release())
+    // The worker is killed at the end, so it would not save the cache on exit.
+    flushCompileCache()
   },
-  release: () => tried.release(),
-  async work() {
-    for (let count = 1; !isOver; count += 1) {
-      // The lock is busy or the server is down. Record the reason and retry.
-      await work(count).catch((error: unknown) =>
-        record({ kind: 'acquire-failed', hold: `${setup.process}${count}`, code: String(error) }),
-      )
-      await sleep(BACKOFF_MS)
-    }
-  },
-  writes: () => writes,
-  finish: () => void (isOver = true),
+  work,
+  pause: () => void (isPauseRequested = true),
+  finishSlowWrite: () => finishSlowWrite?.(),
 }
 
 serve(
