@@ -8,32 +8,34 @@
  *                    Default: all that are installed.
  *   --event A,B      Measure only these events.
  *   --list           List the events of each backend.
- *   --rounds N       Report the median of N rounds. Default: 1.
- *   --concurrency N  Measure N events at a time. Default: 2.
- *   --timeout S      Give up on a service that has not recovered S seconds after the event.
- *                    Default: 40, which outlasts the TTL of 30 s.
- *   --no-peers       Measure only holdfast, without redis-semaphore and etcd3.
+ *   --rounds N       Report the median of N rounds. Default: 3 for redis, sentinel and etcd, and 1
+ *                    for the others.
+ *   --concurrency N  Measure N events at a time. They take turns to start their processes.
+ *                    Default: 6.
+ *   --grace S        Give up on a service that has not recovered when the longest TTL and another
+ *                    S seconds have passed since the event. Default: 20.
+ *   --no-peers       Measure only holdfast, without redis-semaphore, syncguard and etcd3.
  *   --json           Print JSON instead of tables.
  *   --write          Replace the measured rows in bench/recovery.json and docs/recovery.md, each as
  *                    soon as it is measured. Other rows stay.
  *
- * Progress goes to stderr. The exit code is 1 if an event could not be measured, and 64 for invalid
- * arguments.
+ * Progress goes to stderr. A round that cannot be measured is tried once more, at the end. The exit
+ * code is 1 if that fails too, and 64 for invalid arguments.
  */
 import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
 import { updatePage } from '../lib/page.ts'
-import { readPinnedVersions } from '../../harness/peers.ts'
+import { findSyncguardVersion, readPinnedVersions } from '../../harness/peers.ts'
 import { installPackages } from '../../tools/packages.mjs'
-import type { Library } from './libraries.ts'
+import type { Library, Peer } from './libraries.ts'
+import { LIBRARIES } from './libraries.ts'
 import { measure } from './measure.ts'
 import type { Row, Sample } from './results.ts'
 import { formatSample, formatTables, mergeRows, summarize } from './results.ts'
 import type { Scenario } from './scenarios.ts'
 import { BACKENDS } from './scenarios.ts'
-import { MUTEXES, SEMAPHORE } from './workload.ts'
 
 interface Cell {
   readonly backend: string
@@ -41,10 +43,16 @@ interface Cell {
   readonly scenario: Scenario
 }
 
+/** The version of each peer that takes part. */
+type PeerVersions = ReadonlyMap<Peer, string>
+
 type Options = ReturnType<typeof parseOptions>
 
 /** The published results. They let a later run replace single rows. */
 const RESULTS = new URL('../recovery.json', import.meta.url)
+
+/** Steps of this fraction spread any number of items evenly over a circle. */
+const GOLDEN_RATIO_FRACTION = (Math.sqrt(5) - 1) / 2
 
 const CELLS: readonly Cell[] = Object.entries(BACKENDS).flatMap(([backend, { events }]) =>
   Object.entries(events).map(([event, scenario]) => ({ backend, event, scenario })),
@@ -59,25 +67,30 @@ export async function runRecovery(args: string[]): Promise<number> {
     return 0
   }
   for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1))
+  const failed: string[] = []
+  // An error of one event's proxy or probe must not end the other measurements.
+  process.on('uncaughtException', (error) => {
+    failed.push('an unknown event')
+    console.error(error)
+  })
+  const peerVersions = await loadPeers(options)
   const environments = new Map<string, string>()
   for (const backend of new Set(options.cells.map((cell) => cell.backend))) {
-    const environment = describeEnvironment(backend, options.hasPeers)
+    const environment = describeEnvironment(backend, peerVersions)
     if (environment) environments.set(backend, environment)
     else console.error(`skipping ${backend}, which is not installed: see tools/README.md`)
   }
   const cells = options.cells.filter(({ backend }) => environments.has(backend))
-  if (cells.some((cell) => getLibraries(cell, options).length > 1)) await installPackages('peers')
 
   const samples = new Map<Cell, Sample[]>()
-  const failed: string[] = []
   let rows: Row[] = []
-  const queue = Array.from({ length: options.rounds }, () => interleave(cells)).flat()
-  const total = queue.length
+  const queue = scheduleRounds(cells, options).map((cell) => ({ cell, isRetry: false }))
+  let total = queue.length
   let doneCount = 0
   const measureCell = async (cell: Cell): Promise<string> => {
     const { backend, event, scenario } = cell
-    const { timeoutMs } = options
-    const sample = await measure(scenario, { libraries: getLibraries(cell, options), timeoutMs })
+    const libraries = getLibraries(cell, peerVersions)
+    const sample = await measure(scenario, { libraries, graceMs: options.graceMs })
     const all = [...(samples.get(cell) ?? []), sample]
     samples.set(cell, all)
     const environment = environments.get(backend)!
@@ -86,7 +99,6 @@ export async function runRecovery(args: string[]): Promise<number> {
       event,
       rounds: all.length,
       environment,
-      ttlMs: scenario.workload.ttlMs,
       ...(scenario.waitsForExpiry && { waitsForExpiry: true }),
       ...summarize(all),
     }
@@ -95,12 +107,18 @@ export async function runRecovery(args: string[]): Promise<number> {
     return formatSample(sample)
   }
   const drainQueue = async (): Promise<void> => {
-    for (let cell = queue.shift(); cell; cell = queue.shift()) {
+    for (let next = queue.shift(); next; next = queue.shift()) {
+      const { cell, isRetry } = next
       const title = `${cell.backend} ${cell.event}`
       const startedAt = performance.now()
       const result = await measureCell(cell).catch((error: unknown) => {
-        failed.push(title)
-        return `not measured: ${String(error)}`
+        if (isRetry) {
+          failed.push(title)
+          return `not measured: ${String(error)}`
+        }
+        queue.push({ cell, isRetry: true })
+        total += 1
+        return `will be tried again: ${String(error)}`
       })
       doneCount += 1
       const seconds = Math.round((performance.now() - startedAt) / 1000)
@@ -124,9 +142,9 @@ function parseOptions(args: string[]) {
     options: {
       event: { type: 'string', multiple: true, default: [] },
       list: { type: 'boolean', default: false },
-      rounds: { type: 'string', default: '1' },
-      concurrency: { type: 'string', default: '2' },
-      timeout: { type: 'string', default: '40' },
+      rounds: { type: 'string' },
+      concurrency: { type: 'string', default: '6' },
+      grace: { type: 'string', default: '20' },
       'no-peers': { type: 'boolean', default: false },
       json: { type: 'boolean', default: false },
       write: { type: 'boolean', default: false },
@@ -142,9 +160,9 @@ function parseOptions(args: string[]) {
     backends,
     cells: candidates.filter(({ event }) => events.includes(event)),
     hasPeers: !values['no-peers'],
-    rounds: parseCount('--rounds', values.rounds),
+    rounds: values.rounds === undefined ? undefined : parseCount('--rounds', values.rounds),
     concurrency: parseCount('--concurrency', values.concurrency),
-    timeoutMs: 1000 * parseCount('--timeout', values.timeout),
+    graceMs: 1000 * parseCount('--grace', values.grace),
   }
 }
 
@@ -168,22 +186,50 @@ function exitWithUsage(message: string): never {
   process.exit(64)
 }
 
-/** Alternates between backends, so that servers which need much CPU time rarely run together. */
-function interleave(cells: readonly Cell[]): Cell[] {
-  const getProgress = (cell: Cell): number => {
-    const siblings = cells.filter(({ backend }) => backend === cell.backend)
-    return siblings.indexOf(cell) / siblings.length
-  }
-  return cells.toSorted((a, b) => getProgress(a) - getProgress(b))
+/**
+ * Returns one entry for each round of each cell. The backends and their events are spread over the
+ * whole run, so that neither long events nor servers that need much CPU time run together.
+ */
+function scheduleRounds(cells: readonly Cell[], options: Options): Cell[] {
+  const entries = cells.flatMap((cell, index) => {
+    const rounds = options.rounds ?? BACKENDS[cell.backend]!.rounds ?? 1
+    const offset = (index * GOLDEN_RATIO_FRACTION) % 1
+    return Array.from({ length: rounds }, (_, round) => ({
+      cell,
+      position: (round + offset) / rounds,
+    }))
+  })
+  return entries.sort((a, b) => a.position - b.position).map(({ cell }) => cell)
 }
 
-function getLibraries({ backend, scenario }: Cell, { hasPeers }: Options): Library[] {
-  const { peer } = BACKENDS[backend]!
-  // The peers take no part in the events that measure holdfast's default TTL. etcd3 has no
-  // semaphore.
-  const { workload } = scenario
-  const isSupported = workload === MUTEXES || (workload === SEMAPHORE && peer !== 'etcd3')
-  return hasPeers && peer && isSupported ? ['holdfast', peer] : ['holdfast']
+/** Installs the peers of the selected backends, except for syncguard, which is optional. */
+async function loadPeers({ cells, hasPeers }: Options): Promise<PeerVersions> {
+  const peers = new Set(cells.flatMap(({ backend }) => BACKENDS[backend]!.peers ?? []))
+  const versions = new Map<Peer, string>()
+  if (!hasPeers || peers.size === 0) return versions
+  await installPackages('peers')
+  for (const peer of peers) {
+    const version = peer === 'syncguard' ? findSyncguardVersion() : readPinnedVersions()[peer]
+    if (version !== undefined) versions.set(peer, version)
+    else
+      console.error(
+        'skipping syncguard; to add it: npm install --no-save --prefix tools/peers syncguard@2.5.2',
+      )
+  }
+  return versions
+}
+
+function getPeers(backend: string, versions: PeerVersions): Peer[] {
+  return BACKENDS[backend]!.peers?.filter((peer) => versions.has(peer)) ?? []
+}
+
+function getLibraries({ backend, scenario }: Cell, versions: PeerVersions): Library[] {
+  const own: Library[] = scenario.hasRedisReplica
+    ? ['holdfast', 'holdfast with replicas=1']
+    : ['holdfast']
+  const isSupported = (peer: Peer): boolean =>
+    LIBRARIES[peer].defaultTtlMs[scenario.workload.kind] !== undefined
+  return [...own, ...getPeers(backend, versions).filter(isSupported)]
 }
 
 function getTitle(backend: string): string {
@@ -191,14 +237,14 @@ function getTitle(backend: string): string {
 }
 
 /** Returns `undefined` if the backend's server is not installed. */
-function describeEnvironment(backend: string, hasPeers: boolean): string | undefined {
-  const { title, program, peer } = BACKENDS[backend]!
+function describeEnvironment(backend: string, versions: PeerVersions): string | undefined {
+  const { title, program } = BACKENDS[backend]!
   if (program === undefined) return undefined
   const { error, stdout } = spawnSync(program, ['--version'], { encoding: 'utf8' })
   if (error) return undefined
   return [
     `${/MariaDB|Valkey/.exec(stdout)?.[0] ?? title} ${/\d+\.\d+(\.\d+)?(?=[\s-])/.exec(stdout)?.[0]}`,
-    ...(hasPeers && peer ? [`${peer} ${readPinnedVersions()[peer]}`] : []),
+    ...getPeers(backend, versions).map((peer) => `${peer} ${versions.get(peer)}`),
     `Node.js ${process.versions.node} on ${availableParallelism()} cores`,
   ].join(', ')
 }

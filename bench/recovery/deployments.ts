@@ -50,7 +50,7 @@ export interface SingleServer extends Deployment {
   readonly endpoint: TcpProxy
 }
 
-/** A primary with an asynchronous replica, behind an endpoint as a managed service has one. */
+/** A primary with one replica, behind an endpoint as a managed service has one. */
 export interface ReplicatedServer extends SingleServer {
   /** The connection on which the replica follows the primary. */
   readonly replication: TcpProxy
@@ -121,6 +121,13 @@ export async function startReplicatedRedis(own: Own): Promise<ReplicatedServer> 
   }
 }
 
+/** Starts an empty replica, and resolves before it has synchronized with its primary. */
+export async function addRedisReplica(own: Own, primaryPort: number): Promise<void> {
+  // By default, the primary waits 5 s for more replicas before it sends its data.
+  await sendCommand(primaryPort, 'CONFIG', 'SET', 'repl-diskless-sync-delay', '0')
+  own(await RedisServer.start('--replicaof', '127.0.0.1', String(primaryPort)))
+}
+
 export async function startSentinel(own: Own): Promise<Deployment & { group: SentinelGroup }> {
   const group = own(await SentinelGroup.start({ downMs: FAILURE_TIMEOUT_MS }))
   return { url: group.url, probes: group.servers.map(({ port }) => probeRedis(port)), group }
@@ -180,6 +187,24 @@ export async function startReplicatedPostgres(own: Own): Promise<ReplicatedServe
   return { ...primary, replication, replicaPort: port, promote }
 }
 
+/** Only the first primary waits for a standby. The promoted standby commits alone. */
+export async function startSynchronousPostgres(own: Own): Promise<ReplicatedServer> {
+  const deployment = await startReplicatedPostgres(own)
+  const { port } = deployment.server
+  await queryPostgres(port, "ALTER SYSTEM SET synchronous_standby_names = '*'")
+  await queryPostgres(port, 'SELECT pg_reload_conf()')
+  const isSynchronous = (): Promise<boolean> =>
+    queryPostgres(
+      port,
+      "DO $$ BEGIN ASSERT EXISTS (SELECT FROM pg_stat_replication WHERE sync_state = 'sync'); END $$",
+    ).then(
+      () => true,
+      () => false,
+    )
+  await eventually(isSynchronous, 'a synchronous standby')
+  return deployment
+}
+
 export async function startPgbouncer(own: Own): Promise<SingleServer> {
   const { port } = own(await DatabaseServer.start(POSTGRES))
   const server = own(await DatabaseServer.start(pgbouncer(port, 'admin_users=test')))
@@ -202,10 +227,15 @@ export async function startMysql(own: Own): Promise<SingleServer> {
   return addEndpoint(own, fromDatabase(server), describeMysql)
 }
 
-export async function startReplicatedMysql(own: Own): Promise<ReplicatedServer> {
+/** @param args - Additional arguments for both servers. */
+export async function startReplicatedMysql(own: Own, ...args: string[]): Promise<ReplicatedServer> {
   // Replication needs the system tables, which only this kind has.
   const start = async (id: number): Promise<DatabaseServer> =>
-    own(await DatabaseServer.start(withArgs(SECURED_MARIADB, '--log-bin=log', `--server-id=${id}`)))
+    own(
+      await DatabaseServer.start(
+        withArgs(SECURED_MARIADB, '--log-bin=log', `--server-id=${id}`, ...args),
+      ),
+    )
   const [primary, { port }] = await Promise.all([start(1), start(2)])
   const replication = own(await TcpProxy.start(primary.port))
   const isMariadb = /MariaDB/.test(String((await queryMysql(port, 'SELECT VERSION() v'))?.['v']))
@@ -225,6 +255,8 @@ export async function startReplicatedMysql(own: Own): Promise<ReplicatedServer> 
   await eventually(hasTable, 'the replica')
   const hasAppliedAll = async (): Promise<boolean> => {
     const status = await queryMysql(port, 'SHOW REPLICA STATUS')
+    const error = String(status?.['Last_SQL_Error'] ?? '')
+    if (error) throw new Error(`the replica has stopped: ${error}`)
     return /has read all relay log/.test(Object.values(status ?? {}).join())
   }
   return {
@@ -236,6 +268,25 @@ export async function startReplicatedMysql(own: Own): Promise<ReplicatedServer> 
       await queryMysql(port, 'STOP REPLICA', 'RESET REPLICA ALL')
     },
   }
+}
+
+/**
+ * Only the first primary waits for a replica. The promoted replica commits alone. Requires MariaDB,
+ * because MySQL has semi-synchronous replication only as a plugin.
+ */
+export async function startSemiSynchronousMysql(own: Own): Promise<ReplicatedServer> {
+  const deployment = await startReplicatedMysql(own, '--rpl-semi-sync-slave-enabled')
+  const { port } = deployment.server
+  await queryMysql(
+    port,
+    'SET GLOBAL rpl_semi_sync_master_timeout = 3600000',
+    "SET GLOBAL rpl_semi_sync_master_wait_point = 'AFTER_SYNC'",
+    'SET GLOBAL rpl_semi_sync_master_enabled = 1',
+  )
+  const isSemiSynchronous = async (): Promise<boolean> =>
+    (await queryMysql(port, "SHOW STATUS LIKE 'Rpl_semi_sync_master_clients'"))?.['Value'] === '1'
+  await eventually(isSemiSynchronous, 'a semi-synchronous replica')
+  return deployment
 }
 
 // MongoDB

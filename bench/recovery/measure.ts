@@ -5,14 +5,14 @@ import type { Own } from './deployments.ts'
 import type { Library } from './libraries.ts'
 import { AvailabilityProbe } from './probe.ts'
 import type { Outcome, Sample } from './results.ts'
-import type { Scenario } from './scenarios.ts'
+import type { RunningScenario, Scenario } from './scenarios.ts'
 import { Service } from './service.ts'
 
 export interface MeasureOptions {
   /** Each runs its own service. They share the servers, and so go through the very same event. */
   readonly libraries: readonly Library[]
-  /** How long a service may take to recover after the event. */
-  readonly timeoutMs: number
+  /** How much longer than the longest TTL a service may take to recover after the event. */
+  readonly graceMs: number
 }
 
 const WARM_UP_MS = 1000
@@ -23,10 +23,18 @@ const WARM_UP_MS = 1000
 const STABLE_MS = 2000
 const MAX_STABLE_GAP_MS = 1000
 const CHECK_INTERVAL_MS = 250
-/** The limit for starting the servers and for the event itself. */
-const SETUP_TIMEOUT_MS = 120_000
+/** The limit for starting the servers and processes, and another one for the event itself. */
+const PHASE_TIMEOUT_MS = 60_000
 
-/** @throws If a server or a service does not start, or the event cannot be injected. */
+/** Settles when the last measurement in line has started its servers and processes. */
+let lastSetup: Promise<unknown> = Promise.resolve()
+
+/**
+ * Measures one round. Several may run at once, but they take turns to start their servers and
+ * processes, because simultaneous starts would use up the CPU and stall the other measurements.
+ *
+ * @throws If a server or a service does not start, or the event cannot be injected.
+ */
 export async function measure(scenario: Scenario, options: MeasureOptions): Promise<Sample> {
   const resources: { end(): unknown }[] = []
   const ended = new AbortController()
@@ -36,39 +44,65 @@ export async function measure(scenario: Scenario, options: MeasureOptions): Prom
     else resources.push(resource)
     return resource
   }
-  const limitMs = SETUP_TIMEOUT_MS + options.timeoutMs
-  const timeout = sleep(limitMs, undefined, ended).then(() => {
-    throw new Error(`timed out after ${limitMs / 1000} s`)
-  })
+  const limit = <T>(phase: Promise<T>, limitMs: number): Promise<T> => {
+    const timeout = sleep(limitMs, undefined, ended).then(() => {
+      throw new Error(`timed out after ${limitMs / 1000} s`)
+    })
+    return Promise.race([phase, timeout])
+  }
   try {
-    return await Promise.race([runScenario(scenario, options, own), timeout])
+    const setup = lastSetup.then(() => limit(setUp(scenario, options, own), PHASE_TIMEOUT_MS))
+    // The next line reports a failure, which must not affect the next measurement.
+    lastSetup = setup.catch(() => {})
+    const { running, services } = await setup
+    const timeoutMs = Math.max(...services.map(({ ttlMs }) => ttlMs)) + options.graceMs
+    const sample = runEvent({ running, services, timeoutMs }, own)
+    return await limit(sample, PHASE_TIMEOUT_MS + timeoutMs)
   } finally {
     ended.abort()
     for (const resource of resources.toReversed()) await resource.end()
   }
 }
 
-async function runScenario(scenario: Scenario, options: MeasureOptions, own: Own): Promise<Sample> {
-  const deployment = await scenario.start(own)
-  const { url, probes } = deployment
+interface Setup {
+  readonly running: RunningScenario
+  readonly services: readonly Service[]
+}
+
+async function setUp(scenario: Scenario, { libraries }: MeasureOptions, own: Own): Promise<Setup> {
+  const running = await scenario.start(own)
   const { workload } = scenario
-  const services = options.libraries.map((library) => own(new Service({ library, url, workload })))
+  const services = libraries.map((library) =>
+    own(new Service({ library, url: running.url, workload })),
+  )
+  for (const service of services) await service.launch()
+  return { running, services }
+}
+
+async function runEvent(
+  { running, services, timeoutMs }: Setup & { readonly timeoutMs: number },
+  own: Own,
+): Promise<Sample> {
   await Promise.all(services.map((service) => service.start()))
-  const probe = own(new AvailabilityProbe(probes))
+  const probe = own(new AvailabilityProbe(running.probes))
   await sleep(WARM_UP_MS)
-  await deployment.prepare?.(services)
+  await running.prepare?.(services)
 
   const startedAt = hostNow()
-  await deployment.inject(services)
-  const outcomes = await Promise.all(
-    services.map((service) => awaitRecovery(service, startedAt, options.timeoutMs)),
-  )
-  // A service that has not recovered may run much longer, and the machine's noise is not an outage.
-  const endedAt = Math.min(...outcomes.map(({ endedAt }) => endedAt))
-  return {
-    unavailableMs: Math.round(probe.getLongestOutageMs(startedAt, endedAt)),
-    outcomes: outcomes.map(({ outcome }) => outcome),
+  await running.inject(services)
+  const recoveries = services.map((service) => awaitRecovery(service, startedAt, timeoutMs))
+  const measureOutage = async (): Promise<number> => {
+    // Another service may run much longer, and the machine's noise in that time is not an outage.
+    const { endedAt } = await Promise.race(recoveries)
+    probe.end()
+    return Math.round(probe.getLongestOutageMs(startedAt, endedAt))
   }
+  const [unavailableMs, results] = await Promise.all([
+    measureOutage(),
+    Promise.all(recoveries),
+    running.repair?.(),
+  ])
+  return { unavailableMs, outcomes: results.map(({ outcome }) => outcome) }
 }
 
 /** Ends the service as soon as it has recovered, or after the timeout. */
@@ -91,10 +125,8 @@ async function awaitRecovery(
       service.end()
       const stallMs = Math.round(service.getLongestStallMs(startedAt, now))
       const failures = service.countFailures(startedAt, now)
-      return {
-        outcome: { library: service.library, stallMs, hasRecovered, failures },
-        endedAt: now,
-      }
+      const { library, ttlMs } = service
+      return { outcome: { library, ttlMs, stallMs, hasRecovered, failures }, endedAt: now }
     }
     await sleep(CHECK_INTERVAL_MS)
   }

@@ -33,7 +33,7 @@ let waitCount = 0
 let isHeld = false
 let heldCount = 0
 
-const client = await LIBRARIES[library]({
+const client = await LIBRARIES[library].open({
   url,
   workload,
   signal: shutdown.signal,

@@ -4,14 +4,20 @@ import { median } from '../lib/processes.ts'
 
 /** A stall is bold if it exceeds the server's outage plus a dead holder's TTL by more than this. */
 const TARGET_MS = 2000
+/** A cell shows the range of its rounds if their stalls differ by more than this. */
+const MAX_HIDDEN_RANGE_MS = 1000
 
-/** What one library's service went through. */
-export interface Outcome {
-  readonly library: string
+interface Stall {
   /** The longest time in which one lock was granted to no caller. */
   readonly stallMs: number
   /** If false, the measurement timed out, and `stallMs` is a lower bound. */
   readonly hasRecovered: boolean
+}
+
+/** What one library's service went through. */
+export interface Outcome extends Stall {
+  readonly library: string
+  readonly ttlMs: number
   /** The number of failed calls, by error. */
   readonly failures: Readonly<Record<string, number>>
 }
@@ -24,14 +30,23 @@ export interface Sample {
   readonly outcomes: readonly Outcome[]
 }
 
-/** The median of the rounds of one event. */
-export interface Row extends Sample {
+/** The medians of one library's rounds. */
+export interface MedianOutcome extends Outcome {
+  /** The best and the worst round, if they differ much. */
+  readonly range?: readonly [best: Stall, worst: Stall]
+}
+
+/** The medians of the rounds of one event. */
+interface Summary extends Sample {
+  readonly outcomes: readonly MedianOutcome[]
+}
+
+export interface Row extends Summary {
   readonly backend: string
   readonly event: string
   readonly rounds: number
-  /** The versions of the server, the peer and Node.js, and the machine's size. */
+  /** The versions of the server, the peers and Node.js, and the machine's size. */
   readonly environment: string
-  readonly ttlMs: number
   /** Whether the lease of a dead holder had to expire, so that the stall includes the TTL. */
   readonly waitsForExpiry?: boolean
 }
@@ -52,17 +67,29 @@ export function getLongestGap(times: readonly number[], from: number, to: number
  * Takes the median of each figure separately. Of two middle values it takes the worse one, and a
  * round without recovery is worse than any other.
  */
-export function summarize(samples: readonly Sample[]): Sample {
-  const outcomes = samples[0]!.outcomes.map((_, index) => {
+export function summarize(samples: readonly Sample[]): Summary {
+  const outcomes = samples[0]!.outcomes.map((_, index): MedianOutcome => {
     const rounds = samples.map((sample) => sample.outcomes[index]!)
     const middle = Math.floor(rounds.length / 2)
     const byStall = rounds.toSorted(
       (a, b) => Number(b.hasRecovered) - Number(a.hasRecovered) || a.stallMs - b.stallMs,
     )
     const byFailures = rounds.toSorted((a, b) => countFailures(a) - countFailures(b))
-    return { ...byStall[middle]!, failures: byFailures[middle]!.failures }
+    const [best, worst] = [toStall(byStall[0]!), toStall(byStall.at(-1)!)]
+    const isWide =
+      best.hasRecovered &&
+      (!worst.hasRecovered || worst.stallMs - best.stallMs > MAX_HIDDEN_RANGE_MS)
+    return {
+      ...byStall[middle]!,
+      failures: byFailures[middle]!.failures,
+      ...(isWide && { range: [best, worst] }),
+    }
   })
   return { unavailableMs: median(samples.map(({ unavailableMs }) => unavailableMs)), outcomes }
+}
+
+function toStall({ stallMs, hasRecovered }: Stall): Stall {
+  return { stallMs, hasRecovered }
 }
 
 /**
@@ -86,7 +113,8 @@ export function formatTables(rows: readonly Row[], getTitle: (backend: string) =
   const backends = [...new Set(rows.map(({ backend }) => backend))]
   const sections = backends.map((backend) => {
     const own = rows.filter((row) => row.backend === backend)
-    return `### ${getTitle(backend)}\n\n${formatTable(own)}\n\n${formatConditions(own)}`
+    const notes = [formatConditions(own), ...formatErrors(own)].join('\n')
+    return `### ${getTitle(backend)}\n\n${formatTable(own)}\n\n${notes}`
   })
   return sections.join('\n\n')
 }
@@ -101,30 +129,53 @@ export function formatSample({ unavailableMs, outcomes }: Sample): string {
 }
 
 function formatTable(rows: readonly Row[]): string {
-  const libraries = [
-    ...new Set(rows.flatMap(({ outcomes }) => outcomes.map(({ library }) => library))),
-  ]
-  const columns = [
-    'TTL',
-    'server unavailable',
-    ...libraries.flatMap((name) => [`${name}: stall`, 'failed calls']),
-  ]
-  const lines = rows.map(({ event, ttlMs, waitsForExpiry, unavailableMs, outcomes }) => {
-    const limitMs = unavailableMs + (waitsForExpiry ? ttlMs : 0) + TARGET_MS
-    const cells = libraries.flatMap((name) => {
-      const outcome = outcomes.find(({ library }) => library === name)
-      if (!outcome) return ['', '']
-      const isLate = !outcome.hasRecovered || outcome.stallMs > limitMs
-      const stall = formatStall(outcome)
-      return [isLate ? `**${stall}**` : stall, String(countFailures(outcome))]
+  // A column's heading has the TTL of its first cell.
+  const columns = [...groupByLibrary(rows).values()].map((outcomes) => outcomes[0]!)
+  const lines = rows.map((row) => {
+    const cells = columns.map(({ library, ttlMs }) => {
+      const outcome = row.outcomes.find((each) => each.library === library)
+      return outcome ? formatCell(outcome, row, ttlMs) : ''
     })
-    return formatRow([`\`${event}\``, `${ttlMs / 1000} s`, formatSeconds(unavailableMs), ...cells])
+    return formatRow([`\`${row.event}\``, formatSeconds(row.unavailableMs), ...cells])
   })
+  const headings = columns.map(({ library, ttlMs }) => `${library} (${formatTtl(ttlMs)})`)
   return [
-    formatRow(['event', ...columns]),
-    `|---|${'---:|'.repeat(columns.length)}`,
+    formatRow(['event', 'server unavailable', ...headings]),
+    `|---|---:|${'---:|'.repeat(columns.length)}`,
     ...lines,
   ].join('\n')
+}
+
+function formatCell(outcome: MedianOutcome, row: Row, columnTtlMs: number): string {
+  const { ttlMs, range } = outcome
+  const limitMs = row.unavailableMs + (row.waitsForExpiry ? ttlMs : 0) + TARGET_MS
+  const isLate = !outcome.hasRecovered || outcome.stallMs > limitMs
+  const failureCount = countFailures(outcome)
+  return [
+    isLate ? `**${formatStall(outcome)}**` : formatStall(outcome),
+    range ? ` (${range.map(formatStall).join(' to ')})` : '',
+    ttlMs === columnTtlMs ? '' : ` (${formatTtl(ttlMs)})`,
+    failureCount > 0 ? `, ${failureCount} failed` : '',
+  ].join('')
+}
+
+/** Returns one sentence for each library that has failed calls. */
+function formatErrors(rows: readonly Row[]): string[] {
+  return [...groupByLibrary(rows)].flatMap(([library, outcomes]) => {
+    const errors = new Set(outcomes.flatMap(({ failures }) => Object.keys(failures)))
+    const names = [...errors].sort().map((error) => `\`${error}\``)
+    return names.length > 0 ? [`Calls of ${library} failed with ${names.join(', ')}.`] : []
+  })
+}
+
+/** Groups the outcomes by library, with the configurations of holdfast first. */
+function groupByLibrary(rows: readonly Row[]): Map<string, MedianOutcome[]> {
+  const isPeer = ({ library }: Outcome): number => Number(!library.startsWith('holdfast'))
+  const all = rows.flatMap(({ outcomes }) => outcomes).sort((a, b) => isPeer(a) - isPeer(b))
+  const groups = new Map<string, MedianOutcome[]>()
+  for (const outcome of all)
+    groups.set(outcome.library, [...(groups.get(outcome.library) ?? []), outcome])
+  return groups
 }
 
 function formatConditions(rows: readonly Row[]): string {
@@ -134,8 +185,12 @@ function formatConditions(rows: readonly Row[]): string {
   return `${method}. Measured with ${environments.join('; and with ')}.`
 }
 
-function formatStall({ stallMs, hasRecovered }: Outcome): string {
-  return `${formatSeconds(stallMs)}${hasRecovered ? '' : ', not recovered'}`
+function formatStall({ stallMs, hasRecovered }: Stall): string {
+  return `${hasRecovered ? '' : '≥ '}${formatSeconds(stallMs)}`
+}
+
+function formatTtl(ttlMs: number): string {
+  return `TTL ${ttlMs / 1000} s`
 }
 
 function formatSeconds(ms: number): string {

@@ -10,18 +10,11 @@ import { eventually, sleep } from '../../harness/clocks/host-clock.ts'
 import type { Worker } from '../lib/processes.ts'
 import type { Deployment, Own, ReplicatedServer, SingleServer } from './deployments.ts'
 import * as deployments from './deployments.ts'
-import type { Library } from './libraries.ts'
+import type { Peer } from './libraries.ts'
 import type { Service } from './service.ts'
 import { REPLICA_COUNT } from './service.ts'
 import type { Workload } from './workload.ts'
-import {
-  DEFAULT_TTL_MUTEXES,
-  ELECTION,
-  MUTEXES,
-  SEMAPHORE,
-  WORK_MS,
-  getHashTag,
-} from './workload.ts'
+import { ELECTION, MUTEXES, SEMAPHORE, WORK_MS, getHashTag } from './workload.ts'
 
 /** The steps of an event on running servers. */
 interface Nemesis {
@@ -29,20 +22,28 @@ interface Nemesis {
   prepare?(services: readonly Service[]): Promise<unknown>
   /** Resolves when the event is over, whether or not the servers have recovered. */
   inject(services: readonly Service[]): unknown
+  /** Runs after the event, while the services recover. */
+  repair?(): Promise<unknown>
 }
+
+export type RunningScenario = Deployment & Nemesis
 
 export interface Scenario {
   readonly workload: Workload
   /** Whether the event leaves a lease behind that must expire before the service can continue. */
   readonly waitsForExpiry?: boolean
-  start(own: Own): Promise<Deployment & Nemesis>
+  /** Whether holdfast also runs with `replicas=1`. */
+  readonly hasRedisReplica?: boolean
+  start(own: Own): Promise<RunningScenario>
 }
 
 export interface Backend {
   readonly title: string
   /** The server's executable, if it is installed. */
   readonly program: string | undefined
-  readonly peer?: Library
+  readonly peers?: readonly Peer[]
+  /** The default number of rounds, if it is more than one. */
+  readonly rounds?: number
   readonly events: Readonly<Record<string, Scenario>>
 }
 
@@ -51,6 +52,8 @@ type Start<D> = (own: Own) => Promise<D>
 /** The time for which a server stays down, and for which an endpoint lags behind a failover. */
 const DOWNTIME_MS = 1000
 const PAUSE_MS = 3000
+/** The time for which a promoted Redis server has no replica. */
+const NO_REPLICA_MS = 10_000
 /** A period in which every lock is released and granted at least once. */
 const TURN_MS = 2 * WORK_MS
 
@@ -139,7 +142,7 @@ function defineLostMachine<D extends Deployment>(
   pausePrimary: (deployment: D, own: Own) => unknown,
 ): Scenario {
   return {
-    workload: DEFAULT_TTL_MUTEXES,
+    workload: MUTEXES,
     async start(own) {
       const deployment = await start(own)
       return { ...deployment, inject: () => pausePrimary(deployment, own) }
@@ -157,7 +160,7 @@ function defineSingleServerEvents(start: Start<SingleServer>): Record<string, Sc
     'waiter-paused': defineDeadWaiter(start, MUTEXES, 'pause'),
     'semaphore-waiter-killed': defineDeadWaiter(start, SEMAPHORE, 'kill'),
     'semaphore-waiter-paused': defineDeadWaiter(start, SEMAPHORE, 'pause'),
-    'holder-killed': defineKilledHolder(start, DEFAULT_TTL_MUTEXES),
+    'holder-killed': defineKilledHolder(start, MUTEXES),
     'leader-killed': defineKilledHolder(start, ELECTION),
     reset: defineScenario(start, ({ endpoint }) => repeat(3, 1500, () => endpoint.reset())),
     'reset-distant': defineScenario(start, ({ endpoint }) => {
@@ -190,10 +193,14 @@ async function failOver(deployment: ReplicatedServer, end: 'stop' | 'kill'): Pro
   deployment.endpoint.redirect(deployment.replicaPort)
 }
 
+function defineKilledPrimary(start: Start<ReplicatedServer>): Scenario {
+  return defineScenario(start, (deployment) => failOver(deployment, 'kill'))
+}
+
 function defineReplicationEvents(start: Start<ReplicatedServer>): Record<string, Scenario> {
   return {
     failover: defineScenario(start, (deployment) => failOver(deployment, 'stop')),
-    kill: defineScenario(start, (deployment) => failOver(deployment, 'kill')),
+    kill: defineKilledPrimary(start),
     'kill-lagging': defineScenario(start, async (deployment) => {
       deployment.replication.blackhole()
       await sleep(TURN_MS)
@@ -206,6 +213,24 @@ function defineReplicationEvents(start: Start<ReplicatedServer>): Record<string,
       await deployment.promote()
       deployment.endpoint.redirectNew(deployment.replicaPort)
     }),
+  }
+}
+
+function markRedisReplica(events: Record<string, Scenario>): Record<string, Scenario> {
+  return Object.fromEntries(
+    Object.entries(events).map(([event, each]) => [event, { ...each, hasRedisReplica: true }]),
+  )
+}
+
+/** For events that end the primary. Its successor gets a new replica, which `replicas=1` needs. */
+async function startRepairedRedis(own: Own): Promise<ReplicatedServer & Pick<Nemesis, 'repair'>> {
+  const deployment = await deployments.startReplicatedRedis(own)
+  return {
+    ...deployment,
+    async repair() {
+      await sleep(NO_REPLICA_MS)
+      await deployments.addRedisReplica(own, deployment.replicaPort)
+    },
   }
 }
 
@@ -243,32 +268,36 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
   redis: {
     title: 'Redis',
     program: REDIS_SERVER,
-    peer: 'redis-semaphore',
+    peers: ['redis-semaphore', 'syncguard'],
+    rounds: 3,
     events: {
       ...defineSingleServerEvents(deployments.startRedis),
-      ...defineReplicationEvents(deployments.startReplicatedRedis),
-      failover: defineScenario(deployments.startReplicatedRedis, async (deployment) => {
-        await switchRedisOver(deployment)
-        deployment.endpoint.redirect(deployment.replicaPort)
-      }),
-      'failover-dns': defineScenario(deployments.startReplicatedRedis, async (deployment) => {
-        await switchRedisOver(deployment)
-        deployment.endpoint.redirectNew(deployment.replicaPort)
-      }),
-      'kill-lost-reply': defineScenario(deployments.startReplicatedRedis, async (deployment) => {
-        deployment.endpoint.blackhole('down')
-        await sleep(TURN_MS)
-        deployment.replication.blackhole()
-        await failOver(deployment, 'kill')
-        deployment.endpoint.heal()
+      ...markRedisReplica({
+        ...defineReplicationEvents(startRepairedRedis),
+        failover: defineScenario(deployments.startReplicatedRedis, async (deployment) => {
+          await switchRedisOver(deployment)
+          deployment.endpoint.redirect(deployment.replicaPort)
+        }),
+        'failover-dns': defineScenario(deployments.startReplicatedRedis, async (deployment) => {
+          await switchRedisOver(deployment)
+          deployment.endpoint.redirectNew(deployment.replicaPort)
+        }),
+        'kill-lost-reply': defineScenario(startRepairedRedis, async (deployment) => {
+          deployment.endpoint.blackhole('down')
+          await sleep(TURN_MS)
+          deployment.replication.blackhole()
+          await failOver(deployment, 'kill')
+          deployment.endpoint.heal()
+        }),
       }),
     },
   },
   sentinel: {
     title: 'Redis Sentinel',
     program: REDIS_SERVER,
-    peer: 'redis-semaphore',
-    events: {
+    peers: ['redis-semaphore', 'syncguard'],
+    rounds: 3,
+    events: markRedisReplica({
       failover: defineScenario(deployments.startSentinel, ({ group }) => switchSentinelOver(group)),
       'failover-deploy': defineScenario(deployments.startSentinel, async ({ group }, services) => {
         const old = await group.primary()
@@ -286,12 +315,13 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
       'machine-lost': defineLostMachine(deployments.startSentinel, async ({ group }) =>
         (await group.primary()).freeze(),
       ),
-    },
+    }),
   },
   cluster: {
     title: 'Redis Cluster',
     program: REDIS_SERVER,
-    peer: 'redis-semaphore',
+    // With its default prefix, the keys of one syncguard lock are in different slots.
+    peers: ['redis-semaphore'],
     events: {
       failover: defineScenario(deployments.startCluster, ({ group }) =>
         group.switchOver(FIRST_KEY),
@@ -308,7 +338,8 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
   etcd: {
     title: 'etcd',
     program: ETCD,
-    peer: 'etcd3',
+    peers: ['etcd3'],
+    rounds: 3,
     events: {
       ...defineSingleServerEvents(deployments.startEtcd),
       'move-leader': defineScenario(deployments.startEtcdCluster, ({ etcd }) =>
@@ -336,6 +367,7 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
     events: {
       ...defineSingleServerEvents(deployments.startPostgres),
       ...defineReplicationEvents(deployments.startReplicatedPostgres),
+      'kill-synchronous': defineKilledPrimary(deployments.startSynchronousPostgres),
     },
   },
   pgbouncer: {
@@ -358,6 +390,7 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
     events: {
       ...defineSingleServerEvents(deployments.startMysql),
       ...defineReplicationEvents(deployments.startReplicatedMysql),
+      'kill-synchronous': defineKilledPrimary(deployments.startSemiSynchronousMysql),
     },
   },
   mongodb: {

@@ -5,6 +5,7 @@ import { sleep, until } from '../../harness/clocks/host-clock.ts'
 import { home } from '../lib/home.ts'
 import { Worker } from '../lib/processes.ts'
 import type { Library } from './libraries.ts'
+import { LIBRARIES } from './libraries.ts'
 import type { Call, ReplicaOptions } from './replica.ts'
 import { getLongestGap } from './results.ts'
 import { WORK_MS } from './workload.ts'
@@ -42,9 +43,21 @@ export class Service {
     return this.#options.library
   }
 
-  /** Starts the replicas, and resolves when the service is active. */
+  /** The library's default TTL for this service's workload. */
+  get ttlMs(): number {
+    const { library, workload } = this.#options
+    return LIBRARIES[library].defaultTtlMs[workload.kind]!
+  }
+
+  /** Starts the processes of the replicas, one at a time. They stay idle until `start`. */
+  async launch(): Promise<void> {
+    while (this.#replicas.length < REPLICA_COUNT)
+      this.#replicas.push({ worker: await this.#startWorker(), lastGrantAt: 0 })
+  }
+
+  /** Starts the callers, and resolves when the service is active. */
   async start(): Promise<void> {
-    await Promise.all(Array.from({ length: REPLICA_COUNT }, () => this.#addReplica()))
+    await Promise.all(this.#replicas.map(({ worker }) => worker.call('start')))
     const isReady = async (): Promise<boolean> => {
       await this.collect()
       return this.isActive(0)

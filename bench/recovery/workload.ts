@@ -1,27 +1,23 @@
 /** The load that the service puts on its locks. It is light, so that the CPU causes no stalls. */
-import { DEFAULT_TTL_MS } from '../../src/contract.ts'
 
 export interface Workload {
   /** A lock changes hands all the time. The leader of an election stays until it resigns. */
-  readonly kind: 'lock' | 'election'
+  readonly kind: 'mutex' | 'semaphore' | 'election'
   readonly names: readonly string[]
   /** The permits of each name. 1 is a mutex. */
   readonly permits: number
   /** The concurrent callers of each name in one replica. */
   readonly callers: number
-  readonly ttlMs: number
 }
 
 export const MUTEXES: Workload = {
-  kind: 'lock',
+  kind: 'mutex',
   names: ['busy-0', 'busy-1', 'busy-2'],
   permits: 1,
   callers: 1,
-  ttlMs: 30_000,
 }
-export const SEMAPHORE: Workload = { ...MUTEXES, names: ['busy-0'], permits: 3, callers: 2 }
-export const DEFAULT_TTL_MUTEXES: Workload = { ...MUTEXES, ttlMs: DEFAULT_TTL_MS }
-export const ELECTION: Workload = { ...DEFAULT_TTL_MUTEXES, kind: 'election', names: ['leader'] }
+export const SEMAPHORE: Workload = { kind: 'semaphore', names: ['busy-0'], permits: 3, callers: 2 }
+export const ELECTION: Workload = { kind: 'election', names: ['leader'], permits: 1, callers: 1 }
 
 /** The length of the critical section. */
 export const WORK_MS = 100

@@ -1,19 +1,18 @@
 import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
-import type { Outcome, Row } from '../../bench/recovery/results.ts'
+import type { MedianOutcome, Outcome, Row } from '../../bench/recovery/results.ts'
 import { formatTables, getLongestGap, mergeRows, summarize } from '../../bench/recovery/results.ts'
 
 function createOutcome(stallMs: number, more: Partial<Outcome> = {}): Outcome {
-  return { library: 'holdfast', stallMs, hasRecovered: true, failures: {}, ...more }
+  return { library: 'holdfast', ttlMs: 15_000, stallMs, hasRecovered: true, failures: {}, ...more }
 }
 
-function createRow(event: string, ...outcomes: Outcome[]): Row {
+function createRow(event: string, ...outcomes: MedianOutcome[]): Row {
   return {
     backend: 'redis',
     event,
     rounds: 3,
     environment: 'Redis 8',
-    ttlMs: 15_000,
     unavailableMs: 1000,
     outcomes,
   }
@@ -34,7 +33,7 @@ test('each figure has its own median', () => {
     { unavailableMs: 1000, outcomes: [createOutcome(800)] },
     { unavailableMs: 100, outcomes: [createOutcome(30, { failures: { A: 5 } })] },
   ])
-  expect(summary).toEqual({
+  expect(summary).toMatchObject({
     unavailableMs: 200,
     outcomes: [createOutcome(800, { failures: { A: 1, B: 1 } })],
   })
@@ -43,7 +42,21 @@ test('each figure has its own median', () => {
 test('of two rounds, the one without recovery counts', () => {
   const outcomes = [createOutcome(100, { hasRecovered: false }), createOutcome(5000)]
   const summary = summarize(outcomes.map((each) => ({ unavailableMs: 0, outcomes: [each] })))
-  expect(summary.outcomes).toEqual([outcomes[0]])
+  expect(summary.outcomes).toMatchObject([outcomes[0]!])
+})
+
+test.for([
+  ['no range if the rounds agree', [200, 1200, 300], '| 0.3 s |'],
+  ['a round that stranded a lock', [200, 10_000, 300], '| 0.3 s (0.2 s to 10.0 s) |'],
+  ['a round without recovery', [200, 50_000, 300], '| 0.3 s (0.2 s to ≥ 50.0 s) |'],
+  ['no range if no round recovered', [50_000, 52_000, 51_000], '| **≥ 51.0 s** |'],
+] as const)('a cell shows %s', ([, stallsMs, expected]) => {
+  const samples = stallsMs.map((stallMs) => ({
+    unavailableMs: 100,
+    outcomes: [createOutcome(stallMs, { hasRecovered: stallMs < 50_000 })],
+  }))
+  const row = { ...createRow('reset'), ...summarize(samples) }
+  expect(formatTables([row], () => 'Redis')).toContain(expected)
 })
 
 test('a run replaces only its own rows, and rows of removed events disappear', () => {
@@ -56,33 +69,38 @@ test('a run replaces only its own rows, and rows of removed events disappear', (
 test('the table marks long stalls, and leaves the cells of a missing peer empty', () => {
   const peer = createOutcome(200, {
     library: 'peer',
+    ttlMs: 10_000,
     hasRecovered: false,
     failures: { A: 1, B: 2 },
   })
   const rows = [
     createRow('crash', createOutcome(3000), peer),
-    createRow('drop', createOutcome(3100)),
+    createRow('drop', createOutcome(3100), createOutcome(500, { library: 'holdfast with x' })),
   ]
   expect(formatTables(rows, () => 'Redis').split('\n')).toEqual([
     '### Redis',
     '',
-    '| event | TTL | server unavailable | holdfast: stall | failed calls | peer: stall | failed calls |',
-    '|---|---:|---:|---:|---:|---:|---:|',
-    '| `crash` | 15 s | 1.0 s | 3.0 s | 0 | **0.2 s, not recovered** | 3 |',
-    '| `drop` | 15 s | 1.0 s | **3.1 s** | 0 |  |  |',
+    '| event | server unavailable | holdfast (TTL 15 s) | holdfast with x (TTL 15 s) | peer (TTL 10 s) |',
+    '|---|---:|---:|---:|---:|',
+    '| `crash` | 1.0 s | 3.0 s |  | **≥ 0.2 s**, 3 failed |',
+    '| `drop` | 1.0 s | **3.1 s** | 0.5 s |  |',
     '',
     'Medians of 3 rounds. Measured with Redis 8.',
+    'Calls of peer failed with `A`, `B`.',
   ])
 })
 
-test('the stall after a dead holder is marked only if it is long apart from the TTL', () => {
-  const rows = [18_000, 18_100].map((stallMs) => ({
-    ...createRow('holder-killed', createOutcome(stallMs)),
-    waitsForExpiry: true,
-  }))
-  expect(formatTables(rows, () => 'Redis').match(/\S*18\.\d s\S*/g)).toEqual([
+test("the stall after a dead holder is marked only if it is long apart from the library's TTL", () => {
+  const outcomes = [
+    createOutcome(18_000),
+    createOutcome(18_100),
+    createOutcome(18_200, { ttlMs: 60_000 }),
+  ]
+  const rows = outcomes.map((each) => ({ ...createRow('killed', each), waitsForExpiry: true }))
+  expect(formatTables(rows, () => 'Redis').match(/\S*18\.\d s[^|]*(?= \|)/g)).toEqual([
     '18.0 s',
     '**18.1 s**',
+    '18.2 s (TTL 60 s)',
   ])
 })
 

@@ -20,9 +20,10 @@ function runRecovery(args: string, env: NodeJS.ProcessEnv = {}): Promise<Exit> {
 test('a server that does not start is reported, and the next event is measured', async () => {
   // Node.js answers `--version`, but rejects the arguments of MongoDB.
   const { code, stdout, stderr } = await runRecovery(
-    'mongodb redis --event crash --no-peers --json',
+    'mongodb redis --event crash --rounds 1 --no-peers --json',
     { MONGOD: process.execPath },
   )
+  expect(stderr).toMatch(/mongodb crash .*: will be tried again/)
   expect(stderr).toMatch(/^not measured: mongodb crash$/m)
   expect(code).toBe(1)
   const rows = JSON.parse(stdout) as Row[]
