@@ -46,7 +46,8 @@ const SET_ROW_SQL = `SET version = ?, value = ?, summary = ?, expires_at = ${EXP
 // nondeterministic UUID() makes `binlog_format = MIXED` log the changed row instead.
 const BEFORE_DEADLINE_SQL = `AND ${NOW_MS_SQL} <= ? AND UUID() IS NOT NULL`
 /** Makes a statement fail instead of wait for a row lock. MySQL ignores it, and waits a second. */
-const NO_WAIT_SQL = '/*M! SET STATEMENT innodb_lock_wait_timeout = 0 FOR */'
+const MARIADB_NO_WAIT_SQL = 'SET STATEMENT innodb_lock_wait_timeout = 0 FOR'
+const NO_WAIT_SQL = `/*M! ${MARIADB_NO_WAIT_SQL} */`
 
 export function toWriteStatement(table: string, request: WriteRequest): SqlWithValues {
   const { expectedVersion, deadlineAt } = request
@@ -118,7 +119,9 @@ export function decodeWrittenMask(mask: number, count: number): boolean[] {
  * statement, the kill also aborts the next step, so the client gets an error instead.
  */
 export function wrapSqlToFailIfKilled(sql: string, nextStep = 'DO 0'): string {
-  return `BEGIN NOT ATOMIC ${sql}; ${nextStep}; END`
+  // MariaDB logs a step without the opening of a leading comment. The rest is a syntax error, which
+  // would stop every replica.
+  return `BEGIN NOT ATOMIC ${sql.replace(NO_WAIT_SQL, MARIADB_NO_WAIT_SQL)}; ${nextStep}; END`
 }
 
 function toRowValues(request: WriteRequest): unknown[] {

@@ -192,6 +192,26 @@ describe.skipIf(isMissing)('mysql', () => {
       .toContain('read-only')
   })
 
+  test.skipIf(isMysql).each([0, 1])(
+    'a replica can parse the logged statement of a batch (semi-synchronous: %d)',
+    async (isEnabled) => {
+      await setGlobal('rpl_semi_sync_master_timeout', 3_600_000)
+      await setGlobal('rpl_semi_sync_master_wait_no_slave', 0)
+      await setGlobal('rpl_semi_sync_master_enabled', isEnabled)
+      const backend = await openBackend()
+      await admin.query('SET GLOBAL rpl_semi_sync_master_timeout = 0')
+      await admin.query('FLUSH BINARY LOGS')
+      await holdEach(backend, `logged ${isEnabled}`, 10)
+      const [[log]] = await admin.query<RowDataPacket[]>('SHOW MASTER STATUS')
+      const [events] = await admin.query<RowDataPacket[]>('SHOW BINLOG EVENTS IN ?', [log!['File']])
+      const batches = events
+        .map((event) => String(event['Info']).replace(/^use .*?; /, ''))
+        .filter((sql) => sql.includes('SET STATEMENT'))
+      expect(batches).not.toEqual([])
+      for (const sql of batches) await admin.query('PREPARE replayed FROM ?', [sql])
+    },
+  )
+
   test.skipIf(isMysql)(
     'a batch that is killed before it is replicated grants nothing',
     async () => {
