@@ -14,7 +14,7 @@
  *                    Default: 6.
  *   --grace S        Give up on a service that has not recovered when the longest TTL and another
  *                    S seconds have passed since the event. Default: 20.
- *   --no-peers       Measure only holdfast, without redis-semaphore, syncguard and etcd3.
+ *   --no-peers       Measure only holdfast, without the other libraries.
  *   --json           Print JSON instead of tables.
  *   --write          Replace the measured rows in bench/recovery.json and docs/recovery.md, each as
  *                    soon as it is measured. Other rows stay.

@@ -8,7 +8,7 @@ import { peers } from '../../harness/peers.ts'
 import type { Workload } from './workload.ts'
 import { getHashTag } from './workload.ts'
 
-export type Peer = 'redis-semaphore' | 'syncguard' | 'etcd3'
+export type Peer = 'redlock' | 'redis-semaphore' | 'syncguard' | 'etcd3'
 export type Library = 'holdfast' | 'holdfast with replicas=1' | Peer
 
 export interface LockClient {
@@ -44,6 +44,8 @@ interface Adapter {
 
 /** etcd3 has no blocking lock, so the caller retries. Each attempt costs three writes. */
 const ETCD3_RETRY_MS = 200
+/** redlock has no default TTL. This is the one in the examples of its README. */
+const REDLOCK_TTL_MS = 5000
 
 async function openHoldfast({ url, workload, signal, onWait }: ClientOptions): Promise<LockClient> {
   const { kind, permits } = workload
@@ -80,6 +82,30 @@ function createCandidate(locks: Holdfast.Locks, signal: AbortSignal): LockClient
       await latestTerm?.release()
     },
     close: () => locks.close(),
+  }
+}
+
+async function openRedlock({ url, signal, onWait }: ClientOptions): Promise<LockClient> {
+  interface Redlock {
+    using(keys: string[], ttlMs: number, work: () => Promise<void>): Promise<void>
+  }
+  const { default: Redlock, ExecutionError } = peers('redlock') as {
+    default: new (clients: unknown[]) => Redlock
+    ExecutionError: new () => Error
+  }
+  const redlock = new Redlock([connectIoredis(peers('ioredis5') as typeof IORedis, url)])
+  return {
+    async run(name, work) {
+      onWait()
+      const call = { hasStarted: false }
+      const startWork = (): Promise<void> => ((call.hasStarted = true), work())
+      while (!call.hasStarted) {
+        signal.throwIfAborted()
+        await redlock.using([getHashTag(name)], REDLOCK_TTL_MS, startWork).catch((error) => {
+          if (call.hasStarted || !(error instanceof ExecutionError)) throw error
+        })
+      }
+    },
   }
 }
 
@@ -215,6 +241,7 @@ const HOLDFAST_TTL_MS = {
 export const LIBRARIES: Record<Library, Adapter> = {
   holdfast: { open: openHoldfast, defaultTtlMs: HOLDFAST_TTL_MS },
   'holdfast with replicas=1': { open: openReplicatedHoldfast, defaultTtlMs: HOLDFAST_TTL_MS },
+  redlock: { open: openRedlock, defaultTtlMs: { mutex: REDLOCK_TTL_MS } },
   'redis-semaphore': {
     open: openRedisSemaphore,
     defaultTtlMs: { mutex: 10_000, semaphore: 10_000 },

@@ -268,7 +268,7 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
   redis: {
     title: 'Redis',
     program: REDIS_SERVER,
-    peers: ['redis-semaphore', 'syncguard'],
+    peers: ['redlock', 'redis-semaphore', 'syncguard'],
     rounds: 3,
     events: {
       ...defineSingleServerEvents(deployments.startRedis),
@@ -295,7 +295,7 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
   sentinel: {
     title: 'Redis Sentinel',
     program: REDIS_SERVER,
-    peers: ['redis-semaphore', 'syncguard'],
+    peers: ['redlock', 'redis-semaphore', 'syncguard'],
     rounds: 3,
     events: markRedisReplica({
       failover: defineScenario(deployments.startSentinel, ({ group }) => switchSentinelOver(group)),
@@ -321,7 +321,7 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
     title: 'Redis Cluster',
     program: REDIS_SERVER,
     // With its default prefix, the keys of one syncguard lock are in different slots.
-    peers: ['redis-semaphore'],
+    peers: ['redlock', 'redis-semaphore'],
     events: {
       failover: defineScenario(deployments.startCluster, ({ group }) =>
         group.switchOver(FIRST_KEY),
