@@ -10,7 +10,7 @@ import { freePort } from './free-port.ts'
 
 const PROGRAM = join(import.meta.dirname, '../../tools/emulators/node_modules/dynalite/cli.js')
 
-/** The table of docs/dynamodb.md. */
+/** The table of docs/custom-store.md. */
 export const LOCK_TABLE = {
   TableName: 'locks',
   BillingMode: 'PAY_PER_REQUEST',

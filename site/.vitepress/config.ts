@@ -15,7 +15,7 @@ const PICTURE = 'frozen.png'
 /** Pages whose tables need the space of the outline, as the pages of source files do. */
 const WIDE_PAGES = new Set([
   'benchmarks.md',
-  'connection-urls.md',
+  'choosing-a-backend.md',
   'fault-comparison.md',
   'recovery.md',
 ])

@@ -20,7 +20,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     name: 'connect',
     title: 'connect() and its options',
     summary: 'URLs, driver clients and client-wide defaults',
-    guide: 'connection-urls.md',
+    guide: 'choosing-a-backend.md',
     symbols: ['connect', 'ConnectOptions', 'Duration', 'Target'],
   },
   {
@@ -183,7 +183,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     name: 'file',
     title: 'holdfast/file',
     summary: 'a smaller entry point with only the `file:` backend',
-    guide: 'cli-tools.md',
+    guide: 'recipes.md',
   },
   { name: 'ui', title: 'holdfast/ui', summary: 'the dashboard', guide: 'monitoring.md' },
   {
@@ -208,6 +208,6 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     name: 'backend',
     title: 'holdfast/backend',
     summary: 'the contract for a custom backend',
-    guide: 'writing-a-backend.md',
+    guide: 'custom-store.md',
   },
 ]

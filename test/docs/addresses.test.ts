@@ -4,7 +4,7 @@ import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import { readPage } from '../../tools/docs/pages.ts'
 
 const rows = [
-  ...readPage('docs/connection-urls.md').matchAll(/^\| (.+) \| `([a-z+]+:\/\/[^`]+)`/gm),
+  ...readPage('docs/choosing-a-backend.md').matchAll(/^\| (.+) \| `([a-z+]+:\/\/[^`]+)`/gm),
 ]
 
 test.each(rows.map(([, provider, address]) => [provider!, address!] as const))(

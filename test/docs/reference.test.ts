@@ -140,7 +140,6 @@ describe('llms.txt', () => {
 describe('the pages of the backends', () => {
   const headings = [
     'URL and options',
-    'Sharing locks with other libraries',
     'Sentinel',
     'Permissions and settings',
     'Proxies',
@@ -241,7 +240,7 @@ describe('the documents', () => {
     expect(pages.filter((page) => page !== 'docs/README.md' && !listed.includes(page))).toEqual([])
   })
 
-  test('say that no format has changed. The first change needs a table in docs/upgrading.md: the formats of each version', () => {
+  test('say that no format has changed. The first change needs a table in docs/production.md: the formats of each version', () => {
     const files = [
       'redis/queue.lua',
       'postgres/schema.ts',

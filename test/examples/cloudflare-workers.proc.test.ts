@@ -1,4 +1,4 @@
-/** Runs the code of docs/cloudflare-workers.md in workerd, with real servers. */
+/** Runs the code of docs/frameworks.md in workerd, with real servers. */
 import { once } from 'node:events'
 import { chmodSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import type { ServerResponse } from 'node:http'
@@ -17,7 +17,7 @@ import type { WranglerConfig } from '../../harness/servers/workerd.ts'
 import { Workerd } from '../../harness/servers/workerd.ts'
 import { readPage } from '../../tools/docs/pages.ts'
 
-const PAGE = readPage('docs/cloudflare-workers.md')
+const PAGE = readPage('docs/frameworks.md')
 const readBlocks = (language: string): string[] =>
   [...PAGE.matchAll(new RegExp(`^\`{3}${language} worker\n(.*?)^\`{3}$`, 'gms'))].map(
     ([, code]) => code!,

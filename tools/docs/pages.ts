@@ -36,7 +36,7 @@ export const pages: readonly string[] = [
 ].sort()
 
 /** The pages whose programs in JavaScript run in test/recipes. */
-export const RECIPE_PAGES: readonly string[] = ['docs/recipes.md', 'docs/cli-tools.md']
+export const RECIPE_PAGES: readonly string[] = ['docs/recipes.md']
 
 /** The Chinese pages. Their snippets equal the English ones, so they are not run again. */
 export const chinesePages: readonly string[] = documents.filter((path) =>

@@ -6,7 +6,7 @@
  *
  * A client library only supplies plain connections, one socket each. Its own Sentinel mode may
  * resend a command on a new socket, where WAIT would not cover the script that preceded it.
- * `docs/decisions.md` has the other reasons.
+ * `docs/architecture.md` has the other reasons.
  */
 import { BackendError } from '../../errors.ts'
 import type { Clocks, Runtime } from '../../runtime/runtime.ts'

@@ -22,7 +22,7 @@ export function versionError(
   // through the version that writes the format just before the newer of the two.
   const advice = `first install the last version that writes format ${Math.max(foundFormat, ownFormat) - 1}, everywhere`
   const problem = `${subject} has format ${foundFormat}, and this version of holdfast writes format ${ownFormat}`
-  const message = `${problem}. The two versions are more than one step apart: ${advice} (docs/upgrading.md)`
+  const message = `${problem}. The two versions are more than one step apart: ${advice} (docs/production.md)`
   return new BackendError('INCOMPATIBLE_VERSION', message)
 }
 

@@ -1,5 +1,5 @@
 /**
- * A gRPC connection to one etcd member, built on `node:http2`. See `docs/decisions.md` for the
+ * A gRPC connection to one etcd member, built on `node:http2`. See `docs/architecture.md` for the
  * alternatives.
  *
  * It sends no HTTP/2 pings, because etcd closes connections that ping too often.
