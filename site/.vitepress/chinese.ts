@@ -35,7 +35,6 @@ export function chinese(folder: string): LocaleConfig<DefaultTheme.Config> {
           { text: '指南', link: '/zh/getting-started' },
           { text: 'API', link: '/api/' },
           { text: '命令行', link: '/cli' },
-          { text: '全部文档', link: '/documents' },
         ],
         sidebar: [
           { text: '中文文档', items: translated },

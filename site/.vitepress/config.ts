@@ -167,7 +167,6 @@ export default defineConfig({
       { text: 'Guide', link: '/getting-started' },
       { text: 'API', link: '/api/' },
       { text: 'Command line', link: '/cli' },
-      { text: 'Documentation', link: '/documents' },
     ],
     // GitHub says which repository it builds. Elsewhere the site has no link to its source.
     ...(repository && {
@@ -185,8 +184,9 @@ export default defineConfig({
           searchOptions: {
             // Tolerate one typo. With two, a search for ShedLock finds Redlock first.
             maxFuzzy: 1,
-            // The reference has a short heading for each option, which would outrank the guides.
-            boostDocument: (id: string) => (id.includes('/api/') ? 0.5 : 1),
+            // The references of the API and the CLI have a short heading for each option and
+            // command, which would outrank the guides.
+            boostDocument: (id: string) => (/\/(?:api|cli)[./]/.test(id) ? 0.5 : 1),
           },
         },
       },

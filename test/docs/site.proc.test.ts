@@ -50,6 +50,14 @@ const SEARCHES = {
   Redisson: 'comparison',
 }
 
+/** Queries whose first result must be the guide, although other pages use the same words. */
+const FIRST_RESULTS = {
+  'pause job': 'scheduled-jobs',
+  'test job': 'scheduled-jobs',
+  prisma: 'fencing-tokens',
+  redlock: 'migrating',
+}
+
 const isMissing = !hasBrowser()
 if (isMissing) console.warn(BROWSER_SKIP_REASON)
 
@@ -143,6 +151,12 @@ describe.skipIf(isMissing)('in a browser', () => {
       },
     )
 
+    test.each(Object.entries(FIRST_RESULTS))('for "%s" finds %s first', async (query, name) => {
+      await search(query)
+      const link = await results().first().getAttribute('href')
+      expect(new URL(link!, BASE_URL).pathname).toBe(new URL(`${name}.html`, BASE_URL).pathname)
+    })
+
     test('opens a result, and loads nothing from other hosts', async () => {
       await search('paused holder')
       await page.getByRole('option', { name: 'A paused holder can still write' }).click()
@@ -217,6 +231,21 @@ describe.skipIf(isMissing)('in a browser', () => {
     await page.unroute('**/*.js')
     expect(cutOff).toEqual([])
   })
+
+  test.each(['index.html', 'zh/index.html'])(
+    'the home page %s shows a job and an election, and no code is cut off on a phone',
+    async (file) => {
+      await page.setViewportSize({ width: 390, height: 844 })
+      await page.route('**/*.js', (route) => route.abort())
+      await page.goto(BASE_URL + file)
+      const code = (await page.locator('pre').allTextContents()).join('\n')
+      const cutOff = await findCutOff('pre')
+      await page.unroute('**/*.js')
+      expect(code).toContain('locks.job(')
+      expect(code).toContain('locks.election(')
+      expect(cutOff).toEqual([])
+    },
+  )
 
   test('no page or table is wider than a phone, and an accessibility checker finds nothing', async () => {
     const problems: string[] = []
