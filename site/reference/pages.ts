@@ -20,7 +20,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     name: 'connect',
     title: 'connect() and its options',
     summary: 'URLs, driver clients and client-wide defaults',
-    guide: 'choosing-a-backend.md',
+    guide: 'choosing-a-backend.md#connection-urls',
     symbols: ['connect', 'ConnectOptions', 'Duration', 'Target'],
   },
   {
@@ -183,7 +183,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     name: 'file',
     title: 'holdfast/file',
     summary: 'a smaller entry point with only the `file:` backend',
-    guide: 'recipes.md',
+    guide: 'recipes.md#file-locks-in-cli-tools',
   },
   { name: 'ui', title: 'holdfast/ui', summary: 'the dashboard', guide: 'monitoring.md' },
   {
@@ -208,6 +208,6 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     name: 'backend',
     title: 'holdfast/backend',
     summary: 'the contract for a custom backend',
-    guide: 'custom-store.md',
+    guide: 'custom-store.md#writing-a-backend',
   },
 ]

@@ -185,7 +185,7 @@ export type JobSkip = Exclude<JobResult<never>, { readonly status: 'ran' }>
 export interface Job<T> {
   /**
    * Runs the job at each occurrence from now on, on one of the replicas that have started it. A
-   * failed or crashed run is retried, and after downtime the latest occurrence is made up. A first
+   * failed or crashed run is retried, and after downtime the latest occurrence runs late. A first
    * deploy, or a changed expression, runs nothing at once.
    *
    * It keeps the process alive, and outlasts any outage of the server. It replaces a started job of
