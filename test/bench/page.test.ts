@@ -38,7 +38,7 @@ test("each ratio is the number before it, divided by holdfast's number in that c
   expect(checked).toBe(page.split('×').length - 1)
 })
 
-test.skipIf(results.length === 0)('the table and the plot show the published results', () => {
+test('the table and the plot show the published results', () => {
   expect(page).toContain(formatContentionTable(results))
   expect(readFileSync('docs/images/contention.svg', 'utf8')).toBe(drawContentionPlot(results))
 })

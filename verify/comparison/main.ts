@@ -2,7 +2,7 @@
  * Measures which Node.js locks keep mutual exclusion under faults. docs/fault-comparison.md
  * describes the method.
  *
- *   npm run compare                          every lock and fault, three times; about 12 minutes
+ *   npm run compare                          every lock and fault, three times; about 10 minutes
  *   npm run compare -- --lock redlock --fault pause
  *                                            filter by substring; both options can be repeated
  *   npm run compare -- --cell 'redlock5 using on three Redis servers, pause'
