@@ -1,6 +1,6 @@
 /**
  * Measures how long a service of three replicas stalls after a crash, a reconnect or a failover.
- * docs/recovery.md describes the events and the method.
+ * docs/benchmarks.md describes the events and the method.
  *
  * npm run bench -- recovery [BACKEND …] [options]
  *
@@ -16,7 +16,7 @@
  *                    S seconds have passed since the event. Default: 20.
  *   --no-peers       Measure only holdfast, without the other libraries.
  *   --json           Print JSON instead of tables.
- *   --write          Replace the measured rows in bench/recovery.json and docs/recovery.md, each as
+ *   --write          Replace the measured rows in bench/recovery.json and docs/benchmarks.md, each as
  *                    soon as it is measured. Other rows stay.
  *
  * Progress goes to stderr. A round that cannot be measured is tried once more, at the end. The exit
@@ -253,5 +253,5 @@ function publish(row: Row): void {
   const published = existsSync(RESULTS) ? (JSON.parse(readFileSync(RESULTS, 'utf8')) as Row[]) : []
   const rows = mergeRows(published, [row], CELLS)
   writeFileSync(RESULTS, `${JSON.stringify(rows, undefined, 2)}\n`)
-  updatePage('recovery --write', () => formatTables(rows, getTitle), 'docs/recovery.md')
+  updatePage('recovery --write', () => formatTables(rows, getTitle))
 }

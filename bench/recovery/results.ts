@@ -114,7 +114,7 @@ export function formatTables(rows: readonly Row[], getTitle: (backend: string) =
   const sections = backends.map((backend) => {
     const own = rows.filter((row) => row.backend === backend)
     const notes = [formatConditions(own), ...formatErrors(own)].join('\n')
-    return `### ${getTitle(backend)}\n\n${formatTable(own)}\n\n${notes}`
+    return `#### ${getTitle(backend)}\n\n${formatTable(own)}\n\n${notes}`
   })
   return sections.join('\n\n')
 }

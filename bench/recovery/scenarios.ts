@@ -1,4 +1,4 @@
-/** The events that a service goes through on each backend. docs/recovery.md describes them. */
+/** The events that a service goes through on each backend. docs/benchmarks.md describes them. */
 import { commandMongodb, queryPostgres } from '../../harness/servers/admin.ts'
 import { ETCD, REDIS_SERVER } from '../../harness/servers/binaries.ts'
 import { MARIADB, MONGODB, POSTGRES, pgbouncer } from '../../harness/servers/database.ts'

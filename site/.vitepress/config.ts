@@ -13,12 +13,7 @@ const repository = process.env['GITHUB_REPOSITORY']
 /** The link preview image. It needs an absolute URL, so only the GitHub Pages build has it. */
 const PICTURE = 'frozen.png'
 /** Pages whose tables need the space of the outline, as the pages of source files do. */
-const WIDE_PAGES = new Set([
-  'benchmarks.md',
-  'choosing-a-backend.md',
-  'fault-comparison.md',
-  'recovery.md',
-])
+const WIDE_PAGES = new Set(['benchmarks.md', 'choosing-a-backend.md', 'verification.md'])
 
 /** Where the site shows a file of the repository: `docs/cli.md` is `cli.md`. */
 function placeOf(file: string): string {

@@ -1,5 +1,5 @@
 /**
- * Measures which Node.js locks keep mutual exclusion under faults. docs/fault-comparison.md
+ * Measures which Node.js locks keep mutual exclusion under faults. docs/verification.md
  * describes the method.
  *
  *   npm run compare                          every lock and fault, three times; about 10 minutes
