@@ -1,6 +1,7 @@
 /** The competing lock packages of tools/peers. `installPackages('peers')` installs them. */
 import { existsSync, readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
+import { join } from 'node:path'
 import { readDependencies } from '../tools/packages.mjs'
 
 /** Loads one of the packages. */
@@ -24,7 +25,7 @@ export function readPinnedVersions(): Record<string, string> {
  *     npm install --no-save --prefix tools/peers syncguard@2.5.2
  */
 export function findSyncguardVersion(): string | undefined {
-  const manifest = new URL('../tools/peers/node_modules/syncguard/package.json', import.meta.url)
+  const manifest = join(import.meta.dirname, '../tools/peers/node_modules/syncguard/package.json')
   if (!existsSync(manifest)) return undefined
   return (JSON.parse(readFileSync(manifest, 'utf8')) as { version: string }).version
 }

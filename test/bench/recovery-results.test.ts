@@ -78,7 +78,7 @@ test('the table marks long stalls, and leaves the cells of a missing peer empty'
     createRow('drop', createOutcome(3100), createOutcome(500, { library: 'holdfast with x' })),
   ]
   expect(formatTables(rows, () => 'Redis').split('\n')).toEqual([
-    '### Redis',
+    '#### Redis',
     '',
     '| event | server unavailable | holdfast (TTL 15 s) | holdfast with x (TTL 15 s) | peer (TTL 10 s) |',
     '|---|---:|---:|---:|---:|',

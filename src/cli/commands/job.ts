@@ -23,7 +23,7 @@ const DEFAULT_TRIGGER_WAIT_MS = 20_000
 const PROGRESS_DELAY_MS = 2000
 
 const PAUSE_JSON_HELP =
-  'With --json, the output is the status of the job, as in holdfast show, and wasPaused.'
+  'With --json, the output is the status of the job, as in holdfast show, plus the field wasPaused.'
 const REASON_OPTION = {
   reason: { value: 'TEXT', help: 'why, for holdfast show and the dashboard' },
 } as const
@@ -32,7 +32,7 @@ export const jobPause: CliCommand = defineCommand({
   positional: 'NAME',
   summary: 'pause a job',
   description: [
-    'Start no further attempt of the job NAME, until holdfast job resume. That includes retries and holdfast run --cron. Only a later holdfast job trigger overrides the pause.',
+    'Pause the job NAME until holdfast job resume. Replicas neither start nor retry it, and holdfast run --cron skips it. Only a later holdfast job trigger overrides the pause.',
     'A run in progress continues. To stop it, use holdfast release --request.',
     PAUSE_JSON_HELP,
   ],
@@ -73,9 +73,9 @@ export const jobTrigger: CliCommand = defineCommand({
   positional: 'NAME',
   summary: 'run a job now',
   description: [
-    'Ask for one more attempt at the latest occurrence of the job NAME, even if that has succeeded or the job is paused. Then wait until a replica has started it, and print which one. The attempt follows a run in progress.',
-    'If no replica starts it in time, the trigger stays pending for up to a week, and the exit code is still 0. The next replica that starts serves it, or the next holdfast run --cron. holdfast job pause cancels it.',
-    'With --json, the output is the status of the job, as in holdfast show, and started: the attempt, or null.',
+    'Ask for one more attempt at the latest occurrence of the job NAME, even if that has succeeded or the job is paused. Then wait until a replica has started it, and print which one. If the job is already running, the triggered run starts after that run ends.',
+    'If no replica starts it in time, the trigger stays pending for up to a week, and the exit code is still 0. The job then runs as soon as a replica starts, or holdfast run --cron is called for it. holdfast job pause cancels it.',
+    'With --json, the output is the status of the job, as in holdfast show, plus the field started, which is the attempt that has started, or null.',
     DURATION_HELP,
   ],
   options: {

@@ -37,7 +37,7 @@ export const release: CliCommand = defineCommand({
   description: [
     'Release NAME with exactly one of a token, --request or --force.',
     'With the token from holdfast acquire, release that detached lease, and never another holder. If the token no longer holds the lock, holdfast exits with 79. --request and --force ignore HOLDFAST_TOKEN.',
-    'With --request, notify the holder and wait until it releases the lock. A command under holdfast run receives its --signal and may finish its work, but a job does not count as done. A program is notified through lease.on("release-requested", …). A detached lease has no process to notify.',
+    'With --request, notify the holder and wait until it releases the lock. A command under holdfast run is sent the signal that its option --signal names, and may finish its work. If it runs as a job, that run is not recorded as a success. A program is notified through lease.on("release-requested", …). A detached lease has no process to notify.',
     'With --force, remove the holder or waiter with the given fencing token, which holdfast show prints. A removed holder keeps working until it notices, at the latest at its next renewal. Use this only if the holder is dead, or if the protected resource checks fencing tokens.',
   ],
   options: {
