@@ -45,8 +45,8 @@ const SET_ROW_SQL = `SET version = ?, value = ?, summary = ?, expires_at = ${EXP
 // statement would check the deadline by its own clock, and could skip the write. The
 // nondeterministic UUID() makes `binlog_format = MIXED` log the changed row instead.
 const BEFORE_DEADLINE_SQL = `AND ${NOW_MS_SQL} <= ? AND UUID() IS NOT NULL`
-/** Makes a statement fail instead of wait for a row lock. MySQL ignores it, and waits a second. */
 const MARIADB_NO_WAIT_SQL = 'SET STATEMENT innodb_lock_wait_timeout = 0 FOR'
+/** Makes a statement fail instead of wait for a row lock. MySQL ignores it, and waits a second. */
 const NO_WAIT_SQL = `/*M! ${MARIADB_NO_WAIT_SQL} */`
 
 export function toWriteStatement(table: string, request: WriteRequest): SqlWithValues {
