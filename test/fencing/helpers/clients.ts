@@ -1,5 +1,6 @@
 /** The built-in clients of a transaction guard and the documented adapters, behind one interface. */
 import { createRequire } from 'node:module'
+import type { Socket } from 'node:net'
 import { join, resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { runInThisContext } from 'node:vm'
@@ -240,13 +241,23 @@ export const CLIENTS: Readonly<Record<string, ClientKind>> = {
   }),
 
   Knex: defineClient<Knex.Knex>(ADAPTER, ({ dialect, url, poolSize }) => {
+    const mysqlSockets: Socket[] = []
+    const afterCreate = (connection: { stream: Socket }, done: () => void): void => {
+      if (dialect === 'mysql') mysqlSockets.push(connection.stream)
+      done()
+    }
     const knex = (requireClient('knex') as typeof Knex).knex({
       client: dialect === 'postgres' ? 'pg' : 'mysql2',
       connection: url,
-      pool: { min: 0, max: poolSize },
+      pool: { min: 0, max: poolSize, afterCreate },
       log: { warn() {} },
     })
-    onTestFinished(() => knex.destroy())
+    onTestFinished(async () => {
+      await knex.destroy()
+      // Knex has removed its listeners, but the sockets are still closing. If a proxy reset one of
+      // them now, mysql2 2 would emit an unhandled `error`.
+      for (const socket of mysqlSockets) socket.destroy()
+    })
     const adapter = readDocumentedAdapter('knex', knex)
     return {
       getDatabase: () => adapter,
