@@ -5,6 +5,7 @@
  *   npm run verify                           all backends, with mixed faults and with overload;
  *                                            about ten minutes
  *   npm run verify -- --backend redis,etcd   selected backends
+ *   npm run verify -- --minutes 20           mixed faults for this long in total, not 5 minutes
  *   npm run verify -- --backend etcd --fault leader-frozen --injections 20
  *   npm run verify -- --long --out proof     each fault separately, 20 times; takes hours. Skips
  *                                            tests with results in proof/, so it can be resumed
