@@ -79,16 +79,16 @@ async function configureMysqlSession(
   { idleTimeoutMs, expectsLateStatements }: SessionPlan,
 ): Promise<readonly string[]> {
   // As text, the values do not depend on the pool's `typeCast` option. Only MariaDB runs a comment
-  // that starts with `M!`, and only MySQL 8 or later one that starts with `!80003`.
+  // that starts with `M!`, and only MySQL 5.7.20 or later one that starts with `!50720`.
   const [row] = await execute(
     'SELECT CONCAT(@@autocommit + 0) AS autocommit, CONCAT(@@wait_timeout) AS timeout, ' +
-      'CONCAT(0 /*M! + @@tx_read_only */ /*!80003 + @@transaction_read_only */) AS readonly',
+      'CONCAT(0 /*M! + @@tx_read_only */ /*!50720 + @@transaction_read_only */) AS readonly',
   )
   const { autocommit, timeout, readonly } = Object(row) as Partial<Record<string, unknown>>
   if (timeout === undefined)
     throw new ArgumentTypeError('query must return the rows of its statement, as objects')
   const formatReadOnly = (value: unknown): string =>
-    `/*M! , tx_read_only = ${Number(value)} */ /*!80003 , transaction_read_only = ${Number(value)} */`
+    `/*M! , tx_read_only = ${Number(value)} */ /*!50720 , transaction_read_only = ${Number(value)} */`
   const timeoutSeconds = Math.min(Number(timeout), Math.ceil(idleTimeoutMs / 1000))
   await execute(`SET SESSION autocommit = 0, wait_timeout = ${timeoutSeconds} ${formatReadOnly(1)}`)
   const restoreAutocommitSql = `SET SESSION autocommit = ${Number(autocommit)}`
