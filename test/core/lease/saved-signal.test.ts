@@ -9,6 +9,11 @@ import { createWorld } from '../helpers.ts'
 
 const EXPIRED = { code: 'LEASE_LOST', reason: 'expired' }
 
+/** On Node.js 26, `AbortSignal.any` reads a signal's internal state instead of its properties. */
+const CAN_DERIVE_DUE_ABORT = AbortSignal.any([
+  Object.defineProperty(new AbortController().signal, 'aborted', { value: true }),
+]).aborted
+
 /** Each acquires a lock, and returns the signal that the application would save. */
 const SOURCES: Record<string, (locks: Locks) => Promise<AbortSignal>> = {
   'a lease': async (locks) => (await locks.acquire('a')).signal,
@@ -45,7 +50,7 @@ describe.each(Object.entries(SOURCES))('the signal of %s', (_, acquire) => {
     const { aborted, reason } = signal
     expect({ aborted, reason }).toMatchObject({ aborted: true, reason: EXPIRED })
     expect(() => signal.throwIfAborted()).toThrow(reason)
-    expect(AbortSignal.any([signal]).reason).toBe(reason)
+    if (CAN_DERIVE_DUE_ABORT) expect(AbortSignal.any([signal]).reason).toBe(reason)
     expect(reasons).toEqual([])
     await time.advance(1000)
     expect(reasons).toHaveLength(1)
@@ -79,3 +84,17 @@ test('the signal of a released lease does not abort at its former deadline', asy
   time.block(60_000)
   expect(signals.map(({ aborted }) => aborted)).toEqual([false, false])
 })
+
+test.each([
+  ['a lease', (locks: Locks) => locks.acquire('a')],
+  ['a multi-lease', (locks: Locks) => locks.acquire(['a', 'b'])],
+])(
+  'AbortSignal.any reports a passed deadline if the signal of %s is read again',
+  async (_, acquire) => {
+    const { time, locks } = createWorld({ ttl: '30s' })
+    const lease = await time.runUntilSettled<{ signal: AbortSignal }>(acquire(locks))
+    expect(lease.signal.aborted).toBe(false)
+    time.block(27_001)
+    expect(AbortSignal.any([lease.signal]).reason).toMatchObject(EXPIRED)
+  },
+)
