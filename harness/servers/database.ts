@@ -196,7 +196,7 @@ const MYSQL: ServerSpec = {
     ],
     // Without `--lc-messages-dir`, errors have no message text.
     ...[
-      `--lc-messages-dir=${join(dirname(mysqld!), '../share')}`,
+      `--lc-messages-dir=${join(dirname(mysqld!), '../share/mysql')}`,
       NO_CERTIFICATES,
       '--loose-skip-mysqlx',
     ],
