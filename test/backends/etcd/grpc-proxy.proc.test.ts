@@ -10,9 +10,11 @@ import {
 } from '../../../src/backends/etcd/grpc/errors.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { getPrefixRange } from '../../../src/backends/etcd/queue/keys.ts'
+import { EtcdLeases } from '../../../src/backends/etcd/queue/leases.ts'
 import type { Message, MessageInit } from '../../../src/backends/etcd/grpc/rpc.ts'
 import { Watches } from '../../../src/backends/etcd/grpc/watches.ts'
 import type { LockRequest } from '../../../src/contract.ts'
+import { LeaseClock } from '../../../src/runtime/lease-clock.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { connect } from '../../../harness/connect.ts'
 import {
@@ -122,6 +124,23 @@ test('an acquire whose pooled lease was revoked takes a new one', async () => {
   await release(first)
   await admin.call('LeaseRevoke', { id })
   expect(await acquire(createRequest('revoked'))).toMatchObject({ status: 'held' })
+})
+
+test('after one refused keep-alive, an aged lease is replaced in a single round trip', async () => {
+  const { client } = createClient()
+  let nowMs = 0
+  const clock = new LeaseClock({ ...realRuntime, monotonicMs: () => nowMs, wallMs: () => nowMs })
+  const leases = new EtcdLeases(client, clock)
+  const calls = vi.spyOn(client, 'callStreaming')
+  for (; nowMs <= 90_000; nowMs += 30_000)
+    leases.returnToPool(await leases.takePooledOrGrant(60_000))
+  expect(calls.mock.calls.map(([method]) => method)).toEqual([
+    'LeaseGrant',
+    'LeaseKeepAlive',
+    'LeaseGrant',
+    'LeaseGrant',
+    'LeaseGrant',
+  ])
 })
 
 test.each([

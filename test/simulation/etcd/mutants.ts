@@ -271,9 +271,8 @@ export const etcdMutants: readonly Mutant[] = [
     patches: [
       {
         file: leases,
-        find: "if (error instanceof EtcdError && error.grpcCode === GRPC_STATUS.canceled)\n        return 'unsupported'",
-        replace:
-          "lease.validUntil = addMs(sentAt, lease.ttlMs)\n      if (error instanceof EtcdError && error.grpcCode === GRPC_STATUS.canceled) return 'renewed'",
+        find: "return 'unsupported'",
+        replace: "lease.validUntil = addMs(sentAt, lease.ttlMs)\n      return 'renewed'",
       },
     ],
     maxSeeds: 600,

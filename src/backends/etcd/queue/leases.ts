@@ -64,6 +64,8 @@ export class EtcdLeases {
   readonly #pool = new Map<number, EtcdLease[]>()
   /** The keep-alive batches that have not been sent yet, by granted TTL. */
   readonly #keepAliveBatches = new Map<number, KeepAliveBatch>()
+  /** Whether the last keep-alive was `unsupported`, so that the next one would waste a round trip. */
+  #isBehindProxy = false
 
   constructor(client: EtcdClient, clock: LeaseClock) {
     this.#client = client
@@ -80,9 +82,8 @@ export class EtcdLeases {
     for (let lease = pooled?.pop(); lease; lease = pooled?.pop()) {
       const remainingMs = msBetween(this.#clock.now(), lease.validUntil)
       if (remainingMs >= MIN_REUSE_TTL_FRACTION * lease.ttlMs) return lease
-      const result = remainingMs > 0 ? await this.keepAlive(lease) : 'expired'
-      if (result === 'renewed') return lease
-      if (result === 'unsupported') break
+      if (this.#isBehindProxy) break
+      if (remainingMs > 0 && (await this.keepAlive(lease)) === 'renewed') return lease
     }
     return this.grant(ttlMs)
   }
@@ -186,13 +187,14 @@ export class EtcdLeases {
     const index = batch.requests.push({ id: lease.id }) - 1
     try {
       const { ttl } = (await batch.responses)[index]!
+      this.#isBehindProxy = false
       if (ttl <= 0) return 'expired'
       lease.validUntil = latest(lease.validUntil, addMs(sentAt, ttl * 1000))
       return 'renewed'
     } catch (error) {
-      if (error instanceof EtcdError && error.grpcCode === GRPC_STATUS.canceled)
-        return 'unsupported'
-      throw error
+      if (!(error instanceof EtcdError && error.grpcCode === GRPC_STATUS.canceled)) throw error
+      this.#isBehindProxy = true
+      return 'unsupported'
     }
   }
 }
