@@ -156,7 +156,9 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
     config: object,
     flags: readonly string[] = [],
   ) => {
-    writeFiles({ ...files, [`${folder}/package.json`]: JSON.stringify({ jest: config }) })
+    // Jest's default of 5 s would include the time that a busy machine needs to load every driver.
+    const jest = { ...config, testTimeout: 120_000 }
+    writeFiles({ ...files, [`${folder}/package.json`]: JSON.stringify({ jest }) })
     return runNode(
       [...flags, join(TOOLS, 'jest/bin/jest.js'), '--rootDir', join(projectDirectory, folder)],
       join(projectDirectory, folder),
