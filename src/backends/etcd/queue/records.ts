@@ -198,12 +198,20 @@ function estimateRemainingMs(record: RequestRecord, wallMs: number): number {
   return Math.min(leaseTtlMs, Math.max(MIN_ESTIMATE_MS, renewedAt + leaseTtlMs - wallMs))
 }
 
-/** Finds the request of an owner. Retained requests have no owner, and never match. */
+/**
+ * Finds the request of an owner. Retained requests have no owner, and never match.
+ *
+ * If the owner knows its `createRevision`, a key with another one does not count. A late copy of the
+ * append can create the key again after it was deleted, and others may have held the lock in between.
+ */
 export function findOwnedRequest(
-  { ownerId }: { readonly ownerId: string },
+  owner: { readonly ownerId: string; readonly createRevision?: number },
   requests: readonly StoredRequest[],
 ): StoredRequest | undefined {
   return requests.find(
-    ({ record }) => record.ownerId === ownerId && record.retainedUntil === undefined,
+    ({ record, createRevision }) =>
+      record.ownerId === owner.ownerId &&
+      record.retainedUntil === undefined &&
+      (!owner.createRevision || createRevision === owner.createRevision),
   )
 }

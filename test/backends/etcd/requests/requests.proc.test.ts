@@ -85,6 +85,23 @@ test.each(ACQUIRE_KINDS)(
   },
 )
 
+test.each(['holder', 'waiter'])(
+  'a %s whose key was deleted and then created again is not renewed',
+  async (role) => {
+    const { acquire, renew, release } = createBackend()
+    const [first, request] = [createRequest('recreated'), createRequest('recreated')]
+    if (role === 'waiter') await acquire(first)
+    await acquire(request)
+    const { key, value, lease } = await readRequestKeyValue(admin, request)
+    await admin.call('DeleteRange', { key })
+    // This is what a late copy of the append writes.
+    await admin.call('Put', { key, value, lease })
+    await release(first)
+    expect(await renew(request, 60_000)).toMatchObject({ status: 'not-found' })
+    await admin.call('DeleteRange', { key })
+  },
+)
+
 test('a waiter far behind learns its position, its grant and its force release', async () => {
   const { acquire, renew, release, forceRelease } = createBackend()
   const requests = Array.from({ length: 30 }, () => createRequest('long'))
