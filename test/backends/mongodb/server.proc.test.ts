@@ -85,10 +85,11 @@ describe.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB))('change streams', () =
   test('one stream serves all waiters, also after a server crash, and closes with the locks', async () => {
     const server = await startServer(MONGODB)
     const otherLocks = connectLocks(`mongodb://127.0.0.1:${server.port}/shop`)
+    // The leases have to outlast the restart, which can take longer than the default TTL.
     const held = [
-      await otherLocks.acquire('a'),
-      await otherLocks.acquire('b'),
-      await otherLocks.acquire('c'),
+      await otherLocks.acquire('a', { ttl: '5m' }),
+      await otherLocks.acquire('b', { ttl: '5m' }),
+      await otherLocks.acquire('c', { ttl: '5m' }),
     ]
     const streamClient = new StreamClient(server)
     const [firstWaiter, secondWaiter, thirdWaiter] = held.map(({ name }) =>
