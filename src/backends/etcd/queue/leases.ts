@@ -64,7 +64,7 @@ export class EtcdLeases {
   readonly #pool = new Map<number, EtcdLease[]>()
   /** The keep-alive batches that have not been sent yet, by granted TTL. */
   readonly #keepAliveBatches = new Map<number, KeepAliveBatch>()
-  /** Whether the last keep-alive was `unsupported`, so that the next one would waste a round trip. */
+  /** Set while `etcd grpc-proxy` cancels keep-alives. See {@link KeepAliveResult}. */
   #isBehindProxy = false
 
   constructor(client: EtcdClient, clock: LeaseClock) {
