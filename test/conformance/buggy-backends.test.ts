@@ -28,6 +28,10 @@ const DETECTED_BY: [QueueBug | BackendBug, string][] = [
     'a repeated acquire restores an expired request',
     'a repeated acquire does not restore an expired request with its old fencing token',
   ],
+  [
+    'a renewal reports a cached fencing token',
+    'a request that was removed and queued again is not renewed with its old fencing token',
+  ],
   ['a renewal shortens', 'a renewal never shortens a lease'],
   ['renewals add up', 'renewals are not cumulative'],
   ['a renewal cannot lengthen', 'a renewal can extend a lease beyond its original TTL'],

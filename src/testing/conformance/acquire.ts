@@ -1,7 +1,13 @@
 /** Conformance tests for `acquire`: which requests are granted, queued or rejected. */
 import assert from 'node:assert/strict'
 import type { TestCases } from './harness.ts'
-import { assertHeld, assertWaiting, READ_LOCK_OVERRIDES, assertDurationInRange } from './harness.ts'
+import {
+  assertHeld,
+  assertWaiting,
+  READ_LOCK_OVERRIDES,
+  assertDurationInRange,
+  toRequestRef,
+} from './harness.ts'
 
 const SEMAPHORE_OVERRIDES = { capacity: 4 } as const
 
@@ -65,6 +71,18 @@ export const acquireTests: TestCases = {
         'the request must be queued behind the holder, with a new fencing token',
       )
     await harness.renewExpectingStatus(holder, 'held')
+  },
+  'a request that was removed and queued again is not renewed with its old fencing token': async (
+    harness,
+  ) => {
+    const request = await harness.acquireExpectingHeld()
+    // The holder's backend sees neither the removal nor the late copy of its acquire.
+    const other = await harness.createBackend()
+    await harness.execute({ op: 'release', ref: toRequestRef(request), retainMs: 0 }, other)
+    await harness.execute({ op: 'acquire', request }, other)
+    const renewal = await harness.renew(request)
+    if (renewal.status !== 'not-found')
+      assert.ok(renewal.fencingToken > request.fencingToken, 'the fencing token must be a new one')
   },
   'a non-blocking acquire does not overtake waiters': async (harness) => {
     await harness.acquireExpectingHeld({ ...SEMAPHORE_OVERRIDES, weight: 3 })

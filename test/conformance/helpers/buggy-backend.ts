@@ -17,6 +17,7 @@ export type BackendBug =
   | 'promotions are not notified'
   | 'events have the wrong fencing token'
   | 'unsubscribe has no effect'
+  | 'a renewal reports a cached fencing token'
   | 'results are out of order'
   | 'commands are applied in reverse order'
   | 'results are not plain data'
@@ -55,6 +56,7 @@ function createBuggyBackend(
 ): Backend {
   const hasBug = (candidate: BackendBug): boolean => bug === candidate
   let isClosed = false
+  const cachedTokens = new Map<string, number>()
 
   const readClocks = (): ClockReading => {
     if (isClosed) throw new BackendError('CLOSED', 'closed')
@@ -83,6 +85,8 @@ function createBuggyBackend(
     switch (command.op) {
       case 'acquire': {
         const result = model.acquire(command.request, now)
+        if (hasBug('a renewal reports a cached fencing token') && result.status === 'held')
+          cachedTokens.set(command.request.ownerToken, result.fencingToken)
         if (hasBug('results are not plain data'))
           return { ...result, fencingToken: new Date(1) as never }
         if (result.status !== 'rejected' || !hasBug('a rejection lacks the metadata of the holder'))
@@ -90,8 +94,11 @@ function createBuggyBackend(
         const { holderMetadata: _, ...rest } = result
         return rest
       }
-      case 'renew':
-        return model.renew(command.ref, command.ttlMs, now)
+      case 'renew': {
+        const result = model.renew(command.ref, command.ttlMs, now)
+        const fencingToken = cachedTokens.get(command.ref.ownerToken)
+        return fencingToken && result.status === 'held' ? { ...result, fencingToken } : result
+      }
       case 'release':
         waiting.delete(command.ref.ownerToken)
         return model.release(command.ref, now, command.retainMs, command.tombstone)
