@@ -103,6 +103,11 @@ test.each([
   },
 )
 
+test('etcd: a short wait that ends during the steps of a contended acquire is no outage', async () => {
+  const { violations } = await runPlan(MODELS.etcd.generatePlan(500_000_294), library)
+  expect(violations).toEqual([])
+})
+
 test('etcd: a lease or a key that is pooled twice can delay a lock, but never frees one', async () => {
   const checkers = new Set<string>()
   await withMutant(brokenPoolsMutant, SOURCE_DIR, async (mutated) => {

@@ -232,19 +232,20 @@ export class ServerHealth {
   ): void {
     this.#hasSlowCommands = false
     for (const { record } of inFlight) {
-      const { command, sequence, transmittedAt } = record
+      const { sequence, transmittedAt } = record
       if (msBetween(transmittedAt, now) >= MIN_SILENCE_MS) this.#hasSlowCommands = true
       if (this.#earliestReply.sequence < sequence)
         record.progressAt = latest(record.progressAt, this.#earliestReply.at)
-      if (command && msBetween(transmittedAt, now) < MAX_CONTENTION_MS)
-        record.progressAt = latest(record.progressAt, this.#getContendedAt(command))
+      record.progressAt = latest(record.progressAt, this.#getContendedAt(record, now))
     }
     this.#earliestReply.sequence = Infinity
     this.#replyTimes.clear()
     this.#conflictTimes.clear()
   }
 
-  #getContendedAt(command: Command): TimeoutInstant {
+  /** Returns the last contention that counts for a call in flight, and has not been credited. */
+  #getContendedAt({ command, transmittedAt }: CallRecord, now: TimeoutInstant): TimeoutInstant {
+    if (!command || msBetween(transmittedAt, now) >= MAX_CONTENTION_MS) return DISTANT_PAST
     const name = getQueueName(command)
     const conflictAt = this.#conflictTimes.get(name) ?? DISTANT_PAST
     if (command.op !== 'acquire') return conflictAt
@@ -262,7 +263,9 @@ export class ServerHealth {
     const minLimitMs = 2 * RUNS_UNTIL_CREDITED * MIN_SILENCE_MS
     const waitedMs = msBetween(submittedAt, now)
     const limitMs = Math.min(Math.max(waitedMs, minLimitMs), this.#requestTimeoutMs)
-    const progressAt = this.#getProgressWithin(call, limitMs)
+    // A short wait can end before the next `applyRecentProgress`.
+    const contendedAt = this.#getContendedAt(call, now)
+    const progressAt = latest(this.#getProgressWithin(call, limitMs), contendedAt)
     return progressAt > submittedAt ? progressAt : undefined
   }
 

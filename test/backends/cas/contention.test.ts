@@ -50,6 +50,21 @@ test('half a minute of write conflicts is not reported as an unavailable server'
   expect(unbounded).toMatchObject({ value: 'ran' })
 })
 
+test.each([50, 100, 200])(
+  'a wait of %i ms that ends during write conflicts reports a busy lock',
+  async (wait) => {
+    const fixture = new StoreFixture()
+    await fixture.runUntilSettled(connectLocks(fixture, fixture.createBackend()).run('a', () => {}))
+    const backend = fixture.createBackend(
+      { latencyMs: 5 },
+      withWriteConflicts(fixture, () => false),
+    )
+    const caller = trackOutcome(connectLocks(fixture, backend).acquire('a', { wait }))
+    await fixture.time.advance(1000)
+    expect(caller.error).toMatchObject(TIMED_OUT)
+  },
+)
+
 test('endless write conflicts fail an acquire after a minute, and a tryAcquire within seconds', async () => {
   const fixture = new StoreFixture()
   await fixture.runUntilSettled(connectLocks(fixture, fixture.createBackend()).run('a', () => {}))

@@ -13,6 +13,9 @@
  * | a waiter          | one                   | it does not, until a renewal has checked    |
  *
  * A condition cannot depend on that sum, so a permit that does not fit is deleted again (`#undo`).
+ *
+ * An acquire that one transaction does not settle needs several more round trips. It reports
+ * contention, so that a caller whose `wait` ends meanwhile does not suspect an outage.
  */
 import type { AcquireResult, LockRequest, RejectedResult, RenewResult } from '../../../contract.ts'
 import type { LeaseInstant } from '../../../runtime/instant.ts'
@@ -314,7 +317,10 @@ export class QueueAppender {
     // A part of the queue cannot show that the request fits.
     const isCertain = !mayHold || !!blockerRanges || ahead <= front.length
     if (isCertain) contendedNames.set(this.#name, !mayHold)
-    if (mayHold) return this.#settle(acquire, this.#lifecycle.renew(request))
+    if (mayHold) {
+      notifications.reportContention(this.#name)
+      return this.#settle(acquire, this.#lifecycle.renew(request))
+    }
     const holders = selectHolders(front)
     const position = blocker
       ? describeWaitBehind(blocker, stored, ahead)
@@ -388,9 +394,10 @@ export class QueueAppender {
   ): Promise<Extract<AppendOutcome, { type: 'appended' }> | undefined> {
     const sequence = this.#lastSequence
     this.#lastRead = undefined
-    const { queues } = this.#dependencies
+    const { notifications, queues } = this.#dependencies
     const outcome = await queues.tryAppend(this.#name, prepared, conditions, options)
     if (outcome.type === 'appended') return outcome
+    notifications.reportContention(this.#name)
     if (outcome.type === 'conflict') this.#lastRead = { requests: outcome.queue.requests, sequence }
     this.#handleFailure(prepared, outcome)
     return undefined
@@ -444,7 +451,8 @@ export class QueueAppender {
    * before they do (`LocalRequest.contestedModRevision`), so this deletion then has no effect.
    */
   async #undo({ acquire, lease }: PreparedAcquire, stored: StoredRequest): Promise<void> {
-    const { leases, queues } = this.#dependencies
+    const { leases, notifications, queues } = this.#dependencies
+    notifications.reportContention(this.#name)
     this.#lastRead = undefined
     try {
       const isDeleted = await queues.deleteRequestIfUnchanged(stored)

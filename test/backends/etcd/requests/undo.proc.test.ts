@@ -192,3 +192,30 @@ test('a request keeps its one key if its reply is lost, and its first retry fail
   expect(await acquire(request)).toMatchObject({ status: 'held' })
   expect((await inspect(request.name))!.holders).toHaveLength(1)
 })
+
+test.each([
+  ['a lock', {}],
+  ['a permit', PERMIT],
+])('an acquire of %s reports contention only if it needs more steps', async (name, weights) => {
+  const other = createBackend()
+  const { acquire, release, backend } = createBackend()
+  let reportCount = 0
+  backend.subscribe(({ type }) => (reportCount += type === 'contention' ? 1 : 0))
+  const acquireAndRelease = async () => {
+    reportCount = 0
+    const request = createRequest(name, weights)
+    const { status } = await acquire(request)
+    const result = { status, hasReported: reportCount > 0 }
+    await release(request)
+    return result
+  }
+  expect(await acquireAndRelease()).toEqual({ status: 'held', hasReported: false })
+
+  const holders = [createRequest(name, weights), createRequest(name, weights)]
+  for (const holder of holders) await other.acquire(holder)
+  expect(await acquireAndRelease()).toEqual({ status: 'waiting', hasReported: true })
+
+  // The backend now expects to wait, so it appends a waiter, and then promotes it.
+  for (const holder of holders) await other.release(holder)
+  expect(await acquireAndRelease()).toEqual({ status: 'held', hasReported: true })
+})
