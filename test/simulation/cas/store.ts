@@ -2,7 +2,7 @@
  * A simulated store for the CAS backend. It holds versioned documents and has no lock logic. The
  * observer parses the queue from each written document.
  */
-import type { Backend } from '../../../src/contract.ts'
+import type { Backend, Command } from '../../../src/contract.ts'
 import type { ReadResult, Store } from '../../../src/backends/cas/store.ts'
 import { decodeQueue } from '../../../src/backends/cas/codec.ts'
 import type { LockTable } from '../../../src/backends/engine/lock-table.ts'
@@ -18,6 +18,14 @@ import { SubscriptionCounter } from '../server.ts'
 import type { RemoteNode, Subscriber, World } from '../wire.ts'
 import { Wire } from '../wire.ts'
 import { createBatchTransport } from './batch-transport.ts'
+
+/**
+ * Any process may discard an obsolete record of a job, even while its writer is still retrying. The
+ * record then comes back like a delayed write, and the next run discards it again.
+ */
+function isDiscardOfJobRecord({ ref, tombstone }: Command<'release'>): boolean {
+  return ref.name.startsWith('job:') && !tombstone
+}
 
 export class SimulatedStore implements SimulatedServer, RemoteNode {
   readonly label = 'the store'
@@ -125,7 +133,7 @@ export class SimulatedStore implements SimulatedServer, RemoteNode {
     backend.execute = (commands) => {
       const outcomes = execute(commands)
       for (const [index, command] of commands.entries())
-        if (command.op === 'release')
+        if (command.op === 'release' && !isDiscardOfJobRecord(command))
           outcomes[index]!.then(
             () => this.#releasedOwnerTokens.add(command.ref.ownerToken),
             // The core receives this error and retries.
