@@ -16,23 +16,30 @@ import type { OwnerInfo } from '../core/request/owner-info.ts'
 import { traceChannel } from '../core/request/lock-trace.ts'
 import { traceAcquisition } from './trace-acquisition.ts'
 
+/** What a primitive adds to the description of its caller. */
+interface CallerExtras {
+  /** Further fields of the owner metadata. */
+  readonly metadata: object
+  /** See `Caller.hasProgress`. */
+  readonly hasProgress: boolean
+}
+
 /**
  * Acquires a lock, and records the innermost enclosing lock as its parent.
  *
  * @param acquired - The leases that a multi-lock has acquired so far.
- * @param extraMetadata - Fields that a primitive adds to the owner metadata.
  */
 export function acquireWithEnclosingLocks(
   client: Client,
   request: ResolvedOptions,
   acquired: readonly LeaseHandle[] = [],
-  extraMetadata?: object,
+  extras?: CallerExtras,
 ): Promise<LeaseHandle> {
   // A multi-lock has one trace for all of its names.
   if (!traceChannel.hasSubscribers || request.trace)
-    return acquireAsCaller(client, request, acquired, extraMetadata)
+    return acquireAsCaller(client, request, acquired, extras)
   return traceAcquisition(client.log, [request], (trace) =>
-    acquireAsCaller(client, { ...request, trace }, acquired, extraMetadata),
+    acquireAsCaller(client, { ...request, trace }, acquired, extras),
   )
 }
 
@@ -40,22 +47,23 @@ function acquireAsCaller(
   client: Client,
   request: ResolvedOptions,
   acquired: readonly LeaseHandle[],
-  extraMetadata: object | undefined,
+  extras: CallerExtras | undefined,
 ): Promise<LeaseHandle> {
   const frames = getEnclosingLocks()
   const enclosingLeases = getEnclosingLeases(client, frames)
   throwIfEnclosingLeaseLost(enclosingLeases, request)
   const innermost = acquired.at(-1) ?? enclosingLeases.find(({ loss }) => !loss)?.parts.at(-1)
   const ownerMetadata = createOwnerMetadata(request, innermost)
-  const metadata = extraMetadata ? { ...ownerMetadata, ...extraMetadata } : ownerMetadata
+  const metadata = extras ? { ...ownerMetadata, ...extras.metadata } : ownerMetadata
   const { name, kind } = request
   const caller =
     acquired.length === 0 && frames.length === 0 && !metadata
       ? CALLER_WITHOUT_LOCKS
       : {
           ...captureHeldLocks(request, acquired, frames),
-          metadata,
           hasProgress: acquired.length > 0,
+          ...extras,
+          metadata,
         }
   const acquire = (): Promise<LeaseHandle> =>
     enclosingLeases.length === 0

@@ -46,8 +46,8 @@ export interface Caller {
    */
   readonly isTentative?: boolean
   /**
-   * Whether the server has already replied to this call, for an earlier name of a multi-lock. If
-   * `wait` then ends while a command is in flight, that is a timeout and not an outage.
+   * Whether the server has already replied to this call, as for an earlier name of a multi-lock.
+   * If `wait` then ends while a command is in flight, that is a timeout and not an outage.
    */
   readonly hasProgress?: boolean
 }

@@ -173,7 +173,7 @@ export class JobCoordinator {
   async #claimOrSkip(limit: WaitLimit): Promise<JobClaim | JobSkip> {
     let state = await this.#readAfterImminentOccurrence(limit)
     while (RUN_RULES.isDue(state)) {
-      const lease = await this.#acquire(state, limit)
+      const lease = await this.#acquireWithin(state, limit)
       if (lease) {
         const outcome = await this.#beginIfDue(lease, limit, RUN_RULES)
         if (outcome instanceof JobClaim) return outcome
@@ -238,7 +238,7 @@ export class JobCoordinator {
    * @returns `'busy'` if another caller has the lock.
    */
   async tryClaim(state: JobState, rules: AttemptRules): Promise<JobClaim | 'busy' | 'not-due'> {
-    const lease = await this.#acquire(state, NO_WAIT)
+    const lease = await this.#acquire(state, 0)
     if (!lease) return 'busy'
     const outcome = await this.#beginIfDue(lease, NO_WAIT, rules)
     return outcome instanceof JobClaim ? outcome : 'not-due'
@@ -252,13 +252,28 @@ export class JobCoordinator {
     return holder
   }
 
+  /**
+   * Tries the lock before it waits. What the reads of the log have left of `wait` may be shorter
+   * than a round trip, and that must not cost the run if the lock is free.
+   */
+  async #acquireWithin(state: JobState, limit: WaitLimit): Promise<LeaseHandle | undefined> {
+    const lease = await this.#acquire(state, 0, limit.signal)
+    const waitMs = msBetween(this.#client.timing.timeouts.now(), limit.deadline)
+    return lease ?? (waitMs > 0 ? this.#acquire(state, waitMs, limit.signal) : undefined)
+  }
+
   /** Returns `undefined` if the lock is busy. */
-  async #acquire({ period }: JobState, limit: WaitLimit): Promise<LeaseHandle | undefined> {
-    const waitMs = Math.max(0, msBetween(this.#client.timing.timeouts.now(), limit.deadline))
-    const request = { ...this.#request, waitMs, signal: limit.signal }
+  async #acquire(
+    { period }: JobState,
+    waitMs: number,
+    signal?: AbortSignal,
+  ): Promise<LeaseHandle | undefined> {
+    const request = { ...this.#request, waitMs, signal }
     const metadata: JobLockMetadata = { jobPeriodMs: period.end - period.start }
+    // A wait always follows a try that the server has answered.
+    const extras = { metadata, hasProgress: waitMs > 0 }
     try {
-      return await acquireWithEnclosingLocks(this.#client, request, [], metadata)
+      return await acquireWithEnclosingLocks(this.#client, request, [], extras)
     } catch (error) {
       if (isLockBusyError(error)) return undefined
       throw error

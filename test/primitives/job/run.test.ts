@@ -260,6 +260,18 @@ test('a caller that has waited reads the record again', async () => {
   expect(await time.runUntilSettled(waiting)).toBe('done')
 })
 
+test.for([
+  { lock: 'free', status: 'ran' },
+  { lock: 'held', status: 'running' },
+])('any short wait on a slow server ends with $status if the lock is $lock', async (row) => {
+  for (let wait = 5; wait < 200; wait += 5) {
+    const { time, locks, peer } = createWorld({ plan: () => ({ replyMs: 20 }) })
+    if (row.lock === 'held') await time.runUntilSettled(peer.locks.acquire('report'))
+    const status = await time.runUntilSettled(getStatus(locks, undefined, { wait }))
+    expect(status, `wait: ${wait}`).toBe(row.status)
+  }
+})
+
 test('wait also covers an outage', async () => {
   let isDown = true
   const { time, locks, runtime } = createWorld({
