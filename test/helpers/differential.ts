@@ -488,6 +488,18 @@ export function testClockSkew(
         expect(await isFree(next)).toBe(true)
       })
 
+      test('a renewal with a shorter TTL after a jump of the server clock keeps the longer lease', async () => {
+        const { setTime, isFree, renew } = await setUpHeldLock()
+        await setTime(1000, 25_000)
+        await renew(holder, 1000)
+        for (const elapsedMs of [6000, 12_000, 29_000]) {
+          await setTime(elapsedMs, 25_000)
+          expect(await isFree(next)).toBe(false)
+        }
+        await setTime(31_000, 25_000)
+        expect(await isFree(next)).toBe(true)
+      })
+
       test('a request that was delayed in flight shortens no lease', async () => {
         const { setTime, isFree, renew } = await setUpHeldLock()
         await setTime(10_000)

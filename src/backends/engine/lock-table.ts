@@ -777,12 +777,9 @@ function renewWaiter(entry: QueueEntry, now: ClockReading, mustRecord: boolean):
 
 function renewHolder(entry: QueueEntry, ttlMs: number, now: ClockReading): void {
   markClaimed(entry)
-  // Renewals can arrive out of order, so never shorten a lease. Restart it in any case, because the
-  // holder measures its validity from this renewal.
-  const leaseMs = Math.max(getRemainingMs(entry, now), ttlMs)
-  // A delayed renewal has an outdated client time, so keep the end by the client's clock as well.
-  if (entry.clientLeaseStartAt !== undefined)
-    entry.clientLeaseStartAt += Math.max(0, entry.leaseMs - leaseMs)
+  // Renewals can arrive out of order, so never shorten a lease, by either clock. Restart it in any
+  // case, because the holder measures its validity from this renewal.
+  const leaseMs = Math.max(getRemainingMs(entry, now), getClientRemainingMs(entry, now), ttlMs)
   startLease(entry, leaseMs, now)
 }
 
@@ -831,23 +828,22 @@ function getMinHolderRemainingMs(queue: Queue, now: ClockReading): number {
 
 /** Returns the time until an entry expires, unless it is renewed. */
 function getRemainingMs(entry: QueueEntry, now: ClockReading): number {
-  const { clientLeaseStartAt, retained } = entry
   // If more time remains than the lease's duration, the server's clock was set back, and the lease
   // restarts.
   const remainingMs = Math.min(getServerRemainingMs(entry, now), entry.leaseMs)
   // The client's clock can postpone an expiry, to protect a holder that is still working. That does
   // not apply to a retained (already released) entry, which expires by the server's clock.
-  if (
-    remainingMs > 0 ||
-    retained ||
-    clientLeaseStartAt === undefined ||
-    now.clientWallMs === undefined
-  )
-    return remainingMs
+  if (remainingMs > 0 || entry.retained) return remainingMs
   // The lease has expired on the server's clock, but that clock may have jumped forward. Keep the
   // lease until it has also elapsed on the client's clock.
-  const clientElapsedMs = Math.max(0, now.clientWallMs - clientLeaseStartAt)
-  return Math.max(remainingMs, entry.leaseMs - clientElapsedMs)
+  return Math.max(remainingMs, getClientRemainingMs(entry, now))
+}
+
+/** Returns the time until an entry expires by the calling client's clock, if that is known. */
+function getClientRemainingMs(entry: QueueEntry, { clientWallMs }: ClockReading): number {
+  const { clientLeaseStartAt, leaseMs } = entry
+  if (clientLeaseStartAt === undefined || clientWallMs === undefined) return -Infinity
+  return leaseMs - Math.max(0, clientWallMs - clientLeaseStartAt)
 }
 
 /**
