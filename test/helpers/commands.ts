@@ -34,12 +34,14 @@ export function bindCommands(backend: Executor) {
   }
 }
 
-/** Returns a live array that collects the backend's events from now on. */
+/** Returns a live array that collects the backend's events from now on, except for contention. */
 export function recordBackendEvents(backend: {
   subscribe(listener: (event: BackendEvent) => void): () => void
 }): BackendEvent[] {
   const events: BackendEvent[] = []
-  backend.subscribe((event) => void events.push(event))
+  backend.subscribe((event) => {
+    if (event.type !== 'contention') events.push(event)
+  })
   return events
 }
 
