@@ -86,6 +86,7 @@ export function createClient(
     disconnect: () => dispatcher.close(),
   })
   const leaseDeps: LeaseDeps = {
+    timing,
     clock: timing.clock,
     dispatcher,
     renewer,

@@ -48,8 +48,8 @@ export interface Lockable<O extends AcquireOptions = AcquireOptions, L extends B
    *
    * @param fn - The critical section. It should stop when `lease.signal` aborts.
    * @returns The value returned by `fn`.
-   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded, unless its last
-   *   `guard.transaction` has committed. The work may have overlapped with another holder. If `fn`
+   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded, unless `fn` ends with a
+   *   `guard.transaction` that committed. The work may have overlapped with another holder. If `fn`
    *   returned, the error has its value as `result`.
    * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
    *   property.
@@ -67,8 +67,8 @@ export interface Lockable<O extends AcquireOptions = AcquireOptions, L extends B
    * @param options - Timeout, TTL and cancellation. See {@link AcquireOptions}.
    * @param fn - The critical section. It should stop when `lease.signal` aborts.
    * @returns The value returned by `fn`.
-   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded, unless its last
-   *   `guard.transaction` has committed. The work may have overlapped with another holder. If `fn`
+   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded, unless `fn` ends with a
+   *   `guard.transaction` that committed. The work may have overlapped with another holder. If `fn`
    *   returned, the error has its value as `result`.
    * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
    *   property.
@@ -207,8 +207,8 @@ export async function tryAcquireWith<O extends AcquireOptions, L>(
 }
 
 /**
- * Calls `fn` under a held lease, and releases the lease. Throws if it was lost, unless the last
- * guarded transaction has committed.
+ * Calls `fn` under a held lease, and releases the lease. Throws if it was lost, unless `fn` ends
+ * with a guarded transaction that committed.
  */
 export async function runAndRelease<L extends InternalLease, T>(
   client: Client,
@@ -222,7 +222,7 @@ export async function runAndRelease<L extends InternalLease, T>(
   }
   let isRunning = true
   let isAbandoned = false
-  let isCommitted = false
+  let endsWithCommit = false
   const work = async (): Promise<T> => {
     try {
       // Do not start `fn` if the lease has ended since the grant, for example through `close()`.
@@ -241,10 +241,11 @@ export async function runAndRelease<L extends InternalLease, T>(
       // The result of a nested `run` is not that of `fn`, which the error has interrupted.
       throw error instanceof LeaseLostError && error.hasResult ? error.withOutcome({}) : error
     } finally {
+      lease.refuseTransactions()
+      const { transactions } = lease
+      endsWithCommit = transactions?.hasJustCommitted === true
       // The function may not have awaited a transaction, as after a failure in `Promise.all`.
-      const transactions = lease.refuseTransactions()
       if (transactions?.isOpen) await transactions.waitUntilIdle()
-      isCommitted = transactions?.hasLastCommitted === true
       isRunning = false
       if (isAbandoned) void releaseAndEndRun()
     }
@@ -277,7 +278,7 @@ export async function runAndRelease<L extends InternalLease, T>(
   await releaseAndEndRun()
   const { loss } = lease
   if (!loss) return value
-  if (!isCommitted) throw loss.withOutcome({ result: value })
+  if (!endsWithCommit) throw loss.withOutcome({ result: value })
   client.log.warn(
     'LEASE_LOST',
     `the lease on "${loss.lockName}" was lost (${loss.reason}), but its guarded transaction has committed. Work outside of that transaction may have overlapped with another holder.`,
@@ -305,7 +306,7 @@ export function isCausedByAbort(thrown: unknown, { aborted, reason }: AbortSigna
 
 /**
  * Awaits `work`, but rejects with the loss if it is still running `grace` after a lease loss. A
- * guarded transaction that is open then may still commit, so `grace` starts again when it ends.
+ * guarded transaction that is open then may have sent its commit, so `grace` restarts when it ends.
  */
 async function runWithLossGracePeriod<T>(
   client: Client,
@@ -319,7 +320,7 @@ async function runWithLossGracePeriod<T>(
       const { loss } = lease
       if (!loss || isSettled) return
       const graceTimer = client.timing.timeouts.scheduleAfter(client.limits.graceMs, () => {
-        const transactions = lease.refuseTransactions()
+        const { transactions } = lease
         if (transactions?.isOpen) void transactions.waitUntilIdle().then(startGracePeriod)
         else reject(loss)
       })

@@ -1,6 +1,7 @@
 import type { TimeoutInstant } from './instant.ts'
 import { addMs } from './instant.ts'
 import { LeaseClock, selectLeaseClocks } from './lease-clock.ts'
+import { nextLoopIteration } from './next-tick.ts'
 import type { Runtime } from './runtime.ts'
 import { StallAwareTimerQueue } from './timeout-clock.ts'
 import { TimerQueue } from './timer-queue.ts'
@@ -20,6 +21,19 @@ export class Timing {
     this.clock = new LeaseClock(selectLeaseClocks(runtime, pausesDuringSuspend))
     this.leaseTimers = new TimerQueue(runtime, this.clock)
     this.timeouts = new StallAwareTimerQueue(runtime)
+  }
+
+  /** Returns an object that tells whether the event loop is still in the turn of this call. */
+  watchTurn(): { readonly isCurrent: boolean } {
+    const turn = { isCurrent: true }
+    const endTurn = (): void => {
+      turn.isCurrent = false
+      timer.cancel()
+    }
+    // Simulated time passes without a real turn, and real turns pass while fake timers are stopped.
+    const timer = this.runtime.after(0, endTurn)
+    nextLoopIteration(endTurn)
+    return turn
   }
 
   /**

@@ -593,7 +593,7 @@ for (const { server, dialect, isPooled } of SETUPS)
         { duration: 'briefly', outlast: () => Promise.resolve() },
         // Timers fire in order, so this one outlasts `grace` on a busy machine too.
         { duration: 'for longer than grace', outlast: () => sleep(3 * GRACE_MS) },
-      ])('if the lease is lost $duration', ({ duration, outlast }) => {
+      ])('if the lease is lost $duration', ({ outlast }) => {
         /** Returns what the caller of `run` is told, and what is written once all work has ended. */
         async function observe(fn: (lease: Lease) => Promise<unknown>): Promise<unknown[]> {
           let work: Promise<unknown> | undefined
@@ -628,7 +628,7 @@ for (const { server, dialect, isPooled } of SETUPS)
           expect(observed).toEqual([expect.stringMatching(/STALE_FENCING_TOKEN|LEASE_LOST/), []])
         })
 
-        test('in the transaction, run resolves and the row is written', async () => {
+        test('in the transaction, run rejects and nothing is written', async () => {
           const { guard } = await open()
           const observed = await observe((lease) =>
             guard.transaction(lease, async (execute) => {
@@ -636,8 +636,7 @@ for (const { server, dialect, isPooled } of SETUPS)
               await write(execute)
             }),
           )
-          expect(observed).toEqual(['success', [1]])
-          expect(warnings.join()).toContain('HOLDFAST_LEASE_LOST')
+          expect(observed).toEqual(['LEASE_LOST', []])
         })
 
         test('in a transaction that then fails, run rejects and nothing is written', async () => {
@@ -683,13 +682,14 @@ for (const { server, dialect, isPooled } of SETUPS)
           expect(observed).toEqual(['success', [1]])
         })
 
-        test('after the commit, run resolves unless the function goes on past grace', async () => {
+        test('after the commit, run rejects if the function goes on', async () => {
           const { guard } = await open()
           const observed = await observe(async (lease) => {
             await guard.transaction(lease, write)
             await lose(lease).then(outlast)
+            await sleep(1)
           })
-          expect(observed).toEqual([duration === 'briefly' ? 'success' : 'LEASE_LOST', [1]])
+          expect(observed).toEqual(['LEASE_LOST', [1]])
         })
       })
     })

@@ -5,6 +5,7 @@ import type { LeaseLostError } from '../../errors.ts'
 import type { AsyncContext } from '../../runtime/async-context.ts'
 import { backgroundContext } from '../../runtime/async-context.ts'
 import { msBetween } from '../../runtime/instant.ts'
+import type { Timing } from '../../runtime/timing.ts'
 import { DeadlineController } from '../../util/abort.ts'
 import { checkArguments } from '../../util/check-arguments.ts'
 import type { Duration } from '../../util/duration.ts'
@@ -41,6 +42,7 @@ type InternalLeaseEvent = LeaseEvent | 'exiting' | 'releasing' | 'release-comple
 
 /** Connects a lease to the modules that act on it from outside. */
 export interface LeaseDeps extends HeldLockDeps {
+  readonly timing: Timing
   readonly log: Log
   /** Returns a function that is called when the lease is lost or released, before its listeners. */
   onStart(lease: LeaseHandle): () => void
@@ -180,10 +182,16 @@ export abstract class BaseLeaseHandle implements AsyncDisposable {
 
   abstract release(): Promise<ReleaseOutcome>
 
+  /** See {@link InternalLease.transactions}. */
+  get transactions(): GuardedTransactions | undefined {
+    return this.#transactions
+  }
+
   /** See {@link InternalLease.beginTransaction}. */
   beginTransaction(): (hasCommitted: boolean) => void {
-    const transactions = (this.#transactions ??= new GuardedTransactions())
-    const end = transactions.begin()
+    this.#transactions ??= new GuardedTransactions(this.parts[0]!.timing)
+    // A refused transaction counts as one that has failed, in case the function ignores the error.
+    const end = this.#transactions.begin()
     if (!this.#refusesTransactions && this.#allowsTransaction()) return end
     end(false)
     throw this.#createRefusal()
@@ -195,9 +203,7 @@ export abstract class BaseLeaseHandle implements AsyncDisposable {
   }
 
   #allowsTransaction(): boolean {
-    if (this.parts.some(({ releaseCalled }) => releaseCalled)) return false
-    // After a commit, the database knows better than the lease whether another holder has written.
-    return !this.loss || this.#transactions?.hasAnyCommitted === true
+    return !this.loss && !this.parts.some(({ releaseCalled }) => releaseCalled)
   }
 
   #createRefusal(): LeaseLostError {
@@ -206,9 +212,8 @@ export abstract class BaseLeaseHandle implements AsyncDisposable {
   }
 
   /** See {@link InternalLease.refuseTransactions}. */
-  refuseTransactions(): GuardedTransactions | undefined {
+  refuseTransactions(): void {
     this.#refusesTransactions = true
-    return this.#transactions
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -230,22 +235,23 @@ export interface InternalLease extends BaseLease {
   readonly releaseCalled: boolean
   /** Set if a tracer follows the lease. */
   readonly trace: LockTrace | undefined
+  /** Set once the lease has been passed to `guard.transaction`. */
+  readonly transactions: GuardedTransactions | undefined
   /**
    * Tells `run` that a guarded transaction begins. A guard calls it before its first `await`.
    *
    * @returns A function to call when the transaction has ended.
-   * @throws `LeaseLostError` if the lease was released, if its `run` is ending, or if it was lost
-   *   before any transaction had committed.
+   * @throws `LeaseLostError` if the lease was lost or released, or if its `run` is ending.
    */
   beginTransaction(): (hasCommitted: boolean) => void
   /**
-   * Repeats the check of `beginTransaction` for a transaction that has had to wait.
+   * Repeats the check of `beginTransaction` after a wait, and before the commit.
    *
-   * @throws `LeaseLostError` if the lease was released, or lost before any transaction had committed.
+   * @throws `LeaseLostError` if the lease was lost or released.
    */
   assertAllowsTransaction(): void
-  /** Lets no further guarded transaction begin. Returns the earlier ones, if there were any. */
-  refuseTransactions(): GuardedTransactions | undefined
+  /** Lets no further guarded transaction begin. */
+  refuseTransactions(): void
 }
 
 type LeaseEventListener = (detail?: string) => void
@@ -312,6 +318,10 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
 
   get heldLock(): HeldLock {
     return this.#lock
+  }
+
+  get timing(): Timing {
+    return this.#deps.timing
   }
 
   /** The client's log, for the warnings of a guard. */

@@ -2,23 +2,23 @@
 import { describe, expect, test } from 'vitest'
 import type { BaseLease, InternalLease } from '../../../src/core/lease/lease.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
+import type { ProcessOptions } from '../helpers.ts'
 import { collectEvents, collectWarnings, createWorld, trackOutcome } from '../helpers.ts'
 
 const GRACE_MS = 5000
 
-function setUp() {
+function setUp(options?: ProcessOptions) {
   const warnings = collectWarnings()
-  const world = createWorld({ grace: GRACE_MS })
+  const world = createWorld({ grace: GRACE_MS, ...options })
   const sleep = (ms: number): Promise<void> => sleepFor(world.runtime, ms)
   /** When each transaction has committed. */
   const commits: number[] = []
-  /** Does what a guard does, with a database that replies after `ms`. */
-  const transact = async (lease: BaseLease, ms: number, commitsAtEnd = true): Promise<void> => {
+  /** Does what a guard does. It sends the commit at once, and the database replies after `ms`. */
+  const transact = async (lease: BaseLease, ms: number): Promise<void> => {
     const end = (lease as InternalLease).beginTransaction()
     await sleep(ms)
-    if (commitsAtEnd) commits.push(world.time.now)
-    end(commitsAtEnd)
-    if (!commitsAtEnd) throw new Error('rolled back')
+    commits.push(world.time.now)
+    end(true)
   }
   const loseLease = async (): Promise<void> => {
     const holder = (await world.peer.locks.admin.inspect('a'))?.holders[0]
@@ -56,24 +56,36 @@ describe.each([[['a']], [['a', 'b']]])('with the names %j', (names) => {
     expect(world.commits).toEqual([])
   })
 
-  test.each([true, false])(
-    'a later transaction is left to the database, and decides (commits: %s)',
-    async (commitsAtEnd) => {
-      const world = setUp()
-      const run = trackOutcome(
-        getRun(world)(async (lease) => {
-          await world.transact(lease, 1)
-          await world.loseLease()
-          await world.transact(lease, 1, commitsAtEnd).catch(() => {})
-        }),
-      )
-      await world.time.advance(100)
-      expect(run).toMatchObject(
-        commitsAtEnd ? { settled: true, value: undefined } : { error: { code: 'LEASE_LOST' } },
-      )
-      expect('error' in run).toBe(!commitsAtEnd)
-    },
-  )
+  test('a refused transaction fails the run, even right after a commit', async () => {
+    const world = setUp()
+    const running = getRun(world)(async (lease) => {
+      await Promise.all([world.transact(lease, 100), world.loseLease()])
+      await world.transact(lease, 1).catch(() => {})
+    })
+    await expect(world.time.runUntilSettled(running)).rejects.toMatchObject({ code: 'LEASE_LOST' })
+    expect(world.commits).toHaveLength(1)
+  })
+
+  test('a function that waits after its commit rejects, with its result', async () => {
+    const world = setUp()
+    const running = getRun(world)(async (lease) => {
+      await Promise.all([world.transact(lease, 100), world.loseLease()])
+      await world.sleep(0)
+      return 'paid'
+    })
+    const error = await world.time.runUntilSettled(running).catch((thrown: unknown) => thrown)
+    expect(error).toMatchObject({ code: 'LEASE_LOST', hasResult: true, result: 'paid' })
+  })
+
+  test('a commit that the function did not await excuses no loss', async () => {
+    const world = setUp()
+    const running = getRun(world)(async (lease) => {
+      void world.transact(lease, 100)
+      await world.loseLease()
+    })
+    await expect(world.time.runUntilSettled(running)).rejects.toMatchObject({ hasResult: true })
+    expect(world.commits).toHaveLength(1)
+  })
 
   test('no transaction begins after run has rejected', async () => {
     const world = setUp()
@@ -93,20 +105,14 @@ describe.each([[['a']], [['a', 'b']]])('with the names %j', (names) => {
     expect(world.commits).toHaveLength(1)
   })
 
-  test('a series of transactions cannot put off the grace period', async () => {
+  test('a series of transactions ends with the one that is in flight at the loss', async () => {
     const world = setUp()
-    const run = trackOutcome(
-      getRun(world)(async (lease) => {
-        await world.transact(lease, 1)
-        await world.loseLease()
-        for (;;) await world.transact(lease, 3000)
-      }),
-    )
-    await world.time.advance(GRACE_MS + 500)
-    expect(run.settled).toBe(false)
-    await world.time.advance(1000)
-    expect(run.error).toMatchObject({ code: 'LEASE_LOST' })
-    expect(world.commits).toHaveLength(3)
+    const running = getRun(world)(async (lease) => {
+      void world.sleep(4000).then(world.loseLease)
+      for (;;) await world.transact(lease, 3000)
+    })
+    await expect(world.time.runUntilSettled(running)).rejects.toMatchObject({ code: 'LEASE_LOST' })
+    expect(world.commits).toHaveLength(2)
   })
 
   test('the grace period applies again after a slow transaction', async () => {
@@ -153,4 +159,25 @@ test('a job whose signal has aborted is no success, although its transaction has
   await expect(time.runUntilSettled(job.run())).rejects.toMatchObject({ code: 'LEASE_LOST' })
   expect(commits).toHaveLength(1)
   expect(await locks.admin.inspectJob('a')).toMatchObject({ lastSuccess: undefined })
+})
+
+test('a job that ends with a commit succeeds if its lock is removed while it records that', async () => {
+  let onWrite: (() => Promise<void>) | undefined
+  const { locks, time, transact, loseLease } = setUp({
+    wrap: (backend) => ({
+      ...backend,
+      execute: (commands) =>
+        commands.map(async (command) => {
+          if (command.op === 'acquire') await onWrite?.()
+          return backend.execute([command])[0]!
+        }),
+    }),
+  })
+  const losses = collectEvents('holdfast:lost')
+  const job = locks.job('a', { cron: '@daily' }, async ({ lease }) => {
+    await transact(lease, 100)
+    onWrite = loseLease
+  })
+  expect(await time.runUntilSettled(job.run())).toMatchObject({ status: 'ran' })
+  expect(losses).toHaveLength(1)
 })
