@@ -124,7 +124,9 @@ describe.skipIf(TestDatabase.isMissing('postgres'))('the outcome of run', () => 
         async query(...args: unknown[]) {
           const hooks = args[0] === 'COMMIT' ? currentHooks : {}
           await hooks.duringCommit?.()
-          return query(...args).finally(hooks.beforeReply)
+          const result = await query(...args)
+          await hooks.beforeReply?.()
+          return result
         },
       })
     })

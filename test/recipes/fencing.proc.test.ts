@@ -126,13 +126,25 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('with PostgreSQL', () => {
     expect(await read()).toEqual([{ text: 'hello fast' }])
   })
 
-  test('the handler answers 200 if its write commits after a lost lease', async () => {
-    const { program, post, read } = await startChat('lost')
-    const lost = post('slow')
-    await forceReleaseOnceStalled(program, 'chat:lost')
-    program.kill('SIGUSR2')
+  test('the handler answers 200 if it loses its lease during its commit', async () => {
+    const { post, read } = await startChat('lost')
+    // A deferred trigger holds up the commit for as long as this connection has the advisory lock.
+    const blocker = await pool.connect()
+    await blocker.query(`
+      SELECT pg_advisory_lock(1);
+      CREATE FUNCTION await_test() RETURNS trigger LANGUAGE plpgsql
+        AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NULL; END';
+      CREATE CONSTRAINT TRIGGER slow_commit AFTER UPDATE ON chats INITIALLY DEFERRED
+        FOR EACH ROW EXECUTE FUNCTION await_test()`)
+    const lost = post('fast')
+    await expect
+      .poll(() => pool.query(`SELECT FROM pg_locks WHERE locktype = 'advisory' AND NOT granted`))
+      .toMatchObject({ rowCount: 1 })
+    const { holders } = (await locks.admin.inspect('chat:lost'))!
+    await locks.admin.forceRelease('chat:lost', holders[0]!.fencingToken)
+    blocker.release(true)
     expect(await lost).toBe(200)
-    expect(await read()).toEqual([{ text: 'hello slow' }])
+    expect(await read()).toEqual([{ text: 'hello fast' }])
   })
 
   /** Returns a function that buys the seat in a new process, and stalls in the given step. */
