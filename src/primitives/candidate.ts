@@ -6,6 +6,7 @@ import type { LeaseOptions } from '../core/request/options.ts'
 import type { HoldfastError, LeaseLostError } from '../errors.ts'
 import { onAbort } from '../util/abort.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
+import { warnIfGenerator } from '../util/generators.ts'
 import type { BackgroundTask } from './background-task.ts'
 import { replaceTask } from './background-task.ts'
 import type { Leader } from './leader.ts'
@@ -146,7 +147,8 @@ function createCampaignTask(
   ): Promise<void> {
     const call: CallbackCall = { client, name, isRunning: true }
     try {
-      await currentCall.run(call, () => runInLockContext(client, term, callback))
+      const result = await currentCall.run(call, () => runInLockContext(client, term, callback))
+      warnIfGenerator(client.log, name, result)
     } catch (error) {
       if (isStaleTokenError(error)) {
         // A resource can see the next leader before this process has detected its loss, so ask the

@@ -6,6 +6,7 @@ import type { AcquireOptions, OptionDefaults } from '../core/request/options.ts'
 import { checkArguments } from '../util/check-arguments.ts'
 import type { Client } from '../core/client.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
+import { checkNotGenerator, warnIfGenerator } from '../util/generators.ts'
 
 /** What a primitive needs from its client: the shared services and the option defaults. */
 export interface LockClientDependencies {
@@ -63,6 +64,9 @@ export interface Lockable<O extends AcquireOptions = AcquireOptions, L extends B
    * interrupted: pass the signal to your I/O, and call `lease.assertHeld()` before each side
    * effect. If `fn` is still running `grace` (default 5 s) after the loss, `run` rejects anyway,
    * but never during a `guard.transaction`. A function that stops early must throw.
+   *
+   * A stream that `fn` returns is read without the lock. A generator function is refused with a
+   * `TypeError`.
    *
    * @param options - Timeout, TTL and cancellation. See {@link AcquireOptions}.
    * @param fn - The critical section. It should stop when `lease.signal` aborts.
@@ -170,12 +174,13 @@ export function createLockable<O extends AcquireOptions, L extends InternalLease
   }
 }
 
+/** @throws `TypeError` if the critical section is a generator function. */
 export function splitRunArguments<O, L, T>(
   args: RunArguments<O, L, T>,
 ): { readonly options: O; readonly fn: (lease: L) => T | Promise<T> } {
-  return args.length === 1
-    ? { options: {} as O, fn: args[0] }
-    : { options: args[0] ?? ({} as O), fn: args[1] }
+  const [options = {} as O, fn] = args.length === 1 ? [undefined, args[0]] : args
+  checkNotGenerator(fn)
+  return { options, fn }
 }
 
 /** Calls the function under a lease from `acquireLease`, unless the lock is busy. */
@@ -273,6 +278,7 @@ export async function runAndRelease<L extends InternalLease, T>(
     }
     throw error
   }
+  warnIfGenerator(client.log, lease.parts[0]!.name, value)
   // Release before checking for a lost lease, because the server's reply to the release may be the
   // first sign of the loss.
   await releaseAndEndRun()

@@ -15,6 +15,8 @@ import { escapeControlChars, formatDuration } from './format.ts'
  * - `HOLDFAST_LEASE_LOST`: a lease was lost or exceeded `maxHold`, and no rejection reports that.
  * - `HOLDFAST_GRACE_PERIOD_EXCEEDED`: a function or a leader is still running `grace` after its
  *   signal aborted. Make it stop on the signal, or set a longer `grace`.
+ * - `HOLDFAST_GENERATOR_RETURNED`: a critical section has returned an async generator, whose body
+ *   does not run under the lock. Acquire the lock inside the generator. Each client emits it once.
  * - `HOLDFAST_JOB_FAILED`: an attempt of a started job threw or was interrupted, or the job cannot
  *   reach the server. It is also emitted by the process that finds a crashed attempt.
  * - `HOLDFAST_JOB_COMPLETION_UNCONFIRMED`: a run succeeded, but the server did not confirm its

@@ -186,6 +186,36 @@ test('one conversation has one response at a time, until its stream has ended or
   expect([stdout, stderr]).toEqual(['LOCK_BUSY\nhello\nhello\n', ''])
 })
 
+const generatorRecipe = findProgram('./words.js')
+
+test.for([
+  ['finishes', "'5m'", 'await Array.fromAsync(first)', 'done'],
+  ['leaves its loop', "'5m'", 'for await (const _ of first) break', 'done'],
+  ['disappears', "(isFirst ? '3s' : '5m')", '', 'max-hold'],
+] as const)(
+  'a generator holds its lock, and frees it if its consumer %s',
+  async ([, maxHold, consume, end]) => {
+    const server = await startServer()
+    const words = `export async function* generateWords() { yield* ['a', 'b', 'c'] }`
+    const driver = `
+      export let isFirst = true
+      const first = reply('7')
+      await first.next()
+      isFirst = false
+      console.log((await locks.admin.inspect('chat:7'))?.holders.length)
+      const second = Array.fromAsync(reply('7'))
+      ${consume}
+      console.log((await second).join(''))
+      console.log(await first.next().then(() => 'done', ({ reason }) => reason))
+      await locks.close()`
+    const code = generatorRecipe.replace(RECIPE_SERVER, server.url).replace("'5m'", maxHold)
+    const { stdout } = await useEsModules(new Host('one'))
+      .writeFile('words.js', words)
+      .runExample(code + driver).ended
+    expect(stdout).toBe(`1\nabc\n${end}\n`)
+  },
+)
+
 test('every program of the page has a test above', () => {
   expect(
     blocks.filter(({ code }) => !tested.has(code)).map(({ page, line }) => `${page}:${line}`),
