@@ -25,23 +25,21 @@ export async function pauseJob(
   options: JobOperationOptions,
 ): Promise<boolean> {
   const job = await readKnownJob(scope, name, options)
-  const wasPaused = isPaused(job)
-  // A second operator without a reason must not erase that of the first.
-  if (!wasPaused || options.reason !== undefined) {
-    await append(job, 'paused')
-    await remove(job, ['paused'])
-  }
+  const pause = findPause(job)
+  // A stored pause is written again, because a failed call may still remove its record: a pause
+  // that is retracted, or a resume that is delayed. Without a new reason, the record is a copy.
+  await append(job, 'paused', options.reason === undefined ? pause : undefined)
   // A trigger from before the pause must not override it.
-  await remove(job, ['triggered'])
+  await remove(job, ['paused', 'triggered'])
   await wakeReplicas(scope.client, job.log.queueName)
-  return !wasPaused
+  return !pause
 }
 
 /** Implements `Admin.resumeJob`. */
 export async function resumeJob(scope: LockClientDependencies, name: string): Promise<boolean> {
   const job = await readKnownJob(scope, name)
   // The record would skip an occurrence that is due, or hide one that was missed.
-  if (!isPaused(job)) return false
+  if (!findPause(job)) return false
   await append(job, 'resumed')
   await remove(job, ['paused', 'resumed'])
   await wakeReplicas(scope.client, job.log.queueName)
@@ -128,20 +126,30 @@ async function suggestName(scope: LockClientDependencies, name: string): Promise
   return didYouMean(name, others) || (prefixed ? `; did you mean ${prefixed}?` : '')
 }
 
-function isPaused({ records }: KnownJob): boolean {
-  return records.some(({ type }) => type === 'paused')
+function findPause({ records }: KnownJob): JobRecord | undefined {
+  return records.findLast(({ type }) => type === 'paused')
 }
 
-/** Returns the ID of the new record. */
-async function append(job: KnownJob, type: Operation['type']): Promise<string> {
+/** Returns the ID of the new record, which has the time, reason and owner of `original`, if set. */
+async function append(
+  job: KnownJob,
+  type: Operation['type'],
+  original?: JobRecord,
+): Promise<string> {
   const { scope, log, latest, now, options } = job
   const { cron, timeZone } = latest
   const id = scope.client.timing.runtime.token()
-  const stored = { type, id, cron, timeZone, at: now, reason: options.reason }
-  const operator = { host: undefined, pid: undefined, user: undefined, label: options.operator }
+  const operator = options.operator ? { label: options.operator } : undefined
+  const { at, reason, owner } = (original as (JobRecord & Operation) | undefined) ?? {
+    at: now,
+    reason: options.reason,
+    owner: operator,
+  }
+  const stored = { type, id, cron, timeZone, at, reason }
+  const anonymous = { host: undefined, pid: undefined, user: undefined }
   try {
     const ttlMs = getTtlMs(type, job)
-    await log.append({ stored, ttlMs, ...(options.operator && { owner: operator }) })
+    await log.append({ stored, ttlMs, ...(owner && { owner: { ...anonymous, ...owner } }) })
   } catch (error) {
     // A write that is only delayed could undo the operator's next call.
     log.retract(stored)

@@ -142,6 +142,46 @@ describe('a pause', () => {
     },
   )
 
+  test.for(['pauseJob', 'resumeJob', 'removeJob'] as const)(
+    'stays if it is confirmed while a failing %s is in flight',
+    async (method) => {
+      const { locks, time, until, createProcess, inspect } = await createCluster()
+      await locks.job('report', { cron: '@daily' }, () => {}).run()
+      if (method !== 'pauseJob') {
+        await locks.admin.pauseJob('report')
+        // By then, the pause is the only record.
+        await until(20, '12:00')
+      }
+      const operator = createProcess({
+        plan: (op, { name }) => {
+          if (name !== 'job:report') return undefined
+          if (op === 'release') return { requestMs: MINUTE }
+          return op === 'acquire' && method === 'pauseJob' ? { lose: 'reply' } : undefined
+        },
+      })
+      const failing = operator.locks.admin[method]('report').catch((error: unknown) => error)
+      await time.advance(100)
+      expect(await locks.admin.pauseJob('report')).toBe(false)
+      await time.advance(5 * MINUTE)
+      expect(await failing).toMatchObject({ code: 'UNAVAILABLE' })
+      expect((await inspect())?.pause).toBeDefined()
+    },
+  )
+
+  test('keeps its owner and its time if it is repeated, and the log does not grow', async () => {
+    const { locks, time, inspect, sharedBackend } = await createCluster()
+    await locks.job('report', { cron: '@daily' }, () => {}).run()
+    await locks.admin.pauseJob('report', { operator: 'ann' })
+    const read = async () => {
+      await time.advance(10 * MINUTE)
+      const queues = await listAllQueues(sharedBackend)
+      return [(await inspect())?.pause, queues.map(({ holders }) => holders.length)]
+    }
+    const before = await read()
+    await locks.admin.pauseJob('report', { operator: 'bob' })
+    expect(await read()).toEqual(before)
+  })
+
   test('stops run(), except after a trigger', async () => {
     const { locks, until } = await createCluster()
     const job = locks.job('report', { cron: '@daily' }, ({ isTriggered }) => isTriggered)
