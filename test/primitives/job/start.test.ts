@@ -543,3 +543,19 @@ test.for<[options: unknown, message: string]>([
   await until(2, '03:00')
   expect(starts).toEqual(['02 02:30'])
 })
+
+test.for(['election', 'semaphore'] as const)(
+  'stop() waits for the run, even under the %s that has the name of the job',
+  async (kind) => {
+    const { deploy, until } = await createCluster()
+    const events: string[] = []
+    const { job, locks } = deploy({
+      work: (_, { runtime }) => sleep(runtime, 10 * MINUTE).then(() => events.push('ran')),
+    })
+    await until(2, '02:35')
+    const namesake = kind === 'election' ? locks.election('report') : locks.semaphore('report', 2)
+    void namesake.run(() => job.stop()).then(() => events.push('stopped'))
+    await until(2, '02:45')
+    expect(events).toEqual(['ran', 'stopped'])
+  },
+)
