@@ -31,7 +31,11 @@ async function dispatch(args: readonly string[]): Promise<ExitStatus> {
     throw usageError(
       `options come after the command; write holdfast ${misplacedCommand} ${redactSecrets(firstArg)}`,
     )
-  const { values } = parseOptions(TOP_LEVEL_OPTIONS, args)
+  const { values, positionals } = parseOptions(TOP_LEVEL_OPTIONS, args)
+  // Only a command may follow, as in `holdfast --help run`. Help would hide that nothing has run.
+  const [topic] = positionals
+  if (topic !== undefined && !['job', ...Object.keys(COMMANDS)].includes(topic))
+    throw usageError(`unknown command '${redactSecrets(topic)}'; see holdfast --help`)
   print(1, values.version ? `${readVersion()}\n` : formatProgramHelp(COMMANDS, TOP_LEVEL_OPTIONS))
   return { code: 0 }
 }
@@ -40,7 +44,7 @@ async function dispatchJobCommand([verb = '--help', ...rest]: string[]): Promise
   const group = Object.entries(COMMANDS).filter(([name]) => name.startsWith('job '))
   const command = COMMANDS[`job ${verb}`]
   if (command) return runCommand(`holdfast job ${verb}`, command, rest)
-  if (verb === '--help' || verb === '-h') {
+  if (['--help', '-h'].includes(verb) && rest.length <= 1) {
     print(1, formatProgramHelp(Object.fromEntries(group), { help: TOP_LEVEL_OPTIONS.help }))
     return { code: 0 }
   }

@@ -52,7 +52,9 @@ export async function runCommand(
   // Apply `--json` before parsing, so that usage errors are reported as JSON too.
   configureOutput({ json: cliArgs.includes('--json') })
   const { values, positionals } = parseOptions(command.options, cliArgs)
-  if (values['help']) {
+  // In `run backup pg_dump -h db`, `-h` names a host. Help would exit with 0, without a backup.
+  const hasExtraArgs = positionals.slice(command.positional ? 1 : 0).some(Boolean)
+  if (values['help'] && !hasExtraArgs) {
     print(1, formatCommandHelp(name, command, cliArgs.includes('--help')))
     return { code: 0 }
   }
@@ -75,16 +77,17 @@ function validatePositionals(
     throw usageError(`${placeholder} is missing; write ${name} ${formatSynopsis(command, '')}`)
   if (first !== undefined && !placeholder)
     throw usageError(`unexpected argument '${redactSecrets(first)}'; ${name} takes no argument`)
+  // The advice does not repeat the command, which has lost its quotes and options such as `-n`.
   if (hasChildCommand && childCommand.length === 0)
     throw usageError(
       extraArgs === ''
         ? `the command is missing; write ${name} ${redactSecrets(first!)} -- command`
-        : `write -- before the command: -- ${extraArgs}`,
+        : `write -- before the command: ${name} ${formatSynopsis(command)}`,
     )
   if (childCommand[0] === '')
     throw usageError('the command after -- is empty; is its variable set?')
   if (extraArgs === '') return
-  let advice = `See holdfast ${name} --help`
+  let advice = `See ${name} --help`
   if (/^(?:ms|[smhd]|(?:sec|min|hour|day)\w*)$/.test(rest[0] ?? ''))
     advice = 'Write a duration without spaces, such as 5m'
   if (Object.hasOwn(command.options, 'token') && [first ?? '', ...rest].some(isToken))

@@ -30,7 +30,7 @@ const SECRET = '-QJXZqjxz_QJXZqjxz_QJX'
 test.each([
   ['run', 'NAME is missing; write holdfast run NAME'],
   ['run x -- ', 'the command after -- is empty'],
-  ['run x echo hi', 'write -- before the command: -- echo hi'],
+  ['run x echo hi', 'write -- before the command: holdfast run NAME [options] -- command'],
   [
     'run x --wait 5 minutes -- true',
     'takes only NAME. Write a duration without spaces, such as 5m',

@@ -159,8 +159,10 @@ function toSpawnError(file: string, error: NodeJS.ErrnoException): unknown {
       EXIT_CODE.notExecutable,
       `${redactSecrets(file)}: cannot be executed: ${error.code}`,
     )
+  // Without the quotes, the caller's shell would run the second step of `a && b` after the release.
+  const shellCommand = IS_WINDOWS ? 'cmd /c "COMMAND"' : "sh -c 'COMMAND'"
   const hint = /\s/.test(file)
-    ? 'because it is a single argument with spaces; remove the quotes'
+    ? `because it is a single argument with spaces; to run all of it under the lock, write -- ${shellCommand}`
     : 'or its interpreter is missing'
   return new ExitError(EXIT_CODE.notFound, `${redactSecrets(file)}: command not found, ${hint}`)
 }

@@ -371,7 +371,7 @@ async function waitForDescendants({ tree }: ChildCommand, name: string): Promise
     const summary = `${stripControlChars(first.name)} (pid ${first.pid})${others.length > 0 ? ` and ${others.length} more` : ''}`
     logInfo(
       `the command exited, but left ${summary} running. "${stripControlChars(name)}" stays held while descendants run. ` +
-        'Press Ctrl-C to terminate them, or use --no-wait-children',
+        'Press Ctrl-C to terminate them, or use --no-wait-children to let them run without the lock',
     )
   }, DESCENDANT_NOTICE_DELAY_MS)
   await tree.waitForNonDaemons()
