@@ -173,9 +173,13 @@ async function releaseByForce(target: ReleaseTarget, fencingToken: number): Prom
       `"${stripControlChars(name)}" was force-released, but an open transaction of its holder blocks other ` +
         'clients; end the transaction with pg_terminate_backend',
     )
-  printResult(`${stripControlChars(name)} is released${formatForceCaveat(holder)}\n`, {
+  const wasOnlyHolder = queues.some(({ holders }) => holders.length === 1 && holders[0] === holder)
+  const outcome = wasOnlyHolder
+    ? 'is released'
+    : `is still held; removed the holder with fencing token ${fencingToken}`
+  printResult(`${stripControlChars(name)} ${outcome}${formatForceCaveat(holder)}\n`, {
     name,
-    released: true,
+    released: wasOnlyHolder,
   })
 }
 
