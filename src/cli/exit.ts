@@ -32,7 +32,10 @@ export const EXIT_CODE_TABLE: readonly ExitCodeRow[] = [
     'UNAVAILABLE NOT_REPLICATED STORE_FULL STORE_CORRUPT UNKNOWN',
   ],
   [EXIT_CODE.internalError, 'internal error (a bug in holdfast)'],
-  [EXIT_CODE.outputFailed, 'acquire could not write the token, and released the lock'],
+  [
+    EXIT_CODE.outputFailed,
+    'ls, show, schema or acquire could not write to stdout; acquire has released the lock',
+  ],
   [
     EXIT_CODE.lockHeld,
     'the lock is held by another process, or a run of the job is overdue; -E changes this code for run and acquire',

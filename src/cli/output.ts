@@ -1,6 +1,7 @@
 /** Writes log messages to stderr and results to stdout, as text or, with `--json`, as JSON. */
 import { isatty } from 'node:tty'
 import { stripControlChars, toPrintableJson } from '../util/format.ts'
+import { EXIT_CODE, ExitError } from './exit.ts'
 import { LogWriter } from './log-writer.ts'
 import { print } from './terminal.ts'
 
@@ -100,7 +101,26 @@ export function endProgressLine(): void {
  * @returns Whether all of it was written.
  */
 export function printResult(text: string, value: unknown): boolean {
-  return print(1, options.json ? `${toPrintableJson(value, 2)}\n` : text)
+  return print(1, formatResult(text, value)) === undefined
+}
+
+/** Returns `text` by default, or `value` as JSON with `--json`. */
+export function formatResult(text: string, value: unknown): string {
+  return options.json ? `${toPrintableJson(value, 2)}\n` : text
+}
+
+/**
+ * Prints the output of a command that has no other effect. A reader may stop early, as `head` does.
+ *
+ * @throws ExitError with code 74 if stdout cannot be written, as on a full disk.
+ */
+export function printOrThrow(text: string): void {
+  const errorCode = print(1, text)
+  if (errorCode === undefined || errorCode === 'EPIPE') return
+  throw new ExitError(
+    EXIT_CODE.outputFailed,
+    `the output is incomplete (${errorCode}); check the file or the program that receives stdout`,
+  )
 }
 
 /** A message may quote a server or another client, which must not control the terminal. */

@@ -26,21 +26,22 @@ const MAX_WRITE_RETRIES = 1000
 /**
  * Writes to stdout or stderr synchronously. Does not throw if the reader is gone or too slow.
  *
- * @returns Whether all of the text was written.
+ * @returns The code of the error, such as `EPIPE`, unless all of the text was written.
  */
-export function print(fd: 1 | 2, text: string): boolean {
+export function print(fd: 1 | 2, text: string): string | undefined {
   let unwritten = Buffer.from(text)
   let retries = 0
-  while (unwritten.length > 0 && retries < MAX_WRITE_RETRIES) {
+  while (unwritten.length > 0) {
     try {
       unwritten = unwritten.subarray(writeSync(fd, unwritten))
     } catch (error) {
-      if ((error as NodeJS.ErrnoException).code !== 'EAGAIN') return false
+      const code = String((error as NodeJS.ErrnoException).code)
+      if (code !== 'EAGAIN' || retries === MAX_WRITE_RETRIES) return code
       retries += 1
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1)
     }
   }
-  return unwritten.length === 0
+  return undefined
 }
 
 const DOUBLE_WIDTH_CHARS =

@@ -22,8 +22,8 @@ import {
   formatParticipantOwner,
   suggestReleaseCommand,
 } from '../format-lock.ts'
-import { formatColumns, print } from '../terminal.ts'
-import { logInfo, printResult } from '../output.ts'
+import { formatColumns } from '../terminal.ts'
+import { formatResult, logInfo, printOrThrow } from '../output.ts'
 import { describePrefixedNames } from '../prefixed-names.ts'
 import { checkNameIsNotToken } from '../token.ts'
 
@@ -67,8 +67,8 @@ export const ls: CliCommand = defineCommand({
     const sections = [queues.length > 0 ? formatLockTable(queues) : emptyMessage]
     if (jobs.length > 0) sections.push(formatJobTable(jobs))
     if (quiet)
-      print(1, [...new Set(queues.map(({ name }) => `${stripControlChars(name)}\n`))].join(''))
-    else printResult(sections.join('\n'), [...queues, ...jobs.map(toJobJson)])
+      printOrThrow([...new Set(queues.map(({ name }) => `${stripControlChars(name)}\n`))].join(''))
+    else printOrThrow(formatResult(sections.join('\n'), [...queues, ...jobs.map(toJobJson)]))
     return { code: 0 }
   },
 })

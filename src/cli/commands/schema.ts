@@ -4,7 +4,7 @@ import { DEFAULT_SCHEMA } from '../../util/postgres-namespace.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { usageError } from '../exit.ts'
-import { print } from '../terminal.ts'
+import { printOrThrow } from '../output.ts'
 
 export const schema: CliCommand = defineCommand({
   positional: 'postgres|mysql',
@@ -32,7 +32,7 @@ export const schema: CliCommand = defineCommand({
     const kind = url === undefined ? database : createBackendForUrl(url).kind
     if (kind !== database)
       throw usageError(`the URL is for ${kind}; set --url or HOLDFAST_URL to a ${database}:// URL`)
-    print(1, await (database === 'postgres' ? formatPostgresSql(url) : formatMysqlSql(url)))
+    printOrThrow(await (database === 'postgres' ? formatPostgresSql(url) : formatMysqlSql(url)))
     return { code: 0 }
   },
 })

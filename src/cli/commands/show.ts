@@ -5,7 +5,7 @@ import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { inspectQueuesByName, warnIfDefaultBackend, withLockClient } from '../open-client.ts'
 import { formatJobDetails, toJobJson } from '../format-job.ts'
 import { formatLockDetails } from '../format-lock.ts'
-import { logInfo, printResult } from '../output.ts'
+import { formatResult, logInfo, printOrThrow } from '../output.ts'
 import { describePrefixedNames, describeUnheldName } from '../prefixed-names.ts'
 import { checkNameIsNotToken } from '../token.ts'
 
@@ -41,7 +41,7 @@ export const show: CliCommand = defineCommand({
     if (job) sections.push(`${stripControlChars(name)}: job\n${formatJobDetails(job)}`)
     const text = sections.join('\n') || `${describeUnheldName(name, prefixHint)}\n`
     if (prefixHint && json) logInfo(describeUnheldName(name, prefixHint))
-    printResult(text, job ? [...queues, toJobJson(job)] : queues)
+    printOrThrow(formatResult(text, job ? [...queues, toJobJson(job)] : queues))
     return { code: 0 }
   },
 })
