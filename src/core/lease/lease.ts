@@ -84,7 +84,7 @@ export interface BaseLease extends AsyncDisposable {
   assertHeld(): void
   /**
    * Renews the lease now. Renewal is automatic, so this is mainly useful before blocking the event
-   * loop for a long time. It never shortens the lease.
+   * loop for a long time. It never shortens the lease, and never extends it beyond `maxHold`.
    *
    * @param ttl - The lifetime from now on. Numbers are milliseconds. Defaults to the lease's TTL.
    * @throws `LeaseLostError` if the lease was lost or released.
