@@ -291,7 +291,7 @@ describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 },
     ['postgres', 'postgres', 'latest', '3.4.7', '3.0.0'],
     ['mysql', 'mysql2', 'latest', '3.16.0', '2.3.3'],
     // Old versions of Mongoose bring those between.
-    ['mongodb', 'mongodb', 'latest', '7.0.0', '6.0.0', '5.9.2', '4.0.0'],
+    ['mongodb', 'mongodb', 'latest', '8.0.0', '7.0.0', '6.0.0', '5.9.2', '4.0.0'],
   ])('%s: each version of %s', async (server, name, ...versions) => {
     if (!hasServer(server)) return
     for (const version of versions) {
