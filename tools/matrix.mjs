@@ -117,10 +117,17 @@ const SQL_CLIENTS = {
   oldest: withPrisma(
     '7.0.0',
     'pg@8.10.0 mysql2@2.3.3 drizzle-orm@0.29.0 kysely@0.26.0',
-    'knex@3.0.1 typeorm@0.3.20 postgres@3.4.7',
+    'knex@3.0.1 typeorm@0.3.20 postgres@4.0.0',
+    '@mikro-orm/core@7.2.16 @mikro-orm/postgresql@7.2.16 @mikro-orm/mysql@7.2.16',
   ),
-  // Version 8 of `prisma` is the CLI of another ORM, which has no `PrismaClient`.
-  latest: withPrisma('7', 'pg mysql2 drizzle-orm kysely knex typeorm postgres'),
+  // Prisma 8 has other packages than Prisma 7, so both are tested.
+  latest: withPrisma(
+    '7',
+    'pg mysql2 drizzle-orm kysely knex typeorm postgres',
+    '@mikro-orm/core @mikro-orm/postgresql @mikro-orm/mysql',
+    '@prisma/orm-postgres @prisma/orm-framework @prisma/orm-family-sql',
+    '@prisma/orm-target-postgres @prisma/orm-toolchain temporal-polyfill',
+  ),
 }
 
 /**

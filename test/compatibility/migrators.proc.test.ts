@@ -44,7 +44,7 @@ function findExclusionLine(tool: string, database: string): string {
     readPage('docs/database-migrations.md'),
   )![1]!
 }
-const PRISMA_EXCLUSION = findExclusionLine('Prisma', 'MySQL, MariaDB')
+const PRISMA_EXCLUSION = findExclusionLine('Prisma 7', 'MySQL, MariaDB')
 
 type Files = Readonly<Record<string, string>>
 

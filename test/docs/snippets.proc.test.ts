@@ -109,7 +109,7 @@ beforeAll(async () => {
   home = mkdtempSync(join(tmpdir(), 'holdfast-docs-'))
   mkdirSync(join(home, 'node_modules/.bin'), { recursive: true })
   symlinkSync(resolve('.'), join(home, 'node_modules/holdfast'))
-  for (const client of ['@electric-sql', '@kubernetes', '@types', ...PACKAGES])
+  for (const client of ['@electric-sql', '@kubernetes', '@mikro-orm', '@types', ...PACKAGES])
     symlinkSync(resolve('node_modules', client), join(home, 'node_modules', client))
   symlinkSync(resolve('bin/holdfast.cjs'), join(home, 'node_modules/.bin/holdfast'))
   writeFileSync(

@@ -70,7 +70,7 @@ const ORMS: Readonly<Record<string, Orm>> = {
     transaction: 'db.transaction',
     teardownCode: 'await db.$client.end()',
   },
-  Prisma: {
+  'Prisma 7': {
     setupCode: `const { PrismaPg } = await import('@prisma/adapter-pg')
       const { PrismaClient } = await import('./generated/client.js')
       const prisma = new PrismaClient({ adapter: new PrismaPg({ connectionString: url }) })`,
@@ -81,7 +81,33 @@ const ORMS: Readonly<Record<string, Orm>> = {
 
 const BLOCKS = readCodeBlocks('docs/fencing-other-stores.md')
 const GUIDE_BLOCKS = readCodeBlocks('docs/fencing-tokens.md')
-const PRISMA_EXAMPLE = GUIDE_BLOCKS.find(({ code }) => code.includes('PrismaClient'))!.code
+const PRISMA_EXAMPLES: Readonly<Record<string, string>> = {
+  'Prisma 7': GUIDE_BLOCKS.find(({ code }) => code.includes('PrismaClient'))!.code,
+  'Prisma 8': GUIDE_BLOCKS.find(({ code }) => code.includes('@prisma/orm-postgres'))!.code,
+}
+
+const PRISMA_8_CONTRACT = `
+  import { defineContract, postgres15, postgresDriver } from '@prisma/orm-postgres/contract-builder'
+
+  export const contract = defineContract(
+    { requiredCapabilities: [...postgres15, ...postgresDriver] },
+    ({ field, model, type }) => ({
+      models: {
+        Account: model('Account', {
+          fields: { id: field.column(type.Int()).id(), balance: field.column(type.Int()) },
+        }).sql({ table: 'account' }),
+      },
+    }),
+  )`
+
+const PRISMA_8: Orm = {
+  setupCode: `import postgres from '@prisma/orm-postgres/runtime'
+    import { mysqlGuard, postgresGuard } from 'holdfast/fencing'
+    import { contract } from './prisma/contract.js'
+    const db = postgres({ contract, url })
+    const holder = { prefix: '', name: 'Prisma 8', fencingToken: 2n }`,
+  teardownCode: 'await db.close()',
+}
 
 /** Must compile: `tx` is inferred, also for an extended client. */
 const PRISMA_TYPES = `
@@ -166,7 +192,10 @@ async function getPrismaFolder(): Promise<string> {
     lib: ['es2023', 'esnext.disposable'],
   }
   writeFileSync(join(folder, 'tsconfig.json'), JSON.stringify({ compilerOptions }))
-  writeFileSync(join(folder, 'example.ts'), PRISMA_EXAMPLE)
+  for (const [name, code] of Object.entries(PRISMA_EXAMPLES))
+    writeFileSync(join(folder, `${name}.ts`), code)
+  mkdirSync(join(folder, 'prisma'))
+  writeFileSync(join(folder, 'prisma/contract.ts'), PRISMA_8_CONTRACT)
   writeFileSync(join(folder, 'types.ts'), PRISMA_TYPES)
   mkdirSync(join(folder, 'node_modules'))
   symlinkSync(resolve('.'), join(folder, 'node_modules/holdfast'))
@@ -215,7 +244,7 @@ test.skipIf(isMissing).for(ormEntries.filter(([, { transaction }]) => transactio
     // A transaction that fails also takes back what the check remembered.
     await access(9n, () => { throw new Error('mine') }).catch(({ message }) => console.log(message))
     await access(3n)`
-    expect(runWithOrm(orm, code, name === 'Prisma' ? await getPrismaFolder() : undefined)).toBe(
+    expect(runWithOrm(orm, code, name === 'Prisma 7' ? await getPrismaFolder() : undefined)).toBe(
       'STALE_FENCING_TOKEN\nmine\n',
     )
   },
@@ -241,7 +270,7 @@ function findCriticalSection(example: string): string {
   return /^await locks\.run\([\s\S]*?^\}?\)$/m.exec(example)![0]
 }
 
-test.skipIf(isMissing).for(['pg', 'Prisma'])(
+test.skipIf(isMissing).for(['pg', 'Prisma 7', 'Prisma 8'])(
   '%s: in the example, an idle transaction rejects and commits nothing, and the next one commits',
   async (name) => {
     const url = `postgres://test@127.0.0.1:${server.port}/postgres`
@@ -252,7 +281,7 @@ test.skipIf(isMissing).for(['pg', 'Prisma'])(
     const example =
       name === 'pg'
         ? BLOCKS.find(({ code }) => code.includes('postgresCondition(lease)'))!.code
-        : PRISMA_EXAMPLE
+        : PRISMA_EXAMPLES[name]!
     const healthy = findCriticalSection(example)
     // Stall after the write, with a short TTL. Renewals continue, so the holder stays healthy.
     const stalled = healthy
@@ -262,9 +291,31 @@ test.skipIf(isMissing).for(['pg', 'Prisma'])(
       .replace(healthy, () => `${stalled}.catch(() => console.log('rejected'))\n${healthy}`)
       .replace('postgres://localhost', url)
       .replace('process.env.DATABASE_URL', `'${url}'`)
-    const cwd = name === 'Prisma' ? await getPrismaFolder() : resolve('.')
+    const cwd = name === 'pg' ? resolve('.') : await getPrismaFolder()
     expect(runProgram(program, cwd)).toBe('rejected\n')
     expect((await admin.query('SELECT balance FROM account')).rows).toEqual([{ balance: 70 }])
+  },
+)
+
+test.skipIf(isMissing)('Prisma 8: a transaction, or the guard of MySQL, is refused', async () => {
+  const code = `for (const create of [(tx) => postgresGuard(tx), () => mysqlGuard(db)])
+    await db.transaction(create).catch(({ message }) => console.log(message))`
+  expect(runWithOrm(PRISMA_8, code, await getPrismaFolder())).toMatch(
+    /or a transaction.*\n.*use postgresGuard\n$/,
+  )
+})
+
+test.skipIf(isMissing)(
+  "Prisma 8: a busy nested transaction survives the guard's probe",
+  async () => {
+    // The probe is due two seconds after the idle timeout.
+    const code = `await postgresGuard(db, { idleTimeout: '4s' }).transaction(holder, (tx) =>
+      tx.transaction((nested) =>
+        nested.execute(nested.raw.sql(['SELECT pg_sleep(7)']).affectedCount().build()),
+      ),
+    )
+    console.log('committed')`
+    expect(runWithOrm(PRISMA_8, code, await getPrismaFolder())).toBe('committed\n')
   },
 )
 

@@ -105,7 +105,7 @@ for (const { server, dialect, isPooled } of SETUPS)
     const getUrl: typeof db.getUrl = (parts) => db.getUrl({ port: getPort(), ...parts })
     const clients = Object.entries(CLIENTS).filter(
       ([clientName, { dialects }]) =>
-        dialects.includes(dialect) && (!isPooled || IS_MATRIX || clientName === 'Prisma'),
+        dialects.includes(dialect) && (!isPooled || IS_MATRIX || clientName === 'Prisma 7'),
     )
 
     describe.each(clients)('%s', (clientName, { isBuiltIn, showsErrors, ...client }) => {
@@ -215,12 +215,16 @@ for (const { server, dialect, isPooled } of SETUPS)
       test.for(['returns', 'runs a statement'])(
         'an idle timeout gives an error if the function then %s, and the pool recovers',
         async (next) => {
-          const { guard } = await open(getUrl(), { idleTimeout: 300 })
-          const idle = guard.transaction(holder(1n), async (execute) => {
-            await write(execute)
-            await expect.poll(() => readRows(sql.openTransactionsSql), POLLING).toEqual([])
-            if (next !== 'returns') await write(execute, 2)
-          })
+          const { guard, createGuard } = await open()
+          // Only this transaction gets the short timeout, which a busy machine can exceed too.
+          const idle = createGuard({ idleTimeout: 300 }).transaction(
+            holder(1n),
+            async (execute) => {
+              await write(execute)
+              await expect.poll(() => readRows(sql.openTransactionsSql), POLLING).toEqual([])
+              if (next !== 'returns') await write(execute, 2)
+            },
+          )
           await expect(idle).rejects.toMatchObject({
             code: 'UNAVAILABLE',
             message: expect.stringMatching(/rolled back.*idleTimeout \(300 ?ms\)/s),
@@ -284,8 +288,10 @@ for (const { server, dialect, isPooled } of SETUPS)
           })
           // Without the error, a rollback looks the same as a commit by a procedure.
           const cause: unknown = expect.toSatisfy((error) => getSqlState(error) === '1213')
+          const expected = showsErrors ? { code: 'ROLLED_BACK', cause } : { code: 'UNKNOWN' }
+          // MikroORM's flush is one more call in the function, so it rethrows the deadlock.
           await expect(swallowing).rejects.toMatchObject(
-            showsErrors ? { code: 'ROLLED_BACK', cause } : { code: 'UNKNOWN' },
+            clientName === 'MikroORM' ? { errno: 1213 } : expected,
           )
           expect(await readWrites()).toEqual([])
         },
@@ -506,7 +512,7 @@ for (const { server, dialect, isPooled } of SETUPS)
       test('rejects an unknown option or level, and does not call the function', async () => {
         const guard = await openGuard()
         const fn = vi.fn<() => void>()
-        const ownOptions = clientName === 'Prisma' ? [{ timeout: 0 }] : [{ timeout: 1000 }]
+        const ownOptions = clientName === 'Prisma 7' ? [{ timeout: 0 }] : [{ timeout: 1000 }]
         for (const options of [
           { accessMode: 'read only' },
           { isolationLevel: 'Snapshot' },
@@ -577,6 +583,25 @@ for (const { server, dialect, isPooled } of SETUPS)
         await runInContext(() => guard.transaction(holder(1n), write))
         expect(await readWrites()).toEqual([1])
       })
+
+      // On PostgreSQL, a built-in client sends the only commit.
+      test.runIf(!isPostgres || !isBuiltIn).for([
+        ['the next statement', /./],
+        ["the client's commit", COMMIT],
+      ] as const)(
+        'resolves if the guard has committed, and the connection is lost at %s',
+        async ([, statement]) => {
+          const { proxy, guard } = await openProxied()
+          let hasReset = false
+          proxy.resetWhen = (text) => {
+            if (COMMIT.test(text))
+              proxy.resetWhen = (next) => !hasReset && (hasReset = statement.test(next))
+            return false
+          }
+          await guard.transaction(holder(1n), write).finally(() => proxy.heal())
+          expect([hasReset, await readWrites()]).toEqual([true, [1]])
+        },
+      )
 
       test('a lost reply to the commit is reported as an unknown outcome', async () => {
         const { proxy, guard } = await openProxied()

@@ -6,6 +6,7 @@ import { AsyncLocalStorage } from 'node:async_hooks'
 import { once } from 'node:events'
 import type { AddressInfo } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
+import * as mikroOrm from '@mikro-orm/postgresql'
 import { eq } from 'drizzle-orm'
 import * as mysqlCore from 'drizzle-orm/mysql-core'
 import { drizzle as drizzleMysql } from 'drizzle-orm/mysql2'
@@ -21,7 +22,7 @@ import type { PoolConnection, RowDataPacket } from 'mysql2/promise'
 import { createPool } from 'mysql2/promise'
 import pg from 'pg'
 import postgres from 'postgres'
-import type { EntityManager } from 'typeorm'
+import type { EntityManager, EntitySubscriberInterface } from 'typeorm'
 import { DataSource, EntitySchema } from 'typeorm'
 import { afterAll, beforeEach, describe, expect, expectTypeOf } from 'vitest'
 import { onTestFinished, test, vi } from 'vitest'
@@ -32,6 +33,7 @@ import type { Locks } from '../../src/index.ts'
 import { connect, httpStatus } from '../../src/index.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 import type { PrismaClient } from './helpers/clients.ts'
+import { createDocumentedGuard, openMikroOrm, readDocumentedAdapter } from './helpers/clients.ts'
 import { openPrisma, removePrismaClients } from './helpers/clients.ts'
 import { TestDatabase } from './helpers/database.ts'
 
@@ -607,6 +609,76 @@ for (const dialect of ['postgres', 'mysql'] as const)
         await expect(failing).rejects.toThrow('declined')
         await expect(loop).rejects.toThrow(/./)
         expect(await readWrites()).toEqual([])
+      })
+
+      const FAILED_AFTER_COMMIT = {
+        code: 'UNKNOWN',
+        message: expect.stringMatching(/Earlier statements may have committed.*flush/),
+      }
+
+      test.for<[string, EntitySubscriberInterface, RegExp]>([
+        [
+          'writes',
+          {
+            beforeTransactionCommit: ({ manager }) =>
+              manager.query('INSERT INTO writes VALUES (2)'),
+          },
+          /read.only/i,
+        ],
+        [
+          'throws an error without an SQL state',
+          { beforeTransactionCommit: () => Promise.reject(new Error('declined')) },
+          /declined/,
+        ],
+        [
+          'loses a connection to another service',
+          {
+            afterTransactionCommit: () =>
+              Promise.reject(
+                new TypeError('fetch failed', { cause: new Error('read ECONNRESET') }),
+              ),
+          },
+          /fetch failed/,
+        ],
+      ])(
+        'TypeORM: a subscriber that %s at the commit is reported',
+        async ([, subscriber, cause]) => {
+          const dataSource = await new DataSource({ type: dialect, url: getUrl() }).initialize()
+          onTestFinished(() => dataSource.destroy())
+          dataSource.subscribers.push(subscriber)
+          const guard = createGuard(readDocumentedAdapter<EntityManager>('dataSource', dataSource))
+          await expect(
+            guard.transaction(holder(1n), (tx) => tx.query('INSERT INTO writes VALUES (1)')),
+          ).rejects.toMatchObject({
+            ...FAILED_AFTER_COMMIT,
+            cause: { message: expect.stringMatching(cause) },
+          })
+          expect(await readWrites()).toEqual([1])
+        },
+      )
+
+      test('MikroORM: a change that is not flushed is reported, and the documented guard flushes', async () => {
+        const account = new mikroOrm.EntitySchema<Tables['account']>({
+          name: 'Account',
+          properties: { id: { type: 'integer', primary: true }, balance: { type: 'integer' } },
+        })
+        const withdraw = async (tx: mikroOrm.EntityManager, id = 1): Promise<void> => {
+          const row = await tx.findOneOrFail(account, id)
+          row.balance -= 1
+        }
+        const orm = await openMikroOrm({ dialect, url: getUrl(), poolSize: 1 }, [account])
+        const unflushed = createGuard(readDocumentedAdapter<mikroOrm.EntityManager>('orm', orm))
+        await expect(unflushed.transaction(holder(1n), withdraw)).rejects.toMatchObject(
+          FAILED_AFTER_COMMIT,
+        )
+
+        const guard = createDocumentedGuard<mikroOrm.EntityManager>('orm', orm, createGuard)
+        const duplicating = guard.transaction(holder(1n), async (tx) => {
+          await withdraw(tx)
+          tx.create(account, { id: 2, balance: 0 })
+        })
+        await expect(duplicating).rejects.toThrow(mikroOrm.UniqueConstraintViolationException)
+        await expectService(guard, withdraw)
       })
 
       test.runIf(isPostgres)('a late statement that fails does not fake a commit', async () => {

@@ -88,6 +88,17 @@ export class TransactionErrors {
     )
   }
 
+  failedAfterCommit(cause: unknown): Error {
+    return this.#create(
+      'UNKNOWN',
+      `failed in its client, after the guard's commit (${getErrorMessage(cause).trim()}). ` +
+        'Earlier statements may have committed, so check the data before you retry. A client ' +
+        'cannot write at its own commit: flush changed entities before the function returns, ' +
+        'and move the work of commit hooks into the function.',
+      cause,
+    )
+  }
+
   #create(code: HoldfastError['code'], problem: string, cause?: unknown): Error {
     const message = `the guarded transaction of "${this.#lockName}" ${problem}`
     return new HoldfastError(code, this.#lockName, message, cause === undefined ? {} : { cause })

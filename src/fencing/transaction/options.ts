@@ -28,13 +28,13 @@ export interface TransactionOptions {
    */
   readonly isolationLevel?: IsolationLevel | undefined
   /**
-   * For Prisma only: how long to wait for a connection. Numbers are milliseconds, above 0.
+   * For Prisma 7 only: how long to wait for a connection. Numbers are milliseconds, above 0.
    *
    * @defaultValue Prisma's, which is 2 seconds unless its `transactionOptions` have another.
    */
   readonly maxWait?: Duration | undefined
   /**
-   * For Prisma only: how long the function may run before the transaction is rolled back, and
+   * For Prisma 7 only: how long the function may run before the transaction is rolled back, and
    * rejects with `ROLLED_BACK`. Numbers are milliseconds, above 0.
    *
    * @defaultValue No limit. Prisma's 5 seconds and the `timeout` in its `transactionOptions` do not

@@ -1,4 +1,5 @@
 /** Classifies the errors of PostgreSQL and MySQL, whichever driver or ORM reports them. */
+import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
 
 /** The fields that lead to the driver's error in the errors of Prisma and other ORMs. */
 const WRAPPER_KEYS = ['meta', 'driverAdapterError', 'cause']
@@ -29,6 +30,20 @@ export function isDisconnected(error: unknown): boolean {
   return DISCONNECTED_STATE.test(getSqlState(error))
 }
 
+/** How the drivers report a lost connection. Most of these errors have no code. */
+const LOST_CONNECTION_MESSAGE =
+  /(read|write) (ECONNRESET|EPIPE|ETIMEDOUT|CONNECTION_CLOSED)|Connection (terminated|lost:)|is (not queryable|in closed state|no longer usable)/
+
+/**
+ * Like `isDisconnected`, for an error that may also come from an ORM or from the application's
+ * hooks. Those have no state either, so the lack of one is not enough.
+ */
+export function reportsLostConnection(error: unknown): boolean {
+  return getSqlState(error)
+    ? isDisconnected(error)
+    : LOST_CONNECTION_MESSAGE.test(getErrorMessage(error))
+}
+
 /** Whether the server has failed a transaction in favor of a concurrent one. */
 export function isConflict(error: unknown): boolean {
   return /^(40001|40P01|1213|1020)$/.test(getSqlState(error))
@@ -47,6 +62,11 @@ export function explainsRollback(error: unknown): boolean {
 /** Whether PostgreSQL refuses a statement because an earlier one has failed. */
 export function isInFailedTransaction(error: unknown): boolean {
   return getSqlState(error) === '25P02'
+}
+
+/** Whether Prisma 8 refuses a statement because a nested transaction is open. */
+export function isSuspended(error: unknown): boolean {
+  return getErrorCode(error) === 'RUNTIME.TRANSACTION_SUSPENDED'
 }
 
 /** Whether MySQL refuses a write because the session is read-only. */

@@ -1,9 +1,10 @@
 /** The built-in clients of a transaction guard and the documented adapters, behind one interface. */
-import { createRequire } from 'node:module'
+import { createRequire, stripTypeScriptTypes } from 'node:module'
 import type { Socket } from 'node:net'
 import { join, resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { runInThisContext } from 'node:vm'
+import type * as MikroOrm from '@mikro-orm/postgresql'
 import type * as Drizzle from 'drizzle-orm'
 import type * as Knex from 'knex'
 import type * as Kysely from 'kysely'
@@ -14,10 +15,11 @@ import { onTestFinished } from 'vitest'
 import type { SqlAdapter, TransactionGuard } from '../../../src/fencing/index.ts'
 import type { TransactionGuardOptions } from '../../../src/fencing/index.ts'
 import { mysqlGuard, postgresGuard } from '../../../src/fencing/index.ts'
+import type { Prisma8Transaction } from '../../../src/fencing/transaction/adapters/prisma8.ts'
 import { readCodeBlocks } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
 import type { PrismaProject } from './prisma.ts'
-import { OTHER_CLIENTS, PRISMA_FOLDER, createPrismaProject } from './prisma.ts'
+import { OTHER_CLIENTS, PRISMA_FOLDER, createPrismaProject, installPrisma8 } from './prisma.ts'
 
 export type Dialect = 'postgres' | 'mysql'
 /** Runs a statement, and returns its rows. */
@@ -27,7 +29,7 @@ export interface Client {
   /** Passes its function the means to run a statement on `tx`. */
   readonly guard: TransactionGuard<Execute>
   /** Creates another guard on the same pool. */
-  createGuard(): TransactionGuard<Execute>
+  createGuard(options?: TransactionGuardOptions): TransactionGuard<Execute>
   /** Runs a statement on the pool. */
   readonly query: Execute
   /** Counts the `error` listeners of the pool and its connections, if the test has created it. */
@@ -63,6 +65,7 @@ interface Parts<Tx> {
   /** Returns the argument of the guard. */
   getDatabase(): unknown
   readonly guardOptions?: TransactionGuardOptions
+  readonly wrapGuard?: (guard: TransactionGuard<Tx>) => TransactionGuard<Tx>
   /** Runs a statement outside a transaction, if it is passed to `execute`. */
   readonly root: Tx
   execute(this: void, tx: Tx, sql: string): PromiseLike<unknown>
@@ -87,10 +90,12 @@ function defineClient<Tx>(
     ...traits,
     async open(dialect, url, { poolSize = 1, isTextProtocol = false, ...options } = {}) {
       const parts = await build({ dialect, url, poolSize, isTextProtocol })
-      const { execute, emitters = [] } = parts
-      const createGuard = (): TransactionGuard<Execute> => {
+      const { execute, emitters = [], wrapGuard = (guard) => guard } = parts
+      const createGuard = (guardOptions = options): TransactionGuard<Execute> => {
         const create = dialect === 'postgres' ? postgresGuard<Tx> : mysqlGuard<Tx>
-        const guard = create(parts.getDatabase() as never, { ...parts.guardOptions, ...options })
+        const guard = wrapGuard(
+          create(parts.getDatabase() as never, { ...parts.guardOptions, ...guardOptions }),
+        )
         return {
           schema: guard.schema,
           transaction: (lease, fn, transactionOptions) =>
@@ -112,8 +117,8 @@ function defineClient<Tx>(
   }
 }
 
-function openPgPool({ url, poolSize }: Target) {
-  const pool = closeAfterTest(new pg.Pool({ connectionString: url, max: poolSize }))
+function openPgPool({ url, poolSize }: Target, { Pool } = pg) {
+  const pool = closeAfterTest(new Pool({ connectionString: url, max: poolSize }))
   const emitters: NodeJS.EventEmitter[] = [pool]
   pool.on('connect', (client) => emitters.push(client))
   return { pool, emitters }
@@ -131,13 +136,24 @@ function openMysqlPool({ url, poolSize }: Target) {
 const getRows = (result: unknown): unknown =>
   (result as { rows?: unknown }).rows ?? (result as unknown[])[0]
 
-/** Evaluates the adapter in the docs whose client has this name. */
-function readDocumentedAdapter(variable: string, client: unknown): SqlAdapter<unknown> {
+/** Calls the `createGuard` in the docs whose client has this name, with this `postgresGuard`. */
+export function createDocumentedGuard<Tx>(
+  variable: string,
+  client: unknown,
+  create: (adapter: SqlAdapter<Tx>) => object,
+): TransactionGuard<Tx> {
   const { code } = readCodeBlocks('docs/fencing-other-stores.md').find((block) =>
-    block.code.includes(`createGuard = (${variable}:`),
+    new RegExp(`createGuard( = )?\\(${variable}:`).test(block.code),
   )!
-  const [, literal] = />\((\{.*\})\)/s.exec(code)!
-  return runInThisContext(`(${variable}) => (${literal})`)(client) as SqlAdapter<unknown>
+  const body = stripTypeScriptTypes(code).replaceAll(/^import .*|^export /gm, '')
+  return runInThisContext(`(postgresGuard) => { ${body}\nreturn createGuard }`)(create)(client)
+}
+
+/** Returns the adapter in the docs whose client has this name. */
+export function readDocumentedAdapter<Tx>(variable: string, client: unknown): SqlAdapter<Tx> {
+  let documented!: SqlAdapter<Tx>
+  createDocumentedGuard<Tx>(variable, client, (adapter) => (documented = adapter))
+  return documented
 }
 
 export interface PrismaClient {
@@ -173,6 +189,25 @@ export async function openPrisma<Client extends PrismaClient = PrismaClient>(
   const prisma = new PrismaClient({ adapter, transactionOptions, ...clientOptions }) as Client
   onTestFinished(() => prisma.$disconnect())
   return prisma
+}
+
+export async function openMikroOrm(
+  { dialect, url, poolSize }: Omit<Target, 'isTextProtocol'>,
+  entities: MikroOrm.EntitySchema[] = [],
+): Promise<MikroOrm.MikroORM> {
+  const driver = dialect === 'postgres' ? 'postgresql' : 'mysql'
+  const { MikroORM } = requireClient(`@mikro-orm/${driver}`) as typeof MikroOrm
+  const orm: MikroOrm.MikroORM = await MikroORM.init({
+    clientUrl: url,
+    entities,
+    discovery: { warnWhenNoEntities: false },
+    pool: { min: 0, max: poolSize },
+    logger() {},
+  })
+  onTestFinished(() => orm.close())
+  // Otherwise the first transaction would connect, and the second one could overtake it.
+  await orm.connect()
+  return orm
 }
 
 const ADAPTER = { isBuiltIn: false, showsErrors: false }
@@ -229,7 +264,7 @@ export const CLIENTS: Readonly<Record<string, ClientKind>> = {
     return { getDatabase: () => db, guardOptions: { pool }, root: db, execute, emitters }
   }),
 
-  Prisma: defineClient<PrismaClient>({}, async (target) => {
+  'Prisma 7': defineClient<PrismaClient>({}, async (target) => {
     // MySQL cannot prepare the guard's statements.
     const isTextProtocol = target.isTextProtocol || process.env['MYSQLD'] !== undefined
     const prisma = await openPrisma({ ...target, isTextProtocol })
@@ -239,6 +274,35 @@ export const CLIENTS: Readonly<Record<string, ClientKind>> = {
       execute: (tx, sql) => tx.$queryRawUnsafe(sql),
     }
   }),
+
+  'Prisma 8': defineClient<Prisma8Transaction>(
+    { isBuiltIn: false, dialects: ['postgres'] },
+    async (target) => {
+      const requirePrisma8 = createRequire(join(await installPrisma8(), 'package.json'))
+      const builder = requirePrisma8('@prisma/orm-postgres/contract-builder')
+      const requiredCapabilities = [builder.postgres15, builder.postgresDriver].flat()
+      const { pool, emitters } = openPgPool(target, requirePrisma8('pg'))
+      const db = requirePrisma8('@prisma/orm-postgres/runtime').default({
+        contract: builder.defineContract({ requiredCapabilities }, () => ({ models: {} })),
+        pg: pool,
+        verifyContractSignature: false,
+        // Every test would fail unless the guard turned this off.
+        transactionOptions: { timeout: 1 },
+      })
+      return {
+        getDatabase: () => db,
+        root: db,
+        execute(tx, sql) {
+          const statement = tx.raw.sql([sql])
+          const [, column] = /(?:^SHOW| AS) (\w+)$/.exec(sql) ?? []
+          return column
+            ? tx.query(statement.returnsRow({ [column]: 'pg/text@1' }).build())
+            : tx.execute(statement.affectedCount().build())
+        },
+        emitters,
+      }
+    },
+  ),
 
   Knex: defineClient<Knex.Knex>(ADAPTER, ({ dialect, url, poolSize }) => {
     const mysqlSockets: Socket[] = []
@@ -273,6 +337,17 @@ export const CLIENTS: Readonly<Record<string, ClientKind>> = {
     onTestFinished(() => dataSource.destroy())
     const adapter = readDocumentedAdapter('dataSource', dataSource)
     return { getDatabase: () => adapter, root: dataSource, execute: (tx, sql) => tx.query(sql) }
+  }),
+
+  MikroORM: defineClient<{ execute: Execute }>({ isBuiltIn: false }, async (target) => {
+    const orm = await openMikroOrm(target)
+    const adapter = readDocumentedAdapter('orm', orm)
+    return {
+      getDatabase: () => adapter,
+      wrapGuard: (guard) => createDocumentedGuard('orm', orm, () => guard),
+      root: orm.em.fork(),
+      execute: (tx, sql) => tx.execute(sql),
+    }
   }),
 
   'postgres.js': defineClient<{ unsafe: Execute }>(

@@ -1,6 +1,6 @@
 /** Generates Prisma clients for the tables of the tests. */
 import { execFile } from 'node:child_process'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import { installPackages } from '../../../tools/packages.mjs'
@@ -8,6 +8,14 @@ import { installPackages } from '../../../tools/packages.mjs'
 /** The matrix sets this to a folder with other versions of all SQL clients. */
 export const OTHER_CLIENTS: string | undefined = process.env['HOLDFAST_SQL_CLIENTS']
 export const PRISMA_FOLDER: string = OTHER_CLIENTS ?? resolve('tools/prisma')
+
+/** Returns a folder that has Prisma 8. The oldest clients lack it, because it needs a newer `pg`. */
+export async function installPrisma8(): Promise<string> {
+  if (OTHER_CLIENTS && existsSync(join(OTHER_CLIENTS, 'node_modules/@prisma/orm-postgres')))
+    return OTHER_CLIENTS
+  await installPackages('prisma')
+  return resolve('tools/prisma')
+}
 
 const MODELS = `
   model Account {

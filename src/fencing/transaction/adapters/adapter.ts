@@ -1,4 +1,5 @@
-import type { SqlQuery, SqlRows } from '../../sql.ts'
+import type { SqlRows } from '../../sql.ts'
+import type { Columns } from '../dialects.ts'
 import type { TransactionSettings } from '../options.ts'
 import type { StatementGate } from '../statement-gate.ts'
 
@@ -20,7 +21,11 @@ export interface Adapter {
 
 export interface OpenTransaction {
   /** Runs one of the guard's own statements, which bypass the gate. */
-  readonly query: SqlQuery<PromiseLike<SqlRows>>
+  readonly query: (
+    sql: string,
+    params: (string | bigint)[],
+    columns?: Columns,
+  ) => PromiseLike<SqlRows>
   /** Calls `fn` with the client's transaction object, whose statements pass through the gate. */
   lend<T>(fn: (tx: unknown) => Promise<T>): Promise<T>
 }

@@ -7,10 +7,13 @@ import type { Adapter } from './adapter.ts'
 
 /**
  * Lets {@link postgresGuard} or {@link mysqlGuard} use an SQL client that is not built in, such as
- * Knex, TypeORM or postgres.js.
+ * Knex, TypeORM, MikroORM or postgres.js 4.
  *
  * The client must keep the connection until the function that `transact` receives has settled.
  * Sequelize does not after a deadlock on MySQL, so use {@link sqlGuard} with it.
+ *
+ * The guard commits before that function resolves. If the client then writes, as in a commit hook,
+ * the database refuses the write, and the transaction rejects with the code `UNKNOWN`.
  *
  * @typeParam Tx - The client's transaction object.
  *
@@ -47,21 +50,14 @@ export interface SqlAdapter<Tx> {
 export function adaptCustom(dialect: ServerDialect, adapter: SqlAdapter<object>): Adapter {
   if (typeof adapter.transact !== 'function' || typeof adapter.query !== 'function')
     throw new ArgumentTypeError('an adapter needs two functions: transact(fn) and query(tx, sql)')
-  const { formatName } = TRANSACTION_DIALECTS[dialect]
-  // Clients disagree on placeholders. The check has only a name and integers, in order.
-  const inline = (sql: string, params: readonly (string | bigint)[]): string =>
-    params.reduce<string>(
-      (text, param) =>
-        text.replace(/\$\d|\?/, typeof param === 'string' ? formatName(param) : String(param)),
-      sql,
-    )
   return {
     source: adapter,
     isFullyGated: false,
     transact: (use, gate) =>
       adapter.transact((tx) =>
         use({
-          query: (sql, params) => adapter.query(tx, inline(sql, params)) as PromiseLike<SqlRows>,
+          query: (sql, params) =>
+            adapter.query(tx, inlineParams(dialect, sql, params)) as PromiseLike<SqlRows>,
           async lend(fn) {
             const result = await fn(gate.wrapUnknown(tx))
             // postgres.js runs an array of lazy queries that the function returns.
@@ -71,4 +67,18 @@ export function adaptCustom(dialect: ServerDialect, adapter: SqlAdapter<object>)
         }),
       ),
   }
+}
+
+/** Clients disagree on placeholders. The check has only a name and integers, in order. */
+export function inlineParams(
+  dialect: ServerDialect,
+  sql: string,
+  params: readonly (string | bigint)[],
+): string {
+  const { formatName } = TRANSACTION_DIALECTS[dialect]
+  return params.reduce<string>(
+    (text, param) =>
+      text.replace(/\$\d|\?/, typeof param === 'string' ? formatName(param) : String(param)),
+    sql,
+  )
 }

@@ -13,6 +13,8 @@ import type { Pool } from './pool.ts'
 import { adaptPool, detectPoolDialect } from './pool.ts'
 import type { Prisma } from './prisma.ts'
 import { adaptPrisma } from './prisma.ts'
+import type { Prisma8 } from './prisma8.ts'
+import { adaptPrisma8 } from './prisma8.ts'
 
 const DRIVERS = { postgres: 'pg', mysql: 'mysql2' }
 
@@ -21,13 +23,17 @@ const DRIVERS = { postgres: 'pg', mysql: 'mysql2' }
  * @throws `TypeError` unless `db` is an `SqlAdapter`, or a built-in client of the dialect.
  */
 export function createAdapter(dialect: ServerDialect, db: unknown, kyselyPool: unknown): Adapter {
-  const members = Object(db) as Partial<SqlAdapter<object> & Prisma & Kysely & Drizzle>
+  const members = Object(db) as Partial<SqlAdapter<object> & Prisma & Prisma8 & Kysely & Drizzle>
   const isKysely = members.isTransaction === false && members.withPlugin !== undefined
   if (kyselyPool !== undefined && !isKysely)
     throw new ArgumentTypeError('the option pool is only for Kysely; remove it')
   if (members.transact) return adaptCustom(dialect, db as SqlAdapter<object>)
-  // A transaction of Prisma lacks `$extends`.
+  // A transaction of Prisma 7 lacks `$extends`, and one of Prisma 8 lacks `contract`.
   if (members.$extends) return adaptPrisma(db as Prisma)
+  if (members.contract?.target === 'postgres') {
+    checkDialect(dialect, 'postgres', db)
+    return adaptPrisma8(db as Prisma8)
+  }
   if (isKysely) {
     checkDialect(dialect, detectKyselyDialect(db as Kysely), db)
     return adaptKysely(dialect, db as Kysely, kyselyPool)
