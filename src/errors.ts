@@ -177,6 +177,7 @@ export class LeaseLostError extends HoldfastError {
   /**
    * Whether the function of `run` or of a job had returned. Unless it returned early because its
    * signal aborted, its side effects have happened, so do not report a failure or retry blindly.
+   * If it had not returned, some of its side effects may still have happened.
    */
   readonly hasResult: boolean
   /** The value that the function returned. It is not enumerable, so that loggers omit it. */

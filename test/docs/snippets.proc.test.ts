@@ -121,6 +121,10 @@ beforeAll(async () => {
     'export const answer = async (_asked: Request, _signal: AbortSignal) => new Blob(["hi"]).stream()\n'
   writeFileSync(join(home, 'agent.ts'), agent)
   writeFileSync(
+    join(home, 'words.ts'),
+    'export declare const generateWords: (chat: string, signal: AbortSignal) => AsyncIterable<string>',
+  )
+  writeFileSync(
     join(home, 'model.ts'),
     'export const continueChat = async (chat: string, message: string) => chat + message\n',
   )

@@ -33,7 +33,7 @@ import type { Locks } from '../../src/index.ts'
 import { connect, httpStatus } from '../../src/index.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 import type { PrismaClient } from './helpers/clients.ts'
-import { createDocumentedGuard, openMikroOrm, readDocumentedAdapter } from './helpers/clients.ts'
+import { openMikroOrm, readDocumentedAdapter } from './helpers/clients.ts'
 import { openPrisma, removePrismaClients } from './helpers/clients.ts'
 import { TestDatabase } from './helpers/database.ts'
 
@@ -640,6 +640,11 @@ for (const dialect of ['postgres', 'mysql'] as const)
           },
           /fetch failed/,
         ],
+        [
+          'throws the error of another socket',
+          { beforeTransactionCommit: () => Promise.reject(new Error('read ECONNRESET')) },
+          /ECONNRESET/,
+        ],
       ])(
         'TypeORM: a subscriber that %s at the commit is reported',
         async ([, subscriber, cause]) => {
@@ -667,12 +672,13 @@ for (const dialect of ['postgres', 'mysql'] as const)
           row.balance -= 1
         }
         const orm = await openMikroOrm({ dialect, url: getUrl(), poolSize: 1 }, [account])
-        const unflushed = createGuard(readDocumentedAdapter<mikroOrm.EntityManager>('orm', orm))
+        const adapter = readDocumentedAdapter<mikroOrm.EntityManager>('orm', orm)
+        const unflushed = createGuard({ ...adapter, flush: async () => {} })
         await expect(unflushed.transaction(holder(1n), withdraw)).rejects.toMatchObject(
           FAILED_AFTER_COMMIT,
         )
 
-        const guard = createDocumentedGuard<mikroOrm.EntityManager>('orm', orm, createGuard)
+        const guard = createGuard(adapter)
         const duplicating = guard.transaction(holder(1n), async (tx) => {
           await withdraw(tx)
           tx.create(account, { id: 2, balance: 0 })

@@ -16,6 +16,7 @@ export const run: CliCommand = defineCommand({
   summary: 'hold a lock while a command runs',
   description: [
     'Hold the lock NAME while the command runs. Without --url or HOLDFAST_URL, the lock is local to the current user on this machine.',
+    "Only one command runs under the lock: your shell runs whatever follows &&, ; or | without it. To lock several steps, write -- sh -c 'a && b'.",
     'If the lease cannot be renewed, holdfast terminates the command and its descendants before another process can acquire the lock. It sends --signal, and then KILL after a quarter of --ttl (7.5 s by default).',
     'With --max-hold, holdfast terminates the command in the same way after that time, releases the lock, and exits with 79.',
     'With --cron, the command is a job that succeeds at most once per occurrence of EXPR. holdfast does not wait for an occurrence: crontab or a Kubernetes CronJob calls it, and it runs the latest one. The command receives that time in HOLDFAST_SCHEDULED_AT, in ISO 8601, and the number of the attempt, from 1, in HOLDFAST_ATTEMPT. After holdfast job trigger, HOLDFAST_TRIGGERED is 1.',

@@ -93,7 +93,7 @@ export class TransactionErrors {
       'UNKNOWN',
       `failed in its client, after the guard's commit (${getErrorMessage(cause).trim()}). ` +
         'Earlier statements may have committed, so check the data before you retry. A client ' +
-        'cannot write at its own commit: flush changed entities before the function returns, ' +
+        'cannot write at its own commit: give the adapter a flush(tx) for changed entities, ' +
         'and move the work of commit hooks into the function.',
       cause,
     )

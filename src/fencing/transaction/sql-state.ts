@@ -32,16 +32,22 @@ export function isDisconnected(error: unknown): boolean {
 
 /** How the drivers report a lost connection. Most of these errors have no code. */
 const LOST_CONNECTION_MESSAGE =
-  /(read|write) (ECONNRESET|EPIPE|ETIMEDOUT|CONNECTION_CLOSED)|Connection (terminated|lost:)|is (not queryable|in closed state|no longer usable)/
+  /CONNECTION_CLOSED|Connection (terminated|lost:)|is (not queryable|in closed state|no longer usable)/
+const SOCKET_ERROR_MESSAGE = /\bE(CONNRESET|PIPE|TIMEDOUT)\b/
+/** Shows that a socket is the database's: the statement, Prisma 8's error, or a frame of Kysely. */
+const SQL_ORIGIN = /\b(COMMIT|SqlConnectionError|PostgresConnection)\b/
 
 /**
  * Like `isDisconnected`, for an error that may also come from an ORM or from the application's
- * hooks. Those have no state either, so the lack of one is not enough.
+ * hooks. Those have no state either, and may have lost a connection to another service.
  */
 export function reportsLostConnection(error: unknown): boolean {
-  return getSqlState(error)
-    ? isDisconnected(error)
-    : LOST_CONNECTION_MESSAGE.test(getErrorMessage(error))
+  if (getSqlState(error)) return isDisconnected(error)
+  // `mysql2` marks the errors of its connection as `fatal`.
+  const { name, query, stack, fatal } = Object(error) as Partial<Record<string, unknown>>
+  const message = getErrorMessage(error)
+  if (fatal === true || LOST_CONNECTION_MESSAGE.test(message)) return true
+  return SOCKET_ERROR_MESSAGE.test(message) && SQL_ORIGIN.test([name, query, message, stack].join())
 }
 
 /** Whether the server has failed a transaction in favor of a concurrent one. */

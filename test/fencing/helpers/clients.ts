@@ -65,7 +65,6 @@ interface Parts<Tx> {
   /** Returns the argument of the guard. */
   getDatabase(): unknown
   readonly guardOptions?: TransactionGuardOptions
-  readonly wrapGuard?: (guard: TransactionGuard<Tx>) => TransactionGuard<Tx>
   /** Runs a statement outside a transaction, if it is passed to `execute`. */
   readonly root: Tx
   execute(this: void, tx: Tx, sql: string): PromiseLike<unknown>
@@ -90,12 +89,13 @@ function defineClient<Tx>(
     ...traits,
     async open(dialect, url, { poolSize = 1, isTextProtocol = false, ...options } = {}) {
       const parts = await build({ dialect, url, poolSize, isTextProtocol })
-      const { execute, emitters = [], wrapGuard = (guard) => guard } = parts
+      const { execute, emitters = [] } = parts
       const createGuard = (guardOptions = options): TransactionGuard<Execute> => {
         const create = dialect === 'postgres' ? postgresGuard<Tx> : mysqlGuard<Tx>
-        const guard = wrapGuard(
-          create(parts.getDatabase() as never, { ...parts.guardOptions, ...guardOptions }),
-        )
+        const guard = create(parts.getDatabase() as never, {
+          ...parts.guardOptions,
+          ...guardOptions,
+        })
         return {
           schema: guard.schema,
           transaction: (lease, fn, transactionOptions) =>
@@ -136,24 +136,14 @@ function openMysqlPool({ url, poolSize }: Target) {
 const getRows = (result: unknown): unknown =>
   (result as { rows?: unknown }).rows ?? (result as unknown[])[0]
 
-/** Calls the `createGuard` in the docs whose client has this name, with this `postgresGuard`. */
-export function createDocumentedGuard<Tx>(
-  variable: string,
-  client: unknown,
-  create: (adapter: SqlAdapter<Tx>) => object,
-): TransactionGuard<Tx> {
-  const { code } = readCodeBlocks('docs/fencing-other-stores.md').find((block) =>
-    new RegExp(`createGuard( = )?\\(${variable}:`).test(block.code),
-  )!
-  const body = stripTypeScriptTypes(code).replaceAll(/^import .*|^export /gm, '')
-  return runInThisContext(`(postgresGuard) => { ${body}\nreturn createGuard }`)(create)(client)
-}
-
 /** Returns the adapter in the docs whose client has this name. */
 export function readDocumentedAdapter<Tx>(variable: string, client: unknown): SqlAdapter<Tx> {
-  let documented!: SqlAdapter<Tx>
-  createDocumentedGuard<Tx>(variable, client, (adapter) => (documented = adapter))
-  return documented
+  const { code } = readCodeBlocks('docs/fencing-other-stores.md').find((block) =>
+    block.code.includes(`createGuard = (${variable}:`),
+  )!
+  const body = stripTypeScriptTypes(code).replaceAll(/^import .*|^export /gm, '')
+  const load = runInThisContext(`(postgresGuard) => { ${body}\nreturn createGuard }`)
+  return load((adapter: SqlAdapter<Tx>) => adapter)(client)
 }
 
 export interface PrismaClient {
@@ -344,7 +334,6 @@ export const CLIENTS: Readonly<Record<string, ClientKind>> = {
     const adapter = readDocumentedAdapter('orm', orm)
     return {
       getDatabase: () => adapter,
-      wrapGuard: (guard) => createDocumentedGuard('orm', orm, () => guard),
       root: orm.em.fork(),
       execute: (tx, sql) => tx.execute(sql),
     }

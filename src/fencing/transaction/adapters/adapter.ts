@@ -17,6 +17,8 @@ export interface Adapter {
     gate: StatementGate,
     settings: TransactionSettings,
   ): PromiseLike<unknown>
+  /** See `SqlAdapter.flush`. */
+  readonly flush?: (tx: unknown) => unknown
 }
 
 export interface OpenTransaction {

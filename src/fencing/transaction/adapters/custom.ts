@@ -45,6 +45,14 @@ export interface SqlAdapter<Tx> {
    * @returns The rows, as an array of objects, if the statement has any.
    */
   query(tx: Tx, sql: string): PromiseLike<unknown>
+  /**
+   * Writes the changes that the client would otherwise keep until its commit, as MikroORM does.
+   * The guard calls it when the function of `guard.transaction` has returned.
+   *
+   * @param tx - What that function has received.
+   * @returns A promise that resolves when the changes are written. A rejection rolls back.
+   */
+  flush?(tx: Tx): PromiseLike<unknown>
 }
 
 export function adaptCustom(dialect: ServerDialect, adapter: SqlAdapter<object>): Adapter {
@@ -53,6 +61,7 @@ export function adaptCustom(dialect: ServerDialect, adapter: SqlAdapter<object>)
   return {
     source: adapter,
     isFullyGated: false,
+    flush: (tx) => adapter.flush?.(tx as object),
     transact: (use, gate) =>
       adapter.transact((tx) =>
         use({
