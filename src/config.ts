@@ -10,6 +10,7 @@ import {
   checkOptionalBoolean,
   checkOptionalString,
   parseFiniteDuration,
+  parsePositiveDuration,
 } from './util/validate.ts'
 import { checkTtl } from './core/request/options.ts'
 import { resolvePolicy } from './core/request/policy.ts'
@@ -56,6 +57,21 @@ export interface ConnectOptions {
    * @defaultValue 10% of the TTL, and at least 100 ms
    */
   readonly margin?: Duration | undefined
+  /**
+   * The default maximum time to hold a lock, a multi-lock or a semaphore's permits, so that a
+   * function that hangs cannot block others for ever. Elections, jobs and detached leases do not
+   * inherit it. See {@link LeaseOptions.maxHold}.
+   *
+   * @defaultValue no limit, because work that outlasts its hold can overlap with the next holder.
+   *   A hold of over a minute causes the warning `HOLDFAST_LONG_HOLD`
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect('redis://localhost', { maxHold: '1m' })
+   * ```
+   */
+  readonly maxHold?: Duration | undefined
   /** The default description of this client's requests. See {@link LeaseOptions.label}. */
   readonly label?: string | undefined
   /**
@@ -149,6 +165,7 @@ const CONNECT_OPTION_NAMES: ReadonlySet<string> = new Set([
   'ttl',
   'wait',
   'margin',
+  'maxHold',
   'label',
   'grace',
   'handleSignals',
@@ -171,7 +188,7 @@ export function createLocks(
   limits: InternalLimits = {},
   { isDefaultTarget = false, onClosed }: EntryPointSettings = {},
 ): Locks {
-  const { prefix = '', wait, margin, label, runtime = realRuntime } = options
+  const { prefix = '', wait, margin, maxHold, label, runtime = realRuntime } = options
   const {
     requestTimeoutMs = REQUEST_TIMEOUT_MS,
     maxInFlight = MAX_IN_FLIGHT,
@@ -185,6 +202,7 @@ export function createLocks(
     waiterTtlMs = policy.waiterTtlMs,
     claimTimeoutMs = Math.min(policy.claimTimeoutMs, waiterTtlMs),
   } = limits
+  const log = createLog(options)
   const defaults = {
     prefix,
     ...(options.ttl === undefined
@@ -192,7 +210,9 @@ export function createLocks(
       : { ttlMs: parseFiniteDuration(options.ttl, 'ttl'), renewalTtlMs: undefined }),
     waitMs: wait === undefined ? undefined : parseDuration(wait, 'wait'),
     marginMs: margin === undefined ? undefined : parseFiniteDuration(margin, 'margin'),
+    maxHoldMs: maxHold === undefined ? undefined : parsePositiveDuration(maxHold, 'maxHold'),
     label,
+    recordsCallSites: log.isNodeDebugEnabled,
   }
   checkTtl(defaults.ttlMs, defaults.marginMs)
   const clientLimits = {
@@ -206,7 +226,6 @@ export function createLocks(
     slowAcquireIntervalMs,
   }
   const hooks = { watchSlowAcquire, watchReleaseRequests }
-  const log = createLog(options)
   // An application may create its client during the first request that needs one.
   const client = runInBackground(() => createClient(backend, runtime, clientLimits, hooks, log))
   client.shutdown.afterClose(async () => onClosed?.())

@@ -12,6 +12,7 @@ import type { DispatcherLimits } from './transport/dispatcher.ts'
 import { Dispatcher } from './transport/dispatcher.ts'
 import type { LeaseDeps, LeaseHandle } from './lease/lease.ts'
 import { LeaseRenewer } from './lease/lease-renewer.ts'
+import { LongHoldReporter } from './lease/long-hold-reporter.ts'
 import { LimitMonitor } from './wait/limit-monitor.ts'
 import { LocalQueues } from './wait/local-queue.ts'
 import type { ResolvedOptions } from './request/options.ts'
@@ -92,6 +93,8 @@ export function createClient(
     renewer,
     releaser,
     log,
+    graceMs,
+    longHolds: new LongHoldReporter(runtime, log, backend.kind),
     onStart(lease) {
       const unregister = shutdown.addLease(lease)
       const stopMonitoring = dataLossMonitor.add(lease.heldLock)

@@ -132,13 +132,12 @@ function throwIfEnclosingLeaseLost(
 
 /** Returns the owner metadata that is specific to this request, if any. */
 function createOwnerMetadata(
-  { maxHoldMs, isDetached }: ResolvedOptions,
+  { isDetached }: ResolvedOptions,
   parent?: LeaseHandle,
 ): Partial<OwnerInfo> | undefined {
-  if (!parent && maxHoldMs === Infinity && !isDetached) return undefined
+  if (!parent && !isDetached) return undefined
   return {
     ...(parent && { parentLock: { name: parent.name, fencingToken: String(parent.fencingToken) } }),
-    ...(maxHoldMs < Infinity && { maxHoldMs }),
     ...(isDetached && { detached: true }),
   }
 }

@@ -221,6 +221,7 @@ export async function runAndRelease<L extends InternalLease, T>(
   fn: (lease: L) => T | Promise<T>,
 ): Promise<T> {
   const endRun = client.shutdown.enterCriticalSection(lease.parts)
+  for (const part of lease.parts) part.setFunction(fn)
   const releaseAndEndRun = async (): Promise<void> => {
     await lease.release()
     endRun()

@@ -75,7 +75,7 @@ export class MultiAcquisition {
     this.#deadline = addMs(startedAt, this.#options.waitMs || Infinity)
     // `maxHold` is applied after the last grant, so that waiting does not count as holding time.
     const { signal } = this.#cancellation
-    this.#pending = requests.map((request) => ({ ...request, maxHoldMs: Infinity, signal }))
+    this.#pending = requests.map((request) => ({ ...request, isHoldDeferred: true, signal }))
   }
 
   /**

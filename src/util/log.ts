@@ -24,6 +24,13 @@ import { escapeControlChars, formatDuration } from './format.ts'
  * - `HOLDFAST_FENCING_TABLE_CREATED`: a guard has created its missing table. That is normal on first
  *   use. If the table was dropped, the guard has forgotten its tokens, and may accept a stale holder.
  *
+ * This one reports a function that hangs, or a missing `release()`:
+ *
+ * - `HOLDFAST_LONG_HOLD`: a lock without `maxHold` has been held for over a minute, or a lease from
+ *   `acquire` has reached its `maxHold` unobserved. The message names the lock, its label and the
+ *   function, and `NODE_DEBUG=holdfast` adds the stack of the call. The same code is reported once
+ *   an hour. With `file:`, the warning only goes to a `logger`.
+ *
  * These report a long wait. If `holdfast:slow-acquire` has a subscriber, it gets the message
  * instead:
  *
@@ -117,6 +124,15 @@ export class Log {
     this.#logger = logger
   }
 
+  get hasLogger(): boolean {
+    return this.#logger !== undefined
+  }
+
+  /** Whether `NODE_DEBUG` includes `holdfast`. */
+  get isNodeDebugEnabled(): boolean {
+    return this.#printDebug?.enabled === true
+  }
+
   /** Logs a warning. Without a working logger, Node prints it to stderr, followed by `detail`. */
   warn(code: string, message: string, detail?: string): void {
     const fields = { code: `HOLDFAST_${code}`, ...(detail && { detail }) }
@@ -132,7 +148,7 @@ export class Log {
 
   /** Logs at debug level. `createMessage` is only called with a logger or `NODE_DEBUG`. */
   debug(createMessage: () => string): void {
-    if (!this.#logger && !this.#printDebug?.enabled) return
+    if (!this.#logger && !this.isNodeDebugEnabled) return
     const message = createMessage()
     this.#print(message)
     this.#write('debug', message, {})

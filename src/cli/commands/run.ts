@@ -90,6 +90,8 @@ export const run: CliCommand = defineCommand({
     const acquire = async (): Promise<Lease> => {
       const options = {
         signal: signalHandler.abortSignal,
+        // It is normal for a command to take long, and the supervisor enforces `--max-hold`.
+        maxHold: Infinity,
         ...(waitMs === undefined ? {} : { wait: waitMs }),
       }
       if (permits)

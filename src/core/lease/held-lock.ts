@@ -61,7 +61,7 @@ export type ReleaseOutcome = 'released' | 'lost' | 'unconfirmed'
 
 type LeaseConfig = Pick<
   ResolvedOptions,
-  'name' | 'ttlMs' | 'renewalTtlMs' | 'marginMs' | 'maxHoldMs'
+  'name' | 'ttlMs' | 'renewalTtlMs' | 'marginMs' | 'maxHoldMs' | 'isHoldDeferred'
 >
 
 /** The services that a held lock uses. */
@@ -115,7 +115,7 @@ export class HeldLock implements Renewable {
   #validUntil: LeaseInstant
   #renewedAt: LeaseInstant
   /** When the application received the lease, and for how long it may hold it from then. */
-  #hold: { readonly since: LeaseInstant; readonly maxMs: number }
+  #hold: { readonly since: LeaseInstant; readonly maxMs: number | undefined }
   /** The longest TTL requested so far, which bounds the release retries. */
   #maxTtlMs: number
   /** The backend keeps blocking other owners until this time, even after the release. */
@@ -136,7 +136,10 @@ export class HeldLock implements Renewable {
     this.#observer = observer
     this.#validUntil = addMs(sentAt, this.#getValidityMs(Math.min(config.ttlMs, result.ttlMs)))
     this.#renewedAt = sentAt
-    this.#hold = { since: grant.receivedAt, maxMs: config.maxHoldMs }
+    this.#hold = {
+      since: grant.receivedAt,
+      maxMs: config.isHoldDeferred ? Infinity : config.maxHoldMs,
+    }
     this.#maxTtlMs = config.ttlMs
   }
 
@@ -156,6 +159,11 @@ export class HeldLock implements Renewable {
 
   get heldSince(): LeaseInstant {
     return this.#hold.since
+  }
+
+  /** Whether the hold has a `maxHold`, even an infinite one, or has not begun yet. */
+  get hasMaxHold(): boolean {
+    return this.#hold.maxMs !== undefined
   }
 
   /** When the last successful `acquire` or `renew` was sent. */
@@ -189,7 +197,7 @@ export class HeldLock implements Renewable {
   }
 
   /** Measures the holding time from now, with a new limit. */
-  restartHoldTimer(maxHoldMs: number): void {
+  restartHoldTimer(maxHoldMs: number | undefined): void {
     this.#hold = { since: this.#deps.clock.now(), maxMs: maxHoldMs }
     this.#deps.renewer.schedule(this.#renewal)
   }
@@ -349,7 +357,7 @@ export class HeldLock implements Renewable {
   #createExpiryError(): LeaseLostError {
     // After a long pause both deadlines may have passed. Report the earlier one.
     if (this.#maxHoldDeadline <= this.#validUntil) {
-      const maxHold = formatDuration(this.#hold.maxMs)
+      const maxHold = formatDuration(this.#maxHoldMs)
       return this.createError('max-hold', `ended: it was held for its maxHold of ${maxHold}.`)
     }
     if (this.#createAbandonedError) return this.#createAbandonedError()
@@ -415,8 +423,12 @@ export class HeldLock implements Renewable {
     return new LeaseLostError(this.#config.name, reason, fencingToken, detail, options)
   }
 
+  get #maxHoldMs(): number {
+    return this.#hold.maxMs ?? Infinity
+  }
+
   get #maxHoldDeadline(): LeaseInstant {
-    return addMs(this.#hold.since, this.#hold.maxMs)
+    return addMs(this.#hold.since, this.#maxHoldMs)
   }
 
   #getValidityMs(ttlMs: number): number {

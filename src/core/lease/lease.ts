@@ -24,9 +24,11 @@ import type {
 } from './held-lock.ts'
 import { GuardedTransactions } from './guarded-transactions.ts'
 import { HeldLock } from './held-lock.ts'
+import type { CriticalSection, LongHoldReporter } from './long-hold-reporter.ts'
 import type { LockTrace } from '../request/lock-trace.ts'
 import type { Mode, ResolvedOptions } from '../request/options.ts'
 import { checkTtl } from '../request/options.ts'
+import { LONG_HOLD_MS } from '../request/owner-info.ts'
 
 /** The events of a lease: each state that it enters, and a request to release it. */
 type LeaseEvent = LeaseState | 'release-requested'
@@ -44,6 +46,8 @@ type InternalLeaseEvent = LeaseEvent | 'exiting' | 'releasing' | 'release-comple
 export interface LeaseDeps extends HeldLockDeps {
   readonly timing: Timing
   readonly log: Log
+  readonly graceMs: number
+  readonly longHolds: LongHoldReporter
   /** Returns a function that is called when the lease is lost or released, before its listeners. */
   onStart(lease: LeaseHandle): () => void
   /** Called when the application first listens for `release-requested`. */
@@ -294,6 +298,8 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
   #isWatchingReleaseRequests = false
   #onEnd: (() => void) | undefined
   #isInCriticalSection = false
+  #fn: CriticalSection | undefined
+  #isReportedAsLong = false
   #id = 0
 
   /** Has no side effects. Call `start` if the grant is still valid. */
@@ -336,6 +342,11 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
 
   set isInCriticalSection(value: boolean) {
     this.#isInCriticalSection = value
+  }
+
+  /** Records the function of `run`, so that the warning of a long hold can name it. */
+  setFunction(fn: CriticalSection): void {
+    this.#fn = fn
   }
 
   /** Identifies the lock's record on the server. See `HeldResult.key`. */
@@ -515,13 +526,40 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
     if (loss) this.#emitLoss(loss)
     this.dispatchEvent(state)
     if (loss) this.#abort?.(loss)
+    if (loss?.reason === 'max-hold') this.#reportIfUnobserved()
   }
 
   onRenewed(): void {
+    const { hasMaxHold } = this.#lock
+    if (!hasMaxHold && this.#heldMs > LONG_HOLD_MS) this.#reportLongHold()
     this.#emit('holdfast:renew', () => ({
       ...this.#getEventFields(),
       remainingMs: this.remainingMs,
+      heldMs: this.#heldMs,
+      hasMaxHold,
     }))
+  }
+
+  /** Without this report, a default `maxHold` would hide a missing `release()`. */
+  #reportIfUnobserved(): void {
+    // `run` listens for the loss too, and rejects with it.
+    const hasListener = this.#listeners.some(({ event }) => event === 'lost')
+    if (hasListener || this.mode === 'leader') return
+    // The signal may stop the work, or may only have been passed to I/O that ended long ago.
+    const delayMs = this.#controller ? this.#deps.graceMs : 0
+    this.timing.timeouts.scheduleAfter(delayMs, () => this.#reportLongHold())
+  }
+
+  #reportLongHold(): void {
+    if (this.#isReportedAsLong || this.releaseCalled) return
+    // In the caller's context, a logger can add the ID of the request or the trace.
+    this.runInContext(() => {
+      this.#isReportedAsLong = this.#deps.longHolds.report(this.#options, this.#heldMs, this.#fn)
+    })
+  }
+
+  get #heldMs(): number {
+    return msBetween(this.#lock.heldSince, this.#deps.clock.now())
   }
 
   onReleaseCompleted(outcome: ReleaseOutcome, heldMs: number, lateLoss?: LeaseLostError): void {
@@ -531,12 +569,13 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
     // The context refers to the enclosing leases. In a chain of calls that each start the next one,
     // every lease would keep its predecessor in memory.
     this.#context = backgroundContext
+    this.#fn = undefined
   }
 
   #emitLoss({ reason }: LeaseLostError): void {
     this.#emit('holdfast:lost', () => ({
       ...this.#getEventFields(),
-      heldMs: msBetween(this.#lock.heldSince, this.#deps.clock.now()),
+      heldMs: this.#heldMs,
       reason,
     }))
   }

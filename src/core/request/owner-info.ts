@@ -26,9 +26,10 @@ export interface OwnerInfo {
   readonly detached?: true
   /**
    * The `maxHold` option, in milliseconds. The holder stops renewing once its lease covers this
-   * maximum hold time.
+   * maximum hold time. It is `null` if the hold is meant to be unlimited, as with `Infinity`, and
+   * missing if the option was not set.
    */
-  readonly maxHoldMs?: number
+  readonly maxHoldMs?: number | null
   /** The milliseconds that the caller had already waited, if it had to queue again. */
   readonly waitedMs?: number
   /** The innermost lock that the caller held when it made the request. */
@@ -116,8 +117,12 @@ const { HOLDFAST_NAME: name, HOLDFAST_FENCING_TOKEN: fencingToken } = process.en
 export const PARENT_PROCESS_LOCK: ParentLock | undefined =
   name === undefined || fencingToken === undefined ? undefined : { name, fencingToken }
 
+/** A hold without a `maxHold` is reported after this time, which few request handlers reach. */
+export const LONG_HOLD_MS = 60_000
+
 /** The options of a request that are stored in its metadata. */
-type DescribedOptions = Pick<ResolvedOptions, 'label' | 'ttlMs' | 'renewalTtlMs'>
+type DescribedOptions = Pick<ResolvedOptions, 'label' | 'ttlMs' | 'renewalTtlMs'> &
+  Partial<Pick<ResolvedOptions, 'maxHoldMs'>>
 
 /** Encodes the metadata of one client's requests. */
 export class MetadataEncoder {
@@ -136,20 +141,28 @@ export class MetadataEncoder {
     return `${json.slice(0, -1)},"permits":${options.permits},"limit":${options.limit}}`
   }
 
-  #encodeOwner({ label, ttlMs, renewalTtlMs }: DescribedOptions, extra?: object): string {
+  #encodeOwner(
+    { label, ttlMs, renewalTtlMs, maxHoldMs }: DescribedOptions,
+    extra?: object,
+  ): string {
     const cached = this.#cached
     const isCached =
-      cached?.ttlMs === ttlMs && cached.label === label && cached.renewalTtlMs === renewalTtlMs
+      cached?.ttlMs === ttlMs &&
+      cached.label === label &&
+      cached.renewalTtlMs === renewalTtlMs &&
+      cached.maxHoldMs === maxHoldMs
     if (isCached && !extra) return cached.json
     const json = JSON.stringify({
       ...this.#runtime.identity,
       label,
       ttlMs,
       renewalTtlMs,
+      // JSON stores `Infinity` as `null`.
+      maxHoldMs,
       parentLock: PARENT_PROCESS_LOCK,
       ...extra,
     })
-    if (!extra) this.#cached = { label, ttlMs, renewalTtlMs, json }
+    if (!extra) this.#cached = { label, ttlMs, renewalTtlMs, maxHoldMs, json }
     return json
   }
 }
