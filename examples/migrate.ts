@@ -12,7 +12,8 @@ import { Redis } from 'ioredis'
 const database = new Redis('redis://my-redis')
 const locks = connect(database)
 
-await locks.run('migrate', { wait: '10m', label: 'deploy' }, async (lease) => {
+// A migration may take long, and must not lose its lock halfway.
+await locks.run('migrate', { wait: '10m', maxHold: Infinity, label: 'deploy' }, async (lease) => {
   if ((await database.get('schema-version')) === '2') return console.log('the schema is up to date')
   console.log('migrating')
   lease.assertHeld()

@@ -5,6 +5,7 @@ import { logger } from './telemetry.ts'
 export const redisUrl = process.env['REDIS_URL'] ?? 'redis://localhost'
 
 // `wait` exceeds the default `ttl`, so a waiter outlasts a crashed or paused holder.
-export const locks = connect(redisUrl, { logger, wait: '20s' })
+// `maxHold` frees the lock of a handler that hangs.
+export const locks = connect(redisUrl, { logger, wait: '20s', maxHold: '1m' })
 
 subscribe('holdfast:lost', (event) => logger.error(event, 'lock lost'))

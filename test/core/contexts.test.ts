@@ -88,7 +88,7 @@ test('the events of a lease run in the context that acquired it, even for a late
 
 test('the warnings about one call run in its context', async () => {
   const { time, locks, peer } = createWorld()
-  await peer.locks.acquire('busy')
+  await peer.locks.acquire('busy', { maxHold: Infinity })
   const contexts = recordContexts('job')
   const hang = (): Promise<void> => new Promise(() => {})
   trackOutcome(requestContext.run('waiter', () => locks.acquire('busy')))

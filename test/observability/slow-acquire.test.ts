@@ -18,7 +18,7 @@ function collectSlowAcquires(): SlowAcquireEvent[] {
 test('a hundred waiters get one warning, which names the holder, and the error at the end does, too', async () => {
   const warnings = collectWarnings()
   const { time, locks, peer } = createWorld()
-  await peer.locks.acquire('build')
+  await peer.locks.acquire('build', { maxHold: Infinity })
   const waiting = Array.from({ length: 100 }, () =>
     trackOutcome(locks.acquire('build', { wait: '5m' })),
   )
@@ -40,7 +40,7 @@ test('a subscriber gets an event every minute instead, with the position in the 
   const warnings = collectWarnings()
   const events = collectSlowAcquires()
   const { time, locks, peer } = createWorld()
-  const holder = await peer.locks.acquire('settings')
+  const holder = await peer.locks.acquire('settings', { maxHold: Infinity })
   for (let index = 0; index < 2; index += 1) void locks.acquire('settings')
   await time.advance(70_000)
   expect(warnings).toEqual([])

@@ -64,9 +64,9 @@ test('a listener that is not awaited acquires the lock of the enclosing function
 
 test('acquiring a held name through another client causes a warning, if both use the same queue', async () => {
   const warnings = collectWarnings()
-  const { time, locks, peer, runtime } = createWorld()
+  const { time, locks, peer, runtime } = createWorld({ maxHold: Infinity })
   const otherStore = connect(memoryBackend({ clocks: runtime }), { runtime })
-  await otherStore.acquire('a')
+  await otherStore.acquire('a', { maxHold: Infinity })
   await time.advance(1000)
   const nested = locks.run('a', async () => {
     await otherStore.acquire('a', { wait: '1m' }).catch(() => {})
