@@ -234,10 +234,10 @@ export function createLocks(
   return new Locks({ client, defaults }, isDefaultTarget)
 }
 
-/** Creates the log for a client or its backend. It has no state, so each can have its own. */
-export function createLog({ logger }: ConnectOptions): Log {
+/** Creates the log for a client or its backend. They share no warning, so each has its own. */
+export function createLog({ logger, runtime = realRuntime }: ConnectOptions): Log {
   // In workerd, `debuglog` is enabled even without `NODE_DEBUG`.
-  return new Log(logger, process.env['NODE_DEBUG'] ? debuglog('holdfast') : undefined)
+  return new Log(runtime, logger, process.env['NODE_DEBUG'] ? debuglog('holdfast') : undefined)
 }
 
 /**

@@ -73,7 +73,7 @@ export function createClient(
   const renewer = new LeaseRenewer(dispatcher, timing, log, requestTimeoutMs)
   const dataLossMonitor = new DataLossMonitor(dispatcher, timing, () => renewer.resync())
   const localQueues = new LocalQueues(limits.maxWaitersPerName)
-  const limitMonitor = new LimitMonitor(log)
+  const limitMonitor = new LimitMonitor(runtime, log)
   const metadataEncoder = new MetadataEncoder(runtime)
   const unsubscribe = dispatcher.subscribe((event) => {
     if (event.type === 'resync') renewer.resync()

@@ -2,6 +2,8 @@
 import { formatUrl } from '../backends/shared/format-url.ts'
 import { isWorkerd } from '../runtime/is-workerd.ts'
 import type { Log } from '../util/log.ts'
+import { WarningLimiter } from '../util/warning-limiter.ts'
+import { realRuntime } from '../runtime/runtime.ts'
 
 /** A client has one connection or more, and PostgreSQL allows 100 by default. */
 const WARNING_THRESHOLD = 10
@@ -31,7 +33,7 @@ interface DriverClient {
 
 interface Usage {
   openCount: number
-  hasWarned: boolean
+  readonly limiter: WarningLimiter
 }
 
 /** The usage of each server, by its URL without secrets, database and parameters. */
@@ -40,7 +42,7 @@ const usageByServer = new Map<string | object, Usage>()
 const usageByDriverClient = new WeakMap<object, Usage>()
 
 /**
- * Counts a new client, and warns once if it is the tenth open one for its target.
+ * Counts a new client, and warns once an hour if ten or more are open for its target.
  *
  * @param target - A URL or a driver client.
  * @param kind - The kind of its backend.
@@ -59,21 +61,20 @@ export function countOpenClient(
     typeof key,
     Usage
   >
-  const usage = usages.get(key) ?? { openCount: 0, hasWarned: false }
+  const usage = usages.get(key) ?? { openCount: 0, limiter: new WarningLimiter(realRuntime) }
   usages.set(key, usage)
   usage.openCount += 1
   // In Cloudflare Workers, a connection cannot outlive its request, so each needs its own client.
-  if (usage.openCount === WARNING_THRESHOLD && !usage.hasWarned && !isWorkerd()) {
-    usage.hasWarned = true
+  if (usage.openCount >= WARNING_THRESHOLD && !isWorkerd() && usage.limiter.claim(kind)) {
     const subject = typeof key === 'string' ? key : 'one driver client'
     log.warn(
       'TOO_MANY_CLIENTS',
-      `${WARNING_THRESHOLD} clients for ${subject} are open, and each keeps its own connections or files until close(). Call connect() once, outside of request handlers, and share the client. The latest was created${formatCallers(entry)}`,
+      `${usage.openCount} clients for ${subject} are open, and each keeps its own connections or files until close(). Call connect() once, outside of request handlers, and share the client. The latest was created${formatCallers(entry)}`,
     )
   }
   return () => {
     usage.openCount -= 1
-    if (usage.openCount === 0 && !usage.hasWarned) usages.delete(key)
+    if (usage.openCount === 0 && usage.limiter.allows(kind)) usages.delete(key)
   }
 }
 

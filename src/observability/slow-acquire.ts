@@ -19,19 +19,15 @@ import {
   isForeignOwner,
   describeOverdueHolder,
 } from '../core/request/owner-info.ts'
+import { WarningLimiter } from '../util/warning-limiter.ts'
 
 type WaitReport = Omit<HoldfastEvents['holdfast:slow-acquire'], 'lockName' | 'kind' | 'waitedMs'>
 
-/**
- * The lock names and outages that have already caused a warning. Keyed by runtime, because each
- * simulated process has its own.
- */
-const warnedSubjectsByRuntime = new WeakMap<Runtime, Set<string>>()
-/**
- * The limit on distinct slow-acquire warnings per process. With this many contended lock names,
- * waiting is evidently normal for the application.
- */
-const MAX_WARNINGS = 100
+/** Each topic has its own limit, so that many slow names cannot hide a deadlock or an outage. */
+type Limiters = Readonly<Record<'names' | 'outages' | 'deadlocks', WarningLimiter>>
+
+/** Keyed by runtime, because each simulated process has its own. */
+const limitersByRuntime = new WeakMap<Runtime, Limiters>()
 /**
  * A slow wait is not reported this close to its deadline, because the imminent timeout error gives
  * the same information.
@@ -43,14 +39,7 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
   const { options: request, caller } = wait
   const { slowAcquireAfterMs, slowAcquireIntervalMs } = client.limits
   const { name, kind } = request
-  const warned = warnedSubjectsByRuntime.get(client.timing.runtime) ?? new Set()
-  warnedSubjectsByRuntime.set(client.timing.runtime, warned)
   let isStopped = false
-  const markWarned = (subject: string): boolean => {
-    const isNew = !warned.has(subject) && warned.size < MAX_WARNINGS
-    if (isNew) warned.add(subject)
-    return isNew
-  }
   const reportWait = async (): Promise<void> => {
     const remainingMs = msBetween(client.timing.timeouts.now(), wait.progress.deadline)
     if (remainingMs < DEADLINE_MARGIN_MS) return
@@ -58,7 +47,9 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
     const subject = describeServerDelay(client, wait) ?? name
     // Do not warn about a waiting election candidate, for which it is normal to wait for days.
     const isExpectedWait = subject === name && kind === 'election'
-    const shouldWarn = !hasSubscribers && !isExpectedWait && markWarned(subject)
+    const limiters = getLimiters(client.timing.runtime)
+    const limiter = subject === name ? limiters.names : limiters.outages
+    const shouldWarn = !hasSubscribers && !isExpectedWait && limiter.claim(subject)
     // With no event to emit, no warning due and no held lock that could deadlock, do not query the
     // server. Otherwise each of many waiters would send a needless `inspect`.
     if (!hasSubscribers && !shouldWarn && !PARENT_PROCESS_LOCK && caller.heldLeases.length === 0)
@@ -67,7 +58,7 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
     const deadlock = report?.holders.length
       ? await findDeadlock(client, request, caller.heldLeases, report.holders)
       : undefined
-    if (!report || isStopped) return void (shouldWarn && warned.delete(subject))
+    if (!report || isStopped) return void (shouldWarn && limiter.cancel(subject))
     const message = deadlock ? `${report.message}\n${deadlock.message}` : report.message
     emit('holdfast:slow-acquire', wait.context, () => ({
       lockName: name,
@@ -78,14 +69,14 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
     }))
     if (hasSubscribers) return
     isStopped = deadlock !== undefined
-    if (deadlock && markWarned(deadlock.message))
+    if (deadlock && limiters.deadlocks.claim(deadlock.message))
       client.log.warn(deadlock.code, deadlock.message, caller.stack)
     else if (!deadlock && shouldWarn) client.log.warn('SLOW_ACQUIRE', message)
   }
   const reportAndReschedule = async (): Promise<void> => {
     // A failed slow-acquire report can be ignored: it is only diagnostic, and if the server is
     // unavailable, the next report says so.
-    await reportWait().catch(() => warned.delete(name))
+    await reportWait().catch(() => getLimiters(client.timing.runtime).names.cancel(name))
     if (!isStopped)
       timer = client.timing.timeouts.scheduleAfter(
         Math.min(10 * wait.waitedMs, slowAcquireIntervalMs),
@@ -101,6 +92,16 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
       timer.cancel()
     },
   }
+}
+
+function getLimiters(runtime: Runtime): Limiters {
+  const limiters = limitersByRuntime.get(runtime) ?? {
+    names: new WarningLimiter(runtime),
+    outages: new WarningLimiter(runtime),
+    deadlocks: new WarningLimiter(runtime),
+  }
+  limitersByRuntime.set(runtime, limiters)
+  return limiters
 }
 
 /** Describes an outage or overload. Returns `undefined` if the caller is waiting for a holder. */

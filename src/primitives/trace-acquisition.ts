@@ -74,8 +74,6 @@ function notify(log: Log, callTracer: () => void): void {
 }
 
 function warnOfTracerError(log: Log, error: unknown): void {
-  log.warn(
-    'TRACING_FAILED',
-    `the tracer has thrown, so a span is missing: ${getErrorMessage(error)}`,
-  )
+  const reason = getErrorMessage(error)
+  log.warnHourly('TRACING_FAILED', `the tracer has thrown, so a span is missing: ${reason}`, reason)
 }

@@ -6,9 +6,6 @@ const ADVICE =
   'Consume the generator inside an async function. To yield under a lock, call acquire() with ' +
   'maxHold inside the generator, and release in try/finally (docs/frameworks.md#async-generators).'
 
-/** The logs of the clients that have warned of a returned generator. */
-const warnedLogs = new WeakSet<Log>()
-
 /** Throws if a critical section is a generator function. */
 export function checkNotGenerator(fn: object, argumentName = 'fn'): void {
   const tag = getTag(fn)
@@ -19,16 +16,15 @@ export function checkNotGenerator(fn: object, argumentName = 'fn'): void {
 }
 
 /**
- * Warns once per client if a critical section has returned an async generator. That is no error,
+ * Warns once an hour if a critical section has returned an async generator. That is no error,
  * because the generator may not need the lock.
  */
 export function warnIfGenerator(log: Log, lockName: string, result: unknown): void {
   // `in` comes first, because the result may be a proxy that throws for unknown properties.
   const isAsyncGenerator =
     Symbol.asyncIterator in Object(result) && getTag(result) === 'AsyncGenerator'
-  if (!isAsyncGenerator || warnedLogs.has(log)) return
-  warnedLogs.add(log)
-  log.warn(
+  if (!isAsyncGenerator) return
+  log.warnHourly(
     'GENERATOR_RETURNED',
     `the function under "${lockName}" has returned an async generator, whose body does not run under the lock. ${ADVICE}`,
   )

@@ -2,6 +2,7 @@
 import { HoldfastError } from '../errors.ts'
 import { getErrorCode } from './error-info.ts'
 import { escapeControlChars, formatDuration } from './format.ts'
+import { WarningLimiter } from './warning-limiter.ts'
 
 /**
  * A logger, such as pino, winston or `console`. pino and winston also get structured fields. Any
@@ -16,7 +17,8 @@ import { escapeControlChars, formatDuration } from './format.ts'
  * - `HOLDFAST_GRACE_PERIOD_EXCEEDED`: a function or a leader is still running `grace` after its
  *   signal aborted. Make it stop on the signal, or set a longer `grace`.
  * - `HOLDFAST_GENERATOR_RETURNED`: a critical section has returned an async generator, whose body
- *   does not run under the lock. Acquire the lock inside the generator. Each client emits it once.
+ *   does not run under the lock. Acquire the lock inside the generator. Each client emits it at
+ *   most once an hour.
  * - `HOLDFAST_JOB_FAILED`: an attempt of a started job threw or was interrupted, or the job cannot
  *   reach the server. It is also emitted by the process that finds a crashed attempt.
  * - `HOLDFAST_JOB_COMPLETION_UNCONFIRMED`: a run succeeded, but the server did not confirm its
@@ -35,7 +37,7 @@ import { escapeControlChars, formatDuration } from './format.ts'
  * instead:
  *
  * - `HOLDFAST_SLOW_ACQUIRE`: a caller has waited for 5 s. The message names the holder, and when
- *   its lease expires. It is emitted once for each of the first 100 names.
+ *   its lease expires. It is emitted once an hour for each of up to 100 names.
  * - `HOLDFAST_DEADLOCK`: two clients each hold a lock that the other waits for. Acquire the locks
  *   in the same order everywhere, or all in one call.
  * - `HOLDFAST_SELF_DEADLOCK`: the enclosing code or a parent process holds the lock. Acquire it
@@ -68,8 +70,8 @@ import { escapeControlChars, formatDuration } from './format.ts'
  * - `HOLDFAST_URL_SET_AFTER_CONNECT`: `HOLDFAST_URL` was set too late to have an effect. Set it
  *   before `connect()`, for example with `node --env-file=.env`.
  * - `HOLDFAST_TOO_MANY_CLIENTS`: ten clients for one server or one driver client are open, each with
- *   its own connections. Call `connect()` once, and share the client. It is emitted once for each
- *   server, with the calling line, and never in Cloudflare Workers.
+ *   its own connections. Call `connect()` once, and share the client. It is emitted once an hour
+ *   for each server, with the calling line, and never in Cloudflare Workers.
  * - `HOLDFAST_LOCAL_BACKEND`: an election or job only covers this machine. Set `HOLDFAST_URL` to a
  *   server, or to `file:` if that is intended.
  * - `HOLDFAST_SHARED_DATABASE`: the MySQL table of the locks is in the application's database,
@@ -78,9 +80,9 @@ import { escapeControlChars, formatDuration } from './format.ts'
  *   twice. Set `maxmemory-policy noeviction`, or give the locks their own server.
  * - `HOLDFAST_SEMAPHORE_LIMIT_MISMATCH`: a caller found a semaphore busy, and a holder has another
  *   limit. Unless a deploy is changing the limit, set the same one everywhere. It is emitted once
- *   for each of the first 100 names.
+ *   an hour for each of up to 100 names.
  * - `HOLDFAST_TRACING_FAILED`: the tracer or a span processor threw, so a span is missing. The lock
- *   is not affected.
+ *   is not affected. The same error is reported once an hour.
  *
  * @example
  * ```ts
@@ -118,8 +120,11 @@ export function createWarning(code: string, message: string): Error {
 export class Log {
   readonly #logger: Logger | undefined
   readonly #printDebug: DebugPrinter | undefined
+  readonly #clock: { monotonicMs(): number }
+  readonly #limiterByCode = new Map<string, WarningLimiter>()
 
-  constructor(logger?: Logger, printDebug?: DebugPrinter) {
+  constructor(clock: { monotonicMs(): number }, logger?: Logger, printDebug?: DebugPrinter) {
+    this.#clock = clock
     this.#printDebug = printDebug
     this.#logger = logger
   }
@@ -138,6 +143,13 @@ export class Log {
     const fields = { code: `HOLDFAST_${code}`, ...(detail && { detail }) }
     if (!this.#warnThroughLogger(message, fields))
       process.emitWarning(message, { type: WARNING_TYPE, ...fields })
+  }
+
+  /** Like `warn`, but at most once an hour for each code and subject. */
+  warnHourly(code: string, message: string, subject = ''): void {
+    const limiter = this.#limiterByCode.get(code) ?? new WarningLimiter(this.#clock)
+    this.#limiterByCode.set(code, limiter)
+    if (limiter.claim(subject)) this.warn(code, message)
   }
 
   /** Like `warn`, but synchronous, because the caller may exit the process before the next tick. */

@@ -29,4 +29,9 @@ export class WarningLimiter {
     this.#warnedAt.set(subject, this.#clock.monotonicMs())
     return true
   }
+
+  /** Takes back a claim whose warning was not logged. */
+  cancel(subject: string): void {
+    this.#warnedAt.delete(subject)
+  }
 }

@@ -86,7 +86,10 @@ describe('the API reference', () => {
 
   test('explains every warning code', () => {
     const source = globSync('src/**/*.ts').map(readPage).join('\n')
-    const codes = findAll(source, /(?:[.#]warn(?:Sync)?\(\s*|code: (?='\w*DEADLOCK'))'([A-Z_]+)'/g)
+    const codes = findAll(
+      source,
+      /(?:[.#]warn(?:Sync|Hourly)?\(\s*|code: (?='\w*DEADLOCK'))'([A-Z_]+)'/g,
+    )
     expect(codes).toEqual(expect.arrayContaining(['SLOW_ACQUIRE', 'SELF_DEADLOCK']))
     const documented = findAll(readPage(getApiPage('warnings')), /^- `HOLDFAST_(\w+)`/gm)
     expect(documented.sort()).toEqual(codes.sort())

@@ -8,6 +8,7 @@ import type { Logger } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { Log, describeFailure } from '../../src/util/log.ts'
 import { collectWarnings, createWorld } from '../core/helpers.ts'
+import { realRuntime } from '../../src/runtime/runtime.ts'
 
 function createSink(): { readonly stream: Writable; readonly lines: string[] } {
   const lines: string[] = []
@@ -28,7 +29,7 @@ function createRecorder(): { readonly logger: Logger; readonly lines: string[] }
 
 /** The name of the lock contains what loggers take for a placeholder. */
 function writeExamples(logger: Logger): void {
-  const log = new Log(logger)
+  const log = new Log(realRuntime, logger)
   log.warn('SLOW_ACQUIRE', 'waiting for %d0%s', 'a stack')
   log.debug(() => 'connected')
 }
@@ -66,7 +67,7 @@ test('console gets one string', () => {
 })
 
 test('a debug message is not created without a logger', () => {
-  new Log().debug(() => expect.fail())
+  new Log(realRuntime).debug(() => expect.fail())
 })
 
 test("a driver's own message is not logged", () => {

@@ -199,7 +199,10 @@ interface PoolInternals {
  * Creates a backend with the options of the application's pool. It opens its own connections, so
  * that a busy pool cannot delay renewals.
  */
-export function createMysqlBackendFromPool(pool: MysqlPool, log: Log = new Log()): Backend {
+export function createMysqlBackendFromPool(
+  pool: MysqlPool,
+  log: Log = new Log(realRuntime),
+): Backend {
   // A promise pool wraps a callback pool.
   const { config } = ('pool' in pool ? pool.pool : pool) as Partial<PoolInternals>
   const { connectionConfig: poolOptions } = config ?? {}
@@ -243,7 +246,7 @@ function createCredentialGetters(options: PoolOptions): PropertyDescriptorMap {
 export function createMysqlBackend(
   { tableName = DEFAULT_TABLE, ...options }: PoolOptions & Pick<MysqlLocation, 'tableName'>,
   timeoutMs: number = REQUEST_TIMEOUT_MS,
-  log: Log = new Log(),
+  log: Log = new Log(realRuntime),
 ): Backend {
   return new CasBackend(new MysqlStore(options, tableName, timeoutMs, log), { timeoutMs: Infinity })
 }

@@ -58,11 +58,10 @@ export function checkEviction(info: string): Diagnostic[] {
 type SafetyCheck = (connection: Connection, routingKey: string) => Promise<void>
 
 /**
- * Creates the safety check of one client. It also warns, once, of a server that can evict locks.
+ * Creates the safety check of one client. It also warns hourly of a server that can evict locks.
  * That server is not rejected, because it is safe for as long as its memory is not full.
  */
 export function createSafetyCheck(log: Log): SafetyCheck {
-  let hasWarned = false
   return async (connection, routingKey) => {
     // Skip the safety check if INFO fails. Locks do not need the permission to run INFO, and any
     // other failure will recur and be reported with the first lock command.
@@ -71,9 +70,8 @@ export function createSafetyCheck(log: Log): SafetyCheck {
     const reason = getUnsafeServerReason(info)
     if (reason !== undefined) throw new BackendError('INVALID_CONFIG', `redis: ${reason}`)
     const [eviction] = checkEviction(info)
-    if (hasWarned || eviction?.severity !== 'error') return
-    hasWarned = true
-    log.warn('EVICTION_POLICY', `redis: a lock can be granted twice: ${eviction.message}`)
+    if (eviction?.severity !== 'error') return
+    log.warnHourly('EVICTION_POLICY', `redis: a lock can be granted twice: ${eviction.message}`)
   }
 }
 

@@ -76,7 +76,7 @@ export interface HoldfastEvents {
   /**
    * A caller has waited 5 s for a lock. The event repeats up to once a minute. `message` names the
    * holder or the outage, may span several lines, and can be shown to users as it is. If this
-   * channel has no subscriber, the first slow wait for each of up to 100 lock names is reported as
+   * channel has no subscriber, one slow wait an hour for each of up to 100 names is reported as
    * the warning `HOLDFAST_SLOW_ACQUIRE` instead.
    */
   'holdfast:slow-acquire': LockEventFields & {

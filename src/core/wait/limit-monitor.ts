@@ -4,24 +4,27 @@
  */
 import type { TimeoutInstant } from '../../runtime/instant.ts'
 import { addMs, DISTANT_PAST } from '../../runtime/instant.ts'
+import type { Clocks } from '../../runtime/runtime.ts'
 import type { Log } from '../../util/log.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 import { decodeOwnerInfo, formatOwner, readPermits } from '../request/owner-info.ts'
+import { WarningLimiter } from '../../util/warning-limiter.ts'
 
 /** A single read would miss a client that is deployed later, so each name is read this often. */
 const READ_INTERVAL_MS = 60_000
-/** Bounds the warnings, and the reads per interval, of a client that uses many names. */
+/** Bounds the reads per interval of a client that uses many names. */
 const MAX_NAMES = 100
 
 type Request = Pick<ResolvedOptions, 'name' | 'limit'>
 
 export class LimitMonitor {
   readonly #log: Log
-  readonly #warnedNames = new Set<string>()
+  readonly #limiter: WarningLimiter
   readonly #readNames = new Set<string>()
   #readNamesUntil: TimeoutInstant = DISTANT_PAST
 
-  constructor(log: Log) {
+  constructor(clocks: Clocks, log: Log) {
+    this.#limiter = new WarningLimiter(clocks)
     this.#log = log
   }
 
@@ -37,13 +40,13 @@ export class LimitMonitor {
     return true
   }
 
-  /** Warns, once for each name, if a holder has another limit than the request. */
+  /** Warns, once an hour for each name, if a holder has another limit than the request. */
   checkHolder(request: Request, metadata: string | undefined): void {
     if (!this.#mayWarn(request)) return
     const holder = decodeOwnerInfo(metadata)
     const { limit } = readPermits(holder)
     if (limit === undefined || limit === request.limit) return
-    this.#warnedNames.add(request.name)
+    this.#limiter.claim(request.name)
     this.#log.warn(
       'SEMAPHORE_LIMIT_MISMATCH',
       `the semaphore "${request.name}" has a limit of ${request.limit} here, but of ${limit} in ${formatOwner(holder) ?? 'another client'}. Unless a deploy is changing the limit, set the same one everywhere.`,
@@ -51,6 +54,6 @@ export class LimitMonitor {
   }
 
   #mayWarn({ name, limit }: Request): boolean {
-    return limit !== undefined && !this.#warnedNames.has(name) && this.#warnedNames.size < MAX_NAMES
+    return limit !== undefined && this.#limiter.allows(name)
   }
 }

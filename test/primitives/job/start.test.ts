@@ -54,8 +54,9 @@ test.for([DAY, 4 * MINUTE, -DAY])('a clock that is %i ms ahead has no effect', a
 })
 
 test.for([
-  [4 * MINUTE, 1],
-  [-4 * MINUTE, 1],
+  // The warning repeats hourly, for up to three days.
+  [4 * MINUTE, 70],
+  [-4 * MINUTE, 58],
   [2000, 0],
 ] as const)(
   'without a server clock, a skew of %i ms causes %i warnings',

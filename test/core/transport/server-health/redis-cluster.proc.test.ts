@@ -26,7 +26,7 @@ function createDispatcherWithoutResets(backend: RedisBackend): Dispatcher {
     close: () => backend.close(),
   }
   const limits = { requestTimeoutMs: 5000, maxInFlight: 1000 }
-  return new Dispatcher(view, new Timing(realRuntime, false), new Log(), limits)
+  return new Dispatcher(view, new Timing(realRuntime, false), new Log(realRuntime), limits)
 }
 
 test('a paused primary of a cluster delays only the names in its slots', async () => {
