@@ -1,14 +1,14 @@
 /** Runs a CLI command, and turns its result or error into a message and an exit status. */
 import { stripControlChars } from '../util/format.ts'
-import { getErrorMessage } from '../util/error-info.ts'
 import type { CliCommand } from './args.ts'
 import { parseOptions } from './args.ts'
 import type { ExitStatus } from './exit.ts'
 import { EXIT_CODE, ExitError, exitWith, getExitCode, usageError } from './exit.ts'
 import { formatCommandHelp, formatSynopsis } from './help.ts'
-import { print, redactSecrets, redactTokens } from './terminal.ts'
+import { print, redactSecrets } from './terminal.ts'
 import { configureOutput, flushLog, logInfo, setLogBlocking } from './output.ts'
 import { isToken } from './token.ts'
+import { formatError, getStackFrames, redactTokens } from '../util/format-error.ts'
 
 /** How long the exit waits for the reader of stderr. Nothing needs renewing by then. */
 const EXIT_FLUSH_MS = 5000
@@ -109,8 +109,7 @@ function formatFatalError(error: unknown, code: number): string {
   if (error instanceof ExitError) return error.message
   // The message may quote a server reply, which could contain terminal escape sequences, or
   // an option, which could be a misplaced token.
-  if (code !== EXIT_CODE.internalError)
-    return stripControlChars(redactTokens(getErrorMessage(error)))
-  const details = error instanceof Error ? (error.stack ?? error.message) : String(error)
-  return `this is a bug in holdfast: ${details}`
+  if (code !== EXIT_CODE.internalError) return stripControlChars(redactTokens(formatError(error)))
+  const { name = 'Error' } = Object(error) as Partial<Error>
+  return `this is a bug in holdfast: ${name}: ${formatError(error)}\n${getStackFrames(error) ?? ''}`
 }

@@ -1,6 +1,7 @@
 /** Terminal text: synchronous output, redaction, display width and column layout. */
 import { writeSync } from 'node:fs'
 import { stripControlChars } from '../util/format.ts'
+import { redactTokens } from '../util/format-error.ts'
 
 /**
  * Removes control characters and anything that could be a password or a token from user input, so
@@ -13,11 +14,6 @@ export function redactSecrets(input: string): string {
       .replace(/:\/\/.*/s, '://…')
       .replace(/:.*@/s, ':…@'),
   )
-}
-
-/** Replaces anything that could be the token of a detached lease. */
-export function redactTokens(text: string): string {
-  return text.replaceAll(/\d{1,16}\.[\w-]{22}[\w.-]*/g, '<token>')
 }
 
 /** How many times `print` sleeps for 1 ms on a full pipe before it drops the remaining output. */

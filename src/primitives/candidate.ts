@@ -5,13 +5,14 @@ import type { Lease, LeaseHandle } from '../core/lease/lease.ts'
 import type { LeaseOptions } from '../core/request/options.ts'
 import type { HoldfastError, LeaseLostError } from '../errors.ts'
 import { onAbort } from '../util/abort.ts'
-import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
+import { getErrorCode } from '../util/error-info.ts'
 import { warnIfGenerator } from '../util/generators.ts'
 import type { BackgroundTask } from './background-task.ts'
 import { replaceTask } from './background-task.ts'
 import type { Leader } from './leader.ts'
 import { runInLockContext } from '../core/lock-context.ts'
 import { isCausedByAbort } from './lockable.ts'
+import { formatError } from '../util/format-error.ts'
 
 /**
  * Options for `election.campaign()`. A callback may be async. If it throws, the campaign stops, and
@@ -118,8 +119,8 @@ function createCampaignTask(
 
   function fail(error: unknown): void {
     // The campaign and its observer usually get the same error from the server.
-    const message = getErrorMessage(error)
-    if (errors.some((earlier) => getErrorMessage(earlier) === message)) return
+    const message = formatError(error)
+    if (errors.some((earlier) => formatError(earlier) === message)) return
     errors.push(error)
     client.log.warn(
       'CAMPAIGN_FAILED',
@@ -135,7 +136,7 @@ function createCampaignTask(
     if (!isLost || stopController.signal.aborted) return fail(error)
     client.log.warn(
       'CAMPAIGN_RETRYING',
-      `this process has lost its term in the election "${name}", and its work then failed: ${getErrorMessage(error)}`,
+      `this process has lost its term in the election "${name}", and its work then failed: ${formatError(error)}`,
       'It campaigns again. Check how far the work got.',
     )
   }

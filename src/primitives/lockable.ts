@@ -7,6 +7,7 @@ import { checkArguments } from '../util/check-arguments.ts'
 import type { Client } from '../core/client.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import { checkNotGenerator, warnIfGenerator } from '../util/generators.ts'
+import { formatError } from '../util/format-error.ts'
 
 /** What a primitive needs from its client: the shared services and the option defaults. */
 export interface LockClientDependencies {
@@ -242,7 +243,7 @@ export async function runAndRelease<L extends InternalLease, T>(
       if (isAbandoned && !isCausedByAbort(error, lease.signal))
         client.log.warn(
           'LEASE_LOST',
-          `the function under "${lease.parts[0]!.name}" has failed after its lease was lost: ${getErrorMessage(error)}`,
+          `the function under "${lease.parts[0]!.name}" has failed after its lease was lost: ${formatError(error)}`,
         )
       // The result of a nested `run` is not that of `fn`, which the error has interrupted.
       throw error instanceof LeaseLostError && error.hasResult ? error.withOutcome({}) : error

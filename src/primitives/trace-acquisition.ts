@@ -4,8 +4,8 @@ import type { InternalLease } from '../core/lease/lease.ts'
 import type { LockTrace, TracedCall } from '../core/request/lock-trace.ts'
 import { traceChannel } from '../core/request/lock-trace.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
-import { getErrorMessage } from '../util/error-info.ts'
 import type { Log } from '../util/log.ts'
+import { formatError } from '../util/format-error.ts'
 
 /**
  * Traces an acquisition, and then its lease.
@@ -74,6 +74,6 @@ function notify(log: Log, callTracer: () => void): void {
 }
 
 function warnOfTracerError(log: Log, error: unknown): void {
-  const reason = getErrorMessage(error)
+  const reason = formatError(error)
   log.warnHourly('TRACING_FAILED', `the tracer has thrown, so a span is missing: ${reason}`, reason)
 }
