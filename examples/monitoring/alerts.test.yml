@@ -15,6 +15,7 @@ tests:
             exp_annotations:
               summary: 'A lease on deploy was lost: expired'
               description: 'The work may have overlapped with another holder. Check whether the resource enforces fencing tokens.'
+              runbook_url: 'docs/troubleshooting.md#a-lock-is-stuck'
   - name: an election that has a leader and a waiting candidate
     interval: 1m
     input_series:
@@ -37,6 +38,7 @@ tests:
             exp_annotations:
               summary: 'Callers are waiting for job, and none has acquired it for ten minutes'
               description: 'holdfast ls shows who holds it, and holdfast release NAME --request asks the holder to release it.'
+              runbook_url: 'docs/troubleshooting.md#a-lock-is-stuck'
   - name: callers time out after ten seconds, often between two scrapes
     interval: 1m
     input_series:
@@ -52,6 +54,7 @@ tests:
             exp_annotations:
               summary: 'Callers are waiting for page, and none has acquired it for ten minutes'
               description: 'holdfast ls shows who holds it, and holdfast release NAME --request asks the holder to release it.'
+              runbook_url: 'docs/troubleshooting.md#a-lock-is-stuck'
   - name: an overdue run is reported by an old or a new process, and the alert ends an hour later
     interval: 1m
     input_series:
@@ -187,3 +190,60 @@ tests:
             exp_annotations:
               summary: 'invoices has been paused for a day'
               description: 'holdfast show NAME prints who paused it and why. holdfast job resume NAME ends the pause.'
+  - name: a hold alerts after five minutes, until its release
+    interval: 1m
+    input_series:
+      - series: 'holdfast_lock_oldest_hold_seconds{group="order",kind="lock",instance="a"}'
+        values: '0+60x10 0x10'
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: LockHeldTooLong
+        exp_alerts: []
+      - eval_time: 6m
+        alertname: LockHeldTooLong
+        exp_alerts:
+          - exp_labels: { severity: warning, group: order, kind: lock, instance: a }
+            exp_annotations:
+              summary: 'a has held a lock of order for over five minutes'
+              description: 'Search its log for HOLDFAST_LONG_HOLD. If the hold is intended, set maxHold.'
+              runbook_url: 'docs/troubleshooting.md#a-lock-is-stuck'
+      - eval_time: 11m
+        alertname: LockHeldTooLong
+        exp_alerts: []
+  - name: one stuck name alerts while others work, unlike a moving queue or a burst of timeouts
+    interval: 1m
+    input_series:
+      - series: 'holdfast_lock_wait_time_seconds_count{group="timeouts",kind="lock",outcome="acquired",instance="a"}'
+        values: '0+60x40'
+      - series: 'holdfast_lock_wait_time_seconds_count{group="endless",kind="lock",outcome="acquired",instance="a"}'
+        values: '0+60x40'
+      - series: 'holdfast_lock_wait_time_seconds_count{group="moving",kind="lock",outcome="acquired",instance="a"}'
+        values: '0+60x40'
+      - series: 'holdfast_lock_wait_time_seconds_count{group="burst",kind="lock",outcome="acquired",instance="a"}'
+        values: '0+60x40'
+      - series: 'holdfast_lock_wait_time_seconds_count{group="timeouts",kind="lock",outcome="timeout",instance="a"}'
+        values: '0+1x40'
+      - series: 'holdfast_lock_wait_time_seconds_count{group="burst",kind="lock",outcome="timeout",instance="a"}'
+        values: '0x15 10+10x4 50x20'
+      - series: 'holdfast_lock_pending_requests{group="endless",kind="lock",instance="a"}'
+        values: '1x40'
+      - series: 'holdfast_lock_wait_time_seconds_sum{group="endless",kind="lock",outcome="acquired",instance="a"}'
+        values: '0+1x40'
+      - series: 'holdfast_lock_pending_requests{group="moving",kind="lock",instance="a"}'
+        values: '5x40'
+      - series: 'holdfast_lock_wait_time_seconds_sum{group="moving",kind="lock",outcome="acquired",instance="a"}'
+        values: '0+300x40'
+    alert_rule_test:
+      - eval_time: 23m
+        alertname: LockWaitersBlocked
+        exp_alerts:
+          - exp_labels: { severity: warning, group: timeouts }
+            exp_annotations:
+              summary: 'Some callers of timeouts keep waiting or timing out, while others get their locks'
+              description: 'One name may be stuck or overloaded. holdfast ls shows the waiters, and who blocks them.'
+              runbook_url: 'docs/troubleshooting.md#a-lock-is-stuck'
+          - exp_labels: { severity: warning, group: endless }
+            exp_annotations:
+              summary: 'Some callers of endless keep waiting or timing out, while others get their locks'
+              description: 'One name may be stuck or overloaded. holdfast ls shows the waiters, and who blocks them.'
+              runbook_url: 'docs/troubleshooting.md#a-lock-is-stuck'

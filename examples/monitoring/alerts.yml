@@ -9,6 +9,15 @@ groups:
         annotations:
           summary: 'A lease on {{ $labels.group }} was lost: {{ $labels.reason }}'
           description: 'The work may have overlapped with another holder. Check whether the resource enforces fencing tokens.'
+          runbook_url: 'docs/troubleshooting.md#a-lock-is-stuck'
+      - alert: LockHeldTooLong
+        # Holds with a maxHold are not counted, and neither are elections, jobs and detached leases.
+        expr: holdfast_lock_oldest_hold_seconds > 5 * 60
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} has held a lock of {{ $labels.group }} for over five minutes'
+          description: 'Search its log for HOLDFAST_LONG_HOLD. If the hold is intended, set maxHold.'
+          runbook_url: 'docs/troubleshooting.md#a-lock-is-stuck'
       - alert: LockStuck
         # Elections are excluded, because candidates wait for as long as the leader lives. The second part covers callers that
         # time out between two scrapes.
@@ -18,6 +27,17 @@ groups:
         annotations:
           summary: 'Callers are waiting for {{ $labels.group }}, and none has acquired it for ten minutes'
           description: 'holdfast ls shows who holds it, and holdfast release NAME --request asks the holder to release it.'
+          runbook_url: 'docs/troubleshooting.md#a-lock-is-stuck'
+      - alert: LockWaitersBlocked
+        # Finds one stuck name in a working group, whoever holds it. The first part covers callers that time out, and the second
+        # those that wait without end: by Little's law, completed waits explain rate(wait time) waiters, so any others are stuck.
+        expr: (sum by (group) (increase(holdfast_lock_wait_time_seconds_count{kind!="election",outcome="timeout"}[5m])) > 0 or sum by (group) (min_over_time(holdfast_lock_pending_requests{kind!="election"}[5m])) - sum by (group) (rate(holdfast_lock_wait_time_seconds_sum{kind!="election"}[5m])) > 0.5) and sum by (group) (increase(holdfast_lock_wait_time_seconds_count{outcome="acquired"}[10m])) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Some callers of {{ $labels.group }} keep waiting or timing out, while others get their locks'
+          description: 'One name may be stuck or overloaded. holdfast ls shows the waiters, and who blocks them.'
+          runbook_url: 'docs/troubleshooting.md#a-lock-is-stuck'
       - alert: JobPaused
         # 0 means that the job is not paused. A process that has not seen a resume yet does not count.
         expr: time() - (min by (job_name) (holdfast_job_paused_timestamp_seconds) > 0) > 24 * 3600

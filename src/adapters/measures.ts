@@ -4,8 +4,13 @@
  */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { checkFunction, checkOptionNames } from '../util/validate.ts'
-import type { HoldfastEvents, JobEvent, LockEventFields } from '../core/lease/events.ts'
-import { acquireTracingChannel } from '../core/lease/events.ts'
+import type {
+  HoldfastEvents,
+  JobEvent,
+  LockEventFields,
+  UnboundedHold,
+} from '../core/lease/events.ts'
+import { acquireTracingChannel, unboundedHoldChannel } from '../core/lease/events.ts'
 
 /** Metric labels. The metrics of jobs have only `job_name`, and all others `group` and `kind`. */
 export interface Labels {
@@ -19,14 +24,14 @@ export interface Labels {
   readonly reason?: string
 }
 
-interface MetricDefinition {
+export interface MetricDefinition {
   /** The metric's name in OpenTelemetry's dotted notation. */
   readonly name: string
   /**
-   * The instrument type. Histograms and timestamps are in seconds. A recorded value is added to a
-   * gauge or counter, and replaces a timestamp.
+   * The instrument type. Histograms and observables are in seconds. A recorded value is added to a
+   * gauge or counter. An observable is a gauge that is read at each collection.
    */
-  readonly type: 'histogram' | 'gauge' | 'counter' | 'timestamp'
+  readonly type: 'histogram' | 'gauge' | 'counter' | 'observable'
   readonly unit: string
   readonly description: string
 }
@@ -35,6 +40,12 @@ const METRICS = {
   waitTime: ['lock.wait_time', 'histogram', 's', 'How long callers waited for a lock'],
   useTime: ['lock.use_time', 'histogram', 's', 'How long locks were held'],
   held: ['lock.held.count', 'gauge', '{lock}', 'Locks that this process holds'],
+  oldestHold: [
+    'lock.oldest_hold',
+    'observable',
+    's',
+    'The age of the oldest hold without a maxHold in this process, or 0',
+  ],
   waiting: ['lock.pending_requests', 'gauge', '{request}', 'Callers that are waiting for a lock'],
   renewals: ['lock.renewals', 'counter', '{renewal}', 'Renewals that the server confirmed'],
   losses: ['lock.losses', 'counter', '{loss}', 'Leases that were lost'],
@@ -46,19 +57,19 @@ const METRICS = {
   ],
   jobLastSuccess: [
     'job.last_success.timestamp',
-    'timestamp',
+    'observable',
     's',
     'The Unix time of the latest success of a job that this process knows of, or 0',
   ],
   jobDue: [
     'job.due.timestamp',
-    'timestamp',
+    'observable',
     's',
     'The Unix time of the first occurrence of a job since its latest success',
   ],
   jobPaused: [
     'job.paused.timestamp',
-    'timestamp',
+    'observable',
     's',
     'The Unix time at which an operator paused a job, or 0 if it is not paused',
   ],
@@ -79,13 +90,32 @@ const METRICS = {
 } as const
 
 type MetricRecorder = (value: number, labels: Labels) => void
-type MetricRecorders = Readonly<Record<keyof typeof METRICS, MetricRecorder>>
+/** Sets the function that returns the value of a series at each collection. */
+type MetricObserver = (read: () => number, labels: Labels) => void
+type MetricRecorders = {
+  readonly [K in keyof typeof METRICS]: (typeof METRICS)[K][1] extends 'observable'
+    ? MetricObserver
+    : MetricRecorder
+}
 
-export function createMetricRecorders(
-  createMeter: (metric: MetricDefinition) => MetricRecorder,
-): MetricRecorders {
+/** Creates the instruments of one metrics library. */
+interface MetricFactory {
+  createRecorder(metric: MetricDefinition): MetricRecorder
+  /** `collect` passes the current value of each series to its argument. */
+  createObservable(metric: MetricDefinition, collect: (report: MetricRecorder) => void): void
+}
+
+export function createMetricRecorders(factory: MetricFactory): MetricRecorders {
   const meters = Object.entries(METRICS).map(([key, [name, type, unit, description]]) => {
-    return [key, createMeter({ name: `holdfast.${name}`, type, unit, description })]
+    const metric = { name: `holdfast.${name}`, type, unit, description }
+    if (type !== 'observable') return [key, factory.createRecorder(metric)]
+    const series = new Map<string, Parameters<MetricObserver>>()
+    factory.createObservable(metric, (report) => {
+      for (const [read, labels] of series.values()) report(read(), labels)
+    })
+    const observe: MetricObserver = (read, labels) =>
+      series.set(JSON.stringify(labels), [read, labels])
+    return [key, observe]
   })
   return Object.fromEntries(meters) as MetricRecorders
 }
@@ -125,9 +155,12 @@ export function startRecordingMetrics(
   })
 
   const jobs = new JobMetrics(meters)
+  const oldestHolds = new OldestHolds(meters.oldestHold)
+  const addHold = (hold: UnboundedHold): void => oldestHolds.add(hold, getLabels(hold))
   /** The IDs of held leases. A lost lease also emits `release`, and must not be counted twice. */
   const held = new Set<number>()
   const handleLeaseEnd = (event: HoldfastEvents['holdfast:release' | 'holdfast:lost']): void => {
+    oldestHolds.remove(event.leaseId)
     if (!held.delete(event.leaseId)) return
     meters.held(-1, getLabels(event))
     meters.useTime(event.heldMs / 1000, getLabels(event))
@@ -171,12 +204,47 @@ export function startRecordingMetrics(
       if (waiting.delete(call)) meters.waiting(-1, getLabels(call))
     },
   }
-  const all = Object.entries(listeners) as [string, (event: unknown) => void][]
+  const all = Object.entries({ ...listeners, [unboundedHoldChannel.name]: addHold }) as [
+    string,
+    (event: unknown) => void,
+  ][]
   for (const [channel, listener] of all) subscribe(channel, listener)
   acquireTracingChannel.subscribe(acquisitionTracer as never)
   return () => {
     for (const [channel, listener] of all) unsubscribe(channel, listener)
     acquireTracingChannel.unsubscribe(acquisitionTracer as never)
+  }
+}
+
+/** Reads the age of each hold at collection time, because a long `ttl` makes renewals too rare. */
+class OldestHolds {
+  readonly #observe: MetricObserver
+  readonly #groupsByLabels = new Map<string, Map<number, UnboundedHold>>()
+  readonly #groupsByLeaseId = new Map<number, Map<number, UnboundedHold>>()
+
+  constructor(observe: MetricObserver) {
+    this.#observe = observe
+  }
+
+  add(hold: UnboundedHold, labels: Labels): void {
+    const key = `${labels.kind}:${labels.group}`
+    const group = this.#groupsByLabels.get(key) ?? this.#createGroup(key, labels)
+    group.set(hold.leaseId, hold)
+    this.#groupsByLeaseId.set(hold.leaseId, group)
+  }
+
+  remove(leaseId: number): void {
+    this.#groupsByLeaseId.get(leaseId)?.delete(leaseId)
+    this.#groupsByLeaseId.delete(leaseId)
+  }
+
+  #createGroup(key: string, labels: Labels): Map<number, UnboundedHold> {
+    const group = new Map<number, UnboundedHold>()
+    this.#groupsByLabels.set(key, group)
+    const readSeconds = (): number =>
+      [...group.values()].reduce((maxMs, hold) => Math.max(maxMs, hold.readHeldMs()), 0) / 1000
+    this.#observe(readSeconds, labels)
+    return group
   }
 }
 
@@ -203,11 +271,11 @@ class JobMetrics {
     // An event may know less than an earlier one: after a removal, or from another client.
     const latestAt = Math.max(knownAt ?? 0, lastSuccessAt?.getTime() ?? 0)
     this.#lastSuccessAtByName.set(name, latestAt)
-    meters.jobLastSuccess(latestAt / 1000, labels)
+    meters.jobLastSuccess(() => latestAt / 1000, labels)
     // The due time may decrease, as after a change of the schedule.
     if (dueAt) {
-      meters.jobDue(dueAt.getTime() / 1000, labels)
-      meters.jobPaused((pausedAt?.getTime() ?? 0) / 1000, labels)
+      meters.jobDue(() => dueAt.getTime() / 1000, labels)
+      meters.jobPaused(() => (pausedAt?.getTime() ?? 0) / 1000, labels)
     }
     const isNewRun = type === 'started' && !this.#runningNames.has(name)
     if (isNewRun) this.#runningNames.add(name)

@@ -64,27 +64,25 @@ export function instrument(options: InstrumentOptions = {}): () => void {
   stopPreviousRecording()
   const meter = metrics.getMeter('holdfast')
   const callbackRemovers: (() => void)[] = []
-  const meters = createMetricRecorders(({ name, type, ...instrumentOptions }) => {
-    if (type === 'histogram') {
-      const histogram = meter.createHistogram(name, instrumentOptions)
-      return (value, labels) => histogram.record(value, toAttributes(labels))
-    }
-    if (type === 'timestamp') {
-      // An observable gauge is reported at every collection, even days after the last event.
-      const gauge = meter.createObservableGauge(name, instrumentOptions)
-      const samplesByJob = new Map<Labels['job_name'], readonly [number, Attributes]>()
-      const observe: ObservableCallback = (result) => {
-        for (const sample of samplesByJob.values()) result.observe(...sample)
-      }
+  const meters = createMetricRecorders({
+    createObservable({ name, unit, description }, collect) {
+      const gauge = meter.createObservableGauge(name, { unit, description })
+      const observe: ObservableCallback = (result) =>
+        collect((value, labels) => result.observe(value, toAttributes(labels)))
       gauge.addCallback(observe)
       callbackRemovers.push(() => gauge.removeCallback(observe))
-      return (value, labels) => samplesByJob.set(labels.job_name, [value, toAttributes(labels)])
-    }
-    const sum =
-      type === 'gauge'
-        ? meter.createUpDownCounter(name, instrumentOptions)
-        : meter.createCounter(name, instrumentOptions)
-    return (value, labels) => sum.add(value, toAttributes(labels))
+    },
+    createRecorder({ name, type, ...instrumentOptions }) {
+      if (type === 'histogram') {
+        const histogram = meter.createHistogram(name, instrumentOptions)
+        return (value, labels) => histogram.record(value, toAttributes(labels))
+      }
+      const sum =
+        type === 'gauge'
+          ? meter.createUpDownCounter(name, instrumentOptions)
+          : meter.createCounter(name, instrumentOptions)
+      return (value, labels) => sum.add(value, toAttributes(labels))
+    },
   })
   const stopRecording = startRecordingMetrics(meters, measureOptions)
   const stopSpans = spans ? startRecordingSpans() : undefined

@@ -6,7 +6,7 @@
 import type { Registry } from 'prom-client'
 import { Counter, Gauge, Histogram, register as globalRegistry } from 'prom-client'
 import { checkOptionsObject } from '../util/validate.ts'
-import type { MeasureOptions } from './measures.ts'
+import type { MeasureOptions, MetricDefinition } from './measures.ts'
 import { startRecordingMetrics, createMetricRecorders } from './measures.ts'
 
 export type { MeasureOptions } from './measures.ts'
@@ -29,13 +29,13 @@ const NAME_SUFFIX_BY_TYPE = {
   histogram: '_seconds',
   gauge: '',
   counter: '_total',
-  timestamp: '_seconds',
+  observable: '_seconds',
 } as const
 
 /**
  * Records Prometheus metrics for every lock in this process: wait time, hold time, held locks,
- * waiters, renewals, losses and leader transitions. For each job, records its last success, its
- * due time, and its running, failed, missed and overdue runs.
+ * the oldest hold, waiters, renewals, losses and leader transitions. For each job, records its last
+ * success, its due time, and its running, failed, missed and overdue runs.
  *
  * A second call with the same registry replaces the first.
  *
@@ -57,23 +57,30 @@ export function instrument(options: PrometheusOptions = {}): () => void {
   const { register = globalRegistry, ...others } = options
   stopByRegistry.get(register)?.()
   const names: string[] = []
-  const meters = createMetricRecorders(({ name: dotted, type, description: help }) => {
+  const prepareMetric = ({ name: dotted, type, description: help }: MetricDefinition) => {
     const name = dotted.replaceAll('.', '_') + NAME_SUFFIX_BY_TYPE[type]
-    const common = { name, help, labelNames: LABELS, registers: [register] }
     names.push(name)
     // Remove any metric with this name, because registering a name twice throws. One is left over
     // after a hot reload of this module.
     register.removeSingleMetric(name)
-    if (type === 'histogram') {
-      const histogram = new Histogram({ ...common, buckets: BUCKETS })
-      return (value, labels) => histogram.observe({ ...labels }, value)
-    }
-    if (type === 'timestamp') {
-      const gauge = new Gauge(common)
-      return (value, labels) => gauge.set({ ...labels }, value)
-    }
-    const sum = type === 'gauge' ? new Gauge(common) : new Counter(common)
-    return (value, labels) => sum.inc({ ...labels }, value)
+    return { name, help, labelNames: LABELS, registers: [register] }
+  }
+  const meters = createMetricRecorders({
+    createObservable(metric, collect) {
+      const gauge: Gauge = new Gauge({
+        ...prepareMetric(metric),
+        collect: () => collect((value, labels) => gauge.set({ ...labels }, value)),
+      })
+    },
+    createRecorder(metric) {
+      const common = prepareMetric(metric)
+      if (metric.type === 'histogram') {
+        const histogram = new Histogram({ ...common, buckets: BUCKETS })
+        return (value, labels) => histogram.observe({ ...labels }, value)
+      }
+      const sum = metric.type === 'gauge' ? new Gauge(common) : new Counter(common)
+      return (value, labels) => sum.inc({ ...labels }, value)
+    },
   })
   const end = startRecordingMetrics(meters, others)
   const stop = (): void => {

@@ -161,3 +161,12 @@ export function emit<K extends keyof HoldfastEvents>(
 /** Traces each acquisition, from the call until the grant or failure. */
 export const acquireTracingChannel: TracingChannel<object, LockEventFields> =
   tracingChannel('holdfast:acquire')
+
+/** A lease without `maxHold`. It ends with the event `holdfast:lost` or `holdfast:release`. */
+export interface UnboundedHold extends LeaseEventFields {
+  /** Returns the current holding time, which is 0 while a multi-lock waits for other names. */
+  readonly readHeldMs: () => number
+}
+
+/** Passes each `UnboundedHold` to the metrics. It is not part of the public API. */
+export const unboundedHoldChannel: Channel = channel('holdfast:internal:unbounded-hold')

@@ -14,7 +14,7 @@ import { toJsonRecord } from '../../util/json.ts'
 import type { Log } from '../../util/log.ts'
 import { parseFiniteDuration } from '../../util/validate.ts'
 import type { HoldfastEvents, LeaseEventFields } from './events.ts'
-import { emit } from './events.ts'
+import { emit, unboundedHoldChannel } from './events.ts'
 import type {
   Grant,
   HeldLockDeps,
@@ -491,6 +491,7 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
   /** Emits `holdfast:acquire`. Until then, the lease is tentative and emits no events. */
   announce(): void {
     this.#id = lastLeaseId += 1
+    if (unboundedHoldChannel.hasSubscribers) this.#publishIfUnbounded()
     this.#emit('holdfast:acquire', () => ({
       ...this.#getEventFields(),
       waitedMs: this.waitedMs,
@@ -538,6 +539,12 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
       heldMs: this.#heldMs,
       hasMaxHold,
     }))
+  }
+
+  #publishIfUnbounded(): void {
+    if (this.#options.maxHoldMs !== undefined) return
+    const readHeldMs = (): number => (this.#lock.hasMaxHold ? 0 : this.#heldMs)
+    unboundedHoldChannel.publish({ ...this.#getEventFields(), readHeldMs })
   }
 
   /** Without this report, a default `maxHold` would hide a missing `release()`. */
