@@ -110,7 +110,7 @@ function requirePrograms() {
 or, as root: npm run test:all -- --install`)
 }
 
-/** Exits if the tests of a backend, or those with Go, would be skipped. */
+/** Exits if the tests of a backend, or those with Go or promtool, would be skipped. */
 function requireOptionalPrograms() {
   const isServerMissing = (variable) => {
     const program = findServer(variable)
@@ -118,6 +118,7 @@ function requireOptionalPrograms() {
   }
   const missing = ['POSTGRES', 'MYSQLD', 'MONGOD', 'KUBE_APISERVER'].filter(isServerMissing)
   if (spawnSync('go', ['version']).error) missing.push('go')
+  if (spawnSync('promtool', ['--version']).error) missing.push('promtool')
   if (missing.length === 0) return
   stop(
     `HOLDFAST_REQUIRE_ALL is set, but these are missing: ${missing.join(', ')}. See tools/README.md.`,

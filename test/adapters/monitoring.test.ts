@@ -1,4 +1,3 @@
-import { spawnSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { Registry } from 'prom-client'
 import { expect, test } from 'vitest'
@@ -44,12 +43,4 @@ test('the dashboard for Grafana and the alerts use only metrics and labels that 
     [...expr.matchAll(/by \(([\w, ]+)\)/g)].flatMap(([, names]) => names!.split(', ')),
   )
   expect(usedLabels.filter((label) => label !== 'le' && !labels.has(label))).toEqual([])
-})
-
-const promtool = spawnSync('promtool', ['test', 'rules', 'examples/monitoring/alerts.test.yml'], {
-  encoding: 'utf8',
-})
-
-test.skipIf(promtool.error)('the alerts fire when they should, and at no other time', () => {
-  expect(promtool.stdout + promtool.stderr).toContain('SUCCESS')
 })
