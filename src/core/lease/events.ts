@@ -107,16 +107,7 @@ export interface HoldfastEvents {
     readonly outcome: 'busy' | 'timeout' | 'aborted' | 'error'
   }
   /** A renewal succeeded. */
-  'holdfast:renew': LeaseEventFields & {
-    readonly remainingMs: number
-    /** The time since the grant. */
-    readonly heldMs: number
-    /**
-     * Whether `maxHold` was set, even to `Infinity`. It is also true for elections and jobs, and
-     * while a multi-lock waits for its other names.
-     */
-    readonly hasMaxHold: boolean
-  }
+  'holdfast:renew': LeaseEventFields & { readonly remainingMs: number }
   /** A renewal failed. The lease is lost after `remainingMs`, unless a retry succeeds. */
   'holdfast:suspended': LeaseEventFields & { readonly remainingMs: number; readonly error: unknown }
   /** A lease ended before it was released. */

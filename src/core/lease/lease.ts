@@ -531,13 +531,10 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
   }
 
   onRenewed(): void {
-    const { hasMaxHold } = this.#lock
-    if (!hasMaxHold && this.#heldMs > LONG_HOLD_MS) this.#reportLongHold()
+    if (!this.#lock.hasMaxHold && this.#heldMs > LONG_HOLD_MS) this.#reportLongHold()
     this.#emit('holdfast:renew', () => ({
       ...this.#getEventFields(),
       remainingMs: this.remainingMs,
-      heldMs: this.#heldMs,
-      hasMaxHold,
     }))
   }
 
