@@ -42,18 +42,15 @@ export function quoteForShell(name: string): string {
   return isPlain ? text : `'${text.replaceAll("'", String.raw`'\''`)}'`
 }
 
-/**
- * Formats elapsed time as `0:14`, `3:07`, `2h 5m` or `3d 4h`. Hours get a unit, because `2:05:09`
- * would look like a time of day.
- */
+/** Formats elapsed time as `14s`, `7m 05s`, `2h 5m` or `3d 4h`. */
 export function formatElapsed(ms: number): string {
   const totalSeconds = Math.max(0, Math.floor(ms / 1000))
   const minutes = Math.floor(totalSeconds / 60)
   const hours = Math.floor(minutes / 60)
   if (hours >= 24) return `${Math.floor(hours / 24)}d ${hours % 24}h`
-  return hours > 0
-    ? `${hours}h ${minutes % 60}m`
-    : `${minutes}:${String(totalSeconds % 60).padStart(2, '0')}`
+  if (hours > 0) return `${hours}h ${minutes % 60}m`
+  const seconds = String(totalSeconds % 60)
+  return minutes > 0 ? `${minutes}m ${seconds.padStart(2, '0')}s` : `${seconds}s`
 }
 
 /** Formats a position as `1st`, `2nd`, `3rd` or `11th`. */

@@ -1,0 +1,106 @@
+/**
+ * Decides the status of locks and jobs for the dashboard, `holdfast ls` and `holdfast show`. A
+ * status depends only on one reading of the server, so all three agree.
+ */
+import type { OwnerMetadata, Participant } from '../core/request/owner-info.ts'
+import {
+  LONG_HOLD_MS,
+  getSinceRenewalMsIfOverdue,
+  isDetachedOwner,
+  isForeignOwner,
+} from '../core/request/owner-info.ts'
+import { findJobRun } from '../primitives/job/status.ts'
+import type { JobStatus } from '../primitives/job/types.ts'
+import type { LockStatus } from './admin.ts'
+import type { Status } from './statuses.ts'
+import { compareStatuses } from './statuses.ts'
+
+const LONG_WAIT_MS = 60_000
+
+export interface AssessedLock extends LockStatus {
+  readonly status: Status
+  /** The locks for which the holders of this one are waiting. */
+  readonly waitsFor: readonly Pick<LockStatus, 'name' | 'kind'>[]
+}
+
+/**
+ * Adds the status to each lock of a listing. A deadlock is found only if all of its locks are in
+ * the listing, so filter the result, not the argument.
+ */
+export function assessLocks(locks: readonly LockStatus[]): AssessedLock[] {
+  const waits = findWaits(locks)
+  return locks.map((lock) => {
+    const statuses = lock.holders.map((holder) => getHolderStatus(lock, holder))
+    if (lock.error !== undefined) statuses.push('unreadable')
+    if (isDeadlocked(lock, waits)) statuses.push('deadlock')
+    if (lock.kind !== 'election' && lock.waiters.some(({ ageMs }) => ageMs > LONG_WAIT_MS))
+      statuses.push('long-wait')
+    if (lock.limits.length > 1) statuses.push('mixed-limits')
+    return {
+      ...lock,
+      status: statuses.sort(compareStatuses)[0] ?? 'free',
+      waitsFor: getAwaitedLocks(lock, waits).map(({ name, kind }) => ({ name, kind })),
+    }
+  })
+}
+
+/** Returns the status of one holder, which shows who causes the status of a shared lock. */
+export function getHolderStatus({ kind }: Pick<LockStatus, 'kind'>, holder: Participant): Status {
+  const { owner, heldMs = 0 } = holder
+  if (holder.retained) return 'ending'
+  if (isDetachedOwner(owner)) return 'detached'
+  if (getSinceRenewalMsIfOverdue(holder) !== undefined) return 'not-renewing'
+  if (kind === 'election') return 'leading'
+  const run = findJobRun(holder, 0)
+  if (run) return run.isOverdue ? 'overdue' : 'running'
+  // The CLI's holds have a `maxHold` of `Infinity`, which is stored as `null`.
+  const mayHoldLong = owner.maxHoldMs !== undefined || isForeignOwner(owner)
+  return heldMs > LONG_HOLD_MS && !mayHoldLong ? 'long-hold' : 'held'
+}
+
+/** Returns the most severe status of a job. The lock of a running job has a status of its own. */
+export function getJobStatus({ currentRun, isMissed, isFailing, pause }: JobStatus): Status {
+  if (currentRun?.isOverdue) return 'overdue'
+  if (isMissed) return 'missed'
+  if (isFailing) return 'failing'
+  if (currentRun) return 'running'
+  return pause ? 'paused' : 'idle'
+}
+
+/** The wait-for graph: the locks for which each holder is waiting. */
+type Waits = ReadonlyMap<Participant, ReadonlySet<LockStatus>>
+
+function findWaits(locks: readonly LockStatus[]): Waits {
+  const holds = locks.flatMap(({ name, holders }) => holders.map((holder) => ({ name, holder })))
+  const holdsByToken = Map.groupBy(holds, ({ holder }) => String(holder.fencingToken))
+  // A request names its parent without its client's prefix, so match the end of the name.
+  const findParent = ({ parentLock }: Partial<OwnerMetadata>): Participant | undefined =>
+    holdsByToken
+      .get(String(parentLock?.fencingToken))
+      ?.find(({ name }) => name.endsWith(String(parentLock?.name)))?.holder
+  const waits = new Map<Participant, Set<LockStatus>>()
+  for (const lock of locks)
+    for (const waiter of lock.waiters)
+      for (let held = findParent(waiter.owner); held; held = findParent(held.owner)) {
+        const awaited = waits.get(held) ?? new Set()
+        if (awaited.has(lock)) break
+        waits.set(held, awaited.add(lock))
+      }
+  return waits
+}
+
+function getAwaitedLocks({ holders }: LockStatus, waits: Waits): LockStatus[] {
+  return [...new Set(holders.flatMap((holder) => [...(waits.get(holder) ?? [])]))]
+}
+
+function isDeadlocked(lock: LockStatus, waits: Waits): boolean {
+  // Iterating over a `Set` also visits the entries that are added during the loop.
+  const reached = new Set(getAwaitedLocks(lock, waits))
+  for (const each of reached) {
+    // A semaphore is not deadlocked while any holder can still release its permits.
+    if (each.kind === 'semaphore' && !each.holders.every((holder) => waits.has(holder))) continue
+    if (each === lock) return true
+    for (const next of getAwaitedLocks(each, waits)) reached.add(next)
+  }
+  return false
+}

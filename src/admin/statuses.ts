@@ -1,0 +1,114 @@
+/** The statuses of locks and jobs. This module has no imports, so that a browser can load it. */
+
+export interface StatusInfo {
+  readonly label: string
+  /** Anything but `normal` needs an operator's attention. */
+  readonly severity: 'critical' | 'warning' | 'normal'
+  /** What is known, and for a problem the next step. */
+  readonly explanation: string
+}
+
+export type Status =
+  | 'unreadable'
+  | 'not-renewing'
+  | 'deadlock'
+  | 'overdue'
+  | 'missed'
+  | 'failing'
+  | 'long-hold'
+  | 'long-wait'
+  | 'mixed-limits'
+  | 'running'
+  | 'leading'
+  | 'held'
+  | 'detached'
+  | 'ending'
+  | 'paused'
+  | 'idle'
+  | 'free'
+
+/** Describes each status. If several apply, the first one in this table wins. */
+export const STATUSES: Readonly<Record<Status, StatusInfo>> = {
+  unreadable: {
+    label: 'Unreadable',
+    severity: 'critical',
+    explanation: 'The record of this lock cannot be read. Check the error for the cause.',
+  },
+  'not-renewing': {
+    label: 'Not renewing',
+    severity: 'critical',
+    explanation:
+      'A holder has missed a renewal. Wait for its lease to expire, or force-release the lock if its process is gone.',
+  },
+  deadlock: {
+    label: 'Deadlock',
+    severity: 'critical',
+    explanation:
+      'A holder waits for its own lock, directly or through other holders. Stop one of them. Acquire each lock only once, and in the same order everywhere.',
+  },
+  overdue: {
+    label: 'Overdue',
+    severity: 'critical',
+    explanation:
+      "A run has taken over 90% of its job's period, and no other run can start until it ends. Stop it if it hangs, and limit runs with maxHold.",
+  },
+  missed: {
+    label: 'Missed',
+    severity: 'critical',
+    explanation:
+      'No process has started a run that is due. Check that a replica or an external scheduler starts the job. If it no longer exists, remove it with holdfast job remove.',
+  },
+  failing: {
+    label: 'Failing',
+    severity: 'critical',
+    explanation: 'The latest attempt has failed. Check the log of the process that ran it.',
+  },
+  'long-hold': {
+    label: 'Long hold',
+    severity: 'warning',
+    explanation:
+      "Held for over a minute, with no maxHold. The holder still renews its lease, but its work may hang or lack a release(). Search the holder's log for HOLDFAST_LONG_HOLD.",
+  },
+  'long-wait': {
+    label: 'Long wait',
+    severity: 'warning',
+    explanation: 'A caller has waited for over a minute. Check that the holder makes progress.',
+  },
+  'mixed-limits': {
+    label: 'Mixed limits',
+    severity: 'warning',
+    explanation:
+      'Clients use this semaphore with different limits. Unless a deploy is changing the limit, set the same one everywhere.',
+  },
+  running: { label: 'Running', severity: 'normal', explanation: 'A process is running this job.' },
+  leading: { label: 'Leading', severity: 'normal', explanation: 'This election has a leader.' },
+  held: { label: 'Held', severity: 'normal', explanation: 'This lock has a holder.' },
+  detached: {
+    label: 'Detached',
+    severity: 'normal',
+    explanation: 'No process renews this lease automatically, or receives release requests.',
+  },
+  ending: {
+    label: 'Ending',
+    severity: 'normal',
+    explanation: 'The lease has ended, and blocks other clients while its holder stops.',
+  },
+  paused: {
+    label: 'Paused',
+    severity: 'normal',
+    explanation: 'No scheduled run starts until an operator resumes this job.',
+  },
+  idle: { label: 'Idle', severity: 'normal', explanation: 'This job waits for its next run.' },
+  free: { label: 'Free', severity: 'normal', explanation: 'This lock has no holder.' },
+}
+
+const STATUS_ORDER = Object.keys(STATUSES)
+
+/** Sorts the most severe status first. */
+export function compareStatuses(a: Status, b: Status): number {
+  return STATUS_ORDER.indexOf(a) - STATUS_ORDER.indexOf(b)
+}
+
+export function needsAttention(status: Status): boolean {
+  return STATUSES[status].severity !== 'normal'
+}
