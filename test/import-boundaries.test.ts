@@ -30,7 +30,7 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^core\/(?:shutdown|signal-handler)$/, `${BASE}|core/lease/.*`],
   [/^core\/wait\//, `${BASE}|core/(?:request|transport|lease)/.*|core/shutdown`],
   [/^core\//, `${BASE}|core/.*`],
-  [/^admin\/admin$/, `${BASE}|${FEATURES}`],
+  [/^admin\/(?:admin|status)$/, `${BASE}|${FEATURES}`],
   [/^admin\//, `${BASE}|core/.*`],
   [/^observability\//, `${BASE}|core/.*`],
   [/^primitives\//, `${BASE}|core/.*|observability/.*`],

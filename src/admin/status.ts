@@ -70,22 +70,44 @@ export function getJobStatus({ currentRun, isMissed, isFailing, pause }: JobStat
 /** The wait-for graph: the locks for which each holder is waiting. */
 type Waits = ReadonlyMap<Participant, ReadonlySet<LockStatus>>
 
+/** A holder, with the full name of its lock. */
+interface Hold {
+  readonly name: string
+  readonly holder: Participant
+}
+
 function findWaits(locks: readonly LockStatus[]): Waits {
   const holds = locks.flatMap(({ name, holders }) => holders.map((holder) => ({ name, holder })))
   const holdsByToken = Map.groupBy(holds, ({ holder }) => String(holder.fencingToken))
-  // A request names its parent without its client's prefix, so match the end of the name.
-  const findParent = ({ parentLock }: Partial<OwnerMetadata>): Participant | undefined =>
-    holdsByToken
-      .get(String(parentLock?.fencingToken))
-      ?.find(({ name }) => name.endsWith(String(parentLock?.name)))?.holder
+  const holdsByName = Map.groupBy(holds, ({ name }) => name)
+
+  /** Returns the holds that enclose a request. Its metadata names them without their prefix. */
+  const findEnclosing = (waiter: Participant): Set<Participant> => {
+    const found = new Set<Participant>()
+    let owner: Partial<OwnerMetadata> = waiter.owner
+    let prefix = ''
+    for (;;) {
+      const { parentLock, previousInBatch, host, pid } = owner
+      const shortName = String(previousInBatch ?? parentLock?.name)
+      const hold: Hold | undefined = previousInBatch
+        ? holdsByName
+            .get(prefix + shortName)
+            ?.find(({ holder }) => holder.owner.host === host && holder.owner.pid === pid)
+        : holdsByToken
+            .get(String(parentLock?.fencingToken))
+            ?.find(({ name }) => name.endsWith(shortName))
+      if (!hold || found.has(hold.holder)) return found
+      found.add(hold.holder)
+      owner = hold.holder.owner
+      prefix = hold.name.slice(0, -shortName.length)
+    }
+  }
+
   const waits = new Map<Participant, Set<LockStatus>>()
   for (const lock of locks)
     for (const waiter of lock.waiters)
-      for (let held = findParent(waiter.owner); held; held = findParent(held.owner)) {
-        const awaited = waits.get(held) ?? new Set()
-        if (awaited.has(lock)) break
-        waits.set(held, awaited.add(lock))
-      }
+      for (const holder of findEnclosing(waiter))
+        waits.set(holder, (waits.get(holder) ?? new Set<LockStatus>()).add(lock))
   return waits
 }
 

@@ -1,0 +1,135 @@
+/** The status of locks, from the listing of a server, in simulated time. */
+import { expect, test } from 'vitest'
+import type { LockStatus } from '../../src/admin/admin.ts'
+import { assessLocks } from '../../src/admin/status.ts'
+import type { Status } from '../../src/admin/statuses.ts'
+import type { Locks } from '../../src/index.ts'
+import { createWorld, trackOutcome } from '../core/helpers.ts'
+
+const hang = (): Promise<never> => new Promise(() => {})
+
+function createGate() {
+  let resolve = (): void => {}
+  const promise = new Promise<void>((open) => (resolve = open))
+  return { promise, resolve }
+}
+
+function setUp() {
+  const { locks, time } = createWorld({ prefix: 'shop:' })
+  const listAfter = async (ms: number): Promise<LockStatus[]> => {
+    await time.advance(ms)
+    return Array.fromAsync(locks.admin.list())
+  }
+  const readAfter = async (ms: number) => toStatuses(await listAfter(ms))
+  return { locks, time, listAfter, readAfter }
+}
+
+function toStatuses(listing: readonly LockStatus[]): Record<string, Status> {
+  return Object.fromEntries(assessLocks(listing).map(({ name, status }) => [name, status]))
+}
+
+test.for<[string, Status, Status, (locks: Locks) => Promise<unknown>]>([
+  ['a hung function', 'held', 'long-hold', (locks) => locks.run('a', hang)],
+  ['a forgotten permit', 'held', 'long-hold', (locks) => locks.semaphore('a', 2).acquire()],
+  [
+    'a bounded multi-lock',
+    'held',
+    'held',
+    (locks) => locks.acquire(['a', 'b'], { maxHold: '62s' }),
+  ],
+  ['a declared hold', 'held', 'held', (locks) => locks.acquire('a', { maxHold: Infinity })],
+  ['a job', 'running', 'running', (locks) => locks.job('a', { cron: '@daily' }, hang).run()],
+  [
+    'a slow job',
+    'running',
+    'overdue',
+    (locks) => locks.job('a', { cron: '* * * * *' }, hang).run(),
+  ],
+  [
+    'a detached lease',
+    'detached',
+    'detached',
+    (locks) => locks.acquire('a', { detached: true, ttl: '70s' }),
+  ],
+])('%s is %s, and after a minute %s', async ([, before, after, hold]) => {
+  const { locks, readAfter } = setUp()
+  trackOutcome(hold(locks))
+  expect(await readAfter(50_000)).toMatchObject({ a: before })
+  expect(await readAfter(11_000)).toMatchObject({ a: after })
+})
+
+test('a long wait needs attention behind any holder, but the standby of an election does not', async () => {
+  const { locks, time, readAfter } = setUp()
+  await locks.acquire('a', { maxHold: Infinity })
+  await locks.acquire('b', { detached: true, ttl: '1h' })
+  trackOutcome(locks.job('c', { cron: '@daily' }, hang).run())
+  await locks.election('d').acquire()
+  await time.advance(1000)
+  for (const name of 'abc') trackOutcome(locks.acquire(name))
+  trackOutcome(locks.election('d').acquire())
+  expect(await readAfter(59_000)).toEqual({ a: 'held', b: 'detached', c: 'running', d: 'leading' })
+  expect(await readAfter(2000)).toEqual({
+    a: 'long-wait',
+    b: 'long-wait',
+    c: 'long-wait',
+    d: 'leading',
+  })
+})
+
+test('the holder of another library is never a long hold', async () => {
+  const { locks, listAfter } = setUp()
+  await locks.acquire('a')
+  const listing = (await listAfter(61_000)).map((lock) => ({
+    ...lock,
+    holders: lock.holders.map((holder) => ({ ...holder, owner: { foreignKey: 'a/1' } })),
+  }))
+  expect(toStatuses(listing)).toEqual({ a: 'held' })
+})
+
+test('a deadlock is found through nested locks, and includes only the locks of its cycle', async () => {
+  const { locks, readAfter } = setUp()
+  const { promise: allHeld, resolve } = createGate()
+  const waitFor = (name: string) => () => allHeld.then(() => locks.run(name, hang))
+  trackOutcome(locks.run('a', () => locks.run('inner', waitFor('b'))))
+  trackOutcome(locks.run('b', waitFor('a')))
+  trackOutcome(locks.run('outside', waitFor('a')))
+  await readAfter(1000)
+  resolve()
+  expect(await readAfter(1000)).toEqual({
+    a: 'deadlock',
+    b: 'deadlock',
+    inner: 'held',
+    outside: 'held',
+  })
+})
+
+test('a deadlock is found through the batch of a multi-lock, with or without the prefix', async () => {
+  const { locks, time, listAfter } = setUp()
+  const { promise: allHeld, resolve } = createGate()
+  trackOutcome(locks.run('h', () => allHeld.then(() => locks.run('c', hang))))
+  await time.advance(1000)
+  trackOutcome(locks.run('abcdefgh'.split(''), hang))
+  await time.advance(1000)
+  resolve()
+  const listing = await listAfter(1000)
+  expect(toStatuses(listing)).toMatchObject({ c: 'deadlock', h: 'deadlock' })
+  const fullNames = listing.map((lock) => ({ ...lock, name: `shop:${lock.name}` }))
+  expect(toStatuses(fullNames)).toMatchObject({ 'shop:c': 'deadlock', 'shop:h': 'deadlock' })
+})
+
+test('a semaphore is deadlocked only once all of its holders wait', async () => {
+  const { locks, readAfter } = setUp()
+  const semaphore = locks.semaphore('a', 2)
+  const { promise: isNested, resolve } = createGate()
+  trackOutcome(semaphore.run(() => isNested.then(() => semaphore.run(hang))))
+  trackOutcome(semaphore.run(() => semaphore.run(hang)))
+  expect(await readAfter(1000)).toEqual({ a: 'held' })
+  resolve()
+  expect(await readAfter(1000)).toEqual({ a: 'deadlock' })
+})
+
+test('a semaphore with two limits needs attention', async () => {
+  const { locks, readAfter } = setUp()
+  for (const limit of [5, 8]) await locks.semaphore('a', limit).acquire()
+  expect(await readAfter(0)).toEqual({ a: 'mixed-limits' })
+})
