@@ -22,15 +22,11 @@ export function formatReleaseCommand(
   wasRequested = false,
 ): string | undefined {
   if (stripControlChars(name) !== name || isForeignOwner(holder.owner)) return undefined
-  const isRenewing =
-    !holder.retained &&
-    !isDetachedOwner(holder.owner) &&
-    getSinceRenewalMsIfOverdue(holder) === undefined
   // A lock, a semaphore and an election may share a name. The CLI tries the lock first, so only the
   // other two need `--kind`.
   const kindFlag = kind === 'lock' ? '' : ` --kind ${kind}`
   const actionFlags =
-    isRenewing && !wasRequested
+    canReceiveReleaseRequest(holder) && !wasRequested
       ? ` --request${kindFlag}`
       : ` --force --fencing-token ${holder.fencingToken}`
   const options = `${actionFlags}${url === undefined ? '' : ` --url ${quoteForShell(url)}`}`
@@ -38,4 +34,14 @@ export function formatReleaseCommand(
   return name.startsWith('-')
     ? `holdfast release${options} -- ${quoteForShell(name)}`
     : `holdfast release ${quoteForShell(name)}${options}`
+}
+
+/** Whether a holdfast client still renews the lease. The server cannot tell whether it listens. */
+export function canReceiveReleaseRequest(holder: HolderRenewalInfo): boolean {
+  return (
+    !holder.retained &&
+    !isDetachedOwner(holder.owner) &&
+    !isForeignOwner(holder.owner) &&
+    getSinceRenewalMsIfOverdue(holder) === undefined
+  )
 }

@@ -3,8 +3,8 @@ import { isatty } from 'node:tty'
 import { formatUrl } from '../backends/shared/format-url.ts'
 import { OPEN_TRANSACTION_RECHECK_MS } from '../contract.ts'
 import type { Participant } from '../core/request/owner-info.ts'
-import { formatReleaseCommand } from '../admin/release-command.ts'
-import { formatOrdinal, formatElapsed, formatPermits } from '../util/format.ts'
+import { canReceiveReleaseRequest, formatReleaseCommand } from '../admin/release-command.ts'
+import { formatOrdinal, formatElapsed, formatPermits, stripControlChars } from '../util/format.ts'
 import {
   isDetachedOwner,
   isForeignOwner,
@@ -12,15 +12,48 @@ import {
   formatOwner,
 } from '../core/request/owner-info.ts'
 import type { LockStatus } from '../admin/admin.ts'
-import { formatColumns } from './terminal.ts'
+import type { AssessedLock } from '../admin/status.ts'
+import type { Status } from '../admin/statuses.ts'
+import { STATUSES, needsAttention } from '../admin/statuses.ts'
+import { formatColumns, wrapText } from './terminal.ts'
 import { getUrlOption } from './output.ts'
+
+/** The column at which the explanation of a status wraps. */
+export const EXPLANATION_WIDTH = 80
+
+/** Writes a status that needs attention in capitals, which stand out in a pipe or a mail, too. */
+export function formatStatus(status: Status): string {
+  const { label } = STATUSES[status]
+  return needsAttention(status) ? label.toUpperCase() : label.toLowerCase()
+}
+
+/** Returns the status for `holdfast show`, and its explanation if it needs attention. */
+export function createStatusRows(status: Status, text: string = formatStatus(status)): string[][] {
+  const rows = [['status', text]]
+  if (needsAttention(status))
+    rows.push(
+      ...wrapText(STATUSES[status].explanation, EXPLANATION_WIDTH).map((line) => ['', line]),
+    )
+  return rows
+}
+
+/** Names the locks for which the holders of a deadlocked lock are waiting. */
+export function describeDeadlock({ name, status, waitsFor }: AssessedLock): string[] {
+  if (status !== 'deadlock') return []
+  return waitsFor.map((next) => stripControlChars(`a holder of "${name}" waits for "${next.name}"`))
+}
+
+/** Converts a lock for `--json`. Omits `waitsFor`, which is incomplete unless all locks were read. */
+export function toLockJson({ waitsFor: _, ...lock }: AssessedLock): object {
+  return lock
+}
 
 /** Formats the host, pid and label of a holder, a waiter or the run of a job. */
 export function formatParticipantOwner({ owner }: Pick<Participant, 'owner'>): string {
   return formatOwner(owner) ?? 'an unknown process'
 }
 
-/** Describes the lease of a detached holder, as in `detached, expires in 29:58`. */
+/** Describes the lease of a detached holder, as in `detached, expires in 29m 58s`. */
 export function describeDetachedLease({ remainingMs }: Participant): string {
   return `detached, expires in ${formatElapsed(remainingMs)}`
 }
@@ -77,6 +110,25 @@ export function formatForceReleaseHints(
  *   commands use `--force`.
  */
 export function formatLockDetails(lock: LockStatus, isAlreadyRequested = false): string {
+  return formatColumns(createLockRows(lock, isAlreadyRequested))
+}
+
+/** Formats a lock for `holdfast show`: its status, its details, and what a release request needs. */
+export function formatAssessedLock(lock: AssessedLock): string {
+  const rows = [
+    ...createStatusRows(lock.status),
+    ...describeDeadlock(lock).map((line) => ['cause', line]),
+    ...createLockRows(lock, false),
+  ]
+  if (lock.holders.some(canReceiveReleaseRequest))
+    rows.push(
+      ['note', '--request needs a holder that listens for it, as holdfast run does;'],
+      ['', 'stop any other holder, or use --force with its --fencing-token'],
+    )
+  return formatColumns(rows)
+}
+
+function createLockRows(lock: LockStatus, isAlreadyRequested: boolean): string[][] {
   const { holders, waiters, waiterCount, mayHaveMoreWaiters } = lock
   const omittedWaiters = waiterCount - waiters.length
   const omittedSummary = `${omittedWaiters}${waiters.length > 0 ? ' more' : ''} waiting`
@@ -96,7 +148,7 @@ export function formatLockDetails(lock: LockStatus, isAlreadyRequested = false):
     ],
     ...[...commands].map((command) => ['release', command]),
   ]
-  return formatColumns(rows.filter(([, value]) => value !== ''))
+  return rows.filter(([, value]) => value !== '')
 }
 
 function createHolderRows(holder: Participant): string[][] {

@@ -14,14 +14,17 @@ import {
 } from '../../src/cli/supervisor/processes.ts'
 import { ProcessTree } from '../../src/cli/supervisor/process-tree.ts'
 import { BackendError, StoreRemovedError } from '../../src/errors.ts'
-import { formatLockDetails } from '../../src/cli/format-lock.ts'
+import { formatAssessedLock, formatLockDetails } from '../../src/cli/format-lock.ts'
 import { runCommand } from '../../src/cli/program.ts'
 import { COMMANDS, TOP_LEVEL_OPTIONS } from '../../src/cli/commands/index.ts'
 import { getDisplayWidth } from '../../src/cli/terminal.ts'
 import { configureOutput } from '../../src/cli/output.ts'
 import type { Participant } from '../../src/core/request/owner-info.ts'
-import { formatOrdinal } from '../../src/util/format.ts'
+import { formatElapsed, formatOrdinal } from '../../src/util/format.ts'
 import type { LockStatus } from '../../src/admin/admin.ts'
+import { assessLocks } from '../../src/admin/status.ts'
+import type { JobStatus } from '../../src/primitives/job/types.ts'
+import { formatJobTable } from '../../src/cli/format-job.ts'
 import { getErrorMessage } from '../../src/util/error-info.ts'
 import { isProcessRunning } from './helpers/holdfast.ts'
 
@@ -171,14 +174,21 @@ test('ls: a row for each holder, and the force-release command for one that has 
     createStatus({ holders: [overdue], waiterCount: 0 }),
     createStatus({ kind: 'semaphore', limits: [9], holders: permits }),
   ]
-  expect(formatLockTable(statuses)).toBe(
+  expect(formatLockTable(assessLocks(statuses))).toBe(
     [
-      'NAME        HELD BY                                     FOR   WAITING  LEASE',
-      'deploy/api  web-2 pid 4121 ([2Jnightly)                 3:07  3        0:24',
-      'deploy/api  db                                          3:07           0:24',
-      'deploy/api  web-2 pid 4121 ([2Jnightly), 2 of 9         3:07  3        0:24',
-      '            web-2 pid 4121 ([2Jnightly), 1 of 9, ended  3:07           0:24',
-      'db has not renewed for 0:36: crashed, paused or partitioned. To force-release the lock: holdfast release deploy/api --force --fencing-token 1',
+      'NAME        STATUS        HELD BY                                     FOR     WAITING  LEASE',
+      'deploy/api  LONG HOLD     web-2 pid 4121 ([2Jnightly)                 3m 07s  3        24s',
+      'deploy/api  NOT RENEWING  db                                          3m 07s           24s',
+      'deploy/api  LONG HOLD     web-2 pid 4121 ([2Jnightly), 2 of 9         3m 07s  3        24s',
+      '                          web-2 pid 4121 ([2Jnightly), 1 of 9, ended  3m 07s           24s',
+      '',
+      'LONG HOLD: Held for over a minute, with no maxHold. The holder still renews its',
+      "lease, but its work may hang or lack a release(). Search the holder's log for",
+      'HOLDFAST_LONG_HOLD.',
+      '',
+      'NOT RENEWING: A holder has missed a renewal. Wait for its lease to expire, or',
+      'force-release the lock if its process is gone.',
+      '  db has not renewed for 36s: crashed, paused or partitioned. To force-release the lock: holdfast release deploy/api --force --fencing-token 1',
       '',
     ].join('\n'),
   )
@@ -191,14 +201,16 @@ test('ls and show name each limit of a semaphore, also that of a waiter', () => 
     holders: [createParticipant(1n, { permits: 5, limit: 5 })],
     waiters: [createParticipant(2n, { permits: 2, limit: 80 })],
   })
-  expect(formatLockTable([semaphore])).toContain('"deploy/api" is in use with limits 5 and 80.')
+  expect(formatLockTable(assessLocks([semaphore]))).toContain(
+    '"deploy/api" is in use with limits 5 and 80\n',
+  )
   expect(formatLockDetails(semaphore)).toMatch(/held by .*, 5 of 5 permits\n/)
   expect(formatLockDetails(semaphore)).toMatch(/1st .*, 2 of 80 permits\n/)
 })
 
 test('ls and show mark a waiter count that excludes the local queues of other clients', () => {
   const crowded = createStatus({ waiterCount: 32, mayHaveMoreWaiters: true })
-  expect(formatLockTable([crowded])).toContain(' 32+ ')
+  expect(formatLockTable(assessLocks([crowded]))).toContain(' 32+ ')
   expect(formatLockDetails(crowded)).toContain('more callers may be waiting')
   expect(formatLockDetails(createStatus())).not.toContain('more callers')
 })
@@ -206,11 +218,11 @@ test('ls and show mark a waiter count that excludes the local queues of other cl
 test('ls and show say when a detached lease expires, and never that it missed a renewal', () => {
   const holder = createParticipant(1n, { owner: { host: 'ci', ttlMs: 600_000, detached: true } })
   const lock = createStatus({ holders: [holder], waiters: [], waiterCount: 0 })
-  expect(formatLockTable([lock])).toMatch(/ 3:07 +detached, expires in 0:24\n$/)
+  expect(formatLockTable(assessLocks([lock]))).toMatch(/ 3m 07s +detached, expires in 24s\n$/)
   expect(formatLockDetails(lock).replace(/\d\d:\d\d:\d\d/, 'TIME')).toBe(
     `  held by  ci
-  since    TIME (3:07), fencing token 1
-  lease    detached, expires in 0:24
+  since    TIME (3m 07s), fencing token 1
+  lease    detached, expires in 24s
   note     the lease outlives that process; its token renews or releases it
   release  holdfast release deploy/api --force --fencing-token 1
 `,
@@ -220,7 +232,7 @@ test('ls and show say when a detached lease expires, and never that it missed a 
 test('show says why a holder whose lease has ended still blocks the lock', () => {
   const stopping = createParticipant(7n, { retained: true, remainingMs: 3000 })
   expect(formatLockDetails(createStatus({ holders: [stopping] }))).toMatch(
-    /held by .*\n.*\n +its lease has ended; other clients wait 0:03 more, so that it can stop\n/,
+    /held by .*\n.*\n +its lease has ended; other clients wait 3s more, so that it can stop\n/,
   )
   // On PostgreSQL, a program froze in a transaction that began with `postgresCondition`.
   const frozen = createParticipant(7n, { retained: true, remainingMs: 50 })
@@ -235,8 +247,8 @@ test('show: suggests a release request for a live holder and a force release for
   const text = formatLockDetails(createStatus({ name: "it's" }))
   expect(text.replace(/\d\d:\d\d:\d\d/, 'TIME')).toBe(
     `  held by  web-2 pid 4121 ([2Jnightly)
-  since    TIME (3:07), fencing token 1, lease 0:24
-  1st      web-2 pid 4121 ([2Jnightly) for 3:20, fencing token 2
+  since    TIME (3m 07s), fencing token 1, lease 24s
+  1st      web-2 pid 4121 ([2Jnightly) for 3m 20s, fencing token 2
   queue    2 more waiting
   release  holdfast release 'it'\\''s' --request --url 'redis://…@my-redis/0'
 `,
@@ -252,7 +264,29 @@ test('show: suggests a release request for a live holder and a force release for
     owner: { ttlMs: 600_000, ...{ renewalTtlMs: 30_000 } },
   })
   expect(formatLockDetails(createStatus({ holders: [busy] }))).toMatch(
-    /^ +has not renewed for 2:10: busy or stopped$[^]+ release deploy\/api --force --fencing-token 1$/m,
+    /^ +has not renewed for 2m 10s: busy or stopped$[^]+ release deploy\/api --force --fencing-token 1$/m,
+  )
+})
+
+test('show explains a long hold, and what --request needs if it suggests that option', () => {
+  const detached = createParticipant(1n, { owner: { detached: true } })
+  const locks = [createStatus(), createStatus({ holders: [detached] })]
+  const [hung, unattended] = assessLocks(locks).map(formatAssessedLock)
+  expect(hung).toMatch(/^ +status +LONG HOLD\n[^]*maxHold[^]*--request needs a holder that listens/)
+  expect(unattended).not.toContain('--request')
+})
+
+test('ls never puts the next run into the past, or the last one into the future', () => {
+  const now = vi.spyOn(Date, 'now').mockReturnValue(0)
+  onTestFinished(() => now.mockRestore())
+  const job = { name: 'x', nextAt: new Date(400), lastSuccess: { finishedAt: new Date(400) } }
+  expect(formatJobTable([job as JobStatus])).toMatch(/ in 1s +0s ago /)
+})
+
+test('text: elapsed time has units', () => {
+  const seconds = [-1, 14, 59.9, 60, 425, 7500, 273_600]
+  expect(seconds.map((each) => formatElapsed(each * 1000)).join(', ')).toBe(
+    '0s, 14s, 59s, 1m 00s, 7m 05s, 2h 5m, 3d 4h',
   )
 })
 

@@ -5,11 +5,13 @@ import type { AddressInfo } from 'node:net'
 import { createServer } from 'node:net'
 import { Redis } from 'ioredis'
 import { expect, onTestFinished, test } from 'vitest'
+import { assessLocks } from '../../src/admin/status.ts'
+import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../helpers/cleanup.ts'
 import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import type { ExitResult } from './helpers/holdfast.ts'
-import { CliProcess, CliSandbox, DAILY, isProcessRunning } from './helpers/holdfast.ts'
+import { CliProcess, CliSandbox, DAILY, isProcessRunning, until } from './helpers/holdfast.ts'
 
 const runCli = (sandbox: CliSandbox, command: string, ...args: string[]): Promise<ExitResult> =>
   sandbox.start([command, '--url', sandbox.url, ...args]).ended
@@ -20,7 +22,9 @@ test('ls and show say who holds and who waits, also as JSON', async () => {
   const waiter = await sandbox.startWaiter('list/a')
   const { stdout, stderr, code } = await runCli(sandbox, 'ls', 'list/')
   expect({ stderr, code }).toEqual({ stderr: '', code: 0 })
-  expect(stdout).toMatch(new RegExp(`\nlist/a +\\S+ pid ${holder.pid} .* 1 +\\d:\\d\\d\n$`))
+  expect(stdout).toMatch(
+    new RegExp(`\nlist/a +held +\\S+ pid ${holder.pid} .* 1 +\\d+m \\d\\ds\n$`),
+  )
   expect(await runCli(sandbox, 'ls', '-q')).toMatchObject({ stdout: 'list/a\n' })
   expect(await runCli(sandbox, 'ls', 'other')).toMatchObject({
     stdout: 'no lock with the prefix "other" is held\n',
@@ -42,6 +46,56 @@ test('ls and show say who holds and who waits, also as JSON', async () => {
     code: 0,
     stdout: 'list/a is free\n',
   })
+})
+
+test('ls and show report a deadlock, also through a lock that they do not print', async () => {
+  const server = closeAfterTest(await RedisServer.start())
+  const locks = closeAfterTest(connect(server.url, { prefix: 'shop:' }))
+  const stop = new AbortController()
+  const nest = (outer: string, inner: string) =>
+    locks.run(outer, async () => {
+      await until(async () => (await locks.admin.inspect(inner)) !== undefined, 'the other hold')
+      await locks.run(inner, { signal: stop.signal }, () => {})
+    })
+  const runs = Promise.allSettled([nest('a', 'b'), nest('b', 'a')])
+  const readStatus = async () => assessLocks(await Array.fromAsync(locks.admin.list()))[0]?.status
+  await until(async () => (await readStatus()) === 'deadlock', 'the deadlock')
+  const run = (...args: string[]) => new CliProcess([...args, '--url', server.url]).ended
+  for (const args of [['ls'], ['ls', 'shop:a'], ['show', 'shop:a']]) {
+    expect((await run(...args)).stdout).toMatch(/DEADLOCK[^]*"shop:a" waits for "shop:b"/)
+    const names = args.length > 1 ? ['shop:a'] : ['shop:a', 'shop:b']
+    expect(JSON.parse((await run(...args, '--json')).stdout)).toMatchObject(
+      names.map((name) => ({ name, status: 'deadlock' })),
+    )
+  }
+
+  const admin = new Redis(server.port)
+  await admin.acl('SETUSER', 'default', '-scan')
+  admin.disconnect()
+  const withoutListing = await run('show', 'shop:a')
+  expect(withoutListing.stdout).toContain('held by')
+  expect(withoutListing.stderr).toContain('cannot check for a deadlock')
+  stop.abort()
+  await runs
+})
+
+test.for([
+  ['run', 'held'],
+  ['run --max-hold 1h', 'held'],
+  ['run --permits 1/2', 'held'],
+  [`run ${DAILY.join(' ')}`, 'running'],
+  ['lead', 'leading'],
+] as const)('holdfast %s is never a long hold', async ([line, status]) => {
+  const sandbox = new CliSandbox()
+  const script = 'touch $DIR/up; while :; do sleep 0.1; done'
+  sandbox.start([...line.split(' '), 'x', '--url', sandbox.url, '--', 'sh', '-c', script])
+  await sandbox.waitForFile('up')
+  const listing = await Array.fromAsync(closeAfterTest(connect(sandbox.url)).admin.list())
+  const tenMinutesLater = listing.map((lock) => ({
+    ...lock,
+    holders: lock.holders.map((holder) => ({ ...holder, heldMs: 600_000 })),
+  }))
+  expect(assessLocks(tenMinutesLater)).toMatchObject([{ status }])
 })
 
 test('an option before the command: 64, and where to write it', async () => {

@@ -79,7 +79,7 @@ describe('--cron', () => {
       status,
     ])
     expect((await runCli(sandbox, 'ls')).stdout).toMatch(
-      /^nothing is held\n\nJOB .*\nx +ok +@daily \(Etc\S+\) +in \d+h \d+m +\S+ ago +none\n$/,
+      /^nothing is held\n\nJOB .*\nx +idle +@daily \(Etc\S+\) +in \d+h \d+m +\S+ ago +none\n$/,
     )
     // Scripts use `ls -q` to test whether anything is held.
     expect(await runCli(sandbox, 'ls', '-q')).toMatchObject(SILENT_SUCCESS)
@@ -95,7 +95,7 @@ describe('--cron', () => {
       stdout:
         'x is triggered, but has not started. It stays pending until a replica or holdfast run --cron serves it\n',
     })
-    expect((await runCli(sandbox, 'ls')).stdout).toMatch(/^x +ok .* triggered, not started yet /m)
+    expect((await runCli(sandbox, 'ls')).stdout).toMatch(/^x +idle .* triggered, not started yet /m)
     const triggered = sandbox.sh(
       'x',
       'echo $HOLDFAST_SCHEDULED_AT $HOLDFAST_TRIGGERED; exit 3',
@@ -120,7 +120,7 @@ describe('--cron', () => {
       stderr: expect.stringMatching(`^holdfast: "x" was paused ${pause}. To resume it: `),
     })
     expect((await runCli(sandbox, 'ls')).stdout).toMatch(
-      /^x +FAILING, PAUSED +@daily \S+ +paused /m,
+      /^x +FAILING, paused +@daily \S+ +paused /m,
     )
     expect((await runCli(sandbox, 'show', 'x')).stdout).toMatch(
       new RegExp(`^ +paused +${pause}$`, 'm'),
@@ -213,10 +213,10 @@ describe('--cron', () => {
     expect((await runCli(sandbox, 'ls')).stdout).toMatch(
       new RegExp(`${overdue}.*${release}\nJOB .*\nx +OVERDUE, running for .* none +none\n$`),
     )
-    expect((await runCli(sandbox, 'show', 'x')).stdout).toMatch(/^ +state +OVERDUE, running for /m)
+    expect((await runCli(sandbox, 'show', 'x')).stdout).toMatch(/^ +status +OVERDUE, running for /m)
     expect(JSON.parse((await runCli(sandbox, 'ls', '--json')).stdout)).toMatchObject([
-      { kind: 'lock' },
-      { kind: 'job', lastSuccess: null, currentRun: { isOverdue: true } },
+      { kind: 'lock', status: 'overdue' },
+      { kind: 'job', status: 'overdue', lastSuccess: null, currentRun: { isOverdue: true } },
     ])
   })
 
@@ -226,7 +226,7 @@ describe('--cron', () => {
     expect((await runCli(sandbox, 'job remove', 'x')).stdout).toBe('x is removed\n')
     // Only its lock is left.
     expect((await runCli(sandbox, 'ls')).stdout).toMatch(/^NAME .*\nx .*\n$/)
-    expect((await runCli(sandbox, 'show', 'x')).stdout).toMatch(/^ +state +running for /m)
+    expect((await runCli(sandbox, 'show', 'x')).stdout).toMatch(/^ +status +running for /m)
     sandbox.finishHolder()
     await holder.ended
     expect(await callJob(sandbox)).toMatchObject(SILENT_SUCCESS)
@@ -273,27 +273,29 @@ describe('failures', () => {
       expect.objectContaining({ type: 'job.failed', attempt: 1, code: 3 }),
     )
     expect((await runCli(sandbox, 'ls')).stdout).toMatch(
-      /^x +FAILING .* none +\S+ ago: Command EXIT_3\nhealthy +ok /m,
+      /^x +FAILING .* none +\S+ ago: Command EXIT_3\nhealthy +idle /m,
     )
     const { stdout } = await runCli(sandbox, 'show', 'x')
-    expect(stdout).toMatch(/^ +state +FAILING\n[^]*^ +due since /m)
+    expect(stdout).toMatch(/^ +status +FAILING\n[^]*^ +due since /m)
     expect(stdout).toMatch(new RegExp(`attempt 1 for .*\n.* pid ${failed.pid} .*\n +cause `))
     const lastFailure = { attempt: 1, error: { name: 'Command', code: 'EXIT_3' } }
     expect(JSON.parse((await runCli(sandbox, 'show', 'x', '--json')).stdout)).toMatchObject([
-      { isFailing: true, lastSuccess: null, lastFailure },
+      { status: 'failing', isFailing: true, lastSuccess: null, lastFailure },
     ])
     const retry = await sandbox.sh('x', 'echo $HOLDFAST_ATTEMPT', ...DAILY).ended
     expect(retry).toMatchObject({ code: 0, stdout: '2\n', stderr: '' })
-    expect((await runCli(sandbox, 'ls', 'x')).stdout).toMatch(/^x +ok .*: Command EXIT_3$/m)
+    expect((await runCli(sandbox, 'ls', 'x')).stdout).toMatch(/^x +idle .*: Command EXIT_3$/m)
   })
 
   test('a job without an attempt at an occurrence is listed as missed', async () => {
     const sandbox = new CliSandbox()
     await succeedAt(sandbox, -2 * DAY_MS)
     expect((await runCli(sandbox, 'ls')).stdout).toMatch(/^x +MISSED +@daily /m)
-    expect((await runCli(sandbox, 'show', 'x')).stdout).toMatch(/^ +state +MISSED\n[^]*due since /m)
+    expect((await runCli(sandbox, 'show', 'x')).stdout).toMatch(
+      /^ +status +MISSED\n[^]*due since /m,
+    )
     expect(JSON.parse((await runCli(sandbox, 'ls', '--json')).stdout)).toMatchObject([
-      { isMissed: true, isFailing: false },
+      { status: 'missed', isMissed: true, isFailing: false },
     ])
   })
 

@@ -110,7 +110,7 @@ describe.skipIf(KubernetesServer.isMissing()).concurrent('on Kubernetes', () => 
     const holder = cli.startScript(['run', 'deploy'], 'holder')
     await cli.waitForRuns(1)
     expect((await cli.start('ls').ended).stdout).toMatch(
-      new RegExp(`^deploy +\\S+ pid ${holder.pid} `, 'm'),
+      new RegExp(`^deploy +held +\\S+ pid ${holder.pid} `, 'm'),
     )
 
     const ui = cli.start('ui')

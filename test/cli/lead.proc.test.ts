@@ -32,7 +32,9 @@ test('TERM hands over: the command ends, the next one leads, and the code is tha
   await second.waitForStderr(/waiting for job: 1st of 1/)
   const { stdout } = await sandbox.start(['show', 'job', '--url', sandbox.url]).ended
   expect(stdout).toMatch(
-    new RegExp(`^job: election\n  held by  \\S+ pid ${first.pid} \\(10\\.0\\.0\\.1\\)\n`),
+    new RegExp(
+      `^job: election\n  status   leading\n  held by  \\S+ pid ${first.pid} \\(10\\.0\\.0\\.1\\)\n`,
+    ),
   )
   first.kill('SIGTERM')
   expect(await first.ended).toMatchObject({ code: 3 })

@@ -327,7 +327,7 @@ test('without a terminal, one line shows the holder, the position and the lease;
   sandbox.finishHolder()
   expect((await waiter.ended).stderr).toMatch(
     new RegExp(
-      `^holdfast: waiting for x: 1st of 1, 0:\\d\\d; held 0:\\d\\d by \\S+ pid ${holder.pid} \\(a\\[2Jb\\), lease \\d:\\d\\d\n$`,
+      `^holdfast: waiting for x: 1st of 1, \\d+s; held \\d+s by \\S+ pid ${holder.pid} \\(a\\[2Jb\\), lease \\d+m \\d\\ds\n$`,
     ),
   )
   const lines = (await jsonWaiter.ended).stderr.trimEnd().split('\n')

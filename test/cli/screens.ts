@@ -102,7 +102,7 @@ async function captureWaiting(): Promise<void> {
   first.type('holdfast run demo --label "the nightly report" -- sleep 20')
   await sleep(3000)
   second.type('holdfast run demo -- echo "my turn"')
-  await second.waitForScreen(/waiting for demo.*0:0[3-9]/)
+  await second.waitForScreen(/waiting for demo.*held [3-9]s/)
   writeSvg('waiting', 'Two terminals: one waits for the other', [first, second])
 }
 

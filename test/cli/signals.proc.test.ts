@@ -85,7 +85,7 @@ test('a stopped supervisor stops the command, and both resume', async () => {
   const sandbox = new CliSandbox()
   const command = await sandbox.startHolder('x')
   command.kill('SIGTSTP')
-  await command.waitForStderr(/stopping; "x" is held for \d+:\d\d more/)
+  await command.waitForStderr(/stopping; "x" is held for (\d+m )?\d+s more/)
   // D: after vfork, the shell is blocked until its stopped child runs exec.
   const isStopped = (pid: number) => / [TD] /.test(readFileSync(`/proc/${pid}/stat`, 'latin1'))
   await until(

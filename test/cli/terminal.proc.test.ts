@@ -16,7 +16,7 @@ describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
     const terminal = new Terminal(sandbox, 100)
     terminal.type(`hf x -- sh -c 'read -r line < /dev/tty; echo "<$line>"'`)
     await terminal.waitForScreen(
-      new RegExp(`waiting for x: 2nd of 2, 0:\\d\\d; held 0:\\d\\d by \\S+ pid ${holder.pid} \\(`),
+      new RegExp(`waiting for x: 2nd of 2, \\d+s; held \\d+s by \\S+ pid ${holder.pid} \\(`),
     )
     ahead.kill('SIGTERM')
     await terminal.waitForScreen(/waiting for x: 1st of 1/)

@@ -263,7 +263,7 @@ test('the two terminals of the first steps: the second says who holds, and goes 
   await until(() => /holdfast: .*\n/.test(stderr))
   const holder = (await locks.admin.inspect('demo'))!.holders[0]!.owner.pid!
   expect(stderr).toMatch(
-    new RegExp(`^holdfast: waiting for demo: 1st of 1, .*pid ${holder}.*lease 0:`, 'm'),
+    new RegExp(`^holdfast: waiting for demo: 1st of 1, .*pid ${holder}.*lease \\d+s`, 'm'),
   )
   let stdout = ''
   waiterProcess.stdout.on('data', (text: Buffer) => (stdout += String(text)))

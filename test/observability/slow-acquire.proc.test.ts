@@ -36,7 +36,7 @@ test.for(BACKEND_SERVERS)('%s: a waiter is told who holds the lock', async ([, s
     message: holderText,
   })
   expect(await report).toEqual(holderText)
-  expect(await report).toMatch(/^waiting for build: 1st of 1, 0:0\d; held 0:0\d by /)
+  expect(await report).toMatch(/^waiting for build: 1st of 1, \ds; held \ds by /)
   // A shell stands between the two programs.
   const args = [
     '-c',

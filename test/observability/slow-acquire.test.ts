@@ -28,7 +28,7 @@ test('a hundred waiters get one warning, which names the holder, and the error a
   const { pid } = peer.runtime.identity
   expect(warnings).toEqual([
     expect.stringMatching(
-      `^HOLDFAST_SLOW_ACQUIRE: waiting for build: .*; held 0:05 by .* pid ${pid}`,
+      `^HOLDFAST_SLOW_ACQUIRE: waiting for build: .*; held 5s by .* pid ${pid}`,
     ),
   ])
   const holder = expect.stringContaining(`pid ${pid}`) as string
@@ -66,7 +66,7 @@ test('a holder that has stopped renewing is reported as such', async () => {
   void locks.acquire('a')
   await time.advance(400_000)
   expect(events.at(-1)!.message).toMatch(
-    /\n.* has not renewed for \d:\d\d: crashed, paused or partitioned; its lease expires in \d:\d\d$/,
+    /\n.* has not renewed for \dm \d\ds: crashed, paused or partitioned; its lease expires in \dm \d\ds$/,
   )
 })
 
@@ -78,7 +78,7 @@ test('behind a holder that has just exited, the warning and the error say when i
   const timeout = locks.acquire('a', { wait: '10s' }).catch((error: Error) => error.message)
   await time.advance(10_000)
   const hint = 'Its lease expires in 20 s unless it is renewed.'
-  expect(warnings).toEqual([expect.stringContaining('lease 0:25')])
+  expect(warnings).toEqual([expect.stringContaining('lease 25s')])
   expect(await timeout).toContain(hint)
   await expect(time.runUntilSettled(locks.acquire('a', { wait: 0 }))).rejects.toThrow(hint)
 })

@@ -1,28 +1,31 @@
 /** `holdfast ls [PREFIX]`: prints the locks that have holders or waiters, and the jobs. */
-import { styleText } from 'node:util'
 import { stripControlChars, formatElapsed, formatLimits, formatPermits } from '../../util/format.ts'
 import type { Participant } from '../../core/request/owner-info.ts'
-import {
-  isDetachedOwner,
-  isForeignOwner,
-  getSinceRenewalMsIfOverdue,
-} from '../../core/request/owner-info.ts'
+import { isDetachedOwner, isForeignOwner } from '../../core/request/owner-info.ts'
 import type { LockStatus } from '../../admin/admin.ts'
+import type { AssessedLock } from '../../admin/status.ts'
+import { assessLocks } from '../../admin/status.ts'
+import { STATUSES, compareStatuses, needsAttention } from '../../admin/statuses.ts'
 import type { Locks } from '../../locks.ts'
 import { findJobRun } from '../../primitives/job/status.ts'
 import type { JobStatus } from '../../primitives/job/types.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
+import { assessSelectedLocks } from '../assess-selected-locks.ts'
 import { warnIfDefaultBackend, withLockClient } from '../open-client.ts'
 import { describeOverdueRun, formatJobTable, toJobJson } from '../format-job.ts'
 import {
+  EXPLANATION_WIDTH,
+  describeDeadlock,
   describeDetachedLease,
   describeUnresponsiveHolders,
   formatParticipantOwner,
+  formatStatus,
   suggestReleaseCommand,
+  toLockJson,
 } from '../format-lock.ts'
-import { formatColumns } from '../terminal.ts'
+import { formatColumns, wrapText } from '../terminal.ts'
 import { formatResult, logInfo, printOrThrow } from '../output.ts'
 import { describePrefixedNames } from '../prefixed-names.ts'
 import { checkNameIsNotToken } from '../token.ts'
@@ -31,8 +34,8 @@ export const ls: CliCommand = defineCommand({
   positional: '[PREFIX]',
   summary: 'list held locks, and jobs',
   description: [
-    'List each lock with its holders, how long they have held it, and the number of waiters. With PREFIX, list only the names that start with it.',
-    'Then list each job with its schedule, next attempt, last success and last failure. Jobs with a problem come first. A job is FAILING from a failed attempt until its next success, MISSED if an occurrence has had no attempt for a minute, and OVERDUE if its run has taken 90% of the time between two occurrences. It is PAUSED after holdfast job pause.',
+    'List each lock with its status, its holders, how long they have held it, and the number of waiters. Locks that need attention come first, with their status in capitals and an explanation below the table. With PREFIX, list only the names that start with it.',
+    'Then list each job with its schedule, next attempt, last success and last failure. Jobs with a problem come first. A job is FAILING from a failed attempt until its next success, MISSED if an occurrence has had no attempt for a minute, and OVERDUE if its run has taken 90% of the time between two occurrences. It is paused after holdfast job pause.',
   ],
   options: {
     quiet: { short: 'q', help: 'print only the names of the locks, one per line' },
@@ -48,7 +51,7 @@ export const ls: CliCommand = defineCommand({
       const jobs = quiet ? [] : await listJobs(locks, prefix, queues)
       const isUnknown = prefix !== '' && !quiet && queues.length === 0 && jobs.length === 0
       return {
-        queues,
+        queues: prefix && !quiet ? await assessSelectedLocks(locks, queues) : assessLocks(queues),
         jobs,
         prefixHint: isUnknown ? await describePrefixedNames(locks, prefix, true) : undefined,
       }
@@ -57,10 +60,7 @@ export const ls: CliCommand = defineCommand({
       checkNameIsNotToken(prefix)
       warnIfDefaultBackend(url)
     }
-    queues.sort(
-      (a, b) =>
-        Number(hasOverdueHolder(b)) - Number(hasOverdueHolder(a)) || (a.name < b.name ? -1 : 1),
-    )
+    queues.sort((a, b) => compareStatuses(a.status, b.status) || (a.name < b.name ? -1 : 1))
     const emptyMessage = prefix
       ? `no lock with the prefix "${stripControlChars(prefix)}" is held${prefixHint ? `. ${prefixHint}` : ''}\n`
       : 'nothing is held\n'
@@ -68,7 +68,10 @@ export const ls: CliCommand = defineCommand({
     if (jobs.length > 0) sections.push(formatJobTable(jobs))
     if (quiet)
       printOrThrow([...new Set(queues.map(({ name }) => `${stripControlChars(name)}\n`))].join(''))
-    else printOrThrow(formatResult(sections.join('\n'), [...queues, ...jobs.map(toJobJson)]))
+    else
+      printOrThrow(
+        formatResult(sections.join('\n'), [...queues.map(toLockJson), ...jobs.map(toJobJson)]),
+      )
     return { code: 0 }
   },
 })
@@ -90,21 +93,27 @@ async function listJobs(
   return jobs.sort((a, b) => (a.name < b.name ? -1 : 1))
 }
 
-/** Whether any holder has missed a renewal. */
-function hasOverdueHolder({ holders }: LockStatus): boolean {
-  return holders.some((holder) => getSinceRenewalMsIfOverdue(holder) !== undefined)
+/** Formats the table of `holdfast ls`, and explains each status that needs attention once. */
+export function formatLockTable(queues: readonly AssessedLock[]): string {
+  const header = ['NAME', 'STATUS', 'HELD BY', 'FOR', 'WAITING', 'LEASE']
+  const table = formatColumns([header, ...queues.flatMap(createRows)], '')
+  const problems = queues.filter(({ status }) => needsAttention(status))
+  const notes = [...Map.groupBy(problems, ({ status }) => status)].flatMap(([status, affected]) => [
+    '',
+    ...wrapText(`${formatStatus(status)}: ${STATUSES[status].explanation}`, EXPLANATION_WIDTH),
+    ...affected.flatMap(describeCauses).map((line) => `  ${line}`),
+  ])
+  return [table, ...notes.map((line) => `${line}\n`)].join('')
 }
 
-/** Formats the table of `holdfast ls`, and one line for each problem. */
-export function formatLockTable(queues: readonly LockStatus[]): string {
-  const header = ['NAME', 'HELD BY', 'FOR', 'WAITING', 'LEASE']
-  const table = formatColumns([header, ...queues.flatMap(createRows)], '')
-  const notes = [
-    ...queues.flatMap(describeUnresponsiveHolders),
-    ...queues.flatMap(describeOverdueRuns),
-    ...queues.flatMap(describeMixedLimits),
+/** Returns the facts about a lock's problems that the table has no column for. */
+function describeCauses(queue: AssessedLock): string[] {
+  return [
+    ...describeUnresponsiveHolders(queue),
+    ...describeDeadlock(queue),
+    ...describeOverdueRuns(queue),
+    ...describeMixedLimits(queue),
   ]
-  return [table, ...notes.map((line) => `${line}\n`)].join('')
 }
 
 function describeOverdueRuns(queue: LockStatus): string[] {
@@ -118,27 +127,25 @@ function describeOverdueRuns(queue: LockStatus): string[] {
 
 function describeMixedLimits({ name, limits }: LockStatus): string[] {
   return limits.length > 1
-    ? [
-        `"${stripControlChars(name)}" is in use with ${formatLimits(limits)}. Unless a deploy is changing the limit, set the same one everywhere`,
-      ]
+    ? [`"${stripControlChars(name)}" is in use with ${formatLimits(limits)}`]
     : []
 }
 
-function createRows(queue: LockStatus): string[][] {
+function createRows(queue: AssessedLock): string[][] {
   const { holders, waiterCount, mayHaveMoreWaiters, error } = queue
   const name = stripControlChars(queue.name)
-  if (error !== undefined) return [[name, `cannot be read: ${stripControlChars(error)}`]]
+  const status = formatStatus(queue.status)
+  if (error !== undefined) return [[name, status, `cannot be read: ${stripControlChars(error)}`]]
   const waitersCell = waiterCount > 0 ? `${waiterCount}${mayHaveMoreWaiters ? '+' : ''}` : ''
-  if (holders.length === 0) return [[name, '', '', waitersCell, '']]
+  if (holders.length === 0) return [[name, status, '', '', waitersCell, '']]
   return holders.map((holder, index) => {
     const isForeign = isForeignOwner(holder.owner)
-    const leaseCell = formatLeaseCell(holder)
     return [
-      index === 0 ? name : '',
+      ...(index === 0 ? [name, status] : ['', '']),
       [formatParticipantOwner(holder), ...getHolderTags(queue, holder)].join(', '),
       isForeign ? '?' : formatElapsed(holder.heldMs ?? holder.ageMs),
       index === 0 ? waitersCell : '',
-      getSinceRenewalMsIfOverdue(holder) === undefined ? leaseCell : styleText('red', leaseCell),
+      formatLeaseCell(holder),
     ]
   })
 }

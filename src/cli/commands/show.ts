@@ -2,9 +2,10 @@
 import { formatPermitUsage, stripControlChars } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
+import { assessSelectedLocks } from '../assess-selected-locks.ts'
 import { inspectQueuesByName, warnIfDefaultBackend, withLockClient } from '../open-client.ts'
 import { formatJobDetails, toJobJson } from '../format-job.ts'
-import { formatLockDetails } from '../format-lock.ts'
+import { formatAssessedLock, toLockJson } from '../format-lock.ts'
 import { formatResult, logInfo, printOrThrow } from '../output.ts'
 import { describePrefixedNames, describeUnheldName } from '../prefixed-names.ts'
 import { checkNameIsNotToken } from '../token.ts'
@@ -13,7 +14,7 @@ export const show: CliCommand = defineCommand({
   positional: 'NAME',
   summary: 'show holders and waiters',
   description: [
-    'Show the holders and waiters of NAME, and the command that releases it. For a job, also show its state as in holdfast ls, its schedule, what it does next, its last success and last failure, and who has paused or triggered it.',
+    'Show the status, holders and waiters of NAME, and the command that releases it. For a job, also show its schedule, what it does next, its last success and last failure, and who has paused or triggered it.',
   ],
   options: COMMON_OPTIONS,
   examples: [{ text: 'find what is blocking the deploy', line: 'holdfast show deploy/api' }],
@@ -25,7 +26,7 @@ export const show: CliCommand = defineCommand({
       ])
       const isUnknown = queues.length === 0 && !job
       return {
-        queues,
+        queues: await assessSelectedLocks(locks, queues),
         job,
         prefixHint: isUnknown ? await describePrefixedNames(locks, name) : undefined,
       }
@@ -36,12 +37,13 @@ export const show: CliCommand = defineCommand({
     }
     const sections = queues.map((queue) => {
       const usage = queue.kind === 'semaphore' ? `, ${formatPermitUsage(queue)}` : ''
-      return `${stripControlChars(name)}: ${queue.kind}${usage}\n${formatLockDetails(queue)}`
+      return `${stripControlChars(name)}: ${queue.kind}${usage}\n${formatAssessedLock(queue)}`
     })
     if (job) sections.push(`${stripControlChars(name)}: job\n${formatJobDetails(job)}`)
     const text = sections.join('\n') || `${describeUnheldName(name, prefixHint)}\n`
     if (prefixHint && json) logInfo(describeUnheldName(name, prefixHint))
-    printOrThrow(formatResult(text, job ? [...queues, toJobJson(job)] : queues))
+    const results = queues.map(toLockJson)
+    printOrThrow(formatResult(text, job ? [...results, toJobJson(job)] : results))
     return { code: 0 }
   },
 })

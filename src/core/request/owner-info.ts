@@ -240,7 +240,7 @@ export function explainMissedRenewal({ renewalTtlMs }: HolderRenewalInfo['owner'
 }
 
 /**
- * Describes an overdue holder, as in `has not renewed for 2:10: busy or stopped`. Returns
+ * Describes an overdue holder, as in `has not renewed for 2m 10s: busy or stopped`. Returns
  * `undefined` if it has not missed a renewal.
  */
 export function describeOverdueHolder(holder: HolderRenewalInfo): string | undefined {

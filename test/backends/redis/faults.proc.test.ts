@@ -97,7 +97,9 @@ test('a damaged key hides no other name from a list', async () => {
     '--url',
     server.url,
   ])
-  expect(ls.stdout).toMatch(/^b +cannot be read: redis: .*a key of a lock was overwritten/m)
+  expect(ls.stdout).toMatch(
+    /^b +UNREADABLE +cannot be read: redis: .*a key of a lock was overwritten/m,
+  )
   await expect(locks.admin.inspect('b')).rejects.toThrow('overwritten')
 })
 

@@ -404,7 +404,7 @@ test('an overdue run is reported once per period, by its own process and by call
   expect(warnings).toEqual([])
   await time.advance(5 * MINUTE)
   expect(warnings.splice(0)).toEqual([
-    expect.stringMatching(/^HOLDFAST_JOB_OVERDUE: "report" is overdue: this process .* 54:00/),
+    expect.stringMatching(/^HOLDFAST_JOB_OVERDUE: "report" is overdue: this process .* 54m 00s/),
   ])
   for (let count = 0; count < 6; count += 1) {
     expect(await job.run()).toMatchObject({ status: 'running', isOverdue: true })

@@ -67,7 +67,7 @@ test.for([
     await until(4, '12:00')
     expect(starts).toHaveLength(3)
     expect(warnings).toEqual(
-      Array(count).fill(expect.stringMatching(/JOB_CLOCK_SKEW: .*4:00 ahead/)),
+      Array(count).fill(expect.stringMatching(/JOB_CLOCK_SKEW: .*4m 00s ahead/)),
     )
   },
 )
