@@ -49,9 +49,11 @@ test('a process that waits for a dead holder does not exit before its grant', as
     const shared = memoryBackend()
     const MAX_CAPACITY = 2 ** 31 - 1
     const request = { name: 'lock:a', ownerToken: 'dead', weight: MAX_CAPACITY, capacity: MAX_CAPACITY, ttlMs: 800, waiterTtlMs: 800, blocking: true }
+    const locks = connect(shared)
+    const startedAt = performance.now()
     await shared.execute([{ op: 'acquire', request }])[0]
-    const lease = await connect(shared).acquire('a')
-    console.log(lease.waited, lease.waitedMs > 700)
+    const lease = await locks.acquire('a')
+    console.log(lease.waited, performance.now() - startedAt > 700)
   `)
   expect(result).toMatchObject({ code: 0, stdout: 'true true\n' })
 })

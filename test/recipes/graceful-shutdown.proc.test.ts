@@ -135,15 +135,21 @@ test('a committed payment is reported as a success, even if its lease was lost',
   const port = await freePort()
   const imports = `import { postgresGuard } from 'holdfast/fencing'
     import pg from 'pg'
-    const pool = new pg.Pool({ connectionString: 'postgres://test@127.0.0.1:${database.port}/postgres' })`
+    const pool = new pg.Pool({ connectionString: 'postgres://test@127.0.0.1:${database.port}/postgres' })
+    await pool.query(postgresGuard(pool).schema)`
   const app = `${imports}\n${APP}`.replace(
     "() => work('payment', 30)",
-    `(_, lease) => postgresGuard(pool).transaction(lease, async () => {
-      const resumed = once(process, 'SIGHUP')
-      console.log('paying')
-      await resumed
-      return 'paid'
-    })`,
+    // The adapter holds back the news of the commit until the lease is lost.
+    `(_, lease) => postgresGuard({
+      query: async (tx, sql) => (await tx.query(sql)).rows,
+      async transact(fn) {
+        const tx = await pool.connect()
+        await tx.query('BEGIN').then(() => fn(tx)).then(() => tx.query('COMMIT'))
+        const resumed = once(process, 'SIGHUP')
+        console.log('paying')
+        await resumed
+      },
+    }).transaction(lease, () => 'paid')`,
   )
   const logLoss = `import { subscribe } from 'holdfast'
     subscribe('holdfast:lost', () => console.log('lost'))`
