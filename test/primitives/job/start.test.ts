@@ -34,6 +34,7 @@ test('each occurrence runs on one replica, and a first deploy runs nothing at on
     pause: undefined,
     pendingTrigger: undefined,
     nextRetry: undefined,
+    attempts: [],
     hasGivenUp: false,
   })
   await until(4, '12:00')
