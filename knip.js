@@ -26,7 +26,7 @@ export default {
         'test/verify/redis-client-worker.ts',
         'verify/{fault-injection,comparison,soak}/worker.ts',
       ],
-      project: ['{src,harness,test,bench,examples,verify}/**/*.ts', 'bin/*.cjs'],
+      project: ['{src,harness,test,bench,examples,verify}/**/*.{ts,tsx}', 'bin/*.cjs'],
       ignoreDependencies: ['cloudflare', new RegExp(`^(?:${linked.join('|')})$`)],
     },
     site: {

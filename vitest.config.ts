@@ -18,7 +18,7 @@ const integrations = [
   'test/util/log.test.ts',
 ]
 /** Starts no process, but is too slow for `npm test`. */
-const poller = 'test/ui/poller.test.ts'
+const dashboard = 'test/ui/snapshot-source.test.ts'
 /**
  * CPU-bound files that do not depend on real time. They run at the lowest priority, on the CPU
  * time that the other long tests leave while they wait.
@@ -59,7 +59,7 @@ const slowFiles = [
   'backends/connection-setup',
   'backends/outages',
 ].map((name) => `/test/${name}.proc.test.ts`)
-const startOrder = [...slowFiles, poller]
+const startOrder = [...slowFiles, dashboard]
 
 /** Starts slow files first, so that no worker idles at the end. Vitest would go by file size. */
 class LongestFirst extends BaseSequencer {
@@ -122,7 +122,7 @@ export default defineConfig({
             ...configDefaults.exclude,
             startsProcesses,
             ...integrations,
-            poller,
+            dashboard,
             ...background,
           ],
           // For speed, each worker runs all its files in one process, so tests must not leak state.
@@ -135,7 +135,7 @@ export default defineConfig({
         test: {
           ...processes,
           name: 'long',
-          include: [startsProcesses, ...integrations, poller],
+          include: [startsProcesses, ...integrations, dashboard],
           exclude: [...configDefaults.exclude, ...background, overload, ...exhaustive],
         },
       },

@@ -141,9 +141,7 @@ test.each([
   { allowRelease: 'false' },
   { allowRelease: 1 },
   { allowRelease: null },
-  { history: 'false' },
-  { history: 0 },
-  { history: null },
+  { history: true },
   { url: new URL('redis://host') },
 ])('the options %j are rejected', (options) => {
   expect(() => ui(connect('memory:'), options as object)).toThrow(TypeError)

@@ -235,7 +235,7 @@ export function formatOwner(owner: Partial<OwnerInfo>): string | undefined {
  * its metadata cannot have crashed: that field is only set with a backend that detects process
  * exit.
  */
-export function explainMissedRenewal({ renewalTtlMs }: HolderRenewalInfo['owner']): string {
+function explainMissedRenewal({ renewalTtlMs }: HolderRenewalInfo['owner']): string {
   return renewalTtlMs === undefined ? 'crashed, paused or partitioned' : 'busy or stopped'
 }
 

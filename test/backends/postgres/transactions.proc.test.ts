@@ -10,8 +10,7 @@ import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { OPEN_TRANSACTION_RECHECK_MS } from '../../../src/contract.ts'
 import { postgresCondition } from '../../../src/fencing/index.ts'
 import type { Lease } from '../../../src/index.ts'
-import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { LockPoller } from '../../../src/ui/poller.ts'
+import { toLockRows } from '../../../src/ui/rows.ts'
 import { CliProcess } from '../../cli/helpers/holdfast.ts'
 import { DatabaseServer, SYNCED_POSTGRES } from '../../../harness/servers/database.ts'
 import { closeAfterTest } from '../../helpers/cleanup.ts'
@@ -111,21 +110,16 @@ describe.skipIf(isMissing)('postgres: guarded transactions', () => {
     await client.query(postgresCondition(lease))
     await lease.release()
     const next = connectLocks().acquire('asleep')
-    let clockOffsetMs = 0
-    const poller = new LockPoller(connectLocks(), serverUrl(), {
-      ...realRuntime,
-      wallMs: () => Date.now() + clockOffsetMs,
-    })
-    const getState = async (): Promise<unknown> => {
-      const { rows, waiterCount } = await poller.snapshot({ text: 'asleep' }, false)
-      return [rows[0]?.state, waiterCount]
-    }
-    await expect.poll(getState, { timeout: 30_000 }).toEqual(['held', 1])
-    clockOffsetMs = 70_000
-    await expect.poll(getState, { timeout: 30_000 }).toEqual(['slow', 1])
-    const { title, alerts } = await poller.snapshot({}, false)
-    expect(title).toMatch(/^asleep keeps .* waiting$/)
-    expect(alerts[0]!.details).toContain('(sleeper) has held it for')
+    const observer = connectLocks()
+    await expect.poll(() => observer.admin.inspect('asleep')).toMatchObject({ waiterCount: 1 })
+    const lock = (await observer.admin.inspect('asleep'))!
+    const target = { prefix: '', url: undefined }
+    const holders = [{ label: 'sleeper' }]
+    expect(toLockRows([lock], target)).toMatchObject([{ status: 'ending', holders }])
+    const waiters = lock.waiters.map((waiter) => ({ ...waiter, ageMs: 70_000 }))
+    expect(toLockRows([{ ...lock, waiters }], target)).toMatchObject([
+      { status: 'long-wait', holders },
+    ])
     await client.query('COMMIT')
     await next
   })

@@ -2,11 +2,11 @@
 import { formatDuration, formatElapsed } from '../../util/format.ts'
 import { MINUTE_MS } from '../../util/time-units.ts'
 import type { JobRow, PageJobAttempt, PageJobOperation } from '../api-types.ts'
-import { serverNow } from './state.tsx'
+import { page } from './state.ts'
 
 /** Formats the time of a past event. It is in the future if a clock is wrong. */
 export function formatAge(at: number): string {
-  const ageMs = serverNow() - at
+  const ageMs = page.readAt - at
   return ageMs > -MINUTE_MS
     ? `${formatElapsed(ageMs)} ago`
     : `${formatElapsed(-ageMs)} in the future`
@@ -19,17 +19,17 @@ export function formatAge(at: number): string {
 export function formatDayAndTime(at: number): string {
   const date = new Date(at)
   const time = date.toTimeString().slice(0, 5)
-  if (date.toDateString() === new Date(serverNow()).toDateString()) return time
+  if (date.toDateString() === new Date(page.readAt).toDateString()) return time
   return `${date.toLocaleDateString('en', { month: 'short', day: 'numeric' })}, ${time}`
 }
 
-/** Formats the length of an attempt, as `300 ms`, `1.2 s` or `2:10`. */
+/** Formats the length of an attempt, as `300 ms`, `1.2 s` or `2m 10s`. */
 export function formatRunTime({ startedAt, finishedAt }: PageJobAttempt): string {
   const ms = Math.max(0, finishedAt - startedAt)
   return ms < MINUTE_MS ? formatDuration(ms) : formatElapsed(ms)
 }
 
-/** Says when, by whom and why, as in `2:10 ago by web-1 pid 7 (ann): provider outage`. */
+/** Says when, by whom and why, as in `2m 10s ago by web-1 pid 7 (ann): provider outage`. */
 export function describeOperation({ requestedAt, owner, reason }: PageJobOperation): string {
   return [`${formatAge(requestedAt)} by ${owner}`, reason].filter(Boolean).join(': ')
 }
@@ -43,5 +43,5 @@ export function describeNextStep(job: JobRow): string {
     return `attempt ${nextRetry.attempt} of ${nextRetry.maxAttempts} at ${formatDayAndTime(nextRetry.at)}`
   if (nextAt === undefined) return ''
   if (hasGivenUp) return `gave up until ${formatDayAndTime(nextAt)}`
-  return nextAt > serverNow() ? `next in ${formatElapsed(nextAt - serverNow())}` : 'due now'
+  return nextAt > page.readAt ? `in ${formatElapsed(nextAt - page.readAt)}` : 'due now'
 }

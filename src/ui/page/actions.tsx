@@ -1,0 +1,201 @@
+/** The buttons that change a lock or a job, and the dialog that confirms them. */
+import type { JSX } from 'preact'
+import type { JobAction, JobRow, LockRow, PageParticipant } from '../api-types.ts'
+import { page, resolveUrl, showFeedback } from './state.ts'
+
+interface Action {
+  readonly label: string
+  /** The endpoint with its parameters. It also identifies the action. */
+  readonly path: string
+  readonly isDangerous?: boolean
+  readonly dialog?: {
+    readonly title: string
+    readonly text: string
+    readonly button: string
+    readonly hasReason?: boolean
+  }
+  readonly sending: string
+  readonly failed: string
+  readonly describeResult: (reply: { readonly released?: boolean }) => string
+}
+
+const pathsInFlight = new Set<string>()
+/** The action of the open dialog. It keeps its target, even if the lock gets another holder. */
+let unconfirmed: Action | undefined
+
+async function send({ path, failed, describeResult }: Action, reason: string): Promise<string> {
+  try {
+    const response = await fetch(resolveUrl(`${path}&${new URLSearchParams({ reason })}`), {
+      method: 'POST',
+      // Shows that the request is not forged.
+      headers: { 'x-holdfast': 'page' },
+    })
+    return response.ok
+      ? describeResult((await response.json()) as object)
+      : `${failed}: ${await response.text()}`
+  } catch {
+    return 'The dashboard is not responding, so the action may or may not have happened.'
+  }
+}
+
+async function perform(action: Action, reason = ''): Promise<void> {
+  pathsInFlight.add(action.path)
+  showFeedback(action.sending)
+  const result = await send(action, reason)
+  await page.refresh()
+  pathsInFlight.delete(action.path)
+  showFeedback(result)
+}
+
+function setUnconfirmed(action: Action | undefined): void {
+  unconfirmed = action
+  page.draw()
+}
+
+function ActionButton(action: Action): JSX.Element {
+  const isInFlight = pathsInFlight.has(action.path)
+  const start = ({ detail: clickCount }: MouseEvent): void => {
+    // The second half of a double click could hit the button of the next holder.
+    if (isInFlight || clickCount > 1) return
+    if (action.dialog) setUnconfirmed(action)
+    else void perform(action)
+  }
+  // Unlike `disabled`, `aria-disabled` lets the button keep the focus.
+  return (
+    <button
+      type="button"
+      data-danger={action.isDangerous}
+      aria-disabled={isInFlight}
+      onClick={start}
+    >
+      {action.label}
+    </button>
+  )
+}
+
+const showModal = (dialog: HTMLDialogElement | null): void => dialog?.showModal()
+
+export function ConfirmationDialog(): JSX.Element | null {
+  const action = unconfirmed
+  if (!action?.dialog) return null
+  const { title, text, button, hasReason } = action.dialog
+  return (
+    <dialog
+      key={action}
+      ref={showModal}
+      class="card"
+      aria-labelledby="question"
+      // This event can arrive after the next dialog has opened.
+      onClose={() => unconfirmed === action && setUnconfirmed(undefined)}
+    >
+      <form
+        method="dialog"
+        onSubmit={({ currentTarget }) =>
+          void perform(action, currentTarget.querySelector('input')?.value)
+        }
+      >
+        <h2 id="question">{title}</h2>
+        <p>{text}</p>
+        {hasReason && (
+          <label>
+            Reason (optional) <input />
+          </label>
+        )}
+        <div class="actions">
+          <button
+            type="button"
+            onClick={({ currentTarget }) => currentTarget.closest('dialog')?.close()}
+          >
+            Cancel
+          </button>
+          <button type="submit" data-danger={action.isDangerous}>
+            {button}
+          </button>
+        </div>
+      </form>
+    </dialog>
+  )
+}
+
+export interface HolderProps {
+  readonly lock: LockRow
+  readonly holder: PageParticipant
+}
+
+export function ReleaseButtons({ lock, holder }: HolderProps): JSX.Element {
+  const { name, exactName, kind } = lock
+  const { displayName, fencingToken, isRenewing } = holder
+  const path = `release?${new URLSearchParams({ name: exactName, kind, fencingToken })}`
+  const done = `${displayName} no longer holds ${name}.`
+  const failed = `Could not release ${name}`
+  return (
+    <div class="actions">
+      {isRenewing && (
+        <ActionButton
+          label="Request release"
+          path={`${path}&request=true`}
+          sending="Requested. The holder may finish its work first."
+          failed={failed}
+          describeResult={({ released }) =>
+            released
+              ? done
+              : `${name} was not released within 10 s. Its holder may not listen for release requests.`
+          }
+        />
+      )}
+      <ActionButton
+        label="Force release…"
+        path={`${path}&request=false`}
+        isDangerous
+        dialog={{
+          title: `Force-release ${name}?`,
+          text: `This does not stop the work of ${displayName}, which may continue to write. Only a resource that checks fencing tokens rejects those writes.`,
+          button: 'Force-release the lock',
+        }}
+        sending="Force-releasing…"
+        failed={failed}
+        describeResult={({ released }) =>
+          released ? done : `That hold of ${name} had already ended.`
+        }
+      />
+    </div>
+  )
+}
+
+export function JobButtons({ job }: { readonly job: JobRow }): JSX.Element {
+  const { name, exactName, pause } = job
+  const describe = (action: JobAction, done: string): Omit<Action, 'label'> => ({
+    path: `job-action?${new URLSearchParams({ name: exactName, action })}`,
+    sending: 'Sending…',
+    failed: `Could not ${action} ${name}`,
+    describeResult: () => done,
+  })
+  return (
+    <div class="actions">
+      <ActionButton
+        label="Run now"
+        {...describe('trigger', `Triggered ${name}.`)}
+        dialog={{
+          title: `Run ${name} now?`,
+          text: 'This repeats the latest occurrence, even if it has succeeded or the job is paused.',
+          button: 'Run the job',
+          hasReason: true,
+        }}
+      />
+      {pause ? (
+        <ActionButton label="Resume" {...describe('resume', `Resumed ${name}.`)} />
+      ) : (
+        <ActionButton
+          label="Pause"
+          {...describe('pause', `Paused ${name}.`)}
+          dialog={{
+            title: `Pause ${name}?`,
+            text: 'No scheduled run starts until the job is resumed. A run in progress continues.',
+            button: 'Pause the job',
+            hasReason: true,
+          }}
+        />
+      )}
+    </div>
+  )
+}

@@ -1,0 +1,94 @@
+/** The small components that the tables and the detail panel share. */
+import type { ComponentChildren, JSX } from 'preact'
+import type { Status } from '../../admin/statuses.ts'
+import { STATUSES } from '../../admin/statuses.ts'
+import { formatCount } from '../../util/format.ts'
+import type { PageQuery, RowName, WaiterCount } from '../api-types.ts'
+import { buildQueryString, navigate, showFeedback } from './state.ts'
+
+export function formatWaiterCount({ waiterCount, mayHaveMoreWaiters }: WaiterCount): string {
+  return formatCount(waiterCount) + (mayHaveMoreWaiters ? '+' : '')
+}
+
+export function Link({
+  to,
+  ...rest
+}: JSX.HTMLAttributes<HTMLAnchorElement> & { readonly to: PageQuery }): JSX.Element {
+  const follow = (event: MouseEvent): void => {
+    if (event.ctrlKey || event.metaKey || event.shiftKey) return
+    event.preventDefault()
+    navigate(to)
+  }
+  return <a {...rest} href={buildQueryString(to)} onClick={follow} />
+}
+
+export function RowLink({ row }: { readonly row: RowName }): JSX.Element {
+  // The middle of a very long name is left out, because IDs differ at their end.
+  const name = row.name.replace(/^(.{40}).{10,}(.{40})$/u, '$1…$2')
+  return (
+    <Link class="name" title={row.name} to={{ open: row.key }}>
+      <bdi>{name}</bdi>
+    </Link>
+  )
+}
+
+export function Badge({ status }: { readonly status: Status }): JSX.Element {
+  const { label, severity, explanation } = STATUSES[status]
+  return (
+    <span class={`badge ${severity}`} data-status={status} title={explanation}>
+      {label}
+    </span>
+  )
+}
+
+/** Lists the facts that have a value. */
+export function Facts({
+  facts,
+}: {
+  readonly facts: Record<string, ComponentChildren>
+}): JSX.Element {
+  return (
+    <dl>
+      {Object.entries(facts)
+        .filter(([, fact]) => fact)
+        .map(([name, fact]) => (
+          <div key={name}>
+            <dt>{name}</dt>
+            <dd>
+              <bdi>{fact}</bdi>
+            </dd>
+          </div>
+        ))}
+    </dl>
+  )
+}
+
+interface CommandProps {
+  readonly help: string
+  readonly text: string | undefined
+}
+
+/** A shell command to copy. */
+export function Command({ help, text }: CommandProps): JSX.Element | null {
+  if (!text) return null
+  const copy = async (): Promise<void> => {
+    try {
+      await navigator.clipboard.writeText(text)
+      showFeedback('Copied.')
+    } catch {
+      // Browsers allow clipboard access only on localhost or over HTTPS.
+      showFeedback('The browser does not allow copying. Click the command, and press Ctrl+C.')
+    }
+  }
+  return (
+    <div>
+      <small>{help}</small>
+      <div class="command">
+        <code>{text}</code>
+        <button type="button" onClick={() => void copy()}>
+          Copy
+        </button>
+      </div>
+    </div>
+  )
+}
