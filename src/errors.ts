@@ -6,7 +6,7 @@
  * holdfast, and users see them as their base class.
  */
 import { brandErrors } from './util/brand-errors.ts'
-import { formatDuration } from './util/format.ts'
+import { formatDuration, formatElapsed } from './util/format.ts'
 import { toJsonRecord } from './util/json.ts'
 
 /**
@@ -86,13 +86,15 @@ export class LockBusyError extends HoldfastError {
       readonly holder?: string | undefined
       readonly waitedMs?: number | undefined
       readonly ahead?: number | undefined
+      /** How long the holder has had the lock, if that suggests a hang. */
+      readonly longHoldMs?: number | undefined
       /** A sentence that says when the holder's lease expires. */
       readonly expiryHint?: string | undefined
       /** Sentences that explain that the caller waits for itself. They replace the usual advice. */
       readonly selfDeadlock?: string | undefined
     } = {},
   ) {
-    const { holder, waitedMs = 0, ahead, expiryHint, selfDeadlock } = details
+    const { holder, waitedMs = 0, ahead, longHoldMs, expiryHint, selfDeadlock } = details
     const position = ahead === undefined ? '' : ` (holders and waiters ahead: ${ahead})`
     const held = holder === undefined ? '' : `, and is held by ${holder}`
     const [problem, ...advice] =
@@ -105,7 +107,9 @@ export class LockBusyError extends HoldfastError {
         : [
             `was not granted within ${formatDuration(waitedMs)}${position}${held}`,
             expiryHint,
-            'Try again, or set a longer wait.',
+            longHoldMs === undefined
+              ? 'Try again, or set a longer wait.'
+              : `It has been held for ${formatElapsed(longHoldMs)}, so its holder may hang: see docs/troubleshooting.md#a-lock-is-stuck.`,
           ]
     const nextStep = selfDeadlock ?? advice.filter(Boolean).join(' ')
     super('LOCK_BUSY', lockName, `"${lockName}" ${problem}. ${nextStep}`)

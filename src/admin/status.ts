@@ -4,16 +4,15 @@
  */
 import type { OwnerMetadata, Participant } from '../core/request/owner-info.ts'
 import {
-  LONG_HOLD_MS,
   getSinceRenewalMsIfOverdue,
   isDetachedOwner,
-  isForeignOwner,
+  isLongHold,
 } from '../core/request/owner-info.ts'
 import { findJobRun } from '../primitives/job/status.ts'
 import type { JobStatus } from '../primitives/job/types.ts'
 import type { LockStatus } from './admin.ts'
 import type { Status } from './statuses.ts'
-import { compareStatuses } from './statuses.ts'
+import { compareStatuses, getWorseStatus } from './statuses.ts'
 
 const LONG_WAIT_MS = 60_000
 
@@ -46,20 +45,28 @@ export function assessLocks(locks: readonly LockStatus[]): AssessedLock[] {
 
 /** Returns the status of one holder, which shows who causes the status of a shared lock. */
 export function getHolderStatus({ kind }: Pick<LockStatus, 'kind'>, holder: Participant): Status {
-  const { owner, heldMs = 0 } = holder
+  const { owner, heldMs } = holder
   if (holder.retained) return 'ending'
   if (isDetachedOwner(owner)) return 'detached'
   if (getSinceRenewalMsIfOverdue(holder) !== undefined) return 'not-renewing'
   if (kind === 'election') return 'leading'
   const run = findJobRun(holder, 0)
   if (run) return run.isOverdue ? 'overdue' : 'running'
-  // The CLI's holds have a `maxHold` of `Infinity`, which is stored as `null`.
-  const mayHoldLong = owner.maxHoldMs !== undefined || isForeignOwner(owner)
-  return heldMs > LONG_HOLD_MS && !mayHoldLong ? 'long-hold' : 'held'
+  return isLongHold(owner, heldMs) ? 'long-hold' : 'held'
 }
 
-/** Returns the most severe status of a job. The lock of a running job has a status of its own. */
-export function getJobStatus({ currentRun, isMissed, isFailing, pause }: JobStatus): Status {
+export interface AssessedJob extends JobStatus {
+  readonly status: Status
+}
+
+/** Adds the status to a job. A problem of its run's lock, such as a crash, is also the job's. */
+export function assessJob(job: JobStatus, locks: readonly AssessedLock[] = []): AssessedJob {
+  const lock =
+    job.currentRun && locks.find(({ name, kind }) => name === job.name && kind === 'lock')
+  return { ...job, status: getWorseStatus(getJobStatus(job), lock?.status) }
+}
+
+function getJobStatus({ currentRun, isMissed, isFailing, pause }: JobStatus): Status {
   if (currentRun?.isOverdue) return 'overdue'
   if (isMissed) return 'missed'
   if (isFailing) return 'failing'

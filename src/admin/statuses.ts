@@ -44,7 +44,7 @@ export const STATUSES: Readonly<Record<Status, StatusInfo>> = {
     label: 'Deadlock',
     severity: 'critical',
     explanation:
-      'A holder waits for its own lock, directly or through other holders. Stop one of them. Acquire each lock only once, and in the same order everywhere.',
+      'A holder waits for its own lock, directly or through other holders. If it awaits that call, stop one of them. Acquire each lock only once, and in the same order everywhere.',
   },
   overdue: {
     label: 'Overdue',
@@ -107,6 +107,10 @@ const STATUS_ORDER = Object.keys(STATUSES)
 /** Sorts the most severe status first. */
 export function compareStatuses(a: Status, b: Status): number {
   return STATUS_ORDER.indexOf(a) - STATUS_ORDER.indexOf(b)
+}
+
+export function getWorseStatus(status: Status, other: Status = status): Status {
+  return compareStatuses(other, status) < 0 ? other : status
 }
 
 export function needsAttention(status: Status): boolean {

@@ -1,6 +1,6 @@
 import type { Admin } from '../admin/admin.ts'
 import { listRecentForceReleases } from '../admin/admin.ts'
-import { compareStatuses, needsAttention } from '../admin/statuses.ts'
+import { getWorseStatus, needsAttention } from '../admin/statuses.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { escapeControlChars, formatCount, quoteForShell } from '../util/format.ts'
@@ -154,10 +154,7 @@ function splitIntoTables(
   )
   return {
     locks: queues.filter(({ key, kind }) => kind !== 'election' && !runs.has(key)),
-    jobs: jobs.map((job) => {
-      const status = runs.get(job.key) ?? job.status
-      return compareStatuses(status, job.status) < 0 ? { ...job, status } : job
-    }),
+    jobs: jobs.map((job) => ({ ...job, status: getWorseStatus(job.status, runs.get(job.key)) })),
     elections: queues.filter(({ kind }) => kind === 'election'),
   }
 }

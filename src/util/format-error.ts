@@ -21,10 +21,10 @@ export function formatError(thrown: unknown): string {
       error = (Object(error) as Partial<Error>).cause
       if (error === undefined || error === null) break
       const message = readMessage(error)
-      if (text.includes(message)) continue
-      text += `; caused by: ${stripControlChars(message.replaceAll('\n', ' '))}`
-      const code = getErrorCode(error) ?? ''
-      if (!message.includes(code)) text += ` (${stripControlChars(code.slice(0, 100))})`
+      if (!text.includes(message))
+        text += `; caused by: ${stripControlChars(message.replaceAll('\n', ' '))}`
+      const code = error instanceof HoldfastError ? '' : (getErrorCode(error) ?? '')
+      if (!text.includes(code)) text += ` (${stripControlChars(code.slice(0, 100))})`
     }
   } catch {
     // A getter has thrown. The messages up to that error are still worth logging.
@@ -39,8 +39,11 @@ export function redactTokens(text: string): string {
 
 function readMessage(error: unknown): string {
   if (error instanceof HoldfastError) return error.message
+  const { status } = Object(error) as { status?: unknown }
   return (
     redactTokens(getErrorMessage(error))
+      // A cause may be an HTTP response, or a summary of one.
+      .replace(/^\[object \w+]$/, (tag) => (typeof status === 'number' ? `status ${status}` : tag))
       .replaceAll(/(:\/\/[^\s:/]*:)\S{1,4096}@/g, '$1…@')
       .replaceAll(/(password=)(?:'[^']*'|"[^"]*"|[^\s&;]+)/gi, '$1…')
       // Redis and MongoDB echo a rejected command.

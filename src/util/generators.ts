@@ -20,9 +20,9 @@ export function checkNotGenerator(fn: object, argumentName = 'fn'): void {
  * because the generator may not need the lock.
  */
 export function warnIfGenerator(log: Log, lockName: string, result: unknown): void {
+  if (typeof result !== 'object' || result === null) return
   // `in` comes first, because the result may be a proxy that throws for unknown properties.
-  const isAsyncGenerator =
-    Symbol.asyncIterator in Object(result) && getTag(result) === 'AsyncGenerator'
+  const isAsyncGenerator = Symbol.asyncIterator in result && getTag(result) === 'AsyncGenerator'
   if (!isAsyncGenerator) return
   log.warnHourly(
     'GENERATOR_RETURNED',
@@ -31,6 +31,6 @@ export function warnIfGenerator(log: Log, lockName: string, result: unknown): vo
 }
 
 /** Unlike `instanceof`, the tag also identifies a value from another realm, as under Jest. */
-function getTag(value: unknown): unknown {
-  return Reflect.get(Object(value), Symbol.toStringTag)
+function getTag(value: object): unknown {
+  return (value as { [Symbol.toStringTag]?: unknown })[Symbol.toStringTag]
 }

@@ -1,8 +1,9 @@
 /** The status of locks, from the listing of a server, in simulated time. */
 import { expect, test } from 'vitest'
 import type { LockStatus } from '../../src/admin/admin.ts'
-import { assessLocks } from '../../src/admin/status.ts'
+import { assessJob, assessLocks } from '../../src/admin/status.ts'
 import type { Status } from '../../src/admin/statuses.ts'
+import { decodeOwnerInfo } from '../../src/core/request/owner-info.ts'
 import type { Locks } from '../../src/index.ts'
 import { createWorld, trackOutcome } from '../core/helpers.ts'
 
@@ -132,4 +133,24 @@ test('a semaphore with two limits needs attention', async () => {
   const { locks, readAfter } = setUp()
   for (const limit of [5, 8]) await locks.semaphore('a', limit).acquire()
   expect(await readAfter(0)).toEqual({ a: 'mixed-limits' })
+})
+
+test('a job whose process has crashed is not called running', async () => {
+  const { locks, peer, time } = createWorld()
+  trackOutcome(peer.locks.job('a', { cron: '@daily' }, hang).run())
+  await time.advance(1000)
+  peer.runtime.kill()
+  await time.advance(10_000)
+  const listing = assessLocks(await Array.fromAsync(locks.admin.list()))
+  expect(assessJob((await locks.admin.inspectJob('a'))!, listing).status).toBe('not-renewing')
+})
+
+test('deeply nested metadata does not break a listing', async () => {
+  const { locks, listAfter } = setUp()
+  await locks.acquire('a')
+  const [lock] = await listAfter(0)
+  const owner = decodeOwnerInfo(`{"ttlMs":${'['.repeat(20_000)}${']'.repeat(20_000)}}`)
+  expect(toStatuses([{ ...lock!, holders: [{ ...lock!.holders[0]!, owner }] }])).toEqual({
+    a: 'held',
+  })
 })

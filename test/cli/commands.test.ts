@@ -1,6 +1,7 @@
 /** The parts of the command line that need no process of their own: arguments, help, tables. */
 import { spawn } from 'node:child_process'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { assessJob } from '../../src/admin/status.ts'
 import { formatLockTable } from '../../src/cli/commands/ls.ts'
 import { getExitCode } from '../../src/cli/exit.ts'
 import { formatCommandHelp, formatProgramHelp } from '../../src/cli/help.ts'
@@ -280,7 +281,7 @@ test('ls never puts the next run into the past, or the last one into the future'
   const now = vi.spyOn(Date, 'now').mockReturnValue(0)
   onTestFinished(() => now.mockRestore())
   const job = { name: 'x', nextAt: new Date(400), lastSuccess: { finishedAt: new Date(400) } }
-  expect(formatJobTable([job as JobStatus])).toMatch(/ in 1s +0s ago /)
+  expect(formatJobTable([assessJob(job as JobStatus)])).toMatch(/ in 1s +0s ago /)
 })
 
 test('text: elapsed time has units', () => {

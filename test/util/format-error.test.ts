@@ -47,3 +47,10 @@ test.for([
   expect(text).toContain('caused by')
   expect(text).not.toContain('SECRET')
 })
+
+test.each([
+  [new Response('', { status: 503 }), 'sync failed; caused by: status 503'],
+  [Object.assign(new Error('failed'), { code: 'E42' }), 'sync failed (E42)'],
+])('a cause without a message of its own still adds what it knows', (cause, text) => {
+  expect(formatError(new Error('sync failed', { cause }))).toBe(text)
+})

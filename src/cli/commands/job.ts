@@ -1,4 +1,5 @@
 /** `holdfast job pause|resume|trigger|remove NAME`: the operations on a scheduled job. */
+import { assessJob } from '../../admin/status.ts'
 import { formatOwner } from '../../core/request/owner-info.ts'
 import type { Locks } from '../../locks.ts'
 import { getDependencies } from '../../locks.ts'
@@ -142,7 +143,7 @@ async function operate<R extends Report>(
   })
   printResult(`${stripControlChars(name)} ${text}\n`, {
     name,
-    ...(job && toJobJson(job)),
+    ...(job && toJobJson(assessJob(job))),
     ...fields,
   })
   return { code: 0 }

@@ -4,7 +4,7 @@ import type { Participant } from '../../core/request/owner-info.ts'
 import { isDetachedOwner, isForeignOwner } from '../../core/request/owner-info.ts'
 import type { LockStatus } from '../../admin/admin.ts'
 import type { AssessedLock } from '../../admin/status.ts'
-import { assessLocks } from '../../admin/status.ts'
+import { assessJob, assessLocks } from '../../admin/status.ts'
 import { STATUSES, compareStatuses, needsAttention } from '../../admin/statuses.ts'
 import type { Locks } from '../../locks.ts'
 import { findJobRun } from '../../primitives/job/status.ts'
@@ -50,9 +50,11 @@ export const ls: CliCommand = defineCommand({
       const queues = await Array.fromAsync(locks.admin.list(prefix))
       const jobs = quiet ? [] : await listJobs(locks, prefix, queues)
       const isUnknown = prefix !== '' && !quiet && queues.length === 0 && jobs.length === 0
+      const assessed =
+        prefix && !quiet ? await assessSelectedLocks(locks, queues) : assessLocks(queues)
       return {
-        queues: prefix && !quiet ? await assessSelectedLocks(locks, queues) : assessLocks(queues),
-        jobs,
+        queues: assessed,
+        jobs: jobs.map((job) => assessJob(job, assessed)),
         prefixHint: isUnknown ? await describePrefixedNames(locks, prefix, true) : undefined,
       }
     })

@@ -1,4 +1,5 @@
 /** `holdfast show NAME`: prints a lock's holders and waiters, and a job's status. */
+import { assessJob } from '../../admin/status.ts'
 import { formatPermitUsage, stripControlChars } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
@@ -25,9 +26,10 @@ export const show: CliCommand = defineCommand({
         locks.admin.inspectJob(name),
       ])
       const isUnknown = queues.length === 0 && !job
+      const assessed = await assessSelectedLocks(locks, queues)
       return {
-        queues: await assessSelectedLocks(locks, queues),
-        job,
+        queues: assessed,
+        job: job && assessJob(job, assessed),
         prefixHint: isUnknown ? await describePrefixedNames(locks, name) : undefined,
       }
     })

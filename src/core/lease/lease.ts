@@ -281,6 +281,7 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
   readonly #options: ResolvedOptions
   readonly #key: string | undefined
   readonly #lock: HeldLock
+  readonly #parts: readonly LeaseHandle[] = [this]
   /** The async context of the call that acquired the lease, until the release has completed. */
   #context: AsyncContext
   /**
@@ -355,7 +356,7 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
   }
 
   get parts(): readonly LeaseHandle[] {
-    return [this]
+    return this.#parts
   }
 
   get releaseCalled(): boolean {

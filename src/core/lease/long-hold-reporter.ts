@@ -11,8 +11,8 @@ import type { ResolvedOptions } from '../request/options.ts'
 /** The function of a `run`. */
 export type CriticalSection = (lease: never) => unknown
 
-/** The `order` of `order:42`. A part with digits is probably an ID. */
-const NAME_GROUP = /^[^\d:]+(?=:)/
+/** The `order` of `order:42` or `order-42`. An ID rarely begins with a whole word. */
+const LEADING_WORD = /^[a-z]{3,}(?![\dA-Za-z])/
 
 export class LongHoldReporter {
   readonly #log: Log
@@ -35,8 +35,8 @@ export class LongHoldReporter {
   report(options: ResolvedOptions, heldMs: number, fn: CriticalSection | undefined): boolean {
     const { name, label, maxHoldMs, callSite } = options
     // The source tells anonymous functions apart. It is never logged, because it may have secrets.
-    const subject = [fn?.name, fn, NAME_GROUP.exec(name), maxHoldMs === undefined].join()
-    if (!this.#limiter.claim(subject)) return false
+    const code = fn ? [fn.name, fn] : LEADING_WORD.exec(name)
+    if (!this.#limiter.claim([code, maxHoldMs === undefined].join())) return false
     const lock = label ? `"${name}" (${label})` : `"${name}"`
     const cause = fn
       ? `its function ${fn.name || '<anonymous>'} has not returned`

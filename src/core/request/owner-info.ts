@@ -199,12 +199,20 @@ function omitToString(key: string, field: unknown): unknown {
   return key === 'toString' ? undefined : field
 }
 
+/** Converting a value that is nested some thousand times overflows the stack. */
+const MAX_NESTED_VALUES = 1000
+
+function mayBeTooDeep(json: string): boolean {
+  if (json.length < 2 * MAX_NESTED_VALUES) return false
+  return json.replaceAll(/"(?:[^"\\]|\\.)*"?|[^"[{]/g, '').length > MAX_NESTED_VALUES
+}
+
 function parseMetadata(metadata: string): Partial<OwnerMetadata> & { traceparent?: unknown } {
   try {
     // A reviver makes the parser ten times slower, so it is used only if the key may occur.
     const mayHaveKey = /toString|\\u/.test(metadata)
     const value: unknown = JSON.parse(metadata, mayHaveKey ? omitToString : undefined)
-    return typeof value === 'object' && value !== null ? value : {}
+    return typeof value === 'object' && value !== null && !mayBeTooDeep(metadata) ? value : {}
   } catch {
     // Metadata that is not JSON is shown as a label.
     return { label: metadata }
@@ -265,6 +273,12 @@ export function formatExpiryHint(
   // The lock of a crashed holder would already be free. A foreign key may never expire.
   if (detectsProcessExit || isForeignOwner(holder)) return undefined
   return `Its lease expires in ${remaining} unless it is renewed.`
+}
+
+/** Whether a hold has lasted for over a minute, although its owner has not declared a long one. */
+export function isLongHold(owner: Partial<OwnerInfo>, heldMs = 0): boolean {
+  // Elections, jobs, detached leases and the CLI store a `maxHoldMs` of `null`.
+  return heldMs > LONG_HOLD_MS && owner.maxHoldMs === undefined && !isForeignOwner(owner)
 }
 
 /** Whether the request is for a detached lease. See {@link OwnerInfo.detached}. */

@@ -26,7 +26,12 @@ import type { LimitMonitor } from './limit-monitor.ts'
 import type { LocalQueue, LocalQueues, Waiter } from './local-queue.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 import type { OwnerMetadata, ParentLock } from '../request/owner-info.ts'
-import { decodeOwnerInfo, formatExpiryHint, formatOwner } from '../request/owner-info.ts'
+import {
+  decodeOwnerInfo,
+  formatExpiryHint,
+  formatOwner,
+  isLongHold,
+} from '../request/owner-info.ts'
 import type { Closable, Shutdown } from '../shutdown.ts'
 
 /** The holder is looked up this long before `wait` ends, so that the error can name it. */
@@ -385,6 +390,7 @@ export class Acquisition implements Waiter, Closable {
     return {
       ahead: this.ahead,
       holder: formatOwner(owner),
+      longHoldMs: isLongHold(owner, holder?.heldMs) ? holder?.heldMs : undefined,
       expiryHint:
         expiresInMs > 0
           ? formatExpiryHint(owner, formatDuration(expiresInMs), this.#deps.backend.policy)

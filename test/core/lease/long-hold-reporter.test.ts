@@ -82,11 +82,11 @@ test("the warning has the label and the caller's context, but no source and no s
 test('500 hung calls give one line an hour, and do not hide other code', async () => {
   const { locks, time, readLongHolds } = setUp({ ttl: '3m' })
   for (let id = 0; id < 500; id += 1)
-    void locks.run(`order:${id}`, { label: `request ${id}` }, () => hang())
+    void locks.run(`${id.toString(36)}tenant:sync`, { label: `request ${id}` }, () => hang())
   await time.advance(10 * MINUTE_MS)
   expect(readLongHolds()).toHaveLength(1)
   void locks.run('order:other', hang)
-  await Promise.all([locks.acquire('cart:1'), locks.acquire('cart:2'), locks.acquire('user:1')])
+  await Promise.all([locks.acquire('cart-1'), locks.acquire('cart-2'), locks.acquire('migrate')])
   await time.advance(10 * MINUTE_MS)
   expect(readLongHolds()).toHaveLength(4)
   await time.advance(45 * MINUTE_MS)
@@ -147,4 +147,12 @@ test('with local files, only a logger gets the warning', async () => {
   }
   await time.advance(2 * MINUTE_MS)
   expect([readLongHolds(), lines]).toEqual([[], [expect.stringContaining('LONG_HOLD')]])
+})
+
+test('a caller that times out behind a long hold is not told to try again', async () => {
+  const { locks, peer, time } = setUp()
+  void peer.locks.run('a', hang)
+  const timeOut = () => time.runUntilSettled(locks.acquire('a', { wait: '40s' }))
+  await expect(timeOut()).rejects.toThrow('Try again')
+  await expect(timeOut()).rejects.toThrow(/held for 1m \d+s, so its holder may hang/)
 })
