@@ -47,6 +47,11 @@ export class Observer {
     this.#recorder = recorder
   }
 
+  /** Whether the last snapshot of any queue has a request. */
+  get hasRequests(): boolean {
+    return [...this.#queues.values()].some(({ size }) => size > 0)
+  }
+
   /** Returns the requests in a queue's last snapshot, in order. */
   entries(name: string): ObservedRequest[] {
     return [...(this.#queues.get(name)?.values() ?? [])].map(({ observed }) => observed)

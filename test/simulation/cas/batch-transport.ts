@@ -39,13 +39,14 @@ export function createBatchTransport(options: BatchTransportOptions): BatchTrans
     deliveredBatches.add(requests)
     const fault = wire.world.isHealed()
       ? 'none'
-      : random.weighted({ none: 4, locked: 3, 'rolled back': 1, interrupted: 2 })
-    if (fault === 'rolled back') return undefined
+      : random.weighted({ none: 4, locked: 3, 'rolled-back': 1, interrupted: 2 })
+    if (fault === 'rolled-back') return void wire.world.effects.record('batch-rolled-back')
     const results = await Promise.all(
-      requests.map(
-        async (request) =>
-          (fault === 'none' || random.chance(0.7)) && serverStore.compareAndSet(request),
-      ),
+      requests.map(async (request) => {
+        if (fault === 'none' || random.chance(0.7)) return serverStore.compareAndSet(request)
+        wire.world.effects.record(`batch-${fault}`)
+        return false
+      }),
     )
     for (const [index, { version }] of requests.entries())
       if (results[index] && !isDuplicate) writtenVersions.add(version)

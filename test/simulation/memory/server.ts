@@ -93,6 +93,7 @@ export class MemoryServer implements SimulatedServer, RemoteBackend {
         kind: 'fault',
         description: `clock jumps by ${fault.byMs}`,
       })
+      if (this.#observer.hasRequests) this.#world.effects.record(fault)
       this.#jumpedMs += fault.byMs
       this.#setBackMs += Math.max(0, -fault.byMs)
       return this.#clocks.shiftWallClock(fault.byMs)
@@ -101,13 +102,16 @@ export class MemoryServer implements SimulatedServer, RemoteBackend {
     this.#recorder.record('operator', { kind: 'fault', description: `evict from ${fault.name}` })
     const name = `lock:${fault.name}`
     const observed = this.#observer.entries(name)[fault.atMs % 2 < 1 ? 0 : 1]
-    if (observed) void this.forceRelease(name, observed.fencingToken)
+    if (!observed) return
+    this.#world.effects.record(fault)
+    void this.forceRelease(name, observed.fencingToken)
   }
 
   /** Restarts the server without its data. All connections close, and every client notices. */
   async loseData(): Promise<void> {
     const now = this.#world.now()
     this.#recorder.record('coordinator', { kind: 'fault', description: 'forgets' })
+    if (this.#observer.hasRequests) this.#world.effects.record('forget')
     this.backend = this.#createBackend()
     this.epoch += 1
     // A client that is not queued yet is unaware of earlier holders. The reply to an `acquire` may

@@ -1,0 +1,113 @@
+/**
+ * Counts what the faults of a schedule have done, because a planned fault may do nothing: its
+ * message is never sent, or its queue is empty.
+ *
+ * To add a fault, list it in `SERVERS_BY_FAULT`. Call `world.effects.record` where it harms a
+ * message, a request or a connection, which may be later than where it is injected.
+ */
+import type { FaultPlan, MessageFault, MessageKind, Plan, ServerPlan } from './plan.ts'
+
+type ServerName = ServerPlan['kind'] | 'cas'
+type PlannedKind = Exclude<FaultPlan['kind'], 'message'> | MessageFault['effect']
+
+const ALL = ['memory', 'cas', 'etcd'] as const
+/** etcd's ordered streams neither duplicate nor misdeliver a message. */
+const UNORDERED = ['memory', 'cas'] as const
+
+/** The servers on which each kind of fault must have an effect, even if no generator plans it. */
+const SERVERS_BY_FAULT = {
+  // The process was waiting for a lock, or holding one.
+  pause: ALL,
+  sleep: ALL,
+  jump: ALL,
+  crash: ALL,
+  // A message was dropped, delayed or delivered again.
+  partition: ALL,
+  'lose-request': ALL,
+  'lose-reply': ALL,
+  'late-request': ALL,
+  'late-reply': ALL,
+  'late-and-cut': ['etcd'],
+  again: UNORDERED,
+  astray: UNORDERED,
+  away: ['etcd'],
+  slow: ['etcd'],
+  freeze: ['etcd'],
+  // The same effects, by the kind of message that a fault was aimed at.
+  'acquire-message': ALL,
+  'renew-message': ALL,
+  'release-message': ALL,
+  'wake-message': ALL,
+  // The same effects, from the rates of `Network`.
+  'random-loss': ALL,
+  'random-delay': ALL,
+  'random-duplicate': UNORDERED,
+  'random-wake-loss': UNORDERED,
+  'random-wake-duplicate': UNORDERED,
+  'random-wake-astray': UNORDERED,
+  // A request was removed. On etcd, `forget` has triggered another fault.
+  evict: ALL,
+  'evict-again': ['memory'],
+  forget: ['memory', 'etcd'],
+  'stale-leader': ['etcd'],
+  // The server had requests at the time.
+  clock: ['memory', 'cas'],
+  election: ['etcd'],
+  foreign: ['etcd'],
+  'racing-writer': ['etcd'],
+  // A connection was closed.
+  restart: ['etcd'],
+  reset: ['etcd'],
+  // A write or a keep-alive was not applied, or an event was forged.
+  'batch-locked': ['cas'],
+  'batch-rolled-back': ['cas'],
+  'batch-interrupted': ['cas'],
+  'dropped-proposal': ['etcd'],
+  'canceled-keep-alive': ['etcd'],
+  'false-delete': ['etcd'],
+} as const satisfies Record<PlannedKind, unknown> & Record<string, readonly ServerName[]>
+
+export type FaultKind = keyof typeof SERVERS_BY_FAULT | `${MessageKind}-message`
+
+/** The number of effects by server and kind of fault, with keys such as `etcd partition`. */
+export type EffectCounts = Record<string, number>
+
+export class FaultEffects {
+  /** Has a zero for each kind that was planned without an effect. */
+  readonly counts: EffectCounts = {}
+  readonly #server: ServerName
+
+  constructor({ server, faults }: Plan) {
+    this.#server = server.kind === 'memory' && server.isDocumentStore ? 'cas' : server.kind
+    for (const kind of faults.flatMap(listKinds)) this.counts[`${this.#server} ${kind}`] = 0
+  }
+
+  /** Counts one effect of a planned fault, or of a kind of fault. */
+  record(cause: FaultPlan | FaultKind): void {
+    for (const kind of typeof cause === 'string' ? [cause] : listKinds(cause)) {
+      const key = `${this.#server} ${kind}`
+      this.counts[key] = (this.counts[key] ?? 0) + 1
+    }
+  }
+}
+
+function listKinds(fault: FaultPlan): FaultKind[] {
+  return fault.kind === 'message' ? [fault.effect, `${fault.op}-message`] : [fault.kind]
+}
+
+/** Returns a zero for each fault that must have an effect in a scan of all models. */
+export function createRequiredCounts(): EffectCounts {
+  return Object.fromEntries(
+    Object.entries(SERVERS_BY_FAULT).flatMap(([kind, servers]) =>
+      servers.map((server) => [`${server} ${kind}`, 0]),
+    ),
+  )
+}
+
+export function addEffects(total: EffectCounts, counts: EffectCounts): void {
+  for (const [key, count] of Object.entries(counts)) total[key] = (total[key] ?? 0) + count
+}
+
+export function listIdleFaults(counts: EffectCounts): string[] {
+  return Object.keys(counts).filter((key) => counts[key] === 0)
+}
