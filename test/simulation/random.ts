@@ -40,6 +40,11 @@ export class Random {
     return choices[this.integer(0, choices.length - 1)]!
   }
 
+  /** Keeps each of the choices with this probability. */
+  subset<T>(choices: readonly T[], probability: number): T[] {
+    return choices.filter(() => this.chance(probability))
+  }
+
   /** Picks a key with a probability proportional to its weight. */
   weighted<K extends string>(weights: Readonly<Record<K, number>>): K {
     const entries = Object.entries(weights) as [K, number][]

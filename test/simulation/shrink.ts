@@ -76,6 +76,7 @@ export function formatReport({ plan, events, traceLines, violations }: RunResult
   const sorted = allLines.toSorted((a, b) => Number.parseFloat(a) - Number.parseFloat(b))
   return [
     `seed ${plan.seed}, shrunk to ${plan.processes.length} processes and ${plan.faults.length} faults:`,
+    ...(plan.features ? [`  features: ${plan.features.join(', ')}`] : []),
     ...plan.processes.flatMap(({ name, maxInFlight, maxWaitersPerName }) =>
       plan.hasLoad ? `  ${JSON.stringify({ name, maxInFlight, maxWaitersPerName })}` : [],
     ),

@@ -1,0 +1,127 @@
+/**
+ * Checks each reply of a backend. A bug shows there long before it causes two holders, which takes
+ * further faults at the right moments.
+ *
+ * - `overpromise`: a `held` result promises no more time than the server has stored.
+ * - `stale-renewal`: no renewal succeeds if its request was removed before the renewal was sent.
+ * - `stuck`: once a new etcd leader has answered a client, it does not await a dropped write.
+ */
+import type { AcquireResult, Backend, Command, HeldResult } from '../../src/contract.ts'
+import { getQueueName } from '../../src/util/command.ts'
+import type { Event, Violation } from '../../harness/history/history.ts'
+import type { Plan } from './plan.ts'
+import { DRIFT } from './plan.ts'
+import type { SimulatedServer } from './server.ts'
+import type { World } from './wire.ts'
+
+/** The client's grace period after a change of leader, plus its backoff. */
+const GIVE_UP_MS = 400
+/** Wall clocks and stored leases have whole milliseconds. */
+const ROUNDING_MS = 5
+
+/** A command that has settled. Times are on the history's clock. */
+interface Call {
+  readonly process: string
+  readonly command: Command
+  readonly sentAt: number
+  readonly settledAt: number
+  /** `undefined` if the command has failed. */
+  readonly result: unknown
+}
+
+export class ReplyChecker {
+  readonly #plan: Plan
+  readonly #server: SimulatedServer
+  readonly #world: World
+  readonly #events: readonly Event[]
+  readonly #calls: Call[] = []
+  readonly #violations: Violation[] = []
+
+  /** @param events - The history, which grows while the schedule runs. */
+  constructor(plan: Plan, server: SimulatedServer, world: World, events: readonly Event[]) {
+    this.#plan = plan
+    this.#server = server
+    this.#world = world
+    this.#events = events
+  }
+
+  /** Checks all further replies of this process's backend. */
+  watch(process: string, backend: Backend): void {
+    const { now } = this.#world
+    const execute = backend.execute.bind(backend)
+    backend.execute = (commands) => {
+      const sentAt = now()
+      const results = execute(commands)
+      for (const [index, command] of commands.entries()) {
+        const record = (result?: unknown): void =>
+          this.#record({ process, command, sentAt, settledAt: now(), result })
+        results[index]!.then(record, () => record())
+      }
+      return results
+    }
+  }
+
+  /** Returns all violations, at the end of the schedule. */
+  check(): Violation[] {
+    this.#checkDroppedWrites()
+    return this.#violations
+  }
+
+  #record(call: Call): void {
+    this.#calls.push(call)
+    const result = call.result as AcquireResult | undefined
+    if (result?.status !== 'held') return
+    this.#checkPromise(call, result)
+    if (call.command.op === 'renew') this.#checkRenewal(call, result)
+  }
+
+  #checkPromise(call: Call, { fencingToken, ttlMs }: HeldResult): void {
+    const storedMs = this.#server.getRemainingMs?.(getQueueName(call.command), fencingToken)
+    if (storedMs === undefined) return
+    const promisedUntil = call.sentAt + (1 - 3 * DRIFT) * ttlMs
+    const excessMs = promisedUntil - (call.settledAt + Math.max(0, storedMs))
+    // A client's wall clock can prolong a lease, and the stored time does not show that.
+    if (excessMs > ROUNDING_MS && !this.#plan.faults.some(({ kind }) => kind === 'jump'))
+      this.#report('overpromise', call, `promised ${Math.round(excessMs)} ms too much`)
+  }
+
+  #checkRenewal(call: Call, { fencingToken }: HeldResult): void {
+    const name = getQueueName(call.command)
+    // A failover can bring a removed request back.
+    const change = this.#events.findLast(
+      (event) =>
+        (event.kind === 'enqueued' || event.kind === 'removed') &&
+        event.fencingToken === fencingToken &&
+        event.name === name,
+    )
+    if (change?.kind === 'removed' && change.at < call.sentAt)
+      this.#report('stale-renewal', call, 'succeeded after the removal of its request')
+  }
+
+  /** Only the last election counts, because a later one may delay the retry. */
+  #checkDroppedWrites(): void {
+    const electedAt = this.#events.findLast(
+      (event) => event.kind === 'fault' && event.description === 'leads',
+    )?.at
+    if (electedAt === undefined) return
+    const limitMs = GIVE_UP_MS + (this.#plan.allowance.wakeupMs ?? Infinity)
+    for (const call of this.#calls) {
+      const { process, command, sentAt, settledAt } = call
+      // A waiter's renewal may sleep until the holder expires.
+      if (command.op === 'renew' || sentAt >= electedAt || settledAt <= electedAt) continue
+      if (this.#world.wakeups.hasOtherFault(process, sentAt, settledAt)) continue
+      const answered = this.#calls.filter((other) => other.process === process && other.result)
+      // A client without an earlier reply knows no Raft term to compare with.
+      if (!answered.some((other) => other.settledAt < sentAt)) continue
+      const noticedAt = answered.find((other) => other.sentAt > electedAt)?.settledAt ?? Infinity
+      const pendingMs = Math.round(settledAt - noticedAt)
+      if (pendingMs > limitMs)
+        this.#report('stuck', call, `was pending ${pendingMs} ms after a reply of the new leader`)
+    }
+  }
+
+  #report(checker: string, { process, command, sentAt }: Call, problem: string): void {
+    const text = `the ${command.op} that ${process} sent at ${sentAt.toFixed(2)} ${problem}`
+    this.#violations.push({ checker, text, events: [] })
+  }
+}
