@@ -17,13 +17,13 @@ import type { KeyBuilder } from './keys.ts'
  * event arrives in this time, the pub/sub connection is presumed dead and is replaced.
  */
 const EVENT_TIMEOUT_MS = 1000
-/** The backoff after a failed subscription. */
+/** The backoff after a failed subscription. It doubles with each failure in a row. */
 const RESUBSCRIBE_BACKOFF_MS = 1000
 /**
- * The backoff after a failed subscription to announcements. It is long, because a proxy without
- * pub/sub closes the connection on each attempt, which causes a `resync`.
+ * The limit of that backoff, and the backoff after a failed subscription to announcements. It is
+ * long, because a proxy without pub/sub closes the connection on each attempt.
  */
-const ANNOUNCEMENT_BACKOFF_MS = 30_000
+const MAX_BACKOFF_MS = 30_000
 
 export class Notifications {
   /** The channel for events about our requests. Each `acquire` passes it to the server. */
@@ -36,7 +36,8 @@ export class Notifications {
   readonly #waitingReplyTimeByOwner = new Map<string, number>()
   /** Set while the subscription is active or in flight, and during the backoff after a failure. */
   #subscription: Promise<void> | undefined
-  #hasSubscriptionFailed = false
+  /** The number of subscriptions that have failed in a row. */
+  #failureCount = 0
   readonly #watchers = new Watchers()
   /** When to subscribe to announcements next. `Infinity` while that is in flight or has succeeded. */
   #subscribeToAnnouncementsAt = -Infinity
@@ -83,7 +84,7 @@ export class Notifications {
       .then(
         () => this.#watchers.notifyAll(),
         () => {
-          this.#subscribeToAnnouncementsAt = this.#runtime.monotonicMs() + ANNOUNCEMENT_BACKOFF_MS
+          this.#subscribeToAnnouncementsAt = this.#runtime.monotonicMs() + MAX_BACKOFF_MS
         },
       )
   }
@@ -93,7 +94,7 @@ export class Notifications {
    * permissions, or the server accepts no second connection.
    */
   get hasSubscriptionFailed(): boolean {
-    return this.#hasSubscriptionFailed
+    return this.#failureCount > 0
   }
 
   /**
@@ -108,7 +109,8 @@ export class Notifications {
       .then(
         () => this.#handleSubscribeResult(false),
         () => {
-          this.#runtime.after(RESUBSCRIBE_BACKOFF_MS, () => {
+          const backoffMs = RESUBSCRIBE_BACKOFF_MS * 2 ** this.#failureCount
+          this.#runtime.after(Math.min(backoffMs, MAX_BACKOFF_MS), () => {
             if (this.#subscription === subscription) this.#subscription = undefined
           })
           this.#handleSubscribeResult(true)
@@ -167,16 +169,18 @@ export class Notifications {
   }
 
   #handleSubscribeResult(hasFailed: boolean): void {
+    this.#failureCount = hasFailed ? this.#failureCount + 1 : 0
     // After a repeated failure, the waiters are polling already.
-    if (hasFailed && this.#hasSubscriptionFailed) return
-    this.#hasSubscriptionFailed = hasFailed
+    if (this.#failureCount > 1) return
     this.#listeners.emit({ type: 'resync' })
   }
 
   /** Makes waiters poll. Their next `waiting` reply opens a new subscription. */
   #handlePubSubClose(): void {
-    this.#subscription = undefined
     this.#subscribeToAnnouncementsAt = -Infinity
+    // A proxy rejects SUBSCRIBE by closing the connection, which must not end the backoff.
+    if (this.hasSubscriptionFailed) return
+    this.#subscription = undefined
     this.#listeners.emit({ type: 'resync' })
   }
 

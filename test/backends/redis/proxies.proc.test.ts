@@ -9,6 +9,7 @@ import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import { redisGuard } from '../../../src/fencing/index.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { connect } from '../../../harness/connect.ts'
+import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
 import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
 import { startSingleNodeCluster } from '../../../harness/servers/redis-groups.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../../../harness/servers/twemproxy.ts'
@@ -53,6 +54,21 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
     await expectExclusiveBurst(connectLocks(), connectLocks(), 'order')
     for (const shard of shards)
       expect(await closeAfterTest(new Redis(shard.port)).dbsize()).toBeGreaterThan(0)
+  })
+
+  test('a waiter does not try to subscribe again after each poll', async () => {
+    await connectLocks().acquire('polled', { ttl: '5m' })
+    const proxy = closeAfterTest(await TcpProxy.start(port))
+    const requests: string[] = []
+    proxy.resetWhen = (text) => {
+      requests.push(text)
+      return false
+    }
+    const count = (pattern: RegExp): number => requests.filter((text) => pattern.test(text)).length
+    const locks = closeAfterTest(connect(`redis://127.0.0.1:${proxy.port}`, LONG_TIMEOUT))
+    locks.acquire('polled').catch(() => {})
+    await expect.poll(() => count(/renew/)).toBeGreaterThan(30)
+    expect(count(/subscribe/i)).toBeLessThan(10)
   })
 
   test('the same holds through node-redis', async () => {
