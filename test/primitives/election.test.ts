@@ -1,4 +1,6 @@
 import { expect, test } from 'vitest'
+import { capRetryAfterForPolling } from '../../src/backends/engine/reply-decoder.ts'
+import type { Backend } from '../../src/contract.ts'
 import type { Lease } from '../../src/index.ts'
 import { HoldfastError, LeaseLostError } from '../../src/index.ts'
 import { interceptCommands } from '../helpers/commands.ts'
@@ -23,6 +25,42 @@ test('the first candidate leads, and the next one when it resigns', async () => 
   expect(await locks.election('a').leader()).toMatchObject({
     owner: { host: 'host-2', label: 'http://two' },
   })
+})
+
+/** Makes a backend behave as behind PgBouncer or twemproxy. */
+const withoutEvents = (backend: Backend): Backend => ({
+  ...interceptCommands(backend, { renew: (_, next) => next().then(capRetryAfterForPolling) }),
+  subscribe: () => () => {},
+})
+
+test.each([
+  ['election', 500],
+  ['mutex', 50],
+] as const)('without events, the next in line for the %s polls every %d ms', async (kind, ms) => {
+  const { time, locks, peer, calls } = createWorld({ wrap: withoutEvents })
+  const first = await peer.locks[kind]('a').acquire()
+  const next = trackOutcome(locks[kind]('a').acquire())
+  await time.advance(10_000)
+  calls.length = 0
+  await time.advance(10_000)
+  expect(calls.filter((op) => op === 'renew')).toHaveLength(10_000 / ms)
+  await first.release()
+  await time.advance(ms)
+  expect(next.value).toBeDefined()
+})
+
+test("a standby polls at the leader's expiry, even right after another poll", async () => {
+  const { time, locks, createProcess } = createWorld()
+  const leader = createProcess({
+    wrap: (backend) => {
+      const hang = () => new Promise<never>(() => {})
+      return interceptCommands(backend, { renew: hang, release: hang, inspect: hang })
+    },
+  })
+  await leader.locks.election('a').acquire({ ttl: 4100 })
+  const next = trackOutcome(locks.election('a').acquire())
+  await time.advance(4110)
+  expect(next.value).toBeDefined()
 })
 
 test('there is no leader during the margin after the maxHold of a leader', async () => {
