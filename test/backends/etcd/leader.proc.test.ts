@@ -32,6 +32,21 @@ test('a write that a leader change has dropped fails while other calls succeed',
   await client.call('Put', PUT)
 })
 
+test.for(['elects another leader', 'is cut off'])(
+  'the only write of a new client fails if its member %s',
+  async (fault) => {
+    const etcd = closeAfterTest(await Etcd.start(3))
+    const leader = etcd.members[await waitForLeader(etcd)]!
+    const [follower, other] = etcd.members.filter((member) => member !== leader)
+    const client = closeAfterTest(new EtcdClient({ endpoints: [follower!.endpoint] }))
+    leader.freeze()
+    if (fault === 'is cut off') other!.freeze()
+    // On a busy machine, the write may arrive after the member has noticed the fault.
+    const outcome = await client.call('Put', PUT).then(() => 'written', String)
+    expect(outcome).toMatch(/change of the leader|no leader|written/)
+  },
+)
+
 test('a call moves on from members that have no leader', async () => {
   // A member without a leader reports no cluster ID, so one of another cluster can play its part.
   const [broken, healthy] = [

@@ -88,7 +88,7 @@ export class EtcdClient {
     this.#options = options
     this.#openConnection = dependencies.connectionFactory ?? openConnection
     this.runtime = dependencies.runtime ?? realRuntime
-    this.#leaderChangeMonitor = new LeaderChangeMonitor(this.runtime)
+    this.#leaderChangeMonitor = new LeaderChangeMonitor(this.runtime, () => this.#sendProbe())
     this.#endpoints = options.endpoints.map(
       (url) => new Endpoint(url, dependencies.resolveHost ?? resolveHost),
     )
@@ -177,6 +177,15 @@ export class EtcdClient {
     this.#connectionManager.close(closedError('etcd'))
   }
 
+  /**
+   * Sends an empty transaction, which needs neither a permission nor a quorum. Its reply must not
+   * count as activity, because a member that cannot write would then never be replaced.
+   */
+  async #sendProbe(): Promise<RpcResponse<'Txn'>[]> {
+    const token = await this.#authTokenPromise
+    return this.#connectionManager.currentConnection?.call('Txn', [{}], token) ?? []
+  }
+
   #readTlsOptions(): TlsOptions {
     return this.#options.readTlsOptions?.() ?? {}
   }
@@ -189,10 +198,11 @@ export class EtcdClient {
     const lookups = new Map(this.#endpoints.map((endpoint) => [endpoint, endpoint.resolve()]))
     const open = (url: string, ip: string, signal: AbortSignal): Promise<Connection> =>
       this.#openConnection(url, this.#readTlsOptions(), () => {}, signal, ip)
-    const [connection] = await Promise.all([
+    const [connection, raftTerm] = await Promise.all([
       this.#connectToAnyMember((endpoint) => lookups.get(endpoint)!, onLost, closing),
       assertOneCluster(lookups, open, this.runtime, closing),
     ])
+    this.#leaderChangeMonitor.raftTerm ||= raftTerm
     this.#hasComparedClusters = !closing.aborted
     return connection
   }

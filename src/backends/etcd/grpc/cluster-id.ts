@@ -12,6 +12,8 @@ import type { Message } from './rpc.ts'
 const SLOW_MEMBER_GRACE_MS = 500
 /** The same after a reply without a cluster ID, such as that of a member without a leader. */
 const NO_ID_GRACE_MS = 1000
+/** Stands in for the term of a member without a leader. Every elected leader has a higher one. */
+const NO_LEADER_TERM = 1
 
 /** The members of one URL have reported different cluster IDs. */
 export class MixedClustersError extends BackendError {
@@ -29,6 +31,7 @@ type MemberConnector = (url: string, ip: string, closing: AbortSignal) => Promis
  * so members of different clusters could grant the same lock twice.
  *
  * @param lookups - The IP addresses of each endpoint.
+ * @returns The highest Raft term of the members, or 0 if none was asked.
  * @throws MixedClustersError if two members report different cluster IDs.
  */
 export async function assertOneCluster(
@@ -36,13 +39,16 @@ export async function assertOneCluster(
   connect: MemberConnector,
   runtime: Runtime,
   closing: AbortSignal,
-): Promise<void> {
+): Promise<number> {
   const done = new AbortController()
   const signal = AbortSignal.any([closing, done.signal])
   const ids = new Set<bigint>()
+  let raftTerm = 0
   await new Promise<void>((resolve) => {
     const queryMember = async (url: string, ip: string): Promise<void> => {
-      const id = (await readHeader(await connect(url, ip, signal)))?.clusterId
+      const header = await readHeader(await connect(url, ip, signal))
+      raftTerm = Math.max(raftTerm, header?.raftTerm ?? NO_LEADER_TERM)
+      const id = header?.clusterId
       if (ids.size === 0) runtime.after(id ? SLOW_MEMBER_GRACE_MS : NO_ID_GRACE_MS, resolve)
       if (id) ids.add(id)
     }
@@ -57,6 +63,7 @@ export async function assertOneCluster(
   })
   done.abort()
   if (ids.size > 1) throw new MixedClustersError(ids.size)
+  return raftTerm
 }
 
 /**
