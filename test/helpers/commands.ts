@@ -34,15 +34,22 @@ export function bindCommands(backend: Executor) {
   }
 }
 
-/** Returns a live array that collects the backend's events from now on, except for contention. */
+/** Returns a live array that collects the backend's events from now on. */
 export function recordBackendEvents(backend: {
   subscribe(listener: (event: BackendEvent) => void): () => void
 }): BackendEvent[] {
   const events: BackendEvent[] = []
-  backend.subscribe((event) => {
-    if (event.type !== 'contention') events.push(event)
-  })
+  backend.subscribe((event) => void events.push(event))
   return events
+}
+
+/**
+ * Removes the contention that the etcd backend has reported while it queued a waiter for `name`.
+ * Later reports are recorded like any other event.
+ */
+export function dropContention(events: BackendEvent[], name: string): void {
+  const others = events.filter((event) => event.type !== 'contention' || event.name !== name)
+  events.splice(0, events.length, ...others)
 }
 
 /** All queues whose names start with `prefix`, sorted by name. */

@@ -10,7 +10,7 @@ import { Watches } from '../../../../src/backends/etcd/grpc/watches.ts'
 import { sleepFor } from '../../../../src/runtime/runtime.ts'
 import { Etcd } from '../../../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../../helpers/cleanup.ts'
-import { recordBackendEvents, bindCommands } from '../../../helpers/commands.ts'
+import { recordBackendEvents, bindCommands, dropContention } from '../../../helpers/commands.ts'
 
 const { endpoints } = closeAfterFile(await Etcd.start())
 
@@ -52,6 +52,7 @@ test('if the connection is lost in the tick in which a watch opens, the next one
     ...request,
     ownerToken: 'second',
   })) as WaitingResult
+  dropContention(events, 'a')
   await expect.poll(() => watchCount).toBe(2)
   await bindCommands(holder).release({ ...request, ownerToken: 'first' })
   await expect.poll(() => events).toEqual([{ type: 'request-changed', name: 'a', fencingToken }])

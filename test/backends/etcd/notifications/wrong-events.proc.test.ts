@@ -9,7 +9,7 @@ import type { LockRequest } from '../../../../src/contract.ts'
 import { realRuntime } from '../../../../src/runtime/runtime.ts'
 import { Etcd, readRequestKeyValue } from '../../../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../../helpers/cleanup.ts'
-import { recordBackendEvents, bindCommands } from '../../../helpers/commands.ts'
+import { recordBackendEvents, bindCommands, dropContention } from '../../../helpers/commands.ts'
 
 const TTL_MS = 60_000
 const { endpoints } = closeAfterFile(await Etcd.start())
@@ -76,7 +76,8 @@ async function acquireAndWatch(request: LockRequest) {
   const client = new EtcdClient({ endpoints }, { connectionFactory })
   const backend = closeAfterTest(new EtcdBackend(client))
   const events = recordBackendEvents(backend)
-  await bindCommands(backend).acquire(request)
+  const { status } = await bindCommands(backend).acquire(request)
+  if (status === 'waiting') dropContention(events, request.name)
   await vi.waitFor(async () => {
     expect(createdCount).toBe(Math.max(1, keysByWatchId.size))
     // Each new watch starts a read.

@@ -8,7 +8,7 @@ import { realRuntime } from '../../../../src/runtime/runtime.ts'
 import { connect } from '../../../../harness/connect.ts'
 import { Etcd, LONG_TIMEOUT } from '../../../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../../helpers/cleanup.ts'
-import { bindCommands, recordBackendEvents } from '../../../helpers/commands.ts'
+import { bindCommands, dropContention, recordBackendEvents } from '../../../helpers/commands.ts'
 
 const TTL_MS = 60_000
 /** Longer than a queue that a waiter reads completely. */
@@ -54,6 +54,7 @@ async function queueBehindOthers(name: string, kind: typeof WRITER) {
   for (const each of ahead) await others.acquire(each)
   const request = createRequest(name, kind)
   expect(await own.acquire(request)).toMatchObject({ status: 'waiting', ahead: QUEUE_LENGTH })
+  dropContention(own.events, name)
   return { others, own, ahead, request }
 }
 
@@ -112,6 +113,7 @@ test('a writer waits for every reader, although it watches only one at a time', 
   for (const each of readers) await others.acquire(each)
   const writer = createRequest('lock:readers')
   await own.acquire(writer)
+  dropContention(own.events, writer.name)
   for (const each of readers.toReversed()) {
     expect(await own.renew(writer, TTL_MS)).toMatchObject({ status: 'waiting' })
     await others.release(each)
