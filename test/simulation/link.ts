@@ -31,6 +31,8 @@ export interface RemoteBackend extends RemoteNode {
    * receives events only for requests that it created.
    */
   listen(process: string, listener: (event: BackendEvent) => void): () => void
+  /** Force-releases the request that this `acquire` has queued. Returns whether there was one. */
+  evict(command: Command<'acquire'>): boolean
 }
 
 export class SimulatedLink implements Backend {
@@ -72,13 +74,18 @@ export class SimulatedLink implements Backend {
     const wire = this.#wire
     const { process } = wire.inbox
     const subscriber: Subscriber = {
-      name: process,
+      name: 'events',
       wire,
       receive: (event) => listener(event as BackendEvent),
     }
-    const unsubscribe = this.#remote.listen(process, (event) =>
+    const stopListening = this.#remote.listen(process, (event) =>
       wire.push(subscriber, event, JSON.stringify(event)),
     )
+    wire.world.subscribers.add(subscriber)
+    const unsubscribe = (): void => {
+      wire.world.subscribers.delete(subscriber)
+      stopListening()
+    }
     this.#listeners.add(unsubscribe)
     return unsubscribe
   }
@@ -133,7 +140,7 @@ export class SimulatedLink implements Backend {
     commands: readonly C[],
     lastOfBatch: Map<string, Promise<unknown>>,
   ): readonly Promise<CommandResult<C>>[] {
-    const first = commands[0]!
+    const first: Command = commands[0]!
     const sentMs = this.#wallMs()
     const outcomes = new Promise<readonly unknown[]>((resolve, reject) => {
       const { world, inbox } = this.#wire
@@ -142,7 +149,14 @@ export class SimulatedLink implements Backend {
         world.keepsOrder && world.isHealed()
           ? this.#inContractOrder(commands, lastOfBatch, execute)
           : execute
-      const reply = this.#wire.send(toMessageKind(first), this.#remote, getQueueName(first), arrive)
+      const evict = (): boolean => first.op === 'acquire' && this.#remote.evict(first)
+      const reply = this.#wire.send(
+        toMessageKind(first),
+        this.#remote,
+        getQueueName(first),
+        arrive,
+        evict,
+      )
       this.#inFlightRejections.add(reject)
       reply.then(resolve, reject).finally(() => this.#inFlightRejections.delete(reject))
     })

@@ -57,6 +57,16 @@ export class Observer {
     return [...(this.#queues.get(name)?.values() ?? [])].map(({ observed }) => observed)
   }
 
+  /** Returns the queue of the mutex `name`, or if that was never used, that of another lock. */
+  findQueueToEvict(name: string): string {
+    const mutex = `lock:${name}`
+    if (this.#queues.has(mutex)) return mutex
+    const busy = [...this.#queues].find(
+      ([other, { size }]) => size > 0 && !other.startsWith('job:'),
+    )
+    return busy?.[0] ?? mutex
+  }
+
   /** Records the changes between the previous snapshot and `queue`, the current one. */
   recordQueue(name: string, queue: ObservedQueue | undefined): void {
     const tracked = this.#queues.get(name) ?? new Map<number, TrackedRequest>()

@@ -24,6 +24,7 @@ interface BatchTransportOptions {
   readonly timeoutMs: number
   /** Collects the versions that batches have written, except by a duplicate of the request. */
   readonly writtenVersions: Set<string>
+  readonly classifyWrites: (requests: readonly WriteRequest[]) => MessageKind
 }
 
 export function createBatchTransport(options: BatchTransportOptions): BatchTransport {
@@ -58,9 +59,12 @@ export function createBatchTransport(options: BatchTransportOptions): BatchTrans
     maxInFlight: random.pick([1, 2, 4]),
     read: (name) => send('acquire', name, () => serverStore.read(name)),
     compareAndSet: (request) =>
-      send('renew', request.name, () => serverStore.compareAndSet(request)),
+      send(options.classifyWrites([request]), request.name, () =>
+        serverStore.compareAndSet(request),
+      ),
     readMany: (names) =>
       send('acquire', 'a batch', () => Promise.all(names.map((name) => serverStore.read(name)))),
-    compareAndSetMany: (requests) => send('renew', 'a batch', () => writeMany(requests)),
+    compareAndSetMany: (requests) =>
+      send(options.classifyWrites(requests), 'a batch', () => writeMany(requests)),
   }
 }

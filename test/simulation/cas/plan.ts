@@ -3,22 +3,19 @@
  * writes.
  */
 import { generateSingleServerPlan, withClockJumps } from '../memory/plan.ts'
-import type { FaultPlan, Plan } from '../plan.ts'
+import type { Plan } from '../plan.ts'
 
 const TIMEOUT_MS = 60
 const MAX_CLOCK_SKEW_MS = 100
-/** The wire classifies a read as `acquire` and a write as `renew`. */
-const OP_ALIASES = { leave: 'renew' } as const
 
 export function generateCasPlan(seed: number): Plan {
   const plan = generateSingleServerPlan(seed)
   const { server, allowance } = plan
   if (server.kind !== 'memory') throw new Error('expected a single-server plan')
-  const faults = plan.faults.flatMap((fault): FaultPlan[] => {
-    if (fault.kind !== 'message') return [fault]
-    if (fault.effect === 'evict-again') return []
-    return [{ ...fault, op: OP_ALIASES[fault.op as keyof typeof OP_ALIASES] ?? fault.op }]
-  })
+  // A late copy of a write has an old version, so it cannot restore an evicted request.
+  const faults = plan.faults.filter(
+    (fault) => fault.kind !== 'message' || fault.effect !== 'evict-again',
+  )
   const maxClockSkewMs = seed % 4 > 1 ? MAX_CLOCK_SKEW_MS : 0
   return {
     ...plan,

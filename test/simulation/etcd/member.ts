@@ -66,7 +66,4 @@ export class Member implements RemoteNode {
   async loseData(): Promise<void> {
     this.#onTrigger()
   }
-
-  /** Operators send their commands to the cluster, and not to a member. */
-  async forceRelease(): Promise<void> {}
 }

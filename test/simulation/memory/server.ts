@@ -34,6 +34,8 @@ export class MemoryServer implements SimulatedServer, RemoteBackend {
   readonly #recorder: Recorder
   readonly #observer: Observer
   readonly #rate: number
+  /** The fencing token of each request, by its owner token. */
+  readonly #fencingTokens = new Map<string, number>()
   readonly #names = new Set<string>()
   readonly #listeners = new Set<(event: BackendEvent) => void>()
   readonly #clocks: SimulatedRuntime
@@ -100,7 +102,7 @@ export class MemoryServer implements SimulatedServer, RemoteBackend {
     }
     if (fault.kind !== 'evict') return
     this.#recorder.record('operator', { kind: 'fault', description: `evict from ${fault.name}` })
-    const name = `lock:${fault.name}`
+    const name = this.#observer.findQueueToEvict(fault.name)
     const observed = this.#observer.entries(name)[fault.atMs % 2 < 1 ? 0 : 1]
     if (!observed) return
     this.#world.effects.record(fault)
@@ -159,6 +161,8 @@ export class MemoryServer implements SimulatedServer, RemoteBackend {
         readonly fencingToken?: number
       } | null
       if (result?.fencingToken === undefined) return
+      if (command.op === 'acquire')
+        this.#fencingTokens.set(command.request.ownerToken, result.fencingToken)
       this.#observer.recordReply(name, result.fencingToken, result.status === 'waiting')
     })
     return outcome
@@ -170,6 +174,16 @@ export class MemoryServer implements SimulatedServer, RemoteBackend {
    */
   #broadcast(event: BackendEvent): void {
     for (const listener of this.#listeners) listener(event)
+  }
+
+  evict({ request: { name, ownerToken } }: Command<'acquire'>): boolean {
+    const observed = this.#observer
+      .entries(name)
+      .find(({ fencingToken }) => fencingToken === this.#fencingTokens.get(ownerToken))
+    // An operator cannot force-release the records of a job.
+    if (!observed || name.startsWith('job:')) return false
+    void this.forceRelease(name, observed.fencingToken)
+    return true
   }
 
   async forceRelease(name: string, fencingToken: number): Promise<void> {
