@@ -21,6 +21,7 @@ const SERVERS_BY_FAULT = {
   sleep: ALL,
   jump: ALL,
   crash: ALL,
+  close: ALL,
   // A message was dropped, delayed or delivered again.
   partition: ALL,
   'lose-request': ALL,

@@ -20,6 +20,8 @@ const STREAM_ID = 7000
 const GENERATORS = [generateSingleServerPlan, generateCasPlan, generateEtcdPlan]
 /** A record is kept for two periods plus a week. */
 export const RECORD_LIFETIME_MS = 8 * 86_400_000
+/** The record of a pause is kept for ten years. */
+export const PAUSE_LIFETIME_MS: number = 10 * 366 * 86_400_000
 
 export function generateJobPlan(seed: number): Plan {
   const plan = GENERATORS[seed % GENERATORS.length]!(Math.ceil(seed / GENERATORS.length))

@@ -111,8 +111,6 @@ export class ReplyChecker {
       if (command.op === 'renew' || sentAt >= electedAt || settledAt <= electedAt) continue
       if (this.#world.wakeups.hasOtherFault(process, sentAt, settledAt)) continue
       const answered = this.#calls.filter((other) => other.process === process && other.result)
-      // A client without an earlier reply knows no Raft term to compare with.
-      if (!answered.some((other) => other.settledAt < sentAt)) continue
       const noticedAt = answered.find((other) => other.sentAt > electedAt)?.settledAt ?? Infinity
       const pendingMs = Math.round(settledAt - noticedAt)
       if (pendingMs > limitMs)

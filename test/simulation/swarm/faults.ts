@@ -78,7 +78,8 @@ function generateTimedFault(
   processes: readonly ProcessPlan[],
 ): TimedFault {
   const { random, names, ttlMs } = swarm
-  if (kind === 'close') return { kind, atMs: 0, process: random.pick(processes).name }
+  if (kind === 'close')
+    return { kind, atMs: 0, process: random.pick(processes).name, isSignal: random.chance(0.5) }
   if (kind === 'clock') {
     const byMs = random.pick([1, 1, -1]) * random.pick([90_000, ttlMs, drawMs(swarm)])
     return { kind, atMs: 0, byMs }

@@ -1,10 +1,98 @@
-/** Bugs that the library once had, and that the other models took thousands of seeds to find. */
+/** Bugs in what only swarm plans do, and former bugs that the other models were slow to find. */
 import type { Mutant } from '../mutant.ts'
 
 const APPENDER = 'backends/etcd/requests/appender.ts'
 const COORDINATOR = 'primitives/job/coordinator.ts'
+const SCHEDULER = 'primitives/job/scheduler.ts'
 
-export const swarmMemoryMutants: readonly Mutant[] = []
+export const swarmMemoryMutants: readonly Mutant[] = [
+  {
+    name: 'scheduler-repeats-success',
+    description: 'a replica runs an occurrence at which another one has succeeded',
+    patches: [{ file: SCHEDULER, find: 'hasSucceeded = success || ', replace: 'hasSucceeded = ' }],
+    maxSeeds: 3000,
+  },
+  {
+    name: 'scheduler-oversleeps',
+    description: 'an idle replica sleeps through the next occurrence',
+    patches: [
+      {
+        file: SCHEDULER,
+        find: 'Math.min(dueAt, period.end) - now',
+        replace: 'Math.min(dueAt, 2 * period.end - period.start) - now',
+      },
+    ],
+    maxSeeds: 3000,
+  },
+  {
+    name: 'scheduler-ignores-pause',
+    description: 'a replica starts a paused job',
+    patches: [{ file: SCHEDULER, find: ' || isSkipped', replace: '' }],
+    maxSeeds: 3000,
+  },
+  {
+    name: 'scheduler-ignores-trigger',
+    description: 'a trigger waits for a scheduled run, even during a pause',
+    patches: [{ file: SCHEDULER, find: 'if (triggers.length > 0) return now', replace: '' }],
+    maxSeeds: 3000,
+  },
+  {
+    name: 'scheduler-exceeds-attempts',
+    description: 'a replica makes one attempt too many',
+    patches: [
+      { file: SCHEDULER, find: 'maxAttempts: parseCount', replace: 'maxAttempts: 1 + parseCount' },
+    ],
+    maxSeeds: 3000,
+  },
+  {
+    name: 'resume-keeps-pause',
+    description: 'a resumed job stays paused',
+    patches: [
+      {
+        file: 'primitives/job/operations.ts',
+        find: "['paused', 'resumed']",
+        replace: "['resumed']",
+      },
+    ],
+    maxSeeds: 3000,
+  },
+  {
+    name: 'trigger-stays-pending',
+    description: 'an attempt does not consume its trigger',
+    patches: [
+      {
+        file: COORDINATOR,
+        find: 'triggerIds.length > 0 ? triggerIds :',
+        replace: 'triggerIds.length > 0 ? [] :',
+      },
+    ],
+    maxSeeds: 3000,
+  },
+  {
+    name: 'close-releases-running',
+    description: 'close() releases a lease whose function is still running',
+    patches: [
+      {
+        file: 'core/shutdown.ts',
+        find: 'return lease.interrupt(error)',
+        replace: 'return void lock.release()',
+      },
+    ],
+    maxSeeds: 3000,
+  },
+  {
+    name: 'force-release-misses',
+    description: 'a force release reports a success, but removes nothing',
+    patches: [
+      {
+        file: 'backends/engine/lock-table.ts',
+        find: 'this.entriesToWake.push(entry)\n    }\n    this.#removeAndPromote(queue, entry, now)',
+        replace: '}',
+      },
+    ],
+    maxSeeds: 3000,
+  },
+]
 
 export const swarmCasMutants: readonly Mutant[] = [
   {

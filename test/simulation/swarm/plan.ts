@@ -9,7 +9,13 @@ import { Random } from '../random.ts'
 import { chooseFaultKinds, generateFaults } from './faults.ts'
 import type { Swarm, SwarmServer } from './swarm.ts'
 import { uses } from './swarm.ts'
-import { chooseWorkloads, generateTask, TASK_OPTIONS } from './tasks.ts'
+import {
+  chooseWorkloads,
+  generateOperations,
+  generateTask,
+  LOCK_OPERATIONS,
+  TASK_OPTIONS,
+} from './tasks.ts'
 
 const STREAM_ID = 8000
 /** The share of plans that have each of these features. */
@@ -20,10 +26,14 @@ const FEATURE_RATES = {
   solo: 0.2,
   /** Concurrent callers share a client. */
   lanes: 0.35,
+  /** Only one caller of a client waits on the server for each name. */
+  'local-queue': 0.15,
+  telemetry: 0.15,
   'two-names': 0.35,
   'default-timeouts': 0.15,
 }
 const OPTION_RATE = 0.35
+const OPERATION_RATE = 0.12
 const DEFAULT_TIMEOUTS = { claimTimeoutMs: 1500, waiterTtlMs: 120_000, requestTimeoutMs: 5000 }
 const RELIABLE = { tailRate: 0, tailMs: 0, lossRate: 0, duplicateRate: 0, wakeLossRate: 0 }
 /** Even without faults, `getHealedAt` counts the first 100 ms as faulty. */
@@ -36,6 +46,12 @@ export function generateSwarmPlan(server: SwarmServer, seed: number): Plan {
     { length: features.has('solo') ? 1 : random.integer(2, 3) },
     (_, index) => generateProcess(swarm, index + 1),
   )
+  const operations = generateOperations(
+    swarm,
+    processes.flatMap(({ lanes }) => lanes.flat()),
+  )
+  if (operations.length > 0)
+    processes.push({ ...generateProcess(swarm, processes.length + 1), lanes: [operations] })
   // That bound only holds under the faults of the base plan.
   const { removalNoticeMs: _, ...allowance } = base.allowance
   const plan: Plan = {
@@ -57,6 +73,7 @@ function createSwarm(server: SwarmServer, seed: number): Swarm {
   const features = new Set([
     ...chooseWorkloads(random),
     ...random.subset([...TASK_OPTIONS, ...(server.options ?? [])], OPTION_RATE),
+    ...random.subset(LOCK_OPERATIONS, OPERATION_RATE),
   ])
   for (const [feature, rate] of Object.entries(FEATURE_RATES))
     if (random.chance(rate)) features.add(feature)
@@ -89,6 +106,7 @@ function generateProcess(swarm: Swarm, stream: number): ProcessPlan {
     lanes: Array.from({ length: uses(swarm, 'lanes') ? random.integer(2, 3) : 1 }, () =>
       Array.from({ length: random.integer(1, 2) }, () => generateTask(swarm)),
     ),
+    maxWaitersPerName: features.has('local-queue') ? 1 : undefined,
     sendsBatches: random.chance(0.5),
   }
 }

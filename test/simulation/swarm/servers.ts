@@ -13,7 +13,7 @@ export const SWARM_MEMORY: SwarmServer = {
 
 export const SWARM_CAS: SwarmServer = {
   generateBasePlan: generateCasPlan,
-  messageKinds: ['acquire', 'renew'],
+  messageKinds: ['acquire', 'renew', 'release'],
   // Only one clock may be wrong at a time.
   listFaultKinds: (_, { server }) =>
     server.kind === 'memory' && server.maxClockSkewMs ? [] : ['clock'],

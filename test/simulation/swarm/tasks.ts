@@ -1,6 +1,7 @@
 /** Generates the tasks of a swarm plan. */
 import { toDetached } from '../detached.ts'
-import type { TaskPlan } from '../plan.ts'
+import { STARTED_JOB } from '../occurrences.ts'
+import type { Operation, TaskPlan } from '../plan.ts'
 import { CAPACITY } from '../plan.ts'
 import type { Random } from '../random.ts'
 import type { Swarm } from './swarm.ts'
@@ -13,7 +14,13 @@ const WORKLOADS: Readonly<Record<string, (task: TaskPlan, swarm: Swarm) => TaskP
     ...task,
     primitive: random.weighted({ read: 3, write: 2 }),
   }),
-  semaphore: (task) => ({ ...task, primitive: 'semaphore' }),
+  semaphore: (task, swarm) => ({
+    ...task,
+    primitive: 'semaphore',
+    limit: CAPACITY + (uses(swarm, 'mixed-limit') ? 1 : 0),
+  }),
+  nested: toNested,
+  scheduler: toScheduler,
   detached: (task, { random }) => toDetached(random, task),
   'multi-lock': (task, { random }) => ({
     ...task,
@@ -37,7 +44,12 @@ export const TASK_OPTIONS: readonly string[] = [
   'mixed-ttl',
   'long-hold',
   'together',
+  'mixed-limit',
+  'transactions',
 ]
+
+export const LOCK_OPERATIONS: readonly Operation[] = ['force-release', 'request-release', 'monitor']
+const JOB_OPERATIONS: readonly Operation[] = ['pause-job', 'resume-job', 'trigger-job']
 
 export function chooseWorkloads(random: Random): string[] {
   const choices = ['mutex', ...Object.keys(WORKLOADS)]
@@ -64,10 +76,45 @@ export function generateTask(swarm: Swarm): TaskPlan {
     api: random.pick(['run', 'acquire']),
     renewalFraction: uses(swarm, 'renew') ? random.pick([0.3, 1, 3]) : 0,
     jobPeriodMs: 0,
+    usesTransactions: uses(swarm, 'transactions'),
     maxHoldMs: uses(swarm, 'max-hold') ? 10 + drawMs(swarm) : undefined,
   }
   const [, adapt] = random.pick(Object.entries(WORKLOADS).filter(([name]) => features.has(name)))
   return adapt(task, swarm)
+}
+
+/** Generates the calls of an operator, who acts on the locks and the job of these tasks. */
+export function generateOperations(swarm: Swarm, tasks: readonly TaskPlan[]): TaskPlan[] {
+  const { random, features } = swarm
+  const lockOperations = LOCK_OPERATIONS.filter((operation) => features.has(operation))
+  return Array.from({ length: random.integer(1, 6) }, () => random.pick(tasks)).flatMap((task) => {
+    const choices = [...lockOperations, ...(task.schedulesForMs ? JOB_OPERATIONS : [])]
+    if (choices.length === 0) return []
+    const gapMs = task.schedulesForMs ? random.between(0, task.jobPeriodMs) : drawMs(swarm) / 2
+    return { ...task, gapMs, operation: random.pick(choices) }
+  })
+}
+
+/** Nests a lock that always comes last, or the same lock again, whose wait must then be limited. */
+function toNested(task: TaskPlan, swarm: Swarm): TaskPlan {
+  const inner = swarm.random.chance(0.7)
+    ? { ...task, name: 'inner' }
+    : { ...task, waitMs: Math.min(task.waitMs, swarm.ttlMs) }
+  return { ...task, api: 'run', inner }
+}
+
+function toScheduler(task: TaskPlan, { random, roundTripMs, faultsUntilMs }: Swarm): TaskPlan {
+  // An attempt takes several round trips before and after its function.
+  const jobPeriodMs = roundTripMs > 20 ? 4000 : 2000
+  return {
+    ...task,
+    name: STARTED_JOB,
+    jobPeriodMs,
+    schedulesForMs: random.pick([0, faultsUntilMs]) + jobPeriodMs * random.between(0.5, 4),
+    throws: random.chance(0.4),
+    // `maxHold` counts from the grant, and must let the function start.
+    maxHoldMs: task.maxHoldMs && task.maxHoldMs + 20 * roundTripMs,
+  }
 }
 
 function drawWaitMs(swarm: Swarm): number {

@@ -1,0 +1,210 @@
+/**
+ * Checks the runs of a started job against its calendar and the calls of its operator. jobs.ts does
+ * the same for `job.run()`.
+ *
+ * A replica reads the job's log after it has acquired the lock. So a run must respect all that was
+ * confirmed before the server queued its lock, whatever faults there are. Missed runs are only
+ * reported once the faults have ended.
+ */
+import type { JobEvent } from '../../src/core/lease/events.ts'
+import type { JobContext } from '../../src/primitives/job/types.ts'
+import type { History, Violation } from '../../harness/history/history.ts'
+import { requestKey } from '../../harness/history/history.ts'
+import type { OperatorCall } from './operator.ts'
+import type { Operation, Plan } from './plan.ts'
+import { DRIFT, getHealedAt } from './plan.ts'
+import type { World } from './wire.ts'
+
+/** The name of the started job. No other task uses its lock. */
+export const STARTED_JOB = 'cron'
+export const MAX_ATTEMPTS = 2
+const LOCK_QUEUE = `lock:${STARTED_JOB}`
+/** The skew between the clocks of a store, plus rounding. */
+const SKEW_MS = 110
+
+/** Times are on the history's clock. `until` is `Infinity` if no end was recorded, as in a crash. */
+interface Span {
+  readonly from: number
+  until: number
+}
+
+interface Replica extends Span {
+  readonly process: string
+}
+
+interface Run extends Pick<JobContext, 'attempt' | 'isTriggered'> {
+  /** When the function started. */
+  readonly from: number
+  readonly hold: string
+  /** The `requestKey` of its lock. */
+  readonly request: string
+  /** The occurrence, in milliseconds since the start of the schedule by the job's clock. */
+  readonly scheduledAt: number
+}
+
+export class OccurrenceChecker {
+  readonly #plan: Plan
+  readonly #world: World
+  readonly #calls: readonly OperatorCall[]
+  /** The start of the schedule in Unix milliseconds, which is also an occurrence. */
+  readonly #epochAt: number
+  readonly #replicas: Replica[] = []
+  readonly #runs: Run[] = []
+  readonly #successes: { readonly scheduledAt: number; readonly confirmedAt: number }[] = []
+  readonly #violations: Violation[] = []
+  #periodMs = Infinity
+
+  /** @param calls - The calls of the operator, which grow while the schedule runs. */
+  constructor(plan: Plan, world: World, calls: readonly OperatorCall[]) {
+    this.#plan = plan
+    this.#world = world
+    this.#calls = calls
+    this.#epochAt = world.networkRuntime.wallMs()
+  }
+
+  /** Records that a process starts the job. Returns the function that records its stop. */
+  recordStart(process: string, periodMs: number): () => void {
+    const replica = { process, from: this.#world.now(), until: Infinity }
+    this.#replicas.push(replica)
+    this.#periodMs = periodMs
+    return () => void (replica.until = Math.min(replica.until, this.#world.now()))
+  }
+
+  /** Records the start of the job's function. */
+  recordRun(hold: string, { lease, scheduledAt, attempt, isTriggered }: JobContext): void {
+    const run: Run = {
+      hold,
+      request: requestKey({ name: LOCK_QUEUE, fencingToken: Number(lease.fencingToken) }),
+      scheduledAt: scheduledAt.getTime() - this.#epochAt,
+      attempt,
+      isTriggered,
+      from: this.#world.now(),
+    }
+    this.#runs.push(run)
+    this.#world.trace?.(`${hold}: runs ${JSON.stringify(run)}`)
+  }
+
+  /** Listens to the channel `holdfast:job`. */
+  readonly handleEvent = (message: unknown): void => {
+    const { lockName, type, dueAt } = message as JobEvent
+    if (lockName !== STARTED_JOB || type !== 'succeeded' || !dueAt) return
+    const scheduledAt = dueAt.getTime() - this.#periodMs - this.#epochAt
+    this.#successes.push({ scheduledAt, confirmedAt: this.#world.now() })
+  }
+
+  check(history: History): Violation[] {
+    if (this.#replicas.length === 0) return []
+    const locks = listLockSpans(history)
+    for (const run of this.#runs)
+      if (!run.isTriggered) this.#checkScheduledRun(run, locks.get(run.request)?.from ?? 0)
+    this.#checkTriggeredRuns(history)
+    // After a jump, the times of the history no longer tell which occurrence is due.
+    if (!this.#plan.faults.some(({ kind }) => kind === 'clock' || kind === 'jump'))
+      this.#checkMissedRuns([...locks.values()])
+    return this.#violations
+  }
+
+  #checkScheduledRun({ hold, scheduledAt, attempt, from }: Run, lockedAt: number): void {
+    const report = (checker: string, problem: string): void =>
+      this.#report(checker, `${hold} ran the occurrence ${scheduledAt} ${problem}`)
+    const successes = this.#successes.filter(({ confirmedAt }) => confirmedAt < lockedAt)
+    if (successes.some((success) => success.scheduledAt >= scheduledAt))
+      report('job-repeat', 'after a success for that occurrence or a later one')
+
+    const earlier = this.#runs.filter(
+      (run) => run.scheduledAt === scheduledAt && run.from < lockedAt,
+    )
+    if (earlier.some((run) => run.attempt >= attempt))
+      report('job-attempt', 'without counting an earlier attempt')
+    if (attempt > MAX_ATTEMPTS) report('job-attempt', 'more often than `attempts` allows')
+
+    const pause = this.#listCalls('pause-job').findLast(({ confirmedAt }) => confirmedAt < lockedAt)
+    if (pause && from < (this.#findNextCall('resume-job', pause)?.calledAt ?? Infinity))
+      report('job-paused', 'while the job was paused')
+  }
+
+  /** Each trigger causes at most one run, unless two replicas had the lock at the same time. */
+  #checkTriggeredRuns({ forceReleases, dataLosses }: History): void {
+    if (dataLosses.some(({ name }) => name === LOCK_QUEUE)) return
+    const triggers = this.#listCalls('trigger-job')
+    const surplus = this.#runs
+      .filter(({ isTriggered, request }) => isTriggered && !forceReleases.has(request))
+      .find(({ from }, index) => from < (triggers[index]?.calledAt ?? Infinity))
+    if (surplus) this.#report('job-repeat', `${surplus.hold} ran for a trigger that was served`)
+  }
+
+  #checkMissedRuns(locks: readonly Span[]): void {
+    const healedAt = getHealedAt(this.#plan)
+    const lastStopAt = Math.max(...this.#replicas.map(({ until }) => until).filter(Number.isFinite))
+    for (let dueAt = 0; dueAt < lastStopAt; dueAt += this.#periodMs) {
+      const errorMs = SKEW_MS + 2 * DRIFT * dueAt
+      const period = { from: dueAt - errorMs, until: dueAt + this.#periodMs + errorMs }
+      if (period.from < healedAt || !this.#canRun(dueAt, period, locks)) continue
+      if (!this.#runs.some((run) => run.scheduledAt === dueAt) && !this.#mayBePaused(period))
+        this.#report('job-missed', `no replica ran the occurrence ${dueAt}`)
+
+      // Even if a wake-up is lost, a replica reads the log at each occurrence.
+      const trigger = this.#listCalls('trigger-job').findLast(
+        ({ calledAt, confirmedAt }) => calledAt > healedAt && confirmedAt < period.from,
+      )
+      if (!trigger || this.#findNextCall('pause-job', trigger)) continue
+      if (!this.#runs.some(({ isTriggered, from }) => isTriggered && from > trigger.calledAt))
+        this.#report('job-missed', `no replica served the trigger at ${trigger.calledAt}`)
+    }
+  }
+
+  /**
+   * Whether a healthy replica finds the lock free for an occurrence. One that finds it busy waits
+   * for five seconds, which is longer than the periods here.
+   */
+  #canRun(dueAt: number, period: Span, locks: readonly Span[]): boolean {
+    const isBusy =
+      locks.some((lock) => contains(lock, period.from)) ||
+      this.#runs.some((run) => run.scheduledAt < dueAt && contains(period, run.from)) ||
+      // A replica that is stopping may win the lock, and then start nothing.
+      this.#replicas.some(({ until }) => contains(period, until))
+    const isAvailable = ({ process, from, until }: Replica): boolean =>
+      from < period.from &&
+      period.until < until &&
+      until < Infinity &&
+      !this.#world.wakeups.hasOtherFault(process, period.from, period.until)
+    return !isBusy && this.#replicas.some(isAvailable)
+  }
+
+  #mayBePaused({ from, until }: Span): boolean {
+    return this.#listCalls('pause-job').some((pause) => {
+      if (pause.calledAt > until || pause.errorCode === 'JOB_NOT_FOUND') return false
+      // The write of a pause that has failed may arrive after the next resume.
+      const resumedAt = this.#findNextCall('resume-job', pause)?.confirmedAt ?? Infinity
+      return Math.max(pause.confirmedAt, resumedAt) > from
+    })
+  }
+
+  #listCalls(operation: Operation): OperatorCall[] {
+    return this.#calls.filter((call) => call.operation === operation)
+  }
+
+  #findNextCall(operation: Operation, after: OperatorCall): OperatorCall | undefined {
+    return this.#listCalls(operation).find(({ calledAt }) => calledAt > after.calledAt)
+  }
+
+  #report(checker: string, text: string): void {
+    this.#violations.push({ checker, text, events: [] })
+  }
+}
+
+function contains({ from, until }: Span, at: number): boolean {
+  return from <= at && at <= until
+}
+
+/** Returns when the server had each request for the job's lock, by `requestKey`. */
+function listLockSpans({ events }: History): Map<string, Span> {
+  const spans = new Map<string, Span>()
+  for (const event of events) {
+    if ((event.kind !== 'enqueued' && event.kind !== 'removed') || event.name !== LOCK_QUEUE)
+      continue
+    const from = spans.get(requestKey(event))?.from ?? event.at
+    spans.set(requestKey(event), { from, until: event.kind === 'removed' ? event.at : Infinity })
+  }
+  return spans
+}

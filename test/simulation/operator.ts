@@ -1,0 +1,114 @@
+/** Calls `locks.admin` over a process's faulty connections, and checks what the calls report. */
+import type { QueueKind } from '../../src/core/request/options.ts'
+import type { Locks } from '../../src/locks.ts'
+import type { History, Recorder, Violation } from '../../harness/history/history.ts'
+import { requestKey } from '../../harness/history/history.ts'
+import type { Operation, Plan, TaskPlan } from './plan.ts'
+import type { Random } from './random.ts'
+
+const OUTAGE_CODES = new Set(['UNAVAILABLE', 'NOT_REPLICATED', 'CLOSED'])
+
+/** Times are on the history's clock. */
+export interface OperatorCall {
+  readonly operation: Operation
+  readonly calledAt: number
+  /** `Infinity` if the call has failed or never returned. It may then take effect at any time. */
+  confirmedAt: number
+  errorCode?: string
+  /** The `requestKey` of a request that has ended, according to the result. */
+  endedRequest?: string | undefined
+}
+
+interface Caller {
+  readonly process: string
+  readonly locks: Locks
+  readonly random: Random
+}
+
+export class Operator {
+  readonly calls: OperatorCall[] = []
+  readonly #recorder: Recorder
+  readonly #now: () => number
+
+  constructor(recorder: Recorder, now: () => number) {
+    this.#recorder = recorder
+    this.#now = now
+  }
+
+  /** Applies an operation to the lock or the job of `task`. Never rejects. */
+  async run(operation: Operation, task: TaskPlan, caller: Caller): Promise<void> {
+    const call: OperatorCall = { operation, calledAt: this.#now(), confirmedAt: Infinity }
+    this.calls.push(call)
+    this.#recorder.record(caller.process, { kind: 'fault', description: operation })
+    const { admin } = caller.locks
+    try {
+      if (operation === 'pause-job') await admin.pauseJob(task.name)
+      else if (operation === 'resume-job') await admin.resumeJob(task.name)
+      else if (operation === 'trigger-job') await admin.triggerJob(task.name)
+      else if (operation === 'monitor') await monitor(caller.locks)
+      else call.endedRequest = await this.#endRequest(operation, task, caller)
+      call.confirmedAt = this.#now()
+    } catch (error) {
+      call.errorCode = (error as { code?: string }).code ?? String(error)
+    }
+  }
+
+  check({ events, intervals, dataLosses }: History, { faultsUntilMs }: Plan): Violation[] {
+    const violations: Violation[] = []
+    for (const { operation, calledAt, confirmedAt, errorCode, endedRequest } of this.calls) {
+      const report = (problem: string): void => {
+        const text = `the ${operation} at ${calledAt.toFixed(2)} ${problem}`
+        violations.push({ checker: 'operator', text, events: [] })
+      }
+      const isOutage = faultsUntilMs > 0 && OUTAGE_CODES.has(errorCode ?? '')
+      if (errorCode && errorCode !== 'JOB_NOT_FOUND' && !isOutage)
+        report(`failed with ${errorCode}`)
+      // A data loss ends a request without the knowledge of its holder.
+      if (!endedRequest || dataLosses.some(({ at }) => at <= confirmedAt)) continue
+      const isHeld = intervals.some(
+        ({ hold, until }) => requestKey(hold.granted!) === endedRequest && until > confirmedAt,
+      )
+      const isRemoved = events.some(
+        (event) =>
+          event.kind === 'removed' && requestKey(event) === endedRequest && event.at <= confirmedAt,
+      )
+      if (operation === 'force-release' ? !isRemoved : isHeld)
+        report('returned true, but its target had not ended')
+    }
+    return violations
+  }
+
+  /** Picks a request from the queue, and returns its key if the operation reports its end. */
+  async #endRequest(
+    operation: 'force-release' | 'request-release',
+    task: TaskPlan,
+    { process, locks: { admin }, random }: Caller,
+  ): Promise<string | undefined> {
+    const kind = getQueueKind(task)
+    const { holders = [], waiters = [] } = (await admin.inspect(task.name, { kind })) ?? {}
+    // The requests of other programs have no owner, and cannot be released.
+    const targets = [...holders, ...waiters.slice(0, 1)].filter(({ owner }) => owner.pid)
+    if (targets.length === 0) return undefined
+    const { fencingToken } = random.pick(targets)
+    const request = { name: `${kind}:${task.name}`, fencingToken: Number(fencingToken) }
+    if (operation === 'force-release')
+      this.#recorder.record(process, { kind: 'force-released', ...request })
+    const hasEnded = await (operation === 'force-release'
+      ? admin.forceRelease(task.name, fencingToken, { kind })
+      : admin.requestRelease(task.name, { kind, fencingToken, wait: task.ttlMs }))
+    return hasEnded ? requestKey(request) : undefined
+  }
+}
+
+/** Reads what a dashboard and a readiness probe do, which must not disturb any lock. */
+async function monitor(locks: Locks): Promise<void> {
+  for await (const { name, kind } of locks.admin.list()) await locks.admin.inspect(name, { kind })
+  for await (const { name } of locks.admin.listJobs()) await locks.admin.inspectJob(name)
+  const health = await locks.checkHealth({ timeout: '5s' })
+  if (!health.ok) throw health.error
+}
+
+export function getQueueKind({ primitive, isCandidate }: TaskPlan): QueueKind {
+  if (isCandidate) return 'election'
+  return primitive === 'semaphore' ? 'semaphore' : 'lock'
+}
