@@ -25,11 +25,20 @@ export interface Patch {
   readonly replace: string
 }
 
-/** Calls `work` with a copy of the sources that has this mutant applied. */
-export async function withMutant<T>(
+/** Calls `work` with a library that has this mutant applied. */
+export function withMutant<T>(
   mutant: Mutant,
   source: string,
   work: (library: Library) => Promise<T>,
+): Promise<T> {
+  return withMutatedSources(mutant, source, async (root) => work(await loadLibrary(root)))
+}
+
+/** Calls `work` with the path of a temporary copy of the sources that has this mutant applied. */
+export async function withMutatedSources<T>(
+  mutant: Pick<Mutant, 'name' | 'patches'>,
+  source: string,
+  work: (root: string) => Promise<T>,
 ): Promise<T> {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-mutant-'))
   try {
@@ -39,7 +48,7 @@ export async function withMutant<T>(
     cpSync(join(source, REGISTER_PATH), join(root, REGISTER_PATH))
     writeFileSync(join(folder, 'package.json'), '{ "type": "module" }')
     for (const [file, text] of applyPatches(mutant, root)) writeFileSync(join(root, file), text)
-    return await work(await loadLibrary(root))
+    return await work(root)
   } finally {
     rmSync(folder, { recursive: true, force: true })
   }

@@ -1,0 +1,129 @@
+import { randomInt } from 'node:crypto'
+import type { EffectCounts } from '../fault-effects.ts'
+import { addEffects, createRequiredCounts } from '../fault-effects.ts'
+import type { ModelName } from '../models.ts'
+import { MODELS } from '../models.ts'
+import type { Coverage } from './coverage.ts'
+import { addCoverage } from './coverage.ts'
+import type { Failure, ScheduleId, ScheduleOutcome } from './runner.ts'
+import { runConcurrently, Runner } from './runner.ts'
+
+/** Above the fixed seeds of the tests, and well within the 32 bits that `Random` uses. */
+const FIRST_SEEDS = [1_000_000, 2_000_000_000] as const
+
+export interface ScanOptions {
+  readonly models: readonly ModelName[]
+  readonly workers: number
+  /** No schedule starts after this time, except for the first one of each model. */
+  readonly durationMs: number
+  readonly sourceDir: string
+  /** If set, a failure only counts if these sources pass the same schedule. */
+  readonly baselineDir?: string | undefined
+  /** The first seed of each model. By default, they are random. */
+  readonly firstSeed?: number | undefined
+  readonly hasCoverage?: boolean
+  /** The real time after which a schedule counts as hung. */
+  readonly timeoutMs?: number
+  /** Ends the scan at once. */
+  readonly signal: AbortSignal
+  readonly onNewGroup: (group: FailureGroup) => void
+  readonly onBaselineFailure?: (group: FailureGroup) => void
+}
+
+/** The failures of one model that differ only in names and numbers, with the first as an example. */
+export interface FailureGroup extends Failure {
+  readonly model: ModelName
+  readonly seeds: number[]
+}
+
+interface ModelProgress {
+  readonly model: ModelName
+  readonly firstSeed: number
+  startedCount: number
+  finishedCount: number
+  elapsedMs: number
+  cpuMs: number
+}
+
+/** Runs new schedules in several processes, gives each model the same time, and groups failures. */
+export class Scan {
+  readonly progress: readonly ModelProgress[]
+  readonly groups: Map<string, FailureGroup> = new Map()
+  readonly effects: EffectCounts
+  readonly coverage: Coverage = new Map()
+  readonly #options: ScanOptions
+
+  constructor(options: ScanOptions) {
+    this.#options = options
+    this.progress = options.models.map((model) => ({
+      model,
+      firstSeed: options.firstSeed ?? randomInt(...FIRST_SEEDS),
+      startedCount: 0,
+      finishedCount: 0,
+      elapsedMs: 0,
+      cpuMs: 0,
+    }))
+    // A single model may leave out a kind of fault on purpose.
+    const hasAllModels = options.models.length === Object.keys(MODELS).length
+    this.effects = hasAllModels ? createRequiredCounts() : {}
+  }
+
+  /** Settles when all processes have ended. */
+  run(): Promise<void> {
+    const { workers, durationMs, signal } = this.#options
+    const until = performance.now() + durationMs
+    return runConcurrently(workers, signal, (workerSignal) => this.#work(until, workerSignal))
+  }
+
+  async #work(until: number, signal: AbortSignal): Promise<void> {
+    const { baselineDir, hasCoverage, onBaselineFailure } = this.#options
+    const runner = new Runner({ ...this.#options, signal })
+    const baseline = baselineDir ? new Runner({ sourceDir: baselineDir, signal }) : undefined
+    try {
+      for (let next = this.#chooseModel(until); next; next = this.#chooseModel(until)) {
+        const schedule = { model: next.model, seed: next.firstSeed + next.startedCount }
+        next.startedCount += 1
+        const startedAt = performance.now()
+        const outcome = await runner.run(schedule)
+        next.elapsedMs += performance.now() - startedAt
+        next.finishedCount += 1
+        next.cpuMs += outcome.cpuMs
+        addEffects(this.effects, outcome.effects)
+
+        const failure = chooseFailure(outcome)
+        if (!failure) continue
+        const known = baseline && chooseFailure(await baseline.run(schedule))
+        if (known) onBaselineFailure?.({ ...known, model: schedule.model, seeds: [schedule.seed] })
+        else this.#addFailure(schedule, failure)
+      }
+      const coverage = hasCoverage && (await runner.takeCoverage())
+      if (coverage) addCoverage(this.coverage, coverage)
+    } finally {
+      await Promise.all([runner.close(), baseline?.close()])
+    }
+  }
+
+  #chooseModel(until: number): ModelProgress | undefined {
+    const untried = this.progress.find(({ startedCount }) => startedCount === 0)
+    if (untried || performance.now() >= until) return untried
+    return this.progress.reduce((least, each) => (each.elapsedMs < least.elapsedMs ? each : least))
+  }
+
+  #addFailure({ model, seed }: ScheduleId, failure: Failure): void {
+    const key = `${model} ${getSignature(failure)}`
+    const group = this.groups.get(key) ?? { ...failure, model, seeds: [] }
+    this.groups.set(key, group)
+    if (group.seeds.push(seed) === 1) this.#options.onNewGroup(group)
+  }
+}
+
+/** One bug often alerts several checkers. Two holders must never hide in a harmless group. */
+function chooseFailure({ violations, error }: ScheduleOutcome): Failure | undefined {
+  return violations.find(({ checker }) => checker === 'exclusion') ?? violations[0] ?? error
+}
+
+/** Replaces each quoted name, each word with a digit, and each list of them. */
+export function getSignature({ checker, text }: Failure): string {
+  const masked = text.replaceAll(/"[^"]*"|[^\s"]*\d[^\s"]*/g, '#')
+  return `${checker}: ${masked.replaceAll(/#(?:,? (?:and )?#)+/g, '#')}`
+}
