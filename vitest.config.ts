@@ -32,8 +32,12 @@ const background = [
 ]
 /** Saturates the machine, so it runs last and alone. */
 const overload = 'test/verify/overload.proc.test.ts'
-/** Searches that take minutes of CPU time, and reproduce no known bug. */
-const exhaustive = ['test/verify/models.proc.test.ts', 'test/simulation/exhaustive.proc.test.ts']
+/** Searches that take minutes of CPU time, and reproduce no known bug; and their tools. */
+const exhaustive = [
+  'test/verify/models.proc.test.ts',
+  'test/simulation/exhaustive.proc.test.ts',
+  'test/simulation/scan/scan.proc.test.ts',
+]
 
 /** Slow files, in the order in which they start. */
 const slowFiles = [

@@ -206,7 +206,7 @@ const ROWS = [
     name: 'exhaustive: mutants, new schedules and TLA+ models',
     debian: ['default-jre-headless', 'python3-pip'],
     env: LONG,
-    files: ['test/simulation/exhaustive', 'test/verify/models'],
+    files: ['test/simulation/exhaustive', 'test/simulation/scan/scan', 'test/verify/models'],
   },
   {
     name: 'faults: every backend, with Porcupine',

@@ -13,7 +13,7 @@ const models = Object.entries(MODELS).map(([name, { mutants }]) => ({ name, muta
 test.concurrent.for(models.filter(({ mutants }) => mutants.length > 0))(
   '$name: every mutant is caught within its number of seeds',
   async ({ name, mutants: { length } }, { signal }) => {
-    const output = await simulate(signal, '--model', name, '--mutants')
+    const output = await simulate(signal, '--model', name, '--mutants', '--workers', '1')
     expect(output).toContain(`${length} of ${length} mutants caught`)
   },
 )

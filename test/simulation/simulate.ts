@@ -2,6 +2,9 @@ import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
+/** The arguments with which Node.js runs `npm run simulate`. */
+export const SIMULATE_ARGS: readonly string[] = [...STRIP_TYPES, 'test/simulation/main.ts']
+
 /**
  * Runs `npm run simulate`, and returns its output.
  *
@@ -9,6 +12,6 @@ import { STRIP_TYPES } from '../helpers/strip-types.ts'
  * @throws If a guarantee was violated or a mutant survived. The error includes the output.
  */
 export async function simulate(signal: AbortSignal, ...args: string[]): Promise<string> {
-  const command = [...STRIP_TYPES, 'test/simulation/main.ts', ...args]
+  const command = [...SIMULATE_ARGS, ...args]
   return (await promisify(execFile)(process.execPath, command, { signal })).stdout
 }
