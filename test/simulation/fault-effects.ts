@@ -10,7 +10,7 @@ import type { FaultPlan, MessageFault, MessageKind, Plan, ServerPlan } from './p
 type ServerName = ServerPlan['kind'] | 'cas'
 type PlannedKind = Exclude<FaultPlan['kind'], 'message'> | MessageFault['effect']
 
-const ALL = ['memory', 'cas', 'etcd'] as const
+const ALL = ['memory', 'cas', 'etcd', 'redis'] as const
 /** etcd's ordered streams neither duplicate nor misdeliver a message. */
 const UNORDERED = ['memory', 'cas'] as const
 
@@ -29,7 +29,7 @@ const SERVERS_BY_FAULT = {
   'late-request': ALL,
   'late-reply': ALL,
   'late-and-cut': ['etcd'],
-  again: UNORDERED,
+  again: [...UNORDERED, 'redis'],
   astray: UNORDERED,
   away: ['etcd'],
   slow: ['etcd'],
@@ -38,11 +38,11 @@ const SERVERS_BY_FAULT = {
   'acquire-message': ALL,
   'renew-message': ALL,
   'release-message': ALL,
-  'wake-message': ALL,
+  'wake-message': ['memory', 'cas', 'etcd'],
   // The same effects, from the rates of `Network`.
   'random-loss': ALL,
   'random-delay': ALL,
-  'random-duplicate': UNORDERED,
+  'random-duplicate': [...UNORDERED, 'redis'],
   'random-wake-loss': UNORDERED,
   'random-wake-duplicate': UNORDERED,
   'random-wake-astray': UNORDERED,
@@ -52,13 +52,13 @@ const SERVERS_BY_FAULT = {
   forget: ['memory', 'etcd'],
   'stale-leader': ['etcd'],
   // The server had requests at the time.
-  clock: ['memory', 'cas'],
+  clock: ['memory', 'cas', 'redis'],
   election: ['etcd'],
-  foreign: ['etcd'],
+  foreign: ['etcd', 'redis'],
   'racing-writer': ['etcd'],
   // A connection was closed.
   restart: ['etcd'],
-  reset: ['etcd'],
+  reset: ['etcd', 'redis'],
   // A write or a keep-alive was not applied, or an event was forged.
   'batch-locked': ['cas'],
   'batch-rolled-back': ['cas'],
@@ -66,6 +66,13 @@ const SERVERS_BY_FAULT = {
   'dropped-proposal': ['etcd'],
   'canceled-keep-alive': ['etcd'],
   'false-delete': ['etcd'],
+  // A WAIT has blocked, or timed out.
+  'replica-stall': ['redis'],
+  'wait-timeout': ['redis'],
+  // The new primary lacked a write, a lease, or a script.
+  failover: ['redis'],
+  'lost-lease': ['redis'],
+  noscript: ['redis'],
 } as const satisfies Record<PlannedKind, unknown> & Record<string, readonly ServerName[]>
 
 export type FaultKind = keyof typeof SERVERS_BY_FAULT | `${MessageKind}-message`

@@ -1,0 +1,129 @@
+/**
+ * The data of a simulated primary and its replica. The primary's keys are on the real server. The
+ * replica is a prefix of the log of writes, which a failover replays.
+ */
+import type { QueueSnapshot } from '../../../src/contract.ts'
+import { decodeCommandReply } from '../../../src/backends/engine/reply-decoder.ts'
+import { KeyBuilder } from '../../../src/backends/redis/keys.ts'
+import type { Clocks } from '../../../src/runtime/runtime.ts'
+import type { ScriptCall, ScriptOutcome } from './script-host.ts'
+import { getScriptHost } from './script-host.ts'
+
+export const KEYS: KeyBuilder = new KeyBuilder()
+
+export type Invocation = Pick<ScriptCall, 'source' | 'keys' | 'args'>
+
+/** A script call that has changed the data. */
+export interface Write {
+  /** The time on the history's clock. */
+  readonly at: number
+  readonly call: ScriptCall
+  /** Set for a call of `queue.lua`. */
+  readonly queueName: string | undefined
+  /** That queue after the call, unless it is empty. */
+  readonly snapshot: QueueSnapshot | null
+}
+
+/** Calls of the asynchronous methods must not overlap. */
+export class Keyspace {
+  readonly #clocks: Clocks
+  readonly #now: () => number
+  readonly #log: Write[] = []
+  /** The replica is known to have this many writes. */
+  #acknowledgedCount = 0
+  #lastMicros = 0
+
+  constructor(clocks: Clocks, now: () => number) {
+    this.#clocks = clocks
+    this.#now = now
+  }
+
+  get queueNames(): ReadonlySet<string> {
+    return new Set(this.#log.flatMap(({ queueName }) => queueName ?? []))
+  }
+
+  getLastWrite(name: string): Write | undefined {
+    return this.#log.findLast(({ queueName }) => queueName === name)
+  }
+
+  getLastAcknowledgedWrite(name: string): Write | undefined {
+    return this.#log.findLast(
+      ({ queueName }, index) => queueName === name && index < this.#acknowledgedCount,
+    )
+  }
+
+  async run(invocation: Invocation): Promise<ScriptOutcome & { readonly write?: Write }> {
+    const queueName = getQueueNameOf(invocation)
+    const call = { ...invocation, nowMicros: this.#readClockMicros() }
+    // With the caller's clock, `inspect` agrees with the call about what has expired.
+    const [clientMicros = ''] = call.args
+    const inspectArgs = queueName === undefined ? undefined : [clientMicros, '', 'inspect']
+    const outcome = await (await getScriptHost()).run({ ...call, inspectArgs })
+    if (!outcome.hasWritten) return outcome
+    const snapshot = queueName === undefined ? null : decodeSnapshot(queueName, outcome.inspection)
+    const write = { at: this.#now(), call, queueName, snapshot }
+    this.#log.push(write)
+    return { ...outcome, write }
+  }
+
+  /** Whether the replica has confirmed this write. */
+  isAcknowledged(write: Write): boolean {
+    return this.#log.lastIndexOf(write) < this.#acknowledgedCount
+  }
+
+  /** Records that the replica has this write, and all earlier ones. */
+  acknowledge(write: Write): void {
+    this.#acknowledgedCount = Math.max(this.#acknowledgedCount, this.#log.lastIndexOf(write) + 1)
+  }
+
+  /**
+   * Promotes the replica, which has the acknowledged writes and those before `replicatedUntil`.
+   *
+   * @returns The lost writes.
+   */
+  async promoteReplica(replicatedUntil: number): Promise<Write[]> {
+    const replicatedCount = this.#log.findLastIndex(({ at }) => at < replicatedUntil) + 1
+    this.#acknowledgedCount = Math.max(this.#acknowledgedCount, replicatedCount)
+    const lost = this.#log.splice(this.#acknowledgedCount)
+    if (lost.length > 0) await this.restore()
+    return lost
+  }
+
+  /** Replaces the keys of the real server with the result of the log. */
+  async restore(): Promise<void> {
+    const host = await getScriptHost()
+    await host.deleteAllKeys()
+    for (const { call } of this.#log) await host.run(call)
+  }
+
+  /** Lets all keys expire, and returns the number of those that have no TTL. */
+  async countPermanentKeys(): Promise<number> {
+    const host = await getScriptHost()
+    await host.run({ source: '', keys: [], args: [], nowMicros: Number.MAX_SAFE_INTEGER })
+    return host.countKeys()
+  }
+
+  /** Simulated clocks have whole milliseconds, but the fast paths need a time that increases. */
+  #readClockMicros(): number {
+    const wallMs = this.#clocks.wallMs()
+    const isSameMs = Math.floor(this.#lastMicros / 1000) === wallMs
+    this.#lastMicros = isSameMs ? this.#lastMicros + 1 : wallMs * 1000
+    return this.#lastMicros
+  }
+}
+
+/** Returns the queue of a call of `queue.lua`, which is the only script with several keys. */
+export function getQueueNameOf({ keys: [head = '', ...others] }: Invocation): string | undefined {
+  return others.length > 0 ? KEYS.parseName(head) : undefined
+}
+
+/** Returns when a lease ends by the server's wall clock, if it is held after this write. */
+export function getLeaseEndMs(write: Write | undefined, fencingToken: number): number | undefined {
+  const holder = write?.snapshot?.holders.find((each) => each.fencingToken === fencingToken)
+  if (!write || !holder || holder.retained) return undefined
+  return (write.call.nowMicros + Math.round(holder.remainingMs * 1000)) / 1000
+}
+
+export function decodeSnapshot(name: string, reply: unknown): QueueSnapshot | null {
+  return decodeCommandReply({ op: 'inspect', name }, reply) as QueueSnapshot | null
+}

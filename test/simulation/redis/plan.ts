@@ -1,0 +1,94 @@
+/** Generates swarm plans for Redis. */
+import { generateSingleServerPlan } from '../memory/plan.ts'
+import type { Plan, TaskPlan, TimeAllowance, TimedFault } from '../plan.ts'
+import { DRIFT } from '../plan.ts'
+import { generateSwarmPlan } from '../swarm/plan.ts'
+import type { Swarm, SwarmServer } from '../swarm/swarm.ts'
+import { drawMs, hasJobs } from '../swarm/swarm.ts'
+
+/** The backend's timeout of WAIT. */
+const WAIT_TIMEOUT_MS = 1000
+/** How long waiters leave a plain key to other libraries, plus a poll. */
+const PLAIN_KEY_GAP_MS = 400
+/** How long waiters back off after a data loss. */
+const GRACE_PERIOD_MS = 2000
+
+const SWARM_REDIS: SwarmServer = {
+  generateBasePlan: generateSingleServerPlan,
+  messageKinds: ['acquire', 'renew', 'release', 'read'],
+  options: ['replicas', 'plain-keys'],
+  listFaultKinds,
+  generateFault,
+  adaptPlan,
+}
+
+export function generateRedisPlan(seed: number): Plan {
+  return generateSwarmPlan(SWARM_REDIS, seed)
+}
+
+function listFaultKinds(features: ReadonlySet<string>): string[] {
+  // A plain key expires by the server's clock alone.
+  const frequent = [features.has('plain-keys') ? 'foreign' : 'clock']
+  if (features.has('replicas')) frequent.push('replica-stall')
+  // A job may run again if a failover loses its record.
+  if (features.has('replicas') || !hasJobs(features)) frequent.push('failover')
+  return ['reset', ...frequent, ...frequent, ...frequent]
+}
+
+function generateFault(kind: string, swarm: Swarm): TimedFault {
+  const { random, names, faultsUntilMs } = swarm
+  switch (kind) {
+    case 'foreign':
+      return { kind, atMs: 0, name: random.pick(names), forMs: 1 + drawMs(swarm) }
+    case 'replica-stall':
+      return { kind, atMs: 0, forMs: drawMs(swarm) + random.pick([0, WAIT_TIMEOUT_MS]) }
+    case 'failover': {
+      const lagMs = random.chance(0.3) ? faultsUntilMs : drawMs(swarm)
+      return { kind, atMs: 0, lagMs, downMs: random.pick([0, drawMs(swarm)]) }
+    }
+    default:
+      return { kind: 'reset', atMs: 0 }
+  }
+}
+
+function adaptPlan(plan: Plan, swarm: Swarm): Plan {
+  const { features, random } = swarm
+  return {
+    ...plan,
+    server: {
+      kind: 'redis',
+      drift: features.has('clock') ? 0 : random.pick([-DRIFT, DRIFT]),
+      replicas: features.has('replicas') ? 1 : 0,
+      hasPlainKeys: features.has('plain-keys'),
+    },
+    allowance: computeAllowance(swarm),
+    processes: plan.processes.map((process) => ({
+      ...process,
+      lanes: process.lanes.map((lane) => lane.map((task) => adaptTask(task, swarm))),
+    })),
+  }
+}
+
+function adaptTask(task: TaskPlan, { features }: Swarm): TaskPlan {
+  // With `plainKeys`, a read lock is a configuration error.
+  if (features.has('plain-keys') && task.primitive === 'read')
+    return { ...task, primitive: 'write' }
+  return task
+}
+
+function computeAllowance({ features, roundTripMs, ttlMs }: Swarm): TimeAllowance {
+  const hasPlainKeys = features.has('plain-keys')
+  // An abandoned plain key blocks the holder of the queue for up to the longest lease.
+  const healMs = GRACE_PERIOD_MS + (hasPlainKeys ? 6 * ttlMs : 0)
+  return {
+    healMs: features.has('calm') ? 0 : healMs,
+    claimTimeoutMs: GRACE_PERIOD_MS,
+    noticeMs: 2 * roundTripMs + (hasPlainKeys ? PLAIN_KEY_GAP_MS : 0),
+    // The handshake, INFO, and two scripts that each may wait for a WAIT and get a NOSCRIPT.
+    requestRoundTrips: 8,
+    releaseRoundTrips: 8,
+    releaseMs: 0,
+    // A waiter polls for a plain key.
+    wakeupMs: hasPlainKeys ? undefined : 8 * roundTripMs,
+  }
+}
