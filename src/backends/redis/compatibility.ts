@@ -160,6 +160,8 @@ async function awaitCheckAndReply(check: Promise<void>, reply: Promise<unknown>)
  */
 const PROBE_ATTEMPTS = 3
 const PROBE_TIMEOUT_MS = 2000
+/** How long a command counts as unsupported. An unstable network can close every probe, too. */
+const UNSUPPORTED_TTL_MS = 5000
 
 /** Opens a connection. A rejected SELECT is reported only if it recurs on new connections. */
 export async function openConnection(
@@ -179,7 +181,8 @@ export async function openConnection(
 
 /**
  * Detects that a server or proxy does not support a Redis command (SCAN or WAIT), and reports that
- * as a configuration error. Support is tested only after a request has failed.
+ * as a configuration error. Support is tested only after a request has failed, and only until the
+ * server has answered the command once.
  */
 export class CommandSupportGuard {
   readonly #client: RedisConnectionFactory
@@ -188,6 +191,7 @@ export class CommandSupportGuard {
   readonly #unsupportedAdvice: string
   #pendingProbe: Promise<void> | undefined
   #unsupportedError: BackendError | undefined
+  #isSupported = false
 
   /**
    * @param probe - A form of the command that has no effect and does not block.
@@ -217,7 +221,7 @@ export class CommandSupportGuard {
     try {
       return await request()
     } catch (error) {
-      if (mayBeProxyRejection(error))
+      if (!this.#isSupported && mayBeProxyRejection(error))
         await (this.#pendingProbe ??= this.#runProbes().finally(
           () => (this.#pendingProbe = undefined),
         ))
@@ -225,13 +229,19 @@ export class CommandSupportGuard {
     }
   }
 
+  /** Records that the server has answered the command. Later failures are outages. */
+  confirmSupport(): void {
+    this.#isSupported = true
+  }
+
   async #runProbes(): Promise<void> {
     for (let attempt = 0; attempt < PROBE_ATTEMPTS; attempt += 1)
-      if (!(await this.#isProbeRejected())) return
+      if (!(await this.#isProbeRejected()) || this.#isSupported) return
     const message =
       `redis: this server or proxy does not support ${this.#probeCommand[0]}, ` +
       this.#unsupportedAdvice
     this.#unsupportedError = new BackendError('INVALID_CONFIG', message)
+    this.#runtime.after(UNSUPPORTED_TTL_MS, () => (this.#unsupportedError = undefined))
   }
 
   /** Whether a new connection replies to `PING`, but rejects the command being tested. */

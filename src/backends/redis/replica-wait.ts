@@ -125,6 +125,7 @@ export class ReplicaWaitSender implements ScriptSender {
       .use(() => connection.sendToPrimaries('WAIT', ...args))
       .then(
         ([count]) => {
+          this.#waitSupportGuard.confirmSupport()
           this.#startStep(0)
           return count
         },

@@ -1,0 +1,34 @@
+/** Connections that break at each WAIT look like a proxy without that command. */
+import { expect, test } from 'vitest'
+import type { Locks } from '../../../src/index.ts'
+import { connect } from '../../../harness/connect.ts'
+import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { RedisServer } from '../../../harness/servers/redis.ts'
+import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
+
+const primary = closeAfterFile(await RedisServer.start('--repl-diskless-sync-delay', '0'))
+closeAfterFile(await RedisServer.start('--replicaof', '127.0.0.1', String(primary.port)))
+
+async function connectThroughProxy(): Promise<{ locks: Locks; proxy: TcpProxy }> {
+  const proxy = closeAfterTest(await TcpProxy.start(primary.port))
+  const url = `redis://127.0.0.1:${proxy.port}?replicas=1`
+  return { proxy, locks: closeAfterTest(connect(url, { requestTimeoutMs: 60_000 })) }
+}
+
+const isWait = (text: string): boolean => /\r\nwait\r\n/i.test(text)
+
+test('a client that has used WAIT treats resets at that command as an outage', async () => {
+  const { locks, proxy } = await connectThroughProxy()
+  await expect.poll(() => locks.run('before', () => 'ran')).toBe('ran')
+  let resetCount = 0
+  proxy.resetWhen = (text) => isWait(text) && (resetCount += 1) <= 4
+  expect(await locks.run('during', { wait: '1m' }, () => 'ran')).toBe('ran')
+})
+
+test('a new client that has mistaken resets for a missing WAIT recovers', async () => {
+  const { locks, proxy } = await connectThroughProxy()
+  proxy.resetWhen = isWait
+  await expect(locks.acquire('first', { wait: '1m' })).rejects.toThrow('does not support WAIT')
+  proxy.resetWhen = () => false
+  await expect.poll(() => locks.run('later', () => 'ran')).toBe('ran')
+})
