@@ -26,6 +26,7 @@ const dashboard = 'test/ui/snapshot-source.test.ts'
 const background = [
   'test/simulation/simulation.test.ts',
   'test/simulation/command.proc.test.ts',
+  'test/simulation/redis/redis.proc.test.ts',
   'test/primitives/job/year.test.ts',
   'test/primitives/job/triggers.test.ts',
   'test/compatibility/types.proc.test.ts',

@@ -24,6 +24,9 @@ export interface EvalRequest {
 /** Executes a request on the server. An error reply is a value of the class `Error`. */
 type Serve = (request: RedisRequest) => Promise<unknown>
 
+/** The wires of the clients that have received a reply to a WAIT for a replica. */
+const wiresWithWaitReply = new WeakSet<Wire>()
+
 export class SimulatedConnection {
   readonly #wire: Wire
   readonly #events: ConnectionEvents
@@ -71,7 +74,7 @@ export class SimulatedConnection {
       sendToPrimaries: async (command, replicas, timeoutMs) => {
         if (command === 'PING') return [await this.#send({ command })]
         if (command !== 'WAIT') throw new Error(`${command} is not simulated`)
-        return [await this.#send({ command, replicas: +replicas, timeoutMs: +timeoutMs })]
+        return [await this.#sendWait(Number(replicas), Number(timeoutMs))]
       },
       subscribe: (channel) => this.#send({ command: 'SUBSCRIBE', channel }),
       scan() {
@@ -99,6 +102,19 @@ export class SimulatedConnection {
     const delivery = this.#wire.drawDelivery('wake')
     this.#wire.trace(`Redis publishes ${text}`)
     this.#reply(delivery, () => this.#events.message(text))
+  }
+
+  /**
+   * The backend probes with `WAIT 0`. A client that has never seen WAIT work cannot tell a series
+   * of resets from a proxy that rejects the command, so its probes fail with another error.
+   */
+  async #sendWait(replicas: number, timeoutMs: number): Promise<unknown> {
+    const reply = this.#send({ command: 'WAIT', replicas, timeoutMs })
+    if (wiresWithWaitReply.has(this.#wire)) return reply
+    if (replicas === 0) return reply.catch(() => Promise.reject(new Error('read ETIMEDOUT')))
+    await reply
+    wiresWithWaitReply.add(this.#wire)
+    return reply
   }
 
   #send(request: RedisRequest): Promise<unknown> {

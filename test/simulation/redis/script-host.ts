@@ -58,7 +58,7 @@ export function getScriptHost(): Promise<ScriptHost> {
 
 /** Resolves with the path of the server's socket. */
 async function startServer(): Promise<string> {
-  const directory = join(tmpdir(), `holdfast-simulation-${randomBytes(6).toString('hex')}`)
+  const directory = join(tmpdir(), `holdfast-lua-${randomBytes(6).toString('hex')}`)
   const supervisor = spawn('sh', ['-c', SUPERVISOR, 'sh', REDIS_SERVER, directory], {
     // Ctrl-C must not end the supervisor before it has cleaned up.
     detached: true,
