@@ -104,10 +104,12 @@ function listKinds(fault: FaultPlan): FaultKind[] {
 }
 
 /** Returns a zero for each fault that must have an effect in a scan of all models. */
-export function createRequiredCounts(): EffectCounts {
+export function createRequiredCounts(skippedServers: readonly string[] = []): EffectCounts {
   return Object.fromEntries(
     Object.entries(SERVERS_BY_FAULT).flatMap(([kind, servers]) =>
-      servers.map((server) => [`${server} ${kind}`, 0]),
+      servers
+        .filter((server) => !skippedServers.includes(server))
+        .map((server) => [`${server} ${kind}`, 0]),
     ),
   )
 }

@@ -5,6 +5,7 @@ import type { parseArgs } from 'node:util'
 import type { ModelName } from './models.ts'
 import { MODELS } from './models.ts'
 import type { Mutant } from './mutant.ts'
+import { getRedisSkipReason } from './redis/script-host.ts'
 
 export const OPTIONS = {
   minutes: { type: 'string' },
@@ -54,10 +55,12 @@ export async function parseSettings(args: Args): Promise<Settings> {
   const mutant = await findMutant(args)
   const isParallel = args.minutes !== undefined || args.mutants
   const owner = MODEL_NAMES.find((name) => MODELS[name].mutants.some((each) => each === mutant))
-  const defaultModels = isParallel ? MODEL_NAMES : [owner ?? 'memory']
+  const defaultModels = isParallel && !args.model ? listRunnableModels() : [owner ?? 'memory']
   const models = [...new Set(args.model?.split(',').map(parseModelName) ?? defaultModels)]
   if (models.length > 1 && !isParallel)
     throw new Error('each model has its own seeds; name one model, or add --minutes')
+  const skipReason = models.includes('redis') && getRedisSkipReason()
+  if (skipReason) throw new Error(`cannot simulate redis: ${skipReason}`)
   return {
     models,
     mutant,
@@ -67,6 +70,14 @@ export async function parseSettings(args: Args): Promise<Settings> {
     hasCoverage: args.coverage ?? false,
     seeds: parseSeeds(args.seeds ?? `1..${mutant?.maxSeeds ?? 1000}`),
   }
+}
+
+/** Returns the models that this machine can run, and reports the others. */
+function listRunnableModels(): ModelName[] {
+  const skipReason = getRedisSkipReason()
+  if (skipReason === undefined) return MODEL_NAMES
+  console.log(`Skipping redis: ${skipReason}`)
+  return MODEL_NAMES.filter((name) => name !== 'redis')
 }
 
 function checkCombination(args: Args): void {

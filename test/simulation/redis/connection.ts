@@ -11,6 +11,7 @@ export type RedisRequest =
   | { readonly command: 'PING' }
   | { readonly command: 'SUBSCRIBE'; readonly channel: string }
   | { readonly command: 'WAIT'; readonly replicas: number; readonly timeoutMs: number }
+  | { readonly command: 'SCAN'; readonly pattern: string }
   | EvalRequest
 
 export interface EvalRequest {
@@ -24,11 +25,16 @@ export interface EvalRequest {
 /** Executes a request on the server. An error reply is a value of the class `Error`. */
 type Serve = (request: RedisRequest) => Promise<unknown>
 
-/** The wires of the clients that have received a reply to a WAIT for a replica. */
-const wiresWithWaitReply = new WeakSet<Wire>()
+/** What the connections of one backend share. */
+export interface Client {
+  readonly wire: Wire
+  /** Has WAIT and SCAN as soon as they have worked for this client. */
+  readonly answeredCommands: Set<RedisRequest['command']>
+}
 
 export class SimulatedConnection {
   readonly #wire: Wire
+  readonly #answeredCommands: Client['answeredCommands']
   readonly #events: ConnectionEvents
   readonly #library: Library
   readonly #serve: Serve
@@ -43,7 +49,13 @@ export class SimulatedConnection {
   /** The server executes the requests of a connection one by one, so WAIT blocks the later ones. */
   #lastExecution: Promise<void> = Promise.resolve()
 
-  constructor(wire: Wire, events: ConnectionEvents, library: Library, serve: Serve) {
+  constructor(
+    { wire, answeredCommands }: Client,
+    events: ConnectionEvents,
+    library: Library,
+    serve: Serve,
+  ) {
+    this.#answeredCommands = answeredCommands
     this.#wire = wire
     this.#events = events
     this.#library = library
@@ -71,15 +83,9 @@ export class SimulatedConnection {
         duplicate() {},
         isOpen: true,
       }),
-      sendToPrimaries: async (command, replicas, timeoutMs) => {
-        if (command === 'PING') return [await this.#send({ command })]
-        if (command !== 'WAIT') throw new Error(`${command} is not simulated`)
-        return [await this.#sendWait(Number(replicas), Number(timeoutMs))]
-      },
+      sendToPrimaries: async (...words) => [await this.#sendKeyless(words)],
       subscribe: (channel) => this.#send({ command: 'SUBSCRIBE', channel }),
-      scan() {
-        throw new Error('SCAN is not simulated')
-      },
+      scan: (pattern) => this.#scan(pattern),
     }
   }
 
@@ -104,17 +110,32 @@ export class SimulatedConnection {
     this.#reply(delivery, () => this.#events.message(text))
   }
 
-  /**
-   * The backend probes with `WAIT 0`. A client that has never seen WAIT work cannot tell a series
-   * of resets from a proxy that rejects the command, so its probes fail with another error.
-   */
-  async #sendWait(replicas: number, timeoutMs: number): Promise<unknown> {
-    const reply = this.#send({ command: 'WAIT', replicas, timeoutMs })
-    if (wiresWithWaitReply.has(this.#wire)) return reply
-    if (replicas === 0) return reply.catch(() => Promise.reject(new Error('read ETIMEDOUT')))
-    await reply
-    wiresWithWaitReply.add(this.#wire)
+  #sendKeyless([command, count, timeoutMs]: readonly string[]): Promise<unknown> {
+    if (command === 'PING') return this.#send({ command })
+    if (command === 'SCAN') return this.#sendProbe({ command, pattern: '' })
+    if (command !== 'WAIT') throw new Error(`${command} is not simulated`)
+    const request = { command, replicas: Number(count), timeoutMs: Number(timeoutMs) } as const
+    return request.replicas === 0 ? this.#sendProbe(request) : this.#sendAndRemember(request)
+  }
+
+  async *#scan(pattern: string): AsyncGenerator<readonly string[]> {
+    yield (await this.#sendAndRemember({ command: 'SCAN', pattern })) as string[]
+  }
+
+  async #sendAndRemember(request: RedisRequest): Promise<unknown> {
+    const reply = await this.#send(request)
+    this.#answeredCommands.add(request.command)
     return reply
+  }
+
+  /**
+   * Sends the backend's test of whether a command is supported. Until the command has worked once,
+   * no client can tell a series of resets from a proxy's rejection. So it gets another error.
+   */
+  #sendProbe(request: RedisRequest): Promise<unknown> {
+    return this.#send(request).catch((error: unknown) => {
+      throw this.#answeredCommands.has(request.command) ? error : new Error('read ETIMEDOUT')
+    })
   }
 
   #send(request: RedisRequest): Promise<unknown> {
@@ -233,6 +254,7 @@ function classifyRequest(request: RedisRequest): MessageKind {
       return 'connect'
     case 'SUBSCRIBE':
       return 'watch'
+    case 'SCAN':
     case 'WAIT':
       return 'read'
     default: {

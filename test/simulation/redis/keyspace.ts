@@ -66,6 +66,13 @@ export class Keyspace {
     return { ...outcome, write }
   }
 
+  /** Returns the matching keys. They are sorted, because each server has its own order. */
+  async listKeys(pattern: string): Promise<string[]> {
+    const source = `return redis.call('KEYS', ARGV[1])`
+    const { reply } = await this.run({ source, keys: [], args: [pattern] })
+    return (reply as string[]).toSorted()
+  }
+
   /** Whether the replica has confirmed this write. */
   isAcknowledged(write: Write): boolean {
     return this.#log.lastIndexOf(write) < this.#acknowledgedCount
@@ -113,7 +120,7 @@ export class Keyspace {
 }
 
 /** Returns the queue of a call of `queue.lua`, which is the only script with several keys. */
-export function getQueueNameOf({ keys: [head = '', ...others] }: Invocation): string | undefined {
+function getQueueNameOf({ keys: [head = '', ...others] }: Invocation): string | undefined {
   return others.length > 0 ? KEYS.parseName(head) : undefined
 }
 

@@ -69,11 +69,27 @@ function adaptPlan(plan: Plan, swarm: Swarm): Plan {
   }
 }
 
-function adaptTask(task: TaskPlan, { features }: Swarm): TaskPlan {
+function adaptTask(task: TaskPlan, swarm: Swarm): TaskPlan {
+  const { features } = swarm
+  if (features.has('clock') && task.tokenCalls) return withShortRenewals(task, swarm)
   // With `plainKeys`, a read lock is a configuration error.
   if (features.has('plain-keys') && task.primitive === 'read')
     return { ...task, primitive: 'write' }
   return task
+}
+
+/**
+ * Often gives a detached lease a long TTL and short renewals. Its holder then relies on the
+ * TTL of the grant, which a renewal after a clock jump must keep.
+ */
+function withShortRenewals(task: TaskPlan, { random }: Swarm): TaskPlan {
+  const tokenCalls = [0.1, 0.5, 0.9].map((age) => ({
+    afterMs: 3 * task.ttlMs * age,
+    op: 'renew' as const,
+    ttlMs: task.ttlMs / 2,
+    caller: random.integer(0, 2),
+  }))
+  return random.chance(0.7) ? { ...task, ttlMs: 3 * task.ttlMs, tokenCalls } : task
 }
 
 function computeAllowance({ features, roundTripMs, ttlMs }: Swarm): TimeAllowance {

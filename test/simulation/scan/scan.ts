@@ -64,8 +64,11 @@ export class Scan {
       cpuMs: 0,
     }))
     // A single model may leave out a kind of fault on purpose.
-    const hasAllModels = options.models.length === Object.keys(MODELS).length
-    this.effects = hasAllModels ? createRequiredCounts() : {}
+    const omitted = (Object.keys(MODELS) as ModelName[]).filter(
+      (name) => !options.models.includes(name),
+    )
+    // Redis has only one model, which a machine without the server skips.
+    this.effects = omitted.every((name) => name === 'redis') ? createRequiredCounts(omitted) : {}
   }
 
   /** Settles when all processes have ended. */
