@@ -12,7 +12,6 @@ const NO_FAULTS = { message: 0, pause: 0, sleep: 0, jump: 0, crash: 0, partition
 const EFFECTS = { 'lose-request': 1, 'lose-reply': 1, 'late-request': 1, 'late-reply': 1, again: 2 }
 /** A short plan has few messages of each kind. */
 const MESSAGE_NUMBERS = [1, 2, 3, 4, 5, 6]
-const AIMED_RATE = 0.6
 
 /** Chooses up to three kinds of faults. `lossy` stands for an unreliable network. */
 export function chooseFaultKinds(
@@ -40,7 +39,8 @@ export function generateFaults(
     generateMessageFaults(swarm, server, processes),
   ).flat()
   const faults: FaultPlan[] = [...messageFaults]
-  const isAimed = random.chance(AIMED_RATE)
+  if (features.has('late-copy')) faults.unshift(...generateLateCopy(swarm, processes))
+  const isAimed = features.has('aimed')
   for (const kind of new Set([...COMMON_KINDS, ...server.listFaultKinds(features, base)])) {
     if (!features.has(kind)) continue
     // Two forward jumps within one lease can cause two holders.
@@ -68,6 +68,20 @@ function generateMessageFaults(
       for (const messageNumber of random.subset(MESSAGE_NUMBERS, 0.3))
         faults.push({ kind: 'message', process, op, messageNumber, effect, ms: drawMs(swarm) })
   return faults
+}
+
+/** Delays the first copy of an `acquire`, and evicts the holder just before that copy arrives. */
+function generateLateCopy(swarm: Swarm, processes: readonly ProcessPlan[]): FaultPlan[] {
+  const { random, names, ttlMs, roundTripMs } = swarm
+  const process = random.pick(processes).name
+  // If the copies to all members of etcd were late, the client would give its request up.
+  const node = random.integer(0, 2)
+  const ms = random.between(0, ttlMs)
+  const aim: Aim = { target: 'faulty', messageNumber: 1, offsetMs: -random.between(0, roundTripMs) }
+  return [
+    { kind: 'message', process, node, op: 'acquire', messageNumber: 1, effect: 'again', ms },
+    { kind: 'evict', name: random.pick(names), atMs: 0, aim },
+  ]
 }
 
 /** Generates a fault whose time is not set yet. */

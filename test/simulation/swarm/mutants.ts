@@ -92,27 +92,6 @@ export const swarmMemoryMutants: readonly Mutant[] = [
     ],
     maxSeeds: 3000,
   },
-]
-
-export const swarmCasMutants: readonly Mutant[] = [
-  {
-    name: 'contention-is-outage',
-    description: 'a short wait that ends during contention reports an outage',
-    // Reverts 82b6afb7.
-    patches: [
-      {
-        file: 'core/transport/server-health.ts',
-        find: 'latest(this.#getProgressWithin(call, limitMs), contendedAt)',
-        replace: 'this.#getProgressWithin(call, limitMs)',
-      },
-      ...['  return this.#settle', 'if (outcome.type', 'this.#lastRead'].map((nextLine) => ({
-        file: APPENDER,
-        find: `notifications.reportContention(this.#name)\n    ${nextLine}`,
-        replace: nextLine,
-      })),
-    ],
-    maxSeeds: 8000,
-  },
   {
     name: 'job-waits-without-try',
     description: "a job reports an outage if its reads have used up most of the caller's wait",
@@ -141,6 +120,24 @@ export const swarmEtcdMutants: readonly Mutant[] = [
         find: '(!owner.createRevision || createRevision === owner.createRevision)',
         replace: 'true',
       },
+    ],
+    maxSeeds: 8000,
+  },
+  {
+    name: 'contention-is-outage',
+    description: 'a short wait that ends during contention reports an outage',
+    // Reverts 82b6afb7.
+    patches: [
+      {
+        file: 'core/transport/server-health.ts',
+        find: 'latest(this.#getProgressWithin(call, limitMs), contendedAt)',
+        replace: 'this.#getProgressWithin(call, limitMs)',
+      },
+      ...['  return this.#settle', 'if (outcome.type', 'this.#lastRead'].map((nextLine) => ({
+        file: APPENDER,
+        find: `notifications.reportContention(this.#name)\n    ${nextLine}`,
+        replace: nextLine,
+      })),
     ],
     maxSeeds: 8000,
   },

@@ -21,9 +21,11 @@ const STREAM_ID = 8000
 /** The share of plans that have each of these features. */
 const FEATURE_RATES = {
   /** No faults, so that every error and every lost lease is a violation. */
-  calm: 0.15,
+  calm: 0.08,
+  /** Faults are aimed at messages in flight. See aim.ts. */
+  aimed: 0.55,
   /** One process, because some bugs need an empty queue. */
-  solo: 0.2,
+  solo: 0.12,
   /** Concurrent callers share a client. */
   lanes: 0.35,
   /** Only one caller of a client waits on the server for each name. */
@@ -32,6 +34,19 @@ const FEATURE_RATES = {
   'two-names': 0.35,
   'default-timeouts': 0.15,
 }
+/**
+ * Features that find bugs only in combination, which chance alone would rarely produce. Some plans
+ * get one of these in addition to their own.
+ */
+const COMBINATIONS = [
+  // Waits end in the middle of contended requests, and no fault excuses an error.
+  ['calm', 'short-wait', 'together', 'lanes'],
+  // A late copy of a request finds an empty queue, while its owner still relies on the original.
+  ['late-copy', 'solo', 'long-hold'],
+  // A fault hits one call of a client, whose other calls go on.
+  ['aimed', 'lanes', 'two-names'],
+]
+const COMBINATION_RATE = 0.3
 const OPTION_RATE = 0.35
 const OPERATION_RATE = 0.12
 const DEFAULT_TIMEOUTS = { claimTimeoutMs: 1500, waiterTtlMs: 120_000, requestTimeoutMs: 5000 }
@@ -74,6 +89,7 @@ function createSwarm(server: SwarmServer, seed: number): Swarm {
     ...chooseWorkloads(random),
     ...random.subset([...TASK_OPTIONS, ...(server.options ?? [])], OPTION_RATE),
     ...random.subset(LOCK_OPERATIONS, OPERATION_RATE),
+    ...(random.chance(COMBINATION_RATE) ? random.pick(COMBINATIONS) : []),
   ])
   for (const [feature, rate] of Object.entries(FEATURE_RATES))
     if (random.chance(rate)) features.add(feature)

@@ -9,6 +9,16 @@ export const SWARM_MEMORY: SwarmServer = {
   generateBasePlan: generateSingleServerPlan,
   messageKinds: ['acquire', 'renew', 'release'],
   listFaultKinds: () => ['clock'],
+  // A renewal that was lost in silence is resent within the timeout, and its lease counts from the
+  // first copy. The other servers' allowances already cover that.
+  adaptPlan(plan, { features }) {
+    const canLoseMessages =
+      features.has('lossy') ||
+      features.has('partition') ||
+      plan.faults.some((fault) => fault.kind === 'message' && fault.effect.startsWith('lose-'))
+    const healMs = canLoseMessages ? plan.processes[0]!.requestTimeoutMs : 0
+    return { ...plan, allowance: { ...plan.allowance, healMs } }
+  },
 }
 
 export const SWARM_CAS: SwarmServer = {

@@ -118,6 +118,6 @@ function toScheduler(task: TaskPlan, { random, roundTripMs, faultsUntilMs }: Swa
 }
 
 function drawWaitMs(swarm: Swarm): number {
-  if (uses(swarm, 'short-wait')) return swarm.roundTripMs * swarm.random.between(1, 8)
+  if (uses(swarm, 'short-wait')) return swarm.roundTripMs * swarm.random.between(1, 6)
   return uses(swarm, 'try') ? 0 : Infinity
 }
