@@ -18,6 +18,21 @@ test('a waiter that receives a wakeup renews to its full ttl before it gets the 
   expect(lease.waitedMs).toBeCloseTo(5900, 0)
 })
 
+test.each([
+  ['a fresh lease if the next renewal is fast', 1, 800],
+  ['its lease even if all renewals are slow', Infinity, 0],
+])('a waiter whose claim uses up most of the ttl gets %s', async (_, slowCount, minRemainingMs) => {
+  let renewalCount = 0
+  const { time, peer, locks } = createWorld({
+    plan: (op) => (op === 'renew' && ++renewalCount <= slowCount ? { replyMs: 600 } : undefined),
+  })
+  const first = await peer.locks.acquire('a')
+  const granted = locks.acquire('a', { ttl: 1000, margin: 100 }).then((lease) => lease.remainingMs)
+  await time.flush()
+  await first.release()
+  expect(await time.runUntilSettled(granted, 2000)).toBeGreaterThan(minRemainingMs)
+})
+
 test('waiters of several processes are served in FIFO order', async () => {
   const { time, createProcess } = createWorld()
   const served: number[] = []
