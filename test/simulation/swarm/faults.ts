@@ -35,11 +35,13 @@ export function generateFaults(
   processes: readonly ProcessPlan[],
 ): FaultPlan[] {
   const { random, features, base, faultsUntilMs } = swarm
+  const lateCopy = features.has('late-copy') ? generateLateCopy(swarm, processes) : []
+  // Further faults usually end the request before its copy arrives.
+  if (lateCopy.length > 0 && random.chance(0.5)) return lateCopy
   const messageFaults = Array.from({ length: random.integer(0, 2) }, () =>
     generateMessageFaults(swarm, server, processes),
   ).flat()
-  const faults: FaultPlan[] = [...messageFaults]
-  if (features.has('late-copy')) faults.unshift(...generateLateCopy(swarm, processes))
+  const faults: FaultPlan[] = [...lateCopy, ...messageFaults]
   const isAimed = features.has('aimed')
   for (const kind of new Set([...COMMON_KINDS, ...server.listFaultKinds(features, base)])) {
     if (!features.has(kind)) continue
@@ -74,12 +76,19 @@ function generateMessageFaults(
 function generateLateCopy(swarm: Swarm, processes: readonly ProcessPlan[]): FaultPlan[] {
   const { random, names, ttlMs, roundTripMs } = swarm
   const process = random.pick(processes).name
-  // If the copies to all members of etcd were late, the client would give its request up.
-  const node = random.integer(0, 2)
   const ms = random.between(0, ttlMs)
   const aim: Aim = { target: 'faulty', messageNumber: 1, offsetMs: -random.between(0, roundTripMs) }
   return [
-    { kind: 'message', process, node, op: 'acquire', messageNumber: 1, effect: 'again', ms },
+    // If the copies to all members of etcd were late, the client would give its request up.
+    {
+      kind: 'message',
+      process,
+      isOnce: true,
+      op: 'acquire',
+      messageNumber: 1,
+      effect: 'again',
+      ms,
+    },
     { kind: 'evict', name: random.pick(names), atMs: 0, aim },
   ]
 }
