@@ -41,7 +41,10 @@ export function createBatchTransport(options: BatchTransportOptions): BatchTrans
     const fault = wire.world.isHealed()
       ? 'none'
       : random.weighted({ none: 4, locked: 3, 'rolled-back': 1, interrupted: 2 })
-    if (fault === 'rolled-back') return void wire.world.effects.record('batch-rolled-back')
+    if (fault === 'rolled-back') {
+      wire.world.effects.record('batch-rolled-back')
+      return undefined
+    }
     const results = await Promise.all(
       requests.map(async (request) => {
         if (fault === 'none' || random.chance(0.7)) return serverStore.compareAndSet(request)

@@ -88,7 +88,11 @@ export async function checkMutants({
     for (const { model, mutant } of remaining)
       await withMutatedSources(mutant, SOURCE_DIR, async (sourceDir) => {
         const runner = new Runner({ sourceDir, signal: workerSignal })
-        if (await isCaught(runner, model, mutant).finally(() => runner.close())) caughtCount += 1
+        try {
+          if (await isCaught(runner, model, mutant)) caughtCount += 1
+        } finally {
+          await runner.close()
+        }
       })
   })
   console.log(`${caughtCount} of ${all.length} mutants caught`)
