@@ -10,6 +10,7 @@ import type { Connection, PoolOptions, QueryError } from 'mysql2'
 import type { PendingOperation } from '../../contract.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { BackendError } from '../../errors.ts'
+import { catchParserErrors } from '../shared/catch-parser-errors.ts'
 import type { AddressOptions } from '../shared/connect-to-host.ts'
 import { openFirstAddress } from '../shared/connect-to-host.ts'
 import {
@@ -216,6 +217,7 @@ export class ConnectionPool {
     const stream = (driverOptions: unknown): Partial<Socket> => {
       socket = openSocket(connectionOptions, this.#address, driverOptions)
       this.#sockets.add(socket)
+      if (socket.emit) catchParserErrors(socket as Socket)
       socket.once?.('close', () => this.#sockets.delete(socket))
       // The client keeps the process alive while a caller waits. A connection must not.
       socket.unref?.()
@@ -236,6 +238,9 @@ export class ConnectionPool {
       // The listener must stay even if the set-up fails, because the driver can emit several errors.
       connection.on('error', (error) => this.#discard(connection, error))
       await once(connection, 'connect', { signal: closing })
+      // With TLS, the driver reads from another socket, which its type declarations omit.
+      const { stream: current } = connection as { readonly stream?: Socket }
+      if (current && current !== socket) catchParserErrors(current)
       socket.once?.('close', () => this.#discard(connection, new Error('the connection was lost')))
       return connection
     } catch (error) {

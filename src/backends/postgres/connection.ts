@@ -10,6 +10,8 @@ import type { PostgresDriverModule } from './load-driver.ts'
 import { loadPostgresDriver } from './load-driver.ts'
 import { REQUEST_TIMEOUT_MS } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
+import type { DriverSocket } from '../shared/catch-parser-errors.ts'
+import { catchParserErrors } from '../shared/catch-parser-errors.ts'
 import { connectToFirst } from '../shared/connect-to-first.ts'
 import type { AddressOptions } from '../shared/connect-to-host.ts'
 import { openFirstAddress } from '../shared/connect-to-host.ts'
@@ -53,7 +55,10 @@ const BAD_HOST_CODES: ReadonlySet<string | undefined> = new Set([
 /** The part of a `pg` client that is used here. */
 interface PgClient {
   /** Undocumented in `pg`. Gives access to the socket. */
-  readonly connection?: { readonly stream?: { unref(): void; destroy?(): void } }
+  readonly connection?: {
+    readonly stream?: DriverSocket & { unref(): void }
+    once(event: 'sslconnect', listener: () => void): unknown
+  }
   readonly processID: number | null
   connect(): Promise<unknown>
   query(sql: string, values?: readonly unknown[]): Promise<{ readonly rows: readonly ResultRow[] }>
@@ -275,13 +280,21 @@ async function openPg(
   let isConfirmed = true
   client.on('notice', ({ routine }) => (isConfirmed &&= routine !== 'SyncRepWaitForLSN'))
   client.on('notification', ({ channel, payload = '' }) => events.onNotification(channel, payload))
+  const prepareSocket = (): void => {
+    const socket = client.connection?.stream
+    if (!socket) return
+    catchParserErrors(socket)
+    // Unref the socket, so that a stalled set-up or an idle connection does not keep the process
+    // alive (pending lock calls do that themselves). Older `pg` versions have no `client.unref()`.
+    socket.unref()
+  }
   const connecting = client.connect()
-  // Unref the socket, so that a stalled set-up or an idle connection does not keep the process
-  // alive (pending lock calls do that themselves). Older `pg` versions have no `client.unref()`.
-  client.connection?.stream?.unref()
+  prepareSocket()
+  // With TLS, the socket is replaced.
+  client.connection?.once('sslconnect', prepareSocket)
   await connecting
   isOpen = true
-  // With TLS, the stream has been replaced.
+  // A custom transport may have ignored the call before it was connected.
   client.connection?.stream?.unref()
   return {
     ...(client.processID === null ? {} : { pid: client.processID }),
