@@ -2,7 +2,6 @@
  * Creates the client for a URL, using ioredis or node-redis, whichever is installed. The driver is
  * loaded when the first connection opens.
  */
-import { isIP } from 'node:net'
 import { type ConnectionOptions, checkServerIdentity } from 'node:tls'
 import type { Cluster, Redis } from 'ioredis'
 import type { Address } from '../shared/parse-url.ts'
@@ -14,6 +13,7 @@ import type { RedisConnectionFactory, RedisLike } from './connection.ts'
 import { adaptClient, driverTooOldError } from './connection.ts'
 import type { SentinelOptions } from './sentinel.ts'
 import { SentinelClient } from './sentinel.ts'
+import { getServerNameOption } from './socket.ts'
 import type { ParsedRedisUrl } from './url.ts'
 import { SCHEMES } from './url.ts'
 
@@ -176,14 +176,24 @@ function createIoRedisClient(
   driver: IoRedis,
 ): Redis | Cluster {
   const { kind, addresses, path, database: db } = location
-  const nodeOptions = { lazyConnect: true, ...getCredentials(location), ...tlsOptions }
+  const nodeOptions = {
+    lazyConnect: true,
+    sendsServerName: location.tls,
+    ...getCredentials(location),
+    ...tlsOptions,
+  }
   switch (kind) {
     case 'single':
       return new driver({ ...nodeOptions, db, ...addresses[0]! })
     case 'unix':
       return new driver({ ...nodeOptions, db, path: path! })
     case 'cluster':
-      return new driver.Cluster([...addresses], { lazyConnect: true, redisOptions: nodeOptions })
+      return new driver.Cluster([...addresses], {
+        lazyConnect: true,
+        redisOptions: nodeOptions,
+        // ioredis would replace the URL's host names with IP addresses, but TLS needs the names.
+        ...(location.tls && { dnsLookup: (host, resolve) => resolve(null, host) }),
+      })
   }
 }
 
@@ -205,7 +215,7 @@ function createNodeRedisClient(
   const credentials = { ...getCredentials(location), database }
   const nodes = addresses.map((address) => ({
     ...common,
-    socket: { ...socketOptions, ...address },
+    socket: { ...socketOptions, ...address, ...getServerNameOption(address.host) },
   }))
   switch (kind) {
     case 'single':
@@ -217,8 +227,16 @@ function createNodeRedisClient(
         ...common,
         rootNodes: nodes,
         defaults: { ...getCredentials(location), socket: socketOptions },
+        ...(tls && { nodeAddressMap: toNamedAddress }),
       })
   }
+}
+
+/** Returns the socket options for the `host:port` that a cluster announces for one node. */
+function toNamedAddress(address: string): Address {
+  const separator = address.lastIndexOf(':')
+  const host = address.slice(0, separator)
+  return { host, port: Number(address.slice(separator + 1)), ...getServerNameOption(host) }
 }
 
 function getCredentials({ username, password }: ParsedRedisUrl): {
@@ -241,10 +259,8 @@ function getTlsOptions({ kind, tls, skipCertificateCheck, addresses }: ParsedRed
   if (!tls) return {}
   const hostNames = addresses.map(({ host }) => host)
   const rejectUnauthorized = !skipCertificateCheck
-  // A proxy may route by SNI, which Node does not send by default.
-  const sni = isIP(hostNames[0]!) ? {} : { servername: hostNames[0]! }
   // One server has one name, so the default check suffices. workerd supports no other.
-  if (kind === 'single') return { tls: { ...sni, rejectUnauthorized } }
+  if (kind === 'single') return { tls: { rejectUnauthorized } }
   return {
     tls: {
       rejectUnauthorized,

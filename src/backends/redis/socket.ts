@@ -4,6 +4,7 @@ import { connect } from 'node:net'
 import { connect as connectTls } from 'node:tls'
 import { catchParserErrors } from '../shared/catch-parser-errors.ts'
 import { SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
+import { isHostName } from '../../runtime/dns.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 
 /** How long a TLS handshake may take before the server is probed without TLS. */
@@ -16,6 +17,16 @@ interface SocketOptions {
   readonly family?: number
   readonly lookup?: LookupFunction
   readonly tls?: object
+  /** Set for the client of a URL. An application's client keeps its own TLS options. */
+  readonly sendsServerName?: boolean
+}
+
+/**
+ * Returns the TLS option that sends a host's name (SNI), by which a proxy may route. Node does not
+ * send it by default, and RFC 6066 forbids an IP address.
+ */
+export function getServerNameOption(host = ''): { readonly servername?: string } {
+  return isHostName(host) ? { servername: host } : {}
 }
 
 /** Implements the `Connector` option of ioredis. */
@@ -33,10 +44,11 @@ export class SocketConnector {
 
   /** Resolves when the connection is open. */
   connect(): Promise<Socket> {
-    const { path, host, port, family, lookup, tls } = this.#options
+    const { path, host, port, family, lookup, tls, sendsServerName } = this.#options
     const options = {
       ...SERVER_SOCKET_OPTIONS,
       ...(path ? { path } : { host, port, family, lookup }),
+      ...(sendsServerName && getServerNameOption(host)),
       ...tls,
     } as {
       port: number

@@ -72,6 +72,19 @@ function tlsArgs(port: number, folder = '.'): string[] {
   ]
 }
 
+/** Terminates TLS, and records each connection's server name, or `false` if it has none. */
+async function startTlsProxy(targetPort: number): Promise<{ port: number; names: Set<unknown> }> {
+  const names = new Set<unknown>()
+  const [key, cert] = ['server.key', 'server.crt'].map((name) => readFileSync(file(name)))
+  const proxy = createServer({ key, cert }, (socket) => {
+    names.add(socket.servername)
+    pipeline(socket, connectTo(targetPort, '127.0.0.1'), socket, () => {})
+  })
+  await once(proxy.listen(0, '127.0.0.1'), 'listening')
+  onTestFinished(() => void proxy.close())
+  return { port: (proxy.address() as AddressInfo).port, names }
+}
+
 /** Expects a release to promote and notify the next waiter. */
 async function expectHandover(locks: Locks): Promise<void> {
   const first = await locks.acquire('x')
@@ -127,19 +140,47 @@ describe('TLS', () => {
     )
   })
 
-  test('a proxy that routes by SNI receives the host name', async () => {
-    const names = new Set<unknown>()
-    const [key, cert] = ['server.key', 'server.crt'].map((name) => readFileSync(file(name)))
-    const proxy = createServer({ key, cert }, (socket) => {
-      names.add(socket.servername)
-      pipeline(socket, connectTo(server.port, '127.0.0.1'), socket, () => {})
+  describe.each([
+    ['ioredis', { ioredis: Redis }],
+    ['node-redis', { redis: nodeRedis }],
+  ])('with %s, a proxy that routes by SNI receives the host name', (_, driver) => {
+    const handOver = (url: string): Promise<void> => {
+      const location = parseRedisUrl(`${url}?sslmode=require`)
+      const client = createClientForLocation(location, async () => driver)
+      return expectHandover(closeAfterTest(connect(new RedisBackend(client))))
+    }
+
+    test('of one server', async () => {
+      const { port, names } = await startTlsProxy(server.port)
+      await handOver(`rediss://localhost:${port}`)
+      expect([...names]).toEqual(['localhost'])
     })
-    await once(proxy.listen(0, '127.0.0.1'), 'listening')
-    onTestFinished(() => void proxy.close())
-    await expectHandover(
-      connectLocks(`rediss://localhost:${(proxy.address() as AddressInfo).port}?sslmode=require`),
+
+    test.for(['localhost', '127.0.0.1'])(
+      'of each cluster node, from %s',
+      async (host, { skip }) => {
+        const { port } = closeAfterTest(await startSingleNodeCluster()).server
+        const [seed, node] = [await startTlsProxy(port), await startTlsProxy(port)]
+        const set = (...setting: string[]) => sendCommand(port, 'CONFIG', 'SET', ...setting)
+        await set('cluster-announce-hostname', 'localhost').catch(() => skip('needs Redis 7'))
+        await set('cluster-preferred-endpoint-type', 'hostname')
+        await set('cluster-announce-port', String(node.port))
+        await handOver(`rediss+cluster://${host}:${seed.port}`)
+        expect([...seed.names]).toEqual([host === 'localhost' && host])
+        expect([...node.names]).toEqual(['localhost'])
+      },
     )
-    expect([...names]).toEqual(['localhost'])
+
+    test('of a sentinel, and of its primary', async ({ skip }) => {
+      const { port } = closeAfterTest(await RedisServer.sentinel('other', server.port))
+      const [sentinel, primary] = [await startTlsProxy(port), await startTlsProxy(server.port)]
+      const send = (...args: string[]) => sendCommand(port, 'SENTINEL', ...args)
+      for (const setting of ['resolve-hostnames', 'announce-hostnames'])
+        await send('CONFIG', 'SET', setting, 'yes').catch(() => skip('needs Redis 6.2'))
+      await send('MONITOR', 'main', 'localhost', String(primary.port), '2')
+      await handOver(`rediss+sentinel://localhost:${sentinel.port}/main`)
+      expect([...sentinel.names, ...primary.names]).toEqual(['localhost', 'localhost'])
+    })
   })
 
   test("cluster nodes that announce IP addresses are verified against the URL's host name", async () => {
