@@ -37,6 +37,8 @@ export interface PostgresJs {
 export interface Pglite {
   query(sql: string, values?: unknown[]): Promise<{ readonly rows: readonly unknown[] }>
   readonly exec: unknown
+  readonly ready?: boolean
+  isInTransaction?(): boolean
   listen(channel: string, listener: (payload: string) => void): Promise<unknown>
   unlisten(channel: string, listener: (payload: string) => void): Promise<unknown>
 }
@@ -53,6 +55,8 @@ export interface Connection {
   /** The backend process ID from the startup handshake. A pooler reports a fake one. */
   readonly pid?: number
   query(sql: string, values?: readonly unknown[]): Promise<readonly ResultRow[]>
+  /** Whether the application has a transaction open in this session, as is possible on PGlite. */
+  isInSharedTransaction?(): boolean
   listen(channel: string): Promise<unknown>
 }
 

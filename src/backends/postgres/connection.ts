@@ -380,6 +380,8 @@ async function openPglite(
   return {
     query: async (sql, values = []) =>
       (await database.query(sql, [...values])).rows as readonly ResultRow[],
+    // `isInTransaction` throws while the database is starting, or closed.
+    isInSharedTransaction: () => database.ready === true && database.isInTransaction?.() === true,
     listen(channel) {
       // Other clients of this database may listen on the same channel, so remove only this listener.
       const listener = (payload: string): void => events.onNotification(channel, payload)

@@ -13,6 +13,7 @@ import { diagnoseWithTrialLock } from '../shared/trial-lock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { ResultRow } from './client.ts'
 import { UTF8_DATABASE_ADVICE } from './errors.ts'
+import { ISOLATION_ADVICE } from './isolation.ts'
 import type { Notifications } from './notifications.ts'
 
 const SERVER_SETTINGS_SQL = `SELECT split_part(version(), ' on ', 1) AS version,
@@ -21,6 +22,7 @@ const SERVER_SETTINGS_SQL = `SELECT split_part(version(), ' on ', 1) AS version,
   pg_is_in_recovery()::text AS standby,
   (SELECT coalesce(json_agg(application_name), '[]') FROM pg_stat_replication)::text AS standbys,
   current_setting('synchronous_standby_names') AS synchronous,
+  current_setting('default_transaction_isolation') AS isolation,
   current_setting('transaction_read_only') AS readonly`
 
 const MISSING_STANDBY_MESSAGE =
@@ -31,11 +33,12 @@ export async function diagnose(
   query: (sql: string) => Promise<readonly ResultRow[]>,
   notifications: Notifications,
   schemaName: string,
+  lowerIsolationLevel: () => Promise<boolean>,
 ): Promise<readonly Diagnostic[]> {
   const startedAt = realRuntime.monotonicMs()
   const [row = {}] = await query(SERVER_SETTINGS_SQL)
   const latencyMs = realRuntime.monotonicMs() - startedAt
-  const { version, encoding, fsync, pages, standby, standbys, synchronous, readonly } =
+  const { version, encoding, fsync, pages, standby, standbys, synchronous, isolation, readonly } =
     row as Readonly<Record<string, string>>
   const diagnostics = [
     okDiagnostic('version', version!),
@@ -64,6 +67,14 @@ export async function diagnose(
       errorDiagnostic(
         'disk',
         'fsync or full_page_writes is off, so a lock can be granted twice after a crash; set both to on, and reload the configuration',
+      ),
+    )
+  const usesOneSnapshot = isolation === 'repeatable read' || isolation === 'serializable'
+  if (usesOneSnapshot && !(await lowerIsolationLevel()))
+    diagnostics.push(
+      warningDiagnostic(
+        'isolation',
+        `default_transaction_isolation is ${isolation}, so concurrent calls fail, are retried, and fill the server's log; ${ISOLATION_ADVICE}`,
       ),
     )
   const standbyNames = JSON.parse(standbys!) as string[]

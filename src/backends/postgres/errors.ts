@@ -5,6 +5,7 @@ import { toBackendError } from '../shared/error-mapping.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { DEFAULT_SCHEMA } from '../../util/postgres-namespace.ts'
 import { formatEntryFunctions } from './install.ts'
+import { ISOLATION_ADVICE } from './isolation.ts'
 
 /**
  * The message for a commit whose wait for a synchronous standby was cancelled by an operator. The
@@ -68,6 +69,8 @@ const ERROR_RULES: readonly ErrorRule[] = [
   [/^42601|^(?:0A000|42704) .*plpgsql/, 'INVALID_CONFIG', UNSUPPORTED_SERVER_MESSAGE],
   // An unsupported feature, or an object that is missing or not what holdfast has created.
   [/^(?:0A|42)/, 'INVALID_CONFIG'],
+  [/^40001 could not serialize/, 'UNAVAILABLE', ISOLATION_ADVICE],
+  [/^25P02/, 'UNKNOWN', "the application's transaction in this session has failed; roll it back"],
   [/^53100/, 'STORE_FULL'],
   // Connection failure, transaction rollback, insufficient resources, unavailable database lock,
   // operator intervention, I/O error and internal error.
@@ -85,6 +88,10 @@ export function isSchemaMissing(error: unknown): boolean {
 /** Whether the call was rolled back by a serialization failure, deadlock, timeout or cancel. */
 export function isRetryableRollback(error: unknown): boolean {
   return /^(40001|40P01|55P03|57014)$/.test(getErrorCode(error) ?? '')
+}
+
+export function isSerializationFailure(error: unknown): boolean {
+  return getErrorCode(error) === '40001'
 }
 
 /** Whether the server sent this error, so the call was rolled back and the connection works. */

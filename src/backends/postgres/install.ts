@@ -5,6 +5,7 @@ import {
   formatCreateSchema,
   getPostgresNamespace,
 } from '../../util/postgres-namespace.ts'
+import type { Connection } from './client.ts'
 import { schema } from './schema.ts'
 
 /** The functions that clients call. They run with the permissions of their owner. */
@@ -57,4 +58,12 @@ DO $install$ BEGIN
   END IF;
   EXECUTE $schema$${buildMigration(schemaName, objectsSql)}$schema$;
 END $install$`
+}
+
+/** Installs a missing schema without the failed statement that normally reveals its absence. */
+export async function installIfMissing(connection: Connection, schemaName: string): Promise<void> {
+  const { qualifier } = getPostgresNamespace(schemaName)
+  const sql = 'SELECT 1 WHERE to_regproc($1) IS NULL OR to_regclass($2) IS NULL'
+  const rows = await connection.query(sql, [`${qualifier}execute_1`, `${qualifier}names`])
+  if (rows.length > 0) await connection.query(buildInstallStatement(schemaName))
 }

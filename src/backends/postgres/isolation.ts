@@ -15,13 +15,21 @@ export const ISOLATION_ADVICE =
 const SET_LEVEL_SQL = `SELECT set_config('default_transaction_isolation', 'read committed', false)
   WHERE pg_backend_pid()::text = $1`
 
-const triedConnections = new WeakSet<Connection>()
+const outcomes = new WeakMap<Connection, Promise<boolean>>()
 
-/** Switches a session to READ COMMITTED, unless it is shared. Sends one statement per connection. */
-export async function lowerIsolationLevel(connection: Connection): Promise<void> {
-  if (triedConnections.has(connection)) return
-  triedConnections.add(connection)
+/**
+ * Switches a session to READ COMMITTED, unless it is shared, and returns whether it has done so.
+ * Sends one statement per connection.
+ */
+export function lowerIsolationLevel(connection: Connection): Promise<boolean> {
   const sql = NO_LOAD_BALANCE_COMMENT + SET_LEVEL_SQL + FOR_UPDATE_CLAUSE
-  // Locks also work at the old level, and the next statement reports a broken connection.
-  await connection.query(sql, [String(connection.pid)]).catch(() => {})
+  const outcome =
+    outcomes.get(connection) ??
+    connection.query(sql, [String(connection.pid)]).then(
+      (rows) => rows.length > 0,
+      // Locks also work at the old level, and the next statement reports a broken connection.
+      () => false,
+    )
+  outcomes.set(connection, outcome)
+  return outcome
 }
