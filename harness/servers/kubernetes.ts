@@ -27,6 +27,7 @@ export const LEASE_VERBS: readonly string[] = ['get', 'list', 'watch', 'create',
 
 /** The API groups that the tests use, or without which the server never becomes ready. */
 const API_GROUPS = [
+  'admissionregistration.k8s.io/v1',
   'v1',
   'apiextensions.k8s.io/v1',
   'apiregistration.k8s.io/v1',
@@ -46,7 +47,6 @@ const ADMISSION_PLUGINS_OF_OTHER_GROUPS = [
   'MutatingAdmissionWebhook',
   'RuntimeClass',
   'ValidatingAdmissionPolicy',
-  'ValidatingAdmissionWebhook',
   'PersistentVolumeClaimResize',
 ]
 

@@ -325,6 +325,43 @@ describe.skipIf(isMissing).concurrent('kubernetes', () => {
       }
     })
 
+    test('a damaged line of a watch causes a poll, and the watch continues', async (context) => {
+      const damaged = ['', '{', 'null', '{}', '{"type":"ERROR","object":{}}']
+      const lines = [...damaged, '{"type":"DELETED"}', '']
+      const proxy = createServer((_, response) => void response.write(lines.join('\n')))
+      const store = await openStoreBehind(context, proxy)
+      const summaries: unknown[] = []
+      context.onTestFinished(store.watch!('a', (summary) => summaries.push(summary)))
+      await context.expect.poll(() => summaries.length).toBeGreaterThan(damaged.length)
+      expect(summaries).toEqual([...damaged.map(() => undefined), ''])
+    })
+
+    test('doctor names a slow admission webhook, until that excludes the locks', async (context) => {
+      const account = await server.createAccount()
+      const silent = await TcpProxy.start(server.port)
+      context.onTestFinished(() => silent.end())
+      silent.blackhole()
+      const path = '/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations'
+      const webhook = {
+        name: 'policy.example.com',
+        admissionReviewVersions: ['v1'],
+        sideEffects: 'None',
+        failurePolicy: 'Ignore',
+        clientConfig: { url: `https://127.0.0.1:${silent.port}/` },
+        namespaceSelector: { matchLabels: { 'kubernetes.io/metadata.name': account.namespace } },
+        rules: [{ apiGroups: ['*'], apiVersions: ['*'], resources: ['leases'], operations: ['*'] }],
+      }
+      await server.admin('POST', path, { metadata: { name: 'slow' }, webhooks: [webhook] })
+      const locks = open(context, loadConfig(account))
+      const diagnose = () => locks.admin.diagnose().then(JSON.stringify, String)
+      await context.expect.poll(diagnose).toMatch(/admission webhook.*managed-by=holdfast/)
+
+      const label = { key: 'app.kubernetes.io/managed-by', operator: 'NotIn', values: ['holdfast'] }
+      const webhooks = [{ ...webhook, objectSelector: { matchExpressions: [label] } }]
+      await server.admin('PATCH', `${path}/slow`, { webhooks })
+      await locks.run('a', { wait: '1m' }, () => {})
+    })
+
     test('a holder and a waiter recover from silently dropped connections', async (context) => {
       const proxy = await TcpProxy.start(server.port)
       context.onTestFinished(() => proxy.end())
@@ -528,6 +565,18 @@ function open(context: TestContext, target: Parameters<typeof connect>[0] & {}):
 
 function openStore(context: TestContext, account: Account): Store {
   const store = createKubernetesStore({ config: loadConfig(account) })
+  context.onTestFinished(() => store.close!())
+  return store
+}
+
+/** Opens a store whose requests are answered by a faulty proxy. */
+async function openStoreBehind(
+  context: TestContext,
+  proxy: ReturnType<typeof createServer>,
+): Promise<Store> {
+  const config = loadConfig(shared)
+  Object.assign(config.clusters[0]!, { server: await listen(context, proxy), skipTLSVerify: true })
+  const store = createKubernetesStore({ config })
   context.onTestFinished(() => store.close!())
   return store
 }

@@ -11,9 +11,13 @@ import type { Credentials } from './kubeconfig.ts'
 export const WATCH_DURATION_MS = 60_000
 /** Ends a silent request that nothing else times out, such as one of the cleanup. */
 const SILENCE_TIMEOUT_MS = 10_000
+/** Just below the 5 s that the client allows any store, so that the error can name the cause. */
+const WRITE_TIMEOUT_MS = 4800
 /** Limits `Retry-After`, which can be as long as a whole lease. */
 const MAX_RETRY_AFTER_MS = 3000
 const NO_REPLY_MESSAGE = 'the server did not reply'
+const SLOW_WRITE_ADVICE =
+  'a write must take less than 5 s. If reads work, check for a slow admission webhook, and exclude Leases with the label app.kubernetes.io/managed-by=holdfast from it'
 const CLOSED_MESSAGE = 'the client was closed'
 const DENIALS = new Set<number | undefined>([401, 403])
 const METHODS: Record<string, string> = { create: 'POST', update: 'PUT', delete: 'DELETE' }
@@ -96,6 +100,7 @@ export class ApiClient {
     const { server, namespace, isDirectTls, options } = await this.#credentials.get()
     if (this.#isClosed) throw new Error(CLOSED_MESSAGE)
     const isWatch = verb === 'watch'
+    const readTimeoutMs = SILENCE_TIMEOUT_MS + (isWatch ? WATCH_DURATION_MS : 0)
     const payload = Buffer.from(JSON.stringify(body) ?? '')
     const content = { 'content-type': 'application/json', 'content-length': payload.length }
     const url = server + path.replace('{namespace}', namespace)
@@ -105,7 +110,7 @@ export class ApiClient {
       ...(isDirectTls && { agent: isWatch ? false : this.#agent }),
       method: METHODS[verb] ?? 'GET',
       headers: { ...(options.headers as object), ...content, 'user-agent': 'holdfast' },
-      timeout: SILENCE_TIMEOUT_MS + (isWatch ? WATCH_DURATION_MS : 0),
+      timeout: METHODS[verb] ? WRITE_TIMEOUT_MS : readTimeoutMs,
       signal,
     })
     this.#inFlight.add(request)
@@ -118,7 +123,8 @@ export class ApiClient {
         const message = `${server}: ${cause.message || cause.code}`
         const error = toBackendError(verb, new Error(message, { cause }))
         // Node would fail an incomplete body with "aborted", whatever the cause.
-        response?.destroy(error)
+        // A body whose reader has stopped has no other listener, and must not crash the process.
+        response?.on('error', () => {}).destroy(error)
         reject(error)
       })
       request.on('response', (received) => resolve((response = received))).end(payload)
@@ -129,6 +135,8 @@ export class ApiClient {
 /** Classifies the failure of a request with the RBAC verb `verb`. A 403 has several causes. */
 function toBackendError(verb: string, error: Error): BackendError {
   const addVerb = `add the verb "${verb}" to its Role, which needs get, create, update, list, watch and delete on leases. If it has none, apply the Role and RoleBinding in docs/backends/kubernetes.md`
+  if (METHODS[verb] && error.message.endsWith(NO_REPLY_MESSAGE))
+    return classifyError('kubernetes', error, [[/^/, 'UNAVAILABLE', SLOW_WRITE_ADVICE]])
   return classifyError('kubernetes', error, [
     [/replied (?:408|410|429|5)|is not ready, and replied/, 'UNAVAILABLE'],
     [/replied 401/, 'PERMISSION_DENIED', 'renew the credentials of this account'],

@@ -123,8 +123,13 @@ export function createKubernetesStore(target: KubernetesTarget): Store {
 
 /** Returns the summary in an event of a watch. An `ERROR` event has none, and ends the watch. */
 function parseSummary(line: string): string | undefined {
-  const { type, object } = JSON.parse(line) as { type: string; object: Lease }
-  return type === 'DELETED' ? '' : object.metadata.annotations?.['holdfast/summary']
+  try {
+    const { type, object } = JSON.parse(line) as { type: string; object: Lease }
+    return type === 'DELETED' ? '' : object.metadata.annotations?.['holdfast/summary']
+  } catch {
+    // The line is damaged, or comes from a proxy. Without a summary, the waiters poll.
+    return undefined
+  }
 }
 
 /** Asks the server whether a verb is denied on Leases. If even that is denied, assumes not. */
