@@ -173,18 +173,6 @@ export const etcdMutants: readonly Mutant[] = [
     maxSeeds: 600,
   },
   {
-    name: 'dropped-write-awaited',
-    description: 'the client waits for the reply to a write that a change of leader has dropped',
-    patches: [
-      {
-        file: 'backends/etcd/grpc/leader-change-monitor.ts',
-        find: 'for (const reject of calls) reject(error)',
-        replace: '',
-      },
-    ],
-    maxSeeds: 7000,
-  },
-  {
     name: 'late-write',
     description: 'a change of an entry that arrives late undoes a newer one',
     patches: [

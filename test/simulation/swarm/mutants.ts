@@ -105,7 +105,7 @@ export const swarmMemoryMutants: readonly Mutant[] = [
       },
       { file: COORDINATOR, find: 'hasProgress: waitMs > 0', replace: 'hasProgress: false' },
     ],
-    maxSeeds: 8000,
+    maxSeeds: 5000,
   },
 ]
 
@@ -121,7 +121,7 @@ export const swarmEtcdMutants: readonly Mutant[] = [
         replace: 'true',
       },
     ],
-    maxSeeds: 8000,
+    maxSeeds: 5000,
   },
   {
     name: 'contention-is-outage',
@@ -139,6 +139,18 @@ export const swarmEtcdMutants: readonly Mutant[] = [
         replace: nextLine,
       })),
     ],
-    maxSeeds: 8000,
+    maxSeeds: 5000,
+  },
+  {
+    name: 'dropped-write-awaited',
+    description: 'the client waits for the reply to a write that a change of leader has dropped',
+    patches: [
+      {
+        file: 'backends/etcd/grpc/leader-change-monitor.ts',
+        find: 'for (const reject of calls) reject(error)',
+        replace: '',
+      },
+    ],
+    maxSeeds: 5000,
   },
 ]
