@@ -18,6 +18,7 @@
  * contention, so that a caller whose `wait` ends meanwhile does not suspect an outage.
  */
 import type { AcquireResult, LockRequest, RejectedResult, RenewResult } from '../../../contract.ts'
+import { DEFAULT_TTL_MS } from '../../../contract.ts'
 import type { LeaseInstant } from '../../../runtime/instant.ts'
 import { msBetween } from '../../../runtime/instant.ts'
 import type { LeaseClock } from '../../../runtime/lease-clock.ts'
@@ -211,7 +212,9 @@ export class QueueAppender {
       other.capacity === request.capacity && (!!seen || this.#mayPutUnread(other))
     const group = isRecipeQueue ? [first] : this.#takeGroup(seen, canJoin)
     try {
-      await (isExclusive(request) ? this.#appendExclusive(first) : this.#appendPermits(group))
+      await (isExclusive(request)
+        ? this.#appendExclusive(first)
+        : this.#appendPermits(group, !!seen))
     } catch (error) {
       if (group.length === 1 || isTransient(error))
         for (const acquire of group) this.#fail(acquire, error)
@@ -252,12 +255,19 @@ export class QueueAppender {
   }
 
   /** Compares no revisions, because the clients of one semaphore would all conflict. */
-  async #appendPermits(group: readonly PendingAcquire[]): Promise<void> {
+  async #appendPermits(group: readonly PendingAcquire[], hasRead: boolean): Promise<void> {
     const permits = await this.#prepare(group, 'holder')
     if (permits.length === 0) return
     const conditions = this.#getJoinConditions(permits)
+    // If the process dies before `#undo`, a permit that does not fit stays for its whole TTL. So a
+    // long one is put unread only into an empty queue. Otherwise this transaction is the read.
+    if (!hasRead && group.some(({ request }) => request.ttlMs > DEFAULT_TTL_MS))
+      conditions.push(isEmpty(this.#dependencies.layout.getQueueRange(this.#name)))
     const appended = await this.#tryAppend(permits, conditions, { sumsWeights: true })
-    if (!appended) return
+    if (!appended) {
+      const mustWait = !wouldHold(group[0]!.request, this.#lastRead?.requests ?? [])
+      return this.#dependencies.contendedNames.set(this.#name, mustWait)
+    }
     let totalWeight = appended.weightAhead
     const fits = permits.map(({ record }) => (totalWeight += record.weight) <= record.capacity)
     this.#dependencies.contendedNames.set(this.#name, fits.includes(false))

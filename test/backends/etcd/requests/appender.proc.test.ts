@@ -6,7 +6,7 @@ import { getPrefixRange } from '../../../../src/backends/etcd/queue/keys.ts'
 import { EtcdLeases } from '../../../../src/backends/etcd/queue/leases.ts'
 import type { MessageInit, Method } from '../../../../src/backends/etcd/grpc/rpc.ts'
 import type { LockRequest } from '../../../../src/contract.ts'
-import { MAX_CAPACITY } from '../../../../src/contract.ts'
+import { DEFAULT_TTL_MS, MAX_CAPACITY } from '../../../../src/contract.ts'
 import { realRuntime } from '../../../../src/runtime/runtime.ts'
 import { bindCommands } from '../../../helpers/commands.ts'
 import { Etcd, readRequestKeyValue } from '../../../../harness/servers/etcd.ts'
@@ -16,7 +16,7 @@ const { endpoints } = closeAfterFile(await Etcd.start())
 const admin = closeAfterFile(new EtcdClient({ endpoints }))
 
 const READER = { weight: 1 }
-const PERMIT = { weight: 1, capacity: 100 }
+const PERMIT = { weight: 1, capacity: 100, ttlMs: DEFAULT_TTL_MS }
 
 function createRequest(name: string, overrides: Partial<LockRequest> = {}): LockRequest {
   return {
@@ -86,6 +86,19 @@ test('a group of permits stops at the capacity, counting those of other clients'
   ])
 })
 
+test('a permit with a long TTL takes one transaction if free, and never joins a full semaphore as a holder', async () => {
+  const name = 'semaphore:long'
+  const long = { ...PERMIT, weight: PERMIT.capacity - 1, ttlMs: 600_000 }
+  const holder = createBackend()
+  await holder.acquireAll([createRequest(name, long)])
+  expect(holder.counts.transactions).toBe(1)
+  const killed = createBackend((_, index) => {
+    if (index > 0) throw new EtcdError(GRPC_STATUS.unavailable, 'killed')
+  })
+  await expect(killed.acquireAll([createRequest(name, long)])).rejects.toThrow('killed')
+  expect((await holder.inspect(name))?.waiters).toEqual([])
+})
+
 test('a request that is too large or was cancelled does not fail its group', async () => {
   const { backend } = createBackend()
   const requests = createRequests(4, 'semaphore:mixed', PERMIT)
@@ -134,16 +147,19 @@ test('permits of different weights add up', async () => {
   expect(await acquire(1)).toMatchObject({ status: 'waiting', ahead: 6 })
 })
 
-test('heavy waiters behind light holders are each put as a holder only once', async () => {
-  const name = 'semaphore:heavy'
-  await createBackend().acquireAll(createRequests(100, name, PERMIT))
-  let putCount = 0
-  const { acquireAll } = createBackend(
-    (transaction) => (putCount += toJson(transaction).split('requestPut').length - 1),
-  )
-  await acquireAll(createRequests(20, name, { ...PERMIT, weight: 2 }))
-  expect(putCount).toBe(40)
-})
+test.for([DEFAULT_TTL_MS, 600_000])(
+  'heavy waiters behind light holders are each put as a holder only once (ttl: %i)',
+  async (ttlMs) => {
+    const name = `semaphore:heavy-${ttlMs}`
+    await createBackend().acquireAll(createRequests(100, name, PERMIT))
+    let putCount = 0
+    const { acquireAll } = createBackend(
+      (transaction) => (putCount += toJson(transaction).split('requestPut').length - 1),
+    )
+    await acquireAll(createRequests(20, name, { ...PERMIT, weight: 2, ttlMs }))
+    expect(putCount).toBe(40)
+  },
+)
 
 test('a tryAcquire on a full semaphore writes nothing', async () => {
   await createBackend().acquireAll(createRequests(100, 'semaphore:tried', PERMIT))

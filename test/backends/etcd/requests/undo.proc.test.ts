@@ -9,14 +9,15 @@ import type { MessageInit, Method } from '../../../../src/backends/etcd/grpc/rpc
 import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
 import { KeyIdPool } from '../../../../src/backends/etcd/queue/keys.ts'
 import type { Command, HeldResult, LockRequest, QueueSnapshot } from '../../../../src/contract.ts'
-import { MAX_CAPACITY } from '../../../../src/contract.ts'
+import { DEFAULT_TTL_MS, MAX_CAPACITY } from '../../../../src/contract.ts'
 import { realRuntime } from '../../../../src/runtime/runtime.ts'
 import { closeAfterFile, closeAfterTest } from '../../../helpers/cleanup.ts'
 import { bindCommands } from '../../../helpers/commands.ts'
 
 const { endpoints } = closeAfterFile(await Etcd.start())
 
-const TTL_MS = 60_000
+/** The longest TTL with which a permit is put into a queue that has not been read. */
+const TTL_MS = DEFAULT_TTL_MS
 const PERMIT = { weight: 1, capacity: 2 }
 
 function createRequest(name: string, overrides: Partial<LockRequest> = {}): LockRequest {
