@@ -5,8 +5,10 @@
  *
  * A set-up (DNS, TCP, TLS, handshake) that takes long may be slow or dead, and a client cannot tell
  * which. So set-ups are hedged: after a reset, the oldest one continues, the next request starts
- * another, and the first to finish is used.
+ * another, and the first to finish is used. A new client is reset late, because its latency is
+ * unknown, so it hedges its first set-up without a reset.
  */
+import { REQUEST_TIMEOUT_MS } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
@@ -23,6 +25,11 @@ const RECONNECT_BACKOFF_MS = 50
  * dead first nameserver, which cost 5 s each.
  */
 export const SETUP_TIMEOUT_MS: number = 30_000
+/**
+ * When a client that has had no reply yet opens a second connection, in case the first leads to a
+ * primary that has been replaced since. An established client reconnects after the same silence.
+ */
+export const FIRST_HEDGE_DELAY_MS: number = REQUEST_TIMEOUT_MS / 4
 /** How long requests in flight may still finish on a connection that has been replaced. */
 const DRAIN_MS = 100
 
@@ -65,6 +72,8 @@ export type ConnectionFactory<Connection> = (
 interface Setup {
   readonly closing: AbortController
   readonly timeout: Timer
+  /** Whether it was started without a reset. Its failure then concerns no request. */
+  readonly isSpeculative: boolean
 }
 
 interface OpenConnection<Connection> {
@@ -92,6 +101,7 @@ export class ConnectionManager<Connection> {
   #current: OpenConnection<Connection> | undefined
   /** The set-ups in progress, oldest first. There are at most two. */
   #setups: readonly Setup[] = []
+  #firstHedgeTimer: Timer | undefined
   /** Set while requests wait for a set-up. */
   #pendingOpen: PendingOpen<Connection> | undefined
   #hasRequestSucceeded = false
@@ -240,11 +250,19 @@ export class ConnectionManager<Connection> {
       settlers = { resolve, reject }
     })
     this.#pendingOpen = { promise, ...settlers }
+    this.#firstHedgeTimer ??= this.#runtime.after(FIRST_HEDGE_DELAY_MS, () =>
+      this.#startSetup({ isSpeculative: true }),
+    )
     this.#startSetup()
     return promise
   }
 
-  #startSetup(): void {
+  /** The set-up whose errors are reported to the waiting requests. */
+  get #awaitedSetup(): Setup | undefined {
+    return this.#setups.findLast(({ isSpeculative }) => !isSpeculative)
+  }
+
+  #startSetup({ isSpeculative } = { isSpeculative: false }): void {
     const [, previousHedge] = this.#setups
     if (previousHedge) this.#abortSetup(previousHedge)
     const closing = new AbortController()
@@ -253,12 +271,12 @@ export class ConnectionManager<Connection> {
       else if (this.#setups.includes(setup)) this.#handleSetupFailure(setup, this.#classify(error))
     }
     const onSlow = (error: BackendError): void => {
-      if (!this.#current && setup === this.#setups.at(-1)) this.#closeAndRejectRequests(error)
+      if (!this.#current && setup === this.#awaitedSetup) this.#closeAndRejectRequests(error)
     }
     const timeout = this.#runtime.after(SETUP_TIMEOUT_MS, () =>
       onLost(new BackendError('UNAVAILABLE', `no connection within ${SETUP_TIMEOUT_MS} ms`)),
     )
-    const setup: Setup = { closing, timeout }
+    const setup: Setup = { closing, timeout, isSpeculative }
     this.#setups = [...this.#setups, setup]
     const connect = async (): Promise<void> =>
       this.#handleOpen(setup, await this.#connect(onLost, closing.signal, onSlow))
@@ -275,6 +293,7 @@ export class ConnectionManager<Connection> {
   #handleOpen(winner: Setup, connection: Connection): void {
     if (winner.closing.signal.aborted) return
     winner.timeout.cancel()
+    this.#firstHedgeTimer?.cancel()
     for (const setup of this.#setups) if (setup !== winner) this.#abortSetup(setup)
     this.#setups = []
     const replaced = this.#current
@@ -286,10 +305,10 @@ export class ConnectionManager<Connection> {
   }
 
   #handleSetupFailure(setup: Setup, error: unknown): void {
-    const hasNewerSetup = setup !== this.#setups.at(-1)
+    const hasNewerSetup = setup !== this.#awaitedSetup
     const isTransient = error instanceof BackendError && error.code === 'UNAVAILABLE'
     this.#abortSetup(setup)
-    if (this.#current || (hasNewerSetup && isTransient)) return
+    if (this.#current || setup.isSpeculative || (hasNewerSetup && isTransient)) return
     // Back off only after a failed set-up. An established connection is replaced immediately.
     this.#backoffUntil = this.#runtime.monotonicMs() + RECONNECT_BACKOFF_MS
     this.#lastError = error
@@ -305,6 +324,7 @@ export class ConnectionManager<Connection> {
   #closeAndRejectRequests(error: unknown): void {
     const [current, pendingOpen] = [this.#current, this.#pendingOpen]
     if (!current && !pendingOpen) return
+    this.#firstHedgeTimer?.cancel()
     this.#current = undefined
     this.#pendingOpen = undefined
     this.#lastError = this.#hasRequestSucceeded ? error : addProtocolMismatchAdvice(error)

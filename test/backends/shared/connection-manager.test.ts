@@ -1,6 +1,7 @@
 import { expect, test } from 'vitest'
 import {
   ConnectionManager,
+  FIRST_HEDGE_DELAY_MS,
   SETUP_TIMEOUT_MS,
 } from '../../../src/backends/shared/connection-manager.ts'
 import { BackendError } from '../../../src/errors.ts'
@@ -61,6 +62,35 @@ test('the timeout of an old set-up does not fail the requests that wait for a ne
   expect(listLiveSetups()).toEqual([1])
   setups[1]!.finish()
   expect(await result).toBe(1)
+})
+
+test('a new client gets past a dead set-up without a reset', async () => {
+  const { time, setups, request, listLiveSetups } = createManager()
+  const result = request()
+  await time.advance(FIRST_HEDGE_DELAY_MS)
+  expect(listLiveSetups()).toEqual([0, 1])
+  setups[1]!.finish()
+  expect(await result).toBe(1)
+  expect(listLiveSetups()).toEqual([1])
+})
+
+test('a slow first set-up succeeds although the server refuses a second connection', async () => {
+  const { time, setups, request } = createManager()
+  const result = request()
+  await time.advance(FIRST_HEDGE_DELAY_MS)
+  setups[1]!.fail(new BackendError('UNKNOWN', 'too many connections'))
+  await time.advance(1)
+  setups[0]!.finish()
+  expect(await result).toBe(0)
+})
+
+test.for(['opens', 'fails'])('a first set-up that %s in time is not hedged', async (outcome) => {
+  const { time, setups, request } = createManager()
+  void request()
+  if (outcome === 'opens') setups[0]!.finish()
+  else setups[0]!.fail(NO_REPLY)
+  await time.advance(SETUP_TIMEOUT_MS)
+  expect(setups).toHaveLength(1)
 })
 
 test('a permanent error of a slow set-up is reported', async () => {

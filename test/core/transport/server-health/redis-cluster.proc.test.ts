@@ -56,6 +56,15 @@ test('a paused primary of a cluster delays only the names in its slots', async (
   ).toBe(true)
 })
 
+test('a new client whose first command goes to a lost primary reloads the slots without a reset', async () => {
+  const group = closeAfterTest(await ClusterGroup.start({ downMs: 600_000 }))
+  await group.freeze('holdfast:{lock:a}', [])
+  const backend = closeAfterTest(redis(new Cluster([...group.addresses], { lazyConnect: true })))
+  const [result] = backend.execute([{ op: 'inspect', name: 'lock:a' }])
+  // The dispatcher resends a command after this code.
+  await expect(result).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+})
+
 test('commands for a hung shard fail fast, and a reset does not disturb the other shards', async () => {
   const group = closeAfterTest(await ClusterGroup.start({ downMs: 600_000 }))
   const rootNodes = group.servers.map(({ url }) => ({ url }))
