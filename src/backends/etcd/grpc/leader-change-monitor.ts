@@ -7,7 +7,7 @@
  * just started, so the monitor probes a member that is silent.
  */
 import { BackendError } from '../../../errors.ts'
-import type { Runtime, Timer } from '../../../runtime/runtime.ts'
+import type { Runtime } from '../../../runtime/runtime.ts'
 import { isLeaderMissing } from './errors.ts'
 import type { Message } from './rpc.ts'
 
@@ -37,8 +37,8 @@ export class LeaderChangeMonitor {
   readonly #sendProbe: () => Promise<Response[]>
   /** One callback for each call in flight, oldest first. */
   readonly #inFlight = new Set<RejectCall>()
-  /** Set from the start of an interval until its probe, if any, has settled. */
-  #probeTimer: Timer | undefined
+  /** True from the start of an interval until its probe, if any, has settled. */
+  #isProbePending = false
   #hasReplyInInterval = false
 
   /** @param sendProbe - Makes a call that the member answers without asking the leader. */
@@ -54,7 +54,7 @@ export class LeaderChangeMonitor {
    *   still be applied.
    */
   track<R extends Response>(call: Promise<R[]>): Promise<R[]> {
-    this.#probeTimer ??= this.#scheduleProbe()
+    if (!this.#isProbePending) this.#scheduleProbe()
     return new Promise((resolve, reject) => {
       this.#inFlight.add(reject)
       call.then(
@@ -72,9 +72,10 @@ export class LeaderChangeMonitor {
     })
   }
 
-  #scheduleProbe(): Timer {
+  #scheduleProbe(): void {
+    this.#isProbePending = true
     this.#hasReplyInInterval = false
-    return this.#runtime.after(PROBE_INTERVAL_MS, () => void this.#probeIfSilent())
+    this.#runtime.after(PROBE_INTERVAL_MS, () => void this.#probeIfSilent())
   }
 
   async #probeIfSilent(): Promise<void> {
@@ -84,7 +85,8 @@ export class LeaderChangeMonitor {
       // A member that is cut off never learns the new term. Other errors reach the calls themselves.
       if (isLeaderMissing(error)) this.#failAfter(GRACE_MS, [...this.#inFlight])
     }
-    this.#probeTimer = this.#inFlight.size > 0 ? this.#scheduleProbe() : undefined
+    this.#isProbePending = false
+    if (this.#inFlight.size > 0) this.#scheduleProbe()
   }
 
   #recordTerm(raftTerm: number | undefined, answered: RejectCall): void {
