@@ -11,7 +11,7 @@ type ServerName = ServerPlan['kind'] | 'cas'
 type PlannedKind = Exclude<FaultPlan['kind'], 'message'> | MessageFault['effect']
 
 const ALL = ['memory', 'cas', 'etcd', 'redis'] as const
-/** etcd's ordered streams neither duplicate nor misdeliver a message. */
+/** The other servers send their wakeups on an ordered stream. */
 const UNORDERED = ['memory', 'cas'] as const
 
 /** The servers on which each kind of fault must have an effect, even if no generator plans it. */
@@ -22,6 +22,15 @@ const SERVERS_BY_FAULT = {
   jump: ALL,
   crash: ALL,
   close: ALL,
+  signal: ALL,
+  // Any fault that was timed by a message has had its effect.
+  aimed: ALL,
+  // The server has confirmed an operator's change, or the end of the request.
+  'force-release': ALL,
+  'request-release': ALL,
+  'pause-job': ALL,
+  'resume-job': ALL,
+  'trigger-job': ALL,
   // A message was dropped, delayed or delivered again.
   partition: ALL,
   'lose-request': ALL,
@@ -29,7 +38,7 @@ const SERVERS_BY_FAULT = {
   'late-request': ALL,
   'late-reply': ALL,
   'late-and-cut': ['etcd'],
-  again: [...UNORDERED, 'redis'],
+  again: ALL,
   astray: UNORDERED,
   away: ['etcd'],
   slow: ['etcd'],
@@ -38,6 +47,8 @@ const SERVERS_BY_FAULT = {
   'acquire-message': ALL,
   'renew-message': ALL,
   'release-message': ALL,
+  'read-message': ['etcd', 'redis'],
+  'watch-message': ['etcd'],
   'wake-message': ['memory', 'cas', 'etcd'],
   // The same effects, from the rates of `Network`.
   'random-loss': ALL,
@@ -100,7 +111,9 @@ export class FaultEffects {
 }
 
 function listKinds(fault: FaultPlan): FaultKind[] {
-  return fault.kind === 'message' ? [fault.effect, `${fault.op}-message`] : [fault.kind]
+  if (fault.kind === 'message') return [fault.effect, `${fault.op}-message`]
+  const kind = fault.kind === 'close' && fault.isSignal ? 'signal' : fault.kind
+  return fault.aim ? [kind, 'aimed'] : [kind]
 }
 
 /** Returns a zero for each fault that must have an effect in a scan of all models. */

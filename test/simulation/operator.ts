@@ -3,6 +3,7 @@ import type { QueueKind } from '../../src/core/request/options.ts'
 import type { Locks } from '../../src/locks.ts'
 import type { History, Recorder, Violation } from '../../harness/history/history.ts'
 import { requestKey } from '../../harness/history/history.ts'
+import type { FaultEffects } from './fault-effects.ts'
 import type { Operation, Plan, TaskPlan } from './plan.ts'
 import type { Random } from './random.ts'
 
@@ -29,10 +30,12 @@ export class Operator {
   readonly calls: OperatorCall[] = []
   readonly #recorder: Recorder
   readonly #now: () => number
+  readonly #effects: FaultEffects
 
-  constructor(recorder: Recorder, now: () => number) {
+  constructor(recorder: Recorder, now: () => number, effects: FaultEffects) {
     this.#recorder = recorder
     this.#now = now
+    this.#effects = effects
   }
 
   /** Applies an operation to the lock or the job of `task`. Never rejects. */
@@ -48,6 +51,8 @@ export class Operator {
       else if (operation === 'monitor') await monitor(caller.locks)
       else call.endedRequest = await this.#endRequest(operation, task, caller)
       call.confirmedAt = this.#now()
+      if (operation !== 'monitor' && (call.endedRequest || operation.endsWith('-job')))
+        this.#effects.record(operation)
     } catch (error) {
       call.errorCode = (error as { code?: string }).code ?? String(error)
     }
