@@ -2,11 +2,12 @@ import { availableParallelism } from 'node:os'
 import { parseArgs } from 'node:util'
 import { expect, test } from 'vitest'
 import { MODELS } from './models.ts'
+import { getRedisSkipReason } from './redis/script-host.ts'
 import { OPTIONS, parseSettings } from './settings.ts'
 
 const parse = (line: string) =>
   parseSettings(parseArgs({ args: line.split(' '), options: OPTIONS }).values)
-const models = Object.keys(MODELS)
+const models = Object.keys(MODELS).filter((name) => name !== 'redis' || !getRedisSkipReason())
 
 test.for([
   ['--minutes 0.5', { models, durationMs: 30_000, workers: availableParallelism() }],

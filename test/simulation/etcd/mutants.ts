@@ -21,7 +21,7 @@ export const brokenPoolsMutant: Mutant = {
       replace: 'this.#freeIds.push(id, id)',
     },
   ],
-  maxSeeds: 100,
+  maxSeeds: 50,
 }
 
 /** Not a fault: simulated queues are short, and would otherwise always be read completely. */
@@ -29,7 +29,7 @@ export const longQueuesVariant: Mutant = {
   name: 'long-queues',
   description: 'a queue of three requests counts as long',
   patches: [{ file: queues, find: 'SHORT_QUEUE_LENGTH = 16', replace: 'SHORT_QUEUE_LENGTH = 2' }],
-  maxSeeds: 100,
+  maxSeeds: 50,
 }
 
 export const etcdMutants: readonly Mutant[] = [

@@ -10,6 +10,7 @@ import type { EffectCounts } from '../fault-effects.ts'
 import { addEffects } from '../fault-effects.ts'
 import { loadLibrary, SOURCE_DIR } from '../library.ts'
 import { runPlan } from '../run.ts'
+import { SIMULATE_ARGS } from '../simulate.ts'
 import { generateRedisPlan } from './plan.ts'
 
 const library = await loadLibrary(SOURCE_DIR)
@@ -60,7 +61,7 @@ test.for(['SIGINT', 'SIGKILL'] as const)(
 )
 
 test('without a server, a scan says that it skips Redis', () => {
-  const args = [...STRIP_TYPES, 'test/simulation/main.ts', '--minutes', '0.001']
+  const args = [...SIMULATE_ARGS, ...'--minutes 0.00001 --first-seed 1 --workers 1'.split(' ')]
   const env = { ...process.env, REDIS_SERVER: 'no-such-server' }
   const { stdout } = spawnSync(process.execPath, args, { env, encoding: 'utf8' })
   expect(stdout).toMatch(/skipping redis: no-such-server is not installed/i)
