@@ -70,8 +70,11 @@ export class Operator {
         report(`failed with ${errorCode}`)
       // A data loss ends a request without the knowledge of its holder.
       if (!endedRequest || dataLosses.some(({ at }) => at <= confirmedAt)) continue
+      // A later interval does not count. Reads skip an expired lease without removing it, so a
+      // delayed command can still extend it once, as if the server's clock had jumped.
       const isHeld = intervals.some(
-        ({ hold, until }) => requestKey(hold.granted!) === endedRequest && until > confirmedAt,
+        ({ hold, from, until }) =>
+          requestKey(hold.granted!) === endedRequest && from <= confirmedAt && confirmedAt < until,
       )
       const isRemoved = events.some(
         (event) =>
