@@ -5,6 +5,7 @@ import { DRIFT } from '../plan.ts'
 import { generateSwarmPlan } from '../swarm/plan.ts'
 import type { Swarm, SwarmServer } from '../swarm/swarm.ts'
 import { drawMs, hasJobs } from '../swarm/swarm.ts'
+import { generateTask } from '../swarm/tasks.ts'
 
 /** The backend's timeout of WAIT. */
 const WAIT_TIMEOUT_MS = 1000
@@ -51,8 +52,9 @@ function generateFault(kind: string, swarm: Swarm): TimedFault {
   }
 }
 
-function adaptPlan(plan: Plan, swarm: Swarm): Plan {
+function adaptPlan(base: Plan, swarm: Swarm): Plan {
   const { features, random } = swarm
+  const plan = features.has('clock') && random.chance(0.4) ? withJumpInLease(base, swarm) : base
   return {
     ...plan,
     server: {
@@ -69,9 +71,7 @@ function adaptPlan(plan: Plan, swarm: Swarm): Plan {
   }
 }
 
-function adaptTask(task: TaskPlan, swarm: Swarm): TaskPlan {
-  const { features } = swarm
-  if (features.has('clock') && task.tokenCalls) return withShortRenewals(task, swarm)
+function adaptTask(task: TaskPlan, { features }: Swarm): TaskPlan {
   // With `plainKeys`, a read lock is a configuration error.
   if (features.has('plain-keys') && task.primitive === 'read')
     return { ...task, primitive: 'write' }
@@ -79,17 +79,30 @@ function adaptTask(task: TaskPlan, swarm: Swarm): TaskPlan {
 }
 
 /**
- * Often gives a detached lease a long TTL and short renewals. Its holder then relies on the
- * TTL of the grant, which a renewal after a clock jump must keep.
+ * Adds a long detached lease with short renewals, and makes the server's clock skip a part of it.
+ * The two clocks of the lease then disagree although it has expired by neither, which a random jump
+ * rarely achieves.
  */
-function withShortRenewals(task: TaskPlan, { random }: Swarm): TaskPlan {
-  const tokenCalls = [0.1, 0.5, 0.9].map((age) => ({
-    afterMs: 3 * task.ttlMs * age,
+function withJumpInLease(plan: Plan, swarm: Swarm): Plan {
+  const { random } = swarm
+  const ttlMs = 4 * swarm.ttlMs
+  const tokenCalls = [0.3, 0.6, 0.95].map((maxAge) => ({
+    afterMs: ttlMs * random.between(maxAge - 0.1, maxAge),
     op: 'renew' as const,
-    ttlMs: task.ttlMs / 2,
+    ttlMs: ttlMs / 8,
     caller: random.integer(0, 2),
   }))
-  return random.chance(0.7) ? { ...task, ttlMs: 3 * task.ttlMs, tokenCalls } : task
+  const template = generateTask({ ...swarm, ttlMs, features: new Set(['detached']) })
+  const lane = [{ ...template, gapMs: 0, tokenCalls }]
+  const atMs = random.between(0, swarm.ttlMs)
+  const jump = { kind: 'clock', atMs, byMs: ttlMs * random.between(0.2, 0.8) } as const
+  return {
+    ...plan,
+    processes: plan.processes.map((process, index) =>
+      index === 0 ? { ...process, lanes: [...process.lanes, lane] } : process,
+    ),
+    faults: plan.faults.map((fault) => (fault.kind === 'clock' ? jump : fault)),
+  }
 }
 
 function computeAllowance({ features, roundTripMs, ttlMs }: Swarm): TimeAllowance {
