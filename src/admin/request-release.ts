@@ -103,8 +103,11 @@ export async function requestRelease(
       { releaseTargets: fencingTokens.join(' ') },
     ),
   }
+  // With `plainKeys`, a holder of the queue is shown as a waiter while another client has its key.
   const selectRemaining = (snapshot: QueueSnapshot | undefined): RequestSnapshot[] =>
-    snapshot?.holders.filter((holder) => fencingTokens.includes(holder.fencingToken)) ?? []
+    snapshot?.holders
+      .concat(snapshot.waiters)
+      .filter((each) => fencingTokens.includes(each.fencingToken)) ?? []
   const timeout = new AbortController()
   const timer = timeouts.scheduleAfter(waitMs, () => timeout.abort())
   try {

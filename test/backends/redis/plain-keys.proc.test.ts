@@ -333,6 +333,32 @@ test('a take that reaches the server after the release lasts at most 15 s', asyn
   expect(await other.pttl('late')).toBeLessThanOrEqual(15_000)
 })
 
+test('the release of a detached lease succeeds although a renewal races with it', async () => {
+  const proxy = closeAfterTest(await TcpProxy.start(server.port))
+  const [renewer, releaser] = [connectLocks(), connectLocks({}, `redis://127.0.0.1:${proxy.port}`)]
+  const { token } = await renewer.acquire('raced', { detached: true, ttl: '10m' })
+  // Only the queue's script is cached, so the key's script is sent later, and stalls alone.
+  await other.script('FLUSH')
+  await releaser.admin.inspect('raced', { kind: 'semaphore' })
+  const stalled = proxy.stall(/sha1hex/, 'up')
+  const releasing = releaser.release('raced', token)
+  await stalled
+  await Promise.allSettled([renewer.renew('raced', token, '10m')])
+  proxy.heal()
+  expect(await releasing).toBe(true)
+  await expectNothingLeft('raced')
+})
+
+test('a release request is not fulfilled when another client races for the key', async () => {
+  // Like a promoted waiter, this client holds the queue but not the key.
+  const holder = closeAfterTest(connect(server.url, { requestTimeoutMs: 60_000 }))
+  await holder.acquire('requested', { ttl: '10m' })
+  const requesting = connectLocks().admin.requestRelease('requested', { wait: '2s' })
+  await expect.poll(() => other.exists('holdfast:{release-request:lock:requested}')).toBe(1)
+  await tryTake('requested')
+  expect(await requesting).toBe(false)
+})
+
 describe('the key', () => {
   test.for([
     { key: 'example' },
