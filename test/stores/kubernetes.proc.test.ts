@@ -96,6 +96,21 @@ describe.skipIf(isMissing).concurrent('kubernetes', () => {
     )
   })
 
+  test('a new client gets past a lost server behind a load balancer', async (context) => {
+    const lost = await TcpProxy.start(server.port)
+    const balancer = await TcpProxy.start(lost.port)
+    const api = new ApiClient(new Credentials({ config: loadConfig(shared, balancer.port) }))
+    context.onTestFinished(async () => {
+      api.close()
+      await Promise.all([balancer.end(), lost.end()])
+    })
+    const stalled = lost.stall(/./, 'up')
+    const reply = api.call({ verb: 'get', path: '/version' })
+    await stalled
+    balancer.redirectNew(server.port)
+    expect(await reply).toMatchObject({ isOk: true })
+  })
+
   describe('permissions', () => {
     test.for(['get', 'create', 'update', 'list'])(
       'without %s, the error names the verb, and adding it helps',
@@ -303,6 +318,8 @@ describe.skipIf(isMissing).concurrent('kubernetes', () => {
     test('a lock takes four requests, and a renewal two', async (context) => {
       const account = await server.createAccount()
       const locks = open(context, loadConfig(account))
+      // A new client repeats its first read if that is slow.
+      await locks.admin.inspect('another')
       const methods = recordMethods(context, account)
       const lease = await locks.acquire('a', { ttl: '1h' })
       await lease.renew()

@@ -15,6 +15,8 @@ const SILENCE_TIMEOUT_MS = 10_000
 const WRITE_TIMEOUT_MS = 4800
 /** Limits `Retry-After`, which can be as long as a whole lease. */
 const MAX_RETRY_AFTER_MS = 3000
+/** The silence after which an established client reconnects. */
+const HEDGE_DELAY_MS = 1250
 const NO_REPLY_MESSAGE = 'the server did not reply'
 const SLOW_WRITE_ADVICE =
   'a write must take less than 5 s. If reads work, check for a slow admission webhook, and exclude Leases with the label app.kubernetes.io/managed-by=holdfast from it'
@@ -50,6 +52,7 @@ export class ApiClient {
   /** The timeout closes idle connections before a load balancer silently drops them. */
   readonly #agent = new https.Agent({ keepAlive: true, maxSockets: 32, timeout: 30_000 })
   readonly #inFlight = new Set<ClientRequest>()
+  #hasReply = false
   #isClosed = false
 
   constructor(credentials: Credentials) {
@@ -57,7 +60,9 @@ export class ApiClient {
   }
 
   async call<Body>(request: ApiRequest): Promise<ApiReply<Body>> {
-    let response = await this.#send(request)
+    const isFirstRead = request.verb === 'get' && !this.#hasReply
+    let response = await (isFirstRead ? this.#sendHedged(request) : this.#send(request))
+    this.#hasReply = true
     let isStarting = false
     if (DENIALS.has(response.statusCode)) {
       if (response.resume().statusCode === 401) this.#credentials.invalidate()
@@ -94,6 +99,28 @@ export class ApiClient {
   close(): void {
     this.#isClosed = true
     this.reconnect(CLOSED_MESSAGE)
+  }
+
+  /**
+   * Repeats a silent read on a second connection, because a load balancer may have sent the first
+   * to a lost server. A new client would reconnect much later, since its latency is unknown.
+   */
+  async #sendHedged(request: ApiRequest): Promise<IncomingMessage> {
+    const [original, hedge] = [new AbortController(), new AbortController()]
+    const first = this.#send({ ...request, signal: original.signal })
+    const second = sleep(HEDGE_DELAY_MS, undefined, { signal: hedge.signal })
+      .then(() => this.#send({ ...request, signal: hedge.signal }))
+      // Only the original request reports an error.
+      .catch(() => first)
+    const loser = await Promise.race([
+      first.then(
+        () => hedge,
+        () => hedge,
+      ),
+      second.then(() => original),
+    ])
+    loser.abort()
+    return loser === hedge ? first : second
   }
 
   async #send({ verb, path, body, signal }: ApiRequest): Promise<IncomingMessage> {
