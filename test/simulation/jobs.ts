@@ -7,7 +7,8 @@ import { subscribe } from 'node:diagnostics_channel'
 import type { Lease } from '../../src/core/lease/lease.ts'
 import type { JobEvent } from '../../src/core/lease/events.ts'
 import type { JobContext } from '../../src/primitives/job/types.ts'
-import type { Violation } from '../../harness/history/history.ts'
+import type { History, Violation } from '../../harness/history/history.ts'
+import { requestKey } from '../../harness/history/history.ts'
 import { generateCasPlan } from './cas/plan.ts'
 import { generateEtcdPlan } from './etcd/plan.ts'
 import { generateSingleServerPlan } from './memory/plan.ts'
@@ -97,12 +98,12 @@ export class JobChecker {
     )
   }
 
-  check(): Violation[] {
+  check(history: History): Violation[] {
     const violations: Violation[] = []
     for (const [index, call] of this.#calls.entries()) {
       const report = (checker: string, text: string): void =>
         void violations.push({ checker, text: `${call.hold} ran the job ${text}`, events: [] })
-      const succeeded = this.#calls.find((other) => repeatsSuccess(call, other))
+      const succeeded = this.#calls.find((other) => repeatsSuccess(call, other, history))
       if (succeeded)
         report(
           'job-repeat',
@@ -123,11 +124,15 @@ function ignoresAttempt({ run, calledAt }: JobCall, { run: previous }: JobCall):
   return calledAt > previous.startedAt && run.attempt <= previous.attempt
 }
 
-function repeatsSuccess(call: JobCall, succeeded: JobCall): boolean {
+function repeatsSuccess(call: JobCall, succeeded: JobCall, history: History): boolean {
   if (call === succeeded || !call.run || !succeeded.run || !succeeded.success) return false
   if (call.run.scheduledAt > succeeded.run.scheduledAt) return false
+  // A holder does not learn of a force release while its renewals are lost.
+  const { name, fencingToken } = succeeded.run.lease
+  const request = requestKey({ name: `lock:${name}`, fencingToken: Number(fencingToken) })
+  const forceReleasedAt = history.forceReleases.get(request)?.at ?? Infinity
   // A record that arrives after the end of its lease only stops the calls that begin later.
-  return succeeded.success.isUnderLock
+  return succeeded.success.isUnderLock && succeeded.success.confirmedAt < forceReleasedAt
     ? call.run.startedAt >= succeeded.returnedAt!
     : call.calledAt > succeeded.success.confirmedAt
 }

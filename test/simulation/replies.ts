@@ -67,6 +67,28 @@ export class ReplyChecker {
     return this.#violations
   }
 
+  /**
+   * Whether an orphan is the delayed `acquire` of an earlier attempt, whose cancellations all failed.
+   * A client retries those for one TTL, and a request that arrives even later has to expire.
+   */
+  explainsOrphan({ checker, events }: Violation): boolean {
+    const granted = events.find((event) => event.kind === 'granted')
+    if (checker !== 'orphans' || !granted) return false
+    const releases = this.#calls.flatMap(({ command, ...call }) =>
+      command.op === 'release' &&
+      call.process === granted.process &&
+      command.ref.name === granted.name
+        ? { ...call, ownerToken: command.ref.ownerToken }
+        : [],
+    )
+    const invokedAt = events.find(({ kind }) => kind === 'invoked')?.at ?? Infinity
+    return [...Map.groupBy(releases, ({ ownerToken }) => ownerToken).values()].some((attempts) =>
+      attempts.every(
+        ({ result, sentAt }) => result === undefined && invokedAt < sentAt && sentAt < granted.at,
+      ),
+    )
+  }
+
   #record(call: Call): void {
     this.#calls.push(call)
     const result = call.result as AcquireResult | undefined

@@ -24,6 +24,8 @@ export interface LivenessOptions {
   readonly requestMs?: number
   /** How much of a lease may have elapsed when a fault-free grant reaches user code. Default 0. */
   readonly elapsedMs?: number
+  /** The shortest lease. A call with `wait: 0` fails if its grant takes longer. Default: no limit. */
+  readonly minLeaseMs?: number
 }
 
 /** The fraction of a lease that remains after allowing for clock drift. */
@@ -44,7 +46,7 @@ type Report = (text: string, events: readonly Event[]) => void
 function checkAcquisitions(
   history: History,
   healedAt: number,
-  { acquireMs, requestMs = 0, elapsedMs = 0 }: LivenessOptions,
+  { acquireMs, requestMs = 0, elapsedMs = 0, minLeaseMs = Infinity }: LivenessOptions,
   report: Report,
 ): void {
   for (const hold of history.holds.values()) {
@@ -71,7 +73,8 @@ function checkAcquisitions(
     if (
       failed?.code === 'UNAVAILABLE' &&
       invoked.at > healedAt &&
-      failed.at - invoked.at >= requestMs
+      failed.at - invoked.at >= requestMs &&
+      (invoked.waits || failed.at - invoked.at < minLeaseMs)
     )
       report(`${hold.id} failed with UNAVAILABLE after the last fault had ended`, evidence(hold))
   }
