@@ -160,4 +160,16 @@ export const flowControlMutants: readonly Mutant[] = [
     ],
     maxSeeds: 600,
   },
+  {
+    name: 'release-barrier-opens-at-first-release',
+    description: 'a try waits for only one of several earlier releases',
+    patches: [
+      {
+        file: 'core/transport/release-barrier.ts',
+        find: '      if (isRelease && !isSettled) return\n',
+        replace: '',
+      },
+    ],
+    maxSeeds: 3000,
+  },
 ]

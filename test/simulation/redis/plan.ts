@@ -1,7 +1,8 @@
 /** Generates swarm plans for Redis. */
 import { generateSingleServerPlan } from '../memory/plan.ts'
-import type { Plan, TaskPlan, TimeAllowance, TimedFault } from '../plan.ts'
+import type { FaultPlan, Plan, TaskPlan, TimeAllowance, TimedFault } from '../plan.ts'
 import { DRIFT } from '../plan.ts'
+import { Random } from '../random.ts'
 import { generateSwarmPlan } from '../swarm/plan.ts'
 import type { Swarm, SwarmServer } from '../swarm/swarm.ts'
 import { drawMs, hasJobs } from '../swarm/swarm.ts'
@@ -13,6 +14,7 @@ const WAIT_TIMEOUT_MS = 1000
 const PLAIN_KEY_GAP_MS = 400
 /** How long waiters back off after a data loss. */
 const GRACE_PERIOD_MS = 2000
+const RETRY_STREAM_ID = 8130
 
 const SWARM_REDIS: SwarmServer = {
   generateBasePlan: generateSingleServerPlan,
@@ -64,6 +66,7 @@ function adaptPlan(base: Plan, swarm: Swarm): Plan {
       hasPlainKeys: features.has('plain-keys'),
     },
     allowance: computeAllowance(swarm),
+    faults: [...generateFailoverAfterRetry(plan, swarm), ...plan.faults],
     processes: plan.processes.map((process) => ({
       ...process,
       lanes: process.lanes.map((lane) => lane.map((task) => adaptTask(task, swarm))),
@@ -103,6 +106,25 @@ function withJumpInLease(plan: Plan, swarm: Swarm): Plan {
     ),
     faults: plan.faults.map((fault) => (fault.kind === 'clock' ? jump : fault)),
   }
+}
+
+/**
+ * Loses a command and its immediate resend, and fails over soon after the retry. Independent faults
+ * rarely hit a client that has just recovered.
+ */
+function generateFailoverAfterRetry({ seed, processes }: Plan, swarm: Swarm): FaultPlan[] {
+  const random = new Random(seed, RETRY_STREAM_ID)
+  if (!swarm.features.has('failover') || !random.chance(0.3)) return []
+  const op = random.weighted({ acquire: 1, renew: 1, release: 4 })
+  const losses = processes.flatMap(({ name: process }) =>
+    [1, 2].map((messageNumber): FaultPlan => {
+      const effect = random.weighted({ 'lose-request': 2, 'lose-reply': 1 })
+      return { kind: 'message', process, op, messageNumber, effect, ms: 0 }
+    }),
+  )
+  const aim = { target: op, messageNumber: 3, offsetMs: random.between(0, swarm.ttlMs / 3) }
+  const failover = generateFault('failover', { ...swarm, random })
+  return [...losses, { ...failover, atMs: swarm.faultsUntilMs, aim }]
 }
 
 function computeAllowance({ features, roundTripMs, ttlMs }: Swarm): TimeAllowance {

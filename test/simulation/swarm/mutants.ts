@@ -107,6 +107,18 @@ export const swarmMemoryMutants: readonly Mutant[] = [
     ],
     maxSeeds: 5000,
   },
+  {
+    name: 'manual-renewal-timed-from-reply',
+    description: 'renew() counts the new lease from its reply',
+    patches: [
+      {
+        file: 'core/lease/held-lock.ts',
+        find: 'this.handleRenewResult(result, sentAt, ttlMs)',
+        replace: 'this.handleRenewResult(result, this.#deps.clock.now(), ttlMs)',
+      },
+    ],
+    maxSeeds: 3000,
+  },
 ]
 
 export const swarmEtcdMutants: readonly Mutant[] = [
