@@ -62,6 +62,35 @@ export const multiLockMutants: readonly Mutant[] = [
     maxSeeds: 200,
   },
   {
+    name: 'multi-lock-keeps-grants-after-gap',
+    description:
+      'a batch keeps the grants that follow a refused name, and then waits for that name',
+    patches: [
+      {
+        file: acquisition,
+        find: 'for (const lease of granted) {',
+        replace: 'for (const [index, lease] of granted.entries()) {',
+      },
+      {
+        file: acquisition,
+        find: 'this.#cancellation.signal.aborted) break',
+        replace:
+          'this.#cancellation.signal.aborted) continue\n        granted[index] = undefined\n        this.#pending.splice(index - keptCount, 1)',
+      },
+      {
+        file: acquisition,
+        find: 'granted.slice(keptCount)',
+        replace: 'granted',
+      },
+      {
+        file: acquisition,
+        find: '    this.#pending.splice(0, keptCount)\n',
+        replace: '',
+      },
+    ],
+    maxSeeds: 200,
+  },
+  {
     name: 'no-rollback',
     description: 'a multi-lock neither keeps nor releases the grants after a lost race',
     patches: [{ file: acquisition, find: 'granted.slice(keptCount)', replace: '[]' }],
