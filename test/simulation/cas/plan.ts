@@ -3,7 +3,7 @@
  * writes.
  */
 import { generateSingleServerPlan, withClockJumps } from '../memory/plan.ts'
-import type { Plan } from '../plan.ts'
+import type { Plan, TimeAllowance } from '../plan.ts'
 
 const TIMEOUT_MS = 60
 const MAX_CLOCK_SKEW_MS = 100
@@ -34,15 +34,19 @@ export function generateCasPlan(seed: number): Plan {
     })),
     // Only one clock may be wrong at a time.
     faults: maxClockSkewMs > 0 ? faults : withClockJumps({ ...plan, faults }),
-    allowance: {
-      ...allowance,
-      wakeupMs: undefined,
-      healMs: 4 * TIMEOUT_MS,
-      claimTimeoutMs: 4 * TIMEOUT_MS,
-      noticeMs: 2 * TIMEOUT_MS,
-      requestRoundTrips: 40,
-      releaseRoundTrips: 80,
-      releaseMs: 4 * TIMEOUT_MS + maxClockSkewMs,
-    },
+    allowance: { ...allowance, ...getStoreAllowance(TIMEOUT_MS, maxClockSkewMs) },
+  }
+}
+
+/** Returns the extra time that a store with this reply timeout may take. */
+export function getStoreAllowance(timeoutMs: number, maxClockSkewMs = 0): TimeAllowance {
+  return {
+    wakeupMs: undefined,
+    healMs: 4 * timeoutMs,
+    claimTimeoutMs: 4 * timeoutMs,
+    noticeMs: 2 * timeoutMs,
+    requestRoundTrips: 40,
+    releaseRoundTrips: 80,
+    releaseMs: 4 * timeoutMs + maxClockSkewMs,
   }
 }

@@ -121,6 +121,21 @@ export const swarmMemoryMutants: readonly Mutant[] = [
   },
 ]
 
+export const swarmCasMutants: readonly Mutant[] = [
+  {
+    name: 'cas-late-claim-reports-full-ttl',
+    description: 'a claim that joins a round reports its full TTL, which began at the earlier read',
+    patches: [
+      {
+        file: 'backends/cas/queue-document.ts',
+        find: '    const toleranceMs = this.#options.runtime.monotonicMs() - this.#cache.lastRead.sentAt\n    return { ...copy, toleranceMs }',
+        replace: '    return copy',
+      },
+    ],
+    maxSeeds: 5000,
+  },
+]
+
 export const swarmEtcdMutants: readonly Mutant[] = [
   {
     name: 'recreated-key-renewed',

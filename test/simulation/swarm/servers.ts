@@ -2,6 +2,7 @@
 import { generateCasPlan } from '../cas/plan.ts'
 import { generateEtcdPlan, generateMemberFault } from '../etcd/plan.ts'
 import { generateSingleServerPlan } from '../memory/plan.ts'
+import { withSlowLinks } from './slow-link.ts'
 import type { SwarmServer } from './swarm.ts'
 import { drawMs } from './swarm.ts'
 
@@ -27,6 +28,7 @@ export const SWARM_CAS: SwarmServer = {
   // Only one clock may be wrong at a time.
   listFaultKinds: (_, { server }) =>
     server.kind === 'memory' && server.maxClockSkewMs ? [] : ['clock'],
+  adaptPlan: withSlowLinks,
 }
 
 const NO_MEMBER_FAULTS = { election: 0, freeze: 0, restart: 0, reset: 0, away: 0, slow: 0 }
