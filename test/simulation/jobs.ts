@@ -131,6 +131,10 @@ function repeatsSuccess(call: JobCall, succeeded: JobCall, history: History): bo
   const { name, fencingToken } = succeeded.run.lease
   const request = requestKey({ name: `lock:${name}`, fencingToken: Number(fencingToken) })
   const forceReleasedAt = history.forceReleases.get(request)?.at ?? Infinity
+  // A force-released holder with a slow reply may even start after its successor has ended.
+  const ownToken = call.run.lease.fencingToken
+  const ownRequest = requestKey({ name: `lock:${name}`, fencingToken: Number(ownToken) })
+  if (ownToken < fencingToken && history.forceReleases.has(ownRequest)) return false
   // A record that arrives after the end of its lease only stops the calls that begin later.
   return succeeded.success.isUnderLock && succeeded.success.confirmedAt < forceReleasedAt
     ? call.run.startedAt >= succeeded.returnedAt!
