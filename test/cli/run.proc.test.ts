@@ -410,8 +410,8 @@ test('startup loads no driver, and writes no file but the store', async () => {
     'shared/mysql-startup.js',
     'shared/postgres-startup.js',
     'shared/redis-startup.js',
-    'shared/release-command.js',
     'shared/rolldown-runtime.js',
+    'shared/status.js',
   ])
   expect(execFileSync('ls', [sandbox.dir], { encoding: 'utf8' })).toBe('loaded\nstore\n')
 })
