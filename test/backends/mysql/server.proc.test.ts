@@ -521,6 +521,10 @@ describe.skipIf(DatabaseServer.isMissing(GALERA))(
       ]
       const { port } = closeAfterTest(await DatabaseServer.start({ ...kind, args }))
       const root = closeAfterTest(await createConnection(`mysql://root@127.0.0.1:${port}`))
+      // A node logs that it is ready a moment before it accepts statements.
+      await expect
+        .poll(async () => (await root.query("SHOW STATUS LIKE 'wsrep_ready'"))[0])
+        .toMatchObject([{ Value: 'ON' }])
       for (const sql of [
         'CREATE DATABASE locks',
         'USE locks',
