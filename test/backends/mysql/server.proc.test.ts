@@ -440,11 +440,19 @@ describe.skipIf(isMissing)('mysql', () => {
 
 const GALERA = galera(await freePort())
 
+/** A node logs that it is ready a moment before it accepts statements. */
+async function waitForGalera(connection: Connection): Promise<void> {
+  await expect
+    .poll(async () => (await connection.query("SHOW STATUS LIKE 'wsrep_ready'"))[0])
+    .toMatchObject([{ Value: 'ON' }])
+}
+
 test.skipIf(DatabaseServer.isMissing(GALERA))(
   'in a Galera cluster, where each node has its own clock, stored leases last one second longer',
   async () => {
     const node = closeAfterTest(await DatabaseServer.start(GALERA))
     const admin = closeAfterTest(await createConnection(`mysql://test@127.0.0.1:${node.port}`))
+    await waitForGalera(admin)
     await admin.query('CREATE DATABASE shop')
     const locks = connectLocks(`mysql://test@127.0.0.1:${node.port}/shop`)
     const lease = await locks.acquire('a', { ttl: '5s' })
@@ -521,10 +529,7 @@ describe.skipIf(DatabaseServer.isMissing(GALERA))(
       ]
       const { port } = closeAfterTest(await DatabaseServer.start({ ...kind, args }))
       const root = closeAfterTest(await createConnection(`mysql://root@127.0.0.1:${port}`))
-      // A node logs that it is ready a moment before it accepts statements.
-      await expect
-        .poll(async () => (await root.query("SHOW STATUS LIKE 'wsrep_ready'"))[0])
-        .toMatchObject([{ Value: 'ON' }])
+      await waitForGalera(root)
       for (const sql of [
         'CREATE DATABASE locks',
         'USE locks',
