@@ -79,8 +79,13 @@ export class JobLog {
     const { releaser, timing } = this.#client
     // A retry or a replay could reach a new primary that has lost the later record.
     const until = timing.clock.now()
-    for (const record of records)
-      void releaser.release({ op: 'release', ref: this.#getRef(record), retainMs: 0 }, until)
+    for (const record of records) {
+      // A delayed copy of a trigger's write could arrive after the attempt that served it has left
+      // the log, and the trigger would be pending again.
+      const tombstone = record.type === 'triggered'
+      const ref = this.#getRef(record)
+      void releaser.release({ op: 'release', ref, retainMs: 0, tombstone }, until)
+    }
   }
 
   /** Takes back a record in the background, even if its write is still in flight. */

@@ -3,7 +3,7 @@ import { setTimeout as realSleep } from 'node:timers/promises'
 import { assert, describe, expect, test } from 'vitest'
 import type { Backend } from '../../../src/contract.ts'
 import type { JobContext } from '../../../src/index.ts'
-import { listAllQueues } from '../../helpers/commands.ts'
+import { interceptCommands, listAllQueues } from '../../helpers/commands.ts'
 import { createCluster, fail, kill } from './cluster.ts'
 import { DAY, MINUTE, collectJobEvents, hang, sleep, withoutServerClock } from './helpers.ts'
 
@@ -476,4 +476,24 @@ test('a crashed run delays later occurrences only until its lease has expired', 
   deploy(options)
   await time.advance(8000)
   expect(starts.length).toBeGreaterThan(1)
+})
+
+test('a trigger runs once, even if a copy of its write arrives after many later runs', async () => {
+  const { deploy, until, createProcess } = await createCluster()
+  let triggeredRuns = 0
+  deploy({ cron: '* * * * * *', work: ({ isTriggered }) => (triggeredRuns += Number(isTriggered)) })
+  await until(1, '15:00:05')
+  const copies: (() => Promise<unknown>)[] = []
+  const wrap = (backend: Backend): Backend =>
+    interceptCommands(backend, {
+      acquire(_, next) {
+        copies.push(next)
+        return next()
+      },
+    })
+  await createProcess({ wrap }).locks.admin.triggerJob('report')
+  await until(1, '15:00:20')
+  await copies[0]!()
+  await until(1, '15:00:30')
+  expect(triggeredRuns).toBe(1)
 })
