@@ -239,6 +239,17 @@ describe('the lease', () => {
     }
   })
 
+  test('names a forced release that comes between the two steps of a renewal', async () => {
+    const proxy = closeAfterTest(await TcpProxy.start(server.port))
+    const lease = await connectLocks({}, `redis://127.0.0.1:${proxy.port}`).acquire('between')
+    const stalled = proxy.stall(/\r\nextend\r\n/, 'up')
+    const renewing = lease.renew()
+    await stalled
+    await connectLocks().admin.forceRelease('between', lease.fencingToken)
+    proxy.heal()
+    await expect(renewing).rejects.toMatchObject({ reason: 'force-released' })
+  })
+
   test('with replicas, is granted only once the replica has the key', async () => {
     const group = closeAfterTest(await ReplicaGroup.start())
     const [primary, replica] = [group.primary, group.replicas[0]!].map(({ port }) =>
