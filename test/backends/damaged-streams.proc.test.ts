@@ -60,15 +60,13 @@ const STRAY_REPLIES = [
   '+OK\r\n',
   '-ERR unasked\r\n',
   '*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$1\r\n\xff\r\n',
-]
-/** ioredis 6 rethrows its own error for these in `process.nextTick`, where no caller can catch it. */
-const WITHOUT_CHANNEL = [
-  '*0\r\n',
   '*1\r\n$7\r\nmessage\r\n',
   '*3\r\n$7\r\nmessage\r\n$-1\r\n$-1\r\n',
   '>1\r\n$7\r\nmessage\r\n',
 ]
-const ALL_REPLIES = [...STRAY_REPLIES, ...WITHOUT_CHANNEL]
+/** ioredis 6 rethrows its error for these in `process.nextTick`, where no caller can catch it. */
+const FATAL_TO_IOREDIS_6 = ['*0\r\n']
+const ALL_REPLIES = [...STRAY_REPLIES, ...FATAL_TO_IOREDIS_6]
 
 test.each([
   ['ioredis', String, STRAY_REPLIES],

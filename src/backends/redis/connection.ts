@@ -393,7 +393,10 @@ async function openIoRedis(
   connection.on('+node', ignoreAskingErrors)
   connection.on('-node', () => events.nodeLost?.())
   connection.on('connect', () => connection.stream?.unref())
-  connection.on('message', (_: string, payload: string) => events.message(payload))
+  // With a `message` listener, ioredis 6 crashes the process if a message has no channel.
+  connection.on('messageBuffer', (_: unknown, payload?: Buffer | null) =>
+    events.message(payload?.toString() ?? ''),
+  )
   closing.addEventListener('abort', () => connection.disconnect())
   try {
     await connection.connect()
