@@ -19,6 +19,7 @@
  * or with 64 for invalid arguments.
  */
 import { constants } from 'node:os'
+import { setImmediate } from 'node:timers/promises'
 import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
 import type { Library } from './library.ts'
 import { loadLibrary, SOURCE_DIR } from './library.ts'
@@ -70,8 +71,6 @@ async function runHere(): Promise<boolean> {
 }
 
 async function isCaught(mutant: Mutant): Promise<boolean> {
-  // A mutant can also cause unhandled rejections. The checkers still evaluate the run.
-  process.on('unhandledRejection', (error) => console.log(`unhandled-rejection: ${String(error)}`))
   const isViolated = (await withMutant(mutant, SOURCE_DIR, runSeeds)) === 'violated'
   console.log(`${mutant.name}: ${isViolated ? 'caught' : 'SURVIVED'}`)
   return isViolated
@@ -82,10 +81,15 @@ async function runSeeds(library: Library): Promise<'passed' | 'violated' | 'inef
   const model = settings.models[0]!
   const { trace = false } = args
   let [grants, lostUpdates] = [0, 0]
+  const rejections: unknown[] = []
+  process.on('unhandledRejection', (error) => rejections.push(error))
   for (let seed = from; seed <= to; seed += 1) {
     const plan = MODELS[model].generatePlan(seed)
     const outcome = await runPlan(plan, library, { trace })
     if (trace) console.log(formatReport(outcome))
+    // Node reports a rejection after the microtasks.
+    await setImmediate()
+    if (rejections.length > 0) console.log(`seed ${seed}: unhandled-rejection:`, rejections[0])
     if (outcome.violations.length > 0) {
       console.log(
         `seed ${seed}: ${outcome.violations.map(({ checker, text }) => `${checker}: ${text}`).join('; ')}`,
@@ -93,6 +97,7 @@ async function runSeeds(library: Library): Promise<'passed' | 'violated' | 'inef
       if (!trace) console.log(formatReport(await shrink(plan, library)))
       return 'violated'
     }
+    if (rejections.length > 0) return 'violated'
     grants += outcome.grants
     lostUpdates += outcome.unguardedLostUpdates
   }

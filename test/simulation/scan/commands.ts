@@ -51,7 +51,8 @@ export function scanMutant(
       onBaselineFailure: (group) => console.log(`Also without the mutant: ${formatGroup(group)}`),
     })
     await runWithProgress(scan, options)
-    const verdict = caught.signal.aborted ? 'caught after' : 'SURVIVED'
+    const verdictIfUncaught = options.signal.aborted ? 'interrupted after' : 'SURVIVED'
+    const verdict = caught.signal.aborted ? 'caught after' : verdictIfUncaught
     console.log(`${mutant.name}: ${verdict} ${formatCost(scan.progress)}`)
     return caught.signal.aborted
   })

@@ -4,6 +4,7 @@ import { once } from 'node:events'
 import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { text as readText } from 'node:stream/consumers'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { simulate, SIMULATE_ARGS } from '../simulate.ts'
 import { SOURCE_DIR } from '../library.ts'
@@ -96,6 +97,19 @@ test('a scan ends when it catches a mutant, and its command replays the failure'
   expect(await simulate(signal, ...replay!.split(' '), '--trace')).toContain(failure)
 })
 
+test('a replay catches a mutant that only causes an unhandled rejection', async ({ signal }) => {
+  const folder = mkdtempSync(join(tmpdir(), 'holdfast-scan-'))
+  onTestFinished(() => rmSync(folder, { recursive: true }))
+  const file = join(folder, 'mutants.mjs')
+  const find = 'return connectWith(ALL_BACKENDS, args, limits)'
+  const patches = [{ file: 'connect.ts', find, replace: `void Promise.reject('stray'); ${find}` }]
+  writeFileSync(file, `export default ${JSON.stringify([{ name: 'rejects', patches }])}`)
+  const args = '--seeds 3..4 --mutant rejects --mutant-file'.split(' ')
+  expect(await simulate(signal, ...args, file)).toMatch(
+    /^seed 3: unhandled-rejection: stray\nrejects: caught$/m,
+  )
+})
+
 test.skipIf(process.platform === 'win32')(
   'Ctrl-C ends a hung worker, and leaves no files',
   async ({ signal }) => {
@@ -114,10 +128,11 @@ test.skipIf(process.platform === 'win32')(
     const args = '--minutes 20 --first-seed 1 --workers 1 --mutant hangs --mutant-file'.split(' ')
     const child = spawn(process.execPath, [...SIMULATE_ARGS, ...args, mutantFile], {
       env: { ...process.env, TMPDIR: folder },
-      stdio: ['ignore', 'ignore', 'inherit'],
+      stdio: ['ignore', 'pipe', 'inherit'],
       detached: true,
       signal,
     })
+    const output = readText(child.stdout)
     const exited = once(child, 'exit')
     const workerPid = await vi.waitUntil(
       () => existsSync(pidFile) && Number(readFileSync(pidFile, 'utf8')),
@@ -125,6 +140,7 @@ test.skipIf(process.platform === 'win32')(
     )
     process.kill(-child.pid!, 'SIGINT')
     expect(await exited).toEqual([130, null])
+    expect(await output).toContain('hangs: interrupted after 0 schedules')
     expect(() => process.kill(workerPid, 0)).toThrow('ESRCH')
     expect(readdirSync(folder).sort()).toEqual(['mutants.mjs', 'pid'])
   },
