@@ -2,7 +2,7 @@
  * Runs simulated schedules: npm run simulate -- OPTIONS
  *
  *   --minutes 20         scans all models with fresh seeds, and groups the failures. From 10
- *                        minutes on, it also fails if a kind of fault had no effect
+ *                        minutes on, it also fails if a kind of fault had no effect. 0.5 is 30 s
  *     --coverage         also reports the line coverage
  *     --first-seed 7     starts each model at this seed
  *   --seeds 1..5000      runs one model until a schedule fails, and shrinks it. Default: 1..1000
@@ -12,7 +12,8 @@
  *                        scans until it is caught, and prints the CPU time
  *     --mutant-file F    takes it from a module that exports an array of mutants
  *
- *   --model etcd,jobs    selects models of models.ts. --seeds takes one, by default memory
+ *   --model etcd,jobs    selects models of test/simulation/models.ts. --seeds takes one, by
+ *                        default memory
  *   --workers 4          the number of processes for --minutes and --mutants. Default: all cores
  *
  * Exits with 0 if there was no failure or, for mutants, if all were caught. Otherwise exits with 1,
@@ -94,7 +95,9 @@ async function runSeeds(library: Library): Promise<'passed' | 'violated' | 'inef
       console.log(
         `seed ${seed}: ${outcome.violations.map(({ checker, text }) => `${checker}: ${text}`).join('; ')}`,
       )
-      if (!trace) console.log(formatReport(await shrink(plan, library)))
+      if (trace) return 'violated'
+      console.log('Shrinking. The smaller schedule numbers its processes and callers anew:')
+      console.log(formatReport(await shrink(plan, library)))
       return 'violated'
     }
     if (rejections.length > 0) return 'violated'
