@@ -1,8 +1,10 @@
 import { expect, test } from 'vitest'
+import type { Backend } from '../../../src/contract.ts'
 import { connect } from '../../../src/index.ts'
 import type { FaultPlan } from '../../../harness/proxies/faulty-backend.ts'
 import { createFaultyBackend } from '../../../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld } from '../helpers.ts'
+import { interceptCommands } from '../../helpers/commands.ts'
 import { REFUSED, TIMED_OUT } from '../../helpers/busy-errors.ts'
 
 const failFirstAcquire: (fault: ReturnType<FaultPlan>) => FaultPlan =
@@ -148,5 +150,19 @@ test('a resent try that is refused blocks its first copy, which would hold the l
   expect(await time.runUntilSettled(connect(backend, { runtime }).tryAcquire('a'))).toBeUndefined()
   await holder.release()
   await time.advance(3000)
+  expect(await isFree('a')).toBe(true)
+})
+
+test('an acquire that has timed out cannot take the lock after its cancellation', async () => {
+  const delayed: (() => Promise<unknown>)[] = []
+  const wrap = (backend: Backend): Backend => ({
+    ...interceptCommands(backend, { acquire: (_, next) => new Promise(() => delayed.push(next)) }),
+    resetConnections() {},
+  })
+  const { time, locks, isFree } = createWorld({ wrap })
+  const failed = time.runUntilSettled(locks.tryAcquire('a'))
+  await expect(failed).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  await time.advance(1000)
+  await delayed[0]!()
   expect(await isFree('a')).toBe(true)
 })
