@@ -99,7 +99,7 @@ export interface Call {
   readonly wasSent: boolean
   /** Whether it is waiting for a slot, or for an earlier release. */
   readonly isQueued: boolean
-  /** Whether a copy may still reach the server, although its connection or its wait has ended. */
+  /** Whether a copy on a connection that has ended, or is silent, may still reach the server. */
   readonly wasInterrupted: boolean
 }
 
@@ -211,6 +211,12 @@ export class Dispatcher {
         onTimeout: () => resolve({ status: 'rejected', reason: this.#createTimeoutError() }),
       })
     })
+  }
+
+  /** Records that the caller gives up on a silent connection, which a later command may overtake. */
+  abandon(call: Call): void {
+    const pending = call as PendingCall
+    if (this.#backend.resetConnections) pending.wasInterrupted = true
   }
 
   /** Withdraws a command that was not sent yet, and prevents a resend of one that was. */
@@ -674,9 +680,6 @@ export class Dispatcher {
         // A call that has timed out is watched for a while, because it can still justify a reset.
         if (this.#health.isObsolete(record, now)) this.#inFlight.remove(call.inFlightNode)
       } else if (this.#isDue(this.#health.getTimeoutAt(record, this.#getTimeoutMs(call)), now)) {
-        // Its cancellation may overtake it on another connection.
-        if (call.command?.op === 'acquire' && this.#backend.resetConnections)
-          call.wasInterrupted = true
         this.#settle(call)
         timedOut.push(call)
       } else if (this.#health.isStuck(record)) {

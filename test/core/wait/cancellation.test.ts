@@ -1,6 +1,7 @@
 import { expect, test } from 'vitest'
-import type { Backend } from '../../../src/contract.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import { connect } from '../../../src/index.ts'
+import { simulatedTime } from '../../../src/testing/simulated.ts'
 import type { FaultPlan } from '../../../harness/proxies/faulty-backend.ts'
 import { createFaultyBackend } from '../../../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld } from '../helpers.ts'
@@ -153,16 +154,15 @@ test('a resent try that is refused blocks its first copy, which would hold the l
   expect(await isFree('a')).toBe(true)
 })
 
-test('an acquire that has timed out cannot take the lock after its cancellation', async () => {
+test.for([0, 1000])('a timed-out acquire cannot take the lock later (wait: %d)', async (wait) => {
+  const time = simulatedTime()
   const delayed: (() => Promise<unknown>)[] = []
-  const wrap = (backend: Backend): Backend => ({
-    ...interceptCommands(backend, { acquire: (_, next) => new Promise(() => delayed.push(next)) }),
-    resetConnections() {},
+  const backend = interceptCommands(memoryBackend({ clocks: time.runtime() }), {
+    acquire: (_, next) => new Promise(() => delayed.push(next)),
   })
-  const { time, locks, isFree } = createWorld({ wrap })
-  const failed = time.runUntilSettled(locks.tryAcquire('a'))
+  const locks = connect({ ...backend, resetConnections() {} }, { runtime: time.runtime() })
+  const failed = time.runUntilSettled(locks.acquire('a', { wait }))
   await expect(failed).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   await time.advance(1000)
-  await delayed[0]!()
-  expect(await isFree('a')).toBe(true)
+  expect(await delayed[0]!()).toEqual({ status: 'not-found' })
 })
