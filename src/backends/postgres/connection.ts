@@ -61,11 +61,14 @@ interface PgClient {
   }
   readonly processID: number | null
   connect(): Promise<unknown>
-  query(sql: string, values?: readonly unknown[]): Promise<{ readonly rows: readonly ResultRow[] }>
+  query(
+    statement: string | { name: string; text: string },
+    values?: readonly unknown[],
+  ): Promise<{ readonly rows: readonly ResultRow[] }>
   end(): Promise<unknown>
   on(
     event: 'notification',
-    listener: (message: { channel: string; payload?: string }) => void,
+    listener: (message: { channel: string; payload?: string; processId?: number }) => void,
   ): unknown
   on(event: 'error', listener: (error: Error) => void): unknown
   on(event: 'end', listener: () => void): unknown
@@ -279,7 +282,20 @@ async function openPg(
   const serialize = createSerialExecutor()
   let isConfirmed = true
   client.on('notice', ({ routine }) => (isConfirmed &&= routine !== 'SyncRepWaitForLSN'))
-  client.on('notification', ({ channel, payload = '' }) => events.onNotification(channel, payload))
+  // Prepared statements save the server parsing and planning, but fail behind some poolers. A
+  // pooler reports a fake process ID, so a notification from this connection's own ID rules one
+  // out. The client sends itself such a notification when a lock is first contended.
+  let isDirect = false
+  client.on('notification', ({ channel, payload = '', processId }) => {
+    // `pg-native` reports neither ID.
+    isDirect ||= processId !== undefined && processId === client.processID
+    events.onNotification(channel, payload)
+  })
+  const preparedTexts: string[] = []
+  const toPrepared = (text: string): { name: string; text: string } => {
+    if (!preparedTexts.includes(text)) preparedTexts.push(text)
+    return { name: `holdfast_${preparedTexts.indexOf(text)}`, text }
+  }
   const prepareSocket = (): void => {
     const socket = client.connection?.stream
     if (!socket) return
@@ -301,7 +317,7 @@ async function openPg(
     query: (sql, values) =>
       serialize(async () => {
         isConfirmed = true
-        const { rows } = await client.query(sql, values)
+        const { rows } = await client.query(isDirect ? toPrepared(sql) : sql, values)
         if (!isConfirmed) throw new BackendError('UNAVAILABLE', UNCONFIRMED_COMMIT_MESSAGE)
         return rows
       }),

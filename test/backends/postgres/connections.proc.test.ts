@@ -66,6 +66,31 @@ describe.skipIf(isMissing)('postgres', () => {
     },
   )
 
+  test.skipIf(hasNoPooler)('statements are prepared only on a direct connection', async () => {
+    const countPrepared = async (port: number): Promise<number> => {
+      const closing = new AbortController()
+      onTestFinished(() => closing.abort())
+      let isNotified = false
+      const connection = await connectToFirstWritableServer(
+        parsePostgresUrl(urlForPort(port)),
+        { onNotification: () => void (isNotified = true), onLost: () => {} },
+        closing.signal,
+      )
+      await connection.listen('probe')
+      await connection.query('NOTIFY probe')
+      await expect.poll(() => isNotified, { timeout: 30_000 }).toBe(true)
+      const sql = 'SELECT FROM pg_prepared_statements'
+      await connection.query(sql)
+      return (await connection.query(sql)).length
+    }
+    // With a single server connection, the notification arrives even through the pooler.
+    const pooler = closeAfterTest(
+      await DatabaseServer.start(pgbouncer(server.port, 'default_pool_size=1')),
+    )
+    expect(await countPrepared(server.port)).toBe(1)
+    expect(await countPrepared(pooler.port)).toBe(0)
+  })
+
   test.skipIf(hasNoPooler)(
     'an exhausted pooler is named in the error, and a waiting caller gets a connection later',
     async () => {
