@@ -156,10 +156,12 @@ export class DocumentCache {
       return undefined
     const { sentAt, roundTripMs, storeTimeMs, isSoleWriter } = this.#lastRead
     const sinceReadMs = runtime.monotonicMs() - sentAt
+    // A waiter's renewal usually writes nothing, so it needs a read unless a release is written.
+    const hasRelease = commands.some(({ op }) => op === 'release')
     const isLikelyCurrent = commands.every(
       (command) =>
         !needsExactClock(command, stored.table) &&
-        !findPolledWaiter(command, stored.table) &&
+        (hasRelease || !findPolledWaiter(command, stored.table)) &&
         (isSoleWriter || command.op === 'renew' || command.op === 'release'),
     )
     const latestMs = storeTimeMs + sinceReadMs

@@ -97,6 +97,8 @@ export class QueueDocument implements MonitoredDocument {
   execute(command: Command): Promise<unknown> {
     return new Promise((resolve, reject) => {
       this.#pending.push({ command, resolve, reject })
+      // This comes before the round is scheduled, so that the successor's claim can join it.
+      if (command.op === 'release') this.#waiters.wakeSuccessor(command.ref.ownerToken)
       // The new command may be urgent.
       this.#backoff.interrupt()
       void this.#runRounds()

@@ -96,6 +96,18 @@ export class WaiterMonitor implements PollTarget {
     else this.#waiters.delete(fencingToken)
   }
 
+  /**
+   * Wakes the first waiter before a holder's release is written, if both are in this client, so
+   * that the release and the claim share one write. An event is only a hint, and may be early.
+   */
+  wakeSuccessor(ownerToken: string): void {
+    const entries = getEntries(this.#cache.table)
+    const next = entries.find(({ heldAt }) => heldAt === undefined)
+    if (!next || !this.isWaiting(next.fencingToken)) return
+    const holders = entries.slice(0, entries.indexOf(next))
+    if (holders.some((holder) => holder.ownerToken === ownerToken)) this.#wake(next.fencingToken)
+  }
+
   /** Slows polling down after a store error, until a round succeeds. */
   recordFailure(): void {
     this.#basePollIntervalMs = MAX_POLL_INTERVAL_MS
