@@ -13,6 +13,8 @@ const MAX_BATCH_SIZE = 500
  * staggered timers of many documents would keep a connection busy with tiny batches.
  */
 const BATCH_INTERVAL_MS = 10
+/** A small batch is followed sooner, so that the waiter of a busy lock can poll early. */
+const BATCH_INTERVAL_PER_NAME_MS = 2
 
 /** A document for which this client has waiters. */
 export interface PollTarget {
@@ -94,7 +96,8 @@ export class Poller {
       // The poll is repeated, and each waiter's next renewal reports a persistent error.
       for (const target of targets) target.handlePollFailure()
     }
-    const pauseMs = startedAt + BATCH_INTERVAL_MS - runtime.monotonicMs()
+    const intervalMs = Math.min(BATCH_INTERVAL_MS, BATCH_INTERVAL_PER_NAME_MS * names.length)
+    const pauseMs = startedAt + intervalMs - runtime.monotonicMs()
     const finish = (): void => {
       this.#batchCount -= 1
       this.#startDuePolls()

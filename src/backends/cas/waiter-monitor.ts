@@ -4,13 +4,19 @@ import type { LockTable } from '../engine/lock-table.ts'
 import { CAS_CLAIM_TIMEOUT_MS } from '../shared/cas-claim-timeout.ts'
 import type { DocumentCache } from './document-cache.ts'
 import type { Poller, PollTarget } from './poller.ts'
-import type { Store } from './store.ts'
+import type { PooledStore } from './pooled-store.ts'
 import type { QueueSummary } from './summary.ts'
 import { EMPTY_SUMMARY, parseSummary, summarizeQueue } from './summary.ts'
 import { getEntries } from './table-state.ts'
 
 /** The poll interval of the first waiter. */
 const BASE_POLL_INTERVAL_MS = 20
+/**
+ * Most holds are short, so polling starts faster: the interval grows to the base interval as this
+ * fraction of the time since the holders or the first waiter last changed.
+ */
+const EARLY_POLL_FRACTION = 1 / 4
+const MIN_POLL_INTERVAL_MS = 1
 /** How much each waiter ahead in the queue adds to a client's poll interval and to its backoff. */
 export const DELAY_PER_WAITER_MS = 5
 /**
@@ -40,7 +46,7 @@ export interface MonitoredDocument {
 }
 
 export interface WaiterMonitorOptions {
-  readonly store: Store
+  readonly store: PooledStore
   readonly runtime: Runtime
   readonly poller: Poller
   readonly emit: (event: BackendEvent) => void
@@ -56,7 +62,7 @@ export class WaiterMonitor implements PollTarget {
   readonly #waiters = new Set<number>()
   #summary = EMPTY_SUMMARY
   #summaryChangedAt = -Infinity
-  #basePollIntervalMs = BASE_POLL_INTERVAL_MS
+  #minPollIntervalMs = MIN_POLL_INTERVAL_MS
   #pollTimer: Timer | undefined
   #unwatch: (() => void) | undefined
   #isClosed = false
@@ -110,7 +116,7 @@ export class WaiterMonitor implements PollTarget {
 
   /** Slows polling down after a store error, until a round succeeds. */
   recordFailure(): void {
-    this.#basePollIntervalMs = MAX_POLL_INTERVAL_MS
+    this.#minPollIntervalMs = MAX_POLL_INTERVAL_MS
   }
 
   /** Wakes the waiters whose status has changed, given the table at the end of a round. */
@@ -118,7 +124,7 @@ export class WaiterMonitor implements PollTarget {
     const { entries = [], holderCount = 0 } = table.getQueue(this.name) ?? {}
     const holders = entries.slice(0, holderCount)
     const hasChanged = this.#updateSummary(summarizeQueue(entries))
-    this.#basePollIntervalMs = BASE_POLL_INTERVAL_MS
+    this.#minPollIntervalMs = MIN_POLL_INTERVAL_MS
     for (const fencingToken of this.#waiters) {
       const ahead = entries.findIndex((entry) => entry.fencingToken === fencingToken) - holderCount
       const isWaiting = ahead >= 0
@@ -196,8 +202,11 @@ export class WaiterMonitor implements PollTarget {
 
   #getPollIntervalMs(aheadCount: number): number {
     const idleMs = this.#options.runtime.monotonicMs() - this.#summaryChangedAt
+    // Only the built-in stores batch their polls. A custom store may bill each one.
+    const earlyMs = this.#options.store.readSummaries ? EARLY_POLL_FRACTION * idleMs : Infinity
+    const baseMs = Math.max(this.#minPollIntervalMs, Math.min(earlyMs, BASE_POLL_INTERVAL_MS))
     const intervalMs = Math.max(
-      this.#basePollIntervalMs + DELAY_PER_WAITER_MS * aheadCount,
+      baseMs + DELAY_PER_WAITER_MS * aheadCount,
       IDLE_POLL_FRACTION * idleMs,
     )
     // Behind the first waiter, the client's own renewals suffice to claim the lock in time.
