@@ -3,6 +3,7 @@ import { BackendError } from '../../errors.ts'
 import { versionError } from '../shared/errors.ts'
 import type { QueueEntry, TableState } from '../engine/lock-table.ts'
 import { LockTable } from '../engine/lock-table.ts'
+import type { AttachedDocument } from './pooled-store.ts'
 import type { ReadResult } from './store.ts'
 
 /** The version of the stored format. A client rejects documents with an unknown format. */
@@ -32,6 +33,12 @@ export interface StoredQueue {
   /** The concatenated receipts of recent releases (`resent-writes.ts`). */
   readonly receipts?: string
   readonly table: TableState
+}
+
+/** One version of a lock's document. */
+export interface VersionedQueue {
+  readonly version: string
+  readonly stored: StoredQueue
 }
 
 /** Stands for a document that does not exist. */
@@ -151,6 +158,18 @@ export function decodeQueue(
         'STORE_CORRUPT',
         `${description} was not written by holdfast; delete it while the lock is not in use`,
       )
+}
+
+/** Parses the document that came with a summary. Returns `undefined` if there is no valid one. */
+export function decodeAttachment(document?: AttachedDocument): VersionedQueue | undefined {
+  if (typeof document?.version !== 'string') return undefined
+  try {
+    const stored = decodeQueue(document.value, -Infinity, 'the attached document')
+    return stored && { version: document.version, stored }
+  } catch {
+    // The caller reads the document instead, which reports the error.
+    return undefined
+  }
 }
 
 function assertValidQueue(stored: StoredQueue): void {

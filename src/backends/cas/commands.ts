@@ -61,6 +61,10 @@ export function mustBeDurable({ command, result }: AppliedCommand): boolean {
   return result === true || isRetention
 }
 
+export function isRelease({ op }: Command): boolean {
+  return op === 'release'
+}
+
 /** Whether a command is an `acquire` that does not wait. */
 export function isTry(command: Command): boolean {
   return command.op === 'acquire' && !command.request.blocking

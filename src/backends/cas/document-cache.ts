@@ -2,9 +2,15 @@ import type { Command } from '../../contract.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import type { TableState } from '../engine/lock-table.ts'
 import { CAS_CLAIM_TIMEOUT_MS } from '../shared/cas-claim-timeout.ts'
-import type { WriteSchedule } from './codec.ts'
+import type { VersionedQueue, WriteSchedule } from './codec.ts'
 import { EMPTY_QUEUE, checkReadResult, decodeQueue, encodeQueue } from './codec.ts'
-import { findPolledWaiter, getShortestTtlMs, isTry, needsExactClock } from './commands.ts'
+import {
+  findPolledWaiter,
+  getShortestTtlMs,
+  isRelease,
+  isTry,
+  needsExactClock,
+} from './commands.ts'
 import type { RequestTracker } from './request-tracker.ts'
 import type { Store } from './store.ts'
 import { RETENTION_MS } from './store.ts'
@@ -61,7 +67,7 @@ export interface DocumentCacheOptions {
 export class DocumentCache {
   readonly #options: DocumentCacheOptions
   readonly #name: string
-  /** The document as this client last read or wrote it. */
+  /** The document as this client last read, wrote or received it. */
   #stored = EMPTY_QUEUE
   /** The version of that document, or `undefined` before the first read. */
   #version: string | undefined
@@ -71,6 +77,8 @@ export class DocumentCache {
    * write from the cache is in flight or has failed, or a poll has shown a change.
    */
   #isSuspect = false
+  /** Whether another client had written during the hold that this client last released. */
+  #wasLastHoldContended = false
   /** When the last lease that this client was granted or has renewed expires. */
   #heldUntil = -Infinity
 
@@ -103,6 +111,18 @@ export class DocumentCache {
     this.#isSuspect = true
   }
 
+  /**
+   * Records that another client has written the document. If that version is given, the next write
+   * can start from it. A stale one is safe, because the write is conditional on its version.
+   */
+  replace(queue: VersionedQueue | undefined): void {
+    if (!queue) return this.invalidate()
+    this.#stored = queue.stored
+    this.#version = queue.version
+    this.#isSuspect = false
+    this.#lastRead = { ...this.#lastRead, isSoleWriter: false }
+  }
+
   /** Reads the document, and returns a working copy for these commands. */
   async read(
     commands: readonly Command[],
@@ -125,6 +145,7 @@ export class DocumentCache {
       isLate: roundTripMs > this.#lastRead.roundTripMs + MAX_READ_DELAY_MS,
       isSoleWriter: version === this.#version,
     }
+    if (commands.some(isRelease)) this.#wasLastHoldContended = !this.#lastRead.isSoleWriter
     const description = `${store.kind}: the document for '${this.#name}'`
     const decoded = version === '' ? undefined : decodeQueue(value, nowMs, description)
     const base = decoded ?? EMPTY_QUEUE
@@ -156,8 +177,12 @@ export class DocumentCache {
       return undefined
     const { sentAt, roundTripMs, storeTimeMs, isSoleWriter } = this.#lastRead
     const sinceReadMs = runtime.monotonicMs() - sentAt
+    const hasRelease = commands.some(isRelease)
+    // On a busy lock, a waiter has probably joined, and a rejected write would delay its grant. If
+    // the cache already shows a waiter, the read would delay that one instead.
+    if (hasRelease && this.#wasLastHoldContended && getEntries(stored.table).length === 1)
+      return undefined
     // A waiter's renewal usually writes nothing, so it needs a read unless a release is written.
-    const hasRelease = commands.some(({ op }) => op === 'release')
     const isLikelyCurrent = commands.every(
       (command) =>
         !needsExactClock(command, stored.table) &&

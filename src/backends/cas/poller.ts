@@ -1,6 +1,6 @@
 import type { TaskScheduler } from '../../contract.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
-import type { PooledStore } from './pooled-store.ts'
+import type { PooledStore, SummaryUpdate } from './pooled-store.ts'
 import type { RequestTracker } from './request-tracker.ts'
 
 /** The limit on polls in flight that each read a single document or summary. */
@@ -19,8 +19,7 @@ const BATCH_INTERVAL_PER_NAME_MS = 2
 /** A document for which this client has waiters. */
 export interface PollTarget {
   readonly name: string
-  /** Receives the polled summary, which is `''` if the document does not exist. */
-  handleSummary(summary: string): void
+  handleSummary(update: SummaryUpdate): void
   /** Reads the whole document. */
   refresh(): Promise<unknown>
   /** Called if a poll has failed, or was never started. */
@@ -91,7 +90,8 @@ export class Poller {
     const names = targets.map(({ name }) => name)
     try {
       const summaries = await schedule(async () => requests.track(store.readSummaries!(names)))
-      for (const target of targets) target.handleSummary(summaries.get(target.name) ?? '')
+      for (const target of targets)
+        target.handleSummary(summaries.get(target.name) ?? { summary: '' })
     } catch {
       // The poll is repeated, and each waiter's next renewal reports a persistent error.
       for (const target of targets) target.handlePollFailure()
@@ -113,13 +113,13 @@ export class Poller {
     try {
       if (part === 'document') await schedule(() => target.refresh())
       else
-        target.handleSummary(
-          await schedule(async () => requests.track(store.readSummary!(target.name))),
-        )
+        target.handleSummary({
+          summary: await schedule(async () => requests.track(store.readSummary!(target.name))),
+        })
     } catch {
       // A failed summary is treated as a missing one, which leads to a read of the whole document.
       // If that fails too, the poll is repeated, and the waiter's next renewal reports the error.
-      if (part === 'summary') target.handleSummary('')
+      if (part === 'summary') target.handleSummary({ summary: '' })
       else target.handlePollFailure()
     }
     this.#singleReadCount -= 1

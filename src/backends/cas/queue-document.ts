@@ -105,11 +105,6 @@ export class QueueDocument implements MonitoredDocument {
     })
   }
 
-  requestRound(): void {
-    this.#isRoundRequested = true
-    void this.#runRounds()
-  }
-
   refresh(): Promise<unknown> {
     if (this.#isClosed) return Promise.reject(closedError(this.#options.store.kind))
     this.#cache.invalidate()
@@ -133,12 +128,13 @@ export class QueueDocument implements MonitoredDocument {
       await this.#runRound()
     }
     this.#isRunning = false
-    this.#waiters.updatePolling()
+    this.#waiters.resume()
   }
 
   async #runRound(): Promise<void> {
     const batch = this.#pending.splice(0)
     this.#isRoundRequested = false
+    this.#waiters.handleRoundStart()
     try {
       let copy = this.#cache.beginWriteWithoutRead(getCommands(batch))
       if (!copy) {
@@ -285,7 +281,9 @@ export class QueueDocument implements MonitoredDocument {
 
   /** Runs in the background, and starts a round if the document needs a reservation. */
   async #checkForStarvingClient(schedule: WriteSchedule): Promise<void> {
-    if (await this.#starvation.checkForMarker(schedule)) this.requestRound()
+    if (!(await this.#starvation.checkForMarker(schedule))) return
+    this.#isRoundRequested = true
+    void this.#runRounds()
   }
 
   #reportResults(batch: Round['batch'], { table }: WorkingCopy): void {

@@ -2,7 +2,7 @@ import type { Command } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
 import type { AppliedCommand } from './commands.ts'
-import { isDetached } from './commands.ts'
+import { isDetached, isRelease } from './commands.ts'
 import { CACHE_TTL_MS } from './document-cache.ts'
 import type { WorkingCopy } from './working-copy.ts'
 
@@ -70,6 +70,6 @@ export class UnconfirmedWrites {
    * a request after its release has found nothing. A new version makes that write conflict.
    */
   mustFence(commands: readonly Command[], { version }: WorkingCopy): boolean {
-    return version === this.#interruptedVersion && commands.some(({ op }) => op === 'release')
+    return version === this.#interruptedVersion && commands.some(isRelease)
   }
 }

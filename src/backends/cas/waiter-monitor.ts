@@ -1,10 +1,11 @@
 import type { BackendEvent, HeldResult, WaitingResult } from '../../contract.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
-import type { LockTable } from '../engine/lock-table.ts'
+import type { LockTable, QueueEntry } from '../engine/lock-table.ts'
 import { CAS_CLAIM_TIMEOUT_MS } from '../shared/cas-claim-timeout.ts'
+import { decodeAttachment } from './codec.ts'
 import type { DocumentCache } from './document-cache.ts'
 import type { Poller, PollTarget } from './poller.ts'
-import type { PooledStore } from './pooled-store.ts'
+import type { ChangeListener, PooledStore, SummaryUpdate } from './pooled-store.ts'
 import type { QueueSummary } from './summary.ts'
 import { EMPTY_SUMMARY, parseSummary, summarizeQueue } from './summary.ts'
 import { getEntries } from './table-state.ts'
@@ -39,8 +40,6 @@ export interface MonitoredDocument {
   readonly name: string
   /** Whether commands are being processed. */
   readonly isRunning: boolean
-  /** Runs another round, even if no command is pending. */
-  requestRound(): void
   /** Reads the document, and resolves when the monitor has been given its table. */
   refresh(): Promise<unknown>
 }
@@ -63,6 +62,8 @@ export class WaiterMonitor implements PollTarget {
   #summary = EMPTY_SUMMARY
   #summaryChangedAt = -Infinity
   #minPollIntervalMs = MIN_POLL_INTERVAL_MS
+  /** The updates that arrived during the current round, whose read may predate them. */
+  readonly #deferredUpdates: SummaryUpdate[] = []
   #pollTimer: Timer | undefined
   #unwatch: (() => void) | undefined
   #isClosed = false
@@ -131,33 +132,47 @@ export class WaiterMonitor implements PollTarget {
       if (!isWaiting) this.#waiters.delete(fencingToken)
       // The first waiter has scheduled its next poll for when the holder's lease expires. A holder
       // that is detached, or was released with `retainMs`, may expire sooner, so wake that waiter.
-      const mayBeGrantedSooner =
-        hasChanged && ahead === 0 && holders.some(({ retained, detached }) => retained || detached)
+      const mayBeGrantedSooner = hasChanged && ahead === 0 && holders.some(endsByExpiry)
       if (!isWaiting || mayBeGrantedSooner) this.#wake(fencingToken)
     }
   }
 
   /**
    * Handles a polled or pushed summary. Has the whole document read only if one of this client's
-   * waiters is now in the summary, because reading a long queue is expensive.
+   * waiters has become the first, because reading a long queue is expensive.
    */
-  handleSummary(json: string): void {
+  handleSummary(update: SummaryUpdate): void {
+    const summary = parseSummary(update.summary)
+    const own = (summary ?? EMPTY_SUMMARY).entries.filter(([token]) => this.isWaiting(token))
+    const granted = own.filter(([, isHolder]) => isHolder).map(([fencingToken]) => fencingToken)
     if (this.#document.isRunning) {
-      // The round's read may predate this change. Request another one, to avoid a lost wakeup.
-      if (json !== this.#summary.json) this.#document.requestRound()
-      return
+      this.#deferredUpdates.push(update)
+      // The lock is idle until the claim, which must not wait for the backoff of another command.
+      return this.#wakeGrantedWaiters(granted)
     }
-    if (!this.hasWaiters) return
-    if (json === this.#summary.json) return this.updatePolling()
-    const summary = parseSummary(json)
+    if (!this.hasWaiters || update.summary === this.#summary.json) return this.updatePolling()
     // The document may have been deleted, along with this client's requests.
     if (!summary) return this.#options.poller.requestRefresh(this)
-    const own = summary.entries.filter(([fencingToken]) => this.#waiters.has(fencingToken))
-    const granted = own.filter(([, isHolder]) => isHolder).map(([fencingToken]) => fencingToken)
-    if (granted.length > 0) return this.#wakeGrantedWaiters(granted)
-    if (own.length > 0) return this.#options.poller.requestRefresh(this)
-    this.#updateSummary(summary)
+    if (granted.length > 0) {
+      this.#cache.replace(decodeAttachment(update.document))
+      this.#wakeGrantedWaiters(granted)
+    } else if (own.length > 0 && mayEndByExpiry(update)) {
+      return this.#options.poller.requestRefresh(this)
+    } else {
+      this.#updateSummary(summary)
+    }
     this.updatePolling()
+  }
+
+  /** Discards the deferred updates, because a round that starts later sees their changes itself. */
+  handleRoundStart(): void {
+    this.#deferredUpdates.length = 0
+  }
+
+  /** Resumes monitoring after the last round. Ignoring a deferred update could lose a wakeup. */
+  resume(): void {
+    this.updatePolling()
+    for (const update of this.#deferredUpdates.splice(0)) this.handleSummary(update)
   }
 
   refresh(): Promise<unknown> {
@@ -179,8 +194,8 @@ export class WaiterMonitor implements PollTarget {
       this.#unwatch = undefined
       return
     }
-    const poll = (summary?: string): void => {
-      if (summary !== undefined) this.handleSummary(summary)
+    const poll: ChangeListener = (summary, document) => {
+      if (summary !== undefined) this.handleSummary({ summary, document })
       else if (this.hasWaiters) poller.requestSummary(this)
     }
     const aheadCount = this.waitersAheadCount
@@ -226,15 +241,24 @@ export class WaiterMonitor implements PollTarget {
    * would have the low priority of a poll, and could outlast the claim timeout under load.
    */
   #wakeGrantedWaiters(fencingTokens: readonly number[]): void {
-    this.#cache.invalidate()
     for (const fencingToken of fencingTokens) {
       this.#waiters.delete(fencingToken)
       this.#wake(fencingToken)
     }
-    this.updatePolling()
   }
 
   #wake(fencingToken: number): void {
     this.#options.emit({ type: 'request-changed', name: this.name, fencingToken })
   }
+}
+
+/** Whether expiry is a normal end of a lease. No write announces that to the first waiter. */
+function endsByExpiry({ retained, detached }: QueueEntry): boolean {
+  return retained || detached === true
+}
+
+/** Whether the queue may have such a lease. Its summary alone does not tell. */
+function mayEndByExpiry({ document }: SummaryUpdate): boolean {
+  const attached = decodeAttachment(document)
+  return !attached || getEntries(attached.stored.table).some(endsByExpiry)
 }

@@ -31,7 +31,13 @@ import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { CasBackend } from '../cas/backend.ts'
 import { RequestBatcher } from '../cas/batch.ts'
 import { InterruptedBatchError } from '../cas/interrupted-batch-error.ts'
-import type { PoolActivity, PooledStore } from '../cas/pooled-store.ts'
+import type {
+  ChangeListener,
+  PoolActivity,
+  PooledStore,
+  SummaryUpdate,
+} from '../cas/pooled-store.ts'
+import { MAX_ATTACHED_VALUE_LENGTH } from '../cas/pooled-store.ts'
 import { withReplyTimeout } from '../cas/request-tracker.ts'
 import { paginate } from '../cas/paginate.ts'
 import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
@@ -94,22 +100,31 @@ const MAX_REQUESTS_IN_FLIGHT = 8
  * need no notification of other updates, such as renewals.
  */
 const SUMMARY_CHANGED_FILTER = { 'updateDescription.updatedFields.summary': { $exists: true } }
+const IS_ATTACHABLE = {
+  $lte: [{ $strLenBytes: { $ifNull: ['$fields.value', ''] } }, MAX_ATTACHED_VALUE_LENGTH],
+}
 const CHANGE_PIPELINE = [
   { $match: { $or: [{ operationType: { $ne: 'update' } }, SUMMARY_CHANGED_FILTER] } },
   {
     $project: {
       documentKey: 1,
-      'fullDocument.summary': 1,
-      'updateDescription.updatedFields.summary': 1,
+      // An insert or a replacement has the full document.
+      fields: { $ifNull: ['$updateDescription.updatedFields', '$fullDocument'] },
+    },
+  },
+  {
+    $project: {
+      documentKey: 1,
+      summary: '$fields.summary',
+      // A missing field works like `$$REMOVE`, which a MongoDB-compatible server may lack.
+      document: { $cond: [IS_ATTACHABLE, '$fields', '$missing'] },
     },
   },
 ]
 
-interface SummaryChange {
+/** An event of `CHANGE_PIPELINE`. It has no summary if the document was deleted. */
+interface SummaryChange extends Partial<SummaryUpdate> {
   readonly documentKey?: { readonly _id: string }
-  /** The new document, reduced to its `summary` field. Set if the change is an insert. */
-  readonly fullDocument?: Pick<StoredDocument, 'summary'>
-  readonly updateDescription?: { readonly updatedFields: Pick<StoredDocument, 'summary'> }
 }
 /** The delay before a failed change stream is reopened. */
 const STREAM_RETRY_MS = 1000
@@ -277,7 +292,7 @@ class MongoStore implements PooledStore {
    */
   #clockOffsetMs = 0
   /** The watch callbacks by lock name. A name has at most one, that of its `WaiterMonitor`. */
-  readonly #watchers = new Map<string, (summary?: string) => void>()
+  readonly #watchers = new Map<string, ChangeListener>()
   /** The most recent change stream that became active. */
   #stream: { close(): Promise<void> } | undefined
   #isChangeStreamLoopRunning = false
@@ -381,7 +396,7 @@ class MongoStore implements PooledStore {
     }
   }
 
-  readSummaries(names: readonly string[]): Promise<Map<string, string>> {
+  readSummaries(names: readonly string[]): Promise<Map<string, SummaryUpdate>> {
     return this.#withConnection(async (documents) => {
       // A batch size above the number of results closes the cursor without a second round trip.
       const options = {
@@ -390,7 +405,7 @@ class MongoStore implements PooledStore {
         batchSize: names.length + 1,
       }
       const found = await documents.find({ _id: { $in: names } }, options).toArray()
-      return new Map(found.map(({ _id, summary }) => [_id, summary]))
+      return new Map(found.map(({ _id, summary }) => [_id, { summary }]))
     })
   }
 
@@ -525,7 +540,7 @@ class MongoStore implements PooledStore {
    * All watchers share one change stream. If the server does not support change streams, this
    * method is deleted and waiters poll.
    */
-  watch?: NonNullable<Store['watch']> = (name, onChange) => {
+  watch?: NonNullable<PooledStore['watch']> = (name, onChange) => {
     this.#watchers.set(name, onChange)
     if (this.#isChangeStreamLoopRunning) onChange()
     else void this.#followChanges()
@@ -601,20 +616,17 @@ class MongoStore implements PooledStore {
         // A closed stream resolves immediately, which would make this a busy loop.
         if (stream.closed) throw new Error('the change stream has ended')
         if (!change) continue
-        const { documentKey, fullDocument, updateDescription } = change
-        this.#notifyWatchers(
-          documentKey?._id,
-          (updateDescription?.updatedFields ?? fullDocument)?.summary,
-        )
+        const { documentKey, summary, document } = change
+        if (documentKey) this.#watchers.get(documentKey._id)?.(summary, document)
+        else this.#notifyWatchers()
       }
     } finally {
       await stream.close()
     }
   }
 
-  /** @param changedName - If omitted, all watchers are notified. */
-  #notifyWatchers(changedName?: string, summary?: string): void {
-    if (changedName !== undefined) return this.#watchers.get(changedName)?.(summary)
+  /** Makes all watchers poll. */
+  #notifyWatchers(): void {
     for (const onChange of this.#watchers.values()) onChange()
   }
 

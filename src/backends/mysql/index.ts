@@ -20,7 +20,8 @@ import { realRuntime } from '../../runtime/runtime.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { CasBackend } from '../cas/backend.ts'
 import { RequestBatcher } from '../cas/batch.ts'
-import type { PoolActivity, PooledStore } from '../cas/pooled-store.ts'
+import type { PoolActivity, PooledStore, SummaryUpdate } from '../cas/pooled-store.ts'
+import { MAX_ATTACHED_VALUE_LENGTH } from '../cas/pooled-store.ts'
 import { paginate } from '../cas/paginate.ts'
 import type { WriteRequest, ReadResult } from '../cas/store.ts'
 import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
@@ -50,8 +51,11 @@ export { formatCreateTable } from './table.ts'
 
 // Waiters poll with this query. A proxy may route it to a lagging replica, which is safe: a stale
 // result only delays a waiter.
-const toReadSummariesSql = (table: string): string =>
-  `SELECT name, summary FROM ${table} WHERE name IN (?)`
+const toReadSummariesSql = (table: string, nameCount: number): string =>
+  `SELECT name, summary${nameCount > MAX_ATTACHMENTS ? '' : ATTACHMENT_SQL} FROM ${table} WHERE name IN (?)`
+const ATTACHMENT_SQL = `, version, IF(LENGTH(value) <= ${MAX_ATTACHED_VALUE_LENGTH}, value, NULL) AS value`
+/** A poll of more names reads only their summaries, which keeps many idle waiters cheap. */
+const MAX_ATTACHMENTS = 4
 // Lists a page of unexpired lock names. It compares `expires_at` with `>=`, because the column is
 // truncated to seconds, so a lease may last until the end of that second.
 const toListNamesSql = (
@@ -336,12 +340,17 @@ class MysqlStore implements PooledStore {
     }
   }
 
-  async readSummaries(names: readonly string[]): Promise<Map<string, string>> {
+  async readSummaries(names: readonly string[]): Promise<Map<string, SummaryUpdate>> {
     const rows = await this.#queryWithTableCreation<RowDataPacket[]>(
-      toReadSummariesSql(this.#table),
+      toReadSummariesSql(this.#table, names.length),
       [names.map((name) => Buffer.from(name))],
     )
-    return new Map(rows.map((row) => [String(row['name']), String(row['summary'])]))
+    return new Map(
+      rows.map(({ name, summary, version, value }) => [
+        String(name),
+        { summary: String(summary), document: value ? { version, value } : undefined },
+      ]),
+    )
   }
 
   compareAndSet(request: WriteRequest): Promise<boolean> {

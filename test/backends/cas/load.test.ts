@@ -79,7 +79,7 @@ test('a store that can read many summaries at once is polled in batches', async 
   const waiter = fixture.createBackend({}, (): Partial<PooledStore> => ({
     async readSummaries(names) {
       pollCount += 1
-      return new Map(names.map((name) => [name, fixture.documents.byName.get(name)!.summary]))
+      return new Map(names.map((name) => [name, fixture.documents.byName.get(name)!]))
     },
   }))
   const woken: unknown[] = []
