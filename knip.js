@@ -6,7 +6,7 @@ const linked = ['checks', 'integrations', 'site'].flatMap(listLinks)
 export default {
   ignoreBinaries: [
     ...['bindfs', 'umount', 'mkfifo', 'java', 'wine', 'wineserver', 'go', 'make', 'cc'],
-    ...['promtool', 'unshare', 'dpkg-query', 'dpkg-deb', 'apt-get'],
+    ...['promtool', 'unshare', 'dpkg-query', 'dpkg-deb', 'apt-get', 'mvn'],
     ...['attw', 'knip', 'oxfmt', 'oxlint', 'publint', 'vitepress'],
   ],
   ignoreExportsUsedInFile: { interface: true, type: true },

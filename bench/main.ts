@@ -24,7 +24,7 @@ import { formatContentionTable, writeContentionPage } from './lib/contention-pag
 import { cpuOfServers } from './lib/cpu.ts'
 import { hasGo } from './lib/go.ts'
 import type { Group } from './lib/groups.ts'
-import { GO_MUTEX, GROUPS } from './lib/groups.ts'
+import { GO_MUTEX, GROUPS, REDISSON } from './lib/groups.ts'
 import { home } from './lib/home.ts'
 import { getLatency } from './lib/latency.ts'
 import {
@@ -206,6 +206,8 @@ const servers = groups.filter((group) => group !== 'memory' && group !== 'file')
 const selectedGroups = select(groups, [...servers, 'file']).filter(isInstalled)
 if (benchmarks.includes('contention'))
   for (const group of selectedGroups.filter((each) => RIVALS[each])) {
+    if (group === 'redis' && !isAvailable(REDISSON))
+      console.log(`Skipping ${REDISSON}, which needs Maven and a JDK 17 or later.\n`)
     const result = await measureContention(group, { rounds: getRounds(3), windowMs: WINDOW_MS })
     console.log(`${formatContentionTable([result])}\n`)
     if (options.write) writeContentionPage(result)

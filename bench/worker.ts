@@ -69,7 +69,7 @@ serveJobs(
     },
 
     /** Runs concurrent callers that loop on a name which other processes use too. */
-    loop: (loop: Loop & { readonly name: string }) => runLoop(contestant.locker(loop.name), loop),
+    loop: (loop: Loop) => runLoop(contestant.locker(loop.name), loop),
 
     /** Lets `count` concurrent callers acquire the same name once each. */
     async crowd({ count }: { readonly count: number }) {

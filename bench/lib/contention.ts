@@ -1,8 +1,9 @@
 /** Measures the rate and the waits of callers that loop on one lock. */
 import type { ContentionResult } from './contention-result.ts'
+import { checkExclusion } from './exclusion.ts'
 import type { Group } from './groups.ts'
-import { GO_MUTEX, SYNCGUARD } from './groups.ts'
-import type { Sample, Waits } from './loop.ts'
+import { GO_MUTEX, REDISSON, SYNCGUARD } from './groups.ts'
+import type { LoopResult, Sample } from './loop.ts'
 import { summarizeWaits } from './loop.ts'
 import { bounded, runRounds } from './rounds.ts'
 import type { Workers } from './servers.ts'
@@ -11,10 +12,12 @@ import { MACHINE, isAvailable, withServers } from './servers.ts'
 const PROCESSES = 3
 const CALLERS_PER_PROCESS = 4
 const HOLDS_MS = [0, 5, 20]
+/** The windows that Redisson runs before the first round. A JVM reaches its full speed slowly. */
+const JVM_WARM_UPS = 12
 
 /** The locks that holdfast is compared with. Each one adds half a minute to a run. */
 export const RIVALS: Partial<Record<Group, readonly string[]>> = {
-  redis: ['redis-semaphore', 'redlock 5', SYNCGUARD],
+  redis: ['redis-semaphore', 'redlock 5', SYNCGUARD, REDISSON],
   etcd: ['etcd3', GO_MUTEX],
   postgres: ['`pg_advisory_lock`', SYNCGUARD],
   mysql: ['`GET_LOCK`'],
@@ -37,14 +40,22 @@ export function measureContention(
     let turns = 0
     const measure = async (name: string, holdMs: number, ms: number): Promise<Sample> => {
       turns += 1
-      const waits = await callAll<Waits>(name, 'loop', { name: `busy-${turns}`, holdMs, ms })
-      return summarizeWaits(waits, ms)
+      const loop = { name: `busy-${turns}`, clients: PROCESSES, holdMs, ms }
+      const results = await callAll<LoopResult>(name, 'loop', loop)
+      const sections = results.flatMap((result) => result.sections)
+      checkExclusion(name, sections)
+      return summarizeWaits(results, ms)
     }
     for (const name of names) {
-      workers.set(name, await start(name, PROCESSES))
+      // One JVM has a client for each process of the others, so its code is compiled only once.
+      const isJvm = name === REDISSON
+      workers.set(name, await start(name, isJvm ? 1 : PROCESSES))
       // Separate names come first, because a process that starves would not warm up.
-      await bounded(callAll(name, 'names', { ms: windowMs / 4 }))
-      await bounded(measure(name, 0, windowMs))
+      if (!isJvm) await bounded(callAll(name, 'names', { ms: windowMs / 4 }))
+      for (let left = isJvm ? JVM_WARM_UPS : 1; left > 0; left -= 1) {
+        const { rate } = await bounded(measure(name, 0, windowMs))
+        console.error(`${group}, contention: warming up ${name}, ${rate} locks/s`)
+      }
     }
     const samples = await runRounds({
       title: `${group}, contention`,

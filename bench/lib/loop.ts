@@ -1,6 +1,8 @@
 /** The workload of the contention benchmark: callers that acquire, hold and release in a loop. */
 import { setTimeout as sleep } from 'node:timers/promises'
+import { hostNow } from '../../harness/clocks/host-clock.ts'
 import type { Locker } from './contestant.ts'
+import type { CriticalSection } from './exclusion.ts'
 
 /**
  * How long the remaining waiters have to leave after the window. A caller that is in a longer
@@ -9,6 +11,7 @@ import type { Locker } from './contestant.ts'
 const DRAIN_MS = 300
 
 export interface Loop {
+  readonly name: string
   /** The number of concurrent callers. */
   readonly count: number
   readonly holdMs: number
@@ -23,6 +26,10 @@ export interface Waits {
   readonly openMs: readonly number[]
 }
 
+export interface LoopResult extends Waits {
+  readonly sections: readonly CriticalSection[]
+}
+
 /** The result of one window, for all processes. */
 export interface Sample {
   /** Grants per second. */
@@ -32,26 +39,32 @@ export interface Sample {
   readonly longestMs: number
 }
 
-/** Runs the callers of one process. bench/go/etcd-mutex does the same in Go. */
-export async function runLoop(locker: Locker, { count, holdMs, ms }: Loop): Promise<Waits> {
-  const endAt = performance.now() + ms
+/** Runs the callers of one process. bench/go/etcd-mutex and bench/java do the same. */
+export async function runLoop(
+  locker: Locker,
+  { name, count, holdMs, ms }: Loop,
+): Promise<LoopResult> {
+  const endAt = hostNow() + ms
   const grantedMs: number[] = []
+  const sections: CriticalSection[] = []
   const waitingSince = new Map<number, number>()
   const callers = Array.from({ length: count }, async (_, caller) => {
-    for (let calledAt = performance.now(); calledAt < endAt; calledAt = performance.now()) {
+    for (let calledAt = hostNow(); calledAt < endAt; calledAt = hostNow()) {
       waitingSince.set(caller, calledAt)
       const held = await locker.acquire()
-      const grantedAt = performance.now()
+      const grantedAt = hostNow()
       if (grantedAt < endAt) {
         waitingSince.delete(caller)
         grantedMs.push(grantedAt - calledAt)
         if (holdMs > 0) await sleep(holdMs)
       }
+      sections.push({ name, grantedAt, endedAt: hostNow() })
       await locker.release(held)
     }
   })
   await Promise.race([Promise.all(callers), sleep(ms + DRAIN_MS)])
-  return { grantedMs, openMs: [...waitingSince.values()].map((calledAt) => endAt - calledAt) }
+  const openMs = [...waitingSince.values()].map((calledAt) => endAt - calledAt)
+  return { grantedMs, openMs, sections }
 }
 
 /** Open waits count towards the percentiles, because a starved caller has no other wait. */

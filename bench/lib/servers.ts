@@ -15,10 +15,12 @@ import {
 import { ETCD_DEFAULTS, Etcd } from '../../harness/servers/etcd.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
+import type { Location } from './contestant.ts'
 import { buildGoProgram, hasGo } from './go.ts'
 import type { Group } from './groups.ts'
-import { GO_MUTEX, SYNCGUARD } from './groups.ts'
+import { GO_MUTEX, REDISSON, SYNCGUARD } from './groups.ts'
 import { home } from './home.ts'
+import { hasJava, prepareRedisson } from './java.ts'
 import type { DelayProxy } from './latency.ts'
 import { getLatency } from './latency.ts'
 import { Worker } from './processes.ts'
@@ -93,18 +95,7 @@ export async function withServers<T>(
   let proxies: DelayProxy[] = []
   const startWorker = async (name: string, hosts: readonly { port: number }[]): Promise<Worker> => {
     const ports = hosts.map(({ port }) => port)
-    const worker = await (name === GO_MUTEX
-      ? Worker.start(
-          buildGoProgram('etcd-mutex'),
-          ports.map((port) => `127.0.0.1:${port}`),
-        )
-      : Worker.start(process.execPath, [
-          '--no-warnings',
-          WORKER,
-          group,
-          name,
-          JSON.stringify({ directory, ports }),
-        ]))
+    const worker = await spawnWorker(group, name, { directory, ports })
     all.push(worker)
     return worker
   }
@@ -130,6 +121,14 @@ export async function withServers<T>(
   }
 }
 
+function spawnWorker(group: Group, name: string, location: Location): Promise<Worker> {
+  const hosts = location.ports.map((port) => `127.0.0.1:${port}`)
+  if (name === GO_MUTEX) return Worker.start(buildGoProgram('etcd-mutex'), hosts)
+  if (name === REDISSON) return Worker.start('java', [...prepareRedisson(), ...hosts])
+  const args = ['--no-warnings', WORKER, group, name, JSON.stringify(location)]
+  return Worker.start(process.execPath, args)
+}
+
 async function compactEtcd(port: number): Promise<void> {
   const post = async (method: string, body: object): Promise<unknown> => {
     const url = `http://127.0.0.1:${port}/v3/kv/${method}`
@@ -144,6 +143,7 @@ async function compactEtcd(port: number): Promise<void> {
 /** Whether a contestant can run on this machine. */
 export function isAvailable(name: string): boolean {
   if (name === SYNCGUARD) return findSyncguardVersion() !== undefined
+  if (name === REDISSON) return hasJava()
   return name !== GO_MUTEX || hasGo
 }
 

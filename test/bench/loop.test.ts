@@ -3,7 +3,7 @@ import { runLoop, summarizeWaits } from '../../bench/lib/loop.ts'
 
 test('a caller that never gets the lock has an open wait', async () => {
   const starving = { acquire: () => new Promise(() => {}), release() {} }
-  const { grantedMs, openMs } = await runLoop(starving, { count: 2, holdMs: 0, ms: 500 })
+  const { grantedMs, openMs } = await runLoop(starving, { name: 'a', count: 2, holdMs: 0, ms: 500 })
   expect(grantedMs).toEqual([])
   expect(openMs).toHaveLength(2)
 })

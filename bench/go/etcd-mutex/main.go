@@ -32,6 +32,13 @@ type request struct {
 	}
 }
 
+// criticalSection is the CriticalSection of bench/lib/exclusion.ts.
+type criticalSection struct {
+	Name      string  `json:"name"`
+	GrantedAt float64 `json:"grantedAt"`
+	EndedAt   float64 `json:"endedAt"`
+}
+
 type worker struct {
 	client *clientv3.Client
 	// A mutex's key is derived from its session's lease, so callers that share a session do not
@@ -103,35 +110,37 @@ func (w *worker) measureNames(count int, duration time.Duration) float64 {
 	return float64(total) / time.Since(startedAt).Seconds()
 }
 
-// runLoop returns the Waits of bench/lib/loop.ts.
-func (w *worker) runLoop(name string, count int, hold, window time.Duration) map[string][]float64 {
+// runLoop returns the LoopResult of bench/lib/loop.ts.
+func (w *worker) runLoop(name string, count int, hold, window time.Duration) map[string][]any {
 	sessions := w.getSessions(count)
-	waits := map[string][]float64{"grantedMs": {}, "openMs": {}}
-	var waitsMutex sync.Mutex
-	record := func(kind string, wait time.Duration) {
-		waitsMutex.Lock()
-		defer waitsMutex.Unlock()
-		waits[kind] = append(waits[kind], wait.Seconds()*1000)
+	result := map[string][]any{"grantedMs": {}, "openMs": {}, "sections": {}}
+	var resultMutex sync.Mutex
+	record := func(kind string, value any) {
+		resultMutex.Lock()
+		defer resultMutex.Unlock()
+		result[kind] = append(result[kind], value)
 	}
-	endAt := time.Now().Add(window)
+	endAt := hostNow() + window.Seconds()*1000
 	var callers sync.WaitGroup
 	for _, session := range sessions {
 		callers.Go(func() {
 			mutex := concurrency.NewMutex(session, "/go/"+name)
-			for calledAt := time.Now(); calledAt.Before(endAt); calledAt = time.Now() {
+			for calledAt := hostNow(); calledAt < endAt; calledAt = hostNow() {
 				check(mutex.Lock(context.Background()))
-				if grantedAt := time.Now(); grantedAt.Before(endAt) {
-					record("grantedMs", grantedAt.Sub(calledAt))
+				grantedAt := hostNow()
+				if grantedAt < endAt {
+					record("grantedMs", grantedAt-calledAt)
 					time.Sleep(hold)
 				} else {
-					record("openMs", endAt.Sub(calledAt))
+					record("openMs", endAt-calledAt)
 				}
+				record("sections", criticalSection{name, grantedAt, hostNow()})
 				check(mutex.Unlock(context.Background()))
 			}
 		})
 	}
 	callers.Wait()
-	return waits
+	return result
 }
 
 func (w *worker) getSessions(count int) []*concurrency.Session {
@@ -154,6 +163,13 @@ func lockRepeatedly(session *concurrency.Session, name string, until time.Time) 
 		latencies = append(latencies, time.Since(startedAt))
 	}
 	return latencies
+}
+
+// hostNow returns the milliseconds on the monotonic clock that all processes share.
+func hostNow() float64 {
+	var now unix.Timespec
+	check(unix.ClockGettime(unix.CLOCK_MONOTONIC, &now))
+	return float64(now.Nano()) / 1e6
 }
 
 func cpuTime() time.Duration {

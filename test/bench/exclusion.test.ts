@@ -1,0 +1,20 @@
+import { expect, test } from 'vitest'
+import { checkExclusion } from '../../bench/lib/exclusion.ts'
+import { runLoop } from '../../bench/lib/loop.ts'
+
+test('holders may overlap only if their names differ', () => {
+  const sections = [
+    { name: 'a', grantedAt: 5, endedAt: 9 },
+    { name: 'b', grantedAt: 2, endedAt: 7 },
+    { name: 'a', grantedAt: 1, endedAt: 5 },
+  ]
+  checkExclusion('lock', sections)
+  const overlapping = [...sections, { name: 'a', grantedAt: 8, endedAt: 10 }]
+  expect(() => checkExclusion('lock', overlapping)).toThrow("lock granted 'a' 1.000 ms before")
+})
+
+test('a loop on a lock that excludes no caller fails the check', async () => {
+  const broken = { acquire() {}, release() {} }
+  const { sections } = await runLoop(broken, { name: 'a', count: 2, holdMs: 1, ms: 500 })
+  expect(() => checkExclusion('broken', sections)).toThrow("broken granted 'a'")
+})
