@@ -3,17 +3,22 @@
  *
  * `npm run bench -- [BENCHMARK …] [redis etcd file …] [--rounds N] [--quick] [--write]`
  *
+ * - `service`: the latency of calls that arrive at random, at rising loads (1 round). Each load runs
+ *   for `--seconds` (4 by default) on one name, and half as long on 1,000 names. Needs Go on Linux.
  * - `contention`: the rate and the waits of callers that loop on one lock (3 rounds).
  * - `uncontended`: the latency, CPU time and throughput of locks that are free (5 rounds).
  * - `crowd`: hundreds of callers that each acquire the same lock once (3 rounds).
  * - `scale`: throughput and peak memory for 1 to `--max` concurrent calls.
  * - `start`: the cold start of a program that takes one lock (15 rounds).
  * - `recovery`: stalls after a crash or a failover. It must come first, and has its own `--help`.
+ * - `pages`: measures nothing, and regenerates the documentation from service.json, contention.json
+ *   and scale.json in bench/.
  *
- * The default is the first two, on every server. Stores are created under TMPDIR.
+ * The default is the first three, on every server. Stores are created under TMPDIR.
  *
  * `--quick` runs one short round, which only shows that every contestant works. `--write` replaces
- * the results of each measured server in docs/benchmarks.md, except for `crowd` and `start`.
+ * the results of each measured server in bench/*.json and in the documentation, and keeps those of
+ * the other servers. It does not apply to `crowd` and `start`.
  */
 import { findSyncguardVersion, readPinnedVersions } from '../harness/peers.ts'
 import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
@@ -45,6 +50,8 @@ import { formatScaleTable, writeScalePage } from './lib/scale-page.ts'
 import type { Workers } from './lib/servers.ts'
 import { MACHINE, isAvailable, isInstalled, withServers } from './lib/servers.ts'
 import { onOneMachine, onRedis, starts } from './lib/starts.ts'
+import { measureService } from './service/measure.ts'
+import { formatServiceSections, writeServicePages } from './service/page.ts'
 import type { Cost } from './worker.ts'
 
 if (process.argv[2] === 'recovery') {
@@ -56,24 +63,32 @@ const { values: options, positionals } = parseScriptArgs(import.meta.url, {
   allowPositionals: true,
   options: {
     rounds: { type: 'string' },
+    seconds: { type: 'string', default: '4' },
     quick: { type: 'boolean', default: false },
     max: { type: 'string', default: String(MAX_LOAD) },
     write: { type: 'boolean', default: false },
   },
 })
-const BENCHMARKS = ['contention', 'uncontended', 'crowd', 'scale', 'start']
+const BENCHMARKS = ['service', 'contention', 'uncontended', 'crowd', 'scale', 'start', 'pages']
 const groups = Object.keys(GROUPS) as Group[]
 const known = [...BENCHMARKS, ...groups]
 const unknown = positionals.find((arg) => !known.includes(arg))
-if (unknown !== undefined) {
-  console.error(
+if (unknown !== undefined)
+  refuse(
     `unknown benchmark ${unknown}; expected one of: ${known.join(', ')}, or recovery as the first word`,
   )
-  process.exit(64)
-}
-if (!(Number(options.max) >= 1)) {
-  console.error(`--max is '${options.max}'; use a number of at least 1`)
-  process.exit(64)
+if (!(Number(options.max) >= 1)) refuse(`--max is '${options.max}'; use a number of at least 1`)
+if (!/^[1-9]\d*$/.test(options.rounds ?? '1'))
+  refuse(`--rounds is '${options.rounds}'; use a whole number of at least 1`)
+if (!(Number(options.seconds) >= 1 && Number(options.seconds) <= 60))
+  refuse(`--seconds is '${options.seconds}'; use a number from 1 to 60`)
+if (positionals.includes('service') && !hasGo)
+  refuse('the service benchmark adds network latency with a Go program; install Go, on Linux')
+for (const group of select(groups, [])) {
+  if (!isInstalled(group))
+    refuse(`the server for ${group} is missing; see "Test servers" in tools/README.md`)
+  if (positionals.includes('service') && !RIVALS[group])
+    refuse(`the service benchmark needs a server; use one of: ${Object.keys(RIVALS).join(', ')}`)
 }
 
 const WINDOW_MS = options.quick ? 400 : 3000
@@ -81,6 +96,8 @@ const TURN = { ms: options.quick ? 50 : 400 }
 /** Each of the two warm-ups before the first round, which let the JIT compiler finish. */
 const WARM = { ms: 4 * TURN.ms }
 const NAMES = 64
+/** The time to add to a round trip of a free lock. Typical for two hosts in one data centre. */
+const LATENCY_US = 500
 
 const COLUMNS = [
   'one lock at a time, µs',
@@ -91,6 +108,11 @@ const COLUMNS = [
 ]
 const CROWD_PROCESSES = 50
 const CROWD_CALLERS = [100, 500, 1000]
+
+function refuse(message: string): never {
+  console.error(message)
+  process.exit(64)
+}
 
 function getRounds(defaultRounds: number): number {
   return options.quick ? 1 : Number(options.rounds ?? defaultRounds)
@@ -115,7 +137,7 @@ async function costOf(worker: Worker, all: Workers): Promise<number[]> {
 }
 
 function measureUncontended(group: Group): Promise<string[]> {
-  return withServers(group, async ({ start, startRemote, compact }) => {
+  return withServers(group, async ({ start, compact }) => {
     const names = Object.keys(GROUPS[group])
       .concat(group === 'etcd' ? [GO_MUTEX] : [])
       .filter(isAvailable)
@@ -125,7 +147,7 @@ function measureUncontended(group: Group): Promise<string[]> {
     for (const name of names) {
       const local = (await start(name, 1))[0]!
       workers.set(name, local)
-      const remote = hasLatency ? [await startRemote(name)] : []
+      const remote = hasLatency ? await start(name, 1, LATENCY_US) : []
       if (remote[0]) remoteWorkers.set(name, remote[0])
       await Promise.all([
         local.call('names', { ...WARM, count: NAMES }),
@@ -199,21 +221,39 @@ const versions = Object.entries({ ...readPinnedVersions(), ...(syncguard && { sy
 console.log(`${MACHINE}; ${versions.map((pair) => pair.join(' ')).join(', ')}\n`)
 if (syncguard === undefined)
   console.log('Skipping syncguard: npm install --no-save --prefix tools/peers syncguard@2.5.2\n')
-if (!hasGo) console.log(`Skipping ${GO_MUTEX} and the latency, which need Go on Linux.\n`)
+if (!hasGo)
+  console.log(`Skipping the service, ${GO_MUTEX} and the latency, which need Go on Linux.\n`)
 
-const benchmarks = select(BENCHMARKS, ['contention', 'uncontended'])
+const benchmarks = select(BENCHMARKS, ['service', 'contention', 'uncontended'])
 const servers = groups.filter((group) => group !== 'memory' && group !== 'file')
 const selectedGroups = select(groups, [...servers, 'file']).filter(isInstalled)
+if (benchmarks.includes('pages')) {
+  writeServicePages([])
+  writeContentionPage([])
+  writeScalePage([])
+}
+if (benchmarks.includes('service') && hasGo)
+  for (const group of selectedGroups.filter((each) => RIVALS[each]))
+    try {
+      const windowMs = options.quick ? WINDOW_MS : Number(options.seconds) * 1000
+      const result = await measureService(group, { rounds: getRounds(1), windowMs })
+      console.log(`${formatServiceSections([result])}\n`)
+      if (options.write) writeServicePages([result])
+    } catch (error) {
+      console.error(`not measured; repeat it with \`npm run bench -- service ${group}\`:`, error)
+      process.exitCode = 1
+    }
 if (benchmarks.includes('contention'))
   for (const group of selectedGroups.filter((each) => RIVALS[each])) {
     if (group === 'redis' && !isAvailable(REDISSON))
       console.log(`Skipping ${REDISSON}, which needs Maven and a JDK 17 or later.\n`)
     const result = await measureContention(group, { rounds: getRounds(3), windowMs: WINDOW_MS })
     console.log(`${formatContentionTable([result])}\n`)
-    if (options.write) writeContentionPage(result)
+    if (options.write) writeContentionPage([result])
   }
 if (benchmarks.includes('uncontended')) {
-  if (hasGo) console.log(`The latency adds ${(await getLatency()).addedUs} µs to a round trip.\n`)
+  if (hasGo)
+    console.log(`The latency adds ${(await getLatency(LATENCY_US)).addedUs} µs to a round trip.\n`)
   for (const group of selectedGroups) {
     const rows = await measureUncontended(group)
     printTable(COLUMNS, rows)

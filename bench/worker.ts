@@ -6,6 +6,8 @@ import { GROUPS } from './lib/groups.ts'
 import type { Loop } from './lib/loop.ts'
 import { runLoop } from './lib/loop.ts'
 import { median, serveJobs } from './lib/processes.ts'
+import type { ServiceJob } from './service/workload.ts'
+import { serveArrivals } from './service/workload.ts'
 
 const [group, name = '', location = ''] = process.argv.slice(2)
 const contestants: Readonly<Record<string, Open>> = GROUPS[group as Group]
@@ -70,6 +72,9 @@ serveJobs(
 
     /** Runs concurrent callers that loop on a name which other processes use too. */
     loop: (loop: Loop) => runLoop(contestant.locker(loop.name), loop),
+
+    /** Makes each call at its planned time. */
+    service: (job: ServiceJob) => serveArrivals(contestant, job),
 
     /** Lets `count` concurrent callers acquire the same name once each. */
     async crowd({ count }: { readonly count: number }) {

@@ -1,12 +1,16 @@
 /** Formats the results of the contention benchmark, and writes them into the documentation. */
-import { readFileSync, writeFileSync } from 'node:fs'
-import { DESCRIPTION, drawContentionPlot } from './contention-plot.ts'
 import type { ContentionResult } from './contention-result.ts'
 import { getMedians } from './contention-result.ts'
-import { formatCell, formatHead, formatName, formatNumber, formatRow, updatePage } from './page.ts'
-import { TITLES } from './plot.ts'
+import {
+  formatCell,
+  formatHead,
+  formatName,
+  formatNumber,
+  formatRow,
+  mergeResults,
+  updatePage,
+} from './page.ts'
 
-const PLOT = new URL('../../docs/images/contention.svg', import.meta.url)
 /** The published results. They let a later run replace those of a single server. */
 const RESULTS = new URL('../contention.json', import.meta.url)
 
@@ -30,22 +34,13 @@ export function formatContentionTable(results: readonly ContentionResult[]): str
   return [formatHead(columns), ...rows].join('\n')
 }
 
-/** Replaces the published results of one server, and regenerates the plot and the table. */
-export function writeContentionPage(measured: ContentionResult): void {
-  const published = JSON.parse(readFileSync(RESULTS, 'utf8')) as ContentionResult[]
-  const results = Object.keys(TITLES).flatMap(
-    (name) => [measured, ...published].find(({ group }) => group === name) ?? [],
-  )
+/** Replaces the published results of the measured servers, and regenerates the table. */
+export function writeContentionPage(measured: readonly ContentionResult[]): void {
+  const results = mergeResults(RESULTS, measured)
   const methods = results.map(
     ({ holds, windowMs, machine }) =>
       `Medians of ${holds[0]!.libraries[0]!.rounds.length} rounds of ${windowMs / 1000} s, measured with ${machine}.`,
   )
-  const generated = [
-    `![${DESCRIPTION}](images/contention.svg)`,
-    formatContentionTable(results),
-    [...new Set(methods)].join(' '),
-  ]
-  writeFileSync(RESULTS, `${JSON.stringify(results, undefined, 2)}\n`)
-  writeFileSync(PLOT, drawContentionPlot(results))
+  const generated = [formatContentionTable(results), [...new Set(methods)].join(' ')]
   updatePage('contention --write', () => generated.join('\n\n'))
 }

@@ -5,8 +5,6 @@ import { connect } from 'node:net'
 import { buildGoProgram } from './go.ts'
 import { median } from './processes.ts'
 
-/** The time to add to each round trip. Typical for two hosts in one data centre. */
-const LATENCY_US = 500
 const CALIBRATION_STEPS = 3
 const PINGS = 500
 
@@ -21,17 +19,19 @@ export interface Latency {
   startProxy(port: number): Promise<DelayProxy>
 }
 
-let calibrated: Promise<Latency> | undefined
+const calibrated = new Map<number, Promise<Latency>>()
 
-/** Calibrates the proxy on the first call. Requires Go. */
-export function getLatency(): Promise<Latency> {
-  return (calibrated ??= calibrate())
+/** Calibrates the proxy, once for each time that it adds to a round trip. Requires Go. */
+export function getLatency(latencyUs: number): Promise<Latency> {
+  const latency = calibrated.get(latencyUs) ?? calibrate(latencyUs)
+  calibrated.set(latencyUs, latency)
+  return latency
 }
 
 /** Shortens the proxy's delay by the time that forwarding itself takes on this machine. */
-async function calibrate(): Promise<Latency> {
+async function calibrate(latencyUs: number): Promise<Latency> {
   const program = buildGoProgram('delay-proxy')
-  let delayUs = LATENCY_US
+  let delayUs = latencyUs
   const startProxy = (port: number): Promise<DelayProxy> => listen(program, [delayUs, port])
   const echo = await listen(program, ['echo'])
   const measure = async (): Promise<number> => {
@@ -42,7 +42,7 @@ async function calibrate(): Promise<Latency> {
   }
   let addedUs = await measure()
   for (let step = 0; step < CALIBRATION_STEPS; step += 1) {
-    delayUs = Math.max(0, delayUs + LATENCY_US - addedUs)
+    delayUs = Math.max(0, delayUs + latencyUs - addedUs)
     addedUs = await measure()
   }
   echo.end()

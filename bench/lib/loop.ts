@@ -71,13 +71,19 @@ export async function runLoop(
 export function summarizeWaits(processes: readonly Waits[], windowMs: number): Sample {
   const granted = processes.flatMap(({ grantedMs }) => grantedMs)
   const sorted = [...granted, ...processes.flatMap(({ openMs }) => openMs)].sort((a, b) => a - b)
-  const round = (value: number): number => Number(value.toPrecision(4))
-  const getPercentile = (percent: number): number =>
-    round(sorted[Math.ceil((sorted.length * percent) / 100) - 1]!)
   return {
     rate: round((granted.length / windowMs) * 1000),
-    p50Ms: getPercentile(50),
-    p99Ms: getPercentile(99),
-    longestMs: getPercentile(100),
+    p50Ms: getPercentile(sorted, 50),
+    p99Ms: getPercentile(sorted, 99),
+    longestMs: getPercentile(sorted, 100),
   }
+}
+
+/** Returns a percentile of ascending values, by the nearest rank. */
+export function getPercentile(sorted: readonly number[], percent: number): number {
+  return round(sorted[Math.ceil((sorted.length * percent) / 100) - 1]!)
+}
+
+function round(value: number): number {
+  return Number(value.toPrecision(4))
 }

@@ -1,7 +1,6 @@
 /** Formats the results of `npm run bench -- scale`, and writes them into the documentation. */
-import { existsSync, readFileSync, writeFileSync } from 'node:fs'
-import { GROUPS } from './groups.ts'
-import { updatePage } from './page.ts'
+import { writeFileSync } from 'node:fs'
+import { mergeResults, updatePage } from './page.ts'
 import type { Point, ScaleResult, Series } from './scale.ts'
 import { isMeasured } from './scale.ts'
 import { drawScalePlot } from './scale-plot.ts'
@@ -29,19 +28,13 @@ export function formatScaleTable(results: readonly ScaleResult[]): string {
 
 /** Replaces the published results of the measured servers, and regenerates the plot and table. */
 export function writeScalePage(measured: readonly ScaleResult[]): void {
-  const published = existsSync(RESULTS)
-    ? (JSON.parse(readFileSync(RESULTS, 'utf8')) as ScaleResult[])
-    : []
-  const results = Object.keys(GROUPS).flatMap(
-    (name) => [...measured, ...published].find(({ group }) => group === name) ?? [],
-  )
+  const results = mergeResults(RESULTS, measured)
   const machines = [...new Set(results.map(({ machine }) => machine))].join(', and ')
   const generated = [
     '![Throughput and peak memory by the number of concurrent calls, for holdfast and one other library on each server](images/scale.svg)',
     `Successful calls per second, and peak memory. Measured with ${machines}, which the server shares:`,
     formatScaleTable(results),
   ].join('\n\n')
-  writeFileSync(RESULTS, `${JSON.stringify(results, undefined, 2)}\n`)
   writeFileSync(PLOT, drawScalePlot(results))
   updatePage('scale --write', () => generated)
 }

@@ -35,10 +35,12 @@ export type Workers = readonly Worker[]
 
 /** The running servers of one group. */
 export interface Testbed {
-  /** Starts `count` workers for a contestant. */
-  readonly start: (name: string, count: number) => Promise<Workers>
-  /** Starts a worker that reaches the servers with network latency. Requires Go. */
-  readonly startRemote: (name: string) => Promise<Worker>
+  /**
+   * Starts `count` workers for a contestant.
+   *
+   * @param latencyUs - The time that a proxy adds to each of their round trips. Requires Go.
+   */
+  readonly start: (name: string, count: number, latencyUs?: number) => Promise<Workers>
   /**
    * Compacts etcd's history, as a production cluster does. Deleted keys slow down reads of their
    * prefix until then, which would penalise the faster contestant. Does nothing on other servers.
@@ -92,24 +94,21 @@ export async function withServers<T>(
   const directory = mkdtempSync(join(home, 'run-'))
   const servers = await SERVERS[group]()
   const all: Worker[] = []
-  let proxies: DelayProxy[] = []
-  const startWorker = async (name: string, hosts: readonly { port: number }[]): Promise<Worker> => {
-    const ports = hosts.map(({ port }) => port)
-    const worker = await spawnWorker(group, name, { directory, ports })
-    all.push(worker)
-    return worker
+  const proxies: DelayProxy[] = []
+  const startProxies = async (latencyUs: number): Promise<DelayProxy[]> => {
+    const latency = await getLatency(latencyUs)
+    const started = await Promise.all(servers.map(({ port }) => latency.startProxy(port)))
+    proxies.push(...started)
+    return started
   }
   try {
     return await use({
-      async start(name, count) {
-        for (let started = 0; started < count; started += 1) await startWorker(name, servers)
+      async start(name, count, latencyUs) {
+        const hosts = latencyUs === undefined ? servers : await startProxies(latencyUs)
+        const location = { directory, ports: hosts.map(({ port }) => port) }
+        for (let started = 0; started < count; started += 1)
+          all.push(await spawnWorker(group, name, location))
         return all.slice(-count)
-      },
-      async startRemote(name) {
-        const latency = await getLatency()
-        if (proxies.length === 0)
-          proxies = await Promise.all(servers.map(({ port }) => latency.startProxy(port)))
-        return startWorker(name, proxies)
       },
       compact: async () => (group === 'etcd' ? compactEtcd(servers[0]!.port) : undefined),
     })

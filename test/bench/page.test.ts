@@ -2,9 +2,11 @@
 import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { formatContentionTable } from '../../bench/lib/contention-page.ts'
-import { drawContentionPlot } from '../../bench/lib/contention-plot.ts'
 import type { ContentionResult } from '../../bench/lib/contention-result.ts'
 import { formatCell } from '../../bench/lib/page.ts'
+import { formatServiceSections, formatSustainedLoads } from '../../bench/service/page.ts'
+import { drawServicePlot } from '../../bench/service/plot.ts'
+import type { ServiceResult } from '../../bench/service/results.ts'
 
 const page = readFileSync('docs/benchmarks.md', 'utf8')
 const results = JSON.parse(readFileSync('bench/contention.json', 'utf8')) as ContentionResult[]
@@ -38,9 +40,17 @@ test("each ratio is the number before it, divided by holdfast's number in that c
   expect(checked).toBe(page.split('×').length - 1)
 })
 
-test('the table and the plot show the published results', () => {
+test('the tables and the plots show the published results', () => {
   expect(page).toContain(formatContentionTable(results))
-  expect(readFileSync('docs/images/contention.svg', 'utf8')).toBe(drawContentionPlot(results))
+  const service = JSON.parse(readFileSync('bench/service.json', 'utf8')) as ServiceResult[]
+  expect(page).toContain(formatServiceSections(service))
+  expect(readFileSync('docs/choosing-a-backend.md', 'utf8')).toContain(
+    formatSustainedLoads(service),
+  )
+  for (const workload of ['one-name', 'zipf'] as const)
+    expect(readFileSync(`docs/images/service-${workload}.svg`, 'utf8')).toBe(
+      drawServicePlot(service, workload),
+    )
 })
 
 test('each published result of the contention benchmark has at least three rounds', () => {

@@ -29,6 +29,16 @@ type request struct {
 		Count  int
 		HoldMs int
 		Name   string
+		serviceJob
+	}
+}
+
+// serviceJob is the ServiceJob of bench/service/workload.ts.
+type serviceJob struct {
+	StartAt, CutOffAt float64
+	Arrivals          []struct {
+		Name             string
+		OffsetMs, HoldMs float64
 	}
 }
 
@@ -43,7 +53,8 @@ type worker struct {
 	client *clientv3.Client
 	// A mutex's key is derived from its session's lease, so callers that share a session do not
 	// exclude each other. Each concurrent caller has its own, and reuses it in later jobs.
-	sessions []*concurrency.Session
+	sessions      []*concurrency.Session
+	sessionsMutex sync.Mutex
 }
 
 func main() {
@@ -71,6 +82,8 @@ func (w *worker) run(r request) any {
 	case "loop":
 		hold := time.Duration(r.Argument.HoldMs) * time.Millisecond
 		return w.runLoop(r.Argument.Name, r.Argument.Count, hold, duration)
+	case "service":
+		return w.serveArrivals(r.Argument.serviceJob)
 	case "close":
 		return nil
 	}
@@ -143,6 +156,66 @@ func (w *worker) runLoop(name string, count int, hold, window time.Duration) map
 	return result
 }
 
+// serveArrivals returns the ServiceReply of bench/service/workload.ts.
+func (w *worker) serveArrivals(job serviceJob) map[string]any {
+	type call struct {
+		index     int
+		latencyMs float64
+		section   criticalSection
+	}
+	finished := make(chan call, len(job.Arrivals))
+	latenciesMs := make([]float64, len(job.Arrivals))
+	for index, arrival := range job.Arrivals {
+		plannedAt := job.StartAt + arrival.OffsetMs
+		latenciesMs[index] = job.CutOffAt - plannedAt
+		time.AfterFunc(toDuration(plannedAt-hostNow()), func() {
+			session := w.borrowSession()
+			mutex := concurrency.NewMutex(session, "/go/"+arrival.Name)
+			check(mutex.Lock(context.Background()))
+			grantedAt := hostNow()
+			time.Sleep(toDuration(arrival.HoldMs))
+			section := criticalSection{arrival.Name, grantedAt, hostNow()}
+			check(mutex.Unlock(context.Background()))
+			w.returnSession(session)
+			finished <- call{index, hostNow() - plannedAt, section}
+		})
+	}
+	sections := []criticalSection{}
+	cutOff := time.After(toDuration(job.CutOffAt - hostNow()))
+	for isCutOff := false; !isCutOff && len(sections) < len(job.Arrivals); {
+		select {
+		case each := <-finished:
+			latenciesMs[each.index] = each.latencyMs
+			sections = append(sections, each.section)
+		case <-cutOff:
+			isCutOff = true
+		}
+	}
+	unfinished := len(job.Arrivals) - len(sections)
+	return map[string]any{"latenciesMs": latenciesMs, "unfinished": unfinished, "sections": sections}
+}
+
+// borrowSession takes an idle session, or creates one.
+func (w *worker) borrowSession() *concurrency.Session {
+	w.sessionsMutex.Lock()
+	if len(w.sessions) > 0 {
+		defer w.sessionsMutex.Unlock()
+		session := w.sessions[0]
+		w.sessions = w.sessions[1:]
+		return session
+	}
+	w.sessionsMutex.Unlock()
+	session, err := concurrency.NewSession(w.client)
+	check(err)
+	return session
+}
+
+func (w *worker) returnSession(session *concurrency.Session) {
+	w.sessionsMutex.Lock()
+	defer w.sessionsMutex.Unlock()
+	w.sessions = append(w.sessions, session)
+}
+
 func (w *worker) getSessions(count int) []*concurrency.Session {
 	for len(w.sessions) < count {
 		session, err := concurrency.NewSession(w.client)
@@ -170,6 +243,10 @@ func hostNow() float64 {
 	var now unix.Timespec
 	check(unix.ClockGettime(unix.CLOCK_MONOTONIC, &now))
 	return float64(now.Nano()) / 1e6
+}
+
+func toDuration(ms float64) time.Duration {
+	return time.Duration(ms * float64(time.Millisecond))
 }
 
 func cpuTime() time.Duration {
