@@ -13,12 +13,14 @@ const MAX_BATCH_SIZE = 500
  * staggered timers of many documents would keep a connection busy with tiny batches.
  */
 const BATCH_INTERVAL_MS = 10
-/** A small batch is followed sooner, so that the waiter of a busy lock can poll early. */
+/** A small batch with a moving queue is followed sooner, so that its waiter can poll early. */
 const BATCH_INTERVAL_PER_NAME_MS = 2
 
 /** A document for which this client has waiters. */
 export interface PollTarget {
   readonly name: string
+  /** Whether the holders or the first waiter have changed so recently that polls come early. */
+  readonly isQueueMoving: boolean
   handleSummary(update: SummaryUpdate): void
   /** Reads the whole document. */
   refresh(): Promise<unknown>
@@ -96,7 +98,9 @@ export class Poller {
       // The poll is repeated, and each waiter's next renewal reports a persistent error.
       for (const target of targets) target.handlePollFailure()
     }
-    const intervalMs = Math.min(BATCH_INTERVAL_MS, BATCH_INTERVAL_PER_NAME_MS * names.length)
+    const intervalMs = targets.some(({ isQueueMoving }) => isQueueMoving)
+      ? Math.min(BATCH_INTERVAL_MS, BATCH_INTERVAL_PER_NAME_MS * names.length)
+      : BATCH_INTERVAL_MS
     const pauseMs = startedAt + intervalMs - runtime.monotonicMs()
     const finish = (): void => {
       this.#batchCount -= 1

@@ -79,6 +79,11 @@ export class WaiterMonitor implements PollTarget {
     return !this.#isClosed && this.#waiters.size > 0
   }
 
+  get isQueueMoving(): boolean {
+    const idleMs = this.#options.runtime.monotonicMs() - this.#summaryChangedAt
+    return EARLY_POLL_FRACTION * idleMs < BASE_POLL_INTERVAL_MS
+  }
+
   /**
    * The number of waiters ahead of this client's first waiter, or of all waiters if it has none. A
    * queue is never reordered, so this needs no read: it counts the entries of the cached queue,

@@ -124,3 +124,17 @@ test('the first waiter polls sooner during a short hold, but not during a long o
   await countPolls(30_000)
   expect(await countPolls(10_000)).toBeLessThanOrEqual(20)
 })
+
+test('the staggered polls of waiters behind long holds share a batch every 10 ms', async () => {
+  const network = new StoreNetwork({ messageMs: 0.1, hasWatch: false })
+  const [holder, waiter] = [network.connect(), network.connect()]
+  for (let index = 0; index < 20; index += 1) {
+    await network.runUntilSettled(holder.acquire(`name-${index}`))
+    void waiter.acquire(`name-${index}`)
+    await network.time.advance(7)
+  }
+  await network.time.advance(200)
+  network.requests.length = 0
+  await network.time.advance(1000)
+  expect(network.requests.filter((each) => each === 'poll').length).toBeLessThanOrEqual(100)
+})
