@@ -291,10 +291,12 @@ async function openPg(
     isDirect ||= processId !== undefined && processId === client.processID
     events.onNotification(channel, payload)
   })
+  // The socket server of PGlite passes that check, but its connections share one session.
+  const namePrefix = `holdfast_${realRuntime.token()}_`
   const preparedTexts: string[] = []
   const toPrepared = (text: string): { name: string; text: string } => {
     if (!preparedTexts.includes(text)) preparedTexts.push(text)
-    return { name: `holdfast_${preparedTexts.indexOf(text)}`, text }
+    return { name: `${namePrefix}${preparedTexts.indexOf(text)}`, text }
   }
   const prepareSocket = (): void => {
     const socket = client.connection?.stream

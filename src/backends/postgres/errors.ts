@@ -72,9 +72,9 @@ const ERROR_RULES: readonly ErrorRule[] = [
   [/^40001 could not serialize/, 'UNAVAILABLE', ISOLATION_ADVICE],
   [/^25P02/, 'UNKNOWN', "the application's transaction in this session has failed; roll it back"],
   [/^53100/, 'STORE_FULL'],
-  // Connection failure, transaction rollback, insufficient resources, unavailable database lock,
-  // operator intervention, I/O error and internal error.
-  [/^(?:08|40|53|55|57|58|XX)[0-9A-Z]{3} /, 'UNAVAILABLE'],
+  // Connection failure, lost prepared statement, transaction rollback, insufficient resources,
+  // unavailable database lock, operator intervention, I/O error and internal error.
+  [/^(?:08|26|40|53|55|57|58|XX)[0-9A-Z]{3} /, 'UNAVAILABLE'],
 ]
 
 /**
@@ -103,11 +103,11 @@ export function isServerError(error: unknown): boolean {
 }
 
 /**
- * Whether the connection must be replaced: it is broken, or it is read-only. After a failover, the
- * same address may lead to the new primary.
+ * Whether the connection must be replaced: it is broken, has lost its prepared statements, or is
+ * read-only. After a failover, the same address may lead to the new primary.
  */
 export function requiresReconnect(error: unknown): boolean {
-  return !isServerError(error) || getErrorCode(error) === '25006'
+  return !isServerError(error) || /^(25006|26000)$/.test(String(getErrorCode(error)))
 }
 
 /**

@@ -66,6 +66,40 @@ describe.skipIf(isMissing)('postgres', () => {
     },
   )
 
+  // The socket server of PGlite, as in `prisma dev`, gives all connections the same session.
+  describe('prepared statements in a shared session', () => {
+    const connectWithSession = async () => {
+      const sessions: pg.Client[] = []
+      class Client extends pg.Client {
+        constructor(options?: pg.ClientConfig) {
+          super(options)
+          sessions.push(this)
+        }
+      }
+      const locks = connectLocks(new pg.Pool({ connectionString: urlForPort(server.port), Client }))
+      await locks.run('shared', () => {})
+      const session = sessions.at(-1)!
+      await session.query('LISTEN probe; NOTIFY probe')
+      return { locks, session }
+    }
+
+    test('do not collide with those of another client', async () => {
+      const [first, second] = [await connectWithSession(), await connectWithSession()]
+      await first.locks.run('shared', () => {})
+      const { rows } = await first.session.query('SELECT name FROM pg_prepared_statements')
+      expect(rows).not.toEqual([])
+      for (const { name } of rows) await second.session.query(`PREPARE "${name}" AS SELECT`)
+      expect(await second.locks.run('shared', () => 'ran')).toBe('ran')
+    })
+
+    test('may be deallocated by another client', async () => {
+      const { locks, session } = await connectWithSession()
+      await locks.run('shared', () => {})
+      await session.query('DEALLOCATE ALL')
+      expect(await locks.run('shared', () => 'ran')).toBe('ran')
+    })
+  })
+
   test.skipIf(hasNoPooler)('statements are prepared only on a direct connection', async () => {
     const countPrepared = async (port: number): Promise<number> => {
       const closing = new AbortController()
