@@ -31,16 +31,20 @@ export function createBatchTransport(options: BatchTransportOptions): BatchTrans
   const { library, serverStore, wire, remote, runtime, random, timeoutMs, writtenVersions } =
     options
   const deliveredBatches = new WeakSet<object>()
+  const finishedBatches = new WeakSet<object>()
   const timers = new StallAwareTimerQueue(runtime)
   const send = <T>(op: MessageKind, name: string, execute: () => Promise<T>): Promise<T> =>
     withReplyTimeout(wire.send(op, remote, name, execute), timeoutMs, timers)
 
   const writeMany = async (requests: readonly WriteRequest[]): Promise<boolean[] | undefined> => {
+    // MySQL and MongoDB never apply a write after they have reported that it was skipped.
+    if (finishedBatches.has(requests)) return undefined
     const isDuplicate = deliveredBatches.has(requests)
     deliveredBatches.add(requests)
     const fault = wire.world.isHealed()
       ? 'none'
       : random.weighted({ none: 4, locked: 3, 'rolled-back': 1, interrupted: 2 })
+    if (fault !== 'interrupted') finishedBatches.add(requests)
     if (fault === 'rolled-back') {
       wire.world.effects.record('batch-rolled-back')
       return undefined
