@@ -1,7 +1,7 @@
 /**
  * Compares holdfast with other locks for Node.js. docs/benchmarks.md explains the results.
  *
- * `npm run bench -- [BENCHMARK …] [redis etcd file …] [--rounds N] [--quick] [--write]`
+ * `npm run bench -- [BENCHMARK …] [SERVER …] [--rounds N] [--quick] [--write]`
  *
  * - `service`: the latency of calls that arrive at random, at rising loads (1 round). Each load runs
  *   for `--seconds` (4 by default) on one name, and half as long on 1,000 names. Needs Go on Linux.
@@ -14,7 +14,8 @@
  * - `pages`: measures nothing, and regenerates the documentation from service.json, contention.json
  *   and scale.json in bench/.
  *
- * The default is the first three, on every server. Stores are created under TMPDIR.
+ * The default is the first three, on every server, such as redis, etcd, postgres, mysql, mongodb and
+ * file. The benchmark starts them itself, under TMPDIR. `npm run servers` installs them.
  *
  * `--quick` runs one short round, which only shows that every contestant works. `--write` replaces
  * the results of each measured server in bench/*.json and in the documentation, and keeps those of

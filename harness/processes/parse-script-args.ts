@@ -21,7 +21,7 @@ export function parseScriptArgs<T extends ParseArgsConfig>(
   try {
     return parseArgs(config)
   } catch (error) {
-    console.error((error as Error).message)
+    console.error(`${(error as Error).message.replace(/\. To specify .*/s, '')}. See --help.`)
     process.exit(64)
   }
 }
