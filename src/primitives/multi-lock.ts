@@ -24,9 +24,7 @@ export async function acquireAll(
 ): Promise<MultiLease & InternalLease> {
   if (names.length === 0)
     throw new ArgumentTypeError('the list of names is empty; pass at least one')
-  if (new Set(names).size < names.length)
-    throw new ArgumentTypeError('a name is given twice; pass each name once')
-  const requests = names.map((name) =>
+  const requests = [...new Set(names)].map((name) =>
     resolveOptions(name, EXCLUSIVE_LOCK_TYPE, options, scope.defaults),
   )
   requests.sort((a, b) => (a.name < b.name ? -1 : 1))

@@ -234,7 +234,7 @@ test('functions, values and fencing tokens are validated', async () => {
     'fencingToken is 5; pass a bigint',
   )
   await expect(locks.acquire([])).rejects.toThrow('the list of names is empty')
-  await expect(locks.acquire(['a', 'a'])).rejects.toThrow('a name is given twice')
+  await expect(locks.acquire(['a', '', ''])).rejects.toThrow('name')
   await expect(locks.acquire({} as never)).rejects.toMatchObject(invalidArgument)
   const lease = await locks.acquire('a')
   expect(() => lease.on('lost', 5 as never)).toThrow('fn is 5; pass a function')

@@ -177,3 +177,12 @@ test('wait and signal also count after the last grant, while the server is unres
   await aborted.time.flush()
   expect(ended.error).toBe('enough')
 })
+
+test('a repeated name is locked once', async () => {
+  const { locks, isFree } = createWorld()
+  expect(await locks.run(['b', 'a', 'b'], ({ names }) => names)).toEqual(['a', 'b'])
+  const multiLease = await locks.tryAcquire(['a', 'a'])
+  expect([multiLease?.names, await isFree('a')]).toEqual([['a'], false])
+  expect(await multiLease?.release()).toBe('released')
+  expect(await isFree('a')).toBe(true)
+})
