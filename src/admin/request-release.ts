@@ -2,11 +2,13 @@
  * Cooperative release: asks the holders of a lock to release it when their work allows.
  *
  * Release requests are stored in a second queue, `release-request:<queue>`, so backends need no
- * extra command. Holders that listen for release requests poll that queue. Each release request
- * lists the fencing tokens that it targets, so that later holders ignore it.
+ * extra command. Holders that listen for release requests watch that queue, and poll it in case a
+ * notification is lost. Each release request lists the fencing tokens that it targets, so that later
+ * holders ignore it.
  */
 import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import { MAX_CAPACITY } from '../contract.ts'
+import type { LeaseInstant } from '../runtime/instant.ts'
 import { addMs, nextMultiple } from '../runtime/instant.ts'
 import { inspectQueue, pollQueueSnapshots } from '../core/inspect.ts'
 import type { Client } from '../core/client.ts'
@@ -16,10 +18,12 @@ import { ClosedError } from '../errors.ts'
 import { decodeOwnerInfo, formatOwner, isDetachedOwner } from '../core/request/owner-info.ts'
 
 const HOLDER_POLL_INTERVAL_MS = 1000
+/** Every job and every command of the CLI listens. The shortest ones need no subscription. */
+const WATCH_DELAY_MS = 50
 
 const getReleaseRequestQueueName = (queue: string): string => `release-request:${queue}`
 
-/** Polls for release requests that target a lease, and emits each once, until the lease ends. */
+/** Emits each release request that targets a lease once, until the lease ends. */
 export function watchReleaseRequests({ dispatcher, timing }: Client, lease: LeaseHandle): void {
   const lock = lease.heldLock
   const name = getReleaseRequestQueueName(lock.ref.name)
@@ -31,26 +35,35 @@ export function watchReleaseRequests({ dispatcher, timing }: Client, lease: Leas
       // The listener for an earlier request may have released the lease.
       if (!isTargeted || seenRequests.has(fencingToken) || !lock.isActive) continue
       seenRequests.add(fencingToken)
+      lease.addInternalListener('release-completed', () => dispatcher.announce(lock.ref.name))
       lease.dispatchEvent('release-requested', formatOwner(owner))
     }
   }
-  let lastPoll: Call | undefined
-  const poll = (): void => {
-    if (!lock.isActive) return
-    schedulePoll()
-    if (lastPoll?.isQueued) return
-    // A failed poll is ignored, because the renewals report an outage to the holder.
-    lastPoll = dispatcher.submit(
+  let lastRead: Call | undefined
+  const read = (): void => {
+    if (!lock.isActive || lastRead?.isQueued) return
+    // A failed read is ignored, because the renewals report an outage to the holder.
+    lastRead = dispatcher.submit(
       { op: 'inspect', name, maxWaiters: 0 },
       { priority: 'background', onResult: emitNewRequests, onError() {}, onTimeout() {} },
     )
   }
-  // Poll at multiples of the interval, so that the polls of all leases share a batch.
-  const schedulePoll = (): void => {
-    const pollAt = nextMultiple(timing.clock.now(), HOLDER_POLL_INTERVAL_MS)
-    timing.leaseTimers.scheduleAt(pollAt, poll)
+  const scheduleWhileHeld = (at: LeaseInstant, action: () => void): void =>
+    void timing.leaseTimers.scheduleAt(at, () => lock.isActive && action())
+  const poll = (): void => {
+    // Poll at multiples of the interval, so that the polls of all leases share a batch.
+    scheduleWhileHeld(nextMultiple(timing.clock.now(), HOLDER_POLL_INTERVAL_MS), poll)
+    read()
   }
-  schedulePoll()
+  scheduleWhileHeld(addMs(timing.clock.now(), WATCH_DELAY_MS), () => {
+    // Through a timer, so that a simulated process does not react while it is paused or killed.
+    const unwatch = dispatcher.watch(name, () => void timing.runtime.after(0, read))
+    if (unwatch) {
+      lease.addInternalListener('released', unwatch)
+      lease.addInternalListener('lost', unwatch)
+    }
+    poll()
+  })
 }
 
 export interface ReleaseRequestParams {
@@ -112,8 +125,10 @@ export async function requestRelease(
   const timer = timeouts.scheduleAfter(waitMs, () => timeout.abort())
   try {
     await client.dispatcher.send({ op: 'acquire', request }, { lockName: name })
+    client.dispatcher.announce(ref.name)
     for await (const snapshot of pollQueueSnapshots(client, name, queue, {
       signal: timeout.signal,
+      isWatching: true,
     })) {
       if (selectRemaining(snapshot).some(canReceiveRequests)) continue
       // A poll may lag, and predate the grant.
@@ -123,8 +138,8 @@ export async function requestRelease(
     return false
   } finally {
     timer.cancel()
-    // Keep the release request stored for two more polling intervals. Holders find it by polling,
-    // and could otherwise miss it if `waitMs` is short.
+    // Keep the release request stored for two more polling intervals. A holder that only polls
+    // could otherwise miss it if `waitMs` is short.
     void client.releaser.release(
       { op: 'release', ref, retainMs: 2 * HOLDER_POLL_INTERVAL_MS },
       addMs(clock.now(), ttlMs),

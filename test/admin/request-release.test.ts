@@ -1,15 +1,21 @@
 import { expect, test } from 'vitest'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
+import type { Backend } from '../../src/contract.ts'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import type { SimulatedTime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { trackOutcome, createWorld } from '../core/helpers.ts'
+import { interceptCommands } from '../helpers/commands.ts'
 
 /** A holder and an operator. */
-function setUp(): { time: SimulatedTime; holder: Locks; operator: Locks } {
+function setUp(wrap = (backend: Backend) => backend): {
+  time: SimulatedTime
+  holder: Locks
+  operator: Locks
+} {
   const time = simulatedTime()
-  const store = memoryBackend({ clocks: time.runtime() })
+  const store = wrap(memoryBackend({ clocks: time.runtime() }))
   const operator = connect(store, { runtime: time.runtime(), label: 'deploy 7' })
   return { time, holder: connect(store, { runtime: time.runtime() }), operator }
 }
@@ -87,8 +93,8 @@ test('a request for an unknown fencing token returns false', async () => {
   expect(await operator.admin.requestRelease('leader', { fencingToken: 1n })).toBe(false)
 })
 
-test('a holder receives a request whose sender no longer waits', async () => {
-  const { time, holder, operator } = setUp()
+test('a holder that only polls receives a request whose sender no longer waits', async () => {
+  const { time, holder, operator } = setUp((backend) => interceptCommands(backend, {}))
   const lease = await holder.acquire('leader')
   lease.on('release-requested', () => void lease.release())
   await time.advance(100)
@@ -152,3 +158,41 @@ test('an invalid fencing token, wait or option is rejected', async () => {
     "unknown option 'until'",
   )
 })
+
+test('the holder and the operator are notified at once, between two polls', async () => {
+  const { time, holder, operator } = setUp()
+  const lease = await holder.acquire('leader')
+  lease.on('release-requested', () => time.runtime().after(10, () => void lease.release()))
+  await time.advance(100)
+  expect(await time.runUntilSettled(operator.admin.requestRelease('leader'))).toBe(true)
+  expect(time.now).toBeLessThan(115)
+})
+
+test.for(['released', 'lost'])(
+  'a lease subscribes once it listens, until it is %s',
+  async (end) => {
+    const counts = { subscriptions: 0, reads: 0 }
+    const { time, holder } = setUp((backend) => ({
+      ...interceptCommands(backend, {
+        inspect({ name }, next) {
+          if (name.startsWith('release-request:')) counts.reads += 1
+          return next()
+        },
+      }),
+      watch() {
+        counts.subscriptions += 1
+        return () => void (counts.subscriptions -= 1)
+      },
+    }))
+    await holder.run('brief', (brief) => brief.on('release-requested', () => {}))
+    const lease = await holder.acquire('leader', { maxHold: '10s' })
+    await time.advance(5000)
+    expect(counts).toEqual({ subscriptions: 0, reads: 0 })
+    lease.on('release-requested', () => {})
+    await time.advance(100)
+    expect(counts).toEqual({ subscriptions: 1, reads: 1 })
+    if (end === 'lost') await time.advance(10_000)
+    await lease.release()
+    expect(counts.subscriptions).toBe(0)
+  },
+)

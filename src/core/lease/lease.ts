@@ -146,6 +146,10 @@ export interface Lease extends BaseLease {
    * Calls `listener` when another client requests a release, with `locks.admin.requestRelease()` or
    * `holdfast release NAME --request`. The holder decides whether and when to release.
    *
+   * The request arrives at once on Redis, etcd, PostgreSQL and local files. It takes up to a second
+   * on other backends, and behind a proxy without notifications. A lease that listens costs a
+   * subscription and one read per second.
+   *
    * @param listener - Receives a description of the requesting process, if known.
    * @returns A function that removes the listener.
    */
