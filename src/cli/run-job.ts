@@ -3,8 +3,8 @@ import { getDependencies } from '../locks.ts'
 import type { JobWarner } from '../primitives/job/coordinator.ts'
 import { JobCoordinator } from '../primitives/job/coordinator.ts'
 import type { JobSkip } from '../primitives/job/types.ts'
-import type { Schedule } from '../util/cron.ts'
-import { createCalendar } from '../util/cron.ts'
+import type { ScheduleOptions } from '../util/cron.ts'
+import { createCalendar, resolveSchedule } from '../util/cron.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 import { stripControlChars } from '../util/format.ts'
 import type { ExitStatus } from './exit.ts'
@@ -28,24 +28,25 @@ const EVENT_TYPE_BY_WARNING = {
  * Validates `--cron` and `--time-zone`.
  *
  * @returns `undefined` if the command is not a job.
- * @throws ExitError with code 64 if the expression is invalid, or the time zone is unknown.
+ * @throws ExitError with code 64 if the expression or the zone is invalid, or they conflict.
  */
 export function parseSchedule(
   cron: string | undefined,
   timeZone: string | undefined,
-): Schedule | undefined {
+): ScheduleOptions | undefined {
   if (cron === undefined) {
     if (timeZone !== undefined) throw usageError('--time-zone requires --cron')
     return undefined
   }
-  const schedule = { cron, timeZone: redactSecrets(timeZone ?? 'UTC') }
+  const schedule = { cron, timeZone: timeZone && redactSecrets(timeZone) }
   try {
-    createCalendar(schedule)
+    createCalendar(resolveSchedule(schedule))
   } catch (error) {
     if (getExitCode(error) !== EXIT_CODE.usage) throw error
     throw usageError(
       stripControlChars(getErrorMessage(error))
         .replace(/^cron\b/, '--cron')
+        .replace(/^timeZone\b/, '--time-zone')
         .replace(/^unknown time zone/, '--time-zone is the unknown zone'),
     )
   }
@@ -57,7 +58,11 @@ export function parseSchedule(
  *
  * @throws ExitError with the exit code of a skip. See also `runUnderLock`.
  */
-export function runJob(task: Task, schedule: Schedule, policy: WaitPolicy): Promise<ExitStatus> {
+export function runJob(
+  task: Task,
+  schedule: ScheduleOptions,
+  policy: WaitPolicy,
+): Promise<ExitStatus> {
   const { lockName: name, locks, signalHandler } = task
   let isRunning = false
   const warn: JobWarner = (code, message) => {

@@ -1,15 +1,25 @@
-/** Divides time into periods, each from one occurrence of a cron expression to the next. */
+/** Divides time into periods, each from one occurrence of a schedule to the next. */
 import { Cron } from 'croner'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
+import type { Duration } from './duration.ts'
 import { getErrorMessage } from './error-info.ts'
 import { describeValue } from './format.ts'
+import { parseFiniteDuration } from './validate.ts'
 
 /** Enough to list every second and minute. Each record of a job stores the expression. */
 const MAX_CRON_LENGTH = 512
-const CRON_ADVICE = "pass a cron expression, such as '30 2 * * 1-5', '*/15 * * * *' or '@daily'"
+const CRON_ADVICE = "pass a cron expression, such as '30 2 * * 1-5', '@daily' or '@every 35m'"
+const INTERVAL_PREFIX = /^\s*@every\b/i
+/** The resolution of a cron expression, and of the times that operators see. */
+const MIN_INTERVAL_MS = 1000
+const INTERVAL_ADVICE =
+  "an interval is one number with a unit (s, m, h or d), from 1s to 366d, such as '@every 90m'"
 const ZONE_ADVICE = "pass an IANA time zone, such as 'Europe/Berlin'"
 
-/** A cron expression and the IANA time zone in which it is read. */
+/**
+ * A cron expression and the IANA time zone in which it is read. An interval has the zone `UTC`,
+ * because readers ignore a job's record without a zone.
+ */
 export interface Schedule {
   readonly cron: string
   readonly timeZone: string
@@ -24,6 +34,31 @@ export interface Period {
 /** Returns the period that contains an instant, which is given in Unix milliseconds. */
 export type Calendar = (at: number) => Period
 
+/** A schedule as a user gives it. */
+export interface ScheduleOptions {
+  readonly cron: string
+  readonly timeZone?: string | undefined
+}
+
+/**
+ * Applies the default time zone.
+ *
+ * @throws `TypeError` if an interval has a time zone.
+ */
+export function resolveSchedule(options: ScheduleOptions): Schedule {
+  const { cron, timeZone = 'UTC' } = options
+  if (isInterval(cron) && options.timeZone !== undefined)
+    throw new ArgumentTypeError(
+      `timeZone does not apply to ${describeValue(cron)}, which counts from the Unix epoch; remove the time zone, or use a cron expression for a local time`,
+    )
+  return { cron, timeZone }
+}
+
+/** Whether an expression is meant as a fixed interval, such as `@every 35m`. It may be invalid. */
+export function isInterval(cron: unknown): boolean {
+  return typeof cron === 'string' && INTERVAL_PREFIX.test(cron)
+}
+
 /**
  * Validates a schedule, and returns its calendar.
  *
@@ -31,6 +66,7 @@ export type Calendar = (at: number) => Period
  */
 export function createCalendar({ cron, timeZone }: Schedule): Calendar {
   checkTimeZone(timeZone)
+  if (isInterval(cron)) return createIntervalCalendar(parseIntervalMs(cron))
   const parsed = parseCron(cron, timeZone)
   let period: Period = { start: 0, end: 0 }
   return (at) => {
@@ -42,6 +78,26 @@ export function createCalendar({ cron, timeZone }: Schedule): Calendar {
     period = { start: previous.getTime(), end: next.getTime() }
     return period
   }
+}
+
+/** Counts from the Unix epoch, so that replicas agree without any stored state. */
+function createIntervalCalendar(intervalMs: number): Calendar {
+  return (at) => {
+    const start = Math.floor(at / intervalMs) * intervalMs
+    return { start, end: start + intervalMs }
+  }
+}
+
+function parseIntervalMs(cron: string): number {
+  try {
+    const duration = cron.replace(INTERVAL_PREFIX, '').trim() as Duration
+    // In floating point, 1.1h is not a whole number of milliseconds.
+    const intervalMs = Math.round(parseFiniteDuration(duration, 'the interval'))
+    if (intervalMs >= MIN_INTERVAL_MS && cron.length <= MAX_CRON_LENGTH) return intervalMs
+  } catch {
+    // The advice for other durations, such as '250ms' or a bare number, is wrong for an interval.
+  }
+  throw new ArgumentRangeError(`cron is ${describeValue(cron)}; ${INTERVAL_ADVICE}`)
 }
 
 /** Twice the jobs that the dashboard lists, each of which may have its own schedule. */

@@ -133,6 +133,19 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
     },
   )
 
+  test('three replicas run each occurrence of an interval once', async () => {
+    collectWarnings()
+    const runs: number[] = []
+    const work = ({ scheduledAt }: JobContext) => runs.push(scheduledAt.getTime())
+    const jobs = [0, 1, 2].map(() =>
+      connectReplica().job('interval', { cron: '@every 1.1s' }, work).start(),
+    )
+    await expect.poll(() => runs.length).toBeGreaterThan(KEPT_SUCCESS_COUNT)
+    await Promise.all(jobs.map((job) => job.stop()))
+    expect(runs).toEqual([...new Set(runs)].sort((a, b) => a - b))
+    expect(runs.filter((at) => at % 1100 !== 0)).toEqual([])
+  })
+
   test('removeJob lets any replica run the same occurrence again', async () => {
     const [first, second] = [connectReplica(), connectReplica()]
     for (const locks of [first, first, second, first]) {

@@ -39,6 +39,19 @@ const parseEvents = (stderr: string): { readonly type: string }[] =>
     .filter(({ type }) => type !== 'note')
 
 describe('--cron', () => {
+  test('an interval runs once, is shown without a time zone, and refuses one', async () => {
+    const sandbox = new CliSandbox()
+    const call = (...flags: string[]) =>
+      sandbox.sh('x', 'echo $HOLDFAST_SCHEDULED_AT', '--cron', '@every 365d', ...flags).ended
+    expect(Date.parse((await call()).stdout.trim()) % (365 * DAY_MS)).toBe(0)
+    expect(await call()).toMatchObject(SILENT_SUCCESS)
+    expect((await runCli(sandbox, 'show', 'x')).stdout).toMatch(/schedule +@every 365d\n/)
+    expect(await call('--time-zone', 'UTC')).toMatchObject({
+      code: 64,
+      stderr: expect.stringContaining("--time-zone does not apply to '@every 365d'"),
+    })
+  })
+
   test('a job runs once per occurrence, and again after the trigger that show prints', async () => {
     const sandbox = new CliSandbox()
     const first = sandbox.sh('x', 'echo $HOLDFAST_SCHEDULED_AT $HOLDFAST_ATTEMPT', ...DAILY)

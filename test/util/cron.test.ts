@@ -148,3 +148,23 @@ test.for([
     at = end
   }
 })
+
+test.for([
+  ['@every 35m', 2_100_000],
+  ['@every 1s', 1000],
+  [' @EVERY  1.1h ', 3_960_000],
+  ['@every 366d', 31_622_400_000],
+] as const)('%j counts from the Unix epoch', ([cron, ms]) => {
+  const calendar = createCalendar({ cron, timeZone: 'UTC' })
+  expect(calendar(50 * ms - 1)).toEqual({ start: 49 * ms, end: 50 * ms })
+  expect(calendar(50 * ms)).toEqual({ start: 50 * ms, end: 51 * ms })
+})
+
+test.for(['', '35', '0s', '999ms', '-1m', '367d', '1h30m', '5 minutes', `${'0'.repeat(512)}1s`])(
+  'the interval %j is rejected, with the range and an example',
+  (interval) => {
+    expect(() => createCalendar({ cron: `@every ${interval}`, timeZone: 'UTC' })).toThrow(
+      "from 1s to 366d, such as '@every 90m'",
+    )
+  },
+)

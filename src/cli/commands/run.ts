@@ -19,7 +19,7 @@ export const run: CliCommand = defineCommand({
     "Only one command runs under the lock: your shell runs whatever follows &&, ; or | without it. To lock several steps, write -- sh -c 'a && b'.",
     'If the lease cannot be renewed, holdfast terminates the command and its descendants before another process can acquire the lock. It sends --signal, and then KILL after a quarter of --ttl (7.5 s by default).',
     'With --max-hold, holdfast terminates the command in the same way after that time, releases the lock, and exits with 79.',
-    'With --cron, the command is a job that succeeds at most once per occurrence of EXPR. holdfast does not wait for an occurrence: crontab or a Kubernetes CronJob calls it, and it runs the latest one. The command receives that time in HOLDFAST_SCHEDULED_AT, in ISO 8601, and the number of the attempt, from 1, in HOLDFAST_ATTEMPT. After holdfast job trigger, HOLDFAST_TRIGGERED is 1.',
+    'With --cron, the command is a job that succeeds at most once per occurrence of EXPR. holdfast does not wait for an occurrence: crontab or a Kubernetes CronJob calls it, and it runs the latest one. An interval, such as @every 35m, counts from the Unix epoch and takes no --time-zone. The command receives that time in HOLDFAST_SCHEDULED_AT, in ISO 8601, and the number of the attempt, from 1, in HOLDFAST_ATTEMPT. After holdfast job trigger, HOLDFAST_TRIGGERED is 1.',
     'A run succeeds if the command exits with 0 and holdfast has not signaled it to stop. Any other run is recorded as a failure, and the next call tries again. If the job is running, done or paused, holdfast exits with 0, and is silent in cron. With --wait, it first waits for a run in progress, and takes over if that run fails.',
     'A run that has taken 90% of the time between two occurrences is overdue. Its own holdfast process reports that, and each skipped call prints it and exits with 75.',
     CHILD_ENV_HELP_TEXT,
@@ -35,7 +35,7 @@ export const run: CliCommand = defineCommand({
     permits: { short: 'p', value: 'K/N', help: 'acquire K permits of a semaphore with limit N' },
     cron: {
       value: 'EXPR',
-      help: "run as a job that succeeds once per occurrence, such as '30 2 * * 1-5' or @daily",
+      help: "run as a job that succeeds once per occurrence, such as '30 2 * * 1-5', @daily or '@every 35m'",
     },
     'time-zone': {
       value: 'ZONE',

@@ -561,3 +561,16 @@ test.for(['election', 'semaphore'] as const)(
     expect(events).toEqual(['ran', 'stopped'])
   },
 )
+
+test('replicas that start at different times agree on an interval, which has no zone', async () => {
+  const { deploy, until, starts, warnings, inspect } = await createCluster()
+  const cron = '@every 90m'
+  for (const clock of ['15:10', '15:50', '16:40']) {
+    await until(1, clock)
+    deploy({ cron })
+  }
+  await until(1, '20:00')
+  expect([starts, warnings]).toEqual([['01 16:30', '01 18:00', '01 19:30'], []])
+  expect(await inspect()).toMatchObject({ schedule: cron, nextAt: new Date('2026-01-01T21:00Z') })
+  expect(() => deploy({ cron, timeZone: 'UTC' })).toThrow('remove the time zone')
+})
