@@ -10,6 +10,8 @@ export interface BackgroundTask {
   /** Resolves when the task and its predecessor have finished their work. Never rejects. */
   readonly ended: Promise<void>
   stop(): void
+  /** Makes the task known to the server, unless it has done so already or has stopped. */
+  register?(): Promise<void>
 }
 
 export interface ReplaceOptions<T> {
@@ -29,8 +31,7 @@ export function replaceTask<T extends BackgroundTask>(
   client: Client,
   { key, start, warn }: ReplaceOptions<T>,
 ): T {
-  const tasks = tasksByClient.get(client) ?? new Map<string, BackgroundTask>()
-  tasksByClient.set(client, tasks)
+  const tasks = getTasks(client)
   const previous = tasks.get(key)
   const task = start(previous?.ended)
   // Register first: `stop` runs the application's abort listeners, which may start another task.
@@ -39,4 +40,19 @@ export function replaceTask<T extends BackgroundTask>(
   if (previous && !previous.isStopped) warn()
   previous?.stop()
   return task
+}
+
+/**
+ * Makes the client's tasks known to the server, so that an operation finds a job right after
+ * `start()`, which returns nothing to await.
+ */
+export async function registerTasks(client: Client, keyPrefix: string): Promise<void> {
+  const tasks = [...getTasks(client)].filter(([key]) => key.startsWith(keyPrefix))
+  await Promise.all(tasks.map(async ([, task]) => task.register?.()))
+}
+
+function getTasks(client: Client): Map<string, BackgroundTask> {
+  const tasks = tasksByClient.get(client) ?? new Map<string, BackgroundTask>()
+  tasksByClient.set(client, tasks)
+  return tasks
 }

@@ -146,6 +146,15 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
     expect(runs.filter((at) => at % 1100 !== 0)).toEqual([])
   })
 
+  test('a job can be triggered right after start()', async () => {
+    const locks = connectReplica()
+    const runs: JobContext[] = []
+    const job = locks.job('fresh', DAILY, (context) => runs.push(context)).start()
+    await locks.admin.triggerJob('fresh')
+    await expect.poll(() => runs).toMatchObject([{ isTriggered: true }])
+    await job.stop()
+  })
+
   test('removeJob lets any replica run the same occurrence again', async () => {
     const [first, second] = [connectReplica(), connectReplica()]
     for (const locks of [first, first, second, first]) {

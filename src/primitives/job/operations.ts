@@ -4,6 +4,7 @@ import { HoldfastError } from '../../errors.ts'
 import { didYouMean } from '../../util/format.ts'
 import { DAY_MS } from '../../util/time-units.ts'
 import { checkName, checkOptionNames, checkOptionalString } from '../../util/validate.ts'
+import { registerTasks } from '../background-task.ts'
 import type { LockClientDependencies } from '../lockable.ts'
 import { getLogQueueName, JobLog } from './log.ts'
 import type { AttemptRecord, JobRecord, LogSnapshot, Operation } from './records.ts'
@@ -100,6 +101,7 @@ async function readKnownJob(
   checkOptionNames(options, OPTION_NAMES)
   checkOptionalString(options.reason, 'reason')
   checkOptionalString(options.operator, 'operator')
+  await registerTasks(scope.client, `job:${name}`)
   const log = new JobLog(scope, name)
   const snapshot = await log.readConsistently()
   const latest = findLatest(snapshot.records)

@@ -35,6 +35,8 @@ export async function wakeReplicas(client: Client, logQueueName: string): Promis
   } as const
   await Promise.allSettled([dispatcher.send({ op: 'acquire', request }, { lockName: QUEUE_NAME })])
   dispatcher.announce(QUEUE_NAME)
+  // This client may not have subscribed yet, or the server may have no notifications.
+  watchers.get(client)?.pollNow()
 }
 
 interface Listener {
@@ -77,6 +79,10 @@ class WakeUpWatcher {
     const handleHint = (): void => void runtime.after(0, () => this.#sleeper.wake())
     this.#unwatch = client.dispatcher.watch(QUEUE_NAME, handleHint)
     void runWithoutLocks(() => this.#loop())
+  }
+
+  pollNow(): void {
+    this.#sleeper.wake()
   }
 
   stop(): void {

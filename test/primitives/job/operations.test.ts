@@ -497,3 +497,35 @@ test('a trigger runs once, even if a copy of its write arrives after many later 
   await until(1, '15:00:30')
   expect(triggeredRuns).toBe(1)
 })
+
+describe('right after start()', () => {
+  test.for([
+    ['triggerJob', ['01 15:00', '02 02:30']],
+    ['pauseJob', []],
+    ['resumeJob', ['02 02:30']],
+    ['removeJob', ['02 02:30']],
+  ] as const)('%s finds the job', async ([operation, wanted]) => {
+    const { deploy, until, starts, warnings } = await createCluster()
+    await deploy().locks.admin[operation]('report')
+    await until(2, '12:00')
+    expect([starts, warnings]).toEqual([wanted, []])
+  })
+
+  test('inspectJob and listJobs show the new schedule', async () => {
+    const { deploy } = await createCluster()
+    const { locks, job } = deploy({ cron: '@daily' })
+    expect(await locks.admin.inspectJob('report')).toMatchObject({ schedule: '@daily (UTC)' })
+    await job.stop()
+    const jobs = deploy({ cron: '@weekly' }).locks.admin.listJobs()
+    expect(await Array.fromAsync(jobs)).toMatchObject([{ schedule: '@weekly (UTC)' }])
+  })
+
+  test('a trigger needs neither a notification nor the next poll', async () => {
+    const { deploy, until, starts } = await createCluster()
+    const { locks } = deploy({ process: { wrap: withoutNotifications } })
+    await until(1, '15:00:01')
+    await locks.admin.triggerJob('report')
+    await until(1, '15:00:02')
+    expect(starts).toEqual(['01 15:00'])
+  })
+})
