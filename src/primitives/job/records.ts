@@ -20,6 +20,10 @@ export const MAX_CLOCK_SKEW_MS: number = 5 * 60_000
  * larger step counts as the correction of a wrong clock.
  */
 const MAX_CLOCK_STEP_MS = 3 * 60 * 60_000
+/** How late a replica with a fast clock may be for an occurrence before the others take over. */
+const TAKEOVER_DELAY_MS = 60_000
+/** Keeps the time of an untrusted record within the range of a calendar. */
+const MAX_CLOCK_LEAD_MS = 100 * 366 * DAY_MS
 /** How many successes, and how many failures, the log keeps. Two schedules may be in use. */
 const KEPT_OUTCOME_COUNT = 3
 /** The length up to which the name, the code and the message of an error are stored. */
@@ -161,14 +165,27 @@ export interface History {
   readonly triggers: readonly JobRecord[]
 }
 
-export function summarize(
-  { records, now, isServerTime }: LogSnapshot,
-  schedule: Schedule,
-  calendar: Calendar,
-): History {
-  // What a wrong clock has recorded for the distant future must not stop the job until then.
-  const toleranceMs = isServerTime ? MAX_CLOCK_STEP_MS : MAX_CLOCK_SKEW_MS
-  const horizon = Math.max(calendar(now).end, now + toleranceMs)
+/**
+ * Returns the time from which recorded occurrences are ignored. What a wrong clock has recorded for
+ * the distant future must not stop the job until then.
+ */
+function getHorizon({ records, now, isServerTime }: LogSnapshot, calendar: Calendar): number {
+  if (isServerTime) return Math.max(calendar(now).end, now + MAX_CLOCK_STEP_MS)
+  const horizon = Math.max(calendar(now).end, now + MAX_CLOCK_SKEW_MS)
+  // While a replica with a fast clock keeps running the job, ignoring it would double the runs.
+  // A single occurrence does not show that: its clock may have been wrong only during a boot.
+  const attempts = records.filter(isAttempt)
+  const distant = attempts.map(({ scheduledAt }) => scheduledAt).filter((at) => at >= horizon)
+  const latest = attempts.at(-1)
+  if (!latest || new Set(distant).size < 2) return horizon
+  const writerNow = latest.at + latest.elapsedTtlMs
+  const writerDueAt = calendar(Math.min(Math.max(latest.at, now), now + MAX_CLOCK_LEAD_MS)).end
+  return writerNow < writerDueAt + TAKEOVER_DELAY_MS ? Math.max(horizon, writerDueAt) : horizon
+}
+
+export function summarize(snapshot: LogSnapshot, schedule: Schedule, calendar: Calendar): History {
+  const { records, now } = snapshot
+  const horizon = getHorizon(snapshot, calendar)
   const credible = records.filter((record) => !isAttempt(record) || record.scheduledAt < horizon)
   const attempts = selectOutcomes(credible).sort(
     (a, b) => a.scheduledAt - b.scheduledAt || a.attempt - b.attempt,

@@ -574,3 +574,22 @@ test('replicas that start at different times agree on an interval, which has no 
   expect(await inspect()).toMatchObject({ schedule: cron, nextAt: new Date('2026-01-01T21:00Z') })
   expect(() => deploy({ cron, timeZone: 'UTC' })).toThrow('remove the time zone')
 })
+
+test.for([10.5 * MINUTE, 8 * HOUR, 400 * DAY])(
+  'without a server clock, a replica that is %i ms ahead neither doubles nor stops the runs',
+  async (skewMs) => {
+    const { deploy, until, starts } = await createCluster()
+    const options = { cron: '* * * * *', process: { wrap: withoutServerClock } }
+    const countRuns = async (from: string, to: string): Promise<number> => {
+      await until(1, from)
+      starts.length = 0
+      await until(1, to)
+      return starts.length
+    }
+    deploy(options)
+    const fast = deploy({ ...options, skewMs })
+    expect(await countRuns('15:02:10', '15:22:10')).toBe(20)
+    kill([fast])
+    expect(await countRuns('15:24:10', '15:44:10')).toBe(20)
+  },
+)
