@@ -3,18 +3,24 @@
  * the real redlock and redis-semaphore. Each version and each library has its own process.
  */
 import { randomUUID } from 'node:crypto'
+import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { Redis } from 'ioredis'
+import pg from 'pg'
 import type { TestContext } from 'vitest'
 import { afterAll, describe, expect, test } from 'vitest'
 import { WorkerProcess } from '../../harness/processes/worker-process.ts'
+import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
+import { connect } from '../../src/index.ts'
 import { readCodeBlocks, readSection } from '../../tools/docs/pages.ts'
 import { until } from '../cli/helpers/until.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { Host } from './helpers/host.ts'
+import { runModule } from './helpers/run-module.ts'
 
 const PAGE = 'docs/migrating.md'
 const SERVE_URL = pathToFileURL('harness/processes/serve.ts').href
@@ -61,8 +67,11 @@ function getBlocks(heading: string): string[] {
   const section = readSection(PAGE, heading)
   return readCodeBlocks(PAGE)
     .map(({ code }) => code)
-    .filter((code) => section.includes(`\n${code}\n`))
+    .filter((code) => section.includes(`\n${code}\n\`\`\``))
 }
+
+const [leftToExpire = ''] = getBlocks('Converting durations')
+const [bothLocks = '', bothElections = ''] = getBlocks('From any other lock')
 
 describe('the guide', () => {
   const IMPORT = `import { connect } from 'holdfast'`
@@ -147,7 +156,30 @@ describe('the guide', () => {
 
   test('has no code for other libraries that these tests leave out', () => {
     const blocks = readCodeBlocks(PAGE).filter(({ isMultiHost }) => isMultiHost)
-    expect(blocks.map(({ code }) => code)).toEqual([withRedlock, withSemaphore, withSetNx])
+    expect(blocks.map(({ code }) => code)).toEqual([
+      withRedlock,
+      leftToExpire,
+      withSemaphore,
+      withSetNx,
+      bothLocks,
+      bothElections,
+    ])
+  })
+
+  test('only a detached lease outlasts the normal exit of its script', async (context) => {
+    const { server } = await createDeployment(context)
+    const host = new Host('cron')
+    const ordinary = leftToExpire.replace('detached: true, ', '')
+    const outputs = []
+    for (const script of [ordinary, leftToExpire, leftToExpire]) {
+      host.writeFile('cron.mjs', script.replace('redis://localhost', server.url))
+      const { code, stdout } = await host.sh('node cron.mjs').ended
+      expect(code).toBe(0)
+      outputs.push(stdout.trim())
+    }
+    expect(outputs).toEqual(['sending the mail', 'sending the mail', ''])
+    const oldClient = closeAfterTest(new Redis(server.url))
+    expect(await oldClient.set('mail', 'old', 'PX', 60_000, 'NX')).toBeNull()
   })
 
   test('doctor prints the key of a lock named "example"', async (context) => {
@@ -155,6 +187,112 @@ describe('the guide', () => {
     const command = doctor!.replace('npx ', '').replace('redis://localhost', server.url)
     const { stdout } = await new Host('operator').sh(command).ended
     expect(stdout.replaceAll(/\s+/g, ' ')).toContain('holds the key "example"')
+  })
+})
+
+describe('holding both locks for one version', () => {
+  type Version = 'old' | 'both' | 'new'
+  interface Replica {
+    state: 'starting' | 'waits for the old lock' | 'working' | 'stopped'
+    /** Ends the replica's work, or its term in the old election. */
+    readonly stop: AbortController
+  }
+  interface ReplicaScope {
+    connect(): unknown
+    readonly work: (signal: AbortSignal) => Promise<void>
+  }
+
+  /** Starts each pair of versions that meet in a deploy or a rollback, one after the other. */
+  async function checkDeploys(
+    url: string,
+    runReplica: (version: Version, replica: Replica, scope: ReplicaScope) => Promise<unknown>,
+  ): Promise<void> {
+    const observer = closeAfterTest(connect(url))
+    const readQueue = async () =>
+      (await observer.admin.inspect('account:1')) ??
+      (await observer.admin.inspect('scheduler', { kind: 'election' }))
+
+    function start(version: Version) {
+      const replica: Replica = { state: 'starting', stop: new AbortController() }
+      const done = runReplica(version, replica, {
+        connect: () => closeAfterTest(connect(url, { ttl: '5m', wait: '5m' })),
+        async work(signal) {
+          replica.state = 'working'
+          await once(signal, 'abort')
+          replica.state = 'stopped'
+        },
+      })
+      return Object.assign(replica, { done })
+    }
+
+    for (const [first, second, expected] of [
+      ['old', 'both', 'waits for the old lock'],
+      ['both', 'old', 'waits for the old lock'],
+      ['both', 'both', 'waits for the old lock'],
+      ['both', 'new', 'waits for the new lock'],
+      ['new', 'both', 'waits for the new lock'],
+      // A direct switch has two holders.
+      ['old', 'new', 'working'],
+    ] as const) {
+      const holder = start(first)
+      await until(() => holder.state === 'working', `the work of ${first}`)
+      const rival = start(second)
+      const readState = async () =>
+        (await readQueue())?.waiters.length ? 'waits for the new lock' : rival.state
+      await expect.poll(readState, { message: `${second} after ${first}` }).toBe(expected)
+      holder.stop.abort()
+      await until(() => rival.state === 'working', `the work of ${second}`)
+      rival.stop.abort()
+      await Promise.all([holder.done, rival.done])
+    }
+  }
+
+  test.skipIf(DatabaseServer.isMissing(POSTGRES))('replaces an advisory lock', async (context) => {
+    const { server } = await createDeployment(context)
+    const postgres = closeAfterTest(await DatabaseServer.start(POSTGRES))
+    await checkDeploys(server.url, async (version, replica, scope) => {
+      async function withAdvisoryLock(id: number, work: () => Promise<void>): Promise<void> {
+        if (version === 'new') return work()
+        const session = closeAfterTest(
+          new pg.Client(`postgres://test@127.0.0.1:${postgres.port}/postgres`),
+        )
+        await session.connect()
+        const { rows } = await session.query('SELECT pg_try_advisory_lock($1) AS granted', [id])
+        if (!rows[0].granted) {
+          replica.state = 'waits for the old lock'
+          await session.query('SELECT pg_advisory_lock($1)', [id])
+        }
+        await work()
+        await session.query('SELECT pg_advisory_unlock($1)', [id])
+      }
+      const save = () => scope.work(replica.stop.signal)
+      if (version === 'old') return withAdvisoryLock(1, save)
+      const { saveAccount } = await runModule<'saveAccount'>(bothLocks, {
+        ...scope,
+        withAdvisoryLock,
+        save,
+      })
+      return saveAccount(1)
+    })
+  })
+
+  test('replaces a hand-written election', async (context) => {
+    const { server } = await createDeployment(context)
+    const redis = closeAfterTest(new Redis(server.url))
+    await checkDeploys(server.url, (version, replica, scope) => {
+      async function whileLeader(lead: ReplicaScope['work']): Promise<void> {
+        if (version === 'new') return lead(replica.stop.signal)
+        await until(async () => {
+          if (await redis.set('leader', version, 'EX', 600, 'NX')) return true
+          replica.state = 'waits for the old lock'
+          return false
+        }, 'the old election')
+        await lead(replica.stop.signal)
+        await redis.del('leader')
+      }
+      if (version === 'old') return whileLeader(scope.work)
+      return runModule(bothElections, { ...scope, whileLeader, lead: scope.work })
+    })
   })
 })
 

@@ -1,0 +1,93 @@
+/**
+ * Runs each row and example of the migration guide that converts a lock's duration, on simulated
+ * time. The converted lock must exclude a rival for as long as the old one could.
+ */
+import { describe, expect, test } from 'vitest'
+import { connect } from '../../src/index.ts'
+import { memoryBackend, simulatedTime } from '../../src/testing/index.ts'
+import { readCodeBlocks, readPage } from '../../tools/docs/pages.ts'
+import { runModule } from './helpers/run-module.ts'
+
+const PAGE = 'docs/migrating.md'
+const NAME = 'account:1'
+
+interface Conversion {
+  readonly title: string
+  /** A program that takes the converted lock, and keeps it. */
+  readonly code: string
+  readonly durationMs: number
+  /** Whether the old lock was renewed, possibly just before the fault. */
+  readonly isRenewed: boolean
+  readonly isLeftToExpire?: boolean
+}
+
+/** Completes the first code span of a cell, which is a call or its options. */
+function toProgram(cell: string): string {
+  const code = cell.split('`')[1] ?? ''
+  if (code.startsWith('lease.')) return `const lease = await locks.acquire(name); await ${code}`
+  return code.startsWith('{') ? `await locks.acquire(name, ${code})` : `await locks.${code}`
+}
+
+const rows = [...readPage(PAGE).matchAll(/^\| (.*(?:duration|lockTimeout).*) \| (.*) \|$/gm)]
+const convertedRows = rows.flatMap(([, before = '', after = '']) =>
+  // One duration on each side of the default TTL.
+  [5000, 60_000].map((durationMs): Conversion => ({
+    title: `${before}, for ${durationMs} ms`,
+    code: toProgram(after),
+    durationMs,
+    isRenewed: /^`(using|lockTimeout)/.test(before),
+    isLeftToExpire: before.includes('left to expire'),
+  })),
+)
+
+const blocks = readCodeBlocks(PAGE).filter(({ code }) => code.includes('saveAccount'))
+/** Each example in TypeScript converts the block before it. */
+const examples = blocks.flatMap(({ language, line, code }, index): Conversion[] => {
+  if (language !== 'ts') return []
+  const before = blocks[index - 1]?.code ?? ''
+  return [
+    {
+      title: `the example in line ${line}`,
+      code: `${code.replace(': string', '')}\nawait saveAccount(1)`,
+      durationMs: Number(/(\d+)_000/.exec(before)?.[1]) * 1000,
+      isRenewed: !before.includes(`'NX'`),
+    },
+  ]
+})
+
+test('finds all rows and examples', () => {
+  expect([rows.length, examples.length]).toEqual([7, 3])
+})
+
+describe.each([...convertedRows, ...examples])('$title', (conversion) => {
+  const { code, durationMs, isRenewed, isLeftToExpire } = conversion
+  const faults = isLeftToExpire ? ['stall', 'crash', 'close'] : ['stall', 'crash']
+
+  test.each(faults)('lasts as long as the old lock after a %s, and then ends', async (fault) => {
+    for (const fraction of [0, 0.25, 0.44, 0.85, 0.99]) {
+      const time = simulatedTime()
+      const backend = memoryBackend({ clocks: time.runtime() })
+      const runtime = time.runtime()
+      // The rival still needs the backend after the holder has closed its client.
+      backend.close = async () => {}
+      const locks = connect(backend, { runtime })
+      const rival = connect(backend, { runtime: time.runtime() })
+      const hang = () => new Promise(() => {})
+      const variables = { name: NAME, a: NAME, b: 'other', duration: durationMs, T: durationMs }
+      void runModule(code, { ...variables, locks, connect: () => locks, fn: hang, save: hang })
+
+      await time.advance(fraction * durationMs)
+      if (fault === 'stall') runtime.pause()
+      else if (fault === 'crash') runtime.kill()
+      else await time.runUntilSettled(locks.close())
+
+      const oldLockUntil = (isRenewed ? time.now : 0) + durationMs
+      await time.advance(oldLockUntil - 1 - time.now)
+      const tryToEnter = async () =>
+        (await time.runUntilSettled(rival.tryRun(NAME, () => {}))).status
+      expect(await tryToEnter(), `a ${fault} after ${fraction} of the duration`).not.toBe('ran')
+      await time.advance(durationMs + 15_000)
+      expect(await tryToEnter()).toBe('ran')
+    }
+  })
+})
