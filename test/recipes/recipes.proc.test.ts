@@ -5,12 +5,13 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { parseEnv } from 'node:util'
-import { afterAll, beforeEach, describe, expect, onTestFinished, test } from 'vitest'
+import { afterAll, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { Queue } from 'bullmq'
 import { Redis } from 'ioredis'
 import { COMMANDS } from '../../src/cli/commands/index.ts'
 import { redisGuard } from '../../src/fencing/index.ts'
 import { connect } from '../../src/index.ts'
+import { memoryBackend, simulatedTime } from '../../src/testing/index.ts'
 import type { CodeBlock } from '../../tools/docs/pages.ts'
 import { RECIPE_SERVER, readCodeBlocks, pages, readPage } from '../../tools/docs/pages.ts'
 import { until } from '../cli/helpers/until.ts'
@@ -19,6 +20,8 @@ import { freePort } from '../../harness/servers/free-port.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 import type { ExitResult, Host, Program } from './helpers/host.ts'
 import { createThreeHosts } from './helpers/host.ts'
+import { runModule } from './helpers/run-module.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
 import { NOON_TIME_ZONE } from '../helpers/jobs.ts'
 
 const server = await RedisServer.start()
@@ -608,6 +611,167 @@ describe('operating and testing a job', () => {
       code: 0,
       stdout: expect.stringContaining('1 passed'),
     })
+  })
+})
+
+/** The `connect` of a recipe that runs in the test's process. */
+const connectForTest = (target: string | Redis) => closeAfterTest(connect(target))
+
+describe('renewing and releasing by workflow ID', () => {
+  const recipe = findRecipe('docs/recipes.md', 'acquireFor')
+  const load = () =>
+    runModule<'acquireFor' | 'renewFor' | 'releaseFor'>(recipe, {
+      Redis,
+      connect: (redis: Redis) => connectForTest(closeAfterTest(redis)),
+    })
+
+  test('works in another process, and never affects the lease of another ID', async () => {
+    const [host] = createThreeHosts()
+    host.writeFile(
+      'step.mjs',
+      `${recipe}\nconsole.log(await acquireFor('site', 'a')); redis.disconnect()`,
+    )
+    expect(await host.sh('node step.mjs').ended).toMatchObject({ code: 0, stdout: 'true\n' })
+    const { acquireFor, renewFor, releaseFor } = await load()
+    for (const id of ['a', 'b']) expect(await acquireFor('site', id)).toBe(false)
+    await expect(renewFor('site', 'b')).rejects.toThrow('b does not hold site')
+    expect(await releaseFor('site', 'b')).toBe(false)
+    await renewFor('site', 'a')
+    expect(await releaseFor('site', 'a')).toBe(true)
+
+    expect(await acquireFor('site', 'b')).toBe(true)
+    await expect(renewFor('site', 'a')).rejects.toMatchObject({ code: 'LEASE_LOST' })
+    expect(await releaseFor('site', 'a')).toBe(false)
+    expect(await releaseFor('site', 'b')).toBe(true)
+  })
+
+  test('keeps the token for longer than the renewed lease', async () => {
+    const { acquireFor, renewFor } = await load()
+    await acquireFor('site', 'a')
+    const [key = ''] = await database.keys('lock-token:*')
+    await database.expire(key, 300)
+    await renewFor('site', 'a')
+    expect(await database.ttl(key)).toBeGreaterThan(600)
+  })
+})
+
+describe('holding a lock while work makes progress', () => {
+  const recipe = findRecipe('docs/recipes.md', 'importAll')
+
+  test('excludes a rival during each batch, and then releases', async () => {
+    const rivals: unknown[] = []
+    const saveBatch = async () => rivals.push(await locks.tryAcquire('import'))
+    const { importAll } = await runModule<'importAll'>(recipe, {
+      connect: connectForTest,
+      saveBatch,
+    })
+    await importAll([1, 2])
+    expect(rivals).toEqual([undefined, undefined])
+    await locks.run('import', { wait: 0 }, () => {})
+  })
+
+  test('lets a rival in when the input hangs, and saves nothing afterwards', async () => {
+    const saveBatch = vi.fn<() => void>()
+    const { importAll } = await runModule<'importAll'>(recipe.replace(`'1m'`, `'1s'`), {
+      connect: connectForTest,
+      saveBatch,
+    })
+    async function* hangUntilTakeover() {
+      yield await locks.run('import', () => 1)
+    }
+    await expect(importAll(hangUntilTakeover())).rejects.toMatchObject({ code: 'LEASE_LOST' })
+    expect(saveBatch).not.toHaveBeenCalled()
+  })
+
+  test('allows a minute for each batch, including the last', async () => {
+    const time = simulatedTime()
+    const backend = memoryBackend({ clocks: time.runtime() })
+    const runtime = time.runtime()
+    const { importAll } = await runModule<'importAll'>(recipe, {
+      connect: () => connect(backend, { runtime }),
+      saveBatch: (ms: number) => new Promise<void>((resolve) => runtime.after(ms, resolve)),
+    })
+    await time.runUntilSettled(importAll([59_000, 59_000, 59_000]))
+    await expect(time.runUntilSettled(importAll([59_000, 61_000]))).rejects.toMatchObject({
+      code: 'LEASE_LOST',
+    })
+  })
+})
+
+describe('learning the role at startup', () => {
+  const recipe = findRecipe('docs/recipes.md', 'roleKnown')
+
+  /** Starts a replica, and returns the role that it prints. */
+  const startReplica = (name: string, client = connectForTest(server.url)) =>
+    new Promise((log, reject) => {
+      runModule(recipe, {
+        connect: () => client,
+        hostname: () => name,
+        scheduler: { start() {}, stop() {} },
+        process: { once() {} },
+        console: { log },
+      }).catch(reject)
+    })
+
+  test('one of three replicas leads', async () => {
+    const roles = await Promise.all(['a', 'b', 'c'].map((name) => startReplica(name)))
+    expect(roles.map(String).sort()).toEqual(['follower', 'follower', 'leader'])
+  })
+
+  test('a lone replica leads again after a crash', async () => {
+    const [host] = createThreeHosts()
+    const crashing = host
+      .writeFile('scheduler.mjs', 'export const scheduler = { start() {}, stop() {} }')
+      .writeFile('main.mjs', recipe.replace('label:', `ttl: '2s', label:`))
+      .sh('node main.mjs')
+    await crashing.waitForStdout('\n')
+    crashing.kill('SIGKILL')
+    await crashing.ended
+    expect(await startReplica(host.name)).toBe('leader')
+  })
+
+  test('a restarted leader follows the standby that takes over', async () => {
+    const time = simulatedTime()
+    const backend = memoryBackend({ clocks: time.runtime() })
+    const start = (name: string, runtime = time.runtime()) =>
+      time.runUntilSettled(startReplica(name, connect(backend, { runtime })), 17_000)
+    const crashing = time.runtime()
+    expect([await start('a', crashing), await start('b')]).toEqual(['leader', 'follower'])
+    crashing.kill()
+    expect(await start('a')).toBe('follower')
+  })
+})
+
+describe('failing open', () => {
+  const recipe = findRecipe('docs/recipes.md', 'withOptionalLock')
+  async function load(url: string, wait: string) {
+    const scope = { connect: () => connectForTest(url), console: { warn() {} } }
+    const code = recipe.replace(`'2s'`, `'${wait}'`)
+    return (await runModule<'withOptionalLock'>(code, scope)).withOptionalLock
+  }
+
+  test('respects the lock while the server is up', async () => {
+    const withOptionalLock = await load(server.url, '0s')
+    const nested = withOptionalLock('prices', () => withOptionalLock('prices', () => {}))
+    await expect(nested).rejects.toMatchObject({ code: 'LOCK_BUSY' })
+    await locks.run('prices', { wait: 0 }, () => {})
+  })
+
+  test('works once if the server dies during the work, and once while it is down', async () => {
+    const dying = closeAfterTest(await RedisServer.start())
+    const work = vi.fn<() => Promise<string>>(() => dying.kill().then(() => 'prices'))
+    expect(await (await load(dying.url, '1m'))('prices', work)).toBe('prices')
+    expect(work).toHaveBeenCalledTimes(1)
+    expect(await (await load(dying.url, '100ms'))('prices', work)).toBe('prices')
+    expect(work).toHaveBeenCalledTimes(2)
+    await dying.start()
+  })
+
+  test('does not repeat work that itself fails with UNAVAILABLE', async () => {
+    const error = Object.assign(new Error('another server is down'), { code: 'UNAVAILABLE' })
+    const work = vi.fn<() => Promise<void>>().mockRejectedValue(error)
+    await expect((await load(server.url, '1m'))('prices', work)).rejects.toBe(error)
+    expect(work).toHaveBeenCalledTimes(1)
   })
 })
 
