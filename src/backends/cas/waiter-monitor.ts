@@ -25,7 +25,7 @@ export const DELAY_PER_WAITER_MS = 5
  * since the holders or the first waiter last changed.
  */
 const IDLE_POLL_FRACTION = 1 / 50
-/** The longest poll interval of the first waiter, and the interval after an error. */
+/** The longest poll interval of the first waiter, and the limit of the backoff after errors. */
 const MAX_POLL_INTERVAL_MS = CAS_CLAIM_TIMEOUT_MS / 4
 /**
  * A client watches a lock's document only if at most this many waiters are ahead of the client's
@@ -120,9 +120,10 @@ export class WaiterMonitor implements PollTarget {
     if (holders.some((holder) => holder.ownerToken === ownerToken)) this.#wake(next.fencingToken)
   }
 
-  /** Slows polling down after a store error, until a round succeeds. */
+  /** Backs off exponentially after a store error, until the queue's state is known again. */
   recordFailure(): void {
-    this.#minPollIntervalMs = MAX_POLL_INTERVAL_MS
+    const backoffMs = 2 * Math.max(this.#minPollIntervalMs, BASE_POLL_INTERVAL_MS)
+    this.#minPollIntervalMs = Math.min(backoffMs, MAX_POLL_INTERVAL_MS)
   }
 
   /** Wakes the waiters whose status has changed, given the table at the end of a round. */
@@ -155,7 +156,7 @@ export class WaiterMonitor implements PollTarget {
       // The lock is idle until the claim, which must not wait for the backoff of another command.
       return this.#wakeGrantedWaiters(granted)
     }
-    if (!this.hasWaiters || update.summary === this.#summary.json) return this.updatePolling()
+    if (!this.hasWaiters || update.summary === this.#summary.json) return this.#endBackoff()
     // The document may have been deleted, along with this client's requests.
     if (!summary) return this.#options.poller.requestRefresh(this)
     if (granted.length > 0) {
@@ -166,7 +167,7 @@ export class WaiterMonitor implements PollTarget {
     } else {
       this.#updateSummary(summary)
     }
-    this.updatePolling()
+    this.#endBackoff()
   }
 
   /** Discards the deferred updates, because a round that starts later sees their changes itself. */
@@ -217,6 +218,12 @@ export class WaiterMonitor implements PollTarget {
 
   close(): void {
     this.#isClosed = true
+    this.updatePolling()
+  }
+
+  /** Resumes normal polling after a summary that needs no read. A read might fail again. */
+  #endBackoff(): void {
+    this.#minPollIntervalMs = MIN_POLL_INTERVAL_MS
     this.updatePolling()
   }
 

@@ -138,3 +138,40 @@ test('the staggered polls of waiters behind long holds share a batch every 10 ms
   await network.time.advance(1000)
   expect(network.requests.filter((each) => each === 'poll').length).toBeLessThanOrEqual(100)
 })
+
+describe('after failed polls', () => {
+  /** Queues two waiters. The polls of the second fail until it has sent `failureCount` of them. */
+  async function setUp(failureCount: number) {
+    const network = new StoreNetwork({ messageMs: MESSAGE_MS, hasWatch: false })
+    const holder = await network.runUntilSettled(network.connect().acquire('a'))
+    const first = await join(network, network.connect())
+    const polledAt: number[] = []
+    const locks = network.connect((store) => ({
+      async readSummaries(names) {
+        if (polledAt.push(network.time.now) <= failureCount) throw new Error('connection reset')
+        return store.readSummaries!(names)
+      },
+    }))
+    const second = { grant: locks.acquire('a') }
+    const waitForPolls = async (count: number): Promise<void> => {
+      while (polledAt.length < count) await network.time.advance(MESSAGE_MS)
+    }
+    return { network, holder, first, second, polledAt, waitForPolls }
+  }
+
+  test('a single failure does not delay the handover', async () => {
+    const { network, holder, first, second, waitForPolls } = await setUp(1)
+    await waitForPolls(1)
+    const { lease } = await handOver(network, holder, first)
+    const { messageCount } = await handOver(network, lease, second)
+    expect(messageCount).toBeLessThanOrEqual(8)
+  })
+
+  test('a waiter backs off until a poll succeeds', async () => {
+    const { polledAt, waitForPolls } = await setUp(3)
+    await waitForPolls(5)
+    const intervalsMs = polledAt.slice(1).map((at, index) => Math.round(at - polledAt[index]!))
+    // The waiter ahead adds 5 ms, and only the successful poll takes a round trip.
+    expect(intervalsMs).toEqual([45, 85, 165, 25 + 2 * MESSAGE_MS])
+  })
+})
