@@ -24,7 +24,12 @@ interface Conversion {
 /** Completes the first code span of a cell, which is a call or its options. */
 function toProgram(cell: string): string {
   const code = cell.split('`')[1] ?? ''
-  if (code.startsWith('lease.')) return `const lease = await locks.acquire(name); await ${code}`
+  if (code.startsWith('lease.')) {
+    // The extension must outlast the duration with which the row above it acquires the lock.
+    const acquire = rows.findLast(([, before = '']) => /^`acquire(?!.*left to expire)/.test(before))
+    const shorter = toProgram(acquire?.[2] ?? '').replaceAll('duration', 'duration / 2')
+    return `const lease = ${shorter}; await ${code}`
+  }
   return code.startsWith('{') ? `await locks.acquire(name, ${code})` : `await locks.${code}`
 }
 
@@ -56,7 +61,7 @@ const examples = blocks.flatMap(({ language, line, code }, index): Conversion[] 
 })
 
 test('finds all rows and examples', () => {
-  expect([rows.length, examples.length]).toEqual([7, 3])
+  expect([rows.length, examples.length]).toEqual([8, 3])
 })
 
 describe.each([...convertedRows, ...examples])('$title', (conversion) => {
