@@ -174,10 +174,10 @@ function getHorizon({ records, now, isServerTime }: LogSnapshot, calendar: Calen
   const horizon = Math.max(calendar(now).end, now + MAX_CLOCK_SKEW_MS)
   // While a replica with a fast clock keeps running the job, ignoring it would double the runs.
   // A single occurrence does not show that: its clock may have been wrong only during a boot.
-  const attempts = records.filter(isAttempt)
-  const distant = attempts.map(({ scheduledAt }) => scheduledAt).filter((at) => at >= horizon)
-  const latest = attempts.at(-1)
-  if (!latest || new Set(distant).size < 2) return horizon
+  const distant = records.filter(isAttempt).filter(({ scheduledAt }) => scheduledAt >= horizon)
+  const latest = distant.at(-1)
+  if (!latest || distant.every(({ scheduledAt }) => scheduledAt === latest.scheduledAt))
+    return horizon
   const writerNow = latest.at + latest.elapsedTtlMs
   const writerDueAt = calendar(Math.min(Math.max(latest.at, now), now + MAX_CLOCK_LEAD_MS)).end
   return writerNow < writerDueAt + TAKEOVER_DELAY_MS ? Math.max(horizon, writerDueAt) : horizon

@@ -593,3 +593,15 @@ test.for([10.5 * MINUTE, 8 * HOUR, 400 * DAY])(
     expect(await countRuns('15:24:10', '15:44:10')).toBe(20)
   },
 )
+
+test('without a server clock, a trigger adds one run although a replica is far ahead', async () => {
+  const { deploy, until, starts } = await createCluster()
+  const options = { cron: '@every 1m', process: { wrap: withoutServerClock } }
+  const { locks } = deploy(options)
+  deploy({ ...options, skewMs: 10.5 * MINUTE })
+  await until(1, '15:03:40')
+  starts.length = 0
+  await locks.admin.triggerJob('report')
+  await until(1, '15:13:40')
+  expect(starts).toHaveLength(11)
+})
