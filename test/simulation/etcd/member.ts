@@ -4,7 +4,6 @@
  */
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { RemoteNode } from '../wire.ts'
-import type { SimulatedConnection } from './connection.ts'
 
 export class Member implements RemoteNode {
   readonly label: string
@@ -17,7 +16,7 @@ export class Member implements RemoteNode {
   appliedAt = 0
   readonly #pendingWork: (() => void)[] = []
   #isPaused = false
-  readonly connections: Set<SimulatedConnection> = new Set()
+  readonly connections: Set<{ reset(): void }> = new Set()
 
   readonly #clock: SimulatedRuntime
   readonly #onTrigger: () => void

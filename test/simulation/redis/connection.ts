@@ -4,8 +4,8 @@
  */
 import type { Connection, ConnectionEvents } from '../../../src/backends/redis/connection.ts'
 import type { Library } from '../library.ts'
-import type { MessageKind } from '../plan.ts'
-import type { Delivery, Wire } from '../wire.ts'
+import type { Delivery, MessageKind } from '../plan.ts'
+import type { Wire } from '../wire.ts'
 
 export type RedisRequest =
   | { readonly command: 'PING' }
