@@ -22,7 +22,7 @@ export default {
         'examples/orders-api/main.ts',
         'test/**/*.test.ts',
         'test/{cli,ui}/screens.ts',
-        'test/helpers/progress-reporter.ts',
+        'test/helpers/{cleanup-runner,progress-reporter}.ts',
         'test/verify/redis-client-worker.ts',
         'verify/{fault-injection,comparison,soak}/worker.ts',
       ],

@@ -94,6 +94,7 @@ const rejectOptionalPackages: Plugin = {
 }
 
 const common = {
+  runner: 'test/helpers/cleanup-runner.ts',
   setupFiles: ['test/helpers/seed.ts', 'test/helpers/collect-warnings.ts'],
   // The default is one second, in which a busy machine may not complete a single poll.
   expect: { poll: { timeout: 30_000 } },

@@ -12,7 +12,7 @@ export function closeAfterTest<T extends Closeable>(resource: T): T {
   return resource
 }
 
-/** Closes the resource after the last test of the file. */
+/** Closes the resource after the last test of the file, even if all tests are skipped. */
 export function closeAfterFile<T extends Closeable>(resource: T): T {
   afterAll(() => close(resource))
   return resource

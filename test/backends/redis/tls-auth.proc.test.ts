@@ -42,7 +42,7 @@ beforeAll(async () => {
   ;[server, tlsPort] = await startWithTls('--unixsocket', file('redis.sock'))
 })
 afterAll(async () => {
-  await server.end()
+  await server?.end()
   rmSync(directory, { recursive: true, force: true })
 })
 
