@@ -27,6 +27,7 @@ const background = [
   'test/simulation/simulation.test.ts',
   'test/simulation/command.proc.test.ts',
   'test/simulation/redis/redis.proc.test.ts',
+  'test/backends/cas/starvation-load.test.ts',
   'test/primitives/job/year.test.ts',
   'test/primitives/job/triggers.test.ts',
   'test/compatibility/types.proc.test.ts',

@@ -1,77 +1,21 @@
-/** A distant client competes with nearby ones, whose writes can defeat all of its own. */
+/**
+ * A distant client competes with nearby ones, whose writes can defeat all of its own. The large
+ * cases are in starvation-load.test.ts.
+ */
 import { expect, test } from 'vitest'
-import type { Backend } from '../../../src/contract.ts'
-import type { Locks } from '../../../src/index.ts'
-import { sleepFor } from '../../../src/runtime/runtime.ts'
-import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import { trackOutcome } from '../../core/helpers.ts'
-import { connect } from '../../../harness/connect.ts'
 import { StoreFixture } from './helpers.ts'
+import type { Client } from './starvation-scenarios.ts'
+import {
+  addClient,
+  addDeadWaiter,
+  compete,
+  DISTANT_MS,
+  expectPlacesKept,
+  expectTurnsForAll,
+} from './starvation-scenarios.ts'
 
-const DISTANT_MS = 150
 const LONG_LEASE = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }
-
-interface Client {
-  readonly backend: Backend
-  readonly locks: Locks
-  readonly runtime: SimulatedRuntime
-  /** `lostPlaces` counts renewals that found no request. */
-  readonly counts: { reads: number; grants: number; lostPlaces: number }
-}
-
-/** Adds a client with a steady round-trip time. Its requests travel on while it is paused. */
-function addClient(fixture: StoreFixture, roundTripMs: number): Client {
-  const runtime = fixture.time.runtime()
-  const counts = { reads: 0, grants: 0, lostPlaces: 0 }
-  const getDelayMs = (): number => roundTripMs * (0.475 + runtime.random() / 20)
-  const send = async <T>(request: () => Promise<T>): Promise<T> => {
-    await sleepFor(fixture.clock, getDelayMs())
-    const reply = await request()
-    await sleepFor(runtime, getDelayMs())
-    return reply
-  }
-  const backend = fixture.createBackend(
-    {},
-    (store) => ({
-      read(name) {
-        counts.reads += 1
-        return send(() => store.read(name))
-      },
-      readSummary: (name) => send(async () => fixture.documents.byName.get(name)?.summary ?? ''),
-      compareAndSet: (request) => send(() => store.compareAndSet(request)),
-    }),
-    { runtime },
-  )
-  const execute = backend.execute.bind(backend)
-  const record = (result: unknown): void => {
-    if (Object(result).status === 'not-found') counts.lostPlaces += 1
-  }
-  backend.execute = (commands) => {
-    const results = execute(commands)
-    // The client receives the same error.
-    for (const result of results) result.then(record, () => {})
-    return results
-  }
-  const logger = { warn() {}, debug() {} }
-  return { backend, locks: connect(backend, { runtime, logger }), runtime, counts }
-}
-
-/** Starts callers that take the lock again and again. */
-function compete(
-  { locks, runtime, counts }: Client,
-  permits: number,
-  holdMs: number,
-  callerCount = 3,
-): void {
-  const lock = permits === 1 ? locks.mutex('a') : locks.semaphore('a', permits)
-  const call = async (): Promise<void> => {
-    for (;;) {
-      await lock.run(() => sleepFor(runtime, holdMs))
-      counts.grants += 1
-    }
-  }
-  for (let caller = 0; caller < callerCount; caller += 1) void call()
-}
 
 async function stall(fixture: StoreFixture, { runtime }: Client, ms: number): Promise<void> {
   runtime.pause()
@@ -79,36 +23,12 @@ async function stall(fixture: StoreFixture, { runtime }: Client, ms: number): Pr
   runtime.resume()
 }
 
-/** Queues a waiter of a client that then crashes, and returns the function that promotes it. */
-async function addDeadWaiter(fixture: StoreFixture): Promise<() => Promise<unknown>> {
-  const lease = await fixture.runUntilSettled(addClient(fixture, 2).locks.acquire('a'))
-  const dead = addClient(fixture, 2)
-  void dead.locks.acquire('a')
-  await fixture.time.advance(100)
-  dead.runtime.kill()
-  return () => fixture.runUntilSettled(lease.release())
-}
-
 test.each([
   { rivalCount: 2, permits: 1 },
   { rivalCount: 2, permits: 3 },
-  { rivalCount: 12, permits: 1 },
-  { rivalCount: 12, permits: 5 },
 ])(
   'a distant client and $rivalCount nearby ones all get turns at $permits permits',
-  async ({ rivalCount, permits }) => {
-    const fixture = new StoreFixture()
-    const rivals = Array.from({ length: rivalCount }, () => addClient(fixture, 2))
-    for (const rival of rivals) compete(rival, permits, 60)
-    await fixture.time.advance(500)
-    const distant = addClient(fixture, DISTANT_MS)
-    compete(distant, permits, 0)
-    await fixture.time.advance(10_000)
-    for (const { counts } of [distant, ...rivals]) {
-      expect(counts.grants).toBeGreaterThanOrEqual(4)
-      expect(counts.lostPlaces).toBe(0)
-    }
-  },
+  expectTurnsForAll,
 )
 
 test.each([1, 2, 3])(
@@ -140,41 +60,10 @@ test('a distant holder releases its permit of a busy semaphore within 1 s', asyn
   expect(summaries.join()).not.toContain(lease.fencingToken)
 })
 
-test.each([
-  { clientCount: 30, roundTripMs: 20 },
-  { clientCount: 70, roundTripMs: 8 },
-])(
+test.each([{ clientCount: 30, roundTripMs: 20 }])(
   '$clientCount clients $roundTripMs ms away and a distant one all keep their places behind a crashed waiter',
-  async ({ clientCount, roundTripMs }) => {
-    const fixture = new StoreFixture()
-    const promoteDeadWaiter = await addDeadWaiter(fixture)
-    const clients = Array.from({ length: clientCount }, () => addClient(fixture, roundTripMs))
-    clients.push(addClient(fixture, DISTANT_MS))
-    const outcomes = []
-    for (const { locks } of clients) {
-      outcomes.push(trackOutcome(locks.acquire('a')))
-      await fixture.time.advance(37)
-    }
-    await fixture.time.advance(2000)
-    await promoteDeadWaiter()
-    await fixture.time.advance(5000)
-    expect(outcomes[0]?.value?.state).toBe('held')
-    await fixture.time.advance(1000)
-    expect(clients.filter(({ counts }) => counts.lostPlaces > 0)).toHaveLength(0)
-  },
+  expectPlacesKept,
 )
-
-test('a slow handover does not turn the polls of 30 healthy clients into writes', async () => {
-  const fixture = new StoreFixture()
-  const clients = Array.from({ length: 30 }, () => addClient(fixture, DISTANT_MS))
-  for (const client of clients) {
-    compete(client, 1, 20, 1)
-    await fixture.time.advance(2 * DISTANT_MS)
-  }
-  await fixture.time.advance(45_000)
-  expect(clients.filter(({ counts }) => counts.grants === 0)).toHaveLength(0)
-  expect(clients.filter(({ counts }) => counts.lostPlaces > 0)).toHaveLength(0)
-})
 
 test('any number of crashed waiters cost two claim timeouts', async () => {
   const fixture = new StoreFixture()
@@ -318,31 +207,6 @@ test('an inspection does not make a try fail because of waiters that died long a
   const backend = fixture.createBackend()
   await backend.execute([{ op: 'inspect', name: 'a' } as const])[0]
   expect(await fixture.acquire(backend)).toMatchObject({ status: 'held' })
-})
-
-test('a distant client gets grants although a nearby one writes continuously', async () => {
-  const fixture = new StoreFixture()
-  const [near, far] = [
-    fixture.createBackend({ latencyMs: 1 }),
-    fixture.createBackend({ latencyMs: 10 }),
-  ]
-  let isOver = false
-  const grants = { near: 0, far: 0 }
-  const work = async (backend: Backend, owner: 'near' | 'far'): Promise<void> => {
-    while (!isOver) {
-      const request = fixture.createRequest()
-      const { status } = await fixture.sendAcquire(backend, request)
-      if (status === 'held') grants[owner] += 1
-      await backend.execute([{ op: 'release', ref: request, retainMs: 0 } as const])[0]
-    }
-  }
-  void work(near, 'near')
-  void work(far, 'far')
-  await fixture.time.advance(60_000)
-  isOver = true
-  // The nearby client pauses every two seconds. Some of the pauses are long enough.
-  expect(grants.far).toBeGreaterThan(5)
-  expect(grants.near).toBeGreaterThan(grants.far)
 })
 
 test.each([1, 2, 3, 4, 5])(
