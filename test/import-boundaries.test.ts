@@ -197,10 +197,10 @@ test('test/, verify/ and bench/ share code only through harness/, and nothing el
 test.each([
   ['harness/servers/redis.ts', 'vitest'],
   ['harness/servers/redis.ts', '../../test/helpers/seed.ts'],
-  ['verify/comparison/main.ts', '../../bench/lib/page.ts'],
+  ['verify/soak/main.ts', '../../bench/lib/page.ts'],
   ['bench/main.ts', '../test/helpers/seed.ts'],
   ['test/simulation/run.ts', '../../verify/timeline.ts'],
-  ['test/verify/compare.test.ts', '../../bench/lib/page.ts'],
+  ['test/verify/faults.proc.test.ts', '../../bench/lib/page.ts'],
   ['rolldown.config.ts', './test/docs/pages.ts'],
   ['site/playground/world.ts', '../../test/helpers/seed.ts'],
 ])('%s may not import %s', (file, target) => {
