@@ -21,7 +21,7 @@
  * the results of each measured server in bench/*.json and in the documentation, and keeps those of
  * the other servers. It does not apply to `crowd` and `start`.
  */
-import { findSyncguardVersion, readPinnedVersions } from '../harness/peers.ts'
+import { findSyncguardVersion, readPinnedVersions } from './peers/shared/packages.ts'
 import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
 import { installPackages } from '../tools/packages.mjs'

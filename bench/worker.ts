@@ -1,6 +1,6 @@
 /** A benchmark worker: `worker.ts <group> <contestant> <location>`. main.ts sends it jobs. */
 import { setImmediate as nextLoopIteration, setTimeout as sleep } from 'node:timers/promises'
-import type { Locker, Open, Location } from './lib/contestant.ts'
+import type { Locker, Open, Location } from './peers/shared/speed.ts'
 import type { Group } from './lib/groups.ts'
 import { GROUPS } from './lib/groups.ts'
 import type { Loop } from './lib/loop.ts'

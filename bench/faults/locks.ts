@@ -2,7 +2,14 @@
  * The configurations that `npm run compare` measures. Each package has one with the strongest check
  * that its documentation describes. If it recommends a weaker check, that has a second one.
  */
-import type { Adapter } from './adapters.ts'
+import * as etcd3 from '../peers/etcd3.ts'
+import * as properLockfile from '../peers/proper-lockfile.ts'
+import * as redisSemaphore from '../peers/redis-semaphore.ts'
+import * as redlock from '../peers/redlock.ts'
+import * as redlockUniversal from '../peers/redlock-universal.ts'
+import type { Adapter } from '../peers/shared/faults.ts'
+import * as syncguard from '../peers/syncguard.ts'
+import * as verrou from '../peers/verrou.ts'
 import * as adapters from './adapters.ts'
 import type { ServerName } from './servers.ts'
 
@@ -41,7 +48,7 @@ function using(packageName: string, adapter: Adapter): Row {
   return { packageName, variant: '`using`', check: '`signal.aborted`', isRoundTrip: false, adapter }
 }
 
-function syncguard(adapter: Adapter): Row {
+function syncguardExtend(adapter: Adapter): Row {
   return { ...extend('syncguard', adapter, '`backend.extend()`'), fencing: 'token' }
 }
 
@@ -51,7 +58,7 @@ function redisSemaphoreRefresh(className: string): Row {
     variant: `\`${className}\`, refresh`,
     check: '`tryAcquire()` with `acquiredExternally`',
     isRoundTrip: true,
-    adapter: adapters.redisSemaphoreRefresh,
+    adapter: redisSemaphore.checkByRefreshing,
   }
 }
 
@@ -75,13 +82,13 @@ const ROWS: Readonly<Record<ServerName, readonly Row[]>> = {
       variant: '`Mutex`, `isAcquired`',
       check: '`mutex.isAcquired`',
       isRoundTrip: false,
-      adapter: adapters.redisSemaphoreIsAcquired,
+      adapter: redisSemaphore.checkIsAcquired,
     },
     redisSemaphoreRefresh('Mutex'),
-    using('redlock-universal', adapters.redlockUniversalUsing),
-    extend('redlock-universal', adapters.redlockUniversalExtend),
-    extend('@verrou/core', adapters.verrou),
-    syncguard(adapters.syncguardRedis),
+    using('redlock-universal', redlockUniversal.checkSignal),
+    extend('redlock-universal', redlockUniversal.checkByExtending),
+    extend('@verrou/core', verrou.checkByExtending),
+    syncguardExtend(syncguard.checkOnRedis),
     holdfast('default', getRedisUrl),
     holdfast('`replicas=1`', (hosts) => `${getRedisUrl(hosts)}?replicas=1`),
     {
@@ -92,15 +99,15 @@ const ROWS: Readonly<Record<ServerName, readonly Row[]>> = {
     },
   ],
   'three Redis servers': [
-    extend('redlock4', adapters.redlockExtend(4)),
-    using('redlock5', adapters.redlockUsing),
-    extend('redlock5', adapters.redlockExtend(5)),
+    extend('redlock4', redlock.checkByExtending(4)),
+    using('redlock5', redlock.checkSignal),
+    extend('redlock5', redlock.checkByExtending(5)),
     redisSemaphoreRefresh('RedlockMutex'),
-    extend('redlock-universal', adapters.redlockUniversalExtend),
+    extend('redlock-universal', redlockUniversal.checkByExtending),
   ],
   PostgreSQL: [
     advisory('pg', '`pg_advisory_lock`', adapters.advisoryLock),
-    syncguard(adapters.syncguardPostgres),
+    syncguardExtend(syncguard.checkOnPostgres),
     holdfast('default', (hosts) => `postgres://test@${hosts}/postgres`),
   ],
   MariaDB: [
@@ -120,7 +127,7 @@ const ROWS: Readonly<Record<ServerName, readonly Row[]>> = {
       check: "compare the key's lease with `lock.leaseId()`",
       isRoundTrip: true,
       fencing: 'transaction on the lease',
-      adapter: adapters.etcd3,
+      adapter: etcd3.checkLease,
     },
     holdfast('default', (hosts) => `etcd://${hosts}`),
   ],
@@ -130,7 +137,7 @@ const ROWS: Readonly<Record<ServerName, readonly Row[]>> = {
       variant: '`lock`',
       check: 'a flag that `onCompromised` sets',
       isRoundTrip: false,
-      adapter: adapters.properLockfile,
+      adapter: properLockfile.checkCompromised,
     },
     holdfast('default', (_, { directory }) => `file:${directory}/holdfast`),
   ],

@@ -8,7 +8,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { hostNow } from '../../harness/clocks/host-clock.ts'
 import { serve } from '../../harness/processes/serve.ts'
 import { SETUP_ENV } from '../../harness/processes/worker-process.ts'
-import type { Held, Location } from './adapters.ts'
+import type { Held, Location } from '../peers/shared/faults.ts'
 import { LOCKS } from './locks.ts'
 import type { Report } from './resource.ts'
 

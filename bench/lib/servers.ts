@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { cpus } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { findSyncguardVersion } from '../../harness/peers.ts'
+import { findSyncguardVersion } from '../peers/shared/packages.ts'
 import { queryMysql } from '../../harness/servers/admin.ts'
 import {
   DatabaseServer,
@@ -15,7 +15,7 @@ import {
 import { ETCD_DEFAULTS, Etcd } from '../../harness/servers/etcd.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
-import type { Location } from './contestant.ts'
+import type { Location } from '../peers/shared/speed.ts'
 import { buildGoProgram, hasGo } from './go.ts'
 import type { Group } from './groups.ts'
 import { GO_MUTEX, REDISSON, SYNCGUARD } from './groups.ts'

@@ -6,7 +6,7 @@ import { mkdtempSync, statSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import { build } from 'rolldown'
-import { peers } from '../../harness/peers.ts'
+import { peers } from '../peers/shared/packages.ts'
 
 const run = promisify(execFile)
 

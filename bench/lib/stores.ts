@@ -4,11 +4,13 @@ import { MongoClient } from 'mongodb'
 import type { Connection, ResultSetHeader } from 'mysql2/promise'
 import { createConnection, createPool } from 'mysql2/promise'
 import pg from 'pg'
-import type { Open, Location } from './contestant.ts'
-import { POLL_INTERVAL_MS, holdfast, hostsOf } from './contestant.ts'
-import { peers } from '../../harness/peers.ts'
-import { verrou } from './redis.ts'
-import { openSyncguard } from './syncguard.ts'
+import * as etcd3 from '../peers/etcd3.ts'
+import * as mongoLocks from '../peers/mongo-locks.ts'
+import type { Location, Open } from '../peers/shared/speed.ts'
+import { POLL_INTERVAL_MS } from '../peers/shared/speed.ts'
+import * as syncguard from '../peers/syncguard.ts'
+import * as verrou from '../peers/verrou.ts'
+import { holdfast, hostsOf } from './holdfast.ts'
 
 const getPostgresUrl = (location: Location): string =>
   `postgres://test@${hostsOf(location)}/postgres`
@@ -16,47 +18,6 @@ const getMysqlUrl = (location: Location): string => `mysql://test@${hostsOf(loca
 /** Without `directConnection`, the driver would discover the server behind the delay proxy. */
 const getMongodbUrl = (location: Location): string =>
   `mongodb://${hostsOf(location)}/shop?directConnection=true`
-
-/**
- * Polls a non-blocking lock until it is acquired.
- *
- * @param tryAcquire - Resolves with `undefined` if the lock is busy.
- */
-async function pollUntilAcquired<T>(tryAcquire: () => Promise<T | undefined>): Promise<T> {
-  for (;;) {
-    const lock = await tryAcquire()
-    if (lock) return lock
-    await sleep(POLL_INTERVAL_MS)
-  }
-}
-
-const etcd3: Open = ({ ports }) => {
-  interface Lock {
-    acquire(): Promise<Lock>
-    release(): Promise<void>
-  }
-  interface Module {
-    Etcd3: new (options: object) => { lock(name: string): Lock; close(): void }
-    EtcdLockFailedError: new () => Error
-  }
-  const { Etcd3, EtcdLockFailedError } = peers('etcd3') as Module
-  const client = new Etcd3({ hosts: ports.map((port) => `http://127.0.0.1:${port}`) })
-  const tryAcquire = async (name: string): Promise<Lock | undefined> => {
-    try {
-      return await client.lock(name).acquire()
-    } catch (error) {
-      if (error instanceof EtcdLockFailedError) return undefined
-      throw error
-    }
-  }
-  return {
-    locker: (name) => ({
-      acquire: () => pollUntilAcquired(() => tryAcquire(name)),
-      release: (held) => (held as Lock).release(),
-    }),
-    close: () => client.close(),
-  }
-}
 
 /** Session-scoped locks, which need one connection for each holder and each waiter. */
 function connections<C>(
@@ -107,26 +68,12 @@ const getLock = connections<Connection>(
 const syncguardInPostgres: Open = async (location) => {
   const { default: postgres } = await import('postgres')
   const sql = postgres(getPostgresUrl(location), { onnotice() {} })
-  return openSyncguard('postgres', sql, () => sql.end())
+  return syncguard.createContestant('postgres', sql, () => sql.end())
 }
 
-const mongoLocks: Open = async (location) => {
-  interface Lock {
-    free(): Promise<boolean>
-  }
-  interface Package {
-    readonly LockManager: new (collection: unknown) => { lock(name: string): Promise<Lock | null> }
-  }
-  const { LockManager } = peers('mongo-locks') as Package
+const mongoLocksInMongodb: Open = (location) => {
   const client = new MongoClient(getMongodbUrl(location))
-  const locks = new LockManager(client.db().collection('locks'))
-  return {
-    locker: (name) => ({
-      acquire: () => pollUntilAcquired(async () => (await locks.lock(name)) ?? undefined),
-      release: (held) => (held as Lock).free(),
-    }),
-    close: () => client.close(),
-  }
+  return mongoLocks.createContestant(client.db().collection('locks'), () => client.close())
 }
 
 /**
@@ -184,20 +131,6 @@ const rowInMysql = rows(
   ['INSERT IGNORE INTO simple VALUES (?, ?)', 'DELETE FROM simple WHERE name = ? AND id = ?'],
 )
 
-const verrouIn = (client: 'pg' | 'mysql2', urlOf: (location: Location) => string): Open =>
-  verrou(async (location) => {
-    const { knexStore } = (await import(peers.resolve('@verrou/core/drivers/knex'))) as {
-      knexStore: (options: object) => { factory(): unknown }
-    }
-    type Knex = (options: object) => { destroy(): Promise<void> }
-    const knex = (peers('knex') as Knex)({
-      client,
-      connection: urlOf(location),
-      pool: { min: 1, max: 10 },
-    })
-    return [knexStore({ connection: knex }).factory(), () => knex.destroy()]
-  })
-
 /**
  * Retries after InnoDB deadlocks, which occur when several clients contend for one row. These locks
  * leave the retry to their caller.
@@ -228,22 +161,24 @@ function despiteDeadlocks(open: Open): Open {
 
 export const ETCD: Readonly<Record<string, Open>> = {
   'etcd:': holdfast((location) => `etcd://${hostsOf(location)}`),
-  etcd3,
+  etcd3: etcd3.createContestant,
 }
 export const POSTGRES: Readonly<Record<string, Open>> = {
   'postgres:': holdfast(getPostgresUrl),
   '`INSERT`, `DELETE`': rowInPostgres,
   '`pg_advisory_lock`': advisoryLock,
   syncguard: syncguardInPostgres,
-  verrou: verrouIn('pg', getPostgresUrl),
+  verrou: (location) => verrou.createSqlContestant('pg', getPostgresUrl(location)),
 }
 export const MYSQL: Readonly<Record<string, Open>> = {
   'mysql:': holdfast(getMysqlUrl),
   '`INSERT`, `DELETE`': despiteDeadlocks(rowInMysql),
   '`GET_LOCK`': getLock,
-  verrou: despiteDeadlocks(verrouIn('mysql2', getMysqlUrl)),
+  verrou: despiteDeadlocks((location) =>
+    verrou.createSqlContestant('mysql2', getMysqlUrl(location)),
+  ),
 }
 export const MONGODB: Readonly<Record<string, Open>> = {
   'mongodb:': holdfast(getMongodbUrl),
-  'mongo-locks': mongoLocks,
+  'mongo-locks': mongoLocksInMongodb,
 }

@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { hostNow } from '../../harness/clocks/host-clock.ts'
 import { createRandom } from '../../harness/random.ts'
-import type { Contestant } from '../lib/contestant.ts'
+import type { Contestant } from '../peers/shared/speed.ts'
 import type { CriticalSection } from '../lib/exclusion.ts'
 
 export const PROCESSES = 3

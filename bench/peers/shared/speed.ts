@@ -1,6 +1,5 @@
-/** The interface of a contestant: holdfast, or another lock library. */
-import type { Lease } from 'holdfast'
-import { connect } from 'holdfast'
+/** What the speed and service benchmarks need from a lock, and the settings that they share. */
+import { setTimeout as sleep } from 'node:timers/promises'
 
 export interface Locker {
   /** The result is passed to `release`. */
@@ -39,23 +38,15 @@ export async function callUntilAcquired<T>(
     }
 }
 
-/** holdfast with its default settings: queueing, fencing tokens, leases and renewal. */
-export function holdfast(urlOf: (location: Location) => string): Open {
-  return async (location) => {
-    const locks = connect(urlOf(location))
-    // Connect before measuring, because the other contestants get a connected client.
-    await locks.run('first', () => {})
-    return {
-      locker(name) {
-        const mutex = locks.mutex(name)
-        return { acquire: () => mutex.acquire(), release: (held) => (held as Lease).release() }
-      },
-      close: () => locks.close(),
-    }
+/**
+ * Polls a non-blocking lock until it is acquired.
+ *
+ * @param tryAcquire - Resolves with `undefined` if the lock is busy.
+ */
+export async function pollUntilAcquired<T>(tryAcquire: () => Promise<T | undefined>): Promise<T> {
+  for (;;) {
+    const lock = await tryAcquire()
+    if (lock) return lock
+    await sleep(POLL_INTERVAL_MS)
   }
-}
-
-/** `127.0.0.1:1,127.0.0.1:2` */
-export function hostsOf({ ports }: Location): string {
-  return ports.map((port) => `127.0.0.1:${port}`).join(',')
 }

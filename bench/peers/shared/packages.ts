@@ -2,12 +2,17 @@
 import { existsSync, readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { join } from 'node:path'
-import { readDependencies } from '../tools/packages.mjs'
+import { readDependencies } from '../../../tools/packages.mjs'
 
 /** Loads one of the packages. */
 export const peers: NodeJS.Require = createRequire(
-  new URL('../tools/peers/package.json', import.meta.url),
+  new URL('../../../tools/peers/package.json', import.meta.url),
 )
+
+/** Loads one of the packages as an ES module. */
+export function importPeer<T>(path: string): Promise<T> {
+  return import(peers.resolve(path)) as Promise<T>
+}
 
 /** The pinned version of each package. */
 export function readPinnedVersions(): Record<string, string> {
@@ -25,7 +30,10 @@ export function readPinnedVersions(): Record<string, string> {
  *     npm install --no-save --prefix tools/peers syncguard@2.5.2
  */
 export function findSyncguardVersion(): string | undefined {
-  const manifest = join(import.meta.dirname, '../tools/peers/node_modules/syncguard/package.json')
+  const manifest = join(
+    import.meta.dirname,
+    '../../../tools/peers/node_modules/syncguard/package.json',
+  )
   if (!existsSync(manifest)) return undefined
   return (JSON.parse(readFileSync(manifest, 'utf8')) as { version: string }).version
 }
