@@ -44,8 +44,8 @@ export interface IoRedisLike {
 }
 
 /**
- * The methods that holdfast needs from a client of node-redis, created by `createClient`,
- * `createCluster` or `createSentinel`.
+ * The methods that holdfast needs from a client of node-redis, created by `createClient` or
+ * `createCluster`. Only `redisGuard` also accepts one from `createSentinel`.
  */
 export interface NodeRedisLike {
   evalSha(sha: string, options: { keys: string[]; arguments: string[] }): Promise<unknown>

@@ -6,7 +6,7 @@ import { type ConnectionOptions, checkServerIdentity } from 'node:tls'
 import type { Cluster, Redis } from 'ioredis'
 import type { Address } from '../shared/parse-url.ts'
 import type { RedisDriverModule } from './load-driver.ts'
-import { loadNodeRedisDriver, loadRedisDriver } from './load-driver.ts'
+import { loadRedisDriver } from './load-driver.ts'
 import { BackendError } from '../../errors.ts'
 import { SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
 import type { RedisConnectionFactory, RedisLike } from './connection.ts'
@@ -19,7 +19,6 @@ import { SCHEMES } from './url.ts'
 
 type IoRedis = NonNullable<RedisDriverModule['ioredis']>
 type NodeRedis = NonNullable<RedisDriverModule['redis']>
-type NodeRedisSentinelOptions = Parameters<NodeRedis['createSentinel']>[0]
 type AddressMap =
   | Readonly<Record<string, Address>>
   | ((address: string) => Address | null | undefined)
@@ -56,7 +55,7 @@ export function createClientForLocation(
 }
 
 /**
- * Adapts a user's client. A client in Sentinel mode only contributes its options.
+ * Adapts a user's client. An ioredis client in Sentinel mode only contributes its options.
  *
  * @throws BackendError `INVALID_CONFIG` if `client` is not a supported client.
  */
@@ -64,7 +63,13 @@ export function createClientFromTemplate(client: RedisLike): RedisConnectionFact
   // `adaptClient` throws for an unsupported client, so call it even in Sentinel mode, where its
   // result is not used.
   const directClient = adaptClient(client)
-  const options = getIoRedisSentinelOptions(client) ?? getNodeRedisSentinelOptions(client)
+  if ('getMasterNode' in client)
+    throw new BackendError(
+      'INVALID_CONFIG',
+      'redis: a client from createSentinel() keeps its options private; pass a URL such as ' +
+        'redis+sentinel://host:26379/name, which also works with node-redis',
+    )
+  const options = getIoRedisSentinelOptions(client)
   return options ? new SentinelClient(options) : directClient
 }
 
@@ -120,51 +125,7 @@ function getIoRedisSentinelOptions(client: RedisLike): SentinelOptions | undefin
   }
 }
 
-function getNodeRedisSentinelOptions(client: RedisLike): SentinelOptions | undefined {
-  if (!('getMasterNode' in client)) return undefined
-  const { name, sentinelRootNodes, sentinelClientOptions, nodeClientOptions, nodeAddressMap } =
-    extractPrivateSentinelOptions(client)
-  const createNodeClient = (
-    address: Address,
-    options: typeof nodeClientOptions,
-  ): RedisConnectionFactory =>
-    createLazyClient(false, async () => {
-      const { createClient } = await loadNodeRedisDriver()
-      const socket = {
-        ...SERVER_SOCKET_OPTIONS,
-        ...options?.socket,
-        ...mapAddress(address, nodeAddressMap),
-      }
-      return createClient({ ...options, socket, RESP: 2 } as never)
-    })
-  return {
-    name,
-    sentinels: sentinelRootNodes,
-    createSentinelClient: (address) => createNodeClient(address, sentinelClientOptions),
-    createPrimaryClient: (address) => createNodeClient(address, nodeClientOptions),
-  }
-}
-
-/**
- * Reads the private options of a node-redis client from `createSentinel`. Its `duplicate()` method
- * passes them to the constructor found on the prototype of `this`, so calling it on an object with
- * a fake constructor captures them.
- */
-function extractPrivateSentinelOptions(client: RedisLike): NodeRedisSentinelOptions {
-  let recorded: NodeRedisSentinelOptions | undefined
-  function record(options: NodeRedisSentinelOptions): void {
-    recorded = options
-  }
-  const prototype = Object.create(client, { constructor: { value: record } }) as object
-  const probe = Object.create(prototype) as RedisLike
-  probe.duplicate()
-  if (recorded?.sentinelRootNodes) return recorded
-  const message =
-    'redis: cannot read the options of this createSentinel() client; use a redis+sentinel:// URL'
-  throw new BackendError('INVALID_CONFIG', message)
-}
-
-/** Applies `natMap` of ioredis or `nodeAddressMap` of node-redis. */
+/** Applies `natMap` of ioredis. */
 function mapAddress(address: Address, map: AddressMap | undefined): Address {
   const key = `${address.host}:${address.port}`
   return (typeof map === 'function' ? map(key) : map?.[key]) ?? address

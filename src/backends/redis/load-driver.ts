@@ -23,11 +23,3 @@ export async function loadRedisDriver(): Promise<RedisDriverModule> {
   }
   throw createLoadError('redis', ['ioredis', 'redis'], errors)
 }
-
-export async function loadNodeRedisDriver(): Promise<typeof redis> {
-  try {
-    return await import('redis')
-  } catch (error) {
-    throw createLoadError('redis', ['redis'], [error])
-  }
-}

@@ -64,15 +64,6 @@ const CLIENT_KINDS = Object.entries<
     })),
   'an ioredis 6 client': (...args) => createClientFromTemplate(new Redis(ioRedisOptions(...args))),
   'an ioredis 5 client': (...args) => createClientFromTemplate(new Redis5(ioRedisOptions(...args))),
-  'a createSentinel client': (sentinels, username) =>
-    createClientFromTemplate(
-      nodeRedis.createSentinel({
-        name: 'main',
-        sentinelRootNodes: sentinels.map(toAddress),
-        nodeClientOptions: toCredentials(username),
-        masterPoolSize: 4,
-      }),
-    ),
 })
 
 /** The TTLs are so long that only a lost connection makes a holder or a waiter renew. */
@@ -543,13 +534,6 @@ test("the password, TLS options and address map of a user's client apply", async
   const clients = [
     new Redis({ ...options, natMap }),
     new Redis5({ ...options, natMap: (address) => natMap[address] ?? null }),
-    nodeRedis.createSentinel({
-      name: 'main',
-      sentinelRootNodes: [toAddress({ port: sentinelTls })],
-      sentinelClientOptions: { password: PASSWORD, socket: { tls: true, ...tls } },
-      nodeClientOptions: { socket: { tls: true, ...tls } },
-      nodeAddressMap: natMap,
-    }),
   ].map((client) => closeAfterTest(connect(client)))
   for (const locks of clients) expect(await isGrantedBy(oldPrimary, locks)).toBe(true)
 
@@ -564,9 +548,9 @@ test('the connections to the sentinels do not keep a program alive', async () =>
   hung.freeze()
   const program = `
     import { connect } from 'holdfast'
-    import { createSentinel } from 'redis'
-    const sentinelRootNodes = ${JSON.stringify([hung, sentinel].map(toAddress))}
-    const targets = ['${toSentinelUrl([hung, sentinel])}', createSentinel({ name: 'main', sentinelRootNodes })]
+    import { Redis } from 'ioredis'
+    const client = new Redis(${JSON.stringify(ioRedisOptions([hung, sentinel]))})
+    const targets = ['${toSentinelUrl([hung, sentinel])}', client]
     await Promise.all(targets.map((target) => connect(target).run('a', { wait: '1m' }, () => {})))
     process.stdin.resume()`
   const child = spawn(process.execPath, ['--input-type=module', '-e', program], {
@@ -576,4 +560,24 @@ test('the connections to the sentinels do not keep a program alive', async () =>
   await expect.poll(() => clientList(sentinel, ' sub=2')).toHaveLength(2)
   child.stdin.end()
   expect(await once(child, 'exit')).toEqual([0, null])
+})
+
+test('a client from createSentinel() is refused with a URL that works with node-redis', async () => {
+  const primary = await startServer()
+  const sentinel = await startSentinel(primary)
+  const client = nodeRedis.createSentinel({
+    name: 'main',
+    sentinelRootNodes: [toAddress(sentinel)],
+  })
+  const example = 'redis+sentinel://host:26379/name'
+  await expect(closeAfterTest(connect(client)).acquire('a')).rejects.toMatchObject({
+    code: 'INVALID_CONFIG',
+    message: expect.stringContaining(example),
+  })
+
+  const location = parseRedisUrl(
+    example.replace('host:26379/name', `127.0.0.1:${sentinel.port}/main`),
+  )
+  const locks = connectLocks(createClientForLocation(location, async () => ({ redis: nodeRedis })))
+  expect(await isGrantedBy(primary, locks)).toBe(true)
 })

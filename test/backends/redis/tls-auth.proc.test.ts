@@ -33,7 +33,7 @@ import { RedisServer } from '../../../harness/servers/redis.ts'
 const directory = mkdtempSync(join(tmpdir(), 'holdfast-ways-'))
 const file = (name: string): string => join(directory, name)
 
-const { createClient, createCluster, createSentinel } = nodeRedis
+const { createClient, createCluster } = nodeRedis
 
 let server: RedisServer
 let tlsPort: number
@@ -424,14 +424,9 @@ test('sentinels work with servers that require a password', async () => {
   await expectHandover(connectLocks(group.url.replace('://', '://:p%40ss@')))
   await expectHandover(connectLocks(`${group.url.replace('://', '://:p%40ss@')}?replicas=2`))
   const { addresses, master } = parseRedisUrl(group.url)
-  const client = createSentinel({
-    name: master!,
-    sentinelRootNodes: [...addresses],
-    nodeClientOptions: { password: 'p@ss' },
-  })
+  const client = new Redis({ name: master!, sentinels: [...addresses], password: 'p@ss' })
   client.on('error', () => {})
-  await client.connect()
-  onTestFinished(() => client.destroy())
+  onTestFinished(() => client.disconnect())
   const locks = connectLocks(client)
   await expectHandover(locks)
   expect((await locks.admin.diagnose()).find(({ check }) => check === 'version')).toBeDefined()
