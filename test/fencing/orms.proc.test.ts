@@ -280,7 +280,7 @@ test.skipIf(isMissing).for(['pg', 'Prisma 7', 'Prisma 8'])(
       INSERT INTO account VALUES (7, 100)`)
     const example =
       name === 'pg'
-        ? BLOCKS.find(({ code }) => code.includes('postgresCondition(lease)'))!.code
+        ? BLOCKS.find(({ code }) => code.includes("client.on('error'"))!.code
         : PRISMA_EXAMPLES[name]!
     const healthy = findCriticalSection(example)
     // Stall after the write, with a short TTL. Renewals continue, so the holder stays healthy.
