@@ -306,7 +306,7 @@ const SENSITIVE_ERROR_FIELDS = [
  *
  * @example
  * ```ts
- * import { BackendError } from 'holdfast/backend'
+ * import { BackendError } from 'holdfast/store'
  *
  * function toBackendError(cause: unknown): BackendError {
  *   return new BackendError('UNAVAILABLE', 'the connection was closed', { cause })
@@ -318,7 +318,7 @@ export class BackendError extends HoldfastError {
   /** The kind of failure, which determines whether the client retries. */
   declare readonly code: BackendErrorCode
 
-  /** Creates the error with which a custom backend or store rejects a command. */
+  /** Creates the error with which a custom store rejects a command. */
   constructor(code: BackendErrorCode, message: string, options?: { cause?: unknown }) {
     super(code, undefined, message, options)
     const cause: object = Object(options?.cause)

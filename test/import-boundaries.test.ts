@@ -43,7 +43,7 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^backends\//, `${BASE}|${ENGINE}|${SHARED}`],
   [/^fencing\//, `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection|backends/etcd/key-space`],
   [
-    /^(?:backend$|store$|config|subscribe|http-status|connect|index|locks|entries\/|adapters\/|testing\/|ui\/)/,
+    /^(?:store$|config|subscribe|http-status|connect|index|locks|entries\/|adapters\/|testing\/|ui\/)/,
     LIBRARY,
   ],
   // Like a custom store, these use only `holdfast/store`.

@@ -7,6 +7,7 @@
  */
 import { readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path/posix'
+import type { Replacement } from '../src/util/checked-replacer.ts'
 import { CheckedReplacer } from '../src/util/checked-replacer.ts'
 
 /** A top-level statement, with its doc comment. */
@@ -17,6 +18,18 @@ const DECLARED_NAME =
 const MODULE_REFERENCE = /['"](\.[^'"]+)\.ts['"]/g
 const PRIVATE_FIELDS = /^ +#private;\r?\n/gm
 const COMMENT = /\/\*[^]*?\*\//g
+
+/**
+ * Replaces the members of `Backend` with a brand, so that the contract stays internal. With a
+ * `unique symbol` as the brand, two copies of the package would be incompatible.
+ */
+const OPAQUE_BACKEND: Replacement = [
+  /^export interface Backend \{[^]*?^\}/gm,
+  `export interface Backend {
+    /** Exists only for the compiler. */
+    readonly '~holdfast': 'Backend';
+}`,
+]
 
 interface Statement {
   readonly text: string
@@ -43,7 +56,7 @@ export function selectDeclarations(
     const source = readFileSync(`${directory}/${module}.d.ts`, 'utf8')
     // Private fields make a class nominally typed, and a monorepo may have two copies of the
     // package.
-    return parseModule(module, replacer.replaceAll(source, [PRIVATE_FIELDS, '']))
+    return parseModule(module, replacer.replaceAll(source, [PRIVATE_FIELDS, ''], OPAQUE_BACKEND))
   }
 
   /** Keeps the statements of a module that provide `name`, or all of them. */

@@ -44,19 +44,17 @@ const options: TypeDocOptions & PluginOptions = {
   validation: { notDocumented: true },
   requiredToBeDocumented: ['Module', 'Class', 'Interface', 'TypeAlias', 'Variable'],
   // These are parts of exported types, and applications have no reason to name them.
-  intentionallyNotExported: [
-    'UNIT_MS',
-    'AnyCommand',
-    'ResultByOp',
-    'DrizzleLike',
-    'MongoLike',
-    'MysqlPool',
-    'PostgresLike',
-  ],
+  intentionallyNotExported: ['UNIT_MS', 'DrizzleLike', 'MongoLike', 'MysqlPool', 'PostgresLike'],
 }
 
 /** The members of these types only describe a driver's client to the compiler. */
 const DRIVER_SHAPE = /^\w+Like\./
+
+/** `Backend` is opaque in the published types. See `tools/declarations.ts`. */
+function hideBackendMembers(project: ProjectReflection): void {
+  for (const member of project.getReflectionsByKind(ReflectionKind.SomeMember))
+    if (member.parent?.name === 'Backend') project.removeReflection(member)
+}
 
 /** Splits the main entry point into topics, so that the project has one module for each page. */
 function arrangePages(project: ProjectReflection): void {
@@ -108,6 +106,7 @@ app.renderer.defineRouter('reference', ReferenceRouter)
 app.renderer.defineTheme('reference', ReferenceTheme)
 const project = await app.convert()
 if (project) {
+  hideBackendMembers(project)
   app.validate(project)
   for (const name of findUndocumented(project)) app.logger.warn(`${name} has no doc comment`)
 }

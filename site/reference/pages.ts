@@ -204,10 +204,4 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     summary: 'a backend on any compare-and-swap store',
     guide: 'custom-store.md',
   },
-  {
-    name: 'backend',
-    title: 'holdfast/backend',
-    summary: 'the contract for a custom backend',
-    guide: 'custom-store.md#writing-a-backend',
-  },
 ]

@@ -174,7 +174,7 @@ export class HealthChecker {
   }
 }
 
-/** A custom backend may reject with any value. */
+/** A faulty backend may reject with any value. */
 function toHoldfastError(kind: string, cause: unknown): HoldfastError {
   if (cause instanceof HoldfastError) return cause
   return new BackendError('UNAVAILABLE', `${kind}: ${getErrorMessage(cause)}`, { cause })

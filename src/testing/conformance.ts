@@ -20,7 +20,7 @@ import { eventTests } from './conformance/events.ts'
 export interface ConformanceOptions {
   /**
    * The TTL of most requests, in milliseconds. On a real clock, some tests wait for a few TTLs,
-   * and for a few times the `maxClockSkewMs` of the backend's policy.
+   * and for a few times the `maxClockSkewMs` of the store.
    * A test that fails while the machine is overloaded is retried with twice the TTL.
    *
    * @defaultValue `1000`
@@ -40,7 +40,8 @@ export interface ConformanceTest {
 }
 
 /**
- * Returns the tests that every backend must pass. They work with any test runner.
+ * Returns the tests that a custom store must pass, like every built-in backend. They work with any
+ * test runner.
  *
  * @param createFixture - Sets up the backend under test. Called for each run of a test.
  * @param options - See {@link ConformanceOptions}.
@@ -51,11 +52,15 @@ export interface ConformanceTest {
  * ```ts
  * import { test } from 'node:test'
  * import { setTimeout } from 'node:timers/promises'
- * import type { Backend } from 'holdfast/backend'
+ * import type { Store } from 'holdfast/store'
+ * import { createBackend } from 'holdfast/store'
  * import { conformance } from 'holdfast/testing'
  *
- * export function testBackend(createBackend: () => Backend): void {
- *   const tests = conformance(async () => ({ createBackend, advance: (ms) => setTimeout(ms) }))
+ * export function testStore(createStore: () => Store): void {
+ *   const tests = conformance(async () => ({
+ *     createBackend: () => createBackend(createStore()),
+ *     advance: (ms) => setTimeout(ms),
+ *   }))
  *   for (const { name, run } of tests)
  *     test(name, async (context) => {
  *       if ((await run()) === 'skipped') context.skip()

@@ -1,6 +1,6 @@
 /**
  * Test utilities. {@link memoryBackend} and {@link simulatedTime} test code that uses locks without
- * a server or real delays, and {@link conformance} tests a custom backend.
+ * a server or real delays, and {@link conformance} tests a custom store.
  *
  * @module holdfast/testing
  */

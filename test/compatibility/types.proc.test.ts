@@ -88,6 +88,16 @@ export const unlessBusy = (error: unknown) =>
   expect(compile({ 'library.ts': text }, { declaration: true })).toBe('')
 })
 
+test('the contract of a backend cannot be imported, called or implemented', () => {
+  const text = `import { type Backend, memoryBackend } from 'holdfast/testing'
+export type { Command } from 'holdfast/backend'
+memoryBackend().execute([])
+export const custom: Backend = {}\n`
+  expect(compile({ 'opaque.ts': text })).toMatch(
+    /^TS2307: .*holdfast\/backend.*\nTS2339: .*'execute'.*\nTS2741: .*~holdfast/,
+  )
+})
+
 const CALLS = {
   "locks.run('a', { wiat: '10s' }, () => 1)":
     /^TS2769: .*\n.*last overload.*\n.*'wiat' does not exist/,
@@ -115,12 +125,13 @@ export const call = () => ${call}\n`
 test('two copies of the package in one program are compatible', async () => {
   const errors = compile({
     'orders/index.ts': `import type { Locks } from 'holdfast'
-import type { SimulatedTime } from 'holdfast/testing'
+import { type SimulatedTime, memoryBackend } from 'holdfast/testing'
+export const backend = memoryBackend()
 export const pay = (locks: Locks, time: SimulatedTime) => locks.run('order', () => time.now)\n`,
     'web.ts': `import { connect } from 'holdfast'
 import { simulatedTime } from 'holdfast/testing'
-import { pay } from './orders/index.js'
-export const paid: Promise<number> = pay(connect('memory:'), simulatedTime())\n`,
+import { backend, pay } from './orders/index.js'
+export const paid: Promise<number> = pay(connect(backend), simulatedTime())\n`,
   })
   expect(errors).toBe('')
 

@@ -1,6 +1,6 @@
 import { expect, expectTypeOf, onTestFinished, test, vi } from 'vitest'
 import type { LossReason, OwnerInfo } from '../../src/index.ts'
-import { BackendError } from '../../src/backend.ts'
+import { BackendError } from '../../src/errors.ts'
 import { HoldfastError, connect, isHoldfastError } from '../../src/index.ts'
 import { collectWarnings, createWorld } from './helpers.ts'
 

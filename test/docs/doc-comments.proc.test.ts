@@ -105,7 +105,7 @@ test.each([...entryPoints])('every export of %s has a doc comment', (_, file) =>
   expect(undocumented.map(({ name }) => name).join(', ')).toBe('')
 })
 
-test.each(['holdfast', 'holdfast/file', 'holdfast/backend'])(
+test.each(['holdfast', 'holdfast/file', 'holdfast/store'])(
   'every member and overload in %s has a doc comment',
   (entryPoint) => {
     const declarations = readExports(entryPoints.get(entryPoint)!).filter(

@@ -30,24 +30,27 @@ import {
   readPage,
 } from '../../tools/docs/pages.ts'
 
-/** A custom backend and its server's clock. On one line, like every hidden declaration. */
+/**
+ * A backend on simulated time, on which the conformance suite takes no minutes. It uses members that
+ * the published types hide. On one line, like every hidden declaration.
+ */
 const MY_BACKEND = `
-  import type { Backend } from 'holdfast/backend'
+  import type { Backend } from 'holdfast/store'
   ; import { memoryBackend, simulatedTime } from 'holdfast/testing'
   ; const time = simulatedTime()
   ; const advance = (ms: number): Promise<void> => time.advance(ms)
-  ; const shared = memoryBackend({ clocks: time.runtime() })
+  ; const shared: any = memoryBackend({ clocks: time.runtime() })
   ; const refuse = async (): Promise<never> => { throw Object.assign(new Error('closed'), { code: 'CLOSED' }) }
   ; const myBackend = (): Backend => {
     let isClosed = false
     ; return {
       kind: 'mine',
-      execute: (commands) => (isClosed ? commands.map(refuse) : shared.execute(commands)),
-      subscribe: (listener) => shared.subscribe(listener),
-      async *list(prefixes, waiters) { if (isClosed) await refuse(); yield* shared.list(prefixes, waiters) },
+      execute: (commands: unknown[]) => (isClosed ? commands.map(refuse) : shared.execute(commands)),
+      subscribe: (listener: unknown) => shared.subscribe(listener),
+      async *list(prefixes: unknown, waiters: unknown) { if (isClosed) await refuse(); yield* shared.list(prefixes, waiters) },
       diagnose: () => shared.diagnose(),
       close: async () => { isClosed = true },
-    }
+    } as never
   }`.replaceAll(/\s+/g, ' ')
 
 /** Variables and functions that snippets use without declaring them. */

@@ -45,7 +45,8 @@ describe.skipIf(isMissing)('the DynamoDB example', () => {
 
   describeConformance(
     'conformance',
-    () => createRealTimeFixture(() => createBackend(createStore())),
+    // The published type of a backend is opaque, and the fixture takes the internal one.
+    () => createRealTimeFixture(() => createBackend(createStore()) as never),
     { canList: false },
   )
 

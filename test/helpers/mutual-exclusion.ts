@@ -1,7 +1,7 @@
 /** Runs contended critical sections on several connections while a test injects server faults. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished } from 'vitest'
-import type { Backend } from '../../src/backend.ts'
+import type { Backend } from '../../src/contract.ts'
 import type { Duration, Locks } from '../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
 

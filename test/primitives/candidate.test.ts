@@ -1,7 +1,7 @@
 /** `election.campaign()`: callbacks, `isLeader`, and how a campaign ends. */
 import { expect, test } from 'vitest'
 import type { CampaignOptions, Lease } from '../../src/index.ts'
-import { BackendError } from '../../src/backend.ts'
+import { BackendError } from '../../src/errors.ts'
 import { StaleFencingTokenError } from '../../src/index.ts'
 import type { Process } from '../core/helpers.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'

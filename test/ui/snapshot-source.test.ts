@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { connect } from '../../harness/connect.ts'
-import type { Backend } from '../../src/backend.ts'
+import type { Backend } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { BackendError } from '../../src/errors.ts'
 import { sleepFor } from '../../src/runtime/runtime.ts'

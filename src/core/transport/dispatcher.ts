@@ -541,7 +541,7 @@ export class Dispatcher {
     try {
       return this.#backend.execute(commands)
     } catch (error) {
-      // The contract forbids this, but the callers of a faulty custom backend must not hang.
+      // The contract forbids this, but the callers of a faulty backend must not hang.
       return commands.map(() => Promise.reject(error))
     }
   }

@@ -218,7 +218,7 @@ test('a child that inherits the liveness handle keeps the lock of its dead paren
     async ({ holdfast, state, importModule }, [directory, module]) => {
       const { file } = (await importModule(module!)) as typeof fileBackend
       const backend = file({ directory: directory! })
-      state.set('lease', await holdfast.connect(backend, { ttl: '10m' }).acquire('a'))
+      state.set('lease', await holdfast.connect(backend as never, { ttl: '10m' }).acquire('a'))
       const { spawn } = process.getBuiltinModule('node:child_process')
       return spawn('sleep', ['600'], {
         stdio: ['ignore', 'ignore', 'ignore', Number(backend.openLivenessHandle())],

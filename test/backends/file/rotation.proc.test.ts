@@ -96,7 +96,7 @@ test('on a network drive, where each lock has a file, no increment is lost eithe
         const { createBackend } = (await context.importModule(
           module!.replace('file/network-fs', 'cas/index'),
         )) as typeof cas
-        Object.assign(context, { locks: context.holdfast.connect(createBackend(store)) })
+        Object.assign(context, { locks: context.holdfast.connect(createBackend(store) as never) })
       },
       [directory, pathToFileURL('src/backends/file/network-fs.ts').href],
     )

@@ -151,7 +151,7 @@ describe
         async ({ holdfast, state, importModule }, { directory, module, hasMkfifo }) => {
           const { file } = (await importModule(module)) as typeof fileBackend
           const backend = file({ directory })
-          state.set('lease', await holdfast.connect(backend, { ttl: '10m' }).acquire('a'))
+          state.set('lease', await holdfast.connect(backend as never, { ttl: '10m' }).acquire('a'))
           if (!hasMkfifo) process.env['PATH'] = '/missing'
           const { spawn } = process.getBuiltinModule('node:child_process')
           return spawn('/bin/sleep', ['600'], {

@@ -1,6 +1,6 @@
 /** `Job.start` and `Job.stop`, and what operators see of a started job. */
 import { expect, test, vi } from 'vitest'
-import { BackendError } from '../../../src/backend.ts'
+import { BackendError } from '../../../src/errors.ts'
 import { trackOutcome } from '../../core/helpers.ts'
 import { listAllQueues } from '../../helpers/commands.ts'
 import type { ReplicaOptions } from './cluster.ts'
