@@ -136,7 +136,7 @@ mkdirSync('man', { recursive: true })
 writeFileSync('man/holdfast.1', generateManPage())
 
 /** The backends that have an entry point. */
-const backends = entries.flatMap((name) => /^entries\/(.+)/.exec(name)?.[1] ?? [])
+const backends = entries.flatMap((name) => /^entries\/(?!store$)(.+)/.exec(name)?.[1] ?? [])
 /** The modules that those entry points load at startup. */
 const startupModules = new Set<string>()
 const findStartupModules: Plugin = {

@@ -10,10 +10,10 @@ import { listLinks } from './tools/packages.mjs'
 const startsProcesses = 'test/**/*.proc.test.ts'
 /** These start no process, but import a package of tools/integrations. */
 const integrations = [
-  'test/adapters/metrics.test.ts',
-  'test/adapters/otel.test.ts',
+  'test/telemetry/metrics.test.ts',
+  'test/telemetry/otel.test.ts',
   'test/stores/kubernetes.test.ts',
-  'test/subscribe.test.ts',
+  'test/telemetry/subscribe.test.ts',
   'test/ui/mounted.test.ts',
   'test/util/log.test.ts',
 ]
@@ -28,8 +28,8 @@ const background = [
   'test/simulation/command.proc.test.ts',
   'test/simulation/redis/redis.proc.test.ts',
   'test/backends/cas/starvation-load.test.ts',
-  'test/primitives/job/year.test.ts',
-  'test/primitives/job/triggers.test.ts',
+  'test/jobs/year.test.ts',
+  'test/jobs/triggers.test.ts',
   'test/compatibility/types.proc.test.ts',
 ]
 /** Saturates the machine, so it runs last and alone. */

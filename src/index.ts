@@ -11,5 +11,5 @@
  *
  * @module holdfast
  */
-export { connect } from './connect.ts'
+export { connect } from './entries/connect.ts'
 export * from './entries/api.ts'

@@ -59,8 +59,8 @@ const WITHOUT_NODE = /^(?:contract|errors|util\/|backends\/engine\/|backends\/sh
  * import them.
  */
 const PACKAGES: Readonly<Record<string, string>> = {
-  'adapters/otel': '@opentelemetry/api',
-  'adapters/prometheus': 'prom-client',
+  'telemetry/otel': '@opentelemetry/api',
+  'telemetry/prometheus': 'prom-client',
   'backends/etcd/grpc/proto/etcd_pb': '@bufbuild/protobuf/wire',
   'backends/etcd/grpc/rpc': '@bufbuild/protobuf/wire',
   'backends/mongodb/load-driver': 'mongodb',
@@ -145,13 +145,13 @@ test.each([
   ['core/lease/lease', '../wait/acquire.ts'],
   ['core/transport/dispatcher', '../lease/releaser.ts'],
   ['core/shutdown', './wait/acquire.ts'],
-  ['observability/deadlock-detector', '../primitives/mutex.ts'],
+  ['telemetry/deadlock-detector', '../primitives/mutex.ts'],
   ['backends/etcd/grpc/watches', '../queue/keys.ts'],
   ['backends/etcd/queue/queues', '../notifications/key-watch.ts'],
   ['backends/etcd/notifications/key-watch', '../requests/positions.ts'],
   ['backends/etcd/requests/appender', '../index.ts'],
-  ['observability/slow-acquire', '../admin/admin.ts'],
-  ['primitives/job/status', '../../admin/force-release.ts'],
+  ['telemetry/slow-acquire', '../admin/admin.ts'],
+  ['jobs/status', '../../admin/force-release.ts'],
   ['backends/file/index', '../memory/index.ts'],
   ['fencing/redis', '../backends/redis/notifications.ts'],
   ['backends/engine/lock-table', 'node:path'],

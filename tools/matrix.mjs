@@ -52,7 +52,7 @@ const PROCESS_TESTS = [
   ),
   'test/core',
   'test/entries',
-  'test/primitives/job-signals',
+  'test/jobs/signals',
   'test/util',
 ]
 

@@ -8,8 +8,8 @@ import {
   isDetachedOwner,
   isLongHold,
 } from '../core/request/owner-info.ts'
-import { findJobRun } from '../primitives/job/status.ts'
-import type { JobStatus } from '../primitives/job/types.ts'
+import { findJobRun } from '../jobs/status.ts'
+import type { JobStatus } from '../jobs/types.ts'
 import type { LockStatus } from './admin.ts'
 import type { Status } from './statuses.ts'
 import { compareStatuses, getWorseStatus } from './statuses.ts'

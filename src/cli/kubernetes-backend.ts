@@ -1,6 +1,6 @@
 /** The backend for a `kubernetes:` URL, which the main entry point does not include. */
 import type { Backend } from '../contract.ts'
-import { createBackend } from '../store.ts'
+import { createBackend } from '../entries/store.ts'
 import { createKubernetesStore } from '../stores/kubernetes/store.ts'
 import { parseKubernetesUrl } from '../stores/kubernetes/kubeconfig.ts'
 

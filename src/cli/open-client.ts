@@ -3,7 +3,7 @@ import { isatty } from 'node:tty'
 import type { FileBackend } from '../backends/file/index.ts'
 import { normalizeUrl } from '../backends/shared/parse-url.ts'
 import type { Backend } from '../contract.ts'
-import type { ConnectOptions } from '../config.ts'
+import type { ConnectOptions } from '../entries/config.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import { QUEUE_KINDS } from '../core/request/options.ts'
 import { stripControlChars } from '../util/format.ts'
@@ -44,7 +44,7 @@ export async function openClient(
   options: ConnectOptions = {},
 ): Promise<CliClient> {
   // Load the lock library lazily, so that `--help` starts quickly.
-  const { createBackendForUrl, connectWithTimeouts } = await import('../connect.ts')
+  const { createBackendForUrl, connectWithTimeouts } = await import('../entries/connect.ts')
   const configuredUrl = normalizeUrl(url ?? process.env['HOLDFAST_URL'] ?? '')
   const backend = configuredUrl.startsWith('kubernetes:')
     ? (await import('./kubernetes-backend.ts')).createKubernetesBackend(configuredUrl)

@@ -1,8 +1,8 @@
 /** `holdfast run --cron`: maps the decisions of `JobCoordinator` to messages and exit codes. */
 import { getDependencies } from '../locks.ts'
-import type { JobWarner } from '../primitives/job/coordinator.ts'
-import { JobCoordinator } from '../primitives/job/coordinator.ts'
-import type { JobSkip } from '../primitives/job/types.ts'
+import type { JobWarner } from '../jobs/coordinator.ts'
+import { JobCoordinator } from '../jobs/coordinator.ts'
+import type { JobSkip } from '../jobs/types.ts'
 import type { ScheduleOptions } from '../util/cron.ts'
 import { createCalendar, resolveSchedule } from '../util/cron.ts'
 import { getErrorMessage } from '../util/error-info.ts'

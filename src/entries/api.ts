@@ -8,10 +8,10 @@ export {
 } from '../errors.ts'
 export { httpStatus } from '../http-status.ts'
 export { Locks } from '../locks.ts'
-export { subscribe } from '../subscribe.ts'
+export { subscribe } from '../telemetry/subscribe.ts'
 export type { Target } from './entry-point.ts'
 export type { Health, HealthOptions } from '../admin/health-checker.ts'
-export type { ConnectOptions } from '../config.ts'
+export type { ConnectOptions } from './config.ts'
 export type { Diagnostic } from '../contract.ts'
 export type {
   HoldfastEvents,
@@ -47,7 +47,7 @@ export type {
   JobRunOptions,
   JobStartOptions,
   JobStatus,
-} from '../primitives/job/types.ts'
+} from '../jobs/types.ts'
 export type { Leader } from '../primitives/leader.ts'
 export type { Lockable, TryOptions, TryRunResult } from '../primitives/lockable.ts'
 export type { ReadWriteLock } from '../primitives/mutex.ts'

@@ -2,7 +2,7 @@
 import type { Store } from '../backends/cas/index.ts'
 import { createStoreBackend } from '../backends/cas/index.ts'
 import type { BackendDefinition } from '../backends/shared/backend-definition.ts'
-import type { ConnectOptions } from '../config.ts'
+import type { ConnectOptions } from './config.ts'
 import type { Backend } from '../contract.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import type { Locks } from '../locks.ts'

@@ -5,7 +5,7 @@
  * @module holdfast/etcd
  */
 import { ETCD } from '../backends/etcd/definition.ts'
-import type { ConnectOptions } from '../config.ts'
+import type { ConnectOptions } from './config.ts'
 import type { Backend } from '../contract.ts'
 import type { Locks } from '../locks.ts'
 import type { ConnectArguments } from './entry-point.ts'

@@ -5,7 +5,7 @@
  * @module holdfast/file
  */
 import { FILE } from '../backends/file/definition.ts'
-import type { ConnectOptions } from '../config.ts'
+import type { ConnectOptions } from './config.ts'
 import type { Backend } from '../contract.ts'
 import type { Locks } from '../locks.ts'
 import type { ConnectArguments } from './entry-point.ts'

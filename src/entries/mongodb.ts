@@ -6,7 +6,7 @@
  */
 import { MONGODB } from '../backends/mongodb/definition.ts'
 import type { MongoLike } from '../backends/mongodb/index.ts'
-import type { ConnectOptions } from '../config.ts'
+import type { ConnectOptions } from './config.ts'
 import type { Backend } from '../contract.ts'
 import type { Locks } from '../locks.ts'
 import type { ConnectArguments } from './entry-point.ts'

@@ -6,7 +6,7 @@
  */
 import { MYSQL } from '../backends/mysql/definition.ts'
 import type { MysqlPool } from '../backends/mysql/url.ts'
-import type { ConnectOptions } from '../config.ts'
+import type { ConnectOptions } from './config.ts'
 import type { Backend } from '../contract.ts'
 import type { Locks } from '../locks.ts'
 import type { ConnectArguments, DrizzleLike } from './entry-point.ts'

@@ -6,7 +6,7 @@
  */
 import { POSTGRES } from '../backends/postgres/definition.ts'
 import type { PostgresLike } from '../backends/postgres/index.ts'
-import type { ConnectOptions } from '../config.ts'
+import type { ConnectOptions } from './config.ts'
 import type { Backend } from '../contract.ts'
 import type { Locks } from '../locks.ts'
 import type { ConnectArguments, DrizzleLike } from './entry-point.ts'

@@ -6,7 +6,7 @@
  */
 import { REDIS } from '../backends/redis/definition.ts'
 import type { RedisLike } from '../backends/redis/index.ts'
-import type { ConnectOptions } from '../config.ts'
+import type { ConnectOptions } from './config.ts'
 import type { Backend } from '../contract.ts'
 import type { Locks } from '../locks.ts'
 import type { ConnectArguments } from './entry-point.ts'

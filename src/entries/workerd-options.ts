@@ -1,5 +1,5 @@
 /** Adapts a client to Cloudflare Workers, where timers and sockets belong to one request. */
-import type { ConnectOptions } from '../config.ts'
+import type { ConnectOptions } from './config.ts'
 import { BackendError } from '../errors.ts'
 import type { Identity, Runtime } from '../runtime/runtime.ts'
 import { realRuntime } from '../runtime/runtime.ts'

@@ -4,7 +4,7 @@
  * possible self-deadlock.
  */
 import { LockBusyError } from '../errors.ts'
-import { describeSelfDeadlock } from '../observability/deadlock-detector.ts'
+import { describeSelfDeadlock } from '../telemetry/deadlock-detector.ts'
 import type { LockFrame } from '../core/lock-context.ts'
 import { getEnclosingLocks } from '../core/lock-context.ts'
 import { acquireTracingChannel } from '../core/lease/events.ts'

@@ -11,7 +11,7 @@ import { createConnection } from 'mysql2/promise'
 import pg from 'pg'
 import type { TestContext } from 'vitest'
 import { test } from 'vitest'
-import { createBackendForUrl } from '../../src/connect.ts'
+import { createBackendForUrl } from '../../src/entries/connect.ts'
 import type { Backend, Command, LockRequest } from '../../src/contract.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import {

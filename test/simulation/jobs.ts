@@ -6,7 +6,7 @@ import { AsyncLocalStorage } from 'node:async_hooks'
 import { subscribe } from 'node:diagnostics_channel'
 import type { Lease } from '../../src/core/lease/lease.ts'
 import type { JobEvent } from '../../src/core/lease/events.ts'
-import type { JobContext } from '../../src/primitives/job/types.ts'
+import type { JobContext } from '../../src/jobs/types.ts'
 import type { History, Violation } from '../../harness/history/history.ts'
 import { requestKey } from '../../harness/history/history.ts'
 import { generateCasPlan } from './cas/plan.ts'
@@ -141,8 +141,8 @@ function repeatsSuccess(call: JobCall, succeeded: JobCall, history: History): bo
     : call.calledAt > succeeded.success.confirmedAt
 }
 
-const COORDINATOR = 'primitives/job/coordinator.ts'
-const CLAIM = 'primitives/job/claim.ts'
+const COORDINATOR = 'jobs/coordinator.ts'
+const CLAIM = 'jobs/claim.ts'
 
 export const jobMutants: readonly Mutant[] = [
   {
@@ -200,7 +200,7 @@ export const jobMutants: readonly Mutant[] = [
   {
     name: 'job-uses-local-clock',
     description: "a job goes by the clock of its process instead of the server's",
-    patches: [{ file: 'primitives/job/log.ts', find: 'snapshot?.nowMs ?? ', replace: '' }],
+    patches: [{ file: 'jobs/log.ts', find: 'snapshot?.nowMs ?? ', replace: '' }],
     maxSeeds: 200,
   },
 ]

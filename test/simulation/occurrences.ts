@@ -7,7 +7,7 @@
  * reported once the faults have ended.
  */
 import type { JobEvent } from '../../src/core/lease/events.ts'
-import type { JobContext } from '../../src/primitives/job/types.ts'
+import type { JobContext } from '../../src/jobs/types.ts'
 import type { History, Violation } from '../../harness/history/history.ts'
 import { requestKey } from '../../harness/history/history.ts'
 import type { OperatorCall } from './operator.ts'

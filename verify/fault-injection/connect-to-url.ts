@@ -1,6 +1,6 @@
 /** Creates the lock clients of a test. One URL describes each connection, also to Kubernetes. */
-import type { ConnectOptions } from '../../src/config.ts'
-import { connect } from '../../src/connect.ts'
+import type { ConnectOptions } from '../../src/entries/config.ts'
+import { connect } from '../../src/entries/connect.ts'
 import type { Locks } from '../../src/locks.ts'
 
 /** Only `connectToUrl` takes this form. `KUBECONFIG` cannot differ between clients of a process. */

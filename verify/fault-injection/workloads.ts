@@ -8,7 +8,7 @@
 import type { AcquireOptions, WaitOptions } from '../../src/core/request/options.ts'
 import type { Lease } from '../../src/core/lease/lease.ts'
 import type { Locks } from '../../src/locks.ts'
-import type { JobContext } from '../../src/primitives/job/types.ts'
+import type { JobContext } from '../../src/jobs/types.ts'
 import type { Accessor } from '../../harness/history/register.ts'
 import type { TokenHandover, TokenCaller } from '../../harness/history/token-calls.ts'
 import { releaseByToken, renewByToken } from '../../harness/history/token-calls.ts'

@@ -28,7 +28,7 @@ export const schema: CliCommand = defineCommand({
   async execute({ positional: database, values: { url = process.env['HOLDFAST_URL'] } }) {
     if (database !== 'postgres' && database !== 'mysql')
       throw usageError('unknown database; run holdfast schema postgres, or holdfast schema mysql')
-    const { createBackendForUrl } = await import('../../connect.ts')
+    const { createBackendForUrl } = await import('../../entries/connect.ts')
     const kind = url === undefined ? database : createBackendForUrl(url).kind
     if (kind !== database)
       throw usageError(`the URL is for ${kind}; set --url or HOLDFAST_URL to a ${database}:// URL`)

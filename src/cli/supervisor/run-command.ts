@@ -5,7 +5,7 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { HoldfastEvents } from '../../core/lease/events.ts'
-import type { JobClaim } from '../../primitives/job/claim.ts'
+import type { JobClaim } from '../../jobs/claim.ts'
 import type { LeaseHandle, Lease } from '../../core/lease/lease.ts'
 import { stripControlChars, formatDuration, formatElapsed } from '../../util/format.ts'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'

@@ -3,8 +3,8 @@ import http from 'node:http'
 import https from 'node:https'
 import { json, text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { BackendError } from '../../store.ts'
-import { classifyError } from '../../store.ts'
+import type { BackendError } from '../../entries/store.ts'
+import { classifyError } from '../../entries/store.ts'
 import type { Credentials } from './kubeconfig.ts'
 
 /** The server ends each watch after this long, so a longer silence means a dead connection. */

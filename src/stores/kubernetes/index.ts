@@ -4,13 +4,13 @@
  *
  * @module holdfast/kubernetes
  */
-import type { Connect } from '../../store.ts'
-import { createConnect } from '../../store.ts'
+import type { Connect } from '../../entries/store.ts'
+import { createConnect } from '../../entries/store.ts'
 import type { KubeConfigLike } from './kubeconfig.ts'
 import { isKubeConfig, parseKubernetesUrl } from './kubeconfig.ts'
 import { createKubernetesStore } from './store.ts'
 
-export * from '../../store.ts'
+export * from '../../entries/store.ts'
 export type { KubeConfigLike } from './kubeconfig.ts'
 
 /**

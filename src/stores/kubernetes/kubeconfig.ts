@@ -1,6 +1,6 @@
 /** The only use of `@kubernetes/client-node`, which supplies the address and the credentials. */
 import type { RequestOptions } from 'node:https'
-import { BackendError } from '../../store.ts'
+import { BackendError } from '../../entries/store.ts'
 
 /** The name of a namespace is a DNS label (RFC 1123). */
 const URL_PATTERN = /^kubernetes:(?:\/\/([a-z\d](?:[a-z\d-]{0,61}[a-z\d])?)?\/?)?$/

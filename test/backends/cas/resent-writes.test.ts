@@ -1,7 +1,7 @@
 /** An SDK resends a write whose reply was lost, and the store reports the second copy's conflict. */
 import { describe, expect, test } from 'vitest'
-import type { Store } from '../../../src/store.ts'
-import { connect, createBackend } from '../../../src/store.ts'
+import type { Store } from '../../../src/entries/store.ts'
+import { connect, createBackend } from '../../../src/entries/store.ts'
 import { describeConformance } from '../../conformance/helpers/suite.ts'
 import { StoreFixture } from './helpers.ts'
 

@@ -1,6 +1,6 @@
 /** A final "no" never comes from a stale read. */
 import { expect, test } from 'vitest'
-import { connect } from '../../../src/connect.ts'
+import { connect } from '../../../src/entries/connect.ts'
 import type { HeldResult } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors.ts'
 import { bindCommands } from '../../helpers/commands.ts'

@@ -1,8 +1,8 @@
 /** Clients of a store with slow polls, a clock of whole seconds, or much clock skew. */
 import { describe, expect, test } from 'vitest'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
-import type { ConnectOptions, Store } from '../../../src/store.ts'
-import { connect } from '../../../src/store.ts'
+import type { ConnectOptions, Store } from '../../../src/entries/store.ts'
+import { connect } from '../../../src/entries/store.ts'
 import { trackOutcome } from '../../core/helpers.ts'
 import type { StoreOptions } from './helpers.ts'
 import { StoreFixture } from './helpers.ts'

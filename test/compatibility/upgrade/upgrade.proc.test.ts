@@ -21,7 +21,7 @@ import { versionError } from '../../../src/backends/shared/errors.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import type { BackendFixture } from '../../../src/testing/index.ts'
 import { describeConformance, createRealTimeFixture } from '../../conformance/helpers/suite.ts'
-import type * as connecting from '../../../src/connect.ts'
+import type * as connecting from '../../../src/entries/connect.ts'
 import {
   DatabaseServer,
   MARIADB,
@@ -235,7 +235,7 @@ describe.each(servers)('%s', (name, start) => {
   test.each(PAIRS)('%s share the record of a job', async (pair, ...roots) => {
     const url = server.url()
     const versions = (await Promise.all(
-      roots.map((root) => load(root, 'connect.ts')),
+      roots.map((root) => load(root, 'entries/connect.ts')),
     )) as (typeof connecting)[]
     const clients = versions.map(({ connect }) => closeAfterTest(connect(url, { prefix: pair })))
     for (const [writer, reader] of [clients, clients.toReversed()] as [Locks, Locks][]) {
@@ -250,7 +250,7 @@ describe.each(servers)('%s', (name, start) => {
     (_, ...roots) => {
       const createFixture = async (): Promise<BackendFixture> => {
         const versions = (await Promise.all(
-          roots.map((root) => load(root, 'connect.ts')),
+          roots.map((root) => load(root, 'entries/connect.ts')),
         )) as (typeof connecting)[]
         const url = server.url()
         return createRealTimeFixture(() =>

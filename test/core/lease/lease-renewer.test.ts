@@ -5,7 +5,7 @@ import type { Backend } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors.ts'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import type { Locks } from '../../../src/locks.ts'
-import { connect } from '../../../src/connect.ts'
+import { connect } from '../../../src/entries/connect.ts'
 import type { SimulatedTime } from '../../../src/testing/simulated.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 

@@ -11,6 +11,7 @@ import { pathToFileURL } from 'node:url'
 const FOLDERS = [
   'core/',
   'primitives/',
+  'jobs/',
   ...['engine', 'memory', 'cas', 'etcd', 'redis'].map((name) => `backends/${name}/`),
 ]
 const GENERATED_FOLDER = 'backends/etcd/grpc/proto/'

@@ -2,8 +2,8 @@
 import type { Mutant } from '../mutant.ts'
 
 const APPENDER = 'backends/etcd/requests/appender.ts'
-const COORDINATOR = 'primitives/job/coordinator.ts'
-const SCHEDULER = 'primitives/job/scheduler.ts'
+const COORDINATOR = 'jobs/coordinator.ts'
+const SCHEDULER = 'jobs/scheduler.ts'
 
 export const swarmMemoryMutants: readonly Mutant[] = [
   {
@@ -49,7 +49,7 @@ export const swarmMemoryMutants: readonly Mutant[] = [
     description: 'a resumed job stays paused',
     patches: [
       {
-        file: 'primitives/job/operations.ts',
+        file: 'jobs/operations.ts',
         find: "['paused', 'resumed']",
         replace: "['resumed']",
       },

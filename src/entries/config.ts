@@ -1,0 +1,276 @@
+/** Validates the options of `connect`, and creates a client for a backend. */
+import { debuglog } from 'node:util'
+import type { Backend } from '../contract.ts'
+import { REQUEST_TIMEOUT_MS } from '../contract.ts'
+import type { Duration } from '../util/duration.ts'
+import { parseDuration } from '../util/duration.ts'
+import {
+  checkOptionNames,
+  checkName,
+  checkOptionalBoolean,
+  checkOptionalString,
+  parseFiniteDuration,
+  parsePositiveDuration,
+} from '../util/validate.ts'
+import { checkTtl } from '../core/request/options.ts'
+import { resolvePolicy } from '../core/request/policy.ts'
+import type { ClientLimits } from '../core/client.ts'
+import { createClient } from '../core/client.ts'
+import { watchReleaseRequests } from '../admin/request-release.ts'
+import { watchSlowAcquire } from '../telemetry/slow-acquire.ts'
+import { closeOnSignal } from '../core/signal-handler.ts'
+import { Locks } from '../locks.ts'
+import { ArgumentTypeError } from '../errors.ts'
+import { describeValue } from '../util/format.ts'
+import type { Logger } from '../util/log.ts'
+import { Log } from '../util/log.ts'
+import { runInBackground } from '../runtime/async-context.ts'
+import type { Runtime } from '../runtime/runtime.ts'
+import { realRuntime } from '../runtime/runtime.ts'
+
+/** Options for `connect()`. Durations that are numbers are milliseconds. */
+export interface ConnectOptions {
+  /**
+   * Prepended to every lock name, to separate applications that share a server. Errors and events
+   * omit it, while the CLI uses the full name.
+   *
+   * @defaultValue `''`
+   */
+  readonly prefix?: string | undefined
+  /**
+   * The default time for which a lock survives without a renewal. See {@link LeaseOptions.ttl}.
+   *
+   * @defaultValue `'15s'`, or `'10m'` with the local `file:` backend
+   */
+  readonly ttl?: Duration | undefined
+  /**
+   * The default maximum time to wait for a lock. See {@link WaitOptions.wait}.
+   *
+   * @defaultValue no limit for a busy lock, but 5 s for an unavailable server (longer for a caller
+   *   that is already queued)
+   */
+  readonly wait?: Duration | undefined
+  /**
+   * The default for how long before its expiry a lease counts as lost. See
+   * {@link LeaseOptions.margin}.
+   *
+   * @defaultValue 10% of the TTL, and at least 100 ms
+   */
+  readonly margin?: Duration | undefined
+  /**
+   * The default maximum time to hold a lock, a multi-lock or a semaphore's permits, so that a
+   * function that hangs cannot block others for ever. Elections, jobs and detached leases do not
+   * inherit it. See {@link LeaseOptions.maxHold}.
+   *
+   * @defaultValue no limit, because work that outlasts its hold can overlap with the next holder.
+   *   A hold of over a minute causes the warning `HOLDFAST_LONG_HOLD`
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect('redis://localhost', { maxHold: '1m' })
+   * ```
+   */
+  readonly maxHold?: Duration | undefined
+  /** The default description of this client's requests. See {@link LeaseOptions.label}. */
+  readonly label?: string | undefined
+  /**
+   * How long `run` waits for its function after a lease loss, and how long `close` waits for
+   * running functions.
+   *
+   * @defaultValue `'5s'`
+   */
+  readonly grace?: Duration | undefined
+  /**
+   * Closes the client on SIGINT, SIGTERM and SIGUSR2 (nodemon), and then lets the signal end the
+   * process. A second signal ends it at once. If the application has its own listener for a
+   * signal, holdfast ignores that signal.
+   *
+   * It is meant for scripts and for development. Do not use it in a server or a queue worker: it
+   * does not drain requests or queue jobs, so those in flight fail with `CLOSED`.
+   *
+   * Without it, a signal ends the process at once, and its locks on a server stay held until
+   * they expire.
+   *
+   * @defaultValue `false`
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect('redis://localhost', { handleSignals: true })
+   * ```
+   */
+  readonly handleSignals?: boolean | undefined
+  /**
+   * A logger such as pino, winston or `console`. It gets this client's warnings, which are then not
+   * process warnings, and at debug level its reconnects, retries and backoff. Owner tokens and
+   * passwords are never logged. See {@link Logger} for the warning codes. `NODE_DEBUG=holdfast`
+   * prints the same messages to stderr.
+   *
+   * @defaultValue none: warnings are process warnings
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect('redis://localhost', { logger: console })
+   * ```
+   */
+  readonly logger?: Logger | undefined
+  /**
+   * Replaces clocks, timers and randomness, for tests with `simulatedTime()`.
+   *
+   * @defaultValue the real clocks and timers
+   */
+  readonly runtime?: Runtime | undefined
+  /**
+   * Redis only: the number of replicas that must acknowledge each grant and renewal. A higher
+   * number makes it less likely that a failover loses a lock, and adds latency. It can also be set
+   * in the URL, as in `redis://host?replicas=1`.
+   *
+   * @defaultValue `0`
+   */
+  readonly replicas?: number | undefined
+  /**
+   * Redis only: makes each exclusive lock also hold a plain key, so that it excludes clients that
+   * lock with `SET key value NX PX`, and they exclude it. The value is that key, with one `*` for
+   * the lock's full name: `'*'` for redlock, redsync and redis-py, and `'mutex:*'` for
+   * redis-semaphore. It can also be set in the URL, as in `redis://host?plainKeys=*`.
+   *
+   * The `keyPrefix` of a driver client precedes the key, unless the pattern or `prefix` already
+   * begins with it. `locks.admin.diagnose()` shows the result. Read locks are rejected, and
+   * semaphores and elections are not shared.
+   *
+   * @defaultValue none: locks exclude only holdfast's clients
+   */
+  readonly plainKeys?: string | undefined
+}
+
+/** Overrides the internal timeouts and limits of a client, for tests and simulations. */
+export type InternalLimits = {
+  readonly [K in Exclude<keyof ClientLimits, 'graceMs'>]?: number | undefined
+}
+
+/** Enough for 80,000 commands per second to a server that is 50 ms away. */
+const MAX_IN_FLIGHT = 4096
+/**
+ * Throughput is nearly the same for limits from 1 to 32. A higher limit keeps the order strict for
+ * more callers, but makes each hand-over more expensive on stores that rewrite the whole queue.
+ */
+const MAX_WAITERS_PER_NAME = 32
+const SLOW_ACQUIRE_AFTER_MS = 5000
+const SLOW_ACQUIRE_INTERVAL_MS = 60_000
+
+const CONNECT_OPTION_NAMES: ReadonlySet<string> = new Set([
+  'prefix',
+  'ttl',
+  'wait',
+  'margin',
+  'maxHold',
+  'label',
+  'grace',
+  'handleSignals',
+  'logger',
+  'runtime',
+  'replicas',
+  'plainKeys',
+])
+
+interface EntryPointSettings {
+  /** Whether the local backend is in use only because no URL was configured. */
+  readonly isDefaultTarget?: boolean
+  readonly onClosed?: () => void
+}
+
+/** Creates the client for a backend. */
+export function createLocks(
+  backend: Backend,
+  options: ConnectOptions,
+  limits: InternalLimits = {},
+  { isDefaultTarget = false, onClosed }: EntryPointSettings = {},
+): Locks {
+  const { prefix = '', wait, margin, maxHold, label, runtime = realRuntime } = options
+  const {
+    requestTimeoutMs = REQUEST_TIMEOUT_MS,
+    maxInFlight = MAX_IN_FLIGHT,
+    maxWaitersPerName = MAX_WAITERS_PER_NAME,
+    slowAcquireAfterMs = SLOW_ACQUIRE_AFTER_MS,
+    slowAcquireIntervalMs = SLOW_ACQUIRE_INTERVAL_MS,
+  } = limits
+  const { grace = '5s', handleSignals = false } = options
+  const policy = resolvePolicy(backend.policy)
+  const {
+    waiterTtlMs = policy.waiterTtlMs,
+    claimTimeoutMs = Math.min(policy.claimTimeoutMs, waiterTtlMs),
+  } = limits
+  const log = createLog(options)
+  const defaults = {
+    prefix,
+    ...(options.ttl === undefined
+      ? { ttlMs: policy.ttlMs, renewalTtlMs: policy.renewalTtlMs }
+      : { ttlMs: parseFiniteDuration(options.ttl, 'ttl'), renewalTtlMs: undefined }),
+    waitMs: wait === undefined ? undefined : parseDuration(wait, 'wait'),
+    marginMs: margin === undefined ? undefined : parseFiniteDuration(margin, 'margin'),
+    maxHoldMs: maxHold === undefined ? undefined : parsePositiveDuration(maxHold, 'maxHold'),
+    label,
+    recordsCallSites: log.isNodeDebugEnabled,
+  }
+  checkTtl(defaults.ttlMs, defaults.marginMs)
+  const clientLimits = {
+    requestTimeoutMs,
+    maxInFlight,
+    maxWaitersPerName,
+    waiterTtlMs,
+    claimTimeoutMs,
+    graceMs: parseFiniteDuration(grace, 'grace'),
+    slowAcquireAfterMs,
+    slowAcquireIntervalMs,
+  }
+  const hooks = { watchSlowAcquire, watchReleaseRequests }
+  // An application may create its client during the first request that needs one.
+  const client = runInBackground(() => createClient(backend, runtime, clientLimits, hooks, log))
+  client.shutdown.afterClose(async () => onClosed?.())
+  if (handleSignals)
+    client.shutdown.afterClose(runInBackground(() => closeOnSignal(client.shutdown)))
+  return new Locks({ client, defaults }, isDefaultTarget)
+}
+
+/** Creates the log for a client or its backend. They share no warning, so each has its own. */
+export function createLog({ logger, runtime = realRuntime }: ConnectOptions): Log {
+  // In workerd, `debuglog` is enabled even without `NODE_DEBUG`.
+  return new Log(runtime, logger, process.env['NODE_DEBUG'] ? debuglog('holdfast') : undefined)
+}
+
+/**
+ * Whether the only argument of `connect` is options instead of a target: a plain object that has no
+ * methods, and names at least one option. An empty object may be a missing setting, which must not
+ * select the default target.
+ */
+export function isConnectOptions(value: unknown): value is ConnectOptions {
+  if (typeof value !== 'object' || value === null) return false
+  // Recognize a plain object by the length of its prototype chain. Comparing with
+  // `Object.prototype` would fail for an object from another realm, as in Jest.
+  const prototype: unknown = Object.getPrototypeOf(value)
+  const isPlain = prototype === null || Object.getPrototypeOf(prototype) === null
+  return (
+    isPlain &&
+    Object.keys(value).some((key) => CONNECT_OPTION_NAMES.has(key)) &&
+    Object.values(value).every((field) => typeof field !== 'function')
+  )
+}
+
+export function checkConnectOptions(options: ConnectOptions): void {
+  checkOptionNames(options, CONNECT_OPTION_NAMES)
+  const { prefix, label, logger, runtime, handleSignals } = options
+  if (prefix !== undefined && prefix !== '') checkName(prefix, 'prefix')
+  checkOptionalString(label, 'label')
+  checkOptionalBoolean(handleSignals, 'handleSignals')
+  const isLogger = typeof logger?.warn === 'function' && typeof logger.debug === 'function'
+  if (logger !== undefined && !isLogger)
+    throw new ArgumentTypeError(
+      `logger is ${describeValue(logger)}; pass pino, winston, console, or an object with the methods warn and debug`,
+    )
+  if (runtime !== undefined && typeof (runtime as Partial<Runtime> | null)?.after !== 'function')
+    throw new ArgumentTypeError(
+      `runtime is ${describeValue(runtime)}; pass a runtime from simulatedTime()`,
+    )
+}

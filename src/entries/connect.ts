@@ -1,0 +1,89 @@
+/** The `connect` of the main entry point, which includes every backend but Kubernetes. */
+import { ETCD } from '../backends/etcd/definition.ts'
+import { FILE } from '../backends/file/definition.ts'
+import { MONGODB } from '../backends/mongodb/definition.ts'
+import { MYSQL } from '../backends/mysql/definition.ts'
+import { POSTGRES } from '../backends/postgres/definition.ts'
+import { REDIS } from '../backends/redis/definition.ts'
+import type { ConnectOptions, InternalLimits } from './config.ts'
+import type { Backend } from '../contract.ts'
+import type { ConnectArguments, EntryPoint, Target } from './entry-point.ts'
+import { connectWith, createBackendForTarget, getDefaultUrl } from './entry-point.ts'
+import type { Locks } from '../locks.ts'
+
+const ALL_BACKENDS: EntryPoint = [REDIS, ETCD, MYSQL, MONGODB, POSTGRES, FILE]
+
+/**
+ * Creates a lock client for the URL in `HOLDFAST_URL`. If that variable is not set, the locks are
+ * stored in files, and only cover the current user's processes on this machine. Elections and jobs
+ * then emit the warning `HOLDFAST_LOCAL_BACKEND`, unless you set `HOLDFAST_URL=file:`.
+ *
+ * No connection or file is opened until the first use.
+ *
+ * @throws `INVALID_CONFIG` if the URL is invalid.
+ *
+ * @example
+ * ```ts
+ * import { connect } from 'holdfast'
+ *
+ * const locks = connect()
+ * await locks.run('invoice:42', (lease) => console.log(lease.fencingToken))
+ * await locks.close()
+ * ```
+ */
+export function connect(): Locks
+/**
+ * Creates a lock client with options for the default target: the URL in `HOLDFAST_URL`, or else
+ * files that only cover the current user's processes on this machine.
+ *
+ * @param options - A plain object with at least one option. An empty object is rejected, because it
+ *   may come from a missing setting that was meant to select the server.
+ * @throws `INVALID_CONFIG` if the URL is invalid.
+ * @throws `TypeError` or `RangeError` if an option is invalid.
+ *
+ * @example
+ * ```ts
+ * import { connect } from 'holdfast'
+ *
+ * const locks = connect({ prefix: 'shop:', ttl: '10s' })
+ * ```
+ */
+export function connect(options: ConnectOptions): Locks
+/**
+ * Creates a lock client. No connection or file is opened until the first use.
+ *
+ * @param target - A URL such as `'redis://host'`, `'postgres://host/database'` or
+ *   `'file:/var/lib/app/locks'`, a driver client, or a backend. With `undefined` or `''`, as from
+ *   an unset variable, every operation fails. `connect` itself only emits the warning
+ *   `HOLDFAST_NO_URL`, because a build without secrets also loads your modules.
+ * @param options - The name prefix, and defaults for all locks.
+ * @throws `INVALID_CONFIG` if the URL is invalid.
+ * @throws `TypeError` or `RangeError` if the target or an option is invalid.
+ *
+ * @example
+ * ```ts
+ * import { connect } from 'holdfast'
+ *
+ * const locks = connect('redis://localhost', { prefix: 'shop:', wait: '10s' })
+ * const fromEnvironment = connect(process.env.DATABASE_URL)
+ * ```
+ */
+export function connect(target: Target | undefined, options?: ConnectOptions): Locks
+export function connect(...args: ConnectArguments): Locks {
+  return connectWith(ALL_BACKENDS, args)
+}
+
+/**
+ * Like `connect`, but overrides the client's internal timeouts. Used by simulations and by tests
+ * that run under load.
+ */
+export function connectWithTimeouts(limits: InternalLimits, ...args: ConnectArguments): Locks {
+  return connectWith(ALL_BACKENDS, args, limits)
+}
+
+export function createBackendForUrl(
+  url: string | undefined = getDefaultUrl(ALL_BACKENDS),
+  options: ConnectOptions = {},
+): Backend {
+  return createBackendForTarget(ALL_BACKENDS, url, options)
+}

@@ -1,0 +1,53 @@
+/**
+ * Locks on any store that offers versioned reads and compare-and-swap writes. The MySQL, MariaDB
+ * and MongoDB backends use the same mechanism. This entry point also has the API of `holdfast`, but
+ * no backend for a server or for files, so a bundle contains none.
+ *
+ * @module holdfast/store
+ */
+import type { Store } from '../backends/cas/index.ts'
+import { createStoreBackend } from '../backends/cas/index.ts'
+import type { ConnectOptions } from './config.ts'
+import { checkConnectOptions } from './config.ts'
+import type { Backend } from '../contract.ts'
+import { connectWith, isBackend } from './entry-point.ts'
+import type { Locks } from '../locks.ts'
+import { checkArguments } from '../util/check-arguments.ts'
+
+export * from './api.ts'
+export { classifyError, createBackend, createWatch } from '../backends/cas/index.ts'
+export type { ReadResult, Store, WriteRequest } from '../backends/cas/index.ts'
+export type { ErrorRule } from '../backends/shared/error-mapping.ts'
+export { createConnect } from './create-connect.ts'
+export type { Connect, StoreDefinition } from './create-connect.ts'
+export type { Backend } from '../contract.ts'
+export { BackendError } from '../errors.ts'
+export type { BackendErrorCode } from '../errors.ts'
+
+/**
+ * Creates a lock client for a custom store. Nothing is read or written until the first use.
+ *
+ * @param target - A store or a backend, which `locks.close()` closes. Tests may pass `'memory:'`.
+ * @param options - The name prefix, and defaults for all locks.
+ * @throws `INVALID_CONFIG` if `target` is a URL. The message names the import that takes it.
+ * @throws `TypeError` or `RangeError` if the store or an option is invalid.
+ *
+ * @example
+ * ```ts
+ * import type { Store } from 'holdfast/store'
+ * import { connect } from 'holdfast/store'
+ *
+ * export async function sendInvoice(store: Store): Promise<void> {
+ *   await using locks = connect(store, { prefix: 'shop:' })
+ *   await locks.run('invoice:42', (lease) => console.log(lease.fencingToken))
+ * }
+ * ```
+ */
+export function connect(target: Store | Backend | 'memory:', options?: ConnectOptions): Locks
+export function connect(...args: [Store | Backend | string, ConnectOptions?]): Locks {
+  checkArguments(args, ['any', 'options'], "connect(store, { prefix: 'shop:' })")
+  const [target, options = {}] = args
+  checkConnectOptions(options)
+  const isStore = typeof target !== 'string' && !isBackend(target)
+  return connectWith([], [isStore ? createStoreBackend(target, options.runtime) : target, options])
+}

@@ -1,0 +1,182 @@
+/** One attempt at a job, from the record of its start until that of its outcome. */
+import type { Client } from '../core/client.ts'
+import type { LeaseHandle } from '../core/lease/lease.ts'
+import { addMs } from '../runtime/instant.ts'
+import { getBackoffMs, isPermanentError, isServerError, withJitter } from '../util/backoff.ts'
+import { getErrorMessage } from '../util/error-info.ts'
+import type { JobLog, NewRecord } from './log.ts'
+import type { Attempt, StoredRecord } from './records.ts'
+
+interface Outcome {
+  readonly record: NewRecord
+  /** Removes the records that this one replaces. Call it when the server has confirmed this one. */
+  discardObsolete(): void
+}
+
+/** Why a run's signal was aborted. It has no secrets, so its message is always stored. */
+interface Interruption {
+  readonly name: 'Interrupted'
+  readonly code: string
+  readonly message: string
+}
+
+export interface ClaimHooks {
+  prepareSuccess(): Outcome
+  prepareFailure(thrown: unknown, interruption: Interruption | undefined): Outcome
+  onSucceeded(record: StoredRecord): void
+  onFailed(): void
+}
+
+/** The end of a job's function or command, and whether its lease had been lost by then. */
+interface RunEnd {
+  readonly success: Outcome
+  readonly wasLost: boolean
+  /** A renewal that asks the server whether the lock was removed during the run. Never rejects. */
+  readonly confirmation: Promise<void>
+}
+
+/** The right to run a job for one occurrence. The caller must release its lease. */
+export class JobClaim {
+  readonly status = 'claimed'
+  readonly lease: LeaseHandle
+  /** 1 for the first attempt at this occurrence. */
+  readonly attempt: number
+  /** Whether an operator has asked for this attempt. */
+  readonly isTriggered: boolean
+  /** Set once a failure has been recorded for a run that was interrupted. */
+  interruption: Interruption | undefined
+  readonly #scheduledAt: number
+  readonly #client: Client
+  readonly #log: JobLog
+  readonly #hooks: ClaimHooks
+  #hasOutcome = false
+
+  constructor(
+    client: Client,
+    log: JobLog,
+    lease: LeaseHandle,
+    attempt: Attempt,
+    hooks: ClaimHooks,
+  ) {
+    this.#client = client
+    this.#log = log
+    this.lease = lease
+    this.attempt = attempt.attempt
+    this.isTriggered = attempt.triggerIds !== undefined
+    this.#scheduledAt = attempt.scheduledAt
+    this.#hooks = hooks
+  }
+
+  /** A new object each time, because a job's function could change it. */
+  get scheduledAt(): Date {
+    return new Date(this.#scheduledAt)
+  }
+
+  /** Call this as soon as the work has ended. A later expiry does not invalidate the run. */
+  captureEnd(): RunEnd {
+    return {
+      success: this.#hooks.prepareSuccess(),
+      wasLost: this.lease.loss !== undefined,
+      // If the server does not reply, the local deadline has to suffice.
+      confirmation: this.lease.renew().catch(() => {}),
+    }
+  }
+
+  /**
+   * Records the run as a success. After one TTL, it continues to try in the background: a success
+   * stays true after its lease has ended, and a late record still prevents a retry.
+   *
+   * @returns A message for the operator if the server has not confirmed the record.
+   * @throws `LeaseLostError` if the lease may have ended before `end`. Nothing is recorded then.
+   */
+  async recordSuccess({ success, wasLost, confirmation }: RunEnd): Promise<string | undefined> {
+    const { lease } = this
+    const { clock } = this.#client.timing
+    if (wasLost) throw lease.loss
+    await confirmation
+    if (wasRemovedEarly(lease)) throw lease.loss
+    this.#hasOutcome = true
+    // A full server refuses the record but renews the lease, so its end is not a sufficient limit.
+    const giveUpAt = addMs(clock.now(), lease.remainingMs)
+    const problem = await this.#write(success, () => !!lease.loss || clock.now() >= giveUpAt)
+    if (problem === undefined) return undefined
+    void this.#write(success, 'background')
+    return `"${lease.name}" has succeeded, but the server has not confirmed its record (${problem}). It may run again for this occurrence.`
+  }
+
+  /**
+   * Records the run as a failure, unless it has an outcome already. Tries once while the caller
+   * waits, if the lease is still held, and then continues in the background. Never rejects.
+   *
+   * @param signal - The function's signal. Its reason says more than the `AbortError` of Node's I/O.
+   */
+  async recordFailure(thrown: unknown, signal?: AbortSignal): Promise<void> {
+    if (this.#hasOutcome) return
+    this.#hasOutcome = true
+    if (signal?.aborted) this.interruption = toInterruption(signal.reason)
+    const failure = this.#hooks.prepareFailure(thrown, this.interruption)
+    this.#hooks.onFailed()
+    // After an expiry, the server is probably unavailable.
+    const mayWait = this.lease.loss?.reason !== 'expired'
+    if (mayWait && (await this.#write(failure, () => true)) === undefined) return
+    void this.#write(failure, 'background')
+  }
+
+  /**
+   * Writes an outcome, with retries.
+   *
+   * @param limit - Says after each failure whether to give up. A write in the background does not
+   *   keep the process alive, and gives up when the client is closed.
+   * @returns Why it has given up, or `undefined` after a success.
+   */
+  async #write(
+    outcome: Outcome,
+    limit: 'background' | (() => boolean),
+  ): Promise<string | undefined> {
+    const { dispatcher, log, shutdown, timing } = this.#client
+    const { record } = outcome
+    const { name } = this.lease
+    const keepsAlive = limit !== 'background'
+    // The lease's last renewal may reset the connection, which must not hide the server's answer.
+    let refusal: string | undefined
+    for (let retryCount = 0; ; retryCount += 1) {
+      if (!keepsAlive && shutdown.isDisconnected) return 'the client was closed'
+      try {
+        await (keepsAlive ? this.#log.append(record) : this.#log.appendInBackground(record))
+        break
+      } catch (cause) {
+        const reason = getErrorMessage(cause).replace(`"${name}": `, '')
+        if (isPermanentError(cause, true)) return reason
+        if (isServerError(cause)) refusal = reason
+        if (keepsAlive && limit()) return refusal ?? reason
+        const delayMs = withJitter(getBackoffMs(retryCount), timing.runtime.random())
+        log.retry(`the outcome of job "${name}"`, delayMs)
+        await dispatcher.recovery.sleep({ name: this.#log.queueName, cause, delayMs, keepsAlive })
+      }
+    }
+    outcome.discardObsolete()
+    if (record.stored.type === 'succeeded') this.#hooks.onSucceeded(record.stored)
+    return undefined
+  }
+}
+
+const INTERRUPTION_MESSAGES: Readonly<Record<string, string>> = {
+  CLOSED: 'its client was closed, as in a shutdown',
+  closed: 'its client was closed, as in a shutdown',
+  STOPPED: 'an operator requested its release',
+  'force-released': 'an operator forced its release',
+  'max-hold': 'it exceeded maxHold',
+  expired: 'its lease expired',
+  'not-found': 'the server no longer had its lease',
+  released: 'it released its own lease',
+}
+
+function toInterruption(abortReason: unknown): Interruption {
+  const { code, reason = code } = abortReason as { code: string; reason?: string }
+  return { name: 'Interrupted', code, message: INTERRUPTION_MESSAGES[reason] ?? reason }
+}
+
+/** Whether the server has removed a lease before its deadline, at an unknown time. */
+export function wasRemovedEarly({ loss }: LeaseHandle): boolean {
+  return loss?.reason === 'not-found' || loss?.reason === 'force-released'
+}

@@ -1,0 +1,517 @@
+/**
+ * Decides whether a job runs now. A job is a mutex, which keeps its runs from overlapping, and a
+ * short log of its attempts, which keeps an occurrence from running again. An attempt takes these
+ * steps:
+ *
+ * 1. Read the log, and skip if the occurrence is done or the job is paused. Checking only under
+ *    the lock would make concurrent callers report a run that does not exist.
+ * 2. Acquire the lock, and read the log again, because another run may have just ended.
+ * 3. Record the attempt, so that it counts even if it crashes the process.
+ * 4. Run the function, record the outcome, and only then release the lock (`claim.ts`).
+ *
+ * The time comes from the server. By their own clocks, the fastest replica would always win.
+ */
+import type { JobEvent } from '../core/lease/events.ts'
+import { channels } from '../core/lease/events.ts'
+import type { Client } from '../core/client.ts'
+import type { LeaseHandle } from '../core/lease/lease.ts'
+import type { ResolvedOptions } from '../core/request/options.ts'
+import { EXCLUSIVE_LOCK_TYPE, resolveOptions } from '../core/request/options.ts'
+import type { Participant } from '../core/request/owner-info.ts'
+import { LockBusyError, UnavailableError } from '../errors.ts'
+import { isHeldByEnclosingCode } from '../telemetry/deadlock-detector.ts'
+import type { TimeoutInstant } from '../runtime/instant.ts'
+import { addMs, DISTANT_PAST, msBetween } from '../runtime/instant.ts'
+import { onAbort } from '../util/abort.ts'
+import { getBackoffMs, isTimeout, withJitter } from '../util/backoff.ts'
+import type { Calendar, Period, Schedule } from '../util/cron.ts'
+import { createCachedCalendar, resolveSchedule } from '../util/cron.ts'
+import { getErrorCode, getErrorMessage, isLockBusyError } from '../util/error-info.ts'
+import { formatElapsed } from '../util/format.ts'
+import { checkOptionalBoolean } from '../util/validate.ts'
+import { acquireWithEnclosingLocks } from '../primitives/acquire-in-context.ts'
+import type { LockClientDependencies } from '../primitives/lockable.ts'
+import { JobClaim } from './claim.ts'
+import type { NewRecord } from './log.ts'
+import { JobLog } from './log.ts'
+import type {
+  Attempt,
+  AttemptRecord,
+  Entry,
+  History,
+  LogSnapshot,
+  RetryLimits,
+  StoredRecord,
+} from './records.ts'
+import {
+  findLatest,
+  getRecordTtlMs,
+  hasSchedule,
+  MAX_CLOCK_SKEW_MS,
+  selectObsolete,
+  summarize,
+  toJobAttempt,
+  toJobError,
+  toJobOperation,
+} from './records.ts'
+import type { JobLockMetadata } from './status.ts'
+import { OVERDUE_SHARE, readHolder, toJobRun } from './status.ts'
+import type { JobOptions, JobSkip } from './types.ts'
+import { WarningLimiter } from '../util/warning-limiter.ts'
+
+/** An external trigger that is this early waits for its occurrence, instead of skipping. */
+const MAX_EARLY_MS = 5000
+/** Limits `MAX_EARLY_MS` for short periods. */
+const MAX_EARLY_SHARE = 0.1
+/** Bounds the size of a record. Further triggers, which are concurrent ones, get the next attempt. */
+const MAX_SERVED_TRIGGERS = 20
+const OPTION_NAMES: ReadonlySet<string> = new Set([
+  'cron',
+  'timeZone',
+  'storeErrorMessage',
+  'ttl',
+  'margin',
+  'maxHold',
+  'label',
+])
+
+const jobChannel = channels['holdfast:job']
+
+/** What one read of the log says about the current occurrence, which is `period.start`. */
+export interface JobState extends LogSnapshot, History {
+  readonly period: Period
+  /** The success of this occurrence. In a rolling deploy, it may be that of a later one. */
+  readonly success: AttemptRecord | undefined
+  /** The last attempt at this occurrence. */
+  readonly lastAttempt: AttemptRecord | undefined
+}
+
+type JobTimes = { readonly [K in 'lastSuccessAt' | 'dueAt' | 'pausedAt']?: number | undefined }
+
+/** What a started job requires of an attempt. */
+export interface AttemptRules {
+  readonly isDue: (state: JobState) => boolean
+  readonly retryLimits?: RetryLimits
+}
+
+/** `run` starts an attempt if an operator wants one, or if the job is neither done nor paused. */
+const RUN_RULES: AttemptRules = {
+  isDue: ({ triggers, success, pause }) => triggers.length > 0 || !(success ?? pause),
+}
+
+/** When a call stops waiting for the lock or the server. */
+interface WaitLimit {
+  readonly deadline: TimeoutInstant
+  readonly signal: AbortSignal | undefined
+}
+
+const NO_WAIT: WaitLimit = { deadline: DISTANT_PAST, signal: undefined }
+
+/** Receives a message for the operator. The library and the CLI show them differently. */
+export type JobWarner = (
+  code: 'JOB_OVERDUE' | 'JOB_FAILED' | 'JOB_CLOCK_SKEW',
+  message: string,
+) => void
+
+/** The library and the CLI share this class. */
+export class JobCoordinator {
+  readonly name: string
+  readonly calendar: Calendar
+  readonly #scope: LockClientDependencies
+  readonly #client: Client
+  readonly #request: ResolvedOptions
+  readonly #schedule: Schedule
+  readonly #storesErrorMessage: boolean
+  readonly #log: JobLog
+  readonly #warn: JobWarner
+  /** The server's time minus the monotonic clock, as of the last read. */
+  #serverOffsetMs: number | undefined
+  /** What the next event reports. */
+  #times: JobTimes = {}
+  #emittedTimes: JobTimes = {}
+  /** The run and the occurrence of the last report of an overdue run. */
+  #lastOverdueReport = ''
+  readonly #clockSkewLimiter: WarningLimiter
+
+  /** @throws `TypeError` or `RangeError` if an argument is invalid. */
+  constructor(scope: LockClientDependencies, name: string, options: JobOptions, warn: JobWarner) {
+    const defaults = { ...scope.defaults, waitMs: 0, maxHoldMs: Infinity }
+    this.#request = resolveOptions(name, EXCLUSIVE_LOCK_TYPE, options, defaults, OPTION_NAMES)
+    const { storeErrorMessage = false } = options
+    checkOptionalBoolean(storeErrorMessage, 'storeErrorMessage')
+    this.#schedule = resolveSchedule(options)
+    this.calendar = createCachedCalendar(this.#schedule)
+    this.name = name
+    this.#scope = scope
+    this.#client = scope.client
+    this.#storesErrorMessage = storeErrorMessage
+    this.#log = new JobLog(scope, name)
+    this.#warn = warn
+    this.#clockSkewLimiter = new WarningLimiter(scope.client.timing.runtime)
+  }
+
+  get logQueueName(): string {
+    return this.#log.queueName
+  }
+
+  // External triggers
+
+  /**
+   * Starts an attempt at the latest occurrence, unless that is running, done or paused. See `Job.run` for
+   * the errors.
+   *
+   * @param signal - Cancels the wait.
+   */
+  async claim(waitMs: number, signal?: AbortSignal): Promise<JobClaim | JobSkip> {
+    let outcome: JobClaim | JobSkip | undefined
+    try {
+      const deadline = addMs(this.#client.timing.timeouts.now(), waitMs)
+      return (outcome = await this.#claimOrSkip({ deadline, signal }))
+    } finally {
+      if (outcome?.status !== 'claimed') this.emit('skipped')
+    }
+  }
+
+  async #claimOrSkip(limit: WaitLimit): Promise<JobClaim | JobSkip> {
+    let state = await this.#readAfterImminentOccurrence(limit)
+    while (RUN_RULES.isDue(state)) {
+      const lease = await this.#acquireWithin(state, limit)
+      if (lease) {
+        const outcome = await this.#beginIfDue(lease, limit, RUN_RULES)
+        if (outcome instanceof JobClaim) return outcome
+        state = outcome
+        continue
+      }
+      // Read the holder first. If its run ends in between, the second read finds the record.
+      const holder = await this.readHolder(state)
+      state = await this.read(limit)
+      if (holder && RUN_RULES.isDue(state)) return this.#skipBehind(holder, state)
+    }
+    const { pause, success, period } = state
+    return pause
+      ? { status: 'paused', ...toJobOperation(pause), ...toDates(period) }
+      : { status: 'done', ...toJobAttempt(success!), ...toDates(period) }
+  }
+
+  /** A trigger fires by this machine's clock, which may be a little ahead of the server's. */
+  async #readAfterImminentOccurrence(limit: WaitLimit): Promise<JobState> {
+    const { shutdown, timing } = this.#client
+    let state = await this.read(limit)
+    const { start, end } = state.period
+    const maxEarlyMs = Math.min(MAX_EARLY_MS, MAX_EARLY_SHARE * (end - start))
+    // Checked after each read, because the server's clock may be set back during the wait.
+    const isImminent = ({ now, period }: JobState): boolean => {
+      const leadMs = timing.runtime.wallMs() - now
+      const triggeredAt = now + (leadMs > 0 && leadMs <= MAX_CLOCK_SKEW_MS ? leadMs : 0)
+      return period.end === end && end - triggeredAt <= maxEarlyMs
+    }
+    for (let waitedMs = 0; isImminent(state) && waitedMs <= MAX_CLOCK_SKEW_MS;) {
+      const sleepMs = Math.min(end - state.now, MAX_EARLY_MS)
+      const cleanUps: (() => void)[] = []
+      await timing.sleep(sleepMs, (wake) => {
+        cleanUps.push(shutdown.register({ handleClose: wake }))
+        if (limit.signal) cleanUps.push(onAbort(limit.signal, wake))
+      })
+      for (const cleanUp of cleanUps) cleanUp()
+      waitedMs += sleepMs
+      state = await this.read(limit)
+    }
+    return state
+  }
+
+  #skipBehind(holder: Participant, { now, period }: JobState): JobSkip {
+    // If `holdfast run NAME --cron @daily` starts a program that skips the job NAME and exits with
+    // 0, the occurrence would count as done without a run.
+    if (isHeldByEnclosingCode(this.name, holder))
+      throw new LockBusyError(this.name, {
+        holder: String(holder.owner),
+        selfDeadlock: 'This job runs under that lock. Acquire the lock only once.',
+      })
+    const run = toJobRun(holder, now, period.end - period.start)
+    return { status: 'running', ...run, ...toDates(period) }
+  }
+
+  // Attempts
+
+  /**
+   * Tries the lock, and starts an attempt if one is still due under it. Records a crash that it
+   * finds there in any case.
+   *
+   * @returns `'busy'` if another caller has the lock.
+   */
+  async tryClaim(state: JobState, rules: AttemptRules): Promise<JobClaim | 'busy' | 'not-due'> {
+    const lease = await this.#acquire(state, 0)
+    if (!lease) return 'busy'
+    const outcome = await this.#beginIfDue(lease, NO_WAIT, rules)
+    return outcome instanceof JobClaim ? outcome : 'not-due'
+  }
+
+  /** Returns the holder of the job's lock, and reports it if its run is overdue. */
+  async readHolder({ now, period }: JobState): Promise<Participant | undefined> {
+    const holder = await readHolder(this.#scope, this.name)
+    if (holder && toJobRun(holder, now, period.end - period.start).isOverdue)
+      this.#reportOverdue(holder.fencingToken, String(holder.owner), holder.heldMs ?? 0)
+    return holder
+  }
+
+  /**
+   * Tries the lock before it waits. What the reads of the log have left of `wait` may be shorter
+   * than a round trip, and that must not cost the run if the lock is free.
+   */
+  async #acquireWithin(state: JobState, limit: WaitLimit): Promise<LeaseHandle | undefined> {
+    const lease = await this.#acquire(state, 0, limit.signal)
+    const waitMs = msBetween(this.#client.timing.timeouts.now(), limit.deadline)
+    return lease ?? (waitMs > 0 ? this.#acquire(state, waitMs, limit.signal) : undefined)
+  }
+
+  /** Returns `undefined` if the lock is busy. */
+  async #acquire(
+    { period }: JobState,
+    waitMs: number,
+    signal?: AbortSignal,
+  ): Promise<LeaseHandle | undefined> {
+    const request = { ...this.#request, waitMs, signal }
+    const metadata: JobLockMetadata = { jobPeriodMs: period.end - period.start }
+    // A wait always follows a try that the server has answered.
+    const extras = { metadata, hasProgress: waitMs > 0 }
+    try {
+      return await acquireWithEnclosingLocks(this.#client, request, [], extras)
+    } catch (error) {
+      if (isLockBusyError(error)) return undefined
+      throw error
+    }
+  }
+
+  /** Returns the state in which no attempt was due. Releases the lease unless one begins. */
+  async #beginIfDue(
+    lease: LeaseHandle,
+    limit: WaitLimit,
+    { isDue, retryLimits }: AttemptRules,
+  ): Promise<JobClaim | JobState> {
+    let state: JobState
+    try {
+      state = await this.read(limit)
+      // An attempt records its outcome under the lock, so this one has crashed or lost its lease.
+      if (state.unfinished && !lease.loss) {
+        await this.#recordCrash(state.unfinished, state, limit)
+        state = await this.read(limit)
+      }
+      if (isDue(state)) return await this.#begin(lease, state, limit, retryLimits)
+    } catch (error) {
+      void lease.release()
+      throw error
+    }
+    await lease.release()
+    return state
+  }
+
+  async #begin(
+    lease: LeaseHandle,
+    state: JobState,
+    limit: WaitLimit,
+    retryLimits: RetryLimits | undefined,
+  ): Promise<JobClaim> {
+    const { period, now, lastAttempt, success, triggers } = state
+    const triggerIds = triggers.slice(0, MAX_SERVED_TRIGGERS).map(({ id }) => id)
+    const attempt: Attempt = {
+      runId: String(lease.fencingToken),
+      scheduledAt: period.start,
+      attempt: (lastAttempt?.attempt ?? 0) + 1,
+      startedAt: now,
+      dueAt: success ? state.dueAt : Math.min(state.dueAt, period.start),
+      triggerIds: triggerIds.length > 0 ? triggerIds : undefined,
+      // A started replica also retries an attempt of `run`.
+      retryLimits: retryLimits ?? lastAttempt?.retryLimits,
+    }
+    const start = this.#createRecord({ type: 'started', ...attempt })
+    throwIfLost(lease)
+    try {
+      await this.#retry(() => this.#log.append(start), limit)
+      throwIfLost(lease)
+    } catch (error) {
+      // The function has not started, so this must neither use up an attempt nor look like a crash.
+      this.#log.retract(start.stored)
+      throw error
+    }
+    this.#times = { ...this.#times, dueAt: attempt.dueAt }
+    this.#watchForOverdue(lease, period)
+    this.emit('started')
+    const finish = (outcome: Entry & Attempt) => ({
+      record: this.#createRecord(outcome),
+      discardObsolete: () =>
+        this.#log.discard([...selectObsolete(state.records, outcome), start.stored]),
+    })
+    return new JobClaim(this.#client, this.#log, lease, attempt, {
+      prepareSuccess: () => finish({ type: 'succeeded', ...attempt }),
+      prepareFailure: (thrown, interruption) => {
+        const error = toJobError(thrown, this.#storesErrorMessage)
+        return finish({ type: 'failed', ...attempt, error: { ...error, ...interruption } })
+      },
+      onSucceeded: ({ at }: StoredRecord) => {
+        this.#times = { ...this.#times, lastSuccessAt: at, dueAt: period.end }
+        this.emit('succeeded')
+      },
+      onFailed: () => this.emit('failed'),
+    })
+  }
+
+  async #recordCrash(crashed: AttemptRecord, state: JobState, limit: WaitLimit): Promise<void> {
+    const { runId, scheduledAt, attempt, startedAt, owner, triggerIds, retryLimits } = crashed
+    // The record gets this schedule, for which nothing is due because of another one's crash.
+    const isSameSchedule = hasSchedule(crashed, this.#schedule)
+    const dueAt = Math.min(state.dueAt, isSameSchedule ? crashed.dueAt : Infinity)
+    // Without the IDs, the triggers of the crashed attempt would be pending again.
+    const copy = { runId, scheduledAt, attempt, startedAt, triggerIds, retryLimits }
+    const failure = { type: 'failed', ...copy, dueAt } as const
+    const record = { ...this.#createRecord(failure), owner: { label: undefined, ...owner } }
+    await this.#retry(() => this.#log.append(record), limit)
+    this.#log.discard(selectObsolete(state.records, failure))
+    this.emit('failed')
+    this.#warn(
+      'JOB_FAILED',
+      `"${this.name}" failed in attempt ${attempt} for ${new Date(scheduledAt).toISOString()}: ${String(owner)} has crashed, stalled or lost the server.`,
+    )
+  }
+
+  // The log
+
+  /** Reads the state of the job. If the log has another schedule or none, it records this one. */
+  async read(limit: WaitLimit = NO_WAIT): Promise<JobState> {
+    const readLog = (): Promise<LogSnapshot> => this.#log.readConsistently()
+    let snapshot = await this.#retry(readLog, limit)
+    if (!hasSchedule(findLatest(snapshot.records), this.#schedule)) {
+      const definition = this.#createRecord({ type: 'defined' })
+      await this.#retry(() => this.#log.append(definition), limit)
+      this.#log.discard(snapshot.records.filter(({ type }) => type === 'defined'))
+      // An empty queue has no snapshot, so only this read may tell the server's time.
+      snapshot = await this.#retry(readLog, limit)
+    }
+    const { records, now, isServerTime } = snapshot
+    // The log was lost or removed in between, and this machine's clock must not stand in.
+    if (records.length === 0)
+      throw new UnavailableError(this.name, `"${this.name}": its log was removed`)
+    const { runtime } = this.#client.timing
+    this.#serverOffsetMs = isServerTime ? now - runtime.monotonicMs() : undefined
+    if (!isServerTime) this.#warnOfClockSkew(snapshot)
+    const history = summarize(snapshot, this.#schedule, this.calendar)
+    const { attempts, lastSuccess, dueAt, pause } = history
+    const period = this.calendar(now)
+    this.#times = { lastSuccessAt: lastSuccess?.at, dueAt, pausedAt: pause?.at }
+    return {
+      ...snapshot,
+      ...history,
+      period,
+      success: lastSuccess && lastSuccess.scheduledAt >= period.start ? lastSuccess : undefined,
+      lastAttempt: attempts.findLast(({ scheduledAt }) => scheduledAt === period.start),
+    }
+  }
+
+  #createRecord(entry: Entry): NewRecord {
+    const at = this.#now
+    return {
+      stored: { ...entry, ...this.#schedule, id: this.#client.timing.runtime.token(), at },
+      ttlMs: getRecordTtlMs(this.calendar, at),
+      owner: { label: this.#request.label },
+    }
+  }
+
+  /** Retries during an outage until `wait` ends, as an acquisition does. */
+  async #retry<T>(send: () => Promise<T>, { deadline, signal }: WaitLimit): Promise<T> {
+    const { backend, dispatcher, log, timing } = this.#client
+    const { name } = this
+    for (let retryCount = 0; ; retryCount += 1) {
+      signal?.throwIfAborted()
+      try {
+        return await send()
+      } catch (cause) {
+        const isNotReplicated = getErrorCode(cause) === 'NOT_REPLICATED'
+        if (getErrorCode(cause) !== 'UNAVAILABLE' && !isNotReplicated) throw cause
+        const remainingMs = msBetween(timing.timeouts.now(), deadline)
+        if (remainingMs <= 0 && (isTimeout(cause) || isNotReplicated)) throw cause
+        const message = `"${name}": the server (${backend.kind}) is unavailable: ${getErrorMessage(cause)}`
+        if (remainingMs <= 0) throw new UnavailableError(name, message, { cause })
+        const backoffMs = withJitter(getBackoffMs(retryCount), timing.runtime.random())
+        log.retry(`the log of job "${name}"`, backoffMs, cause)
+        const delayMs = Math.min(backoffMs, remainingMs)
+        const backoff = { name: this.#log.queueName, cause, delayMs, keepsAlive: true }
+        await dispatcher.recovery.sleep(backoff)
+      }
+    }
+  }
+
+  // Reports
+
+  emit(type: JobEvent['type']): void {
+    const { lastSuccessAt, dueAt, pausedAt } = this.#times
+    this.#emittedTimes = this.#times
+    const toDate = (at: number | undefined) => (at === undefined ? undefined : new Date(at))
+    const event: JobEvent = {
+      lockName: this.name,
+      type,
+      lastSuccessAt: toDate(lastSuccessAt),
+      dueAt: toDate(dueAt),
+      pausedAt: toDate(pausedAt),
+    }
+    jobChannel.publish(event)
+  }
+
+  /** Keeps the metrics of a replica current while others run the job. */
+  emitIfChanged(): void {
+    const { dueAt, pausedAt } = this.#emittedTimes
+    if (this.#times.dueAt !== dueAt || this.#times.pausedAt !== pausedAt) this.emit('skipped')
+  }
+
+  /** Reports this process's own run, because no other call may come while it lasts. */
+  #watchForOverdue(lease: LeaseHandle, { start, end }: Period): void {
+    const overdueMs = OVERDUE_SHARE * (end - start)
+    const timer = this.#client.timing.timeouts.scheduleAfter(overdueMs, () =>
+      lease.runInContext(() => this.#reportOverdue(lease.fencingToken, 'this process', overdueMs)),
+    )
+    lease.addInternalListener('released', () => timer.cancel())
+    lease.addInternalListener('lost', () => timer.cancel())
+  }
+
+  #reportOverdue(fencingToken: bigint, owner: string, runningMs: number): void {
+    const report = `${fencingToken} ${this.calendar(this.#now).start}`
+    if (report === this.#lastOverdueReport) return
+    this.#lastOverdueReport = report
+    this.emit('overdue')
+    this.#warn(
+      'JOB_OVERDUE',
+      `"${this.name}" is overdue: ${owner} has been running it for ${formatElapsed(runningMs)}, and no other run can start until it ends.`,
+    )
+  }
+
+  /**
+   * etcd has no clock, but it counts down the TTL of a record. If a record is older by that than by
+   * its timestamp, its writer's clock is ahead. The opposite proves nothing, because a new leader
+   * restarts all TTLs.
+   */
+  #warnOfClockSkew({ records, now }: LogSnapshot): void {
+    // Only the latest record, because the clock behind an older one may have been corrected.
+    // An operator's clock does not decide when the job runs.
+    const latest = findLatest(records.filter(({ type }) => type !== 'paused' && type !== 'resumed'))
+    const leadMs = latest ? latest.at + latest.elapsedTtlMs - now : 0
+    if (!latest || leadMs <= MAX_EARLY_MS || !this.#clockSkewLimiter.claim(this.name)) return
+    this.#warn(
+      'JOB_CLOCK_SKEW',
+      `"${this.name}": the clock of ${String(latest.owner)} is ${formatElapsed(leadMs)} ahead of this machine's. The server (${this.#client.backend.kind}) has no clock, so the job runs by the fastest one. Synchronize the clocks.`,
+    )
+  }
+
+  /** The server's time, as far as it is known. */
+  get #now(): number {
+    const { runtime } = this.#client.timing
+    const offsetMs = this.#serverOffsetMs
+    return Math.floor(offsetMs === undefined ? runtime.wallMs() : runtime.monotonicMs() + offsetMs)
+  }
+}
+
+/** The function has not started, so a closed client must not be reported as a lost lease. */
+function throwIfLost({ loss }: LeaseHandle): void {
+  if (loss) throw loss.reason === 'closed' ? loss.cause : loss
+}
+
+function toDates({ start, end }: Period): { readonly scheduledAt: Date; readonly dueAt: Date } {
+  return { scheduledAt: new Date(start), dueAt: new Date(end) }
+}

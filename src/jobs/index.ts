@@ -1,0 +1,162 @@
+/**
+ * Scheduled jobs.
+ *
+ * | File             | Responsibility                                          |
+ * | ---------------- | ------------------------------------------------------- |
+ * | `scheduler.ts`   | when a started job makes an attempt                     |
+ * | `coordinator.ts` | whether an attempt may begin, for every kind of trigger |
+ * | `claim.ts`       | the outcome of one attempt                              |
+ * | `log.ts`         | the records on the server, which `records.ts` defines   |
+ * | `status.ts`      | what operators see                                      |
+ * | `operations.ts`  | what operators do                                       |
+ * | `wake-ups.ts`    | how idle replicas learn of that                         |
+ */
+import type { Client } from '../core/client.ts'
+import { getEnclosingLocksOfClient } from '../core/lock-context.ts'
+import { formatQueueName } from '../core/request/options.ts'
+import { ClosedError, HoldfastError, LeaseLostError } from '../errors.ts'
+import { checkArguments } from '../util/check-arguments.ts'
+import { parseDuration } from '../util/duration.ts'
+import { checkNotGenerator, warnIfGenerator } from '../util/generators.ts'
+import { checkOptionNames } from '../util/validate.ts'
+import { replaceTask } from '../primitives/background-task.ts'
+import type { LockClientDependencies } from '../primitives/lockable.ts'
+import { runAndRelease } from '../primitives/lockable.ts'
+import type { JobClaim } from './claim.ts'
+import { wasRemovedEarly } from './claim.ts'
+import { JobCoordinator } from './coordinator.ts'
+import { JobScheduler, parseStartOptions } from './scheduler.ts'
+import type { Job, JobContext, JobOptions, JobResult, JobRunOptions } from './types.ts'
+
+const RUN_OPTION_NAMES: ReadonlySet<string> = new Set(['wait'])
+
+/** Implements `Locks.job`. */
+export function createJob<T>(
+  scope: LockClientDependencies,
+  name: string,
+  options: JobOptions,
+  fn: (context: JobContext) => T | Promise<T>,
+): Job<T> {
+  checkNotGenerator(fn)
+  const { client } = scope
+  let scheduler: JobScheduler | undefined
+  const coordinator = new JobCoordinator(scope, name, options, (code, message) => {
+    client.log.warn(code, message)
+    if (code === 'JOB_FAILED') scheduler?.forwardWarning(code, message)
+  })
+  const callsInProgress = new Set<Promise<unknown>>()
+
+  const runClaim = (claim: JobClaim): Promise<JobResult<T>> => runClaimed(client, claim, fn)
+
+  async function claimAndRun(runOptions: JobRunOptions = {}): Promise<JobResult<T>> {
+    checkArguments(arguments, ['options'], "run({ wait: '10s' })")
+    checkOptionNames(runOptions, RUN_OPTION_NAMES)
+    const claim = await coordinator.claim(parseDuration(runOptions.wait ?? 0, 'wait'))
+    return claim.status === 'claimed' ? runClaim(claim) : claim
+  }
+
+  const job: Job<T> = {
+    start(startOptions = {}) {
+      checkArguments(arguments, ['options'], 'start({ attempts: 3, onError })')
+      const policy = parseStartOptions(startOptions)
+      if (client.shutdown.isClosed) throw new ClosedError(name)
+      scheduler = replaceTask(client, {
+        key: `job:${name}`,
+        start: (predecessor) =>
+          new JobScheduler(client, coordinator, policy, runClaim, predecessor),
+        warn: () =>
+          client.log.warn(
+            'JOB_REPLACED',
+            `"${name}" was started again, and replaces its earlier version. That is normal after a hot reload. Otherwise, give each job its own name.`,
+          ),
+      })
+      return job
+    },
+    async stop() {
+      scheduler?.stop()
+      // A run of this job, or of the one that it replaces, is waiting for this call.
+      const enclosing = getEnclosingLocksOfClient(client).flatMap(({ lease }) => lease.parts)
+      // An election or a semaphore of the same name has another queue, and blocks no run.
+      const queueName = formatQueueName('lock', scope.defaults.prefix, name)
+      if (enclosing.some(({ heldLock }) => heldLock.ref.name === queueName)) return
+      await scheduler?.ended
+      while (callsInProgress.size > 0) await Promise.allSettled(callsInProgress)
+    },
+    run(...args) {
+      const call = claimAndRun(...args)
+      callsInProgress.add(call)
+      return call.finally(() => callsInProgress.delete(call))
+    },
+  }
+  return job
+}
+
+async function runClaimed<T>(
+  client: Client,
+  claim: JobClaim,
+  fn: (context: JobContext) => T | Promise<T>,
+): Promise<JobResult<T>> {
+  const { lease, attempt, isTriggered } = claim
+  const stopWatchingExit = lease.addInternalListener('exiting', () =>
+    client.log.warn(
+      'JOB_FAILED',
+      `"${lease.name}" was interrupted, because the process is exiting.`,
+    ),
+  )
+  const stopWatchingRequests = lease.on('release-requested', (requester) =>
+    lease.interrupt(createStoppedError(lease.name, requester)),
+  )
+  let returned: { readonly result: T } | undefined
+  let endsWithCommit = false
+  let result: JobResult<T> | undefined
+  let finishing: Promise<JobResult<T>> | undefined
+  const finish = async (value: T): Promise<JobResult<T>> => {
+    result = { status: 'ran', scheduledAt: claim.scheduledAt, value }
+    // Without this, a shutdown during a server restart would let another replica repeat the run.
+    client.shutdown.extendGracePeriod(Promise.allSettled([running]))
+    const problem = await claim.recordSuccess(claim.captureEnd())
+    // Synchronous, because many programs call `process.exit` as soon as the job has ended.
+    if (problem) client.log.warnSync('JOB_COMPLETION_UNCONFIRMED', problem)
+    return result
+  }
+  const work = async (): Promise<JobResult<T>> => {
+    const { scheduledAt } = claim
+    const value = await fn({ scheduledAt, attempt, isTriggered, signal: lease.signal, lease })
+    returned = { result: value }
+    endsWithCommit = lease.transactions?.hasJustCommitted === true
+    warnIfGenerator(client.log, lease.name, value)
+    stopWatchingExit()
+    stopWatchingRequests()
+    // After a termination signal, the signals of the leases abort a moment later.
+    if (client.shutdown.isTerminating) lease.interrupt(new ClosedError())
+    // A function that was told to stop may have returned without finishing its work.
+    lease.signal.throwIfAborted()
+    lease.assertHeld()
+    finishing = finish(value)
+    return finishing
+  }
+  const running = runAndRelease(client, lease, () =>
+    work().catch(async (error: unknown) => {
+      // The next holder of the lock would take an attempt without an outcome for a crash.
+      await claim.recordFailure(error, lease.signal)
+      throw error
+    }),
+  )
+  try {
+    return await running
+  } catch (error) {
+    // With a short `grace`, a lost lease rejects `running` before the outcome is decided.
+    if (finishing) await Promise.allSettled([finishing])
+    // A lease that expired after the function had returned has still covered the whole run.
+    if (result && (endsWithCommit || !wasRemovedEarly(lease))) return result
+    // The function has outlived its lease, or has never started.
+    await claim.recordFailure(error, lease.signal)
+    throw returned && error instanceof LeaseLostError ? error.withOutcome(returned) : error
+  }
+}
+
+/** Creates the abort reason of a job's `signal` for an operator's request to release its lock. */
+function createStoppedError(name: string, requester = 'another client'): HoldfastError {
+  const message = `${requester} has requested the release of "${name}". Stop; this attempt counts as failed.`
+  return new HoldfastError('STOPPED', name, message)
+}

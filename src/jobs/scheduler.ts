@@ -1,0 +1,273 @@
+/**
+ * Implements `Job.start`. Each replica sleeps until an attempt is due by the log and the server's
+ * clock, and then tries the job's lock. No replica is special, so any of them can take over.
+ */
+import type { Client } from '../core/client.ts'
+import { runWithoutLocks } from '../core/lock-context.ts'
+import { HoldfastError } from '../errors.ts'
+import { getBackoffMs, isPermanentError, withJitter } from '../util/backoff.ts'
+import { formatElapsed } from '../util/format.ts'
+import { createWarning } from '../util/log.ts'
+import {
+  checkFunction,
+  checkOptionNames,
+  parseCount,
+  parseFiniteDuration,
+  parsePositiveDuration,
+} from '../util/validate.ts'
+import type { JobClaim } from './claim.ts'
+import type { JobCoordinator, JobState } from './coordinator.ts'
+import type { RetryLimits } from './records.ts'
+import { getRetryAt, MAX_INSTANT } from './records.ts'
+import { Sleeper } from './sleeper.ts'
+import type { JobStartOptions } from './types.ts'
+import { listenForWakeUps } from './wake-ups.ts'
+import { formatError, getStackFrames } from '../util/format-error.ts'
+
+/** A started job reads its log at least this often, even if a wake-up is lost. */
+const MAX_POLL_INTERVAL_MS = 5 * 60_000
+/** How often a replica checks whether the run of another one has ended. */
+const RUNNING_POLL_INTERVAL_MS = 5000
+/**
+ * How long an attempt that has lost its lock gets to record its outcome, before it counts as
+ * crashed. After an outage, its process may need a request timeout and a backoff to reconnect.
+ */
+const LATE_OUTCOME_MS = 10_000
+const OPTION_NAMES: ReadonlySet<string> = new Set(['attempts', 'backoff', 'startWithin', 'onError'])
+
+export interface RetryPolicy {
+  readonly limits: RetryLimits
+  readonly onError: ((error: unknown) => unknown) | undefined
+}
+
+/** @throws `TypeError` or `RangeError` if an option is invalid. */
+export function parseStartOptions(options: JobStartOptions): RetryPolicy {
+  checkOptionNames(options, OPTION_NAMES)
+  const { attempts = 3, backoff = '1m', startWithin = Infinity, onError } = options
+  if (onError !== undefined) checkFunction(onError, 'onError')
+  const limits = {
+    maxAttempts: parseCount(attempts, 'attempts', Number.MAX_SAFE_INTEGER),
+    backoffMs: parseFiniteDuration(backoff, 'backoff'),
+    startWithinMs: Math.min(parsePositiveDuration(startWithin, 'startWithin'), MAX_INSTANT),
+  }
+  return { limits, onError }
+}
+
+export class JobScheduler {
+  /** Resolves when the scheduler has stopped, and its run has ended. Never rejects. */
+  readonly ended: Promise<void>
+  readonly #client: Client
+  readonly #job: JobCoordinator
+  readonly #policy: RetryPolicy
+  readonly #run: (claim: JobClaim) => Promise<unknown>
+  /** On the monotonic clock. */
+  readonly #startedAt: number
+  readonly #allowExit: () => void
+  readonly #sleeper: Sleeper
+  #isStopped = false
+  /** The occurrence that needs no further attempt. This outlasts a loss of the server's data. */
+  #settledAt: number | undefined
+  /** The last success of this process, whose record may not have reached the server. */
+  #succeededRunId: string | undefined
+  #hasReadLog = false
+  /** The last occurrence that was reported as missed. */
+  #missedAt: number | undefined
+  /** The attempt that has neither an outcome nor the lock, and since when on the monotonic clock. */
+  #orphan: { readonly runId: string; readonly since: number } | undefined
+
+  /**
+   * @param run - Runs the function of a claim. Rejects if the attempt fails.
+   * @param predecessor - The end of the scheduler that this one replaces.
+   */
+  constructor(
+    client: Client,
+    job: JobCoordinator,
+    policy: RetryPolicy,
+    run: (claim: JobClaim) => Promise<unknown>,
+    predecessor: Promise<void> | undefined,
+  ) {
+    const { runtime } = client.timing
+    this.#client = client
+    this.#job = job
+    this.#policy = policy
+    this.#run = run
+    this.#startedAt = runtime.monotonicMs()
+    this.#allowExit = runtime.stayAlive()
+    this.#sleeper = new Sleeper(runtime)
+    const stopListening = listenForWakeUps(client, job.logQueueName, () => this.#sleeper.wake())
+    const unregister = client.shutdown.register({ handleClose: () => this.stop() })
+    this.ended = Promise.resolve(predecessor)
+      // The runs are not part of the critical section that has called `start`.
+      .then(() => runWithoutLocks(() => this.#loop()))
+      .finally(unregister)
+      .finally(stopListening)
+  }
+
+  get isStopped(): boolean {
+    return this.#isStopped
+  }
+
+  stop(): void {
+    this.#isStopped = true
+    this.#allowExit()
+    this.#sleeper.wake()
+  }
+
+  /** Records the schedule. The loop may be in a backoff, or waiting for the caller's own run. */
+  async register(): Promise<void> {
+    if (!this.#hasReadLog && !this.#isStopped) await this.#job.read()
+  }
+
+  /** Tells `onError` of a failure that has no error of its own. */
+  forwardWarning(code: 'JOB_FAILED' | 'JOB_MISSED', message: string): void {
+    if (!this.#isStopped) void this.#callOnError(createWarning(code, message))
+  }
+
+  async #loop(): Promise<void> {
+    const { runtime } = this.#client.timing
+    let failureCount = 0
+    while (!this.#isStopped) {
+      let sleepMs: number
+      try {
+        sleepMs = await this.#step()
+        failureCount = 0
+      } catch (error) {
+        if (this.#isStopped) return
+        if (failureCount === 0) this.#report(error, 'cannot start, and keeps trying')
+        // The owner of an unfinished attempt could not reach the server either.
+        this.#orphan = undefined
+        const backoffMs = withJitter(getBackoffMs(failureCount++), runtime.random())
+        sleepMs = isPermanentError(error) ? RUNNING_POLL_INTERVAL_MS : backoffMs
+      }
+      // A timer notices neither a system suspend nor a step of the server's clock.
+      await this.#sleeper.sleep(Math.min(sleepMs, MAX_POLL_INTERVAL_MS))
+    }
+  }
+
+  /** Does what is due now, and returns how long to sleep. */
+  async #step(): Promise<number> {
+    const job = this.#job
+    const state = await job.read()
+    const { now, period, unfinished } = state
+    const pollMs = Math.min(RUNNING_POLL_INTERVAL_MS, period.end - now)
+    const dueAt = this.#getDueAt(state)
+    this.#reportIfMissed(state)
+    job.emitIfChanged()
+    if (this.#isStopped) return 0
+    if (!unfinished && dueAt > now) return Math.min(dueAt, period.end) - now
+    // The wait for a late outcome prevents a repeat. A later occurrence repeats nothing.
+    const mayRepeat = unfinished && (unfinished.scheduledAt >= period.start || dueAt > now)
+    if (mayRepeat && !(await this.#hasCrashed(unfinished.runId, state))) return pollMs
+    const claim = await job.tryClaim(state, {
+      isDue: (current) => this.#isDue(current),
+      retryLimits: this.#policy.limits,
+    })
+    if (claim === 'not-due') return 0
+    if (claim === 'busy') {
+      await job.readHolder(state)
+      return pollMs
+    }
+    await this.#runAttempt(claim)
+    return 0
+  }
+
+  #isDue(state: JobState): boolean {
+    return !this.#isStopped && this.#getDueAt(state) <= state.now
+  }
+
+  /** Returns when the next attempt at the current occurrence is due, or `Infinity` if none is. */
+  #getDueAt(state: JobState): number {
+    const { limits } = this.#policy
+    const { now, period, success, lastAttempt, attempts, pause, skipsUntil, triggers } = state
+    if (triggers.length > 0) return now
+    // In a rolling deploy, another schedule may have moved on to a later occurrence.
+    const isSuperseded = (attempts.at(-1)?.scheduledAt ?? 0) > period.start
+    const hasSucceeded = success || (lastAttempt && lastAttempt.runId === this.#succeededRunId)
+    const isSkipped = lastAttempt ? pause : period.start < skipsUntil
+    const isExhausted = (lastAttempt?.attempt ?? 0) >= limits.maxAttempts
+    if (hasSucceeded || isSuperseded || isSkipped || isExhausted) {
+      this.#settledAt = period.start
+      return Infinity
+    }
+    if (lastAttempt) return getRetryAt(lastAttempt, limits, now)
+    const isOwed = Math.min(state.dueAt, this.#getStartTime(state)) <= period.start
+    if (!isOwed || this.#settledAt === period.start) return Infinity
+    return now > period.start + limits.startWithinMs ? Infinity : period.start
+  }
+
+  /** When `start` was called, by the server's clock. The log may not know, as after an outage. */
+  #getStartTime({ now }: JobState): number {
+    return now - (this.#client.timing.runtime.monotonicMs() - this.#startedAt)
+  }
+
+  /** Whether an attempt has been without its lock for long enough to have recorded an outcome. */
+  async #hasCrashed(runId: string, state: JobState): Promise<boolean> {
+    const holder = await this.#job.readHolder(state)
+    const now = this.#client.timing.runtime.monotonicMs()
+    if (String(holder?.fencingToken) === runId) return false
+    if (this.#orphan?.runId !== runId) this.#orphan = { runId, since: now }
+    return now - this.#orphan.since >= LATE_OUTCOME_MS
+  }
+
+  async #runAttempt(claim: JobClaim): Promise<void> {
+    const { attempt, scheduledAt } = claim
+    try {
+      await this.#run(claim)
+      this.#settledAt = scheduledAt.getTime()
+      this.#succeededRunId = String(claim.lease.fencingToken)
+    } catch (error) {
+      const position = claim.isTriggered
+        ? `triggered attempt ${attempt}`
+        : `attempt ${attempt} of ${this.#policy.limits.maxAttempts}`
+      // The abort reason explains itself.
+      const { interruption } = claim
+      const isExplained = !interruption || error instanceof HoldfastError
+      const cause = isExplained ? '' : `, and was interrupted because ${interruption.message}`
+      this.#report(error, `failed in ${position} for ${scheduledAt.toISOString()}${cause}`)
+    }
+  }
+
+  /** Reports the latest occurrence that had no attempt, and can no longer get one. */
+  #reportIfMissed(state: JobState): void {
+    const { now, period, attempts } = state
+    const { startWithinMs } = this.#policy.limits
+    const isTooLate = now > period.start + startWithinMs
+    // Before the first read, only this process knows since when it has waited. Later, only the log
+    // counts, because after a data loss nothing is known about the past.
+    const firstAt = this.#hasReadLog ? Infinity : this.#job.calendar(this.#getStartTime(state)).end
+    const dueAt = Math.min(state.dueAt, firstAt)
+    this.#hasReadLog = true
+    if (dueAt > period.start || (dueAt === period.start && !isTooLate)) return
+    const missedAt = isTooLate ? period.start : this.#job.calendar(period.start - 1).start
+    const isAttempted = (attempts.at(-1)?.scheduledAt ?? 0) >= missedAt
+    if (isAttempted || missedAt < state.skipsUntil) return
+    if (missedAt === this.#missedAt || missedAt === this.#settledAt) return
+    this.#missedAt = missedAt
+    this.#job.emit('missed')
+    const limit = isTooLate ? `within ${formatElapsed(startWithinMs)}` : 'before the next one'
+    const message = `"${this.#job.name}" has missed its occurrence of ${new Date(missedAt).toISOString()}: no attempt could start ${limit}. Check for downtime, an outage or a long run.`
+    this.#client.log.warn('JOB_MISSED', message)
+    this.forwardWarning('JOB_MISSED', message)
+  }
+
+  #report(error: unknown, what: string): void {
+    const { log, shutdown } = this.#client
+    const { name } = this.#job
+    const message = `"${name}" ${what}: ${formatError(error).replace(`"${name}": `, '')}`
+    // Many programs call `process.exit` as soon as `close` has resolved.
+    if (shutdown.isClosed) log.warnSync('JOB_FAILED', message)
+    else log.warn('JOB_FAILED', message, getStackFrames(error))
+    // Not awaited, so that a callback can neither delay the job nor deadlock with `stop`.
+    void this.#callOnError(error)
+  }
+
+  async #callOnError(thrown: unknown): Promise<void> {
+    const { onError } = this.#policy
+    try {
+      await onError?.(thrown)
+    } catch (error) {
+      const message = `onError of "${this.#job.name}" threw: ${formatError(error)}`
+      this.#client.log.warn('JOB_FAILED', message)
+    }
+  }
+}

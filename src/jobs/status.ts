@@ -1,0 +1,187 @@
+/** What operators see of a job. */
+import { inspectQueue, listQueues, toParticipant } from '../core/inspect.ts'
+import { formatQueueName } from '../core/request/options.ts'
+import type { Participant } from '../core/request/owner-info.ts'
+import { toSafeString } from '../core/request/owner-info.ts'
+import type { Period } from '../util/cron.ts'
+import { isInterval } from '../util/cron.ts'
+import { checkName } from '../util/validate.ts'
+import { registerTasks } from '../primitives/background-task.ts'
+import type { LockClientDependencies } from '../primitives/lockable.ts'
+import { getLogQueueName, JobLog } from './log.ts'
+import type { AttemptRecord, LogSnapshot } from './records.ts'
+import { findLatest, getRetryAt, summarize, tryCreateCalendar } from './records.ts'
+import { toJobAttempt, toJobOperation } from './records.ts'
+import type { JobAttempt, JobRun, JobStatus } from './types.ts'
+
+/** A run is overdue just before it has taken a whole period, so that the next call reports it. */
+export const OVERDUE_SHARE = 0.9
+/** An occurrence without an attempt counts as missed after this time. A pod needs some to start. */
+const MISSED_AFTER_MS = 60_000
+
+/** The field that a job adds to the metadata of its lock: the length of the current period. */
+export interface JobLockMetadata {
+  readonly jobPeriodMs?: number
+}
+
+/** Implements `Admin.inspectJob`. */
+export async function inspectJob(
+  scope: LockClientDependencies,
+  name: string,
+): Promise<JobStatus | undefined> {
+  checkName(name)
+  await registerTasks(scope.client, `job:${name}`)
+  const log = new JobLog(scope, name)
+  return readStatus(scope, name, log, await log.readForMonitoring())
+}
+
+/** Implements `Admin.listJobs`. */
+export async function* listJobs(
+  scope: LockClientDependencies,
+  prefix: string,
+): AsyncGenerator<JobStatus> {
+  await registerTasks(scope.client, `job:${prefix}`)
+  const nameOffset = getLogQueueName(scope, '').length
+  for await (const page of listQueues(scope.client, [getLogQueueName(scope, prefix)], 0)) {
+    const reads = page.map((snapshot) => {
+      const name = snapshot.name.slice(nameOffset)
+      const log = new JobLog(scope, name)
+      return readStatus(scope, name, log, log.parse(snapshot))
+    })
+    yield* (await Promise.all(reads)).filter((status) => status !== undefined)
+  }
+}
+
+/** Returns the holder of a job's lock. */
+export async function readHolder(
+  { client, defaults }: LockClientDependencies,
+  name: string,
+): Promise<Participant | undefined> {
+  const snapshot = await inspectQueue(client, name, formatQueueName('lock', defaults.prefix, name))
+  const holder = snapshot?.holders[0]
+  return holder && toParticipant(holder, snapshot.capacity)
+}
+
+/** Describes the holder of a lock as the run of a job. Returns `undefined` for any other holder. */
+export function findJobRun(holder: Participant, now: number): JobRun | undefined {
+  const { jobPeriodMs } = holder.owner as JobLockMetadata
+  if (typeof jobPeriodMs !== 'number' || holder.retained) return undefined
+  return toJobRun(holder, now, jobPeriodMs)
+}
+
+export function toJobRun(holder: Participant, now: number, periodMs: number): JobRun {
+  const { owner, heldMs = 0, retained } = holder
+  // A retained run has been aborted by `maxHold`, and its lock is about to become free.
+  const isOverdue = !retained && heldMs >= OVERDUE_SHARE * periodMs
+  return { owner, startedAt: new Date(now - heldMs), isOverdue }
+}
+
+/** Says why an attempt failed, as in `Error ECONNREFUSED`. */
+export function describeJobFailure({ error }: { readonly error?: JobAttempt['error'] }): string {
+  if (!error) return 'its process crashed, stalled or lost the server'
+  if (error.name === 'Interrupted' && error.message) return `interrupted: ${error.message}`
+  const kind = [error.name, error.code].filter(Boolean).join(' ')
+  return error.message === undefined ? kind : `${kind}: ${error.message}`
+}
+
+/** Returns `undefined` if the name is not that of a job. */
+async function readStatus(
+  scope: LockClientDependencies,
+  name: string,
+  log: JobLog,
+  snapshot: LogSnapshot,
+): Promise<JobStatus | undefined> {
+  const holder = await readHolder(scope, name)
+  const runId = String(holder?.fencingToken)
+  // An attempt records its outcome before it releases the lock. Only a read after that of the
+  // holder can tell a crash from a run that has just ended.
+  const mayHaveCrashed = snapshot.records.some(
+    (record) => record.type === 'started' && record.runId !== runId,
+  )
+  const current = mayHaveCrashed ? await log.readForMonitoring() : snapshot
+  const { records, now } = current
+  const currentRun = holder && findJobRun(holder, now)
+  const latest = findLatest(records)
+  const calendar = latest && tryCreateCalendar(latest)
+  if (!latest || !calendar) return currentRun && { ...EMPTY_STATUS, name, currentRun }
+  const history = summarize(current, latest, calendar)
+  const { attempts, dueAt, pause, triggers } = history
+  // In the order in which they ran. After a schedule change, a later run may have an earlier occurrence.
+  const runs = attempts.toSorted((a, b) => Number(a.runId) - Number(b.runId))
+  const ended = runs.filter(
+    (attempt) =>
+      attempt.type !== 'started' ||
+      (attempt.runId !== runId && snapshot.records.some(({ id }) => id === attempt.id)),
+  )
+  const lastSuccess = ended.findLast(({ type }) => type === 'succeeded')
+  const lastFailure = ended.findLast(({ type }) => type !== 'succeeded')
+  const expectedAt = calendar(now - MISSED_AFTER_MS).start
+  const isAttempted = (attempts.at(-1)?.scheduledAt ?? 0) >= expectedAt
+  const period = calendar(now)
+  const hasFailedLast = lastFailure?.scheduledAt === period.start && lastFailure === attempts.at(-1)
+  const mayRetry = lastFailure && hasFailedLast && !pause && !currentRun
+  const zoneSuffix = isInterval(latest.cron) ? '' : ` (${toSafeString(latest.timeZone)})`
+  return {
+    name,
+    schedule: toSafeString(latest.cron) + zoneSuffix,
+    nextAt: new Date(period.end),
+    dueAt: new Date(dueAt),
+    isFailing: lastFailure !== undefined && isAfter(lastFailure, lastSuccess),
+    isMissed: dueAt <= expectedAt && !isAttempted && !currentRun,
+    lastSuccess: lastSuccess && toJobAttempt(lastSuccess),
+    lastFailure: lastFailure && toJobAttempt(lastFailure),
+    attempts: ended.toReversed().map((attempt) => ({
+      ...toJobAttempt(attempt),
+      outcome: attempt.type === 'succeeded' ? 'succeeded' : 'failed',
+    })),
+    currentRun,
+    pause: pause && toJobOperation(pause),
+    pendingTrigger: triggers[0] && toJobOperation(triggers[0]),
+    ...(mayRetry ? predictRetry(lastFailure, history.lastSuccess, period, now) : NO_RETRY),
+  }
+}
+
+/** A retry that fails after a late success does not count, but a triggered rerun does. */
+function isAfter(failure: AttemptRecord, success: AttemptRecord | undefined): boolean {
+  if (!success) return true
+  const isNeedlessRetry = failure.scheduledAt === success.scheduledAt && !failure.triggerIds
+  return !isNeedlessRetry && Number(failure.runId) > Number(success.runId)
+}
+
+const NO_RETRY = { nextRetry: undefined, hasGivenUp: false } as const
+
+/** Says what follows the failure of the current occurrence's last attempt. */
+function predictRetry(
+  failure: AttemptRecord,
+  success: AttemptRecord | undefined,
+  period: Period,
+  now: number,
+): Pick<JobStatus, 'nextRetry' | 'hasGivenUp'> {
+  const { retryLimits, attempt, scheduledAt } = failure
+  // Without limits, an external scheduler decides. An occurrence that has succeeded is not retried.
+  if (typeof retryLimits?.maxAttempts !== 'number' || success?.scheduledAt === scheduledAt)
+    return NO_RETRY
+  // The backoff after a crash starts when a replica notices it, which is now at the earliest.
+  const at = failure.type === 'failed' ? failure.at : now
+  const retryAt = getRetryAt({ attempt, scheduledAt, at }, retryLimits, now)
+  if (!(retryAt >= 0 && retryAt < period.end)) return { nextRetry: undefined, hasGivenUp: true }
+  const { maxAttempts } = retryLimits
+  return {
+    nextRetry: { at: new Date(retryAt), attempt: attempt + 1, maxAttempts },
+    hasGivenUp: false,
+  }
+}
+
+const EMPTY_STATUS = {
+  schedule: undefined,
+  nextAt: undefined,
+  dueAt: undefined,
+  isFailing: false,
+  isMissed: false,
+  lastSuccess: undefined,
+  lastFailure: undefined,
+  attempts: [],
+  pause: undefined,
+  pendingTrigger: undefined,
+  ...NO_RETRY,
+} as const

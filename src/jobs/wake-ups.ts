@@ -1,0 +1,112 @@
+/**
+ * Tells idle replicas that an operator has changed a job. All jobs share one queue of short-lived
+ * records, which each client watches and polls once, so the cost does not grow with its jobs. A
+ * wake-up is only a hint: if it is lost, the job's own, slower poll finds the change.
+ */
+import { inspectQueue } from '../core/inspect.ts'
+import { MAX_CAPACITY } from '../contract.ts'
+import type { Client } from '../core/client.ts'
+import { runWithoutLocks } from '../core/lock-context.ts'
+import { Sleeper } from './sleeper.ts'
+
+/** Without the client's prefix, because an operator may name the same job with another one. */
+const QUEUE_NAME = 'job-wake-up:'
+/** The delay of a trigger on a server without notifications. */
+const POLL_INTERVAL_MS = 15_000
+/** A wake-up outlasts a few failed polls. */
+const TTL_MS = 4 * POLL_INTERVAL_MS
+
+/** The metadata of a wake-up, which is compared as text. */
+const toKey = (logQueueName: string): string => JSON.stringify({ jobLog: logQueueName })
+
+/** Never rejects, because the operator's change is already stored. */
+export async function wakeReplicas(client: Client, logQueueName: string): Promise<void> {
+  const { dispatcher, timing } = client
+  const request = {
+    name: QUEUE_NAME,
+    ownerToken: timing.runtime.token(),
+    weight: 1,
+    capacity: MAX_CAPACITY,
+    ttlMs: TTL_MS,
+    waiterTtlMs: TTL_MS,
+    blocking: false,
+    detached: true,
+    metadata: toKey(logQueueName),
+  } as const
+  await Promise.allSettled([dispatcher.send({ op: 'acquire', request }, { lockName: QUEUE_NAME })])
+  dispatcher.announce(QUEUE_NAME)
+  // This client may not have subscribed yet, or the server may have no notifications.
+  watchers.get(client)?.pollNow()
+}
+
+interface Listener {
+  readonly key: string
+  readonly wake: () => void
+}
+
+const watchers = new WeakMap<Client, WakeUpWatcher>()
+
+/** @returns A function that removes the listener. */
+export function listenForWakeUps(
+  client: Client,
+  logQueueName: string,
+  wake: () => void,
+): () => void {
+  const watcher = watchers.get(client) ?? new WakeUpWatcher(client)
+  watchers.set(client, watcher)
+  const listener = { key: toKey(logQueueName), wake }
+  watcher.listeners.add(listener)
+  return () => {
+    watcher.listeners.delete(listener)
+    if (watcher.listeners.size > 0) return
+    watchers.delete(client)
+    watcher.stop()
+  }
+}
+
+/** `pollQueueSnapshots` is not used, because its timer queue wakes the process every second. */
+class WakeUpWatcher {
+  readonly listeners: Set<Listener> = new Set()
+  readonly #client: Client
+  readonly #sleeper: Sleeper
+  readonly #unwatch: (() => void) | undefined
+
+  constructor(client: Client) {
+    this.#client = client
+    const { runtime } = client.timing
+    this.#sleeper = new Sleeper(runtime)
+    // Through a timer, so that a simulated process does not react while it is paused or killed.
+    const handleHint = (): void => void runtime.after(0, () => this.#sleeper.wake())
+    this.#unwatch = client.dispatcher.watch(QUEUE_NAME, handleHint)
+    void runWithoutLocks(() => this.#loop())
+  }
+
+  pollNow(): void {
+    this.#sleeper.wake()
+  }
+
+  stop(): void {
+    this.#unwatch?.()
+    this.#sleeper.wake()
+  }
+
+  async #loop(): Promise<void> {
+    const client = this.#client
+    // Within one process, no notification is lost. Polls would only slow down a test that advances
+    // fake timers by months.
+    const isInProcess = client.backend.kind === 'memory' && this.#unwatch
+    let seenTokens = new Set<number>()
+    do {
+      try {
+        const records = (await inspectQueue(client, QUEUE_NAME, QUEUE_NAME))?.holders ?? []
+        const fresh = records.filter(({ fencingToken }) => !seenTokens.has(fencingToken))
+        const keys = new Set(fresh.map(({ metadata }) => metadata))
+        seenTokens = new Set(records.map(({ fencingToken }) => fencingToken))
+        for (const { key, wake } of this.listeners) if (keys.has(key)) wake()
+      } catch {
+        // The jobs report an unavailable server themselves.
+      }
+      await this.#sleeper.sleep(isInProcess ? Infinity : POLL_INTERVAL_MS)
+    } while (this.listeners.size > 0)
+  }
+}

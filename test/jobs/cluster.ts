@@ -1,0 +1,54 @@
+/** Replicas of one started job, in simulated time. */
+import type { JobContext, JobOptions, JobStartOptions } from '../../src/index.ts'
+import type { Process, ProcessOptions } from '../core/helpers.ts'
+import { collectWarnings, createWorld } from '../core/helpers.ts'
+import { DAY, EPOCH } from './helpers.ts'
+
+export interface ReplicaOptions extends Partial<JobOptions> {
+  readonly work?: (context: JobContext, process: Process) => unknown
+  readonly start?: JobStartOptions
+  readonly process?: ProcessOptions
+  readonly skewMs?: number
+}
+
+export const fail = (): never => {
+  throw Object.assign(new TypeError('the password hunter2 was refused'), { code: 'E_LOGIN' })
+}
+
+/** Starts at 15:00 on 1 January. By default, the job is due at 02:30 each night. */
+export async function createCluster() {
+  const warnings = collectWarnings()
+  const world = createWorld()
+  const { time } = world
+  /** When each run started, as in `02 02:30` for the second day, and `#2` for a second attempt. */
+  const starts: string[] = []
+  const server = { isDown: false }
+  const deploy = ({ work, start, process, skewMs = 0, ...options }: ReplicaOptions = {}) => {
+    const plan = () => (server.isDown ? ({ lose: 'request' } as const) : undefined)
+    const replica = world.createProcess({ plan, ...process })
+    replica.runtime.shiftWallClock(skewMs)
+    const job = replica.locks.job('report', { cron: '30 2 * * *', ...options }, (context) => {
+      const at = new Date(EPOCH + time.now).toISOString().slice(8, 16).replace('T', ' ')
+      starts.push(context.attempt === 1 ? at : `${at} #${context.attempt}`)
+      return work?.(context, replica)
+    })
+    return { ...replica, job: job.start(start) }
+  }
+  const until = (day: number, clock: string): Promise<void> =>
+    time.advance(Date.parse(`2026-01-01T${clock}Z`) + (day - 1) * DAY - EPOCH - time.now)
+  await until(1, '15:00')
+  return {
+    ...world,
+    warnings,
+    starts,
+    server,
+    deploy,
+    until,
+    deployThree: (options?: ReplicaOptions) => [0, 1, 2].map(() => deploy(options)),
+    inspect: () => world.locks.admin.inspectJob('report'),
+  }
+}
+
+export function kill(replicas: readonly Process[]): void {
+  for (const { runtime } of replicas) runtime.kill()
+}

@@ -1,0 +1,58 @@
+/**
+ * On every backend, a waiter is told who holds the lock, and whether that is its parent process.
+ */
+import { spawn } from 'node:child_process'
+import { subscribe, unsubscribe } from 'node:diagnostics_channel'
+import { once } from 'node:events'
+import { expect, test } from 'vitest'
+import type { HoldfastEvents } from '../../src/index.ts'
+import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import { connect } from '../../harness/connect.ts'
+import { closeAfterTest } from '../helpers/cleanup.ts'
+import { STRIP_TYPES } from '../helpers/strip-types.ts'
+import { TIMED_OUT } from '../helpers/busy-errors.ts'
+
+const CHILD_PROGRAM = `import { connectWithTimeouts } from '${new URL('../../src/entries/connect.ts', import.meta.url).href}'
+const locks = connectWithTimeouts({ slowAcquireAfterMs: 200, slowAcquireIntervalMs: 500 }, process.env.URL)
+await locks.run('build', () => {})
+await locks.close()`
+
+test.for(BACKEND_SERVERS)('%s: a waiter is told who holds the lock', async ([, start]) => {
+  const server = closeAfterTest(await start())
+  const [holder, waiter] = [1, 2].map(() =>
+    closeAfterTest(connect(server.url, { label: 'the build', slowAcquireAfterMs: 100 })),
+  )
+  const report = new Promise<string>((resolve) => {
+    const listener = (event: unknown): void => {
+      unsubscribe('holdfast:slow-acquire', listener)
+      resolve((event as HoldfastEvents['holdfast:slow-acquire']).message)
+    }
+    subscribe('holdfast:slow-acquire', listener)
+  })
+  const lease = await holder!.acquire('build')
+  const holderText = expect.stringContaining(`pid ${process.pid} (the build)`) as string
+  await expect(waiter!.acquire('build', { wait: '3s' })).rejects.toMatchObject({
+    ...TIMED_OUT,
+    message: holderText,
+  })
+  expect(await report).toEqual(holderText)
+  expect(await report).toMatch(/^waiting for build: 1st of 1, \ds; held \ds by /)
+  // A shell stands between the two programs.
+  const args = [
+    '-c',
+    '"$0" "$@"; true',
+    process.execPath,
+    ...STRIP_TYPES,
+    '--input-type=module',
+    '-e',
+    CHILD_PROGRAM,
+  ]
+  const child = spawn('sh', args, { env: { ...process.env, URL: server.url } })
+  let stderr = ''
+  child.stderr.on('data', (data) => (stderr += String(data)))
+  await expect
+    .poll(() => stderr)
+    .toMatch(/DEADLOCK.* "build" is held by .* \(the build\), which has started this program/)
+  await lease.release()
+  await once(child, 'exit')
+})
