@@ -1,6 +1,6 @@
 /**
  * Builds the library and the `holdfast` CLI into dist, and the worker of `npm run verify` into
- * verify/dist, because it starts much faster when built.
+ * test/robustness/dist, because it starts much faster when built.
  *
  * The library is CommonJS. `import` and `require` load the same files, so a program has only one
  * copy of it. Jest and older TypeScript projects can load nothing else, and CommonJS starts 10 ms
@@ -211,7 +211,7 @@ export default defineConfig([
   {
     ...common,
     plugins: [inlineFiles(LUA_SCRIPT)],
-    input: { worker: 'verify/fault-injection/worker.ts' },
-    output: { ...output, dir: 'verify/dist', cleanDir: true },
+    input: { worker: 'test/robustness/fault-injection/worker.ts' },
+    output: { ...output, dir: 'test/robustness/dist', cleanDir: true },
   },
 ])

@@ -33,17 +33,17 @@ const background = [
   'test/compatibility/types.proc.test.ts',
 ]
 /** Saturates the machine, so it runs last and alone. */
-const overload = 'test/verify/overload.proc.test.ts'
+const overload = 'test/robustness/tests/overload.proc.test.ts'
 /** Searches that take minutes of CPU time, and reproduce no known bug; and their tools. */
 const exhaustive = [
-  'test/verify/models.proc.test.ts',
+  'test/robustness/tests/models.proc.test.ts',
   'test/simulation/exhaustive.proc.test.ts',
   'test/simulation/scan/scan.proc.test.ts',
 ]
 
 /** Slow files, in the order in which they start. */
 const slowFiles = [
-  'verify/faults',
+  'robustness/tests/faults',
   'docs/site',
   'fencing/promises',
   'compatibility/upgrade/upgrade',
@@ -54,8 +54,8 @@ const slowFiles = [
   'core/exit',
   'cli/watchdog',
   'backends/mysql/server',
-  'verify/run-test',
-  'verify/proxies',
+  'robustness/tests/run-test',
+  'robustness/tests/proxies',
   'recipes/recipes',
   'backends/jobs',
   'conformance/postgres',
@@ -95,15 +95,15 @@ const rejectOptionalPackages: Plugin = {
 }
 
 const common = {
-  runner: 'test/helpers/cleanup-runner.ts',
-  setupFiles: ['test/helpers/seed.ts', 'test/helpers/collect-warnings.ts'],
+  runner: 'test/harness/helpers/cleanup-runner.ts',
+  setupFiles: ['test/harness/helpers/seed.ts', 'test/harness/helpers/collect-warnings.ts'],
   // The default is one second, in which a busy machine may not complete a single poll.
   expect: { poll: { timeout: 30_000 } },
 }
 
 const processes = {
   ...common,
-  globalSetup: 'test/helpers/install-integrations.ts',
+  globalSetup: 'test/harness/helpers/install-integrations.ts',
   pool: 'forks',
   fileParallelism: false,
   // The conformance suite mostly waits for leases to expire.
@@ -117,7 +117,7 @@ const processes = {
 export default defineConfig({
   test: {
     sequence: { sequencer: LongestFirst },
-    reporters: ['default', './test/helpers/closing-line.ts'],
+    reporters: ['default', './test/harness/helpers/closing-line.ts'],
     projects: [
       {
         plugins: [rejectOptionalPackages],

@@ -22,8 +22,8 @@
  * the other servers. It does not apply to `crowd` and `start`.
  */
 import { findSyncguardVersion, readPinnedVersions } from './peers/shared/packages.ts'
-import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
-import { RedisServer } from '../harness/servers/redis.ts'
+import { parseScriptArgs } from '../test/harness/processes/parse-script-args.ts'
+import { RedisServer } from '../test/harness/servers/redis.ts'
 import { installPackages } from '../tools/packages.mjs'
 import { RIVALS, measureContention } from './lib/contention.ts'
 import { formatContentionTable, writeContentionPage } from './lib/contention-page.ts'

@@ -165,18 +165,18 @@ test.each([
 const TEST_CODE = /^(test|verify|bench)\//
 
 /**
- * The layers outside `src/`: shared test code belongs in `harness/`.
+ * The layers outside `src/`: shared test code belongs in `test/harness/`.
  *
  * @param file - Its path from the repository's root.
  */
 function respectsLayers(file: string, target: string): boolean {
-  if (/^vitest\b/.test(target)) return !file.startsWith('harness/')
+  if (/^vitest\b/.test(target)) return !file.startsWith('test/harness/')
   if (!target.startsWith('.')) return true
   const [, folder] = TEST_CODE.exec(resolveImport(file, target)) ?? []
   return folder === undefined || file.startsWith(`${folder}/`) || file.startsWith(`test/${folder}/`)
 }
 
-test('test/, verify/ and bench/ share code only through harness/, and nothing else imports them', () => {
+test('test/, test/robustness/ and bench/ share code only through test/harness/, and nothing else imports them', () => {
   const files = globSync(
     [
       '{harness,test,verify,bench,tools,examples,site,site/.vitepress}/**/*.{ts,tsx,mjs,vue}',
@@ -195,14 +195,14 @@ test('test/, verify/ and bench/ share code only through harness/, and nothing el
 })
 
 test.each([
-  ['harness/servers/redis.ts', 'vitest'],
-  ['harness/servers/redis.ts', '../../test/helpers/seed.ts'],
-  ['verify/soak/main.ts', '../../bench/lib/page.ts'],
-  ['bench/main.ts', '../test/helpers/seed.ts'],
+  ['test/harness/servers/redis.ts', 'vitest'],
+  ['test/harness/servers/redis.ts', '../../test/harness/helpers/seed.ts'],
+  ['test/robustness/soak/main.ts', '../../bench/lib/page.ts'],
+  ['bench/main.ts', './harness/helpers/seed.ts'],
   ['test/simulation/run.ts', '../../verify/timeline.ts'],
-  ['test/verify/faults.proc.test.ts', '../../bench/lib/page.ts'],
+  ['test/robustness/tests/faults.proc.test.ts', '../../bench/lib/page.ts'],
   ['rolldown.config.ts', './test/docs/pages.ts'],
-  ['site/playground/world.ts', '../../test/helpers/seed.ts'],
+  ['site/playground/world.ts', '../../test/harness/helpers/seed.ts'],
 ])('%s may not import %s', (file, target) => {
   expect(respectsLayers(file, target)).toBe(false)
 })

@@ -10,7 +10,7 @@
  */
 import { execFileSync } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
-import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
+import { parseScriptArgs } from '../test/harness/processes/parse-script-args.ts'
 import { generateFiles } from './docs/manual.ts'
 import { installPackages } from './packages.mjs'
 import { generateProto, PROTO_DIRECTORY } from './proto.ts'

@@ -22,7 +22,7 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'no
 import { tmpdir } from 'node:os'
 import { delimiter, dirname, join, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
+import { parseScriptArgs } from '../test/harness/processes/parse-script-args.ts'
 import { installDebianPackages } from './debian.mjs'
 import { installPackages, readDependencies } from './packages.mjs'
 import {
@@ -41,7 +41,7 @@ const LONG = { HOLDFAST_LONG: '1' }
 /** Selects the short form of each test, as in `.ci/run`. */
 const SHORT = { HOLDFAST_MATRIX: '0' }
 
-const FAULT_TESTS = ['test/verify/faults', 'test/verify/overload']
+const FAULT_TESTS = ['test/robustness/tests/faults', 'test/robustness/tests/overload']
 
 /** The tests that depend on how Node.js starts, signals, ends and loads things. */
 const PROCESS_TESTS = [
@@ -70,8 +70,8 @@ const RANDOM_TESTS = [
   'test/backends/postgres/function',
   'test/backends/engine',
   'test/backends/redis/script',
-  'test/verify/checkers',
-  'test/verify/porcupine',
+  'test/robustness/tests/checkers',
+  'test/robustness/tests/porcupine',
 ]
 
 /** The tests of each backend, by the variable that selects its server. */
@@ -82,7 +82,12 @@ const BACKEND_TESTS = {
     'test/core/transport/server-health/redis',
     'test/fencing/redis',
   ],
-  ETCD: ['test/conformance/etcd', 'test/backends/etcd', ...FAULT_TESTS, 'test/verify/proxies'],
+  ETCD: [
+    'test/conformance/etcd',
+    'test/backends/etcd',
+    ...FAULT_TESTS,
+    'test/robustness/tests/proxies',
+  ],
   POSTGRES: [
     'test/conformance/postgres',
     'test/backends/postgres',
@@ -206,14 +211,22 @@ const ROWS = [
     name: 'exhaustive: mutants, new schedules and TLA+ models',
     debian: ['default-jre-headless', 'python3-pip'],
     env: LONG,
-    files: ['test/simulation/exhaustive', 'test/simulation/scan/scan', 'test/verify/models'],
+    files: [
+      'test/simulation/exhaustive',
+      'test/simulation/scan/scan',
+      'test/robustness/tests/models',
+    ],
   },
   {
     name: 'faults: every backend, with Porcupine',
-    files: [...FAULT_TESTS, 'test/verify/proxies'],
+    files: [...FAULT_TESTS, 'test/robustness/tests/proxies'],
   },
   { name: 'faults: kubernetes', env: { HOLDFAST_BACKEND: 'kubernetes' }, files: FAULT_TESTS },
-  { name: 'faults: plain keys', env: { HOLDFAST_PLAIN_KEYS: '1' }, files: ['test/verify/faults'] },
+  {
+    name: 'faults: plain keys',
+    env: { HOLDFAST_PLAIN_KEYS: '1' },
+    files: ['test/robustness/tests/faults'],
+  },
   ...['ioredis5', 'ioredis', 'redis', 'redis5'].map((client) => ({
     name: `faults: a client of ${client}`,
     env: { HOLDFAST_REDIS_CLIENT: client },

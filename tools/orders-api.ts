@@ -6,8 +6,8 @@
  */
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
-import { DatabaseServer, POSTGRES } from '../harness/servers/database.ts'
-import { RedisServer } from '../harness/servers/redis.ts'
+import { DatabaseServer, POSTGRES } from '../test/harness/servers/database.ts'
+import { RedisServer } from '../test/harness/servers/redis.ts'
 
 if (process.argv[2] === 'servers') {
   const disconnected = once(process, 'disconnect')

@@ -1,4 +1,4 @@
-/** The part of servers.mjs that harness/ and the tests use. */
+/** The part of servers.mjs that test/harness/ and the tests use. */
 
 export function findServer(variable: 'REDIS_SERVER' | 'ETCD'): string
 export function findServer(

@@ -25,14 +25,14 @@ import { installPackages } from './packages.mjs'
 import { describeServers, findServer, installCurrentServers, versionOf } from './servers.mjs'
 
 const vitest = fileURLToPath(new URL('../node_modules/vitest/vitest.mjs', import.meta.url))
-/** The last line of a run, printed by test/helpers/closing-line.ts. */
+/** The last line of a run, printed by test/harness/helpers/closing-line.ts. */
 const CLOSING = /^(\d+) passed, \d+ failed$/
 const FAILURE = 'FAILED '
 /** Together, they print the details of failures, the progress and the closing line. */
 const REPORTERS = [
   'minimal',
-  './test/helpers/progress-reporter.ts',
-  './test/helpers/closing-line.ts',
+  './test/harness/helpers/progress-reporter.ts',
+  './test/harness/helpers/closing-line.ts',
 ]
 
 /** Each lane is one Vitest process. Those of a command run concurrently. */

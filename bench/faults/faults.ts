@@ -1,6 +1,6 @@
 /** The faults of `npm run compare`. Each hits right after A's grant, its worst moment. */
-import type { WorkerProcess } from '../../harness/processes/worker-process.ts'
-import type { ProxyGroup } from '../../harness/proxies/tcp-proxy.ts'
+import type { WorkerProcess } from '../../test/harness/processes/worker-process.ts'
+import type { ProxyGroup } from '../../test/harness/proxies/tcp-proxy.ts'
 import { TTL_MS } from '../peers/shared/faults.ts'
 import type { ServerName, Servers, Topology } from './servers.ts'
 import { SERVERS } from './servers.ts'

@@ -3,11 +3,11 @@ import { readdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import { MongoClient } from 'mongodb'
-import { commandMongodb, queryMysql, queryPostgres } from '../../harness/servers/admin.ts'
-import { ETCD, REDIS_SERVER } from '../../harness/servers/binaries.ts'
-import { FakeClock } from '../../harness/clocks/fake-clock.ts'
-import { eventually } from '../../harness/clocks/host-clock.ts'
-import type { ServerSpec } from '../../harness/servers/database.ts'
+import { commandMongodb, queryMysql, queryPostgres } from '../../test/harness/servers/admin.ts'
+import { ETCD, REDIS_SERVER } from '../../test/harness/servers/binaries.ts'
+import { FakeClock } from '../../test/harness/clocks/fake-clock.ts'
+import { eventually } from '../../test/harness/clocks/host-clock.ts'
+import type { ServerSpec } from '../../test/harness/servers/database.ts'
 import {
   DatabaseServer,
   MARIADB,
@@ -18,13 +18,13 @@ import {
   withFakeClock,
   postgresStandby,
   initiateReplicaSet,
-} from '../../harness/servers/database.ts'
-import { waitForLeader } from '../../harness/servers/etcd-leader.ts'
-import { Etcd } from '../../harness/servers/etcd.ts'
-import { startMariadb } from '../../harness/servers/mariadb.ts'
-import { sendCommand } from '../../harness/servers/redis-groups.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+} from '../../test/harness/servers/database.ts'
+import { waitForLeader } from '../../test/harness/servers/etcd-leader.ts'
+import { Etcd } from '../../test/harness/servers/etcd.ts'
+import { startMariadb } from '../../test/harness/servers/mariadb.ts'
+import { sendCommand } from '../../test/harness/servers/redis-groups.ts'
+import { RedisServer } from '../../test/harness/servers/redis.ts'
+import { TcpProxy } from '../../test/harness/proxies/tcp-proxy.ts'
 
 export interface Servers {
   readonly ports: readonly number[]

@@ -1,7 +1,7 @@
 /** The benchmark's worker processes: the parent's handle and the worker's message loop. */
 import { Console } from 'node:console'
-import { serve } from '../../harness/processes/serve.ts'
-import { WorkerProcess } from '../../harness/processes/worker-process.ts'
+import { serve } from '../../test/harness/processes/serve.ts'
+import { WorkerProcess } from '../../test/harness/processes/worker-process.ts'
 
 /** A worker that takes longer to close its client is killed. */
 const CLOSE_TIMEOUT_MS = 10_000

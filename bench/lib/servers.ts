@@ -4,17 +4,17 @@ import { cpus } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { findSyncguardVersion } from '../peers/shared/packages.ts'
-import { queryMysql } from '../../harness/servers/admin.ts'
+import { queryMysql } from '../../test/harness/servers/admin.ts'
 import {
   DatabaseServer,
   MARIADB,
   MONGODB,
   SYNCED_POSTGRES,
   withArgs,
-} from '../../harness/servers/database.ts'
-import { ETCD_DEFAULTS, Etcd } from '../../harness/servers/etcd.ts'
-import { startMariadb } from '../../harness/servers/mariadb.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
+} from '../../test/harness/servers/database.ts'
+import { ETCD_DEFAULTS, Etcd } from '../../test/harness/servers/etcd.ts'
+import { startMariadb } from '../../test/harness/servers/mariadb.ts'
+import { RedisServer } from '../../test/harness/servers/redis.ts'
 import type { Location } from '../peers/shared/speed.ts'
 import { buildGoProgram, hasGo } from './go.ts'
 import type { Group } from './groups.ts'

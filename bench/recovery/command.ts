@@ -25,7 +25,7 @@
 import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
-import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
+import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
 import { updatePage } from '../lib/page.ts'
 import { findSyncguardVersion, readPinnedVersions } from '../peers/shared/packages.ts'
 import { installPackages } from '../../tools/packages.mjs'

@@ -1,5 +1,5 @@
 /** Starts the servers on which events happen. */
-import { commandMongodb, queryMysql, queryPostgres } from '../../harness/servers/admin.ts'
+import { commandMongodb, queryMysql, queryPostgres } from '../../test/harness/servers/admin.ts'
 import {
   DatabaseServer,
   withArgs,
@@ -9,18 +9,18 @@ import {
   pgbouncer,
   postgresStandby,
   initiateReplicaSet,
-} from '../../harness/servers/database.ts'
-import { ETCD_DEFAULTS, Etcd } from '../../harness/servers/etcd.ts'
-import { startMariadb } from '../../harness/servers/mariadb.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
+} from '../../test/harness/servers/database.ts'
+import { ETCD_DEFAULTS, Etcd } from '../../test/harness/servers/etcd.ts'
+import { startMariadb } from '../../test/harness/servers/mariadb.ts'
+import { RedisServer } from '../../test/harness/servers/redis.ts'
 import {
   ClusterGroup,
   ReplicaGroup,
   SentinelGroup,
   sendCommand,
-} from '../../harness/servers/redis-groups.ts'
-import { eventually } from '../../harness/clocks/host-clock.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+} from '../../test/harness/servers/redis-groups.ts'
+import { eventually } from '../../test/harness/clocks/host-clock.ts'
+import { TcpProxy } from '../../test/harness/proxies/tcp-proxy.ts'
 import type { Connect } from './probe.ts'
 import { probeEtcd, probeMongodb, probeMysql, probePostgres, probeRedis } from './probe.ts'
 

@@ -1,6 +1,6 @@
 /** Runs one scenario: starts its servers and services, injects the event, and awaits recovery. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { hostNow } from '../../harness/clocks/host-clock.ts'
+import { hostNow } from '../../test/harness/clocks/host-clock.ts'
 import type { Own } from './deployments.ts'
 import type { Library } from './libraries.ts'
 import { AvailabilityProbe } from './probe.ts'

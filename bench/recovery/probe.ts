@@ -4,7 +4,7 @@ import { Redis } from 'ioredis'
 import { MongoClient, MongoServerError } from 'mongodb'
 import { createConnection } from 'mysql2/promise'
 import { Client } from 'pg'
-import { hostNow, sleep } from '../../harness/clocks/host-clock.ts'
+import { hostNow, sleep } from '../../test/harness/clocks/host-clock.ts'
 import { getLongestGap } from './results.ts'
 import { MUTEXES, getHashTag } from './workload.ts'
 

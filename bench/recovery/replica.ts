@@ -1,6 +1,6 @@
 /** One process of the service. Its callers take their locks in a loop, and record each outcome. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { hostNow, until } from '../../harness/clocks/host-clock.ts'
+import { hostNow, until } from '../../test/harness/clocks/host-clock.ts'
 import { serveJobs } from '../lib/processes.ts'
 import type { Library } from './libraries.ts'
 import { LIBRARIES } from './libraries.ts'

@@ -1,7 +1,7 @@
 /** A service of three replicas that use one lock library. */
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { sleep, until } from '../../harness/clocks/host-clock.ts'
+import { sleep, until } from '../../test/harness/clocks/host-clock.ts'
 import { home } from '../lib/home.ts'
 import { Worker } from '../lib/processes.ts'
 import type { Library } from './libraries.ts'

@@ -1,5 +1,5 @@
 /** Raises the load on each library of a server, until the library is saturated. */
-import { hostNow } from '../../harness/clocks/host-clock.ts'
+import { hostNow } from '../../test/harness/clocks/host-clock.ts'
 import { RIVALS } from '../lib/contention.ts'
 import { checkExclusion } from '../lib/exclusion.ts'
 import type { Group } from '../lib/groups.ts'

@@ -1,7 +1,7 @@
 /** The workload of the service benchmark: calls that arrive whether or not earlier ones are done. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { hostNow } from '../../harness/clocks/host-clock.ts'
-import { createRandom } from '../../harness/random.ts'
+import { hostNow } from '../../test/harness/clocks/host-clock.ts'
+import { createRandom } from '../../test/harness/random.ts'
 import type { Contestant } from '../peers/shared/speed.ts'
 import type { CriticalSection } from '../lib/exclusion.ts'
 

@@ -1,5 +1,5 @@
 import { expect, test, vi } from 'vitest'
-import { connect } from '../../harness/connect.ts'
+import { connect } from '../harness/connect.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Backend, Command } from '../../src/contract.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { listRecentForceReleases } from '../../src/admin/admin.ts'
-import { bindCommands } from '../helpers/commands.ts'
+import { bindCommands } from '../harness/helpers/commands.ts'
 import { trackOutcome, createWorld } from '../core/helpers.ts'
 
 test('inspect shows who holds, since when, and who waits, in order', async () => {

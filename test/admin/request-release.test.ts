@@ -6,7 +6,7 @@ import { connect } from '../../src/index.ts'
 import type { SimulatedTime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { trackOutcome, createWorld } from '../core/helpers.ts'
-import { interceptCommands } from '../helpers/commands.ts'
+import { interceptCommands } from '../harness/helpers/commands.ts'
 
 /** A holder and an operator. */
 function setUp(wrap = (backend: Backend) => backend): {

@@ -4,10 +4,10 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'vitest'
 import { EtcdClient } from '../../src/backends/etcd/index.ts'
-import { createCertificates } from '../../harness/servers/certificates.ts'
-import { ETCD_DEFAULTS, Etcd } from '../../harness/servers/etcd.ts'
+import { createCertificates } from '../harness/servers/certificates.ts'
+import { ETCD_DEFAULTS, Etcd } from '../harness/servers/etcd.ts'
 import { CliProcess } from '../cli/helpers/holdfast.ts'
-import { closeAfterFile } from '../helpers/cleanup.ts'
+import { closeAfterFile } from '../harness/helpers/cleanup.ts'
 import {
   expectFixed,
   expectLock,

@@ -4,7 +4,7 @@ import { chmodSync, mkdirSync, rmSync, symlinkSync, writeFileSync } from 'node:f
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { BIN } from '../cli/helpers/holdfast.ts'
-import { createTempDirectory } from '../helpers/workers.ts'
+import { createTempDirectory } from '../harness/helpers/workers.ts'
 import { expectLock, extract, getCommands, readError } from './helpers.ts'
 
 /** Creates a directory whose name must be quoted in a shell. */

@@ -4,8 +4,8 @@ import { delimiter, dirname } from 'node:path'
 import { promisify } from 'node:util'
 import { expect } from 'vitest'
 import type { Locks, Target } from '../../src/index.ts'
-import { connect } from '../../harness/connect.ts'
-import { ETCDCTL } from '../../harness/servers/binaries.ts'
+import { connect } from '../harness/connect.ts'
+import { ETCDCTL } from '../harness/servers/binaries.ts'
 
 const LONG_TIMEOUT_MS = 20_000
 

@@ -2,15 +2,15 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { MongoClient } from 'mongodb'
 import { describe, expect, test } from 'vitest'
-import { commandMongodb } from '../../harness/servers/admin.ts'
-import type { ServerSpec } from '../../harness/servers/database.ts'
+import { commandMongodb } from '../harness/servers/admin.ts'
+import type { ServerSpec } from '../harness/servers/database.ts'
 import {
   DatabaseServer,
   MONGODB_MEMBER,
   SINGLE_MONGODB,
   initiateReplicaSet,
   withArgs,
-} from '../../harness/servers/database.ts'
+} from '../harness/servers/database.ts'
 import { expectFixed, expectLock, extract, readError, readFinding, withLocks } from './helpers.ts'
 
 describe.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB)).concurrent('mongodb', () => {

@@ -1,16 +1,16 @@
 /** Follows the advice of the PostgreSQL backend's messages. */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
-import { queryPostgres } from '../../harness/servers/admin.ts'
+import { queryPostgres } from '../harness/servers/admin.ts'
 import {
   DatabaseServer,
   POSTGRES,
   pgbouncer,
   postgresStandby,
-} from '../../harness/servers/database.ts'
+} from '../harness/servers/database.ts'
 import { admin, server, serverUrl, urlForPort, useServer } from '../backends/postgres/helpers.ts'
 import { CliProcess } from '../cli/helpers/holdfast.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import {
   expectFixed,
   expectLock,

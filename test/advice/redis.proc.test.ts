@@ -1,15 +1,15 @@
 /** Follows the advice of the Redis backend's messages. */
 import { describe, expect, test } from 'vitest'
-import { FakeClock } from '../../harness/clocks/fake-clock.ts'
+import { FakeClock } from '../harness/clocks/fake-clock.ts'
 import {
   ReplicaGroup,
   sendCommand,
   startSingleNodeCluster,
-} from '../../harness/servers/redis-groups.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
-import { isTwemproxyMissing, startTwemproxy } from '../../harness/servers/twemproxy.ts'
+} from '../harness/servers/redis-groups.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
+import { isTwemproxyMissing, startTwemproxy } from '../harness/servers/twemproxy.ts'
 import { CliProcess } from '../cli/helpers/holdfast.ts'
-import { closeAfterFile } from '../helpers/cleanup.ts'
+import { closeAfterFile } from '../harness/helpers/cleanup.ts'
 import {
   expectFixed,
   expectLock,

@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 const LOCK_COUNT = 3000
 

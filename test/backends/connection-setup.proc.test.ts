@@ -22,20 +22,20 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 
 import type { ServerKind } from '../../src/backends/shared/backend-definition.ts'
 import type { Locks, Target } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
-import { connect } from '../../harness/connect.ts'
-import { ETCD, REDIS_SERVER, versionOf } from '../../harness/servers/binaries.ts'
-import { createCertificates } from '../../harness/servers/certificates.ts'
+import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
+import { connect } from '../harness/connect.ts'
+import { ETCD, REDIS_SERVER, versionOf } from '../harness/servers/binaries.ts'
+import { createCertificates } from '../harness/servers/certificates.ts'
 import {
   DatabaseServer,
   SECURED_MARIADB,
   POSTGRES,
   SINGLE_MONGODB,
-} from '../../harness/servers/database.ts'
-import { Etcd } from '../../harness/servers/etcd.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { freePort } from '../../harness/servers/free-port.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
+} from '../harness/servers/database.ts'
+import { Etcd } from '../harness/servers/etcd.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { freePort } from '../harness/servers/free-port.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 
 /**
  * The URLs of one server, whose certificate is signed by a private CA. The user `app` has the

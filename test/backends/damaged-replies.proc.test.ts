@@ -9,18 +9,18 @@ import { createBackend } from '../../src/entries/store.ts'
 import { ApiClient } from '../../src/stores/kubernetes/api-client.ts'
 import { createKubernetesStore } from '../../src/stores/kubernetes/store.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
-import { connect } from '../../harness/connect.ts'
+import { connect } from '../harness/connect.ts'
 import {
   HOSTILE_STRINGS,
   corrupt,
   expectResultsOrHoldfastErrors,
   pick,
-} from '../helpers/corruption.ts'
-import { DatabaseServer, MARIADB, MONGODB } from '../../harness/servers/database.ts'
-import { KubernetesServer } from '../../harness/servers/kubernetes.ts'
-import { SEED, RUN_MULTIPLIER } from '../helpers/settings.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { startMariadb } from '../../harness/servers/mariadb.ts'
+} from '../harness/helpers/corruption.ts'
+import { DatabaseServer, MARIADB, MONGODB } from '../harness/servers/database.ts'
+import { KubernetesServer } from '../harness/servers/kubernetes.ts'
+import { SEED, RUN_MULTIPLIER } from '../harness/helpers/settings.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { startMariadb } from '../harness/servers/mariadb.ts'
 
 const { random } = new SimulatedTime(SEED).runtime()
 

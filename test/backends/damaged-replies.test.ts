@@ -41,7 +41,7 @@ import { LockBusyError } from '../../src/errors.ts'
 import type { Runtime } from '../../src/runtime/runtime.ts'
 import { sleepFor } from '../../src/runtime/runtime.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
-import { connect } from '../../harness/connect.ts'
+import { connect } from '../harness/connect.ts'
 import {
   HOSTILE_STRINGS,
   corrupt,
@@ -49,9 +49,9 @@ import {
   expectOnlyHoldfastErrors,
   expectResultsOrHoldfastErrors,
   pick,
-} from '../helpers/corruption.ts'
-import { SEED, RUN_MULTIPLIER } from '../helpers/settings.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
+} from '../harness/helpers/corruption.ts'
+import { SEED, RUN_MULTIPLIER } from '../harness/helpers/settings.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 const QUIET = { logger: { debug() {}, warn() {} } }
 const METADATA = JSON.stringify({

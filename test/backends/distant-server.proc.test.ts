@@ -1,7 +1,7 @@
 /** A healthy server, behind a network with a long round trip. */
 import { test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 
 const ROUND_TRIP_MS = 500

@@ -11,8 +11,8 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { ETCDCTL, REDIS_CLI } from '../../harness/servers/binaries.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
+import { ETCDCTL, REDIS_CLI } from '../harness/servers/binaries.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 const shellCommand = (buildCommand: (url: URL) => string) => (url: string) =>
   promisify(execFile)('sh', ['-c', buildCommand(new URL(url))])

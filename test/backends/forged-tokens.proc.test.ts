@@ -13,9 +13,9 @@ import { connect } from '../../src/index.ts'
 import type { StoredRecord } from '../../src/jobs/records.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { bindCommands } from '../helpers/commands.ts'
-import { DAILY } from '../helpers/jobs.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { bindCommands } from '../harness/helpers/commands.ts'
+import { DAILY } from '../harness/helpers/jobs.ts'
 
 /** Returns the names of everything that a server stores. The file store has a log instead. */
 const LIST_STORED: Readonly<Record<string, (url: string) => Promise<unknown>>> = {

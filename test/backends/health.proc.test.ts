@@ -2,12 +2,12 @@
 import { expect, onTestFinished, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
-import { commandMongodb, queryMysql, queryPostgres } from '../../harness/servers/admin.ts'
-import { sendCommand } from '../../harness/servers/redis-groups.ts'
-import { NO_SMALL_DISK, SmallDisk } from '../../harness/servers/small-disk.ts'
+import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
+import { commandMongodb, queryMysql, queryPostgres } from '../harness/servers/admin.ts'
+import { sendCommand } from '../harness/servers/redis-groups.ts'
+import { NO_SMALL_DISK, SmallDisk } from '../harness/servers/small-disk.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 const UNAVAILABLE = { ok: false, error: { code: 'UNAVAILABLE' } }
 

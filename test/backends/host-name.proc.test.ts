@@ -6,16 +6,11 @@ import { Redis } from 'ioredis'
 import type { TestContext } from 'vitest'
 import { describe, expect, test } from 'vitest'
 import type { Target } from '../../src/index.ts'
-import { connect } from '../../harness/connect.ts'
-import {
-  DatabaseServer,
-  MARIADB,
-  POSTGRES,
-  postgresStandby,
-} from '../../harness/servers/database.ts'
-import { closeAfterFile } from '../helpers/cleanup.ts'
-import { HAS_LOOPBACK_RANGE, HostName } from '../helpers/host-name.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
+import { connect } from '../harness/connect.ts'
+import { DatabaseServer, MARIADB, POSTGRES, postgresStandby } from '../harness/servers/database.ts'
+import { closeAfterFile } from '../harness/helpers/cleanup.ts'
+import { HAS_LOOPBACK_RANGE, HostName } from '../harness/helpers/host-name.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 
 const WAIT = { wait: '25s' } as const
 const redis = closeAfterFile(await RedisServer.start())

@@ -8,9 +8,9 @@ import { createBackendForUrl } from '../../src/entries/connect.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { collectWarnings } from '../core/helpers.ts'
-import { bindCommands } from '../helpers/commands.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { DAILY } from '../helpers/jobs.ts'
+import { bindCommands } from '../harness/helpers/commands.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { DAILY } from '../harness/helpers/jobs.ts'
 
 const DAY_MS = 86_400_000
 const EVERY_SECOND = { cron: '* * * * * *' }

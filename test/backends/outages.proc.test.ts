@@ -2,10 +2,10 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { eventually } from '../../harness/clocks/host-clock.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { eventually } from '../harness/clocks/host-clock.ts'
+import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 const WAITER_COUNT = 6
 /** Longer than a waiter's TTL of 6 s. */

@@ -7,7 +7,7 @@ import { expect, test } from 'vitest'
 import { countSynchronousStandbys } from '../../src/backends/postgres/diagnose.ts'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
-import { commandMongodb, queryMysql, queryPostgres } from '../../harness/servers/admin.ts'
+import { commandMongodb, queryMysql, queryPostgres } from '../harness/servers/admin.ts'
 import {
   DatabaseServer,
   MARIADB,
@@ -15,12 +15,12 @@ import {
   SYNCED_POSTGRES,
   postgresStandby,
   withArgs,
-} from '../../harness/servers/database.ts'
-import { Etcd } from '../../harness/servers/etcd.ts'
-import { startMariadb } from '../../harness/servers/mariadb.ts'
-import { sendCommand, startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
-import { expectNoSpare } from '../helpers/redundancy.ts'
+} from '../harness/servers/database.ts'
+import { Etcd } from '../harness/servers/etcd.ts'
+import { startMariadb } from '../harness/servers/mariadb.ts'
+import { sendCommand, startSingleNodeCluster } from '../harness/servers/redis-groups.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
+import { expectNoSpare } from '../harness/helpers/redundancy.ts'
 
 /** Returns functions whose results end with the test, also with one that runs concurrently. */
 function useResources({ onTestFinished }: TestContext) {

@@ -13,7 +13,7 @@ import type { TestContext } from 'vitest'
 import { test } from 'vitest'
 import { createBackendForUrl } from '../../src/entries/connect.ts'
 import type { Backend, Command, LockRequest } from '../../src/contract.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import {
   DatabaseServer,
   MARIADB,
@@ -21,12 +21,12 @@ import {
   POSTGRES,
   postgresStandby,
   initiateReplicaSet,
-} from '../../harness/servers/database.ts'
-import { waitForLeader } from '../../harness/servers/etcd-leader.ts'
-import { Etcd } from '../../harness/servers/etcd.ts'
-import { startMariadb } from '../../harness/servers/mariadb.ts'
-import { ReplicaGroup } from '../../harness/servers/redis-groups.ts'
-import { executeSingle } from '../helpers/commands.ts'
+} from '../harness/servers/database.ts'
+import { waitForLeader } from '../harness/servers/etcd-leader.ts'
+import { Etcd } from '../harness/servers/etcd.ts'
+import { startMariadb } from '../harness/servers/mariadb.ts'
+import { ReplicaGroup } from '../harness/servers/redis-groups.ts'
+import { executeSingle } from '../harness/helpers/commands.ts'
 
 const HOUR_MS = 3_600_000
 const ATTEMPTS = 3

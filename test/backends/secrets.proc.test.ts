@@ -9,15 +9,10 @@ import type { RowDataPacket } from 'mysql2/promise'
 import { createConnection } from 'mysql2/promise'
 import pg from 'pg'
 import { expect, test, vi } from 'vitest'
-import { connect } from '../../harness/connect.ts'
-import {
-  DatabaseServer,
-  MARIADB,
-  POSTGRES,
-  SINGLE_MONGODB,
-} from '../../harness/servers/database.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { startMariadb } from '../../harness/servers/mariadb.ts'
+import { connect } from '../harness/connect.ts'
+import { DatabaseServer, MARIADB, POSTGRES, SINGLE_MONGODB } from '../harness/servers/database.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { startMariadb } from '../harness/servers/mariadb.ts'
 
 type Client = NonNullable<Parameters<typeof connect>[0]>
 

@@ -3,7 +3,7 @@ import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, test } from 'vitest'
 import type { Row } from '../../bench/recovery/results.ts'
-import { STRIP_TYPES } from '../helpers/strip-types.ts'
+import { STRIP_TYPES } from '../harness/helpers/strip-types.ts'
 
 interface Exit {
   readonly code?: number

@@ -4,7 +4,7 @@ import type { Point } from '../../bench/service/results.ts'
 import { findSustained, isSaturated, summarizeCalls } from '../../bench/service/results.ts'
 import type { Arrival } from '../../bench/service/workload.ts'
 import { planArrivals, serveArrivals, simulatePerfectLock } from '../../bench/service/workload.ts'
-import { hostNow } from '../../harness/clocks/host-clock.ts'
+import { hostNow } from '../harness/clocks/host-clock.ts'
 
 const noLock = { locker: () => ({ acquire() {}, release() {} }) }
 

@@ -2,9 +2,9 @@
 import { existsSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 import type { ExitResult } from './helpers/holdfast.ts'
 import { BIN, CliSandbox, DAILY, NOON_ZONE, isProcessRunning, until } from './helpers/holdfast.ts'
 

@@ -2,9 +2,9 @@
 import { existsSync } from 'node:fs'
 import type { TestContext } from 'vitest'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import { freePort } from '../../harness/servers/free-port.ts'
-import type { KubernetesAccount } from '../../harness/servers/kubernetes.ts'
-import { KubernetesServer } from '../../harness/servers/kubernetes.ts'
+import { freePort } from '../harness/servers/free-port.ts'
+import type { KubernetesAccount } from '../harness/servers/kubernetes.ts'
+import { KubernetesServer } from '../harness/servers/kubernetes.ts'
 import type { CliProcess } from './helpers/holdfast.ts'
 import { CliSandbox, DAILY, isProcessRunning, until } from './helpers/holdfast.ts'
 

@@ -2,8 +2,8 @@
 import { existsSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 import type { CliProcess } from './helpers/holdfast.ts'
 import { CliSandbox, until } from './helpers/holdfast.ts'
 

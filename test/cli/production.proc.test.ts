@@ -7,8 +7,8 @@ import { text } from 'node:stream/consumers'
 import { expect, onTestFinished, test } from 'vitest'
 import { SignalProbe } from '../../src/cli/supervisor/signal-probe.ts'
 import { connect } from '../../src/index.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { createTempDirectory } from '../helpers/workers.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { createTempDirectory } from '../harness/helpers/workers.ts'
 import { BIN, CliSandbox, until } from './helpers/holdfast.ts'
 
 test('a full stderr costs no lease, and its messages arrive when the reader resumes', async () => {

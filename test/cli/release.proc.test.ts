@@ -1,7 +1,7 @@
 /** What `holdfast release --force` confirms is what has happened. */
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { CliSandbox } from './helpers/holdfast.ts'
 
 test('a lock is called released only when the last of its holders is removed', async () => {

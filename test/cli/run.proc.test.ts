@@ -3,8 +3,8 @@ import { execFileSync, spawnSync } from 'node:child_process'
 import { chmodSync, chownSync, existsSync, mkdirSync, writeFileSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { createRandom } from '../../harness/random.ts'
-import { SEED } from '../helpers/settings.ts'
+import { createRandom } from '../harness/random.ts'
+import { SEED } from '../harness/helpers/settings.ts'
 import { BIN, CliProcess, CliSandbox, DAILY, isProcessRunning, until } from './helpers/holdfast.ts'
 
 describe('exit codes', () => {

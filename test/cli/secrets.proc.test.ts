@@ -2,9 +2,9 @@
 import { inspect } from 'node:util'
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { connect } from '../../harness/connect.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
+import { connect } from '../harness/connect.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 import { CliProcess } from './helpers/holdfast.ts'
 
 /** Capital letters that no message contains, and all characters that mean something in a URL. */

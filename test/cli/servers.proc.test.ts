@@ -2,8 +2,8 @@
  * `holdfast run` with a server on the network. These tests cover what differs from a local store.
  */
 import { beforeEach, expect, onTestFinished, test } from 'vitest'
-import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
+import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 import { CliSandbox } from './helpers/holdfast.ts'
 
 let server: RedisServer

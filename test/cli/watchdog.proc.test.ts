@@ -6,7 +6,7 @@ import { spawn } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import { IS_MATRIX } from '../helpers/settings.ts'
+import { IS_MATRIX } from '../harness/helpers/settings.ts'
 import type { CliProcess } from './helpers/holdfast.ts'
 import { BIN, CliSandbox, findWatchdog, isProcessRunning, until } from './helpers/holdfast.ts'
 

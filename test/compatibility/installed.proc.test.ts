@@ -14,10 +14,10 @@ import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { RECIPE_SERVER, readCodeBlocks } from '../../tools/docs/pages.ts'
 import { connect } from '../../src/index.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { IS_MATRIX } from '../helpers/settings.ts'
-import { freePort } from '../../harness/servers/free-port.ts'
-import { pack } from '../helpers/package.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { IS_MATRIX } from '../harness/helpers/settings.ts'
+import { freePort } from '../harness/servers/free-port.ts'
+import { pack } from '../harness/helpers/package.ts'
 
 const workDirectory = mkdtempSync(join(tmpdir(), 'holdfast-installed-'))
 const servers = new Map<string, BackendServer>()

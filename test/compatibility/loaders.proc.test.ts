@@ -19,7 +19,7 @@ import { basename, dirname, join, resolve } from 'node:path'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { install, pack } from '../helpers/package.ts'
+import { install, pack } from '../harness/helpers/package.ts'
 
 const TOOLS = resolve('tools/loaders/node_modules')
 

@@ -8,14 +8,9 @@ import { afterAll, describe, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { sqlGuard } from '../../src/fencing/index.ts'
 import { readPage } from '../../tools/docs/pages.ts'
-import {
-  DatabaseServer,
-  SECURED_MARIADB,
-  MONGODB,
-  POSTGRES,
-} from '../../harness/servers/database.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
+import { DatabaseServer, SECURED_MARIADB, MONGODB, POSTGRES } from '../harness/servers/database.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 
 const TOOLS = resolve('tools/loaders/node_modules')
 

@@ -4,10 +4,10 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSyn
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import type { Bundle } from '../helpers/bundle.ts'
-import { bundle } from '../helpers/bundle.ts'
-import type { Tarball } from '../helpers/package.ts'
-import { install, pack } from '../helpers/package.ts'
+import type { Bundle } from '../harness/helpers/bundle.ts'
+import { bundle } from '../harness/helpers/bundle.ts'
+import type { Tarball } from '../harness/helpers/package.ts'
+import { install, pack } from '../harness/helpers/package.ts'
 
 /** The folder of the user's project. */
 let projectDirectory: string

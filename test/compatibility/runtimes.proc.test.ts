@@ -9,13 +9,13 @@ import { join, resolve } from 'node:path'
 import { createInterface } from 'node:readline'
 import { pathToFileURL } from 'node:url'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import { Workerd } from '../../harness/servers/workerd.ts'
+import { Workerd } from '../harness/servers/workerd.ts'
 import { connect } from '../../src/index.ts'
 import { BIN, CliSandbox } from '../cli/helpers/holdfast.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { PROBE_STALLED_SIGNAL, STALLED_SIGNAL_REPORT } from '../helpers/stalled-signal.ts'
-import { createTempDirectory } from '../helpers/workers.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { PROBE_STALLED_SIGNAL, STALLED_SIGNAL_REPORT } from '../harness/helpers/stalled-signal.ts'
+import { createTempDirectory } from '../harness/helpers/workers.ts'
 
 const LIBRARY = JSON.stringify(pathToFileURL(resolve('dist/index.js')).href)
 
@@ -120,7 +120,7 @@ test('a date that is far in the future does not use up the fencing tokens', () =
 })
 
 const ARM64 = resolve('tools/emulated/arm64-node')
-const MAC = ['--require', resolve('test/helpers/simulate-macos.cjs')]
+const MAC = ['--require', resolve('test/harness/helpers/simulate-macos.cjs')]
 /** The command with which each runtime runs a program as text, and the one for a file. */
 const RUNTIMES = {
   bun: [['bun', '-e'], ['bun']],
@@ -148,7 +148,7 @@ const SANDBOX = [
   process.execPath,
   ...MAC,
   '--require',
-  resolve('test/helpers/simulate-macos-sandbox.cjs'),
+  resolve('test/harness/helpers/simulate-macos-sandbox.cjs'),
 ]
 const sandbox = {
   name: 'Node as in a sandbox on a Mac',

@@ -6,7 +6,7 @@ import { dirname, join, resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { afterAll, beforeAll, expect, test } from 'vitest'
 import type * as Package from '../../src/index.ts'
-import { install, pack } from '../helpers/package.ts'
+import { install, pack } from '../harness/helpers/package.ts'
 
 const SETTINGS = {
   ...{

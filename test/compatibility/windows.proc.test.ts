@@ -18,10 +18,10 @@ import { join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, onTestFailed, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { createRandom } from '../../harness/random.ts'
+import { createRandom } from '../harness/random.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { until } from '../cli/helpers/until.ts'
-import { SEED } from '../helpers/settings.ts'
+import { SEED } from '../harness/helpers/settings.ts'
 
 const isWindows = process.platform === 'win32'
 const NODE = isWindows
@@ -38,7 +38,7 @@ const toWindowsPath = (path: string): string =>
   isWindows ? path : `Z:${path.replaceAll('/', '\\')}`
 const LIBRARY = JSON.stringify(toWindowsPath(resolve('dist/index.js')))
 const BIN = toWindowsPath(resolve('bin/holdfast.cjs'))
-const APPENDS = toWindowsPath(resolve('test/helpers/atomic-appends.cjs'))
+const APPENDS = toWindowsPath(resolve('test/harness/helpers/atomic-appends.cjs'))
 const [COMMAND, ...LEADING_ARGS] = isWindows
   ? ([NODE] as const)
   : (['wine', NODE, '--require', APPENDS] as const)

@@ -1,6 +1,6 @@
 /** The example store on Durable Objects. The conformance suite itself runs inside a Worker. */
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import { Workerd } from '../../harness/servers/workerd.ts'
+import { Workerd } from '../harness/servers/workerd.ts'
 import type { ReadResult, WriteRequest } from '../../src/backends/cas/store.ts'
 import { conformance } from '../../src/testing/index.ts'
 import { readPage } from '../../tools/docs/pages.ts'

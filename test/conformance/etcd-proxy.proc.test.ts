@@ -1,8 +1,8 @@
 /** The conformance suite through `etcd grpc-proxy`. The matrix also runs it with a namespace. */
 import { createBackendForUrl } from '../../src/entries/connect.ts'
-import { IS_MATRIX } from '../helpers/settings.ts'
-import { Etcd, startGrpcProxy } from '../../harness/servers/etcd.ts'
-import { closeAfterFile } from '../helpers/cleanup.ts'
+import { IS_MATRIX } from '../harness/helpers/settings.ts'
+import { Etcd, startGrpcProxy } from '../harness/servers/etcd.ts'
+import { closeAfterFile } from '../harness/helpers/cleanup.ts'
 import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
 
 const etcd = closeAfterFile(await Etcd.start())

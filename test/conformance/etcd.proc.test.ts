@@ -3,8 +3,8 @@ import { afterAll, beforeAll } from 'vitest'
 import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
 import { createBackendForUrl } from '../../src/entries/connect.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
-import { Etcd } from '../../harness/servers/etcd.ts'
-import { IS_MATRIX } from '../helpers/settings.ts'
+import { Etcd } from '../harness/servers/etcd.ts'
+import { IS_MATRIX } from '../harness/helpers/settings.ts'
 import {
   describeConformance,
   describeOneClaimTimeout,

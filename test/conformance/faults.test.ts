@@ -1,14 +1,9 @@
 import { expect, test } from 'vitest'
-import { bindCommands } from '../helpers/commands.ts'
+import { bindCommands } from '../harness/helpers/commands.ts'
 import type { LockRequest } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
-import type {
-  Fault,
-  FaultPlan,
-  FaultPreset,
-  CallKind,
-} from '../../harness/proxies/faulty-backend.ts'
-import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
+import type { Fault, FaultPlan, FaultPreset, CallKind } from '../harness/proxies/faulty-backend.ts'
+import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
 
 const createRequest = (ownerToken: string): LockRequest => ({

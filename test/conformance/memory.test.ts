@@ -3,7 +3,7 @@ import type { Backend } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
-import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
+import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
 import { describeConformance, describeOneClaimTimeout } from './helpers/suite.ts'
 import { createBackendView } from './helpers/backend-view.ts'
 

@@ -7,7 +7,7 @@ import {
 } from '../../src/backends/mongodb/index.ts'
 import { LazyBackend } from '../../src/backends/shared/lazy.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
-import { DatabaseServer, MONGODB } from '../../harness/servers/database.ts'
+import { DatabaseServer, MONGODB } from '../harness/servers/database.ts'
 import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
 
 /** MongoDB has no `watch`, but `LazyBackend` has the method whichever backend it loads. */

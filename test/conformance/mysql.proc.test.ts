@@ -4,8 +4,8 @@ import { createPool } from 'mysql2/promise'
 import { afterAll, beforeAll, describe } from 'vitest'
 import { createMysqlBackend, createMysqlBackendFromPool } from '../../src/backends/mysql/index.ts'
 import { parseMysqlUrl } from '../../src/backends/mysql/url.ts'
-import { DatabaseServer, MARIADB } from '../../harness/servers/database.ts'
-import { startMariadb } from '../../harness/servers/mariadb.ts'
+import { DatabaseServer, MARIADB } from '../harness/servers/database.ts'
+import { startMariadb } from '../harness/servers/mariadb.ts'
 import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
 
 const isMissing = DatabaseServer.isMissing(MARIADB)

@@ -12,7 +12,7 @@ import {
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
-import { DatabaseServer, SYNCED_POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
+import { DatabaseServer, SYNCED_POSTGRES, pgbouncer } from '../harness/servers/database.ts'
 import {
   describeConformance,
   describeOneClaimTimeout,

@@ -1,11 +1,11 @@
 /** The cases for exclusive locks, on a backend that also holds plain keys. */
 import { expect, test } from 'vitest'
-import { RedisServer } from '../../harness/servers/redis.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 import { createClientForLocation } from '../../src/backends/redis/driver.ts'
 import { RedisBackend } from '../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import { conformance } from '../../src/testing/index.ts'
-import { closeAfterFile } from '../helpers/cleanup.ts'
+import { closeAfterFile } from '../harness/helpers/cleanup.ts'
 import { createRealTimeFixture } from './helpers/suite.ts'
 
 const server = closeAfterFile(await RedisServer.start())

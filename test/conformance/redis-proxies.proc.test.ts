@@ -2,9 +2,9 @@
 import { describe } from 'vitest'
 import { createBackendForUrl } from '../../src/entries/connect.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
-import { closeAfterFile } from '../helpers/cleanup.ts'
-import { startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
-import { isTwemproxyMissing, startTwemproxy } from '../../harness/servers/twemproxy.ts'
+import { closeAfterFile } from '../harness/helpers/cleanup.ts'
+import { startSingleNodeCluster } from '../harness/servers/redis-groups.ts'
+import { isTwemproxyMissing, startTwemproxy } from '../harness/servers/twemproxy.ts'
 import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
 
 /** The cases that call `list`, which needs `SCAN`. */

@@ -8,10 +8,10 @@ import { createClientForLocation } from '../../src/backends/redis/driver.ts'
 import { RedisBackend, redis } from '../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import { createBackendForUrl } from '../../src/entries/connect.ts'
-import { IS_MATRIX } from '../helpers/settings.ts'
-import { closeAfterFile } from '../helpers/cleanup.ts'
-import { ReplicaGroup } from '../../harness/servers/redis-groups.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
+import { IS_MATRIX } from '../harness/helpers/settings.ts'
+import { closeAfterFile } from '../harness/helpers/cleanup.ts'
+import { ReplicaGroup } from '../harness/servers/redis-groups.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 import {
   describeConformance,
   describeOneClaimTimeout,

@@ -14,7 +14,7 @@ import * as light from '../../src/entries/file.ts'
 import * as guards from '../../src/fencing/index.ts'
 import * as testing from '../../src/testing/index.ts'
 import * as ui from '../../src/ui/index.ts'
-import { createTempDirectory } from '../helpers/workers.ts'
+import { createTempDirectory } from '../harness/helpers/workers.ts'
 import { createWorld } from './helpers.ts'
 
 type Call = (locks: Locks, name: never, options: never) => unknown

@@ -6,8 +6,8 @@ import { expect, onTestFinished, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import { connect, subscribe } from '../../src/index.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { DAILY } from '../helpers/jobs.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { DAILY } from '../harness/helpers/jobs.ts'
 
 setFlagsFromString('--expose-gc')
 const collectGarbage = runInNewContext('gc') as () => void

@@ -8,10 +8,10 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vit
 import { connect } from '../../src/index.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { closeAfterFile, closeAfterTest } from '../helpers/cleanup.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
-import { createTempDirectory } from '../helpers/workers.ts'
-import { DAILY } from '../helpers/jobs.ts'
+import { closeAfterFile, closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
+import { createTempDirectory } from '../harness/helpers/workers.ts'
+import { DAILY } from '../harness/helpers/jobs.ts'
 
 const redis = closeAfterFile(await RedisServer.start())
 

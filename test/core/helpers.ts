@@ -6,12 +6,12 @@ import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { ConnectOptions, InternalLimits } from '../../src/entries/config.ts'
 import type { HoldfastEvents } from '../../src/core/lease/events.ts'
 import type { Locks } from '../../src/locks.ts'
-import type { FaultPlan, FaultPreset, CallKind } from '../../harness/proxies/faulty-backend.ts'
-import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
+import type { FaultPlan, FaultPreset, CallKind } from '../harness/proxies/faulty-backend.ts'
+import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
 import type { SimulatedRuntime, SimulatedTime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { createBackendView } from '../conformance/helpers/backend-view.ts'
-import { connect } from '../../harness/connect.ts'
+import { connect } from '../harness/connect.ts'
 
 export interface ProcessOptions extends ConnectOptions, InternalLimits {
   /** The network faults to inject. */

@@ -1,7 +1,7 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, test } from 'vitest'
 import type { Command, CommandResult } from '../../src/contract.ts'
-import { executeSingle, interceptCommands } from '../helpers/commands.ts'
+import { executeSingle, interceptCommands } from '../harness/helpers/commands.ts'
 import { trackOutcome, createWorld } from './helpers.ts'
 
 test('an acquire during close() is rejected, and leaves no request behind', async () => {

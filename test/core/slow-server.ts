@@ -6,7 +6,7 @@ import type { Locks } from '../../src/locks.ts'
 import type { SimulatedTime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { createBackendView } from '../conformance/helpers/backend-view.ts'
-import { connect } from '../../harness/connect.ts'
+import { connect } from '../harness/connect.ts'
 
 export interface SlowServer {
   readonly time: SimulatedTime

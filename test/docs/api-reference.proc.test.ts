@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { readPage } from '../../tools/docs/pages.ts'
 import { installPackages } from '../../tools/packages.mjs'
-import { STRIP_TYPES } from '../helpers/strip-types.ts'
+import { STRIP_TYPES } from '../harness/helpers/strip-types.ts'
 
 await installPackages('site', 'checks')
 

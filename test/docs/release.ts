@@ -3,7 +3,7 @@
  * links. It modifies files, so only the `release` workflow runs it, on a disposable clone.
  */
 import { readFileSync, writeFileSync } from 'node:fs'
-import { pack } from '../helpers/package.ts'
+import { pack } from '../harness/helpers/package.ts'
 import { readPage } from '../../tools/docs/pages.ts'
 
 /**

@@ -7,7 +7,11 @@ import type { Browser, Page } from 'playwright-core'
 import { chromium } from 'playwright-core'
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
 import { MAX_CODE_COLUMNS } from '../../tools/docs/pages.ts'
-import { BROWSER_SKIP_REASON, hasBrowser, findAccessibilityViolations } from '../helpers/browser.ts'
+import {
+  BROWSER_SKIP_REASON,
+  hasBrowser,
+  findAccessibilityViolations,
+} from '../harness/helpers/browser.ts'
 
 const SITE_DIR = 'site/dist'
 /**

@@ -12,7 +12,7 @@ import * as redis from '../../src/entries/redis.ts'
 import { redisGuard } from '../../src/fencing/index.ts'
 import * as main from '../../src/index.ts'
 import { memoryBackend } from '../../src/testing/index.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 const ENTRY_POINTS = Object.entries<Pick<typeof etcd, 'connect'>>({
   redis,

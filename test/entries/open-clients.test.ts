@@ -11,7 +11,7 @@ import type { Locks, Target } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { memoryBackend } from '../../src/testing/index.ts'
 import { collectWarnings } from '../core/helpers.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 afterEach(() => void vi.unstubAllGlobals())
 

@@ -5,9 +5,9 @@ import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import { expect, test } from 'vitest'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { bundle } from '../helpers/bundle.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { createTempDirectory } from '../helpers/workers.ts'
+import { bundle } from '../harness/helpers/bundle.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { createTempDirectory } from '../harness/helpers/workers.ts'
 
 /** Each of these packages is enough for its backend. */
 const PACKAGES: Readonly<Record<string, readonly string[]>> = {

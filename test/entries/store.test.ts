@@ -3,7 +3,7 @@ import * as main from '../../src/index.ts'
 import * as entryPoint from '../../src/entries/store.ts'
 import { memoryBackend } from '../../src/testing/index.ts'
 import { StoreFixture } from '../backends/cas/helpers.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 const { connect, createBackend } = entryPoint
 

@@ -5,11 +5,11 @@
 import { Redis } from 'ioredis'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
-import { RedisServer } from '../../harness/servers/redis.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 import { postgresGuard } from '../../src/fencing/index.ts'
 import type { Lease, LeaseLostError } from '../../src/index.ts'
 import { connect, httpStatus } from '../../src/index.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { TestDatabase } from './helpers/database.ts'
 
 /** What happens at each moment of one transaction. */

@@ -4,11 +4,11 @@ import type { Holder } from '../../src/fencing/index.ts'
 import { sqlGuard } from '../../src/fencing/index.ts'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import type { Register } from './helpers/guard-suite.ts'
 import { testGuard } from './helpers/guard-suite.ts'
 import { testPruning } from './helpers/pruning.ts'
-import { DAILY } from '../helpers/jobs.ts'
+import { DAILY } from '../harness/helpers/jobs.ts'
 
 const guard = sqlGuard('sqlite')
 

@@ -4,7 +4,7 @@ import { onTestFinished } from 'vitest'
 import type { Backend } from '../../src/contract.ts'
 import type { JobContext, JobEvent } from '../../src/index.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
-import { interceptCommands } from '../helpers/commands.ts'
+import { interceptCommands } from '../harness/helpers/commands.ts'
 
 export const MINUTE = 60_000
 export const HOUR: number = 60 * MINUTE

@@ -3,7 +3,7 @@ import { setTimeout as realSleep } from 'node:timers/promises'
 import { assert, describe, expect, test } from 'vitest'
 import type { Backend } from '../../src/contract.ts'
 import type { JobContext } from '../../src/index.ts'
-import { interceptCommands, listAllQueues } from '../helpers/commands.ts'
+import { interceptCommands, listAllQueues } from '../harness/helpers/commands.ts'
 import { createCluster, fail, kill } from './cluster.ts'
 import { DAY, MINUTE, collectJobEvents, hang, sleep, withoutServerClock } from './helpers.ts'
 

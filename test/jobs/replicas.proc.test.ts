@@ -9,8 +9,8 @@ import { connect } from '../../src/index.ts'
 import { CliSandbox } from '../cli/helpers/holdfast.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { DAILY } from '../helpers/jobs.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { DAILY } from '../harness/helpers/jobs.ts'
 
 const LIBRARY = JSON.stringify(pathToFileURL(resolve('dist/index.js')).href)
 /** Reports each run to the test, which then tells it to succeed or to fail. */

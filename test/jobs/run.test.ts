@@ -6,7 +6,7 @@ import type { JobContext, JobOptions, JobResult, JobRunOptions, Locks } from '..
 import { BackendError } from '../../src/errors.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
-import { connect } from '../../harness/connect.ts'
+import { connect } from '../harness/connect.ts'
 import {
   collectJobEvents,
   DAY,

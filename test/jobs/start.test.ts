@@ -2,7 +2,7 @@
 import { expect, test, vi } from 'vitest'
 import { BackendError } from '../../src/errors.ts'
 import { trackOutcome } from '../core/helpers.ts'
-import { listAllQueues } from '../helpers/commands.ts'
+import { listAllQueues } from '../harness/helpers/commands.ts'
 import type { ReplicaOptions } from './cluster.ts'
 import { createCluster, fail, kill } from './cluster.ts'
 import {

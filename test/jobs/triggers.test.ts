@@ -5,7 +5,7 @@ import type { Job, JobOptions, JobRunOptions } from '../../src/index.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { collectWarnings } from '../core/helpers.ts'
-import { connect } from '../../harness/connect.ts'
+import { connect } from '../harness/connect.ts'
 import { DAY, EPOCH, HOUR, MINUTE, sleep } from './helpers.ts'
 
 interface Call {

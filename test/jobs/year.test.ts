@@ -7,10 +7,10 @@ import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { JobContext, Locks } from '../../src/index.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
-import { connect } from '../../harness/connect.ts'
-import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
+import { connect } from '../harness/connect.ts'
+import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
 import { createBackendView } from '../conformance/helpers/backend-view.ts'
-import { SEED } from '../helpers/settings.ts'
+import { SEED } from '../harness/helpers/settings.ts'
 import { DAY, EPOCH, hang, HOUR, MINUTE, sleep, untilAborted } from './helpers.ts'
 
 const ATTEMPTS = 3

@@ -1,11 +1,11 @@
 /** Detached leases across real processes, on every backend. */
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { eventually } from '../../harness/clocks/host-clock.ts'
+import { eventually } from '../harness/clocks/host-clock.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { startWorkers } from '../helpers/workers.ts'
-import { TIMED_OUT } from '../helpers/busy-errors.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { startWorkers } from '../harness/helpers/workers.ts'
+import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 test.for(BACKEND_SERVERS)(
   '%s: a detached lease outlives its killed owner, and one of the racing releases frees it',

@@ -10,11 +10,11 @@ import type { DetachedLease, HoldfastEvents, Lease } from '../../src/index.ts'
 import { BackendError } from '../../src/errors.ts'
 import { connect } from '../../src/index.ts'
 import { getDependencies } from '../../src/locks.ts'
-import { executeSingle, interceptCommands } from '../helpers/commands.ts'
-import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
-import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
+import { executeSingle, interceptCommands } from '../harness/helpers/commands.ts'
+import type { FaultPlan } from '../harness/proxies/faulty-backend.ts'
+import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
 import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
-import { TIMED_OUT } from '../helpers/busy-errors.ts'
+import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 const DETACHED_FOR_A_MINUTE = { detached: true, ttl: '1m' } as const
 

@@ -14,7 +14,7 @@ import type { CliProcess } from '../cli/helpers/holdfast.ts'
 import { CliSandbox, until } from '../cli/helpers/holdfast.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 /** Every polling interval is longer than this. */
 const LONGEST_TIMER_MS = 250

@@ -3,10 +3,10 @@ import { capRetryAfterForPolling } from '../../src/backends/engine/reply-decoder
 import type { Backend } from '../../src/contract.ts'
 import type { Lease } from '../../src/index.ts'
 import { HoldfastError, LeaseLostError } from '../../src/index.ts'
-import { interceptCommands } from '../helpers/commands.ts'
+import { interceptCommands } from '../harness/helpers/commands.ts'
 import type { World } from '../core/helpers.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
-import { TIMED_OUT } from '../helpers/busy-errors.ts'
+import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 test('the first candidate leads, and the next one when it resigns', async () => {
   const { time, locks, peer } = createWorld()

@@ -1,7 +1,7 @@
 import { afterAll, expect, onTestFinished, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 
 const server = await RedisServer.start()
 afterAll(() => server.end())

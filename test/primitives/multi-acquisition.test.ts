@@ -1,9 +1,9 @@
 import { expect, test } from 'vitest'
 import { BackendError } from '../../src/errors.ts'
-import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
+import type { FaultPlan } from '../harness/proxies/faulty-backend.ts'
 import type { World } from '../core/helpers.ts'
 import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
-import { REFUSED, TIMED_OUT } from '../helpers/busy-errors.ts'
+import { REFUSED, TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 const ROUND_TRIP_MS = 30
 const LATENCY = { requestMs: ROUND_TRIP_MS / 2, replyMs: ROUND_TRIP_MS / 2 }

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { trackOutcome, createWorld } from '../core/helpers.ts'
-import { TIMED_OUT } from '../helpers/busy-errors.ts'
+import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 test('several names are held together, in the order of their names', async () => {
   const { locks, isFree } = createWorld()

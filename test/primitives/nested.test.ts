@@ -4,7 +4,7 @@ import { expect, test, vi } from 'vitest'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
 import { collectWarnings, createWorld } from '../core/helpers.ts'
-import { REFUSED, TIMED_OUT } from '../helpers/busy-errors.ts'
+import { REFUSED, TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 test('code that waits for itself gets a warning that shows the call', async () => {
   const emitWarning = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})

@@ -2,9 +2,9 @@ import { EventEmitter, once } from 'node:events'
 import { runInNewContext } from 'node:vm'
 import { expect, test } from 'vitest'
 import type { LeaseLostError } from '../../src/index.ts'
-import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
+import type { FaultPlan } from '../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld, collectWarnings } from '../core/helpers.ts'
-import { REFUSED, TIMED_OUT } from '../helpers/busy-errors.ts'
+import { REFUSED, TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 const dropRenewals: FaultPlan = (op) => (op === 'renew' ? { lose: 'request' } : undefined)
 

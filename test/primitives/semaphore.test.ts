@@ -2,7 +2,7 @@ import { expect, test } from 'vitest'
 import { MAX_CAPACITY } from '../../src/contract.ts'
 import { createSemaphoreLockType, MAX_SEMAPHORE_LIMIT } from '../../src/core/request/options.ts'
 import type { Lease, Semaphore } from '../../src/index.ts'
-import { bindCommands } from '../helpers/commands.ts'
+import { bindCommands } from '../harness/helpers/commands.ts'
 import { collectWarnings, createWorld, trackOutcome } from '../core/helpers.ts'
 
 const getWeight = (permits: number, limit: number): number =>

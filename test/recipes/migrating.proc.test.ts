@@ -12,18 +12,18 @@ import { Redis } from 'ioredis'
 import pg from 'pg'
 import type { TestContext } from 'vitest'
 import { afterAll, describe, expect, test } from 'vitest'
-import { WorkerProcess } from '../../harness/processes/worker-process.ts'
-import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
+import { WorkerProcess } from '../harness/processes/worker-process.ts'
+import { DatabaseServer, POSTGRES } from '../harness/servers/database.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 import { connect } from '../../src/index.ts'
 import { readCodeBlocks, readSection } from '../../tools/docs/pages.ts'
 import { until } from '../cli/helpers/until.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { Host } from './helpers/host.ts'
 import { runModule } from './helpers/run-module.ts'
 
 const PAGE = 'docs/migrating.md'
-const SERVE_URL = pathToFileURL('harness/processes/serve.ts').href
+const SERVE_URL = pathToFileURL('test/harness/processes/serve.ts').href
 
 /** The directory of an application that has installed all the libraries. */
 const home = mkdtempSync(join(tmpdir(), 'holdfast-migrating-'))

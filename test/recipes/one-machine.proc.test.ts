@@ -10,7 +10,7 @@ import type { AddressInfo } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
 import { until } from '../cli/helpers/until.ts'
 import { RECIPE_PAGES, readCodeBlocks } from '../../tools/docs/pages.ts'
-import { RUN_MULTIPLIER } from '../helpers/settings.ts'
+import { RUN_MULTIPLIER } from '../harness/helpers/settings.ts'
 import type { Program } from './helpers/host.ts'
 import { Host } from './helpers/host.ts'
 

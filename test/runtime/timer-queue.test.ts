@@ -3,8 +3,8 @@ import { afterEach, expect, test, vi } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { trackOutcome } from '../core/helpers.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { TIMED_OUT } from '../helpers/busy-errors.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 afterEach(() => void vi.useRealTimers())
 

@@ -8,8 +8,8 @@
  */
 import type { AcquireResult, Backend, Command } from '../../src/contract.ts'
 import { getQueueName } from '../../src/util/command.ts'
-import type { Event, History, Hold, Violation } from '../../harness/history/history.ts'
-import { evidence, groupBy, requestKey } from '../../harness/history/history.ts'
+import type { Event, History, Hold, Violation } from '../harness/history/history.ts'
+import { evidence, groupBy, requestKey } from '../harness/history/history.ts'
 import { parseHoldLabel } from './observer.ts'
 import type { Plan } from './plan.ts'
 import { DRIFT } from './plan.ts'

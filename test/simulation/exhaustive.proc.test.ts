@@ -1,6 +1,6 @@
 /** The long runs of the simulation, for `npm run test:matrix exhaustive`. */
 import { expect, test, vi } from 'vitest'
-import { RUN_MULTIPLIER, SEED } from '../helpers/settings.ts'
+import { RUN_MULTIPLIER, SEED } from '../harness/helpers/settings.ts'
 import { MODELS } from './models.ts'
 import { simulate } from './simulate.ts'
 

@@ -2,8 +2,8 @@
  * Checks what a client's own queues promise to callers that start after the last fault. During a
  * fault, a request may be retried, and then takes a new place in the server's queue.
  */
-import type { History, Hold, Violation } from '../../harness/history/history.ts'
-import { groupBy, evidence } from '../../harness/history/history.ts'
+import type { History, Hold, Violation } from '../harness/history/history.ts'
+import { groupBy, evidence } from '../harness/history/history.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
 import type { Plan } from './plan.ts'
 import { getHealedAt } from './plan.ts'

@@ -4,7 +4,7 @@
  * report only after the longest plausible wait.
  */
 import type { Backend, LockRequest } from '../../src/contract.ts'
-import type { Violation } from '../../harness/history/history.ts'
+import type { Violation } from '../harness/history/history.ts'
 import type { TaskPlan } from './plan.ts'
 
 export class LockOrderChecker {

@@ -21,7 +21,7 @@
  */
 import { constants } from 'node:os'
 import { setImmediate } from 'node:timers/promises'
-import { parseScriptArgs } from '../../harness/processes/parse-script-args.ts'
+import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
 import type { Library } from './library.ts'
 import { loadLibrary, SOURCE_DIR } from './library.ts'
 import { MODELS } from './models.ts'

@@ -8,8 +8,8 @@
  */
 import type { JobEvent } from '../../src/core/lease/events.ts'
 import type { JobContext } from '../../src/jobs/types.ts'
-import type { History, Violation } from '../../harness/history/history.ts'
-import { requestKey } from '../../harness/history/history.ts'
+import type { History, Violation } from '../harness/history/history.ts'
+import { requestKey } from '../harness/history/history.ts'
 import type { OperatorCall } from './operator.ts'
 import type { Operation, Plan } from './plan.ts'
 import { DRIFT, getHealedAt } from './plan.ts'

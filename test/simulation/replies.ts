@@ -8,7 +8,7 @@
  */
 import type { AcquireResult, Backend, Command, HeldResult } from '../../src/contract.ts'
 import { getQueueName } from '../../src/util/command.ts'
-import type { Event, Violation } from '../../harness/history/history.ts'
+import type { Event, Violation } from '../harness/history/history.ts'
 import type { Plan } from './plan.ts'
 import { DRIFT } from './plan.ts'
 import type { SimulatedServer } from './server.ts'

@@ -2,7 +2,7 @@
  * Shrinks a plan for as long as it still fails: fewer faults, processes and tasks, and a more
  * reliable network.
  */
-import type { Event } from '../../harness/history/history.ts'
+import type { Event } from '../harness/history/history.ts'
 import type { Library } from './library.ts'
 import type { Plan, ProcessPlan } from './plan.ts'
 import type { RunResult } from './run.ts'

@@ -1,6 +1,6 @@
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
-import { STRIP_TYPES } from '../helpers/strip-types.ts'
+import { STRIP_TYPES } from '../harness/helpers/strip-types.ts'
 
 /** The arguments with which Node.js runs `npm run simulate`. */
 export const SIMULATE_ARGS: readonly string[] = [...STRIP_TYPES, 'test/simulation/main.ts']

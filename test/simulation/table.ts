@@ -7,7 +7,7 @@
  */
 import type { ClockReading, LockTable } from '../../src/backends/engine/lock-table.ts'
 import type { AcquireResult } from '../../src/contract.ts'
-import type { Violation } from '../../harness/history/history.ts'
+import type { Violation } from '../harness/history/history.ts'
 import type { Library } from './library.ts'
 import { generateSingleServerPlan } from './memory/plan.ts'
 import type { Mutant } from './mutant.ts'

@@ -4,12 +4,12 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { inspect } from 'node:util'
 import { afterEach, expect, onTestFinished, test, vi } from 'vitest'
-import { IS_CLIENT_SUPPORTED } from '../../harness/servers/kubernetes.ts'
+import { IS_CLIENT_SUPPORTED } from '../harness/servers/kubernetes.ts'
 import * as kit from '../../src/entries/store.ts'
 import * as kubernetes from '../../src/stores/kubernetes/index.ts'
 import { createKubernetesStore } from '../../src/stores/kubernetes/store.ts'
 import { memoryBackend } from '../../src/testing/index.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 const { connect } = kubernetes
 

@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import type { Locks, Semaphore } from '../../src/index.ts'
 import type { Process } from '../core/helpers.ts'
 import { collectWarnings, createWorld } from '../core/helpers.ts'
-import { TIMED_OUT } from '../helpers/busy-errors.ts'
+import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 /** Holds `outer`, and acquires `inner` a moment later. */
 function acquireNested(

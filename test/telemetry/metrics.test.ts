@@ -13,7 +13,7 @@ import { instrument as prometheus } from '../../src/telemetry/prometheus.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { TIMED_OUT } from '../helpers/busy-errors.ts'
+import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 /**
  * Ten locks that are held for a second each, one refusal, one timeout, one loss, two terms, and one

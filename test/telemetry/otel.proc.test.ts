@@ -5,8 +5,8 @@ import { createInterface } from 'node:readline'
 import { inspect } from 'node:util'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { RedisServer } from '../../harness/servers/redis.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 import { recordSpans } from './spans.ts'
 
 /** Prints each span that ends, and holds the lock until its stdin is closed. */

@@ -7,7 +7,7 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { pathToFileURL } from 'node:url'
 import { chromium } from 'playwright-core'
-import { RedisServer } from '../../harness/servers/redis.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
 import { startDemoWorkload } from './demo-workload.ts'
 
 const server = await RedisServer.start()

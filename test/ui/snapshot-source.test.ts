@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { connect } from '../../harness/connect.ts'
+import { connect } from '../harness/connect.ts'
 import type { Backend } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { BackendError } from '../../src/errors.ts'

@@ -9,8 +9,8 @@ import { MemoryBackend } from '../../src/backends/memory/index.ts'
 import { toRedisBackendError } from '../../src/backends/redis/errors.ts'
 import { channels } from '../../src/core/lease/events.ts'
 import { LeaseLostError, StaleFencingTokenError, connect } from '../../src/index.ts'
-import { closeAfterTest } from '../helpers/cleanup.ts'
-import { DAILY } from '../helpers/jobs.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { DAILY } from '../harness/helpers/jobs.ts'
 
 class TokenRecordingBackend extends MemoryBackend {
   readonly tokens: string[] = []

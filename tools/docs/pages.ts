@@ -20,7 +20,7 @@ export const RECIPE_SERVER = 'redis://my-redis'
 
 /** Every document of the repository. */
 export const documents: readonly string[] = globSync(
-  '{*,docs/**/*,examples/*,examples/monitoring/*,verify/*}.md',
+  '{*,docs/**/*,examples/*,examples/monitoring/*,test/robustness/*}.md',
 ).map((path) => path.replaceAll('\\', '/'))
 
 /**

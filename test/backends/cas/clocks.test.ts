@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import { CasBackend } from '../../../src/backends/cas/backend.ts'
 import type { WriteRequest, Store } from '../../../src/backends/cas/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { testClockSkew } from '../../helpers/differential.ts'
+import { testClockSkew } from '../../harness/helpers/differential.ts'
 import type { Backend, AcquireResult } from '../../../src/contract.ts'
 import { StoreFixture } from './helpers.ts'
 

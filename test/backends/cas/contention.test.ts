@@ -6,9 +6,9 @@ import type { Backend } from '../../../src/contract.ts'
 import type { Store } from '../../../src/backends/cas/index.ts'
 import type { Locks } from '../../../src/index.ts'
 import { trackOutcome } from '../../core/helpers.ts'
-import { connect } from '../../../harness/connect.ts'
+import { connect } from '../../harness/connect.ts'
 import { StoreFixture } from './helpers.ts'
-import { TIMED_OUT } from '../../helpers/busy-errors.ts'
+import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 
 const connectLocks = (fixture: StoreFixture, backend: Backend): Locks =>
   connect(backend, { runtime: fixture.time.runtime(), slowAcquireAfterMs: 3_600_000 })

@@ -1,7 +1,7 @@
 /** A detached lease is shared by several clients, each of which caches the lock's document. */
 import { describe, expect, test } from 'vitest'
 import type { WriteRequest } from '../../../src/backends/cas/store.ts'
-import { bindCommands, recordBackendEvents } from '../../helpers/commands.ts'
+import { bindCommands, recordBackendEvents } from '../../harness/helpers/commands.ts'
 import { StoreFixture } from './helpers.ts'
 
 const DAY_MS = 86_400_000

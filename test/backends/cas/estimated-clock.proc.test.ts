@@ -5,10 +5,10 @@ import { createBackendForUrl } from '../../../src/entries/connect.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { DatabaseServer, MARIADB, SINGLE_MONGODB } from '../../../harness/servers/database.ts'
-import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
-import { startMariadb } from '../../../harness/servers/mariadb.ts'
-import { bindCommands } from '../../helpers/commands.ts'
+import { DatabaseServer, MARIADB, SINGLE_MONGODB } from '../../harness/servers/database.ts'
+import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { startMariadb } from '../../harness/servers/mariadb.ts'
+import { bindCommands } from '../../harness/helpers/commands.ts'
 
 const TTL_MS = 20_000
 

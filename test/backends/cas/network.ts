@@ -1,5 +1,5 @@
 /** Lock clients of a store like the built-in ones, with exact latencies in simulated time. */
-import { connect } from '../../../harness/connect.ts'
+import { connect } from '../../harness/connect.ts'
 import type { PooledStore, SummaryUpdate } from '../../../src/backends/cas/pooled-store.ts'
 import type { Locks } from '../../../src/index.ts'
 import { StoreFixture } from './helpers.ts'

@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import { connect } from '../../../src/entries/connect.ts'
 import type { HeldResult } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors.ts'
-import { bindCommands } from '../../helpers/commands.ts'
+import { bindCommands } from '../../harness/helpers/commands.ts'
 import { StoreFixture } from './helpers.ts'
 
 /**

@@ -5,7 +5,7 @@ import type { Locks } from '../../../src/index.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import { trackOutcome } from '../../core/helpers.ts'
-import { connect } from '../../../harness/connect.ts'
+import { connect } from '../../harness/connect.ts'
 import { StoreFixture } from './helpers.ts'
 
 export const DISTANT_MS = 150

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { parseSummary } from '../../../src/backends/cas/summary.ts'
-import { recordBackendEvents } from '../../helpers/commands.ts'
+import { recordBackendEvents } from '../../harness/helpers/commands.ts'
 import { StoreFixture } from './helpers.ts'
 
 test('a summary may have the fields of a later version', () => {

@@ -3,8 +3,8 @@ import { expect, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../src/index.ts'
 import { etcdCondition } from '../../../src/fencing/index.ts'
-import { Etcd, connectWithLongTimeout } from '../../../harness/servers/etcd.ts'
-import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
+import { Etcd, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
+import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
 const cluster = closeAfterFile(await Etcd.start())
 

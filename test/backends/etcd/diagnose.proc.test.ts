@@ -2,9 +2,9 @@
 import { expect, test } from 'vitest'
 import { EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { connect } from '../../../src/index.ts'
-import { Etcd, connectWithLongTimeout } from '../../../harness/servers/etcd.ts'
+import { Etcd, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
 import { expectLock, extract, getCommands, runEtcdctlCommand } from '../../advice/helpers.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
 async function diagnose(url: string, check: string) {
   return (await closeAfterTest(connectWithLongTimeout(url)).admin.diagnose()).filter(

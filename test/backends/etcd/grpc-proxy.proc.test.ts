@@ -16,16 +16,16 @@ import { Watches } from '../../../src/backends/etcd/grpc/watches.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import { LeaseClock } from '../../../src/runtime/lease-clock.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { connect } from '../../../harness/connect.ts'
+import { connect } from '../../harness/connect.ts'
 import {
   Etcd,
   LONG_TIMEOUT,
   connectWithLongTimeout,
   readRequestKeyValue,
   startGrpcProxy,
-} from '../../../harness/servers/etcd.ts'
-import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
-import { bindCommands } from '../../helpers/commands.ts'
+} from '../../harness/servers/etcd.ts'
+import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { bindCommands } from '../../harness/helpers/commands.ts'
 
 const etcd = closeAfterFile(await Etcd.start())
 const proxy = closeAfterFile(await startGrpcProxy(etcd))

@@ -12,12 +12,12 @@ import { getPrefixRange } from '../../../src/backends/etcd/queue/keys.ts'
 import type { LeaseHandle } from '../../../src/core/lease/lease.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { CliProcess } from '../../cli/helpers/holdfast.ts'
-import { ETCDCTL } from '../../../harness/servers/binaries.ts'
-import type { TestOptions } from '../../../harness/connect.ts'
-import { Etcd, connectWithLongTimeout } from '../../../harness/servers/etcd.ts'
-import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
-import { killOnExit } from '../../../harness/processes/kill-on-exit.ts'
-import { REFUSED } from '../../helpers/busy-errors.ts'
+import { ETCDCTL } from '../../harness/servers/binaries.ts'
+import type { TestOptions } from '../../harness/connect.ts'
+import { Etcd, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
+import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { killOnExit } from '../../harness/processes/kill-on-exit.ts'
+import { REFUSED } from '../../harness/helpers/busy-errors.ts'
 
 const cluster = closeAfterFile(await Etcd.start())
 const endpoint = cluster.endpoints[0]!

@@ -2,10 +2,10 @@
 import { expect, test } from 'vitest'
 import { EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
-import { waitForLeader } from '../../../harness/servers/etcd-leader.ts'
-import { Etcd } from '../../../harness/servers/etcd.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { waitForLeader } from '../../harness/servers/etcd-leader.ts'
+import { Etcd } from '../../harness/servers/etcd.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
 const PUT = { key: Buffer.from('key') }
 

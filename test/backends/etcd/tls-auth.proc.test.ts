@@ -22,16 +22,16 @@ import { createBackendForUrl } from '../../../src/entries/connect.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { readPage } from '../../../tools/docs/pages.ts'
-import { ETCD, versionOf } from '../../../harness/servers/binaries.ts'
-import { createCertificates } from '../../../harness/servers/certificates.ts'
-import { connect } from '../../../harness/connect.ts'
+import { ETCD, versionOf } from '../../harness/servers/binaries.ts'
+import { createCertificates } from '../../harness/servers/certificates.ts'
+import { connect } from '../../harness/connect.ts'
 import {
   Etcd,
   LONG_TIMEOUT,
   connectWithLongTimeout,
   startGrpcProxy,
-} from '../../../harness/servers/etcd.ts'
-import { recordBackendEvents, bindCommands } from '../../helpers/commands.ts'
+} from '../../harness/servers/etcd.ts'
+import { recordBackendEvents, bindCommands } from '../../harness/helpers/commands.ts'
 
 const TOKEN_TTL_SECONDS = 2
 const SHORT_TOKEN_ARGS = ['--auth-token-ttl', String(TOKEN_TTL_SECONDS)]

@@ -3,8 +3,8 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { parseEtcdUrl } from '../../../src/backends/etcd/url.ts'
-import { connect } from '../../../harness/connect.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { connect } from '../../harness/connect.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
 test.each([
   ['etcd://a', ['http://a:2379']],

@@ -7,7 +7,7 @@ import type { FileOptions } from '../../../src/backends/file/index.ts'
 import { connect } from '../../../src/entries/connect.ts'
 import { NO_BOOT_ID } from '../../../src/backends/shared/platform.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { bindCommands } from '../../helpers/commands.ts'
+import { bindCommands } from '../../harness/helpers/commands.ts'
 import type { FakeClock } from './helpers/fake-clock.ts'
 import {
   TTL_MS,

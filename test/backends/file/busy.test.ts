@@ -9,10 +9,10 @@ import { LOCAL_POLICY } from '../../../src/backends/file/policy.ts'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import { getSinceRenewalMsIfOverdue } from '../../../src/core/request/owner-info.ts'
 import type { ConnectOptions, Locks } from '../../../src/index.ts'
-import { connect } from '../../../harness/connect.ts'
+import { connect } from '../../harness/connect.ts'
 import { SimulatedTime } from '../../../src/testing/simulated.ts'
 import { trackOutcome, collectWarnings } from '../../core/helpers.ts'
-import { interceptCommands } from '../../helpers/commands.ts'
+import { interceptCommands } from '../../harness/helpers/commands.ts'
 import { createTestStore } from './helpers/test-store.ts'
 
 const MINUTE_MS = 60_000

@@ -11,10 +11,10 @@ import {
   identifyProcess,
   identifySelf,
 } from '../../../src/backends/file/processes.ts'
-import { until } from '../../../harness/clocks/host-clock.ts'
-import type { Worker } from '../../helpers/workers.ts'
-import { startWorker, startWorkers, createTempDirectory } from '../../helpers/workers.ts'
-import { TIMED_OUT } from '../../helpers/busy-errors.ts'
+import { until } from '../../harness/clocks/host-clock.ts'
+import type { Worker } from '../../harness/helpers/workers.ts'
+import { startWorker, startWorkers, createTempDirectory } from '../../harness/helpers/workers.ts'
+import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 
 const IMPORT = `import { connect } from '${pathToFileURL('dist/index.js').href}'
   import { spawn } from 'node:child_process'`
@@ -73,7 +73,10 @@ async function spawnSleeper(worker: Worker): Promise<number> {
 
 describe.runIf(IS_LINUX).each([
   ['Linux', {}],
-  ['a simulated Mac', { nodeArgs: ['--require', resolve('test/helpers/simulate-macos.cjs')] }],
+  [
+    'a simulated Mac',
+    { nodeArgs: ['--require', resolve('test/harness/helpers/simulate-macos.cjs')] },
+  ],
 ])('on %s, a dead holder with two children', (_, conditions) => {
   async function start(): Promise<{ holder: Worker; other: Worker; first: number; last: number }> {
     const [holder, other] = (await startWorkers(
@@ -241,7 +244,7 @@ describe.runIf(IS_LINUX)('in a session of its own, a dead holder', () => {
   )
 
   test('keeps the lock on a simulated Mac for a descendant that has outlived its shell', async () => {
-    const mac = { nodeArgs: ['--require', resolve('test/helpers/simulate-macos.cjs')] }
+    const mac = { nodeArgs: ['--require', resolve('test/harness/helpers/simulate-macos.cjs')] }
     const { other } = await start(`${BACKGROUND_JOB}; ${MANY_CHILDREN}`, [...SCRIPT, 'setsid'], mac)
     expect(await tryLock(other)).toBe(false)
   })

@@ -1,7 +1,7 @@
 import { execFileSync } from 'node:child_process'
 import { resolve } from 'node:path'
 import { expect, test } from 'vitest'
-import { STRIP_TYPES } from '../../helpers/strip-types.ts'
+import { STRIP_TYPES } from '../../harness/helpers/strip-types.ts'
 
 test('the wall clocks of two processes of a machine differ by less than a millisecond', () => {
   const program = `

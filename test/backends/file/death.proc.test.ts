@@ -11,10 +11,10 @@ import { pathToFileURL } from 'node:url'
 import { Worker as Thread } from 'node:worker_threads'
 import { expect, onTestFinished, test } from 'vitest'
 import type * as fileBackend from '../../../src/backends/file/index.ts'
-import { until } from '../../../harness/clocks/host-clock.ts'
-import type { Worker } from '../../helpers/workers.ts'
-import { startWorker, startWorkers, createTempDirectory } from '../../helpers/workers.ts'
-import { TIMED_OUT } from '../../helpers/busy-errors.ts'
+import { until } from '../../harness/clocks/host-clock.ts'
+import type { Worker } from '../../harness/helpers/workers.ts'
+import { startWorker, startWorkers, createTempDirectory } from '../../harness/helpers/workers.ts'
+import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 
 const DIST_URL = pathToFileURL('dist/index.js').href
 const FILE_BACKEND_URL = pathToFileURL('src/backends/file/index.ts').href

@@ -3,7 +3,7 @@ import { appendFileSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
 import { encodeLine } from '../../../src/backends/file/log-line.ts'
 import type { Backend } from '../../../src/contract.ts'
-import { bindCommands, listAllQueues, recordBackendEvents } from '../../helpers/commands.ts'
+import { bindCommands, listAllQueues, recordBackendEvents } from '../../harness/helpers/commands.ts'
 import {
   TTL_MS,
   createRequest,

@@ -11,7 +11,7 @@ import { createBackend } from '../../../src/backends/cas/index.ts'
 import { connect } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { describeConformance, createRealTimeFixture } from '../../conformance/helpers/suite.ts'
-import { startWorkers, createTempDirectory } from '../../helpers/workers.ts'
+import { startWorkers, createTempDirectory } from '../../harness/helpers/workers.ts'
 
 const DAY_MS = 86_400_000
 

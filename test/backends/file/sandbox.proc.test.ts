@@ -8,12 +8,12 @@ import { join, resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import type * as fileBackend from '../../../src/backends/file/index.ts'
-import { until } from '../../../harness/clocks/host-clock.ts'
-import type { Sandbox } from '../../helpers/sandbox.ts'
-import { getSandboxPrefix } from '../../helpers/sandbox.ts'
-import type { Worker } from '../../helpers/workers.ts'
-import { startWorker, createTempDirectory } from '../../helpers/workers.ts'
-import { TIMED_OUT } from '../../helpers/busy-errors.ts'
+import { until } from '../../harness/clocks/host-clock.ts'
+import type { Sandbox } from '../../harness/helpers/sandbox.ts'
+import { getSandboxPrefix } from '../../harness/helpers/sandbox.ts'
+import type { Worker } from '../../harness/helpers/workers.ts'
+import { startWorker, createTempDirectory } from '../../harness/helpers/workers.ts'
+import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 
 const BIN = resolve('bin/holdfast.cjs')
 const LONG_TTL = { ttl: '10m' } as const

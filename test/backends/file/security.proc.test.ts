@@ -14,7 +14,7 @@ import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { file } from '../../../src/backends/file/index.ts'
 import { connect } from '../../../src/index.ts'
-import { startWorker, startWorkers, createTempDirectory } from '../../helpers/workers.ts'
+import { startWorker, startWorkers, createTempDirectory } from '../../harness/helpers/workers.ts'
 
 const IS_ROOT = process.getuid?.() === 0
 

@@ -5,9 +5,9 @@ import type { UpdateReply } from '../../../src/backends/mongodb/batch.ts'
 import { decodeUpdateReply, toUpdateStatement } from '../../../src/backends/mongodb/batch.ts'
 import { createMongoBackend } from '../../../src/backends/mongodb/index.ts'
 import type { Backend } from '../../../src/contract.ts'
-import { holdEach, releaseEach, renewEach, testBatching } from '../../helpers/batching.ts'
-import { DatabaseServer, MONGODB } from '../../../harness/servers/database.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { holdEach, releaseEach, renewEach, testBatching } from '../../harness/helpers/batching.ts'
+import { DatabaseServer, MONGODB } from '../../harness/servers/database.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
 const isMissing = DatabaseServer.isMissing(MONGODB)
 let server: DatabaseServer

@@ -2,9 +2,9 @@
 import { MongoClient } from 'mongodb'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { createMongoBackend } from '../../../src/backends/mongodb/index.ts'
-import { acquireEach } from '../../helpers/acquire-each.ts'
-import { DatabaseServer, SINGLE_MONGODB } from '../../../harness/servers/database.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { acquireEach } from '../../harness/helpers/acquire-each.ts'
+import { DatabaseServer, SINGLE_MONGODB } from '../../harness/servers/database.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
 const isMissing = DatabaseServer.isMissing(SINGLE_MONGODB)
 let server: DatabaseServer

@@ -8,9 +8,9 @@ import { promisify } from 'node:util'
 import { MongoClient } from 'mongodb'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../../harness/connect.ts'
-import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
-import { createCertificates } from '../../../harness/servers/certificates.ts'
+import { connect } from '../../harness/connect.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { createCertificates } from '../../harness/servers/certificates.ts'
 import {
   DatabaseServer,
   MONGODB,
@@ -18,11 +18,11 @@ import {
   SINGLE_MONGODB,
   initiateReplicaSet,
   withArgs,
-} from '../../../harness/servers/database.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
-import { expectSurvivesDroppedConnections } from '../../helpers/idle-connections.ts'
-import { expectMutualExclusion } from '../../helpers/mutual-exclusion.ts'
-import { expectEverythingWorks, expectSeparateNamespaces } from '../../helpers/namespace.ts'
+} from '../../harness/servers/database.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { expectSurvivesDroppedConnections } from '../../harness/helpers/idle-connections.ts'
+import { expectMutualExclusion } from '../../harness/helpers/mutual-exclusion.ts'
+import { expectEverythingWorks, expectSeparateNamespaces } from '../expect-namespaces.ts'
 
 async function startServer(kind: typeof MONGODB): Promise<DatabaseServer> {
   return closeAfterTest(await DatabaseServer.start(kind))

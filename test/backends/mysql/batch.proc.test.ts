@@ -14,11 +14,11 @@ import {
 } from '../../../src/backends/mysql/statements.ts'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import type { Backend } from '../../../src/contract.ts'
-import { acquireEach } from '../../helpers/acquire-each.ts'
-import { holdEach, releaseEach, renewEach, testBatching } from '../../helpers/batching.ts'
-import { DatabaseServer, MARIADB } from '../../../harness/servers/database.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
-import { startMariadb } from '../../../harness/servers/mariadb.ts'
+import { acquireEach } from '../../harness/helpers/acquire-each.ts'
+import { holdEach, releaseEach, renewEach, testBatching } from '../../harness/helpers/batching.ts'
+import { DatabaseServer, MARIADB } from '../../harness/servers/database.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { startMariadb } from '../../harness/servers/mariadb.ts'
 
 const isMissing = DatabaseServer.isMissing(MARIADB)
 const isMysql = Boolean(process.env['MYSQLD'])

@@ -4,7 +4,7 @@ import type { AddressInfo, Server } from 'node:net'
 import { createServer } from 'mysql2'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
 async function startRejectingServer(code: number, message: string): Promise<string> {
   const { _server: server } = createServer((connection) => {

@@ -9,12 +9,12 @@ import { createConnection, createPool } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { formatCreateTable } from '../../../src/backends/mysql/table.ts'
 import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../../harness/connect.ts'
+import { connect } from '../../harness/connect.ts'
 import { readCodeBlocks } from '../../../tools/docs/pages.ts'
-import { DatabaseServer, SECURED_MARIADB } from '../../../harness/servers/database.ts'
+import { DatabaseServer, SECURED_MARIADB } from '../../harness/servers/database.ts'
 import { CliProcess } from '../../cli/helpers/holdfast.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
-import { expectEverythingWorks, expectSeparateNamespaces } from '../../helpers/namespace.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { expectEverythingWorks, expectSeparateNamespaces } from '../expect-namespaces.ts'
 
 const isMissing = DatabaseServer.isMissing(SECURED_MARIADB)
 let server: DatabaseServer

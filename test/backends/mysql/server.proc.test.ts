@@ -14,22 +14,17 @@ import { createMysqlBackend } from '../../../src/backends/mysql/index.ts'
 import { formatCreateTable } from '../../../src/backends/mysql/table.ts'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../../harness/connect.ts'
-import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { connect } from '../../harness/connect.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import type { TableState } from '../../../src/backends/engine/lock-table.ts'
-import { holdEach, releaseEach } from '../../helpers/batching.ts'
-import {
-  DatabaseServer,
-  galera,
-  MARIADB,
-  startGaleraPair,
-} from '../../../harness/servers/database.ts'
+import { holdEach, releaseEach } from '../../harness/helpers/batching.ts'
+import { DatabaseServer, galera, MARIADB, startGaleraPair } from '../../harness/servers/database.ts'
 import { expectFixed } from '../../advice/helpers.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
-import { expectNoSpare } from '../../helpers/redundancy.ts'
-import { freePort } from '../../../harness/servers/free-port.ts'
-import { expectSurvivesDroppedConnections } from '../../helpers/idle-connections.ts'
-import { startMariadb } from '../../../harness/servers/mariadb.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { expectNoSpare } from '../../harness/helpers/redundancy.ts'
+import { freePort } from '../../harness/servers/free-port.ts'
+import { expectSurvivesDroppedConnections } from '../../harness/helpers/idle-connections.ts'
+import { startMariadb } from '../../harness/servers/mariadb.ts'
 
 const isMissing = DatabaseServer.isMissing(MARIADB)
 let server: DatabaseServer

@@ -18,9 +18,9 @@ import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { connect } from '../../../src/index.ts'
 import { findServer } from '../../../tools/servers.mjs'
 import { CliProcess } from '../../cli/helpers/holdfast.ts'
-import { createCertificates } from '../../../harness/servers/certificates.ts'
-import { DatabaseServer, POSTGRES, postgresStandby } from '../../../harness/servers/database.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { createCertificates } from '../../harness/servers/certificates.ts'
+import { DatabaseServer, POSTGRES, postgresStandby } from '../../harness/servers/database.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
 /** `createCertificates` writes here. The second directory has a CA that has signed nothing. */
 const certificates = mkdtempSync(join(tmpdir(), 'holdfast-certificates-'))

@@ -2,10 +2,10 @@
 import { PGlite } from '@electric-sql/pglite'
 import pg from 'pg'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { connect } from '../../../harness/connect.ts'
-import { DatabaseServer, POSTGRES, pgbouncer } from '../../../harness/servers/database.ts'
+import { connect } from '../../harness/connect.ts'
+import { DatabaseServer, POSTGRES, pgbouncer } from '../../harness/servers/database.ts'
 import { expectFixed, getCommands, readFinding, readFindings } from '../../advice/helpers.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import {
   admin,
   connectLocks,

@@ -8,11 +8,15 @@ import { buildInstallStatement } from '../../../src/backends/postgres/install.ts
 import { schema } from '../../../src/backends/postgres/schema.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { DatabaseServer, POSTGRES } from '../../../harness/servers/database.ts'
-import type { Step, SystemUnderTest } from '../../helpers/differential.ts'
-import { START_MS, expectMatchesReference, testClockSkew } from '../../helpers/differential.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
-import { bindCommands } from '../../helpers/commands.ts'
+import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
+import type { Step, SystemUnderTest } from '../../harness/helpers/differential.ts'
+import {
+  START_MS,
+  expectMatchesReference,
+  testClockSkew,
+} from '../../harness/helpers/differential.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { bindCommands } from '../../harness/helpers/commands.ts'
 
 const isMissing = DatabaseServer.isMissing(POSTGRES)
 let server: DatabaseServer

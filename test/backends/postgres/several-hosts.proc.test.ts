@@ -4,9 +4,9 @@ import postgresJs from 'postgres'
 import postgresJs3 from 'postgres3'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import type { Target } from '../../../src/index.ts'
-import { connect } from '../../../harness/connect.ts'
-import { DatabaseServer, POSTGRES } from '../../../harness/servers/database.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { connect } from '../../harness/connect.ts'
+import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
 const WAIT = { wait: '15s' } as const
 

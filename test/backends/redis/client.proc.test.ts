@@ -14,11 +14,11 @@ import { redis } from '../../../src/backends/redis/index.ts'
 import type { Backend, WaitingResult } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { connect } from '../../../harness/connect.ts'
-import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
-import { ReplicaGroup, startSingleNodeCluster } from '../../../harness/servers/redis-groups.ts'
-import { RedisServer } from '../../../harness/servers/redis.ts'
-import { executeSingle, recordBackendEvents } from '../../helpers/commands.ts'
+import { connect } from '../../harness/connect.ts'
+import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { ReplicaGroup, startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
+import { executeSingle, recordBackendEvents } from '../../harness/helpers/commands.ts'
 
 const server = closeAfterFile(await RedisServer.start())
 

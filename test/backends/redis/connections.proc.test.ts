@@ -9,12 +9,12 @@ import { createClient } from 'redis'
 import { createClient as createClient5 } from 'redis5'
 import { expect, onTestFinished, test } from 'vitest'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
-import { connect } from '../../../harness/connect.ts'
-import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
-import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
-import { expectSurvivesDroppedConnections } from '../../helpers/idle-connections.ts'
-import { IS_BEFORE_REDIS_7 } from '../../../harness/servers/redis-compat.ts'
-import { RedisServer } from '../../../harness/servers/redis.ts'
+import { connect } from '../../harness/connect.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { expectSurvivesDroppedConnections } from '../../harness/helpers/idle-connections.ts'
+import { IS_BEFORE_REDIS_7 } from '../../harness/servers/redis-compat.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 
 const server = closeAfterFile(await RedisServer.start())
 const proxy = closeAfterFile(await TcpProxy.start(server.port))

@@ -1,9 +1,9 @@
 /** A client warns once of a server that can evict its locks. */
 import { expect, test } from 'vitest'
-import { connect } from '../../../harness/connect.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
-import { ClusterGroup, SentinelGroup, sendCommand } from '../../../harness/servers/redis-groups.ts'
-import { RedisServer } from '../../../harness/servers/redis.ts'
+import { connect } from '../../harness/connect.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { ClusterGroup, SentinelGroup, sendCommand } from '../../harness/servers/redis-groups.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 
 const WARNING = expect.stringMatching(/HOLDFAST_EVICTION_POLICY.*set it to noeviction/) as string
 

@@ -2,8 +2,8 @@
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect } from 'vitest'
-import { connect } from '../../../harness/connect.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { connect } from '../../harness/connect.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
 /**
  * Acquires `names` for an hour in an otherwise idle process, and expects its exit to release them.

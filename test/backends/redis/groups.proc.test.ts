@@ -9,22 +9,22 @@ import { describe, expect, onTestFinished, test } from 'vitest'
 import { redis } from '../../../src/backends/redis/index.ts'
 import { createBackendForUrl } from '../../../src/entries/connect.ts'
 import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../../harness/connect.ts'
+import { connect } from '../../harness/connect.ts'
 import { describeConformance, createRealTimeFixture } from '../../conformance/helpers/suite.ts'
 import { readPage } from '../../../tools/docs/pages.ts'
-import { filterAclRules } from '../../../harness/servers/redis-compat.ts'
-import { IS_MATRIX } from '../../helpers/settings.ts'
-import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
-import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
+import { filterAclRules } from '../../harness/servers/redis-compat.ts'
+import { IS_MATRIX } from '../../harness/helpers/settings.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import {
   ClusterGroup,
   SentinelGroup,
   sendCommand,
   startSingleNodeCluster,
-} from '../../../harness/servers/redis-groups.ts'
-import { RedisServer } from '../../../harness/servers/redis.ts'
-import { expectMutualExclusion } from '../../helpers/mutual-exclusion.ts'
-import { expectNoSpare } from '../../helpers/redundancy.ts'
+} from '../../harness/servers/redis-groups.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
+import { expectMutualExclusion } from '../../harness/helpers/mutual-exclusion.ts'
+import { expectNoSpare } from '../../harness/helpers/redundancy.ts'
 
 const sentinels = closeAfterFile(await SentinelGroup.start())
 const cluster = closeAfterFile(await ClusterGroup.start())

@@ -11,11 +11,11 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { connect } from '../../../harness/connect.ts'
-import { killOnExit } from '../../../harness/processes/kill-on-exit.ts'
-import { RedisServer } from '../../../harness/servers/redis.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
-import { IS_MATRIX } from '../../helpers/settings.ts'
+import { connect } from '../../harness/connect.ts'
+import { killOnExit } from '../../harness/processes/kill-on-exit.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { IS_MATRIX } from '../../harness/helpers/settings.ts'
 
 const [LOCK, COUNTER] = ['orders', 'counter']
 const INCREMENTS = 200

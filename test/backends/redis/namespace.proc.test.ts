@@ -2,13 +2,13 @@
 import { Cluster, Redis } from 'ioredis'
 import { createClient, createCluster } from 'redis'
 import { expect, test } from 'vitest'
-import { connect } from '../../../harness/connect.ts'
-import { filterAclRules } from '../../../harness/servers/redis-compat.ts'
-import { sendCommand, startSingleNodeCluster } from '../../../harness/servers/redis-groups.ts'
-import { RedisServer } from '../../../harness/servers/redis.ts'
+import { connect } from '../../harness/connect.ts'
+import { filterAclRules } from '../../harness/servers/redis-compat.ts'
+import { sendCommand, startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 import { redisGuard } from '../../../src/fencing/index.ts'
-import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
-import { expectEverythingWorks, expectSeparateNamespaces } from '../../helpers/namespace.ts'
+import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { expectEverythingWorks, expectSeparateNamespaces } from '../expect-namespaces.ts'
 
 const LONG_TIMEOUT = { requestTimeoutMs: 60_000 }
 

@@ -8,9 +8,9 @@ import { beforeEach, expect, onTestFinished, test } from 'vitest'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../src/index.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
-import { acquireDuringOutage } from '../../helpers/outage.ts'
-import { RedisServer } from '../../../harness/servers/redis.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { acquireDuringOutage } from '../../harness/helpers/outage.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 
 let server: RedisServer
 beforeEach(async () => {

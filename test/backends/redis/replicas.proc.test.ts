@@ -16,13 +16,13 @@ import {
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import type { Locks } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
-import type { TestOptions } from '../../../harness/connect.ts'
-import { connect } from '../../../harness/connect.ts'
-import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
-import { ReplicaGroup, sendCommand } from '../../../harness/servers/redis-groups.ts'
+import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
+import type { TestOptions } from '../../harness/connect.ts'
+import { connect } from '../../harness/connect.ts'
+import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { ReplicaGroup, sendCommand } from '../../harness/servers/redis-groups.ts'
 import { expectReleasedBeforeExit } from './exit.ts'
-import { DAILY } from '../../helpers/jobs.ts'
+import { DAILY } from '../../harness/helpers/jobs.ts'
 
 /** The timeout for a healthy replica. A request with a broken one takes this long. */
 const REPLICA_TIMEOUT = { replicaTimeoutMs: 3000 } as const

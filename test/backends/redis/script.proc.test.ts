@@ -8,11 +8,15 @@ import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { adaptClient } from '../../../src/backends/redis/connection.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import { createScriptVariants } from '../../../src/backends/redis/script.ts'
-import type { Wakeup, Step, SystemUnderTest } from '../../helpers/differential.ts'
-import { START_MS, expectMatchesReference, testClockSkew } from '../../helpers/differential.ts'
-import { closeAfterFile, closeAfterTest } from '../../helpers/cleanup.ts'
-import { RedisServer } from '../../../harness/servers/redis.ts'
-import { bindCommands } from '../../helpers/commands.ts'
+import type { Wakeup, Step, SystemUnderTest } from '../../harness/helpers/differential.ts'
+import {
+  START_MS,
+  expectMatchesReference,
+  testClockSkew,
+} from '../../harness/helpers/differential.ts'
+import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
+import { bindCommands } from '../../harness/helpers/commands.ts'
 import { setClock, INSTRUMENTED_SCRIPTS, INSTRUMENTED_SOURCE } from './instrumented-script.ts'
 
 const admin = closeAfterFile(new Redis(closeAfterFile(await RedisServer.start()).port))

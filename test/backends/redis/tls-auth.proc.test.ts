@@ -17,18 +17,18 @@ import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import type { Locks } from '../../../src/index.ts'
-import { connect } from '../../../harness/connect.ts'
-import { createCertificates } from '../../../harness/servers/certificates.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { connect } from '../../harness/connect.ts'
+import { createCertificates } from '../../harness/servers/certificates.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { CliSandbox } from '../../cli/helpers/holdfast.ts'
 import {
   ClusterGroup,
   SentinelGroup,
   sendCommand,
   startSingleNodeCluster,
-} from '../../../harness/servers/redis-groups.ts'
-import { freePort } from '../../../harness/servers/free-port.ts'
-import { RedisServer } from '../../../harness/servers/redis.ts'
+} from '../../harness/servers/redis-groups.ts'
+import { freePort } from '../../harness/servers/free-port.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 
 const directory = mkdtempSync(join(tmpdir(), 'holdfast-ways-'))
 const file = (name: string): string => join(directory, name)

@@ -4,7 +4,7 @@ import type { AddressInfo, Socket } from 'node:net'
 import { createServer } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../../src/index.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
 /** "Internal error", which is what MongoDB Atlas sends to an IP address that it does not know. */
 const ALERT = Buffer.of(21, 3, 3, 0, 2, 2, 80)

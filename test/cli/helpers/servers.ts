@@ -8,10 +8,10 @@ import {
   MONGODB,
   MARIADB,
   SYNCED_POSTGRES,
-} from '../../../harness/servers/database.ts'
-import { startMariadb } from '../../../harness/servers/mariadb.ts'
-import { Etcd } from '../../../harness/servers/etcd.ts'
-import { RedisServer } from '../../../harness/servers/redis.ts'
+} from '../../harness/servers/database.ts'
+import { startMariadb } from '../../harness/servers/mariadb.ts'
+import { Etcd } from '../../harness/servers/etcd.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
 
 /** A running server, or a temporary file store. */
 export interface BackendServer {

@@ -28,15 +28,15 @@ import {
   MONGODB,
   POSTGRES,
   SYNCED_POSTGRES,
-} from '../../../harness/servers/database.ts'
-import { IS_LONG, RUN_MULTIPLIER } from '../../helpers/settings.ts'
-import { Etcd } from '../../../harness/servers/etcd.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
-import { DAILY } from '../../helpers/jobs.ts'
-import { startMariadb } from '../../../harness/servers/mariadb.ts'
-import { RedisServer } from '../../../harness/servers/redis.ts'
-import type { Worker } from '../../helpers/workers.ts'
-import { startWorker, createTempDirectory } from '../../helpers/workers.ts'
+} from '../../harness/servers/database.ts'
+import { IS_LONG, RUN_MULTIPLIER } from '../../harness/helpers/settings.ts'
+import { Etcd } from '../../harness/servers/etcd.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { DAILY } from '../../harness/helpers/jobs.ts'
+import { startMariadb } from '../../harness/servers/mariadb.ts'
+import { RedisServer } from '../../harness/servers/redis.ts'
+import type { Worker } from '../../harness/helpers/workers.ts'
+import { startWorker, createTempDirectory } from '../../harness/helpers/workers.ts'
 import { AFTER_NEXT, NEXT } from './next.ts'
 import { checkOutLastRelease, createPatchedVersion } from './versions.ts'
 

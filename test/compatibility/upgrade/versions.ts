@@ -54,11 +54,15 @@ export function createPatchedVersion(name: string, patches: readonly Patch[]): s
   return folder
 }
 
-/** Creates a directory in which `test/helpers/worker.ts` runs the version in its `src/`. */
+/** Creates a directory in which `test/harness/helpers/worker.ts` runs the version in its `src/`. */
 function createVersionFolder(): string {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-version-'))
   afterAll(() => rmSync(folder, { recursive: true }))
-  for (const file of ['package.json', 'test/helpers/worker.ts', 'harness/processes/serve.ts'])
+  for (const file of [
+    'package.json',
+    'test/harness/helpers/worker.ts',
+    'test/harness/processes/serve.ts',
+  ])
     cpSync(join(root, file), join(folder, file))
   symlinkSync(join(root, 'node_modules'), join(folder, 'node_modules'))
   mkdirSync(join(folder, 'dist'))

@@ -9,7 +9,7 @@ import { connect } from '../../../src/index.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 import type { Clocks } from '../../../src/runtime/runtime.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
-import { executeSingle, interceptCommands } from '../../helpers/commands.ts'
+import { executeSingle, interceptCommands } from '../../harness/helpers/commands.ts'
 
 interface VolatileServer {
   readonly backend: Backend

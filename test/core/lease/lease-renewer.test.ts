@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
-import { interceptCommands, bindCommands } from '../../helpers/commands.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { interceptCommands, bindCommands } from '../../harness/helpers/commands.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors.ts'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'

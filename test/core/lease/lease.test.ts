@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest'
-import { interceptCommands } from '../../helpers/commands.ts'
+import { interceptCommands } from '../../harness/helpers/commands.ts'
 import { BackendError } from '../../../src/errors.ts'
 import type { LeaseLostError } from '../../../src/index.ts'
-import type { FaultPlan } from '../../../harness/proxies/faulty-backend.ts'
+import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld } from '../helpers.ts'
 
 /** The renewals from the `first` to the `last` are lost before they reach the backend. */

@@ -6,10 +6,10 @@ import { Listeners } from '../../../src/backends/shared/listeners.ts'
 import type { Backend, Command, CommandResult, ReleaseCommand } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
-import { connect } from '../../../harness/connect.ts'
-import { DAILY } from '../../helpers/jobs.ts'
+import { connect } from '../../harness/connect.ts'
+import { DAILY } from '../../harness/helpers/jobs.ts'
 import { trackOutcome } from '../helpers.ts'
-import { TIMED_OUT } from '../../helpers/busy-errors.ts'
+import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 
 class RestorableServer extends MemoryBackend {
   protected override table = new LockTable()

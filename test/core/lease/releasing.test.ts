@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import type { FaultPlan } from '../../../harness/proxies/faulty-backend.ts'
+import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld } from '../helpers.ts'
 
 test('release is idempotent, and sends one command', async () => {

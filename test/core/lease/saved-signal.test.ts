@@ -4,7 +4,7 @@ import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
-import { DAILY } from '../../helpers/jobs.ts'
+import { DAILY } from '../../harness/helpers/jobs.ts'
 import { createWorld } from '../helpers.ts'
 
 const EXPIRED = { code: 'LEASE_LOST', reason: 'expired' }

@@ -4,7 +4,7 @@ import type { Lease } from '../../../src/index.ts'
 import { getQueueName } from '../../../src/util/command.ts'
 import { collectEvents, trackOutcome } from '../helpers.ts'
 import { createSlowServer, countOutcomes } from '../slow-server.ts'
-import { TIMED_OUT } from '../../helpers/busy-errors.ts'
+import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 
 describe('a burst that takes far longer than the request timeout', () => {
   test('fails no call, loses no held lock, and resets no connection', async () => {

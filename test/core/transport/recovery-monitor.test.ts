@@ -1,8 +1,8 @@
 /** A retry that is sleeping wakes when the server is back. */
 import { expect, test } from 'vitest'
 import { BackendError } from '../../../src/errors.ts'
-import type { CallKind } from '../../../harness/proxies/faulty-backend.ts'
-import { DAILY } from '../../helpers/jobs.ts'
+import type { CallKind } from '../../harness/proxies/faulty-backend.ts'
+import { DAILY } from '../../harness/helpers/jobs.ts'
 import type { World } from '../helpers.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../helpers.ts'
 

@@ -2,10 +2,10 @@
 import { getEventListeners } from 'node:events'
 import { expect, test } from 'vitest'
 import { BackendError } from '../../../src/errors.ts'
-import { interceptCommands } from '../../helpers/commands.ts'
+import { interceptCommands } from '../../harness/helpers/commands.ts'
 import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../helpers.ts'
 import { createSlowServer, countOutcomes } from '../slow-server.ts'
-import { TIMED_OUT } from '../../helpers/busy-errors.ts'
+import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 
 test('callers are served in call order, with at most 32 waiting on the server', async () => {
   const { time, locks, peer } = createWorld()

@@ -4,7 +4,7 @@ import { expect, onTestFinished, test } from 'vitest'
 import type { BackendErrorCode } from '../../../src/errors.ts'
 import { BackendError, UnavailableError } from '../../../src/errors.ts'
 import type { AcquireOptions, Locks } from '../../../src/index.ts'
-import type { Fault } from '../../../harness/proxies/faulty-backend.ts'
+import type { Fault } from '../../harness/proxies/faulty-backend.ts'
 import type { ProcessOptions, World } from '../helpers.ts'
 import { trackOutcome, createWorld } from '../helpers.ts'
 

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { interceptCommands } from '../../helpers/commands.ts'
+import { interceptCommands } from '../../harness/helpers/commands.ts'
 import { BackendError } from '../../../src/errors.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../helpers.ts'
 

@@ -17,7 +17,7 @@ import type { TransactionGuardOptions } from '../../../src/fencing/index.ts'
 import { mysqlGuard, postgresGuard } from '../../../src/fencing/index.ts'
 import type { Prisma8Transaction } from '../../../src/fencing/transaction/adapters/prisma8.ts'
 import { readCodeBlocks } from '../../../tools/docs/pages.ts'
-import { closeAfterTest } from '../../helpers/cleanup.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import type { PrismaProject } from './prisma.ts'
 import { OTHER_CLIENTS, PRISMA_FOLDER, createPrismaProject, installPrisma8 } from './prisma.ts'
 

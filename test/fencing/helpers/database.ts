@@ -3,7 +3,7 @@ import type { RowDataPacket } from 'mysql2/promise'
 import { createConnection } from 'mysql2/promise'
 import pg from 'pg'
 import { afterAll, beforeAll, beforeEach } from 'vitest'
-import { DatabaseServer, POSTGRES, SECURED_MARIADB } from '../../../harness/servers/database.ts'
+import { DatabaseServer, POSTGRES, SECURED_MARIADB } from '../../harness/servers/database.ts'
 import { sqlGuard } from '../../../src/fencing/index.ts'
 import type { Dialect } from './clients.ts'
 

@@ -8,9 +8,9 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { Holder } from '../../../src/fencing/index.ts'
-import { fencedRegister } from '../../../harness/history/checkers/fenced-register.ts'
-import type { Access } from '../../../harness/history/history.ts'
-import { buildHistory } from '../../../harness/history/history.ts'
+import { fencedRegister } from '../../harness/history/checkers/fenced-register.ts'
+import type { Access } from '../../harness/history/history.ts'
+import { buildHistory } from '../../harness/history/history.ts'
 
 /** The result of an accepted access, and its position in the order of all accesses. */
 export interface AccessResult {

@@ -1,7 +1,7 @@
 /** Lets the documented job `report` run during a test, instead of at night. */
 import { expect } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
-import { NOON_TIME_ZONE } from '../../helpers/jobs.ts'
+import { NOON_TIME_ZONE } from '../../harness/helpers/jobs.ts'
 
 /** The documented schedule, in a time zone that keeps its next occurrence away from the test. */
 export const NIGHTLY: { readonly cron: string; readonly timeZone: string } = {

@@ -4,7 +4,7 @@
  * are part of the history, so all checkers apply to them.
  */
 import { KeyLayout } from '../../../src/backends/etcd/queue/keys.ts'
-import type { Recorder } from '../../../harness/history/history.ts'
+import type { Recorder } from '../../harness/history/history.ts'
 import type { KeyValueStore } from './key-value-store.ts'
 
 const LAYOUT = new KeyLayout()

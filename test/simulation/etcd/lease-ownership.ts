@@ -7,7 +7,7 @@
  *   violation of the first rule can then only delay a lock.
  */
 import type { Message } from '../../../src/backends/etcd/grpc/rpc.ts'
-import type { Violation } from '../../../harness/history/history.ts'
+import type { Violation } from '../../harness/history/history.ts'
 import type { KeyValueStore } from './key-value-store.ts'
 
 export class LeaseOwnershipChecker {

@@ -1,6 +1,6 @@
 /** Clients of another lock library, which take the key of `plainKeys` with `SET NX PX`. */
-import type { History, Violation } from '../../../harness/history/history.ts'
-import { evidence } from '../../../harness/history/history.ts'
+import type { History, Violation } from '../../harness/history/history.ts'
+import { evidence } from '../../harness/history/history.ts'
 import { DRIFT } from '../plan.ts'
 import type { World } from '../wire.ts'
 import type { Invocation, Write } from './keyspace.ts'

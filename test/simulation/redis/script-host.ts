@@ -7,7 +7,7 @@ import { connect } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
-import { REDIS_SERVER, versionOf } from '../../../harness/servers/binaries.ts'
+import { REDIS_SERVER, versionOf } from '../../harness/servers/binaries.ts'
 
 export interface ScriptCall {
   readonly source: string

@@ -1,6 +1,6 @@
 import type { ChildProcess } from 'node:child_process'
 import { fork } from 'node:child_process'
-import { STRIP_TYPES } from '../../helpers/strip-types.ts'
+import { STRIP_TYPES } from '../../harness/helpers/strip-types.ts'
 import type { EffectCounts } from '../fault-effects.ts'
 import type { ModelName } from '../models.ts'
 import type { Coverage } from './coverage.ts'

@@ -8,8 +8,8 @@ import type { Connection } from '../../../../src/backends/etcd/grpc/connection.t
 import { openConnection } from '../../../../src/backends/etcd/grpc/connection.ts'
 import { EtcdError, GRPC_STATUS } from '../../../../src/backends/etcd/grpc/errors.ts'
 import { SimulatedTime } from '../../../../src/testing/simulated.ts'
-import { HOSTILE_STRINGS, corruptBytes, pick } from '../../../helpers/corruption.ts'
-import { SEED, RUN_MULTIPLIER } from '../../../helpers/settings.ts'
+import { HOSTILE_STRINGS, corruptBytes, pick } from '../../../harness/helpers/corruption.ts'
+import { SEED, RUN_MULTIPLIER } from '../../../harness/helpers/settings.ts'
 
 /** A gRPC frame with a `LeaseKeepAliveResponse` whose TTL is 7. */
 const RESPONSE = Buffer.from('00000000021807', 'hex')

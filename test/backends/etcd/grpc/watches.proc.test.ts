@@ -8,9 +8,13 @@ import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
 import { getPrefixRange } from '../../../../src/backends/etcd/queue/keys.ts'
 import { Watches } from '../../../../src/backends/etcd/grpc/watches.ts'
 import { sleepFor } from '../../../../src/runtime/runtime.ts'
-import { Etcd } from '../../../../harness/servers/etcd.ts'
-import { closeAfterFile, closeAfterTest } from '../../../helpers/cleanup.ts'
-import { recordBackendEvents, bindCommands, dropContention } from '../../../helpers/commands.ts'
+import { Etcd } from '../../../harness/servers/etcd.ts'
+import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
+import {
+  recordBackendEvents,
+  bindCommands,
+  dropContention,
+} from '../../../harness/helpers/commands.ts'
 
 const { endpoints } = closeAfterFile(await Etcd.start())
 

@@ -7,9 +7,13 @@ import type { Message } from '../../../../src/backends/etcd/grpc/rpc.ts'
 import { EVENT_TYPE } from '../../../../src/backends/etcd/grpc/rpc.ts'
 import type { LockRequest } from '../../../../src/contract.ts'
 import { realRuntime } from '../../../../src/runtime/runtime.ts'
-import { Etcd, readRequestKeyValue } from '../../../../harness/servers/etcd.ts'
-import { closeAfterFile, closeAfterTest } from '../../../helpers/cleanup.ts'
-import { recordBackendEvents, bindCommands, dropContention } from '../../../helpers/commands.ts'
+import { Etcd, readRequestKeyValue } from '../../../harness/servers/etcd.ts'
+import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
+import {
+  recordBackendEvents,
+  bindCommands,
+  dropContention,
+} from '../../../harness/helpers/commands.ts'
 
 const TTL_MS = 60_000
 const { endpoints } = closeAfterFile(await Etcd.start())

@@ -8,9 +8,9 @@ import type { MessageInit, Method } from '../../../../src/backends/etcd/grpc/rpc
 import type { LockRequest } from '../../../../src/contract.ts'
 import { DEFAULT_TTL_MS, MAX_CAPACITY } from '../../../../src/contract.ts'
 import { realRuntime } from '../../../../src/runtime/runtime.ts'
-import { bindCommands } from '../../../helpers/commands.ts'
-import { Etcd, readRequestKeyValue } from '../../../../harness/servers/etcd.ts'
-import { closeAfterFile, closeAfterTest } from '../../../helpers/cleanup.ts'
+import { bindCommands } from '../../../harness/helpers/commands.ts'
+import { Etcd, readRequestKeyValue } from '../../../harness/servers/etcd.ts'
+import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
 
 const { endpoints } = closeAfterFile(await Etcd.start())
 const admin = closeAfterFile(new EtcdClient({ endpoints }))

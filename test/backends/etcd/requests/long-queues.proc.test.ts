@@ -5,10 +5,14 @@ import type { MessageInit } from '../../../../src/backends/etcd/grpc/rpc.ts'
 import type { LockRequest, WaitingResult } from '../../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../../src/contract.ts'
 import { realRuntime } from '../../../../src/runtime/runtime.ts'
-import { connect } from '../../../../harness/connect.ts'
-import { Etcd, LONG_TIMEOUT } from '../../../../harness/servers/etcd.ts'
-import { closeAfterFile, closeAfterTest } from '../../../helpers/cleanup.ts'
-import { bindCommands, dropContention, recordBackendEvents } from '../../../helpers/commands.ts'
+import { connect } from '../../../harness/connect.ts'
+import { Etcd, LONG_TIMEOUT } from '../../../harness/servers/etcd.ts'
+import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
+import {
+  bindCommands,
+  dropContention,
+  recordBackendEvents,
+} from '../../../harness/helpers/commands.ts'
 
 const TTL_MS = 60_000
 /** Longer than a queue that a waiter reads completely. */

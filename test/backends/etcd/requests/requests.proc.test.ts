@@ -9,20 +9,20 @@ import { EtcdLeases } from '../../../../src/backends/etcd/queue/leases.ts'
 import { Queues } from '../../../../src/backends/etcd/queue/queues.ts'
 import { LeaseClock } from '../../../../src/runtime/lease-clock.ts'
 import type { Lease, Locks } from '../../../../src/index.ts'
-import { connect } from '../../../../harness/connect.ts'
+import { connect } from '../../../harness/connect.ts'
 import { realRuntime } from '../../../../src/runtime/runtime.ts'
-import { createRandom } from '../../../../harness/random.ts'
-import { TcpProxy } from '../../../../harness/proxies/tcp-proxy.ts'
-import { SEED } from '../../../helpers/settings.ts'
+import { createRandom } from '../../../harness/random.ts'
+import { TcpProxy } from '../../../harness/proxies/tcp-proxy.ts'
+import { SEED } from '../../../harness/helpers/settings.ts'
 import {
   Etcd,
   LONG_TIMEOUT,
   connectWithLongTimeout,
   readRequestKeyValue,
-} from '../../../../harness/servers/etcd.ts'
-import { closeAfterFile, closeAfterTest } from '../../../helpers/cleanup.ts'
-import { acquireDuringOutage } from '../../../helpers/outage.ts'
-import { bindCommands } from '../../../helpers/commands.ts'
+} from '../../../harness/servers/etcd.ts'
+import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
+import { acquireDuringOutage } from '../../../harness/helpers/outage.ts'
+import { bindCommands } from '../../../harness/helpers/commands.ts'
 
 const cluster = closeAfterFile(await Etcd.start())
 const admin = closeAfterFile(new EtcdClient({ endpoints: cluster.endpoints }))

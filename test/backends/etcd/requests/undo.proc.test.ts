@@ -3,7 +3,7 @@
  * has overtaken another. Nobody may be told that such a request holds the lock and then lose it.
  */
 import { expect, onTestFinished, test, vi } from 'vitest'
-import { Etcd } from '../../../../harness/servers/etcd.ts'
+import { Etcd } from '../../../harness/servers/etcd.ts'
 import { EtcdError, GRPC_STATUS } from '../../../../src/backends/etcd/grpc/errors.ts'
 import type { MessageInit, Method } from '../../../../src/backends/etcd/grpc/rpc.ts'
 import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
@@ -11,8 +11,8 @@ import { KeyIdPool } from '../../../../src/backends/etcd/queue/keys.ts'
 import type { Command, HeldResult, LockRequest, QueueSnapshot } from '../../../../src/contract.ts'
 import { DEFAULT_TTL_MS, MAX_CAPACITY } from '../../../../src/contract.ts'
 import { realRuntime } from '../../../../src/runtime/runtime.ts'
-import { closeAfterFile, closeAfterTest } from '../../../helpers/cleanup.ts'
-import { bindCommands } from '../../../helpers/commands.ts'
+import { closeAfterFile, closeAfterTest } from '../../../harness/helpers/cleanup.ts'
+import { bindCommands } from '../../../harness/helpers/commands.ts'
 
 const { endpoints } = closeAfterFile(await Etcd.start())
 

@@ -17,8 +17,8 @@ import {
 } from '../../../../src/backends/file/log-line.ts'
 import type { ReplicaState } from '../../../../src/backends/file/replica.ts'
 import { Replica } from '../../../../src/backends/file/replica.ts'
-import type { WorkerContext } from '../../../helpers/worker.ts'
-import { createTempDirectory } from '../../../helpers/workers.ts'
+import type { WorkerContext } from '../../../harness/helpers/worker.ts'
+import { createTempDirectory } from '../../../harness/helpers/workers.ts'
 
 /** Runs in a worker: each holder waits until the test has opened the newest segment. */
 export function waitForCollector(

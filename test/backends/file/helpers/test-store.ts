@@ -15,7 +15,7 @@ import { MAX_CAPACITY } from '../../../../src/contract.ts'
 import type { FileOptions } from '../../../../src/backends/file/index.ts'
 import { file } from '../../../../src/backends/file/index.ts'
 import { encodeLine } from '../../../../src/backends/file/log-line.ts'
-import { bindCommands } from '../../../helpers/commands.ts'
+import { bindCommands } from '../../../harness/helpers/commands.ts'
 import type { FakeClock } from './fake-clock.ts'
 import { fakeClock } from './fake-clock.ts'
 

@@ -1,6 +1,6 @@
 /** A diagnosis sends many requests in sequence, so its timeout depends on the server's latency. */
 import { expect, test } from 'vitest'
-import { connect } from '../../../../harness/connect.ts'
+import { connect } from '../../../harness/connect.ts'
 import { StoreFixture } from '../../../backends/cas/helpers.ts'
 import { countOutcomes } from '../../slow-server.ts'
 

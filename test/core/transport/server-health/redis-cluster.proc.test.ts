@@ -2,8 +2,8 @@
 import { Cluster } from 'ioredis'
 import { createCluster } from 'redis'
 import { expect, onTestFinished, test } from 'vitest'
-import { connect } from '../../../../harness/connect.ts'
-import { ClusterGroup } from '../../../../harness/servers/redis-groups.ts'
+import { connect } from '../../../harness/connect.ts'
+import { ClusterGroup } from '../../../harness/servers/redis-groups.ts'
 import type { RedisBackend } from '../../../../src/backends/redis/index.ts'
 import { redis } from '../../../../src/backends/redis/index.ts'
 import type { Backend } from '../../../../src/contract.ts'
@@ -11,8 +11,8 @@ import { Dispatcher } from '../../../../src/core/transport/dispatcher.ts'
 import { realRuntime } from '../../../../src/runtime/runtime.ts'
 import { Timing } from '../../../../src/runtime/timing.ts'
 import { Log } from '../../../../src/util/log.ts'
-import { closeAfterTest } from '../../../helpers/cleanup.ts'
-import { resetIfDead } from '../../../helpers/reset-if-dead.ts'
+import { closeAfterTest } from '../../../harness/helpers/cleanup.ts'
+import { resetIfDead } from '../../../harness/helpers/reset-if-dead.ts'
 
 /** Leaves it to the test to reset the connections. */
 function createDispatcherWithoutResets(backend: RedisBackend): Dispatcher {

@@ -1,0 +1,27 @@
+/** `connect` with access to the internal timeouts, which tests raise for busy machines. */
+import type { Target } from '../../src/index.ts'
+import type { ConnectOptions, InternalLimits } from '../../src/entries/config.ts'
+import { connectWithTimeouts } from '../../src/entries/connect.ts'
+import type { Locks } from '../../src/locks.ts'
+
+export type TestOptions = ConnectOptions & InternalLimits
+
+export function connect(target: Target, options: TestOptions = {}): Locks {
+  const {
+    requestTimeoutMs,
+    waiterTtlMs,
+    claimTimeoutMs,
+    slowAcquireAfterMs,
+    slowAcquireIntervalMs,
+    maxInFlight,
+    maxWaitersPerName,
+    ...rest
+  } = options
+  const timeouts = { requestTimeoutMs, waiterTtlMs, claimTimeoutMs }
+  const reports = { slowAcquireAfterMs, slowAcquireIntervalMs }
+  return connectWithTimeouts(
+    { ...timeouts, ...reports, maxInFlight, maxWaitersPerName },
+    target,
+    rest,
+  )
+}
