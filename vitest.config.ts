@@ -8,7 +8,7 @@ import { listLinks } from './tools/packages.mjs'
 
 /** The tests that start processes. Most of them need dist/, so build first. */
 const startsProcesses = 'test/**/*.proc.test.ts'
-/** These start no process, but import a package of tools/integrations. */
+/** These start no process, but import a package of tools/deps/integrations. */
 const integrations = [
   'test/telemetry/metrics.test.ts',
   'test/telemetry/otel.test.ts',

@@ -221,7 +221,9 @@ const syncguard = findSyncguardVersion()
 const versions = Object.entries({ ...readPinnedVersions(), ...(syncguard && { syncguard }) })
 console.log(`${MACHINE}; ${versions.map((pair) => pair.join(' ')).join(', ')}\n`)
 if (syncguard === undefined)
-  console.log('Skipping syncguard: npm install --no-save --prefix tools/peers syncguard@2.5.2\n')
+  console.log(
+    'Skipping syncguard: npm install --no-save --prefix tools/deps/peers syncguard@2.5.2\n',
+  )
 if (!hasGo)
   console.log(`Skipping the service, ${GO_MUTEX} and the latency, which need Go on Linux.\n`)
 

@@ -140,7 +140,7 @@ const SQL_CLIENTS = {
  *
  * - `env`: more variables. `HOLDFAST_MATRIX=1` is the default, which selects every client, topology
  *   and fault in a test
- * - `node`: a Node.js of tools/nodes. The row then begins with the tests of `npm test`
+ * - `node`: a Node.js of tools/deps/nodes. The row then begins with the tests of `npm test`
  * - `server`: a server of tools/servers.mjs
  * - `packages`: those of tools/packages.mjs that it needs
  * - `sqlClients`: packages that replace the pinned SQL clients in the tests of guards
@@ -282,7 +282,9 @@ async function runRow({ name, files, env, node, server, packages = [], sqlClient
     console.error(error.message)
     return { name, result: 'skipped: an installation failed' }
   }
-  const program = node ? join(root, 'tools/nodes/node_modules', node, 'bin/node') : process.execPath
+  const program = node
+    ? join(root, 'tools/deps/nodes/node_modules', node, 'bin/node')
+    : process.execPath
   const version = execFileSync(program, ['-v'], { encoding: 'utf8' }).trim()
   const key = [`${name} ${version}`, ...describeServers(rowEnv)].join('\n')
   if (green().includes(key)) return { name, version, result: 'passed (cached)' }
@@ -310,7 +312,7 @@ function installTemporarily(packages) {
 
 function runTests(node, args, env) {
   const runtimes = ['@oven/bun-linux-x64/bin', '@deno/linux-x64-glibc'].map((folder) =>
-    join(root, 'tools/loaders/node_modules', folder),
+    join(root, 'tools/deps/loaders/node_modules', folder),
   )
   const PATH = [dirname(node), ...runtimes, process.env.PATH].join(delimiter)
   const options = { cwd: root, stdio: 'inherit', env: { ...env, PATH } }

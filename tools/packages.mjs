@@ -29,15 +29,15 @@ const ROOT = dirname(import.meta.dirname)
  * optional peers, such as `pg`, resolve to the root's copy.
  */
 const PACKAGES = {
-  checks: { folder: 'tools/checks', isLinked: true },
-  integrations: { folder: 'tools/integrations', isLinked: true },
+  checks: { folder: 'tools/deps/checks', isLinked: true },
+  integrations: { folder: 'tools/deps/integrations', isLinked: true },
   site: { folder: 'site', isLinked: true },
-  emulated: { folder: 'tools/emulated' },
-  emulators: { folder: 'tools/emulators' },
-  loaders: { folder: 'tools/loaders' },
-  nodes: { folder: 'tools/nodes' },
-  peers: { folder: 'tools/peers' },
-  prisma: { folder: 'tools/prisma' },
+  emulated: { folder: 'tools/deps/emulated' },
+  emulators: { folder: 'tools/deps/emulators' },
+  loaders: { folder: 'tools/deps/loaders' },
+  nodes: { folder: 'tools/deps/nodes' },
+  peers: { folder: 'tools/deps/peers' },
+  prisma: { folder: 'tools/deps/prisma' },
 }
 
 /** A copy of the lock file, which only a complete installation has. */

@@ -1,4 +1,4 @@
-/** Compiles etcd's messages to TypeScript. Needs the package tools/checks. */
+/** Compiles etcd's messages to TypeScript. Needs the package tools/deps/checks. */
 import { execSync } from 'node:child_process'
 import { delimiter, resolve } from 'node:path'
 

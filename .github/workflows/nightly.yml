@@ -30,8 +30,8 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
         with:
-          go-version-file: tools/etcd/3.6/go.mod
-          cache-dependency-path: tools/etcd/3.6/go.sum
+          go-version-file: tools/deps/etcd/3.6/go.mod
+          cache-dependency-path: tools/deps/etcd/3.6/go.sum
       - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         with:
           init-shell: none

@@ -69,7 +69,7 @@ function readPackageVersions(): Readonly<Record<string, string>> {
   const syncguard = findSyncguardVersion()
   if (!syncguard)
     console.error(
-      'syncguard is skipped. To measure it: npm install --no-save --prefix tools/peers syncguard@2.5.2',
+      'syncguard is skipped. To measure it: npm install --no-save --prefix tools/deps/peers syncguard@2.5.2',
     )
   const packages = Object.entries({
     ...devDependencies,

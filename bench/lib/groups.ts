@@ -20,5 +20,5 @@ export type Group = keyof typeof GROUPS
 export const GO_MUTEX = "Go's `concurrency.Mutex`"
 /** The contestant on Redis that is a Java program: bench/java. It runs only the `loop` job. */
 export const REDISSON = "Redisson's fair lock"
-/** The contestant that is not in the lock file of tools/peers, and may be missing. */
+/** The contestant that is not in the lock file of tools/deps/peers, and may be missing. */
 export const SYNCGUARD = 'syncguard'

@@ -213,7 +213,7 @@ async function loadPeers({ cells, hasPeers }: Options): Promise<PeerVersions> {
     if (version !== undefined) versions.set(peer, version)
     else
       console.error(
-        'skipping syncguard; to add it: npm install --no-save --prefix tools/peers syncguard@2.5.2',
+        'skipping syncguard; to add it: npm install --no-save --prefix tools/deps/peers syncguard@2.5.2',
       )
   }
   return versions

@@ -21,7 +21,7 @@ import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { install, pack } from '../harness/helpers/package.ts'
 
-const TOOLS = resolve('tools/loaders/node_modules')
+const TOOLS = resolve('tools/deps/loaders/node_modules')
 
 /** Takes a lock on each kind of server. */
 const PROGRAM = `

@@ -12,7 +12,7 @@ import { DatabaseServer, SECURED_MARIADB, MONGODB, POSTGRES } from '../harness/s
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
 
-const TOOLS = resolve('tools/loaders/node_modules')
+const TOOLS = resolve('tools/deps/loaders/node_modules')
 
 /**
  * Each tool's names for a database. The statement fails if it runs twice, and takes so long that

@@ -119,7 +119,7 @@ test('a date that is far in the future does not use up the fencing tokens', () =
   expect(runWithPreload('Date.now = () => Date.UTC(9999, 11, 31)', program)).toBe('true\ntrue')
 })
 
-const ARM64 = resolve('tools/emulated/arm64-node')
+const ARM64 = resolve('tools/deps/emulated/arm64-node')
 const MAC = ['--require', resolve('test/harness/helpers/simulate-macos.cjs')]
 /** The command with which each runtime runs a program as text, and the one for a file. */
 const RUNTIMES = {

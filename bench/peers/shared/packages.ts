@@ -1,4 +1,4 @@
-/** The competing lock packages of tools/peers. `installPackages('peers')` installs them. */
+/** The competing lock packages of tools/deps/peers. `installPackages('peers')` installs them. */
 import { existsSync, readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { join } from 'node:path'
@@ -6,7 +6,7 @@ import { readDependencies } from '../../../tools/packages.mjs'
 
 /** Loads one of the packages. */
 export const peers: NodeJS.Require = createRequire(
-  new URL('../../../tools/peers/package.json', import.meta.url),
+  new URL('../../../tools/deps/peers/package.json', import.meta.url),
 )
 
 /** Loads one of the packages as an ES module. */
@@ -27,12 +27,12 @@ export function readPinnedVersions(): Record<string, string> {
  * The version of syncguard, or `undefined` if it is not installed. It is not in the lock file, so
  * each comparison leaves it out until you run:
  *
- *     npm install --no-save --prefix tools/peers syncguard@2.5.2
+ *     npm install --no-save --prefix tools/deps/peers syncguard@2.5.2
  */
 export function findSyncguardVersion(): string | undefined {
   const manifest = join(
     import.meta.dirname,
-    '../../../tools/peers/node_modules/syncguard/package.json',
+    '../../../tools/deps/peers/node_modules/syncguard/package.json',
   )
   if (!existsSync(manifest)) return undefined
   return (JSON.parse(readFileSync(manifest, 'utf8')) as { version: string }).version

@@ -182,7 +182,7 @@ describe.skipIf(!hasGo)("Go's concurrency package", () => {
     // The module that builds the etcd server for the tests also pins its client.
     const source = resolve('test/backends/etcd/go/main.go')
     const args = ['build', '-trimpath', '-buildvcs=false', '-o', program, source]
-    await promisify(execFile)('go', args, { cwd: 'tools/etcd/3.6' })
+    await promisify(execFile)('go', args, { cwd: 'tools/deps/etcd/3.6' })
   }, 900_000)
 
   test('holders never overlap, and are served in the order of their fencing tokens', async () => {

@@ -7,14 +7,14 @@ import { installPackages } from '../../../tools/packages.mjs'
 
 /** The matrix sets this to a folder with other versions of all SQL clients. */
 export const OTHER_CLIENTS: string | undefined = process.env['HOLDFAST_SQL_CLIENTS']
-export const PRISMA_FOLDER: string = OTHER_CLIENTS ?? resolve('tools/prisma')
+export const PRISMA_FOLDER: string = OTHER_CLIENTS ?? resolve('tools/deps/prisma')
 
 /** Returns a folder that has Prisma 8. The oldest clients lack it, because it needs a newer `pg`. */
 export async function installPrisma8(): Promise<string> {
   if (OTHER_CLIENTS && existsSync(join(OTHER_CLIENTS, 'node_modules/@prisma/orm-postgres')))
     return OTHER_CLIENTS
   await installPackages('prisma')
-  return resolve('tools/prisma')
+  return resolve('tools/deps/prisma')
 }
 
 const MODELS = `

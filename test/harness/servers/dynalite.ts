@@ -8,7 +8,10 @@ import { CreateTableCommand, DynamoDBClient, waitUntilTableExists } from '@aws-s
 import { killOnExit } from '../processes/kill-on-exit.ts'
 import { freePort } from './free-port.ts'
 
-const PROGRAM = join(import.meta.dirname, '../../../tools/emulators/node_modules/dynalite/cli.js')
+const PROGRAM = join(
+  import.meta.dirname,
+  '../../../tools/deps/emulators/node_modules/dynalite/cli.js',
+)
 
 /** The table of docs/custom-store.md. */
 export const LOCK_TABLE = {

@@ -98,7 +98,7 @@ export class Workerd {
 /** Returns the binary itself, because the package's command would start it as a child process. */
 function findProgram(): string | undefined {
   try {
-    const require = createRequire(join(ROOT, 'tools/emulators/package.json'))
+    const require = createRequire(join(ROOT, 'tools/deps/emulators/package.json'))
     return (require('./node_modules/workerd') as { readonly default: string }).default
   } catch {
     // The package is not installed, or has no binary for this platform.
