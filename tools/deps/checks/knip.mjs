@@ -1,4 +1,4 @@
-import { listLinks } from './tools/packages.mjs'
+import { listLinks } from '../../packages.mjs'
 
 /** tools/packages.mjs links these into the root, whose package.json does not list them. */
 const linked = ['checks', 'integrations', 'site'].flatMap(listLinks)
