@@ -15,8 +15,10 @@ const ENGINE = 'backends/engine/.*'
 /** Others import a backend by its index.ts or definition.ts, and its URL format by its url.ts. */
 const BACKENDS = `${SHARED}|backends/\\w+/(?:index|definition|url)`
 const ETCD_BASE = `${BASE}|${SHARED}|backends/etcd/key-space`
-const FEATURES = 'core/.*|admin/.*|observability/.*|primitives/.*'
-const LIBRARY = `${BASE}|${ENGINE}|${FEATURES}|${BACKENDS}|config|subscribe|http-status|connect|index|locks|entries/(?:api|create-connect|entry-point)`
+/** The warnings that primitives report. The rest of telemetry/ is built on the public events. */
+const REPORTERS = 'telemetry/(?:deadlock-detector|slow-acquire)'
+const FEATURES = `core/.*|admin/.*|${REPORTERS}|primitives/.*|jobs/.*`
+const LIBRARY = `${BASE}|${ENGINE}|${FEATURES}|${BACKENDS}|telemetry/subscribe|http-status|index|locks|entries/(?:api|config|connect|create-connect|entry-point)`
 
 /**
  * What each folder or file may import, apart from its own folder. The first matching row counts.
@@ -32,8 +34,8 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^core\//, `${BASE}|core/.*`],
   [/^admin\/(?:admin|status)$/, `${BASE}|${FEATURES}`],
   [/^admin\//, `${BASE}|core/.*`],
-  [/^observability\//, `${BASE}|core/.*`],
-  [/^primitives\//, `${BASE}|core/.*|observability/.*`],
+  [new RegExp(`^${REPORTERS}$`), `${BASE}|core/.*`],
+  [/^(?:primitives|jobs)\//, `${BASE}|core/.*|${REPORTERS}|primitives/.*`],
   [/^backends\/(?:mysql\/|mongodb\/|file\/network-fs)/, `${BASE}|backends/(?:shared|cas)/.*`],
   [/^backends\/etcd\/key-space$/, 'nothing'],
   [/^backends\/etcd\/grpc\//, ETCD_BASE],
@@ -42,13 +44,10 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^backends\/etcd\/requests\//, `${ETCD_BASE}|backends/etcd/(?:notifications|queue|grpc)/.*`],
   [/^backends\//, `${BASE}|${ENGINE}|${SHARED}`],
   [/^fencing\//, `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection|backends/etcd/key-space`],
-  [
-    /^(?:store$|config|subscribe|http-status|connect|index|locks|entries\/|adapters\/|testing\/|ui\/)/,
-    LIBRARY,
-  ],
+  [/^(?:http-status|index|locks|entries\/|telemetry\/|testing\/|ui\/)/, LIBRARY],
   // Like a custom store, these use only `holdfast/store`.
-  [/^stores\//, 'store'],
-  [/^cli\/kubernetes-backend$/, 'contract|store|stores/kubernetes/(?:store|kubeconfig)'],
+  [/^stores\//, 'entries/store'],
+  [/^cli\/kubernetes-backend$/, 'contract|entries/store|stores/kubernetes/(?:store|kubeconfig)'],
   [/^cli\//, `${LIBRARY}|ui/.*`],
   [/^/, 'nothing'],
 ]
@@ -129,7 +128,7 @@ function findCyclicImports(folder: string): string[] {
   return [...new Set(cyclic.map(({ from, to }) => `${from} > ${to}`))]
 }
 
-test.each(['src', 'harness', 'verify', 'bench'])('%s/ has no import cycles', (folder) => {
+test.each(['src', 'test', 'bench'])('%s/ has no import cycles', (folder) => {
   expect(findCyclicImports(folder)).toEqual([])
 })
 
@@ -151,7 +150,9 @@ test.each([
   ['backends/etcd/notifications/key-watch', '../requests/positions.ts'],
   ['backends/etcd/requests/appender', '../index.ts'],
   ['telemetry/slow-acquire', '../admin/admin.ts'],
-  ['jobs/status', '../../admin/force-release.ts'],
+  ['jobs/status', '../admin/force-release.ts'],
+  ['primitives/election', '../jobs/log.ts'],
+  ['primitives/election', '../telemetry/otel.ts'],
   ['backends/file/index', '../memory/index.ts'],
   ['fencing/redis', '../backends/redis/notifications.ts'],
   ['backends/engine/lock-table', 'node:path'],
@@ -162,7 +163,11 @@ test.each([
   expect(mayImport(file, target)).toBe(false)
 })
 
-const TEST_CODE = /^(test|verify|bench)\//
+/** The part of the harness that needs no Vitest. */
+const SHARED_HARNESS = /^test\/harness\/(?!helpers\/)/
+/** Commands such as `npm run verify` run these files without Vitest. */
+const WITHOUT_VITEST =
+  /^(?!test\/|examples\/)|^test\/(?:harness\/(?!helpers\/)|robustness\/(?!tests\/))/
 
 /**
  * The layers outside `src/`: shared test code belongs in `test/harness/`.
@@ -170,16 +175,20 @@ const TEST_CODE = /^(test|verify|bench)\//
  * @param file - Its path from the repository's root.
  */
 function respectsLayers(file: string, target: string): boolean {
-  if (/^vitest\b/.test(target)) return !file.startsWith('test/harness/')
+  if (/^vitest\b/.test(target)) return !WITHOUT_VITEST.test(file)
   if (!target.startsWith('.')) return true
-  const [, folder] = TEST_CODE.exec(resolveImport(file, target)) ?? []
-  return folder === undefined || file.startsWith(`${folder}/`) || file.startsWith(`test/${folder}/`)
+  const path = resolveImport(file, target)
+  if (path.startsWith('bench/')) return /^(?:test\/)?bench\//.test(file)
+  if (!path.startsWith('test/') || SHARED_HARNESS.test(path)) return true
+  if (WITHOUT_VITEST.test(file) && !WITHOUT_VITEST.test(path)) return false
+  if (path.startsWith('test/robustness/')) return file.startsWith('test/robustness/')
+  return path.startsWith('test/harness/') || !file.startsWith('test/harness/')
 }
 
-test('test/, test/robustness/ and bench/ share code only through test/harness/, and nothing else imports them', () => {
+test('the tests and the benchmarks share code only through the harness, and nothing else imports them', () => {
   const files = globSync(
     [
-      '{harness,test,verify,bench,tools,examples,site,site/.vitepress}/**/*.{ts,tsx,mjs,vue}',
+      '{test,bench,tools,examples,site,site/.vitepress}/**/*.{ts,tsx,mjs,vue}',
       'rolldown.config.ts',
     ],
     { exclude: (path) => /\b(?:node_modules|dist)$/.test(path) },
@@ -196,11 +205,13 @@ test('test/, test/robustness/ and bench/ share code only through test/harness/, 
 
 test.each([
   ['test/harness/servers/redis.ts', 'vitest'],
-  ['test/harness/servers/redis.ts', '../../test/harness/helpers/seed.ts'],
-  ['test/robustness/soak/main.ts', '../../bench/lib/page.ts'],
-  ['bench/main.ts', './harness/helpers/seed.ts'],
-  ['test/simulation/run.ts', '../../verify/timeline.ts'],
-  ['test/robustness/tests/faults.proc.test.ts', '../../bench/lib/page.ts'],
+  ['test/harness/servers/redis.ts', '../helpers/seed.ts'],
+  ['test/harness/helpers/jobs.ts', '../../core/helpers.ts'],
+  ['test/robustness/main.ts', '../../bench/lib/page.ts'],
+  ['bench/main.ts', '../test/harness/helpers/seed.ts'],
+  ['bench/faults/main.ts', '../../test/robustness/report.ts'],
+  ['test/simulation/run.ts', '../robustness/timeline.ts'],
+  ['test/robustness/tests/history.test.ts', '../../../bench/lib/page.ts'],
   ['rolldown.config.ts', './test/docs/pages.ts'],
   ['site/playground/world.ts', '../../test/harness/helpers/seed.ts'],
 ])('%s may not import %s', (file, target) => {
