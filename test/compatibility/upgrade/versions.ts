@@ -16,7 +16,7 @@ import type { Patch } from '../../simulation/mutant.ts'
  * functions may still change. If such a change fails a test here, set this to the commit that made
  * it.
  */
-const BASELINE_COMMIT = '425f3abf88f2'
+const BASELINE_COMMIT = 'cea4a9525a34'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 
