@@ -86,7 +86,7 @@ export default defineConfig({
   ],
   base: './',
   srcDir: '..',
-  srcExclude: ['test/**'],
+  srcExclude: ['test/advice/**'],
   // Otherwise VitePress loads every config.ts below `srcDir`, including that of the library.
   additionalConfig: {},
   outDir: 'dist',
