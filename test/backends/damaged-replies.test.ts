@@ -4,7 +4,7 @@
  * nothing may be thrown in the background.
  *
  * MySQL, MongoDB and Kubernetes are in `damaged-replies.proc.test.ts`, and gRPC in
- * `etcd/connection.test.ts`.
+ * `etcd/grpc/connection.test.ts`.
  */
 import {
   appendFileSync,

@@ -1,4 +1,4 @@
-/** A host name with several addresses. For etcd, see `etcd/endpoint.proc.test.ts`. */
+/** A host name with several addresses. For etcd, see `etcd/grpc/endpoint.proc.test.ts`. */
 import { createConnection } from 'mysql2/promise'
 import postgresJs from 'postgres'
 import { createClient } from 'redis'

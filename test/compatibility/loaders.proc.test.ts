@@ -123,8 +123,8 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
     ...combine(olderCompilers, 'node16', 'node16'),
     ...combine(olderCompilers, 'node16', 'node16', 'module'),
     ...combine(olderCompilers, 'esnext', 'bundler', 'module'),
-    ...combine(['../../../node_modules/typescript'], 'nodenext', 'nodenext'),
-    ...combine(['../../../node_modules/typescript'], 'esnext', 'bundler', 'module'),
+    ...combine(['../../../../node_modules/typescript'], 'nodenext', 'nodenext'),
+    ...combine(['../../../../node_modules/typescript'], 'esnext', 'bundler', 'module'),
   ])(
     '$compiler, module $module, resolution $moduleResolution, in a project of $type',
     async (settings) => {

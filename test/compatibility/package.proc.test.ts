@@ -43,7 +43,7 @@ test('holdfast loads none of the adapters', () => {
     'commonjs',
   )
   expect(loaded).toContain('dist/index.js')
-  expect(loaded).not.toContain('adapters')
+  expect(loaded).not.toContain('dist/telemetry/')
 })
 
 test.each([
@@ -190,12 +190,12 @@ test('the package holds what users need, and nothing else', () => {
   expect(files.filter((file) => /\.tsbuildinfo$|\.d\.ts\.map$|(?<!\.d)\.ts$/.test(file))).toEqual(
     [],
   )
-  expect(files.filter((file) => file.includes('verify'))).toEqual([])
+  expect(files.filter((file) => /verify|robustness|harness\//.test(file))).toEqual([])
 })
 
 test('TypeScript reads the declarations without the package of any client', () => {
   const declarations = packed.files.filter(
-    (file) => file.endsWith('.d.ts') && !file.includes('/adapters/'),
+    (file) => file.endsWith('.d.ts') && !/\/telemetry\/(?:otel|prometheus)\./.test(file),
   )
   const imports = declarations.flatMap((file) =>
     [

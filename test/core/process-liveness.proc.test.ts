@@ -6,8 +6,8 @@ import { expect, onTestFinished, test } from 'vitest'
 
 const PRELUDE = `
   import { memoryBackend } from './src/testing/index.ts'
-  import { connect } from './harness/connect.ts'
-  import { createFaultyBackend } from './harness/proxies/faulty-backend.ts'
+  import { connect } from './test/harness/connect.ts'
+  import { createFaultyBackend } from './test/harness/proxies/faulty-backend.ts'
   process.on('unhandledRejection', (error) => { console.log('UNHANDLED', error); process.exit(99) })
 `
 

@@ -1,4 +1,7 @@
-/** Servers with unusual replies or settings. `test/robustness/tests` has the faults of servers and connections. */
+/**
+ * Servers with unusual replies or settings. `test/robustness/tests` has the faults of servers and
+ * connections.
+ */
 import { execFile } from 'node:child_process'
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
