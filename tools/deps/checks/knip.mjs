@@ -13,7 +13,7 @@ export default {
   workspaces: {
     '.': {
       entry: [
-        'src/{index,entries/{redis,etcd,postgres,mysql,mongodb,file},backend,entries/store,fencing/index,testing/index,{backends,stores}/*/index,telemetry/{otel,prometheus}}.ts',
+        'src/{index,entries/{redis,etcd,postgres,mysql,mongodb,file,store},fencing/index,testing/index,{backends,stores}/*/index,telemetry/{otel,prometheus}}.ts',
         'bin/*.cjs',
         'bench/*.ts',
         'bench/faults/worker.ts',
