@@ -30,29 +30,6 @@ import {
   readPage,
 } from '../../tools/docs/pages.ts'
 
-/**
- * A backend on simulated time, on which the conformance suite takes no minutes. It uses members that
- * the published types hide. On one line, like every hidden declaration.
- */
-const MY_BACKEND = `
-  import type { Backend } from 'holdfast/store'
-  ; import { memoryBackend, simulatedTime } from 'holdfast/testing'
-  ; const time = simulatedTime()
-  ; const advance = (ms: number): Promise<void> => time.advance(ms)
-  ; const shared: any = memoryBackend({ clocks: time.runtime() })
-  ; const refuse = async (): Promise<never> => { throw Object.assign(new Error('closed'), { code: 'CLOSED' }) }
-  ; const myBackend = (): Backend => {
-    let isClosed = false
-    ; return {
-      kind: 'mine',
-      execute: (commands: unknown[]) => (isClosed ? commands.map(refuse) : shared.execute(commands)),
-      subscribe: (listener: unknown) => shared.subscribe(listener),
-      async *list(prefixes: unknown, waiters: unknown) { if (isClosed) await refuse(); yield* shared.list(prefixes, waiters) },
-      diagnose: () => shared.diagnose(),
-      close: async () => { isClosed = true },
-    } as never
-  }`.replaceAll(/\s+/g, ' ')
-
 /** Variables and functions that snippets use without declaring them. */
 const HIDDEN_DECLARATIONS: Record<string, string> = {
   connect: `import { connect } from 'holdfast'`,
@@ -64,7 +41,6 @@ const HIDDEN_DECLARATIONS: Record<string, string> = {
   save: `const save = async (_what: unknown, _how?: { fencingToken?: bigint; fencingTokens?: bigint[]; signal?: AbortSignal }): Promise<void> => new Promise((done) => setTimeout(done, 1))`,
   writeReport: `const writeReport = async (_at: Date, _how: { signal: AbortSignal }): Promise<void> => {}`,
   lead: `const lead = async (term: { signal: AbortSignal }): Promise<void> => { if (!term.signal.aborted) await new Promise((done) => setTimeout(done, 200)) }`,
-  myBackend: MY_BACKEND,
 }
 
 /**
@@ -142,12 +118,18 @@ beforeAll(async () => {
   )
   for (const block of [...getBlocks('ts'), ...jsBlocks])
     writeFileSync(join(home, `${getFileName(block)}.${block.language}`), toProgram(block))
+  // Other snippets can import one that names its file in its first line.
+  for (const { code } of getBlocks('ts')) {
+    const file = /^\/\/ ([\w-]+\.mts)\n/.exec(code)?.[1]
+    if (file) writeFileSync(join(home, file), code)
+  }
   for (const example of examples)
     writeFileSync(join(home, example), withTestServers(readPage(join('examples', example))))
   const compilerOptions = {
     target: 'es2023',
     module: 'nodenext',
     strict: true,
+    rewriteRelativeImportExtensions: true,
     skipLibCheck: true,
     experimentalDecorators: true,
     emitDecoratorMetadata: true,
@@ -373,8 +355,10 @@ function runProgram(
   cwd: string,
   file: string = process.execPath,
 ): Promise<ExitResult> {
+  // On a busy machine, the conformance suite repeats its tests with longer leases.
+  const options = { cwd, env: createEnv(cwd), timeout: 240_000 }
   return new Promise((resolve) => {
-    execFile(file, args, { cwd, env: createEnv(cwd), timeout: 60_000 }, (error, stdout, stderr) => {
+    execFile(file, args, options, (error, stdout, stderr) => {
       resolve({ code: error ? (error.code ?? error.signal ?? 'unknown') : 0, stdout, stderr })
     })
   })
