@@ -8,7 +8,7 @@ import { postgresGuard, redisGuard, sqlGuard } from '../../src/fencing/index.ts'
 import { type Lease, type Locks, connect } from '../../src/index.ts'
 import { until } from '../cli/helpers/until.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
-import { readCodeBlocks } from '../../tools/docs/pages.ts'
+import { RECIPE_SERVER, readCodeBlocks } from '../../tools/docs/pages.ts'
 import { DatabaseServer, POSTGRES } from '../harness/servers/database.ts'
 import { Etcd } from '../harness/servers/etcd.ts'
 import { freePort } from '../harness/servers/free-port.ts'
@@ -56,6 +56,13 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('with PostgreSQL', () => {
     await locks.admin.forceRelease(name, holder!.fencingToken)
   }
 
+  const getPgEnv = (): NodeJS.ProcessEnv => ({
+    PGHOST: '127.0.0.1',
+    PGPORT: String(postgres.port),
+    PGUSER: 'test',
+    PGDATABASE: 'postgres',
+  })
+
   async function startChat(id: string) {
     await pool.query(`INSERT INTO chats VALUES ($1, 'hello')`, [id])
     const model = `${STALL}
@@ -70,10 +77,7 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('with PostgreSQL', () => {
       .runExample(findExample('continueChat'), {
         PORT: String(port),
         REDIS_URL: redis.url,
-        PGHOST: '127.0.0.1',
-        PGPORT: String(postgres.port),
-        PGUSER: 'test',
-        PGDATABASE: 'postgres',
+        ...getPgEnv(),
       })
     const url = `http://127.0.0.1:${port}/chats/${id}`
     await until(() => fetch(url).then(Boolean, () => false), 'the web server')
@@ -83,6 +87,19 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('with PostgreSQL', () => {
       read: async () => (await pool.query('SELECT text FROM chats WHERE id = $1', [id])).rows,
     }
   }
+
+  test('the opening example updates the price, but not after a takeover', async () => {
+    await pool.query('CREATE TABLE products AS SELECT 7 AS id, 10 AS price')
+    // Without the exit, the pool's idle connection would keep the process for ten seconds.
+    const code = `${findExample('products').replace(RECIPE_SERVER, redis.url)}\nprocess.exit()`
+    const stalling = code.replace('= 30', '= 20').replace('await guard', 'await stall(); $&')
+    const stale = new Host('one').runExample(`${STALL}\n${stalling}`, getPgEnv())
+    await forceReleaseOnceStalled(stale, 'product:7')
+    expect(await new Host('two').runExample(code, getPgEnv()).ended).toMatchObject({ code: 0 })
+    stale.kill('SIGUSR2')
+    expect((await stale.ended).stderr).toMatch(/LEASE_LOST|STALE_FENCING_TOKEN/)
+    expect((await pool.query('SELECT price FROM products')).rows).toEqual([{ price: 30 }])
+  })
 
   test('after a move from Redis to etcd, the error leads to the steps that reset each guard', async () => {
     const etcd = closeAfterTest(await Etcd.start())

@@ -47,6 +47,22 @@ function startReplicas(
   })
 }
 
+const opening = findProgram('handlePayment')
+
+test('the opening example pays a free order, and answers 409 for a busy one', async () => {
+  const { url } = await startServer()
+  await closeAfterTest(connect(url)).acquire('order:busy', { ttl: '5m' })
+  const code = `${opening.replace(RECIPE_SERVER, url)}
+    for (const id of ['busy', 'free']) {
+      const response = await handlePayment(id)
+      console.log(response.status, await response.text())
+    }`
+  const program = useEsModules(new Host('one'))
+    .writeFile('pay.js', 'export const pay = async (id) => ({ paid: id })')
+    .runExample(code)
+  expect(await program.ended).toMatchObject({ code: 0, stdout: '409 \n200 {"paid":"free"}\n' })
+})
+
 const instrumentation = findProgram('NEXT_RUNTIME')
 
 test('Next.js: register starts the job', async () => {
@@ -121,7 +137,7 @@ const ROUTER = `
 test.each([
   ['Express', findProgram("from 'express'")],
   ['Fastify', findProgram("from 'fastify'")],
-  ['Next.js', findProgram('Response.json') + ROUTER],
+  ['Next.js', findProgram('Response.json(receipt)') + ROUTER],
 ])('%s: one request at a time for each order', async (_, code) => {
   const server = await startServer()
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-go-'))

@@ -92,11 +92,22 @@ async function terminateUnderLoad(program: Program, port: number) {
   return { statuses: [...new Set(replies.map(({ status }) => status))], count: replies.length + 1 }
 }
 
+test('the opening example finishes its queue jobs, and exits', async () => {
+  await addJobs()
+  const code = findProgram(PAGE, 'const handle =')
+  const program = new Host('one').writeFile('app.mjs', APP).runExample(code)
+  await program.waitForStdout('mail finished')
+  program.kill('SIGTERM')
+  expect(await program.ended).toMatchObject({ code: 0, stderr: '' })
+  await expectNoFailedJob(program)
+  expect(await Array.fromAsync(locks.admin.list())).toEqual([])
+})
+
 test('requests, queue jobs, a scheduled job and a leader all finish', async () => {
   await addJobs()
   const port = await freePort()
   await makeReportDue(locks, { cron: '@daily' })
-  const code = findProgram(PAGE, 'bullmq')
+  const code = findProgram(PAGE, 'createServer')
   const program = new Host('one').writeFile('app.mjs', APP).runExample(code, { PORT: String(port) })
   for (const text of ['reporting', 'leading', 'mail finished']) await program.waitForStdout(text)
 
@@ -116,7 +127,7 @@ test('after the drain deadline, a job is interrupted before the database is clos
     "once(signal, 'abort')",
   )
   await makeReportDue(locks, { cron: '@daily' })
-  const code = findProgram(PAGE, 'bullmq').replace('20_000', '100')
+  const code = findProgram(PAGE, 'createServer').replace('20_000', '100')
   const program = new Host('one').writeFile('app.mjs', app).runExample(code, { PORT: '0' })
   await program.waitForStdout('reporting')
   program.kill('SIGTERM')
@@ -153,7 +164,7 @@ test('a committed payment is reported as a success, even if its lease was lost',
   )
   const logLoss = `import { subscribe } from 'holdfast'
     subscribe('holdfast:lost', () => console.log('lost'))`
-  const code = `${logLoss}\n${findProgram(PAGE, 'bullmq')}`
+  const code = `${logLoss}\n${findProgram(PAGE, 'createServer')}`
   const program = new Host('one').writeFile('app.mjs', app).runExample(code, { PORT: String(port) })
   await program.waitForStdout('leading')
   const reply = send('POST', port, '/7')
@@ -232,5 +243,5 @@ test.each([
 })
 
 test('the page has no program without a test above', () => {
-  expect(readCodeBlocks(PAGE).filter(({ isMultiHost }) => isMultiHost)).toHaveLength(3)
+  expect(readCodeBlocks(PAGE).filter(({ isMultiHost }) => isMultiHost)).toHaveLength(4)
 })

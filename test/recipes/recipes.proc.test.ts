@@ -18,8 +18,8 @@ import { until } from '../cli/helpers/until.ts'
 import { REDIS_CLI } from '../harness/servers/binaries.ts'
 import { freePort } from '../harness/servers/free-port.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import type { ExitResult, Host, Program } from './helpers/host.ts'
-import { createThreeHosts } from './helpers/host.ts'
+import type { ExitResult, Program } from './helpers/host.ts'
+import { Host, createThreeHosts } from './helpers/host.ts'
 import { runModule } from './helpers/run-module.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { NOON_TIME_ZONE } from '../harness/helpers/jobs.ts'
@@ -270,19 +270,39 @@ describe('one leader among three, and on SIGTERM the next one leads', () => {
   })
 })
 
+const SHARD_CONSUMER = `
+  import { once } from 'node:events'
+  export async function consume(shard, { signal }) {
+    console.log('start', shard)
+    await once(signal, 'abort')
+    console.log('stop', shard)
+  }`
+
+const fixedShard = findRecipe('docs/sharding.md', 'process.env.SHARD')
+test('the opening example of sharding keeps a second worker of a shard on standby', async () => {
+  const start = (host: string, shard: string): Program =>
+    new Host(host)
+      .writeFile('consumer.mjs', SHARD_CONSUMER)
+      .runExample(fixedShard, { SHARD: shard })
+  const owner = start('one', '0')
+  await owner.waitForStdout('start 0')
+  const standby = start('two', '0')
+  await start('three', '1').waitForStdout('start 1')
+  await expect
+    .poll(async () => (await locks.admin.inspect('shard:0', { kind: 'election' }))?.waiters)
+    .toHaveLength(1)
+  expect(standby.stdout).toBe('')
+  owner.kill('SIGTERM')
+  expect(await owner.ended).toMatchObject({ code: 0, stdout: 'start 0\nstop 0\n' })
+  await standby.waitForStdout('start 0')
+})
+
 // sharding.test.ts checks its properties on simulated time.
-const sharding = findRecipe('docs/sharding.md', './consumer.mjs')
+const sharding = findRecipe('docs/sharding.md', 'rebalance')
 test('three workers share the shards, and take over from a killed and a stopped one', async () => {
-  const consumer = `
-    import { once } from 'node:events'
-    export async function consume(shard, { signal }) {
-      console.log('start', shard)
-      await once(signal, 'abort')
-      console.log('stop', shard)
-    }`
-  const code = sharding.replace('{ prefix:', "{ ttl: '5s', prefix:").replace('(1000)', '(100)')
+  const code = sharding.replace('prefix:', "ttl: '5s', prefix:").replace('(1000)', '(100)')
   const workers = createThreeHosts().map((host) =>
-    host.writeFile('consumer.mjs', consumer).runExample(code),
+    host.writeFile('consumer.mjs', SHARD_CONSUMER).runExample(code),
   )
   const getShards = ({ stdout }: Program): string[] => {
     const lastEvents = new Map([...stdout.matchAll(/(\w+) (\d+)\n/g)].map(([, e, s]) => [s!, e]))

@@ -16,7 +16,8 @@ const DRAIN_MS = 1500
 /** Enough to notice a change, drain a shard and acquire it elsewhere. */
 const REBALANCE_MS = 5000
 
-const body = readCodeBlocks('docs/sharding.md')[0]!.code.replaceAll(/^import .*$/gm, '')
+const program = readCodeBlocks('docs/sharding.md').find(({ code }) => code.includes('rebalance'))!
+const body = program.code.replaceAll(/^import .*$/gm, '')
 const runProgram = compileFunction(
   `return async ({ connect, consume, sleep, process, console }) => {${body}\n}`,
 )() as (scope: object) => Promise<void>

@@ -1,0 +1,14 @@
+/** A guide shows a small, complete example first. Longer programs come further down. */
+import { expect, test } from 'vitest'
+import { pages, readCodeBlocks, readPage } from '../../tools/docs/pages.ts'
+
+/** Imports and empty lines count too. */
+const MAX_OPENING_LINES = 10
+
+const guides = pages.filter((page) => page.startsWith('docs/') && /^```/m.test(readPage(page)))
+
+test.each(guides)(`%s opens with at most ${MAX_OPENING_LINES} lines of tested code`, (page) => {
+  const opening = /^```.*\n([^]*?)\n```$/m.exec(readPage(page))![1]!
+  expect(opening.split('\n').length).toBeLessThanOrEqual(MAX_OPENING_LINES)
+  expect(readCodeBlocks(page)[0]?.code, 'an excerpt cannot open a guide').toBe(opening)
+})
