@@ -66,3 +66,4 @@ jobs:
         env:
           # The default temporary directory of macOS is too long for Unix socket paths.
           TMPDIR: /tmp
+      - run: npm run demo

@@ -19,6 +19,7 @@ export default {
         'bench/faults/worker.ts',
         'bench/recovery/replica.ts',
         'examples/*.ts',
+        'examples/demo/deposit.ts',
         'examples/workers/*.ts',
         'examples/orders-api/main.ts',
         'test/**/*.test.ts',

@@ -1,0 +1,101 @@
+/** `npm run demo`. Its runs mostly wait, so they are concurrent. */
+import { spawn } from 'node:child_process'
+import { mkdtempSync, readdirSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { pathToFileURL } from 'node:url'
+import { type TestContext, expect, test } from 'vitest'
+import { connect } from '../../src/index.ts'
+import { STRIP_TYPES } from '../harness/helpers/strip-types.ts'
+import { Etcd } from '../harness/servers/etcd.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
+import { Program } from '../recipes/helpers/host.ts'
+
+/** Starts the demo in its own process group, as a shell does. */
+function startDemo({ onTestFinished }: TestContext, url: string, flags: string[] = []) {
+  const directory = mkdtempSync(join(tmpdir(), 'holdfast-demo-test-'))
+  const args = [...STRIP_TYPES, '--disable-warning=ExperimentalWarning', ...flags]
+  const child = spawn(process.execPath, [...args, 'examples/demo/main.ts'], {
+    env: { TMPDIR: directory, HOLDFAST_URL: url },
+    stdio: ['ignore', 'pipe', 'pipe'],
+    detached: true,
+  })
+  const program = new Program(child)
+  const pid = child.pid!
+  onTestFinished(async () => {
+    if (program.isRunning) process.kill(-pid, 'SIGKILL')
+    await program.ended
+    rmSync(directory, { recursive: true })
+  })
+  /** Every process of the demo holds the output open, so this also waits for all of them. */
+  const waitForCleanExit = async () => {
+    const result = await program.ended
+    expect(readdirSync(directory)).toEqual([])
+    return result
+  }
+  return { program, pid, waitForCleanExit }
+}
+
+/** Each function provides a backend for one test, and returns its URL. */
+const BACKENDS = {
+  async file({ onTestFinished }: TestContext) {
+    const directory = mkdtempSync(join(tmpdir(), 'holdfast-demo-locks-'))
+    onTestFinished(() => rmSync(directory, { recursive: true }))
+    return `file:${directory}`
+  },
+  async redis({ onTestFinished }: TestContext) {
+    const redis = await RedisServer.start()
+    onTestFinished(() => redis.end())
+    return redis.url
+  },
+  async etcd({ onTestFinished }: TestContext) {
+    const etcd = await Etcd.start()
+    onTestFinished(() => etcd.end())
+    return `etcd://127.0.0.1:${etcd.members[0]!.port}`
+  },
+}
+
+test.concurrent.for(['file', 'redis', 'etcd'] as const)(
+  'shows four scenes on %s, as plain text of 80 columns',
+  async (kind, context) => {
+    const demo = startDemo(context, await BACKENDS[kind](context))
+    const { code, stdout, stderr } = await demo.waitForCleanExit()
+    expect(code, stdout + stderr).toBe(0)
+    expect(stdout).toContain(`the ${kind} backend`)
+    expect(stdout).toMatch(/✗ The balance is 130.*✓ The balance is 160.*✓ Bob took over/s)
+    expect(stdout).toMatch(/STALLS.*writes 100 \+ 20.*wakes.*REJECTED.*still 120.*to try next/s)
+    expect(stdout).not.toContain('\u001B')
+    expect(stdout.split('\n').filter((line) => line.length > 80)).toEqual([])
+  },
+)
+
+test.concurrent('leaves no process, file or lock behind after Ctrl-C', async (context) => {
+  const url = await BACKENDS.redis(context)
+  const demo = startDemo(context, url)
+  await demo.program.waitForStdout('waits')
+  process.kill(-demo.pid, 'SIGINT')
+  const { code, stderr } = await demo.waitForCleanExit()
+  expect(code).toBe(130)
+  expect(stderr).not.toContain('failed')
+  const locks = connect(url)
+  context.onTestFinished(() => locks.close())
+  const remaining = []
+  for await (const lock of locks.admin.list()) remaining.push(lock)
+  expect(remaining).toEqual([])
+})
+
+test.concurrent('exits with 1 if the lock does not exclude other processes', async (context) => {
+  const { code, stderr } = await startDemo(context, 'memory:').waitForCleanExit()
+  expect(stderr).toContain('broke its promise that no update is lost')
+  expect(code).toBe(1)
+})
+
+test.concurrent('exits with 1 if the guard accepts a late write', async (context) => {
+  const sabotage = `import { sqlGuard } from '${pathToFileURL('dist/fencing/index.js').href}'
+    Object.getPrototypeOf(sqlGuard('sqlite')).check = () => {}`
+  const flags = [`--import=data:text/javascript,${encodeURIComponent(sabotage)}`]
+  const demo = startDemo(context, await BACKENDS.file(context), flags)
+  const { code, stderr } = await demo.waitForCleanExit()
+  expect(stderr).toContain('broke its promise that a late write is rejected')
+  expect(code).toBe(1)
+})
