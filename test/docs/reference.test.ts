@@ -262,6 +262,11 @@ describe('the documents', () => {
     expect(globSync('examples/*.ts').filter((path) => !used.has(path))).toEqual([])
   })
 
+  test('list every example in the index of examples/', () => {
+    const listed = readLinks('examples/README.md').map(({ path }) => path)
+    expect(globSync('examples/{*,*/main}.ts').filter((path) => !listed.includes(path))).toEqual([])
+  })
+
   test('begin with what fits on one screen, and leads to the limits', () => {
     const [first] = readPage('README.md').split('\n## ')
     expect(first!.split('\n').length).toBeLessThan(35)
