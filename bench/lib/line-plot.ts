@@ -36,14 +36,17 @@ export interface LinePlot<Point> {
   readonly getValueAxis: (values: readonly number[]) => Axis
   /** Whether a point gets a red ring, which `failureNote` explains. */
   readonly hasFailed: (point: Point) => boolean
-  readonly failureNote: string
+  readonly failureNote: string | undefined
 }
 
 export function drawLinePlot<Point extends { readonly load: number }>(
   plot: LinePlot<Point>,
 ): string {
   const footerTop = HEADER_HEIGHT + ROW_HEIGHT * plot.rows.length
-  const height = footerTop + FOOTER_HEIGHT
+  const note = plot.failureNote
+    ? `<circle class="failed" cx="24" cy="${footerTop + 26}" r="6"/><text class="note" x="38" y="${footerTop + 30}">${plot.failureNote}</text>`
+    : ''
+  const height = footerTop + (note ? FOOTER_HEIGHT : FOOTER_HEIGHT / 2)
   const headings = plot.panels.map(({ title }, index) => {
     const x = PANEL.lefts[index]! + PANEL.width / 2
     return `<text class="heading" x="${x}" y="30">${title}</text><text class="axis" x="${x}" y="${footerTop + 6}">${plot.loadTitle}</text>`
@@ -70,7 +73,7 @@ ${THEME}
 <rect width="${WIDTH}" height="${height}" rx="8" fill="var(--paper)"/>
 ${headings.join('\n')}
 ${rows.join('\n')}
-<circle class="failed" cx="24" cy="${footerTop + 26}" r="6"/><text class="note" x="38" y="${footerTop + 30}">${plot.failureNote}</text>
+${note}
 </svg>
 `
 }

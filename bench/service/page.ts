@@ -11,7 +11,7 @@ import {
   updatePage,
 } from '../lib/page.ts'
 import { TITLES } from '../lib/plot.ts'
-import { describePlot, drawServicePlot } from './plot.ts'
+import { describePlot, drawRedisPlot, drawServicePlot } from './plot.ts'
 import type { Point, Series, ServiceResult } from './results.ts'
 import { PERFECT_LOCK, SUSTAINED_P99_MS, findSustained, isSaturated } from './results.ts'
 import type { Workload } from './workload.ts'
@@ -68,6 +68,7 @@ export function writeServicePages(measured: readonly ServiceResult[]): void {
     const file = new URL(`docs/images/service-${workload}.svg`, ROOT)
     writeFileSync(file, drawServicePlot(results, workload))
   }
+  writeFileSync(new URL('docs/images/service-redis.svg', ROOT), drawRedisPlot(results))
   updatePage('service --write', () => formatServiceSections(results))
   // The translation only links to the table, so it is as current afterwards as it was before.
   const previousHash = hashGuide()

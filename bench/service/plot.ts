@@ -10,8 +10,8 @@ import { WORKLOADS } from './workload.ts'
 const STYLES = ['holdfast', 'peer', 'second-peer'] as const
 const MIN_LATENCY_MS = 5
 
-export function describePlot(workload: Workload): string {
-  return `Median and 99th percentile of the latency by calls per second on ${WORKLOADS[workload].title}, for holdfast, other locks and a perfect FIFO lock on each server`
+export function describePlot(workload: Workload, server = 'each server'): string {
+  return `Median and 99th percentile of the latency by calls per second on ${WORKLOADS[workload].title}, for holdfast, other locks and a perfect FIFO lock on ${server}`
 }
 
 export function drawServicePlot(results: readonly ServiceResult[], workload: Workload): string {
@@ -28,7 +28,7 @@ export function drawServicePlot(results: readonly ServiceResult[], workload: Wor
     toFraction: (ms) => Math.log(ms / MIN_LATENCY_MS) / Math.log(maxMs / MIN_LATENCY_MS),
   }
   return drawLinePlot<Point>({
-    description: describePlot(workload),
+    description: describePlot(workload, rows.length === 1 ? rows[0]?.title : undefined),
     panels: [
       { title: 'Median latency, ms', read: ({ p50Ms }) => p50Ms },
       { title: 'p99 latency, ms', read: ({ p99Ms }) => p99Ms },
@@ -38,9 +38,16 @@ export function drawServicePlot(results: readonly ServiceResult[], workload: Wor
     loadAxis: { ticks: loads, toFraction: (load) => load / Math.max(...loads) },
     getValueAxis: () => latencyAxis,
     hasFailed: isSaturated,
-    failureNote:
-      'Saturated, so the load was not raised further. The latency axis is logarithmic, and lower is better.',
+    failureNote: points.some(isSaturated)
+      ? 'Saturated, so the load was not raised further. The latency axis is logarithmic, and lower is better.'
+      : undefined,
   })
+}
+
+/** Draws the plot of the README: one name on Redis. */
+export function drawRedisPlot(results: readonly ServiceResult[]): string {
+  const redis = results.filter(({ group }) => group === 'redis')
+  return drawServicePlot(redis, 'one-name')
 }
 
 function getLines({ libraries, perfect }: Sweep): Line<Point>[] {
