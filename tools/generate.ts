@@ -1,17 +1,19 @@
 /**
  * Regenerates the committed files that derive from the sources.
  *
- *   npm run generate            all but the screens
+ *   npm run generate            all but the screens and the demo
  *   npm run generate proto      etcd's messages, from src/backends/etcd/grpc/proto/etcd.proto
  *   npm run generate manual     the CLI reference in docs/, and test/public-api.txt
  *   npm run generate api        docs/api, from the doc comments
  *   npm run generate screens    the images of the terminal and the dashboard in docs/images. Needs
  *                               tmux, Chromium and Redis, and takes two minutes
+ *   npm run generate demo       docs/images/demo.svg, from a run of the demo
  */
 import { execFileSync } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { parseScriptArgs } from '../test/harness/processes/parse-script-args.ts'
 import { generateFiles } from './docs/manual.ts'
+import { recordDemo } from './docs/record-demo.ts'
 import { installPackages } from './packages.mjs'
 import { generateProto, PROTO_DIRECTORY } from './proto.ts'
 
@@ -32,6 +34,9 @@ const GENERATORS: Readonly<Record<string, () => Promise<void>>> = {
     await installPackages('site', 'checks')
     runScript('site/reference/main.ts')
   },
+  async demo() {
+    writeFileSync('docs/images/demo.svg', await recordDemo())
+  },
   async screens() {
     await installPackages('integrations')
     runScript('test/cli/screens.ts')
@@ -45,7 +50,7 @@ if (unknown !== undefined) {
   console.error(`Cannot generate '${unknown}'. Choose from: ${Object.keys(GENERATORS).join(', ')}`)
   process.exit(64)
 }
-// The screens differ in every run, so they are only taken on request.
+// The screens and the demo differ in every run, so they are only recorded on request.
 for (const name of positionals.length > 0 ? positionals : ['proto', 'manual', 'api']) {
   console.log(`generating: ${name}`)
   await GENERATORS[name]!()

@@ -5,8 +5,9 @@ import { formatContentionTable } from '../../bench/lib/contention-page.ts'
 import type { ContentionResult } from '../../bench/lib/contention-result.ts'
 import { formatCell } from '../../bench/lib/page.ts'
 import { formatServiceSections, formatSustainedLoads } from '../../bench/service/page.ts'
-import { drawServicePlot } from '../../bench/service/plot.ts'
+import { drawRedisPlot, drawServicePlot } from '../../bench/service/plot.ts'
 import type { ServiceResult } from '../../bench/service/results.ts'
+import { readSection } from '../../tools/docs/pages.ts'
 
 const page = readFileSync('docs/benchmarks.md', 'utf8')
 const results = JSON.parse(readFileSync('bench/contention.json', 'utf8')) as ContentionResult[]
@@ -47,10 +48,26 @@ test('the tables and the plots show the published results', () => {
   expect(readFileSync('docs/choosing-a-backend.md', 'utf8')).toContain(
     formatSustainedLoads(service),
   )
+  expect(readFileSync('docs/images/service-redis.svg', 'utf8')).toBe(drawRedisPlot(service))
   for (const workload of ['one-name', 'zipf'] as const)
     expect(readFileSync(`docs/images/service-${workload}.svg`, 'utf8')).toBe(
       drawServicePlot(service, workload),
     )
+})
+
+test.each([
+  ['Calls on one name', 3],
+  ['Calls on one name', 5],
+  ['Throughput and wait time under contention', 1],
+  ['Uncontended latency and throughput', 1],
+])("the README's table has the numbers of '%s', column %i", (title, column) => {
+  const rows = readSection('docs/benchmarks.md', title).split('\n')
+  const locks = ['**`redis:', 'redlock 5', 'redis-semaphore', '**`postgres:', '`pg_advisory_lock']
+  const cells = locks.map((lock) => {
+    const row = rows.find((line) => line.startsWith(`| ${lock}`))!
+    return row.split(' | ')[column]!.replace(/ \(.*|<br>.*/, '')
+  })
+  expect(readFileSync('README.md', 'utf8')).toContain(`| ${cells.join(' | ')} |`)
 })
 
 test('each published result of the contention benchmark has at least three rounds', () => {

@@ -218,11 +218,11 @@ test.for(getBlocks('redis').map(toTestCase))(
 
 test.for(
   getRunnableBlocks('sh')
-    // The installation has a test of its own, this is one of the tests that `npm test` stands for,
-    // and no test may publish anything.
+    // The installation and the demo have their own tests, this is one of the tests that `npm test`
+    // stands for, and no test may publish anything.
     .filter(
       ({ page, code }) =>
-        page !== 'docs/releasing.md' && !/npm (?:pack|test|install holdfast)/.test(code),
+        page !== 'docs/releasing.md' && !/npm (?:pack|test|run demo|install holdfast)/.test(code),
     )
     .map(toTestCase),
 )('%s runs', async ([, { code }]) => {
@@ -370,13 +370,8 @@ async function runExample(name: string, cwd: string): Promise<string> {
   return stdout
 }
 
-/** Leaves out the set-up of a clone, because these tests run in one that is set up. */
-function withoutSetUp(code: string): string {
-  return code.replace('npm ci && npm run build && ', '')
-}
-
 function runShell(code: string, cwd: string): Promise<ExitResult> {
-  return runProgram(['-ec', withoutSetUp(code)], cwd, '/bin/sh')
+  return runProgram(['-ec', code], cwd, '/bin/sh')
 }
 
 function startShell(code: string, cwd: string): ChildProcessWithoutNullStreams {
