@@ -6,6 +6,9 @@ export type Name = keyof typeof COLORS
 const NAMES = Object.keys(COLORS) as Name[]
 const WIDTHS = { Alice: 21, Bob: 16, Carol: 16 }
 
+// A reader such as `head` may close the pipe early. The demo then finishes without output.
+process.stdout.on('error', () => {})
+
 export function printScene(title: string): void {
   console.log(`\n${styleText('bold', title)}`)
   printRow('time', (name) => name, 'balance')
