@@ -1,29 +1,36 @@
 /**
  * Tests what `.ci/run` leaves out: other versions, other systems, and the exhaustive checks. Each
- * row runs only the tests that its difference can affect. Ends with a table.
+ * row runs only the tests that its difference can affect. Ends with a summary.
  *
  *   npm run test:matrix                 all rows, in about 90 minutes on two cores
  *   npm run test:matrix node- redis     the rows whose name contains one of these words
  *   npm run test:matrix -- --list       the names of the rows
  *   npm run test:matrix -- --install    first installs the rows' Debian packages, as root
+ *   npm run test:matrix -- --again      also runs the rows that have passed
+ *   npm run test:matrix -- --status     prints the recorded results, and runs nothing
  *
- * Each row picks a random seed. If it fails, the last lines show how to rerun it with that seed.
+ * One row runs at a time, and a second matrix on the same machine waits for the first one.
  *
- * A row that passed is not rerun until a project file or a server version changes. Passed rows are
- * cached in .matrix.json, keyed by a hash of everything that git would commit now. Delete that file
- * to clear the cache.
+ * Each attempt is recorded in tools/matrix-results.jsonl, with the git tree of src/. Commit that
+ * file: a row that has passed is not rerun, in any clone, until src/ changes. After a change to the
+ * tests or the dependencies, use --again.
  *
- * Rows use the current servers of tools/servers.mjs unless they name another one. A row whose
- * server or package cannot be installed is skipped, and fails the run. Expects a built dist/.
+ * Each row picks a random seed, and keeps it until it passes. HOLDFAST_SEED sets the seed, and
+ * implies --again.
+ *
+ * Rows use the current servers of tools/servers.mjs unless they name another one. A row is
+ * incomplete, and fails the run, if a server or a package cannot be installed.
  */
-import { execFileSync, spawnSync } from 'node:child_process'
-import { randomInt } from 'node:crypto'
-import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { execFileSync, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
-import { delimiter, dirname, join, resolve } from 'node:path'
+import { delimiter, dirname, join } from 'node:path'
+import { createInterface } from 'node:readline'
 import { fileURLToPath } from 'node:url'
 import { parseScriptArgs } from '../test/harness/processes/parse-script-args.ts'
 import { installDebianPackages } from './debian.mjs'
+import { hashSources, reserveMachine, runRows, summarize } from './matrix-runner.ts'
 import { installPackages, readDependencies } from './packages.mjs'
 import {
   SERVERS,
@@ -34,7 +41,8 @@ import {
 } from './servers.mjs'
 
 const root = fileURLToPath(new URL('..', import.meta.url))
-const memory = join(root, '.matrix.json')
+/** Just below the ports of test/harness/servers/free-port.ts. */
+const MACHINE_LOCK_PORT = 9987
 
 /** Makes the randomized tests ten times as long. */
 const LONG = { HOLDFAST_LONG: '1' }
@@ -243,7 +251,12 @@ const ROWS = [
 
 const { values, positionals: words } = parseScriptArgs(import.meta.url, {
   allowPositionals: true,
-  options: { list: { type: 'boolean' }, install: { type: 'boolean' } },
+  options: {
+    list: { type: 'boolean' },
+    install: { type: 'boolean' },
+    again: { type: 'boolean' },
+    status: { type: 'boolean' },
+  },
 })
 const wanted = ROWS.filter(({ name, isOnRequest }) =>
   words.length === 0 ? !isOnRequest : words.some((word) => name.includes(word)),
@@ -258,46 +271,59 @@ if (wanted.length === 0) {
   process.exit(64)
 }
 
-if (values.install) await installDebianPackages(wanted.flatMap(({ debian = [] }) => debian))
-await installCurrentServers()
+const wantedNames = wanted.map(({ name }) => name)
+if (!values.status) await runWantedRows()
+const { text, hasPassed } = summarize(wantedNames, { root, tree: hashSources(root) })
+console.log(`\n${text}`)
+process.exitCode = hasPassed ? 0 : 1
 
-const tree = treeHash()
-const results = []
-for (const row of wanted) results.push(await runRow(row))
+async function runWantedRows() {
+  await reserveMachine(MACHINE_LOCK_PORT, () =>
+    console.log(`Waiting for another matrix, which holds UDP port ${MACHINE_LOCK_PORT}`),
+  )
+  const tree = hashSources(root)
+  // An earlier build would replace dist/ under the tests of the other matrix.
+  execFileSync('npm', ['run', '-s', 'build'], { cwd: root, stdio: 'inherit' })
+  if (values.install) await installDebianPackages(wanted.flatMap(({ debian = [] }) => debian))
+  await installCurrentServers()
+  const seed = process.env.HOLDFAST_SEED ? Number(process.env.HOLDFAST_SEED) : undefined
+  const isRepeating = values.again || seed !== undefined
+  await runRows(wantedNames, { root, tree, runRow, seed, isRepeating })
+}
 
-console.log()
-console.table(Object.fromEntries(results.map(({ name, ...row }) => [name, row])))
-for (const { name, result, seed } of results)
-  if (result === 'failed')
-    console.log(`to reproduce: HOLDFAST_SEED=${seed} npm run test:matrix '${name}'`)
-process.exitCode = results.every(({ result }) => result.startsWith('passed')) ? 0 : 1
-
-async function runRow({ name, files, env, node, server, packages = [], sqlClients }) {
-  const rowEnv = { ...process.env, HOLDFAST_MATRIX: '1', ...env }
+async function runRow(name, seed) {
+  const row = ROWS.find((each) => each.name === name)
+  const { files, env, node, server, packages = [], sqlClients } = row
+  const rowEnv = { ...process.env, HOLDFAST_MATRIX: '1', HOLDFAST_SEED: String(seed), ...env }
   try {
     await installPackages(...packages)
     if (sqlClients) rowEnv.HOLDFAST_SQL_CLIENTS = installTemporarily(sqlClients)
     if (server !== undefined) rowEnv[SERVERS[server].variable] = await installServer(server)
   } catch (error) {
     console.error(error.message)
-    return { name, result: 'skipped: an installation failed' }
+    return { result: 'incomplete', failures: ['an installation failed'] }
   }
   const program = node
     ? join(root, 'tools/deps/nodes/node_modules', node, 'bin/node')
     : process.execPath
   const version = execFileSync(program, ['-v'], { encoding: 'utf8' }).trim()
-  const key = [`${name} ${version}`, ...describeServers(rowEnv)].join('\n')
-  if (green().includes(key)) return { name, version, result: 'passed (cached)' }
   console.log(`\n== ${name}, on Node.js ${version}`)
-  const startedAt = performance.now()
-  const seed = process.env.HOLDFAST_SEED ?? String(randomInt(2 ** 31))
-  const commands = node ? [[], ['--all', ...files]] : [['--any', ...files]]
-  const passed = commands.every((args) =>
-    runTests(program, args, { ...rowEnv, HOLDFAST_SEED: seed }),
-  )
-  if (passed) remember(key)
-  const seconds = Math.round((performance.now() - startedAt) / 1000)
-  return { name, version, result: passed ? 'passed' : 'failed', seconds, seed }
+  // The results are committed, so they leave out the paths of this machine.
+  const servers = describeServers(rowEnv).map((line) => line.replace(/ \(.*\)/, ''))
+  const versions = [`Node.js ${version}`, ...servers]
+  const report = { versions, passedTests: 0, failures: [], retries: [] }
+  const readLine = (line) => {
+    console.log(line)
+    if (line.startsWith('FAILED ')) report.failures.push(line.replaceAll(root, ''))
+    if (line.startsWith('RETRIED ')) report.retries.push(line.replaceAll(root, ''))
+    report.passedTests += Number(/^(\d+) passed, \d+ failed$/.exec(line)?.[1] ?? 0)
+  }
+  for (const args of node ? [[], ['--all', ...files]] : [['--any', ...files]])
+    if (!(await runTests(program, args, rowEnv, readLine))) return { result: 'failed', ...report }
+  // The tests of a missing server are skipped, and another machine must not rely on that run.
+  const missing = servers.filter((line) => /not installed|a fallback/.test(line))
+  if (missing.length > 0) return { result: 'incomplete', ...report, failures: missing }
+  return { result: 'passed', ...report }
 }
 
 /** Installs packages into a folder that is removed when this process exits, and returns it. */
@@ -310,40 +336,14 @@ function installTemporarily(packages) {
   return folder
 }
 
-function runTests(node, args, env) {
+async function runTests(node, args, env, onLine) {
   const runtimes = ['@oven/bun-linux-x64/bin', '@deno/linux-x64-glibc'].map((folder) =>
     join(root, 'tools/deps/loaders/node_modules', folder),
   )
   const PATH = [dirname(node), ...runtimes, process.env.PATH].join(delimiter)
-  const options = { cwd: root, stdio: 'inherit', env: { ...env, PATH } }
-  return spawnSync(node, [join(root, 'tools/test.mjs'), ...args], options).status === 0
-}
-
-function green() {
-  const kept = existsSync(memory) ? JSON.parse(readFileSync(memory, 'utf8')) : {}
-  return kept.tree === tree ? kept.green : []
-}
-
-function remember(key) {
-  // If a file changed while the tests ran, they tested neither the old tree nor the new one.
-  if (treeHash() === tree) writeFileSync(memory, JSON.stringify({ tree, green: [...green(), key] }))
-}
-
-/**
- * Returns the hash of the tree that git would commit if everything were staged. Uses a separate
- * index and object directory, so the repository is not modified.
- */
-function treeHash() {
-  const scratch = mkdtempSync(join(tmpdir(), 'holdfast-matrix-'))
-  try {
-    const git = (...args) => execFileSync('git', args, { cwd: root, encoding: 'utf8', env }).trim()
-    const env = { ...process.env }
-    env.GIT_ALTERNATE_OBJECT_DIRECTORIES = resolve(root, git('rev-parse', '--git-path', 'objects'))
-    env.GIT_OBJECT_DIRECTORY = scratch
-    env.GIT_INDEX_FILE = join(scratch, 'index')
-    git('add', '--all')
-    return git('write-tree')
-  } finally {
-    rmSync(scratch, { recursive: true, force: true })
-  }
+  const options = { cwd: root, stdio: ['ignore', 'pipe', 'inherit'], env: { ...env, PATH } }
+  const tests = spawn(node, [join(root, 'tools/test.mjs'), ...args], options)
+  createInterface({ input: tests.stdout }).on('line', onLine)
+  const [code] = await once(tests, 'close')
+  return code === 0
 }

@@ -37,7 +37,7 @@ jobs:
           init-shell: none
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: npm ci
-      - run: npm run test:matrix -- --install "$ROWS"
+      - run: npm run test:matrix -- --install --again "$ROWS"
         env:
           ROWS: ${{ matrix.rows }}
 

@@ -1,0 +1,121 @@
+/** The scheduling and the records of the matrix, in a small repository with rows that do nothing. */
+import { execFileSync, spawn } from 'node:child_process'
+import { createSocket } from 'node:dgram'
+import { once } from 'node:events'
+import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { beforeEach, expect, onTestFinished, test } from 'vitest'
+import type { Outcome, RunOptions } from '../../tools/matrix-runner.ts'
+import {
+  hashSources,
+  readAttempts,
+  reserveMachine,
+  RESULTS_FILE,
+  runRows,
+  summarize,
+} from '../../tools/matrix-runner.ts'
+import { createTempDirectory } from '../harness/helpers/workers.ts'
+
+const RUNNER = new URL('../../tools/matrix-runner.ts', import.meta.url).href
+const ROWS = ['a', 'b', 'c']
+const FAILED: Outcome = { result: 'failed', failures: ['FAILED a test: two holders'] }
+
+let root: string
+beforeEach(() => {
+  root = createTempDirectory()
+  for (const folder of ['src', 'tools']) mkdirSync(join(root, folder))
+  writeFileSync(join(root, 'src/index.ts'), '')
+  git('init')
+})
+
+function git(...args: string[]): string {
+  const settings = ['user.name=test', 'user.email=test@example.com', 'commit.gpgsign=false']
+  const flags = settings.flatMap((setting) => ['-c', setting])
+  return execFileSync('git', [...flags, ...args], { cwd: root, encoding: 'utf8', stdio: 'pipe' })
+}
+
+/** Returns the rows that ran. A row passes unless it has another outcome. */
+async function run(outcomes: Record<string, Outcome> = {}, options: Partial<RunOptions> = {}) {
+  const ran: string[] = []
+  const runRow = async (row: string): Promise<Outcome> => {
+    ran.push(row)
+    await new Promise(setImmediate)
+    expect(ran.at(-1), 'no other row may start meanwhile').toBe(row)
+    return outcomes[row] ?? { result: 'passed' }
+  }
+  await runRows(ROWS, { root, tree: hashSources(root), runRow, ...options })
+  return ran
+}
+
+const getSummary = () => summarize(ROWS, { root, tree: hashSources(root) })
+const changeSources = (): void => writeFileSync(join(root, 'src/new.ts'), '')
+
+test('a failed row runs once, and its rerun keeps the seed and shows the failure', async () => {
+  expect(await run({ b: FAILED }, { seed: 7 })).toEqual(ROWS)
+  expect(getSummary().hasPassed).toBe(false)
+  expect(await run()).toEqual(['b'])
+  expect(readAttempts(root).at(-1)).toMatchObject({ row: 'b', result: 'passed', seed: 7 })
+  expect(getSummary()).toEqual({
+    hasPassed: true,
+    text: expect.stringMatching(/HOLDFAST_SEED=7 .*two holders.*1 of them only after a failure/s),
+  })
+})
+
+test('a later failure overrides a pass, in whichever order a merge leaves them', async () => {
+  await run()
+  expect(await run({ a: FAILED }, { isRepeating: true })).toEqual(ROWS)
+  const file = join(root, RESULTS_FILE)
+  writeFileSync(file, readFileSync(file, 'utf8').split('\n').toReversed().join('\n'))
+  expect(getSummary().hasPassed).toBe(false)
+  expect(await run()).toEqual(['a'])
+})
+
+test('a repeated conformance case is shown although its row has passed', async () => {
+  await run({ a: { result: 'passed', retries: ['RETRIED a case'] } })
+  expect(getSummary().text).toContain('RETRIED a case')
+})
+
+test('another clone resumes the run, until src/ changes', async () => {
+  await run({ c: { result: 'incomplete' } })
+  expect(getSummary().hasPassed).toBe(false)
+  writeFileSync(join(root, 'README.md'), '')
+  git('add', '--all')
+  git('commit', '--message=results')
+  expect(readAttempts(root)[0]?.tree).toBe(git('rev-parse', 'HEAD:src').trim())
+  git('clone', '.', 'clone')
+  root = join(root, 'clone')
+  expect(await run()).toEqual(['c'])
+  changeSources()
+  expect(getSummary().text).toContain('0 of 3 rows passed')
+  expect(await run()).toEqual(ROWS)
+})
+
+test('a row during which src/ changes passes on neither tree, and ends the run', async () => {
+  const runRow = async (): Promise<Outcome> => (changeSources(), { result: 'passed' })
+  await expect(run({}, { runRow })).rejects.toThrow('src/ changed while "a" ran')
+  expect(readAttempts(root)).toMatchObject([{ row: 'a', result: 'interrupted' }])
+})
+
+test('a second run waits for the first one, and resumes it after a crash', async () => {
+  // `freePort` would keep the UDP port for itself.
+  const probe = createSocket('udp4')
+  await once(probe.bind(0, '127.0.0.1'), 'listening')
+  const { port } = probe.address()
+  await once(probe.close(), 'close')
+  const program = `
+    import { hashSources, reserveMachine, runRows } from '${RUNNER}'
+    await reserveMachine(${port}, () => {})
+    const hang = () => new Promise(() => (console.log('hangs'), process.stdin.resume()))
+    const runRow = async (row) => (row === 'a' ? { result: 'passed' } : hang())
+    await runRows(['a', 'b', 'c'], { root: '.', tree: hashSources('.'), runRow })`
+  const first = spawn(process.execPath, ['--input-type=module', '-e', program], {
+    cwd: root,
+    stdio: ['pipe', 'pipe', 'inherit'],
+  })
+  onTestFinished(() => void first.kill('SIGKILL'))
+  await once(first.stdout, 'data')
+  onTestFinished(await reserveMachine(port, () => void first.kill('SIGKILL')))
+  expect(first.killed).toBe(true)
+  expect(await run()).toEqual(['b', 'c'])
+  expect(getSummary().text).toMatch(/^passed +b\n.* interrupted: /m)
+})
