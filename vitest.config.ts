@@ -1,3 +1,4 @@
+import { createRequire } from 'node:module'
 import type { Plugin } from 'vitest/config'
 import { configDefaults, defineConfig } from 'vitest/config'
 import { BaseSequencer } from 'vitest/node'
@@ -101,8 +102,13 @@ const common = {
   expect: { poll: { timeout: 30_000 } },
 }
 
+/** The matrix sets this to a folder in which it has installed another version of `mongodb`. */
+const driverFolder = process.env['HOLDFAST_MONGODB_DRIVER']
+const alias = driverFolder ? { mongodb: createRequire(`${driverFolder}/`).resolve('mongodb') } : {}
+
 const processes = {
   ...common,
+  alias,
   globalSetup: 'test/harness/helpers/install-integrations.ts',
   pool: 'forks',
   fileParallelism: false,

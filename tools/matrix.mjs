@@ -152,6 +152,7 @@ const SQL_CLIENTS = {
  * - `server`: a server of tools/servers.mjs
  * - `packages`: those of tools/packages.mjs that it needs
  * - `sqlClients`: packages that replace the pinned SQL clients in the tests of guards
+ * - `mongodbDriver`: a package that replaces the pinned driver, except in a test's child processes
  * - `debian`: the Debian packages that it needs, beyond those of tools/debian.mjs
  * - `isOnRequest`: it runs only if an argument selects it
  */
@@ -200,6 +201,15 @@ const ROWS = [
     sqlClients,
     files: ['test/fencing/promises'],
   })),
+  {
+    name: 'driver: mongodb 8',
+    mongodbDriver: 'mongodb@8',
+    files: [
+      'test/conformance/mongodb',
+      'test/backends/mongodb',
+      'test/core/transport/server-health/mongodb',
+    ],
+  },
   {
     name: 'installed: in empty folders, with older clients',
     files: ['test/compatibility/installed'],
@@ -293,11 +303,12 @@ async function runWantedRows() {
 
 async function runRow(name, seed) {
   const row = ROWS.find((each) => each.name === name)
-  const { files, env, node, server, packages = [], sqlClients } = row
+  const { files, env, node, server, packages = [], sqlClients, mongodbDriver } = row
   const rowEnv = { ...process.env, HOLDFAST_MATRIX: '1', HOLDFAST_SEED: String(seed), ...env }
   try {
     await installPackages(...packages)
     if (sqlClients) rowEnv.HOLDFAST_SQL_CLIENTS = installTemporarily(sqlClients)
+    if (mongodbDriver) rowEnv.HOLDFAST_MONGODB_DRIVER = installTemporarily([mongodbDriver])
     if (server !== undefined) rowEnv[SERVERS[server].variable] = await installServer(server)
   } catch (error) {
     console.error(error.message)

@@ -1,10 +1,12 @@
 /** MongoDB: through a URL, and through the user's client. */
+import { createRequire } from 'node:module'
 import { MongoClient } from 'mongodb'
-import { afterAll, beforeAll, describe } from 'vitest'
+import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import {
   createMongoBackend,
   createMongoBackendFromClient,
 } from '../../src/backends/mongodb/index.ts'
+import { loadMongoDriver } from '../../src/backends/mongodb/load-driver.ts'
 import { LazyBackend } from '../../src/backends/shared/lazy.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import { DatabaseServer, MONGODB } from '../harness/servers/database.ts'
@@ -22,6 +24,13 @@ beforeAll(async () => {
   url = `mongodb://127.0.0.1:${server.port}/shop`
 })
 afterAll(() => server?.end())
+
+const driverFolder = process.env['HOLDFAST_MONGODB_DRIVER']
+test.runIf(driverFolder)('the tests and the backend use the driver of the matrix', async () => {
+  const driver = createRequire(`${driverFolder}/`)('mongodb') as { MongoClient: unknown }
+  expect(MongoClient).toBe(driver.MongoClient)
+  expect((await loadMongoDriver()).MongoClient).toBe(driver.MongoClient)
+})
 
 describe.skipIf(isMissing)('mongodb', () => {
   describeConformance('with a URL', () =>
