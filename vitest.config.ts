@@ -114,10 +114,10 @@ const processes = {
   fileParallelism: false,
   // The conformance suite mostly waits for leases to expire.
   maxConcurrency: 12,
-  // Waits inside tests have their own timeouts. This one should end only hung tests, never slow
-  // ones.
+  // Waits inside tests have their own timeouts. These should end only hung tests and hooks, never
+  // slow ones.
   testTimeout: 300_000,
-  hookTimeout: 120_000,
+  hookTimeout: 300_000,
 } as const
 
 export default defineConfig({
@@ -152,8 +152,16 @@ export default defineConfig({
           exclude: [...configDefaults.exclude, ...background, overload, ...exhaustive],
         },
       },
-      // At the lowest priority, a test may get little CPU time for many minutes.
-      { test: { ...processes, name: 'background', include: background, testTimeout: 1_800_000 } },
+      // At the lowest priority, a test or a hook may get little CPU time for many minutes.
+      {
+        test: {
+          ...processes,
+          name: 'background',
+          include: background,
+          testTimeout: 1_800_000,
+          hookTimeout: 1_800_000,
+        },
+      },
       {
         test: { ...processes, name: 'overload', include: [overload], sequence: { groupOrder: 1 } },
       },

@@ -156,4 +156,4 @@ test('every @example compiles on its own', () => {
   })
   expect(stdout).toBe('')
   expect(status).toBe(0)
-}, 60_000)
+})
