@@ -4,8 +4,8 @@ import { RedisServer } from '../harness/servers/redis.ts'
 import { createClientForLocation } from '../../src/backends/redis/driver.ts'
 import { RedisBackend } from '../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
-import { conformance } from '../../src/testing/index.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'
+import { CASES, runCase } from './helpers/run-case.ts'
 import { createRealTimeFixture } from './helpers/suite.ts'
 
 const server = closeAfterFile(await RedisServer.start())
@@ -18,13 +18,11 @@ function createBackend(): RedisBackend {
   )
 }
 
-test.concurrent.for(conformance(async () => createRealTimeFixture(createBackend)))(
-  '$name',
-  async (testCase, { skip }) => {
-    const outcome = await testCase.run().catch((error: unknown) => {
-      if (String(error).includes('there is no read lock')) skip('shares the lock')
-      throw error
-    })
-    expect(outcome).toBe('passed')
-  },
-)
+test.concurrent.for(Object.entries(CASES))('%s', async (testCase, { skip }) => {
+  const running = runCase(testCase, () => createRealTimeFixture(createBackend))
+  const outcome = await running.catch((error: unknown) => {
+    if (String(error).includes('there is no read lock')) skip('shares the lock')
+    throw error
+  })
+  expect(outcome).toBe('passed')
+})

@@ -2,13 +2,13 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, test } from 'vitest'
 import type { Backend } from '../../../src/contract.ts'
-import { runTestWithRetries } from '../../../src/testing/conformance.ts'
 import {
   checkSilentWaiters,
   checkTryAfterCrash,
 } from '../../../src/testing/conformance/claim-timeout.ts'
 import type { BackendFixture } from '../../../src/testing/index.ts'
-import { conformance } from '../../../src/testing/index.ts'
+import type { CaseOptions } from './run-case.ts'
+import { CASES, runCase } from './run-case.ts'
 
 /**
  * Creates a fixture for a server that runs on the real clock.
@@ -23,8 +23,7 @@ export function createRealTimeFixture(
   return { createBackend, advance: sleep, teardown: async () => void (await teardown()) }
 }
 
-interface Options {
-  readonly ttlMs?: number
+interface Options extends CaseOptions {
   /** Runs the tests concurrently, which saves time when they wait for real leases. */
   readonly concurrent?: boolean
   /** The names of the cases that are reported as skipped. */
@@ -38,14 +37,13 @@ export function describeConformance(
   createFixture: () => Promise<BackendFixture> | BackendFixture,
   { concurrent = true, skip = [], canList = true, ...options }: Options = {},
 ): void {
-  const tests = conformance(async () => createFixture(), options)
-  const unknown = skip.filter((skipped) => !tests.some((testCase) => testCase.name === skipped))
+  const unknown = skip.filter((skipped) => !Object.hasOwn(CASES, skipped))
   if (unknown.length > 0)
     throw new Error(`the conformance suite has no such cases: ${unknown.join('; ')}`)
   describe.each([name])('%s', { concurrent }, () => {
-    test.for(tests)('$name', async (testCase, context) => {
-      if (skip.includes(testCase.name)) context.skip()
-      const outcome = await testCase.run()
+    test.for(Object.entries(CASES))('%s', async (testCase, context) => {
+      if (skip.includes(testCase[0])) context.skip()
+      const outcome = await runCase(testCase, createFixture, options)
       if (!canList && outcome === 'skipped') context.skip()
       expect(outcome).toBe('passed')
     })
@@ -56,18 +54,14 @@ export function describeConformance(
 export function describeOneClaimTimeout(
   name: string,
   createFixture: () => Promise<BackendFixture> | BackendFixture,
-  { ttlMs = 1000 }: Pick<Options, 'ttlMs'> = {},
+  options: CaseOptions = {},
 ): void {
   describe.each([name])('%s', { concurrent: true }, () => {
     test.for([
       ['silent waiters block the queue for one claim timeout in total', checkSilentWaiters],
       ['a try is not refused because of waiters that crashed with the holder', checkTryAfterCrash],
-    ] as const)('%s', async ([, check]) => {
-      const run = runTestWithRetries(
-        (harness) => check(harness, 1),
-        async () => createFixture(),
-        ttlMs,
-      )
+    ] as const)('%s', async ([title, check]) => {
+      const run = runCase([title, (harness) => check(harness, 1)], createFixture, options)
       expect(await run).toBe('passed')
     })
   })

@@ -1,0 +1,76 @@
+/** Runs a conformance case so that a busy machine does not fail it, and no retry goes unreported. */
+import { basename } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { expect } from 'vitest'
+import { runTestWithRetries } from '../../../src/testing/conformance.ts'
+import { acquireTests } from '../../../src/testing/conformance/acquire.ts'
+import { batchTests } from '../../../src/testing/conformance/batches.ts'
+import { claimTimeoutTests } from '../../../src/testing/conformance/claim-timeout.ts'
+import { detachedTests } from '../../../src/testing/conformance/detached.ts'
+import { eventTests } from '../../../src/testing/conformance/events.ts'
+import type { Harness, TestCases } from '../../../src/testing/conformance/harness.ts'
+import { inspectTests } from '../../../src/testing/conformance/inspect.ts'
+import { releaseTests } from '../../../src/testing/conformance/release.ts'
+import { renewTests } from '../../../src/testing/conformance/renew.ts'
+import type { BackendFixture } from '../../../src/testing/index.ts'
+import { memoryBackend, simulatedTime } from '../../../src/testing/index.ts'
+import { createBackendView } from './backend-view.ts'
+
+type Check = TestCases[string]
+
+export const CASES: TestCases = {
+  ...acquireTests,
+  ...renewTests,
+  ...claimTimeoutTests,
+  ...releaseTests,
+  ...detachedTests,
+  ...eventTests,
+  ...batchTests,
+  ...inspectTests,
+}
+
+export interface CaseOptions {
+  /** The TTL of a case that waits for time to pass, and of every case on simulated time. */
+  readonly ttlMs?: number
+  /** The TTL of the other cases, which run only once. */
+  readonly untimedTtlMs?: number
+}
+
+export async function runCase(
+  [name, check]: readonly [string, Check],
+  createFixture: () => Promise<BackendFixture> | BackendFixture,
+  { ttlMs = 1000, untimedTtlMs = 60_000 }: CaseOptions = {},
+): Promise<Harness['outcome']> {
+  const fixture = await createFixture()
+  const isRealTime = fixture.advance === sleep
+  // The deadline for an event is one TTL, which must not grow.
+  if (isRealTime && !Object.hasOwn(eventTests, name) && (await passesWithoutTime(check)))
+    return runTestWithRetries(check, async () => fixture, untimedTtlMs, 1)
+
+  let failure: string | undefined
+  const checkAndKeepFailure: Check = (harness) =>
+    check(harness).catch((error: unknown) => {
+      failure = `with a TTL of ${harness.ttlMs} ms: ${String(error).split('\n')[0]}`
+      throw error
+    })
+  const beginAttempt = async (): Promise<BackendFixture> => {
+    if (failure === undefined) return fixture
+    // tools/matrix.mjs records this line.
+    console.error(`RETRIED ${basename(expect.getState().testPath ?? '')} > ${name}, ${failure}`)
+    return createFixture()
+  }
+  return runTestWithRetries(checkAndKeepFailure, beginAttempt, ttlMs)
+}
+
+/** Whether a case passes on the reference backend with a clock that cannot advance. */
+function passesWithoutTime(check: Check): Promise<boolean> {
+  const shared = memoryBackend({ clocks: simulatedTime().runtime() })
+  const fixture: BackendFixture = {
+    createBackend: () => createBackendView(shared),
+    advance: () => Promise.reject(new Error('the case waits for time to pass')),
+  }
+  return runTestWithRetries(check, async () => fixture, 1000, 1).then(
+    (outcome) => outcome === 'passed',
+    () => false,
+  )
+}

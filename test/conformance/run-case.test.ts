@@ -1,0 +1,42 @@
+import { setTimeout as sleep } from 'node:timers/promises'
+import { expect, onTestFinished, test, vi } from 'vitest'
+import type { Harness } from '../../src/testing/conformance/harness.ts'
+import { conformance, memoryBackend } from '../../src/testing/index.ts'
+import { CASES, runCase } from './helpers/run-case.ts'
+import { createRealTimeFixture } from './helpers/suite.ts'
+
+test('the tests run every case of the published suite', () => {
+  expect(Object.keys(CASES)).toEqual(
+    conformance(() => expect.unreachable()).map(({ name }) => name),
+  )
+})
+
+test('a case that never waits gets its own TTL, and no retry on a slow machine', async () => {
+  const backend = memoryBackend()
+  const ttls: number[] = []
+  const check = async (harness: Harness): Promise<void> => {
+    if (harness.backend !== backend) return
+    ttls.push(harness.ttlMs)
+    await sleep(harness.ttlMs)
+    throw new Error('two holders')
+  }
+  const createFixture = () => createRealTimeFixture(() => backend)
+  const running = runCase(['a case', check], createFixture, { ttlMs: 5, untimedTtlMs: 20 })
+  await expect(running).rejects.toThrow('two holders')
+  expect(ttls).toEqual([20])
+})
+
+test('a case that waits reports the failure before its retry', async () => {
+  const print = vi.spyOn(console, 'error').mockImplementation(() => {})
+  onTestFinished(() => print.mockRestore())
+  const check = async (harness: Harness): Promise<void> => {
+    await harness.advanceByTtls(1)
+    await sleep(harness.ttlMs)
+    if (harness.ttlMs === 10) throw new Error('expired')
+  }
+  const createFixture = () => createRealTimeFixture(memoryBackend)
+  expect(await runCase(['a case', check], createFixture, { ttlMs: 10 })).toBe('passed')
+  expect(print).toHaveBeenCalledExactlyOnceWith(
+    'RETRIED run-case.test.ts > a case, with a TTL of 10 ms: Error: expired',
+  )
+})
