@@ -4,7 +4,7 @@ import { once } from 'node:events'
 import { resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import type { Locks } from '../../src/index.ts'
+import type { ConnectOptions, Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { CliSandbox } from '../cli/helpers/holdfast.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
@@ -17,8 +17,8 @@ const LIBRARY = JSON.stringify(pathToFileURL(resolve('dist/index.js')).href)
 const REPLICA = `
   import { once } from 'node:events'
   import { connect } from ${LIBRARY}
-  const { url, name, schedule, start } = JSON.parse(process.argv[1])
-  const locks = connect(url, { ttl: '6s' })
+  const { url, name, schedule, start, options } = JSON.parse(process.argv[1])
+  const locks = connect(url, options)
   locks.job(name, schedule, async ({ scheduledAt, attempt, isTriggered }) => {
     process.send({ scheduledAt, attempt, isTriggered })
     const [outcome] = await once(process, 'message')
@@ -38,7 +38,7 @@ describe.each(BACKEND_SERVERS.filter(([kind]) => /^(redis|etcd)$/.test(kind)))('
   beforeAll(async () => void (server = await start()))
   afterAll(() => server.end())
 
-  function createService(name: string) {
+  function createService(name: string, options: ConnectOptions = {}) {
     const runs: Run[] = []
     const { admin }: Locks = closeAfterTest(connect(server.url))
     const inspect = () => admin.inspectJob(name)
@@ -47,7 +47,13 @@ describe.each(BACKEND_SERVERS.filter(([kind]) => /^(redis|etcd)$/.test(kind)))('
       schedule: { cron: string },
       startOptions = {},
     ): Promise<() => Promise<unknown>> {
-      const config = JSON.stringify({ url: server.url, name, schedule, start: startOptions })
+      const config = JSON.stringify({
+        url: server.url,
+        name,
+        schedule,
+        start: startOptions,
+        options,
+      })
       const children = [1, 2, 3].map(() => {
         const child = spawn(process.execPath, ['--input-type=module', '-e', REPLICA, config], {
           stdio: ['ignore', 'ignore', 'ignore', 'ipc'],
@@ -70,7 +76,7 @@ describe.each(BACKEND_SERVERS.filter(([kind]) => /^(redis|etcd)$/.test(kind)))('
   }
 
   test('the command says where a trigger has started, and one during that run follows it', async () => {
-    const { runs, inspect, deploy, waitForRun } = createService('follow')
+    const { runs, inspect, deploy, waitForRun } = createService('follow', { ttl: '5m' })
     const sandbox = new CliSandbox(server.url)
     const trigger = (wait: string) =>
       sandbox.start(['job', 'trigger', 'follow', '--wait', wait, '--url', server.url]).ended
@@ -99,7 +105,7 @@ describe.each(BACKEND_SERVERS.filter(([kind]) => /^(redis|etcd)$/.test(kind)))('
   })
 
   test('a crash in a triggered run uses up the trigger, and is retried as any failure is', async () => {
-    const { runs, admin, inspect, deploy, waitForRun } = createService('crash')
+    const { runs, admin, inspect, deploy, waitForRun } = createService('crash', { ttl: '6s' })
     await deploy(DAILY, { backoff: 10 })
     await admin.triggerJob('crash')
     const crashed = await waitForRun(1)

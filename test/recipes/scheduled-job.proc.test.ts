@@ -29,6 +29,14 @@ const STACK_TRACE = /^\s+at /m
 /** Each night has names of its own. */
 let scenarioCount = 0
 
+interface ScenarioOptions {
+  readonly cron?: string
+  readonly ttl?: string
+}
+
+/** Only for the tests that wait for a lease to expire. */
+const SHORT_LEASE = { ttl: '5s' }
+
 class NightlyScenario {
   readonly replicas: Program[] = []
   readonly #url: string
@@ -36,14 +44,13 @@ class NightlyScenario {
   readonly #folder = mkdtempSync(join(tmpdir(), 'holdfast-night-'))
   readonly #hosts: readonly Host[]
 
-  constructor(url: string, cron: string = NIGHTLY.cron) {
+  constructor(url: string, { cron = NIGHTLY.cron, ttl = '15s' }: ScenarioOptions = {}) {
     this.#url = url
     onTestFinished(() => rmSync(this.#folder, { recursive: true, force: true }))
     const localHost = new Host('one')
     this.#hosts = url.startsWith('file:') ? [localHost, localHost, localHost] : createThreeHosts()
-    // A short lease shows soon that a process has died.
     const code = adaptNightlyJob(RECIPE.code)
-      .replace(`'${RECIPE_SERVER}', {`, `'${url}', { ttl: '5s', prefix: '${this.#prefix}',`)
+      .replace(`'${RECIPE_SERVER}', {`, `'${url}', { ttl: '${ttl}', prefix: '${this.#prefix}',`)
       .replace(NIGHTLY.cron, cron)
     for (const host of new Set(this.#hosts)) host.writeFile('program.mjs', code)
   }
@@ -177,8 +184,11 @@ describe.each(kinds)('%s: the nightly report is made once,', (kind) => {
     testServer = await TEST_SERVERS[kind]!()
   })
   afterAll(() => testServer.end())
-  async function createScenario({ hasPaper = true } = {}): Promise<NightlyScenario> {
-    const scenario = new NightlyScenario(testServer.url)
+  async function createScenario({
+    hasPaper = true,
+    ...options
+  }: ScenarioOptions & { hasPaper?: boolean } = {}): Promise<NightlyScenario> {
+    const scenario = new NightlyScenario(testServer.url, options)
     if (hasPaper) scenario.allow('paper')
     await makeReportDue(scenario.connect())
     return scenario
@@ -197,7 +207,7 @@ describe.each(kinds)('%s: the nightly report is made once,', (kind) => {
   })
 
   test('though its replica is killed', async () => {
-    const scenario = (await createScenario()).start()
+    const scenario = (await createScenario(SHORT_LEASE)).start()
     const first = await scenario.waitForRun()
     first.kill('SIGKILL')
     await first.ended
@@ -207,7 +217,7 @@ describe.each(kinds)('%s: the nightly report is made once,', (kind) => {
   })
 
   test('though its replica is paused, and learns of the loss when it resumes', async () => {
-    const scenario = (await createScenario()).start()
+    const scenario = (await createScenario(SHORT_LEASE)).start()
     const first = await scenario.waitForRun()
     first.kill('SIGSTOP')
     await scenario.until(() => scenario.log.length === 2)
@@ -245,7 +255,7 @@ describe.each(kinds)('%s: the nightly report is made once,', (kind) => {
   })
 
   test('and a report that outlasts the next occurrence is never made twice at the same time', async () => {
-    const scenario = new NightlyScenario(testServer.url, '* * * * * *')
+    const scenario = new NightlyScenario(testServer.url, { cron: '* * * * * *' })
     scenario.allow('paper')
     scenario.start()
     await scenario.waitForRun()

@@ -119,7 +119,9 @@ describe.skipIf(isMissing)('mysql', () => {
   })
 
   test('thousands of readers hold one lock', async () => {
-    const lock = connectLocks().readWriteLock('read by all').readLock()
+    // On a busy machine, this crowd can take longer than the default TTL.
+    const locks = closeAfterTest(connect(url, { ttl: '1h', requestTimeoutMs: 60_000 }))
+    const lock = locks.readWriteLock('read by all').readLock()
     const leases = await Promise.all(Array.from({ length: 3000 }, () => lock.acquire()))
     expect((await connectLocks().admin.inspect('read by all'))?.holders).toHaveLength(leases.length)
     await Promise.all(leases.map((lease) => lease.release()))
@@ -450,11 +452,11 @@ test.skipIf(DatabaseServer.isMissing(GALERA))(
     await waitForGalera(admin)
     await admin.query('CREATE DATABASE shop')
     const locks = connectLocks(`mysql://test@127.0.0.1:${node.port}/shop`)
-    const lease = await locks.acquire('a', { ttl: '5s' })
+    const lease = await locks.acquire('a', { ttl: '5m' })
     const [[row]] = await admin.query<RowDataPacket[]>('SELECT value AS text FROM shop.holdfast')
     const { table } = JSON.parse(String(row!['text'])) as { readonly table: TableState }
-    expect(table.queues[0]!.entries[0]!.leaseMs).toBe(6000)
-    expect(lease.remainingMs).toBeLessThanOrEqual(5000)
+    expect(table.queues[0]!.entries[0]!.leaseMs).toBe(301_000)
+    expect(lease.remainingMs).toBeLessThanOrEqual(300_000)
   },
 )
 
@@ -502,7 +504,7 @@ test.skipIf(isMissing)(
   'a read-only server does not report a lease as missing, because it may be a lagging replica',
   async () => {
     const locks = connectLocks(url)
-    const { token } = await locks.acquire('on-primary', { detached: true, ttl: '1s' })
+    const { token } = await locks.acquire('on-primary', { detached: true, ttl: '1m' })
     await admin.query('SET GLOBAL read_only = ON')
     onTestFinished(async () => void (await admin.query('SET GLOBAL read_only = OFF')))
     await expect(locks.renew('not-replicated', token, '1s')).rejects.toMatchObject({

@@ -189,8 +189,8 @@ test('a waiter fails with CLOSED if the database is closed before the locks', as
   const locks = connect(database)
   const otherLocks = connect(database)
   onTestFinished(async () => void (await Promise.all([locks.close(), otherLocks.close()])))
-  await otherLocks.acquire('a')
-  const waiting = locks.acquire('a', { ttl: '3s' })
+  await otherLocks.acquire('a', { ttl: '5m' })
+  const waiting = locks.acquire('a')
   await expect.poll(async () => (await otherLocks.admin.inspect('a'))?.waiters.length).toBe(1)
   await database.close()
   await expect(waiting).rejects.toMatchObject({

@@ -49,11 +49,13 @@ async function waitForLossReason(lease: Lease): Promise<string> {
 
 test('a queue with a deleted key counts as deleted', async () => {
   const locks = connectLocks(server.port)
-  const lease = await locks.acquire('x', { ttl: '3s' })
-  const waiter = locks.acquire('x', { ttl: '3s' })
+  const lease = await locks.acquire('x', { ttl: '5m' })
+  const waiter = locks.acquire('x', { ttl: '5m' })
   await expect.poll(async () => (await locks.admin.inspect('x'))?.waiters.length).toBe(1)
+  const lossReason = waitForLossReason(lease)
   await admin.del('holdfast:{lock:x}:order')
-  expect(await waitForLossReason(lease)).toBe('not-found')
+  await expect(lease.renew()).rejects.toMatchObject({ code: 'LEASE_LOST' })
+  expect(await lossReason).toBe('not-found')
   expect((await waiter).fencingToken).toBeGreaterThan(lease.fencingToken)
 })
 
@@ -108,7 +110,7 @@ test('a damaged key hides no other name from a list', async () => {
 
 test('a listing scans the keys once, and only as far as the caller iterates', async () => {
   // Three thousand locks at once take a busy machine a while.
-  const locks = closeAfterTest(connect(server.url, { requestTimeoutMs: 60_000 }))
+  const locks = closeAfterTest(connect(server.url, { ttl: '1h', requestTimeoutMs: 60_000 }))
   const names = Array.from({ length: 3000 }, (_, index) => `job:${index}`)
   await Promise.all(names.map((name) => locks.acquire(name)))
   const countScans = async (): Promise<number> =>

@@ -149,7 +149,7 @@ test('the silence during a WAIT causes no reset, so the caller learns of the rep
 test('a WAIT that the client has given up fails with the reason for that', async () => {
   const backend = closeAfterTest(createBackend(group.primary.url, 1, 600_000))
   const request = { name: 'lock:given-up', ownerToken: 'a', weight: 1, capacity: 1 }
-  const terms = { ttlMs: 1000, waiterTtlMs: 1000, blocking: false }
+  const terms = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: false }
   const acquire = () => backend.execute([{ op: 'acquire', request: { ...request, ...terms } }])[0]!
   await acquire()
   group.replicas[0]!.freeze()

@@ -27,13 +27,13 @@ test('no script begins with flags: servers before Redis 7.0 would grant a lock, 
     ownerToken: 'a',
     weight: 1,
     capacity: 1,
-    ttlMs: 1000,
-    waiterTtlMs: 1000,
+    ttlMs: 60_000,
+    waiterTtlMs: 60_000,
     blocking: true,
   }
   const { acquire, renew, release } = bindCommands(backend)
   await acquire(request)
-  await renew(request, 1000)
+  await renew(request, 60_000)
   await release(request)
   await backend.close()
   // The first script checks the server.
