@@ -34,7 +34,7 @@ test.runIf(driverFolder)('the tests and the backend use the driver of the matrix
 
 describe.skipIf(isMissing)('mongodb', () => {
   describeConformance('with a URL', () =>
-    createRealTimeFixture(() => createMongoBackend(url, 5000)),
+    createRealTimeFixture(() => createMongoBackend(url, 60_000)),
   )
 
   describeConformance(

@@ -18,7 +18,7 @@ afterAll(() => server?.end())
 
 describe.skipIf(isMissing)('mysql', () => {
   describeConformance('with a URL', () =>
-    createRealTimeFixture(() => createMysqlBackend(parseMysqlUrl(url))),
+    createRealTimeFixture(() => createMysqlBackend(parseMysqlUrl(url), 60_000)),
   )
 
   describeConformance('through a pool of mysql2', () => {

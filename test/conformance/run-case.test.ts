@@ -11,20 +11,29 @@ test('the tests run every case of the published suite', () => {
   )
 })
 
-test('a case that never waits gets its own TTL, and no retry on a slow machine', async () => {
-  const backend = memoryBackend()
-  const ttls: number[] = []
-  const check = async (harness: Harness): Promise<void> => {
-    if (harness.backend !== backend) return
-    ttls.push(harness.ttlMs)
-    await sleep(harness.ttlMs)
-    throw new Error('two holders')
-  }
-  const createFixture = () => createRealTimeFixture(() => backend)
-  const running = runCase(['a case', check], createFixture, { ttlMs: 5, untimedTtlMs: 20 })
-  await expect(running).rejects.toThrow('two holders')
-  expect(ttls).toEqual([20])
-})
+test.for([
+  ['ERR_ASSERTION', 0],
+  ['UNAVAILABLE', 3],
+] as const)(
+  'a case that never waits keeps its own TTL, and after %s has %i retries',
+  async ([code, retryCount]) => {
+    const print = vi.spyOn(console, 'error').mockImplementation(() => {})
+    onTestFinished(() => print.mockRestore())
+    const backend = memoryBackend()
+    const ttls: number[] = []
+    const check = async (harness: Harness): Promise<void> => {
+      if (harness.backend !== backend) return
+      ttls.push(harness.ttlMs)
+      await sleep(harness.ttlMs)
+      throw Object.assign(new Error('failed'), { code })
+    }
+    const createFixture = () => createRealTimeFixture(() => backend)
+    const running = runCase(['a case', check], createFixture, { ttlMs: 5, untimedTtlMs: 20 })
+    await expect(running).rejects.toThrow('failed')
+    expect(ttls).toEqual(Array(retryCount + 1).fill(20))
+    expect(print).toHaveBeenCalledTimes(retryCount)
+  },
+)
 
 test('a case that waits reports the failure before its retry', async () => {
   const print = vi.spyOn(console, 'error').mockImplementation(() => {})

@@ -14,6 +14,7 @@ import { releaseTests } from '../../../src/testing/conformance/release.ts'
 import { renewTests } from '../../../src/testing/conformance/renew.ts'
 import type { BackendFixture } from '../../../src/testing/index.ts'
 import { memoryBackend, simulatedTime } from '../../../src/testing/index.ts'
+import { getErrorCode } from '../../../src/util/error-info.ts'
 import { createBackendView } from './backend-view.ts'
 
 type Check = TestCases[string]
@@ -29,10 +30,12 @@ export const CASES: TestCases = {
   ...inspectTests,
 }
 
+const MAX_ATTEMPTS_IF_UNAVAILABLE = 4
+
 export interface CaseOptions {
   /** The TTL of a case that waits for time to pass, and of every case on simulated time. */
   readonly ttlMs?: number
-  /** The TTL of the other cases, which run only once. */
+  /** The TTL of the other cases, which are never repeated after a wrong result. */
   readonly untimedTtlMs?: number
 }
 
@@ -42,14 +45,11 @@ export async function runCase(
   { ttlMs = 1000, untimedTtlMs = 60_000 }: CaseOptions = {},
 ): Promise<Harness['outcome']> {
   const fixture = await createFixture()
-  const isRealTime = fixture.advance === sleep
-  // The deadline for an event is one TTL, which must not grow.
-  if (isRealTime && !Object.hasOwn(eventTests, name) && (await passesWithoutTime(check)))
-    return runTestWithRetries(check, async () => fixture, untimedTtlMs, 1)
-
+  let lagMs = 0
   let failure: string | undefined
   const checkAndKeepFailure: Check = (harness) =>
     check(harness).catch((error: unknown) => {
+      lagMs = harness.lagMs
       failure = `with a TTL of ${harness.ttlMs} ms: ${String(error).split('\n')[0]}`
       throw error
     })
@@ -59,7 +59,20 @@ export async function runCase(
     console.error(`RETRIED ${basename(expect.getState().testPath ?? '')} > ${name}, ${failure}`)
     return createFixture()
   }
-  return runTestWithRetries(checkAndKeepFailure, beginAttempt, ttlMs)
+  const isRealTime = fixture.advance === sleep
+  // The deadline for an event is one TTL, which must not grow.
+  if (!isRealTime || Object.hasOwn(eventTests, name) || !(await passesWithoutTime(check)))
+    return runTestWithRetries(checkAndKeepFailure, beginAttempt, ttlMs)
+
+  for (let attempt = 1; ; attempt += 1) {
+    try {
+      return await runTestWithRetries(checkAndKeepFailure, beginAttempt, untimedTtlMs, 1)
+    } catch (error) {
+      // Some backends have fixed timeouts, and rely on the client to resend. A case has no client.
+      const hasTimedOut = getErrorCode(error) === 'UNAVAILABLE' && lagMs > ttlMs / 5
+      if (!hasTimedOut || attempt === MAX_ATTEMPTS_IF_UNAVAILABLE) throw error
+    }
+  }
 }
 
 /** Whether a case passes on the reference backend with a clock that cannot advance. */
