@@ -238,6 +238,8 @@ describe.each(servers)('%s', (name, start) => {
       roots.map((root) => load(root, 'entries/connect.ts')),
     )) as (typeof connecting)[]
     const clients = versions.map(({ connect }) => closeAfterTest(connect(url, { prefix: pair })))
+    // The first call loads the backend, which Vitest must compile. That can outlast a request.
+    for (const client of clients) await client.run('warm-up', { wait: '2m' }, () => {})
     for (const [writer, reader] of [clients, clients.toReversed()] as [Locks, Locks][]) {
       expect(await writer.job('report', DAILY, () => {}).run()).toMatchObject({ status: 'ran' })
       expect(await reader.job('report', DAILY, () => {}).run()).toMatchObject({ status: 'done' })
