@@ -253,7 +253,7 @@ test('a client that receives no events follows a failover by polling', async () 
   for (const locks of clients) expect(await isGrantedBy(oldPrimary, locks)).toBe(true)
   await expect
     .poll(async () => String(await sendCommand(sentinel.port, 'ACL', 'LOG')))
-    .toMatch(/^count,10,/)
+    .toMatch(new RegExp(`^count,${2 * clients.length},`))
 
   await announce(sentinel, newPrimary, 1)
 
