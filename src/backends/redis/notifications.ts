@@ -137,9 +137,12 @@ export class Notifications {
     )
       return
     const previousEventAt = this.#lastEventAt
+    const subscription = this.#subscription
     this.#missedEventTimer = this.#runtime.after(EVENT_TIMEOUT_MS, () => {
       this.#missedEventTimer = undefined
-      if (this.#lastEventAt === previousEventAt) this.#pubSubConnection.reset(unresponsiveError())
+      // A later subscription cannot have missed the event.
+      if (this.#lastEventAt === previousEventAt && this.#subscription === subscription)
+        this.#pubSubConnection.reset(unresponsiveError())
     })
   }
 
