@@ -41,7 +41,7 @@ export interface RunOptions {
 }
 
 /**
- * Waits until no other matrix runs on this machine, and returns a function that admits the next one.
+ * Waits until no other matrix runs on this machine, and returns a function that releases that lock.
  *
  * One row can use every core: its fast tests, mutants and overload grow with the machine. The lock
  * is a UDP port, which the system frees after a crash, and does not rely on the code under test.
