@@ -8,8 +8,7 @@
  * - a reply to any other command, unless the command was overtaken (see {@link isOvertaken})
  * - a reply to a command that was sent earlier, even if it was overtaken: a server may work through
  *   a long queue of writes while it answers reads at once
- * - for a limited time, contention on its name: a write conflict, after which the backend retries,
- *   or for a blocking `acquire` any reply for that name
+ * - for a limited time, contention on its name: a write conflict, after which the backend retries
  *
  * **Resets.** A firewall can drop a connection silently, so connections are reset well before the
  * timeout. That leaves time to resend the command.
@@ -131,12 +130,8 @@ export class ServerHealth {
     sequence: Infinity,
     at: DISTANT_PAST,
   }
-  /** The last reply per name since the last `applyRecentProgress`. */
-  readonly #replyTimes = new Map<string, TimeoutInstant>()
   /** The last write conflict per name since the last `applyRecentProgress`. */
   readonly #conflictTimes = new Map<string, TimeoutInstant>()
-  /** Replies are recorded per name only while a command is slow, to keep the fast path cheap. */
-  #hasSlowCommands = false
   readonly #shardsByAddress = new Map<string, Shard>()
 
   constructor(backend: MonitoredBackend, requestTimeoutMs: number) {
@@ -192,7 +187,6 @@ export class ServerHealth {
       this.#earliestReply.sequence = sequence
       this.#earliestReply.at = now
     }
-    if (this.#hasSlowCommands) this.#replyTimes.set(getQueueName(command), now)
     // The shard of a command that had to wait for a connection is only known now.
     const shard = call.shard ?? this.#getShard(command)
     if (shard) shard.lastSentAt = DISTANT_PAST
@@ -230,28 +224,21 @@ export class ServerHealth {
     inFlight: Iterable<{ readonly record: MutableCallRecord }>,
     now: TimeoutInstant,
   ): void {
-    this.#hasSlowCommands = false
     for (const { record } of inFlight) {
-      const { sequence, transmittedAt } = record
-      if (msBetween(transmittedAt, now) >= MIN_SILENCE_MS) this.#hasSlowCommands = true
-      if (this.#earliestReply.sequence < sequence)
+      if (this.#earliestReply.sequence < record.sequence)
         record.progressAt = latest(record.progressAt, this.#earliestReply.at)
       record.progressAt = latest(record.progressAt, this.#getContendedAt(record, now))
     }
     this.#earliestReply.sequence = Infinity
-    this.#replyTimes.clear()
     this.#conflictTimes.clear()
   }
 
   /** Returns the last contention that counts for a call in flight, and has not been credited. */
   #getContendedAt({ command, transmittedAt }: CallRecord, now: TimeoutInstant): TimeoutInstant {
     if (!command || msBetween(transmittedAt, now) >= MAX_CONTENTION_MS) return DISTANT_PAST
-    const name = getQueueName(command)
-    const conflictAt = this.#conflictTimes.get(name) ?? DISTANT_PAST
-    if (command.op !== 'acquire') return conflictAt
     // A try must not wait for its competitors to finish.
-    if (!command.request.blocking) return DISTANT_PAST
-    return latest(conflictAt, this.#replyTimes.get(name) ?? DISTANT_PAST)
+    if (command.op === 'acquire' && !command.request.blocking) return DISTANT_PAST
+    return this.#conflictTimes.get(getQueueName(command)) ?? DISTANT_PAST
   }
 
   /** Returns the last progress for a call, or `undefined` if it has seen none. */

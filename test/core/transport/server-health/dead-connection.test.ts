@@ -16,6 +16,8 @@ interface Fixture {
   readonly peer: Locks
   /** The connection is dead: requests do not arrive, or their replies do not. */
   drop(lost: 'requests' | 'replies'): void
+  /** Only the replies to the next batch are lost, as on one dead connection of a pool. */
+  dropNextReplies(): void
   /** How many connections there were. */
   readonly connectionCount: number
   /** The latency of each reply. */
@@ -28,6 +30,7 @@ function setUp(options: ConnectOptions = {}): Fixture {
   const sharedBackend = memoryBackend({ clocks: time.runtime() })
   const view = createBackendView(sharedBackend)
   let lost: 'requests' | 'replies' | undefined
+  let isLostOnce = false
   let rejectInFlight: (error: Error) => void = () => {}
   const openConnection = (): Promise<never> => {
     const connectionClosed = new Promise<never>((_, reject) => (rejectInFlight = reject))
@@ -39,7 +42,8 @@ function setUp(options: ConnectOptions = {}): Fixture {
   const backend: Backend = {
     ...{ kind: 'wired' },
     execute<C extends Command>(commands: readonly C[]) {
-      const isLost = lost
+      const isLost = isLostOnce ? 'replies' : lost
+      isLostOnce = false
       const outcomes = isLost === 'requests' ? [] : view.execute(commands)
       const reply = async (index: number): Promise<CommandResult<C>> => {
         if (isLost) return connectionClosed
@@ -69,6 +73,7 @@ function setUp(options: ConnectOptions = {}): Fixture {
     locks: connect(backend, { runtime, ...options }),
     peer: connect(createBackendView(sharedBackend), { runtime: time.runtime() }),
     drop: (direction: 'requests' | 'replies') => void (lost = direction),
+    dropNextReplies: () => void (isLostOnce = true),
     connectionCount: 1,
     replyMs: 1,
   }
@@ -188,4 +193,14 @@ test('a connection that becomes unresponsive right after a reply to another call
   fixture.drop('requests')
   expect(await fixture.time.runUntilSettled(fixture.locks.tryAcquire('a'))).toBeTruthy()
   expect(fixture.connectionCount).toBe(2)
+})
+
+test('the renewals of a holder do not hide that the reply to an acquire of its lock is lost', async () => {
+  const { time, locks, dropNextReplies } = setUp()
+  const holder = await time.runUntilSettled(locks.acquire('a', { ttl: '2s' }))
+  dropNextReplies()
+  const waiter = locks.acquire('a', { wait: '1m' })
+  await time.advance(20_000)
+  await time.runUntilSettled(holder.release())
+  expect(await time.runUntilSettled(waiter, 100)).toBeDefined()
 })
