@@ -1,13 +1,14 @@
 /**
- * A job with an external trigger, for several machines that share the Redis server
- * `redis://my-redis`. The crontab of each machine starts this program at 03:00, and one of them runs
- * the job. A later start retries it if it has failed.
+ * A job with an external trigger, for several machines that share a server. The crontab of each
+ * machine starts this program at 03:00, and one of them runs the job. A later start, such as your
+ * first try, runs the job for the most recent 03:00 unless that has already succeeded.
  *
  * A process that keeps running needs no crontab: it calls `report.start()` instead of `run()`.
  */
 import { connect } from 'holdfast'
 
-const locks = connect('redis://my-redis', { handleSignals: true })
+const url = process.env['HOLDFAST_URL'] ?? 'redis://localhost'
+const locks = connect(url, { handleSignals: true })
 
 const schedule = { cron: '0 3 * * *', timeZone: 'Europe/Berlin' }
 const report = locks.job('daily-report', schedule, async ({ scheduledAt, signal }) => {

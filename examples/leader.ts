@@ -1,14 +1,14 @@
 /**
- * Leader election for several machines or pods that share the Redis server `redis://my-redis`. The
- * leader does the work of a poller or a scheduler.
+ * Leader election for several machines or pods that share a server. The leader does the work of a
+ * poller or a scheduler.
  *
- * Replace the URL with your own, run this twice, and stop the first process. On Ctrl-C or
- * SIGTERM the leader finishes its work and resigns, and the next candidate leads immediately.
+ * Run this twice, and stop the first process. On Ctrl-C or SIGTERM the leader finishes its work and
+ * resigns, and the next candidate leads immediately.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { connect } from 'holdfast'
 
-const locks = connect('redis://my-redis')
+const locks = connect(process.env['HOLDFAST_URL'] ?? 'redis://localhost')
 
 const candidate = locks.election('poller').campaign({
   label: `pid ${process.pid}`,
@@ -25,5 +25,5 @@ for (const signal of ['SIGINT', 'SIGTERM'] as const)
   process.once(signal, () => void candidate.stop())
 
 await candidate.done
-console.log('resigned')
+console.log('left the election')
 await locks.close()

@@ -1,6 +1,6 @@
 /**
- * For several machines that share the Redis server `redis://my-redis`: a migration on deploy. Every
- * replica runs this. One migrates, and the others wait until the schema is ready.
+ * For several machines that share a Redis server: a migration on deploy. Every replica runs this.
+ * One migrates, and the others wait until the schema is ready.
  *
  * A replica checks the schema again once it has the lock, because another one may have migrated
  * while it was waiting.
@@ -9,7 +9,7 @@ import { connect } from 'holdfast'
 import { Redis } from 'ioredis'
 
 // This client stands in for your database. The locks use it, too.
-const database = new Redis('redis://my-redis')
+const database = new Redis(process.env['HOLDFAST_URL'] ?? 'redis://localhost')
 const locks = connect(database)
 
 // A migration may take long, and must not lose its lock halfway.

@@ -27,6 +27,7 @@ subscribe('holdfast:queued', ({ ahead }) => {
 })
 
 try {
+  // `run` waits for the lock, calls `deposit` with the lease, and then releases the lock.
   if (isUnlocked) await deposit()
   else await locks.run('account', { ttl, wait: '1m' }, deposit)
 } catch (error) {

@@ -66,7 +66,7 @@ function findHelpExample(command: string, phrase: string): string {
 }
 
 const readExample = (name: string): string =>
-  withTestServer(readFileSync(`examples/${name}.ts`, 'utf8'))
+  readFileSync(`examples/${name}.ts`, 'utf8').replace('redis://localhost', server.url)
 
 /** Reads a crontab: its variables, and its only job. */
 function parseCrontab(text: string): { readonly env: NodeJS.ProcessEnv; readonly job: string } {
@@ -265,7 +265,7 @@ describe('one leader among three, and on SIGTERM the next one leads', () => {
     await expectHandovers(
       createThreeHosts().map((host) => host.runExample(readExample('leader'))),
       'leader of term',
-      'resigned',
+      'left the election',
     )
   })
 })
