@@ -198,7 +198,6 @@ export default defineConfig([
       ...output,
       format: 'cjs',
       dir: 'dist',
-      cleanDir: true,
       codeSplitting: { groups: startupChunks },
     },
   },
@@ -212,6 +211,6 @@ export default defineConfig([
     ...common,
     plugins: [inlineFiles(LUA_SCRIPT)],
     input: { worker: 'test/robustness/fault-injection/worker.ts' },
-    output: { ...output, dir: 'test/robustness/dist', cleanDir: true },
+    output: { ...output, dir: 'test/robustness/dist' },
   },
 ])
