@@ -10,7 +10,7 @@ import { constants, tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { connect } from 'holdfast'
+import { type Locks, connect } from 'holdfast'
 import { sqlGuard } from 'holdfast/fencing'
 import { type Deposit, type Settings, killAll, startDeposit } from './processes.ts'
 import { type Name, createLane, formatSeconds, printOutcome, printScene } from './timeline.ts'
@@ -90,6 +90,22 @@ async function clearQueue(): Promise<void> {
     await locks.admin.forceRelease('account', fencingToken)
 }
 
+async function connectOrExit(): Promise<Locks> {
+  try {
+    const client = connect({ prefix })
+    await client.admin.inspect('account') // a client connects on first use
+    return client
+  } catch (error) {
+    console.error(`The demo cannot start: ${(error as Error).message}`)
+    console.error('Check HOLDFAST_URL. Without that variable, the demo needs no server.')
+    process.exit(1)
+  }
+}
+
+const prefix = `demo-${randomUUID().slice(0, 8)}:`
+const locks = await connectOrExit()
+const { backendKind } = locks.admin
+
 const interrupt = new AbortController()
 for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const)
   process.on(signal, () => {
@@ -98,9 +114,6 @@ for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const)
     void killAll()
   })
 
-const prefix = `demo-${randomUUID().slice(0, 8)}:`
-const locks = connect({ prefix })
-const { backendKind } = locks.admin
 const directory = mkdtempSync(join(tmpdir(), 'holdfast-demo-'))
 const databasePath = join(directory, 'bank.db')
 const database = new DatabaseSync(databasePath)
@@ -111,7 +124,6 @@ process.on('exit', () => {
 })
 
 try {
-  await locks.admin.inspect('account') // fails early if the server is unreachable
   database.exec('CREATE TABLE account AS SELECT 100 AS balance')
   database.exec(sqlGuard('sqlite').schema)
   console.log('Three processes deposit 10, 20 and 30 into one account in SQLite.')

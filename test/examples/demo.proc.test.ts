@@ -1,6 +1,8 @@
 /** `npm run demo`. Its runs mostly wait, so they are concurrent. */
 import { spawn } from 'node:child_process'
+import { once } from 'node:events'
 import { mkdtempSync, readdirSync, rmSync } from 'node:fs'
+import { type AddressInfo, createServer } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
@@ -98,4 +100,23 @@ test.concurrent('exits with 1 if the guard accepts a late write', async (context
   const { code, stderr } = await demo.waitForCleanExit()
   expect(stderr).toContain('broke its promise that a late write is rejected')
   expect(code).toBe(1)
+})
+
+test.concurrent.for(['localhost', 'redis://127.0.0.1:1'])(
+  'names the next step, without a stack trace, if HOLDFAST_URL is %s',
+  async (url, context) => {
+    const { code, stderr } = await startDemo(context, url).waitForCleanExit()
+    expect(stderr).toMatch(/^The demo cannot start: .+\nCheck HOLDFAST_URL.*\n$/)
+    expect(code).toBe(1)
+  },
+)
+
+test.concurrent('Ctrl-C ends the wait for a server that does not respond', async (context) => {
+  const server = createServer((socket) => socket.on('error', () => {}).resume())
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  context.onTestFinished(() => void server.close())
+  const demo = startDemo(context, `redis://127.0.0.1:${(server.address() as AddressInfo).port}`)
+  await once(server, 'connection')
+  process.kill(-demo.pid, 'SIGINT')
+  expect((await demo.waitForCleanExit()).code, 'the signal itself must end the demo').toBeNull()
 })
