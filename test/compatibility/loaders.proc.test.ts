@@ -106,7 +106,7 @@ async function run(
   for (const stream of [child.stdout, child.stderr])
     stream.on('data', (text: Buffer) => (output += String(text)))
   const [code] = (await once(child, 'close')) as [number | null]
-  expect(output.slice(-4000) + code).toMatch(/0$/)
+  expect(code, output.slice(-4000)).toBe(0)
 }
 
 describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
