@@ -12,7 +12,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 export const RESULTS_FILE = 'tools/matrix-results.jsonl'
 
 export interface Outcome {
-  /** `incomplete`: no test failed, but a server or a package was missing. */
+  /** `incomplete`: no test failed, but a server, a package or a program was missing. */
   readonly result: 'passed' | 'failed' | 'incomplete' | 'interrupted'
   readonly versions?: readonly string[]
   readonly passedTests?: number
@@ -123,10 +123,30 @@ function describeProblems(attempt: Attempt): string[] {
 export function readAttempts(root: string): Attempt[] {
   const file = join(root, RESULTS_FILE)
   const lines = existsSync(file) ? readFileSync(file, 'utf8').split('\n') : []
-  return lines
-    .filter((line) => line.trim() !== '')
-    .map((line) => JSON.parse(line) as Attempt)
+  const attempts = lines.flatMap((line, index) =>
+    line.trim() ? parseAttempt(line, index + 1) : [],
+  )
+  // If the file was committed while a row ran, a merge can keep both its start and its result.
+  const finished = attempts.filter(({ seconds }) => seconds !== undefined)
+  const hasFinished = ({ row, startedAt }: Attempt): boolean =>
+    finished.some((each) => each.row === row && each.startedAt === startedAt)
+  return attempts
+    .filter((attempt) => attempt.seconds !== undefined || !hasFinished(attempt))
     .sort((one, other) => Date.parse(one.startedAt) - Date.parse(other.startedAt))
+}
+
+/** Throws if the line is damaged, because skipping it could hide a failure. */
+function parseAttempt(line: string, lineNumber: number): Attempt {
+  try {
+    const attempt = JSON.parse(line) as Attempt
+    if (attempt.row && attempt.result && attempt.tree && Date.parse(attempt.startedAt))
+      return attempt
+  } catch {
+    // Reported below, with the line's number.
+  }
+  throw new Error(
+    `Line ${lineNumber} of ${RESULTS_FILE} is damaged. Restore it from git, or delete it and run its row with --again.`,
+  )
 }
 
 function record(root: string, attempt: Attempt, replaced?: Attempt): void {

@@ -19,11 +19,11 @@
  * implies --again.
  *
  * Rows use the current servers of tools/servers.mjs unless they name another one. A row is
- * incomplete, and fails the run, if a server or a package cannot be installed.
+ * incomplete, and fails the run, if a server, a package or a program is missing.
  */
-import { execFileSync, spawn } from 'node:child_process'
+import { execFileSync, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { globSync, mkdtempSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { delimiter, dirname, join } from 'node:path'
 import { createInterface } from 'node:readline'
@@ -48,6 +48,14 @@ const MACHINE_LOCK_PORT = 9987
 const LONG = { HOLDFAST_LONG: '1' }
 /** Selects the short form of each test, as in `.ci/run`. */
 const SHORT = { HOLDFAST_MATRIX: '0' }
+/** These select fewer or other tests, so a row must not inherit them from the shell. */
+const ROW_VARIABLES = [
+  'HOLDFAST_BACKEND',
+  'HOLDFAST_MONGODB_DRIVER',
+  'HOLDFAST_PLAIN_KEYS',
+  'HOLDFAST_REDIS_CLIENT',
+  'HOLDFAST_SQL_CLIENTS',
+]
 
 const FAULT_TESTS = ['test/robustness/tests/faults', 'test/robustness/tests/overload']
 
@@ -154,6 +162,7 @@ const SQL_CLIENTS = {
  * - `sqlClients`: packages that replace the pinned SQL clients in the tests of guards
  * - `mongodbDriver`: a package that replaces the pinned driver, except in a test's child processes
  * - `debian`: the Debian packages that it needs, beyond those of tools/debian.mjs
+ * - `probes`: commands that fail if a program is missing, without which its tests are skipped
  * - `isOnRequest`: it runs only if an argument selects it
  */
 const ROWS = [
@@ -188,6 +197,7 @@ const ROWS = [
     name: 'loaders: compilers, test runners, bundlers, runtimes and systems',
     packages: ['loaders', 'emulated'],
     debian: ['libstdc++6-arm64-cross', 'qemu-user-static', 'wine', 'wine64'],
+    probes: ['wine --version', 'tools/deps/emulated/arm64-node --version'],
     files: [
       'test/compatibility/loaders',
       'test/compatibility/migrators',
@@ -224,7 +234,11 @@ const ROWS = [
     env: LONG,
     files: ['test/compatibility/upgrade'],
   },
-  ...[1, 2, 3].map((number) => ({ name: `random cases, ${number} of 3`, files: RANDOM_TESTS })),
+  ...[1, 2, 3].map((number) => ({
+    name: `random cases, ${number} of 3`,
+    probes: ['go version'],
+    files: RANDOM_TESTS,
+  })),
   {
     name: 'exhaustive: mutants, new schedules and TLA+ models',
     debian: ['default-jre-headless', 'python3-pip'],
@@ -271,21 +285,31 @@ const { values, positionals: words } = parseScriptArgs(import.meta.url, {
 const wanted = ROWS.filter(({ name, isOnRequest }) =>
   words.length === 0 ? !isOnRequest : words.some((word) => name.includes(word)),
 )
+// Vitest ignores a path that matches nothing, so a row would pass without a test that has moved.
+const testFiles = globSync('test/**/*.test.ts', { cwd: root })
+for (const path of ROWS.flatMap(({ files }) => files))
+  if (!testFiles.some((file) => file.includes(path)))
+    stop(`No test matches ${path}. Correct that path in tools/matrix.mjs.`)
 const rowNames = ROWS.map(({ name }) => name).join('\n')
 if (values.list) {
   console.log(rowNames)
   process.exit()
 }
-if (wanted.length === 0) {
-  console.error(`No row has ${words.join(' or ')} in its name. The rows are:\n${rowNames}`)
-  process.exit(64)
-}
+for (const word of words)
+  if (!rowNames.includes(word)) stop(`No row has ${word} in its name. The rows are:\n${rowNames}`)
+if (!/^\d*$/.test(process.env.HOLDFAST_SEED ?? '')) stop('HOLDFAST_SEED must be a whole number.')
+for (const name of ROW_VARIABLES) delete process.env[name]
 
 const wantedNames = wanted.map(({ name }) => name)
 if (!values.status) await runWantedRows()
 const { text, hasPassed } = summarize(wantedNames, { root, tree: hashSources(root) })
 console.log(`\n${text}`)
 process.exitCode = hasPassed ? 0 : 1
+
+function stop(message) {
+  console.error(message)
+  process.exit(64)
+}
 
 async function runWantedRows() {
   await reserveMachine(MACHINE_LOCK_PORT, () =>
@@ -303,7 +327,7 @@ async function runWantedRows() {
 
 async function runRow(name, seed) {
   const row = ROWS.find((each) => each.name === name)
-  const { files, env, node, server, packages = [], sqlClients, mongodbDriver } = row
+  const { files, env, node, server, packages = [], probes = [], sqlClients, mongodbDriver } = row
   const rowEnv = { ...process.env, HOLDFAST_MATRIX: '1', HOLDFAST_SEED: String(seed), ...env }
   try {
     await installPackages(...packages)
@@ -333,14 +357,28 @@ async function runRow(name, seed) {
     if (!(await runTests(program, args, rowEnv, readLine))) return { result: 'failed', ...report }
   // The tests of a missing server are skipped, and another machine must not rely on that run.
   const missing = servers.filter((line) => /not installed|a fallback/.test(line))
+  for (const probe of probes)
+    if (spawnSync(probe, { cwd: root, shell: true }).status !== 0)
+      missing.push(`\`${probe}\` failed, so some tests were skipped`)
   if (missing.length > 0) return { result: 'incomplete', ...report, failures: missing }
   return { result: 'passed', ...report }
+}
+
+/**
+ * Runs a shell command when this process ends, even by SIGKILL, which closes the shell's stdin.
+ * Returns a function that runs the command earlier.
+ */
+function deferCommand(command, argument) {
+  const options = { stdio: ['pipe', 'ignore', 'ignore'], detached: true }
+  const shell = spawn('sh', ['-c', `read -r line; ${command}`, 'sh', argument], options)
+  shell.unref()
+  return () => shell.stdin.destroy()
 }
 
 /** Installs packages into a folder that is removed when this process exits, and returns it. */
 function installTemporarily(packages) {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-packages-'))
-  process.once('exit', () => rmSync(folder, { recursive: true, force: true }))
+  deferCommand('rm -rf "$1"', folder)
   writeFileSync(join(folder, 'package.json'), '{ "type": "module" }')
   const flags = ['--ignore-scripts', '--legacy-peer-deps', '--no-audit', '--loglevel=error']
   execFileSync('npm', ['install', '--prefix', folder, ...flags, ...packages], { cwd: folder })
@@ -353,7 +391,10 @@ async function runTests(node, args, env, onLine) {
   )
   const PATH = [dirname(node), ...runtimes, process.env.PATH].join(delimiter)
   const options = { cwd: root, stdio: ['ignore', 'pipe', 'inherit'], env: { ...env, PATH } }
-  const tests = spawn(node, [join(root, 'tools/test.mjs'), ...args], options)
+  const tests = spawn(node, [join(root, 'tools/test.mjs'), ...args], { ...options, detached: true })
+  // Tests and servers that outlive their row would slow down the next one. Some may be frozen.
+  const endProcessGroup = deferCommand('kill -TERM "-$1"; kill -CONT "-$1"', String(tests.pid))
+  tests.once('exit', endProcessGroup)
   createInterface({ input: tests.stdout }).on('line', onLine)
   const [code] = await once(tests, 'close')
   return code === 0

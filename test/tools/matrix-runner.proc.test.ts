@@ -1,10 +1,20 @@
 /** The scheduling and the records of the matrix, in a small repository with rows that do nothing. */
-import { execFileSync, spawn } from 'node:child_process'
+import { execFileSync, spawn, spawnSync } from 'node:child_process'
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
-import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
-import { join } from 'node:path'
-import { beforeEach, expect, onTestFinished, test } from 'vitest'
+import {
+  appendFileSync,
+  chmodSync,
+  cpSync,
+  existsSync,
+  globSync,
+  mkdirSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs'
+import { dirname, join } from 'node:path'
+import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { Outcome, RunOptions } from '../../tools/matrix-runner.ts'
 import {
   hashSources,
@@ -118,4 +128,106 @@ test('a second run waits for the first one, and resumes it after a crash', async
   expect(first.killed).toBe(true)
   expect(await run()).toEqual(['b', 'c'])
   expect(getSummary().text).toMatch(/^passed +b\n.* interrupted: /m)
+})
+
+test('a result counts although a merge puts the line of its start after it', async () => {
+  await run({ b: FAILED })
+  for (const { row, tree, startedAt, seed } of readAttempts(root)) {
+    const started = { row, result: 'interrupted', tree, startedAt, seed }
+    appendFileSync(join(root, RESULTS_FILE), `${JSON.stringify(started)}\n`)
+  }
+  expect(getSummary().text).not.toContain('interrupted')
+  expect(await run()).toEqual(['b'])
+})
+
+test.for(['{"row":"a","resu', '<<<<<<< HEAD', 'null', '{"row":"a","result":"failed"}'])(
+  'the damaged line %s is named, and never skipped',
+  async (line) => {
+    await run()
+    appendFileSync(join(root, RESULTS_FILE), `${line}\n`)
+    await expect(run()).rejects.toThrow(`Line 4 of ${RESULTS_FILE} is damaged`)
+  },
+)
+
+describe('the command, with empty test files and without installations', () => {
+  function write(file: string, text: string): void {
+    mkdirSync(dirname(join(root, file)), { recursive: true })
+    writeFileSync(join(root, file), text)
+  }
+  function runCommand(args: string[], env: object = {}) {
+    const options = {
+      cwd: root,
+      env: { ...process.env, ...env },
+      encoding: 'utf8',
+      timeout: 240_000,
+    } as const
+    return spawnSync(process.execPath, ['tools/matrix.mjs', ...args], options)
+  }
+
+  beforeEach(() => {
+    for (const file of globSync('test/**/*.test.ts')) write(file, '')
+    for (const file of ['tools/matrix-runner.ts', 'tools/debian.mjs', 'test/harness/processes'])
+      cpSync(file, join(root, file), { recursive: true })
+    // A real matrix may be running on this machine.
+    const matrix = readFileSync('tools/matrix.mjs', 'utf8')
+    write('tools/matrix.mjs', matrix.replace(/(?<=MACHINE_LOCK_PORT = )\d+/, '0'))
+    const reexport = (name: string) => `export * from '${new URL(name, RUNNER).href}'`
+    write('tools/packages.mjs', `${reexport('packages.mjs')}; export function installPackages() {}`)
+    write(
+      'tools/servers.mjs',
+      `${reexport('servers.mjs')}
+      export const installCurrentServers = () => {}, describeServers = () => []`,
+    )
+    write('tools/test.mjs', 'console.log("backend:", process.env.HOLDFAST_BACKEND)')
+    write('package.json', '{ "type": "module" }')
+    write('bin/npm', '#!/bin/sh\necho "$PWD" > "$0.cwd"')
+    chmodSync(join(root, 'bin/npm'), 0o755)
+    vi.stubEnv('PATH', `${root}/bin:${process.env['PATH']}`)
+    return () => vi.unstubAllEnvs()
+  })
+
+  test('every path of every row matches a test, and a moved test stops the matrix', () => {
+    expect(runCommand(['--list'])).toMatchObject({ status: 0, stderr: '' })
+    rmSync(join(root, 'test/jobs'), { recursive: true })
+    expect(runCommand(['upgrade']).stderr).toContain('No test matches test/jobs/signals')
+    expect(readAttempts(root)).toEqual([])
+  })
+
+  test('a mistyped row or seed runs nothing', () => {
+    expect(runCommand(['upgrade', 'instaled']).status).toBe(64)
+    expect(runCommand(['upgrade'], { HOLDFAST_SEED: '7x' }).status).toBe(64)
+  })
+
+  test('a variable that is left in the shell does not narrow a row', () => {
+    const { stdout, status } = runCommand(['driver', 'kubernetes'], { HOLDFAST_BACKEND: 'etcd' })
+    expect(status).toBe(0)
+    expect(stdout.match(/^backend: .*/gm)).toEqual(['backend: undefined', 'backend: kubernetes'])
+  })
+
+  test('a row is incomplete if its tests were skipped for lack of a program', () => {
+    write('bin/wine', '#!/bin/sh\nexit 1')
+    chmodSync(join(root, 'bin/wine'), 0o755)
+    expect(runCommand(['loaders']).stdout).toMatch(/^incomplete +loaders.*wine --version/ms)
+  })
+
+  test.for(['SIGINT', 'SIGKILL'] as const)(
+    'after %s, the processes and the packages of the row are removed',
+    async (signal) => {
+      const server = 'console.log("server"); setTimeout(() => {}, 120_000)'
+      write(
+        'tools/test.mjs',
+        `import { spawn } from 'node:child_process'
+        spawn(process.execPath, ['-e', '${server}'], { stdio: ['ignore', 2, 2] })`,
+      )
+      const matrix = spawn(process.execPath, ['tools/matrix.mjs', 'driver'], { cwd: root })
+      onTestFinished(() => void matrix.kill('SIGKILL'))
+      expect(String(await once(matrix.stderr, 'data'))).toContain('server')
+      matrix.kill(signal)
+      // Each process of the row holds this pipe open.
+      await expect.poll(() => matrix.stderr.readableEnded).toBe(true)
+      const folder = readFileSync(join(root, 'bin/npm.cwd'), 'utf8').trim()
+      await expect.poll(() => existsSync(folder)).toBe(false)
+      expect(readAttempts(root)).toMatchObject([{ result: 'interrupted' }])
+    },
+  )
 })
