@@ -14,6 +14,7 @@ import { openFirstAddress } from '../shared/connect-to-host.ts'
 import { SETUP_TIMEOUT_MS, TCP_KEEP_ALIVE_MS } from '../shared/connection-manager.ts'
 import { rejectUnsupportedClient } from '../shared/unsupported-clients.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
+import { nextTick } from '../../runtime/next-tick.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import {
   SelectRejectedError,
@@ -393,9 +394,10 @@ async function openIoRedis(
   connection.on('+node', ignoreAskingErrors)
   connection.on('-node', () => events.nodeLost?.())
   connection.on('connect', () => connection.stream?.unref())
-  // With a `message` listener, ioredis 6 crashes the process if a message has no channel.
+  // Leave the `data` listener first: a message can end a lease, and `catchDeferredParserErrors`
+  // would hide an exception of the application's abort listener.
   connection.on('messageBuffer', (_: unknown, payload?: Buffer | null) =>
-    events.message(payload?.toString() ?? ''),
+    nextTick(() => events.message(payload?.toString() ?? '')),
   )
   closing.addEventListener('abort', () => connection.disconnect())
   try {
