@@ -10,8 +10,10 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import type { TestContext } from 'vitest'
 import { describe, expect, test, vi } from 'vitest'
+import { openConnection } from '../../../src/backends/etcd/grpc/connection.ts'
 import {
   GRPC_STATUS,
+  isAuthTokenRejected,
   toEtcdBackendError,
   grpcStatusToError,
 } from '../../../src/backends/etcd/grpc/errors.ts'
@@ -33,8 +35,8 @@ import {
 } from '../../harness/servers/etcd.ts'
 import { recordBackendEvents, bindCommands } from '../../harness/helpers/commands.ts'
 
-const TOKEN_TTL_SECONDS = 2
-const SHORT_TOKEN_ARGS = ['--auth-token-ttl', String(TOKEN_TTL_SECONDS)]
+/** A token that expires between the login and its first use would look like a wrong password. */
+const TOKEN_TTL_SECONDS = 10
 const POLL_OPTIONS = { timeout: 30_000 }
 /** Longer than any test, so no lease ends because the machine is slow. */
 const LONG_LEASE = { ttl: '90s', waiterTtlMs: 90_000 } as const
@@ -127,9 +129,10 @@ async function addUsers(etcd: Etcd, certificates: readonly string[] = []): Promi
 /** Starts a cluster of one member with the documented users. */
 async function startWithUsers(
   onTestFinished: OnTestFinished,
-  args = SHORT_TOKEN_ARGS,
+  args: readonly string[] = [],
 ): Promise<{ etcd: Etcd; host: string }> {
-  const etcd = await startEtcd(onTestFinished, 1, { args })
+  // At the default cost, the logins of concurrent tests saturate the CPU.
+  const etcd = await startEtcd(onTestFinished, 1, { args: ['--bcrypt-cost=4', ...args] })
   await addUsers(etcd)
   return { etcd, host: etcd.endpoints[0]!.replace('http://', '') }
 }
@@ -149,6 +152,22 @@ async function createJwtArgs(onTestFinished: OnTestFinished, ttl = '1h'): Promis
   await openssl('rsa -in key -pubout -out public')
   const [key, pub] = ['key', 'public'].map((file) => join(directory, file))
   return ['--auth-token', `jwt,pub-key=${pub},priv-key=${key},sign-method=RS256,ttl=${ttl}`]
+}
+
+/** Waits until the server rejects a new JWT, and therefore every JWT that it has issued so far. */
+async function waitForJwtExpiry(etcd: Etcd): Promise<void> {
+  const closing = new AbortController()
+  try {
+    const connection = await openConnection(etcd.endpoints[0]!, {}, () => {}, closing.signal)
+    const [login] = await connection.call('Authenticate', [{ name: 'root', password: 'secret' }])
+    const read = () => connection.call('Range', [{ key: Buffer.from('k') }], login!.token)
+    await vi.waitUntil(() => read().then(() => false, isAuthTokenRejected), {
+      timeout: 60_000,
+      interval: 250,
+    })
+  } finally {
+    closing.abort()
+  }
 }
 
 describe.concurrent('authentication', () => {
@@ -216,25 +235,43 @@ describe.concurrent('authentication', () => {
     onTestFinished,
   }) => {
     // A simple token would never expire, because etcd extends it with each request.
-    const { host } = await startWithUsers(onTestFinished, await createJwtArgs(onTestFinished, '5s'))
-    const locks = connectLocks(`etcd://holdfast:secret@${host}`, onTestFinished)
-    const other = connectLocks(`etcd://holdfast:secret@${host}`, onTestFinished)
-    const lease = await locks.acquire('x', { ttl: '10s' })
-    const waiting = other.acquire('x', { ttl: '10s' })
-    await sleep(12_000)
+    const args = await createJwtArgs(onTestFinished, `${TOKEN_TTL_SECONDS}s`)
+    const { etcd, host } = await startWithUsers(onTestFinished, args)
+    const url = `etcd://holdfast:secret@${host}`
+    const [locks, other] = [connectLocks(url, onTestFinished), connectLocks(url, onTestFinished)]
+    const lease = await locks.acquire('x')
+    const waiting = other.acquire('x', { wait: '5m' })
+    const queued = await vi.waitUntil(
+      async () => (await locks.admin.inspect('x'))?.waiters[0],
+      POLL_OPTIONS,
+    )
+    // A backend without a client does not poll, so its renewal is what meets the expired token.
+    const backend = createBackendForUrl(url)
+    onTestFinished(() => backend.close())
+    const idleHolder = await enqueueRequest(backend, 'idle')
+    const idleWaiter = await enqueueRequest(backend, 'idle')
+    const renew = (request: LockRequest) => bindCommands(backend).renew(request, request.ttlMs)
+
+    await waitForJwtExpiry(etcd)
+    expect(await renew(idleHolder)).toMatchObject({ status: 'held' })
+    await lease.renew()
     expect(lease.state, String(lease.signal.reason)).toBe('held')
     expect(await lease.release()).toBe('released')
     const next = await waiting
-    await sleep(12_000)
+    expect(next.fencingToken).toBe(queued.fencingToken)
+
+    await waitForJwtExpiry(etcd)
+    expect(await renew(idleWaiter)).toMatchObject({ status: 'waiting' })
+    await next.renew()
     expect(next.state, String(next.signal.reason)).toBe('held')
-    await next.release()
+    expect(await next.release()).toBe('released')
     await expectHandover(locks)
   })
 
   test('a watch that is created after the auth token has expired still works', async ({
     onTestFinished,
   }) => {
-    const { host } = await startWithUsers(onTestFinished)
+    const { host } = await startWithUsers(onTestFinished, [`--auth-token-ttl=${TOKEN_TTL_SECONDS}`])
     const [backend, other] = [0, 1].map(() =>
       createBackendForUrl(`etcd://holdfast:secret@${host}`),
     ) as [Backend, Backend]
@@ -242,7 +279,8 @@ describe.concurrent('authentication', () => {
     // The watch of this waiter keeps the stream open, with the auth token that it started with.
     await enqueueRequest(other, 'first')
     await enqueueRequest(backend, 'first')
-    await sleep(3 * TOKEN_TTL_SECONDS * 1000)
+    // Polling would extend a simple token. etcd looks for expired ones once a second.
+    await sleep((TOKEN_TTL_SECONDS + 4) * 1000)
     const events = recordBackendEvents(backend)
     const holder = await enqueueRequest(other, 'second')
     await enqueueRequest(backend, 'second')
@@ -316,7 +354,7 @@ describe.concurrent('the auth token of a connected client is invalidated', () =>
   test('a client with a password works before authentication is enabled, and afterwards', async ({
     onTestFinished,
   }) => {
-    const { etcd, host } = await startWithUsers(onTestFinished, [])
+    const { etcd, host } = await startWithUsers(onTestFinished)
     await runAsRoot(etcd, 'auth disable')
     const locks = connectLocks(`etcd://holdfast:secret@${host}`, onTestFinished)
     const lease = await locks.acquire('x')
@@ -329,7 +367,7 @@ describe.concurrent('the auth token of a connected client is invalidated', () =>
   test('after a password change, a short wait reports it, and a long one succeeds once it is reverted', async ({
     onTestFinished,
   }) => {
-    const { etcd, host } = await startWithUsers(onTestFinished, [])
+    const { etcd, host } = await startWithUsers(onTestFinished)
     const locks = connectLocks(`etcd://holdfast:secret@${host}`, onTestFinished)
     const lease = await locks.acquire('x')
     await runAsRoot(etcd, 'user passwd holdfast --interactive=false', 'another')
