@@ -1,7 +1,6 @@
 /** The findings of `diagnose` that depend on the state of a real server. */
 import { expect, test } from 'vitest'
 import { EtcdClient } from '../../../src/backends/etcd/index.ts'
-import { connect } from '../../../src/index.ts'
 import { Etcd, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
 import { expectLock, extract, getCommands, runEtcdctlCommand } from '../../advice/helpers.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
@@ -39,16 +38,20 @@ test('a lost quorum is named by the diagnosis, and by the error of a new client'
   await expect.poll(async () => (await survivor.call('Status', {})).leader).toBe(0n)
   const url = `etcd://${members.map(({ port }) => `127.0.0.1:${port}`).join(',')}`
 
-  const diagnostics = await closeAfterTest(connect(url)).admin.diagnose()
+  // A client reconnects seven times before it reports the missing leader. On a busy machine, the
+  // default request timeout would end first.
+  const connect = () => closeAfterTest(connectWithLongTimeout(url))
+
+  const diagnostics = await connect().admin.diagnose()
   const errors = diagnostics.filter(({ severity }) => severity === 'error')
   expect(errors).toMatchObject([
     { check: 'leader availability', message: expect.stringContaining('quorum') },
   ])
-  const command = `${getCommands(errors[0]!.message)[0]} --command-timeout=2s || true`
+  const command = `${getCommands(errors[0]!.message)[0]} --command-timeout=8s || true`
   const [report] = await Promise.all([
     runEtcdctlCommand(command, endpoints),
-    expect(closeAfterTest(connect(url)).acquire('a')).rejects.toThrow(/quorum|no leader/),
-    expect(closeAfterTest(connect(url)).checkHealth({ timeout: '1m' })).resolves.toMatchObject({
+    expect(connect().acquire('a', { wait: '20s' })).rejects.toThrow(/quorum|no leader/),
+    expect(connect().checkHealth({ timeout: '1m' })).resolves.toMatchObject({
       error: { message: expect.stringMatching(/quorum|no leader/) },
     }),
   ])

@@ -1,0 +1,32 @@
+/** How long the client looks for a leader. `../diagnose.proc.test.ts` has the real members. */
+import { expect, test } from 'vitest'
+import type { Connection } from '../../../../src/backends/etcd/grpc/connection.ts'
+import { EtcdError, GRPC_STATUS } from '../../../../src/backends/etcd/grpc/errors.ts'
+import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
+import { SimulatedTime } from '../../../../src/testing/simulated.ts'
+import { connect } from '../../../harness/connect.ts'
+
+const LEADERLESS: Connection = {
+  endpoint: 'http://etcd',
+  call: () => Promise.reject(new EtcdError(GRPC_STATUS.unavailable, 'etcdserver: no leader')),
+  watch: () => ({ ended: Promise.resolve(), send() {}, end() {} }),
+}
+
+function createLocks(time: SimulatedTime) {
+  const runtime = time.runtime()
+  const client = new EtcdClient(
+    { endpoints: [LEADERLESS.endpoint] },
+    { runtime, connectionFactory: async () => LEADERLESS, resolveHost: async () => ['192.0.2.1'] },
+  )
+  return connect(new EtcdBackend(client), { runtime })
+}
+
+test('a new client reports a missing leader within the default request timeout', async () => {
+  const time = new SimulatedTime()
+  const [caller, checker] = [createLocks(time), createLocks(time)]
+  await expect(time.runUntilSettled(caller.acquire('a'))).rejects.toThrow('no leader')
+  expect(await time.runUntilSettled(checker.checkHealth({ timeout: '1m' }))).toMatchObject({
+    error: { message: expect.stringContaining('no leader') },
+  })
+  await time.runUntilSettled(Promise.all([caller.close(), checker.close()]))
+})
