@@ -62,7 +62,7 @@ export const acquireTests: TestCases = {
   ) => {
     const expired = await harness.acquireExpectingHeld({ ttlMs: harness.ttlMs / 2 })
     await harness.advancePastExpiry(0.75)
-    const holder = await harness.acquireExpectingHeld()
+    const holder = await harness.acquireExpectingHeld({ ttlMs: harness.longTtlMs })
     const again = await harness.execute({ op: 'acquire', request: expired })
     assert.notEqual(again.status, 'held', 'the expired request must not displace the new holder')
     if (again.status === 'waiting')

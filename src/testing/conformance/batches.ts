@@ -11,7 +11,6 @@ export const batchTests: TestCases = {
     const other = await harness.acquireExpectingHeld({ name: `${harness.lockName}:other` })
     const released = await harness.acquireExpectingHeld({ name: `${harness.lockName}:gone` })
     await harness.release(released)
-    await harness.advanceByTtls(0.7)
     const refs = [
       waiter,
       released,
@@ -36,7 +35,16 @@ export const batchTests: TestCases = {
       ],
     )
     assert.deepEqual(await harness.executeBatch([]), [])
-    await harness.advanceByTtls(0.7)
+  },
+  'each renewal of a batch extends its own lease': async (harness) => {
+    const ttlMs = 2 * harness.ttlMs
+    const holder = await harness.acquireExpectingHeld({ ttlMs })
+    const waiter = await harness.acquireExpectingWaiting({ waiterTtlMs: ttlMs })
+    const other = await harness.acquireExpectingHeld({ name: `${harness.lockName}:other`, ttlMs })
+    await harness.advanceByTtls(1.2)
+    const refs = [waiter, other, harness.createRequest(), holder].map(toRequestRef)
+    await harness.executeBatch(refs.map((ref) => ({ op: 'renew', ref, ttlMs }) as const))
+    await harness.advanceByTtls(1.2)
     await harness.renewExpectingStatus(holder, 'held')
     await harness.renewExpectingStatus(waiter, 'waiting')
     await harness.renewExpectingStatus(other, 'held')

@@ -9,7 +9,7 @@ import type { AcceptedRequest, Harness, RequestOverrides, TestCases } from './ha
 export const eventTests: TestCases = {
   'a waiter is notified when another backend releases a detached holder': async (harness) => {
     const other = await harness.createBackend()
-    const holder = await harness.acquireExpectingHeld({ detached: true, ttlMs: harness.longTtlMs })
+    const holder = await addHolder(harness, { detached: true })
     const waiter = await addWaiter(harness)
     const ref = { name: holder.name, ownerToken: holder.ownerToken }
     await harness.expectNotifiedAndGranted([waiter], () =>
@@ -17,13 +17,13 @@ export const eventTests: TestCases = {
     )
   },
   'a waiter is notified of its grant when the holder releases': async (harness) => {
-    const holder = await harness.acquireExpectingHeld()
+    const holder = await addHolder(harness)
     await harness.expectNotifiedAndGranted([await addWaiter(harness)], () =>
       harness.release(holder),
     )
   },
   'a waiter is notified of a release by another backend on the same server': async (harness) => {
-    const holder = await harness.acquireExpectingHeld()
+    const holder = await addHolder(harness)
     const on = await harness.createBackend()
     await harness.expectNotifiedAndGranted(
       [await addWaiter(harness, { on })],
@@ -32,21 +32,21 @@ export const eventTests: TestCases = {
     )
   },
   'a waiter is notified when a heavier waiter ahead of it cancels': async (harness) => {
-    await harness.acquireExpectingHeld({ capacity: 3, weight: 2 })
-    const heavy = await harness.acquireExpectingWaiting({ capacity: 3, weight: 2 })
+    await addHolder(harness, { capacity: 3, weight: 2 })
+    const heavy = await addWaiter(harness, { capacity: 3, weight: 2 })
     await harness.expectNotifiedAndGranted(
       [await addWaiter(harness, { capacity: 3, weight: 1 })],
       () => harness.release(heavy),
     )
   },
   'a waiter is notified when the holder is force-released': async (harness) => {
-    const holder = await harness.acquireExpectingHeld()
+    const holder = await addHolder(harness)
     await harness.expectNotifiedAndGranted([await addWaiter(harness)], () =>
       harness.forceRelease(holder),
     )
   },
   'an unsubscribed listener receives no events': async (harness) => {
-    const holder = await harness.acquireExpectingHeld()
+    const holder = await addHolder(harness)
     const waiter = await addWaiter(harness)
     const ended = harness.recordEvents()
     ended.stop()
@@ -98,6 +98,11 @@ export const eventTests: TestCases = {
     await harness.eventually('the other watcher must be notified', () => watcher.snapshot !== null)
     assert.equal(callCount, 0)
   },
+}
+
+/** Acquires a lease that outlasts the test, so that no expiry causes the expected event. */
+function addHolder(harness: Harness, overrides: RequestOverrides = {}): Promise<AcceptedRequest> {
+  return harness.acquireExpectingHeld({ ttlMs: harness.longTtlMs, ...overrides })
 }
 
 /** Queues a request that outlasts the wait for its event. */
