@@ -31,6 +31,7 @@ export const CASES: TestCases = {
 }
 
 const MAX_ATTEMPTS_IF_UNAVAILABLE = 4
+const TIMING_ERROR_CODES = ['ERR_ASSERTION', 'UNAVAILABLE', 'NOT_REPLICATED']
 
 export interface CaseOptions {
   /** The TTL of a case that waits for time to pass, and of every case on simulated time. */
@@ -45,21 +46,25 @@ export async function runCase(
   { ttlMs = 1000, untimedTtlMs = 60_000 }: CaseOptions = {},
 ): Promise<Harness['outcome']> {
   const fixture = await createFixture()
-  let lagMs = 0
-  let failure: string | undefined
+  const isRealTime = fixture.advance === sleep
+  let failure: { error: unknown; lagMs: number; ttlMs: number } | undefined
   const checkAndKeepFailure: Check = (harness) =>
     check(harness).catch((error: unknown) => {
-      lagMs = harness.lagMs
-      failure = `with a TTL of ${harness.ttlMs} ms: ${String(error).split('\n')[0]}`
+      failure = { error, lagMs: harness.lagMs, ttlMs: harness.ttlMs }
       throw error
     })
   const beginAttempt = async (): Promise<BackendFixture> => {
     if (failure === undefined) return fixture
+    const { error, lagMs } = failure
+    // Lag explains an expired lease or a timeout, but no other error, and none on simulated time.
+    const isTimingError = TIMING_ERROR_CODES.includes(String(getErrorCode(error)))
+    if (!isRealTime || !isTimingError) throw error
+    const file = basename(expect.getState().testPath ?? '')
+    const timing = `a TTL of ${failure.ttlMs} ms and a lag of ${Math.round(lagMs)} ms`
     // tools/matrix.mjs records this line.
-    console.error(`RETRIED ${basename(expect.getState().testPath ?? '')} > ${name}, ${failure}`)
+    console.error(`RETRIED ${file} > ${name}, with ${timing}: ${String(error).split('\n')[0]}`)
     return createFixture()
   }
-  const isRealTime = fixture.advance === sleep
   // The deadline for an event is one TTL, which must not grow.
   if (!isRealTime || Object.hasOwn(eventTests, name) || !(await passesWithoutTime(check)))
     return runTestWithRetries(checkAndKeepFailure, beginAttempt, ttlMs)
@@ -69,7 +74,7 @@ export async function runCase(
       return await runTestWithRetries(checkAndKeepFailure, beginAttempt, untimedTtlMs, 1)
     } catch (error) {
       // Some backends have fixed timeouts, and rely on the client to resend. A case has no client.
-      const hasTimedOut = getErrorCode(error) === 'UNAVAILABLE' && lagMs > ttlMs / 5
+      const hasTimedOut = getErrorCode(error) === 'UNAVAILABLE' && (failure?.lagMs ?? 0) > ttlMs / 5
       if (!hasTimedOut || attempt === MAX_ATTEMPTS_IF_UNAVAILABLE) throw error
     }
   }
