@@ -16,8 +16,6 @@ import type { World } from './wire.ts'
 
 /** The client's grace period after a change of leader, plus its backoff. */
 const GIVE_UP_MS = 400
-/** A client whose first reply comes from the new leader cannot see the change, and waits longer. */
-const UNKNOWN_TERM_EXTRA_MS = 1500
 /** Wall clocks and stored leases have whole milliseconds. */
 const ROUNDING_MS = 5
 
@@ -137,8 +135,7 @@ export class ReplyChecker {
       const answered = this.#calls.filter((other) => other.process === process && other.result)
       const noticedAt = answered.find((other) => other.sentAt > electedAt)?.settledAt ?? Infinity
       const pendingMs = Math.round(settledAt - noticedAt)
-      const knewTerm = answered.some((other) => other.settledAt < electedAt)
-      if (pendingMs > limitMs + (knewTerm ? 0 : UNKNOWN_TERM_EXTRA_MS))
+      if (pendingMs > limitMs)
         this.#report('stuck', call, `was pending ${pendingMs} ms after a reply of the new leader`)
     }
   }

@@ -36,14 +36,18 @@ function createClient() {
   const responses: Message<'WatchResponse'>[] = []
   const connectionFactory: EtcdConnectionFactory = async (...options) => {
     const connection = await openConnection(...options)
+    let streamCount = 0
     return {
       endpoint: connection.endpoint,
       call: (...request) => connection.call(...request),
-      watch: (listener) =>
-        connection.watch((response) => {
+      watch(listener) {
+        // The first stream only reads the Raft term.
+        if (streamCount++ === 0) return connection.watch(listener)
+        return connection.watch((response) => {
           responses.push(response)
           listener(response)
-        }),
+        })
+      },
     }
   }
   return {

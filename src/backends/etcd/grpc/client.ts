@@ -18,7 +18,7 @@ import { resolveHost } from '../../../runtime/dns.ts'
 import type { Runtime } from '../../../runtime/runtime.ts'
 import { realRuntime, sleepFor } from '../../../runtime/runtime.ts'
 import type { Log } from '../../../util/log.ts'
-import { assertOneCluster, readHeader } from './cluster-id.ts'
+import { assertOneCluster, readHeader, readRaftTerm } from './cluster-id.ts'
 import type {
   Connection,
   WatchListener,
@@ -203,8 +203,19 @@ export class EtcdClient {
       assertOneCluster(lookups, open, this.runtime, closing),
     ])
     this.#leaderChangeMonitor.raftTerm ||= raftTerm
+    if (raftTerm === 0) void this.#learnRaftTerm(connection)
     this.#hasComparedClusters = !closing.aborted
     return connection
+  }
+
+  /**
+   * Asks for the term ahead of the first calls, which do not wait for the reply. A URL with one
+   * address, such as that of a load balancer, has no check of the cluster ID to supply the term.
+   */
+  async #learnRaftTerm(connection: Connection): Promise<void> {
+    // The calls report a connection that has ended.
+    const raftTerm = await readRaftTerm(connection).catch(() => 0)
+    this.#leaderChangeMonitor.raftTerm ||= raftTerm
   }
 
   /** Connects to the first member that accepts a connection. */

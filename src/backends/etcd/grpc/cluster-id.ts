@@ -66,6 +66,11 @@ export async function assertOneCluster(
   return raftTerm
 }
 
+/** Reads a member's Raft term, without a login. */
+export async function readRaftTerm(connection: Connection): Promise<number> {
+  return (await readHeader(connection))?.raftTerm ?? NO_LEADER_TERM
+}
+
 /**
  * Reads the header of a watch response, which has the IDs of the cluster and the member. Unlike
  * `Status`, this needs no login (about 100 ms of server CPU time), because even a denied watch

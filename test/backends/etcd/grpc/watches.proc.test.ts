@@ -33,7 +33,8 @@ test('if the connection is lost in the tick in which a watch opens, the next one
       watch(...args) {
         const stream = connection.watch(...args)
         watchCount += 1
-        if (watchCount === 1) onLost(new Error('the connection was lost'))
+        // The first stream only reads the Raft term.
+        if (watchCount === 2) onLost(new Error('the connection was lost'))
         return stream
       },
     }
@@ -57,7 +58,7 @@ test('if the connection is lost in the tick in which a watch opens, the next one
     ownerToken: 'second',
   })) as WaitingResult
   dropContention(events, 'a')
-  await expect.poll(() => watchCount).toBe(2)
+  await expect.poll(() => watchCount).toBe(3)
   await bindCommands(holder).release({ ...request, ownerToken: 'first' })
   await expect.poll(() => events).toEqual([{ type: 'request-changed', name: 'a', fencingToken }])
 })

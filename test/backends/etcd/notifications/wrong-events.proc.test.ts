@@ -50,6 +50,7 @@ async function acquireAndWatch(request: LockRequest) {
   let callsInFlight = 0
   const connectionFactory: EtcdConnectionFactory = async (...options) => {
     const connection = await openConnection(...options)
+    let streamCount = 0
     return {
       endpoint: connection.endpoint,
       call(...request) {
@@ -57,6 +58,8 @@ async function acquireAndWatch(request: LockRequest) {
         return connection.call(...request).finally(() => (callsInFlight -= 1))
       },
       watch(listener) {
+        // The first stream only reads the Raft term.
+        if (streamCount++ === 0) return connection.watch(listener)
         const stream = connection.watch((response) => {
           if (response.created) createdCount += 1
           // The watch of a queue receives every event, and that of a key only its own.
