@@ -182,6 +182,8 @@ export class QueueAppender {
     const sequence = this.#lastSequence
     const { requests } = await this.#dependencies.queues.read(this.#name)
     this.#lastRead = { requests, sequence }
+    const hasDelayedWait = [...this.#pending].some(({ request }) => request.blocking)
+    if (hasDelayedWait) this.#dependencies.notifications.reportContention(this.#name)
   }
 
   async #revokeUnusedLease(local: LocalRequest): Promise<void> {

@@ -262,3 +262,18 @@ test.each([
   for (const holder of holders) await other.release(holder)
   expect(await acquireAndRelease()).toEqual({ status: 'held', hasReported: true })
 })
+
+test.each([
+  ['a blocking acquire', true],
+  ['another try', false],
+])('the read of a try is reported only if it delays a wait: %s', async (name, blocking) => {
+  const { acquire, backend } = createBackend()
+  let hasReported = false
+  backend.subscribe(({ type }) => (hasReported ||= type === 'contention'))
+  const results = await Promise.all([
+    acquire(createRequest(name, { ...PERMIT, blocking: false })),
+    acquire(createRequest(name, { ...PERMIT, blocking })),
+  ])
+  expect(results).toMatchObject([{ status: 'held' }, { status: 'held' }])
+  expect(hasReported).toBe(blocking)
+})
