@@ -8,10 +8,12 @@
  * - a reply to any other command, unless the command was overtaken (see {@link isOvertaken})
  * - a reply to a command that was sent earlier, even if it was overtaken: a server may work through
  *   a long queue of writes while it answers reads at once
- * - for a limited time, contention on its name: a write conflict, after which the backend retries
+ * - for a limited time, contention on its name: a write conflict, after which the backend retries,
+ *   or for a blocking `acquire` any reply for that name
  *
  * **Resets.** A firewall can drop a connection silently, so connections are reset well before the
- * timeout. That leaves time to resend the command.
+ * timeout. That leaves time to resend the command. Later replies for its name do not postpone a
+ * reset, because they may arrive on another connection.
  *
  * **Hung shards.** Their commands and retries would fill the window, and starve the locks on
  * healthy shards. So each shard has a circuit breaker.
@@ -67,6 +69,8 @@ interface MutableCallRecord {
   sequence: number
   /** The last progress that counts for it even if it is overtaken. */
   progressAt: TimeoutInstant
+  /** For a blocking `acquire`, the last reply for its name, which postpones only its timeout. */
+  nameRepliedAt: TimeoutInstant
   /** Set while it is in flight to a known shard. */
   shard: Shard | undefined
 }
@@ -101,6 +105,18 @@ export function isConnectionDead(
   return silentMs >= minSilentMs || isOvertaken(overtakenByMs, idleMs)
 }
 
+/** Returns the last sign of contention on the name of a call in flight, if that counts for it. */
+function getContendedAt(
+  timesByName: ReadonlyMap<string, TimeoutInstant>,
+  { command, transmittedAt }: CallRecord,
+  now: TimeoutInstant,
+): TimeoutInstant {
+  if (!command || msBetween(transmittedAt, now) >= MAX_CONTENTION_MS) return DISTANT_PAST
+  // A try must not wait for its competitors to finish.
+  if (command.op === 'acquire' && !command.request.blocking) return DISTANT_PAST
+  return timesByName.get(getQueueName(command)) ?? DISTANT_PAST
+}
+
 type MonitoredBackend = Pick<Backend, 'getActivity' | 'getShard' | 'resetConnections'>
 
 export class ServerHealth {
@@ -130,8 +146,12 @@ export class ServerHealth {
     sequence: Infinity,
     at: DISTANT_PAST,
   }
+  /** The last reply per name since the last `applyRecentProgress`. */
+  readonly #replyTimes = new Map<string, TimeoutInstant>()
   /** The last write conflict per name since the last `applyRecentProgress`. */
   readonly #conflictTimes = new Map<string, TimeoutInstant>()
+  /** Replies are recorded per name only while a command is slow, to keep the fast path cheap. */
+  #hasSlowCommands = false
   readonly #shardsByAddress = new Map<string, Shard>()
 
   constructor(backend: MonitoredBackend, requestTimeoutMs: number) {
@@ -160,6 +180,7 @@ export class ServerHealth {
       transmittedAt: NEVER,
       sequence: 0,
       progressAt: submittedAt,
+      nameRepliedAt: DISTANT_PAST,
       shard: undefined,
     }
   }
@@ -187,6 +208,7 @@ export class ServerHealth {
       this.#earliestReply.sequence = sequence
       this.#earliestReply.at = now
     }
+    if (this.#hasSlowCommands) this.#replyTimes.set(getQueueName(command), now)
     // The shard of a command that had to wait for a connection is only known now.
     const shard = call.shard ?? this.#getShard(command)
     if (shard) shard.lastSentAt = DISTANT_PAST
@@ -224,21 +246,26 @@ export class ServerHealth {
     inFlight: Iterable<{ readonly record: MutableCallRecord }>,
     now: TimeoutInstant,
   ): void {
+    this.#hasSlowCommands = false
     for (const { record } of inFlight) {
-      if (this.#earliestReply.sequence < record.sequence)
+      const { sequence, transmittedAt } = record
+      if (msBetween(transmittedAt, now) >= MIN_SILENCE_MS) this.#hasSlowCommands = true
+      if (this.#earliestReply.sequence < sequence)
         record.progressAt = latest(record.progressAt, this.#earliestReply.at)
-      record.progressAt = latest(record.progressAt, this.#getContendedAt(record, now))
+      record.progressAt = latest(
+        record.progressAt,
+        getContendedAt(this.#conflictTimes, record, now),
+      )
+      record.nameRepliedAt = this.#getNameRepliedAt(record, now)
     }
     this.#earliestReply.sequence = Infinity
+    this.#replyTimes.clear()
     this.#conflictTimes.clear()
   }
 
-  /** Returns the last contention that counts for a call in flight, and has not been credited. */
-  #getContendedAt({ command, transmittedAt }: CallRecord, now: TimeoutInstant): TimeoutInstant {
-    if (!command || msBetween(transmittedAt, now) >= MAX_CONTENTION_MS) return DISTANT_PAST
-    // A try must not wait for its competitors to finish.
-    if (command.op === 'acquire' && !command.request.blocking) return DISTANT_PAST
-    return this.#conflictTimes.get(getQueueName(command)) ?? DISTANT_PAST
+  #getNameRepliedAt(call: CallRecord, now: TimeoutInstant): TimeoutInstant {
+    if (call.command?.op !== 'acquire') return DISTANT_PAST
+    return latest(call.nameRepliedAt, getContendedAt(this.#replyTimes, call, now))
   }
 
   /** Returns the last progress for a call, or `undefined` if it has seen none. */
@@ -251,7 +278,8 @@ export class ServerHealth {
     const waitedMs = msBetween(submittedAt, now)
     const limitMs = Math.min(Math.max(waitedMs, minLimitMs), this.#requestTimeoutMs)
     // A short wait can end before the next `applyRecentProgress`.
-    const contendedAt = this.#getContendedAt(call, now)
+    const conflictAt = getContendedAt(this.#conflictTimes, call, now)
+    const contendedAt = latest(conflictAt, this.#getNameRepliedAt(call, now))
     const progressAt = latest(this.#getProgressWithin(call, limitMs), contendedAt)
     return progressAt > submittedAt ? progressAt : undefined
   }
@@ -285,7 +313,7 @@ export class ServerHealth {
 
   /** Returns when a call in flight times out if it sees no further progress. */
   getTimeoutAt(call: CallRecord, timeoutMs: number): TimeoutInstant {
-    return addMs(this.#getProgressWithin(call, timeoutMs), timeoutMs)
+    return addMs(latest(this.#getProgressWithin(call, timeoutMs), call.nameRepliedAt), timeoutMs)
   }
 
   /** Returns when a call in the client's queue times out if the server makes no further progress. */
