@@ -31,6 +31,7 @@ function setUp(options: ConnectOptions = {}): Fixture {
   const view = createBackendView(sharedBackend)
   let lost: 'requests' | 'replies' | undefined
   let isLostOnce = false
+  let lostOnceAt = Infinity
   let rejectInFlight: (error: Error) => void = () => {}
   const openConnection = (): Promise<never> => {
     const connectionClosed = new Promise<never>((_, reject) => (rejectInFlight = reject))
@@ -43,6 +44,7 @@ function setUp(options: ConnectOptions = {}): Fixture {
     ...{ kind: 'wired' },
     execute<C extends Command>(commands: readonly C[]) {
       const isLost = isLostOnce ? 'replies' : lost
+      if (isLostOnce) lostOnceAt = runtime.monotonicMs()
       isLostOnce = false
       const outcomes = isLost === 'requests' ? [] : view.execute(commands)
       const reply = async (index: number): Promise<CommandResult<C>> => {
@@ -56,10 +58,14 @@ function setUp(options: ConnectOptions = {}): Fixture {
       }
       return commands.map((_, index) => reply(index))
     },
-    getActivity: () => ({ silentMs: runtime.monotonicMs() - repliedAt }),
+    getActivity: () => ({
+      silentMs: runtime.monotonicMs() - repliedAt,
+      overtakenByMs: repliedAt - lostOnceAt,
+    }),
     resetConnections() {
       fixture.connectionCount += 1
       lost = undefined
+      lostOnceAt = Infinity
       rejectInFlight(new BackendError('UNAVAILABLE', 'the connection was closed'))
       connectionClosed = openConnection()
     },
