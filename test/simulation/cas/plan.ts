@@ -17,7 +17,7 @@ export function generateCasPlan(seed: number): Plan {
     (fault) => fault.kind !== 'message' || fault.effect !== 'evict-again',
   )
   const maxClockSkewMs = seed % 4 > 1 ? MAX_CLOCK_SKEW_MS : 0
-  return {
+  const storePlan: Plan = {
     ...plan,
     server: {
       ...server,
@@ -32,10 +32,11 @@ export function generateCasPlan(seed: number): Plan {
       ...process,
       requestTimeoutMs: 20 * process.requestTimeoutMs,
     })),
-    // Only one clock may be wrong at a time.
-    faults: maxClockSkewMs > 0 ? faults : withClockJumps({ ...plan, faults }),
+    faults,
     allowance: { ...allowance, ...getStoreAllowance(TIMEOUT_MS, maxClockSkewMs) },
   }
+  // Only one clock may be wrong at a time.
+  return maxClockSkewMs > 0 ? storePlan : withClockJumps(storePlan)
 }
 
 /** Returns the extra time that a store with this reply timeout may take. */

@@ -26,7 +26,7 @@ const DATA_LOSS_PERIOD = 6
 
 export function generateMemoryPlan(seed: number): Plan {
   const plan = generateSingleServerPlan(seed)
-  if (seed % DATA_LOSS_PERIOD > 0) return { ...plan, faults: withClockJumps(plan) }
+  if (seed % DATA_LOSS_PERIOD > 0) return withClockJumps(plan)
   // Holders notice within the grace period only if no other fault delays them.
   const network = { ...plan.network, tailRate: 0, lossRate: 0, duplicateRate: 0 }
   const atMs = new Random(seed, 8).between(0, plan.faultsUntilMs)
@@ -34,18 +34,14 @@ export function generateMemoryPlan(seed: number): Plan {
 }
 
 /**
- * Returns the plan's faults plus jumps of the server's clock. Only one clock may be wrong at a
- * time, so no other clock jumps then. In a long schedule, accumulated drift exceeds a lease's
- * safety margin.
+ * Adds jumps of the server's clock to a short plan. Only one clock may be wrong at a time, so no
+ * other clock jumps then. After a forward jump, a lease is measured from its holder's wall clock to
+ * another client's. Those must not drift, or they differ by the safety margin within two leases.
  */
-export function withClockJumps({
-  seed,
-  faults,
-  faultsUntilMs,
-  processes,
-}: Plan): readonly FaultPlan[] {
+export function withClockJumps(plan: Plan): Plan {
+  const { seed, faults, faultsUntilMs, processes } = plan
   if (faultsUntilMs > 2000 || faults.some(({ kind }) => kind === 'jump' || kind === 'sleep'))
-    return faults
+    return plan
   const random = new Random(seed, 7)
   const ttlMs = processes[0]!.claimTimeoutMs
   // Two forward jumps within one lease can cause two holders.
@@ -55,7 +51,12 @@ export function withClockJumps({
   ]
     .slice(...random.pick([[0], [1], [0, 1]]))
     .map((byMs) => ({ kind: 'clock', atMs: random.between(0, faultsUntilMs), byMs }) as const)
-  return [...faults, ...jumps]
+  const jumpsForward = jumps.some(({ byMs }) => byMs > 0)
+  return {
+    ...plan,
+    processes: jumpsForward ? processes.map((process) => ({ ...process, drift: 0 })) : processes,
+    faults: [...faults, ...jumps],
+  }
 }
 
 /** Generates a plan for a single server that never loses its data. */
