@@ -108,7 +108,8 @@ function countBatchable(pending: readonly PendingTransaction[]): number {
     for (const op of transaction.success ?? []) {
       const key = (op.requestPut ?? op.requestDeleteRange)?.key?.toString('latin1')
       if (key === undefined) continue
-      if (writtenKeys.has(key)) return count
+      // A transaction that repeats its own key goes alone, and etcd rejects it.
+      if (writtenKeys.has(key)) return Math.max(count, 1)
       writtenKeys.add(key)
     }
     count += 1
