@@ -93,11 +93,11 @@ async function clearQueue(): Promise<void> {
 async function connectOrExit(): Promise<Locks> {
   try {
     const client = connect({ prefix })
-    await client.admin.inspect('account') // a client connects on first use
+    await client.run('account', () => {}) // fails if the backend is unreachable or read-only
     return client
   } catch (error) {
     console.error(`The demo cannot start: ${(error as Error).message}`)
-    console.error('Check HOLDFAST_URL. Without that variable, the demo needs no server.')
+    console.error('Check HOLDFAST_URL. Without it, the demo keeps its lock in your home directory.')
     process.exit(1)
   }
 }
