@@ -392,7 +392,7 @@ async function runTests(node, args, env, onLine) {
   const PATH = [dirname(node), ...runtimes, process.env.PATH].join(delimiter)
   const options = { cwd: root, stdio: ['ignore', 'pipe', 'inherit'], env: { ...env, PATH } }
   const tests = spawn(node, [join(root, 'tools/test.mjs'), ...args], { ...options, detached: true })
-  // Tests and servers that outlive their row would slow down the next one. Some may be frozen.
+  // Tests and servers that outlive their row would slow down the next one. Some may be paused.
   const endProcessGroup = deferCommand('kill -TERM "-$1"; kill -CONT "-$1"', String(tests.pid))
   tests.once('exit', endProcessGroup)
   createInterface({ input: tests.stdout }).on('line', onLine)
