@@ -1,5 +1,5 @@
 /**
- * Checks a history in a worker thread. A long history takes over a minute, and the main thread must
+ * Checks a history in a worker thread. A long history takes many seconds, and the main thread must
  * meanwhile serve the proxies and registers of concurrent tests.
  */
 import { once } from 'node:events'

@@ -459,3 +459,30 @@ test('exclusion reports a violation exactly when the holders exceed the capacity
     { numRuns: 2000 },
   )
 })
+
+test('the checkers read a history a fixed number of times, however many leases it has', () => {
+  const countReads = (leaseCount: number): number => {
+    const builder = createHistory()
+    for (let fencingToken = 1; fencingToken <= leaseCount; fencingToken += 1) {
+      const at = fencingToken * 10
+      const hold = `h${fencingToken}`
+      const tokenCall = { kind: 'token-call', hold, op: 'renew', outcome: 'not-found' } as const
+      builder
+        .at(at, 'w', { kind: 'invoked', hold, name: 'n', waits: true })
+        .at(at + 1, 'w', { ...granted, hold, fencingToken, isDetached: true, until: at + 100 })
+        .at(at + 2, 'w', { kind: 'released', hold })
+        .at(at + 3, 'w', { ...tokenCall, until: at + 4 })
+    }
+    const history = builder.history()
+    let readCount = 0
+    const events = new Proxy(history.events, {
+      get(target, key): unknown {
+        readCount += 1
+        return Reflect.get(target, key)
+      },
+    })
+    expect(check({ ...history, events }, LIMITS)).toEqual([])
+    return readCount
+  }
+  expect(countReads(100)).toBeLessThanOrEqual(10 * countReads(10))
+})

@@ -9,18 +9,26 @@
  * Skips the leases that a data loss may have removed or restored, and ignores the deadlines of
  * processes whose clocks are too slow.
  */
-import type { History, Hold, TokenCall, Violation } from '../history.ts'
+import type { History, Hold, Released, Removed, TokenCall, Violation } from '../history.ts'
 import { groupBy, evidence, requestKey, trustedDeadlines } from '../history.ts'
 import { isNearRestart } from './orphans.ts'
 
 export function detached(history: History): Violation[] {
   const allCalls = history.events.filter((event) => event.kind === 'token-call')
+  const releases = groupBy(
+    history.events.filter((event) => event.kind === 'released'),
+    ({ hold }) => hold,
+  )
+  const removals = groupBy(
+    history.events.filter((event) => event.kind === 'removed'),
+    requestKey,
+  )
   return [...groupBy(allCalls, ({ hold }) => hold)].flatMap(([id, calls]) => {
     const hold = history.holds.get(id)!
     if (isAffectedByDataLoss(history, hold, calls)) return []
     return [
-      ...findEarlyEnd(history, hold, calls),
-      ...findSuccessAfterEnd(history, hold, calls),
+      ...findEarlyEnd(history, hold, calls, releases.get(id) ?? []),
+      ...findSuccessAfterEnd(history, calls, removals.get(requestKey(hold.granted!))?.[0]),
     ].map(({ text, events }) => ({
       checker: 'detached',
       text: `${id}: ${text}`,
@@ -42,7 +50,12 @@ function isAffectedByDataLoss(
   )
 }
 
-function findEarlyEnd(history: History, hold: Hold, calls: readonly TokenCall[]): Finding[] {
+function findEarlyEnd(
+  history: History,
+  hold: Hold,
+  calls: readonly TokenCall[],
+  releases: readonly Released[],
+): Finding[] {
   const { granted, released } = hold
   const heldUntil = Math.min(
     Math.max(...trustedDeadlines(hold, history.tooSlowProcesses).map(({ until }) => until)),
@@ -51,9 +64,7 @@ function findEarlyEnd(history: History, hold: Hold, calls: readonly TokenCall[])
   const early = calls.find((call) => {
     if (call.outcome !== 'not-found' || call.until >= heldUntil) return false
     // `released` precedes every release call, so it also exists if the caller was killed.
-    const releaseCount = history.events.filter(
-      (event) => event.kind === 'released' && event.hold === hold.id && event.at <= call.until,
-    ).length
+    const releaseCount = releases.filter(({ at }) => at <= call.until).length
     return !released || releaseCount <= (call.op === 'release' ? 1 : 0)
   })
   if (!early) return []
@@ -61,14 +72,14 @@ function findEarlyEnd(history: History, hold: Hold, calls: readonly TokenCall[])
   return [{ text, events: [early] }]
 }
 
-function findSuccessAfterEnd(history: History, hold: Hold, calls: readonly TokenCall[]): Finding[] {
+function findSuccessAfterEnd(
+  history: History,
+  calls: readonly TokenCall[],
+  removed: Removed | undefined,
+): Finding[] {
   const successes = calls.filter(({ outcome }) => outcome === 'succeeded')
   const releases = successes.filter(({ op }) => op === 'release')
   const ends = [...releases, ...calls.filter(({ outcome }) => outcome === 'not-found')]
-  const key = requestKey(hold.granted!)
-  const removed = history.events.find(
-    (event) => event.kind === 'removed' && requestKey(event) === key,
-  )
   const findings: Finding[] = []
   if (releases.length > 1)
     findings.push({ text: `${releases.length} releases returned true`, events: releases })
