@@ -1,7 +1,7 @@
 /** MongoDB: through a URL, and through the user's client. */
 import { createRequire } from 'node:module'
 import { MongoClient } from 'mongodb'
-import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
 import {
   createMongoBackend,
   createMongoBackendFromClient,
@@ -11,6 +11,9 @@ import { LazyBackend } from '../../src/backends/shared/lazy.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import { DatabaseServer, MONGODB } from '../harness/servers/database.ts'
 import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
+
+// With more cases at a time, a busy machine delays commands for longer than their leases last.
+vi.setConfig({ maxConcurrency: 3 })
 
 /** MongoDB has no `watch`, but `LazyBackend` has the method whichever backend it loads. */
 const WATCH_TESTS = Object.keys(eventTests).filter((name) => name.includes('watcher'))

@@ -6,6 +6,7 @@ import { Cluster as Cluster5 } from 'ioredis5'
 import { createCluster } from 'redis'
 import { createCluster as createCluster5 } from 'redis5'
 import { describe, expect, onTestFinished, test } from 'vitest'
+import type { Backend } from '../../../src/contract.ts'
 import { redis } from '../../../src/backends/redis/index.ts'
 import { createBackendForUrl } from '../../../src/entries/connect.ts'
 import type { Locks } from '../../../src/index.ts'
@@ -29,19 +30,46 @@ import { expectNoSpare } from '../../harness/helpers/redundancy.ts'
 const sentinels = closeAfterFile(await SentinelGroup.start())
 const cluster = closeAfterFile(await ClusterGroup.start())
 
+/**
+ * Holds commands back until a reset has finished, which a cluster does in the background. The case
+ * about resets inspects only once, and an `inspect` on the old connection would not resubscribe.
+ */
+function withBlockingReset(backend: Backend): Backend {
+  let reset: Promise<void> | undefined
+  const overrides: Pick<Backend, 'execute' | 'resetConnections'> = {
+    resetConnections(isPartial) {
+      reset = new Promise((resolve) => {
+        backend.subscribe(({ type }) => type === 'resync' && resolve())
+      })
+      backend.resetConnections!(isPartial)
+    },
+    execute(commands) {
+      if (!reset) return backend.execute(commands)
+      const sent = reset.then(() => backend.execute(commands))
+      return commands.map((_, index) => sent.then((results) => results[index]!))
+    },
+  }
+  return new Proxy(backend, {
+    get(target, key): unknown {
+      const value: unknown = Reflect.get(Object.hasOwn(overrides, key) ? overrides : target, key)
+      return typeof value === 'function' ? value.bind(target) : value
+    },
+  })
+}
+
 if (IS_MATRIX) {
   describeConformance('a primary under sentinels', () =>
     createRealTimeFixture(() => createBackendForUrl(sentinels.url)),
   )
   describeConformance('a cluster', () =>
-    createRealTimeFixture(() => createBackendForUrl(cluster.url)),
+    createRealTimeFixture(() => withBlockingReset(createBackendForUrl(cluster.url))),
   )
   describeConformance('a cluster through node-redis', async () => {
     const client = createCluster({ rootNodes: cluster.servers.map(({ url }) => ({ url })) })
     client.on('error', () => {})
     await client.connect()
     return createRealTimeFixture(
-      () => redis(client),
+      () => withBlockingReset(redis(client)),
       () => client.destroy(),
     )
   })
