@@ -39,8 +39,11 @@ export class Notifications {
   /** The number of subscriptions that have failed in a row. */
   #failureCount = 0
   readonly #watchers = new Watchers()
-  /** When to subscribe to announcements next. `Infinity` while that is in flight or has succeeded. */
-  #subscribeToAnnouncementsAt = -Infinity
+  /**
+   * When to subscribe to announcements next. `Infinity` while that is in flight or has succeeded.
+   * Replaced after a lost command connection, so that an interrupted attempt causes no backoff.
+   */
+  #announcements = { subscribeAt: -Infinity }
   #lastEventAt = -Infinity
   /** Runs while a waiter's grant event has not arrived. See `untrackAndCheckSubscription`. */
   #missedEventTimer: Timer | undefined
@@ -76,15 +79,15 @@ export class Notifications {
 
   /** Subscribes to announcements if there are watchers. The subscription ends with its connection. */
   subscribeIfWatched(): void {
-    if (this.#watchers.isEmpty || this.#runtime.monotonicMs() < this.#subscribeToAnnouncementsAt)
-      return
-    this.#subscribeToAnnouncementsAt = Infinity
+    const announcements = this.#announcements
+    if (this.#watchers.isEmpty || this.#runtime.monotonicMs() < announcements.subscribeAt) return
+    announcements.subscribeAt = Infinity
     this.#pubSubConnection
       .use((connection) => connection.subscribe(this.#keyBuilder.announcementChannel))
       .then(
         () => this.#watchers.notifyAll(),
         () => {
-          this.#subscribeToAnnouncementsAt = this.#runtime.monotonicMs() + MAX_BACKOFF_MS
+          announcements.subscribeAt = this.#runtime.monotonicMs() + MAX_BACKOFF_MS
         },
       )
   }
@@ -155,6 +158,7 @@ export class Notifications {
    * makes holders renew immediately.
    */
   handleCommandConnectionLoss(): void {
+    this.#announcements = { subscribeAt: -Infinity }
     this.#pubSubConnection.disconnect(unresponsiveError())
     this.#listeners.emit({ type: 'resync' })
   }
@@ -180,7 +184,7 @@ export class Notifications {
 
   /** Makes waiters poll. Their next `waiting` reply opens a new subscription. */
   #handlePubSubClose(): void {
-    this.#subscribeToAnnouncementsAt = -Infinity
+    this.#announcements.subscribeAt = -Infinity
     // A proxy rejects SUBSCRIBE by closing the connection, which must not end the backoff.
     if (this.hasSubscriptionFailed) return
     this.#subscription = undefined

@@ -7,8 +7,9 @@ import { pipeline } from 'node:stream'
 import { Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { createClient as createClient5 } from 'redis5'
-import { expect, onTestFinished, test } from 'vitest'
+import { expect, onTestFinished, test, vi } from 'vitest'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
+import { createBackendForUrl } from '../../../src/entries/connect.ts'
 import { connect } from '../../harness/connect.ts'
 import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
@@ -161,4 +162,16 @@ test('if a host with two addresses refuses both connections, the error has a cau
   const locks = closeAfterTest(connect('redis://localhost:1'))
   const error = { code: 'UNAVAILABLE', message: expect.stringContaining('ECONNREFUSED') as string }
   await expect(locks.tryAcquire('a')).rejects.toMatchObject(error)
+})
+
+test('a watcher subscribes with its next inspect after a reset has interrupted its subscription', async () => {
+  const backend = closeAfterTest(createBackendForUrl(server.url))
+  const inspect = (): unknown => backend.execute([{ op: 'inspect', name: 'lock:a' }])[0]
+  const listener = vi.fn<() => void>()
+  backend.watch!('lock:a', listener)
+  await inspect()
+  backend.resetConnections!(false)
+  expect(listener).not.toHaveBeenCalled()
+  await inspect()
+  await expect.poll(() => listener).toHaveBeenCalled()
 })
