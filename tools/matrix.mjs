@@ -2,7 +2,7 @@
  * Tests what `.ci/run` leaves out: other versions, other systems, and the exhaustive checks. Each
  * row runs only the tests that its difference can affect. Ends with a summary.
  *
- *   npm run test:matrix                 all rows, in about 90 minutes on two cores
+ *   npm run test:matrix                 all rows, in about two hours on two cores
  *   npm run test:matrix node- redis     the rows whose name contains one of these words
  *   npm run test:matrix -- --list       the names of the rows
  *   npm run test:matrix -- --install    first installs the rows' Debian packages, as root
