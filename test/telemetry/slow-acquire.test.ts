@@ -83,6 +83,15 @@ test('behind a holder that has just exited, the warning and the error say when i
   await expect(time.runUntilSettled(locks.acquire('a', { wait: 0 }))).rejects.toThrow(hint)
 })
 
+test('the error of a full semaphore gives the expiry of the holder that it names', async () => {
+  const { time, locks, peer } = createWorld()
+  await peer.locks.semaphore('a', 2).acquire({ ttl: '30s', label: 'first' })
+  await peer.locks.semaphore('a', 2).acquire({ ttl: '5s' })
+  await expect(time.runUntilSettled(locks.semaphore('a', 2).acquire({ wait: 0 }))).rejects.toThrow(
+    /\(first\).* Its lease expires in 30 s/,
+  )
+})
+
 test.for(['locks', 'peer'] as const)(
   'ordinary contention with %s is blamed on neither a crash nor a missing release',
   async (holder) => {

@@ -808,11 +808,12 @@ function createRejectedResult(
   queue: Queue,
   now: ClockReading,
 ): RejectedResult {
-  const holderMetadata = queue.entries[0]!.metadata
+  const firstHolder = queue.entries[0]!
+  const holderMetadata = firstHolder.metadata
   return {
     status: 'rejected',
     reason,
-    retryAfterMs: getMinHolderRemainingMs(queue, now),
+    retryAfterMs: getRemainingMs(firstHolder, now),
     ...(holderMetadata === undefined ? {} : { holderMetadata }),
     ...(reason === 'capacity-mismatch' ? { capacity: queue.capacity } : {}),
   }

@@ -373,7 +373,7 @@ export class Model {
 
   #createRejectedResult(rows: readonly Row[], now: ClockReading) {
     const holder = rows[0]?.metadata
-    const retryAfterMs = this.#getEarliestExpiry(rows) - now.monotonicMs
+    const retryAfterMs = rows[0]!.expiresAt - now.monotonicMs
     return {
       status: 'rejected' as const,
       retryAfterMs,
