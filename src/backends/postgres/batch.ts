@@ -206,7 +206,7 @@ function encodeBatch(
   return JSON.stringify(commandsByName.map(([name, commands]) => ({ name, commands })))
 }
 
-/** Converts a command for the SQL functions. A known fencing token speeds up their lookup. */
+/** Converts a command for the SQL functions. */
 function toCommandJson(command: Command, channel: string): CommandJson {
   const { op } = command
   switch (op) {
@@ -238,7 +238,6 @@ function toCommandJson(command: Command, channel: string): CommandJson {
       return {
         op,
         owner_token: command.ref.ownerToken,
-        fencing_token: command.ref.fencingToken,
         ttl_us: toMicros(command.ttlMs),
       }
     case 'release': {
@@ -246,7 +245,6 @@ function toCommandJson(command: Command, channel: string): CommandJson {
       return {
         op,
         owner_token: ref.ownerToken,
-        fencing_token: ref.fencingToken,
         retain_us: toMicros(retainMs),
         tombstone,
         durable,
