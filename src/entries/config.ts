@@ -156,7 +156,7 @@ const MAX_IN_FLIGHT = 4096
  * Throughput is nearly the same for limits from 1 to 32. A higher limit keeps the order strict for
  * more callers, but makes each hand-over more expensive on stores that rewrite the whole queue.
  */
-const MAX_WAITERS_PER_NAME = 32
+const WAITER_SLOTS_PER_NAME = 32
 const SLOW_ACQUIRE_AFTER_MS = 5000
 const SLOW_ACQUIRE_INTERVAL_MS = 60_000
 
@@ -192,7 +192,7 @@ export function createLocks(
   const {
     requestTimeoutMs = REQUEST_TIMEOUT_MS,
     maxInFlight = MAX_IN_FLIGHT,
-    maxWaitersPerName = MAX_WAITERS_PER_NAME,
+    waiterSlotsPerName = WAITER_SLOTS_PER_NAME,
     slowAcquireAfterMs = SLOW_ACQUIRE_AFTER_MS,
     slowAcquireIntervalMs = SLOW_ACQUIRE_INTERVAL_MS,
   } = limits
@@ -218,7 +218,7 @@ export function createLocks(
   const clientLimits = {
     requestTimeoutMs,
     maxInFlight,
-    maxWaitersPerName,
+    waiterSlotsPerName,
     waiterTtlMs,
     claimTimeoutMs,
     graceMs: parseFiniteDuration(grace, 'grace'),

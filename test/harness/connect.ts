@@ -14,13 +14,13 @@ export function connect(target: Target, options: TestOptions = {}): Locks {
     slowAcquireAfterMs,
     slowAcquireIntervalMs,
     maxInFlight,
-    maxWaitersPerName,
+    waiterSlotsPerName,
     ...rest
   } = options
   const timeouts = { requestTimeoutMs, waiterTtlMs, claimTimeoutMs }
   const reports = { slowAcquireAfterMs, slowAcquireIntervalMs }
   return connectWithTimeouts(
-    { ...timeouts, ...reports, maxInFlight, maxWaitersPerName },
+    { ...timeouts, ...reports, maxInFlight, waiterSlotsPerName },
     target,
     rest,
   )

@@ -68,7 +68,7 @@ function isReader({ weight, capacity }: { weight: number; capacity: number }): b
   return weight === 1 && capacity === MAX_CAPACITY
 }
 
-/** At most `maxWaitersPerName` callers of one client wait for the same name on the server. */
+/** At most `waiterSlotsPerName` callers of one client wait for the same name on the server. */
 function checkWaiterLimit(holds: readonly Hold[], { events }: History, plan: Plan): Violation[] {
   const blocking = holds.filter(({ invoked }) => invoked!.waits)
   const eventsByHold = groupBy(events, (event) => ('hold' in event && event.hold) || '')
@@ -85,7 +85,7 @@ function checkWaiterLimit(holds: readonly Hold[], { events }: History, plan: Pla
     group.flatMap(({ hold, entry }) => {
       const process = plan.processes.find(({ name }) => name === hold.process.split('/', 1)[0])
       const waiting = group.filter((wait) => wait.entry.at <= entry.at && entry.at < wait.until)
-      if (waiting.length <= (process?.maxWaitersPerName ?? Infinity)) return []
+      if (waiting.length <= (process?.waiterSlotsPerName ?? Infinity)) return []
       const text = `${waiting.length} callers of ${hold.process} wait for "${entry.name}" on the server`
       return { checker: 'waiter-limit', text, events: waiting.map((wait) => wait.entry) }
     }),

@@ -18,7 +18,7 @@ export function withLoad(plan: Plan): Plan {
     return {
       ...process,
       maxInFlight: random.pick([1, 1, 2, 4, undefined]),
-      maxWaitersPerName: random.pick([1, 1, 2, 4, undefined]),
+      waiterSlotsPerName: random.pick([1, 1, 2, 4, undefined]),
       bursts: Array.from({ length: random.integer(0, 2) }, (_, index) =>
         createBurst(random, plan, process, `${process.name}-${index}`),
       ),
@@ -103,7 +103,7 @@ function withSharedBursts(plan: Plan): Plan {
     )
     const burst = { afterMs: (atMs - process.startAtMs) * (1 + process.drift), tasks }
     const bursts = [...(process.bursts ?? []), burst]
-    return { ...process, maxInFlight: undefined, maxWaitersPerName: undefined, bursts }
+    return { ...process, maxInFlight: undefined, waiterSlotsPerName: undefined, bursts }
   })
   return { ...plan, processes }
 }

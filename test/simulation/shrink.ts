@@ -77,8 +77,8 @@ export function formatReport({ plan, events, traceLines, violations }: RunResult
   return [
     `seed ${plan.seed}, shrunk to ${plan.processes.length} processes and ${plan.faults.length} faults:`,
     ...(plan.features ? [`  features: ${plan.features.join(', ')}`] : []),
-    ...plan.processes.flatMap(({ name, maxInFlight, maxWaitersPerName }) =>
-      plan.hasLoad ? `  ${JSON.stringify({ name, maxInFlight, maxWaitersPerName })}` : [],
+    ...plan.processes.flatMap(({ name, maxInFlight, waiterSlotsPerName }) =>
+      plan.hasLoad ? `  ${JSON.stringify({ name, maxInFlight, waiterSlotsPerName })}` : [],
     ),
     ...plan.faults.map((fault) => `  ${JSON.stringify(fault)}`),
     ...sorted,

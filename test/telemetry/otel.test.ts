@@ -72,7 +72,7 @@ test('a waiter links to the first holder and to the one that took most of its wa
 
 test('a try, a timeout and a local waiter link to the holder; only the timeout is an error', async () => {
   const spans = recordSpans()
-  const { time, locks, peer } = createWorld({ maxWaitersPerName: 1 })
+  const { time, locks, peer } = createWorld({ waiterSlotsPerName: 1 })
   await peer.locks.acquire('a', { detached: true, ttl: '1m' })
   await locks.tryAcquire('a')
   trackOutcome(locks.acquire('a', { wait: '2s' }))

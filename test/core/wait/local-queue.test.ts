@@ -172,7 +172,7 @@ test('a try in the same tick sees that the local waiters were aborted', async ()
 test.each([0, 1, 2, 3, 4])(
   'a caller that arrives %i microtasks after an admission does not overtake it',
   async (microtasks) => {
-    const { time, locks, peer } = createWorld({ maxWaitersPerName: 2 })
+    const { time, locks, peer } = createWorld({ waiterSlotsPerName: 2 })
     const holder = await peer.locks.acquire('a')
     const controller = new AbortController()
     const order: string[] = []
@@ -190,7 +190,7 @@ test.each([0, 1, 2, 3, 4])(
 )
 
 test('a try does not overtake a local waiter that has just been admitted', async () => {
-  const { time, locks } = createWorld({ maxWaitersPerName: 1 })
+  const { time, locks } = createWorld({ waiterSlotsPerName: 1 })
   const holder = await locks.acquire('a')
   const controller = new AbortController()
   countOutcomes(1, () => locks.acquire('a', { signal: controller.signal }))
@@ -234,7 +234,7 @@ test('each caller emits one queued event and its slow-acquire reports', async ()
 
 test('a deadlock between two local waiters is reported', async () => {
   const warnings = collectWarnings()
-  const { time, locks } = createWorld({ maxWaitersPerName: 1 })
+  const { time, locks } = createWorld({ waiterSlotsPerName: 1 })
   const sleep = (): Promise<void> =>
     new Promise((resolve) => void time.runtime().after(100, resolve))
   countOutcomes(1, () => locks.run('a', () => sleep().then(() => locks.acquire('b'))))

@@ -122,7 +122,7 @@ function generateProcess(swarm: Swarm, stream: number): ProcessPlan {
     lanes: Array.from({ length: uses(swarm, 'lanes') ? random.integer(2, 3) : 1 }, () =>
       Array.from({ length: random.integer(1, 2) }, () => generateTask(swarm)),
     ),
-    maxWaitersPerName: features.has('local-queue') ? 1 : undefined,
+    waiterSlotsPerName: features.has('local-queue') ? 1 : undefined,
     sendsBatches: random.chance(0.5),
   }
 }
