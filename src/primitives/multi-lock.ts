@@ -7,6 +7,7 @@ import type { LeaseLostError } from '../errors.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import type { LeaseHandle, InternalLease, MultiLease } from '../core/lease/lease.ts'
 import { BaseLeaseHandle } from '../core/lease/lease.ts'
+import { CallDeadline } from '../core/request/call-deadline.ts'
 import type { LockTrace } from '../core/request/lock-trace.ts'
 import { traceChannel } from '../core/request/lock-trace.ts'
 import type { AcquireOptions, ResolvedOptions } from '../core/request/options.ts'
@@ -43,8 +44,9 @@ async function acquireSorted(
 ): Promise<MultiLeaseHandle> {
   const { timeouts } = client.timing
   const startedAt = timeouts.now()
+  const deadline = new CallDeadline(startedAt, requests[0]!.waitMs)
   for (;;) {
-    const leases = await new MultiAcquisition(client, requests, startedAt).run()
+    const leases = await new MultiAcquisition(client, requests, deadline).run()
     if (leases) return new MultiLeaseHandle(leases, prefix, msBetween(startedAt, timeouts.now()))
   }
 }

@@ -3,7 +3,8 @@
  *
  * A waiter is not notified of hand-overs ahead of it, so it reads the holders: when it is queued,
  * and again each time its wait has doubled. The number of reads is logarithmic in the wait, and a
- * holder that accounts for more than half of a long wait is always found.
+ * holder that accounts for more than half of a long wait is always found. The waiters of one
+ * client share these reads.
  */
 import type { QueueSnapshot } from '../../contract.ts'
 import type { TimerHandle, TimerQueue } from '../../runtime/timer-queue.ts'
@@ -19,7 +20,7 @@ interface SampledWaiter {
   /** 0 while the waiter is in the local queue. */
   readonly fencingToken: number
   readonly waitedMs: number
-  inspect(): Promise<QueueSnapshot | null>
+  lookUpHolders(): Promise<QueueSnapshot | null>
 }
 
 /** Starts sampling. Cancel the returned timer when the wait ends. */
@@ -32,7 +33,7 @@ export function sampleBlockers(
   let timer: TimerHandle | undefined
   const sample = async (): Promise<void> => {
     // A failed read only costs a link. The waiter's own commands report the outage.
-    const snapshot = await waiter.inspect().catch(() => null)
+    const snapshot = await waiter.lookUpHolders().catch(() => null)
     if (isStopped) return
     const delayMs = Math.max(MIN_INTERVAL_MS, waiter.waitedMs)
     timer = timers.scheduleAfter(delayMs, () => void sample())

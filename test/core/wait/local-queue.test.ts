@@ -97,7 +97,10 @@ test('local waiters time out, abort and end on close like any other', async () =
   const first = countOutcomes(40, () => locks.acquire('a'))
   const timed = trackOutcome(locks.acquire('a', { wait: '1s' }))
   const aborted = countOutcomes(50, () => locks.acquire('a', { signal: controller.signal }))
-  await time.advance(1001)
+  await time.advance(999)
+  expect(timed.settled).toBe(false)
+  // Behind 41 others, the timeout has a jitter of up to a tenth.
+  await time.advance(101)
   expect(timed.error).toMatchObject({ ...TIMED_OUT, ahead: 41, holder: /backup/ })
   expect(getEventListeners(controller.signal, 'abort')).toHaveLength(1)
   controller.abort()

@@ -1,0 +1,51 @@
+/**
+ * When a call stops waiting for its locks. The names of a multi-lock share one deadline.
+ *
+ * If all callers of an overloaded lock have the same `wait`, the first waiter is always about to
+ * time out. It leaves before it can claim its grant, and so does the next, so the lock stays idle.
+ * With jitter on the timeouts, the waiters that reach the front are those that have time left.
+ */
+import type { TimeoutInstant } from '../../runtime/instant.ts'
+import { addMs } from '../../runtime/instant.ts'
+
+const MAX_JITTER_MS = 500
+const MAX_JITTER_SHARE_OF_WAIT = 0.1
+/**
+ * The mean jitter, as a share of the maximum. A higher mean gives the first waiter more time for its
+ * claim, and a lower one leaves a multi-lock more time for its later names.
+ */
+const MEAN_JITTER_SHARE = 0.3
+
+export class CallDeadline {
+  readonly startedAt: TimeoutInstant
+  /** When `wait` ends. The call never times out before that. */
+  readonly waitEndsAt: TimeoutInstant
+  /** When the whole call ends at the latest: at `waitEndsAt`, or after the maximum jitter. */
+  endsAt: TimeoutInstant
+
+  readonly #maxJitterMs: number
+  #jitterMs: number | undefined
+
+  constructor(startedAt: TimeoutInstant, waitMs: number) {
+    this.startedAt = startedAt
+    this.waitEndsAt = addMs(startedAt, waitMs)
+    this.endsAt = this.waitEndsAt
+    this.#maxJitterMs = Math.min(MAX_JITTER_MS, waitMs * MAX_JITTER_SHARE_OF_WAIT)
+  }
+
+  /**
+   * Returns when the call leaves a crowded queue, and postpones `endsAt`, so that a multi-lock that
+   * is granted this name still has time for the others. Idempotent.
+   *
+   * The jitter is exponentially distributed, and therefore memoryless: the first waiter is equally
+   * unlikely to leave during its claim, however many callers have timed out ahead of it.
+   *
+   * @param random - From 0 up to, but not including, 1.
+   */
+  addJitter(random: number): TimeoutInstant {
+    const share = (-Math.log(1 - random) * MEAN_JITTER_SHARE) % 1
+    this.#jitterMs ??= share * this.#maxJitterMs
+    this.endsAt = addMs(this.waitEndsAt, this.#maxJitterMs)
+    return addMs(this.waitEndsAt, this.#jitterMs)
+  }
+}

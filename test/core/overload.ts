@@ -1,0 +1,119 @@
+/** Offers one name more calls than it can serve, from three replicas, in simulated time. */
+import type { Backend, Command } from '../../src/contract.ts'
+import type { AcquireOptions } from '../../src/core/request/options.ts'
+import type { Locks } from '../../src/locks.ts'
+import { getErrorCode } from '../../src/util/error-info.ts'
+import { createWorld } from './helpers.ts'
+
+export const WAIT_MS = 2000
+const ONE_WAY_MS = 2.5
+const WORK_MS = 20
+const REPLICA_COUNT = 3
+/** The first timeouts are a transient, so the measurement starts after them. */
+const WARM_UP_MS = WAIT_MS + 500
+const MEASURED_MS = 3000
+
+/** Runs `work` under a lock. `index` numbers the calls. */
+export type LockCall = (
+  locks: Locks,
+  options: AcquireOptions,
+  work: () => Promise<void>,
+  index: number,
+) => Promise<void>
+
+export interface OverloadResult {
+  /** The served calls, as a share of those that the lock serves if no caller gives up. */
+  readonly goodputShare: number
+  /** The calls that were served after a later call of their replica had already finished. */
+  readonly overtakenCount: number
+  /** How long each of the failed calls took. */
+  readonly failedAfterMs: readonly number[]
+  /** For each replica. */
+  readonly inspectsPerSecond: number
+}
+
+interface Load {
+  readonly timesCapacity: number
+  readonly givesUpBy: 'wait' | 'signal'
+  readonly options?: AcquireOptions
+}
+
+export async function overload(call: LockCall, load: Load): Promise<OverloadResult> {
+  const callsPerMs = await measureCapacity(call)
+  const { time, runtime, replicas, work, commands } = createReplicas()
+  const lastFinished = replicas.map(() => -1)
+  let servedCount = 0
+  let overtakenCount = 0
+  const failedAfterMs: number[] = []
+  const createDeadline = (): AcquireOptions => {
+    if (load.givesUpBy === 'wait') return { wait: WAIT_MS }
+    const controller = new AbortController()
+    runtime.after(WAIT_MS, () => controller.abort('timeout'))
+    return { signal: controller.signal }
+  }
+  const arrive = (index: number): void => {
+    const startedAt = runtime.monotonicMs()
+    // Calls are spread in turns, as by a load balancer. Random spreading would act like jitter.
+    const replica = index % REPLICA_COUNT
+    const serve = async (): Promise<void> => {
+      servedCount += 1
+      if (lastFinished[replica]! > index) overtakenCount += 1
+      await work()
+      lastFinished[replica] = index
+    }
+    const options = { ...createDeadline(), ...load.options }
+    void call(replicas[replica]!, options, serve, index).catch((error: unknown) => {
+      if (error !== 'timeout' && getErrorCode(error) !== 'LOCK_BUSY') throw error
+      failedAfterMs.push(runtime.monotonicMs() - startedAt)
+    })
+    const gapMs = -Math.log(1 - runtime.random()) / (callsPerMs * load.timesCapacity)
+    runtime.after(gapMs, () => arrive(index + 1))
+  }
+  arrive(0)
+  await time.advance(WARM_UP_MS)
+  servedCount = 0
+  commands.length = 0
+  await time.advance(MEASURED_MS)
+  const inspectCount = commands.filter(({ op }) => op === 'inspect').length
+  return {
+    goodputShare: servedCount / MEASURED_MS / callsPerMs,
+    overtakenCount,
+    failedAfterMs,
+    inspectsPerSecond: (1000 * inspectCount) / MEASURED_MS / REPLICA_COUNT,
+  }
+}
+
+/** Returns the calls per millisecond that the lock serves if no caller gives up. */
+async function measureCapacity(call: LockCall): Promise<number> {
+  const { time, runtime, replicas, work } = createReplicas()
+  const startedAt = runtime.monotonicMs()
+  const calls: Promise<void>[] = []
+  for (let index = 0; index < 240; index += 1) {
+    calls.push(call(replicas[index % REPLICA_COUNT]!, {}, work, index))
+    await time.advance(1)
+  }
+  await time.runUntilSettled(Promise.all(calls))
+  return calls.length / (runtime.monotonicMs() - startedAt)
+}
+
+function createReplicas() {
+  const { time, runtime, createProcess } = createWorld()
+  const sleep = (ms: number): Promise<void> =>
+    new Promise((resolve) => void runtime.after(ms, resolve))
+  const commands: Command[] = []
+  /** Delays commands, replies and events. A handover waits for all three. */
+  const wrap = (backend: Backend): Backend => ({
+    ...backend,
+    execute(batch) {
+      commands.push(...batch)
+      const replies = sleep(ONE_WAY_MS)
+        .then(() => Promise.all(backend.execute(batch)))
+        .finally(() => sleep(ONE_WAY_MS))
+      return batch.map(async (_, index) => (await replies)[index]!)
+    },
+    subscribe: (listener) =>
+      backend.subscribe((event) => void runtime.after(ONE_WAY_MS, () => listener(event))),
+  })
+  const replicas = Array.from({ length: REPLICA_COUNT }, () => createProcess({ wrap }).locks)
+  return { time, runtime, replicas, commands, work: () => sleep(WORK_MS) }
+}
