@@ -52,8 +52,8 @@ export class HoldfastError extends Error {
 }
 
 /**
- * The lock was not granted within `wait`, or was not free if `wait` is 0. The work has not started,
- * so it is safe to retry.
+ * The lock was not granted within `wait`, was not free if `wait` is 0, or already had `maxWaiters`
+ * waiters in this client. The work has not started, so it is safe to retry.
  *
  * @example
  * ```ts
@@ -77,6 +77,8 @@ export class LockBusyError extends HoldfastError {
   readonly waitedMs: number
   /** The number of holders and waiters still ahead, or `undefined` if the caller was not queued. */
   readonly ahead: number | undefined
+  /** The call's `maxWaiters`, if that limit has refused it. Otherwise `undefined`. */
+  readonly maxWaiters: number | undefined
   /** Whether the code around the call holds the lock, in which case a retry fails too. */
   readonly isSelfDeadlock: boolean
 
@@ -86,6 +88,7 @@ export class LockBusyError extends HoldfastError {
       readonly holder?: string | undefined
       readonly waitedMs?: number | undefined
       readonly ahead?: number | undefined
+      readonly maxWaiters?: number | undefined
       /** How long the holder has had the lock, if that suggests a hang. */
       readonly longHoldMs?: number | undefined
       /** A sentence that says when the holder's lease expires. */
@@ -94,35 +97,48 @@ export class LockBusyError extends HoldfastError {
       readonly selfDeadlock?: string | undefined
     } = {},
   ) {
-    const { holder, waitedMs = 0, ahead, longHoldMs, expiryHint, selfDeadlock } = details
-    const position = ahead === undefined ? '' : ` (holders and waiters ahead: ${ahead})`
-    const held = holder === undefined ? '' : `, and is held by ${holder}`
-    const [problem, ...advice] =
-      waitedMs === 0
-        ? [
-            holder === undefined ? 'is busy' : `is held by ${holder}`,
-            'To wait for it, set wait.',
-            expiryHint,
-          ]
-        : [
-            `was not granted within ${formatDuration(waitedMs)}${position}${held}`,
-            expiryHint,
-            longHoldMs === undefined
-              ? 'Try again, or set a longer wait.'
-              : `It has been held for ${formatElapsed(longHoldMs)}, so its holder may hang: see docs/troubleshooting.md#a-lock-is-stuck.`,
-          ]
+    const { holder, waitedMs = 0, ahead, maxWaiters, selfDeadlock } = details
+    const [problem, ...advice] = describeBusyLock(details)
     const nextStep = selfDeadlock ?? advice.filter(Boolean).join(' ')
     super('LOCK_BUSY', lockName, `"${lockName}" ${problem}. ${nextStep}`)
     this.holder = holder
     this.waitedMs = waitedMs
     this.ahead = ahead
+    this.maxWaiters = maxWaiters
     this.isSelfDeadlock = selfDeadlock !== undefined
   }
 }
 
-/** Whether a call with `wait: 0` has found its lock busy, as opposed to a wait that timed out. */
+/** Returns the problem of a `LockBusyError`, followed by sentences of advice. */
+function describeBusyLock(
+  details: NonNullable<ConstructorParameters<typeof LockBusyError>[1]>,
+): [problem: string, ...advice: (string | undefined)[]] {
+  const { holder, waitedMs = 0, ahead, maxWaiters, longHoldMs, expiryHint } = details
+  if (maxWaiters !== undefined)
+    return [
+      `has too many waiters: this client has reached the call's maxWaiters of ${maxWaiters}`,
+      'Try again later, or see docs/production.md#overload.',
+    ]
+  if (waitedMs === 0)
+    return [
+      holder === undefined ? 'is busy' : `is held by ${holder}`,
+      'To wait for it, set wait.',
+      expiryHint,
+    ]
+  const position = ahead === undefined ? '' : ` (holders and waiters ahead: ${ahead})`
+  const held = holder === undefined ? '' : `, and is held by ${holder}`
+  return [
+    `was not granted within ${formatDuration(waitedMs)}${position}${held}`,
+    expiryHint,
+    longHoldMs === undefined
+      ? 'Try again, or set a longer wait.'
+      : `It has been held for ${formatElapsed(longHoldMs)}, so its holder may hang: see docs/troubleshooting.md#a-lock-is-stuck.`,
+  ]
+}
+
+/** Whether a call with `wait: 0` has found its lock busy, as opposed to one that wanted to wait. */
 export function isRefusedTry(error: unknown): error is LockBusyError {
-  return error instanceof LockBusyError && error.waitedMs === 0
+  return error instanceof LockBusyError && error.waitedMs === 0 && error.maxWaiters === undefined
 }
 
 /** An operator removed the caller from the queue while it was waiting. */

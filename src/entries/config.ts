@@ -10,6 +10,7 @@ import {
   checkOptionalBoolean,
   checkOptionalString,
   parseFiniteDuration,
+  parseLimit,
   parsePositiveDuration,
 } from '../util/validate.ts'
 import { checkTtl } from '../core/request/options.ts'
@@ -50,6 +51,14 @@ export interface ConnectOptions {
    *   that is already queued)
    */
   readonly wait?: Duration | undefined
+  /**
+   * The default for how many calls of this client may wait for one name. Elections and jobs do not
+   * inherit it. Prefer to set it on a busy call, because a default also refuses harmless bursts on
+   * other names. See {@link WaitOptions.maxWaiters}.
+   *
+   * @defaultValue `Infinity`
+   */
+  readonly maxWaiters?: number | undefined
   /**
    * The default for how long before its expiry a lease counts as lost. See
    * {@link LeaseOptions.margin}.
@@ -164,6 +173,7 @@ const CONNECT_OPTION_NAMES: ReadonlySet<string> = new Set([
   'prefix',
   'ttl',
   'wait',
+  'maxWaiters',
   'margin',
   'maxHold',
   'label',
@@ -196,7 +206,7 @@ export function createLocks(
     slowAcquireAfterMs = SLOW_ACQUIRE_AFTER_MS,
     slowAcquireIntervalMs = SLOW_ACQUIRE_INTERVAL_MS,
   } = limits
-  const { grace = '5s', handleSignals = false } = options
+  const { grace = '5s', handleSignals = false, maxWaiters = Infinity } = options
   const policy = resolvePolicy(backend.policy)
   const {
     waiterTtlMs = policy.waiterTtlMs,
@@ -209,6 +219,7 @@ export function createLocks(
       ? { ttlMs: policy.ttlMs, renewalTtlMs: policy.renewalTtlMs }
       : { ttlMs: parseFiniteDuration(options.ttl, 'ttl'), renewalTtlMs: undefined }),
     waitMs: wait === undefined ? undefined : parseDuration(wait, 'wait'),
+    maxWaiters: parseLimit(maxWaiters, 'maxWaiters'),
     marginMs: margin === undefined ? undefined : parseFiniteDuration(margin, 'margin'),
     maxHoldMs: maxHold === undefined ? undefined : parsePositiveDuration(maxHold, 'maxHold'),
     label,

@@ -135,7 +135,7 @@ export class JobCoordinator {
 
   /** @throws `TypeError` or `RangeError` if an argument is invalid. */
   constructor(scope: LockClientDependencies, name: string, options: JobOptions, warn: JobWarner) {
-    const defaults = { ...scope.defaults, waitMs: 0, maxHoldMs: Infinity }
+    const defaults = { ...scope.defaults, waitMs: 0, maxWaiters: Infinity, maxHoldMs: Infinity }
     this.#request = resolveOptions(name, EXCLUSIVE_LOCK_TYPE, options, defaults, OPTION_NAMES)
     const { storeErrorMessage = false } = options
     checkOptionalBoolean(storeErrorMessage, 'storeErrorMessage')

@@ -149,7 +149,7 @@ function explainSelfDeadlock(
   enclosingLeases: readonly InternalLease[],
 ): unknown {
   if (!(error instanceof LockBusyError)) return error
-  const { holder, waitedMs, ahead } = error
+  const { holder, waitedMs, ahead, maxWaiters } = error
   const ownLeases = enclosingLeases
     .flatMap(({ parts }) => parts)
     .filter(({ heldLock }) => heldLock.isActive && heldLock.ref.name === request.queueName)
@@ -162,5 +162,5 @@ function explainSelfDeadlock(
   if (ownLeases.length === 0 || !needsOwnPermits || (request.mode === 'shared' && !isQueued))
     return error
   const selfDeadlock = describeSelfDeadlock(request, ownLeases)
-  return new LockBusyError(request.name, { holder, waitedMs, ahead, selfDeadlock })
+  return new LockBusyError(request.name, { holder, waitedMs, ahead, maxWaiters, selfDeadlock })
 }

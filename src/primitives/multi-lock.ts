@@ -48,6 +48,8 @@ async function acquireSorted(
   for (;;) {
     const leases = await new MultiAcquisition(client, requests, deadline).run()
     if (leases) return new MultiLeaseHandle(leases, prefix, msBetween(startedAt, timeouts.now()))
+    // A call that has been admitted is never refused when it starts over.
+    requests = requests.map((request) => ({ ...request, maxWaiters: Infinity }))
   }
 }
 

@@ -19,7 +19,7 @@ export interface Labels {
   readonly group?: string
   /** The kind of queue: `lock`, `semaphore` or `election`. */
   readonly kind?: string
-  readonly outcome?: 'acquired' | 'busy' | 'timeout' | 'aborted' | 'error'
+  readonly outcome?: 'acquired' | 'busy' | 'shed' | 'timeout' | 'aborted' | 'error'
   readonly error?: string
   readonly reason?: string
 }

@@ -192,7 +192,7 @@ class LockSpans implements LockTrace {
   onFailed({ code, outcome }: AcquireFailure): void {
     this.#waitSpan.setAttribute('holdfast.lock.outcome', outcome)
     // A busy try and a cancellation are expected results.
-    if (outcome === 'timeout' || outcome === 'error') markFailed(this.#waitSpan, code)
+    if (['shed', 'timeout', 'error'].includes(outcome)) markFailed(this.#waitSpan, code)
     this.#waitSpan.end()
   }
 

@@ -93,6 +93,12 @@ export function parseCount(value: unknown, argumentName: string, max: number): n
   return value
 }
 
+/** Returns `value` if it is a positive integer or `Infinity`, and otherwise throws. */
+export function parseLimit(value: number, argumentName: string): number {
+  if (value === Infinity) return value
+  return parseCount(value, argumentName, Infinity)
+}
+
 export function parseFiniteDuration(value: Duration, argumentName: string): number {
   const ms = parseDuration(value, argumentName)
   if (ms > MAX_DURATION_MS)

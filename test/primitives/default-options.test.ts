@@ -78,7 +78,13 @@ describe.each(KINDS)('the defaults of %s', (_, create, createRival) => {
 })
 
 test("a default ttl ends the backend's more frequent renewals, like the ttl of a call", () => {
-  const unset = { prefix: '', waitMs: undefined, marginMs: undefined, label: undefined }
+  const unset = {
+    prefix: '',
+    waitMs: undefined,
+    maxWaiters: Infinity,
+    marginMs: undefined,
+    label: undefined,
+  }
   const client = { ...unset, ttlMs: 600_000, renewalTtlMs: 30_000 }
   expect(overrideDefaults('a', client, { margin: '1s' }).renewalTtlMs).toBe(30_000)
   expect(overrideDefaults('a', client, { ttl: '5s' }).renewalTtlMs).toBeUndefined()

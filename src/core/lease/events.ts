@@ -99,12 +99,13 @@ export interface HoldfastEvents {
   'holdfast:acquire': LeaseEventFields & { readonly waitedMs: number; readonly detached?: true }
   /**
    * An acquisition failed. `code` is the error's code, or the name of the abort reason. For
-   * `LOCK_BUSY`, `outcome` is `'busy'` if the call did not wait, and `'timeout'` if it did.
+   * `LOCK_BUSY`, `outcome` is `'busy'` if `wait` was 0, `'shed'` if `maxWaiters` refused the call,
+   * and `'timeout'` if its `wait` ended.
    */
   'holdfast:acquire-failed': LockEventFields & {
     readonly waitedMs: number
     readonly code: string
-    readonly outcome: 'busy' | 'timeout' | 'aborted' | 'error'
+    readonly outcome: 'busy' | 'shed' | 'timeout' | 'aborted' | 'error'
   }
   /** A renewal succeeded. */
   'holdfast:renew': LeaseEventFields & { readonly remainingMs: number }

@@ -58,5 +58,5 @@ export interface LockTrace {
 /** Why a call got no lock, as in the event `holdfast:acquire-failed`. */
 export interface AcquireFailure {
   readonly code: string
-  readonly outcome: 'busy' | 'timeout' | 'aborted' | 'error'
+  readonly outcome: 'busy' | 'shed' | 'timeout' | 'aborted' | 'error'
 }

@@ -88,7 +88,9 @@ export function emitAcquireFailed(
 export function classifyFailure(error: unknown): AcquireFailure {
   // The code of an abort reason is numeric, so use its name.
   const code = getErrorCode(error) ?? (error instanceof Error ? error.name : 'ABORTED')
-  if (code === 'LOCK_BUSY') return { code, outcome: isRefusedTry(error) ? 'busy' : 'timeout' }
+  if (isRefusedTry(error)) return { code, outcome: 'busy' }
+  if (error instanceof LockBusyError)
+    return { code, outcome: error.maxWaiters ? 'shed' : 'timeout' }
   return { code, outcome: /^(?:abort|timeout|closed)/i.test(code) ? 'aborted' : 'error' }
 }
 

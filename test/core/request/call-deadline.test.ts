@@ -16,7 +16,7 @@ const runMutex: LockCall = (locks, options, work) => locks.run('a', options, wor
 
 const CALLS: Record<string, LockCall> = {
   'a mutex': runMutex,
-  'a semaphore': (locks, options, work) => locks.semaphore('a', 3).run(options, work),
+  'a semaphore': (locks, options, work) => locks.semaphore('a', 2).run(options, work),
   'a read-write lock': (locks, options, work, index) => {
     const lock = locks.readWriteLock('a')
     return (index % 4 === 0 ? lock.writeLock() : lock.readLock()).run(options, work)
