@@ -108,7 +108,7 @@ function createReplicas() {
       commands.push(...batch)
       const replies = sleep(ONE_WAY_MS)
         .then(() => Promise.all(backend.execute(batch)))
-        .finally(() => sleep(ONE_WAY_MS))
+        .then((results) => sleep(ONE_WAY_MS).then(() => results))
       return batch.map(async (_, index) => (await replies)[index]!)
     },
     subscribe: (listener) =>

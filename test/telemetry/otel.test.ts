@@ -96,6 +96,22 @@ test('a try, a timeout and a local waiter link to the holder; only the timeout i
   ])
 })
 
+test('waiters share their look-ups of the holder, and a shed call is an error', async () => {
+  const spans = recordSpans()
+  const { time, locks, peer, calls } = createWorld({ wait: 500, maxWaiters: 100 })
+  await peer.locks.acquire('a')
+  for (let index = 0; index <= 100; index += 1) {
+    trackOutcome(locks.acquire('a'))
+    await time.advance(3)
+  }
+  await time.advance(600)
+  const [holder, shed, ...blocked] = spans
+  expect(shed?.attributes['holdfast.lock.outcome']).toBe('shed')
+  expect(shed?.status.code).toBe(SpanStatusCode.ERROR)
+  expect(blocked.map(getLinkedIds)).toEqual(Array.from({ length: 100 }, () => [getId(holder)]))
+  expect(calls.filter((op) => op === 'inspect').length).toBeLessThanOrEqual(9)
+})
+
 test('the hold span ends with the loss, once', async () => {
   const spans = recordSpans()
   const { time, locks, peer } = createWorld()
