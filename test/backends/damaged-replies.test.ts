@@ -152,7 +152,12 @@ function createSentinelBackend(link: Link): Backend {
 
 function createPostgresBackend(link: Link): Backend {
   const createRow = (sql: string, [first, second]: readonly unknown[]): Record<string, unknown> => {
-    if (sql.includes('list_1')) return { names: second === '' ? '["lock:a"]' : '[]' }
+    if (sql.includes('list_1'))
+      return {
+        page: JSON.stringify(
+          second === '' ? { names: ['lock:a'], after: 'lock:a' } : { names: [], after: null },
+        ),
+      }
     if (!sql.includes('execute_1')) return { pid: 1, version: '18', wait_events: '[]' }
     const batch = JSON.parse(first as string) as { commands: Command[] }[]
     const replies = batch.map(({ commands }) => commands.map(({ op }) => link.createReply(op)))

@@ -6,13 +6,15 @@ import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { buildInstallStatement } from '../../../src/backends/postgres/install.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
-import { serverUrl, useServer } from './helpers.ts'
+import { connectLocks, serverUrl, useServer } from './helpers.ts'
 
 useServer(POSTGRES)
 
 const HOUR_US = 3600e6
 const HOLDERS = 500
 const WAITERS = 500
+/** Two of these lie on either side of the end of a page, and the third page has none. */
+const HELD_NAMES = ['lock:10001', 'lock:15000', 'lock:15001', 'lock:26000']
 const ROWS_READ_SQL = `SELECT sum(pg_stat_get_xact_tuples_returned(oid))::integer AS count
   FROM pg_class WHERE relnamespace = 'holdfast'::regnamespace AND starts_with(relname, $1)`
 
@@ -80,6 +82,9 @@ const listCommands = (holders: number, waiters: number): Record<string, object> 
   'a retained release': release(1, HOUR_US),
 })
 
+const listPage = (prefix: string, after = ''): Promise<unknown> =>
+  session.query('SELECT holdfast.list_1($1, $2)', [prefix, after])
+
 const analyze = (): Promise<unknown> =>
   session.query('VACUUM ANALYZE holdfast.names, holdfast.requests')
 
@@ -110,8 +115,13 @@ describe
       for (const command of Object.values(listCommands(3, 3)))
         await countRowsRead('requests', () => execute('small', command))
       await execute('small', { op: 'inspect' })
+      await listPage('small')
     }
     await fillQueue('large', HOLDERS, WAITERS)
+    for (const name of HELD_NAMES) await fillQueue(name, 1, 0)
+    await session.query(`INSERT INTO holdfast.names (name, last_fencing_token)
+      SELECT 'lock:' || id, ${Date.now() * 1000} FROM generate_series(10001, 26000) AS id
+      ON CONFLICT DO NOTHING`)
     if (isCurrent) await analyze()
   })
   afterAll(() => session.end())
@@ -122,6 +132,26 @@ describe
       expect(await countRowsRead('requests', () => execute('large', command))).toBeLessThan(20)
     },
   )
+
+  test.each([
+    { prefix: '', maxRows: 5100 },
+    { prefix: 'lock:', maxRows: 5100 },
+    { prefix: 'lock:2', maxRows: 5100 },
+    { prefix: 'election:', maxRows: 100 },
+    { prefix: 'lock:2000', maxRows: 100 },
+    { prefix: 'semaphore:', maxRows: 100 },
+  ])(
+    'a page of the names under $prefix reads at most $maxRows rows',
+    async ({ prefix, maxRows }) => {
+      for (const after of ['', 'lock:15000'])
+        expect(await countRowsRead('names', () => listPage(prefix, after))).toBeLessThan(maxRows)
+    },
+  )
+
+  test('a listing finds each lock among the unused names, once', async () => {
+    const listed = await Array.fromAsync(connectLocks().admin.list())
+    expect(listed.map(({ name }) => `lock:${name}`)).toEqual(HELD_NAMES)
+  })
 
   test('inspecting a queue reads no other queue', async () => {
     const inspect = (): Promise<unknown> => execute('small', { op: 'inspect' })
