@@ -16,7 +16,7 @@ import type { Patch } from '../../simulation/mutant.ts'
  * functions may still change. If such a change fails a test here, set this to the commit that made
  * it.
  */
-const BASELINE_COMMIT = 'cea4a9525a34'
+const BASELINE_COMMIT = '9462512ff022'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 
