@@ -1,0 +1,141 @@
+/** The rows of the table of budgets. Each function fills a server, and measures one operation. */
+import { expect } from 'vitest'
+import { MAX_CAPACITY } from '../../src/contract.ts'
+import type { Lease, Locks } from '../../src/index.ts'
+import { bindCommands } from '../harness/helpers/commands.ts'
+import type { Counts } from '../harness/servers/meters.ts'
+import { countDuring } from '../harness/servers/meters.ts'
+import type { Testbed } from './testbed.ts'
+import { CLAIM_TIMEOUT_MS, ROUNDS } from './testbed.ts'
+
+/** Acquires and releases a lock, while other locks are held. */
+export async function useFreeLock(testbed: Testbed, heldLocks: number): Promise<Counts> {
+  await holdOtherLocks(testbed, heldLocks)
+  const locks = testbed.connect()
+  return testbed.measure(() => locks.run('free', () => {}))
+}
+
+/** The holder releases the lock, the first waiter claims it, and a new waiter joins the queue. */
+export async function handOverLock(testbed: Testbed, waiters: number): Promise<Counts> {
+  const handOver = await lineUp(testbed, (locks) => locks.acquire('busy'))
+  await testbed.enqueue(repeat('lock:busy', waiters - ROUNDS))
+  return testbed.measure(async () => {
+    await handOver()
+    await testbed.enqueue(['lock:busy'])
+  })
+}
+
+export function pollLast(testbed: Testbed, waiters: number): Promise<Counts> {
+  return poll(testbed, { ahead: waiters, behind: 0 })
+}
+
+export function pollMiddle(testbed: Testbed, waiters: number): Promise<Counts> {
+  return poll(testbed, { ahead: waiters / 2, behind: waiters / 2 })
+}
+
+/** A waiter polls. The requests ahead of it include the holder. */
+async function poll(
+  testbed: Testbed,
+  { ahead, behind }: Record<'ahead' | 'behind', number>,
+): Promise<Counts> {
+  const waiter = await testbed.enqueue(repeat('lock:busy', ahead + 1))
+  await testbed.enqueue(repeat('lock:busy', behind))
+  const { renew } = bindCommands(testbed.crowd)
+  return testbed.measure(async () => {
+    expect(await renew(waiter, waiter.ttlMs)).toMatchObject({ status: 'waiting', ahead })
+  })
+}
+
+/** Five callers of one client join a queue, a millisecond apart, and time out. */
+export async function timeOut(testbed: Testbed, waiters: number): Promise<Counts> {
+  await testbed.enqueue(repeat('lock:busy', 1 + waiters))
+  const locks = testbed.connect()
+  return testbed.measure(async () => {
+    const calls: Promise<unknown>[] = []
+    for (let caller = 0; caller < 5; caller += 1) {
+      calls.push(locks.acquire('busy', { wait: 200 }).catch((error: unknown) => error))
+      await testbed.time.advance(1)
+    }
+    for (const error of await testbed.time.runUntilSettled(Promise.all(calls)))
+      expect(error).toMatchObject({ code: 'LOCK_BUSY' })
+  })
+}
+
+/** Like {@link handOverLock} for one permit of a full semaphore. The new waiter also polls once. */
+export async function handOverPermit(testbed: Testbed, permits: number): Promise<Counts> {
+  const name = 'semaphore:full'
+  const permit = { weight: Math.floor(MAX_CAPACITY / permits) }
+  const { renew, release } = bindCommands(testbed.crowd)
+  await testbed.enqueue(repeat(name, permits - 1), permit)
+  // A server keeps a lower bound for the next expiry. In a busy semaphore, the short leases of
+  // recent handovers keep that bound within the claim timeout. This lease has the same effect.
+  await release(await testbed.enqueue([name], { ...permit, ttlMs: CLAIM_TIMEOUT_MS / 2 }))
+  const handOver = await lineUp(testbed, (locks) => locks.semaphore('full', permits).acquire())
+  return testbed.measure(async () => {
+    await handOver()
+    const waiter = await testbed.enqueue([name], permit)
+    expect(await renew(waiter, waiter.ttlMs)).toMatchObject({ status: 'waiting' })
+  })
+}
+
+/** The first run of a job, which records its schedule, its start and its success. */
+export async function runJob(testbed: Testbed, heldLocks: number): Promise<Counts> {
+  await holdOtherLocks(testbed, heldLocks)
+  const locks = testbed.connect()
+  const job = locks.job('report', { cron: '@yearly' }, () => {})
+  await job.run()
+  return testbed.measure(
+    async () => expect(await job.run()).toMatchObject({ status: 'ran' }),
+    () => locks.admin.removeJob('report'),
+  )
+}
+
+/** Reads the first page of a listing of held locks. */
+export async function listHeldLocks(testbed: Testbed, heldLocks: number): Promise<Counts> {
+  await holdOtherLocks(testbed, heldLocks)
+  // A page is too large for many rounds.
+  await readFirstPage(testbed)
+  return countDuring(testbed.server.meter, () => readFirstPage(testbed))
+}
+
+/** Reads the first page of a listing, if only one of many names is in use. */
+export async function listUnusedNames(testbed: Testbed, unusedNames: number): Promise<Counts> {
+  await holdOtherLocks(testbed, 1)
+  await testbed.server.addUnusedNames!(unusedNames)
+  return testbed.measure(() => readFirstPage(testbed))
+}
+
+/**
+ * Queues a holder and one waiter for each round, from two clients in turn.
+ *
+ * @returns A function that releases the lock, and waits until the next waiter holds it.
+ */
+async function lineUp(
+  testbed: Testbed,
+  acquire: (locks: Locks) => Promise<Lease>,
+): Promise<() => Promise<void>> {
+  const clients = [testbed.connect(), testbed.connect()]
+  let holder = await acquire(clients[1]!)
+  const waiters: Promise<Lease>[] = []
+  for (let round = 0; round < ROUNDS; round += 1) {
+    waiters.push(acquire(clients[round % 2]!))
+    await testbed.settle()
+  }
+  return async () => {
+    await holder.release()
+    holder = await waiters.shift()!
+  }
+}
+
+async function holdOtherLocks(testbed: Testbed, count: number): Promise<void> {
+  await testbed.enqueue(Array.from({ length: count }, (_, index) => `lock:other:${index}`))
+}
+
+async function readFirstPage({ crowd }: Testbed): Promise<void> {
+  const { value: page } = await crowd.list(['lock:'], 0)[Symbol.asyncIterator]().next()
+  expect(page[0]).toBeDefined()
+}
+
+function repeat(name: string, count: number): string[] {
+  return Array.from({ length: count }, () => name)
+}
