@@ -177,6 +177,22 @@ test.each([
   },
 )
 
+test('the eviction of a long lease is noticed as soon as 400 other locks have been renewed', async () => {
+  const time = simulatedTime()
+  const backend = memoryBackend({ clocks: time.runtime() })
+  const withoutEvents: Backend = { ...interceptCommands(backend, {}), subscribe: () => () => {} }
+  const locks = connect(withoutEvents, { runtime: time.runtime(), ttl: '15s' })
+  await Promise.all(Array.from({ length: 400 }, (_, index) => locks.acquire(`shard:${index}`)))
+  await time.advance(1)
+  const lease = await locks.acquire('long', { ttl: '10m' })
+  await time.advance(1000)
+  await connect(backend, { runtime: time.runtime() }).admin.forceRelease('long', lease.fencingToken)
+  expect(lease.state).toBe('held')
+  // Probing all locks in turn would take 40 s. A renewal shows that a lock needs no probe.
+  await time.advance(6000)
+  expect(lease.state).toBe('lost')
+})
+
 test('a lease that was renewed for longer lasts as long if the server loses only that renewal', async () => {
   const time = simulatedTime()
   const store = memoryBackend({ clocks: time.runtime() })
