@@ -461,7 +461,7 @@ export class LockTable {
     now: ClockReading,
     owner: string | undefined,
   ): QueueEntry {
-    const { ttlMs, capacity, blocking, ...storedFields } = request
+    const { ttlMs, capacity, blocking, shortRetention, ...storedFields } = request
     const wallMs = this.#lastFencingToken === 0 ? getFirstTokenTimeMs(now) : now.wallMs
     const wallMicros = Math.floor(Math.min(wallMs, MAX_TOKEN_TIMESTAMP_MS) * 1000)
     const fencingToken = Math.max(this.#lastFencingToken + 1, wallMicros)

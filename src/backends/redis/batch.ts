@@ -6,7 +6,7 @@
  * first key, so the second lock would be granted on the wrong shard. A client cannot rule such a
  * proxy out: it may forward `INFO`, and it may gain a shard while the connection is open.
  */
-import type { Command } from '../../contract.ts'
+import type { Command, LockRequest } from '../../contract.ts'
 import { getQueueName, throwUnknownCommand } from '../../util/command.ts'
 import { toMicros } from '../engine/reply-decoder.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
@@ -37,6 +37,12 @@ interface PendingCommand {
   readonly reject: (error: unknown) => void
 }
 
+interface EncodedOwner {
+  readonly metadata: string | undefined
+  readonly shortRetention: true | undefined
+  readonly json: string
+}
+
 /** Groups commands by lock name, and sends each group as a call of the script. */
 export class BatchSender {
   readonly #sender: ScriptSender
@@ -49,7 +55,7 @@ export class BatchSender {
    * Caches the last request metadata and its JSON encoding, because an application nearly always
    * sends the same metadata with every `acquire`.
    */
-  #cachedOwnerJson: { readonly metadata: string | undefined; readonly json: string } | undefined
+  #cachedOwnerJson: EncodedOwner | undefined
   /** Unsent commands. They accumulate while a Redis WAIT command blocks the connection. */
   #pending: PendingCommand[] = []
 
@@ -109,9 +115,9 @@ export class BatchSender {
   #encodeCommand(command: Command): string {
     switch (command.op) {
       case 'acquire': {
-        const { ttlMs, weight, capacity, metadata } = command.request
+        const { ttlMs, weight, capacity } = command.request
         const { blocking, waiterTtlMs, claimTimeoutMs = 0 } = command.request
-        const owner = this.#encodeOwner(metadata)
+        const owner = this.#encodeOwner(command.request)
         const waiting = blocking ? `${toMicros(waiterTtlMs)}\n${toMicros(claimTimeoutMs)}` : '0\n0'
         return `acquire\n${toMicros(ttlMs)}\n${weight}\n${capacity}\n${owner}\n${waiting}`
       }
@@ -134,13 +140,14 @@ export class BatchSender {
   }
 
   /** Returns the JSON that the script stores as a request's `ownerJson`. */
-  #encodeOwner(metadata: string | undefined): string {
-    if (!this.#cachedOwnerJson || this.#cachedOwnerJson.metadata !== metadata)
-      this.#cachedOwnerJson = {
-        metadata,
-        json: JSON.stringify({ metadata, inbox: this.#inboxChannel }),
-      }
-    return this.#cachedOwnerJson.json
+  #encodeOwner({ metadata, shortRetention }: LockRequest): string {
+    const cached = this.#cachedOwnerJson
+    if (cached && cached.metadata === metadata && cached.shortRetention === shortRetention)
+      return cached.json
+    // The flag comes first, where the script finds it without parsing the JSON.
+    const json = JSON.stringify({ shortRetention, metadata, inbox: this.#inboxChannel })
+    this.#cachedOwnerJson = { metadata, shortRetention, json }
+    return json
   }
 
   #callScript(
