@@ -39,7 +39,8 @@ import type {
 } from '../cas/pooled-store.ts'
 import { MAX_ATTACHED_VALUE_LENGTH } from '../cas/pooled-store.ts'
 import { withReplyTimeout } from '../cas/request-tracker.ts'
-import { paginate } from '../cas/paginate.ts'
+import type { ScannedName } from '../cas/list-unexpired.ts'
+import { listUnexpired } from '../cas/list-unexpired.ts'
 import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
 import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
 import { BatchWriter, DUPLICATE_KEY, toWriteConcernTimeoutMs } from './batch.ts'
@@ -88,7 +89,6 @@ interface HelloReply extends Topology {
 
 const TTL_INDEX_DELAY_SECONDS = 86_400
 const CLOSE_TIMEOUT_MS = 1000
-const PAGE_SIZE = 100
 const UNCONFIRMED_READ_MESSAGE =
   'mongodb: a majority of the members did not confirm a read in time; check their health'
 const NOT_PRIMARY_MESSAGE =
@@ -516,23 +516,41 @@ class MongoStore implements PooledStore {
   }
 
   list(prefix: string): AsyncIterable<readonly string[]> {
-    return paginate((after) => this.#listPage(prefix, after))
+    return listUnexpired(
+      {
+        readUnexpired: (limit) => this.#readUnexpiredNames(limit),
+        readFrom: (start, limit) => this.#readNamesFrom(start, limit),
+      },
+      prefix,
+    )
   }
 
-  #listPage(prefix: string, after: string): Promise<string[]> {
+  #readUnexpiredNames(limit: number): Promise<string[] | undefined> {
     return this.#withConnection(async (documents, db) => {
       const { localTime } = await this.#sendHelloAndUpdateClockOffset(db)
-      const start = `^${prefix.replaceAll(/[^\w]/gu, String.raw`\$&`)}`
-      const filter = { _id: { $gt: after, $regex: start }, expiresAt: { $gt: localTime } }
-      const found = await documents
-        .find(filter, {
-          ...this.#timeLimit,
-          projection: { _id: 1 },
-          sort: { _id: 1 },
-          limit: PAGE_SIZE,
-        })
-        .toArray()
-      return found.map(({ _id }) => _id)
+      const cursor = documents.find(
+        { expiresAt: { $gt: localTime } },
+        { ...this.#timeLimit, projection: { _id: 1 }, hint: { expiresAt: 1 }, limit },
+      )
+      try {
+        return (await cursor.toArray()).map(({ _id }) => _id)
+      } catch (error) {
+        // The server rejects the hint if the TTL index is missing.
+        if (isUnsupportedOptionError(error)) return undefined
+        throw error
+      }
+    })
+  }
+
+  #readNamesFrom(start: string, limit: number): Promise<ScannedName[]> {
+    return this.#withConnection(async (documents, db) => {
+      const { localTime } = await this.#sendHelloAndUpdateClockOffset(db)
+      const cursor = documents.find(
+        { _id: { $gte: start } },
+        { ...this.#timeLimit, projection: { expiresAt: 1 }, sort: { _id: 1 }, limit },
+      )
+      const found = await cursor.batchSize(limit).toArray()
+      return found.map(({ _id, expiresAt }) => ({ name: _id, isExpired: expiresAt <= localTime }))
     })
   }
 

@@ -22,7 +22,8 @@ import { CasBackend } from '../cas/backend.ts'
 import { RequestBatcher } from '../cas/batch.ts'
 import type { PoolActivity, PooledStore, SummaryUpdate } from '../cas/pooled-store.ts'
 import { MAX_ATTACHED_VALUE_LENGTH } from '../cas/pooled-store.ts'
-import { paginate } from '../cas/paginate.ts'
+import type { ScannedName } from '../cas/list-unexpired.ts'
+import { listUnexpired } from '../cas/list-unexpired.ts'
 import type { WriteRequest, ReadResult } from '../cas/store.ts'
 import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
 import { AbandonedThreads } from './abandoned-threads.ts'
@@ -56,12 +57,13 @@ const toReadSummariesSql = (table: string, nameCount: number): string =>
 const ATTACHMENT_SQL = `, version, IF(LENGTH(value) <= ${MAX_ATTACHED_VALUE_LENGTH}, value, NULL) AS value`
 /** A poll of more names reads only their summaries, which keeps many idle waiters cheap. */
 const MAX_ATTACHMENTS = 4
-// Lists a page of unexpired lock names. It compares `expires_at` with `>=`, because the column is
-// truncated to seconds, so a lease may last until the end of that second.
-const toListNamesSql = (
-  table: string,
-): string => `SELECT name FROM ${table} WHERE name > ? AND name >= ? AND name < ?
-  AND expires_at >= UTC_TIMESTAMP() ORDER BY name LIMIT 100`
+// `expires_at` is truncated to seconds, so a lease may last until the end of that second. The index
+// on that column covers the query and provides its order, so the server needs no hint.
+const toUnexpiredNamesSql = (table: string): string =>
+  `SELECT name FROM ${table} WHERE expires_at >= UTC_TIMESTAMP() ORDER BY expires_at LIMIT ?`
+const toNamesFromSql = (table: string): string =>
+  `SELECT name, expires_at < UTC_TIMESTAMP() AS isExpired FROM ${table} FORCE INDEX (PRIMARY)
+  WHERE name >= ? ORDER BY name LIMIT ?`
 const toDeleteExpiredSql = (table: string): string =>
   `DELETE FROM ${table} WHERE expires_at < UTC_TIMESTAMP() - INTERVAL 1 DAY LIMIT 1000`
 /**
@@ -358,19 +360,31 @@ class MysqlStore implements PooledStore {
   }
 
   list(prefix: string): AsyncIterable<readonly string[]> {
-    return paginate((after) => this.#listPage(prefix, after))
+    return listUnexpired(
+      {
+        readUnexpired: (limit) => this.#readUnexpiredNames(limit),
+        readFrom: (start, limit) => this.#readNamesFrom(start, limit),
+      },
+      prefix,
+    )
   }
 
-  async #listPage(prefix: string, after: string): Promise<string[]> {
-    const start = Buffer.from(prefix)
-    // The byte 0xff never occurs in UTF-8, so it is an exclusive upper bound for the prefix.
-    const end = Buffer.concat([start, Buffer.of(0xff)])
-    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(toListNamesSql(this.#table), [
-      Buffer.from(after),
-      start,
-      end,
-    ])
+  async #readUnexpiredNames(limit: number): Promise<string[]> {
+    const sql = toUnexpiredNamesSql(this.#table)
+    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(sql, [limit])
     return rows.map((row) => String(row['name']))
+  }
+
+  async #readNamesFrom(start: string, limit: number): Promise<ScannedName[]> {
+    const sql = toNamesFromSql(this.#table)
+    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(sql, [
+      Buffer.from(start),
+      limit,
+    ])
+    return rows.map((row) => ({
+      name: String(row['name']),
+      isExpired: Number(row['isExpired']) === 1,
+    }))
   }
 
   diagnose(): Promise<Diagnostic[]> {

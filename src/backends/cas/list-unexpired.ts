@@ -1,0 +1,46 @@
+/** The most documents that one query reads. Locks share the server and the connections with it. */
+const MAX_SCANNED_NAMES = 1000
+/** The most names in a page. All their queues are read within one request timeout. */
+const PAGE_SIZE = 100
+
+export interface ScannedName {
+  readonly name: string
+  readonly isExpired: boolean
+}
+
+/** The two indexes of a store. A query has no other filter, so it reads only what it returns. */
+export interface NameIndexes {
+  /** Returns names of unexpired documents, or `undefined` if the expiry has no index. */
+  readUnexpired(limit: number): Promise<readonly string[] | undefined>
+  /** Returns the names from `start` on, in binary order. */
+  readFrom(start: string, limit: number): Promise<readonly ScannedName[]>
+}
+
+/**
+ * Implements `Store.list` for a store that keeps the documents of unused names, which may be
+ * millions. Usually few locks are in use, and one query finds them by their expiry. Otherwise the
+ * listing paginates by name, because an expiry can change between two pages.
+ */
+export async function* listUnexpired(
+  indexes: NameIndexes,
+  prefix: string,
+): AsyncGenerator<readonly string[]> {
+  const unexpired = await indexes.readUnexpired(MAX_SCANNED_NAMES)
+  if (unexpired && unexpired.length < MAX_SCANNED_NAMES) {
+    // A query can find a document twice if a renewal moves it within the index.
+    return yield* toPages([...new Set(unexpired)].filter((name) => name.startsWith(prefix)).sort())
+  }
+  for (let start: string | undefined = prefix; start !== undefined;) {
+    const scanned = await indexes.readFrom(start, MAX_SCANNED_NAMES)
+    const matches: ScannedName[] = scanned.filter(({ name }) => name.startsWith(prefix))
+    yield* toPages(matches.filter(({ isExpired }) => !isExpired).map(({ name }) => name))
+    const last = matches[MAX_SCANNED_NAMES - 1]
+    start = last && `${last.name}\0`
+  }
+}
+
+/** Yields at least one page, so that the next query gets a request timeout of its own. */
+function* toPages(names: string[]): Generator<string[]> {
+  do yield names.splice(0, PAGE_SIZE)
+  while (names.length > 0)
+}
