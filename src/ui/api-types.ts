@@ -117,6 +117,8 @@ export interface TableData<R> {
 export interface DashboardSnapshot {
   /** When the locks were read, if they ever were. All durations are as of this time. */
   readonly readAt: number | undefined
+  /** How long the dashboard still pauses before it reads the server again. */
+  readonly nextReadInMs: number
   readonly server: string
   /** Why the rows are out of date, if they are. */
   readonly error: string | undefined

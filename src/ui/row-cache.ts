@@ -1,18 +1,7 @@
 import type { Runtime } from '../runtime/runtime.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 
-/** The pause after a slow read, as a multiple of the time that it took. */
-const DELAY_FACTOR = 20
-/** Once a read has taken this long, pages get the previous rows instead of waiting for it. */
-const MAX_WAIT_MS = 2000
-
-/** The range of the pause between two reads. */
-export interface Pace {
-  readonly minDelayMs: number
-  readonly maxDelayMs: number
-}
-
-/** Shares one read of the server among all open pages. While no page is open, nothing is read. */
+/** The rows of one table, as they were last read from the server. */
 export class RowCache<T> {
   /** The result of the last successful read. */
   rows: readonly T[] = []
@@ -20,36 +9,44 @@ export class RowCache<T> {
   /** Why the last read failed, if it did. */
   error: string | undefined
   readonly #runtime: Runtime
-  readonly #pace: Pace
+  readonly #getTtlMs: (readMs: number) => number
   readonly #read: () => Promise<readonly T[]>
   #expiresAt = -Infinity
-  #pending: Promise<void> | undefined
   /** The updates since the read in flight began, which its result must not undo. */
-  readonly #updates: ((rows: readonly T[]) => T[])[] = []
+  #updates: ((rows: readonly T[]) => T[])[] | undefined
 
-  constructor(runtime: Runtime, pace: Pace, read: () => Promise<readonly T[]>) {
+  /** @param getTtlMs - Returns how long to keep the result of a read that took `readMs`. */
+  constructor(
+    runtime: Runtime,
+    getTtlMs: (readMs: number) => number,
+    read: () => Promise<readonly T[]>,
+  ) {
     this.#runtime = runtime
-    this.#pace = pace
+    this.#getTtlMs = getTtlMs
     this.#read = read
   }
 
-  /** Whether the rows are missing, or much older than the pace allows. */
-  get isStale(): boolean {
-    return this.#runtime.wallMs() - (this.readAt ?? -Infinity) > 3 * this.#pace.maxDelayMs
+  /** The time since the last successful read, or `Infinity` if there was none. */
+  get ageMs(): number {
+    return this.#runtime.wallMs() - (this.readAt ?? -Infinity)
   }
 
-  /** Reads again if the rows are too old. Never rejects. */
+  /** Reads again if the TTL has passed. Calls must not overlap. Never rejects. */
   async refresh(): Promise<void> {
-    if (this.#runtime.monotonicMs() < this.#expiresAt) return
-    this.#pending ??= new Promise((resolve) => {
-      const timer = this.#runtime.after(MAX_WAIT_MS, resolve)
-      void this.#load().finally(() => {
-        timer.cancel()
-        this.#pending = undefined
-        resolve()
-      })
-    })
-    await this.#pending
+    const startedAt = this.#runtime.monotonicMs()
+    if (startedAt < this.#expiresAt) return
+    this.#updates = []
+    try {
+      this.rows = await this.#read()
+      for (const update of this.#updates) this.rows = update(this.rows)
+      this.readAt = this.#runtime.wallMs()
+      this.error = undefined
+    } catch (error) {
+      this.error = getErrorMessage(error)
+    }
+    this.#updates = undefined
+    const endedAt = this.#runtime.monotonicMs()
+    this.#expiresAt = endedAt + this.#getTtlMs(endedAt - startedAt)
   }
 
   /** Replaces the rows that `isOutdated` selects, without waiting for the next read. */
@@ -59,22 +56,6 @@ export class RowCache<T> {
       ...current,
     ]
     this.rows = update(this.rows)
-    if (this.#pending) this.#updates.push(update)
-  }
-
-  async #load(): Promise<void> {
-    const startedAt = this.#runtime.monotonicMs()
-    this.#updates.length = 0
-    try {
-      this.rows = await this.#read()
-      for (const update of this.#updates) this.rows = update(this.rows)
-      this.readAt = this.#runtime.wallMs()
-      this.error = undefined
-    } catch (error) {
-      this.error = getErrorMessage(error)
-    }
-    const now = this.#runtime.monotonicMs()
-    const delayMs = Math.min(DELAY_FACTOR * (now - startedAt), this.#pace.maxDelayMs)
-    this.#expiresAt = now + Math.max(this.#pace.minDelayMs, delayMs)
+    this.#updates?.push(update)
   }
 }

@@ -3,10 +3,9 @@ import { listRecentForceReleases } from '../admin/admin.ts'
 import { getWorseStatus, needsAttention } from '../admin/statuses.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import type { Runtime } from '../runtime/runtime.ts'
-import { escapeControlChars, formatCount, quoteForShell } from '../util/format.ts'
+import { escapeControlChars, formatCount, formatElapsed, quoteForShell } from '../util/format.ts'
 import type { DashboardSnapshot, JobRow, LockRow, PageQuery } from './api-types.ts'
-import { POLL_INTERVAL_MS } from './api-types.ts'
-import type { Pace } from './row-cache.ts'
+import { ReadThrottle } from './read-throttle.ts'
 import { RowCache } from './row-cache.ts'
 import type { CommandTarget } from './rows.ts'
 import { describeOwner, toJobRow, toLockRows } from './rows.ts'
@@ -16,13 +15,21 @@ const MAX_LOCKS = 10_000
 const MAX_JOBS = 1000
 const MAX_ACTIVE_JOBS = 20
 const MAX_FORCE_RELEASES = 3
+/** Listing jobs takes one request for each, so not every reading includes them. */
+const getJobsTtlMs = (readMs: number): number => Math.min(Math.max(10_000, 20 * readMs), 30_000)
+const FORCE_RELEASES_TTL_MS = 10_000
 /**
- * Each poll of a single page gets a new reading. A crashed holder is overdue for half of its TTL,
- * so with the default TTL, some reading shows it even at the longest delay.
+ * The page warns of a longer pause between two readings. A crashed holder is overdue for half of
+ * its TTL, so with the default TTL, the page could then miss it.
  */
-const FAST_PACE: Pace = { minDelayMs: 0.9 * POLL_INTERVAL_MS, maxDelayMs: 5000 }
-/** Listing jobs takes one request for each. */
-const SLOW_PACE: Pace = { minDelayMs: 10_000, maxDelayMs: 30_000 }
+const SLOW_PAUSE_MS = 5000
+/** Rows are stale once they are this much older than two pauses. */
+const STALE_MARGIN_MS = { locks: 15_000, jobs: 90_000 }
+
+const REDIS_REMEDY =
+  'Each reading scans all keys in the Redis database, so give the locks a database or server of their own.'
+const GENERAL_REMEDY =
+  'Run the dashboard close to the server, or mount it on a client with a prefix, which reads fewer names.'
 
 interface SourceOptions {
   /** The server's URL, without secrets. */
@@ -36,10 +43,9 @@ export class SnapshotSource {
   readonly #admin: Admin
   readonly #options: SourceOptions
   readonly #target: CommandTarget
+  readonly #throttle: ReadThrottle
   readonly #locks: RowCache<LockRow>
   readonly #jobs: RowCache<JobRow>
-  /** Paces the reads of running and triggered jobs, whose results go into `#jobs`. */
-  readonly #activeJobs: RowCache<void>
   readonly #forceReleases: RowCache<string>
 
   constructor(admin: Admin, options: SourceOptions) {
@@ -47,22 +53,29 @@ export class SnapshotSource {
     this.#admin = admin
     this.#options = options
     this.#target = { prefix: admin.prefix, url }
-    this.#locks = new RowCache(runtime, FAST_PACE, async () =>
-      toLockRows(await take(admin.list(), MAX_LOCKS), this.#target),
+    this.#throttle = new ReadThrottle(runtime, {
+      // This takes a single small request.
+      connect: () => this.#forceReleases.refresh(),
+      read: () => this.#readServer(),
+    })
+    this.#locks = new RowCache(
+      runtime,
+      () => 0,
+      async () => toLockRows(await take(admin.list(), MAX_LOCKS), this.#target),
     )
-    this.#jobs = new RowCache(runtime, SLOW_PACE, async () =>
+    this.#jobs = new RowCache(runtime, getJobsTtlMs, async () =>
       (await take(admin.listJobs(), MAX_JOBS)).map(toJobRow),
     )
-    this.#activeJobs = new RowCache(runtime, FAST_PACE, () =>
-      Promise.all(this.#findActiveJobs().map((name) => this.rereadJob(name))),
-    )
-    this.#forceReleases = new RowCache(runtime, SLOW_PACE, async () =>
-      (await listRecentForceReleases(admin))
-        .slice(-MAX_FORCE_RELEASES)
-        .map(
-          ({ name, owner }) =>
-            `${describeOwner(owner)} recently sent a force release for ${escapeControlChars(name)}.`,
-        ),
+    this.#forceReleases = new RowCache(
+      runtime,
+      () => FORCE_RELEASES_TTL_MS,
+      async () =>
+        (await listRecentForceReleases(admin))
+          .slice(-MAX_FORCE_RELEASES)
+          .map(
+            ({ name, owner }) =>
+              `${describeOwner(owner)} recently sent a force release for ${escapeControlChars(name)}.`,
+          ),
     )
   }
 
@@ -88,13 +101,14 @@ export class SnapshotSource {
   }
 
   async read(query: PageQuery): Promise<DashboardSnapshot> {
-    await Promise.all([this.#locks, this.#jobs, this.#forceReleases].map((each) => each.refresh()))
-    await this.#activeJobs.refresh()
+    await this.#throttle.refresh()
     const { url, allowsRelease } = this.#options
-    const { rows: queues, readAt, error, isStale } = this.#locks
+    const { rows: queues, readAt, error } = this.#locks
+    const isStale = this.#isStale(this.#locks.ageMs, STALE_MARGIN_MS.locks)
     const { locks, jobs, elections } = splitIntoTables(queues, this.#jobs.rows)
     return {
       readAt,
+      nextReadInMs: this.#throttle.remainingPauseMs,
       server: url ?? this.#admin.backendKind,
       error: error ?? (readAt && isStale ? 'its response is still pending' : undefined),
       notices: error ? [] : this.#getNotices(),
@@ -122,6 +136,17 @@ export class SnapshotSource {
     }
   }
 
+  async #readServer(): Promise<void> {
+    await Promise.all([this.#locks, this.#jobs, this.#forceReleases].map((each) => each.refresh()))
+    // In an outage, a second timeout would double the pause.
+    if (this.#locks.error) return
+    await Promise.all(this.#findActiveJobs().map((name) => this.rereadJob(name)))
+  }
+
+  #isStale(ageMs: number, marginMs: number): boolean {
+    return ageMs > 2 * this.#throttle.pauseMs + marginMs
+  }
+
   #findActiveJobs(): string[] {
     const active = [
       ...this.#jobs.rows.filter(({ pendingTrigger }) => pendingTrigger),
@@ -133,11 +158,22 @@ export class SnapshotSource {
 
   #getNotices(): string[] {
     const notices = [...this.#forceReleases.rows]
+    if (this.#throttle.pauseMs > SLOW_PAUSE_MS) notices.push(this.#describeSlowReading())
     if (this.#jobs.error) notices.push(`The jobs cannot be read: ${this.#jobs.error}`)
-    else if (this.#jobs.isStale) notices.push('The jobs are still loading.')
+    else if (this.#isStale(this.#jobs.ageMs, STALE_MARGIN_MS.jobs))
+      notices.push('The jobs are still loading.')
     if (this.#locks.rows.length >= MAX_LOCKS) notices.push(describeLimit(MAX_LOCKS, 'lock'))
     if (this.#jobs.rows.length >= MAX_JOBS) notices.push(describeLimit(MAX_JOBS, 'job'))
     return notices
+  }
+
+  #describeSlowReading(): string {
+    return [
+      `This reading is ${formatElapsed(this.#locks.ageMs)} old.`,
+      `It was slow, so the dashboard pauses for ${formatElapsed(this.#throttle.pauseMs)} to limit the load on the server.`,
+      this.#admin.backendKind === 'redis' ? REDIS_REMEDY : GENERAL_REMEDY,
+      'To see one lock right now, use holdfast show.',
+    ].join(' ')
   }
 }
 

@@ -11,24 +11,32 @@ import { SnapshotSource } from '../../src/ui/snapshot-source.ts'
 import { DAY_MS } from '../../src/util/time-units.ts'
 
 /** The dashboard's listings arrive `listMs` after the server has made them. */
-function setUp({ listMs = 0, prefix = '' } = {}) {
+function setUp({ listMs = 0, prefix = '', kind = 'observed' } = {}) {
   const time = simulatedTime()
   const runtime = time.runtime()
   const backend = memoryBackend({ clocks: time.runtime() })
-  const network = { listMs, isDown: false }
+  const network = { listMs, inspectMs: 0, isDown: false, failsLate: false, inFlight: 0 }
+  const delay = async (ms: number): Promise<void> => {
+    network.inFlight += 1
+    await sleepFor(runtime, ms)
+    network.inFlight -= 1
+  }
   const counts = { lists: 0, jobLists: 0, inspects: 0 }
   const observed: Backend = {
-    kind: 'observed',
+    kind,
     execute(commands) {
       counts.inspects += commands.filter(({ op }) => op === 'inspect').length
-      return backend.execute(commands)
+      const results = backend.execute(commands)
+      if (network.inspectMs === 0) return results
+      return results.map((result) => delay(network.inspectMs).then(() => result))
     },
     async *list(prefixes, waiters) {
       counts[prefixes[0]?.startsWith('job:') ? 'jobLists' : 'lists'] += 1
       if (network.isDown) throw new BackendError('UNAVAILABLE', 'connection refused')
       const pages = []
       for await (const page of backend.list(prefixes, waiters)) pages.push(page)
-      await sleepFor(runtime, network.listMs)
+      await delay(network.listMs)
+      if (network.failsLate) throw new BackendError('UNKNOWN', 'the query was canceled')
       yield* pages
     },
     subscribe: () => () => {},
@@ -70,10 +78,64 @@ test('ten open pages cost as much as one, and a slow listing is requested rarely
   }
   const counts = await measure(10)
   expect(counts).toEqual(await measure(1))
-  // Each listing takes a second, and is followed by a pause of five.
-  expect(counts.lists).toBeLessThanOrEqual(18)
+  // Each listing takes a second, and is followed by a pause of ten.
+  expect(counts.lists).toBeLessThanOrEqual(10)
   expect(counts.jobLists).toBeLessThanOrEqual(6)
   expect(counts.inspects).toBeLessThanOrEqual(10)
+})
+
+test.each([
+  { listMs: 300 },
+  { listMs: 4000 },
+  { listMs: 4000, failsLate: true },
+  { listMs: 200, inspectMs: 500 },
+])('pages with different views read for at most a tenth of the time: %o', async (conditions) => {
+  const { time, peer, network, counts, source } = setUp()
+  void peer.job('sync', { cron: '@monthly' }, hang).run()
+  Object.assign(network, conditions)
+  const views: PageQuery[] = [{}, { only: 'problems' }, { open: 'lock sync' }]
+  const samples: boolean[] = []
+  while (counts.lists <= 10) {
+    for (const view of views) void source.read(view)
+    await time.advance(50)
+    samples.push(network.inFlight > 0)
+    await time.advance(50)
+  }
+  expect(samples.filter(Boolean).length / samples.length).toBeLessThanOrEqual(0.1)
+})
+
+test.each([
+  ['redis', 'a database or server of their own'],
+  ['postgres', 'a client with a prefix'],
+])('a slow reading of %s is no error, and shows its age and the remedy', async (kind, remedy) => {
+  const { network, read, readAfter } = setUp({ listMs: 4000, kind })
+  await read()
+  expect(await readAfter(32_000)).toMatchObject({
+    error: undefined,
+    nextReadInMs: 10_000,
+    notices: [expect.stringMatching(`^This reading is 30s old.* pauses for 40s .*${remedy}`)],
+  })
+  expect(await readAfter(10_000)).toMatchObject({ error: undefined, nextReadInMs: 0 })
+  network.listMs = 0
+  expect(await readAfter(42_000)).toMatchObject({ error: undefined, notices: [] })
+})
+
+test('a slow first connection is not taken for a slow reading', async () => {
+  const { network, counts, read, readAfter } = setUp()
+  network.inspectMs = 1500
+  expect((await read()).notices).toEqual([])
+  await readAfter(1000)
+  expect(counts.lists).toBe(2)
+})
+
+test('after many fast readings, one slow reading causes no long pause, but the second does', async () => {
+  const { network, readAfter } = setUp()
+  for (let count = 0; count < 200; count += 1) await readAfter(1000)
+  network.listMs = 5000
+  await readAfter(1000)
+  expect((await readAfter(3000)).nextReadInMs).toBeLessThan(1000)
+  await readAfter(1000)
+  expect((await readAfter(3000)).nextReadInMs).toBeGreaterThan(30_000)
 })
 
 test('only a few running jobs are read between two listings', async () => {
@@ -150,13 +212,13 @@ test('a slow or failed listing leaves the previous rows unchanged, and says why'
   expect(await read()).toMatchObject({ readAt: undefined, error: undefined })
   const { locks, readAt } = await readAfter(29_000)
   expect(listRows(locks)).toEqual(['a held'])
-  expect(await readAfter(20_000)).toMatchObject({
+  expect(await readAfter(700_000)).toMatchObject({
     locks,
     readAt,
     error: 'its response is still pending',
   })
   network.isDown = true
-  expect(await readAfter(60_000)).toMatchObject({
+  expect(await readAfter(330_000)).toMatchObject({
     locks: { count: 1 },
     error: expect.stringContaining('connection refused'),
   })

@@ -1,6 +1,7 @@
 /** The dashboard's browser application. It shows the latest snapshot, and keeps no history. */
 import type { JSX } from 'preact'
 import { render } from 'preact'
+import { formatElapsed } from '../../util/format.ts'
 import type { DashboardSnapshot } from '../api-types.ts'
 import { POLL_INTERVAL_MS } from '../api-types.ts'
 import { LOGO_DATA_URL } from '../icon.ts'
@@ -18,6 +19,7 @@ const AIM_MS = 2000
 
 let snapshot: DashboardSnapshot | undefined
 let error: string | undefined
+let nextReadInMs = 0
 let aimedAt = -Infinity
 let requestCount = 0
 let pollTimer: ReturnType<typeof setTimeout> | undefined
@@ -41,8 +43,10 @@ async function refresh({ isPoll = false } = {}): Promise<void> {
   if (reply.status === 'fulfilled') {
     snapshot = reply.value
     page.readAt = snapshot.readAt ?? 0
+    nextReadInMs = snapshot.nextReadInMs
     error = snapshot.error && `The lock server cannot be read: ${snapshot.error}`
   } else {
+    nextReadInMs = 0
     error = `The dashboard is not responding (${(reply.reason as Error).message}). Check that its process is running, and that you are still signed in.`
   }
   draw()
@@ -72,7 +76,9 @@ function App(): JSX.Element {
           <div role="alert" class="banner critical">
             <h2>{time ? `No update since ${time}` : 'Not connected'}</h2>
             <p>{error}</p>
-            <p>This page keeps trying.</p>
+            <p>
+              This page tries again in {formatElapsed(Math.max(nextReadInMs, POLL_INTERVAL_MS))}.
+            </p>
           </div>
         )}
         {snapshot && time ? (

@@ -1,0 +1,71 @@
+import type { Runtime } from '../runtime/runtime.ts'
+import { POLL_INTERVAL_MS } from './api-types.ts'
+
+/** The pause after a reading, as a multiple of the time that it took. */
+const PAUSE_FACTOR = 10
+/** On a fast server, each poll of a single page gets a new reading. */
+const MIN_PAUSE_MS = 0.9 * POLL_INTERVAL_MS
+/**
+ * Fast readings pause for longer than they must, and up to this much of the surplus shortens a
+ * later pause. One stall or request timeout then does not freeze the page during an incident.
+ */
+const MAX_CREDIT_MS = 60_000
+/** Once a reading has taken this long, pages get the previous rows instead of waiting for it. */
+const MAX_WAIT_MS = 2000
+
+/** Neither function may reject. */
+interface Reader {
+  /** Runs once. Loading the driver and logging in would make the first reading look slow. */
+  connect(): Promise<void>
+  read(): Promise<void>
+}
+
+/**
+ * Shares one reading of the server among all open pages, and keeps the time spent reading below a
+ * tenth. A failed reading counts too, because the server may be overloaded. While no page is open,
+ * nothing is read.
+ */
+export class ReadThrottle {
+  /** The length of the pause after the last reading. */
+  pauseMs = 0
+  readonly #runtime: Runtime
+  readonly #reader: Reader
+  #connecting: Promise<void> | undefined
+  #pausedUntil = -Infinity
+  #creditMs = 0
+  #pending: Promise<void> | undefined
+
+  constructor(runtime: Runtime, reader: Reader) {
+    this.#runtime = runtime
+    this.#reader = reader
+  }
+
+  get remainingPauseMs(): number {
+    return Math.max(0, this.#pausedUntil - this.#runtime.monotonicMs())
+  }
+
+  /** Reads again if the pause is over. Never rejects. */
+  async refresh(): Promise<void> {
+    if (this.remainingPauseMs > 0) return
+    this.#pending ??= new Promise((resolve) => {
+      const timer = this.#runtime.after(MAX_WAIT_MS, resolve)
+      void this.#timeReading().finally(() => {
+        timer.cancel()
+        this.#pending = undefined
+        resolve()
+      })
+    })
+    await this.#pending
+  }
+
+  async #timeReading(): Promise<void> {
+    await (this.#connecting ??= this.#reader.connect())
+    const startedAt = this.#runtime.monotonicMs()
+    await this.#reader.read()
+    const endedAt = this.#runtime.monotonicMs()
+    const owedMs = PAUSE_FACTOR * (endedAt - startedAt) - this.#creditMs
+    this.pauseMs = Math.max(MIN_PAUSE_MS, owedMs)
+    this.#creditMs = Math.min(MAX_CREDIT_MS, this.pauseMs - owedMs)
+    this.#pausedUntil = endedAt + this.pauseMs
+  }
+}
