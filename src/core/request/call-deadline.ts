@@ -11,10 +11,10 @@ import { addMs } from '../../runtime/instant.ts'
 const MAX_JITTER_MS = 500
 const MAX_JITTER_SHARE_OF_WAIT = 0.1
 /**
- * The mean jitter, as a share of the maximum. A higher mean gives the first waiter more time for its
- * claim, and a lower one leaves a multi-lock more time for its later names.
+ * Skews the jitter, so that the few waiters that outlast the others time out far apart, and rarely
+ * during a claim. It also leaves most multi-locks enough of the maximum for their later names.
  */
-const MEAN_JITTER_SHARE = 0.3
+const JITTER_EXPONENT = 3
 
 export class CallDeadline {
   readonly startedAt: TimeoutInstant
@@ -37,14 +37,10 @@ export class CallDeadline {
    * Returns when the call leaves a crowded queue, and postpones `endsAt`, so that a multi-lock that
    * is granted this name still has time for the others. Idempotent.
    *
-   * The jitter is exponentially distributed, and therefore memoryless: the first waiter is equally
-   * unlikely to leave during its claim, however many callers have timed out ahead of it.
-   *
    * @param random - From 0 up to, but not including, 1.
    */
   addJitter(random: number): TimeoutInstant {
-    const share = (-Math.log(1 - random) * MEAN_JITTER_SHARE) % 1
-    this.#jitterMs ??= share * this.#maxJitterMs
+    this.#jitterMs ??= random ** JITTER_EXPONENT * this.#maxJitterMs
     this.endsAt = addMs(this.waitEndsAt, this.#maxJitterMs)
     return addMs(this.waitEndsAt, this.#jitterMs)
   }
