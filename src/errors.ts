@@ -89,6 +89,8 @@ export class LockBusyError extends HoldfastError {
       readonly waitedMs?: number | undefined
       readonly ahead?: number | undefined
       readonly maxWaiters?: number | undefined
+      /** Describes the outage that has filled the queue up to `maxWaiters`. */
+      readonly outage?: string | undefined
       /** How long the holder has had the lock, if that suggests a hang. */
       readonly longHoldMs?: number | undefined
       /** A sentence that says when the holder's lease expires. */
@@ -113,11 +115,13 @@ export class LockBusyError extends HoldfastError {
 function describeBusyLock(
   details: NonNullable<ConstructorParameters<typeof LockBusyError>[1]>,
 ): [problem: string, ...advice: (string | undefined)[]] {
-  const { holder, waitedMs = 0, ahead, maxWaiters, longHoldMs, expiryHint } = details
+  const { holder, waitedMs = 0, ahead, maxWaiters, outage, longHoldMs, expiryHint } = details
   if (maxWaiters !== undefined)
     return [
       `has too many waiters: this client has reached the call's maxWaiters of ${maxWaiters}`,
-      'Try again later, or see docs/production.md#overload.',
+      outage
+        ? `They are waiting for an outage to end: ${outage}`
+        : 'Try again later, or see docs/production.md#overload.',
     ]
   if (waitedMs === 0)
     return [

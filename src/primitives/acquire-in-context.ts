@@ -3,7 +3,7 @@
  * enclosing lease on the same lock was lost. If that lease is still held, the wait is reported as a
  * possible self-deadlock.
  */
-import { LockBusyError } from '../errors.ts'
+import { LockBusyError, isRefusedTry } from '../errors.ts'
 import { describeSelfDeadlock } from '../telemetry/deadlock-detector.ts'
 import type { LockFrame } from '../core/lock-context.ts'
 import { getEnclosingLocks } from '../core/lock-context.ts'
@@ -158,7 +158,7 @@ function explainSelfDeadlock(
   // beside the caller's own can come from other holders.
   const needsOwnPermits =
     request.mode !== 'semaphore' || ownWeight + request.weight > request.capacity
-  const isQueued = waitedMs === 0 || ahead !== undefined
+  const isQueued = ahead !== undefined || isRefusedTry(error)
   if (ownLeases.length === 0 || !needsOwnPermits || (request.mode === 'shared' && !isQueued))
     return error
   const selfDeadlock = describeSelfDeadlock(request, ownLeases)

@@ -15,7 +15,6 @@ export interface FailedWait {
   readonly waitedMs: number
   /** Set if the server has not executed the caller's latest commands. */
   readonly outage?: OutageSummary | undefined
-  /** Set if the caller is queued, on the server or locally. */
   readonly blockers?: Blockers | undefined
   /** Whether its request or its grant has expired, and no time is left for another attempt. */
   readonly hasExpired?: boolean

@@ -5,7 +5,7 @@ import type { Locks } from '../../../src/locks.ts'
 import { createWorld, trackOutcome } from '../helpers.ts'
 import type { LockCall } from '../overload.ts'
 import { overload, WAIT_MS } from '../overload.ts'
-import { countOutcomes } from '../slow-server.ts'
+import { countOutcomes, createSlowServer } from '../slow-server.ts'
 
 /** The rounding error of a sum of simulated times. */
 const EPSILON_MS = 1e-3
@@ -38,6 +38,38 @@ test.each(Object.entries(CALLS))(
   },
 )
 
+test('multi-locks keep a busy name working if their first names keep its queue short', async () => {
+  const { goodputShare } = await overload(
+    (locks, options, work, index) =>
+      locks.run([`a:${index % 8}`, 'b', `c:${index}`], options, work),
+    { timesCapacity: 5, givesUpBy: 'wait' },
+  )
+  expect(goodputShare).toBeGreaterThanOrEqual(0.85)
+})
+
+test('local waiters that get a slot during the jitter still report an outage', async () => {
+  const server = createSlowServer(0)
+  await server.peer.acquire('a')
+  const counts = countOutcomes(200, () => server.locks.acquire('a', { wait: '20s' }))
+  await server.time.advance(300)
+  server.getDelayMs = () => Infinity
+  await server.time.advance(20_200)
+  expect(counts).toEqual({ UNAVAILABLE: 200 })
+})
+
+test('a short wait does not name a holder that had left before the call', async () => {
+  const { time, locks, peer } = createWorld()
+  const first = await peer.locks.acquire('a', { label: 'first' })
+  trackOutcome(peer.locks.acquire('a', { label: 'second' }))
+  await time.flush()
+  countOutcomes(2, (index) => locks.acquire('a', { wait: 20 + 1000 * index }))
+  await time.advance(15)
+  await first.release()
+  const call = trackOutcome(locks.acquire('a', { wait: 150 }))
+  await time.advance(150)
+  expect((call.error as LockBusyError).holder).toContain('second')
+})
+
 test('the timeouts of an overloaded lock share ten look-ups of the holder a second', async () => {
   const { inspectsPerSecond } = await overload(runMutex, { timesCapacity: 6, givesUpBy: 'wait' })
   expect(inspectsPerSecond).toBeLessThanOrEqual(10)
@@ -47,8 +79,8 @@ test.each([
   { wait: 1000, maxJitterMs: 100 },
   { wait: 20_000, maxJitterMs: 500 },
 ])('a wait of $wait ms ends at most $maxJitterMs ms late', async ({ wait, maxJitterMs }) => {
-  const { time, locks, peer } = createWorld()
-  await peer.locks.acquire('a', { label: 'backup' })
+  const { time, locks, peer } = createSlowServer(0.5)
+  await peer.acquire('a', { label: 'backup' })
   const calls = Array.from({ length: 300 }, () => trackOutcome(locks.acquire('a', { wait })))
   await time.advance(wait + maxJitterMs)
   const errors = calls.map(({ error }) => error as LockBusyError)

@@ -69,6 +69,18 @@ test('readers count once the server has queued one, until they leave', async () 
   expect(counts).toEqual({ LOCK_BUSY: 1 })
 })
 
+test('a nested reader that is refused behind other readers is no self-deadlock', async () => {
+  const { time, locks, peer } = createSlowServer(1)
+  const writer = await peer.acquire('a')
+  const readLock = locks.readWriteLock('a', LIMIT).readLock()
+  const first = trackOutcome(readLock.run(() => readLock.run(work)))
+  countOutcomes(20, () => readLock.run(work))
+  await time.advance(100)
+  await writer.release()
+  await time.advance(100)
+  expect(first.error).toMatchObject({ maxWaiters: 8, isSelfDeadlock: false })
+})
+
 test('a call overrides its primitive, which overrides the client', async () => {
   const { time, locks } = createWorld({ maxWaiters: 1 })
   countOutcomes(5, () => locks.acquire('a', { maxWaiters: Infinity }))
@@ -97,7 +109,7 @@ test('tryAcquire, elections and jobs ignore the limit', async () => {
   expect(failures.map(({ outcome }) => outcome)).not.toContain('shed')
 })
 
-test('an admitted call is not refused when it retries after an outage', async () => {
+test('an admitted call is not refused after an outage, which a refusal names', async () => {
   let isDown = true
   const { time, locks } = createWorld({
     wait: '1m',
@@ -111,6 +123,7 @@ test('an admitted call is not refused when it retries after an outage', async ()
     locks.run('a', { maxWaiters: index < 3 ? 1 : Infinity }, work),
   )
   await time.advance(2000)
+  await expect(locks.acquire('a', LIMIT)).rejects.toThrow(/too many waiters.*is unavailable: down/)
   isDown = false
   await time.advance(10_000)
   expect(counts).toEqual({ ok: 9, LOCK_BUSY: 1 })
