@@ -69,6 +69,20 @@ test('a name that is throttled again stays no longer than the first time', async
   expect(await readHoursLeft()).toBe(3)
 })
 
+test('detached leases that queue behind each other also stay for an hour', async () => {
+  const locks = open()
+  let lease = await locks.acquire('a', TWO_HOURS)
+  const waiters = [locks.acquire('a', TWO_HOURS), locks.acquire('a', TWO_HOURS)]
+  await expect.poll(() => locks.admin.inspect('a')).toMatchObject({ waiterCount: 2 })
+  for (const waiter of waiters) {
+    await locks.release('a', lease.token)
+    lease = await waiter
+    expect(await readHoursLeft()).toBe(3)
+  }
+  await locks.renew('a', lease.token, '5h')
+  for (const key of await admin.keys('*')) expect(await readHoursLeft(key), key).toBe(6)
+})
+
 test('an ordinary lease stays for over a day, whatever its label or its predecessor', async () => {
   const locks = open()
   const options = { ttl: '2h', label: '{"shortRetention":true' } as const
