@@ -11,7 +11,13 @@ import { parseMysqlUrl } from '../../src/backends/mysql/url.ts'
 import type { Backend } from '../../src/contract.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { bindCommands, listAllQueues } from '../harness/helpers/commands.ts'
-import { DatabaseServer, MARIADB, MONGODB, withArgs } from '../harness/servers/database.ts'
+import {
+  DatabaseServer,
+  MARIADB,
+  MONGODB,
+  SINGLE_MONGODB,
+  withArgs,
+} from '../harness/servers/database.ts'
 import { startMariadb } from '../harness/servers/mariadb.ts'
 
 const HOUR_MS = 3_600_000
@@ -34,7 +40,10 @@ interface Subject {
   takeRowCounts(): Promise<number[]>
 }
 
-async function hold({ backend }: Subject, names: readonly string[]): Promise<void> {
+async function hold(
+  { backend }: Pick<Subject, 'backend'>,
+  names: readonly string[],
+): Promise<void> {
   const { acquire } = bindCommands(backend)
   const request = { weight: 1, capacity: 1, ttlMs: HOUR_MS, waiterTtlMs: HOUR_MS, blocking: false }
   await Promise.all(names.map((name) => acquire({ ...request, name, ownerToken: name })))
@@ -125,4 +134,25 @@ describe('a listing is complete, and each of its queries reads a bounded number 
     await documents.dropIndex(ttlIndex)
     await expectListings(subject, MAX_ROWS)
   })
+})
+
+test.skipIf(DatabaseServer.isMissing(MONGODB)).each([
+  ['a replica set', MONGODB],
+  ['a standalone server', SINGLE_MONGODB],
+])('a listing on %s of MongoDB finds the locks whose expiry changes meanwhile', async (_, spec) => {
+  const server = await DatabaseServer.start(spec)
+  onTestFinished(() => server.end())
+  const url = `mongodb://127.0.0.1:${server.port}/shop`
+  const backend = closeAfterTest(createMongoBackend(url, 60_000))
+  const documents = closeAfterTest(new MongoClient(url)).db().collection('holdfast')
+  await hold({ backend }, HELD)
+  await documents.createIndex({ expiresAt: 1 }, { expireAfterSeconds: 86_400 })
+  const expiresAt = { $add: ['$$NOW', HOUR_MS, { $multiply: [HOUR_MS, { $rand: {} }] }] }
+  for (let round = 0; round < 20; round += 1) {
+    const [listed] = await Promise.all([
+      listAllQueues(backend),
+      documents.updateMany({}, [{ $set: { expiresAt } }]),
+    ])
+    expect(listed.map(({ name }) => name)).toEqual(HELD)
+  }
 })

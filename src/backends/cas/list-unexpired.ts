@@ -10,7 +10,7 @@ export interface ScannedName {
 
 /** The two indexes of a store. A query has no other filter, so it reads only what it returns. */
 export interface NameIndexes {
-  /** Returns names of unexpired documents, or `undefined` if the expiry has no index. */
+  /** Returns unexpired names from one snapshot, or `undefined` without that or an expiry index. */
   readUnexpired(limit: number): Promise<readonly string[] | undefined>
   /** Returns the names from `start` on, in binary order. */
   readFrom(start: string, limit: number): Promise<readonly ScannedName[]>
@@ -26,10 +26,8 @@ export async function* listUnexpired(
   prefix: string,
 ): AsyncGenerator<readonly string[]> {
   const unexpired = await indexes.readUnexpired(MAX_SCANNED_NAMES)
-  if (unexpired && unexpired.length < MAX_SCANNED_NAMES) {
-    // A query can find a document twice if a renewal moves it within the index.
-    return yield* toPages([...new Set(unexpired)].filter((name) => name.startsWith(prefix)).sort())
-  }
+  if (unexpired && unexpired.length < MAX_SCANNED_NAMES)
+    return yield* toPages(unexpired.filter((name) => name.startsWith(prefix)).sort())
   for (let start: string | undefined = prefix; start !== undefined;) {
     const scanned = await indexes.readFrom(start, MAX_SCANNED_NAMES)
     const matches: ScannedName[] = scanned.filter(({ name }) => name.startsWith(prefix))

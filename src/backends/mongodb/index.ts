@@ -532,11 +532,14 @@ class MongoStore implements PooledStore {
         { expiresAt: { $gt: localTime } },
         { ...this.#timeLimit, projection: { _id: 1 }, hint: { expiresAt: 1 }, limit },
       )
+      // Without a snapshot, a lock whose last waiter leaves can move behind the cursor.
+      cursor.withReadConcern('snapshot')
       try {
         return (await cursor.toArray()).map(({ _id }) => _id)
       } catch (error) {
-        // The server rejects the hint if the TTL index is missing.
-        if (isUnsupportedOptionError(error)) return undefined
+        // The TTL index may be missing, and a standalone server has no snapshots. The listing by
+        // name reports any other error of the server.
+        if (getServerErrorCode(error) !== undefined) return undefined
         throw error
       }
     })
