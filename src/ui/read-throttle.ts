@@ -15,22 +15,23 @@ const MAX_WAIT_MS = 2000
 
 /** Neither function may reject. */
 interface Reader {
-  /** Runs once. Loading the driver and logging in would make the first reading look slow. */
-  connect(): Promise<void>
-  read(): Promise<void>
+  /** Returns whether the server replies to one small request. */
+  ping(): Promise<boolean>
+  /** Returns whether the reading has succeeded. */
+  read(): Promise<boolean>
 }
 
 /**
  * Shares one reading of the server among all open pages, and keeps the time spent reading below a
- * tenth. A failed reading counts too, because the server may be overloaded. While no page is open,
- * nothing is read.
+ * tenth. A failed reading counts too, because it may have overloaded the server. During an outage,
+ * only pings are sent, so the page recovers with the server. While no page is open, nothing is read.
  */
 export class ReadThrottle {
   /** The length of the pause after the last reading. */
   pauseMs = 0
   readonly #runtime: Runtime
   readonly #reader: Reader
-  #connecting: Promise<void> | undefined
+  #isReachable = false
   #pausedUntil = -Infinity
   #creditMs = 0
   #pending: Promise<void> | undefined
@@ -49,7 +50,7 @@ export class ReadThrottle {
     if (this.remainingPauseMs > 0) return
     this.#pending ??= new Promise((resolve) => {
       const timer = this.#runtime.after(MAX_WAIT_MS, resolve)
-      void this.#timeReading().finally(() => {
+      void this.#readAndPause().finally(() => {
         timer.cancel()
         this.#pending = undefined
         resolve()
@@ -58,14 +59,22 @@ export class ReadThrottle {
     await this.#pending
   }
 
-  async #timeReading(): Promise<void> {
-    await (this.#connecting ??= this.#reader.connect())
+  /** Returns how long the reading has kept the server busy. */
+  async #timeReading(): Promise<number> {
+    // The first ping also loads the driver and logs in, which would make a reading look slow.
+    this.#isReachable ||= await this.#reader.ping()
+    if (!this.#isReachable) return 0
     const startedAt = this.#runtime.monotonicMs()
-    await this.#reader.read()
-    const endedAt = this.#runtime.monotonicMs()
-    const owedMs = PAUSE_FACTOR * (endedAt - startedAt) - this.#creditMs
+    const hasSucceeded = await this.#reader.read()
+    const readMs = this.#runtime.monotonicMs() - startedAt
+    this.#isReachable = hasSucceeded || (await this.#reader.ping())
+    return this.#isReachable ? readMs : 0
+  }
+
+  async #readAndPause(): Promise<void> {
+    const owedMs = PAUSE_FACTOR * (await this.#timeReading()) - this.#creditMs
     this.pauseMs = Math.max(MIN_PAUSE_MS, owedMs)
     this.#creditMs = Math.min(MAX_CREDIT_MS, this.pauseMs - owedMs)
-    this.#pausedUntil = endedAt + this.pauseMs
+    this.#pausedUntil = this.#runtime.monotonicMs() + this.pauseMs
   }
 }

@@ -54,8 +54,7 @@ export class SnapshotSource {
     this.#options = options
     this.#target = { prefix: admin.prefix, url }
     this.#throttle = new ReadThrottle(runtime, {
-      // This takes a single small request.
-      connect: () => this.#forceReleases.refresh(),
+      ping: () => this.#ping(),
       read: () => this.#readServer(),
     })
     this.#locks = new RowCache(
@@ -136,11 +135,19 @@ export class SnapshotSource {
     }
   }
 
-  async #readServer(): Promise<void> {
+  /** Reads the force releases, which takes one small request. */
+  async #ping(): Promise<boolean> {
+    await this.#forceReleases.load()
+    if (!this.#forceReleases.isUnavailable) return true
+    this.#locks.error = this.#forceReleases.error
+    return false
+  }
+
+  async #readServer(): Promise<boolean> {
     await Promise.all([this.#locks, this.#jobs, this.#forceReleases].map((each) => each.refresh()))
-    // In an outage, a second timeout would double the pause.
-    if (this.#locks.error) return
+    if (this.#locks.error) return false
     await Promise.all(this.#findActiveJobs().map((name) => this.rereadJob(name)))
+    return true
   }
 
   #isStale(ageMs: number, marginMs: number): boolean {

@@ -128,6 +128,21 @@ test('a slow first connection is not taken for a slow reading', async () => {
   expect(counts.lists).toBe(2)
 })
 
+test.each([0, 1])(
+  'the page recovers from an outage that began after %i readings',
+  async (count) => {
+    const { network, counts, read, readAfter } = setUp()
+    if (count > 0) await read()
+    Object.assign(network, { listMs: DAY_MS, inspectMs: DAY_MS })
+    for (let poll = 0; poll < 30; poll += 1) await readAfter(10_000)
+    expect((await read()).error).toContain('did not respond')
+    expect(counts.lists).toBe(2 * count)
+    Object.assign(network, { listMs: 0, inspectMs: 0 })
+    // The last ping has to time out first.
+    expect(await readAfter(61_000)).toMatchObject({ error: undefined, notices: [] })
+  },
+)
+
 test('after many fast readings, one slow reading causes no long pause, but the second does', async () => {
   const { network, readAfter } = setUp()
   for (let count = 0; count < 200; count += 1) await readAfter(1000)
