@@ -25,9 +25,12 @@ export function cpuOfServers(others: readonly number[]): number {
         .split(' ')
         .map(Number)
       const [user = 0, system = 0, ofEndedUser = 0, ofEndedSystem = 0] = fields.slice(9)
+      const threadCount = fields[15]
+      // Rounding to ticks would add up over the hundreds of processes of a PostgreSQL server.
+      const ownUs = threadCount === 1 ? readMainThreadUs(pid) : (user + system) * TICK_US
       processes.set(Number(pid), {
         parent: parent!,
-        us: (user + system + ofEndedUser + ofEndedSystem) * TICK_US,
+        us: ownUs + (ofEndedUser + ofEndedSystem) * TICK_US,
       })
     } catch {
       // The process exited after it was listed.
@@ -39,4 +42,8 @@ export function cpuOfServers(others: readonly number[]): number {
     )
   }
   return [...processes].reduce((sum, [pid, { us }]) => sum + (isServer(pid) ? us : 0), 0)
+}
+
+function readMainThreadUs(pid: string): number {
+  return Number(readFileSync(`/proc/${pid}/schedstat`, 'utf8').split(' ')[0]) / 1000
 }
