@@ -7,24 +7,27 @@
  *   for `--seconds` (4 by default) on one name, and half as long on 1,000 names. Needs Go on Linux.
  * - `contention`: the rate and the waits of callers that loop on one lock (3 rounds).
  * - `uncontended`: the latency, CPU time and throughput of locks that are free (5 rounds).
- * - `crowd`: hundreds of callers that each acquire the same lock once (3 rounds).
  * - `scale`: throughput and peak memory for 1 to `--max` concurrent calls.
  * - `start`: the cold start of a program that takes one lock (15 rounds).
  * - `recovery`: stalls after a crash or a failover. It must come first, and has its own `--help`.
- * - `pages`: measures nothing, and regenerates the documentation from service.json, contention.json
- *   and scale.json in bench/.
+ * - `growth`: overload, and the cost of many clients, waiters, permits and held locks. It must come
+ *   first too, and has its own `--help`.
+ * - `pages`: measures nothing, and regenerates the documentation from service.json, contention.json,
+ *   scale.json and growth.json in bench/.
  *
  * The default is the first three, on every server, such as redis, etcd, postgres, mysql, mongodb and
  * file. The benchmark starts them itself, under TMPDIR. `npm run servers` installs them.
  *
  * `--quick` runs one short round, which only shows that every contestant works. `--write` replaces
  * the results of each measured server in bench/*.json and in the documentation, and keeps those of
- * the other servers. It does not apply to `crowd` and `start`.
+ * the other servers. It does not apply to `start`.
  */
 import { findSyncguardVersion, readPinnedVersions } from './peers/shared/packages.ts'
 import { parseScriptArgs } from '../test/harness/processes/parse-script-args.ts'
 import { RedisServer } from '../test/harness/servers/redis.ts'
 import { installPackages } from '../tools/packages.mjs'
+import { runGrowth } from './growth/command.ts'
+import { writeGrowthPage } from './growth/page.ts'
 import { RIVALS, measureContention } from './lib/contention.ts'
 import { formatContentionTable, writeContentionPage } from './lib/contention-page.ts'
 import { cpuOfServers } from './lib/cpu.ts'
@@ -37,7 +40,6 @@ import {
   formatCell,
   formatHead,
   formatName,
-  formatNumber,
   formatRow,
   replaceRows,
   updatePage,
@@ -45,7 +47,7 @@ import {
 import type { Worker } from './lib/processes.ts'
 import { median } from './lib/processes.ts'
 import type { Schedule } from './lib/rounds.ts'
-import { bounded, runRounds } from './lib/rounds.ts'
+import { runRounds } from './lib/rounds.ts'
 import { MAX_LOAD, measureScale } from './lib/scale.ts'
 import { formatScaleTable, writeScalePage } from './lib/scale-page.ts'
 import type { Workers } from './lib/servers.ts'
@@ -59,6 +61,7 @@ if (process.argv[2] === 'recovery') {
   const { runRecovery } = await import('./recovery/command.ts')
   process.exit(await runRecovery(process.argv.slice(3)))
 }
+if (process.argv[2] === 'growth') process.exit(await runGrowth(process.argv.slice(3)))
 
 const { values: options, positionals } = parseScriptArgs(import.meta.url, {
   allowPositionals: true,
@@ -70,13 +73,13 @@ const { values: options, positionals } = parseScriptArgs(import.meta.url, {
     write: { type: 'boolean', default: false },
   },
 })
-const BENCHMARKS = ['service', 'contention', 'uncontended', 'crowd', 'scale', 'start', 'pages']
+const BENCHMARKS = ['service', 'contention', 'uncontended', 'scale', 'start', 'pages']
 const groups = Object.keys(GROUPS) as Group[]
 const known = [...BENCHMARKS, ...groups]
 const unknown = positionals.find((arg) => !known.includes(arg))
 if (unknown !== undefined)
   refuse(
-    `unknown benchmark ${unknown}; expected one of: ${known.join(', ')}, or recovery as the first word`,
+    `unknown benchmark ${unknown}; expected one of: ${known.join(', ')}, or recovery or growth as the first word`,
   )
 if (!(Number(options.max) >= 1)) refuse(`--max is '${options.max}'; use a number of at least 1`)
 if (!/^[1-9]\d*$/.test(options.rounds ?? '1'))
@@ -107,8 +110,6 @@ const COLUMNS = [
   'with 0.5 ms of latency, µs',
   `${NAMES} names at once, locks/s`,
 ]
-const CROWD_PROCESSES = 50
-const CROWD_CALLERS = [100, 500, 1000]
 
 function refuse(message: string): never {
   console.error(message)
@@ -171,28 +172,6 @@ function measureUncontended(group: Group): Promise<string[]> {
   })
 }
 
-/** Returns a table row with the seconds until each crowd has acquired and released one lock. */
-function measureCrowds(group: Group): Promise<string> {
-  return withServers(group, async ({ start }) => {
-    const workers = await start(`${group}:`, CROWD_PROCESSES)
-    const measure = async (callers: number): Promise<number> => {
-      const startedAt = performance.now()
-      const count = callers / workers.length
-      await Promise.all(workers.map((worker) => worker.call('crowd', { count })))
-      return (performance.now() - startedAt) / 1000
-    }
-    // The warm-up must complete, but does not count.
-    await bounded(measure(500))
-    const [seconds] = await runRounds({
-      title: `${group}, crowd`,
-      names: [`${group}:`],
-      measures: CROWD_CALLERS.map((callers) => () => measure(callers)),
-      rounds: getRounds(3),
-    })
-    return formatRow([`\`${group}:\``, ...seconds!.map((each) => formatNumber(median(each)))])
-  })
-}
-
 /**
  * Returns one table row of medians for each contestant. Each measure returns the values of some of
  * the columns, with `NaN` for an empty cell.
@@ -234,6 +213,7 @@ if (benchmarks.includes('pages')) {
   writeServicePages([])
   writeContentionPage([])
   writeScalePage([])
+  writeGrowthPage([])
 }
 if (benchmarks.includes('service') && hasGo)
   for (const group of selectedGroups.filter((each) => RIVALS[each]))
@@ -263,12 +243,6 @@ if (benchmarks.includes('uncontended')) {
     if (options.write && group !== 'memory')
       updatePage('uncontended --write', (table) => replaceRows(table, rows))
   }
-}
-if (benchmarks.includes('crowd')) {
-  console.log(formatHead(CROWD_CALLERS.map((callers) => `${formatNumber(callers)} callers, s`)))
-  for (const group of selectedGroups)
-    if (group !== 'memory') console.log(await measureCrowds(group))
-  console.log()
 }
 if (benchmarks.includes('scale')) {
   const results = await measureScale(

@@ -1,6 +1,8 @@
 /** A benchmark worker: `worker.ts <group> <contestant> <location>`. main.ts sends it jobs. */
 import { setImmediate as nextLoopIteration, setTimeout as sleep } from 'node:timers/promises'
 import type { Locker, Open, Location } from './peers/shared/speed.ts'
+import type { Offer, Shape } from './growth/workload.ts'
+import { Fleet, offerCalls } from './growth/workload.ts'
 import type { Group } from './lib/groups.ts'
 import { GROUPS } from './lib/groups.ts'
 import type { Loop } from './lib/loop.ts'
@@ -11,7 +13,8 @@ import { serveArrivals } from './service/workload.ts'
 
 const [group, name = '', location = ''] = process.argv.slice(2)
 const contestants: Readonly<Record<string, Open>> = GROUPS[group as Group]
-const contestant = await contestants[name]!(JSON.parse(location) as Location)
+const open = () => contestants[name]!(JSON.parse(location) as Location)
+const contestant = await open()
 
 /**
  * Operations between event loop ticks. A synchronous store would otherwise starve timers and I/O.
@@ -53,6 +56,7 @@ interface Load {
 }
 
 let nameCount = 0
+let fleet: Fleet | undefined
 
 serveJobs(
   {
@@ -76,13 +80,12 @@ serveJobs(
     /** Makes each call at its planned time. */
     service: (job: ServiceJob) => serveArrivals(contestant, job),
 
-    /** Lets `count` concurrent callers acquire the same name once each. */
-    async crowd({ count }: { readonly count: number }) {
-      const locker = contestant.locker('crowd')
-      await Promise.all(
-        Array.from({ length: count }, async () => locker.release(await locker.acquire())),
-      )
-    },
+    /** Makes each call at its planned time, and lets it give up. */
+    offer: (offer: Offer) => offerCalls(contestant, offer),
+
+    grow: (shape: Shape) => (fleet ??= new Fleet(open)).grow(shape),
+
+    takeOutcomes: () => fleet?.takeOutcomes(),
 
     /** Runs concurrent callers. Each call acquires and releases a name that was never used. */
     async load({ callers, minMs, limitMs }: Load): Promise<LoadResult> {

@@ -1,22 +1,40 @@
 /** holdfast as a contestant. The other libraries are in bench/peers/. */
-import type { Lease } from 'holdfast'
+import { randomUUID } from 'node:crypto'
+import type { AcquireOptions, Lease } from 'holdfast'
 import { connect } from 'holdfast'
-import type { Location, Open } from '../peers/shared/speed.ts'
+import type { Location, LockerOptions, Open } from '../peers/shared/speed.ts'
 
 /** holdfast with its default settings: queueing, fencing tokens, leases and renewal. */
 export function holdfast(urlOf: (location: Location) => string): Open {
   return async (location) => {
     const locks = connect(urlOf(location))
     // Connect before measuring, because the other contestants get a connected client.
-    await locks.run('first', () => {})
+    await locks.run(`first-${randomUUID()}`, () => {})
     return {
-      locker(name) {
-        const mutex = locks.mutex(name)
-        return { acquire: () => mutex.acquire(), release: (held) => (held as Lease).release() }
+      locker(name, options) {
+        const lock = options?.permits ? locks.semaphore(name, options.permits) : locks.mutex(name)
+        return {
+          acquire: () => lock.acquire(options && toAcquireOptions(options)),
+          release: (held) => (held as Lease).release(),
+          isBusyError,
+        }
       },
       close: () => locks.close(),
     }
   }
+}
+
+function toAcquireOptions({ waitMs, abortAfterMs, maxWaiters }: LockerOptions): AcquireOptions {
+  return {
+    ...(waitMs && { wait: waitMs }),
+    ...(abortAfterMs && { signal: AbortSignal.timeout(abortAfterMs) }),
+    ...(maxWaiters && { maxWaiters }),
+  }
+}
+
+function isBusyError(error: unknown): boolean {
+  const { code, name } = error as NodeJS.ErrnoException
+  return code === 'LOCK_BUSY' || name === 'TimeoutError'
 }
 
 /** `127.0.0.1:1,127.0.0.1:2` */

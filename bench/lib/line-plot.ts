@@ -1,4 +1,5 @@
 /** Draws lines against a load: one row for each server, with two panels. */
+import type { Group } from './groups.ts'
 import { THEME } from './plot.ts'
 
 /** The layout, in pixels. */
@@ -17,13 +18,15 @@ export interface Axis {
 
 export interface Line<Point> {
   readonly label: string
-  readonly style: 'holdfast' | 'peer' | 'second-peer' | 'model'
+  readonly style: 'holdfast' | 'peer' | 'second-peer' | 'model' | Group
   readonly points: readonly Point[]
 }
 
 export interface Panel<Point> {
   readonly title: string
   readonly read: (point: Point) => number
+  /** An axis that all rows share, in place of `getValueAxis`. */
+  readonly axis?: Axis
 }
 
 export interface LinePlot<Point> {
@@ -68,6 +71,8 @@ export function drawLinePlot<Point extends { readonly load: number }>(
 ${THEME}
   .holdfast { color: var(--holdfast) } .peer { color: var(--peer) } .second-peer { color: var(--second-peer) } .model { color: var(--quiet) }
   .peer polyline { stroke-dasharray: 5 4 } .second-peer polyline { stroke-dasharray: 2 3 } .model polyline { stroke-width: 1 } .model circle { display: none }
+  .redis { color: var(--bad) } .etcd { color: var(--holdfast) } .postgres { color: var(--second-peer) } .mysql { color: var(--peer) } .mongodb { color: var(--quiet) }
+  .postgres polyline { stroke-dasharray: 10 3 } .mysql polyline { stroke-dasharray: 5 4 } .mongodb polyline { stroke-dasharray: 2 3 }
   polyline { fill: none; stroke: currentColor; stroke-width: 2 } circle, .legend { fill: currentColor } .legend { font-size: 13px } .failed { fill: none; stroke: var(--bad); stroke-width: 2 }
 </style>
 <rect width="${WIDTH}" height="${height}" rx="8" fill="var(--paper)"/>
@@ -76,6 +81,19 @@ ${rows.join('\n')}
 ${note}
 </svg>
 `
+}
+
+/** Returns an axis that is linear from 0, so that a collapse is visible. */
+export function getLinearAxis(values: readonly number[]): Axis {
+  const max = roundUp(Math.max(2, ...values))
+  return { ticks: [0, max / 2, max], toFraction: (value) => value / max }
+}
+
+/** Rounds up to a number whose half is also a readable axis label. */
+function roundUp(value: number): number {
+  const magnitude = 10 ** Math.floor(Math.log10(value))
+  const step = [1, 1.5, 2, 3, 4, 5, 6, 8].find((each) => each * magnitude >= value) ?? 10
+  return step * magnitude
 }
 
 function drawLegend(lines: readonly Line<unknown>[]): string {
@@ -91,10 +109,10 @@ function drawLegend(lines: readonly Line<unknown>[]): string {
 
 function drawPanel<Point extends { readonly load: number }>(
   { loadAxis, getValueAxis, hasFailed }: LinePlot<Point>,
-  { read }: Panel<Point>,
+  { read, axis }: Panel<Point>,
   lines: readonly Line<Point>[],
 ): string {
-  const valueAxis = getValueAxis(lines.flatMap(({ points }) => points.map(read)))
+  const valueAxis = axis ?? getValueAxis(lines.flatMap(({ points }) => points.map(read)))
   const toX = (load: number): number => Math.round(PANEL.width * loadAxis.toFraction(load))
   const toY = (value: number): number =>
     Math.round(PANEL.height * (1 - valueAxis.toFraction(value)))

@@ -3,17 +3,19 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import type { Group } from './groups.ts'
 import { TITLES } from './plot.ts'
 
+export const CAPACITY_PAGE = 'docs/capacity.md'
 const END = '<!-- End of the generated part. -->'
 
-/** Replaces the results of the measured servers in a JSON file, and returns those of all servers. */
+/** Replaces the measured fields of each server in a JSON file, and returns all results. */
 export function mergeResults<T extends { readonly group: Group }>(
   file: URL,
   measured: readonly T[],
 ): T[] {
   const published = JSON.parse(readFileSync(file, 'utf8')) as T[]
-  const results = Object.keys(TITLES).flatMap(
-    (name) => [...measured, ...published].find(({ group }) => group === name) ?? [],
-  )
+  const results = Object.keys(TITLES).flatMap((name) => {
+    const versions = [...published, ...measured].filter(({ group }) => group === name)
+    return versions.length > 0 ? [Object.assign({}, ...versions) as T] : []
+  })
   writeFileSync(file, `${JSON.stringify(results, undefined, 2)}\n`)
   return results
 }

@@ -1,6 +1,5 @@
 /** Draws the results of `npm run bench -- scale`: one row for each server, with two panels. */
-import type { Axis } from './line-plot.ts'
-import { drawLinePlot } from './line-plot.ts'
+import { drawLinePlot, getLinearAxis } from './line-plot.ts'
 import { TITLES } from './plot.ts'
 import type { MeasuredPoint, ScaleResult } from './scale.ts'
 import { isMeasured } from './scale.ts'
@@ -27,22 +26,9 @@ export function drawScalePlot(results: readonly ScaleResult[]): string {
       ticks: Array.from({ length: decades + 1 }, (_, decade) => 10 ** decade),
       toFraction: (load) => Math.log10(load) / decades,
     },
-    getValueAxis,
+    getValueAxis: getLinearAxis,
     hasFailed: ({ failed, status }) => failed > 0 || status === 'cut off',
     failureNote:
       'Calls failed, or were cut off after a minute. A line ends where the next load could not finish: see the table.',
   })
-}
-
-/** The axis is linear from 0, so that a collapse is visible. */
-function getValueAxis(values: readonly number[]): Axis {
-  const max = roundUp(Math.max(2, ...values))
-  return { ticks: [0, max / 2, max], toFraction: (value) => value / max }
-}
-
-/** Rounds up to a number whose half is also a readable axis label. */
-function roundUp(value: number): number {
-  const magnitude = 10 ** Math.floor(Math.log10(value))
-  const step = [1, 1.5, 2, 3, 4, 5, 6, 8].find((each) => each * magnitude >= value) ?? 10
-  return step * magnitude
 }

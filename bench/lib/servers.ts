@@ -53,7 +53,7 @@ export const MACHINE = `Node ${process.versions.node} on ${cpus().length} cores`
 const WORKER = fileURLToPath(new URL('../worker.ts', import.meta.url))
 
 /** The connection limit. Session-scoped locks need one connection per holder and waiter. */
-const CONNECTIONS = 500
+const CONNECTIONS = 1000
 
 const SERVERS: Readonly<Record<Group, () => Promise<readonly Server[]>>> = {
   memory: async () => [],

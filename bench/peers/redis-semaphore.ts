@@ -18,27 +18,34 @@ interface Lock {
 interface Package {
   readonly Mutex: new (client: unknown, key: string, options?: object) => Lock
   readonly RedlockMutex: new (clients: unknown[], key: string, options: object) => Lock
-  readonly Semaphore: new (client: unknown, key: string, limit: number) => Lock
+  readonly Semaphore: new (client: unknown, key: string, limit: number, options?: object) => Lock
+  readonly TimeoutError: new () => Error
 }
 
 const load = (): Package => peers('redis-semaphore') as Package
 
-// Speed and service
+// Speed, service and growth
 
 export function createContestant(client: unknown, close: () => unknown): Contestant {
-  const { Mutex } = load()
-  // Without `onLockLost`, a lost lock causes an unhandled rejection.
-  const options = { onLockLost() {} }
+  const { Mutex, Semaphore, TimeoutError } = load()
   return {
-    locker: (name) => ({
-      acquire: async () => {
-        const mutex = new Mutex(client, name, options)
-        // `tryAcquire` polls as `acquire` does, but returns false where that one throws.
-        while (!(await mutex.tryAcquire()));
-        return mutex
-      },
-      release: (held) => (held as Lock).release(),
-    }),
+    locker(name, { permits, waitMs } = {}) {
+      // Without `onLockLost`, a lost lock causes an unhandled rejection.
+      const options = { onLockLost() {}, acquireTimeout: waitMs }
+      return {
+        async acquire() {
+          const lock = permits
+            ? new Semaphore(client, name, permits, options)
+            : new Mutex(client, name, options)
+          // `tryAcquire` polls as `acquire` does, but returns false where that one throws.
+          if (waitMs === undefined) while (!(await lock.tryAcquire()));
+          else await lock.acquire()
+          return lock
+        },
+        release: (held) => (held as Lock).release(),
+        isBusyError: (error) => error instanceof TimeoutError,
+      }
+    },
     close,
   }
 }

@@ -1,8 +1,8 @@
 /** Formats the results of the service benchmark, and writes them into the documentation. */
-import { createHash } from 'node:crypto'
-import { readFileSync, writeFileSync } from 'node:fs'
+import { writeFileSync } from 'node:fs'
 import type { Group } from '../lib/groups.ts'
 import {
+  CAPACITY_PAGE,
   formatHead,
   formatName,
   formatNumber,
@@ -18,8 +18,6 @@ import type { Workload } from './workload.ts'
 import { WORKLOADS } from './workload.ts'
 
 const ROOT = new URL('../../', import.meta.url)
-const GUIDE = 'docs/choosing-a-backend.md'
-const CHINESE_GUIDE = new URL('docs/zh/choosing-a-backend.md', ROOT)
 const OWN_LOCKS: Partial<Record<Group, string>> = {
   postgres: '`pg_advisory_lock`',
   mysql: '`GET_LOCK`',
@@ -38,7 +36,7 @@ export function formatServiceSections(results: readonly ServiceResult[]): string
   return sections.join('\n\n')
 }
 
-/** Returns the table of "Choosing a backend", with its definition. */
+/** Returns the table of "Capacity", with its definition. */
 export function formatSustainedLoads(results: readonly ServiceResult[]): string {
   const rows = results.map(({ group, sweeps }) => {
     const { libraries } = sweeps['one-name']
@@ -70,17 +68,7 @@ export function writeServicePages(measured: readonly ServiceResult[]): void {
   }
   writeFileSync(new URL('docs/images/service-redis.svg', ROOT), drawRedisPlot(results))
   updatePage('service --write', () => formatServiceSections(results))
-  // The translation only links to the table, so it is as current afterwards as it was before.
-  const previousHash = hashGuide()
-  updatePage('service --write', () => formatSustainedLoads(results), GUIDE)
-  const translation = readFileSync(CHINESE_GUIDE, 'utf8')
-  writeFileSync(CHINESE_GUIDE, translation.replace(previousHash, hashGuide()))
-}
-
-/** Returns the abbreviated git blob hash, by which a translation names its original. */
-function hashGuide(): string {
-  const text = readFileSync(new URL(GUIDE, ROOT))
-  return createHash('sha1').update(`blob ${text.length}\0`).update(text).digest('hex').slice(0, 12)
+  updatePage('service --write', () => formatSustainedLoads(results), CAPACITY_PAGE)
 }
 
 function formatTable(results: readonly ServiceResult[], workload: Workload): string {

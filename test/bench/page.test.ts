@@ -45,9 +45,7 @@ test('the tables and the plots show the published results', () => {
   expect(page).toContain(formatContentionTable(results))
   const service = JSON.parse(readFileSync('bench/service.json', 'utf8')) as ServiceResult[]
   expect(page).toContain(formatServiceSections(service))
-  expect(readFileSync('docs/choosing-a-backend.md', 'utf8')).toContain(
-    formatSustainedLoads(service),
-  )
+  expect(readFileSync('docs/capacity.md', 'utf8')).toContain(formatSustainedLoads(service))
   expect(readFileSync('docs/images/service-redis.svg', 'utf8')).toBe(drawRedisPlot(service))
   for (const workload of ['one-name', 'zipf'] as const)
     expect(readFileSync(`docs/images/service-${workload}.svg`, 'utf8')).toBe(

@@ -30,7 +30,9 @@ export const documents: readonly string[] = globSync(
 export const pages: readonly string[] = [
   'README.md',
   'SECURITY.md',
-  ...documents.filter((path) => /^docs\/(?!api\/|zh\/|verification|benchmarks)/.test(path)),
+  ...documents.filter((path) =>
+    /^docs\/(?!api\/|zh\/|verification|benchmarks|capacity)/.test(path),
+  ),
 ].sort()
 
 /** The pages whose programs in JavaScript run in test/recipes. */

@@ -1,14 +1,27 @@
-/** What the speed and service benchmarks need from a lock, and the settings that they share. */
+/** What the speed, service and growth benchmarks need from a lock, and their shared settings. */
 import { setTimeout as sleep } from 'node:timers/promises'
 
 export interface Locker {
   /** The result is passed to `release`. */
   acquire(): unknown
   release(held: unknown): unknown
+  /** Whether `acquire` gave up on a busy lock, as its {@link LockerOptions} told it to. */
+  isBusyError?(error: unknown): boolean
+}
+
+/** For the growth benchmark. holdfast supports all options, and redis-semaphore the first two. */
+export interface LockerOptions {
+  /** Makes the lock a semaphore. */
+  readonly permits?: number | undefined
+  /** The library's own acquire timeout. */
+  readonly waitMs?: number
+  /** The timeout of an abort signal. */
+  readonly abortAfterMs?: number
+  readonly maxWaiters?: number
 }
 
 export interface Contestant {
-  locker(name: string): Locker
+  locker(name: string, options?: LockerOptions): Locker
   close(): unknown
 }
 

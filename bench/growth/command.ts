@@ -1,0 +1,87 @@
+/**
+ * Measures how far each backend goes. docs/capacity.md explains the results.
+ *
+ * `npm run bench -- growth [PART …] [SERVER …] [--quick] [--write]`
+ *
+ * - `goodput`: the calls that one lock serves at up to 12 times its capacity. Needs Go.
+ * - `clients`, `waiters`, `permits`, `held`: the server's CPU time and the rate of one busy lock,
+ *   as the number of clients, waiters, permits or held locks grows.
+ *
+ * The default is every part on redis, etcd, postgres, mysql and mongodb, which takes 18 to
+ * 19 minutes. The benchmark runs on Linux, and starts the servers itself. `npm run servers`
+ * installs them.
+ *
+ * `--quick` measures one short point of each line, which only shows that it works. `--write`
+ * replaces the measured parts in bench/growth.json and in the documentation, and keeps the others.
+ */
+import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
+import { installPackages } from '../../tools/packages.mjs'
+import { hasGo } from '../lib/go.ts'
+import { isInstalled } from '../lib/servers.ts'
+import { measureCost } from './cost.ts'
+import { PARTS } from './dimensions.ts'
+import { measureGoodput } from './goodput.ts'
+import { formatGrowthTable, writeGrowthPage } from './page.ts'
+import type { GrowthResult } from './results.ts'
+
+const SERVERS = ['redis', 'etcd', 'postgres', 'mysql', 'mongodb'] as const
+
+/** Returns the exit code. */
+export async function runGrowth(args: string[]): Promise<number> {
+  const { values: options, positionals } = parseScriptArgs(import.meta.url, {
+    args,
+    allowPositionals: true,
+    options: {
+      quick: { type: 'boolean', default: false },
+      write: { type: 'boolean', default: false },
+    },
+  })
+  const known: readonly string[] = [...PARTS, ...SERVERS]
+  const unknown = positionals.find((arg) => !known.includes(arg))
+  const parts = select(PARTS, positionals)
+  const groups = select(SERVERS, positionals)
+  const missing = groups.find((group) => !isInstalled(group))
+  if (unknown !== undefined)
+    return refuse(`unknown part or server ${unknown}; expected one of: ${known.join(', ')}`)
+  if (options.quick && options.write)
+    return refuse('the results of --quick mean nothing; leave out --quick or --write')
+  if (process.platform !== 'linux') return refuse('the growth benchmark runs only on Linux')
+  if (missing)
+    return refuse(`the server for ${missing} is missing; see "Test servers" in tools/README.md`)
+  if (parts.includes('goodput') && !hasGo)
+    return refuse('goodput adds network latency with a Go program; install Go')
+
+  for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1))
+  await installPackages('peers')
+  const steps = parts.flatMap((part) => groups.map((group) => ({ part, group })))
+  let exitCode = 0
+  for (const [index, { part, group }] of steps.entries())
+    try {
+      const seconds = Math.round(process.uptime())
+      console.error(`${part} on ${group} (${index + 1} of ${steps.length}, after ${seconds} s)`)
+      const result: GrowthResult =
+        part === 'goodput'
+          ? { group, goodput: await measureGoodput(group, options.quick) }
+          : { group, [part]: await measureCost(group, part, options.quick) }
+      if (!options.quick) console.log(`${formatGrowthTable([result], part)}\n`)
+      if (options.write) writeGrowthPage([result])
+    } catch (error) {
+      console.error(
+        `not measured; repeat it with \`npm run bench -- growth ${part} ${group}\`:`,
+        error,
+      )
+      exitCode = 1
+    }
+  return exitCode
+}
+
+/** Returns the choices that the command line names, or else all of them. */
+function select<T extends string>(choices: readonly T[], args: readonly string[]): readonly T[] {
+  const named = choices.filter((choice) => args.includes(choice))
+  return named.length > 0 ? named : choices
+}
+
+function refuse(message: string): number {
+  console.error(message)
+  return 64
+}
