@@ -104,7 +104,11 @@ export class Model {
       : rows
     const capacity = comparedRows[0]?.capacity ?? request.capacity
     if (capacity !== request.capacity && !this.#hasBug('capacities are not compared'))
-      return { ...this.#createRejectedResult(rows, now), reason: 'capacity-mismatch', capacity }
+      return {
+        ...this.#createRejectedResult(comparedRows, now),
+        reason: 'capacity-mismatch',
+        capacity,
+      }
     const row: Row = {
       ...request,
       fencingToken: this.#nextFencingToken(rows, now),
