@@ -61,7 +61,7 @@ export async function timeOut(testbed: Testbed, waiters: number): Promise<Counts
   })
 }
 
-/** Like {@link handOverLock} for one permit of a full semaphore. The new waiter also polls once. */
+/** Like {@link handOverLock} for one permit of a full semaphore. The last waiter also polls once. */
 export async function handOverPermit(testbed: Testbed, permits: number): Promise<Counts> {
   const name = 'semaphore:full'
   const permit = { weight: Math.floor(MAX_CAPACITY / permits) }
@@ -71,10 +71,13 @@ export async function handOverPermit(testbed: Testbed, permits: number): Promise
   // recent handovers keep that bound within the claim timeout. This lease has the same effect.
   await release(await testbed.enqueue([name], { ...permit, ttlMs: CLAIM_TIMEOUT_MS / 2 }))
   const handOver = await lineUp(testbed, (locks) => locks.semaphore('full', permits).acquire())
+  let waiter = await testbed.enqueue([name], permit)
   return testbed.measure(async () => {
     await handOver()
-    const waiter = await testbed.enqueue([name], permit)
+    // The waiter has joined a round earlier. On etcd, a poll that overtakes the watch event of its
+    // own request does not know its predecessor, and reads all holders.
     expect(await renew(waiter, waiter.ttlMs)).toMatchObject({ status: 'waiting' })
+    waiter = await testbed.enqueue([name], permit)
   })
 }
 
