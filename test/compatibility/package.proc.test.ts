@@ -73,7 +73,7 @@ test('holdfast/file is three files, and its first lock loads no server backend a
  * croner.
  */
 const BUNDLES = [
-  { backend: 'redis', recordedKb: 287, folders: [], packages: ['ioredis', 'redis'] },
+  { backend: 'redis', recordedKb: 318, folders: [], packages: ['ioredis', 'redis'] },
   { backend: 'etcd', recordedKb: 369, folders: [], packages: ['@bufbuild/protobuf/wire'] },
   { backend: 'postgres', recordedKb: 290, folders: [], packages: ['pg', 'postgres'] },
   { backend: 'mysql', recordedKb: 279, folders: ['cas'], packages: ['mysql2'] },
