@@ -1,7 +1,7 @@
 /** The cases for exclusive locks, on a backend that also holds plain keys. */
 import { expect, test } from 'vitest'
 import { RedisServer } from '../harness/servers/redis.ts'
-import { createClientForLocation } from '../../src/backends/redis/driver.ts'
+import { createClientForLocation } from '../../src/backends/redis/topology/connection-factory.ts'
 import { RedisBackend } from '../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'

@@ -245,7 +245,7 @@ describe('the documents', () => {
 
   test('say that no format has changed. The first change needs a table in docs/production.md: the formats of each version', () => {
     const files = [
-      'redis/queue.lua',
+      'redis/queue/queue.lua',
       'postgres/schema.ts',
       'etcd/queue/records.ts',
       'cas/codec.ts',

@@ -1,12 +1,15 @@
 /** How commands are sent: which commands share a call of the script, and in which order. */
 import { Redis } from 'ioredis'
 import { expect, onTestFinished, test } from 'vitest'
-import type { RedisConnectionFactory, RunScript } from '../../../src/backends/redis/connection.ts'
-import { adaptClient, createScriptRunner } from '../../../src/backends/redis/connection.ts'
+import type {
+  RedisConnectionFactory,
+  RunScript,
+} from '../../../src/backends/redis/drivers/connection.ts'
+import { adaptClient, createScriptRunner } from '../../../src/backends/redis/drivers/connection.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
-import { KeyBuilder } from '../../../src/backends/redis/keys.ts'
-import type { ScriptSender } from '../../../src/backends/redis/batch.ts'
-import { BatchSender } from '../../../src/backends/redis/batch.ts'
+import { KeyBuilder } from '../../../src/backends/redis/queue/keys.ts'
+import type { ScriptSender } from '../../../src/backends/redis/queue/batch.ts'
+import { BatchSender } from '../../../src/backends/redis/queue/batch.ts'
 import type { Command, LockRequest } from '../../../src/contract.ts'
 import { connect } from '../../harness/connect.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'

@@ -1,8 +1,8 @@
 /** A grant without an event shows that a subscription is dead, but says nothing about a later one. */
 import { expect, test } from 'vitest'
-import type { Connection } from '../../../src/backends/redis/connection.ts'
-import { KeyBuilder } from '../../../src/backends/redis/keys.ts'
-import { Notifications } from '../../../src/backends/redis/notifications.ts'
+import type { Connection } from '../../../src/backends/redis/drivers/connection.ts'
+import { KeyBuilder } from '../../../src/backends/redis/queue/keys.ts'
+import { Notifications } from '../../../src/backends/redis/queue/notifications.ts'
 import { ConnectionManager } from '../../../src/backends/shared/connection-manager.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 

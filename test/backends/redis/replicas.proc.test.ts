@@ -6,8 +6,8 @@ import { Cluster, Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { afterEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
-import { adaptClient } from '../../../src/backends/redis/connection.ts'
-import { createClientForLocation } from '../../../src/backends/redis/driver.ts'
+import { adaptClient } from '../../../src/backends/redis/drivers/connection.ts'
+import { createClientForLocation } from '../../../src/backends/redis/topology/connection-factory.ts'
 import {
   RedisBackend,
   redis,

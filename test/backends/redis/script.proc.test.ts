@@ -5,9 +5,9 @@ import assert from 'node:assert/strict'
 import { expect, onTestFinished, test } from 'vitest'
 import type { LockRequest, HeldResult } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
-import { adaptClient } from '../../../src/backends/redis/connection.ts'
+import { adaptClient } from '../../../src/backends/redis/drivers/connection.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
-import { createScriptVariants } from '../../../src/backends/redis/script.ts'
+import { createScriptVariants } from '../../../src/backends/redis/queue/script.ts'
 import type { Wakeup, Step, SystemUnderTest } from '../../harness/helpers/differential.ts'
 import {
   START_MS,

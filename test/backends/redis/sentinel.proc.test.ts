@@ -8,13 +8,13 @@ import { Redis } from 'ioredis'
 import { Redis as Redis5 } from 'ioredis5'
 import * as nodeRedis from 'redis'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import type { RedisConnectionFactory } from '../../../src/backends/redis/connection.ts'
+import type { RedisConnectionFactory } from '../../../src/backends/redis/drivers/connection.ts'
 import {
   createClientForLocation,
   createClientFromTemplate,
-} from '../../../src/backends/redis/driver.ts'
+} from '../../../src/backends/redis/topology/connection-factory.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
-import { SentinelClient } from '../../../src/backends/redis/sentinel.ts'
+import { SentinelClient } from '../../../src/backends/redis/topology/sentinel.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import type { Address } from '../../../src/backends/shared/parse-url.ts'
 import type { Locks } from '../../../src/index.ts'

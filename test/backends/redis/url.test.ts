@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { KeyBuilder } from '../../../src/backends/redis/keys.ts'
+import { KeyBuilder } from '../../../src/backends/redis/queue/keys.ts'
 import { SCHEMES, parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import { connect } from '../../../src/index.ts'
 

@@ -58,7 +58,7 @@ const NEW_FIELD: readonly Patch[] = [
     replace: "{ op: 'acquire', request: Object.assign(this.#request, { colour: 'red' }) }",
   },
   {
-    file: 'backends/redis/batch.ts',
+    file: 'backends/redis/queue/batch.ts',
     find: 'inbox: this.#inboxChannel })',
     replace: 'inbox: this.#inboxChannel, colour: "red" })',
   },
@@ -81,7 +81,7 @@ const NEW_COMMAND: Patch = {
 
 const READ_NEW_FORMAT: readonly Patch[] = [
   {
-    file: 'backends/redis/queue.lua',
+    file: 'backends/redis/queue/queue.lua',
     find: 'if format ~= FORMAT',
     replace: 'if format > FORMAT + 1',
   },
@@ -103,7 +103,11 @@ const READ_NEW_FORMAT: readonly Patch[] = [
 ]
 
 const WRITE_NEW_FORMAT: readonly Patch[] = [
-  { file: 'backends/redis/queue.lua', find: 'local FORMAT = ', replace: 'local FORMAT = 1 + ' },
+  {
+    file: 'backends/redis/queue/queue.lua',
+    find: 'local FORMAT = ',
+    replace: 'local FORMAT = 1 + ',
+  },
   {
     file: 'backends/cas/codec.ts',
     find: 'const FORMAT_VERSION = ',

@@ -7,7 +7,7 @@ import type { Client } from '../../../src/core/client.ts'
 import type { Locks } from '../../../src/index.ts'
 import type { Readings } from './verdict.ts'
 
-/** Must equal `MAX_CACHED_NAMES` in `src/backends/redis/keys.ts`. */
+/** Must equal `MAX_CACHED_NAMES` in `src/backends/redis/queue/keys.ts`. */
 const MAX_CACHED_NAMES = 20_000
 
 type KeyCache = Map<string, unknown>

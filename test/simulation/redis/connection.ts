@@ -2,7 +2,10 @@
  * A simulated TCP connection to Redis, which replaces the driver. Messages arrive in order, so a
  * delayed one delays all that follow, and a lost one breaks the connection.
  */
-import type { Connection, ConnectionEvents } from '../../../src/backends/redis/connection.ts'
+import type {
+  Connection,
+  ConnectionEvents,
+} from '../../../src/backends/redis/drivers/connection.ts'
 import type { Library } from '../library.ts'
 import type { Delivery, MessageKind } from '../plan.ts'
 import type { Wire } from '../wire.ts'

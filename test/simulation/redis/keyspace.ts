@@ -4,7 +4,7 @@
  */
 import type { QueueSnapshot } from '../../../src/contract.ts'
 import { decodeCommandReply } from '../../../src/backends/engine/reply-decoder.ts'
-import { KeyBuilder } from '../../../src/backends/redis/keys.ts'
+import { KeyBuilder } from '../../../src/backends/redis/queue/keys.ts'
 import type { Clocks } from '../../../src/runtime/runtime.ts'
 import type { ScriptCall, ScriptOutcome } from './script-host.ts'
 import { getScriptHost } from './script-host.ts'

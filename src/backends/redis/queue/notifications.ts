@@ -2,14 +2,14 @@
  * Receives events from the server. Each backend has one pub/sub connection, with a channel of its
  * own for its requests, and the common channel of announcements if it has watchers.
  */
-import type { RequestRef, BackendEvent } from '../../contract.ts'
-import { BackendError } from '../../errors.ts'
-import { closedError } from '../shared/errors.ts'
-import type { ConnectionManager } from '../shared/connection-manager.ts'
-import { Listeners } from '../shared/listeners.ts'
-import { Watchers } from '../shared/watchers.ts'
-import type { Runtime, Timer } from '../../runtime/runtime.ts'
-import type { Connection } from './connection.ts'
+import type { RequestRef, BackendEvent } from '../../../contract.ts'
+import { BackendError } from '../../../errors.ts'
+import { closedError } from '../../shared/errors.ts'
+import type { ConnectionManager } from '../../shared/connection-manager.ts'
+import { Listeners } from '../../shared/listeners.ts'
+import { Watchers } from '../../shared/watchers.ts'
+import type { Runtime, Timer } from '../../../runtime/runtime.ts'
+import type { Connection } from '../drivers/connection.ts'
 import type { KeyBuilder } from './keys.ts'
 
 /**

@@ -1,7 +1,7 @@
 /** Counts the replicas and cluster nodes on which locks depend. `sentinel.ts` counts its own. */
-import type { MemberGroup } from '../shared/redundancy.ts'
-import { getMajority } from '../shared/redundancy.ts'
-import type { Connection } from './connection.ts'
+import type { MemberGroup } from '../../shared/redundancy.ts'
+import { getMajority } from '../../shared/redundancy.ts'
+import type { Connection } from '../drivers/connection.ts'
 
 /** The fields of one reply to INFO. */
 export type InfoFields = ReadonlyMap<string, string>

@@ -12,15 +12,15 @@
  * If the script is not cached on the server and a replica is down, a call takes two timeouts,
  * because WAIT also follows the NOSCRIPT error.
  */
-import type { PendingOperation } from '../../contract.ts'
-import { BackendError } from '../../errors.ts'
-import type { Clocks } from '../../runtime/runtime.ts'
-import type { ConnectionManager } from '../shared/connection-manager.ts'
-import type { CommandSupportGuard } from './compatibility.ts'
-import type { Connection, Script } from './connection.ts'
-import { toRedisBackendError } from './errors.ts'
-import type { ScriptSender } from './batch.ts'
-import { createPipelineFunction, listReplies } from './batch.ts'
+import type { PendingOperation } from '../../../contract.ts'
+import { BackendError } from '../../../errors.ts'
+import type { Clocks } from '../../../runtime/runtime.ts'
+import type { ConnectionManager } from '../../shared/connection-manager.ts'
+import type { CommandSupportGuard } from '../diagnostics/compatibility.ts'
+import type { Connection, Script } from '../drivers/connection.ts'
+import { toRedisBackendError } from '../errors.ts'
+import type { ScriptSender } from '../queue/batch.ts'
+import { createPipelineFunction, listReplies } from '../queue/batch.ts'
 
 /** The server checks the timeout of WAIT only periodically, and its reply has to travel. */
 const WAIT_TOLERANCE_FACTOR = 1.5

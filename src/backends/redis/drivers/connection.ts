@@ -7,21 +7,21 @@
  * manager opens a new one.
  */
 import { createHash } from 'node:crypto'
-import { BackendError } from '../../errors.ts'
-import { connectToFirst } from '../shared/connect-to-first.ts'
-import type { HostOptions } from '../shared/connect-to-host.ts'
-import { openFirstAddress } from '../shared/connect-to-host.ts'
-import { SETUP_TIMEOUT_MS, TCP_KEEP_ALIVE_MS } from '../shared/connection-manager.ts'
-import { rejectUnsupportedClient } from '../shared/unsupported-clients.ts'
-import { getErrorMessage } from '../../util/error-info.ts'
-import { nextTick } from '../../runtime/next-tick.ts'
-import { realRuntime } from '../../runtime/runtime.ts'
+import { BackendError } from '../../../errors.ts'
+import { connectToFirst } from '../../shared/connect-to-first.ts'
+import type { HostOptions } from '../../shared/connect-to-host.ts'
+import { openFirstAddress } from '../../shared/connect-to-host.ts'
+import { SETUP_TIMEOUT_MS, TCP_KEEP_ALIVE_MS } from '../../shared/connection-manager.ts'
+import { rejectUnsupportedClient } from '../../shared/unsupported-clients.ts'
+import { getErrorMessage } from '../../../util/error-info.ts'
+import { nextTick } from '../../../runtime/next-tick.ts'
+import { realRuntime } from '../../../runtime/runtime.ts'
 import {
   SelectRejectedError,
   isLoginError,
   mayBeProxyRejection,
   toRedisBackendError,
-} from './errors.ts'
+} from '../errors.ts'
 import { SocketConnector } from './socket.ts'
 
 /** A Lua script and its SHA-1 for EVALSHA. Without `sha`, it is always sent with EVAL. */

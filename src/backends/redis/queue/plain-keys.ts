@@ -7,17 +7,17 @@
  * because it may be on another shard. It is written after the call has begun, and so outlasts the
  * reported TTL.
  */
-import type { AcquireCommand, AcquireResult, Command, Diagnostic } from '../../contract.ts'
-import type { InspectCommand, QueueSnapshot, ReleaseCommand } from '../../contract.ts'
-import type { RenewCommand, RequestRef } from '../../contract.ts'
-import { DATA_LOSS_CHECK_INTERVAL_MS, DEFAULT_TTL_MS, MAX_CAPACITY } from '../../contract.ts'
-import { BackendError } from '../../errors.ts'
-import { getQueueName } from '../../util/command.ts'
-import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
-import { errorDiagnostic, okDiagnostic } from '../shared/diagnostics.ts'
-import type { Script } from './connection.ts'
-import { createScript } from './connection.ts'
-import type { PlainKeyFormat } from './url.ts'
+import type { AcquireCommand, AcquireResult, Command, Diagnostic } from '../../../contract.ts'
+import type { InspectCommand, QueueSnapshot, ReleaseCommand } from '../../../contract.ts'
+import type { RenewCommand, RequestRef } from '../../../contract.ts'
+import { DATA_LOSS_CHECK_INTERVAL_MS, DEFAULT_TTL_MS, MAX_CAPACITY } from '../../../contract.ts'
+import { BackendError } from '../../../errors.ts'
+import { getQueueName } from '../../../util/command.ts'
+import { getErrorCode, getErrorMessage } from '../../../util/error-info.ts'
+import { errorDiagnostic, okDiagnostic } from '../../shared/diagnostics.ts'
+import type { Script } from '../drivers/connection.ts'
+import { createScript } from '../drivers/connection.ts'
+import type { PlainKeyFormat } from '../url.ts'
 
 /** Other clients announce no release, so the first waiter of a name polls. */
 const POLL_INTERVAL_MS = 20

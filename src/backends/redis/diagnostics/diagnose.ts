@@ -1,24 +1,24 @@
 /** Checks a Redis server's configuration for settings that weaken the locking guarantees. */
-import type { Backend, Diagnostic } from '../../contract.ts'
+import type { Backend, Diagnostic } from '../../../contract.ts'
 import {
   warningDiagnostic,
   errorDiagnostic,
   diagnoseLatency,
   namespaceDiagnostic,
   okDiagnostic,
-} from '../shared/diagnostics.ts'
-import { diagnoseRedundancy } from '../shared/redundancy.ts'
-import { diagnoseWithTrialLock } from '../shared/trial-lock.ts'
-import { realRuntime } from '../../runtime/runtime.ts'
-import { getErrorMessage } from '../../util/error-info.ts'
-import type { ConnectionManager } from '../shared/connection-manager.ts'
+} from '../../shared/diagnostics.ts'
+import { diagnoseRedundancy } from '../../shared/redundancy.ts'
+import { diagnoseWithTrialLock } from '../../shared/trial-lock.ts'
+import { realRuntime } from '../../../runtime/runtime.ts'
+import { getErrorMessage } from '../../../util/error-info.ts'
+import type { ConnectionManager } from '../../shared/connection-manager.ts'
 import { checkEviction, getUnsafeServerReason } from './compatibility.ts'
-import type { Connection } from './connection.ts'
-import { toRedisBackendError } from './errors.ts'
+import type { Connection } from '../drivers/connection.ts'
+import { toRedisBackendError } from '../errors.ts'
 import type { InfoFields } from './redundancy.ts'
 import { countMembers } from './redundancy.ts'
-import type { SentinelClient } from './sentinel.ts'
-import type { KeyBuilder } from './keys.ts'
+import type { SentinelClient } from '../topology/sentinel.ts'
+import type { KeyBuilder } from '../queue/keys.ts'
 
 /** With more clock skew than this, fencing tokens can decrease after a failover. */
 const MAX_CLOCK_SKEW_MS = 1000

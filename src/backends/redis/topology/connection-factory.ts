@@ -4,18 +4,18 @@
  */
 import { type ConnectionOptions, checkServerIdentity } from 'node:tls'
 import type { Cluster, Redis } from 'ioredis'
-import type { Address } from '../shared/parse-url.ts'
-import type { RedisDriverModule } from './load-driver.ts'
-import { loadRedisDriver } from './load-driver.ts'
-import { BackendError } from '../../errors.ts'
-import { SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
-import type { RedisConnectionFactory, RedisLike } from './connection.ts'
-import { adaptClient, driverTooOldError } from './connection.ts'
+import type { Address } from '../../shared/parse-url.ts'
+import type { RedisDriverModule } from '../drivers/load-driver.ts'
+import { loadRedisDriver } from '../drivers/load-driver.ts'
+import { BackendError } from '../../../errors.ts'
+import { SERVER_SOCKET_OPTIONS } from '../../shared/connection-manager.ts'
+import type { RedisConnectionFactory, RedisLike } from '../drivers/connection.ts'
+import { adaptClient, driverTooOldError } from '../drivers/connection.ts'
 import type { SentinelOptions } from './sentinel.ts'
 import { SentinelClient } from './sentinel.ts'
-import { getServerNameOption } from './socket.ts'
-import type { ParsedRedisUrl } from './url.ts'
-import { SCHEMES } from './url.ts'
+import { getServerNameOption } from '../drivers/socket.ts'
+import type { ParsedRedisUrl } from '../url.ts'
+import { SCHEMES } from '../url.ts'
 
 type IoRedis = NonNullable<RedisDriverModule['ioredis']>
 type NodeRedis = NonNullable<RedisDriverModule['redis']>

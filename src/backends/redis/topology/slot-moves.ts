@@ -1,5 +1,5 @@
-import type { Connection } from './connection.ts'
-import { getHashSlot } from './keys.ts'
+import type { Connection } from '../drivers/connection.ts'
+import { getHashSlot } from '../queue/keys.ts'
 
 /**
  * Wraps a cluster connection, to notice a failover or a migration that the driver handles itself.

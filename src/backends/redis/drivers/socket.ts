@@ -2,10 +2,10 @@
 import type { LookupFunction, Socket } from 'node:net'
 import { connect } from 'node:net'
 import { connect as connectTls } from 'node:tls'
-import { catchDeferredParserErrors, catchParserErrors } from '../shared/catch-parser-errors.ts'
-import { SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
-import { isHostName } from '../../runtime/dns.ts'
-import { realRuntime } from '../../runtime/runtime.ts'
+import { catchDeferredParserErrors, catchParserErrors } from '../../shared/catch-parser-errors.ts'
+import { SERVER_SOCKET_OPTIONS } from '../../shared/connection-manager.ts'
+import { isHostName } from '../../../runtime/dns.ts'
+import { realRuntime } from '../../../runtime/runtime.ts'
 
 /** How long a TLS handshake may take before the server is probed without TLS. */
 const PLAINTEXT_PROBE_DELAY_MS = 1000

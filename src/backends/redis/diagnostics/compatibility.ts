@@ -1,12 +1,17 @@
 /** Detects servers and proxies that speak the Redis protocol but lack something that locks need. */
-import type { Diagnostic } from '../../contract.ts'
-import { BackendError } from '../../errors.ts'
-import type { Clocks, Runtime, Timer } from '../../runtime/runtime.ts'
-import type { Log } from '../../util/log.ts'
-import { errorDiagnostic, okDiagnostic, warningDiagnostic } from '../shared/diagnostics.ts'
-import type { RedisConnectionFactory, Connection, ConnectionEvents, Script } from './connection.ts'
-import { SelectRejectedError, mayBeProxyRejection } from './errors.ts'
-import { getHashSlot } from './keys.ts'
+import type { Diagnostic } from '../../../contract.ts'
+import { BackendError } from '../../../errors.ts'
+import type { Clocks, Runtime, Timer } from '../../../runtime/runtime.ts'
+import type { Log } from '../../../util/log.ts'
+import { errorDiagnostic, okDiagnostic, warningDiagnostic } from '../../shared/diagnostics.ts'
+import type {
+  RedisConnectionFactory,
+  Connection,
+  ConnectionEvents,
+  Script,
+} from '../drivers/connection.ts'
+import { SelectRejectedError, mayBeProxyRejection } from '../errors.ts'
+import { getHashSlot } from '../queue/keys.ts'
 
 /** Reads `INFO` from a script, because some proxies close the connection on the command itself. */
 const READ_INFO_SCRIPT: Script = {

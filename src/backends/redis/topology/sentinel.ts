@@ -8,15 +8,15 @@
  * resend a command on a new socket, where WAIT would not cover the script that preceded it.
  * `docs/architecture.md` has the other reasons.
  */
-import { BackendError } from '../../errors.ts'
-import type { Clocks, Runtime } from '../../runtime/runtime.ts'
-import { realRuntime } from '../../runtime/runtime.ts'
-import type { Address } from '../shared/parse-url.ts'
-import { ConnectionManager } from '../shared/connection-manager.ts'
-import type { MemberGroup } from '../shared/redundancy.ts'
-import { getMajority } from '../shared/redundancy.ts'
-import type { RedisConnectionFactory, Connection, ConnectionEvents } from './connection.ts'
-import { toRedisBackendError } from './errors.ts'
+import { BackendError } from '../../../errors.ts'
+import type { Clocks, Runtime } from '../../../runtime/runtime.ts'
+import { realRuntime } from '../../../runtime/runtime.ts'
+import type { Address } from '../../shared/parse-url.ts'
+import { ConnectionManager } from '../../shared/connection-manager.ts'
+import type { MemberGroup } from '../../shared/redundancy.ts'
+import { getMajority } from '../../shared/redundancy.ts'
+import type { RedisConnectionFactory, Connection, ConnectionEvents } from '../drivers/connection.ts'
+import { toRedisBackendError } from '../errors.ts'
 
 /**
  * How often each sentinel is asked for the primary's address. A failover event triggers an
