@@ -3,18 +3,17 @@
  * parser would end an application's process, and fails this file.
  */
 import { once } from 'node:events'
-import type { AddressInfo } from 'node:net'
-import { Socket, connect as connectTcp, createServer } from 'node:net'
+import type { AddressInfo, Socket } from 'node:net'
+import { connect as connectTcp, createServer } from 'node:net'
 import { pipeline } from 'node:stream'
 import { Redis as Redis5 } from 'ioredis5'
 import postgres from 'postgres'
 import { createClient } from 'redis'
-import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { describe, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../harness/connect.ts'
 import { DatabaseServer, MARIADB, MONGODB, POSTGRES } from '../harness/servers/database.ts'
 import { startMariadb } from '../harness/servers/mariadb.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import { SentinelGroup, startSingleNodeCluster } from '../harness/servers/redis-groups.ts'
 import { connectToFirstWritableServer } from '../../src/backends/postgres/connection.ts'
 import { PostgresBackend } from '../../src/backends/postgres/index.ts'
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
@@ -61,6 +60,9 @@ const STRAY_REPLIES = [
   '+OK\r\n',
   '-ERR unasked\r\n',
   '*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$1\r\n\xff\r\n',
+]
+/** No real server sends these. ioredis 6 itself throws on them; see SECURITY.md. */
+const MALFORMED_FRAMES = [
   '*1\r\n$7\r\nmessage\r\n',
   '*3\r\n$7\r\nmessage\r\n$-1\r\n$-1\r\n',
   '>1\r\n$7\r\nmessage\r\n',
@@ -74,39 +76,10 @@ test.each([
   ['ioredis', String],
   ['ioredis 5', (url: string) => new Redis5(url, { lazyConnect: true })],
   ['node-redis', (url: string) => createClient({ url })],
-])('a waiter survives damaged pub/sub messages with %s', async (_, toTarget) => {
+])('a waiter survives damaged pub/sub messages with %s', async (driver, toTarget) => {
+  const messages = driver === 'ioredis' ? STRAY_REPLIES : [...STRAY_REPLIES, ...MALFORMED_FRAMES]
   const { url } = closeAfterTest(await RedisServer.start())
-  await expectHandovers({ url, subscription: /subscribe/i, messages: STRAY_REPLIES, toTarget })
-})
-
-// Sentinels and clusters announce addresses, so a client would bypass a proxy.
-test.each<[string, () => Promise<{ url: string; end(): Promise<void> }>]>([
-  ['one server', () => RedisServer.start()],
-  ['Sentinel', () => SentinelGroup.start()],
-  ['a cluster', () => startSingleNodeCluster()],
-])('ioredis replaces the subscriptions to %s on which it has thrown', async (_, start) => {
-  const { url } = closeAfterTest(await start())
-  const nextTick = Reflect.get(process, 'nextTick')
-  const writing = vi.spyOn(Socket.prototype, 'write')
-  onTestFinished(() => writing.mockRestore())
-  const lease = await closeAfterTest(connect(url, { ttl: '5m', wait: '1m' })).acquire('a')
-  const waiting = closeAfterTest(connect(url, { wait: '1m' })).run('a', () => 'ran')
-  const findSockets = (request: RegExp): Socket[] =>
-    (writing.mock.contexts as Socket[]).filter((_socket, index) =>
-      request.test(String(writing.mock.calls[index]?.[0])),
-    )
-  const hasSubscribed = (): boolean => findSockets(/\nsubscribe\r.*holdfast/s).length > 0
-  await expect.poll(hasSubscribed).toBe(true)
-
-  // These include the subscriptions to the sentinels.
-  const sockets = findSockets(/\nsubscribe\r/)
-  writing.mockClear()
-  for (const socket of sockets) socket.push('*0\r\n')
-  await expect.poll(() => sockets.every(({ destroyed }) => destroyed)).toBe(true)
-  await expect.poll(hasSubscribed).toBe(true)
-  await lease.release()
-  expect(await waiting).toBe('ran')
-  expect(process).toHaveProperty('nextTick', nextTick)
+  await expectHandovers({ url, subscription: /subscribe/i, messages, toTarget })
 })
 
 describe.skipIf(DatabaseServer.isMissing(POSTGRES))('postgres', () => {

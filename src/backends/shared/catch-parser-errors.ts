@@ -25,33 +25,6 @@ export function catchParserErrors(socket: DriverSocket): void {
   }
 }
 
-/**
- * Like {@link catchParserErrors}, for ioredis 6, which rethrows its error in `process.nextTick`
- * from an object that it keeps private. So `process.nextTick` is wrapped while the socket's `data`
- * listeners run. They must not call the application, whose exceptions would be caught too.
- */
-export function catchDeferredParserErrors(socket: DriverSocket): void {
-  const emit = socket.emit.bind(socket)
-  const runGuarded = (callback: (...args: unknown[]) => void, ...args: unknown[]): void => {
-    try {
-      callback(...args)
-    } catch (cause) {
-      failConnection(socket, cause)
-    }
-  }
-  socket.emit = (event, ...args) => {
-    if (event !== 'data') return emit(event, ...args)
-    const nextTick = Reflect.get(process, 'nextTick')
-    // Unlike an assignment, `Reflect.set` does not throw if `process` is frozen.
-    Reflect.set(process, 'nextTick', nextTick.bind(process, runGuarded))
-    try {
-      return emit(event, ...args)
-    } finally {
-      Reflect.set(process, 'nextTick', nextTick)
-    }
-  }
-}
-
 function failConnection(socket: DriverSocket, cause: unknown): void {
   const message = `the driver cannot parse a reply (${getErrorMessage(cause)}); check the server and any proxy in front of it`
   socket.destroy?.(new Error(message, { cause }))

@@ -394,7 +394,7 @@ async function openIoRedis(
   connection.on('+node', ignoreAskingErrors)
   connection.on('-node', () => events.nodeLost?.())
   connection.on('connect', () => connection.stream?.unref())
-  // Leave the `data` listener first: a message can end a lease, and `catchDeferredParserErrors`
+  // Leave the `data` listener first: a message can end a lease, and `catchParserErrors`
   // would hide an exception of the application's abort listener.
   connection.on('messageBuffer', (_: unknown, payload?: Buffer | null) =>
     nextTick(() => events.message(payload?.toString() ?? '')),

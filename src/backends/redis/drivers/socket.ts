@@ -2,7 +2,7 @@
 import type { LookupFunction, Socket } from 'node:net'
 import { connect } from 'node:net'
 import { connect as connectTls } from 'node:tls'
-import { catchDeferredParserErrors, catchParserErrors } from '../../shared/catch-parser-errors.ts'
+import { catchParserErrors } from '../../shared/catch-parser-errors.ts'
 import { SERVER_SOCKET_OPTIONS } from '../../shared/connection-manager.ts'
 import { isHostName } from '../../../runtime/dns.ts'
 import { realRuntime } from '../../../runtime/runtime.ts'
@@ -54,7 +54,6 @@ export class SocketConnector {
       port: number
     }
     const socket = (this.#socket = tls ? connectTls(options) : connect(options))
-    catchDeferredParserErrors(socket)
     catchParserErrors(socket)
     // Pending calls keep the process alive. An idle connection must not.
     socket.unref()
