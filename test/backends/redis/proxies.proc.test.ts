@@ -119,14 +119,14 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
   test('replicas is refused at the first lock, and diagnose gives the same reason', async () => {
     const reason = expect.stringContaining('does not support WAIT') as string
     await expect(
-      connectLocks('?replicas=1').acquire('replicated', { wait: '10m' }),
+      connectLocks('?replicas=1').acquire('replicated', { wait: 0 }),
     ).rejects.toMatchObject({
-      code: 'INVALID_CONFIG',
+      code: 'UNAVAILABLE',
       message: reason,
     })
     expect(await connectLocks('?replicas=1').admin.diagnose()).toContainEqual({
       severity: 'error',
-      check: 'setup',
+      check: 'availability',
       message: reason,
     })
   })
@@ -135,7 +135,7 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
     const locks = connectLocks()
     const lease = await locks.acquire('listed')
     await expect(Array.fromAsync(locks.admin.list())).rejects.toMatchObject({
-      code: 'INVALID_CONFIG',
+      code: 'UNAVAILABLE',
       message: expect.stringContaining('does not support SCAN') as string,
     })
     await lease.renew()
@@ -152,8 +152,8 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
         LONG_TIMEOUT,
       ),
     )
-    await expect(locks.acquire('numbered', { wait: '10m' })).rejects.toMatchObject({
-      code: 'INVALID_CONFIG',
+    await expect(locks.acquire('numbered', { wait: 0 })).rejects.toMatchObject({
+      code: 'UNAVAILABLE',
       message: expect.stringContaining('does not support SELECT') as string,
     })
   })

@@ -1,16 +1,10 @@
 /** Detects servers and proxies that speak the Redis protocol but lack something that locks need. */
 import type { Diagnostic } from '../../../contract.ts'
 import { BackendError } from '../../../errors.ts'
-import type { Clocks, Runtime, Timer } from '../../../runtime/runtime.ts'
+import type { Clocks } from '../../../runtime/runtime.ts'
 import type { Log } from '../../../util/log.ts'
 import { errorDiagnostic, okDiagnostic, warningDiagnostic } from '../../shared/diagnostics.ts'
-import type {
-  RedisConnectionFactory,
-  Connection,
-  ConnectionEvents,
-  Script,
-} from '../drivers/connection.ts'
-import { SelectRejectedError, mayBeProxyRejection } from '../errors.ts'
+import type { Connection, ConnectionEvents, Script } from '../drivers/connection.ts'
 import { getHashSlot } from '../queue/keys.ts'
 
 /** Reads `INFO` from a script, because some proxies close the connection on the command itself. */
@@ -157,116 +151,4 @@ function assertSafeOrDisconnect(
 async function awaitCheckAndReply(check: Promise<void>, reply: Promise<unknown>): Promise<unknown> {
   const [, result] = await Promise.all([check, reply])
   return result
-}
-
-/**
- * How often in a row a command must be rejected on a new connection to count as unsupported. Some
- * proxies reject a command by closing the connection, and a single close can be a coincidence.
- */
-const PROBE_ATTEMPTS = 3
-const PROBE_TIMEOUT_MS = 2000
-/** How long a command counts as unsupported. An unstable network can close every probe, too. */
-const UNSUPPORTED_TTL_MS = 5000
-
-/** Opens a connection. A rejected SELECT is reported only if it recurs on new connections. */
-export async function openConnection(
-  client: RedisConnectionFactory,
-  events: ConnectionEvents,
-  closing: AbortSignal,
-): Promise<Connection> {
-  for (let attempt = 1; ; attempt += 1) {
-    try {
-      return await client.open(events, closing)
-    } catch (error) {
-      if (!(error instanceof SelectRejectedError) || attempt === PROBE_ATTEMPTS || closing.aborted)
-        throw error
-    }
-  }
-}
-
-/**
- * Detects that a server or proxy does not support a Redis command (SCAN or WAIT), and reports that
- * as a configuration error. Support is tested only after a request has failed, and only until the
- * server has answered the command once.
- */
-export class CommandSupportGuard {
-  readonly #client: RedisConnectionFactory
-  readonly #runtime: Runtime
-  readonly #probeCommand: readonly string[]
-  readonly #unsupportedAdvice: string
-  #pendingProbe: Promise<void> | undefined
-  #unsupportedError: BackendError | undefined
-  #isSupported = false
-
-  /**
-   * @param probe - A form of the command that has no effect and does not block.
-   * @param advice - What the missing command means, and what to do about it.
-   */
-  constructor(
-    client: RedisConnectionFactory,
-    runtime: Runtime,
-    probe: readonly string[],
-    advice: string,
-  ) {
-    this.#client = client
-    this.#runtime = runtime
-    this.#probeCommand = probe
-    this.#unsupportedAdvice = advice
-  }
-
-  /**
-   * Runs a request that needs the guarded Redis command (SCAN or WAIT). If the failure of the
-   * request looks like a rejection by a proxy, tests whether the command is supported.
-   *
-   * @throws BackendError `INVALID_CONFIG` if the server does not support the command, and
-   *   otherwise the request's own error
-   */
-  async runWithSupportCheck<T>(request: () => Promise<T>): Promise<T> {
-    if (this.#unsupportedError) throw this.#unsupportedError
-    try {
-      return await request()
-    } catch (error) {
-      if (!this.#isSupported && mayBeProxyRejection(error))
-        await (this.#pendingProbe ??= this.#runProbes().finally(
-          () => (this.#pendingProbe = undefined),
-        ))
-      throw this.#unsupportedError ?? error
-    }
-  }
-
-  /** Records that the server has answered the command. Later failures are outages. */
-  confirmSupport(): void {
-    this.#isSupported = true
-  }
-
-  async #runProbes(): Promise<void> {
-    for (let attempt = 0; attempt < PROBE_ATTEMPTS; attempt += 1)
-      if (!(await this.#isProbeRejected()) || this.#isSupported) return
-    const message =
-      `redis: this server or proxy does not support ${this.#probeCommand[0]}, ` +
-      this.#unsupportedAdvice
-    this.#unsupportedError = new BackendError('INVALID_CONFIG', message)
-    this.#runtime.after(UNSUPPORTED_TTL_MS, () => (this.#unsupportedError = undefined))
-  }
-
-  /** Whether a new connection replies to `PING`, but rejects the command being tested. */
-  async #isProbeRejected(): Promise<boolean> {
-    const closing = new AbortController()
-    let timer: Timer | undefined
-    const timeout = new Promise<false>((resolve) => {
-      timer = this.#runtime.after(PROBE_TIMEOUT_MS, () => resolve(false))
-    })
-    const send = async (): Promise<boolean> => {
-      const connection = await this.#client.open({ message() {}, lost() {} }, closing.signal)
-      await connection.sendToPrimaries('PING')
-      return connection
-        .sendToPrimaries(...this.#probeCommand)
-        .then(() => false, mayBeProxyRejection)
-    }
-    // An unreachable server is no evidence that the command is unsupported.
-    const isRejected = await Promise.race([send().catch(() => false), timeout])
-    timer?.cancel()
-    closing.abort()
-    return isRejected
-  }
 }

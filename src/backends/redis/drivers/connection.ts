@@ -16,12 +16,7 @@ import { rejectUnsupportedClient } from '../../shared/unsupported-clients.ts'
 import { getErrorMessage } from '../../../util/error-info.ts'
 import { nextTick } from '../../../runtime/next-tick.ts'
 import { realRuntime } from '../../../runtime/runtime.ts'
-import {
-  SelectRejectedError,
-  isLoginError,
-  mayBeProxyRejection,
-  toRedisBackendError,
-} from '../errors.ts'
+import { addProxyAdvice, isLoginError, toRedisBackendError } from '../errors.ts'
 import { SocketConnector } from './socket.ts'
 
 /** A Lua script and its SHA-1 for EVALSHA. Without `sha`, it is always sent with EVAL. */
@@ -355,8 +350,7 @@ async function selectDatabase(
   try {
     await send('SELECT', String(database))
   } catch (cause) {
-    if (!mayBeProxyRejection(cause)) throw cause
-    throw new SelectRejectedError(cause)
+    throw addProxyAdvice(cause, 'SELECT')
   }
 }
 

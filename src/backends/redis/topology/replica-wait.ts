@@ -16,9 +16,8 @@ import type { PendingOperation } from '../../../contract.ts'
 import { BackendError } from '../../../errors.ts'
 import type { Clocks } from '../../../runtime/runtime.ts'
 import type { ConnectionManager } from '../../shared/connection-manager.ts'
-import type { CommandSupportGuard } from '../diagnostics/compatibility.ts'
 import type { Connection, Script } from '../drivers/connection.ts'
-import { toRedisBackendError } from '../errors.ts'
+import { addProxyAdvice, toRedisBackendError } from '../errors.ts'
 import type { ScriptSender } from '../queue/batch.ts'
 import { createPipelineFunction, listReplies } from '../queue/batch.ts'
 
@@ -30,7 +29,6 @@ export class ReplicaWaitSender implements ScriptSender {
   /** Set while calls are in flight. Resolves when the last one and its WAIT have completed. */
   pendingReplicaWait: Promise<void> | undefined
   readonly #dedicatedConnection: ConnectionManager<Connection>
-  readonly #waitSupportGuard: CommandSupportGuard
   readonly #requiredReplicaCount: number
   readonly #timeoutMs: number
   readonly #clocks: Clocks
@@ -38,11 +36,11 @@ export class ReplicaWaitSender implements ScriptSender {
   #step = { startedAt: 0, expectedMs: 0 }
   /** The WAIT that is scheduled on a connection but not sent yet. */
   readonly #unsentWaits = new Map<Connection, Promise<unknown>>()
+  #hasWaitSucceeded = false
 
   /** @param server - A dedicated connection, because WAIT blocks all other commands on it. */
   constructor(
     server: ConnectionManager<Connection>,
-    waitCommand: CommandSupportGuard,
     replicas: number,
     timeoutMs: number,
     clocks: Clocks,
@@ -50,7 +48,6 @@ export class ReplicaWaitSender implements ScriptSender {
     this.#clocks = clocks
     this.#dedicatedConnection = server
     this.pipeline = createPipelineFunction(server)
-    this.#waitSupportGuard = waitCommand
     this.#requiredReplicaCount = replicas
     this.#timeoutMs = timeoutMs
   }
@@ -63,15 +60,7 @@ export class ReplicaWaitSender implements ScriptSender {
     )
   }
 
-  run(script: Script, keys: readonly string[], args: readonly string[]): Promise<unknown> {
-    return this.#waitSupportGuard.runWithSupportCheck(() => this.#runAndWait(script, keys, args))
-  }
-
-  async #runAndWait(
-    script: Script,
-    keys: readonly string[],
-    args: readonly string[],
-  ): Promise<unknown> {
+  async run(script: Script, keys: readonly string[], args: readonly string[]): Promise<unknown> {
     let waitResult: Promise<unknown> | undefined
     const recordScriptReply = (): void => this.#startStep(this.#timeoutMs * WAIT_TOLERANCE_FACTOR)
     if (!this.pendingReplicaWait) this.#startStep(0)
@@ -88,7 +77,12 @@ export class ReplicaWaitSender implements ScriptSender {
         if (this.pendingReplicaWait === completion) this.pendingReplicaWait = undefined
       })
     this.pendingReplicaWait = completion
-    const replies = listReplies(await scriptReply)
+    const replies = listReplies(
+      await scriptReply.catch((error: unknown) => {
+        // A proxy that closes the connection at a WAIT also drops the reply to the script.
+        throw waitResult ? this.#explainFailedWait(error) : error
+      }),
+    )
     recordScriptReply()
     if (!replies.some(replyRequiresReplication)) return replies
     const ackCount = await waitResult
@@ -125,12 +119,17 @@ export class ReplicaWaitSender implements ScriptSender {
       .use(() => connection.sendToPrimaries('WAIT', ...args))
       .then(
         ([count]) => {
-          this.#waitSupportGuard.confirmSupport()
+          this.#hasWaitSucceeded = true
           this.#startStep(0)
           return count
         },
-        (error: unknown) => toRedisBackendError(error),
+        (error: unknown) => toRedisBackendError(this.#explainFailedWait(error)),
       )
+  }
+
+  /** Removing `replicas` weakens a guarantee, so a server that has answered WAIT gets no advice. */
+  #explainFailedWait(error: unknown): unknown {
+    return this.#hasWaitSucceeded ? error : addProxyAdvice(error, 'WAIT')
   }
 
   #createReplicationError(count: number, reply: unknown): BackendError {
