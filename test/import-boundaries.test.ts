@@ -15,6 +15,9 @@ const ENGINE = 'backends/engine/.*'
 /** Others import a backend by its index.ts or definition.ts, and its URL format by its url.ts. */
 const BACKENDS = `${SHARED}|backends/\\w+/(?:index|definition|url)`
 const ETCD_BASE = `${BASE}|${SHARED}|backends/etcd/key-space`
+const REDIS_BASE = `${BASE}|${ENGINE}|${SHARED}|backends/redis/(?:errors|url)`
+/** Only `drivers/index.ts` imports the adapters. */
+const REDIS_DRIVERS = 'backends/redis/drivers/(?:connection|index|load-driver|options)'
 /** The warnings that primitives report. The rest of telemetry/ is built on the public events. */
 const REPORTERS = 'telemetry/(?:deadlock-detector|slow-acquire)'
 const FEATURES = `core/.*|admin/.*|${REPORTERS}|primitives/.*|jobs/.*`
@@ -42,10 +45,17 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^backends\/etcd\/queue\//, `${ETCD_BASE}|backends/etcd/grpc/.*`],
   [/^backends\/etcd\/notifications\//, `${ETCD_BASE}|backends/etcd/(?:queue|grpc)/.*`],
   [/^backends\/etcd\/requests\//, `${ETCD_BASE}|backends/etcd/(?:notifications|queue|grpc)/.*`],
+  [/^backends\/redis\/drivers\//, REDIS_BASE],
+  [/^backends\/redis\/queue\//, `${REDIS_BASE}|${REDIS_DRIVERS}`],
+  [/^backends\/redis\/topology\//, `${REDIS_BASE}|${REDIS_DRIVERS}|backends/redis/queue/.*`],
+  [
+    /^backends\/redis\/diagnostics\//,
+    `${REDIS_BASE}|${REDIS_DRIVERS}|backends/redis/(?:queue|topology)/.*`,
+  ],
   [/^backends\//, `${BASE}|${ENGINE}|${SHARED}`],
   [
     /^fencing\//,
-    `${BASE}|core/.*|${BACKENDS}|backends/\\w+/(?:drivers/)?connection|backends/etcd/key-space`,
+    `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection|backends/redis/drivers/(?:connection|index)|backends/etcd/key-space`,
   ],
   [/^(?:http-status|index|locks|entries\/|telemetry\/|testing\/|ui\/)/, LIBRARY],
   // Like a custom store, these use only `holdfast/store`.
@@ -87,7 +97,8 @@ function mayImport(file: string, target: string): boolean {
   if (target.startsWith('node:')) return !WITHOUT_NODE.test(file)
   if (!target.startsWith('.')) return PACKAGES[file]?.split('|').includes(target) ?? false
   const path = resolveImport(file, target)
-  const [ownFolder] = /^(?:backends\/(?:etcd\/)?|stores\/|core\/|(?!core\/))\w+\//.exec(file) ?? []
+  const [ownFolder] =
+    /^(?:backends\/(?:etcd\/|redis\/)?|stores\/|core\/|(?!core\/))\w+\//.exec(file) ?? []
   const [, imports] = RULES.find(([files]) => files.test(file))!
   return (
     (ownFolder !== undefined && path.startsWith(ownFolder)) ||
@@ -152,6 +163,8 @@ test.each([
   ['backends/etcd/queue/queues', '../notifications/key-watch.ts'],
   ['backends/etcd/notifications/key-watch', '../requests/positions.ts'],
   ['backends/etcd/requests/appender', '../index.ts'],
+  ['backends/redis/drivers/ioredis', '../topology/sentinel.ts'],
+  ['backends/redis/topology/sentinel', '../drivers/ioredis.ts'],
   ['telemetry/slow-acquire', '../admin/admin.ts'],
   ['jobs/status', '../admin/force-release.ts'],
   ['primitives/election', '../jobs/log.ts'],

@@ -4,8 +4,10 @@
  * For each lock, a hash next to the data stores the greatest accepted exclusive token in the field
  * `x`, and the greatest accepted token of any mode in `s`. See `token-rule.ts` for the rule.
  */
-import type { RedisLike, RunScript, Script } from '../backends/redis/drivers/connection.ts'
-import { createScriptRunner, createScript } from '../backends/redis/drivers/connection.ts'
+import type { RunScript, Script } from '../backends/redis/drivers/connection.ts'
+import type { RedisLike } from '../backends/redis/drivers/index.ts'
+import { createScript } from '../backends/redis/drivers/connection.ts'
+import { createScriptRunner } from '../backends/redis/drivers/index.ts'
 import type { Duration } from '../util/duration.ts'
 import { ArgumentTypeError, BackendError, StaleFencingTokenError } from '../errors.ts'
 import { checkOptionNames, parseFiniteDuration, parsePositiveDuration } from '../util/validate.ts'

@@ -24,25 +24,6 @@ import {
 import type { UrlErrorFactory } from '../shared/url-error.ts'
 import { decodeUrlPart, createUrlErrorFactory } from '../shared/url-error.ts'
 
-/** Where the clients of ioredis and node-redis keep their URLs. */
-interface DriverClient {
-  readonly options?: DriverOptions
-  /** The options of a node-redis cluster. */
-  readonly _options?: DriverOptions
-  /** The nodes of an ioredis cluster. */
-  readonly startupNodes?: readonly (string | DriverOptions)[]
-}
-
-interface DriverOptions {
-  readonly url?: string | URL
-  readonly rootNodes?: readonly DriverOptions[]
-  readonly lockKeyPrefix?: string
-  readonly plainKeys?: string
-  /** The driver's own option. */
-  readonly keyPrefix?: string
-  readonly redisOptions?: DriverOptions
-}
-
 /** What surrounds the full name of a lock in its plain key. */
 export interface PlainKeyFormat {
   readonly before: string
@@ -210,26 +191,17 @@ export function parseRedisUrl(url: string): ParsedRedisUrl {
   }
 }
 
-/**
- * Returns `lockKeyPrefix` and `plainKeys` of the URL from which an ioredis or node-redis client was
- * made, and the client's own `keyPrefix`.
- */
-export function findKeySettings(
-  client: object,
-): Pick<ParsedRedisUrl, 'keyPrefix' | 'plainKeys'> & { clientKeyPrefix: string | undefined } {
-  const { startupNodes, _options, options = _options ?? {} } = client as DriverClient
-  // A plain ioredis client keeps only the parameters, among its options.
-  const queries = [options, ...(startupNodes ?? options.rootNodes ?? [])].map((node) =>
-    String(typeof node === 'string' ? node : node.url).replace(/^[^?]*/, ''),
-  )
+/** The settings of a URL that decide which keys a lock has. */
+export type KeySettings = Pick<ParsedRedisUrl, 'keyPrefix' | 'plainKeys'>
+
+/** Returns `lockKeyPrefix` and `plainKeys` of the URLs from which a driver's client was made. */
+export function parseKeySettings(urls: readonly string[]): KeySettings {
+  const queries = urls.map((url) => url.replace(/^[^?]*/, ''))
   const parameters = new Map(queries.flatMap((query) => [...new URLSearchParams(query)]))
-  if (options.lockKeyPrefix) parameters.set('lockKeyPrefix', options.lockKeyPrefix)
-  if (options.plainKeys !== undefined) parameters.set('plainKeys', options.plainKeys)
   const urlError = createUrlErrorFactory('redis://')
   return {
     keyPrefix: parseLockKeyPrefix(parameters, urlError),
     ...parsePlainKeys(parameters, urlError),
-    clientKeyPrefix: options.keyPrefix || options.redisOptions?.keyPrefix,
   }
 }
 

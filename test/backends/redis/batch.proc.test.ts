@@ -5,7 +5,7 @@ import type {
   RedisConnectionFactory,
   RunScript,
 } from '../../../src/backends/redis/drivers/connection.ts'
-import { adaptClient, createScriptRunner } from '../../../src/backends/redis/drivers/connection.ts'
+import { adaptClient, createScriptRunner } from '../../../src/backends/redis/drivers/index.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import { KeyBuilder } from '../../../src/backends/redis/queue/keys.ts'
 import type { ScriptSender } from '../../../src/backends/redis/queue/batch.ts'

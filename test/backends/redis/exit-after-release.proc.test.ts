@@ -4,7 +4,7 @@
  */
 import { Redis } from 'ioredis'
 import { expect, test } from 'vitest'
-import { adaptClient } from '../../../src/backends/redis/drivers/connection.ts'
+import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../src/index.ts'

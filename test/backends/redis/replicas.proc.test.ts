@@ -6,7 +6,7 @@ import { Cluster, Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { afterEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
-import { adaptClient } from '../../../src/backends/redis/drivers/connection.ts'
+import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { createClientForLocation } from '../../../src/backends/redis/topology/connection-factory.ts'
 import {
   RedisBackend,

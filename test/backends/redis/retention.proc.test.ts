@@ -1,7 +1,7 @@
 /** How long Redis keeps the keys of a name, and the clock steps that this makes safe. */
 import { Redis } from 'ioredis'
 import { afterAll, beforeEach, describe, expect, onTestFinished, test } from 'vitest'
-import { adaptClient } from '../../../src/backends/redis/drivers/connection.ts'
+import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../src/index.ts'

@@ -62,8 +62,10 @@ const CLIENT_KINDS = Object.entries<
     createClientForLocation(parseRedisUrl(toSentinelUrl(...args)), async () => ({
       redis: nodeRedis,
     })),
-  'an ioredis 6 client': (...args) => createClientFromTemplate(new Redis(ioRedisOptions(...args))),
-  'an ioredis 5 client': (...args) => createClientFromTemplate(new Redis5(ioRedisOptions(...args))),
+  'an ioredis 6 client': (...args) =>
+    createClientFromTemplate(new Redis(ioRedisOptions(...args))).factory,
+  'an ioredis 5 client': (...args) =>
+    createClientFromTemplate(new Redis5(ioRedisOptions(...args))).factory,
 })
 
 /** The TTLs are so long that only a lost connection makes a holder or a waiter renew. */

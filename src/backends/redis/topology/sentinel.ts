@@ -15,7 +15,12 @@ import type { Address } from '../../shared/parse-url.ts'
 import { ConnectionManager } from '../../shared/connection-manager.ts'
 import type { MemberGroup } from '../../shared/redundancy.ts'
 import { getMajority } from '../../shared/redundancy.ts'
-import type { RedisConnectionFactory, Connection, ConnectionEvents } from '../drivers/connection.ts'
+import type {
+  RedisConnectionFactory,
+  Connection,
+  ConnectionEvents,
+  SentinelOptions,
+} from '../drivers/connection.ts'
 import { toRedisBackendError } from '../errors.ts'
 
 /**
@@ -47,16 +52,6 @@ const REPORT_TTL_MS = 30_000
 const FAILOVER_CHANNELS = ['+promoted-slave', '+switch-master']
 const SENTINEL_ADVICE =
   'start the sentinels that are down, and run at least three, with a quorum below their number'
-
-export interface SentinelOptions {
-  /** The name under which the sentinels monitor the primary. */
-  readonly name: string
-  readonly sentinels: readonly Address[]
-  /** Creates a client for one sentinel. */
-  createSentinelClient(address: Address): RedisConnectionFactory
-  /** Creates a client for one server, from the address that the sentinels report. */
-  createPrimaryClient(address: Address): RedisConnectionFactory
-}
 
 /** What one sentinel has reported about the primary. */
 interface PrimaryReport {

@@ -4,8 +4,8 @@ import { connect } from 'node:net'
 import { connect as connectTls } from 'node:tls'
 import { catchParserErrors } from '../../shared/catch-parser-errors.ts'
 import { SERVER_SOCKET_OPTIONS } from '../../shared/connection-manager.ts'
-import { isHostName } from '../../../runtime/dns.ts'
 import { realRuntime } from '../../../runtime/runtime.ts'
+import { getServerNameOption } from './options.ts'
 
 /** How long a TLS handshake may take before the server is probed without TLS. */
 const PLAINTEXT_PROBE_DELAY_MS = 1000
@@ -19,14 +19,6 @@ interface SocketOptions {
   readonly tls?: object
   /** Set for the client of a URL. An application's client keeps its own TLS options. */
   readonly sendsServerName?: boolean
-}
-
-/**
- * Returns the TLS option that sends a host's name (SNI), by which a proxy may route. Node does not
- * send it by default, and RFC 6066 forbids an IP address.
- */
-export function getServerNameOption(host = ''): { readonly servername?: string } {
-  return isHostName(host) ? { servername: host } : {}
 }
 
 /** Implements the `Connector` option of ioredis. */

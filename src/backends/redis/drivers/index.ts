@@ -1,0 +1,69 @@
+/** Chooses the adapter for an application's client, or for the driver that is installed. */
+import { BackendError } from '../../../errors.ts'
+import { rejectUnsupportedClient } from '../../shared/unsupported-clients.ts'
+import type { ClientAdapter, RedisConnectionFactory, RunScript } from './connection.ts'
+import type { IoRedisLike } from './ioredis.ts'
+import { adaptIoRedis, createIoRedisClient, createIoRedisRunner, isIoRedis } from './ioredis.ts'
+import type { RedisDriverModule } from './load-driver.ts'
+import type { NodeRedisLike } from './node-redis.ts'
+import {
+  adaptNodeRedis,
+  createNodeRedisClient,
+  createNodeRedisRunner,
+  isNodeRedis,
+} from './node-redis.ts'
+import type { DirectLocation, TlsOptions } from './options.ts'
+
+export type { IoRedisLike, NodeRedisLike }
+
+/** An ioredis or node-redis client. */
+export type RedisLike = IoRedisLike | NodeRedisLike
+
+/**
+ * Adapts an ioredis or node-redis client for use as a connection template.
+ *
+ * @throws BackendError `INVALID_CONFIG` for any other value, including a pool, a pipeline or a
+ *   callback-based client.
+ */
+export function adaptClient(client: RedisLike): ClientAdapter {
+  assertSupported(client)
+  return isIoRedis(client) ? adaptIoRedis(client) : adaptNodeRedis(client)
+}
+
+/**
+ * Returns a function that runs scripts on the user's own connection.
+ *
+ * @throws BackendError `INVALID_CONFIG` if `client` is not a supported client.
+ */
+export function createScriptRunner(client: RedisLike): RunScript {
+  assertSupported(client)
+  return isIoRedis(client) ? createIoRedisRunner(client) : createNodeRedisRunner(client)
+}
+
+/** Opens connections to the server or cluster of a URL. The first one loads the driver. */
+export function createDirectClient(
+  location: DirectLocation,
+  tlsOptions: TlsOptions,
+  load: () => Promise<RedisDriverModule>,
+): RedisConnectionFactory {
+  return {
+    isCluster: location.kind === 'cluster',
+    async open(events, closing) {
+      const { ioredis, redis } = await load()
+      closing.throwIfAborted()
+      const client = redis
+        ? createNodeRedisClient(location, tlsOptions, redis)
+        : createIoRedisClient(location, tlsOptions, ioredis)
+      return adaptClient(client).open(events, closing)
+    },
+  }
+}
+
+function assertSupported(client: RedisLike | undefined): void {
+  rejectUnsupportedClient(client)
+  if (typeof client?.duplicate === 'function' && (isIoRedis(client) || isNodeRedis(client))) return
+  throw new BackendError(
+    'INVALID_CONFIG',
+    'this is not a supported Redis client; pass new Redis() from ioredis, or createClient() from node-redis',
+  )
+}

@@ -1,0 +1,334 @@
+/** The adapter for node-redis. It is the only code that knows that driver. */
+import type * as nodeRedis from 'redis'
+import { BackendError } from '../../../errors.ts'
+import { realRuntime } from '../../../runtime/runtime.ts'
+import { connectToFirst } from '../../shared/connect-to-first.ts'
+import type { HostOptions } from '../../shared/connect-to-host.ts'
+import { openFirstAddress } from '../../shared/connect-to-host.ts'
+import { SERVER_SOCKET_OPTIONS, SETUP_TIMEOUT_MS } from '../../shared/connection-manager.ts'
+import type { Address } from '../../shared/parse-url.ts'
+import {
+  createUnreachableNodeError,
+  isLoginError,
+  throwRedisBackendError,
+  toRedisBackendError,
+} from '../errors.ts'
+import {
+  SLOTS_TIMEOUT_MS,
+  createRunner,
+  scanNode,
+  selectDatabase,
+  withSlotMigrationRetry,
+} from './commands.ts'
+import type {
+  ClientAdapter,
+  ClientSettings,
+  Connection,
+  ConnectionEvents,
+  RunScript,
+} from './connection.ts'
+import type { DirectLocation, TlsOptions } from './options.ts'
+import { getCredentials, getServerNameOption } from './options.ts'
+
+/**
+ * The methods that holdfast needs from a client of node-redis, created by `createClient` or
+ * `createCluster`. Only `redisGuard` also accepts one from `createSentinel`.
+ */
+export interface NodeRedisLike {
+  evalSha(sha: string, options: { keys: string[]; arguments: string[] }): Promise<unknown>
+  eval(script: string, options: { keys: string[]; arguments: string[] }): Promise<unknown>
+  duplicate(): unknown
+  readonly isOpen: boolean
+}
+
+/**
+ * The undocumented members of node-redis that this adapter uses.
+ * `test/backends/redis/driver-internals.proc.test.ts` checks each on the real driver.
+ */
+export interface NodeRedisInternals {
+  /** The options of a cluster client. */
+  readonly _options?: NodeRedisOptions
+  /**
+   * A cluster client's shard for each slot. If it is missing, the cluster counts as one server, so a
+   * hung shard also delays the locks of the others.
+   */
+  readonly slots?: readonly ({ readonly master: { readonly address: string } } | undefined)[]
+  /**
+   * An export of the package since version 6, which made RESP3 the default. If it is missing, the
+   * client for a URL uses the driver's default, and a proxy without HELLO rejects it.
+   */
+  readonly DEFAULT_RESP?: number
+}
+
+interface NodeRedisConnection extends NodeRedisLike, Omit<NodeRedisInternals, 'DEFAULT_RESP'> {
+  on(event: string | symbol, listener: (...args: never[]) => void): unknown
+  connect(): Promise<unknown>
+  duplicate(overrides?: object): unknown
+  /** Absent on a cluster client. */
+  readonly options?: NodeRedisOptions
+  subscribe(channel: string, listener: (payload: string) => void): Promise<unknown>
+  destroy?(): void
+  disconnect?(): unknown
+  unref?(): void
+  sendCommand?(args: string[]): Promise<unknown>
+  /** Only on a cluster client. */
+  readonly masters?: readonly unknown[]
+  /** Only on a cluster client. */
+  nodeClient?(node: unknown): NodeRedisConnection | Promise<NodeRedisConnection>
+}
+
+interface NodeRedisOptions {
+  readonly url?: string | URL
+  readonly database?: number
+  readonly keyPrefix?: string
+  readonly socket?: HostOptions
+  /** The nodes that a cluster client asks for the slots. */
+  readonly rootNodes?: readonly NodeRedisOptions[]
+  /** A cluster client's options for each node. */
+  readonly defaults?: NodeRedisOptions
+}
+
+/** @throws BackendError `INVALID_CONFIG` for a client of node-redis 3 or older. */
+export function isNodeRedis(client: object): client is NodeRedisLike {
+  if ('evalSha' in client) return true
+  if ('send_command' in client) throw driverTooOldError()
+  return false
+}
+
+/** The error for node-redis 3 and older, which use callbacks and ignore most of our options. */
+function driverTooOldError(): BackendError {
+  return new BackendError(
+    'INVALID_CONFIG',
+    'redis: the package redis is too old; install version 4 or later, or ioredis',
+  )
+}
+
+/** Creates the client for a URL. It is only a template, and never connects. */
+export function createNodeRedisClient(
+  location: DirectLocation,
+  tlsOptions: TlsOptions,
+  driver: typeof nodeRedis,
+): NodeRedisLike {
+  // Reject node-redis 3 (which lacks `createCluster`) before creating a client. That client would
+  // immediately connect to its default address, and crash the process if no server is there.
+  if (!('createCluster' in driver)) throw driverTooOldError()
+  const { kind, addresses, path, database } = location
+  const { tls } = tlsOptions
+  const socketOptions = { ...SERVER_SOCKET_OPTIONS, ...(tls ? { tls: true as const, ...tls } : {}) }
+  // Use RESP2, which every server supports, but request it only from node-redis 6 on. Older
+  // versions default to it, and with an explicit `RESP: 2` send a HELLO that twemproxy rejects.
+  const protocol = 'DEFAULT_RESP' in driver ? ({ RESP: 2 } as const) : {}
+  const common = { ...protocol, disableClientInfo: true } as const
+  const credentials = { ...getCredentials(location), database }
+  const nodes = addresses.map((address) => ({
+    ...common,
+    socket: { ...socketOptions, ...address, ...getServerNameOption(address.host) },
+  }))
+  switch (kind) {
+    case 'single':
+      return driver.createClient({ ...credentials, ...nodes[0]! })
+    case 'unix':
+      return driver.createClient({ ...common, ...credentials, socket: { path: path!, tls: false } })
+    case 'cluster':
+      return driver.createCluster({
+        ...common,
+        rootNodes: nodes,
+        defaults: { ...getCredentials(location), socket: socketOptions },
+        ...(tls && { nodeAddressMap: toNamedAddress }),
+      })
+  }
+}
+
+/** Returns the socket options for the `host:port` that a cluster announces for one node. */
+function toNamedAddress(address: string): Address {
+  const separator = address.lastIndexOf(':')
+  const host = address.slice(0, separator)
+  return { host, port: Number(address.slice(separator + 1)), ...getServerNameOption(host) }
+}
+
+export const createNodeRedisRunner = (client: NodeRedisLike): RunScript =>
+  createRunner((command, script, keys, args) =>
+    client[command === 'EVAL' ? 'eval' : 'evalSha'](script, {
+      keys: [...keys],
+      arguments: [...args],
+    }),
+  )
+
+export function adaptNodeRedis(template: NodeRedisLike): ClientAdapter {
+  const client = template as NodeRedisConnection
+  const openServer = (events: ConnectionEvents, closing: AbortSignal): Promise<Connection> =>
+    openFirstAddress({
+      server: client.options?.socket ?? {},
+      async open(address, signal, hasSeveralAddresses) {
+        const connection = await openNodeRedis(client, events, signal, { socket: address })
+        // node-redis may report a connection as ready before the server has sent a byte.
+        if (hasSeveralAddresses) await connection.sendToPrimaries('PING')
+        return connection
+      },
+      toBackendError: toRedisBackendError,
+      closing,
+    }).catch(throwRedisBackendError)
+  const isCluster = client.nodeClient !== undefined
+  return {
+    isCluster,
+    open: isCluster
+      ? (events, closing) => openNodeRedisCluster(client, events, closing)
+      : openServer,
+    readSettings: () => readSettings(client),
+  }
+}
+
+function readSettings(client: NodeRedisConnection): ClientSettings {
+  if ('getMasterNode' in client)
+    throw new BackendError(
+      'INVALID_CONFIG',
+      'redis: a client from createSentinel() keeps its options private; pass a URL such as ' +
+        'redis+sentinel://host:26379/name, which also works with node-redis',
+    )
+  const { _options = {}, options = _options } = client
+  const { rootNodes = [options], keyPrefix } = options
+  return { urls: rootNodes.map(({ url }) => String(url)), clientKeyPrefix: keyPrefix }
+}
+
+/**
+ * Opens a cluster client although some nodes are unresponsive. By itself, node-redis waits
+ * indefinitely for the root node that it asks for the slots, and then for every primary.
+ */
+async function openNodeRedisCluster(
+  client: NodeRedisConnection,
+  events: ConnectionEvents,
+  closing: AbortSignal,
+): Promise<Connection> {
+  const { rootNodes = [], defaults } = client._options ?? {}
+  if (rootNodes.length === 0) return openNodeRedis(client, events, closing)
+  const connect = (root: { readonly socket?: object }, signal: AbortSignal): Promise<Connection> =>
+    openNodeRedis(client, events, signal, {
+      minimizeConnections: true,
+      // Closing the client does not close its socket to the root node, so that needs a timeout.
+      rootNodes: [{ ...root, socket: { ...root.socket, socketTimeout: SETUP_TIMEOUT_MS } }],
+      defaults: {
+        ...defaults,
+        socket: { connectTimeout: SETUP_TIMEOUT_MS, ...defaults?.socket },
+        // Without an offline queue, the client retries a dead node indefinitely and never
+        // discovers its replacement.
+        disableOfflineQueue: false,
+      },
+    })
+  const start = Math.floor(realRuntime.random() * rootNodes.length)
+  const servers = [...rootNodes.slice(start), ...rootNodes.slice(0, start)]
+  try {
+    return await connectToFirst({
+      servers,
+      connect,
+      staggerMs: SLOTS_TIMEOUT_MS,
+      runtime: realRuntime,
+      closing,
+    })
+  } catch (error) {
+    throw error instanceof AggregateError ? error.errors.at(-1) : error
+  }
+}
+
+/**
+ * Ends the connection if every primary fails before any has accepted the client, as with wrong TLS
+ * options in `defaults`. node-redis would retry indefinitely, and calls would time out without a
+ * cause. One failure is not enough, because it must not disturb the calls to other nodes.
+ */
+function failIfNoNodeConnects(cluster: NodeRedisConnection, events: ConnectionEvents): void {
+  const failedAddresses = new Set<string>()
+  let hasConnected = false
+  cluster.on('node-ready', () => (hasConnected = true))
+  cluster.on('node-error', (cause: Error, { host, port }: { host: string; port: number }) => {
+    if (hasConnected || !cluster.isOpen) return
+    if (failedAddresses.add(`${host}:${port}`).size >= cluster.masters!.length)
+      events.lost(toRedisBackendError(createUnreachableNodeError(cause)))
+    // The other primaries report their outcome through the same events.
+    else connectToPrimaries(cluster).catch(() => {})
+  })
+}
+
+function connectToPrimaries(cluster: NodeRedisConnection): Promise<NodeRedisConnection[]> {
+  return Promise.all(cluster.masters!.map(async (node) => cluster.nodeClient!(node)))
+}
+
+async function openNodeRedis(
+  client: NodeRedisConnection,
+  events: ConnectionEvents,
+  closing: AbortSignal,
+  extraOptions: { readonly socket?: object; readonly [option: string]: unknown } = {},
+): Promise<Connection> {
+  const socket = {
+    connectTimeout: SETUP_TIMEOUT_MS,
+    ...client.options?.socket,
+    ...extraOptions.socket,
+    socketTimeout: undefined,
+    reconnectStrategy: false,
+  }
+  const overrides = {
+    keyPrefix: '',
+    commandOptions: {},
+    legacyMode: false,
+    ...extraOptions,
+    socket,
+  }
+  const database = client.options?.database ?? 0
+  const connection = client.duplicate(
+    database === 0 ? overrides : { ...overrides, database: 0 },
+  ) as NodeRedisConnection
+  // node-redis 4 has `disconnect` instead of `destroy`.
+  const close = (): unknown =>
+    connection.destroy ? connection.destroy() : connection.disconnect!()
+  let isReady = false
+  /** A cluster that cannot log in rejects `connect` only with "All the root nodes are unavailable". */
+  let loginError: Error | undefined
+  connection.on('error', (error: Error) => {
+    // An error of an open client is ignored, because a cluster reconnects to its nodes by itself.
+    if (isReady && !connection.isOpen && !closing.aborted) events.lost(toRedisBackendError(error))
+  })
+  if (connection.nodeClient) {
+    const handleNodeError = (error: Error): void => {
+      events.nodeLost?.()
+      if (!isLoginError(error)) return
+      loginError = error
+      // node-redis would repeat the login forever, and send commands as `default` each time.
+      if (isReady) events.lost(toRedisBackendError(error))
+    }
+    // Before version 5, a cluster client reports the failure of a node as its own error.
+    for (const event of ['node-error', 'error']) connection.on(event, handleNodeError)
+    failIfNoNodeConnects(connection, events)
+  }
+  closing.addEventListener('abort', () => connection.isOpen && close())
+  // Pending calls keep the process alive. An idle connection must not.
+  connection.unref?.()
+  try {
+    await connection.connect()
+    if (database !== 0) await selectDatabase(database, (...args) => connection.sendCommand!(args))
+    isReady = true
+  } catch (error) {
+    throw toRedisBackendError(loginError ?? error)
+  }
+  // Reuse one listener, because node-redis calls every listener that was added for a channel.
+  const onMessage = (payload: string): void => events.message(payload)
+  const getPrimaries = async (): Promise<NodeRedisConnection[]> =>
+    connection.nodeClient ? connectToPrimaries(connection) : [connection]
+  return {
+    run: connection.nodeClient
+      ? withSlotMigrationRetry(createNodeRedisRunner(connection))
+      : // `sendCommand` skips the driver's argument parser, but cannot route by key.
+        createRunner((command, script, keys, args) =>
+          connection.sendCommand!([command, script, String(keys.length), ...keys, ...args]),
+        ),
+    getSlotOwner: (slot) => connection.slots?.[slot]?.master.address,
+    async sendToPrimaries(...args) {
+      // Avoid `await` unless this is a cluster: the command may be a WAIT, which must be sent
+      // directly after the script whose writes it waits for.
+      const nodes = connection.nodeClient ? await getPrimaries() : [connection]
+      return Promise.all(nodes.map((node) => node.sendCommand!(args)))
+    },
+    async *scan(pattern) {
+      for (const node of await getPrimaries())
+        yield* scanNode(pattern, (...args) => node.sendCommand!(args))
+    },
+    subscribe: (channel) => connection.subscribe(channel, onMessage),
+  }
+}
