@@ -138,12 +138,17 @@ export function parsePostgresUrl(url: string): PostgresLocation {
     throw invalid('the port must be a number from 1 to 65535')
   // A socket path may contain colons, so hosts from `host` or `PGHOST` are not split at a port.
   const hostList = hosts === '' ? getSetting('host') : parameters.get('host')
-  const addresses = hostList
-    ? hostList.split(',').map((host, index) => ({ host, port: ports[index] ?? ports[0]! }))
-    : parseHostList(hosts || 'localhost', ports[0]!, invalid).map(({ host, port }) => ({
-        host: decodeUrlPart(host, invalid),
-        port,
-      }))
+  const authority = parseHostList(hosts || 'localhost', ports[0]!, invalid)
+  // The parameters `host` and `port` each override only their own part of `host:port`.
+  const hostNames = hostList
+    ? hostList.split(',')
+    : authority.map(({ host }) => decodeUrlPart(host, invalid))
+  const hasOwnPorts = /:\d+(?:,|$)/.test(hosts) && !parameters.get('port')
+  const hostPorts = hasOwnPorts ? authority.map(({ port }) => port) : ports
+  const addresses = hostNames.map((host, index) => ({
+    host,
+    port: hostPorts[index] ?? hostPorts[0]!,
+  }))
 
   const { sslnegotiation, ...tls } = parseTlsSettings(pairs, invalid)
 
@@ -162,7 +167,7 @@ export function parsePostgresUrl(url: string): PostgresLocation {
   }
 }
 
-/** Returns the `lockSchema` of a `pg` pool's URL, which need not be valid for holdfast. */
+/** Returns the `lockSchema` of a client's URL, which need not be valid for holdfast. */
 export function findSchemaName(url: string): string | undefined {
   const parameters = [...new URLSearchParams(url.replace(/^[^?]*/, ''))]
   return getNamespaceParameter(parameters, 'Schema', SCHEMA_NAME_RULE, createUrlErrorFactory(url))
