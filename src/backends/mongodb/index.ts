@@ -46,6 +46,7 @@ import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
 import { BatchWriter, DUPLICATE_KEY, toWriteConcernTimeoutMs } from './batch.ts'
 import type { Topology } from './diagnose.ts'
 import { diagnose } from './diagnose.ts'
+import { copyClient, getTopology } from './driver-internals.ts'
 import {
   AUTHENTICATION_FAILED,
   MAX_TIME_EXPIRED,
@@ -132,14 +133,6 @@ const STREAM_RETRY_MS = 1000
 /** The driver's topology types that have no writable server. */
 const NO_PRIMARY_TOPOLOGY_TYPES: ReadonlySet<string> = new Set(['Unknown', 'ReplicaSetNoPrimary'])
 
-/** Undocumented internals of `MongoClient`, unchanged in driver versions 4 to 7. */
-interface ClientInternals {
-  /** The options that the client reads when it connects. */
-  readonly s: { readonly options: Record<string, unknown> }
-  /** Owns the connections, and the operations that are waiting for server selection. */
-  readonly topology?: { close(): void }
-}
-
 /** The client options that override the application's. */
 const REQUIRED_OPTIONS: MongoClientOptions = {
   // Finding a server includes the DNS lookup and the handshakes.
@@ -174,22 +167,13 @@ export async function createMongoBackendFromClient(mongo: MongoLike, log?: Log):
       'mongodb: not connected; call mongoose.connect() first',
     )
   assertDriverVersion(appClient)
-  const { s: appState, constructor } = appClient as unknown as ClientInternals & {
-    readonly constructor: typeof MongoClient
-  }
   const store = new MongoStore(
     async (closing) => {
-      const client = new constructor('mongodb://localhost', { ...REQUIRED_OPTIONS })
-      const { options } = (client as unknown as ClientInternals).s
-      const required = Object.fromEntries(
-        Object.keys(REQUIRED_OPTIONS).map((name) => [name, options[name]]),
-      )
-      Object.assign(options, appState.options, required)
+      const client = copyClient(appClient, REQUIRED_OPTIONS)
       // Let the process exit once the application closes its client, even if it never closes the
       // locks.
       const stop = (): void => {
-        store.shouldCloseWhenIdle = () =>
-          (appClient as unknown as ClientInternals).topology === undefined
+        store.shouldCloseWhenIdle = () => getTopology(appClient) === undefined
         store.reconnect()
       }
       appClient.on('topologyClosed', stop)
@@ -344,7 +328,7 @@ class MongoStore implements PooledStore {
         lost(toMongoError(this.#topologyError, this.#collectionName))
         // Close the topology directly. `client.close()` waits for the server, and if that recovers,
         // the driver resumes the change stream, which then leaks on the server for ten minutes.
-        nextLoopIteration(() => (client as unknown as ClientInternals).topology?.close())
+        nextLoopIteration(() => getTopology(client)?.close())
       }
       // `connectionPoolCleared` signals a disconnect: the driver emits it when it closes its
       // connections to a server that has failed.

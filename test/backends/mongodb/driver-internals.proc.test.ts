@@ -1,0 +1,74 @@
+/** The undocumented members of the MongoDB driver. The matrix repeats this with another version. */
+import { once } from 'node:events'
+import type { MongoClientOptions } from 'mongodb'
+import { MongoClient } from 'mongodb'
+import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import type { MongodbInternals } from '../../../src/backends/mongodb/driver-internals.ts'
+import { copyClient, getTopology } from '../../../src/backends/mongodb/driver-internals.ts'
+import { connect } from '../../harness/connect.ts'
+import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { DatabaseServer, SINGLE_MONGODB } from '../../harness/servers/database.ts'
+
+let server: DatabaseServer
+let url: string
+
+const tryLock = (target: string | MongoClient, name: string): Promise<unknown> =>
+  closeAfterTest(connect(target, { ttl: '1h' })).tryAcquire(name)
+
+const CHECKS = {
+  async s() {
+    const client = new MongoClient(url, { appName: 'shop', maxPoolSize: 1 })
+    const { options } = copyClient(client, { maxPoolSize: 7 })
+    expect(options).toMatchObject({ appName: 'shop', maxPoolSize: 7 })
+    expect(await tryLock(client, 'copied')).toBeTruthy()
+    expect(await tryLock(url, 'copied')).toBeFalsy()
+  },
+  async topology() {
+    const client = closeAfterTest(await MongoClient.connect(url))
+    const closed = once(client, 'topologyClosed')
+    expect(getTopology(client)).toBeDefined()
+    getTopology(client)?.close()
+    await closed
+    await client.close()
+    expect(getTopology(client)).toBeUndefined()
+  },
+} satisfies Record<keyof MongodbInternals, () => unknown>
+
+describe.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB))('mongodb', () => {
+  beforeAll(async () => {
+    server = await DatabaseServer.start(SINGLE_MONGODB)
+    url = `mongodb://127.0.0.1:${server.port}/shop`
+  })
+  afterAll(() => server?.end())
+
+  test.for(Object.entries(CHECKS))('a client has %s', ([, check]) => check())
+
+  test.for([
+    ['is missing', () => undefined],
+    ['has no options', () => ({})],
+    ['has only a copy of the options', (state?: object) => ({ ...state, options: {} })],
+  ] as const)('a client is refused if s %s', async ([, change]) => {
+    class ChangedClient extends MongoClient {
+      constructor(address: string, options?: MongoClientOptions) {
+        super(address, options)
+        Object.assign(this, { s: change((this as MongodbInternals).s) })
+      }
+    }
+    await expect(tryLock(new ChangedClient(url), 'refused')).rejects.toMatchObject({
+      code: 'INVALID_CONFIG',
+      message: expect.stringContaining('pass the URL') as string,
+    })
+  })
+
+  test('the copy of a client is created for a host that cannot exist', async () => {
+    const hosts: string[] = []
+    class RecordingClient extends MongoClient {
+      constructor(address: string, options?: MongoClientOptions) {
+        super(address, options)
+        hosts.push(new URL(address).hostname)
+      }
+    }
+    await tryLock(new RecordingClient(url), 'placeholder')
+    expect([...new Set(hosts)]).toEqual(['127.0.0.1', expect.stringMatching(/\.invalid$/)])
+  })
+})
