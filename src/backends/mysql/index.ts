@@ -30,6 +30,7 @@ import { AbandonedThreads } from './abandoned-threads.ts'
 import { BatchExecutor } from './batch.ts'
 import { BlockedRows, isLockWaitTimeout } from './blocked-rows.ts'
 import { diagnose } from './diagnose.ts'
+import { getPoolOptions } from './driver-internals.ts'
 import { assertGaleraIsSafe } from './galera.ts'
 import type { SessionSetting, Statement } from './pool.ts'
 import { ConnectionPool, MAX_CONNECTIONS } from './pool.ts'
@@ -196,11 +197,6 @@ interface ReplicationRole {
   readonly trustedUntil: number
 }
 
-/** Undocumented internals of a mysql2 pool. Each new connection reads these options. */
-interface PoolInternals {
-  readonly config: { readonly connectionConfig: PoolOptions }
-}
-
 /**
  * Creates a backend with the options of the application's pool. It opens its own connections, so
  * that a busy pool cannot delay renewals.
@@ -209,14 +205,7 @@ export function createMysqlBackendFromPool(
   pool: MysqlPool,
   log: Log = new Log(realRuntime),
 ): Backend {
-  // A promise pool wraps a callback pool.
-  const { config } = ('pool' in pool ? pool.pool : pool) as Partial<PoolInternals>
-  const { connectionConfig: poolOptions } = config ?? {}
-  if (!poolOptions)
-    throw new BackendError(
-      'INVALID_CONFIG',
-      'mysql: this is not a mysql2 pool; pass one, or the URL of the primary',
-    )
+  const poolOptions = getPoolOptions(pool)
   const { host, port, socketPath, localAddress, database, ssl, stream, authPlugins } = poolOptions
   const { enableCleartextPlugin, insecureAuth, disableEval } = poolOptions
   const transport = { host, port, socketPath, localAddress, database, ssl, stream, authPlugins }

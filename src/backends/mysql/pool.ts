@@ -18,6 +18,7 @@ import {
   SETUP_TIMEOUT_MS,
   TCP_KEEP_ALIVE_MS,
 } from '../shared/connection-manager.ts'
+import { getCurrentSocket } from './driver-internals.ts'
 import { loadMysqlDriver } from './load-driver.ts'
 
 export const MAX_CONNECTIONS = 4
@@ -238,8 +239,7 @@ export class ConnectionPool {
       // The listener must stay even if the set-up fails, because the driver can emit several errors.
       connection.on('error', (error) => this.#discard(connection, error))
       await once(connection, 'connect', { signal: closing })
-      // With TLS, the driver reads from another socket, which its type declarations omit.
-      const { stream: current } = connection as { readonly stream?: Socket }
+      const current = getCurrentSocket(connection)
       if (current && current !== socket) catchParserErrors(current)
       socket.once?.('close', () => this.#discard(connection, new Error('the connection was lost')))
       return connection

@@ -1,7 +1,7 @@
 /** The built-in clients of a transaction guard and the documented adapters, behind one interface. */
 import { createRequire, stripTypeScriptTypes } from 'node:module'
 import type { Socket } from 'node:net'
-import { join, resolve } from 'node:path'
+import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { runInThisContext } from 'node:vm'
 import type * as MikroOrm from '@mikro-orm/postgresql'
@@ -18,8 +18,9 @@ import { mysqlGuard, postgresGuard } from '../../../src/fencing/index.ts'
 import type { Prisma8Transaction } from '../../../src/fencing/transaction/adapters/prisma8.ts'
 import { readCodeBlocks } from '../../../tools/docs/pages.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { requireSqlClient } from '../../harness/helpers/require-sql-client.ts'
 import type { PrismaProject } from './prisma.ts'
-import { OTHER_CLIENTS, PRISMA_FOLDER, createPrismaProject, installPrisma8 } from './prisma.ts'
+import { PRISMA_FOLDER, createPrismaProject, installPrisma8 } from './prisma.ts'
 
 export type Dialect = 'postgres' | 'mysql'
 /** Runs a statement, and returns its rows. */
@@ -53,12 +54,11 @@ export interface ClientKind {
   open(dialect: Dialect, url: string, options?: OpenOptions): Promise<Client>
 }
 
-const requireClient = createRequire(join(OTHER_CLIENTS ?? resolve('.'), 'package.json'))
 const requirePrisma = createRequire(join(PRISMA_FOLDER, 'package.json'))
-const pg = requireClient('pg') as typeof Pg
-const mysql = requireClient('mysql2') as typeof Mysql
-const kysely = requireClient('kysely') as typeof Kysely
-const drizzleOrm = requireClient('drizzle-orm') as typeof Drizzle
+const pg = requireSqlClient('pg') as typeof Pg
+const mysql = requireSqlClient('mysql2') as typeof Mysql
+const kysely = requireSqlClient('kysely') as typeof Kysely
+const drizzleOrm = requireSqlClient('drizzle-orm') as typeof Drizzle
 
 /** What one client is made of. */
 interface Parts<Tx> {
@@ -186,7 +186,7 @@ export async function openMikroOrm(
   entities: MikroOrm.EntitySchema[] = [],
 ): Promise<MikroOrm.MikroORM> {
   const driver = dialect === 'postgres' ? 'postgresql' : 'mysql'
-  const { MikroORM } = requireClient(`@mikro-orm/${driver}`) as typeof MikroOrm
+  const { MikroORM } = requireSqlClient(`@mikro-orm/${driver}`) as typeof MikroOrm
   const orm: MikroOrm.MikroORM = await MikroORM.init({
     clientUrl: url,
     entities,
@@ -232,7 +232,7 @@ export const CLIENTS: Readonly<Record<string, ClientKind>> = {
   Drizzle: defineClient<{ execute(sql: unknown): Promise<unknown> }>({}, (target) => {
     const isPostgres = target.dialect === 'postgres'
     const { pool, emitters } = isPostgres ? openPgPool(target) : openMysqlPool(target)
-    const { drizzle } = requireClient(`drizzle-orm/${isPostgres ? 'node-postgres' : 'mysql2'}`)
+    const { drizzle } = requireSqlClient(`drizzle-orm/${isPostgres ? 'node-postgres' : 'mysql2'}`)
     return {
       getDatabase: () => drizzle(pool),
       root: drizzle(pool),
@@ -300,7 +300,7 @@ export const CLIENTS: Readonly<Record<string, ClientKind>> = {
       if (dialect === 'mysql') mysqlSockets.push(connection.stream)
       done()
     }
-    const knex = (requireClient('knex') as typeof Knex).knex({
+    const knex = (requireSqlClient('knex') as typeof Knex).knex({
       client: dialect === 'postgres' ? 'pg' : 'mysql2',
       connection: url,
       pool: { min: 0, max: poolSize, afterCreate },
@@ -321,7 +321,7 @@ export const CLIENTS: Readonly<Record<string, ClientKind>> = {
   }),
 
   TypeORM: defineClient<{ query: Execute }>({ isBuiltIn: false }, async (target) => {
-    const { DataSource } = requireClient('typeorm') as typeof TypeOrm
+    const { DataSource } = requireSqlClient('typeorm') as typeof TypeOrm
     const { dialect: type, url, poolSize } = target
     const dataSource = await new DataSource({ type, url, poolSize }).initialize()
     onTestFinished(() => dataSource.destroy())
@@ -342,7 +342,7 @@ export const CLIENTS: Readonly<Record<string, ClientKind>> = {
   'postgres.js': defineClient<{ unsafe: Execute }>(
     { ...ADAPTER, dialects: ['postgres'] },
     ({ url, poolSize }) => {
-      const loaded = requireClient('postgres')
+      const loaded = requireSqlClient('postgres')
       const client = (loaded.default ?? loaded)(url, { max: poolSize, onnotice() {} })
       onTestFinished(() => client.end({ timeout: 0 }))
       const adapter = readDocumentedAdapter('client', client)

@@ -6,7 +6,7 @@ import { promisify } from 'node:util'
 import { installPackages } from '../../../tools/packages.mjs'
 
 /** The matrix sets this to a folder with other versions of all SQL clients. */
-export const OTHER_CLIENTS: string | undefined = process.env['HOLDFAST_SQL_CLIENTS']
+const OTHER_CLIENTS: string | undefined = process.env['HOLDFAST_SQL_CLIENTS']
 export const PRISMA_FOLDER: string = OTHER_CLIENTS ?? resolve('tools/deps/prisma')
 
 /** Returns a folder that has Prisma 8. The oldest clients lack it, because it needs a newer `pg`. */
