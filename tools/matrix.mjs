@@ -159,7 +159,8 @@ const SQL_CLIENTS = {
  * - `node`: a Node.js of tools/deps/nodes. The row then begins with the tests of `npm test`
  * - `server`: a server of tools/servers.mjs
  * - `packages`: those of tools/packages.mjs that it needs
- * - `sqlClients`: packages that replace the pinned SQL clients in the tests of guards
+ * - `sqlClients`: packages that replace the pinned SQL clients in the tests of guards and of
+ *   driver internals
  * - `mongodbDriver`: a package that replaces the pinned driver, except in a test's child processes
  * - `debian`: the Debian packages that it needs, beyond those of tools/debian.mjs
  * - `probes`: commands that fail if a program is missing, without which its tests are skipped
@@ -209,7 +210,11 @@ const ROWS = [
   ...Object.entries(SQL_CLIENTS).map(([age, sqlClients]) => ({
     name: `guards: the ${age} SQL clients`,
     sqlClients,
-    files: ['test/fencing/promises'],
+    files: [
+      'test/fencing/promises',
+      'test/backends/postgres/driver-internals',
+      'test/backends/mysql/driver-internals',
+    ],
   })),
   {
     name: 'driver: mongodb 8',

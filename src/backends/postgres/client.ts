@@ -53,7 +53,7 @@ export type ResultRow = Readonly<Record<string, unknown>>
 
 export interface Connection {
   /** The backend process ID from the startup handshake. A pooler reports a fake one. */
-  readonly pid?: number
+  readonly pid?: number | undefined
   query(sql: string, values?: readonly unknown[]): Promise<readonly ResultRow[]>
   /** Whether the application has a transaction open in this session, as is possible on PGlite. */
   isInSharedTransaction?(): boolean

@@ -27,15 +27,15 @@ import type {
   ResultRow,
   ConnectionOptions,
   Pglite,
-  PostgresJs,
   PostgresLike,
 } from './client.ts'
 import { UNCONFIRMED_COMMIT_MESSAGE, toPostgresBackendError } from './errors.ts'
-import { openPostgresJs } from './postgres-js.ts'
+import type { PostgresJsInternals } from './postgres-js.ts'
+import { openPostgresJs, readPostgresJsLocation } from './postgres-js.ts'
 import { assertWritable } from './primary.ts'
 import { createSerialExecutor } from './serialize.ts'
-import type { PgSettings, PostgresLocation } from './url.ts'
-import { VERIFY_FULL, getTlsAttempts } from './url.ts'
+import type { PostgresLocation } from './url.ts'
+import { findSchemaName } from './url.ts'
 
 /** Opens a connection. Aborting `closing` closes it, even while it is still connecting. */
 export type ConnectionOpener = (
@@ -52,14 +52,42 @@ const BAD_HOST_CODES: ReadonlySet<string | undefined> = new Set([
   'EAI_AGAIN',
 ])
 
-/** The part of a `pg` client that is used here. */
-interface PgClient {
-  /** Undocumented in `pg`. Gives access to the socket. */
+/** The undocumented members of `pg` that the backend uses. */
+export interface PgInternals {
+  /**
+   * A pool's client class, which opens the backend's connection. If it is missing, the pool is
+   * refused.
+   */
+  readonly Client: new (options: object) => PgClient
+  /** The options that a pool passes to its clients. If it is missing, the pool is refused. */
+  readonly options: {
+    readonly connectionString?: string
+    readonly host?: string
+    readonly password?: unknown
+  }
+  /**
+   * Leads to a client's socket. If it is missing, as in `pg-native`, the connection keeps the
+   * process alive until `close()`, and errors of the driver's parser are not caught.
+   */
   readonly connection?: {
     readonly stream?: DriverSocket & { unref(): void }
     once(event: 'sslconnect', listener: () => void): unknown
   }
-  readonly processID: number | null
+  /**
+   * The process ID in a client's handshake, which reveals a pooler. If it is missing, statements
+   * are not prepared, the isolation level is not lowered, and only a lost notification reveals one.
+   */
+  readonly processID?: number | null
+  /** The host that a client connects to. If it is missing, `doctor` cannot name the server. */
+  readonly host?: string
+  /** The port that a client connects to. If it is missing, `doctor` cannot name the server. */
+  readonly port?: number
+}
+
+type PoolMember = 'Client' | 'options'
+
+/** The part of a `pg` client that is used here. */
+interface PgClient extends Omit<PgInternals, PoolMember> {
   connect(): Promise<unknown>
   query(
     statement: string | { name: string; text: string },
@@ -75,14 +103,14 @@ interface PgClient {
   on(event: 'notice', listener: (notice: { routine?: string | undefined }) => void): unknown
 }
 
-/** The part of a `pg` pool that is used here. */
-interface PgPoolInternals {
-  readonly Client: new (options: object) => PgClient
-  readonly options: {
-    readonly connectionString?: string
-    readonly host?: string
-    readonly password?: unknown
-  }
+/**
+ * Returns the `lockSchema` in the URL of the application's client. The drivers do not know that
+ * parameter, but their clients must exclude those that connect with the same URL.
+ */
+export function findClientSchemaName(client: PostgresLike): string | undefined {
+  const { options } = client as Partial<PgInternals & PostgresJsInternals>
+  const { connectionString, connection } = { ...options }
+  return findSchemaName(connectionString ?? `?${String(new URLSearchParams(connection))}`)
 }
 
 /**
@@ -94,20 +122,19 @@ export function createOpener(client: PostgresLike): ConnectionOpener {
   if ('exec' in client && 'listen' in client)
     return (events, closing) => openPglite(client, events, closing)
   if ('unsafe' in client && 'options' in client)
-    return (events, closing) => openFromPostgresJsOptions(client, events, closing)
-  if ('Client' in client && 'options' in client) {
-    // A pool exposes its client class, although the type declarations omit it.
-    const pool = client as unknown as PgPoolInternals
-    return (events, closing) => openFromPgPool(pool, events, closing)
-  }
-  const message = 'postgres() takes a pg Pool, a postgres.js instance, or a PGlite database'
-  const hint =
-    'query' in client ? ', but not a single Client or an HTTP driver; pass the URL instead' : ''
-  throw new BackendError('INVALID_CONFIG', message + hint)
+    return async (events, closing) =>
+      connectToFirstWritableServer(await readPostgresJsLocation(client), events, closing)
+  if ('Client' in client && 'options' in client)
+    return (events, closing) =>
+      openFromPgPool(client as Pick<PgInternals, PoolMember>, events, closing)
+  throw new BackendError(
+    'INVALID_CONFIG',
+    'postgres: holdfast can read the settings of a pg Pool, a postgres.js instance or a PGlite database, but not of this client; pass the URL instead',
+  )
 }
 
 async function openFromPgPool(
-  { Client, options }: PgPoolInternals,
+  { Client, options }: Pick<PgInternals, PoolMember>,
   events: ConnectionEvents,
   closing: AbortSignal,
 ): Promise<Connection> {
@@ -253,7 +280,6 @@ function openWithDriver(
     fallback_application_name: 'holdfast',
     ...options,
   }
-  // The type declarations of `pg` omit `processID`.
   return openPg(new pg.Client(pgOptions) as unknown as PgClient, events, closing)
 }
 
@@ -315,7 +341,7 @@ async function openPg(
   // A custom transport may have ignored the call before it was connected.
   client.connection?.stream?.unref()
   return {
-    ...(client.processID === null ? {} : { pid: client.processID }),
+    pid: client.processID ?? undefined,
     query: (sql, values) =>
       serialize(async () => {
         isConfirmed = true
@@ -325,69 +351,6 @@ async function openPg(
       }),
     listen: (channel) => serialize(() => client.query(`LISTEN ${channel}`)),
   }
-}
-
-async function openFromPostgresJsOptions(
-  { options }: PostgresJs,
-  events: ConnectionEvents,
-  closing: AbortSignal,
-): Promise<Connection> {
-  // Reject the `socket` option of postgres.js, because it may be a tunnel. Ignoring it and
-  // connecting directly could reach a different server, which would grant the same lock again.
-  if (options.socket)
-    throw new BackendError(
-      'INVALID_CONFIG',
-      'postgres: holdfast cannot use the socket option of postgres.js; pass a URL, or a pg Pool with the stream option',
-    )
-  if (options.require_auth)
-    throw new BackendError(
-      'INVALID_CONFIG',
-      'postgres: require_auth is not supported; pass a URL with sslmode=verify-full instead',
-    )
-  const [database, user, password] = await Promise.all(
-    [options.database, options.user, options.pass].map(resolveOption),
-  )
-  const {
-    host: hosts,
-    port: ports,
-    path,
-    ssl,
-    sslnegotiation,
-    channel_binding,
-    connection,
-  } = options
-  const { role, options: startupOptions } = (connection ?? {}) as PgSettings & {
-    readonly role?: string
-  }
-  const [, socketDirectory, port] = /^(.*)\/\.s\.PGSQL\.(\d+)$/.exec(String(path)) ?? []
-  return connectToFirstWritableServer(
-    {
-      addresses: socketDirectory
-        ? [{ host: socketDirectory, port: Number(port) }]
-        : hosts.map((host: string, index: number) => ({ host, port: ports[index]! })),
-      tlsAttempts:
-        ssl && typeof ssl === 'object'
-          ? [channel_binding === 'require' ? { ...ssl, ...VERIFY_FULL } : ssl]
-          : getTlsAttempts(String((ssl as string | boolean) || 'disable'), channel_binding),
-      tlsFiles: [],
-      settings: {
-        database,
-        user,
-        password,
-        sslnegotiation,
-        options: role
-          ? `${startupOptions ?? ''} -c role=${role.replaceAll(/[ \\]/g, String.raw`\$&`)}`
-          : startupOptions,
-      } as PgSettings,
-    },
-    events,
-    closing,
-  )
-}
-
-/** Evaluates a postgres.js option, which may be a value or a function that returns it. */
-async function resolveOption(value: unknown): Promise<unknown> {
-  return (typeof value === 'function' ? await (value as () => unknown)() : value) ?? undefined
 }
 
 async function openPglite(
