@@ -69,8 +69,8 @@ interface MongooseConnection {
   /** Resolves once the connection is open. Missing in old versions. */
   asPromise?(): Promise<unknown>
   getClient(): MongoClient | undefined
-  /** The database name, which may differ from the one in the URL. */
-  readonly name: string
+  /** The database name, which may differ from the one in the URL. Set once connected. */
+  readonly name: string | undefined
 }
 
 interface StoredDocument {
@@ -158,7 +158,7 @@ export async function createMongoBackendFromClient(mongo: MongoLike, log?: Log):
   try {
     if (isMongoose) await source.asPromise?.()
   } catch {
-    // The first request reports the connection error.
+    // The application gets this error from `mongoose.connect()`.
   }
   const appClient = isMongoose ? source.getClient() : source
   if (!appClient)
@@ -167,6 +167,13 @@ export async function createMongoBackendFromClient(mongo: MongoLike, log?: Log):
       'mongodb: not connected; call mongoose.connect() first',
     )
   assertDriverVersion(appClient)
+  // Mongoose keeps its option `dbName` from the client, whose own database may be another one.
+  const database = isMongoose ? source.name : appClient.options.dbName
+  if (!database)
+    throw new BackendError(
+      'UNAVAILABLE',
+      'mongodb: Mongoose has failed to connect, so its database is unknown; call mongoose.connect() again, or pass the URL',
+    )
   const store = new MongoStore(
     async (closing) => {
       const client = copyClient(appClient, REQUIRED_OPTIONS)
@@ -182,7 +189,7 @@ export async function createMongoBackendFromClient(mongo: MongoLike, log?: Log):
     },
     REQUEST_TIMEOUT_MS,
     log,
-    { database: isMongoose ? source.name : undefined, collectionName: DEFAULT_COLLECTION },
+    { database, collectionName: DEFAULT_COLLECTION },
   )
   return new CasBackend(store, { timeoutMs: Infinity })
 }

@@ -1,4 +1,5 @@
 /** The undocumented members of the MongoDB driver. The matrix repeats this with another version. */
+/* oxlint-disable vitest/no-standalone-expect -- `test.for` runs the checks. */
 import { once } from 'node:events'
 import type { MongoClientOptions } from 'mongodb'
 import { MongoClient } from 'mongodb'
@@ -16,14 +17,14 @@ const tryLock = (target: string | MongoClient, name: string): Promise<unknown> =
   closeAfterTest(connect(target, { ttl: '1h' })).tryAcquire(name)
 
 const CHECKS = {
-  async s() {
+  s: async () => {
     const client = new MongoClient(url, { appName: 'shop', maxPoolSize: 1 })
     const { options } = copyClient(client, { maxPoolSize: 7 })
     expect(options).toMatchObject({ appName: 'shop', maxPoolSize: 7 })
     expect(await tryLock(client, 'copied')).toBeTruthy()
     expect(await tryLock(url, 'copied')).toBeFalsy()
   },
-  async topology() {
+  topology: async () => {
     const client = closeAfterTest(await MongoClient.connect(url))
     const closed = once(client, 'topologyClosed')
     expect(getTopology(client)).toBeDefined()
@@ -58,6 +59,19 @@ describe.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB))('mongodb', () => {
       code: 'INVALID_CONFIG',
       message: expect.stringContaining('pass the URL') as string,
     })
+  })
+
+  test("a failed connection of Mongoose does not fall back to its client's database", async () => {
+    const client = new MongoClient(url)
+    // Mongoose 6 to 9 have a client at this point, but set the name only once they have connected.
+    const connection = { name: undefined, startSession() {}, getClient: () => client }
+    const locks = closeAfterTest(connect(connection, { ttl: '1h' }))
+    expect(await locks.checkHealth({ timeout: '1m' })).toMatchObject({
+      error: { code: 'UNAVAILABLE', message: expect.stringContaining('Mongoose') as string },
+    })
+    Object.assign(connection, { name: 'orders' })
+    await locks.acquire('late')
+    expect(await tryLock(url.replace('shop', 'orders'), 'late')).toBeUndefined()
   })
 
   test('the copy of a client is created for a host that cannot exist', async () => {
