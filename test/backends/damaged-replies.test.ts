@@ -166,6 +166,7 @@ function createPostgresBackend(link: Link): Backend {
   return new PostgresBackend(async (events) => {
     let channel = ''
     return {
+      server: 'simulated',
       pid: 1,
       listen: async (name) => (channel = name),
       query(sql, values = []) {

@@ -57,7 +57,7 @@ export async function diagnose(
   const trial = await diagnoseWithTrialLock(backend)
   return [
     ...memberDiagnostics,
-    namespaceDiagnostic(layout.describePrefixes()),
+    namespaceDiagnostic(`${layout.describePrefixes()} of ${client.endpointUrls.join(', ')}`),
     okDiagnostic('leader', 'this member has a leader'),
     ...(await checkMembers(client)),
     ...errors.map((alarm) => errorDiagnostic('alarm', `${alarm}${formatAlarmAdvice(alarm)}`)),

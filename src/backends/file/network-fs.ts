@@ -180,6 +180,7 @@ export class NetworkFsStore implements Store {
 
   async diagnose(): Promise<ReturnType<typeof okDiagnostic>[]> {
     return [
+      okDiagnostic('store', `locks are stored in ${this.#directory}`),
       okDiagnostic(
         'scope',
         'locks apply to all hosts that share this directory, if their clock skew is at most 1 s',

@@ -16,7 +16,7 @@ const SINGLE_SERVER_MESSAGE =
   'this is a single server; its locks are lost if it fails. Use a replica set'
 
 /**
- * @param namespace - The collection's full name, as `database.collection`.
+ * @param namespace - Describes the collection, its database and the servers.
  * @param getServer - Returns the driver's view of a member.
  */
 export async function diagnose(
@@ -24,7 +24,7 @@ export async function diagnose(
   { msg, setName, ...members }: Topology,
   getServer: (address: string) => ServerDescription | undefined,
 ): Promise<Diagnostic[]> {
-  const collection = namespaceDiagnostic(`the collection "${namespace}"`)
+  const collection = namespaceDiagnostic(namespace)
   if (msg === 'isdbgrid')
     return [collection, okDiagnostic('cluster', 'sharded; each lock is on one shard')]
   if (setName === undefined)

@@ -560,8 +560,10 @@ class MongoStore implements PooledStore {
   }
 
   diagnose(): Promise<Diagnostic[]> {
-    return this.#withConnection(async ({ namespace }, db) => {
+    return this.#withConnection(async ({ collectionName }, db) => {
       const hello = await this.#sendHelloAndUpdateClockOffset(db)
+      const servers = [...this.#servers.keys()].toSorted().join(', ')
+      const namespace = `the collection "${collectionName}" in the database "${db.databaseName}" of ${servers}`
       return diagnose(namespace, hello, (address) => this.#servers.get(address))
     })
   }

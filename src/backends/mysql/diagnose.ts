@@ -1,4 +1,5 @@
 /** Checks a MySQL or MariaDB server for settings that weaken the locking guarantees. */
+import type { PoolOptions } from 'mysql2'
 import type { Diagnostic } from '../../contract.ts'
 import {
   warningDiagnostic,
@@ -13,12 +14,17 @@ import { formatSharedDatabaseWarning, hasOtherTables } from './table.ts'
 const SHOW_SETTINGS_SQL = `SHOW GLOBAL VARIABLES
   WHERE Variable_name IN ('version', 'read_only', 'innodb_flush_log_at_trx_commit')`
 
-export async function diagnose(query: Query, tableName: string): Promise<Diagnostic[]> {
+export async function diagnose(
+  query: Query,
+  tableName: string,
+  { host, port, socketPath, database }: PoolOptions,
+): Promise<Diagnostic[]> {
   const rows = await query(SHOW_SETTINGS_SQL)
   const settings = new Map(rows.map((row) => [row['Variable_name'], String(row['Value'])]))
+  const server = socketPath ?? `${host}:${port}`
   const diagnostics = [
     okDiagnostic('version', settings.get('version')!),
-    namespaceDiagnostic(`the table "${tableName}"`),
+    namespaceDiagnostic(`the table "${tableName}" in the database "${database}" of ${server}`),
   ]
   if (settings.get('read_only') !== 'OFF')
     diagnostics.push(errorDiagnostic('replica', READ_ONLY_MESSAGE))

@@ -254,6 +254,7 @@ class MysqlStore implements PooledStore {
    */
   maxClockSkewMs?: number
   readonly checksDeadline = true
+  readonly #connectionOptions: PoolOptions
   readonly #tableName: string
   /** The table, as statements name it. */
   readonly #table: string
@@ -295,6 +296,7 @@ class MysqlStore implements PooledStore {
   #galeraCheck: Promise<void> | undefined
 
   constructor(options: PoolOptions, tableName: string, timeoutMs: number, log: Log) {
+    this.#connectionOptions = options
     this.#tableName = tableName
     this.#table = formatTable(tableName)
     this.#batches = new BatchExecutor({
@@ -377,7 +379,7 @@ class MysqlStore implements PooledStore {
   }
 
   diagnose(): Promise<Diagnostic[]> {
-    return diagnose(this.#queryRows, this.#tableName)
+    return diagnose(this.#queryRows, this.#tableName, this.#connectionOptions)
   }
 
   async checkWritable(): Promise<void> {

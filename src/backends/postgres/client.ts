@@ -52,6 +52,8 @@ export type PostgresLike = PgPool | PostgresJs | Pglite
 export type ResultRow = Readonly<Record<string, unknown>>
 
 export interface Connection {
+  /** The server, for diagnostics. Usually `host:port`. */
+  readonly server: string
   /** The backend process ID from the startup handshake. A pooler reports a fake one. */
   readonly pid?: number | undefined
   query(sql: string, values?: readonly unknown[]): Promise<readonly ResultRow[]>

@@ -341,6 +341,7 @@ async function openPg(
   // A custom transport may have ignored the call before it was connected.
   client.connection?.stream?.unref()
   return {
+    server: `${client.host}:${client.port}`,
     pid: client.processID ?? undefined,
     query: (sql, values) =>
       serialize(async () => {
@@ -359,6 +360,7 @@ async function openPglite(
   closing: AbortSignal,
 ): Promise<Connection> {
   return {
+    server: 'PGlite',
     query: async (sql, values = []) =>
       (await database.query(sql, [...values])).rows as readonly ResultRow[],
     // `isInTransaction` throws while the database is starting, or closed.

@@ -17,7 +17,7 @@ import { ISOLATION_ADVICE } from './isolation.ts'
 import type { Notifications } from './notifications.ts'
 
 const SERVER_SETTINGS_SQL = `SELECT split_part(version(), ' on ', 1) AS version,
-  current_setting('server_encoding') AS encoding,
+  current_database() AS database, current_setting('server_encoding') AS encoding,
   current_setting('fsync') AS fsync, current_setting('full_page_writes') AS pages,
   pg_is_in_recovery()::text AS standby,
   (SELECT coalesce(json_agg(application_name), '[]') FROM pg_stat_replication)::text AS standbys,
@@ -32,7 +32,7 @@ export async function diagnose(
   backend: Backend,
   query: (sql: string) => Promise<readonly ResultRow[]>,
   notifications: Notifications,
-  schemaName: string,
+  { server, schemaName }: { readonly server: string; readonly schemaName: string },
   lowerIsolationLevel: () => Promise<boolean>,
 ): Promise<readonly Diagnostic[]> {
   const startedAt = realRuntime.monotonicMs()
@@ -42,7 +42,9 @@ export async function diagnose(
     row as Readonly<Record<string, string>>
   const diagnostics = [
     okDiagnostic('version', version!),
-    namespaceDiagnostic(`the schema "${schemaName}"`),
+    namespaceDiagnostic(
+      `the schema "${schemaName}" in the database "${String(row['database'])}" of ${server}`,
+    ),
     diagnoseLatency(latencyMs),
   ]
   if (standby === 'true' || readonly === 'on')

@@ -166,6 +166,7 @@ export async function openPostgresJs(
   const { state } = await sql.unsafe('SELECT 1')
   isOpen = true
   return {
+    server: `${host}:${port}`,
     pid: state?.pid || undefined,
     query,
     listen: (channel) => query(`LISTEN ${channel}`),

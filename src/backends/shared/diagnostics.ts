@@ -32,7 +32,8 @@ export function diagnoseLatency(roundTripMs: number): Diagnostic {
 /**
  * Reports the namespace that holds the client's data.
  *
- * @param description The namespace in the server's own term, such as `the key prefix "shop:"`.
+ * @param description The namespace in the server's own term, such as `the key prefix "shop:"`,
+ *   followed by its database and server. It must not contain credentials.
  */
 export function namespaceDiagnostic(description: string): Diagnostic {
   return okDiagnostic(

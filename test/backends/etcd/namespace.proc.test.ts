@@ -27,7 +27,7 @@ test('the advice of the permission error makes everything work, within the names
     .catch((thrown: unknown) => thrown)) as Error
   expect(error).toMatchObject({ code: 'PERMISSION_DENIED' })
   const [parameter] = /\?keyPrefix=\S+/.exec(error.message)!
-  await expectEverythingWorks(SHOP_URL + parameter, '"shop/holdfast/"')
+  await expectEverythingWorks(SHOP_URL + parameter, `"shop/holdfast/" of http://${HOST};`)
 })
 
 test('a namespace is separate from the default one', () =>

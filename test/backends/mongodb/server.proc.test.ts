@@ -456,7 +456,7 @@ test.skipIf(DatabaseServer.isMissing(MONGODB))(
       grantPrivilegesToRole: 'locker',
       privileges: [{ resource: { db: 'shop', collection }, actions: actions.split(/, | and /) }],
     })
-    await expectEverythingWorks(url, '"shop.app.locks"')
+    await expectEverythingWorks(url, '"app.locks" in the database "shop"')
     await expectSeparateNamespaces(url, urlFor('root'))
     expect(await root.db().collection('app.locks').indexExists('expiresAt_1')).toBe(true)
 

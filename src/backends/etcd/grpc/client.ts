@@ -67,6 +67,8 @@ type AuthTokenPromise = Promise<string | undefined>
 export class EtcdClient {
   /** Clocks, timers and randomness, shared with the code that uses this client. */
   readonly runtime: Runtime
+  /** The members that the URL names, without credentials. */
+  readonly endpointUrls: readonly string[]
   readonly #openConnection: EtcdConnectionFactory
   readonly #options: ClientOptions
   readonly #endpoints: readonly Endpoint[]
@@ -86,6 +88,7 @@ export class EtcdClient {
 
   constructor(options: ClientOptions, dependencies: ClientDependencies = {}) {
     this.#options = options
+    this.endpointUrls = options.endpoints
     this.#openConnection = dependencies.connectionFactory ?? openConnection
     this.runtime = dependencies.runtime ?? realRuntime
     this.#leaderChangeMonitor = new LeaderChangeMonitor(this.runtime, () => this.#sendProbe())
