@@ -267,7 +267,7 @@ const ROWS = [
   ...['ioredis5', 'ioredis', 'redis', 'redis5'].map((client) => ({
     name: `faults: a client of ${client}`,
     env: { HOLDFAST_REDIS_CLIENT: client },
-    files: FAULT_TESTS,
+    files: [...FAULT_TESTS, 'test/backends/redis/driver-internals'],
   })),
   {
     // This takes longer than all other rows together. The nightly workflow runs it.

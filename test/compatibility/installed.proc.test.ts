@@ -283,6 +283,19 @@ describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 },
     await command(`${line} --testTimeout=60000`, { URLS })
   })
 
+  test.each(['4.0.0', '4.7.1', '5.1.0'])(
+    'a cluster client of node-redis %s is refused, because it hides its URL',
+    async (version) => {
+      const program = `
+    const cluster = require('redis').createCluster({ rootNodes: [{ url: process.argv[2] }] })
+    require('holdfast').connect(cluster).tryAcquire('a').catch((error) => console.log(error.message))`
+      const { command } = await createProject(`redis@${version}`, { 'a.js': program })
+      expect(await command(`node a.js ${getServerUrl('redis')}`)).toContain(
+        'pass a URL such as redis+cluster://',
+      )
+    },
+  )
+
   // The newest version, the last one of 2025, and the oldest that works.
   test.each([
     ['redis', 'ioredis', 'latest', '5.8.2', '3.2.2'],

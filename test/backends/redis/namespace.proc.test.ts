@@ -1,7 +1,8 @@
 /** An ACL user that may use only the keys and channels under one prefix. */
 import { Cluster, Redis } from 'ioredis'
+import { Redis as Redis5 } from 'ioredis5'
 import { createClient, createCluster } from 'redis'
-import { expect, test } from 'vitest'
+import { describe, expect, test } from 'vitest'
 import { connect } from '../../harness/connect.ts'
 import { filterAclRules } from '../../harness/servers/redis-compat.ts'
 import { sendCommand, startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
@@ -75,4 +76,53 @@ test('a cluster keeps the keys of a lock together, also if the prefix has a hash
   ]
   for (const client of clients)
     expect(await closeAfterTest(connect(client, LONG_TIMEOUT)).tryAcquire('a')).toBeUndefined()
+})
+
+describe.each([
+  ['ioredis', Redis],
+  ['ioredis 5', Redis5 as unknown as typeof Redis],
+])('a client of %s', (name, Client) => {
+  test.each([
+    { db: 0, selected: 8 },
+    { db: 8, selected: 0 },
+  ])(
+    'for database $db is refused after select($selected), and the advice works',
+    async ({ db, selected }) => {
+      const client = closeAfterTest(new Client(server.url, { db }))
+      await client.select(selected)
+      await client.set(name, 'another library')
+      const options = { ...LONG_TIMEOUT, plainKeys: '*' }
+      const locks = closeAfterTest(connect(client, options))
+      const refusal = {
+        code: 'INVALID_CONFIG',
+        message: expect.stringContaining(`{ db: ${selected} }`) as string,
+      }
+      await expect(locks.tryAcquire(name)).rejects.toMatchObject(refusal)
+      await expect(locks.admin.inspect(name)).rejects.toMatchObject(refusal)
+
+      const corrected = closeAfterTest(new Client(server.url, { db: selected }))
+      await corrected.select(selected)
+      expect(await closeAfterTest(connect(corrected, options)).tryAcquire(name)).toBeUndefined()
+    },
+  )
+
+  test('that calls select() later keeps its locks, but gets no more', async () => {
+    const client = closeAfterTest(new Client(server.url))
+    const locks = closeAfterTest(connect(client, LONG_TIMEOUT))
+    const lease = await locks.acquire('before select')
+    await client.select(8)
+    await expect(locks.acquire('after select')).rejects.toThrow('has called select(8)')
+    await lease.renew()
+    expect(await lease.release()).toBe('released')
+  })
+})
+
+test.each([
+  ['a URL', (url: string) => url],
+  ['ioredis', (url: string) => new Redis(url, { lazyConnect: true })],
+  ['node-redis', (url: string) => createClient({ url })],
+])('diagnose names the database of %s', async (_, toTarget) => {
+  const { admin } = closeAfterTest(connect(toTarget(`${server.url}/9`), LONG_TIMEOUT))
+  const diagnostics = await admin.diagnose()
+  expect(diagnostics.find(({ check }) => check === 'namespace')?.message).toContain('database 9')
 })

@@ -52,7 +52,7 @@ interface ReplicationConfig {
 export async function diagnose(
   server: ConnectionManager<Connection>,
   backend: Backend,
-  config: ReplicationConfig & Pick<KeyBuilder, 'namespace'>,
+  config: ReplicationConfig & Pick<KeyBuilder, 'namespace'> & { readonly database: number },
 ): Promise<Diagnostic[]> {
   let diagnostics: Diagnostic[]
   try {
@@ -80,7 +80,9 @@ export async function diagnose(
       ),
     ]
   }
-  diagnostics.push(namespaceDiagnostic(`the key prefix "${config.namespace}"`))
+  diagnostics.push(
+    namespaceDiagnostic(`the key prefix "${config.namespace}" in database ${config.database}`),
+  )
   if (config.sentinels)
     diagnostics.push(...diagnoseRedundancy(...(await config.sentinels.countMembers())))
   const probeResult = await diagnoseWithTrialLock(backend)

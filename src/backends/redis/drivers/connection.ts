@@ -79,10 +79,13 @@ export interface SentinelOptions {
 export interface ClientSettings {
   /** The URLs from which the client was made. Only their parameters are used. */
   readonly urls: readonly string[]
+  readonly database: number
   /** The driver's own option `keyPrefix`. */
   readonly clientKeyPrefix: string | undefined
   /** Set for a client in Sentinel mode, which only contributes its options. */
   readonly sentinel?: SentinelOptions | undefined
+  /** Returns an error while the client is on another database. Absent if the driver hides that. */
+  readonly checkDatabase?: () => BackendError | undefined
 }
 
 /** Opens connections with the options of a driver's client. */

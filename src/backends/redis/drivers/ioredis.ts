@@ -10,6 +10,7 @@ import { SETUP_TIMEOUT_MS, TCP_KEEP_ALIVE_MS } from '../../shared/connection-man
 import type { Address } from '../../shared/parse-url.ts'
 import {
   createUnreachableNodeError,
+  createUnreadableClientError,
   throwRedisBackendError,
   toRedisBackendError,
 } from '../errors.ts'
@@ -49,7 +50,20 @@ export interface IoRedisLike {
  * `test/backends/redis/driver-internals.proc.test.ts` checks each on the real driver.
  */
 export interface IoRedisInternals {
-  /** The URLs or addresses from which a cluster client was made. */
+  /**
+   * The state of a client for one server, with the database of its last `select()`. If it is missing
+   * on a client that is ready, that client is refused.
+   */
+  readonly condition?: { readonly select?: number } | null
+  /**
+   * The `condition` that a reconnecting client will restore. If it is missing, a `select()` goes
+   * unnoticed until the client has reconnected.
+   */
+  readonly prevCondition?: { readonly select?: number } | null
+  /**
+   * The URLs or addresses from which a cluster client was made. If it is missing, the client is
+   * refused, because a URL may select a namespace.
+   */
   readonly startupNodes?: readonly unknown[]
   /**
    * The socket of a client for one server. If it is missing, each command of a batch costs a system
@@ -58,7 +72,8 @@ export interface IoRedisInternals {
   readonly stream?: { unref(): void; cork(): void; uncork(): void }
   /**
    * A cluster client's node addresses for each slot, the primary first. If it is missing, the
-   * cluster counts as one server, so a hung shard also delays the locks of the others.
+   * cluster counts as one server, so a hung shard also delays the locks of the others, and only
+   * one node's settings are checked.
    */
   readonly slots?: readonly (readonly string[] | undefined)[]
   /**
@@ -80,6 +95,7 @@ interface IoRedisConnection extends IoRedisLike, Omit<IoRedisInternals, 'lastNod
   disconnect(): void
   duplicate(...options: object[]): unknown
   readonly options: IoRedisOptions
+  readonly status: string
   /** Only on a cluster client. */
   nodes?(role: 'master'): IoRedisLike[]
 }
@@ -228,7 +244,10 @@ export function adaptIoRedis(template: IoRedisLike): ClientAdapter {
 }
 
 function readSettings(client: IoRedisConnection): ClientSettings {
-  const { options, startupNodes = [] } = client
+  const { options, isCluster, startupNodes = [] } = client
+  if (isCluster && !client.startupNodes)
+    throw createUnreadableClientError('this cluster client of ioredis', 'redis+cluster://host:7000')
+  const { db: database = 0 } = { ...options, ...options.redisOptions }
   // A client for one server keeps no URL, but copies its parameters into the options.
   const parameters = Object.entries(options).filter(([, value]) => typeof value === 'string')
   return {
@@ -236,9 +255,26 @@ function readSettings(client: IoRedisConnection): ClientSettings {
       ...startupNodes.filter((node) => typeof node === 'string'),
       `?${new URLSearchParams(parameters).toString()}`,
     ],
+    database,
     clientKeyPrefix: options.keyPrefix || options.redisOptions?.keyPrefix,
     sentinel: getSentinelOptions(client),
+    ...(!isCluster && { checkDatabase: () => checkDatabase(client, database) }),
   }
+}
+
+/** A copy of a client has only its options, so holdfast's connections cannot follow `select()`. */
+function checkDatabase(client: IoRedisConnection, database: number): BackendError | undefined {
+  const selected = (client.prevCondition ?? client.condition)?.select
+  if (Object.is(selected, database)) return undefined
+  if (selected !== undefined)
+    return new BackendError(
+      'INVALID_CONFIG',
+      `redis: the client has called select(${selected}), but its options name database ${database}; ` +
+        `create it with { db: ${selected} }, or pass a URL such as redis://host:6379/${selected}`,
+    )
+  // A client that has never connected has selected nothing.
+  if (client.status !== 'ready') return undefined
+  return createUnreadableClientError('this client of ioredis', 'redis://host:6379/0')
 }
 
 function getSentinelOptions(client: IoRedisLike): SentinelOptions | undefined {

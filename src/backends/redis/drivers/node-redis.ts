@@ -9,6 +9,7 @@ import { SERVER_SOCKET_OPTIONS, SETUP_TIMEOUT_MS } from '../../shared/connection
 import type { Address } from '../../shared/parse-url.ts'
 import {
   createUnreachableNodeError,
+  createUnreadableClientError,
   isLoginError,
   throwRedisBackendError,
   toRedisBackendError,
@@ -46,11 +47,15 @@ export interface NodeRedisLike {
  * `test/backends/redis/driver-internals.proc.test.ts` checks each on the real driver.
  */
 export interface NodeRedisInternals {
-  /** The options of a cluster client. */
+  /**
+   * The options of a cluster client, since version 5.1.1. If it is missing, an application's client
+   * is refused, because its URL may select a namespace. The client for a URL still works, but one
+   * unresponsive node stalls its set-up.
+   */
   readonly _options?: NodeRedisOptions
   /**
    * A cluster client's shard for each slot. If it is missing, the cluster counts as one server, so a
-   * hung shard also delays the locks of the others.
+   * hung shard also delays the locks of the others, and only one node's settings are checked.
    */
   readonly slots?: readonly ({ readonly master: { readonly address: string } } | undefined)[]
   /**
@@ -180,14 +185,20 @@ export function adaptNodeRedis(template: NodeRedisLike): ClientAdapter {
 
 function readSettings(client: NodeRedisConnection): ClientSettings {
   if ('getMasterNode' in client)
-    throw new BackendError(
-      'INVALID_CONFIG',
-      'redis: a client from createSentinel() keeps its options private; pass a URL such as ' +
-        'redis+sentinel://host:26379/name, which also works with node-redis',
+    throw createUnreadableClientError(
+      'a client from createSentinel()',
+      'redis+sentinel://host:26379/name',
     )
-  const { _options = {}, options = _options } = client
-  const { rootNodes = [options], keyPrefix } = options
-  return { urls: rootNodes.map(({ url }) => String(url)), clientKeyPrefix: keyPrefix }
+  const { _options, options = _options } = client
+  // A client for one server has the getter, even if it was created without options.
+  if (!options && !('options' in client))
+    throw createUnreadableClientError(
+      'a cluster client of this version of node-redis',
+      'redis+cluster://host:7000',
+    )
+  const { url, rootNodes = [], database = 0, keyPrefix } = { ...options?.defaults, ...options }
+  const urls = [url, ...rootNodes.map((node) => node.url)].map(String)
+  return { urls, database, clientKeyPrefix: keyPrefix }
 }
 
 /**

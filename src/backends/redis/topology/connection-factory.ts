@@ -33,7 +33,8 @@ export function createClientForLocation(
 /**
  * Opens connections with the options of an application's client.
  *
- * @throws BackendError `INVALID_CONFIG` if `client` is not a supported client.
+ * @throws BackendError `INVALID_CONFIG` if `client` is not a supported client, or if it is unclear
+ *   where its locks belong.
  */
 export function createClientFromTemplate(client: RedisLike): {
   readonly factory: RedisConnectionFactory
@@ -41,5 +42,7 @@ export function createClientFromTemplate(client: RedisLike): {
 } {
   const adapter = adaptClient(client)
   const settings = adapter.readSettings()
+  const error = settings.checkDatabase?.()
+  if (error) throw error
   return { factory: settings.sentinel ? new SentinelClient(settings.sentinel) : adapter, settings }
 }
