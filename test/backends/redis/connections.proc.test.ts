@@ -1,13 +1,15 @@
 /** Connections that a firewall drops, and transient and permanent connection errors. */
+import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
-import type { AddressInfo } from 'node:net'
+import type { AddressInfo, Socket } from 'node:net'
 import { connect as connectTo, createServer } from 'node:net'
 import { networkInterfaces } from 'node:os'
 import { pipeline } from 'node:stream'
 import { Redis } from 'ioredis'
-import { createClient } from 'redis'
+import { createClient, createCluster } from 'redis'
 import { createClient as createClient5 } from 'redis5'
 import { expect, onTestFinished, test, vi } from 'vitest'
+import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import { createBackendForUrl } from '../../../src/entries/connect.ts'
 import { connect } from '../../harness/connect.ts'
@@ -15,6 +17,7 @@ import { TcpProxy } from '../../harness/proxies/tcp-proxy.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { expectSurvivesDroppedConnections } from '../../harness/helpers/idle-connections.ts'
 import { IS_BEFORE_REDIS_7 } from '../../harness/servers/redis-compat.ts'
+import { startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
 
 const server = closeAfterFile(await RedisServer.start())
@@ -175,3 +178,33 @@ test('a watcher subscribes with its next inspect after a reset has interrupted i
   await inspect()
   await expect.poll(() => listener).toHaveBeenCalled()
 })
+
+async function createClusterClient(): Promise<RedisLike> {
+  const { url } = closeAfterTest(await startSingleNodeCluster())
+  return createCluster({ rootNodes: [{ url: url.replace('+cluster', '') }] })
+}
+
+test.each<[string, () => RedisLike | Promise<RedisLike>, socketNumber: number]>([
+  ['ioredis', () => new Redis(server.url, { lazyConnect: true }), 1],
+  ['node-redis', () => createClient({ url: server.url }), 1],
+  ['node-redis 5', () => createClient5({ url: server.url }), 1],
+  ['the root node of a node-redis cluster', createClusterClient, 1],
+  ['a node of a node-redis cluster', createClusterClient, 2],
+])(
+  '%s: a connection that is closed during its TCP handshake leaves no socket open',
+  async (_, create, socketNumber) => {
+    const factory = adaptClient(await create())
+    const closing = new AbortController()
+    const sockets: Socket[] = []
+    const onSocket = (message: unknown): void => {
+      if (sockets.push((message as { socket: Socket }).socket) === socketNumber)
+        queueMicrotask(() => closing.abort())
+    }
+    subscribe('net.client.socket', onSocket)
+    onTestFinished(() => void unsubscribe('net.client.socket', onSocket))
+    const opening = factory.open({ message() {}, lost() {} }, closing.signal)
+    opening.then((connection) => connection.sendToPrimaries('PING')).catch(() => {})
+    await once(closing.signal, 'abort')
+    await expect.poll(() => sockets.every(({ destroyed }) => destroyed)).toBe(true)
+  },
+)

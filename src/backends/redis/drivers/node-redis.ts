@@ -1,4 +1,5 @@
 /** The adapter for node-redis. It is the only code that knows that driver. */
+import { setMaxListeners } from 'node:events'
 import type * as nodeRedis from 'redis'
 import { BackendError } from '../../../errors.ts'
 import { realRuntime } from '../../../runtime/runtime.ts'
@@ -212,19 +213,21 @@ async function openNodeRedisCluster(
 ): Promise<Connection> {
   const { rootNodes = [], defaults } = client._options ?? {}
   if (rootNodes.length === 0) return openNodeRedis(client, events, closing)
-  const connect = (root: { readonly socket?: object }, signal: AbortSignal): Promise<Connection> =>
-    openNodeRedis(client, events, signal, {
+  const connect = (root: NodeRedisOptions, signal: AbortSignal): Promise<Connection> => {
+    // The socket of each node adds a listener.
+    setMaxListeners(0, signal)
+    return openNodeRedis(client, events, signal, {
       minimizeConnections: true,
-      // Closing the client does not close its socket to the root node, so that needs a timeout.
-      rootNodes: [{ ...root, socket: { ...root.socket, socketTimeout: SETUP_TIMEOUT_MS } }],
+      rootNodes: [root],
       defaults: {
         ...defaults,
-        socket: { connectTimeout: SETUP_TIMEOUT_MS, ...defaults?.socket },
+        socket: { connectTimeout: SETUP_TIMEOUT_MS, ...defaults?.socket, signal },
         // Without an offline queue, the client retries a dead node indefinitely and never
         // discovers its replacement.
         disableOfflineQueue: false,
       },
     })
+  }
   const start = Math.floor(realRuntime.random() * rootNodes.length)
   const servers = [...rootNodes.slice(start), ...rootNodes.slice(0, start)]
   try {
@@ -274,6 +277,8 @@ async function openNodeRedis(
     ...extraOptions.socket,
     socketTimeout: undefined,
     reconnectStrategy: false,
+    // Closing a client does not close a socket that is still connecting, so each has this signal.
+    signal: closing,
   }
   const overrides = {
     keyPrefix: '',
