@@ -144,7 +144,7 @@ export function parseRedisUrl(url: string): ParsedRedisUrl {
     tls,
     ...credentials,
     ...(isCertificateCheckSkipped(parameters, urlError) && { skipCertificateCheck: true as const }),
-    ...(keyPrefix && { keyPrefix }),
+    keyPrefix,
     ...parsePlainKeys(parameters, urlError),
     ...(replicas === undefined ? {} : { replicas: Number(replicas) }),
   }

@@ -69,6 +69,8 @@ export interface SentinelOptions {
   /** The name under which the sentinels monitor the primary. */
   readonly name: string
   readonly sentinels: readonly Address[]
+  /** Whether the client logs in to the sentinels. */
+  readonly hasSentinelPassword?: boolean
   /** Creates a client for one sentinel. */
   createSentinelClient(address: Address): RedisConnectionFactory
   /** Creates a client for one server, from the address that the sentinels report. */

@@ -297,6 +297,7 @@ function getSentinelOptions(client: IoRedisLike): SentinelOptions | undefined {
         port,
       }),
     ),
+    hasSentinelPassword: Boolean(options.sentinelPassword),
     createSentinelClient: (address) =>
       createNodeClient({
         ...address,

@@ -22,6 +22,7 @@ export function createClientForLocation(
   return new SentinelClient({
     name: master,
     sentinels: addresses,
+    hasSentinelPassword: sentinelLogin !== undefined,
     // The URL's user, password and database are for the primary.
     createSentinelClient: (address) =>
       directClient({ kind: 'single', tls, addresses: [address], database: 0, ...sentinelLogin }),

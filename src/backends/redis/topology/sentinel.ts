@@ -188,7 +188,7 @@ export class SentinelClient implements RedisConnectionFactory {
     try {
       await Promise.any(queries)
     } catch (error) {
-      throw discoveryError(this.#options.name, (error as AggregateError).errors as BackendError[])
+      throw discoveryError(this.#options, (error as AggregateError).errors as BackendError[])
     }
     // Wait for a majority of the sentinels. The first to reply may still report the old primary,
     // whereas a majority includes one that knows of the last failover.
@@ -462,12 +462,15 @@ function parseAddress(fields: readonly string[]): Address {
  * Combines the errors of all sentinels when none has named the primary. The result is transient if
  * any sentinel was unavailable, because that sentinel may know the primary.
  */
-function discoveryError(name: string, errors: readonly BackendError[]): BackendError {
+function discoveryError(
+  { name, hasSentinelPassword }: SentinelOptions,
+  errors: readonly BackendError[],
+): BackendError {
   const cause = errors.find(({ code }) => code === 'UNAVAILABLE') ?? errors[0]
   const reasons = errors.map(({ message }) => message).join('; ')
-  const loginAdvice = reasons.includes('NOAUTH')
-    ? 'the sentinels need their own credentials, even if the primary has the same: set ?sentinelPassword=PASSWORD in the URL, and sentinelUsername for an ACL user'
-    : "correct sentinelPassword or sentinelUsername in the URL, or that user's ACL on the sentinels"
+  const loginAdvice = hasSentinelPassword
+    ? "correct sentinelPassword or sentinelUsername in the URL, or that user's ACL on the sentinels"
+    : 'the sentinels need their own credentials, even if the primary has the same: set ?sentinelPassword=PASSWORD in the URL, and sentinelUsername for an ACL user'
   const advice =
     cause?.code === 'PERMISSION_DENIED' ? loginAdvice : 'check its name and the sentinels'
   const message = `redis: cannot find the primary ${name}; ${advice} (${reasons})`
