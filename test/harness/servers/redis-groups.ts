@@ -1,6 +1,7 @@
 /** Groups of Redis servers: a primary with replicas, alone or under sentinels, and a cluster. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Redis } from 'ioredis'
+import { ClusterBus } from '../proxies/cluster-bus.ts'
 import { TcpProxy } from '../proxies/tcp-proxy.ts'
 import type { RedisOptions } from './redis.ts'
 import { RedisServer } from './redis.ts'
@@ -114,6 +115,11 @@ interface GroupOptions {
 
 interface SentinelOptions extends GroupOptions {
   readonly password?: string
+}
+
+interface ClusterOptions extends GroupOptions {
+  /** Whether the cluster bus runs through proxies in this process, as `isolate` requires. */
+  readonly hasBusProxies?: boolean
 }
 
 /** One primary, two replicas, three sentinels that know it as `main`. */
@@ -237,16 +243,18 @@ export class SentinelGroup {
 /** Three primaries with a replica each. */
 export class ClusterGroup {
   readonly servers: readonly RedisServer[]
+  readonly #bus: ClusterBus | undefined
 
-  private constructor(servers: readonly RedisServer[]) {
+  private constructor(servers: readonly RedisServer[], bus: ClusterBus | undefined) {
     this.servers = servers
+    this.#bus = bus
   }
 
-  static async start({ downMs = 1000 }: GroupOptions = {}): Promise<ClusterGroup> {
+  static async start({ downMs = 1000, hasBusProxies }: ClusterOptions = {}): Promise<ClusterGroup> {
     const servers: RedisServer[] = []
     for (let n = 0; n < 6; n += 1)
       servers.push(await RedisServer.start(...CLUSTERED, '--cluster-node-timeout', String(downMs)))
-    const group = new ClusterGroup(servers)
+    const group = new ClusterGroup(servers, hasBusProxies ? new ClusterBus() : undefined)
     await group.#form()
     return group
   }
@@ -265,14 +273,9 @@ export class ClusterGroup {
    * @param unreplicated - Runs before that, and its writes do not reach the replica.
    */
   async failOver(key: string, unreplicated?: () => Promise<void>): Promise<void> {
-    const old = await this.#primaryOf(key)
+    const old = await this.primaryOf(key)
     if (unreplicated) {
-      await eventually('a replica that has caught up', async () => {
-        const info = String(await sendCommand(old.port, 'INFO', 'replication'))
-        return info.includes(`,offset=${/master_repl_offset:(\d+)/.exec(info)?.[1]},`)
-      })
-      await sendCommand(old.port, 'ACL', 'SETUSER', 'default', '-psync', '-sync')
-      await sendCommand(old.port, 'CLIENT', 'KILL', 'TYPE', 'replica')
+      await stopReplication(old)
       await unreplicated()
     }
     await old.kill()
@@ -282,16 +285,33 @@ export class ClusterGroup {
     })
   }
 
+  /**
+   * Cuts the primary that serves `key` off from all other nodes for good, and waits until they have
+   * replaced it. Clients still reach it. It accepts writes for `downMs`, which are lost, and then
+   * replies with CLUSTERDOWN.
+   */
+  async isolate(key: string): Promise<void> {
+    if (!this.#bus) throw new Error('start the cluster with hasBusProxies')
+    const old = await this.primaryOf(key)
+    await stopReplication(old)
+    this.#bus.isolate(String(await sendCommand(old.port, 'CLUSTER', 'MYID')))
+    for (const { port } of this.servers)
+      await eventually('another primary', async () => {
+        const isUp = String(await sendCommand(port, 'CLUSTER', 'INFO')).includes('cluster_state:ok')
+        return port === old.port ? !isUp : isUp && (await portOf(port, key)) !== old.port
+      })
+  }
+
   /** Runs a planned failover of the shard that serves `key`. */
   async switchOver(key: string): Promise<void> {
-    const old = await this.#primaryOf(key)
+    const old = await this.primaryOf(key)
     const [, , replicas] = (await sendCommand(old.port, 'ROLE')) as [
       string,
       number,
       [string, string][],
     ]
     await sendCommand(Number(replicas[0]![1]), 'CLUSTER', 'FAILOVER')
-    await eventually('another primary', async () => (await this.#primaryOf(key)) !== old)
+    await eventually('another primary', async () => (await this.primaryOf(key)) !== old)
   }
 
   /** The ports of all primaries. */
@@ -311,7 +331,7 @@ export class ClusterGroup {
    * @returns The subset of `keys` that other servers serve.
    */
   async freeze(key: string, keys: readonly string[]): Promise<string[]> {
-    const frozen = await this.#primaryOf(key)
+    const frozen = await this.primaryOf(key)
     const ports = await Promise.all(keys.map((each) => portOf(frozen.port, each)))
     frozen.freeze()
     return keys.filter((_, index) => ports[index] !== frozen.port)
@@ -323,7 +343,7 @@ export class ClusterGroup {
    * @param meanwhile - Runs before the first key is moved.
    */
   async migrate(key: string, meanwhile?: (target: RedisServer) => Promise<unknown>): Promise<void> {
-    const from = await this.#primaryOf(key)
+    const from = await this.primaryOf(key)
     const slot = String(await sendCommand(from.port, 'CLUSTER', 'KEYSLOT', key))
     const primaries = await this.#primaries()
     const to = primaries.find((server) => server !== from)!
@@ -356,12 +376,24 @@ export class ClusterGroup {
 
   async end(): Promise<void> {
     await Promise.all(this.servers.map((server) => server.end()))
+    this.#bus?.end()
+  }
+
+  /** Puts a node behind its proxy, if there are any. Returns the port that other nodes must use. */
+  async #announceBusPort({ port }: RedisServer): Promise<string> {
+    const busPort = port + 10_000
+    if (!this.#bus) return String(busPort)
+    const id = String(await sendCommand(port, 'CLUSTER', 'MYID'))
+    const proxyPort = String(await this.#bus.addNode(id, busPort))
+    await sendCommand(port, 'CONFIG', 'SET', 'cluster-announce-bus-port', proxyPort)
+    return proxyPort
   }
 
   async #form(): Promise<void> {
     const [first] = this.servers
+    const [busPort] = await Promise.all(this.servers.map((each) => this.#announceBusPort(each)))
     for (const { port } of this.servers.slice(1))
-      await sendCommand(port, 'CLUSTER', 'MEET', '127.0.0.1', String(first!.port))
+      await sendCommand(port, 'CLUSTER', 'MEET', '127.0.0.1', String(first!.port), busPort!)
     for (const [n, { port }] of this.servers.slice(0, 3).entries()) {
       const [from, to] = [n, n + 1].map((third) => Math.floor((SLOTS.length * third) / 3))
       await sendCommand(port, 'CLUSTER', 'ADDSLOTS', ...SLOTS.slice(from, to))
@@ -408,10 +440,23 @@ export class ClusterGroup {
     return roles.flatMap(([server, role]) => (role === 'master' ? [server] : []))
   }
 
-  async #primaryOf(key: string): Promise<RedisServer> {
+  async primaryOf(key: string): Promise<RedisServer> {
     const port = await portOf(this.servers.find(({ hasExited }) => !hasExited)!.port, key)
     return this.servers.find((server) => server.port === port)!
   }
+}
+
+/** Disconnects the replica for good, as soon as it has all earlier writes. */
+async function stopReplication({ port }: RedisServer): Promise<void> {
+  const readOffset = async (pattern: RegExp): Promise<number> =>
+    Number(pattern.exec(String(await sendCommand(port, 'INFO', 'replication')))?.[1])
+  const written = await readOffset(/master_repl_offset:(\d+)/)
+  await eventually(
+    'a replica that has caught up',
+    async () => (await readOffset(/,offset=(\d+)/)) >= written,
+  )
+  await sendCommand(port, 'ACL', 'SETUSER', 'default', '-psync', '-sync')
+  await sendCommand(port, 'CLIENT', 'KILL', 'TYPE', 'replica')
 }
 
 /** The port of the server that has the slot of `key`, according to the server at `port`. */
