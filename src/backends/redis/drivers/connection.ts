@@ -50,6 +50,11 @@ export interface Connection {
   readonly pipeline?: (send: () => void) => void
   /** Returns the address of the cluster node that serves a slot, if it is known. */
   readonly getSlotOwner?: (slot: number) => string | undefined
+  /**
+   * Asks other nodes of a cluster who serves `key`, and updates the slot map. Never rejects.
+   * Absent if the driver does that by itself after a CLUSTERDOWN reply.
+   */
+  readonly lookUpSlot?: (key: string) => Promise<unknown>
   /** Sends a keyless command to every primary, and returns one reply for each. */
   sendToPrimaries(...command: string[]): Promise<unknown[]>
   /** Yields the matching keys, one SCAN page at a time. A key may appear more than once. */

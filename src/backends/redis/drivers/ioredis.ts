@@ -151,6 +151,8 @@ const IO_REDIS_CLUSTER_OVERRIDES: object = {
   enableOfflineQueue: true,
   enableReadyCheck: false,
   retryDelayOnFailover: 0,
+  // The default. With 0, ioredis does not reload the slots, and stays with an isolated primary.
+  retryDelayOnClusterDown: 100,
   // The delay in milliseconds between the 16 attempts that ioredis makes on TRYAGAIN during a slot
   // migration. It is short, because `withSlotMigrationRetry` can only retry with fewer keys after
   // all of them have failed.

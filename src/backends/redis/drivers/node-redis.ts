@@ -77,6 +77,8 @@ interface NodeRedisConnection extends NodeRedisLike, Omit<NodeRedisInternals, 'D
   disconnect?(): unknown
   unref?(): void
   sendCommand?(args: string[]): Promise<unknown>
+  /** The signature of a cluster client. */
+  sendCommand?(routingKey: undefined, isReadonly: boolean, args: string[]): Promise<unknown>
   /** Only on a cluster client. */
   readonly masters?: readonly unknown[]
   /** Only on a cluster client. */
@@ -261,6 +263,16 @@ function failIfNoNodeConnects(cluster: NodeRedisConnection, events: ConnectionEv
   })
 }
 
+/**
+ * Provokes a MOVED reply, after which node-redis reloads the slots from the node that sent it.
+ * Without a routing key, the nodes take turns, so one of two commands avoids the key's last owner.
+ */
+function lookUpSlot(cluster: NodeRedisConnection, key: string): Promise<unknown> {
+  const askNextNode = (): Promise<unknown> =>
+    cluster.sendCommand!(undefined, false, ['EVAL', 'return 0', '1', key])
+  return Promise.allSettled([askNextNode(), askNextNode()])
+}
+
 function connectToPrimaries(cluster: NodeRedisConnection): Promise<NodeRedisConnection[]> {
   return Promise.all(cluster.masters!.map(async (node) => cluster.nodeClient!(node)))
 }
@@ -335,6 +347,7 @@ async function openNodeRedis(
           connection.sendCommand!([command, script, String(keys.length), ...keys, ...args]),
         ),
     getSlotOwner: (slot) => connection.slots?.[slot]?.master.address,
+    lookUpSlot: (key) => lookUpSlot(connection, key),
     async sendToPrimaries(...args) {
       // Avoid `await` unless this is a cluster: the command may be a WAIT, which must be sent
       // directly after the script whose writes it waits for.

@@ -1,19 +1,57 @@
+import type { Runtime } from '../../../runtime/runtime.ts'
+import { getErrorMessage } from '../../../util/error-info.ts'
 import type { Connection } from '../drivers/connection.ts'
 import { getHashSlot } from '../queue/keys.ts'
 
 /**
- * Wraps a cluster connection, to notice a failover or a migration that the driver handles itself.
+ * The least time between two slot lookups, and the longest that a command waits for one, because
+ * the other node may hang. It is short enough that each probe of `RecoveryMonitor` starts a lookup.
+ */
+const LOOKUP_INTERVAL_MS = 200
+
+/**
+ * Wraps a cluster connection, to notice a failover or a migration.
+ *
+ * The driver follows redirects by itself. But a primary that is cut off from its peers never learns
+ * of its successor, and only replies with CLUSTERDOWN, so the other nodes are asked. Reconnecting
+ * would disturb the healthy shards, and could load the slots from the isolated primary again.
  *
  * @param onMoved - Called when the driver has followed the slot of a script to another node.
  */
-export function withSlotMoveDetection(connection: Connection, onMoved: () => void): Connection {
+export function withSlotMoveDetection(
+  connection: Connection,
+  runtime: Pick<Runtime, 'after'>,
+  onMoved: () => void,
+): Connection {
+  let recentLookup: Promise<void> | undefined
+  const reportIfMoved = (slot: number, address: string | undefined): void => {
+    if (address !== undefined && connection.getSlotOwner?.(slot) !== address) onMoved()
+  }
+  const startLookup = (key: string, address: string | undefined): Promise<void> =>
+    new Promise((resolve) => {
+      runtime.after(LOOKUP_INTERVAL_MS, () => {
+        recentLookup = undefined
+        resolve()
+      })
+      void connection.lookUpSlot?.(key).then(() => {
+        // The command may have stopped waiting.
+        reportIfMoved(getHashSlot(key), address)
+        resolve()
+      })
+    })
   const run: Connection['run'] = async (script, keys, args, onSent) => {
-    const slot = getHashSlot(keys[0] ?? '')
+    const key = keys[0] ?? ''
+    const slot = getHashSlot(key)
     const address = connection.getSlotOwner?.(slot)
     try {
       return await connection.run(script, keys, args, onSent)
+    } catch (error) {
+      // The dispatcher resends a command only once, so the slot map must be current by then.
+      if (getErrorMessage(error).startsWith('CLUSTERDOWN'))
+        await (recentLookup ??= startLookup(key, address))
+      throw error
     } finally {
-      if (address !== undefined && connection.getSlotOwner?.(slot) !== address) onMoved()
+      reportIfMoved(slot, address)
     }
   }
   return { ...connection, run }
