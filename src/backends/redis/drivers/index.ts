@@ -14,7 +14,8 @@ import {
 } from './node-redis.ts'
 import type { DirectLocation, TlsOptions } from './options.ts'
 
-export type { IoRedisLike, NodeRedisLike }
+export type { IoRedisLike } from './ioredis.ts'
+export type { NodeRedisLike } from './node-redis.ts'
 
 /** An ioredis or node-redis client. */
 export type RedisLike = IoRedisLike | NodeRedisLike
