@@ -121,8 +121,10 @@ test.each([
   ['a URL', (url: string) => url],
   ['ioredis', (url: string) => new Redis(url, { lazyConnect: true })],
   ['node-redis', (url: string) => createClient({ url })],
-])('diagnose names the database of %s', async (_, toTarget) => {
+])('diagnose names the database and the server of %s', async (_, toTarget) => {
   const { admin } = closeAfterTest(connect(toTarget(`${server.url}/9`), LONG_TIMEOUT))
   const diagnostics = await admin.diagnose()
-  expect(diagnostics.find(({ check }) => check === 'namespace')?.message).toContain('database 9')
+  expect(diagnostics.find(({ check }) => check === 'namespace')?.message).toContain(
+    `database 9 of 127.0.0.1:${server.port};`,
+  )
 })

@@ -55,8 +55,10 @@ export async function diagnose(
   config: ReplicationConfig & Pick<KeyBuilder, 'namespace'> & { readonly database: number },
 ): Promise<Diagnostic[]> {
   let diagnostics: Diagnostic[]
+  let namespace = `the key prefix "${config.namespace}" in database ${config.database}`
   try {
     const connection = await server.getOrConnect()
+    namespace += ` of ${connection.getAddresses?.().toSorted().join(', ')}`
     diagnostics = [...(await checkSettings(connection, config)), ...(await checkTiming(connection))]
   } catch (cause) {
     const { code, message } = toRedisBackendError(cause)
@@ -80,9 +82,7 @@ export async function diagnose(
       ),
     ]
   }
-  diagnostics.push(
-    namespaceDiagnostic(`the key prefix "${config.namespace}" in database ${config.database}`),
-  )
+  diagnostics.push(namespaceDiagnostic(namespace))
   if (config.sentinels)
     diagnostics.push(...diagnoseRedundancy(...(await config.sentinels.countMembers())))
   const probeResult = await diagnoseWithTrialLock(backend)

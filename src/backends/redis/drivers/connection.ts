@@ -55,6 +55,8 @@ export interface Connection {
    * Absent if the driver does that by itself after a CLUSTERDOWN reply.
    */
   readonly lookUpSlot?: (key: string) => Promise<unknown>
+  /** Returns the address of each primary, for messages. */
+  readonly getAddresses?: () => readonly string[]
   /** Sends a keyless command to every primary, and returns one reply for each. */
   sendToPrimaries(...command: string[]): Promise<unknown[]>
   /** Yields the matching keys, one SCAN page at a time. A key may appear more than once. */

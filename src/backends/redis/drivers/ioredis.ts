@@ -33,7 +33,7 @@ import type {
 } from './connection.ts'
 import { SocketConnector } from './ioredis-connector.ts'
 import type { DirectLocation, TlsOptions } from './options.ts'
-import { getCredentials } from './options.ts'
+import { formatSocketAddress, getCredentials } from './options.ts'
 
 /** The methods that holdfast needs from a `Redis` or `Cluster` client of ioredis. */
 export interface IoRedisLike {
@@ -97,7 +97,7 @@ interface IoRedisConnection extends IoRedisLike, Omit<IoRedisInternals, 'lastNod
   readonly options: IoRedisOptions
   readonly status: string
   /** Only on a cluster client. */
-  nodes?(role: 'master'): IoRedisLike[]
+  nodes?(role: 'master'): IoRedisConnection[]
 }
 
 interface IoRedisOptions extends HostOptions {
@@ -382,7 +382,8 @@ async function openIoRedis(
   } catch (error) {
     throw error instanceof BackendError ? error : toRedisBackendError(lastError ?? error)
   }
-  const getPrimaries = (): readonly IoRedisLike[] => connection.nodes?.('master') ?? [connection]
+  const getPrimaries = (): readonly IoRedisConnection[] =>
+    connection.nodes?.('master') ?? [connection]
   let subscriber: Promise<Connection> | undefined
   /**
    * Opens a pub/sub connection to a random node; a cluster broadcasts messages to all of them. The
@@ -409,6 +410,7 @@ async function openIoRedis(
       ? (...call) => runInCluster(...call).catch(rethrowWithNodeError)
       : createIoRedisRunner(connection),
     getSlotOwner: (slot) => connection.slots?.[slot]?.[0],
+    getAddresses: () => getPrimaries().map(({ options }) => formatSocketAddress(options)),
     pipeline(send) {
       const { stream } = connection
       stream?.cork()

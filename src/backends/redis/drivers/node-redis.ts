@@ -30,7 +30,7 @@ import type {
   RunScript,
 } from './connection.ts'
 import type { DirectLocation, TlsOptions } from './options.ts'
-import { getCredentials, getServerNameOption } from './options.ts'
+import { formatSocketAddress, getCredentials, getServerNameOption } from './options.ts'
 
 /**
  * The methods that holdfast needs from a client of node-redis, created by `createClient` or
@@ -80,7 +80,7 @@ interface NodeRedisConnection extends NodeRedisLike, Omit<NodeRedisInternals, 'D
   /** The signature of a cluster client. */
   sendCommand?(routingKey: undefined, isReadonly: boolean, args: string[]): Promise<unknown>
   /** Only on a cluster client. */
-  readonly masters?: readonly unknown[]
+  readonly masters?: readonly { readonly address: string }[]
   /** Only on a cluster client. */
   nodeClient?(node: unknown): NodeRedisConnection | Promise<NodeRedisConnection>
 }
@@ -348,6 +348,8 @@ async function openNodeRedis(
         ),
     getSlotOwner: (slot) => connection.slots?.[slot]?.master.address,
     lookUpSlot: (key) => lookUpSlot(connection, key),
+    getAddresses: () =>
+      connection.masters?.map(({ address }) => address) ?? [formatSocketAddress(socket)],
     async sendToPrimaries(...args) {
       // Avoid `await` unless this is a cluster: the command may be a WAIT, which must be sent
       // directly after the script whose writes it waits for.

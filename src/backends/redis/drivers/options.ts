@@ -1,6 +1,7 @@
 /** Turns a parsed URL into the options that both drivers share. */
 import { type ConnectionOptions, checkServerIdentity } from 'node:tls'
 import { isHostName } from '../../../runtime/dns.ts'
+import type { HostOptions } from '../../shared/connect-to-host.ts'
 import type { ParsedRedisUrl } from '../url.ts'
 
 /** A parsed URL of a single server, a Unix socket or a cluster: any kind except Sentinel. */
@@ -48,4 +49,12 @@ export function getTlsOptions({ kind, tls, skipCertificateCheck, addresses }: Pa
  */
 export function getServerNameOption(host = ''): { readonly servername?: string } {
   return isHostName(host) ? { servername: host } : {}
+}
+
+/** Returns the address in a driver's socket options. Both drivers have these defaults. */
+export function formatSocketAddress(
+  options: HostOptions & { readonly port?: number } = {},
+): string {
+  const { path, host = 'localhost', port = 6379 } = options
+  return path || `${host}:${port}`
 }
