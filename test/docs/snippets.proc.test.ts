@@ -120,7 +120,7 @@ beforeAll(async () => {
     writeFileSync(join(home, `${getFileName(block)}.${block.language}`), toProgram(block))
   // Other snippets can import one that names its file in its first line.
   for (const { code } of getBlocks('ts')) {
-    const file = /^\/\/ ([\w-]+\.mts)\n/.exec(code)?.[1]
+    const file = /^\/\/ ([\w-]+\.m?ts)\n/.exec(code)?.[1]
     if (file) writeFileSync(join(home, file), code)
   }
   for (const example of examples)

@@ -67,7 +67,14 @@ const instrumentation = findProgram('NEXT_RUNTIME')
 
 test('Next.js: register starts the job', async () => {
   const { url } = await startServer()
-  const code = `${instrumentation.replace(RECIPE_SERVER, url)}\nawait register()`
+  const client = readCodeBlocks('docs/frameworks.md').find((block) =>
+    block.code.startsWith('// locks.ts'),
+  )!
+  const code = [
+    client.code.replace(RECIPE_SERVER, url),
+    instrumentation.replace(/.*import\('.\/locks.js'\).*/, ''),
+    'await register()',
+  ].join('\n')
   const program = useEsModules(new Host('one')).runExample(code, { NEXT_RUNTIME: 'nodejs' })
   const { admin } = closeAfterTest(connect(url))
   await expect.poll(() => admin.inspectJob('sync')).toBeDefined()
