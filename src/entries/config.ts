@@ -25,7 +25,7 @@ import { ArgumentTypeError } from '../errors.ts'
 import { describeValue } from '../util/format.ts'
 import type { Logger } from '../util/log.ts'
 import { Log } from '../util/log.ts'
-import { runInBackground } from '../runtime/async-context.ts'
+import { callApplication, runInBackground } from '../runtime/async-context.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { realRuntime } from '../runtime/runtime.ts'
 
@@ -248,7 +248,8 @@ export function createLocks(
 /** Creates the log for a client or its backend. They share no warning, so each has its own. */
 export function createLog({ logger, runtime = realRuntime }: ConnectOptions): Log {
   // In workerd, `debuglog` is enabled even without `NODE_DEBUG`.
-  return new Log(runtime, logger, process.env['NODE_DEBUG'] ? debuglog('holdfast') : undefined)
+  const printDebug = process.env['NODE_DEBUG'] ? debuglog('holdfast') : undefined
+  return new Log(runtime, logger, printDebug, callApplication)
 }
 
 /**

@@ -6,6 +6,8 @@
  * the context of the request that started it, keep that request in memory, and appear in its trace.
  */
 import { AsyncResource } from 'node:async_hooks'
+import type { Channel } from 'node:diagnostics_channel'
+import { channel } from 'node:diagnostics_channel'
 import { isWorkerd } from './is-workerd.ts'
 
 /** A captured async context. It keeps the `AsyncLocalStorage` values of that context alive. */
@@ -35,7 +37,43 @@ export const backgroundContext: AsyncContext = isWorkerd()
   ? { runInAsyncScope: (fn, thisArg, ...args) => Reflect.apply(fn, thisArg, args) }
   : captureContext()
 
-/** Calls `fn` outside the async context of any request. */
+/**
+ * Keeps background work out of the application's traces. An instrumented driver would otherwise
+ * start a trace for each poll and renewal.
+ */
+export interface TraceSuppressor {
+  /** Calls `fn` in a context in which no span is recorded. */
+  readonly suppress: <T>(fn: () => T) => T
+  /** Calls `fn` without the effect of an enclosing `suppress`. */
+  readonly restore: <T>(fn: () => T) => T
+}
+
+/** Other copies of this package share this message, so its members must never change. */
+export interface SuppressorRequest {
+  /** Set by the subscriber. */
+  suppressor?: TraceSuppressor
+}
+
+/** Receives a {@link SuppressorRequest}. A channel lets one tracer serve all copies. */
+export const suppressorChannel: Channel = channel('holdfast:internal:trace-suppressor')
+
+function findSuppressor(): TraceSuppressor | undefined {
+  if (!suppressorChannel.hasSubscribers) return undefined
+  const request: SuppressorRequest = {}
+  suppressorChannel.publish(request)
+  return request.suppressor
+}
+
+/** Calls `fn` outside the async context of any request. After `instrument()`, it is not traced. */
 export function runInBackground<T>(fn: () => T): T {
-  return backgroundContext.runInAsyncScope(fn)
+  const suppressor = findSuppressor()
+  return suppressor
+    ? backgroundContext.runInAsyncScope(suppressor.suppress<T>, undefined, fn)
+    : backgroundContext.runInAsyncScope(fn)
+}
+
+/** Calls application code that has no context of its own, so that it can always start spans. */
+export function callApplication<T>(fn: () => T): T {
+  const suppressor = findSuppressor()
+  return suppressor ? suppressor.restore(fn) : fn()
 }

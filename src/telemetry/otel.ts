@@ -12,14 +12,26 @@ import type {
   SpanContext,
   Tracer,
 } from '@opentelemetry/api'
-import { context, isSpanContextValid, metrics, SpanStatusCode, trace } from '@opentelemetry/api'
+import {
+  context,
+  createContextKey,
+  createNoopMeter,
+  isSpanContextValid,
+  metrics,
+  SpanStatusCode,
+  trace,
+} from '@opentelemetry/api'
 import type { AcquireFailure, Blocker, LockTrace, TracedCall } from '../core/request/lock-trace.ts'
 import { traceChannel } from '../core/request/lock-trace.ts'
 import { ArgumentTypeError } from '../errors.ts'
+import type { SuppressorRequest, TraceSuppressor } from '../runtime/async-context.ts'
+import { suppressorChannel } from '../runtime/async-context.ts'
 import { describeValue } from '../util/format.ts'
+import { createWarning } from '../util/log.ts'
 import { checkOptionNames } from '../util/validate.ts'
 import type { Labels, MeasureOptions } from './measures.ts'
 import { startRecordingMetrics, createMetricRecorders } from './measures.ts'
+import { subscribe } from './subscribe.ts'
 
 export type { MeasureOptions } from './measures.ts'
 
@@ -41,7 +53,11 @@ export interface InstrumentOptions extends MeasureOptions {
  * Also creates the spans `holdfast.wait` and `holdfast.hold` for each acquisition. A wait span
  * links to the traces of the holders that blocked it, in any process.
  *
- * Uses the global meter provider at the time of the call, so register the provider first. A second
+ * From then on, an instrumented driver records no spans for holdfast's own commands, such as polls
+ * and renewals, even with `spans: false`. The application's callbacks are traced as before.
+ *
+ * Uses the global meter provider at the time of the call, so register the provider first. A later
+ * one causes the warning `HOLDFAST_INSTRUMENTED_TOO_EARLY`. Tracing works in either order. A second
  * call replaces the first.
  *
  * @param options - See {@link InstrumentOptions}.
@@ -86,6 +102,8 @@ export function instrument(options: InstrumentOptions = {}): () => void {
   })
   const stopRecording = startRecordingMetrics(meters, measureOptions)
   const stopSpans = spans ? startRecordingSpans() : undefined
+  callbackRemovers.push(suppressBackgroundTraces())
+  if (meter === createNoopMeter()) callbackRemovers.push(warnOfLateMeterProvider())
   stopPreviousRecording = () => {
     stopRecording()
     stopSpans?.()
@@ -111,6 +129,59 @@ function toAttributes({ group, kind, outcome, error, reason, job_name }: Labels)
   }
 }
 
+/**
+ * Warns once if a meter provider appears later. A missing one is no reason to warn, because many
+ * applications only export traces.
+ *
+ * @returns A function that stops watching.
+ */
+function warnOfLateMeterProvider(): () => void {
+  const initialProvider = metrics.getMeterProvider()
+  const unsubscribe = subscribe('holdfast:acquire', () => {
+    if (metrics.getMeterProvider() === initialProvider) return
+    unsubscribe()
+    const message =
+      'instrument() from holdfast/otel ran before the meter provider was registered, so it records no metrics. Call it after the OpenTelemetry SDK has started.'
+    process.emitWarning(createWarning('INSTRUMENTED_TOO_EARLY', message))
+  })
+  return unsubscribe
+}
+
+// Background work
+
+/**
+ * The key that `suppressTracing` of `@opentelemetry/core` sets. The API has no such function. With
+ * an SDK that ignores the key, holdfast's commands are traced as they are without `instrument()`.
+ */
+const SUPPRESS_TRACING_KEY = createContextKey('OpenTelemetry SDK Context Key SUPPRESS_TRACING')
+/** Tells holdfast's suppression from the application's, which must stay in effect. */
+const BACKGROUND_KEY = createContextKey('holdfast background work')
+
+/** Enters the context anew for each call, because the SDK may start after `instrument()`. */
+const suppressor: TraceSuppressor = {
+  suppress: (fn) => context.with(setSuppressed(true), fn),
+  restore: (fn) =>
+    context.active().getValue(BACKGROUND_KEY) ? context.with(setSuppressed(false), fn) : fn(),
+}
+
+function setSuppressed(isSuppressed: boolean): Context {
+  return context
+    .active()
+    .setValue(SUPPRESS_TRACING_KEY, isSuppressed)
+    .setValue(BACKGROUND_KEY, isSuppressed)
+}
+
+/** Keeps holdfast's commands out of all traces, until the returned function is called. */
+function suppressBackgroundTraces(): () => void {
+  // Each call has its own subscriber, so that the stop function of an earlier one cannot remove it.
+  const provideSuppressor = (message: unknown): void => {
+    const request = message as SuppressorRequest
+    request.suppressor = suppressor
+  }
+  suppressorChannel.subscribe(provideSuppressor)
+  return () => suppressorChannel.unsubscribe(provideSuppressor)
+}
+
 // Spans
 
 /** Bounds the size of a multi-lock's attributes. */
@@ -124,12 +195,12 @@ const TRACEPARENT_PATTERN = /^00-([\da-f]{32})-([\da-f]{16})-([\da-f]{2})$/
  * @returns A function that stops it. Calls that have already started still end their spans.
  */
 function startRecordingSpans(): () => void {
-  const tracer = trace.getTracer('holdfast')
   const startTrace = (message: unknown): void => {
     const call = message as TracedCall
     // Another copy of this package may have traced the call already.
     try {
-      call.trace ??= new LockSpans(tracer, call)
+      // A tracer from before the SDK's start stays inactive if the SDK has its own copy of the API.
+      call.trace ??= new LockSpans(trace.getTracer('holdfast'), call)
     } catch (error) {
       call.startError = error
     }

@@ -81,6 +81,9 @@ import { WarningLimiter } from './warning-limiter.ts'
  * - `HOLDFAST_SEMAPHORE_LIMIT_MISMATCH`: a caller found a semaphore busy, and a holder has another
  *   limit. Unless a deploy is changing the limit, set the same one everywhere. It is emitted once
  *   an hour for each of up to 100 names.
+ * - `HOLDFAST_INSTRUMENTED_TOO_EARLY`: `instrument()` from `holdfast/otel` ran before the meter
+ *   provider was registered, so it records no metrics. Call it after the SDK has started. This is
+ *   always a process warning.
  * - `HOLDFAST_TRACING_FAILED`: the tracer or a span processor threw, so a span is missing. The lock
  *   is not affected. The same error is reported once an hour.
  *
@@ -121,9 +124,17 @@ export class Log {
   readonly #logger: Logger | undefined
   readonly #printDebug: DebugPrinter | undefined
   readonly #clock: { monotonicMs(): number }
+  /** Wraps each call of the logger or of the `warning` listeners, to choose its async context. */
+  readonly #callApplication: (fn: () => unknown) => unknown
   readonly #limiterByCode = new Map<string, WarningLimiter>()
 
-  constructor(clock: { monotonicMs(): number }, logger?: Logger, printDebug?: DebugPrinter) {
+  constructor(
+    clock: { monotonicMs(): number },
+    logger?: Logger,
+    printDebug?: DebugPrinter,
+    callApplication = (fn: () => unknown): unknown => fn(),
+  ) {
+    this.#callApplication = callApplication
     this.#clock = clock
     this.#printDebug = printDebug
     this.#logger = logger
@@ -142,7 +153,7 @@ export class Log {
   warn(code: string, message: string, detail?: string): void {
     const fields = { code: `HOLDFAST_${code}`, ...(detail && { detail }) }
     if (!this.#warnThroughLogger(message, fields))
-      process.emitWarning(message, { type: WARNING_TYPE, ...fields })
+      this.#callApplication(() => process.emitWarning(message, { type: WARNING_TYPE, ...fields }))
   }
 
   /** Like `warn`, but at most once an hour for each code and subject. */
@@ -155,7 +166,7 @@ export class Log {
   /** Like `warn`, but synchronous, because the caller may exit the process before the next tick. */
   warnSync(code: string, message: string): void {
     if (!this.#warnThroughLogger(message, { code: `HOLDFAST_${code}` }))
-      process.emit('warning', createWarning(code, message))
+      this.#callApplication(() => process.emit('warning', createWarning(code, message)))
   }
 
   /** Logs at debug level. `createMessage` is only called with a logger or `NODE_DEBUG`. */
@@ -187,9 +198,12 @@ export class Log {
 
   /** Returns whether a logger has accepted the message. */
   #write(level: keyof Logger, message: string, fields: LogFields): boolean {
-    if (!this.#logger) return false
+    const logger = this.#logger
+    if (!logger) return false
     try {
-      const result = callLogger(this.#logger, level, `holdfast: ${message}`, fields)
+      const result = this.#callApplication(() =>
+        callLogger(logger, level, `holdfast: ${message}`, fields),
+      )
       // An asynchronous logger that fails must not end the process with an unhandled rejection.
       Promise.resolve(result).catch(() => {})
       return true

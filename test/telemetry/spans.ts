@@ -8,6 +8,13 @@ import { instrument } from '../../src/telemetry/otel.ts'
 
 /** Traces all locks until the end of the test. */
 export function recordSpans(sampler?: Sampler): ReadableSpan[] {
+  const spans = startSdk(sampler)
+  onTestFinished(instrument())
+  return spans
+}
+
+/** Registers the SDK until the end of the test, without calling `instrument()`. */
+export function startSdk(sampler?: Sampler): ReadableSpan[] {
   const spans: ReadableSpan[] = []
   const collector = {
     onStart() {},
@@ -19,9 +26,7 @@ export function recordSpans(sampler?: Sampler): ReadableSpan[] {
   trace.setGlobalTracerProvider(
     new BasicTracerProvider({ spanProcessors: [collector], ...(sampler && { sampler }) }),
   )
-  const stop = instrument()
   onTestFinished(() => {
-    stop()
     trace.disable()
     context.disable()
   })

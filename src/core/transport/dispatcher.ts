@@ -334,7 +334,7 @@ export class Dispatcher {
       this.#settle(call)
       call.handler.onError(error)
     }
-    return this.waitWhileProgressing(this.#backend.close())
+    return this.waitWhileProgressing(runInBackground(() => this.#backend.close()))
   }
 
   /**
