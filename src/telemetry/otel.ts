@@ -26,8 +26,9 @@ import { traceChannel } from '../core/request/lock-trace.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import type { SuppressorRequest, TraceSuppressor } from '../runtime/async-context.ts'
 import { suppressorChannel } from '../runtime/async-context.ts'
+import { realRuntime } from '../runtime/runtime.ts'
 import { describeValue } from '../util/format.ts'
-import { createWarning } from '../util/log.ts'
+import { Log } from '../util/log.ts'
 import { checkOptionNames } from '../util/validate.ts'
 import type { Labels, MeasureOptions } from './measures.ts'
 import { startRecordingMetrics, createMetricRecorders } from './measures.ts'
@@ -142,7 +143,7 @@ function warnOfLateMeterProvider(): () => void {
     unsubscribe()
     const message =
       'instrument() from holdfast/otel ran before the meter provider was registered, so it records no metrics. Call it after the OpenTelemetry SDK has started.'
-    process.emitWarning(createWarning('INSTRUMENTED_TOO_EARLY', message))
+    new Log(realRuntime).warn('INSTRUMENTED_TOO_EARLY', message)
   })
   return unsubscribe
 }
