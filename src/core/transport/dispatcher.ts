@@ -272,7 +272,8 @@ export class Dispatcher {
     return this.#backend.subscribe(
       (event) => {
         if (event.type !== 'contention') listener(event)
-        else if (this.#inFlight.size > 0) this.#handleContention(event.name)
+        else if (this.#inFlight.size > 0)
+          this.#health.recordContention(event.name, this.#timing.timeouts.now())
       },
       (task) =>
         new Promise((resolve, reject) => {
@@ -597,17 +598,6 @@ export class Dispatcher {
     }
     this.#settle(call)
     call.handler.onError(error)
-  }
-
-  #handleContention(name: string): void {
-    this.#health.recordContention(name, this.#timing.timeouts.now())
-    if (this.#backlog.size === 0) return
-    // A waiter's renewal may be waiting for the holder, whose release must not wait for its slot.
-    for (const call of this.#inFlight) {
-      const isOfWaiter = call.handler.priority !== 'renewal'
-      if (isOfWaiter && call.command?.op === 'renew' && call.command.ref.name === name)
-        this.#freeSlot(call)
-    }
   }
 
   #hasTimeToResend(call: PendingCall): boolean {

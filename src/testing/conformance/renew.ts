@@ -96,7 +96,9 @@ export const renewTests: TestCases = {
     const { request, result } = await harness.acquire({ waiterTtlMs: harness.longTtlMs })
     const { retryAfterMs } = assertWaiting(result)
     assertDurationInRange(retryAfterMs, 0, harness.ttlMs + harness.skewMs, 'retryAfterMs')
-    await harness.advanceByTtls(0.05, retryAfterMs + harness.skewMs)
+    // etcd looks for expired leases only every 500 ms.
+    const expiryDelayMs = harness.backend.kind === 'etcd' ? 500 : 0
+    await harness.advanceByTtls(0.05, retryAfterMs + harness.skewMs + expiryDelayMs)
     assertHeld(await harness.renew(request))
   },
   'a promoted waiter can be renewed for its full TTL': async (harness) => {

@@ -82,21 +82,6 @@ export class Notifications {
     this.#listeners.emit({ type: 'contention', name })
   }
 
-  /** Resolves when a local request for this name has changed, or after `timeoutMs`. */
-  waitForChange(name: string, timeoutMs: number): Promise<void> {
-    return new Promise((resolve) => {
-      const finish = (): void => {
-        timer.cancel()
-        unsubscribe()
-        resolve()
-      }
-      const timer = this.#runtime.after(timeoutMs, finish, true)
-      const unsubscribe = this.subscribe((event) => {
-        if (event.type === 'request-changed' && event.name === name) finish()
-      })
-    })
-  }
-
   /**
    * Emits events when a waiter may be granted. Call it with each position that is read, because the
    * blocker changes when a waiter ahead gives up.

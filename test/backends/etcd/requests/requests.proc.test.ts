@@ -1,6 +1,6 @@
 /** Requests on a real server, with lost replies, revoked leases, long queues and closed clients. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { expect, onTestFinished, test, vi } from 'vitest'
+import { expect, test, vi } from 'vitest'
 import type { RequestRef } from '../../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../../src/contract.ts'
 import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
@@ -366,46 +366,6 @@ test('a caller with a wait outlasts a member that starts late, and an outage', a
     await multiLease.release()
     await member!.kill()
   }
-})
-
-test('only a few renewals wait for overdue holders, and the others return at once', async () => {
-  const { acquire, renew, release } = createBackend()
-  const holders = Array.from({ length: 10 }, (_, index) => createRequest(`overdue ${index}`))
-  const waiters = holders.map(({ name }) => createRequest(name))
-  for (const requests of [holders, waiters]) await Promise.all(requests.map(acquire))
-  const overdue = vi.spyOn(EtcdLeases.prototype, 'readRemainingMs').mockResolvedValue(0)
-  onTestFinished(() => overdue.mockRestore())
-  const statuses: string[] = []
-  const renewals = waiters.map(async (waiter) =>
-    statuses.push((await renew(waiter, 60_000)).status),
-  )
-  await expect.poll(() => statuses.length).toBeGreaterThanOrEqual(4)
-  expect(new Set(statuses)).toEqual(new Set(['waiting']))
-  await Promise.all([...renewals, ...holders.map((holder) => release(holder))])
-  await Promise.all(waiters.map((waiter) => release(waiter)))
-})
-
-test('a renewal that waits for an overdue holder is woken by the watch', async () => {
-  // Timers never fire, so only an event can end the wait.
-  const after = vi.fn<typeof realRuntime.after>(() => ({ cancel() {} }))
-  const runtime = { ...realRuntime, after }
-  const client = new EtcdClient({ endpoints: cluster.endpoints }, { runtime })
-  const [{ acquire, renew, release }, other] = [
-    bindCommands(closeAfterTest(new EtcdBackend(client))),
-    createBackend(),
-  ]
-  const [holder, waiter] = [createRequest('woken'), createRequest('woken')]
-  await other.acquire(holder)
-  await acquire(waiter)
-  const overdue = vi.spyOn(EtcdLeases.prototype, 'readRemainingMs').mockResolvedValue(0)
-  onTestFinished(() => overdue.mockRestore())
-  after.mockClear()
-  let status: string | undefined
-  void renew(waiter, 60_000).then((result) => (status = result.status))
-  await vi.waitFor(() => expect(after).toHaveBeenCalled())
-  await other.release(holder)
-  await expect.poll(() => status).toBe('held')
-  await release(waiter)
 })
 
 test('the read of a command overtakes the reloading of watched queues', async () => {
