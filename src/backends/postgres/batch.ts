@@ -23,8 +23,6 @@ const MAX_RETRIES = 20
 /** A command in the JSON format of the SQL functions. */
 interface CommandJson {
   readonly op: Op
-  readonly owner_token?: string
-  readonly ttl_us?: number
   readonly [field: string]: unknown
 }
 
@@ -36,13 +34,6 @@ interface PendingCommand {
   retryCount: number
 }
 
-interface PendingRenewal {
-  readonly ttlUs: number | undefined
-  /** The most recent `submit()` call that included this renewal. */
-  readonly submissionNumber: number
-  readonly reply: Promise<unknown>
-}
-
 export class CommandBatcher {
   readonly #query: Connection['query']
   readonly #notifyChannel: string
@@ -50,13 +41,6 @@ export class CommandBatcher {
   readonly #schemaName: string
   readonly #executeSql: string
   #pending: PendingCommand[] = []
-  /**
-   * Queued renewals that have not been sent yet, by lock name and owner token. A later identical
-   * renewal shares the queued one's reply instead of being sent. Any other command for the lock
-   * clears the lock's entry, so that commands are not reordered.
-   */
-  readonly #unsentRenewalsByName = new Map<string, Map<unknown, PendingRenewal>>()
-  #submissionCount = 0
   #isSending = false
   /** Whether the last batch was the retry of a single name. */
   #wasLastBatchIsolated = false
@@ -76,7 +60,6 @@ export class CommandBatcher {
 
   /** Queues the commands, and returns one promise of the undecoded reply for each. */
   submit(commands: readonly Command[]): Promise<unknown>[] {
-    this.#submissionCount += 1
     const replies = commands.map((command) =>
       this.#enqueue(getQueueName(command), toCommandJson(command, this.#notifyChannel)),
     )
@@ -85,25 +68,9 @@ export class CommandBatcher {
   }
 
   #enqueue(name: string, command: CommandJson): Promise<unknown> {
-    const { op, owner_token: ownerToken, ttl_us: ttlUs } = command
-    if (op !== 'renew') this.#unsentRenewalsByName.delete(name)
-    const renewals = this.#unsentRenewalsByName.get(name) ?? new Map<unknown, PendingRenewal>()
-    const last = op === 'renew' ? renewals.get(ownerToken) : undefined
-    // Reuse an identical renewal that is still queued, or a slow server would get a duplicate after
-    // each client timeout. Renewals within one `submit()` call stay separate: if the holder's
-    // renewal runs between two renewals of a waiter, those two get different replies.
-    const reply =
-      last && last.ttlUs === ttlUs && last.submissionNumber !== this.#submissionCount
-        ? last.reply
-        : new Promise((resolve, reject) => {
-            this.#pending.push({ name, command, resolve, reject, retryCount: 0 })
-          })
-    if (op === 'renew')
-      this.#unsentRenewalsByName.set(
-        name,
-        renewals.set(ownerToken, { ttlUs, submissionNumber: this.#submissionCount, reply }),
-      )
-    return reply
+    return new Promise((resolve, reject) => {
+      this.#pending.push({ name, command, resolve, reject, retryCount: 0 })
+    })
   }
 
   async #drain(): Promise<void> {
@@ -153,11 +120,6 @@ export class CommandBatcher {
       else rest.push(pending)
     }
     this.#pending = rest
-    for (const { name, command } of batch) {
-      const renewals = this.#unsentRenewalsByName.get(name)
-      renewals?.delete(command.owner_token)
-      if (renewals?.size === 0) this.#unsentRenewalsByName.delete(name)
-    }
     return batch
   }
 
