@@ -69,9 +69,10 @@ import { WarningLimiter } from './warning-limiter.ts'
  *   for a missing environment variable.
  * - `HOLDFAST_URL_SET_AFTER_CONNECT`: `HOLDFAST_URL` was set too late to have an effect. Set it
  *   before `connect()`, for example with `node --env-file=.env`.
- * - `HOLDFAST_TOO_MANY_CLIENTS`: ten clients for one server or one driver client are open, each with
- *   its own connections. Call `connect()` once, and share the client. It is emitted once an hour
- *   for each server, with the calling line, and never in Cloudflare Workers.
+ * - `HOLDFAST_TOO_MANY_CLIENTS`: ten clients for one server are open, each with its own
+ *   connections. Call `connect()` once, and share the client. All driver clients of one backend
+ *   count as one server. The warning is emitted once an hour for each server, with the calling
+ *   line, and never in Cloudflare Workers.
  * - `HOLDFAST_LOCAL_BACKEND`: an election or job only covers this machine. Set `HOLDFAST_URL` to a
  *   server, or to `file:` if that is intended.
  * - `HOLDFAST_SHARED_DATABASE`: the MySQL table of the locks is in the application's database,

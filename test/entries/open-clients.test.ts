@@ -1,13 +1,9 @@
 import { randomUUID } from 'node:crypto'
-import { Cluster, Redis } from 'ioredis'
-import { MongoClient } from 'mongodb'
-import { createPool } from 'mysql2/promise'
+import { Cluster } from 'ioredis'
 import pg from 'pg'
-import postgres from 'postgres'
-import { createClient } from 'redis'
 import { afterEach, expect, test, vi } from 'vitest'
 import { connect as connectToRedis } from '../../src/entries/redis.ts'
-import type { Locks, Target } from '../../src/index.ts'
+import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { memoryBackend } from '../../src/testing/index.ts'
 import { collectWarnings } from '../core/helpers.ts'
@@ -45,26 +41,15 @@ test('the clients for one driver client or one directory count too', () => {
   open(10, () => connect({ $client: cluster }))
   open(10, () => connect(url))
   expect(warnings).toEqual([
-    expect.stringContaining('10 clients for one driver client'),
+    expect.stringContaining('10 clients for redis are open'),
     expect.stringContaining(`10 clients for ${url}`),
   ])
 })
 
-test.each<[string, (host: string) => Target]>([
-  ['pg with a URL', (host) => new pg.Pool({ connectionString: `postgres://a:SECRET@${host}/b` })],
-  ['pg', (host) => new pg.Pool({ host })],
-  ['postgres.js', (host) => postgres({ host })],
-  ['ioredis', (host) => new Redis({ host, lazyConnect: true })],
-  ['node-redis', (host) => createClient({ socket: { host } })],
-  ['mysql2', (host) => createPool({ host })],
-  ['mongodb', (host) => new MongoClient(`mongodb://a:SECRET@${host}`)],
-])('a new client of %s for each request counts towards its server', (_, createDriverClient) => {
+test('a new driver client for each request counts too', () => {
   const warnings = collectWarnings()
-  const host = randomUUID()
-  open(10, () => connect(createDriverClient(randomUUID())))
-  open(10, () => connect(createDriverClient(host)))
-  expect(warnings).toEqual([expect.stringContaining(host)])
-  expect(warnings[0]).not.toContain('SECRET')
+  open(10, () => connect(new pg.Pool({ connectionString: 'postgres://a:SECRET@host/b' })))
+  expect(warnings).toEqual([expect.stringContaining('10 clients for postgres are open')])
 })
 
 test('a client stops counting when it is closed, however often', async () => {
