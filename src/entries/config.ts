@@ -3,17 +3,14 @@ import { debuglog } from 'node:util'
 import type { Backend } from '../contract.ts'
 import { REQUEST_TIMEOUT_MS } from '../contract.ts'
 import type { Duration } from '../util/duration.ts'
-import { parseDuration } from '../util/duration.ts'
 import {
   checkOptionNames,
   checkName,
   checkOptionalBoolean,
   checkOptionalString,
   parseFiniteDuration,
-  parseLimit,
-  parsePositiveDuration,
 } from '../util/validate.ts'
-import { checkTtl } from '../core/request/options.ts'
+import { overrideDefaults } from '../core/request/options.ts'
 import { resolvePolicy } from '../core/request/policy.ts'
 import type { ClientLimits } from '../core/client.ts'
 import { createClient } from '../core/client.ts'
@@ -198,7 +195,7 @@ export function createLocks(
   limits: InternalLimits = {},
   { isDefaultTarget = false, onClosed }: EntryPointSettings = {},
 ): Locks {
-  const { prefix = '', wait, margin, maxHold, label, runtime = realRuntime } = options
+  const { prefix = '', ttl, wait, margin, maxHold, label, runtime = realRuntime } = options
   const {
     requestTimeoutMs = REQUEST_TIMEOUT_MS,
     maxInFlight = MAX_IN_FLIGHT,
@@ -206,26 +203,24 @@ export function createLocks(
     slowAcquireAfterMs = SLOW_ACQUIRE_AFTER_MS,
     slowAcquireIntervalMs = SLOW_ACQUIRE_INTERVAL_MS,
   } = limits
-  const { grace = '5s', handleSignals = false, maxWaiters = Infinity } = options
+  const { grace = '5s', handleSignals = false, maxWaiters } = options
   const policy = resolvePolicy(backend.policy)
   const {
     waiterTtlMs = policy.waiterTtlMs,
     claimTimeoutMs = Math.min(policy.claimTimeoutMs, waiterTtlMs),
   } = limits
   const log = createLog(options)
-  const defaults = {
+  const builtIn = {
     prefix,
-    ...(options.ttl === undefined
-      ? { ttlMs: policy.ttlMs, renewalTtlMs: policy.renewalTtlMs }
-      : { ttlMs: parseFiniteDuration(options.ttl, 'ttl'), renewalTtlMs: undefined }),
-    waitMs: wait === undefined ? undefined : parseDuration(wait, 'wait'),
-    maxWaiters: parseLimit(maxWaiters, 'maxWaiters'),
-    marginMs: margin === undefined ? undefined : parseFiniteDuration(margin, 'margin'),
-    maxHoldMs: maxHold === undefined ? undefined : parsePositiveDuration(maxHold, 'maxHold'),
+    ttlMs: policy.ttlMs,
+    renewalTtlMs: policy.renewalTtlMs,
+    waitMs: undefined,
+    maxWaiters: Infinity,
+    marginMs: undefined,
     label,
     recordsCallSites: log.isNodeDebugEnabled,
   }
-  checkTtl(defaults.ttlMs, defaults.marginMs)
+  const defaults = overrideDefaults('connect', builtIn, { ttl, wait, maxWaiters, margin, maxHold })
   const clientLimits = {
     requestTimeoutMs,
     maxInFlight,
