@@ -7,8 +7,8 @@
  */
 import { readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path/posix'
-import type { Replacement } from '../src/util/checked-replacer.ts'
-import { CheckedReplacer } from '../src/util/checked-replacer.ts'
+import type { Replacement } from './checked-replacer.ts'
+import { CheckedReplacer } from './checked-replacer.ts'
 
 /** A top-level statement, with its doc comment. */
 const STATEMENT = /^(?:\/\*\*(?:(?!\*\/)[^])*\*\/\n)?\w.*\n(?:[ \]})>].*\n)*/gm

@@ -5,7 +5,6 @@ import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
 import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
 import { buildInstallStatement } from '../../../src/backends/postgres/install.ts'
-import { schema } from '../../../src/backends/postgres/schema.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
@@ -29,9 +28,7 @@ beforeAll(async () => {
   await admin.query(
     'CREATE TABLE server_clock (us bigint NOT NULL); INSERT INTO server_clock VALUES (0)',
   )
-  await admin.query(
-    buildInstallStatement('holdfast', schema('(SELECT us FROM public.server_clock)')),
-  )
+  await admin.query(buildInstallStatement('holdfast', '(SELECT us FROM public.server_clock)'))
 })
 afterAll(async () => {
   await admin?.end()

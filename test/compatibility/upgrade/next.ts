@@ -6,7 +6,7 @@ import type { Patch } from '../../simulation/mutant.ts'
 
 /** Defines all SQL functions, with a renamed main function that reads both formats. */
 const buildFunctions = (functionName: string, writtenFormat: number): string =>
-  `\${buildFunctionsSql(clock).replaceAll('execute_1', '${functionName}').replace('format <> 1', 'format > 2')` +
+  `\${buildFunctionsSql(ns, clock).replaceAll('execute_1', '${functionName}').replace('format <> 1', 'format > 2')` +
   `.replace('head = queue.head WHERE', 'head = queue.head, format = ${writtenFormat} WHERE')}`
 
 /**
@@ -46,8 +46,8 @@ const postgresPatches = (
   // Keep the previous version's functions, to allow a rollback.
   {
     file: 'backends/postgres/schema.ts',
-    find: '${buildFunctionsSql(clock)}`',
-    replace: `\${buildFunctionsSql(clock)}${buildFunctions('execute_2', 1)}${functionName === 'execute_2' ? '' : buildFunctions(functionName, writtenFormat)}\``,
+    find: '${buildFunctionsSql(ns, clock)}`',
+    replace: `\${buildFunctionsSql(ns, clock)}${buildFunctions('execute_2', 1)}${functionName === 'execute_2' ? '' : buildFunctions(functionName, writtenFormat)}\``,
   },
 ]
 

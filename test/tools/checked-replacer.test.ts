@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { CheckedReplacer } from '../../src/util/checked-replacer.ts'
+import { CheckedReplacer } from '../../tools/checked-replacer.ts'
 
 test('a pattern only has to match in one of the texts', () => {
   const replacer = new CheckedReplacer('the rewrite')
