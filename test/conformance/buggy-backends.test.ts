@@ -67,10 +67,7 @@ const DETECTED_BY: [QueueBug | BackendBug, string][] = [
     'a waiter is retained',
     'releasing a waiter advances those behind it and affects no other request',
   ],
-  [
-    'capacities are not compared',
-    'a request with a different capacity is rejected with the capacity of the queue',
-  ],
+  ['capacities are not compared', 'a request with a different capacity is rejected'],
   [
     'capacities are compared with removed requests',
     'released and expired requests do not cause a capacity mismatch',

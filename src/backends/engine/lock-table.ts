@@ -815,7 +815,6 @@ function createRejectedResult(
     reason,
     retryAfterMs: getRemainingMs(firstHolder, now),
     ...(holderMetadata === undefined ? {} : { holderMetadata }),
-    ...(reason === 'capacity-mismatch' ? { capacity: queue.capacity } : {}),
   }
 }
 

@@ -53,13 +53,12 @@ function decodeStatus(rawReply: unknown): AcquireResult {
       }
     }
     case 'rejected': {
-      const [, reason, retryAfter, capacity, holderMetadata] = reply
+      const [, reason, retryAfter, , holderMetadata] = reply
       return {
         status: 'rejected',
         reason,
         retryAfterMs: toMillis(retryAfter),
         ...(holderMetadata === '' ? {} : { holderMetadata }),
-        ...(reason === 'capacity-mismatch' ? { capacity: Number(capacity) } : {}),
       }
     }
     case 'not-found':

@@ -150,7 +150,7 @@ function parseVerification(
       'servername must be a host name from the certificate, without a port, and not an IP address',
     )
   // Without `rejectUnauthorized`, NODE_TLS_REJECT_UNAUTHORIZED=0 would turn verification off.
-  return { rejectUnauthorized: !isSkipped, ...(servername && { servername }) }
+  return { rejectUnauthorized: !isSkipped, servername }
 }
 
 /**

@@ -26,7 +26,7 @@ export interface MysqlLocation {
   readonly socketPath?: string
   readonly ssl?: object | string
   /** The value of `lockTable`. */
-  readonly tableName?: string
+  readonly tableName?: string | undefined
 }
 
 export const DEFAULT_TABLE = 'holdfast'
@@ -118,7 +118,7 @@ export function parseMysqlUrl(url: string): MysqlLocation {
     database: decodeUrlPart(path.slice(1), invalid),
     ...(socketPath ? { socketPath } : {}),
     ...(ssl ? { ssl } : {}),
-    ...(tableName ? { tableName } : {}),
+    tableName,
   }
 }
 

@@ -60,9 +60,8 @@ export const acquire: CliCommand = defineCommand({
     const stopProgress = isQuiet || waitMs === 0 ? () => {} : startWaitProgressReporter()
     const startedAt = performance.now()
     try {
-      const wait = waitMs === undefined ? {} : { wait: waitMs }
       const lease = await locks
-        .acquire(name, { detached: true, ttl, label, signal, ...wait })
+        .acquire(name, { detached: true, ttl, label, signal, wait: waitMs })
         .finally(stopProgress)
       logAcquired(lease, Math.round(performance.now() - startedAt))
       await printTokenOrRelease(locks, lease, signal)

@@ -92,7 +92,7 @@ export const run: CliCommand = defineCommand({
         signal: signalHandler.abortSignal,
         // It is normal for a command to take long, and the supervisor enforces `--max-hold`.
         maxHold: Infinity,
-        ...(waitMs === undefined ? {} : { wait: waitMs }),
+        wait: waitMs,
       }
       if (permits)
         return locks

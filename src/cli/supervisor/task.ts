@@ -74,9 +74,6 @@ export async function createTaskAndOpenClient(
     inheritedFds: listInheritedFds(),
     isQuiet: quiet,
     signalHandler: new SignalHandler(),
-    ...(await openClient(url, {
-      ...(ttl === undefined ? {} : { ttl }),
-      ...(label === undefined ? {} : { label }),
-    })),
+    ...(await openClient(url, { ttl, label })),
   }
 }

@@ -22,11 +22,7 @@ function isValidStatus(op: Op, result: AcquireResult | undefined): boolean {
         [result.ttlMs, result.ahead, result.retryAfterMs].every(isNumber)
       )
     case 'rejected':
-      return (
-        op === 'acquire' &&
-        [result.retryAfterMs, result.capacity ?? 0].every(isNumber) &&
-        isText(result.holderMetadata)
-      )
+      return op === 'acquire' && isNumber(result.retryAfterMs) && isText(result.holderMetadata)
     default:
       return result?.status === 'not-found'
   }

@@ -164,16 +164,14 @@ export const acquireTests: TestCases = {
     await harness.release(writer)
     for (const each of late) await harness.renewExpectingStatus(each, 'held')
   },
-  'a request with a different capacity is rejected with the capacity of the queue': async (
-    harness,
-  ) => {
+  'a request with a different capacity is rejected': async (harness) => {
     await harness.acquireExpectingHeld({ capacity: 3, weight: 1 })
-    const { reason, capacity } = await harness.acquireExpectingRejected({
+    const { reason } = await harness.acquireExpectingRejected({
       capacity: 5,
       weight: 1,
       blocking: true,
     })
-    assert.deepEqual({ reason, capacity }, { reason: 'capacity-mismatch', capacity: 3 })
+    assert.equal(reason, 'capacity-mismatch')
   },
   'released and expired requests do not cause a capacity mismatch': async (harness) => {
     const first = await harness.acquireExpectingHeld({ capacity: 3, weight: 1 })

@@ -104,11 +104,7 @@ export class Model {
       : rows
     const capacity = comparedRows[0]?.capacity ?? request.capacity
     if (capacity !== request.capacity && !this.#hasBug('capacities are not compared'))
-      return {
-        ...this.#createRejectedResult(comparedRows, now),
-        reason: 'capacity-mismatch',
-        capacity,
-      }
+      return { ...this.#createRejectedResult(comparedRows, now), reason: 'capacity-mismatch' }
     const row: Row = {
       ...request,
       fencingToken: this.#nextFencingToken(rows, now),
