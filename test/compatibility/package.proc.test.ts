@@ -207,12 +207,12 @@ test('TypeScript reads the declarations without the package of any client', () =
   expect(imports.filter((line) => !line.includes(': node:'))).toEqual([])
 })
 
-test('the three dependencies are pinned, and nothing installed has an install script', () => {
+test('the three dependencies have caret ranges, and nothing installed has an install script', () => {
   const { dependencies, optionalDependencies } = JSON.parse(
     readFileSync(join(projectDirectory, 'node_modules/holdfast/package.json'), 'utf8'),
   ) as Record<string, unknown>
   expect({ dependencies, optionalDependencies }).toEqual({
-    dependencies: { '@bufbuild/protobuf': '2.17.0', croner: '11.1.0', 'cross-spawn': '8.0.0' },
+    dependencies: { '@bufbuild/protobuf': '^2.17.0', croner: '^11.1.0', 'cross-spawn': '^8.0.0' },
   })
   expect(readFileSync(join(projectDirectory, 'package-lock.json'), 'utf8')).not.toContain(
     'hasInstallScript',
