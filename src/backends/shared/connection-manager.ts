@@ -14,6 +14,7 @@ import { getErrorMessage } from '../../util/error-info.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import type { Log } from '../../util/log.ts'
 import { describeFailure } from '../../util/log.ts'
+import { ConnectionError } from './errors.ts'
 
 /**
  * The backoff after a failed connection attempt, so that waiters do not flood a server that is
@@ -51,8 +52,6 @@ export const SERVER_SOCKET_OPTIONS: object = {
 /** Errors that suggest a protocol mismatch: the port accepts connections, but then drops them. */
 const PROTOCOL_MISMATCH_PATTERN =
   /ECONNRESET|EPIPE|no reply$|is closed|connection was closed|to \S+ closed|terminated|disconnected|RESP type|an SSL connection/
-/** Errors that get no advice: a failed lookup, whatever the host's name, and one that has it. */
-const EXPLAINED_ERROR_PATTERN = /getaddrinfo |whether it needs TLS/
 
 /**
  * Opens a connection. Two calls may be in progress at the same time.
@@ -342,10 +341,15 @@ export class ConnectionManager<Connection> {
 }
 
 function addProtocolMismatchAdvice(error: unknown): unknown {
+  // An error that wraps another `BackendError`, such as a sentinel's, already quotes its advice.
+  if (error instanceof ConnectionError || Object(error).cause instanceof BackendError) return error
   const message = getErrorMessage(error)
-  if (!PROTOCOL_MISMATCH_PATTERN.test(message) || EXPLAINED_ERROR_PATTERN.test(message))
-    return error
+  // In a failed lookup, only a host name could match.
+  if (!PROTOCOL_MISMATCH_PATTERN.test(message) || message.includes('getaddrinfo ')) return error
   const advice =
     'check the port, whether it needs TLS, and whether the server has too many connections'
-  return new BackendError('UNAVAILABLE', `${message}; ${advice}`, { cause: error })
+  return new ConnectionError('UNAVAILABLE', `${message}; ${advice}`, {
+    cause: error,
+    problem: 'protocol-mismatch',
+  })
 }

@@ -7,7 +7,8 @@
  */
 import type { BackendErrorCode } from '../../errors.ts'
 import { BackendError } from '../../errors.ts'
-import { parseVersionError } from './errors.ts'
+import type { ConnectionProblem } from './errors.ts'
+import { ConnectionError, parseVersionError } from './errors.ts'
 import { getErrorMessage, isProgrammingError } from '../../util/error-info.ts'
 
 /**
@@ -23,8 +24,10 @@ import { getErrorMessage, isProgrammingError } from '../../util/error-info.ts'
  */
 export type ErrorRule = readonly [pattern: RegExp, code: BackendErrorCode, advice?: string]
 
+type ConnectionRule = readonly [...ErrorRule, problem?: ConnectionProblem]
+
 /** Permanent TLS and file errors. OpenSSL's messages are cryptic, so the advice is shown first. */
-const PERMANENT_RULES: readonly ErrorRule[] = [
+const PERMANENT_RULES: readonly ConnectionRule[] = [
   [
     /wrong version number|packet length too long|does not support SSL/,
     'INVALID_CONFIG',
@@ -42,6 +45,7 @@ const PERMANENT_RULES: readonly ErrorRule[] = [
     /altnames/,
     'INVALID_CONFIG',
     "the server's certificate is for another host; use a host name from the certificate in the URL",
+    'wrong-host',
   ],
   [
     /certificate (?:has expired|is not yet valid)/,
@@ -62,6 +66,7 @@ const PERMANENT_RULES: readonly ErrorRule[] = [
     /self.signed certificate|unable to (?:get|verify) .*certificate|certificate (?:signature failure|is not trusted)/,
     'INVALID_CONFIG',
     "the server's certificate is not trusted; if it comes from your own certificate authority, correct the CA file in the URL, or if it has none, set NODE_EXTRA_CA_CERTS",
+    'untrusted-certificate',
   ],
   // The cause of any other TLS error is unknown, so its own message stands alone. The word may
   // also be part of a host name.
@@ -95,7 +100,7 @@ export function isPermanentConnectionError(message: string): boolean {
 }
 
 /** Returns the rules that can apply to a message. In a failed lookup, only a host name could match. */
-function getPermanentRules(message: string): readonly ErrorRule[] {
+function getPermanentRules(message: string): readonly ConnectionRule[] {
   return message.includes('getaddrinfo ') ? [] : PERMANENT_RULES
 }
 
@@ -116,9 +121,10 @@ export function toBackendError(
   const rule = [...rules, ...getPermanentRules(detail), fallbackRule].find(([pattern]) =>
     pattern.test(codeAndMessage),
   )!
-  const [, errorCode, advice] = rule
+  const [, errorCode, advice, problem]: ConnectionRule = rule
   let fullMessage = detail
   if (advice !== undefined)
     fullMessage = PERMANENT_RULES.includes(rule) ? `${advice} (${detail})` : `${detail}; ${advice}`
+  if (problem) return new ConnectionError(errorCode, `${kind}: ${fullMessage}`, { cause, problem })
   return new BackendError(errorCode, `${kind}: ${fullMessage}`, { cause })
 }

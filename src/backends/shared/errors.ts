@@ -1,5 +1,23 @@
 /** Errors that all backends report with the same message. */
+import type { BackendErrorCode } from '../../errors.ts'
 import { BackendError } from '../../errors.ts'
+
+/** A likely reason for a failed connection, to which a backend can add its own advice. */
+export type ConnectionProblem = 'protocol-mismatch' | 'wrong-host' | 'untrusted-certificate'
+
+/** A failed connection, whose message has the advice that applies to all backends. */
+export class ConnectionError extends BackendError {
+  readonly problem: ConnectionProblem
+
+  constructor(
+    code: BackendErrorCode,
+    message: string,
+    { cause, problem }: { cause: unknown; problem: ConnectionProblem },
+  ) {
+    super(code, message, { cause })
+    this.problem = problem
+  }
+}
 
 /** Creates the error for a command that is sent after `close()`. */
 export function closedError(kind: string): BackendError {

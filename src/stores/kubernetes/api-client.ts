@@ -17,12 +17,18 @@ const WRITE_TIMEOUT_MS = 4800
 const MAX_RETRY_AFTER_MS = 3000
 /** The silence after which an established client reconnects. */
 const HEDGE_DELAY_MS = 1250
-const NO_REPLY_MESSAGE = 'the server did not reply'
 const SLOW_WRITE_ADVICE =
   'a write must take less than 5 s. If reads work, check for a slow admission webhook, and exclude Leases with the label app.kubernetes.io/managed-by=holdfast from it'
 const CLOSED_MESSAGE = 'the client was closed'
 const DENIALS = new Set<number | undefined>([401, 403])
 const METHODS: Record<string, string> = { create: 'POST', update: 'PUT', delete: 'DELETE' }
+
+/** The client has stopped waiting for a reply. */
+class NoReplyError extends Error {
+  constructor() {
+    super('the server did not reply')
+  }
+}
 
 export interface ApiRequest {
   readonly verb: 'get' | 'list' | 'watch' | 'create' | 'update' | 'delete'
@@ -90,15 +96,15 @@ export class ApiClient {
   }
 
   /** Rejects the requests in flight with `reason`, and closes all connections. */
-  reconnect(reason: string = NO_REPLY_MESSAGE): void {
-    for (const request of this.#inFlight) request.destroy(new Error(reason))
+  reconnect(reason: Error = new NoReplyError()): void {
+    for (const request of this.#inFlight) request.destroy(reason)
     this.#agent.destroy()
     this.#credentials.abandonPending()
   }
 
   close(): void {
     this.#isClosed = true
-    this.reconnect(CLOSED_MESSAGE)
+    this.reconnect(new Error(CLOSED_MESSAGE))
   }
 
   /**
@@ -142,7 +148,7 @@ export class ApiClient {
     })
     this.#inFlight.add(request)
     request.on('close', () => this.#inFlight.delete(request))
-    request.on('timeout', () => request.destroy(new Error(NO_REPLY_MESSAGE)))
+    request.on('timeout', () => request.destroy(new NoReplyError()))
     if (isWatch) request.on('socket', (socket) => socket.unref())
     return new Promise((resolve, reject) => {
       let response: IncomingMessage | undefined
@@ -162,7 +168,7 @@ export class ApiClient {
 /** Classifies the failure of a request with the RBAC verb `verb`. A 403 has several causes. */
 function toBackendError(verb: string, error: Error): BackendError {
   const addVerb = `add the verb "${verb}" to its Role, which needs get, create, update, list, watch and delete on leases. If it has none, apply the Role and RoleBinding in docs/backends/kubernetes.md`
-  if (METHODS[verb] && error.message.endsWith(NO_REPLY_MESSAGE))
+  if (METHODS[verb] && error.cause instanceof NoReplyError)
     return classifyError('kubernetes', error, [[/^/, 'UNAVAILABLE', SLOW_WRITE_ADVICE]])
   return classifyError('kubernetes', error, [
     [/replied (?:408|410|429|5)|is not ready, and replied/, 'UNAVAILABLE'],

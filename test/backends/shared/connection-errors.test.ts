@@ -33,6 +33,7 @@ const staySilent = (socket: Socket): unknown => socket.resume()
 test.each([
   ['a port that drops connections', 'redis://HOST', dropConnection, 1],
   ['a sentinel that drops connections', 'redis+sentinel://HOST/main', dropConnection, 1],
+  ['a dead sentinel before that one', 'redis+sentinel://127.0.0.1:1,HOST/main', dropConnection, 1],
   ['a silent sentinel', 'redis+sentinel://HOST/main', staySilent, 0],
   ['a failed lookup', 'redis://disconnected.invalid', staySilent, 0],
 ])('the error for %s neither guesses nor repeats itself', async (_, url, serve, adviceCount) => {
@@ -45,4 +46,14 @@ test.each([
   expect(message).toContain('has been unavailable')
   expect(message.match(/check the port/g) ?? []).toHaveLength(adviceCount)
   expect(message).not.toMatch(/quorum|closed; the connection was lost/)
+})
+
+test('the error for an etcd port that drops connections names the scheme for TLS', async () => {
+  const server = createServer((socket) => dropConnection(socket.on('error', () => {})))
+  onTestFinished(() => void server.close())
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  const locks = closeAfterTest(
+    connect(`etcd://127.0.0.1:${(server.address() as AddressInfo).port}`),
+  )
+  await expect(locks.tryAcquire('a')).rejects.toThrow('must start with etcds://')
 })

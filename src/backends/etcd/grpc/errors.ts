@@ -2,6 +2,8 @@
 import { BackendError } from '../../../errors.ts'
 import type { ErrorRule } from '../../shared/error-mapping.ts'
 import { toBackendError } from '../../shared/error-mapping.ts'
+import type { ConnectionProblem } from '../../shared/errors.ts'
+import { ConnectionError } from '../../shared/errors.ts'
 import { resolveKeySpace } from '../key-space.ts'
 
 /** https://grpc.io/docs/guides/status-codes/ */
@@ -151,17 +153,12 @@ const ERROR_RULES: readonly ErrorRule[] = [
 ]
 
 /** What an etcd URL offers against a TLS error, in addition to the advice for all backends. */
-const TLS_ADVICE: readonly (readonly [RegExp, string])[] = [
-  [/whether it needs TLS[^.]*$/, 'For TLS, the URL must start with etcds://'],
-  [
-    /certificate is for another host/,
-    'To keep the address, add ?servername=NAME with that host name',
-  ],
-  [
-    /certificate is not trusted/,
+const TLS_ADVICE: Record<ConnectionProblem, string> = {
+  'protocol-mismatch': 'For TLS, the URL must start with etcds://',
+  'wrong-host': 'To keep the address, add ?servername=NAME with that host name',
+  'untrusted-certificate':
     'The CA file is ?ca=ca.crt. If etcd has no CA, as with --auto-tls, ?sslmode=require accepts any certificate',
-  ],
-]
+}
 
 /** @param requiredPrefixes - The prefixes on which the user's role needs `readwrite`. */
 export function toEtcdBackendError(
@@ -179,8 +176,7 @@ export function toEtcdBackendError(
     code: isGrpcStatus ? cause.grpcCode : undefined,
     isServerReply: isGrpcStatus,
   })
-  const [, tlsAdvice] = TLS_ADVICE.find(([pattern]) => pattern.test(error.message)) ?? []
-  return tlsAdvice
-    ? new BackendError(error.code, `${error.message}. ${tlsAdvice}`, { cause })
+  return error instanceof ConnectionError
+    ? new BackendError(error.code, `${error.message}. ${TLS_ADVICE[error.problem]}`, { cause })
     : error
 }
