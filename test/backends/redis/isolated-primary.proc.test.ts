@@ -85,12 +85,16 @@ test('both drivers follow the failover of an isolated primary, even if it is the
   )
   const inspect = (): unknown => idle.execute([{ op: 'inspect', name: 'lock:a' }])[0]
   await inspect()
+  const events: string[] = []
+  idle.subscribe(({ type }) => events.push(type))
 
   await group.isolate(getKey('a'))
 
   // The only resend of a call such as `tryAcquire` reaches the new primary.
   await expect(inspect()).rejects.toThrow(/CLUSTERDOWN/)
   expect(await inspect()).toBeNull()
+  // Lost releases are replayed, and waiters poll and subscribe again.
+  expect(new Set(events)).toEqual(new Set(['failover', 'resync']))
 
   const checks = cases.map(async ({ title, open, name, freeName, holder, lease, grant }) => {
     expect(await holder.run(freeName, OPTIONS, () => 'ran'), title).toBe('ran')

@@ -9,24 +9,28 @@ import { getHashSlot } from '../queue/keys.ts'
  */
 const LOOKUP_INTERVAL_MS = 200
 
+interface SlotMoveListeners {
+  /** Called when the driver has followed the slot of a script to another node. */
+  readonly onMoved: () => void
+  /** Called when a lookup has found the successor of a primary that replies with CLUSTERDOWN. */
+  readonly onPrimaryReplaced: () => void
+}
+
 /**
  * Wraps a cluster connection, to notice a failover or a migration.
  *
  * The driver follows redirects by itself. But a primary that is cut off from its peers never learns
  * of its successor, and only replies with CLUSTERDOWN, so the other nodes are asked. Reconnecting
  * would disturb the healthy shards, and could load the slots from the isolated primary again.
- *
- * @param onMoved - Called when the driver has followed the slot of a script to another node.
  */
 export function withSlotMoveDetection(
   connection: Connection,
   runtime: Pick<Runtime, 'after'>,
-  onMoved: () => void,
+  { onMoved, onPrimaryReplaced }: SlotMoveListeners,
 ): Connection {
   let recentLookup: Promise<void> | undefined
-  const reportIfMoved = (slot: number, address: string | undefined): void => {
-    if (address !== undefined && connection.getSlotOwner?.(slot) !== address) onMoved()
-  }
+  const hasMoved = (slot: number, address: string | undefined): boolean =>
+    address !== undefined && connection.getSlotOwner?.(slot) !== address
   const startLookup = (key: string, address: string | undefined): Promise<void> =>
     new Promise((resolve) => {
       runtime.after(LOOKUP_INTERVAL_MS, () => {
@@ -34,8 +38,7 @@ export function withSlotMoveDetection(
         resolve()
       })
       void connection.lookUpSlot?.(key).then(() => {
-        // The command may have stopped waiting.
-        reportIfMoved(getHashSlot(key), address)
+        if (hasMoved(getHashSlot(key), address)) onPrimaryReplaced()
         resolve()
       })
     })
@@ -51,7 +54,7 @@ export function withSlotMoveDetection(
         await (recentLookup ??= startLookup(key, address))
       throw error
     } finally {
-      reportIfMoved(slot, address)
+      if (hasMoved(slot, address)) onMoved()
     }
   }
   return { ...connection, run }
