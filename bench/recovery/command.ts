@@ -224,9 +224,7 @@ function getPeers(backend: string, versions: PeerVersions): Peer[] {
 }
 
 function getLibraries({ backend, scenario }: Cell, versions: PeerVersions): Library[] {
-  const own: Library[] = scenario.hasRedisReplica
-    ? ['holdfast', 'holdfast with replicas=1']
-    : ['holdfast']
+  const own: Library[] = scenario.variant ? ['holdfast', scenario.variant] : ['holdfast']
   const isSupported = (peer: Peer): boolean =>
     LIBRARIES[peer].defaultTtlMs[scenario.workload.kind] !== undefined
   return [...own, ...getPeers(backend, versions).filter(isSupported)]

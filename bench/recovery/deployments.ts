@@ -133,8 +133,11 @@ export async function startSentinel(own: Own): Promise<Deployment & { group: Sen
   return { url: group.url, probes: group.servers.map(({ port }) => probeRedis(port)), group }
 }
 
-export async function startCluster(own: Own): Promise<Deployment & { group: ClusterGroup }> {
-  const group = own(await ClusterGroup.start({ downMs: FAILURE_TIMEOUT_MS }))
+export async function startCluster(
+  own: Own,
+  hasBusProxies = false,
+): Promise<Deployment & { group: ClusterGroup }> {
+  const group = own(await ClusterGroup.start({ downMs: FAILURE_TIMEOUT_MS, hasBusProxies }))
   return { url: group.url, probes: group.servers.map(({ port }) => probeRedis(port)), group }
 }
 

@@ -1,5 +1,6 @@
 /** The lock libraries that a replica can use. Each runs with its own default settings. */
 import { subscribe } from 'node:diagnostics_channel'
+import type { RedisLike } from '../../src/backends/redis/index.ts'
 import { DEFAULT_TTL_MS } from '../../src/contract.ts'
 import type * as Holdfast from '../../src/index.ts'
 import * as etcd3 from '../peers/etcd3.ts'
@@ -9,13 +10,17 @@ import type { ClientOptions, LockClient, RecoveryAdapter } from '../peers/shared
 import * as syncguard from '../peers/syncguard.ts'
 
 export type Peer = 'redlock' | 'redis-semaphore' | 'syncguard' | 'etcd3'
-export type Library = 'holdfast' | 'holdfast with replicas=1' | Peer
+export type Variant = 'holdfast with replicas=1' | 'holdfast with node-redis'
+export type Library = 'holdfast' | Variant | Peer
 
-async function openHoldfast({ url, workload, signal, onWait }: ClientOptions): Promise<LockClient> {
+async function openHoldfast(
+  { url, workload, signal, onWait }: ClientOptions,
+  client?: RedisLike,
+): Promise<LockClient> {
   const { kind, permits } = workload
   const built = new URL('../../dist/index.js', import.meta.url).href
   const { connect } = (await import(built)) as typeof Holdfast
-  const locks = connect(url, { logger: { warn() {}, debug() {} } })
+  const locks = connect(client ?? url, { logger: { warn() {}, debug() {} } })
   subscribe('holdfast:queued', onWait)
   if (kind === 'election') return createCandidate(locks, signal)
   const getLock = (name: string) =>
@@ -29,6 +34,14 @@ async function openHoldfast({ url, workload, signal, onWait }: ClientOptions): P
 /** The prefix separates these locks from those of the service that runs without `replicas`. */
 function openReplicatedHoldfast(options: ClientOptions): Promise<LockClient> {
   return openHoldfast({ ...options, url: `${options.url}?replicas=1&lockKeyPrefix=replicated:` })
+}
+
+/** For Redis Cluster only. With a URL, holdfast would choose ioredis. */
+async function openHoldfastWithNodeRedis(options: ClientOptions): Promise<LockClient> {
+  const { createCluster } = await import('redis')
+  const hosts = options.url.replace('redis+cluster://', '').split(',')
+  const rootNodes = hosts.map((host) => ({ url: `redis://${host}?lockKeyPrefix=node-redis:` }))
+  return openHoldfast(options, createCluster({ rootNodes }))
 }
 
 function createCandidate(locks: Holdfast.Locks, signal: AbortSignal): LockClient {
@@ -58,6 +71,7 @@ const HOLDFAST_TTL_MS = {
 export const LIBRARIES: Record<Library, RecoveryAdapter> = {
   holdfast: { open: openHoldfast, defaultTtlMs: HOLDFAST_TTL_MS },
   'holdfast with replicas=1': { open: openReplicatedHoldfast, defaultTtlMs: HOLDFAST_TTL_MS },
+  'holdfast with node-redis': { open: openHoldfastWithNodeRedis, defaultTtlMs: HOLDFAST_TTL_MS },
   redlock: redlock.recovery,
   'redis-semaphore': redisSemaphore.recovery,
   syncguard: syncguard.recovery,

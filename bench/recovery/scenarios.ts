@@ -10,7 +10,7 @@ import { eventually, sleep } from '../../test/harness/clocks/host-clock.ts'
 import type { Worker } from '../lib/processes.ts'
 import type { Deployment, Own, ReplicatedServer, SingleServer } from './deployments.ts'
 import * as deployments from './deployments.ts'
-import type { Peer } from './libraries.ts'
+import type { Peer, Variant } from './libraries.ts'
 import type { Service } from './service.ts'
 import { REPLICA_COUNT } from './service.ts'
 import type { Workload } from './workload.ts'
@@ -32,8 +32,8 @@ export interface Scenario {
   readonly workload: Workload
   /** Whether the event leaves a lease behind that must expire before the service can continue. */
   readonly waitsForExpiry?: boolean
-  /** Whether holdfast also runs with `replicas=1`. */
-  readonly hasRedisReplica?: boolean
+  /** Another configuration of holdfast that also goes through the event. */
+  readonly variant?: Variant
   start(own: Own): Promise<RunningScenario>
 }
 
@@ -218,7 +218,10 @@ function defineReplicationEvents(start: Start<ReplicatedServer>): Record<string,
 
 function markRedisReplica(events: Record<string, Scenario>): Record<string, Scenario> {
   return Object.fromEntries(
-    Object.entries(events).map(([event, each]) => [event, { ...each, hasRedisReplica: true }]),
+    Object.entries(events).map(([event, each]) => [
+      event,
+      { ...each, variant: 'holdfast with replicas=1' },
+    ]),
   )
 }
 
@@ -330,6 +333,13 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
       'machine-lost': defineLostMachine(deployments.startCluster, ({ group }) =>
         group.freeze(FIRST_KEY, []),
       ),
+      isolated: {
+        ...defineScenario(
+          (own) => deployments.startCluster(own, true),
+          ({ group }) => group.isolate(FIRST_KEY),
+        ),
+        variant: 'holdfast with node-redis',
+      },
       reshard: defineScenario(deployments.startCluster, async ({ group }) => {
         for (const name of MUTEXES.names) await group.migrate(getHashTag(name))
       }),
