@@ -110,7 +110,9 @@ interface PgClient extends Omit<PgInternals, PoolMember> {
 export function findClientSchemaName(client: PostgresLike): string | undefined {
   const { options } = client as Partial<PgInternals & PostgresJsInternals>
   const { connectionString, connection } = { ...options }
-  return findSchemaName(connectionString ?? `?${String(new URLSearchParams(connection))}`)
+  return findSchemaName(
+    connectionString ?? `postgres://?${String(new URLSearchParams(connection))}`,
+  )
 }
 
 /**

@@ -71,10 +71,10 @@ export async function readPostgresJsLocation(client: PostgresJs): Promise<Postgr
       'postgres: require_auth is not supported; pass a URL with sslmode=verify-full instead',
     )
   const { host: hosts, port: ports, path, ssl, sslnegotiation, channel_binding } = options
-  // A startup parameter, as in `?database=shop`, overrides the option of the same name.
-  const startup = { database: options.database, user: options.user, ...options.connection }
+  // A startup parameter, as in `?user=shop`, overrides the option of the same name.
+  const startup = { user: options.user, ...options.connection }
   const [database, user, password] = await Promise.all(
-    [startup.database, startup.user, options.pass].map(resolveOption),
+    [options.database, startup.user, options.pass].map(resolveOption),
   )
   const { role, options: startupOptions } = options.connection
   const [, socketDirectory, port] = /^(\/.*)\/\.s\.PGSQL\.(\d+)$/.exec(String(path)) ?? []

@@ -167,10 +167,20 @@ export function parsePostgresUrl(url: string): PostgresLocation {
   }
 }
 
-/** Returns the `lockSchema` of a client's URL, which need not be valid for holdfast. */
+/**
+ * Returns the `lockSchema` of a client's URL, which need not be valid for holdfast.
+ *
+ * @throws BackendError `INVALID_CONFIG` if a parameter names the database. Only postgres.js follows
+ *   `database`, and `pg` ignores `dbname`, so clients with one URL would lock apart.
+ */
 export function findSchemaName(url: string): string | undefined {
   const parameters = [...new URLSearchParams(url.replace(/^[^?]*/, ''))]
-  return getNamespaceParameter(parameters, 'Schema', SCHEMA_NAME_RULE, createUrlErrorFactory(url))
+  const invalid = createUrlErrorFactory(url)
+  if (parameters.some(([name]) => ['database', 'dbname'].includes(name)))
+    throw invalid(
+      'drivers disagree about the parameters database and dbname; put the database in the path, as in postgres://host/shop',
+    )
+  return getNamespaceParameter(parameters, 'Schema', SCHEMA_NAME_RULE, invalid)
 }
 
 /** Returns the environment variable for a URL parameter, such as `PGSSLMODE` for `sslmode`. */

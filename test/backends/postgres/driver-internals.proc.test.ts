@@ -137,11 +137,14 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('postgres', () => {
     await expect(tryLock(sql)).rejects.toMatchObject(REFUSAL)
   })
 
-  test('a startup parameter of postgres.js selects the database of the locks, too', async () => {
-    const sql = postgres(serverUrl('?database=shop'))
-    onTestFinished(() => sql.end())
-    expect([...(await sql`SELECT current_database() AS name`)]).toEqual([{ name: 'shop' }])
-    await expectSameLocks(sql, shopUrl())
+  test('a client is refused if it would not find the database of the same URL', async () => {
+    const clients = [
+      postgres(serverUrl('?database=shop')),
+      new pg.Pool({ connectionString: serverUrl('?dbname=shop') }),
+    ]
+    for (const client of clients)
+      await expect(tryLock(client)).rejects.toThrow('put the database in the path')
+    await expectSameLocks(postgres(shopUrl()), serverUrl('?dbname=shop'))
   })
 
   test('a postgres.js instance uses the lockSchema of its URL', () =>
