@@ -22,7 +22,7 @@ import { ArgumentTypeError } from '../errors.ts'
 import { describeValue } from '../util/format.ts'
 import type { Logger } from '../util/log.ts'
 import { Log } from '../util/log.ts'
-import { callApplication, runInBackground } from '../runtime/async-context.ts'
+import { backgroundContext, callApplication, runInBackground } from '../runtime/async-context.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { realRuntime } from '../runtime/runtime.ts'
 
@@ -235,8 +235,11 @@ export function createLocks(
   // An application may create its client during the first request that needs one.
   const client = runInBackground(() => createClient(backend, runtime, clientLimits, hooks, log))
   client.shutdown.afterClose(async () => onClosed?.())
+  // All listeners of a signal share the first one's async context, so it must not suppress traces.
   if (handleSignals)
-    client.shutdown.afterClose(runInBackground(() => closeOnSignal(client.shutdown)))
+    client.shutdown.afterClose(
+      backgroundContext.runInAsyncScope(() => closeOnSignal(client.shutdown)),
+    )
   return new Locks({ client, defaults }, isDefaultTarget)
 }
 

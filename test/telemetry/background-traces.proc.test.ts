@@ -181,3 +181,16 @@ test('a logger stays untraced where the application has suppressed tracing', () 
   runInBackground(warn)
   expect(traced).toEqual([false, true])
 })
+
+test("handleSignals does not suppress the traces of the application's signal listeners", () => {
+  recordSpans()
+  const traced = new Set<boolean>()
+  // Node.js calls every listener of a signal in the context in which the first one was added.
+  const onNewListener = (event: string | symbol): void => {
+    if (event === 'SIGTERM') traced.add(isTraced())
+  }
+  process.on('newListener', onNewListener)
+  onTestFinished(() => void process.off('newListener', onNewListener))
+  closeAfterTest(connect('memory:', { handleSignals: true }))
+  expect([...traced]).toEqual([true])
+})
