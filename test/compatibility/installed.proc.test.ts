@@ -17,6 +17,7 @@ import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { IS_MATRIX } from '../harness/helpers/settings.ts'
 import { freePort } from '../harness/servers/free-port.ts'
+import { ClusterGroup, sendCommand } from '../harness/servers/redis-groups.ts'
 import { pack } from '../harness/helpers/package.ts'
 
 const workDirectory = mkdtempSync(join(tmpdir(), 'holdfast-installed-'))
@@ -295,6 +296,28 @@ describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 },
       )
     },
   )
+
+  test('node-redis 4 sends the commands for a cluster URL straight to their primary', async () => {
+    const group = closeAfterTest(await ClusterGroup.start())
+    const program = `
+    import { connect } from 'holdfast'
+    const locks = connect(process.argv[2])
+    for (const name of 'abcdefgh') await locks.run(name, () => {})
+    await locks.close()`
+    const { command } = await createProject('redis@4.7.1', { 'a.mjs': program })
+    await command(`node a.mjs ${group.url}`)
+    for (const { port } of group.servers)
+      expect(await sendCommand(port, 'INFO', 'errorstats')).not.toContain('MOVED')
+  })
+
+  test('node-redis 4.0 can be closed while it connects', async () => {
+    const program = `
+    const locks = require('holdfast').connect(process.argv[2])
+    require('node:diagnostics_channel').subscribe('net.client.socket', () => void locks.close())
+    locks.admin.inspect('a').catch(() => {})`
+    const { command } = await createProject('redis@4.0.0', { 'a.js': program })
+    expect(await command(`node a.js ${getServerUrl('redis')}`)).toBe('')
+  })
 
   // The newest version, the last one of 2025, and the oldest that works.
   test.each([

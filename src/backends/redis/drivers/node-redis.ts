@@ -74,11 +74,15 @@ interface NodeRedisConnection extends NodeRedisLike, Omit<NodeRedisInternals, 'D
   readonly options?: NodeRedisOptions
   subscribe(channel: string, listener: (payload: string) => void): Promise<unknown>
   destroy?(): void
-  disconnect?(): unknown
+  disconnect?(): Promise<unknown>
   unref?(): void
   sendCommand?(args: string[]): Promise<unknown>
   /** The signature of a cluster client. */
-  sendCommand?(routingKey: undefined, isReadonly: boolean, args: string[]): Promise<unknown>
+  sendCommand?(
+    routingKey: string | undefined,
+    isReadonly: boolean,
+    args: string[],
+  ): Promise<unknown>
   /** Only on a cluster client. */
   readonly masters?: readonly { readonly address: string }[]
   /** Only on a cluster client. */
@@ -161,6 +165,14 @@ export const createNodeRedisRunner = (client: NodeRedisLike): RunScript =>
       arguments: [...args],
     }),
   )
+
+function createClusterRunner(cluster: NodeRedisConnection): RunScript {
+  if (cluster.destroy) return createNodeRedisRunner(cluster)
+  // In node-redis 4, `evalSha` sends a script to a random node.
+  return createRunner((command, script, keys, args) =>
+    cluster.sendCommand!(keys[0], false, [command, script, String(keys.length), ...keys, ...args]),
+  )
+}
 
 export function adaptNodeRedis(template: NodeRedisLike): ClientAdapter {
   const client = template as NodeRedisConnection
@@ -303,9 +315,9 @@ async function openNodeRedis(
   const connection = client.duplicate(
     database === 0 ? overrides : { ...overrides, database: 0 },
   ) as NodeRedisConnection
-  // node-redis 4 has `disconnect` instead of `destroy`.
+  // node-redis 4 has `disconnect` instead of `destroy`. It rejects if no socket is open yet.
   const close = (): unknown =>
-    connection.destroy ? connection.destroy() : connection.disconnect!()
+    connection.destroy ? connection.destroy() : connection.disconnect!().catch(() => {})
   let isReady = false
   /** A cluster that cannot log in rejects `connect` only with "All the root nodes are unavailable". */
   let loginError: Error | undefined
@@ -341,8 +353,8 @@ async function openNodeRedis(
     connection.nodeClient ? connectToPrimaries(connection) : [connection]
   return {
     run: connection.nodeClient
-      ? withSlotMigrationRetry(createNodeRedisRunner(connection))
-      : // `sendCommand` skips the driver's argument parser, but cannot route by key.
+      ? withSlotMigrationRetry(createClusterRunner(connection))
+      : // `sendCommand` skips the driver's argument parser.
         createRunner((command, script, keys, args) =>
           connection.sendCommand!([command, script, String(keys.length), ...keys, ...args]),
         ),
