@@ -106,6 +106,13 @@ describe.each([
     },
   )
 
+  test('that calls select() when it is ready does not get its first lock', async () => {
+    const client = closeAfterTest(new Client(server.url))
+    client.on('ready', () => void client.select(8))
+    const locks = closeAfterTest(connect(client, LONG_TIMEOUT))
+    await expect(locks.acquire('at startup')).rejects.toThrow('has called select(8)')
+  })
+
   test('that calls select() later keeps its locks, but gets no more', async () => {
     const client = closeAfterTest(new Client(server.url))
     const locks = closeAfterTest(connect(client, LONG_TIMEOUT))

@@ -95,6 +95,11 @@ export interface ClientSettings {
   readonly sentinel?: SentinelOptions | undefined
   /** Returns an error while the client is on another database. Absent if the driver hides that. */
   readonly checkDatabase?: () => BackendError | undefined
+  /**
+   * Rejects with that error once the client has connected, because an application may call
+   * `select()` in its `ready` listener. After one success, it checks no more.
+   */
+  readonly checkInitialDatabase?: () => Promise<void>
 }
 
 /** Opens connections with the options of a driver's client. */

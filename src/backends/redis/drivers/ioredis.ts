@@ -90,6 +90,7 @@ export interface IoRedisInternals {
 
 interface IoRedisConnection extends IoRedisLike, Omit<IoRedisInternals, 'lastNodeError'> {
   on(event: string | symbol, listener: (...args: never[]) => void): unknown
+  off(event: string, listener: () => void): unknown
   connect(): Promise<unknown>
   subscribe(channel: string): Promise<unknown>
   disconnect(): void
@@ -158,6 +159,9 @@ const IO_REDIS_CLUSTER_OVERRIDES: object = {
   // all of them have failed.
   retryDelayOnTryAgain: 10,
 }
+
+/** The longest that the first lock waits for the application's client, which may be stuck. */
+const READY_TIMEOUT_MS = 1000
 
 export function isIoRedis(client: object): client is IoRedisLike {
   return 'defineCommand' in client
@@ -260,7 +264,10 @@ function readSettings(client: IoRedisConnection): ClientSettings {
     database,
     clientKeyPrefix: options.keyPrefix || options.redisOptions?.keyPrefix,
     sentinel: getSentinelOptions(client),
-    ...(!isCluster && { checkDatabase: () => checkDatabase(client, database) }),
+    ...(!isCluster && {
+      checkDatabase: () => checkDatabase(client, database),
+      checkInitialDatabase: createInitialCheck(client, database),
+    }),
   }
 }
 
@@ -277,6 +284,29 @@ function checkDatabase(client: IoRedisConnection, database: number): BackendErro
   // A client that has never connected has selected nothing.
   if (client.status !== 'ready') return undefined
   return createUnreadableClientError('this client of ioredis', 'redis://host:6379/0')
+}
+
+function createInitialCheck(client: IoRedisConnection, database: number): () => Promise<void> {
+  let hasPassed = false
+  return async () => {
+    if (hasPassed) return
+    if (['connecting', 'connect'].includes(client.status)) await waitForReady(client)
+    const error = checkDatabase(client, database)
+    if (error) throw error
+    hasPassed = true
+  }
+}
+
+function waitForReady(client: IoRedisConnection): Promise<void> {
+  return new Promise((resolve) => {
+    const finish = (): void => {
+      timer.cancel()
+      client.off('ready', finish)
+      resolve()
+    }
+    const timer = realRuntime.after(READY_TIMEOUT_MS, finish)
+    client.on('ready', finish)
+  })
 }
 
 function getSentinelOptions(client: IoRedisLike): SentinelOptions | undefined {
