@@ -183,7 +183,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     name: 'file',
     title: 'holdfast/file',
     summary: 'a smaller entry point with only the `file:` backend',
-    guide: 'recipes.md#file-locks-in-cli-tools',
+    guide: 'recipes/cli-file-locks.md',
   },
   { name: 'ui', title: 'holdfast/ui', summary: 'the dashboard', guide: 'monitoring.md' },
   {

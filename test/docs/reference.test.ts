@@ -239,7 +239,10 @@ describe('the documents', () => {
   })
 
   test('are all in the index', () => {
-    const listed = readLinks('docs/README.md').map(({ path }) => path)
+    const listed = [
+      ...readLinks('docs/README.md'),
+      ...readLinks('docs/recipes.md').filter(({ path }) => path.startsWith('docs/recipes/')),
+    ].map(({ path }) => path)
     expect(pages.filter((page) => page !== 'docs/README.md' && !listed.includes(page))).toEqual([])
   })
 

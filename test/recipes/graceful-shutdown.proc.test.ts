@@ -198,7 +198,7 @@ test('both NestJS programs close the locks in the same hook', () => {
 
 test('the recipe for a web server completes the requests in flight', async () => {
   const port = await freePort()
-  const code = findProgram('docs/recipes.md', 'x-user')
+  const code = findProgram('docs/recipes/one-request-per-user.md', 'x-user')
   const program = new Host('one').runExample(code, { PORT: String(port) })
 
   const { statuses, count } = await terminateUnderLoad(program, port)
@@ -212,7 +212,7 @@ test('the recipe for BullMQ leaves the jobs that it has not fetched in the queue
   await addJobs()
   const program = new Host('one')
     .writeFile('mail.mjs', APP)
-    .runExample(findProgram('docs/recipes.md', 'bullmq'))
+    .runExample(findProgram('docs/recipes/bullmq-tenants.md', 'bullmq'))
   await program.waitForStdout('mail finished')
   program.kill('SIGTERM')
 

@@ -89,7 +89,7 @@ async function countWaiters(): Promise<number> {
 const REDIS_COMMAND = `${REDIS_CLI} -p ${server.port}`
 
 // test/recipes/scheduled-job.proc.test.ts runs it.
-findRecipe('docs/recipes.md', 'locks.job(')
+findRecipe('docs/recipes/nightly-job.md', 'locks.job(')
 
 describe('a cron job once on three hosts', () => {
   /** @param start the job on one host */
@@ -112,7 +112,7 @@ describe('a cron job once on three hosts', () => {
     )
 
   const { env, job } = parseCrontab(
-    findRecipe('docs/recipes.md', 'holdfast run report')
+    findRecipe('docs/recipes/crontab.md', 'holdfast run report')
       .replace("'0 3 * * *'", '@daily')
       .replace('Europe/Berlin', NOON_TIME_ZONE),
   )
@@ -229,7 +229,7 @@ describe('one leader among three, and on SIGTERM the next one leads', () => {
 
   const SCHEDULER = `trap 'echo ends; exit 0' TERM; echo leads; while :; do sleep 0.02; done`
 
-  const yaml = findRecipe('docs/recipes.md', 'kind: Deployment')
+  const yaml = findRecipe('docs/recipes/leader-among-pods.md', 'kind: Deployment')
   test('by a Deployment', async () => {
     const command = JSON.parse(/command: (\[.*\])/.exec(yaml)![1]!) as string[]
     const [, name, value] = /env: \[\{ name: "(\w+)", value: "(.*)" \}\]/.exec(yaml)!
@@ -249,7 +249,7 @@ describe('one leader among three, and on SIGTERM the next one leads', () => {
     )
   })
 
-  const callbacks = findRecipe('docs/recipes.md', 'onStartedLeading')
+  const callbacks = findRecipe('docs/recipes/leader-among-pods.md', 'onStartedLeading')
   test('with callbacks', async () => {
     const scheduler = `export const scheduler = { start: () => console.log('leads'), stop: () => console.log('ends') }`
     await expectHandovers(
@@ -325,7 +325,7 @@ test('three workers share the shards, and take over from a killed and a stopped 
   await waitForEvenShares([survivor])
 })
 
-const webServer = findRecipe('docs/recipes.md', 'createServer')
+const webServer = findRecipe('docs/recipes/one-request-per-user.md', 'createServer')
 test('one request at a time for each user, in several web servers', async () => {
   const ports = await Promise.all([freePort(), freePort(), freePort()])
   for (const [index, host] of createThreeHosts().entries())
@@ -374,7 +374,7 @@ test('a web server reports a committed write as a success, even if its lease was
   expect({ body, stored: await database.get('points:ada') }).toEqual({ body: '1', stored: '1' })
 })
 
-const reservation = findRecipe('docs/recipes.md', './orders.mjs')
+const reservation = findRecipe('docs/recipes/reservation.md', './orders.mjs')
 describe('a reservation across two requests', () => {
   /** The buyer `slow` stalls before its write, until the test pushes to the list `resume`. */
   const ORDERS = `
@@ -445,7 +445,7 @@ describe('a reservation across two requests', () => {
   })
 })
 
-const workflow = findRecipe('docs/recipes.md', 'GITHUB_ENV')
+const workflow = findRecipe('docs/recipes/deploy-lock.md', 'GITHUB_ENV')
 describe('a deploy lock across CI steps', () => {
   /** Runs each step in its own shell, as GitHub Actions does, and returns their results. */
   async function runPipeline(host: Host, deploy = 'true'): Promise<ExitResult[]> {
@@ -503,7 +503,7 @@ describe('a deploy lock across CI steps', () => {
 
 test('a throttle in a shell runs its command once', async () => {
   const line = findHelpExample('acquire', 'one alert')
-  expect(readPage('docs/recipes.md')).toContain(line)
+  expect(readPage('docs/recipes/throttling.md')).toContain(line)
   const results = await Promise.all(
     createThreeHosts().map(
       (host) =>
@@ -547,20 +547,20 @@ describe('short recipes, on three hosts at the same time', () => {
     return results.flatMap(({ stdout }) => stdout.split('\n').filter((line) => line !== ''))
   }
 
-  const payment = findRecipe('docs/recipes.md', './provider.mjs')
+  const payment = findRecipe('docs/recipes/idempotent-payments.md', './provider.mjs')
   test('a payment runs once', async () => {
     const provider = `export const charge = async ({ idempotencyKey }) => console.log(idempotencyKey)`
     expect(await runOnThreeHosts(payment, 'provider.mjs', provider)).toEqual(['invoice:42'])
   })
 
-  const cache = findRecipe('docs/recipes.md', './prices.mjs')
+  const cache = findRecipe('docs/recipes/cache-stampede.md', './prices.mjs')
   test('a cache is filled once', async () => {
     const pricesModule = `export async function makePrices() { console.log('makes'); await new Promise((done) => setTimeout(done, 200)); return 7 }`
     const driver = `\nconst all = await Promise.all([prices(), prices()]); if (all.join() !== '7,7') throw all; process.exit()`
     expect(await runOnThreeHosts(cache, 'prices.mjs', pricesModule, driver)).toEqual(['makes'])
   })
 
-  const throttle = findRecipe('docs/recipes.md', './webhooks.mjs')
+  const throttle = findRecipe('docs/recipes/throttling.md', './webhooks.mjs')
   test('a throttle sends one webhook for each customer, even after the sender has exited', async () => {
     const webhooks = `export const sendWebhook = async (customer) => console.log(customer)`
     const driver = `\nfor (const each of ['ada', 'bob', 'ada']) await notify(each); await locks.close()`
@@ -571,7 +571,7 @@ describe('short recipes, on three hosts at the same time', () => {
     expect(await locks.tryAcquire('webhook:ada')).toBeUndefined()
   })
 
-  const paidApiRecipe = findRecipe('docs/recipes.md', './paid-api.mjs')
+  const paidApiRecipe = findRecipe('docs/recipes/concurrency-limit.md', './paid-api.mjs')
   test('two calls to a paid API at a time', async () => {
     const api = `import { work } from './counts.mjs'\nexport const ask = () => work('calls')`
     const driver = `\nconsole.log(Math.max(...(await Promise.all([1, 2, 3, 4].map(askInTurn)))) <= 2); process.exit()`
@@ -582,7 +582,7 @@ describe('short recipes, on three hosts at the same time', () => {
     ])
   })
 
-  const tenants = findRecipe('docs/recipes.md', './mail.mjs')
+  const tenants = findRecipe('docs/recipes/bullmq-tenants.md', './mail.mjs')
   test('one job at a time for each tenant', async () => {
     const mail = `import { work } from './counts.mjs'
       export const send = async ({ data }) => console.log('sent', data.tenant, await work(data.tenant))`
@@ -638,7 +638,7 @@ describe('operating and testing a job', () => {
 const connectForTest = (target: string | Redis) => closeAfterTest(connect(target))
 
 describe('renewing and releasing by workflow ID', () => {
-  const recipe = findRecipe('docs/recipes.md', 'acquireFor')
+  const recipe = findRecipe('docs/recipes/workflow-id.md', 'acquireFor')
   const load = () =>
     runModule<'acquireFor' | 'renewFor' | 'releaseFor'>(recipe, {
       Redis,
@@ -676,7 +676,7 @@ describe('renewing and releasing by workflow ID', () => {
 })
 
 describe('holding a lock while work makes progress', () => {
-  const recipe = findRecipe('docs/recipes.md', 'importAll')
+  const recipe = findRecipe('docs/recipes/renew-on-progress.md', 'importAll')
 
   test('excludes a rival during each batch, and then releases', async () => {
     const rivals: unknown[] = []
@@ -719,7 +719,7 @@ describe('holding a lock while work makes progress', () => {
 })
 
 describe('learning the role at startup', () => {
-  const recipe = findRecipe('docs/recipes.md', 'roleKnown')
+  const recipe = findRecipe('docs/recipes/leader-or-follower.md', 'roleKnown')
 
   /** Starts a replica, and returns the role that it prints. */
   const startReplica = (name: string, client = connectForTest(server.url)) =>
@@ -763,7 +763,7 @@ describe('learning the role at startup', () => {
 })
 
 describe('failing open', () => {
-  const recipe = findRecipe('docs/recipes.md', 'withOptionalLock')
+  const recipe = findRecipe('docs/recipes/fail-open.md', 'withOptionalLock')
   async function load(url: string, wait: string) {
     const scope = { connect: () => connectForTest(url), console: { warn() {} } }
     const code = recipe.replace(`'2s'`, `'${wait}'`)

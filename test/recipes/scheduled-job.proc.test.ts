@@ -21,7 +21,7 @@ import type { Program } from './helpers/host.ts'
 import { Host, createThreeHosts } from './helpers/host.ts'
 import { NIGHTLY, adaptNightlyJob, makeReportDue } from './helpers/nightly-job.ts'
 
-const RECIPE = readCodeBlocks('docs/recipes.md').find(({ code }) => code.includes('locks.job('))!
+const RECIPE = readCodeBlocks('docs/recipes/nightly-job.md')[0]!
 
 /** An operator should see no stack trace in the log if nothing is wrong. */
 const STACK_TRACE = /^\s+at /m

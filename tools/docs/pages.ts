@@ -36,7 +36,9 @@ export const pages: readonly string[] = [
 ].sort()
 
 /** The pages whose programs in JavaScript run in test/recipes. */
-export const RECIPE_PAGES: readonly string[] = ['docs/recipes.md']
+export const RECIPE_PAGES: readonly string[] = pages.filter((path) =>
+  path.startsWith('docs/recipes/'),
+)
 
 /** The Chinese pages. Their snippets equal the English ones, so they are not run again. */
 export const chinesePages: readonly string[] = documents.filter((path) =>
