@@ -7,7 +7,7 @@
  */
 export type { IoRedisLike, NodeRedisLike, RedisLike } from '../backends/redis/drivers/index.ts'
 export type { Mode } from '../core/request/options.ts'
-export { etcdCondition } from './etcd.ts'
+export { etcdCondition, etcdConditions } from './etcd.ts'
 export type { EtcdCondition } from './etcd.ts'
 export type { PostgresFencingOptions } from './idle-timeout.ts'
 export { redisGuard } from './redis.ts'

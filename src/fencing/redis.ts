@@ -8,13 +8,14 @@ import type { RunScript, Script } from '../backends/redis/drivers/connection.ts'
 import type { RedisLike } from '../backends/redis/drivers/index.ts'
 import { createScript } from '../backends/redis/drivers/connection.ts'
 import { createScriptRunner } from '../backends/redis/drivers/index.ts'
+import type { MultiLease } from '../core/lease/lease.ts'
 import type { Duration } from '../util/duration.ts'
 import { ArgumentTypeError, BackendError, StaleFencingTokenError } from '../errors.ts'
 import { checkOptionNames, parseFiniteDuration, parsePositiveDuration } from '../util/validate.ts'
 import { describeValue } from '../util/format.ts'
 import { getErrorMessage } from '../util/error-info.ts'
-import type { Holder } from './token-rule.ts'
-import { validateHolder } from './token-rule.ts'
+import type { Holder, ValidatedHolder } from './token-rule.ts'
+import { listHolders, validateHolder } from './token-rule.ts'
 
 /** An argument of a Redis command. Numbers are sent as strings. */
 export type RedisValue = string | number | bigint
@@ -53,7 +54,7 @@ export interface GuardedScriptInput {
 /**
  * Checks a fencing token and runs a Lua script, atomically. Created by `RedisGuard.script()`.
  *
- * @param holder - The lease, or its prefix, name and fencing token.
+ * @param holder - A lease on one or several names, or a {@link Holder} from another process.
  * @param input - The script's keys and arguments.
  * @returns The script's reply.
  * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
@@ -61,17 +62,19 @@ export interface GuardedScriptInput {
  * @throws Any error of the Redis client.
  */
 export type GuardedScript<Reply = unknown> = (
-  holder: Holder,
+  holder: Holder | MultiLease,
   input?: GuardedScriptInput,
 ) => Promise<Reply>
 
 /**
  * Creates a guard that runs Redis commands on behalf of a lock holder, and rejects both reads and
- * writes if the holder's fencing token is stale. The lock itself may be on any backend.
+ * writes if the holder's fencing token is stale. The lock itself may be on any backend. With a
+ * lease on several names, one stale token rejects the call, and nothing is written.
  *
  * In a cluster, the data must be in the hash slot of the lock's full name. For the lock `account:7`
  * of a client with the prefix `shop:`, use the key `shop:account:7`, or any key that contains
- * `{shop:account:7}`.
+ * `{shop:account:7}`. The names of one lease need a common hash tag, as in `{bank}:account:7`.
+ * Otherwise, the call rejects with `INVALID_ARGUMENT`.
  *
  * Its methods reject with `INVALID_CONFIG` if a lock has no stored tokens and the server's
  * `maxmemory-policy` can evict them: any `allkeys` policy, or a `volatile` one with `tokenTtl`.
@@ -103,9 +106,9 @@ export function redisGuard(client: RedisLike, options: RedisGuardOptions = {}): 
 
 const OPTION_NAMES: ReadonlySet<string> = new Set(['tokenTtl'])
 
-// A Lua function that checks and records a fencing token, by the rule in `token-rule.ts`. It
-// returns nil if the token is accepted, and an error reply otherwise. With a `ttlMs` of 0, the
-// recorded tokens never expire. Tokens are below 2^53, so Lua's numbers represent them exactly.
+// Lua functions that check and record a fencing token, by the rule in `token-rule.ts`. `checkToken`
+// returns nil if the token is accepted, and the reason otherwise. With a `ttlMs` of 0, the recorded
+// tokens never expire. Tokens are below 2^53, so Lua's numbers represent them exactly.
 //
 // A missing record means a new name only if the server cannot have evicted it. So the policy is read
 // in that case, and only then. A server that denies INFO is trusted.
@@ -116,16 +119,16 @@ local function getEvictingPolicy(ttlMs)
   return info:match('maxmemory_policy:(allkeys%S+)')
     or ttlMs ~= '0' and info:match('maxmemory_policy:(volatile%S+)')
 end
-local function checkToken(key, token, mode, ttlMs)
-  local stored = redis.call('HMGET', key, 'x', 's')
+local function checkToken(stored, token, mode, ttlMs)
   local policy = not stored[2] and getEvictingPolicy(ttlMs)
-  if policy then return redis.error_reply('EVICTABLETOKEN ' .. policy) end
+  if policy then return 'EVICTABLETOKEN ' .. policy end
   local maxExclusive = stored[1] or '0'
   local maxAny = stored[2] or '0'
   local minAccepted = mode == 'exclusive' and maxAny or maxExclusive
-  if tonumber(token) < tonumber(minAccepted) then
-    return redis.error_reply('STALETOKEN ' .. minAccepted)
-  end
+  if tonumber(token) < tonumber(minAccepted) then return 'STALETOKEN ' .. minAccepted end
+end
+local function recordToken(key, stored, token, mode, ttlMs)
+  local maxAny = stored[2] or '0'
   if mode == 'exclusive' then
     redis.call('HSET', key, 'x', token, 's', token)
   elseif tonumber(token) > tonumber(maxAny) then
@@ -141,19 +144,29 @@ end
 `
 
 /**
- * Creates a script that checks the token and then runs `body`, which sees only its own `KEYS` and
- * `ARGV`.
+ * Creates a script that checks every token, then records them, and then runs `body`, which sees only
+ * its own `KEYS` and `ARGV`. Redis undoes no write, and a token that a rejected call had recorded
+ * would stay.
  *
- * The key that stores the accepted fencing tokens is last in `KEYS`, because a sharding proxy
- * routes a script by its first key, and the script must run where the data is.
+ * `ARGV` begins with the TTL, the number of names, and a token and a mode for each name. The keys
+ * that store the accepted tokens are last in `KEYS`, because a sharding proxy routes a script by its
+ * first key, and the script must run where the data is.
  */
 function createGuardedScript(body: string): Script {
   return createScript(`${CHECK_TOKEN_LUA}
-local rejection = checkToken(KEYS[#KEYS], ARGV[1], ARGV[2], ARGV[3])
-if rejection then return rejection end
+local ttlMs, nameCount = ARGV[1], tonumber(ARGV[2])
+local keyCount, stored = #KEYS - nameCount, {}
+for i = 1, nameCount do
+  stored[i] = redis.call('HMGET', KEYS[keyCount + i], 'x', 's')
+  local reason = checkToken(stored[i], ARGV[2 * i + 1], ARGV[2 * i + 2], ttlMs)
+  if reason then return redis.error_reply(reason .. ' ' .. (i - 1)) end
+end
+for i = 1, nameCount do
+  recordToken(KEYS[keyCount + i], stored[i], ARGV[2 * i + 1], ARGV[2 * i + 2], ttlMs)
+end
 return (function(KEYS, ARGV)
 ${body}
-end)({ unpack(KEYS, 1, #KEYS - 1) }, { unpack(ARGV, 4) })`)
+end)({ unpack(KEYS, 1, keyCount) }, { unpack(ARGV, 2 * nameCount + 3) })`)
 }
 
 const CHECK_ONLY_SCRIPT = createGuardedScript(`return 'OK'`)
@@ -178,7 +191,7 @@ export class RedisGuard {
    * Checks and records the fencing token without running a command. Commands that you send
    * afterwards are not atomic with this check.
    *
-   * @param holder - The lease, or its prefix, name and fencing token.
+   * @param holder - A lease on one or several names, or a {@link Holder} from another process.
    * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
    * @throws Any error of the Redis client.
@@ -197,14 +210,14 @@ export class RedisGuard {
    * client.disconnect()
    * ```
    */
-  async check(holder: Holder): Promise<void> {
+  async check(holder: Holder | MultiLease): Promise<void> {
     await this.#runGuardedScript(CHECK_ONLY_SCRIPT, holder, [], [])
   }
 
   /**
    * Checks the fencing token and runs `GET`, atomically.
    *
-   * @param holder - The lease, or its prefix, name and fencing token.
+   * @param holder - A lease on one or several names, or a {@link Holder} from another process.
    * @param key - The key to read.
    * @returns The value, or `null` if the key does not exist.
    * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
@@ -225,14 +238,14 @@ export class RedisGuard {
    * client.disconnect()
    * ```
    */
-  async get(holder: Holder, key: string): Promise<string | null> {
+  async get(holder: Holder | MultiLease, key: string): Promise<string | null> {
     return this.call<string | null>(holder, 'GET', key)
   }
 
   /**
    * Checks the fencing token and runs `SET`, atomically.
    *
-   * @param holder - The lease, or its prefix, name and fencing token.
+   * @param holder - A lease on one or several names, or a {@link Holder} from another process.
    * @param key - The key to write.
    * @param value - The new value.
    * @param options - Further arguments of `SET`, such as `'PX', 5000`.
@@ -256,7 +269,7 @@ export class RedisGuard {
    * ```
    */
   async set(
-    holder: Holder,
+    holder: Holder | MultiLease,
     key: string,
     value: RedisValue,
     ...options: readonly RedisValue[]
@@ -269,7 +282,7 @@ export class RedisGuard {
    * commands, use {@link RedisGuard.script}.
    *
    * @typeParam Reply - The type of the reply. Not checked at run time.
-   * @param holder - The lease, or its prefix, name and fencing token.
+   * @param holder - A lease on one or several names, or a {@link Holder} from another process.
    * @param command - A command whose first argument is its only key.
    * @param key - The key.
    * @param args - The remaining arguments.
@@ -293,7 +306,7 @@ export class RedisGuard {
    * ```
    */
   async call<Reply = unknown>(
-    holder: Holder,
+    holder: Holder | MultiLease,
     command: string,
     key: string,
     ...args: readonly RedisValue[]
@@ -353,32 +366,47 @@ export class RedisGuard {
 
   async #runGuardedScript(
     script: Script,
-    holder: Holder,
+    holder: Holder | MultiLease,
     keys: readonly string[],
     args: readonly RedisValue[],
   ): Promise<unknown> {
-    const { name, fullName, fencingToken, mode } = validateHolder(holder)
+    const holders = listHolders(holder).map(validateHolder)
     if (!Array.isArray(keys) || !Array.isArray(args))
       throw new ArgumentTypeError('keys and args must be arrays')
     for (const key of keys) checkNonEmptyString(key, 'a key')
     const scriptArgs = [
-      String(fencingToken),
-      mode,
       String(this.#tokenTtlMs),
+      String(holders.length),
+      ...holders.flatMap(({ fencingToken, mode }) => [String(fencingToken), mode]),
       ...args.map(encodeValue),
     ]
+    const tokenKeys = holders.map(({ fullName }) => getFencingTokenKey(fullName))
     try {
-      return await this.#runScript(script, [...keys, getFencingTokenKey(fullName)], scriptArgs)
+      return await this.#runScript(script, [...keys, ...tokenKeys], scriptArgs)
     } catch (error) {
-      const message = getErrorMessage(error)
-      const policy = /^EVICTABLETOKEN (\S+)/.exec(message)?.[1]
-      if (policy) throw createEvictionError(name, policy)
-      const latestToken = /^STALETOKEN (\d+)/.exec(message)?.[1]
-      throw latestToken
-        ? new StaleFencingTokenError(name, fencingToken, BigInt(latestToken), { cause: error })
-        : error
+      throw toGuardError(error, holders)
     }
   }
+}
+
+/** Explains a rejection by the guard's script or by a cluster, and returns other errors as they are. */
+function toGuardError(cause: unknown, holders: readonly ValidatedHolder[]): unknown {
+  const message = getErrorMessage(cause)
+  if (message.startsWith('CROSSSLOT')) return createCrossSlotError(holders)
+  const [, reason, detail = '', index] = /^(EVICTABLE|STALE)TOKEN (\S+) (\d+)/.exec(message) ?? []
+  const holder = holders[Number(index)]
+  if (!holder) return cause
+  return reason === 'STALE'
+    ? new StaleFencingTokenError(holder.name, holder.fencingToken, BigInt(detail), { cause })
+    : createEvictionError(holder.name, detail)
+}
+
+function createCrossSlotError(holders: readonly ValidatedHolder[]): ArgumentTypeError {
+  const names = holders.map(({ fullName }) => `"${fullName}"`).join(', ')
+  return new ArgumentTypeError(
+    `redis: the fencing tokens of ${names} and the keys of this call are in different hash slots; ` +
+      'put one hash tag in all of these lock names and keys, as in {bank}:account:1 and {bank}:account:2',
+  )
 }
 
 /**

@@ -10,6 +10,7 @@
  *
  * The guard never reads `checked_at`. It lets an operator delete the rows of unused names.
  */
+import type { MultiLease } from '../core/lease/lease.ts'
 import { ArgumentTypeError, BackendError, StaleFencingTokenError } from '../errors.ts'
 import {
   DEFAULT_SCHEMA,
@@ -21,7 +22,7 @@ import { checkFunction, checkOptionNames } from '../util/validate.ts'
 import type { PostgresFencingOptions } from './idle-timeout.ts'
 import { formatIdleTimeoutColumn, parseIdleTimeout, resolveIdleTimeoutMs } from './idle-timeout.ts'
 import type { Holder, ValidatedHolder } from './token-rule.ts'
-import { validateHolder } from './token-rule.ts'
+import { listHolders, validateHolder } from './token-rule.ts'
 import { describeValue } from '../util/format.ts'
 
 /** The databases that {@link sqlGuard} supports. `'mysql'` also covers MariaDB. */
@@ -289,7 +290,7 @@ export class SqlGuard {
    * Checks and records the fencing token, using a synchronous driver. Call it first in the
    * transaction that reads and writes your data, and roll back if it throws.
    *
-   * @param holder - The lease, or its prefix, name and fencing token.
+   * @param holder - A lease on one or several names, or a {@link Holder} from another process.
    * @param query - Runs a statement in that transaction, and returns its rows.
    * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
@@ -316,7 +317,7 @@ export class SqlGuard {
    * })
    * ```
    */
-  check(holder: Holder, query: SqlQuery<SqlRows>): void
+  check(holder: Holder | MultiLease, query: SqlQuery<SqlRows>): void
   /**
    * Checks and records the fencing token, using an asynchronous driver. Call it first in the
    * transaction that reads and writes your data, and roll back if it rejects.
@@ -324,7 +325,7 @@ export class SqlGuard {
    * On PostgreSQL, it also sets the transaction's idle timeout, by default to the lease's TTL. See
    * {@link PostgresFencingOptions.idleTimeout}.
    *
-   * @param holder - The lease, or its prefix, name and fencing token.
+   * @param holder - A lease on one or several names, or a {@link Holder} from another process.
    * @param query - Runs a statement in that transaction, and returns a promise of its rows.
    * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
@@ -360,15 +361,28 @@ export class SqlGuard {
    * })
    * ```
    */
-  check(holder: Holder, query: SqlQuery<PromiseLike<SqlRows>>): Promise<void>
-  check(holder: Holder, query: SqlQuery<SqlRows | PromiseLike<SqlRows>>): void | PromiseLike<void> {
+  check(holder: Holder | MultiLease, query: SqlQuery<PromiseLike<SqlRows>>): Promise<void>
+  check(
+    holder: Holder | MultiLease,
+    query: SqlQuery<SqlRows | PromiseLike<SqlRows>>,
+  ): void | PromiseLike<void> {
+    return listHolders(holder).reduce<void | PromiseLike<void>>(
+      (previous, each) => thenMaybeAsync(previous, () => this.#checkName(each, query)),
+      undefined,
+    )
+  }
+
+  #checkName(
+    holder: Holder,
+    query: SqlQuery<SqlRows | PromiseLike<SqlRows>>,
+  ): void | PromiseLike<void> {
     const validated = validateHolder(holder)
     checkFunction(query, 'check')
     if (this.#isEngineCheckPending)
       return thenMaybeAsync(query(SHOW_TABLE_SQL, []), (rows) => {
         assertInnoDb(rows)
         this.#isEngineCheckPending = false
-        return this.check(holder, query as SqlQuery<PromiseLike<SqlRows>>)
+        return this.#checkName(holder, query)
       })
     const { fullName, fencingToken, mode } = validated
     const name = this.#isNameHexEncoded ? Buffer.from(fullName).toString('hex') : fullName

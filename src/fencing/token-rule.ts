@@ -11,6 +11,7 @@
  *
  * `redis.ts` and `sql.ts` implement the rule in Lua and SQL. One test suite covers all guards.
  */
+import type { InternalLease, MultiLease } from '../core/lease/lease.ts'
 import type { Mode } from '../core/request/options.ts'
 import { checkName } from '../util/validate.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
@@ -20,16 +21,16 @@ import { describeValue } from '../util/format.ts'
  * The lock holder on whose behalf a guard accesses a resource. Every `Lease` and `DetachedLease` is
  * a `Holder`, also after a round trip through JSON.
  *
- * Build one by hand for one lock of a `MultiLease`, or for a token that was received from another
- * process. A guard tracks tokens by the lock's full name, which is `prefix + name`.
+ * Build one by hand for a token that was received from another process. A guard tracks tokens by
+ * the lock's full name, which is `prefix + name`.
  *
  * @example
  * ```ts
  * import { connect } from 'holdfast'
  * import type { Holder } from 'holdfast/fencing'
  *
- * await connect({ prefix: 'shop:' }).run(['a', 'b'], ({ prefix, fencingTokens }) => {
- *   const holder: Holder = { prefix, name: 'a', fencingToken: fencingTokens.get('a')! }
+ * await connect({ prefix: 'shop:' }).run('a', ({ prefix, fencingToken }) => {
+ *   const holder: Holder = { prefix, name: 'a', fencingToken: String(fencingToken) }
  *   console.log(holder)
  * })
  * ```
@@ -71,6 +72,15 @@ export interface ValidatedHolder {
 const FENCING_TOKEN_LIMIT = 2n ** 53n
 
 /**
+ * Returns one holder for each name of a lease, and at least one. They are sorted, because one order
+ * for all transactions keeps them from deadlocking on the rows of the tokens.
+ */
+export function listHolders(lease: Holder | MultiLease): readonly Holder[] {
+  const { parts } = Object(lease) as Partial<InternalLease>
+  return parts?.toSorted((a, b) => (a.name < b.name ? -1 : 1)) ?? [lease as Holder]
+}
+
+/**
  * Validates a holder and normalizes its mode.
  *
  * @throws `TypeError` or `RangeError` if it is invalid or belongs to a semaphore.
@@ -82,10 +92,7 @@ export function validateHolder(holder: Holder): ValidatedHolder {
     )
   const { prefix, name, mode = 'exclusive' } = holder
   if ((holder as { readonly fencingTokens?: unknown }).fencingTokens && name === undefined)
-    throw new ArgumentTypeError(
-      'the lease has several names; check each one, with ' +
-        '{ prefix: lease.prefix, name, fencingToken: lease.fencingTokens.get(name) }',
-    )
+    throw new ArgumentTypeError('this is a copy of a lease on several names; pass the lease itself')
   checkName(name, "the holder's name")
   if (typeof prefix !== 'string')
     throw new ArgumentTypeError(

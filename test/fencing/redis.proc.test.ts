@@ -57,6 +57,32 @@ describe.each(clients)('%s', (title, open) => {
 
   testGuard(async (name) => createRedisRegister(guard, `{${name}}:${suffix}`), { runs: 15 })
 
+  test.each(['a', 'b'])(
+    'a lease on several names writes no token and no data if %s is stale',
+    async (taken) => {
+      const prefix = `{${suffix}-${taken}}`
+      const other = taken === 'a' ? 'b' : 'a'
+      const locks = closeAfterTest(connect('memory:', { prefix }))
+      const write = guard.script(`return redis.call('MSET', KEYS[1], ARGV[1], KEYS[2], ARGV[2])`)
+      const keys = [prefix + taken, prefix + other]
+      const earlier = await locks.run(other, (lease) => lease)
+      const stale = await locks.run(['a', 'b'], (lease) => lease)
+      const later = await locks.run(taken, (lease) => lease)
+      await guard.check(later)
+      await expect(write(stale, { keys, args: [1, 2] })).rejects.toMatchObject({
+        code: 'STALE_FENCING_TOKEN',
+        lockName: taken,
+      })
+      expect(await guard.get(earlier, prefix + other)).toBe(null)
+
+      const current = await locks.acquire(['a', 'b'])
+      await write(current, { keys, args: [1, 2] })
+      for (const holder of [earlier, later])
+        await expect(guard.check(holder)).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN' })
+      expect(await Promise.all(keys.map((key) => guard.get(current, key)))).toEqual(['1', '2'])
+    },
+  )
+
   test('GET, SET and DEL, and any other command', async () => {
     const name = `plain:${suffix}`
     const key = `{${name}}`
@@ -275,6 +301,20 @@ test.each([
     expect(await unprefixedClient.hget(`${keyPrefix}holdfast:fencing:{mine}`, 'x')).toBe(
       String(lease.fencingToken),
     )
+  },
+)
+
+test.each(clients.filter(([name]) => name.includes('cluster')))(
+  '%s: names in different slots get an error whose hash tag works',
+  async (_, open) => {
+    const guard = redisGuard(await open(), { tokenTtl: '1m' })
+    const locks = closeAfterTest(connect(server.url))
+    const write = (names: string[]) => locks.run(names, (lease) => guard.set(lease, names[0]!, 1))
+    const error = (await write(['account:1', 'account:2']).catch(
+      (thrown: unknown) => thrown,
+    )) as Error
+    expect(error).toMatchObject({ code: 'INVALID_ARGUMENT' })
+    expect(await write([...error.message.match(/\{\S+/g)!])).toBe('OK')
   },
 )
 

@@ -102,6 +102,21 @@ describe('a client with a prefix', () => {
   })
 })
 
+test.each(['a', 'b'])('a lease on several names is rejected if %s is stale', async (taken) => {
+  const database = new DatabaseSync(':memory:')
+  database.exec(guard.schema)
+  const query = (sql: string, params: (string | bigint)[]) => database.prepare(sql).all(...params)
+  const locks = closeAfterTest(connect('memory:'))
+  const both = await locks.run(['a', 'b'], (lease) => lease)
+  expect(guard.check(both, query)).toBeUndefined()
+  await locks.run(taken, (lease) => guard.check(lease, query))
+  const rejection = { code: 'STALE_FENCING_TOKEN', lockName: taken }
+  expect(() => guard.check(both, query)).toThrow(expect.objectContaining(rejection))
+  await expect(guard.check(both, async (...call) => query(...call))).rejects.toMatchObject(
+    rejection,
+  )
+})
+
 test('a driver may return bigints, strings or promises', async () => {
   const database = new DatabaseSync(':memory:')
   database.exec(guard.schema)

@@ -23,9 +23,7 @@ test('every kind of lease is a holder, except a permit', async () => {
       validateHolder({ prefix: '', name: 'b', fencingToken: multiLease.fencingTokens.get('b')! })
         .mode,
     ).toBe('exclusive')
-    expect(() => validateHolder(multiLease as never)).toThrow(
-      'the lease has several names; check each',
-    )
+    expect(() => validateHolder({ ...multiLease } as never)).toThrow('pass the lease itself')
   })
   const permit = await locks.semaphore('s', 2).acquire()
   expect(() => validateHolder(permit)).toThrow(

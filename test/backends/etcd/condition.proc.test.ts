@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../src/index.ts'
-import { etcdCondition } from '../../../src/fencing/index.ts'
+import { etcdCondition, etcdConditions } from '../../../src/fencing/index.ts'
 import { Etcd, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 
@@ -13,13 +13,17 @@ const connectLocks = (): Locks =>
 
 const base64 = (text: string): string => Buffer.from(text).toString('base64')
 
-/** Writes the balance while this condition is true, through the JSON interface of etcd. */
+/** Writes the balance while these conditions are true, through the JSON interface of etcd. */
 async function write(
   value: string,
-  { key, createRevision }: ReturnType<typeof etcdCondition>,
+  ...conditions: ReturnType<typeof etcdConditions>
 ): Promise<boolean> {
   const transaction = {
-    compare: [{ target: 'CREATE', key: base64(key), createRevision: String(createRevision) }],
+    compare: conditions.map(({ key, createRevision }) => ({
+      target: 'CREATE',
+      key: base64(key),
+      createRevision: String(createRevision),
+    })),
     success: [{ requestPut: { key: base64('balance'), value: base64(value) } }],
   }
   const response = await fetch(`${cluster.endpoints[0]}/v3/kv/txn`, {
@@ -74,4 +78,15 @@ test('the condition needs a lease on etcd', async () => {
   expect(() => etcdCondition(lease)).toThrow(expect.objectContaining({ code: 'INVALID_ARGUMENT' }))
   await lease.release()
   await memoryLocks.close()
+})
+
+test.each([0, 1])('a lease on two names writes nothing once name %i is lost', async (index) => {
+  const names = [`from:${index}`, `to:${index}`]
+  const locks = connectLocks()
+  const lease = await locks.acquire(names)
+  expect(() => etcdCondition(lease as never)).toThrow('use etcdConditions')
+  const conditions = etcdConditions(lease)
+  expect(await write('70', ...conditions)).toBe(true)
+  await locks.admin.forceRelease(names[index]!, lease.fencingTokens.get(names[index]!)!)
+  expect(await write('40', ...conditions)).toBe(false)
 })
