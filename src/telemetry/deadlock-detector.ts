@@ -97,7 +97,7 @@ export function describeSelfDeadlock(
 ): string {
   const isUpgrade = mode === 'exclusive' && ownLeases.some((lease) => lease.mode === 'shared')
   let advice =
-    'Locks are not reentrant. Acquire the lock only once: pass the lease to the inner function, or find it there with locks.current().'
+    'Locks are not reentrant. Acquire the lock only in the outer function, and pass the lease to an inner function that does not lock.'
   if (isUpgrade)
     advice =
       'A read lock cannot be upgraded. Acquire the write lock from the start, or release the read lock first and read again.'
