@@ -226,6 +226,8 @@ function blankTargetError(entryPoint: EntryPoint, target: unknown): BackendError
 }
 
 function unknownTargetError(entryPoint: EntryPoint, target: unknown): ArgumentTypeError {
+  if (typeof Object(target).compareAndSet === 'function')
+    return new ArgumentTypeError("connect got a custom store; import connect from 'holdfast/store'")
   const drivers = entryPoint.flatMap((definition) => definition.drivers).join(', ')
   const accepted =
     drivers === '' ? 'a URL or a backend' : `a URL, a backend, or a client of ${drivers}`

@@ -7,6 +7,7 @@
  */
 import type { Store } from '../backends/cas/index.ts'
 import { createStoreBackend } from '../backends/cas/index.ts'
+import { rejectUnsupportedClient } from '../backends/shared/unsupported-clients.ts'
 import type { ConnectOptions } from './config.ts'
 import { checkConnectOptions } from './config.ts'
 import type { Backend } from '../contract.ts'
@@ -48,6 +49,7 @@ export function connect(...args: [Store | Backend | string, ConnectOptions?]): L
   checkArguments(args, ['any', 'options'], "connect(store, { prefix: 'shop:' })")
   const [target, options = {}] = args
   checkConnectOptions(options)
+  rejectUnsupportedClient(target)
   const isStore = typeof target !== 'string' && !isBackend(target)
   return connectWith([], [isStore ? createStoreBackend(target, options.runtime) : target, options])
 }

@@ -17,6 +17,8 @@ import { DatabaseServer, MONGODB, MARIADB, POSTGRES } from '../harness/servers/d
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { startMariadb } from '../harness/servers/mariadb.ts'
 import { PACKAGES } from '../recipes/helpers/host.ts'
+import type { UpstashProxy } from '../harness/proxies/upstash-proxy.ts'
+import { startUpstashProxy } from '../harness/proxies/upstash-proxy.ts'
 import type { Dynalite } from '../harness/servers/dynalite.ts'
 import { isDynaliteMissing, startDynalite } from '../harness/servers/dynalite.ts'
 import { Etcd } from '../harness/servers/etcd.ts'
@@ -69,6 +71,7 @@ let home: string
 let compilerOutput: string
 let runCount = 0
 let redis: RedisServer
+let upstash: UpstashProxy
 let etcd: Etcd
 const hasPostgres = !DatabaseServer.isMissing(POSTGRES)
 let postgres: DatabaseServer | undefined
@@ -80,6 +83,7 @@ let dynalite: Dynalite | undefined
 
 beforeAll(async () => {
   redis = await RedisServer.start()
+  upstash = await startUpstashProxy(redis.port)
   etcd = await Etcd.start()
   if (hasPostgres) postgres = await DatabaseServer.start(POSTGRES)
   if (hasMariadb) mariadb = await startMariadb()
@@ -144,6 +148,7 @@ beforeAll(async () => {
 
 afterAll(async () => {
   rmSync(home, { recursive: true, force: true })
+  upstash.end()
   await Promise.all([redis, etcd].map((server) => server.end()))
   for (const server of [postgres, mariadb?.server, mongo, dynalite]) await server?.end()
 })
@@ -337,6 +342,8 @@ function createEnv(cwd: string): NodeJS.ProcessEnv {
     ...rest,
     ...etcdctl,
     ...dynalite?.env,
+    UPSTASH_REDIS_REST_URL: upstash.url,
+    UPSTASH_REDIS_REST_TOKEN: upstash.token,
     PATH,
     HOME: cwd,
     NODE_NO_WARNINGS: '1',

@@ -16,6 +16,7 @@ export interface ExitResult {
 /** The packages that recipes import besides holdfast. */
 export const PACKAGES: readonly string[] = [
   '@aws-sdk',
+  '@upstash',
   '@keyv',
   '@nestjs',
   'bullmq',
