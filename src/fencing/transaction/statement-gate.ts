@@ -162,6 +162,8 @@ export class StatementGate {
         const isMethod = typeof value === 'function' && key !== 'constructor'
         return isMethod ? new Proxy(value as Method, createHandler(key)) : value
       },
+      // A setter may write a private field, which the proxy lacks, as MikroORM's `schema` does.
+      set: (target, key, value) => Reflect.set(target, key, value),
     })
   }
 

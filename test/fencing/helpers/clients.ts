@@ -181,6 +181,27 @@ export async function openPrisma<Client extends PrismaClient = PrismaClient>(
   return prisma
 }
 
+interface Prisma8Client extends Prisma8Transaction {
+  transaction<T>(fn: (tx: Prisma8Transaction) => Promise<T>): Promise<T>
+}
+
+export async function openPrisma8(
+  target: Target,
+  clientOptions: object,
+): Promise<{ db: Prisma8Client; emitters: NodeJS.EventEmitter[] }> {
+  const requirePrisma8 = createRequire(join(await installPrisma8(), 'package.json'))
+  const builder = requirePrisma8('@prisma/orm-postgres/contract-builder')
+  const requiredCapabilities = [builder.postgres15, builder.postgresDriver].flat()
+  const { pool, emitters } = openPgPool(target, requirePrisma8('pg'))
+  const db = requirePrisma8('@prisma/orm-postgres/runtime').default({
+    contract: builder.defineContract({ requiredCapabilities }, () => ({ models: {} })),
+    pg: pool,
+    verifyContractSignature: false,
+    ...clientOptions,
+  })
+  return { db, emitters }
+}
+
 export async function openMikroOrm(
   { dialect, url, poolSize }: Omit<Target, 'isTextProtocol'>,
   entities: MikroOrm.EntitySchema[] = [],
@@ -189,6 +210,8 @@ export async function openMikroOrm(
   const { MikroORM } = requireSqlClient(`@mikro-orm/${driver}`) as typeof MikroOrm
   const orm: MikroOrm.MikroORM = await MikroORM.init({
     clientUrl: url,
+    // Instances with the same name would share their request context.
+    contextName: crypto.randomUUID(),
     entities,
     discovery: { warnWhenNoEntities: false },
     pool: { min: 0, max: poolSize },
@@ -268,17 +291,8 @@ export const CLIENTS: Readonly<Record<string, ClientKind>> = {
   'Prisma 8': defineClient<Prisma8Transaction>(
     { isBuiltIn: false, dialects: ['postgres'] },
     async (target) => {
-      const requirePrisma8 = createRequire(join(await installPrisma8(), 'package.json'))
-      const builder = requirePrisma8('@prisma/orm-postgres/contract-builder')
-      const requiredCapabilities = [builder.postgres15, builder.postgresDriver].flat()
-      const { pool, emitters } = openPgPool(target, requirePrisma8('pg'))
-      const db = requirePrisma8('@prisma/orm-postgres/runtime').default({
-        contract: builder.defineContract({ requiredCapabilities }, () => ({ models: {} })),
-        pg: pool,
-        verifyContractSignature: false,
-        // Every test would fail unless the guard turned this off.
-        transactionOptions: { timeout: 1 },
-      })
+      // Every test would fail unless the guard turned this timeout off.
+      const { db, emitters } = await openPrisma8(target, { transactionOptions: { timeout: 1 } })
       return {
         getDatabase: () => db,
         root: db,

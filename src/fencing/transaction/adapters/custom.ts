@@ -65,8 +65,8 @@ export function adaptCustom(dialect: ServerDialect, adapter: SqlAdapter<object>)
     transact: (use, gate) =>
       adapter.transact((tx) =>
         use({
-          query: (sql, params) =>
-            adapter.query(tx, inlineParams(dialect, sql, params)) as PromiseLike<SqlRows>,
+          query: async (sql, params) =>
+            lowerCaseColumns(await adapter.query(tx, inlineParams(dialect, sql, params))),
           async lend(fn) {
             const result = await fn(gate.wrapUnknown(tx))
             // postgres.js runs an array of lazy queries that the function returns.
@@ -76,6 +76,16 @@ export function adaptCustom(dialect: ServerDialect, adapter: SqlAdapter<object>)
         }),
       ),
   }
+}
+
+/** A client may rename the guard's columns, as postgres.js does with its `pascal` transform. */
+function lowerCaseColumns(rows: unknown): SqlRows {
+  if (!Array.isArray(rows)) return rows as SqlRows
+  return rows.map((row: unknown) =>
+    Object.fromEntries(
+      Object.entries(Object(row)).map(([name, value]) => [name.toLowerCase(), value]),
+    ),
+  )
 }
 
 /** Clients disagree on placeholders. The check has only a name and integers, in order. */
