@@ -9,7 +9,7 @@ export function runModule<Name extends string = never>(
   code: string,
   scope: object,
 ): Promise<Record<Name, (...args: unknown[]) => Promise<unknown>>> {
-  const names = [...code.matchAll(/^export (?:const|async function) (\w+)/gm)].map(
+  const names = [...code.matchAll(/^export (?:const|(?:async )?function) (\w+)/gm)].map(
     ([, name]) => name,
   )
   const body = code.replaceAll(/^import .*$|^export /gm, '')
