@@ -161,6 +161,8 @@ describe('the guide', () => {
       leftToExpire,
       withSemaphore,
       withSetNx,
+      // It runs in migrating-in-production.proc.test.ts.
+      ...getBlocks('From proper-lockfile'),
       bothLocks,
       bothElections,
     ])
