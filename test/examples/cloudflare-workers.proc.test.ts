@@ -9,6 +9,7 @@ import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { PRODUCTION_OPTIONS } from '../harness/helpers/production-options.ts'
 import { createCertificates } from '../harness/servers/certificates.ts'
 import { DatabaseServer, POSTGRES, pgbouncer } from '../harness/servers/database.ts'
 import { freePort } from '../harness/servers/free-port.ts'
@@ -43,6 +44,11 @@ const createEntry = (imports: string, connectLines: string): string => `
       await using locks = createClient(env)
       const { holders = [], waiters = [] } = (await locks.admin.inspect('rebuild')) ?? {}
       return { remainingMs: holders[0]?.remainingMs, hosts: [...holders, ...waiters].map(({ owner }) => owner.host) }
+    },
+    async forceRelease(env) {
+      await using locks = createClient(env)
+      const { holders } = await locks.admin.inspect('rebuild')
+      return await locks.admin.forceRelease('rebuild', holders[0].fencingToken)
     },
     shared: (env) => (shared ??= createClient(env)).run('shared', () => 'ok').catch((error) => error.code + ' ' + error.message),
   }
@@ -156,7 +162,9 @@ for (const [name, deploy, isServerMissing] of [
       await once(origin.listen(0, '127.0.0.1'), 'listening')
       deployment = await deploy()
       const { lines, config, packages } = deployment
-      const [imports = '', connectLines = ''] = lines.split('\n\n')
+      const [imports = '', connectLines = ''] = lines
+        .replace('{ ttl:', `{ ...${JSON.stringify(PRODUCTION_OPTIONS)}, ttl:`)
+        .split('\n\n')
       const REBUILD_URL = `http://127.0.0.1:${(origin.address() as AddressInfo).port}`
       worker = await Workerd.start({
         config: { ...CONFIG!, ...config, vars: { ...config.vars, REBUILD_URL } },
@@ -221,6 +229,24 @@ for (const [name, deploy, isServerMissing] of [
       rebuilds.pop()!.end('rebuilt')
       await expectClosed()
     })
+
+    test.each(['fails', 'loses its lease'])(
+      'a rebuild that %s is no success, and closes its client',
+      async (fault) => {
+        // workerd passes a broken connection on to the caller.
+        const isOk = fetch(worker.url).then(
+          ({ ok }) => ok,
+          () => false,
+        )
+        await expectOneRebuild()
+        const pending = rebuilds.pop()!
+        if (fault === 'fails') pending.destroy()
+        else await get('forceRelease')
+        expect(await isOk).toBe(false)
+        await expect.poll(() => pending.destroyed).toBe(true)
+        await expectClosed()
+      },
+    )
 
     test('a client that another request has used fails, and names the remedy', async () => {
       expect(await get('shared')).toBe('ok')

@@ -10,6 +10,7 @@ import { connect } from '../../src/index.ts'
 import { until } from '../cli/helpers/until.ts'
 import { RECIPE_SERVER, readCodeBlocks } from '../../tools/docs/pages.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { PRODUCTION_OPTIONS } from '../harness/helpers/production-options.ts'
 import { freePort } from '../harness/servers/free-port.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
 import type { Program } from './helpers/host.ts'
@@ -28,6 +29,10 @@ function findProgram(text: string): string {
 
 async function startServer(): Promise<RedisServer> {
   return closeAfterTest(await RedisServer.start())
+}
+
+function useProductionClient(code: string, url: string): string {
+  return code.replace(`'${RECIPE_SERVER}'`, `'${url}', ${JSON.stringify(PRODUCTION_OPTIONS)}`)
 }
 
 /** Most projects in TypeScript are ES modules, and their imports end in `.js`. */
@@ -71,7 +76,7 @@ test('Next.js: register starts the job', async () => {
     block.code.startsWith('// locks.ts'),
   )!
   const code = [
-    client.code.replace(RECIPE_SERVER, url),
+    useProductionClient(client.code, url),
     instrumentation.replace(/.*import\('.\/locks.js'\).*/, ''),
     'await register()',
   ].join('\n')
@@ -84,11 +89,11 @@ test('Next.js: register starts the job', async () => {
 
 const nestProgram = findProgram('@nestjs/core')
 
-/** Returns the NestJS program for a new server, on which its job is due. */
-async function prepareNestProgram(): Promise<string> {
-  const { url } = await startServer()
+/** Returns the NestJS program for a server, by default a new one, on which its job is due. */
+async function prepareNestProgram(server?: RedisServer): Promise<string> {
+  const { url } = server ?? (await startServer())
   await makeReportDue(closeAfterTest(connect(url)))
-  return adaptNightlyJob(nestProgram).replace(RECIPE_SERVER, url)
+  return useProductionClient(adaptNightlyJob(nestProgram), url)
 }
 
 test('NestJS: one replica runs the job, and another one retries it after a deploy', async () => {
@@ -107,6 +112,23 @@ test('NestJS: one replica runs the job, and another one retries it after a deplo
   expect(stderr).not.toMatch(/^ +at /m)
   await until(() => findReplicas(2).length > 0, 'a run of another replica')
   expect([findReplicas(1).length, findReplicas(2).length]).toEqual([1, 1])
+})
+
+test('NestJS: the job is retried after it throws, and after it loses its lease', async () => {
+  const server = await startServer()
+  const report = `export async function makeReport({ attempt, signal }) {
+      console.log('attempt', attempt)
+      if (attempt === 1) throw new Error('the report failed')
+      if (attempt === 2) await new Promise((done) => signal.addEventListener('abort', done))
+    }`
+  const replica = useEsModules(new Host('one'))
+    .writeFile('report.js', report)
+    .runExample(await prepareNestProgram(server))
+  await replica.waitForStdout('attempt 2')
+  const { admin } = closeAfterTest(connect(server.url))
+  const { holders } = (await admin.inspect('report'))!
+  expect(await admin.forceRelease('report', holders[0]!.fencingToken)).toBe(true)
+  await replica.waitForStdout('attempt 3')
 })
 
 test('NestJS: on SIGTERM, a job ends before a global module closes the database', async () => {
@@ -196,9 +218,9 @@ test('one conversation has one response at a time, until its stream has ended or
   const driver = `
     const ask = () => POST(new Request('http://here/', { headers: { 'x-chat': '7' } }))
     const first = await ask()
-    console.log(await ask().catch(({ code }) => code))
+    console.log((await ask()).status)
     console.log(await first.text())
-    const next = async () => ask().catch(() => new Promise((done) => setTimeout(done, 20)).then(next))
+    const next = async () => ask().then((response) => response.ok ? response : new Promise((done) => setTimeout(done, 20)).then(next))
     await (await next()).body.cancel()
     console.log(await (await next()).text())
     process.exit()`
@@ -206,7 +228,7 @@ test('one conversation has one response at a time, until its stream has ended or
   const { stdout, stderr } = await useEsModules(new Host('one'))
     .writeFile('agent.js', agent)
     .runExample(code).ended
-  expect([stdout, stderr]).toEqual(['LOCK_BUSY\nhello\nhello\n', ''])
+  expect([stdout, stderr]).toEqual(['409\nhello\nhello\n', ''])
 })
 
 const generatorRecipe = findProgram('./words.js')
