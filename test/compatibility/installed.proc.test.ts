@@ -161,13 +161,17 @@ describe.runIf(IS_MATRIX)('each in a project of its own:', { timeout: 900_000 },
       const instrumentation = readCodeBlocks('docs/frameworks.md').find(({ code }) =>
         code.includes('NEXT_RUNTIME'),
       )!
+      const client = readCodeBlocks('docs/frameworks.md').find(({ code }) =>
+        code.startsWith('// locks.ts'),
+      )!
       const prefix = `${bundler}:`
       const { admin } = closeAfterTest(connect(getServerUrl('redis'), { prefix }))
       const { directory, command } = await createProject(
         'ioredis next@16 react@19 react-dom@19 typescript@5 @types/react@19 @types/node@24',
         {
           'app/layout.tsx': `export default ({ children }: { children: React.ReactNode }) => <html><body>{children}</body></html>`,
-          'instrumentation.ts': instrumentation.code.replace(
+          'instrumentation.ts': instrumentation.code.replace('./locks.js', './locks'),
+          'locks.ts': client.code.replace(
             `'${RECIPE_SERVER}'`,
             `'${getServerUrl('redis')}', { prefix: '${prefix}' }`,
           ),
