@@ -9,6 +9,7 @@ import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { PRODUCTION_OPTIONS } from '../harness/helpers/production-options.ts'
 import { createCertificates } from '../harness/servers/certificates.ts'
 import { DatabaseServer, POSTGRES, pgbouncer } from '../harness/servers/database.ts'
@@ -253,6 +254,25 @@ for (const [name, deploy, isServerMissing] of [
       expect(await get('shared')).toMatch(/^INVALID_CONFIG .* connect\(\) inside the handler/)
     })
   })
+
+test.skipIf(isMissing)('a stalled TLS handshake causes no uncaught exception', async () => {
+  const server = closeAfterTest(await RedisServer.start())
+  server.freeze()
+  const code = `
+    import { connect } from 'holdfast/redis'
+    export default {
+      async fetch() {
+        const locks = connect('rediss://localhost:${server.port}', { wait: '2s' })
+        return new Response(await locks.run('a', () => 'ok').catch(({ code }) => code))
+      },
+    }`
+  const files = { 'index.js': code }
+  const worker = closeAfterTest(
+    await Workerd.start({ config: CONFIG!, packages: ['ioredis'], files }),
+  )
+  expect(await (await fetch(worker.url)).text()).toBe('UNAVAILABLE')
+  expect(worker.output).not.toContain('uncaught exception')
+})
 
 describe.skipIf(isMissing)('in workerd', () => {
   let worker: Workerd

@@ -53,7 +53,9 @@ export class SocketConnector {
       // A Redis server without TLS never replies to a TLS handshake, because it waits for a
       // newline. If the handshake stalls, send a plaintext PING on a second socket to detect this.
       const timer = realRuntime.after(PLAINTEXT_PROBE_DELAY_MS, () => {
-        const probe = connect(options).unref()
+        const probe = connect(options)
+        // In Cloudflare Workers, `unref` does not return the socket.
+        probe.unref()
         probe.once('data', () =>
           socket.destroy(new Error('it does not support SSL; write redis:// instead of rediss://')),
         )
