@@ -40,6 +40,7 @@ const withTestServer = (text: string): string => text.replaceAll(RECIPE_SERVER, 
 const PAGES_WITH_OWN_TESTS = [
   'docs/migrating.md',
   'docs/recipes/transfer-between-accounts.md',
+  'docs/recipes/load-shedding.md',
   'docs/fencing-tokens.md',
   'docs/frameworks.md',
   'docs/graceful-shutdown.md',
