@@ -5,6 +5,7 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { DefaultTheme, LocaleConfig } from 'vitepress'
+import { readRecipeMenu } from './recipes.ts'
 
 const PAGES = [
   'README',
@@ -19,6 +20,7 @@ export function chinese(folder: string): LocaleConfig<DefaultTheme.Config> {
   const translated = PAGES.map((page) => ({
     text: /^# (.+)$/m.exec(readFileSync(join(folder, `${page}.md`), 'utf8'))![1]!,
     link: page === 'README' ? '/zh/what-is-holdfast' : `/zh/${page}`,
+    ...(page === 'recipes' && { items: readRecipeMenu(folder, '/zh/'), collapsed: true }),
   }))
   const english = [
     { text: '全部文档', link: '/documents' },

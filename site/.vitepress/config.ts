@@ -7,6 +7,7 @@ import { LOGO_DATA_URL } from '../../src/ui/icon.ts'
 import { toAnchor } from '../../tools/docs/pages.ts'
 import { REFERENCE_PAGES } from '../reference/pages.ts'
 import { chinese } from './chinese.ts'
+import { readRecipeMenu } from './recipes.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
 const repository = process.env['GITHUB_REPOSITORY']
@@ -36,13 +37,17 @@ function linkOf(target: string, from: string): string {
 /** The menu, from the headings and the lists of docs/README.md. */
 function menu(): DefaultTheme.SidebarItem[] {
   const page = join(ROOT, 'docs/README.md')
+  const submenus: Record<string, DefaultTheme.SidebarItem[]> = {
+    'api/README.md': REFERENCE_PAGES.map(({ name, title }) => ({
+      text: title,
+      link: `/api/${name}.md`,
+    })),
+    'recipes.md': readRecipeMenu(dirname(page), '/'),
+  }
   const itemsOf = (list: string): DefaultTheme.SidebarItem[] =>
     [...list.matchAll(/^- \[(.+?)\]\((.+?)\).*((?:\n {2}.*)*)/gm)].map(
       ([, text, target, below]) => {
-        const items =
-          target === 'api/README.md'
-            ? REFERENCE_PAGES.map(({ name, title }) => ({ text: title, link: `/api/${name}.md` }))
-            : itemsOf(below!.replaceAll('\n  ', '\n'))
+        const items = submenus[target!] ?? itemsOf(below!.replaceAll('\n  ', '\n'))
         const item = { text: text!.replaceAll('`', ''), link: linkOf(target!, page) }
         return items.length === 0 ? item : { ...item, items, collapsed: true }
       },

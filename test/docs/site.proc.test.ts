@@ -6,7 +6,7 @@ import { gzipSync } from 'node:zlib'
 import type { Browser, Page } from 'playwright-core'
 import { chromium } from 'playwright-core'
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
-import { MAX_CODE_COLUMNS } from '../../tools/docs/pages.ts'
+import { MAX_CODE_COLUMNS, RECIPE_PAGES } from '../../tools/docs/pages.ts'
 import {
   BROWSER_SKIP_REASON,
   hasBrowser,
@@ -23,6 +23,7 @@ const BASE_URL = 'http://site.test/below/a/path/'
 const SEARCHES = {
   'fencing token': 'fencing-tokens',
   reentrant: 'locking',
+  'nested lock': 'locking',
   fairness: 'guarantees',
   FIFO: 'guarantees',
   watchdog: 'locking',
@@ -60,6 +61,10 @@ const FIRST_RESULTS = {
   'test job': 'scheduled-jobs',
   prisma: 'fencing-tokens',
   redlock: 'migrating',
+  singleflight: 'recipes/cache-stampede',
+  'load shedding': 'recipes/load-shedding',
+  OAuth: 'recipes/oauth-token-refresh',
+  runbook: 'troubleshooting',
 }
 
 const isMissing = !hasBrowser()
@@ -98,6 +103,9 @@ test('no link leads to a missing page, or to a missing heading', () => {
     ...readFileSync(join(SITE_DIR, 'llms.txt'), 'utf8').matchAll(/^- \[.*\]\((.*)\)$/gm),
   ]
   expect(llmsLinks.length).toBeGreaterThan(20)
+  expect(llmsLinks.map(([, page]) => `docs/${page!.replace('.html', '.md')}`)).toEqual(
+    expect.arrayContaining([...RECIPE_PAGES]),
+  )
   expect(llmsLinks.filter(([, page]) => !existsSync(join(SITE_DIR, page!)))).toEqual([])
 })
 
