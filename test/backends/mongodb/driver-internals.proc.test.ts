@@ -14,7 +14,7 @@ let server: DatabaseServer
 let url: string
 
 const tryLock = (target: string | MongoClient, name: string): Promise<unknown> =>
-  closeAfterTest(connect(target, { ttl: '1h' })).tryAcquire(name)
+  closeAfterTest(connect(target, { ttl: '1h', requestTimeoutMs: 60_000 })).tryAcquire(name)
 
 const CHECKS = {
   s: async () => {

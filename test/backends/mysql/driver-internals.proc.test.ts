@@ -19,7 +19,7 @@ let server: DatabaseServer
 let url: string
 
 const tryLock = (target: string | MysqlPool, name = 'a'): Promise<unknown> =>
-  closeAfterTest(connect(target, { ttl: '1h' })).tryAcquire(name)
+  closeAfterTest(connect(target, { ttl: '1h', requestTimeoutMs: 60_000 })).tryAcquire(name)
 
 async function expectSameLocksAsUrl(pool: MysqlPool): Promise<void> {
   const name = crypto.randomUUID()

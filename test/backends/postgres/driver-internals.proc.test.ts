@@ -40,7 +40,7 @@ useServer({
 const shopUrl = (): string => serverUrl().replace(/postgres$/, 'shop')
 const getInternals = (owner: object): PgInternals => owner as PgInternals
 const tryLock = (target: string | PostgresLike, name = 'a'): Promise<unknown> =>
-  closeAfterTest(connect(target, { ttl: '1h' })).tryAcquire(name)
+  closeAfterTest(connect(target, { ttl: '1h', requestTimeoutMs: 60_000 })).tryAcquire(name)
 
 async function expectSameLocks(client: PostgresLike, url: string): Promise<void> {
   const name = crypto.randomUUID()
