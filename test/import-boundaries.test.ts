@@ -17,7 +17,7 @@ const BACKENDS = `${SHARED}|backends/\\w+/(?:index|definition|url)`
 const ETCD_BASE = `${BASE}|${SHARED}|backends/etcd/key-space`
 const REDIS_BASE = `${BASE}|${ENGINE}|${SHARED}|backends/redis/(?:errors|url)`
 /** Only `drivers/index.ts` imports the adapters. */
-const REDIS_DRIVERS = 'backends/redis/drivers/(?:connection|index|load-driver|options)'
+const REDIS_DRIVERS = 'backends/redis/drivers/(?:clients|connection|index|load-driver|options)'
 /** The warnings that primitives report. The rest of telemetry/ is built on the public events. */
 const REPORTERS = 'telemetry/(?:deadlock-detector|slow-acquire)'
 const FEATURES = `core/.*|admin/.*|${REPORTERS}|primitives/.*|jobs/.*`
@@ -55,7 +55,7 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^backends\//, `${BASE}|${ENGINE}|${SHARED}`],
   [
     /^fencing\//,
-    `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection|backends/redis/drivers/(?:connection|index)|backends/etcd/key-space`,
+    `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection|backends/redis/drivers/(?:clients|connection|index)|backends/etcd/key-space`,
   ],
   [/^(?:http-status|index|locks|entries\/|telemetry\/|testing\/|ui\/)/, LIBRARY],
   // Like a custom store, these use only `holdfast/store`.

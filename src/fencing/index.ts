@@ -5,7 +5,7 @@
  *
  * @module holdfast/fencing
  */
-export type { IoRedisLike, NodeRedisLike, RedisLike } from '../backends/redis/drivers/index.ts'
+export type { IoRedisLike, NodeRedisLike, RedisLike } from '../backends/redis/drivers/clients.ts'
 export type { Mode } from '../core/request/options.ts'
 export { etcdCondition, etcdConditions } from './etcd.ts'
 export type { EtcdCondition } from './etcd.ts'

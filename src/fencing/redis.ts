@@ -5,7 +5,7 @@
  * `x`, and the greatest accepted token of any mode in `s`. See `token-rule.ts` for the rule.
  */
 import type { RunScript, Script } from '../backends/redis/drivers/connection.ts'
-import type { RedisLike } from '../backends/redis/drivers/index.ts'
+import type { RedisLike } from '../backends/redis/drivers/clients.ts'
 import { createScript } from '../backends/redis/drivers/connection.ts'
 import { createScriptRunner } from '../backends/redis/drivers/index.ts'
 import type { MultiLease } from '../core/lease/lease.ts'

@@ -1,11 +1,10 @@
 /** Chooses the adapter for an application's client, or for the driver that is installed. */
 import { BackendError } from '../../../errors.ts'
 import { rejectUnsupportedClient } from '../../shared/unsupported-clients.ts'
+import type { RedisLike } from './clients.ts'
 import type { ClientAdapter, RedisConnectionFactory, RunScript } from './connection.ts'
-import type { IoRedisLike } from './ioredis.ts'
 import { adaptIoRedis, createIoRedisClient, createIoRedisRunner, isIoRedis } from './ioredis.ts'
 import type { RedisDriverModule } from './load-driver.ts'
-import type { NodeRedisLike } from './node-redis.ts'
 import {
   adaptNodeRedis,
   createNodeRedisClient,
@@ -13,12 +12,6 @@ import {
   isNodeRedis,
 } from './node-redis.ts'
 import type { DirectLocation, TlsOptions } from './options.ts'
-
-export type { IoRedisLike } from './ioredis.ts'
-export type { NodeRedisLike } from './node-redis.ts'
-
-/** An ioredis or node-redis client. */
-export type RedisLike = IoRedisLike | NodeRedisLike
 
 /**
  * Adapts an ioredis or node-redis client for use as a connection template.

@@ -15,6 +15,7 @@ import {
   toRedisBackendError,
 } from '../errors.ts'
 import { SCHEMES } from '../url.ts'
+import type { IoRedisLike } from './clients.ts'
 import {
   SLOTS_TIMEOUT_MS,
   createRunner,
@@ -34,16 +35,6 @@ import type {
 import { SocketConnector } from './ioredis-connector.ts'
 import type { DirectLocation, TlsOptions } from './options.ts'
 import { formatSocketAddress, getCredentials } from './options.ts'
-
-/** The methods that holdfast needs from a `Redis` or `Cluster` client of ioredis. */
-export interface IoRedisLike {
-  evalsha(sha: string, keys: number, ...args: string[]): Promise<unknown>
-  eval(script: string, keys: number, ...args: string[]): Promise<unknown>
-  call(command: string, ...args: string[]): Promise<unknown>
-  duplicate(): unknown
-  defineCommand: unknown
-  readonly isCluster?: boolean
-}
 
 /**
  * The undocumented members of ioredis that this adapter uses.

@@ -15,6 +15,7 @@ import {
   throwRedisBackendError,
   toRedisBackendError,
 } from '../errors.ts'
+import type { NodeRedisLike } from './clients.ts'
 import {
   SLOTS_TIMEOUT_MS,
   createRunner,
@@ -31,17 +32,6 @@ import type {
 } from './connection.ts'
 import type { DirectLocation, TlsOptions } from './options.ts'
 import { formatSocketAddress, getCredentials, getServerNameOption } from './options.ts'
-
-/**
- * The methods that holdfast needs from a client of node-redis, created by `createClient` or
- * `createCluster`. Only `redisGuard` also accepts one from `createSentinel`.
- */
-export interface NodeRedisLike {
-  evalSha(sha: string, options: { keys: string[]; arguments: string[] }): Promise<unknown>
-  eval(script: string, options: { keys: string[]; arguments: string[] }): Promise<unknown>
-  duplicate(): unknown
-  readonly isOpen: boolean
-}
 
 /**
  * The undocumented members of node-redis that this adapter uses.

@@ -1,6 +1,6 @@
 /** Chooses how connections are opened: directly, or to the primary that sentinels name. */
 import type { ClientSettings, RedisConnectionFactory } from '../drivers/connection.ts'
-import type { RedisLike } from '../drivers/index.ts'
+import type { RedisLike } from '../drivers/clients.ts'
 import { adaptClient, createDirectClient } from '../drivers/index.ts'
 import type { RedisDriverModule } from '../drivers/load-driver.ts'
 import { loadRedisDriver } from '../drivers/load-driver.ts'
