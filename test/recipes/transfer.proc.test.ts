@@ -26,6 +26,15 @@ const UNGUARDED = `
     script: (lua) => (lease, { keys, args }) => redis.eval(lua, keys.length, ...keys, ...args),
   })`
 
+/** Lets a replica pause after `assertHeld`, where only the guard can stop it. */
+const PAUSING_BALANCES = `
+  import * as store from './store.mjs'
+  export const { readBalance } = store
+  export async function writeBalances(lease, ids, balances) {
+    await globalThis.beforeWrite?.(ids[0])
+    return store.writeBalances(lease, ids, balances)
+  }`
+
 const PRELUDE = `
   import { transfer, transferAll } from './transfer.mjs'
   const settle = (call) => call.then(() => 'ok', (error) => error.code ?? error.message)
@@ -38,7 +47,7 @@ const PRELUDE = `
 
 const PAUSED_REPLICA = `
   let others = []
-  globalThis.onFraudCheck = async (from) => {
+  globalThis.beforeWrite = async (from) => {
     if (from !== 'a') return
     others = startTransfers(199)
     await new Promise(setImmediate)
@@ -105,11 +114,9 @@ describe.each([
           'transfer.mjs',
           TRANSFER.replace(RECIPE_SERVER, url).replace("wait: '20s'", `ttl: '${ttl}'`),
         )
-        .writeFile('balances.mjs', balancesCode.replace(RECIPE_SERVER, url))
-        .writeFile(
-          'fraud.mjs',
-          'export const checkForFraud = (from) => globalThis.onFraudCheck?.(from)',
-        )
+        .writeFile('balances.mjs', PAUSING_BALANCES)
+        .writeFile('store.mjs', balancesCode.replace(RECIPE_SERVER, url))
+        .writeFile('fraud.mjs', 'export const checkForFraud = () => {}')
         .writeFile('main.mjs', PRELUDE + main)
         .start([process.execPath, 'main.mjs'], env)
     return { start, readBalances }
