@@ -77,7 +77,9 @@ const FENCING_TOKEN_LIMIT = 2n ** 53n
  */
 export function listHolders(lease: Holder | MultiLease): readonly Holder[] {
   const { parts } = Object(lease) as Partial<InternalLease>
-  return parts?.toSorted((a, b) => (a.name < b.name ? -1 : 1)) ?? [lease as Holder]
+  // A holder from another process, such as a job's payload, may have its own field `parts`.
+  if (!parts?.[0]?.heldLock) return [lease as Holder]
+  return parts.toSorted((a, b) => (a.name < b.name ? -1 : 1))
 }
 
 /**

@@ -94,6 +94,15 @@ describe('a client with a prefix', () => {
     for (const prefix of ['', 'blog:']) check({ prefix, name: 'a', fencingToken: stale })
   })
 
+  test.each([[[]], [['a']], [3]])('a holder whose own field parts is %j is checked', (parts) => {
+    const check = createCheck()
+    const payload = { prefix: 'shop:', name: 'a', parts }
+    check({ ...payload, fencingToken: 9n })
+    expect(() => check({ ...payload, fencingToken: 1n })).toThrow(
+      expect.objectContaining({ code: 'STALE_FENCING_TOKEN' }),
+    )
+  })
+
   test('a holder without a prefix is neither compiled nor accepted', () => {
     // @ts-expect-error -- the prefix is required
     expect(() => createCheck()({ name: 'a', fencingToken: 1n })).toThrow(
