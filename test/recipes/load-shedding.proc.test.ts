@@ -20,6 +20,7 @@ const MAX_WAITERS = 8
 
 /** Numbers the orders by a read and a write, so overlapping sales would get the same number. */
 const STOCK_MODULE = `
+  import { connect } from 'holdfast'
   import { redisGuard } from 'holdfast/fencing'
   import { Redis } from 'ioredis'
   const guard = redisGuard(new Redis('${server.url}'))
@@ -27,6 +28,12 @@ const STOCK_MODULE = `
     if (item === 'broken') throw new Error('no such item')
     const order = Number(await guard.get(lease, 'sold:' + item)) + 1
     await guard.set(lease, 'sold:' + item, order)
+    const other = () => connect('${server.url}')
+    if (item === 'nested') await other().acquire(lease.name, { wait: 0 })
+    if (item === 'lost') {
+      await other().admin.forceRelease(lease.name, lease.fencingToken)
+      await lease.renew()
+    }
     return order
   }`
 
@@ -79,4 +86,10 @@ test('a sale that throws frees its place, and does not invite a retry', async ()
   const buy = await startReplica('one')
   for (let count = 0; count < 2 * MAX_WAITERS; count += 1)
     expect(await buy('broken')).toEqual({ status: 500, retryAfter: null, body: 'failed' })
+})
+
+test('a busy lock or a lost lease after the sale does not invite a retry', async () => {
+  const buy = await startReplica('one')
+  for (const item of ['nested', 'lost'])
+    expect(await buy(item)).toEqual({ status: 500, retryAfter: null, body: 'failed' })
 })

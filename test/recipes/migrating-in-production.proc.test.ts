@@ -4,6 +4,7 @@ import { mkdirSync, realpathSync, symlinkSync, writeFileSync } from 'node:fs'
 import { basename, join, relative } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { beforeEach, describe, expect, test } from 'vitest'
+import { connect as connectTo } from '../../src/index.ts'
 import { until } from '../cli/helpers/until.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
@@ -32,6 +33,18 @@ describe.each([
       return (await runModule<'saveAccount'>(code, scope)).saveAccount
     },
   })
+})
+
+test('holding both locks runs a lazy query only once', async () => {
+  let runCount = 0
+  const { saveAccount } = await runModule<'saveAccount'>(find('withAdvisoryLock'), {
+    connect: () => closeAfterTest(connectTo('memory:')),
+    withAdvisoryLock: (_id: string, callback: () => unknown) => callback(),
+    // oxlint-disable-next-line unicorn/no-thenable -- like the queries of Drizzle and Knex
+    save: () => ({ then: (resolve: (count: number) => void) => resolve((runCount += 1)) }),
+  })
+  await saveAccount('7')
+  expect(runCount).toBe(1)
 })
 
 describe('from SET NX', () => {

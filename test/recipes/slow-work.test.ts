@@ -222,7 +222,7 @@ describe('a cache', () => {
       .fn<() => Promise<string>>(async () => 'new')
       .mockImplementationOnce(() => service.sleep(90_000).then(() => 'old'))
     const [a, b] = await service.startTwo<'prices'>(readRecipe('makePrices'), {
-      createKeyv: () => cache,
+      createKeyv: () => Object.assign(cache, { on() {} }),
       makePrices,
     })
     const outcomes = await service.settle(

@@ -85,6 +85,17 @@ describe('a cache', () => {
     expect(commands.length).toBeLessThan(100)
   })
 
+  test('survives the loss of its connection', async () => {
+    const own = closeAfterTest(await RedisServer.start())
+    const { prices } = await start<'prices'>('makePrices', {
+      createKeyv: () => closeAfterTest(createKeyv(own.url)),
+      makePrices: async () => 7,
+    })
+    await prices()
+    await closeAfterTest(new Redis(own.port)).call('CLIENT', 'KILL', 'TYPE', 'normal')
+    expect(await prices()).toBe(7)
+  })
+
   test('calls a failing source once for each replica, and recovers', async () => {
     const makePrices = vi.fn<() => Promise<number>>(fail)
     const replicas = await startCaches(makePrices)
