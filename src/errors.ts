@@ -6,7 +6,7 @@
  * holdfast, and users see them as their base class.
  */
 import { brandErrors } from './util/brand-errors.ts'
-import { formatDuration, formatElapsed } from './util/format.ts'
+import { formatDuration } from './util/format.ts'
 import { toJsonRecord } from './util/json.ts'
 
 /**
@@ -91,8 +91,8 @@ export class LockBusyError extends HoldfastError {
       readonly maxWaiters?: number | undefined
       /** Describes the outage that has filled the queue up to `maxWaiters`. */
       readonly outage?: string | undefined
-      /** How long the holder has had the lock, if that suggests a hang. */
-      readonly longHoldMs?: number | undefined
+      /** Sentences that name the cause of a timeout and its remedy, if the cause is known. */
+      readonly advice?: string | undefined
       /** A sentence that says when the holder's lease expires. */
       readonly expiryHint?: string | undefined
       /** Sentences that explain that the caller waits for itself. They replace the usual advice. */
@@ -115,7 +115,7 @@ export class LockBusyError extends HoldfastError {
 function describeBusyLock(
   details: NonNullable<ConstructorParameters<typeof LockBusyError>[1]>,
 ): [problem: string, ...advice: (string | undefined)[]] {
-  const { holder, waitedMs = 0, ahead, maxWaiters, outage, longHoldMs, expiryHint } = details
+  const { holder, waitedMs = 0, ahead, maxWaiters, outage, advice, expiryHint } = details
   if (maxWaiters !== undefined)
     return [
       `has too many waiters: this client has reached the call's maxWaiters of ${maxWaiters}`,
@@ -134,9 +134,8 @@ function describeBusyLock(
   return [
     `was not granted within ${formatDuration(waitedMs)}${position}${held}`,
     expiryHint,
-    longHoldMs === undefined
-      ? 'Try again, or set a longer wait.'
-      : `It has been held for ${formatElapsed(longHoldMs)}, so its holder may hang: see docs/troubleshooting.md#a-lock-is-stuck.`,
+    advice ??
+      'Either a holder is slow, or there are too many callers. Try again, or see docs/troubleshooting.md#a-lock-is-stuck.',
   ]
 }
 
@@ -401,7 +400,8 @@ export type AnyHoldfastError =
  * The call got no lock, so the work has not started:
  *
  * - `LOCK_BUSY` ({@link LockBusyError}): the lock was not granted within `wait`, because it has
- *   another holder, or the request was queued under overload. Retry, or set a longer `wait`.
+ *   another holder, or the request was queued under overload. It is safe to retry. A longer `wait`
+ *   helps behind a slow holder, but not under overload.
  * - `UNAVAILABLE`: the server did not respond in time, has no free connection, or is a replica.
  *   Check `cause`, and retry. The server may still have granted, renewed or released a detached
  *   lease. From a guard: the transaction lost its connection, and wrote nothing.

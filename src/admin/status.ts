@@ -7,14 +7,18 @@ import {
   getSinceRenewalMsIfOverdue,
   isDetachedOwner,
   isLongHold,
+  sanitizeDurationMs,
 } from '../core/request/owner-info.ts'
+import { findWaitCause } from '../core/wait/wait-cause.ts'
 import { findJobRun } from '../jobs/status.ts'
 import type { JobStatus } from '../jobs/types.ts'
 import type { LockStatus } from './admin.ts'
 import type { Status } from './statuses.ts'
-import { compareStatuses, getWorseStatus } from './statuses.ts'
+import { getWorseStatus } from './statuses.ts'
 
-const LONG_WAIT_MS = 60_000
+/** Applies to a caller without a `wait`, and to one whose version does not store its `wait`. */
+const DEFAULT_LONG_WAIT_MS = 60_000
+const MIN_LONG_WAIT_MS = 1000
 
 export interface AssessedLock extends LockStatus {
   readonly status: Status
@@ -32,15 +36,21 @@ export function assessLocks(locks: readonly LockStatus[]): AssessedLock[] {
     const statuses = lock.holders.map((holder) => getHolderStatus(lock, holder))
     if (lock.error !== undefined) statuses.push('unreadable')
     if (isDeadlocked(lock, waits)) statuses.push('deadlock')
-    if (lock.kind !== 'election' && lock.waiters.some(({ ageMs }) => ageMs > LONG_WAIT_MS))
-      statuses.push('long-wait')
+    const longWaiter = lock.waiters.find(hasWaitedLong)
+    if (lock.kind !== 'election' && longWaiter) statuses.push(findWaitCause(lock, longWaiter.ageMs))
     if (lock.limits.length > 1) statuses.push('mixed-limits')
     return {
       ...lock,
-      status: statuses.sort(compareStatuses)[0] ?? 'free',
+      status: statuses.reduce(getWorseStatus, 'free'),
       waitsFor: getAwaitedLocks(lock, waits).map(({ name, kind }) => ({ name, kind })),
     }
   })
+}
+
+/** Whether a waiter has used over half of its `wait`. No reading shows those that have timed out. */
+function hasWaitedLong({ owner, ageMs }: Participant): boolean {
+  const thresholdMs = sanitizeDurationMs(owner.waitMs) / 2 || DEFAULT_LONG_WAIT_MS
+  return ageMs > Math.max(thresholdMs, MIN_LONG_WAIT_MS)
 }
 
 /** Returns the status of one holder, which shows who causes the status of a shared lock. */

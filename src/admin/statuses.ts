@@ -16,6 +16,8 @@ export type Status =
   | 'missed'
   | 'failing'
   | 'long-hold'
+  | 'slow-holder'
+  | 'overloaded'
   | 'long-wait'
   | 'mixed-limits'
   | 'running'
@@ -26,6 +28,9 @@ export type Status =
   | 'paused'
   | 'idle'
   | 'free'
+
+const LONG_WAIT =
+  'A caller has waited for over half of its wait limit (or a minute, if it has none)'
 
 /** Describes each status. If several apply, the first one in this table wins. */
 export const STATUSES: Readonly<Record<Status, StatusInfo>> = {
@@ -69,10 +74,20 @@ export const STATUSES: Readonly<Record<Status, StatusInfo>> = {
     explanation:
       "Held for over a minute, with no maxHold. The holder still renews its lease, but its work may hang or lack a release(). Search the holder's log for HOLDFAST_LONG_HOLD.",
   },
+  'slow-holder': {
+    label: 'Slow holder',
+    severity: 'warning',
+    explanation: `${LONG_WAIT}, mostly behind the same holder. Check whether that holder's work hangs. If such holds are normal, set a longer wait.`,
+  },
+  overloaded: {
+    label: 'Overloaded',
+    severity: 'warning',
+    explanation: `${LONG_WAIT}. The queue is long, and the lock has just changed hands. If this status persists, there are too many callers: shorten the work, split the lock into more names, or shed load with maxWaiters.`,
+  },
   'long-wait': {
     label: 'Long wait',
     severity: 'warning',
-    explanation: 'A caller has waited for over a minute. Check that the holder makes progress.',
+    explanation: `${LONG_WAIT}. Either a holder is slow, or there are too many callers. If the holder stays the same, check its work. If it keeps changing, reduce the load.`,
   },
   'mixed-limits': {
     label: 'Mixed limits',

@@ -5,6 +5,7 @@ import { assessJob, assessLocks } from '../../src/admin/status.ts'
 import type { Status } from '../../src/admin/statuses.ts'
 import { decodeOwnerInfo } from '../../src/core/request/owner-info.ts'
 import type { Locks } from '../../src/index.ts'
+import { Timing } from '../../src/runtime/timing.ts'
 import { createWorld, trackOutcome } from '../core/helpers.ts'
 
 const hang = (): Promise<never> => new Promise(() => {})
@@ -16,13 +17,14 @@ function createGate() {
 }
 
 function setUp() {
-  const { locks, time } = createWorld({ prefix: 'shop:' })
+  const { locks, time, peer } = createWorld({ prefix: 'shop:' })
   const listAfter = async (ms: number): Promise<LockStatus[]> => {
     await time.advance(ms)
     return Array.fromAsync(locks.admin.list())
   }
   const readAfter = async (ms: number) => toStatuses(await listAfter(ms))
-  return { locks, time, listAfter, readAfter }
+  const timing = new Timing(peer.runtime, false)
+  return { locks, time, timing, listAfter, readAfter }
 }
 
 function toStatuses(listing: readonly LockStatus[]): Record<string, Status> {
@@ -70,11 +72,66 @@ test('a long wait needs attention behind any holder, but the standby of an elect
   trackOutcome(locks.election('d').acquire())
   expect(await readAfter(59_000)).toEqual({ a: 'held', b: 'detached', c: 'running', d: 'leading' })
   expect(await readAfter(2000)).toEqual({
-    a: 'long-wait',
-    b: 'long-wait',
-    c: 'long-wait',
+    a: 'slow-holder',
+    b: 'slow-holder',
+    c: 'slow-holder',
     d: 'leading',
   })
+})
+
+test.for([
+  { wait: 20_000, thresholdMs: 10_000 },
+  { wait: 1500, thresholdMs: 1000 },
+  { wait: 200_000, thresholdMs: 100_000 },
+  { wait: Infinity, thresholdMs: 60_000 },
+])('a wait of $wait ms needs attention after $thresholdMs ms', async ({ wait, thresholdMs }) => {
+  const { locks, readAfter } = setUp()
+  await locks.acquire('a', { maxHold: '1h', wait: '5s' })
+  trackOutcome(locks.acquire('a', { maxHold: '1h', wait }))
+  expect(await readAfter(thresholdMs - 100)).toEqual({ a: 'held' })
+  expect(await readAfter(200)).toEqual({ a: 'slow-holder' })
+})
+
+const BOTH_CAUSES = /Either a holder is slow, or there are too many callers/
+
+test.for<[string, Status, { permits: number; callers: number; holdMs: number }, RegExp]>([
+  ['a hung holder', 'slow-holder', { permits: 1, callers: 50, holdMs: 50_000 }, /work hangs/],
+  ['hung permits', 'slow-holder', { permits: 3, callers: 50, holdMs: 50_000 }, /work hangs/],
+  // The waiters on the server have spent most of their time in the local queue.
+  ['brief holds', 'overloaded', { permits: 1, callers: 400, holdMs: 70 }, /maxWaiters/],
+  ['brief permits', 'overloaded', { permits: 3, callers: 300, holdMs: 310 }, /maxWaiters/],
+  ['a few slow holds', 'long-wait', { permits: 1, callers: 50, holdMs: 8000 }, BOTH_CAUSES],
+  ['a new holder', 'long-wait', { permits: 1, callers: 3, holdMs: 10_900 }, BOTH_CAUSES],
+])('a queue behind %s is %s, and LOCK_BUSY agrees', async ([, status, load, advice]) => {
+  const { locks, time, timing, readAfter } = setUp()
+  const semaphore = locks.semaphore('a', load.permits)
+  const work = () => timing.sleep(load.holdMs)
+  const calls = Array.from({ length: load.callers }, () =>
+    semaphore.run({ wait: '20s', maxHold: '1m' }, work).catch(String),
+  )
+  expect(await readAfter(9000)).toEqual({ a: 'held' })
+  expect(await readAfter(2000)).toEqual({ a: status })
+  const message = String(await time.runUntilSettled(calls.at(-1)!))
+  expect(message).toMatch(advice)
+  expect(message.includes('longer wait')).toBe(status === 'slow-holder')
+})
+
+test('the wait of a multi-lock includes its earlier names', async () => {
+  const { locks, readAfter } = setUp()
+  const first = await locks.acquire('a')
+  await locks.acquire('b')
+  trackOutcome(locks.acquire(['a', 'b'], { wait: '20s' }))
+  await readAfter(9000)
+  await first.release()
+  expect(await readAfter(2000)).toEqual({ a: 'held', b: 'slow-holder' })
+})
+
+test('a queue behind another library, whose hold has no age, is not called overloaded', async () => {
+  const { locks, listAfter } = setUp()
+  for (let count = 0; count < 20; count += 1) trackOutcome(locks.acquire('a', { wait: '20s' }))
+  const [lock] = await listAfter(11_000)
+  const holder = { ...lock!.holders[0]!, heldMs: 0, owner: { foreignKey: 'a/1' } }
+  expect(toStatuses([{ ...lock!, holders: [holder] }])).toEqual({ a: 'long-wait' })
 })
 
 test('the holder of another library is never a long hold', async () => {

@@ -30,7 +30,12 @@ export interface OwnerInfo {
    * missing if the option was not set.
    */
   readonly maxHoldMs?: number | null
-  /** The milliseconds that the caller had already waited, if it had to queue again. */
+  /** The `wait` option of the call, in milliseconds. It is missing if that is 0 or unlimited. */
+  readonly waitMs?: number
+  /**
+   * The milliseconds that the call had waited before this request: in its client's local queue, in
+   * earlier attempts, or for the earlier names of a multi-lock.
+   */
   readonly waitedMs?: number
   /** The innermost lock that the caller held when it made the request. */
   readonly parentLock?: ParentLock
@@ -61,7 +66,7 @@ export interface Participant {
   readonly limit?: number
   /** Whether the participant excludes all others: a writer, a leader, or one with all permits. */
   readonly exclusive: boolean
-  /** The time since the caller began to wait, including earlier attempts. */
+  /** The time since the caller began to wait, including {@link OwnerInfo.waitedMs}. */
   readonly ageMs: number
   /** The time since the grant, or `undefined` for a waiter. */
   readonly heldMs: number | undefined
@@ -121,8 +126,10 @@ export const PARENT_PROCESS_LOCK: ParentLock | undefined =
 export const LONG_HOLD_MS = 60_000
 
 /** The options of a request that are stored in its metadata. */
-type DescribedOptions = Pick<ResolvedOptions, 'label' | 'ttlMs' | 'renewalTtlMs'> &
-  Partial<Pick<ResolvedOptions, 'maxHoldMs'>>
+interface DescribedOptions extends Pick<ResolvedOptions, 'label' | 'ttlMs' | 'renewalTtlMs'> {
+  readonly maxHoldMs?: number | undefined
+  readonly waitMs?: number | undefined
+}
 
 /** Encodes the metadata of one client's requests. */
 export class MetadataEncoder {
@@ -135,35 +142,40 @@ export class MetadataEncoder {
   }
 
   encode(options: DescribedOptions & Pick<LockType, 'permits' | 'limit'>, extra?: object): string {
-    const json = this.#encodeOwner(options, extra)
+    const json = extra ? this.#encodeOwner(options, extra) : this.#encodeCached(options)
     if (options.limit === undefined) return json
     // Appending the fields lets locks and semaphores share the cached result.
     return `${json.slice(0, -1)},"permits":${options.permits},"limit":${options.limit}}`
   }
 
-  #encodeOwner(
-    { label, ttlMs, renewalTtlMs, maxHoldMs }: DescribedOptions,
-    extra?: object,
-  ): string {
+  #encodeCached(options: DescribedOptions): string {
+    const { label, ttlMs, renewalTtlMs, maxHoldMs, waitMs } = options
     const cached = this.#cached
     const isCached =
       cached?.ttlMs === ttlMs &&
       cached.label === label &&
       cached.renewalTtlMs === renewalTtlMs &&
-      cached.maxHoldMs === maxHoldMs
-    if (isCached && !extra) return cached.json
-    const json = JSON.stringify({
+      cached.maxHoldMs === maxHoldMs &&
+      cached.waitMs === waitMs
+    if (isCached) return cached.json
+    const json = this.#encodeOwner(options)
+    this.#cached = { label, ttlMs, renewalTtlMs, maxHoldMs, waitMs, json }
+    return json
+  }
+
+  #encodeOwner(options: DescribedOptions, extra?: object): string {
+    const { label, ttlMs, renewalTtlMs, maxHoldMs, waitMs } = options
+    return JSON.stringify({
       ...this.#runtime.identity,
       label,
       ttlMs,
       renewalTtlMs,
       // JSON stores `Infinity` as `null`.
       maxHoldMs,
+      waitMs: sanitizeDurationMs(waitMs) || undefined,
       parentLock: PARENT_PROCESS_LOCK,
       ...extra,
     })
-    if (!extra) this.#cached = { label, ttlMs, renewalTtlMs, maxHoldMs, json }
-    return json
   }
 }
 

@@ -102,11 +102,13 @@ function encodeMetadata(
 ): string {
   const { options, caller, isAtWaiterLimit } = acquisition
   const traceparent = options.trace?.traceparent
-  if (isFirst && !isAtWaiterLimit && !traceparent) return encoder.encode(options, caller.metadata)
+  const waitedMs = Math.round(isFirst ? acquisition.earlierNamesWaitedMs : acquisition.callWaitedMs)
+  if (waitedMs === 0 && !isAtWaiterLimit && !traceparent)
+    return encoder.encode(options, caller.metadata)
   return encoder.encode(options, {
     ...caller.metadata,
     traceparent,
-    ...(!isFirst && { waitedMs: Math.round(acquisition.waitedMs) }),
+    ...(waitedMs > 0 && { waitedMs }),
     ...(isAtWaiterLimit && { isAtWaiterLimit }),
   })
 }

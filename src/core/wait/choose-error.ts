@@ -37,8 +37,8 @@ export interface Blockers {
   readonly ahead: number | undefined
   /** A description of the holder, if known. */
   readonly holder: string | undefined
-  /** How long the holder has had the lock, if that suggests a hang. */
-  readonly longHoldMs?: number | undefined
+  /** Sentences that name the cause of a timeout and its remedy, if the cause is known. */
+  readonly advice?: string | undefined
   /** A sentence that says when the holder's lease expires. */
   readonly expiryHint?: string | undefined
   /** Sentences that explain that the caller waits for itself. */

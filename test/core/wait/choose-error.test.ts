@@ -9,7 +9,8 @@ const TRY = { ...WITH_WAIT, waitMs: 0, hasExplicitTimeout: false }
 
 const BLOCKERS = { ahead: 2, holder: 'web-1 pid 7' }
 const REFUSED = new BackendError('UNAVAILABLE', 'connection refused')
-const BARE_TIMEOUT = '"a" was not granted within 8.0 s. Try again, or set a longer wait.'
+const BARE_TIMEOUT =
+  '"a" was not granted within 8.0 s. Either a holder is slow, or there are too many callers. Try again, or see docs/troubleshooting.md#a-lock-is-stuck.'
 
 interface Case {
   readonly when: string
@@ -37,7 +38,7 @@ test.each<Case & { readonly fields?: Partial<LockBusyError> }>([
     when: 'it is queued',
     wait: { blockers: { ...BLOCKERS, expiryHint: 'Its lease expires in 3 s.' } },
     message:
-      '"a" was not granted within 8.0 s (holders and waiters ahead: 2), and is held by web-1 pid 7. Its lease expires in 3 s. Try again, or set a longer wait.',
+      '"a" was not granted within 8.0 s (holders and waiters ahead: 2), and is held by web-1 pid 7. Its lease expires in 3 s. Either a holder is slow, or there are too many callers. Try again, or see docs/troubleshooting.md#a-lock-is-stuck.',
     fields: BLOCKERS,
   },
   {
