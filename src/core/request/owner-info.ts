@@ -245,9 +245,8 @@ export function formatOwner(owner: Partial<OwnerInfo>): string | undefined {
   const label = toSafeString(owner.label) || toSafeString(owner.user)
   const shownLabel =
     label.length > MAX_SHOWN_LABEL_LENGTH ? `${label.slice(0, MAX_SHOWN_LABEL_LENGTH)}…` : label
-  return hostAndPid && shownLabel
-    ? `${hostAndPid} (${shownLabel})`
-    : hostAndPid || shownLabel || undefined
+  if (!hostAndPid) return shownLabel || undefined
+  return shownLabel ? `${hostAndPid} (${shownLabel})` : hostAndPid
 }
 
 /**
