@@ -41,7 +41,8 @@ export interface CampaignOptions extends LeaseOptions {
     | undefined
   /**
    * Called with the current leader and then with each new one, which may be this process. It is not
-   * ordered with the other callbacks, and can miss a short term.
+   * ordered with the other callbacks, and can miss a short term. On etcd, it is also called when a
+   * Go leader changes its label with `Proclaim`. The fencing token then stays the same.
    */
   readonly onNewLeader?: ((leader: Leader) => unknown) | undefined
 }

@@ -23,19 +23,21 @@ export async function readLeader(
   return findLeader(await inspectQueue(client, name, queue))
 }
 
-/** Yields the current leader, and then each change. */
+/** Yields the current leader, and then each change of the term or of its label. */
 export async function* observeLeader(
   client: Client,
   name: string,
   queue: string,
   options: Omit<PollOptions, 'isWatching'>,
 ): AsyncGenerator<Leader | undefined> {
-  let lastToken: bigint | null | undefined = null
+  let lastIdentity: string | undefined
   const snapshots = pollQueueSnapshots(client, name, queue, { ...options, isWatching: true })
   for await (const snapshot of snapshots) {
     const current = findLeader(snapshot)
-    if (current?.fencingToken === lastToken) continue
-    lastToken = current?.fencingToken
+    // On etcd, a Go leader can change its label within a term, with `Proclaim`.
+    const identity = `${current?.fencingToken} ${current?.owner.label}`
+    if (identity === lastIdentity) continue
+    lastIdentity = identity
     yield current
   }
 }

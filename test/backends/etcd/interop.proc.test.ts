@@ -100,6 +100,22 @@ describe('etcdctl', () => {
     expect(await (await term).release()).toBe('released')
   })
 
+  test('observers and candidates follow a value that the leader proclaims', async () => {
+    const key = await startEtcdctl('elect', '/elections/moving', 'host:8080').readLine()
+    const election = connect().election('moving')
+    const reported: unknown[] = []
+    const candidate = election.campaign({ onNewLeader: ({ owner }) => reported.push(owner.label) })
+    const leaders = election.observe()
+    const { fencingToken } = (await leaders.next()).value
+    await expect.poll(() => reported, POLL_OPTIONS).toEqual(['host:8080'])
+    // `Proclaim` makes the same write.
+    await startEtcdctl('put', '--ignore-lease', key, 'host:9090').readLine()
+    const { value: proclaimed } = await leaders.next()
+    expect(proclaimed).toMatchObject({ fencingToken, owner: { label: 'host:9090' } })
+    await expect.poll(() => reported, POLL_OPTIONS).toEqual(['host:8080', 'host:9090'])
+    await candidate.stop()
+  })
+
   test('elect --listen prints the label of a leader, and no part of its owner token', async () => {
     const term = await connect().election('watched').acquire({ label: '10.0.0.8:8080' })
     const listener = startEtcdctl('elect', '--listen', '/elections/watched')
