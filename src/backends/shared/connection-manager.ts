@@ -228,6 +228,17 @@ export class ConnectionManager<Connection> {
     this.#startSetup()
   }
 
+  /**
+   * Stops using a connection whose server refuses requests. The next request reconnects. Requests
+   * in flight get a moment to receive their own replies, and then reject with `error`.
+   */
+  drain(connection: Connection, error: unknown): void {
+    if (connection !== this.currentConnection) return
+    this.#lastError = error
+    this.#retireCurrent()
+    this.#log?.debug(() => `disconnected: ${describeFailure(error)}`)
+  }
+
   /** Closes the connection and aborts all set-ups. The next request reconnects. */
   disconnect(error: unknown): void {
     for (const setup of this.#setups) this.#abortSetup(setup)
@@ -295,12 +306,17 @@ export class ConnectionManager<Connection> {
     this.#firstHedgeTimer?.cancel()
     for (const setup of this.#setups) if (setup !== winner) this.#abortSetup(setup)
     this.#setups = []
-    const replaced = this.#current
-    if (replaced) this.#runtime.after(DRAIN_MS, () => this.#closeConnection(replaced))
+    this.#retireCurrent()
     this.#current = { connection, closing: winner.closing, inFlight: new Set([() => {}]) }
     this.#pendingOpen?.resolve(this.#current)
     this.#pendingOpen = undefined
     this.#log?.debug(() => (this.#lastError === undefined ? 'connected' : 'reconnected'))
+  }
+
+  #retireCurrent(): void {
+    const retired = this.#current
+    this.#current = undefined
+    if (retired) this.#runtime.after(DRAIN_MS, () => this.#closeConnection(retired))
   }
 
   #handleSetupFailure(setup: Setup, error: unknown): void {

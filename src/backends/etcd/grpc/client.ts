@@ -318,6 +318,8 @@ export class EtcdClient {
       } catch (error) {
         if (isAuthTokenRejected(error)) this.#invalidateAuthToken(login)
         isRefused = isLeaderMissing(error)
+        // Closing at once would leave the outcome of concurrent calls unknown.
+        if (isRefused) this.#connectionManager.drain(connection, error)
         throw error
       }
     })

@@ -3,6 +3,7 @@ import { expect, test } from 'vitest'
 import type { Connection } from '../../../../src/backends/etcd/grpc/connection.ts'
 import { EtcdError, GRPC_STATUS } from '../../../../src/backends/etcd/grpc/errors.ts'
 import { EtcdBackend, EtcdClient } from '../../../../src/backends/etcd/index.ts'
+import { sleepFor } from '../../../../src/runtime/runtime.ts'
 import { SimulatedTime } from '../../../../src/testing/simulated.ts'
 import { connect } from '../../../harness/connect.ts'
 
@@ -29,4 +30,34 @@ test('a new client reports a missing leader within the default request timeout',
     error: { message: expect.stringContaining('no leader') },
   })
   await time.runUntilSettled(Promise.all([caller.close(), checker.close()]))
+})
+
+test('concurrent calls all wait for a leader, although the first refusal ends their connection', async () => {
+  const time = new SimulatedTime()
+  const runtime = time.runtime()
+  let hasLeader = false
+  runtime.after(500, () => (hasLeader = true))
+  const closings: AbortSignal[] = []
+  const client = new EtcdClient(
+    { endpoints: [LEADERLESS.endpoint] },
+    {
+      runtime,
+      resolveHost: async () => ['192.0.2.1'],
+      async connectionFactory(_url, _tls, _onClose, closing) {
+        closings.push(closing)
+        let callCount = 0
+        return {
+          ...LEADERLESS,
+          async call(method, requests) {
+            await sleepFor(runtime, ++callCount)
+            return hasLeader ? [] : LEADERLESS.call(method, requests)
+          },
+        }
+      },
+    },
+  )
+  const calls = ['a', 'b', 'c'].map((key) => client.call('Put', { key: Buffer.from(key) }))
+  await time.runUntilSettled(Promise.all(calls))
+  expect(closings.filter(({ aborted }) => !aborted)).toHaveLength(1)
+  client.close()
 })
