@@ -5,8 +5,8 @@
  * - **Flow control.** An adaptive window limits the commands in flight. The rest is queued by
  *   {@link Priority}.
  * - **Timeouts.** One watchdog timer applies the rules in `server-health.ts` to all commands.
- * - **Resending.** A command whose connection ends is resent once. It keeps its owner token, which
- *   makes the retry idempotent.
+ * - **Resending.** A command whose connection ends is resent, unless it fails twice in quick
+ *   succession or runs out of time. It keeps its owner token, which makes the retry idempotent.
  * - **Validation.** A result that breaks the contract becomes an error.
  * - **Async context.** The backend runs in the background context, because its batches and
  *   connections serve many callers.
@@ -119,7 +119,8 @@ class PendingCall implements Call {
   hasSlot = false
   /** Whether it has been answered, has timed out, or was withdrawn. */
   isSettled = false
-  mayResend = true
+  /** A failure before this time is final. */
+  mayResendAt: TimeoutInstant = DISTANT_PAST
   wasInterrupted = false
 
   constructor(
@@ -222,7 +223,7 @@ export class Dispatcher {
   /** Withdraws a command that was not sent yet, and prevents a resend of one that was. */
   cancel(call: Call): void {
     const pending = call as PendingCall
-    pending.mayResend = false
+    pending.mayResendAt = NEVER
     if (!pending.wasSent) this.#settle(pending)
   }
 
@@ -478,6 +479,7 @@ export class Dispatcher {
   /** Gives up everything that a call occupies or blocks. */
   #settle(call: PendingCall): void {
     call.isSettled = true
+    call.mayResendAt = NEVER
     if (call.backlogNode) this.#dequeue(call)
     this.#freeSlot(call)
     if (call.command?.op === 'release') this.#barrier.handleReleaseSettled(call.command.ref.name)
@@ -587,22 +589,21 @@ export class Dispatcher {
       call.command !== undefined &&
       this.#backend.resetConnections !== undefined &&
       (!(error instanceof BackendError) || error.code === 'UNAVAILABLE')
-    if (isConnectionError) call.wasInterrupted = true
-    if (isConnectionError && call.mayResend && !call.isSettled && this.#hasTimeToResend(call)) {
-      call.mayResend = false
-      this.#log.debug(() => `resending ${call.command?.op}: ${describeFailure(error)}`)
-      // It keeps its slot, unless it has given that up by stalling.
-      this.#batch.push(call)
-      this.#scheduleFlush()
-      return
+    if (isConnectionError) {
+      call.wasInterrupted = true
+      const now = this.#timing.timeouts.now()
+      const withinMs = this.#getWithinMs(call)
+      if (now >= call.mayResendAt && this.#health.hasTimeToResend(call.record, withinMs, now)) {
+        call.mayResendAt = this.#health.getNextResendAt(call.record, withinMs, now)
+        this.#log.debug(() => `resending ${call.command?.op}: ${describeFailure(error)}`)
+        // It keeps its slot, unless it has given that up by stalling.
+        this.#batch.push(call)
+        this.#scheduleFlush()
+        return
+      }
     }
     this.#settle(call)
     call.handler.onError(error)
-  }
-
-  #hasTimeToResend(call: PendingCall): boolean {
-    const now = this.#timing.timeouts.now()
-    return this.#health.hasTimeToResend(call.record, this.#getWithinMs(call), now)
   }
 
   // Watchdog

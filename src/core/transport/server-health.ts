@@ -30,6 +30,11 @@ export const MIN_SILENCE_MS = 250
 const RESET_FRACTION = 1 / 4
 /** The same for a new connection, whose set-up takes several round trips. */
 const NEW_CONNECTION_RESET_FRACTION = 0.9
+/**
+ * A resend after this share of a command's time is the last one. If all copies take equally long to
+ * fail, the caller then gets the error of the last copy, which says more than a timeout.
+ */
+const LAST_RESEND_FRACTION = 1 / 3
 /** A backend's silence may be this much shorter than a command's, which was issued a bit earlier. */
 const BACKEND_SILENCE_FRACTION = 0.9
 /** Contention counts as progress for this long. A distant client might never win a conflict. */
@@ -382,6 +387,16 @@ export class ServerHealth {
     return this.#resetAt > transmittedAt
       ? now < addMs(silentSince, withinMs * NEW_CONNECTION_RESET_FRACTION)
       : msBetween(silentSince, now) <= withinMs / 2
+  }
+
+  /**
+   * Returns the earliest time at which a command that is resent now may be resent again. A copy
+   * that fails at once was refused, as the next one would be. A copy that fails after a silence was
+   * lost, for example in a failover that had not finished yet.
+   */
+  getNextResendAt(call: CallRecord, withinMs: number, now: TimeoutInstant): TimeoutInstant {
+    const isLast = msBetween(call.submittedAt, now) >= withinMs * LAST_RESEND_FRACTION
+    return isLast ? NEVER : addMs(now, MIN_SILENCE_MS)
   }
 
   // Shards

@@ -3,7 +3,7 @@
  *
  * An uncontended lock takes one `acquire` command. If a request is lost, or the outcome of its
  * command stays unknown, the loop starts a new attempt with a new owner token. Within an attempt,
- * the dispatcher may resend the command once with the same token.
+ * the dispatcher may resend the command with the same token.
  */
 import { LockBusyError, isRefusedTry } from '../../errors.ts'
 import { captureContext } from '../../runtime/async-context.ts'

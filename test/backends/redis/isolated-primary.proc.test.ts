@@ -90,7 +90,7 @@ test('both drivers follow the failover of an isolated primary, even if it is the
 
   await group.isolate(getKey('a'))
 
-  // The only resend of a call such as `tryAcquire` reaches the new primary.
+  // The first resend of a call such as `tryAcquire` reaches the new primary.
   await expect(inspect()).rejects.toThrow(/CLUSTERDOWN/)
   expect(await inspect()).toBeNull()
   // Lost releases are replayed, and waiters poll and subscribe again.

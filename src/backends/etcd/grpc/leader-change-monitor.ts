@@ -14,8 +14,8 @@ import type { Message } from './rpc.ts'
 /** How long the calls in flight may still take. Most of them have reached the new leader. */
 const GRACE_MS = 250
 /**
- * The same for calls that were sent in an unknown term, and are probably just slow. A command is
- * resent only once, so this outlasts a normal election.
+ * The same for calls that were sent in an unknown term, and are probably just slow. The resend may
+ * be a command's last, so this outlasts a normal election.
  */
 const UNKNOWN_TERM_GRACE_MS = 1750
 const PROBE_INTERVAL_MS = 300

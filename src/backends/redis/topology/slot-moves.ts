@@ -49,7 +49,7 @@ export function withSlotMoveDetection(
     try {
       return await connection.run(script, keys, args, onSent)
     } catch (error) {
-      // The dispatcher resends a command only once, so the slot map must be current by then.
+      // A resend that is refused too fails the command, so the slot map must be current by then.
       if (getErrorMessage(error).startsWith('CLUSTERDOWN'))
         await (recentLookup ??= startLookup(key, address))
       throw error
