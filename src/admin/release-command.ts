@@ -11,7 +11,7 @@ import { quoteForShell, stripControlChars } from '../util/format.ts'
  * request, so that it can finish its work. Any other holder is force-released.
  *
  * @param url - The server's URL without its password, so that the command reaches the same server.
- * @param wasRequested - Whether the holder has already ignored a release request.
+ * @param mustForce - Whether a request is useless, as for a waiter, or a holder that has ignored one.
  * @returns `undefined` if the name has invisible characters, which cannot be copied, or if the
  *   holder is not a holdfast client.
  */
@@ -19,14 +19,14 @@ export function formatReleaseCommand(
   { name, kind }: { readonly name: string; readonly kind: string },
   holder: HolderRenewalInfo & { readonly fencingToken: bigint },
   url: string | undefined,
-  wasRequested = false,
+  mustForce = false,
 ): string | undefined {
   if (stripControlChars(name) !== name || isForeignOwner(holder.owner)) return undefined
   // A lock, a semaphore and an election may share a name. The CLI tries the lock first, so only the
   // other two need `--kind`.
   const kindFlag = kind === 'lock' ? '' : ` --kind ${kind}`
   const actionFlags =
-    canReceiveReleaseRequest(holder) && !wasRequested
+    canReceiveReleaseRequest(holder) && !mustForce
       ? ` --request${kindFlag}`
       : ` --force --fencing-token ${holder.fencingToken}`
   const options = `${actionFlags}${url === undefined ? '' : ` --url ${quoteForShell(url)}`}`

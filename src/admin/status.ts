@@ -24,6 +24,8 @@ export interface AssessedLock extends LockStatus {
   readonly status: Status
   /** The locks for which the holders of this one are waiting. */
   readonly waitsFor: readonly Pick<LockStatus, 'name' | 'kind'>[]
+  /** The waiters that form the cycle. Empty unless the status is `deadlock`. */
+  readonly deadlockedWaiters: readonly Participant[]
 }
 
 /**
@@ -35,14 +37,19 @@ export function assessLocks(locks: readonly LockStatus[]): AssessedLock[] {
   return locks.map((lock) => {
     const statuses = lock.holders.map((holder) => getHolderStatus(lock, holder))
     if (lock.error !== undefined) statuses.push('unreadable')
-    if (isDeadlocked(lock, waits)) statuses.push('deadlock')
+    const waitersInCycle = findWaitersInCycle(lock, waits)
+    if (waitersInCycle.length > 0) statuses.push('deadlock')
     const longWaiter = lock.waiters.find(hasWaitedLong)
     if (lock.kind !== 'election' && longWaiter) statuses.push(findWaitCause(lock, longWaiter.ageMs))
     if (lock.limits.length > 1) statuses.push('mixed-limits')
+    const status = statuses.reduce(getWorseStatus, 'free')
+    const awaitedLocks = new Set(getWaitsOfHolders(lock, waits).map((wait) => wait.lock))
     return {
       ...lock,
-      status: statuses.reduce(getWorseStatus, 'free'),
-      waitsFor: getAwaitedLocks(lock, waits).map(({ name, kind }) => ({ name, kind })),
+      status,
+      // If a holder has crashed, the remedy is to remove that holder instead.
+      deadlockedWaiters: status === 'deadlock' ? waitersInCycle : [],
+      waitsFor: [...awaitedLocks].map(({ name, kind }) => ({ name, kind })),
     }
   })
 }
@@ -84,8 +91,15 @@ function getJobStatus({ currentRun, isMissed, isFailing, pause }: JobStatus): St
   return pause ? 'paused' : 'idle'
 }
 
-/** The wait-for graph: the locks for which each holder is waiting. */
-type Waits = ReadonlyMap<Participant, ReadonlySet<LockStatus>>
+/** An edge of the wait-for graph: the code of `holder` has queued `waiter` for `lock`. */
+interface Wait {
+  readonly holder: Participant
+  readonly waiter: Participant
+  readonly lock: LockStatus
+}
+
+/** The wait-for graph, by holder. */
+type Waits = ReadonlyMap<Participant, readonly Wait[]>
 
 /** A holder, with the full name of its lock. */
 interface Hold {
@@ -120,26 +134,30 @@ function findWaits(locks: readonly LockStatus[]): Waits {
     }
   }
 
-  const waits = new Map<Participant, Set<LockStatus>>()
-  for (const lock of locks)
-    for (const waiter of lock.waiters)
-      for (const holder of findEnclosing(waiter))
-        waits.set(holder, (waits.get(holder) ?? new Set<LockStatus>()).add(lock))
-  return waits
+  const waits = locks.flatMap((lock) =>
+    lock.waiters.flatMap((waiter) =>
+      [...findEnclosing(waiter)].map((holder) => ({ holder, waiter, lock })),
+    ),
+  )
+  return Map.groupBy(waits, ({ holder }) => holder)
 }
 
-function getAwaitedLocks({ holders }: LockStatus, waits: Waits): LockStatus[] {
-  return [...new Set(holders.flatMap((holder) => [...(waits.get(holder) ?? [])]))]
+function getWaitsOfHolders({ holders }: LockStatus, waits: Waits): Wait[] {
+  return holders.flatMap((holder) => waits.get(holder) ?? [])
 }
 
-function isDeadlocked(lock: LockStatus, waits: Waits): boolean {
+/** Returns the waiters of a lock on which its own holders depend, directly or through other locks. */
+function findWaitersInCycle(lock: LockStatus, waits: Waits): Participant[] {
+  const reachedLocks = new Set([lock])
+  const reachedWaiters = new Set<Participant>()
   // Iterating over a `Set` also visits the entries that are added during the loop.
-  const reached = new Set(getAwaitedLocks(lock, waits))
-  for (const each of reached) {
+  for (const each of reachedLocks) {
     // A semaphore is not deadlocked while any holder can still release its permits.
     if (each.kind === 'semaphore' && !each.holders.every((holder) => waits.has(holder))) continue
-    if (each === lock) return true
-    for (const next of getAwaitedLocks(each, waits)) reached.add(next)
+    for (const wait of getWaitsOfHolders(each, waits)) {
+      reachedLocks.add(wait.lock)
+      reachedWaiters.add(wait.waiter)
+    }
   }
-  return false
+  return lock.waiters.filter((waiter) => reachedWaiters.has(waiter))
 }

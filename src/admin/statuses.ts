@@ -49,7 +49,7 @@ export const STATUSES: Readonly<Record<Status, StatusInfo>> = {
     label: 'Deadlock',
     severity: 'critical',
     explanation:
-      'A holder waits for its own lock, directly or through other holders. If it awaits that call, stop one of them. Acquire each lock only once, and in the same order everywhere.',
+      'A holder waits for its own lock, directly or through other holders. If it awaits that call, remove one of the waiters that form the cycle, which holdfast show marks. Acquire each lock only once, and in the same order everywhere.',
   },
   overdue: {
     label: 'Overdue',

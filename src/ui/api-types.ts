@@ -38,8 +38,10 @@ export interface PageParticipant {
   readonly permits: string
   readonly status: Status
   readonly isForeign: boolean
-  /** Whether a release request would reach its process. */
-  readonly isRenewing: boolean
+  /** Whether this is one of the waiters that form a deadlock. */
+  readonly isDeadlocked: boolean
+  /** Whether its process could receive a release request, and act on it. */
+  readonly canRequestRelease: boolean
   readonly releaseCommand: string | undefined
   readonly livenessCommand: string | undefined
 }

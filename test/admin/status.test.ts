@@ -1,8 +1,10 @@
 /** The status of locks, from the listing of a server, in simulated time. */
+import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import type { LockStatus } from '../../src/admin/admin.ts'
 import { assessJob, assessLocks } from '../../src/admin/status.ts'
 import type { Status } from '../../src/admin/statuses.ts'
+import { STATUSES } from '../../src/admin/statuses.ts'
 import { decodeOwnerInfo } from '../../src/core/request/owner-info.ts'
 import type { Locks } from '../../src/index.ts'
 import { Timing } from '../../src/runtime/timing.ts'
@@ -161,6 +163,29 @@ test('a deadlock is found through nested locks, and includes only the locks of i
   })
 })
 
+test('a deadlock marks only the waiters of its cycle, and removing one of them ends it', async () => {
+  const { locks, time, listAfter } = setUp()
+  const { promise: allHeld, resolve } = createGate()
+  const nest = (outer: string, inner: string) =>
+    locks.run(outer, () => allHeld.then(() => locks.run(inner, { label: `in ${outer}` }, () => {})))
+  for (const run of [nest('outside', 'a'), nest('a', 'b'), nest('b', 'c'), nest('c', 'a')])
+    trackOutcome(run)
+  await time.advance(1000)
+  trackOutcome(locks.run('a', () => {}))
+  resolve()
+  const marked = Object.fromEntries(
+    assessLocks(await listAfter(1000)).map((lock) => [lock.name, lock.deadlockedWaiters]),
+  )
+  expect(marked).toMatchObject({
+    a: [{ owner: { label: 'in c' } }],
+    b: [{ owner: { label: 'in a' } }],
+    c: [{ owner: { label: 'in b' } }],
+    outside: [],
+  })
+  await locks.admin.forceRelease('a', marked['a']![0]!.fencingToken)
+  expect(await listAfter(30_000)).toEqual([])
+})
+
 test('a deadlock is found through the batch of a multi-lock, with or without the prefix', async () => {
   const { locks, time, listAfter } = setUp()
   const { promise: allHeld, resolve } = createGate()
@@ -201,6 +226,16 @@ test('a job whose process has crashed is not called running', async () => {
   const listing = assessLocks(await Array.fromAsync(locks.admin.list()))
   expect(assessJob((await locks.admin.inspectJob('a'))!, listing).status).toBe('not-renewing')
 })
+
+test.for(Object.values(STATUSES).filter(({ severity }) => severity !== 'normal'))(
+  'the runbook leads from the status $label to a section',
+  ({ label }) => {
+    const runbook = readFileSync(new URL('../../docs/troubleshooting.md', import.meta.url), 'utf8')
+    const row = runbook.split('\n').find((line) => line.startsWith(`| ${label} |`))
+    const heading = row?.match(/\(#(.+?)\)/)?.[1]?.replaceAll('-', ' ')
+    expect(runbook.toLowerCase()).toContain(`## ${heading}\n`)
+  },
+)
 
 test('deeply nested metadata does not break a listing', async () => {
   const { locks, listAfter } = setUp()

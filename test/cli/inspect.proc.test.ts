@@ -8,6 +8,7 @@ import { expect, onTestFinished, test } from 'vitest'
 import { assessLocks } from '../../src/admin/status.ts'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { createCrowdedDeadlock } from '../harness/helpers/deadlock.ts'
 import { freePort } from '../harness/servers/free-port.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
 import type { ExitResult } from './helpers/holdfast.ts'
@@ -77,6 +78,25 @@ test('ls and show report a deadlock, also through a lock that they do not print'
   expect(withoutListing.stderr).toContain('cannot check for a deadlock')
   stop.abort()
   await runs
+})
+
+test('show marks the one waiter in 100 that forms a deadlock, and its command ends it', async () => {
+  const { url } = closeAfterTest(await RedisServer.start())
+  const { fencingToken, outcomes } = await createCrowdedDeadlock(url)
+  const json = await new CliProcess(['show', 'a', '--json', '--url', url]).ended
+  expect(JSON.parse(json.stdout)).toMatchObject([
+    { waiterCount: 100, deadlockedWaiters: [{ fencingToken: String(fencingToken) }] },
+  ])
+  const { stdout } = await new CliProcess(['show', 'a', '--url', url]).ended
+  expect(stdout.match(/\d+\w\w DEADLOCK/g)).toEqual(['76th DEADLOCK'])
+  expect(stdout).not.toContain('--request')
+  const command = `release a --force --fencing-token ${fencingToken}`
+  expect(stdout.match(/release a .*(?= --url)/g)).toEqual([command])
+  await new CliProcess([...command.split(' '), '--url', url]).ended
+  expect(await outcomes).toMatchObject([
+    { reason: { code: 'FORCE_RELEASED' } },
+    { status: 'fulfilled' },
+  ])
 })
 
 test.for([

@@ -110,9 +110,9 @@ export function formatLockTable(queues: readonly AssessedLock[]): string {
 
 /** Returns the facts about a lock's problems that the table has no column for. */
 function describeCauses(queue: AssessedLock): string[] {
+  if (queue.status === 'deadlock') return describeDeadlock(queue)
   return [
     ...describeUnresponsiveHolders(queue),
-    ...describeDeadlock(queue),
     ...describeOverdueRuns(queue),
     ...describeMixedLimits(queue),
   ]

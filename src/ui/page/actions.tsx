@@ -124,13 +124,13 @@ export interface HolderProps {
 
 export function ReleaseButtons({ lock, holder }: HolderProps): JSX.Element {
   const { name, exactName, kind } = lock
-  const { displayName, fencingToken, isRenewing } = holder
+  const { displayName, fencingToken, canRequestRelease } = holder
   const path = `release?${new URLSearchParams({ name: exactName, kind, fencingToken })}`
   const done = `${displayName} no longer holds ${name}.`
   const failed = `Could not release ${name}`
   return (
     <div class="actions">
-      {isRenewing && (
+      {canRequestRelease && (
         <ActionButton
           label="Request release"
           path={`${path}&request=true`}

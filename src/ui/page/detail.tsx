@@ -2,7 +2,7 @@
 import type { JSX } from 'preact'
 import { STATUSES } from '../../admin/statuses.ts'
 import { formatElapsed } from '../../util/format.ts'
-import type { DashboardSnapshot, LockRow } from '../api-types.ts'
+import type { DashboardSnapshot, LockRow, PageParticipant } from '../api-types.ts'
 import type { HolderProps } from './actions.tsx'
 import { ReleaseButtons } from './actions.tsx'
 import { Badge, Command, Facts, Link, RowLink, formatWaiterCount } from './components.tsx'
@@ -11,6 +11,7 @@ import { closeDetailPanel } from './state.ts'
 
 const REQUEST_HELP = 'Request a release, if the holder listens for that:'
 const FORCE_HELP = 'Force-release the lock. Work that is still running may continue to write:'
+const REMOVE_HELP = 'Remove this waiter, and check again before you remove another:'
 
 type Permission = Pick<DashboardSnapshot, 'allowsRelease'>
 
@@ -42,10 +43,26 @@ function Holder({ lock, holder, allowsRelease }: HolderProps & Permission): JSX.
         <ReleaseButtons lock={lock} holder={holder} />
       ) : (
         <Command
-          help={holder.isRenewing ? REQUEST_HELP : FORCE_HELP}
+          help={holder.canRequestRelease ? REQUEST_HELP : FORCE_HELP}
           text={holder.releaseCommand}
         />
       )}
+    </section>
+  )
+}
+
+function DeadlockedWaiter({ waiter }: { readonly waiter: PageParticipant }): JSX.Element {
+  const facts = {
+    Process: waiter.process,
+    Label: waiter.label,
+    'Waiting for': formatElapsed(waiter.elapsedMs),
+    'Fencing token': waiter.fencingToken,
+  }
+  return (
+    <section>
+      <h3>Waiter in the deadlock</h3>
+      <Facts facts={facts} />
+      <Command help={REMOVE_HELP} text={waiter.releaseCommand} />
     </section>
   )
 }
@@ -59,6 +76,11 @@ function LockDetail({ lock, allowsRelease }: { readonly lock: LockRow } & Permis
           A holder waits for <RowLink row={row} />.
         </p>
       ))}
+      {lock.waiters
+        .filter(({ isDeadlocked }) => isDeadlocked)
+        .map((waiter) => (
+          <DeadlockedWaiter key={waiter.fencingToken} waiter={waiter} />
+        ))}
       {lock.holders.map((holder) => (
         <Holder
           key={holder.fencingToken}
@@ -72,10 +94,10 @@ function LockDetail({ lock, allowsRelease }: { readonly lock: LockRow } & Permis
           Queue <span class="count">{formatWaiterCount(lock)}</span>
         </h3>
         <ol>
-          {lock.waiters.map(({ fencingToken, displayName, permits, elapsedMs }) => (
+          {lock.waiters.map(({ fencingToken, displayName, permits, elapsedMs, isDeadlocked }) => (
             <li key={fencingToken}>
               <bdi>
-                {displayName}
+                {displayName} {isDeadlocked && <Badge status="deadlock" />}
                 <small>{permits}</small>
               </bdi>{' '}
               <b>{formatElapsed(elapsedMs)}</b>
