@@ -148,6 +148,7 @@ export class JobScheduler {
   async #step(): Promise<number> {
     const job = this.#job
     const state = await job.read()
+    const clockOffsetMs = state.now - this.#client.timing.runtime.monotonicMs()
     const { now, period, unfinished } = state
     const pollMs = Math.min(RUNNING_POLL_INTERVAL_MS, period.end - now)
     const dueAt = this.#getDueAt(state)
@@ -167,7 +168,7 @@ export class JobScheduler {
       await job.readHolder(state)
       return pollMs
     }
-    await this.#runAttempt(claim)
+    await this.#runAttempt(claim, clockOffsetMs)
     return 0
   }
 
@@ -209,22 +210,34 @@ export class JobScheduler {
     return now - this.#orphan.since >= LATE_OUTCOME_MS
   }
 
-  async #runAttempt(claim: JobClaim): Promise<void> {
-    const { attempt, scheduledAt } = claim
+  /** @param clockOffsetMs - The server's time minus the monotonic clock. */
+  async #runAttempt(claim: JobClaim, clockOffsetMs: number): Promise<void> {
+    const { scheduledAt } = claim
     try {
       await this.#run(claim)
       this.#settledAt = scheduledAt.getTime()
       this.#succeededRunId = String(claim.lease.fencingToken)
     } catch (error) {
-      const position = claim.isTriggered
-        ? `triggered attempt ${attempt}`
-        : `attempt ${attempt} of ${this.#policy.limits.maxAttempts}`
+      const failedAt = this.#client.timing.runtime.monotonicMs() + clockOffsetMs
+      const position = this.#describeAttempt(claim, failedAt)
       // The abort reason explains itself.
       const { interruption } = claim
       const isExplained = !interruption || error instanceof HoldfastError
       const cause = isExplained ? '' : `, and was interrupted because ${interruption.message}`
       this.#report(error, `failed in ${position} for ${scheduledAt.toISOString()}${cause}`)
     }
+  }
+
+  /** Names a failed attempt, without promising a retry that would be too late to start. */
+  #describeAttempt(claim: JobClaim, failedAt: number): string {
+    const { attempt } = claim
+    if (claim.isTriggered) return `triggered attempt ${attempt}`
+    const { limits } = this.#policy
+    const scheduledAt = claim.scheduledAt.getTime()
+    const retryAt = getRetryAt({ attempt, scheduledAt, at: failedAt }, limits, failedAt)
+    return attempt < limits.maxAttempts && retryAt >= this.#job.calendar(scheduledAt).end
+      ? `attempt ${attempt} (no time left to retry)`
+      : `attempt ${attempt} of ${limits.maxAttempts}`
   }
 
   /** Reports the latest occurrence that had no attempt, and can no longer get one. */

@@ -95,6 +95,21 @@ test('a failing job is retried with backoff, and then waits for its next occurre
   })
 })
 
+const NO_TIME = '(no time left to retry)'
+
+test.for([
+  ['the next occurrence comes first', { backoff: DAY }, 0, [`1 ${NO_TIME}`]],
+  ['the backoff has doubled', { backoff: '10h' }, 0, ['1 of 3', `2 ${NO_TIME}`]],
+  ['the run has used up the time', { backoff: DAY - MINUTE }, 2 * MINUTE, [`1 ${NO_TIME}`]],
+  ['startWithin ends first', { startWithin: '30s' }, 0, [`1 ${NO_TIME}`]],
+  ['no attempt is left', { attempts: 2 }, 0, ['1 of 2', '2 of 2']],
+] as const)('a failure promises no retry if %s', async ([, start, runMs, attempts]) => {
+  const { deploy, until, warnings, time } = await createCluster()
+  deploy({ work: () => sleep(time.runtime(), runMs).then(fail), start })
+  await until(3, '02:29')
+  expect(warnings.map((warning) => /in attempt (.*) for /.exec(warning)?.[1])).toEqual(attempts)
+})
+
 test('the server stores the name and code of an error, and its message only on request', async () => {
   const { deploy, until, inspect, sharedBackend } = await createCluster()
   const first = deploy({ work: fail })
