@@ -125,6 +125,8 @@ export interface DashboardSnapshot {
   /** Why the rows are out of date, if they are. */
   readonly error: string | undefined
   readonly notices: readonly string[]
+  /** Which held locks the table cannot show, if there may be any. */
+  readonly listingCaveat: string | undefined
   readonly allowsRelease: boolean
   /** A command that acquires a lock, for an empty page. */
   readonly demoCommand: string | undefined

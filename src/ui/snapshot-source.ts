@@ -1,5 +1,5 @@
 import type { Admin } from '../admin/admin.ts'
-import { listRecentForceReleases } from '../admin/admin.ts'
+import { describeUnlistedLocks, listRecentForceReleases } from '../admin/admin.ts'
 import { getWorseStatus, needsAttention } from '../admin/statuses.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import type { Runtime } from '../runtime/runtime.ts'
@@ -111,6 +111,7 @@ export class SnapshotSource {
       server: url ?? this.#admin.backendKind,
       error: error ?? (readAt && isStale ? 'its response is still pending' : undefined),
       notices: error ? [] : this.#getNotices(),
+      listingCaveat: describeUnlistedLocks(this.#admin),
       allowsRelease,
       demoCommand:
         url &&

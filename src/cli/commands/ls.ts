@@ -3,6 +3,7 @@ import { stripControlChars, formatElapsed, formatLimits, formatPermits } from '.
 import type { Participant } from '../../core/request/owner-info.ts'
 import { isDetachedOwner, isForeignOwner } from '../../core/request/owner-info.ts'
 import type { LockStatus } from '../../admin/admin.ts'
+import { describeUnlistedLocks } from '../../admin/admin.ts'
 import type { AssessedLock } from '../../admin/status.ts'
 import { assessJob, assessLocks } from '../../admin/status.ts'
 import { STATUSES, compareStatuses, needsAttention } from '../../admin/statuses.ts'
@@ -46,26 +47,36 @@ export const ls: CliCommand = defineCommand({
     { text: 'in a script', line: 'held=$(holdfast ls -q migrate) && [ -z "$held" ] && echo idle' },
   ],
   async execute({ values: { url, quiet }, positional: prefix }) {
-    const { queues, jobs, prefixHint } = await withLockClient(url, async (locks) => {
-      const queues = await Array.fromAsync(locks.admin.list(prefix))
-      const jobs = quiet ? [] : await listJobs(locks, prefix, queues)
-      const isUnknown = prefix !== '' && !quiet && queues.length === 0 && jobs.length === 0
-      const assessed =
-        prefix && !quiet ? await assessSelectedLocks(locks, queues) : assessLocks(queues)
-      return {
-        queues: assessed,
-        jobs: jobs.map((job) => assessJob(job, assessed)),
-        prefixHint: isUnknown ? await describePrefixedNames(locks, prefix, true) : undefined,
-      }
-    })
-    if (queues.length === 0 && jobs.length === 0) {
+    const { queues, jobs, isEmpty, prefixHint, caveat } = await withLockClient(
+      url,
+      async (locks) => {
+        const queues = await Array.fromAsync(locks.admin.list(prefix))
+        const jobs = quiet ? [] : await listJobs(locks, prefix, queues)
+        const isEmpty = queues.length === 0 && jobs.length === 0
+        // The locks outside of the prefix can explain a deadlock, or a name that was not found.
+        const mayReadOthers = prefix !== '' && !quiet
+        const assessed = mayReadOthers
+          ? await assessSelectedLocks(locks, queues)
+          : assessLocks(queues)
+        return {
+          queues: assessed,
+          isEmpty,
+          caveat: describeUnlistedLocks(locks.admin),
+          jobs: jobs.map((job) => assessJob(job, assessed)),
+          prefixHint:
+            isEmpty && mayReadOthers ? await describePrefixedNames(locks, prefix, true) : undefined,
+        }
+      },
+    )
+    if (isEmpty) {
       checkNameIsNotToken(prefix)
       warnIfDefaultBackend(url)
     }
     queues.sort((a, b) => compareStatuses(a.status, b.status) || (a.name < b.name ? -1 : 1))
-    const emptyMessage = prefix
-      ? `no lock with the prefix "${stripControlChars(prefix)}" is held${prefixHint ? `. ${prefixHint}` : ''}\n`
-      : 'nothing is held\n'
+    if (caveat) logInfo(caveat)
+    const subject = prefix ? `no lock with the prefix "${stripControlChars(prefix)}"` : 'nothing'
+    const finding = caveat ? `holdfast's clients hold ${subject}` : `${subject} is held`
+    const emptyMessage = `${[finding, prefixHint].filter(Boolean).join('. ')}\n`
     const sections = [queues.length > 0 ? formatLockTable(queues) : emptyMessage]
     if (jobs.length > 0) sections.push(formatJobTable(jobs))
     if (quiet)

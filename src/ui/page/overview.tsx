@@ -148,11 +148,10 @@ export function Overview(snapshot: DashboardSnapshot): JSX.Element {
       ))}
       <Totals {...totals} />
       <Table table="locks" title="Locks" columns={getLockColumns(totals.oldestHoldMs)} {...locks}>
-        <p>
-          No lock was held at this reading. A short hold can begin and end between two readings.
-        </p>
+        <p>This reading found no lock. A short hold can begin and end between two readings.</p>
         <Command help="To see a lock here, run:" text={demoCommand} />
       </Table>
+      {snapshot.listingCaveat && <p class="banner normal">{snapshot.listingCaveat}</p>}
       <Table table="jobs" title="Jobs" columns={jobColumns} {...jobs}>
         <p>
           A job appears here once a process starts or runs a <code>locks.job()</code>.

@@ -412,6 +412,22 @@ describe('the key', () => {
     expect(stdout).not.toContain('fencing token')
   })
 
+  test('is listed only while a client waits for it, which ls says', async () => {
+    const { url, port } = closeAfterTest(await RedisServer.start())
+    await closeAfterTest(new Redis(port)).set('theirs', 'token', 'PX', 600_000)
+    const ls = (...args: string[]) =>
+      new CliSandbox().start(['ls', ...args, '--url', `${url}?plainKeys=*`]).ended
+    expect(await ls()).toMatchObject({
+      stdout: "holdfast's clients hold nothing\n",
+      stderr: expect.stringContaining('holdfast show NAME') as string,
+    })
+    expect((await ls('the')).stdout).toBe(`holdfast's clients hold no lock with the prefix "the"\n`)
+    const locks = connectLocks({}, url)
+    void Promise.allSettled([locks.acquire('theirs')])
+    await vi.waitUntil(async () => (await locks.admin.inspect('theirs'))?.waiters.length, 60_000)
+    expect((await ls()).stdout).toContain('Redis key theirs')
+  })
+
   test('is not touched if it is data, which the error suggests', async () => {
     await other.hset('user:1', 'name', 'Ada')
     await expect(connectLocks().acquire('user:1', { wait: 0 })).rejects.toThrow('never expires')
