@@ -168,6 +168,7 @@ export class Dispatcher {
   readonly #window: AdaptiveWindow
   /** The calls that have a slot, and are sent at the end of this tick. */
   #batch: PendingCall[] = []
+  #timeoutDetail = ''
   #isFlushScheduled = false
   #isBackgroundsTurn = false
   #watchdog: TimerHandle | undefined
@@ -185,6 +186,14 @@ export class Dispatcher {
       const { status } = await this.sendInBackground({ op: 'inspect', name, maxWaiters: 0 })
       return status === 'fulfilled'
     })
+  }
+
+  /**
+   * The end of a timeout's message: the last connection error since the last result, or nothing.
+   * A resend hides that error from the caller, although it often names the cause.
+   */
+  get timeoutDetail(): string {
+    return this.#timeoutDetail
   }
 
   /** Submits a command, and reports its outcome to `handler`. Does not keep the process alive. */
@@ -402,7 +411,7 @@ export class Dispatcher {
     timeoutMs = this.#limits.requestTimeoutMs,
   ): UnavailableError {
     const timeout = formatDuration(timeoutMs)
-    const message = `the server (${this.#backend.kind}) did not respond within ${timeout}`
+    const message = `the server (${this.#backend.kind}) did not respond within ${timeout}${this.#timeoutDetail}`
     return new UnavailableError(lockName, message)
   }
 
@@ -564,6 +573,7 @@ export class Dispatcher {
     this.#inFlight.remove(call.inFlightNode)
     if (call.command) {
       const now = this.#timing.timeouts.now()
+      this.#timeoutDetail = ''
       const latencyMs = this.#health.recordReply(call.command, call.record, now)
       this.#window.recordUsage(this.#usedSlots.total, now)
       this.#window.recordLatency(call.command.op, latencyMs, this.#backlog.size > 0, now)
@@ -591,6 +601,7 @@ export class Dispatcher {
       (!(error instanceof BackendError) || error.code === 'UNAVAILABLE')
     if (isConnectionError) {
       call.wasInterrupted = true
+      this.#timeoutDetail = `; the last error was: ${getErrorMessage(error)}`
       const now = this.#timing.timeouts.now()
       const withinMs = this.#getWithinMs(call)
       if (now >= call.mayResendAt && this.#health.hasTimeToResend(call.record, withinMs, now)) {

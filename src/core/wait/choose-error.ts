@@ -24,6 +24,8 @@ export interface OutageSummary {
   readonly backendKind: string
   /** The last error, or `undefined` if the commands only timed out. */
   readonly cause: unknown
+  /** See `Dispatcher.timeoutDetail`. */
+  readonly timeoutDetail?: string
   readonly durationMs: number
   /** Whether the caller has seen progress before the outage. */
   readonly hasProgress: boolean
@@ -69,12 +71,14 @@ function isNormalSilence(outage: OutageSummary): boolean {
 
 function chooseOutageError(
   { name, waitMs, hasExplicitTimeout }: CallerOptions,
-  { backendKind, cause, durationMs }: OutageSummary,
+  { backendKind, cause, durationMs, timeoutDetail = '' }: OutageSummary,
 ): HoldfastError {
   if (isServerError(cause)) return cause
   const duration = formatDuration(durationMs)
   const unavailable = durationMs < 1000 ? 'is unavailable' : `has been unavailable for ${duration}`
-  const problem = isSilence(cause) ? `did not respond within ${duration}` : unavailable
+  const problem = isSilence(cause)
+    ? `did not respond within ${duration}${timeoutDetail}`
+    : unavailable
   const advice =
     waitMs > 0 && !hasExplicitTimeout
       ? '. Check the server and its address. To retry during an outage, set wait'

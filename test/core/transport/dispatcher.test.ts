@@ -204,3 +204,23 @@ function countStates(leases: readonly Lease[]): Record<string, number> {
   const groups = [...Map.groupBy(leases, ({ state }) => state)]
   return Object.fromEntries(groups.map(([state, { length }]) => [state, length]))
 }
+
+test('a timeout names the error before a resend, until the server replies again', async () => {
+  const server = createSlowServer(0)
+  const { time, locks } = server
+  const readErrors = (): Promise<unknown[]> => {
+    const calls = [locks.acquire('a', { wait: '1s' }), locks.admin.diagnose()]
+    return time.runUntilSettled(Promise.all(calls.map((call) => call.catch(String))))
+  }
+  server.getDelayMs = () => {
+    server.getDelayMs = () => Infinity
+    throw new Error('CLUSTERDOWN')
+  }
+  for (const message of await readErrors())
+    expect(message).toMatch(/did not respond within \S+ s; the last error was: CLUSTERDOWN$/)
+
+  server.getDelayMs = () => 0
+  await time.runUntilSettled(locks.admin.inspect('b'))
+  server.getDelayMs = () => Infinity
+  for (const message of await readErrors()) expect(message).toMatch(/did not respond within \S+ s$/)
+})
