@@ -2,6 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { MongoClient } from 'mongodb'
 import { describe, expect, test } from 'vitest'
+import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { commandMongodb } from '../harness/servers/admin.ts'
 import type { ServerSpec } from '../harness/servers/database.ts'
 import {
@@ -40,6 +41,18 @@ describe.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB)).concurrent('mongodb', 
     while ((await commandMongodb(port, { hello: 1 }))['isWritablePrimary']) await sleep(100)
     const message = await readError(`mongodb://127.0.0.1:${port}/shop`, 'there is no primary')
     expect(message).not.toContain('initiated')
+  })
+
+  test('a replica set announces a silent address', async ({ onTestFinished }) => {
+    const member = await DatabaseServer.start(MONGODB_MEMBER)
+    onTestFinished(() => member.end())
+    const proxy = await TcpProxy.start(member.port)
+    onTestFinished(() => proxy.end())
+    await initiateReplicaSet(proxy.port)
+    proxy.blackhole()
+    const url = `mongodb://127.0.0.1:${member.port}/shop`
+    const message = await readError(url, `127.0.0.1:${proxy.port} did not reply`)
+    await expectLock(`${url}?${extract(message, /add (\S+) to the URL/)}`)
   })
 
   test("Atlas's general error code is not blamed on the password", async ({ onTestFinished }) => {

@@ -46,6 +46,10 @@ const ERROR_RULES: readonly ErrorRule[] = [
   ],
 ]
 
+/** In Docker, replica set members often advertise addresses that only other containers can reach. */
+const ANNOUNCED_ADDRESS_ADVICE =
+  'this address comes from the replica set, and not from the URL. If there is only one server, add directConnection=true to the URL'
+
 /**
  * Explains why no server is reachable.
  *
@@ -57,18 +61,26 @@ export function createUnreachableError(
   isHostFromUrl: boolean,
 ): Error {
   if (!error) return new Error(`none of these servers belongs to the replica set ${setName}`)
-  // In Docker, replica set members often advertise names that only other containers can resolve.
-  const message = `${error.message}; this address comes from the replica set, and not from the URL. If there is only one server, add directConnection=true to the URL`
+  const message = `${error.message}; ${ANNOUNCED_ADDRESS_ADVICE}`
   return isHostFromUrl ? error : new Error(message, { cause: error })
 }
 
 /**
- * Explains why the driver has found no primary, or returns `undefined` if no server has replied.
+ * Explains why the driver has found no primary. Returns `undefined` if the URL's servers are silent.
  *
- * @param serverTypes - The driver's type of each server. An `RSGhost` is in no replica set yet.
+ * @param servers - The driver's view of each server. An `RSGhost` is in no replica set yet.
+ * @param isHostFromUrl - Whether any of the servers is named in the URL.
  */
-export function createNoPrimaryError(serverTypes: readonly string[]): Error | undefined {
-  if (serverTypes.every((type) => type === 'Unknown')) return undefined
+export function createNoPrimaryError(
+  servers: readonly { readonly address: string; readonly type: string }[],
+  isHostFromUrl: boolean,
+): Error | undefined {
+  const serverTypes = servers.map(({ type }) => type)
+  if (serverTypes.every((type) => type === 'Unknown')) {
+    if (isHostFromUrl) return undefined
+    const addresses = servers.map(({ address }) => address).join(', ')
+    return new Error(`${addresses} did not reply; ${ANNOUNCED_ADDRESS_ADVICE}`)
+  }
   const question = serverTypes.includes('RSGhost') ? '; has the replica set been initiated?' : ''
   return new Error(`there is no primary${question}`)
 }

@@ -324,13 +324,13 @@ class MongoStore implements PooledStore {
         this.#servers = servers
         const errors = [...servers.values()].map(({ error }) => error)
         const isUnreachable = errors.every(Boolean)
+        const isHostFromUrl = client.options.hosts.some((host) => servers.has(String(host)))
         if (!isUnreachable) {
           this.#topologyError = NO_PRIMARY_TOPOLOGY_TYPES.has(type)
-            ? createNoPrimaryError([...servers.values()].map((server) => server.type))
+            ? createNoPrimaryError([...servers.values()], isHostFromUrl)
             : undefined
           return
         }
-        const isHostFromUrl = client.options.hosts.some((host) => servers.has(String(host)))
         this.#topologyError = createUnreachableError(errors[0], setName, isHostFromUrl)
         lost(toMongoError(this.#topologyError, this.#collectionName))
         // Close the topology directly. `client.close()` waits for the server, and if that recovers,
