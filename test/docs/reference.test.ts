@@ -144,6 +144,7 @@ describe('the pages of the backends', () => {
   const headings = [
     'URL and options',
     'Sentinel',
+    'Docker, Kubernetes and NAT',
     'Permissions and settings',
     'Proxies',
     'Waiting and cost',

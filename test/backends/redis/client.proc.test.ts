@@ -214,6 +214,7 @@ test("a client's idle timeout does not close holdfast's connection", async () =>
   const locks = connect(server.url)
   const lease = await locks.acquire('idle')
   const { fencingToken } = await enqueueWaiter(backend, 'idle')
+  await expect.poll(() => events).toEqual([{ type: 'resync' }])
   // By then, holdfast's own connection has been idle for as long.
   await expect.poll(() => client.isOpen).toBe(false)
   await lease.release()

@@ -1,5 +1,6 @@
 /** A primary of a Redis Cluster has lost its peers, but not its clients. */
 import { Cluster } from 'ioredis'
+import { Cluster as Cluster5 } from 'ioredis5'
 import { createCluster } from 'redis'
 import { expect, test } from 'vitest'
 import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
@@ -123,3 +124,53 @@ test('node-redis opens no connections while the whole cluster is down', async ()
     await expect(inspect()).rejects.toThrow(/CLUSTERDOWN/)
   expect(await getNewClientId()).toBe(firstId + 1)
 })
+
+test.for([
+  ['ioredis', Cluster],
+  ['ioredis 5', Cluster5],
+] as const)(
+  'a reset names the CLUSTERDOWN that %s retries, but no earlier one',
+  async ([, Driver]) => {
+    const { server } = closeAfterTest(await startSingleNodeCluster())
+    const client = new Driver([server.url], { lazyConnect: true, maxRedirections: 10_000 })
+    // Its timers never fire, so that only the test resets a connection.
+    const runtime = { ...realRuntime, after: () => realRuntime.after(0, () => {}) }
+    const open = (): RedisBackend =>
+      closeAfterTest(new RedisBackend(adaptClient(client), {}, { runtime }))
+    const inspect = (backend: RedisBackend): unknown =>
+      backend.execute([{ op: 'inspect', name: 'a' }])[0]
+    const reset = (backend: RedisBackend): void => {
+      // The first call only starts to open a replacement.
+      backend.resetConnections(false)
+      backend.resetConnections(false)
+    }
+    const countSlotReloads = async (): Promise<number> => {
+      const stats = String(await sendCommand(server.port, 'INFO', 'commandstats'))
+      return Number(/cmdstat_cluster(?:\|slots)?:calls=(\d+)/.exec(stats)?.[1])
+    }
+    /** ioredis reloads the slots after it has received CLUSTERDOWN. */
+    const inspectUntilRetried = async (backend: RedisBackend): Promise<{ result: unknown }> => {
+      const count = await countSlotReloads()
+      const result = inspect(backend)
+      await expect.poll(countSlotReloads, { timeout: 30_000 }).toBeGreaterThan(count + 1)
+      return { result }
+    }
+    const [interrupted, recovered] = [open(), open()]
+    await Promise.all([interrupted, recovered].map(inspect))
+    await sendCommand(server.port, 'CLUSTER', 'DELSLOTS', '0')
+
+    const failing = await inspectUntilRetried(interrupted)
+    reset(interrupted)
+    await expect(failing.result).rejects.toThrow(/CLUSTERDOWN.*--cluster check/)
+    await interrupted.close()
+
+    const delayed = await inspectUntilRetried(recovered)
+    await sendCommand(server.port, 'CLUSTER', 'ADDSLOTS', '0')
+    await delayed.result
+    const unanswered = inspect(recovered)
+    reset(recovered)
+    await expect(unanswered).rejects.toThrow(
+      `the primary at 127.0.0.1:${server.port} did not reply`,
+    )
+  },
+)

@@ -55,6 +55,13 @@ export interface Connection {
    * Absent if the driver does that by itself after a CLUSTERDOWN reply.
    */
   readonly lookUpSlot?: (key: string) => Promise<unknown>
+  /**
+   * Returns the last CLUSTERDOWN reply, after which the driver has resent a command by itself.
+   * Absent if the driver rejects the command instead.
+   */
+  readonly getRetriedError?: () => Error | undefined
+  /** Explains why the oldest script in flight on a cluster has no result, if there is one. */
+  readonly describeSilence?: () => string | undefined
   /** Returns the address of each primary, for messages. */
   readonly getAddresses?: () => readonly string[]
   /** Sends a keyless command to every primary, and returns one reply for each. */
@@ -80,7 +87,9 @@ export interface SentinelOptions {
   readonly hasSentinelPassword?: boolean
   /** Creates a client for one sentinel. */
   createSentinelClient(address: Address): RedisConnectionFactory
-  /** Creates a client for one server, from the address that the sentinels report. */
+  /** Translates an address that the sentinels report into the one to connect to. */
+  mapAddress?(address: Address): Address
+  /** Creates a client for the primary, from its translated address. */
   createPrimaryClient(address: Address): RedisConnectionFactory
 }
 

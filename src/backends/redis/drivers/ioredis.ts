@@ -11,6 +11,7 @@ import type { Address } from '../../shared/parse-url.ts'
 import {
   createUnreachableNodeError,
   createUnreadableClientError,
+  isClusterDownError,
   throwRedisBackendError,
   toRedisBackendError,
 } from '../errors.ts'
@@ -217,16 +218,23 @@ export function adaptIoRedis(template: IoRedisLike): ClientAdapter {
     events: ConnectionEvents,
     closing: AbortSignal,
   ): Promise<Connection> => {
+    let retriedError: Error | undefined
+    // ioredis retries CLUSTERDOWN for longer than a caller waits. Only this hook sees the replies.
+    const reconnectOnError = (error: Error): false => {
+      if (isClusterDownError(error)) retriedError = error
+      return false
+    }
     for (let timeoutMs = options.slotsRefreshTimeout ?? SLOTS_TIMEOUT_MS; ; timeoutMs *= 2) {
       try {
         // ioredis 5 drops the password and TLS options unless they are repeated.
         const connection = client.duplicate([], {
           ...IO_REDIS_CLUSTER_OVERRIDES,
           slotsRefreshTimeout: timeoutMs,
-          redisOptions: { ...options.redisOptions, ...nodeOptions },
+          redisOptions: { ...options.redisOptions, ...nodeOptions, reconnectOnError },
         }) as IoRedisConnection
         connection.on('+node', (node: IoRedisConnection) => followCredentials(node, client))
-        return await openIoRedis(connection, events, closing, options.db)
+        const opened = await openIoRedis(connection, events, closing, options.db)
+        return { ...opened, getRetriedError: () => retriedError }
       } catch (error) {
         const isTimeout = /\btimeout\b/.test(getErrorMessage(error))
         if (!isTimeout || closing.aborted || timeoutMs >= SETUP_TIMEOUT_MS) throw error
@@ -329,9 +337,10 @@ function getSentinelOptions(client: IoRedisLike): SentinelOptions | undefined {
         tls: options.sentinelTLS,
         db: 0,
       }),
+    mapAddress: (address) => mapAddress(address, natMap),
     createPrimaryClient: (address) =>
       createNodeClient({
-        ...mapAddress(address, natMap),
+        ...address,
         family: 0,
         tls: options.enableTLSForSentinelMode ? options.tls : undefined,
       }),
@@ -403,8 +412,8 @@ async function openIoRedis(
   } catch (error) {
     throw error instanceof BackendError ? error : toRedisBackendError(lastError ?? error)
   }
-  const getPrimaries = (): readonly IoRedisConnection[] =>
-    connection.nodes?.('master') ?? [connection]
+  if (!connection.isCluster) return wrapServer(connection)
+  const getPrimaries = (): readonly IoRedisConnection[] => connection.nodes!('master')
   let subscriber: Promise<Connection> | undefined
   /**
    * Opens a pub/sub connection to a random node; a cluster broadcasts messages to all of them. The
@@ -427,13 +436,26 @@ async function openIoRedis(
   }
   const runInCluster = withSlotMigrationRetry(createIoRedisRunner(connection))
   return {
-    run: connection.isCluster
-      ? (...call) => runInCluster(...call).catch(rethrowWithNodeError)
-      : createIoRedisRunner(connection),
+    run: (...call) => runInCluster(...call).catch(rethrowWithNodeError),
     getSlotOwner: (slot) => connection.slots?.[slot]?.[0],
     getAddresses: () => getPrimaries().map(({ options }) => formatSocketAddress(options)),
+    sendToPrimaries: (command, ...args) =>
+      Promise.all(getPrimaries().map((node) => node.call(command, ...args))),
+    async *scan(pattern) {
+      for (const node of getPrimaries())
+        yield* scanNode(pattern, (command, ...args) => node.call(command, ...args))
+    },
+    subscribe: async (channel) => (await (subscriber ??= openSubscriber())).subscribe(channel),
+  }
+}
+
+/** Wraps the open client for one server. */
+function wrapServer(server: IoRedisConnection): Connection {
+  return {
+    run: createIoRedisRunner(server),
+    getAddresses: () => [formatSocketAddress(server.options)],
     pipeline(send) {
-      const { stream } = connection
+      const { stream } = server
       stream?.cork()
       try {
         send()
@@ -441,15 +463,8 @@ async function openIoRedis(
         stream?.uncork()
       }
     },
-    sendToPrimaries: (command, ...args) =>
-      Promise.all(getPrimaries().map((node) => node.call(command, ...args))),
-    async *scan(pattern) {
-      for (const node of getPrimaries())
-        yield* scanNode(pattern, (command, ...args) => node.call(command, ...args))
-    },
-    subscribe: async (channel) =>
-      (connection.isCluster ? await (subscriber ??= openSubscriber()) : connection).subscribe(
-        channel,
-      ),
+    sendToPrimaries: async (command, ...args) => [await server.call(command, ...args)],
+    scan: (pattern) => scanNode(pattern, (command, ...args) => server.call(command, ...args)),
+    subscribe: async (channel) => server.subscribe(channel),
   }
 }

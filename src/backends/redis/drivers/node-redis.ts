@@ -339,29 +339,43 @@ async function openNodeRedis(
   }
   // Reuse one listener, because node-redis calls every listener that was added for a channel.
   const onMessage = (payload: string): void => events.message(payload)
-  const getPrimaries = async (): Promise<NodeRedisConnection[]> =>
-    connection.nodeClient ? connectToPrimaries(connection) : [connection]
   return {
-    run: connection.nodeClient
-      ? withSlotMigrationRetry(createClusterRunner(connection))
-      : // `sendCommand` skips the driver's argument parser.
-        createRunner((command, script, keys, args) =>
-          connection.sendCommand!([command, script, String(keys.length), ...keys, ...args]),
-        ),
-    getSlotOwner: (slot) => connection.slots?.[slot]?.master.address,
-    lookUpSlot: (key) => lookUpSlot(connection, key),
-    getAddresses: () =>
-      connection.masters?.map(({ address }) => address) ?? [formatSocketAddress(socket)],
+    ...(connection.nodeClient ? wrapCluster(connection) : wrapServer(connection, socket)),
+    subscribe: (channel) => connection.subscribe(channel, onMessage),
+  }
+}
+
+/** Wraps the open client for one server. */
+function wrapServer(
+  server: NodeRedisConnection,
+  socket: HostOptions,
+): Omit<Connection, 'subscribe'> {
+  return {
+    // `sendCommand` skips the driver's argument parser.
+    run: createRunner((command, script, keys, args) =>
+      server.sendCommand!([command, script, String(keys.length), ...keys, ...args]),
+    ),
+    getAddresses: () => [formatSocketAddress(socket)],
+    // The command is sent synchronously, because a WAIT must directly follow its script.
+    sendToPrimaries: async (...args) => [await server.sendCommand!(args)],
+    scan: (pattern) => scanNode(pattern, (...args) => server.sendCommand!(args)),
+  }
+}
+
+/** Wraps an open cluster client. */
+function wrapCluster(cluster: NodeRedisConnection): Omit<Connection, 'subscribe'> {
+  return {
+    run: withSlotMigrationRetry(createClusterRunner(cluster)),
+    getSlotOwner: (slot) => cluster.slots?.[slot]?.master.address,
+    lookUpSlot: (key) => lookUpSlot(cluster, key),
+    getAddresses: () => cluster.masters!.map(({ address }) => address),
     async sendToPrimaries(...args) {
-      // Avoid `await` unless this is a cluster: the command may be a WAIT, which must be sent
-      // directly after the script whose writes it waits for.
-      const nodes = connection.nodeClient ? await getPrimaries() : [connection]
+      const nodes = await connectToPrimaries(cluster)
       return Promise.all(nodes.map((node) => node.sendCommand!(args)))
     },
     async *scan(pattern) {
-      for (const node of await getPrimaries())
+      for (const node of await connectToPrimaries(cluster))
         yield* scanNode(pattern, (...args) => node.sendCommand!(args))
     },
-    subscribe: (channel) => connection.subscribe(channel, onMessage),
   }
 }

@@ -21,7 +21,7 @@ import type {
   ConnectionEvents,
   SentinelOptions,
 } from '../drivers/connection.ts'
-import { toRedisBackendError } from '../errors.ts'
+import { describeSilentPrimary, toRedisBackendError } from '../errors.ts'
 
 /**
  * How often each sentinel is asked for the primary's address. A failover event triggers an
@@ -76,6 +76,8 @@ interface TrackedConnection {
   readonly events: ConnectionEvents
   /** The address of the primary that this connection leads to. Undefined until it is chosen. */
   address?: Address
+  /** The same address after `mapAddress`, for messages. */
+  dialledAddress?: string
 }
 
 /** Opens connections to the current primary. Each one is reported as lost after a failover. */
@@ -115,12 +117,20 @@ export class SentinelClient implements RedisConnectionFactory {
         'UNAVAILABLE',
         `redis: no sentinel names the primary ${this.#options.name}`,
       )
+    const target = this.#options.mapAddress?.(primary) ?? primary
     tracked.address = primary
+    tracked.dialledAddress = formatAddress(target)
     // A lost machine does not refuse the connection, so a failover must also end the attempt.
     for (const monitor of this.#monitors) monitor.start()
-    const connection = await this.#options.createPrimaryClient(primary).open(events, closing)
+    const connection = await this.#options.createPrimaryClient(target).open(events, closing)
     closing.throwIfAborted()
     return connection
+  }
+
+  /** Names the primary for a timeout. Returns `undefined` while the sentinels have named none. */
+  describeSilence(): string | undefined {
+    const address = [...this.#connections].find((each) => each.dialledAddress)?.dialledAddress
+    return address && describeSilentPrimary(address)
   }
 
   /**

@@ -1,6 +1,7 @@
 import type { Runtime } from '../../../runtime/runtime.ts'
-import { getErrorMessage } from '../../../util/error-info.ts'
+import { LinkedList } from '../../../util/linked-list.ts'
 import type { Connection } from '../drivers/connection.ts'
+import { CLUSTER_DOWN_ADVICE, describeSilentPrimary, isClusterDownError } from '../errors.ts'
 import { getHashSlot } from '../queue/keys.ts'
 
 /**
@@ -16,8 +17,14 @@ interface SlotMoveListeners {
   readonly onPrimaryReplaced: () => void
 }
 
+interface ScriptInFlight {
+  readonly address: string | undefined
+  /** The driver's last retried error before the script was sent, which cannot explain its delay. */
+  readonly earlierError: Error | undefined
+}
+
 /**
- * Wraps a cluster connection, to notice a failover or a migration.
+ * Wraps a cluster connection, to notice a failover or a migration, and to explain a silence.
  *
  * The driver follows redirects by itself. But a primary that is cut off from its peers never learns
  * of its successor, and only replies with CLUSTERDOWN, so the other nodes are asked. Reconnecting
@@ -28,6 +35,7 @@ export function withSlotMoveDetection(
   runtime: Pick<Runtime, 'after'>,
   { onMoved, onPrimaryReplaced }: SlotMoveListeners,
 ): Connection {
+  const inFlight = new LinkedList<ScriptInFlight>()
   let recentLookup: Promise<void> | undefined
   const hasMoved = (slot: number, address: string | undefined): boolean =>
     address !== undefined && connection.getSlotOwner?.(slot) !== address
@@ -46,16 +54,23 @@ export function withSlotMoveDetection(
     const key = keys[0] ?? ''
     const slot = getHashSlot(key)
     const address = connection.getSlotOwner?.(slot)
+    const entry = inFlight.push({ address, earlierError: connection.getRetriedError?.() })
     try {
       return await connection.run(script, keys, args, onSent)
     } catch (error) {
       // A resend that is refused too fails the command, so the slot map must be current by then.
-      if (getErrorMessage(error).startsWith('CLUSTERDOWN'))
-        await (recentLookup ??= startLookup(key, address))
+      if (isClusterDownError(error)) await (recentLookup ??= startLookup(key, address))
       throw error
     } finally {
+      inFlight.remove(entry)
       if (hasMoved(slot, address)) onMoved()
     }
   }
-  return { ...connection, run }
+  const describeSilence = (): string | undefined => {
+    const oldest = inFlight.first?.value
+    const error = connection.getRetriedError?.()
+    if (error && error !== oldest?.earlierError) return `${error.message}; ${CLUSTER_DOWN_ADVICE}`
+    return oldest?.address && describeSilentPrimary(oldest.address)
+  }
+  return { ...connection, run, describeSilence }
 }
