@@ -83,9 +83,8 @@ test('each name has its own call, and a burst is pipelined in parts of 32', asyn
       return { ...connection, pipeline, run }
     },
   }
-  const locks = closeAfterTest(
-    connect(new RedisBackend(client), { runtime: createStoppedRuntime() }),
-  )
+  const runtime = createStoppedRuntime()
+  const locks = closeAfterTest(connect(new RedisBackend(client, {}, { runtime }), { runtime }))
   await locks.run('first', () => {})
   keyCounts.clear()
   const acquire = (count: number) =>
