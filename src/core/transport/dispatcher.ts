@@ -169,6 +169,7 @@ export class Dispatcher {
   /** The calls that have a slot, and are sent at the end of this tick. */
   #batch: PendingCall[] = []
   #timeoutDetail = ''
+  #timeoutDetailUntil: TimeoutInstant = DISTANT_PAST
   #isFlushScheduled = false
   #isBackgroundsTurn = false
   #watchdog: TimerHandle | undefined
@@ -193,7 +194,7 @@ export class Dispatcher {
    * A resend hides that error from the caller, although it often names the cause.
    */
   get timeoutDetail(): string {
-    return this.#timeoutDetail
+    return this.#timing.timeouts.now() < this.#timeoutDetailUntil ? this.#timeoutDetail : ''
   }
 
   /** Submits a command, and reports its outcome to `handler`. Does not keep the process alive. */
@@ -411,7 +412,7 @@ export class Dispatcher {
     timeoutMs = this.#limits.requestTimeoutMs,
   ): UnavailableError {
     const timeout = formatDuration(timeoutMs)
-    const message = `the server (${this.#backend.kind}) did not respond within ${timeout}${this.#timeoutDetail}`
+    const message = `the server (${this.#backend.kind}) did not respond within ${timeout}${this.timeoutDetail}`
     return new UnavailableError(lockName, message)
   }
 
@@ -603,6 +604,8 @@ export class Dispatcher {
       call.wasInterrupted = true
       this.#timeoutDetail = `; the last error was: ${getErrorMessage(error)}`
       const now = this.#timing.timeouts.now()
+      // An idle client gets no result, and must not blame a later outage on this error.
+      this.#timeoutDetailUntil = addMs(now, 2 * this.#limits.requestTimeoutMs)
       const withinMs = this.#getWithinMs(call)
       if (now >= call.mayResendAt && this.#health.hasTimeToResend(call.record, withinMs, now)) {
         call.mayResendAt = this.#health.getNextResendAt(call.record, withinMs, now)

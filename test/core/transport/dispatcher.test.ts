@@ -224,3 +224,16 @@ test('a timeout names the error before a resend, until the server replies again'
   server.getDelayMs = () => Infinity
   for (const message of await readErrors()) expect(message).toMatch(/did not respond within \S+ s$/)
 })
+
+test('a timeout does not name the error of an earlier outage', async () => {
+  const server = createSlowServer(0)
+  const { time, locks } = server
+  server.getDelayMs = () => {
+    throw new Error('ECONNREFUSED')
+  }
+  await expect(time.runUntilSettled(locks.admin.inspect('a'))).rejects.toThrow('ECONNREFUSED')
+  await time.advance(60_000)
+  server.getDelayMs = () => Infinity
+  const call = locks.acquire('a', { wait: '1s' })
+  await expect(time.runUntilSettled(call)).rejects.toThrow(/did not respond within \S+ s$/)
+})
