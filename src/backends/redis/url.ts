@@ -111,7 +111,7 @@ export function parseRedisUrl(url: string): ParsedRedisUrl {
   const { kind, tls, port } = scheme
   const decode = (value: string): string => decodeUrlPart(value, urlError)
   const parseDatabase = (value: string | undefined): number => {
-    if (value === undefined || value === '') return 0
+    if (!value) return 0
     if (!/^\d{1,5}$/.test(value))
       throw urlError('a database is a number; write redis://host:6379/0')
     return Number(value)
@@ -173,7 +173,7 @@ export function parseRedisUrl(url: string): ParsedRedisUrl {
       return { ...withAddresses, database: parseDatabase(segments[0]) }
     case 'sentinel': {
       const [master, database, ...extra] = segments
-      if (master === undefined || master === '' || extra.length > 0)
+      if (!master || extra.length > 0)
         throw urlError(
           'the path must be the name of the primary; write redis+sentinel://host:26379/mymaster',
         )
