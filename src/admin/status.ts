@@ -34,10 +34,11 @@ export interface AssessedLock extends LockStatus {
  */
 export function assessLocks(locks: readonly LockStatus[]): AssessedLock[] {
   const waits = findWaits(locks)
+  const endlessWaits = keepEndlessWaits(waits)
   return locks.map((lock) => {
     const statuses = lock.holders.map((holder) => getHolderStatus(lock, holder))
     if (lock.error !== undefined) statuses.push('unreadable')
-    const waitersInCycle = findWaitersInCycle(lock, waits)
+    const waitersInCycle = findWaitersInCycle(lock, endlessWaits)
     if (waitersInCycle.length > 0) statuses.push('deadlock')
     const longWaiter = lock.waiters.find(hasWaitedLong)
     if (lock.kind !== 'election' && longWaiter) statuses.push(findWaitCause(lock, longWaiter.ageMs))
@@ -152,12 +153,22 @@ function findWaitersInCycle(lock: LockStatus, waits: Waits): Participant[] {
   const reachedWaiters = new Set<Participant>()
   // Iterating over a `Set` also visits the entries that are added during the loop.
   for (const each of reachedLocks) {
-    // A semaphore is not deadlocked while any holder can still release its permits.
-    if (each.kind === 'semaphore' && !each.holders.every((holder) => waits.has(holder))) continue
     for (const wait of getWaitsOfHolders(each, waits)) {
       reachedLocks.add(wait.lock)
       reachedWaiters.add(wait.waiter)
     }
   }
   return lock.waiters.filter((waiter) => reachedWaiters.has(waiter))
+}
+
+/** Drops the waits for locks that can still be released, until only those of deadlocks remain. */
+function keepEndlessWaits(waits: Waits): Waits {
+  const isBlocked = (holder: Participant): boolean => waits.has(holder)
+  const all = [...waits.values()].flat()
+  // A semaphore is not deadlocked while any holder can still release its permits.
+  const kept = all.filter(({ lock: { kind, holders } }) =>
+    kind === 'semaphore' ? holders.every(isBlocked) : holders.some(isBlocked),
+  )
+  if (kept.length === all.length) return waits
+  return keepEndlessWaits(Map.groupBy(kept, ({ holder }) => holder))
 }

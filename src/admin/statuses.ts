@@ -82,7 +82,7 @@ export const STATUSES: Readonly<Record<Status, StatusInfo>> = {
   overloaded: {
     label: 'Overloaded',
     severity: 'warning',
-    explanation: `${LONG_WAIT}. The queue is long, and the lock has just changed hands. If this status persists, there are too many callers: shorten the work, split the lock into more names, or shed load with maxWaiters.`,
+    explanation: `${LONG_WAIT}. The queue is long, and the lock has just changed hands. If this status persists, and its holders are not waiting for another lock, there are too many callers: shorten the work, split the lock into more names, or shed load with maxWaiters.`,
   },
   'long-wait': {
     label: 'Long wait',

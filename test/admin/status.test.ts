@@ -5,6 +5,7 @@ import type { LockStatus } from '../../src/admin/admin.ts'
 import { assessJob, assessLocks } from '../../src/admin/status.ts'
 import type { Status } from '../../src/admin/statuses.ts'
 import { STATUSES } from '../../src/admin/statuses.ts'
+import { formatAssessedLock } from '../../src/cli/format-lock.ts'
 import { decodeOwnerInfo } from '../../src/core/request/owner-info.ts'
 import type { Locks } from '../../src/index.ts'
 import { Timing } from '../../src/runtime/timing.ts'
@@ -209,6 +210,27 @@ test('a semaphore is deadlocked only once all of its holders wait', async () => 
   expect(await readAfter(1000)).toEqual({ a: 'held' })
   resolve()
   expect(await readAfter(1000)).toEqual({ a: 'deadlock' })
+})
+
+test('a cycle through a semaphore is no deadlock while one holder waits for a healthy lock', async () => {
+  const { locks, readAfter } = setUp()
+  const pool = locks.semaphore('pool', 2)
+  const { promise: allHeld, resolve } = createGate()
+  await locks.acquire('healthy')
+  for (const name of ['x', 'healthy'])
+    trackOutcome(pool.run(() => allHeld.then(() => locks.run(name, hang))))
+  trackOutcome(locks.run('x', () => allHeld.then(() => pool.run(hang))))
+  await readAfter(100)
+  resolve()
+  expect(await readAfter(1000)).toEqual({ pool: 'held', x: 'held', healthy: 'held' })
+})
+
+test('show suggests no release of an overloaded lock', async () => {
+  const { locks, listAfter } = setUp()
+  await locks.acquire('a')
+  const [lock] = assessLocks(await listAfter(0))
+  expect(formatAssessedLock(lock!)).toContain('holdfast release')
+  expect(formatAssessedLock({ ...lock!, status: 'overloaded' })).not.toContain('holdfast release')
 })
 
 test('a semaphore with two limits needs attention', async () => {
