@@ -51,13 +51,14 @@ export async function openClient(
     : createBackendForUrl(url)
   if (backend.kind === 'memory')
     throw new ExitError(EXIT_CODE.invalidConfig, MEMORY_BACKEND_UNSUPPORTED_MESSAGE)
+  const { ttl = COMMAND_TTL_MS } = options
   const locks = connectWithTimeouts(
     isInteractive()
       ? { slowAcquireAfterMs: PROGRESS_DELAY_MS, slowAcquireIntervalMs: PROGRESS_INTERVAL_MS }
       : { slowAcquireAfterMs: PROGRESS_DELAY_MS },
     backend,
     // A backend with a TTL of its own keeps it.
-    backend.policy?.ttlMs === undefined ? { ttl: COMMAND_TTL_MS, ...options } : options,
+    backend.policy?.ttlMs === undefined ? { ...options, ttl } : options,
   )
   return { backend, locks }
 }
