@@ -134,7 +134,7 @@ describe.concurrent('the URL', () => {
 
     await withLocks(proxy.url, async (locks) => {
       await locks.acquire('listed')
-      await expect(Array.fromAsync(locks.admin.list())).rejects.toThrow('inspect them by name')
+      await expect(Array.fromAsync(locks.admin.list())).rejects.toThrow('inspect locks by name')
       expect((await locks.admin.inspect('listed'))?.holders).toHaveLength(1)
     })
     await readFinding(proxy.url, 'run doctor against each server behind it')

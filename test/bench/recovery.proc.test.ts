@@ -38,6 +38,6 @@ test('a server that does not start is reported, and the next event is measured',
 test('an unknown event is rejected with the names of the known ones', async () => {
   expect(await runRecovery('cluster --event drop')).toMatchObject({
     code: 64,
-    stderr: expect.stringContaining('failover, kill, machine-lost, reshard') as string,
+    stderr: expect.stringContaining('failover, kill, machine-lost, isolated, reshard') as string,
   })
 })
