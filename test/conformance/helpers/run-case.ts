@@ -30,6 +30,12 @@ export const CASES: TestCases = {
   ...inspectTests,
 }
 
+/** The cases that wait neither for time to pass nor for an event. */
+export const UNTIMED_CASES: Record<string, Check> = {}
+for (const [name, check] of Object.entries(CASES))
+  if (!Object.hasOwn(eventTests, name) && (await passesWithoutTime(check)))
+    UNTIMED_CASES[name] = check
+
 const MAX_ATTEMPTS_IF_UNAVAILABLE = 4
 const TIMING_ERROR_CODES = ['ERR_ASSERTION', 'UNAVAILABLE', 'NOT_REPLICATED']
 

@@ -8,7 +8,7 @@ import {
 } from '../../../src/testing/conformance/claim-timeout.ts'
 import type { BackendFixture } from '../../../src/testing/index.ts'
 import type { CaseOptions } from './run-case.ts'
-import { CASES, runCase } from './run-case.ts'
+import { CASES, UNTIMED_CASES, runCase } from './run-case.ts'
 
 /**
  * Creates a fixture for a server that runs on the real clock.
@@ -30,23 +30,28 @@ interface Options extends CaseOptions {
   readonly skip?: readonly string[]
   /** If `false`, the suite may skip the cases about listing. */
   readonly canList?: boolean
+  /** Leaves out the cases that wait for time to pass or for an event. */
+  readonly untimedOnly?: boolean
 }
 
 export function describeConformance(
   name: string,
   createFixture: () => Promise<BackendFixture> | BackendFixture,
-  { concurrent = true, skip = [], canList = true, ...options }: Options = {},
+  { concurrent = true, skip = [], canList = true, untimedOnly = false, ...options }: Options = {},
 ): void {
   const unknown = skip.filter((skipped) => !Object.hasOwn(CASES, skipped))
   if (unknown.length > 0)
     throw new Error(`the conformance suite has no such cases: ${unknown.join('; ')}`)
   describe.each([name])('%s', { concurrent }, () => {
-    test.for(Object.entries(CASES))('%s', async (testCase, context) => {
-      if (skip.includes(testCase[0])) context.skip()
-      const outcome = await runCase(testCase, createFixture, options)
-      if (!canList && outcome === 'skipped') context.skip()
-      expect(outcome).toBe('passed')
-    })
+    test.for(Object.entries(untimedOnly ? UNTIMED_CASES : CASES))(
+      '%s',
+      async (testCase, context) => {
+        if (skip.includes(testCase[0])) context.skip()
+        const outcome = await runCase(testCase, createFixture, options)
+        if (!canList && outcome === 'skipped') context.skip()
+        expect(outcome).toBe('passed')
+      },
+    )
   })
 }
 
