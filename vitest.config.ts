@@ -4,11 +4,17 @@ import { configDefaults, defineConfig } from 'vitest/config'
 import { BaseSequencer } from 'vitest/node'
 import { listLinks } from './tools/packages.mjs'
 
-// `npm test` runs the project `unit`, and `npm run test:all` runs `long`, `background` and
-// `overload`. tools/test.mjs starts them. Only the matrix runs `exhaustive`.
+// `npm test` runs the projects `unit` and `servers`, and `npm run test:all` runs `servers`, `long`,
+// `background` and `overload`. tools/test.mjs starts them. Only the matrix runs `exhaustive`.
 
 /** The tests that start processes. Most of them need dist/, so build first. */
 const startsProcesses = 'test/**/*.proc.test.ts'
+/** Short tests on a real server. They need only the root's packages, and depend on no timing. */
+const servers = [
+  'test/backends/postgres/function.proc.test.ts',
+  'test/backends/redis/script.proc.test.ts',
+  'test/conformance/etcd-untimed.proc.test.ts',
+]
 /** These start no process, but import a package of tools/deps/integrations. */
 const integrations = [
   'test/telemetry/metrics.test.ts',
@@ -145,11 +151,15 @@ export default defineConfig({
         },
       },
       {
+        plugins: [rejectOptionalPackages],
+        test: { ...processes, name: 'servers', include: servers, globalSetup: [] },
+      },
+      {
         test: {
           ...processes,
           name: 'long',
           include: [startsProcesses, ...integrations, dashboard],
-          exclude: [...configDefaults.exclude, ...background, overload, ...exhaustive],
+          exclude: [...configDefaults.exclude, ...servers, ...background, overload, ...exhaustive],
         },
       },
       // At the lowest priority, a test or a hook may get little CPU time for many minutes.

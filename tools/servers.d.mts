@@ -2,8 +2,10 @@
 
 export function findServer(variable: 'REDIS_SERVER' | 'ETCD'): string
 export function findServer(
-  variable: 'POSTGRES' | 'MONGOD' | 'MYSQLD' | 'KUBE_APISERVER',
+  variable: 'REDIS_SERVER' | 'ETCD' | 'POSTGRES' | 'MONGOD' | 'MYSQLD' | 'KUBE_APISERVER',
   env?: NodeJS.ProcessEnv,
 ): string | undefined
+
+export function hasProgram(program: string): boolean
 
 export function versionOf(program: string): string | undefined

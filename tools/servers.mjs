@@ -11,7 +11,7 @@
 import { execFile, spawnSync } from 'node:child_process'
 import { existsSync, globSync, mkdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { homedir } from 'node:os'
-import { dirname, join } from 'node:path'
+import { delimiter, dirname, join, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
 import { installPackages } from './packages.mjs'
@@ -39,7 +39,7 @@ const ROLES = {
   POSTGRES: {
     program: 'postgres',
     current: 'postgres-18',
-    system: () => globSync('/usr/lib/postgresql/*/bin/postgres').sort().at(-1),
+    system: findSystemPostgres,
   },
   MONGOD: { program: 'mongod', current: 'mongodb-8.0', system: () => undefined },
   MYSQLD: { program: 'mysqld', system: () => globSync('/usr/sbin/mariadbd').at(0) },
@@ -80,6 +80,16 @@ export function findServer(variable, env = process.env) {
   if (env[variable]) return env[variable]
   const { current, system } = ROLES[variable]
   return current !== undefined && isInstalled(current) ? programPath(current) : system()
+}
+
+/** Debian and Red Hat keep each version of PostgreSQL in a directory that is not on `PATH`. */
+function findSystemPostgres() {
+  const versioned = globSync(['/usr/lib/postgresql/*/bin/postgres', '/usr/pgsql-*/bin/postgres'])
+  const newestFirst = versioned
+    .sort(new Intl.Collator('en', { numeric: true }).compare)
+    .toReversed()
+  const onPath = (process.env.PATH ?? '').split(delimiter).map((path) => resolve(path, 'postgres'))
+  return [...newestFirst, ...onPath].find((program) => existsSync(program))
 }
 
 /** Returns whether a server of `SERVERS` is the default of the tests. */
@@ -155,7 +165,8 @@ async function installInOrder(names) {
   }
 }
 
-function hasProgram(program) {
+/** Returns whether a program exists, at its path or on `PATH`. */
+export function hasProgram(program) {
   return spawnSync(program, ['--help']).error === undefined
 }
 

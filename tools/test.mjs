@@ -2,7 +2,8 @@
  * Runs the tests, several files at a time, and ends with the line `N passed, N failed`. Expects a
  * built dist/.
  *
- *   npm test                         the fast tests, which need only the root's packages
+ *   npm test                         the fast tests, which need only the root's packages, and a
+ *                                    short one on Redis, etcd and PostgreSQL if they are installed
  *   npm run test:all                 the long tests, with processes and real servers
  *   npm run test:all -- --install    the same, after installing Debian's packages (as root) and
  *                                    the current servers (tools/servers.mjs)
@@ -28,6 +29,8 @@ const vitest = fileURLToPath(new URL('../node_modules/vitest/vitest.mjs', import
 /** The last line of a run, printed by test/harness/helpers/closing-line.ts. */
 const CLOSING = /^(\d+) passed, \d+ failed$/
 const FAILURE = 'FAILED '
+/** The note of test/harness/helpers/installed-server.ts for a server that was skipped. */
+const NOT_TESTED = 'Not tested on '
 /** Together, they print the details of failures, the progress and the closing line. */
 const REPORTERS = [
   'minimal',
@@ -38,11 +41,15 @@ const REPORTERS = [
 /** Each lane is one Vitest process. Those of a command run concurrently. */
 const FAST_LANES = [
   // Vitest's default is one worker on two cores, which leaves a core idle for most of the run.
-  { projects: ['unit'], workers: Math.max(2, availableParallelism() - 1) },
+  {
+    projects: ['unit', 'servers'],
+    workers: Math.max(2, availableParallelism() - 1),
+    env: { HOLDFAST_OPTIONAL_SERVERS: '1' },
+  },
 ]
 const LONG_LANES = [
   // These tests mostly wait for leases to expire and servers to restart.
-  { projects: ['long', 'overload'], workers: 4 },
+  { projects: ['long', 'servers', 'overload'], workers: 4 },
   { projects: ['background'], workers: 1, priority: constants.priority.PRIORITY_LOW },
 ]
 const ANY_LANES = [{ projects: ['*'], workers: LONG_LANES[0].workers }]
@@ -60,8 +67,11 @@ const ended = await Promise.all(lanes.map(run))
 const passed = ended.reduce((total, each) => total + each.passed, 0)
 const failures = ended.flatMap((each) => each.failures)
 if (passed === 0 && failures.length === 0) failures.push(`${FAILURE}no test ran`)
+for (const line of ended.flatMap((each) => each.untested)) console.log(line)
 if (lanes === FAST_LANES)
-  console.log('npm run test:all runs the other tests, with processes and real servers')
+  console.log(
+    'Not tested: MySQL, MongoDB, Kubernetes, and real faults. npm run test:all tests them',
+  )
 for (const line of failures) console.log(line)
 console.log(`${passed} passed, ${failures.length} failed`)
 process.exitCode = failures.length === 0 ? 0 : 1
@@ -126,7 +136,7 @@ function requireOptionalPrograms() {
 }
 
 /** Runs one vitest process. Output is line-buffered, so that two concurrent runs stay readable. */
-function run({ projects, workers, priority }) {
+function run({ projects, workers, priority, env }) {
   const args = [
     'run',
     ...projects.map((name) => `--project=${name}`),
@@ -136,14 +146,19 @@ function run({ projects, workers, priority }) {
     `--maxWorkers=${workers}`,
     ...words,
   ]
-  const lane = spawn(process.execPath, [vitest, ...args], { stdio: ['ignore', 'pipe', 'pipe'] })
+  const lane = spawn(process.execPath, [vitest, ...args], {
+    stdio: ['ignore', 'pipe', 'pipe'],
+    env: { ...process.env, ...env },
+  })
   if (priority !== undefined) setPriority(lane.pid, priority)
   const failures = []
+  const untested = []
   let passed = 0
   createInterface({ input: lane.stdout }).on('line', (line) => {
     const closing = CLOSING.exec(line)
     if (closing) passed = Number(closing[1])
     else if (line.startsWith(FAILURE)) failures.push(line)
+    else if (line.startsWith(NOT_TESTED)) untested.push(line)
     else console.log(line)
   })
   createInterface({ input: lane.stderr }).on('line', (line) => console.error(line))
@@ -151,7 +166,7 @@ function run({ projects, workers, priority }) {
     lane.on('close', (code) => {
       if (code !== 0 && failures.length === 0)
         failures.push(`${FAILURE}${projects.join(', ')}: vitest exited with ${code}`)
-      resolve({ passed, failures })
+      resolve({ passed, failures, untested })
     }),
   )
 }

@@ -15,14 +15,13 @@ import {
   testClockSkew,
 } from '../../harness/helpers/differential.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { startOrSkipFile } from '../../harness/helpers/installed-server.ts'
 import { bindCommands } from '../../harness/helpers/commands.ts'
 
-const isMissing = DatabaseServer.isMissing(POSTGRES)
-let server: DatabaseServer
+const server = await startOrSkipFile('PostgreSQL', () => DatabaseServer.start(POSTGRES))
 let admin: pg.Client
 beforeAll(async () => {
-  if (isMissing) return
-  server = await DatabaseServer.start(POSTGRES)
+  if (!server) return
   admin = new pg.Client({ connectionString: url() })
   await admin.connect()
   await admin.query(
@@ -30,12 +29,9 @@ beforeAll(async () => {
   )
   await admin.query(buildInstallStatement('holdfast', '(SELECT us FROM public.server_clock)'))
 })
-afterAll(async () => {
-  await admin?.end()
-  await server?.end()
-})
+afterAll(() => admin?.end())
 
-const url = (): string => `postgres://test@127.0.0.1:${server.port}/postgres`
+const url = (): string => `postgres://test@127.0.0.1:${server!.port}/postgres`
 let clientNowMs = START_MS
 const runtime = { ...realRuntime, wallMs: () => clientNowMs }
 const createBackend = (): PostgresBackend =>
@@ -80,7 +76,7 @@ const examples: readonly Step[][] = [
   ],
 ]
 
-describe.skipIf(isMissing)('postgres', () => {
+describe('postgres', () => {
   test('a batch has the same results as on the reference, and leaves the same queues', () =>
     expectMatchesReference(openSubject, { runs: 150, examples }))
 

@@ -16,10 +16,13 @@ import {
 } from '../../harness/helpers/differential.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
+import { startOrSkipFile } from '../../harness/helpers/installed-server.ts'
 import { bindCommands } from '../../harness/helpers/commands.ts'
 import { setClock, INSTRUMENTED_SCRIPTS, INSTRUMENTED_SOURCE } from './instrumented-script.ts'
 
-const admin = closeAfterFile(new Redis(closeAfterFile(await RedisServer.start()).port))
+const server = await startOrSkipFile('Redis', () => RedisServer.start())
+let admin: Redis
+if (server) admin = closeAfterFile(new Redis(server.url))
 
 async function openSubject(
   scripts = INSTRUMENTED_SCRIPTS,

@@ -1,0 +1,14 @@
+/** The short test on etcd that `npm test` runs. etcd.proc.test.ts runs all cases. */
+import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
+import { startOrSkipFile } from '../harness/helpers/installed-server.ts'
+import { Etcd } from '../harness/servers/etcd.ts'
+import { createRealTimeFixture, describeConformance } from './helpers/suite.ts'
+
+const etcd = await startOrSkipFile('etcd', () => Etcd.start())
+
+describeConformance(
+  'etcd, without waiting',
+  () =>
+    createRealTimeFixture(() => new EtcdBackend(new EtcdClient({ endpoints: etcd!.endpoints }))),
+  { untimedOnly: true },
+)

@@ -1,0 +1,45 @@
+/** Lets `npm test` use a server that happens to be installed, and say so if it cannot. */
+import { beforeEach } from 'vitest'
+import { findServer, hasProgram, versionOf } from '../../../tools/servers.mjs'
+import { closeAfterFile } from './cleanup.ts'
+
+const SERVERS = {
+  Redis: { variable: 'REDIS_SERVER', oldestVersion: '6.2' },
+  etcd: { variable: 'ETCD', oldestVersion: '3.4' },
+  PostgreSQL: { variable: 'POSTGRES', oldestVersion: '12' },
+} as const
+
+/** Only `npm test` sets it. In any other run, a server that is installed but unusable is a failure. */
+const IS_OPTIONAL = process.env['HOLDFAST_OPTIONAL_SERVERS'] === '1'
+
+/**
+ * Starts a temporary server for the current test file, and stops it after the last test.
+ *
+ * @param start - Starts the server. It must not use holdfast, or a bug would skip its own test.
+ * @returns `undefined` if the server is missing, too old or cannot start. All tests of the file are
+ *   then skipped, with a note that gives the reason.
+ */
+export async function startOrSkipFile<T extends { end(): unknown }>(
+  name: keyof typeof SERVERS,
+  start: () => Promise<T>,
+): Promise<T | undefined> {
+  const { variable, oldestVersion } = SERVERS[name]
+  const skipFile = (reason: string): undefined => {
+    beforeEach(({ skip }) => skip(`Not tested on ${name}: ${reason}`))
+  }
+  const program = findServer(variable)
+  if (program === undefined || !hasProgram(program))
+    return skipFile(`it is not installed. Install it, or set ${variable} to its program`)
+  // A developer's settings, such as ETCD_WAL_DIR or PGSSLMODE, belong to another server.
+  for (const key of Object.keys(process.env)) if (/^(ETCD_|PG)/.test(key)) delete process.env[key]
+  try {
+    const version = versionOf(program)
+    if (version === undefined) throw new Error(`\`${program} --version\` prints no version`)
+    if (IS_OPTIONAL && version.localeCompare(oldestVersion, 'en', { numeric: true }) < 0)
+      return skipFile(`version ${version} is too old. The tests need ${oldestVersion} or later`)
+    return closeAfterFile(await start())
+  } catch (error) {
+    if (!IS_OPTIONAL) throw error
+    return skipFile(`it cannot start: ${(error as Error).message.trim().replaceAll('\n', ' ')}`)
+  }
+}
