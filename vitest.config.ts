@@ -2,6 +2,7 @@ import { createRequire } from 'node:module'
 import type { Plugin } from 'vitest/config'
 import { configDefaults, defineConfig } from 'vitest/config'
 import { BaseSequencer } from 'vitest/node'
+import { exposeKnobs } from './test/simulation/knobs.ts'
 import { listLinks } from './tools/packages.mjs'
 
 // `npm test` runs the projects `unit` and `servers`, and `npm run test:all` runs `servers`, `long`,
@@ -101,6 +102,13 @@ const rejectOptionalPackages: Plugin = {
   },
 }
 
+/** Lets a simulated schedule shrink thresholds of the library. */
+const simulationKnobs: Plugin = {
+  name: 'simulation-knobs',
+  enforce: 'pre',
+  transform: (source, id) => exposeKnobs(id, source),
+}
+
 const common = {
   runner: 'test/harness/helpers/cleanup-runner.ts',
   setupFiles: ['test/harness/helpers/seed.ts', 'test/harness/helpers/collect-warnings.ts'],
@@ -164,6 +172,7 @@ export default defineConfig({
       },
       // At the lowest priority, a test or a hook may get little CPU time for many minutes.
       {
+        plugins: [simulationKnobs],
         test: {
           ...processes,
           name: 'background',

@@ -96,9 +96,9 @@ export class FaultEffects {
   readonly counts: EffectCounts = {}
   readonly #server: ServerName
 
-  constructor({ server, faults }: Plan) {
-    this.#server = server.kind === 'memory' && server.isDocumentStore ? 'cas' : server.kind
-    for (const kind of faults.flatMap(listKinds)) this.counts[`${this.#server} ${kind}`] = 0
+  constructor(plan: Plan) {
+    this.#server = getServerName(plan)
+    for (const kind of plan.faults.flatMap(listKinds)) this.counts[`${this.#server} ${kind}`] = 0
   }
 
   /** Counts one effect of a planned fault, or of a kind of fault. */
@@ -108,6 +108,10 @@ export class FaultEffects {
       this.counts[key] = (this.counts[key] ?? 0) + 1
     }
   }
+}
+
+export function getServerName({ server }: Plan): ServerName {
+  return server.kind === 'memory' && server.isDocumentStore ? 'cas' : server.kind
 }
 
 function listKinds(fault: FaultPlan): FaultKind[] {

@@ -22,15 +22,19 @@
 import { constants } from 'node:os'
 import { setImmediate } from 'node:timers/promises'
 import { parseScriptArgs } from '../harness/processes/parse-script-args.ts'
+import { registerKnobHook } from './knob-hook.ts'
 import type { Library } from './library.ts'
-import { loadLibrary, SOURCE_DIR } from './library.ts'
-import { MODELS } from './models.ts'
 import type { Mutant } from './mutant.ts'
-import { withMutant } from './mutant.ts'
-import { runPlan } from './run.ts'
-import { checkMutants, scanMutant, scanSources } from './scan/commands.ts'
-import { OPTIONS, parseSettings } from './settings.ts'
-import { formatReport, shrink } from './shrink.ts'
+
+registerKnobHook()
+// Static imports would load parts of the library before the hook is registered.
+const { loadLibrary, SOURCE_DIR } = await import('./library.ts')
+const { MODELS } = await import('./models.ts')
+const { withMutant } = await import('./mutant.ts')
+const { runPlan } = await import('./run.ts')
+const { checkMutants, scanMutant, scanSources } = await import('./scan/commands.ts')
+const { OPTIONS, parseSettings } = await import('./settings.ts')
+const { formatReport, shrink } = await import('./shrink.ts')
 
 /**
  * Within this many schedules, faults must cause a lost update in an unguarded register. Otherwise

@@ -35,6 +35,7 @@ function* generateSmallerPlans(plan: Plan): Generator<Plan> {
   if (processes.length > 1)
     for (const remaining of without(processes)) yield { ...plan, processes: remaining }
   for (const remaining of without(faults)) yield { ...plan, faults: remaining }
+  for (const knobs of without(plan.knobs ?? [])) yield { ...plan, knobs }
   for (const key of [
     'lossRate',
     'duplicateRate',
@@ -80,6 +81,7 @@ export function formatReport({ plan, events, traceLines, violations }: RunResult
     ...plan.processes.flatMap(({ name, maxInFlight, waiterSlotsPerName }) =>
       plan.hasLoad ? `  ${JSON.stringify({ name, maxInFlight, waiterSlotsPerName })}` : [],
     ),
+    ...(plan.knobs ?? []).map(({ file, name, value }) => `  ${file}: ${name} = ${value}`),
     ...plan.faults.map((fault) => `  ${JSON.stringify(fault)}`),
     ...sorted,
     ...violations.map(({ checker, text }) => `${checker}: ${text}`),

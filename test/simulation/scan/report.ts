@@ -2,6 +2,7 @@
 import type { EffectCounts } from '../fault-effects.ts'
 import { listIdleFaults } from '../fault-effects.ts'
 import type { FailureGroup, Scan } from './scan.ts'
+import { formatRow } from './size-table.ts'
 
 /** In a shorter scan, a rare fault may have no effect by chance. */
 const MINUTES_FOR_ALL_EFFECTS = 10
@@ -38,13 +39,14 @@ export function formatTotals({ progress, groups }: Scan): string {
   return `${formatCost(progress)}, ${failed} failed in ${groups.size} groups`
 }
 
-export function formatSummary({ progress, effects, groups }: Scan): string {
+export function formatSummary({ progress, sizes, effects, groups }: Scan): string {
   const models = progress.map(
     (each) => `  ${each.model.padEnd(14)} ${formatCost([each])}, from seed ${each.firstSeed}`,
   )
   const idle = listIdleFaults(effects).join(', ')
   return [
     formatEffects(effects),
+    sizes.format(),
     ['Models:', ...models].join('\n'),
     idle
       ? `No effect, which fails a scan of ${MINUTES_FOR_ALL_EFFECTS} minutes or more: ${idle}`
@@ -57,8 +59,6 @@ function formatEffects(effects: EffectCounts): string {
   const keys = Object.keys(effects).map((key) => key.split(' ') as [string, string])
   const servers = [...new Set(keys.map(([server]) => server))].sort()
   const kinds = [...new Set(keys.map(([, kind]) => kind))].sort()
-  const formatRow = (title: string, cells: readonly (string | number)[]): string =>
-    title.padEnd(26) + cells.map((cell) => String(cell).padStart(9)).join('')
   const rows = kinds.map((kind) =>
     formatRow(
       `  ${kind}`,

@@ -1,6 +1,7 @@
 /** The child process of a `Runner`. Its arguments are the folder of the sources, and a flag. */
 import { readFileSync } from 'node:fs'
 import { setImmediate } from 'node:timers/promises'
+import { registerKnobHook } from '../knob-hook.ts'
 import { startCoverage } from './coverage.ts'
 import type { Failure, RunnerRequest, ScheduleId, ScheduleOutcome } from './runner.ts'
 
@@ -10,9 +11,11 @@ const TICK_MS = 10
 // Ctrl-C reaches all processes, and must not look like a crash. The parent ends this one.
 process.on('SIGINT', () => {})
 
+registerKnobHook()
 const [sourceDir = '', flag] = process.argv.slice(2)
 // V8 only counts the blocks of code that it compiles later, so the other imports come afterwards.
 const takeCoverage = flag === '--coverage' ? await startCoverage(sourceDir) : undefined
+const { getServerName } = await import('../fault-effects.ts')
 const { loadLibrary } = await import('../library.ts')
 const { MODELS } = await import('../models.ts')
 const { runPlan } = await import('../run.ts')
@@ -42,7 +45,10 @@ process.send!('ready')
 
 async function run({ model, seed }: ScheduleId): Promise<ScheduleOutcome> {
   rejection = undefined
-  const { violations, effects } = await runPlan(MODELS[model].generatePlan(seed), library)
+  const { plan, sizes, violations, effects } = await runPlan(
+    MODELS[model].generatePlan(seed),
+    library,
+  )
   // Node reports a rejection after the microtasks.
   await setImmediate()
   const { user, system } = process.cpuUsage()
@@ -51,6 +57,7 @@ async function run({ model, seed }: ScheduleId): Promise<ScheduleOutcome> {
   return {
     violations: violations.map(({ checker, text }) => ({ checker, text })),
     error: rejection,
+    reached: { server: getServerName(plan), sizes },
     effects,
     cpuMs,
   }

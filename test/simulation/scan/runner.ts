@@ -3,6 +3,7 @@ import { fork } from 'node:child_process'
 import { STRIP_TYPES } from '../../harness/helpers/strip-types.ts'
 import type { EffectCounts } from '../fault-effects.ts'
 import type { ModelName } from '../models.ts'
+import type { Sizes } from '../sizes.ts'
 import type { Coverage } from './coverage.ts'
 
 export interface ScheduleId {
@@ -17,6 +18,8 @@ export interface Failure {
 
 export interface ScheduleOutcome {
   readonly violations: readonly Failure[]
+  /** Unknown after a crash or a hang. */
+  readonly reached?: { readonly server: string; readonly sizes: Sizes }
   /** A crash, a hang or an unhandled rejection. */
   readonly error: Failure | undefined
   readonly effects: EffectCounts

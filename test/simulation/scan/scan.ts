@@ -7,6 +7,7 @@ import type { Coverage } from './coverage.ts'
 import { addCoverage } from './coverage.ts'
 import type { Failure, ScheduleId, ScheduleOutcome } from './runner.ts'
 import { runConcurrently, Runner } from './runner.ts'
+import { SizeTable } from './size-table.ts'
 
 /** Above the fixed seeds of the tests, and well within the 32 bits that `Random` uses. */
 const FIRST_SEEDS = [1_000_000, 2_000_000_000] as const
@@ -51,6 +52,7 @@ export class Scan {
   readonly groups: Map<string, FailureGroup> = new Map()
   readonly effects: EffectCounts
   readonly coverage: Coverage = new Map()
+  readonly sizes: SizeTable = new SizeTable()
   readonly #options: ScanOptions
 
   constructor(options: ScanOptions) {
@@ -91,6 +93,7 @@ export class Scan {
         next.elapsedMs += performance.now() - startedAt
         next.finishedCount += 1
         next.cpuMs += outcome.cpuMs
+        if (outcome.reached) this.sizes.add(outcome.reached.server, outcome.reached.sizes)
         addEffects(this.effects, outcome.effects)
 
         const failure = chooseFailure(outcome)

@@ -1,0 +1,86 @@
+/** Measures how large a schedule has become. A plan only says what its callers will attempt. */
+import type { Event } from '../harness/history/history.ts'
+
+/** The dimensions, each with the size from which a schedule counts as large. */
+export const LARGE_SIZES = {
+  'waiters of a lock': 17,
+  'holders of a lock': 17,
+  'locks in use': 33,
+  'calls of a client': 33,
+  'calls that timed out': 17,
+  'commands in a batch': 17,
+} as const
+
+export type Dimension = keyof typeof LARGE_SIZES
+
+/** The peak of each dimension in one schedule. */
+export type Sizes = Partial<Record<Dimension, number>>
+
+export function recordSize(sizes: Sizes, dimension: Dimension, size: number): void {
+  if (size > (sizes[dimension] ?? 0)) sizes[dimension] = size
+}
+
+/** Returns the sizes that a history shows. The simulated servers and wires record the others. */
+export function measureSizes(events: readonly Event[]): Sizes {
+  const sizes: Sizes = {}
+  const [requests, holders, calls] = [new Groups(), new Groups(), new Groups()]
+  const blockingHolds = new Set<string>()
+  let timeouts = 0
+  for (const event of events)
+    switch (event.kind) {
+      case 'enqueued':
+        requests.add(event.name, event.fencingToken)
+        recordSize(sizes, 'locks in use', requests.size)
+        break
+      case 'server-granted':
+        holders.add(event.name, event.fencingToken)
+        recordSize(sizes, 'holders of a lock', holders.count(event.name))
+        break
+      case 'removed': {
+        // A request that has just been enqueued may be a holder, whose grant is recorded next.
+        const waiters = requests.count(event.name) - holders.count(event.name)
+        recordSize(sizes, 'waiters of a lock', waiters)
+        requests.delete(event.name, event.fencingToken)
+        holders.delete(event.name, event.fencingToken)
+        break
+      }
+      case 'invoked':
+        if (event.waits) blockingHolds.add(event.hold)
+        calls.add(event.process, event.hold)
+        recordSize(sizes, 'calls of a client', calls.count(event.process))
+        break
+      case 'acquire-failed':
+        if (event.code === 'LOCK_BUSY' && blockingHolds.has(event.hold)) timeouts += 1
+        calls.delete(event.process, event.hold)
+        break
+      case 'released':
+      case 'lost':
+        calls.delete(event.process, event.hold)
+        break
+      default:
+    }
+  recordSize(sizes, 'calls that timed out', timeouts)
+  return sizes
+}
+
+/** Sets by key, of which none is empty. */
+class Groups {
+  readonly #sets = new Map<string, Set<unknown>>()
+
+  get size(): number {
+    return this.#sets.size
+  }
+
+  count(key: string): number {
+    return this.#sets.get(key)?.size ?? 0
+  }
+
+  add(key: string, member: unknown): void {
+    this.#sets.set(key, (this.#sets.get(key) ?? new Set()).add(member))
+  }
+
+  delete(key: string, member: unknown): void {
+    this.#sets.get(key)?.delete(member)
+    if (this.count(key) === 0) this.#sets.delete(key)
+  }
+}
