@@ -8,6 +8,7 @@
  */
 import type { AcquireResult, Backend, Command } from '../../src/contract.ts'
 import { getQueueName } from '../../src/util/command.ts'
+import type { CaseCounter } from '../harness/history/exemptions.ts'
 import type { Event, History, Hold, Violation } from '../harness/history/history.ts'
 import { evidence, groupBy, requestKey } from '../harness/history/history.ts'
 import { parseHoldLabel } from './observer.ts'
@@ -62,22 +63,28 @@ export class ClientDutyChecker {
       })
   }
 
-  check(history: History, plan: Plan): Violation[] {
+  check(history: History, plan: Plan, cases: CaseCounter): Violation[] {
     const events = history.events.filter(({ process }) => process === this.#process)
     // A process notices a system suspend only later.
-    if (events.some((event) => event.kind === 'pause' && event.isSuspended)) return []
+    const suspend = events.some((event) => event.kind === 'pause' && event.isSuspended)
+    if (cases.skips('client-duties', { suspend })) return []
     const releases = groupBy(
       this.#calls.filter((call): call is ReleaseCall => call.command.op === 'release'),
       ({ command }) => `${command.ref.name} ${command.ref.ownerToken}`,
     )
     const copiesByHold = this.#matchHolds(history, [...releases.values()])
-    // Only swarm plans always have room for a replay in the dispatcher's window.
-    const mustReplay = plan.features !== undefined && !plan.hasLoad && !events.some(isInterruption)
     const failoverTimes = this.#failoverTimes.filter(
       (at) =>
-        mustReplay &&
+        // Later, the client may have been closed.
         at < plan.faultsUntilMs &&
-        ![...releases.values()].some((copies) => mayDelayReplay(copies, at, this.#patienceMs)),
+        !cases.skips('release-replay', {
+          // Only swarm plans always have room for a replay in the dispatcher's window.
+          backpressure: plan.features === undefined || plan.hasLoad,
+          expiry: events.some(isInterruption),
+          outage: [...releases.values()].some((copies) =>
+            mayDelayReplay(copies, at, this.#patienceMs),
+          ),
+        }),
     )
     return [
       ...this.#checkDeadlines(history, events),

@@ -2,6 +2,7 @@
  * Checks what a client's own queues promise to callers that start after the last fault. During a
  * fault, a request may be retried, and then takes a new place in the server's queue.
  */
+import type { CaseCounter } from '../harness/history/exemptions.ts'
 import type { History, Hold, Violation } from '../harness/history/history.ts'
 import { groupBy, evidence } from '../harness/history/history.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
@@ -11,10 +12,11 @@ import { getHealedAt } from './plan.ts'
 /** The suffix of the hold id of a try that directly follows the release of the same lock. */
 export const TRY_AFTER_RELEASE = '.try'
 
-export function checkFlowControl(history: History, plan: Plan): Violation[] {
+export function checkFlowControl(history: History, plan: Plan, cases: CaseCounter): Violation[] {
   const healedAt = getHealedAt(plan)
   const holds = [...history.holds.values()].filter(
-    ({ invoked }) => invoked && invoked.at > healedAt,
+    ({ invoked }) =>
+      invoked && !cases.skips('call-order', { 'broken-connection': invoked.at <= healedAt }),
   )
   return [
     ...checkCallOrder(holds, history),

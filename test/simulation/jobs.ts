@@ -7,6 +7,7 @@ import { subscribe } from 'node:diagnostics_channel'
 import type { Lease } from '../../src/core/lease/lease.ts'
 import type { JobEvent } from '../../src/core/lease/events.ts'
 import type { JobContext } from '../../src/jobs/types.ts'
+import type { CaseCounter } from '../harness/history/exemptions.ts'
 import type { History, Violation } from '../harness/history/history.ts'
 import { requestKey } from '../harness/history/history.ts'
 import { generateCasPlan } from './cas/plan.ts'
@@ -98,12 +99,13 @@ export class JobChecker {
     )
   }
 
-  check(history: History): Violation[] {
+  check(history: History, cases: CaseCounter): Violation[] {
     const violations: Violation[] = []
+    cases.count('job-repeat', this.#calls.length)
     for (const [index, call] of this.#calls.entries()) {
       const report = (checker: string, text: string): void =>
         void violations.push({ checker, text: `${call.hold} ran the job ${text}`, events: [] })
-      const succeeded = this.#calls.find((other) => repeatsSuccess(call, other, history))
+      const succeeded = this.#calls.find((other) => repeatsSuccess(call, other, history, cases))
       if (succeeded)
         report(
           'job-repeat',
@@ -124,9 +126,15 @@ function ignoresAttempt({ run, calledAt }: JobCall, { run: previous }: JobCall):
   return calledAt > previous.startedAt && run.attempt <= previous.attempt
 }
 
-function repeatsSuccess(call: JobCall, succeeded: JobCall, history: History): boolean {
+function repeatsSuccess(
+  call: JobCall,
+  succeeded: JobCall,
+  history: History,
+  cases: CaseCounter,
+): boolean {
   if (call === succeeded || !call.run || !succeeded.run || !succeeded.success) return false
   if (call.run.scheduledAt > succeeded.run.scheduledAt) return false
+  if (call.run.startedAt < succeeded.returnedAt!) return false
   // A holder does not learn of a force release while its renewals are lost.
   const { name, fencingToken } = succeeded.run.lease
   const request = requestKey({ name: `lock:${name}`, fencingToken: Number(fencingToken) })
@@ -134,11 +142,14 @@ function repeatsSuccess(call: JobCall, succeeded: JobCall, history: History): bo
   // A force-released holder with a slow reply may even start after its successor has ended.
   const ownToken = call.run.lease.fencingToken
   const ownRequest = requestKey({ name: `lock:${name}`, fencingToken: Number(ownToken) })
-  if (ownToken < fencingToken && history.forceReleases.has(ownRequest)) return false
+  const isSuperseded = ownToken < fencingToken && history.forceReleases.has(ownRequest)
   // A record that arrives after the end of its lease only stops the calls that begin later.
-  return succeeded.success.isUnderLock && succeeded.success.confirmedAt < forceReleasedAt
-    ? call.run.startedAt >= succeeded.returnedAt!
-    : call.calledAt > succeeded.success.confirmedAt
+  const { confirmedAt, isUnderLock } = succeeded.success
+  const isConcurrent = call.calledAt <= confirmedAt
+  return !cases.excuses('job-repeat', {
+    'job-force-release': isSuperseded || (isConcurrent && forceReleasedAt <= confirmedAt),
+    'job-unrecorded': isConcurrent && !isUnderLock,
+  })
 }
 
 const COORDINATOR = 'jobs/coordinator.ts'

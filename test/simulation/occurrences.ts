@@ -8,6 +8,7 @@
  */
 import type { JobEvent } from '../../src/core/lease/events.ts'
 import type { JobContext } from '../../src/jobs/types.ts'
+import type { CaseCounter, Reasons } from '../harness/history/exemptions.ts'
 import type { History, Violation } from '../harness/history/history.ts'
 import { requestKey } from '../harness/history/history.ts'
 import type { OperatorCall } from './operator.ts'
@@ -92,15 +93,13 @@ export class OccurrenceChecker {
     this.#successes.push({ scheduledAt, confirmedAt: this.#world.now() })
   }
 
-  check(history: History): Violation[] {
+  check(history: History, cases: CaseCounter): Violation[] {
     if (this.#replicas.length === 0) return []
     const locks = listLockSpans(history)
     for (const run of this.#runs)
       if (!run.isTriggered) this.#checkScheduledRun(run, locks.get(run.request)?.from ?? 0)
-    this.#checkTriggeredRuns(history)
-    // After a jump, the times of the history no longer tell which occurrence is due.
-    if (!this.#plan.faults.some(({ kind }) => kind === 'clock' || kind === 'jump'))
-      this.#checkMissedRuns([...locks.values()])
+    this.#checkTriggeredRuns(history, cases)
+    this.#checkMissedRuns([...locks.values()], cases)
     return this.#violations
   }
 
@@ -124,22 +123,42 @@ export class OccurrenceChecker {
   }
 
   /** Each trigger causes at most one run, unless two replicas had the lock at the same time. */
-  #checkTriggeredRuns({ forceReleases, dataLosses }: History): void {
-    if (dataLosses.some(({ name }) => name === LOCK_QUEUE)) return
+  #checkTriggeredRuns({ forceReleases, dataLosses }: History, cases: CaseCounter): void {
+    const hasDataLoss = dataLosses.some(({ name }) => name === LOCK_QUEUE)
     const triggers = this.#listCalls('trigger-job')
     const surplus = this.#runs
-      .filter(({ isTriggered, request }) => isTriggered && !forceReleases.has(request))
+      .filter(
+        ({ isTriggered, request }) =>
+          isTriggered &&
+          !cases.skips('job-repeat', {
+            'split-brain': hasDataLoss,
+            'job-force-release': forceReleases.has(request),
+          }),
+      )
       .find(({ from }, index) => from < (triggers[index]?.calledAt ?? Infinity))
     if (surplus) this.#report('job-repeat', `${surplus.hold} ran for a trigger that was served`)
   }
 
-  #checkMissedRuns(locks: readonly Span[]): void {
+  #checkMissedRuns(locks: readonly Span[], cases: CaseCounter): void {
+    // After a jump, the times of the history no longer tell which occurrence is due.
+    const hasJump = this.#plan.faults.some(({ kind }) => kind === 'clock' || kind === 'jump')
     const healedAt = getHealedAt(this.#plan)
     const lastStopAt = Math.max(...this.#replicas.map(({ until }) => until).filter(Number.isFinite))
     for (let dueAt = 0; dueAt < lastStopAt; dueAt += this.#periodMs) {
       const errorMs = SKEW_MS + 2 * DRIFT * dueAt
       const period = { from: dueAt - errorMs, until: dueAt + this.#periodMs + errorMs }
-      if (period.from < healedAt || !this.#canRun(dueAt, period, locks)) continue
+      const replicas = this.#replicas.filter(
+        ({ from, until }) => from < period.from && period.until < until && until < Infinity,
+      )
+      if (replicas.length === 0) continue
+      const isHealthy = ({ process }: Replica): boolean =>
+        !this.#world.wakeups.hasOtherFault(process, period.from, period.until)
+      const reasons: Reasons = {
+        'job-clock': hasJump,
+        outage: period.from < healedAt || !replicas.some(isHealthy),
+        'job-busy': this.#isBusy(dueAt, period, locks),
+      }
+      if (cases.skips('job-missed', reasons)) continue
       if (!this.#runs.some((run) => run.scheduledAt === dueAt) && !this.#mayBePaused(period))
         this.#report('job-missed', `no replica ran the occurrence ${dueAt}`)
 
@@ -154,21 +173,16 @@ export class OccurrenceChecker {
   }
 
   /**
-   * Whether a healthy replica finds the lock free for an occurrence. One that finds it busy waits
-   * for five seconds, which is longer than the periods here.
+   * Whether a replica may find the lock busy for an occurrence. It then waits for five seconds,
+   * which is longer than the periods here.
    */
-  #canRun(dueAt: number, period: Span, locks: readonly Span[]): boolean {
-    const isBusy =
+  #isBusy(dueAt: number, period: Span, locks: readonly Span[]): boolean {
+    return (
       locks.some((lock) => contains(lock, period.from)) ||
       this.#runs.some((run) => run.scheduledAt < dueAt && contains(period, run.from)) ||
       // A replica that is stopping may win the lock, and then start nothing.
       this.#replicas.some(({ until }) => contains(period, until))
-    const isAvailable = ({ process, from, until }: Replica): boolean =>
-      from < period.from &&
-      period.until < until &&
-      until < Infinity &&
-      !this.#world.wakeups.hasOtherFault(process, period.from, period.until)
-    return !isBusy && this.#replicas.some(isAvailable)
+    )
   }
 
   #mayBePaused({ from, until }: Span): boolean {

@@ -1,6 +1,7 @@
 /** Calls `locks.admin` over a process's faulty connections, and checks what the calls report. */
 import type { QueueKind } from '../../src/core/request/options.ts'
 import type { Locks } from '../../src/locks.ts'
+import type { CaseCounter } from '../harness/history/exemptions.ts'
 import type { History, Recorder, Violation } from '../harness/history/history.ts'
 import { requestKey } from '../harness/history/history.ts'
 import type { FaultEffects } from './fault-effects.ts'
@@ -58,18 +59,23 @@ export class Operator {
     }
   }
 
-  check({ events, intervals, dataLosses }: History, { faultsUntilMs }: Plan): Violation[] {
+  check(
+    { events, intervals, dataLosses }: History,
+    { faultsUntilMs }: Plan,
+    cases: CaseCounter,
+  ): Violation[] {
     const violations: Violation[] = []
     for (const { operation, calledAt, confirmedAt, errorCode, endedRequest } of this.calls) {
       const report = (problem: string): void => {
         const text = `the ${operation} at ${calledAt.toFixed(2)} ${problem}`
         violations.push({ checker: 'operator', text, events: [] })
       }
-      const isOutage = faultsUntilMs > 0 && OUTAGE_CODES.has(errorCode ?? '')
-      if (errorCode && errorCode !== 'JOB_NOT_FOUND' && !isOutage)
-        report(`failed with ${errorCode}`)
+      const unresponsive = faultsUntilMs > 0 && OUTAGE_CODES.has(errorCode ?? '')
       // A data loss ends a request without the knowledge of its holder.
-      if (!endedRequest || dataLosses.some(({ at }) => at <= confirmedAt)) continue
+      const isLost = endedRequest !== undefined && dataLosses.some(({ at }) => at <= confirmedAt)
+      if (cases.skips('operator', { unresponsive, 'data-loss': isLost })) continue
+      if (errorCode && errorCode !== 'JOB_NOT_FOUND') report(`failed with ${errorCode}`)
+      if (!endedRequest) continue
       // A later interval does not count. Reads skip an expired lease without removing it, so a
       // delayed command can still extend it once, as if the server's clock had jumped.
       const isHeld = intervals.some(

@@ -8,6 +8,7 @@
  */
 import type { AcquireResult, Backend, Command, HeldResult } from '../../src/contract.ts'
 import { getQueueName } from '../../src/util/command.ts'
+import type { CaseCounter } from '../harness/history/exemptions.ts'
 import type { Event, Violation } from '../harness/history/history.ts'
 import type { Plan } from './plan.ts'
 import { DRIFT } from './plan.ts'
@@ -34,15 +35,23 @@ export class ReplyChecker {
   readonly #server: SimulatedServer
   readonly #world: World
   readonly #events: readonly Event[]
+  readonly #cases: CaseCounter
   readonly #calls: Call[] = []
   readonly #violations: Violation[] = []
 
   /** @param events - The history, which grows while the schedule runs. */
-  constructor(plan: Plan, server: SimulatedServer, world: World, events: readonly Event[]) {
+  constructor(
+    plan: Plan,
+    server: SimulatedServer,
+    world: World,
+    events: readonly Event[],
+    cases: CaseCounter,
+  ) {
     this.#plan = plan
     this.#server = server
     this.#world = world
     this.#events = events
+    this.#cases = cases
   }
 
   /** Checks all further replies of this process's backend. */
@@ -98,12 +107,15 @@ export class ReplyChecker {
   }
 
   #checkPromise(call: Call, { fencingToken, ttlMs }: HeldResult): void {
-    const storedMs = this.#server.getRemainingMs?.(getQueueName(call.command), fencingToken)
-    if (storedMs === undefined) return
+    if (!this.#server.getRemainingMs) return
+    const storedMs = this.#server.getRemainingMs(getQueueName(call.command), fencingToken)
+    // A client's wall clock can prolong a lease, and the stored time does not show that.
+    const hasJump = this.#plan.faults.some(({ kind }) => kind === 'jump')
+    const reasons = { unobservable: storedMs === undefined, 'wrong-clock': hasJump }
+    if (this.#cases.skips('overpromise', reasons) || storedMs === undefined) return
     const promisedUntil = call.sentAt + (1 - 3 * DRIFT) * ttlMs
     const excessMs = promisedUntil - (call.settledAt + Math.max(0, storedMs))
-    // A client's wall clock can prolong a lease, and the stored time does not show that.
-    if (excessMs > ROUNDING_MS && !this.#plan.faults.some(({ kind }) => kind === 'jump'))
+    if (excessMs > ROUNDING_MS)
       this.#report('overpromise', call, `promised ${Math.round(excessMs)} ms too much`)
   }
 
@@ -131,7 +143,8 @@ export class ReplyChecker {
       const { process, command, sentAt, settledAt } = call
       // A waiter's renewal may sleep until the holder expires.
       if (command.op === 'renew' || sentAt >= electedAt || settledAt <= electedAt) continue
-      if (this.#world.wakeups.hasOtherFault(process, sentAt, settledAt)) continue
+      const outage = this.#world.wakeups.hasOtherFault(process, sentAt, settledAt)
+      if (this.#cases.skips('stuck', { outage })) continue
       const answered = this.#calls.filter((other) => other.process === process && other.result)
       const noticedAt = answered.find((other) => other.sentAt > electedAt)?.settledAt ?? Infinity
       const pendingMs = Math.round(settledAt - noticedAt)

@@ -291,7 +291,7 @@ const cases: readonly Case[] = [
     createHistory()
       .at(1, 'a', { kind: 'invoked', hold: 'a', name: 'n', waits: true })
       .at(5, 'a', { kind: 'acquire-failed', hold: 'a', code: 'UNAVAILABLE' }),
-    'liveness: a failed with UNAVAILABLE after the last fault had ended',
+    'liveness: a failed with UNAVAILABLE without a fault',
   ],
   [
     'a grant that arrives late',

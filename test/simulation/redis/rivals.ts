@@ -1,4 +1,5 @@
 /** Clients of another lock library, which take the key of `plainKeys` with `SET NX PX`. */
+import type { CaseCounter } from '../../harness/history/exemptions.ts'
 import type { History, Violation } from '../../harness/history/history.ts'
 import { evidence } from '../../harness/history/history.ts'
 import { DRIFT } from '../plan.ts'
@@ -51,7 +52,8 @@ export class Rivals {
   }
 
   /** Checks that no holder overlaps with a rival. */
-  check({ intervals }: History): Violation[] {
+  check({ intervals }: History, cases: CaseCounter): Violation[] {
+    cases.count('plain-key', this.#holds.length)
     return this.#holds.flatMap((rival) =>
       intervals
         .filter(({ hold }) => hold.granted?.name === `lock:${rival.key}`)

@@ -1,4 +1,5 @@
 /** What a scan prints, and whether it has passed. */
+import type { CaseCounts } from '../../harness/history/exemptions.ts'
 import type { EffectCounts } from '../fault-effects.ts'
 import { listIdleFaults } from '../fault-effects.ts'
 import type { FailureGroup, Scan } from './scan.ts'
@@ -39,7 +40,7 @@ export function formatTotals({ progress, groups }: Scan): string {
   return `${formatCost(progress)}, ${failed} failed in ${groups.size} groups`
 }
 
-export function formatSummary({ progress, sizes, effects, groups }: Scan): string {
+export function formatSummary({ progress, sizes, effects, cases, groups }: Scan): string {
   const models = progress.map(
     (each) => `  ${each.model.padEnd(14)} ${formatCost([each])}, from seed ${each.firstSeed}`,
   )
@@ -47,12 +48,33 @@ export function formatSummary({ progress, sizes, effects, groups }: Scan): strin
   return [
     formatEffects(effects),
     sizes.format(),
+    formatCases(cases.counts),
     ['Models:', ...models].join('\n'),
     idle
       ? `No effect, which fails a scan of ${MINUTES_FOR_ALL_EFFECTS} minutes or more: ${idle}`
       : 'Every kind of fault had an effect.',
     ...[...groups.values()].map((group) => `FAILED ${formatGroup(group)}`),
   ].join('\n\n')
+}
+
+/** Lists the share of its cases that each check has skipped, or has given a wider limit. */
+function formatCases(counts: CaseCounts): string {
+  const entries = Object.entries(counts).sort(([a], [b]) => a.localeCompare(b))
+  const formatRow = (title: string, cells: readonly string[], reasons: string): string =>
+    `${title.padEnd(26)}${cells.map((cell) => cell.padStart(9)).join('')}  ${reasons}`.trimEnd()
+  const checks = entries.filter(([key, total]) => !key.includes(' ') && total > 0)
+  const rows = checks.map(([check, total]) => {
+    const formatShare = (count: number): string => `${((100 * count) / total).toFixed(1)} %`
+    const columns = ['skipped', 'relaxed'].map((column) =>
+      entries.filter(([key]) => key.startsWith(`${check} ${column} `)),
+    )
+    const sums = columns.map((column) => column.reduce((sum, [, count]) => sum + count, 0))
+    const reasons = columns
+      .flat()
+      .map(([key, count]) => `${key.split(' ')[2]} ${formatShare(count)}`)
+    return formatRow(`  ${check}`, [String(total), ...sums.map(formatShare)], reasons.join(', '))
+  })
+  return [formatRow('Checks:', ['cases', 'skipped', 'relaxed'], 'reasons'), ...rows].join('\n')
 }
 
 function formatEffects(effects: EffectCounts): string {

@@ -45,7 +45,7 @@ process.send!('ready')
 
 async function run({ model, seed }: ScheduleId): Promise<ScheduleOutcome> {
   rejection = undefined
-  const { plan, sizes, violations, effects } = await runPlan(
+  const { plan, sizes, violations, cases, effects } = await runPlan(
     MODELS[model].generatePlan(seed),
     library,
   )
@@ -56,6 +56,7 @@ async function run({ model, seed }: ScheduleId): Promise<ScheduleOutcome> {
   reportedCpuMs += cpuMs
   return {
     violations: violations.map(({ checker, text }) => ({ checker, text })),
+    cases,
     error: rejection,
     reached: { server: getServerName(plan), sizes },
     effects,

@@ -1,6 +1,7 @@
 import type { ChildProcess } from 'node:child_process'
 import { fork } from 'node:child_process'
 import { STRIP_TYPES } from '../../harness/helpers/strip-types.ts'
+import type { CaseCounts } from '../../harness/history/exemptions.ts'
 import type { EffectCounts } from '../fault-effects.ts'
 import type { ModelName } from '../models.ts'
 import type { Sizes } from '../sizes.ts'
@@ -20,6 +21,7 @@ export interface ScheduleOutcome {
   readonly violations: readonly Failure[]
   /** Unknown after a crash or a hang. */
   readonly reached?: { readonly server: string; readonly sizes: Sizes }
+  readonly cases: CaseCounts
   /** A crash, a hang or an unhandled rejection. */
   readonly error: Failure | undefined
   readonly effects: EffectCounts
@@ -69,7 +71,7 @@ export class Runner {
     const error = child.killed
       ? { checker: 'hang', text: `no result within ${timeoutMs / 1000} s` }
       : { checker: 'crash', text: message ?? `ended with ${child.signalCode ?? child.exitCode}` }
-    return { violations: [], error, effects: {}, cpuMs: 0 }
+    return { violations: [], cases: {}, error, effects: {}, cpuMs: 0 }
   }
 
   /** Returns the coverage of the schedules since the last crash or hang. */

@@ -1,4 +1,5 @@
 import { randomInt } from 'node:crypto'
+import { CaseCounter } from '../../harness/history/exemptions.ts'
 import type { EffectCounts } from '../fault-effects.ts'
 import { addEffects, createRequiredCounts } from '../fault-effects.ts'
 import type { ModelName } from '../models.ts'
@@ -49,6 +50,7 @@ interface ModelProgress {
 /** Runs new schedules in several processes, gives each model the same time, and groups failures. */
 export class Scan {
   readonly progress: readonly ModelProgress[]
+  readonly cases: CaseCounter = new CaseCounter()
   readonly groups: Map<string, FailureGroup> = new Map()
   readonly effects: EffectCounts
   readonly coverage: Coverage = new Map()
@@ -92,6 +94,7 @@ export class Scan {
         const outcome = await runner.run(schedule)
         next.elapsedMs += performance.now() - startedAt
         next.finishedCount += 1
+        for (const [key, count] of Object.entries(outcome.cases)) this.cases.count(key, count)
         next.cpuMs += outcome.cpuMs
         if (outcome.reached) this.sizes.add(outcome.reached.server, outcome.reached.sizes)
         addEffects(this.effects, outcome.effects)

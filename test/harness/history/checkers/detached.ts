@@ -9,11 +9,12 @@
  * Skips the leases that a data loss may have removed or restored, and ignores the deadlines of
  * processes whose clocks are too slow.
  */
+import type { CaseCounter } from '../exemptions.ts'
 import type { History, Hold, Released, Removed, TokenCall, Violation } from '../history.ts'
 import { groupBy, evidence, requestKey, trustedDeadlines } from '../history.ts'
 import { isNearRestart } from './orphans.ts'
 
-export function detached(history: History): Violation[] {
+export function detached(history: History, cases: CaseCounter): Violation[] {
   const allCalls = history.events.filter((event) => event.kind === 'token-call')
   const releases = groupBy(
     history.events.filter((event) => event.kind === 'released'),
@@ -25,10 +26,11 @@ export function detached(history: History): Violation[] {
   )
   return [...groupBy(allCalls, ({ hold }) => hold)].flatMap(([id, calls]) => {
     const hold = history.holds.get(id)!
-    if (isAffectedByDataLoss(history, hold, calls)) return []
+    if (cases.skips('detached', { 'data-loss': isAffectedByDataLoss(history, hold, calls) }))
+      return []
     return [
       ...findEarlyEnd(history, hold, calls, releases.get(id) ?? []),
-      ...findSuccessAfterEnd(history, calls, removals.get(requestKey(hold.granted!))?.[0]),
+      ...findSuccessAfterEnd(history, calls, removals.get(requestKey(hold.granted!))?.[0], cases),
     ].map(({ text, events }) => ({
       checker: 'detached',
       text: `${id}: ${text}`,
@@ -76,6 +78,7 @@ function findSuccessAfterEnd(
   history: History,
   calls: readonly TokenCall[],
   removed: Removed | undefined,
+  cases: CaseCounter,
 ): Finding[] {
   const successes = calls.filter(({ outcome }) => outcome === 'succeeded')
   const releases = successes.filter(({ op }) => op === 'release')
@@ -91,5 +94,5 @@ function findSuccessAfterEnd(
     findings.push({ text, events: [end, success] })
   }
   const mayBeUndone = findings.length > 0 && ends.some(({ until }) => isNearRestart(history, until))
-  return mayBeUndone ? [] : findings
+  return cases.excuses('detached', { 'lost-release': mayBeUndone }) ? [] : findings
 }

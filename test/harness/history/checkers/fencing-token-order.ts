@@ -8,6 +8,7 @@
  * Rules 1 and 2 apply to every mode and do not depend on clocks. Rule 3 depends on mutual
  * exclusion, and also orders concurrent requests, which rule 2 does not.
  */
+import { CaseCounter } from '../exemptions.ts'
 import type { Granted, History, Hold, Violation } from '../history.ts'
 import { groupBy, requestKey, evidence } from '../history.ts'
 
@@ -15,7 +16,10 @@ interface GrantedHold extends Hold {
   readonly granted: Granted
 }
 
-export function fencingTokenOrder(history: History): Violation[] {
+export function fencingTokenOrder(
+  history: History,
+  cases: CaseCounter = new CaseCounter(),
+): Violation[] {
   const violations: Violation[] = []
   for (const [name, byGrant] of groupBy(grantsOf(history), (hold) => hold.granted.name)) {
     const report = (text: string, one: GrantedHold, other: GrantedHold): void =>
@@ -29,9 +33,11 @@ export function fencingTokenOrder(history: History): Violation[] {
     inGrantOrder(
       byGrant.filter(
         (hold) =>
-          heldAtAll(hold) &&
-          !grantedAfterForceRelease(history, hold) &&
-          !grantedAcrossDataLoss(history, hold),
+          !cases.skips('fencing-token-order', {
+            pause: !heldAtAll(hold),
+            'force-release': grantedAfterForceRelease(history, hold),
+            'data-loss': grantedAcrossDataLoss(history, hold),
+          }),
       ),
       report,
     )

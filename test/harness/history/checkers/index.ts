@@ -1,4 +1,5 @@
 /** Runs all checkers on a history. */
+import { CaseCounter } from '../exemptions.ts'
 import type { History, Violation } from '../history.ts'
 import { serverGrant } from './server-grant.ts'
 import { detached } from './detached.ts'
@@ -21,20 +22,24 @@ export interface CheckOptions extends LivenessOptions, LossDetectionOptions {
   readonly fencedRegisters: ReadonlySet<string>
 }
 
-export function check(history: History, options: CheckOptions): Violation[] {
+export function check(
+  history: History,
+  options: CheckOptions,
+  cases: CaseCounter = new CaseCounter(),
+): Violation[] {
   return [
     ...exclusion(history),
     ...gracePeriod(history),
-    ...serverGrant(history),
-    ...detached(history),
-    ...fencingTokenOrder(history),
+    ...serverGrant(history, cases),
+    ...detached(history, cases),
+    ...fencingTokenOrder(history, cases),
     ...fifoOrder(history),
-    ...lossDetection(history, options),
+    ...lossDetection(history, options, cases),
     ...fencedRegister(history, options.fencedRegisters),
-    ...liveness(history, options),
+    ...liveness(history, options, cases),
     ...handover(history),
     ...overload(history),
-    ...orphans(history),
+    ...orphans(history, cases),
     ...leaks(history),
   ]
 }

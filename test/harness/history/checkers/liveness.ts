@@ -1,22 +1,35 @@
 /**
- * Checks liveness after the last fault: every acquisition completes, every grant reaches its caller
- * with its full TTL, and cancelled requests do not block others.
+ * Checks liveness: every acquisition completes, every grant reaches its caller with its full TTL,
+ * and released or cancelled requests do not block others.
  *
  * This rules out lost wakeups, orphaned requests and stuck waiters. The caller derives the limits
- * from TTLs and timeouts. Nothing is checked before the last fault has ended.
+ * from TTLs and timeouts. If a fault delays a step, its limit counts from the end of that fault.
  */
-import type { Event, History, Violation } from '../history.ts'
-import { requestKey, evidence } from '../history.ts'
+import type { Disruption } from '../disruptions.ts'
+import { getDueAt, isDisrupted } from '../disruptions.ts'
+import type { CaseCounter } from '../exemptions.ts'
+import type { Enqueued, Event, History, Hold, ServerGranted, Violation } from '../history.ts'
+import { evidence, groupBy, requestKey } from '../history.ts'
+
+/** What the faults have done to one process. */
+export interface ProcessFaults {
+  /** Ordered by their start. */
+  readonly disruptions: readonly Disruption[]
+  /**
+   * When the client replaced its connections. A command that a fault has dropped can cause that
+   * long after the fault, and the healthy commands in flight are then resent.
+   */
+  readonly resets: readonly Disruption[]
+  /** When the faults had ended, and none of the commands that they hit was still in flight. */
+  readonly drainedAt: number
+}
 
 export interface LivenessOptions {
   /** The limit from the start of an acquisition, or the last fault if later, to its outcome. */
   readonly acquireMs: number
   /** The limit from the server's grant, or the last fault if later, to its arrival in user code. */
   readonly grantNoticeMs: number
-  /**
-   * The limit from a release or cancellation until the request is removed or retained. Applies only
-   * to requests that start after the last fault.
-   */
+  /** The limit from a release or cancellation until the request is removed or retained. */
   readonly releaseMs: number
   /**
    * The fault-free round-trip limit. An acquisition that waited less may get no reply. Default 0.
@@ -26,104 +39,170 @@ export interface LivenessOptions {
   readonly elapsedMs?: number
   /** The shortest lease. A call with `wait: 0` fails if its grant takes longer. Default: no limit. */
   readonly minLeaseMs?: number
+  /** By default, every process counts as disrupted until the last fault has ended. */
+  readonly getFaults?: (process: string) => ProcessFaults
 }
 
 /** The fraction of a lease that remains after allowing for clock drift. */
 const MIN_CLOCK_RATE = 0.98
 
-export function liveness(history: History, options: LivenessOptions): Violation[] {
-  const violations: Violation[] = []
-  const healedAt = history.events.findLast(({ kind }) => kind === 'healed')?.at ?? 0
-  const report = (text: string, events: readonly Event[]): void =>
-    void violations.push({ checker: 'liveness', text, events })
-  checkAcquisitions(history, healedAt, options, report)
-  checkRequests(history, healedAt, options, report)
-  return violations
-}
-
-type Report = (text: string, events: readonly Event[]) => void
-
-function checkAcquisitions(
+export function liveness(
   history: History,
-  healedAt: number,
-  { acquireMs, requestMs = 0, elapsedMs = 0, minLeaseMs = Infinity }: LivenessOptions,
-  report: Report,
-): void {
-  for (const hold of history.holds.values()) {
-    const { invoked, granted, failed } = hold
-    if (!invoked || history.crashes.has(hold.process)) continue
-    const limit = Math.max(invoked.at, healedAt) + acquireMs
-    const outcome = granted ?? failed
-    if (outcome ? outcome.at > limit : history.endedAt > limit)
-      report(`${hold.id} waited for a result beyond ${limit}`, evidence(hold))
-    if (granted?.lifetimeMs !== undefined && granted.at > healedAt) {
-      const leastMs = granted.lifetimeMs * MIN_CLOCK_RATE - elapsedMs
-      if (granted.until - granted.at < leastMs)
-        report(
-          `${hold.id} began with ${granted.until - granted.at} ms of its lease, not ${leastMs}`,
-          evidence(hold),
-        )
-    }
-    // No renewal follows the grant of a detached lease, so it must not start partly used up.
-    if (granted?.isDetached && granted.lifetimeMs !== undefined && invoked.at > healedAt) {
-      const leastUntil = invoked.at + granted.lifetimeMs * MIN_CLOCK_RATE
-      if (granted.until < leastUntil)
-        report(`${hold.id} lasts until ${granted.until}, not ${leastUntil}`, evidence(hold))
-    }
-    if (
-      failed?.code === 'UNAVAILABLE' &&
-      invoked.at > healedAt &&
-      failed.at - invoked.at >= requestMs &&
-      (invoked.waits || failed.at - invoked.at < minLeaseMs)
-    )
-      report(`${hold.id} failed with UNAVAILABLE after the last fault had ended`, evidence(hold))
-  }
-}
-
-function checkRequests(
-  history: History,
-  healedAt: number,
   options: LivenessOptions,
-  report: Report,
-): void {
-  const removals = new Map<string, number>()
-  for (const event of history.events) {
-    if (event.kind !== 'removed' && event.kind !== 'retained') continue
-    const key = requestKey(event)
-    if (!removals.has(key)) removals.set(key, event.at)
+  cases: CaseCounter,
+): Violation[] {
+  return new LivenessChecker(history, options, cases).check()
+}
+
+class LivenessChecker {
+  readonly #history: History
+  readonly #options: LivenessOptions
+  readonly #cases: CaseCounter
+  readonly #healedAt: number
+  readonly #violations: Violation[] = []
+
+  constructor(history: History, options: LivenessOptions, cases: CaseCounter) {
+    this.#history = history
+    this.#options = options
+    this.#cases = cases
+    this.#healedAt = history.events.findLast(({ kind }) => kind === 'healed')?.at ?? 0
   }
-  for (const event of history.events) {
-    if (event.kind !== 'server-granted' && event.kind !== 'enqueued') continue
-    const hold = event.hold === undefined ? undefined : history.holds.get(event.hold)
-    if (!hold || history.crashes.has(hold.process)) continue
-    if (
-      event.kind === 'server-granted' &&
-      event.at > healedAt &&
-      hold.granted?.fencingToken === event.fencingToken
-    ) {
-      if (hold.granted.at > event.at + options.grantNoticeMs)
-        report(`${hold.id} received its grant ${hold.granted.at - event.at} ms late`, [
-          event,
-          ...evidence(hold),
-        ])
+
+  check(): Violation[] {
+    const { holds, events } = this.#history
+    for (const hold of holds.values()) {
+      if (!hold.invoked) continue
+      this.#checkCompletion(hold, hold.invoked.at)
+      this.#checkLeaseLength(hold, hold.invoked.at)
+      this.#checkAvailability(hold, hold.invoked.at)
     }
+    const removals = groupBy(
+      events.filter((event) => event.kind === 'removed' || event.kind === 'retained'),
+      requestKey,
+    )
+    for (const event of events) {
+      if (event.kind !== 'server-granted' && event.kind !== 'enqueued') continue
+      const hold = holds.get(event.hold ?? '')
+      if (!hold) continue
+      if (event.kind === 'server-granted') this.#checkGrantNotice(hold, event)
+      else this.#checkRemoval(hold, event, removals.get(requestKey(event))?.[0]?.at ?? Infinity)
+    }
+    return this.#violations
+  }
+
+  #checkCompletion(hold: Hold, invokedAt: number): void {
+    // The fault of any other process can delay this one.
+    const limit = Math.max(invokedAt, this.#healedAt) + this.#options.acquireMs
+    const outcome = hold.granted ?? hold.failed
+    const crash = !outcome && this.#history.crashes.has(hold.process)
+    if (this.#cases.skips('liveness/result', { crash })) return
+    this.#cases.recordRelaxed('liveness/result', { outage: invokedAt < this.#healedAt })
+    if ((outcome?.at ?? this.#history.endedAt) > limit)
+      this.#report(hold, `${hold.id} waited for a result beyond ${limit}`)
+  }
+
+  #checkLeaseLength(hold: Hold, invokedAt: number): void {
+    const { granted } = hold
+    if (granted?.lifetimeMs === undefined) return
+    const { disruptions, resets } = this.#getFaults(hold)
+    const isSlow = granted.at <= this.#healedAt && isDisrupted(disruptions, invokedAt, granted.at)
+    if (this.#cases.skips('liveness/lease', { 'slow-grant': isSlow })) return
+    const { elapsedMs = 0 } = this.#options
+    // The reply to a resent command has the remaining TTL, which counts from the first copy.
+    const isResent = isDisrupted(resets, granted.at - elapsedMs, granted.at)
+    this.#cases.recordRelaxed('liveness/lease', { 'slow-grant': isResent })
+    const lifetimeMs = granted.lifetimeMs * MIN_CLOCK_RATE
+    const leastMs = lifetimeMs - (isResent ? 2 : 1) * elapsedMs
+    const actualMs = granted.until - granted.at
+    if (actualMs < leastMs)
+      this.#report(hold, `${hold.id} began with ${actualMs} ms of its lease, not ${leastMs}`)
+    // No renewal follows the grant of a detached lease, so it must not start partly used up.
+    const leastUntil = invokedAt + lifetimeMs
+    if (granted.isDetached && invokedAt > this.#healedAt && granted.until < leastUntil)
+      this.#report(hold, `${hold.id} lasts until ${granted.until}, not ${leastUntil}`)
+  }
+
+  #checkAvailability(hold: Hold, invokedAt: number): void {
+    const outcome = hold.granted ?? hold.failed
+    if (!outcome) return
+    const { requestMs = 0, minLeaseMs = Infinity } = this.#options
+    const waitedMs = outcome.at - invokedAt
+    const isUnavailable = hold.failed?.code === 'UNAVAILABLE'
+    const hasFault =
+      invokedAt <= this.#healedAt &&
+      isDisrupted(this.#getFaults(hold).disruptions, invokedAt, outcome.at)
+    const isSkipped = this.#cases.skips('liveness/available', {
+      unresponsive: hasFault || (isUnavailable && waitedMs < requestMs),
+      'slow-grant': !hold.invoked?.waits && waitedMs >= minLeaseMs,
+    })
+    if (isUnavailable && !isSkipped)
+      this.#report(hold, `${hold.id} failed with UNAVAILABLE without a fault`)
+  }
+
+  #checkGrantNotice(hold: Hold, grant: ServerGranted): void {
+    if (hold.granted?.fencingToken !== grant.fencingToken) return
+    const { grantNoticeMs } = this.#options
+    const disruptions = grant.at > this.#healedAt ? [] : this.#getFaults(hold).disruptions
+    const limit = getDueAt(disruptions, grant.at, grantNoticeMs)
+    this.#cases.count('liveness/grant')
+    this.#cases.recordRelaxed('liveness/grant', { outage: limit > grant.at + grantNoticeMs })
+    if (hold.granted.at > limit)
+      this.#report(
+        hold,
+        `${hold.id} received its grant ${hold.granted.at - grant.at} ms late`,
+        grant,
+      )
+  }
+
+  /** `orphans.ts` checks for requests that appear after their release. */
+  #checkRemoval(hold: Hold, request: Enqueued, removedAt: number): void {
+    const { invoked, granted, releaseResult } = hold
     // A hold may have several requests. A release ends the granted one; a cancellation ends all.
+    if (granted && granted.fencingToken !== request.fencingToken) return
     // The process that releases a detached lease may first have to replace an idle, dead
     // connection.
-    const release = hold.granted?.isDetached ? hold.releaseResult : hold.released
-    const done = hold.granted
-      ? hold.granted.fencingToken === event.fencingToken
-        ? release
-        : undefined
-      : hold.failed
-    // A release can be lost during a fault, and its request then expires instead. `orphans.ts`
-    // checks for requests that appear after their release.
-    if (event.kind !== 'enqueued' || !done || !hold.invoked || hold.invoked.at < healedAt) continue
-    const limit = Math.max(done.at, event.at) + options.releaseMs
-    if (history.endedAt > limit && (removals.get(requestKey(event)) ?? Infinity) > limit)
-      report(`the request of ${hold.id} stayed in the queue beyond ${limit}`, [
-        event,
-        ...evidence(hold),
-      ])
+    const release = granted?.isDetached ? releaseResult : hold.released
+    const done = granted ? release : hold.failed
+    if (!invoked || !done) return
+    const { releaseMs } = this.#options
+    const { disruptions, drainedAt } = this.#getFaults(done)
+    const doneAt = Math.max(done.at, request.at)
+    // A waiter or a lost lease may have given up its request before the caller was done.
+    const sentAt = granted ? Math.min(done.at, hold.lost?.at ?? Infinity) : invoked.at
+    const isDelayed =
+      invoked.at < this.#healedAt &&
+      sentAt < drainedAt &&
+      isDisrupted(disruptions, sentAt, doneAt + releaseMs)
+    // Without a confirmation, the retries may have ended because the request was about to expire.
+    const confirmedAt = releaseResult?.outcome === 'released' ? releaseResult.at : Infinity
+    const startedAt = isDelayed ? Math.max(doneAt, confirmedAt) : doneAt
+    const retriedAt = getDueAt(disruptions, doneAt, releaseMs)
+    const heldUntil = hold.lost ? 0 : ((hold.deadlines.at(-1) ?? granted)?.until ?? 0)
+    const isRetried = retriedAt < heldUntil && !granted?.isDetached
+    const limit = Math.min(startedAt + releaseMs, isRetried ? retriedAt : Infinity)
+    const isSkipped = this.#cases.skips('liveness/release', {
+      expiry: limit === Infinity,
+      crash:
+        (this.#history.crashes.get(done.process)?.at ?? Infinity) <= Math.min(limit, confirmedAt),
+    })
+    if (isSkipped) return
+    this.#cases.recordRelaxed('liveness/release', { outage: isDelayed })
+    if (Math.min(removedAt, this.#history.endedAt) > limit)
+      this.#report(hold, `the request of ${hold.id} stayed in the queue beyond ${limit}`, request)
+  }
+
+  #getFaults({ process }: Hold | Event): ProcessFaults {
+    const until = this.#healedAt
+    return (
+      this.#options.getFaults?.(process) ?? {
+        disruptions: [{ from: -Infinity, until }],
+        resets: [],
+        drainedAt: until,
+      }
+    )
+  }
+
+  #report(hold: Hold, text: string, ...events: readonly Event[]): void {
+    this.#violations.push({ checker: 'liveness', text, events: [...events, ...evidence(hold)] })
   }
 }

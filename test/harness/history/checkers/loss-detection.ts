@@ -10,6 +10,7 @@
  * - A lease whose request was removed, for example by a force release, is never renewed again.
  * - A backend that notifies holders of removed requests does so within `removalNoticeMs`.
  */
+import type { CaseCounter } from '../exemptions.ts'
 import type { Event, History, Hold, Violation } from '../history.ts'
 import { getEndedAt, requestKey, evidence, getDataLossesAt } from '../history.ts'
 
@@ -27,14 +28,19 @@ export interface LossDetectionOptions {
   readonly removalNoticeMs?: number
 }
 
-export function lossDetection(history: History, options: LossDetectionOptions): Violation[] {
+export function lossDetection(
+  history: History,
+  options: LossDetectionOptions,
+  cases: CaseCounter,
+): Violation[] {
   const violations: Violation[] = []
   const removals = new Map<string, Event>()
   for (const event of history.events)
     if (event.kind === 'removed') removals.set(requestKey(event), event)
   for (const hold of history.holds.values()) {
     // A detached lease has no signal. See `detached.ts` for its checks.
-    if (!hold.granted || hold.granted.isDetached) continue
+    if (!hold.granted || cases.skips('loss-detection', { detached: hold.granted.isDetached }))
+      continue
     const report = (text: string, ...more: readonly Event[]): void =>
       void violations.push({
         checker: 'loss-detection',

@@ -5,6 +5,7 @@
  * creates an orphaned holder that blocks the queue until it expires, which only a snapshot of the
  * queue reveals.
  */
+import type { CaseCounter } from '../exemptions.ts'
 import type { History, Violation } from '../history.ts'
 import { evidence } from '../history.ts'
 
@@ -16,12 +17,13 @@ const FLUSH_MS = 1000
 /** The time allowed for a client to release a request whose `acquire` it had already cancelled. */
 const CLEANUP_MS = 100
 
-export function orphans(history: History): Violation[] {
+export function orphans(history: History, cases: CaseCounter): Violation[] {
   const violations: Violation[] = []
   const known = new Set<string>()
   for (const event of history.events) {
     if ((event.kind !== 'observed' && event.kind !== 'enqueued') || event.hold === undefined)
       continue
+    cases.count('orphans')
     const { name, fencingToken } = event
     const hold = history.holds.get(event.hold)
     const { releaseResult } = hold ?? {}
@@ -33,13 +35,11 @@ export function orphans(history: History): Violation[] {
     )
       continue
     // Data loss can also undo a release.
-    if (
+    const mayBeUndone =
       history.dataLosses.some(
         (each) => each.name === name && releaseResult.at <= each.until && each.at <= event.at,
-      )
-    )
-      continue
-    if (isNearRestart(history, releaseResult.at)) continue
+      ) || isNearRestart(history, releaseResult.at)
+    if (cases.excuses('orphans', { 'lost-release': mayBeUndone })) continue
     const isBrief = history.events.some(
       (each) =>
         each.kind === 'removed' &&

@@ -6,13 +6,14 @@
  * request. It checks nothing without a server log, and skips requests that the server lost or an
  * operator force-released.
  */
+import type { CaseCounter } from '../exemptions.ts'
 import type { Event, Hold, History, Violation } from '../history.ts'
 import { requestKey, evidence, getDataLossesAt } from '../history.ts'
 
 /** The largest error of the log's clock, plus rounding, in milliseconds. */
 const SLACK_MS = 5
 
-export function serverGrant(history: History): Violation[] {
+export function serverGrant(history: History, cases: CaseCounter): Violation[] {
   const violations: Violation[] = []
   const holding = new Set<string>()
   const removals = new Map<string, Event>()
@@ -29,9 +30,11 @@ export function serverGrant(history: History): Violation[] {
     })
   for (const hold of history.holds.values()) {
     const { granted } = hold
-    const removed = granted && removals.get(requestKey(granted))
-    if (removed && getDataLossesAt(history, granted.name, removed.at).length > 0) continue
-    if (granted && !holding.has(requestKey(granted)))
+    if (!granted) continue
+    const removed = removals.get(requestKey(granted))
+    const isLost = removed && getDataLossesAt(history, granted.name, removed.at).length > 0
+    if (cases.skips('server-grant', { 'data-loss': isLost })) continue
+    if (!holding.has(requestKey(granted)))
       report(`was granted ${granted.fencingToken}, but the server never granted that token`, hold)
   }
   for (const { hold, until } of history.intervals) {

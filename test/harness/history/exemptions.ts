@@ -1,0 +1,79 @@
+/**
+ * The reasons for which a checker may skip a case, or allow it more time. Each one quotes the words
+ * of docs/guarantees.md that permit this, and a test verifies the quotations.
+ */
+export const EXEMPTIONS = {
+  outage:
+    'If a waiter cannot reach the server, these times count from its first retry that succeeds.',
+  unresponsive: 'unresponsive | `UNAVAILABLE` when `wait` ends.',
+  'slow-grant':
+    'A lease counts from when its command was first sent, so a slow or resent command leaves less of the `ttl`.',
+  polling: 'immediately, or within 1 s if the notification is lost',
+  'lost-place':
+    'A waiter that is silent for longer can lose its place, and then rejoins at the back of the queue without an error.',
+  expiry: 'the holder is paused or partitioned | within the `ttl`',
+  crash: 'the holder crashes, is killed, or calls `process.exit()` | within the `ttl`',
+  'lost-release': 'A crash or failover can also lose a release',
+  'broken-connection': 'The calls of one client keep their order, unless a connection breaks.',
+  backpressure:
+    "A client limits how many commands it has in flight, adapts that limit to the server's latency, and queues the remaining commands.",
+  'slow-server': 'if the server is too slow even for the renewals, leases are lost.',
+  'short-cas-lease':
+    'Write conflicts can use up a `ttl` of fewer than 30 round trips, even if the server is healthy.',
+  detached:
+    'A detached lease has no signal and no safety margin, so its holder learns of a loss only by renewing or releasing it.',
+  pause: 'A paused process detects the loss when it resumes',
+  suspend: 'If a machine is suspended or its clock jumps forward, it loses its leases.',
+  'wrong-clock': 'a crashed holder blocks its lock for at most one extra `ttl`.',
+  'job-clock': "Jobs follow the server's clock, except on etcd.",
+  'job-busy': 'the runs of a job do not overlap',
+  'job-unrecorded': 'But a run can fail before that',
+  'job-force-release':
+    "If you force-release a job's lock, another replica can run the same occurrence, even if the first run succeeds.",
+  'force-release': 'A detects the loss within a second. Until then, both hold the lock.',
+  'data-loss': 'After a data loss, every holder loses its lock, even if no other client wants it.',
+  'split-brain':
+    'On every backend, this can happen if the lock data is deleted, and the table lists the other causes.',
+  'token-reset':
+    "tokens decrease after a data loss only if the new server's clock is behind the old server's clock.",
+} as const
+
+/** `unobservable` is no exemption, but a gap in the tests: the history cannot decide the case. */
+export type Reason = keyof typeof EXEMPTIONS | 'unobservable'
+
+/** Which reasons apply to a case. Only the first one that does is counted. */
+export type Reasons = { readonly [R in Reason]?: boolean | undefined }
+
+/** The keys are `CHECK` for all its cases, `CHECK skipped REASON` and `CHECK relaxed REASON`. */
+export type CaseCounts = Record<string, number>
+
+/** Counts the cases of each check, because a check that skips most of them passes in silence. */
+export class CaseCounter {
+  readonly counts: CaseCounts = {}
+
+  /** Counts a case, and returns whether there is a reason to skip it. */
+  skips(check: string, reasons: Reasons): boolean {
+    this.count(check)
+    return this.excuses(check, reasons)
+  }
+
+  /** Like `skips`, for a case that was already counted. */
+  excuses(check: string, reasons: Reasons): boolean {
+    return this.#countReason(`${check} skipped`, reasons)
+  }
+
+  /** Records why a case that was already counted gets a wider limit, if it does. */
+  recordRelaxed(check: string, reasons: Reasons): void {
+    this.#countReason(`${check} relaxed`, reasons)
+  }
+
+  count(key: string, amount = 1): void {
+    this.counts[key] = (this.counts[key] ?? 0) + amount
+  }
+
+  #countReason(prefix: string, reasons: Reasons): boolean {
+    const reason = (Object.keys(reasons) as Reason[]).find((each) => reasons[each])
+    if (reason) this.count(`${prefix} ${reason}`)
+    return reason !== undefined
+  }
+}

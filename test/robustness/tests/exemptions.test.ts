@@ -1,0 +1,12 @@
+import { readFileSync } from 'node:fs'
+import { expect, test } from 'vitest'
+import { EXEMPTIONS } from '../../harness/history/exemptions.ts'
+
+const guarantees = readFileSync(new URL('../../../docs/guarantees.md', import.meta.url), 'utf8')
+  .replaceAll(/\[([^\]]*)\]\([^)]*\)/g, '$1')
+  .replaceAll('**', '')
+  .replaceAll(/\s+/g, ' ')
+
+test('each exemption of a checker quotes the guarantees', () => {
+  expect(Object.entries(EXEMPTIONS).filter(([, text]) => !guarantees.includes(text))).toEqual([])
+})
