@@ -55,7 +55,20 @@ export const COUNT_KNOBS: KnobTable = {
   'telemetry/deadlock-detector.ts': { SEARCH_LIMIT: [2] },
 }
 
-const TABLES = [COUNT_KNOBS]
+/** Long schedules cross these thresholds too, but rarely in the middle of a race. */
+export const TIME_KNOBS: KnobTable = {
+  'backends/cas/batch.ts': { PAUSE_AFTER_ERROR_MS: [20, 300] },
+  'backends/cas/document-cache.ts': { CACHE_TTL_MS: [20, 300] },
+  'backends/etcd/grpc/watches.ts': { STREAM_IDLE_MS: [1, 50] },
+  'backends/etcd/notifications/queue-cache.ts': { CACHE_IDLE_MS: [1, 50] },
+  'backends/etcd/requests/contended-names.ts': { REMEMBER_MS: [50] },
+  'core/request/owner-info.ts': { LONG_HOLD_MS: [100] },
+  'core/wait/limit-monitor.ts': { READ_INTERVAL_MS: [200] },
+  'entries/config.ts': { SLOW_ACQUIRE_AFTER_MS: [100], SLOW_ACQUIRE_INTERVAL_MS: [300] },
+  'jobs/scheduler.ts': { MAX_POLL_INTERVAL_MS: [700], RUNNING_POLL_INTERVAL_MS: [300] },
+}
+
+const TABLES = [COUNT_KNOBS, TIME_KNOBS]
 
 export const KNOB_FILES: readonly string[] = [...new Set(TABLES.flatMap(Object.keys))]
 

@@ -143,8 +143,7 @@ export class OccurrenceChecker {
     // After a jump, the times of the history no longer tell which occurrence is due.
     const hasJump = this.#plan.faults.some(({ kind }) => kind === 'clock' || kind === 'jump')
     const healedAt = getHealedAt(this.#plan)
-    const lastStopAt = Math.max(...this.#replicas.map(({ until }) => until).filter(Number.isFinite))
-    for (let dueAt = 0; dueAt < lastStopAt; dueAt += this.#periodMs) {
+    for (const dueAt of this.#listOccurrences()) {
       const errorMs = SKEW_MS + 2 * DRIFT * dueAt
       const period = { from: dueAt - errorMs, until: dueAt + this.#periodMs + errorMs }
       const replicas = this.#replicas.filter(
@@ -170,6 +169,15 @@ export class OccurrenceChecker {
       if (!this.#runs.some(({ isTriggered, from }) => isTriggered && from > trigger.calledAt))
         this.#report('job-missed', `no replica served the trigger at ${trigger.calledAt}`)
     }
+  }
+
+  /** Returns the occurrences between the start and the stop of any replica. */
+  #listOccurrences(): Set<number> {
+    const occurrences = new Set<number>()
+    for (const { from, until } of this.#replicas.filter((replica) => replica.until < Infinity))
+      for (let index = Math.ceil(from / this.#periodMs); index * this.#periodMs < until; index += 1)
+        occurrences.add(index * this.#periodMs)
+    return occurrences
   }
 
   /**

@@ -1,6 +1,9 @@
 /** Measures how large a schedule has become. A plan only says what its callers will attempt. */
 import type { Event } from '../harness/history/history.ts'
 
+/** Just over 2^31 ms, or almost 25 days. */
+const INT32_SECONDS = 2_147_484
+
 /** The dimensions, each with the size from which a schedule counts as large. */
 export const LARGE_SIZES = {
   'waiters of a lock': 17,
@@ -9,6 +12,11 @@ export const LARGE_SIZES = {
   'calls of a client': 33,
   'calls that timed out': 17,
   'commands in a batch': 17,
+  'lease, in s': INT32_SECONDS,
+  'hold, in s': INT32_SECONDS,
+  'hold without pause, in s': 60,
+  'idle gap, in s': INT32_SECONDS,
+  'keys that expired': 1,
 } as const
 
 export type Dimension = keyof typeof LARGE_SIZES
@@ -22,7 +30,7 @@ export function recordSize(sizes: Sizes, dimension: Dimension, size: number): vo
 
 /** Returns the sizes that a history shows. The simulated servers and wires record the others. */
 export function measureSizes(events: readonly Event[]): Sizes {
-  const sizes: Sizes = {}
+  const sizes = measureTimes(events)
   const [requests, holders, calls] = [new Groups(), new Groups(), new Groups()]
   const blockingHolds = new Set<string>()
   let timeouts = 0
@@ -60,6 +68,54 @@ export function measureSizes(events: readonly Event[]): Sizes {
       default:
     }
   recordSize(sizes, 'calls that timed out', timeouts)
+  return sizes
+}
+
+/** A hold counts until its release. An idle gap lies between two calls of one client. */
+function measureTimes(events: readonly Event[]): Sizes {
+  const sizes: Sizes = {}
+  const grantedAt = new Map<string, number>()
+  const resumedAt = new Map<string, number>()
+  const idleSince = new Map<string, number>()
+  const calls = new Groups()
+  for (const event of events) {
+    const { at, process } = event
+    const recordSince = (dimension: Dimension, since = at): void =>
+      recordSize(sizes, dimension, (at - since) / 1000)
+    const endCall = (hold: string): void => {
+      grantedAt.delete(hold)
+      calls.delete(process, hold)
+      idleSince.set(process, at)
+    }
+    switch (event.kind) {
+      case 'invoked':
+        if (calls.count(process) === 0) recordSince('idle gap, in s', idleSince.get(process))
+        calls.add(process, event.hold)
+        break
+      case 'granted':
+        // The session of another etcd client never expires.
+        if (event.until === Number.MAX_SAFE_INTEGER) break
+        recordSize(sizes, 'lease, in s', (event.until - at) / 1000)
+        if (event.isDetached) endCall(event.hold)
+        else grantedAt.set(event.hold, at)
+        break
+      case 'pause':
+        resumedAt.set(process, event.until)
+        break
+      case 'released': {
+        const since = grantedAt.get(event.hold) ?? at
+        recordSince('hold, in s', since)
+        recordSince('hold without pause, in s', Math.max(since, resumedAt.get(process) ?? 0))
+        endCall(event.hold)
+        break
+      }
+      case 'lost':
+      case 'acquire-failed':
+        endCall(event.hold)
+        break
+      default:
+    }
+  }
   return sizes
 }
 

@@ -13,6 +13,7 @@ import { generateSingleServerPlan } from './memory/plan.ts'
 import type { Mutant } from './mutant.ts'
 import type { Plan } from './plan.ts'
 import { Random } from './random.ts'
+import { drawSpanMs } from './time-scale.ts'
 
 const STREAM_ID = 9000
 /** Makes a seed about as expensive as a schedule of another model. */
@@ -20,7 +21,7 @@ const SEQUENCES_PER_SEED = 200
 const COMMANDS_PER_SEQUENCE = 16
 const START_AT = Date.UTC(2026, 0)
 const CLIENTS = ['a', 'b', 'c']
-const REQUEST = { weight: 1, blocking: true, waiterTtlMs: 9000, claimTimeoutMs: 300 }
+const REQUEST = { weight: 1, blocking: true }
 
 /** Generates a plan without processes, so that the fuzzer runs wherever a model does. */
 export function generateTablePlan(seed: number): Plan {
@@ -35,7 +36,9 @@ export function fuzzLockTable(
   trace: ((line: string) => void) | undefined,
 ): Violation[] {
   for (let index = 0; index < tableSequences; index += 1) {
-    const sequence = new Sequence(new Random(seed, STREAM_ID, index), library)
+    const scaleRandom = new Random(seed, STREAM_ID, index, 1)
+    const unitMs = scaleRandom.chance(0.3) ? Math.ceil(drawSpanMs(scaleRandom, 3000) / 3000) : 1
+    const sequence = new Sequence(new Random(seed, STREAM_ID, index), library, unitMs)
     const text = sequence.run()
     if (text === undefined) continue
     for (const step of sequence.steps) trace?.(JSON.stringify(step))
@@ -56,6 +59,8 @@ class Sequence {
 
   readonly #random: Random
   readonly #table: LockTable
+  /** Multiplies all times. */
+  readonly #unitMs: number
   readonly #ttlsMs: readonly number[]
   readonly #capacity: number
   readonly #lateRate: number
@@ -66,7 +71,8 @@ class Sequence {
   readonly #requests = new Map<string, ClientRequest>()
   #now = 0
 
-  constructor(random: Random, library: Library) {
+  constructor(random: Random, library: Library, unitMs: number) {
+    this.#unitMs = unitMs
     this.#random = random
     this.#table = new library.LockTable({ hasRollCall: random.chance(0.5) })
     this.#ttlsMs = random.pick([[1000], [1000, 3000], [300, 1000, 3000]])
@@ -78,11 +84,12 @@ class Sequence {
   /** Returns a description of the first broken promise, if there is one. */
   run(): string | undefined {
     const random = this.#random
-    const jumpMs = random.pick([1, 1, -1]) * random.pick([random.integer(1, 3000), 90_000])
+    const jumpMs =
+      random.pick([1, 1, -1]) * random.pick([random.integer(1, 3000), 90_000]) * this.#unitMs
     // The clock may be corrected later. Either way, it jumps forward at most once.
     const skewsMs = random.chance(0.3) ? [jumpMs, 0] : [jumpMs]
     for (let count = 0; count < COMMANDS_PER_SEQUENCE; count += 1) {
-      this.#now += random.integer(1, random.pick([20, 800]))
+      this.#now += random.integer(1, random.pick([20, 800])) * this.#unitMs
       const skewMs = random.chance(0.2) ? skewsMs.shift() : undefined
       if (skewMs !== undefined) {
         this.#skews.push({ at: this.#now, skewMs })
@@ -101,7 +108,7 @@ class Sequence {
     const at = this.#now
     const known = this.#requests.get(client)
     const op = known ? random.weighted({ renew: 3, acquire: 1, release: 1 }) : 'acquire'
-    const delayMs = random.chance(this.#lateRate) ? random.integer(0, 1500) : 0
+    const delayMs = random.chance(this.#lateRate) ? random.integer(0, 1500) * this.#unitMs : 0
     const sentAt = Math.max(at - delayMs, known?.queuedAt ?? -Infinity)
     const wallMs = this.#readClock('server', at)
     const clientWallMs = this.#readClock(client, sentAt)
@@ -113,11 +120,15 @@ class Sequence {
       return
     }
 
-    const ttlMs = random.pick(this.#ttlsMs)
+    const ttlMs = random.pick(this.#ttlsMs) * this.#unitMs
+    const timeouts = { waiterTtlMs: 9000 * this.#unitMs, claimTimeoutMs: 300 * this.#unitMs }
     const result: AcquireResult =
       op === 'renew'
         ? this.#table.renew(ref, ttlMs, clocks)
-        : this.#table.acquire({ ...REQUEST, ...ref, ttlMs, capacity: this.#capacity }, clocks)
+        : this.#table.acquire(
+            { ...REQUEST, ...timeouts, ...ref, ttlMs, capacity: this.#capacity },
+            clocks,
+          )
     this.steps.push({ at, sentAt, client, op, ttlMs, result })
     const request = known ?? { firstSentAt: sentAt, queuedAt: at, promisedUntil: 0 }
     this.#requests.set(client, request)

@@ -10,7 +10,7 @@ import type { KeyValueStore } from './key-value-store.ts'
 const LAYOUT = new KeyLayout()
 const PROCESS = 'go'
 /** Longer than any schedule. */
-const SESSION_TTL_MS = 3_600_000
+const SESSION_TTL_MS = Number.MAX_SAFE_INTEGER
 
 interface ForeignRequest {
   readonly name: string

@@ -36,7 +36,7 @@ export function generateMemoryPlan(seed: number): Plan {
 /**
  * Adds jumps of the server's clock to a short plan. Only one clock may be wrong at a time, so no
  * other clock jumps then. After a forward jump, a lease is measured from its holder's wall clock to
- * another client's. Those must not drift, or they differ by the safety margin within two leases.
+ * another client's. Those get a drift of 0 here, which time-scale.ts raises to just below the margin.
  */
 export function withClockJumps(plan: Plan): Plan {
   const { seed, faults, faultsUntilMs, processes } = plan

@@ -26,6 +26,7 @@ export interface Write {
 
 /** Calls of the asynchronous methods must not overlap. */
 export class Keyspace {
+  expiredKeyCount = 0
   readonly #clocks: Clocks
   readonly #now: () => number
   readonly #log: Write[] = []
@@ -59,6 +60,7 @@ export class Keyspace {
     const [clientMicros = ''] = call.args
     const inspectArgs = queueName === undefined ? undefined : [clientMicros, '', 'inspect']
     const outcome = await (await getScriptHost()).run({ ...call, inspectArgs })
+    this.expiredKeyCount += outcome.expiredKeyCount
     if (!outcome.hasWritten) return outcome
     const snapshot = queueName === undefined ? null : decodeSnapshot(queueName, outcome.inspection)
     const write = { at: this.#now(), call, queueName, snapshot }

@@ -8,6 +8,8 @@ import type { Invocation, Write } from './keyspace.ts'
 
 const SET_NX = `return redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) and 1`
 const RETRY_DELAY_MS = 50
+/** In a long schedule, a rival polls less often. */
+const MAX_RETRIES = 300
 
 interface RivalHold {
   readonly key: string
@@ -33,6 +35,7 @@ export class Rivals {
     const { now, isHealed, networkRuntime, effects, trace } = this.#world
     const value = `rival-${(this.#count += 1)}`
     const invocation = { source: SET_NX, keys: [key], args: [value, String(Math.ceil(ttlMs))] }
+    const delayMs = Math.max(RETRY_DELAY_MS, this.#world.faultsUntilMs / MAX_RETRIES)
     while (!isHealed()) {
       if (await this.#run(invocation)) {
         trace?.(`${value}: holds the key ${key} for ${ttlMs.toFixed(1)}`)
@@ -40,7 +43,7 @@ export class Rivals {
         return
       }
       effects.record('foreign')
-      await new Promise<void>((resolve) => networkRuntime.after(RETRY_DELAY_MS, resolve))
+      await new Promise<void>((resolve) => networkRuntime.after(delayMs, resolve))
     }
   }
 

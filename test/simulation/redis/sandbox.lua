@@ -15,8 +15,9 @@ local EXPIRIES = 'sandbox:expiries'
 -- These count as writes only if they have removed something, as in Redis's replication stream.
 local REMOVALS = { DEL = true, HDEL = true, ZREM = true, ZREMRANGEBYSCORE = true }
 
+local expiredKeyCount = 0
 for _, key in ipairs(server.call('ZRANGEBYSCORE', EXPIRIES, 0, nowMs - 1)) do
-  server.call('DEL', key)
+  expiredKeyCount = expiredKeyCount + server.call('DEL', key)
   server.call('ZREM', EXPIRIES, key)
 end
 
@@ -102,5 +103,6 @@ local reply = runScript(input.keys, input.args)
 local inspection = hasWritten and input.inspectArgs and runScript(input.keys, input.inspectArgs)[1]
 return server.status_reply(
   '{"reply":' .. encode(reply) .. ',"messages":' .. encode(messages)
+    .. ',"expiredKeyCount":' .. expiredKeyCount
     .. ',"hasWritten":' .. tostring(hasWritten) .. ',"inspection":' .. encode(inspection) .. '}'
 )

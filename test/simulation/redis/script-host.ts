@@ -22,6 +22,8 @@ export interface ScriptCall {
 export interface ScriptOutcome {
   readonly reply: unknown
   readonly messages: readonly (readonly [channel: string, text: string])[]
+  /** How many keys have expired since the previous call. */
+  readonly expiredKeyCount: number
   readonly hasWritten: boolean
   /** The first reply to `inspectArgs`, or `null`. */
   readonly inspection: unknown

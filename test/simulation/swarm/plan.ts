@@ -127,7 +127,7 @@ function generateProcess(swarm: Swarm, stream: number): ProcessPlan {
   }
 }
 
-/** After a jump of the server's clock, leases depend on wall clocks, which must then agree. */
+/** After a jump of the server's clock, leases depend on wall clocks, whose drift time-scale.ts sets. */
 function drawDrift({ random, features }: Swarm): number {
   return features.has('clock') ? 0 : random.pick([-DRIFT, DRIFT])
 }
