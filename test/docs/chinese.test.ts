@@ -6,7 +6,7 @@ import { createHash } from 'node:crypto'
 import { globSync } from 'node:fs'
 import { dirname, relative } from 'node:path/posix'
 import { describe, expect, test } from 'vitest'
-import { readCodeBlocks, chinesePages, readPage } from '../../tools/docs/pages.ts'
+import { readCodeBlocks, chinesePages, readHeadings, readPage } from '../../tools/docs/pages.ts'
 
 /**
  * Returns the abbreviated git blob hash of a text. `git diff HASH FILE` shows what has changed
@@ -39,6 +39,10 @@ If you know no Chinese, write this line instead:
 ${outdatedNotice}
 `
     expect([upToDate, outdatedNotice], help).toContain(line)
+    if (line === upToDate)
+      expect(readHeadings(page), `translate each section of ${english}`).toHaveLength(
+        readHeadings(english).length,
+      )
   })
 
   test('has only code of the English page, whose tests run it. Comments may differ', () => {
