@@ -1,5 +1,6 @@
 import { existsSync, globSync, readFileSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
+import { STATUSES } from '../../src/admin/statuses.ts'
 import { channels } from '../../src/core/lease/events.ts'
 import { connect } from '../../src/index.ts'
 import {
@@ -115,6 +116,11 @@ describe('llms.txt', () => {
   test('names every error code, and no other', () => {
     const named = findAll(readSection('llms.txt', 'Errors'), /`([A-Z_]+)`/g)
     expect(named.sort()).toEqual(errorCodes.toSorted())
+  })
+
+  test('names every status that needs attention', () => {
+    const problems = Object.entries(STATUSES).filter(([, { severity }]) => severity !== 'normal')
+    expect(problems.filter(([status]) => !text.includes(`\`${status}\``))).toEqual([])
   })
 
   test('lists the options of acquire', async () => {

@@ -8,6 +8,7 @@
  * A test fails if any of these files is out of date.
  */
 import { readFileSync } from 'node:fs'
+import { STATUSES } from '../../src/admin/statuses.ts'
 import type { CliCommand, OptionSpec } from '../../src/cli/args.ts'
 import { formatFlag } from '../../src/cli/args.ts'
 import { EXIT_CODE_TABLE } from '../../src/cli/exit.ts'
@@ -169,6 +170,14 @@ export function generateManPage(): string {
         'locks are local to the current user and machine. For a distributed lock, use --url.',
     ),
     ...COMMAND_ENTRIES.flatMap(([name, command]) => formatManSection(name, command)),
+    '.SH STATUSES',
+    escapeRoff(
+      'holdfast ls and holdfast show give each lock or job the first of these statuses that ' +
+        'applies. The names are those of the JSON output.',
+    ),
+    ...Object.entries(STATUSES).map(([name, { explanation }]) =>
+      formatManEntry([name, explanation]),
+    ),
     '.SH EXIT CODES',
     ...EXIT_CODE_TABLE.map(([code, meaning]) => formatManEntry([String(code), meaning])),
     '.SH BACKEND URLS',
