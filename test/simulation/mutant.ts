@@ -17,6 +17,8 @@ export interface Mutant {
   readonly patches: readonly Patch[]
   /** The mutant must be detected within this many seeds. */
   readonly maxSeeds: number
+  /** The first of those seeds. Defaults to 1. */
+  readonly firstSeed?: number
 }
 
 export interface Patch {

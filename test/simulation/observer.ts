@@ -73,8 +73,9 @@ export class Observer {
     this.#queues.set(name, tracked)
     const { holders = [], waiters = [], capacity = 0 } = queue ?? {}
     const requests = [...holders, ...waiters]
+    const fencingTokens = new Set(requests.map(({ fencingToken }) => fencingToken))
     for (const { observed } of tracked.values()) {
-      if (requests.some(({ fencingToken }) => fencingToken === observed.fencingToken)) continue
+      if (fencingTokens.has(observed.fencingToken)) continue
       tracked.delete(observed.fencingToken)
       this.recordRemoval(name, observed)
     }

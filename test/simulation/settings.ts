@@ -61,6 +61,7 @@ export async function parseSettings(args: Args): Promise<Settings> {
     throw new Error('each model has its own seeds; name one model, or add --minutes')
   const skipReason = models.includes('redis') && getRedisSkipReason()
   if (skipReason) throw new Error(`cannot simulate redis: ${skipReason}`)
+  const { firstSeed = 1, maxSeeds = 1000 } = mutant ?? {}
   return {
     models,
     mutant,
@@ -68,7 +69,7 @@ export async function parseSettings(args: Args): Promise<Settings> {
     durationMs: (parsePositive(args, 'minutes', 'number') ?? 0) * 60_000,
     firstSeed: parsePositive(args, 'first-seed', 'integer'),
     hasCoverage: args.coverage ?? false,
-    seeds: parseSeeds(args.seeds ?? `1..${mutant?.maxSeeds ?? 1000}`),
+    seeds: parseSeeds(args.seeds ?? `${firstSeed}..${firstSeed + maxSeeds - 1}`),
   }
 }
 

@@ -31,11 +31,11 @@ export async function shrink(plan: Plan, library: Library): Promise<RunResult> {
 }
 
 function* generateSmallerPlans(plan: Plan): Generator<Plan> {
-  const { processes, faults, network } = plan
+  const { processes, faults, network, knobs = [] } = plan
   if (processes.length > 1)
     for (const remaining of without(processes)) yield { ...plan, processes: remaining }
   for (const remaining of without(faults)) yield { ...plan, faults: remaining }
-  for (const knobs of without(plan.knobs ?? [])) yield { ...plan, knobs }
+  for (const fewer of [...halve(knobs), ...without(knobs)]) yield { ...plan, knobs: fewer }
   for (const key of [
     'lossRate',
     'duplicateRate',
@@ -56,7 +56,7 @@ function* withFewerTasks(process: ProcessPlan): Generator<ProcessPlan> {
   const { bursts = [] } = process
   for (const remaining of without(bursts)) yield { ...process, bursts: remaining }
   for (const [index, burst] of bursts.entries())
-    for (const tasks of without(burst.tasks))
+    for (const tasks of [...halve(burst.tasks), ...without(burst.tasks)])
       yield { ...process, bursts: bursts.with(index, { ...burst, tasks }) }
   for (const [index, lane] of process.lanes.entries()) {
     // Remove tasks from the end, so that the others run as before. Try half of them first.
@@ -65,6 +65,11 @@ function* withFewerTasks(process: ProcessPlan): Generator<ProcessPlan> {
     for (const remaining of without(lane))
       yield { ...process, lanes: process.lanes.with(index, remaining) }
   }
+}
+
+function halve<T>(items: readonly T[]): T[][] {
+  const middle = Math.floor(items.length / 2)
+  return middle < 2 ? [] : [items.slice(0, middle), items.slice(middle)]
 }
 
 function* without<T>(items: readonly T[]): Generator<T[]> {
@@ -81,6 +86,7 @@ export function formatReport({ plan, events, traceLines, violations }: RunResult
     ...plan.processes.flatMap(({ name, maxInFlight, waiterSlotsPerName }) =>
       plan.hasLoad ? `  ${JSON.stringify({ name, maxInFlight, waiterSlotsPerName })}` : [],
     ),
+    ...(plan.crowd ? [`  crowd: ${plan.crowd}`] : []),
     ...(plan.knobs ?? []).map(({ file, name, value }) => `  ${file}: ${name} = ${value}`),
     ...plan.faults.map((fault) => `  ${JSON.stringify(fault)}`),
     ...sorted,

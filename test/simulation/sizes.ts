@@ -17,6 +17,8 @@ export const LARGE_SIZES = {
   'hold without pause, in s': 60,
   'idle gap, in s': INT32_SECONDS,
   'keys that expired': 1,
+  'messages in a tick': 4,
+  'revisions in a response': 2,
 } as const
 
 export type Dimension = keyof typeof LARGE_SIZES

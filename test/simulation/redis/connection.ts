@@ -236,7 +236,7 @@ class Lane {
     const receiveOldest = (): void => this.#messages.shift()?.()
     this.#wire.after(
       this.#lastArrivalAt - now,
-      this.#direction === 'requests' ? receiveOldest : () => inbox.deliver(receiveOldest),
+      this.#direction === 'requests' ? receiveOldest : () => inbox.receive(receiveOldest),
     )
   }
 }

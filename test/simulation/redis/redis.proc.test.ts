@@ -11,6 +11,7 @@ import { addEffects } from '../fault-effects.ts'
 import { loadLibrary, SOURCE_DIR } from '../library.ts'
 import { runPlan } from '../run.ts'
 import { SIMULATE_ARGS } from '../simulate.ts'
+import { FIRST_SIZED_SEED, withSizeScale } from '../size-scale.ts'
 import { generateRedisPlan } from './plan.ts'
 
 const library = await loadLibrary(SOURCE_DIR)
@@ -32,6 +33,13 @@ test('fixed seeds violate no guarantee, and their faults have effects', async ()
   }
   for (const kind of ['failover', 'lost-lease', 'replica-stall', 'foreign', 'clock', 'reset'])
     expect(counts[`redis ${kind}`], kind).toBeGreaterThan(0)
+})
+
+test('crowds, knobs and batches violate no guarantee', async () => {
+  for (let seed = FIRST_SIZED_SEED; seed < FIRST_SIZED_SEED + 40; seed += 1) {
+    const { violations } = await runPlan(withSizeScale(generateRedisPlan(seed)), library)
+    expect(violations, `seed ${seed}`).toEqual([])
+  }
 })
 
 test.for(['SIGINT', 'SIGKILL'] as const)(

@@ -104,9 +104,10 @@ export async function checkMutants({
 async function isCaught(
   runner: Runner,
   model: ModelName,
-  { name, maxSeeds }: Mutant,
+  { name, maxSeeds, firstSeed = 1 }: Mutant,
 ): Promise<boolean> {
-  for (let seed = 1; seed <= maxSeeds; seed += 1) {
+  const lastSeed = firstSeed + maxSeeds - 1
+  for (let seed = firstSeed; seed <= lastSeed; seed += 1) {
     const { violations, error } = await runner.run({ model, seed })
     if (error && error.checker !== 'unhandled-rejection') {
       console.log(`${name}: FAILED at seed ${seed}: ${error.checker}: ${error.text}`)
@@ -114,7 +115,7 @@ async function isCaught(
     }
     if (violations.length === 0) continue
     const checkers = new Set(violations.map(({ checker }) => checker))
-    console.log(`${name}: caught at seed ${seed} of ${maxSeeds} by ${[...checkers].join(', ')}`)
+    console.log(`${name}: caught at seed ${seed} of ${lastSeed} by ${[...checkers].join(', ')}`)
     return true
   }
   console.log(`${name}: SURVIVED ${maxSeeds} seeds`)
