@@ -4,6 +4,7 @@
  * Tests are plain async functions, so they work with any test runner. Each uses unique lock names,
  * so tests can share a server.
  */
+import { getErrorCode } from '../util/error-info.ts'
 import { checkFunction, checkOptionsObject } from '../util/validate.ts'
 import { inspectTests } from './conformance/inspect.ts'
 import { acquireTests } from './conformance/acquire.ts'
@@ -16,14 +17,32 @@ import type { BackendFixture, TestCases } from './conformance/harness.ts'
 import { Harness } from './conformance/harness.ts'
 import { eventTests } from './conformance/events.ts'
 
+export const TEST_CASES: TestCases = {
+  ...acquireTests,
+  ...renewTests,
+  ...claimTimeoutTests,
+  ...releaseTests,
+  ...detachedTests,
+  ...eventTests,
+  ...batchTests,
+  ...inspectTests,
+}
+
+export const DEFAULT_TTL_MS = 4000
+const MAX_RESTARTS = 3
+/** No timeout is this short, so a test with less lag was not failed by a busy machine. */
+const MIN_RESTART_LAG_MS = 200
+
 /** Options for {@link conformance}. */
 export interface ConformanceOptions {
   /**
    * The TTL of most requests, in milliseconds. On a real clock, some tests wait for a few TTLs,
    * and for a few times the `maxClockSkewMs` of the store.
-   * A test that fails while the machine is overloaded is retried with twice the TTL.
    *
-   * @defaultValue `1000`
+   * A test tolerates delays of a fifth of the TTL, and waits half a TTL for an event. Raise the
+   * TTL if the machine is busy or the database is far away.
+   *
+   * @defaultValue `4000`
    */
   readonly ttlMs?: number | undefined
 }
@@ -35,13 +54,17 @@ export interface ConformanceTest {
   /**
    * Runs the test on a new fixture. Rejects if the backend does not behave as required. Resolves to
    * `'skipped'` if the test is about listing, and the backend cannot list.
+   *
+   * A wrong result always fails the test. Only a test that was delayed and then got `UNAVAILABLE`
+   * restarts, at most three times, and prints a line that starts with `RETRIED`.
    */
   readonly run: () => Promise<'passed' | 'skipped'>
 }
 
 /**
  * Returns the tests that a custom store must pass, like every built-in backend. They work with any
- * test runner.
+ * test runner. If they run concurrently, each starts once the previous one has ended or waits for
+ * time to pass. A test can take half a minute, so raise the runner's timeout if it has one.
  *
  * @param createFixture - Sets up the backend under test. Called for each run of a test.
  * @param options - See {@link ConformanceOptions}.
@@ -74,44 +97,60 @@ export function conformance(
 ): ConformanceTest[] {
   checkFunction(createFixture, 'conformance')
   checkOptionsObject(options)
-  const { ttlMs = 1000 } = options
-  const testCases = {
-    ...acquireTests,
-    ...renewTests,
-    ...claimTimeoutTests,
-    ...releaseTests,
-    ...detachedTests,
-    ...eventTests,
-    ...batchTests,
-    ...inspectTests,
-  }
-  return Object.entries(testCases).map(([name, test]) => ({
-    name,
-    run: () => runTestWithRetries(test, createFixture, ttlMs),
-  }))
+  const { ttlMs = DEFAULT_TTL_MS } = options
+  let lastTurn = Promise.resolve()
+  return Object.entries(TEST_CASES).map(([name, test]) => {
+    // An event has one TTL to arrive. After 3 s, the fallback poll would hide a broken `watch`.
+    const testTtlMs = Object.hasOwn(eventTests, name) ? Math.ceil(ttlMs / 2) : ttlMs
+    // Concurrent tests take turns to start, or their load would delay each other's leases.
+    async function run(): Promise<Harness['outcome']> {
+      const previousTurn = lastTurn
+      let endTurn = (): void => {}
+      lastTurn = new Promise((resolve) => (endTurn = resolve))
+      await previousTurn
+      const testInTurn = (harness: Harness): Promise<void> => {
+        harness.onWait = endTurn
+        return test(harness)
+      }
+      return runTest(testInTurn, { name, createFixture, ttlMs: testTtlMs }).finally(endTurn)
+    }
+    return { name, run }
+  })
 }
 
-/** The maximum number of runs of a test that keeps failing on an overloaded machine. */
-const MAX_ATTEMPTS = 4
+interface RunOptions {
+  readonly name: string
+  readonly createFixture: () => Promise<BackendFixture>
+  readonly ttlMs: number
+}
 
-export async function runTestWithRetries(
+/** Runs a test. A lease that expires under lag looks like a double grant, so both must fail it. */
+export async function runTest(
   test: TestCases[string],
-  createFixture: () => Promise<BackendFixture>,
-  ttlMs: number,
-  attemptsLeft: number = MAX_ATTEMPTS,
+  options: RunOptions,
+  restartsLeft: number = MAX_RESTARTS,
 ): Promise<Harness['outcome']> {
+  const { name, createFixture, ttlMs } = options
   const fixture = await createFixture()
   const harness = new Harness(fixture, await fixture.createBackend(), ttlMs)
   try {
     await test(harness)
   } catch (error) {
-    const wasOverloaded = harness.lagMs > ttlMs / 5
+    const lagMs = Math.round(harness.lagMs)
+    const code = getErrorCode(error)
     // A teardown error would mask the test's failure.
     await harness.teardown().catch(() => {})
-    // On an overloaded machine, leases can expire mid-test through no fault of the backend.
-    if (wasOverloaded && attemptsLeft > 1)
-      return runTestWithRetries(test, createFixture, 2 * ttlMs, attemptsLeft - 1)
-    throw error
+    // Backends have fixed timeouts, and rely on the client to resend. A test has no client.
+    if (code === 'UNAVAILABLE' && lagMs > MIN_RESTART_LAG_MS && restartsLeft > 0) {
+      // oxlint-disable-next-line no-console -- A test has no logger, and the matrix reads this line.
+      console.warn(`RETRIED ${name}, after a lag of ${lagMs} ms: ${String(error)}`)
+      return runTest(test, options, restartsLeft - 1)
+    }
+    if (lagMs <= ttlMs / 5) throw error
+    const message =
+      `${String(error)}\nThe test was delayed by ${lagMs} ms, so a lease of ${ttlMs} ms may have ` +
+      'expired. To rule that out, raise the option ttlMs of conformance().'
+    throw Object.assign(new Error(message, { cause: error }), { code })
   }
   await harness.teardown()
   return harness.outcome

@@ -2,8 +2,8 @@
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { Workerd } from '../harness/servers/workerd.ts'
 import type { ReadResult, WriteRequest } from '../../src/backends/cas/store.ts'
-import { conformance } from '../../src/testing/index.ts'
 import { readPage } from '../../tools/docs/pages.ts'
+import { CASES } from './helpers/suite.ts'
 
 const DAY_MS = 24 * 60 * 60 * 1000
 
@@ -22,12 +22,12 @@ const WORKER = `
     ...store,
     getAlarm: (name) => namespace.getByName(name).getAlarm(),
     setAlarm: (name, time) => namespace.getByName(name).setAlarm(time),
-    runCase: (name) =>
+    runCase: (name, ttlMs) =>
       conformance(async () => ({
         createBackend: () => createBackend(store),
         advance: (ms) => scheduler.wait(ms),
         async teardown() {},
-      })).find((testCase) => testCase.name === name).run(),
+      }), { ttlMs }).find((testCase) => testCase.name === name).run(),
     async recordCalls() {
       const calls = []
       const record = (method) => (argument) => (calls.push(method), store[method](argument))
@@ -64,7 +64,11 @@ describe.skipIf(Workerd.isMissing())('durable objects', { concurrent: true }, ()
       },
     })
   })
-  afterAll(() => worker.end())
+  afterAll(async () => {
+    await worker.end()
+    // tools/matrix.mjs records these lines.
+    for (const [note] of worker.output.matchAll(/RETRIED .*/g)) console.warn(`${note} (in workerd)`)
+  })
 
   async function call<T>(name: string, ...args: unknown[]): Promise<T> {
     const body = JSON.stringify([name, ...args])
@@ -80,9 +84,16 @@ describe.skipIf(Workerd.isMissing())('durable objects', { concurrent: true }, ()
     return call('compareAndSet', { ...request, ...fields })
   }
 
-  const names = conformance(() => expect.unreachable()).map(({ name }) => name)
-  test.for(names)('%s', async (name, context) => {
-    if ((await call('runCase', name)) === 'skipped') context.skip()
+  // Each kind of case runs apart, because those that never wait would delay the others.
+  describe.for([
+    ['nothing', 60_000],
+    ['an event', 8000],
+    ['time', 4000],
+  ] as const)('waiting for %s', { concurrent: false }, ([kind, ttlMs]) => {
+    const names = CASES.filter(({ waitsFor }) => waitsFor === kind).map(({ name }) => name)
+    test.concurrent.for(names)('%s', async (name, context) => {
+      if ((await call('runCase', name, ttlMs)) === 'skipped') context.skip()
+    })
   })
 
   test('a write after its deadline is rejected', async () => {

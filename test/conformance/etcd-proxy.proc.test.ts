@@ -9,11 +9,7 @@ const etcd = closeAfterFile(await Etcd.start())
 
 for (const flags of IS_MATRIX ? [[], ['--namespace=app/']] : [[]]) {
   const { url } = closeAfterFile(await startGrpcProxy(etcd, flags))
-  describeConformance(
-    ['etcd grpc-proxy', ...flags].join(' '),
-    () => createRealTimeFixture(() => createBackendForUrl(url)),
-    {
-      ttlMs: 4000,
-    },
+  describeConformance(['etcd grpc-proxy', ...flags].join(' '), () =>
+    createRealTimeFixture(() => createBackendForUrl(url)),
   )
 }

@@ -34,11 +34,10 @@ function createFixture(cluster: Etcd): BackendFixture {
 }
 
 /**
- * The members share the machine with other tests, and an election among three takes half a second.
- * A command must take less than `ttlMs`. Above the default TTL of 15 s, a semaphore takes another
- * path, which etcd-proxy.proc.test.ts covers.
+ * Above the default TTL of 15 s, a semaphore takes another path, which etcd-proxy.proc.test.ts
+ * covers.
  */
-const OPTIONS = { ttlMs: 4000, untimedTtlMs: 15_000 }
+const OPTIONS = { untimedTtlMs: 15_000 }
 
 describeConformance('etcd with one member', () => createFixture(singleMember), OPTIONS)
 describeOneClaimTimeout('etcd with one member', () => createFixture(singleMember), OPTIONS)

@@ -12,19 +12,26 @@ import {
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
-import { DatabaseServer, SYNCED_POSTGRES, pgbouncer } from '../harness/servers/database.ts'
+import {
+  DatabaseServer,
+  SYNCED_POSTGRES,
+  pgbouncer,
+  withFakeClock,
+} from '../harness/servers/database.ts'
 import {
   describeConformance,
   describeOneClaimTimeout,
   createRealTimeFixture,
 } from './helpers/suite.ts'
+import { createServerClock } from './helpers/skip-time.ts'
 
+const clock = createServerClock()
 const isMissing = DatabaseServer.isMissing(SYNCED_POSTGRES)
 const hasNoPooler = isMissing || DatabaseServer.isMissing(pgbouncer(0))
 let server: DatabaseServer
 let bouncer: DatabaseServer
 beforeAll(async () => {
-  if (!isMissing) server = await DatabaseServer.start(SYNCED_POSTGRES)
+  if (!isMissing) server = await DatabaseServer.start(withFakeClock(SYNCED_POSTGRES, clock))
   if (!hasNoPooler) bouncer = await DatabaseServer.start(pgbouncer(server.port))
 })
 afterAll(async () => {
@@ -38,38 +45,51 @@ const createFixture = (address: string): BackendFixture =>
   createRealTimeFixture(() => createPostgresBackendForLocation(parsePostgresUrl(address)))
 
 describe.skipIf(isMissing)('postgres', () => {
-  describeConformance('with a URL', () => createFixture(url()))
+  describeConformance('with a URL', () => createFixture(url()), { clock })
 
-  describeConformance('with a URL, through postgres.js', () =>
-    createRealTimeFixture(() => {
-      const location = parsePostgresUrl(url())
-      return new PostgresBackend((...args) =>
-        connectToFirstWritableServer(location, ...args, 5000, async () => ({
-          postgres: postgresJs,
-        })),
+  describeConformance(
+    'with a URL, through postgres.js',
+    () =>
+      createRealTimeFixture(() => {
+        const location = parsePostgresUrl(url())
+        return new PostgresBackend((...args) =>
+          connectToFirstWritableServer(location, ...args, 5000, async () => ({
+            postgres: postgresJs,
+          })),
+        )
+      }),
+    { clock },
+  )
+
+  describeOneClaimTimeout(
+    'with a URL',
+    () => createRealTimeFixture(() => createPostgresBackendForLocation(parsePostgresUrl(url()))),
+    { clock },
+  )
+
+  describeConformance(
+    'through a pool of pg',
+    () => {
+      const pool = new pg.Pool({ connectionString: url() })
+      return createRealTimeFixture(
+        () => createPostgresBackend(pool),
+        () => pool.end(),
       )
-    }),
+    },
+    { clock },
   )
 
-  describeOneClaimTimeout('with a URL', () =>
-    createRealTimeFixture(() => createPostgresBackendForLocation(parsePostgresUrl(url()))),
+  describeConformance(
+    'through postgres.js',
+    () => {
+      const sql = postgresJs(url())
+      return createRealTimeFixture(
+        () => createPostgresBackend(sql),
+        () => sql.end(),
+      )
+    },
+    { clock },
   )
-
-  describeConformance('through a pool of pg', () => {
-    const pool = new pg.Pool({ connectionString: url() })
-    return createRealTimeFixture(
-      () => createPostgresBackend(pool),
-      () => pool.end(),
-    )
-  })
-
-  describeConformance('through postgres.js', () => {
-    const sql = postgresJs(url())
-    return createRealTimeFixture(
-      () => createPostgresBackend(sql),
-      () => sql.end(),
-    )
-  })
 })
 
 describe.skipIf(hasNoPooler)('postgres', () => {
@@ -78,19 +98,21 @@ describe.skipIf(hasNoPooler)('postgres', () => {
     'through PgBouncer',
     () =>
       createRealTimeFixture(() => createPostgresBackendForLocation(parsePostgresUrl(url(bouncer)))),
-    {
-      skip: Object.keys(eventTests),
-    },
+    { clock, skip: Object.keys(eventTests) },
   )
 })
 
 const database = new PGlite()
 afterAll(() => database.close())
-// This database runs in the same process, and is slower.
+// PGlite reads the clock of this process, so its time is set ahead in SQL.
+await database.exec(`
+  SET test.ahead = '0 ms';
+  ALTER FUNCTION pg_catalog.clock_timestamp RENAME TO host_timestamp;
+  CREATE FUNCTION pg_catalog.clock_timestamp() RETURNS timestamptz
+    RETURN host_timestamp() + current_setting('test.ahead')::interval`)
+let aheadMs = 0
 describeConformance(
   'postgres through PGlite',
   () => createRealTimeFixture(() => createPostgresBackend(database)),
-  {
-    ttlMs: 2000,
-  },
+  { clock: { jump: (ms) => database.exec(`SET test.ahead = '${(aheadMs += ms)} ms'`) } },
 )

@@ -5,10 +5,12 @@ import { createClientForLocation } from '../../src/backends/redis/topology/conne
 import { RedisBackend } from '../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'
-import { CASES, runCase } from './helpers/run-case.ts'
-import { createRealTimeFixture } from './helpers/suite.ts'
+import { runCase } from './helpers/run-case.ts'
+import { CASES, createRealTimeFixture } from './helpers/suite.ts'
+import { createServerClock } from './helpers/skip-time.ts'
 
-const server = closeAfterFile(await RedisServer.start())
+const clock = createServerClock()
+const server = closeAfterFile(await RedisServer.startWith({ env: clock?.env }))
 
 function createBackend(): RedisBackend {
   return new RedisBackend(
@@ -18,8 +20,9 @@ function createBackend(): RedisBackend {
   )
 }
 
-test.concurrent.for(Object.entries(CASES))('%s', async (testCase, { skip }) => {
-  const running = runCase(testCase, () => createRealTimeFixture(createBackend))
+const cases = CASES.map((testCase) => [testCase.name, testCase] as const)
+test.for(cases)('%s', { concurrent: !clock }, async ([, testCase], { skip }) => {
+  const running = runCase(testCase, () => createRealTimeFixture(createBackend), { clock })
   const outcome = await running.catch((error: unknown) => {
     if (String(error).includes('there is no read lock')) skip('shares the lock')
     throw error

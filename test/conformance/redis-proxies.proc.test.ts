@@ -6,6 +6,7 @@ import { closeAfterFile } from '../harness/helpers/cleanup.ts'
 import { startSingleNodeCluster } from '../harness/servers/redis-groups.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../harness/servers/twemproxy.ts'
 import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
+import { createServerClock } from './helpers/skip-time.ts'
 
 /** The cases that call `list`, which needs `SCAN`. */
 const LISTING = [
@@ -18,11 +19,16 @@ const LISTING = [
   'a name may have 512 bytes and any character except control characters',
 ]
 
-const cluster = closeAfterFile(await startSingleNodeCluster())
-const twemproxy = isTwemproxyMissing() ? undefined : closeAfterFile(await startTwemproxy())
+const clock = createServerClock()
+const cluster = closeAfterFile(await startSingleNodeCluster({ env: clock?.env }))
+const twemproxy = isTwemproxyMissing()
+  ? undefined
+  : closeAfterFile(await startTwemproxy({ env: clock?.env }))
 
-describeConformance('a one-node Redis Cluster addressed as redis://', () =>
-  createRealTimeFixture(() => createBackendForUrl(cluster.server.url)),
+describeConformance(
+  'a one-node Redis Cluster addressed as redis://',
+  () => createRealTimeFixture(() => createBackendForUrl(cluster.server.url)),
+  { clock },
 )
 
 describe.skipIf(!twemproxy)('redis', () => {
@@ -30,8 +36,6 @@ describe.skipIf(!twemproxy)('redis', () => {
   describeConformance(
     'through twemproxy',
     () => createRealTimeFixture(() => createBackendForUrl(twemproxy!.url)),
-    {
-      skip: [...Object.keys(eventTests), ...LISTING],
-    },
+    { clock, skip: [...Object.keys(eventTests), ...LISTING] },
   )
 })

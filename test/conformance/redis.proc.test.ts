@@ -17,9 +17,11 @@ import {
   describeOneClaimTimeout,
   createRealTimeFixture,
 } from './helpers/suite.ts'
+import { createServerClock } from './helpers/skip-time.ts'
 
-const server = closeAfterFile(await RedisServer.start())
-const group = closeAfterFile(await ReplicaGroup.start())
+const clock = createServerClock()
+const server = closeAfterFile(await RedisServer.startWith({ env: clock?.env }))
+const group = closeAfterFile(await ReplicaGroup.start(1, clock))
 
 /** Returns a connected client, and a function that ends it. */
 type Connect = (server: RedisServer) => Promise<readonly [client: RedisLike, end: () => void]>
@@ -42,33 +44,48 @@ async function nodeRedis<T extends RedisLike & { connect(): Promise<unknown>; de
   return [client, () => client.destroy()] as const
 }
 
-describeConformance('redis with a URL', () =>
-  createRealTimeFixture(() => createBackendForUrl(server.url)),
+describeConformance(
+  'redis with a URL',
+  () => createRealTimeFixture(() => createBackendForUrl(server.url)),
+  { clock },
 )
-describeOneClaimTimeout('redis with a URL', () =>
-  createRealTimeFixture(() => createBackendForUrl(server.url)),
+describeOneClaimTimeout(
+  'redis with a URL',
+  () => createRealTimeFixture(() => createBackendForUrl(server.url)),
+  { clock },
 )
-describeConformance('redis with a URL, through node-redis', () =>
-  createRealTimeFixture(
-    () =>
-      new RedisBackend(
-        createClientForLocation(parseRedisUrl(server.url), async () => ({
-          redis: nodeRedisPackage,
-        })),
-      ),
-  ),
+describeConformance(
+  'redis with a URL, through node-redis',
+  () =>
+    createRealTimeFixture(
+      () =>
+        new RedisBackend(
+          createClientForLocation(parseRedisUrl(server.url), async () => ({
+            redis: nodeRedisPackage,
+          })),
+        ),
+    ),
+  { clock },
 )
 
 // The matrix tests every client and version. Here it is the newest version of each client, and one of them with a replica.
 for (const [name, connect] of Object.entries(clients)) {
   if (IS_MATRIX || name.endsWith('6'))
-    describeConformance(`redis through ${name}`, async () => {
-      const [client, end] = await connect(server)
-      return createRealTimeFixture(() => redis(client), end)
-    })
+    describeConformance(
+      `redis through ${name}`,
+      async () => {
+        const [client, end] = await connect(server)
+        return createRealTimeFixture(() => redis(client), end)
+      },
+      { clock },
+    )
   if (IS_MATRIX || name === 'ioredis 6')
-    describeConformance(`redis with a replica, through ${name}`, async () => {
-      const [client, end] = await connect(group.primary)
-      return createRealTimeFixture(() => redis(client, { replicas: 1 }), end)
-    })
+    describeConformance(
+      `redis with a replica, through ${name}`,
+      async () => {
+        const [client, end] = await connect(group.primary)
+        return createRealTimeFixture(() => redis(client, { replicas: 1 }), end)
+      },
+      { clock },
+    )
 }

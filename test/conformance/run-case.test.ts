@@ -1,71 +1,124 @@
-import assert from 'node:assert/strict'
-import { setTimeout as sleep } from 'node:timers/promises'
-import { expect, onTestFinished, test, vi } from 'vitest'
-import type { Harness } from '../../src/testing/conformance/harness.ts'
-import { conformance, memoryBackend } from '../../src/testing/index.ts'
-import { CASES, runCase } from './helpers/run-case.ts'
-import { createRealTimeFixture } from './helpers/suite.ts'
+import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
+import type { Store } from '../../src/backends/cas/store.ts'
+import { createBackend } from '../../src/backends/cas/index.ts'
+import { BackendError } from '../../src/errors.ts'
+import { realRuntime } from '../../src/runtime/runtime.ts'
+import type { BackendFixture } from '../../src/testing/index.ts'
+import { conformance } from '../../src/testing/index.ts'
+import { runCase } from './helpers/run-case.ts'
+import { CASES, createRealTimeFixture } from './helpers/suite.ts'
 
-test('the tests run every case of the published suite', () => {
-  expect(Object.keys(CASES)).toEqual(
-    conformance(() => expect.unreachable()).map(({ name }) => name),
-  )
+const NAME = 'a holder that is not renewed expires after its TTL, and not before'
+const CASE = CASES.find(({ name }) => name === NAME)!
+const LAG_MS = 7000
+
+let nowMs = 0
+let notes: string[] = []
+const advance = async (ms: number): Promise<void> => void (nowMs += ms)
+
+beforeEach(() => {
+  nowMs = Date.now()
+  notes = []
+  for (const clock of ['wallMs', 'monotonicMs'] as const)
+    vi.spyOn(realRuntime, clock).mockImplementation(() => nowMs)
+  vi.spyOn(console, 'warn').mockImplementation((note: string) => void notes.push(note))
 })
+afterEach(() => void vi.restoreAllMocks())
 
-test.for([
-  ['ERR_ASSERTION', 0],
-  ['UNAVAILABLE', 3],
-] as const)(
-  'a case that never waits keeps its own TTL, and after %s has %i retries',
-  async ([code, retryCount]) => {
-    const print = vi.spyOn(console, 'error').mockImplementation(() => {})
-    onTestFinished(() => print.mockRestore())
-    const backend = memoryBackend()
-    const ttls: number[] = []
-    const check = async (harness: Harness): Promise<void> => {
-      if (harness.backend !== backend) return
-      ttls.push(harness.ttlMs)
-      await sleep(harness.ttlMs)
-      throw Object.assign(new Error('failed'), { code })
+interface Fault {
+  /** Delays the first read, which precedes every lease. */
+  readonly lagMs: number
+  /** Fails the reads of a held lock. Otherwise, they lose the lock, so it is granted twice. */
+  readonly code?: 'UNAVAILABLE' | 'NOT_REPLICATED'
+  /** How many runs of the case have the fault. */
+  readonly runCount?: number
+}
+
+function createFixtures({ lagMs, code, runCount = 1 }: Fault): () => BackendFixture {
+  let run = 0
+  return () => {
+    const isFaulty = (run += 1) <= runCount
+    let document = { version: '', value: '' }
+    const store: Store = {
+      kind: 'faulty',
+      async read() {
+        if (document.version === '') nowMs += lagMs
+        else if (isFaulty && code) throw new BackendError(code, 'no reply')
+        else if (isFaulty) document = { version: '', value: '' }
+        return { ...document, nowMs }
+      },
+      async compareAndSet({ expectedVersion, version, value }) {
+        if (document.version !== expectedVersion) return false
+        document = { version, value }
+        return true
+      },
     }
-    const createFixture = () => createRealTimeFixture(() => backend)
-    const running = runCase(['a case', check], createFixture, { ttlMs: 5, untimedTtlMs: 20 })
-    await expect(running).rejects.toThrow('failed')
-    expect(ttls).toEqual(Array(retryCount + 1).fill(20))
-    expect(print).toHaveBeenCalledTimes(retryCount)
-  },
-)
-
-test('a case that waits reports the failure before its retry', async () => {
-  const print = vi.spyOn(console, 'error').mockImplementation(() => {})
-  onTestFinished(() => print.mockRestore())
-  const check = async (harness: Harness): Promise<void> => {
-    await harness.advanceByTtls(1)
-    await sleep(harness.ttlMs)
-    if (harness.ttlMs === 10) assert.fail('expired')
+    return createRealTimeFixture(() => createBackend(store))
   }
-  const createFixture = () => createRealTimeFixture(memoryBackend)
-  expect(await runCase(['a case', check], createFixture, { ttlMs: 10 })).toBe('passed')
-  expect(print).toHaveBeenCalledExactlyOnceWith(
-    expect.stringMatching(
-      /^RETRIED run-case.test.ts > a case, with a TTL of 10 ms and a lag of \d+ ms: .*expired$/,
-    ),
-  )
+}
+
+function runOwn(fault: Fault): Promise<unknown> {
+  const clock = { jump: advance, loadClientClocks: async () => [] }
+  return runCase(CASE, createFixtures(fault), { clock })
+}
+
+function runPublished(fault: Fault): Promise<unknown> {
+  const createFixture = createFixtures(fault)
+  const tests = conformance(async () => ({ ...createFixture(), advance }))
+  return tests.find(({ name }) => name === NAME)!.run()
+}
+
+describe.for([
+  ['our runner', runOwn],
+  ['the published runner', runPublished],
+] as const)('%s', ([, run]) => {
+  test('fails a store that grants twice only once, under lag, and names ttlMs', async () => {
+    await expect(run({ lagMs: LAG_MS })).rejects.toMatchObject({
+      code: 'ERR_ASSERTION',
+      message: expect.stringMatching(/must be rejected.*7000 ms.*ttlMs/s) as string,
+    })
+    expect(notes).toEqual([])
+  })
+
+  test('does not blame the TTL for a double grant without lag', async () => {
+    const running = run({ lagMs: 0 })
+    await expect(running).rejects.toThrow('must be rejected')
+    await expect(running).rejects.not.toThrow('ttlMs')
+  })
+
+  test('restarts after UNAVAILABLE under lag, with the note that the matrix records', async () => {
+    expect(await run({ lagMs: LAG_MS, code: 'UNAVAILABLE' })).toBe('passed')
+    expect(notes).toEqual([expect.stringMatching(`^RETRIED .*${NAME}.* 7000 ms: .*no reply`)])
+  })
+
+  test.for([
+    ['UNAVAILABLE without lag', { lagMs: 0, code: 'UNAVAILABLE' }, 0],
+    ['another error under lag', { lagMs: LAG_MS, code: 'NOT_REPLICATED' }, 0],
+    ['the third restart', { lagMs: LAG_MS, code: 'UNAVAILABLE', runCount: 4 }, 3],
+  ] as const)('fails after %s', async ([, fault, restartCount]) => {
+    await expect(run(fault)).rejects.toMatchObject({ code: fault.code })
+    expect(notes).toHaveLength(restartCount)
+  })
 })
 
-test.for([
-  ['an error that lag cannot cause', { code: 'CLOSED', ttlMs: 10, advance: sleep }],
-  ['a wrong result without lag', { code: 'ERR_ASSERTION', ttlMs: 3_600_000, advance: sleep }],
-  ['a failure on simulated time', { code: 'ERR_ASSERTION', ttlMs: 10, advance: async () => {} }],
-] as const)('a case that waits is not repeated after %s', async ([, { code, ttlMs, advance }]) => {
-  let runCount = 0
-  const check = async (harness: Harness): Promise<void> => {
-    await harness.advanceByTtls(0)
-    await sleep(10)
-    runCount += 1
-    throw Object.assign(new Error('failed'), { code })
-  }
-  const createFixture = () => ({ createBackend: memoryBackend, advance })
-  await expect(runCase(['a case', check], createFixture, { ttlMs })).rejects.toThrow('failed')
-  expect(runCount).toBe(1)
+test('our runner never restarts a case on simulated time', async () => {
+  const createFixture = createFixtures({ lagMs: LAG_MS, code: 'UNAVAILABLE' })
+  await expect(runCase(CASE, () => ({ ...createFixture(), advance }))).rejects.toThrow('no reply')
+  expect(notes).toEqual([])
+})
+
+test('a published test starts once the previous one has failed or waits', async () => {
+  const steps: string[] = []
+  let resume = (): void => {}
+  const resumed = new Promise<void>((resolve) => (resume = resolve))
+  const createFixture = createFixtures({ lagMs: 0, runCount: 0 })
+  const { run } = conformance(async () => {
+    if (steps.push('start') === 1) throw new Error('no server')
+    return { ...createFixture(), advance: () => (steps.push('wait'), resumed) }
+  }).find(({ name }) => name === NAME)!
+  const running = Promise.allSettled([run(), run(), run()])
+  await expect.poll(() => steps).toHaveLength(5)
+  expect(steps).toEqual(['start', 'start', 'wait', 'start', 'wait'])
+  resume()
+  await running
 })

@@ -362,7 +362,7 @@ function runProgram(
   cwd: string,
   file: string = process.execPath,
 ): Promise<ExitResult> {
-  // On a busy machine, the conformance suite repeats its tests with longer leases.
+  // The conformance suite waits for real leases to expire.
   const options = { cwd, env: createEnv(cwd), timeout: 240_000 }
   return new Promise((resolve) => {
     execFile(file, args, options, (error, stdout, stderr) => {

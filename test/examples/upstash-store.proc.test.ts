@@ -5,22 +5,25 @@ import type { RedisConfigNodejs } from '@upstash/redis'
 import { Redis } from '@upstash/redis'
 import * as main from 'holdfast'
 import type { Store, WriteRequest } from 'holdfast/store'
-import { connect, createBackend } from 'holdfast/store'
+import { connect } from 'holdfast/store'
 import { afterAll, beforeAll, expect, test } from 'vitest'
 import { createUpstashStore } from '../../examples/upstash-store.ts'
+import { createStoreBackend } from '../../src/backends/cas/index.ts'
 import { createRealTimeFixture, describeConformance } from '../conformance/helpers/suite.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import type { UpstashProxy } from '../harness/proxies/upstash-proxy.ts'
 import { startUpstashProxy } from '../harness/proxies/upstash-proxy.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
+import { createServerClock } from '../conformance/helpers/skip-time.ts'
 
 type Config = Partial<RedisConfigNodejs>
 
+const clock = createServerClock()
 let server: RedisServer
 let proxy: UpstashProxy
 
 beforeAll(async () => {
-  server = await RedisServer.start()
+  server = await RedisServer.startWith({ env: clock?.env })
   proxy = await startUpstashProxy(server.port)
 })
 afterAll(async () => {
@@ -30,9 +33,9 @@ afterAll(async () => {
 
 describeConformance(
   'conformance',
-  // The published type of a backend is opaque, and the fixture takes the internal one.
-  () => createRealTimeFixture(() => createBackend(createStore()) as never),
-  { canList: false },
+  // The backend comes from the sources, because the clocks of the built package cannot skip.
+  () => createRealTimeFixture(() => createStoreBackend(createStore())),
+  { clock, canList: false },
 )
 
 test('three clients lose no update', async () => {

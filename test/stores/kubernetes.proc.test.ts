@@ -511,10 +511,15 @@ describe.skipIf(isMissing).concurrent('kubernetes', () => {
     })
   })
 
-  describeConformance('conformance', () => {
-    const config = loadConfig(shared)
-    return createRealTimeFixture(() => createBackend(createKubernetesStore({ config })))
-  })
+  // An event must arrive before the fallback poll, which comes after 3 s.
+  describeConformance(
+    'conformance',
+    () => {
+      const config = loadConfig(shared)
+      return createRealTimeFixture(() => createBackend(createKubernetesStore({ config })))
+    },
+    { eventTtlMs: 2000 },
+  )
 })
 
 describe.skipIf(isMissing)('kubernetes, one test at a time', () => {

@@ -47,8 +47,7 @@ export async function checkSilentWaiters(harness: Harness, stallCount: number): 
 export async function checkTryAfterCrash(harness: Harness, stallCount: number): Promise<void> {
   await harness.acquireExpectingHeld()
   await addWaiters(harness, 3)
-  await harness.advancePastExpiry(1.45)
-  for (let stall = 1; stall < stallCount; stall += 1) await harness.advancePastExpiry(1)
+  await harness.advanceByTtls(stallCount + 0.45, stallCount * harness.maxExpiryDelayMs)
   await harness.acquireExpectingHeld({ blocking: false })
 }
 

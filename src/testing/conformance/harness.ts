@@ -15,6 +15,7 @@ import type {
   WaitingResult,
 } from '../../contract.ts'
 import { CLAIM_LEASE_FACTOR, MAX_CAPACITY } from '../../contract.ts'
+import { resolvePolicy } from '../../core/request/policy.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 
@@ -57,6 +58,8 @@ export const READ_LOCK_OVERRIDES: Pick<LockRequest, 'weight' | 'capacity'> = {
 export class Harness {
   /** The result of the test, unless it throws. */
   outcome: 'passed' | 'skipped' = 'passed'
+  /** Called whenever the test starts to wait for time to pass. */
+  onWait = (): void => {}
   readonly backend: Backend
   readonly ttlMs: number
   /** See `BackendPolicy.maxClockSkewMs`. */
@@ -81,8 +84,9 @@ export class Harness {
     this.#fixture = fixture
     this.backend = backend
     this.ttlMs = ttlMs
-    this.skewMs = backend.policy?.maxClockSkewMs ?? 0
-    this.#minPollIntervalMs = backend.policy?.minPollIntervalMs ?? 0
+    const policy = resolvePolicy(backend.policy)
+    this.skewMs = policy.maxClockSkewMs
+    this.#minPollIntervalMs = policy.minPollIntervalMs
     this.maxExpiryDelayMs = (CLAIM_LEASE_FACTOR + 1) * this.skewMs
     this.longTtlMs = 10 * ttlMs + this.maxExpiryDelayMs + this.#minPollIntervalMs
     this.#backends.push(this.backend)
@@ -208,6 +212,7 @@ export class Harness {
   advanceByTtls(ttls: number, extraMs = 0): Promise<void> {
     const ms = ttls * this.ttlMs + extraMs
     this.#totalAdvancedMs += ms
+    this.onWait()
     return this.#fixture.advance(ms)
   }
 

@@ -120,15 +120,22 @@ export const inspectTests: TestCases = {
   },
   'list includes a lease that is close to expiry, whenever it started': async (harness) => {
     if (!(await harness.canList())) return harness.skip()
-    // The first two acquire-release rounds let the backend switch to its uncontended fast path. The
-    // others hold the lock for 0.6 TTL at staggered times, so that one lease spans the start of a
-    // new second on the server's clock, and must still be listed.
-    for (const ttls of [0, 0, 0.6, 0.6, 0.6, 0.6]) {
+    const countListed = async (): Promise<number> => (await harness.list(harness.lockName)).length
+    // Two rounds let the backend switch to its uncontended fast path.
+    await harness.release(await harness.acquireExpectingHeld())
+    await harness.release(await harness.acquireExpectingHeld())
+    // The leases are staggered, so that one is listed in the second in which it expires.
+    const remainingMs = Math.min(400, 0.4 * harness.ttlMs)
+    for (let round = 0; round < 4; round += 1) {
       const holder = await harness.acquireExpectingHeld()
-      await harness.advanceByTtls(ttls)
-      if (ttls > 0) assert.equal((await harness.list(harness.lockName)).length, 1)
+      await harness.advanceByTtls(0.6)
+      assert.equal(await countListed(), 1)
+      await harness.advanceByTtls(0.4, -remainingMs)
+      const listedCount = await countListed()
+      // Any lag can end this lease. If it still exists now, it also existed during the listing.
+      if (await harness.inspect()) assert.equal(listedCount, 1)
       await harness.release(holder)
-      await harness.advanceByTtls(ttls)
+      await harness.advanceByTtls(0, 1.5 * remainingMs)
     }
   },
   'list returns only the names that start with the literal prefix': async (harness) => {

@@ -15,18 +15,25 @@ import { startWorkers, createTempDirectory } from '../../harness/helpers/workers
 
 const DAY_MS = 86_400_000
 
-describeConformance('a drive', () => {
-  const directory = mkdtempSync(join(tmpdir(), 'holdfast-'))
-  mkdirSync(join(directory, 'names'))
-  // Here, all processes read one clock.
-  const openBackend = (): Backend =>
-    createBackend(
-      Object.assign(new NetworkFsStore(directory, () => ({ directory: 0o700, file: 0o600 })), {
-        maxClockSkewMs: 0,
-      }),
-    )
-  return createRealTimeFixture(openBackend, () => rmSync(directory, { recursive: true }))
-})
+/** A drive has no clock apart from that of its clients. */
+const clock = { jump: () => {} }
+
+describeConformance(
+  'a drive',
+  () => {
+    const directory = mkdtempSync(join(tmpdir(), 'holdfast-'))
+    mkdirSync(join(directory, 'names'))
+    // Here, all processes read one clock.
+    const openBackend = (): Backend =>
+      createBackend(
+        Object.assign(new NetworkFsStore(directory, () => ({ directory: 0o700, file: 0o600 })), {
+          maxClockSkewMs: 0,
+        }),
+      )
+    return createRealTimeFixture(openBackend, () => rmSync(directory, { recursive: true }))
+  },
+  { clock },
+)
 
 test('behind FUSE, processes exclude each other, and a client of the underlying disk is rejected', async ({
   skip,

@@ -26,6 +26,7 @@ import {
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { expectMutualExclusion } from '../../harness/helpers/mutual-exclusion.ts'
 import { expectNoSpare } from '../../harness/helpers/redundancy.ts'
+import { createServerClock } from '../../conformance/helpers/skip-time.ts'
 
 const sentinels = closeAfterFile(await SentinelGroup.start())
 const cluster = closeAfterFile(await ClusterGroup.start())
@@ -58,21 +59,35 @@ function withBlockingReset(backend: Backend): Backend {
 }
 
 if (IS_MATRIX) {
-  describeConformance('a primary under sentinels', () =>
-    createRealTimeFixture(() => createBackendForUrl(sentinels.url)),
+  const clock = createServerClock()
+  // Neither lag nor skipped time may cause a failover in these groups.
+  const options = { clock, downMs: 86_400_000 }
+  const stableSentinels = closeAfterFile(await SentinelGroup.start(options))
+  const stableCluster = closeAfterFile(await ClusterGroup.start(options))
+  describeConformance(
+    'a primary under sentinels',
+    () => createRealTimeFixture(() => createBackendForUrl(stableSentinels.url)),
+    { clock },
   )
-  describeConformance('a cluster', () =>
-    createRealTimeFixture(() => withBlockingReset(createBackendForUrl(cluster.url))),
+  describeConformance(
+    'a cluster',
+    () => createRealTimeFixture(() => withBlockingReset(createBackendForUrl(stableCluster.url))),
+    { clock },
   )
-  describeConformance('a cluster through node-redis', async () => {
-    const client = createCluster({ rootNodes: cluster.servers.map(({ url }) => ({ url })) })
-    client.on('error', () => {})
-    await client.connect()
-    return createRealTimeFixture(
-      () => withBlockingReset(redis(client)),
-      () => client.destroy(),
-    )
-  })
+  describeConformance(
+    'a cluster through node-redis',
+    async () => {
+      const client = createCluster({ rootNodes: stableCluster.servers.map(({ url }) => ({ url })) })
+      client.on('error', () => {})
+      await client.connect()
+      return createRealTimeFixture(
+        () => withBlockingReset(redis(client)),
+        () => client.destroy(),
+      )
+    },
+    // These clients take so much CPU time to connect that concurrent cases would stall each other.
+    { clock, concurrent: false },
+  )
 }
 
 test('doctor warns about a primary without a replica, until it has one again', async () => {

@@ -21,6 +21,7 @@ import { versionError } from '../../../src/backends/shared/errors.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import type { BackendFixture } from '../../../src/testing/index.ts'
 import { describeConformance, createRealTimeFixture } from '../../conformance/helpers/suite.ts'
+import type * as runtime from '../../../src/runtime/runtime.ts'
 import type * as connecting from '../../../src/entries/connect.ts'
 import {
   DatabaseServer,
@@ -28,8 +29,10 @@ import {
   MONGODB,
   POSTGRES,
   SYNCED_POSTGRES,
+  withFakeClock,
 } from '../../harness/servers/database.ts'
 import { IS_LONG, RUN_MULTIPLIER } from '../../harness/helpers/settings.ts'
+import type { FakeClock } from '../../harness/clocks/fake-clock.ts'
 import { Etcd } from '../../harness/servers/etcd.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { DAILY } from '../../harness/helpers/jobs.ts'
@@ -39,6 +42,7 @@ import type { Worker } from '../../harness/helpers/workers.ts'
 import { startWorker, createTempDirectory } from '../../harness/helpers/workers.ts'
 import { AFTER_NEXT, NEXT } from './next.ts'
 import { checkOutLastRelease, createPatchedVersion } from './versions.ts'
+import { createServerClock } from '../../conformance/helpers/skip-time.ts'
 
 const lastRelease = checkOutLastRelease()
 const currentVersion = fileURLToPath(new URL('../../..', import.meta.url))
@@ -65,14 +69,20 @@ interface Server {
 const postgresUrl = (port: number, user = 'test'): string =>
   `postgres://${user}@127.0.0.1:${port}/postgres`
 
+const clocks: Readonly<Record<string, FakeClock | undefined>> = {
+  redis: createServerClock(),
+  postgres: createServerClock(),
+  mysql: createServerClock(),
+}
+
 /** The servers that also get a rolling deploy, for each pair. */
 const FULLY_TESTED: Readonly<Record<string, () => Promise<Server>>> = {
   redis: async () => {
-    const server = await RedisServer.start()
+    const server = await RedisServer.startWith({ env: clocks['redis']?.env })
     return { url: () => server.url, end: () => server.end() }
   },
   postgres: async () => {
-    const server = await DatabaseServer.start(SYNCED_POSTGRES)
+    const server = await DatabaseServer.start(withFakeClock(SYNCED_POSTGRES, clocks['postgres']))
     return { url: () => postgresUrl(server.port), end: () => server.end() }
   },
   file: async () => {
@@ -86,7 +96,7 @@ const FULLY_TESTED: Readonly<Record<string, () => Promise<Server>>> = {
 }
 const BRIEFLY_TESTED: typeof FULLY_TESTED = {
   mysql: async () => {
-    const { server, url } = await startMariadb()
+    const { server, url } = await startMariadb(withFakeClock(MARIADB, clocks['mysql']))
     return { url: () => url, end: () => server.end() }
   },
   mongodb: async () => {
@@ -204,6 +214,8 @@ function alternateVersions(versions: readonly Backend[]): Backend {
       const unsubscribes = versions.map((version) => version.subscribe(listener))
       return () => unsubscribes.forEach((unsubscribe) => unsubscribe())
     },
+    getActivity: () =>
+      versions.map((version) => version.getActivity?.()).find((each) => each?.silentMs),
     list: (...args) => nextBackend().list(...args),
     diagnose: () => nextBackend().diagnose(),
     close: async () => void (await Promise.all(versions.map((version) => version.close()))),
@@ -259,12 +271,15 @@ describe.each(servers)('%s', (name, start) => {
           alternateVersions(versions.map(({ createBackendForUrl }) => createBackendForUrl(url))),
         )
       }
-      // etcd counts leases in seconds, and expires them late.
-      describeConformance(
-        'when each request goes to the other one',
-        createFixture,
-        name === 'etcd' ? { ttlMs: 4000 } : {},
-      )
+      const loadRuntime = async (root: string): Promise<runtime.Clocks> =>
+        ((await load(root, 'runtime/runtime.ts')) as typeof runtime).realRuntime
+      const serverClock = clocks[name]
+      const clock = serverClock && {
+        jump: (ms: number) => serverClock.jump(ms),
+        loadClientClocks: () =>
+          Promise.all([...new Set([...roots, currentVersion])].map(loadRuntime)),
+      }
+      describeConformance('when each request goes to the other one', createFixture, { clock })
     },
   )
 

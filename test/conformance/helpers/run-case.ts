@@ -1,100 +1,90 @@
-/** Runs a conformance case so that a busy machine does not fail it, and no retry goes unreported. */
+/** Runs a conformance case with a TTL that is long enough for a busy machine. */
 import { basename } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect } from 'vitest'
-import { runTestWithRetries } from '../../../src/testing/conformance.ts'
-import { acquireTests } from '../../../src/testing/conformance/acquire.ts'
-import { batchTests } from '../../../src/testing/conformance/batches.ts'
-import { claimTimeoutTests } from '../../../src/testing/conformance/claim-timeout.ts'
-import { detachedTests } from '../../../src/testing/conformance/detached.ts'
+import { DEFAULT_TTL_MS, runTest } from '../../../src/testing/conformance.ts'
 import { eventTests } from '../../../src/testing/conformance/events.ts'
 import type { Harness, TestCases } from '../../../src/testing/conformance/harness.ts'
-import { inspectTests } from '../../../src/testing/conformance/inspect.ts'
-import { releaseTests } from '../../../src/testing/conformance/release.ts'
-import { renewTests } from '../../../src/testing/conformance/renew.ts'
 import type { BackendFixture } from '../../../src/testing/index.ts'
 import { memoryBackend, simulatedTime } from '../../../src/testing/index.ts'
-import { getErrorCode } from '../../../src/util/error-info.ts'
 import { createBackendView } from './backend-view.ts'
+import type { ServerClock } from './skip-time.ts'
+import { withSkippedTime } from './skip-time.ts'
 
-type Check = TestCases[string]
+/** A case tolerates a lag of a fifth of its TTL, and skipped time is free. */
+const SKIPPED_TTL_MS = 30_000
+const SIMULATED_TTL_MS = 1000
 
-export const CASES: TestCases = {
-  ...acquireTests,
-  ...renewTests,
-  ...claimTimeoutTests,
-  ...releaseTests,
-  ...detachedTests,
-  ...eventTests,
-  ...batchTests,
-  ...inspectTests,
+export interface Case {
+  readonly name: string
+  readonly check: TestCases[string]
+  readonly waitsFor: 'nothing' | 'an event' | 'time'
+  /** How much simulated time the case takes on the reference backend. */
+  readonly durationMs: number
 }
 
-/** The cases that wait neither for time to pass nor for an event. */
-export const UNTIMED_CASES: Record<string, Check> = {}
-for (const [name, check] of Object.entries(CASES))
-  if (!Object.hasOwn(eventTests, name) && (await passesWithoutTime(check)))
-    UNTIMED_CASES[name] = check
-
-const MAX_ATTEMPTS_IF_UNAVAILABLE = 4
-const TIMING_ERROR_CODES = ['ERR_ASSERTION', 'UNAVAILABLE', 'NOT_REPLICATED']
-
+/** These apply only to a fixture that runs on the real clock. */
 export interface CaseOptions {
-  /** The TTL of a case that waits for time to pass, and of every case on simulated time. */
+  /** The server's clock. With it, cases skip time instead of sleeping. */
+  readonly clock?: ServerClock | undefined
+  /** The TTL of the cases that wait for time to pass. */
   readonly ttlMs?: number
-  /** The TTL of the other cases, which are never repeated after a wrong result. */
+  /** The TTL of the cases that wait for an event, which is also the event's deadline. */
+  readonly eventTtlMs?: number
+  /** The TTL of the cases that wait for nothing. */
   readonly untimedTtlMs?: number
 }
 
 export async function runCase(
-  [name, check]: readonly [string, Check],
+  { name, check, waitsFor }: Case,
   createFixture: () => Promise<BackendFixture> | BackendFixture,
-  { ttlMs = 1000, untimedTtlMs = 60_000 }: CaseOptions = {},
+  {
+    clock,
+    ttlMs = clock ? SKIPPED_TTL_MS : DEFAULT_TTL_MS,
+    eventTtlMs = DEFAULT_TTL_MS,
+    untimedTtlMs = 60_000,
+  }: CaseOptions = {},
 ): Promise<Harness['outcome']> {
-  const fixture = await createFixture()
-  const isRealTime = fixture.advance === sleep
-  let failure: { error: unknown; lagMs: number; ttlMs: number } | undefined
-  const checkAndKeepFailure: Check = (harness) =>
-    check(harness).catch((error: unknown) => {
-      failure = { error, lagMs: harness.lagMs, ttlMs: harness.ttlMs }
-      throw error
-    })
-  const beginAttempt = async (): Promise<BackendFixture> => {
-    if (failure === undefined) return fixture
-    const { error, lagMs } = failure
-    // Lag explains an expired lease or a timeout, but no other error, and none on simulated time.
-    const isTimingError = TIMING_ERROR_CODES.includes(String(getErrorCode(error)))
-    if (!isRealTime || !isTimingError) throw error
-    const file = basename(expect.getState().testPath ?? '')
-    const timing = `a TTL of ${failure.ttlMs} ms and a lag of ${Math.round(lagMs)} ms`
-    // tools/matrix.mjs records this line.
-    console.error(`RETRIED ${file} > ${name}, with ${timing}: ${String(error).split('\n')[0]}`)
-    return createFixture()
-  }
-  // The deadline for an event is one TTL, which must not grow.
-  if (!isRealTime || Object.hasOwn(eventTests, name) || !(await passesWithoutTime(check)))
-    return runTestWithRetries(checkAndKeepFailure, beginAttempt, ttlMs)
-
-  for (let attempt = 1; ; attempt += 1) {
-    try {
-      return await runTestWithRetries(checkAndKeepFailure, beginAttempt, untimedTtlMs, 1)
-    } catch (error) {
-      // Some backends have fixed timeouts, and rely on the client to resend. A case has no client.
-      const hasTimedOut = getErrorCode(error) === 'UNAVAILABLE' && (failure?.lagMs ?? 0) > ttlMs / 5
-      if (!hasTimedOut || attempt === MAX_ATTEMPTS_IF_UNAVAILABLE) throw error
-    }
-  }
+  const first = await createFixture()
+  if (first.advance !== sleep) return runOnSimulatedTime(name, check, first)
+  const unused = [first]
+  return runTest(check, {
+    name: `${basename(expect.getState().testPath ?? '')} > ${name}`,
+    ttlMs: { nothing: untimedTtlMs, 'an event': eventTtlMs, time: ttlMs }[waitsFor],
+    async createFixture() {
+      const fixture = unused.pop() ?? (await createFixture())
+      return clock && waitsFor === 'time' ? withSkippedTime(fixture, clock) : fixture
+    },
+  })
 }
 
-/** Whether a case passes on the reference backend with a clock that cannot advance. */
-function passesWithoutTime(check: Check): Promise<boolean> {
-  const shared = memoryBackend({ clocks: simulatedTime().runtime() })
-  const fixture: BackendFixture = {
-    createBackend: () => createBackendView(shared),
-    advance: () => Promise.reject(new Error('the case waits for time to pass')),
+/** Runs each case on the reference backend to see what it waits for. The longest come first. */
+export async function classifyCases(checks: TestCases): Promise<Case[]> {
+  const cases: Case[] = []
+  for (const [name, check] of Object.entries(checks)) {
+    const time = simulatedTime()
+    const shared = memoryBackend({ clocks: time.runtime() })
+    let durationMs = 0
+    await runOnSimulatedTime(name, check, {
+      createBackend: () => createBackendView(shared),
+      advance(ms) {
+        durationMs += ms
+        return time.advance(ms)
+      },
+      // memory.test.ts reports a failure under the name of its case.
+    }).catch(() => (durationMs += 1))
+    const need = durationMs > 0 ? 'time' : 'nothing'
+    const waitsFor = Object.hasOwn(eventTests, name) ? 'an event' : need
+    cases.push({ name, check, waitsFor, durationMs })
   }
-  return runTestWithRetries(check, async () => fixture, 1000, 1).then(
-    (outcome) => outcome === 'passed',
-    () => false,
-  )
+  return cases.sort((one, other) => other.durationMs - one.durationMs)
+}
+
+/** Lag explains no failure on simulated time, so the case never restarts. */
+function runOnSimulatedTime(
+  name: string,
+  check: Case['check'],
+  fixture: BackendFixture,
+): Promise<Harness['outcome']> {
+  return runTest(check, { name, ttlMs: SIMULATED_TTL_MS, createFixture: async () => fixture }, 0)
 }

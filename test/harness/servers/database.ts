@@ -385,7 +385,9 @@ export function withArgs(spec: ServerSpec, ...args: string[]): ServerSpec {
  * Returns `spec` with a fake clock. The clock's files are made accessible to all users,
  * because the server may run as `nobody`.
  */
-export function withFakeClock(spec: ServerSpec, { env }: FakeClock): ServerSpec {
+export function withFakeClock(spec: ServerSpec, clock: FakeClock | undefined): ServerSpec {
+  if (!clock) return spec
+  const { env } = clock
   for (const path of Object.values(env)) chmodSync(dirname(path!), 0o755)
   chmodSync(env['HOLDFAST_FAKE_CLOCK']!, 0o666)
   const variables = Object.entries(env).map(([name, value]) => `${name}=${value}`)

@@ -1,6 +1,7 @@
 /** Groups of Redis servers: a primary with replicas, alone or under sentinels, and a cluster. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Redis } from 'ioredis'
+import type { FakeClock } from '../clocks/fake-clock.ts'
 import { ClusterBus } from '../proxies/cluster-bus.ts'
 import { TcpProxy } from '../proxies/tcp-proxy.ts'
 import type { RedisOptions } from './redis.ts'
@@ -16,6 +17,12 @@ const CLUSTERED = ['--cluster-enabled', 'yes']
 
 /** How long a failover may take on a busy machine. */
 const FAILOVER_TIMEOUT_MS = 30_000
+
+/** A server with a fake clock must not mistake a jump for the silence of its replication link. */
+function startMember(clock: FakeClock | undefined, ...args: string[]): Promise<RedisServer> {
+  if (!clock) return RedisServer.start(...args)
+  return RedisServer.startWith({ env: clock.env }, '--repl-timeout', '86400', ...args)
+}
 
 /** A primary and its replicas. Each replication link runs through a proxy that a test can cut. */
 export class ReplicaGroup {
@@ -33,14 +40,14 @@ export class ReplicaGroup {
     this.proxies = proxies
   }
 
-  static async start(count = 1): Promise<ReplicaGroup> {
-    const primary = await RedisServer.start('--repl-diskless-sync-delay', '0')
+  static async start(count = 1, clock?: FakeClock): Promise<ReplicaGroup> {
+    const primary = await startMember(clock, '--repl-diskless-sync-delay', '0')
     const proxies: TcpProxy[] = []
     const replicas: RedisServer[] = []
     for (let n = 0; n < count; n += 1) {
       const proxy = await TcpProxy.start(primary.port)
       proxies.push(proxy)
-      replicas.push(await RedisServer.start('--replicaof', '127.0.0.1', String(proxy.port)))
+      replicas.push(await startMember(clock, '--replicaof', '127.0.0.1', String(proxy.port)))
     }
     const group = new ReplicaGroup(primary, replicas, proxies)
     await eventually('a primary whose replicas follow', () => group.#hasReplicated())
@@ -111,6 +118,8 @@ export async function startSingleNodeCluster(
 /** `downMs` is the failure detection timeout. A short one causes spurious failovers under load. */
 interface GroupOptions {
   readonly downMs?: number
+  /** The clock of the data servers. */
+  readonly clock?: FakeClock | undefined
 }
 
 interface SentinelOptions extends GroupOptions {
@@ -133,12 +142,12 @@ export class SentinelGroup {
   }
 
   /** @param password - The password of the data servers. The sentinels have none. */
-  static async start({ password, downMs }: SentinelOptions = {}): Promise<SentinelGroup> {
+  static async start({ password, downMs, clock }: SentinelOptions = {}): Promise<SentinelGroup> {
     const login =
       password === undefined ? [] : ['--requirepass', password, '--masterauth', password]
-    const primary = await RedisServer.start('--repl-diskless-sync-delay', '0', ...login)
+    const primary = await startMember(clock, '--repl-diskless-sync-delay', '0', ...login)
     const follow = ['--replicaof', '127.0.0.1', String(primary.port)]
-    const replica = (): Promise<RedisServer> => RedisServer.start(...follow, ...login)
+    const replica = (): Promise<RedisServer> => startMember(clock, ...follow, ...login)
     const replicas = [await replica(), await replica()]
     const sentinels: RedisServer[] = []
     for (let n = 0; n < 3; n += 1)
@@ -250,10 +259,14 @@ export class ClusterGroup {
     this.#bus = bus
   }
 
-  static async start({ downMs = 1000, hasBusProxies }: ClusterOptions = {}): Promise<ClusterGroup> {
+  static async start({
+    downMs = 1000,
+    hasBusProxies,
+    clock,
+  }: ClusterOptions = {}): Promise<ClusterGroup> {
     const servers: RedisServer[] = []
     for (let n = 0; n < 6; n += 1)
-      servers.push(await RedisServer.start(...CLUSTERED, '--cluster-node-timeout', String(downMs)))
+      servers.push(await startMember(clock, ...CLUSTERED, '--cluster-node-timeout', String(downMs)))
     const group = new ClusterGroup(servers, hasBusProxies ? new ClusterBus() : undefined)
     await group.#form()
     return group

@@ -12,7 +12,7 @@ import { killOnExit } from '../processes/kill-on-exit.ts'
 
 export interface RedisOptions {
   /** Additional environment variables for the server, such as those of a `FakeClock`. */
-  readonly env?: NodeJS.ProcessEnv
+  readonly env?: NodeJS.ProcessEnv | undefined
   /** The data directory. The test removes it. */
   readonly directory?: string
 }

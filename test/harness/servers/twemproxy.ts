@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { DatabaseServer } from './database.ts'
 import { freePort } from './free-port.ts'
+import type { RedisOptions } from './redis.ts'
 import { RedisServer } from './redis.ts'
 
 export interface Twemproxy {
@@ -28,8 +29,8 @@ export function isTwemproxyMissing(): boolean {
 /**
  * Starts the shards and the proxy. The proxy hashes keys by their `{tag}`, as Redis Cluster does.
  */
-export async function startTwemproxy(): Promise<Twemproxy> {
-  const shards = [await RedisServer.start(), await RedisServer.start()]
+export async function startTwemproxy(options: RedisOptions = {}): Promise<Twemproxy> {
+  const shards = [await RedisServer.startWith(options), await RedisServer.startWith(options)]
   const statsPort = await freePort()
   const proxy = await DatabaseServer.start({
     ...PROGRAM,
