@@ -117,7 +117,8 @@ export class ClientDutyChecker {
       const reply = result as AcquireResult | undefined
       if (reply?.status !== 'held') return []
       const key = requestKey({ name: getQueueName(command), fencingToken: reply.fencingToken })
-      return { key, settledAt, until: sentAt + reply.ttlMs / (1 - DRIFT) + ROUNDING_MS }
+      // The margin must cover a server whose clock is fast.
+      return { key, settledAt, until: sentAt + reply.ttlMs / (1 + DRIFT) + ROUNDING_MS }
     })
     const byRequest = groupBy(confirmations, ({ key }) => key)
     return events.flatMap((event) => {

@@ -58,7 +58,8 @@ export const COUNT_KNOBS: KnobTable = {
 /** Long schedules cross these thresholds too, but rarely in the middle of a race. */
 export const TIME_KNOBS: KnobTable = {
   'backends/cas/batch.ts': { PAUSE_AFTER_ERROR_MS: [20, 300] },
-  'backends/cas/document-cache.ts': { CACHE_TTL_MS: [20, 300] },
+  // The shortest leases leave no time for a read before each renewal.
+  'backends/cas/document-cache.ts': { CACHE_TTL_MS: [300, 1000] },
   'backends/etcd/grpc/watches.ts': { STREAM_IDLE_MS: [1, 50] },
   'backends/etcd/notifications/queue-cache.ts': { CACHE_IDLE_MS: [1, 50] },
   'backends/etcd/requests/contended-names.ts': { REMEMBER_MS: [50] },

@@ -14,7 +14,7 @@ export const KEYS: KeyBuilder = new KeyBuilder()
 export type Invocation = Pick<ScriptCall, 'source' | 'keys' | 'args'>
 
 /** A script call that has changed the data. */
-export interface Write {
+export interface Write extends Pick<ScriptOutcome, 'keysExpireAt'> {
   /** The time on the history's clock. */
   readonly at: number
   readonly call: ScriptCall
@@ -63,7 +63,7 @@ export class Keyspace {
     this.expiredKeyCount += outcome.expiredKeyCount
     if (!outcome.hasWritten) return outcome
     const snapshot = queueName === undefined ? null : decodeSnapshot(queueName, outcome.inspection)
-    const write = { at: this.#now(), call, queueName, snapshot }
+    const write = { at: this.#now(), call, queueName, snapshot, keysExpireAt: outcome.keysExpireAt }
     this.#log.push(write)
     return { ...outcome, write }
   }

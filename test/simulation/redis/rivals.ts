@@ -40,6 +40,7 @@ export class Rivals {
       if (await this.#run(invocation)) {
         trace?.(`${value}: holds the key ${key} for ${ttlMs.toFixed(1)}`)
         this.#holds.push({ key, value, from: now(), until: now() + ttlMs / (1 + DRIFT) })
+        this.#world.wakeups.exempt(undefined, ttlMs / (1 - DRIFT), 'lease')
         return
       }
       effects.record('foreign')

@@ -101,8 +101,14 @@ end
 
 local reply = runScript(input.keys, input.args)
 local inspection = hasWritten and input.inspectArgs and runScript(input.keys, input.inspectArgs)[1]
+-- The head, the order and the requests. Tombstones have their own lifetime.
+local keysExpireAt = 2 ^ 53
+for index = 1, inspection and 3 or 0 do
+  local ttlMs = simulated.PTTL(input.keys[index])
+  keysExpireAt = ttlMs < 0 and keysExpireAt or math.min(keysExpireAt, nowMs + ttlMs)
+end
 return server.status_reply(
   '{"reply":' .. encode(reply) .. ',"messages":' .. encode(messages)
-    .. ',"expiredKeyCount":' .. expiredKeyCount
+    .. ',"expiredKeyCount":' .. expiredKeyCount .. ',"keysExpireAt":' .. encode(keysExpireAt)
     .. ',"hasWritten":' .. tostring(hasWritten) .. ',"inspection":' .. encode(inspection) .. '}'
 )

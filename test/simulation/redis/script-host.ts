@@ -24,6 +24,8 @@ export interface ScriptOutcome {
   readonly messages: readonly (readonly [channel: string, text: string])[]
   /** How many keys have expired since the previous call. */
   readonly expiredKeyCount: number
+  /** When the first key of the inspected queue expires, by the server's wall clock. */
+  readonly keysExpireAt: number
   readonly hasWritten: boolean
   /** The first reply to `inspectArgs`, or `null`. */
   readonly inspection: unknown
