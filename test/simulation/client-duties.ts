@@ -5,12 +5,14 @@
  * - `late-deadline`: a lease ends within a confirmed TTL, counted from when its command was sent.
  * - `release-order`: no `tryAcquire` is sent while an earlier release of its lock is in flight.
  * - `release-replay`: after a possible failover, recently confirmed releases are sent again.
+ * - `dropped-command`: the backend settles each command. A timeout and a retry would hide a drop.
  */
 import type { AcquireResult, Backend, Command } from '../../src/contract.ts'
 import { getQueueName } from '../../src/util/command.ts'
 import type { CaseCounter } from '../harness/history/exemptions.ts'
 import type { Event, History, Hold, Violation } from '../harness/history/history.ts'
 import { evidence, groupBy, requestKey } from '../harness/history/history.ts'
+import { getServerName } from './fault-effects.ts'
 import { parseHoldLabel } from './observer.ts'
 import type { Plan } from './plan.ts'
 import { DRIFT } from './plan.ts'
@@ -87,12 +89,25 @@ export class ClientDutyChecker {
         }),
     )
     return [
+      ...this.#checkSettled(history, plan, cases),
       ...this.#checkDeadlines(history, events),
       ...this.#checkReleaseOrder(history, copiesByHold),
       ...[...copiesByHold].flatMap(([hold, copies]) =>
         failoverTimes.flatMap((at) => this.#checkReplay(hold, copies, at)),
       ),
     ]
+  }
+
+  #checkSettled({ crashes }: History, plan: Plan, cases: CaseCounter): Violation[] {
+    const crash = crashes.has(this.#process)
+    // A simulated link is no real backend, and never reports a message that it has lost in silence.
+    const checkedFrom = getServerName(plan) === 'memory' ? plan.faultsUntilMs : 0
+    return this.#calls.flatMap(({ command, sentAt, settledAt }) => {
+      if (sentAt < checkedFrom || cases.skips('dropped-command', { crash }) || settledAt < Infinity)
+        return []
+      const text = `the ${command.op} that ${this.#process} sent at ${sentAt.toFixed(2)} never settled`
+      return { checker: 'dropped-command', text, events: [] }
+    })
   }
 
   /** Returns the copies of the release of each hold that its caller has ended in time. */

@@ -20,6 +20,13 @@ export interface Knob {
 /** The variables of the loaded modules, by file and constant. */
 export type KnobVariables = ReadonlyMap<string, Record<string, number> | undefined>
 
+/**
+ * These thresholds are no knobs:
+ *
+ * - A plan sets the dispatcher's window and the waiter slots itself. See load.ts.
+ * - A smaller `MAX_RELEASES`, `KEPT_OUTCOME_COUNT` or `MAX_LISTED_WAITERS` would change a promise.
+ * - Only stores that are not simulated use `list-unexpired.ts`.
+ */
 export const COUNT_KNOBS: KnobTable = {
   'backends/cas/backend.ts': { MAX_CACHED_DOCUMENTS: [1, 2] },
   'backends/cas/batch.ts': {
