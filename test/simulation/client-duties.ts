@@ -4,10 +4,12 @@
  *
  * - `late-deadline`: a lease ends within a confirmed TTL, counted from when its command was sent.
  * - `release-order`: no `tryAcquire` is sent while an earlier release of its lock is in flight.
+ * - `release-retry`: a holder's failed release is sent again, unless its lease is about to end.
  * - `release-replay`: after a possible failover, recently confirmed releases are sent again.
  * - `dropped-command`: the backend settles each command. A timeout and a retry would hide a drop.
  */
 import type { AcquireResult, Backend, Command } from '../../src/contract.ts'
+import { getBackoffMs } from '../../src/util/backoff.ts'
 import { getQueueName } from '../../src/util/command.ts'
 import type { CaseCounter } from '../harness/history/exemptions.ts'
 import type { Event, History, Hold, Violation } from '../harness/history/history.ts'
@@ -75,14 +77,16 @@ export class ClientDutyChecker {
       ({ command }) => `${command.ref.name} ${command.ref.ownerToken}`,
     )
     const copiesByHold = this.#matchHolds(history, [...releases.values()])
+    const { hasLoad = false } = plan
+    const isInterrupted = events.some(isInterruption)
     const failoverTimes = this.#failoverTimes.filter(
       (at) =>
         // Later, the client may have been closed.
         at < plan.faultsUntilMs &&
         !cases.skips('release-replay', {
           // Only swarm plans always have room for a replay in the dispatcher's window.
-          backpressure: plan.features === undefined || plan.hasLoad,
-          expiry: events.some(isInterruption),
+          backpressure: plan.features === undefined || hasLoad,
+          expiry: isInterrupted,
           outage: [...releases.values()].some((copies) =>
             mayDelayReplay(copies, at, this.#patienceMs),
           ),
@@ -92,6 +96,9 @@ export class ClientDutyChecker {
       ...this.#checkSettled(history, plan, cases),
       ...this.#checkDeadlines(history, events),
       ...this.#checkReleaseOrder(history, copiesByHold),
+      ...[...copiesByHold].flatMap(([hold, copies]) =>
+        checkRetry(hold, copies, { isInterrupted, hasLoad }, cases),
+      ),
       ...[...copiesByHold].flatMap(([hold, copies]) =>
         failoverTimes.flatMap((at) => this.#checkReplay(hold, copies, at)),
       ),
@@ -178,6 +185,27 @@ export class ClientDutyChecker {
     const text = `the release of ${hold.id} was not replayed after the disconnect at ${failoverAt.toFixed(2)}`
     return [{ checker: 'release-replay', text, events: evidence(hold) }]
   }
+}
+
+function checkRetry(
+  hold: Hold,
+  copies: readonly ReleaseCall[],
+  { isInterrupted, hasLoad }: { isInterrupted: boolean; hasLoad: boolean },
+  cases: CaseCounter,
+): Violation[] {
+  const { settledAt } = copies.at(-1)!
+  if (copies[0]!.result !== undefined) return []
+  const retryAt = settledAt + getBackoffMs(copies.length) / (1 - DRIFT)
+  const isConfirmed = copies.some(({ result }) => result !== undefined)
+  const { until } = hold.deadlines.at(-1) ?? hold.granted!
+  const isSkipped = cases.skips('release-retry', {
+    expiry: !isConfirmed && (retryAt >= until || isInterrupted),
+    // A retry can time out in the client's queue, without ever being sent.
+    backpressure: !isConfirmed && hasLoad,
+  })
+  if (isSkipped || isConfirmed) return []
+  const text = `the release of ${hold.id} was not retried after its failure at ${settledAt.toFixed(2)}`
+  return [{ checker: 'release-retry', text, events: evidence(hold) }]
 }
 
 /** Whether an event stops a process, or ages its releases by a jump of its clock. */

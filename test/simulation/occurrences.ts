@@ -140,8 +140,10 @@ export class OccurrenceChecker {
   }
 
   #checkMissedRuns(locks: readonly Span[], cases: CaseCounter): void {
-    // After a jump, the times of the history no longer tell which occurrence is due.
-    const hasJump = this.#plan.faults.some(({ kind }) => kind === 'clock' || kind === 'jump')
+    // After a jump of the job's clock, the history no longer tells which occurrence is due.
+    const hasJump = this.#plan.faults.some(
+      ({ kind }) => kind === 'clock' || (kind === 'jump' && this.#plan.server.kind === 'etcd'),
+    )
     const healedAt = getHealedAt(this.#plan)
     for (const dueAt of this.#listOccurrences()) {
       const errorMs = SKEW_MS + 2 * DRIFT * dueAt

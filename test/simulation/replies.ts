@@ -110,8 +110,12 @@ export class ReplyChecker {
     if (!this.#server.getRemainingMs) return
     const storedMs = this.#server.getRemainingMs(getQueueName(call.command), fencingToken)
     // A client's wall clock can prolong a lease, and the stored time does not show that.
-    const hasJump = this.#plan.faults.some(({ kind }) => kind === 'jump')
-    const reasons = { unobservable: storedMs === undefined, 'wrong-clock': hasJump }
+    const hasJump =
+      this.#plan.faults.some(({ kind }) => kind === 'jump') &&
+      this.#events.some(
+        (event) => event.kind === 'fault' && event.description.startsWith('wall clock'),
+      )
+    const reasons = { unobservable: storedMs === undefined || hasJump }
     if (this.#cases.skips('overpromise', reasons) || storedMs === undefined) return
     const promisedUntil = call.sentAt + (1 - 3 * DRIFT) * ttlMs
     const excessMs = promisedUntil - (call.settledAt + Math.max(0, storedMs))

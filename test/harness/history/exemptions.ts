@@ -25,7 +25,6 @@ export const EXEMPTIONS = {
     'A detached lease has no signal and no safety margin, so its holder learns of a loss only by renewing or releasing it.',
   pause: 'A paused process detects the loss when it resumes',
   suspend: 'If a machine is suspended or its clock jumps forward, it loses its leases.',
-  'wrong-clock': 'a crashed holder blocks its lock for at most one extra `ttl`.',
   'job-clock': "Jobs follow the server's clock, except on etcd.",
   'job-busy': 'the runs of a job do not overlap',
   'job-unrecorded': 'But a run can fail before that',

@@ -105,11 +105,12 @@ class LivenessChecker {
     const { granted } = hold
     if (granted?.lifetimeMs === undefined) return
     const { disruptions, resets } = this.#getFaults(hold)
-    const isSlow = granted.at <= this.#healedAt && isDisrupted(disruptions, invokedAt, granted.at)
-    if (this.#cases.skips('liveness/lease', { 'slow-grant': isSlow })) return
     const { elapsedMs = 0 } = this.#options
+    const sentAt = granted.at - elapsedMs
+    const isSlow = granted.at <= this.#healedAt && isDisrupted(disruptions, sentAt, granted.at)
+    if (this.#cases.skips('liveness/lease', { 'slow-grant': isSlow })) return
     // The reply to a resent command has the remaining TTL, which counts from the first copy.
-    const isResent = isDisrupted(resets, granted.at - elapsedMs, granted.at)
+    const isResent = isDisrupted(resets, sentAt, granted.at)
     this.#cases.recordRelaxed('liveness/lease', { 'slow-grant': isResent })
     const lifetimeMs = granted.lifetimeMs * MIN_CLOCK_RATE
     const leastMs = lifetimeMs - (isResent ? 2 : 1) * elapsedMs
