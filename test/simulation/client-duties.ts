@@ -44,6 +44,7 @@ export class ClientDutyChecker {
   readonly #patienceMs: number
   readonly #calls: Call[] = []
   readonly #failoverTimes: number[] = []
+  #closedAt = Infinity
 
   constructor(process: string, requestTimeoutMs: number, backend: Backend, now: () => number) {
     this.#process = process
@@ -58,6 +59,11 @@ export class ClientDutyChecker {
         results[index]!.then(settle, () => settle())
       }
       return results
+    }
+    const close = backend.close.bind(backend)
+    backend.close = () => {
+      this.#closedAt = now()
+      return close()
     }
     const subscribe = backend.subscribe.bind(backend)
     backend.subscribe = (listener) =>
@@ -97,7 +103,7 @@ export class ClientDutyChecker {
       ...this.#checkDeadlines(history, events),
       ...this.#checkReleaseOrder(history, copiesByHold),
       ...[...copiesByHold].flatMap(([hold, copies]) =>
-        checkRetry(hold, copies, { isInterrupted, hasLoad }, cases),
+        checkRetry(hold, copies, { isInterrupted, hasLoad, closedAt: this.#closedAt }, cases),
       ),
       ...[...copiesByHold].flatMap(([hold, copies]) =>
         failoverTimes.flatMap((at) => this.#checkReplay(hold, copies, at)),
@@ -187,10 +193,16 @@ export class ClientDutyChecker {
   }
 }
 
+interface RetryObstacles {
+  readonly isInterrupted: boolean
+  readonly hasLoad: boolean
+  readonly closedAt: number
+}
+
 function checkRetry(
   hold: Hold,
   copies: readonly ReleaseCall[],
-  { isInterrupted, hasLoad }: { isInterrupted: boolean; hasLoad: boolean },
+  { isInterrupted, hasLoad, closedAt }: RetryObstacles,
   cases: CaseCounter,
 ): Violation[] {
   const { settledAt } = copies.at(-1)!
@@ -200,6 +212,7 @@ function checkRetry(
   const { until } = hold.deadlines.at(-1) ?? hold.granted!
   const isSkipped = cases.skips('release-retry', {
     expiry: !isConfirmed && (retryAt >= until || isInterrupted),
+    close: !isConfirmed && closedAt <= retryAt,
     // A retry can time out in the client's queue, without ever being sent.
     backpressure: !isConfirmed && hasLoad,
   })

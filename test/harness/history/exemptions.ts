@@ -13,6 +13,7 @@ export const EXEMPTIONS = {
     'A waiter that is silent for longer can lose its place, and then rejoins at the back of the queue without an error.',
   expiry: 'the holder is paused or partitioned | within the `ttl`',
   crash: 'the holder crashes, is killed, or calls `process.exit()` | within the `ttl`',
+  close: 'If `close()` has to give up on a function or on a release, that lease is left to expire.',
   'lost-release': 'A crash or failover can also lose a release',
   'broken-connection': 'The calls of one client keep their order, unless a connection breaks.',
   backpressure:

@@ -22,6 +22,8 @@ export interface ProcessFaults {
   readonly resets: readonly Disruption[]
   /** When the faults had ended, and none of the commands that they hit was still in flight. */
   readonly drainedAt: number
+  /** When `close()` stopped waiting for functions and releases, if it has. */
+  readonly closedAt?: number | undefined
 }
 
 export interface LivenessOptions {
@@ -166,7 +168,7 @@ class LivenessChecker {
     const done = granted ? release : hold.failed
     if (!invoked || !done) return
     const { releaseMs } = this.#options
-    const { disruptions, drainedAt } = this.#getFaults(done)
+    const { disruptions, drainedAt, closedAt = Infinity } = this.#getFaults(done)
     const doneAt = Math.max(done.at, request.at)
     // A waiter or a lost lease may have given up its request before the caller was done.
     const sentAt = granted ? Math.min(done.at, hold.lost?.at ?? Infinity) : invoked.at
@@ -183,6 +185,10 @@ class LivenessChecker {
     const limit = Math.min(startedAt + releaseMs, isRetried ? retriedAt : Infinity)
     const isSkipped = this.#cases.skips('liveness/release', {
       expiry: limit === Infinity,
+      close:
+        confirmedAt === Infinity &&
+        closedAt <= (isDelayed ? limit : doneAt) &&
+        invoked.at < this.#healedAt,
       crash:
         (this.#history.crashes.get(done.process)?.at ?? Infinity) <= Math.min(limit, confirmedAt),
     })
