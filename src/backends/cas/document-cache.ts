@@ -36,10 +36,18 @@ const MAX_CLOCK_TOLERANCE_MS = 1000
 const MAX_CLOCK_TOLERANCE_FRACTION = 1 / 10
 /** A read is late if it takes this much longer than the previous one. */
 const MAX_READ_DELAY_MS = CAS_CLAIM_TIMEOUT_MS / 4
+/**
+ * The oldest read on which a write may rest. During a longer pause, another client can create a
+ * missing document, and the store can delete it again. The write would then succeed with a fencing
+ * token from before the pause (the ABA problem).
+ */
+const MAX_READ_AGE_MS = RETENTION_MS / 2
 
 /** What the last read has shown about the store and its other clients. */
 interface LastRead {
   readonly sentAt: number
+  /** The same by the wall clock, which also runs during a system suspend. */
+  readonly clientWallMs: number
   readonly roundTripMs: number
   /** The store's clock at some moment during the read. */
   readonly storeTimeMs: number
@@ -51,6 +59,7 @@ interface LastRead {
 
 const NEVER_READ: LastRead = {
   sentAt: -Infinity,
+  clientWallMs: -Infinity,
   roundTripMs: 0,
   storeTimeMs: 0,
   isLate: false,
@@ -69,8 +78,8 @@ export class DocumentCache {
   readonly #name: string
   /** The document as this client last read, wrote or received it. */
   #stored = EMPTY_QUEUE
-  /** The version of that document, or `undefined` before the first read. */
-  #version: string | undefined
+  /** The version of that document, which is `''` if it does not exist. */
+  #version = 'never read'
   #lastRead = NEVER_READ
   /**
    * Whether the document must be read before the next write, because the cache may be stale: a
@@ -140,6 +149,7 @@ export class DocumentCache {
     this.#isSuspect = false
     this.#lastRead = {
       sentAt,
+      clientWallMs,
       roundTripMs,
       storeTimeMs: nowMs,
       isLate: roundTripMs > this.#lastRead.roundTripMs + MAX_READ_DELAY_MS,
@@ -172,7 +182,7 @@ export class DocumentCache {
   beginWriteWithoutRead(commands: readonly Command[]): WorkingCopy | undefined {
     const { runtime, store } = this.#options
     const [stored, version] = [this.#stored, this.#version]
-    const hasDocument = version !== undefined && stored !== EMPTY_QUEUE
+    const hasDocument = stored !== EMPTY_QUEUE
     if (!store.checksDeadline || !hasDocument || this.#isSuspect || commands.length === 0)
       return undefined
     const { sentAt, roundTripMs, storeTimeMs, isSoleWriter } = this.#lastRead
@@ -225,11 +235,12 @@ export class DocumentCache {
   /**
    * Writes a working copy back with compare-and-swap.
    *
-   * @returns `false` after a write conflict, or if the write was based on an estimate of the
-   *   store's clock and the store rejected it as past `deadlineAt`.
+   * @returns `false` after a write conflict, if the last read is too old, or if the write was based
+   *   on an estimate of the store's clock and the store rejected it as past `deadlineAt`.
    */
   async write(copy: WorkingCopy, schedule: WriteSchedule): Promise<boolean> {
     const { store, runtime, requests } = this.#options
+    if (runtime.wallMs() - this.#lastRead.clientWallMs > MAX_READ_AGE_MS) return false
     const { stored, ttlMs } = toStoredQueue(copy, schedule)
     const version = runtime.token()
     const request = {

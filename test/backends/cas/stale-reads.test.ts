@@ -1,8 +1,10 @@
 /** A final "no" never comes from a stale read. */
+import { EventEmitter, once } from 'node:events'
 import { expect, test } from 'vitest'
 import { connect } from '../../../src/entries/connect.ts'
 import type { HeldResult } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors.ts'
+import { DAY_MS } from '../../../src/util/time-units.ts'
 import { bindCommands } from '../../harness/helpers/commands.ts'
 import { StoreFixture } from './helpers.ts'
 
@@ -178,4 +180,29 @@ test('the release of a force-released lease returns false, despite a cached docu
   ).toBe(true)
   expect(await fixture.acquire(second)).toMatchObject({ status: 'held' })
   expect(await fixture.release(first, request)).toBe(false)
+})
+
+test('a client that was paused for days after its read issues no old fencing token', async () => {
+  const fixture = new StoreFixture()
+  const signals = new EventEmitter()
+  const [hasRead, resumed] = [once(signals, 'read'), once(signals, 'resume')]
+  const paused = fixture.createBackend({}, (store) => ({
+    async read(name) {
+      const document = await store.read(name)
+      signals.emit('read')
+      await resumed
+      return document
+    },
+  }))
+  const acquiring = bindCommands(paused).acquire(fixture.createRequest({ ttlMs: 7 * DAY_MS }))
+  await fixture.runUntilSettled(hasRead)
+  await fixture.time.advance(1000)
+  const earlier = (await fixture.acquire(fixture.createBackend())) as HeldResult
+
+  // The store deletes the expired document, so it is absent again, as the paused client has read.
+  fixture.time.block(2 * DAY_MS)
+  fixture.documents.byName.clear()
+  signals.emit('resume')
+  const later = (await fixture.runUntilSettled(acquiring)) as HeldResult
+  expect(later.fencingToken).toBeGreaterThan(earlier.fencingToken)
 })
