@@ -11,7 +11,14 @@ export type Numeric = number | string
 
 type StatusReply =
   | readonly ['held', fencingToken: Numeric, ttl: Numeric]
-  | readonly ['waiting', fencingToken: Numeric, ttl: Numeric, ahead: Numeric, retryAfter: Numeric]
+  | readonly [
+      'waiting',
+      fencingToken: Numeric,
+      ttl: Numeric,
+      ahead: Numeric,
+      retryAfter: Numeric,
+      predecessor?: Numeric,
+    ]
   | readonly [
       'rejected',
       reason: 'busy' | 'capacity-mismatch',
@@ -43,13 +50,14 @@ function decodeStatus(rawReply: unknown): AcquireResult {
     case 'held':
       return { status: 'held', fencingToken: Number(reply[1]), ttlMs: toMillis(reply[2]) }
     case 'waiting': {
-      const [, fencingToken, ttl, ahead, retryAfter] = reply
+      const [, fencingToken, ttl, ahead, retryAfter, predecessor] = reply
       return {
         status: 'waiting',
         fencingToken: Number(fencingToken),
         ttlMs: toMillis(ttl),
         ahead: Number(ahead),
         retryAfterMs: toMillis(retryAfter),
+        ...(predecessor !== undefined && { predecessor: Number(predecessor) }),
       }
     }
     case 'rejected': {

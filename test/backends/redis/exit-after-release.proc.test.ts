@@ -29,9 +29,18 @@ const HOLDERS: Record<string, (locks: Locks, work: () => Promise<void>) => Promi
   },
 }
 
-test.each(Object.entries(HOLDERS))(
-  'if a process ends after %s, its waiter blocks the lock for under 2 s',
-  async (_, hold) => {
+test.each([
+  ['release()', '10m', 2000],
+  ['release()', '15s', 2000],
+  ['a run that throws', '10m', 2000],
+  ['a run that throws', '15s', 2000],
+  ['a run that returns', '10m', 2000],
+  ['a run that returns', 15_001, 2000],
+  ['a run that returns', '15s', 15_001],
+] as const)(
+  'if a process ends after %s, its waiter with a ttl of %s blocks the lock for under %i ms',
+  async (ending, ttl, limitMs) => {
+    const hold = HOLDERS[ending]!
     await admin.flushall()
     await setClock(admin, START_MS)
     const backend = closeAfterTest(
@@ -40,7 +49,7 @@ test.each(Object.entries(HOLDERS))(
     // Time stands still, so the process ends before the next poll, and before any event arrives.
     const runtime = simulatedTime().runtime()
     const withoutEvents = { ...interceptCommands(backend, {}), subscribe: () => () => {} }
-    const locks = connect(withoutEvents, { runtime, ttl: '10m' })
+    const locks = connect(withoutEvents, { runtime, ttl })
     const holding = hold(locks, async () => {
       await expect.poll(() => locks.admin.inspect('a')).toMatchObject({ waiterCount: 1 })
     })
@@ -48,6 +57,6 @@ test.each(Object.entries(HOLDERS))(
     await holding
     runtime.kill()
     const [queue] = await listAllQueues(backend)
-    expect(queue?.holders[0]?.remainingMs).toBeLessThan(2000)
+    expect(queue?.holders[0]?.remainingMs).toBeLessThan(limitMs)
   },
 )

@@ -6,10 +6,9 @@ import { Notifications } from '../../../src/backends/redis/queue/notifications.t
 import { ConnectionManager } from '../../../src/backends/shared/connection-manager.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 
-test.for([
-  ['resets the subscription that missed it', false],
-  ['spares a subscription that began later', true],
-] as const)('a missed event %s', async ([, isReplaced]) => {
+const ref = { name: 'lock:a', ownerToken: 'owner' }
+
+function setUp() {
   const time = simulatedTime()
   const runtime = time.runtime()
   const closings: AbortSignal[] = []
@@ -20,7 +19,14 @@ test.for([
       return { async subscribe() {} } as unknown as Connection
     })
   })
-  const ref = { name: 'lock:a', ownerToken: 'owner' }
+  return { time, closings, notifications }
+}
+
+test.for([
+  ['resets the subscription that missed it', false],
+  ['spares a subscription that began later', true],
+] as const)('a missed event %s', async ([, isReplaced]) => {
+  const { time, closings, notifications } = setUp()
   notifications.trackWaiterAndSubscribe(ref)
   await time.advance(100)
   notifications.untrackAndCheckSubscription(ref)
@@ -29,5 +35,22 @@ test.for([
   notifications.trackWaiterAndSubscribe(ref)
   await time.advance(2000)
   expect(closings.map(({ aborted }) => aborted)).toEqual(isReplaced ? [true, false] : [true])
+  notifications.close()
+})
+
+const CLAIM = { op: 'renew', ref, ttlMs: 1000 } as const
+const RELEASE = { op: 'release', ref: { ...ref, ownerToken: 'holder' }, retainMs: 0 } as const
+
+test.for([
+  ['after a release expects no event', [RELEASE, CLAIM], false],
+  ['before a release expects its event', [CLAIM, RELEASE], true],
+] as const)('a claim %s', async ([, batch, isReset]) => {
+  const { time, closings, notifications } = setUp()
+  notifications.trackWaiterAndSubscribe(ref)
+  await time.advance(100)
+  notifications.recordBatch(batch)
+  notifications.untrackAndCheckSubscription(ref)
+  await time.advance(2000)
+  expect(closings.map(({ aborted }) => aborted)).toEqual([isReset])
   notifications.close()
 })

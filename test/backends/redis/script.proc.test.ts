@@ -33,6 +33,7 @@ async function openSubject(
     backends: [new RedisBackend(adaptClient(admin), {}, { scripts })],
     setClock: (serverMs, processMs) => setClock(admin, serverMs, processMs),
     compareWakeups,
+    omitsEventBeforeClaim: true,
     async end() {
       for (const key of await admin.keys('holdfast:*'))
         assert.ok((await admin.pttl(key)) > 0, `${key} expires`)

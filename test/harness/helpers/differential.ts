@@ -41,6 +41,8 @@ export interface SystemUnderTest {
    * immediately also emits an event.
    */
   readonly isLog?: boolean
+  /** Whether a release emits no event for a waiter that the next command on its name is about. */
+  readonly omitsEventBeforeClaim?: boolean
   /** Sets the server's clock, the clients' clock, and the true time. */
   readonly setClock: (serverMs: number, processMs: number, trueMs?: number) => Promise<void>
   /**
@@ -236,7 +238,12 @@ class LockstepRunner {
     const pendingResults = Promise.all(this.#system.backends[process]!.execute<Command>(commands))
     for (const [name, [first]] of Map.groupBy(commands, getQueueName))
       this.#prune(name, now, first?.op === 'acquire' && !first.request.blocking)
-    const expected = commands.map((command) => this.#applyToReference(command, process, now))
+    const expected = commands.map((command, index) => {
+      const next = commands
+        .slice(index + 1)
+        .find((each) => getQueueName(each) === getQueueName(command))
+      return this.#applyToReference(command, process, now, next)
+    })
     for (const [index, result] of (await pendingResults).entries()) {
       assertSame(result, expected[index], commands[index]!)
       const command = commands[index]!
@@ -247,12 +254,30 @@ class LockstepRunner {
     await this.#compareWakeups()
   }
 
-  #applyToReference(command: QueueCommand, process: number, now: ClockReading): unknown {
+  #applyToReference(
+    command: QueueCommand,
+    process: number,
+    now: ClockReading,
+    next: QueueCommand | undefined,
+  ): unknown {
     const table = this.#tables.get(getQueueName(command))!
-    const before = table.newlyGrantedEntries.length
+    const granted = [...table.newlyGrantedEntries]
     const outcome = table.apply(command, now, String(process))
     // An immediate grant is reported by the `acquire` result, not by an event.
-    if (command.op === 'acquire' && !this.#system.isLog) table.newlyGrantedEntries.length = before
+    if (command.op === 'acquire' && !this.#system.isLog)
+      table.newlyGrantedEntries.length = granted.length
+    if (
+      command.op === 'release' &&
+      this.#system.omitsEventBeforeClaim &&
+      next &&
+      next.op !== 'forceRelease'
+    ) {
+      const { ownerToken } = next.op === 'acquire' ? next.request : next.ref
+      const index = table.newlyGrantedEntries.findIndex(
+        (each) => each.ownerToken === ownerToken && !granted.includes(each),
+      )
+      if (index >= 0) table.newlyGrantedEntries.splice(index, 1)
+    }
     return outcome
   }
 
@@ -343,8 +368,9 @@ function listOwnerTokens(table: LockTable, name: string): readonly string[] {
 }
 
 /**
- * Compares a result with the reference's, ignoring `key`. Any two `not-found` results match: a
- * server stores force releases apart from the queue, and may expire them at a different time.
+ * Compares a result with the reference's, ignoring `key` and `predecessor`. Any two `not-found`
+ * results match: a server stores force releases apart from the queue, and may expire them at a
+ * different time.
  */
 function assertSame(
   result: CommandResult<Command>,
@@ -352,7 +378,9 @@ function assertSame(
   command: QueueCommand,
 ): void {
   const comparable =
-    typeof result === 'object' && result && 'key' in result ? { ...result, key: undefined } : result
+    typeof result === 'object' && result
+      ? { ...result, key: undefined, predecessor: undefined }
+      : result
   const isNotFound = (value: unknown): boolean =>
     typeof value === 'object' && value !== null && 'status' in value && value.status === 'not-found'
   if (isNotFound(comparable) && isNotFound(expected)) return

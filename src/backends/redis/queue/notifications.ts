@@ -2,7 +2,7 @@
  * Receives events from the server. Each backend has one pub/sub connection, with a channel of its
  * own for its requests, and the common channel of announcements if it has watchers.
  */
-import type { RequestRef, BackendEvent } from '../../../contract.ts'
+import type { BackendEvent, Command, RequestRef } from '../../../contract.ts'
 import { BackendError } from '../../../errors.ts'
 import { closedError } from '../../shared/errors.ts'
 import type { ConnectionManager } from '../../shared/connection-manager.ts'
@@ -147,6 +147,19 @@ export class Notifications {
       if (this.#lastEventAt === previousEventAt && this.#subscription === subscription)
         this.#pubSubConnection.reset(unresponsiveError())
     })
+  }
+
+  /**
+   * Stops expecting an event for each request that a batch releases, or renews after a release. The
+   * server publishes no event for a grant that the same batch claims.
+   */
+  recordBatch(commands: readonly Command[]): void {
+    let hasRelease = false
+    for (const command of commands) {
+      if (command.op === 'release') hasRelease = true
+      else if (command.op !== 'renew') continue
+      if (hasRelease) this.untrackWaiter(command.ref)
+    }
   }
 
   untrackWaiter({ ownerToken }: RequestRef): void {

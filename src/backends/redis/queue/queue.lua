@@ -160,7 +160,7 @@ if not ARGV[4] then
           ttl, clientRenewedAt, queuedAt, grantedAt, isRetained = waiterTtl, 0, now, nil, false
           -- See `statusReply`.
           local retryAfter = (requestCount == 1 or remaining <= claimTimeout) and remaining or ttl
-          reply = { { 'waiting', fencingToken, ttl, requestCount, retryAfter } }
+          reply = { { 'waiting', fencingToken, ttl, requestCount, retryAfter, lastToken } }
           lastToken, requestCount = fencingToken, requestCount + 1
         end
       end
@@ -518,8 +518,9 @@ local function grantLock(request, ttl)
   heldWeight = heldWeight + request.weight
 end
 
--- Grants the lock to waiters in FIFO order, for as long as they fit the capacity.
-local function promoteWaiters()
+-- Grants the lock to waiters in FIFO order, for as long as they fit the capacity. The waiter with
+-- `nextOwnerToken` learns of its grant from the next reply, and an event would cost it a renewal.
+local function promoteWaiters(nextOwnerToken)
   while holderCount < requestCount and heldWeight < capacity do
     local waiter = getRequestAt(holderCount)
     if heldWeight + waiter.weight > capacity then
@@ -528,7 +529,9 @@ local function promoteWaiters()
     local claimTimeout = waiter.claimTimeout
     grantLock(waiter, claimTimeout and math.ceil(claimTimeout * CLAIM_LEASE_FACTOR) or waiter.waiterTtl)
     storeRequest(waiter)
-    notifyOwner(waiter)
+    if waiter.ownerToken ~= nextOwnerToken then
+      notifyOwner(waiter)
+    end
   end
 end
 
@@ -635,7 +638,7 @@ local function getMetadata(request)
   return cjson.decode(request.ownerJson).metadata or ''
 end
 
-local function statusReply(request)
+local function statusReply(request, predecessor)
   local remaining = getRemaining(request)
   if request.grantedAt then
     return { 'held', request.fencingToken, remaining }
@@ -645,7 +648,7 @@ local function statusReply(request)
   local retryAfter = getRollCallRemaining(request)
     or ahead == holderCount and getTimeToHolderExpiry(HOLDERS_SAMPLED)
     or remaining
-  return { 'waiting', request.fencingToken, remaining, ahead, retryAfter }
+  return { 'waiting', request.fencingToken, remaining, ahead, retryAfter, predecessor }
 end
 
 local function rejectedReply(reason)
@@ -662,8 +665,8 @@ end
 ----------------------------------------------------------------------------------------------------
 -- General path: commands
 --
--- Each handler takes the arguments and the owner token of its command, and returns the reply and
--- whether the queue must be saved.
+-- Each handler takes the arguments and the owner token of its command, and the owner token of the
+-- next command in the batch. It returns the reply and whether the queue must be saved.
 --
 -- A repeated command saves even if it changes nothing. Since Redis 7.2, WAIT covers only the writes
 -- of its own connection, so it would confirm a retry whose first attempt no replica has received.
@@ -694,6 +697,7 @@ function handlers.acquire(args, ownerToken)
     return rejectedReply('busy'), false
   end
 
+  local predecessor = lastToken
   lastToken = math.max(lastToken + 1, now)
   capacity = requestedCapacity
   local request = {
@@ -713,7 +717,7 @@ function handlers.acquire(args, ownerToken)
     startLease(request, waiterTtl)
   end
   insertRequest(request)
-  return statusReply(request), true
+  return statusReply(request, predecessor), true
 end
 
 function handlers.renew(args, ownerToken)
@@ -737,7 +741,7 @@ function handlers.renew(args, ownerToken)
   return statusReply(request), true
 end
 
-function handlers.release(args, ownerToken)
+function handlers.release(args, ownerToken, nextOwnerToken)
   -- Absent from a plain release, which needs neither a tombstone nor the replicas.
   local retainFor = args[1] and args[1] + 0
   local needsTombstone = args[2] ~= nil
@@ -763,7 +767,7 @@ function handlers.release(args, ownerToken)
       notifyOwner(getRequestAt(holderCount))
     end
   else
-    promoteWaiters()
+    promoteWaiters(nextOwnerToken)
   end
   return 1, true
 end
@@ -846,13 +850,13 @@ local hasUnwrittenResult = false
 -- its holders. Any access to the tombstones can fail, because their key is missing while a cluster
 -- migrates the slot. So a swept queue is saved immediately, and a handler must access the
 -- tombstones before it changes the queue.
-local function executeCommand(ownerToken, command)
+local function executeCommand(ownerToken, command, nextOwnerToken)
   local op, args = parseCommand(command)
   loadQueue()
   if op ~= 'inspect' and sweepExpired(op == 'acquire' and args[5] == '0') then
     saveQueue()
   end
-  local reply, mustSave = handlers[op](args, ownerToken)
+  local reply, mustSave = handlers[op](args, ownerToken, nextOwnerToken)
   if mustSave then
     saveQueue()
   elseif op ~= 'inspect' or args[2] then -- The second argument means `linearizable`.
@@ -863,7 +867,7 @@ end
 
 local replies = {}
 for index = 2, #ARGV, 2 do
-  local isOk, result = pcall(executeCommand, ARGV[index], ARGV[index + 1])
+  local isOk, result = pcall(executeCommand, ARGV[index], ARGV[index + 1], ARGV[index + 2])
   if isOk then
     replies[#replies + 1] = result
   else
