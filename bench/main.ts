@@ -3,8 +3,9 @@
  *
  * `npm run bench -- [BENCHMARK …] [SERVER …] [--rounds N] [--quick] [--write]`
  *
- * - `service`: the latency of calls that arrive at random, at rising loads (1 round). Each load runs
- *   for `--seconds` (4 by default) on one name, and half as long on 1,000 names. Needs Go on Linux.
+ * - `service`: the latency of calls that arrive at random, at rising loads (5 rounds, each with its
+ *   own seed). Each load runs for `--seconds` (4 by default) on one name, and half as long on 1,000
+ *   names. Needs Go on Linux.
  * - `contention`: the rate and the waits of callers that loop on one lock (3 rounds).
  * - `uncontended`: the latency, CPU time and throughput of locks that are free (5 rounds).
  * - `scale`: throughput and peak memory for 1 to `--max` concurrent calls.
@@ -219,7 +220,7 @@ if (benchmarks.includes('service') && hasGo)
   for (const group of selectedGroups.filter((each) => RIVALS[each]))
     try {
       const windowMs = options.quick ? WINDOW_MS : Number(options.seconds) * 1000
-      const result = await measureService(group, { rounds: getRounds(1), windowMs })
+      const result = await measureService(group, { rounds: getRounds(5), windowMs })
       console.log(`${formatServiceSections([result])}\n`)
       if (options.write) writeServicePages([result])
     } catch (error) {

@@ -16,6 +16,7 @@ export function holdfast(urlOf: (location: Location) => string): Open {
         return {
           acquire: () => lock.acquire(options && toAcquireOptions(options)),
           release: (held) => (held as Lease).release(),
+          run: (work) => lock.run(toAcquireOptions(options ?? {}), work),
           isBusyError,
         }
       },

@@ -26,6 +26,8 @@ const START_DELAY_MS = 50
 const DRAIN_MS = 2000
 /** The callers of each process in the warm-up. Session-scoped locks keep their connections. */
 const WARM_CALLERS = 16
+/** The calls per second of each process at the end of the warm-up. */
+const WARM_LOAD = 100
 
 interface Options {
   readonly rounds: number
@@ -72,10 +74,26 @@ class Service {
 
   async #startWorkers(): Promise<Workers> {
     const workers = await this.#testbed.start(this.library, PROCESSES, LATENCY_US)
-    const ms = Math.ceil(this.#warmUpMs / 2)
+    const ms = Math.ceil(this.#warmUpMs / 3)
     const loop = { name: `warm-${workers[0]!.pid}`, count: 2, holdMs: 0, ms }
     await Promise.all(workers.map((worker) => worker.call('names', { count: WARM_CALLERS, ms })))
     await Promise.all(workers.map((worker) => worker.call('loop', loop)))
+    // The loops do not reach the code that serves arrivals.
+    const arrivals = planArrivals({ load: WARM_LOAD, names: 1, windowMs: ms, seed: 0 })
+    await Promise.all(
+      workers.map((worker) => {
+        const startAt = hostNow()
+        const job: ServiceJob = {
+          arrivals: arrivals.map((each, index) => ({
+            ...each,
+            name: `warm-${worker.pid}-${index}`,
+          })),
+          startAt,
+          cutOffAt: startAt + ms + DRAIN_MS,
+        }
+        return worker.call('service', job)
+      }),
+    )
     return workers
   }
 }
@@ -87,7 +105,7 @@ export async function measureService(group: Group, options: Options): Promise<Se
   const rivals = (RIVALS[group] ?? []).filter((name) => name !== SYNCGUARD && name !== REDISSON)
   return withServers(group, async (testbed) => {
     const services = [`${group}:`, ...rivals].map(
-      (library) => new Service(library, testbed, options.windowMs / 2),
+      (library) => new Service(library, testbed, options.windowMs * 1.5),
     )
     const sweeps = {
       'one-name': await sweep(services, 'one-name', options),

@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { hostNow } from '../../test/harness/clocks/host-clock.ts'
 import { createRandom } from '../../test/harness/random.ts'
-import type { Contestant } from '../peers/shared/speed.ts'
+import type { Contestant, Locker } from '../peers/shared/speed.ts'
 import type { CriticalSection } from '../lib/exclusion.ts'
 
 export const PROCESSES = 3
@@ -106,12 +106,11 @@ export async function serveArrivals(
     // A timer can fire up to a millisecond early.
     while (hostNow() < plannedAt) await sleep(plannedAt - hostNow())
     try {
-      const locker = contestant.locker(name)
-      const held = await locker.acquire()
-      const grantedAt = hostNow()
-      await sleep(holdMs)
-      sections.push({ name, grantedAt, endedAt: hostNow() })
-      await locker.release(held)
+      await runLocked(contestant.locker(name), async () => {
+        const grantedAt = hostNow()
+        await sleep(holdMs)
+        sections.push({ name, grantedAt, endedAt: hostNow() })
+      })
       latenciesMs[index] = hostNow() - plannedAt
       unfinished -= 1
     } catch (error) {
@@ -121,4 +120,11 @@ export async function serveArrivals(
   const cutOff = sleep(Math.max(0, cutOffAt - hostNow()), undefined, { ref: false })
   await Promise.race([Promise.all(calls), cutOff])
   return { latenciesMs, unfinished, sections, firstError }
+}
+
+async function runLocked(locker: Locker, work: () => Promise<void>): Promise<void> {
+  if (locker.run) return locker.run(work)
+  const held = await locker.acquire()
+  await work()
+  await locker.release(held)
 }

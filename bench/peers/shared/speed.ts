@@ -5,6 +5,8 @@ export interface Locker {
   /** The result is passed to `release`. */
   acquire(): unknown
   release(held: unknown): unknown
+  /** Holds the lock during `work`. The service benchmark prefers it, as an application would. */
+  run?(work: () => Promise<void>): Promise<void>
   /** Whether `acquire` gave up on a busy lock, as its {@link LockerOptions} told it to. */
   isBusyError?(error: unknown): boolean
 }
