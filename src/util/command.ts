@@ -8,6 +8,11 @@ export function getQueueName(command: Command): string {
   return command.op === 'renew' || command.op === 'release' ? command.ref.name : command.name
 }
 
+/** Whether a command is an `acquire` that does not wait. */
+export function isTry(command: Command): boolean {
+  return command.op === 'acquire' && !command.request.blocking
+}
+
 /** The default case of a `switch` over commands. Fails to compile if a command is not handled. */
 export function throwUnknownCommand(command: never): never {
   throw new BackendError(

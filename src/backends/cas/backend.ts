@@ -97,11 +97,11 @@ export class CasBackend implements Backend {
 
   async *list(prefixes: readonly string[], maxWaiters?: number): AsyncGenerator<QueueSnapshot[]> {
     for (const prefix of prefixes) {
-      if (this.#isClosed) throw closedError(this.kind)
+      this.#assertOpen()
       if (!this.#store.list) throw cannotListError(this.kind)
       for await (const names of this.#store.list(prefix)) {
         yield inspectMany(this, names, maxWaiters)
-        if (this.#isClosed) throw closedError(this.kind)
+        this.#assertOpen()
       }
     }
   }
@@ -141,7 +141,7 @@ export class CasBackend implements Backend {
   }
 
   async #executeOne(command: Command): Promise<unknown> {
-    if (this.#isClosed) throw closedError(this.kind)
+    this.#assertOpen()
     return this.#getOrCreateDocument(getQueueName(command)).execute(command)
   }
 
@@ -160,6 +160,10 @@ export class CasBackend implements Backend {
       if (!document) this.#evictionCursor = this.#documents.values()
       else if (document.isEvictable) this.#documents.delete(document.name)
     }
+  }
+
+  #assertOpen(): void {
+    if (this.#isClosed) throw closedError(this.kind)
   }
 }
 

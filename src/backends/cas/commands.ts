@@ -65,11 +65,6 @@ export function isRelease({ op }: Command): boolean {
   return op === 'release'
 }
 
-/** Whether a command is an `acquire` that does not wait. */
-export function isTry(command: Command): boolean {
-  return command.op === 'acquire' && !command.request.blocking
-}
-
 /** Whether a command is the first renewal of a waiter since its promotion. */
 export function isClaim(command: Command, table: LockTable): boolean {
   const entry = command.op === 'renew' ? table.getEntry(command.ref.ownerToken) : undefined

@@ -1,16 +1,11 @@
 import type { Command } from '../../contract.ts'
+import { isTry } from '../../util/command.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import type { TableState } from '../engine/lock-table.ts'
 import { CAS_CLAIM_TIMEOUT_MS } from '../shared/cas-claim-timeout.ts'
 import type { VersionedQueue, WriteSchedule } from './codec.ts'
 import { EMPTY_QUEUE, checkReadResult, decodeQueue, encodeQueue } from './codec.ts'
-import {
-  findPolledWaiter,
-  getShortestTtlMs,
-  isRelease,
-  isTry,
-  needsExactClock,
-} from './commands.ts'
+import { findPolledWaiter, getShortestTtlMs, isRelease, needsExactClock } from './commands.ts'
 import type { RequestTracker } from './request-tracker.ts'
 import type { Store } from './store.ts'
 import { RETENTION_MS } from './store.ts'

@@ -22,7 +22,7 @@ import type { Backend, Command, ConnectionActivity } from '../../contract.ts'
 import type { TimeoutInstant } from '../../runtime/instant.ts'
 import { addMs, DISTANT_PAST, latest, msBetween, NEVER } from '../../runtime/instant.ts'
 import { isServerError } from '../../util/backoff.ts'
-import { getQueueName } from '../../util/command.ts'
+import { getQueueName, isTry } from '../../util/command.ts'
 
 /** A silence shorter than this is normal for a busy server or a busy process. */
 export const MIN_SILENCE_MS = 250
@@ -118,7 +118,7 @@ function getContendedAt(
 ): TimeoutInstant {
   if (!command || msBetween(transmittedAt, now) >= MAX_CONTENTION_MS) return DISTANT_PAST
   // A try must not wait for its competitors to finish.
-  if (command.op === 'acquire' && !command.request.blocking) return DISTANT_PAST
+  if (isTry(command)) return DISTANT_PAST
   return timesByName.get(getQueueName(command)) ?? DISTANT_PAST
 }
 

@@ -1,7 +1,7 @@
 /** Conformance tests for `inspect`, `list`, `forceRelease`, `diagnose` and `close`. */
 import assert from 'node:assert/strict'
 import type { QueueSnapshot } from '../../contract.ts'
-import type { AcceptedRequest, TestCases } from './harness.ts'
+import type { AcceptedRequest, Harness, TestCases } from './harness.ts'
 import { READ_LOCK_OVERRIDES, assertDurationInRange } from './harness.ts'
 
 /** Names with characters that are special in paths, glob patterns, SQL and shell scripts. */
@@ -110,57 +110,57 @@ export const inspectTests: TestCases = {
       )
     }
   },
-  'list never exposes owner tokens': async (harness) => {
-    if (!(await harness.canList())) return harness.skip()
+  'list never exposes owner tokens': needsListing(async (harness) => {
     const holder = await harness.acquireExpectingHeld({ metadata: 'holder' })
     const { request } = await harness.acquire({ metadata: 'other' })
     const text = JSON.stringify(await harness.list(harness.lockName))
     assert.ok(text.includes('holder'))
     assert.ok(!text.includes(holder.ownerToken) && !text.includes(request.ownerToken))
-  },
-  'list includes a lease that is close to expiry, whenever it started': async (harness) => {
-    if (!(await harness.canList())) return harness.skip()
-    const countListed = async (): Promise<number> => (await harness.list(harness.lockName)).length
-    // Two rounds let the backend switch to its uncontended fast path.
-    await harness.release(await harness.acquireExpectingHeld())
-    await harness.release(await harness.acquireExpectingHeld())
-    // The leases are staggered, so that one is listed in the second in which it expires.
-    const remainingMs = Math.min(400, 0.4 * harness.ttlMs)
-    for (let round = 0; round < 4; round += 1) {
-      const holder = await harness.acquireExpectingHeld()
-      await harness.advanceByTtls(0.6)
-      assert.equal(await countListed(), 1)
-      await harness.advanceByTtls(0.4, -remainingMs)
-      const listedCount = await countListed()
-      // Any lag can end this lease. If it still exists now, it also existed during the listing.
-      if (await harness.inspect()) assert.equal(listedCount, 1)
-      await harness.release(holder)
-      await harness.advanceByTtls(0, 1.5 * remainingMs)
-    }
-  },
-  'list returns only the names that start with the literal prefix': async (harness) => {
-    if (!(await harness.canList())) return harness.skip()
-    const names = ['%', '*', 'a', 'ab'].map((end) => `${harness.lockName}:${end}`)
-    for (const name of names) await harness.acquireExpectingHeld({ name, ttlMs: harness.longTtlMs })
-    const shown = async (prefix: string): Promise<string[]> =>
-      (await harness.list(harness.lockName + prefix)).map(({ name }) => name).sort()
-    assert.deepEqual(await shown(':'), names)
-    assert.deepEqual(await shown(':a'), names.slice(2))
-    assert.deepEqual(await shown(':%'), names.slice(0, 1), '% must not be a wildcard')
-    assert.deepEqual(await shown(':*'), names.slice(1, 2), '* must not be a wildcard')
-    assert.deepEqual(await shown(':_'), [])
-  },
-  'list accepts several prefixes': async (harness) => {
-    if (!(await harness.canList())) return harness.skip()
+  }),
+  'list includes a lease that is close to expiry, whenever it started': needsListing(
+    async (harness) => {
+      const countListed = async (): Promise<number> => (await harness.list(harness.lockName)).length
+      // Two rounds let the backend switch to its uncontended fast path.
+      await harness.release(await harness.acquireExpectingHeld())
+      await harness.release(await harness.acquireExpectingHeld())
+      // The leases are staggered, so that one is listed in the second in which it expires.
+      const remainingMs = Math.min(400, 0.4 * harness.ttlMs)
+      for (let round = 0; round < 4; round += 1) {
+        const holder = await harness.acquireExpectingHeld()
+        await harness.advanceByTtls(0.6)
+        assert.equal(await countListed(), 1)
+        await harness.advanceByTtls(0.4, -remainingMs)
+        const listedCount = await countListed()
+        // Any lag can end this lease. If it still exists now, it also existed during the listing.
+        if (await harness.inspect()) assert.equal(listedCount, 1)
+        await harness.release(holder)
+        await harness.advanceByTtls(0, 1.5 * remainingMs)
+      }
+    },
+  ),
+  'list returns only the names that start with the literal prefix': needsListing(
+    async (harness) => {
+      const names = ['%', '*', 'a', 'ab'].map((end) => `${harness.lockName}:${end}`)
+      await holdEach(harness, names)
+      const shown = async (prefix: string): Promise<string[]> =>
+        (await harness.list(harness.lockName + prefix)).map(({ name }) => name).sort()
+      assert.deepEqual(await shown(':'), names)
+      assert.deepEqual(await shown(':a'), names.slice(2))
+      assert.deepEqual(await shown(':%'), names.slice(0, 1), '% must not be a wildcard')
+      assert.deepEqual(await shown(':*'), names.slice(1, 2), '* must not be a wildcard')
+      assert.deepEqual(await shown(':_'), [])
+    },
+  ),
+  'list accepts several prefixes': needsListing(async (harness) => {
     const names = ['lock:shop:a', 'semaphore:shop:a', 'semaphore:shop:b', 'semaphore:bank:a'].map(
       (end) => `${harness.lockName}:${end}`,
     )
-    for (const name of names) await harness.acquireExpectingHeld({ name, ttlMs: harness.longTtlMs })
+    await holdEach(harness, names)
     const snapshots = await harness.list(
       ...['lock', 'semaphore', 'election'].map((kind) => `${harness.lockName}:${kind}:shop:`),
     )
     assert.deepEqual(snapshots.map(({ name }) => name).sort(), names.slice(0, 3))
-  },
+  }),
   'a truncated snapshot has the first waiters and the number of omitted ones': async (harness) => {
     const { fencingToken } = await harness.acquireExpectingHeld()
     const { fencingToken: next } = await harness.acquireExpectingWaiting()
@@ -296,4 +296,13 @@ export const inspectTests: TestCases = {
     await harness.acquireExpectingRejected()
     await harness.renewExpectingStatus(holder, 'held')
   },
+}
+
+/** Skips a test on a backend that cannot list. */
+function needsListing(test: TestCases[string]): TestCases[string] {
+  return async (harness) => ((await harness.canList()) ? test(harness) : harness.skip())
+}
+
+async function holdEach(harness: Harness, names: readonly string[]): Promise<void> {
+  for (const name of names) await harness.acquireExpectingHeld({ name, ttlMs: harness.longTtlMs })
 }
