@@ -426,7 +426,7 @@ export class Dispatcher {
     const call = new PendingCall(work, handler, this.#health, submittedAt)
     const isBlocked = this.#barrier.add(call)
     this.#window.recordUsage(this.#usedSlots.total, submittedAt)
-    if (!isBlocked && this.#canSkipQueue(handler.priority)) {
+    if (!isBlocked && this.canSkipQueue(handler.priority)) {
       this.#addToBatch(call)
       if (this.#batch.length === EAGER_BATCH_SIZE) runInBackground(this.#flush)
       else this.#scheduleFlush()
@@ -438,7 +438,8 @@ export class Dispatcher {
     return call
   }
 
-  #canSkipQueue(priority: Priority): boolean {
+  /** Whether a command of this priority would join the next batch instead of the backlog. */
+  canSkipQueue(priority: Priority): boolean {
     return this.#backlog.size === 0 && this.#hasFreeSlot(priority)
   }
 

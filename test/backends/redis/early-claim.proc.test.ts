@@ -81,6 +81,22 @@ test('an early claim gets nothing while another reader still holds the lock', as
   expect(await admin.llen('test:hints')).toBe(1)
 })
 
+test('in a backlog, no claim overtakes its release', async () => {
+  const { locks, batches } = createClient()
+  const names = Array.from({ length: 1000 }, (_, index) => `name-${index}`)
+  let finish = (): void => {}
+  const finished = new Promise<void>((resolve) => (finish = resolve))
+  const runs = names.map((name) => locks.run(name, () => finished))
+  let grantCount = 0
+  for (const name of names) void locks.acquire(name).then(() => (grantCount += 1))
+  await expect.poll(() => locks.admin.inspect(names.at(-1)!)).toMatchObject({ waiterCount: 1 })
+  finish()
+  await Promise.all(runs)
+  await locks.admin.inspect('a')
+  // This client gets no events, so each grant comes from an early claim.
+  expect(batches.join(' ').match(/renew/g)).toHaveLength(grantCount)
+})
+
 test('with plain keys, a waiter is not told its predecessor', async () => {
   const backend = new RedisBackend(adaptClient(admin), { plainKeys: '*' })
   const { acquire } = bindCommands(closeAfterTest(backend))
