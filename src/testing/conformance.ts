@@ -4,6 +4,7 @@
  * Tests are plain async functions, so they work with any test runner. Each uses unique lock names,
  * so tests can share a server.
  */
+import { realRuntime } from '../runtime/runtime.ts'
 import { getErrorCode } from '../util/error-info.ts'
 import { checkFunction, checkOptionsObject } from '../util/validate.ts'
 import { inspectTests } from './conformance/inspect.ts'
@@ -30,6 +31,8 @@ export const TEST_CASES: TestCases = {
 
 export const DEFAULT_TTL_MS = 4000
 const MAX_RESTARTS = 3
+/** A test that is slow or hangs must not keep the others from starting. */
+const MAX_TURN_MS = 1000
 /** No timeout is this short, so a test with less lag was not failed by a busy machine. */
 const MIN_RESTART_LAG_MS = 200
 
@@ -39,7 +42,7 @@ export interface ConformanceOptions {
    * The TTL of most requests, in milliseconds. On a real clock, some tests wait for a few TTLs,
    * and for a few times the `maxClockSkewMs` of the store.
    *
-   * A test tolerates delays of a fifth of the TTL, and waits half a TTL for an event. Raise the
+   * A test tolerates delays of a fifth of the TTL, and waits at most 2 s for an event. Raise the
    * TTL if the machine is busy or the database is far away.
    *
    * @defaultValue `4000`
@@ -64,7 +67,8 @@ export interface ConformanceTest {
 /**
  * Returns the tests that a custom store must pass, like every built-in backend. They work with any
  * test runner. If they run concurrently, each starts once the previous one has ended or waits for
- * time to pass. A test can take half a minute, so raise the runner's timeout if it has one.
+ * time to pass, and at most a second after it. A test can take half a minute, so raise the runner's
+ * timeout if it has one.
  *
  * @param createFixture - Sets up the backend under test. Called for each run of a test.
  * @param options - See {@link ConformanceOptions}.
@@ -100,19 +104,18 @@ export function conformance(
   const { ttlMs = DEFAULT_TTL_MS } = options
   let lastTurn = Promise.resolve()
   return Object.entries(TEST_CASES).map(([name, test]) => {
-    // An event has one TTL to arrive. After 3 s, the fallback poll would hide a broken `watch`.
-    const testTtlMs = Object.hasOwn(eventTests, name) ? Math.ceil(ttlMs / 2) : ttlMs
     // Concurrent tests take turns to start, or their load would delay each other's leases.
     async function run(): Promise<Harness['outcome']> {
       const previousTurn = lastTurn
       let endTurn = (): void => {}
       lastTurn = new Promise((resolve) => (endTurn = resolve))
       await previousTurn
+      realRuntime.after(MAX_TURN_MS, endTurn)
       const testInTurn = (harness: Harness): Promise<void> => {
         harness.onWait = endTurn
         return test(harness)
       }
-      return runTest(testInTurn, { name, createFixture, ttlMs: testTtlMs }).finally(endTurn)
+      return runTest(testInTurn, { name, createFixture, ttlMs }).finally(endTurn)
     }
     return { name, run }
   })
@@ -141,7 +144,8 @@ export async function runTest(
     // A teardown error would mask the test's failure.
     await harness.teardown().catch(() => {})
     // Backends have fixed timeouts, and rely on the client to resend. A test has no client.
-    if (code === 'UNAVAILABLE' && lagMs > MIN_RESTART_LAG_MS && restartsLeft > 0) {
+    const isTimeoutUnderLag = code === 'UNAVAILABLE' && lagMs > MIN_RESTART_LAG_MS
+    if (isTimeoutUnderLag && !harness.hasUncheckedReplies && restartsLeft > 0) {
       // oxlint-disable-next-line no-console -- A test has no logger, and the matrix reads this line.
       console.warn(`RETRIED ${name}, after a lag of ${lagMs} ms: ${String(error)}`)
       return runTest(test, options, restartsLeft - 1)

@@ -1,10 +1,13 @@
+import { setImmediate } from 'node:timers/promises'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import type { Store } from '../../src/backends/cas/store.ts'
 import { createBackend } from '../../src/backends/cas/index.ts'
 import { BackendError } from '../../src/errors.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
-import { conformance } from '../../src/testing/index.ts'
+import { conformance, memoryBackend } from '../../src/testing/index.ts'
+import { StoreFixture } from '../backends/cas/helpers.ts'
+import { interceptCommands } from '../harness/helpers/commands.ts'
 import { runCase } from './helpers/run-case.ts'
 import { CASES, createRealTimeFixture } from './helpers/suite.ts'
 
@@ -122,3 +125,76 @@ test('a published test starts once the previous one has failed or waits', async 
   resume()
   await running
 })
+
+test('a published test starts even if the previous one hangs', async ({ onTestFinished }) => {
+  vi.useFakeTimers({ toFake: ['setTimeout'] })
+  onTestFinished(() => void vi.useRealTimers())
+  const createFixture = vi.fn<() => Promise<never>>(() => new Promise(() => {}))
+  for (const { run } of conformance(createFixture).slice(0, 2)) void run()
+  await vi.advanceTimersByTimeAsync(1000)
+  expect(createFixture).toHaveBeenCalledTimes(2)
+})
+
+test.for([
+  ['concurrent acquires yield one holder', 0, 10],
+  ['concurrent non-blocking acquires', 0, 10],
+  ['waiters are granted in FIFO order', 6, 106],
+  ['a batch can repeat the detached acquire', 1, 3],
+] as const)(
+  'a timeout hides no wrong reply of a concurrent command in "%s"',
+  async ([prefix, correctCount, timeoutPosition]) => {
+    let position = 0
+    const createFaultyBackend: BackendFixture['createBackend'] = () => {
+      const backend = memoryBackend()
+      return interceptCommands(backend, {
+        async acquire(_, next) {
+          position += 1
+          if (position <= correctCount) return next()
+          if (position < timeoutPosition)
+            return { status: 'held', fencingToken: position, ttlMs: 1 }
+          nowMs += LAG_MS
+          throw new BackendError('UNAVAILABLE', 'no reply')
+        },
+      })
+    }
+    const tests = conformance(async () => ({ createBackend: createFaultyBackend, advance }))
+    await expect(tests.find(({ name }) => name.startsWith(prefix))!.run()).rejects.toThrow(
+      '7000 ms',
+    )
+    expect(notes).toEqual([])
+  },
+)
+
+test.for([4000, 60_000])('polling hides no broken watch with a TTL of %i ms', async (ttlMs) => {
+  const stores = new StoreFixture()
+  const fixture: BackendFixture = {
+    createBackend: () => stores.createBackend({}, () => ({ watch: () => () => {} })),
+    advance: (ms) => stores.time.advance(ms),
+    runUntilSettled: (work) => stores.runUntilSettled(work),
+  }
+  const { run } = conformance(async () => fixture, { ttlMs }).find(({ name }) =>
+    name.startsWith('a waiter is notified of a release by another backend'),
+  )!
+  await expect(run()).rejects.toThrow('must be notified')
+})
+
+test.for(['insert', 'update'] as const)(
+  'an unconditional %s is called a double grant',
+  async (write) => {
+    let document = { version: '', value: '' }
+    const store: Store = {
+      kind: 'faulty',
+      read: async () => ({ ...document, nowMs }),
+      async compareAndSet({ expectedVersion, version, value }) {
+        await setImmediate()
+        const isChecked = (expectedVersion === '') !== (write === 'insert')
+        if (isChecked && document.version !== expectedVersion) return false
+        document = { version, value }
+        return true
+      },
+    }
+    const tests = conformance(async () => ({ createBackend: () => createBackend(store), advance }))
+    const { run } = tests.find(({ name }) => name.startsWith('racing backends'))!
+    await expect(run()).rejects.toThrow(/at most one request may be granted.*compareAndSet/)
+  },
+)

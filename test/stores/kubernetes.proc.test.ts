@@ -511,15 +511,10 @@ describe.skipIf(isMissing).concurrent('kubernetes', () => {
     })
   })
 
-  // An event must arrive before the fallback poll, which comes after 3 s.
-  describeConformance(
-    'conformance',
-    () => {
-      const config = loadConfig(shared)
-      return createRealTimeFixture(() => createBackend(createKubernetesStore({ config })))
-    },
-    { eventTtlMs: 2000 },
-  )
+  describeConformance('conformance', () => {
+    const config = loadConfig(shared)
+    return createRealTimeFixture(() => createBackend(createKubernetesStore({ config })))
+  })
 })
 
 describe.skipIf(isMissing)('kubernetes, one test at a time', () => {

@@ -1,5 +1,6 @@
 /** Conformance tests for `acquire`: which requests are granted, queued or rejected. */
 import assert from 'node:assert/strict'
+import type { AcquireResult } from '../../contract.ts'
 import type { TestCases } from './harness.ts'
 import {
   assertHeld,
@@ -90,18 +91,38 @@ export const acquireTests: TestCases = {
     await harness.acquireExpectingRejected({ ...SEMAPHORE_OVERRIDES, weight: 1 })
   },
   'concurrent acquires yield one holder and distinct fencing tokens': async (harness) => {
-    const acquisitions = await Promise.all(Array.from({ length: 10 }, () => harness.acquire()))
-    const fencingTokens = new Set(
-      acquisitions.map(({ result }) => ('fencingToken' in result ? result.fencingToken : 0)),
-    )
-    assert.equal(fencingTokens.size, 10)
-    assert.equal(acquisitions.filter(({ result }) => result.status === 'held').length, 1)
+    const calls = Array.from({ length: 10 }, async () => (await harness.acquire()).result)
+    const results = await harness.awaitAll(calls, (replies) => {
+      assertAtMostOneHolder(replies)
+      const fencingTokens = replies.map((each) => ('fencingToken' in each ? each.fencingToken : 0))
+      assert.equal(new Set(fencingTokens).size, replies.length, 'fencing tokens must be distinct')
+    })
+    assert.equal(countHolders(results), 1, 'one request must be granted')
   },
   'concurrent non-blocking acquires yield at most one holder': async (harness) => {
-    const acquisitions = await Promise.all(
-      Array.from({ length: 10 }, () => harness.acquire({ blocking: false })),
+    const calls = Array.from({ length: 10 }, () => harness.acquire({ blocking: false }))
+    await harness.awaitAll(calls, (replies) =>
+      assertAtMostOneHolder(replies.map(({ result }) => result)),
     )
-    assert.ok(acquisitions.filter(({ result }) => result.status === 'held').length <= 1)
+  },
+  'racing backends yield at most one holder': async (harness) => {
+    const racers = await harness.createRacers()
+    const race = async (): Promise<void> => {
+      const calls = racers.map((on) => harness.acquire({ blocking: false, on }))
+      const acquisitions = await harness.awaitAll(calls, (replies) =>
+        assertAtMostOneHolder(replies.map(({ result }) => result)),
+      )
+      await harness.executeBatch(
+        acquisitions.map(({ request }) => ({
+          op: 'release',
+          ref: toRequestRef(request),
+          retainMs: 0,
+        })),
+      )
+    }
+    // A store inserts the lock's document in the first race, and updates it in the second.
+    await race()
+    await race()
   },
   'a waiter reports the number of requests ahead of it, which never increases': async (harness) => {
     const holder = await harness.acquireExpectingHeld({ capacity: 2, weight: 2 })
@@ -215,8 +236,9 @@ export const acquireTests: TestCases = {
     const longTtls = { ttlMs: 60 * harness.ttlMs, waiterTtlMs: 60 * harness.ttlMs }
     const queue = [await harness.acquireExpectingHeld(longTtls)]
     for (let n = 0; n < 5; n += 1) queue.push(await harness.acquireExpectingWaiting(longTtls))
-    const acquisitions = await Promise.all(
+    const acquisitions = await harness.awaitAll(
       Array.from({ length: 100 }, () => harness.acquire(longTtls)),
+      (replies) => replies.map(({ result }) => assertWaiting(result)),
     )
     const together = acquisitions.map(({ request, result }) => ({
       ...request,
@@ -236,4 +258,15 @@ export const acquireTests: TestCases = {
       assert.equal(await harness.release(request), true)
     }
   },
+}
+
+function countHolders(results: readonly AcquireResult[]): number {
+  return results.filter(({ status }) => status === 'held').length
+}
+
+function assertAtMostOneHolder(results: readonly AcquireResult[]): void {
+  assert.ok(
+    countHolders(results) <= 1,
+    "at most one request may be granted. Is the store's compareAndSet atomic?",
+  )
 }

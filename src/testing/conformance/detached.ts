@@ -4,9 +4,6 @@ import type { Backend, LockRequest } from '../../contract.ts'
 import type { Harness, TestCases } from './harness.ts'
 import { READ_LOCK_OVERRIDES, assertHeld, toRequestRef } from './harness.ts'
 
-/** The number of backend instances that race for one request. */
-const RACER_COUNT = 3
-
 export const detachedTests: TestCases = {
   'a detached holder outlives its backend, and expires after its TTL': async (harness) => {
     const on = await harness.createBackend()
@@ -75,14 +72,16 @@ export const detachedTests: TestCases = {
     await harness.acquireExpectingHeld()
   },
   'the longest of racing renewals of a detached holder wins': async (harness) => {
-    const racers = await createRacers(harness)
+    const racers = await harness.createRacers()
     const holder = await harness.acquireExpectingHeld({ detached: true })
     const ref = toRequestRef(holder)
     const renewals = racers.flatMap((racer, index) =>
       racer.execute([{ op: 'renew', ref, ttlMs: (index === 1 ? 10 : 1) * harness.ttlMs }]),
     )
-    for (const result of await harness.runUntilSettled(Promise.all(renewals)))
-      assert.equal(assertHeld(result).fencingToken, holder.fencingToken)
+    const renewing = harness.awaitAll(renewals, (replies) => {
+      for (const reply of replies) assert.equal(assertHeld(reply).fencingToken, holder.fencingToken)
+    })
+    await harness.runUntilSettled(renewing)
     assertHeld(await harness.renew(holder, harness.ttlMs / 2))
     await harness.advanceByTtls(1.5)
     await harness.acquireExpectingRejected()
@@ -90,7 +89,7 @@ export const detachedTests: TestCases = {
   'one of racing releases of a detached holder succeeds, and no renewal undoes it': async (
     harness,
   ) => {
-    const racers = await createRacers(harness)
+    const racers = await harness.createRacers()
     const ttlMs = harness.longTtlMs
     for (let round = 0; round < 3; round += 1) {
       const ref = toRequestRef(await harness.acquireExpectingHeld({ detached: true, ttlMs }))
@@ -100,16 +99,18 @@ export const detachedTests: TestCases = {
       const releases = racers.flatMap((racer) =>
         racer.execute([{ op: 'release', ref, retainMs: 0 }]),
       )
-      const [results] = await harness.runUntilSettled(
-        Promise.all([Promise.all(releases), Promise.all(renewals)]),
-      )
-      assert.equal(results.filter(Boolean).length, 1, 'exactly one release must succeed')
+      const racing = harness.awaitAll<unknown>([...releases, ...renewals], (replies) => {
+        const releasedCount = replies.filter((reply) => reply === true).length
+        assert.ok(releasedCount <= 1, 'at most one release may succeed')
+      })
+      const results = await harness.runUntilSettled(racing)
+      assert.ok(results.includes(true), 'one release must succeed')
       assert.equal(await harness.inspect(), null, 'the lock must be free')
     }
   },
   'racing detached acquires with the same owner token queue one request': async (harness) => {
     // Four pairs, so that a racer has several write conflicts before it sees its partner's request.
-    const racers = await createRacers(harness, 8)
+    const racers = await harness.createRacers(8)
     const shared = { ...READ_LOCK_OVERRIDES, detached: true, blocking: false } as const
     for (let round = 0; round < 3; round += 1) {
       const requests = Array.from({ length: racers.length / 2 }, () =>
@@ -118,7 +119,9 @@ export const detachedTests: TestCases = {
       const acquires = racers.flatMap((racer, index) =>
         racer.execute([{ op: 'acquire', request: requests[index % requests.length]! }]),
       )
-      for (const result of await harness.runUntilSettled(Promise.all(acquires))) assertHeld(result)
+      await harness.runUntilSettled(
+        harness.awaitAll(acquires, (replies) => replies.map(assertHeld)),
+      )
       assert.equal((await harness.inspect())?.holders.length, requests.length)
       for (const request of requests) assert.equal(await harness.release(request), true)
     }
@@ -180,17 +183,6 @@ export const detachedTests: TestCases = {
     const holders = (await harness.inspect())?.holders.map(({ fencingToken }) => fencingToken)
     assert.deepEqual(holders, [second.fencingToken])
   },
-}
-
-/** Creates backends that are already connected, so that their commands really overlap. */
-async function createRacers(harness: Harness, count: number = RACER_COUNT): Promise<Backend[]> {
-  const racers: Backend[] = []
-  while (racers.length < count) {
-    const racer = await harness.createBackend()
-    await harness.execute({ op: 'inspect', name: harness.lockName }, racer)
-    racers.push(racer)
-  }
-  return racers
 }
 
 function releaseOn(harness: Harness, on: Backend, request: LockRequest): Promise<boolean> {

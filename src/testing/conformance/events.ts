@@ -76,9 +76,9 @@ export const eventTests: TestCases = {
     if (!watching.watch || !watching.resetConnections) return
     const watcher = await startWatcher(harness, watching)
     watching.resetConnections(false)
-    await harness.advanceByTtls(0.1)
+    await harness.waitForSubscription()
     await harness.execute({ op: 'inspect', name: harness.lockName }, watching)
-    await harness.advanceByTtls(0.2)
+    await harness.waitForSubscription()
     await harness.acquireExpectingHeld({ ttlMs: 60 * harness.ttlMs })
     harness.backend.announce?.(harness.lockName)
     await harness.eventually('the watcher must be notified', () => watcher.snapshot !== null)
@@ -131,6 +131,6 @@ async function startWatcher(
   read()
   await harness.runUntilSettled(reading)
   // Let the subscription start, or its first hint would be mistaken for the expected one.
-  await harness.advanceByTtls(0.2)
+  await harness.waitForSubscription()
   return watcher
 }

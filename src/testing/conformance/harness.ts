@@ -55,11 +55,18 @@ export const READ_LOCK_OVERRIDES: Pick<LockRequest, 'weight' | 'capacity'> = {
   capacity: MAX_CAPACITY,
 }
 
+/** After 3 s, the fallback poll of a store would hide a broken `watch`, however long the TTL is. */
+const MAX_EVENT_TIMEOUT_MS = 2000
+/** The number of backend instances that race for one request. */
+const RACER_COUNT = 3
+
 export class Harness {
   /** The result of the test, unless it throws. */
   outcome: 'passed' | 'skipped' = 'passed'
   /** Called whenever the test starts to wait for time to pass. */
   onWait = (): void => {}
+  /** Whether a failed command has kept the test from checking the other replies of its batch. */
+  hasUncheckedReplies = false
   readonly backend: Backend
   readonly ttlMs: number
   /** See `BackendPolicy.maxClockSkewMs`. */
@@ -77,6 +84,7 @@ export class Harness {
   readonly #fixture: BackendFixture
   readonly #backends: Backend[] = []
   readonly #minPollIntervalMs: number
+  readonly #eventTimeoutMs: number
   readonly #startedAt = realRuntime.monotonicMs()
   #totalAdvancedMs = 0
 
@@ -87,6 +95,7 @@ export class Harness {
     const policy = resolvePolicy(backend.policy)
     this.skewMs = policy.maxClockSkewMs
     this.#minPollIntervalMs = policy.minPollIntervalMs
+    this.#eventTimeoutMs = Math.min(ttlMs, MAX_EVENT_TIMEOUT_MS)
     this.maxExpiryDelayMs = (CLAIM_LEASE_FACTOR + 1) * this.skewMs
     this.longTtlMs = 10 * ttlMs + this.maxExpiryDelayMs + this.#minPollIntervalMs
     this.#backends.push(this.backend)
@@ -96,6 +105,17 @@ export class Harness {
     const backend = await this.#fixture.createBackend()
     this.#backends.push(backend)
     return backend
+  }
+
+  /** Creates backends that are already connected, so that their commands really overlap. */
+  async createRacers(count: number = RACER_COUNT): Promise<Backend[]> {
+    const racers: Backend[] = []
+    while (racers.length < count) {
+      const racer = await this.createBackend()
+      await this.execute({ op: 'inspect', name: this.lockName }, racer)
+      racers.push(racer)
+    }
+    return racers
   }
 
   /** Creates a request with a new owner token. It is exclusive and blocking by default. */
@@ -118,8 +138,25 @@ export class Harness {
   }
 
   /** Executes `commands` as one batch. */
-  executeBatch<C extends Command>(commands: readonly C[]): Promise<readonly CommandResult<C>[]> {
-    return this.runUntilSettled(Promise.all(this.backend.execute(commands)))
+  async executeBatch<C extends Command>(commands: readonly C[]): Promise<CommandResult<C>[]> {
+    const replying = this.awaitAll(this.backend.execute(commands), (replies) => {
+      this.hasUncheckedReplies = replies.length > 0
+    })
+    const results = await this.runUntilSettled(replying)
+    this.hasUncheckedReplies = false
+    return results
+  }
+
+  /**
+   * Like `Promise.all`, but first passes the replies to `check`, even if some calls have failed.
+   * Otherwise, one timeout would restart the test and hide a double grant among the other replies.
+   */
+  async awaitAll<T>(calls: readonly Promise<T>[], check: (replies: T[]) => void): Promise<T[]> {
+    const replies: T[] = []
+    const collecting = calls.map((call) => call.then((reply) => replies.push(reply)))
+    await Promise.allSettled(collecting)
+    check(replies)
+    return Promise.all(calls)
   }
 
   async acquire({ on, ...overrides }: RequestOverrides = {}): Promise<{
@@ -250,7 +287,7 @@ export class Harness {
     const { events } = this.recordEvents(on)
     // A backend may subscribe to events only when it has a waiter, and then emits `resync`. Wait
     // for that event and discard it, or it would be mistaken for the notification of a grant.
-    await this.advanceByTtls(0.2)
+    await this.waitForSubscription()
     events.length = 0
     await act()
     const isNotified = (waiter: AcceptedRequest): boolean =>
@@ -261,11 +298,16 @@ export class Harness {
     for (const each of waiters) await this.renewExpectingStatus(each, 'held', on)
   }
 
-  /** Polls `check`, and fails with `message` if it is still false after one TTL and one poll. */
+  /** Gives a backend time to subscribe to events, which it does in the background. */
+  waitForSubscription(): Promise<void> {
+    return this.advanceByTtls(0, this.#eventTimeoutMs / 5)
+  }
+
+  /** Polls `check`, and fails with `message` if it is still false when an event is overdue. */
   async eventually(message: string, check: () => boolean): Promise<void> {
     for (let step = 0; step < 100; step += 1) {
       if (check()) return
-      await this.advanceByTtls(0.01, this.#minPollIntervalMs / 100)
+      await this.advanceByTtls(0, (this.#eventTimeoutMs + this.#minPollIntervalMs) / 100)
     }
     assert.ok(check(), message)
   }

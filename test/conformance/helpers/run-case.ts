@@ -29,8 +29,6 @@ export interface CaseOptions {
   readonly clock?: ServerClock | undefined
   /** The TTL of the cases that wait for time to pass. */
   readonly ttlMs?: number
-  /** The TTL of the cases that wait for an event, which is also the event's deadline. */
-  readonly eventTtlMs?: number
   /** The TTL of the cases that wait for nothing. */
   readonly untimedTtlMs?: number
 }
@@ -41,7 +39,6 @@ export async function runCase(
   {
     clock,
     ttlMs = clock ? SKIPPED_TTL_MS : DEFAULT_TTL_MS,
-    eventTtlMs = DEFAULT_TTL_MS,
     untimedTtlMs = 60_000,
   }: CaseOptions = {},
 ): Promise<Harness['outcome']> {
@@ -50,7 +47,7 @@ export async function runCase(
   const unused = [first]
   return runTest(check, {
     name: `${basename(expect.getState().testPath ?? '')} > ${name}`,
-    ttlMs: { nothing: untimedTtlMs, 'an event': eventTtlMs, time: ttlMs }[waitsFor],
+    ttlMs: { nothing: untimedTtlMs, 'an event': DEFAULT_TTL_MS, time: ttlMs }[waitsFor],
     async createFixture() {
       const fixture = unused.pop() ?? (await createFixture())
       return clock && waitsFor === 'time' ? withSkippedTime(fixture, clock) : fixture
