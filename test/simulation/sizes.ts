@@ -1,8 +1,9 @@
 /** Measures how large a schedule has become. A plan only says what its callers will attempt. */
+import { DAY_MS } from '../../src/util/time-units.ts'
 import type { Event } from '../harness/history/history.ts'
 
 /** Just over 2^31 ms, or almost 25 days. */
-const INT32_SECONDS = 2_147_484
+const INT32_DAYS = 25
 
 /** The dimensions, each with the size from which a schedule counts as large. */
 export const LARGE_SIZES = {
@@ -12,10 +13,10 @@ export const LARGE_SIZES = {
   'calls of a client': 33,
   'calls that timed out': 17,
   'commands in a batch': 17,
-  'lease, in s': INT32_SECONDS,
-  'hold, in s': INT32_SECONDS,
+  'lease, in days': INT32_DAYS,
+  'hold, in days': INT32_DAYS,
   'hold without pause, in s': 60,
-  'idle gap, in s': INT32_SECONDS,
+  'idle gap, in days': INT32_DAYS,
   'keys that expired': 1,
   'messages in a tick': 4,
   'revisions in a response': 2,
@@ -82,8 +83,8 @@ function measureTimes(events: readonly Event[]): Sizes {
   const calls = new Groups()
   for (const event of events) {
     const { at, process } = event
-    const recordSince = (dimension: Dimension, since = at): void =>
-      recordSize(sizes, dimension, (at - since) / 1000)
+    const recordSince = (dimension: Dimension, since = at, unitMs = DAY_MS): void =>
+      recordSize(sizes, dimension, (at - since) / unitMs)
     const endCall = (hold: string): void => {
       grantedAt.delete(hold)
       calls.delete(process, hold)
@@ -91,13 +92,13 @@ function measureTimes(events: readonly Event[]): Sizes {
     }
     switch (event.kind) {
       case 'invoked':
-        if (calls.count(process) === 0) recordSince('idle gap, in s', idleSince.get(process))
+        if (calls.count(process) === 0) recordSince('idle gap, in days', idleSince.get(process))
         calls.add(process, event.hold)
         break
       case 'granted':
         // The session of another etcd client never expires.
         if (event.until === Number.MAX_SAFE_INTEGER) break
-        recordSize(sizes, 'lease, in s', (event.until - at) / 1000)
+        recordSize(sizes, 'lease, in days', (event.until - at) / DAY_MS)
         if (event.isDetached) endCall(event.hold)
         else grantedAt.set(event.hold, at)
         break
@@ -106,8 +107,8 @@ function measureTimes(events: readonly Event[]): Sizes {
         break
       case 'released': {
         const since = grantedAt.get(event.hold) ?? at
-        recordSince('hold, in s', since)
-        recordSince('hold without pause, in s', Math.max(since, resumedAt.get(process) ?? 0))
+        recordSince('hold, in days', since)
+        recordSince('hold without pause, in s', Math.max(since, resumedAt.get(process) ?? 0), 1000)
         endCall(event.hold)
         break
       }

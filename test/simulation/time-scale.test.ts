@@ -11,7 +11,12 @@ const plans = Array.from({ length: 1000 }, (_, index) =>
 
 test('leases, holds and idle gaps last longer than 2^31 ms, and documents expire', async () => {
   const library = await loadLibrary(SOURCE_DIR)
-  let missing: Dimension[] = ['lease, in s', 'hold, in s', 'idle gap, in s', 'keys that expired']
+  let missing: Dimension[] = [
+    'lease, in days',
+    'hold, in days',
+    'idle gap, in days',
+    'keys that expired',
+  ]
   for (const plan of plans.filter(({ hibernationMs = 0 }) => hibernationMs > 2 ** 29)) {
     if (missing.length === 0) break
     const { sizes, violations } = await runPlan(plan, library)

@@ -186,11 +186,20 @@ function withDriftInJump(plan: Plan, random: Random): Plan {
   return { ...plan, server, processes: plan.processes.map(withDrift) }
 }
 
-/** On etcd, an occurrence may run again if the clocks of replicas are five minutes apart. */
+/**
+ * An occurrence may run again if the server's clock is set back by three hours. On etcd, it may if
+ * the clocks of replicas are five minutes apart.
+ */
 function withJobClocks(plan: Plan): Plan {
   const tasks = listLaneTasks(plan)
-  if (plan.server.kind !== 'etcd' || tasks.every(({ jobPeriodMs }) => jobPeriodMs === 0))
-    return plan
+  if (tasks.every(({ jobPeriodMs }) => jobPeriodMs === 0)) return plan
+  if (plan.server.kind !== 'etcd') {
+    const maxSetbackMs = (2.9 * HOUR_MS) / plan.faults.filter(({ kind }) => kind === 'clock').length
+    const faults = plan.faults.map((fault) =>
+      fault.kind === 'clock' ? { ...fault, byMs: Math.max(fault.byMs, -maxSetbackMs) } : fault,
+    )
+    return { ...plan, faults }
+  }
   const endsAt = Math.max(getHealedAt(plan), ...tasks.map(({ notBeforeMs = 0 }) => notBeforeMs))
   const maxJumpMs = (2 * MINUTE_MS) / plan.faults.filter(({ kind }) => kind === 'jump').length
   const synchronize = <T extends { readonly drift: number }>(clock: T): T => ({

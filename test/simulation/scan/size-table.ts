@@ -32,5 +32,5 @@ export class SizeTable {
 }
 
 export function formatRow(title: string, cells: readonly (string | number)[]): string {
-  return title.padEnd(26) + cells.map((cell) => String(cell).padStart(9)).join('')
+  return title.padEnd(26) + cells.map((cell) => ` ${cell}`.padStart(9)).join('')
 }
