@@ -1,4 +1,5 @@
 /** Lets `npm test` use a server that happens to be installed, and say so if it cannot. */
+import { setTimeout as sleep } from 'node:timers/promises'
 import { beforeEach } from 'vitest'
 import { findServer, hasProgram, versionOf } from '../../../tools/servers.mjs'
 import { closeAfterFile } from './cleanup.ts'
@@ -11,6 +12,7 @@ const SERVERS = {
 
 /** Only `npm test` sets it. In any other run, a server that is installed but unusable is a failure. */
 const IS_OPTIONAL = process.env['HOLDFAST_OPTIONAL_SERVERS'] === '1'
+const START_TIMEOUT_MS = 30_000
 
 /**
  * Starts a temporary server for the current test file, and stops it after the last test.
@@ -28,8 +30,9 @@ export async function startOrSkipFile<T extends { end(): unknown }>(
     beforeEach(({ skip }) => skip(`Not tested on ${name}: ${reason}`))
   }
   const program = findServer(variable)
+  const setting = process.env[variable] ? ` at ${process.env[variable]}` : ''
   if (program === undefined || !hasProgram(program))
-    return skipFile(`it is not installed. Install it, or set ${variable} to its program`)
+    return skipFile(`it is not installed${setting}. Install it, or set ${variable} to its program`)
   // A developer's settings, such as ETCD_WAL_DIR or PGSSLMODE, belong to another server.
   for (const key of Object.keys(process.env)) if (/^(ETCD_|PG)/.test(key)) delete process.env[key]
   try {
@@ -37,9 +40,14 @@ export async function startOrSkipFile<T extends { end(): unknown }>(
     if (version === undefined) throw new Error(`\`${program} --version\` prints no version`)
     if (IS_OPTIONAL && version.localeCompare(oldestVersion, 'en', { numeric: true }) < 0)
       return skipFile(`version ${version} is too old. The tests need ${oldestVersion} or later`)
-    return closeAfterFile(await start())
+    return closeAfterFile(await (IS_OPTIONAL ? Promise.race([start(), timeOut(program)]) : start()))
   } catch (error) {
     if (!IS_OPTIONAL) throw error
     return skipFile(`it cannot start: ${(error as Error).message.trim().replaceAll('\n', ' ')}`)
   }
+}
+
+async function timeOut(program: string): Promise<never> {
+  await sleep(START_TIMEOUT_MS, undefined, { ref: false })
+  throw new Error(`${program} was not ready after ${START_TIMEOUT_MS / 1000} s`)
 }

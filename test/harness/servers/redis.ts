@@ -143,7 +143,9 @@ async function launch(args: readonly string[], env: NodeJS.ProcessEnv): Promise<
   const output: string[] = []
   await new Promise<void>((resolve, reject) => {
     server.once('error', reject)
-    server.once('exit', () => reject(new Error(`redis-server ended: ${output.join('\n')}`)))
+    server.once('exit', (code, signal) =>
+      reject(new Error(`redis-server ended with ${code ?? signal}: ${output.join('\n')}`)),
+    )
     createInterface({ input: server.stdout }).on('line', (line) => {
       output.push(line)
       if (/Ready to accept connections|Sentinel ID is/.test(line)) resolve()
