@@ -1,6 +1,8 @@
-import { expect, test } from 'vitest'
+import { describe, expect, test } from 'vitest'
+import { BackendError } from '../../src/errors.ts'
 import { trackOutcome, createWorld } from '../core/helpers.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
+import { interceptCommands } from '../harness/helpers/commands.ts'
 
 test('several names are held together, in the order of their names', async () => {
   const { locks, isFree } = createWorld()
@@ -113,6 +115,46 @@ test('if one name is lost, the multi-lock is lost', async () => {
   expect(() => multiLease.assertHeld()).toThrow('"b"')
   expect(multiLease.remainingMs).toBe(0)
   expect(await multiLease.release()).toBe('lost')
+})
+
+describe.for(['a', 'b', 'c'])('if only the name %s of three', (faultyName) => {
+  const names = ['a', 'b', 'c']
+
+  /** Acquires all names on a server that then fails each renewal and release of the faulty one. */
+  async function acquireWithOutage() {
+    const fail = () => Promise.reject(new BackendError('UNAVAILABLE', 'the shard is down'))
+    const { time, locks } = createWorld({
+      wrap: (backend) =>
+        interceptCommands(backend, {
+          renew: ({ ref }, next) => (ref.name === `lock:${faultyName}` ? fail() : next()),
+          release: ({ ref }, next) => (ref.name === `lock:${faultyName}` ? fail() : next()),
+        }),
+    })
+    return { time, lease: await locks.acquire(names, { ttl: '30s' }) }
+  }
+
+  test('cannot be renewed, renew rejects, and the multi-lock ends with that name', async () => {
+    const { time, lease } = await acquireWithOutage()
+    await expect(lease.renew('10m')).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+    lease.assertHeld()
+    expect(lease.remainingMs).toBeLessThan(30_000)
+    await time.advance(30_000)
+    expect(lease.signal.aborted).toBe(true)
+    expect(() => lease.assertHeld()).toThrow(`"${faultyName}"`)
+  })
+
+  test('cannot be released, the release is unconfirmed', async () => {
+    const { time, lease } = await acquireWithOutage()
+    expect(await time.runUntilSettled(lease.release())).toBe('unconfirmed')
+  })
+
+  test('is lost, renew and release report the loss', async () => {
+    const { locks, peer } = createWorld()
+    const lease = await locks.acquire(names)
+    await peer.locks.admin.forceRelease(faultyName, lease.fencingTokens.get(faultyName)!)
+    await expect(lease.renew()).rejects.toMatchObject({ code: 'LEASE_LOST' })
+    expect(await lease.release()).toBe('lost')
+  })
 })
 
 test('one name in an array is a multi-lock', async () => {

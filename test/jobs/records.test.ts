@@ -1,0 +1,54 @@
+/** Writes can be delayed and repeated, so a job's log must mean the same in every order. */
+import fc from 'fast-check'
+import { expect, test } from 'vitest'
+import type { AttemptRecord, JobRecord } from '../../src/jobs/records.ts'
+import { selectObsolete, summarize } from '../../src/jobs/records.ts'
+import { createCachedCalendar } from '../../src/util/cron.ts'
+
+const SCHEDULE = { cron: '@hourly', timeZone: 'UTC' }
+const SCHEDULED_AT = Date.UTC(2026, 0, 1)
+const NEXT_SCHEDULED_AT = Date.UTC(2026, 0, 1, 1)
+/** A success refutes the failure that the next holder has recorded for a presumed crash. */
+const TYPES_BY_RANK = ['started', 'failed', 'succeeded'] as const
+
+function createRecord(attempt: number, type: (typeof TYPES_BY_RANK)[number]): AttemptRecord {
+  const at = SCHEDULED_AT
+  const times = { at, scheduledAt: at, startedAt: at, dueAt: at, writtenAt: at, elapsedTtlMs: 0 }
+  const ids = { id: `${attempt} ${type}`, runId: String(attempt) }
+  return { ...SCHEDULE, ...times, ...ids, type, attempt, owner: {} }
+}
+
+function readLog(records: readonly JobRecord[]) {
+  const snapshot = { records, now: SCHEDULED_AT + 1000, isServerTime: true }
+  return summarize(snapshot, SCHEDULE, createCachedCalendar(SCHEDULE))
+}
+
+/** The possible records of three attempts at one occurrence. */
+const ATTEMPTS = [1, 2, 3].map((attempt) =>
+  TYPES_BY_RANK.map((type) => createRecord(attempt, type)),
+)
+const logs = fc.array(fc.constantFrom(...ATTEMPTS.flat()), { minLength: 1 })
+
+test('each attempt has the outcome with the highest rank, in any order of the records', () => {
+  fc.assert(
+    fc.property(logs, (log) => {
+      const attempts = ATTEMPTS.flatMap(
+        (records) => records.findLast((each) => log.includes(each)) ?? [],
+      )
+      const hasSucceeded = log.some(({ type }) => type === 'succeeded')
+      const dueAt = hasSucceeded ? NEXT_SCHEDULED_AT : SCHEDULED_AT
+      expect(readLog(log)).toMatchObject({ attempts, dueAt })
+    }),
+  )
+})
+
+test('the cleanup after a failure keeps the last success, in any order of the records', () => {
+  fc.assert(
+    fc.property(logs, (log) => {
+      const obsolete = selectObsolete(log, createRecord(4, 'failed'))
+      const kept = log.filter((record) => !obsolete.includes(record))
+      const successes = ATTEMPTS.flat().filter(({ type }) => type === 'succeeded')
+      expect(readLog(kept).lastSuccess).toBe(successes.findLast((each) => log.includes(each)))
+    }),
+  )
+})
