@@ -11,6 +11,8 @@
 import type { AcquireResult, Backend, Command } from '../../src/contract.ts'
 import { getBackoffMs } from '../../src/util/backoff.ts'
 import { getQueueName } from '../../src/util/command.ts'
+import type { Disruption } from '../harness/history/disruptions.ts'
+import { isDisrupted } from '../harness/history/disruptions.ts'
 import type { CaseCounter } from '../harness/history/exemptions.ts'
 import type { Event, History, Hold, Violation } from '../harness/history/history.ts'
 import { evidence, groupBy, requestKey } from '../harness/history/history.ts'
@@ -24,6 +26,8 @@ const ROUNDING_MS = 5
 const REPLAYED_AGE_MS = 4800
 /** Twice the client's delay before a replay. */
 const REPLAY_WITHIN_MS = 100
+/** A process notices a system suspend within this time after it has resumed. */
+const SUSPEND_NOTICE_MS = 1050
 
 /** Times are on the history's clock. */
 interface Call<C extends Command = Command> {
@@ -75,9 +79,9 @@ export class ClientDutyChecker {
 
   check(history: History, plan: Plan, cases: CaseCounter): Violation[] {
     const events = history.events.filter(({ process }) => process === this.#process)
-    // A process notices a system suspend only later.
-    const suspend = events.some((event) => event.kind === 'pause' && event.isSuspended)
-    if (cases.skips('client-duties', { suspend })) return []
+    const suspends = (history.pauses.get(this.#process) ?? [])
+      .filter(({ isSuspended }) => isSuspended)
+      .map(({ at, until }) => ({ from: at, until: until + SUSPEND_NOTICE_MS }))
     const releases = groupBy(
       this.#calls.filter((call): call is ReleaseCall => call.command.op === 'release'),
       ({ command }) => `${command.ref.name} ${command.ref.ownerToken}`,
@@ -90,8 +94,9 @@ export class ClientDutyChecker {
         // Later, the client may have been closed.
         at < plan.faultsUntilMs &&
         !cases.skips('release-replay', {
+          backpressure: hasLoad,
           // Only swarm plans always have room for a replay in the dispatcher's window.
-          backpressure: plan.features === undefined || hasLoad,
+          unobservable: plan.features === undefined,
           expiry: isInterrupted,
           outage: [...releases.values()].some((copies) =>
             mayDelayReplay(copies, at, this.#patienceMs),
@@ -100,8 +105,8 @@ export class ClientDutyChecker {
     )
     return [
       ...this.#checkSettled(history, plan, cases),
-      ...this.#checkDeadlines(history, events),
-      ...this.#checkReleaseOrder(history, copiesByHold),
+      ...this.#checkDeadlines(history, events, suspends, cases),
+      ...this.#checkReleaseOrder(history, copiesByHold, suspends, cases),
       ...[...copiesByHold].flatMap(([hold, copies]) =>
         checkRetry(hold, copies, { isInterrupted, hasLoad, closedAt: this.#closedAt }, cases),
       ),
@@ -116,8 +121,8 @@ export class ClientDutyChecker {
     // A simulated link is no real backend, and never reports a message that it has lost in silence.
     const checkedFrom = getServerName(plan) === 'memory' ? plan.faultsUntilMs : 0
     return this.#calls.flatMap(({ command, sentAt, settledAt }) => {
-      if (sentAt < checkedFrom || cases.skips('dropped-command', { crash }) || settledAt < Infinity)
-        return []
+      const unobservable = sentAt < checkedFrom
+      if (cases.skips('dropped-command', { crash, unobservable }) || settledAt < Infinity) return []
       const text = `the ${command.op} that ${this.#process} sent at ${sentAt.toFixed(2)} never settled`
       return { checker: 'dropped-command', text, events: [] }
     })
@@ -140,7 +145,12 @@ export class ClientDutyChecker {
     return copiesByHold
   }
 
-  #checkDeadlines({ holds }: History, events: readonly Event[]): Violation[] {
+  #checkDeadlines(
+    { holds }: History,
+    events: readonly Event[],
+    suspends: readonly Disruption[],
+    cases: CaseCounter,
+  ): Violation[] {
     const confirmations = this.#calls.flatMap(({ command, sentAt, settledAt, result }) => {
       const reply = result as AcquireResult | undefined
       if (reply?.status !== 'held') return []
@@ -152,23 +162,34 @@ export class ClientDutyChecker {
     return events.flatMap((event) => {
       if ((event.kind !== 'granted' && event.kind !== 'deadline') || event.until <= event.at)
         return []
-      const granted = holds.get(event.hold)?.granted
+      const { invoked, granted } = holds.get(event.hold) ?? {}
       if (!granted || granted.isDetached) return []
+      const suspend = isDisrupted(suspends, invoked?.at ?? 0, event.at)
+      if (cases.skips('late-deadline', { suspend })) return []
       const isCovered = byRequest
         .get(requestKey(granted))
         ?.some(({ settledAt, until }) => settledAt <= event.at && until >= event.until)
       if (isCovered) return []
       // If a data loss has repeated a fencing token, the history may confuse the two leases.
       const grants = [...holds.values()].flatMap((hold) => hold.granted ?? [])
-      if (grants.filter((other) => requestKey(other) === requestKey(granted)).length > 1) return []
+      const unobservable =
+        grants.filter((other) => requestKey(other) === requestKey(granted)).length > 1
+      if (cases.excuses('late-deadline', { unobservable })) return []
       const text = `${event.hold} relies on its lease for longer than any reply has promised`
       return { checker: 'late-deadline', text, events: [event] }
     })
   }
 
-  #checkReleaseOrder({ holds }: History, copiesByHold: Map<Hold, ReleaseCall[]>): Violation[] {
+  #checkReleaseOrder(
+    { holds }: History,
+    copiesByHold: Map<Hold, ReleaseCall[]>,
+    suspends: readonly Disruption[],
+    cases: CaseCounter,
+  ): Violation[] {
     return this.#calls.flatMap(({ command, sentAt }) => {
       if (command.op !== 'acquire' || command.request.blocking) return []
+      const suspend = isDisrupted(suspends, sentAt - this.#patienceMs, sentAt)
+      if (cases.skips('release-order', { suspend })) return []
       const { name, metadata } = command.request
       return [...copiesByHold].flatMap(([hold, [release]]) => {
         if (release?.command.ref.name !== name || release.settledAt <= sentAt) return []

@@ -124,14 +124,14 @@ export class OccurrenceChecker {
 
   /** Each trigger causes at most one run, unless two replicas had the lock at the same time. */
   #checkTriggeredRuns({ forceReleases, dataLosses }: History, cases: CaseCounter): void {
-    const hasDataLoss = dataLosses.some(({ name }) => name === LOCK_QUEUE)
+    const lostAt = dataLosses.find(({ name }) => name === LOCK_QUEUE)?.at ?? Infinity
     const triggers = this.#listCalls('trigger-job')
     const surplus = this.#runs
       .filter(
-        ({ isTriggered, request }) =>
+        ({ isTriggered, request, from }) =>
           isTriggered &&
           !cases.skips('job-repeat', {
-            'split-brain': hasDataLoss,
+            'split-brain': lostAt <= from,
             'job-force-release': forceReleases.has(request),
           }),
       )

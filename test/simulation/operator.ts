@@ -1,11 +1,14 @@
 /** Calls `locks.admin` over a process's faulty connections, and checks what the calls report. */
 import type { QueueKind } from '../../src/core/request/options.ts'
 import type { Locks } from '../../src/locks.ts'
+import type { ProcessFaults } from '../harness/history/checkers/liveness.ts'
+import { isDisrupted } from '../harness/history/disruptions.ts'
 import type { CaseCounter } from '../harness/history/exemptions.ts'
 import type { History, Recorder, Violation } from '../harness/history/history.ts'
 import { requestKey } from '../harness/history/history.ts'
 import type { FaultEffects } from './fault-effects.ts'
 import type { Operation, Plan, TaskPlan } from './plan.ts'
+import { getHealedAt } from './plan.ts'
 import type { Random } from './random.ts'
 
 const OUTAGE_CODES = new Set(['UNAVAILABLE', 'NOT_REPLICATED', 'CLOSED'])
@@ -13,9 +16,11 @@ const OUTAGE_CODES = new Set(['UNAVAILABLE', 'NOT_REPLICATED', 'CLOSED'])
 /** Times are on the history's clock. */
 export interface OperatorCall {
   readonly operation: Operation
+  readonly process: string
   readonly calledAt: number
   /** `Infinity` if the call has failed or never returned. It may then take effect at any time. */
   confirmedAt: number
+  failedAt?: number
   errorCode?: string
   /** The `requestKey` of a request that has ended, according to the result. */
   endedRequest?: string | undefined
@@ -41,7 +46,12 @@ export class Operator {
 
   /** Applies an operation to the lock or the job of `task`. Never rejects. */
   async run(operation: Operation, task: TaskPlan, caller: Caller): Promise<void> {
-    const call: OperatorCall = { operation, calledAt: this.#now(), confirmedAt: Infinity }
+    const call: OperatorCall = {
+      operation,
+      process: caller.process,
+      calledAt: this.#now(),
+      confirmedAt: Infinity,
+    }
     this.calls.push(call)
     this.#recorder.record(caller.process, { kind: 'fault', description: operation })
     const { admin } = caller.locks
@@ -55,24 +65,43 @@ export class Operator {
       if (operation !== 'monitor' && (call.endedRequest || operation.endsWith('-job')))
         this.#effects.record(operation)
     } catch (error) {
+      call.failedAt = this.#now()
       call.errorCode = (error as { code?: string }).code ?? String(error)
     }
   }
 
   check(
     { events, intervals, dataLosses }: History,
-    { faultsUntilMs }: Plan,
+    plan: Plan,
+    getFaults: (process: string) => ProcessFaults,
     cases: CaseCounter,
   ): Violation[] {
     const violations: Violation[] = []
-    for (const { operation, calledAt, confirmedAt, errorCode, endedRequest } of this.calls) {
+    const healedAt = getHealedAt(plan)
+    for (const call of this.calls) {
+      const { operation, process, calledAt, confirmedAt, failedAt, errorCode, endedRequest } = call
       const report = (problem: string): void => {
         const text = `the ${operation} at ${calledAt.toFixed(2)} ${problem}`
         violations.push({ checker: 'operator', text, events: [] })
       }
-      const unresponsive = faultsUntilMs > 0 && OUTAGE_CODES.has(errorCode ?? '')
+      // Until the recovery, a call may find an idle connection that an earlier fault has broken.
+      const exposedFrom = calledAt <= healedAt ? 0 : calledAt
+      const unresponsive =
+        plan.faultsUntilMs > 0 &&
+        OUTAGE_CODES.has(errorCode ?? '') &&
+        isDisrupted(getFaults(process).disruptions, exposedFrom, failedAt ?? Infinity)
       // A data loss ends a request without the knowledge of its holder.
-      const isLost = endedRequest !== undefined && dataLosses.some(({ at }) => at <= confirmedAt)
+      const isLost = dataLosses.some(
+        ({ name, at, until }) =>
+          at <= confirmedAt &&
+          events.some(
+            (event) =>
+              event.kind === 'enqueued' &&
+              event.name === name &&
+              event.at <= until &&
+              requestKey(event) === endedRequest,
+          ),
+      )
       if (cases.skips('operator', { unresponsive, 'data-loss': isLost })) continue
       if (errorCode && errorCode !== 'JOB_NOT_FOUND') report(`failed with ${errorCode}`)
       if (!endedRequest) continue

@@ -7,7 +7,7 @@
  */
 import type { Disruption } from '../disruptions.ts'
 import { getDueAt, isDisrupted } from '../disruptions.ts'
-import type { CaseCounter } from '../exemptions.ts'
+import type { CaseCounter, Reasons } from '../exemptions.ts'
 import type { Enqueued, Event, History, Hold, ServerGranted, Violation } from '../history.ts'
 import { evidence, groupBy, requestKey } from '../history.ts'
 
@@ -56,6 +56,26 @@ export function liveness(
   return new LivenessChecker(history, options, cases).check()
 }
 
+/** Returns why a grant of the server is not timed, if no caller is known to have received it. */
+export function explainUnmatchedGrant(
+  { holds, crashes, forceReleases }: History,
+  grant: ServerGranted,
+): Reasons {
+  const hold = holds.get(grant.hold ?? '')
+  return {
+    'force-release': forceReleases.has(requestKey(grant)),
+    'lost-place': hold?.granted && hold.granted.fencingToken > grant.fencingToken,
+    crash: hold && !hold.granted && !hold.failed && crashes.has(hold.process),
+    // The caller has given up, or the request has no hold.
+    unobservable: true,
+  }
+}
+
+/** Whether callers wait in this queue, unlike in a job's log or in the queue of a health check. */
+export function isLockQueue(name: string): boolean {
+  return /^(?:lock|semaphore|election):/.test(name)
+}
+
 class LivenessChecker {
   readonly #history: History
   readonly #options: LivenessOptions
@@ -85,7 +105,12 @@ class LivenessChecker {
     for (const event of events) {
       if (event.kind !== 'server-granted' && event.kind !== 'enqueued') continue
       const hold = holds.get(event.hold ?? '')
-      if (!hold) continue
+      if (!hold) {
+        // The requests of jobs, candidates and multi-locks have no hold.
+        const check = event.kind === 'enqueued' ? 'liveness/release' : 'liveness/grant'
+        if (isLockQueue(event.name)) this.#cases.skips(check, { unobservable: true })
+        continue
+      }
       if (event.kind === 'server-granted') this.#checkGrantNotice(hold, event)
       else this.#checkRemoval(hold, event, removals.get(requestKey(event))?.[0]?.at ?? Infinity)
     }
@@ -143,7 +168,10 @@ class LivenessChecker {
   }
 
   #checkGrantNotice(hold: Hold, grant: ServerGranted): void {
-    if (hold.granted?.fencingToken !== grant.fencingToken) return
+    if (hold.granted?.fencingToken !== grant.fencingToken) {
+      this.#cases.skips('liveness/grant', explainUnmatchedGrant(this.#history, grant))
+      return
+    }
     const { grantNoticeMs } = this.#options
     const disruptions = grant.at > this.#healedAt ? [] : this.#getFaults(hold).disruptions
     const limit = getDueAt(disruptions, grant.at, grantNoticeMs)
