@@ -31,18 +31,10 @@ const MAX_CLOCK_TOLERANCE_MS = 1000
 const MAX_CLOCK_TOLERANCE_FRACTION = 1 / 10
 /** A read is late if it takes this much longer than the previous one. */
 const MAX_READ_DELAY_MS = CAS_CLAIM_TIMEOUT_MS / 4
-/**
- * The oldest read on which a write may rest. During a longer pause, another client can create a
- * missing document, and the store can delete it again. The write would then succeed with a fencing
- * token from before the pause (the ABA problem).
- */
-const MAX_READ_AGE_MS = RETENTION_MS / 2
 
 /** What the last read has shown about the store and its other clients. */
 interface LastRead {
   readonly sentAt: number
-  /** The same by the wall clock, which also runs during a system suspend. */
-  readonly clientWallMs: number
   readonly roundTripMs: number
   /** The store's clock at some moment during the read. */
   readonly storeTimeMs: number
@@ -54,7 +46,6 @@ interface LastRead {
 
 const NEVER_READ: LastRead = {
   sentAt: -Infinity,
-  clientWallMs: -Infinity,
   roundTripMs: 0,
   storeTimeMs: 0,
   isLate: false,
@@ -144,7 +135,6 @@ export class DocumentCache {
     this.#isSuspect = false
     this.#lastRead = {
       sentAt,
-      clientWallMs,
       roundTripMs,
       storeTimeMs: nowMs,
       isLate: roundTripMs > this.#lastRead.roundTripMs + MAX_READ_DELAY_MS,
@@ -230,13 +220,20 @@ export class DocumentCache {
   /**
    * Writes a working copy back with compare-and-swap.
    *
-   * @returns `false` after a write conflict, if the last read is too old, or if the write was based
-   *   on an estimate of the store's clock and the store rejected it as past `deadlineAt`.
+   * @returns `false` after a write conflict, if the document had to be created first, or if the
+   *   write was based on an estimate of the store's clock and was rejected as past `deadlineAt`.
    */
   async write(copy: WorkingCopy, schedule: WriteSchedule): Promise<boolean> {
     const { store, runtime, requests } = this.#options
-    if (runtime.wallMs() - this.#lastRead.clientWallMs > MAX_READ_AGE_MS) return false
     const { stored, ttlMs } = toStoredQueue(copy, schedule)
+    // While this process is paused, others can use the lock, and the store can delete its document
+    // again (the ABA problem). The insert would then succeed with an old fencing token. A lease that
+    // could outlast all this is therefore written only to a document that has a version.
+    if (copy.version === '' && ttlMs > RETENTION_MS) {
+      await this.write(createWorkingCopy(copy), schedule)
+      this.#isSuspect = true
+      return false
+    }
     const version = runtime.token()
     const request = {
       name: this.#name,

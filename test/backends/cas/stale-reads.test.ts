@@ -182,20 +182,19 @@ test('the release of a force-released lease returns false, despite a cached docu
   expect(await fixture.release(first, request)).toBe(false)
 })
 
-test('a client that was paused for days after its read issues no old fencing token', async () => {
+test('a client that was paused for days in its first write issues no old fencing token', async () => {
   const fixture = new StoreFixture()
   const signals = new EventEmitter()
-  const [hasRead, resumed] = [once(signals, 'read'), once(signals, 'resume')]
+  const [isWriting, resumed] = [once(signals, 'write'), once(signals, 'resume')]
   const paused = fixture.createBackend({}, (store) => ({
-    async read(name) {
-      const document = await store.read(name)
-      signals.emit('read')
+    async compareAndSet(request) {
+      signals.emit('write')
       await resumed
-      return document
+      return store.compareAndSet(request)
     },
   }))
   const acquiring = bindCommands(paused).acquire(fixture.createRequest({ ttlMs: 7 * DAY_MS }))
-  await fixture.runUntilSettled(hasRead)
+  await fixture.runUntilSettled(isWriting)
   await fixture.time.advance(1000)
   const earlier = (await fixture.acquire(fixture.createBackend())) as HeldResult
 
