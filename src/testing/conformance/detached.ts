@@ -79,7 +79,10 @@ export const detachedTests: TestCases = {
       racer.execute([{ op: 'renew', ref, ttlMs: (index === 1 ? 10 : 1) * harness.ttlMs }]),
     )
     const renewing = harness.awaitAll(renewals, (replies) => {
-      for (const reply of replies) assert.equal(assertHeld(reply).fencingToken, holder.fencingToken)
+      const isSameHolder = replies.every(
+        (each) => assertHeld(each).fencingToken === holder.fencingToken,
+      )
+      assert.ok(isSameHolder, 'the fencing token of a request must not change')
     })
     await harness.runUntilSettled(renewing)
     assertHeld(await harness.renew(holder, harness.ttlMs / 2))
