@@ -149,7 +149,8 @@ function withHibernation(plan: Plan, factor: number): Plan {
   const tasks = listLaneTasks(plan)
   const workMs = tasks.reduce(
     (sum, task) => sum + task.gapMs + task.holdMs + (task.schedulesForMs ?? 0) + 8 * task.ttlMs,
-    0,
+    // An idle client's timer ticks until the next renewal of its last waiter would have been due.
+    Math.max(...plan.processes.map(({ waiterTtlMs }) => waiterTtlMs)),
   )
   // A pause does not count toward a `wait`.
   const restoreWait = (task: TaskPlan): TaskPlan => ({

@@ -102,11 +102,24 @@ class LivenessChecker {
       events.filter((event) => event.kind === 'removed' || event.kind === 'retained'),
       requestKey,
     )
+    const requests = groupBy(
+      events.filter((event) => event.kind === 'enqueued'),
+      requestKey,
+    )
+    const releasedHolds = groupBy(
+      [...holds.values()].filter(({ granted, releaseResult }) => granted && releaseResult),
+      ({ granted }) => requestKey(granted!),
+    )
+    /** Matches the request of a multi-lock, unless a data loss has repeated its fencing token. */
+    const findByToken = (key: string): Hold | undefined =>
+      requests.get(key)?.length === 1 ? releasedHolds.get(key)?.[0] : undefined
     for (const event of events) {
       if (event.kind !== 'server-granted' && event.kind !== 'enqueued') continue
-      const hold = holds.get(event.hold ?? '')
+      const hold =
+        holds.get(event.hold ?? '') ??
+        (event.kind === 'enqueued' ? findByToken(requestKey(event)) : undefined)
       if (!hold) {
-        // The requests of jobs, candidates and multi-locks have no hold.
+        // The requests of jobs, candidates and multi-locks have no label.
         const check = event.kind === 'enqueued' ? 'liveness/release' : 'liveness/grant'
         if (isLockQueue(event.name)) this.#cases.skips(check, { unobservable: true })
         continue
@@ -191,15 +204,17 @@ class LivenessChecker {
     // A hold may have several requests. A release ends the granted one; a cancellation ends all.
     if (granted && granted.fencingToken !== request.fencingToken) return
     // The process that releases a detached lease may first have to replace an idle, dead
-    // connection.
-    const release = granted?.isDetached ? releaseResult : hold.released
+    // connection. A multi-lock is released only when the work under all of its names is done.
+    const isMultiLock = request.hold === undefined
+    const release = granted?.isDetached || isMultiLock ? releaseResult : hold.released
     const done = granted ? release : hold.failed
     if (!invoked || !done) return
     const { releaseMs } = this.#options
     const { disruptions, drainedAt, closedAt = Infinity } = this.#getFaults(done)
     const doneAt = Math.max(done.at, request.at)
     // A waiter or a lost lease may have given up its request before the caller was done.
-    const sentAt = granted ? Math.min(done.at, hold.lost?.at ?? Infinity) : invoked.at
+    const releasedAt = isMultiLock ? hold.released!.at : done.at
+    const sentAt = granted ? Math.min(releasedAt, hold.lost?.at ?? Infinity) : invoked.at
     const isDelayed =
       invoked.at < this.#healedAt &&
       sentAt < drainedAt &&
