@@ -2,6 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { beforeEach } from 'vitest'
 import { findServer, hasProgram, versionOf } from '../../../tools/servers.mjs'
+import { killChildren } from '../processes/kill-on-exit.ts'
 import { closeAfterFile } from './cleanup.ts'
 
 const SERVERS = {
@@ -43,6 +44,7 @@ export async function startOrSkipFile<T extends { end(): unknown }>(
     return closeAfterFile(await (IS_OPTIONAL ? Promise.race([start(), timeOut(program)]) : start()))
   } catch (error) {
     if (!IS_OPTIONAL) throw error
+    killChildren()
     return skipFile(`it cannot start: ${(error as Error).message.trim().replaceAll('\n', ' ')}`)
   }
 }

@@ -2,12 +2,15 @@
 import type { ChildProcess } from 'node:child_process'
 
 const running = new Map<ChildProcess, NodeJS.Signals>()
-process.once('exit', () => {
-  for (const [child, signal] of running) child.kill(signal)
-})
+process.once('exit', killChildren)
 
 /** Sends `signal` to `child` when this process exits. */
 export function killOnExit(child: ChildProcess, signal: NodeJS.Signals = 'SIGKILL'): void {
   running.set(child, signal)
   child.once('exit', () => running.delete(child))
+}
+
+/** Kills all registered children now. A child that hangs would keep this process from exiting. */
+export function killChildren(): void {
+  for (const [child, signal] of running) child.kill(signal)
 }
