@@ -67,10 +67,17 @@ const SHAPES = {
     holdMs: task.ttlMs * random.between(0, 0.5),
   }),
   // Each multi-lock stands for several callers.
-  'wide-multi-locks': (task, { random, size }, index) => {
+  'wide-multi-locks': (task, { random, size, roundTripMs }, index) => {
     if (index % 10 > 0) return []
     const names = Array.from({ length: random.integer(2, 20) }, () => `n${random.integer(1, size)}`)
-    return { ...task, names: [...new Set(names), `own${index}`] }
+    // A shorter lease can expire on a healthy store, and the multi-lock would start over each time.
+    const ttlMs = Math.max(task.ttlMs, Math.ceil(30 * roundTripMs))
+    return {
+      ...task,
+      ttlMs,
+      marginMs: (task.marginMs * ttlMs) / task.ttlMs,
+      names: [...new Set(names), `own${index}`],
+    }
   },
 } satisfies Record<string, (task: TaskPlan, crowd: Crowd, index: number) => TaskPlan | []>
 
@@ -115,10 +122,18 @@ function withCrowd(plan: Plan, random: Random, { min, max }: typeof LARGE_CROWDS
     const bursts = [{ afterMs, tasks: tasksByClient.get(client) ?? [] }]
     return { ...client, bursts, maxInFlight: undefined, waiterSlotsPerName: undefined }
   })
-  const hasLoad = [...tasksByClient.values()].some(
-    (own) => own.flatMap(({ name, names }) => names ?? name).length > MAX_UNLOADED_CALLERS,
+  const maxCalls = Math.max(
+    0,
+    ...[...tasksByClient.values()].map(
+      (own) => own.flatMap(({ name, names }) => names ?? name).length,
+    ),
   )
-  return { ...plan, processes, hasLoad, crowd: `${shape} of ${crowd.size}` }
+  const hasLoad = maxCalls > MAX_UNLOADED_CALLERS
+  let { allowance } = plan
+  // A client of etcd starts one watch per round trip, so that of a waiter may follow all others.
+  if (server.kind === 'etcd' && allowance.wakeupMs !== undefined)
+    allowance = { ...allowance, wakeupMs: allowance.wakeupMs + maxCalls * crowd.roundTripMs }
+  return { ...plan, allowance, processes, hasLoad, crowd: `${shape} of ${crowd.size}` }
 }
 
 function generateTasks({ processes }: Plan, { random, size, roundTripMs }: Crowd): TaskPlan[] {
