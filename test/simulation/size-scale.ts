@@ -130,8 +130,8 @@ function withCrowd(plan: Plan, random: Random, { min, max }: typeof LARGE_CROWDS
   )
   const hasLoad = maxCalls > MAX_UNLOADED_CALLERS
   let { allowance } = plan
-  // A client of etcd starts one watch per round trip, so that of a waiter may follow all others.
-  if (server.kind === 'etcd' && allowance.wakeupMs !== undefined)
+  // Behind a proxy, watches start one per round trip, so that of a waiter may follow all others.
+  if (server.kind === 'etcd' && server.isProxied && allowance.wakeupMs !== undefined)
     allowance = { ...allowance, wakeupMs: allowance.wakeupMs + maxCalls * crowd.roundTripMs }
   return { ...plan, allowance, processes, hasLoad, crowd: `${shape} of ${crowd.size}` }
 }
