@@ -33,7 +33,7 @@ export function checkFlowControl(
       return !cases.skips(
         check,
         invoked.at > healedAt
-          ? {}
+          ? { 'broken-connection': isDisrupted(getFaults(process).resets, invoked.at, until) }
           : {
               'broken-connection': isDisrupted(getFaults(process).disruptions, 0, until),
               'data-loss': history.dataLosses.some(precedes),

@@ -15,7 +15,8 @@ export const EXEMPTIONS = {
   crash: 'the holder crashes, is killed, or calls `process.exit()` | within the `ttl`',
   close: 'If `close()` has to give up on a function or on a release, that lease is left to expire.',
   'lost-release': 'A crash or failover can also lose a release',
-  'broken-connection': 'The calls of one client keep their order, unless a connection breaks.',
+  'broken-connection':
+    'The calls of one client keep their order, unless a connection breaks or Redis has lost its script cache.',
   backpressure:
     "A client limits how many commands it has in flight, adapts that limit to the server's latency, and queues the remaining commands.",
   'slow-server': 'if the server is too slow even for the renewals, leases are lost.',
