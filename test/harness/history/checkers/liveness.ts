@@ -169,9 +169,9 @@ class LivenessChecker {
     const { requestMs = 0, minLeaseMs = Infinity } = this.#options
     const waitedMs = outcome.at - invokedAt
     const isUnavailable = hold.failed?.code === 'UNAVAILABLE'
-    const hasFault =
-      invokedAt <= this.#healedAt &&
-      isDisrupted(this.#getFaults(hold).disruptions, invokedAt, outcome.at)
+    const { disruptions, resets } = this.#getFaults(hold)
+    const faults = invokedAt <= this.#healedAt ? disruptions : resets
+    const hasFault = isDisrupted(faults, invokedAt, outcome.at)
     const isSkipped = this.#cases.skips('liveness/available', {
       unresponsive: hasFault || (isUnavailable && waitedMs < requestMs),
       'slow-grant': !hold.invoked?.waits && waitedMs >= minLeaseMs,
