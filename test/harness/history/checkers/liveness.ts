@@ -172,8 +172,14 @@ class LivenessChecker {
     const { disruptions, resets } = this.#getFaults(hold)
     const faults = invokedAt <= this.#healedAt ? disruptions : resets
     const hasFault = isDisrupted(faults, invokedAt, outcome.at)
+    // A new client must connect before its first request.
+    const isConnected = (): boolean =>
+      this.#history.events.some(
+        ({ kind, process, at }) =>
+          kind === 'granted' && process === hold.process && at <= invokedAt,
+      )
     const isSkipped = this.#cases.skips('liveness/available', {
-      unresponsive: hasFault || (isUnavailable && waitedMs < requestMs),
+      unresponsive: hasFault || (isUnavailable && waitedMs < (isConnected() ? 1 : 2) * requestMs),
       'slow-grant': !hold.invoked?.waits && waitedMs >= minLeaseMs,
     })
     if (isUnavailable && !isSkipped)
