@@ -17,7 +17,7 @@ export interface Outcome {
   readonly versions?: readonly string[]
   readonly passedTests?: number
   readonly failures?: readonly string[]
-  /** The failures of conformance cases that were then repeated with a longer lease. */
+  /** The conformance cases that were restarted after a timeout under lag. */
   readonly retries?: readonly string[]
 }
 

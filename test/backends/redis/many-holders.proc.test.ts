@@ -35,8 +35,9 @@ async function openQueue(capacity: number) {
     const expected = reference.apply(command, now, 'client') as AcquireResult
     const result = (await executeSingle(backend, command)) as AcquireResult
     if (result.status === 'waiting' && expected.status === 'waiting') {
-      // An early roll call renews a waiter sooner, and makes it poll sooner.
-      expect({ ...result, ttlMs: 0, retryAfterMs: 0 }).toEqual({
+      // An early roll call renews a waiter sooner, and makes it poll sooner. The reference has
+      // no `predecessor`, which early-claim.proc.test.ts checks.
+      expect({ ...result, ttlMs: 0, retryAfterMs: 0, predecessor: undefined }).toEqual({
         ...expected,
         ttlMs: 0,
         retryAfterMs: 0,
