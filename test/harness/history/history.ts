@@ -54,6 +54,8 @@ export interface Granted extends HoldEvent {
   readonly capacity: number
   /** The requested TTL, if known. No deadline is further away than this. */
   readonly ttlMs?: number
+  /** The TTL of the grant itself, which is less than `ttlMs` if a later `renew` asks for more. */
+  readonly initialTtlMs?: number
   /**
    * The expected lifetime from the grant, if known, before subtracting one round trip: the TTL
    * minus the margin, or `maxHold`.
