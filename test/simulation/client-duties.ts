@@ -89,6 +89,9 @@ export class ClientDutyChecker {
     const copiesByHold = this.#matchHolds(history, [...releases.values()])
     const { hasLoad = false } = plan
     const isInterrupted = events.some(isInterruption)
+    // A small batch also waits for the earlier batches of its own replay.
+    const hasSmallBatches = plan.knobs?.some(({ file }) => file.endsWith('release-replayer.ts'))
+    const offsetsMs = hasSmallBatches ? [0, REPLAY_WITHIN_MS] : [0]
     const failoverTimes = this.#failoverTimes.filter(
       (at) =>
         // Later, the client may have been closed.
@@ -99,7 +102,7 @@ export class ClientDutyChecker {
           unobservable: plan.features === undefined,
           expiry: isInterrupted,
           outage: [...releases.values()].some((copies) =>
-            mayDelayReplay(copies, at, this.#patienceMs),
+            offsetsMs.some((offsetMs) => mayDelayReplay(copies, at + offsetMs, this.#patienceMs)),
           ),
         }),
     )
