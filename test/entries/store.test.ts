@@ -79,8 +79,8 @@ test("createConnect takes the store's URLs, and names the store's module in erro
 test("a write's deleteAt is a day after its ttlMs, by the store's clock", async () => {
   const nowMs = Date.UTC(2040, 0)
   const compareAndSet = vi.fn<entryPoint.Store['compareAndSet']>(async () => true)
-  const read = async () => ({ version: '', value: '', nowMs })
+  const read = async () => ({ version: '', value: '', ...compareAndSet.mock.lastCall?.[0], nowMs })
   const locks = closeAfterTest(connect({ kind: 'kv', read, compareAndSet }))
   await locks.acquire('a', { detached: true, ttl: '30d' })
-  expect(compareAndSet.mock.calls[0]?.[0].deleteAt).toBe(nowMs + 31 * 86_400_000)
+  expect(compareAndSet.mock.lastCall?.[0].deleteAt).toBe(nowMs + 31 * 86_400_000)
 })
