@@ -151,10 +151,25 @@ export class ReplyChecker {
       if (this.#cases.skips('stuck', { outage })) continue
       const answered = this.#calls.filter((other) => other.process === process && other.result)
       const noticedAt = answered.find((other) => other.sentAt > electedAt)?.settledAt ?? Infinity
-      const pendingMs = Math.round(settledAt - noticedAt)
+      const pendingMs = Math.round(settledAt - Math.max(noticedAt, this.#findTurn(call)))
       if (pendingMs > limitMs)
         this.#report('stuck', call, `was pending ${pendingMs} ms after a reply of the new leader`)
     }
+  }
+
+  /** A client sends its `acquire` commands for one name in turn, and each is checked by itself. */
+  #findTurn(call: Call): number {
+    if (call.command.op !== 'acquire') return call.sentAt
+    const previous = this.#calls
+      .slice(0, this.#calls.indexOf(call))
+      .findLast(
+        ({ process, command, sentAt }) =>
+          process === call.process &&
+          command.op === 'acquire' &&
+          getQueueName(command) === getQueueName(call.command) &&
+          sentAt <= call.sentAt,
+      )
+    return previous?.settledAt ?? call.sentAt
   }
 
   #report(checker: string, { process, command, sentAt }: Call, problem: string): void {
