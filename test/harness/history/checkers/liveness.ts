@@ -230,7 +230,17 @@ class LivenessChecker {
     const startedAt = isDelayed ? Math.max(doneAt, confirmedAt) : doneAt
     const retriedAt = getDueAt(disruptions, doneAt, releaseMs)
     const heldUntil = hold.lost ? 0 : ((hold.deadlines.at(-1) ?? granted)?.until ?? 0)
-    const isRetried = retriedAt < heldUntil && !granted?.isDetached
+    // A client takes a jump forward for a suspend, during which its request may have expired.
+    const hasJumped = (): boolean =>
+      this.#history.events.some(
+        (event) =>
+          event.kind === 'fault' &&
+          event.process === done.process &&
+          /^wall clock jumps by \d/.test(event.description) &&
+          event.at >= invoked.at &&
+          event.at <= retriedAt,
+      )
+    const isRetried = retriedAt < heldUntil && !granted?.isDetached && !(isDelayed && hasJumped())
     const limit = Math.min(startedAt + releaseMs, isRetried ? retriedAt : Infinity)
     const isSkipped = this.#cases.skips('liveness/release', {
       expiry: limit === Infinity,
