@@ -37,6 +37,8 @@ export interface LivenessOptions {
    * The fault-free round-trip limit. An acquisition that waited less may get no reply. Default 0.
    */
   readonly requestMs?: number
+  /** The time that a new client needs to connect, before its first request. */
+  readonly connectMs?: number
   /** How much of a lease may have elapsed when a fault-free grant reaches user code. Default 0. */
   readonly elapsedMs?: number
   /** The shortest lease. A call with `wait: 0` fails if its grant takes longer. Default: no limit. */
@@ -166,20 +168,20 @@ class LivenessChecker {
   #checkAvailability(hold: Hold, invokedAt: number): void {
     const outcome = hold.granted ?? hold.failed
     if (!outcome) return
-    const { requestMs = 0, minLeaseMs = Infinity } = this.#options
+    const { requestMs = 0, connectMs = 0, minLeaseMs = Infinity } = this.#options
     const waitedMs = outcome.at - invokedAt
     const isUnavailable = hold.failed?.code === 'UNAVAILABLE'
     const { disruptions, resets } = this.#getFaults(hold)
     const faults = invokedAt <= this.#healedAt ? disruptions : resets
     const hasFault = isDisrupted(faults, invokedAt, outcome.at)
-    // A new client must connect before its first request.
     const isConnected = (): boolean =>
       this.#history.events.some(
         ({ kind, process, at }) =>
           kind === 'granted' && process === hold.process && at <= invokedAt,
       )
     const isSkipped = this.#cases.skips('liveness/available', {
-      unresponsive: hasFault || (isUnavailable && waitedMs < (isConnected() ? 1 : 2) * requestMs),
+      unresponsive:
+        hasFault || (isUnavailable && waitedMs < requestMs + (isConnected() ? 0 : connectMs)),
       'slow-grant': !hold.invoked?.waits && waitedMs >= minLeaseMs,
     })
     if (isUnavailable && !isSkipped)
