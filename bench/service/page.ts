@@ -80,9 +80,14 @@ function formatTable(results: readonly ServiceResult[], workload: Workload): str
     ])
   const sweeps = results.map((result) => result.sweeps[workload])
   // Servers that got the same arrivals share the row of the perfect lock.
-  const perfectRows = new Set(
-    sweeps.map(({ perfect }) => formatSeries(`*${PERFECT_LOCK}*`, perfect)),
+  const byArrivals = Map.groupBy(results, (result) =>
+    formatSeries('', result.sweeps[workload].perfect),
   )
+  const perfectRows = [...byArrivals.values()].map((same) => {
+    const servers = same.map(({ group }) => TITLES[group]).join(', ')
+    const label = `*${PERFECT_LOCK}*${byArrivals.size > 1 ? `<br>for ${servers}` : ''}`
+    return formatSeries(label, same[0]!.sweeps[workload].perfect)
+  })
   const rows = sweeps.flatMap(({ libraries }) =>
     libraries.map(({ name, points }, index) => formatSeries(formatName(name, index), points)),
   )
@@ -98,7 +103,8 @@ function formatPoint(point: Point | undefined): string {
   return isSaturated(point) ? `${cell}<br>**saturated**` : cell
 }
 
-function formatSustained({ points }: Series): string {
+/** The highest load on one name that a library sustains, in calls per second. */
+export function formatSustained({ points }: Series): string {
   const { loads } = WORKLOADS['one-name']
   const load = findSustained(points)?.load
   if (load === undefined) return `under ${loads[0]}`

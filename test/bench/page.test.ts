@@ -1,16 +1,22 @@
 /** The published docs/benchmarks.md. */
 import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
+import type { GrowthResult } from '../../bench/growth/results.ts'
 import { formatContentionTable } from '../../bench/lib/contention-page.ts'
 import type { ContentionResult } from '../../bench/lib/contention-result.ts'
 import { formatCell } from '../../bench/lib/page.ts'
-import { formatServiceSections, formatSustainedLoads } from '../../bench/service/page.ts'
+import {
+  formatServiceSections,
+  formatSustained,
+  formatSustainedLoads,
+} from '../../bench/service/page.ts'
 import { drawRedisPlot, drawServicePlot } from '../../bench/service/plot.ts'
 import type { ServiceResult } from '../../bench/service/results.ts'
 import { readSection } from '../../tools/docs/pages.ts'
 
 const page = readFileSync('docs/benchmarks.md', 'utf8')
 const results = JSON.parse(readFileSync('bench/contention.json', 'utf8')) as ContentionResult[]
+const service = JSON.parse(readFileSync('bench/service.json', 'utf8')) as ServiceResult[]
 
 function parseNumber(text: string): number {
   return Number.parseFloat(text.replaceAll(',', ''))
@@ -43,7 +49,6 @@ test("each ratio is the number before it, divided by holdfast's number in that c
 
 test('the tables and the plots show the published results', () => {
   expect(page).toContain(formatContentionTable(results))
-  const service = JSON.parse(readFileSync('bench/service.json', 'utf8')) as ServiceResult[]
   expect(page).toContain(formatServiceSections(service))
   expect(readFileSync('docs/capacity.md', 'utf8')).toContain(formatSustainedLoads(service))
   expect(readFileSync('docs/images/service-redis.svg', 'utf8')).toBe(drawRedisPlot(service))
@@ -55,7 +60,7 @@ test('the tables and the plots show the published results', () => {
 
 test.each([
   ['Calls on one name', 3],
-  ['Calls on one name', 5],
+  ['Calls on 1,000 names', 3],
   ['Throughput and wait time under contention', 1],
   ['Uncontended latency and throughput', 1],
 ])("the README's table has the numbers of '%s', column %i", (title, column) => {
@@ -66,6 +71,26 @@ test.each([
     return row.split(' | ')[column]!.replace(/ \(.*|<br>.*/, '')
   })
   expect(readFileSync('README.md', 'utf8')).toContain(`| ${cells.join(' | ')} |`)
+})
+
+test("the README's table has the sustained loads", () => {
+  const libraries = service.flatMap(({ sweeps }) => sweeps['one-name'].libraries)
+  const cells = ['redis:', 'redlock 5', 'redis-semaphore', 'postgres:', 'pg_advisory_lock'].map(
+    (lock) => formatSustained(libraries.find(({ name }) => name.includes(lock))!),
+  )
+  expect(readFileSync('README.md', 'utf8')).toContain(`| ${cells.join(' | ')} |`)
+})
+
+test("the README's table has the goodput at 12 times the capacity", () => {
+  const growth = JSON.parse(readFileSync('bench/growth.json', 'utf8')) as GrowthResult[]
+  const getRate = (server: string, line: string): number => {
+    const { capacity, series } = growth.find(({ group }) => group === server)!.goodput!
+    const { points } = series.find(({ name }) => name === line)!
+    return Math.round((capacity * points.find(({ load }) => load === 12)!.goodputPercent) / 100)
+  }
+  expect(readFileSync('README.md', 'utf8')).toContain(
+    `| ${getRate('redis', '`wait`')} | not measured | ${getRate('redis', 'redis-semaphore')} | ${getRate('postgres', '`wait`')} |`,
+  )
 })
 
 test('each published result of the contention benchmark has at least three rounds', () => {
