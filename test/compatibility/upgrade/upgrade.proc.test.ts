@@ -202,7 +202,7 @@ function alternateVersions(versions: readonly Backend[]): Backend {
   let turn = 0
   const nextBackend = (): Backend => versions[(turn += 1) % versions.length]!
   return {
-    kind: 'two versions',
+    kind: versions[0]!.kind,
     execute(commands) {
       const [first] = commands as readonly Command[]
       const ownerToken = first?.op === 'acquire' ? first.request.ownerToken : ''
