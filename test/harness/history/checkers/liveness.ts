@@ -183,9 +183,24 @@ class LivenessChecker {
       unresponsive:
         hasFault || (isUnavailable && waitedMs < requestMs + (isConnected() ? 0 : connectMs)),
       'slow-grant': !hold.invoked?.waits && waitedMs >= minLeaseMs,
+      'data-loss':
+        isUnavailable && !hold.invoked?.waits && this.#hasLostName(hold, invokedAt, outcome.at),
     })
     if (isUnavailable && !isSkipped)
       this.#report(hold, `${hold.id} failed with UNAVAILABLE without a fault`)
+  }
+
+  /** Whether the call is a multi-lock, and a request for one of its names was deleted meanwhile. */
+  #hasLostName({ process }: Hold, invokedAt: number, failedAt: number): boolean {
+    const names = [...this.#history.holds.values()]
+      .filter((hold) => hold.process === process && hold.failed?.at === failedAt)
+      .flatMap(({ invoked }) => (invoked?.at === invokedAt ? [invoked.name] : []))
+    return (
+      new Set(names).size > 1 &&
+      [...this.#history.forceReleases.values()].some(
+        ({ name, at }) => names.includes(name) && invokedAt <= at && at <= failedAt,
+      )
+    )
   }
 
   #checkGrantNotice(hold: Hold, grant: ServerGranted): void {
