@@ -12,6 +12,9 @@ import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { hostNow } from './host-clock.ts'
 
+/** Valkey 9.1 reads the wall clock only once per millisecond (valkey-io/valkey#3193). */
+const JUMP_NOTICE_MS = 2
+
 export class FakeClock {
   /** The environment variables for the process that gets this clock. */
   readonly env: NodeJS.ProcessEnv
@@ -46,6 +49,8 @@ export class FakeClock {
   jump(ms: number): void {
     this.#aheadMs += ms
     this.#write()
+    // Blocks, so that this process sends no command that the server would run on the old time.
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, JUMP_NOTICE_MS)
   }
 
   /** Converts a time on the process's monotonic clock to the host's monotonic clock. */
