@@ -172,7 +172,9 @@ export class LeaseRecorder {
       forget()
       recordLoss('signal', reason)
     }
-    lease.signal.addEventListener('abort', handleAbort, { once: true })
+    // A pause may have used up the lease since the library checked it.
+    if (lease.signal.aborted) handleAbort()
+    else lease.signal.addEventListener('abort', handleAbort, { once: true })
     return {
       id,
       lease,

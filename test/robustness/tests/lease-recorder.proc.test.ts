@@ -26,3 +26,21 @@ test('a pause right after assertHeld() does not move the recorded check', async 
   hold?.check()
   expect(checks).toEqual([1000])
 })
+
+test('a signal that has aborted before the recorder received the lease is recorded as a loss', async () => {
+  const kinds: string[] = []
+  const recorder = new LeaseRecorder('w1', { record: (_, { kind }) => void kinds.push(kind) })
+  const signal = AbortSignal.abort({ code: 'LEASE_LOST', reason: 'expired' })
+  await recorder.acquire({
+    names: ['a'],
+    waits: true,
+    take: async () => ({
+      signal,
+      remainingMs: 0,
+      assertHeld: () => signal.throwIfAborted(),
+      release: async () => 'lost' as const,
+    }),
+    fencingTokens: () => [1n],
+  })
+  expect(kinds).toEqual(['invoked', 'granted', 'lost'])
+})
