@@ -5,9 +5,9 @@ import { cpSync, mkdtempSync, readFileSync, rmSync, symlinkSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { connect } from '../../src/index.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import { connect } from '../harness/connect.ts'
 import { closeAfterFile, closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
 import { createTempDirectory } from '../harness/helpers/workers.ts'
@@ -81,7 +81,9 @@ async function startUntilReady(
 
 /** Returns the locks that start with the program's name, and have a holder or a waiter. */
 async function listLocks({ name }: Program, url = redis.url): Promise<string[]> {
-  const locks = await Array.fromAsync(closeAfterTest(connect(url)).admin.list(name))
+  // The first call loads the backend, which Vitest must compile. That can outlast a request.
+  const { admin } = closeAfterTest(connect(url, { requestTimeoutMs: 60_000 }))
+  const locks = await Array.fromAsync(admin.list(name))
   return locks.map((lock) => lock.name.slice(name.length))
 }
 

@@ -238,7 +238,11 @@ describe.concurrent('authentication', () => {
     const args = await createJwtArgs(onTestFinished, `${TOKEN_TTL_SECONDS}s`)
     const { etcd, host } = await startWithUsers(onTestFinished, args)
     const url = `etcd://holdfast:secret@${host}`
-    const [locks, other] = [connectLocks(url, onTestFinished), connectLocks(url, onTestFinished)]
+    const locks = connectLocks(url, onTestFinished)
+    // On etcd, a waiter's lease is its claim timeout, and a slow machine can use up the default.
+    const claimTimeoutMs = TOKEN_TTL_SECONDS * 1000
+    const other = connectWithLongTimeout(url, { ...LONG_LEASE, claimTimeoutMs })
+    onTestFinished(() => other.close())
     const lease = await locks.acquire('x')
     const waiting = other.acquire('x', { wait: '5m' })
     const queued = await vi.waitUntil(
