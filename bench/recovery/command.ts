@@ -8,8 +8,8 @@
  *                    Default: all that are installed.
  *   --event A,B      Measure only these events.
  *   --list           List the events of each backend.
- *   --rounds N       Report the median of N rounds. Default: 3 for redis, sentinel and etcd, and 1
- *                    for the others.
+ *   --rounds N       Report the median of N rounds. Default: 3 for redis, sentinel, cluster and
+ *                    etcd, and 1 for the others.
  *   --concurrency N  Measure N events at a time. They take turns to start their processes.
  *                    Default: 6.
  *   --grace S        Give up on a service that has not recovered when the longest TTL and another

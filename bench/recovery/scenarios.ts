@@ -325,6 +325,7 @@ export const BACKENDS: Readonly<Record<string, Backend>> = {
     program: REDIS_SERVER,
     // With its default prefix, the keys of one syncguard lock are in different slots.
     peers: ['redlock', 'redis-semaphore'],
+    rounds: 3,
     events: {
       failover: defineScenario(deployments.startCluster, ({ group }) =>
         group.switchOver(FIRST_KEY),
