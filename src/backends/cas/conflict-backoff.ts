@@ -9,12 +9,8 @@ import { DELAY_PER_WAITER_MS } from './waiter-monitor.ts'
 
 /** The upper limit of every backoff. */
 const MAX_BACKOFF_MS = 1000
-/**
- * Normally only `acquire` commands and waiters' polls back off after a write conflict. After this
- * many consecutive conflicts, all commands do, because the client is probably reading stale
- * versions of the document, as from a lagging replica.
- */
-const STALE_READ_CONFLICT_THRESHOLD = 20
+/** Urgent commands are repeated without a backoff after up to this many consecutive conflicts. */
+const MAX_IMMEDIATE_RETRIES = 2
 
 export interface ConflictBackoffOptions {
   readonly runtime: Runtime
@@ -64,21 +60,23 @@ export class ConflictBackoff {
 
   /**
    * Waits before a round with these commands. After a conflict, urgent commands such as claims and
-   * releases do not wait, which gives them priority.
+   * releases wait less, which gives them priority.
    */
   async wait(commands: readonly Command[]): Promise<void> {
     const { runtime, cache, waiters, starvation } = this.#options
     const others = commands.filter(({ op }) => op !== 'acquire')
     const isUrgent = others.some((command) => !findPolledWaiter(command, cache.table))
-    if (isUrgent && !this.#isDeferring && this.#conflictCount < STALE_READ_CONFLICT_THRESHOLD)
-      return
+    if (isUrgent && !this.#isDeferring && this.#conflictCount <= MAX_IMMEDIATE_RETRIES) return
     // Exponential backoff with full jitter, which adapts the write rate to what the store can
     // accept. A longer queue allows a longer backoff, because a new request has to wait anyway.
-    const { roundTripMs, storeTimeMs } = cache.lastRead
+    const { roundTripMs, storeTimeMs, isSoleWriter } = cache.lastRead
     const isStarving = starvation.isStarving(this.#conflictCount, storeTimeMs)
     const aheadCount = isStarving || others.length > 0 ? 0 : waiters.waitersAheadCount
     const capMs = Math.min(BASE_BACKOFF_CAP_MS + DELAY_PER_WAITER_MS * aheadCount, MAX_BACKOFF_MS)
-    const limitMs = this.#isDeferring ? capMs : roundTripMs * 2 ** this.#conflictCount
+    // Urgent commands need only jitter, because clients that retry in lockstep halve the write rate.
+    // But conflicts without another writer suggest stale reads, as from a lagging replica.
+    const multiplier = isUrgent && !isSoleWriter ? 1 : 2
+    const limitMs = this.#isDeferring ? capMs : roundTripMs * multiplier ** this.#conflictCount
     this.#isDeferring = false
     const backoffMs = runtime.random() * Math.min(capMs, limitMs)
     const timer = runtime.after(backoffMs, () => this.interrupt(), true)

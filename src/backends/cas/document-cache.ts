@@ -69,7 +69,7 @@ export class DocumentCache {
   #lastRead = NEVER_READ
   /**
    * Whether the document must be read before the next write, because the cache may be stale: a
-   * write from the cache is in flight or has failed, or a poll has shown a change.
+   * write is in flight or has failed, or a poll has shown a change.
    */
   #isSuspect = false
   /** Whether another client had written during the hold that this client last released. */
@@ -245,6 +245,7 @@ export class DocumentCache {
       deleteAt: Math.ceil(stored.endsAt + RETENTION_MS),
       deadlineAt: copy.source === 'cache' ? copy.now.monotonicMs + copy.toleranceMs : undefined,
     }
+    this.#isSuspect = true
     if (!(await requests.track(store.compareAndSet(request)))) return false
     this.#isSuspect = false
     this.#stored = stored

@@ -267,13 +267,13 @@ export class QueueDocument implements MonitoredDocument {
       this.#unconfirmed.recordWriteError(error, batch, copy)
       throw error
     })
-    // A stale cache is no sign of contention.
-    if (isWritten || isFromCache) this.#backoff.reset()
-    else this.#backoff.recordConflict()
     if (!isWritten) {
+      // A stale cache is no sign of contention.
+      if (!isFromCache) this.#backoff.recordConflict()
       this.#isRoundRequested ||= mustReserve
       return this.#requeue(batch)
     }
+    this.#backoff.reset()
     this.#starvation.recordWrite()
     if (mustCheck) void this.#checkForStarvingClient(schedule)
     this.#reportResults(batch, copy)

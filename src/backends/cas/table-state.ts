@@ -7,9 +7,8 @@ export function getEntries({ queues }: TableState): readonly QueueEntry[] {
 }
 
 /** Whether a request or a tombstone expires by this time on the store's clock. */
-export function hasAnyExpiredBy({ queues, tombstones }: TableState, at: number): boolean {
-  const isExpired = ({ expiresAt }: { readonly expiresAt: number }): boolean => expiresAt <= at
-  return tombstones.some(isExpired) || queues.some(({ entries }) => entries.some(isExpired))
+export function hasAnyExpiredBy(table: TableState, at: number): boolean {
+  return [...getEntries(table), ...table.tombstones].some(({ expiresAt }) => expiresAt <= at)
 }
 
 /** Whether commands have left a table as it was. A queue's own fields never change. */

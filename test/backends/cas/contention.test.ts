@@ -85,6 +85,40 @@ test('endless write conflicts fail an acquire after a minute, and a tryAcquire w
   expect(unbounded.error).toMatchObject({ code: 'UNAVAILABLE' })
 })
 
+test.each(['renew', 'release'] as const)(
+  '%s() never repeats a write to a version that the store has rejected',
+  async (method) => {
+    const fixture = new StoreFixture()
+    const versions: string[] = []
+    const backend = fixture.createBackend({ latencyMs: 1 }, (store) => {
+      const contended = withWriteConflicts(fixture, () => versions.length > 6)(store)
+      return {
+        compareAndSet(write) {
+          versions.push(write.expectedVersion)
+          return contended.compareAndSet!(write)
+        },
+      }
+    })
+    const lease = await fixture.runUntilSettled(connectLocks(fixture, backend).acquire('a'))
+    await fixture.runUntilSettled<unknown>(lease[method]())
+    expect(versions).toHaveLength(7)
+    expect(new Set(versions).size).toBe(7)
+  },
+)
+
+test('a release backs off while the store rejects its writes without contention', async () => {
+  const fixture = new StoreFixture()
+  let writeCount = 0
+  const backend = fixture.createBackend({ latencyMs: 1 }, (store) => ({
+    compareAndSet: async (write) => (writeCount += 1) === 1 && store.compareAndSet(write),
+  }))
+  const lease = await fixture.runUntilSettled(connectLocks(fixture, backend).acquire('a'))
+  trackOutcome(lease.release())
+  await fixture.time.advance(1000)
+  expect(writeCount).toBeGreaterThan(10)
+  expect(writeCount).toBeLessThan(60)
+})
+
 test('a store that rejects every write without contention is reported as unavailable', async () => {
   const fixture = new StoreFixture()
   const caller = trackOutcome(

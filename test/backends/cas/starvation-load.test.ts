@@ -23,6 +23,26 @@ test.each([{ clientCount: 70, roundTripMs: 8 }])(
   expectPlacesKept,
 )
 
+test.each([
+  { roundTripMs: 2, ttl: 500 },
+  { roundTripMs: 20, ttl: 4000 },
+])(
+  '30 holders $roundTripMs ms away keep their permits, and do not retry in lockstep',
+  async ({ roundTripMs, ttl }) => {
+    const fixture = new StoreFixture()
+    const clients = Array.from({ length: 30 }, () => addClient(fixture, roundTripMs))
+    const leases = await fixture.runUntilSettled(
+      Promise.all(clients.map(({ locks }) => locks.semaphore('a', 30).acquire({ ttl }))),
+    )
+    await fixture.time.advance(2 * ttl)
+    expect(leases.filter(({ state }) => state !== 'held')).toHaveLength(0)
+    const startedAt = fixture.time.now
+    await fixture.runUntilSettled(Promise.all(leases.map((lease) => lease.release())))
+    // In lockstep, only one write succeeds per two round trips.
+    expect(fixture.time.now - startedAt).toBeLessThan(1.6 * roundTripMs * clients.length)
+  },
+)
+
 test('a slow handover does not turn the polls of 30 healthy clients into writes', async () => {
   const fixture = new StoreFixture()
   const clients = Array.from({ length: 30 }, () => addClient(fixture, DISTANT_MS))

@@ -47,6 +47,19 @@ test.each([1, 2, 3])(
   },
 )
 
+test.each([1, 2, 3])(
+  'a slightly more distant holder keeps its permit of a busy semaphore (seed %i)',
+  async (seed) => {
+    const fixture = new StoreFixture(seed)
+    // At this distance, a client counts as starving only after several conflicts in a row.
+    const semaphore = addClient(fixture, 20).locks.semaphore('a', 10)
+    const lease = await fixture.runUntilSettled(semaphore.acquire({ ttl: '1s' }))
+    for (let count = 0; count < 4; count += 1) compete(addClient(fixture, 2), 10, 10, 1)
+    await fixture.time.advance(2000)
+    expect(lease.state).toBe('held')
+  },
+)
+
 test('a distant holder releases its permit of a busy semaphore within 1 s', async () => {
   const fixture = new StoreFixture()
   const lease = await fixture.runUntilSettled(
