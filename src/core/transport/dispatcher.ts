@@ -144,6 +144,14 @@ class PendingCall implements Call {
   }
 }
 
+/**
+ * Puts `normal` calls last. A command may wait for the earlier ones of its batch, and on etcd, an
+ * `acquire` waits in turn for the client's earlier ones. That must not delay a renewal or a release.
+ */
+function compareBatchOrder(a: PendingCall, b: PendingCall): number {
+  return Number(a.handler.priority === 'normal') - Number(b.handler.priority === 'normal')
+}
+
 export class Dispatcher {
   /** Retries sleep through this, so that they wake when the server is back. */
   readonly recovery: RecoveryMonitor
@@ -519,7 +527,7 @@ export class Dispatcher {
 
   readonly #flush = (): void => {
     if (this.#batch.length === 0) return
-    const batch = this.#batch
+    const batch = this.#batch.sort(compareBatchOrder)
     this.#batch = []
     const now = this.#timing.timeouts.now()
     const sentAt = this.#timing.clock.now()

@@ -6,6 +6,21 @@ import { collectEvents, trackOutcome } from '../helpers.ts'
 import { createSlowServer, countOutcomes } from '../slow-server.ts'
 import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 
+test.each(['renew', 'release'] as const)(
+  '%s() precedes the acquisitions of its batch, which a backend could make it wait for',
+  async (op) => {
+    const { time, locks, log } = createSlowServer(1)
+    const semaphore = locks.semaphore('a', 3)
+    const lease = await time.runUntilSettled(semaphore.acquire())
+    log.length = 0
+    const [first, second] = await time.runUntilSettled(
+      Promise.all([semaphore.acquire(), semaphore.acquire(), lease[op]()]),
+    )
+    expect(log.map(({ command }) => command.op)).toEqual([op, 'acquire', 'acquire'])
+    expect(first.fencingToken).toBeLessThan(second.fencingToken)
+  },
+)
+
 describe('a burst that takes far longer than the request timeout', () => {
   test('fails no call, loses no held lock, and resets no connection', async () => {
     const server = createSlowServer(10)
