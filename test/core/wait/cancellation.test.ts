@@ -1,4 +1,4 @@
-import { expect, test } from 'vitest'
+import { expect, test, vi } from 'vitest'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import { connect } from '../../../src/index.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
@@ -165,4 +165,25 @@ test.for([0, 1000])('a timed-out acquire cannot take the lock later (wait: %d)',
   await expect(failed).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   await time.advance(1000)
   expect(await delayed[0]!()).toEqual({ status: 'not-found' })
+})
+
+test('a cancellation blocks a resent acquire that it overtakes in their batch', async () => {
+  const time = simulatedTime()
+  const controller = new AbortController()
+  const firstReply = Promise.withResolvers<never>()
+  const shared = memoryBackend({ clocks: time.runtime() })
+  const execute = vi.spyOn(shared, 'execute').mockReturnValueOnce([firstReply.promise])
+  const backend = Object.assign(shared, { resetConnections() {} })
+  const locks = connect(backend, { runtime: time.runtime() })
+  const outcome = locks.acquire('a', { signal: controller.signal }).catch((error: unknown) => error)
+  await time.advance(1)
+  // This handler runs directly after the one that schedules the resend.
+  firstReply.promise.catch(() => controller.abort())
+  firstReply.reject(new Error('connection reset'))
+  expect(await time.runUntilSettled(outcome)).toMatchObject({ name: 'AbortError' })
+  expect(execute).toHaveBeenNthCalledWith(2, [
+    expect.objectContaining({ op: 'release' }),
+    expect.objectContaining({ op: 'acquire' }),
+  ])
+  expect(await execute.mock.results[1]!.value[1]).toEqual({ status: 'not-found' })
 })
