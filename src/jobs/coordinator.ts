@@ -338,8 +338,7 @@ export class JobCoordinator {
     this.emit('started')
     const finish = (outcome: Entry & Attempt) => ({
       record: this.#createRecord(outcome),
-      discardObsolete: () =>
-        this.#log.discard([...selectObsolete(state.records, outcome), start.stored]),
+      discardObsolete: () => this.#log.discard([...selectObsolete(state, outcome), start.stored]),
     })
     return new JobClaim(this.#client, this.#log, lease, attempt, {
       prepareSuccess: () => finish({ type: 'succeeded', ...attempt }),
@@ -365,7 +364,7 @@ export class JobCoordinator {
     const failure = { type: 'failed', ...copy, dueAt } as const
     const record = { ...this.#createRecord(failure), owner: { label: undefined, ...owner } }
     await this.#retry(() => this.#log.append(record), limit)
-    this.#log.discard(selectObsolete(state.records, failure))
+    this.#log.discard(selectObsolete(state, failure))
     this.emit('failed')
     this.#warn(
       'JOB_FAILED',

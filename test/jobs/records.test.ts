@@ -45,7 +45,7 @@ test('each attempt has the outcome with the highest rank, in any order of the re
 test('the cleanup after a failure keeps the last success, in any order of the records', () => {
   fc.assert(
     fc.property(logs, (log) => {
-      const obsolete = selectObsolete(log, createRecord(4, 'failed'))
+      const obsolete = selectObsolete({ ...readLog(log), records: log }, createRecord(4, 'failed'))
       const kept = log.filter((record) => !obsolete.includes(record))
       const successes = ATTEMPTS.flat().filter(({ type }) => type === 'succeeded')
       expect(readLog(kept).lastSuccess).toBe(successes.findLast((each) => log.includes(each)))
