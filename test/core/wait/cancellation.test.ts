@@ -170,16 +170,17 @@ test.for([0, 1000])('a timed-out acquire cannot take the lock later (wait: %d)',
 test('a cancellation blocks a resent acquire that it overtakes in their batch', async () => {
   const time = simulatedTime()
   const controller = new AbortController()
-  const firstReply = Promise.withResolvers<never>()
+  let failFirstReply!: (error: Error) => void
+  const firstReply = new Promise<never>((_, reject) => (failFirstReply = reject))
   const shared = memoryBackend({ clocks: time.runtime() })
-  const execute = vi.spyOn(shared, 'execute').mockReturnValueOnce([firstReply.promise])
+  const execute = vi.spyOn(shared, 'execute').mockReturnValueOnce([firstReply])
   const backend = Object.assign(shared, { resetConnections() {} })
   const locks = connect(backend, { runtime: time.runtime() })
   const outcome = locks.acquire('a', { signal: controller.signal }).catch((error: unknown) => error)
   await time.advance(1)
   // This handler runs directly after the one that schedules the resend.
-  firstReply.promise.catch(() => controller.abort())
-  firstReply.reject(new Error('connection reset'))
+  firstReply.catch(() => controller.abort())
+  failFirstReply(new Error('connection reset'))
   expect(await time.runUntilSettled(outcome)).toMatchObject({ name: 'AbortError' })
   expect(execute).toHaveBeenNthCalledWith(2, [
     expect.objectContaining({ op: 'release' }),
