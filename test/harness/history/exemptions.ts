@@ -23,6 +23,8 @@ export const EXEMPTIONS = {
   'short-cas-lease':
     'Write conflicts can use up a `ttl` of fewer than 30 round trips, even if the server is healthy.',
   'cas-backlog': 'a lease on these stores may start up to a tenth shorter, and at most 1 s.',
+  'reused-lease':
+    'On etcd, a client reuses its leases, so the first deadline can be up to a tenth of the `ttl` earlier.',
   detached:
     'A detached lease has no signal and no safety margin, so its holder learns of a loss only by renewing or releasing it.',
   pause: 'A paused process detects the loss when it resumes',
@@ -38,6 +40,8 @@ export const EXEMPTIONS = {
     'On every backend, this can happen if the lock data is deleted, and the table lists the other causes.',
   'token-reset':
     "tokens decrease after a data loss only if the new server's clock is behind the old server's clock.",
+  'forgotten-token':
+    'setting the clock back is enough, because tokens are timestamps and Redis forgets a lock a minute after its last release',
 } as const
 
 /** `unobservable` is no exemption, but a gap in the tests: the history cannot decide the case. */

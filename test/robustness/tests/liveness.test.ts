@@ -61,3 +61,17 @@ test('a reset that interrupts an acquire shortens its lease by at most one more 
   expect(checkLease(687, 597)).toHaveLength(1)
   expect(checkLease(689, 580)).toHaveLength(1)
 })
+
+test('a reused lease may be shorter by its share, unless it is detached', () => {
+  const lease = { ...request, mode: 'exclusive', lifetimeMs: 100, initialTtlMs: 100 } as const
+  const checkLease = (until: number, isDetached: boolean): string[] =>
+    check(
+      createHistory()
+        .at(590, 'a', { kind: 'invoked', hold: 'a', name: 'n', waits: true })
+        .at(600, 'a', { kind: 'granted', ...lease, until, isDetached }),
+      { reusedShare: 0.1 },
+    )
+  expect(checkLease(689, false)).toEqual([])
+  expect(checkLease(687, false)).toHaveLength(1)
+  expect(checkLease(689, true)).toHaveLength(1)
+})

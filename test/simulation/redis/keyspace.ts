@@ -6,6 +6,7 @@ import type { QueueSnapshot } from '../../../src/contract.ts'
 import { decodeCommandReply } from '../../../src/backends/engine/reply-decoder.ts'
 import { KeyBuilder } from '../../../src/backends/redis/queue/keys.ts'
 import type { Clocks } from '../../../src/runtime/runtime.ts'
+import { MINUTE_MS } from '../../../src/util/time-units.ts'
 import type { ScriptCall, ScriptOutcome } from './script-host.ts'
 import { getScriptHost } from './script-host.ts'
 
@@ -51,6 +52,15 @@ export class Keyspace {
     return this.#log.findLast(
       ({ queueName }, index) => queueName === name && index < this.#acknowledgedCount,
     )
+  }
+
+  /** Returns the queues whose keys have expired, unless that was earlier than the guarantees allow. */
+  listForgottenQueues(): Set<string> {
+    const isForgotten = (name: string): boolean => {
+      const { keysExpireAt, call } = this.getLastWrite(name)!
+      return Math.max(keysExpireAt, call.nowMicros / 1000 + MINUTE_MS) < this.#clocks.wallMs()
+    }
+    return new Set([...this.queueNames].filter(isForgotten))
   }
 
   async run(invocation: Invocation): Promise<ScriptOutcome & { readonly write?: Write }> {

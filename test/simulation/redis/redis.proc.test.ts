@@ -9,6 +9,7 @@ import { STRIP_TYPES } from '../../harness/helpers/strip-types.ts'
 import type { EffectCounts } from '../fault-effects.ts'
 import { addEffects } from '../fault-effects.ts'
 import { loadLibrary, SOURCE_DIR } from '../library.ts'
+import { MODELS } from '../models.ts'
 import { runPlan } from '../run.ts'
 import { SIMULATE_ARGS } from '../simulate.ts'
 import { FIRST_SIZED_SEED, withSizeScale } from '../size-scale.ts'
@@ -33,6 +34,12 @@ test('fixed seeds violate no guarantee, and their faults have effects', async ()
   }
   for (const kind of ['failover', 'lost-lease', 'replica-stall', 'foreign', 'clock', 'reset'])
     expect(counts[`redis ${kind}`], kind).toBeGreaterThan(0)
+})
+
+test('a token may decrease if the clock is set back after its lock was forgotten', async () => {
+  const { violations, cases } = await runPlan(MODELS.redis.generatePlan(417_218_863), library)
+  expect(violations).toEqual([])
+  expect(cases['fifo-order skipped forgotten-token']).toBeGreaterThan(0)
 })
 
 test('crowds, knobs and batches violate no guarantee', async () => {

@@ -41,6 +41,8 @@ export interface LivenessOptions {
   readonly connectMs?: number
   /** How much of a lease may have elapsed when a fault-free grant reaches user code. Default 0. */
   readonly elapsedMs?: number
+  /** The share of a reused lease that may have elapsed, if that is more. Default 0. */
+  readonly reusedShare?: number
   /** The shortest lease. A call with `wait: 0` fails if its grant takes longer. Default: no limit. */
   readonly minLeaseMs?: number
   /** By default, every process counts as disrupted until the last fault has ended. */
@@ -147,7 +149,7 @@ class LivenessChecker {
     const { granted } = hold
     if (granted?.lifetimeMs === undefined) return
     const { disruptions, resets } = this.#getFaults(hold)
-    const { elapsedMs = 0 } = this.#options
+    const { elapsedMs = 0, reusedShare = 0 } = this.#options
     const sentAt = granted.at - elapsedMs
     const isSlow = granted.at <= this.#healedAt && isDisrupted(disruptions, sentAt, granted.at)
     if (this.#cases.skips('liveness/lease', { 'slow-grant': isSlow })) return
@@ -155,7 +157,9 @@ class LivenessChecker {
     const isResent = isDisrupted(resets, sentAt, granted.at)
     this.#cases.recordRelaxed('liveness/lease', { 'slow-grant': isResent })
     const lifetimeMs = granted.lifetimeMs * MIN_CLOCK_RATE
-    const leastMs = lifetimeMs - (isResent ? 2 : 1) * elapsedMs
+    const reusedMs = granted.isDetached ? 0 : reusedShare * (granted.initialTtlMs ?? 0)
+    this.#cases.recordRelaxed('liveness/lease', { 'reused-lease': reusedMs > elapsedMs })
+    const leastMs = lifetimeMs - Math.max((isResent ? 2 : 1) * elapsedMs, reusedMs)
     const actualMs = granted.until - granted.at
     if (actualMs < leastMs)
       this.#report(hold, `${hold.id} began with ${actualMs} ms of its lease, not ${leastMs}`)
