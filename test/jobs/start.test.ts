@@ -348,20 +348,26 @@ test.for([
   expect(starts).toEqual(wanted)
 })
 
-test("no occurrence runs again if many triggers follow a setback of the server's clock", async () => {
-  const { deploy, until, starts, serverRuntime, locks } = await createCluster()
-  await until(1, '15:10')
-  deploy({ cron: '@hourly' })
-  await until(1, '18:10')
-  serverRuntime.shiftWallClock(-2 * HOUR)
-  for (const clock of ['18:15', '18:20', '18:25', '18:30']) {
-    await locks.admin.triggerJob('report')
-    await until(1, clock)
-  }
-  expect(starts).toHaveLength(3 + 4)
-  await until(1, '21:50')
-  expect(starts.slice(3 + 4)).toEqual(['01 21:00'])
-})
+test.for([
+  ['successful', 2, () => {}, ['01 21:00']],
+  ['failed', 1, fail, ['01 20:00', '01 21:00']],
+] as const)(
+  'triggers repeat no %s run after a setback of %d h',
+  async ([, hours, work, wanted]) => {
+    const { deploy, until, starts, serverRuntime, locks } = await createCluster()
+    await until(1, '15:10')
+    deploy({ cron: '@hourly', work, start: { attempts: 1 } })
+    await until(1, '18:10')
+    serverRuntime.shiftWallClock(-hours * HOUR)
+    for (const clock of ['18:15', '18:20', '18:25', '18:30']) {
+      await locks.admin.triggerJob('report')
+      await until(1, clock)
+    }
+    expect(starts).toHaveLength(3 + 4)
+    await until(1, '21:50')
+    expect(starts.slice(3 + 4)).toEqual(wanted)
+  },
+)
 
 test('an outage from before the first start reports the occurrences that it has cost', async () => {
   const { deploy, until, server, warnings } = await createCluster()
