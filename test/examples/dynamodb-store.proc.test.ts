@@ -16,6 +16,7 @@ import type { Locks, Store, WriteRequest } from 'holdfast/store'
 import { connect, createBackend } from 'holdfast/store'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { createDynamoStore } from '../../examples/dynamodb-store.ts'
+import { expectToSurviveSlowServer } from '../harness/helpers/slow-server.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import type { Dynalite } from '../harness/servers/dynalite.ts'
 import { LOCK_TABLE, isDynaliteMissing, startDynalite } from '../harness/servers/dynalite.ts'
@@ -68,6 +69,12 @@ describe.skipIf(isMissing)('the DynamoDB example', () => {
     // Jobs need Unix time.
     expect(Math.abs(largestOffsetMs - performance.timeOrigin)).toBeLessThan(10_000)
   })
+
+  test.skipIf(isAws)('a call, a try and a held lease survive replies of 2 s', () =>
+    expectToSurviveSlowServer(dynalite!.port, (port) =>
+      connect(createStore(createClient({ endpoint: `http://127.0.0.1:${port}` }))),
+    ),
+  )
 
   test('a lock takes two reads and two writes, which the documented policy allows', async () => {
     const client = createClient()

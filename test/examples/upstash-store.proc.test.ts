@@ -11,6 +11,7 @@ import { createUpstashStore } from '../../examples/upstash-store.ts'
 import { createStoreBackend } from '../../src/backends/cas/index.ts'
 import { createRealTimeFixture, describeConformance } from '../conformance/helpers/suite.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { expectToSurviveSlowServer } from '../harness/helpers/slow-server.ts'
 import type { UpstashProxy } from '../harness/proxies/upstash-proxy.ts'
 import { startUpstashProxy } from '../harness/proxies/upstash-proxy.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
@@ -62,6 +63,11 @@ test.for<Config>([
   expect(await store.compareAndSet({ ...write, version: '13' })).toBe(false)
   expect(await store.read(write.name)).toMatchObject({ version: '12', value: write.value })
 })
+
+test('a call, a try and a held lease survive replies of 2 s', () =>
+  expectToSurviveSlowServer(Number(new URL(proxy.url).port), (port) =>
+    connect(createStore({ url: `http://127.0.0.1:${port}` })),
+  ))
 
 test('Redis deletes a key after its deleteAt', async () => {
   const write = { ...createWrite(), deleteAt: Date.now() - 1000 }

@@ -15,6 +15,7 @@ import { createInterface } from 'node:readline'
 import type * as Client from '@kubernetes/client-node'
 import type { TestContext } from 'vitest'
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
+import { expectToSurviveSlowServer } from '../harness/helpers/slow-server.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import type { KubernetesAccount } from '../harness/servers/kubernetes.ts'
 import { KubernetesServer, LEASE_VERBS } from '../harness/servers/kubernetes.ts'
@@ -390,6 +391,9 @@ describe.skipIf(isMissing).concurrent('kubernetes', () => {
       await holder.release()
       await waiting
     })
+
+    test('a call, a try and a held lease survive replies of 2 s', (context) =>
+      expectToSurviveSlowServer(server.port, (port) => open(context, loadConfig(shared, port))))
 
     test('a request that the client gives up on is reported as a timeout', async (context) => {
       const proxy = await TcpProxy.start(server.port)

@@ -124,8 +124,8 @@ export class CasBackend implements Backend {
     await this.#store.checkWritable?.()
   }
 
-  resetConnections(): void {
-    this.#store.reconnect?.()
+  resetConnections(): Error | void {
+    return this.#store.reconnect?.()
   }
 
   getActivity(): ConnectionActivity {

@@ -1,7 +1,7 @@
 import type { ConnectionActivity } from '../../contract.ts'
 import type { ReadResult, Store } from './store.ts'
 
-export type PoolActivity = Pick<ConnectionActivity, 'requests' | 'setup'>
+export type PoolActivity = Pick<ConnectionActivity, 'requests'>
 
 /**
  * A longer document is not attached to its summary. Every waiting client receives the attachment,
@@ -38,6 +38,6 @@ export interface PooledStore extends Store {
   /** See `Backend.checkWritable`. */
   checkWritable?(): Promise<void>
 
-  /** Reports what the pool is waiting for, such as a locked row or a new connection. */
+  /** Reports what the pool is waiting for, such as a locked row. */
   getPoolActivity?(): PoolActivity
 }

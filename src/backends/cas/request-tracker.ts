@@ -1,14 +1,17 @@
 import type { ConnectionActivity } from '../../contract.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
+import { LinkedList } from '../../util/linked-list.ts'
+import { SlowReplyTracker } from '../shared/slow-reply-tracker.ts'
 
 /** Tracks the requests in flight to a store, and their replies. */
 export class RequestTracker {
   readonly #runtime: Runtime
   readonly #timeoutMs: number
   readonly #timeoutTimers: StallAwareTimerQueue
-  /** The requests in flight, oldest first. */
-  readonly #inFlight = new Set<{ readonly sentAt: number }>()
+  /** The send times of the requests in flight, oldest first. */
+  readonly #inFlight = new LinkedList<number>()
+  readonly #slowReplies = new SlowReplyTracker()
   #lastReplyAt = -Infinity
   /** The send time of the most recently sent request that has received a reply. */
   #latestRepliedSentAt = -Infinity
@@ -26,26 +29,28 @@ export class RequestTracker {
 
   /** Settles like `reply`, which belongs to a request that has just been sent, or times out. */
   async track<T>(reply: Promise<T>): Promise<T> {
-    const request = { sentAt: this.#runtime.monotonicMs() }
-    this.#inFlight.add(request)
+    const sentAt = this.#runtime.monotonicMs()
+    const request = this.#inFlight.push(sentAt)
     try {
       const result = await (this.#timeoutMs === Infinity
         ? reply
         : withReplyTimeout(reply, this.#timeoutMs, this.#timeoutTimers))
       this.#lastReplyAt = this.#runtime.monotonicMs()
-      this.#latestRepliedSentAt = Math.max(this.#latestRepliedSentAt, request.sentAt)
+      this.#latestRepliedSentAt = Math.max(this.#latestRepliedSentAt, sentAt)
+      if (request === this.#inFlight.first) this.#slowReplies.record(sentAt, this.#lastReplyAt)
       return result
     } finally {
-      this.#inFlight.delete(request)
+      this.#inFlight.remove(request)
     }
   }
 
   getActivity(): ConnectionActivity {
     const now = this.#runtime.monotonicMs()
-    const [oldest = { sentAt: now }] = this.#inFlight
+    const oldestSentAt = this.#inFlight.first?.value ?? now
     return {
-      silentMs: now - Math.max(oldest.sentAt, this.#lastReplyAt),
-      overtakenByMs: this.#latestRepliedSentAt - oldest.sentAt,
+      silentMs: now - Math.max(oldestSentAt, this.#lastReplyAt),
+      overtakenByMs: this.#latestRepliedSentAt - oldestSentAt,
+      slowReply: this.#slowReplies.getLatest(now),
     }
   }
 }

@@ -244,11 +244,17 @@ export interface Store {
   onDisconnect?(listener: (mayHaveLostWrites?: boolean) => void): void
 
   /**
-   * Called when the store appears unresponsive. Must reject the requests in flight, and use new
-   * connections for later ones. Without this method, a connection that a firewall has silently
-   * dropped can use up the caller's entire timeout.
+   * Called when a request has had no reply for about 1.25 s, and again if the silence lasts. Without
+   * this method, a connection that a firewall has silently dropped can use up the caller's entire
+   * timeout.
+   *
+   * The store may only be slow, so first send a read on a new connection. If the oldest request is
+   * answered before that read, change nothing. Otherwise, or at the second call, reject the requests
+   * in flight, and use new connections for later ones.
+   *
+   * @returns Optionally, an error that describes the silence. The message of a timeout quotes it.
    */
-  reconnect?(): void
+  reconnect?(): Error | void
 
   /**
    * Checks the store for settings that weaken the locking guarantees.

@@ -117,8 +117,8 @@ export class EtcdBackend implements Backend {
     }
   }
 
-  resetConnections(): void {
-    this.#client.resetConnection()
+  resetConnections(): Error {
+    return this.#client.resetConnection()
   }
 
   getActivity(): ConnectionActivity {

@@ -12,8 +12,9 @@ export interface MongodbInternals {
   readonly s?: { readonly options?: object }
   /**
    * Owns the connections of an open client. If it is missing, a change stream can stay on the
-   * server after an outage. Also, once the application has closed its client, the backend
-   * disconnects whenever it is idle, even if that client is opened again.
+   * server after an outage, and a silent server delays the exit by a minute. Also, once the
+   * application has closed its client, the backend disconnects whenever it is idle, even if that
+   * client is opened again.
    */
   readonly topology?: { close(): void }
 }

@@ -31,12 +31,7 @@ import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { CasBackend } from '../cas/backend.ts'
 import { RequestBatcher } from '../cas/batch.ts'
 import { InterruptedBatchError } from '../cas/interrupted-batch-error.ts'
-import type {
-  ChangeListener,
-  PoolActivity,
-  PooledStore,
-  SummaryUpdate,
-} from '../cas/pooled-store.ts'
+import type { ChangeListener, PooledStore, SummaryUpdate } from '../cas/pooled-store.ts'
 import { MAX_ATTACHED_VALUE_LENGTH } from '../cas/pooled-store.ts'
 import { withReplyTimeout } from '../cas/request-tracker.ts'
 import type { ScannedName } from '../cas/list-unexpired.ts'
@@ -56,7 +51,6 @@ import {
   isUnsupportedOptionError,
   toMongoError,
 } from './errors.ts'
-import { PoolGrowth } from './pool-growth.ts'
 import { DEFAULT_COLLECTION, getVerificationOptions } from './url.ts'
 
 /** A `MongoClient`, a Mongoose instance, or a Mongoose connection. */
@@ -133,6 +127,12 @@ const STREAM_RETRY_MS = 1000
 /** The driver's topology types that have no writable server. */
 const NO_PRIMARY_TOPOLOGY_TYPES: ReadonlySet<string> = new Set(['Unknown', 'ReplicaSetNoPrimary'])
 
+/**
+ * The `connectTimeoutMS` of a URL that sets none, as in MongoDB's driver specification. Closing a
+ * client does not end its handshakes, which would keep the process alive for the driver's 30 s.
+ */
+const CONNECT_TIMEOUT_MS = 10_000
+
 /** The client options that override the application's. */
 const REQUIRED_OPTIONS: MongoClientOptions = {
   // Finding a server includes the DNS lookup and the handshakes.
@@ -181,7 +181,7 @@ export async function createMongoBackendFromClient(mongo: MongoLike, log?: Log):
       // locks.
       const stop = (): void => {
         store.shouldCloseWhenIdle = () => getTopology(appClient) === undefined
-        store.reconnect()
+        store.disconnect()
       }
       appClient.on('topologyClosed', stop)
       closing.addEventListener('abort', () => appClient.off('topologyClosed', stop))
@@ -218,7 +218,14 @@ export function createMongoBackend(
 ): Backend {
   const createClient = async (): Promise<MongoClient> => {
     const { MongoClient: Client } = await loadMongoDriver()
-    const client = new Client(url, { ...REQUIRED_OPTIONS, ...getVerificationOptions(url) })
+    const defaults = /[?&]connectTimeoutMS=/i.test(url)
+      ? {}
+      : { connectTimeoutMS: CONNECT_TIMEOUT_MS }
+    const client = new Client(url, {
+      ...defaults,
+      ...REQUIRED_OPTIONS,
+      ...getVerificationOptions(url),
+    })
     assertDriverVersion(client)
     return client
   }
@@ -237,7 +244,6 @@ interface MongoNamespace {
 interface MongoConnection {
   readonly db: Db
   readonly collection: Collection<StoredDocument>
-  readonly poolGrowth: PoolGrowth
 }
 
 class MongoStore implements PooledStore {
@@ -317,7 +323,6 @@ class MongoStore implements PooledStore {
     const connect: ConnectionFactory<MongoConnection> = async (lost, closing) => {
       const client = await createClient(closing)
       closing.throwIfAborted()
-      const poolGrowth = new PoolGrowth(client)
       const onPoolCleared = (): void => this.#disconnectListener()
       const onTopologyChange = ({ newDescription }: TopologyDescriptionChangedEvent): void => {
         const { servers, setName, type } = newDescription
@@ -353,7 +358,7 @@ class MongoStore implements PooledStore {
       // record. The driver then connects anyway, and would reopen the client for the next command.
       if (closing.aborted) closeClient(client)
       closing.throwIfAborted()
-      const connection = { ...openCollection(client, timeoutMs, namespace), poolGrowth }
+      const connection = openCollection(client, timeoutMs, namespace)
       await assertSafeServer(connection.db)
       await assertOwnCollection(connection.collection, this.#timeLimit)
       return connection
@@ -573,17 +578,21 @@ class MongoStore implements PooledStore {
     if (!hello.isWritablePrimary) throw new BackendError('UNAVAILABLE', NOT_PRIMARY_MESSAGE)
   }
 
-  getPoolActivity(): PoolActivity {
-    return { setup: this.#connections.currentConnection?.poolGrowth.newestSetup }
-  }
-
-  reconnect(): void {
+  reconnect(): Error {
     const error = toMongoError(
       this.#topologyError ?? new Error('the server did not reply'),
       this.#collectionName,
     )
+    // The queue would otherwise move to the new pool, and could block that too.
+    this.#connections.replaceIfDead({ error, onDead: () => this.#batcher.rejectQueued(error) })
+    return error
+  }
+
+  /** Closes the client, so that the process can exit. The next request opens another one. */
+  disconnect(): void {
+    const error = new BackendError('UNAVAILABLE', 'mongodb: the application has closed its client')
     this.#batcher.rejectQueued(error)
-    this.#connections.reset(error)
+    this.#connections.disconnect(error)
   }
 
   async close(): Promise<void> {
@@ -603,7 +612,9 @@ class MongoStore implements PooledStore {
     this.#isChangeStreamLoopRunning = true
     while (this.watch && this.#watchers.size > 0) {
       try {
-        await this.#withConnection((documents) => this.#readStream(documents))
+        await this.#track(
+          this.#connections.useForStream(({ collection }) => this.#readStream(collection)),
+        )
       } catch (error) {
         // If the very first stream is rejected, as on a standalone server, fall back to polling.
         // All other errors are treated as transient.
@@ -654,12 +665,17 @@ class MongoStore implements PooledStore {
     return hello
   }
 
-  async #withConnection<T>(
+  #withConnection<T>(
     operation: (documents: Collection<StoredDocument>, db: Db) => Promise<T>,
   ): Promise<T> {
+    return this.#track(this.#connections.use(({ collection, db }) => operation(collection, db)))
+  }
+
+  /** Keeps the client open until an operation has ended, and classifies its error. */
+  async #track<T>(result: Promise<T>): Promise<T> {
     this.#inFlightCount += 1
     try {
-      return await this.#connections.use(({ collection, db }) => operation(collection, db))
+      return await result
     } catch (cause) {
       const error = toMongoError(cause, this.#collectionName)
       // Once a request has succeeded, treat an authentication failure as transient, because a
@@ -672,7 +688,7 @@ class MongoStore implements PooledStore {
       // Wait one event loop iteration before closing the idle client, because a compare-and-swap
       // write starts immediately after its read and needs the same connection.
       if (this.shouldCloseWhenIdle())
-        nextLoopIteration(() => this.#inFlightCount === 0 && this.reconnect())
+        nextLoopIteration(() => this.#inFlightCount === 0 && this.disconnect())
     }
   }
 }
@@ -688,13 +704,15 @@ function toReadResult(document: StoredDocument | null | undefined, hello: HelloR
 function closeClient(client: MongoClient): void {
   // A failure to close gracefully leaves nothing to clean up.
   client.close(true).catch(() => {})
+  // The driver tries for a minute to end its sessions on a silent server, and keeps the process alive.
+  realRuntime.after(CLOSE_TIMEOUT_MS, () => getTopology(client)?.close())
 }
 
 function openCollection(
   client: MongoClient,
   timeoutMs: number,
   { database, collectionName }: MongoNamespace,
-): Pick<MongoConnection, 'db' | 'collection'> {
+): MongoConnection {
   const writeConcern = { w: 'majority', wtimeoutMS: toWriteConcernTimeoutMs(timeoutMs) } as const
   // Override the application's BSON deserialization options.
   const bsonOptions = { raw: false, promoteValues: true, promoteLongs: true, useBigInt64: false }

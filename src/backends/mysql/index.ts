@@ -392,13 +392,14 @@ class MysqlStore implements PooledStore {
     return { requests: this.#connections.currentConnection?.listRunningStatements() }
   }
 
-  reconnect(): void {
+  reconnect(): Error {
     const reason = this.#abandonedThreads.isOverLimit
       ? ABANDONED_THREADS_MESSAGE
       : 'the server did not reply'
     const error = new BackendError('UNAVAILABLE', `mysql: ${reason}`)
-    this.#batcher.rejectQueued(error)
-    this.#connections.reset(error)
+    // The queue would otherwise move to the new pool, and could block that too.
+    this.#connections.replaceIfDead({ error, onDead: () => this.#batcher.rejectQueued(error) })
+    return error
   }
 
   async close(): Promise<void> {
@@ -526,6 +527,8 @@ class MysqlStore implements PooledStore {
           if (statement.name !== undefined) this.#blockedRows.add(statement.name)
       },
     }).catch((thrown: unknown) => Promise.reject(toMysqlError(thrown)))
+    // A silent pool is abandoned as soon as this one is ready, so its threads count already.
+    this.#abandonedThreads.add(this.#connections.currentConnection?.runningStatements ?? [])
     await this.#abandonedThreads.waitUntilWithinLimit(pool, closing)
     await assertOwnTable(pool, this.#tableName).catch((thrown: unknown) =>
       Promise.reject(toMysqlError(thrown, this.#tableName)),

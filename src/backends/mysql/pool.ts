@@ -116,6 +116,10 @@ export class ConnectionPool {
     return this.#queue.length > 0
   }
 
+  get runningStatements(): RunningStatement[] {
+    return [...this.#running.values()]
+  }
+
   query<T>(statement: Statement): Promise<T> {
     return new Promise((resolve, reject) => {
       this.#queue.push({ statement, resolve, reject })
@@ -126,7 +130,7 @@ export class ConnectionPool {
   /** Lists the statements that have been sent. Time in the pool's queue does not count. */
   listRunningStatements(): PendingOperation[] {
     const now = realRuntime.monotonicMs()
-    return [...this.#running.values()].map(({ statement: { expectedWaitMs = 0 }, sentAt }) => ({
+    return this.runningStatements.map(({ statement: { expectedWaitMs = 0 }, sentAt }) => ({
       elapsedMs: now - sentAt,
       expectedMs: expectedWaitMs,
     }))
@@ -228,7 +232,6 @@ export class ConnectionPool {
     const timer = realRuntime.after(SETUP_TIMEOUT_MS, () =>
       socket.destroy?.(new Error(`no connection within ${SETUP_TIMEOUT_MS} ms`)),
     )
-    const allowExit = this.#openCount === 0 ? realRuntime.stayAlive() : undefined
     try {
       const connection = createConnection({
         keepAliveInitialDelay: TCP_KEEP_ALIVE_MS,
@@ -248,7 +251,6 @@ export class ConnectionPool {
       throw error
     } finally {
       timer.cancel()
-      allowExit?.()
     }
   }
 
@@ -263,7 +265,7 @@ export class ConnectionPool {
   }
 
   #abandon(): void {
-    this.#options.onAbandon([...this.#running.values()])
+    this.#options.onAbandon(this.runningStatements)
     this.#queue.length = 0
     for (const socket of this.#sockets) socket.destroy?.()
   }

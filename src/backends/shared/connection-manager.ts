@@ -7,14 +7,20 @@
  * which. So set-ups are hedged: after a reset, the oldest one continues, the next request starts
  * another, and the first to finish is used. A new client is reset late, because its latency is
  * unknown, so it hedges its first set-up without a reset.
+ *
+ * An open connection that is silent may be slow or dead too, so it races a new set-up: see
+ * {@link ConnectionManager.replaceIfDead}.
  */
+import type { ConnectionActivity } from '../../contract.ts'
 import { REQUEST_TIMEOUT_MS } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
+import { LinkedList } from '../../util/linked-list.ts'
 import type { Log } from '../../util/log.ts'
 import { describeFailure } from '../../util/log.ts'
 import { ConnectionError } from './errors.ts'
+import { SlowReplyTracker } from './slow-reply-tracker.ts'
 
 /**
  * The backoff after a failed connection attempt, so that waiters do not flood a server that is
@@ -31,6 +37,11 @@ export const SETUP_TIMEOUT_MS: number = 30_000
  * primary that has been replaced since. An established client reconnects after the same silence.
  */
 export const FIRST_HEDGE_DELAY_MS: number = REQUEST_TIMEOUT_MS / 4
+/**
+ * A silent connection loses to a failed set-up no sooner than this, because an overloaded server may
+ * refuse connections at once. With the silence before the race, that covers a reply of 2 s.
+ */
+const MIN_RACE_MS = 1000
 /** How long requests in flight may still finish on a connection that has been replaced. */
 const DRAIN_MS = 100
 
@@ -71,18 +82,32 @@ export type ConnectionFactory<Connection> = (
 interface Setup {
   readonly closing: AbortController
   readonly timeout: Timer
-  /** Whether it was started without a reset. Its failure then concerns no request. */
+  /** Whether it was started only as a hedge. Its error is then reported to no request. */
   readonly isSpeculative: boolean
 }
 
 interface OpenConnection<Connection> {
   readonly connection: Connection
   readonly closing: AbortController
+  /** One callback for each request in flight, oldest first, which rejects it on a disconnect. */
+  readonly inFlight: LinkedList<(error: unknown) => void>
+  /** The same for streams, which wait for no reply. */
+  readonly streams: LinkedList<(error: unknown) => void>
+  /** Set while the connection is silent, and races a set-up. */
+  race: (Race & { readonly startedAt: number }) | undefined
+}
+
+/** How to replace a silent connection. */
+interface Race {
+  /** The error of its requests if it loses. */
+  readonly error: BackendError
   /**
-   * One callback per in-flight request, which rejects it on a disconnect. A permanent no-op entry
-   * keeps the set from becoming empty, which would make V8 reallocate its hash table.
+   * Whether it leads to several shards, of which some still reply. It then loses only to a set-up
+   * that succeeds, and its requests get a moment to finish.
    */
-  readonly inFlight: Set<(error: unknown) => void>
+  readonly isPartial?: boolean
+  /** Called when it has lost, before its requests reject. */
+  readonly onDead?: () => void
 }
 
 /** The promise that requests await until a connection is open. */
@@ -97,10 +122,13 @@ export class ConnectionManager<Connection> {
   readonly #runtime: Pick<Runtime, 'monotonicMs' | 'after'>
   readonly #isFatalConnectionError: (error: unknown) => boolean
   readonly #log: Log | undefined
+  readonly #slowReplies = new SlowReplyTracker()
   #current: OpenConnection<Connection> | undefined
   /** The set-ups in progress, oldest first. There are at most two. */
   #setups: readonly Setup[] = []
   #firstHedgeTimer: Timer | undefined
+  /** Whether a set-up has timed out since the last connection or reset. */
+  #hasSetupTimedOut = false
   /** Set while requests wait for a set-up. */
   #pendingOpen: PendingOpen<Connection> | undefined
   #hasRequestSucceeded = false
@@ -140,7 +168,7 @@ export class ConnectionManager<Connection> {
 
   /** Whether a request is waiting for its reply, or for a connection. */
   get hasPendingRequest(): boolean {
-    return this.#pendingOpen !== undefined || (this.#current?.inFlight.size ?? 0) > 1
+    return this.#pendingOpen !== undefined || (this.#current?.inFlight.size ?? 0) > 0
   }
 
   /** Whether a set-up is in progress. */
@@ -167,26 +195,37 @@ export class ConnectionManager<Connection> {
       : this.#waitForOpen().then((open) => this.#sendOn(open, send))
   }
 
+  /** Like `use`, for a stream that stays open. Its silence says nothing about the connection. */
+  async useForStream<T>(read: (connection: Connection) => Promise<T>): Promise<T> {
+    const open = this.#current ?? (await this.#waitForOpen())
+    return this.#sendOn(open, read, open.streams)
+  }
+
   /** Every command passes through here, so this is not an `async` function, which costs more. */
   #sendOn<T>(
     open: OpenConnection<Connection>,
     send: (connection: Connection) => Promise<T>,
+    pending = open.inFlight,
   ): Promise<T> {
+    const sentAt = this.#runtime.monotonicMs()
     return new Promise((resolve, reject) => {
       const fail = (error: unknown): void => {
-        open.inFlight.delete(fail)
+        pending.remove(node)
         reject(open.closing.signal.aborted ? this.#lastError : error)
         if (open === this.#current && this.#isFatalConnectionError(error)) this.disconnect(error)
       }
       const succeed = (reply: T): void => {
-        if (!open.inFlight.delete(fail)) return
+        if (!node.isLinked) return
         this.#hasRequestSucceeded = true
         this.recordReply()
+        // A reply to a later request may have come from another shard or another pooled socket.
+        if (node === this.#current?.inFlight.first) this.#handleOldestReply(open, sentAt)
+        pending.remove(node)
         resolve(reply)
       }
       // Reject the request explicitly on a disconnect. Some drivers would leave it pending
       // forever, and so could a user-supplied client, which holdfast does not close.
-      open.inFlight.add(fail)
+      const node = pending.push(fail)
       try {
         open.closing.signal.throwIfAborted()
         send(open.connection).then(succeed, fail)
@@ -194,6 +233,14 @@ export class ConnectionManager<Connection> {
         fail(error)
       }
     })
+  }
+
+  #handleOldestReply(current: OpenConnection<Connection>, sentAt: number): void {
+    this.#slowReplies.record(sentAt, this.#lastReplyAt)
+    if (!current.race) return
+    current.race = undefined
+    for (const setup of this.#setups) this.#abortSetup(setup)
+    this.#log?.debug(() => 'the connection was only slow, and stays in use')
   }
 
   /** Records that the server has replied. `use` does this for every successful request. */
@@ -206,26 +253,45 @@ export class ConnectionManager<Connection> {
     return this.#runtime.monotonicMs() - this.#lastReplyAt
   }
 
-  /**
-   * Gives up on an unresponsive server. Requests reject with `error`, an open connection is closed,
-   * and the next request starts a new set-up. A set-up in progress continues, because it may only
-   * be slow.
-   */
-  reset(error: BackendError): void {
-    this.#closeAndRejectRequests(error)
+  /** See `ConnectionActivity.slowReply`. */
+  get slowReply(): ConnectionActivity['slowReply'] {
+    return this.#slowReplies.getLatest(this.#runtime.monotonicMs())
   }
 
   /**
-   * Like `reset`, but the connection stays in use until its replacement is open. For a connection
-   * to several shards, of which only some may be unresponsive.
-   *
-   * @param isPartial - Whether some shards are still replying.
+   * Gives up on an unresponsive server. Requests reject with `error`, an open connection is closed,
+   * and the next request starts a new set-up. A set-up in progress continues, because it may only
+   * be slow, unless an earlier one has timed out.
    */
-  replace(error: BackendError, isPartial: boolean): void {
-    // If the previous replacement has not opened either, the whole server may be unresponsive.
-    if (!this.#current || (this.isConnecting && !isPartial)) return this.reset(error)
-    this.#lastError = error
-    this.#startSetup()
+  reset(error: BackendError): void {
+    if (!this.#hasSetupTimedOut) return this.#closeAndRejectRequests(error)
+    // Node.js cannot exit during a TCP handshake, even on an unreferenced socket. So the set-ups for
+    // background retries must not overlap for a whole outage.
+    this.#hasSetupTimedOut = false
+    this.#backoffUntil = Math.max(
+      this.#backoffUntil,
+      this.#runtime.monotonicMs() + RECONNECT_BACKOFF_MS,
+    )
+    this.disconnect(error)
+  }
+
+  /**
+   * Makes a silent connection race a new set-up, and keeps using it meanwhile. It wins if its oldest
+   * request is answered first, as on a slow server, which delays the set-up too. It loses if the
+   * set-up opens first, soon after the set-up has failed, or if this is called again. Without a
+   * connection, this is a `reset`.
+   */
+  replaceIfDead(race: Race): void {
+    const current = this.#current
+    if (!current || (current.race && !race.isPartial)) return this.#giveUp(race)
+    current.race = { ...race, startedAt: this.#runtime.monotonicMs() }
+    this.#log?.debug(() => `opening another connection: ${describeFailure(race.error)}`)
+    this.#startSetup({ isSpeculative: true })
+  }
+
+  #giveUp({ error, onDead }: Race): void {
+    onDead?.()
+    this.reset(error)
   }
 
   /**
@@ -233,9 +299,11 @@ export class ConnectionManager<Connection> {
    * in flight get a moment to receive their own replies, and then reject with `error`.
    */
   drain(connection: Connection, error: unknown): void {
-    if (connection !== this.currentConnection) return
+    const current = this.#current
+    if (!current || connection !== current.connection) return
     this.#lastError = error
-    this.#retireCurrent()
+    this.#current = undefined
+    this.#closeAfterDrain(current)
     this.#log?.debug(() => `disconnected: ${describeFailure(error)}`)
   }
 
@@ -283,9 +351,10 @@ export class ConnectionManager<Connection> {
     const onSlow = (error: BackendError): void => {
       if (!this.#current && setup === this.#awaitedSetup) this.#closeAndRejectRequests(error)
     }
-    const timeout = this.#runtime.after(SETUP_TIMEOUT_MS, () =>
-      onLost(new BackendError('UNAVAILABLE', `no connection within ${SETUP_TIMEOUT_MS} ms`)),
-    )
+    const timeout = this.#runtime.after(SETUP_TIMEOUT_MS, () => {
+      this.#hasSetupTimedOut = true
+      onLost(new BackendError('UNAVAILABLE', `no connection within ${SETUP_TIMEOUT_MS} ms`))
+    })
     const setup: Setup = { closing, timeout, isSpeculative }
     this.#setups = [...this.#setups, setup]
     const connect = async (): Promise<void> =>
@@ -306,24 +375,45 @@ export class ConnectionManager<Connection> {
     this.#firstHedgeTimer?.cancel()
     for (const setup of this.#setups) if (setup !== winner) this.#abortSetup(setup)
     this.#setups = []
-    this.#retireCurrent()
-    this.#current = { connection, closing: winner.closing, inFlight: new Set([() => {}]) }
-    this.#pendingOpen?.resolve(this.#current)
+    this.#hasSetupTimedOut = false
+    const replaced = this.#current
+    const open: OpenConnection<Connection> = {
+      connection,
+      closing: winner.closing,
+      inFlight: new LinkedList(),
+      streams: new LinkedList(),
+      race: undefined,
+    }
+    this.#current = open
+    if (replaced?.race) this.#closeLoser(replaced, replaced.race)
+    this.#pendingOpen?.resolve(open)
     this.#pendingOpen = undefined
     this.#log?.debug(() => (this.#lastError === undefined ? 'connected' : 'reconnected'))
   }
 
-  #retireCurrent(): void {
-    const retired = this.#current
-    this.#current = undefined
-    if (retired) this.#runtime.after(DRAIN_MS, () => this.#closeConnection(retired))
+  #closeLoser(loser: OpenConnection<Connection>, { error, isPartial, onDead }: Race): void {
+    this.#lastError = error
+    onDead?.()
+    // A backend resets the state of its session on a close, which must precede the next request.
+    if (isPartial) this.#closeAfterDrain(loser)
+    else this.#closeConnection(loser)
+  }
+
+  #closeAfterDrain(open: OpenConnection<Connection>): void {
+    this.#runtime.after(DRAIN_MS, () => this.#closeConnection(open))
   }
 
   #handleSetupFailure(setup: Setup, error: unknown): void {
     const hasNewerSetup = setup !== this.#awaitedSetup
     const isTransient = error instanceof BackendError && error.code === 'UNAVAILABLE'
     this.#abortSetup(setup)
-    if (this.#current || setup.isSpeculative || (hasNewerSetup && isTransient)) return
+    const race = this.#current?.race
+    if (race && !race.isPartial) {
+      // The silent connection itself may have used up a connection limit, so it cannot stay.
+      const delayMs = Math.max(0, race.startedAt + MIN_RACE_MS - this.#runtime.monotonicMs())
+      this.#runtime.after(delayMs, () => this.#current?.race === race && this.#giveUp(race))
+    }
+    if (setup.isSpeculative || (hasNewerSetup && isTransient)) return
     // Back off only after a failed set-up. An established connection is replaced immediately.
     this.#backoffUntil = this.#runtime.monotonicMs() + RECONNECT_BACKOFF_MS
     this.#lastError = error
@@ -350,9 +440,9 @@ export class ConnectionManager<Connection> {
     )
   }
 
-  #closeConnection({ closing, inFlight }: OpenConnection<Connection>): void {
+  #closeConnection({ closing, inFlight, streams }: OpenConnection<Connection>): void {
     closing.abort()
-    for (const abortRequest of inFlight) abortRequest(this.#lastError)
+    for (const abortRequest of [...inFlight, ...streams]) abortRequest(this.#lastError)
   }
 }
 

@@ -5,6 +5,8 @@ import type { Runtime } from '../../runtime/runtime.ts'
 import { sleepFor, realRuntime } from '../../runtime/runtime.ts'
 import { errorDiagnostic, okDiagnostic, warningDiagnostic } from './diagnostics.ts'
 
+const TRIAL_TTL_MS = 1000
+
 /**
  * Maps the error code of a failed test acquisition to the check name under which it is reported.
  * The `holdfast doctor` command derives its verdict and its exit code from that name. Any other
@@ -25,17 +27,14 @@ export async function diagnoseWithTrialLock(
   runtime: Runtime = realRuntime,
 ): Promise<Diagnostic> {
   const name = `diagnose:${runtime.token()}`
-  const exclusiveOptions = {
-    weight: MAX_CAPACITY,
-    capacity: MAX_CAPACITY,
-    ttlMs: 1000,
-    waiterTtlMs: 1000,
-    blocking: true,
-  }
-  const createRequest = (): LockRequest => ({
+  const createRequest = (ttlMs: number): LockRequest => ({
     name,
     ownerToken: runtime.token(),
-    ...exclusiveOptions,
+    weight: MAX_CAPACITY,
+    capacity: MAX_CAPACITY,
+    ttlMs,
+    waiterTtlMs: ttlMs,
+    blocking: true,
   })
   const send = <C extends Command>(command: C): Promise<CommandResult<C>> =>
     backend.execute([command])[0]!
@@ -43,20 +42,22 @@ export async function diagnoseWithTrialLock(
   const unsubscribe = backend.subscribe(
     (event) => (wasNotified ||= event.type === 'request-changed' && event.name === name),
   )
-  const handOver = async (): Promise<void> => {
-    const [holder, waiter] = [createRequest(), createRequest()]
+  const handOver = async (ttlMs: number): Promise<void> => {
+    const [holder, waiter] = [createRequest(ttlMs), createRequest(ttlMs)]
     await send({ op: 'acquire', request: holder })
     await send({ op: 'acquire', request: waiter })
-    await send({ op: 'renew', ref: holder, ttlMs: 1000 })
+    await send({ op: 'renew', ref: holder, ttlMs })
     await sleepFor(runtime, 10)
     await send({ op: 'release', ref: holder, retainMs: 0 })
     for (let attempt = 0; attempt < 20 && !wasNotified; attempt += 1) await sleepFor(runtime, 10)
     await send({ op: 'release', ref: waiter, retainMs: 0 })
   }
   try {
-    await handOver()
+    const startedAt = runtime.monotonicMs()
+    await handOver(TRIAL_TTL_MS)
     // The first waiter opens the subscription, which can take longer than the handover, as with TLS.
-    if (!wasNotified) await handOver()
+    // And on a slow server, the first requests expire before the release.
+    if (!wasNotified) await handOver(TRIAL_TTL_MS + Math.ceil(runtime.monotonicMs() - startedAt))
     return wasNotified
       ? okDiagnostic('permissions', 'this user has all permissions that locks need')
       : warningDiagnostic(

@@ -31,6 +31,8 @@ interface MonitoredLock {
   readonly ref: Required<RequestRef>
   /** When the last successful `acquire` or `renew` was sent. */
   readonly renewedAt: LeaseInstant
+  /** Whether a renewal is in flight. */
+  readonly isRenewing: boolean
 }
 
 interface Entry {
@@ -97,7 +99,10 @@ export class DataLossMonitor {
     }
     for (const { value, key } of selected) this.#setSeenAt(value, key)
     this.#hasReportedLoss = false
-    this.#probes = selected.map(({ value }) => this.#probe(value))
+    // A renewal reveals a loss too. On a slow server, a probe behind it would delay the next one.
+    this.#probes = selected
+      .filter(({ value }) => !value.lock.isRenewing)
+      .map(({ value }) => this.#probe(value))
   }
 
   #reportLoss(): void {

@@ -67,7 +67,10 @@ type LeaseConfig = Pick<
 /** The services that a held lock uses. */
 export interface HeldLockDeps {
   readonly clock: { now(): LeaseInstant }
-  readonly renewer: Pick<LeaseRenewer, 'add' | 'remove' | 'schedule' | 'scheduleRetry' | 'renewNow'>
+  readonly renewer: Pick<
+    LeaseRenewer,
+    'add' | 'remove' | 'schedule' | 'scheduleRetry' | 'renewNow' | 'isInFlight'
+  >
   readonly dispatcher: Pick<Dispatcher, 'send'>
   readonly releaser: Pick<Releaser, 'release'>
 }
@@ -169,6 +172,11 @@ export class HeldLock implements Renewable {
   /** When the last successful `acquire` or `renew` was sent. */
   get renewedAt(): LeaseInstant {
     return this.#renewedAt
+  }
+
+  /** Whether an automatic renewal is in flight. */
+  get isRenewing(): boolean {
+    return this.#deps.renewer.isInFlight(this.#renewal)
   }
 
   /** See {@link Grant.secret}. */

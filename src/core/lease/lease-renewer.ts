@@ -163,6 +163,11 @@ export class LeaseRenewer {
     })
   }
 
+  /** Whether a renewal has been sent, and has no outcome yet. */
+  isInFlight(entry: RenewalEntry | undefined): boolean {
+    return entry?.outstanding?.call?.wasSent === true
+  }
+
   /** Ensures that a renewal is sent after this call, and as soon as `priority` allows. */
   renewNow(entry: RenewalEntry | undefined, priority: Priority): void {
     if (!entry?.listNode?.isLinked) return

@@ -91,6 +91,8 @@ export interface CallHandler<R> extends CallOptions {
 export interface SendOptions extends Partial<CallOptions> {
   /** The lock to name in a timeout error. */
   readonly lockName?: string | undefined
+  /** Set to `false` if the process may exit before the reply. */
+  readonly keepsAlive?: boolean
 }
 
 /** A submitted command. */
@@ -199,7 +201,7 @@ export class Dispatcher {
 
   /**
    * The end of a timeout's message: the last connection error since the last result, or nothing.
-   * A resend hides that error from the caller, although it often names the cause.
+   * A resend or an undecided race hides that error from the caller, although it often names the cause.
    */
   get timeoutDetail(): string {
     return this.#timing.timeouts.now() < this.#timeoutDetailUntil ? this.#timeoutDetail : ''
@@ -341,10 +343,10 @@ export class Dispatcher {
     this.#submit(async () => this.#backend.checkWritable?.(), handler)
   }
 
-  /** See `Backend.flush`. */
+  /** See `Backend.flush`. Does not keep the process alive. */
   async flush(): Promise<void> {
     const flush = this.#backend.flush?.bind(this.#backend)
-    if (flush) await this.#submitAndWait(flush, { priority: 'urgent' })
+    if (flush) await this.#submitAndWait(flush, { priority: 'urgent', keepsAlive: false })
   }
 
   /** Fails the queued calls, and closes the backend. Takes a bounded time, and never rejects. */
@@ -384,11 +386,11 @@ export class Dispatcher {
   }
 
   #submitAndWait<T>(work: Work, options: SendOptions, submittedAt?: TimeoutInstant): Promise<T> {
-    const { timeoutMs = this.#limits.requestTimeoutMs } = options
-    const allowExit = this.#timing.runtime.stayAlive()
+    const { timeoutMs = this.#limits.requestTimeoutMs, keepsAlive = true } = options
+    const allowExit = keepsAlive ? this.#timing.runtime.stayAlive() : undefined
     return new Promise((resolve, reject) => {
       const onError = (error: unknown): void => {
-        allowExit()
+        allowExit?.()
         // Callers get one class for an outage, whether the server hangs or refuses connections.
         const isOutage =
           error instanceof BackendError
@@ -405,7 +407,7 @@ export class Dispatcher {
         deadline: options.deadline,
         timeoutMs,
         onResult(result) {
-          allowExit()
+          allowExit?.()
           resolve(result)
         },
         onError,
@@ -611,10 +613,8 @@ export class Dispatcher {
       (!(error instanceof BackendError) || error.code === 'UNAVAILABLE')
     if (isConnectionError) {
       call.wasInterrupted = true
-      this.#timeoutDetail = `; the last error was: ${getErrorMessage(error)}`
       const now = this.#timing.timeouts.now()
-      // An idle client gets no result, and must not blame a later outage on this error.
-      this.#timeoutDetailUntil = addMs(now, 2 * this.#limits.requestTimeoutMs)
+      this.#setTimeoutDetail(error, now)
       const withinMs = this.#getWithinMs(call)
       if (now >= call.mayResendAt && this.#health.hasTimeToResend(call.record, withinMs, now)) {
         call.mayResendAt = this.#health.getNextResendAt(call.record, withinMs, now)
@@ -627,6 +627,12 @@ export class Dispatcher {
     }
     this.#settle(call)
     call.handler.onError(error)
+  }
+
+  #setTimeoutDetail(error: unknown, now: TimeoutInstant): void {
+    this.#timeoutDetail = `; the last error was: ${getErrorMessage(error)}`
+    // An idle client gets no result, and must not blame a later outage on this error.
+    this.#timeoutDetailUntil = addMs(now, 2 * this.#limits.requestTimeoutMs)
   }
 
   // Watchdog
@@ -683,7 +689,8 @@ export class Dispatcher {
         shortestIdleMs = idleMs
       }
     }
-    if (cause) this.#health.resetIfDead(cause, shortestIdleMs, now)
+    const reason = cause && this.#health.resetIfDead(cause, shortestIdleMs, now)
+    if (reason instanceof Error) this.#setTimeoutDetail(reason, now)
   }
 
   #expireInFlight(now: TimeoutInstant): PendingCall[] {

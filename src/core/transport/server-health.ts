@@ -2,18 +2,38 @@
  * Decides whether the server is slow or unresponsive. The dispatcher reports what it has sent and
  * what was answered, and a backend adds what only it can see: `getActivity` and `getShard`.
  *
- * **Timeouts.** Slowness is never a failure: a command times out only after a period without
- * progress, however long it has waited in total. Progress for a command is any of:
+ * **The life of a silent command**, with the default request timeout:
+ *
+ * ```text
+ * 0 s     The command is sent. Any progress (see below) restarts this clock.
+ * 1.25 s  `resetIfDead` starts a race: the backend opens a new connection, and keeps using the
+ *         silent one (`ConnectionManager.replaceIfDead`). Either of these events ends the race:
+ *         - The oldest request is answered. The server was slow, so the set-up is aborted.
+ *         - The set-up opens. The silent connection is closed, and only then does the dispatcher
+ *           resend its commands.
+ * 2.25 s  From now on, a set-up that has failed ends the race too. If the server also refuses the
+ *         resend, the command fails with `UNAVAILABLE` and the driver's error.
+ * 5 s     The command times out with `UNAVAILABLE`: "did not respond within 5.0 s", and what the
+ *         backend knows about the silence. Renewals, releases, and acquisitions with `wait` left
+ *         are retried. All other callers get the error.
+ * 5.75 s  A second reset closes the silent connection if the race is still undecided. The next
+ *         command starts another set-up, and so on every 4.5 s.
+ * ```
+ *
+ * The race starts sooner for a short `ttl` or `wait`. It starts later, at up to 4.5 s, after slow
+ * replies and on a connection that has had no reply yet. A race that starts at 4.5 s leaves no time
+ * for a resend.
+ *
+ * **Progress.** A command times out only after a period without progress, however long it has waited
+ * in total. Progress for a command is any of:
  *
  * - a reply to any other command, unless the command was overtaken (see {@link isOvertaken})
  * - a reply to a command that was sent earlier, even if it was overtaken: a server may work through
  *   a long queue of writes while it answers reads at once
+ * - for a limited number of round trips, a slow reply to one of the requests that commands consist of
  * - for a limited time, contention on its name: a write conflict, after which the backend retries,
- *   or for a blocking `acquire` any reply for that name
- *
- * **Resets.** A firewall can drop a connection silently, so connections are reset well before the
- * timeout. That leaves time to resend the command. Later replies for its name do not postpone a
- * reset, because they may arrive on another connection.
+ *   or for a blocking `acquire` any reply for that name. Such a reply does not postpone a reset,
+ *   because it may have arrived on another connection
  *
  * **Hung shards.** Their commands and retries would fill the window, and starve the locks on
  * healthy shards. So each shard has a circuit breaker.
@@ -39,6 +59,11 @@ const LAST_RESEND_FRACTION = 1 / 3
 const BACKEND_SILENCE_FRACTION = 0.9
 /** Contention counts as progress for this long. A distant client might never win a conflict. */
 const MAX_CONTENTION_MS = 60_000
+/**
+ * Slow replies count as progress until a command has taken this many times their latency. That
+ * covers a rejected write, a read and a write, behind another such command. A longer one is retrying.
+ */
+const MAX_ROUND_TRIPS = 8
 /** The time constant with which a slow reply fades from the estimate of a normal silence. */
 const PEAK_LATENCY_DECAY_MS = 5000
 /** Progress on its name reaches a command within this many calls of `applyRecentProgress`. */
@@ -133,6 +158,8 @@ export class ServerHealth {
   #nextSequence = 0
   #repliedAt: TimeoutInstant = DISTANT_PAST
   #contendedAt: TimeoutInstant = DISTANT_PAST
+  /** The last slow reply that was progress for a command. */
+  #slowReplyAt: TimeoutInstant = DISTANT_PAST
   #pingedAt: TimeoutInstant = DISTANT_PAST
   /** When the most recently sent command that has been answered was sent. */
   #answeredUpTo: TimeoutInstant = DISTANT_PAST
@@ -168,7 +195,7 @@ export class ServerHealth {
 
   /** The last progress on any command, which is what counts for commands that are still queued. */
   get #progressAt(): TimeoutInstant {
-    return latest(this.#repliedAt, this.#contendedAt)
+    return latest(this.#repliedAt, this.#contendedAt, this.#slowReplyAt)
   }
 
   /** The longest silence that recent latency explains. */
@@ -203,12 +230,12 @@ export class ServerHealth {
   /** Records a successful reply, and returns its latency. */
   recordReply(command: Command, call: CallRecord, now: TimeoutInstant): number {
     const { transmittedAt, sequence } = call
-    if (call === this.#resetCause) this.#resetCause = undefined
     const latencyMs = msBetween(transmittedAt, now)
     this.#peakLatencyMs = Math.max(latencyMs, this.#getPeakLatencyMs(now))
     this.#repliedAt = now
     this.#answeredUpTo = latest(this.#answeredUpTo, transmittedAt)
-    if (transmittedAt >= this.#resetAt) this.#latencyMs = latencyMs
+    if (transmittedAt >= this.#resetAt || call === this.#resetCause) this.#latencyMs = latencyMs
+    if (call === this.#resetCause) this.#resetCause = undefined
     if (sequence < this.#earliestReply.sequence) {
       this.#earliestReply.sequence = sequence
       this.#earliestReply.at = now
@@ -251,6 +278,7 @@ export class ServerHealth {
     inFlight: Iterable<{ readonly record: MutableCallRecord }>,
     now: TimeoutInstant,
   ): void {
+    const slowReply = this.#backend.getActivity?.()?.slowReply
     this.#hasSlowCommands = false
     for (const { record } of inFlight) {
       const { sequence, transmittedAt } = record
@@ -261,11 +289,23 @@ export class ServerHealth {
         record.progressAt,
         getContendedAt(this.#conflictTimes, record, now),
       )
+      if (slowReply) this.#creditSlowReply(record, slowReply, now)
       record.nameRepliedAt = this.#getNameRepliedAt(record, now)
     }
     this.#earliestReply.sequence = Infinity
     this.#replyTimes.clear()
     this.#conflictTimes.clear()
+  }
+
+  #creditSlowReply(
+    call: MutableCallRecord,
+    { ageMs, latencyMs }: NonNullable<ConnectionActivity['slowReply']>,
+    now: TimeoutInstant,
+  ): void {
+    const receivedAt = addMs(now, -ageMs)
+    if (msBetween(call.transmittedAt, receivedAt) > MAX_ROUND_TRIPS * latencyMs) return
+    call.progressAt = latest(call.progressAt, receivedAt)
+    this.#slowReplyAt = receivedAt
   }
 
   #getNameRepliedAt(call: CallRecord, now: TimeoutInstant): TimeoutInstant {
@@ -352,7 +392,7 @@ export class ServerHealth {
 
   /** Returns the silence that justifies a reset, for a caller that needs a result in `withinMs`. */
   getResetDelayMs(withinMs: number, now: TimeoutInstant): number {
-    // A reset fails every command in flight, so a silence that latency explains must not cause one.
+    // A slow write can lose the race, so a silence that latency explains must not start one.
     const explainedMs = 2 * Math.max(this.#latencyMs, this.#getPeakLatencyMs(now))
     const slowReplyMs = Math.min(explainedMs, this.#maxResetDelayMs)
     return Math.max(withinMs * RESET_FRACTION, slowReplyMs, MIN_SILENCE_MS)
@@ -368,14 +408,18 @@ export class ServerHealth {
     return isLimited ? latest(resetAt, addMs(this.#resetAt, this.#maxResetDelayMs)) : resetAt
   }
 
-  /** Resets the connections, unless their activity explains why `cause` is idle for `idleMs`. */
-  resetIfDead(cause: CallRecord, idleMs: number, now: TimeoutInstant): void {
+  /**
+   * Resets the connections, unless their activity explains why `cause` is idle for `idleMs`.
+   *
+   * @returns What the backend knows about the silence, if it was reset.
+   */
+  resetIfDead(cause: CallRecord, idleMs: number, now: TimeoutInstant): Error | void {
     if (!isConnectionDead(this.#backend.getActivity?.(), idleMs)) return
     const isPartial = now < addMs(this.#repliedAt, idleMs)
-    this.#backend.resetConnections?.(isPartial)
     this.#resetCause = cause
     this.#resetAt = now
     this.#latencyMs = Infinity
+    return this.#backend.resetConnections?.(isPartial)
   }
 
   /** Whether to resend an interrupted command, for a caller that needs a result in `withinMs`. */
@@ -385,7 +429,7 @@ export class ServerHealth {
     // A slow reply can delay the client's own reset past the half, and a reset is meant to be
     // followed by a resend. Only the latest reset leaves no time, and reports its cause instead.
     return this.#resetAt > transmittedAt
-      ? now < addMs(silentSince, withinMs * NEW_CONNECTION_RESET_FRACTION)
+      ? this.#resetAt < addMs(silentSince, withinMs * NEW_CONNECTION_RESET_FRACTION)
       : msBetween(silentSince, now) <= withinMs / 2
   }
 

@@ -17,6 +17,8 @@ const WRITE_TIMEOUT_MS = 4800
 const MAX_RETRY_AFTER_MS = 3000
 /** The silence after which an established client reconnects. */
 const HEDGE_DELAY_MS = 1250
+/** How long a silent request may still be answered if an overloaded server refuses the probe. */
+const REFUSED_PROBE_GRACE_MS = 1000
 const SLOW_WRITE_ADVICE =
   'a write must take less than 5 s. If reads work, check for a slow admission webhook, and exclude Leases with the label app.kubernetes.io/managed-by=holdfast from it'
 const CLOSED_MESSAGE = 'the client was closed'
@@ -38,6 +40,8 @@ export interface ApiRequest {
   /** The values of `Status.reason` that are outcomes and not errors, such as `Conflict`. */
   readonly expected?: readonly string[]
   readonly signal?: AbortSignal
+  /** Whether to bypass the pool. */
+  readonly needsNewConnection?: boolean
 }
 
 export interface ApiReply<Body> {
@@ -57,7 +61,10 @@ export class ApiClient {
   readonly #credentials: Credentials
   /** The timeout closes idle connections before a load balancer silently drops them. */
   readonly #agent = new https.Agent({ keepAlive: true, maxSockets: 32, timeout: 30_000 })
-  readonly #inFlight = new Set<ClientRequest>()
+  /** The requests in flight, oldest first. */
+  readonly #inFlight = new Map<ClientRequest, { readonly verb: string; readonly server: string }>()
+  /** The request that last had to race a new connection. */
+  #silentRequest: ClientRequest | undefined
   #hasReply = false
   #isClosed = false
 
@@ -95,16 +102,44 @@ export class ApiClient {
     throw toBackendError(request.verb, new Error(`${server} ${reply}`))
   }
 
+  /**
+   * Makes the oldest request race a read on a new connection, as `Store.reconnect` describes.
+   *
+   * @param probePath - What to read. It should be as slow to serve as a lock.
+   * @returns What is known about the silence.
+   */
+  reconnect(probePath: string): Error | void {
+    const reason = new NoReplyError()
+    const oldest = [...this.#inFlight].find(([, { verb }]) => verb !== 'watch')
+    if (!oldest || oldest[0] === this.#silentRequest) return this.#disconnect(reason)
+    const [request, { verb, server }] = oldest
+    this.#silentRequest = request
+    const probe = new AbortController()
+    request.once('close', () => probe.abort())
+    const giveUp = (): void => {
+      if (!probe.signal.aborted) this.#disconnect(reason)
+    }
+    const giveUpSoon = (): void =>
+      void sleep(REFUSED_PROBE_GRACE_MS, undefined, { ref: false }).then(giveUp)
+    this.#send({
+      verb: 'get',
+      path: probePath,
+      signal: probe.signal,
+      needsNewConnection: true,
+    }).then(({ statusCode }) => (statusCode === 429 ? giveUpSoon() : giveUp()), giveUpSoon)
+    return toConnectionError(verb, server, reason)
+  }
+
   /** Rejects the requests in flight with `reason`, and closes all connections. */
-  reconnect(reason: Error = new NoReplyError()): void {
-    for (const request of this.#inFlight) request.destroy(reason)
+  #disconnect(reason: Error): void {
+    for (const request of this.#inFlight.keys()) request.destroy(reason)
     this.#agent.destroy()
     this.#credentials.abandonPending()
   }
 
   close(): void {
     this.#isClosed = true
-    this.reconnect(new Error(CLOSED_MESSAGE))
+    this.#disconnect(new Error(CLOSED_MESSAGE))
   }
 
   /**
@@ -129,7 +164,13 @@ export class ApiClient {
     return loser === hedge ? first : second
   }
 
-  async #send({ verb, path, body, signal }: ApiRequest): Promise<IncomingMessage> {
+  async #send({
+    verb,
+    path,
+    body,
+    signal,
+    needsNewConnection,
+  }: ApiRequest): Promise<IncomingMessage> {
     const { server, namespace, isDirectTls, options } = await this.#credentials.get()
     if (this.#isClosed) throw new Error(CLOSED_MESSAGE)
     const isWatch = verb === 'watch'
@@ -140,21 +181,20 @@ export class ApiClient {
     const request = (url.startsWith('http:') ? http : https).request(url, {
       ...options,
       // A watch must not occupy a connection of the pool.
-      ...(isDirectTls && { agent: isWatch ? false : this.#agent }),
+      ...(isDirectTls && { agent: isWatch || needsNewConnection ? false : this.#agent }),
       method: METHODS[verb] ?? 'GET',
       headers: { ...(options.headers as object), ...content, 'user-agent': 'holdfast' },
       timeout: METHODS[verb] ? WRITE_TIMEOUT_MS : readTimeoutMs,
       signal,
     })
-    this.#inFlight.add(request)
+    this.#inFlight.set(request, { verb, server })
     request.on('close', () => this.#inFlight.delete(request))
     request.on('timeout', () => request.destroy(new NoReplyError()))
     if (isWatch) request.on('socket', (socket) => socket.unref())
     return new Promise((resolve, reject) => {
       let response: IncomingMessage | undefined
-      request.on('error', (cause: NodeJS.ErrnoException) => {
-        const message = `${server}: ${cause.message || cause.code}`
-        const error = toBackendError(verb, new Error(message, { cause }))
+      request.on('error', (cause) => {
+        const error = toConnectionError(verb, server, cause)
         // Node would fail an incomplete body with "aborted", whatever the cause.
         // A body whose reader has stopped has no other listener, and must not crash the process.
         response?.on('error', () => {}).destroy(error)
@@ -163,6 +203,10 @@ export class ApiClient {
       request.on('response', (received) => resolve((response = received))).end(payload)
     })
   }
+}
+
+function toConnectionError(verb: string, server: string, cause: NodeJS.ErrnoException): Error {
+  return toBackendError(verb, new Error(`${server}: ${cause.message || cause.code}`, { cause }))
 }
 
 /** Classifies the failure of a request with the RBAC verb `verb`. A 403 has several causes. */

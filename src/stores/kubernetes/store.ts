@@ -112,7 +112,7 @@ export function createKubernetesStore(target: KubernetesTarget): Store {
     list,
     diagnose,
     watch,
-    reconnect: () => api.reconnect(),
+    reconnect: () => api.reconnect(`${LEASES}/${toLeaseName('diagnose:')}`),
     async close() {
       await Promise.race([cleanup, sleep(CLEANUP_GRACE_MS, undefined, { ref: false })])
       api.close()

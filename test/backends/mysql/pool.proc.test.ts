@@ -67,7 +67,8 @@ describe.skipIf(isMissing)('mysql', () => {
     expect((await results).filter(({ status }) => status === 'fulfilled')).toEqual([])
     await admin.query('UNLOCK TABLES')
     await expect.poll(countRunningStatements).toBe(0)
-    expect(await readStatus(admin, 'Connections')).toBe(connectionsBefore)
+    // The one new connection is the set-up that has won the race.
+    expect(await readStatus(admin, 'Connections')).toBe(connectionsBefore + 1)
   })
 
   test.skipIf(process.env['MYSQLD'])(
@@ -85,7 +86,13 @@ describe.skipIf(isMissing)('mysql', () => {
         )
         // A statement in any other state, such as a read, may still finish after the reset.
         await expect.poll(() => countStatements(admin, '%semi-sync%')).toBe(expectedCount)
+        const checksBefore = await readStatus(admin, 'Com_select')
         backend.resetConnections!(false)
+        if (expectedCount === 8) {
+          // The new pool waits for the threads of the silent one too, so only a reset ends the race.
+          await expect.poll(() => readStatus(admin, 'Com_select')).toBeGreaterThan(checksBefore + 2)
+          backend.resetConnections!(false)
+        }
         await results
       }
       const selectsBefore = await readStatus(admin, 'Com_select')

@@ -1,4 +1,4 @@
-import { expect, test } from 'vitest'
+import { expect, test, vi } from 'vitest'
 import {
   ConnectionManager,
   FIRST_HEDGE_DELAY_MS,
@@ -112,16 +112,83 @@ test('close aborts all set-ups, and starts no more', async () => {
   expect(listLiveSetups()).toEqual([])
 })
 
-test('replace keeps the connection in use until its successor is open, then rejects stalled requests', async () => {
+test('a partial outage keeps the connection in use until its successor is open, then rejects stalled requests', async () => {
   const { time, setups, manager, request, listLiveSetups } = createManager()
   const first = request()
   setups[0]!.finish()
   await first
   const stalled = manager.use(() => new Promise(() => {})).catch((error: unknown) => error)
-  manager.replace(NO_REPLY, true)
+  manager.replaceIfDead({ error: NO_REPLY, isPartial: true })
   expect(await request()).toBe(0)
   setups[1]!.finish()
   expect(await time.runUntilSettled(stalled)).toBe(NO_REPLY)
   expect(await request()).toBe(1)
   expect(listLiveSetups()).toEqual([1])
+})
+
+/** Creates a manager with a stream and two requests in flight, whose connection races a set-up. */
+async function startRace(isPartial = false) {
+  const fixture = createManager()
+  const { manager, setups, request } = fixture
+  const first = request()
+  setups[0]!.finish()
+  await first
+  const stream = manager.useForStream(() => new Promise(() => {})).catch((error: unknown) => error)
+  const send = () => {
+    let answer!: () => void
+    const promise = new Promise<void>((resolve) => (answer = resolve))
+    return { answer, outcome: manager.use(() => promise).catch((error: unknown) => error) }
+  }
+  const [oldest, later] = [send(), send()]
+  const onDead = vi.fn()
+  manager.replaceIfDead({ error: NO_REPLY, isPartial, onDead })
+  return { ...fixture, stream, oldest, later, onDead }
+}
+
+test('the reply to the oldest request wins the race, although a stream is older', async () => {
+  const { oldest, onDead, request, listLiveSetups } = await startRace()
+  oldest.answer()
+  await oldest.outcome
+  expect(listLiveSetups()).toEqual([0])
+  expect(await request()).toBe(0)
+  expect(onDead).not.toHaveBeenCalled()
+})
+
+test.for(['opens', 'fails'])(
+  'a connection that answers only a later request loses to a set-up that %s',
+  async (outcome) => {
+    const { time, setups, stream, oldest, later, onDead, request } = await startRace()
+    later.answer()
+    await later.outcome
+    if (outcome === 'opens') setups[1]!.finish()
+    else setups[1]!.fail(new BackendError('UNAVAILABLE', 'too many connections'))
+    await time.advance(1000)
+    expect([await oldest.outcome, await stream]).toEqual([NO_REPLY, NO_REPLY])
+    expect(onDead).toHaveBeenCalledOnce()
+    const next = request()
+    setups[2]?.finish()
+    expect(await next).toBe(outcome === 'opens' ? 1 : 2)
+  },
+)
+
+test('a failed set-up does not interrupt the healthy shards', async () => {
+  const { time, setups, request } = await startRace(true)
+  setups[1]!.fail(NO_REPLY)
+  await time.advance(1000)
+  expect(await request()).toBe(0)
+})
+
+test('a long outage has a moment without a set-up, in which the process can exit', async () => {
+  const { time, setups, request, requestAndReset, listLiveSetups } = createManager()
+  for (let elapsedMs = 0; elapsedMs <= SETUP_TIMEOUT_MS; elapsedMs += 4500) {
+    await requestAndReset()
+    await time.advance(4500)
+  }
+  await requestAndReset()
+  expect(await request()).toBe(NO_REPLY)
+  expect(listLiveSetups()).toEqual([])
+  await time.advance(100)
+  const result = request()
+  setups.at(-1)!.finish()
+  expect(await result).toBe(setups.length - 1)
 })

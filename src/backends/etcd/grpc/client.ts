@@ -78,6 +78,8 @@ export class EtcdClient {
   #loginMonitor: LoginMonitor | undefined
   /** The index of the endpoint that the next connection attempt uses. */
   #nextEndpointIndex: number
+  /** The member that has last accepted a connection. */
+  #connectedMember: { readonly endpoint: Endpoint; readonly ip: string } | undefined
   /** Resolves with the auth token, or with `undefined` while authentication is disabled. */
   #authTokenPromise: AuthTokenPromise | undefined
   /**
@@ -167,13 +169,18 @@ export class EtcdClient {
     return ids
   }
 
-  /** Fails over to the next member. */
-  resetConnection(): void {
-    this.#connectionManager.reset(new BackendError('UNAVAILABLE', 'etcd: the server did not reply'))
+  /** Fails over to the next member, unless the current one replies first. Returns the reason. */
+  resetConnection(): BackendError {
+    const error = new BackendError('UNAVAILABLE', 'etcd: the server did not reply')
+    // The set-ups that have lost earlier races have moved the rotation on, possibly to this member.
+    if (!this.#connectionManager.isConnecting) this.#rotatePastConnectedMember()
+    this.#connectionManager.replaceIfDead({ error })
+    return error
   }
 
   getActivity(): ConnectionActivity {
-    return { silentMs: this.#connectionManager.silentMs, setup: this.#loginMonitor?.login }
+    const { silentMs, slowReply } = this.#connectionManager
+    return { silentMs, slowReply, setup: this.#loginMonitor?.login }
   }
 
   close(): void {
@@ -234,9 +241,7 @@ export class EtcdClient {
       this.#nextEndpointIndex = (index + 1) % endpoints.length
       try {
         const ips = await getIps(endpoint)
-        const connection = await this.#connectToEndpoint(endpoint, ips, onLost, signal)
-        this.#nextEndpointIndex = (index + 1) % endpoints.length
-        return connection
+        return await this.#connectToEndpoint(endpoint, ips, onLost, signal)
       } catch (error) {
         failures.push(`${endpoint.url}: ${getErrorMessage(error)}`)
         throw error
@@ -283,7 +288,8 @@ export class EtcdClient {
         ip,
       )
       // A slow attempt can win after later ones have started.
-      endpoint.markTried(ip)
+      this.#connectedMember = { endpoint, ip }
+      this.#rotatePastConnectedMember()
       return connection
     }
     return connectToHost({
@@ -294,6 +300,14 @@ export class EtcdClient {
       runtime: this.runtime,
       closing,
     })
+  }
+
+  /** Makes the next set-up try all other members first. */
+  #rotatePastConnectedMember(): void {
+    if (!this.#connectedMember) return
+    const { endpoint, ip } = this.#connectedMember
+    endpoint.markTried(ip)
+    this.#nextEndpointIndex = (this.#endpoints.indexOf(endpoint) + 1) % this.#endpoints.length
   }
 
   /**
@@ -312,6 +326,9 @@ export class EtcdClient {
     // then have been applied, so only its own refusal allows a retry.
     let isRefused = false
     const result = this.#connectionManager.use(async (connection) => {
+      // The login on a connection that has just been replaced is about to fail, and is then repeated.
+      if (this.#loginMonitor && this.#loginMonitor.connection !== connection)
+        await Promise.allSettled([this.#authTokenPromise])
       const login = (this.#authTokenPromise ??= this.#logIn(connection))
       try {
         return await send(connection, await login, login)

@@ -17,7 +17,7 @@ const MAX_SILENCE_MS = 4000
 const MAX_LOGIN_MS = 60_000
 
 export class LoginMonitor {
-  readonly #connection: Connection
+  readonly connection: Connection
   readonly #runtime: Runtime
   readonly #startedAt: number
   #lastReplyAt: number
@@ -26,7 +26,7 @@ export class LoginMonitor {
 
   /** Starts to monitor a login that has just been sent on `connection`. */
   constructor(connection: Connection, runtime: Runtime) {
-    this.#connection = connection
+    this.connection = connection
     this.#runtime = runtime
     this.#startedAt = this.#lastReplyAt = runtime.monotonicMs()
     this.#scheduleProbe()
@@ -50,7 +50,7 @@ export class LoginMonitor {
 
   async #probe(): Promise<void> {
     // A failed probe counts as silence. If the connection is closed, the login reports that.
-    const header = await readHeader(this.#connection).catch(() => undefined)
+    const header = await readHeader(this.connection).catch(() => undefined)
     if (header) this.#lastReplyAt = this.#runtime.monotonicMs()
     if (this.#probeTimer) this.#scheduleProbe()
   }

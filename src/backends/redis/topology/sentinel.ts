@@ -127,6 +127,17 @@ export class SentinelClient implements RedisConnectionFactory {
     return connection
   }
 
+  /**
+   * Replaces the connections to the sentinels. A firewall that has dropped the connection to the
+   * primary may have dropped these too, and the next set-up would wait for their timeout.
+   */
+  reconnect(): void {
+    for (const monitor of this.#monitors) {
+      monitor.stop()
+      monitor.start()
+    }
+  }
+
   /** Names the primary for a timeout. Returns `undefined` while the sentinels have named none. */
   describeSilence(): string | undefined {
     const address = [...this.#connections].find((each) => each.dialledAddress)?.dialledAddress

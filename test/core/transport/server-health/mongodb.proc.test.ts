@@ -31,7 +31,8 @@ test.skipIf(isMissing)(
     await expect.poll(() => pendingLookups).toBe(0)
     const results = Promise.all(acquireEach(backend, 'dns', 10 * MAX_BATCH_SIZE))
     await expect.poll(() => pendingLookups, { interval: 1 }).toBeGreaterThan(0)
-    expect(resetIfDead(backend, 0)).toBe(false)
+    // A new client needs more lookups, so it loses the race, and no command is interrupted.
+    expect(resetIfDead(backend, 0)).toBe(true)
     expect(await results).toHaveLength(10 * MAX_BATCH_SIZE)
   },
 )
