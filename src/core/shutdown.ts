@@ -247,7 +247,7 @@ export class Shutdown {
         this.#releaseBeforeExit(lease)
         return lease.heldLock.release()
       })
-      void Promise.all(releases).then(() => this.#releaser.flush())
+      void this.#releaser.flushBeforeExit(releases)
     })
     // Check periodically, because adding and removing the listener for each lock would be slow.
     const check = (): void => {

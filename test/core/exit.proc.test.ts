@@ -9,6 +9,7 @@ import type { BackendServer } from '../cli/helpers/servers.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { connect } from '../harness/connect.ts'
 import { closeAfterFile, closeAfterTest } from '../harness/helpers/cleanup.ts'
+import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
 import { createTempDirectory } from '../harness/helpers/workers.ts'
 import { DAILY } from '../harness/helpers/jobs.ts'
@@ -196,6 +197,34 @@ describe.each(BACKEND_SERVERS)('%s', (kind, startServer) => {
     expect(await listLocks(program, server.url)).toEqual([])
     expect((await blocker.admin.inspect('awaited'))?.waiterCount).toBe(0)
   })
+})
+
+test('a program ends although its server is silent, and its cancellations are still retried', async () => {
+  const programs = BACKEND_SERVERS.filter(([kind]) => kind !== 'file').map(
+    async ([kind, startServer]) => {
+      const url = new URL(closeAfterTest(await startServer()).url)
+      const proxy = closeAfterTest(await TcpProxy.start(Number(url.port)))
+      url.port = String(proxy.port)
+      if (kind === 'mongodb') url.searchParams.set('directConnection', 'true')
+      const program = await startUntilReady(
+        `
+      const locks = open()
+      await locks.run(name, () => {})
+      ready()
+      for await (const _ of process.stdin);
+      await locks.acquire(name, { signal: AbortSignal.timeout(2000) }).catch(() => {})
+      // The retries would last for an hour, and MongoDB's driver for almost a minute.
+      setTimeout(() => process.exit(9), 40_000).unref()
+      if (url.startsWith('mongodb')) await locks.close()
+    `,
+        url.href,
+      )
+      proxy.blackhole()
+      program.child.stdin.end()
+      expect(await program.ended, kind).toBe(0)
+    },
+  )
+  await Promise.all(programs)
 })
 
 test('by default, Ctrl-C ends a computation under a lock', async () => {

@@ -16,7 +16,7 @@ import { ReleaseReplayer } from './release-replayer.ts'
 /** The outcome of the first attempt. After `unconfirmed`, retries continue in the background. */
 export type ReleaseReply = 'removed' | 'not-found' | 'unconfirmed'
 
-/** How long the retries for a detached request keep the process alive. Other retries never do. */
+/** How long a detached request's release keeps the process alive for retries. No other one does. */
 const DETACHED_EXIT_DELAY_MS = 5000
 const FLUSH_RETRY_MS = 250
 
@@ -28,6 +28,8 @@ interface ReleaseOptions {
    * so its release is not left to the process exit or to its expiry.
    */
   readonly isDetached?: boolean
+  /** Set to `false` if the process may exit even before the first attempt has ended. */
+  readonly keepsAlive?: boolean
 }
 
 export class Releaser {
@@ -36,7 +38,11 @@ export class Releaser {
   readonly #log: Log
   readonly #replayer: ReleaseReplayer
   #pendingCount = 0
-  #onPendingFinished: ((isConfirmed: boolean) => void) | undefined
+  #onPendingFinished: (() => void) | undefined
+  /** Whether `flushBeforeExit` has been called. Until then, a release need not read the clock. */
+  #isExiting = false
+  /** When the first attempt of a release last succeeded since then. */
+  #confirmedAt: TimeoutInstant = DISTANT_PAST
   #retriesCancellations = true
   #sendsPlainReleases = true
 
@@ -55,28 +61,36 @@ export class Releaser {
   async release(
     command: ReleaseCommand,
     retryUntil: LeaseInstant,
-    { onFinished, isDetached = false }: ReleaseOptions = {},
+    { onFinished, isDetached = false, keepsAlive = true }: ReleaseOptions = {},
   ): Promise<ReleaseReply> {
     if (!this.#sendsPlainReleases && command.retainMs === 0 && !isDetached) {
       onFinished?.()
       return 'removed'
     }
     this.#pendingCount += 1
+    let allowExit: (() => void) | undefined
+    if (isDetached && keepsAlive)
+      void this.#timing.sleep(DETACHED_EXIT_DELAY_MS, (wake) => (allowExit = wake))
+    const finish = (isConfirmed = false): void => {
+      allowExit?.()
+      this.#finish(onFinished, isConfirmed)
+    }
     try {
       // The lease is no longer renewed, so a short one must not expire behind longer ones.
       const existed = await this.#dispatcher.send(command, {
         priority: 'urgent',
         deadline: retryUntil,
+        keepsAlive,
       })
       this.#replayer.record(command, retryUntil)
-      this.#finish(onFinished, true)
+      finish(true)
       return existed ? 'removed' : 'not-found'
     } catch (error) {
-      if (isPermanentError(error, true)) this.#finish(onFinished)
+      if (isPermanentError(error, true)) finish()
       else
         void this.#retry(command, retryUntil, isDetached, error).then((isConfirmed) => {
           if (isConfirmed) this.#replayer.record(command, retryUntil)
-          this.#finish(onFinished)
+          finish()
         })
       // The request was removed, but a failover could restore it, so the retries still run.
       return getErrorCode(error) === 'NOT_REPLICATED' ? 'removed' : 'unconfirmed'
@@ -130,7 +144,7 @@ export class Releaser {
     this.#sendsPlainReleases = false
   }
 
-  /** Whether a release is so recent that `flush` would wait for it. */
+  /** Whether a release is so recent that `flushBeforeExit` would wait for it. */
   get hasRecentRelease(): boolean {
     return this.#replayer.hasRecentRelease
   }
@@ -145,24 +159,31 @@ export class Releaser {
    * confirmed for a request timeout.
    */
   async waitUntilIdle(): Promise<void> {
-    let confirmedAt: TimeoutInstant = DISTANT_PAST
     const idle = new Promise<void>((resolve) => {
-      this.#onPendingFinished = (isConfirmed) => {
-        if (isConfirmed) confirmedAt = this.#timing.timeouts.now()
+      this.#onPendingFinished = () => {
         if (this.#pendingCount === 0) resolve()
       }
-      this.#onPendingFinished(false)
+      this.#onPendingFinished()
     })
-    const flushed = idle.then(() => this.flush())
-    await this.#dispatcher.waitWhileProgressing(flushed, () => confirmedAt)
+    await this.flushBeforeExit([idle])
+  }
+
+  /**
+   * Keeps the process alive until its last releases are safe from a failover, or until none has been
+   * confirmed for a request timeout.
+   */
+  async flushBeforeExit(releases: readonly Promise<unknown>[]): Promise<void> {
+    this.#isExiting = true
+    const flushed = Promise.all(releases).then(() => this.#flush())
+    await this.#dispatcher.waitWhileProgressing(flushed, () => this.#confirmedAt)
   }
 
   /**
    * Protects the confirmed releases from a failover after the exit of this process: waits for their
-   * replication, and then replays them if there has been a failover. Never rejects.
+   * replication, and then replays them if there has been a failover. Does not keep the process alive,
+   * or reject.
    */
-  async flush(): Promise<void> {
-    const allowExit = this.#timing.runtime.stayAlive()
+  async #flush(): Promise<void> {
     while (this.#replayer.hasRecentRelease) {
       // The wait must also cover the replays.
       await this.#replayer.flush()
@@ -173,15 +194,15 @@ export class Releaser {
         if (isPermanentError(error)) break
         this.#log.retry('the wait for the replication of releases', FLUSH_RETRY_MS, error)
       }
-      await this.#timing.sleep(FLUSH_RETRY_MS)
+      await this.#timing.sleep(FLUSH_RETRY_MS, undefined, false)
     }
     await this.#replayer.flush()
-    allowExit()
   }
 
   #finish(onFinished: (() => void) | undefined, isConfirmed = false): void {
     this.#pendingCount -= 1
-    this.#onPendingFinished?.(isConfirmed)
+    if (isConfirmed && this.#isExiting) this.#confirmedAt = this.#timing.timeouts.now()
+    this.#onPendingFinished?.()
     onFinished?.()
   }
 
@@ -198,7 +219,6 @@ export class Releaser {
     const options: SendOptions = isHolder
       ? { priority: 'urgent', deadline: retryUntil }
       : { priority: 'background' }
-    const keepAliveUntil = isDetached ? addMs(clock.now(), DETACHED_EXIT_DELAY_MS) : DISTANT_PAST
     const { name } = command.ref
     let cause = firstError
     for (let retryCount = 0; ; retryCount += 1) {
@@ -207,10 +227,9 @@ export class Releaser {
       if (addMs(clock.now(), backoffMs) >= retryUntil) break
       const delayMs = withJitter(backoffMs, runtime.random())
       this.#log.retry(`the release of "${name}"`, delayMs)
-      const keepsAlive = clock.now() < keepAliveUntil
-      await this.#dispatcher.recovery.sleep({ name, cause, delayMs, keepsAlive })
+      await this.#dispatcher.recovery.sleep({ name, cause, delayMs })
       try {
-        await this.#dispatcher.send(command, options)
+        await this.#dispatcher.send(command, { ...options, keepsAlive: false })
         return true
       } catch (error) {
         if (isPermanentError(error, true)) break
