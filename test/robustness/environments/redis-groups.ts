@@ -4,8 +4,9 @@ import type { Fault } from '../fault-injection/nemesis.ts'
 import { loseData, whileHolding } from '../fault-injection/nemesis.ts'
 import { pick } from '../../harness/random.ts'
 import type { Environment, Deployment } from '../fault-injection/run-test.ts'
+import { createSlowReplies } from '../fault-injection/slow-replies.ts'
 import { WORKLOADS, exclusiveNames } from '../fault-injection/workloads.ts'
-import { ClusterGroup, SentinelGroup } from '../../harness/servers/redis-groups.ts'
+import { ClusterGroup, SentinelGroup, sendCommand } from '../../harness/servers/redis-groups.ts'
 import { SLOW_CLOCKS } from './slow-clocks.ts'
 
 /**
@@ -13,6 +14,9 @@ import { SLOW_CLOCKS } from './slow-clocks.ts'
  * data loss is recorded in the history.
  */
 const DOWN_MS = 3000
+
+/** A pause also delays the pings of the sentinels, and must not cause a failover. */
+const MAX_PAUSE_MS = DOWN_MS - 1000
 
 const REPLICATED = 'acknowledged writes have reached the promoted replica'
 
@@ -42,6 +46,20 @@ class GroupDeployment<G extends SentinelGroup | ClusterGroup> implements Deploym
 }
 
 const keyOf = (name: string): string => `holdfast:{lock:${name}}`
+
+/** Without a proxy, replies are slow because the primaries pause their clients repeatedly. */
+const slowReplies = createSlowReplies<GroupDeployment<SentinelGroup | ClusterGroup>>(
+  async ({ pool, deployment }, { delayMs, durationMs, onSlow }) => {
+    const pauseMs = Math.min(delayMs, MAX_PAUSE_MS)
+    const ports = await deployment.group.primaryPorts()
+    for (let elapsedMs = 0; elapsedMs < durationMs; elapsedMs += pauseMs) {
+      pool.recordFault(`pause all clients for ${pauseMs} ms`)
+      await Promise.all(ports.map((port) => sendCommand(port, 'CLIENT', 'PAUSE', String(pauseMs))))
+      if (elapsedMs === 0) onSlow?.()
+      await sleep(pauseMs)
+    }
+  },
+)
 
 const ofSentinels: readonly Fault<GroupDeployment<SentinelGroup>>[] = [
   {
@@ -86,7 +104,7 @@ export const sentinel: Environment<GroupDeployment<SentinelGroup>> = {
   ttlMs: 2000,
   workloads: WORKLOADS,
   prerequisites: new Set(),
-  faults: [...SLOW_CLOCKS, ...ofSentinels],
+  faults: [...SLOW_CLOCKS, slowReplies, ...ofSentinels],
   open: async () => new GroupDeployment(await SentinelGroup.start({ downMs: DOWN_MS })),
 }
 
@@ -95,6 +113,6 @@ export const cluster: Environment<GroupDeployment<ClusterGroup>> = {
   ttlMs: 2000,
   workloads: WORKLOADS,
   prerequisites: new Set(),
-  faults: [...SLOW_CLOCKS, ...ofCluster],
+  faults: [...SLOW_CLOCKS, slowReplies, ...ofCluster],
   open: async () => new GroupDeployment(await ClusterGroup.start({ downMs: DOWN_MS })),
 }

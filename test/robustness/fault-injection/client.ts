@@ -53,7 +53,7 @@ export interface Commands {
     readonly fencingToken: number
   }
   /** Starts an acquisition without waiting for it. */
-  startAcquire(argument: { readonly name: string }): void
+  startAcquire(argument: { readonly name: string; readonly ttlMs?: number }): void
   /**
    * Completes the critical section that `acquire` or `startAcquire` started: reads, writes and
    * releases.
@@ -168,7 +168,7 @@ class Client {
       const { lease } = await this.#startSection(name, ttlMs).granted
       return { fencingToken: lease.fencingToken }
     },
-    startAcquire: ({ name }) => void this.#startSection(name),
+    startAcquire: ({ name, ttlMs }) => void this.#startSection(name, ttlMs),
     finishSection: () => {
       this.#section?.proceed()
       return this.#section?.finished

@@ -6,6 +6,7 @@ import { wasActiveDuringFault } from './fault-effects.ts'
 import { OVERLOAD } from './overload.ts'
 import type { Environment, Deployment, TestOptions } from './run-test.ts'
 import { runTest } from './run-test.ts'
+import { SLOW_REPLIES } from './slow-replies.ts'
 
 export interface VerifyOptions extends Pick<
   TestOptions,
@@ -56,7 +57,7 @@ export interface AnyEnvironment {
 export function toAnyEnvironment<P extends Deployment>(
   environment: Environment<P>,
 ): AnyEnvironment {
-  const all: readonly Fault<P>[] = [...FAULTS, OVERLOAD, ...environment.faults]
+  const all: readonly Fault<P>[] = [...FAULTS, SLOW_REPLIES, OVERLOAD, ...environment.faults]
   const isMet = ({ requires }: Fault<P>): boolean =>
     requires === undefined || environment.prerequisites.has(requires)
   const faults = withMixed(all.filter(isMet))

@@ -330,6 +330,12 @@ export class WorkerPool {
     proxy!.delay(ms, 'both', 0.5)
   }
 
+  /** Delays only the replies, so the server runs each command long before the worker knows. */
+  delayReplies({ name, proxy }: Worker, ms: number): void {
+    this.recordFault(`gets slow replies: ${ms} ms`, name)
+    proxy!.delay(ms, 'down')
+  }
+
   reset({ name, proxy }: Worker): void {
     this.recordFault('is disconnected', name)
     proxy!.reset()
