@@ -84,7 +84,7 @@ async function runEvent(
   own: Own,
 ): Promise<Sample> {
   await Promise.all(services.map((service) => service.start()))
-  const probe = own(new AvailabilityProbe(running.probes))
+  const probe = own(new AvailabilityProbe(running.probes, running.replyDelayMs))
   await sleep(WARM_UP_MS)
   await running.prepare?.(services)
 

@@ -28,9 +28,13 @@ function ignoreError(): void {}
 
 export class AvailabilityProbe {
   readonly #writtenAt: number[] = []
+  readonly #reconnectAfterMs: number
   #isEnded = false
 
-  constructor(nodes: readonly Connect[]) {
+  /** @param replyDelayMs - The delay that the event adds to replies, which the probe waits for. */
+  constructor(nodes: readonly Connect[], replyDelayMs = 0) {
+    // Allow for twice the delay: a needless reconnect would report the whole event as an outage.
+    this.#reconnectAfterMs = RECONNECT_AFTER_MS + 2 * replyDelayMs
     for (const connect of nodes) void this.#probe(connect)
   }
 
@@ -50,7 +54,7 @@ export class AvailabilityProbe {
       let isHealthy: boolean | void
       do {
         write = this.#write(connection)
-        isHealthy = await Promise.race([write, sleep(RECONNECT_AFTER_MS)])
+        isHealthy = await Promise.race([write, sleep(this.#reconnectAfterMs)])
         await sleep(INTERVAL_MS)
       } while (isHealthy && !this.#isEnded)
       void Promise.race([write, sleep(ABANDON_AFTER_MS)])

@@ -18,6 +18,8 @@ import { ELECTION, MUTEXES, SEMAPHORE, WORK_MS, getHashTag } from './workload.ts
 
 /** The steps of an event on running servers. */
 interface Nemesis {
+  /** The delay of each reply, if the event makes the server slow. */
+  readonly replyDelayMs?: number
   /** Runs before the measurement starts. */
   prepare?(services: readonly Service[]): Promise<unknown>
   /** Resolves when the event is over, whether or not the servers have recovered. */
@@ -52,6 +54,8 @@ type Start<D> = (own: Own) => Promise<D>
 /** The time for which a server stays down, and for which an endpoint lags behind a failover. */
 const DOWNTIME_MS = 1000
 const PAUSE_MS = 3000
+const SLOW_REPLY_MS = 1500
+const SLOW_PERIOD_MS = 20_000
 /** The time for which a promoted Redis server has no replica. */
 const NO_REPLICA_MS = 10_000
 /** A period in which every lock is released and granted at least once. */
@@ -150,6 +154,24 @@ function defineLostMachine<D extends Deployment>(
   }
 }
 
+function defineSlowServer(start: Start<SingleServer>, workload: Workload): Scenario {
+  return {
+    workload,
+    async start(own) {
+      const deployment = await start(own)
+      return {
+        ...deployment,
+        replyDelayMs: SLOW_REPLY_MS,
+        async inject() {
+          deployment.endpoint.delay(SLOW_REPLY_MS, 'down')
+          await sleep(SLOW_PERIOD_MS)
+          deployment.endpoint.heal()
+        },
+      }
+    },
+  }
+}
+
 function defineSingleServerEvents(start: Start<SingleServer>): Record<string, Scenario> {
   return {
     none: defineScenario(start, () => {}),
@@ -181,6 +203,9 @@ function defineSingleServerEvents(start: Start<SingleServer>): Record<string, Sc
       await sleep(PAUSE_MS)
       server.resume()
     }),
+    slow: defineSlowServer(start, MUTEXES),
+    // A mutex is held too briefly to be renewed, so only a leader shows whether a lease survives.
+    'slow-election': defineSlowServer(start, ELECTION),
     restart: defineScenario(start, (deployment) => restart(deployment, 'stop')),
     crash: defineScenario(start, (deployment) => restart(deployment, 'kill')),
   }
