@@ -63,7 +63,7 @@ export function withReplyTimeout<T>(
 ): Promise<T> {
   return new Promise((resolve, reject) => {
     const timer = timeouts.scheduleAfter(timeoutMs, () =>
-      reject(new Error(`no reply within ${timeoutMs} ms`)),
+      reject(new Error(`the server did not reply within ${timeoutMs} ms`)),
     )
     void work.then(resolve, reject).finally(() => timer.cancel())
   })

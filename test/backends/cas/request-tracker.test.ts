@@ -9,6 +9,6 @@ test('a command to an unresponsive store times out', async () => {
   })
   await expect(fixture.acquire(backend)).rejects.toMatchObject({
     code: 'UNAVAILABLE',
-    message: 'memory-store: no reply within 50 ms',
+    message: 'memory-store: the server did not reply within 50 ms',
   })
 })
