@@ -20,7 +20,7 @@ export function forceRelease(
   queue: string,
   fencingToken: bigint,
 ): Promise<boolean> {
-  const { dispatcher, releaser, timing, shutdown } = client
+  const { dispatcher, releaser, retrier, timing, shutdown } = client
   if (shutdown.isClosed) return shutdown.rejectClosed(name)
   const ref = { name: AUDIT_QUEUE, ownerToken: timing.runtime.token() }
   const sharedRequest = {
@@ -35,24 +35,26 @@ export function forceRelease(
     { label: undefined, ttlMs: AUDIT_RETENTION_MS, renewalTtlMs: undefined },
     { forceReleaseTarget: `${fencingToken} ${queue}` },
   )
-  // Send three commands in one batch: the `acquire` that writes the audit record, the `release`
-  // that retains it, and `forceRelease`. They have the same priority, so they stay in order. Only
-  // the last is awaited, so the force release proceeds even if the audit write fails or waits for
-  // an unavailable replica.
-  const options = { priority: 'urgent', lockName: name } as const
-  dispatcher
-    .send({ op: 'acquire', request: { ...ref, ...sharedRequest, metadata } }, options)
-    .catch(() => {})
-  // Release the audit record with `retainMs`, which keeps it in its queue for that long even if
-  // this process exits.
-  void releaser.release(
-    { op: 'release', ref, retainMs: AUDIT_RETENTION_MS },
-    addMs(timing.clock.now(), AUDIT_RETENTION_MS),
-  )
-  return dispatcher.send(
-    { op: 'forceRelease', name: queue, fencingToken: Number(fencingToken) },
-    options,
-  )
+  return retrier.run({ queueName: queue, lockName: name }, (attempt) => {
+    // Send three commands in one batch: the `acquire` that writes the audit record, the `release`
+    // that retains it, and `forceRelease`. They have the same priority, so they stay in order. Only
+    // the last is awaited, so the force release proceeds even if the audit write fails or waits for
+    // an unavailable replica.
+    const options = { ...attempt, priority: 'urgent', lockName: name } as const
+    dispatcher
+      .send({ op: 'acquire', request: { ...ref, ...sharedRequest, metadata } }, options)
+      .catch(() => {})
+    // Release the audit record with `retainMs`, which keeps it in its queue for that long even if
+    // this process exits.
+    void releaser.release(
+      { op: 'release', ref, retainMs: AUDIT_RETENTION_MS },
+      addMs(timing.clock.now(), AUDIT_RETENTION_MS),
+    )
+    return dispatcher.send(
+      { op: 'forceRelease', name: queue, fencingToken: Number(fencingToken) },
+      options,
+    )
+  })
 }
 
 /** Returns the audit records of the force releases in the last minute. */

@@ -84,19 +84,29 @@ export interface ReleaseRequestParams {
  */
 export async function requestRelease(
   client: Client,
+  params: ReleaseRequestParams,
+): Promise<boolean> {
+  const timeout = new AbortController()
+  const timer = client.timing.timeouts.scheduleAfter(params.waitMs, () => timeout.abort())
+  return publishAndWait(client, params, timeout.signal).finally(() => timer.cancel())
+}
+
+async function publishAndWait(
+  client: Client,
   { name, queue, waitMs, fencingToken, label }: ReleaseRequestParams,
+  signal: AbortSignal,
 ): Promise<boolean> {
   const isTargeted = (holder: RequestSnapshot): boolean =>
     fencingToken === undefined || BigInt(holder.fencingToken) === fencingToken
   const inspectConsistently = (): Promise<QueueSnapshot | undefined> =>
-    inspectQueue(client, name, queue, 0, { linearizable: true })
+    inspectQueue(client, name, queue, 0, { linearizable: true, retry: { signal } })
   const fencingTokens =
     (await inspectConsistently())?.holders
       .filter(isTargeted)
       .map((holder) => holder.fencingToken) ?? []
   if (fencingTokens.length === 0) return fencingToken === undefined
   if (client.shutdown.isClosed) throw new ClosedError(name)
-  const { clock, timeouts, runtime } = client.timing
+  const { clock, runtime } = client.timing
   const ttlMs = waitMs + client.limits.requestTimeoutMs
   const ref = { name: getReleaseRequestQueueName(queue), ownerToken: runtime.token() }
   // A release request is stored as a shared lock on the `release-request:` queue, so concurrent
@@ -121,13 +131,11 @@ export async function requestRelease(
     snapshot?.holders
       .concat(snapshot.waiters)
       .filter((each) => fencingTokens.includes(each.fencingToken)) ?? []
-  const timeout = new AbortController()
-  const timer = timeouts.scheduleAfter(waitMs, () => timeout.abort())
   try {
-    await client.dispatcher.send({ op: 'acquire', request }, { lockName: name })
+    await client.retrier.send({ op: 'acquire', request }, { lockName: name }, { signal })
     client.dispatcher.announce(ref.name)
     for await (const snapshot of pollQueueSnapshots(client, name, queue, {
-      signal: timeout.signal,
+      signal,
       isWatching: true,
     })) {
       if (selectRemaining(snapshot).some(canReceiveRequests)) continue
@@ -137,7 +145,6 @@ export async function requestRelease(
     }
     return false
   } finally {
-    timer.cancel()
     // Keep the release request stored for two more polling intervals. A holder that only polls
     // could otherwise miss it if `waitMs` is short.
     void client.releaser.release(

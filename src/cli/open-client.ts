@@ -1,11 +1,13 @@
 /** Opens and closes the lock client of a CLI command. */
 import { isatty } from 'node:tty'
 import type { FileBackend } from '../backends/file/index.ts'
+import { formatUrl } from '../backends/shared/format-url.ts'
 import { normalizeUrl } from '../backends/shared/parse-url.ts'
 import type { Backend } from '../contract.ts'
 import type { ConnectOptions } from '../entries/config.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import { QUEUE_KINDS } from '../core/request/options.ts'
+import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import { stripControlChars } from '../util/format.ts'
 import type { LockStatus } from '../admin/admin.ts'
 import type { Locks } from '../locks.ts'
@@ -60,7 +62,21 @@ export async function openClient(
     // A backend with a TTL of its own keeps it.
     backend.policy?.ttlMs === undefined ? { ...options, ttl } : options,
   )
+  if (isInteractive()) await reportFirstRetry(locks, configuredUrl)
   return { backend, locks }
+}
+
+/** Names the server as soon as a command is retried, so that a wrong port does not look like a hang. */
+async function reportFirstRetry(locks: Locks, url: string): Promise<void> {
+  const { getDependencies } = await import('../locks.ts')
+  const { log } = getDependencies(locks).client
+  log.onRetry = (cause) => {
+    if (getErrorCode(cause) !== 'UNAVAILABLE') return
+    log.onRetry = undefined
+    logInfo(
+      `retrying, because ${formatUrl(url || 'file:')} is unavailable: ${getErrorMessage(cause)}`,
+    )
+  }
 }
 
 /** Opens a client, calls `callback` with it, and closes it. */

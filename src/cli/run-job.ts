@@ -1,4 +1,5 @@
 /** `holdfast run --cron`: maps the decisions of `JobCoordinator` to messages and exit codes. */
+import { withoutRetries } from '../admin/admin.ts'
 import { getDependencies } from '../locks.ts'
 import type { JobWarner } from '../jobs/coordinator.ts'
 import { JobCoordinator } from '../jobs/coordinator.ts'
@@ -75,7 +76,7 @@ export function runJob(
   }
   const job = new JobCoordinator(getDependencies(locks), name, schedule, warn)
   const claimJob = async (): Promise<Grant> => {
-    const claim = await job.claim(policy.waitMs ?? 0, signalHandler.abortSignal)
+    const claim = await job.claim(policy.waitMs, signalHandler.abortSignal)
     if (claim.status !== 'claimed') {
       signalHandler.abortSignal.throwIfAborted()
       throw await reportSkip(task, claim, policy)
@@ -100,7 +101,9 @@ async function reportSkip(
   }
   logDebug(describeSkip(name, skip), event)
   // The holder's details are optional, so a failed lookup must not change the exit code.
-  const lock = await locks.admin.inspect(name).catch(() => undefined)
+  const lock = await withoutRetries(locks.admin)
+    .inspect(name)
+    .catch(() => undefined)
   const details = lock ? `\n${formatLockDetails({ ...lock, waiters: [] }).trimEnd()}` : ''
   return new ExitError(
     conflictCode || EXIT_CODE.lockHeld,

@@ -44,7 +44,7 @@ export function parseWaitPolicy(
     throw usageError('--nonblock does not wait; omit it or --wait')
   if (!Number.isInteger(conflictCode) || conflictCode > 255)
     throw usageError(`--conflict-exit-code is ${conflictCode}; use a number from 0 to 255`)
-  const defaultWaitMs = nonblock || isJob ? 0 : undefined
+  const defaultWaitMs = nonblock ? 0 : undefined
   return { waitMs: wait ?? defaultWaitMs, conflictCode, isQuiet: quiet }
 }
 

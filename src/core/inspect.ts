@@ -6,13 +6,17 @@ import type { Client } from './client.ts'
 import { isPermanentError } from '../util/backoff.ts'
 import type { Participant } from './request/owner-info.ts'
 import { decodeOwnerInfo, readPermits, sanitizeDurationMs } from './request/owner-info.ts'
+import type { RetryLimit } from './transport/retrier.ts'
+import { FAIL_FAST } from './transport/retrier.ts'
 
 const POLL_INTERVAL_MS = 1000
 
 /** The maximum number of waiters per queue that `inspect` and `list` return. */
 export const MAX_LISTED_WAITERS = 100
 
-type ReadOptions = Pick<InspectCommand, 'linearizable'>
+interface ReadOptions extends Pick<InspectCommand, 'linearizable'> {
+  readonly retry?: RetryLimit | undefined
+}
 
 export function toParticipant(request: RequestSnapshot, capacity: number): Participant {
   const owner = decodeOwnerInfo(request.metadata)
@@ -58,25 +62,42 @@ export async function inspectQueue(
   name: string,
   queue: string,
   maxWaiters: number = 0,
-  options?: ReadOptions,
+  { retry, ...options }: ReadOptions = {},
 ): Promise<QueueSnapshot | undefined> {
   if (client.shutdown.isClosed) return client.shutdown.rejectClosed(name)
   const command = { op: 'inspect', name: queue, maxWaiters, ...options } as const
-  return (await client.dispatcher.send(command, { lockName: name })) ?? undefined
+  return (await client.retrier.send(command, { lockName: name }, retry)) ?? undefined
 }
 
 /** Lists the non-empty queues whose names start with one of `prefixes`, page by page. */
 export async function* listQueues(
-  { dispatcher, shutdown }: Client,
+  { dispatcher, retrier, shutdown }: Client,
   prefixes: readonly string[],
   maxWaiters: number,
 ): AsyncGenerator<readonly QueueSnapshot[]> {
-  const fetchPage = dispatcher.list(prefixes, maxWaiters)
+  const listedNames = new Set<string>()
+  let fetchPage = dispatcher.list(prefixes, maxWaiters)
+  /** Returns the next queues that have not been listed yet, or `undefined` at the end. */
+  const fetchNewQueues = async (): Promise<QueueSnapshot[] | undefined> => {
+    try {
+      for (;;) {
+        // Each page has its own request timeout. After a timeout, no further page is fetched.
+        const { done, value } = await (shutdown.isClosed ? shutdown.rejectClosed() : fetchPage())
+        if (done) return undefined
+        const queues = value.filter(({ name }) => !listedNames.has(name))
+        if (queues.length > 0) return queues
+      }
+    } catch (error) {
+      // A cursor does not survive a restart of the server, so a retry starts from the beginning.
+      fetchPage = dispatcher.list(prefixes, maxWaiters)
+      throw error
+    }
+  }
   for (;;) {
-    // Each page has its own request timeout. After a timeout, no further page is fetched.
-    const { done, value } = await (shutdown.isClosed ? shutdown.rejectClosed() : fetchPage())
-    if (done) return
-    yield value
+    const queues = await retrier.run({ queueName: 'diagnose:' }, fetchNewQueues)
+    if (!queues) return
+    for (const { name } of queues) listedNames.add(name)
+    yield queues
   }
 }
 
@@ -122,7 +143,8 @@ export async function* pollQueueSnapshots(
     signal?.addEventListener('abort', stop)
     while (!isStopped()) {
       isStale = false
-      const poll = inspectQueue(client, name, queue).then(
+      const retry: RetryLimit = hasReplied || waitsForServer ? FAIL_FAST : { signal }
+      const poll = inspectQueue(client, name, queue, 0, { retry }).then(
         (snapshot) => ({ snapshot }),
         ignoreTransientError,
       )

@@ -1,6 +1,7 @@
 /** One attempt at a job, from the record of its start until that of its outcome. */
 import type { Client } from '../core/client.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'
+import { FAIL_FAST } from '../core/transport/retrier.ts'
 import { addMs } from '../runtime/instant.ts'
 import { getBackoffMs, isPermanentError, isServerError, withJitter } from '../util/backoff.ts'
 import { getErrorMessage } from '../util/error-info.ts'
@@ -142,7 +143,9 @@ export class JobClaim {
     for (let retryCount = 0; ; retryCount += 1) {
       if (!keepsAlive && shutdown.isDisconnected) return 'the client was closed'
       try {
-        await (keepsAlive ? this.#log.append(record) : this.#log.appendInBackground(record))
+        await (keepsAlive
+          ? this.#log.append(record, FAIL_FAST)
+          : this.#log.appendInBackground(record))
         break
       } catch (cause) {
         const reason = getErrorMessage(cause).replace(`"${name}": `, '')

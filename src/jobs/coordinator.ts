@@ -18,12 +18,14 @@ import type { LeaseHandle } from '../core/lease/lease.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
 import { EXCLUSIVE_LOCK_TYPE, resolveOptions } from '../core/request/options.ts'
 import type { Participant } from '../core/request/owner-info.ts'
+import type { RetryLimit } from '../core/transport/retrier.ts'
+import { FAIL_FAST } from '../core/transport/retrier.ts'
 import { LockBusyError, UnavailableError } from '../errors.ts'
 import { isHeldByEnclosingCode } from '../telemetry/deadlock-detector.ts'
 import type { TimeoutInstant } from '../runtime/instant.ts'
 import { addMs, DISTANT_PAST, msBetween } from '../runtime/instant.ts'
 import { onAbort } from '../util/abort.ts'
-import { getBackoffMs, isTimeout, withJitter } from '../util/backoff.ts'
+import { isTimeout } from '../util/backoff.ts'
 import type { Calendar, Period, Schedule } from '../util/cron.ts'
 import { createCachedCalendar, resolveSchedule } from '../util/cron.ts'
 import { getErrorCode, getErrorMessage, isLockBusyError } from '../util/error-info.ts'
@@ -103,9 +105,11 @@ const RUN_RULES: AttemptRules = {
 interface WaitLimit {
   readonly deadline: TimeoutInstant
   readonly signal: AbortSignal | undefined
+  readonly retry: RetryLimit
 }
 
-const NO_WAIT: WaitLimit = { deadline: DISTANT_PAST, signal: undefined }
+/** For the scheduler, which has a loop of its own. */
+const NO_WAIT: WaitLimit = { deadline: DISTANT_PAST, signal: undefined, retry: FAIL_FAST }
 
 /** Receives a message for the operator. The library and the CLI show them differently. */
 export type JobWarner = (
@@ -132,6 +136,7 @@ export class JobCoordinator {
   /** The run and the occurrence of the last report of an overdue run. */
   #lastOverdueReport = ''
   readonly #clockSkewLimiter: WarningLimiter
+  #stopping = new AbortController()
 
   /** @throws `TypeError` or `RangeError` if an argument is invalid. */
   constructor(scope: LockClientDependencies, name: string, options: JobOptions, warn: JobWarner) {
@@ -160,16 +165,27 @@ export class JobCoordinator {
    * Starts an attempt at the latest occurrence, unless that is running, done or paused. See `Job.run` for
    * the errors.
    *
+   * @param waitMs - If not set, the call does not wait for another run, but outlasts a short outage.
    * @param signal - Cancels the wait.
    */
-  async claim(waitMs: number, signal?: AbortSignal): Promise<JobClaim | JobSkip> {
+  async claim(waitMs: number | undefined, signal?: AbortSignal): Promise<JobClaim | JobSkip> {
     let outcome: JobClaim | JobSkip | undefined
     try {
-      const deadline = addMs(this.#client.timing.timeouts.now(), waitMs)
-      return (outcome = await this.#claimOrSkip({ deadline, signal }))
+      const deadline = addMs(this.#client.timing.timeouts.now(), waitMs ?? 0)
+      const retry =
+        waitMs === undefined
+          ? { signal: signal ?? this.#stopping.signal }
+          : { until: deadline, signal }
+      return (outcome = await this.#claimOrSkip({ deadline, signal, retry }))
     } finally {
       if (outcome?.status !== 'claimed') this.emit('skipped')
     }
+  }
+
+  /** Makes the calls in progress fail fast in an outage, unless they have an explicit `wait`. */
+  stopRetrying(): void {
+    this.#stopping.abort()
+    this.#stopping = new AbortController()
   }
 
   async #claimOrSkip(limit: WaitLimit): Promise<JobClaim | JobSkip> {
@@ -183,7 +199,7 @@ export class JobCoordinator {
         continue
       }
       // Read the holder first. If its run ends in between, the second read finds the record.
-      const holder = await this.readHolder(state)
+      const holder = await this.readHolder(state, limit)
       state = await this.read(limit)
       if (holder && RUN_RULES.isDue(state)) return this.#skipBehind(holder, state)
     }
@@ -247,8 +263,11 @@ export class JobCoordinator {
   }
 
   /** Returns the holder of the job's lock, and reports it if its run is overdue. */
-  async readHolder({ now, period }: JobState): Promise<Participant | undefined> {
-    const holder = await readHolder(this.#scope, this.name)
+  async readHolder(
+    { now, period }: JobState,
+    limit: WaitLimit = NO_WAIT,
+  ): Promise<Participant | undefined> {
+    const holder = await this.#send((retry) => readHolder(this.#scope, this.name, retry), limit)
     if (holder && toJobRun(holder, now, period.end - period.start).isOverdue)
       this.#reportOverdue(holder.fencingToken, String(holder.owner), holder.heldMs ?? 0)
     return holder
@@ -259,9 +278,23 @@ export class JobCoordinator {
    * than a round trip, and that must not cost the run if the lock is free.
    */
   async #acquireWithin(state: JobState, limit: WaitLimit): Promise<LeaseHandle | undefined> {
-    const lease = await this.#acquire(state, 0, limit.signal)
-    const waitMs = msBetween(this.#client.timing.timeouts.now(), limit.deadline)
-    return lease ?? (waitMs > 0 ? this.#acquire(state, waitMs, limit.signal) : undefined)
+    const { timing, limits } = this.#client
+    const { until = addMs(timing.timeouts.now(), limits.requestTimeoutMs), signal } = limit.retry
+    try {
+      const lease = await this.#acquire(state, 0, limit.signal)
+      if (lease) return lease
+    } catch (error) {
+      const remainingMs = msBetween(timing.timeouts.now(), until)
+      if (getErrorCode(error) !== 'UNAVAILABLE' || remainingMs <= 0) throw error
+      // The failed try may hold the lock until its cancellation arrives. Another try would take it
+      // for a run in progress, and skip the occurrence.
+      return this.#acquire(state, remainingMs, signal).catch((thrown: unknown) => {
+        limit.signal?.throwIfAborted()
+        throw signal?.aborted ? error : thrown
+      })
+    }
+    const waitMs = msBetween(timing.timeouts.now(), limit.deadline)
+    return waitMs > 0 ? this.#acquire(state, waitMs, limit.signal) : undefined
   }
 
   /** Returns `undefined` if the lock is busy. */
@@ -272,7 +305,7 @@ export class JobCoordinator {
   ): Promise<LeaseHandle | undefined> {
     const request = { ...this.#request, waitMs, signal }
     const metadata: JobLockMetadata = { jobPeriodMs: period.end - period.start }
-    // A wait always follows a try that the server has answered.
+    // A wait always follows a read that the server has answered.
     const extras = { metadata, hasProgress: waitMs > 0 }
     try {
       return await acquireWithEnclosingLocks(this.#client, request, [], extras)
@@ -326,7 +359,7 @@ export class JobCoordinator {
     const start = this.#createRecord({ type: 'started', ...attempt })
     throwIfLost(lease)
     try {
-      await this.#retry(() => this.#log.append(start), limit)
+      await this.#send((retry) => this.#log.append(start, retry), limit)
       throwIfLost(lease)
     } catch (error) {
       // The function has not started, so this must neither use up an attempt nor look like a crash.
@@ -363,7 +396,7 @@ export class JobCoordinator {
     const copy = { runId, scheduledAt, attempt, startedAt, triggerIds, retryLimits }
     const failure = { type: 'failed', ...copy, dueAt } as const
     const record = { ...this.#createRecord(failure), owner: { label: undefined, ...owner } }
-    await this.#retry(() => this.#log.append(record), limit)
+    await this.#send((retry) => this.#log.append(record, retry), limit)
     this.#log.discard(selectObsolete(state, failure))
     this.emit('failed')
     this.#warn(
@@ -376,14 +409,14 @@ export class JobCoordinator {
 
   /** Reads the state of the job. If the log has another schedule or none, it records this one. */
   async read(limit: WaitLimit = NO_WAIT): Promise<JobState> {
-    const readLog = (): Promise<LogSnapshot> => this.#log.readConsistently()
-    let snapshot = await this.#retry(readLog, limit)
+    const readLog = (retry: RetryLimit): Promise<LogSnapshot> => this.#log.readConsistently(retry)
+    let snapshot = await this.#send(readLog, limit)
     if (!hasSchedule(findLatest(snapshot.records), this.#schedule)) {
       const definition = this.#createRecord({ type: 'defined' })
-      await this.#retry(() => this.#log.append(definition), limit)
+      await this.#send((retry) => this.#log.append(definition, retry), limit)
       this.#log.discard(snapshot.records.filter(({ type }) => type === 'defined'))
       // An empty queue has no snapshot, so only this read may tell the server's time.
-      snapshot = await this.#retry(readLog, limit)
+      snapshot = await this.#send(readLog, limit)
     }
     const { records, now, isServerTime } = snapshot
     // The log was lost or removed in between, and this machine's clock must not stand in.
@@ -405,6 +438,11 @@ export class JobCoordinator {
     }
   }
 
+  /** Records the schedule for a call of `Admin`, which outlasts a short outage. */
+  async register(): Promise<void> {
+    await this.read({ ...NO_WAIT, retry: {} })
+  }
+
   #createRecord(entry: Entry): NewRecord {
     const at = this.#now
     return {
@@ -414,27 +452,19 @@ export class JobCoordinator {
     }
   }
 
-  /** Retries during an outage until `wait` ends, as an acquisition does. */
-  async #retry<T>(send: () => Promise<T>, { deadline, signal }: WaitLimit): Promise<T> {
-    const { backend, dispatcher, log, timing } = this.#client
-    const { name } = this
-    for (let retryCount = 0; ; retryCount += 1) {
+  /** Sends one command within the limits of a call, and names the job in the error of an outage. */
+  async #send<T>(
+    send: (retry: RetryLimit) => Promise<T>,
+    { retry, signal }: WaitLimit,
+  ): Promise<T> {
+    signal?.throwIfAborted()
+    try {
+      return await send(retry)
+    } catch (cause) {
       signal?.throwIfAborted()
-      try {
-        return await send()
-      } catch (cause) {
-        const isNotReplicated = getErrorCode(cause) === 'NOT_REPLICATED'
-        if (getErrorCode(cause) !== 'UNAVAILABLE' && !isNotReplicated) throw cause
-        const remainingMs = msBetween(timing.timeouts.now(), deadline)
-        if (remainingMs <= 0 && (isTimeout(cause) || isNotReplicated)) throw cause
-        const message = `"${name}": the server (${backend.kind}) is unavailable: ${getErrorMessage(cause)}`
-        if (remainingMs <= 0) throw new UnavailableError(name, message, { cause })
-        const backoffMs = withJitter(getBackoffMs(retryCount), timing.runtime.random())
-        log.retry(`the log of job "${name}"`, backoffMs, cause)
-        const delayMs = Math.min(backoffMs, remainingMs)
-        const backoff = { name: this.#log.queueName, cause, delayMs, keepsAlive: true }
-        await dispatcher.recovery.sleep(backoff)
-      }
+      if (getErrorCode(cause) !== 'UNAVAILABLE' || isTimeout(cause)) throw cause
+      const message = `"${this.name}": the server (${this.#client.backend.kind}) is unavailable: ${getErrorMessage(cause)}`
+      throw new UnavailableError(this.name, message, { cause })
     }
   }
 

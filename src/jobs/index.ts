@@ -51,7 +51,8 @@ export function createJob<T>(
   async function claimAndRun(runOptions: JobRunOptions = {}): Promise<JobResult<T>> {
     checkArguments(arguments, ['options'], "run({ wait: '10s' })")
     checkOptionNames(runOptions, RUN_OPTION_NAMES)
-    const claim = await coordinator.claim(parseDuration(runOptions.wait ?? 0, 'wait'))
+    const { wait } = runOptions
+    const claim = await coordinator.claim(wait === undefined ? wait : parseDuration(wait, 'wait'))
     return claim.status === 'claimed' ? runClaim(claim) : claim
   }
 
@@ -74,6 +75,7 @@ export function createJob<T>(
     },
     async stop() {
       scheduler?.stop()
+      coordinator.stopRetrying()
       // A run of this job, or of the one that it replaces, is waiting for this call.
       const enclosing = getEnclosingLocksOfClient(client).flatMap(({ lease }) => lease.parts)
       // An election or a semaphore of the same name has another queue, and blocks no run.

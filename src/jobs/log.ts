@@ -8,6 +8,7 @@ import { MAX_CAPACITY } from '../contract.ts'
 import type { Client } from '../core/client.ts'
 import type { OwnerInfo } from '../core/request/owner-info.ts'
 import { deriveOwnerToken } from '../core/request/owner-token.ts'
+import type { RetryLimit } from '../core/transport/retrier.ts'
 import { UnavailableError } from '../errors.ts'
 import { addMs } from '../runtime/instant.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
@@ -40,8 +41,8 @@ export class JobLog {
   }
 
   /** A stale result would repeat a run, ignore a pause, or make an operation miss a record. */
-  async readConsistently(): Promise<LogSnapshot> {
-    const options = { linearizable: true }
+  async readConsistently(retry?: RetryLimit): Promise<LogSnapshot> {
+    const options = { linearizable: true, retry }
     return this.parse(await inspectQueue(this.#client, this.#name, this.queueName, 0, options))
   }
 
@@ -59,9 +60,9 @@ export class JobLog {
   }
 
   /** @throws The error of the server, after which the record may or may not exist. */
-  async append(record: NewRecord): Promise<void> {
+  async append(record: NewRecord, retry?: RetryLimit): Promise<void> {
     const options = { priority: 'urgent', lockName: this.#name } as const
-    const { status } = await this.#client.dispatcher.send(this.#toCommand(record), options)
+    const { status } = await this.#client.retrier.send(this.#toCommand(record), options, retry)
     if (status !== 'held') throw new UnavailableError(this.#name, `the record was ${status}`)
   }
 
@@ -109,7 +110,12 @@ export class JobLog {
       // A delayed copy of its write must not restore it.
       tombstone: true,
     } as const
-    await this.#client.releaser.releaseOrThrow(command, this.#name)
+    const { releaser, retrier } = this.#client
+    const lockName = this.#name
+    // The result is dropped, because it does not matter which attempt has removed the record.
+    await retrier.run({ queueName: this.queueName, lockName }, async (attempt) => {
+      await releaser.releaseOrThrow(command, { ...attempt, lockName })
+    })
   }
 
   #toCommand({ stored, ttlMs, owner }: NewRecord): Command<'acquire'> {

@@ -115,7 +115,7 @@ export class JobScheduler {
 
   /** Records the schedule. The loop may be in a backoff, or waiting for the caller's own run. */
   async register(): Promise<void> {
-    if (!this.#hasReadLog && !this.#isStopped) await this.#job.read()
+    if (!this.#hasReadLog && !this.#isStopped) await this.#job.register()
   }
 
   /** Tells `onError` of a failure that has no error of its own. */

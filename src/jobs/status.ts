@@ -3,6 +3,7 @@ import { inspectQueue, listQueues, toParticipant } from '../core/inspect.ts'
 import { formatQueueName } from '../core/request/options.ts'
 import type { Participant } from '../core/request/owner-info.ts'
 import { toSafeString } from '../core/request/owner-info.ts'
+import type { RetryLimit } from '../core/transport/retrier.ts'
 import type { Period } from '../util/cron.ts'
 import { isInterval } from '../util/cron.ts'
 import { checkName } from '../util/validate.ts'
@@ -56,8 +57,10 @@ export async function* listJobs(
 export async function readHolder(
   { client, defaults }: LockClientDependencies,
   name: string,
+  retry?: RetryLimit,
 ): Promise<Participant | undefined> {
-  const snapshot = await inspectQueue(client, name, formatQueueName('lock', defaults.prefix, name))
+  const queue = formatQueueName('lock', defaults.prefix, name)
+  const snapshot = await inspectQueue(client, name, queue, 0, { retry })
   const holder = snapshot?.holders[0]
   return holder && toParticipant(holder, snapshot.capacity)
 }

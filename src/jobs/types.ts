@@ -74,7 +74,7 @@ export interface JobRunOptions {
    * an earlier occurrence. It also covers server outages. Numbers are milliseconds. The `wait` of
    * `connect()` does not apply.
    *
-   * @defaultValue `0`
+   * @defaultValue no wait for a run in progress, and 5 s for an unavailable server
    */
   readonly wait?: Duration | undefined
 }

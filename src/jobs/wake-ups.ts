@@ -7,6 +7,7 @@ import { inspectQueue } from '../core/inspect.ts'
 import { MAX_CAPACITY } from '../contract.ts'
 import type { Client } from '../core/client.ts'
 import { runWithoutLocks } from '../core/lock-context.ts'
+import { FAIL_FAST } from '../core/transport/retrier.ts'
 import { Sleeper } from './sleeper.ts'
 
 /** Without the client's prefix, because an operator may name the same job with another one. */
@@ -21,7 +22,7 @@ const toKey = (logQueueName: string): string => JSON.stringify({ jobLog: logQueu
 
 /** Never rejects, because the operator's change is already stored. */
 export async function wakeReplicas(client: Client, logQueueName: string): Promise<void> {
-  const { dispatcher, timing } = client
+  const { dispatcher, retrier, timing } = client
   const request = {
     name: QUEUE_NAME,
     ownerToken: timing.runtime.token(),
@@ -33,7 +34,7 @@ export async function wakeReplicas(client: Client, logQueueName: string): Promis
     detached: true,
     metadata: toKey(logQueueName),
   } as const
-  await Promise.allSettled([dispatcher.send({ op: 'acquire', request }, { lockName: QUEUE_NAME })])
+  await Promise.allSettled([retrier.send({ op: 'acquire', request }, { lockName: QUEUE_NAME })])
   dispatcher.announce(QUEUE_NAME)
   // This client may not have subscribed yet, or the server may have no notifications.
   watchers.get(client)?.pollNow()
@@ -98,7 +99,8 @@ class WakeUpWatcher {
     let seenTokens = new Set<number>()
     do {
       try {
-        const records = (await inspectQueue(client, QUEUE_NAME, QUEUE_NAME))?.holders ?? []
+        const snapshot = await inspectQueue(client, QUEUE_NAME, QUEUE_NAME, 0, { retry: FAIL_FAST })
+        const records = snapshot?.holders ?? []
         const fresh = records.filter(({ fencingToken }) => !seenTokens.has(fencingToken))
         const keys = new Set(fresh.map(({ metadata }) => metadata))
         seenTokens = new Set(records.map(({ fencingToken }) => fencingToken))

@@ -19,6 +19,7 @@ import {
   decodeOwnerInfo,
   isDetachedOwner,
 } from '../core/request/owner-info.ts'
+import { FAIL_FAST } from '../core/transport/retrier.ts'
 
 /**
  * Bounds the deadlock search: the most locks that it visits, and waiters that it reads per lock.
@@ -170,6 +171,7 @@ async function findLocksBlockedByCaller(
         lock.name,
         `${each}:${prefix}${lock.name}`,
         SEARCH_LIMIT,
+        { retry: FAIL_FAST },
       )
       const holder = snapshot?.holders.find(
         ({ fencingToken }) => String(fencingToken) === lock.fencingToken,
@@ -201,7 +203,10 @@ async function findPreviousInBatch(
   { previousInBatch: name, host, pid }: Partial<OwnerMetadata>,
 ): Promise<ParentLock | undefined> {
   if (typeof name !== 'string') return undefined
-  const holder = (await inspectQueue(client, name, `lock:${prefix}${name}`, 0))?.holders[0]
+  const snapshot = await inspectQueue(client, name, `lock:${prefix}${name}`, 0, {
+    retry: FAIL_FAST,
+  })
+  const holder = snapshot?.holders[0]
   const owner = decodeOwnerInfo(holder?.metadata)
   if (!holder || owner.host !== host || owner.pid !== pid) return undefined
   return { name, fencingToken: String(holder.fencingToken) }

@@ -1,5 +1,5 @@
 import type { Admin } from '../admin/admin.ts'
-import { describeUnlistedLocks, listRecentForceReleases } from '../admin/admin.ts'
+import { describeUnlistedLocks, listRecentForceReleases, withoutRetries } from '../admin/admin.ts'
 import { getWorseStatus, needsAttention } from '../admin/statuses.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import type { Runtime } from '../runtime/runtime.ts'
@@ -48,7 +48,9 @@ export class SnapshotSource {
   readonly #jobs: RowCache<JobRow>
   readonly #forceReleases: RowCache<string>
 
-  constructor(admin: Admin, options: SourceOptions) {
+  constructor(retryingAdmin: Admin, options: SourceOptions) {
+    // Retries would hide an outage, and the throttle would take their time for load on the server.
+    const admin = withoutRetries(retryingAdmin)
     const { runtime, url } = options
     this.#admin = admin
     this.#options = options

@@ -122,6 +122,8 @@ export function createWarning(code: string, message: string): Error {
 
 /** The log of one client. Its methods never throw. */
 export class Log {
+  /** Receives the cause of each retry. The CLI tells its user about an outage. */
+  onRetry: ((cause: unknown) => void) | undefined
   readonly #logger: Logger | undefined
   readonly #printDebug: DebugPrinter | undefined
   readonly #clock: { monotonicMs(): number }
@@ -180,6 +182,7 @@ export class Log {
 
   /** Logs at debug level that `operation` has failed, and is retried after a backoff. */
   retry(operation: string, backoffMs: number, cause?: unknown): void {
+    this.onRetry?.(cause)
     this.debug(() => {
       const reason = cause === undefined ? '' : `: ${describeFailure(cause)}`
       return `retrying ${operation} in ${formatDuration(backoffMs)}${reason}`

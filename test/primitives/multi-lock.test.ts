@@ -135,7 +135,8 @@ describe.for(['a', 'b', 'c'])('if only the name %s of three', (faultyName) => {
 
   test('cannot be renewed, renew rejects, and the multi-lock ends with that name', async () => {
     const { time, lease } = await acquireWithOutage()
-    await expect(lease.renew('10m')).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+    const renewal = time.runUntilSettled(lease.renew('10m'))
+    await expect(renewal).rejects.toMatchObject({ code: 'UNAVAILABLE' })
     lease.assertHeld()
     expect(lease.remainingMs).toBeLessThan(30_000)
     await time.advance(30_000)

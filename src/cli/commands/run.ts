@@ -1,6 +1,7 @@
 /** `holdfast run NAME -- command…`: holds a lock while a command runs. */
 import type { Lease } from '../../core/lease/lease.ts'
 import type { LockStatus } from '../../admin/admin.ts'
+import { withoutRetries } from '../../admin/admin.ts'
 import { isLockBusyError } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
@@ -84,7 +85,7 @@ export const run: CliCommand = defineCommand({
     if (isJob) warnIfDefaultBackend(url)
 
     // A non-blocking attempt prints no progress messages, even if it is slow.
-    const isQuiet = policy.isQuiet || waitMs === 0
+    const isQuiet = policy.isQuiet || (isJob ? !waitMs : waitMs === 0)
     const task = { ...(await createTaskAndOpenClient(url, args)), isQuiet }
     const { lockName, locks, signalHandler } = task
     const acquire = async (): Promise<Lease> => {
@@ -109,7 +110,7 @@ export const run: CliCommand = defineCommand({
       // A busy lock is an error for a job only if the job runs under that lock itself.
       if (isJob || !isLockBusyError(error)) throw error
       const inspect = (): Promise<LockStatus | undefined> =>
-        locks.admin.inspect(lockName, { kind: permits ? 'semaphore' : 'lock' })
+        withoutRetries(locks.admin).inspect(lockName, { kind: permits ? 'semaphore' : 'lock' })
       throw await createConflictError(lockName, policy, inspect)
     } finally {
       await closeClient(locks, signalHandler)

@@ -29,7 +29,7 @@ import type { LeaseInstant } from '../../runtime/instant.ts'
 import { addMs, DISTANT_PAST, earliest, latest, msBetween, NEVER } from '../../runtime/instant.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import { formatDuration } from '../../util/format.ts'
-import type { Dispatcher } from '../transport/dispatcher.ts'
+import type { Dispatcher, SendOptions } from '../transport/dispatcher.ts'
 import type { LeaseRenewer, Renewable, RenewalEntry } from './lease-renewer.ts'
 import type { ResolvedOptions } from '../request/options.ts'
 import { getMarginMs, getTtlForValidityMs, getValidityMs } from '../request/options.ts'
@@ -232,12 +232,17 @@ export class HeldLock implements Renewable {
    * @throws `LeaseLostError` if the renewal failed and the lease has expired.
    * @throws The backend's error, or `UNAVAILABLE` after a timeout, if the lease is still valid.
    */
-  async renew(ttlMs: number = this.ttlMs): Promise<void> {
+  async renew(ttlMs: number = this.ttlMs, attempt?: SendOptions): Promise<void> {
     const { name } = this.#config
     this.#maxTtlMs = Math.max(this.#maxTtlMs, ttlMs)
     // Time in the dispatcher's queue counts against this lease, which errs on the safe side.
     const sentAt = this.#deps.clock.now()
-    const options = { priority: this.priority, deadline: this.deadline, lockName: name } as const
+    const options = {
+      ...attempt,
+      priority: this.priority,
+      deadline: this.deadline,
+      lockName: name,
+    } as const
     let result: RenewResult
     try {
       result = await this.#deps.dispatcher.send({ op: 'renew', ref: this.ref, ttlMs }, options)

@@ -6,7 +6,7 @@ import type { AsyncContext } from '../../runtime/async-context.ts'
 import { backgroundContext } from '../../runtime/async-context.ts'
 import { msBetween } from '../../runtime/instant.ts'
 import type { Timing } from '../../runtime/timing.ts'
-import { DeadlineController } from '../../util/abort.ts'
+import { DeadlineController, onAbort } from '../../util/abort.ts'
 import { checkArguments } from '../../util/check-arguments.ts'
 import type { Duration } from '../../util/duration.ts'
 import { describeValue } from '../../util/format.ts'
@@ -29,6 +29,7 @@ import type { LockTrace } from '../request/lock-trace.ts'
 import type { Mode, ResolvedOptions } from '../request/options.ts'
 import { checkTtl } from '../request/options.ts'
 import { LONG_HOLD_MS } from '../request/owner-info.ts'
+import type { Retrier } from '../transport/retrier.ts'
 
 /** The events of a lease: each state that it enters, and a request to release it. */
 type LeaseEvent = LeaseState | 'release-requested'
@@ -45,6 +46,7 @@ type InternalLeaseEvent = LeaseEvent | 'exiting' | 'releasing' | 'release-comple
 /** Connects a lease to the modules that act on it from outside. */
 export interface LeaseDeps extends HeldLockDeps {
   readonly timing: Timing
+  readonly retrier: Retrier
   readonly log: Log
   readonly graceMs: number
   readonly longHolds: LongHoldReporter
@@ -424,7 +426,18 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
     this.assertHeld()
     const ttlMs = ttl === undefined ? this.#lock.ttlMs : parseFiniteDuration(ttl, 'ttl')
     checkTtl(ttlMs, this.#options.marginMs)
-    await this.#lock.renew(ttlMs)
+    // Not the lease's signal, which also aborts while the lease is still held, as in a shutdown.
+    const ended = new AbortController()
+    const cleanUps = (['lost', 'released'] as const).map((event) =>
+      this.addInternalListener(event, () => ended.abort()),
+    )
+    const retry = { queueName: this.#lock.ref.name, lockName: this.name, signal: ended.signal }
+    await new Promise<void>((resolve, reject) => {
+      onAbort(ended.signal, resolve)
+      this.#deps.retrier
+        .run(retry, (attempt) => this.#lock.renew(ttlMs, attempt))
+        .then(resolve, reject)
+    }).finally(() => cleanUps.forEach((cleanUp) => cleanUp()))
     this.assertHeld()
   }
 

@@ -101,11 +101,11 @@ export class Releaser {
    * Sends a release without retrying it in the background, for a caller that has to learn of a
    * failure. Returns whether the request existed.
    */
-  async releaseOrThrow(command: ReleaseCommand, lockName: string): Promise<boolean> {
+  async releaseOrThrow(command: ReleaseCommand, options: SendOptions): Promise<boolean> {
     this.#pendingCount += 1
     let isConfirmed = false
     try {
-      const existed = await this.#dispatcher.send(command, { priority: 'urgent', lockName })
+      const existed = await this.#dispatcher.send(command, { ...options, priority: 'urgent' })
       isConfirmed = true
       // Only the server knows the expiry. Made-up tokens must not displace real releases.
       if (existed) this.#replayer.record(command, NEVER)

@@ -213,7 +213,7 @@ export class Dispatcher {
   }
 
   /**
-   * Executes a command.
+   * Executes a command, and fails fast in an outage. A public method normally uses `Retrier`.
    *
    * @throws `UNAVAILABLE` if the server is unreachable, or after `requestTimeoutMs` without
    *   progress. Any other `HoldfastError` of the backend is thrown as it is.

@@ -192,7 +192,7 @@ test('renew rejects if the lease is lost, or if the server does not reply', asyn
     reason: 'force-released',
   })
   const second = await locks.acquire('a', { ttl: '30s' })
-  await expect(second.renew()).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  await expect(time.runUntilSettled(second.renew())).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   expect(second.state).toBe('held')
   await time.advance(30_000)
   await expect(second.renew()).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'expired' })
@@ -213,9 +213,10 @@ test.each(['PERMISSION_DENIED', 'STORE_FULL'] as const)(
 test('after an outage, renew reports the reason that the backend gave', async () => {
   const cause = new BackendError('UNAVAILABLE', 'kv: replied 503')
   const renew = () => Promise.reject(cause)
-  const { locks } = createWorld({ wrap: (backend) => interceptCommands(backend, { renew }) })
+  const { locks, time } = createWorld({ wrap: (backend) => interceptCommands(backend, { renew }) })
   const error = { code: 'UNAVAILABLE', message: cause.message, cause }
-  await expect((await locks.acquire('a')).renew()).rejects.toMatchObject(error)
+  const lease = await locks.acquire('a')
+  await expect(time.runUntilSettled(lease.renew())).rejects.toMatchObject(error)
 })
 
 test('a listener can be removed', async () => {

@@ -130,7 +130,8 @@ test.each<[string, (locks: Locks, token: string) => Promise<unknown>]>([
   const client = createHealthyWorld()
   const { token } = await client.locks.acquire('a', { detached: true, ttl: '1m' })
   client.fault = failWith()
-  const error: unknown = await call(client.locks, token).catch((reason: unknown) => reason)
+  const failure = call(client.locks, token).catch((reason: unknown) => reason)
+  const error: unknown = await client.time.runUntilSettled(failure)
   expect(error).toBeInstanceOf(UnavailableError)
   expect(error).toMatchObject({ message: 'it says why', lockName: 'a' })
 })
@@ -142,7 +143,7 @@ test('a try fails immediately, and so does any call with a permanent error', asy
     locks.acquire('a', { wait: 0 }),
     locks.tryAcquire(['a', 'b']),
   ]
-  const job = locks.job('a', { cron: '@hourly' }, () => {}).run()
+  const job = locks.job('a', { cron: '@hourly' }, () => {}).run({ wait: 0 })
   for (const attempt of [...tries, job])
     await expect(attempt).rejects.toMatchObject({
       code: 'UNAVAILABLE',

@@ -1,5 +1,6 @@
 /** One shard hangs while the others reply. */
 import { describe, expect, test } from 'vitest'
+import { withoutRetries } from '../../../../src/admin/admin.ts'
 import { BackendError } from '../../../../src/errors.ts'
 import { getQueueName } from '../../../../src/util/command.ts'
 import { collectWarnings, trackOutcome } from '../../helpers.ts'
@@ -51,7 +52,7 @@ describe('if the backend names its shards', () => {
 
   /** Starts 20 reads on the shard `a`, and counts the outcomes that they have after 50 ms. */
   async function readBurst({ locks, time }: SlowServer): Promise<Record<string, number>> {
-    const counts = countOutcomes(20, (index) => locks.admin.inspect(`a:${index}`))
+    const counts = countOutcomes(20, (index) => withoutRetries(locks.admin).inspect(`a:${index}`))
     await time.advance(50)
     return { ...counts }
   }
