@@ -140,7 +140,7 @@ async function startRace(isPartial = false) {
     return { answer, outcome: manager.use(() => promise).catch((error: unknown) => error) }
   }
   const [oldest, later] = [send(), send()]
-  const onDead = vi.fn()
+  const onDead = vi.fn<() => void>()
   manager.replaceIfDead({ error: NO_REPLY, isPartial, onDead })
   return { ...fixture, stream, oldest, later, onDead }
 }
