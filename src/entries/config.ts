@@ -129,9 +129,10 @@ export interface ConnectOptions {
    */
   readonly runtime?: Runtime | undefined
   /**
-   * Redis only: the number of replicas that must acknowledge each grant and renewal. A higher
-   * number makes it less likely that a failover loses a lock, and adds latency. It can also be set
-   * in the URL, as in `redis://host?replicas=1`.
+   * Redis only: the number of replicas that must acknowledge each grant and renewal. This makes
+   * it less likely that a failover loses a lock, and adds latency. Use half of your replicas,
+   * rounded up: if all of them must acknowledge, locks stop while any server is down. It can also
+   * be set in the URL, as in `redis://host?replicas=1`.
    *
    * @defaultValue `0`
    */

@@ -9,7 +9,7 @@ import {
 import { RedisServer } from '../harness/servers/redis.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../harness/servers/twemproxy.ts'
 import { CliProcess } from '../cli/helpers/holdfast.ts'
-import { closeAfterFile } from '../harness/helpers/cleanup.ts'
+import { closeAfterFile, closeAfterTest } from '../harness/helpers/cleanup.ts'
 import {
   expectFixed,
   expectLock,
@@ -152,10 +152,22 @@ describe('replicas', async () => {
     await expectFixed(primary.url, 'connect to the primary')
   })
 
-  test.for(['', '?replicas=1'])('too few replicas must confirm a lock%s', async (query) => {
-    const message = await readFinding(primary.url + query, 'after a failover')
-    const count = extract(message, /set (?:it|replicas) to (\d+)/)
-    await expectFixed(`${primary.url}?replicas=${count}`, 'after a failover')
+  test.for([
+    { total: 1, query: '', advised: '1' },
+    { total: 2, query: '', advised: '1' },
+    { total: 3, query: '?replicas=1', advised: '2' },
+  ])('too few of $total replicas must confirm a lock', async ({ total, query, advised }) => {
+    const { url } = total === 2 ? primary : closeAfterTest(await ReplicaGroup.start(total)).primary
+    const message = await readFinding(url + query, 'after a failover')
+    expect(extract(message, /set replicas to (\d+)/)).toBe(advised)
+    expect(message).toContain('locks stop while any server is down')
+    expect(/replica-priority.*SENTINEL FAILOVER.*still reach/.test(message)).toBe(total > 1)
+    await expectFixed(`${url}?replicas=${advised}`, 'after a failover')
+  })
+
+  test('all replicas must confirm a lock: half of them', async () => {
+    await readFinding(`${primary.url}?replicas=2`, 'set the option replicas to half of them')
+    await expectFixed(`${primary.url}?replicas=1`, 'locks stop')
   })
 
   test('a replica that does not confirm is repaired', async () => {

@@ -192,6 +192,49 @@ test('after SENTINEL FAILOVER, holders and waiters move to the new primary', asy
   expect(await sendCommand(oldPrimary.port, 'ROLE')).toContain('master')
 })
 
+test('after a crash with one stale replica, replicas=1 continues, and replicas=2 needs the third server', async () => {
+  const group = closeAfterTest(await SentinelGroup.start({ downMs: DOWN_MS }))
+  const [primary, stale, current] = group.servers as [RedisServer, RedisServer, RedisServer]
+  const sendToSentinels = (...args: string[]): Promise<unknown[]> =>
+    Promise.all(group.addresses.map(({ port }) => sendCommand(port, 'SENTINEL', ...args)))
+  // These two only save time. Before Redis 7, a sentinel always reads the offsets every 10 s.
+  await sendToSentinels('DEBUG', 'INFO-PERIOD', '100').catch(() => {})
+  await sendCommand(current.port, 'CONFIG', 'SET', 'repl-diskless-sync-delay', '0')
+  const needsOne = connectLocks(createClient(group.addresses, realRuntime), 1)
+  const needsBoth = connectLocks(createClient(group.addresses, realRuntime), 2)
+  const onBoth = await needsBoth.acquire('on-both')
+
+  await sendCommand(primary.port, 'ACL', 'SETUSER', 'default', '-psync', '-sync')
+  await sendCommand(stale.port, 'CLIENT', 'KILL', 'TYPE', 'master')
+  const onOne = await needsOne.acquire('on-one')
+  expect(await sendCommand(stale.port, 'EXISTS', 'holdfast:{lock:on-one}')).toBe(0)
+  // On a busy machine, a sentinel could otherwise choose by offsets from before the last grant.
+  const staleInfo = String(await sendCommand(stale.port, 'INFO', 'replication'))
+  const staleOffset = Number(/master_repl_offset:(\d+)/.exec(staleInfo)![1])
+  const isAhead = (fields: string[]): boolean =>
+    Number(fields[fields.indexOf('slave-repl-offset') + 1]) > staleOffset
+  await expect
+    .poll(() => sendToSentinels('REPLICAS', 'main'))
+    .toSatisfy((views: string[][][]) => views.every((replicas) => replicas.some(isAhead)))
+
+  await primary.kill()
+  await sendToSentinels('SET', 'main', 'down-after-milliseconds', '2000')
+  await needsOne.run('free', () => {})
+  await sendToSentinels('SET', 'main', 'down-after-milliseconds', String(DOWN_MS))
+  expect(await needsOne.tryAcquire('on-one')).toBeUndefined()
+  expect(await needsOne.tryAcquire('on-both')).toBeUndefined()
+  await onOne.renew()
+
+  const unreplicated = 'only 1 of 2 replicas'
+  await expect.poll(() => needsBoth.tryAcquire('refused').catch(String)).toContain(unreplicated)
+  await expect.poll(() => onBoth.renew().catch(String)).toContain(unreplicated)
+
+  await expect.poll(async () => (await group.primary()).port).toBe(current.port)
+  await group.heal()
+  await needsBoth.run('free', () => {})
+  await onBoth.renew()
+})
+
 test('a client that closes before the promotion is announced releases on the new primary', async () => {
   const group = closeAfterTest(await SentinelGroup.start({ downMs: DOWN_MS }))
   const oldPrimary = await group.primary()

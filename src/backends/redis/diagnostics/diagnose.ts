@@ -202,19 +202,29 @@ function checkReplication(
       'after a failover, a lock that is held can be granted again, which a cluster cannot ' +
         'prevent; protect your data with fencing tokens',
     )
-  if (requiredCount === 0)
+  // Together with the primary, this many replicas are a majority of the servers.
+  const advisedCount = Math.ceil(connectedCount / 2)
+  if (requiredCount < advisedCount)
     return warningDiagnostic(
       'replication',
       'after a failover, a lock that is held can be granted again; set replicas to ' +
-        `${connectedCount} to prevent it. Locks are then unavailable while a replica is down`,
+        `${advisedCount}, so that ${describeProtection(advisedCount, connectedCount)}`,
     )
-  if (requiredCount < connectedCount)
-    return warningDiagnostic(
-      'replication',
-      `replicas is ${requiredCount}, but there are ${connectedCount}: ` +
-        `after a failover, a lock that is held can be granted again; set it to ${connectedCount}`,
-    )
-  return okDiagnostic('replication', `all ${connectedCount} replicas confirm each lock`)
+  return okDiagnostic(
+    'replication',
+    `replicas is ${requiredCount}, so ${describeProtection(requiredCount, connectedCount)}`,
+  )
+}
+
+/** Describes the benefit and the limits of waiting for at least half of the replicas. */
+function describeProtection(requiredCount: number, connectedCount: number): string {
+  const costOfAll = 'locks stop while any server is down, even after a failover'
+  if (requiredCount === connectedCount) return `every server has each lock. However, ${costOfAll}`
+  return (
+    'a majority of the servers has each lock. With equal replica-priority, that covers a crash ' +
+    'of the primary, but not SENTINEL FAILOVER or a primary that some servers still reach. ' +
+    `replicas=${connectedCount} covers those too, but then ${costOfAll}`
+  )
 }
 
 /** Measures the round-trip time of an open connection, and the clock skew of each primary. */

@@ -24,7 +24,7 @@ export async function countMembers(
       availableCount: getLowest('connected_slaves'),
       requiredCount: replicas,
       advice:
-        'accept that, or add a replica without raising the option replicas. A failover can then lose a lock',
+        'accept that, or run at least two replicas and set the option replicas to half of them, rounded up',
     })
   // INFO has this field only if `min-replicas-to-write` is set.
   const goodReplicaCount = getLowest('min_slaves_good_slaves')

@@ -135,8 +135,8 @@ export class ReplicaWaitSender implements ScriptSender {
   #createReplicationError(count: number, reply: unknown): BackendError {
     const message =
       `only ${count} of ${this.#requiredReplicaCount} replicas acknowledged the write within ` +
-      `${this.#timeoutMs} ms; check the replicas. After a failover, wait until the old ` +
-      'primary has rejoined as a replica'
+      `${this.#timeoutMs} ms; check the replicas. If the option replicas counts all of them, ` +
+      'locks stop after a failover until the old primary has rejoined as a replica'
     // Reply 0 is a release that found no request. NOT_REPLICATED would tell the client that the
     // request existed and was removed. That is unknown, because an earlier attempt may or may not
     // have removed it, so report UNAVAILABLE.
