@@ -17,7 +17,8 @@ interface Settings {
   readonly turns?: number
 }
 
-const locks = connect('file:~/.my-agent/locks')
+// An exit during a refresh would lose the new token, so Ctrl-C lets the refresh finish.
+const locks = connect('file:~/.my-agent/locks', { handleSignals: true })
 const pathOf = (name: string): string => join(homedir(), '.my-agent', name)
 
 /** Reads need no lock, because `save` replaces the file atomically. */

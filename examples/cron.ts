@@ -10,8 +10,8 @@ import { connect } from 'holdfast'
 const url = process.env['HOLDFAST_URL'] ?? 'redis://localhost'
 const locks = connect(url, { handleSignals: true })
 
-const schedule = { cron: '0 3 * * *', timeZone: 'Europe/Berlin' }
-const report = locks.job('daily-report', schedule, async ({ scheduledAt, signal }) => {
+const options = { cron: '0 3 * * *', timeZone: 'Europe/Berlin', maxHold: '1h' } as const
+const report = locks.job('daily-report', options, async ({ scheduledAt, signal }) => {
   console.log(`this replica runs the job for ${scheduledAt.toISOString()}`)
   await makeReport(signal)
 })

@@ -77,3 +77,25 @@ test('ten copies, one of them killed and one frozen: each refresh token is used 
   }
   expect(turns).toBeGreaterThanOrEqual((COPY_COUNT - 1) * TURN_COUNT)
 })
+
+test('a copy that gets SIGTERM during a refresh saves the new login', async () => {
+  const host = new Host('laptop')
+  const next = JSON.stringify({ access: 'a2', refresh: 'r2' })
+  const provider = createServer(({ url, headers }, response) => {
+    if (url === '/turn')
+      return void response.writeHead(headers.authorization === 'a2' ? 200 : 401).end()
+    program.kill('SIGTERM')
+    response.end(next)
+  })
+  await once(provider.listen(0, '127.0.0.1'), 'listening')
+  onTestFinished(() => provider.close().closeAllConnections())
+  mkdirSync(`${host.home}/.my-agent`)
+  host
+    .writeFile('.my-agent/login.json', '{ "access": "a1", "refresh": "r1" }')
+    .writeFile('.my-agent/settings.json', '{}')
+    .compile(readFileSync('examples/coding-agent.ts', 'utf8'))
+  const { port } = provider.address() as AddressInfo
+  const program = host.sh(`node program.mjs http://127.0.0.1:${port} 1`)
+  await program.ended
+  expect(readFileSync(`${host.home}/.my-agent/login.json`, 'utf8')).toBe(next)
+})

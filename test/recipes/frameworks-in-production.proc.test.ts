@@ -17,9 +17,9 @@ import type { Call, ReplicaScope } from './helpers/locked-call.ts'
 import { connectForProduction, findExample, testLockedCall } from './helpers/locked-call.ts'
 import { runModule } from './helpers/run-module.ts'
 
-/** Runs an example without its `listen` call, and returns the variable with the given name. */
+/** Runs an example up to its `listen` call, and returns the variable with the given name. */
 async function load<T>(text: string, name: string, scope: object): Promise<T> {
-  const code = findExample('docs/frameworks.md', text).replace(/^.*app\.listen.*/m, '')
+  const code = findExample('docs/frameworks.md', text).replace(/^.*app\.listen\([^]*/m, '')
   const exports = await runModule<'value'>(`${code}\nexport const value = ${name}`, {
     httpStatus,
     ...scope,
@@ -64,7 +64,8 @@ describe('Express', () => {
     ...ROUTE,
     outcomes: STATUSES,
     async start({ connect, work }) {
-      const app = await load<express.Express>('express()', 'app', { connect, express, pay: work })
+      const scope = { connect, express, pay: work, server: { listening: true } }
+      const app = await load<express.Express>('express()', 'app', scope)
       const server = app.listen(0, '127.0.0.1')
       await once(server, 'listening')
       return callOverHttp(server)

@@ -32,7 +32,7 @@ async function startServer(): Promise<RedisServer> {
 }
 
 function useProductionClient(code: string, url: string): string {
-  return code.replace(`'${RECIPE_SERVER}'`, `'${url}', ${JSON.stringify(PRODUCTION_OPTIONS)}`)
+  return code.replace(/connect\(.*?\)/, `connect('${url}', ${JSON.stringify(PRODUCTION_OPTIONS)})`)
 }
 
 /** Most projects in TypeScript are ES modules, and their imports end in `.js`. */
@@ -127,6 +127,7 @@ test('NestJS: the job is retried after it throws, and after it loses its lease',
   await replica.waitForStdout('attempt 2')
   const { admin } = closeAfterTest(connect(server.url))
   const { holders } = (await admin.inspect('report'))!
+  expect(holders[0]!.owner.maxHoldMs, 'the limit for a run that hangs').toBeTypeOf('number')
   expect(await admin.forceRelease('report', holders[0]!.fencingToken)).toBe(true)
   await replica.waitForStdout('attempt 3')
 })

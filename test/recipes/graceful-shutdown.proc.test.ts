@@ -1,4 +1,5 @@
 /** Sends SIGTERM to each documented shutdown program while it is under load. */
+import { Agent } from 'node:http'
 import { Queue } from 'bullmq'
 import { Redis } from 'ioredis'
 import { afterAll, beforeEach, expect, test } from 'vitest'
@@ -206,6 +207,66 @@ test('the recipe for a web server completes the requests in flight', async () =>
   expect(statuses).toEqual([200])
   expect(await redis.get('points:undefined')).toBe(String(count))
   expect((await program.ended).code).toBe(0)
+})
+
+/** Work that is in flight at SIGTERM. The timer keeps the process alive, as a database pool does. */
+const INTERRUPTED_APP = `
+  import { once } from 'node:events'
+  setInterval(() => {}, 1000)
+  async function work() {
+    const resumed = once(process, 'SIGHUP')
+    console.log('working')
+    await resumed
+    return false
+  }
+  export { work as pay, work as charge, work as sellOne, work as isSold, work as sellIfUnsold }`
+
+function startInterruptedProgram(code: string, env: NodeJS.ProcessEnv = {}): Program {
+  return new Host('one')
+    .writeFile('app.mjs', INTERRUPTED_APP)
+    .runExample(code.replace(/from '\.\/.*'/, "from './app.mjs'"), env)
+}
+
+test.each([
+  ['recipes/load-shedding', 'express', '/items/7/buy', 201, []],
+  ['recipes/reservation', 'express', '/seats/7/reserve', 200, ['seat:7']],
+  ['frameworks', 'express', '/orders/7/pay', 200, []],
+  ['frameworks', 'fastify', '/orders/7/pay', 200, []],
+])(
+  '%s: %s answers the request that holds a lock, ends its connection, and exits',
+  async (page, framework, path, status, keptLocks) => {
+    const port = await freePort()
+    const code = findProgram(`docs/${page}.md`, `from '${framework}'`)
+    const program = startInterruptedProgram(code, { PORT: String(port) })
+    const probe = async (agent = new Agent()) => (await send('GET', port, '/', agent)).status
+    await until(async () => (await probe()) === 404, 'the server')
+    const keepAlive = new Agent({ keepAlive: true })
+    const reply = send('POST', port, path, keepAlive)
+    await program.waitForStdout('working')
+
+    program.kill('SIGTERM')
+    await until(async () => (await probe()) === 'ECONNREFUSED', 'the drain')
+    program.kill('SIGHUP')
+
+    expect((await reply).status).toBe(status)
+    // The connection may serve one more request, whose response closes it.
+    expect(await probe(keepAlive)).not.toBe(503)
+    expect(await probe(keepAlive)).toBe('ECONNREFUSED')
+    expect(await program.ended).toMatchObject({ code: 0, stderr: '' })
+    expect(await Array.fromAsync(locks.admin.list(), ({ name }) => name)).toEqual(keptLocks)
+  },
+)
+
+test('the recipe for payments records the charge in flight, and releases its lock', async () => {
+  const code = findProgram('docs/recipes/idempotent-payments.md', 'charge')
+  const program = startInterruptedProgram(code)
+  await program.waitForStdout('working')
+  program.kill('SIGTERM')
+  program.kill('SIGHUP')
+
+  expect((await program.ended).stderr).toBe('')
+  expect(await redis.get('paid:42')).toBe('yes')
+  expect(await locks.admin.inspect('invoice:42')).toBeUndefined()
 })
 
 test('the recipe for BullMQ leaves the jobs that it has not fetched in the queue', async () => {

@@ -44,7 +44,7 @@ async function startReplica(name: string) {
   const code = RECIPE.replace(RECIPE_SERVER, server.url).replace(`'2s'`, `'10m'`)
   await new Host(name)
     .writeFile('stock.mjs', STOCK_MODULE)
-    .writeFile('shop.mjs', `${code}.on('listening', () => console.log('listening'))`)
+    .writeFile('shop.mjs', `${code}\nserver.on('listening', () => console.log('listening'))`)
     .start([process.execPath, 'shop.mjs'], { PORT: String(port) })
     .waitForStdout('listening')
   return async (item: string) => {

@@ -11,6 +11,7 @@ import { Redis } from 'ioredis'
 import { COMMANDS } from '../../src/cli/commands/index.ts'
 import { redisGuard } from '../../src/fencing/index.ts'
 import { connect } from '../../src/index.ts'
+import type { SimulatedTime } from '../../src/testing/index.ts'
 import { memoryBackend, simulatedTime } from '../../src/testing/index.ts'
 import type { CodeBlock } from '../../tools/docs/pages.ts'
 import { RECIPE_SERVER, readCodeBlocks, pages, readPage } from '../../tools/docs/pages.ts'
@@ -723,44 +724,73 @@ describe('holding a lock while work makes progress', () => {
 describe('learning the role at startup', () => {
   const recipe = findRecipe('docs/recipes/leader-or-follower.md', 'roleKnown')
 
-  /** Starts a replica, and returns the role that it prints. */
-  const startReplica = (name: string, client = connectForTest(server.url)) =>
-    new Promise((log, reject) => {
-      runModule(recipe, {
-        connect: () => client,
-        hostname: () => name,
-        scheduler: { start() {}, stop() {} },
-        process: { once() {} },
-        console: { log },
-      }).catch(reject)
-    })
+  const createHost = (name: string, code = recipe): Host =>
+    new Host(name)
+      .writeFile('scheduler.mjs', 'export const scheduler = { start() {}, stop() {} }')
+      // No role may depend on the fallback timer here.
+      .writeFile('main.mjs', code.replace('20_000', '3_600_000'))
 
-  test('one of three replicas leads', async () => {
-    const roles = await Promise.all(['a', 'b', 'c'].map((name) => startReplica(name)))
-    expect(roles.map(String).sort()).toEqual(['follower', 'follower', 'leader'])
+  async function readRole(replica: Program): Promise<string> {
+    await replica.waitForStdout('\n')
+    return replica.stdout.trim()
+  }
+
+  /** Returns a function that starts a replica on simulated time, and resolves to its role. */
+  function simulateReplicas(time: SimulatedTime) {
+    const backend = memoryBackend({ clocks: time.runtime() })
+    return (runtime: ReturnType<SimulatedTime['runtime']>, withinMs = 17_000) => {
+      // As in a container, each process has the ID 1.
+      const { host, pid } = Object.assign(runtime.identity, { pid: 1 })
+      const role = new Promise((log, reject) => {
+        runModule(recipe, {
+          connect: () => connect(backend, { runtime }),
+          hostname: () => host,
+          scheduler: { start() {}, stop() {} },
+          process: { pid, once() {}, kill: () => true },
+          setTimeout: (fn: () => void, ms: number) => ({ unref: () => runtime.after(ms, fn) }),
+          console: { log },
+        }).catch(reject)
+      })
+      return time.runUntilSettled(role, withinMs)
+    }
+  }
+
+  test.each([
+    ['three hosts', ['a', 'b', 'c']],
+    ['one host', ['a', 'a', 'a']],
+  ])('one of three replicas on %s leads', async (_, names) => {
+    const replicas = names.map((name) => createHost(name).sh('node main.mjs'))
+    const roles = await Promise.all(replicas.map(readRole))
+    expect(roles.sort()).toEqual(['follower', 'follower', 'leader'])
   })
 
   test('a lone replica leads again after a crash', async () => {
-    const [host] = createThreeHosts()
-    const crashing = host
-      .writeFile('scheduler.mjs', 'export const scheduler = { start() {}, stop() {} }')
-      .writeFile('main.mjs', recipe.replace('label:', `ttl: '2s', label:`))
-      .sh('node main.mjs')
-    await crashing.waitForStdout('\n')
+    const shortLived = recipe.replace('campaign({', `$& ttl: '2s',`)
+    const crashing = createHost('a', shortLived).sh('node main.mjs')
+    await readRole(crashing)
     crashing.kill('SIGKILL')
     await crashing.ended
-    expect(await startReplica(host.name)).toBe('leader')
+    expect(await readRole(createHost('a').sh('node main.mjs'))).toBe('leader')
   })
 
   test('a restarted leader follows the standby that takes over', async () => {
     const time = simulatedTime()
-    const backend = memoryBackend({ clocks: time.runtime() })
-    const start = (name: string, runtime = time.runtime()) =>
-      time.runUntilSettled(startReplica(name, connect(backend, { runtime })), 17_000)
-    const crashing = time.runtime()
-    expect([await start('a', crashing), await start('b')]).toEqual(['leader', 'follower'])
+    const start = simulateReplicas(time)
+    const crashing = time.runtime({ host: 'a' })
+    expect(await start(crashing)).toBe('leader')
+    expect(await start(time.runtime({ host: 'b' }))).toBe('follower')
     crashing.kill()
-    expect(await start('a')).toBe('follower')
+    expect(await start(time.runtime({ host: 'a' }))).toBe('follower')
+  })
+
+  test("a container with the leader's host name and process ID leads only if that leader is dead", async () => {
+    const time = simulatedTime()
+    const start = simulateReplicas(time)
+    const crashing = time.runtime({ host: 'a' })
+    await start(crashing)
+    crashing.kill()
+    expect(await start(time.runtime({ host: 'a' }))).toBe('leader')
+    expect(await start(time.runtime({ host: 'a' }), 21_000)).toBe('follower')
   })
 })
 

@@ -210,7 +210,7 @@ describe('one request at a time', () => {
 
 describe('a reservation', () => {
   async function startShop(orders: object = {}) {
-    const app = Object.assign(express().set('env', 'test'), { listen() {} })
+    const app = Object.assign(express().set('env', 'test'), { listen: () => ({ listening: true }) })
     await start('sellIfUnsold', {
       express: Object.assign(() => app, { json: express.json }),
       isSold: (seat: string) => database.exists(`sold:${seat}`),
