@@ -104,6 +104,10 @@ const DETECTED_BY: [QueueBug | BackendBug, string][] = [
     'a roll call removes waiters that have renewed',
     'waiters that renew within their claim timeout keep their order',
   ],
+  [
+    'inspect shows a dead waiter as the holder',
+    'inspect omits the waiters that crashed with the holder',
+  ],
   ['promotions are not notified', 'a waiter is notified of its grant when the holder releases'],
   [
     'events have the wrong fencing token',

@@ -61,6 +61,10 @@ export function mustBeDurable({ command, result }: AppliedCommand): boolean {
   return result === true || isRetention
 }
 
+export function isInspect({ op }: Command): boolean {
+  return op === 'inspect'
+}
+
 export function isRelease({ op }: Command): boolean {
   return op === 'release'
 }

@@ -12,7 +12,7 @@ import { getErrorMessage, isProgrammingError } from '../../util/error-info.ts'
 import { closedError } from '../shared/errors.ts'
 import type { WriteSchedule } from './codec.ts'
 import type { AppliedCommand } from './commands.ts'
-import { applyCommand, isClaim, isQueued, mustBeDurable } from './commands.ts'
+import { applyCommand, isClaim, isInspect, isQueued, mustBeDurable } from './commands.ts'
 import { ConflictBackoff } from './conflict-backoff.ts'
 import { DocumentCache } from './document-cache.ts'
 import { InterruptedBatchError } from './interrupted-batch-error.ts'
@@ -26,6 +26,7 @@ import { UnconfirmedWrites } from './unconfirmed-writes.ts'
 import type { MonitoredDocument } from './waiter-monitor.ts'
 import { WaiterMonitor } from './waiter-monitor.ts'
 import type { WorkingCopy } from './working-copy.ts'
+import { loadTable } from './working-copy.ts'
 
 interface PendingCommand {
   readonly command: Command
@@ -194,16 +195,20 @@ export class QueueDocument implements MonitoredDocument {
   }
 
   #applyAndCommit(pending: readonly PendingCommand[], copy: WorkingCopy): Promise<void> {
+    const commands = getCommands(pending)
+    // Pruning has promoted waiters that a try would presume dead. A round of inspections must
+    // neither report nor store that.
+    const target = commands.every(isInspect) ? { ...copy, table: loadTable(copy.base) } : copy
     const batch = pending.map(({ command, resolve, reject }) => ({
       command,
       resolve,
       reject,
-      result: this.#apply(command, copy),
+      result: this.#apply(command, target),
     }))
     const mustReserve =
       this.#starvation.getRequestedMs(copy.base.schedule, copy.now.monotonicMs) > 0
     if (mustReserve) this.#starvation.renewStarvingWaiters(copy.table, copy.now)
-    const round = { batch, commands: getCommands(batch), copy, mustReserve }
+    const round = { batch, commands, copy, mustReserve }
     return this.#needsWrite(round) ? this.#commitByWrite(round) : this.#commitReadOnly(round)
   }
 
@@ -216,9 +221,7 @@ export class QueueDocument implements MonitoredDocument {
   #needsWrite({ batch, commands, copy, mustReserve }: Round): boolean {
     if (mustReserve || this.#unconfirmed.mustFence(commands, copy)) return true
     if (batch.some(mustBeDurable)) return true
-    // An inspection must not store its pruning, which promotes waiters that a try would presume
-    // dead.
-    if (commands.every(({ op }) => op === 'inspect')) return false
+    if (commands.every(isInspect)) return false
     return !isSameTable(copy.base.table, copy.table.dump())
   }
 

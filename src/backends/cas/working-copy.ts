@@ -25,10 +25,15 @@ export interface WorkingCopy {
  * @param hasTry - Whether a non-blocking `acquire` will be applied to the copy.
  */
 export function createWorkingCopy(origin: Omit<WorkingCopy, 'table'>, hasTry = false): WorkingCopy {
-  // A roll call would turn each poll into a write, which competes with the claim of a slow handover.
-  const table = LockTable.load(origin.base.table, { hasRollCall: false })
+  const table = loadTable(origin.base)
   table.pruneAll(origin.now, hasTry)
   return { ...origin, table }
+}
+
+/** Copies the table of a document as it is stored, including its expired requests. */
+export function loadTable({ table }: StoredQueue): LockTable {
+  // A roll call would turn each poll into a write, which competes with the claim of a slow handover.
+  return LockTable.load(table, { hasRollCall: false })
 }
 
 /** Returns the document to store for a working copy, and how long the store must keep it. */

@@ -9,8 +9,8 @@
  * - A queue is FIFO, and therefore sorted by fencing token. The holders are the longest prefix
  *   whose total weight fits the capacity. New requests are appended, so a position can only
  *   improve.
- * - Every mutating command first prunes expired entries, and `inspect` skips them, so no result
- *   describes an expired entry.
+ * - Every mutating command first prunes expired entries and dead waiters, and `inspect` skips them,
+ *   so no result describes one.
  * - `heldAt` is set if and only if the entry is a holder.
  *
  * Expiry: each entry has its own lease, and a command for one entry never ages another. Server and
@@ -367,7 +367,7 @@ export class LockTable {
     return names.flatMap((name) => this.inspect(name, now, { maxWaiters }) ?? [])
   }
 
-  /** Returns a snapshot of one queue, or `null` if it has no live entries. Read-only. */
+  /** Returns one queue as a try would find it, or `null` if it has no live entries. Read-only. */
   inspect(
     name: string,
     now: ClockReading,
@@ -379,7 +379,8 @@ export class LockTable {
     const entries = holder
       ? [this.#findEntry(holder)].filter((each) => each !== undefined)
       : queue.entries
-    const live = entries.filter((entry) => getRemainingMs(entry, now) > 0)
+    const { removable } = this.#findRemovable(queue, now, true, entries)
+    const live = entries.filter((entry) => !removable.has(entry))
     if (live.length === 0) return null
     let weight = 0
     const holderCount = live.filter((entry) => (weight += entry.weight) <= capacity).length
@@ -571,16 +572,30 @@ export class LockTable {
     return queue.entries.length > 0 ? queue : undefined
   }
 
+  /**
+   * Finds the expired ones among `entries`, and the dead waiters that are removed with them. For
+   * `isTry` and `suspected`, see {@link findSilentWaiters}.
+   */
+  #findRemovable(
+    queue: Queue,
+    now: ClockReading,
+    isTry: boolean,
+    entries: readonly QueueEntry[],
+  ): { removable: ReadonlySet<QueueEntry>; suspected: ReadonlyMap<QueueEntry, number> } {
+    const expired = entries.filter((each) => getRemainingMs(each, now) <= 0)
+    const silent = findSilentWaiters(queue, expired, now, isTry)
+    const { suspected } = silent
+    const dead = this.#hasRollCall ? silent.dead : findAbsentWaiters(suspected, expired, now, isTry)
+    return { removable: new Set([...expired, ...dead]), suspected }
+  }
+
   /** Removes expired entries and the waiters that have missed a roll call, and promotes waiters. */
   #prune(queue: Queue, now: ClockReading, isTry = false): void {
     const wasSetBack = now.monotonicMs < queue.lastCommandAt
     queue.lastCommandAt = now.monotonicMs
     if (now.monotonicMs < queue.earliestExpiryAt && !wasSetBack) return
-    const expired = queue.entries.filter((each) => getRemainingMs(each, now) <= 0)
-    const silent = findSilentWaiters(queue, expired, now, isTry)
-    const { suspected } = silent
-    const dead = this.#hasRollCall ? silent.dead : findAbsentWaiters(suspected, expired, now, isTry)
-    for (const entry of new Set([...expired, ...dead])) {
+    const { removable, suspected } = this.#findRemovable(queue, now, isTry, queue.entries)
+    for (const entry of removable) {
       this.#detach(queue, entry)
       // If the owner is alive, the tombstone tells it that the server has not lost its data.
       if (entry.claimTimeoutMs !== undefined) this.#addTombstone(entry.ownerToken, now, false)

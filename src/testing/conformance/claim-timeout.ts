@@ -28,6 +28,23 @@ export const claimTimeoutTests: TestCases = {
   },
   'a try is not refused for long because of waiters that crashed with the holder': (harness) =>
     checkTryAfterCrash(harness, 2),
+  'inspect omits the waiters that crashed with the holder': async (harness) => {
+    await harness.acquireExpectingHeld()
+    await addWaiters(harness, 2)
+    const { longTtlMs } = harness
+    const patient = await harness.acquireExpectingWaiting({
+      claimTimeoutMs: 2 * longTtlMs,
+      waiterTtlMs: 2 * longTtlMs,
+    })
+    await harness.advanceByTtls(2.45, 2 * harness.maxExpiryDelayMs)
+    const snapshot = await harness.execute({ op: 'inspect', name: harness.lockName, maxWaiters: 0 })
+    assert.deepEqual(
+      snapshot?.holders.map(({ fencingToken }) => fencingToken),
+      [patient.fencingToken],
+      'the next holder must be the first waiter that is still within its claim timeout',
+    )
+    assert.equal(snapshot?.omittedWaiters, undefined)
+  },
 }
 
 /** @param stallCount - For how many claim timeouts the silent waiters may block the queue. */
@@ -48,6 +65,7 @@ export async function checkTryAfterCrash(harness: Harness, stallCount: number): 
   await harness.acquireExpectingHeld()
   await addWaiters(harness, 3)
   await harness.advanceByTtls(stallCount + 0.45, stallCount * harness.maxExpiryDelayMs)
+  assert.equal(await harness.inspect(), null, 'the lock must appear as free as a try finds it')
   await harness.acquireExpectingHeld({ blocking: false })
 }
 

@@ -210,6 +210,21 @@ test('an uncontended lock checks for starving clients at most every two seconds'
   expect(counts.reads).toBeLessThanOrEqual(4)
 })
 
+test('an inspection omits a silent waiter, which still keeps its place if it returns', async () => {
+  const fixture = new StoreFixture()
+  const { backend: silent, runtime } = addClient(fixture, 2)
+  const waiter = fixture.createRequest({ ...LONG_LEASE, claimTimeoutMs: 500 })
+  await fixture.acquire(silent)
+  await fixture.acquire(silent, waiter)
+  runtime.kill()
+  await fixture.time.advance(10_000)
+  const backend = fixture.createBackend()
+  const inspect = { op: 'inspect', name: 'a' } as const
+  expect(await backend.execute([inspect])[0]).toBeNull()
+  const [, renewal] = backend.execute([inspect, { op: 'renew', ref: waiter, ttlMs: 1000 }])
+  expect(await renewal).toMatchObject({ status: 'held' })
+})
+
 test('an inspection does not make a try fail because of waiters that died long ago', async () => {
   const fixture = new StoreFixture()
   const { backend: dead, runtime } = addClient(fixture, 2)

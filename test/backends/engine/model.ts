@@ -61,6 +61,7 @@ export type QueueBug =
   | 'a late acquire ignores its tombstone'
   | 'a promoted waiter ignores its claim timeout'
   | 'silent waiters are promoted one after another'
+  | 'inspect shows a dead waiter as the holder'
   | 'a roll call removes waiters that have renewed'
 
 export class Model {
@@ -202,11 +203,17 @@ export class Model {
     return row !== undefined
   }
 
-  /** Returns snapshots of the queues. Read-only, so expired entries are skipped but not removed. */
+  /** Returns snapshots of the queues. Read-only, so it only skips what a try would remove. */
   list(prefix: string, { monotonicMs, wallMs }: ClockReading): QueueSnapshot[] {
-    const alive = this.#rows.filter(
-      (row) => !row.isRemoved && (row.expiresAt > monotonicMs || this.#hasBug('nothing expires')),
-    )
+    const stored = this.#rows.filter((row) => !row.isRemoved)
+    const copies = stored.map((row) => ({
+      ...row,
+      isRemoved: row.expiresAt <= monotonicMs && !this.#hasBug('nothing expires'),
+    }))
+    if (!this.#hasBug('inspect shows a dead waiter as the holder'))
+      for (const queue of Map.groupBy(copies, ({ name }) => name).values())
+        this.#endRollCall(queue, monotonicMs, true)
+    const alive = stored.filter((_, index) => !copies[index]!.isRemoved)
     const names = new Set(alive.map(({ name }) => name).filter((name) => name.startsWith(prefix)))
     return [...names].sort().map((name) => {
       const rows = alive.filter((row) => row.name === name)

@@ -43,6 +43,17 @@ test.each([1, 32])(
   },
 )
 
+test('a standby that has died with its leader is neither reported as the leader nor listed', async () => {
+  const world = createWorld()
+  await addDeadWaiters(world, 1, (locks) => locks.election('a').acquire())
+  await addDeadWaiters(world, 1, (locks) => locks.election('a').acquire())
+  const { locks, time } = world
+  expect(await Array.fromAsync(locks.admin.list())).toMatchObject([{ waiterCount: 1 }])
+  await time.advance(16_000)
+  expect(await locks.election('a').leader()).toBeUndefined()
+  expect(await Array.fromAsync(locks.admin.list())).toEqual([])
+})
+
 test('dead waiters stall a semaphore once, even if its newest holders are the dead ones', async () => {
   const world = createWorld()
   const acquire = (locks: Locks) => locks.semaphore('a', 20).acquire()

@@ -543,6 +543,16 @@ local function isSilentWaiter(request)
   return not request.grantedAt and getLeaseAge(request) >= (request.claimTimeout or math.huge)
 end
 
+-- Returns the longer of `rollCall`, which may be nil, and the roll call of this expired holder.
+local function extendRollCall(rollCall, holder)
+  local length = holder.isRetained and getLeaseAge(holder) or now - holder.grantedAt
+  return math.max(rollCall or length, length)
+end
+
+local function hasMissedRollCall(request, rollCall)
+  return rollCall and isSilentWaiter(request) and request.claimTimeout <= rollCall
+end
+
 -- Removes expired requests and the waiters that have missed a roll call, and promotes waiters.
 -- Returns whether the queue must be saved. See `findSilentWaiters` in `lock-table.ts`.
 local function sweepExpired(isTry)
@@ -560,16 +570,14 @@ local function sweepExpired(isTry)
     if not request.grantedAt then
       wasReachable = wasReachable or (request.claimTimeout and not isSilentWaiter(request))
     elseif getRemaining(request) <= 0 then
-      local length = request.isRetained and getLeaseAge(request) or now - request.grantedAt
-      rollCall = math.max(rollCall or length, length)
+      rollCall = extendRollCall(rollCall, request)
     end
   end
 
   local survivors = {}
   local passedOver = {}
   for _, request in ipairs(requests) do
-    local isDead = rollCall and wasReachable and isSilentWaiter(request)
-      and request.claimTimeout <= rollCall
+    local isDead = wasReachable and hasMissedRollCall(request, rollCall)
     if isDead or getRemaining(request) <= 0 then
       removeRequest(request, true)
       passedOver[#passedOver + 1] = request.claimTimeout and request.ownerToken
@@ -791,7 +799,7 @@ function handlers.forceRelease(args)
   return 1, true
 end
 
--- Reports the queue as it would be after a sweep, but does not sweep. Monitoring must not remove
+-- Reports the queue as a try would find it, but does not sweep. Monitoring must not remove
 -- the requests of waiters that are temporarily unable to reach the server.
 function handlers.inspect(args, holderToken)
   local maxWaiters = args[1] and args[1] + 0 or math.huge
@@ -814,10 +822,14 @@ function handlers.inspect(args, holderToken)
   local liveCount = 0
   local liveHolderCount = 0
   local liveWeight = 0
+  -- As in `sweepExpired`. The holders come first, so it is complete before the first waiter.
+  local rollCall
   for _, ownerToken in ipairs(ownerTokens) do
     local request = findRequest(ownerToken)
     local remaining = getRemaining(request)
-    if remaining > 0 then
+    if remaining <= 0 and request.grantedAt then
+      rollCall = extendRollCall(rollCall, request)
+    elseif remaining > 0 and not hasMissedRollCall(request, rollCall) then
       liveCount = liveCount + 1
       liveWeight = liveWeight + request.weight
       local heldFor = -1
