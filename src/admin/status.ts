@@ -41,7 +41,7 @@ export function assessLocks(locks: readonly LockStatus[]): AssessedLock[] {
     const waitersInCycle = findWaitersInCycle(lock, endlessWaits)
     if (waitersInCycle.length > 0) statuses.push('deadlock')
     const longWaiter = lock.waiters.find(hasWaitedLong)
-    if (lock.kind !== 'election' && longWaiter) statuses.push(findWaitCause(lock, longWaiter.ageMs))
+    if (lock.kind !== 'election' && longWaiter) statuses.push(getWaitStatus(lock, longWaiter.ageMs))
     if (lock.limits.length > 1) statuses.push('mixed-limits')
     const status = statuses.reduce(getWorseStatus, 'free')
     const awaitedLocks = new Set(getWaitsOfHolders(lock, waits).map((wait) => wait.lock))
@@ -59,6 +59,17 @@ export function assessLocks(locks: readonly LockStatus[]): AssessedLock[] {
 function hasWaitedLong({ owner, ageMs }: Participant): boolean {
   const thresholdMs = sanitizeDurationMs(owner.waitMs) / 2 || DEFAULT_LONG_WAIT_MS
   return ageMs > Math.max(thresholdMs, MIN_LONG_WAIT_MS)
+}
+
+/**
+ * Returns the status of a lock with a long wait. A detached lease, such as a checkout hold, is meant
+ * to outlast short waits. A wait of over a minute needs attention, as the lease may have leaked.
+ */
+function getWaitStatus(lock: LockStatus, waitedMs: number): Status {
+  const cause = findWaitCause(lock, waitedMs)
+  const isDetached = lock.holders.every(({ owner }) => isDetachedOwner(owner))
+  if (cause !== 'slow-holder' || !isDetached) return cause
+  return waitedMs > DEFAULT_LONG_WAIT_MS ? 'long-wait' : 'detached'
 }
 
 /** Returns the status of one holder, which shows who causes the status of a shared lock. */

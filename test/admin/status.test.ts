@@ -76,10 +76,19 @@ test('a long wait needs attention behind any holder, but the standby of an elect
   expect(await readAfter(59_000)).toEqual({ a: 'held', b: 'detached', c: 'running', d: 'leading' })
   expect(await readAfter(2000)).toEqual({
     a: 'slow-holder',
-    b: 'slow-holder',
+    b: 'long-wait',
     c: 'slow-holder',
     d: 'leading',
   })
+})
+
+test('a detached lease is no slow holder, but its lock can be overloaded', async () => {
+  const { locks, readAfter } = setUp()
+  for (let count = 0; count < 30; count += 1) {
+    trackOutcome(locks.acquire('a', { detached: true, ttl: '10m', wait: '20s' }))
+    trackOutcome(locks.acquire('b', { detached: true, ttl: '1s', wait: '20s' }))
+  }
+  expect(await readAfter(15_500)).toEqual({ a: 'detached', b: 'overloaded' })
 })
 
 test.for([

@@ -172,7 +172,7 @@ test('the first load shows what needs attention, and the filter leaves nothing e
   void peer.acquire('wanted')
   for (let count = 0; count < 2; count += 1) void peer.election('leader').acquire()
   const { locks, elections, totals } = await readAfter(70_000, { only: 'problems' })
-  expect(listRows(locks)).toEqual(['hung long-hold', 'wanted slow-holder'])
+  expect(listRows(locks)).toEqual(['hung long-hold', 'wanted long-wait'])
   expect(elections.count).toBe(0)
   expect(totals).toMatchObject({
     problemCount: 2,
