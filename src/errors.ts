@@ -422,6 +422,7 @@ export type AnyHoldfastError =
  *   Rethrow the error, or retry the transaction.
  * - `STOPPED`: a leader resigned, its campaign was stopped or replaced, or an operator stopped a run
  *   of a job. The lease was still valid. If a `signal` stopped the campaign, `cause` is its reason.
+ *   If the leader resigned because `onStartedLeading` threw, `cause` is that error.
  * - `CLOSED`: `close()` was called, or the driver client was closed first. Stop, or call
  *   `connect()` again.
  *

@@ -247,3 +247,31 @@ tests:
               summary: 'Some callers of endless keep waiting or timing out, while others get their locks'
               description: 'One name may be stuck or overloaded. holdfast ls shows the waiters, and who blocks them.'
               runbook_url: 'docs/troubleshooting.md#a-lock-is-stuck'
+  - name: leaders that keep failing alert until they recover, also in turns, unlike one burst
+    interval: 1m
+    input_series:
+      - series: 'holdfast_leader_failures_total{group="broken",kind="election",instance="a"}'
+        values: '1+8x20 161x20'
+      - series: 'holdfast_leader_failures_total{group="turns",kind="election",instance="a"}'
+        values: '0 1x11 2x27'
+      - series: 'holdfast_leader_failures_total{group="turns",kind="election",instance="b"}'
+        values: '0x6 1x11 2x21'
+      - series: 'holdfast_leader_failures_total{group="restart",kind="election",instance="a"}'
+        values: '0x10 4 9x28'
+    alert_rule_test:
+      - eval_time: 18m
+        alertname: LeaderFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, group: broken }
+            exp_annotations:
+              summary: 'The leader of broken keeps failing'
+              description: 'Its work throws, so it resigns and campaigns again. Search the logs for HOLDFAST_CAMPAIGN_RETRYING.'
+              runbook_url: 'docs/troubleshooting.md#a-leader-keeps-failing'
+          - exp_labels: { severity: warning, group: turns }
+            exp_annotations:
+              summary: 'The leader of turns keeps failing'
+              description: 'Its work throws, so it resigns and campaigns again. Search the logs for HOLDFAST_CAMPAIGN_RETRYING.'
+              runbook_url: 'docs/troubleshooting.md#a-leader-keeps-failing'
+      - eval_time: 35m
+        alertname: LeaderFailing
+        exp_alerts: []

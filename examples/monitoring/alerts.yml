@@ -38,6 +38,15 @@ groups:
           summary: 'Some callers of {{ $labels.group }} keep waiting or timing out, while others get their locks'
           description: 'One name may be stuck or overloaded. holdfast ls shows the waiters, and who blocks them.'
           runbook_url: 'docs/troubleshooting.md#a-lock-is-stuck'
+      - alert: LeaderFailing
+        # The sum covers replicas that fail in turn. for exceeds the range, so that one burst, as in a database restart, does not fire.
+        expr: sum by (group) (increase(holdfast_leader_failures_total[10m])) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The leader of {{ $labels.group }} keeps failing'
+          description: 'Its work throws, so it resigns and campaigns again. Search the logs for HOLDFAST_CAMPAIGN_RETRYING.'
+          runbook_url: 'docs/troubleshooting.md#a-leader-keeps-failing'
       - alert: JobPaused
         # 0 means that the job is not paused. A process that has not seen a resume yet does not count.
         expr: time() - (min by (job_name) (holdfast_job_paused_timestamp_seconds) > 0) > 24 * 3600

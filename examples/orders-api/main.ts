@@ -43,12 +43,13 @@ const candidate = locks.election('relay').campaign({
   async onStartedLeading({ signal }) {
     logger.info('leading')
     while (!signal.aborted) {
-      await relayNewItems((item) => queue.add('reserve', item)).catch(logError)
+      await relayNewItems((item) => queue.add('reserve', item))
       await sleep(500, undefined, { signal })
     }
   },
+  onError: logError, // the leader resigns, and campaigns again
 })
-// A campaign fails only on a permanent error. Exit, to be restarted.
+// Only a permanent error of the lock server gets here. Exit, to be restarted.
 candidate.done.catch((error: unknown) => {
   logError(error)
   process.exitCode = 1

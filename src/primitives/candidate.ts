@@ -1,6 +1,7 @@
 /** Campaigns in the background, and reports terms through callbacks, as client-go's `leaderelection`. */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import type { Client } from '../core/client.ts'
+import { leaderFailureChannel } from '../core/lease/events.ts'
 import type { Lease, LeaseHandle } from '../core/lease/lease.ts'
 import type { LeaseOptions } from '../core/request/options.ts'
 import type { HoldfastError, LeaseLostError } from '../errors.ts'
@@ -12,13 +13,11 @@ import { replaceTask } from './background-task.ts'
 import type { Leader } from './leader.ts'
 import { runInLockContext } from '../core/lock-context.ts'
 import { isCausedByAbort } from './lockable.ts'
-import { formatError } from '../util/format-error.ts'
+import { formatError, getStackFrames } from '../util/format-error.ts'
 
 /**
- * Options for `election.campaign()`. A callback may be async. If it throws, the campaign stops, and
- * {@link Candidate.done} rejects. An error that the abort of `term.signal` caused is ignored, and
- * so is a `StaleFencingTokenError` of a term that has ended. Any other error of `onStartedLeading`
- * after its lease was lost is only a warning.
+ * Options for `election.campaign()`. A callback may be async. An error that the abort of
+ * `term.signal` caused is ignored, and so is a `StaleFencingTokenError` of a term that has ended.
  */
 export interface CampaignOptions extends LeaseOptions {
   /** Stops the campaign when it aborts, like {@link Candidate.stop}. */
@@ -26,11 +25,19 @@ export interface CampaignOptions extends LeaseOptions {
   /**
    * Called when this process is elected. It can start the work and return, or do the work until
    * `term.signal` aborts. Returning does not end the term; `term.release()` does.
+   *
+   * If it throws, the leader resigns: `term.signal` aborts, `onStoppedLeading` runs, and then the
+   * lease is released. This process campaigns again after a backoff, which doubles from 250 ms to
+   * 10 s, less up to half as jitter. A term of 10 s resets the backoff.
    */
   readonly onStartedLeading?: ((term: Lease) => unknown) | undefined
   /**
    * Called once for each term, when `term.signal` has aborted and `onStartedLeading` has settled.
    * Unless the lease was lost or released, no other candidate leads until this callback settles.
+   *
+   * It also runs after `onStartedLeading` has thrown, so it must handle a partly started service.
+   * If it throws, that service may still run, so the campaign ends and {@link Candidate.done}
+   * rejects.
    *
    * @param reason - The abort reason of `term.signal`: `LEASE_LOST`, `STOPPED` or `CLOSED`.
    */
@@ -45,6 +52,14 @@ export interface CampaignOptions extends LeaseOptions {
    * Go leader changes its label with `Proclaim`. The fencing token then stays the same.
    */
   readonly onNewLeader?: ((leader: Leader) => unknown) | undefined
+  /**
+   * Receives each error of `onStartedLeading` and `onNewLeader`, which is also logged as the
+   * warning `HOLDFAST_CAMPAIGN_RETRYING`. The campaign continues, and does not wait for this
+   * callback. To leave the election instead, call {@link Candidate.stop}.
+   *
+   * @defaultValue none
+   */
+  readonly onError?: ((error: unknown) => unknown) | undefined
 }
 
 /** A campaign that runs in the background. It keeps the process alive until it has ended. */
@@ -56,8 +71,8 @@ export interface Candidate {
   readonly isLeader: boolean
   /**
    * Resolves when the campaign was stopped or replaced, and its last term is released. Rejects with
-   * the error of a callback, or a permanent error of the server. That error is also emitted as the
-   * warning `HOLDFAST_CAMPAIGN_FAILED`, and never causes an unhandled rejection.
+   * a permanent error of the server, or the error of `onStoppedLeading`. That error is also emitted
+   * as the warning `HOLDFAST_CAMPAIGN_FAILED`, and never causes an unhandled rejection.
    */
   readonly done: Promise<void>
   /**
@@ -69,9 +84,16 @@ export interface Candidate {
   stop(): Promise<void>
 }
 
+/** One period of leadership in a campaign. */
+export interface Term {
+  readonly lease: LeaseHandle
+  /** Aborts the lease's signal, and makes the campaign back off after it has released the lease. */
+  readonly markFailed: (cause: unknown) => void
+}
+
 /** The iterations that a candidate consumes. Each ends when `signal` aborts or the client closes. */
 export interface CampaignSources {
-  terms(signal: AbortSignal, predecessor: Promise<void> | undefined): AsyncIterable<LeaseHandle>
+  terms(signal: AbortSignal, predecessor: Promise<void> | undefined): AsyncIterable<Term>
   leaders(signal: AbortSignal): AsyncIterable<Leader | undefined>
 }
 
@@ -111,7 +133,7 @@ function createCampaignTask(
   client: Client,
   name: string,
   sources: CampaignSources,
-  { signal, onStartedLeading, onStoppedLeading, onNewLeader }: CampaignOptions,
+  { signal, onStartedLeading, onStoppedLeading, onNewLeader, onError }: CampaignOptions,
   predecessor: Promise<void> | undefined,
 ): CampaignTask {
   const stopController = new AbortController()
@@ -131,15 +153,19 @@ function createCampaignTask(
     stopController.abort(error)
   }
 
-  /** The pause or the outage that ends a term also breaks its work, with any kind of error. */
-  function handleWorkError(term: LeaseHandle, error: unknown): void {
-    const isLost = term.signal.aborted && term.signal.reason.code === 'LEASE_LOST'
-    if (!isLost || stopController.signal.aborted) return fail(error)
-    client.log.warn(
-      'CAMPAIGN_RETRYING',
-      `this process has lost its term in the election "${name}", and its work then failed: ${formatError(error)}`,
-      'It campaigns again. Check how far the work got.',
-    )
+  function warnOfError(callbackName: keyof CampaignOptions, error: unknown): void {
+    const message = `${callbackName} of the election "${name}" threw: ${formatError(error)}`
+    // Many programs call `process.exit` as soon as `close` has resolved.
+    if (client.shutdown.isClosed) client.log.warnSync('CAMPAIGN_RETRYING', message)
+    else client.log.warn('CAMPAIGN_RETRYING', message, getStackFrames(error))
+  }
+
+  /** Reports an error that the campaign survives. */
+  function reportError(callbackName: keyof CampaignOptions, thrown: unknown): void {
+    warnOfError(callbackName, thrown)
+    const callOnError = async (): Promise<unknown> => onError?.(thrown)
+    // Not awaited, so that `onError` can neither delay the handover nor deadlock with `stop`.
+    callOnError().catch((error: unknown) => warnOfError('onError', error))
   }
 
   async function invokeCallback(
@@ -157,21 +183,25 @@ function createCampaignTask(
         // server. A renewal that finds the lease lost also aborts the signal.
         if (!term.signal.aborted) await term.renew().catch(() => {})
         // A resource that rejects the current leader, as after a restore, needs an operator.
-        if (!term.signal.aborted) fail(error)
+        if (!term.signal.aborted) handleError(error)
       } else if (!isCausedByAbort(error, term.signal)) handleError(error)
     } finally {
       call.isRunning = false
     }
   }
 
-  async function lead(term: LeaseHandle): Promise<void> {
+  async function lead({ lease: term, markFailed }: Term): Promise<void> {
     // The term may have ended since the grant, for example during a pause of the process.
     if (term.signal.aborted) return
     currentTerm = term
     await invokeCallback(
       term,
       () => onStartedLeading?.(term),
-      (error) => handleWorkError(term, error),
+      (error) => {
+        markFailed(error)
+        leaderFailureChannel.publish({ lockName: name, kind: 'election' })
+        reportError('onStartedLeading', error)
+      },
     )
     const termSignal = term.signal
     if (!termSignal.aborted) await new Promise<void>((resolve) => onAbort(termSignal, resolve))
@@ -179,8 +209,13 @@ function createCampaignTask(
   }
 
   async function reportLeaders(): Promise<void> {
-    for await (const leader of sources.leaders(stopController.signal))
-      if (leader) await onNewLeader?.(leader)
+    for await (const leader of sources.leaders(stopController.signal)) {
+      try {
+        if (leader) await onNewLeader?.(leader)
+      } catch (error) {
+        reportError('onNewLeader', error)
+      }
+    }
   }
 
   async function campaign(): Promise<void> {

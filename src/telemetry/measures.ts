@@ -10,7 +10,11 @@ import type {
   LockEventFields,
   UnboundedHold,
 } from '../core/lease/events.ts'
-import { acquireTracingChannel, unboundedHoldChannel } from '../core/lease/events.ts'
+import {
+  acquireTracingChannel,
+  leaderFailureChannel,
+  unboundedHoldChannel,
+} from '../core/lease/events.ts'
 
 /** Metric labels. The metrics of jobs have only `job_name`, and all others `group` and `kind`. */
 export interface Labels {
@@ -55,6 +59,7 @@ const METRICS = {
     '{transition}',
     'How often this process became the leader',
   ],
+  leaderFailures: ['leader.failures', 'counter', '{term}', 'Terms in which onStartedLeading threw'],
   jobLastSuccess: [
     'job.last_success.timestamp',
     'observable',
@@ -175,7 +180,10 @@ export function startRecordingMetrics(
       if (event.detached) return
       held.add(event.leaseId)
       meters.held(1, labels)
-      if (event.kind === 'election') meters.leaders(1, labels)
+      if (event.kind !== 'election') return
+      meters.leaders(1, labels)
+      // Adding 0 creates the series, so that the first failure is an increase.
+      meters.leaderFailures(0, labels)
     },
     'holdfast:acquire-failed': (event) => {
       const { outcome } = event
@@ -204,10 +212,12 @@ export function startRecordingMetrics(
       if (waiting.delete(call)) meters.waiting(-1, getLabels(call))
     },
   }
-  const all = Object.entries({ ...listeners, [unboundedHoldChannel.name]: addHold }) as [
-    string,
-    (event: unknown) => void,
-  ][]
+  const all = Object.entries({
+    ...listeners,
+    [unboundedHoldChannel.name]: addHold,
+    [leaderFailureChannel.name]: (term: LockEventFields) =>
+      meters.leaderFailures(1, getLabels(term)),
+  }) as [string, (event: unknown) => void][]
   for (const [channel, listener] of all) subscribe(channel, listener)
   acquireTracingChannel.subscribe(acquisitionTracer as never)
   return () => {

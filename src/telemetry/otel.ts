@@ -48,8 +48,8 @@ export interface InstrumentOptions extends MeasureOptions {
 
 /**
  * Records OpenTelemetry metrics for every lock in this process: wait time, hold time, held locks,
- * waiters, renewals, losses and leader transitions. For each job, records its last success, its
- * due time, and its running, failed, missed and overdue runs.
+ * waiters, renewals, losses, and leader transitions and failures. For each job, records its last
+ * success, its due time, and its running, failed, missed and overdue runs.
  *
  * Also creates the spans `holdfast.wait` and `holdfast.hold` for each acquisition. A wait span
  * links to the traces of the holders that blocked it, in any process.

@@ -34,8 +34,8 @@ const NAME_SUFFIX_BY_TYPE = {
 
 /**
  * Records Prometheus metrics for every lock in this process: wait time, hold time, held locks,
- * the oldest hold, waiters, renewals, losses and leader transitions. For each job, records its last
- * success, its due time, and its running, failed, missed and overdue runs.
+ * the oldest hold, waiters, renewals, losses, and leader transitions and failures. For each job,
+ * records its last success, its due time, and its running, failed, missed and overdue runs.
  *
  * A second call with the same registry replaces the first.
  *

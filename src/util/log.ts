@@ -53,13 +53,14 @@ import { WarningLimiter } from './warning-limiter.ts'
  *   reload, give each job its own name.
  * - `HOLDFAST_JOB_CLOCK_SKEW`: on etcd, another replica's clock is over 5 s ahead, so the job runs
  *   early. Synchronize the clocks.
- * - `HOLDFAST_CAMPAIGN_FAILED`: a callback threw or the server reported a permanent error, so this
- *   process has left the election. Handle the rejection of `candidate.done`.
+ * - `HOLDFAST_CAMPAIGN_FAILED`: `onStoppedLeading` threw or the server reported a permanent error,
+ *   so this process has left the election. Handle the rejection of `candidate.done`.
  * - `HOLDFAST_CAMPAIGN_REPLACED`: a client has campaigned in the same election again, which stops
  *   its earlier campaign. Unless that is a hot reload, give each election its own name.
- * - `HOLDFAST_CAMPAIGN_RETRYING`: the server reported an unrecognized error, which the campaign
- *   retries without end. If this process does not rejoin the election, check the server's log.
- *   Or the work of a leader failed after its lease was lost, and the campaign continues.
+ * - `HOLDFAST_CAMPAIGN_RETRYING`: an error that does not end the campaign. If `onStartedLeading`
+ *   threw, the leader resigns and campaigns again, so check how far its work got. An error of
+ *   `onNewLeader` or `onError` is only reported. An unrecognized error of the server is retried
+ *   without end: if this process does not rejoin the election, check the server's log.
  * - `HOLDFAST_FORCE_RELEASED`: an operator removed this candidate, and it campaigns again. To keep
  *   it out, stop its process.
  *

@@ -73,11 +73,13 @@ test('close does not wait for the function that calls it, but for the others', a
 test('a leader keeps its term during close() until its callback ends, and then the campaign ends', async () => {
   const { time, locks, peer } = createWorld()
   const { promise, resolve } = createDeferred()
+  const errors: unknown[] = []
   const candidate = locks.election('leader').campaign({
     async onStartedLeading(term) {
       await promise
       term.assertHeld()
     },
+    onError: (error) => errors.push(error),
   })
   const leading = trackOutcome(candidate.done)
   await time.flush()
@@ -87,6 +89,6 @@ test('a leader keeps its term during close() until its callback ends, and then t
   expect(next.settled).toBe(false)
   resolve()
   await time.flush()
-  expect([leading.settled, leading.error]).toEqual([true, undefined])
+  expect([leading.settled, leading.error, errors]).toEqual([true, undefined, []])
   expect(next.value?.state).toBe('held')
 })

@@ -1,5 +1,5 @@
 /** `election.campaign()`: callbacks, `isLeader`, and how a campaign ends. */
-import { expect, test } from 'vitest'
+import { expect, test, vi } from 'vitest'
 import type { CampaignOptions, Lease } from '../../src/index.ts'
 import { BackendError } from '../../src/errors.ts'
 import { StaleFencingTokenError } from '../../src/index.ts'
@@ -114,26 +114,159 @@ test('a released term is followed by the next one', async () => {
   ])
 })
 
-test.for(['onStartedLeading', 'onStoppedLeading', 'onNewLeader'] as const)(
-  'an error of %s ends the campaign, frees the election, and is reported',
-  async (callback) => {
+const BROKEN = new Error('broken')
+
+function throwBroken(): never {
+  throw BROKEN
+}
+
+test.for([
+  ['a lost term', () => {}, []],
+  ['a failed term', throwBroken, [expect.stringContaining('HOLDFAST_CAMPAIGN_RETRYING')]],
+] as const)(
+  'after %s, an error of onStoppedLeading ends the campaign, frees the election, and is reported',
+  async ([, onStartedLeading, earlierWarnings]) => {
     const warnings = collectWarnings()
     const world = createWorld()
-    const log: string[] = []
-    const error = new Error('broken')
-    const candidate = campaign(world, 'one', log, {
+    const error = new Error('cannot stop')
+    const candidate = campaign(world, 'one', [], {
       maxHold: '10s',
-      [callback]: () => Promise.reject(error),
+      onStartedLeading,
+      onStoppedLeading: () => Promise.reject(error),
     })
     // Nothing handles `done` during this time, and the test runner fails on unhandled rejections.
     await world.time.advance(60_000)
-    expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_CAMPAIGN_FAILED: .*"a".*broken/)])
+    expect(warnings).toEqual([
+      ...earlierWarnings,
+      expect.stringMatching(/^HOLDFAST_CAMPAIGN_FAILED: .*"a".*cannot stop/),
+    ])
     expect(await world.peer.locks.admin.inspect('a', { kind: 'election' })).toBeUndefined()
-    expect(log.includes('one stopped: STOPPED')).toBe(callback !== 'onStoppedLeading')
     await expect(candidate.done).rejects.toBe(error)
     await candidate.stop()
   },
 )
+
+test('a leader that throws hands over after onStoppedLeading, and campaigns again', async () => {
+  const warnings = collectWarnings()
+  const world = createWorld()
+  const log: string[] = []
+  const onStartedLeading = vi.fn<(term: Lease) => unknown>().mockRejectedValueOnce(BROKEN)
+  // It never settles, which must not delay the campaign.
+  const onError = vi.fn<() => unknown>(() => new Promise(() => {}))
+  const first = campaign(world, 'one', log, { onStartedLeading, onError })
+  await world.time.advance(1)
+  const [term] = onStartedLeading.mock.calls[0]!
+  expect([first.isLeader, term.state]).toEqual([false, 'held'])
+  expect(term.signal.reason).toMatchObject({ code: 'STOPPED', cause: BROKEN })
+
+  const second = campaign(world.peer, 'two', log)
+  await world.time.advance(1001)
+  expect(log).toEqual(['one stopped: STOPPED', 'two started'])
+  await world.time.runUntilSettled(second.stop())
+  await world.time.advance(1)
+  expect([first.isLeader, onError.mock.calls]).toEqual([true, [[BROKEN]]])
+  expect(warnings).toEqual([
+    expect.stringMatching(/^HOLDFAST_CAMPAIGN_RETRYING: onStartedLeading .*"a".*broken/),
+  ])
+})
+
+test('the backoff after a failed term doubles up to 10 s, and a long term resets it', async () => {
+  collectWarnings()
+  const world = createWorld()
+  const limitsMs = [250, 500, 1000, 2000, 4000, 8000, 10_000, 10_000, 250, 500]
+  const startTimes: number[] = []
+  const failureTimes: number[] = []
+  world.locks.election('a').campaign({
+    async onStartedLeading() {
+      startTimes.push(world.runtime.monotonicMs())
+      await sleep(world, startTimes.length === 9 ? 11_000 : 2000)
+      throw BROKEN
+    },
+    onError: () => failureTimes.push(world.runtime.monotonicMs()),
+  })
+  await world.time.advance(120_000)
+  for (const [index, limitMs] of limitsMs.entries()) {
+    const backoffMs = startTimes[index + 1]! - failureTimes[index]!
+    expect(backoffMs).toBeGreaterThanOrEqual(limitMs / 2)
+    expect(backoffMs).toBeLessThanOrEqual(limitMs + 1)
+  }
+})
+
+test('replicas that throw in turn neither spin nor give up', async () => {
+  collectWarnings()
+  const { time, createProcess } = createWorld()
+  const replicas = [createProcess(), createProcess(), createProcess()].map((process) => {
+    const onStartedLeading = vi.fn<() => unknown>(() => sleep(process, 400).then(throwBroken))
+    process.locks.election('a').campaign({ onStartedLeading })
+    return onStartedLeading.mock
+  })
+  await time.advance(600_000)
+  for (const { calls } of replicas) {
+    expect(calls.length).toBeGreaterThan(55)
+    expect(calls.length).toBeLessThan(120)
+  }
+})
+
+test.for(['stop', 'close'] as const)('%s ends the backoff after a failed term', async (trigger) => {
+  collectWarnings()
+  const { time, locks } = createWorld()
+  const candidate = locks.election('a').campaign({ onStartedLeading: throwBroken })
+  await time.advance(60_000)
+  const done = trackOutcome(candidate.done)
+  void (trigger === 'stop' ? candidate.stop() : locks.close())
+  await time.advance(1)
+  expect([done.settled, done.error]).toEqual([true, undefined])
+})
+
+test.for(['onStartedLeading', 'onNewLeader'] as const)(
+  'after an error of %s, onError can await stop(), which skips the backoff',
+  async (callback) => {
+    collectWarnings()
+    const { time, locks } = createWorld()
+    const candidate = locks.election('a').campaign({
+      [callback]: throwBroken,
+      onError: (): Promise<void> => candidate.stop(),
+    })
+    const done = trackOutcome(candidate.done)
+    await time.advance(1)
+    expect([done.settled, done.error]).toEqual([true, undefined])
+    expect(await locks.admin.inspect('a', { kind: 'election' })).toBeUndefined()
+  },
+)
+
+test('errors of onNewLeader and onError are logged, and end neither the term nor the reports', async () => {
+  const warnings = collectWarnings()
+  const world = createWorld()
+  const log: string[] = []
+  const first = await world.peer.locks.election('a').acquire({ label: 'one' })
+  campaign(world, 'two', log, {
+    onNewLeader: ({ owner }) => Promise.reject(new Error(`no route to ${owner.label}`)),
+    onError: throwBroken,
+  })
+  await world.time.advance(1)
+  await first.release()
+  await world.time.advance(60_000)
+  expect(log).toEqual(['two started'])
+  expect(warnings).toEqual(
+    [/onNewLeader .*to one/, /onError .*broken/, /onNewLeader .*to two/, /onError .*broken/].map(
+      (pattern) => expect.stringMatching(pattern),
+    ),
+  )
+})
+
+test('work that throws during close() is logged before the program can exit', async () => {
+  const warnings = collectWarnings()
+  // An exit discards the warnings that wait for the next tick.
+  vi.mocked(process).emitWarning.mockImplementation(() => {})
+  const world = createWorld()
+  const { done } = campaign(world, 'one', [], {
+    onStartedLeading: () => sleep(world, 1000).then(throwBroken),
+  })
+  await world.time.advance(1)
+  await world.time.runUntilSettled(world.locks.close())
+  expect(warnings).toEqual([expect.stringMatching(/onStartedLeading .*broken/)])
+  await done
+})
 
 const staleTokenError = ({ name, fencingToken }: Lease): Error =>
   new StaleFencingTokenError(name, fencingToken, fencingToken + 1n)
@@ -152,6 +285,7 @@ test.for(['a pause', 'a force release', 'a pause, in a wrapped error'])(
         const cause = staleTokenError(term)
         throw fault.includes('wrapped') ? new Error('the transaction failed', { cause }) : cause
       },
+      onError: (error) => log.push(String(error)),
     })
     const done = trackOutcome(candidate.done)
     await world.time.advance(1)
@@ -190,15 +324,18 @@ test('a leader whose work fails after a pause has ended its term campaigns again
   )
 })
 
-test('a rejected token fails the campaign if the server still confirms the term', async () => {
+test('a rejected token fails the term if the server still confirms it', async () => {
   collectWarnings()
   const world = createWorld()
-  const { done } = campaign(world, 'one', [], {
-    onStartedLeading: (term) => Promise.reject(staleTokenError(term)),
+  const log: string[] = []
+  const errors: unknown[] = []
+  const candidate = campaign(world, 'one', log, {
+    onStartedLeading: (term) => log.length > 0 || Promise.reject(staleTokenError(term)),
+    onError: (error) => errors.push(error),
   })
-  await expect(world.time.runUntilSettled(done)).rejects.toMatchObject({
-    code: 'STALE_FENCING_TOKEN',
-  })
+  await world.time.advance(60_000)
+  expect(errors).toMatchObject([{ code: 'STALE_FENCING_TOKEN' }])
+  expect([log, candidate.isLeader]).toEqual([['one stopped: STOPPED'], true])
 })
 
 test('a permanent error of the server rejects done, with one warning', async () => {
@@ -400,6 +537,7 @@ test('invalid options throw synchronously', () => {
   expect(() => election.campaign({ onNewLeader: 1 as never })).toThrow(
     'onNewLeader needs a function',
   )
+  expect(() => election.campaign({ onError: 1 as never })).toThrow('onError needs a function')
   expect(() => election.campaign({ ttl: 'soon' as never })).toThrow("ttl is 'soon'")
 })
 

@@ -77,15 +77,17 @@ test('there is no leader during the margin after the maxHold of a leader', async
 test('each term of a campaign has its own fencing token, and a stop resigns', async () => {
   const { time, locks, peer } = createWorld()
   const fencingTokens: bigint[] = []
+  const observedTokens: unknown[] = []
   const candidate = locks.election('a').campaign({
     async onStartedLeading(term) {
       fencingTokens.push(term.fencingToken)
-      expect((await peer.locks.election('a').leader())?.fencingToken).toBe(term.fencingToken)
+      observedTokens.push((await peer.locks.election('a').leader())?.fencingToken)
       await (fencingTokens.length === 3 ? candidate.stop() : term.release())
     },
   })
   await time.runUntilSettled(candidate.done)
   expect(new Set(fencingTokens).size).toBe(3)
+  expect(observedTokens).toEqual(fencingTokens)
   expect(await peer.locks.election('a').leader()).toBeUndefined()
 })
 

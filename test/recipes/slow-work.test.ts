@@ -88,16 +88,16 @@ describe.each([
   { title: 'a leader that reports its role', phrase: 'roleKnown', name: 'scheduler' },
   { title: 'the owner of a fixed shard', phrase: 'process.env.SHARD', name: 'shard:0' },
 ])('$title', ({ phrase, name }) => {
-  function start(service: Service, host: string, isBroken = false): Promise<unknown> {
-    const work = (signal: AbortSignal) => (isBroken ? fail() : service.work(60 * MINUTE_MS, signal))
+  function start(service: Service, host: string, isBroken = () => false): Promise<unknown> {
+    const work = (signal: AbortSignal) => service.work(60 * MINUTE_MS, signal)
     let term: AbortController
     return service.start(readRecipe(phrase), {
       hostname: () => host,
-      consume: (_shard: number, { signal }: Context) => work(signal),
+      consume: (_shard: number, { signal }: Context) => (isBroken() ? fail() : work(signal)),
       scheduler: {
         start() {
           term = new AbortController()
-          return isBroken ? fail() : void getOutcome(work(term.signal))
+          return isBroken() ? fail() : void getOutcome(work(term.signal))
         },
         stop: () => term.abort(),
       },
@@ -113,12 +113,17 @@ describe.each([
     expect(service).toMatchObject({ startCount: 2, running: 1 })
   })
 
-  test('ends with the error of its work, and the standby takes over', async () => {
+  test('hands over to the standby if its work throws, and can lead again', async () => {
     const service = new Service()
-    const broken = start(service, 'a', true)
+    const isBroken = vi.fn<() => boolean>(() => false).mockReturnValueOnce(true)
+    const onExit = vi.fn<() => void>()
+    void start(service, 'a', isBroken).then(onExit, onExit)
     void start(service, 'b')
-    expect(await service.settle(broken, service.sleep(1000))).toContain('broken')
-    expect(service.running).toBe(1)
+    await service.time.advance(1000)
+    expect([isBroken.mock.calls.length, service.running]).toEqual([1, 1])
+    await service.settle(service.revoke(name, 'election'), service.sleep(MINUTE_MS))
+    expect([isBroken.mock.calls.length, service.running]).toEqual([2, 1])
+    expect(onExit).not.toHaveBeenCalled()
   })
 })
 

@@ -16,8 +16,8 @@ import { simulatedTime } from '../../src/testing/simulated.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 /**
- * Ten locks that are held for a second each, one refusal, one timeout, one loss, two terms, and one
- * lock that stays held.
+ * Ten locks that are held for a second each, one refusal, one timeout, one loss, two terms, a
+ * campaign whose third term succeeds, and one lock that stays held.
  */
 async function runKnownWorkload(): Promise<void> {
   const time = simulatedTime()
@@ -41,6 +41,12 @@ async function runKnownWorkload(): Promise<void> {
   expect(job.state).toBe('lost')
   await job.release()
   for (let term = 0; term < 2; term += 1) await client.election('leader').run(() => {})
+  let termCount = 0
+  const candidate = client.election('relay').campaign({
+    onStartedLeading: (): unknown =>
+      (termCount += 1) < 3 ? expect.fail('no data') : candidate.stop(),
+  })
+  await time.runUntilSettled(candidate.done)
   await client.acquire('kept')
 }
 
@@ -70,6 +76,8 @@ test('the numbers of a known run are exact in Prometheus, and a loss is counted 
     'lock_held_count{group="kept",kind="lock"}': '1',
     'lock_pending_requests{group="job",kind="lock"}': '0',
     'leader_transitions_total{group="leader",kind="election"}': '2',
+    'leader_failures_total{group="leader",kind="election"}': '0',
+    'leader_failures_total{group="relay",kind="election"}': '2',
   })
   expect(text).not.toContain('order:')
 })
@@ -116,6 +124,7 @@ test('OpenTelemetry has the same numbers, in seconds', async () => {
   expect(readMetric('holdfast.lock.losses', 'JOB/NIGHTLY')).toEqual(['{loss}', 1])
   expect(readMetric('holdfast.lock.held.count', 'KEPT')).toEqual(['{lock}', 1])
   expect(readMetric('holdfast.leader.transitions', 'LEADER')).toEqual(['{transition}', 2])
+  expect(readMetric('holdfast.leader.failures', 'RELAY')).toEqual(['{term}', 2])
 })
 
 /**

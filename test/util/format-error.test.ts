@@ -14,12 +14,14 @@ test('jobs, campaigns and late failures of run log the cause', async () => {
   let finishWork!: () => void
   const work = new Promise<void>((resolve) => (finishWork = resolve))
   locks.job('sync', { cron: '* * * * *' }, fail).start()
-  trackOutcome(locks.election('leader').campaign({ onStartedLeading: fail }).done)
+  trackOutcome(
+    locks.election('leader').campaign({ onStartedLeading: fail, onStoppedLeading: fail }).done,
+  )
   trackOutcome(locks.run('late', { maxHold: '1s' }, () => work.then(fail)))
   await time.advance(120_000)
   finishWork()
   await time.advance(1000)
-  for (const code of ['JOB_FAILED', 'CAMPAIGN_FAILED', 'LEASE_LOST'])
+  for (const code of ['JOB_FAILED', 'CAMPAIGN_RETRYING', 'CAMPAIGN_FAILED', 'LEASE_LOST'])
     expect(warnings.findLast((line) => line.includes(code))).toContain(
       'fetch failed; caused by: refused (ECONNREFUSED)',
     )

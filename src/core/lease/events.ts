@@ -162,3 +162,6 @@ export interface UnboundedHold extends LeaseEventFields {
 
 /** Passes each `UnboundedHold` to the metrics. It is not part of the public API. */
 export const unboundedHoldChannel: Channel = channel('holdfast:internal:unbounded-hold')
+
+/** Passes the `LockEventFields` of each failed term to the metrics. Not part of the public API. */
+export const leaderFailureChannel: Channel = channel('holdfast:internal:leader-failure')

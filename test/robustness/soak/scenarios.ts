@@ -119,6 +119,7 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
 
   async campaign({ locks, sharedName, signal, hold }) {
     const election = locks.election(sharedName)
+    const errors: unknown[] = []
     const candidate = election.campaign({
       signal,
       onNewLeader: () => {},
@@ -126,8 +127,13 @@ export const SCENARIOS: Readonly<Record<string, Scenario>> = {
         await hold(sharedName)
         await candidate.stop()
       },
+      onError(error) {
+        errors.push(error)
+        void candidate.stop()
+      },
     })
     await candidate.done
+    assert.ifError(errors[0])
   },
 
   observer({ locks, ownName, signal, hold, tolerateReset }) {
