@@ -9,7 +9,7 @@ import type { QueueKind } from '../core/request/options.ts'
 import { QUEUE_KINDS } from '../core/request/options.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import { stripControlChars } from '../util/format.ts'
-import type { LockStatus } from '../admin/admin.ts'
+import type { Admin, LockStatus } from '../admin/admin.ts'
 import type { Locks } from '../locks.ts'
 import { EXIT_CODE, ExitError } from './exit.ts'
 import type { SignalHandler } from './supervisor/signals.ts'
@@ -124,10 +124,10 @@ export function warnIfDefaultBackend(url: string | undefined, isService = false)
 
 /** Returns the non-empty queues of a name. A lock, a semaphore and an election can share a name. */
 export async function inspectQueuesByName(
-  locks: Locks,
+  admin: Admin,
   name: string,
   kinds: readonly QueueKind[] = QUEUE_KINDS,
 ): Promise<LockStatus[]> {
-  const queues = await Promise.all(kinds.map((kind) => locks.admin.inspect(name, { kind })))
+  const queues = await Promise.all(kinds.map((kind) => admin.inspect(name, { kind })))
   return queues.filter((queue) => queue !== undefined)
 }

@@ -6,7 +6,7 @@ import type { Client } from './client.ts'
 import { isPermanentError } from '../util/backoff.ts'
 import type { Participant } from './request/owner-info.ts'
 import { decodeOwnerInfo, readPermits, sanitizeDurationMs } from './request/owner-info.ts'
-import type { RetryLimit } from './transport/retrier.ts'
+import type { AttemptOptions, RetryLimit } from './transport/retrier.ts'
 import { FAIL_FAST } from './transport/retrier.ts'
 
 const POLL_INTERVAL_MS = 1000
@@ -78,11 +78,13 @@ export async function* listQueues(
   const listedNames = new Set<string>()
   let fetchPage = dispatcher.list(prefixes, maxWaiters)
   /** Returns the next queues that have not been listed yet, or `undefined` at the end. */
-  const fetchNewQueues = async (): Promise<QueueSnapshot[] | undefined> => {
+  const fetchNewQueues = async (attempt: AttemptOptions): Promise<QueueSnapshot[] | undefined> => {
     try {
       for (;;) {
         // Each page has its own request timeout. After a timeout, no further page is fetched.
-        const { done, value } = await (shutdown.isClosed ? shutdown.rejectClosed() : fetchPage())
+        const { done, value } = await (shutdown.isClosed
+          ? shutdown.rejectClosed()
+          : fetchPage(attempt))
         if (done) return undefined
         const queues = value.filter(({ name }) => !listedNames.has(name))
         if (queues.length > 0) return queues

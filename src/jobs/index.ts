@@ -51,7 +51,7 @@ export function createJob<T>(
   async function claimAndRun(runOptions: JobRunOptions = {}): Promise<JobResult<T>> {
     checkArguments(arguments, ['options'], "run({ wait: '10s' })")
     checkOptionNames(runOptions, RUN_OPTION_NAMES)
-    const { wait } = runOptions
+    const wait = runOptions.wait ?? undefined
     const claim = await coordinator.claim(wait === undefined ? wait : parseDuration(wait, 'wait'))
     return claim.status === 'claimed' ? runClaim(claim) : claim
   }

@@ -63,6 +63,8 @@ export class JobLog {
   async append(record: NewRecord, retry?: RetryLimit): Promise<void> {
     const options = { priority: 'urgent', lockName: this.#name } as const
     const { status } = await this.#client.retrier.send(this.#toCommand(record), options, retry)
+    // A retry finds a tombstone if a replica has already served the first copy of a trigger.
+    if (status === 'not-found' && record.stored.type === 'triggered') return
     if (status !== 'held') throw new UnavailableError(this.#name, `the record was ${status}`)
   }
 

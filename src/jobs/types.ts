@@ -74,7 +74,7 @@ export interface JobRunOptions {
    * an earlier occurrence. It also covers server outages. Numbers are milliseconds. The `wait` of
    * `connect()` does not apply.
    *
-   * @defaultValue no wait for a run in progress, and 5 s for an unavailable server
+   * @defaultValue no wait, or up to 5 s if the server is unavailable
    */
   readonly wait?: Duration | undefined
 }

@@ -181,7 +181,7 @@ function createCampaignTask(
       if (isStaleTokenError(error)) {
         // A resource can see the next leader before this process has detected its loss, so ask the
         // server. A renewal that finds the lease lost also aborts the signal.
-        if (!term.signal.aborted) await term.renew().catch(() => {})
+        if (!term.signal.aborted) await term.heldLock.renew().catch(() => {})
         // A resource that rejects the current leader, as after a restore, needs an operator.
         if (!term.signal.aborted) handleError(error)
       } else if (!isCausedByAbort(error, term.signal)) handleError(error)

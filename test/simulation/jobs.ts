@@ -202,7 +202,7 @@ export const jobMutants: readonly Mutant[] = [
     patches: [
       {
         file: COORDINATOR,
-        find: 'await this.#retry(() => this.#log.append(start), limit)',
+        find: 'await this.#send((retry) => this.#log.append(start, retry), limit)',
         replace: '',
       },
     ],

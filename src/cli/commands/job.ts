@@ -10,6 +10,7 @@ import type { JobStatus } from '../../jobs/types.ts'
 import { MAX_TIMER_MS } from '../../runtime/runtime.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { formatDuration, stripControlChars } from '../../util/format.ts'
+import { withoutRetries } from '../../admin/admin.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import type { ExitStatus } from '../exit.ts'
@@ -151,7 +152,9 @@ async function operate<R extends Report>(
 
 /** Only the report depends on this, so a failed lookup must not change the exit code. */
 function tryInspect(locks: Locks, name: string): Promise<JobStatus | undefined> {
-  return locks.admin.inspectJob(name).catch(() => undefined)
+  return withoutRetries(locks.admin)
+    .inspectJob(name)
+    .catch(() => undefined)
 }
 
 function describeCurrentRun(job: JobStatus | undefined, verb: string): string {

@@ -30,7 +30,7 @@ export const run: CliCommand = defineCommand({
     ...WAIT_OPTIONS,
     wait: {
       ...WAIT_OPTIONS.wait,
-      help: 'how long to wait; default: forever, 5s if the server is unavailable, 0 with --cron',
+      help: 'how long to wait; default: forever, 0 with --cron, and in both cases 5s if the server is unavailable',
     },
     shared: { short: 's', help: 'acquire a shared (read) lock' },
     permits: { short: 'p', value: 'K/N', help: 'acquire K permits of a semaphore with limit N' },

@@ -22,7 +22,7 @@ export const show: CliCommand = defineCommand({
   async execute({ values: { url, json }, positional: name }) {
     const { queues, job, prefixHint } = await withLockClient(url, async (locks) => {
       const [queues, job] = await Promise.all([
-        inspectQueuesByName(locks, name),
+        inspectQueuesByName(locks.admin, name),
         locks.admin.inspectJob(name),
       ])
       const isUnknown = queues.length === 0 && !job

@@ -95,6 +95,15 @@ export interface SendOptions extends Partial<CallOptions> {
   readonly keepsAlive?: boolean
 }
 
+interface TaskOptions {
+  /**
+   * Extends the timeout by this many times the server's latency, because most replies within a task
+   * are not seen as progress.
+   */
+  readonly roundTrips?: number
+  readonly pingOptions?: SendOptions | undefined
+}
+
 /** A submitted command. */
 export interface Call {
   /** Whether the backend has received it. If not, `cancel` withdraws it without a trace. */
@@ -324,18 +333,21 @@ export class Dispatcher {
   list(
     prefixes: readonly string[],
     maxWaiters: number,
-  ): () => Promise<IteratorResult<readonly QueueSnapshot[]>> {
+  ): (pingOptions?: SendOptions) => Promise<IteratorResult<readonly QueueSnapshot[]>> {
     const pages = this.#backend.list(prefixes, maxWaiters)[Symbol.asyncIterator]()
-    return () =>
-      this.#runAfterPing(async () => {
-        const page = await pages.next()
-        if (page.done || page.value.every(isValidSnapshot)) return page
-        throw createInvalidResultError(this.#backend.kind, 'list')
-      })
+    return (pingOptions) =>
+      this.#runAfterPing(
+        async () => {
+          const page = await pages.next()
+          if (page.done || page.value.every(isValidSnapshot)) return page
+          throw createInvalidResultError(this.#backend.kind, 'list')
+        },
+        { pingOptions },
+      )
   }
 
   diagnose(): Promise<readonly Diagnostic[]> {
-    return this.#runAfterPing(() => this.#backend.diagnose(), DIAGNOSE_ROUND_TRIPS)
+    return this.#runAfterPing(() => this.#backend.diagnose(), { roundTrips: DIAGNOSE_ROUND_TRIPS })
   }
 
   /** Runs `Backend.checkWritable`, and reports to `handler`. Does not keep the process alive. */
@@ -359,15 +371,14 @@ export class Dispatcher {
     return this.waitWhileProgressing(runInBackground(() => this.#backend.close()))
   }
 
-  /**
-   * Runs a task. A task cannot be resent, so a command first replaces a dead connection.
-   *
-   * @param roundTrips - Extends the timeout by this many times the server's latency, because the
-   *   replies within a task are not seen as progress.
-   */
-  async #runAfterPing<T>(task: () => Promise<T>, roundTrips = 0): Promise<T> {
+  /** Runs a task. A task cannot be resent, so a command first replaces a dead connection. */
+  async #runAfterPing<T>(
+    task: () => Promise<T>,
+    { roundTrips = 0, pingOptions }: TaskOptions,
+  ): Promise<T> {
     const { timeouts } = this.#timing
-    const ping = (): Promise<unknown> => this.send({ op: 'inspect', name: 'diagnose:' })
+    const ping = (): Promise<unknown> =>
+      this.send({ op: 'inspect', name: 'diagnose:' }, pingOptions)
     let silentSince = timeouts.now()
     let timeoutMs = this.#limits.requestTimeoutMs
     try {

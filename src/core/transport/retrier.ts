@@ -50,7 +50,7 @@ interface RetryOptions extends RetryLimit {
 }
 
 /** The options with which one attempt sends its command. */
-type AttemptOptions = Pick<SendOptions, 'timeoutMs'>
+export type AttemptOptions = Pick<SendOptions, 'timeoutMs'>
 
 export class Retrier {
   readonly #dispatcher: Dispatcher
@@ -95,7 +95,11 @@ export class Retrier {
     for (let retryCount = 0; ; retryCount += 1) {
       try {
         if (retryCount === 0) return await attempt({})
-        const result = await attempt({ timeoutMs: this.#getRetryTimeoutMs(until) })
+        const result = await rejectOnAbort(
+          attempt({ timeoutMs: this.#getRetryTimeoutMs(until) }),
+          signal,
+          cause,
+        )
         if (result !== false) return result
         break
       } catch (error) {
@@ -111,7 +115,7 @@ export class Retrier {
       if (this.#closing.signal.aborted) throw new ClosedError(lockName)
       if (signal?.aborted) throw cause
     }
-    const message = `"${lockName}": the lease has ended, but it may have expired before this release, which an outage interrupted. Check whether another holder has overlapped with its work`
+    const message = `"${lockName}": the lease has ended, but it may have expired before this release, which an outage interrupted. Check that the token is right, and whether another holder has overlapped with its work`
     throw new UnavailableError(lockName, message, { cause })
   }
 
@@ -141,6 +145,18 @@ export class Retrier {
     })
     for (const cleanUp of cleanUps) cleanUp()
   }
+}
+
+/** Settles like `work`, but rejects with `error` as soon as `signal` aborts. */
+function rejectOnAbort<T>(
+  work: Promise<T>,
+  signal: AbortSignal | undefined,
+  error: unknown,
+): Promise<T> {
+  return new Promise((resolve, reject) => {
+    const stopListening = signal && onAbort(signal, () => reject(error))
+    void work.then(resolve, reject).finally(stopListening)
+  })
 }
 
 function isRetryable(error: unknown, { until }: RetryLimit): boolean {

@@ -74,7 +74,7 @@ export class TransactionErrors {
       `was rolled back, because its connection was closed or unusable (${getErrorMessage(driverError).trim()}). ` +
         'A pause of this process, a slow call or a wait for another connection of the pool may ' +
         `have exceeded idleTimeout${limit}: use only tx in the transaction, move slow calls out ` +
-        "of it, or raise that limit. Otherwise check the database's log.",
+        "of it, or raise that limit. Otherwise check the database's log for a restart.",
       cause,
     )
   }

@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import { listRecentForceReleases } from '../../../src/admin/admin.ts'
 import type { Backend, Command } from '../../../src/contract.ts'
-import { BackendError } from '../../../src/errors.ts'
+import { BackendError, StaleFencingTokenError } from '../../../src/errors.ts'
 import type { Locks } from '../../../src/index.ts'
 import { createWorld } from '../helpers.ts'
 
@@ -45,7 +45,7 @@ function setUp() {
       close: () => backend.close(),
     }
   }
-  const { time, locks } = createWorld({ wrap })
+  const { time, locks, peer } = createWorld({ wrap })
   const clock = time.runtime()
   /** Returns the code with which a call fails, and how long that takes. */
   const timeFailure = (call: Promise<unknown>) => {
@@ -56,7 +56,7 @@ function setUp() {
   }
   const loseReplyOf = (offset: number): void =>
     void (server.restartsAtCommand = server.commandCount + offset)
-  return { time, clock, locks, server, restart, timeFailure, loseReplyOf }
+  return { time, clock, locks, peer, server, restart, timeFailure, loseReplyOf }
 }
 
 const createJob = (locks: Locks) => locks.job('a', YEARLY, () => {})
@@ -75,9 +75,16 @@ test.for(['refusing', 'silent'] as const)('a %s server gets 5 s', async (state) 
 
 test('a server that first refuses and then hangs does not get 5 s twice', async () => {
   const { clock, locks, server, timeFailure } = setUp()
-  server.state = 'refusing'
-  clock.after(1000, () => (server.state = 'silent'))
-  expect(await timeFailure(locks.admin.inspect('a'))).toEqual(['UNAVAILABLE', 5000])
+  await locks.acquire('a', DETACHED)
+  for (const [call, ms] of [
+    [() => locks.admin.inspect('a'), 5000],
+    [() => locks.admin.list().next(), 5000],
+    [() => locks.admin.requestRelease('a', { wait: '3s' }), 3000],
+  ] as const) {
+    server.state = 'refusing'
+    clock.after(1000, () => (server.state = 'silent'))
+    expect(await timeFailure(call())).toEqual(['UNAVAILABLE', ms])
+  }
 })
 
 test('a call outlasts an outage of almost 5 s', async () => {
@@ -161,6 +168,31 @@ test('a job and its trigger each run once, whichever reply a restart loses', asy
     expect(outcomes, `command ${offset}`).toEqual(['ran', true, true, undefined, 'ran', 'done'])
     hasRestarted = server.commandCount > offset
   }
+})
+
+test('a trigger succeeds if a replica has served it before the retry', async () => {
+  const { time, locks, peer, loseReplyOf } = setUp()
+  const job = createJob(peer.locks)
+  await time.runUntilSettled(job.run())
+  loseReplyOf(1)
+  const trigger = locks.admin.triggerJob('a')
+  await time.advance(100)
+  expect(await time.runUntilSettled(job.run())).toMatchObject({ status: 'ran' })
+  await time.runUntilSettled(trigger)
+  expect(await time.runUntilSettled(job.run())).toMatchObject({ status: 'done' })
+})
+
+test('a leader that a resource rejects during an outage resigns at once', async () => {
+  const { time, locks, restart } = setUp()
+  const candidate = locks.election('a').campaign({
+    onStartedLeading({ fencingToken }) {
+      restart()
+      throw new StaleFencingTokenError('a', fencingToken, fencingToken + 1n)
+    },
+  })
+  await time.advance(100)
+  expect(candidate.isLeader).toBe(false)
+  await time.runUntilSettled(candidate.stop())
 })
 
 test('a listing that a restart interrupts yields each lock once', async () => {
