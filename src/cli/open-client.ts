@@ -11,6 +11,7 @@ import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import { stripControlChars } from '../util/format.ts'
 import type { Admin, LockStatus } from '../admin/admin.ts'
 import type { Locks } from '../locks.ts'
+import { getDependencies } from '../locks.ts'
 import { EXIT_CODE, ExitError } from './exit.ts'
 import type { SignalHandler } from './supervisor/signals.ts'
 import { isInteractive, logInfo } from './output.ts'
@@ -62,13 +63,12 @@ export async function openClient(
     // A backend with a TTL of its own keeps it.
     backend.policy?.ttlMs === undefined ? { ...options, ttl } : options,
   )
-  if (isInteractive()) await reportFirstRetry(locks, configuredUrl)
+  if (isInteractive()) reportFirstRetry(locks, configuredUrl)
   return { backend, locks }
 }
 
 /** Names the server as soon as a command is retried, so that a wrong port does not look like a hang. */
-async function reportFirstRetry(locks: Locks, url: string): Promise<void> {
-  const { getDependencies } = await import('../locks.ts')
+function reportFirstRetry(locks: Locks, url: string): void {
   const { log } = getDependencies(locks).client
   log.onRetry = (cause) => {
     if (getErrorCode(cause) !== 'UNAVAILABLE') return
