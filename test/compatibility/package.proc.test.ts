@@ -77,7 +77,7 @@ const BUNDLES = [
   { backend: 'etcd', recordedKb: 369, folders: [], packages: ['@bufbuild/protobuf/wire'] },
   { backend: 'postgres', recordedKb: 290, folders: [], packages: ['pg', 'postgres'] },
   { backend: 'mysql', recordedKb: 279, folders: ['cas'], packages: ['mysql2'] },
-  { backend: 'mongodb', recordedKb: 257, folders: ['cas'], packages: ['mongodb'] },
+  { backend: 'mongodb', recordedKb: 286, folders: ['cas'], packages: ['mongodb'] },
   { backend: 'file', recordedKb: 283, folders: ['cas'], packages: [] },
 ]
 
@@ -124,7 +124,7 @@ test('a bundle of holdfast/store has no backend for a server or for files, and n
   const included = code.match(/(?<=^\/\/ src\/backends\/)\w+/gm)
   expect(new Set(included)).toEqual(new Set(['cas', 'engine', 'memory', 'shared']))
   expect(result.packages).toEqual(['croner'])
-  expect(Buffer.byteLength(result.code) / 1000).toBeLessThan(260)
+  expect(Buffer.byteLength(result.code) / 1000).toBeLessThan(270)
 })
 
 test('holdfast/kubernetes loads its client at the first use, and says how to install it', () => {

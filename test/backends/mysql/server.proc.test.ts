@@ -283,7 +283,8 @@ describe.skipIf(isMissing)('mysql', () => {
   })
 
   test('an account that is exempt from read_only stops locking on a demoted primary', async () => {
-    const locks = connectLocks()
+    // The lease must outlast the retries of `renew`, which take one request timeout.
+    const locks = closeAfterTest(connect(url, { ttl: '10m', wait: '1m' }))
     for (const _ of [1, 2]) await locks.run('demoted', () => {})
     const lease = await locks.acquire('demoted')
     await setGlobal('read_only', 'ON')
