@@ -42,22 +42,23 @@ export async function diagnoseWithTrialLock(
   const unsubscribe = backend.subscribe(
     (event) => (wasNotified ||= event.type === 'request-changed' && event.name === name),
   )
-  const handOver = async (ttlMs: number): Promise<void> => {
+  const handOver = async (holdMs: number): Promise<void> => {
+    const ttlMs = TRIAL_TTL_MS + 3 * holdMs
     const [holder, waiter] = [createRequest(ttlMs), createRequest(ttlMs)]
     await send({ op: 'acquire', request: holder })
     await send({ op: 'acquire', request: waiter })
     await send({ op: 'renew', ref: holder, ttlMs })
-    await sleepFor(runtime, 10)
+    await sleepFor(runtime, holdMs)
     await send({ op: 'release', ref: holder, retainMs: 0 })
     for (let attempt = 0; attempt < 20 && !wasNotified; attempt += 1) await sleepFor(runtime, 10)
     await send({ op: 'release', ref: waiter, retainMs: 0 })
   }
   try {
     const startedAt = runtime.monotonicMs()
-    await handOver(TRIAL_TTL_MS)
+    await handOver(10)
     // The first waiter opens the subscription, which can take longer than the handover, as with TLS.
-    // And on a slow server, the first requests expire before the release.
-    if (!wasNotified) await handOver(TRIAL_TTL_MS + Math.ceil(runtime.monotonicMs() - startedAt))
+    // And on a slow server, the first requests expire before the release. So hold for longer.
+    if (!wasNotified) await handOver(Math.ceil((runtime.monotonicMs() - startedAt) / 2))
     return wasNotified
       ? okDiagnostic('permissions', 'this user has all permissions that locks need')
       : warningDiagnostic(
