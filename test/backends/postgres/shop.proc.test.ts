@@ -1,4 +1,5 @@
 /** A service whose locks and data share one server, across a restart of that server. */
+import { fileURLToPath } from 'node:url'
 import pg from 'pg'
 import { expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../harness/connect.ts'
@@ -15,7 +16,11 @@ test.skipIf(DatabaseServer.isMissing(POSTGRES))(
     const url = `postgres://test@127.0.0.1:${server.port}/postgres`
     const pool = closeAfterTest(new pg.Pool({ connectionString: url }).on('error', () => {}))
     await pool.query('CREATE TABLE events (kind text NOT NULL)')
-    const argv = [process.execPath, `${import.meta.dirname}/shop-replica.ts`, url]
+    const argv = [
+      process.execPath,
+      fileURLToPath(new URL('./shop-replica.ts', import.meta.url)),
+      url,
+    ]
     const replicas = ['a', 'b'].map((name) => new WorkerProcess({ name, argv }, () => {}))
     onTestFinished(async () => void (await Promise.all(replicas.map((each) => each.kill()))))
     await Promise.all(replicas.map(({ ready }) => ready))
