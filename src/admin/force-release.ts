@@ -22,7 +22,6 @@ export function forceRelease(
 ): Promise<boolean> {
   const { dispatcher, releaser, retrier, timing, shutdown } = client
   if (shutdown.isClosed) return shutdown.rejectClosed(name)
-  const ref = { name: AUDIT_QUEUE, ownerToken: timing.runtime.token() }
   const sharedRequest = {
     weight: 1,
     capacity: MAX_CAPACITY,
@@ -36,6 +35,8 @@ export function forceRelease(
     { forceReleaseTarget: `${fencingToken} ${queue}` },
   )
   return retrier.run({ queueName: queue, lockName: name }, (attempt) => {
+    // Each attempt has its own record, because an owner token must not be used after its release.
+    const ref = { name: AUDIT_QUEUE, ownerToken: timing.runtime.token() }
     // Send three commands in one batch: the `acquire` that writes the audit record, the `release`
     // that retains it, and `forceRelease`. They have the same priority, so they stay in order. Only
     // the last is awaited, so the force release proceeds even if the audit write fails or waits for

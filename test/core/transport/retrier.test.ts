@@ -16,6 +16,7 @@ function setUp() {
     /** The server executes the command with this number, and restarts before it replies. */
     restartsAtCommand: Infinity,
     commandCount: 0,
+    received: [] as Command[],
   }
   const restart = (ms = 1500): void => {
     server.state = 'refusing'
@@ -23,6 +24,7 @@ function setUp() {
   }
   const wrap = (backend: Backend): Backend => {
     const execute = async <C extends Command>(command: C) => {
+      server.received.push(command)
       if (server.state === 'silent') return new Promise<never>(() => {})
       if (server.state === 'refusing') throw REFUSED
       const result = backend.execute([command])[0]!
@@ -139,11 +141,18 @@ test('a release whose first copy has worked says that the lease has ended, and n
 })
 
 test('a force release that was retried has one audit record', async () => {
-  const { time, locks, restart } = setUp()
+  const { time, locks, server, restart } = setUp()
   const { fencingToken } = await locks.acquire('a', DETACHED)
   restart()
   expect(await time.runUntilSettled(locks.admin.forceRelease('a', fencingToken))).toBe(true)
   expect(await listRecentForceReleases(locks.admin)).toHaveLength(1)
+  // A later attempt must not write a record again that an earlier one has released.
+  const released = new Set<string>()
+  const revivals = server.received.filter((command) => {
+    if (command.op === 'release') released.add(command.ref.ownerToken)
+    return command.op === 'acquire' && released.has(command.request.ownerToken)
+  })
+  expect(revivals).toEqual([])
 })
 
 test('a job and its trigger each run once, whichever reply a restart loses', async () => {
