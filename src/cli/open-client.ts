@@ -67,7 +67,7 @@ export async function openClient(
   return { backend, locks }
 }
 
-/** Names the server as soon as a command is retried, so that a wrong port does not look like a hang. */
+/** Names the server at the first retry, so that a wrong port does not look like a hang. */
 function reportFirstRetry(locks: Locks, url: string): void {
   const { log } = getDependencies(locks).client
   log.onRetry = (cause) => {

@@ -704,7 +704,7 @@ function toReadResult(document: StoredDocument | null | undefined, hello: HelloR
 function closeClient(client: MongoClient): void {
   // A failure to close gracefully leaves nothing to clean up.
   client.close(true).catch(() => {})
-  // The driver tries for a minute to end its sessions on a silent server, and keeps the process alive.
+  // On a silent server, the driver would delay the exit by a minute to end its sessions.
   realRuntime.after(CLOSE_TIMEOUT_MS, () => getTopology(client)?.close())
 }
 

@@ -210,7 +210,7 @@ export class Dispatcher {
 
   /**
    * The end of a timeout's message: the last connection error since the last result, or nothing.
-   * A resend or an undecided race hides that error from the caller, although it often names the cause.
+   * A resend or a race hides that error from the caller, although it often names the cause.
    */
   get timeoutDetail(): string {
     return this.#timing.timeouts.now() < this.#timeoutDetailUntil ? this.#timeoutDetail : ''

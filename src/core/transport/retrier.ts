@@ -25,7 +25,7 @@ import type { Log } from '../../util/log.ts'
 import type { Dispatcher, SendOptions } from './dispatcher.ts'
 import type { Backoff } from './recovery-monitor.ts'
 
-/** A retry has only the remaining time for its reply, but at least this share of a request timeout. */
+/** A retry gets only the remaining time, but at least this share of a request timeout. */
 const MIN_TIMEOUT_FRACTION = 1 / 5
 
 /** When the retries of a command end. The first attempt is always made. */

@@ -12,7 +12,8 @@
  *         - The set-up opens. The silent connection is closed, and only then does the dispatcher
  *           resend its commands.
  * 2.25 s  From now on, a set-up that has failed ends the race too. If the server also refuses the
- *         resend, the command fails with `UNAVAILABLE` and the driver's error.
+ *         resend, the command fails with `UNAVAILABLE` and the driver's error. A try gives up
+ *         then, and other calls are retried (`retrier.ts`).
  * 5 s     The command times out with `UNAVAILABLE`: "did not respond within 5.0 s", and what the
  *         backend knows about the silence. Renewals, releases, and acquisitions with `wait` left
  *         are retried. All other callers get the error.
