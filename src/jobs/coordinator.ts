@@ -172,17 +172,15 @@ export class JobCoordinator {
     let outcome: JobClaim | JobSkip | undefined
     try {
       const deadline = addMs(this.#client.timing.timeouts.now(), waitMs ?? 0)
-      const retry =
-        waitMs === undefined
-          ? { signal: signal ?? this.#stopping.signal }
-          : { until: deadline, signal }
+      const until = waitMs === undefined ? undefined : deadline
+      const retry = { until, signal: signal ?? this.#stopping.signal }
       return (outcome = await this.#claimOrSkip({ deadline, signal, retry }))
     } finally {
       if (outcome?.status !== 'claimed') this.emit('skipped')
     }
   }
 
-  /** Makes the calls in progress fail fast in an outage, unless they have an explicit `wait`. */
+  /** Makes the calls in progress fail fast in an outage. */
   stopRetrying(): void {
     this.#stopping.abort()
     this.#stopping = new AbortController()

@@ -15,6 +15,8 @@ test.skipIf(!hasTmux)(
       'run x -- true': 1,
       'run x --cron @daily -- true': 1,
       'run x -n -- true': 0,
+      'job trigger x': 1,
+      'job trigger x -w 0': 0,
       doctor: 0,
     }
     const checks = Object.entries(noticeCounts).map(async ([command, count]) => {

@@ -8,6 +8,7 @@ import { toJobAttempt } from '../../jobs/records.ts'
 import { describeJobFailure } from '../../jobs/status.ts'
 import type { JobStatus } from '../../jobs/types.ts'
 import { MAX_TIMER_MS } from '../../runtime/runtime.ts'
+import { onAbort } from '../../util/abort.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { formatDuration, stripControlChars } from '../../util/format.ts'
 import { withoutRetries } from '../../admin/admin.ts'
@@ -89,12 +90,14 @@ export const jobTrigger: CliCommand = defineCommand({
   execute: ({ values: { url, reason, wait = DEFAULT_TRIGGER_WAIT_MS }, positional: name }) =>
     operate(url, name, async (locks) => {
       const scope = getDependencies(locks)
+      const signal = AbortSignal.timeout(Math.min(Math.ceil(wait), MAX_TIMER_MS))
+      // An outage must not outlast a short --wait.
+      onAbort(signal, () => scope.client.retrier.stop())
       const triggerId = await triggerJob(scope, name, { reason })
       const progress = setTimeout(
         () => logInfo(`triggered; waiting up to ${formatDuration(wait)} for a replica to start it`),
         PROGRESS_DELAY_MS,
       )
-      const signal = AbortSignal.timeout(Math.min(Math.ceil(wait), MAX_TIMER_MS))
       // The trigger is stored, so a failed poll must not invite a retry, which could run it twice.
       const record = await waitForTriggeredAttempt(scope, name, triggerId, signal).catch(() => {})
       clearTimeout(progress)

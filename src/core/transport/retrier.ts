@@ -27,6 +27,7 @@ import type { Backoff } from './recovery-monitor.ts'
 
 /** A retry gets only the remaining time, but at least this share of a request timeout. */
 const MIN_TIMEOUT_FRACTION = 1 / 5
+const CLOSED = Symbol('closed')
 
 /** When the retries of a command end. The first attempt is always made. */
 export interface RetryLimit {
@@ -57,7 +58,7 @@ export class Retrier {
   readonly #timing: Timing
   readonly #log: Log
   readonly #requestTimeoutMs: number
-  readonly #closing = new AbortController()
+  readonly #stopping = new AbortController()
 
   constructor(dispatcher: Dispatcher, timing: Timing, log: Log, requestTimeoutMs: number) {
     this.#dispatcher = dispatcher
@@ -91,6 +92,7 @@ export class Retrier {
     const { timeouts, runtime } = this.#timing
     const { queueName, lockName, signal } = options
     const until = options.until ?? addMs(timeouts.now(), this.#requestTimeoutMs)
+    const isStopped = () => this.#stopping.signal.aborted || signal?.aborted
     let cause: unknown
     for (let retryCount = 0; ; retryCount += 1) {
       try {
@@ -108,26 +110,31 @@ export class Retrier {
         cause = isTimeout(error) ? (cause ?? error) : error
       }
       const remainingMs = msBetween(timeouts.now(), until)
-      if (remainingMs <= 0 || this.#closing.signal.aborted || signal?.aborted) throw cause
+      if (remainingMs <= 0 || isStopped()) throw cause
       const delayMs = Math.min(withJitter(getBackoffMs(retryCount), runtime.random()), remainingMs)
       this.#log.retry(`a command for "${lockName ?? queueName}"`, delayMs, cause)
       await this.#backOff({ name: queueName, cause, delayMs }, signal)
-      if (this.#closing.signal.aborted) throw new ClosedError(lockName)
-      if (signal?.aborted) throw cause
+      if (this.#stopping.signal.reason === CLOSED) throw new ClosedError(lockName)
+      if (isStopped()) throw cause
     }
     const message = `"${lockName}": the lease has ended, but it may have expired before this release, which an outage interrupted. Check that the token is right, and whether another holder has overlapped with its work`
     throw new UnavailableError(lockName, message, { cause })
   }
 
-  /** Ends all retries, now and later, so that they do not delay `close`. */
+  /** Ends all retries, now and later. Each call rejects with its last error. */
+  stop(): void {
+    this.#stopping.abort()
+  }
+
+  /** Like {@link stop}, but a call that is backing off rejects with `CLOSED`. */
   handleClose(): void {
-    this.#closing.abort()
+    this.#stopping.abort(CLOSED)
   }
 
   /** Returns a copy with which every call fails fast. */
   withoutRetries(): Retrier {
     const copy = new Retrier(this.#dispatcher, this.#timing, this.#log, this.#requestTimeoutMs)
-    copy.handleClose()
+    copy.stop()
     return copy
   }
 
@@ -137,10 +144,10 @@ export class Retrier {
     return Math.min(Math.max(remainingMs, minMs), this.#requestTimeoutMs)
   }
 
-  async #backOff(backoff: Backoff, signal: AbortSignal = this.#closing.signal): Promise<void> {
+  async #backOff(backoff: Backoff, signal: AbortSignal = this.#stopping.signal): Promise<void> {
     const cleanUps = [this.#timing.runtime.stayAlive()]
     await new Promise<void>((wake) => {
-      for (const each of [signal, this.#closing.signal]) cleanUps.push(onAbort(each, () => wake()))
+      for (const each of [signal, this.#stopping.signal]) cleanUps.push(onAbort(each, () => wake()))
       void this.#dispatcher.recovery.sleep(backoff).then(wake)
     })
     for (const cleanUp of cleanUps) cleanUp()

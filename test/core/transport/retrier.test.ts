@@ -4,6 +4,7 @@ import { listRecentForceReleases } from '../../../src/admin/admin.ts'
 import type { Backend, Command } from '../../../src/contract.ts'
 import { BackendError, StaleFencingTokenError } from '../../../src/errors.ts'
 import type { Locks } from '../../../src/index.ts'
+import { getDependencies } from '../../../src/locks.ts'
 import { createWorld } from '../helpers.ts'
 
 const REFUSED = new BackendError('UNAVAILABLE', 'connect ECONNREFUSED')
@@ -110,6 +111,24 @@ test('an explicit wait, job.stop() and close() end the retries', async () => {
   expect(await timeFailure(job.run())).toEqual(['UNAVAILABLE', 2000])
   clock.after(2000, () => void locks.close())
   expect(await timeFailure(locks.release('b', token))).toEqual(['CLOSED', 2000])
+})
+
+test.for([0, 1, 2, 3])(
+  'job.stop() ends the retries of command %i of a run with wait',
+  async (n) => {
+    const { clock, locks, timeFailure, loseReplyOf } = setUp()
+    const job = createJob(locks)
+    loseReplyOf(n)
+    clock.after(500, () => void job.stop())
+    expect(await timeFailure(job.run({ wait: '8s' }))).toEqual(['UNAVAILABLE', 500])
+  },
+)
+
+test('after the retrier is stopped, as by job trigger --wait, a call reports the outage', async () => {
+  const { clock, locks, server, timeFailure } = setUp()
+  server.state = 'refusing'
+  clock.after(1000, () => getDependencies(locks).client.retrier.stop())
+  expect(await timeFailure(locks.admin.triggerJob('a'))).toEqual(['UNAVAILABLE', 1000])
 })
 
 test.for(['refusing', 'silent'] as const)(
