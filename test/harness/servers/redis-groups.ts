@@ -13,7 +13,8 @@ const SLOTS = Array.from({ length: 16_384 }, (_, slot) => String(slot))
  * The port of the cluster bus is the server's own port plus 10,000. Before Redis 7.0, it cannot be
  * changed.
  */
-const CLUSTERED = ['--cluster-enabled', 'yes']
+/** By default, a replica gives up for good after a few failed elections, as on a busy machine. */
+const CLUSTERED = ['--cluster-enabled', 'yes', '--cluster-replica-validity-factor', '0']
 
 /** How long a failover may take on a busy machine. */
 const FAILOVER_TIMEOUT_MS = 30_000
@@ -292,10 +293,13 @@ export class ClusterGroup {
       await unreplicated()
     }
     await old.kill()
-    await eventually('another primary', async () => {
-      const alive = this.servers.find((server) => server !== old && !server.hasExited)!
-      return (await portOf(alive.port, key)) !== old.port
-    })
+    const { port } = this.servers.find((server) => server !== old && !server.hasExited)!
+    try {
+      await eventually('another primary', async () => (await portOf(port, key)) !== old.port)
+    } catch (cause) {
+      const nodes = String(await sendCommand(port, 'CLUSTER', 'NODES'))
+      throw new Error(`no replica has replaced port ${old.port}:\n${nodes}`, { cause })
+    }
   }
 
   /**
@@ -383,8 +387,11 @@ export class ClusterGroup {
         ...keys,
       )
     }
-    for (const server of primaries)
+    for (const server of new Set([to, ...primaries]))
       await sendCommand(server.port, 'CLUSTER', 'SETSLOT', slot, 'NODE', toId!)
+    // A replica that has not learned of the move would campaign with outdated slots.
+    for (const { port } of this.servers.filter(({ hasExited }) => !hasExited))
+      await eventually('agreement on the slot', async () => (await portOf(port, key)) === to.port)
   }
 
   async end(): Promise<void> {
