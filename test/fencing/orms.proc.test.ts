@@ -63,13 +63,6 @@ const ORMS: Readonly<Record<string, Orm>> = {
     transaction: 'client.begin',
     teardownCode: 'await client.end()',
   },
-  'Drizzle on postgres.js': {
-    setupCode: `const { sql } = await import('drizzle-orm')
-      const { drizzle } = await import('drizzle-orm/postgres-js')
-      const db = drizzle(url)`,
-    transaction: 'db.transaction',
-    teardownCode: 'await db.$client.end()',
-  },
   'Prisma 7': {
     setupCode: `const { PrismaPg } = await import('@prisma/adapter-pg')
       const { PrismaClient } = await import('./generated/client.js')

@@ -11,6 +11,7 @@ import type { Adapter } from './adapter.ts'
  *
  * The client must keep the connection until the function that `transact` receives has settled.
  * Sequelize does not after a deadlock on MySQL, so use {@link sqlGuard} with it.
+ * An adapter for Drizzle is not safe either: pass its database to the guard.
  *
  * The guard commits before that function resolves. If the client then writes, as in a commit hook,
  * the database refuses the write, and the transaction rejects with the code `UNKNOWN`.
@@ -79,7 +80,7 @@ export function adaptCustom(dialect: ServerDialect, adapter: SqlAdapter<object>)
 }
 
 /** A client may rename the guard's columns, as postgres.js does with its `pascal` transform. */
-function lowerCaseColumns(rows: unknown): SqlRows {
+export function lowerCaseColumns(rows: unknown): SqlRows {
   if (!Array.isArray(rows)) return rows as SqlRows
   return rows.map((row: unknown) =>
     Object.fromEntries(

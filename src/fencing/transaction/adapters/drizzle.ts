@@ -55,9 +55,9 @@ export function adaptDrizzle(dialect: ServerDialect, pool: Pool, { session }: Dr
   })
 }
 
-function createVersionError(): Error {
+export function createVersionError(): Error {
   return new ArgumentTypeError(
     'the guard cannot fence this Drizzle database, because its session has no replaceable ' +
-      'client. Use Drizzle 0.29 to 0.45 on a pool of pg or mysql2, or use sqlGuard.',
+      'client. Use Drizzle 0.29 to 0.45, or use sqlGuard.',
   )
 }
