@@ -35,7 +35,7 @@ import { PostgresBackend } from '../../src/backends/postgres/index.ts'
 import type { RedisConnectionFactory } from '../../src/backends/redis/drivers/connection.ts'
 import { RedisBackend } from '../../src/backends/redis/index.ts'
 import { SentinelClient } from '../../src/backends/redis/topology/sentinel.ts'
-import type { Backend, Command } from '../../src/contract.ts'
+import type { Backend, Command, Op } from '../../src/contract.ts'
 import { decodeOwnerInfo, describeOverdueHolder } from '../../src/core/request/owner-info.ts'
 import { LockBusyError } from '../../src/errors.ts'
 import type { Runtime } from '../../src/runtime/runtime.ts'
@@ -151,15 +151,19 @@ function createSentinelBackend(link: Link): Backend {
 }
 
 function createPostgresBackend(link: Link): Backend {
-  const createRow = (sql: string, [first, second]: readonly unknown[]): Record<string, unknown> => {
+  const createRow = (
+    sql: string,
+    [, second, third]: readonly unknown[],
+  ): Record<string, unknown> => {
     if (sql.includes('list_1'))
       return {
         page: JSON.stringify(
           second === '' ? { names: ['lock:a'], after: 'lock:a' } : { names: [], after: null },
         ),
       }
+    if (sql.includes('command_1')) return { replies: JSON.stringify(link.createReply(third as Op)) }
     if (!sql.includes('execute_1')) return { pid: 1, version: '18', wait_events: '[]' }
-    const batch = JSON.parse(first as string) as { commands: Command[] }[]
+    const batch = JSON.parse(second as string) as { commands: Command[] }[]
     const replies = batch.map(({ commands }) => commands.map(({ op }) => link.createReply(op)))
     return { replies: JSON.stringify(replies) }
   }

@@ -49,6 +49,13 @@ const BUDGETS: readonly Row[] = [
     postgres: { statements: 3, pages: 52 },
   },
   {
+    title: 'a handover after N others, during a long transaction',
+    measure: operations.handOverInLongTransaction,
+    sizes: [10, 600],
+    growth: 'constant, except when a page of the table fills up',
+    postgres: { statements: 3, pages: 60 },
+  },
+  {
     title: 'a poll by the last of N waiters',
     measure: operations.pollLast,
     sizes: [10, 300],

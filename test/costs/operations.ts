@@ -2,6 +2,7 @@
 import { expect } from 'vitest'
 import { MAX_CAPACITY } from '../../src/contract.ts'
 import type { Lease, Locks } from '../../src/index.ts'
+import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { bindCommands } from '../harness/helpers/commands.ts'
 import type { Counts } from '../harness/servers/meters.ts'
 import { countDuring } from '../harness/servers/meters.ts'
@@ -23,6 +24,21 @@ export async function handOverLock(testbed: Testbed, waiters: number): Promise<C
     await handOver()
     await testbed.enqueue(['lock:busy'])
   })
+}
+
+/** Like {@link handOverLock}, after many others whose row versions a long transaction keeps. */
+export async function handOverInLongTransaction(testbed: Testbed, count: number): Promise<Counts> {
+  const { renew, release } = bindCommands(testbed.crowd)
+  let holder = await testbed.enqueue(['lock:busy'])
+  closeAfterTest(await testbed.server.beginLongTransaction!())
+  const handOver = async (): Promise<void> => {
+    const waiter = await testbed.enqueue(['lock:busy'])
+    await release(holder)
+    expect(await renew(waiter, waiter.ttlMs)).toMatchObject({ status: 'held' })
+    holder = waiter
+  }
+  for (let done = 0; done < count; done += 1) await handOver()
+  return testbed.measure(handOver)
 }
 
 export function pollLast(testbed: Testbed, waiters: number): Promise<Counts> {

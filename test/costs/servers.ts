@@ -1,5 +1,6 @@
 /** The servers whose costs have budgets. */
 import { Redis } from 'ioredis'
+import { Client } from 'pg'
 import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
 import { connectToFirstWritableServer } from '../../src/backends/postgres/connection.ts'
 import { PostgresBackend } from '../../src/backends/postgres/index.ts'
@@ -27,6 +28,8 @@ export interface MeteredServer {
   createBackend(runtime: Runtime, track: <T>(call: Promise<T>) => Promise<T>): Backend
   /** Stores what released locks leave behind. Only PostgreSQL keeps that for long. */
   addUnusedNames?(count: number): Promise<void>
+  /** Opens a snapshot, which keeps old row versions alive until it ends. Only on PostgreSQL. */
+  beginLongTransaction?(): Promise<{ end(): Promise<void> }>
   /** Deletes all locks. */
   clear(): Promise<unknown>
   end(): Promise<void>
@@ -86,6 +89,12 @@ export async function startPostgres(): Promise<MeteredServer> {
           SELECT 'lock:unused:' || (1000000 + id), extract(epoch FROM now()) * 1e6
           FROM generate_series(1, ${count}) AS id`,
       ),
+    async beginLongTransaction() {
+      const client = new Client(url)
+      await client.connect()
+      await client.query('BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1')
+      return client
+    },
     clear: () => queryPostgres(server.port, 'DROP SCHEMA IF EXISTS holdfast CASCADE'),
     async end() {
       await meter.end()

@@ -39,7 +39,8 @@ export class CommandBatcher {
   readonly #notifyChannel: string
   readonly #localClocks: Clocks
   readonly #schemaName: string
-  readonly #executeSql: string
+  readonly #qualifier: string
+  readonly #callByOp: Partial<Record<Op, string>> = {}
   #pending: PendingCommand[] = []
   #isSending = false
   /** Whether the last batch was the retry of a single name. */
@@ -54,8 +55,7 @@ export class CommandBatcher {
     this.#notifyChannel = channel
     this.#localClocks = clocks
     this.#schemaName = schemaName
-    const { qualifier } = getPostgresNamespace(schemaName)
-    this.#executeSql = `SELECT ${qualifier}execute_1($1, $2, $3) AS replies`
+    this.#qualifier = getPostgresNamespace(schemaName).qualifier
   }
 
   /** Queues the commands, and returns one promise of the undecoded reply for each. */
@@ -130,17 +130,11 @@ export class CommandBatcher {
     const byName = Map.groupBy(batch, ({ name }) => name)
     // All clients sort the names, so that concurrent inserts of new names cannot deadlock.
     const names = [...byName.keys()].sort()
-    const commandsByName = names.map(
-      (name) => [name, byName.get(name)!.map(({ command }) => command)] as const,
-    )
     try {
-      const values = [
-        encodeBatch(commandsByName),
-        names.length === 1,
-        toMicros(this.#localClocks.wallMs()),
-      ]
-      const [row] = await this.#query(this.#executeSql, values)
-      const replies = JSON.parse(String(row!['replies'])) as (readonly unknown[] | null)[]
+      const replies =
+        batch.length === 1
+          ? [[await this.#executeOne(batch[0]!)]]
+          : await this.#executeMany(byName, names, names.length === 1 && !batch.every(isNewPoll))
       return names.flatMap((name, index) => {
         const repliesForName = replies[index]
         const commands = byName.get(name)!
@@ -159,16 +153,45 @@ export class CommandBatcher {
       return []
     }
   }
+
+  /** Without JSON and the loop over it, a command takes a sixth less of the server's time. */
+  #executeOne({ name, command }: PendingCommand): Promise<unknown> {
+    const call = (this.#callByOp[command.op] ??= formatCommandCall(command))
+    return this.#call(call, [name, ...Object.values(command).map((value) => value ?? null)])
+  }
+
+  /** Returns the replies for each name, or `null` for a name whose row was locked. */
+  #executeMany(
+    byName: ReadonlyMap<string, readonly PendingCommand[]>,
+    names: readonly string[],
+    waitsForRow: boolean,
+  ): Promise<(readonly unknown[] | null)[]> {
+    const items = names.map((name) => ({
+      name,
+      commands: byName.get(name)!.map(({ command }) => command),
+    }))
+    return this.#call('execute_1($2, $3, $1)', [JSON.stringify(items), waitsForRow])
+  }
+
+  /** `$1` is this client's time. The process ID tells the connection that it has no pooler. */
+  async #call<T>(call: string, values: readonly unknown[]): Promise<T> {
+    const sql = `SELECT ${this.#qualifier}${call} AS replies, pg_backend_pid() AS pid`
+    const [row] = await this.#query(sql, [toMicros(this.#localClocks.wallMs()), ...values])
+    return JSON.parse(String(row!['replies'])) as T
+  }
 }
 
-/** Encodes the `batch` argument of `holdfast.execute_1`. */
-function encodeBatch(
-  commandsByName: readonly (readonly [string, readonly CommandJson[]])[],
-): string {
-  return JSON.stringify(commandsByName.map(([name, commands]) => ({ name, commands })))
+function formatCommandCall(command: CommandJson): string {
+  const parameters = Object.keys(command).map((field, index) => `${field} => $${index + 3}`)
+  return `command_1($2, $1, ${parameters.join(', ')})::text`
 }
 
-/** Converts a command for the SQL functions. */
+/** A batch of polls can avoid the name's row only if it promises not to wait for that row. */
+function isNewPoll({ command, retryCount }: PendingCommand): boolean {
+  return command.op === 'renew' && command['fencing_token'] === undefined && retryCount === 0
+}
+
+/** Converts a command for the SQL functions. All commands of one kind have the same fields. */
 function toCommandJson(command: Command, channel: string): CommandJson {
   const { op } = command
   switch (op) {
@@ -200,6 +223,7 @@ function toCommandJson(command: Command, channel: string): CommandJson {
       return {
         op,
         owner_token: command.ref.ownerToken,
+        fencing_token: command.ref.fencingToken,
         ttl_us: toMicros(command.ttlMs),
       }
     case 'release': {

@@ -96,7 +96,7 @@ interface PgClient extends Omit<PgInternals, PoolMember> {
   end(): Promise<unknown>
   on(
     event: 'notification',
-    listener: (message: { channel: string; payload?: string; processId?: number }) => void,
+    listener: (message: { channel: string; payload?: string }) => void,
   ): unknown
   on(event: 'error', listener: (error: Error) => void): unknown
   on(event: 'end', listener: () => void): unknown
@@ -311,14 +311,9 @@ async function openPg(
   let isConfirmed = true
   client.on('notice', ({ routine }) => (isConfirmed &&= routine !== 'SyncRepWaitForLSN'))
   // Prepared statements save the server parsing and planning, but fail behind some poolers. A
-  // pooler reports a fake process ID, so a notification from this connection's own ID rules one
-  // out. The client sends itself such a notification when a lock is first contended.
+  // pooler reports a fake process ID, so a reply with this connection's own ID rules one out.
   let isDirect = false
-  client.on('notification', ({ channel, payload = '', processId }) => {
-    // `pg-native` reports neither ID.
-    isDirect ||= processId !== undefined && processId === client.processID
-    events.onNotification(channel, payload)
-  })
+  client.on('notification', ({ channel, payload = '' }) => events.onNotification(channel, payload))
   // The socket server of PGlite passes that check, but its connections share one session.
   const namePrefix = `holdfast_${realRuntime.token()}_`
   const preparedTexts: string[] = []
@@ -350,6 +345,7 @@ async function openPg(
         isConfirmed = true
         const { rows } = await client.query(isDirect ? toPrepared(sql) : sql, values)
         if (!isConfirmed) throw new BackendError('UNAVAILABLE', UNCONFIRMED_COMMIT_MESSAGE)
+        isDirect ||= Number(rows[0]?.['pid']) === client.processID
         return rows
       }),
     listen: (channel) => serialize(() => client.query(`LISTEN ${channel}`)),

@@ -79,7 +79,6 @@ describe.skipIf(isMissing)('postgres', () => {
       const locks = connectLocks(new pg.Pool({ connectionString: urlForPort(server.port), Client }))
       await locks.run('shared', () => {})
       const session = sessions.at(-1)!
-      await session.query('LISTEN probe; NOTIFY probe')
       return { locks, session }
     }
 
@@ -104,20 +103,16 @@ describe.skipIf(isMissing)('postgres', () => {
     const countPrepared = async (port: number): Promise<number> => {
       const closing = new AbortController()
       onTestFinished(() => closing.abort())
-      let isNotified = false
       const connection = await connectToFirstWritableServer(
         parsePostgresUrl(urlForPort(port)),
-        { onNotification: () => void (isNotified = true), onLost: () => {} },
+        { onNotification: () => {}, onLost: () => {} },
         closing.signal,
       )
-      await connection.listen('probe')
-      await connection.query('NOTIFY probe')
-      await expect.poll(() => isNotified, { timeout: 30_000 }).toBe(true)
+      await connection.query('SELECT pg_backend_pid() AS pid')
       const sql = 'SELECT FROM pg_prepared_statements'
       await connection.query(sql)
       return (await connection.query(sql)).length
     }
-    // With a single server connection, the notification arrives even through the pooler.
     const pooler = closeAfterTest(
       await DatabaseServer.start(pgbouncer(server.port, 'default_pool_size=1')),
     )

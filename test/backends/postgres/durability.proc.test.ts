@@ -70,7 +70,7 @@ describe.skipIf(isMissing)('postgres: durability', () => {
         locks.tryAcquire(`${route} ${(attempt += 1)}`).catch((error: Error) => error.message)
       await expect.poll(tryNewName, { timeout: 20_000 }).toMatch('check the synchronous standby')
       const { rowCount } = await admin.query(
-        "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE '%execute_1%'",
+        "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE '%holdfast.%_1(%'",
       )
       expect(rowCount).toBe(2)
       await dropStandbyRequirement()
@@ -115,7 +115,7 @@ describe.skipIf(isMissing)('postgres: durability', () => {
     await requireMissingStandby()
     const getBlockedPids = async (): Promise<number[]> => {
       const { rows } = await admin.query<{ pid: number }>(
-        "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE '%execute_1%'",
+        "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE '%holdfast.%_1(%'",
       )
       return rows.map(({ pid }) => pid)
     }

@@ -88,7 +88,7 @@ describe('postgres', () => {
       'SELECT holdfast.execute_1($1, true, 0) AS answers',
       [JSON.stringify([{ name: 'a', commands }])],
     )
-    expect(JSON.parse(rows[0]!.answers)).toEqual([[null, [0, 0, [], 0, expect.any(Number)]]])
+    expect(JSON.parse(rows[0]!.answers)).toEqual([[null, [0, 0, [], 0]]])
   })
 
   test('a commit is synchronous only if losing it would be unsafe', async () => {
@@ -119,6 +119,18 @@ describe('postgres', () => {
       const { rows } = await admin.query('SHOW synchronous_commit')
       expect(rows, batch).toEqual([{ synchronous_commit: expected }])
     }
+  })
+
+  test('a batch keeps a stricter commit mode of its session', async () => {
+    const release = { op: 'release', owner_token: 'unknown' }
+    const commands = [release, { ...release, durable: true }, release]
+    await admin.query('BEGIN; SET LOCAL synchronous_commit = remote_apply')
+    onTestFinished(async () => void (await admin.query('ROLLBACK')))
+    await admin.query('SELECT holdfast.execute_1($1, true, 0)', [
+      JSON.stringify([{ name: 'a', commands }]),
+    ])
+    const { rows } = await admin.query('SHOW synchronous_commit')
+    expect(rows).toEqual([{ synchronous_commit: 'remote_apply' }])
   })
 
   const countRows = async (source: string): Promise<number> => {
@@ -166,7 +178,7 @@ describe('postgres', () => {
     expect(await countRows('requests')).toBe(await countRows('names WHERE request_count > 1'))
   })
 
-  test('on the fast path, fencing tokens increase, leases expire, and a tombstone rejects a late acquire', async () => {
+  test('for single commands, fencing tokens increase, leases expire, and a tombstone rejects a late acquire', async () => {
     const backend = closeAfterTest(createBackend())
     const { acquire, release } = bindCommands(backend)
     const createRequest = (ownerToken: string) => ({
@@ -244,10 +256,10 @@ describe('postgres', () => {
     await renew(request, 2 * dayMs)
     await setClock(START_MS + 9 * dayMs, START_MS + 2 * dayMs)
     // The table has one page.
-    await admin.query('SELECT holdfast.delete_unused_names_1($1, 1)', [clientNowMs * 1000])
+    await admin.query('SELECT holdfast.delete_unused_names_1($1)', [clientNowMs * 1000])
     expect(await renew(request, 1000)).toMatchObject({ status: 'held' })
     await setClock(START_MS + 99 * dayMs)
-    await admin.query('SELECT holdfast.delete_unused_names_1($1, 1)', [clientNowMs * 1000])
+    await admin.query('SELECT holdfast.delete_unused_names_1($1)', [clientNowMs * 1000])
     expect(await countRows(`names WHERE name = 'old'`)).toBe(0)
   })
 })

@@ -49,6 +49,12 @@ const STATES: readonly State[] = [
   { name: 'held', setup: [acquire('a', 1)], ageUs: 1000 },
   { name: 'shared', setup: [acquire('a', 1), acquire('b', 1)], ageUs: 1000 },
   { name: 'contended', setup: [acquire('a', 1), acquire('b', 2)], ageUs: 1000 },
+  // The holder does not expire within the waiter's claim timeout, so a poll writes nothing.
+  {
+    name: 'contended outside a roll call',
+    setup: [acquire('a', 1), { ...acquire('b', 2), claim_timeout_us: TTL_US / 2 }],
+    ageUs: 1000,
+  },
   { name: 'unclaimed', setup: [acquire('a', 1), acquire('b', 2), release('a')], ageUs: 1000 },
   { name: 'expired', setup: [acquire('a', 1), acquire('b', 2)], ageUs: TTL_US },
 ]
@@ -77,9 +83,8 @@ const formatCall = (commands: readonly object[], waitForRow = true): string =>
       current_setting('test.now')::bigint)::json->0 AS replies,
     current_setting('synchronous_commit') = 'on' AS "isDurable"`
 
-/** `last_granted_token` matters only for the requests behind the head, so the fast path omits it. */
 const READ_TABLES_SQL = `SELECT
-  (SELECT to_jsonb(names) - 'last_granted_token' FROM holdfast.names) AS queue,
+  (SELECT to_jsonb(names) FROM holdfast.names) AS queue,
   ARRAY(SELECT to_jsonb(requests) || jsonb_build_object('holds', fencing_token <= last_granted_token)
     FROM holdfast.requests LEFT JOIN holdfast.names USING (name) ORDER BY fencing_token) AS requests,
   ARRAY(SELECT to_jsonb(tombstones) FROM holdfast.tombstones ORDER BY owner_token) AS tombstones`
@@ -99,7 +104,7 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('postgres', () => {
     ;[one, other] = [new pg.Client(config), new pg.Client(config)]
     await Promise.all([one.connect(), other.connect()])
     await one.query(buildInstallStatement('holdfast', "current_setting('test.now')::bigint"))
-    await one.query('ALTER FUNCTION holdfast.execute_1 SET lock_timeout = 0')
+    await one.query('ALTER FUNCTION holdfast.command_1 SET lock_timeout = 0')
   })
   afterAll(async () => {
     await Promise.all([one?.end(), other?.end()])
@@ -146,15 +151,24 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('postgres', () => {
           const [firstSql, secondSql] = [formatCall([first]), formatCall([second])]
           const inTurn = await observe(state, () => runInTurn(firstSql, secondSql))
 
+          // A waiter's poll does not wait for the name's row, so it may precede a command that has
+          // not committed. Either order is right: that command's caller has no reply yet, "waiting"
+          // grants nothing, and a promotion notifies the waiter, which then polls again.
+          const orders = [inTurn]
+          if (state.name.startsWith('contended') && secondSql === formatCall([renew('b')]))
+            orders.push(
+              await observe(state, async () => (await runInTurn(secondSql, firstSql)).toReversed()),
+            )
+
           const overlapping = await observe(state, () => runOverlapping(firstSql, secondSql))
-          expect(overlapping, `overlapping ${pair}`).toEqual(inTurn)
+          expect(orders, `overlapping ${pair}`).toContainEqual(overlapping)
 
           // A batch for several names skips a locked row, and the client sends its commands again.
           const skipping = await observe(state, async () => {
             const [earlier, later] = await runOverlapping(firstSql, formatCall([second], false))
             return [earlier, later.replies ? later : await call(other, secondSql)]
           })
-          expect(skipping, `skipping ${pair}`).toEqual(inTurn)
+          expect(orders, `skipping ${pair}`).toContainEqual(skipping)
 
           const batch = await observe(state, async () => [
             await call(one, formatCall([first, second])),
@@ -166,7 +180,7 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('postgres', () => {
     },
   )
 
-  // An inspection of an empty queue takes no row lock, so it may come first although it began later.
+  // An inspection takes no row lock, so it may come first although it began later.
   test.for(STATES)(
     'an inspection sees a lock that is $name before or after a command',
     async (state) => {
@@ -196,7 +210,7 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('postgres', () => {
     async (state) => {
       const unused = { ...state, ageUs: 2 * DAY_US }
       const grant = formatCall([acquire('c', 2)])
-      const deletion = `SELECT holdfast.delete_unused_names_1(${NOW_US}, 1)`
+      const deletion = `SELECT holdfast.delete_unused_names_1(${NOW_US})`
       // The deletion samples one page, so the table must have no other.
       await one.query('TRUNCATE holdfast.names')
       const deleted = await observe(unused, async () => [await call(one, deletion)])

@@ -4,24 +4,24 @@
  */
 import type { Patch } from '../../simulation/mutant.ts'
 
-/** Defines all SQL functions, with a renamed main function that reads both formats. */
-const buildFunctions = (functionName: string, writtenFormat: number): string =>
-  `\${buildFunctionsSql(ns, clock).replaceAll('execute_1', '${functionName}').replace('format <> 1', 'format > 2')` +
-  `.replace('head = queue.head WHERE', 'head = queue.head, format = ${writtenFormat} WHERE')}`
+/** Source code that renames the functions that read or write the format of a row. */
+const renameTo = (version: number | string): string =>
+  `.replaceAll(/(execute|command|poll|read_waiter|inspect)_1/g, '$1_' + ${version})`
+
+/** Defines all SQL functions, with renamed main functions that read both formats. */
+const buildFunctions = (version: number): string =>
+  `\${buildFunctionsSql(ns, clock)${renameTo(version)}.replaceAll('format <> 1', 'format > 2')` +
+  `.replace('head = queue.head WHERE', 'head = queue.head, format = ${version - 1} WHERE')}`
 
 /**
- * @param older - The functions of earlier versions, newest first. This version falls back to them
- *   if its role lacks permission to create or call its own.
+ * @param versions - The versions of the new functions, newest first. A client falls back to older
+ *   ones if its role lacks permission to create or call its own.
  */
-const postgresPatches = (
-  functionName: string,
-  older: readonly string[],
-  writtenFormat: number,
-): Patch[] => [
+const postgresPatches = (versions: readonly number[]): Patch[] => [
   {
-    file: 'backends/postgres/batch.ts',
-    find: '${qualifier}execute_1',
-    replace: `\${qualifier}${functionName}`,
+    file: 'backends/postgres/index.ts',
+    find: 'return await connection.query(sql, values)',
+    replace: `return await connection.query(sql${renameTo(versions[0]!)}, values)`,
   },
   {
     file: 'backends/postgres/batch.ts',
@@ -33,8 +33,8 @@ const postgresPatches = (
     find: 'await connection.query(prefix + buildInstallStatement(this.#schemaName))\n        return',
     replace: `let why: unknown
         try { await connection.query(prefix + buildInstallStatement(this.#schemaName)) } catch (denied) { why = denied }
-        for (const name of ${JSON.stringify([functionName, ...older])})
-          try { return await connection.query(sql.replace('${functionName}', name), values) } catch (other) {
+        for (const version of ${JSON.stringify([...versions, 1])})
+          try { return await connection.query(sql${renameTo('version')}, values) } catch (other) {
             if (!isSchemaMissing(other)) throw other
             why ??= other
           }
@@ -47,7 +47,7 @@ const postgresPatches = (
   {
     file: 'backends/postgres/schema.ts',
     find: '${buildFunctionsSql(ns, clock)}`',
-    replace: `\${buildFunctionsSql(ns, clock)}${buildFunctions('execute_2', 1)}${functionName === 'execute_2' ? '' : buildFunctions(functionName, writtenFormat)}\``,
+    replace: `\${buildFunctionsSql(ns, clock)}${versions.map(buildFunctions).join('')}\``,
   },
 ]
 
@@ -129,12 +129,12 @@ export const NEXT: readonly Patch[] = [
   ...NEW_FIELD,
   NEW_COMMAND,
   ...READ_NEW_FORMAT,
-  ...postgresPatches('execute_2', ['execute_1'], 1),
+  ...postgresPatches([2]),
 ]
 export const AFTER_NEXT: readonly Patch[] = [
   ...NEW_FIELD,
   NEW_COMMAND,
   ...READ_NEW_FORMAT,
   ...WRITE_NEW_FORMAT,
-  ...postgresPatches('execute_3', ['execute_2', 'execute_1'], 2),
+  ...postgresPatches([3, 2]),
 ]
