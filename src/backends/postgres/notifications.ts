@@ -4,9 +4,12 @@
  * A transaction pooler accepts LISTEN but drops most notifications, because it switches server
  * connections between transactions. Behind a pooler, the client therefore does not listen, and its
  * waiters poll. They also poll if a probe notification that the client sends to itself is lost.
+ *
+ * Each NOTIFY wakes every session that listens in the database, whatever its channel. A client
+ * therefore stops listening once it has neither waiters nor watchers.
  */
 import { createHash } from 'node:crypto'
-import type { BackendEvent } from '../../contract.ts'
+import type { BackendEvent, RequestRef } from '../../contract.ts'
 import { DEFAULT_SCHEMA } from '../../util/postgres-namespace.ts'
 import { Listeners } from '../shared/listeners.ts'
 import type { ConnectionManager } from '../shared/connection-manager.ts'
@@ -19,6 +22,8 @@ import type { Connection } from './client.ts'
  * notifications count as unavailable, and waiters poll.
  */
 const PROBE_TIMEOUT_MS = 1000
+/** A client listens until such a period has passed without a waiter, because another often follows. */
+const IDLE_PERIOD_MS = 4000
 
 /** Uses a hash of the schema's name, because a channel's name is limited to 63 bytes too. */
 function getAnnouncementChannel(schemaName: string): string {
@@ -44,6 +49,12 @@ export class Notifications {
   readonly #watchers = new Watchers()
   /** Whether the current connection has attempted to listen for announcements. */
   #hasTriedAnnouncements = false
+  /** The last connection that has sent a probe. A probe wakes all listeners too, so one is enough. */
+  #probedConnection: Connection | undefined
+  /** The event that makes each waiter poll, by its owner token. */
+  readonly #waiters = new Map<string, BackendEvent>()
+  #idleTimer: Timer | undefined
+  #hasWaitedInPeriod = false
 
   constructor(runtime: Runtime, connections: ConnectionManager<Connection>, schemaName: string) {
     this.announcementChannel = getAnnouncementChannel(schemaName)
@@ -60,14 +71,14 @@ export class Notifications {
     return this.#watchers.add(name, listener)
   }
 
-  /** Listens for announcements if there are watchers, until the connection ends. */
+  /** Listens for announcements if there are watchers. */
   listenIfWatched(): void {
     if (this.#watchers.isEmpty || this.#hasTriedAnnouncements) return
     this.#hasTriedAnnouncements = true
     this.#connections
       .use(async (connection) => {
         if (await isBehindPooler(connection)) return
-        await connection.listen(this.announcementChannel)
+        await this.#listen(connection, this.announcementChannel)
         this.#watchers.notifyAll()
       })
       // Watchers also poll.
@@ -83,8 +94,14 @@ export class Notifications {
    * Starts listening. Called whenever a request has to wait, because uncontended locks need no
    * notifications. A failure is ignored, since the next `waiting` result tries again.
    */
-  ensureListening(): void {
+  addWaiter({ name, ownerToken }: RequestRef, fencingToken: number): void {
+    this.#waiters.set(ownerToken, { type: 'request-changed', name, fencingToken })
+    this.#hasWaitedInPeriod = true
     this.#startListening().catch(() => {})
+  }
+
+  removeWaiter({ ownerToken }: RequestRef): void {
+    this.#waiters.delete(ownerToken)
   }
 
   handleNotification(channel: string, payload: string): void {
@@ -107,13 +124,14 @@ export class Notifications {
    * without a standby, the server may have crashed before it flushed a release.
    */
   handleDisconnect(): void {
-    this.#listenPromise = undefined
-    this.#hasTriedAnnouncements = false
+    this.#handleListeningEnded()
+    this.#waiters.clear()
     this.#listeners.emit({ type: 'resync' })
     this.#listeners.emit({ type: 'failover' })
   }
 
   close(): void {
+    this.#idleTimer?.cancel()
     this.#probeTimer?.cancel()
     this.#listeners.clear()
     this.#watchers.clear()
@@ -130,11 +148,16 @@ export class Notifications {
   }
 
   async #listenAndProbe(connection: Connection): Promise<void> {
+    if (connection === this.#probedConnection) {
+      await this.#listen(connection, this.channel)
+      // A grant before LISTEN would be a lost wakeup. A resync would also renew every lease.
+      return this.#waiters.forEach((event) => this.#listeners.emit(event))
+    }
     if (await isBehindPooler(connection)) {
       this.#isUnavailable = true
       return this.#listeners.emit({ type: 'resync' })
     }
-    await connection.listen(this.channel)
+    await this.#listen(connection, this.channel)
     this.#probeTimer ??= this.#runtime.after(PROBE_TIMEOUT_MS, () => {
       this.#isUnavailable = true
       this.#listeners.emit({ type: 'resync' })
@@ -142,6 +165,32 @@ export class Notifications {
     // This empty NOTIFY tests that notifications arrive. It also makes all waiters poll, because a
     // grant before LISTEN would otherwise be a lost wakeup.
     await connection.query('SELECT pg_notify($1, $2)', [this.channel, ''])
+    this.#probedConnection = connection
+  }
+
+  async #listen(connection: Connection, channel: string): Promise<void> {
+    await connection.listen(channel)
+    // PGlite has a single session, which it shares with the application.
+    if (!connection.isInSharedTransaction) this.#unlistenWhenIdle(connection)
+  }
+
+  #unlistenWhenIdle(connection: Connection): void {
+    this.#idleTimer?.cancel()
+    this.#hasWaitedInPeriod = this.#waiters.size > 0
+    this.#idleTimer = this.#runtime.after(IDLE_PERIOD_MS, () => {
+      if (this.#hasWaitedInPeriod || !this.#watchers.isEmpty)
+        return this.#unlistenWhenIdle(connection)
+      for (const channel of [this.channel, this.announcementChannel])
+        // After a failure, the session merely keeps listening.
+        connection.query(`UNLISTEN ${channel}`).catch(() => {})
+      this.#handleListeningEnded()
+    })
+  }
+
+  #handleListeningEnded(): void {
+    this.#idleTimer?.cancel()
+    this.#listenPromise = undefined
+    this.#hasTriedAnnouncements = false
   }
 }
 
