@@ -6,7 +6,7 @@
  * transaction commits only when the second one is blocked or done.
  */
 import pg from 'pg'
-import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { buildInstallStatement } from '../../../src/backends/postgres/install.ts'
 import { until } from '../../harness/clocks/host-clock.ts'
 import { DatabaseServer, POSTGRES } from '../../harness/servers/database.ts'
@@ -180,7 +180,21 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('postgres', () => {
     },
   )
 
-  // An inspection takes no row lock, so it may come first although it began later.
+  test.for([
+    ['a poll counts for the roll call', renew('b'), { ...acquire('c', 2), blocking: false }],
+    ['a renewal counts for a consistent read', renew('a'), { op: 'inspect', linearizable: true }],
+  ] as const)('%s, even if it commits after the expiry', async ([, timely, late]) => {
+    const setup = [acquire('a', 1), { ...acquire('b', 2), claim_timeout_us: TTL_US / 2 }]
+    const state = { name: 'about to expire', setup, ageUs: TTL_US - 1000 }
+    const [first, second] = [formatCall([timely]), formatCall([late])]
+    await other.query(`SET test.now = '${NOW_US + 2000}'`)
+    onTestFinished(async () => void (await other.query('RESET test.now')))
+    expect(await observe(state, () => runOverlapping(first, second))).toEqual(
+      await observe(state, async () => [await call(one, first), await call(other, second)]),
+    )
+  })
+
+  // A plain inspection takes no row lock, so it may come first although it began later.
   test.for(STATES)(
     'an inspection sees a lock that is $name before or after a command',
     async (state) => {
