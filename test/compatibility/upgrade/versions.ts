@@ -16,7 +16,7 @@ import type { Patch } from '../../simulation/mutant.ts'
  * functions may still change. If such a change fails a test here, set this to the commit that made
  * it.
  */
-const BASELINE_COMMIT = 'cfa03629935b'
+const BASELINE_COMMIT = '64f66a21c379'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 
