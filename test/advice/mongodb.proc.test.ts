@@ -32,6 +32,25 @@ describe.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB)).concurrent('mongodb', 
     await expectLock(url)
   })
 
+  test("a URL without a database: the advised one shares the application's locks", async (context) => {
+    const server = await DatabaseServer.start(withArgs(SINGLE_MONGODB, '--auth'))
+    context.onTestFinished(() => server.end())
+    await commandMongodb(server.port, { createUser: 'root', pwd: 'secret', roles: ['root'] })
+    const url = `mongodb://root:secret@127.0.0.1:${server.port}/`
+    const message = await withLocks(url, async () => 'accepted').catch(String)
+    const defaultName = extract(message, /application's dbName, or (\w+) if it has none/)
+    const parameter = extract(message, /also needs (\S+)/)
+
+    for (const options of [{ dbName: 'shop' }, {}]) {
+      const client = new MongoClient(url, { authSource: 'admin', ...options })
+      context.onTestFinished(() => client.close())
+      const advisedUrl = `${url}${options.dbName ?? defaultName}?${parameter}`
+      const tryAcquire = () => withLocks(advisedUrl, (locks) => locks.tryAcquire('a'))
+      expect(await withLocks(client, (locks) => locks.run('a', tryAcquire))).toBeUndefined()
+      await expectLock(advisedUrl)
+    }
+  })
+
   test('a replica set without a majority is not told to initiate', async ({ onTestFinished }) => {
     const members = await Promise.all([1, 2].map(() => DatabaseServer.start(MONGODB_MEMBER)))
     onTestFinished(async () => void (await Promise.all(members.map((member) => member.end()))))

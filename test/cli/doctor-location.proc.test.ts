@@ -60,13 +60,13 @@ test.skipIf(DatabaseServer.isMissing(MARIADB))(
 )
 
 test.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB))(
-  'MongoDB: names the default database and the server of a URL, or of a client',
+  'MongoDB: names the database and the server of a URL, or of a client',
   async () => {
     const server = await DatabaseServer.start(SINGLE_MONGODB)
     onTestFinished(() => server.end())
     const url = `mongodb://127.0.0.1:${server.port}`
     const location = `the collection "holdfast" in the database "test" of 127.0.0.1:${server.port};`
-    await expectDoctorPrints(location, { HOLDFAST_URL: url })
+    await expectDoctorPrints(location, { HOLDFAST_URL: `${url}/test` })
     expect(await diagnose(connect(new MongoClient(url)))).toContain(location)
   },
 )

@@ -24,7 +24,9 @@ const ENTRY_POINTS = Object.entries<Pick<typeof etcd, 'connect'>>({
 })
 
 const getUrl = (kind: string): string =>
-  kind === 'file' ? 'file:' : `${kind}://me:SECRET@host${kind === 'mysql' ? '/locks' : ''}`
+  kind === 'file'
+    ? 'file:'
+    : `${kind}://me:SECRET@host${['mysql', 'mongodb'].includes(kind) ? '/locks' : ''}`
 
 afterEach(() => void vi.unstubAllEnvs())
 

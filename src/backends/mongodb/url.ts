@@ -45,6 +45,12 @@ export function normalizeMongoUrl(url: string): string {
   // The driver's error would quote the text, which may be the rest of a password.
   if (/(?:^|&)[^=&]+(?:&|$)/.test(query))
     throw invalid('a parameter has no value; in a value, write & as %26')
+  // The driver would use the database `test`, even if the application has chosen another in code.
+  // A database in the URL also replaces `admin` as the default `authSource`.
+  if (parts.path.length <= 1)
+    throw invalid(
+      "the database name is missing; write mongodb://host/DATABASE?options, with your application's dbName, or test if it has none. If the user was created in the database admin, the URL also needs authSource=admin",
+    )
   // `maxStalenessSeconds` applies to secondaries. The driver rejects it in combination with the
   // `primary` read preference, which locks use. It also rejects holdfast's own parameter.
   return url.replaceAll(/(?<=\?|\?.*&)(?:maxStalenessSeconds|lock[-_]?Collection)=[^&]*/gi, '')

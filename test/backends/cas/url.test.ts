@@ -59,7 +59,7 @@ test('a MongoDB URL with an unencoded password is rejected, and the error does n
       /^mongodb:\/\/…: .* write/,
     )
   const cosmos =
-    'mongodb://app:secret%3D%3D@app.mongo.cosmos.azure.com:10255/?ssl=true&appName=@app@'
+    'mongodb://app:secret%3D%3D@app.mongo.cosmos.azure.com:10255/shop?ssl=true&appName=@app@'
   expect(normalizeMongoUrl(cosmos)).toBe(cosmos)
 })
 
@@ -68,3 +68,8 @@ test('a MongoDB URL has the ports of its servers, or the path of a socket', () =
   for (const hosts of ['a:1,b', '[::1]:27017', '%2Ftmp%2Fmongodb-27017.sock'])
     expect(normalizeMongoUrl(`mongodb://${hosts}/shop`)).toBe(`mongodb://${hosts}/shop`)
 })
+
+test.each(['mongodb://host', 'mongodb://a,b/', 'mongodb+srv://host/?tlsCAFile=/etc/ca.pem'])(
+  '%s is rejected, because it names no database',
+  (url) => expect(() => normalizeMongoUrl(url)).toThrow('the database name is missing'),
+)
