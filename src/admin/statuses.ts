@@ -77,7 +77,7 @@ export const STATUSES: Readonly<Record<Status, StatusInfo>> = {
   'slow-holder': {
     label: 'Slow holder',
     severity: 'warning',
-    explanation: `${LONG_WAIT}, mostly behind the same holder. Check whether that holder's work hangs. If such holds are normal, set a longer wait.`,
+    explanation: `${LONG_WAIT}, mostly behind the same holder. Check whether that holder's work hangs.`,
   },
   overloaded: {
     label: 'Overloaded',

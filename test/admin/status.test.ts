@@ -104,6 +104,17 @@ test.for([
   expect(await readAfter(200)).toEqual({ a: 'slow-holder' })
 })
 
+test('the status of a caller that waits forever points to the holder, and not to its wait', async () => {
+  const { locks, time, listAfter } = setUp()
+  const holder = await locks.acquire('a', { maxHold: '1h' })
+  const waiting = locks.run('a', { wait: Infinity }, () => 'ran')
+  const text = formatAssessedLock(assessLocks(await listAfter(61_000))[0]!).replaceAll(/\s+/g, ' ')
+  expect(text).toContain("Check whether that holder's work hangs")
+  expect(text).not.toContain('longer wait')
+  await time.runUntilSettled(holder.release())
+  expect(await time.runUntilSettled(waiting)).toBe('ran')
+})
+
 const BOTH_CAUSES = /Either a holder is slow, or there are too many callers/
 
 test.for<[string, Status, { permits: number; callers: number; holdMs: number }, RegExp]>([

@@ -1,6 +1,7 @@
 /** Follows the advice of the Redis backend's messages. */
 import { describe, expect, test } from 'vitest'
 import { FakeClock } from '../harness/clocks/fake-clock.ts'
+import { startAlibabaProxy } from '../harness/proxies/alibaba-proxy.ts'
 import {
   ReplicaGroup,
   sendCommand,
@@ -34,6 +35,16 @@ describe.concurrent('settings', () => {
     const message = await readError(full.url, 'out of memory')
     await send(`CONFIG SET ${extract(message, /raise (\S+)/)} 1gb`, full)
     await expectLock(full.url)
+  })
+
+  test("the script check of Alibaba Cloud's proxy", async ({ onTestFinished }) => {
+    const shard = await RedisServer.start()
+    onTestFinished(() => shard.end())
+    const proxy = await startAlibabaProxy(shard.port)
+    onTestFinished(() => proxy.end())
+    const message = await readError(proxy.url, 'bad lua script')
+    proxy.parameters.set(extract(message, /instance parameter (\w+) to 0/), '0')
+    await expectLock(proxy.url)
   })
 
   test('doctor calls a full server unavailable, and not unsafe', async ({ onTestFinished }) => {

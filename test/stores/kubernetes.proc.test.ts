@@ -159,6 +159,30 @@ describe.skipIf(isMissing).concurrent('kubernetes', () => {
       },
     )
 
+    test.for([
+      ['get', /remove any resourceNames/],
+      ['delete', /without resourceNames/],
+    ] as const)(
+      'if resourceNames limit %s, the advice to remove them helps',
+      async ([verb, advice], context) => {
+        const account = await server.createAccount()
+        const roles = `/apis/rbac.authorization.k8s.io/v1/namespaces/${account.namespace}/roles`
+        const leases = { apiGroups: ['coordination.k8s.io'], resources: ['leases'] }
+        const rules = [
+          { ...leases, verbs: LEASE_VERBS.filter((each) => each !== verb) },
+          { ...leases, verbs: LEASE_VERBS, resourceNames: ['a'] },
+        ]
+        await server.admin('PATCH', `${roles}/${account.name}`, { rules })
+        await waitUntil(async () => !(await server.isAllowed(account, verb)))
+        const locks = open(context, loadConfig(account))
+        const diagnoseUnderLock = () =>
+          locks.run('a', async () => JSON.stringify(await locks.admin.diagnose()))
+        expect(await diagnoseUnderLock().catch(String)).toMatch(advice)
+        await grantAllVerbs(account, verb)
+        expect(await diagnoseUnderLock()).not.toMatch(advice)
+      },
+    )
+
     test('a request without credentials is denied, and no Role is blamed', async (context) => {
       const config = loadConfig(shared)
       config.users = [{ name: 'test' }]

@@ -211,7 +211,7 @@ function toConnectionError(verb: string, server: string, cause: NodeJS.ErrnoExce
 
 /** Classifies the failure of a request with the RBAC verb `verb`. A 403 has several causes. */
 function toBackendError(verb: string, error: Error): BackendError {
-  const addVerb = `add the verb "${verb}" to its Role, which needs get, create, update, list, watch and delete on leases. If it has none, apply the Role and RoleBinding in docs/backends/kubernetes.md`
+  const addVerb = `add the verb "${verb}" to its Role, which needs get, create, update, list, watch and delete on leases, and remove any resourceNames from that rule. If the account has no Role, apply the Role and RoleBinding in docs/backends/kubernetes.md`
   if (METHODS[verb] && error.cause instanceof NoReplyError)
     return classifyError('kubernetes', error, [[/^/, 'UNAVAILABLE', SLOW_WRITE_ADVICE]])
   return classifyError('kubernetes', error, [

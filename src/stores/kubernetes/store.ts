@@ -96,7 +96,7 @@ export function createKubernetesStore(target: KubernetesTarget): Store {
     const message = `locks are stored under the namespace "${namespace}" of ${server}; clients in another namespace are not excluded`
     const diagnostics: Diagnostic[] = [{ severity: 'ok', check: 'namespace', message }]
     for (const [verb, effect] of Object.entries(OPTIONAL_VERBS)) {
-      const message = `this account may not ${verb} Leases, so ${effect}; add the verb "${verb}" to its Role`
+      const message = `this account may not ${verb} Leases, so ${effect}; add the verb "${verb}" to its Role, without resourceNames`
       if (await isDenied(api, namespace, verb))
         diagnostics.push({ severity: 'warning', check: verb, message })
     }
