@@ -8,7 +8,8 @@ import { quoteForShell, stripControlChars } from '../util/format.ts'
 
 /**
  * Formats a shell command that frees a lock. A holder that is still renewing gets a release
- * request, so that it can finish its work. Any other holder is force-released.
+ * request, so that it can finish its work. Any other holder is force-released. A waiter is removed
+ * only if it still waits, because it may hold the lock by the time an operator runs the command.
  *
  * @param url - The server's URL without its password, so that the command reaches the same server.
  * @param mustForce - Whether a request is useless, as for a waiter, or a holder that has ignored one.
@@ -25,10 +26,11 @@ export function formatReleaseCommand(
   // A lock, a semaphore and an election may share a name. The CLI tries the lock first, so only the
   // other two need `--kind`.
   const kindFlag = kind === 'lock' ? '' : ` --kind ${kind}`
+  const waiterFlag = holder.heldMs === undefined ? ' --if-waiting' : ''
   const actionFlags =
     canReceiveReleaseRequest(holder) && !mustForce
       ? ` --request${kindFlag}`
-      : ` --force --fencing-token ${holder.fencingToken}`
+      : ` --force --fencing-token ${holder.fencingToken}${waiterFlag}`
   const options = `${actionFlags}${url === undefined ? '' : ` --url ${quoteForShell(url)}`}`
   // A name that looks like an option must come last, after `--`.
   return name.startsWith('-')

@@ -80,6 +80,34 @@ test('ls and show report a deadlock, also through a lock that they do not print'
   await runs
 })
 
+test('the commands for both locks of a deadlock remove one waiter, and no holder', async () => {
+  const { url } = closeAfterTest(await RedisServer.start())
+  const locks = closeAfterTest(connect(url, { ttl: '10m', wait: '10m' }))
+  const commands: string[][] = []
+  const nest = <T>(outer: string, inner: string, work: () => T) =>
+    locks.run(outer, async () => {
+      await until(async () => (await locks.admin.inspect(inner)) !== undefined, 'the other hold')
+      return locks.run(inner, work)
+    })
+  const outcomes = Promise.allSettled([
+    nest('b', 'a', () => {}),
+    // The second command runs while its waiter holds the lock.
+    nest('a', 'b', () => new CliProcess(commands[1]!).ended),
+  ])
+  const readStatus = async () => assessLocks(await Array.fromAsync(locks.admin.list()))[0]?.status
+  await until(async () => (await readStatus()) === 'deadlock', 'the deadlock')
+  for (const name of ['a', 'b']) {
+    const { stdout } = await new CliProcess(['show', name, '--url', url]).ended
+    commands.push(/holdfast (release .*)/.exec(stdout)![1]!.split(' '))
+  }
+  expect(await new CliProcess(commands[0]!).ended).toMatchObject({ code: 0 })
+  expect(await outcomes).toMatchObject([
+    { reason: { code: 'FORCE_RELEASED' } },
+    { value: { code: 75, stderr: expect.stringMatching(/nothing was changed; let it finish\n$/) } },
+  ])
+  expect(await locks.run('b', () => 'ran')).toBe('ran')
+})
+
 test('show marks the one waiter in 100 that forms a deadlock, and its command ends it', async () => {
   const { url } = closeAfterTest(await RedisServer.start())
   const { fencingToken, outcomes } = await createCrowdedDeadlock(url)
@@ -90,7 +118,7 @@ test('show marks the one waiter in 100 that forms a deadlock, and its command en
   const { stdout } = await new CliProcess(['show', 'a', '--url', url]).ended
   expect(stdout.match(/\d+\w\w DEADLOCK/g)).toEqual(['76th DEADLOCK'])
   expect(stdout).not.toContain('--request')
-  const command = `release a --force --fencing-token ${fencingToken}`
+  const command = `release a --force --fencing-token ${fencingToken} --if-waiting`
   expect(stdout.match(/release a .*(?= --url)/g)).toEqual([command])
   await new CliProcess([...command.split(' '), '--url', url]).ended
   expect(await outcomes).toMatchObject([
