@@ -182,6 +182,23 @@ test.for([1, 3])('a job that crashes its process starts %i times', async (attemp
   expect([lastFailure?.attempt, lastFailure?.error, isFailing]).toEqual([attempts, undefined, true])
 })
 
+test.for<[string, ReplicaOptions, string[]]>([
+  ['runs once', {}, ['01 15:00']],
+  ['that crashes uses only its attempts', { work: hang, start: { attempts: 1 } }, ['01 15:00']],
+  ['waits if startWithin has passed', { start: { startWithin: '1h' } }, []],
+])('with immediately, a new job %s, despite restarts', async ([, options, expected]) => {
+  const { deployThree, until, starts } = await createCluster()
+  const restart = () => deployThree({ ...options, start: { ...options.start, immediately: true } })
+  for (const clock of ['16:00', '17:00', '18:00']) {
+    const replicas = restart()
+    await until(1, clock)
+    kill(replicas)
+  }
+  restart()
+  await until(2, '03:00')
+  expect(starts).toEqual([...expected, '02 02:30'])
+})
+
 test('a crash is visible although no replica is left to record it', async () => {
   const { deploy, until, inspect } = await createCluster()
   const { runtime } = deploy({ work: hang })
@@ -570,6 +587,7 @@ test.for<[options: unknown, message: string]>([
   [{ attempts: 0 }, 'attempts is 0'],
   [{ attempts: '3' }, 'pass an integer'],
   [{ backoff: 'soon' }, 'backoff'],
+  [{ immediately: 'yes' }, 'immediately'],
   [{ startWithin: 0 }, 'startWithin is 0'],
   [{ onError: 'log' }, 'onError needs a function'],
   [{ retries: 3 }, "unknown option 'retries'"],
