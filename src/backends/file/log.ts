@@ -115,6 +115,19 @@ export interface LogEvents {
   onSegmentsSkipped(): void
 }
 
+/**
+ * Refuses a segment whose leases were last written before this boot began, by the wall clock. A
+ * suspend or a step of that clock looks the same, so the caller must check for live processes.
+ */
+export class UnconfirmedRebootError extends BackendError {
+  readonly segmentNumber: number
+
+  constructor({ code, message }: BackendError, segmentNumber: number) {
+    super(code, message)
+    this.segmentNumber = segmentNumber
+  }
+}
+
 export class Log {
   readonly #directory: string
   readonly #fileModes: FileModes
@@ -129,8 +142,8 @@ export class Log {
   #pathCheckedAt = 0
 
   /**
-   * @param abandonedSegment - The number of a sealed segment that no process uses. If its format is
-   *   incompatible, a new log starts after it.
+   * @param abandonedSegment - The number of a segment that no process uses. It is replaced if its
+   *   format is incompatible, or if it predates this boot.
    */
   constructor(
     directory: string,
@@ -374,7 +387,10 @@ export class Log {
     segment.preambleLength = forEachLine(bytes, (line) => lines.push(line) < 2)
     segment.offset = segment.preambleLength
     bytes.copy(segment.lastReadBytes, 0, Math.max(0, segment.preambleLength - TAIL_BYTES))
-    const header = parseChecksummedJsonLine(lines[0]) as SegmentHeader | undefined
+    const isBlank = isBlankSegment(bytes)
+    const header = isBlank
+      ? undefined
+      : (parseChecksummedJsonLine(lines[0]) as SegmentHeader | undefined)
     const state = parseChecksummedJsonLine(lines[1]) as ReplicaState | undefined
     const { boot, namespace } = this.#clock.identity
     if (header && header.format !== LOG_FORMAT_VERSION) {
@@ -384,10 +400,11 @@ export class Log {
       this.#createSegment(segment.number + 1, this.#createInitialState())
       return undefined
     }
-    if (!header || !state) {
+    // If the state was lost, the seal of another starting process may be in its place.
+    if (!header || !state?.table) {
       // A system crash can leave the last segment empty or incomplete. Other damage is not
       // repaired.
-      const isCrashDamage = header ? header.boot !== boot : bytes.every((byte) => byte === 0)
+      const isCrashDamage = header ? header.boot !== boot : isBlank
       if (!isCrashDamage) {
         throw this.#closeSegmentWithError(
           segment,
@@ -448,11 +465,15 @@ export class Log {
     const elapsedMs = Math.max(0, now.wallMs - last.now.wallMs)
     const estimatedNow = { monotonicMs: last.now.monotonicMs + elapsedMs, wallMs: now.wallMs }
     if (!last.pruneAndCheckInUse(isOurNamespace ? now : estimatedNow)) return last.now
-    throw this.#closeSegmentWithError(
+    // After a short boot, the new uptime may already exceed the old one.
+    const predatesBoot = isOurNamespace && elapsedMs > now.monotonicMs
+    if (predatesBoot && segment.number === this.#abandonedSegmentNumber) return last.now
+    const refusal = this.#closeSegmentWithError(
       segment,
       'INVALID_CONFIG',
       'is in use by processes with a different boot id, probably in a container; use a separate directory for each',
     )
+    throw predatesBoot ? new UnconfirmedRebootError(refusal, segment.number) : refusal
   }
 
   /**
@@ -622,6 +643,18 @@ export function sealNewestSegment(directory: string, instance: string, wallMs: n
     closeSync(fd)
   }
   return number
+}
+
+/**
+ * Whether a segment is empty or zeroed, apart from the seals of processes that are replacing it. A
+ * last line without its newline may be a seal that is still being written.
+ */
+function isBlankSegment(bytes: Buffer): boolean {
+  const lines = bytes
+    .toString('latin1')
+    .replace(/\n\[.*$/, '')
+    .split('\n')
+  return lines.every((line) => line.replaceAll('\0', '') === '' || line.includes('[{"op":"seal"}]'))
 }
 
 function isRetainingRelease(op: LogOp): boolean {

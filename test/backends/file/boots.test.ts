@@ -1,10 +1,11 @@
 /** A store after a reboot, with another clock, or in another time namespace. */
-import { rmSync, statSync, truncateSync } from 'node:fs'
+import { appendFileSync, readFileSync, rmSync, statSync, truncateSync } from 'node:fs'
 import { Server } from 'node:net'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { FileClock } from '../../../src/backends/file/clock.ts'
 import type { FileOptions } from '../../../src/backends/file/index.ts'
 import { connect } from '../../../src/entries/connect.ts'
+import { Peers } from '../../../src/backends/file/peers.ts'
 import { NO_BOOT_ID } from '../../../src/backends/shared/platform.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { bindCommands } from '../../harness/helpers/commands.ts'
@@ -15,6 +16,7 @@ import {
   acquireHeld,
   isFree,
   newestSegment,
+  seal,
   zeroFrom,
   createTestStore,
 } from './helpers/test-store.ts'
@@ -91,6 +93,36 @@ describe('after a reboot', () => {
     },
   )
 
+  describe.each(damages.slice(2, 4))('a segment that is %s', (_, damage) => {
+    test.each([
+      [1, ''],
+      [2, ''],
+      [0, '\n["starter",10'],
+    ])('is replaced although other starters have added %i seals and %j', async (count, part) => {
+      const { clock, open, directory } = createTestStore()
+      const oldHolder = await acquireHeld(open())
+      clock.reboot()
+      damage(newestSegment(directory))
+      for (let index = 0; index < count; index += 1) seal(directory)
+      appendFileSync(newestSegment(directory), part)
+      expect((await acquireHeld(open())).fencingToken).toBeGreaterThan(oldHolder.fencingToken)
+      expect(await isFree(open())).toBe(false)
+    })
+  })
+
+  test("another starter's seal is not taken for the lost state of a segment", async () => {
+    const { clock, open, directory } = createTestStore()
+    await acquireHeld(open())
+    clock.reboot()
+    const path = newestSegment(directory)
+    truncateSync(path, readFileSync(path).indexOf('\n', 1) + 1)
+    seal(directory)
+    const identity = { ...clock.identity, boot: NO_BOOT_ID }
+    await acquireHeld(open({ clock: { now: () => clock.now(), identity } }))
+    expect(newestSegment(directory)).not.toBe(path)
+    expect(await isFree(open())).toBe(false)
+  })
+
   test('fencing tokens increase over many reboots that each set the clock back', async () => {
     const { clock, open, directory } = createTestStore()
     let lastToken = 0
@@ -101,6 +133,46 @@ describe('after a reboot', () => {
       clock.reboot(-86_400_000)
       truncateSync(newestSegment(directory), 0)
     }
+  })
+})
+
+describe('after a boot that was shorter than the current one', () => {
+  async function createRebootedStore() {
+    const store = createTestStore()
+    const { clock, open } = store
+    clock.reboot()
+    const oldClock = { now: () => clock.now(), identity: clock.identity }
+    const previousBoot = open()
+    const oldHolder = await acquireHeld(previousBoot)
+    await previousBoot.close()
+    clock.reboot(60_000)
+    clock.advance(1000)
+    return { ...store, oldClock, oldHolder }
+  }
+
+  test('exactly one of several concurrent starters gets the lock', async () => {
+    const { open } = await createRebootedStore()
+    const results = await Promise.all(
+      [open(), open(), open()].map((backend) => bindCommands(backend).acquire(createRequest())),
+    )
+    expect(results.map(({ status }) => status).sort()).toEqual(['held', 'rejected', 'rejected'])
+  })
+
+  test('the store is diagnosed as usable, and fencing tokens increase', async () => {
+    const { open, oldHolder } = await createRebootedStore()
+    await expect(open().diagnose?.()).resolves.toHaveLength(2)
+    expect((await acquireHeld(open())).fencingToken).toBeGreaterThan(oldHolder.fencingToken)
+  })
+
+  test('a container that takes a lock right after the check for live processes keeps it', async () => {
+    const { open, oldClock } = await createRebootedStore()
+    const listPids = vi.spyOn(Peers.prototype, 'listPids').mockImplementationOnce(async () => {
+      await acquireHeld(open({ clock: oldClock }), { name: 'b' })
+      return []
+    })
+    onTestFinished(() => listPids.mockRestore())
+    await expect(isFree(open())).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
+    expect(listPids).toHaveBeenCalledOnce()
   })
 })
 
@@ -182,6 +254,19 @@ test.each([FOREIGN_CLOCKS[0]!, FOREIGN_CLOCKS[2]!])(
     expect((await bindCommands(foreign).acquire(createRequest({ name: 'b' }))).status).toBe('held')
   },
 )
+
+test('a suspend that is longer than the uptime does not let a container evict a live holder', async () => {
+  const { clock, open, directory } = createTestStore()
+  const backend = open()
+  const holder = await acquireHeld(backend)
+  clock.shiftWallClock(16 * HOUR_MS)
+  const [, message, createForeignClock] = FOREIGN_CLOCKS[0]!
+  const inContainer = { clock: createForeignClock(clock) }
+  await expect(isFree(open(inContainer))).rejects.toThrow(message)
+  expect((await bindCommands(backend).renew(holder, TTL_MS)).status).toBe('held')
+  // The error advises a separate directory.
+  await acquireHeld(open({ ...inContainer, directory: `${directory}-2` }))
+})
 
 test('a process in a sandbox, which hides the boot id, shares the store with those outside', async () => {
   const { clock, open } = createTestStore()
