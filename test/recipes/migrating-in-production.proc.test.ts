@@ -1,7 +1,7 @@
 /** Runs the examples of the migration guide with the production guide's client, under load and faults. */
 import { once } from 'node:events'
-import { mkdirSync, realpathSync, symlinkSync, writeFileSync } from 'node:fs'
-import { basename, join, relative } from 'node:path'
+import { lstatSync, mkdirSync, realpathSync, symlinkSync, writeFileSync } from 'node:fs'
+import { basename, dirname, join, relative } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { beforeEach, describe, expect, test } from 'vitest'
 import { connect as connectTo } from '../../src/index.ts'
@@ -65,6 +65,7 @@ describe('from SET NX', () => {
 
 describe('from proper-lockfile', () => {
   const mountAt = (path: string): string => find("connect('file:").replaceAll('/data', path)
+  const imports = { lstatSync, realpathSync, basename, dirname, join, relative }
   let volume: string
   beforeEach(() => {
     volume = join(new Host('storage').home, 'volume')
@@ -77,13 +78,40 @@ describe('from proper-lockfile', () => {
     outcomes,
     async start({ connect, work }) {
       const save = (path: string) => work(basename(path))
-      const scope = { connect, realpathSync, relative, save }
+      const scope = { ...imports, connect, save }
       const { saveFile } = await runModule<'saveFile'>(mountAt(volume), scope)
       return (id) => {
         writeFileSync(join(volume, id), '')
         return saveFile(join(volume, id))
       }
     },
+  })
+
+  /** Returns a `saveFile` that creates the file, and resolves to the names of the held locks. */
+  async function loadSaveFile() {
+    const locks = closeAfterTest(connectTo(`file:${volume}/.locks`))
+    async function save(path: string): Promise<string[]> {
+      mkdirSync(dirname(path), { recursive: true })
+      writeFileSync(path, '{}')
+      const names: string[] = []
+      for await (const { name } of locks.admin.list()) names.push(name)
+      return names
+    }
+    const scope = { ...imports, connect: () => locks, save }
+    return (await runModule<'saveFile'>(mountAt(volume), scope)).saveFile
+  }
+
+  test('a file has the same lock before and after it exists, even through a symlink', async () => {
+    const saveFile = await loadSaveFile()
+    symlinkSync(volume, join(volume, 'link'))
+    expect(await saveFile(join(volume, 'link/2027/new.json'))).toEqual(['2027/new.json'])
+    expect(await saveFile(join(volume, '2027/new.json'))).toEqual(['2027/new.json'])
+  })
+
+  test("a dangling symlink is refused, because its name would not lock the link's target", async () => {
+    const saveFile = await loadSaveFile()
+    symlinkSync('new.json', join(volume, 'link.json'))
+    await expect(saveFile(join(volume, 'link.json'))).rejects.toMatchObject({ code: 'ENOENT' })
   })
 
   test('containers that share only the volume exclude each other, even through a symlink', async () => {

@@ -125,6 +125,7 @@ test.each([
   const { time, start, tryToEnter } = createWorld()
   void start(code, {
     withAdvisoryLock: (_id: number, callback: () => unknown) => callback(),
+    lstatSync: () => ({}),
     realpathSync: String,
     relative: () => NAME,
   })
