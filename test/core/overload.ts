@@ -24,6 +24,8 @@ export type LockCall = (
 export interface OverloadResult {
   /** The served calls, as a share of those that the lock serves if no caller gives up. */
   readonly goodputShare: number
+  /** The served calls of each replica. */
+  readonly servedCounts: readonly number[]
   /** The calls that were served after a later call of their replica had already finished. */
   readonly overtakenCount: number
   /** How long each of the failed calls took. */
@@ -36,13 +38,16 @@ interface Load {
   readonly timesCapacity: number
   readonly givesUpBy: 'wait' | 'signal'
   readonly options?: AcquireOptions
+  /** The replicas that get the calls, in turns. One that is listed twice gets twice the calls. */
+  readonly turns?: readonly number[]
 }
 
 export async function overload(call: LockCall, load: Load): Promise<OverloadResult> {
   const callsPerMs = await measureCapacity(call)
   const { time, runtime, replicas, work, commands } = createReplicas()
   const lastFinished = replicas.map(() => -1)
-  let servedCount = 0
+  const servedCounts = replicas.map(() => 0)
+  const turns = load.turns ?? [...replicas.keys()]
   let overtakenCount = 0
   const failedAfterMs: number[] = []
   const createDeadline = (): AcquireOptions => {
@@ -54,9 +59,9 @@ export async function overload(call: LockCall, load: Load): Promise<OverloadResu
   const arrive = (index: number): void => {
     const startedAt = runtime.monotonicMs()
     // Calls are spread in turns, as by a load balancer. Random spreading would act like jitter.
-    const replica = index % REPLICA_COUNT
+    const replica = turns[index % turns.length]!
     const serve = async (): Promise<void> => {
-      servedCount += 1
+      servedCounts[replica]! += 1
       if (lastFinished[replica]! > index) overtakenCount += 1
       await work()
       lastFinished[replica] = index
@@ -71,12 +76,13 @@ export async function overload(call: LockCall, load: Load): Promise<OverloadResu
   }
   arrive(0)
   await time.advance(WARM_UP_MS)
-  servedCount = 0
+  servedCounts.fill(0)
   commands.length = 0
   await time.advance(MEASURED_MS)
   const inspectCount = commands.filter(({ op }) => op === 'inspect').length
   return {
-    goodputShare: servedCount / MEASURED_MS / callsPerMs,
+    goodputShare: servedCounts.reduce((sum, count) => sum + count) / MEASURED_MS / callsPerMs,
+    servedCounts,
     overtakenCount,
     failedAfterMs,
     inspectsPerSecond: (1000 * inspectCount) / MEASURED_MS / REPLICA_COUNT,

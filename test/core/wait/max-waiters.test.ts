@@ -1,5 +1,5 @@
 /** `maxWaiters` refuses a call at once if too many of its client's calls wait for the name. */
-import { expect, test } from 'vitest'
+import { describe, expect, test } from 'vitest'
 import { BackendError } from '../../../src/errors.ts'
 import type { Locks } from '../../../src/locks.ts'
 import { interceptCommands } from '../../harness/helpers/commands.ts'
@@ -171,4 +171,27 @@ test('the limit keeps an overloaded lock working for callers that give up by a s
   })
   expect(result.goodputShare).toBeGreaterThanOrEqual(0.95)
   expect(Math.max(...result.failedAfterMs)).toBe(0)
+})
+
+describe.each(['wait', 'signal'] as const)('callers give up by %s under overload', (givesUpBy) => {
+  /** Returns each replica's share of the served calls. The first one gets twice the calls. */
+  async function measureShares(maxWaiters: number): Promise<number[]> {
+    const { servedCounts } = await overload((locks, options, fn) => locks.run('a', options, fn), {
+      timesCapacity: 6,
+      givesUpBy,
+      options: { maxWaiters },
+      turns: [0, 1, 0, 2],
+    })
+    const totalCount = servedCounts.reduce((sum, count) => sum + count)
+    return servedCounts.map((count) => count / totalCount)
+  }
+
+  test('without a limit, the busiest replica starves, as the guarantees warn', async () => {
+    const [busiest] = await measureShares(Infinity)
+    expect(busiest).toBeLessThan(0.05)
+  })
+
+  test.each([8, 32])('with a limit of %i, no replica starves', async (maxWaiters) => {
+    expect(Math.min(...(await measureShares(maxWaiters)))).toBeGreaterThan(0.2)
+  })
 })
