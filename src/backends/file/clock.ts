@@ -4,6 +4,7 @@
  * CLOCK_MONOTONIC has the same value in every process, but it restarts at each boot, and a Linux
  * time namespace offsets it. A store therefore records which clock its timestamps came from.
  */
+import { uptime } from 'node:os'
 import { BackendError } from '../../errors.ts'
 import { readBootId, readTimeNamespace } from '../shared/platform.ts'
 import type { ClockReading } from '../engine/lock-table.ts'
@@ -19,6 +20,8 @@ export interface ClockIdentity {
 
 export interface FileClock {
   now(): ClockReading
+  /** The time since the boot. Unlike the monotonic clock, it includes suspends. */
+  readUptimeMs?(): number
   readonly identity: ClockIdentity
 }
 
@@ -41,6 +44,7 @@ export function createMachineClock(): FileClock {
       const monotonicMs = readMachineClockMs()
       return { monotonicMs, wallMs: wallClock.calibrateAndReadMs(monotonicMs, readWallMs()) }
     },
+    readUptimeMs: () => uptime() * 1000,
     get identity() {
       identity ??= { boot: readBootId(), namespace: readTimeNamespace() }
       return identity

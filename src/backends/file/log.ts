@@ -117,7 +117,7 @@ export interface LogEvents {
 
 /**
  * Refuses a segment whose leases were last written before this boot began, by the wall clock. A
- * suspend or a step of that clock looks the same, so the caller must check for live processes.
+ * step of that clock looks the same, so the caller must check for live processes.
  */
 export class UnconfirmedRebootError extends BackendError {
   readonly segmentNumber: number
@@ -466,7 +466,8 @@ export class Log {
     const estimatedNow = { monotonicMs: last.now.monotonicMs + elapsedMs, wallMs: now.wallMs }
     if (!last.pruneAndCheckInUse(isOurNamespace ? now : estimatedNow)) return last.now
     // After a short boot, the new uptime may already exceed the old one.
-    const predatesBoot = isOurNamespace && elapsedMs > now.monotonicMs
+    const uptimeMs = Math.max(now.monotonicMs, this.#clock.readUptimeMs?.() ?? 0)
+    const predatesBoot = isOurNamespace && elapsedMs > uptimeMs
     if (predatesBoot && segment.number === this.#abandonedSegmentNumber) return last.now
     const refusal = this.#closeSegmentWithError(
       segment,

@@ -158,6 +158,13 @@ describe('after a boot that was shorter than the current one', () => {
     expect(results.map(({ status }) => status).sort()).toEqual(['held', 'rejected', 'rejected'])
   })
 
+  test('a suspend is not taken for that reboot, even if the holder has lost its socket', async () => {
+    const { clock, open } = await createRebootedStore()
+    const { identity } = clock
+    const resumed = { now: () => clock.now(), identity, readUptimeMs: () => 16 * HOUR_MS }
+    await expect(isFree(open({ clock: resumed }))).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
+  })
+
   test('the store is diagnosed as usable, and fencing tokens increase', async () => {
     const { open, oldHolder } = await createRebootedStore()
     await expect(open().diagnose?.()).resolves.toHaveLength(2)
