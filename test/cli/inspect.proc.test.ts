@@ -106,6 +106,11 @@ test('the commands for both locks of a deadlock remove one waiter, and no holder
     { value: { code: 75, stderr: expect.stringMatching(/nothing was changed; let it finish\n$/) } },
   ])
   expect(await locks.run('b', () => 'ran')).toBe('ran')
+  // A repeated command must not suggest the removal of a later holder.
+  expect(await locks.run('a', () => new CliProcess(commands[0]!).ended)).toMatchObject({
+    code: 75,
+    stderr: expect.stringMatching(/nothing was changed\n$/),
+  })
 })
 
 test('show marks the one waiter in 100 that forms a deadlock, and its command ends it', async () => {
