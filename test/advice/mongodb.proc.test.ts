@@ -38,7 +38,7 @@ describe.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB)).concurrent('mongodb', 
     await commandMongodb(server.port, { createUser: 'root', pwd: 'secret', roles: ['root'] })
     const url = `mongodb://root:secret@127.0.0.1:${server.port}/`
     const message = await withLocks(url, async () => 'accepted').catch(String)
-    const defaultName = extract(message, /application's dbName, or (\w+) if it has none/)
+    const defaultName = extract(message, /application's dbName, or the name '(\w+)' if it has none/)
     const parameter = extract(message, /also needs (\S+)/)
 
     for (const options of [{ dbName: 'shop' }, {}]) {

@@ -47,9 +47,9 @@ export function normalizeMongoUrl(url: string): string {
     throw invalid('a parameter has no value; in a value, write & as %26')
   // The driver would use the database `test`, even if the application has chosen another in code.
   // A database in the URL also replaces `admin` as the default `authSource`.
-  if (parts.path.length <= 1)
+  if (/^[\s./]*$/.test(parts.path))
     throw invalid(
-      "the database name is missing; write mongodb://host/DATABASE?options, with your application's dbName, or test if it has none. If the user was created in the database admin, the URL also needs authSource=admin",
+      "the database name is missing; write mongodb://host/DATABASE?options, with your application's dbName, or the name 'test' if it has none. If the user was created in the database admin, the URL also needs authSource=admin",
     )
   // `maxStalenessSeconds` applies to secondaries. The driver rejects it in combination with the
   // `primary` read preference, which locks use. It also rejects holdfast's own parameter.
