@@ -8,7 +8,7 @@ import { sqlGuard } from '../../src/fencing/index.ts'
 import { readSection } from '../../tools/docs/pages.ts'
 import { DatabaseServer, MARIADB } from '../harness/servers/database.ts'
 import type { Register, AccessResult } from './helpers/guard-suite.ts'
-import { testGuard } from './helpers/guard-suite.ts'
+import { testGuard, testSeveralNames } from './helpers/guard-suite.ts'
 import { testPruning } from './helpers/pruning.ts'
 
 const guard = sqlGuard('mysql')
@@ -63,6 +63,10 @@ describe.skipIf(DatabaseServer.isMissing(MARIADB))('MariaDB', () => {
     const sql = 'SELECT version, accesses AS `order` FROM cell WHERE name = ? FOR UPDATE'
     return (await connection.query<(AccessResult & RowDataPacket)[]>(sql, [name]))[0][0]!
   }
+
+  testSeveralNames((lease) =>
+    transaction((connection) => guard.check(lease, queryWith(connection))),
+  )
 
   testGuard(
     async (name): Promise<Register> => {

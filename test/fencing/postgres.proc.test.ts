@@ -8,7 +8,7 @@ import { sqlGuard } from '../../src/fencing/index.ts'
 import { DatabaseServer, POSTGRES } from '../harness/servers/database.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import type { Register, AccessResult } from './helpers/guard-suite.ts'
-import { testGuard } from './helpers/guard-suite.ts'
+import { testGuard, testSeveralNames } from './helpers/guard-suite.ts'
 import { readPruneStatement, testPruning } from './helpers/pruning.ts'
 
 const guard = sqlGuard('postgres')
@@ -64,6 +64,8 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('PostgreSQL', () => {
       'UPDATE cell SET accesses = accesses + 1 WHERE name = $1 RETURNING version, accesses AS "order"'
     return (await client.query<AccessResult>(sql, [name])).rows[0]!
   }
+
+  testSeveralNames((lease) => transaction((client) => guard.check(lease, queryWith(client))))
 
   describe.each(['READ COMMITTED', 'SERIALIZABLE'])('%s', (isolation) => {
     testGuard(

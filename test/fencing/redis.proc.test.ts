@@ -13,7 +13,7 @@ import { ClusterGroup } from '../harness/servers/redis-groups.ts'
 import { readPage } from '../../tools/docs/pages.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
 import type { Register, AccessResult } from './helpers/guard-suite.ts'
-import { testGuard } from './helpers/guard-suite.ts'
+import { testGuard, testSeveralNames } from './helpers/guard-suite.ts'
 
 const server = closeAfterFile(await RedisServer.start())
 const cluster = closeAfterFile(await ClusterGroup.start())
@@ -56,6 +56,13 @@ describe.each(clients)('%s', (title, open) => {
   })
 
   testGuard(async (name) => createRedisRegister(guard, `{${name}}:${suffix}`), { runs: 15 })
+
+  testSeveralNames(async (lease) => {
+    const echo = guard.script(`return #KEYS .. ':' .. table.concat(ARGV, ',')`)
+    const args = lease.names.slice(1)
+    const keys = args.map((name) => lease.prefix + name)
+    expect(await echo(lease, { keys, args })).toBe(`${keys.length}:${args.join()}`)
+  })
 
   test.each(['a', 'b'])(
     'a lease on several names writes no token and no data if %s is stale',
@@ -339,4 +346,16 @@ test('invalid arguments are rejected with advice, and nothing is sent', async ()
   ]
   for (const [promise, message] of invalidCalls) await expect(promise).rejects.toThrow(message)
   expect(await admin.exists('holdfast:fencing:{args}')).toBe(0)
+})
+
+describe('with a different tokenTtl for each access', () => {
+  let accessCount = 0
+  testSeveralNames(async (lease) => {
+    const hours = (accessCount += 1) % 4
+    await redisGuard(admin, { tokenTtl: hours * 3_600_000 || undefined }).check(lease)
+    for (const name of lease.names) {
+      const ttlSeconds = await admin.ttl(`holdfast:fencing::${lease.prefix}${name}`)
+      expect(ttlSeconds === -1 ? 0 : Math.ceil(ttlSeconds / 3600)).toBe(hours)
+    }
+  })
 })

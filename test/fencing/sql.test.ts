@@ -6,7 +6,7 @@ import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import type { Register } from './helpers/guard-suite.ts'
-import { testGuard } from './helpers/guard-suite.ts'
+import { testGuard, testSeveralNames } from './helpers/guard-suite.ts'
 import { testPruning } from './helpers/pruning.ts'
 import { DAILY } from '../harness/helpers/jobs.ts'
 
@@ -18,6 +18,20 @@ describe('SQLite', () => {
   const database = new DatabaseSync(':memory:')
   database.exec(guard.schema)
   testPruning('sqlite', async (sql, params) => database.prepare(sql).all(...params))
+
+  testSeveralNames(
+    async (lease) => {
+      database.exec('BEGIN IMMEDIATE')
+      try {
+        guard.check(lease, (sql, params) => database.prepare(sql).all(...params))
+        database.exec('COMMIT')
+      } catch (error) {
+        database.exec('ROLLBACK')
+        throw error
+      }
+    },
+    { runs: 50 },
+  )
 })
 
 function createSqliteRegister(database: DatabaseSync, name: string): Register {

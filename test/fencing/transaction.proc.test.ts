@@ -24,7 +24,7 @@ import pg from 'pg'
 import postgres from 'postgres'
 import type { EntityManager, EntitySubscriberInterface } from 'typeorm'
 import { DataSource, EntitySchema } from 'typeorm'
-import { afterAll, beforeEach, describe, expect, expectTypeOf } from 'vitest'
+import { afterAll, beforeAll, beforeEach, describe, expect, expectTypeOf } from 'vitest'
 import { onTestFinished, test, vi } from 'vitest'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import type { Holder, TransactionGuard } from '../../src/fencing/index.ts'
@@ -36,6 +36,7 @@ import type { PrismaClient } from './helpers/clients.ts'
 import { openMikroOrm, readDocumentedAdapter } from './helpers/clients.ts'
 import { openPrisma, removePrismaClients } from './helpers/clients.ts'
 import { TestDatabase } from './helpers/database.ts'
+import { testSeveralNames } from './helpers/guard-suite.ts'
 
 /** The part of the generated client that these tests use. */
 interface Prisma extends PrismaClient {
@@ -72,6 +73,30 @@ for (const dialect of ['postgres', 'mysql'] as const)
     const createGuard = isPostgres ? postgresGuard : mysqlGuard
     const db = new TestDatabase(dialect)
     const { getUrl, readRows, readWrites } = db
+
+    describe('on a pool, with a function that sometimes throws', () => {
+      let guard: TransactionGuard<unknown>
+      let callCount = 0
+      beforeAll(() => {
+        const pool = isPostgres ? new pg.Pool({ connectionString: getUrl() }) : createPool(getUrl())
+        guard = createGuard<unknown>(pool, { idleTimeout: '5m' })
+        return () => pool.end()
+      })
+
+      // The tokens are stored even if the function throws.
+      testSeveralNames(async (lease) => {
+        const failure = new Error('not found')
+        const work = vi.fn<() => unknown>(
+          () => (callCount += 1) % 3 === 0 && Promise.reject(failure),
+        )
+        await guard.transaction(lease, work).catch((error: unknown) => {
+          if (error === failure) return
+          expect(work).not.toHaveBeenCalled()
+          throw error
+        })
+        expect(work).toHaveBeenCalledOnce()
+      })
+    })
 
     /** Serves `withdraw` over HTTP, and checks that concurrent requests lose no update. */
     async function expectService<Tx>(

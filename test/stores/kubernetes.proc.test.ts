@@ -16,6 +16,8 @@ import type * as Client from '@kubernetes/client-node'
 import type { TestContext } from 'vitest'
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
 import { expectToSurviveSlowServer } from '../harness/helpers/slow-server.ts'
+import type { StoreUnderTest } from '../harness/helpers/store-reference.ts'
+import { expectStoreMatchesMap } from '../harness/helpers/store-reference.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import type { KubernetesAccount } from '../harness/servers/kubernetes.ts'
 import { KubernetesServer, LEASE_VERBS } from '../harness/servers/kubernetes.ts'
@@ -95,6 +97,22 @@ describe.skipIf(isMissing).concurrent('kubernetes', () => {
         expect(await pod.exited).toEqual([0, null])
       },
     )
+  })
+
+  test('concurrent writes store the same as those writes one by one', async (context) => {
+    const account = await server.createAccount()
+    const dump: StoreUnderTest['dump'] = async (prefix) =>
+      (await listLeases(account))
+        .filter((lease) => getDocumentName(lease)?.startsWith(prefix))
+        .map(({ metadata: { annotations = {}, labels = {} } }) => ({
+          name: annotations['holdfast/name']!,
+          version: annotations['holdfast/version']!,
+          value: annotations['holdfast/value']!,
+          summary: annotations['holdfast/summary']!,
+          expiresAt: 1000 * (Number(labels[DELETE_AT]) - DAY_SECONDS),
+        }))
+    const store = openStore(context, account)
+    await expectStoreMatchesMap({ store, dump }, { nameCount: 7, runs: 2 })
   })
 
   test('a new client gets past a lost server behind a load balancer', async (context) => {

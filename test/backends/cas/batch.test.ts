@@ -1,7 +1,11 @@
+import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { MAX_BATCH_SIZE, RequestBatcher } from '../../../src/backends/cas/batch.ts'
+import { decodeQueue } from '../../../src/backends/cas/codec.ts'
 import type { WriteRequest } from '../../../src/backends/cas/store.ts'
+import type { Command } from '../../../src/contract.ts'
 import { SimulatedTime } from '../../../src/testing/simulated.ts'
+import { StoreFixture } from './helpers.ts'
 
 /** A batcher with one slot, whose writes stay in flight until the test replies. */
 function setUp(): {
@@ -96,4 +100,57 @@ test('a queued write that was rejected is never sent', async () => {
   batcher.rejectQueued(new Error('reset'))
   await time.advance(1000)
   expect([await result, sent]).toEqual(['Error: reset', []])
+})
+
+const ttlMs = fc.integer({ min: 100, max: 5000 })
+const commandArbitrary = fc
+  .record({
+    op: fc.constantFrom('acquire', 'acquire', 'renew', 'release'),
+    name: fc.constantFrom('a', 'b', 'c'),
+    owner: fc.nat(3),
+    terms: fc.record({
+      weight: fc.integer({ min: 1, max: 3 }),
+      ttlMs,
+      waiterTtlMs: ttlMs,
+      blocking: fc.boolean(),
+      metadata: fc.string(),
+    }),
+    retainMs: fc.oneof(fc.constant(0), ttlMs),
+    tombstone: fc.boolean(),
+  })
+  .map(({ op, name, owner, terms, retainMs, tombstone }): Command => {
+    const ref = { name, ownerToken: `${name} ${owner}` }
+    if (op === 'acquire') return { op, request: { ...ref, ...terms, capacity: 3 } }
+    return op === 'renew' ? { op, ref, ttlMs: terms.ttlMs } : { op, ref, retainMs, tombstone }
+  })
+
+test('a batch of commands returns and stores the same as those commands one by one', () => {
+  async function run(batches: readonly Command[][], hasBatches: boolean): Promise<unknown[]> {
+    const fixture = new StoreFixture()
+    // A write that skips its read estimates the time, so its leases would differ.
+    const backend = fixture.createBackend({ hasBatches }, () => ({ checksDeadline: false }))
+    const trace: unknown[] = []
+    for (const batch of batches) {
+      for (const commands of hasBatches ? [batch] : batch.map((command) => [command]))
+        trace.push(...(await Promise.all(backend.execute(commands))))
+      const documents = [...fixture.documents.byName].map(([name, { value, summary }]) => {
+        const { table, endsAt } = decodeQueue(value, 0, name)!
+        return [name, { table, endsAt, summary }]
+      })
+      trace.push(Object.fromEntries(documents))
+      await fixture.time.advance(300)
+    }
+    await backend.close()
+    return trace
+  }
+  const batches = fc.array(fc.array(commandArbitrary, { minLength: 4 }), {
+    minLength: 2,
+    maxLength: 5,
+  })
+  return fc.assert(
+    fc.asyncProperty(batches, async (drawn) => {
+      expect(await run(drawn, true)).toEqual(await run(drawn, false))
+    }),
+    { numRuns: 50 },
+  )
 })

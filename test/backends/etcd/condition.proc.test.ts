@@ -1,6 +1,7 @@
 /** A user's etcd transactions, with the condition that a lease is still held. */
+import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import type { Locks } from '../../../src/index.ts'
+import type { Lease, Locks, MultiLease } from '../../../src/index.ts'
 import { connect } from '../../../src/index.ts'
 import { etcdCondition, etcdConditions } from '../../../src/fencing/index.ts'
 import { Etcd, connectWithLongTimeout } from '../../harness/servers/etcd.ts'
@@ -89,4 +90,43 @@ test.each([0, 1])('a lease on two names writes nothing once name %i is lost', as
   expect(await write('70', ...conditions)).toBe(true)
   await locks.admin.forceRelease(names[index]!, lease.fencingTokens.get(names[index]!)!)
   expect(await write('40', ...conditions)).toBe(false)
+})
+
+test('among leases of all kinds on several names, exactly the held ones can write', async () => {
+  const locks = connectLocks()
+  const options = { ttl: '10m' } as const
+  const tryByKind = {
+    mutex: ([name]) => locks.tryAcquire(name!, options),
+    reader: ([name]) => locks.readWriteLock(name!).readLock().tryAcquire(options),
+    permit: ([name]) => locks.semaphore(name!, 3).tryAcquire(options),
+    multi: (names) => locks.tryAcquire(names, options),
+  } satisfies Record<string, (names: string[]) => unknown>
+  const step = fc.record({
+    kind: fc.constantFrom('mutex', 'reader', 'permit', 'multi'),
+    names: fc.shuffledSubarray(['a', 'a/b', 'ä', 'b'], { minLength: 2, maxLength: 3 }),
+    releasedIndex: fc.nat(2),
+  })
+  let run = 0
+  const property = fc.asyncProperty(
+    fc.array(step, { minLength: 6, maxLength: 6 }),
+    async (steps) => {
+      const prefix = `run ${(run += 1)}:`
+      const held: (Lease | MultiLease)[] = []
+      const conditions = new Map<Lease | MultiLease, ReturnType<typeof etcdConditions>>()
+      for (const { kind, names, releasedIndex } of steps) {
+        // The next request reuses the key of the released one.
+        await held.splice(releasedIndex, 1)[0]?.release()
+        const lease = await tryByKind[kind](names.map((name) => prefix + name))
+        if (!lease) continue
+        held.push(lease)
+        conditions.set(lease, etcdConditions(lease))
+        const keys = new Set(etcdConditions(lease).map(({ key }) => key))
+        expect(keys.size).toBe(kind === 'multi' ? names.length : 1)
+      }
+      for (const [lease, ofLease] of conditions)
+        for (const condition of ofLease)
+          expect(await write('1', condition)).toBe(held.includes(lease))
+    },
+  )
+  await fc.assert(property, { numRuns: 5 })
 })

@@ -1,6 +1,7 @@
 /** Batches on MongoDB. */
 import { MongoClient } from 'mongodb'
-import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
+import { CasBackend } from '../../../src/backends/cas/backend.ts'
 import type { UpdateReply } from '../../../src/backends/mongodb/batch.ts'
 import { decodeUpdateReply, toUpdateStatement } from '../../../src/backends/mongodb/batch.ts'
 import { createMongoBackend } from '../../../src/backends/mongodb/index.ts'
@@ -8,6 +9,11 @@ import type { Backend } from '../../../src/contract.ts'
 import { holdEach, releaseEach, renewEach, testBatching } from '../../harness/helpers/batching.ts'
 import { DatabaseServer, MONGODB } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import type { StoreUnderTest } from '../../harness/helpers/store-reference.ts'
+import { expectStoreMatchesMap } from '../../harness/helpers/store-reference.ts'
+
+// The backend is the real one. The spy only reveals its store.
+vi.mock('../../../src/backends/cas/backend.ts', { spy: true })
 
 const isMissing = DatabaseServer.isMissing(MONGODB)
 let server: DatabaseServer
@@ -83,6 +89,28 @@ describe.skipIf(isMissing)('mongodb', () => {
       const reply = await client.db().command({ update: 'holdfast', updates, ordered: false })
       return decodeUpdateReply(reply as UpdateReply, requests.length)
     },
+  })
+
+  test.each([
+    { nameCount: 7, runs: 4 },
+    { nameCount: 75, runs: 1 },
+  ])('batches on $nameCount names store the same as their writes one by one', async (size) => {
+    await openBackend(600_000)
+    const [store] = vi.mocked(CasBackend).mock.lastCall!
+    const dump: StoreUnderTest['dump'] = (prefix) =>
+      client
+        .db()
+        .collection<Record<'_id' | 'version' | 'value' | 'summary', string> & { expiresAt: Date }>(
+          'holdfast',
+        )
+        .find({ _id: { $regex: `^${prefix}` } })
+        .map(({ _id, expiresAt, ...rest }) => ({
+          ...rest,
+          name: _id,
+          expiresAt: expiresAt.getTime(),
+        }))
+        .toArray()
+    await expectStoreMatchesMap({ store, dump }, size)
   })
 
   test.each([

@@ -4,7 +4,8 @@ import type { AddressInfo } from 'node:net'
 import { connect as connectTo, createServer } from 'node:net'
 import type { Connection, ResultSetHeader, RowDataPacket } from 'mysql2/promise'
 import { createConnection } from 'mysql2/promise'
-import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
+import { CasBackend } from '../../../src/backends/cas/backend.ts'
 import { isBatchingVersion } from '../../../src/backends/mysql/batch-support.ts'
 import { createMysqlBackend } from '../../../src/backends/mysql/index.ts'
 import {
@@ -14,11 +15,17 @@ import {
 } from '../../../src/backends/mysql/statements.ts'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import type { Backend } from '../../../src/contract.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { acquireEach } from '../../harness/helpers/acquire-each.ts'
 import { holdEach, releaseEach, renewEach, testBatching } from '../../harness/helpers/batching.ts'
 import { DatabaseServer, MARIADB } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { startMariadb } from '../../harness/servers/mariadb.ts'
+import type { StoreUnderTest } from '../../harness/helpers/store-reference.ts'
+import { expectStoreMatchesMap } from '../../harness/helpers/store-reference.ts'
+
+// The backend is the real one. The spy only reveals its store.
+vi.mock('../../../src/backends/cas/backend.ts', { spy: true })
 
 const isMissing = DatabaseServer.isMissing(MARIADB)
 const isMysql = Boolean(process.env['MYSQLD'])
@@ -121,6 +128,32 @@ describe.skipIf(isMissing)('mysql', () => {
       )
       return decodeWrittenMask(insertId, requests.length)
     },
+  })
+
+  test.each([
+    { nameCount: 7, runs: 4 },
+    { nameCount: 75, runs: 1 },
+  ])('batches on $nameCount names store the same as their writes one by one', async (size) => {
+    // A cleanup starts at random, and a batch would skip the row that it has locked.
+    const random = vi.spyOn(realRuntime, 'random').mockReturnValue(0.99)
+    onTestFinished(() => random.mockRestore())
+    await openBackend(url, 600_000)
+    const [store] = vi.mocked(CasBackend).mock.lastCall!
+    const dump: StoreUnderTest['dump'] = async (prefix) => {
+      const [rows] = await admin.query<RowDataPacket[]>(
+        `SELECT *, TIMESTAMPDIFF(SECOND, '1970-01-01', expires_at) AS seconds
+        FROM holdfast WHERE name LIKE ?`,
+        [`${prefix}%`],
+      )
+      return rows.map(({ name, version, value, summary, seconds }) => ({
+        name: String(name),
+        version,
+        value,
+        summary,
+        expiresAt: 1000 * seconds,
+      }))
+    }
+    await expectStoreMatchesMap({ store, dump }, size)
   })
 
   test('a batch skips a locked row, instead of timing out and being repeated', async () => {

@@ -3,8 +3,10 @@ import fc from 'fast-check'
 import { Redis } from 'ioredis'
 import assert from 'node:assert/strict'
 import { expect, onTestFinished, test } from 'vitest'
-import type { LockRequest, HeldResult } from '../../../src/contract.ts'
+import type { AcquireResult, LockRequest, HeldResult } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
+import type { QueueCommand } from '../../../src/backends/engine/lock-table.ts'
+import { LockTable } from '../../../src/backends/engine/lock-table.ts'
 import { adaptClient } from '../../../src/backends/redis/drivers/index.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import { createScriptVariants } from '../../../src/backends/redis/queue/script.ts'
@@ -239,6 +241,105 @@ test('the fast path of a handover matches the reference, and stores what the gen
     await expectMatchesReference(open, { runs: examples.length + 1, examples })
   }
   expect(states[0]).toEqual(states[1])
+})
+
+// The script samples 10 holders, and scans up to 100. many-holders.proc.test.ts has more holders.
+test.each([9, 10, 11, 37, 99, 100])(
+  '%i holders with different leases match the reference',
+  async (capacity) => {
+    const backend = closeAfterTest((await openSubject()).backends[0])
+    const name = 'holders'
+    const claimTimeoutMs = 1000
+    const terms = { name, capacity, weight: 1, waiterTtlMs: 60_000, claimTimeoutMs, blocking: true }
+    const requestCount = capacity + 8
+    // On average, a holder expires every two claim timeouts, so roll calls begin and end.
+    const ttlMs = fc.integer({ min: 1, max: 2 * claimTimeoutMs * capacity })
+    const owner = fc.oneof(
+      fc.nat(capacity - 1),
+      fc.integer({ min: capacity, max: requestCount - 1 }),
+    )
+    const ref = owner.map((index) => ({ name, ownerToken: `owner ${index}` }))
+    const renew = fc.record({ op: fc.constant('renew'), ref, ttlMs })
+    const release = fc.record({
+      op: fc.constant('release'),
+      ref,
+      retainMs: fc.constantFrom(0, 700),
+    })
+    const commands = fc.array<QueueCommand>(fc.oneof({ weight: 9, arbitrary: renew }, release), {
+      minLength: 4,
+    })
+    const property = fc.asyncProperty(
+      fc.array(ttlMs, { minLength: requestCount, maxLength: requestCount }),
+      fc.array(fc.record({ advanceMs: fc.nat(900), commands }), { minLength: 8, maxLength: 8 }),
+      async (ttlsMs, steps) => {
+        await admin.flushall()
+        const reference = new LockTable()
+        const acquires = ttlsMs.map((ttlMs, index): QueueCommand => ({
+          op: 'acquire',
+          request: { ...terms, ownerToken: `owner ${index}`, ttlMs },
+        }))
+        let nowMs = START_MS
+        for (const step of [{ advanceMs: 0, commands: acquires }, ...steps]) {
+          await setClock(admin, (nowMs += step.advanceMs))
+          const now = { monotonicMs: nowMs, wallMs: nowMs, clientWallMs: nowMs }
+          const results = await Promise.all(backend.execute(step.commands))
+          reference.pruneAll(now)
+          const expected = step.commands.map((command) => reference.apply(command, now, 'client'))
+          assert.deepEqual(results.map(toComparable), expected.map(toComparable))
+          assert.deepEqual(await bindCommands(backend).inspect(name), reference.inspect(name, now))
+        }
+      },
+    )
+    /** A waiter polls within its claim timeout anyway, so all longer delays mean the same. */
+    function toComparable(value: unknown): unknown {
+      const result = value as AcquireResult
+      if (result.status === 'not-found') return result.status
+      if (result.status !== 'waiting') return result
+      const retryAfterMs = Math.min(result.retryAfterMs, claimTimeoutMs + 1)
+      return { ...result, retryAfterMs, predecessor: undefined }
+    }
+    await fc.assert(property, { numRuns: 6, unbiased: true })
+  },
+)
+
+test('with TTLs of hours to days, the keys outlive each request by its retention', async () => {
+  const { acquire, renew } = bindCommands(closeAfterTest((await openSubject()).backends[0]))
+  const hourMs = 3_600_000
+  const step = fc.record({
+    ownerToken: fc.constantFrom('day', 'day', 'hour', 'another day'),
+    ttlMs: fc.integer({ min: 1, max: 72 }).map((hours) => hours * hourMs),
+  })
+  const steps = fc.array(step, { minLength: 2, maxLength: 6 })
+  const property = fc.asyncProperty(fc.constantFrom(1, 2), steps, async (capacity, drawn) => {
+    await admin.flushall()
+    const startedAt = Date.now()
+    const neededMsByOwner = new Map<string, number>()
+    for (const [index, { ownerToken, ttlMs }] of drawn.entries()) {
+      await setClock(admin, START_MS + index)
+      const isShort = ownerToken === 'hour'
+      const request: LockRequest = {
+        name: 'kept',
+        ownerToken,
+        weight: 1,
+        capacity,
+        ttlMs,
+        waiterTtlMs: ttlMs,
+        claimTimeoutMs: 1000,
+        blocking: true,
+        ...(isShort && { shortRetention: true }),
+      }
+      const result = await (neededMsByOwner.has(ownerToken)
+        ? renew(request, ttlMs)
+        : acquire(request))
+      neededMsByOwner.set(ownerToken, (result as HeldResult).ttlMs + (isShort ? 1 : 24) * hourMs)
+      // Redis expires a key by its own clock.
+      for (const key of await admin.keys('holdfast:*'))
+        expect((await admin.pttl(key)) + Date.now() - startedAt, key).toBeGreaterThan(
+          Math.max(...neededMsByOwner.values()),
+        )
+    }
+  })
+  await fc.assert(property, { numRuns: 60, unbiased: true })
 })
 
 testClockSkew(openSubject)

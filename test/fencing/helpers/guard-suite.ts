@@ -8,6 +8,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { Holder } from '../../../src/fencing/index.ts'
+import type { MultiLease } from '../../../src/index.ts'
 import { fencedRegister } from '../../harness/history/checkers/fenced-register.ts'
 import type { Access } from '../../harness/history/history.ts'
 import { buildHistory } from '../../harness/history/history.ts'
@@ -51,7 +52,7 @@ export function testGuard(open: (name: string) => Promise<Register>, { runs = 40
         const accepted: { fencingToken: number; mode: Mode }[] = []
         for (const { fencingToken, shared } of sequence) {
           const mode = shared ? 'shared' : 'exclusive'
-          const isAccepted = isAcceptedByRule(accepted, fencingToken, mode)
+          const isAccepted = fencingToken >= getMinAcceptedToken(accepted, mode)
           expect(
             await history.read(history.holder(fencingToken, mode)),
             JSON.stringify(sequence),
@@ -147,17 +148,90 @@ export function testGuard(open: (name: string) => Promise<Register>, { runs = 40
   })
 }
 
+/** Sorted as a guard checks them. A text collation would treat all of them as one name. */
+const NAMES = ['A', 'a', 'a ', 'ä']
+const MODES = ['exclusive', 'shared'] as const
+
+/** The names of one lease, each with a token and a mode of its own. */
+const leaseArbitrary = fc.uniqueArray(
+  fc.record({
+    name: fc.constantFrom(...NAMES),
+    fencingToken: fc.integer({ min: 2, max: 8 }),
+    mode: fc.constantFrom(...MODES),
+  }),
+  { minLength: 1, maxLength: 3, selector: ({ name }) => name },
+)
+
+/**
+ * Compares a guard with the token rule, for leases on overlapping sets of names.
+ *
+ * @param access - Passes the guard with this lease, and commits.
+ */
+export function testSeveralNames(
+  access: (lease: MultiLease) => Promise<unknown>,
+  { runs = 5 } = {},
+): void {
+  test('leases on several names follow the token rule, and a rejected one stores no token', () =>
+    fc.assert(
+      fc.asyncProperty(
+        fc.array(leaseArbitrary, { minLength: 10, maxLength: 10 }),
+        async (drawn) => {
+          const prefix = `{several:${(registerCount += 1)}}`
+          // The tokens drift upwards, or nearly all later leases would be stale.
+          const leases = drawn.map((parts, index) =>
+            parts.map((part) => ({ ...part, fencingToken: part.fencingToken + index })),
+          )
+          // The rejections of the smallest token reveal both stored tokens of each name.
+          const probes = NAMES.flatMap((name) =>
+            MODES.map((mode) => [{ name, mode, fencingToken: 1 }]),
+          )
+          const accepted: (typeof leases)[number] = []
+          for (const parts of [...leases, ...probes]) {
+            const firstStale = NAMES.flatMap((name) => parts.filter((part) => part.name === name))
+              .map(({ name, fencingToken, mode }) => {
+                const earlier = accepted.filter((part) => part.name === name)
+                return {
+                  code: 'STALE_FENCING_TOKEN',
+                  lockName: name,
+                  fencingToken: BigInt(fencingToken),
+                  latestToken: BigInt(getMinAcceptedToken(earlier, mode)),
+                }
+              })
+              .find(({ fencingToken, latestToken }) => fencingToken < latestToken)
+            const holders = parts.map((part) => ({
+              ...part,
+              prefix,
+              fencingToken: BigInt(part.fencingToken),
+            }))
+            const outcome = await access(toMultiLease(prefix, holders)).then(
+              () => ({ code: 'accepted' }),
+              (error: unknown) => error,
+            )
+            expect(outcome).toMatchObject(firstStale ?? { code: 'accepted' })
+            if (!firstStale) accepted.push(...parts)
+          }
+        },
+      ),
+      { numRuns: runs },
+    ))
+}
+
+/** Returns what a guard reads of a lease, because the tokens of a real one cannot be chosen. */
+function toMultiLease(prefix: string, holders: readonly Holder[]): MultiLease {
+  const parts = holders.map((holder) => ({ ...holder, heldLock: {} }))
+  return { prefix, names: holders.map(({ name }) => name), parts } as unknown as MultiLease
+}
+
 /** The reference for the token rule, computed from all accepted accesses without stored state. */
-function isAcceptedByRule(
+function getMinAcceptedToken(
   accepted: readonly { fencingToken: number; mode: Mode }[],
-  fencingToken: number,
   mode: Mode,
-): boolean {
+): number {
   const largest = (accesses: readonly { fencingToken: number }[]): number =>
     Math.max(0, ...accesses.map((access) => access.fencingToken))
   const largestExclusive = largest(accepted.filter((access) => access.mode === 'exclusive'))
   const largestOfAll = largest(accepted)
-  return mode === 'exclusive' ? fencingToken >= largestOfAll : fencingToken >= largestExclusive
+  return mode === 'exclusive' ? largestOfAll : largestExclusive
 }
 
 /** The history of all accesses to one register, with their outcomes. */

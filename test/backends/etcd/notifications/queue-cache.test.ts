@@ -2,12 +2,13 @@
  * `QueueCache`, with watch events in every order that a server may send. It decides which requests
  * to notify.
  */
-import { expect, test } from 'vitest'
+import fc from 'fast-check'
+import { describe, expect, test, vi } from 'vitest'
 import type { NotifiedRequest } from '../../../../src/backends/etcd/notifications/queue-cache.ts'
 import { QueueCache } from '../../../../src/backends/etcd/notifications/queue-cache.ts'
 import { EtcdError, GRPC_STATUS } from '../../../../src/backends/etcd/grpc/errors.ts'
 import { KeyLayout } from '../../../../src/backends/etcd/queue/keys.ts'
-import type { EtcdQueue } from '../../../../src/backends/etcd/queue/records.ts'
+import type { EtcdQueue, StoredRequest } from '../../../../src/backends/etcd/queue/records.ts'
 import { encodeRecord, parseStoredRequest } from '../../../../src/backends/etcd/queue/records.ts'
 import type { Message } from '../../../../src/backends/etcd/grpc/rpc.ts'
 import { EVENT_TYPE } from '../../../../src/backends/etcd/grpc/rpc.ts'
@@ -197,4 +198,135 @@ test('two failed reads restart the watch once', async () => {
   await failReads()
   await time.advance(10_000)
   expect(watchCount()).toBe(2)
+})
+
+describe('with several revisions in a response, and several events in a revision', () => {
+  const name = 'semaphore:q'
+  const capacity = 4
+  const range = layout.getQueueRange(name)
+  /** Creates the key if it is missing. Otherwise, the key is deleted or updated. */
+  const change = fc.record({
+    id: fc.nat(6),
+    op: fc.constantFrom('delete', 'delete', 'renew', 'retain'),
+  })
+  const transaction = fc.uniqueArray(change, {
+    minLength: 1,
+    maxLength: 4,
+    selector: ({ id }) => id,
+  })
+  type Transaction = typeof transaction extends fc.Arbitrary<infer T> ? T : never
+
+  /** The reference: returns the events of each transaction, and the queue after it. */
+  function commit(transactions: readonly Transaction[]) {
+    const keys = new Map<number, StoredRequest>()
+    return transactions.map((changes, position) => {
+      const revision = position + 1
+      const events = changes.map(({ id, op }, index): Message<'Event'> => {
+        const kind = { weight: 1 + (id % 3), capacity }
+        const key = layout.getRequestKey(name, String(id), kind)
+        const old = keys.get(id)
+        const record = old
+          ? { ...old.record, [op === 'retain' ? 'retainedUntil' : 'renewedAt']: revision }
+          : { ...kind, ownerId: String(id), index, leaseTtlMs: 1000 }
+        const createRevision = old?.createRevision ?? revision
+        const kv = {
+          key,
+          createRevision,
+          modRevision: revision,
+          version: 1,
+          lease: 1n,
+          value: encodeRecord(record),
+        }
+        if (old && op === 'delete') {
+          keys.delete(id)
+          return {
+            type: EVENT_TYPE.delete,
+            kv: { ...kv, createRevision: 0, value: Buffer.alloc(0) },
+          }
+        }
+        keys.set(id, parseStoredRequest(kv, name, range))
+        return { type: EVENT_TYPE.put, kv }
+      })
+      const requests = [...keys.values()].sort((a, b) => a.fencingToken - b.fencingToken)
+      return { revision, events, requests }
+    })
+  }
+
+  /** Returns why the owner of a request should poll, if it should. */
+  function getWakeReason(
+    { requests, revision }: EtcdQueue,
+    request: NotifiedRequest,
+  ): string | undefined {
+    if (revision < request.createRevision) return undefined
+    const position = requests.findIndex((each) => each.fencingToken === request.fencingToken)
+    if (position === -1) return 'deleted'
+    let weight = 0
+    const holders = requests.filter(({ record }) => (weight += record.weight) <= capacity)
+    if (position < holders.length) return 'held'
+    const retained = holders.find(({ record }) => record.retainedUntil)
+    return retained && position === holders.length ? `retained ${retained.modRevision}` : undefined
+  }
+
+  const scenario = fc.record({
+    responses: fc.array(fc.array(transaction, { minLength: 1, maxLength: 3 }), {
+      minLength: 4,
+      maxLength: 8,
+    }),
+    // The first read may be ahead of the watch, or behind it.
+    readIndex: fc.nat(3),
+    responsesBeforeRead: fc.nat(2),
+  })
+
+  test("the cache has the server's queue, and wakes exactly the requests that have changed", () =>
+    fc.assert(
+      fc.asyncProperty(scenario, async ({ responses, readIndex, responsesBeforeRead }) => {
+        const history = commit(responses.flat())
+        let replyToRead!: (queue: EtcdQueue) => void
+        const watch = vi.fn<Watches['watch']>(() => () => {})
+        const woken: unknown[] = []
+        const cache = new QueueCache({
+          name,
+          range,
+          watches: { watch },
+          runtime: simulatedTime().runtime(),
+          read: () => new Promise((resolve) => (replyToRead = resolve)),
+          emit: (event) => void woken.push(event),
+          onIdle() {},
+        })
+        const watched = history
+          .flatMap(({ requests, revision }) =>
+            requests.filter((each) => each.createRevision === revision),
+          )
+          .map((stored) => ({ ...stored, name }))
+        for (const request of watched) cache.watchRequest(request)
+
+        let sentCount = 0
+        let previous: EtcdQueue = { revision: 0, requests: [] }
+        const compare = (): void => {
+          const current = history[Math.max(readIndex, sentCount - 1)]!
+          const changed = watched.filter((request) => {
+            const reason = getWakeReason(current, request)
+            return reason && reason !== getWakeReason(previous, request)
+          })
+          expect(cache.queue).toEqual(current.requests)
+          expect(woken.splice(0)).toEqual(
+            changed.map(({ fencingToken }) => ({ type: 'request-changed', name, fencingToken })),
+          )
+          previous = current
+        }
+        const [, handlers] = watch.mock.lastCall!
+        handlers.onCreated()
+        for (const [index, { length }] of responses.entries()) {
+          if (index === responsesBeforeRead) {
+            replyToRead(history[readIndex]!)
+            await new Promise((resolve) => setImmediate(resolve))
+            compare()
+          }
+          handlers.onEvents(
+            history.slice(sentCount, (sentCount += length)).flatMap(({ events }) => events),
+          )
+          if (index >= responsesBeforeRead) compare()
+        }
+      }),
+    ))
 })
