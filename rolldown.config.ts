@@ -12,10 +12,10 @@ import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import type { Plugin } from 'rolldown'
 import { build, defineConfig } from 'rolldown'
+import { dts } from 'rolldown-plugin-dts'
 import type { Replacement } from './tools/checked-replacer.ts'
 import { CheckedReplacer } from './tools/checked-replacer.ts'
 import { generateManPage } from './tools/docs/manual.ts'
-import { selectDeclarations } from './tools/declarations.ts'
 
 const { exports } = JSON.parse(readFileSync('package.json', 'utf8')) as {
   exports: Record<string, string>
@@ -23,6 +23,7 @@ const { exports } = JSON.parse(readFileSync('package.json', 'utf8')) as {
 const entries = Object.values(exports).flatMap(
   (file) => /^\.\/dist\/(.+)\.js$/.exec(file)?.[1] ?? [],
 )
+const input = Object.fromEntries(entries.map((name) => [name, `./src/${name}.ts`]))
 
 const { output: page } = await build({
   input: 'src/ui/page/app.tsx',
@@ -122,12 +123,34 @@ const plainExports = createRewritePlugin('plain-exports', (replacer) => ({
   },
 }))
 
-const declarations: Plugin = {
-  name: 'declarations',
+/**
+ * Replaces the members of `Backend` with a brand, so that the contract stays internal. With a
+ * `unique symbol` as the brand, two copies of the package would be incompatible.
+ */
+const opaqueBackend = createRewritePlugin('opaque-backend', (replacer) => ({
+  transform: {
+    order: 'pre',
+    filter: { id: /contract\.ts$/ },
+    handler: (code) =>
+      replacer.replaceAll(code, [
+        /^export interface Backend \{[^]*?^\}/gm,
+        "export interface Backend {\n  /** Exists only for the compiler. */\n  readonly '~holdfast': 'Backend'\n}",
+      ]),
+  },
+}))
+
+/**
+ * Removes private fields from the declarations. They make a class nominally typed, and a monorepo
+ * may have two copies of the package.
+ */
+const structuralClasses = createRewritePlugin('structural-classes', (replacer) => ({
+  renderChunk: (code) => replacer.replaceAll(code, [/^\s+#private;\n/gm, '']),
+}))
+
+/** The rest of the package is ES modules. This also sets the declarations' module format. */
+const commonJsManifest: Plugin = {
+  name: 'commonjs-manifest',
   generateBundle() {
-    for (const [name, source] of selectDeclarations('.types', entries))
-      this.emitFile({ type: 'asset', fileName: `${name}.d.ts`, source })
-    // The rest of the package is ES modules. This also sets the declarations' module format.
     this.emitFile({ type: 'asset', fileName: 'package.json', source: '{ "type": "commonjs" }\n' })
   },
 }
@@ -187,19 +210,27 @@ export default defineConfig([
       requires,
       lazyCroner,
       plainExports,
-      declarations,
+      commonJsManifest,
       findStartupModules,
     ],
-    input: {
-      ...Object.fromEntries(entries.map((name) => [name, `src/${name}.ts`])),
-      'bin/main': 'src/cli/main.ts',
-    },
+    input: { ...input, 'bin/main': 'src/cli/main.ts' },
     output: {
       ...output,
       format: 'cjs',
       dir: 'dist',
       codeSplitting: { groups: startupChunks },
     },
+  },
+  // The declarations of the entry points, and of all that they refer to.
+  {
+    ...common,
+    plugins: [
+      opaqueBackend,
+      dts({ tsconfig: 'tsconfig.build.json', emitDtsOnly: true }),
+      structuralClasses,
+    ],
+    input,
+    output: { dir: 'dist', chunkFileNames: 'types/[name].js' },
   },
   // The watchdog starts alongside every command, and has few dependencies.
   {

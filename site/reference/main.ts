@@ -50,7 +50,7 @@ const options: TypeDocOptions & PluginOptions = {
 /** The members of these types only describe a driver's client to the compiler. */
 const DRIVER_SHAPE = /^\w+Like\./
 
-/** `Backend` is opaque in the published types. See `tools/declarations.ts`. */
+/** `Backend` is opaque in the published types. See `rolldown.config.ts`. */
 function hideBackendMembers(project: ProjectReflection): void {
   for (const member of project.getReflectionsByKind(ReflectionKind.SomeMember))
     if (member.parent?.name === 'Backend') project.removeReflection(member)

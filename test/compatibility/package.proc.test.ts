@@ -200,10 +200,11 @@ test('TypeScript reads the declarations without the package of any client', () =
   const imports = declarations.flatMap((file) =>
     [
       ...readFileSync(join(projectDirectory, 'node_modules/holdfast', file), 'utf8').matchAll(
-        /^(?:im|ex)port .* from '(\w.+)'/gm,
+        /^(?:im|ex)port (?:.* from )?['"]([@\w].+)['"]/gm,
       ),
     ].map(([, name]) => `${file}: ${name}`),
   )
+  expect(imports).toContain('dist/ui/index.d.ts: node:http')
   expect(imports.filter((line) => !line.includes(': node:'))).toEqual([])
 })
 

@@ -1,4 +1,4 @@
-/** Checks the hover documentation in the declarations that the build has emitted. */
+/** Checks the hover documentation in the declarations that `tsc` emits during the build. */
 import { spawnSync } from 'node:child_process'
 import {
   globSync,
@@ -30,7 +30,7 @@ const DECLARATION =
   /^export (?:default |declare |abstract )*(?:class|const|function|interface|type) (\w+)/
 const EXPORT_LIST = /^export (?:type )?(?:\{([^}]*)\}|\*)(?: from '(.+)\.ts')?/
 /** Types that only describe the shape of a driver or runtime need no comment on each member. */
-const STRUCTURAL_TYPES = /^dist[\\/](?:backends|runtime)[\\/]/
+const STRUCTURAL_TYPES = /^\.types[\\/](?:backends|runtime)[\\/]/
 
 const manifest = JSON.parse(readFileSync('package.json', 'utf8')) as {
   readonly exports: Record<string, string>
@@ -38,7 +38,10 @@ const manifest = JSON.parse(readFileSync('package.json', 'utf8')) as {
 const entryPoints = new Map(
   Object.entries(manifest.exports)
     .filter(([, file]) => file.endsWith('.js'))
-    .map(([path, file]) => [path.replace('.', 'holdfast'), join(file.replace(/\.js$/, '.d.ts'))]),
+    .map(([path, file]) => [
+      path.replace('.', 'holdfast'),
+      join(file.replace(/dist(.+)\.js$/, '.types$1.d.ts')),
+    ]),
 )
 
 /** Returns the declarations that a file exports, one per overload, following re-exports. */
