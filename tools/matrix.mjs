@@ -4,7 +4,7 @@
  *
  *   npm run test:matrix                 all rows, in about two hours on two cores
  *   npm run test:matrix node- redis     the rows whose name contains one of these words
- *   npm run test:matrix -- --list       the names of the rows
+ *   npm run test:matrix -- --list       the names of the rows. A whole name selects only its row
  *   npm run test:matrix -- --install    first installs the rows' Debian packages, as root
  *   npm run test:matrix -- --again      also runs the rows that have passed
  *   npm run test:matrix -- --status     prints the recorded results, and runs nothing
@@ -270,7 +270,7 @@ const ROWS = [
     files: [...FAULT_TESTS, 'test/backends/redis/driver-internals'],
   })),
   {
-    // This takes longer than all other rows together. The nightly workflow runs it.
+    // This takes longer than all other rows together. The matrix workflow runs it.
     name: 'endurance: each fault ten times',
     isOnRequest: true,
     env: LONG,
@@ -287,8 +287,11 @@ const { values, positionals: words } = parseScriptArgs(import.meta.url, {
     status: { type: 'boolean' },
   },
 })
+/** A whole name selects one row, although `… of redis` is also a part of `… of redis5`. */
+const isSelectedBy = (word, name) =>
+  ROWS.some((row) => row.name === word) ? name === word : name.includes(word)
 const wanted = ROWS.filter(({ name, isOnRequest }) =>
-  words.length === 0 ? !isOnRequest : words.some((word) => name.includes(word)),
+  words.length === 0 ? !isOnRequest : words.some((word) => isSelectedBy(word, name)),
 )
 // Vitest ignores a path that matches nothing, so a row would pass without a test that has moved.
 const testFiles = globSync('test/**/*.test.ts', { cwd: root })

@@ -12,6 +12,11 @@ jobs:
       contents: read
     uses: ./.github/workflows/test.yml
 
+  matrix:
+    permissions:
+      contents: read
+    uses: ./.github/workflows/matrix.yml
+
   # This job runs third-party code, so it has no permission to publish.
   pack:
     runs-on: ubuntu-latest
@@ -35,7 +40,7 @@ jobs:
           if-no-files-found: error
 
   stage:
-    needs: [test, pack]
+    needs: [test, matrix, pack]
     runs-on: ubuntu-latest
     timeout-minutes: 15
     permissions:

@@ -193,6 +193,11 @@ describe('the command, with empty test files and without installations', () => {
     expect(readAttempts(root)).toEqual([])
   })
 
+  test('a whole name selects only its row, as each job of the workflow expects', () => {
+    const { stdout } = runCommand(['--status', 'faults: a client of redis'])
+    expect(stdout).toContain('0 of 1 rows passed')
+  })
+
   test('a mistyped row or seed runs nothing', () => {
     expect(runCommand(['upgrade', 'instaled']).status).toBe(64)
     expect(runCommand(['upgrade'], { HOLDFAST_SEED: '7x' }).status).toBe(64)
