@@ -2,8 +2,8 @@
  * Runs the tests, several files at a time, and ends with the line `N passed, N failed`. Expects a
  * built dist/.
  *
- *   npm test                         the fast tests, which need only the root's packages, and a
- *                                    short one on Redis, etcd and PostgreSQL if they are installed
+ *   npm test                         the fast tests, which need only the root's packages, and
+ *                                    short ones on Redis, etcd and PostgreSQL if they are installed
  *   npm run test:all                 the long tests, with processes and real servers
  *   npm run test:all -- --install    the same, after installing Debian's packages (as root) and
  *                                    the current servers (tools/servers.mjs)
@@ -49,7 +49,12 @@ const FAST_LANES = [
 ]
 const LONG_LANES = [
   // These tests mostly wait for leases to expire and servers to restart.
-  { projects: ['long', 'servers', 'overload'], workers: 4 },
+  {
+    projects: ['long', 'servers', 'overload'],
+    workers: 4,
+    // The full conformance suites include these cases.
+    flags: ['--exclude=test/conformance/*-untimed.*'],
+  },
   { projects: ['background'], workers: 1, priority: constants.priority.PRIORITY_LOW },
 ]
 const ANY_LANES = [{ projects: ['*'], workers: LONG_LANES[0].workers }]
@@ -136,7 +141,7 @@ function requireOptionalPrograms() {
 }
 
 /** Runs one vitest process. Output is line-buffered, so that two concurrent runs stay readable. */
-function run({ projects, workers, priority, env }) {
+function run({ projects, workers, priority, env, flags = [] }) {
   const args = [
     'run',
     ...projects.map((name) => `--project=${name}`),
@@ -144,6 +149,7 @@ function run({ projects, workers, priority, env }) {
     '--passWithNoTests',
     '--fileParallelism',
     `--maxWorkers=${workers}`,
+    ...flags,
     ...words,
   ]
   const lane = spawn(process.execPath, [vitest, ...args], {

@@ -1,0 +1,13 @@
+/** The short test on Redis that `npm test` runs. redis.proc.test.ts runs all cases. */
+import { createBackendForUrl } from '../../src/entries/connect.ts'
+import { startOrSkipFile } from '../harness/helpers/installed-server.ts'
+import { RedisServer } from '../harness/servers/redis.ts'
+import { createRealTimeFixture, describeConformance } from './helpers/suite.ts'
+
+const server = await startOrSkipFile('Redis', () => RedisServer.start())
+
+describeConformance(
+  'redis, without waiting',
+  () => createRealTimeFixture(() => createBackendForUrl(server!.url)),
+  { untimedOnly: true },
+)
