@@ -12,6 +12,7 @@ updates:
       - /
       - /site
       - /tools/deps/checks
+      - /tools/deps/coverage
       - /tools/deps/emulators
       - /tools/deps/integrations
       - /tools/deps/loaders
@@ -22,6 +23,8 @@ updates:
     versioning-strategy: increase-if-necessary
     # A major version gets its own pull request, so that its failure blocks no other update.
     groups:
+      vitest:
+        patterns: [vitest, '@vitest/*']
       compatible:
         update-types: [minor, patch]
     # Older major versions of these are deliberate.

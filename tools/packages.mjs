@@ -30,6 +30,7 @@ const ROOT = dirname(import.meta.dirname)
  */
 const PACKAGES = {
   checks: { folder: 'tools/deps/checks', isLinked: true },
+  coverage: { folder: 'tools/deps/coverage', isLinked: true },
   integrations: { folder: 'tools/deps/integrations', isLinked: true },
   site: { folder: 'site', isLinked: true },
   emulated: { folder: 'tools/deps/emulated' },

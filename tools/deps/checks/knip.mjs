@@ -1,7 +1,7 @@
 import { listLinks } from '../../packages.mjs'
 
 /** tools/packages.mjs links these into the root, whose package.json does not list them. */
-const linked = ['checks', 'integrations', 'site'].flatMap(listLinks)
+const linked = ['checks', 'coverage', 'integrations', 'site'].flatMap(listLinks)
 
 export default {
   ignoreBinaries: [
