@@ -14,14 +14,14 @@
  * - `growth`: overload, and the cost of many clients, waiters, permits and held locks. It must come
  *   first too, and has its own `--help`.
  * - `pages`: measures nothing, and regenerates the documentation from service.json, contention.json,
- *   scale.json and growth.json in bench/.
+ *   scale.json and growth.json in bench/results/.
  *
  * The default is the first three, on every server, such as redis, etcd, postgres, mysql, mongodb and
  * file. The benchmark starts them itself, under TMPDIR. `npm run servers` installs them.
  *
  * `--quick` runs one short round, which only shows that every contestant works. `--write` replaces
- * the results of each measured server in bench/*.json and in the documentation, and keeps those of
- * the other servers. It does not apply to `start`.
+ * the results of each measured server in bench/results/ and in the documentation, and keeps those
+ * of the other servers. It does not apply to `start`.
  */
 import { findSyncguardVersion, readPinnedVersions } from './peers/shared/packages.ts'
 import { parseScriptArgs } from '../test/harness/processes/parse-script-args.ts'

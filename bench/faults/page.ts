@@ -14,7 +14,7 @@ export interface Results {
   readonly cells: Readonly<Record<string, readonly Round[]>>
 }
 
-const RESULTS = 'bench/faults/results.json'
+const RESULTS = 'bench/results/faults.json'
 
 export function readResults(): Results {
   return JSON.parse(readFileSync(RESULTS, 'utf8')) as Results

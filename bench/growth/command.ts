@@ -12,7 +12,7 @@
  * installs them.
  *
  * `--quick` measures one short point of each line, which only shows that it works. `--write`
- * replaces the measured parts in bench/growth.json and in the documentation, and keeps the others.
+ * replaces the measured parts in bench/results/ and in the documentation, and keeps the others.
  */
 import { parseScriptArgs } from '../../test/harness/processes/parse-script-args.ts'
 import { installPackages } from '../../tools/packages.mjs'

@@ -21,7 +21,7 @@ const SUITABLE_PERCENT = 70
 
 /** Replaces the published results of the measured parts, and regenerates plots and tables. */
 export function writeGrowthPage(measured: readonly GrowthResult[]): void {
-  const results = mergeResults(new URL('bench/growth.json', ROOT), measured)
+  const results = mergeResults(new URL('bench/results/growth.json', ROOT), measured)
   for (const part of PARTS) {
     writeFileSync(new URL(`docs/images/growth-${part}.svg`, ROOT), drawGrowthPlot(results, part))
     updatePage(`growth ${part} --write`, () => formatGrowthSection(results, part), CAPACITY_PAGE)

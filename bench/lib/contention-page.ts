@@ -12,7 +12,7 @@ import {
 } from './page.ts'
 
 /** The published results. They let a later run replace those of a single server. */
-const RESULTS = new URL('../contention.json', import.meta.url)
+const RESULTS = new URL('../results/contention.json', import.meta.url)
 
 export function formatContentionTable(results: readonly ContentionResult[]): string {
   const columns = results[0]!.holds.flatMap(({ holdMs }) => [

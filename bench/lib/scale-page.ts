@@ -7,7 +7,7 @@ import { drawScalePlot } from './scale-plot.ts'
 
 const PLOT = new URL('../../docs/images/scale.svg', import.meta.url)
 /** The published results. They let a later run replace those of a single server. */
-const RESULTS = new URL('../scale.json', import.meta.url)
+const RESULTS = new URL('../results/scale.json', import.meta.url)
 
 export function formatScaleTable(results: readonly ScaleResult[]): string {
   const allLoads = results.flatMap(({ holdfast }) => holdfast.points.map(({ load }) => load))

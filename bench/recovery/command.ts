@@ -16,7 +16,7 @@
  *                    S seconds have passed since the event. Default: 20.
  *   --no-peers       Measure only holdfast, without the other libraries.
  *   --json           Print JSON instead of tables.
- *   --write          Replace the measured rows in bench/recovery.json and docs/benchmarks.md, each as
+ *   --write          Replace the measured rows in bench/results/ and docs/benchmarks.md, each as
  *                    soon as it is measured. Other rows stay.
  *
  * Progress goes to stderr. A round that cannot be measured is tried once more, at the end. The exit
@@ -49,7 +49,7 @@ type PeerVersions = ReadonlyMap<Peer, string>
 type Options = ReturnType<typeof parseOptions>
 
 /** The published results. They let a later run replace single rows. */
-const RESULTS = new URL('../recovery.json', import.meta.url)
+const RESULTS = new URL('../results/recovery.json', import.meta.url)
 
 /** Steps of this fraction spread any number of items evenly over a circle. */
 const GOLDEN_RATIO_FRACTION = (Math.sqrt(5) - 1) / 2

@@ -61,7 +61,7 @@ export function formatSustainedLoads(results: readonly ServiceResult[]): string 
 
 /** Replaces the published results of the measured servers, and regenerates plots and tables. */
 export function writeServicePages(measured: readonly ServiceResult[]): void {
-  const results = mergeResults(new URL('bench/service.json', ROOT), measured)
+  const results = mergeResults(new URL('bench/results/service.json', ROOT), measured)
   for (const workload of workloads) {
     const file = new URL(`docs/images/service-${workload}.svg`, ROOT)
     writeFileSync(file, drawServicePlot(results, workload))

@@ -17,7 +17,7 @@ import { offerCalls } from '../../bench/growth/workload.ts'
 import { holdfast } from '../../bench/lib/holdfast.ts'
 import { mergeResults } from '../../bench/lib/page.ts'
 
-const published = JSON.parse(readFileSync('bench/growth.json', 'utf8')) as GrowthResult[]
+const published = JSON.parse(readFileSync('bench/results/growth.json', 'utf8')) as GrowthResult[]
 
 test.each(PARTS)('the table and the plot of %s show the results of five servers', (part) => {
   expect(published.filter((result) => result[part])).toHaveLength(5)

@@ -15,8 +15,10 @@ import type { ServiceResult } from '../../bench/service/results.ts'
 import { readSection } from '../../tools/docs/pages.ts'
 
 const page = readFileSync('docs/benchmarks.md', 'utf8')
-const results = JSON.parse(readFileSync('bench/contention.json', 'utf8')) as ContentionResult[]
-const service = JSON.parse(readFileSync('bench/service.json', 'utf8')) as ServiceResult[]
+const results = JSON.parse(
+  readFileSync('bench/results/contention.json', 'utf8'),
+) as ContentionResult[]
+const service = JSON.parse(readFileSync('bench/results/service.json', 'utf8')) as ServiceResult[]
 
 function parseNumber(text: string): number {
   return Number.parseFloat(text.replaceAll(',', ''))
@@ -82,7 +84,7 @@ test("the README's table has the sustained loads", () => {
 })
 
 test("the README's table has the goodput at 12 times the capacity", () => {
-  const growth = JSON.parse(readFileSync('bench/growth.json', 'utf8')) as GrowthResult[]
+  const growth = JSON.parse(readFileSync('bench/results/growth.json', 'utf8')) as GrowthResult[]
   const getRate = (server: string, line: string): number => {
     const { capacity, series } = growth.find(({ group }) => group === server)!.goodput!
     const { points } = series.find(({ name }) => name === line)!

@@ -105,7 +105,7 @@ test("the stall after a dead holder is marked only if it is long apart from the 
 })
 
 test('the page shows the published results', () => {
-  const rows = JSON.parse(readFileSync('bench/recovery.json', 'utf8')) as Row[]
+  const rows = JSON.parse(readFileSync('bench/results/recovery.json', 'utf8')) as Row[]
   const page = readFileSync('docs/benchmarks.md', 'utf8').replaceAll(/^#### .*$/gm, '#### ')
   expect(page).toContain(formatTables(rows, () => ''))
 })
