@@ -249,7 +249,7 @@ const ROWS = [
     debian: ['default-jre-headless', 'python3-pip'],
     env: LONG,
     files: [
-      'test/simulation/exhaustive',
+      'test/simulation/simulation.exhaustive',
       'test/simulation/scan/scan',
       'test/robustness/tests/models',
     ],

@@ -50,7 +50,7 @@ const FAST_LANES = [
 const LONG_LANES = [
   // These tests mostly wait for leases to expire and servers to restart.
   {
-    projects: ['long', 'servers', 'overload'],
+    projects: ['long', 'servers', 'solo'],
     workers: 4,
     // The full conformance suites include these cases.
     flags: ['--exclude=test/conformance/*-untimed.*'],

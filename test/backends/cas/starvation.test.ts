@@ -1,6 +1,6 @@
 /**
  * A distant client competes with nearby ones, whose writes can defeat all of its own. The large
- * cases are in starvation-load.test.ts.
+ * cases are in starvation-load.background.test.ts.
  */
 import { expect, test } from 'vitest'
 import { trackOutcome } from '../../core/helpers.ts'
