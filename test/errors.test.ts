@@ -9,7 +9,7 @@ import {
   UnavailableError,
 } from '../src/errors.ts'
 import { HoldfastError, LockBusyError, isHoldfastError } from '../src/index.ts'
-import { createWorld } from './core/helpers.ts'
+import { createWorld } from './harness/helpers/world.ts'
 
 test.each([
   ['HoldfastError', new ClosedError('a')],

@@ -8,7 +8,7 @@ import {
   StaleFencingTokenError,
   httpStatus,
 } from '../src/index.ts'
-import { createWorld } from './core/helpers.ts'
+import { createWorld } from './harness/helpers/world.ts'
 
 const STATUSES: Record<HoldfastErrorCode, number> = {
   LOCK_BUSY: 409,

@@ -222,7 +222,7 @@ test('the tests and the benchmarks share code only through the harness, and noth
 test.each([
   ['test/harness/servers/redis.ts', 'vitest'],
   ['test/harness/servers/redis.ts', '../helpers/seed.ts'],
-  ['test/harness/helpers/jobs.ts', '../../core/helpers.ts'],
+  ['test/harness/helpers/jobs.ts', '../../advice/helpers.ts'],
   ['test/robustness/main.ts', '../../bench/lib/page.ts'],
   ['bench/main.ts', '../test/harness/helpers/seed.ts'],
   ['bench/faults/main.ts', '../../test/robustness/report.ts'],

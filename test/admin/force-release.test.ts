@@ -4,8 +4,8 @@
  */
 import { expect, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
-import type { World } from '../core/helpers.ts'
-import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
+import type { World } from '../harness/helpers/world.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
 
 type Kind = 'lock' | 'semaphore' | 'election'
 

@@ -4,7 +4,7 @@ import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Backend, Command } from '../../src/contract.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { BackendError } from '../../src/errors.ts'
-import { trackOutcome, createWorld } from '../core/helpers.ts'
+import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
 
 const HANG = { lose: 'request', silent: true } as const
 const FULL = new BackendError('STORE_FULL', 'the disk is full')

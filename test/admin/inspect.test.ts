@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import { listRecentForceReleases } from '../../src/admin/admin.ts'
 import { bindCommands } from '../harness/helpers/commands.ts'
-import { trackOutcome, createWorld } from '../core/helpers.ts'
+import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
 
 test('inspect shows who holds, since when, and who waits, in order', async () => {
   const { time, locks, peer, createProcess } = createWorld()

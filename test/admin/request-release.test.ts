@@ -5,7 +5,7 @@ import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import type { SimulatedTime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { trackOutcome, createWorld } from '../core/helpers.ts'
+import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
 import { interceptCommands } from '../harness/helpers/commands.ts'
 
 /** A holder and an operator. */

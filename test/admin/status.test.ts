@@ -9,7 +9,7 @@ import { formatAssessedLock } from '../../src/cli/format-lock.ts'
 import { decodeOwnerInfo } from '../../src/core/request/owner-info.ts'
 import type { Locks } from '../../src/index.ts'
 import { Timing } from '../../src/runtime/timing.ts'
-import { createWorld, trackOutcome } from '../core/helpers.ts'
+import { createWorld, trackOutcome } from '../harness/helpers/world.ts'
 
 const hang = (): Promise<never> => new Promise(() => {})
 

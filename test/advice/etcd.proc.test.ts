@@ -6,7 +6,7 @@ import { test } from 'vitest'
 import { EtcdClient } from '../../src/backends/etcd/index.ts'
 import { createCertificates } from '../harness/servers/certificates.ts'
 import { ETCD_DEFAULTS, Etcd } from '../harness/servers/etcd.ts'
-import { CliProcess } from '../cli/helpers/holdfast.ts'
+import { CliProcess } from '../harness/helpers/cli.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'
 import {
   expectFixed,

@@ -3,7 +3,7 @@ import { execSync, spawnSync } from 'node:child_process'
 import { chmodSync, mkdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import { BIN } from '../cli/helpers/holdfast.ts'
+import { BIN } from '../harness/helpers/cli.ts'
 import { createTempDirectory } from '../harness/helpers/workers.ts'
 import { expectLock, extract, getCommands, readError } from './helpers.ts'
 

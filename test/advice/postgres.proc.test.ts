@@ -9,7 +9,7 @@ import {
   postgresStandby,
 } from '../harness/servers/database.ts'
 import { admin, server, serverUrl, urlForPort, useServer } from '../backends/postgres/helpers.ts'
-import { CliProcess } from '../cli/helpers/holdfast.ts'
+import { CliProcess } from '../harness/helpers/cli.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import {
   expectFixed,

@@ -9,7 +9,7 @@ import {
 } from '../harness/servers/redis-groups.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../harness/servers/twemproxy.ts'
-import { CliProcess } from '../cli/helpers/holdfast.ts'
+import { CliProcess } from '../harness/helpers/cli.ts'
 import { closeAfterFile, closeAfterTest } from '../harness/helpers/cleanup.ts'
 import {
   expectFixed,

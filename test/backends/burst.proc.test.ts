@@ -1,7 +1,7 @@
 /** Thousands of concurrent acquisitions on real servers. test/core/exit.proc.test.ts covers Redis. */
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 const LOCK_COUNT = 3000

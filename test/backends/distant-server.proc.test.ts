@@ -2,7 +2,7 @@
 import { test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
-import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 
 const ROUND_TRIP_MS = 500
 

@@ -2,7 +2,7 @@
 import { expect } from 'vitest'
 import { connect } from '../harness/connect.ts'
 import type { Locks } from '../../src/index.ts'
-import { DAILY as DAILY_FLAGS, CliSandbox } from '../cli/helpers/holdfast.ts'
+import { DAILY as DAILY_FLAGS, CliSandbox } from '../harness/helpers/cli.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { DAILY } from '../harness/helpers/jobs.ts'
 

@@ -2,7 +2,7 @@
 import { setImmediate } from 'node:timers/promises'
 import { test } from 'vitest'
 import { createBackendForUrl } from '../../src/entries/connect.ts'
-import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { bindCommands } from '../harness/helpers/commands.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 

@@ -6,7 +6,7 @@ import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { commandMongodb, queryMysql, queryPostgres } from '../harness/servers/admin.ts'
 import { sendCommand } from '../harness/servers/redis-groups.ts'
 import { NO_SMALL_DISK, SmallDisk } from '../harness/servers/small-disk.ts'
-import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 const UNAVAILABLE = { ok: false, error: { code: 'UNAVAILABLE' } }

@@ -4,7 +4,7 @@ import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { eventually } from '../harness/clocks/host-clock.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
-import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 const WAITER_COUNT = 6

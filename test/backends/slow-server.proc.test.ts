@@ -1,7 +1,7 @@
 /** The guarantee for a server that is slow, but answers each request. */
 import { test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { expectToSurviveSlowServer } from '../harness/helpers/slow-server.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { ReplicaGroup } from '../harness/servers/redis-groups.ts'

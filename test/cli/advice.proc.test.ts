@@ -1,7 +1,7 @@
 /** Following the CLI's advice keeps all work under the lock, and a mistake never exits with 0. */
 import { execSync } from 'node:child_process'
 import { expect, test } from 'vitest'
-import { BIN, CliSandbox } from './helpers/holdfast.ts'
+import { BIN, CliSandbox } from '../harness/helpers/cli.ts'
 
 test('the advice for a quoted command line runs its second step under the lock', async () => {
   const sandbox = new CliSandbox()

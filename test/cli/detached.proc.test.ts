@@ -9,8 +9,8 @@ import { redisGuard } from '../../src/fencing/index.ts'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import type { ExitResult } from './helpers/holdfast.ts'
-import { BIN, CliSandbox, until } from './helpers/holdfast.ts'
+import type { ExitResult } from '../harness/helpers/cli.ts'
+import { BIN, CliSandbox, until } from '../harness/helpers/cli.ts'
 
 const server = await RedisServer.start()
 const locks = connect(server.url)

@@ -14,7 +14,7 @@ import { connect } from '../harness/connect.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { DatabaseServer, MARIADB, POSTGRES, SINGLE_MONGODB } from '../harness/servers/database.ts'
 import { startMariadb } from '../harness/servers/mariadb.ts'
-import { CliProcess } from './helpers/holdfast.ts'
+import { CliProcess } from '../harness/helpers/cli.ts'
 
 const joinMessages = (diagnostics: readonly Diagnostic[]): string =>
   diagnostics.map(({ message }) => message).join('\n')

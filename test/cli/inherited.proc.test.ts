@@ -3,7 +3,7 @@ import { execFileSync, spawnSync } from 'node:child_process'
 import { cpSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { describe, expect, test } from 'vitest'
-import { BIN, CliSandbox, findWatchdog, isProcessRunning } from './helpers/holdfast.ts'
+import { BIN, CliSandbox, findWatchdog, isProcessRunning } from '../harness/helpers/cli.ts'
 
 const HOLDFAST = `'${process.execPath}' '${BIN}' run x --`
 

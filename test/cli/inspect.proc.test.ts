@@ -11,8 +11,8 @@ import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { createCrowdedDeadlock } from '../harness/helpers/deadlock.ts'
 import { freePort } from '../harness/servers/free-port.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import type { ExitResult } from './helpers/holdfast.ts'
-import { CliProcess, CliSandbox, DAILY, isProcessRunning, until } from './helpers/holdfast.ts'
+import type { ExitResult } from '../harness/helpers/cli.ts'
+import { CliProcess, CliSandbox, DAILY, isProcessRunning, until } from '../harness/helpers/cli.ts'
 
 const runCli = (sandbox: CliSandbox, command: string, ...args: string[]): Promise<ExitResult> =>
   sandbox.start([command, '--url', sandbox.url, ...args]).ended

@@ -5,8 +5,15 @@ import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import type { ExitResult } from './helpers/holdfast.ts'
-import { BIN, CliSandbox, DAILY, NOON_ZONE, isProcessRunning, until } from './helpers/holdfast.ts'
+import type { ExitResult } from '../harness/helpers/cli.ts'
+import {
+  BIN,
+  CliSandbox,
+  DAILY,
+  NOON_ZONE,
+  isProcessRunning,
+  until,
+} from '../harness/helpers/cli.ts'
 
 const DAY_MS = 86_400_000
 const TIMESTAMP_PATTERN = String.raw`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ`

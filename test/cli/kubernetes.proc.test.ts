@@ -5,8 +5,8 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { freePort } from '../harness/servers/free-port.ts'
 import type { KubernetesAccount } from '../harness/servers/kubernetes.ts'
 import { KubernetesServer } from '../harness/servers/kubernetes.ts'
-import type { CliProcess } from './helpers/holdfast.ts'
-import { CliSandbox, DAILY, isProcessRunning, until } from './helpers/holdfast.ts'
+import type { CliProcess } from '../harness/helpers/cli.ts'
+import { CliSandbox, DAILY, isProcessRunning, until } from '../harness/helpers/cli.ts'
 
 /** Logs the candidate's name, the command's pid and the fencing token, and runs until `go` exists. */
 const SCRIPT = `echo "$WHO $$ $HOLDFAST_FENCING_TOKEN" >> $DIR/log

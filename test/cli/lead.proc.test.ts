@@ -4,8 +4,8 @@ import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import type { CliProcess } from './helpers/holdfast.ts'
-import { CliSandbox, until } from './helpers/holdfast.ts'
+import type { CliProcess } from '../harness/helpers/cli.ts'
+import { CliSandbox, until } from '../harness/helpers/cli.ts'
 
 /** Writes into the log that it leads, and after SIGTERM that it ends. */
 const LEADER_SCRIPT = `trap 'echo "$WHO ends" >> $DIR/log; exit 3' TERM

@@ -1,8 +1,8 @@
 /** Without a URL, the CLI and the library warn that locks are local to this machine. */
 import { resolve } from 'node:path'
 import { expect, test } from 'vitest'
-import { Host } from '../recipes/helpers/host.ts'
-import { BIN, CliSandbox } from './helpers/holdfast.ts'
+import { Host } from '../harness/helpers/host.ts'
+import { BIN, CliSandbox } from '../harness/helpers/cli.ts'
 import { Terminal, hasTmux } from './helpers/terminal.ts'
 
 const LIBRARY_WARNING = 'locks only cover this machine'

@@ -4,7 +4,7 @@ import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import { BIN, CliSandbox } from './helpers/holdfast.ts'
+import { BIN, CliSandbox } from '../harness/helpers/cli.ts'
 import { Terminal, hasTmux } from './helpers/terminal.ts'
 
 test.skipIf(!hasTmux)(

@@ -3,7 +3,7 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { open } from 'node:fs/promises'
 import { expect, onTestFinished, test } from 'vitest'
-import { BIN, CliSandbox } from './helpers/holdfast.ts'
+import { BIN, CliSandbox } from '../harness/helpers/cli.ts'
 
 test.for(['ls', 'ls -q', 'show x --json', 'schema postgres --url postgres://localhost'])(
   '%s exits with 74 if stdout cannot be written',

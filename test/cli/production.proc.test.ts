@@ -9,7 +9,7 @@ import { SignalProbe } from '../../src/cli/supervisor/signal-probe.ts'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { createTempDirectory } from '../harness/helpers/workers.ts'
-import { BIN, CliSandbox, until } from './helpers/holdfast.ts'
+import { BIN, CliSandbox, until } from '../harness/helpers/cli.ts'
 
 test('a full stderr costs no lease, and its messages arrive when the reader resumes', async () => {
   const sandbox = new CliSandbox()

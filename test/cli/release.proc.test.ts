@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
-import { CliSandbox } from './helpers/holdfast.ts'
+import { CliSandbox } from '../harness/helpers/cli.ts'
 
 test('a lock is called released only when the last of its holders is removed', async () => {
   const sandbox = new CliSandbox()

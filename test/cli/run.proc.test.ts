@@ -5,7 +5,14 @@ import { describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { createRandom } from '../harness/random.ts'
 import { SEED } from '../harness/helpers/settings.ts'
-import { BIN, CliProcess, CliSandbox, DAILY, isProcessRunning, until } from './helpers/holdfast.ts'
+import {
+  BIN,
+  CliProcess,
+  CliSandbox,
+  DAILY,
+  isProcessRunning,
+  until,
+} from '../harness/helpers/cli.ts'
 
 describe('exit codes', () => {
   test('holdfast exits with the code of the command, or dies of the same signal', async () => {

@@ -5,7 +5,7 @@ import { expect, test } from 'vitest'
 import { connect } from '../harness/connect.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import { CliProcess } from './helpers/holdfast.ts'
+import { CliProcess } from '../harness/helpers/cli.ts'
 
 /** Capital letters that no message contains, and all characters that mean something in a URL. */
 const PASSWORD_PARTS = [

@@ -4,7 +4,7 @@
 import { beforeEach, expect, onTestFinished, test } from 'vitest'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import { CliSandbox } from './helpers/holdfast.ts'
+import { CliSandbox } from '../harness/helpers/cli.ts'
 
 let server: RedisServer
 let proxy: TcpProxy

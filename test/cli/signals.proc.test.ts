@@ -14,7 +14,7 @@ import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { Etcd } from '../harness/servers/etcd.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import { BIN, CliSandbox, DAILY, isProcessRunning, until } from './helpers/holdfast.ts'
+import { BIN, CliSandbox, DAILY, isProcessRunning, until } from '../harness/helpers/cli.ts'
 
 test.each(['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT'] as const)(
   '%s while waiting cancels the request',

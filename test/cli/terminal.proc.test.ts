@@ -3,7 +3,7 @@
  * tmux, these tests are skipped.
  */
 import { describe, expect, test } from 'vitest'
-import { CliSandbox, DAILY, until } from './helpers/holdfast.ts'
+import { CliSandbox, DAILY, until } from '../harness/helpers/cli.ts'
 import { Terminal, hasTmux } from './helpers/terminal.ts'
 
 const WAIT_SCRIPT = 'touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done'

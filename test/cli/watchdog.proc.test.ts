@@ -7,8 +7,8 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { IS_MATRIX } from '../harness/helpers/settings.ts'
-import type { CliProcess } from './helpers/holdfast.ts'
-import { BIN, CliSandbox, findWatchdog, isProcessRunning, until } from './helpers/holdfast.ts'
+import type { CliProcess } from '../harness/helpers/cli.ts'
+import { BIN, CliSandbox, findWatchdog, isProcessRunning, until } from '../harness/helpers/cli.ts'
 
 /** How often each kill is repeated: `HOLDFAST_TRIALS=100 npx vitest run test/cli/watchdog`. */
 const trials = Number(process.env['HOLDFAST_TRIALS'] ?? (IS_MATRIX ? 3 : 1))

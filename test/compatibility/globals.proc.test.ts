@@ -3,7 +3,7 @@ import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { beforeAll, describe, expect, test } from 'vitest'
 import { readPage } from '../../tools/docs/pages.ts'
-import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { IS_CLIENT_SUPPORTED, KubernetesServer } from '../harness/servers/kubernetes.ts'
 

@@ -17,8 +17,8 @@ import {
 import { tmpdir } from 'node:os'
 import { basename, dirname, join, resolve } from 'node:path'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import type { BackendServer } from '../cli/helpers/servers.ts'
-import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import type { BackendServer } from '../harness/helpers/backend-servers.ts'
+import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { install, pack } from '../harness/helpers/package.ts'
 
 const TOOLS = resolve('tools/deps/loaders/node_modules')

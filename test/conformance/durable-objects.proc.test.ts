@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { Workerd } from '../harness/servers/workerd.ts'
 import type { ReadResult, WriteRequest } from '../../src/backends/cas/store.ts'
 import { readPage } from '../../tools/docs/pages.ts'
-import { CASES } from './helpers/suite.ts'
+import { CASES } from '../harness/helpers/conformance/suite.ts'
 
 const DAY_MS = 24 * 60 * 60 * 1000
 

@@ -3,7 +3,7 @@ import { createBackendForUrl } from '../../src/entries/connect.ts'
 import { IS_MATRIX } from '../harness/helpers/settings.ts'
 import { Etcd, startGrpcProxy } from '../harness/servers/etcd.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'
-import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
+import { describeConformance, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'
 
 const etcd = closeAfterFile(await Etcd.start())
 

@@ -2,7 +2,7 @@
 import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
 import { startOrSkipFile } from '../harness/helpers/installed-server.ts'
 import { Etcd } from '../harness/servers/etcd.ts'
-import { createRealTimeFixture, describeConformance } from './helpers/suite.ts'
+import { createRealTimeFixture, describeConformance } from '../harness/helpers/conformance/suite.ts'
 
 const etcd = await startOrSkipFile('etcd', () => Etcd.start())
 

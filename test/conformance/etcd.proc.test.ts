@@ -9,7 +9,7 @@ import {
   describeConformance,
   describeOneClaimTimeout,
   createRealTimeFixture,
-} from './helpers/suite.ts'
+} from '../harness/helpers/conformance/suite.ts'
 
 let singleMember: Etcd
 let threeMembers: Etcd | undefined

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { file } from '../../src/backends/file/index.ts'
 import { fakeClock } from '../backends/file/helpers/fake-clock.ts'
-import { describeConformance } from './helpers/suite.ts'
+import { describeConformance } from '../harness/helpers/conformance/suite.ts'
 
 /** The sockets between two backends are real, so each step of simulated time gives them some real time. */
 const REAL_STEP_MS = 2

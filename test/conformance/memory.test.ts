@@ -4,8 +4,11 @@ import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
 import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
-import { describeConformance, describeOneClaimTimeout } from './helpers/suite.ts'
-import { createBackendView } from './helpers/backend-view.ts'
+import {
+  describeConformance,
+  describeOneClaimTimeout,
+} from '../harness/helpers/conformance/suite.ts'
+import { createBackendView } from '../harness/helpers/backend-view.ts'
 
 function createFixture(): BackendFixture {
   const time = simulatedTime()

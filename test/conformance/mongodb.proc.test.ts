@@ -10,8 +10,8 @@ import { loadMongoDriver } from '../../src/backends/mongodb/load-driver.ts'
 import { LazyBackend } from '../../src/backends/shared/lazy.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import { DatabaseServer, MONGODB, withFakeClock } from '../harness/servers/database.ts'
-import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
-import { createServerClock } from './helpers/skip-time.ts'
+import { describeConformance, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'
+import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
 
 // With more cases at a time, a busy machine delays commands for longer than their time limit.
 vi.setConfig({ maxConcurrency: 3 })

@@ -6,8 +6,8 @@ import { createMysqlBackend, createMysqlBackendFromPool } from '../../src/backen
 import { parseMysqlUrl } from '../../src/backends/mysql/url.ts'
 import { DatabaseServer, MARIADB, withFakeClock } from '../harness/servers/database.ts'
 import { startMariadb } from '../harness/servers/mariadb.ts'
-import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
-import { createServerClock } from './helpers/skip-time.ts'
+import { describeConformance, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'
+import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
 
 const clock = createServerClock()
 const isMissing = DatabaseServer.isMissing(MARIADB)

@@ -2,7 +2,7 @@
 import { createBackendForUrl } from '../../src/entries/connect.ts'
 import { startOrSkipFile } from '../harness/helpers/installed-server.ts'
 import { DatabaseServer, SYNCED_POSTGRES } from '../harness/servers/database.ts'
-import { createRealTimeFixture, describeConformance } from './helpers/suite.ts'
+import { createRealTimeFixture, describeConformance } from '../harness/helpers/conformance/suite.ts'
 
 const server = await startOrSkipFile('PostgreSQL', () => DatabaseServer.start(SYNCED_POSTGRES))
 

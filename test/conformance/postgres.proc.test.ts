@@ -22,8 +22,8 @@ import {
   describeConformance,
   describeOneClaimTimeout,
   createRealTimeFixture,
-} from './helpers/suite.ts'
-import { createServerClock } from './helpers/skip-time.ts'
+} from '../harness/helpers/conformance/suite.ts'
+import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
 
 const clock = createServerClock()
 const isMissing = DatabaseServer.isMissing(SYNCED_POSTGRES)

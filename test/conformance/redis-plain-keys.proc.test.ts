@@ -5,9 +5,9 @@ import { createClientForLocation } from '../../src/backends/redis/topology/conne
 import { RedisBackend } from '../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'
-import { runCase } from './helpers/run-case.ts'
-import { CASES, createRealTimeFixture } from './helpers/suite.ts'
-import { createServerClock } from './helpers/skip-time.ts'
+import { runCase } from '../harness/helpers/conformance/run-case.ts'
+import { CASES, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'
+import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
 
 const clock = createServerClock()
 const server = closeAfterFile(await RedisServer.startWith({ env: clock?.env }))

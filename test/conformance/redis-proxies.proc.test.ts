@@ -5,8 +5,8 @@ import { eventTests } from '../../src/testing/conformance/events.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'
 import { startSingleNodeCluster } from '../harness/servers/redis-groups.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../harness/servers/twemproxy.ts'
-import { describeConformance, createRealTimeFixture } from './helpers/suite.ts'
-import { createServerClock } from './helpers/skip-time.ts'
+import { describeConformance, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'
+import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
 
 /** The cases that call `list`, which needs `SCAN`. */
 const LISTING = [

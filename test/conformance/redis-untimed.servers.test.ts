@@ -2,7 +2,7 @@
 import { createBackendForUrl } from '../../src/entries/connect.ts'
 import { startOrSkipFile } from '../harness/helpers/installed-server.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import { createRealTimeFixture, describeConformance } from './helpers/suite.ts'
+import { createRealTimeFixture, describeConformance } from '../harness/helpers/conformance/suite.ts'
 
 const server = await startOrSkipFile('Redis', () => RedisServer.start())
 

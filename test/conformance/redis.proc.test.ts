@@ -16,8 +16,8 @@ import {
   describeConformance,
   describeOneClaimTimeout,
   createRealTimeFixture,
-} from './helpers/suite.ts'
-import { createServerClock } from './helpers/skip-time.ts'
+} from '../harness/helpers/conformance/suite.ts'
+import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
 
 const clock = createServerClock()
 const server = closeAfterFile(await RedisServer.startWith({ env: clock?.env }))

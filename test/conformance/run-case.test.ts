@@ -6,10 +6,10 @@ import { BackendError } from '../../src/errors.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
 import { conformance, memoryBackend } from '../../src/testing/index.ts'
-import { StoreFixture } from '../backends/cas/helpers.ts'
+import { StoreFixture } from '../harness/helpers/store-fixture.ts'
 import { interceptCommands } from '../harness/helpers/commands.ts'
-import { runCase } from './helpers/run-case.ts'
-import { CASES, createRealTimeFixture } from './helpers/suite.ts'
+import { runCase } from '../harness/helpers/conformance/run-case.ts'
+import { CASES, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'
 
 const NAME = 'a holder that is not renewed expires after its TTL, and not before'
 const CASE = CASES.find(({ name }) => name === NAME)!

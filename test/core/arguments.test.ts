@@ -15,7 +15,7 @@ import * as guards from '../../src/fencing/index.ts'
 import * as testing from '../../src/testing/index.ts'
 import * as ui from '../../src/ui/index.ts'
 import { createTempDirectory } from '../harness/helpers/workers.ts'
-import { createWorld } from './helpers.ts'
+import { createWorld } from '../harness/helpers/world.ts'
 
 type Call = (locks: Locks, name: never, options: never) => unknown
 

@@ -4,7 +4,7 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
-import { trackOutcome, createWorld } from './helpers.ts'
+import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
 
 const requestContext = new AsyncLocalStorage<string>()
 

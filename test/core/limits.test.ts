@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import { bindCommands } from '../harness/helpers/commands.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
-import { createWorld } from './helpers.ts'
+import { createWorld } from '../harness/helpers/world.ts'
 import { REFUSED, TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 test('the error about a holder contains no terminal control characters', async () => {

@@ -3,7 +3,7 @@ import type { Backend, Command } from '../../src/contract.ts'
 import type { AcquireOptions } from '../../src/core/request/options.ts'
 import type { Locks } from '../../src/locks.ts'
 import { getErrorCode } from '../../src/util/error-info.ts'
-import { createWorld } from './helpers.ts'
+import { createWorld } from '../harness/helpers/world.ts'
 
 export const WAIT_MS = 2000
 const ONE_WAY_MS = 2.5

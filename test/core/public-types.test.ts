@@ -2,7 +2,7 @@ import { expect, expectTypeOf, onTestFinished, test, vi } from 'vitest'
 import type { LossReason, OwnerInfo } from '../../src/index.ts'
 import { BackendError } from '../../src/errors.ts'
 import { HoldfastError, connect, isHoldfastError } from '../../src/index.ts'
-import { collectWarnings, createWorld } from './helpers.ts'
+import { collectWarnings, createWorld } from '../harness/helpers/world.ts'
 
 function setDefaultUrl(url: string): void {
   vi.stubEnv('HOLDFAST_URL', url)

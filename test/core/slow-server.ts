@@ -5,7 +5,7 @@ import type { Backend, Command, CommandResult } from '../../src/contract.ts'
 import type { Locks } from '../../src/locks.ts'
 import type { SimulatedTime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { createBackendView } from '../conformance/helpers/backend-view.ts'
+import { createBackendView } from '../harness/helpers/backend-view.ts'
 import { connect } from '../harness/connect.ts'
 
 export interface SlowServer {

@@ -6,7 +6,7 @@ import { connect as connectToRedis } from '../../src/entries/redis.ts'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { memoryBackend } from '../../src/testing/index.ts'
-import { collectWarnings } from '../core/helpers.ts'
+import { collectWarnings } from '../harness/helpers/world.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 afterEach(() => void vi.unstubAllGlobals())

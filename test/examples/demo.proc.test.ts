@@ -11,7 +11,7 @@ import { connect } from '../../src/index.ts'
 import { STRIP_TYPES } from '../harness/helpers/strip-types.ts'
 import { Etcd } from '../harness/servers/etcd.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import { Program } from '../recipes/helpers/host.ts'
+import { Program } from '../harness/helpers/host.ts'
 
 /** Starts the demo in its own process group, as a shell does. */
 function startDemo({ onTestFinished }: TestContext, url: string, flags: string[] = []) {

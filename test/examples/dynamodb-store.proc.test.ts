@@ -21,7 +21,7 @@ import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import type { Dynalite } from '../harness/servers/dynalite.ts'
 import { LOCK_TABLE, isDynaliteMissing, startDynalite } from '../harness/servers/dynalite.ts'
 import { readPage } from '../../tools/docs/pages.ts'
-import { createRealTimeFixture, describeConformance } from '../conformance/helpers/suite.ts'
+import { createRealTimeFixture, describeConformance } from '../harness/helpers/conformance/suite.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 const DAY_MS = 86_400_000

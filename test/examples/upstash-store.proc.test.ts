@@ -9,13 +9,13 @@ import { connect } from 'holdfast/store'
 import { afterAll, beforeAll, expect, test } from 'vitest'
 import { createUpstashStore } from '../../examples/upstash-store.ts'
 import { createStoreBackend } from '../../src/backends/cas/index.ts'
-import { createRealTimeFixture, describeConformance } from '../conformance/helpers/suite.ts'
+import { createRealTimeFixture, describeConformance } from '../harness/helpers/conformance/suite.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { expectToSurviveSlowServer } from '../harness/helpers/slow-server.ts'
 import type { UpstashProxy } from '../harness/proxies/upstash-proxy.ts'
 import { startUpstashProxy } from '../harness/proxies/upstash-proxy.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import { createServerClock } from '../conformance/helpers/skip-time.ts'
+import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
 
 type Config = Partial<RedisConfigNodejs>
 

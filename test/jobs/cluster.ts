@@ -1,7 +1,7 @@
 /** Replicas of one started job, in simulated time. */
 import type { JobContext, JobOptions, JobStartOptions } from '../../src/index.ts'
-import type { Process, ProcessOptions } from '../core/helpers.ts'
-import { collectWarnings, createWorld } from '../core/helpers.ts'
+import type { Process, ProcessOptions } from '../harness/helpers/world.ts'
+import { collectWarnings, createWorld } from '../harness/helpers/world.ts'
 import { DAY, EPOCH } from './helpers.ts'
 
 export interface ReplicaOptions extends Partial<JobOptions> {

@@ -5,7 +5,7 @@ import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { JobContext, JobOptions, JobResult, JobRunOptions, Locks } from '../../src/index.ts'
 import { BackendError } from '../../src/errors.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
 import { connect } from '../harness/connect.ts'
 import {
   collectJobEvents,

@@ -1,7 +1,7 @@
 /** `Job.start` and `Job.stop`, and what operators see of a started job. */
 import { expect, test, vi } from 'vitest'
 import { BackendError } from '../../src/errors.ts'
-import { trackOutcome } from '../core/helpers.ts'
+import { trackOutcome } from '../harness/helpers/world.ts'
 import { listAllQueues } from '../harness/helpers/commands.ts'
 import type { ReplicaOptions } from './cluster.ts'
 import { createCluster, fail, kill } from './cluster.ts'

@@ -4,7 +4,7 @@ import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Job, JobOptions, JobRunOptions } from '../../src/index.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { collectWarnings } from '../core/helpers.ts'
+import { collectWarnings } from '../harness/helpers/world.ts'
 import { connect } from '../harness/connect.ts'
 import { DAY, EPOCH, HOUR, MINUTE, sleep } from './helpers.ts'
 

@@ -9,7 +9,7 @@ import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
 import { connect } from '../harness/connect.ts'
 import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
-import { createBackendView } from '../conformance/helpers/backend-view.ts'
+import { createBackendView } from '../harness/helpers/backend-view.ts'
 import { SEED } from '../harness/helpers/settings.ts'
 import { DAY, EPOCH, hang, HOUR, MINUTE, sleep, untilAborted } from './helpers.ts'
 

@@ -3,8 +3,8 @@ import { expect, test, vi } from 'vitest'
 import type { CampaignOptions, Lease } from '../../src/index.ts'
 import { BackendError } from '../../src/errors.ts'
 import { StaleFencingTokenError } from '../../src/index.ts'
-import type { Process } from '../core/helpers.ts'
-import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
+import type { Process } from '../harness/helpers/world.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
 
 const sleep = ({ runtime }: Process, ms: number): Promise<void> =>
   new Promise((resolve) => runtime.after(ms, resolve))

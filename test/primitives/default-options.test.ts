@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest'
 import { overrideDefaults } from '../../src/core/request/options.ts'
 import type { AcquireOptions, Lockable, Locks } from '../../src/index.ts'
-import { createWorld, trackOutcome } from '../core/helpers.ts'
+import { createWorld, trackOutcome } from '../harness/helpers/world.ts'
 
 type Create = (locks: Locks, defaults?: AcquireOptions) => Lockable
 

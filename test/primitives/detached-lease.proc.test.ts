@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { eventually } from '../harness/clocks/host-clock.ts'
-import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { startWorkers } from '../harness/helpers/workers.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'

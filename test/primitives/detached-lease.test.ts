@@ -13,7 +13,12 @@ import { getDependencies } from '../../src/locks.ts'
 import { executeSingle, interceptCommands } from '../harness/helpers/commands.ts'
 import type { FaultPlan } from '../harness/proxies/faulty-backend.ts'
 import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
-import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
+import {
+  collectEvents,
+  trackOutcome,
+  collectWarnings,
+  createWorld,
+} from '../harness/helpers/world.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 const DETACHED_FOR_A_MINUTE = { detached: true, ttl: '1m' } as const

@@ -10,10 +10,10 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vit
 import { connect } from '../../src/index.ts'
 import type { Runtime } from '../../src/testing/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
-import type { CliProcess } from '../cli/helpers/holdfast.ts'
-import { CliSandbox, until } from '../cli/helpers/holdfast.ts'
-import type { BackendServer } from '../cli/helpers/servers.ts'
-import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import type { CliProcess } from '../harness/helpers/cli.ts'
+import { CliSandbox, until } from '../harness/helpers/cli.ts'
+import type { BackendServer } from '../harness/helpers/backend-servers.ts'
+import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
 /** Every polling interval is longer than this. */

@@ -4,8 +4,8 @@ import type { Backend } from '../../src/contract.ts'
 import type { Lease } from '../../src/index.ts'
 import { HoldfastError, LeaseLostError } from '../../src/index.ts'
 import { interceptCommands } from '../harness/helpers/commands.ts'
-import type { World } from '../core/helpers.ts'
-import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
+import type { World } from '../harness/helpers/world.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 test('the first candidate leads, and the next one when it resigns', async () => {

@@ -3,8 +3,8 @@ import { inspect } from 'node:util'
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { expect, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
-import type { Process } from '../core/helpers.ts'
-import { trackOutcome, createWorld } from '../core/helpers.ts'
+import type { Process } from '../harness/helpers/world.ts'
+import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
 
 const LOST = { code: 'LEASE_LOST', reason: 'force-released' }
 

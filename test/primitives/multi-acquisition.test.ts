@@ -1,8 +1,13 @@
 import { expect, test } from 'vitest'
 import { BackendError } from '../../src/errors.ts'
 import type { FaultPlan } from '../harness/proxies/faulty-backend.ts'
-import type { World } from '../core/helpers.ts'
-import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
+import type { World } from '../harness/helpers/world.ts'
+import {
+  collectEvents,
+  trackOutcome,
+  collectWarnings,
+  createWorld,
+} from '../harness/helpers/world.ts'
 import { REFUSED, TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 const ROUND_TRIP_MS = 30

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest'
 import { BackendError } from '../../src/errors.ts'
-import { trackOutcome, createWorld } from '../core/helpers.ts'
+import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 import { interceptCommands } from '../harness/helpers/commands.ts'
 

@@ -7,7 +7,7 @@
  */
 import { expect, test } from 'vitest'
 import type { AcquireOptions, BaseLease, Lockable, Locks } from '../../src/index.ts'
-import { createWorld } from '../core/helpers.ts'
+import { createWorld } from '../harness/helpers/world.ts'
 
 /** A lock on several names is granted when the last name is. */
 const MULTI_LOCK_NAMES = ['a', 'b']

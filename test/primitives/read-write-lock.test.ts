@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { trackOutcome, createWorld } from '../core/helpers.ts'
+import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
 
 test('a waiting writer stops later readers', async () => {
   const { time, locks, peer, createProcess } = createWorld()

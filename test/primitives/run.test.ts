@@ -3,7 +3,7 @@ import { runInNewContext } from 'node:vm'
 import { expect, test } from 'vitest'
 import type { LeaseLostError } from '../../src/index.ts'
 import type { FaultPlan } from '../harness/proxies/faulty-backend.ts'
-import { trackOutcome, createWorld, collectWarnings } from '../core/helpers.ts'
+import { trackOutcome, createWorld, collectWarnings } from '../harness/helpers/world.ts'
 import { REFUSED, TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 const dropRenewals: FaultPlan = (op) => (op === 'renew' ? { lose: 'request' } : undefined)

@@ -3,7 +3,7 @@ import { MAX_CAPACITY } from '../../src/contract.ts'
 import { createSemaphoreLockType, MAX_SEMAPHORE_LIMIT } from '../../src/core/request/options.ts'
 import type { Lease, Semaphore } from '../../src/index.ts'
 import { bindCommands } from '../harness/helpers/commands.ts'
-import { collectWarnings, createWorld, trackOutcome } from '../core/helpers.ts'
+import { collectWarnings, createWorld, trackOutcome } from '../harness/helpers/world.ts'
 
 const getWeight = (permits: number, limit: number): number =>
   createSemaphoreLockType(permits, limit).weight

@@ -1,6 +1,6 @@
 import { describe, expect, expectTypeOf, test, vi } from 'vitest'
 import type { BaseLease, Locks, TryOptions, TryRunResult } from '../../src/index.ts'
-import { createWorld } from '../core/helpers.ts'
+import { createWorld } from '../harness/helpers/world.ts'
 
 type TryRun = <T>(
   locks: Locks,

@@ -4,8 +4,8 @@ import { mkdirSync, readFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
-import type { Program } from './helpers/host.ts'
-import { Host } from './helpers/host.ts'
+import type { Program } from '../harness/helpers/host.ts'
+import { Host } from '../harness/helpers/host.ts'
 
 const COPY_COUNT = 10
 const TURN_COUNT = 10

@@ -6,14 +6,14 @@ import { Pool } from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { postgresGuard, redisGuard, sqlGuard } from '../../src/fencing/index.ts'
 import { type Lease, type Locks, connect } from '../../src/index.ts'
-import { until } from '../cli/helpers/until.ts'
+import { until } from '../harness/helpers/until.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { RECIPE_SERVER, readCodeBlocks } from '../../tools/docs/pages.ts'
 import { DatabaseServer, POSTGRES } from '../harness/servers/database.ts'
 import { Etcd } from '../harness/servers/etcd.ts'
 import { freePort } from '../harness/servers/free-port.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import { Host, type Program } from './helpers/host.ts'
+import { Host, type Program } from '../harness/helpers/host.ts'
 
 /** Defines `stall`, which stands in for a slow call. It returns on SIGUSR2. */
 const STALL = `

@@ -8,11 +8,11 @@ import type { ServerResponse } from 'node:http'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
-import { until } from '../cli/helpers/until.ts'
+import { until } from '../harness/helpers/until.ts'
 import { RECIPE_PAGES, readCodeBlocks } from '../../tools/docs/pages.ts'
 import { RUN_MULTIPLIER } from '../harness/helpers/settings.ts'
-import type { Program } from './helpers/host.ts'
-import { Host } from './helpers/host.ts'
+import type { Program } from '../harness/helpers/host.ts'
+import { Host } from '../harness/helpers/host.ts'
 
 const blocks = RECIPE_PAGES.flatMap(readCodeBlocks).filter(
   ({ isMultiHost, language }) => !isMultiHost && ['js', 'sh'].includes(language),

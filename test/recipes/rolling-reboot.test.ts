@@ -1,6 +1,6 @@
 /** Runs the example "Rolling reboots" of docs/detached-leases.md on simulated time. */
 import { expect, test } from 'vitest'
-import { createWorld } from '../core/helpers.ts'
+import { createWorld } from '../harness/helpers/world.ts'
 import { findExample } from './helpers/locked-call.ts'
 import { runModule } from './helpers/run-module.ts'
 

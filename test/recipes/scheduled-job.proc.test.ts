@@ -10,15 +10,15 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vit
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
-import { until } from '../cli/helpers/until.ts'
+import { until } from '../harness/helpers/until.ts'
 import { RECIPE_SERVER, readCodeBlocks } from '../../tools/docs/pages.ts'
 import { FakeClock } from '../harness/clocks/fake-clock.ts'
 import { DatabaseServer, POSTGRES } from '../harness/servers/database.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { freePort } from '../harness/servers/free-port.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import type { Program } from './helpers/host.ts'
-import { Host, createThreeHosts } from './helpers/host.ts'
+import type { Program } from '../harness/helpers/host.ts'
+import { Host, createThreeHosts } from '../harness/helpers/host.ts'
 import { NIGHTLY, adaptNightlyJob, makeReportDue } from './helpers/nightly-job.ts'
 
 const RECIPE = readCodeBlocks('docs/recipes/nightly-job.md')[0]!

@@ -4,7 +4,7 @@ import { beforeEach, describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import { Host } from './helpers/host.ts'
+import { Host } from '../harness/helpers/host.ts'
 import { readRecipe, revoke } from './helpers/replica.ts'
 
 const server = closeAfterFile(await RedisServer.start())

@@ -6,8 +6,8 @@ import { RECIPE_SERVER, readCodeBlocks } from '../../tools/docs/pages.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { DatabaseServer, POSTGRES } from '../harness/servers/database.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import type { Program } from './helpers/host.ts'
-import { Host } from './helpers/host.ts'
+import type { Program } from '../harness/helpers/host.ts'
+import { Host } from '../harness/helpers/host.ts'
 
 const [TRANSFER, ON_POSTGRES, ON_REDIS] = readCodeBlocks(
   'docs/recipes/transfer-between-accounts.md',

@@ -20,7 +20,7 @@ import { RECIPE_SERVER } from '../../tools/docs/pages.ts'
 import { closeAfterFile, closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { PRODUCTION_OPTIONS } from '../harness/helpers/production-options.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
-import { Host } from './helpers/host.ts'
+import { Host } from '../harness/helpers/host.ts'
 import {
   CALLER_COUNT,
   callConcurrently,

@@ -1,6 +1,6 @@
 /** The timeouts of callers count only the time in which their process runs. */
 import { expect, test } from 'vitest'
-import { trackOutcome, createWorld } from '../core/helpers.ts'
+import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 const HOUR_MS = 3_600_000

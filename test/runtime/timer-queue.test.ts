@@ -2,7 +2,7 @@
 import { afterEach, expect, test, vi } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
-import { trackOutcome } from '../core/helpers.ts'
+import { trackOutcome } from '../harness/helpers/world.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 

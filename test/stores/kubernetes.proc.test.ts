@@ -32,7 +32,7 @@ import type { Lease } from '../../src/stores/kubernetes/lease.ts'
 import { DELETE_AT, getDocumentName, toLeaseName } from '../../src/stores/kubernetes/lease.ts'
 import { createKubernetesStore } from '../../src/stores/kubernetes/store.ts'
 import { readCodeBlocks } from '../../tools/docs/pages.ts'
-import { createRealTimeFixture, describeConformance } from '../conformance/helpers/suite.ts'
+import { createRealTimeFixture, describeConformance } from '../harness/helpers/conformance/suite.ts'
 
 type Account = Pick<KubernetesAccount, 'namespace' | 'token'>
 

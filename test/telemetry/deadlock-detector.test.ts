@@ -1,8 +1,8 @@
 /** Callers that wait for each other get a warning that names the locks. */
 import { expect, test } from 'vitest'
 import type { Locks, Semaphore } from '../../src/index.ts'
-import type { Process } from '../core/helpers.ts'
-import { collectWarnings, createWorld } from '../core/helpers.ts'
+import type { Process } from '../harness/helpers/world.ts'
+import { collectWarnings, createWorld } from '../harness/helpers/world.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 /** Holds `outer`, and acquires `inner` a moment later. */

@@ -4,7 +4,7 @@ import { AlwaysOffSampler } from '@opentelemetry/sdk-trace-base'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { instrument } from '../../src/telemetry/otel.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
-import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
 import { inSpan, recordSpans } from './spans.ts'
 
 const getId = (span: ReadableSpan | undefined): string | undefined => span?.spanContext().spanId

@@ -2,7 +2,7 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test } from 'vitest'
 import type { HoldfastEvents } from '../../src/index.ts'
-import { trackOutcome, collectWarnings, createWorld } from '../core/helpers.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
 import { TIMED_OUT } from '../harness/helpers/busy-errors.ts'
 
 type SlowAcquireEvent = HoldfastEvents['holdfast:slow-acquire']

@@ -1,7 +1,7 @@
 import { pino } from 'pino'
 import { expect, onTestFinished, test } from 'vitest'
 import { subscribe } from '../../src/index.ts'
-import { createWorld } from '../core/helpers.ts'
+import { createWorld } from '../harness/helpers/world.ts'
 
 test('each subscription receives events until it is ended', async () => {
   const { locks } = createWorld()

@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
-import { createWorld } from '../core/helpers.ts'
+import { createWorld } from '../harness/helpers/world.ts'
 
 const fn = (): void => {}
 const options = { ttl: '10s' }

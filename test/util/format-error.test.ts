@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import { BackendError } from '../../src/errors.ts'
 import { formatError } from '../../src/util/format-error.ts'
-import { collectWarnings, createWorld, trackOutcome } from '../core/helpers.ts'
+import { collectWarnings, createWorld, trackOutcome } from '../harness/helpers/world.ts'
 
 function fail(): never {
   const cause = Object.assign(new Error('refused'), { code: 'ECONNREFUSED' })

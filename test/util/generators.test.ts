@@ -4,7 +4,7 @@ import pg from 'pg'
 import { describe, expect, test } from 'vitest'
 import { postgresGuard } from '../../src/fencing/index.ts'
 import type { Locks } from '../../src/index.ts'
-import { collectWarnings, createWorld } from '../core/helpers.ts'
+import { collectWarnings, createWorld } from '../harness/helpers/world.ts'
 
 async function* generateAsync(): AsyncGenerator<number> {
   yield 1

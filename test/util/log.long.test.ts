@@ -7,7 +7,7 @@ import { BackendError } from '../../src/errors.ts'
 import type { Logger } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { Log, describeFailure } from '../../src/util/log.ts'
-import { collectWarnings, createWorld } from '../core/helpers.ts'
+import { collectWarnings, createWorld } from '../harness/helpers/world.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 
 function createSink(): { readonly stream: Writable; readonly lines: string[] } {

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { HOUR_MS } from '../../src/util/time-units.ts'
-import { collectWarnings, createWorld, trackOutcome } from '../core/helpers.ts'
+import { collectWarnings, createWorld, trackOutcome } from '../harness/helpers/world.ts'
 
 const NAMES = Array.from({ length: 110 }, (_, id) => `order:${id}`)
 

@@ -5,7 +5,7 @@ import type { WriteRequest, Store } from '../../../src/backends/cas/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { testClockSkew } from '../../harness/helpers/differential.ts'
 import type { Backend, AcquireResult } from '../../../src/contract.ts'
-import { StoreFixture } from './helpers.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 testClockSkew(
   () => {

@@ -3,9 +3,9 @@ import { expect, test } from 'vitest'
 import type { Store } from '../../../src/entries/store.ts'
 import type { BackendFixture } from '../../../src/testing/index.ts'
 import { conformance } from '../../../src/testing/index.ts'
-import { describeConformance } from '../../conformance/helpers/suite.ts'
-import type { StoreOptions } from './helpers.ts'
-import { StoreFixture } from './helpers.ts'
+import { describeConformance } from '../../harness/helpers/conformance/suite.ts'
+import type { StoreOptions } from '../../harness/helpers/store-fixture.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 let seed = 0
 

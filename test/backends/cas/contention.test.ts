@@ -5,9 +5,9 @@ import { expect, test } from 'vitest'
 import type { Backend } from '../../../src/contract.ts'
 import type { Store } from '../../../src/backends/cas/index.ts'
 import type { Locks } from '../../../src/index.ts'
-import { trackOutcome } from '../../core/helpers.ts'
+import { trackOutcome } from '../../harness/helpers/world.ts'
 import { connect } from '../../harness/connect.ts'
-import { StoreFixture } from './helpers.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 
 const connectLocks = (fixture: StoreFixture, backend: Backend): Locks =>

@@ -2,7 +2,7 @@
 import { describe, expect, test } from 'vitest'
 import type { WriteRequest } from '../../../src/backends/cas/store.ts'
 import { bindCommands, recordBackendEvents } from '../../harness/helpers/commands.ts'
-import { StoreFixture } from './helpers.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 const DAY_MS = 86_400_000
 

@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import type { Backend, HeldResult } from '../../../src/contract.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
-import { StoreFixture } from './helpers.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 /** Uses the lock until the client writes it without reading it first. */
 async function warmUp(fixture: StoreFixture, client: Backend): Promise<void> {

@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import type { Backend } from '../../../src/contract.ts'
 import type { WriteRequest } from '../../../src/backends/cas/index.ts'
-import { StoreFixture } from './helpers.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 /** A client whose write reaches the store only when the test calls `deliverWrite`. */
 function createDelayedClient(

@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import type { PooledStore } from '../../../src/backends/cas/pooled-store.ts'
 import { LazyBackend } from '../../../src/backends/shared/lazy.ts'
 import type { Backend, LockRequest } from '../../../src/contract.ts'
-import { StoreFixture } from './helpers.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 const LONG_LEASE = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }
 

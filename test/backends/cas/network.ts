@@ -2,7 +2,7 @@
 import { connect } from '../../harness/connect.ts'
 import type { PooledStore, SummaryUpdate } from '../../../src/backends/cas/pooled-store.ts'
 import type { Locks } from '../../../src/index.ts'
-import { StoreFixture } from './helpers.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 export interface NetworkOptions {
   /** How long each request, reply and event travels. */

@@ -1,6 +1,6 @@
 /** How a waiter learns of a change: by polling the store, or by watching it. */
 import { expect, test } from 'vitest'
-import { StoreFixture } from './helpers.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 test('a waiter reads 50 times a second at first, and twice a second while the same holder stays', async () => {
   const fixture = new StoreFixture()

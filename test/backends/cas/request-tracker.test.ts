@@ -1,6 +1,6 @@
 /** The timeout of a request to the store. */
 import { expect, test } from 'vitest'
-import { StoreFixture } from './helpers.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 test('a command to an unresponsive store times out', async () => {
   const fixture = new StoreFixture()

@@ -2,8 +2,8 @@
 import { describe, expect, test } from 'vitest'
 import type { Store } from '../../../src/entries/store.ts'
 import { connect, createBackend } from '../../../src/entries/store.ts'
-import { describeConformance } from '../../conformance/helpers/suite.ts'
-import { StoreFixture } from './helpers.ts'
+import { describeConformance } from '../../harness/helpers/conformance/suite.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 /** Resends every other write, so that the repetition of a round succeeds. */
 function resendWrites(store: Store, beforeResend = async (): Promise<void> => {}): Store {

@@ -6,7 +6,7 @@ import type { HeldResult } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors.ts'
 import { DAY_MS } from '../../../src/util/time-units.ts'
 import { bindCommands } from '../../harness/helpers/commands.ts'
-import { StoreFixture } from './helpers.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 /**
  * Two clients of one store. Like those of a Galera node, the plain reads of `lagging` return the

@@ -4,9 +4,9 @@ import type { Backend } from '../../../src/contract.ts'
 import type { Locks } from '../../../src/index.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
-import { trackOutcome } from '../../core/helpers.ts'
+import { trackOutcome } from '../../harness/helpers/world.ts'
 import { connect } from '../../harness/connect.ts'
-import { StoreFixture } from './helpers.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 export const DISTANT_MS = 150
 

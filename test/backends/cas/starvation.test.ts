@@ -3,8 +3,8 @@
  * cases are in starvation-load.background.test.ts.
  */
 import { expect, test } from 'vitest'
-import { trackOutcome } from '../../core/helpers.ts'
-import { StoreFixture } from './helpers.ts'
+import { trackOutcome } from '../../harness/helpers/world.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 import type { Client } from './starvation-scenarios.ts'
 import {
   addClient,

@@ -3,9 +3,9 @@ import { describe, expect, test } from 'vitest'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
 import type { ConnectOptions, Store } from '../../../src/entries/store.ts'
 import { connect } from '../../../src/entries/store.ts'
-import { trackOutcome } from '../../core/helpers.ts'
-import type { StoreOptions } from './helpers.ts'
-import { StoreFixture } from './helpers.ts'
+import { trackOutcome } from '../../harness/helpers/world.ts'
+import type { StoreOptions } from '../../harness/helpers/store-fixture.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 /** Adds a client with its own store clock, and records its requests and warnings. */
 function addClient(fixture: StoreFixture, storeOptions: StoreOptions, options?: ConnectOptions) {

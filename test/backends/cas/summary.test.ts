@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import { parseSummary } from '../../../src/backends/cas/summary.ts'
 import { recordBackendEvents } from '../../harness/helpers/commands.ts'
-import { StoreFixture } from './helpers.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 test('a summary may have the fields of a later version', () => {
   expect(parseSummary('[[1,true,false,"red"]]')?.entries).toEqual([[1, true, false, 'red']])

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { StoreFixture } from './helpers.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 test('a retried release reports its unconfirmed success, even after the cache has overflowed', async () => {
   const fixture = new StoreFixture()

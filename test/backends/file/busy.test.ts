@@ -11,7 +11,7 @@ import { getSinceRenewalMsIfOverdue } from '../../../src/core/request/owner-info
 import type { ConnectOptions, Locks } from '../../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
 import { SimulatedTime } from '../../../src/testing/simulated.ts'
-import { trackOutcome, collectWarnings } from '../../core/helpers.ts'
+import { trackOutcome, collectWarnings } from '../../harness/helpers/world.ts'
 import { interceptCommands } from '../../harness/helpers/commands.ts'
 import { createTestStore } from './helpers/test-store.ts'
 

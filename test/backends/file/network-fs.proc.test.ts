@@ -10,7 +10,10 @@ import type { Backend } from '../../../src/contract.ts'
 import { createBackend } from '../../../src/backends/cas/index.ts'
 import { connect } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { describeConformance, createRealTimeFixture } from '../../conformance/helpers/suite.ts'
+import {
+  describeConformance,
+  createRealTimeFixture,
+} from '../../harness/helpers/conformance/suite.ts'
 import { startWorkers, createTempDirectory } from '../../harness/helpers/workers.ts'
 
 const DAY_MS = 86_400_000

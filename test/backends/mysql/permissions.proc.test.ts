@@ -12,7 +12,7 @@ import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
 import { readCodeBlocks } from '../../../tools/docs/pages.ts'
 import { DatabaseServer, SECURED_MARIADB } from '../../harness/servers/database.ts'
-import { CliProcess } from '../../cli/helpers/holdfast.ts'
+import { CliProcess } from '../../harness/helpers/cli.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { expectEverythingWorks, expectSeparateNamespaces } from '../expect-namespaces.ts'
 

@@ -17,7 +17,7 @@ import {
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { connect } from '../../../src/index.ts'
 import { findServer } from '../../../tools/servers.mjs'
-import { CliProcess } from '../../cli/helpers/holdfast.ts'
+import { CliProcess } from '../../harness/helpers/cli.ts'
 import { createCertificates } from '../../harness/servers/certificates.ts'
 import { DatabaseServer, POSTGRES, postgresStandby } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'

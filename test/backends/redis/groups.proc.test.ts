@@ -11,7 +11,10 @@ import { redis } from '../../../src/backends/redis/index.ts'
 import { createBackendForUrl } from '../../../src/entries/connect.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
-import { describeConformance, createRealTimeFixture } from '../../conformance/helpers/suite.ts'
+import {
+  describeConformance,
+  createRealTimeFixture,
+} from '../../harness/helpers/conformance/suite.ts'
 import { readPage } from '../../../tools/docs/pages.ts'
 import { filterAclRules } from '../../harness/servers/redis-compat.ts'
 import { IS_MATRIX } from '../../harness/helpers/settings.ts'
@@ -26,7 +29,7 @@ import {
 import { RedisServer } from '../../harness/servers/redis.ts'
 import { expectMutualExclusion } from '../../harness/helpers/mutual-exclusion.ts'
 import { expectNoSpare } from '../../harness/helpers/redundancy.ts'
-import { createServerClock } from '../../conformance/helpers/skip-time.ts'
+import { createServerClock } from '../../harness/helpers/conformance/skip-time.ts'
 
 const sentinels = closeAfterFile(await SentinelGroup.start())
 const cluster = closeAfterFile(await ClusterGroup.start())

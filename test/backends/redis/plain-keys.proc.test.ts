@@ -12,7 +12,7 @@ import { isTwemproxyMissing, startTwemproxy } from '../../harness/servers/twempr
 import { createRedisBackendFromUrl } from '../../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import type { Locks } from '../../../src/index.ts'
-import { CliSandbox } from '../../cli/helpers/holdfast.ts'
+import { CliSandbox } from '../../harness/helpers/cli.ts'
 import { closeAfterFile, closeAfterTest } from '../../harness/helpers/cleanup.ts'
 import { DAILY } from '../../harness/helpers/jobs.ts'
 

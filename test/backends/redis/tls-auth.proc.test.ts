@@ -20,7 +20,7 @@ import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
 import { createCertificates } from '../../harness/servers/certificates.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
-import { CliSandbox } from '../../cli/helpers/holdfast.ts'
+import { CliSandbox } from '../../harness/helpers/cli.ts'
 import {
   ClusterGroup,
   SentinelGroup,

@@ -2,8 +2,8 @@
 import { execFileSync, spawnSync } from 'node:child_process'
 import { join } from 'node:path'
 import { onTestFinished } from 'vitest'
-import type { CliSandbox } from './holdfast.ts'
-import { BIN, until } from './holdfast.ts'
+import type { CliSandbox } from '../../harness/helpers/cli.ts'
+import { BIN, until } from '../../harness/helpers/cli.ts'
 
 export const hasTmux: boolean = spawnSync('tmux', ['-V']).status === 0
 

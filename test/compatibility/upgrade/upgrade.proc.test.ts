@@ -20,7 +20,10 @@ import type { Backend, Command } from '../../../src/contract.ts'
 import { versionError } from '../../../src/backends/shared/errors.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import type { BackendFixture } from '../../../src/testing/index.ts'
-import { describeConformance, createRealTimeFixture } from '../../conformance/helpers/suite.ts'
+import {
+  describeConformance,
+  createRealTimeFixture,
+} from '../../harness/helpers/conformance/suite.ts'
 import type * as runtime from '../../../src/runtime/runtime.ts'
 import type * as connecting from '../../../src/entries/connect.ts'
 import {
@@ -42,7 +45,7 @@ import type { Worker } from '../../harness/helpers/workers.ts'
 import { startWorker, createTempDirectory } from '../../harness/helpers/workers.ts'
 import { AFTER_NEXT, NEXT } from './next.ts'
 import { checkOutLastRelease, createPatchedVersion } from './versions.ts'
-import { createServerClock } from '../../conformance/helpers/skip-time.ts'
+import { createServerClock } from '../../harness/helpers/conformance/skip-time.ts'
 
 const lastRelease = checkOutLastRelease()
 const currentVersion = fileURLToPath(new URL('../../..', import.meta.url))

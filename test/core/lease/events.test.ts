@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, expect, test } from 'vitest'
 import { channels } from '../../../src/core/lease/events.ts'
-import { trackOutcome, createWorld } from '../helpers.ts'
+import { trackOutcome, createWorld } from '../../harness/helpers/world.ts'
 
 let events: [event: string, message: Record<string, unknown>][]
 const recordEvent = (message: unknown, event: string | symbol) => {

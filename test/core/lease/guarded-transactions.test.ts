@@ -2,8 +2,13 @@
 import { describe, expect, test } from 'vitest'
 import type { BaseLease, InternalLease } from '../../../src/core/lease/lease.ts'
 import { sleepFor } from '../../../src/runtime/runtime.ts'
-import type { ProcessOptions } from '../helpers.ts'
-import { collectEvents, collectWarnings, createWorld, trackOutcome } from '../helpers.ts'
+import type { ProcessOptions } from '../../harness/helpers/world.ts'
+import {
+  collectEvents,
+  collectWarnings,
+  createWorld,
+  trackOutcome,
+} from '../../harness/helpers/world.ts'
 
 const GRACE_MS = 5000
 

@@ -3,7 +3,7 @@ import { interceptCommands } from '../../harness/helpers/commands.ts'
 import { BackendError } from '../../../src/errors.ts'
 import type { LeaseLostError } from '../../../src/index.ts'
 import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
-import { trackOutcome, createWorld } from '../helpers.ts'
+import { trackOutcome, createWorld } from '../../harness/helpers/world.ts'
 
 /** The renewals from the `first` to the `last` are lost before they reach the backend. */
 const dropRenewals =

@@ -1,6 +1,6 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test } from 'vitest'
-import { trackOutcome, createWorld } from '../helpers.ts'
+import { trackOutcome, createWorld } from '../../harness/helpers/world.ts'
 
 /** Calls `listener` for each event of a channel, until the end of the test. */
 function observe(channel: string, listener: () => void): void {

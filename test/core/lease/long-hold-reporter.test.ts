@@ -3,8 +3,8 @@ import { AsyncLocalStorage } from 'node:async_hooks'
 import { describe, expect, test } from 'vitest'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { connect } from '../../../src/index.ts'
-import type { ProcessOptions } from '../helpers.ts'
-import { collectWarnings, createWorld, trackOutcome } from '../helpers.ts'
+import type { ProcessOptions } from '../../harness/helpers/world.ts'
+import { collectWarnings, createWorld, trackOutcome } from '../../harness/helpers/world.ts'
 
 const MINUTE_MS = 60_000
 const hang = (): Promise<never> => new Promise(() => {})

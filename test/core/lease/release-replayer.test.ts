@@ -8,7 +8,7 @@ import { BackendError } from '../../../src/errors.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 import { connect } from '../../harness/connect.ts'
 import { DAILY } from '../../harness/helpers/jobs.ts'
-import { trackOutcome } from '../helpers.ts'
+import { trackOutcome } from '../../harness/helpers/world.ts'
 import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 
 class RestorableServer extends MemoryBackend {

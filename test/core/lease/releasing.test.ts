@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
-import { trackOutcome, createWorld } from '../helpers.ts'
+import { trackOutcome, createWorld } from '../../harness/helpers/world.ts'
 
 test('release is idempotent, and sends one command', async () => {
   const { locks, calls, isFree } = createWorld()

@@ -5,7 +5,7 @@ import type { AddressInfo } from 'node:net'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
 import { DAILY } from '../../harness/helpers/jobs.ts'
-import { createWorld } from '../helpers.ts'
+import { createWorld } from '../../harness/helpers/world.ts'
 
 const EXPIRED = { code: 'LEASE_LOST', reason: 'expired' }
 

@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import type { LockBusyError } from '../../../src/errors.ts'
 import type { Locks } from '../../../src/locks.ts'
-import { createWorld, trackOutcome } from '../helpers.ts'
+import { createWorld, trackOutcome } from '../../harness/helpers/world.ts'
 import type { LockCall } from '../overload.ts'
 import { overload, WAIT_MS } from '../overload.ts'
 import { countOutcomes, createSlowServer } from '../slow-server.ts'

@@ -2,7 +2,7 @@
 import { describe, expect, test } from 'vitest'
 import type { Lease } from '../../../src/index.ts'
 import { getQueueName } from '../../../src/util/command.ts'
-import { collectEvents, trackOutcome } from '../helpers.ts'
+import { collectEvents, trackOutcome } from '../../harness/helpers/world.ts'
 import { createSlowServer, countOutcomes } from '../slow-server.ts'
 import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 

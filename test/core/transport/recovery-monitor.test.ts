@@ -3,8 +3,8 @@ import { expect, test } from 'vitest'
 import { BackendError } from '../../../src/errors.ts'
 import type { CallKind } from '../../harness/proxies/faulty-backend.ts'
 import { DAILY } from '../../harness/helpers/jobs.ts'
-import type { World } from '../helpers.ts'
-import { trackOutcome, collectWarnings, createWorld } from '../helpers.ts'
+import type { World } from '../../harness/helpers/world.ts'
+import { trackOutcome, collectWarnings, createWorld } from '../../harness/helpers/world.ts'
 
 const REFUSED = { fail: new BackendError('UNAVAILABLE', 'the connection was refused') }
 

@@ -5,7 +5,7 @@ import type { Backend, Command } from '../../../src/contract.ts'
 import { BackendError, StaleFencingTokenError } from '../../../src/errors.ts'
 import type { Locks } from '../../../src/index.ts'
 import { getDependencies } from '../../../src/locks.ts'
-import { createWorld } from '../helpers.ts'
+import { createWorld } from '../../harness/helpers/world.ts'
 
 const REFUSED = new BackendError('UNAVAILABLE', 'connect ECONNREFUSED')
 const DETACHED = { detached: true, ttl: '1h' } as const

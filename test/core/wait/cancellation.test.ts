@@ -4,7 +4,7 @@ import { connect } from '../../../src/index.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
 import { createFaultyBackend } from '../../harness/proxies/faulty-backend.ts'
-import { trackOutcome, createWorld } from '../helpers.ts'
+import { trackOutcome, createWorld } from '../../harness/helpers/world.ts'
 import { interceptCommands } from '../../harness/helpers/commands.ts'
 import { REFUSED, TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 

@@ -2,8 +2,13 @@
 import { expect, test } from 'vitest'
 import type { Locks } from '../../../src/index.ts'
 import type { FaultPlan } from '../../harness/proxies/faulty-backend.ts'
-import type { Process, World } from '../helpers.ts'
-import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../helpers.ts'
+import type { Process, World } from '../../harness/helpers/world.ts'
+import {
+  collectEvents,
+  trackOutcome,
+  collectWarnings,
+  createWorld,
+} from '../../harness/helpers/world.ts'
 import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 
 const MAX_STALL_MS = 2000

@@ -3,7 +3,12 @@ import { getEventListeners } from 'node:events'
 import { expect, test } from 'vitest'
 import { BackendError } from '../../../src/errors.ts'
 import { interceptCommands } from '../../harness/helpers/commands.ts'
-import { collectEvents, trackOutcome, collectWarnings, createWorld } from '../helpers.ts'
+import {
+  collectEvents,
+  trackOutcome,
+  collectWarnings,
+  createWorld,
+} from '../../harness/helpers/world.ts'
 import { createSlowServer, countOutcomes } from '../slow-server.ts'
 import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 

@@ -3,7 +3,7 @@ import { describe, expect, test } from 'vitest'
 import { BackendError } from '../../../src/errors.ts'
 import type { Locks } from '../../../src/locks.ts'
 import { interceptCommands } from '../../harness/helpers/commands.ts'
-import { collectEvents, createWorld, trackOutcome } from '../helpers.ts'
+import { collectEvents, createWorld, trackOutcome } from '../../harness/helpers/world.ts'
 import { overload } from '../overload.ts'
 import { countOutcomes, createSlowServer } from '../slow-server.ts'
 

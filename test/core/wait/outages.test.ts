@@ -5,8 +5,8 @@ import type { BackendErrorCode } from '../../../src/errors.ts'
 import { BackendError, UnavailableError } from '../../../src/errors.ts'
 import type { AcquireOptions, Locks } from '../../../src/index.ts'
 import type { Fault } from '../../harness/proxies/faulty-backend.ts'
-import type { ProcessOptions, World } from '../helpers.ts'
-import { trackOutcome, createWorld } from '../helpers.ts'
+import type { ProcessOptions, World } from '../../harness/helpers/world.ts'
+import { trackOutcome, createWorld } from '../../harness/helpers/world.ts'
 
 interface FaultyWorld extends World {
   /** The fault of every request of the process. `undefined`: the server works. */

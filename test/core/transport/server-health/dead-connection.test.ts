@@ -7,7 +7,7 @@ import type { ConnectOptions, Locks } from '../../../../src/index.ts'
 import { connect } from '../../../../src/index.ts'
 import type { SimulatedTime } from '../../../../src/testing/simulated.ts'
 import { simulatedTime } from '../../../../src/testing/simulated.ts'
-import { createBackendView } from '../../../conformance/helpers/backend-view.ts'
+import { createBackendView } from '../../../harness/helpers/backend-view.ts'
 
 interface Fixture {
   readonly time: SimulatedTime

@@ -3,7 +3,7 @@ import { describe, expect, test } from 'vitest'
 import { withoutRetries } from '../../../../src/admin/admin.ts'
 import { BackendError } from '../../../../src/errors.ts'
 import { getQueueName } from '../../../../src/util/command.ts'
-import { collectWarnings, trackOutcome } from '../../helpers.ts'
+import { collectWarnings, trackOutcome } from '../../../harness/helpers/world.ts'
 import type { SlowServer } from '../../slow-server.ts'
 import { createSlowServer, countOutcomes } from '../../slow-server.ts'
 

@@ -1,6 +1,6 @@
 /** A server that is slow, and one that makes no progress. For overload, see dispatcher.test.ts. */
 import { expect, test } from 'vitest'
-import { collectEvents } from '../../helpers.ts'
+import { collectEvents } from '../../../harness/helpers/world.ts'
 import { countOutcomes, createSlowServer } from '../../slow-server.ts'
 
 test('when the server makes no progress, all queued callers get UNAVAILABLE after one timeout', async () => {

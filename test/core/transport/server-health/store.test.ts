@@ -1,6 +1,6 @@
 /** When the connections to a compare-and-swap store are replaced. */
 import { expect, test } from 'vitest'
-import { StoreFixture } from '../../../backends/cas/helpers.ts'
+import { StoreFixture } from '../../../harness/helpers/store-fixture.ts'
 import { resetIfDead } from '../../../harness/helpers/reset-if-dead.ts'
 
 test.each([

@@ -1,13 +1,13 @@
 /** Runs the conformance suite in vitest. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, test } from 'vitest'
-import type { Backend } from '../../../src/contract.ts'
-import { TEST_CASES } from '../../../src/testing/conformance.ts'
+import type { Backend } from '../../../../src/contract.ts'
+import { TEST_CASES } from '../../../../src/testing/conformance.ts'
 import {
   checkSilentWaiters,
   checkTryAfterCrash,
-} from '../../../src/testing/conformance/claim-timeout.ts'
-import type { BackendFixture } from '../../../src/testing/index.ts'
+} from '../../../../src/testing/conformance/claim-timeout.ts'
+import type { BackendFixture } from '../../../../src/testing/index.ts'
 import type { Case, CaseOptions } from './run-case.ts'
 import { classifyCases, runCase } from './run-case.ts'
 

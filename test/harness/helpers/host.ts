@@ -5,7 +5,7 @@ import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node
 import { tmpdir } from 'node:os'
 import { delimiter, dirname, join, resolve } from 'node:path'
 import { onTestFinished } from 'vitest'
-import { until } from '../../cli/helpers/until.ts'
+import { until } from './until.ts'
 
 export interface ExitResult {
   readonly code: number | null

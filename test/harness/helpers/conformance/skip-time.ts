@@ -1,11 +1,11 @@
 /** Lets time pass on a real server without sleeping, so that leases can outlast any lag. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, vi } from 'vitest'
-import type { Backend } from '../../../src/contract.ts'
-import type { Clocks } from '../../../src/runtime/runtime.ts'
-import { realRuntime } from '../../../src/runtime/runtime.ts'
-import type { BackendFixture } from '../../../src/testing/index.ts'
-import { FakeClock } from '../../harness/clocks/fake-clock.ts'
+import type { Backend } from '../../../../src/contract.ts'
+import type { Clocks } from '../../../../src/runtime/runtime.ts'
+import { realRuntime } from '../../../../src/runtime/runtime.ts'
+import type { BackendFixture } from '../../../../src/testing/index.ts'
+import { FakeClock } from '../../clocks/fake-clock.ts'
 
 export interface ServerClock {
   /** Sets the clock ahead. If the server notices that later, returns a promise for that moment. */
