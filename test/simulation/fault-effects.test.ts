@@ -46,6 +46,7 @@ test.for([
   ['cas release-message', 'register', hit('release', 'lose-reply')],
   ['etcd late-request', 'etcd', hit('wake', 'late-request')],
   ['memory evict', 'elections', { kind: 'evict', name: 'a', atMs: 200 }],
+  ['memory slow-replies', 'memory', { kind: 'slow-replies', atMs: 100, forMs: 1, byMs: 50 }],
   ['memory pause', 'memory', { kind: 'pause', process: 'p1', atMs: 200, forMs: 10 }],
 ] as const)('%s has an effect in the model %s', async ([key, model, fault]) => {
   const { effects, violations } = await runPlan(createPlan(model, fault), library)

@@ -7,7 +7,7 @@
  */
 import type { FaultPlan, MessageFault, MessageKind, Plan, ServerPlan } from './plan.ts'
 
-type ServerName = ServerPlan['kind'] | 'cas'
+export type ServerName = ServerPlan['kind'] | 'cas'
 type PlannedKind = Exclude<FaultPlan['kind'], 'message'> | MessageFault['effect']
 
 const ALL = ['memory', 'cas', 'etcd', 'redis'] as const
@@ -37,6 +37,7 @@ const SERVERS_BY_FAULT = {
   'lose-reply': ALL,
   'late-request': ALL,
   'late-reply': ALL,
+  'slow-replies': ALL,
   'late-and-cut': ['etcd'],
   again: ALL,
   astray: UNORDERED,

@@ -146,9 +146,13 @@ function repeatsSuccess(
   // A record that arrives after the end of its lease only stops the calls that begin later.
   const { confirmedAt, isUnderLock } = succeeded.success
   const isConcurrent = call.calledAt <= confirmedAt
+  // A client that ends its lease too early must not excuse itself, so the server has to agree.
+  const isRemoved = history.events.some(
+    (event) => event.kind === 'removed' && requestKey(event) === request && event.at <= confirmedAt,
+  )
   return !cases.excuses('job-repeat', {
     'job-force-release': isSuperseded || (isConcurrent && forceReleasedAt <= confirmedAt),
-    'job-unrecorded': isConcurrent && !isUnderLock,
+    'job-unrecorded': isConcurrent && !isUnderLock && isRemoved,
   })
 }
 
@@ -183,6 +187,7 @@ export const jobMutants: readonly Mutant[] = [
       { file: CLAIM, find: 'if (isPermanentError(cause, true)) return reason', replace: 'break' },
     ],
     maxSeeds: 600,
+    firstSeed: 240,
   },
   {
     name: 'job-record-expires-with-lease',

@@ -1,5 +1,6 @@
 /** Bugs that only delay a lock, and only after a fault or under load. */
 import type { Mutant } from './mutant.ts'
+import { SCENARIOS } from './recovery.ts'
 
 export const livenessMutants: readonly Mutant[] = [
   {
@@ -16,18 +17,6 @@ export const livenessMutants: readonly Mutant[] = [
     maxSeeds: 400,
   },
   {
-    name: 'release-is-not-retried',
-    description: 'a holder gives its release up after one failure',
-    patches: [
-      {
-        file: 'core/lease/releaser.ts',
-        find: 'if (!isHolder && !this.#retriesCancellations) break',
-        replace: 'if (isHolder || !this.#retriesCancellations) break',
-      },
-    ],
-    maxSeeds: 400,
-  },
-  {
     name: 'full-local-queue-ignores-wakeup',
     description: 'a waiter relies on polling while all waiter slots of its client are taken',
     patches: [
@@ -39,5 +28,31 @@ export const livenessMutants: readonly Mutant[] = [
       },
     ],
     maxSeeds: 400,
+  },
+]
+
+/** These leave no lasting damage, so only a scenario of recovery.ts can catch them. */
+export const recoveryMutants = [
+  {
+    name: 'release-is-not-retried',
+    patches: [
+      {
+        file: 'core/lease/releaser.ts',
+        find: 'if (!isHolder && !this.#retriesCancellations) break',
+        replace: 'if (isHolder || !this.#retriesCancellations) break',
+      },
+    ],
+    scenario: SCENARIOS['a partition of 1 s'],
+  },
+  {
+    name: 'dropped-write-awaited',
+    patches: [
+      {
+        file: 'backends/etcd/grpc/leader-change-monitor.ts',
+        find: 'for (const reject of calls) reject(error)',
+        replace: '',
+      },
+    ],
+    scenario: SCENARIOS['an election'],
   },
 ]

@@ -17,7 +17,7 @@ export interface Mutant {
   readonly patches: readonly Patch[]
   /** The mutant must be detected within this many seeds. */
   readonly maxSeeds: number
-  /** The first of those seeds. Defaults to 1. */
+  /** The first of those seeds. Defaults to 1. One that has caught the mutant saves a long search. */
   readonly firstSeed?: number
 }
 
@@ -29,7 +29,7 @@ export interface Patch {
 
 /** Calls `work` with a library that has this mutant applied. */
 export function withMutant<T>(
-  mutant: Mutant,
+  mutant: Pick<Mutant, 'name' | 'patches'>,
   source: string,
   work: (library: Library) => Promise<T>,
 ): Promise<T> {

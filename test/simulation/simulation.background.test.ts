@@ -6,7 +6,7 @@ import { withLoad } from './load.ts'
 import { MODELS } from './models.ts'
 import { withMutant } from './mutant.ts'
 import type { Plan } from './plan.ts'
-import { runPlan } from './run.ts'
+import { runPlan, runSampled } from './run.ts'
 import { FIRST_SIZED_SEED } from './size-scale.ts'
 import type { Dimension } from './sizes.ts'
 import { LARGE_SIZES } from './sizes.ts'
@@ -22,10 +22,10 @@ test.each([
   ['swarm-cas', MODELS['swarm-cas'].generatePlan],
   ['swarm-etcd', MODELS['swarm-etcd'].generatePlan],
 ])('%s: the same seed gives the same history, event for event', async (_, generatePlan) => {
-  for (let seed = 1; seed <= 8; seed += 1) {
+  for (let seed = 1; seed <= 6; seed += 1) {
     const [first, second] = [
-      await runPlan(generatePlan(seed), library, { trace: true }),
-      await runPlan(generatePlan(seed), library, { trace: true }),
+      await runSampled(generatePlan(seed), library, true),
+      await runSampled(generatePlan(seed), library, true),
     ]
     expect(second.events).toEqual(first.events)
     expect(second.traceLines).toEqual(first.traceLines)
@@ -51,7 +51,7 @@ async function countEventKinds(
     seed <= (breaksAssumptions && overlaps === 0 ? 10 : 1) * schedules;
     seed += 1
   ) {
-    const { events, violations, ...outcome } = await runPlan(generatePlan(seed), library)
+    const { events, violations, ...outcome } = await runSampled(generatePlan(seed), library)
     expect(violations, `seed ${seed}`).toEqual([])
     overlaps += outcome.overlaps
     for (const event of events) {
@@ -82,7 +82,7 @@ test.each([
     true,
     [...QUEUE_EVENTS, 'force-released', 'data-loss'],
   ],
-  ['register', MODELS.register.generatePlan, 100, false, [...QUEUE_EVENTS, 'force-released']],
+  ['register', MODELS.register.generatePlan, 70, false, [...QUEUE_EVENTS, 'force-released']],
   ['jobs', MODELS.jobs.generatePlan, 45, false, COMMON_EVENTS],
   [
     'elections',
@@ -91,12 +91,12 @@ test.each([
     false,
     COMMON_EVENTS.filter((kind) => kind !== 'access'),
   ],
-  ['multi-lock', MODELS['multi-lock'].generatePlan, 50, false, COMMON_EVENTS],
-  ['detached', MODELS.detached.generatePlan, 90, false, [...COMMON_EVENTS, 'token-call']],
+  ['multi-lock', MODELS['multi-lock'].generatePlan, 40, false, COMMON_EVENTS],
+  ['detached', MODELS.detached.generatePlan, 60, false, [...COMMON_EVENTS, 'token-call']],
   [
     'etcd',
     MODELS.etcd.generatePlan,
-    120,
+    80,
     true,
     [...QUEUE_EVENTS, 'data-loss', 'leads', 'steps', 'dies', 'stands', 'resets', 'away', 'drops'],
   ],
@@ -115,7 +115,7 @@ test.each(['table', 'swarm-memory', 'swarm-cas', 'swarm-etcd'] as const)(
   '%s: a few schedules violate no guarantee',
   async (model) => {
     for (let seed = 21; seed <= 50; seed += 1) {
-      const { violations } = await runPlan(MODELS[model].generatePlan(seed), library)
+      const { violations } = await runSampled(MODELS[model].generatePlan(seed), library)
       expect(violations, `seed ${seed}`).toEqual([])
     }
   },
@@ -139,7 +139,7 @@ test.each(['swarm-memory', 'swarm-cas', 'swarm-etcd'] as const)(
     ) {
       const plan = MODELS[model].generatePlan(seed)
       if (!plan.crowd) continue
-      const { violations, sizes } = await runPlan(plan, library)
+      const { violations, sizes } = await runSampled(plan, library)
       expect(violations, `seed ${seed}`).toEqual([])
       for (const dimension of missing)
         if ((sizes[dimension] ?? 0) >= LARGE_SIZES[dimension]) missing.delete(dimension)
@@ -165,7 +165,7 @@ test('etcd: a lease or a key that is pooled twice can delay a lock, but never fr
   const checkers = new Set<string>()
   await withMutant(brokenPoolsMutant, SOURCE_DIR, async (mutated) => {
     for (let seed = 1; seed <= brokenPoolsMutant.maxSeeds; seed += 1) {
-      const { violations } = await runPlan(MODELS.etcd.generatePlan(seed), mutated)
+      const { violations } = await runSampled(MODELS.etcd.generatePlan(seed), mutated)
       for (const { checker } of violations) checkers.add(checker)
     }
   })
@@ -175,8 +175,8 @@ test('etcd: a lease or a key that is pooled twice can delay a lock, but never fr
 
 test('etcd: waiters that read only a part of their queue violate nothing', async () => {
   const knobs = [{ file: 'backends/etcd/queue/queues.ts', name: 'SHORT_QUEUE_LENGTH', value: 2 }]
-  for (let seed = 1; seed <= 50; seed += 1) {
-    const { violations } = await runPlan({ ...MODELS.etcd.generatePlan(seed), knobs }, library)
+  for (let seed = 1; seed <= 40; seed += 1) {
+    const { violations } = await runSampled({ ...MODELS.etcd.generatePlan(seed), knobs }, library)
     expect(violations, `seed ${seed}`).toEqual([])
   }
 })

@@ -1,7 +1,11 @@
 /** The long runs of the simulation, for `npm run test:matrix exhaustive`. */
 import { expect, test, vi } from 'vitest'
 import { RUN_MULTIPLIER, SEED } from '../harness/helpers/settings.ts'
+import { SOURCE_DIR } from './library.ts'
+import { recoveryMutants } from './liveness-mutants.ts'
 import { MODELS } from './models.ts'
+import { withMutant } from './mutant.ts'
+import { checkRecovery } from './recovery.ts'
 import { simulate } from './simulate.ts'
 
 // Each test needs one core.
@@ -25,3 +29,10 @@ test.concurrent.for(models)(
     expect(await simulate(signal, '--model', name, '--seeds', seeds)).toContain('no violation')
   },
 )
+
+test.for(recoveryMutants)('$name exceeds the budget of a recovery', async (mutant) => {
+  const problems = await withMutant(mutant, SOURCE_DIR, (library) =>
+    checkRecovery(mutant.scenario, library),
+  )
+  expect(problems).toContainEqual(expect.stringContaining('the lock was unused'))
+})

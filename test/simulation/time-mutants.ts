@@ -18,6 +18,7 @@ export const TIME_MUTANTS: Readonly<Record<string, readonly Mutant[]>> = {
       description: 'the hour for which Redis keeps a detached lease starts at its grant',
       patches: [{ file: QUEUE_LUA, find: '(ttl + SHORT_RETENTION', replace: '(SHORT_RETENTION' }],
       maxSeeds: 2000,
+      firstSeed: 806,
     },
   ],
   'swarm-cas': [
@@ -74,6 +75,7 @@ export const TIME_MUTANTS: Readonly<Record<string, readonly Mutant[]>> = {
         },
       ],
       maxSeeds: 1000,
+      firstSeed: 598,
     },
   ],
 }

@@ -14,11 +14,10 @@
  * of more than minutes, the processes hibernate: like serverless functions, they are paused for
  * most of the time, and wake up several times per lease.
  */
-import { TOMBSTONE_TTL_MS } from '../../src/contract.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../src/util/time-units.ts'
 import { drawKnobs, TIME_KNOBS } from './knobs.ts'
 import type { FaultPlan, Plan, ProcessPlan, TaskPlan } from './plan.ts'
-import { DRIFT, getHealedAt } from './plan.ts'
+import { DRIFT, getHealedAt, MAX_MESSAGE_DELAY_MS } from './plan.ts'
 import { Random } from './random.ts'
 
 const STREAM_ID = 11_000
@@ -29,8 +28,6 @@ const MAX_SPAN_MS = 55 * DAY_MS
 const MAX_STRETCHED_TTL_MS = 2 * MINUTE_MS
 /** Limits the cost of a plan with long times. */
 const TASKS_PER_LANE = 2
-/** The contract assumes that no message outlives a tombstone. Some are delayed several times. */
-const MAX_MESSAGE_DELAY_MS = TOMBSTONE_TTL_MS / 10
 const JOB_PERIODS_MS = [10_000, MINUTE_MS, 10 * MINUTE_MS, HOUR_MS, 6 * HOUR_MS, DAY_MS]
 
 export function withTimeScale(plan: Plan): Plan {

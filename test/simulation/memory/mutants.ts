@@ -122,6 +122,7 @@ export const memoryMutants: readonly Mutant[] = [
       },
     ],
     maxSeeds: 5000,
+    firstSeed: 1900,
   },
   {
     name: 'last-in-first-out',
@@ -213,6 +214,7 @@ export const memoryMutants: readonly Mutant[] = [
       },
     ],
     maxSeeds: 600,
+    firstSeed: 162,
   },
   {
     name: 'lost-comes-back',

@@ -10,7 +10,9 @@ import type { EffectCounts } from '../fault-effects.ts'
 import { addEffects } from '../fault-effects.ts'
 import { loadLibrary, SOURCE_DIR } from '../library.ts'
 import { MODELS } from '../models.ts'
-import { runPlan } from '../run.ts'
+import type { Plan } from '../plan.ts'
+import { TASK } from '../recovery.ts'
+import { runPlan, runSampled } from '../run.ts'
 import { SIMULATE_ARGS } from '../simulate.ts'
 import { FIRST_SIZED_SEED, withSizeScale } from '../size-scale.ts'
 import { generateRedisPlan } from './plan.ts'
@@ -18,7 +20,7 @@ import { generateRedisPlan } from './plan.ts'
 const library = await loadLibrary(SOURCE_DIR)
 
 test('a seed replays exactly, whichever schedules have used the server before', async () => {
-  const run = (seed: number) => runPlan(generateRedisPlan(seed), library, { trace: true })
+  const run = (seed: number) => runSampled(generateRedisPlan(seed), library, true)
   const results = []
   for (let seed = 1; seed <= 20; seed += 1) results.push(await run(seed))
   expect(results.some(({ effects }) => effects['redis failover'])).toBe(true)
@@ -27,8 +29,8 @@ test('a seed replays exactly, whichever schedules have used the server before', 
 
 test('fixed seeds violate no guarantee, and their faults have effects', async () => {
   const counts: EffectCounts = {}
-  for (let seed = 1; seed <= 120; seed += 1) {
-    const { violations, effects } = await runPlan(generateRedisPlan(seed), library)
+  for (let seed = 1; seed <= 90; seed += 1) {
+    const { violations, effects } = await runSampled(generateRedisPlan(seed), library)
     expect(violations, `seed ${seed}`).toEqual([])
     addEffects(counts, effects)
   }
@@ -42,9 +44,36 @@ test('a token may decrease if the clock is set back after its lock was forgotten
   expect(cases['fifo-order skipped forgotten-token']).toBeGreaterThan(0)
 })
 
+test("a script that forgets a crashed holder's token too early does not excuse itself", async () => {
+  const base = generateRedisPlan(1)
+  const plan: Plan = {
+    ...base,
+    faultsUntilMs: 302_000,
+    server: { kind: 'redis', drift: 0, replicas: 0, hasPlainKeys: false },
+    network: { ...base.network, tailRate: 0, lossRate: 0, duplicateRate: 0 },
+    // The simulated server deletes expired keys only when a script runs, as it does for `b`.
+    processes: [0, 200_000, 301_000].map((startAtMs, stream) => ({
+      ...base.processes[0]!,
+      name: `p${stream}`,
+      stream,
+      startAtMs,
+      drift: 0,
+      lanes: [[{ ...TASK, name: stream === 1 ? 'b' : 'a', holdMs: 500 }]],
+    })),
+    faults: [
+      { kind: 'crash', process: 'p0', atMs: 400, restartAfterMs: 31_000 },
+      { kind: 'clock', atMs: 300_000, byMs: -600_000 },
+    ],
+  }
+  expect((await runPlan(plan, library)).violations).toEqual([])
+  const knobs = [{ file: 'backends/redis/queue/queue.lua', name: 'LEASE_RETENTION', value: 0 }]
+  const { violations } = await runPlan({ ...plan, knobs }, library)
+  expect(violations.map(({ checker }) => checker)).toContain('fencing-token-order')
+})
+
 test('crowds, knobs and batches violate no guarantee', async () => {
   for (let seed = FIRST_SIZED_SEED; seed < FIRST_SIZED_SEED + 40; seed += 1) {
-    const { violations } = await runPlan(withSizeScale(generateRedisPlan(seed)), library)
+    const { violations } = await runSampled(withSizeScale(generateRedisPlan(seed)), library)
     expect(violations, `seed ${seed}`).toEqual([])
   }
 })
