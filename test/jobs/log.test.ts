@@ -1,7 +1,7 @@
 /** The removal of an obsolete record can be lost, so a job must not depend on it. */
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { createWorld } from '../core/helpers.ts'
+import { createWorld } from '../harness/helpers/world.ts'
 import { bindCommands, interceptCommands } from '../harness/helpers/commands.ts'
 import { fail } from './cluster.ts'
 import { HOUR, MINUTE } from './helpers.ts'

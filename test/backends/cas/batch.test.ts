@@ -5,7 +5,7 @@ import { decodeQueue } from '../../../src/backends/cas/codec.ts'
 import type { WriteRequest } from '../../../src/backends/cas/store.ts'
 import type { Command } from '../../../src/contract.ts'
 import { SimulatedTime } from '../../../src/testing/simulated.ts'
-import { StoreFixture } from './helpers.ts'
+import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 
 /** A batcher with one slot, whose writes stay in flight until the test replies. */
 function setUp(): {
