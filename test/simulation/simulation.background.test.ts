@@ -51,7 +51,10 @@ async function countEventKinds(
     seed <= (breaksAssumptions && overlaps === 0 ? 10 : 1) * schedules;
     seed += 1
   ) {
-    const { events, violations, ...outcome } = await runSampled(generatePlan(seed), library)
+    const plan = generatePlan(seed)
+    const mayOverlap = plan.faults.some(({ kind }) => kind === 'freeze' || kind === 'forget')
+    if (seed > schedules && !mayOverlap) continue
+    const { events, violations, ...outcome } = await runSampled(plan, library)
     expect(violations, `seed ${seed}`).toEqual([])
     overlaps += outcome.overlaps
     for (const event of events) {
