@@ -1,5 +1,5 @@
 /**
- * Compares holdfast with other locks for Node.js. docs/benchmarks.md explains the results.
+ * Compares holdfast with other locks for Node.js. bench/speed.md explains the results.
  *
  * `npm run bench -- [BENCHMARK …] [SERVER …] [--rounds N] [--quick] [--write]`
  *

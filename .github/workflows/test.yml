@@ -41,7 +41,7 @@ jobs:
           HOLDFAST_REQUIRE_ALL: '1'
 
   file-store:
-    # Other platforms do not block a release. docs/frameworks.md describes their test coverage.
+    # Other platforms do not block a release. docs/platforms.md describes their test coverage.
     if: github.ref_type != 'tag'
     strategy:
       fail-fast: false

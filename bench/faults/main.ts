@@ -1,5 +1,5 @@
 /**
- * Measures which Node.js locks keep mutual exclusion under faults. docs/verification.md
+ * Measures which Node.js locks keep mutual exclusion under faults. bench/faults/README.md
  * describes the method.
  *
  *   npm run compare                          every lock and fault, three times; about 10 minutes

@@ -153,7 +153,7 @@ function renderVersions({ versions, cells }: Results): string[] {
 
 /** The generated sections of each document. Each lies between two HTML comments that name it. */
 const PARTS: Readonly<Record<string, Readonly<Record<string, (results: Results) => string[]>>>> = {
-  'docs/verification.md': {
+  'bench/faults/README.md': {
     locks: renderLocks,
     'stale writes': renderStaleWrites,
     data: (results) => renderResults(results, listFaultColumns(summarizeData)),

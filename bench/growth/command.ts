@@ -1,5 +1,5 @@
 /**
- * Measures how far each backend goes. docs/capacity.md explains the results.
+ * Measures how far each backend goes. bench/growth/README.md explains the results.
  *
  * `npm run bench -- growth [PART …] [SERVER …] [--quick] [--write]`
  *

@@ -1,4 +1,4 @@
-/** Formats the results of the growth benchmark, and writes them into docs/capacity.md. */
+/** Formats the results of the growth benchmark, and writes them into the documentation. */
 import { writeFileSync } from 'node:fs'
 import {
   CAPACITY_PAGE,
@@ -16,6 +16,7 @@ import { describePlot, drawGrowthPlot } from './plot.ts'
 import type { CostPoint, GrowthResult } from './results.ts'
 
 const ROOT = new URL('../../', import.meta.url)
+const DETAILS_PAGE = 'bench/growth/README.md'
 /** A backend suits a size at which a busy lock keeps this much of its rate at the smallest size. */
 const SUITABLE_PERCENT = 70
 
@@ -24,7 +25,7 @@ export function writeGrowthPage(measured: readonly GrowthResult[]): void {
   const results = mergeResults(new URL('bench/results/growth.json', ROOT), measured)
   for (const part of PARTS) {
     writeFileSync(new URL(`docs/images/growth-${part}.svg`, ROOT), drawGrowthPlot(results, part))
-    updatePage(`growth ${part} --write`, () => formatGrowthSection(results, part), CAPACITY_PAGE)
+    updatePage(`growth ${part} --write`, () => formatGrowthSection(results, part), DETAILS_PAGE)
   }
   updatePage('growth --write', () => formatGrowthSummary(results), CAPACITY_PAGE)
 }
@@ -34,7 +35,7 @@ export function formatGrowthSummary(results: readonly GrowthResult[]): string {
   const parts = PARTS.filter((part) => part !== 'goodput')
   const columns = parts
     .map((part) => DIMENSIONS[part].unit)
-    .map((unit) => `[${unit}](#${unit.replace(' ', '-')})`)
+    .map((unit) => `[${unit}](../${DETAILS_PAGE}#${unit.replace(' ', '-')})`)
   const rows = results.map((result) =>
     formatRow([
       TITLES[result.group],
@@ -46,7 +47,7 @@ export function formatGrowthSummary(results: readonly GrowthResult[]): string {
 }
 
 export function formatGrowthSection(results: readonly GrowthResult[], part: Part): string {
-  const image = `![${describePlot(part)}](images/growth-${part}.svg)`
+  const image = `![${describePlot(part)}](../../docs/images/growth-${part}.svg)`
   return `${image}\n\n${formatGrowthTable(results, part)}`
 }
 

@@ -31,7 +31,7 @@ export function writeScalePage(measured: readonly ScaleResult[]): void {
   const results = mergeResults(RESULTS, measured)
   const machines = [...new Set(results.map(({ machine }) => machine))].join(', and ')
   const generated = [
-    '![Throughput and peak memory by the number of concurrent calls, for holdfast and one other library on each server](images/scale.svg)',
+    '![Throughput and peak memory by the number of concurrent calls, for holdfast and one other library on each server](../docs/images/scale.svg)',
     `Successful calls per second, and peak memory. Measured with ${machines}, which the server shares:`,
     formatScaleTable(results),
   ].join('\n\n')

@@ -1,6 +1,6 @@
 /**
  * Measures how long a service of three replicas stalls after a crash, a reconnect or a failover.
- * docs/benchmarks.md describes the events and the method.
+ * bench/recovery/README.md describes the events and the method.
  *
  * npm run bench -- recovery [BACKEND …] [options]
  *
@@ -16,7 +16,7 @@
  *                    S seconds have passed since the event. Default: 20.
  *   --no-peers       Measure only holdfast, without the other libraries.
  *   --json           Print JSON instead of tables.
- *   --write          Replace the measured rows in bench/results/ and docs/benchmarks.md, each as
+ *   --write          Replace the measured rows in bench/results/ and the documentation, each as
  *                    soon as it is measured. Other rows stay.
  *
  * Progress goes to stderr. A round that cannot be measured is tried once more, at the end. The exit
@@ -33,7 +33,7 @@ import type { Library, Peer } from './libraries.ts'
 import { LIBRARIES } from './libraries.ts'
 import { measure } from './measure.ts'
 import type { Row, Sample } from './results.ts'
-import { formatSample, formatTables, mergeRows, summarize } from './results.ts'
+import { formatOverview, formatSample, formatTables, mergeRows, summarize } from './results.ts'
 import type { Scenario } from './scenarios.ts'
 import { BACKENDS } from './scenarios.ts'
 
@@ -251,5 +251,6 @@ function publish(row: Row): void {
   const published = existsSync(RESULTS) ? (JSON.parse(readFileSync(RESULTS, 'utf8')) as Row[]) : []
   const rows = mergeRows(published, [row], CELLS)
   writeFileSync(RESULTS, `${JSON.stringify(rows, undefined, 2)}\n`)
-  updatePage('recovery --write', () => formatTables(rows, getTitle))
+  updatePage('recovery --write', () => formatTables(rows, getTitle), 'bench/recovery/README.md')
+  updatePage('recovery --write', () => formatOverview(rows), 'docs/benchmarks.md')
 }

@@ -1,11 +1,30 @@
 /** Computes, merges and formats the results of the recovery benchmark. */
-import { formatRow } from '../lib/page.ts'
+import { formatHead, formatRow } from '../lib/page.ts'
 import { median } from '../lib/processes.ts'
 
 /** A stall is bold if it exceeds the server's outage plus a dead holder's TTL by more than this. */
 const TARGET_MS = 2000
 /** A cell shows the range of its rounds if their stalls differ by more than this. */
 const MAX_HIDDEN_RANGE_MS = 1000
+
+const OVERVIEW_EVENTS = {
+  'holder-killed': 'the holder crashes',
+  'waiter-killed': 'a waiter crashes',
+  'lost-reply': 'a reset loses replies',
+  drop: 'connections go silent',
+  slow: 'each reply takes 1.5 s',
+  crash: 'the server crashes and restarts',
+  kill: 'the primary crashes and is replaced',
+  'machine-lost': "the primary's machine is lost",
+}
+const OVERVIEW_COLUMNS = [
+  { title: 'holdfast on Redis', backend: 'redis', library: 'holdfast' },
+  { title: 'holdfast on PostgreSQL', backend: 'postgres', library: 'holdfast' },
+  { title: 'holdfast on etcd', backend: 'etcd', library: 'holdfast' },
+  { title: 'redlock', backend: 'redis', library: 'redlock' },
+  { title: 'redis-semaphore', backend: 'redis', library: 'redis-semaphore' },
+  { title: 'syncguard', backend: 'redis', library: 'syncguard' },
+]
 
 interface Stall {
   /** The longest time in which one lock was granted to no caller. */
@@ -114,9 +133,22 @@ export function formatTables(rows: readonly Row[], getTitle: (backend: string) =
   const sections = backends.map((backend) => {
     const own = rows.filter((row) => row.backend === backend)
     const notes = [formatConditions(own), ...formatErrors(own)].join('\n')
-    return `#### ${getTitle(backend)}\n\n${formatTable(own)}\n\n${notes}`
+    return `### ${getTitle(backend)}\n\n${formatTable(own)}\n\n${notes}`
   })
   return sections.join('\n\n')
+}
+
+/** Formats one table with the stalls after the most common events. */
+export function formatOverview(rows: readonly Row[]): string {
+  const lines = Object.entries(OVERVIEW_EVENTS).map(([event, description]) => {
+    const cells = OVERVIEW_COLUMNS.map(({ backend, library }) => {
+      const row = rows.find((each) => each.backend === backend && each.event === event)
+      const outcome = row?.outcomes.find((each) => each.library === library)
+      return outcome ? formatStall(outcome) : 'not measured'
+    })
+    return formatRow([description, ...cells])
+  })
+  return [formatHead(OVERVIEW_COLUMNS.map(({ title }) => title)), ...lines].join('\n')
 }
 
 /** Formats one round for the progress output. */

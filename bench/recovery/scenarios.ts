@@ -1,4 +1,4 @@
-/** The events that a service goes through on each backend. docs/benchmarks.md describes them. */
+/** The events that a service goes through on each backend. ./README.md describes them. */
 import { commandMongodb, queryPostgres } from '../../test/harness/servers/admin.ts'
 import { ETCD, REDIS_SERVER } from '../../test/harness/servers/binaries.ts'
 import { MARIADB, MONGODB, POSTGRES, pgbouncer } from '../../test/harness/servers/database.ts'

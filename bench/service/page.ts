@@ -28,7 +28,7 @@ const workloads = Object.keys(WORKLOADS) as Workload[]
 export function formatServiceSections(results: readonly ServiceResult[]): string {
   const sections = workloads.flatMap((workload) => [
     `### Calls on ${WORKLOADS[workload].title}`,
-    `![${describePlot(workload)}](images/service-${workload}.svg)`,
+    `![${describePlot(workload)}](../docs/images/service-${workload}.svg)`,
     'The p50 / p99 of a call, in ms:',
     formatTable(results, workload),
     describeSamples(results, workload),
@@ -56,7 +56,7 @@ export function formatSustainedLoads(results: readonly ServiceResult[]): string 
   ]
   const definition = `A lock *sustains* a load if every call succeeds, and 99% of them take at most ${SUSTAINED_P99_MS} ms, including the wait and the work. The table shows the highest such load among ${WORKLOADS['one-name'].loads.join(', ')} calls per second.`
   const table = [formatHead(columns), ...rows].join('\n')
-  return [table, definition, describeSamples(results, 'one-name')].join('\n\n')
+  return `${table}\n\n${definition}`
 }
 
 /** Replaces the published results of the measured servers, and regenerates plots and tables. */
@@ -104,7 +104,7 @@ function formatPoint(point: Point | undefined): string {
 }
 
 /** The highest load on one name that a library sustains, in calls per second. */
-export function formatSustained({ points }: Series): string {
+function formatSustained({ points }: Series): string {
   const { loads } = WORKLOADS['one-name']
   const load = findSustained(points)?.load
   if (load === undefined) return `under ${loads[0]}`

@@ -44,7 +44,7 @@ export function drawServicePlot(results: readonly ServiceResult[], workload: Wor
   })
 }
 
-/** Draws the plot of the README: one name on Redis. */
+/** Draws the plot of docs/comparison.md: one name on Redis. */
 export function drawRedisPlot(results: readonly ServiceResult[]): string {
   const redis = results.filter(({ group }) => group === 'redis')
   return drawServicePlot(redis, 'one-name')

@@ -14,6 +14,7 @@ const PAGES = [
   'comparison',
   'recipes',
   'guarantees',
+  'edge-cases',
 ]
 
 export function chinese(folder: string): LocaleConfig<DefaultTheme.Config> {

@@ -14,7 +14,17 @@ const repository = process.env['GITHUB_REPOSITORY']
 /** The link preview image. It needs an absolute URL, so only the GitHub Pages build has it. */
 const PICTURE = 'frozen.png'
 /** Pages whose tables need the space of the outline, as the pages of source files do. */
-const WIDE_PAGES = new Set(['benchmarks.md', 'choosing-a-backend.md', 'verification.md'])
+const WIDE_PAGES = new Set([
+  'bench/faults/index.md',
+  'bench/recovery/index.md',
+  'bench/speed.md',
+  'benchmarks.md',
+  'choosing-a-backend.md',
+  'verification.md',
+])
+/** The files of the pages for maintainers, which the search leaves out. */
+const MAINTAINER_FILES =
+  /^(?:bench|src|test|tools)\/|^(?:CONTRIBUTING|docs\/architecture|docs\/releasing)\.md$/
 
 /** Where the site shows a file of the repository: `docs/cli.md` is `cli.md`. */
 function placeOf(file: string): string {
@@ -180,6 +190,12 @@ export default defineConfig({
     search: {
       provider: 'local',
       options: {
+        async _render(source, env, md) {
+          if (MAINTAINER_FILES.test(env.relativePath)) return ''
+          // Rendering fills in the frontmatter.
+          const html = await md.renderAsync(source, env)
+          return env.frontmatter?.['search'] === false ? '' : html
+        },
         miniSearch: {
           searchOptions: {
             // Tolerate one typo. With two, a search for ShedLock finds Redlock first.

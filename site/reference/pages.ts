@@ -107,7 +107,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     name: 'errors',
     title: 'Error codes and classes',
     summary: 'every error code, with its next step',
-    guide: 'troubleshooting.md',
+    guide: 'error-handling.md',
     symbols: [
       'HoldfastErrorCode',
       'isHoldfastError',
@@ -185,7 +185,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     summary: 'a smaller entry point with only the `file:` backend',
     guide: 'recipes/cli-file-locks.md',
   },
-  { name: 'ui', title: 'holdfast/ui', summary: 'the dashboard', guide: 'monitoring.md' },
+  { name: 'ui', title: 'holdfast/ui', summary: 'the dashboard', guide: 'dashboard.md' },
   {
     name: 'prometheus',
     title: 'holdfast/prometheus',
@@ -196,7 +196,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     name: 'otel',
     title: 'holdfast/otel',
     summary: 'OpenTelemetry metrics and spans',
-    guide: 'monitoring.md',
+    guide: 'tracing.md',
   },
   {
     name: 'store',

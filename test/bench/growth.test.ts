@@ -1,4 +1,4 @@
-/** The growth benchmark, and the published docs/capacity.md. */
+/** The growth benchmark, and its published results. */
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -21,7 +21,9 @@ const published = JSON.parse(readFileSync('bench/results/growth.json', 'utf8')) 
 
 test.each(PARTS)('the table and the plot of %s show the results of five servers', (part) => {
   expect(published.filter((result) => result[part])).toHaveLength(5)
-  expect(readFileSync('docs/capacity.md', 'utf8')).toContain(formatGrowthSection(published, part))
+  expect(readFileSync('bench/growth/README.md', 'utf8')).toContain(
+    formatGrowthSection(published, part),
+  )
   expect(readFileSync(`docs/images/growth-${part}.svg`, 'utf8')).toBe(
     drawGrowthPlot(published, part),
   )

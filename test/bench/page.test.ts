@@ -1,20 +1,14 @@
-/** The published docs/benchmarks.md. */
+/** The published bench/speed.md. */
 import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
-import type { GrowthResult } from '../../bench/growth/results.ts'
 import { formatContentionTable } from '../../bench/lib/contention-page.ts'
 import type { ContentionResult } from '../../bench/lib/contention-result.ts'
 import { formatCell } from '../../bench/lib/page.ts'
-import {
-  formatServiceSections,
-  formatSustained,
-  formatSustainedLoads,
-} from '../../bench/service/page.ts'
+import { formatServiceSections, formatSustainedLoads } from '../../bench/service/page.ts'
 import { drawRedisPlot, drawServicePlot } from '../../bench/service/plot.ts'
 import type { ServiceResult } from '../../bench/service/results.ts'
-import { readSection } from '../../tools/docs/pages.ts'
 
-const page = readFileSync('docs/benchmarks.md', 'utf8')
+const page = readFileSync('bench/speed.md', 'utf8')
 const results = JSON.parse(
   readFileSync('bench/results/contention.json', 'utf8'),
 ) as ContentionResult[]
@@ -58,41 +52,6 @@ test('the tables and the plots show the published results', () => {
     expect(readFileSync(`docs/images/service-${workload}.svg`, 'utf8')).toBe(
       drawServicePlot(service, workload),
     )
-})
-
-test.each([
-  ['Calls on one name', 3],
-  ['Calls on 1,000 names', 3],
-  ['Throughput and wait time under contention', 1],
-  ['Uncontended latency and throughput', 1],
-])("the README's table has the numbers of '%s', column %i", (title, column) => {
-  const rows = readSection('docs/benchmarks.md', title).split('\n')
-  const locks = ['**`redis:', 'redlock 5', 'redis-semaphore', '**`postgres:', '`pg_advisory_lock']
-  const cells = locks.map((lock) => {
-    const row = rows.find((line) => line.startsWith(`| ${lock}`))!
-    return row.split(' | ')[column]!.replace(/ \(.*|<br>.*/, '')
-  })
-  expect(readFileSync('README.md', 'utf8')).toContain(`| ${cells.join(' | ')} |`)
-})
-
-test("the README's table has the sustained loads", () => {
-  const libraries = service.flatMap(({ sweeps }) => sweeps['one-name'].libraries)
-  const cells = ['redis:', 'redlock 5', 'redis-semaphore', 'postgres:', 'pg_advisory_lock'].map(
-    (lock) => formatSustained(libraries.find(({ name }) => name.includes(lock))!),
-  )
-  expect(readFileSync('README.md', 'utf8')).toContain(`| ${cells.join(' | ')} |`)
-})
-
-test("the README's table has the goodput at 12 times the capacity", () => {
-  const growth = JSON.parse(readFileSync('bench/results/growth.json', 'utf8')) as GrowthResult[]
-  const getRate = (server: string, line: string): number => {
-    const { capacity, series } = growth.find(({ group }) => group === server)!.goodput!
-    const { points } = series.find(({ name }) => name === line)!
-    return Math.round((capacity * points.find(({ load }) => load === 12)!.goodputPercent) / 100)
-  }
-  expect(readFileSync('README.md', 'utf8')).toContain(
-    `| ${getRate('redis', '`wait`')} | not measured | ${getRate('redis', 'redis-semaphore')} | ${getRate('postgres', '`wait`')} |`,
-  )
 })
 
 test('each published result of the contention benchmark has at least three rounds', () => {

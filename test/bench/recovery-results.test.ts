@@ -1,7 +1,13 @@
 import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import type { MedianOutcome, Outcome, Row } from '../../bench/recovery/results.ts'
-import { formatTables, getLongestGap, mergeRows, summarize } from '../../bench/recovery/results.ts'
+import {
+  formatOverview,
+  formatTables,
+  getLongestGap,
+  mergeRows,
+  summarize,
+} from '../../bench/recovery/results.ts'
 
 function createOutcome(stallMs: number, more: Partial<Outcome> = {}): Outcome {
   return { library: 'holdfast', ttlMs: 15_000, stallMs, hasRecovered: true, failures: {}, ...more }
@@ -78,7 +84,7 @@ test('the table marks long stalls, and leaves the cells of a missing peer empty'
     createRow('drop', createOutcome(3100), createOutcome(500, { library: 'holdfast with x' })),
   ]
   expect(formatTables(rows, () => 'Redis').split('\n')).toEqual([
-    '#### Redis',
+    '### Redis',
     '',
     '| event | server unavailable | holdfast (TTL 15 s) | holdfast with x (TTL 15 s) | peer (TTL 10 s) |',
     '|---|---:|---:|---:|---:|',
@@ -104,8 +110,9 @@ test("the stall after a dead holder is marked only if it is long apart from the 
   ])
 })
 
-test('the page shows the published results', () => {
+test('the pages show the published results', () => {
   const rows = JSON.parse(readFileSync('bench/results/recovery.json', 'utf8')) as Row[]
-  const page = readFileSync('docs/benchmarks.md', 'utf8').replaceAll(/^#### .*$/gm, '#### ')
+  const page = readFileSync('bench/recovery/README.md', 'utf8').replaceAll(/^### .*$/gm, '### ')
   expect(page).toContain(formatTables(rows, () => ''))
+  expect(readFileSync('docs/benchmarks.md', 'utf8')).toContain(formatOverview(rows))
 })

@@ -1,4 +1,4 @@
-/** The built package assigns only those globals that the production guide lists. */
+/** The built package assigns only those globals that docs/process-effects.md lists. */
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { beforeAll, describe, expect, test } from 'vitest'
@@ -7,10 +7,8 @@ import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { IS_CLIENT_SUPPORTED, KubernetesServer } from '../harness/servers/kubernetes.ts'
 
-const section = readPage('docs/production.md')
-  .split(/^## /m)
-  .find((text) => text.startsWith('Effects on your process'))!
-const LISTED = [...section.matchAll(/`((?:globalThis|process)[.[].+?)`/g)].map(([, name]) => name)
+const PAGE = readPage('docs/process-effects.md')
+const LISTED = [...PAGE.matchAll(/`((?:globalThis|process)[.[].+?)`/g)].map(([, name]) => name)
 
 /** Defines `findAssigned`, which also reports an assignment that has been undone. */
 const WATCH_GLOBALS = `

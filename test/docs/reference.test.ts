@@ -2,7 +2,15 @@ import { existsSync, globSync, readFileSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
 import { STATUSES } from '../../src/admin/statuses.ts'
 import { channels } from '../../src/core/lease/events.ts'
-import { connect } from '../../src/index.ts'
+import type { HoldfastErrorCode } from '../../src/index.ts'
+import {
+  HoldfastError,
+  LeaseLostError,
+  LockBusyError,
+  StaleFencingTokenError,
+  connect,
+  httpStatus,
+} from '../../src/index.ts'
 import {
   toAnchor,
   readCodeBlocks,
@@ -107,6 +115,20 @@ describe('the API reference', () => {
     const anchors = readHeadings(page).map(toAnchor)
     expect(anchors.filter((anchor, index) => anchors.indexOf(anchor) !== index)).toEqual([])
   })
+})
+
+test('the guide to error handling lists every error code, with its HTTP status', () => {
+  const errorsWithFields = [
+    new LockBusyError('a'),
+    new LeaseLostError('a', 'expired', 1n, 'ended.'),
+    new StaleFencingTokenError('a', 1n, 2n),
+  ]
+  const createError = (code: string): HoldfastError =>
+    errorsWithFields.find((error) => error.code === code) ??
+    new HoldfastError(code as HoldfastErrorCode, 'a', 'failed')
+  const rows = findAll(readPage('docs/error-handling.md'), /^\| (`\w+` \| \d+) \|/gm)
+  const expected = errorCodes.map((code) => `\`${code}\` | ${httpStatus(createError(code))}`)
+  expect(rows.sort()).toEqual(expected.sort())
 })
 
 // snippets.proc.test.ts compiles and runs its code blocks.

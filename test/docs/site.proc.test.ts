@@ -22,8 +22,8 @@ const BASE_URL = 'http://site.test/below/a/path/'
 /** The page that a reader expects for each query. */
 const SEARCHES = {
   'fencing token': 'fencing-tokens',
-  reentrant: 'locking',
-  'nested lock': 'locking',
+  reentrant: 'multiple-locks',
+  'nested lock': 'multiple-locks',
   fairness: 'guarantees',
   FIFO: 'guarantees',
   watchdog: 'locking',
@@ -37,33 +37,35 @@ const SEARCHES = {
   rebalance: 'sharding',
   retry: 'locking',
   timeout: 'locking',
-  'health check': 'monitoring',
-  readiness: 'monitoring',
+  'health check': 'health-checks',
+  readiness: 'health-checks',
   logging: 'monitoring',
-  tracing: 'monitoring',
+  tracing: 'tracing',
   'graceful shutdown': 'graceful-shutdown',
   'force unlock': 'troubleshooting',
   'split brain': 'guarantees',
   singleton: 'leader-election',
   cron: 'scheduled-jobs',
-  CronJob: 'scheduled-jobs',
+  CronJob: 'external-schedulers',
   ShedLock: 'comparison',
   'leader election': 'leader-election',
   'unit test': 'testing',
-  serverless: 'frameworks',
-  backpressure: 'guarantees',
+  serverless: 'platforms',
+  backpressure: 'edge-cases',
   Redisson: 'comparison',
 }
 
 /** Queries whose first result must be the guide, although other pages use the same words. */
 const FIRST_RESULTS = {
-  'pause job': 'scheduled-jobs',
+  'pause job': 'job-operations',
   'test job': 'scheduled-jobs',
-  prisma: 'fencing-tokens',
+  prisma: 'fencing-orms',
   redlock: 'migrating',
   singleflight: 'recipes/cache-stampede',
   'load shedding': 'recipes/load-shedding',
   OAuth: 'recipes/oauth-token-refresh',
+  outbox: 'recipes/outbox',
+  'client disconnect': 'frameworks',
   runbook: 'troubleshooting',
 }
 
@@ -168,6 +170,17 @@ describe.skipIf(isMissing)('in a browser', () => {
       const link = await results().first().getAttribute('href')
       expect(new URL(link!, BASE_URL).pathname).toBe(new URL(`${name}.html`, BASE_URL).pathname)
     })
+
+    test.each(['drizzle', 'simulation'])(
+      'for "%s" finds no page for maintainers',
+      async (query) => {
+        await search(query)
+        for (const link of await results().all())
+          expect(await link.getAttribute('href')).not.toMatch(
+            /\b(?:architecture|CONTRIBUTING|(?:bench|test|tools)\/.*)\.html/,
+          )
+      },
+    )
 
     test('opens a result, and loads nothing from other hosts', async () => {
       await search('paused holder')

@@ -1,4 +1,4 @@
-/** Runs the code of docs/frameworks.md in workerd, with real servers. */
+/** Runs the code of docs/cloudflare-workers.md in workerd, with real servers. */
 import { once } from 'node:events'
 import { chmodSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import type { ServerResponse } from 'node:http'
@@ -17,14 +17,15 @@ import { freePort } from '../harness/servers/free-port.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
 import type { WranglerConfig } from '../harness/servers/workerd.ts'
 import { Workerd } from '../harness/servers/workerd.ts'
-import { readPage } from '../../tools/docs/pages.ts'
+import { readCodeBlocks, readPage } from '../../tools/docs/pages.ts'
 
-const PAGE = readPage('docs/frameworks.md')
+const PAGE = 'docs/cloudflare-workers.md'
 const readBlocks = (language: string): string[] =>
-  [...PAGE.matchAll(new RegExp(`^\`{3}${language} worker\n(.*?)^\`{3}$`, 'gms'))].map(
+  [...readPage(PAGE).matchAll(new RegExp(`^\`{3}${language} worker\n(.*?)^\`{3}$`, 'gms'))].map(
     ([, code]) => code!,
   )
-const [WORKER = '', POSTGRES_LINES = '', OBJECT_LINES = ''] = readBlocks('js')
+const [HANDLER = '', POSTGRES_LINES = '', OBJECT_LINES = ''] = readBlocks('js')
+const WORKER = `${readCodeBlocks(PAGE)[0]!.code}\n${HANDLER}`
 const [CONFIG, HYPERDRIVE_CONFIG, OBJECT_CONFIG] = readBlocks('json').map(
   (json) => JSON.parse(json) as WranglerConfig,
 )

@@ -348,6 +348,6 @@ function shiftClock(offsetMs: number): void {
 }
 
 function readJsonBlocks(): unknown[] {
-  const blocks = readPage('docs/custom-store.md').matchAll(/^```json excerpt\n(.*?)^```$/gms)
+  const blocks = readPage('docs/dynamodb.md').matchAll(/^```json excerpt\n(.*?)^```$/gms)
   return [...blocks].map(([, json]) => JSON.parse(json!) as unknown)
 }

@@ -1,9 +1,9 @@
-/** Keeps docs/production.md and its example consistent. */
+/** Keeps docs/example-service.md and its example consistent. */
 import { globSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { pages, readPage } from '../../tools/docs/pages.ts'
 
-const PAGE = readPage('docs/production.md')
+const PAGE = readPage('docs/example-service.md')
 
 /** The docs wrap code at 80 columns, and the sources at 100. */
 function removeLayout(code: string): string {

@@ -73,7 +73,7 @@ const ORMS: Readonly<Record<string, Orm>> = {
 }
 
 const BLOCKS = readCodeBlocks('docs/fencing-other-stores.md')
-const GUIDE_BLOCKS = readCodeBlocks('docs/fencing-tokens.md')
+const GUIDE_BLOCKS = readCodeBlocks('docs/fencing-orms.md')
 const PRISMA_EXAMPLES: Readonly<Record<string, string>> = {
   'Prisma 7': GUIDE_BLOCKS.find(({ code }) => code.includes('PrismaClient'))!.code,
   'Prisma 8': GUIDE_BLOCKS.find(({ code }) => code.includes('@prisma/orm-postgres'))!.code,

@@ -24,7 +24,8 @@ const STALL = `
   })`
 
 function findExample(phrase: string): string {
-  return readCodeBlocks('docs/fencing-tokens.md').find(({ code }) => code.includes(phrase))!.code
+  const blocks = ['docs/fencing-tokens.md', 'docs/fencing-side-effects.md'].flatMap(readCodeBlocks)
+  return blocks.find(({ code }) => code.includes(phrase))!.code
 }
 
 describe.skipIf(DatabaseServer.isMissing(POSTGRES))('with PostgreSQL', () => {
@@ -120,10 +121,10 @@ describe.skipIf(DatabaseServer.isMissing(POSTGRES))('with PostgreSQL', () => {
     }
     const etcdUrl = `etcd://127.0.0.1:${etcd.members[0]!.port}`
     expect(await checkAll(redis.url)).toEqual(Array(3).fill('accepted'))
-    const advice = /change of backend .*docs\/fencing-tokens\.md#changing-the-backend/
+    const advice = /change of backend .*docs\/fencing-operations\.md#changing-the-backend/
     expect(await checkAll(etcdUrl)).toEqual(Array(3).fill(expect.stringMatching(advice)))
 
-    const [, steps = ''] = readFileSync('docs/fencing-tokens.md', 'utf8').split(
+    const [, steps = ''] = readFileSync('docs/fencing-operations.md', 'utf8').split(
       '## Changing the backend',
     )
     const readStep = (guard: string) => new RegExp(`${guard} guard:.*?\`(.+?)\``).exec(steps)![1]!

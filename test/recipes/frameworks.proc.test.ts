@@ -154,6 +154,37 @@ test('NestJS: on SIGTERM, a job ends before a global module closes the database'
   ])
 })
 
+const honoProgram = findProgram("from 'hono'")
+
+test('Hono: a client that disconnects leaves the queue, and its work never runs', async () => {
+  const { url } = await startServer()
+  const locks = closeAfterTest(connect(url))
+  const holder = await locks.acquire('order:7', { ttl: '5m' })
+  const code = honoProgram
+    .replace(RECIPE_SERVER, url)
+    .replace("'10s'", "'10m'")
+    .replace('await next()', "await next(); console.log('status', c.res.status)")
+  const port = await freePort()
+  const program = useEsModules(new Host('one'))
+    .writeFile('pay.js', 'let count = 0; export const pay = async () => ({ count: ++count })')
+    .runExample(code, { PORT: String(port) })
+  const route = `http://127.0.0.1:${port}/orders/7/pay`
+  await until(() => fetch(route).then(Boolean, () => false), 'the web server')
+  const countWaiters = async () => (await locks.admin.inspect('order:7'))!.waiterCount
+
+  const client = new AbortController()
+  const abandoned = fetch(route, { method: 'POST', signal: client.signal }).catch(() => 'left')
+  await until(async () => (await countWaiters()) === 1, 'a waiter')
+  client.abort()
+  expect(await abandoned).toBe('left')
+  await program.waitForStdout('status 499')
+  await until(async () => (await countWaiters()) === 0, 'an empty queue')
+
+  await holder.release()
+  expect(await (await fetch(route, { method: 'POST' })).json()).toEqual({ count: 1 })
+  expect(program.stderr).toBe('')
+})
+
 /** Calls the handler of a route, as Next.js does. */
 const ROUTER = `
   import { createServer } from 'node:http'
@@ -167,6 +198,7 @@ const ROUTER = `
 test.each([
   ['Express', findProgram("from 'express'")],
   ['Fastify', findProgram("from 'fastify'")],
+  ['Hono', honoProgram.replace("'10s'", '0')],
   ['Next.js', findProgram('Response.json(receipt)') + ROUTER],
 ])('%s: one request at a time for each order', async (_, code) => {
   const server = await startServer()

@@ -16,6 +16,7 @@ import { makeReportDue } from './helpers/nightly-job.ts'
 import { send, startLoad } from './helpers/load.ts'
 
 const PAGE = 'docs/graceful-shutdown.md'
+const EXIT_PAGE = 'docs/process-exit.md'
 const JOB_COUNT = 500
 
 const server = await RedisServer.start()
@@ -232,6 +233,7 @@ test.each([
   ['recipes/reservation', 'express', '/seats/7/reserve', 200, ['seat:7']],
   ['frameworks', 'express', '/orders/7/pay', 200, []],
   ['frameworks', 'fastify', '/orders/7/pay', 200, []],
+  ['frameworks', 'hono', '/orders/7/pay', 200, []],
 ])(
   '%s: %s answers the request that holds a lock, ends its connection, and exits',
   async (page, framework, path, status, keptLocks) => {
@@ -287,7 +289,7 @@ test.each([
 ])('after %s, the leader finishes its work and resigns', async (_, crash) => {
   const app = `${APP}\nconst error = new Error('a bug')\nprocess.on('SIGHUP', () => { ${crash} })`
   // `close()` makes this call reject, which is a second uncaught error.
-  const code = `${findProgram(PAGE, 'uncaughtException')}
+  const code = `${findProgram(EXIT_PAGE, 'uncaughtException')}
     const { setTimeout: sleep } = await import('node:timers/promises')
     await locks.run('import', ({ signal }) => (console.log('importing'), sleep(1e6, 0, { signal })))`
   const program = new Host('one').writeFile('app.mjs', app).runExample(code)
@@ -304,5 +306,6 @@ test.each([
 })
 
 test('the page has no program without a test above', () => {
-  expect(readCodeBlocks(PAGE).filter(({ isMultiHost }) => isMultiHost)).toHaveLength(4)
+  const blocks = [PAGE, EXIT_PAGE].flatMap(readCodeBlocks)
+  expect(blocks.filter(({ isMultiHost }) => isMultiHost)).toHaveLength(4)
 })

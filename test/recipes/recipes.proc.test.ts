@@ -3,6 +3,7 @@
  * Each host has a store of its own, so a recipe that names no server fails here.
  */
 import { readFileSync } from 'node:fs'
+import { request } from 'node:http'
 import { join } from 'node:path'
 import { parseEnv } from 'node:util'
 import { afterAll, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
@@ -42,9 +43,11 @@ const PAGES_WITH_OWN_TESTS = [
   'docs/migrating.md',
   'docs/recipes/transfer-between-accounts.md',
   'docs/recipes/load-shedding.md',
+  'docs/recipes/outbox.md',
   'docs/fencing-tokens.md',
   'docs/frameworks.md',
   'docs/graceful-shutdown.md',
+  'docs/process-exit.md',
   'docs/backends/kubernetes.md',
 ]
 const blocks = pages
@@ -123,12 +126,14 @@ describe('a cron job once on three hosts', () => {
     await expectRunsOnce((host) => host.sh(job, env))
   })
 
-  const hourly = parseCrontab(atNoon(findRecipe('docs/scheduled-jobs.md', 'holdfast run sync')))
+  const hourly = parseCrontab(
+    atNoon(findRecipe('docs/external-schedulers.md', 'holdfast run sync')),
+  )
   test('by the crontab of the guide', async () => {
     await expectRunsOnce((host) => host.sh(hourly.job.replace('sync.sh', 'job.sh'), hourly.env))
   })
 
-  const cronJob = findRecipe('docs/scheduled-jobs.md', 'kind: CronJob')
+  const cronJob = findRecipe('docs/external-schedulers.md', 'kind: CronJob')
   test('by a Kubernetes CronJob, whose retry waits for the lease of a crashed pod', async () => {
     const parseList = (key: string): string[] =>
       JSON.parse(new RegExp(`${key}: (\\[.*\\])`).exec(cronJob)![1]!) as string[]
@@ -404,6 +409,7 @@ describe('a reservation across two requests', () => {
     await until(() => post('ping').then(Boolean, () => false), 'the web server')
     return {
       program,
+      port,
       /** Resolves to the token, or to the reason for the refusal. */
       async reserve(): Promise<string> {
         const response = await post('reserve')
@@ -428,6 +434,21 @@ describe('a reservation across two requests', () => {
     expect(doubleClick.filter((status) => status === 201)).toHaveLength(1)
     expect(await after.reserve()).toBe('sold')
     expect(await database.get('sold:12')).toBe('ada')
+  })
+
+  test('frees the seat if the customer disconnects just after the grant', async () => {
+    // This `isSold` returns once the server has noticed the disconnect.
+    const stalledCheck = `new Promise((done) => {
+      response.once('close', () => done(false))
+      console.log('granted')
+    })`
+    const shop = await startShop(new Host('one'), reservation.replace('isSold(seat)', stalledCheck))
+    const customer = request(`http://127.0.0.1:${shop.port}/seats/12/reserve`, { method: 'POST' })
+    customer.on('error', () => {}).end()
+    await shop.program.waitForStdout('granted')
+    expect(await locks.admin.inspect('seat:12')).toBeDefined()
+    customer.destroy()
+    await until(async () => !(await locks.admin.inspect('seat:12')), 'the release')
   })
 
   test('does not sell the seat twice after a reservation has expired', async () => {
@@ -604,7 +625,7 @@ describe('short recipes, on three hosts at the same time', () => {
 })
 
 describe('operating and testing a job', () => {
-  const commands = findRecipe('docs/scheduled-jobs.md', 'holdfast job pause')
+  const commands = findRecipe('docs/job-operations.md', 'holdfast job pause')
   test('each command works', async () => {
     const [host] = createThreeHosts()
     const job = locks.job('invoices', { cron: '@yearly' }, () => {}).start()

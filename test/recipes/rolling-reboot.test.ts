@@ -1,4 +1,4 @@
-/** Runs the example "Rolling reboots" of docs/detached-leases.md on simulated time. */
+/** Runs the example "Rolling reboots" of docs/semaphores.md on simulated time. */
 import { expect, test } from 'vitest'
 import { createWorld } from '../harness/helpers/world.ts'
 import { findExample } from './helpers/locked-call.ts'
@@ -6,7 +6,7 @@ import { runModule } from './helpers/run-module.ts'
 
 test('two of five hosts reboot, and the next one only after one of them is back', async () => {
   const { time, createProcess } = createWorld()
-  const code = findExample('docs/detached-leases.md', 'takeRebootSlot')
+  const code = findExample('docs/semaphores.md', 'takeRebootSlot')
   async function takeSlotAndExit() {
     const { locks } = createProcess()
     const { takeRebootSlot } = await runModule<'takeRebootSlot'>(code, { locks })

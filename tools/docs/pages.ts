@@ -19,9 +19,11 @@ export const MAX_CODE_COLUMNS = 80
 export const RECIPE_SERVER = 'redis://my-redis'
 
 /** Every document of the repository. */
-export const documents: readonly string[] = globSync(
-  '{*,docs/**/*,examples/*,examples/monitoring/*,test/robustness/*}.md',
-).map((path) => path.replaceAll('\\', '/'))
+export const documents: readonly string[] = globSync([
+  '{*,docs/**/*,examples/*,examples/monitoring/*}.md',
+  'bench/{*,faults/*,growth/*,recovery/*}.md',
+  'test/{*,robustness/*,simulation/*}.md',
+]).map((path) => path.replaceAll('\\', '/'))
 
 /**
  * The pages whose snippets are run by tests. The others report measurements, which take minutes to

@@ -1,11 +1,11 @@
-/** Tests the statements of docs/fencing-tokens.md that prune the table of fencing tokens. */
+/** Tests the statements of docs/fencing-operations.md that prune the table of fencing tokens. */
 import { expect, test } from 'vitest'
 import type { SqlDialect, SqlQuery, SqlRows } from '../../../src/fencing/index.ts'
 import { sqlGuard } from '../../../src/fencing/index.ts'
 import { readSection } from '../../../tools/docs/pages.ts'
 
 export function readPruneStatement(dialect: SqlDialect): string {
-  const section = readSection('docs/fencing-tokens.md', 'Pruning the table of fencing tokens')
+  const section = readSection('docs/fencing-operations.md', 'Pruning the table of fencing tokens')
   return new RegExp(`^- \\*\\*${dialect}:\\*\\* \`(.+)\`$`, 'm').exec(section)![1]!
 }
 

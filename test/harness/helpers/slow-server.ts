@@ -3,7 +3,7 @@ import { expect } from 'vitest'
 import { DEFAULT_TTL_MS } from '../../../src/contract.ts'
 import { TcpProxy } from '../proxies/tcp-proxy.ts'
 
-/** The bound of "Slow servers" in docs/guarantees.md. */
+/** The bound of "Slow servers" in docs/edge-cases.md. */
 const MAX_LATENCY_MS = 2000
 
 interface Lease {

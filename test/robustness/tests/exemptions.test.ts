@@ -2,7 +2,9 @@ import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { EXEMPTIONS } from '../../harness/history/exemptions.ts'
 
-const guarantees = readFileSync(new URL('../../../docs/guarantees.md', import.meta.url), 'utf8')
+const guarantees = ['guarantees.md', 'edge-cases.md']
+  .map((page) => readFileSync(new URL(`../../../docs/${page}`, import.meta.url), 'utf8'))
+  .join('\n')
   .replaceAll(/\[([^\]]*)\]\([^)]*\)/g, '$1')
   .replaceAll('**', '')
   .replaceAll(/\s+/g, ' ')
