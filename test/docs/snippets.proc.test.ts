@@ -39,7 +39,7 @@ const HIDDEN_DECLARATIONS: Record<string, string> = {
   request: `const request = { signal: new AbortController().signal }`,
   signal: `const stop = new AbortController(); setTimeout(() => stop.abort(), 300); const { signal } = stop`,
   count: `const count = (options: { signal: AbortSignal }): Promise<number> => new Promise((done) => setTimeout(done, 10, Number(options.signal.aborted)))`,
-  download: `const download = async (): Promise<string> => 'the prices'`,
+  download: `const download = async (_signal?: unknown): Promise<string> => 'the prices'`,
   save: `const save = async (_what: unknown, _how?: { fencingToken?: bigint; fencingTokens?: bigint[]; signal?: AbortSignal }): Promise<void> => new Promise((done) => setTimeout(done, 1))`,
   writeReport: `const writeReport = async (_at: Date, _how: { signal: AbortSignal }): Promise<void> => {}`,
   lead: `const lead = async (term: { signal: AbortSignal }): Promise<void> => { if (!term.signal.aborted) await new Promise((done) => setTimeout(done, 200)) }`,
