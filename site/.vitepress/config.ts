@@ -124,7 +124,8 @@ export default defineConfig({
         for (const [index, token] of tokens.entries()) {
           if (token.type === 'table_open') heads = []
           if (token.type === 'tr_open') column = 0
-          if (token.type === 'th_open') heads.push(tokens[index + 1]!.content)
+          if (token.type === 'th_open')
+            heads.push(tokens[index + 1]!.children!.map(({ content }) => content).join(''))
           if (token.type === 'td_open' && heads.length > 4)
             token.attrSet('data-head', heads[column++]!)
         }
