@@ -98,6 +98,28 @@ for (const dialect of ['postgres', 'mysql'] as const)
       })
     })
 
+    test('in any nesting of three locks on two pools, only the enclosing locks are refused', async () => {
+      const guards = [0, 1].map(() => {
+        // A call that is not refused waits for a row lock, which only MySQL limits by default.
+        const pool = isPostgres
+          ? new pg.Pool({ connectionString: getUrl(), lock_timeout: 10_000 })
+          : createPool(getUrl())
+        onTestFinished(() => pool.end())
+        return createGuard<unknown>(pool, { idleTimeout: '5m' })
+      })
+      const holders = ['a', 'b', 'c'].map((suffix) => ({ ...holder(1n), name: name + suffix }))
+      const nestEach = async (enclosing: readonly Holder[]): Promise<void> => {
+        for (const outer of enclosing)
+          for (const guard of guards)
+            await expect(guard.transaction(outer, ignore)).rejects.toThrow('would deadlock')
+        for (const next of holders.filter((each) => !enclosing.includes(each)))
+          await guards[enclosing.length % 2]!.transaction(next, () =>
+            nestEach([...enclosing, next]),
+          )
+      }
+      await nestEach([])
+    })
+
     /** Serves `withdraw` over HTTP, and checks that concurrent requests lose no update. */
     async function expectService<Tx>(
       guard: TransactionGuard<Tx>,

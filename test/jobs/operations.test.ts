@@ -85,6 +85,28 @@ describe('a pause', () => {
     expect([starts, findMisses(warnings)]).toEqual([['04 02:30'], []])
   })
 
+  test.for([
+    { cron: '@daily', skippedDay: 2, nextDay: 3 },
+    { cron: '@weekly', skippedDay: 4, nextDay: 11 },
+    { cron: '@monthly', skippedDay: 32, nextDay: 60 },
+    { cron: '@yearly', skippedDay: 366, nextDay: 731 },
+  ])('is not caught up at any time before the next occurrence of $cron', async (schedule) => {
+    const { cron, skippedDay, nextDay } = schedule
+    const { deploy, starts, locks, time, until, inspect } = await createCluster()
+    await locks.job('report', { cron }, () => {}).run()
+    await locks.admin.pauseJob('report')
+    await until(skippedDay, '00:10')
+    await locks.admin.resumeJob('report')
+    for (let tenths = 1; tenths <= 10; tenths += 1) {
+      await time.advance(((nextDay - skippedDay) * DAY) / 10)
+      const replica = deploy({ cron })
+      await time.advance(MINUTE)
+      kill([replica])
+      expect(starts, `after ${tenths} tenths of the period`).toHaveLength(tenths < 10 ? 0 : 1)
+      expect(await inspect()).toMatchObject({ isMissed: false })
+    }
+  })
+
   test("ends on a server without a clock, even if the operator's is a week ahead", async () => {
     const { deploy, until, starts, createProcess } = await createCluster()
     deploy({ process: { wrap: withoutServerClock } })

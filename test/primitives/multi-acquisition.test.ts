@@ -67,6 +67,41 @@ test('a waiter holds only the names before the busy one, keeps its place, and re
   expect(later.settled).toBe(false)
 })
 
+test.each([2, 3, 4, 7])(
+  'a waiter for the last of %i names reacts to the loss of any other',
+  async (count) => {
+    collectWarnings()
+    const names = createNames(count)
+    const busyName = names.at(-1)!
+    for (const [index, lostName] of names.slice(0, -1).entries())
+      for (const cause of ['force release', 'expiry']) {
+        const world = createWorld({
+          plan: (op, { name }) =>
+            cause === 'expiry' && op === 'renew' && name.endsWith(lostName)
+              ? { lose: 'request' }
+              : undefined,
+        })
+        const { time, locks, peer } = world
+        await peer.locks.acquire(busyName)
+        const outcome = trackOutcome(locks.acquire(names, { ttl: '10s', wait: '1h' }))
+        await time.advance(100)
+        const { fencingToken } = (await peer.locks.admin.inspect(lostName))!.holders[0]!
+        const successor = peer.locks.acquire(lostName)
+        if (cause === 'force release') await peer.locks.admin.forceRelease(lostName, fencingToken)
+        await time.runUntilSettled(successor)
+        await time.advance(10_000)
+
+        // After an expiry, the call starts over, and waits for the successor.
+        const expected =
+          cause === 'expiry'
+            ? { outcome: { settled: false }, held: [...names.slice(0, index + 1), busyName] }
+            : { outcome: { error: { code: 'FORCE_RELEASED' } }, held: [lostName, busyName] }
+        const held = await getHeldNames(world, names)
+        expect({ outcome, held }, `${cause} of ${lostName}`).toMatchObject(expected)
+      }
+  },
+)
+
 test('a name whose acquire hangs does not keep the free names behind it locked', async () => {
   const world = createWorld({
     plan: (op, { name }) =>

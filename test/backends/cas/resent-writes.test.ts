@@ -1,6 +1,6 @@
 /** An SDK resends a write whose reply was lost, and the store reports the second copy's conflict. */
 import { describe, expect, test } from 'vitest'
-import type { Store } from '../../../src/entries/store.ts'
+import type { Locks, Store } from '../../../src/entries/store.ts'
 import { connect, createBackend } from '../../../src/entries/store.ts'
 import { describeConformance } from '../../harness/helpers/conformance/suite.ts'
 import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
@@ -16,6 +16,16 @@ function resendWrites(store: Store, beforeResend = async (): Promise<void> => {}
       await beforeResend()
       return store.compareAndSet(request)
     },
+  }
+}
+
+/** A document keeps the receipts of its last 16 releases. */
+const EARLIER_RELEASE_COUNTS = [0, 7, 15, 16, 40]
+
+async function leaveReceipts(locks: Locks, count: number): Promise<void> {
+  for (let index = 0; index < count; index += 1) {
+    const { token } = await locks.acquire('a', { detached: true, ttl: '1m' })
+    await locks.release('a', token)
   }
 }
 
@@ -45,23 +55,34 @@ describe.each<[string, (store: Store) => Store]>([
     expect(await fixture.runUntilSettled(locks.run('a', () => 'ran'))).toBe('ran')
   })
 
-  test('reports the release of a detached lease once', async () => {
-    const { fixture, locks, rival } = createClients()
-    const { token } = await fixture.runUntilSettled(
-      rival.acquire('a', { detached: true, ttl: '1m' }),
-    )
-    expect(await fixture.runUntilSettled(locks.release('a', token))).toBe(true)
-    expect(await fixture.runUntilSettled(locks.release('a', token))).toBe(false)
-  })
+  test.each(EARLIER_RELEASE_COUNTS)(
+    'reports the release of a detached lease once, after %i others',
+    async (count) => {
+      const { fixture, locks, rival } = createClients()
+      await fixture.runUntilSettled(leaveReceipts(rival, count))
+      const { token } = await fixture.runUntilSettled(
+        rival.acquire('a', { detached: true, ttl: '1m' }),
+      )
+      expect(await fixture.runUntilSettled(locks.release('a', token))).toBe(true)
+      expect(await fixture.runUntilSettled(locks.release('a', token))).toBe(false)
+    },
+  )
 
-  test('reports a force release once', async () => {
-    const { fixture } = createClients()
-    const backend = createBackend(resendWrites(adapt(fixture.createStore())))
-    const { fencingToken } = Object(await fixture.acquire(fixture.createBackend()))
-    const forceRelease = (): Promise<boolean[]> =>
-      Promise.all(backend.execute([{ op: 'forceRelease', name: 'a', fencingToken } as const]))
-    expect([await forceRelease(), await forceRelease()]).toEqual([[true], [false]])
-  })
+  test.each(EARLIER_RELEASE_COUNTS)(
+    'reports a force release once, after %i releases',
+    async (count) => {
+      const { fixture, rival } = createClients()
+      await fixture.runUntilSettled(leaveReceipts(rival, count))
+      const backend = createBackend(resendWrites(adapt(fixture.createStore())))
+      const lease = await fixture.runUntilSettled(rival.acquire('a'))
+      const fencingToken = Number(lease.fencingToken)
+      const forceRelease = (): Promise<boolean[]> =>
+        Promise.all(
+          backend.execute([{ op: 'forceRelease', name: 'lock:a', fencingToken } as const]),
+        )
+      expect([await forceRelease(), await forceRelease()]).toEqual([[true], [false]])
+    },
+  )
 
   test('still reports a lease that an operator has removed as lost', async () => {
     const { fixture, locks, rival } = createClients()

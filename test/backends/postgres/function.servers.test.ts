@@ -1,4 +1,5 @@
 /** Compares the functions in the database with the reference. */
+import fc from 'fast-check'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
@@ -119,6 +120,30 @@ describe('postgres', () => {
       const { rows } = await admin.query('SHOW synchronous_commit')
       expect(rows, batch).toEqual([{ synchronous_commit: expected }])
     }
+  })
+
+  test('a batch commits synchronously if any command of any name needs that', async () => {
+    const release = { op: 'release', owner_token: 'unknown' }
+    const durableCommands = [
+      { ...release, durable: true },
+      { op: 'renew', owner_token: 'unknown', ttl_us: 1e9 },
+      { op: 'forceRelease', fencing_token: 1 },
+    ]
+    const command = fc.oneof(
+      { weight: 3, arbitrary: fc.constantFrom<object>(release, { op: 'inspect' }) },
+      fc.constantFrom(...durableCommands),
+    )
+    const size = { minLength: 1, maxLength: 3 }
+    await admin.query('BEGIN')
+    onTestFinished(async () => void (await admin.query('ROLLBACK')))
+    const property = fc.asyncProperty(fc.array(fc.array(command, size), size), async (groups) => {
+      const batch = groups.map((commands, index) => ({ name: `mixed ${index}`, commands }))
+      await admin.query('SELECT holdfast.execute_1($1, false, 0)', [JSON.stringify(batch)])
+      const { rows } = await admin.query('SHOW synchronous_commit')
+      const isDurable = durableCommands.some((each) => groups.flat().includes(each))
+      expect(rows).toEqual([{ synchronous_commit: isDurable ? 'on' : 'off' }])
+    })
+    await fc.assert(property, { unbiased: true })
   })
 
   test('a batch keeps a stricter commit mode of its session', async () => {

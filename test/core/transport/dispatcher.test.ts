@@ -1,4 +1,5 @@
 /** Flow control: under overload, callers wait, and held locks are kept. */
+import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import type { Lease } from '../../../src/index.ts'
 import { getQueueName } from '../../../src/util/command.ts'
@@ -214,6 +215,30 @@ describe('after a release that is not awaited, and slower than later commands', 
     expect(await time.runUntilSettled(attempt)).toBeDefined()
   })
 })
+
+test('a try observes all earlier releases of its name, in whichever order they settle', () =>
+  fc.assert(
+    fc.asyncProperty(
+      fc.array(fc.nat(300), { minLength: 1, maxLength: 4 }),
+      fc.nat(300),
+      async (delaysMs, pauseMs) => {
+        const server = createSlowServer(0)
+        const { time, locks } = server
+        const lock = locks.readWriteLock('a')
+        const readers = Promise.all(delaysMs.map(() => lock.readLock().acquire()))
+        for (const [index, lease] of (await time.runUntilSettled(readers)).entries()) {
+          server.getDelayMs = ({ op }) => (op === 'release' ? delaysMs[index]! : 1)
+          void lease.release()
+          await time.advance(1)
+        }
+        await time.advance(pauseMs)
+        const attempt = trackOutcome(lock.writeLock().tryAcquire())
+        await time.advance(1000)
+        expect(attempt.value?.state).toBe('held')
+      },
+    ),
+    { numRuns: 30 },
+  ))
 
 function countStates(leases: readonly Lease[]): Record<string, number> {
   const groups = [...Map.groupBy(leases, ({ state }) => state)]
