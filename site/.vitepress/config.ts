@@ -125,7 +125,7 @@ export default defineConfig({
           if (token.type === 'table_open') heads = []
           if (token.type === 'tr_open') column = 0
           if (token.type === 'th_open')
-            heads.push(tokens[index + 1]!.children!.map(({ content }) => content).join(''))
+            heads.push(tokens[index + 1]!.content.replaceAll(/\[|\]\(.*?\)|<sup>.*?<\/sup>/g, ''))
           if (token.type === 'td_open' && heads.length > 4)
             token.attrSet('data-head', heads[column++]!)
         }
