@@ -117,14 +117,17 @@ export interface LogEvents {
 
 /**
  * Refuses a segment whose leases were last written before this boot began, by the wall clock. A
- * step of that clock looks the same, so the caller must check for live processes.
+ * step of that clock looks the same, so the caller must prove that their owners are gone.
  */
 export class UnconfirmedRebootError extends BackendError {
   readonly segmentNumber: number
+  /** The segment's state, without its expired entries. */
+  readonly replica: Replica
 
-  constructor({ code, message }: BackendError, segmentNumber: number) {
+  constructor({ code, message }: BackendError, segmentNumber: number, replica: Replica) {
     super(code, message)
     this.segmentNumber = segmentNumber
+    this.replica = replica
   }
 }
 
@@ -474,7 +477,7 @@ export class Log {
       'INVALID_CONFIG',
       'is in use by processes with a different boot id, probably in a container; use a separate directory for each',
     )
-    throw predatesBoot ? new UnconfirmedRebootError(refusal, segment.number) : refusal
+    throw predatesBoot ? new UnconfirmedRebootError(refusal, segment.number, last) : refusal
   }
 
   /**

@@ -5,11 +5,13 @@
 import type { AcquireResult } from '../../contract.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { QueueEntry } from '../engine/lock-table.ts'
+import { isOwnerless } from '../engine/lock-table.ts'
 import type { LogOp } from './log-line.ts'
 import { isInstanceId } from './log-line.ts'
 import type { Log } from './log.ts'
 import type { Peers } from './peers.ts'
 import { haveChildrenExited } from './processes.ts'
+import type { Replica } from './replica.ts'
 
 /** The debounce delay between a queue change and updating the set of watched processes. */
 const PEER_WATCH_DEBOUNCE_MS = 5
@@ -137,10 +139,8 @@ export class OwnerMonitor {
    * @returns Whether any entry was removed.
    */
   async #removeExitedOrphanEntries(owners: ReadonlySet<string>): Promise<boolean> {
-    const exited = [...owners].filter((owner) => {
-      const record = this.#deps.getStore()?.log.replica.processes.get(owner)
-      return record !== undefined && haveChildrenExited(record)
-    })
+    const replica = this.#deps.getStore()?.log.replica
+    const exited = [...owners].filter((owner) => haveChildrenExited(replica?.processes.get(owner)))
     const written = await Promise.all(
       exited.map((instance) => this.#deps.trySubmit({ op: 'removeOrphans', instance })),
     )
@@ -185,6 +185,22 @@ export class OwnerMonitor {
     for (const [owner] of dead) await this.recordDeath(owner, store.peers)
     return (await this.#removeExitedOrphanEntries(findOwners().orphaned)) || dead.length > 0
   }
+}
+
+/**
+ * Whether the owner of every queue entry is proven dead, and its children have exited. This is the
+ * same proof that frees the locks of a crashed process, so a missing socket is not enough.
+ */
+export async function areAllOwnersGone(replica: Replica, peers: Peers): Promise<boolean> {
+  const { queues } = replica.table.dump()
+  const owned = queues.flatMap(({ entries }) => entries).filter((entry) => !isOwnerless(entry))
+  const { running } = groupOwnersByLiveness(owned)
+  const livenesses = await Promise.all([...running].map((owner) => peers.probe(owner)))
+  const parents = new Set(owned.filter(({ hasChildren }) => hasChildren).map(({ owner }) => owner))
+  return (
+    livenesses.every((liveness) => liveness === 'dead') &&
+    [...parents].every((owner = '') => haveChildrenExited(replica.processes.get(owner)))
+  )
 }
 
 interface OwnersByLiveness {

@@ -76,9 +76,10 @@ export function hasOwnerExited({ namespace, owner }: ProcessRecord): boolean {
 }
 
 /** Whether the children of a dead owner, and their descendants, have certainly exited. */
-export function haveChildrenExited({ namespace, owner, children }: ProcessRecord): boolean {
-  if (!children || namespace !== identifySelf()?.namespace || !children.every(hasExited))
-    return false
+export function haveChildrenExited(record: ProcessRecord | undefined): boolean {
+  if (!record?.children) return false
+  const { namespace, owner, children } = record
+  if (namespace !== identifySelf()?.namespace || !children.every(hasExited)) return false
   return selectChildrenWithLiveDescendants(owner, children).length === 0
 }
 

@@ -1,9 +1,22 @@
 /** A store after a reboot, with another clock, or in another time namespace. */
-import { appendFileSync, readFileSync, rmSync, statSync, truncateSync } from 'node:fs'
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import {
+  appendFileSync,
+  linkSync,
+  readdirSync,
+  renameSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  truncateSync,
+} from 'node:fs'
 import { Server } from 'node:net'
+import { join } from 'node:path'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { FileClock } from '../../../src/backends/file/clock.ts'
 import type { FileOptions } from '../../../src/backends/file/index.ts'
+import type { Backend } from '../../../src/contract.ts'
 import { connect } from '../../../src/entries/connect.ts'
 import { Peers } from '../../../src/backends/file/peers.ts'
 import { NO_BOOT_ID } from '../../../src/backends/shared/platform.ts'
@@ -22,6 +35,19 @@ import {
 } from './helpers/test-store.ts'
 
 const HOUR_MS = 3_600_000
+
+/** Returns the path of a store's only socket. */
+function findSocket(directory: string): string {
+  return join(directory, 's', readdirSync(join(directory, 's'))[0]!)
+}
+
+/** Ends a store's only user as a crash does, which leaves a socket that refuses connections. */
+async function crash(backend: Backend, directory: string): Promise<void> {
+  const socket = findSocket(directory)
+  linkSync(socket, `${socket}.kept`)
+  await backend.close()
+  renameSync(`${socket}.kept`, socket)
+}
 
 describe('after a reboot', () => {
   test('the leases of the previous boot are gone, and fencing tokens keep increasing', async () => {
@@ -144,7 +170,7 @@ describe('after a boot that was shorter than the current one', () => {
     const oldClock = { now: () => clock.now(), identity: clock.identity }
     const previousBoot = open()
     const oldHolder = await acquireHeld(previousBoot)
-    await previousBoot.close()
+    await crash(previousBoot, store.directory)
     clock.reboot(60_000)
     clock.advance(1000)
     return { ...store, oldClock, oldHolder }
@@ -158,7 +184,7 @@ describe('after a boot that was shorter than the current one', () => {
     expect(results.map(({ status }) => status).sort()).toEqual(['held', 'rejected', 'rejected'])
   })
 
-  test('a suspend is not taken for that reboot, even if the holder has lost its socket', async () => {
+  test('a suspend is not taken for that reboot, even if the holder looks dead', async () => {
     const { clock, open } = await createRebootedStore()
     const { identity } = clock
     const resumed = { now: () => clock.now(), identity, readUptimeMs: () => 16 * HOUR_MS }
@@ -273,6 +299,47 @@ test('a suspend that is longer than the uptime does not let a container evict a 
   expect((await bindCommands(backend).renew(holder, TTL_MS)).status).toBe('held')
   // The error advises a separate directory.
   await acquireHeld(open({ ...inContainer, directory: `${directory}-2` }))
+})
+
+describe('a step of the wall clock that is longer than the uptime', () => {
+  const [, message, createForeignClock] = FOREIGN_CLOCKS[0]!
+
+  test('does not let a container evict a live holder whose socket was removed', async () => {
+    const { clock, open, directory } = createTestStore()
+    const backend = open()
+    const holder = await acquireHeld(backend)
+    rmSync(findSocket(directory))
+    clock.shiftWallClock(16 * HOUR_MS)
+    const inContainer = open({ clock: createForeignClock(clock) })
+    await expect(isFree(inContainer)).rejects.toThrow(message)
+    await expect(inContainer.diagnose?.()).rejects.toThrow(message)
+    expect((await bindCommands(backend).renew(holder, TTL_MS)).status).toBe('held')
+  })
+
+  test.each(['unnoticed', 'recorded'])(
+    "frees a crashed holder's lock only after its child has exited, if the crash is %s",
+    async (crashState) => {
+      const { clock, open, directory } = createTestStore()
+      const backend = open()
+      await acquireHeld(backend)
+      const child = spawn('sleep', ['600'], { detached: true, stdio: 'ignore' })
+      onTestFinished(() => void child.kill())
+      await once(child, 'spawn')
+      await acquireHeld(backend, { name: 'b' })
+      await crash(backend, directory)
+      if (crashState === 'recorded') {
+        const neighbor = open()
+        expect(await isFree(neighbor)).toBe(false)
+        await neighbor.close()
+      }
+      clock.shiftWallClock(16 * HOUR_MS)
+      const inContainer = open({ clock: createForeignClock(clock) })
+      await expect(isFree(inContainer)).rejects.toThrow(message)
+      child.kill()
+      await once(child, 'exit')
+      expect(await isFree(inContainer)).toBe(true)
+    },
+  )
 })
 
 test('a process in a sandbox, which hides the boot id, shares the store with those outside', async () => {
