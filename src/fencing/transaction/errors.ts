@@ -72,9 +72,9 @@ export class TransactionErrors {
     return this.#create(
       'UNAVAILABLE',
       `was rolled back, because its connection was closed or unusable (${getErrorMessage(driverError).trim()}). ` +
-        'A pause of this process, a slow call or a wait for another connection of the pool may ' +
-        `have exceeded idleTimeout${limit}: use only tx in the transaction, move slow calls out ` +
-        "of it, or raise that limit. Otherwise check the database's log for a restart.",
+        "Check the database's log for a restart. Otherwise a pause of this process, a slow call or " +
+        `a wait for another connection of the pool may have exceeded idleTimeout${limit}: use only ` +
+        'tx in the transaction, move slow calls out of it, or raise that limit.',
       cause,
     )
   }
