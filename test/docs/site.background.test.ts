@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { gzipSync } from 'node:zlib'
 import type { Browser, Page } from 'playwright-core'
 import { chromium } from 'playwright-core'
-import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
+import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { MAX_CODE_COLUMNS, RECIPE_PAGES } from '../../tools/docs/pages.ts'
 import {
   BROWSER_SKIP_REASON,
@@ -13,6 +13,8 @@ import {
   findAccessibilityViolations,
 } from '../harness/helpers/browser.ts'
 
+/** At the lowest priority, the browser may get little CPU time for minutes. */
+const BROWSER_TIMEOUT_MS = 600_000
 const SITE_DIR = 'site/dist'
 /**
  * Below a path, where many hosts put a site. No server listens there: the test serves the files.
@@ -76,8 +78,7 @@ let pages: string[]
 beforeAll(() => {
   execFileSync('npm', ['run', '-s', 'docs:build'], { stdio: 'pipe' })
   pages = globSync('**/*.html', { cwd: SITE_DIR }).filter((page) => page !== '404.html')
-  // A busy machine may take minutes for the build.
-}, 900_000)
+})
 
 const toFilePath = (url: URL) =>
   join(SITE_DIR, decodeURI(url.pathname.slice(new URL(BASE_URL).pathname.length)) || 'index.html')
@@ -116,9 +117,12 @@ describe.skipIf(isMissing)('in a browser', () => {
   let page: Page
   const foreignRequests: string[] = []
   beforeAll(async () => {
-    browser = await chromium.launch({ executablePath: '/usr/bin/chromium' })
+    browser = await chromium.launch({
+      executablePath: '/usr/bin/chromium',
+      timeout: BROWSER_TIMEOUT_MS,
+    })
     page = await browser.newPage()
-    page.setDefaultTimeout(60_000)
+    page.setDefaultTimeout(BROWSER_TIMEOUT_MS)
     page.on('pageerror', (error) => expect.fail(String(error)))
     await page.route('**', (route) => {
       const url = route.request().url()
@@ -136,14 +140,9 @@ describe.skipIf(isMissing)('in a browser', () => {
     beforeAll(async () => {
       await page.goto(BASE_URL)
       // A click is lost until the page's scripts have started.
-      await vi.waitFor(async () => {
-        await page
-          .getByRole('button', { name: 'Search' })
-          .first()
-          .click({ timeout: 1000 })
-          .catch(() => {})
-        await searchBox().waitFor({ timeout: 1000 })
-      }, 60_000)
+      await page.waitForFunction(`'__vue_app__' in document.querySelector('#app')`)
+      await page.getByRole('button', { name: 'Search' }).first().click()
+      await searchBox().waitFor()
     })
 
     async function search(query: string): Promise<void> {
