@@ -152,13 +152,16 @@ export function runLister(
   timeoutMs: number = LIST_TIMEOUT_MS,
 ): Listing {
   const { spawnSync } = process.getBuiltinModule('node:child_process')
-  const { stdout, pid, error } = spawnSync(command, args, {
+  const { stdout, pid, status, error } = spawnSync(command, args, {
     encoding: 'utf8',
     timeout: timeoutMs,
     killSignal: 'SIGKILL',
+    maxBuffer: Infinity,
     windowsHide: true,
   })
-  return { text: (!error && stdout) || '', listerPid: pid }
+  // The call also times out if the lister has finished, but a helper has inherited its pipe.
+  const isComplete = !error || status === 0
+  return { text: isComplete ? stdout : '', listerPid: pid }
 }
 
 /** Lists processes with `ps`, as on macOS. Exported for tests. */
