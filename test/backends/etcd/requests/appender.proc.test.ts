@@ -223,6 +223,29 @@ test('a reader does not overtake an earlier one when a writer gets between them'
   expect(getTokens(waiters)).toEqual(getTokens(results))
 })
 
+test('readers get their lock although a short writer splits each of their groups', async () => {
+  const name = 'lock:split'
+  const otherClient = createBackend()
+  const writers: LockRequest[] = []
+  const { acquireAll, counts } = createBackend(async (request) => {
+    if (toJson(request).includes('requestDeleteRange')) await otherClient.release(writers.at(-1)!)
+    const isFirst = toJson(request).includes([...Buffer.from('"metadata"')].join())
+    const isGroup = counts.inFlight > 1
+    if (!isFirst || !isGroup || writers.length === 5) return
+    await expect.poll(() => otherClient.inspect(name)).not.toBeNull()
+    writers.push(createRequest(name))
+    await otherClient.acquire(writers.at(-1)!)
+  })
+  const first = createRequest(name, { ...READER, metadata: 'a' })
+  const results = await acquireAll([first, createRequest(name, READER)])
+  expect(results).toMatchObject([{ status: 'held' }, { status: 'held' }])
+  expect(writers).toHaveLength(1)
+  // Later readers form a group again.
+  counts.roundTrips = 0
+  await acquireAll(createRequests(10, name, READER))
+  expect(counts.roundTrips).toBe(1)
+})
+
 test('100 tryAcquire calls on a busy lock share one transaction', async () => {
   await createBackend().acquire(createRequest('lock:tried'))
   const { acquireAll, counts } = createBackend()
