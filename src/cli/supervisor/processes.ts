@@ -161,7 +161,7 @@ export function runLister(
   })
   // The call also times out if the lister has finished, but a helper has inherited its pipe.
   const isComplete = !error || status === 0
-  return { text: isComplete ? stdout : '', listerPid: pid }
+  return { text: (isComplete && stdout) || '', listerPid: pid }
 }
 
 /** Lists processes with `ps`, as on macOS. Exported for tests. */
