@@ -121,13 +121,18 @@ export interface LogEvents {
  */
 export class UnconfirmedRebootError extends BackendError {
   readonly segmentNumber: number
-  /** The segment's state, without its expired entries. */
-  readonly replica: Replica
+  /** Private, so that a logger does not print the store's state with the error. */
+  readonly #replica: Replica
 
   constructor({ code, message }: BackendError, segmentNumber: number, replica: Replica) {
     super(code, message)
     this.segmentNumber = segmentNumber
-    this.replica = replica
+    this.#replica = replica
+  }
+
+  /** The segment's state, without its expired entries. */
+  get replica(): Replica {
+    return this.#replica
   }
 }
 
