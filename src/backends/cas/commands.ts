@@ -69,6 +69,10 @@ export function isRelease({ op }: Command): boolean {
   return op === 'release'
 }
 
+export function isHolderRenewal({ command, result }: AppliedCommand): boolean {
+  return command.op === 'renew' && isQueued(result) && result.status === 'held'
+}
+
 /** Whether a command is the first renewal of a waiter since its promotion. */
 export function isClaim(command: Command, table: LockTable): boolean {
   const entry = command.op === 'renew' ? table.getEntry(command.ref.ownerToken) : undefined

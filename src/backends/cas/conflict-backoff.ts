@@ -68,10 +68,13 @@ export class ConflictBackoff {
     const isUrgent = others.some((command) => !findPolledWaiter(command, cache.table))
     if (isUrgent && !this.#isDeferring && this.#conflictCount <= MAX_IMMEDIATE_RETRIES) return
     // Exponential backoff with full jitter, which adapts the write rate to what the store can
-    // accept. A longer queue allows a longer backoff, because a new request has to wait anyway.
+    // accept. A longer queue allows a longer backoff, because a new waiter has to wait anyway.
     const { roundTripMs, storeTimeMs, isSoleWriter } = cache.lastRead
     const isStarving = starvation.isStarving(this.#conflictCount, storeTimeMs)
-    const aheadCount = isStarving || others.length > 0 ? 0 : waiters.waitersAheadCount
+    const canWait = commands.every(
+      (command) => command.op === 'acquire' && command.request.blocking,
+    )
+    const aheadCount = canWait && !isStarving ? waiters.waitersAheadCount : 0
     const capMs = Math.min(BASE_BACKOFF_CAP_MS + DELAY_PER_WAITER_MS * aheadCount, MAX_BACKOFF_MS)
     // Urgent commands need only jitter, because clients that retry in lockstep halve the write rate.
     // But conflicts without another writer suggest stale reads, as from a lagging replica.

@@ -250,7 +250,7 @@ export class QueueDocument implements MonitoredDocument {
   /** Ends a round by writing its working copy, unless another client has a reservation. */
   async #commitByWrite({ batch, commands, copy, mustReserve }: Round): Promise<void> {
     const nowMs = copy.now.monotonicMs
-    const isStarving = this.#starvation.isStarving(this.#backoff.conflictCount, nowMs)
+    const isStarving = this.#starvation.isStarving(this.#backoff.conflictCount, nowMs, batch)
     if (isStarving) {
       void this.#starvation.requestReservation(nowMs, batch)
     } else if (mustDefer(commands, copy.base.schedule, nowMs)) {

@@ -2,8 +2,9 @@
  * Prevents starvation under write contention. A compare-and-swap succeeds only if no other client
  * writes during one round trip, so nearby clients can defeat every write of a distant one.
  *
- * 1. A client that is likely to lose to faster clients sends a marker along with its write. The
- *    marker is a separate document, because the client may be unable to write the lock's own.
+ * 1. A client that is likely to lose to faster clients, or keeps failing to renew a lease, sends a
+ *    marker along with its write. The marker is a separate document, because the client may be
+ *    unable to write the lock's own.
  * 2. One writer of a busy lock at a time checks for a marker. If it finds one, it renews that
  *    client's waiters, and stores a reservation in the lock's document, where every client sees it.
  * 3. The other clients defer their writes until a starving client has written, or the reservation
@@ -24,7 +25,7 @@ import {
   encodeQueue,
 } from './codec.ts'
 import type { AppliedCommand } from './commands.ts'
-import { isQueued } from './commands.ts'
+import { isHolderRenewal, isQueued } from './commands.ts'
 import type { RequestTracker } from './request-tracker.ts'
 import type { Store } from './store.ts'
 import { RETENTION_MS } from './store.ts'
@@ -38,6 +39,8 @@ const FAIR_LATENCY_RATIO = 1.5
 const STARVATION_THRESHOLD_MS = 100
 /** A slower client reaches that threshold within this many attempts, however small its excess. */
 const MAX_ATTEMPTS = 20
+/** After this many conflicts in a row, a holder that needs a renewal is starving at any latency. */
+const MAX_RENEWAL_CONFLICTS = 4
 /** Another client counts as a rival for this long after its last write. */
 const ACTIVE_RIVAL_MS = 2000
 /** How often the writers of a lock with several requests, one of which may expire, check. */
@@ -108,10 +111,12 @@ export class StarvationGuard {
     this.#hasRequested = false
   }
 
-  /** Whether this client, after so many consecutive conflicts, is unlikely to win by chance. */
-  isStarving(conflictCount: number, nowMs: number): boolean {
+  /** Whether this client, after so many consecutive conflicts, cannot rely on winning by chance. */
+  isStarving(conflictCount: number, nowMs: number, batch: readonly AppliedCommand[] = []): boolean {
     const rival = this.#rival
     if (!rival || nowMs - rival.writtenAt > ACTIVE_RIVAL_MS) return false
+    // An equally fast rival also wins every time while it writes back to back from its cache.
+    if (conflictCount >= MAX_RENEWAL_CONFLICTS && batch.some(isHolderRenewal)) return true
     const handicapMs = this.#roundTripMs - FAIR_LATENCY_RATIO * rival.roundTripMs
     const totalMs =
       (conflictCount + 1) * Math.max(handicapMs, STARVATION_THRESHOLD_MS / MAX_ATTEMPTS)

@@ -94,6 +94,7 @@ test.each(['renew', 'release'] as const)(
       const contended = withWriteConflicts(fixture, () => versions.length > 6)(store)
       return {
         compareAndSet(write) {
+          if (write.name.startsWith('starving:')) return store.compareAndSet(write)
           versions.push(write.expectedVersion)
           return contended.compareAndSet!(write)
         },

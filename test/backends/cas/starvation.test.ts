@@ -3,6 +3,7 @@
  * cases are in starvation-load.background.test.ts.
  */
 import { expect, test } from 'vitest'
+import { BASE_BACKOFF_CAP_MS } from '../../../src/backends/cas/starvation.ts'
 import { trackOutcome } from '../../harness/helpers/world.ts'
 import { StoreFixture } from '../../harness/helpers/store-fixture.ts'
 import type { Client } from './starvation-scenarios.ts'
@@ -59,6 +60,39 @@ test.each([1, 2, 3])(
     expect(lease.state).toBe('held')
   },
 )
+
+test.each([1, 2, 3])(
+  'a holder keeps its permit while an equally distant rival writes back to back (seed %i)',
+  async (seed) => {
+    const fixture = new StoreFixture(seed)
+    const [holder, rival] = [addClient(fixture, 14), addClient(fixture, 14)]
+    const lease = await fixture.runUntilSettled(
+      holder.locks.semaphore('a', 2).acquire({ ttl: 800 }),
+    )
+    const rivalLease = await fixture.runUntilSettled(rival.locks.semaphore('a', 2).acquire())
+    while (fixture.time.now < 3000) await fixture.runUntilSettled(rivalLease.renew())
+    expect(lease.state).toBe('held')
+  },
+)
+
+test('a try backs off no longer on a lock with many holders', async () => {
+  const fixture = new StoreFixture()
+  const [backend, permit] = [fixture.createBackend(), { ttlMs: 60_000, weight: 1 }]
+  for (let count = 0; count < 150; count += 1)
+    await fixture.acquire(backend, fixture.createRequest(permit))
+  const writeTimes: number[] = []
+  const loser = fixture.createBackend({ latencyMs: 5 }, (store) => ({
+    compareAndSet: async (request) =>
+      request.name === 'a' && writeTimes.push(fixture.time.now) < 15
+        ? false
+        : store.compareAndSet(request),
+  }))
+  const result = await fixture.acquire(loser, fixture.createRequest(permit))
+  expect(result).toMatchObject({ status: 'held' })
+  const gapsMs = writeTimes.slice(1).map((at, index) => at - writeTimes[index]!)
+  expect(gapsMs).toHaveLength(14)
+  expect(Math.max(...gapsMs)).toBeLessThan(1.5 * BASE_BACKOFF_CAP_MS)
+})
 
 test('a distant holder releases its permit of a busy semaphore within 1 s', async () => {
   const fixture = new StoreFixture()
