@@ -7,7 +7,12 @@ import { createCluster } from 'redis'
 import { createCluster as createCluster5 } from 'redis5'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import type { Backend } from '../../../src/contract.ts'
-import { redis } from '../../../src/backends/redis/index.ts'
+import type { RedisConnectionFactory } from '../../../src/backends/redis/drivers/connection.ts'
+import { RedisBackend, redis } from '../../../src/backends/redis/index.ts'
+import { createClientFromTemplate } from '../../../src/backends/redis/topology/connection-factory.ts'
+import { FIRST_HEDGE_DELAY_MS } from '../../../src/backends/shared/connection-manager.ts'
+import { BackendError } from '../../../src/errors.ts'
+import { SimulatedTime } from '../../../src/testing/simulated.ts'
 import { createBackendForUrl } from '../../../src/entries/connect.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../harness/connect.ts'
@@ -201,6 +206,26 @@ test('if a cluster announces an unreachable address, as in Docker, the error nam
   )
   const locks = closeAfterTest(connect(cluster.url))
   await expect(locks.tryAcquire('a')).rejects.toThrow('127.0.0.77')
+})
+
+test('a new cluster client that loses its first connection gives the second one time to open', async () => {
+  const time = new SimulatedTime()
+  const template = new Cluster([...cluster.addresses], { lazyConnect: true })
+  const { factory } = createClientFromTemplate(template)
+  let openCount = 0
+  const open: RedisConnectionFactory['open'] = async (events, closing) => {
+    const connection = await factory.open(events, closing)
+    openCount += 1
+    if (openCount > 1) return time.advance(2 * FIRST_HEDGE_DELAY_MS).then(() => connection)
+    const run = (): Promise<never> =>
+      new Promise(() => events.lost(new BackendError('UNAVAILABLE', 'first connection lost')))
+    return { ...connection, run }
+  }
+  const backend = new RedisBackend({ isCluster: true, open }, {}, { runtime: time.runtime() })
+  closeAfterTest(backend)
+  const inspect = { op: 'inspect', name: 'unused' } as const
+  await expect(backend.execute([inspect])[0]).rejects.toThrow('first connection lost')
+  expect(await backend.execute([inspect])[0]).toBeNull()
 })
 
 describe.each([
