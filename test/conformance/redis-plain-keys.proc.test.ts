@@ -4,6 +4,7 @@ import { RedisServer } from '../harness/servers/redis.ts'
 import { createClientForLocation } from '../../src/backends/redis/topology/connection-factory.ts'
 import { RedisBackend } from '../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
+import type { Command } from '../../src/contract.ts'
 import { closeAfterFile } from '../harness/helpers/cleanup.ts'
 import { runCase } from '../harness/helpers/conformance/run-case.ts'
 import { CASES, createRealTimeFixture } from '../harness/helpers/conformance/suite.ts'
@@ -12,12 +13,29 @@ import { createServerClock } from '../harness/helpers/conformance/skip-time.ts'
 const clock = createServerClock()
 const server = closeAfterFile(await RedisServer.startWith({ env: clock?.env }))
 
+const detachedTokens = new Set<string>()
+
+/**
+ * Sets `durable` on the release of a detached lease, as the client does. That flag tells the backend
+ * that other processes may release the same lease, which takes an extra step with a plain key.
+ */
+function markDetachedRelease(command: Command): Command {
+  if (command.op === 'acquire' && command.request.detached)
+    detachedTokens.add(command.request.ownerToken)
+  const isDetachedRelease = command.op === 'release' && detachedTokens.has(command.ref.ownerToken)
+  return isDetachedRelease ? { ...command, durable: true } : command
+}
+
 function createBackend(): RedisBackend {
-  return new RedisBackend(
+  const backend = new RedisBackend(
     createClientForLocation(parseRedisUrl(server.url)),
     { plainKeys: '*' },
     { plainKeys: { queuePrefix: 'suite:', gapMs: 0 } },
   )
+  const execute = backend.execute.bind(backend)
+  return Object.assign(backend, {
+    execute: (commands: readonly Command[]) => execute(commands.map(markDetachedRelease)),
+  })
 }
 
 const cases = CASES.map((testCase) => [testCase.name, testCase] as const)
