@@ -75,7 +75,7 @@ test.each([1, 2, 3])(
   },
 )
 
-test('a try backs off no longer on a lock with many holders', async () => {
+test('the backoff of tryAcquire does not grow with the number of holders', async () => {
   const fixture = new StoreFixture()
   const [backend, permit] = [fixture.createBackend(), { ttlMs: 60_000, weight: 1 }]
   for (let count = 0; count < 150; count += 1)
