@@ -60,13 +60,13 @@ async function send(lease: Lease, init: RequestInit = {}): Promise<number> {
 const write = (lease: Lease, value: number): Promise<number> =>
   send(lease, { method: 'PUT', body: String(value) })
 
-const locks = connect({ prefix: 'bank:' })
+const locks = connect(process.env['HOLDFAST_URL'] ?? 'file:', { prefix: 'bank:' })
 const first = await locks.acquire('account:7')
 const stale = await send(first)
 console.log(`the first holder reads ${stale}`)
 
 // The first holder is paused or partitioned for longer than its TTL. Its lease expires, and another
-// client gets the lock.
+// client gets the lock. holdfast warns of the loss with HOLDFAST_LEASE_LOST.
 await locks.admin.forceRelease('account:7', first.fencingToken)
 await locks.run('account:7', async (lease) => {
   await write(lease, (await send(lease)) - 30)

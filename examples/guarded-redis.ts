@@ -16,7 +16,7 @@ await guard.set(first, 'account:7', 100)
 console.log(`the first holder reads ${await guard.get(first, 'account:7')}`)
 
 // The first holder is paused or partitioned for longer than its TTL. Its lease expires, and another
-// client gets the lock.
+// client gets the lock. holdfast warns of the loss with HOLDFAST_LEASE_LOST.
 await locks.admin.forceRelease('account:7', first.fencingToken)
 await locks.run('account:7', async (lease) => {
   console.log(

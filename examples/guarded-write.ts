@@ -14,12 +14,12 @@ database.exec(
 )
 database.exec('INSERT INTO account VALUES (7, 100, 0)')
 
-const locks = connect()
+const locks = connect(process.env['HOLDFAST_URL'] ?? 'file:')
 const late = await locks.acquire('account:7')
 console.log(`the first holder reads ${read(late.fencingToken)}`)
 
 // The first holder is paused or partitioned for longer than its TTL. Its lease expires, and another
-// client gets the lock.
+// client gets the lock. holdfast warns of the loss with HOLDFAST_LEASE_LOST.
 await locks.admin.forceRelease('account:7', late.fencingToken)
 
 await locks.run('account:7', async (lease) => {

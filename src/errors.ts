@@ -89,8 +89,8 @@ export class LockBusyError extends HoldfastError {
       readonly waitedMs?: number | undefined
       readonly ahead?: number | undefined
       readonly maxWaiters?: number | undefined
-      /** Describes the outage that has filled the queue up to `maxWaiters`. */
-      readonly outage?: string | undefined
+      /** The outage that has filled the queue up to `maxWaiters`. It becomes the `cause`. */
+      readonly outage?: HoldfastError | undefined
       /** Sentences that name the cause of a timeout and its remedy, if the cause is known. */
       readonly advice?: string | undefined
       /** A sentence that says when the holder's lease expires. */
@@ -99,10 +99,11 @@ export class LockBusyError extends HoldfastError {
       readonly selfDeadlock?: string | undefined
     } = {},
   ) {
-    const { holder, waitedMs = 0, ahead, maxWaiters, selfDeadlock } = details
+    const { holder, waitedMs = 0, ahead, maxWaiters, outage, selfDeadlock } = details
     const [problem, ...advice] = describeBusyLock(details)
     const nextStep = selfDeadlock ?? advice.filter(Boolean).join(' ')
-    super('LOCK_BUSY', lockName, `"${lockName}" ${problem}. ${nextStep}`)
+    const options = outage && { cause: outage }
+    super('LOCK_BUSY', lockName, `"${lockName}" ${problem}. ${nextStep}`, options)
     this.holder = holder
     this.waitedMs = waitedMs
     this.ahead = ahead
@@ -120,7 +121,7 @@ function describeBusyLock(
     return [
       `has too many waiters: this client has reached the call's maxWaiters of ${maxWaiters}`,
       outage
-        ? `They are waiting for an outage to end: ${outage}`
+        ? `They are waiting for an outage to end: ${outage.message}`
         : 'Try again later, or see docs/production.md#overload.',
     ]
   if (waitedMs === 0)
@@ -420,9 +421,9 @@ export type AnyHoldfastError =
  * - `ROLLED_BACK`: the database rolled back a guarded transaction after an error that its function
  *   caught, which is the `cause`, or the function exceeded its `timeout`. Nothing was written.
  *   Rethrow the error, or retry the transaction.
- * - `STOPPED`: a leader resigned, its campaign was stopped or replaced, or an operator stopped a run
- *   of a job. The lease was still valid. If a `signal` stopped the campaign, `cause` is its reason.
- *   If the leader resigned because `onStartedLeading` threw, `cause` is that error.
+ * - `STOPPED`: the function under the lock threw, a leader resigned, its campaign was stopped or
+ *   replaced, or an operator stopped a run of a job. The lease was still valid. `cause` is the error
+ *   of the function or of `onStartedLeading`, or the reason of the `signal` that stopped a campaign.
  * - `CLOSED`: `close()` was called, or the driver client was closed first. Stop, or call
  *   `connect()` again.
  *

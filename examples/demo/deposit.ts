@@ -19,7 +19,14 @@ const report = (message: Report) => process.send?.(message)
 const database = new DatabaseSync(settings.databasePath)
 database.exec('PRAGMA busy_timeout = 60000')
 const guard = sqlGuard('sqlite')
-const locks = connect({ prefix }) // uses HOLDFAST_URL, or local files without it
+const logger = {
+  warn(message: string) {
+    // The timeline shows the lost lease of a stalled holder, so that warning would only garble it.
+    if (!(isStalling && message.includes('HOLDFAST_LEASE_LOST'))) console.warn(message)
+  },
+  debug() {},
+}
+const locks = connect(process.env['HOLDFAST_URL'] ?? 'file:', { prefix, logger })
 
 subscribe('holdfast:queued', ({ ahead }) => {
   log(`waits, ${ahead} ahead`)

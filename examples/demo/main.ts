@@ -92,7 +92,7 @@ async function clearQueue(): Promise<void> {
 
 async function connectOrExit(): Promise<Locks> {
   try {
-    const client = connect({ prefix })
+    const client = connect(process.env['HOLDFAST_URL'] ?? 'file:', { prefix })
     await client.run('account', () => {}) // fails if the backend is unreachable or read-only
     return client
   } catch (error) {

@@ -1,7 +1,7 @@
 /** The HTTP routes: two probes, and the orders API. */
 import { SpanKind, trace } from '@opentelemetry/api'
 import express, { type ErrorRequestHandler } from 'express'
-import { httpStatus } from 'holdfast'
+import { type HoldfastError, httpStatus } from 'holdfast'
 import { locks } from './locks.ts'
 import { addItem } from './orders.ts'
 import { logger } from './telemetry.ts'
@@ -20,8 +20,10 @@ export function createApp(stopping: AbortSignal): express.Express {
   app.get('/livez', (_request, response) => response.send('ok'))
   app.get('/readyz', async (_request, response) => {
     if (stopping.aborted) return response.status(503).send('stopping')
-    const health = await locks.checkHealth({ timeout: '500ms' })
-    return health.ok ? response.send('ok') : response.status(503).send(health.error.code)
+    return locks
+      .ping({ timeout: '500ms' })
+      .then(() => response.send('ok'))
+      .catch((error: HoldfastError) => response.status(503).send(error.code))
   })
 
   // One span for each request. Omit this if you use OpenTelemetry's HTTP instrumentation.

@@ -154,9 +154,13 @@ export default defineConfig({
       Object.assign(frontmatter, { aside: false, pageClass: 'wide' })
   },
   buildEnd({ outDir }) {
+    const summary = readFileSync(join(ROOT, 'llms.txt'), 'utf8').replaceAll(
+      /\]\(docs\/([\w/-]+)\.md\)/g,
+      ']($1.html)',
+    )
     writeFileSync(
       join(outDir, 'llms.txt'),
-      `${readFileSync(join(ROOT, 'llms.txt'), 'utf8')}\n## All pages\n\n${linksIn(menu()).join('\n')}\n`,
+      `${summary}\n## All pages\n\n${linksIn(menu()).join('\n')}\n`,
     )
     copyFileSync(join(ROOT, 'docs/images', PICTURE), join(outDir, PICTURE))
   },

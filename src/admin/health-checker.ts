@@ -1,4 +1,4 @@
-/** Implements `Locks.checkHealth`. */
+/** Implements `Locks.ping`. */
 import type { LockRequest } from '../contract.ts'
 import { MAX_CAPACITY } from '../contract.ts'
 import type { Client } from '../core/client.ts'
@@ -10,8 +10,8 @@ import type { Duration } from '../util/duration.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 import { formatDuration } from '../util/format.ts'
 
-/** Options for `locks.checkHealth()`. */
-export interface HealthOptions {
+/** Options for `locks.ping()`. */
+export interface PingOptions {
   /**
    * How long to wait for the server, including the time to connect. A number is in milliseconds.
    * Keep it below the timeout of the probe that calls it.
@@ -21,23 +21,11 @@ export interface HealthOptions {
   readonly timeout?: Duration | undefined
 }
 
-/** The result of `locks.checkHealth()`. */
-export type Health =
-  | {
-      /** The server replies, and accepts writes. */
-      readonly ok: true
-      /** How long this check waited for the server. */
-      readonly latencyMs: number
-    }
-  | {
-      /** The server is unresponsive, read-only, full or without a leader, or the client is closed. */
-      readonly ok: false
-      /**
-       * The reason. Its `code` is usually `UNAVAILABLE`, `STORE_FULL`, `NOT_REPLICATED`,
-       * `PERMISSION_DENIED` or `CLOSED`.
-       */
-      readonly error: HoldfastError
-    }
+/** The result of `locks.ping()`. It is an object, because a latency of 0 would be falsy. */
+export interface PingResult {
+  /** How long this check has waited for the server, in milliseconds. */
+  readonly latencyMs: number
+}
 
 /** No lock has this queue name, so the read never waits for a writer. */
 const READ_COMMAND = { op: 'inspect', name: 'diagnose:', maxWaiters: 0 } as const
@@ -79,20 +67,19 @@ export class HealthChecker {
     this.#trialName = `diagnose:${client.timing.runtime.token()}`
   }
 
-  /** Resolves within `timeoutMs`, and never rejects. */
-  check(timeoutMs: number): Promise<Health> {
+  /** Settles within `timeoutMs`. Rejects with a `HoldfastError` if the server cannot grant locks. */
+  check(timeoutMs: number): Promise<PingResult> {
     const { shutdown, timing } = this.#client
-    if (shutdown.isClosed)
-      return shutdown.rejectClosed().catch((error: HoldfastError) => ({ ok: false, error }))
-    return new Promise((resolve) => {
+    if (shutdown.isClosed) return shutdown.rejectClosed()
+    return new Promise((resolve, reject) => {
       const startedAt = timing.timeouts.now()
       const allowExit = timing.runtime.stayAlive()
       const finish = (error: HoldfastError | undefined): void => {
         this.#pendingChecks.delete(finish)
         timer.cancel()
         allowExit()
-        const latencyMs = msBetween(startedAt, timing.timeouts.now())
-        resolve(error ? { ok: false, error } : { ok: true, latencyMs })
+        if (error) reject(error)
+        else resolve({ latencyMs: msBetween(startedAt, timing.timeouts.now()) })
       }
       const timer = timing.timeouts.scheduleAfter(timeoutMs, () =>
         finish(this.#createTimeoutError(timeoutMs)),

@@ -7,6 +7,7 @@ import type { Backend } from '../contract.ts'
 import type { ConnectOptions } from '../entries/config.ts'
 import type { QueueKind } from '../core/request/options.ts'
 import { QUEUE_KINDS } from '../core/request/options.ts'
+import { isDeployed } from '../util/deployment.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import { stripControlChars } from '../util/format.ts'
 import type { Admin, LockStatus } from '../admin/admin.ts'
@@ -54,6 +55,7 @@ export async function openClient(
     : createBackendForUrl(url)
   if (backend.kind === 'memory')
     throw new ExitError(EXIT_CODE.invalidConfig, MEMORY_BACKEND_UNSUPPORTED_MESSAGE)
+  if (isDefaultBackend(url) && isDeployed()) logInfo(LOCAL_BACKEND_WARNING)
   const { ttl = COMMAND_TTL_MS } = options
   const locks = connectWithTimeouts(
     isInteractive()
@@ -113,13 +115,14 @@ export function isDefaultBackend(url: string | undefined): boolean {
 
 /**
  * Warns that locks are local to this machine if no URL is configured. An explicit `--url file:`
- * suppresses the warning.
+ * suppresses the warning. In a deployment, `openClient` warns instead, for every command.
  *
  * @param isService - Warn even without a terminal. Other commands do not, because cron would mail
  *   the warning after every run.
  */
 export function warnIfDefaultBackend(url: string | undefined, isService = false): void {
-  if (isDefaultBackend(url) && (isService || isatty(2))) logInfo(LOCAL_BACKEND_WARNING)
+  if (isDefaultBackend(url) && !isDeployed() && (isService || isatty(2)))
+    logInfo(LOCAL_BACKEND_WARNING)
 }
 
 /** Returns the non-empty queues of a name. A lock, a semaphore and an election can share a name. */

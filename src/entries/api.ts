@@ -10,7 +10,7 @@ export { httpStatus } from '../http-status.ts'
 export { Locks } from '../locks.ts'
 export { subscribe } from '../telemetry/subscribe.ts'
 export type { Target } from './entry-point.ts'
-export type { Health, HealthOptions } from '../admin/health-checker.ts'
+export type { PingOptions, PingResult } from '../admin/health-checker.ts'
 export type { ConnectOptions } from './config.ts'
 export type { Diagnostic } from '../contract.ts'
 export type {
@@ -49,7 +49,7 @@ export type {
   JobStatus,
 } from '../jobs/types.ts'
 export type { Leader } from '../primitives/leader.ts'
-export type { Lockable, TryOptions, TryRunResult } from '../primitives/lockable.ts'
+export type { Lockable, TryRunResult } from '../primitives/lockable.ts'
 export type { ReadWriteLock } from '../primitives/mutex.ts'
 export type { Semaphore, SemaphoreOptions } from '../primitives/semaphore.ts'
 export type { Duration } from '../util/duration.ts'

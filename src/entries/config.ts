@@ -17,6 +17,7 @@ import { createClient } from '../core/client.ts'
 import { watchReleaseRequests } from '../admin/request-release.ts'
 import { watchSlowAcquire } from '../telemetry/slow-acquire.ts'
 import { closeOnSignal } from '../core/signal-handler.ts'
+import type { LocalBackendWarning } from '../locks.ts'
 import { Locks } from '../locks.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import { describeValue } from '../util/format.ts'
@@ -184,8 +185,7 @@ const CONNECT_OPTION_NAMES: ReadonlySet<string> = new Set([
 ])
 
 interface EntryPointSettings {
-  /** Whether the local backend is in use only because no URL was configured. */
-  readonly isDefaultTarget?: boolean
+  readonly localBackendWarning?: LocalBackendWarning
   readonly onClosed?: () => void
 }
 
@@ -194,7 +194,7 @@ export function createLocks(
   backend: Backend,
   options: ConnectOptions,
   limits: InternalLimits = {},
-  { isDefaultTarget = false, onClosed }: EntryPointSettings = {},
+  { localBackendWarning, onClosed }: EntryPointSettings = {},
 ): Locks {
   const { prefix = '', ttl, wait, margin, maxHold, label, runtime = realRuntime } = options
   const {
@@ -241,7 +241,7 @@ export function createLocks(
     client.shutdown.afterClose(
       backgroundContext.runInAsyncScope(() => closeOnSignal(client.shutdown)),
     )
-  return new Locks({ client, defaults }, isDefaultTarget)
+  return new Locks({ client, defaults }, localBackendWarning)
 }
 
 /** Creates the log for a client or its backend. They share no warning, so each has its own. */

@@ -16,7 +16,11 @@ const ALL_BACKENDS: EntryPoint = [REDIS, ETCD, MYSQL, MONGODB, POSTGRES, FILE]
 /**
  * Creates a lock client for the URL in `HOLDFAST_URL`. If that variable is not set, the locks are
  * stored in files, and only cover the current user's processes on this machine. Elections and jobs
- * then emit the warning `HOLDFAST_LOCAL_BACKEND`, unless you set `HOLDFAST_URL=file:`.
+ * then emit the warning `HOLDFAST_LOCAL_BACKEND`, and in Kubernetes every lock does.
+ *
+ * With `NODE_ENV=production`, there is no such fallback: `connect` emits the warning
+ * `HOLDFAST_NO_URL`, and every operation fails with `INVALID_CONFIG`. To choose local files in any
+ * environment, pass `'file:'`, or set `HOLDFAST_URL=file:`.
  *
  * No connection or file is opened until the first use.
  *
@@ -34,7 +38,8 @@ const ALL_BACKENDS: EntryPoint = [REDIS, ETCD, MYSQL, MONGODB, POSTGRES, FILE]
 export function connect(): Locks
 /**
  * Creates a lock client with options for the default target: the URL in `HOLDFAST_URL`, or else
- * files that only cover the current user's processes on this machine.
+ * files that only cover the current user's processes on this machine. With `NODE_ENV=production`
+ * and without `HOLDFAST_URL`, every operation fails instead.
  *
  * @param options - A plain object with at least one option. An empty object is rejected, because it
  *   may come from a missing setting that was meant to select the server.

@@ -18,10 +18,11 @@ import { checkConnectOptions, createLocks, createLog, isConnectOptions } from '.
 import type { Backend } from '../contract.ts'
 import { REQUEST_TIMEOUT_MS } from '../contract.ts'
 import { ArgumentTypeError, BackendError } from '../errors.ts'
-import type { Locks } from '../locks.ts'
+import type { LocalBackendWarning, Locks } from '../locks.ts'
 import { isWorkerd } from '../runtime/is-workerd.ts'
 import { realRuntime } from '../runtime/runtime.ts'
 import { checkArguments } from '../util/check-arguments.ts'
+import { isDeployed, isProduction } from '../util/deployment.ts'
 import { describeValue, didYouMean } from '../util/format.ts'
 import type { Log } from '../util/log.ts'
 import { countOpenClient } from './open-clients.ts'
@@ -76,26 +77,38 @@ export function connectWith(
   checkConnectOptions(givenOptions)
   const options = isWorkerd() ? withWorkerdDefaults(givenOptions) : givenOptions
   const log = createLog(options)
-  const resolveBackend = (): Backend =>
-    createBackendForTarget(entryPoint, target, options, limits.requestTimeoutMs)
-  const backend: Backend = isBlankTarget(target)
-    ? createMissingUrlBackend(resolveBackend, log)
-    : resolveBackend()
+  const isUrlUnset = isTargetOmitted && process.env['HOLDFAST_URL'] === undefined
+  const fallback = isUrlUnset && target === 'file:' ? chooseFallback(entryPoint) : 'never'
+  let backend: Backend
+  if (fallback === 'refuse') backend = createMissingUrlBackend(productionUrlError, log)
+  else if (isBlankTarget(target))
+    backend = createMissingUrlBackend(() => blankTargetError(entryPoint, target), log)
+  else backend = createBackendForTarget(entryPoint, target, options, limits.requestTimeoutMs)
   // A backend object is already configured, so these options cannot be applied to it.
   const redisOption = (['replicas', 'plainKeys'] as const).find((key) => options[key] !== undefined)
   if (redisOption && (!/^(?:redis|none)$/.test(backend.kind) || backend === target))
     throw new ArgumentTypeError(`the option ${redisOption} is only for redis:`)
-  const isUrlUnset = isTargetOmitted && process.env['HOLDFAST_URL'] === undefined
   if (isUrlUnset) realRuntime.after(0, () => warnIfUrlSetAfterConnect(log))
   let countClosed: (() => void) | undefined
   const locks = createLocks(backend, options, limits, {
-    isDefaultTarget: isUrlUnset && backend.kind === 'file',
+    localBackendWarning: fallback === 'refuse' ? 'never' : fallback,
     onClosed: () => countClosed?.(),
   })
   const source = unwrapTarget(target) as string | object
   if (opensConnections(source, backend))
     countClosed = countOpenClient(source, backend.kind, log, connectWith)
   return locks
+}
+
+/**
+ * Decides whether a client without a URL may fall back to local files, and when it then warns. A
+ * replica whose deployment lacks the URL would exclude no other replica, and its large fencing
+ * tokens would make a guard reject those of the server.
+ */
+function chooseFallback(entryPoint: EntryPoint): LocalBackendWarning | 'refuse' {
+  // To import `holdfast/file` is to choose local files.
+  if (entryPoint.length === 1 || !isDeployed()) return 'elections-and-jobs'
+  return isProduction() ? 'refuse' : 'always'
 }
 
 /** An older Node.js would fail later, with a `TypeError` for a missing built-in. */
@@ -149,12 +162,9 @@ function isBlankTarget(target: unknown): boolean {
  * because build tools load all modules without secrets. It must not fall back to a default either,
  * because locks stored elsewhere would not exclude the other clients.
  */
-function createMissingUrlBackend(resolveBackend: () => Backend, log: Log): Backend {
-  log.warn(
-    'NO_URL',
-    'connect got no URL, so every lock will fail. Is an environment variable missing?',
-  )
-  return new LazyBackend('none', async () => resolveBackend())
+function createMissingUrlBackend(createError: () => BackendError, log: Log): Backend {
+  log.warn('NO_URL', `connect got no URL, so every lock will fail: ${createError().message}`)
+  return new LazyBackend('none', () => Promise.reject(createError()))
 }
 
 export function createBackendForTarget(
@@ -222,6 +232,13 @@ function blankTargetError(entryPoint: EntryPoint, target: unknown): BackendError
   return new BackendError(
     'INVALID_CONFIG',
     `the URL is ${describeValue(target)}; set the variable that it comes from, such as HOLDFAST_URL${hasFiles ? '. To use only this machine, write file:' : ''}`,
+  )
+}
+
+function productionUrlError(): BackendError {
+  return new BackendError(
+    'INVALID_CONFIG',
+    "HOLDFAST_URL is not set, and with NODE_ENV=production, connect() does not fall back to local files, which would not exclude other replicas. Set HOLDFAST_URL, or pass the server's URL to connect. To use only this machine, write connect('file:')",
   )
 }
 

@@ -14,6 +14,8 @@ import { ArgumentTypeError, BackendError, StaleFencingTokenError } from '../erro
 import { checkOptionNames, parseFiniteDuration, parsePositiveDuration } from '../util/validate.ts'
 import { describeValue } from '../util/format.ts'
 import { getErrorMessage } from '../util/error-info.ts'
+import { warnIfInSeconds } from '../util/unit-warning.ts'
+import { processLog } from './process-log.ts'
 import type { Holder, ValidatedHolder } from './token-rule.ts'
 import { listHolders, validateHolder } from './token-rule.ts'
 
@@ -184,6 +186,7 @@ export class RedisGuard {
       tokenTtl === undefined
         ? 0
         : Math.ceil(parsePositiveDuration(tokenTtl, 'tokenTtl', parseFiniteDuration))
+    warnIfInSeconds(processLog, tokenTtl, 'tokenTtl')
     this.#runScript = createScriptRunner(client)
   }
 

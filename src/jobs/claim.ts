@@ -2,6 +2,7 @@
 import type { Client } from '../core/client.ts'
 import type { LeaseHandle } from '../core/lease/lease.ts'
 import { FAIL_FAST } from '../core/transport/retrier.ts'
+import { HoldfastError, LeaseLostError } from '../errors.ts'
 import { addMs } from '../runtime/instant.ts'
 import { getBackoffMs, isPermanentError, isServerError, withJitter } from '../util/backoff.ts'
 import { getErrorMessage } from '../util/error-info.ts'
@@ -44,13 +45,13 @@ export class JobClaim {
   readonly attempt: number
   /** Whether an operator has asked for this attempt. */
   readonly isTriggered: boolean
-  /** Set once a failure has been recorded for a run that was interrupted. */
-  interruption: Interruption | undefined
   readonly #scheduledAt: number
   readonly #client: Client
   readonly #log: JobLog
   readonly #hooks: ClaimHooks
   #hasOutcome = false
+  /** Set once a failure has been recorded for a run that was interrupted. */
+  #interruption: Interruption | undefined
 
   constructor(
     client: Client,
@@ -114,13 +115,21 @@ export class JobClaim {
   async recordFailure(thrown: unknown, signal?: AbortSignal): Promise<void> {
     if (this.#hasOutcome) return
     this.#hasOutcome = true
-    if (signal?.aborted) this.interruption = toInterruption(signal.reason)
-    const failure = this.#hooks.prepareFailure(thrown, this.interruption)
+    if (signal?.aborted) this.#interruption = toInterruption(signal.reason)
+    const failure = this.#hooks.prepareFailure(thrown, this.#interruption)
     this.#hooks.onFailed()
     // After an expiry, the server is probably unavailable.
     const mayWait = this.lease.loss?.reason !== 'expired'
     if (mayWait && (await this.#write(failure, () => true)) === undefined) return
     void this.#write(failure, 'background')
+  }
+
+  /** Returns why a failed run was interrupted or has lost its lease, unless its error says so. */
+  explainFailure(error: unknown): string | undefined {
+    const { loss } = this.lease
+    if (loss) return isLossOf(this.lease, error) ? undefined : toInterruption(loss).message
+    // The abort reason explains itself.
+    return error instanceof HoldfastError ? undefined : this.#interruption?.message
   }
 
   /**
@@ -177,6 +186,10 @@ const INTERRUPTION_MESSAGES: Readonly<Record<string, string>> = {
 function toInterruption(abortReason: unknown): Interruption {
   const { code, reason = code } = abortReason as { code: string; reason?: string }
   return { name: 'Interrupted', code, message: INTERRUPTION_MESSAGES[reason] ?? reason }
+}
+
+function isLossOf({ name }: LeaseHandle, error: unknown): boolean {
+  return error instanceof LeaseLostError && error.lockName === name
 }
 
 /** Whether the server has removed a lease before its deadline, at an unknown time. */

@@ -17,11 +17,12 @@ import { formatQueueName } from '../core/request/options.ts'
 import { ClosedError, HoldfastError, LeaseLostError } from '../errors.ts'
 import { checkArguments } from '../util/check-arguments.ts'
 import { parseDuration } from '../util/duration.ts'
-import { checkNotGenerator, warnIfGenerator } from '../util/generators.ts'
+import { checkNotGenerator, warnIfUnfinished } from '../util/unfinished-work.ts'
+import { warnIfInSeconds, warnIfWaitInSeconds } from '../util/unit-warning.ts'
 import { checkOptionNames } from '../util/validate.ts'
 import { replaceTask } from '../primitives/background-task.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
-import { runAndRelease } from '../primitives/lockable.ts'
+import { abortRemainingWork, runAndRelease, warnOfLossAfterCommit } from '../primitives/lockable.ts'
 import type { JobClaim } from './claim.ts'
 import { wasRemovedEarly } from './claim.ts'
 import { JobCoordinator } from './coordinator.ts'
@@ -46,21 +47,24 @@ export function createJob<T>(
   })
   const callsInProgress = new Set<Promise<unknown>>()
 
-  const runClaim = (claim: JobClaim): Promise<JobResult<T>> => runClaimed(client, claim, fn)
-
   async function claimAndRun(runOptions: JobRunOptions = {}): Promise<JobResult<T>> {
     checkArguments(arguments, ['options'], "run({ wait: '10s' })")
     checkOptionNames(runOptions, RUN_OPTION_NAMES)
     const wait = runOptions.wait ?? undefined
+    warnIfWaitInSeconds(client.log, wait)
     const claim = await coordinator.claim(wait === undefined ? wait : parseDuration(wait, 'wait'))
-    return claim.status === 'claimed' ? runClaim(claim) : claim
+    return claim.status === 'claimed' ? runClaimed(client, claim, fn) : claim
   }
 
   const job: Job<T> = {
     start(startOptions = {}) {
       checkArguments(arguments, ['options'], 'start({ attempts: 3, onError })')
       const policy = parseStartOptions(startOptions)
+      warnIfInSeconds(client.log, startOptions.backoff, 'backoff')
+      warnIfInSeconds(client.log, startOptions.startWithin, 'startWithin')
       if (client.shutdown.isClosed) throw new ClosedError(name)
+      const runClaim = (claim: JobClaim): Promise<JobResult<T>> =>
+        runClaimed(client, claim, fn, true)
       scheduler = replaceTask(client, {
         key: `job:${name}`,
         start: (predecessor) =>
@@ -93,10 +97,12 @@ export function createJob<T>(
   return job
 }
 
+/** @param isFailureLogged - Whether the caller logs a rejection, and names a lost lease there. */
 async function runClaimed<T>(
   client: Client,
   claim: JobClaim,
   fn: (context: JobContext) => T | Promise<T>,
+  isFailureLogged = false,
 ): Promise<JobResult<T>> {
   const { lease, attempt, isTriggered } = claim
   const stopWatchingExit = lease.addInternalListener('exiting', () =>
@@ -126,7 +132,7 @@ async function runClaimed<T>(
     const value = await fn({ scheduledAt, attempt, isTriggered, signal: lease.signal, lease })
     returned = { result: value }
     endsWithCommit = lease.transactions?.hasJustCommitted === true
-    warnIfGenerator(client.log, lease.name, value)
+    warnIfUnfinished(client.log, lease.name, value)
     stopWatchingExit()
     stopWatchingRequests()
     // After a termination signal, the signals of the leases abort a moment later.
@@ -137,12 +143,19 @@ async function runClaimed<T>(
     finishing = finish(value)
     return finishing
   }
-  const running = runAndRelease(client, lease, () =>
-    work().catch(async (error: unknown) => {
-      // The next holder of the lock would take an attempt without an outcome for a crash.
-      await claim.recordFailure(error, lease.signal)
-      throw error
-    }),
+  const recordAndRethrow = async (error: unknown): Promise<never> => {
+    // The next holder of the lock would take an attempt without an outcome for a crash. The record
+    // reads the signal before the abort, which would make the error look like an interruption.
+    const recording = claim.recordFailure(error, lease.signal)
+    abortRemainingWork(lease, error)
+    await recording
+    throw error
+  }
+  const running = runAndRelease(
+    client,
+    lease,
+    () => work().catch(recordAndRethrow),
+    isFailureLogged,
   )
   try {
     return await running
@@ -150,7 +163,11 @@ async function runClaimed<T>(
     // With a short `grace`, a lost lease rejects `running` before the outcome is decided.
     if (finishing) await Promise.allSettled([finishing])
     // A lease that expired after the function had returned has still covered the whole run.
-    if (result && (endsWithCommit || !wasRemovedEarly(lease))) return result
+    if (result && !wasRemovedEarly(lease)) return result
+    if (result && endsWithCommit && lease.loss) {
+      warnOfLossAfterCommit(client, lease.loss)
+      return result
+    }
     // The function has outlived its lease, or has never started.
     await claim.recordFailure(error, lease.signal)
     throw returned && error instanceof LeaseLostError ? error.withOutcome(returned) : error

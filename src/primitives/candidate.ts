@@ -7,7 +7,7 @@ import type { LeaseOptions } from '../core/request/options.ts'
 import type { HoldfastError, LeaseLostError } from '../errors.ts'
 import { onAbort } from '../util/abort.ts'
 import { getErrorCode } from '../util/error-info.ts'
-import { warnIfGenerator } from '../util/generators.ts'
+import { warnIfLazy, warnIfUnfinished } from '../util/unfinished-work.ts'
 import type { BackgroundTask } from './background-task.ts'
 import { replaceTask } from './background-task.ts'
 import type { Leader } from './leader.ts'
@@ -30,7 +30,7 @@ export interface CampaignOptions extends LeaseOptions {
    * lease is released. This process campaigns again after a backoff, which doubles from 250 ms to
    * 10 s, less up to half as jitter. A term of 10 s resets the backoff.
    */
-  readonly onStartedLeading?: ((term: Lease) => unknown) | undefined
+  readonly onStartedLeading: (term: Lease) => unknown
   /**
    * Called once for each term, when `term.signal` has aborted and `onStartedLeading` has settled.
    * Unless the lease was lost or released, no other candidate leads until this callback settles.
@@ -175,8 +175,7 @@ function createCampaignTask(
   ): Promise<void> {
     const call: CallbackCall = { client, name, isRunning: true }
     try {
-      const result = await currentCall.run(call, () => runInLockContext(client, term, callback))
-      warnIfGenerator(client.log, name, result)
+      await currentCall.run(call, () => runInLockContext(client, term, callback))
     } catch (error) {
       if (isStaleTokenError(error)) {
         // A resource can see the next leader before this process has detected its loss, so ask the
@@ -196,7 +195,8 @@ function createCampaignTask(
     currentTerm = term
     await invokeCallback(
       term,
-      () => onStartedLeading?.(term),
+      // The term outlasts this callback, so work that it has started may go on.
+      async () => warnIfLazy(client.log, name, await onStartedLeading(term)),
       (error) => {
         markFailed(error)
         leaderFailureChannel.publish({ lockName: name, kind: 'election' })
@@ -205,7 +205,9 @@ function createCampaignTask(
     )
     const termSignal = term.signal
     if (!termSignal.aborted) await new Promise<void>((resolve) => onAbort(termSignal, resolve))
-    await invokeCallback(term, () => onStoppedLeading?.(termSignal.reason))
+    await invokeCallback(term, async () =>
+      warnIfUnfinished(client.log, name, await onStoppedLeading?.(termSignal.reason)),
+    )
   }
 
   async function reportLeaders(): Promise<void> {

@@ -1,6 +1,7 @@
 /** Detects swapped and surplus arguments of public methods, which JavaScript does not report. */
 import { ArgumentTypeError } from '../errors.ts'
 import { describeValue } from './format.ts'
+import { checkOptionsObject } from './validate.ts'
 
 /** What a parameter takes. `'any'` leaves the check of the argument to the method. */
 type Parameter = 'name' | 'names' | 'limit' | 'options' | 'fn' | 'any'
@@ -27,9 +28,13 @@ export function checkArguments(
   usage: string,
 ): void {
   const count = Math.max(args.length, parameters.length)
-  for (let index = 0; index < count; index += 1)
-    if (!accepts(parameters[index], args[index]))
-      throw createUsageError(Array.from(args), parameters, usage)
+  for (let index = 0; index < count; index += 1) {
+    const parameter = parameters[index]
+    const value = args[index]
+    if (!accepts(parameter, value)) throw createUsageError(Array.from(args), parameters, usage)
+    // Many methods copy their options, after which a signal or a promise is an empty object.
+    if (parameter === 'options' && value !== undefined) checkOptionsObject(value)
+  }
 }
 
 function accepts(parameter: Parameter | undefined, value: unknown): boolean {

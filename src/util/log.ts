@@ -13,12 +13,13 @@ import { WarningLimiter } from './warning-limiter.ts'
  *
  * After these warnings, check whether the work was done, and done only once:
  *
- * - `HOLDFAST_LEASE_LOST`: a lease was lost or exceeded `maxHold`, and no rejection reports that.
+ * - `HOLDFAST_LEASE_LOST`: a lease was lost or exceeded `maxHold`, and no rejection reports that:
+ *   it came from `acquire`, it was the term of a campaign, or its function threw another error.
  * - `HOLDFAST_GRACE_PERIOD_EXCEEDED`: a function or a leader is still running `grace` after its
  *   signal aborted. Make it stop on the signal, or set a longer `grace`.
- * - `HOLDFAST_GENERATOR_RETURNED`: a critical section has returned an async generator, whose body
- *   does not run under the lock. Acquire the lock inside the generator. Each client emits it at
- *   most once an hour.
+ * - `HOLDFAST_UNFINISHED_WORK`: a critical section has returned an async generator, an Observable
+ *   or an array of promises, whose work does not run under the lock. Await the work, or acquire the
+ *   lock inside the generator. Each client emits it at most once an hour.
  * - `HOLDFAST_JOB_FAILED`: an attempt of a started job threw or was interrupted, or the job cannot
  *   reach the server. It is also emitted by the process that finds a crashed attempt.
  * - `HOLDFAST_JOB_COMPLETION_UNCONFIRMED`: a run succeeded, but the server did not confirm its
@@ -28,10 +29,9 @@ import { WarningLimiter } from './warning-limiter.ts'
  *
  * This one reports a function that hangs, or a missing `release()`:
  *
- * - `HOLDFAST_LONG_HOLD`: a lock without `maxHold` has been held for over a minute, or a lease from
- *   `acquire` has reached its `maxHold` unobserved. The message names the lock, its label and the
- *   function, and `NODE_DEBUG=holdfast` adds the stack of the call. The same code is reported once
- *   an hour. With `file:`, the warning only goes to a `logger`.
+ * - `HOLDFAST_LONG_HOLD`: a lock without `maxHold` has been held for over a minute. The message
+ *   names the lock, its label and the function, and `NODE_DEBUG=holdfast` adds the stack of the
+ *   call. The same code is reported once an hour. With `file:`, the warning only goes to a `logger`.
  *
  * These report a long wait. If `holdfast:slow-acquire` has a subscriber, it gets the message
  * instead:
@@ -66,16 +66,19 @@ import { WarningLimiter } from './warning-limiter.ts'
  *
  * These concern the configuration:
  *
- * - `HOLDFAST_NO_URL`: `connect` received `undefined` or `''`, so every operation will fail. Check
- *   for a missing environment variable.
+ * - `HOLDFAST_NO_URL`: `connect` received `undefined` or `''`, or has no URL at all under
+ *   `NODE_ENV=production`, so every operation will fail. Check for a missing environment variable.
  * - `HOLDFAST_URL_SET_AFTER_CONNECT`: `HOLDFAST_URL` was set too late to have an effect. Set it
  *   before `connect()`, for example with `node --env-file=.env`.
  * - `HOLDFAST_TOO_MANY_CLIENTS`: ten clients for one server are open, each with its own
  *   connections. Call `connect()` once, and share the client. All driver clients of one backend
  *   count as one server. The warning is emitted once an hour for each server, with the calling
  *   line, and never in Cloudflare Workers.
- * - `HOLDFAST_LOCAL_BACKEND`: an election or job only covers this machine. Set `HOLDFAST_URL` to a
- *   server, or to `file:` if that is intended.
+ * - `HOLDFAST_LOCAL_BACKEND`: an election, a job, or in Kubernetes any lock, only covers this
+ *   machine. Set `HOLDFAST_URL` to a server, or to `file:` if that is intended.
+ * - `HOLDFAST_DURATION_WITHOUT_UNIT`: a number counts as milliseconds, but probably means seconds.
+ *   Add the unit. It is emitted once for each option: for a detached `ttl`, `backoff`, `startWithin`
+ *   and `tokenTtl` below 1,000, and for a `wait` below 100 whose timeout is no error, as in `tryRun`.
  * - `HOLDFAST_SHARED_DATABASE`: the MySQL table of the locks is in the application's database,
  *   where a migration tool may drop it. Give the locks their own database, or exclude the table.
  * - `HOLDFAST_EVICTION_POLICY`: Redis evicts keys when its memory is full, and can then grant a lock
@@ -131,6 +134,7 @@ export class Log {
   /** Wraps each call of the logger or of the `warning` listeners, to choose its async context. */
   readonly #callApplication: (fn: () => unknown) => unknown
   readonly #limiterByCode = new Map<string, WarningLimiter>()
+  readonly #warnedOnce = new Set<string>()
 
   constructor(
     clock: { monotonicMs(): number },
@@ -167,10 +171,27 @@ export class Log {
     if (limiter.claim(subject)) this.warn(code, message)
   }
 
+  /** Like `warn`, but only once for each code and subject. The set of subjects must be bounded. */
+  warnOnce(code: string, message: string, subject: string): void {
+    const key = `${code} ${subject}`
+    if (this.#warnedOnce.has(key)) return
+    this.#warnedOnce.add(key)
+    this.warn(code, message)
+  }
+
   /** Like `warn`, but synchronous, because the caller may exit the process before the next tick. */
-  warnSync(code: string, message: string): void {
-    if (!this.#warnThroughLogger(message, { code: `HOLDFAST_${code}` }))
-      this.#callApplication(() => process.emit('warning', createWarning(code, message)))
+  warnSync(code: string, message: string, detail?: string): void {
+    const fields = { code: `HOLDFAST_${code}`, ...(detail && { detail }) }
+    if (this.#warnThroughLogger(message, fields)) return
+    const warning = Object.assign(createWarning(code, message), fields)
+    try {
+      this.#callApplication(() => process.emit('warning', warning))
+    } catch (error) {
+      // As with `process.emitWarning`, the error of a listener is an uncaught exception.
+      queueMicrotask(() => {
+        throw error
+      })
+    }
   }
 
   /** Logs at debug level. `createMessage` is only called with a logger or `NODE_DEBUG`. */

@@ -6,15 +6,23 @@ import { MAX_LABEL_LENGTH, describeValue, didYouMean } from './format.ts'
 import { DAY_MS } from './time-units.ts'
 
 const MAX_NAME_BYTES = 512
+/** What a template literal makes of an object or a promise, such as `[object Object]`. */
+const STRINGIFIED_OBJECT = /\[object [A-Z][\w .]{0,40}]/
 /** A duration of more than a year is assumed to be a mistake. */
 const MAX_DURATION_MS = 366 * DAY_MS
 
-/** Throws unless `options` is an object. Call it before reading any option. */
+/** Throws unless `options` is an object of options. Call it before reading any option. */
 export function checkOptionsObject(options: unknown): asserts options is object {
   if (typeof options !== 'object' || options === null || Array.isArray(options))
     throw new ArgumentTypeError(
       `options are ${describeValue(options)}; pass an object, such as { wait: '10s' }`,
     )
+  // A promise and a signal have no keys of their own, so they would pass for empty options. The
+  // checks avoid `instanceof`, because either may come from another realm.
+  const { then, throwIfAborted } = options as Partial<PromiseLike<unknown> & AbortSignal>
+  if (typeof then === 'function') throw new ArgumentTypeError('options are a promise; await it')
+  if (typeof throwIfAborted === 'function')
+    throw new ArgumentTypeError('options are an AbortSignal; pass an object, such as { signal }')
 }
 
 /** Throws unless `name` is a valid lock name. */
@@ -25,6 +33,10 @@ export function checkName(name: unknown, argumentName = 'a name'): asserts name 
     )
   if (name === '')
     throw new ArgumentTypeError(`${argumentName} is empty; use at least one character`)
+  if (STRINGIFIED_OBJECT.test(name))
+    throw new ArgumentTypeError(
+      `${argumentName} contains ${STRINGIFIED_OBJECT.exec(name)?.[0]}, which is the same for all such objects; use the object's ID, and await a promise first`,
+    )
   if (!name.isWellFormed())
     throw new ArgumentTypeError(
       `${argumentName} contains an unpaired surrogate; use well-formed Unicode`,

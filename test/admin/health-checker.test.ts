@@ -7,16 +7,17 @@ import { BackendError } from '../../src/errors.ts'
 import { trackOutcome, createWorld } from '../harness/helpers/world.ts'
 
 const HANG = { lose: 'request', silent: true } as const
+const HEALTHY = { latencyMs: expect.any(Number) }
 const FULL = new BackendError('STORE_FULL', 'the disk is full')
 
 test('a check reports its latency, and acquires a trial lock at most once in 30 s', async () => {
   const { time, locks, calls } = createWorld({ plan: () => ({ requestMs: 10, replyMs: 20 }) })
-  await time.runUntilSettled(locks.checkHealth())
+  await time.runUntilSettled(locks.ping())
   expect(calls).toEqual(['inspect', 'acquire', 'release'])
-  const health = await time.runUntilSettled(locks.checkHealth())
-  expect(health).toEqual({ ok: true, latencyMs: expect.closeTo(30, 0) })
+  const health = await time.runUntilSettled(locks.ping())
+  expect(health).toEqual({ latencyMs: expect.closeTo(30, 0) })
   for (let second = 0; second < 100; second += 1) {
-    void Promise.all([locks.checkHealth(), locks.checkHealth()])
+    void Promise.all([locks.ping(), locks.ping()])
     await time.advance(1000)
   }
   const writes = calls.filter((op) => op !== 'inspect')
@@ -28,13 +29,14 @@ test('a fault that only a write reveals is found within 30 s, and its end at onc
   const { time, locks } = createWorld({
     plan: (op) => (isFull && op === 'acquire' ? { fail: FULL } : undefined),
   })
-  const check = (): Promise<unknown> => time.runUntilSettled(locks.checkHealth())
-  expect(await check()).toMatchObject({ ok: true })
+  const check = (): Promise<unknown> => time.runUntilSettled(locks.ping())
+  expect(await check()).toEqual(HEALTHY)
   isFull = true
   await time.advance(30_001)
-  expect([await check(), await check()]).toMatchObject([{ error: FULL }, { error: FULL }])
+  await expect(check()).rejects.toBe(FULL)
+  await expect(check()).rejects.toBe(FULL)
   isFull = false
-  expect(await check()).toMatchObject({ ok: true })
+  expect(await check()).toEqual(HEALTHY)
 })
 
 test('each check asks for the role, and does not write to a server that is read-only', async () => {
@@ -47,13 +49,13 @@ test('each check asks for the role, and does not write to a server that is read-
   })
   const execute = vi.spyOn(backend, 'execute')
   const locks = connect(backend, { runtime })
-  const check = (): Promise<unknown> => time.runUntilSettled(locks.checkHealth())
-  expect(await check()).toEqual({ ok: false, error: readOnly })
+  const check = (): Promise<unknown> => time.runUntilSettled(locks.ping())
+  await expect(check()).rejects.toBe(readOnly)
   expect(execute.mock.calls).toMatchObject([[[{ op: 'inspect' }]]])
   isReadOnly = false
-  expect(await check()).toMatchObject({ ok: true })
+  expect(await check()).toEqual(HEALTHY)
   isReadOnly = true
-  expect(await check()).toEqual({ ok: false, error: readOnly })
+  await expect(check()).rejects.toBe(readOnly)
 })
 
 test('a write that hangs is named, and its retries repeat one request', async () => {
@@ -71,13 +73,11 @@ test('a write that hangs is named, and its retries repeat one request', async ()
     }),
   })
   for (let count = 0; count < 20; count += 1)
-    expect(await time.runUntilSettled(locks.checkHealth())).toMatchObject({
-      error: { message: expect.stringContaining('did not confirm a write within 1.0 s') },
-    })
+    await expect(time.runUntilSettled(locks.ping())).rejects.toThrow(
+      'did not confirm a write within 1.0 s',
+    )
   isStuck = false
-  expect(await time.runUntilSettled(locks.checkHealth({ timeout: '6s' }))).toMatchObject({
-    ok: true,
-  })
+  expect(await time.runUntilSettled(locks.ping({ timeout: '6s' }))).toEqual(HEALTHY)
   expect(ownerTokens.size).toBe(1)
 })
 
@@ -89,14 +89,12 @@ test('a check that is shorter than the backend needs to fail reports the last er
       commands.map(() => new Promise((_, reject) => runtime.after(1500, () => reject(fail)))),
   })
   const { time, locks, runtime } = createWorld({ wrap: slowFailure })
-  await time.runUntilSettled(locks.checkHealth())
+  await expect(time.runUntilSettled(locks.ping())).rejects.toThrow('did not respond')
   await time.advance(10_000)
-  expect(await time.runUntilSettled(locks.checkHealth())).toMatchObject({
-    error: { message: expect.stringContaining('the last error was: no leader') },
-  })
+  await expect(time.runUntilSettled(locks.ping())).rejects.toThrow('the last error was: no leader')
 })
 
-test('diagnose reports an error whenever a check is not ok', async () => {
+test('diagnose reports an error whenever a check fails', async () => {
   const { time, locks } = createWorld({
     plan: (op) => (op === 'acquire' ? { fail: FULL } : undefined),
   })
@@ -109,39 +107,38 @@ test('diagnose reports an error whenever a check is not ok', async () => {
 
 test('each check of a hanging server ends at its own timeout', async () => {
   const { time, locks } = createWorld({ plan: () => HANG })
-  const short = trackOutcome(locks.checkHealth())
-  const long = trackOutcome(locks.checkHealth({ timeout: '8s' }))
+  const short = trackOutcome(locks.ping())
+  const long = trackOutcome(locks.ping({ timeout: '8s' }))
   await time.advance(999)
   expect(short.settled).toBe(false)
   await time.advance(2)
-  expect(short.value).toMatchObject({ ok: false, error: { code: 'UNAVAILABLE' } })
+  expect(short.error).toMatchObject({ code: 'UNAVAILABLE' })
   await time.advance(6998)
   expect(long.settled).toBe(false)
   await time.advance(2)
-  expect(long.value).toMatchObject({ error: { message: expect.stringContaining('within 8.0 s') } })
+  expect(long.error).toMatchObject({ message: expect.stringContaining('within 8.0 s') })
 })
 
 test('checks during an outage share a read, and succeed after it', async () => {
   let isDown = true
   const { time, locks, calls } = createWorld({ plan: () => (isDown ? HANG : undefined) })
   for (let count = 0; count < 140; count += 1) {
-    void locks.checkHealth()
+    trackOutcome(locks.ping())
     await time.advance(100)
   }
   // One for each request timeout of 5 s.
   expect(calls).toHaveLength(3)
   isDown = false
-  const health = await time.runUntilSettled(locks.checkHealth({ timeout: '2s' }))
-  expect(health.ok).toBe(true)
+  const health = await time.runUntilSettled(locks.ping({ timeout: '2s' }))
+  expect(health).toEqual(HEALTHY)
 })
 
 test.for([
   [new BackendError('PERMISSION_DENIED', 'wrong password'), 'PERMISSION_DENIED'],
   [new Error('socket hang up'), 'UNAVAILABLE'],
-] as const)('an error of the backend is a result: %s', async ([fail, code]) => {
+] as const)('an error of the backend rejects the check: %s', async ([fail, code]) => {
   const { time, locks } = createWorld({ plan: () => ({ fail }) })
-  const health = await time.runUntilSettled(locks.checkHealth())
-  expect(health).toMatchObject({ ok: false, error: { code } })
+  await expect(time.runUntilSettled(locks.ping())).rejects.toMatchObject({ code })
 })
 
 test('a check overtakes the backlog of an overloaded client', async () => {
@@ -152,20 +149,20 @@ test('a check overtakes the backlog of an overloaded client', async () => {
   })
   const names = Array.from({ length: 200 }, (_, index) => `name-${index}`)
   const leases = Promise.all(names.map((name) => locks.acquire(name)))
-  expect(await time.runUntilSettled(locks.checkHealth())).toMatchObject({ ok: true })
+  expect(await time.runUntilSettled(locks.ping())).toEqual(HEALTHY)
   for (const lease of await time.runUntilSettled(leases)) void lease.release()
-  expect(await time.runUntilSettled(locks.checkHealth())).toMatchObject({ ok: true })
+  expect(await time.runUntilSettled(locks.ping())).toEqual(HEALTHY)
 })
 
 test('a closed client is unhealthy, and sends nothing', async () => {
   const { locks, calls } = createWorld()
   await locks.close()
-  expect(await locks.checkHealth()).toMatchObject({ ok: false, error: { code: 'CLOSED' } })
+  await expect(locks.ping()).rejects.toMatchObject({ code: 'CLOSED' })
   expect(calls).not.toContain('inspect')
 })
 
 test('invalid options are rejected', async () => {
   const { locks } = createWorld()
-  await expect(locks.checkHealth({ timeout: 0 })).rejects.toThrow('timeout is 0')
-  await expect(locks.checkHealth({ wait: 1 } as never)).rejects.toThrow("unknown option 'wait'")
+  await expect(locks.ping({ timeout: 0 })).rejects.toThrow('timeout is 0')
+  await expect(locks.ping({ wait: 1 } as never)).rejects.toThrow("unknown option 'wait'")
 })

@@ -57,7 +57,7 @@ describe.each(BACKEND_SERVERS.filter(([name]) => /redis|etcd|postgres/.test(name
       const { replicas, warnings } = startReplicas('healthy:')
       let runCount = 0
       for (const locks of replicas) {
-        await locks.checkHealth()
+        await locks.ping({ timeout: '1m' })
         locks.job('report', DAILY, () => void (runCount += 1)).start()
         locks.election('scheduler').campaign({ onStartedLeading() {} })
       }

@@ -109,12 +109,10 @@ describe.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB)).concurrent('mongodb', 
     const secondaryUrl = `mongodb://127.0.0.1:${second.port}/shop`
     await readError(`${secondaryUrl}?directConnection=true`, 'use the URL of the replica set')
     await expectLock(`${secondaryUrl}?replicaSet=rs0`)
-    const health = await withLocks(`${secondaryUrl}?directConnection=true`, (locks) =>
-      locks.checkHealth({ timeout: '20s' }),
+    const ping = withLocks(`${secondaryUrl}?directConnection=true`, (locks) =>
+      locks.ping({ timeout: '20s' }),
     )
-    expect(health).toMatchObject({
-      error: { message: expect.stringContaining('list all members') },
-    })
+    await expect(ping).rejects.toThrow('list all members')
     await expectLock(`mongodb://127.0.0.1:${second.port},127.0.0.1:${first.port}/shop`)
   })
 })

@@ -369,8 +369,8 @@ for (const [kind, { isMissing, start }] of Object.entries(SERVER_SETUPS))
       await waiting
       url.password = 'wrong-secret'
       const intruder = closeAfterTest(connect(url.href, { logger }))
-      expect(await intruder.checkHealth({ timeout: '1m' })).toMatchObject({
-        error: { code: 'PERMISSION_DENIED' },
+      await expect(intruder.ping({ timeout: '1m' })).rejects.toMatchObject({
+        code: 'PERMISSION_DENIED',
       })
 
       expect(output).toContain('reconnected')

@@ -83,7 +83,7 @@ async function expectAdminWorks(locks: Locks, operator: Locks): Promise<void> {
   await expect(lease.renew()).rejects.toMatchObject({ code: 'LEASE_LOST' })
   expect(await Array.fromAsync(operator.admin.listJobs())).toMatchObject([{ name: 'job' }])
   await operator.admin.removeJob('job')
-  expect(await operator.checkHealth({ timeout: '1m' })).toMatchObject({ ok: true })
+  expect(await operator.ping({ timeout: '1m' })).toHaveProperty('latencyMs')
 }
 
 async function expectCliWorks(url: string, locks: Locks, namespace: string): Promise<void> {

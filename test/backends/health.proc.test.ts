@@ -1,4 +1,4 @@
-/** `checkHealth` on every backend, with a server that replies, refuses writes, hangs and is down. */
+/** `ping` on every backend, with a server that replies, refuses writes, hangs and is down. */
 import { expect, onTestFinished, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
@@ -9,19 +9,19 @@ import { NO_SMALL_DISK, SmallDisk } from '../harness/servers/small-disk.ts'
 import { BACKEND_SERVERS } from '../harness/helpers/backend-servers.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 
-const UNAVAILABLE = { ok: false, error: { code: 'UNAVAILABLE' } }
+const UNAVAILABLE = { code: 'UNAVAILABLE' }
 
 async function expectHealthy(locks: Locks): Promise<void> {
   await expect
-    .poll(() => locks.checkHealth({ timeout: '20s' }), { timeout: 30_000 })
-    .toEqual({ ok: true, latencyMs: expect.any(Number) })
+    .poll(() => locks.ping({ timeout: '20s' }), { timeout: 30_000 })
+    .toEqual({ latencyMs: expect.any(Number) })
 }
 
 /** Checks that `doctor` agrees. */
 async function expectUnhealthy(locks: Locks, code: string, reason: RegExp): Promise<void> {
   await expect
-    .poll(() => locks.checkHealth({ timeout: '20s' }))
-    .toMatchObject({ ok: false, error: { code, message: expect.stringMatching(reason) } })
+    .poll(() => locks.ping({ timeout: '20s' }).catch((error: unknown) => error))
+    .toMatchObject({ code, message: expect.stringMatching(reason) })
   const diagnostics = await locks.admin.diagnose().catch(() => [{ severity: 'error' }])
   expect(diagnostics).toContainEqual(expect.objectContaining({ severity: 'error' }))
 }
@@ -126,18 +126,18 @@ test.for(BACKEND_SERVERS)('%s', async ([kind, start]) => {
 
   proxy.blackhole()
   const checks = [connected, unconnected].flatMap((locks) =>
-    Array.from({ length: 100 }, () => locks.checkHealth({ timeout: 200 })),
+    Array.from({ length: 100 }, () => locks.ping({ timeout: 200 })),
   )
   const message = `the server (${kind}) did not respond within 200 ms`
-  for (const health of await Promise.all(checks))
-    expect(health).toMatchObject({ ok: false, error: { code: 'UNAVAILABLE', message } })
+  for (const health of await Promise.allSettled(checks))
+    expect(health).toMatchObject({ reason: { code: 'UNAVAILABLE', message } })
 
   proxy.heal()
   await Promise.all([expectHealthy(connected), expectHealthy(unconnected)])
 
   await proxy.end()
   for (const locks of [connected, closeAfterTest(connect(url.href))])
-    expect(await locks.checkHealth({ timeout: 300 })).toMatchObject(UNAVAILABLE)
+    await expect(locks.ping({ timeout: 300 })).rejects.toMatchObject(UNAVAILABLE)
 })
 
 test('file: on a disk that is full', async ({ skip }) => {

@@ -74,15 +74,7 @@ const ROWS: readonly Row[] = [
     'rides it out',
     after(holdDetached, (locks, { token }) => locks.release('a', token)),
   ],
-  [
-    'Locks.checkHealth',
-    'fails fast',
-    just((locks) =>
-      locks
-        .checkHealth({ timeout: '1h' })
-        .then((health) => health.ok || Promise.reject(health.error)),
-    ),
-  ],
+  ['Locks.ping', 'fails fast', just((locks) => locks.ping({ timeout: '1h' }))],
   [
     'Locks.close',
     'rides it out',

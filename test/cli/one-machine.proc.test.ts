@@ -62,3 +62,32 @@ test('a job of cron prints nothing, because cron would send it by mail; a servic
   service.kill('SIGTERM')
   expect((await service.ended).stderr.split(CLI_WARNING).length).toBe(2)
 })
+
+const PRODUCTION = { NODE_ENV: 'production' }
+const POD = { KUBERNETES_SERVICE_HOST: '10.0.0.1' }
+
+test.each([PRODUCTION, POD])(
+  'with %j, each command of the CLI works, and says it once',
+  async (env) => {
+    const host = new Host('one')
+    for (const command of [
+      'run a -- true',
+      'run b --cron @daily -- true',
+      'acquire c --ttl 1m -q',
+      'ls',
+    ]) {
+      const { code, stderr } = await host.sh(`holdfast ${command}`, env).ended
+      expect([code, stderr.split(CLI_WARNING).length - 1], command).toEqual([0, 1])
+    }
+    const chosen = host.sh('holdfast run a -- true', { ...env, HOLDFAST_URL: 'file:' })
+    expect(await chosen.ended).toMatchObject({ code: 0, stderr: '' })
+  },
+)
+
+test('the CLI passes its durations on with a unit, so short ones cause no warning', async () => {
+  const script = `t=$(holdfast acquire a --ttl 1m -q) && holdfast renew a --token "$t" --ttl 900ms
+    holdfast acquire b --ttl 900ms -q; holdfast run c --cron @daily --wait 50ms -- true`
+  const { stdout, stderr } = await new Host('one').start(['/bin/sh', '-c', script]).ended
+  expect(stdout).toContain('is held for at least 900 ms')
+  expect(stderr).not.toContain('HOLDFAST_')
+})

@@ -2,6 +2,7 @@ import { once } from 'node:events'
 import { existsSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
+import { runInNewContext } from 'node:vm'
 import { afterEach, expect, test, vi } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import { file } from '../../src/backends/file/index.ts'
@@ -55,6 +56,12 @@ const INVALID_NAMES: [description: string, name: unknown, message: string][] = [
   ['null', null, 'a name is null'],
   ['a number', 5, 'a name is 5'],
   ['an object', {}, 'a name is an object'],
+  [
+    'an object as text',
+    'order:[object Object]',
+    "[object Object], which is the same for all such objects; use the object's ID",
+  ],
+  ['a promise as text', '[object Promise]:order', 'contains [object Promise]'],
   ['a line end', 'a\nb', 'control character'],
   ['a NUL', 'a\0', 'control character'],
   ['a delete', 'a\x7f', 'control character'],
@@ -75,13 +82,20 @@ test.each(CALLS)('%s rejects an invalid name, with the reason', async (callName,
   }
 })
 
-test.each(['x', ' ', '🔒', 'x'.repeat(512), '漢'.repeat(170), '../..', 'a b:c/d*'])(
-  '%j is a valid name',
-  async (name) => {
-    const { locks } = createWorld()
-    await expect(locks.run(name, (lease) => lease.name)).resolves.toBe(name)
-  },
-)
+test.each([
+  'x',
+  ' ',
+  '🔒',
+  'x'.repeat(512),
+  '漢'.repeat(170),
+  '../..',
+  'a b:c/d*',
+  'object:[7]',
+  '[object store]',
+])('%j is a valid name', async (name) => {
+  const { locks } = createWorld()
+  await expect(locks.run(name, (lease) => lease.name)).resolves.toBe(name)
+})
 
 test.each([
   [{ ttl: 0 }, 'ttl is 0; use a duration above 0'],
@@ -109,6 +123,13 @@ const INVALID_OPTIONS: [description: string, options: unknown, message: string][
   ['a number', 5, 'options are 5; pass an object'],
   ['text', '10s', "options are '10s'; pass an object"],
   ['an array', [], 'options are an array; pass an object'],
+  [
+    'a signal',
+    new AbortController().signal,
+    'options are an AbortSignal; pass an object, such as { signal }',
+  ],
+  ['a promise', Promise.resolve({}), 'options are a promise; await it'],
+  ['a promise of another realm', runInNewContext('Promise.resolve({})'), 'options are a promise'],
   ['a mistyped name', { tll: '5s' }, "unknown option 'tll'; "],
 ]
 
@@ -125,11 +146,22 @@ test.each(CALLS)(
   },
 )
 
-test('tryAcquire has no wait option', async () => {
-  const { locks } = createWorld()
-  const attempt = locks.tryAcquire('a', { wait: '5s' } as object)
-  await expect(attempt).rejects.toThrow("tryAcquire has no option 'wait'")
-  await expect(attempt).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
+test.each<[string, (locks: Locks, options: never) => unknown]>([
+  ['connect', (_, options) => connect('memory:', options)],
+  ['ping', (locks, options) => locks.ping(options)],
+  ['job.run', (locks, options) => locks.job('a', { cron: '@daily' }, () => {}).run(options)],
+  ['job.start', (locks, options) => locks.job('a', { cron: '@daily' }, () => {}).start(options)],
+  ['requestRelease', (locks, options) => locks.admin.requestRelease('a', options)],
+  ['pauseJob', (locks, options) => locks.admin.pauseJob('a', options)],
+  ['sqlGuard', (_, options) => guards.sqlGuard('postgres', options)],
+  ['redisGuard', (_, options) => guards.redisGuard({} as never, options)],
+  ['memoryBackend', (_, options) => testing.memoryBackend(options)],
+])('%s rejects a signal or a promise in place of its options', async (_, call) => {
+  const { locks, calls } = createWorld()
+  const callWith = async (options: unknown) => call(locks, options as never)
+  await expect(callWith(AbortSignal.abort())).rejects.toThrow('options are an AbortSignal')
+  await expect(callWith(Promise.resolve({}))).rejects.toThrow('options are a promise')
+  expect(calls).toEqual([])
 })
 
 test('a job has no signal option', () => {
@@ -139,8 +171,10 @@ test('a job has no signal option', () => {
 
 test('calls that return no promise throw synchronously', () => {
   const { locks } = createWorld()
-  expect(() => locks.election('a').campaign({ ttl: 'soon' as '1s' })).toThrow("ttl is 'soon'")
-  expect(() => locks.election('a').campaign({ label: 5 as never })).toThrow(
+  expect(() =>
+    locks.election('a').campaign({ onStartedLeading() {}, ttl: 'soon' as '1s' }),
+  ).toThrow("ttl is 'soon'")
+  expect(() => locks.election('a').campaign({ onStartedLeading() {}, label: 5 as never })).toThrow(
     'label is 5; pass a string',
   )
   expect(() => locks.election('a').observe({ signal: 'x' as never })).toThrow(

@@ -81,6 +81,7 @@ test('the events of a lease run in the context that acquired it, even for a late
     'renew in holder',
     'suspended in holder',
     'lost in holder',
+    'HOLDFAST_LEASE_LOST in holder',
     'unavailable in waiter',
     'release in holder',
   ])

@@ -77,7 +77,11 @@ describe('the API reference', () => {
     ['connect', 'ConnectOptions', (options) => connect('memory:', options)],
     ['locks', 'AcquireOptions', (options) => memory.acquire('a', options)],
     ['locks', 'SemaphoreOptions', (options) => memory.semaphore('a', 1).acquire(options)],
-    ['elections', 'CampaignOptions', (options) => memory.election('a').campaign(options)],
+    [
+      'elections',
+      'CampaignOptions',
+      (options) => memory.election('a').campaign({ onStartedLeading() {}, ...options }),
+    ],
     ['jobs', 'JobOptions', (options) => memory.job('a', { cron: '@daily', ...options }, () => {})],
     ['jobs', 'JobStartOptions', (options) => job.start(options)],
     ['jobs', 'JobRunOptions', (options) => job.run(options)],
@@ -97,7 +101,7 @@ describe('the API reference', () => {
     const source = globSync('src/**/*.ts').map(readPage).join('\n')
     const codes = findAll(
       source,
-      /(?:[.#]warn(?:Sync|Hourly)?\(\s*|code: (?='\w*DEADLOCK'))'([A-Z_]+)'/g,
+      /(?:[.#]warn(?:Sync|Hourly|Once)?\(\s*|code: (?='\w*DEADLOCK'))'([A-Z_]+)'/g,
     )
     expect(codes).toEqual(expect.arrayContaining(['SLOW_ACQUIRE', 'SELF_DEADLOCK']))
     const documented = findAll(readPage(getApiPage('warnings')), /^- `HOLDFAST_(\w+)`/gm)

@@ -14,11 +14,16 @@ import { RedisServer } from '../harness/servers/redis.ts'
 import { Program } from '../harness/helpers/host.ts'
 
 /** Starts the demo in its own process group, as a shell does. */
-function startDemo({ onTestFinished }: TestContext, url: string, flags: string[] = []) {
+function startDemo(
+  { onTestFinished }: TestContext,
+  url: string | undefined,
+  flags: string[] = [],
+  env: NodeJS.ProcessEnv = {},
+) {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-demo-test-'))
   const args = [...STRIP_TYPES, '--disable-warning=ExperimentalWarning', ...flags]
   const child = spawn(process.execPath, [...args, 'examples/demo/main.ts'], {
-    env: { TMPDIR: directory, HOLDFAST_URL: url },
+    env: { TMPDIR: directory, HOLDFAST_URL: url, ...env },
     stdio: ['ignore', 'pipe', 'pipe'],
     detached: true,
   })
@@ -70,6 +75,20 @@ test.concurrent.for(['file', 'redis', 'etcd'] as const)(
     expect(stdout.split('\n').filter((line) => line.length > 80)).toEqual([])
   },
 )
+
+test.concurrent('needs no URL in a production pod, and prints no warning', async (context) => {
+  const home = mkdtempSync(join(tmpdir(), 'holdfast-demo-home-'))
+  context.onTestFinished(() => rmSync(home, { recursive: true }))
+  const flags = ['--require=./test/recipes/helpers/simulate-host.cjs']
+  const env = {
+    HOME: home,
+    HOSTNAME: 'pod',
+    NODE_ENV: 'production',
+    KUBERNETES_SERVICE_HOST: '10.0.0.1',
+  }
+  const demo = startDemo(context, undefined, flags, env)
+  expect(await demo.waitForCleanExit()).toMatchObject({ code: 0, stderr: '' })
+})
 
 test.concurrent('leaves no process, file or lock behind after Ctrl-C', async (context) => {
   const url = await BACKENDS.redis(context)

@@ -10,7 +10,12 @@ const sleep = ({ runtime }: Process, ms: number): Promise<void> =>
   new Promise((resolve) => runtime.after(ms, resolve))
 
 /** Starts a candidate that logs its terms, and takes a second to stop. */
-function campaign(process: Process, label: string, log: string[], options: CampaignOptions = {}) {
+function campaign(
+  process: Process,
+  label: string,
+  log: string[],
+  options: Partial<CampaignOptions> = {},
+) {
   return process.locks.election('a').campaign({
     label,
     onStartedLeading: () => log.push(`${label} started`),
@@ -121,7 +126,7 @@ function throwBroken(): never {
 }
 
 test.for([
-  ['a lost term', () => {}, []],
+  ['a lost term', () => {}, [expect.stringContaining('HOLDFAST_LEASE_LOST')]],
   ['a failed term', throwBroken, [expect.stringContaining('HOLDFAST_CAMPAIGN_RETRYING')]],
 ] as const)(
   'after %s, an error of onStoppedLeading ends the campaign, frees the election, and is reported',
@@ -224,6 +229,7 @@ test.for(['onStartedLeading', 'onNewLeader'] as const)(
     collectWarnings()
     const { time, locks } = createWorld()
     const candidate = locks.election('a').campaign({
+      onStartedLeading() {},
       [callback]: throwBroken,
       onError: (): Promise<void> => candidate.stop(),
     })
@@ -378,6 +384,7 @@ test.for(['onStartedLeading', 'onStoppedLeading', 'onNewLeader'] as const)(
     const { time, locks } = createWorld()
     const candidate = locks.election('a').campaign({
       maxHold: '10s',
+      onStartedLeading() {},
       async [callback]() {
         await candidate.stop()
         await locks.close()
@@ -385,7 +392,9 @@ test.for(['onStartedLeading', 'onStoppedLeading', 'onNewLeader'] as const)(
     })
     const done = trackOutcome(candidate.done)
     await time.advance(60_000)
-    expect([done.settled, done.error, warnings]).toEqual([true, undefined, []])
+    // Only maxHold ends a term whose onStartedLeading does nothing.
+    const losses = callback === 'onStoppedLeading' ? [expect.stringContaining('LEASE_LOST')] : []
+    expect([done.settled, done.error, warnings]).toEqual([true, undefined, losses])
   },
 )
 
@@ -410,7 +419,7 @@ test('a second campaign of a client replaces the first, after its term has ended
   const world = createWorld()
   const log: string[] = []
   const first = campaign(world, 'old', log)
-  const unrelated = world.locks.election('b').campaign()
+  const unrelated = world.locks.election('b').campaign({ onStartedLeading() {} })
   await world.time.advance(1)
   const second = campaign(world, 'new', log)
   expect(first.isLeader).toBe(false)
@@ -504,7 +513,10 @@ test('a campaign that a deposed leader starts in its callback waits like any fol
   await world.time.advance(60_000)
   await (await rival).release()
   await world.time.advance(1)
-  expect([log, warnings]).toEqual([['new started'], [REPLACED]])
+  expect([log, warnings]).toEqual([
+    ['new started'],
+    [expect.stringContaining('FORCE_RELEASED'), REPLACED],
+  ])
 })
 
 test('a campaign that an abort listener starts during a replacement is the only one left', async () => {
@@ -530,21 +542,43 @@ test('a campaign with invalid options does not replace the running one', async (
   expect(candidate.isLeader).toBe(true)
 })
 
+test.each([[], [{}], [{ ttl: '10s' }], [{ onStartedLeading: undefined, onStoppedLeading() {} }]])(
+  'a campaign without onStartedLeading is refused, because awaiting it does not make a leader: %j',
+  async (...args) => {
+    const { locks, time, calls } = createWorld()
+    expect(() => locks.election('a').campaign(...(args as [never]))).toThrow(
+      expect.objectContaining({
+        code: 'INVALID_ARGUMENT',
+        message: expect.stringMatching(/needs onStartedLeading.*run\(fn\) or acquire\(\)/),
+      }),
+    )
+    await time.advance(1000)
+    expect(calls).toEqual([])
+  },
+)
+
 test('invalid options throw synchronously', () => {
   const election = createWorld().locks.election('a')
   expect(() => election.campaign({ onStarted() {} } as never)).toThrow("unknown option 'onStarted'")
   expect(() => election.campaign({ wait: 0 } as never)).toThrow("unknown option 'wait'")
-  expect(() => election.campaign({ onNewLeader: 1 as never })).toThrow(
+  expect(() => election.campaign({ onStartedLeading() {}, onNewLeader: 1 as never })).toThrow(
     'onNewLeader needs a function',
   )
-  expect(() => election.campaign({ onError: 1 as never })).toThrow('onError needs a function')
-  expect(() => election.campaign({ ttl: 'soon' as never })).toThrow("ttl is 'soon'")
+  expect(() => election.campaign({ onStartedLeading() {}, onError: 1 as never })).toThrow(
+    'onError needs a function',
+  )
+  expect(() => election.campaign({ onStartedLeading() {}, ttl: 'soon' as never })).toThrow(
+    "ttl is 'soon'",
+  )
 })
 
 test('over a chaotic network, restarts never yield two leaders', async () => {
   collectWarnings()
   const { time, createProcess } = createWorld()
-  const start = () => createProcess({ plan: 'chaos' }).locks.election('a').campaign({ ttl: '5s' })
+  const start = () =>
+    createProcess({ plan: 'chaos' })
+      .locks.election('a')
+      .campaign({ onStartedLeading() {}, ttl: '5s' })
   const candidates = [start(), start(), start()]
   let restartCount = 0
   for (let step = 1; step <= 300; step += 1) {
@@ -586,7 +620,7 @@ test('a follower that has been queued outlasts an unrecognized error, and can be
   let isFailing = false
   const world = createWorld({ plan: () => (isFailing ? UNRECOGNIZED : undefined) })
   await world.peer.locks.election('a').acquire()
-  const candidate = world.locks.election('a').campaign()
+  const candidate = world.locks.election('a').campaign({ onStartedLeading() {} })
   const done = trackOutcome(candidate.done)
   await world.time.advance(1)
   isFailing = true
@@ -599,7 +633,7 @@ test('a follower that has been queued outlasts an unrecognized error, and can be
 test('an unrecognized error fails a campaign that has never succeeded', async () => {
   collectWarnings()
   const world = createWorld({ plan: () => UNRECOGNIZED })
-  const { done } = world.locks.election('a').campaign()
+  const { done } = world.locks.election('a').campaign({ onStartedLeading() {} })
   await expect(world.time.runUntilSettled(done)).rejects.toBe(UNRECOGNIZED.fail)
 })
 

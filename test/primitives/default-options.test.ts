@@ -52,7 +52,7 @@ describe.each(KINDS)('the defaults of %s', (_, create, createRival) => {
     await createRival(peer.locks).acquire()
     const lock = create(locks, { wait: '3s' })
     expect(await lock.tryAcquire()).toBeUndefined()
-    expect(await lock.tryRun(() => {})).toEqual({ status: 'busy' })
+    expect(await lock.tryRun(() => {})).toBeUndefined()
     const outcome = trackOutcome(lock.acquire())
     await time.advance(2000)
     expect(outcome.settled).toBe(false)

@@ -110,7 +110,9 @@ test('a campaign ends when its signal aborts, both in a term and in the queue', 
   expect([done.settled, done.error, states]).toEqual([true, undefined, ['held']])
   const secondController = new AbortController()
   await peer.locks.election('a').acquire()
-  const waiter = locks.election('a').campaign({ signal: secondController.signal })
+  const waiter = locks
+    .election('a')
+    .campaign({ onStartedLeading() {}, signal: secondController.signal })
   await time.flush()
   secondController.abort('enough')
   await expect(waiter.done).resolves.toBeUndefined()
@@ -119,7 +121,9 @@ test('a campaign ends when its signal aborts, both in a term and in the queue', 
 test('an idle election of three candidates sends fewer than three commands a second', async () => {
   const { time, createProcess } = createWorld()
   const processes = [createProcess(), createProcess(), createProcess()]
-  const candidates = processes.map(({ locks }) => locks.election('a').campaign())
+  const candidates = processes.map(({ locks }) =>
+    locks.election('a').campaign({ onStartedLeading() {} }),
+  )
   const countCommands = (): number => processes.flatMap(({ calls }) => calls).length
   await time.advance(10_000)
   const countBefore = countCommands()
@@ -310,7 +314,10 @@ test('a leader that keeps running after a loss is reported', async () => {
   const { terms } = await leadUntilFinished(world)
   await world.peer.locks.admin.forceRelease('a', terms[0]!.fencingToken, { kind: 'election' })
   await world.time.advance(60_000)
-  expect(warnings).toEqual([expect.stringMatching(/GRACE_PERIOD_EXCEEDED: .* is not a candidate/)])
+  expect(warnings).toEqual([
+    expect.stringContaining('FORCE_RELEASED'),
+    expect.stringMatching(/GRACE_PERIOD_EXCEEDED: .* is not a candidate/),
+  ])
 })
 
 test('close and a loss have abort reasons of their own', async () => {
@@ -332,7 +339,7 @@ test('a stop at any moment around the grant never starts a term that cannot be s
   for (let microtasks = 0; microtasks < 60; microtasks += 1) {
     const { time, locks, peer } = createWorld()
     const stop = new AbortController()
-    const { done } = locks.election('a').campaign({ signal: stop.signal })
+    const { done } = locks.election('a').campaign({ onStartedLeading() {}, signal: stop.signal })
     for (let step = 0; step < microtasks; step += 1) await Promise.resolve()
     stop.abort()
     await time.runUntilSettled(done, 1)

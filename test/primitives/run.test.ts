@@ -1,7 +1,6 @@
 import { EventEmitter, once } from 'node:events'
 import { runInNewContext } from 'node:vm'
 import { expect, test } from 'vitest'
-import type { LeaseLostError } from '../../src/index.ts'
 import type { FaultPlan } from '../harness/proxies/faulty-backend.ts'
 import { trackOutcome, createWorld, collectWarnings } from '../harness/helpers/world.ts'
 import { REFUSED, TIMED_OUT } from '../harness/helpers/busy-errors.ts'
@@ -23,7 +22,6 @@ test('when the function throws, the lock is released and the error is rethrown u
   const { locks, isFree } = createWorld()
   const failure = new Error('broken')
   await expect(locks.run('a', () => Promise.reject(failure))).rejects.toBe(failure)
-  expect(failure).not.toHaveProperty('leaseLost')
   await expect(
     locks.run('a', () => {
       throw failure
@@ -55,22 +53,22 @@ test('when the event loop was blocked past the ttl, run rejects although no time
   })
 })
 
-test('an error of the function comes first, with the loss attached', async () => {
+test('an error of the function comes first, and a warning reports the loss', async () => {
+  const warnings = collectWarnings()
   const { time, locks } = createWorld({ plan: dropRenewals })
   const failure = new Error('broken')
   const running = locks.run('a', { ttl: '30s' }, (lease) => {
     return new Promise((_, reject) => lease.signal.addEventListener('abort', () => reject(failure)))
   })
   await expect(time.runUntilSettled(running)).rejects.toBe(failure)
-  expect((failure as { leaseLost?: LeaseLostError }).leaseLost).toMatchObject({
-    code: 'LEASE_LOST',
-  })
+  expect(warnings).toEqual([expect.stringContaining('HOLDFAST_LEASE_LOST: the lease on "a"')])
 })
 
-test('a frozen error or a thrown non-error is rethrown unchanged, and a warning reports the loss', async () => {
+test('a frozen or foreign error, or a thrown non-error, is rethrown unchanged, and a warning reports the loss', async () => {
   const warnings = collectWarnings()
   const { time, locks } = createWorld()
-  for (const thrown of [Object.freeze(new Error('frozen')), 'text', undefined]) {
+  const foreignError: unknown = runInNewContext(`new Error('of another realm, as in Jest')`)
+  for (const thrown of [Object.freeze(new Error('frozen')), foreignError, 'text', undefined]) {
     const running = locks.run('a', { ttl: '30s' }, () => {
       time.block(31_000)
       throw thrown
@@ -82,22 +80,8 @@ test('a frozen error or a thrown non-error is rethrown unchanged, and a warning 
   }
 })
 
-test('an error of another realm, as in Jest, has the loss attached', async () => {
-  const warnings = collectWarnings()
-  const { time, locks } = createWorld()
-  const foreignError = runInNewContext(`new Error('broken')`) as Error & {
-    leaseLost?: LeaseLostError
-  }
-  const running = locks.run('a', { ttl: '30s' }, () => {
-    time.block(31_000)
-    throw foreignError
-  })
-  await expect(running).rejects.toBe(foreignError)
-  expect(foreignError.leaseLost).toMatchObject({ code: 'LEASE_LOST' })
-  expect(warnings).toEqual([])
-})
-
 test('rethrowing the reason of the signal is the loss itself', async () => {
+  const warnings = collectWarnings()
   const { time, locks } = createWorld({ plan: dropRenewals })
   const running = locks.run('a', { ttl: '30s' }, (lease) => {
     return new Promise((_, reject) =>
@@ -106,7 +90,7 @@ test('rethrowing the reason of the signal is the loss itself', async () => {
   })
   const loss = await time.runUntilSettled(running).catch((error: unknown) => error)
   expect(loss).toMatchObject({ code: 'LEASE_LOST' })
-  expect(loss).not.toHaveProperty('leaseLost')
+  expect(warnings).toEqual([])
 })
 
 test('a function of Node that the signal stops is the loss itself, too', async () => {

@@ -1,10 +1,11 @@
 import { describe, expect, expectTypeOf, test, vi } from 'vitest'
-import type { BaseLease, Locks, TryOptions, TryRunResult } from '../../src/index.ts'
-import { createWorld } from '../harness/helpers/world.ts'
+import type { AcquireOptions, BaseLease, Locks, TryRunResult } from '../../src/index.ts'
+import { BackendError } from '../../src/errors.ts'
+import { collectWarnings, createWorld, trackOutcome } from '../harness/helpers/world.ts'
 
 type TryRun = <T>(
   locks: Locks,
-  options: TryOptions,
+  options: AcquireOptions,
   fn: (lease: BaseLease) => T | Promise<T>,
 ) => Promise<TryRunResult<T>>
 
@@ -41,7 +42,7 @@ describe.each(KINDS)('tryRun on %s', (_, tryRun, block) => {
   test('holds a free lock while its function runs, and returns the value', async () => {
     const { locks, peer } = createWorld()
     const isFree = async () => (await peer.locks.admin.list().next()).done
-    expect(await tryRun(locks, {}, isFree)).toEqual({ status: 'ran', value: false })
+    expect(await tryRun(locks, {}, isFree)).toEqual({ value: false })
     expect(await isFree()).toBe(true)
   })
 
@@ -49,7 +50,7 @@ describe.each(KINDS)('tryRun on %s', (_, tryRun, block) => {
     const { locks, peer } = createWorld({ wait: '1h' })
     await block(peer.locks)
     const fn = vi.fn<() => void>()
-    expect(await tryRun(locks, {}, fn)).toStrictEqual({ status: 'busy' })
+    expect(await tryRun(locks, {}, fn)).toBeUndefined()
     expect(fn).not.toHaveBeenCalled()
   })
 
@@ -68,11 +69,108 @@ describe.each(KINDS)('tryRun on %s', (_, tryRun, block) => {
     await expect(result).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'max-hold' })
   })
 
-  test('has no wait option', async () => {
-    const result = tryRun(createWorld().locks, { wait: '5s' } as object, () => {})
-    await expect(result).rejects.toThrow("tryRun has no option 'wait'")
+  test('gives a truthy result for a function without a value', async () => {
+    expect(await tryRun(createWorld().locks, {}, () => {})).toStrictEqual({ value: undefined })
   })
 })
+
+type Try = (locks: Locks, options: AcquireOptions) => Promise<unknown>
+
+const TRIES: [kind: string, attempt: Try, block: (locks: Locks) => Promise<BaseLease>][] = [
+  ...KINDS.map(([kind, tryRun, block]): (typeof TRIES)[number] => [
+    `tryRun on ${kind}`,
+    (locks, options) => tryRun(locks, options, () => {}),
+    block,
+  ]),
+  ['tryAcquire', (locks, options) => locks.tryAcquire('a', options), (locks) => locks.acquire('a')],
+  [
+    'tryAcquire on several names',
+    (locks, options) => locks.tryAcquire(['a', 'b'], options),
+    (locks) => locks.acquire('a'),
+  ],
+  [
+    'tryAcquire of a detached lease',
+    (locks, options) => locks.tryAcquire('a', { ...options, detached: true, ttl: '1m' }),
+    (locks) => locks.acquire('a'),
+  ],
+  [
+    'tryAcquire on a lock with a default wait',
+    (locks, options) => locks.mutex('a', { wait: '1h' }).tryAcquire(options),
+    (locks) => locks.acquire('a'),
+  ],
+]
+
+describe.each(TRIES)('%s', (_, attempt, block) => {
+  test('waits for its own wait, and then gives undefined', async () => {
+    const warnings = collectWarnings()
+    const { locks, peer, time } = createWorld({ wait: '1h' })
+    await block(peer.locks)
+    expect(await attempt(locks, { wait: undefined })).toBeUndefined()
+    const outcome = trackOutcome(attempt(locks, { wait: '2s' }))
+    await time.advance(1999)
+    expect(outcome.settled).toBe(false)
+    await time.advance(2)
+    expect([outcome, warnings]).toEqual([{ settled: true, value: undefined }, []])
+  })
+
+  test('gets a lock that becomes free within its wait', async () => {
+    const { locks, peer, time } = createWorld()
+    const blocker = await block(peer.locks)
+    const outcome = attempt(locks, { wait: '2s' })
+    await time.advance(1000)
+    await blocker.release()
+    expect(await time.runUntilSettled(outcome)).toBeTruthy()
+  })
+
+  test('gives undefined at once if maxWaiters refuses it', async () => {
+    const { locks, peer, time } = createWorld({ maxWaiters: 1 })
+    await block(peer.locks)
+    const outcomes = []
+    // The first call for several names waits at the last name, and the others behind that call.
+    for (let count = 0; count < 3; count += 1) {
+      outcomes.push(trackOutcome(attempt(locks, { wait: '1m' })))
+      await time.advance(100)
+    }
+    expect([outcomes[0], outcomes[2]]).toEqual([
+      { settled: false },
+      { settled: true, value: undefined },
+    ])
+  })
+
+  test.each([
+    ['refuses connections', { fail: new BackendError('UNAVAILABLE', 'connection refused') }],
+    ['is silent', { lose: 'request', silent: true } as const],
+  ])('rejects if the server %s', async (_, fault) => {
+    const { locks, time } = createWorld({ plan: () => fault })
+    const outcome = time.runUntilSettled(attempt(locks, { wait: '2s' }))
+    await expect(outcome).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  })
+
+  test('rejects with the reason of its signal, even if that is a busy lock', async () => {
+    const { locks, peer } = createWorld()
+    await peer.locks.acquire('other')
+    const busy: unknown = await locks.acquire('other', { wait: 0 }).catch((error: unknown) => error)
+    const signal = AbortSignal.abort(busy)
+    await expect(attempt(locks, { wait: '2s', signal })).rejects.toBe(busy)
+  })
+
+  test('refuses an invalid wait', async () => {
+    const result = attempt(createWorld().locks, { wait: null as never })
+    await expect(result).rejects.toThrow('wait is null')
+  })
+})
+
+test.each(['UNAVAILABLE', 'STORE_FULL'] as const)(
+  'a try rejects with %s if that outage has filled the queue up to maxWaiters',
+  async (code) => {
+    const fail = new BackendError(code, 'the server refuses')
+    const { locks, time } = createWorld({ plan: () => ({ fail }), wait: '1m', maxWaiters: 1 })
+    for (let count = 0; count < 2; count += 1) trackOutcome(locks.acquire('a'))
+    await time.advance(1000)
+    await expect(locks.tryAcquire('a', { wait: '1m' })).rejects.toMatchObject({ code })
+    await expect(locks.acquire('a')).rejects.toMatchObject({ code: 'LOCK_BUSY', cause: { code } })
+  },
+)
 
 test('an unavailable server is an error, not a busy lock', async () => {
   const { locks, time } = createWorld({ plan: () => ({ lose: 'request' }) })

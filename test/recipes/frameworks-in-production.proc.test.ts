@@ -3,17 +3,19 @@ import { once } from 'node:events'
 import type { Server } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { ReadableStream } from 'node:stream/web'
+import type { NestInterceptor } from '@nestjs/common'
 import { Controller, HttpException, Module, Param, Post } from '@nestjs/common'
 import { BaseExceptionFilter, NestFactory } from '@nestjs/core'
 import express from 'express'
 import Fastify from 'fastify'
+import { from, lastValueFrom } from 'rxjs'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { httpStatus } from '../../src/index.ts'
 import { RECIPE_SERVER } from '../../tools/docs/pages.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
 import { RedisServer } from '../harness/servers/redis.ts'
 import { send } from './helpers/load.ts'
-import type { Call, ReplicaScope } from './helpers/locked-call.ts'
+import type { Call } from './helpers/locked-call.ts'
 import { connectForProduction, findExample, testLockedCall } from './helpers/locked-call.ts'
 import { runModule } from './helpers/run-module.ts'
 
@@ -86,32 +88,49 @@ describe('Fastify', () => {
   })
 })
 
-describe('the NestJS exception filter', () => {
-  /** Calls the decorators as functions, because the tests are compiled without them. */
-  function createModule({ connect, work }: ReplicaScope) {
-    const locks = connect(RECIPE_SERVER)
-    class Orders {
-      pay(id: string): Promise<string> {
-        return locks.run(`order:${id}`, { wait: 0 }, () => work(id))
-      }
+/** Calls the decorators as functions, because the tests are compiled without them. */
+function createNestModule(handle: (id: string) => Promise<string>) {
+  class Orders {
+    pay(id: string): Promise<string> {
+      return handle(id)
     }
-    const { prototype } = Orders
-    Param('id')(prototype, 'pay', 0)
-    Post(':id/pay')(prototype, 'pay', Object.getOwnPropertyDescriptor(prototype, 'pay')!)
-    Controller('orders')(Orders)
-    // oxlint-disable-next-line typescript/no-extraneous-class -- a NestJS module has only metadata
-    class AppModule {}
-    Module({ controllers: [Orders] })(AppModule)
-    return AppModule
   }
+  const { prototype } = Orders
+  Param('id')(prototype, 'pay', 0)
+  Post(':id/pay')(prototype, 'pay', Object.getOwnPropertyDescriptor(prototype, 'pay')!)
+  Controller('orders')(Orders)
+  // oxlint-disable-next-line typescript/no-extraneous-class -- a NestJS module has only metadata
+  class AppModule {}
+  Module({ controllers: [Orders] })(AppModule)
+  return AppModule
+}
 
+describe('the NestJS interceptor', () => {
+  testLockedCall({
+    ...ROUTE,
+    waits: true,
+    // Without the exception filter, NestJS answers each error with a 500.
+    outcomes: { ...STATUSES, busy: 500 },
+    async start({ connect, work }) {
+      const scope = { locks: connect(RECIPE_SERVER), from, lastValueFrom }
+      const interceptor = await load<NestInterceptor>('next.handle()', 'lockOrder', scope)
+      const app = await NestFactory.create(createNestModule(work), { logger: false })
+      app.useGlobalInterceptors(interceptor)
+      return callOverHttp(await app.listen(0, '127.0.0.1'))
+    },
+  })
+})
+
+describe('the NestJS exception filter', () => {
   testLockedCall({
     ...ROUTE,
     outcomes: STATUSES,
-    async start(scope) {
+    async start({ connect, work }) {
+      const locks = connect(RECIPE_SERVER)
+      const handle = (id: string) => locks.run(`order:${id}`, { wait: 0 }, () => work(id))
       const imports = { BaseExceptionFilter, HttpException }
       const Filter = await load<typeof BaseExceptionFilter>('LockErrors', 'LockErrors', imports)
-      const app = await NestFactory.create(createModule(scope), { logger: false })
+      const app = await NestFactory.create(createNestModule(handle), { logger: false })
       app.useGlobalFilters(new Filter(app.getHttpAdapter()))
       return callOverHttp(await app.listen(0, '127.0.0.1'))
     },

@@ -56,8 +56,8 @@ describe('from SET NX', () => {
       const code = find('plainKeys=lock:*')
       const { saveAccount } = await runModule<'saveAccount'>(code, { connect, save: work })
       return async (id) => {
-        const { status, value } = (await saveAccount(id)) as { status: string; value?: string }
-        return value ?? status
+        const result = (await saveAccount(id)) as { value: string } | undefined
+        return result ? result.value : 'busy'
       }
     },
   })
@@ -123,7 +123,7 @@ describe('from proper-lockfile', () => {
       symlinkSync(volume, mountPoint)
       const program = `${mountAt(mountPoint)}
         const save = () => new Promise(() => { console.log('saving'); setInterval(() => {}, 1000) })
-        console.log(await locks.tryRun('settings.json', () => {}).then(({ status }) => status))
+        console.log((await locks.tryRun('settings.json', () => {})) ? 'ran' : 'busy')
         await saveFile('${join(mountPoint, file)}')`
       return host.writeFile('app.mjs', program).sh('node app.mjs')
     }

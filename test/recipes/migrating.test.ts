@@ -74,7 +74,8 @@ function createWorld(durationMs = 30_000) {
   const variables = { name: NAME, a: NAME, b: 'other', duration: durationMs, T: durationMs }
   const start = (code: string, scope?: object) =>
     runModule(code, { ...variables, locks, connect: () => locks, fn: hang, save: hang, ...scope })
-  const tryToEnter = async () => (await time.runUntilSettled(rival.tryRun(NAME, () => {}))).status
+  const tryToEnter = async () =>
+    (await time.runUntilSettled(rival.tryRun(NAME, () => {}))) ? 'ran' : 'busy'
   return { time, runtime, locks, rival, start, tryToEnter }
 }
 

@@ -40,6 +40,7 @@ afterAll(async () => {
 const withTestServer = (text: string): string => text.replaceAll(RECIPE_SERVER, server.url)
 
 const PAGES_WITH_OWN_TESTS = [
+  'docs/common-mistakes.md',
   'docs/migrating.md',
   'docs/recipes/transfer-between-accounts.md',
   'docs/recipes/load-shedding.md',

@@ -47,8 +47,8 @@ export const electionMutants: readonly Mutant[] = [
     patches: [
       {
         file: 'primitives/candidate.ts',
-        find: 'await invokeCallback(term, () => onStoppedLeading',
-        replace: 'void invokeCallback(term, () => onStoppedLeading',
+        find: 'await invokeCallback(term, async () =>',
+        replace: 'void invokeCallback(term, async () =>',
       },
     ],
     maxSeeds: 50,

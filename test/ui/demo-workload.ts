@@ -24,7 +24,7 @@ export async function startDemoWorkload(url: string): Promise<void> {
   const worker = connectAs('worker-1', 912)
 
   void web[1].run('order:48213', { label: 'POST /orders/:id/pay' }, hang)
-  for (const locks of web) locks.election('scheduler').campaign()
+  for (const locks of web) locks.election('scheduler').campaign({ onStartedLeading() {} })
   await worker
     .job('send-invoices', { cron: '* * * * *' }, () => sleep(1200))
     .start()

@@ -39,7 +39,7 @@ const REJECTING: Mistake[] = [
   ['locks', 'tryAcquire', ['a', options, fn], 'tryRun(name, fn)'],
   ['locks', 'renew', [{}, '5m'], "renew(name, token, '5m')"],
   ['locks', 'release', [{}], 'lease.release()'],
-  ['locks', 'checkHealth', [500], "checkHealth({ timeout: '1s' })"],
+  ['locks', 'ping', [500], "ping({ timeout: '1s' })"],
   ['admin', 'inspect', ['a', 'semaphore'], "inspect(name, { kind: 'semaphore' })"],
   ['admin', 'requestRelease', ['a', 1n], 'requestRelease(name, { fencingToken })'],
   ['admin', 'forceRelease', ['a', 1n, 'semaphore'], 'forceRelease(name, fencingToken, {'],
@@ -124,7 +124,7 @@ test('release, stop and close can be listeners, which receive arguments', async 
   const { locks, isFree } = createWorld()
   const lease = await locks.acquire('a')
   const job = locks.job('b', daily, fn).start()
-  const candidate = locks.election('c').campaign()
+  const candidate = locks.election('c').campaign({ onStartedLeading() {} })
   const event = ['SIGTERM', 15]
   const results = [
     call(lease, 'release', event),

@@ -5,7 +5,7 @@ const PROGRAM = `
   const { connect } = require('holdfast')
   connect('', { logger: { warn() {}, debug() {} } })
   const locks = connect('redis://:secret@127.0.0.1:1')
-  locks.checkHealth({ timeout: '1m' }).then(() => locks.close())`
+  locks.ping({ timeout: '1m' }).catch(() => locks.close())`
 
 function getStderr(nodeDebug: string, program = PROGRAM): string {
   const env = { ...process.env, NODE_DEBUG: nodeDebug }

@@ -62,7 +62,7 @@ export const acquire: CliCommand = defineCommand({
     const startedAt = performance.now()
     try {
       const lease = await locks
-        .acquire(name, { detached: true, ttl, label, signal, wait: waitMs })
+        .acquire(name, { detached: true, ttl: `${ttl}ms`, label, signal, wait: waitMs })
         .finally(stopProgress)
       logAcquired(lease, Math.round(performance.now() - startedAt))
       await printTokenOrRelease(locks, lease, signal)

@@ -37,7 +37,7 @@ export const renew: CliCommand = defineCommand({
     if (ttl === undefined) throw usageError('--ttl is missing; set one such as --ttl 30m')
     try {
       const { prefix, fencingToken, expiresAt } = await withLockClient(url, (locks) =>
-        locks.renew(name, token, ttl),
+        locks.renew(name, token, `${ttl}ms`),
       )
       printResult(
         `${stripControlChars(name)} is held for at least ${formatDuration(ttl)}, fencing token ${fencingToken}\n`,

@@ -67,6 +67,8 @@ export async function runUnderLock(
   try {
     const grant = await acquire().finally(stopProgress)
     lease = grant.lease as LeaseHandle
+    // The exit code and its message report a loss.
+    lease.setLossReporter(undefined)
     claim = grant.claim
     const { fencingToken, mode, waitedMs, remainingMs } = lease
     const event = {

@@ -48,7 +48,6 @@ export interface LeaseDeps extends HeldLockDeps {
   readonly timing: Timing
   readonly retrier: Retrier
   readonly log: Log
-  readonly graceMs: number
   readonly longHolds: LongHoldReporter
   /** Returns a function that is called when the lease is lost or released, before its listeners. */
   onStart(lease: LeaseHandle): () => void
@@ -68,8 +67,13 @@ export interface BaseLease extends AsyncDisposable {
    * Also aborts with the code `CLOSED` if the client is closed during a critical section. The lease
    * is then still held, so that the function can save its work.
    *
-   * A release does not abort it, unless the lease is the term of an election. That signal aborts
-   * whenever the term ends, with the code `STOPPED` if the leader ends it.
+   * Aborts with the code `STOPPED` if the function of `run` or of a job throws, before the lock is
+   * released. The error is the reason's `cause`. Work that uses the signal then rejects, which is an
+   * unhandled rejection if that work was never awaited.
+   *
+   * A normal return or a call of `release` does not abort it, so that a returned response stays
+   * readable. Only the signal of an election's term aborts whenever the term ends, with the code
+   * `STOPPED` if the leader ends it.
    */
   readonly signal: AbortSignal
   /** The milliseconds for which the lease stays valid without a renewal, or 0 if it has ended. */
@@ -101,7 +105,8 @@ export interface BaseLease extends AsyncDisposable {
   /**
    * Releases the lock. `await using` calls it automatically. It is idempotent, takes a bounded
    * time, ignores abort signals, and does not reject if the lease was lost or the server is
-   * unavailable.
+   * unavailable. If a lease from `acquire` was lost, the warning `HOLDFAST_LEASE_LOST` has been
+   * logged when this call resolves.
    *
    * @returns `'released'`, `'lost'` or `'unconfirmed'`. See {@link ReleaseOutcome}.
    */
@@ -266,6 +271,9 @@ export interface InternalLease extends BaseLease {
 
 type LeaseEventListener = (detail?: string) => void
 
+/** Reports a lost lease. It may be called several times for one loss. */
+export type LossReporter = (lease: LeaseHandle, loss: LeaseLostError) => void
+
 const LEASE_EVENTS: ReadonlySet<LeaseEvent> = new Set([
   'held',
   'suspended',
@@ -307,6 +315,7 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
   #isInCriticalSection = false
   #fn: CriticalSection | undefined
   #isReportedAsLong = false
+  #lossReporter: LossReporter | undefined
   #id = 0
 
   /** Has no side effects. Call `start` if the grant is still valid. */
@@ -354,6 +363,16 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
   /** Records the function of `run`, so that the warning of a long hold can name it. */
   setFunction(fn: CriticalSection): void {
     this.#fn = fn
+  }
+
+  /** Sets how a loss is reported, if no rejection can report it. See `loss-warning.ts`. */
+  setLossReporter(reporter: LossReporter | undefined): void {
+    this.#lossReporter = reporter
+  }
+
+  /** The stack of the call that acquired the lease, if `NODE_DEBUG` includes `holdfast`. */
+  get callSite(): string | undefined {
+    return this.#options.callSite
   }
 
   /** Identifies the lock's record on the server. See `HeldResult.key`. */
@@ -498,7 +517,9 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
 
   release(): Promise<ReleaseOutcome> {
     this.dispatchEvent('releasing')
-    return this.#lock.release()
+    const outcome = this.#lock.release()
+    this.#reportLoss(this.loss)
+    return outcome
   }
 
   start(): void {
@@ -543,9 +564,11 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
     }
     const loss = state === 'lost' ? this.#lock.lossError : undefined
     if (loss) this.#emitLoss(loss)
+    // `close` is a normal end for a lease. Only a later `release` shows that it was still in use.
+    // The report comes before the listeners, which may exit the process.
+    if (loss?.reason !== 'closed') this.#reportLoss(loss)
     this.dispatchEvent(state)
     if (loss) this.#abort?.(loss)
-    if (loss?.reason === 'max-hold') this.#reportIfUnobserved()
   }
 
   onRenewed(): void {
@@ -562,14 +585,8 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
     unboundedHoldChannel.publish({ ...this.#getEventFields(), readHeldMs })
   }
 
-  /** Without this report, a default `maxHold` would hide a missing `release()`. */
-  #reportIfUnobserved(): void {
-    // `run` listens for the loss too, and rejects with it.
-    const hasListener = this.#listeners.some(({ event }) => event === 'lost')
-    if (hasListener || this.mode === 'leader') return
-    // The signal may stop the work, or may only have been passed to I/O that ended long ago.
-    const delayMs = this.#controller ? this.#deps.graceMs : 0
-    this.timing.timeouts.scheduleAfter(delayMs, () => this.#reportLongHold())
+  #reportLoss(loss: LeaseLostError | undefined): void {
+    if (loss) this.#lossReporter?.(this, loss)
   }
 
   #reportLongHold(): void {
@@ -586,6 +603,7 @@ export class LeaseHandle extends BaseLeaseHandle implements Lease, InternalLease
 
   onReleaseCompleted(outcome: ReleaseOutcome, heldMs: number, lateLoss?: LeaseLostError): void {
     if (lateLoss) this.#emitLoss(lateLoss)
+    this.#reportLoss(lateLoss)
     this.#emit('holdfast:release', () => ({ ...this.#getEventFields(), heldMs, outcome }))
     this.dispatchEvent('release-completed', outcome)
     // The context refers to the enclosing leases. In a chain of calls that each start the next one,

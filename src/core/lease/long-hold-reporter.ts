@@ -33,20 +33,17 @@ export class LongHoldReporter {
    * @returns Whether it has reported this hold.
    */
   report(options: ResolvedOptions, heldMs: number, fn: CriticalSection | undefined): boolean {
-    const { name, label, maxHoldMs, callSite } = options
+    const { name, label, callSite } = options
     // The source tells anonymous functions apart. It is never logged, because it may have secrets.
     const code = fn ? [fn.name, fn] : LEADING_WORD.exec(name)
-    if (!this.#limiter.claim([code, maxHoldMs === undefined].join())) return false
+    if (!this.#limiter.claim(String(code))) return false
     const lock = label ? `"${name}" (${label})` : `"${name}"`
     const cause = fn
       ? `its function ${fn.name || '<anonymous>'} has not returned`
       : 'release() has not been called since acquire()'
-    const advice =
-      maxHoldMs === undefined
-        ? 'Set maxHold to limit the hold, or to Infinity if it is intended.'
-        : 'Its maxHold has ended the lease. Release it in a finally block, or use run().'
     const message = stripControlChars(
-      `${lock} has been held for ${formatElapsed(heldMs)}: ${cause}. ${advice} ` +
+      `${lock} has been held for ${formatElapsed(heldMs)}: ${cause}. ` +
+        'Set maxHold to limit the hold, or to Infinity if it is intended. ' +
         'Similar holds are not logged for an hour.' +
         (callSite ? '' : ' To log the stack of the call, set NODE_DEBUG=holdfast.'),
     )

@@ -91,7 +91,7 @@ export function classifyFailure(error: unknown): AcquireFailure {
   if (isRefusedTry(error)) return { code, outcome: 'busy' }
   if (error instanceof LockBusyError)
     return { code, outcome: error.maxWaiters ? 'shed' : 'timeout' }
-  return { code, outcome: /^(?:abort|timeout|closed)/i.test(code) ? 'aborted' : 'error' }
+  return { code, outcome: /^(?:abort|timeout|closed|stopped)/i.test(code) ? 'aborted' : 'error' }
 }
 
 /** A request that is not sent right away records how long its caller has already waited. */

@@ -51,9 +51,7 @@ test('a lost quorum is named by the diagnosis, and by the error of a new client'
   const [report] = await Promise.all([
     runEtcdctlCommand(command, endpoints),
     expect(connect().acquire('a', { wait: '20s' })).rejects.toThrow(/quorum|no leader/),
-    expect(connect().checkHealth({ timeout: '1m' })).resolves.toMatchObject({
-      error: { message: expect.stringMatching(/quorum|no leader/) },
-    }),
+    expect(connect().ping({ timeout: '1m' })).rejects.toThrow(/quorum|no leader/),
   ])
   const failed = members.filter(({ endpoint }) => !report.includes(endpoint))
   expect(failed).toEqual(members.slice(1))

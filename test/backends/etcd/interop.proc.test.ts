@@ -104,7 +104,10 @@ describe('etcdctl', () => {
     const key = await startEtcdctl('elect', '/elections/moving', 'host:8080').readLine()
     const election = connect().election('moving')
     const reported: unknown[] = []
-    const candidate = election.campaign({ onNewLeader: ({ owner }) => reported.push(owner.label) })
+    const candidate = election.campaign({
+      onStartedLeading() {},
+      onNewLeader: ({ owner }) => reported.push(owner.label),
+    })
     const leaders = election.observe()
     const { fencingToken } = (await leaders.next()).value
     await expect.poll(() => reported, POLL_OPTIONS).toEqual(['host:8080'])

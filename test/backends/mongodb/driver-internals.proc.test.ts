@@ -66,8 +66,9 @@ describe.skipIf(DatabaseServer.isMissing(SINGLE_MONGODB))('mongodb', () => {
     // Mongoose 6 to 9 have a client at this point, but set the name only once they have connected.
     const connection = { name: undefined, startSession() {}, getClient: () => client }
     const locks = closeAfterTest(connect(connection, { ttl: '1h' }))
-    expect(await locks.checkHealth({ timeout: '1m' })).toMatchObject({
-      error: { code: 'UNAVAILABLE', message: expect.stringContaining('Mongoose') as string },
+    await expect(locks.ping({ timeout: '1m' })).rejects.toMatchObject({
+      code: 'UNAVAILABLE',
+      message: expect.stringContaining('Mongoose') as string,
     })
     Object.assign(connection, { name: 'orders' })
     await locks.acquire('late')

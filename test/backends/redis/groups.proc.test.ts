@@ -118,13 +118,13 @@ test('doctor warns about a failover, and does not advise the option that a clust
 
 test('a health check covers every shard', async () => {
   const locks = closeAfterTest(connect(cluster.url))
-  const check = (): Promise<unknown> => locks.checkHealth({ timeout: '20s' })
-  await expect.poll(check).toMatchObject({ ok: true })
+  const check = (): Promise<unknown> => locks.ping({ timeout: '20s' })
+  await expect.poll(check).toHaveProperty('latencyMs')
   for (const port of await cluster.primaryPorts()) {
     await sendCommand(port, 'CONFIG', 'SET', 'maxmemory', '1')
-    const health = await check()
+    const health = await check().catch((error: unknown) => error)
     await sendCommand(port, 'CONFIG', 'SET', 'maxmemory', '0')
-    expect(health).toMatchObject({ error: { code: 'STORE_FULL' } })
+    expect(health).toMatchObject({ code: 'STORE_FULL' })
   }
 })
 

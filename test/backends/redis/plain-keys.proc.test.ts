@@ -73,7 +73,7 @@ test.for(Object.keys(topologies))('each kind of lock is shared: %s', async (topo
   for (const lease of leases) expect(await lease.release()).toBe('released')
 
   expect(await tryTakeAll()).not.toContain(false)
-  for (const name of names) expect(await locks.tryRun(name, () => {})).toEqual({ status: 'busy' })
+  for (const name of names) expect(await locks.tryRun(name, () => {})).toBeUndefined()
   expect(await locks.tryAcquire(names)).toBeUndefined()
   expect(await locks.tryAcquire('order:1', { detached: true, ttl: '1m' })).toBeUndefined()
   const work = vi.fn<() => Promise<boolean[]>>(tryTakeAll)

@@ -168,7 +168,7 @@ test('a job whose signal has aborted is no success, although its transaction has
 
 test('a job that ends with a commit succeeds if its lock is removed while it records that', async () => {
   let onWrite: (() => Promise<void>) | undefined
-  const { locks, time, transact, loseLease } = setUp({
+  const { locks, time, transact, loseLease, warnings } = setUp({
     wrap: (backend) => ({
       ...backend,
       execute: (commands) =>
@@ -185,4 +185,5 @@ test('a job that ends with a commit succeeds if its lock is removed while it rec
   })
   expect(await time.runUntilSettled(job.run())).toMatchObject({ status: 'ran' })
   expect(losses).toHaveLength(1)
+  expect(warnings).toEqual([expect.stringMatching(/LEASE_LOST.*transaction has committed/)])
 })

@@ -1,7 +1,7 @@
 /** The default `maxHold`, and the warning of a long hold, in simulated time. */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { describe, expect, test } from 'vitest'
-import type { Lease, Locks } from '../../../src/index.ts'
+import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../../src/index.ts'
 import type { ProcessOptions } from '../../harness/helpers/world.ts'
 import { collectWarnings, createWorld, trackOutcome } from '../../harness/helpers/world.ts'
@@ -46,7 +46,7 @@ describe.each<[string, (locks: Locks) => Promise<unknown>]>([
 describe.each<[string, (locks: Locks) => unknown]>([
   ['a declared hold', (locks) => locks.run('a', { maxHold: Infinity }, hang)],
   ['a declared mutex', (locks) => locks.mutex('a', { maxHold: Infinity }).acquire()],
-  ['a campaign', (locks) => locks.election('a').campaign()],
+  ['a campaign', (locks) => locks.election('a').campaign({ onStartedLeading() {} })],
   ['a term', (locks) => locks.election('a').acquire()],
   ['a job', (locks) => locks.job('a', { cron: '@daily' }, hang).run()],
   ['a detached lease', (locks) => locks.acquire('a', { detached: true, ttl: '1h' })],
@@ -119,23 +119,6 @@ test('each name of a multi-lock stores its maxHold, so its last lease does not l
   await time.runUntilSettled(locks.acquire(['a', 'b', 'c', 'd'], { maxHold: '30s' }))
   const statuses = await Array.fromAsync(locks.admin.list())
   expect(statuses.map(({ holders }) => holders[0]?.owner.maxHoldMs)).toEqual(Array(4).fill(30_000))
-})
-
-test.each<[string, number, (lease: Lease) => unknown]>([
-  ['forgets it', 1, () => {}],
-  ['has used its signal, and forgets it', 1, ({ signal }) => signal.throwIfAborted()],
-  ['listens for the loss', 0, (lease) => lease.on('lost', () => {})],
-  [
-    'stops on its signal',
-    0,
-    (lease) => lease.signal.addEventListener('abort', () => void lease.release()),
-  ],
-])('at maxHold, a lease whose holder %s gives %i warnings', async (_, count, use) => {
-  const { locks, time, readLongHolds } = setUp({ maxHold: '10s' })
-  use(await locks.acquire('a'))
-  await time.advance(20_000)
-  const report = /release\(\) has not been called.*maxHold has ended the lease/
-  expect(readLongHolds()).toEqual(Array(count).fill(expect.stringMatching(report)))
 })
 
 test('with local files, only a logger gets the warning', async () => {

@@ -108,7 +108,7 @@ test('after close everything rejects with CLOSED', async () => {
     () => locks.election('a').acquire(),
     () => locks.election('a').leader(),
     () => locks.election('a').observe().next(),
-    () => locks.election('a').campaign().done,
+    () => locks.election('a').campaign({ onStartedLeading() {} }).done,
     () => locks.job('a', { cron: '@hourly' }, () => {}).run(),
     () => locks.admin.inspectJob('a'),
     () => locks.admin.listJobs().next(),

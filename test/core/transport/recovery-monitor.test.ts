@@ -29,7 +29,7 @@ const CASES = Object.entries<(world: World, fail: () => void) => Promise<() => u
   },
   async 'a campaign'({ locks }, fail) {
     fail()
-    const candidate = locks.election('a').campaign()
+    const candidate = locks.election('a').campaign({ onStartedLeading() {} })
     return () => candidate.isLeader
   },
   async 'the read of a job'({ locks }, fail) {

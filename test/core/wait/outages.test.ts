@@ -154,7 +154,9 @@ test('a try fails immediately, and so does any call with a permanent error', asy
     await expect(acquire(denied.locks, { wait: '1m' })).rejects.toMatchObject({
       code: 'PERMISSION_DENIED',
     })
-  await expect(denied.locks.election('a').campaign().done).rejects.toMatchObject({
+  await expect(
+    denied.locks.election('a').campaign({ onStartedLeading() {} }).done,
+  ).rejects.toMatchObject({
     code: 'PERMISSION_DENIED',
   })
   expect([time.now, denied.time.now]).toEqual([0, 0])

@@ -82,7 +82,7 @@ export async function expectResultsOrHoldfastErrors(locks: Locks, wait: number):
     inspectAndForceRelease(),
     listRecentForceReleases(locks.admin),
     locks.admin.inspectJob('a'),
-    locks.checkHealth(),
+    locks.ping(),
     locks.admin.diagnose(),
   ])
 }

@@ -16,7 +16,7 @@ export function adaptNightlyJob(code: string): string {
       `'${NIGHTLY.cron}', timeZone: 'Europe/Berlin'`,
       `'${NIGHTLY.cron}', timeZone: '${NIGHTLY.timeZone}'`,
     ],
-    ['.start()', '.start({ attempts: 20, backoff: 50 })'],
+    ['.start()', ".start({ attempts: 20, backoff: '50ms' })"],
   ] as const
   return changes.reduce((text, [from, to]) => {
     expect(text).toContain(from)

@@ -167,8 +167,8 @@ export class LeaseRecorder {
     }
     const handleAbort = (): void => {
       const reason = lease.signal.reason as LeaseLostError
-      // Graceful shutdown: the callback is asked to stop, but keeps its lease until it does.
-      if ((reason.code as string) === 'CLOSED') return
+      // After a shutdown or an error of the function, the work is asked to stop under its lease.
+      if (['CLOSED', 'STOPPED'].includes(reason.code)) return
       forget()
       recordLoss('signal', reason)
     }

@@ -62,7 +62,9 @@ function readClockMs(): number {
 /** Starts a lease, a candidate and an observer that last for the whole run. */
 async function open(): Promise<void> {
   const lease = await locks.acquire(`${clientName}-long-lived`, { wait: '2m' })
-  const candidate = locks.election('long-lived').campaign({ onNewLeader: () => {} })
+  const candidate = locks
+    .election('long-lived')
+    .campaign({ onStartedLeading() {}, onNewLeader: () => {} })
   const observe = async (): Promise<void> => {
     for await (const _ of locks.election(OBSERVED_ELECTION).observe({ signal }));
   }

@@ -10,6 +10,18 @@ const table = 'backends/engine/lock-table.ts'
 
 export const memoryMutants: readonly Mutant[] = [
   {
+    name: 'loss-is-not-logged',
+    description: 'a lease from acquire is lost, and only the result of its release says so',
+    patches: [
+      {
+        file: 'core/lease/loss-warning.ts',
+        find: 'let hasWarned = false',
+        replace: 'let hasWarned = true',
+      },
+    ],
+    maxSeeds: 100,
+  },
+  {
     name: 'wakeup-ignored',
     description: 'a waiter ignores the event of its promotion, and finds it with its next poll',
     patches: [

@@ -27,9 +27,7 @@ test('a new client reports a missing leader within the default request timeout',
   const time = new SimulatedTime()
   const [caller, checker] = [createLocks(time), createLocks(time)]
   await expect(time.runUntilSettled(caller.acquire('a'))).rejects.toThrow('no leader')
-  expect(await time.runUntilSettled(checker.checkHealth({ timeout: '1m' }))).toMatchObject({
-    error: { message: expect.stringContaining('no leader') },
-  })
+  await expect(time.runUntilSettled(checker.ping({ timeout: '1m' }))).rejects.toThrow('no leader')
   await time.runUntilSettled(Promise.all([caller.close(), checker.close()]))
 })
 

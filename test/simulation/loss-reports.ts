@@ -1,0 +1,30 @@
+/** Checks that a lost lease from `acquire` has been logged by the end of its release. */
+import type { Lease, Logger, ReleaseOutcome } from '../../src/index.ts'
+import type { Violation } from '../harness/history/history.ts'
+
+const LOGGER_ERROR = new Error('the logger has failed')
+
+/** Watches the log of one process. */
+export class LossReportChecker {
+  readonly violations: Violation[] = []
+  readonly #warnings: string[] = []
+
+  /** Runs the logging code in every schedule, and shows that its failure affects no lock. */
+  readonly logger: Logger = {
+    warn: (message) => {
+      if (message.includes('HOLDFAST_LEASE_LOST')) this.#warnings.push(message)
+      throw LOGGER_ERROR
+    },
+    debug() {
+      throw LOGGER_ERROR
+    },
+  }
+
+  checkRelease(hold: string, { name, fencingToken }: Lease, outcome: ReleaseOutcome): void {
+    const concernsLease = (warning: string): boolean =>
+      warning.includes(`"${name}"`) && warning.includes(`token was ${fencingToken}.`)
+    if (outcome !== 'lost' || this.#warnings.some(concernsLease)) return
+    const text = `${hold} has lost its lease on ${name}, and no warning has reported that`
+    this.violations.push({ checker: 'silent-loss', text, events: [] })
+  }
+}
