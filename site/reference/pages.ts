@@ -93,6 +93,7 @@ export const REFERENCE_PAGES: readonly ReferencePage[] = [
     symbols: [
       'Admin',
       'LockStatus',
+      'FailedTerm',
       'Participant',
       'OwnerInfo',
       'ParentLock',

@@ -10,8 +10,9 @@ import {
   sanitizeDurationMs,
 } from '../core/request/owner-info.ts'
 import { findWaitCause } from '../core/wait/wait-cause.ts'
-import { findJobRun } from '../jobs/status.ts'
+import { describeJobFailure, findJobRun } from '../jobs/status.ts'
 import type { JobStatus } from '../jobs/types.ts'
+import { formatElapsed, stripControlChars } from '../util/format.ts'
 import type { LockStatus } from './admin.ts'
 import type { Status } from './statuses.ts'
 import { getWorseStatus } from './statuses.ts'
@@ -38,6 +39,7 @@ export function assessLocks(locks: readonly LockStatus[]): AssessedLock[] {
   return locks.map((lock) => {
     const statuses = lock.holders.map((holder) => getHolderStatus(lock, holder))
     if (lock.error !== undefined) statuses.push('unreadable')
+    if (lock.lastFailure) statuses.push('failing')
     const waitersInCycle = findWaitersInCycle(lock, endlessWaits)
     if (waitersInCycle.length > 0) statuses.push('deadlock')
     const longWaiter = lock.waiters.find(hasWaitedLong)
@@ -82,6 +84,15 @@ export function getHolderStatus({ kind }: Pick<LockStatus, 'kind'>, holder: Part
   const run = findJobRun(holder, 0)
   if (run) return run.isOverdue ? 'overdue' : 'running'
   return isLongHold(owner, heldMs) ? 'long-hold' : 'held'
+}
+
+/** Describes why an election is failing, as in `Error 42703, 3s ago in web-2 pid 41`, or is `''`. */
+export function describeLastFailure({ lastFailure }: LockStatus): string {
+  if (!lastFailure) return ''
+  const { ageMs, owner } = lastFailure
+  return stripControlChars(
+    `${describeJobFailure(lastFailure)}, ${formatElapsed(ageMs)} ago in ${String(owner)}`,
+  )
 }
 
 export interface AssessedJob extends JobStatus {

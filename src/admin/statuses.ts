@@ -66,7 +66,8 @@ export const STATUSES: Readonly<Record<Status, StatusInfo>> = {
   failing: {
     label: 'Failing',
     severity: 'critical',
-    explanation: 'The latest attempt has failed. Check the log of the process that ran it.',
+    explanation:
+      "A job's latest attempt has failed, or a leader's work keeps throwing. Check the log of the process that ran it.",
   },
   'long-hold': {
     label: 'Long hold',

@@ -48,6 +48,7 @@ export type {
   JobStartOptions,
   JobStatus,
 } from '../jobs/types.ts'
+export type { FailedTerm } from '../primitives/failed-terms.ts'
 export type { Leader } from '../primitives/leader.ts'
 export type { Lockable, TryRunResult } from '../primitives/lockable.ts'
 export type { ReadWriteLock } from '../primitives/mutex.ts'

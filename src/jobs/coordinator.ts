@@ -18,6 +18,7 @@ import type { LeaseHandle } from '../core/lease/lease.ts'
 import type { ResolvedOptions } from '../core/request/options.ts'
 import { EXCLUSIVE_LOCK_TYPE, resolveOptions } from '../core/request/options.ts'
 import type { Participant } from '../core/request/owner-info.ts'
+import { toStoredError } from '../core/request/stored-error.ts'
 import type { RetryLimit } from '../core/transport/retrier.ts'
 import { FAIL_FAST } from '../core/transport/retrier.ts'
 import { LockBusyError, UnavailableError } from '../errors.ts'
@@ -53,7 +54,6 @@ import {
   selectObsolete,
   summarize,
   toJobAttempt,
-  toJobError,
   toJobOperation,
 } from './records.ts'
 import type { JobLockMetadata } from './status.ts'
@@ -374,7 +374,7 @@ export class JobCoordinator {
     return new JobClaim(this.#client, this.#log, lease, attempt, {
       prepareSuccess: () => finish({ type: 'succeeded', ...attempt }),
       prepareFailure: (thrown, interruption) => {
-        const error = toJobError(thrown, this.#storesErrorMessage)
+        const error = toStoredError(thrown, this.#storesErrorMessage)
         return finish({ type: 'failed', ...attempt, error: { ...error, ...interruption } })
       },
       onSucceeded: ({ at }: StoredRecord) => {

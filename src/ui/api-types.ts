@@ -67,7 +67,7 @@ export interface WaiterCount {
 /** In a table, a row has only its first holder and its first waiter. */
 export interface LockRow extends Row, WaiterCount {
   readonly kind: string
-  /** The usage of a semaphore, or why the lock is unreadable. */
+  /** The usage of a semaphore, the last failure of an election, or why the lock is unreadable. */
   readonly note: string
   readonly isJobRun: boolean
   /** The holder with the most severe status comes first. */

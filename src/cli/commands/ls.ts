@@ -5,7 +5,7 @@ import { isDetachedOwner, isForeignOwner } from '../../core/request/owner-info.t
 import type { LockStatus } from '../../admin/admin.ts'
 import { describeUnlistedLocks } from '../../admin/admin.ts'
 import type { AssessedLock } from '../../admin/status.ts'
-import { assessJob, assessLocks } from '../../admin/status.ts'
+import { assessJob, assessLocks, describeLastFailure } from '../../admin/status.ts'
 import { STATUSES, compareStatuses, needsAttention } from '../../admin/statuses.ts'
 import type { Locks } from '../../locks.ts'
 import { findJobRun } from '../../jobs/status.ts'
@@ -122,6 +122,8 @@ export function formatLockTable(queues: readonly AssessedLock[]): string {
 /** Returns the facts about a lock's problems that the table has no column for. */
 function describeCauses(queue: AssessedLock): string[] {
   if (queue.status === 'deadlock') return describeDeadlock(queue)
+  if (queue.status === 'failing')
+    return [`"${stripControlChars(queue.name)}": ${describeLastFailure(queue)}`]
   return [
     ...describeUnresponsiveHolders(queue),
     ...describeOverdueRuns(queue),

@@ -88,7 +88,11 @@ const ELECTION_COLUMNS: Column<LockRow>[] = [
   NAME,
   STATUS,
   { label: 'Leader', order: 'holder', render: renderHolder },
-  { label: 'Leading for', order: '-held', render: (row) => formatElapsed(row.heldMs) },
+  {
+    label: 'Leading for',
+    order: '-held',
+    render: (row) => row.holderCount > 0 && formatElapsed(row.heldMs),
+  },
   LEASE,
   { label: 'On standby', order: '-waiters', render: renderWaiterCount },
   { label: 'Next in line', render: (row) => row.waiters[0]?.process },
