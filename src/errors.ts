@@ -219,7 +219,7 @@ export class LeaseLostError extends HoldfastError {
     const outcome = hasResult ? ' The function had returned, and its value is in error.result.' : ''
     const advice =
       reason === 'released'
-        ? 'Acquire it again.'
+        ? 'Await all work before the release, or acquire the lock again.'
         : `Writes made after the loss may have overlapped with another holder. This lease's fencing token was ${fencingToken}.`
     super(
       'LEASE_LOST',
@@ -396,7 +396,8 @@ export type AnyHoldfastError =
     })
 
 /**
- * The `code` of any {@link HoldfastError}. holdfast never causes an unhandled rejection.
+ * The `code` of any {@link HoldfastError}. holdfast's background work never causes an unhandled
+ * rejection.
  *
  * The call got no lock, so the work has not started:
  *

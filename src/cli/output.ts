@@ -41,10 +41,15 @@ export function getUrlOption(): string | undefined {
   return options.url as string | undefined
 }
 
-/** Logs a message to stderr. `--quiet` suppresses all text messages except errors. */
+/** Logs a message to stderr. `--quiet` suppresses it, unless it is an error. */
 export function logInfo(message: string, event: CliEvent = { type: 'note' }): void {
   endProgressLine()
   if (options.json || !options.quiet || event.type === 'error') writeLog(formatLog(message, event))
+}
+
+/** Like `logInfo`, but `--quiet` does not suppress it. */
+export function logWarning(message: string): void {
+  writeLog(formatLog(message, { type: 'note' }))
 }
 
 function formatLog(message: string, event: CliEvent): string {

@@ -7,7 +7,7 @@ import type { LeaseOptions } from '../core/request/options.ts'
 import type { HoldfastError, LeaseLostError } from '../errors.ts'
 import { onAbort } from '../util/abort.ts'
 import { getErrorCode } from '../util/error-info.ts'
-import { warnIfLazy, warnIfUnfinished } from '../util/unfinished-work.ts'
+import { warnIfUnfinished } from '../util/unfinished-work.ts'
 import type { BackgroundTask } from './background-task.ts'
 import { replaceTask } from './background-task.ts'
 import type { Leader } from './leader.ts'
@@ -195,8 +195,8 @@ function createCampaignTask(
     currentTerm = term
     await invokeCallback(
       term,
-      // The term outlasts this callback, so work that it has started may go on.
-      async () => warnIfLazy(client.log, name, await onStartedLeading(term)),
+      async () =>
+        warnIfUnfinished(client.log, name, await onStartedLeading(term), { keepsLock: true }),
       (error) => {
         markFailed(error)
         leaderFailureChannel.publish({ lockName: name, kind: 'election' })

@@ -18,47 +18,43 @@ export function checkNotGenerator(fn: object, argumentName = 'fn'): void {
 /**
  * Warns once an hour if the result of a function shows work that will run after the release. That is
  * no error, because the work may not need the lock.
+ *
+ * @param options - `keepsLock` if the lock outlasts the function, so that started work may go on.
  */
-export function warnIfUnfinished(log: Log, lockName: string, result: unknown): void {
-  if (!Array.isArray(result)) return warnIfLazy(log, lockName, result)
-  // Only the first element, so that the check costs the same for any number of rows.
-  const first: unknown = result[0]
-  if (hasKey(first, 'then') && typeof first.then === 'function')
-    warn(
-      log,
-      lockName,
-      'an array of promises, whose work continues without the lock. Await them, as with Promise.all().',
-    )
+export function warnIfUnfinished(
+  log: Log,
+  lockName: string,
+  result: unknown,
+  { keepsLock = false } = {},
+): void {
+  try {
+    const problem =
+      describeLazyWork(result) ?? (keepsLock ? undefined : describeStartedWork(result))
+    if (problem)
+      log.warnHourly('UNFINISHED_WORK', `the function under "${lockName}" has returned ${problem}`)
+  } catch {
+    // A proxy may throw for any property. That must not prevent the release.
+  }
 }
 
-/** Like `warnIfUnfinished`, but only for work that does not start until the result is consumed. */
-export function warnIfLazy(log: Log, lockName: string, result: unknown): void {
-  if (hasKey(result, Symbol.asyncIterator) && getTag(result) === 'AsyncGenerator')
-    warn(log, lockName, `an async generator, whose body does not run under the lock. ${ADVICE}`)
-  else if (isObservable(result))
-    warn(
-      log,
-      lockName,
-      'an Observable, whose work does not run under the lock. Return a promise, as with lastValueFrom().',
-    )
-}
-
-function warn(log: Log, lockName: string, problem: string): void {
-  log.warnHourly('UNFINISHED_WORK', `the function under "${lockName}" has returned ${problem}`)
-}
-
-/**
- * Uses the interop key of RxJS and its relatives, because many clients have `subscribe` too. A
- * polyfill may define the symbol before or after a library has chosen its key.
- */
-function isObservable(value: unknown): boolean {
+/** Describes work that does not start until the result is consumed. */
+function describeLazyWork(result: unknown): string | undefined {
+  if (typeof result !== 'object' || result === null) return undefined
+  if (Symbol.asyncIterator in result && getTag(result) === 'AsyncGenerator')
+    return `an async generator, whose body does not run under the lock. ${ADVICE}`
+  // The interop key of RxJS and its relatives, because many clients have `subscribe` too. A polyfill
+  // may define the symbol before or after a library has chosen its key.
   const { observable = '@@observable' } = Symbol as { observable?: symbol }
-  return hasKey(value, '@@observable') || hasKey(value, observable)
+  const isObservable = '@@observable' in result || observable in result
+  // A Subject has `next`, and does no work of its own.
+  if (!isObservable || 'next' in result) return undefined
+  return 'an Observable, whose work does not run under the lock. Return a promise, as with lastValueFrom().'
 }
 
-/** Reads no property, because the value may be a proxy that throws for unknown ones. */
-function hasKey<K extends PropertyKey>(value: unknown, key: K): value is Record<K, unknown> {
-  return typeof value === 'object' && value !== null && key in value
+function describeStartedWork(result: unknown): string | undefined {
+  // Only the first element, so that the check costs the same for any number of rows.
+  if (!Array.isArray(result) || typeof result[0]?.then !== 'function') return undefined
+  return 'an array of promises, whose work continues without the lock. Await them, as with Promise.all().'
 }
 
 /** Unlike `instanceof`, the tag also identifies a value from another realm, as under Jest. */

@@ -42,6 +42,9 @@ const throwForAnyKey = (_: object, key: PropertyKey): undefined => {
   if (key !== 'then') throw new Error('no such setting')
 }
 
+const revoked = Proxy.revocable({}, {})
+revoked.revoke()
+
 /** Results of correct programs, some of which look like unfinished work. */
 const FINISHED_RESULTS = [
   [],
@@ -53,7 +56,9 @@ const FINISHED_RESULTS = [
   Readable.from([1]),
   new ReadableStream(),
   generate(),
+  { '@@observable'() {}, subscribe() {}, next() {} },
   new Proxy({}, { get: throwForAnyKey }),
+  [revoked.proxy],
   null,
 ]
 
@@ -106,7 +111,7 @@ describe.each(Object.entries(METHODS))('%s', (method, call) => {
       )
   })
 
-  test('does not warn of rows, a client, a stream or an iterator', async () => {
+  test('does not warn of rows, a client, a Subject, a stream or an iterator', async () => {
     for (const result of FINISHED_RESULTS)
       expect(await collectWarningsFor(call, result)).toEqual([])
   })
@@ -123,6 +128,12 @@ test('a guard refuses a generator function before it connects', async () => {
   const holder = { prefix: '', name: 'a', fencingToken: 1n }
   const transaction = postgresGuard(new pg.Pool()).transaction(holder, generateAsync)
   await expect(transaction).rejects.toMatchObject(REFUSAL)
+})
+
+test('a result that cannot be inspected is returned, and its lock is released', async () => {
+  const { locks, isFree } = createWorld()
+  expect((await locks.run('a', () => [revoked.proxy])).length).toBe(1)
+  expect(await isFree('a')).toBe(true)
 })
 
 test('a function may return a stream or an iterator', async () => {

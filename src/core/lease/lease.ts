@@ -69,7 +69,7 @@ export interface BaseLease extends AsyncDisposable {
    *
    * Aborts with the code `STOPPED` if the function of `run` or of a job throws, before the lock is
    * released. The error is the reason's `cause`. Work that uses the signal then rejects, which is an
-   * unhandled rejection if that work was never awaited.
+   * unhandled rejection if nothing awaits that work.
    *
    * A normal return or a call of `release` does not abort it, so that a returned response stays
    * readable. Only the signal of an election's term aborts whenever the term ends, with the code

@@ -30,7 +30,7 @@ function warnOfAcquiredLease(lease: LeaseHandle, { reason, message }: LeaseLostE
   // A default `maxHold` would otherwise hide a missing `release()`.
   const mayBeForgotten = reason === 'max-hold' && !lease.releaseCalled
   const advice = mayBeForgotten
-    ? ' release() has not been called since acquire(). Release the lease in a finally block, or use run().'
+    ? ' release() has not been called since acquire(). If the work needs longer, raise maxHold. Otherwise, release in a finally block, or use run().'
     : ''
   lease.log.warnSync('LEASE_LOST', message + advice, lease.callSite)
 }

@@ -202,13 +202,21 @@ describe.each<[string, (locks: Locks, fn: (lease: BaseLease) => unknown) => Prom
     expect(await loseAnd(next)).toMatchObject([{ code: 'LEASE_LOST' }, []])
   })
 
-  test("rejects with its function's own error, which it does not change, and warns", async () => {
-    const own = new Error('broken')
-    const keys = Reflect.ownKeys(own)
-    const [error, warnings] = await loseAnd(() => Promise.reject(own))
-    expect(error).toBe(own)
-    expect([Reflect.ownKeys(own), warnings]).toEqual([keys, [LOSS_WARNING]])
-  })
+  test.each([
+    new Error('broken'),
+    new Error('charged, but not booked', { cause: new DOMException('aborted', 'AbortError') }),
+    Object.assign(new Error('another signal', { cause: 'the user has left' }), {
+      name: 'AbortError',
+    }),
+  ])(
+    "rejects with its function's own error, which it does not change, and warns: $message",
+    async (own) => {
+      const keys = Reflect.ownKeys(own)
+      const [error, warnings] = await loseAnd(() => Promise.reject(own))
+      expect(error).toBe(own)
+      expect([Reflect.ownKeys(own), warnings]).toEqual([keys, [LOSS_WARNING]])
+    },
+  )
 
   test('warns if its function has thrown, and only the release reveals the loss', async () => {
     const world = setUp(WITHOUT_EVENTS)

@@ -162,6 +162,13 @@ test('a try fails immediately, and so does any call with a permanent error', asy
   expect([time.now, denied.time.now]).toEqual([0, 0])
 })
 
+test('a try behind local waiters reports their outage, and not a busy lock', async () => {
+  const { time, locks } = createOutageWorld()
+  for (let index = 0; index < 40; index += 1) trackOutcome(locks.acquire('a', { wait: '1m' }))
+  await time.advance(1000)
+  await expect(locks.tryAcquire('a')).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+})
+
 test('an unknown error fails a new request, but a holder and a waiter retry', async () => {
   const world = createHealthyWorld()
   const lease = await world.time.runUntilSettled(world.locks.acquire('a'))
