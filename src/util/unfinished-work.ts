@@ -25,7 +25,7 @@ export function warnIfUnfinished(
   log: Log,
   lockName: string,
   result: unknown,
-  { keepsLock = false } = {},
+  { keepsLock = false }: { readonly keepsLock?: boolean } = {},
 ): void {
   try {
     const problem =
