@@ -289,7 +289,7 @@ export class StaleFencingTokenError extends HoldfastError {
 
 /**
  * The server did not respond in time, or cannot currently grant locks. `cause` is the last error
- * from the backend, if any.
+ * from the backend, or from the driver of a guard, if any.
  */
 export class UnavailableError extends HoldfastError {
   constructor(lockName: string | undefined, message: string, options?: { cause?: unknown }) {
@@ -406,7 +406,8 @@ export type AnyHoldfastError =
  *   helps behind a slow holder, but not under overload.
  * - `UNAVAILABLE`: the server did not respond in time, has no free connection, or is a replica.
  *   Check `cause`, and retry. The server may still have granted, renewed or released a detached
- *   lease. From a guard: the transaction lost its connection, and wrote nothing.
+ *   lease. From a guard: it could not reach its database, or its transaction lost the connection.
+ *   That call wrote nothing.
  * - `NOT_REPLICATED`: until `wait` ended, too few replicas acknowledged the command, so it might
  *   not survive a failover, and a grant does not count. Check the replicas.
  * - `STORE_FULL`: until `wait` ended, the server was out of memory or disk space. Free some: except

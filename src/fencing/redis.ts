@@ -11,11 +11,13 @@ import { createScriptRunner } from '../backends/redis/drivers/index.ts'
 import type { MultiLease } from '../core/lease/lease.ts'
 import type { Duration } from '../util/duration.ts'
 import { ArgumentTypeError, BackendError, StaleFencingTokenError } from '../errors.ts'
+import { UnavailableError } from '../errors.ts'
 import { checkOptionNames, parseFiniteDuration, parsePositiveDuration } from '../util/validate.ts'
 import { describeValue } from '../util/format.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 import { warnIfInSeconds } from '../util/unit-warning.ts'
 import { processLog } from './process-log.ts'
+import { getOutage, isUnsent } from './redis-outage.ts'
 import type { Holder, ValidatedHolder } from './token-rule.ts'
 import { listHolders, validateHolder } from './token-rule.ts'
 
@@ -61,7 +63,8 @@ export interface GuardedScriptInput {
  * @returns The script's reply.
  * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
  * @throws `TypeError` or `RangeError` if an argument is invalid.
- * @throws Any error of the Redis client.
+ * @throws `UNAVAILABLE` if the client is offline, and has sent nothing.
+ * @throws Any other error of the Redis client, after which the call may have taken effect.
  */
 export type GuardedScript<Reply = unknown> = (
   holder: Holder | MultiLease,
@@ -176,6 +179,7 @@ const COMMAND_SCRIPT = createGuardedScript(`return redis.call(ARGV[1], KEYS[1], 
 
 /** Runs Redis commands that are fenced by a token. Create one with {@link redisGuard}. */
 export class RedisGuard {
+  readonly #client: RedisLike
   readonly #runScript: RunScript
   readonly #tokenTtlMs: number
 
@@ -187,6 +191,7 @@ export class RedisGuard {
         ? 0
         : Math.ceil(parsePositiveDuration(tokenTtl, 'tokenTtl', parseFiniteDuration))
     warnIfInSeconds(processLog, tokenTtl, 'tokenTtl')
+    this.#client = client
     this.#runScript = createScriptRunner(client)
   }
 
@@ -197,7 +202,8 @@ export class RedisGuard {
    * @param holder - A lease on one or several names, or a {@link Holder} from another process.
    * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
-   * @throws Any error of the Redis client.
+   * @throws `UNAVAILABLE` if the client is offline, and has sent nothing.
+   * @throws Any other error of the Redis client, after which the call may have taken effect.
    *
    * @example
    * ```ts
@@ -225,7 +231,8 @@ export class RedisGuard {
    * @returns The value, or `null` if the key does not exist.
    * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
-   * @throws Any error of the Redis client.
+   * @throws `UNAVAILABLE` if the client is offline, and has sent nothing.
+   * @throws Any other error of the Redis client, after which the call may have taken effect.
    *
    * @example
    * ```ts
@@ -255,7 +262,8 @@ export class RedisGuard {
    * @returns The server's reply, normally `'OK'`.
    * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
-   * @throws Any error of the Redis client.
+   * @throws `UNAVAILABLE` if the client is offline, and has sent nothing.
+   * @throws Any other error of the Redis client, after which the call may have taken effect.
    *
    * @example
    * ```ts
@@ -292,7 +300,8 @@ export class RedisGuard {
    * @returns The server's reply.
    * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
    * @throws `TypeError` or `RangeError` if an argument is invalid.
-   * @throws Any error of the Redis client.
+   * @throws `UNAVAILABLE` if the client is offline, and has sent nothing.
+   * @throws Any other error of the Redis client, after which the call may have taken effect.
    *
    * @example
    * ```ts
@@ -384,9 +393,11 @@ export class RedisGuard {
       ...args.map(encodeValue),
     ]
     const tokenKeys = holders.map(({ fullName }) => getFencingTokenKey(fullName))
+    const outage = getOutage(this.#client)
     try {
       return await this.#runScript(script, [...keys, ...tokenKeys], scriptArgs)
     } catch (error) {
+      if (outage && isUnsent(this.#client, outage, error)) throw createOutageError(holders, error)
       throw toGuardError(error, holders)
     }
   }
@@ -402,6 +413,16 @@ function toGuardError(cause: unknown, holders: readonly ValidatedHolder[]): unkn
   return reason === 'STALE'
     ? new StaleFencingTokenError(holder.name, holder.fencingToken, BigInt(detail), { cause })
     : createEvictionError(holder.name, detail)
+}
+
+function createOutageError(holders: readonly ValidatedHolder[], cause: unknown): UnavailableError {
+  const [{ name }] = holders as [ValidatedHolder]
+  return new UnavailableError(
+    name,
+    `redis: the guard of "${name}" could not send its command, because its client is offline. ` +
+      "Nothing was written. Retry later, or check the server and the client's address.",
+    { cause },
+  )
 }
 
 function createCrossSlotError(holders: readonly ValidatedHolder[]): ArgumentTypeError {

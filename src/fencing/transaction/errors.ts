@@ -65,6 +65,15 @@ export class TransactionErrors {
     )
   }
 
+  unreachable(cause: unknown): Error {
+    return this.#create(
+      'UNAVAILABLE',
+      `could not begin, because its database is unreachable (${getErrorMessage(cause).trim()}). ` +
+        "Nothing was written. Retry later, or check the database and the pool's address.",
+      cause,
+    )
+  }
+
   /** @param cause - What the function has thrown, if it has. */
   closed(driverError: unknown, cause: unknown = driverError): Error {
     const limit =

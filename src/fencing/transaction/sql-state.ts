@@ -6,17 +6,27 @@ const WRAPPER_KEYS = ['meta', 'driverAdapterError', 'cause']
 /** Bounds the search, because causes may form a cycle. */
 const MAX_WRAPPER_DEPTH = 6
 
-/** Returns PostgreSQL's SQLSTATE or MySQL's error number, or `''` if the error has none. */
-export function getSqlState(thrown: unknown): string {
+type ErrorFields = Readonly<Record<string, unknown>>
+
+/** Returns an error, followed by those that it wraps. */
+function unwrap(thrown: unknown): ErrorFields[] {
+  const chain: ErrorFields[] = []
   let error = thrown
-  for (let depth = 0; error && depth < MAX_WRAPPER_DEPTH; depth += 1) {
-    const fields = error as Readonly<Record<string, unknown>>
-    // In this order: Prisma, the drivers of PostgreSQL, and those of MySQL.
-    const state = fields['originalCode'] ?? (fields['severity'] ? fields['code'] : fields['errno'])
-    if (/^\w{4,5}$/.test(String(state))) return String(state)
+  while (error && chain.length < MAX_WRAPPER_DEPTH) {
+    const fields = error as ErrorFields
+    chain.push(fields)
     error = WRAPPER_KEYS.map((key) => fields[key]).find(Boolean)
   }
-  return ''
+  return chain
+}
+
+/** Returns PostgreSQL's SQLSTATE or MySQL's error number, or `''` if the error has none. */
+export function getSqlState(thrown: unknown): string {
+  // In this order: Prisma, the drivers of PostgreSQL, and those of MySQL.
+  const states = unwrap(thrown).map((fields) =>
+    String(fields['originalCode'] ?? (fields['severity'] ? fields['code'] : fields['errno'])),
+  )
+  return states.find((state) => /^\w{4,5}$/.test(state)) ?? ''
 }
 
 /**
@@ -48,6 +58,33 @@ export function reportsLostConnection(error: unknown): boolean {
   const message = getErrorMessage(error)
   if (fatal === true || LOST_CONNECTION_MESSAGE.test(message)) return true
   return SOCKET_ERROR_MESSAGE.test(message) && SQL_ORIGIN.test([name, query, message, stack].join())
+}
+
+/** The server is starting or stopping, or has closed a connection that was idle in the pool. */
+const OUTAGE_STATE = /^(57P0[1235]|1053|1927|4031|45009|45013)$/
+/** Codes and messages that mean that the server did not accept, answer or keep a connection. */
+const OUTAGE_PATTERNS = [
+  LOST_CONNECTION_MESSAGE,
+  SOCKET_ERROR_MESSAGE,
+  // Node.js. A server that has stopped has also removed its Unix socket.
+  /\b(ECONNREFUSED|EHOSTUNREACH|ENETUNREACH|EAI_AGAIN|connect ENOENT)\b/,
+  // postgres.js and Prisma 7.
+  /\b(CONNECT_TIMEOUT|P1001|P1008|P1017)\b/,
+  // PgBouncer, about its own connection to the server.
+  /cached error: connect failed|\(server down\)|cannot connect to server|server conn crashed/,
+]
+
+/**
+ * Whether a client could not begin a transaction because its server is down or out of reach. Unlike
+ * `reportsLostConnection`, it excludes a wrong configuration: PgBouncer answers a wrong password
+ * with a connection exception, and `mysql2` marks a TLS error as `fatal`.
+ */
+export function isOutage(error: unknown): boolean {
+  // Prisma 7 on MariaDB reports a pool timeout for any failure, with the reason as its last cause.
+  const text = unwrap(error)
+    .flatMap((each) => [getErrorCode(each), getErrorMessage(each)])
+    .join()
+  return OUTAGE_STATE.test(getSqlState(error)) || OUTAGE_PATTERNS.some((each) => each.test(text))
 }
 
 /** Whether the server has failed a transaction in favor of a concurrent one. */

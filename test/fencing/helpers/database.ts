@@ -73,6 +73,18 @@ export class TestDatabase {
     return this.#server.port
   }
 
+  /** Calls `fn` while the server is shut down. */
+  async whileStopped(fn: () => Promise<void>): Promise<void> {
+    await this.admin.end()
+    await this.#server.stop(this.#dialect === 'postgres' ? 'SIGINT' : 'SIGTERM')
+    try {
+      await fn()
+    } finally {
+      await this.#server.restart()
+      this.admin = await this.openAdmin()
+    }
+  }
+
   readonly getUrl = (parts: { user?: string; port?: number; database?: string } = {}): string => {
     const { user = SERVERS[this.#dialect].adminUser, port = this.port, database = 'app' } = parts
     return `${this.#dialect}://${user}@127.0.0.1:${port}/${database}`
