@@ -249,7 +249,8 @@ export class LeaseLostError extends HoldfastError {
 
 /**
  * A resource rejected an access, because it has already seen a higher fencing token: that of a later
- * holder, or one from before a change of backend or a restore. Nothing was read or written.
+ * holder, of a replica that locks on another server or in another namespace, or one from before a
+ * change of backend or a restore. Nothing was read or written.
  *
  * @example
  * ```ts
@@ -279,7 +280,7 @@ export class StaleFencingTokenError extends HoldfastError {
     super(
       'STALE_FENCING_TOKEN',
       lockName,
-      `fencing token ${fencingToken} of "${lockName}" was rejected: the resource has already seen token ${latestToken}. Stop, because a later holder may have written. If every new holder is rejected, tokens may have decreased after a change of backend or a restore: reset the guard (docs/fencing-operations.md#changing-the-backend).`,
+      `fencing token ${fencingToken} of "${lockName}" was rejected: the resource has already seen token ${latestToken}. Stop, because a later holder may have written. If new holders are rejected too, does some replica lock on another server or in another namespace? If none does, tokens may have decreased after a change of backend or a restore: reset the guard (docs/fencing-operations.md#changing-the-backend).`,
       options,
     )
     this.fencingToken = fencingToken

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { validateHolder } from '../../src/fencing/token-rule.ts'
-import { connect } from '../../src/index.ts'
+import { StaleFencingTokenError, connect } from '../../src/index.ts'
 
 test('every kind of lease is a holder, except a permit', async () => {
   const locks = connect('memory:')
@@ -55,5 +55,11 @@ test.each([
   expect(() => validateHolder(holder as never)).toThrow(message)
   expect(() => validateHolder(holder as never)).toThrow(
     expect.objectContaining({ code: 'INVALID_ARGUMENT' }),
+  )
+})
+
+test('the error for a stale token asks about other servers before it advises a reset', () => {
+  expect(new StaleFencingTokenError('seat', 1n, 2n).message).toMatch(
+    /on another server or in another namespace\?.* reset the guard/,
   )
 })
