@@ -1,7 +1,12 @@
 /** Campaigns in the background, and reports terms through callbacks, as client-go's `leaderelection`. */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import type { Client } from '../core/client.ts'
-import { leaderFailureChannel } from '../core/lease/events.ts'
+import type { CampaignStatus } from '../core/lease/events.ts'
+import {
+  campaignFailureChannel,
+  campaignStatusChannel,
+  leaderFailureChannel,
+} from '../core/lease/events.ts'
 import type { Lease, LeaseHandle } from '../core/lease/lease.ts'
 import type { LeaseOptions } from '../core/request/options.ts'
 import type { HoldfastError, LeaseLostError } from '../errors.ts'
@@ -145,6 +150,7 @@ function createCampaignTask(
     const message = formatError(error)
     if (errors.some((earlier) => formatError(earlier) === message)) return
     errors.push(error)
+    campaignFailureChannel.publish(name)
     client.log.warn(
       'CAMPAIGN_FAILED',
       `this process has left the election "${name}" after an error: ${message}`,
@@ -251,6 +257,7 @@ function createCampaignTask(
       if (!isInCallback) await ended
     },
   }
+  void ended.then(reportStatus(name, new WeakRef(candidate)))
   return {
     candidate,
     ended,
@@ -259,6 +266,20 @@ function createCampaignTask(
     },
     stop: () => stopController.abort(),
   }
+}
+
+/**
+ * Tells the metrics whether a candidate leads, until the returned function is called.
+ *
+ * @param candidate - Weak, because a test on simulated time may abandon its client without `close`.
+ */
+function reportStatus(name: string, candidate: WeakRef<Candidate>): () => void {
+  const addStatus = (message: unknown): void => {
+    const statuses = message as CampaignStatus[]
+    statuses.push({ name, isLeader: candidate.deref()?.isLeader === true })
+  }
+  campaignStatusChannel.subscribe(addStatus)
+  return () => campaignStatusChannel.unsubscribe(addStatus)
 }
 
 /** Whether a fencing check threw this error, or its direct cause. */

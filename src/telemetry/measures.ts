@@ -5,6 +5,7 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { checkFunction, checkOptionNames } from '../util/validate.ts'
 import type {
+  CampaignStatus,
   HoldfastEvents,
   JobEvent,
   LockEventFields,
@@ -12,14 +13,17 @@ import type {
 } from '../core/lease/events.ts'
 import {
   acquireTracingChannel,
+  campaignFailureChannel,
+  campaignStatusChannel,
   leaderFailureChannel,
   unboundedHoldChannel,
 } from '../core/lease/events.ts'
 
-/** Metric labels. The metrics of jobs have only `job_name`, and all others `group` and `kind`. */
+/** Metric labels. Jobs and campaigns have their name, and locks have `group` and `kind`. */
 export interface Labels {
   /** Not `job`, which Prometheus sets to the name of the scrape target. */
   readonly job_name?: string
+  readonly election?: string
   readonly group?: string
   /** The kind of queue: `lock`, `semaphore` or `election`. */
   readonly kind?: string
@@ -32,8 +36,8 @@ export interface MetricDefinition {
   /** The metric's name in OpenTelemetry's dotted notation. */
   readonly name: string
   /**
-   * The instrument type. Histograms and observables are in seconds. A recorded value is added to a
-   * gauge or counter. An observable is a gauge that is read at each collection.
+   * The instrument type. A recorded value is added to a gauge or counter. An observable is a gauge
+   * that is read at each collection.
    */
   readonly type: 'histogram' | 'gauge' | 'counter' | 'observable'
   readonly unit: string
@@ -59,6 +63,7 @@ const METRICS = {
     '{transition}',
     'How often this process became the leader',
   ],
+  leaderStatus: ['leader.status', 'observable', '{leader}', 'Whether this process is the leader'],
   leaderFailures: ['leader.failures', 'counter', '{term}', 'Terms in which onStartedLeading threw'],
   jobLastSuccess: [
     'job.last_success.timestamp',
@@ -95,32 +100,49 @@ const METRICS = {
 } as const
 
 type MetricRecorder = (value: number, labels: Labels) => void
-/** Sets the function that returns the value of a series at each collection. */
-type MetricObserver = (read: () => number, labels: Labels) => void
+type Sample = readonly [value: number, labels: Labels]
+/** The current value of each series of a metric, by a key that identifies its labels. */
+export type Samples = ReadonlyMap<string, Sample>
 type MetricRecorders = {
   readonly [K in keyof typeof METRICS]: (typeof METRICS)[K][1] extends 'observable'
-    ? MetricObserver
+    ? Observable
     : MetricRecorder
 }
 
 /** Creates the instruments of one metrics library. */
 interface MetricFactory {
   createRecorder(metric: MetricDefinition): MetricRecorder
-  /** `collect` passes the current value of each series to its argument. */
-  createObservable(metric: MetricDefinition, collect: (report: MetricRecorder) => void): void
+  /** A series has ended when `collect` no longer returns it. */
+  createObservable(metric: MetricDefinition, collect: () => Samples): void
+}
+
+/** A gauge that is read at each collection. Of several samples for a series, the last one counts. */
+class Observable {
+  readonly #readersByKey = new Map<unknown, () => readonly Sample[]>()
+
+  /** Sets the function that returns the value of one series. */
+  observe(read: () => number, labels: Labels): void {
+    this.#readersByKey.set(JSON.stringify(labels), () => [[read(), labels]])
+  }
+
+  /** Adds a function that returns series which come and go. */
+  observeAll(read: () => readonly Sample[]): void {
+    this.#readersByKey.set(read, read)
+  }
+
+  collect(): Samples {
+    const samples = [...this.#readersByKey.values()].flatMap((read) => read())
+    return new Map(samples.map((sample) => [JSON.stringify(sample[1]), sample]))
+  }
 }
 
 export function createMetricRecorders(factory: MetricFactory): MetricRecorders {
   const meters = Object.entries(METRICS).map(([key, [name, type, unit, description]]) => {
     const metric = { name: `holdfast.${name}`, type, unit, description }
     if (type !== 'observable') return [key, factory.createRecorder(metric)]
-    const series = new Map<string, Parameters<MetricObserver>>()
-    factory.createObservable(metric, (report) => {
-      for (const [read, labels] of series.values()) report(read(), labels)
-    })
-    const observe: MetricObserver = (read, labels) =>
-      series.set(JSON.stringify(labels), [read, labels])
-    return [key, observe]
+    const observable = new Observable()
+    factory.createObservable(metric, () => observable.collect())
+    return [key, observable]
   })
   return Object.fromEntries(meters) as MetricRecorders
 }
@@ -139,8 +161,8 @@ export interface MeasureOptions {
 
 /** Bounds label cardinality: monitoring systems keep one time series per group. */
 const MAX_GROUPS = 100
-/** Bounds label cardinality if job names are generated, for example one per tenant. */
-const MAX_JOBS = 1000
+/** Bounds label cardinality if the names of jobs or elections are generated, as one per tenant. */
+const MAX_NAMES = 1000
 
 /**
  * Records every lock and job event of this process in `meters`.
@@ -160,6 +182,7 @@ export function startRecordingMetrics(
   })
 
   const jobs = new JobMetrics(meters)
+  const campaigns = new CampaignMetrics(meters.leaderStatus)
   const oldestHolds = new OldestHolds(meters.oldestHold)
   const addHold = (hold: UnboundedHold): void => oldestHolds.add(hold, getLabels(hold))
   /** The IDs of held leases. A lost lease also emits `release`, and must not be counted twice. */
@@ -215,6 +238,7 @@ export function startRecordingMetrics(
   const all = Object.entries({
     ...listeners,
     [unboundedHoldChannel.name]: addHold,
+    [campaignFailureChannel.name]: (name: string) => campaigns.handleFailure(name),
     [leaderFailureChannel.name]: (term: LockEventFields) =>
       meters.leaderFailures(1, getLabels(term)),
   }) as [string, (event: unknown) => void][]
@@ -228,12 +252,12 @@ export function startRecordingMetrics(
 
 /** Reads the age of each hold at collection time, because a long `ttl` makes renewals too rare. */
 class OldestHolds {
-  readonly #observe: MetricObserver
+  readonly #gauge: Observable
   readonly #groupsByLabels = new Map<string, Map<number, UnboundedHold>>()
   readonly #groupsByLeaseId = new Map<number, Map<number, UnboundedHold>>()
 
-  constructor(observe: MetricObserver) {
-    this.#observe = observe
+  constructor(gauge: Observable) {
+    this.#gauge = gauge
   }
 
   add(hold: UnboundedHold, labels: Labels): void {
@@ -253,8 +277,36 @@ class OldestHolds {
     this.#groupsByLabels.set(key, group)
     const readSeconds = (): number =>
       [...group.values()].reduce((maxMs, hold) => Math.max(maxMs, hold.readHeldMs()), 0) / 1000
-    this.#observe(readSeconds, labels)
+    this.#gauge.observe(readSeconds, labels)
     return group
+  }
+}
+
+/**
+ * Reports who leads, like `leader_election_master_status` of Kubernetes. Only campaigns count,
+ * because an election that is `run` for one term is not meant to always have a leader.
+ */
+class CampaignMetrics {
+  /** These stay at 0, because a campaign that fails at once would otherwise never be collected. */
+  readonly #failedNames = new Set<string>()
+
+  constructor(gauge: Observable) {
+    gauge.observeAll(() => this.#read())
+  }
+
+  handleFailure(name: string): void {
+    if (this.#failedNames.size < MAX_NAMES) this.#failedNames.add(name)
+  }
+
+  #read(): Sample[] {
+    const statuses: CampaignStatus[] = []
+    campaignStatusChannel.publish(statuses)
+    // Leaders come first, so that the limit does not make an election appear to have none.
+    const ledNames = new Set(statuses.filter(({ isLeader }) => isLeader).map(({ name }) => name))
+    const names = new Set([...ledNames, ...statuses.map(({ name }) => name), ...this.#failedNames])
+    return [...names]
+      .slice(0, MAX_NAMES)
+      .map((election) => [Number(ledNames.has(election)), { election }])
   }
 }
 
@@ -271,7 +323,7 @@ class JobMetrics {
   handleEvent({ lockName: name, type, lastSuccessAt, dueAt, pausedAt }: JobEvent): void {
     const meters = this.#meters
     const knownAt = this.#lastSuccessAtByName.get(name)
-    const isTracked = knownAt !== undefined || this.#lastSuccessAtByName.size < MAX_JOBS
+    const isTracked = knownAt !== undefined || this.#lastSuccessAtByName.size < MAX_NAMES
     const labels = { job_name: isTracked ? name : 'other' }
     // Adding 0 creates the series, so that the first report is an increase.
     meters.jobFailures(Number(type === 'failed'), labels)
@@ -281,11 +333,11 @@ class JobMetrics {
     // An event may know less than an earlier one: after a removal, or from another client.
     const latestAt = Math.max(knownAt ?? 0, lastSuccessAt?.getTime() ?? 0)
     this.#lastSuccessAtByName.set(name, latestAt)
-    meters.jobLastSuccess(() => latestAt / 1000, labels)
+    meters.jobLastSuccess.observe(() => latestAt / 1000, labels)
     // The due time may decrease, as after a change of the schedule.
     if (dueAt) {
-      meters.jobDue(() => dueAt.getTime() / 1000, labels)
-      meters.jobPaused(() => (pausedAt?.getTime() ?? 0) / 1000, labels)
+      meters.jobDue.observe(() => dueAt.getTime() / 1000, labels)
+      meters.jobPaused.observe(() => (pausedAt?.getTime() ?? 0) / 1000, labels)
     }
     const isNewRun = type === 'started' && !this.#runningNames.has(name)
     if (isNewRun) this.#runningNames.add(name)

@@ -30,7 +30,7 @@ import { realRuntime } from '../runtime/runtime.ts'
 import { describeValue } from '../util/format.ts'
 import { Log } from '../util/log.ts'
 import { checkOptionNames } from '../util/validate.ts'
-import type { Labels, MeasureOptions } from './measures.ts'
+import type { Labels, MeasureOptions, Samples } from './measures.ts'
 import { startRecordingMetrics, createMetricRecorders } from './measures.ts'
 import { subscribe } from './subscribe.ts'
 
@@ -48,8 +48,8 @@ export interface InstrumentOptions extends MeasureOptions {
 
 /**
  * Records OpenTelemetry metrics for every lock in this process: wait time, hold time, held locks,
- * waiters, renewals, losses, and leader transitions and failures. For each job, records its last
- * success, its due time, and its running, failed, missed and overdue runs.
+ * waiters, renewals, losses, and the status, transitions and failures of leaders. For each job,
+ * records its last success, its due time, and its running, failed, missed and overdue runs.
  *
  * Also creates the spans `holdfast.wait` and `holdfast.hold` for each acquisition. A wait span
  * links to the traces of the holders that blocked it, in any process.
@@ -84,8 +84,15 @@ export function instrument(options: InstrumentOptions = {}): () => void {
   const meters = createMetricRecorders({
     createObservable({ name, unit, description }, collect) {
       const gauge = meter.createObservableGauge(name, { unit, description })
-      const observe: ObservableCallback = (result) =>
-        collect((value, labels) => result.observe(value, toAttributes(labels)))
+      let previous: Samples = new Map()
+      const observe: ObservableCallback = (result) => {
+        const current = collect()
+        // With cumulative temporality, the SDK repeats the last value of an ended series forever.
+        for (const [key, [, labels]] of previous)
+          if (!current.has(key)) result.observe(0, toAttributes(labels))
+        for (const [value, labels] of current.values()) result.observe(value, toAttributes(labels))
+        previous = current
+      }
       gauge.addCallback(observe)
       callbackRemovers.push(() => gauge.removeCallback(observe))
     },
@@ -119,15 +126,21 @@ export function instrument(options: InstrumentOptions = {}): () => void {
  */
 let stopPreviousRecording = (): void => {}
 
-function toAttributes({ group, kind, outcome, error, reason, job_name }: Labels): Attributes {
-  if (job_name !== undefined) return { 'holdfast.job.name': job_name }
-  return {
-    'holdfast.lock.group': group,
-    'holdfast.lock.kind': kind,
-    ...(outcome && { 'holdfast.lock.outcome': outcome }),
-    ...(error && { 'error.type': error }),
-    ...(reason && { 'holdfast.lock.loss_reason': reason }),
-  }
+const ATTRIBUTE_BY_LABEL: Readonly<Record<keyof Labels, string>> = {
+  group: 'holdfast.lock.group',
+  kind: 'holdfast.lock.kind',
+  outcome: 'holdfast.lock.outcome',
+  error: 'error.type',
+  reason: 'holdfast.lock.loss_reason',
+  election: 'holdfast.election.name',
+  job_name: 'holdfast.job.name',
+}
+
+function toAttributes(labels: Labels): Attributes {
+  const attributes: Attributes = {}
+  for (const label of Object.keys(labels) as (keyof Labels)[])
+    attributes[ATTRIBUTE_BY_LABEL[label]] = labels[label]
+  return attributes
 }
 
 /**

@@ -24,18 +24,13 @@ export interface PrometheusOptions extends MeasureOptions {
 /** Histogram buckets in seconds, from an uncontended lock to a long wait. */
 const BUCKETS = [0.001, 0.005, 0.025, 0.1, 0.5, 1, 5, 15, 60, 300, 1800]
 /** Every metric declares all labels; `prom-client` omits those that a sample does not set. */
-const LABELS = ['group', 'kind', 'outcome', 'error', 'reason', 'job_name'] as const
-const NAME_SUFFIX_BY_TYPE = {
-  histogram: '_seconds',
-  gauge: '',
-  counter: '_total',
-  observable: '_seconds',
-} as const
+const LABELS = ['group', 'kind', 'outcome', 'error', 'reason', 'job_name', 'election'] as const
 
 /**
  * Records Prometheus metrics for every lock in this process: wait time, hold time, held locks,
- * the oldest hold, waiters, renewals, losses, and leader transitions and failures. For each job,
- * records its last success, its due time, and its running, failed, missed and overdue runs.
+ * the oldest hold, waiters, renewals, losses, and the status, transitions and failures of leaders.
+ * For each job, records its last success, its due time, and its running, failed, missed and overdue
+ * runs.
  *
  * A second call with the same registry replaces the first.
  *
@@ -57,19 +52,22 @@ export function instrument(options: PrometheusOptions = {}): () => void {
   const { register = globalRegistry, ...others } = options
   stopByRegistry.get(register)?.()
   const names: string[] = []
-  const prepareMetric = ({ name: dotted, type, description: help }: MetricDefinition) => {
-    const name = dotted.replaceAll('.', '_') + NAME_SUFFIX_BY_TYPE[type]
+  const prepareMetric = (metric: MetricDefinition) => {
+    const name = formatName(metric)
     names.push(name)
     // Remove any metric with this name, because registering a name twice throws. One is left over
     // after a hot reload of this module.
     register.removeSingleMetric(name)
-    return { name, help, labelNames: LABELS, registers: [register] }
+    return { name, help: metric.description, labelNames: LABELS, registers: [register] }
   }
   const meters = createMetricRecorders({
     createObservable(metric, collect) {
       const gauge: Gauge = new Gauge({
         ...prepareMetric(metric),
-        collect: () => collect((value, labels) => gauge.set({ ...labels }, value)),
+        collect() {
+          gauge.reset()
+          for (const [value, labels] of collect().values()) gauge.set({ ...labels }, value)
+        },
       })
     },
     createRecorder(metric) {
@@ -89,6 +87,12 @@ export function instrument(options: PrometheusOptions = {}): () => void {
   }
   stopByRegistry.set(register, stop)
   return stop
+}
+
+function formatName({ name, type, unit }: MetricDefinition): string {
+  const base = name.replaceAll('.', '_')
+  if (type === 'counter') return `${base}_total`
+  return unit === 's' ? `${base}_seconds` : base
 }
 
 /**

@@ -165,3 +165,18 @@ export const unboundedHoldChannel: Channel = channel('holdfast:internal:unbounde
 
 /** Passes the `LockEventFields` of each failed term to the metrics. Not part of the public API. */
 export const leaderFailureChannel: Channel = channel('holdfast:internal:leader-failure')
+
+/** The state of one campaign. Other copies of this package share it, so it must never change. */
+export interface CampaignStatus {
+  readonly name: string
+  readonly isLeader: boolean
+}
+
+/**
+ * At each collection, the metrics publish an array, to which each running campaign adds its
+ * `CampaignStatus`. They thus also find campaigns that began earlier. Not part of the public API.
+ */
+export const campaignStatusChannel: Channel = channel('holdfast:internal:campaign-status')
+
+/** Passes the name of each campaign that an error ends to the metrics. Not part of the public API. */
+export const campaignFailureChannel: Channel = channel('holdfast:internal:campaign-failure')
