@@ -3,6 +3,7 @@
  * export through their libraries.
  */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
+import type { Locks } from '../locks.ts'
 import { checkFunction, checkOptionNames } from '../util/validate.ts'
 import type {
   CampaignStatus,
@@ -18,6 +19,7 @@ import {
   leaderFailureChannel,
   unboundedHoldChannel,
 } from '../core/lease/events.ts'
+import { ServerJobs } from './server-jobs.ts'
 
 /** Metric labels. Jobs and campaigns have their name, and locks have `group` and `kind`. */
 export interface Labels {
@@ -30,6 +32,8 @@ export interface Labels {
   readonly outcome?: 'acquired' | 'busy' | 'shed' | 'timeout' | 'aborted' | 'error'
   readonly error?: string
   readonly reason?: string
+  /** The status of a job, as in `holdfast ls`. */
+  readonly status?: string
 }
 
 export interface MetricDefinition {
@@ -57,6 +61,12 @@ const METRICS = {
   waiting: ['lock.pending_requests', 'gauge', '{request}', 'Callers that are waiting for a lock'],
   renewals: ['lock.renewals', 'counter', '{renewal}', 'Renewals that the server confirmed'],
   losses: ['lock.losses', 'counter', '{loss}', 'Leases that were lost'],
+  serverFailures: [
+    'server.failures',
+    'counter',
+    '{failure}',
+    'How often the server failed a waiter, a holder or a reading of the jobs',
+  ],
   leaders: [
     'leader.transitions',
     'counter',
@@ -83,6 +93,7 @@ const METRICS = {
     's',
     'The Unix time at which an operator paused a job, or 0 if it is not paused',
   ],
+  jobStatus: ['job.status', 'observable', '{job}', '1 for the status that a job has on the server'],
   jobRunning: ['job.running', 'gauge', '{run}', 'Whether this process is running a job'],
   jobFailures: ['job.failures', 'counter', '{attempt}', 'Attempts of a job that threw or crashed'],
   jobMisses: [
@@ -157,6 +168,17 @@ export interface MeasureOptions {
    *   ones are reported as `'other'`.
    */
   readonly group?: ((name: string) => string) | undefined
+  /**
+   * A client through which the status of all jobs with its prefix is read from the server, and
+   * exported as `holdfast.job.status`. That includes jobs that no instrumented process runs, such
+   * as those of `holdfast run --cron`.
+   *
+   * A collection starts a reading about once a minute, and reports the previous one. It never waits
+   * for the server. A reading that fails counts in `holdfast.server.failures`.
+   *
+   * @defaultValue none
+   */
+  readonly locks?: Locks | undefined
 }
 
 /** Bounds label cardinality: monitoring systems keep one time series per group. */
@@ -173,13 +195,22 @@ export function startRecordingMetrics(
   meters: MetricRecorders,
   options: MeasureOptions = {},
 ): () => void {
-  checkOptionNames(options, new Set(['group']))
-  const { group = createPrefixGrouper() } = options
+  checkOptionNames(options, new Set(['group', 'locks']))
+  const { group = createPrefixGrouper(), locks } = options
   checkFunction(group, 'group')
   const getLabels = ({ lockName, kind }: LockEventFields): Labels => ({
     group: resolveGroup(group, lockName),
     kind,
   })
+
+  const countServerFailure = (): void => meters.serverFailures(1, {})
+  if (locks !== undefined)
+    observeJobs(
+      meters,
+      new ServerJobs(locks, { maxJobs: MAX_NAMES, onFailure: countServerFailure }),
+    )
+  // Adding 0 creates the series, so that the first failure is an increase.
+  meters.serverFailures(0, {})
 
   const jobs = new JobMetrics(meters)
   const campaigns = new CampaignMetrics(meters.leaderStatus)
@@ -214,6 +245,9 @@ export function startRecordingMetrics(
       meters.waitTime(event.waitedMs / 1000, { ...getLabels(event), outcome, ...error })
     },
     'holdfast:renew': (event) => meters.renewals(1, getLabels(event)),
+    // These reveal an outage in which no call fails, as for a leader and its standbys.
+    'holdfast:unavailable': countServerFailure,
+    'holdfast:suspended': countServerFailure,
     'holdfast:lost': (event) => {
       meters.losses(1, { ...getLabels(event), reason: event.reason })
       handleLeaseEnd(event)
@@ -248,6 +282,22 @@ export function startRecordingMetrics(
     for (const [channel, listener] of all) unsubscribe(channel, listener)
     acquireTracingChannel.unsubscribe(acquisitionTracer as never)
   }
+}
+
+/** Reports what the server knows of jobs. A pause shares its metric with this process's own jobs. */
+function observeJobs(meters: MetricRecorders, jobs: ServerJobs): void {
+  meters.jobStatus.observeAll(() =>
+    jobs.collect().map(({ name, status }) => [1, { job_name: name, status }]),
+  )
+  meters.jobPaused.observeAll(() =>
+    jobs
+      .collect()
+      .map(({ name, pause }) => [toUnixSeconds(pause?.requestedAt), { job_name: name }]),
+  )
+}
+
+function toUnixSeconds(date: Date | undefined): number {
+  return (date?.getTime() ?? 0) / 1000
 }
 
 /** Reads the age of each hold at collection time, because a long `ttl` makes renewals too rare. */
@@ -337,7 +387,7 @@ class JobMetrics {
     // The due time may decrease, as after a change of the schedule.
     if (dueAt) {
       meters.jobDue.observe(() => dueAt.getTime() / 1000, labels)
-      meters.jobPaused.observe(() => (pausedAt?.getTime() ?? 0) / 1000, labels)
+      meters.jobPaused.observe(() => toUnixSeconds(pausedAt), labels)
     }
     const isNewRun = type === 'started' && !this.#runningNames.has(name)
     if (isNewRun) this.#runningNames.add(name)

@@ -74,7 +74,7 @@ export interface InstrumentOptions extends MeasureOptions {
  * ```
  */
 export function instrument(options: InstrumentOptions = {}): () => void {
-  checkOptionNames(options, new Set(['group', 'spans']))
+  checkOptionNames(options, new Set(['group', 'locks', 'spans']))
   const { spans = true, ...measureOptions } = options
   if (typeof spans !== 'boolean')
     throw new ArgumentTypeError(`spans is ${describeValue(spans)}; pass true or false`)
@@ -134,6 +134,7 @@ const ATTRIBUTE_BY_LABEL: Readonly<Record<keyof Labels, string>> = {
   reason: 'holdfast.lock.loss_reason',
   election: 'holdfast.election.name',
   job_name: 'holdfast.job.name',
+  status: 'holdfast.job.status',
 }
 
 function toAttributes(labels: Labels): Attributes {

@@ -24,7 +24,16 @@ export interface PrometheusOptions extends MeasureOptions {
 /** Histogram buckets in seconds, from an uncontended lock to a long wait. */
 const BUCKETS = [0.001, 0.005, 0.025, 0.1, 0.5, 1, 5, 15, 60, 300, 1800]
 /** Every metric declares all labels; `prom-client` omits those that a sample does not set. */
-const LABELS = ['group', 'kind', 'outcome', 'error', 'reason', 'job_name', 'election'] as const
+const LABELS = [
+  'group',
+  'kind',
+  'outcome',
+  'error',
+  'reason',
+  'job_name',
+  'status',
+  'election',
+] as const
 
 /**
  * Records Prometheus metrics for every lock in this process: wait time, hold time, held locks,
@@ -34,7 +43,7 @@ const LABELS = ['group', 'kind', 'outcome', 'error', 'reason', 'job_name', 'elec
  *
  * A second call with the same registry replaces the first.
  *
- * @param options - The registry, and how to group lock names. See {@link PrometheusOptions}.
+ * @param options - See {@link PrometheusOptions}.
  * @returns A function that stops recording and removes the metrics from the registry.
  * @throws `TypeError` if an option is unknown or invalid.
  *

@@ -393,7 +393,7 @@ export class Dispatcher {
       // Unless the ping timed out, run the task anyway, because its own error is more specific.
       if (isTimeout(error)) throw error
     }
-    return this.#submitAndWait(task, { timeoutMs }, silentSince)
+    return this.#submitAndWait(task, { ...pingOptions, timeoutMs }, silentSince)
   }
 
   #submitAndWait<T>(work: Work, options: SendOptions, submittedAt?: TimeoutInstant): Promise<T> {

@@ -51,7 +51,7 @@ interface RetryOptions extends RetryLimit {
 }
 
 /** The options with which one attempt sends its command. */
-export type AttemptOptions = Pick<SendOptions, 'timeoutMs'>
+export type AttemptOptions = Pick<SendOptions, 'timeoutMs' | 'keepsAlive'>
 
 export class Retrier {
   readonly #dispatcher: Dispatcher
@@ -59,6 +59,7 @@ export class Retrier {
   readonly #log: Log
   readonly #requestTimeoutMs: number
   readonly #stopping = new AbortController()
+  #firstAttempt: AttemptOptions = {}
 
   constructor(dispatcher: Dispatcher, timing: Timing, log: Log, requestTimeoutMs: number) {
     this.#dispatcher = dispatcher
@@ -96,7 +97,7 @@ export class Retrier {
     let cause: unknown
     for (let retryCount = 0; ; retryCount += 1) {
       try {
-        if (retryCount === 0) return await attempt({})
+        if (retryCount === 0) return await attempt(this.#firstAttempt)
         const result = await rejectOnAbort(
           attempt({ timeoutMs: this.#getRetryTimeoutMs(until) }),
           signal,
@@ -131,9 +132,10 @@ export class Retrier {
     this.#stopping.abort(CLOSED)
   }
 
-  /** Returns a copy with which every call fails fast. */
-  withoutRetries(): Retrier {
+  /** Returns a copy with which every call fails fast, and makes its one attempt with `options`. */
+  withoutRetries(options: AttemptOptions): Retrier {
     const copy = new Retrier(this.#dispatcher, this.#timing, this.#log, this.#requestTimeoutMs)
+    copy.#firstAttempt = options
     copy.stop()
     return copy
   }
