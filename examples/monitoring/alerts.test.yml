@@ -15,7 +15,7 @@ tests:
             exp_annotations:
               summary: 'A lease on deploy was lost: expired'
               description: 'The work may have overlapped with another holder. Check whether the resource enforces fencing tokens.'
-              runbook_url: 'docs/troubleshooting.md#a-lock-is-stuck'
+              runbook_url: 'docs/troubleshooting.md#lost-lease'
   - name: an election that has a leader and a waiting candidate
     interval: 1m
     input_series:
@@ -72,10 +72,12 @@ tests:
             exp_annotations:
               summary: 'A run of sync is overdue'
               description: 'No other run can start until it ends. holdfast show NAME prints its process, and the command that stops it.'
+              runbook_url: 'docs/troubleshooting.md#overdue-job'
           - exp_labels: { severity: warning, job_name: report }
             exp_annotations:
               summary: 'A run of report is overdue'
               description: 'No other run can start until it ends. holdfast show NAME prints its process, and the command that stops it.'
+              runbook_url: 'docs/troubleshooting.md#overdue-job'
       - eval_time: 190m
         alertname: JobOverdue
         exp_alerts: []
@@ -102,6 +104,7 @@ tests:
             exp_annotations:
               summary: 'report is due, and has not succeeded'
               description: 'Its runs fail or hang, or no replica starts it. holdfast show NAME prints its last success and failure.'
+              runbook_url: 'docs/troubleshooting.md#a-job-is-not-succeeding'
   - name: a run may take three hours, but not more than a day
     interval: 1m
     input_series:
@@ -129,6 +132,7 @@ tests:
             exp_annotations:
               summary: 'hung is due, and has not succeeded'
               description: 'Its runs fail or hang, or no replica starts it. holdfast show NAME prints its last success and failure.'
+              runbook_url: 'docs/troubleshooting.md#a-job-is-not-succeeding'
   - name: a job that runs every minute is quiet, although each scrape finds it due
     interval: 1m
     input_series:
@@ -168,10 +172,12 @@ tests:
             exp_annotations:
               summary: 'sync has failed, and has not succeeded since'
               description: 'holdfast show NAME prints the error and the process, whose log has the details.'
+              runbook_url: 'docs/troubleshooting.md#a-job-keeps-failing'
           - exp_labels: { severity: warning, job_name: report }
             exp_annotations:
               summary: 'report has failed, and has not succeeded since'
               description: 'holdfast show NAME prints the error and the process, whose log has the details.'
+              runbook_url: 'docs/troubleshooting.md#a-job-keeps-failing'
   - name: a forgotten pause alerts, and a job that is not paused does not
     interval: 1m
     input_series:
@@ -190,6 +196,7 @@ tests:
             exp_annotations:
               summary: 'invoices has been paused for a day'
               description: 'holdfast show NAME prints who paused it and why. holdfast job resume NAME ends the pause.'
+              runbook_url: 'docs/troubleshooting.md#paused-job'
   - name: a hold alerts after five minutes, until its release
     interval: 1m
     input_series:
@@ -275,3 +282,368 @@ tests:
       - eval_time: 35m
         alertname: LeaderFailing
         exp_alerts: []
+
+  # Each alert in its incident, beside a healthy environment. No other alert may fire.
+  - name: an outage is neither a stuck lock nor a missing leader
+    interval: 1m
+    input_series:
+      - series: 'holdfast_server_failures_total{cluster="eu",namespace="production",instance="a"}'
+        values: '0x5 10+10x54'
+      - series: 'holdfast_lock_pending_requests{cluster="eu",namespace="production",instance="a",group="order",kind="lock"}'
+        values: '0x5 3x54'
+      - series: 'holdfast_lock_wait_time_seconds_count{cluster="eu",namespace="production",instance="a",group="order",kind="lock",outcome="acquired"}'
+        values: '0+60x5 300x54'
+      - series: 'holdfast_leader_status{cluster="eu",namespace="production",instance="a",election="outbox"}'
+        values: '1x5 0x54'
+      - series: 'holdfast_server_failures_total{cluster="eu",namespace="staging",instance="a"}'
+        values: '0x60'
+      - series: 'holdfast_lock_wait_time_seconds_count{cluster="eu",namespace="staging",instance="a",group="order",kind="lock",outcome="acquired"}'
+        values: '0+60x60'
+      - series: 'holdfast_leader_status{cluster="eu",namespace="staging",instance="a",election="outbox"}'
+        values: '1x60'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 12m
+        exp_samples:
+          - labels: 'ALERTS{alertname="LockServerUnavailable",alertstate="firing",severity="critical",cluster="eu",namespace="production"}'
+            value: 1
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 18m
+        exp_samples:
+          - labels: 'ALERTS{alertname="LockServerUnavailable",alertstate="firing",severity="critical",cluster="eu",namespace="production"}'
+            value: 1
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 40m
+        exp_samples:
+          - labels: 'ALERTS{alertname="LockServerUnavailable",alertstate="firing",severity="critical",cluster="eu",namespace="production"}'
+            value: 1
+  - name: a server is so slow that most calls fail
+    interval: 1m
+    input_series:
+      - series: 'holdfast_lock_wait_time_seconds_count{cluster="eu",namespace="production",instance="a",group="order",kind="lock",outcome="error",error="UNAVAILABLE"}'
+        values: '_x5 1+50x54'
+      - series: 'holdfast_lock_wait_time_seconds_count{cluster="eu",namespace="production",instance="a",group="order",kind="lock",outcome="acquired"}'
+        values: '0+1x60'
+      - series: 'holdfast_lock_wait_time_seconds_count{cluster="eu",namespace="production",instance="a",group="order",kind="lock",outcome="timeout"}'
+        values: '0+1x60'
+      - series: 'holdfast_lock_wait_time_seconds_count{cluster="eu",namespace="staging",instance="a",group="order",kind="lock",outcome="acquired"}'
+        values: '0+60x60'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 12m
+        exp_samples:
+          - labels: 'ALERTS{alertname="LockServerUnavailable",alertstate="firing",severity="critical",cluster="eu",namespace="production"}'
+            value: 1
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 40m
+        exp_samples:
+          - labels: 'ALERTS{alertname="LockServerUnavailable",alertstate="firing",severity="critical",cluster="eu",namespace="production"}'
+            value: 1
+  - name: a lease is lost
+    interval: 1m
+    input_series:
+      - series: 'holdfast_lock_losses_total{cluster="eu",namespace="production",instance="a",group="order",kind="lock",reason="expired"}'
+        values: '_x10 1x50'
+      - series: 'holdfast_lock_wait_time_seconds_count{cluster="eu",namespace="staging",instance="a",group="order",kind="lock",outcome="acquired"}'
+        values: '0+60x60'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 12m
+        exp_samples:
+          - labels: 'ALERTS{alertname="LockLost",alertstate="firing",severity="warning",cluster="eu",namespace="production",group="order",reason="expired"}'
+            value: 1
+  - name: a holder hangs
+    interval: 1m
+    input_series:
+      - series: 'holdfast_lock_oldest_hold_seconds{cluster="eu",namespace="production",instance="a",group="order",kind="lock"}'
+        values: '0+60x60'
+      - series: 'holdfast_lock_oldest_hold_seconds{cluster="eu",namespace="staging",instance="a",group="order",kind="lock"}'
+        values: '0x60'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - labels: 'ALERTS{alertname="LockHeldTooLong",alertstate="firing",severity="warning",cluster="eu",namespace="production",instance="a",group="order",kind="lock"}'
+            value: 1
+  - name: a lock is stuck, and works in another cluster
+    interval: 1m
+    input_series:
+      - series: 'holdfast_lock_pending_requests{cluster="eu",namespace="production",instance="a",group="order",kind="lock"}'
+        values: '3x60'
+      - series: 'holdfast_lock_wait_time_seconds_count{cluster="us",namespace="production",instance="a",group="order",kind="lock",outcome="acquired"}'
+        values: '0+60x60'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - labels: 'ALERTS{alertname="LockStuck",alertstate="firing",severity="warning",cluster="eu",namespace="production",group="order"}'
+            value: 1
+  - name: one name of a group is stuck
+    interval: 1m
+    input_series:
+      - series: 'holdfast_lock_pending_requests{cluster="eu",namespace="production",instance="a",group="order",kind="lock"}'
+        values: '1x60'
+      - series: 'holdfast_lock_wait_time_seconds_sum{cluster="eu",namespace="production",instance="a",group="order",kind="lock",outcome="acquired"}'
+        values: '0+1x60'
+      - series: 'holdfast_lock_wait_time_seconds_count{cluster="eu",namespace="production",instance="a",group="order",kind="lock",outcome="acquired"}'
+        values: '0+60x60'
+      - series: 'holdfast_lock_wait_time_seconds_sum{cluster="eu",namespace="staging",instance="a",group="order",kind="lock",outcome="acquired"}'
+        values: '0+300x60'
+      - series: 'holdfast_lock_wait_time_seconds_count{cluster="eu",namespace="staging",instance="a",group="order",kind="lock",outcome="acquired"}'
+        values: '0+60x60'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 30m
+        exp_samples:
+          - labels: 'ALERTS{alertname="LockWaitersBlocked",alertstate="firing",severity="warning",cluster="eu",namespace="production",group="order"}'
+            value: 1
+  - name: each leader fails after a while
+    interval: 1m
+    input_series:
+      - series: 'holdfast_leader_failures_total{cluster="eu",namespace="production",instance="a",group="outbox",kind="election"}'
+        values: '0+1x60'
+      - series: 'holdfast_leader_status{cluster="eu",namespace="production",instance="a",election="outbox"}'
+        values: '1x60'
+      - series: 'holdfast_leader_failures_total{cluster="eu",namespace="staging",instance="a",group="outbox",kind="election"}'
+        values: '0x60'
+      - series: 'holdfast_leader_status{cluster="eu",namespace="staging",instance="a",election="outbox"}'
+        values: '1x60'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 30m
+        exp_samples:
+          - labels: 'ALERTS{alertname="LeaderFailing",alertstate="firing",severity="warning",cluster="eu",namespace="production",group="outbox"}'
+            value: 1
+  - name: the last candidate is gone
+    interval: 1m
+    input_series:
+      - series: 'holdfast_leader_status{cluster="eu",namespace="production",instance="a",election="outbox"}'
+        values: '1x10 stale'
+      - series: 'holdfast_leader_status{cluster="eu",namespace="staging",instance="a",election="outbox"}'
+        values: '1x60'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 20m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 22m
+        exp_samples:
+          - labels: 'ALERTS{alertname="LeaderMissing",alertstate="firing",severity="critical",cluster="eu",namespace="production",election="outbox"}'
+            value: 1
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 60m
+        exp_samples:
+          - labels: 'ALERTS{alertname="LeaderMissing",alertstate="firing",severity="critical",cluster="eu",namespace="production",election="outbox"}'
+            value: 1
+  - name: the candidates have never had a leader
+    interval: 1m
+    input_series:
+      - series: 'holdfast_leader_status{cluster="eu",namespace="production",instance="a",election="outbox"}'
+        values: '0x60'
+      - series: 'holdfast_leader_status{cluster="eu",namespace="production",instance="b",election="outbox"}'
+        values: '0x60'
+      - series: 'holdfast_leader_status{cluster="eu",namespace="staging",instance="a",election="outbox"}'
+        values: '1x60'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 12m
+        exp_samples:
+          - labels: 'ALERTS{alertname="LeaderMissing",alertstate="firing",severity="critical",cluster="eu",namespace="production",election="outbox"}'
+            value: 1
+  - name: two replicas lead
+    interval: 1m
+    input_series:
+      - series: 'holdfast_leader_status{cluster="eu",namespace="production",instance="a",election="outbox"}'
+        values: '1x60'
+      - series: 'holdfast_leader_status{cluster="eu",namespace="production",instance="b",election="outbox"}'
+        values: '1x60'
+      - series: 'holdfast_leader_status{cluster="eu",namespace="staging",instance="a",election="outbox"}'
+        values: '1x60'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 12m
+        exp_samples:
+          - labels: 'ALERTS{alertname="SeveralLeaders",alertstate="firing",severity="critical",cluster="eu",namespace="production",election="outbox"}'
+            value: 1
+  - name: a job is no longer started
+    interval: 1m
+    input_series:
+      - series: 'holdfast_job_due_timestamp_seconds{cluster="eu",namespace="production",instance="a",job_name="sync"}'
+        values: '600x5'
+      - series: 'holdfast_job_due_timestamp_seconds{cluster="eu",namespace="staging",instance="a",job_name="sync"}'
+        values: '60+60x60'
+      - series: 'holdfast_job_running{cluster="eu",namespace="staging",instance="a",job_name="sync"}'
+        values: '1x60'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 40m
+        exp_samples:
+          - labels: 'ALERTS{alertname="JobNotSucceeding",alertstate="firing",severity="warning",cluster="eu",namespace="production",job_name="sync"}'
+            value: 1
+  - name: a job keeps failing, and alerts once although the server reports it too
+    interval: 1m
+    input_series:
+      - series: 'holdfast_job_due_timestamp_seconds{cluster="eu",namespace="production",instance="a",job_name="sync"}'
+        values: '600x60'
+      - series: 'holdfast_job_running{cluster="eu",namespace="production",instance="a",job_name="sync"}'
+        values: '1x60'
+      - series: 'holdfast_job_failures_total{cluster="eu",namespace="production",instance="a",job_name="sync"}'
+        values: '0x10 1+1x49'
+      - series: 'holdfast_job_status{cluster="eu",namespace="production",instance="a",job_name="sync",status="failing"}'
+        values: '_x10 1x50'
+      - series: 'holdfast_job_due_timestamp_seconds{cluster="eu",namespace="staging",instance="a",job_name="sync"}'
+        values: '60+60x60'
+      - series: 'holdfast_job_running{cluster="eu",namespace="staging",instance="a",job_name="sync"}'
+        values: '1x60'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 50m
+        exp_samples:
+          - labels: 'ALERTS{alertname="JobFailing",alertstate="firing",severity="warning",cluster="eu",namespace="production",job_name="sync"}'
+            value: 1
+  - name: a run is overdue
+    interval: 1m
+    input_series:
+      - series: 'holdfast_job_overdue_reports_total{cluster="eu",namespace="production",instance="a",job_name="sync"}'
+        values: '0x10 1x49'
+      - series: 'holdfast_job_overdue_reports_total{cluster="eu",namespace="staging",instance="a",job_name="sync"}'
+        values: '0x60'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - labels: 'ALERTS{alertname="JobOverdue",alertstate="firing",severity="warning",cluster="eu",namespace="production",job_name="sync"}'
+            value: 1
+  - name: a failing job of a crontab is paused and forgotten, and its exporter restarts
+    interval: 1m
+    input_series:
+      - series: 'holdfast_job_paused_timestamp_seconds{cluster="eu",namespace="production",instance="a",job_name="backup"}'
+        values: '60x1498 stale'
+      - series: 'holdfast_job_status{cluster="eu",namespace="production",instance="a",job_name="backup",status="failing"}'
+        values: '1x1500'
+      - series: 'holdfast_job_paused_timestamp_seconds{cluster="eu",namespace="staging",instance="a",job_name="backup"}'
+        values: '0x1500'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 23h
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 25h
+        exp_samples:
+          - labels: 'ALERTS{alertname="JobPaused",alertstate="firing",severity="warning",cluster="eu",namespace="production",job_name="backup"}'
+            value: 1
+  - name: a job of a crontab fails, hangs and is missed, while its exporter is replaced, until it recovers
+    interval: 1m
+    input_series:
+      - series: 'holdfast_job_status{cluster="eu",namespace="production",instance="a",job_name="backup",status="failing"}'
+        values: '1x9 stale'
+      - series: 'holdfast_job_status{cluster="eu",namespace="production",instance="b",job_name="backup",status="overdue"}'
+        values: '_x13 1x5 0x41'
+      - series: 'holdfast_job_status{cluster="eu",namespace="production",instance="b",job_name="backup",status="missed"}'
+        values: '_x19 1x20 stale'
+      - series: 'holdfast_job_status{cluster="eu",namespace="production",instance="b",job_name="backup",status="idle"}'
+        values: '_x40 1x20'
+      - series: 'holdfast_job_paused_timestamp_seconds{cluster="eu",namespace="production",instance="b",job_name="backup"}'
+        values: '_x13 0x47'
+      - series: 'holdfast_job_due_timestamp_seconds{cluster="eu",namespace="staging",instance="a",job_name="backup"}'
+        values: '60+60x60'
+      - series: 'holdfast_job_status{cluster="eu",namespace="staging",instance="a",job_name="backup",status="idle"}'
+        values: '1x60'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 21m
+        exp_samples:
+          - labels: 'ALERTS{alertname="JobNeedsAttention",alertstate="firing",severity="warning",cluster="eu",namespace="production",job_name="backup"}'
+            value: 1
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 39m
+        exp_samples:
+          - labels: 'ALERTS{alertname="JobNeedsAttention",alertstate="firing",severity="warning",cluster="eu",namespace="production",job_name="backup"}'
+            value: 1
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 46m
+        exp_samples: []
+
+  # The server restarts in minute 11. In minute 30, a deploy interrupts a job, a holder and the leaders. The samples of one old
+  # leader get no staleness marker, as if they were pushed.
+  - name: no alert fires in a healthy rolling deploy
+    interval: 1m
+    input_series:
+      - series: 'holdfast_server_failures_total{cluster="eu",namespace="production",instance="old"}'
+        values: '0x10 4 6x18 stale'
+      - series: 'holdfast_server_failures_total{cluster="eu",namespace="production",instance="new"}'
+        values: '_x30 1x90'
+      - series: 'holdfast_lock_wait_time_seconds_count{cluster="eu",namespace="production",instance="old",group="order",kind="lock",outcome="error",error="UNAVAILABLE"}'
+        values: '_x11 2 3x18 stale'
+      - series: 'holdfast_lock_wait_time_seconds_count{cluster="eu",namespace="production",instance="old",group="order",kind="lock",outcome="acquired"}'
+        values: '0+60x30 stale'
+      - series: 'holdfast_lock_wait_time_seconds_count{cluster="eu",namespace="production",instance="new",group="order",kind="lock",outcome="acquired"}'
+        values: '_x30 0+60x90'
+      - series: 'holdfast_lock_wait_time_seconds_count{cluster="eu",namespace="production",instance="old",group="order",kind="lock",outcome="timeout"}'
+        values: '_x29 1 2 stale'
+      - series: 'holdfast_lock_wait_time_seconds_count{cluster="eu",namespace="production",instance="old",group="order",kind="lock",outcome="aborted"}'
+        values: '_x30 3 stale'
+      - series: 'holdfast_lock_wait_time_seconds_sum{cluster="eu",namespace="production",instance="old",group="order",kind="lock",outcome="acquired"}'
+        values: '0+120x30 stale'
+      - series: 'holdfast_lock_wait_time_seconds_sum{cluster="eu",namespace="production",instance="new",group="order",kind="lock",outcome="acquired"}'
+        values: '_x30 0+120x90'
+      - series: 'holdfast_lock_pending_requests{cluster="eu",namespace="production",instance="old",group="order",kind="lock"}'
+        values: '2x30 stale'
+      - series: 'holdfast_lock_pending_requests{cluster="eu",namespace="production",instance="new",group="order",kind="lock"}'
+        values: '_x30 2x90'
+      - series: 'holdfast_lock_pending_requests{cluster="eu",namespace="production",instance="standby",group="outbox",kind="election"}'
+        values: '1x120'
+      - series: 'holdfast_lock_oldest_hold_seconds{cluster="eu",namespace="production",instance="old",group="order",kind="lock"}'
+        values: '1x30 stale'
+      - series: 'holdfast_lock_oldest_hold_seconds{cluster="eu",namespace="production",instance="new",group="order",kind="lock"}'
+        values: '_x30 1x90'
+      - series: 'holdfast_lock_losses_total{cluster="eu",namespace="production",instance="old",group="order",kind="lock",reason="closed"}'
+        values: '_x30 1 stale'
+      - series: 'holdfast_leader_status{cluster="eu",namespace="production",instance="old",election="outbox"}'
+        values: '1x30'
+      - series: 'holdfast_leader_status{cluster="eu",namespace="production",instance="new",election="outbox"}'
+        values: '_x30 0 1x89'
+      - series: 'holdfast_leader_status{cluster="eu",namespace="production",instance="standby",election="outbox"}'
+        values: '0x120'
+      - series: 'holdfast_leader_status{cluster="eu",namespace="production",instance="old",election="relay"}'
+        values: '1x27 stale'
+      - series: 'holdfast_leader_status{cluster="eu",namespace="production",instance="new",election="relay"}'
+        values: '_x30 0 0 1x88'
+      - series: 'holdfast_leader_failures_total{cluster="eu",namespace="production",instance="old",group="outbox",kind="election"}'
+        values: '0x30 stale'
+      - series: 'holdfast_leader_failures_total{cluster="eu",namespace="production",instance="new",group="outbox",kind="election"}'
+        values: '_x30 0 1x89'
+      - series: 'holdfast_job_due_timestamp_seconds{cluster="eu",namespace="production",instance="old",job_name="sync"}'
+        values: '1800x30 stale'
+      - series: 'holdfast_job_due_timestamp_seconds{cluster="eu",namespace="production",instance="new",job_name="sync"}'
+        values: '_x30 1800x4 5400x56 9000x28'
+      - series: 'holdfast_job_running{cluster="eu",namespace="production",instance="old",job_name="sync"}'
+        values: '0x29 1 stale'
+      - series: 'holdfast_job_running{cluster="eu",namespace="production",instance="new",job_name="sync"}'
+        values: '_x30 0 0 1x2 0x55 1 0x28'
+      - series: 'holdfast_job_failures_total{cluster="eu",namespace="production",instance="old",job_name="sync"}'
+        values: '0x29 1 stale'
+      - series: 'holdfast_job_failures_total{cluster="eu",namespace="production",instance="new",job_name="sync"}'
+        values: '_x30 0x90'
+      - series: 'holdfast_job_overdue_reports_total{cluster="eu",namespace="production",instance="old",job_name="sync"}'
+        values: '0x30 stale'
+      - series: 'holdfast_job_overdue_reports_total{cluster="eu",namespace="production",instance="new",job_name="sync"}'
+        values: '_x30 0x90'
+      - series: 'holdfast_job_paused_timestamp_seconds{cluster="eu",namespace="production",instance="old",job_name="sync"}'
+        values: '0x19 1200x5 0x4 stale'
+      - series: 'holdfast_job_paused_timestamp_seconds{cluster="eu",namespace="production",instance="new",job_name="sync"}'
+        values: '_x30 0x90'
+      - series: 'holdfast_job_status{cluster="eu",namespace="production",instance="old",job_name="backup",status="idle"}'
+        values: '1x24 stale'
+      - series: 'holdfast_job_status{cluster="eu",namespace="production",instance="old",job_name="backup",status="failing"}'
+        values: '_x25 1x5 stale'
+      - series: 'holdfast_job_status{cluster="eu",namespace="production",instance="new",job_name="backup",status="failing"}'
+        values: '_x30 _ 1x3 stale'
+      - series: 'holdfast_job_status{cluster="eu",namespace="production",instance="new",job_name="backup",status="idle"}'
+        values: '_x30 _x5 1x85'
+      - series: 'holdfast_leader_status{cluster="eu",namespace="staging",instance="a",election="outbox"}'
+        values: '1x120'
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing"}[2h])
+        eval_time: 2h
+        exp_samples: []
