@@ -34,7 +34,7 @@ interface RunEnd {
   readonly success: Outcome
   readonly wasLost: boolean
   /** A renewal that asks the server whether the lock was removed during the run. Never rejects. */
-  readonly confirmation: Promise<void>
+  readonly confirmation: Promise<void> | undefined
 }
 
 /** The right to run a job for one occurrence. The caller must release its lease. */
@@ -50,6 +50,7 @@ export class JobClaim {
   readonly #log: JobLog
   readonly #hooks: ClaimHooks
   #hasOutcome = false
+  #hasSucceeded = false
   /** Set once a failure has been recorded for a run that was interrupted. */
   #interruption: Interruption | undefined
 
@@ -76,11 +77,13 @@ export class JobClaim {
 
   /** Call this as soon as the work has ended. A later expiry does not invalidate the run. */
   captureEnd(): RunEnd {
+    const { loss, heldLock } = this.lease
     return {
       success: this.#hooks.prepareSuccess(),
-      wasLost: this.lease.loss !== undefined,
-      // If the server does not reply, the local deadline has to suffice.
-      confirmation: this.lease.renew().catch(() => {}),
+      wasLost: loss !== undefined,
+      // If the server does not reply, the local deadline has to suffice. The retries of
+      // `lease.renew` would take a data loss after the run for one during the run.
+      confirmation: loss ? undefined : heldLock.renew().catch(() => {}),
     }
   }
 
@@ -97,13 +100,23 @@ export class JobClaim {
     if (wasLost) throw lease.loss
     await confirmation
     if (wasRemovedEarly(lease)) throw lease.loss
-    this.#hasOutcome = true
+    this.#hasOutcome = this.#hasSucceeded = true
     // A full server refuses the record but renews the lease, so its end is not a sufficient limit.
     const giveUpAt = addMs(clock.now(), lease.remainingMs)
     const problem = await this.#write(success, () => !!lease.loss || clock.now() >= giveUpAt)
     if (problem === undefined) return undefined
     void this.#write(success, 'background')
     return `"${lease.name}" has succeeded, but the server has not confirmed its record (${problem}). It may run again for this occurrence.`
+  }
+
+  /**
+   * Returns a message for the operator if the lease was found missing after the run had counted as
+   * a success. The caller must not report a failure then, which would contradict the record.
+   */
+  describeLateLoss(): string | undefined {
+    const { name, loss } = this.lease
+    if (!this.#hasSucceeded || !wasRemovedEarly(this.lease)) return undefined
+    return `"${name}" has succeeded, and its lease was then found to be lost (${loss?.reason}). If that happened before the end of the run, another run may have overlapped with it.`
   }
 
   /**
@@ -193,6 +206,6 @@ function isLossOf({ name }: LeaseHandle, error: unknown): boolean {
 }
 
 /** Whether the server has removed a lease before its deadline, at an unknown time. */
-export function wasRemovedEarly({ loss }: LeaseHandle): boolean {
+function wasRemovedEarly({ loss }: LeaseHandle): boolean {
   return loss?.reason === 'not-found' || loss?.reason === 'force-released'
 }

@@ -24,7 +24,6 @@ import { replaceTask } from '../primitives/background-task.ts'
 import type { LockClientDependencies } from '../primitives/lockable.ts'
 import { abortRemainingWork, runAndRelease, warnOfLossAfterCommit } from '../primitives/lockable.ts'
 import type { JobClaim } from './claim.ts'
-import { wasRemovedEarly } from './claim.ts'
 import { JobCoordinator } from './coordinator.ts'
 import { JobScheduler, parseStartOptions } from './scheduler.ts'
 import type { Job, JobContext, JobOptions, JobResult, JobRunOptions } from './types.ts'
@@ -161,12 +160,17 @@ async function runClaimed<T>(
     return await running
   } catch (error) {
     // With a short `grace`, a lost lease rejects `running` before the outcome is decided.
-    if (finishing) await Promise.allSettled([finishing])
+    const success = await finishing?.catch(() => undefined)
+    const lateLoss = claim.describeLateLoss()
     // A lease that expired after the function had returned has still covered the whole run.
-    if (result && !wasRemovedEarly(lease)) return result
+    if (success && !lateLoss) return success
     if (result && endsWithCommit && lease.loss) {
       warnOfLossAfterCommit(client, lease.loss)
       return result
+    }
+    if (success && lateLoss) {
+      client.log.warnSync('LEASE_LOST', lateLoss)
+      return success
     }
     // The function has outlived its lease, or has never started.
     await claim.recordFailure(error, lease.signal)

@@ -1,5 +1,5 @@
 /** `holdfast run --cron`, `--max-hold` and `holdfast job`, and jobs in `ls` and `show`. */
-import { existsSync } from 'node:fs'
+import { existsSync, writeFileSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { closeAfterTest } from '../harness/helpers/cleanup.ts'
@@ -353,6 +353,25 @@ describe('failures', () => {
     holder.kill('SIGCONT')
     expect((await holder.ended).code).toBe(79)
     expect(await sandbox.readFailure('x')).toBe('Command LEASE_LOST')
+  })
+
+  test('a command that ends while the server restarts without its data has succeeded', async () => {
+    const server = closeAfterTest(await RedisServer.start())
+    const sandbox = new CliSandbox(`redis://127.0.0.1:${server.port}`)
+    const script = 'touch $DIR/up; until [ -e $DIR/end ]; do sleep 0.02; done'
+    const options = ['--url', sandbox.url, ...DAILY, '--ttl', '5m']
+    const env = { NODE_DEBUG: 'holdfast' }
+    const job = sandbox.start(['run', 'x', ...options, '--', 'sh', '-c', script], { env })
+    await sandbox.waitForFile('up')
+    await server.kill()
+    writeFileSync(sandbox.path('end'), '')
+    await job.waitForStderr(/the outcome of job "x"/)
+    await server.start()
+    expect(await job.ended).toMatchObject({
+      code: 0,
+      stderr: expect.stringContaining('"x" has succeeded, and its lease was then found to be lost'),
+    })
+    expect((await callJob(sandbox)).stdout).toBe('')
   })
 
   test('the next call reports a holdfast process that was killed', async () => {

@@ -1,7 +1,10 @@
 /** Replicas of one started job, in simulated time. */
+import type { RequestRef } from '../../src/contract.ts'
 import type { JobContext, JobOptions, JobStartOptions } from '../../src/index.ts'
+import { executeSingle } from '../harness/helpers/commands.ts'
 import type { Process, ProcessOptions } from '../harness/helpers/world.ts'
 import { collectWarnings, createWorld } from '../harness/helpers/world.ts'
+import type { FaultPlan } from '../harness/proxies/faulty-backend.ts'
 import { DAY, EPOCH } from './helpers.ts'
 
 export interface ReplicaOptions extends Partial<JobOptions> {
@@ -23,8 +26,12 @@ export async function createCluster() {
   /** When each run started, as in `02 02:30` for the second day, and `#2` for a second attempt. */
   const starts: string[] = []
   const server = { isDown: false }
+  const refs = new Map<string, RequestRef>()
   const deploy = ({ work, start, process, skewMs = 0, ...options }: ReplicaOptions = {}) => {
-    const plan = () => (server.isDown ? ({ lose: 'request' } as const) : undefined)
+    const plan: FaultPlan = (_, { name, ownerToken }) => {
+      if (ownerToken) refs.set(ownerToken, { name, ownerToken })
+      return server.isDown ? { lose: 'request' } : undefined
+    }
     const replica = world.createProcess({ plan, ...process })
     replica.runtime.shiftWallClock(skewMs)
     const job = replica.locks.job('report', { cron: '30 2 * * *', ...options }, (context) => {
@@ -36,6 +43,11 @@ export async function createCluster() {
   }
   const until = (day: number, clock: string): Promise<void> =>
     time.advance(Date.parse(`2026-01-01T${clock}Z`) + (day - 1) * DAY - EPOCH - time.now)
+  /** Removes what the replicas have stored, and leaves no tombstones. */
+  const loseData = async (): Promise<void> => {
+    for (const ref of refs.values())
+      await executeSingle(world.sharedBackend, { op: 'release', ref, retainMs: 0 })
+  }
   await until(1, '15:00')
   return {
     ...world,
@@ -44,6 +56,7 @@ export async function createCluster() {
     server,
     deploy,
     until,
+    loseData,
     deployThree: (options?: ReplicaOptions) => [0, 1, 2].map(() => deploy(options)),
     inspect: () => world.locks.admin.inspectJob('report'),
   }

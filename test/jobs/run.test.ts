@@ -2,10 +2,12 @@
 import { expect, test } from 'vitest'
 import { LOCAL_POLICY } from '../../src/backends/file/policy.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
+import type { LeaseHandle } from '../../src/core/lease/lease.ts'
 import type { JobContext, JobOptions, JobResult, JobRunOptions, Locks } from '../../src/index.ts'
 import { BackendError } from '../../src/errors.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { trackOutcome, collectWarnings, createWorld } from '../harness/helpers/world.ts'
+import { executeSingle } from '../harness/helpers/commands.ts'
 import { connect } from '../harness/connect.ts'
 import {
   collectJobEvents,
@@ -375,6 +377,25 @@ test('after an outage at the end of a run, the success is recorded, with a warni
     outcomes.add(`${await getStatus(peer.locks)}, ${wasWarned ? 'warned' : 'silent'}`)
   }
   expect([...outcomes]).toEqual(['done, silent', 'done, warned'])
+})
+
+test('a run that ends in a restart without data is a success, with a warning', async () => {
+  const warnings = collectWarnings()
+  let isDown = false
+  const { time, locks, peer, runtime, sharedBackend } = createWorld({
+    plan: () => (isDown ? { lose: 'request' } : undefined),
+  })
+  const run = getStatus(locks, async ({ lease }) => {
+    isDown = true
+    const { ref } = (lease as LeaseHandle).heldLock
+    await executeSingle(sharedBackend, { op: 'release', ref, retainMs: 0 })
+    await peer.locks.admin.removeJob('report')
+    runtime.after(1500, () => (isDown = false))
+  })
+  expect(await time.runUntilSettled(run)).toBe('ran')
+  await time.advance(MINUTE)
+  expect(await getStatus(peer.locks)).toBe('done')
+  expect(warnings).toEqual([expect.stringMatching(/LEASE_LOST: "report" has succeeded, and/)])
 })
 
 test('a success that arrives after that of the next holder refutes the presumed crash', async () => {

@@ -3,6 +3,7 @@ import { expect, test, vi } from 'vitest'
 import { BackendError } from '../../src/errors.ts'
 import { trackOutcome } from '../harness/helpers/world.ts'
 import { listAllQueues } from '../harness/helpers/commands.ts'
+import { createFaultyBackend } from '../harness/proxies/faulty-backend.ts'
 import type { ReplicaOptions } from './cluster.ts'
 import { createCluster, fail, kill } from './cluster.ts'
 import {
@@ -240,6 +241,41 @@ test.for([3000, 40_000, HOUR])(
     })
     await until(2, '12:00')
     expect(starts).toEqual(['02 02:30'])
+    expect(await inspect()).toMatchObject({ lastSuccess: { attempt: 1 }, lastFailure: undefined })
+  },
+)
+
+test.for([
+  [0, 1500],
+  [0, 6000],
+  [MINUTE, 1500],
+  [MINUTE, 6000],
+] as const)(
+  'a run of %i ms that ends in a restart of %i ms without data is a success, and is not repeated',
+  async ([runMs, outageMs]) => {
+    const { deploy, until, starts, server, runtime, inspect, loseData } = await createCluster()
+    const onError = vi.fn<(error: unknown) => void>()
+    let isCutOff = false
+    deploy({
+      start: { backoff: 0, onError },
+      process: {
+        wrap: (backend) =>
+          createFaultyBackend(backend, () => (isCutOff ? { lose: 'request' } : undefined), runtime),
+      },
+      async work() {
+        await sleep(runtime, runMs + 100)
+        isCutOff = server.isDown = true
+        await loseData()
+        runtime.after(outageMs, () => (server.isDown = false))
+        // The other replicas reach the empty server first.
+        runtime.after(outageMs + 3000, () => (isCutOff = false))
+      },
+    })
+    deploy()
+    deploy()
+    await until(2, '12:00')
+    expect(starts).toEqual(['02 02:30'])
+    expect(onError).not.toHaveBeenCalled()
     expect(await inspect()).toMatchObject({ lastSuccess: { attempt: 1 }, lastFailure: undefined })
   },
 )

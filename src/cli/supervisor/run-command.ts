@@ -252,6 +252,11 @@ async function superviseCommand(
     stopSupervising()
     const finalStatus = claim ? await finishJob(task, claim, status, getSentSignal) : status
     const outcome = await signalHandler.enterCleanupAndAwait(lease.release())
+    const lateLoss = claim?.describeLateLoss()
+    if (lateLoss) {
+      logInfo(stripControlChars(lateLoss))
+      return finalStatus
+    }
     // Check for a lost lease again, because the reply to the release may be the first sign of it. A
     // lease that expired while a job's record was being written has still covered the whole run.
     if (lease.loss && !(claim && lease.loss.reason === 'expired'))
