@@ -49,7 +49,8 @@ export class JobClaim {
   readonly #client: Client
   readonly #log: JobLog
   readonly #hooks: ClaimHooks
-  #hasOutcome = false
+  /** Set once the run has an outcome. For a failure, it resolves when callers may stop waiting. */
+  #recording: Promise<void> | undefined
   #hasSucceeded = false
   /** Set once a failure has been recorded for a run that was interrupted. */
   #interruption: Interruption | undefined
@@ -100,7 +101,8 @@ export class JobClaim {
     if (wasLost) throw lease.loss
     await confirmation
     if (wasRemovedEarly(lease)) throw lease.loss
-    this.#hasOutcome = this.#hasSucceeded = true
+    this.#recording = Promise.resolve()
+    this.#hasSucceeded = true
     // A full server refuses the record but renews the lease, so its end is not a sufficient limit.
     const giveUpAt = addMs(clock.now(), lease.remainingMs)
     const problem = await this.#write(success, () => !!lease.loss || clock.now() >= giveUpAt)
@@ -125,9 +127,11 @@ export class JobClaim {
    *
    * @param signal - The function's signal. Its reason says more than the `AbortError` of Node's I/O.
    */
-  async recordFailure(thrown: unknown, signal?: AbortSignal): Promise<void> {
-    if (this.#hasOutcome) return
-    this.#hasOutcome = true
+  recordFailure(thrown: unknown, signal?: AbortSignal): Promise<void> {
+    return (this.#recording ??= this.#writeFailure(thrown, signal))
+  }
+
+  async #writeFailure(thrown: unknown, signal: AbortSignal | undefined): Promise<void> {
     if (signal?.aborted) this.#interruption = toInterruption(signal.reason)
     const failure = this.#hooks.prepareFailure(thrown, this.#interruption)
     this.#hooks.onFailed()

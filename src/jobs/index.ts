@@ -113,6 +113,11 @@ async function runClaimed<T>(
   const stopWatchingRequests = lease.on('release-requested', (requester) =>
     lease.interrupt(createStoppedError(lease.name, requester)),
   )
+  // A function that hangs ends only after its lock is free, whose next holder would presume a crash.
+  const stopWatchingLoss = lease.addInternalListener(
+    'lost',
+    () => void claim.recordFailure(lease.loss, lease.signal),
+  )
   let returned: { readonly result: T } | undefined
   let endsWithCommit = false
   let result: JobResult<T> | undefined
@@ -134,6 +139,7 @@ async function runClaimed<T>(
     warnIfUnfinished(client.log, lease.name, value)
     stopWatchingExit()
     stopWatchingRequests()
+    stopWatchingLoss()
     // After a termination signal, the signals of the leases abort a moment later.
     if (client.shutdown.isTerminating) lease.interrupt(new ClosedError())
     // A function that was told to stop may have returned without finishing its work.

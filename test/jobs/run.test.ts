@@ -229,6 +229,29 @@ test.for<[how: string, message: string, run: (locks: Locks) => Promise<unknown>]
   expect(await getStatus(peer.locks)).toBe('ran')
 })
 
+test.for([
+  ['exceeds maxHold', 'it exceeded maxHold', () => {}],
+  [
+    'is force-released',
+    'an operator forced its release',
+    ({ admin }: Locks, { lease }: JobContext) => admin.forceRelease('report', lease.fencingToken),
+  ],
+] as const)('a hung run that %s is no crash to the next call', async ([, message, interfere]) => {
+  const warnings = collectWarnings()
+  const { time, locks, peer, createProcess } = createWorld()
+  let context: JobContext | undefined
+  trackOutcome(runJob(locks, (given) => ((context = given), hang()), { maxHold: '1m' }))
+  await time.advance(1000)
+  await interfere(peer.locks, context!)
+  await time.advance(1000)
+  const next = getStatus(createProcess().locks, undefined, { wait: '5m' })
+  expect(await time.runUntilSettled(next)).toBe('ran')
+  expect(warnings.filter((text) => text.includes('JOB_FAILED'))).toEqual([])
+  expect((await peer.locks.admin.inspectJob('report'))?.lastFailure?.error).toMatchObject({
+    message,
+  })
+})
+
 test('a run is not a success if its lock was removed without a notification', async () => {
   const { time, locks, peer } = createWorld({ plan: 'no-events' })
   const run = runJob(locks, ({ lease }) =>

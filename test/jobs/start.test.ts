@@ -213,6 +213,21 @@ test('a crash is visible although no replica is left to record it', async () => 
   })
 })
 
+test('a run that hangs beyond maxHold and its period is not called a crash', async () => {
+  const { deployThree, until, starts, warnings, inspect } = await createCluster()
+  const events = collectJobEvents()
+  await until(1, '15:00:01')
+  const work = () => (starts.length === 1 ? hang() : undefined)
+  deployThree({ cron: '* * * * *', maxHold: '87s', work })
+  await until(1, '15:02:55')
+  expect(starts).toEqual(['01 15:01', '01 15:02'])
+  expect(warnings.filter((text) => text.includes('JOB_FAILED'))).toEqual([
+    expect.stringContaining('maxHold'),
+  ])
+  expect(events.filter(({ type }) => type === 'failed')).toHaveLength(1)
+  expect((await inspect())?.lastFailure?.error?.message).toBe('it exceeded maxHold')
+})
+
 test('a shutdown interrupts a run, which another replica retries', async () => {
   const { deploy, until, starts, warnings, time } = await createCluster()
   const first = deploy({ work: untilAborted })
