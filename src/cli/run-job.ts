@@ -22,6 +22,7 @@ import type { WaitPolicy } from './wait-options.ts'
 const EVENT_TYPE_BY_WARNING = {
   JOB_OVERDUE: 'job.overdue',
   JOB_FAILED: 'job.crashed',
+  JOB_MISSED: 'job.missed',
   JOB_CLOCK_SKEW: 'note',
 } as const
 

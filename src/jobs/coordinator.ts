@@ -94,6 +94,10 @@ type JobTimes = { readonly [K in 'lastSuccessAt' | 'dueAt' | 'pausedAt']?: numbe
 export interface AttemptRules {
   readonly isDue: (state: JobState) => boolean
   readonly retryLimits?: RetryLimits
+  /** An occurrence that this process has waited for, even if the log does not know that. */
+  readonly expectedAt?: number | undefined
+  /** An occurrence that needs no further attempt, even if the log has lost its records. */
+  readonly settledAt?: number | undefined
 }
 
 /** `run` starts an attempt if an operator wants one, or if the job is neither done nor paused. */
@@ -113,7 +117,7 @@ const NO_WAIT: WaitLimit = { deadline: DISTANT_PAST, signal: undefined, retry: F
 
 /** Receives a message for the operator. The library and the CLI show them differently. */
 export type JobWarner = (
-  code: 'JOB_OVERDUE' | 'JOB_FAILED' | 'JOB_CLOCK_SKEW',
+  code: 'JOB_OVERDUE' | 'JOB_FAILED' | 'JOB_MISSED' | 'JOB_CLOCK_SKEW',
   message: string,
 ) => void
 
@@ -135,6 +139,8 @@ export class JobCoordinator {
   #emittedTimes: JobTimes = {}
   /** The run and the occurrence of the last report of an overdue run. */
   #lastOverdueReport = ''
+  /** The last occurrence that was reported as missed. */
+  #missedAt: number | undefined
   readonly #clockSkewLimiter: WarningLimiter
   #stopping = new AbortController()
 
@@ -317,7 +323,7 @@ export class JobCoordinator {
   async #beginIfDue(
     lease: LeaseHandle,
     limit: WaitLimit,
-    { isDue, retryLimits }: AttemptRules,
+    rules: AttemptRules,
   ): Promise<JobClaim | JobState> {
     let state: JobState
     try {
@@ -327,7 +333,9 @@ export class JobCoordinator {
         await this.#recordCrash(state.unfinished, state, limit)
         state = await this.read(limit)
       }
-      if (isDue(state)) return await this.#begin(lease, state, limit, retryLimits)
+      // The record of an attempt hides the gap before it, so this is the last chance to report one.
+      this.reportIfMissed(state, rules)
+      if (rules.isDue(state)) return await this.#begin(lease, state, limit, rules.retryLimits)
     } catch (error) {
       void lease.release()
       throw error
@@ -486,6 +494,27 @@ export class JobCoordinator {
   emitIfChanged(): void {
     const { dueAt, pausedAt } = this.#emittedTimes
     if (this.#times.dueAt !== dueAt || this.#times.pausedAt !== pausedAt) this.emit('skipped')
+  }
+
+  /** Reports the latest occurrence that had no attempt, and can no longer get one. */
+  reportIfMissed(state: JobState, rules: AttemptRules): void {
+    const { now, period, attempts, triggers } = state
+    const { retryLimits, expectedAt = Infinity, settledAt } = rules
+    const startWithinMs = retryLimits?.startWithinMs ?? Infinity
+    const isTooLate = now > period.start + startWithinMs && triggers.length === 0
+    const openAt = isTooLate ? period.end : period.start
+    if (Math.min(state.dueAt, expectedAt) >= openAt) return
+    const missedAt = this.calendar(openAt - 1).start
+    const isAttempted = (attempts.at(-1)?.scheduledAt ?? 0) >= missedAt
+    if (isAttempted || missedAt < state.skipsUntil) return
+    if (missedAt === this.#missedAt || missedAt === settledAt) return
+    this.#missedAt = missedAt
+    this.emit('missed')
+    const limit = isTooLate ? `within ${formatElapsed(startWithinMs)}` : 'before the next one'
+    this.#warn(
+      'JOB_MISSED',
+      `"${this.name}" has missed its occurrence of ${new Date(missedAt).toISOString()}: no attempt could start ${limit}. Check for downtime, an outage or a long run.`,
+    )
   }
 
   /** Reports this process's own run, because no other call may come while it lasts. */

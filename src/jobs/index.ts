@@ -42,7 +42,7 @@ export function createJob<T>(
   let scheduler: JobScheduler | undefined
   const coordinator = new JobCoordinator(scope, name, options, (code, message) => {
     client.log.warn(code, message)
-    if (code === 'JOB_FAILED') scheduler?.forwardWarning(code, message)
+    if (code === 'JOB_FAILED' || code === 'JOB_MISSED') scheduler?.forwardWarning(code, message)
   })
   const callsInProgress = new Set<Promise<unknown>>()
 

@@ -374,6 +374,14 @@ describe('failures', () => {
     expect((await callJob(sandbox)).stdout).toBe('')
   })
 
+  test('the next call reports an occurrence that had no run', async () => {
+    const sandbox = new CliSandbox()
+    await succeedAt(sandbox, -2 * DAY_MS)
+    const { code, stdout, stderr } = await callJob(sandbox, '--json')
+    expect([code, stdout]).toEqual([0, 'ran\n'])
+    expect(parseEvents(stderr)[0]).toMatchObject({ type: 'job.missed', name: 'x' })
+  })
+
   test('the next call reports a holdfast process that was killed', async () => {
     const sandbox = new CliSandbox()
     const holder = await sandbox.startHolder('x', ...DAILY)

@@ -126,6 +126,24 @@ test('the last success outlives its process and its period', async () => {
   expect(await peer.locks.admin.inspectJob('report')).toBeUndefined()
 })
 
+test('a call reports the gap before its run once, but no first call and no pause', async () => {
+  const warnings = collectWarnings()
+  const { time, locks, peer } = createWorld()
+  await time.advance(5 * HOUR + MINUTE)
+  await runJob(locks)
+  await locks.admin.pauseJob('report')
+  await time.advance(3 * HOUR)
+  await locks.admin.resumeJob('report')
+  await runJob(locks)
+  await time.advance(HOUR)
+  await runJob(locks)
+  expect(warnings).toEqual([])
+  await time.advance(3 * HOUR)
+  await expect(runJob(locks, () => Promise.reject(new Error('no paper')))).rejects.toThrow('paper')
+  await runJob(peer.locks)
+  expect(warnings).toEqual([expect.stringMatching(/JOB_MISSED: .* 2026-01-01T11:00/)])
+})
+
 test('the log does not grow, whatever the outcomes', async () => {
   const { time, locks, sharedBackend } = createWorld()
   for (let hour = 0; hour < 30; hour += 1) {

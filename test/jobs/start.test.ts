@@ -355,6 +355,54 @@ test('no attempt starts later than startWithin', async () => {
   expect(events.filter(({ type }) => type === 'missed')).toHaveLength(1)
 })
 
+const listMisses = (warnings: readonly string[]): string[] =>
+  warnings.flatMap((text) => /JOB_MISSED: .* of 2026-01-(.{8})/.exec(text)?.[1] ?? [])
+
+test('an occurrence that ends while the lock is being acquired is reported as missed', async () => {
+  const { deploy, until, starts, warnings } = await createCluster()
+  const onError = vi.fn<(error: unknown) => void>()
+  await until(1, '15:00:01')
+  const first = deploy({ cron: '* * * * *' })
+  await until(1, '15:01:30')
+  kill([first])
+  await until(1, '15:02:58.500')
+  deploy({ cron: '* * * * *', process: { plan: () => ({ replyMs: 1000 }) }, start: { onError } })
+  await until(1, '15:03:30')
+  expect([starts, listMisses(warnings)]).toEqual([['01 15:01', '01 15:03'], ['01T15:02']])
+  expect(onError.mock.calls).toMatchObject([[{ code: 'HOLDFAST_JOB_MISSED' }]])
+})
+
+test('a triggered run after startWithin does not hide the gap before it', async () => {
+  const { deploy, until, starts, warnings, locks } = await createCluster()
+  const options = { start: { startWithin: '1h' } } as const
+  const first = deploy(options)
+  await until(2, '12:00')
+  kill([first])
+  await until(4, '12:00')
+  await locks.admin.triggerJob('report')
+  deploy(options)
+  await until(4, '13:00')
+  expect([starts, listMisses(warnings)]).toEqual([['02 02:30', '04 12:00'], ['03T02:30']])
+})
+
+test.for([
+  ['reports its gap', false, ['01T15:03']],
+  ['reports no gap of a paused job', true, []],
+] as const)('an outage with a data loss %s', async ([, isPaused, misses]) => {
+  const { deploy, until, starts, warnings, server, loseData } = await createCluster()
+  await until(1, '15:00:01')
+  const { locks } = deploy({ cron: '* * * * *' })
+  await until(1, '15:01:10')
+  if (isPaused) await locks.admin.pauseJob('report')
+  await until(1, '15:01:30')
+  server.isDown = true
+  await loseData()
+  await until(1, '15:04:10')
+  server.isDown = false
+  await until(1, '15:04:50')
+  expect([starts, listMisses(warnings)]).toEqual([['01 15:01', '01 15:04'], misses])
+})
+
 test('a run that outlasts two occurrences is followed by the latest one', async () => {
   const { deployThree, until, starts, warnings } = await createCluster()
   await until(1, '15:10')

@@ -35,8 +35,8 @@ export interface JobEvent {
    *
    * - `'started'`, `'succeeded'`, `'failed'`: an attempt. A crash is reported as `'failed'` by the
    *   one replica that records it.
-   * - `'missed'`: a started job has found an occurrence without any attempt, for which it is now
-   *   too late. Several replicas may report the same one.
+   * - `'missed'`: a job has found an occurrence without any attempt, for which it is now too
+   *   late. Several replicas may report the same one.
    * - `'skipped'`: `run()` did not start the function, or a started job has learned a new `dueAt`
    *   or `pausedAt`, as when it starts and after another replica's success.
    * - `'overdue'`: see {@link JobRun.isOverdue}. At most once per run and occurrence.
