@@ -2,6 +2,10 @@
  * Tells idle replicas that an operator has changed a job. All jobs share one queue of short-lived
  * records, which each client watches and polls once, so the cost does not grow with its jobs. A
  * wake-up is only a hint: if it is lost, the job's own, slower poll finds the change.
+ *
+ * A server that restarts may lose its data, and an operator cannot pause a job that it has
+ * forgotten. So the first poll that succeeds after a sign of a restart wakes all jobs, each of which
+ * records its schedule again if that is missing.
  */
 import { inspectQueue } from '../core/inspect.ts'
 import { MAX_CAPACITY } from '../contract.ts'
@@ -71,13 +75,24 @@ class WakeUpWatcher {
   readonly #client: Client
   readonly #sleeper: Sleeper
   readonly #unwatch: (() => void) | undefined
+  readonly #unsubscribe: () => void
+  #mayHaveRestarted = false
+  /** The hints since the last poll, without the first one, which says that the watch has begun. */
+  #hintCount = -1
 
   constructor(client: Client) {
     this.#client = client
     const { runtime } = client.timing
     this.#sleeper = new Sleeper(runtime)
     // Through a timer, so that a simulated process does not react while it is paused or killed.
-    const handleHint = (): void => void runtime.after(0, () => this.#sleeper.wake())
+    const handleHint = (): void => {
+      this.#hintCount += 1
+      runtime.after(0, () => this.#sleeper.wake())
+    }
+    // This waits for the next poll, so a connection that keeps failing causes no storm of reads.
+    this.#unsubscribe = client.dispatcher.subscribe(({ type }) => {
+      if (type === 'resync') this.#mayHaveRestarted = true
+    })
     this.#unwatch = client.dispatcher.watch(QUEUE_NAME, handleHint)
     void runWithoutLocks(() => this.#loop())
   }
@@ -88,6 +103,7 @@ class WakeUpWatcher {
 
   stop(): void {
     this.#unwatch?.()
+    this.#unsubscribe()
     this.#sleeper.wake()
   }
 
@@ -98,15 +114,21 @@ class WakeUpWatcher {
     const isInProcess = client.backend.kind === 'memory' && this.#unwatch
     let seenTokens = new Set<number>()
     do {
+      const isHinted = this.#hintCount > 0
+      this.#hintCount = Math.min(this.#hintCount, 0)
       try {
         const snapshot = await inspectQueue(client, QUEUE_NAME, QUEUE_NAME, 0, { retry: FAIL_FAST })
         const records = snapshot?.holders ?? []
         const fresh = records.filter(({ fencingToken }) => !seenTokens.has(fencingToken))
         const keys = new Set(fresh.map(({ metadata }) => metadata))
         seenTokens = new Set(records.map(({ fencingToken }) => fencingToken))
-        for (const { key, wake } of this.listeners) if (keys.has(key)) wake()
+        // A hint without a wake-up comes from a new connection. On etcd, there is no other sign.
+        const wakesAll = this.#mayHaveRestarted || (isHinted && records.length === 0)
+        this.#mayHaveRestarted = false
+        for (const { key, wake } of this.listeners) if (wakesAll || keys.has(key)) wake()
       } catch {
         // The jobs report an unavailable server themselves.
+        this.#mayHaveRestarted = true
       }
       await this.#sleeper.sleep(isInProcess ? Infinity : POLL_INTERVAL_MS)
     } while (this.listeners.size > 0)

@@ -1,7 +1,7 @@
 /** Pausing, resuming and triggering a job, and what its status says about the next step. */
 import { setTimeout as realSleep } from 'node:timers/promises'
 import { assert, describe, expect, test } from 'vitest'
-import type { Backend } from '../../src/contract.ts'
+import type { Backend, BackendEvent } from '../../src/contract.ts'
 import type { JobContext } from '../../src/index.ts'
 import { interceptCommands, listAllQueues } from '../harness/helpers/commands.ts'
 import { createCluster, fail, kill } from './cluster.ts'
@@ -518,6 +518,67 @@ test('a trigger runs once, even if a copy of its write arrives after many later 
   await copies[0]!()
   await until(1, '15:00:30')
   expect(triggeredRuns).toBe(1)
+})
+
+describe('a restart without data', () => {
+  /** Starts 50 jobs on a backend whose events and hints the test sends. */
+  async function startJobs() {
+    const cluster = await createCluster()
+    const listeners = new Set<(event: BackendEvent) => void>()
+    const signs = {
+      resync: () => listeners.forEach((listener) => listener({ type: 'resync' })),
+      hint: (): void => {},
+    }
+    const wrap = (backend: Backend): Backend => ({
+      ...withoutNotifications(backend),
+      subscribe: (listener) => (listeners.add(listener), () => void listeners.delete(listener)),
+      watch: (_, listener) => ((signs.hint = listener), () => {}),
+    })
+    const { locks, calls } = cluster.deploy({ process: { wrap } })
+    for (let id = 1; id < 50; id += 1) locks.job(`digest:${id}`, { cron: '@yearly' }, hang).start()
+    await cluster.time.advance(1000)
+    calls.length = 0
+    // A watch begins with a hint.
+    signs.hint()
+    await cluster.time.advance(1000)
+    const countRequests = () => calls.filter((call) => call !== 'event').length
+    return { ...cluster, countRequests, signs }
+  }
+
+  test.for(['resync', 'hint', 'failed poll'] as const)(
+    'is noticed by a %s, and all jobs are listed again within 15 s',
+    async (sign) => {
+      const { time, locks, signs, server, loseData, warnings, starts } = await startJobs()
+      await loseData()
+      expect(await Array.fromAsync(locks.admin.listJobs())).toEqual([])
+      if (sign === 'failed poll') {
+        server.isDown = true
+        await time.advance(15_000)
+        server.isDown = false
+      } else signs[sign]()
+      await time.advance(15_000)
+      expect(await Array.fromAsync(locks.admin.listJobs())).toHaveLength(50)
+      expect(await locks.admin.pauseJob('report')).toBe(true)
+      expect([starts, warnings]).toEqual([[], []])
+    },
+  )
+
+  test('costs idle jobs no request as long as there is no sign of one', async () => {
+    const { time, countRequests } = await startJobs()
+    await time.advance(10 * MINUTE)
+    // The poll after the first hint, one poll in 15 s, and one read of each job in five minutes.
+    expect(countRequests()).toBe(1 + 40 + 2 * 50)
+  })
+
+  test('costs one read for each job and poll, however often the connection is lost', async () => {
+    const { time, countRequests, signs } = await startJobs()
+    for (let count = 0; count < 100; count += 1) {
+      signs.resync()
+      await time.advance(100)
+    }
+    await time.advance(50_000)
+    expect(countRequests()).toBe(1 + 4 + 50)
+  })
 })
 
 describe('right after start()', () => {
