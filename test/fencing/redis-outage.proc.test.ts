@@ -44,23 +44,11 @@ function openNodeRedis(create: unknown, port: number, options: object): Client {
 const IOREDIS = Object.entries({ 'ioredis 6': Redis, 'ioredis 5': Redis5 })
 const NODE_REDIS = Object.entries({ 'node-redis 6': createClient, 'node-redis 5': createClient5 })
 const CLIENTS: (readonly [name: string, open: (port: number) => Client])[] = [
-  ...IOREDIS.flatMap(([name, Class]) => [
-    [name, (port: number) => openIoRedis(Class, port)] as const,
-    [
-      `${name} without an offline queue`,
-      (port: number) => openIoRedis(Class, port, { enableOfflineQueue: false }),
-    ] as const,
-  ]),
-  ...NODE_REDIS.flatMap(([name, create]) => [
-    [
-      name,
-      (port: number) => openNodeRedis(create, port, { commandOptions: { timeout: 1000 } }),
-    ] as const,
-    [
-      `${name} without an offline queue`,
-      (port: number) => openNodeRedis(create, port, { disableOfflineQueue: true }),
-    ] as const,
-  ]),
+  ...IOREDIS.map(([name, Class]) => [name, (port: number) => openIoRedis(Class, port)] as const),
+  ...NODE_REDIS.map(([name, create]) => {
+    const options = { commandOptions: { timeout: 1000 } }
+    return [name, (port: number) => openNodeRedis(create, port, options)] as const
+  }),
 ]
 
 const UNAVAILABLE = { code: 'UNAVAILABLE', lockName: 'seat', cause: expect.any(Error) }
@@ -136,4 +124,16 @@ test.for(NODE_REDIS)('%s: a wrong password passes through', async ([, create]) =
   const error = await increment(openNodeRedis(create, server.port, { password: 'wrong' }))
   expectDriverError(error)
   expect(String(error)).toMatch(/WRONGPASS|NOAUTH|unauthenticated/)
+})
+
+test('a client without an offline queue keeps its error, which may mean a wrong password', async () => {
+  const { port } = closeAfterTest(await RedisServer.start('--requirepass', 'right'))
+  const options = { password: 'wrong', enableOfflineQueue: false, disableOfflineQueue: true }
+  for (const client of [
+    openIoRedis(Redis, port, options),
+    openNodeRedis(createClient, port, options),
+  ]) {
+    await waitFor(client, 'error')
+    expectDriverError(await increment(client))
+  }
 })
