@@ -21,6 +21,12 @@ const POLL_INTERVAL_MS = 15_000
 /** A wake-up outlasts a few failed polls. */
 const TTL_MS = 4 * POLL_INTERVAL_MS
 
+/**
+ * A sign of a restart before more polls in a row than this comes from a server that closes idle
+ * connections. The jobs then rely on their own polls.
+ */
+const MAX_SIGNS_IN_A_ROW = 2
+
 /** The metadata of a wake-up, which is compared as text. */
 const toKey = (logQueueName: string): string => JSON.stringify({ jobLog: logQueueName })
 
@@ -113,6 +119,7 @@ class WakeUpWatcher {
     // fake timers by months.
     const isInProcess = client.backend.kind === 'memory' && this.#unwatch
     let seenTokens = new Set<number>()
+    let signCount = 0
     do {
       const isHinted = this.#hintCount > 0
       this.#hintCount = Math.min(this.#hintCount, 0)
@@ -123,12 +130,15 @@ class WakeUpWatcher {
         const keys = new Set(fresh.map(({ metadata }) => metadata))
         seenTokens = new Set(records.map(({ fencingToken }) => fencingToken))
         // A hint without a wake-up comes from a new connection. On etcd, there is no other sign.
-        const wakesAll = this.#mayHaveRestarted || (isHinted && records.length === 0)
+        const hasSign = this.#mayHaveRestarted || (isHinted && records.length === 0)
         this.#mayHaveRestarted = false
+        signCount = hasSign ? signCount + 1 : 0
+        const wakesAll = hasSign && signCount <= MAX_SIGNS_IN_A_ROW
         for (const { key, wake } of this.listeners) if (wakesAll || keys.has(key)) wake()
       } catch {
         // The jobs report an unavailable server themselves.
         this.#mayHaveRestarted = true
+        signCount = 0
       }
       await this.#sleeper.sleep(isInProcess ? Infinity : POLL_INTERVAL_MS)
     } while (this.listeners.size > 0)

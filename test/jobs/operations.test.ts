@@ -579,6 +579,15 @@ describe('a restart without data', () => {
     await time.advance(50_000)
     expect(countRequests()).toBe(1 + 4 + 50)
   })
+
+  test('soon costs nothing on a server that closes the connection after each poll', async () => {
+    const { time, countRequests, signs } = await startJobs()
+    for (let count = 0; count < 16; count += 1) {
+      signs.resync()
+      await time.advance(15_000)
+    }
+    expect(countRequests()).toBe(1 + 16 + 2 * 50)
+  })
 })
 
 describe('right after start()', () => {
