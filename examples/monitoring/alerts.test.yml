@@ -284,6 +284,20 @@ tests:
         exp_alerts: []
 
   # Each alert in its incident, beside a healthy environment. No other alert may fire.
+  - name: the failures of a replica that does not campaign hide no missing leader
+    interval: 1m
+    input_series:
+      - series: 'holdfast_server_failures_total{cluster="eu",namespace="production",instance="a"}'
+        values: '0+1x40'
+      - series: 'holdfast_leader_status{cluster="eu",namespace="production",instance="b",election="outbox"}'
+        values: '1x20 stale'
+    promql_expr_test:
+      - expr: count by (election) (ALERTS{alertname="LeaderMissing",alertstate="firing"})
+        eval_time: 35m
+        exp_samples:
+          - labels: '{election="outbox"}'
+            value: 1
+
   - name: an outage is neither a stuck lock nor a missing leader
     interval: 1m
     input_series:

@@ -61,8 +61,9 @@ groups:
           description: 'Its work throws, so it resigns and campaigns again. Search the logs for HOLDFAST_CAMPAIGN_RETRYING.'
           runbook_url: 'docs/troubleshooting.md#a-leader-keeps-failing'
       - alert: LeaderMissing
-        # last_over_time remembers an election for a week after its last candidate is gone.
-        expr: count by (cluster, namespace, election) (last_over_time(holdfast_leader_status[7d])) unless sum by (cluster, namespace, election) (holdfast_leader_status) > 0 unless on (cluster, namespace) ALERTS{alertname="LockServerUnavailable",alertstate="firing"}
+        # last_over_time remembers an election for a week after its last candidate is gone. An outage explains a missing leader
+        # only if it affects a candidate.
+        expr: count by (cluster, namespace, election) (last_over_time(holdfast_leader_status[7d])) unless sum by (cluster, namespace, election) (holdfast_leader_status) > 0 unless on (cluster, namespace, election) (holdfast_leader_status and on (cluster, namespace, instance) increase(holdfast_server_failures_total[5m]) > 0 and on (cluster, namespace) ALERTS{alertname="LockServerUnavailable",alertstate="firing"})
         for: 10m
         labels: { severity: critical }
         annotations:

@@ -127,22 +127,25 @@ interface MetricFactory {
   createObservable(metric: MetricDefinition, collect: () => Samples): void
 }
 
-/** A gauge that is read at each collection. Of several samples for a series, the last one counts. */
+/** A gauge that is read at each collection. */
 class Observable {
-  readonly #readersByKey = new Map<unknown, () => readonly Sample[]>()
+  readonly #readersByKey = new Map<string, () => readonly Sample[]>()
+  readonly #groupReaders: (() => readonly Sample[])[] = []
 
   /** Sets the function that returns the value of one series. */
   observe(read: () => number, labels: Labels): void {
     this.#readersByKey.set(JSON.stringify(labels), () => [[read(), labels]])
   }
 
-  /** Adds a function that returns series which come and go. */
+  /** Adds a function that returns series which come and go. They replace those of `observe`. */
   observeAll(read: () => readonly Sample[]): void {
-    this.#readersByKey.set(read, read)
+    this.#groupReaders.push(read)
   }
 
   collect(): Samples {
-    const samples = [...this.#readersByKey.values()].flatMap((read) => read())
+    const samples = [...this.#readersByKey.values(), ...this.#groupReaders].flatMap((read) =>
+      read(),
+    )
     return new Map(samples.map((sample) => [JSON.stringify(sample[1]), sample]))
   }
 }

@@ -7,8 +7,9 @@ import { compareStatuses } from '../admin/statuses.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import type { Locks } from '../locks.ts'
 import { realRuntime } from '../runtime/runtime.ts'
-import { getErrorCode } from '../util/error-info.ts'
+import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import { describeValue } from '../util/format.ts'
+import { Log } from '../util/log.ts'
 
 /** Just under a minute, so that jitter does not make a collection every minute skip a reading. */
 const READ_INTERVAL_MS = 55_000
@@ -26,6 +27,7 @@ export interface ServerJobsOptions {
 export class ServerJobs {
   readonly #admin: Admin
   readonly #options: ServerJobsOptions
+  readonly #log = new Log(realRuntime)
   #jobs: readonly AssessedJob[] = []
   #nextReadAt = -Infinity
   #isReading = false
@@ -58,8 +60,14 @@ export class ServerJobs {
       this.#jobs = jobs.slice(0, this.#options.maxJobs)
     } catch (error) {
       this.#jobs = []
-      if (getErrorCode(error) !== 'CLOSED') this.#options.onFailure()
+      if (getErrorCode(error) !== 'CLOSED') this.#reportFailure(error)
     }
     this.#isReading = false
+  }
+
+  #reportFailure(error: unknown): void {
+    this.#options.onFailure()
+    const message = `the metrics have no status of jobs, because they could not be listed: ${getErrorMessage(error)}`
+    this.#log.warnHourly('JOBS_NOT_LISTED', message)
   }
 }

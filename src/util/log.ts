@@ -89,6 +89,8 @@ import { WarningLimiter } from './warning-limiter.ts'
  * - `HOLDFAST_INSTRUMENTED_TOO_EARLY`: `instrument()` from `holdfast/otel` ran before the meter
  *   provider was registered, so it records no metrics. Call it after the SDK has started. This is
  *   always a process warning.
+ * - `HOLDFAST_JOBS_NOT_LISTED`: `instrument({ locks })` could not list the jobs. Unless the server is
+ *   down, allow the account to run `holdfast ls`. This is a process warning, at most once an hour.
  * - `HOLDFAST_TRACING_FAILED`: the tracer or a span processor threw, so a span is missing. The lock
  *   is not affected. The same error is reported once an hour.
  *

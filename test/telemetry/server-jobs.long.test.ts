@@ -58,6 +58,31 @@ describe.each(EXPORTERS)('%s', (_, createExporter) => {
     expect(await countFailures()).toBe(0)
   })
 
+  test('a resume on the server ends a pause that this process has seen', async () => {
+    const exporter = createExporter()
+    const { locks, peer, time, refresh } = await setUp(exporter)
+    exporter.instrument({ locks })
+    await peer.locks.admin.pauseJob('backup')
+    await time.runUntilSettled(locks.job('backup', { cron: '@daily' }, () => {}).run())
+    await peer.locks.admin.resumeJob('backup')
+    await refresh()
+    expect(omitZeros(await exporter.read('job.paused.timestamp'))).toEqual({})
+  })
+
+  test('a listing that is refused is logged once, with its cause', async () => {
+    const exporter = createExporter()
+    const { locks, network, refresh } = await setUp(exporter)
+    const emitWarning = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
+    onTestFinished(() => emitWarning.mockRestore())
+    exporter.instrument({ locks })
+    network.fault = { fail: new BackendError('PERMISSION_DENIED', 'may not run SCAN') }
+    await refresh()
+    await refresh()
+    expect(emitWarning.mock.calls).toMatchObject([
+      [expect.stringContaining('may not run SCAN'), { code: 'HOLDFAST_JOBS_NOT_LISTED' }],
+    ])
+  })
+
   test.each(OUTAGES)(
     'a server that %s counts as a failure, and has no status',
     async (_, fault) => {
