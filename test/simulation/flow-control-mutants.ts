@@ -153,7 +153,7 @@ export const flowControlMutants: readonly Mutant[] = [
     description: 'a queued command times out although the server is making progress',
     patches: [
       {
-        file: 'core/transport/server-health.ts',
+        file: 'core/transport/progress-tracker.ts',
         find: 'latest(call.submittedAt, this.#progressAt)',
         replace: 'call.submittedAt',
       },

@@ -4,7 +4,8 @@
  * - **Batching.** The commands of one tick are sent together.
  * - **Flow control.** An adaptive window limits the commands in flight. The rest is queued by
  *   {@link Priority}.
- * - **Timeouts.** One watchdog timer applies the rules in `server-health.ts` to all commands.
+ * - **Timeouts.** One watchdog timer applies `progress-tracker.ts` and `reset-policy.ts` to all
+ *   commands.
  * - **Resending.** A command whose connection ends is resent, unless it fails twice in quick
  *   succession or runs out of time. It keeps its owner token, which makes the retry idempotent.
  * - **Validation.** A result that breaks the contract becomes an error.
@@ -39,8 +40,11 @@ import { AdaptiveWindow } from './adaptive-window.ts'
 import { RecoveryMonitor } from './recovery-monitor.ts'
 import { ReleaseBarrier } from './release-barrier.ts'
 import { createInvalidResultError, isValidResult, isValidSnapshot } from './result-check.ts'
-import type { CallRecord } from './server-health.ts'
-import { MIN_SILENCE_MS, ServerHealth } from './server-health.ts'
+import type { CallRecord } from './progress-tracker.ts'
+import { createCallRecord, MIN_SILENCE_MS, ProgressTracker } from './progress-tracker.ts'
+import { getNextResendAt, ResetPolicy } from './reset-policy.ts'
+import type { ShardedCall } from './shard-breaker.ts'
+import { ShardBreaker } from './shard-breaker.ts'
 
 /**
  * A batch of this size is sent without waiting for the end of the tick, so that the server can
@@ -116,7 +120,7 @@ export interface Call {
 
 type Work = Command | (() => Promise<unknown>)
 
-class PendingCall implements Call {
+class PendingCall implements Call, ShardedCall {
   readonly work: Work
   readonly command: Command | undefined
   readonly handler: CallHandler<unknown>
@@ -127,6 +131,7 @@ class PendingCall implements Call {
   queueNode: HeapNode<PendingCall, LeaseInstant> | undefined
   backlogNode: ListNode<PendingCall> | undefined
   inFlightNode: ListNode<PendingCall> | undefined
+  shard: ShardedCall['shard']
   hasSlot = false
   /** Whether it has been answered, has timed out, or was withdrawn. */
   isSettled = false
@@ -134,16 +139,11 @@ class PendingCall implements Call {
   mayResendAt: TimeoutInstant = DISTANT_PAST
   wasInterrupted = false
 
-  constructor(
-    work: Work,
-    handler: CallHandler<unknown>,
-    health: ServerHealth,
-    submittedAt: TimeoutInstant,
-  ) {
+  constructor(work: Work, handler: CallHandler<unknown>, submittedAt: TimeoutInstant) {
     this.work = work
     this.command = typeof work === 'function' ? undefined : work
     this.handler = handler
-    this.record = health.createRecord(this.command, submittedAt)
+    this.record = createCallRecord(this.command, submittedAt)
   }
 
   get wasSent(): boolean {
@@ -171,7 +171,9 @@ export class Dispatcher {
   readonly #timing: Timing
   readonly #log: Log
   readonly #limits: DispatcherLimits
-  readonly #health: ServerHealth
+  readonly #progress: ProgressTracker
+  readonly #resets: ResetPolicy
+  readonly #shards: ShardBreaker
   readonly #barrier = new ReleaseBarrier<PendingCall>((call) => this.#enqueue(call))
   readonly #queues: Readonly<Record<Priority, Heap<PendingCall, LeaseInstant>>> = {
     renewal: new Heap(),
@@ -200,7 +202,9 @@ export class Dispatcher {
     this.#timing = timing
     this.#log = log
     this.#limits = limits
-    this.#health = new ServerHealth(backend, limits.requestTimeoutMs)
+    this.#progress = new ProgressTracker(limits.requestTimeoutMs)
+    this.#resets = new ResetPolicy(backend, this.#progress, limits.requestTimeoutMs)
+    this.#shards = new ShardBreaker(backend, this.#progress, limits.requestTimeoutMs)
     this.#window = new AdaptiveWindow(limits.maxInFlight)
     this.recovery = new RecoveryMonitor(timing, async (name) => {
       const { status } = await this.sendInBackground({ op: 'inspect', name, maxWaiters: 0 })
@@ -258,17 +262,17 @@ export class Dispatcher {
 
   /** Returns the last progress for a call, or `undefined` if it has seen none. */
   getProgressAt(call: Call): TimeoutInstant | undefined {
-    return this.#health.getProgressAt((call as PendingCall).record, this.#timing.timeouts.now())
+    return this.#progress.getProgressAt((call as PendingCall).record, this.#timing.timeouts.now())
   }
 
   /** Whether a call has seen progress in the second half of its wait, or only a normal silence. */
   isProgressing(call: Call): boolean {
-    return this.#health.isProgressing((call as PendingCall).record, this.#timing.timeouts.now())
+    return this.#progress.isProgressing((call as PendingCall).record, this.#timing.timeouts.now())
   }
 
   /** Returns the last progress for a caller that has been queued locally since `queuedAt`. */
   getProgressSince(queuedAt: TimeoutInstant): TimeoutInstant | undefined {
-    return this.#health.getProgressSince(queuedAt, this.#timing.timeouts.now())
+    return this.#progress.getProgressSince(queuedAt, this.#timing.timeouts.now())
   }
 
   /**
@@ -303,7 +307,7 @@ export class Dispatcher {
       (event) => {
         if (event.type !== 'contention') listener(event)
         else if (this.#inFlight.size > 0)
-          this.#health.recordContention(event.name, this.#timing.timeouts.now())
+          this.#progress.recordContention(event.name, this.#timing.timeouts.now())
       },
       (task) =>
         new Promise((resolve, reject) => {
@@ -444,7 +448,7 @@ export class Dispatcher {
     handler: CallHandler<unknown>,
     submittedAt = this.#timing.timeouts.now(),
   ): PendingCall {
-    const call = new PendingCall(work, handler, this.#health, submittedAt)
+    const call = new PendingCall(work, handler, submittedAt)
     const isBlocked = this.#barrier.add(call)
     this.#window.recordUsage(this.#usedSlots.total, submittedAt)
     if (!isBlocked && this.canSkipQueue(handler.priority)) {
@@ -532,7 +536,7 @@ export class Dispatcher {
       const call = this.#selectNext()
       if (!call) break
       this.#dequeue(call)
-      this.#health.recordDequeue(call.record)
+      this.#progress.recordDequeue(call.record)
       this.#addToBatch(call)
     }
     runInBackground(this.#flush)
@@ -550,7 +554,7 @@ export class Dispatcher {
       if (call.isSettled) continue
       // The first copy of a resent command may have been executed, so leases count from then.
       call.sentAt = earliest(call.sentAt, sentAt)
-      this.#health.recordTransmission(call.record, now)
+      this.#progress.recordTransmission(call.record, now)
       call.inFlightNode = this.#inFlight.push(call)
       const timeoutAt = addMs(call.record.progressAt, this.#getTimeoutMs(call))
       this.#scheduleWatchdog(earliest(addMs(now, MIN_SILENCE_MS), timeoutAt))
@@ -558,7 +562,7 @@ export class Dispatcher {
         this.#observe(call, Promise.resolve().then(call.work))
         continue
       }
-      const hungShard = this.#health.admitToShard(call.work, call.record, now)
+      const hungShard = this.#shards.admit(call.work, call, now)
       if (hungShard === undefined) {
         calls.push(call)
         commands.push(call.work)
@@ -597,7 +601,9 @@ export class Dispatcher {
     if (call.command) {
       const now = this.#timing.timeouts.now()
       this.#timeoutDetail = ''
-      const latencyMs = this.#health.recordReply(call.command, call.record, now)
+      const latencyMs = this.#progress.recordReply(call.record, now)
+      this.#resets.recordReply(call.record)
+      this.#shards.recordReply(call.command, call)
       this.#window.recordUsage(this.#usedSlots.total, now)
       this.#window.recordLatency(call.command.op, latencyMs, this.#backlog.size > 0, now)
     }
@@ -617,7 +623,7 @@ export class Dispatcher {
       ? new BackendError('UNKNOWN', `${this.#backend.kind}: ${getErrorMessage(cause)}`, { cause })
       : cause
     this.#inFlight.remove(call.inFlightNode)
-    this.#health.recordError(call.record, error)
+    this.#shards.recordError(call, error)
     const isConnectionError =
       call.command !== undefined &&
       this.#backend.resetConnections !== undefined &&
@@ -626,9 +632,8 @@ export class Dispatcher {
       call.wasInterrupted = true
       const now = this.#timing.timeouts.now()
       this.#setTimeoutDetail(error, now)
-      const withinMs = this.#getWithinMs(call)
-      if (now >= call.mayResendAt && this.#health.hasTimeToResend(call.record, withinMs, now)) {
-        call.mayResendAt = this.#health.getNextResendAt(call.record, withinMs, now)
+      if (now >= call.mayResendAt) {
+        call.mayResendAt = getNextResendAt(call.record, this.#getWithinMs(call), now)
         this.#log.debug(() => `resending ${call.command?.op}: ${describeFailure(error)}`)
         // It keeps its slot, unless it has given that up by stalling.
         this.#batch.push(call)
@@ -670,7 +675,11 @@ export class Dispatcher {
     this.#watchdogAt = NEVER
     const pauseMs = Math.floor(this.#inFlight.size / WATCHED_CALLS_PER_MS)
     this.#watchdogPausedUntil = addMs(now, Math.min(pauseMs, MIN_SILENCE_MS))
-    this.#health.applyRecentProgress(this.#inFlight, now)
+    this.#progress.applyRecentProgress(
+      this.#inFlight,
+      this.#backend.getActivity?.()?.slowReply,
+      now,
+    )
     if (this.#inFlight.size + this.#backlog.size === 0) return
     this.#scheduleWatchdog(addMs(now, MIN_SILENCE_MS))
     this.#resetIfSilent(now)
@@ -693,14 +702,14 @@ export class Dispatcher {
     let shortestIdleMs = Infinity
     for (const call of this.#inFlight) {
       if (!call.command) continue
-      const idleMs = this.#health.getResetDelayMs(this.#getWithinMs(call), now)
-      const isDue = this.#isDue(this.#health.getResetAt(call.record, idleMs), now)
+      const idleMs = this.#resets.getDelayMs(this.#getWithinMs(call), now)
+      const isDue = this.#isDue(this.#resets.getResetAt(call.record, idleMs), now)
       if (isDue && idleMs < shortestIdleMs) {
         cause = call.record
         shortestIdleMs = idleMs
       }
     }
-    const reason = cause && this.#health.resetIfDead(cause, shortestIdleMs, now)
+    const reason = cause && this.#resets.resetIfDead(cause, shortestIdleMs, now)
     if (reason instanceof Error) this.#setTimeoutDetail(reason, now)
   }
 
@@ -710,11 +719,12 @@ export class Dispatcher {
       const { record } = call
       if (call.isSettled) {
         // A call that has timed out is watched for a while, because it can still justify a reset.
-        if (this.#health.isObsolete(record, now)) this.#inFlight.remove(call.inFlightNode)
-      } else if (this.#isDue(this.#health.getTimeoutAt(record, this.#getTimeoutMs(call)), now)) {
+        const isObsolete = msBetween(record.transmittedAt, now) > 2 * this.#limits.requestTimeoutMs
+        if (isObsolete) this.#inFlight.remove(call.inFlightNode)
+      } else if (this.#isDue(this.#progress.getTimeoutAt(record, this.#getTimeoutMs(call)), now)) {
         this.#settle(call)
         timedOut.push(call)
-      } else if (this.#health.isStuck(record)) {
+      } else if (this.#progress.isStuck(record)) {
         // A hung shard or a blocked row must not use up the window.
         this.#freeSlot(call)
       }
@@ -725,7 +735,7 @@ export class Dispatcher {
   #expireBacklog(now: TimeoutInstant): PendingCall[] {
     const timedOut: PendingCall[] = []
     for (let node = this.#backlog.first; node; node = this.#backlog.first) {
-      if (!this.#isDue(this.#health.getQueueTimeoutAt(node.value.record), now)) break
+      if (!this.#isDue(this.#progress.getQueueTimeoutAt(node.value.record), now)) break
       this.#settle(node.value)
       timedOut.push(node.value)
     }
@@ -736,7 +746,7 @@ export class Dispatcher {
   #pingIfSilent(now: TimeoutInstant): void {
     const oldest = this.#backlog.first?.value
     if (!oldest) return
-    const ping = this.#health.takePing(oldest.record, now)
+    const ping = this.#progress.takePing(oldest.record, now)
     if (!ping) return
     const handler = {
       priority: 'urgent',
@@ -747,7 +757,7 @@ export class Dispatcher {
       onError() {},
       onTimeout() {},
     } as const
-    this.#batch.push(new PendingCall(ping, handler, this.#health, now))
+    this.#batch.push(new PendingCall(ping, handler, now))
     this.#scheduleFlush()
   }
 }

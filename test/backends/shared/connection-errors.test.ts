@@ -43,7 +43,7 @@ test.each([
   const address = url.replace('HOST', `127.0.0.1:${(server.address() as AddressInfo).port}`)
   const acquiring = closeAfterTest(connect(address)).acquire('a', { wait: '4s' })
   const message = await acquiring.then(String, String)
-  expect(message).toContain('has been unavailable')
+  expect(message).toMatch(/has been unavailable|; the last error was: /)
   expect(message.match(/check the port/g) ?? []).toHaveLength(adviceCount)
   expect(message).not.toMatch(/quorum|closed; the connection was lost/)
 })

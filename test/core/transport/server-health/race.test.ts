@@ -1,4 +1,4 @@
-/** The timeline at the top of `server-health.ts`, with the real connection manager. */
+/** The timeline at the top of `reset-policy.ts`, with the real connection manager. */
 import { expect, test } from 'vitest'
 import { memoryBackend } from '../../../../src/backends/memory/index.ts'
 import { ConnectionManager } from '../../../../src/backends/shared/connection-manager.ts'
