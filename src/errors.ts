@@ -402,8 +402,8 @@ export type AnyHoldfastError =
  *
  * The call got no lock, so the work has not started:
  *
- * - `LOCK_BUSY` ({@link LockBusyError}): the lock was not granted within `wait`, because it has
- *   another holder, or the request was queued under overload. It is safe to retry. A longer `wait`
+ * - `LOCK_BUSY` ({@link LockBusyError}): the lock was not granted within `wait`, and the server has
+ *   shown a competing request, or `maxWaiters` was reached. It is safe to retry. A longer `wait`
  *   helps behind a slow holder, but not under overload.
  * - `UNAVAILABLE`: the server did not respond in time, has no free connection, or is a replica.
  *   Check `cause`, and retry. The server may still have granted, renewed or released a detached

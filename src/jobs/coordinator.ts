@@ -298,7 +298,7 @@ export class JobCoordinator {
       })
     }
     const waitMs = msBetween(timing.timeouts.now(), limit.deadline)
-    return waitMs > 0 ? this.#acquire(state, waitMs, limit.signal) : undefined
+    return waitMs > 0 ? this.#acquire(state, waitMs, limit.signal, true) : undefined
   }
 
   /** Returns `undefined` if the lock is busy. */
@@ -306,11 +306,11 @@ export class JobCoordinator {
     { period }: JobState,
     waitMs: number,
     signal?: AbortSignal,
+    wasRefused = false,
   ): Promise<LeaseHandle | undefined> {
     const request = { ...this.#request, waitMs, signal }
     const metadata: JobLockMetadata = { jobPeriodMs: period.end - period.start }
-    // A wait always follows a read that the server has answered.
-    const extras = { metadata, hasProgress: waitMs > 0 }
+    const extras = { metadata, wasRefused }
     try {
       return await acquireWithEnclosingLocks(this.#client, request, [], extras)
     } catch (error) {

@@ -20,8 +20,8 @@ import { traceAcquisition } from './trace-acquisition.ts'
 interface CallerExtras {
   /** Further fields of the owner metadata. */
   readonly metadata: object
-  /** See `Caller.hasProgress`. */
-  readonly hasProgress: boolean
+  /** See `Caller.wasRefused`. */
+  readonly wasRefused: boolean
 }
 
 /**
@@ -61,7 +61,6 @@ function acquireAsCaller(
       ? CALLER_WITHOUT_LOCKS
       : {
           ...captureHeldLocks(request, acquired, frames),
-          hasProgress: acquired.length > 0,
           ...extras,
           metadata,
         }

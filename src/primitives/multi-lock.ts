@@ -44,7 +44,7 @@ async function acquireSorted(
 ): Promise<MultiLeaseHandle> {
   const { timeouts } = client.timing
   const startedAt = timeouts.now()
-  const deadline = new CallDeadline(startedAt, requests[0]!.waitMs)
+  const deadline = new CallDeadline(startedAt, requests[0]!, client.limits.requestTimeoutMs)
   for (;;) {
     const leases = await new MultiAcquisition(client, requests, deadline).run()
     if (leases) return new MultiLeaseHandle(leases, prefix, msBetween(startedAt, timeouts.now()))

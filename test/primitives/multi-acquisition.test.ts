@@ -216,11 +216,11 @@ test.each([
   ['batch', 70],
 ])('abort, close and wait end a call during its %s, and leave nothing', async (_, atMs) => {
   const names = createNames(5)
-  for (const code of ['ABORTED', 'CLOSED', 'LOCK_BUSY']) {
+  for (const code of ['ABORTED', 'CLOSED', 'UNAVAILABLE']) {
     const failed = collectEvents('holdfast:acquire-failed')
     const world = createWorld({ plan: withLatency })
     const controller = new AbortController()
-    const wait = code === 'LOCK_BUSY' ? atMs : Infinity
+    const wait = code === 'UNAVAILABLE' ? atMs : Infinity
     const outcome = trackOutcome(world.locks.acquire(names, { wait, signal: controller.signal }))
     await world.time.advance(atMs)
     if (code === 'ABORTED') controller.abort({ code })
@@ -233,11 +233,21 @@ test.each([
   }
 })
 
-test('a wait that ends while a later name is in flight is a timeout, not an outage', async () => {
+test('a wait that ends while a later name is in flight is LOCK_BUSY if an earlier one was held', async () => {
+  const { time, locks, peer } = createWorld({ plan: withLatency })
+  const held = await peer.locks.acquire('a')
+  const outcome = trackOutcome(locks.acquire(['a', 'b'], { wait: 3.5 * ROUND_TRIP_MS }))
+  await time.advance(2 * ROUND_TRIP_MS)
+  await held.release()
+  await time.advance(2 * ROUND_TRIP_MS)
+  expect(outcome.error).toMatchObject({ ...TIMED_OUT, lockName: 'b' })
+})
+
+test('a wait that ends while a later name is in flight is UNAVAILABLE if none was held', async () => {
   const { time, locks } = createWorld({ plan: withLatency })
   const outcome = trackOutcome(locks.acquire(['a', 'b'], { wait: 1.5 * ROUND_TRIP_MS }))
   await time.advance(2 * ROUND_TRIP_MS)
-  expect(outcome.error).toMatchObject({ ...TIMED_OUT, lockName: 'b' })
+  expect(outcome.error).toMatchObject({ code: 'UNAVAILABLE', lockName: 'b' })
 })
 
 test.each(['inspect', 'acquire'])(

@@ -1,7 +1,12 @@
 import { describe, expect, expectTypeOf, test, vi } from 'vitest'
 import type { AcquireOptions, BaseLease, Locks, TryRunResult } from '../../src/index.ts'
 import { BackendError } from '../../src/errors.ts'
-import { collectWarnings, createWorld, trackOutcome } from '../harness/helpers/world.ts'
+import {
+  collectEvents,
+  collectWarnings,
+  createWorld,
+  trackOutcome,
+} from '../harness/helpers/world.ts'
 
 type TryRun = <T>(
   locks: Locks,
@@ -146,6 +151,37 @@ describe.each(TRIES)('%s', (_, attempt, block) => {
     await expect(outcome).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   })
 
+  test.each(['free', 'busy'])(
+    'outlasts a short wait for the first answer about a %s lock',
+    async (state) => {
+      const patient = createWorld({ plan: () => ({ replyMs: 300 }) })
+      const { locks, peer, time, calls } = createWorld({ plan: () => ({ replyMs: 300 }) })
+      if (state === 'busy') await block(peer.locks)
+      const outcome = trackOutcome(attempt(locks, { wait: '100ms' }))
+      await time.advance(1500)
+      if (state === 'busy') return expect(outcome).toEqual({ settled: true, value: undefined })
+      expect(outcome.value).toBeTruthy()
+      trackOutcome(attempt(patient.locks, { wait: '1m' }))
+      await patient.time.advance(1500)
+      expect(calls).toEqual(patient.calls)
+    },
+  )
+
+  test('waits for that answer for 5 s, but not for a server that refuses', async () => {
+    const faults = [
+      { lose: 'request', silent: true },
+      { fail: new BackendError('UNAVAILABLE', 'refused') },
+    ] as const
+    const times = []
+    for (const fault of faults) {
+      const { locks, time } = createWorld({ plan: () => fault })
+      const outcome = time.runUntilSettled(attempt(locks, { wait: '100ms' }))
+      await expect(outcome).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+      times.push(time.now)
+    }
+    expect(times).toEqual([5000, 100])
+  })
+
   test('rejects with the reason of its signal, even if that is a busy lock', async () => {
     const { locks, peer } = createWorld()
     await peer.locks.acquire('other')
@@ -171,6 +207,35 @@ test.each(['UNAVAILABLE', 'STORE_FULL'] as const)(
     await expect(locks.acquire('a')).rejects.toMatchObject({ code: 'LOCK_BUSY', cause: { code } })
   },
 )
+
+test('run and acquire keep their deadline on a slow server, which is an error in the metrics', async () => {
+  const failures = collectEvents('holdfast:acquire-failed')
+  const { locks, time } = createWorld({ plan: () => ({ replyMs: 300 }) })
+  const calls = [locks.acquire('a', { wait: 100 }), locks.run(['b', 'c'], { wait: 100 }, () => {})]
+  const outcomes = calls.map((call: Promise<unknown>) => trackOutcome(call))
+  await time.advance(101)
+  expect(outcomes).toMatchObject(calls.map(() => ({ error: { code: 'UNAVAILABLE' } })))
+  expect(failures).toMatchObject(calls.map(() => ({ outcome: 'error', code: 'UNAVAILABLE' })))
+})
+
+test('a crowd of short tries on a slow server gets one grant, and no error', async () => {
+  const { locks, time } = createWorld({ plan: () => ({ replyMs: 300 }) })
+  const tries = Array.from({ length: 100 }, () => locks.tryAcquire('a', { wait: '100ms' }))
+  const leases = await time.runUntilSettled(Promise.all(tries))
+  expect(leases.filter(Boolean)).toHaveLength(1)
+})
+
+test('once a server has been silent for 5 s, no try calls its lock busy, even under maxWaiters', async () => {
+  const { locks, time } = createWorld({ plan: () => ({ lose: 'request', silent: true }) })
+  const outcomes = []
+  for (let count = 0; count < 200; count += 1) {
+    trackOutcome(locks.acquire('a', { wait: '1s' }))
+    if (time.now > 5300)
+      outcomes.push(trackOutcome(locks.tryAcquire('a', { wait: '1s', maxWaiters: 2 })))
+    await time.advance(100)
+  }
+  expect(outcomes).toMatchObject(outcomes.map(() => ({ error: { code: 'UNAVAILABLE' } })))
+})
 
 test('an unavailable server is an error, not a busy lock', async () => {
   const { locks, time } = createWorld({ plan: () => ({ lose: 'request' }) })

@@ -7,6 +7,7 @@
  */
 import type { TimeoutInstant } from '../../runtime/instant.ts'
 import { addMs } from '../../runtime/instant.ts'
+import type { ResolvedOptions } from './options.ts'
 
 const MAX_JITTER_MS = 500
 const MAX_JITTER_SHARE_OF_WAIT = 0.1
@@ -22,14 +23,23 @@ export class CallDeadline {
   readonly waitEndsAt: TimeoutInstant
   /** When the whole call ends at the latest: at `waitEndsAt`, or after the maximum jitter. */
   endsAt: TimeoutInstant
+  /** Until this time, a try outlasts its `wait` unless it is contended. */
+  readonly answerDueAt: TimeoutInstant
+  /** Whether the server has made the call wait for another caller, for any of its names. */
+  isContended = false
 
   readonly #maxJitterMs: number
   #jitterMs: number | undefined
 
-  constructor(startedAt: TimeoutInstant, waitMs: number) {
+  constructor(
+    startedAt: TimeoutInstant,
+    { waitMs, isTry }: Pick<ResolvedOptions, 'waitMs' | 'isTry'>,
+    requestTimeoutMs: number,
+  ) {
     this.startedAt = startedAt
     this.waitEndsAt = addMs(startedAt, waitMs)
     this.endsAt = this.waitEndsAt
+    this.answerDueAt = addMs(startedAt, isTry ? requestTimeoutMs : 0)
     this.#maxJitterMs = Math.min(MAX_JITTER_MS, waitMs * MAX_JITTER_SHARE_OF_WAIT)
   }
 

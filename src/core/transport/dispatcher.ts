@@ -74,6 +74,17 @@ export interface DispatcherLimits {
   readonly maxInFlight: number
 }
 
+/** Facts for the error of a caller that has had no reply. */
+export interface ServerLoad {
+  readonly backendKind: string
+  readonly inFlightCount: number
+  readonly queuedCount: number
+  /** The time since the last reply, or `Infinity`. */
+  readonly silentMs: number
+  /** The highest recent latency, as of that reply. */
+  readonly latencyMs: number
+}
+
 export interface CallOptions {
   readonly priority: Priority
   /** Orders the calls of one priority, earliest first. */
@@ -189,8 +200,7 @@ export class Dispatcher {
   readonly #window: AdaptiveWindow
   /** The calls that have a slot, and are sent at the end of this tick. */
   #batch: PendingCall[] = []
-  #timeoutDetail = ''
-  #timeoutDetailUntil: TimeoutInstant = DISTANT_PAST
+  #outage: { readonly cause: unknown; readonly until: TimeoutInstant } | undefined
   #isFlushScheduled = false
   #isBackgroundsTurn = false
   #watchdog: TimerHandle | undefined
@@ -213,11 +223,32 @@ export class Dispatcher {
   }
 
   /**
+   * Set if a connection has failed or a command has timed out since the last result.
+   * `cause` is the last connection error, or `undefined` if there were only timeouts.
+   */
+  get outage(): { readonly cause: unknown } | undefined {
+    const outage = this.#outage
+    return outage && this.#timing.timeouts.now() < outage.until ? outage : undefined
+  }
+
+  /**
    * The end of a timeout's message: the last connection error since the last result, or nothing.
    * A resend or a race hides that error from the caller, although it often names the cause.
    */
   get timeoutDetail(): string {
-    return this.#timing.timeouts.now() < this.#timeoutDetailUntil ? this.#timeoutDetail : ''
+    const cause = this.outage?.cause
+    return cause === undefined ? '' : `; the last error was: ${getErrorMessage(cause)}`
+  }
+
+  get load(): ServerLoad {
+    const { repliedAt } = this.#progress
+    return {
+      backendKind: this.#backend.kind,
+      inFlightCount: this.#inFlight.size,
+      queuedCount: this.#backlog.size,
+      silentMs: msBetween(repliedAt, this.#timing.timeouts.now()),
+      latencyMs: this.#progress.peakLatencyMs,
+    }
   }
 
   /** Submits a command, and reports its outcome to `handler`. Does not keep the process alive. */
@@ -260,9 +291,9 @@ export class Dispatcher {
     if (!pending.wasSent) this.#settle(pending)
   }
 
-  /** Returns the last progress for a call, or `undefined` if it has seen none. */
-  getProgressAt(call: Call): TimeoutInstant | undefined {
-    return this.#progress.getProgressAt((call as PendingCall).record, this.#timing.timeouts.now())
+  /** Returns the last progress for a call. */
+  getProgressAt(call: Call): TimeoutInstant {
+    return this.#progress.getProgressAt((call as PendingCall).record)
   }
 
   /** Whether a call has seen progress in the second half of its wait, or only a normal silence. */
@@ -270,9 +301,9 @@ export class Dispatcher {
     return this.#progress.isProgressing((call as PendingCall).record, this.#timing.timeouts.now())
   }
 
-  /** Returns the last progress for a caller that has been queued locally since `queuedAt`. */
-  getProgressSince(queuedAt: TimeoutInstant): TimeoutInstant | undefined {
-    return this.#progress.getProgressSince(queuedAt, this.#timing.timeouts.now())
+  /** The last progress on any command. */
+  get progressAt(): TimeoutInstant {
+    return this.#progress.progressAt
   }
 
   /**
@@ -302,12 +333,12 @@ export class Dispatcher {
   }
 
   /** Subscribes to backend events. Returns a function that unsubscribes. */
-  subscribe(listener: (event: Exclude<BackendEvent, { type: 'contention' }>) => void): () => void {
+  subscribe(listener: (event: BackendEvent) => void): () => void {
     return this.#backend.subscribe(
       (event) => {
-        if (event.type !== 'contention') listener(event)
-        else if (this.#inFlight.size > 0)
+        if (event.type === 'contention' && this.#inFlight.size > 0)
           this.#progress.recordContention(event.name, this.#timing.timeouts.now())
+        listener(event)
       },
       (task) =>
         new Promise((resolve, reject) => {
@@ -600,7 +631,7 @@ export class Dispatcher {
     this.#inFlight.remove(call.inFlightNode)
     if (call.command) {
       const now = this.#timing.timeouts.now()
-      this.#timeoutDetail = ''
+      this.#outage = undefined
       const latencyMs = this.#progress.recordReply(call.record, now)
       this.#resets.recordReply(call.record)
       this.#shards.recordReply(call.command, call)
@@ -631,7 +662,7 @@ export class Dispatcher {
     if (isConnectionError) {
       call.wasInterrupted = true
       const now = this.#timing.timeouts.now()
-      this.#setTimeoutDetail(error, now)
+      this.#recordOutage(error, now)
       if (now >= call.mayResendAt) {
         call.mayResendAt = getNextResendAt(call.record, this.#getWithinMs(call), now)
         this.#log.debug(() => `resending ${call.command?.op}: ${describeFailure(error)}`)
@@ -645,10 +676,9 @@ export class Dispatcher {
     call.handler.onError(error)
   }
 
-  #setTimeoutDetail(error: unknown, now: TimeoutInstant): void {
-    this.#timeoutDetail = `; the last error was: ${getErrorMessage(error)}`
+  #recordOutage(cause: unknown, now: TimeoutInstant): void {
     // An idle client gets no result, and must not blame a later outage on this error.
-    this.#timeoutDetailUntil = addMs(now, 2 * this.#limits.requestTimeoutMs)
+    this.#outage = { cause, until: addMs(now, 2 * this.#limits.requestTimeoutMs) }
   }
 
   // Watchdog
@@ -685,8 +715,9 @@ export class Dispatcher {
     this.#resetIfSilent(now)
     const timedOut = [...this.#expireInFlight(now), ...this.#expireBacklog(now)]
     this.#pingIfSilent(now)
-    if (timedOut.length > 0)
-      this.#log.debug(() => `${formatCount(timedOut.length, 'command')} timed out`)
+    if (timedOut.length === 0) return
+    if (!this.outage) this.#recordOutage(undefined, now)
+    this.#log.debug(() => `${formatCount(timedOut.length, 'command')} timed out`)
     for (const call of timedOut) call.handler.onTimeout()
   }
 
@@ -710,7 +741,7 @@ export class Dispatcher {
       }
     }
     const reason = cause && this.#resets.resetIfDead(cause, shortestIdleMs, now)
-    if (reason instanceof Error) this.#setTimeoutDetail(reason, now)
+    if (reason instanceof Error) this.#recordOutage(reason, now)
   }
 
   #expireInFlight(now: TimeoutInstant): PendingCall[] {

@@ -26,8 +26,6 @@ const MAX_CONTENTION_MS = 60_000
 const MAX_ROUND_TRIPS = 8
 /** The time constant with which a slow reply fades from the estimate of a normal silence. */
 const PEAK_LATENCY_DECAY_MS = 5000
-/** Progress on its name reaches a command within this many calls of `applyRecentProgress`. */
-const RUNS_UNTIL_CREDITED = 3
 /** Pings rotate through this many names, so that they reach different shards. */
 const PING_NAME_COUNT = 16
 
@@ -92,9 +90,18 @@ export class ProgressTracker {
     return this.#repliedAt
   }
 
+  /** The last progress on any command. */
+  get progressAt(): TimeoutInstant {
+    return this.#progressAt
+  }
+
   /** When the most recently sent command that has been answered was sent. */
   get answeredUpTo(): TimeoutInstant {
     return this.#answeredUpTo
+  }
+
+  get peakLatencyMs(): number {
+    return this.#peakLatencyMs
   }
 
   getPeakLatencyMs(now: TimeoutInstant): number {
@@ -177,32 +184,16 @@ export class ProgressTracker {
 
   // Questions of a caller whose `wait` ends
 
-  /** Returns the last progress for a call, or `undefined` if it has seen none. */
-  getProgressAt(call: CallRecord, now: TimeoutInstant): TimeoutInstant | undefined {
-    const { submittedAt, transmittedAt } = call
-    if (transmittedAt === NEVER) return this.getProgressSince(submittedAt, now)
-    // A command that is queued behind others for the same name must not count as overtaken before
-    // the progress on that name has been credited.
-    const minLimitMs = 2 * RUNS_UNTIL_CREDITED * MIN_SILENCE_MS
-    const waitedMs = msBetween(submittedAt, now)
-    const limitMs = Math.min(Math.max(waitedMs, minLimitMs), this.#requestTimeoutMs)
-    // A short wait can end before the next `applyRecentProgress`.
-    const contendedAt = this.#getConflictAt(call, now)
-    const progressAt = latest(this.getProgressWithin(call, limitMs), contendedAt)
-    return progressAt > submittedAt ? progressAt : undefined
-  }
-
-  /** Returns the last progress for a caller that has been queued locally since `queuedAt`. */
-  getProgressSince(queuedAt: TimeoutInstant, now: TimeoutInstant): TimeoutInstant | undefined {
-    const progressAt = this.#progressAt
-    // A short wait can fall between two replies of a server that is working normally.
-    const isRecent = msBetween(progressAt, now) < this.#normalSilenceMs
-    return progressAt > queuedAt || isRecent ? progressAt : undefined
+  /** Returns the last progress for a call. */
+  getProgressAt(call: CallRecord): TimeoutInstant {
+    if (call.transmittedAt === NEVER) return this.#progressAt
+    const progressAt = this.getProgressWithin(call, this.#requestTimeoutMs)
+    return progressAt > call.submittedAt ? progressAt : DISTANT_PAST
   }
 
   /** Whether a call has seen progress in the second half of its wait, or only a normal silence. */
   isProgressing(call: CallRecord, now: TimeoutInstant): boolean {
-    const silenceMs = msBetween(this.getProgressAt(call, now) ?? DISTANT_PAST, now)
+    const silenceMs = msBetween(this.getProgressAt(call), now)
     return silenceMs < Math.max(msBetween(call.submittedAt, now) / 2, this.#normalSilenceMs)
   }
 

@@ -30,15 +30,13 @@ export async function acquire(
   options: ResolvedOptions,
   caller: Caller,
 ): Promise<LeaseHandle> {
-  const { name, queueName, weight, capacity, waitMs } = options
-  const { shutdown, localQueues } = deps.acquisition
+  const { name, waitMs } = options
+  const { shutdown } = deps.acquisition
   const acquisition = new Acquisition(deps.acquisition, options, caller)
   try {
     if (shutdown.isClosed) await shutdown.rejectClosed(name)
     options.signal?.throwIfAborted()
-    // A try never waits on the server, so it needs no waiter slot.
-    if (waitMs === 0 && localQueues.get(queueName)?.blocksTry(weight, capacity))
-      throw new LockBusyError(name, { holder: 'an earlier caller' })
+    if (waitMs === 0) acquisition.checkLocalWaiters()
     const admission = waitMs > 0 ? acquisition.enterLocalQueue() : undefined
     if (admission) await admission
     let lostPlaceCount = 0

@@ -2,17 +2,24 @@
  * Chooses the error of a caller whose time has run out: is the lock busy, or the server
  * unavailable? Errors with only one explanation, such as an abort or a refused try, are thrown
  * where they occur.
+ *
+ * `LOCK_BUSY` needs evidence, because callers skip work on it. A server that is merely slow has
+ * said nothing about the lock, so the error is `UNAVAILABLE`.
  */
 import type { HoldfastError } from '../../errors.ts'
 import { LockBusyError, UnavailableError } from '../../errors.ts'
 import { isServerError, isTimeout } from '../../util/backoff.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
-import { formatDuration } from '../../util/format.ts'
+import { formatCount, formatDuration } from '../../util/format.ts'
 import type { ResolvedOptions } from '../request/options.ts'
+import type { ServerLoad } from '../transport/dispatcher.ts'
 
 /** What is known about a caller when it gives up. */
 export interface FailedWait {
   readonly waitedMs: number
+  /** See `Acquisition.isContended`. */
+  readonly isContended: boolean
+  readonly load: ServerLoad
   /** Set if the server has not executed the caller's latest commands. */
   readonly outage?: OutageSummary | undefined
   readonly blockers?: Blockers | undefined
@@ -27,8 +34,6 @@ export interface OutageSummary {
   /** See `Dispatcher.timeoutDetail`. */
   readonly timeoutDetail?: string
   readonly durationMs: number
-  /** Whether the caller has seen progress before the outage. */
-  readonly hasProgress: boolean
   /** How long a command may go without progress. */
   readonly requestTimeoutMs: number
 }
@@ -51,22 +56,39 @@ type CallerOptions = Pick<ResolvedOptions, 'name' | 'waitMs' | 'hasExplicitTimeo
 
 /** Returns the error for a caller that gives up. A pure function. */
 export function chooseError(options: CallerOptions, wait: FailedWait): HoldfastError {
-  const { name, waitMs, ttlMs } = options
-  const { outage } = wait
+  const { name, ttlMs } = options
+  const { outage, waitedMs } = wait
   if (outage && !isNormalSilence(outage)) return chooseOutageError(options, outage)
-  if (wait.hasExpired && waitMs === 0) {
-    const message = `"${name}": connecting and waiting for the reply used up the ttl of ${formatDuration(ttlMs)}; use a longer ttl, or set wait`
-    return new UnavailableError(name, message)
-  }
   // Without a reply to the latest command, the caller's place in the queue may be stale.
-  const blockers = outage ? undefined : wait.blockers
-  return new LockBusyError(name, { ...blockers, waitedMs: wait.waitedMs })
+  if (wait.isContended) return new LockBusyError(name, { ...(!outage && wait.blockers), waitedMs })
+  const problem = wait.hasExpired
+    ? `connecting and waiting for the reply used up the ttl of ${formatDuration(ttlMs)}; use a longer ttl or wait`
+    : describeDelay(wait)
+  return new UnavailableError(name, `"${name}": ${problem}`)
+}
+
+/**
+ * Describes a `wait` that has ended before the server said anything about the lock. Like HikariCP's
+ * timeout, it has the counts, which tell a backlog in this client from a slow server.
+ */
+function describeDelay({ waitedMs, load, outage }: FailedWait): string {
+  const { backendKind, silentMs, latencyMs, inFlightCount, queuedCount } = load
+  const within = `within ${formatDuration(waitedMs)}`
+  const reply =
+    silentMs === Infinity
+      ? 'no reply yet'
+      : `last reply ${formatDuration(silentMs)} ago, recent latency ${formatDuration(latencyMs)}`
+  const facts = `(commands in flight: ${formatCount(inFlightCount)}, queued: ${formatCount(queuedCount)}, ${reply})`
+  // A slow server has replied during the wait, or its recent latency explains the silence.
+  const isSlow = silentMs < Math.max(waitedMs / 2, 2 * latencyMs)
+  return isSlow
+    ? `the server (${backendKind}) is slow: it answers other requests, but not this one ${within} ${facts}. The lock may be free. Allow a longer wait, or see docs/edge-cases.md#slow-servers`
+    : `the server (${backendKind}) did not respond ${within} ${facts}${outage?.timeoutDetail ?? ''}`
 }
 
 /** Whether the wait has merely ended while a command was pending, as it can on a healthy server. */
-function isNormalSilence(outage: OutageSummary): boolean {
-  const { hasProgress, cause, durationMs, requestTimeoutMs } = outage
-  return hasProgress && cause === undefined && durationMs < requestTimeoutMs
+function isNormalSilence({ cause, durationMs, requestTimeoutMs }: OutageSummary): boolean {
+  return cause === undefined && durationMs < requestTimeoutMs
 }
 
 function chooseOutageError(

@@ -5,7 +5,6 @@ import type { Lease } from '../../../src/index.ts'
 import { getQueueName } from '../../../src/util/command.ts'
 import { collectEvents, trackOutcome } from '../../harness/helpers/world.ts'
 import { createSlowServer, countOutcomes } from '../slow-server.ts'
-import { TIMED_OUT } from '../../harness/helpers/busy-errors.ts'
 
 test.each(['renew', 'release'] as const)(
   '%s() precedes the acquisitions of its batch, which a backend could make it wait for',
@@ -79,23 +78,26 @@ describe('a burst that takes far longer than the request timeout', () => {
     expect(log.length).toBeLessThan(100)
   })
 
-  test('ends a wait with LOCK_BUSY, and sends nothing for callers that were still queued', async () => {
+  test('ends a wait with UNAVAILABLE, and sends nothing for callers that were still queued', async () => {
     const { time, locks, log } = createSlowServer(10)
     const counts = countOutcomes(2000, (index) => locks.acquire(`order:${index}`, { wait: '1s' }))
     await time.advance(1001)
-    expect(Object.keys(counts)).toEqual(['ok', 'LOCK_BUSY'])
-    expect(counts['ok']! + counts['LOCK_BUSY']!).toBe(2000)
+    expect(Object.keys(counts)).toEqual(['ok', 'UNAVAILABLE'])
+    expect(counts['ok']! + counts['UNAVAILABLE']!).toBe(2000)
     await time.advance(5000)
     expect(log.length).toBeLessThan(400)
   })
 
-  test('reports LOCK_BUSY for a wait that falls between two replies', async () => {
+  test('reports the backlog for a wait that falls between two replies', async () => {
     const { time, locks } = createSlowServer(100)
     countOutcomes(200, (index) => locks.acquire(`order:${index}`))
     await time.advance(1010)
     const short = trackOutcome(locks.acquire('short', { wait: 20 }))
     await time.advance(21)
-    expect(short.error).toMatchObject(TIMED_OUT)
+    expect(short.error).toMatchObject({
+      code: 'UNAVAILABLE',
+      message: expect.stringMatching(/in flight: \d+, queued: 1\d\d, last reply 30 ms ago/),
+    })
   })
 
   test('makes a try wait for a slot, unless its signal aborts', async () => {
@@ -257,12 +259,12 @@ test('a timeout names the error before a resend, until the server replies again'
     throw new Error('CLUSTERDOWN')
   }
   for (const message of await readErrors())
-    expect(message).toMatch(/did not respond within \S+ s; the last error was: CLUSTERDOWN$/)
+    expect(message).toMatch(/did not respond within \S+ s[^;]*; the last error was: CLUSTERDOWN$/)
 
   server.getDelayMs = () => 0
   await time.runUntilSettled(locks.admin.inspect('b'))
   server.getDelayMs = () => Infinity
-  for (const message of await readErrors()) expect(message).toMatch(/did not respond within \S+ s$/)
+  for (const message of await readErrors()) expect(message).toMatch(/did not respond within [^;]+$/)
 })
 
 test('a timeout does not name the error of an earlier outage', async () => {
@@ -275,5 +277,5 @@ test('a timeout does not name the error of an earlier outage', async () => {
   await time.advance(60_000)
   server.getDelayMs = () => Infinity
   const call = locks.acquire('a', { wait: '1s' })
-  await expect(time.runUntilSettled(call)).rejects.toThrow(/did not respond within \S+ s$/)
+  await expect(time.runUntilSettled(call)).rejects.toThrow(/did not respond within [^;]+$/)
 })

@@ -7,6 +7,15 @@ const WITH_WAIT = { name: 'a', ttlMs: 30_000, waitMs: 8000, hasExplicitTimeout: 
 const WITHOUT_WAIT = { ...WITH_WAIT, waitMs: Infinity, hasExplicitTimeout: false }
 const TRY = { ...WITH_WAIT, waitMs: 0, hasExplicitTimeout: false }
 
+const LOAD = {
+  backendKind: 'redis',
+  inFlightCount: 8,
+  queuedCount: 1200,
+  silentMs: 20,
+  latencyMs: 1500,
+}
+const CONTENDED = { waitedMs: 8000, isContended: true, load: LOAD }
+
 const BLOCKERS = { ahead: 2, holder: 'web-1 pid 7' }
 const REFUSED = new BackendError('UNAVAILABLE', 'connection refused')
 const BARE_TIMEOUT =
@@ -15,7 +24,7 @@ const BARE_TIMEOUT =
 interface Case {
   readonly when: string
   readonly options?: typeof WITH_WAIT
-  readonly wait: Omit<FailedWait, 'waitedMs'>
+  readonly wait: Partial<FailedWait>
   readonly message: string
 }
 
@@ -25,14 +34,13 @@ function createOutage(changes: Partial<OutageSummary> = {}): OutageSummary {
     backendKind: 'redis',
     cause: undefined,
     durationMs: 4999,
-    hasProgress: true,
     requestTimeoutMs: 5000,
     ...changes,
   }
 }
 
 test.each<Case & { readonly fields?: Partial<LockBusyError> }>([
-  { when: 'the caller is not queued yet', wait: {}, message: BARE_TIMEOUT },
+  { when: 'others are queued, but the caller is not yet', wait: {}, message: BARE_TIMEOUT },
   { when: 'its request has expired', wait: { hasExpired: true }, message: BARE_TIMEOUT },
   {
     when: 'it is queued',
@@ -49,12 +57,12 @@ test.each<Case & { readonly fields?: Partial<LockBusyError> }>([
     fields: { ...BLOCKERS, isSelfDeadlock: true },
   },
   {
-    when: 'a command is pending on a server that has made progress',
+    when: 'a command is pending for a contended lock',
     wait: { outage: createOutage(), blockers: BLOCKERS },
     message: BARE_TIMEOUT,
   },
 ])('the error is LOCK_BUSY if $when', ({ wait, message, fields }) => {
-  const error = chooseError(WITH_WAIT, { waitedMs: 8000, ...wait })
+  const error = chooseError(WITH_WAIT, { ...CONTENDED, ...wait })
   expect(error).toBeInstanceOf(LockBusyError)
   const unknown = { ahead: undefined, holder: undefined, isSelfDeadlock: false }
   expect(error).toMatchObject({ lockName: 'a', waitedMs: 8000, message, ...unknown, ...fields })
@@ -67,9 +75,33 @@ test.each<Case>([
     message: '"a": the server (redis) did not respond within 5.0 s',
   },
   {
-    when: 'the server has never made progress',
-    wait: { outage: createOutage({ durationMs: 200, hasProgress: false }) },
-    message: '"a": the server (redis) did not respond within 200 ms',
+    when: 'the server has never replied',
+    wait: {
+      waitedMs: 200,
+      isContended: false,
+      load: { ...LOAD, silentMs: Infinity },
+      outage: createOutage({ durationMs: 200 }),
+    },
+    message:
+      '"a": the server (redis) did not respond within 200 ms (commands in flight: 8, queued: 1,200, no reply yet)',
+  },
+  {
+    when: 'the server is slow, and has said nothing about the lock',
+    wait: { isContended: false },
+    message:
+      '"a": the server (redis) is slow: it answers other requests, but not this one within 8.0 s (commands in flight: 8, queued: 1,200, last reply 20 ms ago, recent latency 1.5 s). The lock may be free. Allow a longer wait, or see docs/edge-cases.md#slow-servers',
+  },
+  {
+    when: 'its recent latency exceeds the wait',
+    wait: { waitedMs: 1000, isContended: false, load: { ...LOAD, silentMs: 2500 } },
+    message:
+      '"a": the server (redis) is slow: it answers other requests, but not this one within 1.0 s (commands in flight: 8, queued: 1,200, last reply 2.5 s ago, recent latency 1.5 s). The lock may be free. Allow a longer wait, or see docs/edge-cases.md#slow-servers',
+  },
+  {
+    when: 'a fast server has fallen silent',
+    wait: { waitedMs: 1000, isContended: false, load: { ...LOAD, silentMs: 1200, latencyMs: 2 } },
+    message:
+      '"a": the server (redis) did not respond within 1.0 s (commands in flight: 8, queued: 1,200, last reply 1.2 s ago, recent latency 2 ms)',
   },
   {
     when: 'connections have failed for less than a second',
@@ -97,12 +129,12 @@ test.each<Case>([
   {
     when: 'the grant of a try has expired',
     options: TRY,
-    wait: { hasExpired: true },
+    wait: { hasExpired: true, isContended: false },
     message:
-      '"a": connecting and waiting for the reply used up the ttl of 30 s; use a longer ttl, or set wait',
+      '"a": connecting and waiting for the reply used up the ttl of 30 s; use a longer ttl or wait',
   },
 ])('the error is UNAVAILABLE if $when', ({ options = WITH_WAIT, wait, message }) => {
-  const error = chooseError(options, { waitedMs: 8000, ...wait })
+  const error = chooseError(options, { ...CONTENDED, ...wait })
   expect(error).toBeInstanceOf(UnavailableError)
   expect(error).toMatchObject({ lockName: 'a', message })
   expect(error.cause).toBe(wait.outage?.cause)
@@ -112,7 +144,7 @@ test.each(['STORE_FULL', 'NOT_REPLICATED', 'UNKNOWN'] as const)(
   'the error %s of the server is passed on as it is',
   (code) => {
     const cause = new BackendError(code, 'the reason')
-    const wait = { waitedMs: 8000, outage: createOutage({ cause }), blockers: BLOCKERS }
+    const wait = { ...CONTENDED, outage: createOutage({ cause }), blockers: BLOCKERS }
     expect(chooseError(WITH_WAIT, wait)).toBe(cause)
   },
 )

@@ -22,6 +22,18 @@ export const memoryMutants: readonly Mutant[] = [
     maxSeeds: 100,
   },
   {
+    name: 'timeout-is-busy',
+    description: 'a wait that ends before the server has answered is blamed on a holder',
+    patches: [
+      {
+        file: 'core/wait/choose-error.ts',
+        find: 'if (wait.isContended)',
+        replace: 'if (!wait.hasExpired)',
+      },
+    ],
+    maxSeeds: 1000,
+  },
+  {
     name: 'wakeup-ignored',
     description: 'a waiter ignores the event of its promotion, and finds it with its next poll',
     patches: [

@@ -25,6 +25,8 @@ export interface LivenessOptions {
   readonly connectMs?: number
   /** How much of a lease may have elapsed when its grant reaches user code. Default 0. */
   readonly elapsedMs?: number
+  /** Whether a client may have more commands than its window, so that they queue up in it. */
+  readonly hasBacklogs?: boolean
 }
 
 /** The fraction of a lease that remains after allowing for clock drift. */
@@ -125,10 +127,22 @@ class LivenessChecker {
       ({ kind, process, at }) => kind === 'granted' && process === hold.process && at <= invokedAt,
     )
     const isSkipped = this.#cases.skips('liveness/available', {
-      unresponsive: waitedMs < requestMs + (isConnected ? 0 : connectMs),
+      unresponsive:
+        waitedMs < (hold.invoked?.requestCount ?? 1) * requestMs + (isConnected ? 0 : connectMs),
+      backlog: this.#wasInBacklog(hold, hold.failed.at),
       'slow-grant': waitedMs >= (hold.invoked?.tryWithinMs ?? Infinity),
     })
     if (!isSkipped) this.#report(hold, `${hold.id} failed with UNAVAILABLE without a fault`)
+  }
+
+  /** Whether a `wait` ended before the request had reached the server, or too soon after that. */
+  #wasInBacklog({ id, invoked }: Hold, failedAt: number): boolean {
+    const { hasBacklogs, elapsedMs = 0 } = this.#options
+    if (!hasBacklogs || !invoked?.waits) return false
+    const request = this.#history.events.find(
+      (event) => event.kind === 'enqueued' && event.hold === id,
+    )
+    return failedAt - (request?.at ?? Infinity) < elapsedMs
   }
 
   #checkGrantNotice(hold: Hold, grant: ServerGranted): void {

@@ -1,0 +1,74 @@
+/**
+ * Checks that a call that times out with `LOCK_BUSY` had a competitor. Callers skip their work on that
+ * error, so a slow or silent server must never cause it, whatever the faults.
+ */
+import type { CaseCounter } from '../harness/history/exemptions.ts'
+import type { History, Hold, Violation } from '../harness/history/history.ts'
+import { evidence, groupBy, requestKey } from '../harness/history/history.ts'
+
+/** A request on the server, or a call in progress, which may be writing to the server. */
+interface Claim {
+  readonly name: string
+  readonly from: number
+  readonly until: number
+  /** Unset for the requests of jobs, candidates and multi-locks, which have no label. */
+  readonly hold: string | undefined
+}
+
+/** The parts of a multi-lock have the ID of their call, such as `p1.4`, followed by their name. */
+const getCallId = (id: string): string => id.split('.').slice(0, 2).join('.')
+
+export function checkBusyEvidence(history: History, cases: CaseCounter): Violation[] {
+  const timeouts = [...history.holds.values()].filter(
+    ({ invoked, failed }) => invoked?.waits && failed?.code === 'LOCK_BUSY',
+  )
+  if (timeouts.length === 0) return []
+  const requests = groupBy(listRequests(history), ({ name }) => name)
+  const calls = groupBy(
+    [...history.holds.values()].filter(({ invoked }) => invoked),
+    ({ invoked }) => invoked!.name,
+  )
+  const hasCompetitor = ({ id, process, invoked, failed }: Hold): boolean => {
+    const overlaps = (from: number, until: number): boolean =>
+      from <= failed!.at && until >= invoked!.at
+    const queued = (requests.get(invoked!.name) ?? []).filter(({ from, until }) =>
+      overlaps(from, until),
+    )
+    const isLabeled = getCallId(id) === id
+    // One of the requests may be the caller's own. A second one blocks it, even if that is its own too.
+    if (queued.length > 1 || queued.some(({ hold }) => hold !== id && (isLabeled || hold)))
+      return true
+    // On a compare-and-swap store, the writes of another client conflict before any is queued.
+    return calls
+      .get(invoked!.name)!
+      .some((call) => call.process !== process && overlaps(call.invoked!.at, getEnd(call)))
+  }
+  return [...groupBy(timeouts, ({ id }) => getCallId(id)).values()].flatMap((parts) => {
+    cases.count('busy-evidence')
+    if (parts.some(hasCompetitor)) return []
+    const [first] = parts as [Hold]
+    const text = `${first.id} timed out with LOCK_BUSY, although nothing competed with it`
+    return { checker: 'busy-evidence', text, events: evidence(first) }
+  })
+}
+
+/** A request competes until its client knows of its end, which tells the client's later calls. */
+function listRequests({ events, holds }: History): Claim[] {
+  const removals = groupBy(
+    events.filter((event) => event.kind === 'removed'),
+    requestKey,
+  )
+  return events
+    .filter((event) => event.kind === 'enqueued')
+    .map((request) => {
+      const { name, at, hold } = request
+      const removal = removals.get(requestKey(request))?.find((each) => each.at >= at)
+      const call = holds.get(hold ?? '')
+      const knownAt = (call?.granted ?? call?.failed)?.at ?? 0
+      return { name, hold, from: at, until: Math.max(removal?.at ?? Infinity, knownAt) }
+    })
+}
+
+function getEnd({ releaseResult, released, failed }: Hold): number {
+  return (releaseResult ?? released ?? failed)?.at ?? Infinity
+}
