@@ -37,11 +37,8 @@ export const SETUP_TIMEOUT_MS: number = 30_000
  * primary that has been replaced since. An established client reconnects after the same silence.
  */
 export const FIRST_HEDGE_DELAY_MS: number = REQUEST_TIMEOUT_MS / 4
-/**
- * A silent connection loses to a failed set-up no sooner than this, because an overloaded server may
- * refuse connections at once. With the silence before the race, that covers a reply of 2 s.
- */
-const MIN_RACE_MS = 1000
+/** The pause between the failed set-ups of one race. */
+const RACE_RETRY_MS = 250
 /** How long requests in flight may still finish on a connection that has been replaced. */
 const DRAIN_MS = 100
 
@@ -94,7 +91,7 @@ interface OpenConnection<Connection> {
   /** The same for streams, which wait for no reply. */
   readonly streams: LinkedList<(error: unknown) => void>
   /** Set while the connection is silent, and races a set-up. */
-  race: (Race & { readonly startedAt: number }) | undefined
+  race: Race | undefined
 }
 
 /** How to replace a silent connection. */
@@ -278,13 +275,13 @@ export class ConnectionManager<Connection> {
   /**
    * Makes a silent connection race a new set-up, and keeps using it meanwhile. It wins if its oldest
    * request is answered first, as on a slow server, which delays the set-up too. It loses if the
-   * set-up opens first, soon after the set-up has failed, or if this is called again. Without a
+   * set-up opens first, or if this is called again. A set-up that fails is repeated. Without a
    * connection, this is a `reset`.
    */
   replaceIfDead(race: Race): void {
     const current = this.#current
     if (!current || (current.race && !race.isPartial)) return this.#giveUp(race)
-    current.race = { ...race, startedAt: this.#runtime.monotonicMs() }
+    current.race = race
     this.#log?.debug(() => `opening another connection: ${describeFailure(race.error)}`)
     this.#startSetup({ isSpeculative: true })
   }
@@ -409,9 +406,12 @@ export class ConnectionManager<Connection> {
     this.#abortSetup(setup)
     const race = this.#current?.race
     if (race && !race.isPartial) {
-      // The silent connection itself may have used up a connection limit, so it cannot stay.
-      const delayMs = Math.max(0, race.startedAt + MIN_RACE_MS - this.#runtime.monotonicMs())
-      this.#runtime.after(delayMs, () => this.#current?.race === race && this.#giveUp(race))
+      this.#log?.debug(() => `could not open another connection: ${describeFailure(error)}`)
+      // The silent connection may be the last one that this client can get, so it stays. If it has
+      // itself used up a connection limit, the second reset closes it.
+      this.#runtime.after(RACE_RETRY_MS, () => {
+        if (this.#current?.race === race) this.#startSetup({ isSpeculative: true })
+      })
     }
     if (setup.isSpeculative || (hasNewerSetup && isTransient)) return
     // Back off only after a failed set-up. An established connection is replaced immediately.

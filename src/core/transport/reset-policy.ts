@@ -10,14 +10,13 @@
  *         - The oldest request is answered. The server was slow, so the set-up is aborted.
  *         - The set-up opens. The silent connection is closed, and only then does the dispatcher
  *           resend its commands.
- * 2.25 s  From now on, a set-up that has failed ends the race too. If the server also refuses the
- *         resend, the command fails with `UNAVAILABLE` and the driver's error. A try gives up
- *         then, and other calls are retried (`retrier.ts`).
+ *         A set-up that fails is repeated: the silent connection may be the last one on offer.
  * 5 s     The command times out with `UNAVAILABLE`: "did not respond within 5.0 s", and what the
  *         backend knows about the silence. Renewals, releases, and acquisitions with `wait` left
  *         are retried. All other callers get the error.
- * 5.75 s  A second reset closes the silent connection if the race is still undecided. The next
- *         command starts another set-up, and so on every 4.5 s.
+ * 5.75 s  A second reset closes the silent connection if the race is still undecided, because it
+ *         may itself use up a connection limit. The next command starts another set-up, and gets
+ *         its error. A set-up that hangs is repeated every 4.5 s.
  * ```
  *
  * The race starts sooner for a short `ttl` or `wait`. It starts later, at up to 4.5 s, after slow

@@ -66,6 +66,53 @@ describe.skipIf(isMissing)('postgres', () => {
     },
   )
 
+  describe('a connection that is silent, but works,', () => {
+    /** Makes a try wait for long enough to start a race, and returns its result and the debug log. */
+    const tryDuringStall = async (url: string, begin: () => unknown, end: () => unknown) => {
+      const messages: string[] = []
+      const logger = { warn() {}, debug: (message: string) => messages.push(message) }
+      const locks = closeAfterTest(connect(url, { requestTimeoutMs: 20_000, logger }))
+      await locks.run('stalled', () => {})
+      messages.length = 0
+      await begin()
+      const trying = locks.tryRun('stalled', () => 'ran').catch(String)
+      await expect.poll(() => messages.join(), { timeout: 15_000 }).toContain('opening another')
+      await sleep(2000)
+      await end()
+      return { result: await trying, log: messages.join('\n') }
+    }
+
+    test('stays while the server refuses more connections', async () => {
+      await connectLocks().run('installs-the-schema', () => {})
+      await admin.query('CREATE ROLE limited LOGIN IN ROLE test')
+      const { result, log } = await tryDuringStall(
+        urlForPort(proxy.port).replace('test@', 'limited@'),
+        async () => {
+          await admin.query('ALTER ROLE limited CONNECTION LIMIT 0')
+          void proxy.stall(/stalled/, 'up')
+        },
+        () => proxy.heal(),
+      )
+      expect(result).toEqual({ value: 'ran' })
+      expect(log).toContain('too many connections')
+    })
+
+    test.skipIf(hasNoPooler)('does not lose to the instant login of a busy pooler', async () => {
+      const bouncer = closeAfterTest(
+        await DatabaseServer.start(pgbouncer(server.port, 'default_pool_size=1')),
+      )
+      const url = urlForPort(bouncer.port)
+      const application = closeAfterTest(new pg.Pool({ connectionString: url, max: 1 }))
+      const { result, log } = await tryDuringStall(
+        url,
+        () => application.query('BEGIN'),
+        () => application.query('COMMIT'),
+      )
+      expect(result).toEqual({ value: 'ran' })
+      expect(log).not.toContain('resending')
+    })
+  })
+
   // The socket server of PGlite, as in `prisma dev`, gives all connections the same session.
   describe('prepared statements in a shared session', () => {
     const connectWithSession = async () => {

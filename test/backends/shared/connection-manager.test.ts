@@ -155,7 +155,7 @@ test('the reply to the oldest request wins the race, although a stream is older'
 })
 
 test.for(['opens', 'fails'])(
-  'a connection that answers only a later request loses to a set-up that %s',
+  'a connection that answers only a later request loses, if the first set-up %s',
   async (outcome) => {
     const { time, setups, stream, oldest, later, onDead, request } = await startRace()
     later.answer()
@@ -163,11 +163,11 @@ test.for(['opens', 'fails'])(
     if (outcome === 'opens') setups[1]!.finish()
     else setups[1]!.fail(new BackendError('UNAVAILABLE', 'too many connections'))
     await time.advance(1000)
+    // A set-up that has failed is repeated.
+    setups[2]?.finish()
     expect([await oldest.outcome, await stream]).toEqual([NO_REPLY, NO_REPLY])
     expect(onDead).toHaveBeenCalledOnce()
-    const next = request()
-    setups[2]?.finish()
-    expect(await next).toBe(outcome === 'opens' ? 1 : 2)
+    expect(await request()).toBe(outcome === 'opens' ? 1 : 2)
   },
 )
 

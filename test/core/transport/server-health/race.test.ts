@@ -93,16 +93,33 @@ test('a connection that has won a race is replaced in time if it is dropped late
   expect(await tryLock()).toMatchObject({ outcome: 'granted' })
 })
 
-test("a refused set-up ends the race, and the caller gets the driver's error", async () => {
+test("a refused set-up does not end the race, and the next caller gets the driver's error", async () => {
   const { server, sockets, tryLock } = await setUp()
   sockets[0]!.isDropped = server.isRefusing = true
-  expect(await tryLock()).toEqual({ outcome: expect.stringContaining('ECONNREFUSED'), ms: 2250 })
+  expect(await tryLock()).toEqual({ outcome: expect.stringContaining('did not reply'), ms: 5000 })
+  expect(await tryLock()).toMatchObject({ outcome: expect.stringContaining('ECONNREFUSED') })
+})
+
+test('a refused set-up is repeated, so a new primary is used as soon as it accepts', async () => {
+  const { time, server, sockets, tryLock } = await setUp()
+  sockets[0]!.isDropped = server.isRefusing = true
+  time.runtime().after(2900, () => (server.isRefusing = false))
+  expect(await tryLock()).toEqual({ outcome: 'granted', ms: 3002 })
+})
+
+test('a silent connection is closed in the end, because it may use up a connection limit', async () => {
+  const { time, server, sockets, tryLock, listOpen } = await setUp()
+  sockets[0]!.isDropped = server.isRefusing = true
+  await tryLock()
+  expect(listOpen()).toEqual([true])
+  await time.advance(760)
+  expect(listOpen()).toEqual([false])
 })
 
 test('a slow server that refuses more connections keeps serving the open one', async () => {
   const { time, server, tryLock, listOpen } = await setUp()
-  Object.assign(server, { latencyMs: 2000, isRefusing: true })
-  expect(await tryLock()).toEqual({ outcome: 'granted', ms: 2000 })
+  Object.assign(server, { latencyMs: 4900, isRefusing: true })
+  expect(await tryLock()).toEqual({ outcome: 'granted', ms: 4900 })
   await time.advance(10_000)
   expect(listOpen()).toEqual([true])
 })
