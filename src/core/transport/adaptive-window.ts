@@ -19,6 +19,13 @@ const TOLERATED_QUEUEING_MS = 100
  */
 const RESTART_AFTER_MS = 1000
 
+interface Reply {
+  readonly op: Op
+  readonly latencyMs: number
+  /** How many other commands were in flight when this one was sent. */
+  readonly aheadCount: number
+}
+
 export class AdaptiveWindow {
   readonly #minSize: number
   readonly #maxSize: number
@@ -26,7 +33,7 @@ export class AdaptiveWindow {
    * The lowest latency of each command, as an estimate of its latency without queueing. They differ
    * widely, because only some commands wait for the disk or for replicas.
    */
-  readonly #baselinesMs: Partial<Record<Op, number>> = {}
+  #baselinesMs: Partial<Record<Op, number>> = {}
   #size: number
   #usedAt: TimeoutInstant = DISTANT_PAST
   /** One slow reply stops the growth for a round trip, even if other commands are fast. */
@@ -55,21 +62,23 @@ export class AdaptiveWindow {
    * @param isSaturated - Whether commands are waiting for a slot. If not, the reply says nothing
    *   about the right size.
    */
-  recordLatency(op: Op, latencyMs: number, isSaturated: boolean, now: TimeoutInstant): void {
+  recordLatency(reply: Reply, isSaturated: boolean, now: TimeoutInstant): void {
+    const { op, latencyMs, aheadCount } = reply
     const baselineMs = Math.min(this.#baselinesMs[op] ?? Infinity, latencyMs)
-    this.#baselinesMs[op] = baselineMs
-    if (!isSaturated) return
-    if (latencyMs < 2 * baselineMs + TOLERATED_QUEUEING_MS) {
-      if (now >= this.#congestedUntil) this.#size = Math.min(this.#size + 1, this.#maxSize)
+    const isSlow = latencyMs >= 2 * baselineMs + TOLERATED_QUEUEING_MS
+    if (isSlow && aheadCount < this.#minSize) {
+      // No smaller window would have helped, so the server itself has become slower or more distant.
+      // With the old baselines, the window would stay too small for the usual load.
+      this.#baselinesMs = { [op]: latencyMs }
       return
     }
-    this.#congestedUntil = addMs(now, latencyMs)
-    if (this.#size > this.#minSize) {
-      this.#size -= 0.5
-    } else {
-      // Shrinking has not helped, so the server itself has become slower or more distant. With the
-      // old baseline, the window would stay too small to renew many locks.
-      this.#baselinesMs[op] = latencyMs
+    this.#baselinesMs[op] = baselineMs
+    if (!isSaturated) return
+    if (isSlow) {
+      this.#congestedUntil = addMs(now, latencyMs)
+      this.#size = Math.max(this.#size - 0.5, this.#minSize)
+    } else if (now >= this.#congestedUntil) {
+      this.#size = Math.min(this.#size + 1, this.#maxSize)
     }
   }
 }

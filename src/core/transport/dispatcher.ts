@@ -144,6 +144,8 @@ class PendingCall implements Call, ShardedCall {
   inFlightNode: ListNode<PendingCall> | undefined
   shard: ShardedCall['shard']
   hasSlot = false
+  /** How many other commands were in flight when it was last sent. */
+  aheadCount = 0
   /** Whether it has been answered, has timed out, or was withdrawn. */
   isSettled = false
   /** A failure before this time is final. */
@@ -586,6 +588,7 @@ export class Dispatcher {
       // The first copy of a resent command may have been executed, so leases count from then.
       call.sentAt = earliest(call.sentAt, sentAt)
       this.#progress.recordTransmission(call.record, now)
+      call.aheadCount = this.#inFlight.size
       call.inFlightNode = this.#inFlight.push(call)
       const timeoutAt = addMs(call.record.progressAt, this.#getTimeoutMs(call))
       this.#scheduleWatchdog(earliest(addMs(now, MIN_SILENCE_MS), timeoutAt))
@@ -636,7 +639,8 @@ export class Dispatcher {
       this.#resets.recordReply(call.record)
       this.#shards.recordReply(call.command, call)
       this.#window.recordUsage(this.#usedSlots.total, now)
-      this.#window.recordLatency(call.command.op, latencyMs, this.#backlog.size > 0, now)
+      const reply = { op: call.command.op, latencyMs, aheadCount: call.aheadCount }
+      this.#window.recordLatency(reply, this.#backlog.size > 0, now)
     }
     this.#settle(call)
     if (result === false && call.wasInterrupted) {

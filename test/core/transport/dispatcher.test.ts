@@ -154,6 +154,19 @@ test('the window grows for a distant server', async () => {
   expect(counts).toEqual({ ok: 5000 })
 })
 
+test('a steady load on free locks survives a lasting rise in latency', async () => {
+  const server = createSlowServer(0)
+  const { time, locks } = server
+  await time.runUntilSettled(locks.run('warm', () => {}))
+  server.getDelayMs = () => 2000
+  const calls: Promise<unknown>[] = []
+  for (let index = 0; index < 300; index += 1) {
+    calls.push(locks.run(`order:${index}`, { wait: '4s' }, () => 'ran').catch(String))
+    await time.advance(100)
+  }
+  expect(new Set(await time.runUntilSettled(Promise.all(calls)))).toEqual(new Set(['ran']))
+})
+
 test('many held locks survive a lasting rise in latency', async () => {
   const server = createSlowServer(0)
   const { time, locks } = server
