@@ -15,6 +15,8 @@ import type { Runtime, Timer } from './runtime.ts'
 const STALL_THRESHOLD_MS = 50
 /** After a stall, deadlines are deferred by this long, so that pending replies are read first. */
 const STALL_GRACE_MS = 50
+/** How many past stalls `getStalledMs` can add up. */
+const MAX_RECORDED_STALLS = 32
 
 /** The clock against which a timer queue measures its deadlines. */
 interface TimerQueueClock<Clock> {
@@ -35,6 +37,12 @@ export interface TimerHandle {
   cancel(): void
 }
 
+/** The time from when the timer was due until the process ran again. */
+interface Stall<Clock> {
+  readonly from: Instant<Clock>
+  readonly until: Instant<Clock>
+}
+
 export class TimerQueue<Clock> {
   readonly #runtime: Runtime
   readonly #clock: TimerQueueClock<Clock>
@@ -42,6 +50,7 @@ export class TimerQueue<Clock> {
   #timer: Timer | undefined
   #timerDueAt: Instant<Clock> = NEVER
   #isInStallGrace = false
+  #stalls: readonly Stall<Clock>[] = []
 
   constructor(runtime: Runtime, clock: TimerQueueClock<Clock>) {
     this.#runtime = runtime
@@ -64,6 +73,17 @@ export class TimerQueue<Clock> {
     const node = this.#callbacks.push(callback, at)
     this.#arm(at)
     return { cancel: () => this.#callbacks.remove(node) }
+  }
+
+  /**
+   * Returns for how long the timer has been overdue since `since`, in total. This is a lower bound
+   * for the stalls, pauses and forward clock jumps in that time, including a current one.
+   */
+  getStalledMs(since: Instant<Clock>): number {
+    const now = this.#clock.now()
+    return [...this.#stalls, { from: this.#timerDueAt, until: now }]
+      .map(({ from, until }) => Math.max(0, msBetween(latest(from, since), until)))
+      .reduce((sum, ms) => sum + ms)
   }
 
   /** Sets a new timer if a test's fake clock may have discarded the one that all deadlines share. */
@@ -92,16 +112,24 @@ export class TimerQueue<Clock> {
     const at = this.#timerDueAt
     if (!this.#timer) return
     this.#timerDueAt = NEVER
+    this.#recordStall(at, this.#clock.now())
     this.#arm(at)
   }
 
+  #recordStall(from: Instant<Clock>, until: Instant<Clock>): void {
+    if (msBetween(from, until) > STALL_THRESHOLD_MS)
+      this.#stalls = [...this.#stalls, { from, until }].slice(-MAX_RECORDED_STALLS)
+  }
+
   #onTimer(): void {
+    const dueAt = this.#timerDueAt
     this.#timer = undefined
     this.#timerDueAt = NEVER
     const hasStalled =
       (this.#clock.onTimerFired?.() ?? 0) > STALL_THRESHOLD_MS && !this.#isInStallGrace
     this.#isInStallGrace = hasStalled
     const now = this.#clock.now()
+    this.#recordStall(dueAt, now)
     if (hasStalled) return this.#arm(addMs(now, STALL_GRACE_MS))
     const callbacks = this.#callbacks
     // A deadline that a callback adds for the current instant waits for the next timer. Otherwise,

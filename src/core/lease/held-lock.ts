@@ -69,7 +69,7 @@ export interface HeldLockDeps {
   readonly clock: { now(): LeaseInstant }
   readonly renewer: Pick<
     LeaseRenewer,
-    'add' | 'remove' | 'schedule' | 'scheduleRetry' | 'renewNow' | 'isInFlight'
+    'add' | 'remove' | 'schedule' | 'scheduleRetry' | 'renewNow' | 'isInFlight' | 'getStalledMs'
   >
   readonly dispatcher: Pick<Dispatcher, 'send'>
   readonly releaser: Pick<Releaser, 'release'>
@@ -378,7 +378,17 @@ export class HeldLock implements Renewable {
     const elapsed = formatDuration(msBetween(this.#validUntil, this.#deps.clock.now()))
     const reason = cause === undefined ? '' : ` (${getErrorMessage(cause)})`
     const detail = `ended ${elapsed} ago: no renewal succeeded within its ttl of ${formatDuration(this.#config.ttlMs)}${reason}.`
-    return this.createError('expired', detail, cause)
+    return this.createError('expired', detail + this.#describeStall(), cause)
+  }
+
+  /** Returns a sentence if this process itself has used up much of the time for a renewal. */
+  #describeStall(): string {
+    const stalledMs = this.#deps.renewer.getStalledMs(this.#renewedAt)
+    if (stalledMs < this.intervalMs / 2) return ''
+    return (
+      ` For at least ${formatDuration(stalledMs)}, the event loop was blocked, the process was ` +
+      'paused, or the clock jumped. Move long computations to a worker thread, or raise ttl.'
+    )
   }
 
   // Release

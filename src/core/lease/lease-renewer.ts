@@ -168,6 +168,11 @@ export class LeaseRenewer {
     return entry?.outstanding?.call?.wasSent === true
   }
 
+  /** Returns for how long, at least, this process has been unable to renew since `since`. */
+  getStalledMs(since: LeaseInstant): number {
+    return this.#timing.leaseTimers.getStalledMs(since)
+  }
+
   /** Ensures that a renewal is sent after this call, and as soon as `priority` allows. */
   renewNow(entry: RenewalEntry | undefined, priority: Priority): void {
     if (!entry?.listNode?.isLinked) return
