@@ -55,7 +55,7 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^backends\//, `${BASE}|${ENGINE}|${SHARED}`],
   [
     /^fencing\//,
-    `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection|backends/redis/drivers/(?:clients|connection|index)|backends/etcd/key-space`,
+    `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection|backends/redis/drivers/(?:clients|connection|index)|backends/redis/errors|backends/etcd/key-space`,
   ],
   [/^(?:http-status|index|locks|entries\/|telemetry\/|testing\/|ui\/)/, LIBRARY],
   // Like a custom store, these use only `holdfast/store`.

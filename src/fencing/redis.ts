@@ -8,6 +8,7 @@ import type { RunScript, Script } from '../backends/redis/drivers/connection.ts'
 import type { RedisLike } from '../backends/redis/drivers/clients.ts'
 import { createScript } from '../backends/redis/drivers/connection.ts'
 import { createScriptRunner } from '../backends/redis/drivers/index.ts'
+import { SCRIPT_CHECK_ERROR, toRedisBackendError } from '../backends/redis/errors.ts'
 import type { MultiLease } from '../core/lease/lease.ts'
 import type { Duration } from '../util/duration.ts'
 import { ArgumentTypeError, BackendError, StaleFencingTokenError } from '../errors.ts'
@@ -407,6 +408,7 @@ export class RedisGuard {
 function toGuardError(cause: unknown, holders: readonly ValidatedHolder[]): unknown {
   const message = getErrorMessage(cause)
   if (message.startsWith('CROSSSLOT')) return createCrossSlotError(holders)
+  if (SCRIPT_CHECK_ERROR.test(message)) return toRedisBackendError(cause)
   const [, reason, detail = '', index] = /^(EVICTABLE|STALE)TOKEN (\S+) (\d+)/.exec(message) ?? []
   const holder = holders[Number(index)]
   if (!holder) return cause

@@ -1,7 +1,10 @@
 /** Follows the advice of the Redis backend's messages. */
+import { Redis } from 'ioredis'
 import { describe, expect, test } from 'vitest'
+import { redisGuard } from '../../src/fencing/index.ts'
 import { FakeClock } from '../harness/clocks/fake-clock.ts'
 import { startAlibabaProxy } from '../harness/proxies/alibaba-proxy.ts'
+import { TcpProxy } from '../harness/proxies/tcp-proxy.ts'
 import {
   ReplicaGroup,
   sendCommand,
@@ -45,6 +48,22 @@ describe.concurrent('settings', () => {
     const message = await readError(proxy.url, 'bad lua script')
     proxy.parameters.set(extract(message, /instance parameter (\w+) to 0/), '0')
     await expectLock(proxy.url)
+  })
+
+  test("the script check of Alibaba Cloud's proxy, for the guard", async ({ onTestFinished }) => {
+    const shard = await RedisServer.start()
+    onTestFinished(() => shard.end())
+    const proxy = await startAlibabaProxy(shard.port)
+    onTestFinished(() => proxy.end())
+    const client = new Redis(proxy.url)
+    onTestFinished(() => client.disconnect())
+    const write = (): Promise<unknown> =>
+      withLocks('memory:', (locks) =>
+        locks.run('account', (lease) => redisGuard(client).set(lease, 'account', 70)),
+      )
+    const message = String(await write().catch(String))
+    proxy.parameters.set(extract(message, /instance parameter (\w+) to 0/), '0')
+    expect(await write()).toBe('OK')
   })
 
   test('doctor calls a full server unavailable, and not unsafe', async ({ onTestFinished }) => {
@@ -155,6 +174,16 @@ describe.concurrent('the URL', () => {
 
 describe('replicas', async () => {
   const { primary, replicas } = closeAfterFile(await ReplicaGroup.start(2))
+
+  test('an address that leads to a replica: the primary, or the sentinels', async () => {
+    const balancer = closeAfterTest(await TcpProxy.start(replicas[1]!.port))
+    const url = `redis://127.0.0.1:${balancer.port}`
+    const message = await readError(url, 'use an address that leads only to the primary')
+    balancer.redirect(primary.port)
+    await expectLock(url)
+    const sentinel = closeAfterTest(await RedisServer.sentinel('main', primary.port))
+    await expectLock(`${extract(message, /write (\S+:\/\/)/)}127.0.0.1:${sentinel.port}/main`)
+  })
 
   test('a replica, read-only or writable: the primary', async () => {
     await readFinding(replicas[0]!.url, 'connect to the primary')
