@@ -10,6 +10,10 @@ export function isHostName(host: string): boolean {
   return isIP(host) === 0
 }
 
+/** The `lookup` option that a socket has by default. */
+export const systemLookup: LookupFunction = (host, options, callback) =>
+  dns.lookup(host, options, callback)
+
 /** Returns the IP addresses of a host in order of preference, at least one. */
 export type HostResolver = (host: string) => Promise<readonly string[]>
 

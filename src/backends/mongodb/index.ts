@@ -23,6 +23,7 @@ import { BackendError } from '../../errors.ts'
 import { closedError } from '../shared/errors.ts'
 import type { ConnectionFactory } from '../shared/connection-manager.ts'
 import { ConnectionManager, SETUP_TIMEOUT_MS } from '../shared/connection-manager.ts'
+import type { LookupTracker } from '../shared/lookup-tracker.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
@@ -175,8 +176,9 @@ export async function createMongoBackendFromClient(mongo: MongoLike, log?: Log):
       'mongodb: Mongoose has failed to connect, so its database is unknown; call mongoose.connect() again, or pass the URL',
     )
   const store = new MongoStore(
-    async (closing) => {
-      const client = copyClient(appClient, REQUIRED_OPTIONS)
+    async (closing, lookups) => {
+      const socketOptions = appClient.options.lookup ? {} : lookups.getSocketOptions()
+      const client = copyClient(appClient, { ...socketOptions, ...REQUIRED_OPTIONS })
       // Let the process exit once the application closes its client, even if it never closes the
       // locks.
       const stop = (): void => {
@@ -216,13 +218,14 @@ export function createMongoBackend(
   log?: Log,
   collectionName: string = DEFAULT_COLLECTION,
 ): Backend {
-  const createClient = async (): Promise<MongoClient> => {
+  const createClient: MongoClientFactory = async (_closing, lookups) => {
     const { MongoClient: Client } = await loadMongoDriver()
     const defaults = /[?&]connectTimeoutMS=/i.test(url)
       ? {}
       : { connectTimeoutMS: CONNECT_TIMEOUT_MS }
     const client = new Client(url, {
       ...defaults,
+      ...lookups.getSocketOptions(),
       ...REQUIRED_OPTIONS,
       ...getVerificationOptions(url),
     })
@@ -232,6 +235,8 @@ export function createMongoBackend(
   const store = new MongoStore(createClient, timeoutMs, log, { collectionName })
   return new CasBackend(store, { timeoutMs: Infinity })
 }
+
+type MongoClientFactory = (closing: AbortSignal, lookups: LookupTracker) => Promise<MongoClient>
 
 /** Where the locks are stored. */
 interface MongoNamespace {
@@ -304,7 +309,7 @@ class MongoStore implements PooledStore {
   #servers: ReadonlyMap<string, ServerDescription> = new Map()
 
   constructor(
-    createClient: (closing: AbortSignal) => Promise<MongoClient>,
+    createClient: MongoClientFactory,
     timeoutMs: number,
     log: Log | undefined,
     namespace: MongoNamespace,
@@ -320,8 +325,8 @@ class MongoStore implements PooledStore {
       maxTimeMs: this.#timeLimit.maxTimeMS,
       getExpiresAt: (ttlMs) => this.#getExpiresAt(ttlMs),
     })
-    const connect: ConnectionFactory<MongoConnection> = async (lost, closing) => {
-      const client = await createClient(closing)
+    const connect: ConnectionFactory<MongoConnection> = async (lost, closing, _slow, lookups) => {
+      const client = await createClient(closing, lookups)
       closing.throwIfAborted()
       const onPoolCleared = (): void => this.#disconnectListener()
       const onTopologyChange = ({ newDescription }: TopologyDescriptionChangedEvent): void => {
@@ -579,10 +584,8 @@ class MongoStore implements PooledStore {
   }
 
   reconnect(): Error {
-    const error = toMongoError(
-      this.#topologyError ?? new Error('the server did not reply'),
-      this.#collectionName,
-    )
+    const cause = this.#topologyError ?? new Error('the server did not reply')
+    const error = this.#connections.explainSilence(toMongoError(cause, this.#collectionName))
     // The queue would otherwise move to the new pool, and could block that too.
     this.#connections.replaceIfDead({ error, onDead: () => this.#batcher.rejectQueued(error) })
     return error

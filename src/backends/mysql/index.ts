@@ -14,6 +14,7 @@ import { closedError } from '../shared/errors.ts'
 import type { ErrorRule } from '../shared/error-mapping.ts'
 import { toBackendError } from '../shared/error-mapping.ts'
 import { ConnectionManager } from '../shared/connection-manager.ts'
+import type { LookupTracker } from '../shared/lookup-tracker.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { Log } from '../../util/log.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
@@ -308,7 +309,7 @@ class MysqlStore implements PooledStore {
     this.#blockedRows = new BlockedRows(timeoutMs)
     this.#connections = new ConnectionManager(
       realRuntime,
-      (onLost, closing) => this.#openPool(options, onLost, closing),
+      (onLost, closing, _onSlow, lookups) => this.#openPool(options, onLost, closing, lookups),
       undefined,
       log,
     )
@@ -396,7 +397,9 @@ class MysqlStore implements PooledStore {
     const reason = this.#abandonedThreads.isOverLimit
       ? ABANDONED_THREADS_MESSAGE
       : 'the server did not reply'
-    const error = new BackendError('UNAVAILABLE', `mysql: ${reason}`)
+    const error = this.#connections.explainSilence(
+      new BackendError('UNAVAILABLE', `mysql: ${reason}`),
+    )
     // The queue would otherwise move to the new pool, and could block that too.
     this.#connections.replaceIfDead({ error, onDead: () => this.#batcher.rejectQueued(error) })
     return error
@@ -507,9 +510,11 @@ class MysqlStore implements PooledStore {
     connectionOptions: PoolOptions,
     onLost: (error: BackendError) => void,
     closing: AbortSignal,
+    lookups: LookupTracker,
   ): Promise<ConnectionPool> {
     const pool = await ConnectionPool.open({
       connectionOptions,
+      lookups,
       closing,
       toBackendError: toMysqlError,
       // Discard the connection after a client-side error, because a late reply could be mistaken

@@ -18,6 +18,7 @@ import {
   SETUP_TIMEOUT_MS,
   TCP_KEEP_ALIVE_MS,
 } from '../shared/connection-manager.ts'
+import type { LookupTracker } from '../shared/lookup-tracker.ts'
 import { getCurrentSocket } from './driver-internals.ts'
 import { loadMysqlDriver } from './load-driver.ts'
 
@@ -68,6 +69,7 @@ interface QueuedStatement {
 
 export interface ConnectionPoolOptions {
   readonly connectionOptions: PoolOptions
+  readonly lookups: LookupTracker
   /** Aborts when the pool is abandoned. Its owner must then reject the unfinished statements. */
   readonly closing: AbortSignal
   readonly toBackendError: (error: unknown) => BackendError
@@ -101,6 +103,7 @@ export class ConnectionPool {
     const { host = 'localhost', socketPath, stream } = options.connectionOptions
     return openFirstAddress({
       server: stream ? {} : { host, path: socketPath },
+      lookups: options.lookups,
       async open(address, closing) {
         const pool = new ConnectionPool({ ...options, closing }, address)
         await pool.#addConnection()

@@ -1,5 +1,6 @@
 /** Structural types of the supported PostgreSQL drivers, and of the backend's own connection. */
 import type { Address } from '../shared/parse-url.ts'
+import type { LookupTracker } from '../shared/lookup-tracker.ts'
 import type { PgSettings } from './url.ts'
 
 /** The options for one connection attempt to one server, named as in `pg`. */
@@ -63,6 +64,8 @@ export interface Connection {
 }
 
 export interface ConnectionEvents {
+  /** Tracks the DNS lookups of the set-up. */
+  readonly lookups: LookupTracker
   onNotification(channel: string, payload: string): void
   /** Called when the connection ends unexpectedly. */
   onLost(error: Error): void

@@ -242,6 +242,7 @@ export async function connectToFirstWritableServer(
   const connect = (address: Address, hostClosing: AbortSignal): Promise<Connection> =>
     openFirstAddress({
       server: address.host.startsWith('/') ? {} : address,
+      lookups: events.lookups,
       async open(socketOptions, signal, hasSeveralAddresses) {
         const connection = await negotiateTls(address, socketOptions, signal)
         if (addresses.length > 1 || hasSeveralAddresses) await assertWritable(connection)

@@ -13,6 +13,7 @@ import type { Timer } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { ConnectToFirstOptions } from './connect-to-first.ts'
 import { connectToFirst } from './connect-to-first.ts'
+import type { LookupTracker } from './lookup-tracker.ts'
 
 /** How long one IP address of a name may take before the next one is tried in parallel. */
 const IP_STAGGER_MS = 1000
@@ -77,6 +78,7 @@ export interface AddressOptions {
 
 export interface OpenFirstAddressOptions<Connection> {
   readonly server: HostOptions
+  readonly lookups: LookupTracker
   /**
    * Opens a connection. If the host has several addresses, it must wait for a reply from the
    * server, because a hung server still accepts the connection.
@@ -95,12 +97,12 @@ export interface OpenFirstAddressOptions<Connection> {
 export async function openFirstAddress<Connection>(
   options: OpenFirstAddressOptions<Connection>,
 ): Promise<Connection> {
-  const { server, open, toBackendError, closing } = options
+  const { server, lookups, open, toBackendError, closing } = options
   const { host, family, path, lookup } = server
   // workerd resolves a name when it connects. Its `dns` module asks a public server instead, which
   // knows no private name, such as Hyperdrive's.
   if (!host || !isHostName(host) || path || lookup || isWorkerd()) return open({}, closing, false)
-  const ips = await resolveHost(host, family)
+  const ips = await lookups.track(host, resolveHost(host, family))
   return connectToHost({
     servers: ips,
     connect: (ip, signal) => open({ lookup: createFixedLookup(ip) }, signal, ips.length > 1),

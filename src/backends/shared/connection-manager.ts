@@ -20,6 +20,7 @@ import { LinkedList } from '../../util/linked-list.ts'
 import type { Log } from '../../util/log.ts'
 import { describeFailure } from '../../util/log.ts'
 import { ConnectionError } from './errors.ts'
+import { LookupTracker } from './lookup-tracker.ts'
 import { SlowReplyTracker } from './slow-reply-tracker.ts'
 
 /**
@@ -68,17 +69,20 @@ const PROTOCOL_MISMATCH_PATTERN =
  * @param closing - Aborts when the connection is no longer needed, possibly before it is open.
  *   In-flight requests must then reject.
  * @param onSlow - Rejects the requests that wait for the connection. The set-up continues.
+ * @param lookups - Tracks the DNS lookups of this set-up.
  */
 export type ConnectionFactory<Connection> = (
   onLost: (error: BackendError) => void,
   closing: AbortSignal,
   onSlow: (error: BackendError) => void,
+  lookups: LookupTracker,
 ) => Promise<Connection>
 
 /** A connection that is being opened. */
 interface Setup {
   readonly closing: AbortController
   readonly timeout: Timer
+  readonly lookups: LookupTracker
   /** Whether it was started only as a hedge. Its error is then reported to no request. */
   readonly isSpeculative: boolean
 }
@@ -255,6 +259,14 @@ export class ConnectionManager<Connection> {
     return this.#slowReplies.getLatest(this.#runtime.monotonicMs())
   }
 
+  /** Returns `error`, which blames the server, unless the requests are waiting for DNS instead. */
+  explainSilence(error: BackendError): BackendError {
+    const host = this.#setups[0]?.lookups.pendingHost
+    if (this.#current || !host) return error
+    const advice = "check the name server, and whether Node's thread pool is busy"
+    return new BackendError('UNAVAILABLE', `the DNS lookup of ${host} has not finished; ${advice}`)
+  }
+
   /**
    * Gives up on an unresponsive server. Requests reject with `error`, an open connection is closed,
    * and the next request starts a new set-up. A set-up in progress continues, because it may only
@@ -350,12 +362,13 @@ export class ConnectionManager<Connection> {
     }
     const timeout = this.#runtime.after(SETUP_TIMEOUT_MS, () => {
       this.#hasSetupTimedOut = true
-      onLost(new BackendError('UNAVAILABLE', `no connection within ${SETUP_TIMEOUT_MS} ms`))
+      const error = new BackendError('UNAVAILABLE', `no connection within ${SETUP_TIMEOUT_MS} ms`)
+      onLost(this.explainSilence(error))
     })
-    const setup: Setup = { closing, timeout, isSpeculative }
+    const setup: Setup = { closing, timeout, lookups: new LookupTracker(), isSpeculative }
     this.#setups = [...this.#setups, setup]
     const connect = async (): Promise<void> =>
-      this.#handleOpen(setup, await this.#connect(onLost, closing.signal, onSlow))
+      this.#handleOpen(setup, await this.#connect(onLost, closing.signal, onSlow, setup.lookups))
     connect().catch(onLost)
   }
 

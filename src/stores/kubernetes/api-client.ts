@@ -1,3 +1,4 @@
+import dns from 'node:dns'
 import type { ClientRequest, IncomingMessage } from 'node:http'
 import http from 'node:http'
 import https from 'node:https'
@@ -32,6 +33,13 @@ class NoReplyError extends Error {
   }
 }
 
+interface InFlightRequest {
+  readonly verb: string
+  readonly server: string
+  /** Set during the DNS lookup for its connection. */
+  unresolvedHost?: string | undefined
+}
+
 export interface ApiRequest {
   readonly verb: 'get' | 'list' | 'watch' | 'create' | 'update' | 'delete'
   /** The path and the query. `{namespace}` stands for the namespace of the locks. */
@@ -62,7 +70,7 @@ export class ApiClient {
   /** The timeout closes idle connections before a load balancer silently drops them. */
   readonly #agent = new https.Agent({ keepAlive: true, maxSockets: 32, timeout: 30_000 })
   /** The requests in flight, oldest first. */
-  readonly #inFlight = new Map<ClientRequest, { readonly verb: string; readonly server: string }>()
+  readonly #inFlight = new Map<ClientRequest, InFlightRequest>()
   /** The request that last had to race a new connection. */
   #silentRequest: ClientRequest | undefined
   #hasReply = false
@@ -109,8 +117,8 @@ export class ApiClient {
    * @returns What is known about the silence.
    */
   reconnect(probePath: string): Error | void {
-    const reason = new NoReplyError()
     const oldest = [...this.#inFlight].find(([, { verb }]) => verb !== 'watch')
+    const reason = explainSilence(oldest?.[1].unresolvedHost)
     if (!oldest || oldest[0] === this.#silentRequest) return this.#disconnect(reason)
     const [request, { verb, server }] = oldest
     this.#silentRequest = request
@@ -178,7 +186,15 @@ export class ApiClient {
     const payload = Buffer.from(JSON.stringify(body) ?? '')
     const content = { 'content-type': 'application/json', 'content-length': payload.length }
     const url = server + path.replace('{namespace}', namespace)
+    const inFlight: InFlightRequest = { verb, server }
     const request = (url.startsWith('http:') ? http : https).request(url, {
+      lookup(host, lookupOptions, callback) {
+        inFlight.unresolvedHost = host
+        dns.lookup(host, lookupOptions, (...result) => {
+          inFlight.unresolvedHost = undefined
+          callback(...result)
+        })
+      },
       ...options,
       // A watch must not occupy a connection of the pool.
       ...(isDirectTls && { agent: isWatch || needsNewConnection ? false : this.#agent }),
@@ -187,9 +203,9 @@ export class ApiClient {
       timeout: METHODS[verb] ? WRITE_TIMEOUT_MS : readTimeoutMs,
       signal,
     })
-    this.#inFlight.set(request, { verb, server })
+    this.#inFlight.set(request, inFlight)
     request.on('close', () => this.#inFlight.delete(request))
-    request.on('timeout', () => request.destroy(new NoReplyError()))
+    request.on('timeout', () => request.destroy(explainSilence(inFlight.unresolvedHost)))
     if (isWatch) request.on('socket', (socket) => socket.unref())
     return new Promise((resolve, reject) => {
       let response: IncomingMessage | undefined
@@ -203,6 +219,13 @@ export class ApiClient {
       request.on('response', (received) => resolve((response = received))).end(payload)
     })
   }
+}
+
+/** Blames the server only if the request has got past its DNS lookup. */
+function explainSilence(unresolvedHost: string | undefined): Error {
+  if (!unresolvedHost) return new NoReplyError()
+  const advice = "check the name server, and whether Node's thread pool is busy"
+  return new Error(`the DNS lookup of ${unresolvedHost} has not finished; ${advice}`)
 }
 
 function toConnectionError(verb: string, server: string, cause: NodeJS.ErrnoException): Error {

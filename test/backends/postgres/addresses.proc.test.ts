@@ -21,6 +21,7 @@ import { CliProcess } from '../../harness/helpers/cli.ts'
 import { createCertificates } from '../../harness/servers/certificates.ts'
 import { DatabaseServer, POSTGRES, postgresStandby } from '../../harness/servers/database.ts'
 import { closeAfterTest } from '../../harness/helpers/cleanup.ts'
+import { LookupTracker } from '../../../src/backends/shared/lookup-tracker.ts'
 
 /** `createCertificates` writes here. The second directory has a CA that has signed nothing. */
 const certificates = mkdtempSync(join(tmpdir(), 'holdfast-certificates-'))
@@ -88,7 +89,10 @@ const PROBE = `SELECT concat_ws(' ', current_user, current_database(), current_s
 async function probe(open: ConnectionOpener): Promise<string> {
   const closing = new AbortController()
   try {
-    const connection = await open({ onNotification: () => {}, onLost: () => {} }, closing.signal)
+    const connection = await open(
+      { lookups: new LookupTracker(), onNotification: () => {}, onLost: () => {} },
+      closing.signal,
+    )
     const [row] = await connection.query(PROBE)
     return String(row!['seen'])
   } catch {
@@ -182,8 +186,9 @@ describe.skipIf(isMissing)('a URL', () => {
         import client from '${client}'
         import { connectToFirstWritableServer } from './src/backends/postgres/connection.ts'
         import { parsePostgresUrl } from './src/backends/postgres/url.ts'
+        import { LookupTracker } from './src/backends/shared/lookup-tracker.ts'
         const place = parsePostgresUrl('${expandUrl(template)}')
-        const events = { onNotification() {}, onLost() {} }
+        const events = { lookups: new LookupTracker(), onNotification() {}, onLost() {} }
         const load = async () => ({ ${client}: client })
         // Like a caller who waits.
         const waiting = setInterval(() => {}, 1000)
@@ -381,7 +386,10 @@ describe.skipIf(isMissing)("a user's client:", () => {
     )
     const closing = new AbortController()
     onTestFinished(() => closing.abort())
-    const opened = await open({ onNotification() {}, onLost() {} }, closing.signal)
+    const opened = await open(
+      { lookups: new LookupTracker(), onNotification() {}, onLost() {} },
+      closing.signal,
+    )
     expect(
       await opened.query(
         "SELECT current_user::text AS role, current_setting('work_mem') AS memory",

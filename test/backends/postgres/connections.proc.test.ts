@@ -23,6 +23,7 @@ import {
   serverUrl,
   useServer,
 } from './helpers.ts'
+import { LookupTracker } from '../../../src/backends/shared/lookup-tracker.ts'
 
 const isMissing = DatabaseServer.isMissing(POSTGRES)
 const hasNoPooler = isMissing || DatabaseServer.isMissing(pgbouncer(0))
@@ -152,7 +153,7 @@ describe.skipIf(isMissing)('postgres', () => {
       onTestFinished(() => closing.abort())
       const connection = await connectToFirstWritableServer(
         parsePostgresUrl(urlForPort(port)),
-        { onNotification: () => {}, onLost: () => {} },
+        { lookups: new LookupTracker(), onNotification: () => {}, onLost: () => {} },
         closing.signal,
       )
       await connection.query('SELECT pg_backend_pid() AS pid')

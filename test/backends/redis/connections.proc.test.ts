@@ -19,6 +19,7 @@ import { expectSurvivesDroppedConnections } from '../../harness/helpers/idle-con
 import { IS_BEFORE_REDIS_7 } from '../../harness/servers/redis-compat.ts'
 import { startSingleNodeCluster } from '../../harness/servers/redis-groups.ts'
 import { RedisServer } from '../../harness/servers/redis.ts'
+import { LookupTracker } from '../../../src/backends/shared/lookup-tracker.ts'
 
 const server = closeAfterFile(await RedisServer.start())
 const proxy = closeAfterFile(await TcpProxy.start(server.port))
@@ -202,7 +203,10 @@ test.each<[string, () => RedisLike | Promise<RedisLike>, socketNumber: number]>(
     }
     subscribe('net.client.socket', onSocket)
     onTestFinished(() => void unsubscribe('net.client.socket', onSocket))
-    const opening = factory.open({ message() {}, lost() {} }, closing.signal)
+    const opening = factory.open(
+      { lookups: new LookupTracker(), message() {}, lost() {} },
+      closing.signal,
+    )
     opening.then((connection) => connection.sendToPrimaries('PING')).catch(() => {})
     await once(closing.signal, 'abort')
     await expect.poll(() => sockets.every(({ destroyed }) => destroyed)).toBe(true)

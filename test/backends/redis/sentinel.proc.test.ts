@@ -17,6 +17,7 @@ import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import { SentinelClient } from '../../../src/backends/redis/topology/sentinel.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import type { Address } from '../../../src/backends/shared/parse-url.ts'
+import { LookupTracker } from '../../../src/backends/shared/lookup-tracker.ts'
 import type { Locks } from '../../../src/index.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
@@ -323,7 +324,11 @@ test('a failover ends the attempt to connect to a primary that is silent', async
   const closing = new AbortController()
   onTestFinished(() => closing.abort())
   const errors: string[] = []
-  const events = { message() {}, lost: ({ message }: Error) => void errors.push(message) }
+  const events = {
+    lookups: new LookupTracker(),
+    message() {},
+    lost: ({ message }: Error) => void errors.push(message),
+  }
   // The attempt rejects when the test closes it.
   client.open(events, closing.signal).catch(() => {})
   await expect.poll(() => hasDialed).toBe(true)
@@ -496,7 +501,7 @@ describe.each(CLIENT_KINDS)('%s', (_, open) => {
     onTestFinished(() => closing.abort())
     const lost = vi.fn<() => void>()
     const connection = await open([await startSentinel(primary)]).open(
-      { message() {}, lost },
+      { lookups: new LookupTracker(), message() {}, lost },
       closing.signal,
     )
     const ids = await Promise.all(

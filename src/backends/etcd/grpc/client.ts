@@ -12,6 +12,7 @@ import { connectToHost } from '../../shared/connect-to-host.ts'
 import { closedError } from '../../shared/errors.ts'
 import { isPermanentConnectionError } from '../../shared/error-mapping.ts'
 import { ConnectionManager } from '../../shared/connection-manager.ts'
+import type { LookupTracker } from '../../shared/lookup-tracker.ts'
 import { getErrorMessage } from '../../../util/error-info.ts'
 import type { HostResolver } from '../../../runtime/dns.ts'
 import { resolveHost } from '../../../runtime/dns.ts'
@@ -103,7 +104,7 @@ export class EtcdClient {
       error instanceof EtcdError && error.grpcCode === GRPC_STATUS.unavailable
     this.#connectionManager = new ConnectionManager(
       this.runtime,
-      (onLost, closing) => this.#connect(onLost, closing),
+      (onLost, closing, _onSlow, tracker) => this.#connect(onLost, closing, tracker),
       isUnavailable,
       dependencies.log,
     )
@@ -171,7 +172,9 @@ export class EtcdClient {
 
   /** Fails over to the next member, unless the current one replies first. Returns the reason. */
   resetConnection(): BackendError {
-    const error = new BackendError('UNAVAILABLE', 'etcd: the server did not reply')
+    const error = this.#connectionManager.explainSilence(
+      new BackendError('UNAVAILABLE', 'etcd: the server did not reply'),
+    )
     // The set-ups that have lost earlier races have moved the rotation on, possibly to this member.
     if (!this.#connectionManager.isConnecting) this.#rotatePastConnectedMember()
     this.#connectionManager.replaceIfDead({ error })
@@ -200,12 +203,18 @@ export class EtcdClient {
     return this.#options.readTlsOptions?.() ?? {}
   }
 
-  async #connect(onLost: (error: BackendError) => void, closing: AbortSignal): Promise<Connection> {
+  async #connect(
+    onLost: (error: BackendError) => void,
+    closing: AbortSignal,
+    tracker: LookupTracker,
+  ): Promise<Connection> {
     if (this.#hasComparedClusters)
-      return this.#connectToAnyMember((endpoint) => endpoint.resolve(), onLost, closing)
+      return this.#connectToAnyMember((endpoint) => endpoint.resolve(tracker), onLost, closing)
     // The connection and the check share one lookup for each endpoint, so that the check covers the
     // member that is used.
-    const lookups = new Map(this.#endpoints.map((endpoint) => [endpoint, endpoint.resolve()]))
+    const lookups = new Map(
+      this.#endpoints.map((endpoint) => [endpoint, endpoint.resolve(tracker)]),
+    )
     const open = (url: string, ip: string, signal: AbortSignal): Promise<Connection> =>
       this.#openConnection(url, this.#readTlsOptions(), () => {}, signal, ip)
     const [connection, raftTerm] = await Promise.all([

@@ -1,5 +1,6 @@
 /** One host and port of an etcd URL. Its name may resolve to several members. */
 import type { HostResolver } from '../../../runtime/dns.ts'
+import type { LookupTracker } from '../../shared/lookup-tracker.ts'
 
 export class Endpoint {
   /** `http://host:port` or `https://host:port`. */
@@ -19,8 +20,9 @@ export class Endpoint {
    *
    * The name is resolved on every call, because a restarted pod has a new address.
    */
-  async resolve(): Promise<readonly string[]> {
-    const ips = await this.#resolveHost(new URL(this.url).hostname.replace(/^\[(.*)\]$/, '$1'))
+  async resolve(lookups: LookupTracker): Promise<readonly string[]> {
+    const host = new URL(this.url).hostname.replace(/^\[(.*)\]$/, '$1')
+    const ips = await lookups.track(host, this.#resolveHost(host))
     this.#triedIps = this.#triedIps.filter((ip) => ips.includes(ip))
     return [...ips.filter((ip) => !this.#triedIps.includes(ip)), ...this.#triedIps]
   }

@@ -9,6 +9,7 @@
 import { createHash } from 'node:crypto'
 import type { BackendError } from '../../../errors.ts'
 import type { Address } from '../../shared/parse-url.ts'
+import type { LookupTracker } from '../../shared/lookup-tracker.ts'
 
 /** A Lua script and its SHA-1 for EVALSHA. Without `sha`, it is always sent with EVAL. */
 export interface Script {
@@ -32,6 +33,8 @@ export type RunScript = (
 ) => Promise<unknown>
 
 export interface ConnectionEvents {
+  /** Tracks the DNS lookups of the set-up. */
+  readonly lookups: LookupTracker
   message(payload: string): void
   lost(error: BackendError): void
   /** Reports why the set-up has not finished yet. The set-up continues. */

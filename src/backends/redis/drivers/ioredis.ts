@@ -101,6 +101,8 @@ interface IoRedisOptions extends HostOptions {
   readonly tls?: HostOptions
   readonly Connector?: unknown
   readonly slotsRefreshTimeout?: number
+  /** Resolves the startup nodes. A cluster client always has it. */
+  readonly dnsLookup?: (host: string, callback: never) => void
   /** The options for each node. Only on a cluster client. */
   readonly redisOptions?: IoRedisOptions
 }
@@ -203,6 +205,7 @@ export function adaptIoRedis(template: IoRedisLike): ClientAdapter {
     openFirstAddress({
       // A custom connector chooses the server itself.
       server: options.Connector ? {} : { ...options, ...options.tls },
+      lookups: events.lookups,
       async open(address, signal) {
         const connection = client.duplicate({ ...nodeOptions, ...address, db: 0 })
         return openIoRedis(connection as IoRedisConnection, events, signal, options.db)
@@ -230,7 +233,13 @@ export function adaptIoRedis(template: IoRedisLike): ClientAdapter {
         const connection = client.duplicate([], {
           ...IO_REDIS_CLUSTER_OVERRIDES,
           slotsRefreshTimeout: timeoutMs,
-          redisOptions: { ...options.redisOptions, ...nodeOptions, reconnectOnError },
+          dnsLookup: events.lookups.wrap(options.dnsLookup!),
+          redisOptions: {
+            ...events.lookups.getSocketOptions(),
+            ...options.redisOptions,
+            ...nodeOptions,
+            reconnectOnError,
+          },
         }) as IoRedisConnection
         connection.on('+node', (node: IoRedisConnection) => followCredentials(node, client))
         const opened = await openIoRedis(connection, events, closing, options.db)

@@ -169,6 +169,7 @@ export function adaptNodeRedis(template: NodeRedisLike): ClientAdapter {
   const openServer = (events: ConnectionEvents, closing: AbortSignal): Promise<Connection> =>
     openFirstAddress({
       server: client.options?.socket ?? {},
+      lookups: events.lookups,
       async open(address, signal, hasSeveralAddresses) {
         const connection = await openNodeRedis(client, events, signal, { socket: address })
         // node-redis may report a connection as ready before the server has sent a byte.
@@ -225,7 +226,12 @@ async function openNodeRedisCluster(
       rootNodes: [root],
       defaults: {
         ...defaults,
-        socket: { connectTimeout: SETUP_TIMEOUT_MS, ...defaults?.socket, signal },
+        socket: {
+          connectTimeout: SETUP_TIMEOUT_MS,
+          ...events.lookups.getSocketOptions(),
+          ...defaults?.socket,
+          signal,
+        },
         // Without an offline queue, the client retries a dead node indefinitely and never
         // discovers its replacement.
         disableOfflineQueue: false,

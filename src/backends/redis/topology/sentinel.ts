@@ -12,6 +12,7 @@ import { BackendError } from '../../../errors.ts'
 import type { Clocks, Runtime } from '../../../runtime/runtime.ts'
 import { realRuntime } from '../../../runtime/runtime.ts'
 import type { Address } from '../../shared/parse-url.ts'
+import type { ConnectionFactory } from '../../shared/connection-manager.ts'
 import { ConnectionManager } from '../../shared/connection-manager.ts'
 import type { MemberGroup } from '../../shared/redundancy.ts'
 import { getMajority } from '../../shared/redundancy.ts'
@@ -314,11 +315,11 @@ class SentinelMonitor {
     this.#onReport = onReport
     // If this query fails, the next poll repeats it.
     const refresh = (): void => void this.query().catch(() => {})
-    const open = (lost: ConnectionEvents['lost'], closing: AbortSignal): Promise<Connection> =>
-      options.createSentinelClient(address).open({ message: refresh, lost }, closing)
+    const open: ConnectionFactory<Connection> = (lost, closing, _slow, lookups) =>
+      options.createSentinelClient(address).open({ message: refresh, lost, lookups }, closing)
     this.#queryConnection = new ConnectionManager(runtime, open)
-    this.#subscriberConnection = new ConnectionManager(runtime, async (lost, closing) => {
-      const connection = await open(lost, closing)
+    this.#subscriberConnection = new ConnectionManager(runtime, async (lost, closing, ...rest) => {
+      const connection = await open(lost, closing, ...rest)
       // Ignore a failed subscription, as when the Redis user lacks permission. Polling the sentinel
       // still detects a failover.
       await Promise.allSettled(FAILOVER_CHANNELS.map((channel) => connection.subscribe(channel)))
@@ -354,7 +355,9 @@ class SentinelMonitor {
   async query(): Promise<void> {
     const timeout = this.#runtime.after(QUERY_TIMEOUT_MS, () => {
       this.isResponsive = false
-      const error = new BackendError('UNAVAILABLE', `redis: no reply within ${QUERY_TIMEOUT_MS} ms`)
+      const error = this.#queryConnection.explainSilence(
+        new BackendError('UNAVAILABLE', `redis: no reply within ${QUERY_TIMEOUT_MS} ms`),
+      )
       this.#queryConnection.reset(error)
       this.#subscriberConnection.reset(error)
     })
