@@ -82,7 +82,7 @@ function describeDelay({ waitedMs, load, outage }: FailedWait): string {
   // A slow server has replied during the wait, or its recent latency explains the silence.
   const isSlow = silentMs < Math.max(waitedMs / 2, 2 * latencyMs)
   return isSlow
-    ? `the server (${backendKind}) is slow: it answers other requests, but not this one ${within} ${facts}. The lock may be free. Allow a longer wait, or see docs/edge-cases.md#slow-servers`
+    ? `the server (${backendKind}) is slow: it answers other requests, but not this one ${within} ${facts}. It is unknown whether the lock is free. Allow a longer wait, or see docs/edge-cases.md#slow-servers`
     : `the server (${backendKind}) did not respond ${within} ${facts}${outage?.timeoutDetail ?? ''}`
 }
 

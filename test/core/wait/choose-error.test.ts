@@ -89,13 +89,13 @@ test.each<Case>([
     when: 'the server is slow, and has said nothing about the lock',
     wait: { isContended: false },
     message:
-      '"a": the server (redis) is slow: it answers other requests, but not this one within 8.0 s (commands in flight: 8, queued: 1,200, last reply 20 ms ago, recent latency 1.5 s). The lock may be free. Allow a longer wait, or see docs/edge-cases.md#slow-servers',
+      '"a": the server (redis) is slow: it answers other requests, but not this one within 8.0 s (commands in flight: 8, queued: 1,200, last reply 20 ms ago, recent latency 1.5 s). It is unknown whether the lock is free. Allow a longer wait, or see docs/edge-cases.md#slow-servers',
   },
   {
     when: 'its recent latency exceeds the wait',
     wait: { waitedMs: 1000, isContended: false, load: { ...LOAD, silentMs: 2500 } },
     message:
-      '"a": the server (redis) is slow: it answers other requests, but not this one within 1.0 s (commands in flight: 8, queued: 1,200, last reply 2.5 s ago, recent latency 1.5 s). The lock may be free. Allow a longer wait, or see docs/edge-cases.md#slow-servers',
+      '"a": the server (redis) is slow: it answers other requests, but not this one within 1.0 s (commands in flight: 8, queued: 1,200, last reply 2.5 s ago, recent latency 1.5 s). It is unknown whether the lock is free. Allow a longer wait, or see docs/edge-cases.md#slow-servers',
   },
   {
     when: 'a fast server has fallen silent',

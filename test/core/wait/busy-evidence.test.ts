@@ -1,0 +1,64 @@
+/** What the replies to one caller of a name prove to the other callers in the same client. */
+import { expect, test } from 'vitest'
+import type { Locks } from '../../../src/index.ts'
+import { getQueueName } from '../../../src/util/command.ts'
+import { trackOutcome } from '../../harness/helpers/world.ts'
+import { createSlowServer } from '../slow-server.ts'
+
+const BUSY = { settled: true, value: undefined }
+
+/** Starts more waiters than the client has slots on the server. */
+function crowd(locks: Locks): void {
+  for (let count = 0; count < 40; count += 1) trackOutcome(locks.acquire('a', { wait: '1h' }))
+}
+
+test('a waiter that was queued before an outage does not show that the lock is busy', async () => {
+  const server = createSlowServer(0)
+  const { time, locks, peer } = server
+  await time.runUntilSettled(peer.acquire('a'))
+  trackOutcome(locks.acquire('a', { wait: '1h' }))
+  await time.advance(100)
+  server.getDelayMs = () => Infinity
+  await time.advance(20_000)
+  const trying = time.runUntilSettled(locks.tryAcquire('a', { wait: '1s' }))
+  await expect(trying).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+})
+
+test('a slow grant does not show that the lock is busy', async () => {
+  const server = createSlowServer(0)
+  const semaphore = server.locks.semaphore('a', 100)
+  server.getDelayMs = () => 1200
+  trackOutcome(semaphore.acquire({ ttl: 2200, wait: '1m' }))
+  await server.time.advance(1300)
+  expect(await server.time.runUntilSettled(semaphore.tryAcquire({ wait: '1s' }))).toBeDefined()
+})
+
+test('a short try in the local queue ends with the first answer to an earlier caller', async () => {
+  const server = createSlowServer(0)
+  const { time, locks, peer } = server
+  await time.runUntilSettled(peer.acquire('a'))
+  server.getDelayMs = () => 300
+  crowd(locks)
+  const outcome = trackOutcome(locks.tryAcquire('a', { wait: '100ms' }))
+  await time.advance(299)
+  expect(outcome.settled).toBe(false)
+  await time.advance(2)
+  expect(outcome).toEqual(BUSY)
+})
+
+test('a hung shard does not hide that a lock on another shard is busy', async () => {
+  const server = createSlowServer(0)
+  const { time, locks, peer } = server
+  server.getShard = (name) => (name.includes('hung') ? 'hung' : 'healthy')
+  server.getDelayMs = (command) => (getQueueName(command).includes('hung') ? Infinity : 1)
+  await time.runUntilSettled(peer.acquire('a'))
+  crowd(locks)
+  const outcomes = []
+  for (let index = 0; index < 40; index += 1) {
+    await time.advance(500)
+    trackOutcome(locks.tryAcquire(`hung:${index}`))
+    outcomes.push(trackOutcome(locks.tryAcquire('a')))
+  }
+  await time.advance(10)
+  expect(outcomes).toEqual(outcomes.map(() => BUSY))
+})
