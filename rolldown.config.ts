@@ -193,6 +193,8 @@ const startupChunks = [
     name: `${backend}-startup`,
     test: (id: string) => startupModules.has(id) && getBackendOf(id) === backend,
   })),
+  // The metrics need only some of these, which would cost the CLI another file at startup.
+  { name: 'status', test: /src[\\/]admin[\\/](status|statuses|release-command)\.ts$/ },
 ]
 
 const common = { platform: 'node', external: /^(?!\w:)[@\w]/ } as const
