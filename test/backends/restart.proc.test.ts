@@ -196,6 +196,7 @@ const WITHOUT_SERVER = [
   'BaseLease.assertHeld',
   'HoldfastError.toJSON',
   'OwnerInfo.toString',
+  'CampaignOptions.onStartedLeading',
   'Logger.warn',
   'Logger.debug',
 ]

@@ -103,7 +103,7 @@ const CALLS = {
     /^TS2769: .*\n.*last overload.*\n.*'wiat' does not exist/,
   "locks.acquire('a', { wait: '10sec' })":
     /last overload.*\n.*'"10sec"' is not assignable to type 'Duration \| undefined'/,
-  "locks.tryAcquire('a', { wait: '10s' })": /last overload.*\n.*'wait' does not exist/,
+  "locks.tryAcquire('a', { timeout: '10s' })": /last overload.*\n.*'timeout' does not exist/,
   "locks.job('a', { cron: '@daily', timezone: 'UTC' }, () => 1)":
     /^TS2561: .*Did you mean to write 'timeZone'/,
   "connect('memory:', { ttl: '30' })": /^TS2322: Type '"30"' is not assignable/,

@@ -46,7 +46,7 @@ test.skipIf(DatabaseServer.isMissing(POSTGRES))(
     await expect
       .poll(async () => Math.max(...(await callEach<number>('countLeaderErrors'))))
       .toBeGreaterThan(0)
-    await expect(replicas[0]!.call('write', 'sale')).rejects.toMatchObject({ code: 'ECONNREFUSED' })
+    await expect(replicas[0]!.call('write', 'sale')).rejects.toMatchObject({ code: 'UNAVAILABLE' })
     await server.restart()
 
     expect((await calls)[0]).toEqual([true, true])

@@ -39,7 +39,9 @@ test('fixed seeds violate no guarantee, and their faults have effects', async ()
 })
 
 test('a token may decrease if the clock is set back after its lock was forgotten', async () => {
-  const { violations, cases } = await runPlan(MODELS.redis.generatePlan(417_218_863), library)
+  // About one schedule of this plan in 40 has the right timing.
+  const plan = { ...MODELS.redis.generatePlan(417_218_863), seed: 4 }
+  const { violations, cases } = await runPlan(plan, library)
   expect(violations).toEqual([])
   expect(cases['fifo-order skipped forgotten-token']).toBeGreaterThan(0)
 })
