@@ -6,6 +6,7 @@ import { Cluster as Cluster5 } from 'ioredis5'
 import { createCluster } from 'redis'
 import { createCluster as createCluster5 } from 'redis5'
 import { describe, expect, onTestFinished, test } from 'vitest'
+import { withoutRetries } from '../../../src/admin/admin.ts'
 import type { Backend } from '../../../src/contract.ts'
 import type { RedisConnectionFactory } from '../../../src/backends/redis/drivers/connection.ts'
 import { RedisBackend, redis } from '../../../src/backends/redis/index.ts'
@@ -359,15 +360,17 @@ test('an unresponsive target of a slot migration causes no unhandled rejection',
 test('a command that fails while a slot is migrating leaves the queue intact', async () => {
   const [locks, other] = [
     closeAfterTest(connect(cluster.url)),
-    closeAfterTest(connect(cluster.url)),
+    closeAfterTest(connect(cluster.url, { requestTimeoutMs: 60_000 })),
   ]
   const lease = await locks.acquire('migrating')
   const waiting = locks.acquire('migrating').catch(() => undefined)
   await expect.poll(async () => (await locks.admin.inspect('migrating'))?.waiters.length).toBe(1)
   const { fencingToken } = (await locks.admin.inspect('migrating'))!.waiters[0]!
+  // The last of several attempts has little time, and on a busy machine would report a silence.
+  const admin = withoutRetries(other.admin)
   // The tombstone needs a key that neither node has.
   await cluster.migrate('holdfast:{lock:migrating}', () =>
-    expect(other.admin.forceRelease('migrating', fencingToken)).rejects.toThrow('moving'),
+    expect(admin.forceRelease('migrating', fencingToken)).rejects.toThrow('moving'),
   )
   expect(await other.tryAcquire('migrating')).toBeUndefined()
   expect(await lease.release()).toBe('released')
