@@ -64,6 +64,7 @@ export class QueueDocument implements MonitoredDocument {
   readonly #resent: ResentWrites | undefined
   #pending: PendingCommand[] = []
   #isRunning = false
+  #hasAcquireSinceConflict = false
   #isClosed = false
   /** Whether another round must run, even without a pending command. */
   #isRoundRequested = false
@@ -98,6 +99,7 @@ export class QueueDocument implements MonitoredDocument {
   execute(command: Command): Promise<unknown> {
     return new Promise((resolve, reject) => {
       this.#pending.push({ command, resolve, reject })
+      if (command.op === 'acquire') this.#hasAcquireSinceConflict = true
       // This comes before the round is scheduled, so that the successor's claim can join it.
       if (command.op === 'release') this.#waiters.wakeSuccessor(command.ref.ownerToken)
       // The new command may be urgent.
@@ -161,7 +163,10 @@ export class QueueDocument implements MonitoredDocument {
   ): Promise<WorkingCopy> {
     const copy = await this.#cache.read(getCommands(batch), options)
     const { roundTripMs, isSoleWriter } = this.#cache.lastRead
-    if (this.#backoff.conflictCount > 0 && !isSoleWriter) this.#emitContention()
+    const hasConflict = this.#backoff.conflictCount > 0 && !isSoleWriter
+    // A new caller must not take an earlier conflict for a busy lock, if the lock is free by now.
+    if (hasConflict && (!this.#hasAcquireSinceConflict || copy.table.entryCount > 0))
+      this.#emitContention()
     this.#starvation.recordRead(roundTripMs, isSoleWriter ? undefined : copy.base.schedule)
     return copy
   }
@@ -273,6 +278,7 @@ export class QueueDocument implements MonitoredDocument {
     if (!isWritten) {
       // A stale cache is no sign of contention.
       if (!isFromCache) this.#backoff.recordConflict()
+      this.#hasAcquireSinceConflict = false
       this.#isRoundRequested ||= mustReserve
       return this.#requeue(batch)
     }

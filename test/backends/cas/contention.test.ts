@@ -65,6 +65,20 @@ test.each([50, 100, 200])(
   },
 )
 
+test('a conflict before a call does not make a free lock busy for it', async () => {
+  const fixture = new StoreFixture()
+  await fixture.runUntilSettled(connectLocks(fixture, fixture.createBackend()).run('a', () => {}))
+  let writeCount = 0
+  const conflictOnce = withWriteConflicts(fixture, () => (writeCount += 1) > 1)
+  const locks = connectLocks(fixture, fixture.createBackend({ latencyMs: 100 }, conflictOnce))
+  trackOutcome(locks.acquire('a', { wait: 10 }))
+  while (writeCount === 0) await fixture.time.advance(1)
+  await fixture.time.advance(210)
+  const caller = trackOutcome(locks.acquire('a', { wait: 300 }))
+  await fixture.time.advance(2000)
+  expect(caller.error).toMatchObject({ code: 'UNAVAILABLE' })
+})
+
 test('endless write conflicts fail an acquire after a minute, and a tryAcquire within seconds', async () => {
   const fixture = new StoreFixture()
   await fixture.runUntilSettled(connectLocks(fixture, fixture.createBackend()).run('a', () => {}))
