@@ -39,7 +39,7 @@ export function createPrometheusExporter(): Exporter {
   }
 }
 
-export function createOtelExporter(): Exporter {
+function createOtelExporter(): Exporter {
   const reader = new ManualReader()
   metrics.setGlobalMeterProvider(new MeterProvider({ readers: [reader] }))
   onTestFinished(() => metrics.disable())
