@@ -29,19 +29,23 @@ export function checkBusyEvidence(history: History, cases: CaseCounter): Violati
     ({ invoked }) => invoked!.name,
   )
   const hasCompetitor = ({ id, process, invoked, failed }: Hold): boolean => {
-    const overlaps = (from: number, until: number): boolean =>
-      from <= failed!.at && until >= invoked!.at
-    const queued = (requests.get(invoked!.name) ?? []).filter(({ from, until }) =>
-      overlaps(from, until),
+    const queued = (requests.get(invoked!.name) ?? []).filter(
+      ({ from, until }) => from <= failed!.at && until >= invoked!.at,
     )
     const isLabeled = getCallId(id) === id
+    const mayBeOwn = ({ hold, from }: Claim): boolean =>
+      hold === id || (!isLabeled && !hold && from >= invoked!.at)
     // One of the requests may be the caller's own. A second one blocks it, even if that is its own too.
-    if (queued.length > 1 || queued.some(({ hold }) => hold !== id && (isLabeled || hold)))
-      return true
-    // On a compare-and-swap store, the writes of another client conflict before any is queued.
-    return calls
-      .get(invoked!.name)!
-      .some((call) => call.process !== process && overlaps(call.invoked!.at, getEnd(call)))
+    if (queued.length > 1 || !queued.every(mayBeOwn)) return true
+    // On a compare-and-swap store, the writes of another client conflict before any is queued. The
+    // conflict may be that of an earlier local call, behind which this one has waited.
+    const others = calls.get(invoked!.name)!
+    const since = others
+      .filter((call) => call.process === process && getResultAt(call) >= invoked!.at)
+      .reduce((at, call) => Math.min(at, call.invoked!.at), invoked!.at)
+    return others.some(
+      (call) => call.process !== process && call.invoked!.at <= failed!.at && getEnd(call) >= since,
+    )
   }
   return [...groupBy(timeouts, ({ id }) => getCallId(id)).values()].flatMap((parts) => {
     cases.count('busy-evidence')
@@ -67,6 +71,10 @@ function listRequests({ events, holds }: History): Claim[] {
       const knownAt = (call?.granted ?? call?.failed)?.at ?? 0
       return { name, hold, from: at, until: Math.max(removal?.at ?? Infinity, knownAt) }
     })
+}
+
+function getResultAt({ granted, failed }: Hold): number {
+  return (granted ?? failed)?.at ?? Infinity
 }
 
 function getEnd({ releaseResult, released, failed }: Hold): number {
