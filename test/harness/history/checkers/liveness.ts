@@ -21,6 +21,8 @@ export interface LivenessOptions {
   readonly releaseMs: number
   /** The limit of one request. An acquisition that waited less may get no reply. Default 0. */
   readonly requestMs?: number
+  /** The time that a request may need beyond `requestMs`, once it is in the server's queue. */
+  readonly promotionMs?: number
   /** The time that a new client needs to connect, before its first request. */
   readonly connectMs?: number
   /** How much of a lease may have elapsed when its grant reaches user code. Default 0. */
@@ -121,14 +123,15 @@ class LivenessChecker {
 
   #checkAvailability(hold: Hold, invokedAt: number): void {
     if (hold.failed?.code !== 'UNAVAILABLE') return
-    const { requestMs = 0, connectMs = 0 } = this.#options
+    const { requestMs = 0, promotionMs = 0, connectMs = 0 } = this.#options
+    const limitMs = requestMs + (this.#findRequest(hold) ? promotionMs : 0)
     const waitedMs = hold.failed.at - invokedAt
     const isConnected = this.#history.events.some(
       ({ kind, process, at }) => kind === 'granted' && process === hold.process && at <= invokedAt,
     )
     const isSkipped = this.#cases.skips('liveness/available', {
       unresponsive:
-        waitedMs < (hold.invoked?.requestCount ?? 1) * requestMs + (isConnected ? 0 : connectMs),
+        waitedMs < (hold.invoked?.requestCount ?? 1) * limitMs + (isConnected ? 0 : connectMs),
       backlog: this.#wasInBacklog(hold, hold.failed.at),
       'slow-grant': waitedMs >= (hold.invoked?.tryWithinMs ?? Infinity),
     })
@@ -136,13 +139,14 @@ class LivenessChecker {
   }
 
   /** Whether a `wait` ended before the request had reached the server, or too soon after that. */
-  #wasInBacklog({ id, invoked }: Hold, failedAt: number): boolean {
+  #wasInBacklog(hold: Hold, failedAt: number): boolean {
     const { hasBacklogs, elapsedMs = 0 } = this.#options
-    if (!hasBacklogs || !invoked?.waits) return false
-    const request = this.#history.events.find(
-      (event) => event.kind === 'enqueued' && event.hold === id,
-    )
-    return failedAt - (request?.at ?? Infinity) < elapsedMs
+    if (!hasBacklogs || !hold.invoked?.waits) return false
+    return failedAt - (this.#findRequest(hold)?.at ?? Infinity) < elapsedMs
+  }
+
+  #findRequest({ id }: Hold): Event | undefined {
+    return this.#history.events.find((event) => event.kind === 'enqueued' && event.hold === id)
   }
 
   #checkGrantNotice(hold: Hold, grant: ServerGranted): void {
