@@ -7,7 +7,6 @@
  */
 import type { TimeoutInstant } from '../../runtime/instant.ts'
 import { addMs } from '../../runtime/instant.ts'
-import type { ResolvedOptions } from './options.ts'
 
 const MAX_JITTER_MS = 500
 const MAX_JITTER_SHARE_OF_WAIT = 0.1
@@ -33,7 +32,7 @@ export class CallDeadline {
 
   constructor(
     startedAt: TimeoutInstant,
-    { waitMs, isTry }: Pick<ResolvedOptions, 'waitMs' | 'isTry'>,
+    { waitMs, isTry }: { readonly waitMs: number; readonly isTry: boolean },
     requestTimeoutMs: number,
   ) {
     this.startedAt = startedAt
