@@ -83,21 +83,25 @@ test('an unresponsive server is reported after the timeout, even with a busy eve
 })
 
 test.each([
-  ['that replies to other callers of this lock is only slow', 'a', { state: 'held' }],
-  ['that replies only to callers of another lock is unresponsive', 'b', { code: 'UNAVAILABLE' }],
-])('a server %s', async (_, otherName, outcome) => {
-  const { time, peer, locks } = createWorld({
-    plan: (op, __, callIndex) =>
-      op === 'acquire' && callIndex === 2 ? { replyMs: 12_000 } : undefined,
-  })
-  const held = await Promise.all(['a', 'b'].map((name) => peer.locks.acquire(name)))
-  void locks.run(otherName, () => {})
-  const waiter = trackOutcome(locks.acquire('a'))
-  await time.advance(13_000)
-  for (const lease of held) await lease.release()
-  await time.advance(1000)
-  expect(waiter.error ?? waiter.value).toMatchObject(outcome)
-})
+  ['of this lock times out', 'a', {}, { code: 'UNAVAILABLE' }],
+  ['of another lock times out', 'b', {}, { code: 'UNAVAILABLE' }],
+  ['is repeated if the call has a wait', 'a', { wait: '1m' }, { state: 'held' }],
+] as const)(
+  'a request that is overtaken by other callers %s',
+  async (_, otherName, options, outcome) => {
+    const { time, peer, locks } = createWorld({
+      plan: (op, __, callIndex) =>
+        op === 'acquire' && callIndex === 2 ? { replyMs: 12_000 } : undefined,
+    })
+    const held = await Promise.all(['a', 'b'].map((name) => peer.locks.acquire(name)))
+    void locks.run(otherName, () => {})
+    const waiter = trackOutcome(locks.acquire('a', options))
+    await time.advance(13_000)
+    for (const lease of held) await lease.release()
+    await time.advance(1000)
+    expect(waiter.error ?? waiter.value).toMatchObject(outcome)
+  },
+)
 
 test('a wait that ends while the server is busy with other callers is a LOCK_BUSY', async () => {
   const { time, peer, locks } = createWorld({
