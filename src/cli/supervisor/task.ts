@@ -23,7 +23,7 @@ export const TASK_OPTIONS = {
     help: 'release the lock when the command exits, even if its child processes are still running',
   },
   label: { value: 'TEXT', help: 'a description of the holder, shown by ls, show and ui' },
-  quiet: { short: 'q', help: 'print only errors, and in a deployment the lack of a URL' },
+  quiet: { short: 'q', help: 'print only errors, and warn of a missing URL' },
   verbose: { short: 'v', help: 'log each acquire, renewal and release' },
 } as const
 
