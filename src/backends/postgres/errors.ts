@@ -116,15 +116,28 @@ export function requiresReconnect(error: unknown): boolean {
  */
 const SCHEMA_DENIAL_PATTERN = /^42501 (?!permission denied (?:for database "|to set ))/
 
-function formatPermissionAdvice(schemaName: string): string {
+function createPermissionRules(schemaName: string): ErrorRule[] {
   // Another schema may have functions of the application, which the grant must not include.
   const [option, functions] =
     schemaName === DEFAULT_SCHEMA
       ? ['', 'ALL FUNCTIONS IN SCHEMA holdfast']
       : [' --url URL', `FUNCTION ${formatEntryFunctions(schemaName)}`]
-  const grants = `GRANT USAGE ON SCHEMA "${schemaName}" TO role_name; GRANT EXECUTE ON ${functions} TO role_name`
+  const executeGrant = `GRANT EXECUTE ON ${functions} TO role_name`
+  const grants = `GRANT USAGE ON SCHEMA "${schemaName}" TO role_name; ${executeGrant}`
   const steps = `\`holdfast schema postgres${option}\`, and then \`${grants}\``
-  return `to lock in a schema that this role owns, connect every client with a URL that has lockSchema=NAME. Or, as the database owner, run the output of ${steps}`
+  return [
+    // The schema is in use, so a client that moved to another one would exclude no other client.
+    [
+      /^42501 permission denied for function /,
+      'PERMISSION_DENIED',
+      `if this role should use locks, run \`${executeGrant}\` as the owner of the functions`,
+    ],
+    [
+      SCHEMA_DENIAL_PATTERN,
+      'PERMISSION_DENIED',
+      `to lock in a schema that this role owns, connect every client with a URL that has lockSchema=NAME. Or, as the database owner, run the output of ${steps}`,
+    ],
+  ]
 }
 
 export function toPostgresBackendError(
@@ -132,10 +145,7 @@ export function toPostgresBackendError(
   schemaName: string = DEFAULT_SCHEMA,
 ): BackendError {
   return toBackendError('postgres', cause, {
-    rules: [
-      [SCHEMA_DENIAL_PATTERN, 'PERMISSION_DENIED', formatPermissionAdvice(schemaName)],
-      ...ERROR_RULES,
-    ],
+    rules: [...createPermissionRules(schemaName), ...ERROR_RULES],
     code: getErrorCode(cause),
     isServerReply: isServerError(cause),
   })

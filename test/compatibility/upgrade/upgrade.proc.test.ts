@@ -418,6 +418,7 @@ describe.skipIf(missing.has('postgres'))('the functions of PostgreSQL', () => {
     // This creates the schema.
     await current.evaluate(({ locks }) => locks.admin.inspect('a'))
     await admin.query('CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA holdfast TO app')
+    await admin.query('GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA holdfast TO app')
     const newer = await startWorker(postgresUrl(server.port, 'app'), OPTIONS, { root: nextVersion })
     await expectHandover(current, newer)
     const { rows } = await admin.query(
@@ -435,7 +436,6 @@ describe.skipIf(missing.has('postgres'))('the functions of PostgreSQL', () => {
     const server = await DatabaseServer.start(POSTGRES)
     const admin = new pg.Pool({ connectionString: postgresUrl(server.port) })
     onTestFinished(() => admin.end().then(() => server.end()))
-    await admin.query('ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC')
     const current = await startWorker(postgresUrl(server.port), OPTIONS)
     await current.evaluate(({ locks }) => locks.admin.inspect('a'))
     await admin.query('CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA holdfast TO app')
