@@ -8,7 +8,7 @@ import { EtcdClient } from '../../src/backends/etcd/index.ts'
 import { getPrefixRange } from '../../src/backends/etcd/queue/keys.ts'
 import { createBackendForUrl } from '../../src/entries/connect.ts'
 import { decodeOwnerInfo } from '../../src/core/request/owner-info.ts'
-import { deriveOwnerToken } from '../../src/core/request/owner-token.ts'
+import { bindSecret, deriveOwnerToken } from '../../src/core/request/owner-token.ts'
 import { connect } from '../../src/index.ts'
 import type { StoredRecord } from '../../src/jobs/records.ts'
 import type { BackendServer } from '../harness/helpers/backend-servers.ts'
@@ -63,6 +63,23 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
     expect(await LIST_STORED[kind]!(server.url)).toEqual(storedBefore)
   })
 
+  test('a token with altered digits neither extends nor ends its lease', async () => {
+    const locks = closeAfterTest(connect(server.url))
+    const { token, fencingToken } = await locks.acquire('order', { detached: true, ttl: '10m' })
+    for (const digits of [fencingToken + 1n, fencingToken - 1000n, 1n].filter(
+      (each) => each > 0n && each !== fencingToken,
+    )) {
+      const altered = token.replace(/^\d+/, String(digits))
+      await expect(locks.renew('order', altered, '1d')).rejects.toMatchObject({
+        code: 'LEASE_LOST',
+      })
+      expect(await locks.release('order', altered)).toBe(false)
+    }
+    const { holders } = (await locks.admin.inspect('order'))!
+    expect(holders[0]!.remainingMs).toBeLessThan(60 * 60_000)
+    expect(await locks.release('order', token)).toBe(true)
+  })
+
   test("a token that imitates a job's record does not repeat the job", async () => {
     const locks = closeAfterTest(connect(server.url))
     const job = locks.job('billing', DAILY, () => {})
@@ -70,7 +87,9 @@ describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
     const { inspect } = bindCommands(closeAfterTest(createBackendForUrl(server.url)))
     const tokens = (await inspect('job:billing'))!.holders.flatMap(({ fencingToken, metadata }) => {
       const { id } = (decodeOwnerInfo(metadata) as { jobRecord: StoredRecord }).jobRecord
-      return [id, deriveOwnerToken('job:billing', id)].map((secret) => `${fencingToken}.${secret}`)
+      return [id, deriveOwnerToken('job:billing', id)].map(
+        (secret) => `${fencingToken}.${bindSecret(secret, BigInt(fencingToken))}`,
+      )
     })
     for (const token of tokens)
       for (const name of ['seat', 'billing', 'job:billing']) {

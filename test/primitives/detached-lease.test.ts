@@ -6,6 +6,7 @@ import { LOCAL_POLICY } from '../../src/backends/file/policy.ts'
 import { instrument } from '../../src/telemetry/prometheus.ts'
 import type { Command } from '../../src/contract.ts'
 import { channels } from '../../src/core/lease/events.ts'
+import { bindSecret } from '../../src/core/request/owner-token.ts'
 import type { DetachedLease, HoldfastEvents, Lease } from '../../src/index.ts'
 import { BackendError } from '../../src/errors.ts'
 import { connect } from '../../src/index.ts'
@@ -233,20 +234,34 @@ test('nothing that the server receives can be used as a token', async () => {
   await locks.renew('a', detached.token, '1m')
   const ordinary = await locks.acquire('b')
   const sent = JSON.stringify(commands)
-  expect(sent).not.toContain(detached.token.split('.')[1])
+  // The start of the secret is mixed with the fencing token.
+  expect(sent).not.toContain(detached.token.slice(-10))
   const ownerTokens = [...sent.matchAll(/"ownerToken":"([^"]+)"/g)].map(([, token]) => token)
   expect(ownerTokens).toHaveLength(3)
   for (const { name, fencingToken } of [detached, ordinary]) {
     for (const ownerToken of ownerTokens)
-      expect(await peer.locks.release(name, `${fencingToken}.${ownerToken}`)).toBe(false)
+      for (const secret of [ownerToken!, bindSecret(ownerToken!, fencingToken)])
+        expect(await peer.locks.release(name, `${fencingToken}.${secret}`)).toBe(false)
     expect(await isFree(name)).toBe(false)
   }
 })
 
-test('a token with a changed fencing token is not renewed', async () => {
-  const { locks } = createWorld()
+test('a token with a changed fencing token neither extends nor ends its lease', async () => {
+  const { locks, time, isFree } = createWorld()
   const { token } = await locks.acquire('a', DETACHED_FOR_A_MINUTE)
   const forged = token.replace(/^\d+/, String(Number.MAX_SAFE_INTEGER))
+  await expect(locks.renew('a', forged, '1h')).rejects.toMatchObject({ code: 'LEASE_LOST' })
+  expect(await locks.release('a', forged)).toBe(false)
+  expect(await isFree('a')).toBe(false)
+  await time.advance(61_000)
+  expect(await isFree('a')).toBe(true)
+})
+
+test('an owner cannot get a lease with a fencing token of its own choice', async () => {
+  const { locks } = createWorld()
+  const { token, fencingToken } = await locks.acquire('a', DETACHED_FOR_A_MINUTE)
+  const secret = bindSecret(token.split('.')[1]!, fencingToken)
+  const forged = `${fencingToken + 7n}.${bindSecret(secret, fencingToken + 7n)}`
   await expect(locks.renew('a', forged, '1m')).rejects.toMatchObject({ code: 'LEASE_LOST' })
 })
 
